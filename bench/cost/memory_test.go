@@ -190,3 +190,9 @@ func (m *memory) Ingest(context.Context, storage.IngestParams) (storage.IngestRe
 func (m *memory) Finish(context.Context, storage.FinishParams) (storage.FinishResult, error) {
 	return storage.FinishResult{Now: time.Now()}, nil
 }
+
+func (m *memory) ClearDeleted(context.Context, int) (bool, error) { return false, nil }
+
+func (m *memory) ListQueues(context.Context, string, int) ([]storage.Queue, error) {
+	return nil, storage.ErrNotSupported
+}

@@ -114,7 +114,7 @@ func New(cfg Config) (*Broker, error) {
 	counts := newStatsCache(e, store)
 	b.maintenance = maintenance.New(maintenance.Config{
 		Store: store, Waker: e.dispatch, Keyed: e.keyed, Leases: e.leases,
-		LargeQueue: counts.prefetch,
+		LargeQueue: counts.prefetch, Prune: b.prune,
 		Finished: func(ref storage.Ref, o storage.Outcome) {
 			e.forgetLeases(ref)
 			e.metrics.clientTxFinished.WithLabelValues(outcomeLabel(o)).Inc()
@@ -144,7 +144,7 @@ func New(cfg Config) (*Broker, error) {
 		env: e, worker: b.Worker, memory: newStreamMemory(cfg.MaxStreamBytes, e.metrics.streamBytes),
 		sendTimeout: sendTimeout, claimRetryTimeout: claimRetryTimeout,
 	}
-	b.Queues = &Queues{env: e}
+	b.Queues = &Queues{env: e, wakeCleanup: b.maintenance.WakeDeleted}
 	b.Inspector = &Inspector{env: e, store: store, stats: counts}
 	b.Operator = &Operator{env: e, store: store}
 
@@ -173,6 +173,30 @@ func (b *Broker) Run(ctx context.Context) {
 	b.Producer.batcher.Close()
 	b.env.dispatch.Close() //nolint:contextcheck // must wait although ctx has ended
 	wg.Wait()
+}
+
+// prune discards the metrics and size estimates of queues that no longer exist. Another replica may
+// have deleted them, or a restore may have removed them.
+func (b *Broker) prune(ctx context.Context) error {
+	// Collect the candidates first, so that a queue created during the query is kept.
+	names, unused := b.env.metrics.queueNames(), b.Producer.capacity.queueIDs()
+	if len(names)+len(unused) == 0 {
+		return nil
+	}
+	existing, err := b.env.catalog.ids(ctx)
+	if err != nil {
+		return err
+	}
+	for _, name := range names {
+		if existing[name] == 0 {
+			b.env.metrics.forgetQueue(name)
+		}
+	}
+	for _, id := range existing {
+		delete(unused, id)
+	}
+	b.Producer.capacity.forget(unused)
+	return nil
 }
 
 // Drain stops deliveries: claims return [EmptyDraining] and streams are asked to reconnect. Other

@@ -2,6 +2,7 @@ package broker
 
 import (
 	"context"
+	"maps"
 	"strconv"
 	"sync"
 	"time"
@@ -115,6 +116,24 @@ func (c *capacity) finished(queueID, n int64) {
 	if d := c.byID[queueID]; d != nil {
 		d.net -= n
 	}
+}
+
+// queueIDs returns the set of queues that have an estimate.
+func (c *capacity) queueIDs() map[int64]bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	ids := make(map[int64]bool, len(c.byID))
+	for id := range c.byID {
+		ids[id] = true
+	}
+	return ids
+}
+
+// forget discards the estimates of the given queues, except those that a request is using.
+func (c *capacity) forget(ids map[int64]bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	maps.DeleteFunc(c.byID, func(id int64, d *depth) bool { return ids[id] && d.reserved == 0 })
 }
 
 func countFor(ms []NewMessage, queue string) (n int64) {

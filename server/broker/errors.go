@@ -26,6 +26,7 @@ const (
 	ReasonQueueNotFound        Reason = "QUEUE_NOT_FOUND"
 	ReasonIdempotencyKeyReused Reason = "IDEMPOTENCY_KEY_REUSED"
 	ReasonQueueExists          Reason = "QUEUE_EXISTS"
+	ReasonQueueNotEmpty        Reason = "QUEUE_NOT_EMPTY"
 	ReasonInvalidArgument      Reason = "INVALID_ARGUMENT"
 	ReasonPayloadTooLarge      Reason = "PAYLOAD_TOO_LARGE"
 	ReasonLeaseOutOfRange      Reason = "LEASE_OUT_OF_RANGE"
@@ -156,6 +157,8 @@ func AsError(err error) *Error {
 		e = errorf(ReasonQueueNotFound, "queue not found; check the name or create the queue")
 	case errors.Is(err, storage.ErrQueueExists):
 		e = errorf(ReasonQueueExists, "a queue with this name already exists")
+	case errors.Is(err, storage.ErrQueueNotEmpty):
+		e = errorf(ReasonQueueNotEmpty, "the queue has unfinished or dead messages; process or purge them first, or force the deletion")
 	case errors.Is(err, storage.ErrQueueLimit):
 		e = errorf(ReasonQueueLimit, "queue limit reached; raise --max-queues")
 	case errors.Is(err, storage.ErrVersionMismatch):

@@ -2,6 +2,8 @@ package broker
 
 import (
 	"cmp"
+	"maps"
+	"slices"
 	"sync"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -168,6 +170,25 @@ func (m *metrics) queue(name string) *queueSeries {
 		s = m.queues[name]
 	}
 	return cmp.Or(s, m.other)
+}
+
+// queueNames returns the queues that have their own label.
+func (m *metrics) queueNames() []string {
+	m.mu.RLock()
+	defer m.mu.RUnlock()
+	return slices.Collect(maps.Keys(m.queues))
+}
+
+// forgetQueue removes a queue's series, which lets another queue have its own label.
+func (m *metrics) forgetQueue(name string) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	delete(m.queues, name)
+	for _, c := range m.collectors {
+		if vec, ok := c.(*prometheus.CounterVec); ok && name != otherQueues {
+			vec.DeletePartialMatch(prometheus.Labels{"queue": name})
+		}
+	}
 }
 
 func (m *metrics) newQueueSeries(label string) *queueSeries {

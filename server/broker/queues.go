@@ -7,6 +7,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"log/slog"
 	"strconv"
 	"strings"
 	"time"
@@ -14,9 +15,13 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// Queues creates, reads and configures queues. It always reads settings from the database, not from
-// the broker's cache.
-type Queues struct{ *env }
+// Queues creates, reads, configures and deletes queues. It always reads settings from the database,
+// not from the broker's cache.
+type Queues struct {
+	*env
+	// wakeCleanup starts the job that removes the rows of deleted queues.
+	wakeCleanup func()
+}
 
 // QueueSpec describes a queue to create or update.
 type QueueSpec struct {
@@ -86,6 +91,26 @@ func (qs *Queues) SetPaused(ctx context.Context, c Caller, name string, paused b
 	})
 	if err == nil && !paused {
 		qs.dispatch.Announce(q.ID, time.Time{})
+	}
+	return q, err
+}
+
+// DeleteQueue permanently deletes a queue and returns its last settings. Unless force is set, it
+// fails with [ReasonQueueNotEmpty] if the queue has unfinished or dead messages (I3). The name can
+// be used again at once. A background job frees the queue's storage.
+func (qs *Queues) DeleteQueue(ctx context.Context, c Caller, name string, force bool) (q storage.Queue, err error) {
+	defer wrapError(ctx, &err)
+	if err := validateQueue(name); err != nil {
+		return q, err
+	}
+	q, err = qs.resolver(c).direct(ctx, name, func(ctx context.Context, store storage.Queues) (storage.Queue, error) {
+		return store.DeleteQueue(ctx, name, force)
+	})
+	qs.catalog.byName.forget(name)
+	if err == nil {
+		qs.log.InfoContext(ctx, "queue deleted", slog.String("queue", name), slog.Bool("force", force), c.logAttr())
+		qs.dispatch.Announce(q.ID, time.Time{}) // makes waiting claims look up the name again
+		qs.wakeCleanup()
 	}
 	return q, err
 }

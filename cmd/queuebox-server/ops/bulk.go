@@ -107,16 +107,21 @@ func (b *bulkOp) confirm(s *session, total int64, exact bool) error {
 		}
 		return nil
 	}
-	s.prompt("%s %s%s in queue %s? [y/N] ", b.verb, atLeast(exact), plural(total, "message"), escape(b.queue))
+	return s.confirm(b.verb, fmt.Sprintf("%s%s in queue %s", atLeast(exact), plural(total, "message"), escape(b.queue)))
+}
+
+// confirm asks the user to approve an action. It returns an error unless the answer is yes.
+func (s *session) confirm(verb, object string) error {
+	s.prompt("%s %s? [y/N] ", verb, object)
 	answer, err := bufio.NewReader(s.Stdin).ReadString('\n')
 	if err != nil && answer == "" {
-		return fmt.Errorf("%s: aborted: no confirmation received", b.verb)
+		return fmt.Errorf("%s: aborted: no confirmation received", verb)
 	}
 	switch strings.ToLower(strings.TrimSpace(answer)) {
 	case "y", "yes":
 		return nil
 	}
-	return fmt.Errorf("%s: aborted", b.verb)
+	return fmt.Errorf("%s: aborted", verb)
 }
 
 // loop processes the matching messages in batches. After an interrupt, it waits for the current RPC

@@ -2,7 +2,7 @@ package ops
 
 // Commands declares the administrative commands for kong.
 type Commands struct {
-	Queues     queuesCmd     `cmd:"" group:"Administration" help:"Queues: list, get, create, update, pause, resume, stats."`
+	Queues     queuesCmd     `cmd:"" group:"Administration" help:"Queues: list, get, create, update, pause, resume, delete, stats."`
 	Messages   messagesCmd   `cmd:"" group:"Administration" help:"Messages: list, get, cancel, revoke."`
 	Enqueue    enqueueCmd    `cmd:"" group:"Administration" help:"Enqueue one message, from a flag, a file or standard input."`
 	Explain    explainCmd    `cmd:"" group:"Administration" help:"Explain why a message is not being delivered."`
@@ -19,6 +19,7 @@ type queuesCmd struct {
 	Update queuesUpdateCmd `cmd:"" help:"Change a queue's settings. Omitted settings are unchanged."`
 	Pause  queuesPauseCmd  `cmd:"" help:"Stop new claims. Workers can still settle existing claims."`
 	Resume queuesResumeCmd `cmd:"" help:"Resume a paused queue."`
+	Delete queuesDeleteCmd `cmd:"" help:"Permanently delete a queue."`
 	Stats  queuesStatsCmd  `cmd:"" help:"Show message counts by state."`
 }
 

@@ -67,6 +67,7 @@ func (s *session) explain(err error) error {
 func hintFor(reason string) string {
 	return map[string]string{
 		"QUEUE_NOT_FOUND":   "'queues list' shows the existing queues",
+		"QUEUE_NOT_EMPTY":   "--force deletes the messages too",
 		"QUEUE_EXISTS":      "use 'queues update' to change it",
 		"MESSAGE_NOT_FOUND": "'messages list' shows the existing messages",
 		"ETAG_MISMATCH":     "'queues get' shows the current settings and etag",

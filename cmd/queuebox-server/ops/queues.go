@@ -236,3 +236,40 @@ func (c *queuesResumeCmd) Run(e *Env) error {
 		return s.printLine("%s is active", escape(c.Queue))
 	})
 }
+
+type queuesDeleteCmd struct {
+	Queue string `arg:"" predictor:"queue" help:"Queue name."`
+	Force bool   `help:"Delete the queue even if it has unfinished or dead messages."`
+	Yes   bool   `short:"y" help:"Skip the confirmation prompt."`
+	connection
+}
+
+// Run deletes a queue after asking for confirmation.
+func (c *queuesDeleteCmd) Run(e *Env) error {
+	return c.withSession(e, func(ctx context.Context, s *session) error {
+		if err := c.confirm(s); err != nil {
+			return err
+		}
+		resp, err := call(ctx, s, s.admin.DeleteQueue, &queueboxv1.DeleteQueueRequest{Queue: c.Queue, Force: c.Force})
+		if err != nil {
+			return queueError(c.Queue, err)
+		}
+		if s.json {
+			return s.print(resp.GetQueue())
+		}
+		return s.printLine("%s was deleted", escape(c.Queue))
+	})
+}
+
+func (c *queuesDeleteCmd) confirm(s *session) error {
+	switch {
+	case c.Yes:
+		return nil
+	case !s.Interactive:
+		return UsageError{fmt.Errorf("delete: confirmation required for queue %q; pass --yes", c.Queue)}
+	case c.Force:
+		return s.confirm("delete", "queue "+escape(c.Queue)+" and all its messages")
+	default:
+		return s.confirm("delete", "queue "+escape(c.Queue))
+	}
+}

@@ -200,3 +200,13 @@ func TestQueuesErrors(t *testing.T) {
 	requireUsage(t, b.run("queues", "create", "x", "--ordering=none").err, `must be one of "skip-dead","block-on-dead"`)
 	requireUsage(t, b.run("queues", "get").err, "<queue>")
 }
+
+func TestDeleteQueue(t *testing.T) {
+	b := serve(t)
+	b.enqueue("x")
+	requireUsage(t, b.run("queues", "delete", "jobs", "--force").err, "pass --yes")
+	requireFailure(t, b.run("queues", "delete", "", "--yes").err, "is required")
+	requireFailure(t, b.run("queues", "delete", "jobs", "--yes").err, "QUEUE_NOT_EMPTY")
+	require.Equal(t, "jobs was deleted\n", b.ok("queues", "delete", "jobs", "--force", "--yes"))
+	require.Empty(t, b.objects("queues", "list"))
+}

@@ -1221,6 +1221,107 @@ func (x *ResumeQueueResponse) GetQueue() *Queue {
 	return nil
 }
 
+// DeleteQueueRequest identifies the queue to delete.
+type DeleteQueueRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The queue name. Required.
+	Queue string `protobuf:"bytes,1,opt,name=queue,proto3" json:"queue,omitempty"`
+	// If true, unfinished and dead messages are deleted too, including those that workers hold.
+	Force         bool `protobuf:"varint,2,opt,name=force,proto3" json:"force,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DeleteQueueRequest) Reset() {
+	*x = DeleteQueueRequest{}
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[19]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DeleteQueueRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DeleteQueueRequest) ProtoMessage() {}
+
+func (x *DeleteQueueRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[19]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DeleteQueueRequest.ProtoReflect.Descriptor instead.
+func (*DeleteQueueRequest) Descriptor() ([]byte, []int) {
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{19}
+}
+
+func (x *DeleteQueueRequest) GetQueue() string {
+	if x != nil {
+		return x.Queue
+	}
+	return ""
+}
+
+func (x *DeleteQueueRequest) GetForce() bool {
+	if x != nil {
+		return x.Force
+	}
+	return false
+}
+
+// DeleteQueueResponse contains the deleted queue.
+type DeleteQueueResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The settings that the queue had.
+	Queue         *Queue `protobuf:"bytes,1,opt,name=queue,proto3" json:"queue,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DeleteQueueResponse) Reset() {
+	*x = DeleteQueueResponse{}
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[20]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DeleteQueueResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DeleteQueueResponse) ProtoMessage() {}
+
+func (x *DeleteQueueResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[20]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DeleteQueueResponse.ProtoReflect.Descriptor instead.
+func (*DeleteQueueResponse) Descriptor() ([]byte, []int) {
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{20}
+}
+
+func (x *DeleteQueueResponse) GetQueue() *Queue {
+	if x != nil {
+		return x.Queue
+	}
+	return nil
+}
+
 // GetQueueStatsRequest identifies a queue.
 type GetQueueStatsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1232,7 +1333,7 @@ type GetQueueStatsRequest struct {
 
 func (x *GetQueueStatsRequest) Reset() {
 	*x = GetQueueStatsRequest{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[19]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1244,7 +1345,7 @@ func (x *GetQueueStatsRequest) String() string {
 func (*GetQueueStatsRequest) ProtoMessage() {}
 
 func (x *GetQueueStatsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[19]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1257,7 +1358,7 @@ func (x *GetQueueStatsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetQueueStatsRequest.ProtoReflect.Descriptor instead.
 func (*GetQueueStatsRequest) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{19}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *GetQueueStatsRequest) GetQueue() string {
@@ -1298,7 +1399,7 @@ type GetQueueStatsResponse struct {
 
 func (x *GetQueueStatsResponse) Reset() {
 	*x = GetQueueStatsResponse{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[20]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1310,7 +1411,7 @@ func (x *GetQueueStatsResponse) String() string {
 func (*GetQueueStatsResponse) ProtoMessage() {}
 
 func (x *GetQueueStatsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[20]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1323,7 +1424,7 @@ func (x *GetQueueStatsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetQueueStatsResponse.ProtoReflect.Descriptor instead.
 func (*GetQueueStatsResponse) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{20}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *GetQueueStatsResponse) GetReadyCount() int64 {
@@ -1418,7 +1519,7 @@ type GetMessageRequest struct {
 
 func (x *GetMessageRequest) Reset() {
 	*x = GetMessageRequest{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[21]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1430,7 +1531,7 @@ func (x *GetMessageRequest) String() string {
 func (*GetMessageRequest) ProtoMessage() {}
 
 func (x *GetMessageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[21]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1443,7 +1544,7 @@ func (x *GetMessageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetMessageRequest.ProtoReflect.Descriptor instead.
 func (*GetMessageRequest) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{21}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *GetMessageRequest) GetQueue() string {
@@ -1478,7 +1579,7 @@ type GetMessageResponse struct {
 
 func (x *GetMessageResponse) Reset() {
 	*x = GetMessageResponse{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[22]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1490,7 +1591,7 @@ func (x *GetMessageResponse) String() string {
 func (*GetMessageResponse) ProtoMessage() {}
 
 func (x *GetMessageResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[22]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1503,7 +1604,7 @@ func (x *GetMessageResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetMessageResponse.ProtoReflect.Descriptor instead.
 func (*GetMessageResponse) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{22}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *GetMessageResponse) GetMessage() *Message {
@@ -1532,7 +1633,7 @@ type ListMessagesRequest struct {
 
 func (x *ListMessagesRequest) Reset() {
 	*x = ListMessagesRequest{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[23]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1544,7 +1645,7 @@ func (x *ListMessagesRequest) String() string {
 func (*ListMessagesRequest) ProtoMessage() {}
 
 func (x *ListMessagesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[23]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1557,7 +1658,7 @@ func (x *ListMessagesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMessagesRequest.ProtoReflect.Descriptor instead.
 func (*ListMessagesRequest) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{23}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *ListMessagesRequest) GetQueue() string {
@@ -1623,7 +1724,7 @@ type MessageFilter struct {
 
 func (x *MessageFilter) Reset() {
 	*x = MessageFilter{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[24]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1635,7 +1736,7 @@ func (x *MessageFilter) String() string {
 func (*MessageFilter) ProtoMessage() {}
 
 func (x *MessageFilter) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[24]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1648,7 +1749,7 @@ func (x *MessageFilter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MessageFilter.ProtoReflect.Descriptor instead.
 func (*MessageFilter) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{24}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *MessageFilter) GetStates() []MessageState {
@@ -1727,7 +1828,7 @@ type ListMessagesResponse struct {
 
 func (x *ListMessagesResponse) Reset() {
 	*x = ListMessagesResponse{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[25]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1739,7 +1840,7 @@ func (x *ListMessagesResponse) String() string {
 func (*ListMessagesResponse) ProtoMessage() {}
 
 func (x *ListMessagesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[25]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1752,7 +1853,7 @@ func (x *ListMessagesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMessagesResponse.ProtoReflect.Descriptor instead.
 func (*ListMessagesResponse) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{25}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *ListMessagesResponse) GetMessages() []*Message {
@@ -1782,7 +1883,7 @@ type ExplainMessageRequest struct {
 
 func (x *ExplainMessageRequest) Reset() {
 	*x = ExplainMessageRequest{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[26]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1794,7 +1895,7 @@ func (x *ExplainMessageRequest) String() string {
 func (*ExplainMessageRequest) ProtoMessage() {}
 
 func (x *ExplainMessageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[26]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1807,7 +1908,7 @@ func (x *ExplainMessageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainMessageRequest.ProtoReflect.Descriptor instead.
 func (*ExplainMessageRequest) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{26}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *ExplainMessageRequest) GetQueue() string {
@@ -1844,7 +1945,7 @@ type ExplainMessageResponse struct {
 
 func (x *ExplainMessageResponse) Reset() {
 	*x = ExplainMessageResponse{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[27]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1856,7 +1957,7 @@ func (x *ExplainMessageResponse) String() string {
 func (*ExplainMessageResponse) ProtoMessage() {}
 
 func (x *ExplainMessageResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[27]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1869,7 +1970,7 @@ func (x *ExplainMessageResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainMessageResponse.ProtoReflect.Descriptor instead.
 func (*ExplainMessageResponse) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{27}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *ExplainMessageResponse) GetClaimable() bool {
@@ -1922,7 +2023,7 @@ type RevokeClaimRequest struct {
 
 func (x *RevokeClaimRequest) Reset() {
 	*x = RevokeClaimRequest{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[28]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1934,7 +2035,7 @@ func (x *RevokeClaimRequest) String() string {
 func (*RevokeClaimRequest) ProtoMessage() {}
 
 func (x *RevokeClaimRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[28]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1947,7 +2048,7 @@ func (x *RevokeClaimRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeClaimRequest.ProtoReflect.Descriptor instead.
 func (*RevokeClaimRequest) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{28}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *RevokeClaimRequest) GetQueue() string {
@@ -1982,7 +2083,7 @@ type RevokeClaimResponse struct {
 
 func (x *RevokeClaimResponse) Reset() {
 	*x = RevokeClaimResponse{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[29]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1994,7 +2095,7 @@ func (x *RevokeClaimResponse) String() string {
 func (*RevokeClaimResponse) ProtoMessage() {}
 
 func (x *RevokeClaimResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[29]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2007,7 +2108,7 @@ func (x *RevokeClaimResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeClaimResponse.ProtoReflect.Descriptor instead.
 func (*RevokeClaimResponse) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{29}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *RevokeClaimResponse) GetMessage() *Message {
@@ -2039,7 +2140,7 @@ type RedriveMessagesRequest struct {
 
 func (x *RedriveMessagesRequest) Reset() {
 	*x = RedriveMessagesRequest{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[30]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2051,7 +2152,7 @@ func (x *RedriveMessagesRequest) String() string {
 func (*RedriveMessagesRequest) ProtoMessage() {}
 
 func (x *RedriveMessagesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[30]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2064,7 +2165,7 @@ func (x *RedriveMessagesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RedriveMessagesRequest.ProtoReflect.Descriptor instead.
 func (*RedriveMessagesRequest) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{30}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *RedriveMessagesRequest) GetQueue() string {
@@ -2123,7 +2224,7 @@ type RedriveMessagesResponse struct {
 
 func (x *RedriveMessagesResponse) Reset() {
 	*x = RedriveMessagesResponse{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[31]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2135,7 +2236,7 @@ func (x *RedriveMessagesResponse) String() string {
 func (*RedriveMessagesResponse) ProtoMessage() {}
 
 func (x *RedriveMessagesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[31]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2148,7 +2249,7 @@ func (x *RedriveMessagesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RedriveMessagesResponse.ProtoReflect.Descriptor instead.
 func (*RedriveMessagesResponse) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{31}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *RedriveMessagesResponse) GetMessageCount() int64 {
@@ -2182,7 +2283,7 @@ type PurgeMessagesRequest struct {
 
 func (x *PurgeMessagesRequest) Reset() {
 	*x = PurgeMessagesRequest{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[32]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2194,7 +2295,7 @@ func (x *PurgeMessagesRequest) String() string {
 func (*PurgeMessagesRequest) ProtoMessage() {}
 
 func (x *PurgeMessagesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[32]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2207,7 +2308,7 @@ func (x *PurgeMessagesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PurgeMessagesRequest.ProtoReflect.Descriptor instead.
 func (*PurgeMessagesRequest) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{32}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *PurgeMessagesRequest) GetQueue() string {
@@ -2252,7 +2353,7 @@ type PurgeMessagesResponse struct {
 
 func (x *PurgeMessagesResponse) Reset() {
 	*x = PurgeMessagesResponse{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[33]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2264,7 +2365,7 @@ func (x *PurgeMessagesResponse) String() string {
 func (*PurgeMessagesResponse) ProtoMessage() {}
 
 func (x *PurgeMessagesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[33]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2277,7 +2378,7 @@ func (x *PurgeMessagesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PurgeMessagesResponse.ProtoReflect.Descriptor instead.
 func (*PurgeMessagesResponse) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{33}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *PurgeMessagesResponse) GetMessageCount() int64 {
@@ -2378,6 +2479,11 @@ const file_queuebox_v1_admin_service_proto_rawDesc = "" +
 	"\x12ResumeQueueRequest\x12\x14\n" +
 	"\x05queue\x18\x01 \x01(\tR\x05queue\"?\n" +
 	"\x13ResumeQueueResponse\x12(\n" +
+	"\x05queue\x18\x01 \x01(\v2\x12.queuebox.v1.QueueR\x05queue\"@\n" +
+	"\x12DeleteQueueRequest\x12\x14\n" +
+	"\x05queue\x18\x01 \x01(\tR\x05queue\x12\x14\n" +
+	"\x05force\x18\x02 \x01(\bR\x05force\"?\n" +
+	"\x13DeleteQueueResponse\x12(\n" +
 	"\x05queue\x18\x01 \x01(\v2\x12.queuebox.v1.QueueR\x05queue\",\n" +
 	"\x14GetQueueStatsRequest\x12\x14\n" +
 	"\x05queue\x18\x01 \x01(\tR\x05queue\"\xea\x03\n" +
@@ -2464,7 +2570,7 @@ const file_queuebox_v1_admin_service_proto_rawDesc = "" +
 	"\fOrderingMode\x12\x1d\n" +
 	"\x19ORDERING_MODE_UNSPECIFIED\x10\x00\x12\x1b\n" +
 	"\x17ORDERING_MODE_SKIP_DEAD\x10\x01\x12\x1f\n" +
-	"\x1bORDERING_MODE_BLOCK_ON_DEAD\x10\x022\x86\n" +
+	"\x1bORDERING_MODE_BLOCK_ON_DEAD\x10\x022\xd8\n" +
 	"\n" +
 	"\fAdminService\x12V\n" +
 	"\rGetServerInfo\x12!.queuebox.v1.GetServerInfoRequest\x1a\".queuebox.v1.GetServerInfoResponse\x12b\n" +
@@ -2476,7 +2582,8 @@ const file_queuebox_v1_admin_service_proto_rawDesc = "" +
 	"\vUpdateQueue\x12\x1f.queuebox.v1.UpdateQueueRequest\x1a .queuebox.v1.UpdateQueueResponse\x12M\n" +
 	"\n" +
 	"PauseQueue\x12\x1e.queuebox.v1.PauseQueueRequest\x1a\x1f.queuebox.v1.PauseQueueResponse\x12P\n" +
-	"\vResumeQueue\x12\x1f.queuebox.v1.ResumeQueueRequest\x1a .queuebox.v1.ResumeQueueResponse\x12V\n" +
+	"\vResumeQueue\x12\x1f.queuebox.v1.ResumeQueueRequest\x1a .queuebox.v1.ResumeQueueResponse\x12P\n" +
+	"\vDeleteQueue\x12\x1f.queuebox.v1.DeleteQueueRequest\x1a .queuebox.v1.DeleteQueueResponse\x12V\n" +
 	"\rGetQueueStats\x12!.queuebox.v1.GetQueueStatsRequest\x1a\".queuebox.v1.GetQueueStatsResponse\x12M\n" +
 	"\n" +
 	"GetMessage\x12\x1e.queuebox.v1.GetMessageRequest\x1a\x1f.queuebox.v1.GetMessageResponse\x12S\n" +
@@ -2499,7 +2606,7 @@ func file_queuebox_v1_admin_service_proto_rawDescGZIP() []byte {
 }
 
 var file_queuebox_v1_admin_service_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_queuebox_v1_admin_service_proto_msgTypes = make([]protoimpl.MessageInfo, 34)
+var file_queuebox_v1_admin_service_proto_msgTypes = make([]protoimpl.MessageInfo, 36)
 var file_queuebox_v1_admin_service_proto_goTypes = []any{
 	(OrderingMode)(0),                 // 0: queuebox.v1.OrderingMode
 	(*GetServerInfoRequest)(nil),      // 1: queuebox.v1.GetServerInfoRequest
@@ -2521,90 +2628,95 @@ var file_queuebox_v1_admin_service_proto_goTypes = []any{
 	(*PauseQueueResponse)(nil),        // 17: queuebox.v1.PauseQueueResponse
 	(*ResumeQueueRequest)(nil),        // 18: queuebox.v1.ResumeQueueRequest
 	(*ResumeQueueResponse)(nil),       // 19: queuebox.v1.ResumeQueueResponse
-	(*GetQueueStatsRequest)(nil),      // 20: queuebox.v1.GetQueueStatsRequest
-	(*GetQueueStatsResponse)(nil),     // 21: queuebox.v1.GetQueueStatsResponse
-	(*GetMessageRequest)(nil),         // 22: queuebox.v1.GetMessageRequest
-	(*GetMessageResponse)(nil),        // 23: queuebox.v1.GetMessageResponse
-	(*ListMessagesRequest)(nil),       // 24: queuebox.v1.ListMessagesRequest
-	(*MessageFilter)(nil),             // 25: queuebox.v1.MessageFilter
-	(*ListMessagesResponse)(nil),      // 26: queuebox.v1.ListMessagesResponse
-	(*ExplainMessageRequest)(nil),     // 27: queuebox.v1.ExplainMessageRequest
-	(*ExplainMessageResponse)(nil),    // 28: queuebox.v1.ExplainMessageResponse
-	(*RevokeClaimRequest)(nil),        // 29: queuebox.v1.RevokeClaimRequest
-	(*RevokeClaimResponse)(nil),       // 30: queuebox.v1.RevokeClaimResponse
-	(*RedriveMessagesRequest)(nil),    // 31: queuebox.v1.RedriveMessagesRequest
-	(*RedriveMessagesResponse)(nil),   // 32: queuebox.v1.RedriveMessagesResponse
-	(*PurgeMessagesRequest)(nil),      // 33: queuebox.v1.PurgeMessagesRequest
-	(*PurgeMessagesResponse)(nil),     // 34: queuebox.v1.PurgeMessagesResponse
-	(*timestamppb.Timestamp)(nil),     // 35: google.protobuf.Timestamp
-	(*fieldmaskpb.FieldMask)(nil),     // 36: google.protobuf.FieldMask
-	(*Message)(nil),                   // 37: queuebox.v1.Message
-	(MessageState)(0),                 // 38: queuebox.v1.MessageState
-	(DeadReason)(0),                   // 39: queuebox.v1.DeadReason
+	(*DeleteQueueRequest)(nil),        // 20: queuebox.v1.DeleteQueueRequest
+	(*DeleteQueueResponse)(nil),       // 21: queuebox.v1.DeleteQueueResponse
+	(*GetQueueStatsRequest)(nil),      // 22: queuebox.v1.GetQueueStatsRequest
+	(*GetQueueStatsResponse)(nil),     // 23: queuebox.v1.GetQueueStatsResponse
+	(*GetMessageRequest)(nil),         // 24: queuebox.v1.GetMessageRequest
+	(*GetMessageResponse)(nil),        // 25: queuebox.v1.GetMessageResponse
+	(*ListMessagesRequest)(nil),       // 26: queuebox.v1.ListMessagesRequest
+	(*MessageFilter)(nil),             // 27: queuebox.v1.MessageFilter
+	(*ListMessagesResponse)(nil),      // 28: queuebox.v1.ListMessagesResponse
+	(*ExplainMessageRequest)(nil),     // 29: queuebox.v1.ExplainMessageRequest
+	(*ExplainMessageResponse)(nil),    // 30: queuebox.v1.ExplainMessageResponse
+	(*RevokeClaimRequest)(nil),        // 31: queuebox.v1.RevokeClaimRequest
+	(*RevokeClaimResponse)(nil),       // 32: queuebox.v1.RevokeClaimResponse
+	(*RedriveMessagesRequest)(nil),    // 33: queuebox.v1.RedriveMessagesRequest
+	(*RedriveMessagesResponse)(nil),   // 34: queuebox.v1.RedriveMessagesResponse
+	(*PurgeMessagesRequest)(nil),      // 35: queuebox.v1.PurgeMessagesRequest
+	(*PurgeMessagesResponse)(nil),     // 36: queuebox.v1.PurgeMessagesResponse
+	(*timestamppb.Timestamp)(nil),     // 37: google.protobuf.Timestamp
+	(*fieldmaskpb.FieldMask)(nil),     // 38: google.protobuf.FieldMask
+	(*Message)(nil),                   // 39: queuebox.v1.Message
+	(MessageState)(0),                 // 40: queuebox.v1.MessageState
+	(DeadReason)(0),                   // 41: queuebox.v1.DeadReason
 }
 var file_queuebox_v1_admin_service_proto_depIdxs = []int32{
-	35, // 0: queuebox.v1.GetServerInfoResponse.server_time:type_name -> google.protobuf.Timestamp
+	37, // 0: queuebox.v1.GetServerInfoResponse.server_time:type_name -> google.protobuf.Timestamp
 	5,  // 1: queuebox.v1.GetTransactionSqlResponse.statements:type_name -> queuebox.v1.TransactionSql
 	6,  // 2: queuebox.v1.Queue.retry_policy:type_name -> queuebox.v1.RetryPolicy
 	0,  // 3: queuebox.v1.Queue.ordering_mode:type_name -> queuebox.v1.OrderingMode
-	35, // 4: queuebox.v1.Queue.create_time:type_name -> google.protobuf.Timestamp
+	37, // 4: queuebox.v1.Queue.create_time:type_name -> google.protobuf.Timestamp
 	7,  // 5: queuebox.v1.CreateQueueRequest.queue:type_name -> queuebox.v1.Queue
 	7,  // 6: queuebox.v1.CreateQueueResponse.queue:type_name -> queuebox.v1.Queue
 	7,  // 7: queuebox.v1.GetQueueResponse.queue:type_name -> queuebox.v1.Queue
 	7,  // 8: queuebox.v1.ListQueuesResponse.queues:type_name -> queuebox.v1.Queue
 	7,  // 9: queuebox.v1.UpdateQueueRequest.queue:type_name -> queuebox.v1.Queue
-	36, // 10: queuebox.v1.UpdateQueueRequest.update_mask:type_name -> google.protobuf.FieldMask
+	38, // 10: queuebox.v1.UpdateQueueRequest.update_mask:type_name -> google.protobuf.FieldMask
 	7,  // 11: queuebox.v1.UpdateQueueResponse.queue:type_name -> queuebox.v1.Queue
 	7,  // 12: queuebox.v1.PauseQueueResponse.queue:type_name -> queuebox.v1.Queue
 	7,  // 13: queuebox.v1.ResumeQueueResponse.queue:type_name -> queuebox.v1.Queue
-	35, // 14: queuebox.v1.GetQueueStatsResponse.server_time:type_name -> google.protobuf.Timestamp
-	35, // 15: queuebox.v1.GetQueueStatsResponse.as_of_time:type_name -> google.protobuf.Timestamp
-	37, // 16: queuebox.v1.GetMessageResponse.message:type_name -> queuebox.v1.Message
-	25, // 17: queuebox.v1.ListMessagesRequest.filter:type_name -> queuebox.v1.MessageFilter
-	38, // 18: queuebox.v1.MessageFilter.states:type_name -> queuebox.v1.MessageState
-	39, // 19: queuebox.v1.MessageFilter.dead_reasons:type_name -> queuebox.v1.DeadReason
-	35, // 20: queuebox.v1.MessageFilter.min_create_time:type_name -> google.protobuf.Timestamp
-	35, // 21: queuebox.v1.MessageFilter.max_create_time:type_name -> google.protobuf.Timestamp
-	37, // 22: queuebox.v1.ListMessagesResponse.messages:type_name -> queuebox.v1.Message
-	35, // 23: queuebox.v1.ExplainMessageResponse.earliest_claim_time:type_name -> google.protobuf.Timestamp
-	37, // 24: queuebox.v1.RevokeClaimResponse.message:type_name -> queuebox.v1.Message
-	25, // 25: queuebox.v1.RedriveMessagesRequest.filter:type_name -> queuebox.v1.MessageFilter
-	25, // 26: queuebox.v1.PurgeMessagesRequest.filter:type_name -> queuebox.v1.MessageFilter
-	1,  // 27: queuebox.v1.AdminService.GetServerInfo:input_type -> queuebox.v1.GetServerInfoRequest
-	3,  // 28: queuebox.v1.AdminService.GetTransactionSql:input_type -> queuebox.v1.GetTransactionSqlRequest
-	8,  // 29: queuebox.v1.AdminService.CreateQueue:input_type -> queuebox.v1.CreateQueueRequest
-	10, // 30: queuebox.v1.AdminService.GetQueue:input_type -> queuebox.v1.GetQueueRequest
-	12, // 31: queuebox.v1.AdminService.ListQueues:input_type -> queuebox.v1.ListQueuesRequest
-	14, // 32: queuebox.v1.AdminService.UpdateQueue:input_type -> queuebox.v1.UpdateQueueRequest
-	16, // 33: queuebox.v1.AdminService.PauseQueue:input_type -> queuebox.v1.PauseQueueRequest
-	18, // 34: queuebox.v1.AdminService.ResumeQueue:input_type -> queuebox.v1.ResumeQueueRequest
-	20, // 35: queuebox.v1.AdminService.GetQueueStats:input_type -> queuebox.v1.GetQueueStatsRequest
-	22, // 36: queuebox.v1.AdminService.GetMessage:input_type -> queuebox.v1.GetMessageRequest
-	24, // 37: queuebox.v1.AdminService.ListMessages:input_type -> queuebox.v1.ListMessagesRequest
-	27, // 38: queuebox.v1.AdminService.ExplainMessage:input_type -> queuebox.v1.ExplainMessageRequest
-	29, // 39: queuebox.v1.AdminService.RevokeClaim:input_type -> queuebox.v1.RevokeClaimRequest
-	31, // 40: queuebox.v1.AdminService.RedriveMessages:input_type -> queuebox.v1.RedriveMessagesRequest
-	33, // 41: queuebox.v1.AdminService.PurgeMessages:input_type -> queuebox.v1.PurgeMessagesRequest
-	2,  // 42: queuebox.v1.AdminService.GetServerInfo:output_type -> queuebox.v1.GetServerInfoResponse
-	4,  // 43: queuebox.v1.AdminService.GetTransactionSql:output_type -> queuebox.v1.GetTransactionSqlResponse
-	9,  // 44: queuebox.v1.AdminService.CreateQueue:output_type -> queuebox.v1.CreateQueueResponse
-	11, // 45: queuebox.v1.AdminService.GetQueue:output_type -> queuebox.v1.GetQueueResponse
-	13, // 46: queuebox.v1.AdminService.ListQueues:output_type -> queuebox.v1.ListQueuesResponse
-	15, // 47: queuebox.v1.AdminService.UpdateQueue:output_type -> queuebox.v1.UpdateQueueResponse
-	17, // 48: queuebox.v1.AdminService.PauseQueue:output_type -> queuebox.v1.PauseQueueResponse
-	19, // 49: queuebox.v1.AdminService.ResumeQueue:output_type -> queuebox.v1.ResumeQueueResponse
-	21, // 50: queuebox.v1.AdminService.GetQueueStats:output_type -> queuebox.v1.GetQueueStatsResponse
-	23, // 51: queuebox.v1.AdminService.GetMessage:output_type -> queuebox.v1.GetMessageResponse
-	26, // 52: queuebox.v1.AdminService.ListMessages:output_type -> queuebox.v1.ListMessagesResponse
-	28, // 53: queuebox.v1.AdminService.ExplainMessage:output_type -> queuebox.v1.ExplainMessageResponse
-	30, // 54: queuebox.v1.AdminService.RevokeClaim:output_type -> queuebox.v1.RevokeClaimResponse
-	32, // 55: queuebox.v1.AdminService.RedriveMessages:output_type -> queuebox.v1.RedriveMessagesResponse
-	34, // 56: queuebox.v1.AdminService.PurgeMessages:output_type -> queuebox.v1.PurgeMessagesResponse
-	42, // [42:57] is the sub-list for method output_type
-	27, // [27:42] is the sub-list for method input_type
-	27, // [27:27] is the sub-list for extension type_name
-	27, // [27:27] is the sub-list for extension extendee
-	0,  // [0:27] is the sub-list for field type_name
+	7,  // 14: queuebox.v1.DeleteQueueResponse.queue:type_name -> queuebox.v1.Queue
+	37, // 15: queuebox.v1.GetQueueStatsResponse.server_time:type_name -> google.protobuf.Timestamp
+	37, // 16: queuebox.v1.GetQueueStatsResponse.as_of_time:type_name -> google.protobuf.Timestamp
+	39, // 17: queuebox.v1.GetMessageResponse.message:type_name -> queuebox.v1.Message
+	27, // 18: queuebox.v1.ListMessagesRequest.filter:type_name -> queuebox.v1.MessageFilter
+	40, // 19: queuebox.v1.MessageFilter.states:type_name -> queuebox.v1.MessageState
+	41, // 20: queuebox.v1.MessageFilter.dead_reasons:type_name -> queuebox.v1.DeadReason
+	37, // 21: queuebox.v1.MessageFilter.min_create_time:type_name -> google.protobuf.Timestamp
+	37, // 22: queuebox.v1.MessageFilter.max_create_time:type_name -> google.protobuf.Timestamp
+	39, // 23: queuebox.v1.ListMessagesResponse.messages:type_name -> queuebox.v1.Message
+	37, // 24: queuebox.v1.ExplainMessageResponse.earliest_claim_time:type_name -> google.protobuf.Timestamp
+	39, // 25: queuebox.v1.RevokeClaimResponse.message:type_name -> queuebox.v1.Message
+	27, // 26: queuebox.v1.RedriveMessagesRequest.filter:type_name -> queuebox.v1.MessageFilter
+	27, // 27: queuebox.v1.PurgeMessagesRequest.filter:type_name -> queuebox.v1.MessageFilter
+	1,  // 28: queuebox.v1.AdminService.GetServerInfo:input_type -> queuebox.v1.GetServerInfoRequest
+	3,  // 29: queuebox.v1.AdminService.GetTransactionSql:input_type -> queuebox.v1.GetTransactionSqlRequest
+	8,  // 30: queuebox.v1.AdminService.CreateQueue:input_type -> queuebox.v1.CreateQueueRequest
+	10, // 31: queuebox.v1.AdminService.GetQueue:input_type -> queuebox.v1.GetQueueRequest
+	12, // 32: queuebox.v1.AdminService.ListQueues:input_type -> queuebox.v1.ListQueuesRequest
+	14, // 33: queuebox.v1.AdminService.UpdateQueue:input_type -> queuebox.v1.UpdateQueueRequest
+	16, // 34: queuebox.v1.AdminService.PauseQueue:input_type -> queuebox.v1.PauseQueueRequest
+	18, // 35: queuebox.v1.AdminService.ResumeQueue:input_type -> queuebox.v1.ResumeQueueRequest
+	20, // 36: queuebox.v1.AdminService.DeleteQueue:input_type -> queuebox.v1.DeleteQueueRequest
+	22, // 37: queuebox.v1.AdminService.GetQueueStats:input_type -> queuebox.v1.GetQueueStatsRequest
+	24, // 38: queuebox.v1.AdminService.GetMessage:input_type -> queuebox.v1.GetMessageRequest
+	26, // 39: queuebox.v1.AdminService.ListMessages:input_type -> queuebox.v1.ListMessagesRequest
+	29, // 40: queuebox.v1.AdminService.ExplainMessage:input_type -> queuebox.v1.ExplainMessageRequest
+	31, // 41: queuebox.v1.AdminService.RevokeClaim:input_type -> queuebox.v1.RevokeClaimRequest
+	33, // 42: queuebox.v1.AdminService.RedriveMessages:input_type -> queuebox.v1.RedriveMessagesRequest
+	35, // 43: queuebox.v1.AdminService.PurgeMessages:input_type -> queuebox.v1.PurgeMessagesRequest
+	2,  // 44: queuebox.v1.AdminService.GetServerInfo:output_type -> queuebox.v1.GetServerInfoResponse
+	4,  // 45: queuebox.v1.AdminService.GetTransactionSql:output_type -> queuebox.v1.GetTransactionSqlResponse
+	9,  // 46: queuebox.v1.AdminService.CreateQueue:output_type -> queuebox.v1.CreateQueueResponse
+	11, // 47: queuebox.v1.AdminService.GetQueue:output_type -> queuebox.v1.GetQueueResponse
+	13, // 48: queuebox.v1.AdminService.ListQueues:output_type -> queuebox.v1.ListQueuesResponse
+	15, // 49: queuebox.v1.AdminService.UpdateQueue:output_type -> queuebox.v1.UpdateQueueResponse
+	17, // 50: queuebox.v1.AdminService.PauseQueue:output_type -> queuebox.v1.PauseQueueResponse
+	19, // 51: queuebox.v1.AdminService.ResumeQueue:output_type -> queuebox.v1.ResumeQueueResponse
+	21, // 52: queuebox.v1.AdminService.DeleteQueue:output_type -> queuebox.v1.DeleteQueueResponse
+	23, // 53: queuebox.v1.AdminService.GetQueueStats:output_type -> queuebox.v1.GetQueueStatsResponse
+	25, // 54: queuebox.v1.AdminService.GetMessage:output_type -> queuebox.v1.GetMessageResponse
+	28, // 55: queuebox.v1.AdminService.ListMessages:output_type -> queuebox.v1.ListMessagesResponse
+	30, // 56: queuebox.v1.AdminService.ExplainMessage:output_type -> queuebox.v1.ExplainMessageResponse
+	32, // 57: queuebox.v1.AdminService.RevokeClaim:output_type -> queuebox.v1.RevokeClaimResponse
+	34, // 58: queuebox.v1.AdminService.RedriveMessages:output_type -> queuebox.v1.RedriveMessagesResponse
+	36, // 59: queuebox.v1.AdminService.PurgeMessages:output_type -> queuebox.v1.PurgeMessagesResponse
+	44, // [44:60] is the sub-list for method output_type
+	28, // [28:44] is the sub-list for method input_type
+	28, // [28:28] is the sub-list for extension type_name
+	28, // [28:28] is the sub-list for extension extendee
+	0,  // [0:28] is the sub-list for field type_name
 }
 
 func init() { file_queuebox_v1_admin_service_proto_init() }
@@ -2619,7 +2731,7 @@ func file_queuebox_v1_admin_service_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_queuebox_v1_admin_service_proto_rawDesc), len(file_queuebox_v1_admin_service_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   34,
+			NumMessages:   36,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

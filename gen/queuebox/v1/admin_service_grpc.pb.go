@@ -27,6 +27,7 @@ const (
 	AdminService_UpdateQueue_FullMethodName       = "/queuebox.v1.AdminService/UpdateQueue"
 	AdminService_PauseQueue_FullMethodName        = "/queuebox.v1.AdminService/PauseQueue"
 	AdminService_ResumeQueue_FullMethodName       = "/queuebox.v1.AdminService/ResumeQueue"
+	AdminService_DeleteQueue_FullMethodName       = "/queuebox.v1.AdminService/DeleteQueue"
 	AdminService_GetQueueStats_FullMethodName     = "/queuebox.v1.AdminService/GetQueueStats"
 	AdminService_GetMessage_FullMethodName        = "/queuebox.v1.AdminService/GetMessage"
 	AdminService_ListMessages_FullMethodName      = "/queuebox.v1.AdminService/ListMessages"
@@ -59,6 +60,10 @@ type AdminServiceClient interface {
 	PauseQueue(ctx context.Context, in *PauseQueueRequest, opts ...grpc.CallOption) (*PauseQueueResponse, error)
 	// ResumeQueue allows claims again and wakes waiting workers.
 	ResumeQueue(ctx context.Context, in *ResumeQueueRequest, opts ...grpc.CallOption) (*ResumeQueueResponse, error)
+	// DeleteQueue permanently deletes a queue with its settings, messages and idempotency keys. It
+	// fails with QUEUE_NOT_EMPTY if a message is unfinished or dead, unless force is set. The name can
+	// be used again at once. If automatic creation is enabled, the next enqueue creates a new queue.
+	DeleteQueue(ctx context.Context, in *DeleteQueueRequest, opts ...grpc.CallOption) (*DeleteQueueResponse, error)
 	// GetQueueStats returns message counts by state and the age of the oldest ready message.
 	GetQueueStats(ctx context.Context, in *GetQueueStatsRequest, opts ...grpc.CallOption) (*GetQueueStatsResponse, error)
 	// GetMessage returns a message without claiming it.
@@ -165,6 +170,16 @@ func (c *adminServiceClient) ResumeQueue(ctx context.Context, in *ResumeQueueReq
 	return out, nil
 }
 
+func (c *adminServiceClient) DeleteQueue(ctx context.Context, in *DeleteQueueRequest, opts ...grpc.CallOption) (*DeleteQueueResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(DeleteQueueResponse)
+	err := c.cc.Invoke(ctx, AdminService_DeleteQueue_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *adminServiceClient) GetQueueStats(ctx context.Context, in *GetQueueStatsRequest, opts ...grpc.CallOption) (*GetQueueStatsResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(GetQueueStatsResponse)
@@ -258,6 +273,10 @@ type AdminServiceServer interface {
 	PauseQueue(context.Context, *PauseQueueRequest) (*PauseQueueResponse, error)
 	// ResumeQueue allows claims again and wakes waiting workers.
 	ResumeQueue(context.Context, *ResumeQueueRequest) (*ResumeQueueResponse, error)
+	// DeleteQueue permanently deletes a queue with its settings, messages and idempotency keys. It
+	// fails with QUEUE_NOT_EMPTY if a message is unfinished or dead, unless force is set. The name can
+	// be used again at once. If automatic creation is enabled, the next enqueue creates a new queue.
+	DeleteQueue(context.Context, *DeleteQueueRequest) (*DeleteQueueResponse, error)
 	// GetQueueStats returns message counts by state and the age of the oldest ready message.
 	GetQueueStats(context.Context, *GetQueueStatsRequest) (*GetQueueStatsResponse, error)
 	// GetMessage returns a message without claiming it.
@@ -307,6 +326,9 @@ func (UnimplementedAdminServiceServer) PauseQueue(context.Context, *PauseQueueRe
 }
 func (UnimplementedAdminServiceServer) ResumeQueue(context.Context, *ResumeQueueRequest) (*ResumeQueueResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ResumeQueue not implemented")
+}
+func (UnimplementedAdminServiceServer) DeleteQueue(context.Context, *DeleteQueueRequest) (*DeleteQueueResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method DeleteQueue not implemented")
 }
 func (UnimplementedAdminServiceServer) GetQueueStats(context.Context, *GetQueueStatsRequest) (*GetQueueStatsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method GetQueueStats not implemented")
@@ -494,6 +516,24 @@ func _AdminService_ResumeQueue_Handler(srv interface{}, ctx context.Context, dec
 	return interceptor(ctx, in, info, handler)
 }
 
+func _AdminService_DeleteQueue_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(DeleteQueueRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServiceServer).DeleteQueue(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: AdminService_DeleteQueue_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServiceServer).DeleteQueue(ctx, req.(*DeleteQueueRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _AdminService_GetQueueStats_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(GetQueueStatsRequest)
 	if err := dec(in); err != nil {
@@ -658,6 +698,10 @@ var AdminService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "ResumeQueue",
 			Handler:    _AdminService_ResumeQueue_Handler,
+		},
+		{
+			MethodName: "DeleteQueue",
+			Handler:    _AdminService_DeleteQueue_Handler,
 		},
 		{
 			MethodName: "GetQueueStats",

@@ -207,6 +207,8 @@ const (
 	ErrorReason_ERROR_REASON_MESSAGE_STATE ErrorReason = 20
 	// RESOURCE_EXHAUSTED. The server has reached its limit on the number of queues.
 	ErrorReason_ERROR_REASON_QUEUE_LIMIT ErrorReason = 21
+	// DeleteQueue found unfinished or dead messages, and force was not set.
+	ErrorReason_ERROR_REASON_QUEUE_NOT_EMPTY ErrorReason = 22
 )
 
 // Enum value maps for ErrorReason.
@@ -234,6 +236,7 @@ var (
 		19: "ERROR_REASON_ETAG_MISMATCH",
 		20: "ERROR_REASON_MESSAGE_STATE",
 		21: "ERROR_REASON_QUEUE_LIMIT",
+		22: "ERROR_REASON_QUEUE_NOT_EMPTY",
 	}
 	ErrorReason_value = map[string]int32{
 		"ERROR_REASON_UNSPECIFIED":            0,
@@ -258,6 +261,7 @@ var (
 		"ERROR_REASON_ETAG_MISMATCH":          19,
 		"ERROR_REASON_MESSAGE_STATE":          20,
 		"ERROR_REASON_QUEUE_LIMIT":            21,
+		"ERROR_REASON_QUEUE_NOT_EMPTY":        22,
 	}
 )
 
@@ -650,7 +654,7 @@ const file_queuebox_v1_message_proto_rawDesc = "" +
 	"\x1eDEAD_REASON_ATTEMPTS_EXHAUSTED\x10\x02\x12\x1d\n" +
 	"\x19DEAD_REASON_LEASE_EXPIRED\x10\x03\x12\x17\n" +
 	"\x13DEAD_REASON_EXPIRED\x10\x04\x12&\n" +
-	"\"DEAD_REASON_IDEMPOTENCY_KEY_REUSED\x10\x05*\xe4\x05\n" +
+	"\"DEAD_REASON_IDEMPOTENCY_KEY_REUSED\x10\x05*\x86\x06\n" +
 	"\vErrorReason\x12\x1c\n" +
 	"\x18ERROR_REASON_UNSPECIFIED\x10\x00\x12\x1b\n" +
 	"\x17ERROR_REASON_CLAIM_LOST\x10\x01\x12\x1e\n" +
@@ -674,7 +678,8 @@ const file_queuebox_v1_message_proto_rawDesc = "" +
 	"\x19ERROR_REASON_QUEUE_EXISTS\x10\x12\x12\x1e\n" +
 	"\x1aERROR_REASON_ETAG_MISMATCH\x10\x13\x12\x1e\n" +
 	"\x1aERROR_REASON_MESSAGE_STATE\x10\x14\x12\x1c\n" +
-	"\x18ERROR_REASON_QUEUE_LIMIT\x10\x15B9Z7github.com/queuebox/queuebox/gen/queuebox/v1;queueboxv1b\x06proto3"
+	"\x18ERROR_REASON_QUEUE_LIMIT\x10\x15\x12 \n" +
+	"\x1cERROR_REASON_QUEUE_NOT_EMPTY\x10\x16B9Z7github.com/queuebox/queuebox/gen/queuebox/v1;queueboxv1b\x06proto3"
 
 var (
 	file_queuebox_v1_message_proto_rawDescOnce sync.Once

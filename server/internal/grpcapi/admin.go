@@ -49,6 +49,14 @@ func (s *adminService) PauseQueue(ctx context.Context, req *queueboxv1.PauseQueu
 	return &queueboxv1.PauseQueueResponse{Queue: toQueue(q)}, nil
 }
 
+func (s *adminService) DeleteQueue(ctx context.Context, req *queueboxv1.DeleteQueueRequest) (*queueboxv1.DeleteQueueResponse, error) {
+	q, err := s.broker.DeleteQueue(ctx, s.caller(ctx), req.GetQueue(), req.GetForce())
+	if err != nil {
+		return nil, err
+	}
+	return &queueboxv1.DeleteQueueResponse{Queue: toQueue(q)}, nil
+}
+
 func (s *adminService) ResumeQueue(ctx context.Context, req *queueboxv1.ResumeQueueRequest) (*queueboxv1.ResumeQueueResponse, error) {
 	q, err := s.broker.SetPaused(ctx, s.caller(ctx), req.GetQueue(), false)
 	if err != nil {

@@ -22,7 +22,7 @@ const errorDomain = "queuebox.dev"
 // codeOf maps a reason to its gRPC code. A test compares it with docs/reference/errors.md.
 func codeOf(r broker.Reason) codes.Code {
 	switch r {
-	case broker.ReasonClaimLost, broker.ReasonClaimSettled, broker.ReasonClaimIDReused, broker.ReasonMessageState:
+	case broker.ReasonClaimLost, broker.ReasonClaimSettled, broker.ReasonClaimIDReused, broker.ReasonMessageState, broker.ReasonQueueNotEmpty:
 		return codes.FailedPrecondition
 	case broker.ReasonMessageNotFound, broker.ReasonQueueNotFound:
 		return codes.NotFound

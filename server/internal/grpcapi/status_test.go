@@ -65,6 +65,7 @@ func TestStorageErrorsAreMapped(t *testing.T) {
 		{storage.ErrOutcomeUnknown, codes.Unavailable, "STORAGE_UNAVAILABLE", map[string]string{"outcome": "unknown"}},
 		{storage.ErrSchema, codes.Unavailable, "STORAGE_UNAVAILABLE", nil},
 		{storage.ErrQueueNotFound, codes.NotFound, "QUEUE_NOT_FOUND", nil},
+		{storage.ErrQueueNotEmpty, codes.FailedPrecondition, "QUEUE_NOT_EMPTY", nil},
 		{storage.ErrQueueExists, codes.AlreadyExists, "QUEUE_EXISTS", nil},
 		{storage.ErrQueueLimit, codes.ResourceExhausted, "QUEUE_LIMIT", nil},
 		{storage.ErrVersionMismatch, codes.Aborted, "ETAG_MISMATCH", nil},

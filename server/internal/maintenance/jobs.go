@@ -43,6 +43,7 @@ func (r *Runner) jobs() []job {
 		{name: "backend", timeout: backendTimeout, step: r.maintainBackend},
 		{name: "ingest", timeout: timeout, step: r.polled(r.ingest), wake: r.wakeIngest},
 		{name: "finish", timeout: timeout, step: r.polled(r.finish), wake: r.wakeFinish},
+		{name: "deleted_queues", timeout: timeout, step: r.paged(time.Minute, 6, r.clearDeleted), wake: r.wakeDeleted},
 	}
 }
 
@@ -187,6 +188,15 @@ func (r *Runner) retain() step {
 
 func (r *Runner) maintainBackend(ctx context.Context, _ bool) (time.Duration, error) {
 	return r.jitter(backendInterval, 6), r.cfg.Store.Maintain(ctx)
+}
+
+// clearDeleted removes one batch of the rows of deleted queues. After the last batch, it frees the
+// queues' memory.
+func (r *Runner) clearDeleted(ctx context.Context) (bool, error) {
+	if more, err := r.cfg.Store.ClearDeleted(ctx, pageSize); more || err != nil {
+		return more, err
+	}
+	return false, r.cfg.Prune(ctx)
 }
 
 // ingest turns rows that client transactions enqueued into messages (E12).

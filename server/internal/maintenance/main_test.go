@@ -20,6 +20,7 @@ func newRunner(s Store, w Waker, jitter float64) *Runner {
 	return New(Config{
 		Store: s, Waker: w, Keyed: &KeyedQueues{}, Leases: lease.New(lease.Config{Now: time.Now}),
 		StatementTimeout: statementTimeout, Logger: slog.New(slog.DiscardHandler), Now: time.Now,
+		Prune:      func(context.Context) error { return nil },
 		LargeQueue: func(context.Context, int64) {},
 		Jitter:     func() float64 { return jitter },
 	})
@@ -39,6 +40,8 @@ func (w *recordingWaker) Announce(id int64, _ time.Time) {
 
 // idleStore has no work for any job.
 type idleStore struct{ Store }
+
+func (idleStore) ClearDeleted(context.Context, int) (bool, error) { return false, nil }
 
 func (idleStore) Maintain(context.Context) error { return nil }
 

@@ -53,6 +53,8 @@ type Config struct {
 	Finished func(storage.Ref, storage.Outcome)
 	// LargeQueue is called during a sweep for queues that have many unfinished messages.
 	LargeQueue func(ctx context.Context, queueID int64)
+	// Prune frees the memory that the replica holds for queues that no longer exist.
+	Prune func(context.Context) error
 
 	StatementTimeout time.Duration
 	Logger           *slog.Logger
@@ -65,6 +67,7 @@ type Config struct {
 type Runner struct {
 	cfg                    Config
 	wakeIngest, wakeFinish chan struct{}
+	wakeDeleted            chan struct{}
 	// failing records by job name whether the last call failed, so that an outage is logged once.
 	failing sync.Map
 
@@ -78,7 +81,7 @@ func New(cfg Config) *Runner {
 		return prometheus.NewCounterVec(prometheus.CounterOpts{Name: name, Help: help}, labels)
 	}
 	r := &Runner{
-		cfg: cfg, wakeIngest: make(chan struct{}, 1), wakeFinish: make(chan struct{}, 1),
+		cfg: cfg, wakeIngest: make(chan struct{}, 1), wakeFinish: make(chan struct{}, 1), wakeDeleted: make(chan struct{}, 1),
 		failures: counter("queuebox_maintenance_failures_total", "Failed maintenance calls, by job.", "job_name"),
 		swept:    counter("queuebox_swept_total", "Messages ended by the sweeper, by outcome.", "outcome"),
 		ingested: counter("queuebox_client_tx_ingested_total", "Messages ingested from client transactions, by result.", "result"),
@@ -105,6 +108,14 @@ func (r *Runner) WakeClientTx() {
 		case c <- struct{}{}:
 		default:
 		}
+	}
+}
+
+// WakeDeleted reports that a queue was deleted. It does not block.
+func (r *Runner) WakeDeleted() {
+	select {
+	case r.wakeDeleted <- struct{}{}:
+	default:
 	}
 }
 

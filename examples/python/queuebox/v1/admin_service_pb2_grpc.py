@@ -55,6 +55,11 @@ class AdminServiceStub(object):
                 request_serializer=queuebox_dot_v1_dot_admin__service__pb2.ResumeQueueRequest.SerializeToString,
                 response_deserializer=queuebox_dot_v1_dot_admin__service__pb2.ResumeQueueResponse.FromString,
                 )
+        self.DeleteQueue = channel.unary_unary(
+                '/queuebox.v1.AdminService/DeleteQueue',
+                request_serializer=queuebox_dot_v1_dot_admin__service__pb2.DeleteQueueRequest.SerializeToString,
+                response_deserializer=queuebox_dot_v1_dot_admin__service__pb2.DeleteQueueResponse.FromString,
+                )
         self.GetQueueStats = channel.unary_unary(
                 '/queuebox.v1.AdminService/GetQueueStats',
                 request_serializer=queuebox_dot_v1_dot_admin__service__pb2.GetQueueStatsRequest.SerializeToString,
@@ -153,6 +158,15 @@ class AdminServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def DeleteQueue(self, request, context):
+        """DeleteQueue permanently deletes a queue with its settings, messages and idempotency keys. It
+        fails with QUEUE_NOT_EMPTY if a message is unfinished or dead, unless force is set. The name can
+        be used again at once. If automatic creation is enabled, the next enqueue creates a new queue.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def GetQueueStats(self, request, context):
         """GetQueueStats returns message counts by state and the age of the oldest ready message.
         """
@@ -246,6 +260,11 @@ def add_AdminServiceServicer_to_server(servicer, server):
                     servicer.ResumeQueue,
                     request_deserializer=queuebox_dot_v1_dot_admin__service__pb2.ResumeQueueRequest.FromString,
                     response_serializer=queuebox_dot_v1_dot_admin__service__pb2.ResumeQueueResponse.SerializeToString,
+            ),
+            'DeleteQueue': grpc.unary_unary_rpc_method_handler(
+                    servicer.DeleteQueue,
+                    request_deserializer=queuebox_dot_v1_dot_admin__service__pb2.DeleteQueueRequest.FromString,
+                    response_serializer=queuebox_dot_v1_dot_admin__service__pb2.DeleteQueueResponse.SerializeToString,
             ),
             'GetQueueStats': grpc.unary_unary_rpc_method_handler(
                     servicer.GetQueueStats,
@@ -426,6 +445,23 @@ class AdminService(object):
         return grpc.experimental.unary_unary(request, target, '/queuebox.v1.AdminService/ResumeQueue',
             queuebox_dot_v1_dot_admin__service__pb2.ResumeQueueRequest.SerializeToString,
             queuebox_dot_v1_dot_admin__service__pb2.ResumeQueueResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def DeleteQueue(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/queuebox.v1.AdminService/DeleteQueue',
+            queuebox_dot_v1_dot_admin__service__pb2.DeleteQueueRequest.SerializeToString,
+            queuebox_dot_v1_dot_admin__service__pb2.DeleteQueueResponse.FromString,
             options, channel_credentials,
             insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
 
