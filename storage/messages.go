@@ -434,7 +434,7 @@ type ListMessagesParams struct {
 	WorkerID      string
 	MinCreateTime time.Time // inclusive
 	MaxCreateTime time.Time // exclusive
-	Positions     []int64   // empty matches all
+	Refs          []Ref     // messages of this queue; empty matches all
 	Payload       bool
 	// Before resumes the listing. Set it to the previous call's [ListMessagesResult.Next], or to 0
 	// to start with the newest message.

@@ -5,10 +5,16 @@ import "time"
 // MaxQueueID is the largest queue id. Ids up to this value are exact as JSON numbers.
 const MaxQueueID int64 = 1<<53 - 1
 
-// Ref uniquely identifies a message by its queue and position.
+// Ref identifies a message. QueueID and Position locate its row. A restore or failover can lose a
+// message and assign its position again, so Created tells the two messages apart (I4).
+//
+// A backend MUST return the same Ref for a message in every result. It MUST treat a Ref with a
+// different Created as an unknown message, unless the request has a matching claim token.
 type Ref struct {
 	QueueID  int64
 	Position int64
+	// Created is the message's CreateTime in Unix microseconds. Pagination cursors leave it zero.
+	Created int64
 }
 
 // Token is the random 128-bit proof of a claim. It is a secret and MUST NOT appear in logs, errors

@@ -67,10 +67,10 @@ func restrict(p *storage.ListMessagesParams, q storage.Queue, refs []storage.Ref
 	p.QueueID = q.ID
 	for _, ref := range refs {
 		if contains(q, ref) {
-			p.Positions = append(p.Positions, ref.Position)
+			p.Refs = append(p.Refs, ref)
 		}
 	}
-	return len(refs) == 0 || len(p.Positions) > 0
+	return len(refs) == 0 || len(p.Refs) > 0
 }
 
 func filterable(s storage.State) bool { return s != storage.StateSettling && stateLabel(s) != "" }

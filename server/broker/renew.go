@@ -143,12 +143,11 @@ func (w *Worker) renewLeases(ctx context.Context, c Caller, items []storage.Rene
 
 // forgetLeases stops tracking leases that are known to have ended.
 func (e *env) forgetLeases(refs ...storage.Ref) {
-	positions := make([]int64, 0, len(refs))
+	start := 0
 	for i, ref := range refs {
-		positions = append(positions, ref.Position)
 		if i+1 == len(refs) || refs[i+1].QueueID != ref.QueueID {
-			e.dispatch.Settled(ref.QueueID, positions...)
-			positions = positions[:0]
+			e.dispatch.Settled(refs[start : i+1]...)
+			start = i + 1
 		}
 	}
 }

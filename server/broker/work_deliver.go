@@ -160,7 +160,7 @@ func (w *workSession) endLeasePage(ctx context.Context, held []lease.Held) error
 	queueID := held[0].Claim.Ref.QueueID
 	p := storage.ListMessagesParams{QueueID: queueID, States: []storage.State{storage.StateProcessing}, Limit: len(held)}
 	for _, h := range held {
-		p.Positions = append(p.Positions, h.Claim.Ref.Position)
+		p.Refs = append(p.Refs, h.Claim.Ref)
 	}
 	stored, err := w.worker.store.ListMessages(call, p)
 	if err != nil {

@@ -195,8 +195,8 @@ func TestClaim_OnTheWire(t *testing.T) {
 	require.NoError(t, err)
 	require.Len(t, res.Calls[0].Messages, 1)
 	require.Len(t, res.Calls[1].Messages, 1)
-	require.Equal(t, storage.Ref{QueueID: 7, Position: 20}, res.Calls[0].Messages[0].Message.Ref, "messages must be in claim order regardless of row order")
-	require.Equal(t, storage.Ref{QueueID: 7, Position: 22}, res.Calls[1].Messages[0].Message.Ref)
+	require.Equal(t, storage.Ref{QueueID: 7, Position: 20, Created: fakeNow.UnixMicro()}, res.Calls[0].Messages[0].Message.Ref, "messages must be in claim order regardless of row order")
+	require.Equal(t, storage.Ref{QueueID: 7, Position: 22, Created: fakeNow.UnixMicro()}, res.Calls[1].Messages[0].Message.Ref)
 	require.Equal(t, []string{declaredPoll, "begin", "sys.sp_getapplock", declaredLock, declaredLease, declaredTaken, "commit"}, x.drain())
 	leased := list(x.sent("claim_lease"), "list")
 	require.Equal(t, []any{10.0, 30e6, "me"}, []any{leased[0][0], leased[0][2], leased[0][3]})
@@ -293,7 +293,7 @@ func TestEnqueue_OnTheWire(t *testing.T) {
 	}})
 	require.NoError(t, err)
 	for i, position := range []int64{20, 22, 24} {
-		require.Equal(t, storage.Ref{QueueID: 7, Position: position}, res.Items[i].Ref)
+		require.Equal(t, storage.Ref{QueueID: 7, Position: position, Created: fakeNow.UnixMicro()}, res.Items[i].Ref)
 	}
 	require.Equal(t, []string{
 		"enqueue_queues: @list nvarchar(max)", "message_insert: @payloads varbinary(max), @list nvarchar(max)",
@@ -343,7 +343,7 @@ func TestEnqueue_AutocommitErrors(t *testing.T) {
 			require.ErrorIs(t, err, c.want)
 			if c.want == nil {
 				require.NoError(t, err)
-				require.Equal(t, storage.Ref{QueueID: 7, Position: 24}, res.Items[0].Ref)
+				require.Equal(t, storage.Ref{QueueID: 7, Position: 24, Created: fakeNow.UnixMicro()}, res.Items[0].Ref)
 			}
 			x.drain() // takes the mutex, which makes reading tries safe
 			require.Equal(t, c.tries, tries)
@@ -374,7 +374,7 @@ func TestEnqueue_WithKeysOnTheWire(t *testing.T) {
 		{QueueID: 7, Payload: []byte("one"), OrderingKey: "k ", IdempotencyKey: "ä ", ContentHash: [32]byte{1}},
 	}})
 	require.NoError(t, err)
-	require.Equal(t, storage.Ref{QueueID: 7, Position: 21}, res.Items[0].Ref)
+	require.Equal(t, storage.Ref{QueueID: 7, Position: 21, Created: fakeNow.UnixMicro()}, res.Items[0].Ref)
 	require.Equal(t, []string{
 		"begin", "key_ids" + declaredList, "key_add" + declaredList, "key_ids" + declaredList, "key_lock" + declaredList,
 		"idempotency_try_lock" + declaredList, "enqueue_queues" + declaredList, "enqueue_keys" + declaredList,

@@ -316,7 +316,7 @@ func safeDirtyRead(f file, n *ast.NamedTableReference, l dbSchema) bool {
 var dirtyReadable = map[string][]string{
 	"queue":        nil,
 	"ordering_key": {"key_id", "queue_id", "name"},
-	"message":      {"id", "queue_id", "key_id"},
+	"message":      {"id", "create_time", "queue_id", "key_id"},
 }
 
 // whereOnWrites requires a WHERE or inner join condition on every UPDATE and DELETE.

@@ -18,14 +18,10 @@ func (s *Store) Cancel(ctx context.Context, p storage.CancelParams) (storage.Can
 	out := storage.CancelResult{Ref: p.Ref}
 	notFound := fmt.Errorf("postgres: cancel: %w", storage.ErrMessageNotFound)
 	if p.Ref == (storage.Ref{}) {
-		position, err := s.positionOfKey(ctx, p.QueueID, p.IdempotencyKey)
-		if err != nil {
+		var err error
+		if out.Ref, err = s.refByIdempotencyKey(ctx, p.QueueID, p.IdempotencyKey); err != nil {
 			return storage.CancelResult{}, err
 		}
-		if position == nil {
-			return storage.CancelResult{}, notFound
-		}
-		out.Ref = storage.Ref{QueueID: p.QueueID, Position: *position}
 	}
 	if out.Ref.QueueID != p.QueueID {
 		return storage.CancelResult{}, notFound
@@ -35,7 +31,7 @@ func (s *Store) Cancel(ctx context.Context, p storage.CancelParams) (storage.Can
 		ready       []int64
 	)
 	steps := []step{
-		{sql: s.sql.cancel, args: []any{out.Ref.QueueID, out.Ref.Position}, scan: scanEach(
+		{sql: s.sql.cancel, args: []any{out.Ref.QueueID, out.Ref.Position, time.UnixMicro(out.Ref.Created)}, scan: scanEach(
 			func() { live = nil },
 			func(r pgx.Rows) error {
 				var now time.Time
@@ -54,7 +50,9 @@ func (s *Store) Cancel(ctx context.Context, p storage.CancelParams) (storage.Can
 			func() { other = nil },
 			func(r pgx.Rows) error {
 				m, err := scanMessage(r)
-				other = &m.State
+				if m.Ref == out.Ref {
+					other = &m.State
+				}
 				return err
 			},
 		)},
@@ -81,14 +79,17 @@ func (s *Store) Cancel(ctx context.Context, p storage.CancelParams) (storage.Can
 	return out, nil
 }
 
-// positionOfKey returns the position of the message with an idempotency key, or nil if none has it.
-func (s *Store) positionOfKey(ctx context.Context, queueID int64, key string) (position *int64, err error) {
-	if key == "" {
-		return nil, nil //nolint:nilnil // An empty key matches no message.
-	}
-	err = s.read(ctx, "cancel: key", step{sql: s.sql.keyPosition, args: []any{queueID, key}, scan: scanEach(
-		func() { position = nil },
-		func(r pgx.Rows) error { return r.Scan(&position) },
+// refByIdempotencyKey returns the message with an idempotency key, or the zero Ref if none has it.
+func (s *Store) refByIdempotencyKey(ctx context.Context, queueID int64, key string) (ref storage.Ref, err error) {
+	err = s.read(ctx, "cancel: key", step{sql: s.sql.enqueueKeysRead, args: []any{[]int64{queueID}, []string{key}}, scan: scanEach(
+		func() { ref = storage.Ref{} },
+		func(r pgx.Rows) error {
+			row := rawRow(r)
+			if !row.null(5) {
+				ref = storage.Ref{QueueID: queueID, Position: row.int(2), Created: row.time(5).UnixMicro()}
+			}
+			return row.err
+		},
 	)})
-	return position, err
+	return ref, err
 }

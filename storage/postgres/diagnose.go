@@ -17,7 +17,8 @@ func (s claimDriver) ClaimFacts(ctx context.Context, claims []storage.HeldClaim)
 	var now time.Time
 	err := s.read(ctx, "diagnose claims", step{sql: s.sql.diagnose, args: claimArgs(claims), scan: scanEach(nil, func(r pgx.Rows) error {
 		row := rawRow(r)
-		now, out[row.int(1)-1] = row.time(0), scanFacts(&row)
+		i := row.int(1) - 1
+		now, out[i] = row.time(0), scanFacts(&row, claims[i].Ref)
 		return row.err
 	})})
 	return out, now, err
@@ -25,8 +26,9 @@ func (s claimDriver) ClaimFacts(ctx context.Context, claims []storage.HeldClaim)
 
 // scanFacts decodes a row of diagnose.sql. A message is in at most one of the message, completed
 // and dead tables.
-func scanFacts(r *row) core.Facts {
+func scanFacts(r *row, ref storage.Ref) core.Facts {
 	const live, history, completed, dead = 2, 10, 16, 19 // index of the first column from each table
+	const createTime = 24
 	f := core.Facts{Found: true, OtherTokens: r.int(history+5) > 0, History: core.Record{
 		Action: storage.Action(r.int(history)), Outcome: storage.Outcome(r.int(history + 1)),
 		DeadReason: storage.DeadReason(r.int(history + 2)), SettleTime: r.time(history + 3), AvailableTime: r.time(history + 4),
@@ -56,6 +58,9 @@ func scanFacts(r *row) core.Facts {
 		}
 	default:
 		f.Found = false
+	}
+	if f.Found && !f.SameMessage(ref, r.time(createTime)) {
+		return core.Facts{}
 	}
 	return f
 }

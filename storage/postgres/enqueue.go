@@ -184,7 +184,7 @@ func (s *Store) Enqueue(ctx context.Context, p storage.EnqueueParams) (storage.E
 	case len(keys) > 0:
 		steps = s.lockOrCreateKeys(keys, p.LockWait)
 		which, behind := keys.indexes(p.Messages)
-		insert.sql, insert.args = s.sql.enqueueOrdered, append(c.sparseArgs(), which, omitZeros(behind), []int64{}, []string{})
+		insert.sql, insert.args = s.sql.enqueueOrdered, append(c.sparseArgs(), which, omitZeros(behind), []int64{}, []string{}, (*time.Time)(nil))
 	case len(p.Messages) == 1:
 		insert.sql, insert.args = s.sql.enqueueOne, c.singleArgs()
 	default:
@@ -205,7 +205,7 @@ func (s *Store) Enqueue(ctx context.Context, p storage.EnqueueParams) (storage.E
 	for i, row := range rows {
 		out.Items[i] = storage.Enqueued{
 			Status:    storage.EnqueueInserted,
-			Ref:       storage.Ref{QueueID: p.Messages[i].QueueID, Position: row.position},
+			Ref:       storage.Ref{QueueID: p.Messages[i].QueueID, Position: row.position, Created: row.created.UnixMicro()},
 			State:     storage.StatePending,
 			ReadyTime: row.ready.UTC(),
 		}

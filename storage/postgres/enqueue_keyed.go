@@ -70,7 +70,7 @@ func (s *Store) enqueueKeyedOnce(ctx context.Context, messages []storage.NewMess
 	first = append(first, reserved.steps...)
 	first = append(first, step{sql: s.sql.now, scan: scanOne(func(r pgx.Rows) error { return r.Scan(&now) })})
 	err = s.transact(ctx, "enqueue", first, func() ([]step, bool) {
-		plan = planKeyed(messages, reserved)
+		plan = planKeyed(messages, reserved, now)
 		again = plan.again
 		if plan.again || plan.Reused || len(plan.New) == 0 {
 			return nil, false
@@ -90,7 +90,6 @@ func (s *Store) enqueueKeyedOnce(ctx context.Context, messages []storage.NewMess
 	ready := make(map[int64]time.Time, len(rows))
 	for _, row := range rows {
 		ready[row.position] = row.ready.UTC()
-		out.Now = row.created.UTC()
 	}
 	for _, i := range plan.New {
 		at, ok := ready[reserved.positions[i]]
@@ -148,6 +147,7 @@ func (s *Store) reserve(messages []storage.NewMessage, wait storage.LockWait, or
 				row := rawRow(r)
 				t.records[core.Key{QueueID: row.int(0), Name: row.text(1)}] = core.KeyOwner{
 					Position: row.int(2), Hash: row.bytes(3), State: storage.State(row.int(4)), Exists: !row.null(4),
+					Created: row.time(5).UnixMicro(),
 				}
 				return row.err
 			},
@@ -175,10 +175,10 @@ func (s *Store) insertKeyed(messages []storage.NewMessage, plan *keyedPlan, rese
 		named = append(named, reserved.keys[i])
 	}
 	c := columnsOf(insert)
-	put := step{sql: s.sql.enqueueKeyed, args: append(c.args(), at, named), scan: scanInserted(rows)}
+	put := step{sql: s.sql.enqueueKeyed, args: append(c.args(), at, named, plan.now), scan: scanInserted(rows)}
 	if len(ordering) > 0 {
 		which, behind := ordering.indexes(insert)
-		put.sql, put.args = s.sql.enqueueOrdered, append(c.sparseArgs(), which, omitZeros(behind), at, named)
+		put.sql, put.args = s.sql.enqueueOrdered, append(c.sparseArgs(), which, omitZeros(behind), at, named, plan.now)
 	}
 	return append(steps, s.blockQueueDeletion(c.queueID), put)
 }
@@ -187,6 +187,7 @@ func (s *Store) insertKeyed(messages []storage.NewMessage, plan *keyedPlan, rese
 // key with different content.
 type keyedPlan struct {
 	core.EnqueuePlan
+	now      time.Time // the create time of the new messages
 	again    bool
 	reassign struct {
 		ids       []int64
@@ -196,7 +197,8 @@ type keyedPlan struct {
 	}
 }
 
-func planKeyed(messages []storage.NewMessage, reserved *reservation) (p keyedPlan) {
+func planKeyed(messages []storage.NewMessage, reserved *reservation, now time.Time) (p keyedPlan) {
+	p.now = now
 	p.EnqueuePlan = core.PlanEnqueue(messages, func(i int, k core.Key) core.KeyOwner {
 		owner, found := reserved.records[k]
 		switch {
@@ -212,7 +214,7 @@ func planKeyed(messages []storage.NewMessage, reserved *reservation) (p keyedPla
 	})
 	if !p.Reused {
 		for _, i := range p.New {
-			p.Inserted(i, storage.Ref{QueueID: messages[i].QueueID, Position: reserved.positions[i]}, time.Time{})
+			p.Inserted(i, storage.Ref{QueueID: messages[i].QueueID, Position: reserved.positions[i], Created: now.UnixMicro()}, time.Time{})
 		}
 	}
 	return p

@@ -20,6 +20,7 @@ func (s *Store) Explain(ctx context.Context, ref storage.Ref) (storage.Explanati
 		paused, cancelRequested *bool
 		stage, state            *int16
 		head, blocked           *int64
+		headCreated             *time.Time
 		headState               *int16
 		ahead                   *int64
 		now                     time.Time
@@ -37,13 +38,13 @@ func (s *Store) Explain(ctx context.Context, ref storage.Ref) (storage.Explanati
 		)},
 		step{sql: s.sql.explain, args: []any{ref.QueueID, ref.Position}, scan: scanOne(func(r pgx.Rows) error {
 			return r.Scan(&now, &paused, &stage, &state, &cancelRequested, &head, &headState, &blocked, &ahead,
-				&limits.inFlight, &limits.perSecond, &limits.leased, &limits.rate, &limits.full)
+				&limits.inFlight, &limits.perSecond, &limits.leased, &limits.rate, &limits.full, &headCreated)
 		})},
 	)
 	if err != nil {
 		return storage.Explanation{}, err
 	}
-	if !found {
+	if !found || out.Message.Ref != ref {
 		return storage.Explanation{}, fmt.Errorf("postgres: explain: %w", storage.ErrMessageNotFound)
 	}
 	m := &out.Message
@@ -53,9 +54,9 @@ func (s *Store) Explain(ctx context.Context, ref storage.Ref) (storage.Explanati
 	out.Parked = stage != nil && *stage == 2
 	switch {
 	case head != nil:
-		out.Head, out.HeadState = storage.Ref{QueueID: ref.QueueID, Position: *head}, storage.State(*headState)
+		out.Head, out.HeadState = storage.Ref{QueueID: ref.QueueID, Position: *head, Created: headCreated.UnixMicro()}, storage.State(*headState)
 	case blocked != nil:
-		out.Head, out.HeadState = storage.Ref{QueueID: ref.QueueID, Position: *blocked}, storage.StateDead
+		out.Head, out.HeadState = storage.Ref{QueueID: ref.QueueID, Position: *blocked, Created: headCreated.UnixMicro()}, storage.StateDead
 	}
 	out.InFlightLimit, out.RateLimit = limits.reached(out.Now)
 	if ahead != nil {

@@ -114,13 +114,13 @@ func (s *Store) finishOnce(ctx context.Context, marks []mark, skipLocked bool, o
 			func() { finished, ready = finished[:0], ready[:0] },
 			func(r pgx.Rows) error {
 				var (
-					cleared  int64
-					queueID  *int64
-					position *int64
-					outcome  *int16
-					at       *time.Time
+					cleared     int64
+					queueID     *int64
+					position    *int64
+					outcome     *int16
+					created, at *time.Time
 				)
-				if err := r.Scan(&now, &cleared, &queueID, &position, &outcome, &at); err != nil {
+				if err := r.Scan(&now, &cleared, &queueID, &position, &created, &outcome, &at); err != nil {
 					return err
 				}
 				done = int(cleared)
@@ -128,7 +128,7 @@ func (s *Store) finishOnce(ctx context.Context, marks []mark, skipLocked bool, o
 					return nil
 				}
 				finished = append(finished, storage.FinishedMark{
-					Ref: storage.Ref{QueueID: *queueID, Position: *position}, Outcome: storage.Outcome(*outcome),
+					Ref: storage.Ref{QueueID: *queueID, Position: *position, Created: created.UnixMicro()}, Outcome: storage.Outcome(*outcome),
 				})
 				if at != nil {
 					ready = append(ready, storage.QueueReady{QueueID: *queueID, ReadyTime: at.UTC()})

@@ -43,15 +43,15 @@ func (s *Store) completeOnce(ctx context.Context, it *storage.Settlement, wait s
 		if out.Ready, again = nil, false; settled.Status != storage.ItemApplied {
 			return nil, false
 		}
-		plan = planKeyed(it.FollowUps, reserved)
+		plan = planKeyed(it.FollowUps, reserved, settled.SettleTime)
 		followUpQueues = core.AddFollowUps(settled, plan.Items)
 		if again = plan.again; again || plan.Reused {
 			return nil, false
 		}
 		steps := s.insertKeyed(it.FollowUps, &plan, reserved, ordering, &rows)
-		refs := make([]int64, 0, 2*len(settled.FollowUps))
+		refs := make([]int64, 0, 3*len(settled.FollowUps))
 		for _, ref := range settled.FollowUps {
-			refs = append(refs, ref.QueueID, ref.Position)
+			refs = append(refs, ref.QueueID, ref.Position, ref.Created)
 		}
 		steps = append(steps, step{
 			sql: s.sql.completeFollowUps, args: []any{it.Ref.QueueID, it.Ref.Position, refs},
@@ -89,12 +89,12 @@ func (s *Store) lockCompletion(ref storage.Ref, followUps namedKeys, wait storag
 	)
 }
 
-// fromFollowUps converts a completed message's follow_ups column, which holds alternating queue ids
-// and positions, to message references.
-func fromFollowUps(pairs []int64) []storage.Ref {
+// fromFollowUps decodes a completed message's follow_ups column, which holds the three fields of
+// each storage.Ref in turn.
+func fromFollowUps(values []int64) []storage.Ref {
 	var refs []storage.Ref
-	for i := 0; i+1 < len(pairs); i += 2 {
-		refs = append(refs, storage.Ref{QueueID: pairs[i], Position: pairs[i+1]})
+	for i := 0; i+2 < len(values); i += 3 {
+		refs = append(refs, storage.Ref{QueueID: values[i], Position: values[i+1], Created: values[i+2]})
 	}
 	return refs
 }

@@ -58,8 +58,8 @@ func (s *Store) checkPooler(ctx context.Context) ([]storage.Finding, error) {
 
 // Notify implements storage.Notifier. Each NOTIFY payload is a comma-separated list of entries.
 // "s<id in hex>" identifies the sender. "<queue id>" announces a queue and may be followed by
-// "@<ready time in Unix microseconds>". "c<queue id>:<position>" identifies a message whose claim
-// has changed.
+// "@<ready time in Unix microseconds>". "c<queue id>:<position>:<created>" identifies a message
+// whose claim has changed.
 func (s *Store) Notify(ctx context.Context, n storage.Notice) error {
 	if !s.caps.Notifications {
 		return nil
@@ -100,7 +100,7 @@ func payloads(n storage.Notice) []string {
 		add(entry)
 	}
 	for _, ref := range n.Claims {
-		add(fmt.Sprintf("c%d:%d", ref.QueueID, ref.Position))
+		add(fmt.Sprintf("c%d:%d:%d", ref.QueueID, ref.Position, ref.Created))
 	}
 	if b.Len() > 0 {
 		out = append(out, b.String())
@@ -118,11 +118,9 @@ func parseNotice(payload string) storage.Notice {
 			continue
 		}
 		if claim, ok := strings.CutPrefix(entry, "c"); ok {
-			queue, position, _ := strings.Cut(claim, ":")
-			id, err := strconv.ParseInt(queue, 10, 64)
-			at, err2 := strconv.ParseInt(position, 10, 64)
-			if err == nil && err2 == nil {
-				n.Claims = append(n.Claims, storage.Ref{QueueID: id, Position: at})
+			var ref storage.Ref
+			if _, err := fmt.Sscanf(claim, "%d:%d:%d", &ref.QueueID, &ref.Position, &ref.Created); err == nil {
+				n.Claims = append(n.Claims, ref)
 			}
 			continue
 		}

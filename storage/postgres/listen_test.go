@@ -92,7 +92,7 @@ func TestNotificationsReachOtherReplica(t *testing.T) {
 		require.Equal(t, ref, await(t, l.claims, "one of many"))
 	}
 	// Malformed entries are ignored.
-	d.exec(t, "SELECT pg_notify('queuebox', 'c,c1,c1:,c:1,c1:2:3,cx:1,c1:x')")
+	d.exec(t, "SELECT pg_notify('queuebox', 'c,c1,c1:,c:1,c1:2,cx:1,c1:x')")
 	d.exec(t, "SELECT pg_notify('queuebox', 'hello, 7, 7@, 7@x, @7')")
 	d.exec(t, "SELECT pg_notify('queuebox', 'h,h?,h0,hx,h12345678123456789,h-1')")
 	d.exec(t, "SELECT pg_notify('queuebox', '')")

@@ -63,7 +63,7 @@ func TestC18SweepPageReadsThePrimaryKey(t *testing.T) {
 	})
 	t.Logf("sweep: scanned 500 of 20000 rows, %d buffers", plan.buffers())
 	require.LessOrEqual(t, plan.buffers(), 700)
-	requireIndexPlan(t, "cancel", p.explain(t, "cancel", fmt.Sprint(q.ID), "5"))
+	requireIndexPlan(t, "cancel", p.explain(t, "cancel", fmt.Sprint(q.ID), "5", "now()"))
 }
 
 // The sweep skips a locked row, dead-letters the other messages in several statements and handles

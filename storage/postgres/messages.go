@@ -4,12 +4,14 @@ import (
 	"context"
 	"fmt"
 	"math"
+	"slices"
 	"time"
 
 	"github.com/jackc/pgx/v5"
 
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/internal/column"
+	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
 func scanMessage(r pgx.Rows) (storage.Message, error) {
@@ -32,6 +34,7 @@ func scanMessage(r pgx.Rows) (storage.Message, error) {
 	m.IdempotencyKey, m.OrderingKey, m.LastError, m.ReasonCode, m.WorkerID = text(key), text(ordering), text(lastError), text(reason), text(w)
 	m.PayloadBytes, m.State, m.DeadReason = int64(bytes), storage.State(state), storage.DeadReason(dead)
 	m.CreateTime, m.ReadyTime, m.ExpireTime, m.LeaseEnd, m.FinishTime = utc(create), utc(ready), utc(expire), utc(lease), utc(finish)
+	m.Ref.Created = m.CreateTime.UnixMicro()
 	m.Attributes, m.Metadata, err = encoded.Decode()
 	return m, err
 }
@@ -53,7 +56,7 @@ func (s *Store) GetMessage(ctx context.Context, ref storage.Ref, payload bool) (
 	if err != nil {
 		return storage.Message{}, err
 	}
-	if !found {
+	if !found || out.Ref != ref {
 		return storage.Message{}, fmt.Errorf("postgres: get message: %w", storage.ErrMessageNotFound)
 	}
 	return out, nil
@@ -83,10 +86,12 @@ func (s *Store) ListMessages(ctx context.Context, p storage.ListMessagesParams) 
 		out.Messages = out.Messages[:limit]
 		out.Next = out.Messages[limit-1].Ref.Position
 	}
+	out.Messages = slices.DeleteFunc(out.Messages, func(m storage.Message) bool { return !core.Requested(&p, m.Ref) })
 	return out, nil
 }
 
-// filterArgs returns parameters $1 to $10 of the statements that take a message filter.
+// filterArgs returns parameters $1 to $10 of the statements that take a message filter. The
+// statements match p.Refs by position only, so callers must also check core.Requested.
 func filterArgs(p storage.ListMessagesParams) []any {
 	states := make([]int16, 0, len(p.States))
 	for _, st := range p.States {
@@ -100,12 +105,8 @@ func filterArgs(p storage.ListMessagesParams) []any {
 	if codes == nil {
 		codes = []string{}
 	}
-	positions := p.Positions
-	if positions == nil {
-		positions = []int64{}
-	}
 	return []any{
 		p.QueueID, states, p.OrderingKey, reasons, codes, p.ErrorContains, p.WorkerID,
-		nullTime(p.MinCreateTime), nullTime(p.MaxCreateTime), positions,
+		nullTime(p.MinCreateTime), nullTime(p.MaxCreateTime), nonNil(core.Positions(p.Refs)),
 	}
 }

@@ -3,6 +3,7 @@ package postgres
 import (
 	"context"
 	"slices"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 
@@ -22,17 +23,23 @@ func (s *Store) scanTable(ctx context.Context, t core.Table, f storage.ListMessa
 		sql: sql, args: append(filterArgs(f), after, int64(limit)),
 		scan: scanEach(func() { out = core.Page{} }, func(r pgx.Rows) error {
 			row := rawRow(r)
-			if matches := row.bool(3); matches {
+			ref := storage.Ref{QueueID: f.QueueID, Position: row.int(0), Created: row.time(5).UnixMicro()}
+			if matches := row.bool(3); !matches {
+				out.Last = ref.Position
+			} else if core.Requested(&f, ref) {
 				out.Rows = append(out.Rows, core.Match{
-					ID: row.int(0), Bytes: row.int(1), OrderingKey: row.text(2), BlocksKey: row.bool(4),
+					ID: ref.Position, CreateTime: row.time(5), Bytes: row.int(1),
+					OrderingKey: row.text(2), BlocksKey: row.bool(4),
 				})
-			} else {
-				out.Last = row.int(0)
 			}
 			return row.err
 		}),
 	})
 	return out, err
+}
+
+func createTimes(rows []core.Match) []time.Time {
+	return core.Map(rows, func(m core.Match) time.Time { return m.CreateTime })
 }
 
 // keyedMatches returns the messages in rows that have ordering keys. It also returns those ordering

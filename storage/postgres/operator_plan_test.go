@@ -45,7 +45,8 @@ func TestC12OperatorsPlansArePinned(t *testing.T) {
 				}
 			}
 			for _, refund := range []string{"true", "false"} {
-				plan := p.explain(t, "revoke", fmt.Sprint(q.ID), position, refund)
+				created := d.lines(t, "SELECT quote_nullable(max(create_time)) FROM queuebox.message WHERE position = "+position)[0]
+				plan := p.explain(t, "revoke", fmt.Sprint(q.ID), position, refund, created)
 				requireIndexPlan(t, "revoke", plan)
 				require.LessOrEqual(t, plan.buffers(), 100, "revoke")
 			}

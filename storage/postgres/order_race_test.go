@@ -89,7 +89,7 @@ func (d *database) simulateRedrive(t testing.TB, queueID int64, key string, posi
 	s.run(t, "lock_keys_by_name", []int64{queueID}, []string{key})
 	_, err := s.Exec(t.Context(), `INSERT INTO queuebox.message (queue_id, position, key_id, ready_time, create_time, priority,
 		max_attempts, payload_bytes, wire_bytes, stage, content_type, payload)
-		SELECT queue_id, $1, key_id, now(), now(), 0, 20, 1, 100, 2, '', 'x' FROM queuebox.ordering_key WHERE name = $2`, position, key)
+		SELECT queue_id, $1, key_id, now(), 'epoch', 0, 20, 1, 100, 2, '', 'x' FROM queuebox.ordering_key WHERE name = $2`, position, key)
 	require.NoError(t, err)
 	s.run(t, "promote")
 	s.exec(t, "COMMIT")
@@ -224,7 +224,7 @@ func (s *session) enqueueByHand(t testing.TB, queueID int64, key string) {
 	t.Helper()
 	s.run(t, "key_create_and_lock", []int64{queueID}, []string{key}, "")
 	s.run(t, "enqueue_ordered", []int64{queueID}, [][]byte{{}}, []int32{}, []string{}, []*string{}, []int32{}, []*int64{},
-		[]*time.Time{}, []int32{}, []*time.Time{}, []int32{1}, []*string{}, []int32{1}, []bool{}, []*int64{}, []string{})
+		[]*time.Time{}, []int32{}, []*time.Time{}, []int32{1}, []*string{}, []int32{1}, []bool{}, []*int64{}, []string{}, nil)
 }
 
 // If SweepKeys deletes an idle ordering key after an enqueue has found it but before it is locked,

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
-	"strconv"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -230,19 +229,21 @@ func TestO9RandomLoad(t *testing.T) {
 		}
 		q := queues[r.IntN(2)]
 		var positions []int64
-		for _, l := range d.lines(t, "SELECT position::text FROM queuebox.dead WHERE queue_id = $1 AND state = 4 ORDER BY random() LIMIT 3", q.ID) {
-			n, err := strconv.ParseInt(l, 10, 64)
-			if err != nil {
+		var refs []storage.Ref
+		for _, l := range d.lines(t, `SELECT position || ' ' || (extract(epoch FROM create_time) * 1000000)::bigint
+			FROM queuebox.dead WHERE queue_id = $1 AND state = 4 ORDER BY random() LIMIT 3`, q.ID) {
+			ref := storage.Ref{QueueID: q.ID}
+			if _, err := fmt.Sscan(l, &ref.Position, &ref.Created); err != nil {
 				return err
 			}
-			positions = append(positions, n)
+			positions, refs = append(positions, ref.Position), append(refs, ref)
 		}
 		if len(positions) == 0 {
 			return nil
 		}
 		w.beforeRedrive(positions)
 		out, err := stores[r.IntN(2)].Redrive(ctx, storage.RedriveParams{
-			Filter: storage.ListMessagesParams{QueueID: q.ID, Positions: positions}, Limit: 10, MaxAttempts: 1,
+			Filter: storage.ListMessagesParams{QueueID: q.ID, Refs: refs}, Limit: 10, MaxAttempts: 1,
 		})
 		redriven.Add(int64(out.Count))
 		return err

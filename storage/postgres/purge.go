@@ -16,15 +16,15 @@ func (s *Store) Purge(ctx context.Context, p storage.PurgeParams) (storage.Batch
 // ordering key, can make the key's next message claimable. purge therefore locks those ordering
 // keys first.
 func (s *Store) purge(ctx context.Context, t core.Table, f storage.ListMessagesParams, rows []core.Match) (out storage.BatchResult, err error) {
-	f.Positions = core.MatchIDs(rows)
 	st := step{scan: scanBatchResult(&out)}
 	switch t {
 	case core.Completed:
-		st.sql, st.args = s.sql.purgeCompleted, []any{f.QueueID, f.Positions}
+		st.sql, st.args = s.sql.purgeCompleted, []any{f.QueueID, core.MatchIDs(rows), createTimes(rows)}
 	case core.Dead:
-		st.sql, st.args = s.sql.purgeDead, []any{f.QueueID, f.Positions}
+		st.sql, st.args = s.sql.purgeDead, []any{f.QueueID, core.MatchIDs(rows), createTimes(rows)}
 	default:
-		st.sql, st.args = s.sql.purgePending, filterArgs(f)
+		f.Refs = core.Map(rows, func(m core.Match) storage.Ref { return storage.Ref{Position: m.ID} })
+		st.sql, st.args = s.sql.purgePending, append(filterArgs(f), createTimes(rows))
 	}
 	var ready []int64
 	if refs, keys := keyedMatches(f.QueueID, rows, t != core.Pending); len(refs) == 0 {

@@ -52,9 +52,9 @@ func TestC12RedriveAndPurgePlans(t *testing.T) {
 				analyse()
 			}
 			p := newPlanner(t, d)
-			some := func(table string, queueID int64) string {
+			some := func(table string, queueID int64, column string) string {
 				return "'{" + strings.Join(d.lines(t, fmt.Sprintf(
-					`SELECT position::text AS value FROM queuebox.%s WHERE queue_id = $1 ORDER BY position OFFSET 10000 LIMIT %d`, table, batch,
+					`SELECT '"' || %s::text || '"' FROM queuebox.%s WHERE queue_id = $1 ORDER BY position OFFSET 10000 LIMIT %d`, column, table, batch,
 				), queueID), ",") + "}'"
 			}
 			check := func(name string, buffers int, args ...string) {
@@ -76,15 +76,15 @@ func TestC12RedriveAndPurgePlans(t *testing.T) {
 				check(kind, 2*2000, append(few, "500", "2000")...)
 			}
 			named := anyMessage(dead.ID)
-			named[9] = some("dead", dead.ID)
+			named[9] = some("dead", dead.ID, "position")
 			check("pick_dead", 10*batch, append(named, "0", "2000")...)
 			// The buffer limit allows for writing the moved rows and their index entries.
-			check("redrive", 30*batch, fmt.Sprint(dead.ID), named[9], "0", "1000", "0")
-			check("purge_dead", 30*batch, fmt.Sprint(dead.ID), named[9])
-			check("purge_completed", 30*batch, fmt.Sprint(done.ID), some("completed", done.ID))
+			check("redrive", 30*batch, fmt.Sprint(dead.ID), named[9], "0", "1000", "0", some("dead", dead.ID, "create_time"))
+			check("purge_dead", 30*batch, fmt.Sprint(dead.ID), named[9], some("dead", dead.ID, "create_time"))
+			check("purge_completed", 30*batch, fmt.Sprint(done.ID), some("completed", done.ID, "position"), some("completed", done.ID, "create_time"))
 			pending := anyMessage(live.ID)
-			pending[9] = some("message", live.ID)
-			check("purge_pending", 30*batch, pending...)
+			pending[9] = some("message", live.ID, "position")
+			check("purge_pending", 30*batch, append(pending, some("message", live.ID, "create_time"))...)
 		})
 	}
 }

@@ -22,7 +22,7 @@ func (s *Store) Revoke(ctx context.Context, p storage.RevokeParams) (storage.Rev
 		ready   []int64
 		now     time.Time
 	)
-	steps := []step{{sql: s.sql.revoke, args: []any{p.Ref.QueueID, p.Ref.Position, p.Refund}, scan: scanEach(
+	steps := []step{{sql: s.sql.revoke, args: []any{p.Ref.QueueID, p.Ref.Position, p.Refund, time.UnixMicro(p.Ref.Created)}, scan: scanEach(
 		func() { outcome, worker = nil, nil },
 		func(r pgx.Rows) error { return r.Scan(&outcome, &worker) },
 	)}}
@@ -47,7 +47,7 @@ func (s *Store) Revoke(ctx context.Context, p storage.RevokeParams) (storage.Rev
 	if err := s.write(ctx, "revoke", steps...); err != nil {
 		return storage.RevokeResult{}, err
 	}
-	if !found {
+	if !found || out.Message.Ref != p.Ref {
 		return storage.RevokeResult{}, fmt.Errorf("postgres: revoke: %w", storage.ErrMessageNotFound)
 	}
 	out.Now = now.UTC()

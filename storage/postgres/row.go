@@ -148,9 +148,9 @@ func (r *row) claimed(at int, queueID int64, workerID string, previous *storage.
 	if r.err == nil {
 		r.err = err
 	}
-	payload := r.bytes(at + 2)
+	payload, created := r.bytes(at+2), r.time(at+9)
 	return storage.Message{
-		Ref:            storage.Ref{QueueID: queueID, Position: r.int(at)},
+		Ref:            storage.Ref{QueueID: queueID, Position: r.int(at), Created: created.UnixMicro()},
 		IdempotencyKey: r.text(at + 1),
 		Payload:        payload,
 		PayloadBytes:   int64(len(payload)),
@@ -161,7 +161,7 @@ func (r *row) claimed(at int, queueID int64, workerID string, previous *storage.
 		State:          storage.StateProcessing,
 		Attempt:        r.int32(at + 7),
 		MaxAttempts:    r.int32(at + 8),
-		CreateTime:     r.time(at + 9),
+		CreateTime:     created,
 		ReadyTime:      r.time(at + 10),
 		ExpireTime:     r.time(at + 11),
 		LastError:      r.sharedText(at+12, previous.LastError),

@@ -37,7 +37,7 @@ type statements struct {
 	claimLimited, limitLock, limitFill, limitState, limitSet string
 	maintainRates, maintainSlots                             string
 	maintainCalls, vacuumDue                                 string
-	sweep, cancel, keyPosition                               string
+	sweep, cancel                                            string
 	retainSearch                                             string
 	retain                                                   [core.RowKinds]string
 	lockCompletion, completeFollowUps                        string
@@ -82,7 +82,7 @@ func loadStatements(schema sqlfile.Schema, testClock string) (statements, error)
 		"message_get": &s.messageGet, "message_list": &s.messageList,
 		"notify": &s.notify, "now": &s.now, "ready": &s.ready, "durability": &s.durability,
 		"maintain_calls": &s.maintainCalls, "vacuum_due": &s.vacuumDue,
-		"sweep": &s.sweep, "cancel": &s.cancel, "key_position": &s.keyPosition, "revoke": &s.revoke, "explain": &s.explain, "check_claims": &s.checkClaims,
+		"sweep": &s.sweep, "cancel": &s.cancel, "revoke": &s.revoke, "explain": &s.explain, "check_claims": &s.checkClaims,
 		"retain_search": &s.retainSearch, "retain_completed": &s.retain[core.CompletedRows], "retain_dead": &s.retain[core.DeadRows],
 		"retain_cancelled": &s.retain[core.CancelledRows], "retain_history": &s.retain[core.HistoryRows],
 		"pick_pending": &s.pickPending, "pick_completed": &s.pickCompleted, "pick_dead": &s.pickDead, "redrive": &s.redrive,

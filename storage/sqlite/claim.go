@@ -302,7 +302,7 @@ func scanClaimable(r *row) (c storage.Claimed, wire int64, err error) {
 	if err != nil {
 		return c, wire, err
 	}
-	m.Ref.Position = core.PositionOf(id, ordering.Valid)
+	m.Ref.Position, m.Ref.Created = core.PositionOf(id, ordering.Valid), fromMillis(create).UnixMicro()
 	m.IdempotencyKey, m.OrderingKey = idempotency.String, ordering.String
 	m.LastError, m.ReasonCode = core.SanitizeText(failure.String), core.SanitizeText(code.String)
 	m.CreateTime, m.ReadyTime = fromMillis(create), fromMillis(ready)

@@ -14,6 +14,7 @@ import (
 // rejected the claim, so that it sees the same data.
 func (c *session) claimFacts(ctx context.Context, ref storage.Ref, token storage.Token) (f core.Facts, err error) {
 	var (
+		created         int64
 		rowToken        []byte
 		settled, ready  sql.NullInt64
 		outcome, action sql.NullInt16
@@ -25,15 +26,17 @@ func (c *session) claimFacts(ctx context.Context, ref storage.Ref, token storage
 		f.History.SettleTime, f.History.AvailableTime = fromNullMillis(settled), fromNullMillis(ready)
 		return f, err
 	}
-	err = c.one(ctx, qDiagnoseLive, claim, &f.State, &rowToken, &f.Attempt, &outcome, &action, &settled, &ready, &f.Row.DeadReason)
+	err = c.one(ctx, qDiagnoseLive, claim, &created, &f.State, &rowToken, &f.Attempt, &outcome, &action, &settled, &ready, &f.Row.DeadReason)
 	if errors.Is(err, sql.ErrNoRows) {
-		err = c.one(ctx, qDiagnoseFinished, claim, &f.State, &rowToken, &settled, &f.Row.Action, &f.Row.DeadReason, &followUps)
+		err = c.one(ctx, qDiagnoseFinished, claim, &created, &f.State, &rowToken, &settled, &f.Row.Action, &f.Row.DeadReason, &followUps)
 		f.Row.Outcome = core.OutcomeOf(f.State)
 	}
 	f.Found, f.TokenMatches = err == nil, bytes.Equal(rowToken, token[:])
 	f.Row.SettleTime, f.Row.AvailableTime = fromNullMillis(settled), fromNullMillis(ready)
 	switch {
 	case err != nil:
+	case !f.SameMessage(ref, fromMillis(created)):
+		return core.Facts{}, nil
 	case f.State == storage.StateSettling:
 		f.Row.Action, f.Row.Outcome = storage.Action(action.Int16), storage.Outcome(outcome.Int16)
 	case f.State == storage.StatePending:

@@ -126,9 +126,14 @@ func TestD4_E10_KilledWriterLosesNothing(t *testing.T) {
 
 	s = openFile(t, path)
 	require.NotEmpty(t, acknowledged["completed"])
+	all, err := s.ListMessages(t.Context(), storage.ListMessagesParams{QueueID: q.ID, Payload: true, Limit: 1 << 20})
+	require.NoError(t, err)
+	stored := map[int64]storage.Message{}
+	for _, m := range all.Messages {
+		stored[m.Ref.Position] = m
+	}
 	for position := range acknowledged["enqueued"] {
-		m, err := s.GetMessage(t.Context(), storage.Ref{QueueID: q.ID, Position: position}, true)
-		require.NoError(t, err)
+		m := stored[position]
 		require.Equal(t, "payload", string(m.Payload))
 		if acknowledged["claimed"][position] {
 			require.EqualValues(t, 1, m.Attempt)

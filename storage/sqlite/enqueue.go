@@ -147,7 +147,7 @@ func (b *enqueueBatch) add(ctx context.Context, m *storage.NewMessage, encoded c
 	if err != nil {
 		return storage.Enqueued{}, err
 	}
-	ref := storage.Ref{QueueID: m.QueueID, Position: core.PositionOf(id, keyID.Valid)}
+	ref := storage.Ref{QueueID: m.QueueID, Position: core.PositionOf(id, keyID.Valid), Created: fromMillis(now).UnixMicro()}
 	if m.IdempotencyKey != "" {
 		if _, err := b.c.exec(ctx, qIdempotencyPut, m.QueueID, m.IdempotencyKey, ref.Position, m.ContentHash[:]); err != nil {
 			return storage.Enqueued{}, err
@@ -209,7 +209,7 @@ func (b *enqueueBatch) lookupIdempotencyKey(ctx context.Context, m *storage.NewM
 		return storage.Enqueued{}, err
 	}
 	held := storage.Enqueued{Ref: storage.Ref{QueueID: m.QueueID, Position: position}}
-	err = b.c.one(ctx, qMessageState, args(m.QueueID, position), &held.State)
+	err = b.c.one(ctx, qMessageState, args(m.QueueID, position), &held.Ref.Created, &held.State)
 	if errors.Is(err, sql.ErrNoRows) {
 		return storage.Enqueued{}, nil
 	}

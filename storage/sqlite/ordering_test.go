@@ -220,10 +220,11 @@ func TestO8_CostOfAnotherKey(t *testing.T) {
 	// Promoting the next message of the backlogged ordering key must be just as cheap.
 	moved := make([]int, 11)
 	for i := range moved {
-		var head int64
-		require.NoError(t, openDB(t, s, false).QueryRowContext(t.Context(), "SELECT 2 * min(id) + 1 FROM message").Scan(&head))
+		head := storage.Ref{QueueID: q.ID}
+		require.NoError(t, openDB(t, s, false).QueryRowContext(t.Context(),
+			"SELECT 2 * id + 1, 1000 * create_time FROM message ORDER BY id LIMIT 1").Scan(&head.Position, &head.Created))
 		moved[i] = pagesRead(t, s, func() {
-			res, err := s.Cancel(t.Context(), storage.CancelParams{QueueID: q.ID, Ref: storage.Ref{QueueID: q.ID, Position: head}})
+			res, err := s.Cancel(t.Context(), storage.CancelParams{QueueID: q.ID, Ref: head})
 			require.NoError(t, err)
 			require.True(t, res.Ready)
 		})

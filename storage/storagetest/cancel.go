@@ -100,7 +100,7 @@ func cancelNotFound(t *testing.T, e *env) {
 		for _, p := range []storage.CancelParams{
 			{QueueID: e.queue.ID, Ref: storage.Ref{QueueID: e.queue.ID, Position: 1 << 60}},
 			{QueueID: e.queue.ID, IdempotencyKey: "no such key"},
-			{QueueID: other.ID, Ref: storage.Ref{QueueID: other.ID, Position: ref.Position}},
+			{QueueID: other.ID, Ref: storage.Ref{QueueID: other.ID, Position: ref.Position, Created: ref.Created}},
 			{QueueID: 1 << 30, IdempotencyKey: "no such queue"},
 		} {
 			_, err := e.store.Cancel(t.Context(), p)

@@ -196,13 +196,13 @@ func listFilters(t *testing.T, e *env) {
 		"between create times":          {storage.ListMessagesParams{MinCreateTime: t1, MaxCreateTime: t2}, newest(completed, rejected)},
 		"at the first tick":             {storage.ListMessagesParams{MinCreateTime: t0, MaxCreateTime: t0.Add(e.tick)}, newest(pending, delayed)},
 		"positions": {
-			storage.ListMessagesParams{Positions: []int64{leased.Position, pending.Position, completed.Position, 1 << 60}},
+			storage.ListMessagesParams{Refs: []storage.Ref{leased, pending, completed, {QueueID: e.queue.ID, Position: 1 << 60}}},
 			newest(pending, completed, leased),
 		},
 		"combined filters": {
 			storage.ListMessagesParams{
 				States: []storage.State{storage.StateDead, storage.StatePending}, ErrorContains: "imeout", WorkerID: "worker-1", MinCreateTime: t2,
-				Positions: []int64{exhausted.Position, rejected.Position},
+				Refs: []storage.Ref{exhausted, rejected},
 			},
 			newest(exhausted),
 		},

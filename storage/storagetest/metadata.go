@@ -32,7 +32,7 @@ func withMetadata(m *storage.NewMessage) { m.Metadata = sampleMetadata(0) }
 // state and metadata.
 func (e *env) requireMetadata(t *testing.T, ref storage.Ref, state storage.State, want storage.Metadata) {
 	t.Helper()
-	listed := e.list(t, storage.ListMessagesParams{Positions: []int64{ref.Position}, Limit: 10})
+	listed := e.list(t, storage.ListMessagesParams{Refs: []storage.Ref{ref}, Limit: 10})
 	require.Len(t, listed, 1)
 	for _, m := range []storage.Message{e.get(t, ref), listed[0]} {
 		require.Equal(t, state, m.State)

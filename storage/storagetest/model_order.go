@@ -190,7 +190,7 @@ func (m *model) redriveOne() {
 		return
 	}
 	mm := rapid.SampledFrom(dead).Draw(m.rt, "message")
-	p := storage.RedriveParams{Filter: storage.ListMessagesParams{QueueID: m.e.queue.ID, Positions: []int64{mm.ref.Position}}, Limit: 10}
+	p := storage.RedriveParams{Filter: storage.ListMessagesParams{QueueID: m.e.queue.ID, Refs: []storage.Ref{mm.ref}}, Limit: 10}
 	p.Delay = time.Duration(rapid.IntRange(0, 3).Draw(m.rt, "delay")) * time.Second
 	res, err := m.store().Redrive(m.t.Context(), p)
 	require.NoError(m.rt, err)

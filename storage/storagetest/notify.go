@@ -55,7 +55,7 @@ func notifications(t *testing.T, e *env) {
 	require.ElementsMatch(t, sent, got, "W7: ready times must be preserved")
 	require.NoError(t, e.store.Notify(t.Context(), storage.Notice{}), "empty notice")
 
-	ref := storage.Ref{QueueID: e.queue.ID, Position: 1<<62 + 1}
+	ref := storage.Ref{QueueID: e.queue.ID, Position: 1<<62 + 1, Created: 1 << 51}
 	require.NoError(t, e.store.Notify(t.Context(), storage.Notice{Claims: []storage.Ref{ref}}))
 	require.Equal(t, ref, receive(t, claims, "a claim (T6)"))
 

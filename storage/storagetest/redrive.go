@@ -77,11 +77,7 @@ func (e *env) redrive(t *testing.T, want int, p storage.RedriveParams) {
 }
 
 func filterRefs(refs ...storage.Ref) storage.ListMessagesParams {
-	var p storage.ListMessagesParams
-	for _, ref := range refs {
-		p.Positions = append(p.Positions, ref.Position)
-	}
-	return p
+	return storage.ListMessagesParams{Refs: refs}
 }
 
 func redriveOne(t *testing.T, e *env) {

@@ -49,7 +49,7 @@ func retention(t *testing.T, e *env, a storage.Action, state storage.State) {
 	_, err := e.store.GetMessage(t.Context(), ref, true)
 	require.ErrorIs(t, err, storage.ErrMessageNotFound, "hidden, whether or not it is deleted")
 	require.Empty(t, e.list(t, storage.ListMessagesParams{Limit: 10}))
-	require.Empty(t, e.list(t, storage.ListMessagesParams{Limit: 10, Positions: []int64{ref.Position}}))
+	require.Empty(t, e.list(t, storage.ListMessagesParams{Limit: 10, Refs: []storage.Ref{ref}}))
 	stats, err := e.store.QueueStats(t.Context(), e.queue.ID)
 	require.NoError(t, err)
 	require.Zero(t, stats.Completed+stats.Dead)

@@ -125,6 +125,7 @@ func suite() []section {
 		{stageOperator, "claims", []group{
 			{name: "cancel", tests: cancelTests()},
 			{name: "revoke", tests: revokeTests()},
+			{name: "identity", tests: identityTests()},
 			{name: "outcomes", tests: outcomeTests()},
 		}},
 		{stageOperator, "redrives", []group{

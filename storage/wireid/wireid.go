@@ -1,7 +1,7 @@
 // Package wireid converts message references and claim tokens to and from the opaque strings used
 // in the API.
 //
-// A message id encodes the queue id and position, so resolving it needs no lookup. A claim token
+// A message id encodes a whole [storage.Ref], so resolving it needs no lookup. A claim token
 // encodes the claim's 128 random bits. Both end in a checksum that distinguishes malformed input
 // from an id that no longer exists. The checksum is not a security measure.
 //
@@ -29,7 +29,7 @@ const (
 
 const (
 	queueBytes   = 7 // queue ids are below 2^53
-	messageBytes = queueBytes + 8
+	messageBytes = queueBytes + 8 + 8
 	tokenBytes   = 16
 	sumBytes     = 4
 )
@@ -55,6 +55,7 @@ func AppendMessage(dst []byte, ref storage.Ref) []byte {
 	var raw [messageBytes + sumBytes]byte
 	binary.BigEndian.PutUint64(raw[:], uint64(ref.QueueID)<<8)
 	binary.BigEndian.PutUint64(raw[queueBytes:], uint64(ref.Position))
+	binary.BigEndian.PutUint64(raw[queueBytes+8:], uint64(ref.Created))
 	return encode(dst, kindMessage, raw[:])
 }
 
@@ -67,6 +68,7 @@ func ParseMessage(id string) (storage.Ref, error) {
 	ref := storage.Ref{
 		QueueID:  int64(binary.BigEndian.Uint64(raw[:]) >> 8),
 		Position: int64(binary.BigEndian.Uint64(raw[queueBytes:])),
+		Created:  int64(binary.BigEndian.Uint64(raw[queueBytes+8:])),
 	}
 	if ref.QueueID > storage.MaxQueueID || ref.Position < 0 {
 		return storage.Ref{}, ErrMalformed

@@ -18,7 +18,7 @@ func TestMessageRoundTrip(t *testing.T) {
 	for _, ref := range []storage.Ref{
 		{},
 		{QueueID: 1, Position: 1},
-		{QueueID: 7, Position: 1 << 40},
+		{QueueID: 7, Position: 1 << 40, Created: 1 << 51},
 		{QueueID: storage.MaxQueueID, Position: math.MaxInt64},
 	} {
 		id := Message(ref)
@@ -115,8 +115,9 @@ func TestEncodingMatchesBase32(t *testing.T) {
 	}
 	random := rand.New(rand.NewPCG(1, 2))
 	for range 1000 {
-		ref := storage.Ref{QueueID: random.Int64N(storage.MaxQueueID), Position: random.Int64()}
+		ref := storage.Ref{QueueID: random.Int64N(storage.MaxQueueID), Position: random.Int64(), Created: random.Int64()}
 		raw := binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, uint64(ref.QueueID))[1:], uint64(ref.Position))
+		raw = binary.BigEndian.AppendUint64(raw, uint64(ref.Created))
 		require.Equal(t, plain('m', raw), Message(ref))
 		var token storage.Token
 		for i := range token {

@@ -62,10 +62,6 @@ func (p *phase) until(t time.Time) { p.end.Store(t.UnixNano()) }
 func (p *phase) stop()             { p.stopped.Store(true) }
 func (p *phase) over() bool        { return p.stopped.Load() || time.Now().UnixNano() > p.end.Load() }
 
-func ref(queueID int64, position int64) storage.Ref {
-	return storage.Ref{QueueID: queueID, Position: position}
-}
-
 func refOf(t *testing.T, id string) storage.Ref {
 	t.Helper()
 	ref, err := wireid.ParseMessage(id)
@@ -260,7 +256,7 @@ func (r *run) sampleDead() []storage.Ref {
 	for rows.Next() {
 		var id storage.Ref
 		var finish float64
-		if err := rows.Scan(&id.QueueID, &id.Position, &finish); err != nil {
+		if err := rows.Scan(&id.QueueID, &id.Created, &id.Position, &finish); err != nil {
 			r.history.Fail("query", "%v", err)
 		}
 		r.history.SeenDead(id, time.UnixMicro(int64(finish*1e6)))

@@ -36,10 +36,10 @@ var queriesByEngine = map[string]queries{
 		countLive: `SELECT count(*) FROM queuebox.message`,
 		listLive: `SELECT m.position, m.stage, m.state, m.attempt, m.max_attempts, m.ready_time, m.lease_end, m.cancel_requested, k.name, k.blocked_by
 				FROM queuebox.message m LEFT JOIN queuebox.ordering_key k ON k.key_id = m.key_id ORDER BY k.name, m.position LIMIT 40`,
-		finalStates: `SELECT queue_id, position, state::bigint, 0::double precision FROM queuebox.message
-				UNION ALL SELECT queue_id, position, 2, extract(epoch FROM finish_time)::double precision FROM queuebox.completed
-				UNION ALL SELECT queue_id, position, state, extract(epoch FROM finish_time)::double precision FROM queuebox.dead`,
-		dead:      `SELECT queue_id, position, extract(epoch FROM finish_time)::double precision FROM queuebox.dead WHERE state = 4 ORDER BY random() LIMIT 20`,
+		finalStates: `SELECT queue_id, (extract(epoch FROM create_time) * 1000000)::bigint, position, state::bigint, 0::double precision FROM queuebox.message
+				UNION ALL SELECT queue_id, (extract(epoch FROM create_time) * 1000000)::bigint, position, 2, extract(epoch FROM finish_time)::double precision FROM queuebox.completed
+				UNION ALL SELECT queue_id, (extract(epoch FROM create_time) * 1000000)::bigint, position, state, extract(epoch FROM finish_time)::double precision FROM queuebox.dead`,
+		dead:      `SELECT queue_id, (extract(epoch FROM create_time) * 1000000)::bigint, position, extract(epoch FROM finish_time)::double precision FROM queuebox.dead WHERE state = 4 ORDER BY random() LIMIT 20`,
 		deadlocks: `SELECT deadlocks FROM pg_stat_database WHERE datname = current_database()`,
 	},
 	e2e.EngineSQLite: {
@@ -56,10 +56,10 @@ var queriesByEngine = map[string]queries{
 		countLive: `SELECT count(*) FROM message`,
 		listLive: `SELECT m.id, m.stage, m.state, m.attempt, m.max_attempts, m.ready_time, m.lease_end, m.cancel_requested, k.name, k.blocked_by
 			FROM message m LEFT JOIN ordering_key k ON k.key_id = m.key_id ORDER BY k.name, m.id LIMIT 40`,
-		finalStates: `SELECT queue_id, id * 2 + (key_id IS NOT NULL), state, 0.0 FROM message
-			UNION ALL SELECT queue_id, id * 2 + (ordering_key <> ''), 2, finish_time / 1000.0 FROM completed
-			UNION ALL SELECT queue_id, id * 2 + (ordering_key <> ''), state, finish_time / 1000.0 FROM dead`,
-		dead: `SELECT queue_id, id * 2 + (ordering_key <> ''), finish_time / 1000.0 FROM dead WHERE state = 4 ORDER BY random() LIMIT 20`,
+		finalStates: `SELECT queue_id, 1000 * create_time, id * 2 + (key_id IS NOT NULL), state, 0.0 FROM message
+			UNION ALL SELECT queue_id, 1000 * create_time, id * 2 + (ordering_key <> ''), 2, finish_time / 1000.0 FROM completed
+			UNION ALL SELECT queue_id, 1000 * create_time, id * 2 + (ordering_key <> ''), state, finish_time / 1000.0 FROM dead`,
+		dead: `SELECT queue_id, 1000 * create_time, id * 2 + (ordering_key <> ''), finish_time / 1000.0 FROM dead WHERE state = 4 ORDER BY random() LIMIT 20`,
 	},
 	e2e.EngineMySQL: {
 		conflicts: `SELECT 'two heads', key_id, group_concat(id) FROM message WHERE stage < 2 AND key_id IS NOT NULL GROUP BY key_id HAVING count(*) > 1
@@ -75,10 +75,10 @@ var queriesByEngine = map[string]queries{
 		countLive: `SELECT count(*) FROM message`,
 		listLive: `SELECT m.id, m.stage, m.state, m.attempt, m.max_attempts, m.ready_time, m.lease_end, m.cancel_requested, k.name, k.blocked_by
 			FROM message m LEFT JOIN ordering_key k ON k.key_id = m.key_id ORDER BY k.name, m.id LIMIT 40`,
-		finalStates: `SELECT queue_id, id * 2 + (key_id IS NOT NULL), state, 0e0 FROM message
-			UNION ALL SELECT queue_id, id * 2 + (ordering_key <> ''), 2, timestampdiff(MICROSECOND, '1970-01-01', finish_time) / 1e6 FROM completed
-			UNION ALL SELECT queue_id, id * 2 + (ordering_key <> ''), state, timestampdiff(MICROSECOND, '1970-01-01', finish_time) / 1e6 FROM dead`,
-		dead:       `SELECT queue_id, id * 2 + (ordering_key <> ''), timestampdiff(MICROSECOND, '1970-01-01', finish_time) / 1e6 FROM dead WHERE state = 4 ORDER BY rand() LIMIT 20`,
+		finalStates: `SELECT queue_id, timestampdiff(MICROSECOND, '1970-01-01', create_time), id * 2 + (key_id IS NOT NULL), state, 0e0 FROM message
+			UNION ALL SELECT queue_id, timestampdiff(MICROSECOND, '1970-01-01', create_time), id * 2 + (ordering_key <> ''), 2, timestampdiff(MICROSECOND, '1970-01-01', finish_time) / 1e6 FROM completed
+			UNION ALL SELECT queue_id, timestampdiff(MICROSECOND, '1970-01-01', create_time), id * 2 + (ordering_key <> ''), state, timestampdiff(MICROSECOND, '1970-01-01', finish_time) / 1e6 FROM dead`,
+		dead:       `SELECT queue_id, timestampdiff(MICROSECOND, '1970-01-01', create_time), id * 2 + (ordering_key <> ''), timestampdiff(MICROSECOND, '1970-01-01', finish_time) / 1e6 FROM dead WHERE state = 4 ORDER BY rand() LIMIT 20`,
 		deadlocks:  `SELECT count FROM information_schema.innodb_metrics WHERE name = 'lock_deadlocks'`,
 		serverWide: true,
 		// InnoDB locks adjacent entries when it checks a unique index. Transactions that unblock
@@ -100,10 +100,10 @@ var queriesByEngine = map[string]queries{
 		countLive: `SELECT count(*) FROM queuebox.message`,
 		listLive: `SELECT TOP (40) m.id, m.stage, m.state, m.attempt, m.max_attempts, m.ready_time, m.lease_end, m.cancel_requested, k.name, k.blocked_by
 			FROM queuebox.message m LEFT JOIN queuebox.ordering_key k ON k.key_id = m.key_id ORDER BY k.name, m.id`,
-		finalStates: `SELECT queue_id, id * 2 + CASE WHEN key_id IS NULL THEN 0 ELSE 1 END, CAST(state AS bigint), 0e0 FROM queuebox.message
-			UNION ALL SELECT queue_id, id * 2 + CASE WHEN datalength(ordering_key) = 0 THEN 0 ELSE 1 END, 2, datediff_big(MICROSECOND, '1970-01-01', finish_time) / 1e6 FROM queuebox.completed
-			UNION ALL SELECT queue_id, id * 2 + CASE WHEN datalength(ordering_key) = 0 THEN 0 ELSE 1 END, state, datediff_big(MICROSECOND, '1970-01-01', finish_time) / 1e6 FROM queuebox.dead`,
-		dead: `SELECT TOP (20) queue_id, id * 2 + CASE WHEN datalength(ordering_key) = 0 THEN 0 ELSE 1 END, datediff_big(MICROSECOND, '1970-01-01', finish_time) / 1e6 FROM queuebox.dead WHERE state = 4 ORDER BY newid()`,
+		finalStates: `SELECT queue_id, datediff_big(MICROSECOND, '1970-01-01', create_time), id * 2 + CASE WHEN key_id IS NULL THEN 0 ELSE 1 END, CAST(state AS bigint), 0e0 FROM queuebox.message
+			UNION ALL SELECT queue_id, datediff_big(MICROSECOND, '1970-01-01', create_time), id * 2 + CASE WHEN datalength(ordering_key) = 0 THEN 0 ELSE 1 END, 2, datediff_big(MICROSECOND, '1970-01-01', finish_time) / 1e6 FROM queuebox.completed
+			UNION ALL SELECT queue_id, datediff_big(MICROSECOND, '1970-01-01', create_time), id * 2 + CASE WHEN datalength(ordering_key) = 0 THEN 0 ELSE 1 END, state, datediff_big(MICROSECOND, '1970-01-01', finish_time) / 1e6 FROM queuebox.dead`,
+		dead: `SELECT TOP (20) queue_id, datediff_big(MICROSECOND, '1970-01-01', create_time), id * 2 + CASE WHEN datalength(ordering_key) = 0 THEN 0 ELSE 1 END, datediff_big(MICROSECOND, '1970-01-01', finish_time) / 1e6 FROM queuebox.dead WHERE state = 4 ORDER BY newid()`,
 	},
 }
 

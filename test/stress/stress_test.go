@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
+	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/test/e2e"
 	"github.com/queuebox/queuebox/test/testutil/need"
 )
@@ -206,13 +207,13 @@ func (r *run) finals() finals {
 	defer func() { _ = rows.Close() }()
 	for rows.Next() {
 		var (
-			queueID         int64
-			position, state int64
-			finish          float64
+			queueID                  int64
+			created, position, state int64
+			finish                   float64
 		)
-		require.NoError(r.t, rows.Scan(&queueID, &position, &state, &finish))
+		require.NoError(r.t, rows.Scan(&queueID, &created, &position, &state, &finish))
 		at := time.UnixMicro(int64(finish * 1e6))
-		ref := ref(queueID, position)
+		ref := storage.Ref{QueueID: queueID, Position: position, Created: created}
 		name := map[int64]string{0: "live", 1: "live", 3: "live", 2: "completed", 4: "dead", 5: "cancelled"}[state]
 		where[[2]int64{queueID, position}] = append(where[[2]int64{queueID, position}], name)
 		switch name {

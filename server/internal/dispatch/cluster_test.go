@@ -274,7 +274,7 @@ func (h *cluster) advanceCursor(t *testing.T) {
 
 func (h *cluster) settle(r *row) {
 	h.withLock(func() { r.gone = true })
-	h.a.Settled(r.queue, r.position)
+	h.a.Settled(storage.Ref{QueueID: r.queue, Position: r.position})
 }
 
 // claimWithin claims the next message on replica h.a and returns its position. The test fails if

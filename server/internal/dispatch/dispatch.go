@@ -470,11 +470,12 @@ func (d *Dispatcher) Overdue(queueID int64, ready time.Time) {
 	}
 }
 
-// Settled records that the leases on these messages have ended.
-func (d *Dispatcher) Settled(queueID int64, positions ...int64) {
-	d.cfg.Leases.Ended(queueID, positions...)
-	if q := d.queue(queueID); q != nil {
-		q.settled(positions)
+// Settled records that the leases on these messages have ended. There must be at least one message,
+// and all must belong to the same queue.
+func (d *Dispatcher) Settled(refs ...storage.Ref) {
+	d.cfg.Leases.Ended(refs...)
+	if q := d.queue(refs[0].QueueID); q != nil {
+		q.settled(refs)
 	}
 }
 
@@ -556,7 +557,7 @@ func (d *Dispatcher) Unclaim(a Result) {
 		}
 		if res.Unclaimed > 0 {
 			for _, c := range p.Claims {
-				d.Settled(p.QueueID, c.Ref.Position)
+				d.Settled(c.Ref)
 			}
 			d.Announce(p.QueueID, res.Now.Add(-d.cfg.Now().Sub(began)))
 		}

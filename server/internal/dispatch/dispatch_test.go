@@ -190,7 +190,7 @@ func TestW3LeaseExpiryWakesWaiter(t *testing.T) {
 			f.mu.Lock()
 			f.leases[pos] = time.Now().Add(time.Hour)
 			f.mu.Unlock()
-			d.Settled(1, pos)
+			d.Settled(storage.Ref{QueueID: 1, Position: pos})
 			require.Zero(t, d.cfg.Leases.Len())
 			before := f.scans()
 			<-begin(t.Context(), d, request(1900*time.Millisecond))

@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/queuebox/queuebox/storage"
 )
 
 // A settlement wakes waiters blocked by max_in_flight. Until then, only fallback polls run.
@@ -21,7 +23,7 @@ func TestL1SettlementWakesWaiter(t *testing.T) {
 		time.Sleep(2500 * time.Millisecond)
 		require.LessOrEqual(t, f.scans(), 5, "initial scans and fallback polls")
 		f.settle(first)
-		d.Settled(1, first)
+		d.Settled(storage.Ref{QueueID: 1, Position: first})
 		out := <-waits
 		require.Equal(t, second, out.result.Messages[0].Message.Ref.Position)
 		require.Equal(t, 2500*time.Millisecond, out.took, "woken immediately")
@@ -40,7 +42,7 @@ func TestL1SettlementDuringScanIsNotMissed(t *testing.T) {
 		waits := begin(t.Context(), d, request(10*time.Second))
 		time.Sleep(50 * time.Millisecond)
 		f.settle(first)
-		d.Settled(1, first)
+		d.Settled(storage.Ref{QueueID: 1, Position: first})
 		out := <-waits
 		require.Len(t, out.result.Messages, 1)
 		require.Equal(t, 200*time.Millisecond, out.took)

@@ -338,13 +338,13 @@ func (q *queue) leaseExpired(l lease.Lease) {
 	}
 }
 
-func (q *queue) settled(positions []int64) {
+func (q *queue) settled(refs []storage.Ref) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	for _, position := range positions {
-		q.cursors.unpin(position)
+	for _, ref := range refs {
+		q.cursors.unpin(ref.Position)
 	}
-	q.freed += uint64(len(positions))
+	q.freed += uint64(len(refs))
 	if q.limit == storage.LimitInFlight {
 		q.invalidate()
 	}

@@ -56,7 +56,7 @@ var hiddenRowCases = map[string]func(t *testing.T, h *cluster) (*row, time.Durat
 		time.Sleep(time.Second)
 		h.advanceCursor(t)
 		h.withLock(func() { r.ready, r.leaseEnd = ready, time.Time{} }) // the settlement commits late
-		h.a.Settled(1, r.position)
+		h.a.Settled(storage.Ref{QueueID: 1, Position: r.position})
 		h.a.ReadyAt(1, ready, h.now())
 		return r, byWakeUp
 	},

@@ -137,11 +137,11 @@ func (t *Table) Renewed(ref storage.Ref, r storage.Renewed, dbNow time.Time) Lea
 
 // Ended removes leases that were settled, revoked or unclaimed. Streams keep watching the claims,
 // because a worker may still need to be notified that its claim has ended; see Unwatch.
-func (t *Table) Ended(queueID int64, positions ...int64) {
+func (t *Table) Ended(refs ...storage.Ref) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	for _, position := range positions {
-		if e := t.entries[storage.Ref{QueueID: queueID, Position: position}]; e != nil {
+	for _, ref := range refs {
+		if e := t.entries[ref]; e != nil {
 			t.deactivate(e)
 		}
 	}

@@ -37,7 +37,7 @@ func TestW3LeasesExpireLikeAModel(t *testing.T) {
 				model[r] = time.Now().Add(time.Duration(1+rng.IntN(1000)) * time.Millisecond)
 				table.Renewed(r, storage.Renewed{LeaseEnd: model[r]}, time.Now())
 			case 2:
-				table.Ended(r.QueueID, r.Position)
+				table.Ended(r)
 				delete(model, r)
 			default:
 				time.Sleep(time.Duration(rng.IntN(50)) * time.Millisecond)
@@ -97,7 +97,7 @@ func TestC18OnlyFinalLeasesReachTheSweeper(t *testing.T) {
 		table.Renewed(ref(2), storage.Renewed{LeaseEnd: db.Add(3 * time.Second)}, db)
 		table.Renewed(ref(3), storage.Renewed{LeaseEnd: db.Add(3 * time.Second), CancelRequested: true}, db)
 		table.Renewed(ref(6), storage.Renewed{LeaseEnd: db.Add(5 * time.Second)}, db)
-		table.Ended(1, 7)
+		table.Ended(ref(7))
 
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()

@@ -177,7 +177,7 @@ func revocations(w *Watch) []Revocation {
 func TestT3ExpiryFreesOutstandingBytes(t *testing.T) {
 	for name, between := range map[string]func(*Table){
 		"active lease":                   func(*Table) {},
-		"lease ended without the stream": func(table *Table) { table.Ended(1, 1) },
+		"lease ended without the stream": func(table *Table) { table.Ended(ref(1)) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

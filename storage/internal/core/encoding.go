@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"encoding/json"
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/queuebox/queuebox/storage"
@@ -26,6 +27,16 @@ func PositionOf(id int64, keyed bool) int64 {
 // IDOf returns the row id for a position. It reverses [PositionOf].
 func IDOf(position int64) int64 { return position >> 1 }
 
+// Positions returns the position of each message.
+func Positions(refs []storage.Ref) []int64 {
+	return Map(refs, func(r storage.Ref) int64 { return r.Position })
+}
+
+// Requested reports whether the filter's list of messages is empty or includes ref.
+func Requested(f *storage.ListMessagesParams, ref storage.Ref) bool {
+	return len(f.Refs) == 0 || slices.Contains(f.Refs, ref)
+}
+
 // claimBytes is the size of an encoded claim: a big-endian position followed by the token.
 const claimBytes = 8 + len(storage.Token{})
 
@@ -40,7 +51,7 @@ func EncodeClaims(messages []storage.Claimed) []byte {
 	return data
 }
 
-// DecodeClaims reverses [EncodeClaims].
+// DecodeClaims reverses [EncodeClaims]. It leaves each Ref.Created zero.
 func DecodeClaims(queueID int64, data []byte) (claims []storage.HeldClaim) {
 	for ; len(data) >= claimBytes; data = data[claimBytes:] {
 		ref := storage.Ref{QueueID: queueID, Position: int64(binary.BigEndian.Uint64(data))}
@@ -49,10 +60,10 @@ func DecodeClaims(queueID int64, data []byte) (claims []storage.HeldClaim) {
 	return claims
 }
 
-// EncodeRefs encodes refs as a JSON array of [queue id, position] pairs.
+// EncodeRefs encodes refs as a JSON array of [queue id, position, created] triples.
 func EncodeRefs(refs []storage.Ref) []byte {
 	// Marshaling integers cannot fail.
-	text, _ := json.Marshal(Map(refs, func(r storage.Ref) [2]int64 { return [2]int64{r.QueueID, r.Position} }))
+	text, _ := json.Marshal(Map(refs, func(r storage.Ref) [3]int64 { return [3]int64{r.QueueID, r.Position, r.Created} }))
 	return text
 }
 
@@ -61,11 +72,11 @@ func DecodeRefs(text string) ([]storage.Ref, error) {
 	if text == "" {
 		return nil, nil
 	}
-	var pairs [][2]int64
-	if err := json.Unmarshal([]byte(text), &pairs); err != nil {
+	var triples [][3]int64
+	if err := json.Unmarshal([]byte(text), &triples); err != nil {
 		return nil, fmt.Errorf("decode message references: %w", err)
 	}
-	return Map(pairs, func(p [2]int64) storage.Ref { return storage.Ref{QueueID: p[0], Position: p[1]} }), nil
+	return Map(triples, func(p [3]int64) storage.Ref { return storage.Ref{QueueID: p[0], Position: p[1], Created: p[2]} }), nil
 }
 
 // SanitizeText removes NUL bytes (S9) and replaces invalid UTF-8, both of which a client

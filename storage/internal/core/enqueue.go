@@ -44,6 +44,7 @@ type KeyOwner struct {
 	// idempotency key can then be used again (E5).
 	Exists   bool
 	Position int64
+	Created  int64 // see storage.Ref
 	Hash     []byte
 	State    storage.State
 }
@@ -85,7 +86,7 @@ func PlanEnqueue(messages []storage.NewMessage, owner func(i int, k Key) KeyOwne
 				taken[k], p.New = i, append(p.New, i)
 				continue
 			}
-			p.Items[i] = storage.Enqueued{Status: storage.EnqueueDuplicate, Ref: storage.Ref{QueueID: m.QueueID, Position: o.Position}, State: o.State}
+			p.Items[i] = storage.Enqueued{Status: storage.EnqueueDuplicate, Ref: storage.Ref{QueueID: m.QueueID, Position: o.Position, Created: o.Created}, State: o.State}
 			if !bytes.Equal(o.Hash, m.ContentHash[:]) {
 				p.Items[i].Status, p.Reused = storage.EnqueueKeyReused, true
 			}

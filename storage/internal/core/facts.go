@@ -34,6 +34,12 @@ type Facts struct {
 	OtherTokens bool
 }
 
+// SameMessage reports whether the row that f describes, which has the given create time, belongs
+// to the message that ref names (I4). A matching token also proves this, because tokens are random.
+func (f *Facts) SameMessage(ref storage.Ref, created time.Time) bool {
+	return f.TokenMatches || created.UnixMicro() == ref.Created
+}
+
 // Held reports whether the claim may still be valid. It ignores the lease: a transaction that has
 // locked the row may be about to commit a renewal, so expiry is certain only under the row lock.
 func (f *Facts) Held() bool {

@@ -79,10 +79,12 @@ func (f *Fence) Renew(ctx context.Context, p storage.RenewParams) (storage.Renew
 	index := make([]int, len(p.Items))
 	seen := make(map[storage.HeldClaim]int, len(p.Items))
 	for i, it := range p.Items {
-		k, ok := seen[renewals{}.claim(&it)]
+		claim := renewals{}.claim(&it)
+		claim.Ref.Created = 0 // the write matches a row by position and token
+		k, ok := seen[claim]
 		if !ok {
 			k, distinct = len(distinct), append(distinct, it)
-			seen[renewals{}.claim(&it)] = k
+			seen[claim] = k
 		}
 		distinct[k], index[i] = it, k
 	}

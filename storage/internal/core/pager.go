@@ -35,9 +35,11 @@ func (t Table) MayMatch(f storage.ListMessagesParams) bool {
 	}
 }
 
-// Match is a message that matched a filter when it was read without a lock.
+// Match is a message that matched a filter when it was read without a lock. The transaction that
+// changes the message must compare CreateTime, because a failover may have reassigned the ID (I4).
 type Match struct {
 	ID          int64 // positive sort key within the table, such as the position
+	CreateTime  time.Time
 	Bytes       int64
 	OrderingKey string
 	BlocksKey   bool // the message is a dead letter that blocks its ordering key
@@ -45,6 +47,11 @@ type Match struct {
 
 // MatchIDs returns the ID of each match.
 func MatchIDs(rows []Match) []int64 { return Map(rows, func(m Match) int64 { return m.ID }) }
+
+// Matched reports whether rows contains the message with the given ID and create time.
+func Matched(rows []Match, id int64, created time.Time) bool {
+	return slices.ContainsFunc(rows, func(m Match) bool { return m.ID == id && m.CreateTime.Equal(created) })
+}
 
 // Page is the result of scanning part of a table.
 type Page struct {

@@ -34,15 +34,12 @@ func (s *Store) Cancel(ctx context.Context, p storage.CancelParams) (storage.Can
 		if out.Now, err = c.now(ctx); err != nil {
 			return rollback, err
 		}
-		v := rollback
-		if locked {
-			if v, err = c.cancel(ctx, &out, keys); err != nil || out.State != 0 {
-				return v, err
-			}
-		}
+		// This read fails if the locked row belongs to another message with the same position (I4).
 		m, err := c.message(ctx, ref, false)
-		out.State = m.State
-		return v, err
+		if out.State = m.State; err != nil || !locked {
+			return rollback, err
+		}
+		return c.cancel(ctx, &out, keys)
 	})
 	if err != nil {
 		return storage.CancelResult{}, err
@@ -51,7 +48,7 @@ func (s *Store) Cancel(ctx context.Context, p storage.CancelParams) (storage.Can
 }
 
 // cancel cancels an unclaimed message, or asks the worker holding a claimed message to stop (S14).
-// The caller must have locked the row. If the message is already settled, out.State stays zero.
+// The caller must have locked the row. If the message is already settled, out is unchanged.
 func (c *session) cancel(ctx context.Context, out *storage.CancelResult, keys lockedKeys) (txAction, error) {
 	ended, err := c.terminate(ctx, []storage.Ref{out.Ref}, true, keys)
 	if err != nil {
@@ -70,7 +67,8 @@ func (c *session) cancel(ctx context.Context, out *storage.CancelResult, keys lo
 	return txAction(n > 0), err
 }
 
-// refByIdempotencyKey returns the message that an idempotency key refers to.
+// refByIdempotencyKey returns the message that an idempotency key refers to. The Ref is zero if
+// that message is past its retention period.
 func (s *Store) refByIdempotencyKey(ctx context.Context, queueID int64, key string) (storage.Ref, error) {
 	ref := storage.Ref{QueueID: queueID}
 	err := s.read(ctx, "cancel: key", func(c *session) error {
@@ -80,6 +78,9 @@ func (s *Store) refByIdempotencyKey(ctx context.Context, queueID int64, key stri
 		err := c.one(ctx, qKeyPosition, args(arg("queue_id", queueID), arg("name", c.s.engine.Values.Name(key))), &ref.Position)
 		if errors.Is(err, sql.ErrNoRows) {
 			return storage.ErrMessageNotFound
+		}
+		if err == nil {
+			ref, err = c.refAt(ctx, queueID, ref.Position)
 		}
 		return err
 	})

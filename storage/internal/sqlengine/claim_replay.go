@@ -71,12 +71,12 @@ func (k *claimer) replay(ctx context.Context) (wrote bool, err error) {
 			}
 		}
 	}
-	found := make(map[storage.HeldClaim]storage.Claimed, len(list))
+	found := make(map[storage.Token]storage.Claimed, len(list))
 	if len(list) > 0 {
 		// Read the clock again, because the original request may have committed since probe ran.
 		err = k.c.pipeline(ctx, clockStep(&k.res.Now), queryStep(qClaimReplay, args(arg("queue_id", k.p.QueueID), k.c.list(list)), func(rows Row) error {
 			m, err := ScanClaimed(k.c.s.engine.Values, rows)
-			found[storage.HeldClaim{Ref: m.Message.Ref, Token: m.Token}] = m
+			found[m.Token] = m
 			return err
 		}))
 	}
@@ -88,7 +88,7 @@ func (k *claimer) replay(ctx context.Context) (wrote bool, err error) {
 			continue
 		}
 		for _, h := range core.DecodeClaims(k.p.QueueID, calls[call.ClaimID].held) {
-			if m, ok := found[h]; ok {
+			if m, ok := found[h.Token]; ok {
 				k.res.Calls[i].Messages = append(k.res.Calls[i].Messages, m)
 			}
 		}

@@ -71,10 +71,11 @@ func (d diagnosis) readLive(c *session, list [][]any) step {
 			key, delay              sql.NullInt64
 			outcome, action, reason sql.NullInt16
 			settled                 sql.NullTime
+			created                 time.Time
 		)
 		f := core.Facts{Found: true}
-		err := rows.Scan(&i, &key, &f.Locked, &f.State, &f.TokenMatches, &f.Attempt, &outcome, &action, &reason, &settled, &delay)
-		if err != nil || key.Valid != core.Keyed(d.claims[i].Ref) {
+		err := rows.Scan(&i, &created, &key, &f.Locked, &f.State, &f.TokenMatches, &f.Attempt, &outcome, &action, &reason, &settled, &delay)
+		if err != nil || key.Valid != core.Keyed(d.claims[i].Ref) || !f.SameMessage(d.claims[i].Ref, created) {
 			return err
 		}
 		if f.State == storage.StateSettling {
@@ -110,10 +111,11 @@ func (d diagnosis) readFinished(c *session, list [][]any) step {
 			hasKey    bool
 			settled   sql.NullTime
 			followUps sql.NullString
+			created   time.Time
 		)
 		f := core.Facts{Found: true}
-		err := rows.Scan(&i, &hasKey, &f.State, &f.TokenMatches, &f.Row.Action, &f.Row.DeadReason, &settled, &followUps)
-		if err != nil || hasKey != core.Keyed(d.claims[i].Ref) {
+		err := rows.Scan(&i, &created, &hasKey, &f.State, &f.TokenMatches, &f.Row.Action, &f.Row.DeadReason, &settled, &followUps)
+		if err != nil || hasKey != core.Keyed(d.claims[i].Ref) || !f.SameMessage(d.claims[i].Ref, created) {
 			return err
 		}
 		f.Row.SettleTime, f.Row.Outcome = utc(settled), core.OutcomeOf(f.State)

@@ -248,7 +248,9 @@ func (b *batch) occupiedKeys(ctx context.Context, keys map[core.Key]int64) (map[
 
 func (b *batch) recordInserted(rows []MessageRow, ids []int64) {
 	for n, i := range b.New {
-		b.Inserted(i, storage.Ref{QueueID: rows[n].QueueID, Position: core.PositionOf(ids[n], rows[n].KeyID != 0)}, rows[n].ReadyTime)
+		row := &rows[n]
+		ref := storage.Ref{QueueID: row.QueueID, Position: core.PositionOf(ids[n], row.KeyID != 0), Created: row.CreateTime.UnixMicro()}
+		b.Inserted(i, ref, row.ReadyTime)
 	}
 }
 

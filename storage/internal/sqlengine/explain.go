@@ -73,13 +73,14 @@ func (c *session) readBlockers(ctx context.Context, x *storage.Explanation) erro
 	x.Parked = stage == stageParked
 	switch {
 	case head.Valid:
-		x.Head = storage.Ref{QueueID: m.Ref.QueueID, Position: core.PositionOf(head.Int64, true)}
+		x.Head, err = c.refAt(ctx, m.Ref.QueueID, core.PositionOf(head.Int64, true))
 		x.HeadState = storage.State(headState.Int16)
 	case blockedBy.Valid:
-		x.Head, x.HeadState = storage.Ref{QueueID: m.Ref.QueueID, Position: blockedBy.Int64}, storage.StateDead
+		x.Head, err = c.refAt(ctx, m.Ref.QueueID, blockedBy.Int64)
+		x.HeadState = storage.StateDead
 	}
-	if !ready {
-		return nil
+	if err != nil || !ready {
+		return err
 	}
 	err = c.one(ctx, qExplainAhead, args(queue, id, now, arg("neg_priority", negPriority), arg("ready_time", v.Time(readyTime))), &x.Ahead)
 	if x.Ahead > core.MaxAhead {

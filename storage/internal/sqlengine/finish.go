@@ -29,10 +29,11 @@ type mark struct {
 	queueID int64
 	id      int64
 	key     sql.NullInt64
+	created time.Time // the message's create time; zero until its row is read
 }
 
 func (m mark) ref() storage.Ref {
-	return storage.Ref{QueueID: m.queueID, Position: core.PositionOf(m.id, m.key.Valid)}
+	return storage.Ref{QueueID: m.queueID, Position: core.PositionOf(m.id, m.key.Valid), Created: m.created.UnixMicro()}
 }
 
 // Finish implements storage.ClientTx. It scans for settlement marks without locking and applies
@@ -237,7 +238,7 @@ func (c *session) lockMarkedMessages(ctx context.Context, marks []mark) (map[int
 			settled sql.NullTime
 			delay   sql.NullInt64
 		)
-		err := rows.Scan(&m.id, &m.key, &m.head, &m.state, &outcome, &settled, &delay)
+		err := rows.Scan(&m.id, &m.created, &m.key, &m.head, &m.state, &outcome, &settled, &delay)
 		m.outcome, m.settled, m.delay = storage.Outcome(outcome.Int16), utc(settled), microseconds(delay.Int64)
 		locked[m.id] = m
 		return err

@@ -2,6 +2,7 @@ package sqlengine
 
 import (
 	"context"
+	"time"
 
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/internal/core"
@@ -69,21 +70,45 @@ func (b *batch) lockOwners(ctx context.Context) (map[core.Key]core.KeyOwner, err
 	if err != nil || len(owners) == 0 {
 		return owners, err
 	}
-	states := make(map[int64]storage.State, len(messages))
-	err = b.c.each(ctx, qMessageStates, args(b.c.list(messages)), func(rows Row) error {
-		var id int64
-		var state storage.State
-		err := rows.Scan(&id, &state)
-		if _, ok := states[id]; !ok {
-			states[id] = state
-		}
-		return err
-	})
+	stored, err := b.c.summaries(ctx, messages)
 	for k, h := range owners {
-		h.State, h.Exists = states[core.IDOf(h.Position)]
+		m, ok := stored[core.IDOf(h.Position)]
+		h.State, h.Created, h.Exists = m.state, m.created, ok
 		owners[k] = h
 	}
 	return owners, err
+}
+
+// summary holds a message's state and its create time in Unix microseconds.
+type summary struct {
+	state   storage.State
+	created int64
+}
+
+// summaries looks up [queue id, row id] pairs. It returns the live and retained messages by row id.
+func (c *session) summaries(ctx context.Context, messages [][]any) (map[int64]summary, error) {
+	found := make(map[int64]summary, len(messages))
+	err := c.each(ctx, qMessageStates, args(c.list(messages)), func(rows Row) error {
+		var id int64
+		var created time.Time
+		var state storage.State
+		err := rows.Scan(&id, &created, &state)
+		if _, ok := found[id]; !ok {
+			found[id] = summary{state, created.UnixMicro()}
+		}
+		return err
+	})
+	return found, err
+}
+
+// refAt returns the message that has the given position, or the zero Ref if none does.
+func (c *session) refAt(ctx context.Context, queueID, position int64) (storage.Ref, error) {
+	found, err := c.summaries(ctx, [][]any{{queueID, core.IDOf(position)}})
+	m, ok := found[core.IDOf(position)]
+	if !ok {
+		return storage.Ref{}, err
+	}
+	return storage.Ref{QueueID: queueID, Position: position, Created: m.created}, err
 }
 
 // storeKeys stores the idempotency keys of the inserted messages.

@@ -67,8 +67,7 @@ func (c *session) message(ctx context.Context, ref storage.Ref, payload bool) (s
 		if err != nil {
 			return m, err
 		}
-		// The query matches by id, which omits the position's lowest bit, so compare the full
-		// position here.
+		// The query matches by row id only, so compare the full position and the create time here.
 		if m.Ref == ref && ref.Position > 0 {
 			return core.WithPayload(m, payload), nil
 		}
@@ -152,8 +151,8 @@ func (s *Store) ListMessages(ctx context.Context, p storage.ListMessagesParams) 
 // returns at least one extra so that the caller can detect a next page.
 func (c *session) listTable(ctx context.Context, k listSource, p storage.ListMessagesParams, filters []Arg) ([]storage.Message, error) {
 	var ids []int64
-	if len(p.Positions) > 0 {
-		for _, position := range p.Positions {
+	if len(p.Refs) > 0 {
+		for _, position := range core.Positions(p.Refs) {
 			if position > 0 {
 				ids = append(ids, core.IDOf(position))
 			}
@@ -186,8 +185,7 @@ func (c *session) listByIDs(ctx context.Context, k listSource, p storage.ListMes
 		params := append(args(c.ids(chunk), arg("payload", p.Payload)), filters...)
 		err := c.each(ctx, k.byIDs, params, func(rows Row) error {
 			m, err := k.scan(c, rows)
-			requested := len(p.Positions) == 0 || slices.Contains(p.Positions, m.Ref.Position)
-			if m.Ref.Position < p.Before && requested {
+			if m.Ref.Position < p.Before && core.Requested(&p, m.Ref) {
 				found = append(found, m)
 			}
 			return err

@@ -36,7 +36,7 @@ func scanLive(v Values, rows Row, more ...any) (out storage.Claimed, state stora
 	if err := rows.Scan(append(into, more...)...); err != nil {
 		return out, state, err
 	}
-	m.Ref.Position = core.PositionOf(id, key.Valid)
+	m.Ref.Position, m.Ref.Created = core.PositionOf(id, key.Valid), m.CreateTime.UnixMicro()
 	m.Priority = int32(-negPriority)
 	m.OrderingKey, m.LastError, m.ReasonCode = orderingKey.String, core.SanitizeText(lastError.String), core.SanitizeText(m.ReasonCode)
 	m.State = core.VisibleState(state, storage.Outcome(outcome.Int16))
@@ -92,7 +92,7 @@ func scanFinished(rows Row) (storage.Message, error) {
 	if err != nil {
 		return m, err
 	}
-	m.Ref.Position = core.PositionOf(id, m.OrderingKey != "")
+	m.Ref.Position, m.Ref.Created = core.PositionOf(id, m.OrderingKey != ""), m.CreateTime.UnixMicro()
 	m.LastError, m.ReasonCode = core.SanitizeText(lastError.String), core.SanitizeText(m.ReasonCode)
 	m.CreateTime, m.ReadyTime, m.FinishTime, m.ExpireTime = m.CreateTime.UTC(), m.ReadyTime.UTC(), m.FinishTime.UTC(), utc(expire)
 	m.Attributes, m.Metadata, err = encoded.Decode()

@@ -44,8 +44,8 @@ func (s *Store) scanTable(ctx context.Context, t core.Table, f storage.ListMessa
 	}
 	err = s.read(ctx, "scan messages", func(c *session) (err error) {
 		out = core.Page{}
-		ids := core.NextIDs(core.Map(f.Positions, core.IDOf), after, limit)
-		if len(f.Positions) == 0 {
+		ids := core.NextIDs(core.Map(core.Positions(f.Refs), core.IDOf), after, limit)
+		if len(f.Refs) == 0 {
 			ids, err = c.queryIDs(ctx, tableSQL[t].nextIDs, arg("queue_id", f.QueueID), arg("after", after), arg("limit", limit))
 		}
 		if err != nil || len(ids) == 0 {
@@ -56,8 +56,9 @@ func (s *Store) scanTable(ctx context.Context, t core.Table, f storage.ListMessa
 		}
 		return c.each(ctx, tableSQL[t].match, append(filter, c.ids(ids)), func(rows Row) error {
 			var m core.Match
-			err := rows.Scan(&m.ID, &m.OrderingKey, &m.Bytes, &m.BlocksKey)
-			if len(f.Positions) == 0 || slices.Contains(f.Positions, core.PositionOf(m.ID, m.OrderingKey != "")) {
+			err := rows.Scan(&m.ID, &m.CreateTime, &m.OrderingKey, &m.Bytes, &m.BlocksKey)
+			ref := storage.Ref{QueueID: f.QueueID, Position: core.PositionOf(m.ID, m.OrderingKey != ""), Created: m.CreateTime.UnixMicro()}
+			if core.Requested(&f, ref) {
 				out.Rows = append(out.Rows, m)
 			}
 			return err

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/internal/core"
@@ -33,7 +34,7 @@ func (s *Store) purge(ctx context.Context, t core.Table, f storage.ListMessagesP
 		return m.OrderingKey != "" && (t == core.Pending || t == core.Dead && m.BlocksKey)
 	}
 	out, _, err := s.changePage(ctx, "purge", f.QueueID, rows, needsKey, func(c *session, rows []core.Match, _ lockedKeys) (int, error) {
-		return c.purge(ctx, t, f, core.MatchIDs(rows))
+		return c.purge(ctx, t, f, rows)
 	})
 	return out, err
 }
@@ -46,18 +47,21 @@ type purgeRow struct {
 
 // purge deletes messages with their idempotency keys and settlement history, skipping locked rows.
 // It returns the number deleted.
-func (c *session) purge(ctx context.Context, t core.Table, f storage.ListMessagesParams, ids []int64) (int, error) {
+func (c *session) purge(ctx context.Context, t core.Table, f storage.ListMessagesParams, matches []core.Match) (int, error) {
 	filter, err := filterArgs(c.s.engine.Values, f)
-	if err != nil || len(ids) == 0 {
+	if err != nil || len(matches) == 0 {
 		return 0, err
 	}
 	var rows []purgeRow
-	err = c.each(ctx, tableSQL[t].tryLock, append(filter, c.ids(ids)), func(r Row) error {
+	err = c.each(ctx, tableSQL[t].tryLock, append(filter, c.ids(core.MatchIDs(matches))), func(r Row) error {
 		var m purgeRow
 		var orderingKey string
-		err := r.Scan(&m.id, &m.idempotencyKey, &orderingKey)
+		var created time.Time
+		err := r.Scan(&m.id, &created, &m.idempotencyKey, &orderingKey)
 		m.position = core.PositionOf(m.id, orderingKey != "")
-		rows = append(rows, m)
+		if core.Matched(matches, m.id, created) {
+			rows = append(rows, m)
+		}
 		return err
 	})
 	if err != nil {

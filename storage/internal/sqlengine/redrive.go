@@ -58,13 +58,15 @@ func (c *session) redrive(ctx context.Context, p storage.RedriveParams, rows []c
 		return 0, nil
 	}
 	locked := make(map[int64]bool, len(ids))
-	err := c.each(ctx, qRedriveLock, args(arg("queue_id", p.Filter.QueueID), c.ids(ids)), func(rows Row) error {
+	err := c.each(ctx, qRedriveLock, args(arg("queue_id", p.Filter.QueueID), c.ids(ids)), func(r Row) error {
 		var (
-			id   int64
-			name string
+			id      int64
+			created time.Time
 		)
-		err := rows.Scan(&id, &name)
-		locked[id] = true
+		err := r.Scan(&id, &created)
+		if core.Matched(rows, id, created) {
+			locked[id] = true
+		}
 		return err
 	})
 	if err != nil || len(locked) == 0 {

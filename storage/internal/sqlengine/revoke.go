@@ -28,6 +28,8 @@ func (s *Store) Revoke(ctx context.Context, p storage.RevokeParams) (storage.Rev
 				return rollback, err
 			}
 		}
+		// If the row belongs to another message with the same position, this read fails and the
+		// revocation is rolled back (I4).
 		var err error
 		if out.Message, err = c.message(ctx, p.Ref, false); err != nil {
 			return rollback, err

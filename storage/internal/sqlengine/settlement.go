@@ -53,14 +53,14 @@ func (c *session) settle(
 	}
 	out.Now = now
 	var all []decision
-	settled := make(map[storage.Ref]bool, len(found))
+	settled := make(map[int64]bool, len(found))
 	for _, f := range found {
 		it := &items[f.item]
 		switch {
 		case f.key.Valid != core.Keyed(it.Ref): // the id matches, but the position's lowest bit does not
 		case !keys.has(f.key):
 			return rollback, errConflict // the message was redriven after the ordering keys were locked
-		case settled[it.Ref]:
+		case settled[it.Ref.Position]:
 		case it.Action < storage.ActionComplete || it.Action > storage.ActionRelease:
 			return rollback, fmt.Errorf("unknown settlement action %d", it.Action)
 		case !f.leaseEnd.After(now):
@@ -68,7 +68,7 @@ func (c *session) settle(
 			// renewal can extend it. The claim is lost.
 			out.Items[f.item] = storage.Settled{Status: storage.ItemLost, Cause: storage.LostLeaseExpired}
 		default:
-			settled[it.Ref] = true
+			settled[it.Ref.Position] = true
 			outcome, reason := core.Decide(it.Action, f.attempt)
 			all = append(all, decision{settleRow: f, outcome: outcome, reason: reason})
 		}

@@ -154,7 +154,9 @@ func (c *session) sweepRefs(ctx context.Context, refs []storage.Ref, limit int, 
 	}
 	found, err = c.querySweepCandidates(ctx, qSweepByID, args(c.list(rows), now))
 	// Drop duplicates, and rows that match a requested id but not the full position.
-	found = slices.DeleteFunc(found, func(f sweepCandidate) bool { return !slices.Contains(refs, f.ref) })
+	found = slices.DeleteFunc(found, func(f sweepCandidate) bool {
+		return !slices.ContainsFunc(refs, func(r storage.Ref) bool { return core.CompareRefs(r, f.ref) == 0 })
+	})
 	slices.SortFunc(found, func(a, b sweepCandidate) int { return core.CompareRefs(a.ref, b.ref) })
 	return slices.Compact(found), next, err
 }

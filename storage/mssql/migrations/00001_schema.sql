@@ -162,7 +162,7 @@ CREATE TABLE queuebox.completed (
     attributes       nvarchar(max) COLLATE Latin1_General_100_BIN2 NULL,
     metadata         nvarchar(max) COLLATE Latin1_General_100_BIN2 NULL,
     result           varbinary(max) NULL,
-    -- Queue ids and positions of the follow-ups enqueued by the completion (S10), as JSON.
+    -- The follow-ups enqueued by the completion (S10), as written by core.EncodeRefs.
     follow_ups       nvarchar(max) COLLATE Latin1_General_100_BIN2 NULL,
     payload          varbinary(max) NOT NULL,
     CONSTRAINT completed_id PRIMARY KEY CLUSTERED (id) WITH (ALLOW_PAGE_LOCKS = OFF)
@@ -336,7 +336,7 @@ BEGIN
     SET NOCOUNT ON;
     DECLARE @text nvarchar(64), @bytes varbinary(40), @letters int, @n int, @digit int, @value bigint, @hex char(32);
     SELECT @queue_id = NULL, @position = NULL, @token = NULL, @bytes = 0x, @letters = 0;
-    IF @message_id IS NULL OR @claim_token IS NULL OR DATALENGTH(@message_id) <> 64 OR DATALENGTH(@claim_token) <> 66
+    IF @message_id IS NULL OR @claim_token IS NULL OR DATALENGTH(@message_id) <> 90 OR DATALENGTH(@claim_token) <> 66
         OR UNICODE(@message_id) <> 109 OR UNICODE(@claim_token) <> 116
         RETURN;
     SET @text = SUBSTRING(@message_id, 2, 24) + SUBSTRING(@claim_token, 2, 32);

@@ -1,7 +1,7 @@
 -- Returns the listed completed messages that are still retained and match the filter. Leaves no
 -- rows locked, so the caller must lock and recheck a message before changing it. Skips locked rows.
 -- Index: primary key.
-SELECT m.id, m.ordering_key, m.payload_bytes, CAST(0 AS bit) AS blocks
+SELECT m.id, m.create_time, m.ordering_key, m.payload_bytes, CAST(0 AS bit) AS blocks
 FROM OPENJSON(@list) WITH (id bigint '$[0]') AS j
 INNER LOOP JOIN queuebox.completed AS m WITH (READPAST, READCOMMITTEDLOCK, ROWLOCK, FORCESEEK, INDEX (completed_id))
     ON m.id = j.id

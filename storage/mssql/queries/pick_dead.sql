@@ -2,7 +2,7 @@
 -- whether each blocks its ordering key. Leaves no rows locked, so the caller must lock and recheck
 -- a message before changing it. Skips locked rows.
 -- Indexes: primary keys, ordering_key_name.
-SELECT m.id, m.ordering_key, m.payload_bytes,
+SELECT m.id, m.create_time, m.ordering_key, m.payload_bytes,
     CAST(CASE WHEN m.ordering_key <> 0x AND EXISTS (SELECT 1 FROM queuebox.ordering_key AS k WITH (NOLOCK, FORCESEEK, INDEX (ordering_key_name))
         WHERE k.queue_id = m.queue_id AND k.name = m.ordering_key AND k.blocked_by = m.id * 2 + 1) THEN 1 ELSE 0 END AS bit) AS blocks
 FROM OPENJSON(@list) WITH (id bigint '$[0]') AS j

@@ -2,7 +2,8 @@
 -- if its lease has expired. Leaves no rows locked, so the caller must lock and recheck a message
 -- before changing it. Skips locked rows.
 -- Indexes: primary keys.
-SELECT m.id, COALESCE((SELECT k.name FROM queuebox.ordering_key AS k WITH (NOLOCK, FORCESEEK, INDEX (ordering_key_key))
+SELECT m.id, m.create_time,
+    COALESCE((SELECT k.name FROM queuebox.ordering_key AS k WITH (NOLOCK, FORCESEEK, INDEX (ordering_key_key))
     WHERE k.key_id = m.key_id), 0x) AS ordering_key,
     m.payload_bytes, CAST(0 AS bit) AS blocks
 FROM OPENJSON(@list) WITH (id bigint '$[0]') AS j

@@ -1,7 +1,7 @@
 -- Locks the listed messages that are still pending and still match the filter, and returns their
 -- idempotency and ordering keys. Skips locked rows.
 -- Indexes: primary keys.
-SELECT m.id, m.idempotency_key,
+SELECT m.id, m.create_time, m.idempotency_key,
     COALESCE((SELECT k.name FROM queuebox.ordering_key AS k WITH (NOLOCK, FORCESEEK, INDEX (ordering_key_key))
         WHERE k.key_id = m.key_id), 0x) AS ordering_key
 FROM OPENJSON(@list) WITH (id bigint '$[0]') AS j

@@ -132,7 +132,7 @@ CREATE TABLE IF NOT EXISTS completed (
     attributes       MEDIUMTEXT,
     metadata         MEDIUMTEXT,
     result           LONGBLOB,
-    -- Queue ids and positions of the follow-ups enqueued by the completion (S10), as JSON.
+    -- The follow-ups enqueued by the completion (S10), as written by core.EncodeRefs.
     follow_ups       MEDIUMTEXT,
     payload          LONGBLOB NOT NULL,
     KEY completed_finish (queue_id, finish_time, id)
@@ -290,8 +290,8 @@ BEGIN
     DECLARE v_text VARCHAR(64) CHARACTER SET utf8mb4 COLLATE {{bytes}};
     DECLARE v_hex VARCHAR(80) CHARACTER SET ascii;
     SET o_queue_id = NULL, o_position = NULL, o_token = NULL;
-    IF CHAR_LENGTH(p_message_id) = 32 AND CHAR_LENGTH(p_claim_token) = 33
-        AND p_message_id REGEXP '^m[0-9a-hjkmnp-tv-z]{31}$' AND p_claim_token REGEXP '^t[0-9a-hjkmnp-tv-z]{32}$' THEN
+    IF CHAR_LENGTH(p_message_id) = 45 AND CHAR_LENGTH(p_claim_token) = 33
+        AND p_message_id REGEXP '^m[0-9a-hjkmnp-tv-z]{44}$' AND p_claim_token REGEXP '^t[0-9a-hjkmnp-tv-z]{32}$' THEN
         -- Map the id alphabet, which omits i, l, o and u, to the digits 0-9 and a-v that CONV uses.
         SET v_text = CONCAT(SUBSTRING(p_message_id, 2, 24), SUBSTRING(p_claim_token, 2));
         SET v_text = REPLACE(REPLACE(REPLACE(v_text, 'j', 'i'), 'k', 'j'), 'm', 'k');

@@ -3,7 +3,7 @@
 -- matches the claim's. The statement reads the last committed row version, so the third column
 -- (locked) is always 0.
 -- Index: primary key.
-SELECT j.i, m.key_id, 0, m.state, m.token <=> UNHEX(j.token), m.attempt,
+SELECT j.i, m.create_time, m.key_id, 0, m.state, m.token <=> UNHEX(j.token), m.attempt,
     m.outcome, m.mark_action, m.mark_dead_reason, m.settle_time, m.mark_delay_us
 FROM JSON_TABLE(:list, '$[*]' COLUMNS (
     i INT PATH '$[0]', queue_id BIGINT PATH '$[1]', id BIGINT PATH '$[2]', token CHAR(32) PATH '$[3]')) AS j

@@ -2,7 +2,7 @@
 -- if its lease has expired. Leaves no rows locked, so the caller must lock and recheck a message
 -- before changing it.
 -- Indexes: primary keys.
-SELECT m.id, COALESCE((SELECT k.name FROM ordering_key AS k WHERE k.key_id = m.key_id), ''), m.payload_bytes, FALSE
+SELECT m.id, m.create_time, COALESCE((SELECT k.name FROM ordering_key AS k WHERE k.key_id = m.key_id), ''), m.payload_bytes, FALSE
 FROM JSON_TABLE(:list, '$[*]' COLUMNS (id BIGINT PATH '$[0]')) AS j
 STRAIGHT_JOIN message AS m FORCE INDEX (PRIMARY) ON m.id = j.id
 WHERE m.queue_id = :queue_id AND m.state = 0

@@ -2,7 +2,7 @@
 -- rows. Finished messages never change, so there is no need to check again that they match the
 -- Purge filter.
 -- Index: primary key.
-SELECT m.id, m.idempotency_key, m.ordering_key
+SELECT m.id, m.create_time, m.idempotency_key, m.ordering_key
 FROM JSON_TABLE(:list, '$[*]' COLUMNS (id BIGINT PATH '$[0]')) AS j
 STRAIGHT_JOIN completed AS m FORCE INDEX (PRIMARY) ON m.id = j.id
 WHERE m.queue_id = :queue_id

@@ -160,7 +160,8 @@ CREATE TABLE queuebox.completed (
     attributes       jsonb,
     metadata         text,
     result           bytea,
-    -- The follow-ups enqueued by the completion (S10), as alternating queue ids and positions.
+    -- The follow-ups enqueued by the completion (S10): the queue id, position and create time
+    -- (Unix microseconds) of each.
     follow_ups       bigint[],
     payload          bytea NOT NULL,
     CONSTRAINT completed_pkey PRIMARY KEY (queue_id, position)

@@ -1,5 +1,7 @@
--- Cancels the live message ($1 queue id, $2 position) (S14), waiting up to lock_timeout for its
--- row. An unleased message moves to the dead table with its last claim token and action 0 (not
+-- Cancels the live message ($1 queue id, $2 position, $3 create time), waiting up to lock_timeout
+-- for its row (S14).
+--
+-- An unleased message moves to the dead table with its last claim token and action 0 (not
 -- settled). A leased message stays with its worker and has cancel_requested set (a HOT update). A
 -- settling message, which a client transaction has already settled, is unchanged.
 --
@@ -9,7 +11,7 @@
 WITH locked AS MATERIALIZED (
     SELECT m.queue_id, m.position, m.state, m.lease_end, m.cancel_requested
     FROM queuebox.message m
-    WHERE m.queue_id = $1::bigint AND m.position = $2::bigint
+    WHERE m.queue_id = $1::bigint AND m.position = $2::bigint AND m.create_time = $3::timestamptz
     FOR UPDATE
 ),
 -- Read the clock once per row, after the row is locked.

@@ -1,7 +1,8 @@
 -- Like enqueue.sql, but for messages with idempotency keys. This transaction has already reserved
--- the keys and assigned the positions with enqueue_keys.sql.
+-- the keys and assigned the positions with enqueue_keys.sql. It has also read the clock ($14),
+-- because the create time is part of the message ids.
 -- Index: queue_pkey.
-WITH clock AS MATERIALIZED (SELECT clock_timestamp() AS now),
+WITH clock AS MATERIALIZED (SELECT $14::timestamptz AS now),
 item AS (
     SELECT u.*, clock.now,
         greatest(clock.now, coalesce(u.available_time, clock.now + u.delay_us * interval '1 microsecond')) AS ready_time

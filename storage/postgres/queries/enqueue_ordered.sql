@@ -9,11 +9,11 @@
 --
 -- $13: each message's 1-based index into the locked keys, or 0 for no key.
 -- $14: whether an earlier message in this batch has the same key.
--- $15, $16: positions and idempotency keys, if enqueue_keys.sql has run.
+-- $15, $16, $17: positions, idempotency keys and the create time, if enqueue_keys.sql has run.
 --
 -- Indexes: queue_pkey, message_head, message_parked, ordering_key_pkey, dead_pkey.
 WITH shared AS MATERIALIZED (
-    SELECT clock_timestamp() AS now, ARRAY(
+    SELECT coalesce($17::timestamptz, clock_timestamp()) AS now, ARRAY(
         SELECT (SELECT q.max_attempts FROM queuebox.queue q WHERE q.queue_id = u.queue_id)
         FROM unnest($1::bigint[]) WITH ORDINALITY AS u (queue_id, ord)
         ORDER BY u.ord

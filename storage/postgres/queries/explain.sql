@@ -14,21 +14,22 @@ live AS MATERIALIZED (
     WHERE m.queue_id = $1::bigint AND m.position = $2::bigint
 )
 SELECT clock.now, q.paused, l.stage, l.state, l.cancel_requested, head.position, head.state, blocked.position, ahead.count,
-    q.max_in_flight, q.max_claims_per_second, slots.leased, rate_state.rate, rate_state.full_ns
+    q.max_in_flight, q.max_claims_per_second, slots.leased, rate_state.rate, rate_state.full_ns,
+    coalesce(head.create_time, blocked.create_time)
 FROM clock
 LEFT JOIN queuebox.queue q ON q.queue_id = $1
 LEFT JOIN live l ON true
 LEFT JOIN LATERAL (
-    SELECT h.position, (CASE h.state WHEN 3 THEN 1 ELSE h.state END)::smallint AS state
+    SELECT h.position, h.create_time, (CASE h.state WHEN 3 THEN 1 ELSE h.state END)::smallint AS state
     FROM queuebox.message h
     WHERE l.stage = 2 AND h.key_id = l.key_id AND h.stage < 2
     LIMIT 1
 ) head ON true
 LEFT JOIN LATERAL (
-    SELECT d.position
+    SELECT d.position, d.create_time
     FROM queuebox.ordering_key k
     CROSS JOIN LATERAL (
-        SELECT d.position FROM queuebox.dead d
+        SELECT d.position, d.create_time FROM queuebox.dead d
         WHERE d.queue_id = k.queue_id AND d.position = k.blocked_by AND d.state = 4
         LIMIT 1
     ) d

@@ -17,7 +17,7 @@ keys AS MATERIALIZED (
     SELECT string_to_array(current_setting('queuebox.keys', true), ',')::bigint[] AS ids
 ),
 locked AS MATERIALIZED (
-    SELECT m.queue_id, m.position, m.state, m.outcome AS decided, m.mark_action AS action, m.settle_time AS settled,
+    SELECT m.queue_id, m.position, m.create_time, m.state, m.outcome AS decided, m.mark_action AS action, m.settle_time AS settled,
         m.token AS settle_token, coalesce(m.mark_dead_reason, 0) AS reason,
         m.settle_time + m.mark_delay_us * interval '1 microsecond' AS available_time,
         m.mark_error AS new_error, m.mark_reason_code AS new_code, m.mark_result AS new_result
@@ -99,6 +99,6 @@ cleared AS (
         OR (SELECT m.position FROM queuebox.message m WHERE m.queue_id = t.queue_id AND m.position = t.position) IS NULL)
     RETURNING 1
 )
-SELECT clock_timestamp(), (SELECT count(*) FROM cleared), d.queue_id, d.position, d.decided,
+SELECT clock_timestamp(), (SELECT count(*) FROM cleared), d.queue_id, d.position, d.create_time, d.decided,
     (SELECT r.ready_time FROM returned r WHERE r.queue_id = d.queue_id AND r.position = d.position)
 FROM (SELECT 1) one LEFT JOIN timed d ON true

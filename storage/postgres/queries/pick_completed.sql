@@ -23,12 +23,12 @@ page AS MATERIALIZED (
     ) by_position
 ),
 matched AS (
-    SELECT a.position, a.payload_bytes, a.ordering_key
+    SELECT a.position, a.create_time, a.payload_bytes, a.ordering_key
     FROM retention k CROSS JOIN page a
     WHERE a.finish_time + k.completed_retention > clock_timestamp()
       AND {{filter}}
 )
-SELECT m.position, m.payload_bytes, m.ordering_key, true, false
+SELECT m.position, m.payload_bytes, m.ordering_key, true, false, m.create_time
 FROM (SELECT * FROM matched ORDER BY matched.position) m
 UNION ALL
-SELECT max(p.position), 0, NULL, false, false FROM page p HAVING count(*) >= $12::bigint
+SELECT max(p.position), 0, NULL, false, false, NULL FROM page p HAVING count(*) >= $12::bigint

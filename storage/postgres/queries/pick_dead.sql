@@ -28,7 +28,7 @@ page AS MATERIALIZED (
     ) by_position
 ),
 matched AS (
-    SELECT a.position, a.payload_bytes, a.ordering_key
+    SELECT a.position, a.create_time, a.payload_bytes, a.ordering_key
     FROM retention k CROSS JOIN page a
     WHERE CASE WHEN a.state = 5 THEN a.finish_time + k.completed_retention > clock_timestamp()
         ELSE k.dead_retention = interval '0' OR a.finish_time + k.dead_retention > clock_timestamp() END
@@ -36,7 +36,7 @@ matched AS (
 )
 SELECT m.position, m.payload_bytes, m.ordering_key, true,
     EXISTS (SELECT 1 FROM queuebox.ordering_key k
-        WHERE k.queue_id = $1::bigint AND k.name = m.ordering_key AND k.blocked_by = m.position)
+        WHERE k.queue_id = $1::bigint AND k.name = m.ordering_key AND k.blocked_by = m.position), m.create_time
 FROM (SELECT * FROM matched ORDER BY matched.position) m
 UNION ALL
-SELECT max(p.position), 0, NULL, false, false FROM page p HAVING count(*) >= $12::bigint
+SELECT max(p.position), 0, NULL, false, false, NULL FROM page p HAVING count(*) >= $12::bigint

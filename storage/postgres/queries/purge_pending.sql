@@ -1,14 +1,15 @@
 -- Deletes the pending messages $10 of queue $1 with their idempotency keys and history. It skips
 -- locked rows and rechecks the state and filter under the lock. A message with an ordering key is
 -- deleted only if this transaction has locked the key; promote.sql then chooses the next head.
+-- $11 holds the create time that each message must have (I4).
 -- Indexes: message_pkey, ordering_key_pkey, idempotency_key_pkey, settlement_pkey.
 WITH locked_keys AS MATERIALIZED (
     SELECT string_to_array(current_setting('queuebox.keys', true), ',')::bigint[] AS ids
 ),
 locked AS MATERIALIZED (
     SELECT m.queue_id, m.position, m.create_time, m.idempotency_key
-    FROM unnest($10::bigint[]) AS u (position)
-    JOIN queuebox.message m ON m.queue_id = $1::bigint AND m.position = u.position
+    FROM unnest($10::bigint[], $11::timestamptz[]) AS u (position, create_time)
+    JOIN queuebox.message m ON m.queue_id = $1::bigint AND m.position = u.position AND m.create_time = u.create_time
     CROSS JOIN LATERAL (
         SELECT m.position, m.state, 0::smallint AS dead_reason,
             (SELECT k.name FROM queuebox.ordering_key k WHERE k.key_id = m.key_id) AS ordering_key,

@@ -8,14 +8,15 @@
 -- key moves only if this transaction has locked the key. It is parked until promote.sql makes it
 -- the head (O7).
 --
+-- $6 holds the create time that each message must have (I4).
 -- Indexes: dead_pkey, queue_pkey, ordering_key_name_key.
 WITH keys AS MATERIALIZED (
     SELECT string_to_array(current_setting('queuebox.keys', true), ',')::bigint[] AS ids
 ),
 locked AS MATERIALIZED (
     SELECT d.queue_id, d.position
-    FROM unnest($2::bigint[]) AS u (position)
-    JOIN queuebox.dead d ON d.queue_id = $1::bigint AND d.position = u.position AND d.state = 4
+    FROM unnest($2::bigint[], $6::timestamptz[]) AS u (position, create_time)
+    JOIN queuebox.dead d ON d.queue_id = $1::bigint AND d.position = u.position AND d.create_time = u.create_time AND d.state = 4
     WHERE d.ordering_key IS NULL
        OR (SELECT k.key_id FROM queuebox.ordering_key k WHERE k.queue_id = d.queue_id AND k.name = d.ordering_key)
            = ANY ((SELECT k.ids FROM keys k)::bigint[])

@@ -1,6 +1,6 @@
--- Revokes the claim on the message ($1 queue id, $2 position) (S8). If $3 is true, the delivery
--- attempt is not counted. The statement waits up to lock_timeout for the row and acts only on a
--- live lease.
+-- Revokes the claim on the message ($1 queue id, $2 position, $4 create time) (S8). If $3 is true,
+-- the delivery attempt is not counted. The statement waits up to lock_timeout for the row and acts
+-- only on a live lease.
 --
 -- The message becomes ready (outcome 4), canceled if that was requested (5), or dead if it has
 -- expired or has no attempts left (3). The history records the token with action 5 (revoke), so
@@ -12,7 +12,7 @@ WITH locked AS MATERIALIZED (
     SELECT m.queue_id, m.position, m.state, m.token, m.lease_end, m.expire_time, m.attempt, m.max_attempts,
         m.cancel_requested, m.worker_id
     FROM queuebox.message m
-    WHERE m.queue_id = $1::bigint AND m.position = $2::bigint
+    WHERE m.queue_id = $1::bigint AND m.position = $2::bigint AND m.create_time = $4::timestamptz
     FOR UPDATE
 ),
 -- Read the clock once per row, after the row is locked.

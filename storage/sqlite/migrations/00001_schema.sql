@@ -121,7 +121,7 @@ CREATE TABLE completed (
     content_type    TEXT    NOT NULL,
     idempotency_key TEXT    NOT NULL,
     ordering_key    TEXT    NOT NULL,
-    -- Queue ids and positions of the follow-ups enqueued by the completion (S10), as JSON.
+    -- The follow-ups enqueued by the completion (S10), as written by core.EncodeRefs.
     follow_ups      TEXT,
     attributes      TEXT,
     metadata        TEXT,

@@ -1,7 +1,7 @@
 -- Returns the listed dead or cancelled messages that are still retained and match the filter, and
 -- whether each blocks its ordering key.
 -- Indexes: primary keys.
-SELECT m.id, m.ordering_key, m.payload_bytes,
+SELECT m.id, m.create_time, m.ordering_key, m.payload_bytes,
   m.ordering_key <> '' AND EXISTS (
     SELECT 1 FROM ordering_key AS k WHERE k.queue_id = m.queue_id AND k.name = m.ordering_key AND k.blocked_by = 2 * m.id + 1)
 FROM {{listed_ids}}

@@ -1,7 +1,7 @@
 -- Returns the listed dead or cancelled messages that still match the filter, with their idempotency
 -- and ordering keys. Purge runs this under the write lock before deleting them.
 -- Indexes: primary keys.
-SELECT m.id, m.idempotency_key, m.ordering_key
+SELECT m.id, m.create_time, m.idempotency_key, m.ordering_key
 FROM {{listed_ids}}
 CROSS JOIN dead AS m ON m.id = j.value
 CROSS JOIN queue AS q ON q.queue_id = m.queue_id

@@ -8,8 +8,8 @@ WITH params AS MATERIALIZED (
 bits AS MATERIALIZED (
     SELECT
         (SELECT string_agg(CAST(CAST(strpos('0123456789abcdefghjkmnpqrstvwxyz', c) - 1 AS bit(5)) AS text), '' ORDER BY n)
-            FROM unnest(string_to_array(substr(g.message_id, 2), NULL)) WITH ORDINALITY AS u (c, n)
-            WHERE length(g.message_id) = 32 AND left(g.message_id, 1) = 'm') AS message_bits,
+            FROM unnest(string_to_array(substr(g.message_id, 2, 24), NULL)) WITH ORDINALITY AS u (c, n)
+            WHERE length(g.message_id) = 45 AND left(g.message_id, 1) = 'm') AS message_bits,
         (SELECT string_agg(CAST(CAST(strpos('0123456789abcdefghjkmnpqrstvwxyz', c) - 1 AS bit(5)) AS text), '' ORDER BY n)
             FROM unnest(string_to_array(substr(g.claim_token, 2), NULL)) WITH ORDINALITY AS u (c, n)
             WHERE length(g.claim_token) = 33 AND left(g.claim_token, 1) = 't') AS token_bits

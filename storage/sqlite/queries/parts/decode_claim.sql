@@ -16,6 +16,6 @@ decoded AS (
     SELECT g.*, p.v AS position, t.v AS token
     FROM params AS g CROSS JOIN position_bits AS p CROSS JOIN token_digits AS t
     WHERE p.n = 23 AND t.n = 32
-      AND length(CAST(g.message_id AS BLOB)) = 32 AND g.message_id GLOB 'm*' AND g.message_id NOT GLOB '*[^0-9a-hjkmnp-tv-z]*'
+      AND length(CAST(g.message_id AS BLOB)) = 45 AND g.message_id GLOB 'm*' AND g.message_id NOT GLOB '*[^0-9a-hjkmnp-tv-z]*'
       AND length(CAST(g.claim_token AS BLOB)) = 33 AND g.claim_token GLOB 't*' AND g.claim_token NOT GLOB '*[^0-9a-hjkmnp-tv-z]*'
 )
