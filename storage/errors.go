@@ -40,7 +40,7 @@ var (
 	ErrVersionMismatch = errors.New("storage: queue version mismatch")
 	// ErrMessageNotFound means that the message never existed or has been deleted.
 	ErrMessageNotFound = errors.New("storage: message not found")
-	// ErrSchema means that this build does not support the database's schema version (D7).
+	// ErrSchema means that the database's schema is incomplete or has an unsupported version (D7).
 	ErrSchema = errors.New("storage: schema check failed")
 	// ErrNoSchema wraps [ErrSchema]. The database has no QueueBox tables and must be migrated.
 	ErrNoSchema = fmt.Errorf("%w: the database has no QueueBox schema", ErrSchema)
@@ -64,3 +64,19 @@ func (e *CauseError) Error() string { return e.Err.Error() + ": " + e.Cause }
 
 // Unwrap returns Err.
 func (e *CauseError) Unwrap() error { return e.Err }
+
+// Advice returns Cause.
+func (e *CauseError) Advice() string { return e.Cause }
+
+// Advice returns the remedy that the text of err includes, or "" if there is none. A backend supplies
+// it through an Advice method on any error in the chain. It is as safe to show as [CauseError.Cause].
+func Advice(err error) string {
+	type adviser interface {
+		error
+		Advice() string
+	}
+	if a, ok := errors.AsType[adviser](err); ok {
+		return a.Advice()
+	}
+	return ""
+}

@@ -20,7 +20,7 @@ import (
 	"strings"
 
 	"github.com/queuebox/queuebox/storage"
-	"github.com/queuebox/queuebox/storage/internal/core"
+	"github.com/queuebox/queuebox/storage/internal/doctor"
 	"github.com/queuebox/queuebox/storage/mssql"
 	"github.com/queuebox/queuebox/storage/mysql"
 	"github.com/queuebox/queuebox/storage/postgres"
@@ -33,7 +33,7 @@ var ErrURL = errors.New("storage URL")
 // ErrNoSchema is [storage.ErrNoSchema]: the database must be migrated before use.
 var ErrNoSchema = storage.ErrNoSchema
 
-// Options configures [Open] and [Migrate].
+// Options configures the functions of this package.
 type Options struct {
 	// AllowUnsafeDurability accepts a database that may lose committed writes in a crash (D9).
 	AllowUnsafeDurability bool
@@ -43,6 +43,9 @@ type Options struct {
 	ListenURL string
 	// MaxConns is the connection pool size; 0 selects the backend's default.
 	MaxConns int
+	// OnRestore, if not nil, receives the name of each missing object that a migration recreates,
+	// such as "index message_ready".
+	OnRestore func(object string)
 	// Logger receives warnings and background errors; nil discards them.
 	Logger *slog.Logger
 }
@@ -55,28 +58,6 @@ type MigrateResult struct {
 
 // Open connects to the database at storageURL. The caller must close the store.
 func Open(ctx context.Context, storageURL string, o Options) (storage.Store, error) {
-	s, err := open(ctx, storageURL, o)
-	if err != nil {
-		return nil, err
-	}
-	// Pre-release builds edited the first migration in place, so a database can have the right
-	// schema version but lack columns. Look up an arbitrary message to verify that the columns
-	// exist.
-	_, err = s.GetMessage(ctx, storage.Ref{Position: 2}, false)
-	if errors.Is(err, storage.ErrMessageNotFound) || errors.Is(err, storage.ErrUnavailable) {
-		return s, nil
-	}
-	_ = s.Close()
-	return nil, &core.AdvisedError{
-		Err:  fmt.Errorf("%w: cannot read the message tables: %w", storage.ErrSchema, err),
-		Text: "if a pre-release build created them, start with an empty database",
-	}
-}
-
-func open(ctx context.Context, storageURL string, o Options) (storage.Store, error) {
-	if o.ListenURL != "" && !strings.HasPrefix(scheme(storageURL), "postgres") {
-		return nil, fmt.Errorf("%w: only PostgreSQL uses a listen URL; remove --listen-url", ErrURL)
-	}
 	switch scheme(storageURL) {
 	case "sqlite":
 		cfg, err := sqliteConfig(storageURL, o)
@@ -123,6 +104,16 @@ func Migrate(ctx context.Context, storageURL string, o Options) (MigrateResult, 
 // finding for each check. A database that is unreachable, or that [Open] would refuse, yields a
 // finding with [storage.SeverityFault]. An error means that the URL or the options are invalid.
 func Diagnose(ctx context.Context, storageURL string, o Options) ([]storage.Finding, error) {
+	findings, err := diagnose(ctx, storageURL, o)
+	for i, f := range findings {
+		if o.AllowUnsafeDurability && f.Check == doctor.Durability && f.Severity == storage.SeverityFault {
+			findings[i].Severity = storage.SeverityWarning
+		}
+	}
+	return findings, err
+}
+
+func diagnose(ctx context.Context, storageURL string, o Options) ([]storage.Finding, error) {
 	switch scheme(storageURL) {
 	case "sqlite":
 		cfg, err := sqliteConfig(storageURL, o)
@@ -138,6 +129,27 @@ func Diagnose(ctx context.Context, storageURL string, o Options) ([]storage.Find
 		return mssql.Diagnose(ctx, mssqlConfig(storageURL, o))
 	default:
 		return nil, unknownScheme(storageURL)
+	}
+}
+
+// MigrationSQL returns the statements that [Migrate] would run, as a script for the database's
+// command-line client. It changes nothing. The script is empty if the schema is up to date.
+func MigrationSQL(ctx context.Context, storageURL string, o Options) (string, error) {
+	switch scheme(storageURL) {
+	case "sqlite":
+		cfg, err := sqliteConfig(storageURL, o)
+		if err != nil {
+			return "", err
+		}
+		return sqlite.MigrationSQL(ctx, cfg)
+	case "postgres", "postgresql":
+		return postgres.MigrationSQL(ctx, postgresConfig(storageURL, o))
+	case "mysql", "mariadb":
+		return mysql.MigrationSQL(ctx, mysqlConfig(storageURL, o))
+	case "sqlserver":
+		return mssql.MigrationSQL(ctx, mssqlConfig(storageURL, o))
+	default:
+		return "", unknownScheme(storageURL)
 	}
 }
 
@@ -208,6 +220,7 @@ func postgresConfig(storageURL string, o Options) postgres.Config {
 		MaxConns:              o.MaxConns,
 		AllowUnsafeDurability: o.AllowUnsafeDurability,
 		Migrate:               o.Migrate,
+		OnRestore:             o.OnRestore,
 		Logger:                o.Logger,
 	}
 }
@@ -218,6 +231,7 @@ func mysqlConfig(storageURL string, o Options) mysql.Config {
 		MaxConns:              o.MaxConns,
 		AllowUnsafeDurability: o.AllowUnsafeDurability,
 		Migrate:               o.Migrate,
+		OnRestore:             o.OnRestore,
 		Logger:                o.Logger,
 	}
 }
@@ -228,6 +242,7 @@ func mssqlConfig(storageURL string, o Options) mssql.Config {
 		MaxConns:              o.MaxConns,
 		AllowUnsafeDurability: o.AllowUnsafeDurability,
 		Migrate:               o.Migrate,
+		OnRestore:             o.OnRestore,
 		Logger:                o.Logger,
 	}
 }
@@ -271,6 +286,7 @@ func sqliteConfig(storageURL string, o Options) (sqlite.Config, error) {
 		Path:                  path,
 		Synchronous:           query.Get("synchronous"),
 		AllowUnsafeDurability: o.AllowUnsafeDurability,
+		OnRestore:             o.OnRestore,
 		Logger:                o.Logger,
 	}, nil
 }

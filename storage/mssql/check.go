@@ -8,7 +8,7 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/doctor"
 )
 
 // serverInfo holds the version and settings that the database reports.
@@ -51,69 +51,53 @@ var errBabelfish = errors.New("the database is Babelfish, which ignores the lock
 // readServerInfo reads the database's version and settings. It returns errBabelfish for Babelfish.
 func readServerInfo(ctx context.Context, db *sql.DB) (serverInfo, error) {
 	var s serverInfo
-	text, err := checks.ReadFile("checks/server.sql")
-	if err != nil {
-		return s, err
-	}
 	conn, err := db.Conn(ctx)
 	if err != nil {
 		return s, err
 	}
 	defer func() { _ = conn.Close() }()
-	err = queryRow(ctx, conn, string(text), &s.edition, &s.product, &s.version, &s.compatibility, &s.delayed, &s.readOnly, &s.options)
+	err = queryRow(ctx, conn, checkSQL("server"), &s.edition, &s.product, &s.version, &s.compatibility, &s.delayed, &s.readOnly, &s.options)
 	if s.version == "Babelfish" {
 		return s, errBabelfish
 	}
 	return s, err
 }
 
-// checkResult holds what checkServer found out about a database that it accepted.
-type checkResult struct {
-	// unsafe names the setting that can lose acknowledged writes, if any (D9).
-	unsafe     string
-	durability string
-	// thirdParty is set if the server is not Microsoft SQL Server.
-	thirdParty bool
-}
+// thirdParty reports whether the server is not Microsoft SQL Server.
+func (s serverInfo) thirdParty() bool { return !strings.HasPrefix(s.version, "Microsoft") }
 
-// checkServer rejects versions and settings that would violate the contract. A read-only database
-// returns ErrUnavailable, because a failover may make it writable. READ_COMMITTED_SNAPSHOT is not
-// checked: the statements use explicit lock hints.
-func checkServer(s serverInfo) (checkResult, error) {
-	var res checkResult
-	if !strings.HasPrefix(s.version, "Microsoft") {
-		res.thirdParty = true
-	} else if err := s.checkVersion(); err != nil {
-		return res, err
+// checkServer returns the versions and settings that would violate the contract. It ignores
+// READ_COMMITTED_SNAPSHOT, because the statements use explicit lock hints.
+func checkServer(s serverInfo) (faults doctor.Startup) {
+	if !s.thirdParty() && s.tooOld() {
+		faults.Add(doctor.Version, "SQL Server version "+s.product+" is not supported",
+			fmt.Sprintf("upgrade to version %d (SQL Server 2019) or later", minVersion), "")
 	}
 	if s.compatibility < minCompatibility {
-		return res, fmt.Errorf("database compatibility level is %d, want at least %d; run ALTER DATABASE … SET COMPATIBILITY_LEVEL = 150",
-			s.compatibility, minCompatibility)
+		faults.Add(doctor.Settings, fmt.Sprintf("database compatibility level is %d, want at least %d", s.compatibility, minCompatibility),
+			"raise COMPATIBILITY_LEVEL with ALTER DATABASE", "ALTER DATABASE CURRENT SET COMPATIBILITY_LEVEL = 150;")
 	}
 	if s.readOnly {
-		return res, fmt.Errorf("%w: the database is read-only; connect to the primary, not a secondary replica", storage.ErrUnavailable)
+		faults.Add(doctor.Writability, "the database is read-only", "connect to the primary, not a secondary replica", "")
 	}
 	if s.options&optionsNeeded != optionsNeeded || s.options&optionsBad != 0 {
-		return res, fmt.Errorf("unsupported session options (@@OPTIONS is %d); configure 'user options' to leave ANSI_WARNINGS, ANSI_PADDING, "+
-			"ANSI_NULLS, QUOTED_IDENTIFIER and CONCAT_NULL_YIELDS_NULL on, IMPLICIT_TRANSACTIONS and NUMERIC_ROUNDABORT off", s.options)
+		faults.Add(doctor.Settings, fmt.Sprintf("unsupported session options (@@OPTIONS is %d)", s.options),
+			"configure 'user options' to leave ANSI_WARNINGS, ANSI_PADDING, ANSI_NULLS, QUOTED_IDENTIFIER and "+
+				"CONCAT_NULL_YIELDS_NULL on, IMPLICIT_TRANSACTIONS and NUMERIC_ROUNDABORT off", "")
 	}
-	res.durability = "durable: acknowledged writes survive a database crash or power loss (delayed durability is not forced)"
 	if s.delayed == delayedForced {
-		res.unsafe = "DELAYED_DURABILITY is FORCED"
-		res.durability = "UNSAFE: an acknowledged write may be lost (" + res.unsafe + ")"
+		faults.Add(doctor.Durability, "DELAYED_DURABILITY is FORCED", "set it to ALLOWED or DISABLED",
+			"ALTER DATABASE CURRENT SET DELAYED_DURABILITY = ALLOWED;")
 	}
-	return res, nil
+	return faults
 }
 
-// checkVersion rejects versions that are too old.
-func (s serverInfo) checkVersion() error {
+func (s serverInfo) tooOld() bool {
 	switch s.edition {
 	case editionAzureDatabase, editionAzureManaged, editionFabric:
-		return nil
+		return false
 	}
 	major, _, _ := strings.Cut(s.product, ".")
-	if n, err := strconv.Atoi(major); err != nil || n < minVersion {
-		return fmt.Errorf("SQL Server version %s is not supported; upgrade to version %d (SQL Server 2019) or later", s.product, minVersion)
-	}
-	return nil
+	n, err := strconv.Atoi(major)
+	return err != nil || n < minVersion
 }

@@ -25,11 +25,8 @@ func TestCheckServer(t *testing.T) {
 		"level 130":                  with(func(s *serverInfo) { s.compatibility = 130 }),
 		"delayed durability allowed": with(func(s *serverInfo) { s.delayed = 1 }),
 	} {
-		res, err := checkServer(s)
-		require.NoError(t, err, name)
-		require.Empty(t, res.unsafe, name)
-		require.False(t, res.thirdParty, name)
-		require.True(t, strings.HasPrefix(res.durability, "durable"), name)
+		require.Empty(t, checkServer(s), name)
+		require.False(t, s.thirdParty(), name)
 	}
 	for want, s := range map[string]serverInfo{
 		"SQL Server 2019":       with(func(s *serverInfo) { s.product = "14.0.3456.2" }),
@@ -38,11 +35,11 @@ func TestCheckServer(t *testing.T) {
 		"IMPLICIT_TRANSACTIONS": with(func(s *serverInfo) { s.options |= 2 }),
 		"secondary replica":     with(func(s *serverInfo) { s.readOnly = true }),
 	} {
-		_, err := checkServer(s)
-		require.ErrorContains(t, err, want)
+		faults := checkServer(s)
+		require.ErrorContains(t, faults.Err(true), want)
 	}
-	_, err := checkServer(with(func(s *serverInfo) { s.readOnly = true }))
-	require.ErrorIs(t, err, storage.ErrUnavailable)
+	faults := checkServer(with(func(s *serverInfo) { s.readOnly = true }))
+	require.ErrorIs(t, faults.Err(true), storage.ErrUnavailable)
 }
 
 func TestD9_ForcedDelayedDurability(t *testing.T) {
@@ -106,23 +103,14 @@ func TestBabelfishIsRefused(t *testing.T) {
 }
 
 func TestD7_OpenRefusesOtherSchemas(t *testing.T) {
-	for name, c := range map[string]struct {
-		response faketds.Response
-		want     error
-	}{
-		"none":         {failing(errNoTable, "Invalid object name 'queuebox.goose_db_version'."), storage.ErrNoSchema},
-		"newer":        {rows([]string{"version"}, []any{int64(schemaVersion + 1)}), storage.ErrSchema},
-		"not migrated": {rows([]string{"version"}, []any{int64(0)}), storage.ErrSchema},
+	for want, d := range map[string]*database{
+		"no QueueBox schema":                {},
+		"has version 2":                     {ours: 1, version: schemaVersion + 1},
+		"has version 0":                     {ours: 1},
+		"missing procedure enqueue_message": {ours: 1, version: schemaVersion, missing: "procedure enqueue_message"},
 	} {
-		t.Run(name, func(t *testing.T) {
-			s := faketds.Start(t, func(r faketds.Request) faketds.Response {
-				if strings.Contains(r.Text, "goose_db_version") {
-					return c.response
-				}
-				return withStartupChecks(nil)(r)
-			})
-			_, err := Open(t.Context(), Config{URL: s.URL()})
-			require.ErrorIs(t, err, c.want)
-		})
+		_, err := Open(t.Context(), Config{URL: faketds.Start(t, d.respond).URL()})
+		require.ErrorIs(t, err, storage.ErrSchema)
+		require.ErrorContains(t, err, want)
 	}
 }

@@ -16,12 +16,34 @@ func Diagnose(ctx context.Context, c Config) ([]storage.Finding, error) {
 	}
 	db := t.pool("")
 	defer func() { _ = db.Close() }()
+	expected, err := loadSchema(t.schema)
+	if err != nil {
+		return nil, err
+	}
+	d := &doctor.Database{
+		Query: t.textQuery(db), Schema: expected, UnixTime: "DATEDIFF_BIG(second, '19700101', SYSUTCDATETIME())",
+		Age: "DATEDIFF_BIG(second, %s, SYSUTCDATETIME())", Seconds: "(%s_us / 1000000)",
+	}
+	var faults doctor.Startup
 	return doctor.Run(ctx, []doctor.Check{
-		{Name: "connection", Run: func(ctx context.Context) ([]storage.Finding, error) {
-			if _, err := readServerInfo(ctx, db); err != nil {
+		{Name: "connection", Run: func(ctx context.Context) (_ []storage.Finding, err error) {
+			found, err := readServerInfo(ctx, db)
+			if err != nil {
 				return nil, wrapError("connect", err)
 			}
+			faults = checkServer(found)
 			return nil, nil
 		}},
+		faults.Check(doctor.Version),
+		faults.Check(doctor.Settings),
+		faults.Check(doctor.Durability),
+		d.SQL("replication", checkSQL("replication")),
+		faults.Check(doctor.Writability),
+		{Name: "schema", Run: d.CheckSchema},
+		d.SQL("grants", checkSQL("grants")),
+		{Name: "clock", Run: d.CheckClock},
+		d.Headroom(checkSQL("headroom"), c.MaxConns),
+		d.SQL("snapshots", checkSQL("snapshots")),
+		{Name: "maintenance", Run: d.CheckMaintenance},
 	}), nil
 }

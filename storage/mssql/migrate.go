@@ -6,53 +6,52 @@ import (
 	"embed"
 	"errors"
 	"fmt"
-	"io/fs"
 
 	"github.com/pressly/goose/v3"
 
 	"github.com/queuebox/queuebox/storage"
-	"github.com/queuebox/queuebox/storage/internal/core"
+	"github.com/queuebox/queuebox/storage/internal/schema"
 	"github.com/queuebox/queuebox/storage/internal/sqlengine"
+	"github.com/queuebox/queuebox/storage/internal/sqlfile"
 )
 
-//go:embed migrations/*.sql
-var migrationFiles embed.FS
+//go:embed migrations/*.sql checks/*.sql
+var schemaFiles embed.FS
 
-// schemaVersion is the only schema version that this build supports (D7).
-const schemaVersion = 1
+// checkSQL returns a query from the directory checks.
+func checkSQL(name string) string { return sqlfile.Check(schemaFiles, name) }
 
-// versionTable records the migrations that goose has applied.
-const versionTable = "queuebox.goose_db_version"
+// loadSchema returns the schema that this build requires (D7).
+func loadSchema(name sqlfile.Schema) (*schema.Schema, error) {
+	return schema.Load(schemaFiles, schema.Dialect{
+		Goose: goose.DialectMSSQL, Prefix: string(name) + ".", VersionTable: "goose_db_version", Rewrite: name.Rewrite,
+		Catalog: name.Rewrite(checkSQL("catalog")), Columns: name.Rewrite(checkSQL("columns")), NoLock: "WITH (NOLOCK)",
+	})
+}
 
-// migrateSession is the SQL that initializes a migration session. It is needed because goose runs
-// its statements without the SET options that compile prepends.
+// migrateSession initializes a migration session. Migration statements do not go through compile,
+// which sets these options for all other statements.
 const migrateSession = "SET XACT_ABORT ON; SET LOCK_TIMEOUT 30000;"
 
-// Migrate updates the schema of an existing database and returns the old and new versions. Each
+// Migrate updates the schema of an existing database and returns the old and new versions. The
 // migration is atomic. It is safe to call while replicas or other migrations are running.
 func Migrate(ctx context.Context, c Config) (from, to int64, err error) {
 	t, err := parseURL(c.URL)
 	if err != nil {
 		return 0, 0, err
 	}
-	if from, to, err = migrate(ctx, t); err != nil {
+	if from, to, err = migrate(ctx, t, c.OnRestore); err != nil {
 		return 0, 0, wrapError("migrate", err)
 	}
 	return from, to, nil
 }
 
-func migrate(ctx context.Context, t target) (from, to int64, err error) {
+func migrate(ctx context.Context, t target, onRestore func(string)) (from, to int64, err error) {
 	db := t.pool(migrateSession)
 	defer func() { err = errors.Join(err, db.Close()) }()
 	if _, err := readServerInfo(ctx, db); err != nil {
 		return 0, 0, err
 	}
-	files, err := fs.Sub(t.schema.FS(migrationFiles), "migrations")
-	if err != nil {
-		return 0, 0, err
-	}
-	// Lock here instead of using goose's SessionLocker, because goose creates its version table
-	// before it takes that lock.
 	conn, err := db.Conn(ctx)
 	if err != nil {
 		return 0, 0, err
@@ -62,22 +61,40 @@ func migrate(ctx context.Context, t target) (from, to int64, err error) {
 		return 0, 0, err
 	}
 	defer t.unlockMigration(ctx, conn)
-	if from, err = t.prepare(ctx, conn); err != nil {
-		return 0, 0, err
-	}
-	p, err := goose.NewProvider(goose.DialectMSSQL, db, files, goose.WithTableName(t.schema.Rewrite(versionTable)),
-		goose.WithLogger(goose.NopLogger()), goose.WithDisableGlobalRegistry(true))
+	p, err := t.planMigration(ctx, conn)
 	if err != nil {
 		return 0, 0, err
 	}
-	if _, err := p.Up(ctx); err != nil {
+	tx, err := conn.BeginTx(ctx, nil)
+	if err != nil {
 		return 0, 0, err
 	}
-	return from, schemaVersion, nil
+	defer func() { _ = tx.Rollback() }()
+	return p.From, p.To, p.Run(ctx, tx, onRestore)
 }
 
-// migrationLock names the application lock that serializes Migrate. It is session-scoped because it
-// spans several transactions.
+// MigrationSQL returns the statements that Migrate would run, as a script for sqlcmd. It changes
+// nothing. The script is empty if the schema is up to date.
+func MigrationSQL(ctx context.Context, c Config) (string, error) {
+	t, err := parseURL(c.URL)
+	if err != nil {
+		return "", err
+	}
+	db := t.pool("")
+	defer func() { _ = db.Close() }()
+	if _, err := readServerInfo(ctx, db); err != nil {
+		return "", wrapError("migrate", err)
+	}
+	p, err := t.planMigration(ctx, db)
+	if err != nil {
+		return "", wrapError("migrate", err)
+	}
+	// Filtered indexes need QUOTED_IDENTIFIER, which sqlcmd turns off by default.
+	return p.Script("SET QUOTED_IDENTIFIER ON; "+migrateSession+"\nBEGIN TRANSACTION;\nGO", ";\nGO", "COMMIT;\nGO"), nil
+}
+
+// migrationLock names the application lock that serializes Migrate. It is session-scoped because
+// the plan is made before the transaction begins.
 func (t target) migrationLock() string { return string(t.schema) + ":migrate" }
 
 // lockMigration acquires migrationLock. It uses repeated short waits, because a waiting session
@@ -111,34 +128,32 @@ func (t target) unlockMigration(ctx context.Context, conn *sql.Conn) {
 	}
 }
 
-// prepare creates the schema if needed and returns its version. It rejects a schema that
-// is newer than this build or belongs to another program.
-func (t target) prepare(ctx context.Context, conn *sql.Conn) (version int64, err error) {
-	var schema, ours, others int
+// planMigration rejects a schema that is newer than this build or belongs to another program.
+func (t target) planMigration(ctx context.Context, conn sqlengine.Querier) (p schema.Plan, err error) {
+	var present, ours, others int
 	err = queryRow(ctx, conn, t.schema.Rewrite(`
 		SELECT CASE WHEN SCHEMA_ID(N'queuebox') IS NULL THEN 0 ELSE 1 END AS present,
 		    COALESCE(SUM(CASE WHEN o.name = N'goose_db_version' THEN 1 ELSE 0 END), 0) AS ours,
 		    COALESCE(SUM(CASE WHEN o.name = N'goose_db_version' THEN 0 ELSE 1 END), 0) AS others
 		FROM sys.objects AS o
-		WHERE o.schema_id = SCHEMA_ID(N'queuebox') AND o.type IN ('U', 'V', 'P', 'FN', 'SN')`), &schema, &ours, &others)
+		WHERE o.schema_id = SCHEMA_ID(N'queuebox') AND o.type IN ('U', 'V', 'P', 'FN', 'SN')`), &present, &ours, &others)
 	if err != nil {
-		return 0, fmt.Errorf("inspect schema: %w", err)
+		return p, fmt.Errorf("inspect schema: %w", err)
 	}
-	switch {
-	case schema == 0:
-		// CREATE SCHEMA must be the first statement in its batch.
-		if _, err := conn.ExecContext(ctx, t.schema.Rewrite("CREATE SCHEMA queuebox")); err != nil {
-			return 0, fmt.Errorf("create schema: %w", err)
-		}
-	case ours > 0:
-		if version, err = t.readVersion(ctx, conn); err != nil {
-			return 0, fmt.Errorf("read version: %w", err)
-		}
-		if version > schemaVersion {
-			return 0, core.CheckSchema(version, schemaVersion)
-		}
-	case others > 0:
-		return 0, fmt.Errorf("%w: schema %s contains objects from another program; select a different one with schema=NAME in the URL", storage.ErrSchema, t.schema)
+	if ours == 0 && others > 0 {
+		return p, fmt.Errorf("%w: schema %s contains objects from another program; select a different one with schema=NAME in the URL", storage.ErrSchema, t.schema)
 	}
-	return version, nil
+	expected, err := loadSchema(t.schema)
+	if err != nil {
+		return p, err
+	}
+	state, err := expected.Inspect(ctx, t.textQuery(conn))
+	if err != nil {
+		return p, err
+	}
+	p, err = expected.Plan(ctx, state)
+	if present == 0 {
+		p.Prepend(t.schema.Rewrite("CREATE SCHEMA queuebox"))
+	}
+	return p, err
 }

@@ -3,28 +3,38 @@ package mssql
 import (
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/schema"
+	"github.com/queuebox/queuebox/storage/internal/sqlfile"
 	"github.com/queuebox/queuebox/storage/mssql/internal/faketds"
 )
+
+const schemaVersion = 1
+
+var expectedSchema = sync.OnceValues(func() (*schema.Schema, error) { return loadSchema(sqlfile.DefaultSchema) })
+
+// isSchemaCheck reports whether r comes from package schema.
+func isSchemaCheck(r faketds.Request) bool {
+	return strings.Contains(r.Text, "primary key of") || strings.Contains(r.Text, "initial rows of") || strings.Contains(r.Text, "MAX(version_id)")
+}
 
 // database holds the schema and lock state that a fake server reports to Migrate.
 type database struct {
 	schema, ours, others int64
 	version              int64
+	missing              string       // an object to omit from the catalog
 	busy                 atomic.Int32 // number of lock attempts left to fail
 	release              int32        // return code of sp_releaseapplock
 }
 
 func (d *database) respond(r faketds.Request) faketds.Response {
 	switch {
-	case strings.Contains(r.Text, "SERVERPROPERTY"):
-		return serverRow(goodServer)
 	case r.Procedure == "sys.sp_getapplock":
 		if d.busy.Add(-1) >= 0 {
 			return faketds.Response{Return: lockBusy}
@@ -32,22 +42,21 @@ func (d *database) respond(r faketds.Request) faketds.Response {
 		return faketds.Response{}
 	case r.Procedure == "sys.sp_releaseapplock":
 		return faketds.Response{Return: d.release}
-	case strings.Contains(r.Text, "sys.objects"):
+	case strings.Contains(r.Text, "AS present"):
 		return rows([]string{"present", "ours", "others"}, []any{d.schema, d.ours, d.others})
-	case strings.Contains(r.Text, "FROM queuebox.goose_db_version AS v"):
+	case strings.Contains(r.Text, "SERVERPROPERTY"):
+		return serverRow(goodServer)
+	case strings.Contains(r.Text, "COALESCE(MAX(version_id)"):
 		return rows([]string{"version"}, []any{d.version})
-	case strings.Contains(r.Text, "SELECT TOP 1 tstamp"):
-		if d.ours == 0 {
-			return faketds.Response{Error: faketds.Error{Number: errNoTable, Message: "Invalid object name."}}
+	case isSchemaCheck(r) && d.ours > 0:
+		expected, _ := expectedSchema()
+		catalog := [][]any{{"version"}, {"table goose_db_version"}}
+		for _, o := range expected.Objects {
+			if o.String() != d.missing {
+				catalog = append(catalog, []any{o.String()})
+			}
 		}
-		return rows([]string{"tstamp", "is_applied"}, []any{time.Unix(0, 0), true})
-	case strings.Contains(r.Text, "SELECT version_id, is_applied"):
-		if d.version == 0 {
-			return rows([]string{"version_id", "is_applied"}, []any{int64(0), true})
-		}
-		return rows([]string{"version_id", "is_applied"}, []any{d.version, true}, []any{int64(0), true})
-	case strings.Contains(r.Text, "SELECT MAX(version_id)"):
-		return rows([]string{"version"}, []any{int64(schemaVersion)})
+		return rows([]string{"name"}, catalog...)
 	}
 	return faketds.Response{}
 }
@@ -107,6 +116,15 @@ func TestMigrate_NothingToDo(t *testing.T) {
 	require.EqualValues(t, schemaVersion, to)
 	require.Equal(t, -1, index(sent, "CREATE "))
 	require.NotEqual(t, -1, index(sent, "sp_releaseapplock"))
+}
+
+func TestD7_MigrateRestoresProcedure(t *testing.T) {
+	d := &database{schema: 1, ours: 1, others: 14, version: schemaVersion, missing: "procedure enqueue_message"}
+	_, _, sent, err := d.migrate(t)
+	require.NoError(t, err)
+	sent = sent[index(sent, "CREATE "):]
+	require.Regexp(t, `^CREATE PROCEDURE queuebox.enqueue_message`, sent[0].Text)
+	require.Equal(t, faketds.Commit, sent[1].Kind)
 }
 
 func TestMigrate_Refuses(t *testing.T) {
@@ -177,4 +195,31 @@ func TestMigrate_FailsHalfway(t *testing.T) {
 	require.NotContains(t, err.Error(), "secret")
 	require.NotEqual(t, -1, index(s.Requests(), "sp_releaseapplock"))
 	require.NotContains(t, kinds(s.Requests())[index(s.Requests(), "CREATE TABLE queuebox.message "):], faketds.Commit)
+}
+
+// DiagnosisSQL returns the queries that Diagnose sends and the batches that MigrationSQL prints. The
+// external tests parse them.
+func DiagnosisSQL(t *testing.T) (queries, batches []string) {
+	t.Helper()
+	s := faketds.Start(t, withStartupChecks(func(r faketds.Request) faketds.Response {
+		if strings.Contains(r.Text, "SELECT COUNT(*) FROM queuebox.") || strings.Contains(r.Text, "SELECT DATEDIFF_BIG") {
+			return rows([]string{"n"}, []any{int64(0)})
+		}
+		return faketds.Response{}
+	}))
+	_, err := Diagnose(t.Context(), Config{URL: s.URL()})
+	require.NoError(t, err)
+	store, err := Open(t.Context(), Config{URL: s.URL()})
+	require.NoError(t, err)
+	require.NoError(t, store.Close())
+	for _, r := range s.Requests() {
+		if text, ok := strings.CutPrefix(r.Text, settings); ok {
+			queries = append(queries, text)
+		}
+	}
+	s = faketds.Start(t, new(database).respond)
+	script, err := MigrationSQL(t.Context(), Config{URL: s.URL()})
+	require.NoError(t, err)
+	require.Equal(t, -1, index(s.Requests(), "CREATE "))
+	return queries, strings.Split(strings.TrimSuffix(script, "\nGO\n"), "\nGO\n")
 }

@@ -8,15 +8,13 @@ import (
 	"log/slog"
 
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/core"
 	"github.com/queuebox/queuebox/storage/internal/sqlengine"
 	"github.com/queuebox/queuebox/storage/internal/sqlfile"
 )
 
 //go:embed queries
 var queries embed.FS
-
-//go:embed checks/*.sql
-var checks embed.FS
 
 // clockExpr is the SQL expression for the current time. Unlike NOW, SYSDATE keeps advancing while a
 // statement waits for a lock.
@@ -32,6 +30,8 @@ type Config struct {
 	AllowUnsafeDurability bool
 	// Migrate makes Open apply pending migrations first.
 	Migrate bool
+	// OnRestore, if not nil, receives the name of each missing object that a migration recreates.
+	OnRestore func(object string)
 	// Logger receives warnings and background errors. If nil, they are discarded.
 	Logger *slog.Logger
 	// ClockExpr replaces the database clock in every statement. It must call a scalar function that
@@ -65,21 +65,24 @@ func Open(ctx context.Context, c Config) (*sqlengine.Store, error) {
 		if err != nil {
 			return nil, wrapError("open", err)
 		}
-		res, err := checkServer(found)
-		if err != nil {
+		faults := checkServer(found)
+		if err := faults.Err(c.AllowUnsafeDurability); err != nil {
 			return nil, fmt.Errorf("mssql: open: %w", err)
 		}
-		if res.unsafe != "" && !c.AllowUnsafeDurability {
-			return nil, fmt.Errorf("mssql: open: %w: %s", storage.ErrUnsafeDurability, res.unsafe)
-		}
-		if res.thirdParty {
+		if found.thirdParty() {
 			c.log().WarnContext(ctx, "the database is not Microsoft SQL Server; QueueBox's guarantees, "+
 				"including exclusive claims, are unverified on it", "version", found.version)
 		}
+		expected, err := loadSchema(t.schema)
+		if err != nil {
+			return nil, err
+		}
+		if err := expected.Verify(ctx, t.textQuery(db)); err != nil {
+			return nil, err
+		}
 		s, err := sqlengine.New(db, engine(c, t.schema), sqlengine.Options{
-			Capabilities:  storage.Capabilities{Durability: res.durability, Version: found.product},
-			Schema:        schemaVersion,
-			SchemaVersion: t.readVersion,
+			Capabilities: storage.Capabilities{Durability: faults.Durability("delayed durability is not forced"), Version: found.product},
+			Schema:       expected,
 		}, c.log())
 		if err != nil {
 			return nil, err
@@ -112,15 +115,13 @@ func engine(c Config, schema sqlfile.Schema) *sqlengine.Engine {
 	}
 }
 
-// readVersion returns the schema version, or storage.ErrNoSchema.
-func (t target) readVersion(ctx context.Context, q sqlengine.Querier) (version int64, err error) {
-	text, err := checks.ReadFile("checks/schema.sql")
-	if err != nil {
-		return 0, err
+// textQuery returns a core.Query that runs on db. It substitutes the schema name into each query.
+func (t target) textQuery(db core.Querier) core.Query {
+	return func(ctx context.Context, text string) ([][]string, error) {
+		rows, err := core.TextRows(ctx, db, procedure, settings+t.schema.Rewrite(text))
+		if err != nil {
+			return nil, wrapError("check", err)
+		}
+		return rows, nil
 	}
-	err = queryRow(ctx, q, t.schema.Rewrite(string(text)), &version)
-	if errorNumber(err) == errNoTable {
-		return 0, storage.ErrNoSchema
-	}
-	return version, err
 }

@@ -102,12 +102,8 @@ func (t *transaction) Rollback(ctx context.Context) error {
 
 // checkWritable implements sqlengine.Engine.CheckWritable.
 func checkWritable(ctx context.Context, q sqlengine.Querier) error {
-	text, err := checks.ReadFile("checks/writable.sql")
-	if err != nil {
-		return err
-	}
 	var updateability string
-	if err := queryRow(ctx, q, string(text), &updateability); err != nil || updateability != "READ_ONLY" {
+	if err := queryRow(ctx, q, checkSQL("writable"), &updateability); err != nil || updateability != "READ_ONLY" {
 		return err
 	}
 	return core.ReadOnly(errors.New("the database is a secondary replica or is set to READ_ONLY"))

@@ -23,8 +23,8 @@ func withStartupChecks(fn func(r faketds.Request) faketds.Response) func(faketds
 		switch {
 		case strings.Contains(r.Text, "SERVERPROPERTY"):
 			return serverRow(goodServer)
-		case strings.Contains(r.Text, "goose_db_version"):
-			return rows([]string{"version"}, []any{int64(schemaVersion)})
+		case isSchemaCheck(r):
+			return (&database{ours: 1, version: schemaVersion}).respond(r)
 		case strings.Contains(r.Text, "AS updateability"):
 			return rows([]string{"updateability"}, []any{"READ_WRITE"})
 		case fn == nil:

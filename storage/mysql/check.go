@@ -3,13 +3,14 @@ package mysql
 import (
 	"context"
 	"database/sql"
-	"errors"
 	"fmt"
 	"strconv"
 	"strings"
 	"time"
 
-	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/core"
+	"github.com/queuebox/queuebox/storage/internal/doctor"
+	"github.com/queuebox/queuebox/storage/internal/schema"
 )
 
 // serverInfo holds the version and settings that the database reports.
@@ -20,6 +21,11 @@ type serverInfo struct {
 	maxPacket int
 	// sysdateIsNow is set if SYSDATE is an alias of NOW.
 	sysdateIsNow bool
+	// proceduresHidden is set if the account lacks EXECUTE on the database. The catalog may then
+	// omit procedures that exist.
+	proceduresHidden bool
+	// otherEngines holds the name and storage engine of each table that does not use InnoDB.
+	otherEngines [][]string
 }
 
 // Minimum versions. MariaDB 10.6 added SKIP LOCKED and JSON_TABLE. MySQL 8.0.16 enforces CHECK
@@ -68,6 +74,14 @@ func readServerInfo(ctx context.Context, conn *sql.Conn) (serverInfo, error) {
 	}
 	s.sysdateIsNow = !after.After(before)
 	s.mariadb = isMariaDB(s.version)
+	// Calling a procedure that does not exist tests the privilege, even if it comes from a role.
+	_, err = conn.ExecContext(ctx, "CALL queuebox_privilege_probe()")
+	s.proceduresHidden = errorNumber(err) == errRoutineDenied
+	s.otherEngines, err = core.TextRows(ctx, conn,
+		"SELECT table_name, engine FROM information_schema.tables WHERE table_schema = DATABASE() AND engine <> 'InnoDB'")
+	if err != nil {
+		return s, err
+	}
 	rows, err := conn.QueryContext(ctx, watchedSettings)
 	if err != nil {
 		return s, err
@@ -97,7 +111,7 @@ func (s serverInfo) collation() string {
 }
 
 // checkVersion rejects versions that are too old.
-func (s serverInfo) checkVersion() error {
+func (s serverInfo) checkVersion() (faults doctor.Startup) {
 	least, name := minMySQL, "MySQL"
 	if s.mariadb {
 		least, name = minMariaDB, "MariaDB"
@@ -106,12 +120,12 @@ func (s serverInfo) checkVersion() error {
 	for i := range have {
 		if have[i] != least[i] {
 			if have[i] < least[i] {
-				return fmt.Errorf("%s %s is not supported; upgrade to %d.%d.%d or later", name, s.version, least[0], least[1], least[2])
+				faults.Add(doctor.Version, name+" "+s.version+" is not supported", fmt.Sprintf("upgrade to %d.%d.%d or later", least[0], least[1], least[2]), "")
 			}
 			break
 		}
 	}
-	return nil
+	return faults
 }
 
 // parseVersion returns the major, minor and patch numbers. Older MariaDB versions add the prefix
@@ -130,77 +144,69 @@ func parseVersion(version string) (out [3]int) {
 	return out
 }
 
-// checkResult holds what checkServer found out about a database that it accepted.
-type checkResult struct {
-	// unsafe names the settings that can lose acknowledged writes, if any (D9).
-	unsafe     string
-	durability string
-}
-
-// checkServer rejects versions and settings that would violate the contract. A read-only server
-// returns ErrUnavailable, because a failover may make it writable.
-func checkServer(s serverInfo, t target) (checkResult, error) {
-	var res checkResult
-	if err := s.checkVersion(); err != nil {
-		return res, err
+// checkServer returns the versions and settings that would violate the contract.
+func checkServer(s serverInfo, t target, expected *schema.Schema) doctor.Startup {
+	faults := s.checkVersion()
+	// set reports a variable that SET GLOBAL can change.
+	set := func(check, name, value string) {
+		faults.Add(check, name+" is "+s.settings[name], "set it to "+value+", also in the server's option file", "SET GLOBAL "+name+" = "+value+";")
+	}
+	// restart reports an unsafe variable that only a restart can change.
+	restart := func(name string) {
+		faults.Add(doctor.Durability, name+" is "+s.settings[name], "restart the database without that option", "")
 	}
 	if s.sysdateIsNow {
-		return res, errors.New("the database runs with sysdate-is-now, so an expired lease could be accepted after a lock wait; " +
-			"restart it without that option")
+		faults.Add(doctor.Settings, "the database runs with sysdate-is-now, so an expired lease could be accepted after a lock wait",
+			"restart it without that option", "")
 	}
 	for _, name := range []string{"read_only", "super_read_only", "innodb_read_only"} {
 		if s.on(name) {
-			return res, fmt.Errorf("%w: the database is read-only (%s is %s); connect to the primary", storage.ErrUnavailable, name, s.settings[name])
+			faults.Add(doctor.Writability, fmt.Sprintf("the database is read-only (%s is %s)", name, s.settings[name]), "connect to the primary", "")
 		}
 	}
+	// Statement-based logging does not allow writes at READ COMMITTED.
 	if s.on("log_bin") && strings.EqualFold(s.settings["binlog_format"], "STATEMENT") {
-		return res, errors.New("binlog_format is STATEMENT, which does not allow writes at READ COMMITTED; set it to ROW or MIXED")
+		set(doctor.Settings, "binlog_format", "'ROW'")
 	}
 	if s.maxPacket < minPacket {
-		return res, fmt.Errorf("max_allowed_packet is %d bytes, want at least %d", s.maxPacket, minPacket)
+		set(doctor.Settings, "max_allowed_packet", strconv.Itoa(minPacket))
 	}
-	if err := s.checkCluster(t); err != nil {
-		return res, err
+	// Galera does not report whether only one node takes writes, so the URL must confirm it.
+	if s.on("wsrep_on") && !t.oneWriter {
+		faults.Add(doctor.Settings, "the database is a Galera node, and row locks are not shared between nodes",
+			"connect all replicas to the same node and add cluster=one-writer to the URL", "")
 	}
-	var unsafe []string
-	bad := func(name string) { unsafe = append(unsafe, name+" is "+s.settings[name]) }
+	if s.settings["group_replication_group_name"] != "" && !s.on("group_replication_single_primary_mode") {
+		faults.Add(doctor.Settings, "group replication is in multi-primary mode, and row locks are not shared between nodes",
+			"set group_replication_single_primary_mode to ON", "")
+	}
+	for _, row := range s.otherEngines {
+		if table, engine := row[0], row[1]; expected.Tables()[table] != nil {
+			faults.Add(doctor.Settings, "table "+table+" uses the storage engine "+engine,
+				"convert it to InnoDB, because QueueBox needs transactions and row locks", "ALTER TABLE "+table+" ENGINE = InnoDB;")
+		}
+	}
 	// MariaDB also accepts the value 3, which is as durable as 1.
 	if v := s.settings["innodb_flush_log_at_trx_commit"]; v != "1" && v != "3" {
-		bad("innodb_flush_log_at_trx_commit")
+		set(doctor.Durability, "innodb_flush_log_at_trx_commit", "1")
 	}
 	if s.on("log_bin") && s.settings["sync_binlog"] != "1" {
-		bad("sync_binlog")
+		set(doctor.Durability, "sync_binlog", "1")
 	}
 	switch strings.ToUpper(s.settings["innodb_doublewrite"]) {
 	case "OFF", "0", "DETECT_ONLY":
-		bad("innodb_doublewrite")
+		restart("innodb_doublewrite")
 	}
 	switch strings.ToLower(s.settings["innodb_flush_method"]) {
 	case "nosync", "littlesync":
-		bad("innodb_flush_method")
+		restart("innodb_flush_method")
 	}
-	res.unsafe = strings.Join(unsafe, ", ")
-	res.durability = "durable: acknowledged writes survive a database crash or power loss (innodb_flush_log_at_trx_commit " +
-		s.settings["innodb_flush_log_at_trx_commit"] + ")"
-	if res.unsafe != "" {
-		res.durability = "UNSAFE: an acknowledged write may be lost (" + res.unsafe + ")"
-	}
-	return res, nil
+	return faults
 }
 
-// checkCluster rejects multi-writer clusters. Row locks are local to a database node, so QueueBox
-// replicas on different nodes could lock the same row at once. Galera does not report whether only
-// one node takes writes, so the URL must confirm it with cluster=one-writer.
-func (s serverInfo) checkCluster(t target) error {
-	if s.on("wsrep_on") && !t.oneWriter {
-		return errors.New("the database is a Galera node, and row locks are not shared between nodes; " +
-			"connect all replicas to the same node and add cluster=one-writer to the URL")
-	}
-	if s.settings["group_replication_group_name"] != "" && !s.on("group_replication_single_primary_mode") {
-		return errors.New("group replication is in multi-primary mode, and row locks are not shared between nodes; " +
-			"set group_replication_single_primary_mode to ON")
-	}
-	return nil
+// durability returns the text for storage.Capabilities.
+func (s serverInfo) durability(faults doctor.Startup) string {
+	return faults.Durability("innodb_flush_log_at_trx_commit " + s.settings["innodb_flush_log_at_trx_commit"])
 }
 
 // on reports whether a setting exists and is enabled.

@@ -57,6 +57,7 @@ const (
 	errInterrupted         = 1317 // ER_QUERY_INTERRUPTED
 	errRoutineDenied       = 1370 // ER_PROCACCESS_DENIED_ERROR
 	errDefinitionChanged   = 1412 // ER_TABLE_DEF_CHANGED
+	errNoDefiner           = 1449 // ER_NO_SUCH_USER
 	errDuplicateEntryKey   = 1586 // ER_DUP_ENTRY_WITH_KEY_NAME
 	errReprepare           = 1615 // ER_NEED_REPREPARE
 	errNoPassword          = 1698 // ER_ACCESS_DENIED_NO_PASSWORD_ERROR

@@ -39,8 +39,8 @@ func CheckServer(version string, settings map[string]string, sysdateIsNow bool, 
 	}
 	s := serverInfo{version: version, mariadb: isMariaDB(version), settings: settings, sysdateIsNow: sysdateIsNow}
 	s.readPacket()
-	res, err := checkServer(s, t)
-	return res.unsafe, res.durability, err
+	faults := checkServer(s, t, nil)
+	return faults.Unsafe(), s.durability(faults), faults.Err(true)
 }
 
 // Pool returns a connection pool configured like the store's.

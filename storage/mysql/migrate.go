@@ -1,27 +1,28 @@
 package mysql
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"database/sql"
 	"embed"
 	"encoding/hex"
-	"errors"
 	"fmt"
-	"io/fs"
 	"strings"
 
 	"github.com/pressly/goose/v3"
 
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/internal/core"
+	"github.com/queuebox/queuebox/storage/internal/schema"
+	"github.com/queuebox/queuebox/storage/internal/sqlfile"
 )
 
-//go:embed migrations/*.sql
-var migrationFiles embed.FS
+//go:embed migrations/*.sql checks/*.sql
+var schemaFiles embed.FS
 
-// schemaVersion is the only schema version that this build supports (D7).
-const schemaVersion = 1
+// checkSQL returns a query from the directory checks.
+func checkSQL(name string) string { return sqlfile.Check(schemaFiles, name) }
 
 // versionTable records applied migrations. Its name distinguishes a QueueBox database from that of
 // another program using goose.
@@ -35,13 +36,13 @@ func Migrate(ctx context.Context, c Config) (from, to int64, err error) {
 	if err != nil {
 		return 0, 0, err
 	}
-	if from, to, err = migrate(ctx, t, c.procedureClock()); err != nil {
+	if from, to, err = migrate(ctx, t, c); err != nil {
 		return 0, 0, wrapError("migrate", err)
 	}
 	return from, to, nil
 }
 
-func migrate(ctx context.Context, t target, clock string) (from, to int64, err error) {
+func migrate(ctx context.Context, t target, c Config) (from, to int64, err error) {
 	if err := createDatabase(ctx, t); err != nil {
 		return 0, 0, err
 	}
@@ -59,72 +60,112 @@ func migrate(ctx context.Context, t target, clock string) (from, to int64, err e
 	if err := lockMigration(ctx, lock, t.config.DBName); err != nil {
 		return 0, 0, err
 	}
-	if err := rejectForeignTables(ctx, lock); err != nil {
-		return 0, 0, err
-	}
-	if err := repairVersionTable(ctx, lock); err != nil {
-		return 0, 0, err
-	}
-	found, err := readServerInfo(ctx, lock)
+	p, err := planMigration(ctx, lock, c, true)
 	if err != nil {
 		return 0, 0, err
 	}
-	if err := found.checkVersion(); err != nil {
-		return 0, 0, err
-	}
-	files, err := fs.Sub(migrationFiles, "migrations")
+	return p.From, p.To, p.Run(ctx, lock, c.OnRestore)
+}
+
+// MigrationSQL returns the statements that Migrate would run, as a script for the mysql or mariadb
+// client. It changes nothing. The script is empty if the schema is up to date.
+func MigrationSQL(ctx context.Context, c Config) (string, error) {
+	t, err := parseURL(c.URL)
 	if err != nil {
-		return 0, 0, err
+		return "", err
 	}
-	p, err := goose.NewProvider(goose.DialectMySQL, db, migrationFS{files, found.collation(), clock},
-		goose.WithTableName(versionTable), goose.WithLogger(goose.NopLogger()), goose.WithDisableGlobalRegistry(true))
+	db, exists, err := connectForMigration(ctx, t)
 	if err != nil {
-		return 0, 0, err
+		return "", wrapError("migrate", err)
 	}
-	if from, err = p.GetDBVersion(ctx); err != nil {
-		// If goose cannot insert version 0, it reports only that the version table is empty. Repeat
-		// the insert to get the underlying error.
-		if cause := repairVersionTable(ctx, lock); cause != nil {
-			err = cause
+	defer func() { _ = db.Close() }()
+	conn, err := db.Conn(ctx)
+	if err != nil {
+		return "", wrapError("migrate", err)
+	}
+	defer func() { _ = conn.Close() }()
+	p, err := planMigration(ctx, conn, c, exists)
+	if err != nil {
+		return "", wrapError("migrate", err)
+	}
+	// A stored procedure keeps the SQL mode and character set of the session that created it.
+	header := sessionSettings + ";\n"
+	if !exists {
+		header += t.createDatabaseSQL() + ";\n"
+	}
+	return p.Script(header+"USE `"+t.config.DBName+"`;\nDELIMITER ;;", ";;", "DELIMITER ;"), nil
+}
+
+// planMigration plans the migration of conn's database, or of an empty one if exists is false.
+func planMigration(ctx context.Context, conn *sql.Conn, c Config, exists bool) (schema.Plan, error) {
+	found, err := readServerInfo(ctx, conn)
+	if err != nil {
+		return schema.Plan{}, err
+	}
+	faults := found.checkVersion()
+	if err := cmp.Or(faults.Err(false), rejectForeignTables(ctx, conn)); err != nil {
+		return schema.Plan{}, err
+	}
+	expected, err := loadSchema(found, c)
+	if err != nil {
+		return schema.Plan{}, err
+	}
+	var state schema.State
+	if exists {
+		if state, err = expected.Inspect(ctx, textQuery(conn)); err != nil {
+			return schema.Plan{}, err
 		}
-		return 0, 0, fmt.Errorf("read version: %w", err)
 	}
-	if from > schemaVersion {
-		return 0, 0, core.CheckSchema(from, schemaVersion)
+	return expected.Plan(ctx, state)
+}
+
+// loadSchema returns the schema that this build requires (D7).
+func loadSchema(server serverInfo, c Config) (*schema.Schema, error) {
+	catalog := checkSQL("catalog")
+	if server.proceduresHidden {
+		catalog += " UNION ALL SELECT 'hidden procedure'"
 	}
-	if _, err := p.Up(ctx); err != nil {
-		return 0, 0, err
+	return schema.Load(schemaFiles, schema.Dialect{
+		Goose: goose.DialectMySQL, VersionTable: versionTable, Catalog: catalog, Columns: checkSQL("columns"),
+		Rewrite: strings.NewReplacer("{{bytes}}", server.collation(), "{{utc}}", c.procedureClock()).Replace,
+	})
+}
+
+// connectForMigration connects to the URL's database, or to its server if that database does not
+// exist.
+func connectForMigration(ctx context.Context, t target) (db *sql.DB, exists bool, err error) {
+	if db, err = t.pool(0); err != nil {
+		return nil, false, err
 	}
-	if to, err = p.GetDBVersion(ctx); err != nil {
-		return 0, 0, fmt.Errorf("read version: %w", err)
+	if err = db.PingContext(ctx); err == nil {
+		return db, true, nil
 	}
-	return from, to, nil
+	_ = db.Close()
+	if errorNumber(err) != errUnknownDatabase {
+		return nil, false, err
+	}
+	t.config = t.config.Clone()
+	t.config.DBName = ""
+	db, err = t.pool(0)
+	return db, false, err
 }
 
 // createDatabase creates the URL's database if it is missing. It checks first, because CREATE
 // DATABASE IF NOT EXISTS requires the CREATE privilege even if the database exists.
 func createDatabase(ctx context.Context, t target) error {
-	db, err := t.pool(0)
+	db, exists, err := connectForMigration(ctx, t)
 	if err != nil {
 		return err
 	}
 	defer func() { _ = db.Close() }()
-	err = db.PingContext(ctx)
-	if errorNumber(err) != errUnknownDatabase {
-		return err
+	if !exists {
+		_, err = db.ExecContext(ctx, t.createDatabaseSQL())
 	}
-	without := t
-	without.config = t.config.Clone()
-	without.config.DBName = ""
-	server, err := without.pool(0)
-	if err != nil {
-		return err
-	}
-	defer func() { _ = server.Close() }()
-	if _, err := server.ExecContext(ctx, "CREATE DATABASE IF NOT EXISTS `"+t.config.DBName+"` DEFAULT CHARACTER SET utf8mb4"); err != nil {
-		return fmt.Errorf("create database: %w", err)
-	}
-	return nil
+	return err
+}
+
+func (t target) createDatabaseSQL() string {
+	return "CREATE DATABASE IF NOT EXISTS `" + t.config.DBName + "` DEFAULT CHARACTER SET utf8mb4"
 }
 
 // lockMigration waits for the database's migration lock. Lock names are server-wide and limited to
@@ -132,10 +173,6 @@ func createDatabase(ctx context.Context, t target) error {
 func lockMigration(ctx context.Context, conn *sql.Conn, database string) error {
 	sum := sha256.Sum256([]byte(database))
 	name := "queuebox-migrate-" + hex.EncodeToString(sum[:16])
-	// Raise the idle timeout, because this connection stays idle for the whole migration.
-	if _, err := conn.ExecContext(ctx, "SET SESSION wait_timeout = 28800"); err != nil {
-		return err
-	}
 	for {
 		var got sql.NullInt64
 		if err := queryRow(ctx, conn, "SELECT GET_LOCK(?, 2)", []any{name}, &got); err != nil {
@@ -163,47 +200,3 @@ func rejectForeignTables(ctx context.Context, conn *sql.Conn) error {
 	}
 	return nil
 }
-
-// repairVersionTable inserts version 0 if the version table is empty. A migration killed just after
-// creating the table leaves it in that state, which goose rejects. The caller must hold the
-// migration lock.
-func repairVersionTable(ctx context.Context, conn *sql.Conn) error {
-	rows := 0
-	err := queryRow(ctx, conn, "SELECT COUNT(*) FROM "+versionTable, nil, &rows)
-	if errorNumber(err) == errNoSuchTable {
-		return nil
-	}
-	if err != nil || rows > 0 {
-		return err
-	}
-	_, err = conn.ExecContext(ctx, "INSERT INTO "+versionTable+" (version_id, is_applied) VALUES (0, TRUE)")
-	return err
-}
-
-// migrationFS substitutes the collation and clock expression into the migration files.
-type migrationFS struct {
-	fs.FS
-	collation, clock string
-}
-
-// Open implements fs.FS.
-func (l migrationFS) Open(name string) (fs.File, error) {
-	f, err := l.FS.Open(name)
-	if err != nil || !strings.HasSuffix(name, ".sql") {
-		return f, err
-	}
-	raw, err := fs.ReadFile(l.FS, name)
-	if err != nil {
-		return nil, errors.Join(err, f.Close())
-	}
-	text := strings.NewReplacer("{{bytes}}", l.collation, "{{utc}}", l.clock).Replace(string(raw))
-	return &migration{File: f, text: strings.NewReader(text)}, nil
-}
-
-type migration struct {
-	fs.File
-	text *strings.Reader
-}
-
-// Read implements fs.File.
-func (m *migration) Read(p []byte) (int, error) { return m.text.Read(p) }

@@ -5,12 +5,12 @@ import (
 	"context"
 	"database/sql"
 	"embed"
-	"errors"
 	"fmt"
 	"log/slog"
 	"regexp"
 
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/core"
 	"github.com/queuebox/queuebox/storage/internal/sqlengine"
 )
 
@@ -37,6 +37,8 @@ type Config struct {
 	AllowUnsafeDurability bool
 	// Migrate makes Open apply pending migrations first.
 	Migrate bool
+	// OnRestore, if not nil, receives the name of each missing object that a migration recreates.
+	OnRestore func(object string)
 	// Logger receives warnings and background errors. If nil, they are discarded.
 	Logger *slog.Logger
 	// ClockExpr replaces the database clock in every statement. Use it only in tests: leases are
@@ -75,12 +77,13 @@ func Open(ctx context.Context, c Config) (*sqlengine.Store, error) {
 	if err != nil {
 		return nil, wrapError("open", err)
 	}
-	checked, err := checkServer(found, t)
+	expected, err := loadSchema(found, c)
 	if err != nil {
-		return nil, fmt.Errorf("mysql: open: %w", err)
+		return nil, err
 	}
-	if checked.unsafe != "" && !c.AllowUnsafeDurability {
-		return nil, fmt.Errorf("mysql: open: %w: %s", storage.ErrUnsafeDurability, checked.unsafe)
+	faults := checkServer(found, t, expected)
+	if err := faults.Err(c.AllowUnsafeDurability); err != nil {
+		return nil, fmt.Errorf("mysql: open: %w", err)
 	}
 	db, err := t.pool(found.maxPacket)
 	if err != nil {
@@ -88,12 +91,15 @@ func Open(ctx context.Context, c Config) (*sqlengine.Store, error) {
 	}
 	sqlengine.ConfigurePool(db, c.MaxConns, maxIdle)
 	s, err := sqlengine.New(db, engine(c, t.config.DBName), sqlengine.Options{
-		Capabilities:  storage.Capabilities{Durability: checked.durability, Version: found.version, MaxPayload: maxPayload(found.maxPacket)},
-		Schema:        schemaVersion,
-		SchemaVersion: readVersion,
+		Capabilities: storage.Capabilities{Durability: found.durability(faults), Version: found.version, MaxPayload: maxPayload(found.maxPacket)},
+		Schema:       expected,
 	}, c.log())
 	if err != nil {
 		_ = db.Close()
+		return nil, err
+	}
+	if err := expected.Verify(ctx, textQuery(db)); err != nil {
+		_ = s.Close()
 		return nil, err
 	}
 	if err := s.Ready(ctx); err != nil {
@@ -140,22 +146,15 @@ func engine(c Config, database string) *sqlengine.Engine {
 	}
 }
 
-// readVersion returns the schema version, or storage.ErrNoSchema.
-func readVersion(ctx context.Context, q sqlengine.Querier) (version int64, err error) {
-	rows, err := q.QueryContext(ctx, "SELECT COALESCE(MAX(version_id), 0) FROM "+versionTable)
-	if errorNumber(err) == errNoSuchTable {
-		return 0, storage.ErrNoSchema
-	}
-	if err != nil {
-		return 0, err
-	}
-	defer func() { err = errors.Join(err, rows.Close()) }()
-	for rows.Next() {
-		if err := rows.Scan(&version); err != nil {
-			return 0, err
+// textQuery returns a core.Query that runs on db.
+func textQuery(db core.Querier) core.Query {
+	return func(ctx context.Context, text string) ([][]string, error) {
+		rows, err := core.TextRows(ctx, db, text)
+		if err != nil {
+			return nil, wrapError("check", err)
 		}
+		return rows, nil
 	}
-	return version, rows.Err()
 }
 
 // queryRow runs a query and scans its single row.

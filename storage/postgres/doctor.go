@@ -2,6 +2,9 @@ package postgres
 
 import (
 	"context"
+	"fmt"
+
+	"github.com/jackc/pgx/v5"
 
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/internal/doctor"
@@ -15,11 +18,53 @@ func Diagnose(ctx context.Context, c Config) ([]storage.Finding, error) {
 		return nil, err
 	}
 	defer func() { _ = s.Close() }()
+	d := &doctor.Database{
+		Query: s.query, Schema: s.expected, CompletedFilter: "AND finish_time > '-infinity'",
+		UnixTime: "extract(epoch FROM now())::bigint", Age: "extract(epoch FROM now() - %s)", Seconds: "(%s_us / 1000000)",
+	}
+	var faults doctor.Startup
 	return doctor.Run(ctx, []doctor.Check{
-		{Name: "connection", Run: func(ctx context.Context) ([]storage.Finding, error) {
-			_, err := s.Now(ctx)
+		{Name: "connection", Run: func(ctx context.Context) (_ []storage.Finding, err error) {
+			faults, err = s.startupFaults(ctx)
 			return nil, err
 		}},
+		faults.Check(doctor.Version),
+		faults.Check(doctor.Settings),
+		faults.Check(doctor.Durability),
+		d.SQL("replication", checkSQL("replication")),
+		d.SQL("writability", checkSQL("writability")),
+		{Name: "schema", Run: d.CheckSchema},
+		d.SQL("grants", checkSQL("grants")),
+		{Name: "clock", Run: d.CheckClock},
 		{Name: "pooler", Run: s.checkPooler},
+		d.Headroom(checkSQL("headroom"), c.MaxConns),
+		d.SQL("snapshots", checkSQL("snapshots")),
+		{Name: "maintenance", Run: d.CheckMaintenance},
+		d.SQL("autovacuum", checkSQL("autovacuum")),
 	}), nil
+}
+
+// startupFaults checks the database's version, encoding and durability (D9).
+func (s *Store) startupFaults(ctx context.Context) (faults doctor.Startup, err error) {
+	rows, err := s.query(ctx, checkSQL("startup"))
+	for _, r := range rows {
+		faults.Add(r[0], r[1], r[2], r[3])
+	}
+	return faults, err
+}
+
+// query implements core.Query. It substitutes the store's schema name into text.
+func (s *Store) query(ctx context.Context, text string) (rows [][]string, err error) {
+	err = s.read(ctx, "check", step{sql: s.schema.Rewrite(text), scan: scanEach(func() { rows = nil }, func(r pgx.Rows) error {
+		values, err := r.Values()
+		row := make([]string, len(values))
+		for i, v := range values {
+			if v != nil {
+				row[i] = fmt.Sprint(v)
+			}
+		}
+		rows = append(rows, row)
+		return err
+	})})
+	return rows, err
 }

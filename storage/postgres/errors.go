@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"regexp"
+	"strings"
 
 	"github.com/jackc/pgx/v5/pgconn"
 
@@ -122,7 +123,7 @@ func classify(op string, err error, write bool) error {
 	}
 	switch c {
 	case codeInsufficientPrivilege:
-		return fmt.Errorf("postgres: %s: %w; grant the missing privileges: see \"Privileges\" in docs/reference/postgres.md", op, redact(err))
+		return fmt.Errorf("postgres: %s: %w", op, redact(err))
 	case codeLockNotAvailable:
 		return wrap(storage.ErrLocked)
 	case codeSerializationFailure, codeDeadlockDetected, codeQueryCanceled,
@@ -176,6 +177,22 @@ func connectCause(err error) error {
 type databaseError struct{ pg *pgconn.PgError }
 
 func (e *databaseError) Error() string {
-	return fmt.Sprintf("%s (SQLSTATE %s)", e.pg.Message, e.pg.Code)
+	text := fmt.Sprintf("%s (SQLSTATE %s)", e.pg.Message, e.pg.Code)
+	if advice := e.Advice(); advice != "" {
+		text += "; " + advice
+	}
+	return text
 }
+
+// Advice returns the remedy that Error includes in its message, or "" if there is none.
+func (e *databaseError) Advice() string {
+	switch {
+	case e.pg.Code == codeInsufficientPrivilege:
+		return `grant the missing privileges: see "Privileges" in docs/reference/postgres.md`
+	case strings.HasPrefix(e.pg.Code, classAuthorization):
+		return "check the user and password in the URL, and the rules in pg_hba.conf"
+	}
+	return ""
+}
+
 func (e *databaseError) Unwrap() error { return e.pg }

@@ -5,21 +5,31 @@ import (
 	"database/sql"
 	"embed"
 	"fmt"
-	"io/fs"
 	"log/slog"
 
+	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/stdlib"
 	"github.com/pressly/goose/v3"
+
+	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/core"
+	"github.com/queuebox/queuebox/storage/internal/schema"
+	"github.com/queuebox/queuebox/storage/internal/sqlfile"
 )
 
-//go:embed migrations/*.sql
-var migrationFiles embed.FS
+//go:embed migrations/*.sql checks/*.sql
+var schemaFiles embed.FS
 
-// schemaVersion is the only schema version that this build supports (D7).
-const schemaVersion = 1
+// checkSQL returns a query from the directory checks.
+func checkSQL(name string) string { return sqlfile.Check(schemaFiles, name) }
 
-// versionTable records the migrations that goose has applied.
-const versionTable = "queuebox.goose_db_version"
+// loadSchema returns the schema that this build requires (D7).
+func loadSchema(name sqlfile.Schema) (*schema.Schema, error) {
+	return schema.Load(schemaFiles, schema.Dialect{
+		Goose: goose.DialectPostgres, Prefix: string(name) + ".", VersionTable: "goose_db_version", Rewrite: name.Rewrite,
+		Catalog: name.Rewrite(checkSQL("catalog")), Columns: name.Rewrite(checkSQL("columns")),
+	})
+}
 
 // migrateLock takes the advisory lock that serializes migrations.
 const migrateLock = "SELECT pg_advisory_xact_lock(7420742074207420)"
@@ -31,7 +41,7 @@ func Migrate(ctx context.Context, c Config) (from, to int64, err error) {
 	if err != nil {
 		return 0, 0, err
 	}
-	from, to, err = migrate(ctx, t)
+	from, to, err = migrate(ctx, t, c.OnRestore)
 	if err != nil {
 		return 0, 0, classify("migrate", err, false)
 	}
@@ -45,51 +55,84 @@ func loggerOf(c Config) *slog.Logger {
 	return c.Logger
 }
 
-func migrate(ctx context.Context, t target) (from, to int64, err error) {
-	cfg := t.connConfig()
-	// goose requires database/sql.
-	db := stdlib.OpenDB(*cfg)
+// migrate uses a single transaction, so that it works behind a transaction-mode pooler.
+func migrate(ctx context.Context, t target, onRestore func(string)) (from, to int64, err error) {
+	db := migrationDB(t)
 	defer func() { _ = db.Close() }()
-
-	// Hold the migration lock in a separate transaction, because session locks do not work behind a
-	// transaction-mode pooler.
-	lock, err := db.BeginTx(ctx, &sql.TxOptions{Isolation: sql.LevelReadCommitted})
+	tx, err := db.BeginTx(ctx, &sql.TxOptions{Isolation: sql.LevelReadCommitted})
 	if err != nil {
 		return 0, 0, err
 	}
-	defer func() { _ = lock.Rollback() }()
-	if _, err := lock.ExecContext(ctx, t.schema.Rewrite(migrateLock)); err != nil {
+	defer func() { _ = tx.Rollback() }()
+	if _, err := tx.ExecContext(ctx, t.schema.Rewrite(migrateLock)); err != nil {
 		return 0, 0, fmt.Errorf("acquire migration lock: %w", err)
 	}
-	var exists bool
-	if err := db.QueryRowContext(ctx, t.schema.Rewrite("SELECT to_regnamespace('queuebox') IS NOT NULL")).Scan(&exists); err != nil {
+	p, err := planMigration(ctx, t, tx)
+	if err != nil {
 		return 0, 0, err
 	}
-	if !exists {
-		// IF NOT EXISTS would require the CREATE privilege even if the schema exists.
-		if _, err := db.ExecContext(ctx, t.schema.Rewrite("CREATE SCHEMA queuebox")); err != nil {
-			return 0, 0, fmt.Errorf("create schema: %w", err)
+	return p.From, p.To, p.Run(ctx, tx, onRestore)
+}
+
+// MigrationSQL returns the statements that Migrate would run, as a script for psql. It changes
+// nothing. The script is empty if the schema is up to date.
+func MigrationSQL(ctx context.Context, c Config) (string, error) {
+	t, err := parseURL(c.URL)
+	if err != nil {
+		return "", err
+	}
+	db := migrationDB(t)
+	defer func() { _ = db.Close() }()
+	p, err := planMigration(ctx, t, db)
+	p.Prepend(t.schema.Rewrite(migrateLock))
+	return p.Script("BEGIN;", ";", "COMMIT;"), classify("migrate", err, false)
+}
+
+// migrationDB returns a connection pool that leaves no prepared statements in a pooler's sessions.
+func migrationDB(t target) *sql.DB {
+	cfg := t.connConfig()
+	cfg.DefaultQueryExecMode = pgx.QueryExecModeExec
+	return stdlib.OpenDB(*cfg)
+}
+
+func planMigration(ctx context.Context, t target, db core.Querier) (schema.Plan, error) {
+	q := core.Query(func(ctx context.Context, text string) ([][]string, error) { return core.TextRows(ctx, db, text) })
+	expected, err := loadSchema(t.schema)
+	if err != nil {
+		return schema.Plan{}, err
+	}
+	schemas, err := q.Int(ctx, t.schema.Rewrite("SELECT count(*) FROM pg_namespace WHERE nspname = 'queuebox'"))
+	if err != nil {
+		return schema.Plan{}, err
+	}
+	// Another program may also have a table named goose_db_version, so look for distinctive names.
+	foreign, err := q(ctx, t.schema.Rewrite(`SELECT 1 FROM pg_tables WHERE schemaname = 'queuebox' AND tablename <> 'goose_db_version'
+		HAVING NOT bool_or(tablename IN ('ordering_key', 'claim_call'))`))
+	if err != nil {
+		return schema.Plan{}, err
+	}
+	keyword, err := q(ctx, t.schema.Rewrite("SELECT 1 FROM pg_get_keywords() WHERE word = 'queuebox' AND catcode IN ('R', 'T')"))
+	if err != nil {
+		return schema.Plan{}, err
+	}
+	if len(foreign)+len(keyword) > 0 {
+		problem := "contains tables from another program"
+		if len(keyword) > 0 {
+			problem = "is a reserved word"
+		}
+		return schema.Plan{}, &core.AdvisedError{
+			Err:  fmt.Errorf("%w: schema %s %s", storage.ErrSchema, t.schema, problem),
+			Text: "choose another schema name with schema=NAME in the URL",
 		}
 	}
-	files, err := fs.Sub(t.schema.FS(migrationFiles), "migrations")
+	state, err := expected.Inspect(ctx, q)
 	if err != nil {
-		return 0, 0, err
+		return schema.Plan{}, err
 	}
-	p, err := goose.NewProvider(goose.DialectPostgres, db, files,
-		goose.WithTableName(t.schema.Rewrite(versionTable)), goose.WithLogger(goose.NopLogger()), goose.WithDisableGlobalRegistry(true))
-	if err != nil {
-		return 0, 0, err
+	p, err := expected.Plan(ctx, state)
+	if schemas == 0 {
+		// IF NOT EXISTS would require the CREATE privilege even if the schema exists.
+		p.Prepend(t.schema.Rewrite("CREATE SCHEMA queuebox"))
 	}
-	from, err = p.GetDBVersion(ctx)
-	if err != nil {
-		return 0, 0, fmt.Errorf("read version: %w", err)
-	}
-	if _, err := p.Up(ctx); err != nil {
-		return 0, 0, err
-	}
-	to, err = p.GetDBVersion(ctx)
-	if err != nil {
-		return 0, 0, fmt.Errorf("read version: %w", err)
-	}
-	return from, to, lock.Commit()
+	return p, err
 }

@@ -20,6 +20,7 @@ import (
 
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/internal/core"
+	"github.com/queuebox/queuebox/storage/internal/schema"
 	"github.com/queuebox/queuebox/storage/internal/sqlfile"
 )
 
@@ -36,6 +37,8 @@ type Config struct {
 	AllowUnsafeDurability bool
 	// Migrate makes Open apply pending migrations first.
 	Migrate bool
+	// OnRestore, if not nil, receives the name of each missing object that a migration recreates.
+	OnRestore func(object string)
 	// Logger receives background events, such as a lost LISTEN connection. If nil, they are
 	// discarded.
 	Logger *slog.Logger
@@ -44,10 +47,7 @@ type Config struct {
 	TestClock string
 }
 
-const (
-	defaultMaxConns = 10
-	minVersion      = 140000
-)
+const defaultMaxConns = 10
 
 // Store implements [storage.Store] on PostgreSQL.
 type Store struct {
@@ -78,6 +78,8 @@ type Store struct {
 	skipFastPath queueSet
 
 	retention core.Retention
+
+	expected *schema.Schema
 
 	keyUse        keyUse
 	slowKeyLookup time.Duration // overridden in tests
@@ -139,6 +141,9 @@ func newStore(ctx context.Context, c Config) (*Store, error) {
 	// Settlements and renewals can therefore find many rows locked for a moment, so allow retries
 	// even for batched requests.
 	s.fence = core.NewFence(claimDriver{s}, core.FenceConfig{MaxLockWaits: 2, MinRetryRows: 5, Retries: 8, BatchedRetries: 3})
+	if s.expected, err = loadSchema(t.schema); err != nil {
+		return nil, err
+	}
 	if s.sql, err = loadStatements(t.schema, c.TestClock); err != nil {
 		return nil, err
 	}
@@ -160,37 +165,21 @@ func newStore(ctx context.Context, c Config) (*Store, error) {
 
 // preflight runs the startup checks and sets the store's capabilities.
 func (s *Store) preflight(ctx context.Context, allowUnsafe bool) error {
-	var (
-		number                       int32
-		version, encoding            string
-		fsync, pages, commit, unsafe string
-		schema                       bool
-	)
-	err := s.read(ctx, "open", step{sql: s.sql.durability, scan: scanOne(func(r pgx.Rows) error {
-		return r.Scan(&number, &version, &encoding, &fsync, &pages, &commit, &schema)
-	})})
+	faults, err := s.startupFaults(ctx)
 	if err != nil {
 		return err
 	}
-	if number < minVersion {
-		return fmt.Errorf("postgres: open: PostgreSQL %s is not supported; upgrade to 14 or later", version)
+	if err := faults.Err(allowUnsafe); err != nil {
+		return fmt.Errorf("postgres: open: %w", err)
 	}
-	if encoding != "UTF8" {
-		return fmt.Errorf("postgres: open: database encoding is %s; create the database with ENCODING 'UTF8'", encoding)
+	if err := s.expected.Verify(ctx, s.query); err != nil {
+		return err
 	}
-	for _, setting := range []struct{ name, value string }{
-		{"fsync", fsync}, {"full_page_writes", pages}, {"synchronous_commit", commit},
-	} {
-		if setting.value == "off" {
-			unsafe = setting.name
-			if !allowUnsafe {
-				return fmt.Errorf("postgres: open: %w: %s is off", storage.ErrUnsafeDurability, setting.name)
-			}
-		}
+	settings, err := s.query(ctx, "SELECT current_setting('server_version'), current_setting('synchronous_commit')")
+	if err != nil {
+		return err
 	}
-	if !schema {
-		return fmt.Errorf("postgres: open: %w", ErrNoSchema)
-	}
+	version, commit := settings[0][0], settings[0][1]
 	if err := s.Ready(ctx); err != nil {
 		return err
 	}
@@ -200,11 +189,8 @@ func (s *Store) preflight(ctx context.Context, allowUnsafe bool) error {
 		Notifications: s.hasListenURL || !s.pooled.Load(),
 		RowLocks:      true,
 		OddKeyed:      true,
-		Durability:    "durable: acknowledged writes survive a database crash or power loss (fsync on, synchronous_commit " + commit + ")",
+		Durability:    faults.Durability("fsync on, synchronous_commit " + commit),
 		Version:       version,
-	}
-	if unsafe != "" {
-		s.caps.Durability = "UNSAFE: an acknowledged write may be lost (" + unsafe + " off)"
 	}
 	return nil
 }
@@ -227,12 +213,7 @@ func (s *Store) Ready(ctx context.Context) error {
 	if err := s.checkWritable(ctx); err != nil {
 		return err
 	}
-	var version *int64
-	err := s.read(ctx, "ready", step{sql: s.sql.ready, scan: scanOne(func(r pgx.Rows) error { return r.Scan(&version) })})
-	if err != nil {
-		return err
-	}
-	return classify("ready", core.CheckSchema(orZero(version), schemaVersion), false)
+	return s.expected.Check(ctx, s.query)
 }
 
 // Close implements storage.Lifecycle.

@@ -31,7 +31,7 @@ type statements struct {
 	enqueueKeyed, findLocked                                                                string
 	queueLock, queueCreate, queueGet, queueGetByID, queueList, queueUpdate                  string
 	enqueueLock, queueDeleteLock, queueDelete, queueClear, tombstoneList, tombstoneDelete   string
-	queuePause, blocked, messageGet, messageList, notify, now, ready, durability            string
+	queuePause, blocked, messageGet, messageList, notify, now                               string
 	// Counts, limits, maintenance and follow-ups.
 	countLive, countFinished                                 string
 	claimLimited, limitLock, limitFill, limitState, limitSet string
@@ -80,7 +80,7 @@ func loadStatements(schema sqlfile.Schema, testClock string) (statements, error)
 		"queue_clear": &s.queueClear, "tombstone_list": &s.tombstoneList, "tombstone_delete": &s.tombstoneDelete,
 		"queue_pause": &s.queuePause, "blocked": &s.blocked,
 		"message_get": &s.messageGet, "message_list": &s.messageList,
-		"notify": &s.notify, "now": &s.now, "ready": &s.ready, "durability": &s.durability,
+		"notify": &s.notify, "now": &s.now,
 		"maintain_calls": &s.maintainCalls, "vacuum_due": &s.vacuumDue,
 		"sweep": &s.sweep, "cancel": &s.cancel, "revoke": &s.revoke, "explain": &s.explain, "check_claims": &s.checkClaims,
 		"retain_search": &s.retainSearch, "retain_completed": &s.retain[core.CompletedRows], "retain_dead": &s.retain[core.DeadRows],

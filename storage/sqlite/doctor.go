@@ -3,9 +3,13 @@ package sqlite
 import (
 	"context"
 	"database/sql"
+	"fmt"
+	"os"
+	"slices"
 
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/internal/doctor"
+	"github.com/queuebox/queuebox/storage/internal/sqlengine"
 )
 
 // Diagnose examines the database without changing it (D21). It also accepts a database that Open
@@ -20,9 +24,61 @@ func Diagnose(ctx context.Context, c Config) ([]storage.Finding, error) {
 		return nil, err
 	}
 	defer func() { _ = db.Close() }()
+	expected, err := loadSchema()
+	if err != nil {
+		return nil, err
+	}
+	d := &doctor.Database{
+		Query: textQuery(db), Schema: expected, UnixTime: "unixepoch()", Age: "(unixepoch() - %s / 1000)", Seconds: "(%s / 1000)",
+	}
 	return doctor.Run(ctx, []doctor.Check{
-		{Name: "connection", Run: func(ctx context.Context) ([]storage.Finding, error) {
-			return nil, classify(db.PingContext(ctx))
+		{Name: "connection", Run: func(ctx context.Context) (_ []storage.Finding, err error) {
+			if _, err := os.Stat(c.Path); err != nil {
+				return nil, err
+			}
+			return nil, checkOwnership(ctx, d.Query)
 		}},
+		{Name: doctor.Durability, Run: c.checkSynchronous},
+		{Name: doctor.Writability, Run: func(ctx context.Context) ([]storage.Finding, error) { return checkWritable(ctx, db) }},
+		{Name: "schema", Run: d.CheckSchema},
+		{Name: "clock", Run: d.CheckClock},
+		{Name: "snapshots", Run: c.checkLogSize},
+		{Name: "maintenance", Run: d.CheckMaintenance},
 	}), nil
+}
+
+// checkSynchronous reports an unsafe synchronous setting (D9). Open sets the journal mode itself.
+func (c Config) checkSynchronous(context.Context) (found []storage.Finding, _ error) {
+	level := slices.Index([]string{"OFF", "NORMAL", "FULL", "EXTRA"}, c.Synchronous)
+	if _, err := checkDurability("wal", level, false); err != nil {
+		found = append(found, doctor.Fault(err.Error(), "remove the synchronous parameter from the URL"))
+	}
+	return found, nil
+}
+
+// checkWritable starts a write and rolls it back before it reaches the file.
+func checkWritable(ctx context.Context, db *sql.DB) (found []storage.Finding, err error) {
+	conn, err := db.Conn(ctx)
+	if err != nil {
+		return nil, err
+	}
+	defer sqlengine.Discard(conn) // closing the connection rolls back
+	switch _, err := conn.ExecContext(ctx, "PRAGMA query_only = OFF; BEGIN IMMEDIATE; PRAGMA user_version = 0"); {
+	case isBusy(err):
+		// SQLite does not queue writers, so a fully loaded server can also cause this timeout.
+		found = append(found, doctor.Warning("timed out waiting for the write lock", "unless the server is very busy, end the open transaction of the other program"))
+	case err != nil:
+		found = append(found, doctor.Fault(err.Error(), "make the directory, the file and its -wal and -shm files writable for this user"))
+	}
+	return found, nil
+}
+
+// checkLogSize reports a write-ahead log that is twice as large as journal_size_limit. SQLite cannot
+// list its readers, but an old snapshot keeps the log from being reset.
+func (c Config) checkLogSize(context.Context) (found []storage.Finding, _ error) {
+	if log, err := os.Stat(c.Path + "-wal"); err == nil && log.Size() > 128<<20 {
+		found = append(found, doctor.Warning(fmt.Sprintf("the write-ahead log has grown to %d MiB", log.Size()>>20),
+			"end the long read transactions of other programs; the log shrinks after the next checkpoint"))
+	}
+	return found, nil
 }

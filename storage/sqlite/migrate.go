@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"os"
 	"time"
 
 	"github.com/pressly/goose/v3"
@@ -14,10 +15,22 @@ import (
 	"github.com/queuebox/queuebox/internal/retry"
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/internal/core"
+	"github.com/queuebox/queuebox/storage/internal/schema"
+	"github.com/queuebox/queuebox/storage/internal/sqlfile"
 )
 
-//go:embed migrations/*.sql
-var migrationFiles embed.FS
+//go:embed migrations/*.sql checks/*.sql
+var schemaFiles embed.FS
+
+// checkSQL returns a query from the directory checks.
+func checkSQL(name string) string { return sqlfile.Check(schemaFiles, name) }
+
+// loadSchema returns the schema that this build requires (D7).
+func loadSchema() (*schema.Schema, error) {
+	return schema.Load(schemaFiles, schema.Dialect{
+		Goose: goose.DialectSQLite3, VersionTable: "goose_db_version", Catalog: checkSQL("catalog"), Columns: checkSQL("columns"),
+	})
+}
 
 // Processes that open a new file concurrently all try to migrate it. Each migration holds the write
 // lock, so only one succeeds; the others retry and find it applied.
@@ -48,86 +61,93 @@ func Migrate(ctx context.Context, cfg Config) (MigrateResult, error) {
 	// The first connection switches a new file to WAL mode. SQLite ignores the busy timeout if
 	// another process is doing the same, so retry here.
 	policy := retry.Policy{Delay: migratePause, MaxRetries: migrateTries - 1}
+	var p schema.Plan
 	for range policy.Attempts(ctx) {
-		if err = checkOwnership(ctx, db); !isBusy(err) {
+		if p, err = migrateOnce(ctx, db, cfg.OnRestore); !isBusy(err) {
 			break
 		}
 	}
 	if err != nil {
-		return MigrateResult{}, fmt.Errorf("migrate %s: %w", cfg.Path, err)
+		return MigrateResult{}, fmt.Errorf("migrate %s: %w", cfg.Path, classify(err))
 	}
-	files, err := fs.Sub(migrationFiles, "migrations")
-	if err != nil {
-		return MigrateResult{}, fmt.Errorf("read migrations: %w", err)
-	}
-	var res MigrateResult
-	for range policy.Attempts(ctx) {
-		if res, err = migrateOnce(ctx, db, files); err == nil {
-			return res, nil
-		}
-		if errors.Is(err, storage.ErrSchema) {
-			break
-		}
-	}
-	return res, fmt.Errorf("migrate %s: %w", cfg.Path, classify(err))
+	return MigrateResult{From: p.From, To: p.To}, nil
 }
 
-func migrateOnce(ctx context.Context, db *sql.DB, files fs.FS) (MigrateResult, error) {
-	p, err := goose.NewProvider(goose.DialectSQLite3, db, files,
-		goose.WithDisableGlobalRegistry(true), goose.WithLogger(goose.NopLogger()))
+// migrateOnce takes the write lock only if there is something to do.
+func migrateOnce(ctx context.Context, db *sql.DB, onRestore func(string)) (schema.Plan, error) {
+	p, err := planMigration(ctx, db)
+	if err != nil || len(p.Statements) == 0 {
+		return p, err
+	}
+	tx, err := db.BeginTx(ctx, nil)
 	if err != nil {
-		return MigrateResult{}, fmt.Errorf("read migrations: %w", err)
+		return p, err
 	}
-	have, want, err := p.GetVersions(ctx)
+	defer func() { _ = tx.Rollback() }()
+	// Another process may have migrated the file before this one got the lock.
+	if p, err = planMigration(ctx, tx); err != nil {
+		return p, err
+	}
+	return p, p.Run(ctx, tx, onRestore)
+}
+
+// MigrationSQL returns the statements that Migrate would run, as a script for sqlite3. It changes
+// nothing. The script is empty if the schema is up to date.
+func MigrationSQL(ctx context.Context, cfg Config) (string, error) {
+	cfg, err := cfg.withDefaults()
 	if err != nil {
-		return MigrateResult{}, err
+		return "", err
 	}
-	res := MigrateResult{From: have, To: have}
-	if have > want {
-		return res, core.CheckSchema(have, want)
+	dsn := cfg.inspectDSN()
+	if _, err := os.Stat(cfg.Path); errors.Is(err, fs.ErrNotExist) {
+		dsn = ":memory:" // plan for an empty database without creating the file
 	}
-	if have == want {
-		return res, nil
+	db, err := sql.Open("sqlite", dsn)
+	if err != nil {
+		return "", err
 	}
-	if _, err := p.Up(ctx); err != nil {
-		return res, err
+	defer func() { _ = db.Close() }()
+	p, err := planMigration(ctx, db)
+	return p.Script("PRAGMA journal_mode = WAL;\nBEGIN IMMEDIATE;", ";", "COMMIT;"), err
+}
+
+func planMigration(ctx context.Context, db core.Querier) (schema.Plan, error) {
+	if err := checkOwnership(ctx, textQuery(db)); err != nil {
+		return schema.Plan{}, err
 	}
-	res.To = want
-	return res, nil
+	expected, err := loadSchema()
+	if err != nil {
+		return schema.Plan{}, err
+	}
+	state, err := expected.Inspect(ctx, textQuery(db))
+	if err != nil {
+		return schema.Plan{}, err
+	}
+	return expected.Plan(ctx, state)
+}
+
+// textQuery returns a core.Query that runs on db.
+func textQuery(db core.Querier) core.Query {
+	return func(ctx context.Context, text string) ([][]string, error) {
+		rows, err := core.TextRows(ctx, db, text)
+		return rows, classify(err)
+	}
 }
 
 // checkOwnership returns ErrSchema unless the file is empty or is a QueueBox database.
-func checkOwnership(ctx context.Context, db *sql.DB) error {
-	var foreign int
-	err := db.QueryRowContext(ctx, `
+func checkOwnership(ctx context.Context, q core.Query) error {
+	foreign, err := q.Int(ctx, `
 		SELECT count(*) FROM sqlite_schema
 		WHERE type = 'table' AND name NOT LIKE 'sqlite\_%' ESCAPE '\' AND name <> 'goose_db_version'
-		  AND NOT EXISTS (SELECT 1 FROM sqlite_schema WHERE name = 'message_sequence')`).Scan(&foreign)
+		  AND NOT EXISTS (SELECT 1 FROM sqlite_schema WHERE name = 'message_sequence')`)
 	if notADatabase(err) {
-		return fmt.Errorf("%w: the file is not a SQLite database: %w", storage.ErrSchema, err)
+		return fmt.Errorf("%w: the file is not a SQLite database", storage.ErrSchema)
 	}
 	if err != nil {
-		return classify(err)
+		return err
 	}
 	if foreign > 0 {
 		return fmt.Errorf("%w: the database belongs to another program or to an earlier development build; choose a different file", storage.ErrSchema)
 	}
 	return nil
-}
-
-// latestSchema returns the version of the newest embedded migration.
-func latestSchema() (int64, error) {
-	entries, err := migrationFiles.ReadDir("migrations")
-	if err != nil {
-		return 0, fmt.Errorf("read migrations: %w", err)
-	}
-	var latest int64
-	for _, e := range entries {
-		v, err := goose.NumericComponent(e.Name())
-		if err != nil {
-			return 0, fmt.Errorf("read migration %s: %w", e.Name(), err)
-		}
-		latest = max(latest, v)
-	}
-	return latest, nil
 }

@@ -130,7 +130,7 @@ var plans = map[query]string{
 // mayScan maps a statement to the small table, or alias, that it may scan in full. Retention scans
 // the queue table because each queue has its own retention period.
 var mayScan = map[query]string{
-	"queue_count": "queue", qSchemaVersion: "goose_db_version", "ids_marked": "marked",
+	"queue_count": "queue", "ids_marked": "marked",
 	qRetainSearch: "q", "ids_incoming": "i", "tombstone_list": "t",
 }
 

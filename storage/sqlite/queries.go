@@ -21,8 +21,7 @@ const clockExpr = "CAST(round(unixepoch('subsec') * 1000) AS INTEGER)"
 type query string
 
 const (
-	qNow           query = "now"
-	qSchemaVersion query = "schema_version"
+	qNow query = "now"
 
 	qQueueGetByID query = "queue_get_by_id"
 

@@ -20,6 +20,7 @@ import (
 
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/internal/core"
+	"github.com/queuebox/queuebox/storage/internal/schema"
 )
 
 // DefaultBusyTimeout is the default for [Config.BusyTimeout].
@@ -44,6 +45,8 @@ type Config struct {
 	BusyTimeout time.Duration
 	// Readers is the number of read-only connections; 0 selects 4.
 	Readers int
+	// OnRestore, if not nil, receives the name of each missing object that a migration recreates.
+	OnRestore func(object string)
 	// Logger receives warnings and background errors; nil discards them.
 	Logger *slog.Logger
 	// ClockExpr replaces the clock with a SQL expression in Unix milliseconds. Use it only in
@@ -59,7 +62,8 @@ type Store struct {
 	log     *slog.Logger
 	queries map[query]string
 	binders map[query]binder
-	schema  int64
+	// expected is the schema that this build requires.
+	expected *schema.Schema
 	// file identifies the opened file, to detect that it has been moved or replaced.
 	file fs.FileInfo
 	caps storage.Capabilities
@@ -119,7 +123,7 @@ func Open(ctx context.Context, cfg Config) (*Store, error) {
 	s.writer = newWriter(s)
 	s.shared = newShared(runner{s}, cfg)
 	s.retention = core.Retention{Now: s.Now, Search: s.searchExpired, Delete: s.deleteExpired}
-	if s.schema, err = latestSchema(); err != nil {
+	if s.expected, err = loadSchema(); err != nil {
 		return nil, err
 	}
 	if s.writeConnector, err = driversqlite.NewConnector(cfg.dsn(false)); err != nil {
@@ -287,18 +291,35 @@ func (s *Store) Now(ctx context.Context) (time.Time, error) {
 }
 
 // Ready implements [storage.Lifecycle]. It checks that the file is still at its path, is readable
-// and has the expected schema version (D7).
+// and has the expected schema (D7).
 func (s *Store) Ready(ctx context.Context) error {
 	if err := cmp.Or(s.checkPath(), s.checkWritable()); err != nil {
 		return fmt.Errorf("ready: %w", err)
 	}
-	return s.read(ctx, "ready", func(c *session) error {
-		var have int64
-		if err := c.one(ctx, qSchemaVersion, nil, &have); err != nil {
-			return err
+	return s.expected.Check(ctx, s.query)
+}
+
+// query implements core.Query. Each distinct text stays prepared until the store is closed.
+func (s *Store) query(ctx context.Context, text string) (rows [][]string, err error) {
+	err = s.read(ctx, "check", func(c *session) error {
+		rows = nil
+		if c.stmts[query(text)] == nil {
+			if _, err := c.prepare(ctx, query(text), text); err != nil {
+				return err
+			}
 		}
-		return core.CheckSchema(have, s.schema)
+		return c.each(ctx, query(text), nil, func(r *row) error {
+			values := make([]string, len(r.values))
+			for i, v := range r.values {
+				if v != nil {
+					values[i] = fmt.Sprint(v)
+				}
+			}
+			rows = append(rows, values)
+			return nil
+		})
 	})
+	return rows, err
 }
 
 // checkWritable returns an error if the database file is read-only (D15). SQLite opens such a file

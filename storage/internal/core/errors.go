@@ -57,7 +57,14 @@ func CheckSchema(have, want int64) error {
 	if have == want {
 		return nil
 	}
-	return fmt.Errorf("%w: the database has version %d, this build requires %d", storage.ErrSchema, have, want)
+	remedy := "run queuebox-server migrate, unless a restore is in progress"
+	if have > want {
+		remedy = "upgrade queuebox-server"
+	}
+	return &storage.CauseError{
+		Cause: fmt.Sprintf("unsupported schema: the database has version %d, this build requires %d; %s", have, want, remedy),
+		Err:   storage.ErrSchema,
+	}
 }
 
 func ignoreUnavailable(err error) error {

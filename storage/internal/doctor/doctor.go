@@ -3,7 +3,10 @@
 package doctor
 
 import (
+	"cmp"
 	"context"
+	"fmt"
+	"strings"
 	"time"
 
 	"github.com/queuebox/queuebox/storage"
@@ -52,9 +55,9 @@ func Run(ctx context.Context, checks []Check) []storage.Finding {
 		switch {
 		case err != nil && i == 0:
 			connected = false
-			found = append(found, Fault(err.Error(), "check that the database is available and that --storage is correct"))
+			found = append(found, Fault(explain(err, "check that the database is available and that --storage is correct")))
 		case err != nil:
-			found = append(found, Skipped("the check could not run: "+err.Error(), "correct that error and run doctor again"))
+			found = append(found, Skipped(explain(fmt.Errorf("the check could not run: %w", err), "correct that error and run doctor again")))
 		case len(found) == 0:
 			found = []storage.Finding{{Severity: storage.SeverityOK}}
 		}
@@ -64,4 +67,10 @@ func Run(ctx context.Context, checks []Check) []storage.Finding {
 		}
 	}
 	return all
+}
+
+// explain splits err into a problem and a remedy. It uses fallback if err includes no remedy.
+func explain(err error, fallback string) (problem, remedy string) {
+	remedy = cmp.Or(storage.Advice(err), fallback)
+	return strings.TrimSuffix(err.Error(), "; "+remedy), remedy
 }

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/schema"
 )
 
 // Engine supplies the database-specific parts of a [Store].
@@ -120,8 +121,6 @@ type Errors interface {
 // Options configures [New]. In Capabilities, set only Durability, Version and MaxPayload.
 type Options struct {
 	Capabilities storage.Capabilities
-	// Schema is the schema version that this build requires (D7). SchemaVersion reads the current
-	// version from the database.
-	Schema        int64
-	SchemaVersion func(ctx context.Context, q Querier) (int64, error)
+	// Schema is the schema that this build requires (D7).
+	Schema *schema.Schema
 }

@@ -82,18 +82,25 @@ func (s *Store) Now(ctx context.Context) (time.Time, error) {
 	return now, err
 }
 
-// Ready implements storage.Lifecycle by checking the schema version (D7).
+// Ready implements storage.Lifecycle (D7).
 func (s *Store) Ready(ctx context.Context) error {
 	if err := s.checkWritable(ctx); err != nil {
 		return err
 	}
-	return s.read(ctx, "ready", func(c *session) error {
-		have, err := s.options.SchemaVersion(ctx, c.querier())
-		if err != nil {
-			return err
-		}
-		return core.CheckSchema(have, s.options.Schema)
+	return s.options.Schema.Check(ctx, s.query)
+}
+
+// query implements core.Query.
+func (s *Store) query(ctx context.Context, text string) (rows [][]string, err error) {
+	text, bind, err := s.engine.Compile(text)
+	if err != nil {
+		return nil, err
+	}
+	err = s.read(ctx, "check", func(c *session) (err error) {
+		rows, err = core.TextRows(ctx, c.querier(), text, bind(nil)...)
+		return err
 	})
+	return rows, err
 }
 
 // Notify implements storage.Notifier. These engines have no notifications, so replicas poll.

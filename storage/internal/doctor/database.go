@@ -1,0 +1,150 @@
+package doctor
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"strconv"
+	"time"
+
+	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/core"
+	"github.com/queuebox/queuebox/storage/internal/schema"
+)
+
+// maxSkew is the largest difference between the database clock and the local clock that passes.
+const maxSkew = 5 * time.Second
+
+// Database implements the checks that all backends share.
+type Database struct {
+	Query  core.Query
+	Schema *schema.Schema
+	// UnixTime is the SQL expression for the database clock, in whole seconds since 1970.
+	UnixTime string
+	// Age is the SQL expression for the seconds that have passed since the timestamp %s.
+	Age string
+	// Seconds is the SQL expression that converts the queue setting %s to seconds.
+	Seconds string
+	// CompletedFilter is "AND" and the predicate of the index completed_finish, if it is partial.
+	CompletedFilter string
+}
+
+// SQL returns a check that runs a query. Each result row is a finding with four columns: severity,
+// problem, remedy and the remedy's SQL.
+func (d *Database) SQL(name, query string) Check {
+	return Check{Name: name, Run: func(ctx context.Context) ([]storage.Finding, error) {
+		rows, err := d.Query(ctx, query)
+		found := make([]storage.Finding, len(rows))
+		for i, r := range rows {
+			found[i] = storage.Finding{Severity: storage.Severity(r[0]), Problem: r[1], Remedy: r[2], SQL: r[3]}
+		}
+		return found, err
+	}}
+}
+
+// CheckSchema reports an unsupported schema version and missing objects (D7).
+func (d *Database) CheckSchema(ctx context.Context) (found []storage.Finding, err error) {
+	state, err := d.Schema.Inspect(ctx, d.Query)
+	versions := fmt.Sprintf("the schema has version %d, and this build requires %d", state.Version, d.Schema.Version)
+	switch {
+	case err != nil:
+		return nil, err
+	case state.Version == 0:
+		found = append(found, Fault("the database has no QueueBox schema", "check --storage, or run queuebox-server migrate"))
+	case state.Version < d.Schema.Version:
+		found = append(found, Fault(versions, "run queuebox-server migrate"))
+	case state.Version > d.Schema.Version:
+		found = append(found, Fault(versions, "upgrade queuebox-server"))
+	case len(state.Missing) > 0:
+		found = append(found, Fault(state.Missing.Describe(len(state.Missing))))
+	}
+	if state.ProceduresHidden {
+		found = append(found, Skipped("this role cannot see whether the stored procedures exist",
+			`grant what "Privileges" lists in the engine's page under docs/reference`))
+	}
+	return found, nil
+}
+
+// Headroom returns a check that warns if another replica could not open maxConns connections. The
+// query returns one row per connection limit: its name, its value and the connections in use.
+func (d *Database) Headroom(query string, maxConns int) Check {
+	needed := cmp.Or(maxConns, 10)
+	return Check{Name: "headroom", Run: func(ctx context.Context) (found []storage.Finding, err error) {
+		rows, err := d.Query(ctx, query)
+		for _, r := range rows {
+			limit, _ := strconv.Atoi(r[1])
+			used, _ := strconv.Atoi(r[2])
+			if limit-used < needed {
+				found = append(found, Warning(
+					fmt.Sprintf("%s allows %d connections and %d are in use; another replica needs up to %d", r[0], limit, used, needed),
+					"raise that limit or lower --max-conns"))
+			}
+		}
+		return found, err
+	}}
+}
+
+// CheckClock compares the database clock with the local clock and with stored timestamps.
+func (d *Database) CheckClock(ctx context.Context) (found []storage.Finding, err error) {
+	start := time.Now() //nolint:forbidigo // the check compares the two clocks
+	seconds, err := d.Query.Int(ctx, "SELECT "+d.UnixTime)
+	if err != nil {
+		return nil, err
+	}
+	// The database read its clock at some point during the query, so allow for the query's duration.
+	if skew := time.Unix(seconds, 0).Sub(start); skew < -maxSkew || skew > maxSkew+time.Since(start) {
+		found = append(found, Warning(fmt.Sprintf("the database clock differs from this host's clock by %v", skew.Round(time.Second)),
+			"synchronize both clocks with NTP; leases, delays and expiry use the database clock"))
+	}
+	future, err := d.count(ctx, rowCheck{"message", d.age("create_time") + " < -60", Warning(
+		"messages created in the future",
+		"the database clock was set back; correct it if it is wrong, or expect earlier delays and leases to end late")})
+	return append(found, future...), err
+}
+
+// CheckMaintenance looks for rows that the maintenance jobs should have processed. Idle replicas
+// write nothing, so such rows are the only evidence that the jobs are not running.
+func (d *Database) CheckMaintenance(ctx context.Context) ([]storage.Finding, error) {
+	const remedy = `start a replica, or search the replicas' logs for "maintenance"`
+	// overdue tests whether a queue's oldest row in a table is an hour past its retention period.
+	overdue := func(table, filter string) string {
+		oldest := fmt.Sprintf("(SELECT MIN(f.finish_time) FROM %s%s AS f %s WHERE f.queue_id = t.queue_id %s)",
+			d.Schema.Prefix, table, d.Schema.NoLock, filter)
+		return fmt.Sprintf("(%s > 0 AND %s > %[1]s + 3600)", fmt.Sprintf(d.Seconds, table+"_retention"), d.age(oldest))
+	}
+	return d.count(ctx,
+		rowCheck{"incoming", "refused IS NULL AND " + d.age("create_time") + " > 300", Fault(
+			"messages from client transactions not ingested after 5 minutes", remedy)},
+		rowCheck{"message", "state = 3 AND " + d.age("settle_time") + " > 300", Fault(
+			"settlements from client transactions not finished after 5 minutes", remedy)},
+		rowCheck{"incoming", "refused IS NOT NULL", Warning(
+			"messages from client transactions that were rejected", "read the column refused of the table incoming, then delete those rows")},
+		rowCheck{"message", "state = 0 AND " + d.age("expire_time") + " > 3600 AND " + d.age("create_time") + " > 3600", Warning(
+			"messages still pending an hour after they expired", remedy)},
+		rowCheck{"queue", overdue("completed", d.CompletedFilter) + " OR " + overdue("dead", "AND f.state = 4"), Warning(
+			"queues with messages an hour past their retention period", remedy)},
+	)
+}
+
+func (d *Database) age(timestamp string) string { return fmt.Sprintf(d.Age, timestamp) }
+
+// rowCheck yields a finding if any row of the table, which has the alias t, meets the condition.
+type rowCheck struct {
+	table, condition string
+	finding          storage.Finding
+}
+
+// count runs the checks and appends the number of matching rows to each problem.
+func (d *Database) count(ctx context.Context, checks ...rowCheck) (found []storage.Finding, err error) {
+	for _, c := range checks {
+		n, err := d.Query.Int(ctx, fmt.Sprintf("SELECT COUNT(*) FROM %s%s AS t %s WHERE %s", d.Schema.Prefix, c.table, d.Schema.NoLock, c.condition))
+		if err != nil {
+			return found, err
+		}
+		if n > 0 {
+			c.finding.Problem += fmt.Sprintf(": %d", n)
+			found = append(found, c.finding)
+		}
+	}
+	return found, nil
+}

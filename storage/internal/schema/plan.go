@@ -1,0 +1,114 @@
+package schema
+
+import (
+	"context"
+	"database/sql"
+	"database/sql/driver"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/pressly/goose/v3/database"
+
+	"github.com/queuebox/queuebox/storage/internal/core"
+)
+
+// Plan holds the statements that bring a database up to date. A migration runs them and a dry run
+// prints them.
+type Plan struct {
+	// From and To are the schema versions before and after the plan runs.
+	From, To   int64
+	Statements []string
+	restores   Missing
+}
+
+// Plan returns the pending migrations for a database in the given state. If there are none, the
+// plan creates the missing indexes, procedures, functions and triggers. The error wraps
+// storage.ErrSchema if the schema is newer than this build or if anything else is missing.
+func (s *Schema) Plan(ctx context.Context, state State) (Plan, error) {
+	if state.Version > s.Version {
+		return Plan{}, core.CheckSchema(state.Version, s.Version)
+	}
+	if !state.Missing.restorable() {
+		return Plan{}, state.Missing.err()
+	}
+	p := Plan{From: state.Version, To: s.Version, restores: state.Missing}
+	table := s.Prefix + s.VersionTable
+	add := func(m migration) {
+		p.Statements = append(p.Statements, m.statements...)
+		p.Statements = append(p.Statements, fmt.Sprintf("INSERT INTO %s (version_id, is_applied) VALUES (%d, '1');", table, m.version))
+	}
+	if !state.Versioned {
+		store, err := database.NewStore(s.Goose, table)
+		if err != nil {
+			return Plan{}, err
+		}
+		var r recorder
+		if err := store.CreateVersionTable(ctx, &r); err != nil {
+			return Plan{}, err
+		}
+		add(migration{0, r.statements})
+	}
+	for _, m := range s.migrations {
+		if m.version > state.Version {
+			add(m)
+		}
+	}
+	for _, o := range state.Missing {
+		p.Statements = append(p.Statements, o.sql)
+	}
+	return p, nil
+}
+
+// Prepend adds statements that must run first, unless the plan is empty.
+func (p *Plan) Prepend(statements ...string) {
+	if len(p.Statements) > 0 {
+		p.Statements = slices.Concat(statements, p.Statements)
+	}
+}
+
+// Run runs the statements, and commits if conn is a *sql.Tx. It then passes the name of each
+// restored object to onRestore, which may be nil.
+func (p *Plan) Run(ctx context.Context, conn database.DBTxConn, onRestore func(object string)) error {
+	for _, statement := range p.Statements {
+		if _, err := conn.ExecContext(ctx, statement); err != nil {
+			return err
+		}
+	}
+	if tx, ok := conn.(*sql.Tx); ok {
+		if err := tx.Commit(); err != nil {
+			return err
+		}
+	}
+	if onRestore != nil {
+		for _, o := range p.restores {
+			onRestore(o.String())
+		}
+	}
+	return nil
+}
+
+// Script returns the plan as input for a command-line client, or "" if the plan is empty. It writes
+// the header, each statement followed by the terminator, and the footer.
+func (p *Plan) Script(header, terminator, footer string) string {
+	if len(p.Statements) == 0 {
+		return ""
+	}
+	var b strings.Builder
+	for _, statement := range p.Statements {
+		b.WriteString(strings.TrimSuffix(statement, ";") + terminator + "\n")
+	}
+	return header + "\n" + b.String() + footer + "\n"
+}
+
+// recorder collects the statements that goose executes instead of running them.
+type recorder struct {
+	database.DBTxConn
+	statements []string
+}
+
+// ExecContext implements database.DBTxConn.
+func (r *recorder) ExecContext(_ context.Context, text string, _ ...any) (sql.Result, error) {
+	r.statements = append(r.statements, text)
+	return driver.ResultNoRows, nil
+}

@@ -1,0 +1,211 @@
+// Package schema compares a database with the objects that the migrations create (D7). The version
+// number does not prove that they exist: a restore may be unfinished, or a dump may have omitted
+// them. Objects are compared by name, not by definition.
+//
+// The package also plans migrations. The files and the version table have the format of goose. Its
+// runner is not used, because it cannot print a plan or run inside the caller's transaction.
+package schema
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/pressly/goose/v3"
+
+	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/core"
+)
+
+// seedRows is the kind of the rows that a migration inserts.
+const seedRows = "initial rows of"
+
+// Dialect holds the database-specific parts of a [Schema].
+type Dialect struct {
+	// Goose selects the definition of the version table.
+	Goose goose.Dialect
+	// Prefix qualifies a table name, as in "queuebox.". It may be empty.
+	Prefix string
+	// VersionTable is the unqualified name of the table that records applied migrations.
+	VersionTable string
+	// Catalog is a query that lists the existing objects, except columns and rows, in the format
+	// of [Object.String]. The row "hidden procedure" means that the role cannot list procedures.
+	Catalog string
+	// Columns is like Catalog, for columns.
+	Columns string
+	// NoLock is a table hint that keeps a read from waiting for row locks. It may be empty.
+	NoLock string
+	// Rewrite, if not nil, is applied to the text of each migration.
+	Rewrite func(string) string
+}
+
+// Schema describes a fully migrated database.
+type Schema struct {
+	Dialect
+	// Version is the number of the last migration.
+	Version int64
+	// Objects is in order of creation.
+	Objects    []Object
+	migrations []migration
+}
+
+// Tables returns the column names of each table.
+func (s *Schema) Tables() map[string][]string {
+	tables := map[string][]string{}
+	for _, o := range s.Objects {
+		if o.Kind == "column" {
+			tables[o.Table] = append(tables[o.Table], strings.TrimPrefix(o.Name, o.Table+"."))
+		}
+	}
+	return tables
+}
+
+type migration struct {
+	version    int64
+	statements []string
+}
+
+// Object is something that a migration creates, such as a table, an index or a procedure.
+type Object struct {
+	Kind, Name string
+	// Table is the table that the object belongs to, if any.
+	Table string
+	// sql creates the object. It is empty if the object must be restored from a backup.
+	sql  string
+	rows int // the number of rows, if Kind is seedRows
+}
+
+// String returns text such as "index message_ready" or "column message.payload".
+func (o Object) String() string { return o.Kind + " " + o.Name }
+
+// State is what [Schema.Inspect] found in a database.
+type State struct {
+	// Versioned reports whether the version table exists.
+	Versioned bool
+	// Version is 0 if no migration has been applied.
+	Version int64
+	// Missing is set only if Version is the current version.
+	Missing Missing
+	// ProceduresHidden reports that the role cannot list procedures, so they were not checked.
+	ProceduresHidden bool
+}
+
+// Inspect reads the schema version and looks for every object. It queries only tables that exist,
+// so it can run inside a transaction.
+func (s *Schema) Inspect(ctx context.Context, q core.Query) (State, error) {
+	have, err := list(ctx, q, s.Catalog)
+	if err != nil || !have["table "+s.VersionTable] {
+		return State{}, err
+	}
+	state := State{Versioned: true, ProceduresHidden: have["hidden procedure"]}
+	state.Version, err = q.Int(ctx, "SELECT COALESCE(MAX(version_id), 0) FROM "+s.Prefix+s.VersionTable)
+	if err != nil || state.Version != s.Version {
+		return state, err
+	}
+	// Read the catalog again, because a migration may have finished since the first read.
+	if have, err = list(ctx, q, s.Catalog, s.Columns); err != nil {
+		return state, err
+	}
+	for _, o := range s.Objects {
+		if o.Table != "" && !have["table "+o.Table] {
+			continue // the missing table is reported instead of its parts
+		}
+		found := have
+		if o.Kind == seedRows {
+			if found, err = list(ctx, q, s.rowsQuery(o)); err != nil {
+				return state, err
+			}
+		}
+		if !o.in(found) {
+			state.Missing = append(state.Missing, o)
+		}
+	}
+	return state, nil
+}
+
+// Verify returns an error that wraps [storage.ErrSchema] if the schema has another version or is
+// incomplete. The error names the missing objects.
+func (s *Schema) Verify(ctx context.Context, q core.Query) error {
+	state, err := s.Inspect(ctx, q)
+	if err == nil && !state.Versioned {
+		return storage.ErrNoSchema
+	}
+	return cmp.Or(err, core.CheckSchema(state.Version, s.Version), state.Missing.err())
+}
+
+// Check is a cheaper [Schema.Verify] for readiness probes. It ignores columns, and it runs only one
+// statement if it finds nothing wrong.
+func (s *Schema) Check(ctx context.Context, q core.Query) error {
+	queries := []string{s.Catalog, fmt.Sprintf("SELECT CASE WHEN MAX(version_id) = %d THEN 'version' ELSE '' END FROM %s%s", s.Version, s.Prefix, s.VersionTable)}
+	for _, o := range s.Objects {
+		if o.Kind == seedRows {
+			queries = append(queries, s.rowsQuery(o))
+		}
+	}
+	have, err := list(ctx, q, queries...)
+	if errors.Is(err, storage.ErrUnavailable) {
+		return err
+	}
+	if err == nil && have["version"] && !slices.ContainsFunc(s.Objects, func(o Object) bool { return o.Kind != "column" && !o.in(have) }) {
+		return nil
+	}
+	return cmp.Or(s.Verify(ctx, q), err)
+}
+
+// rowsQuery returns a query that lists o if its table has as many rows as the migration inserted.
+func (s *Schema) rowsQuery(o Object) string {
+	return fmt.Sprintf("SELECT CASE WHEN COUNT(*) >= %d THEN '%s' ELSE '' END FROM %s%s %s", o.rows, o, s.Prefix, o.Name, s.NoLock)
+}
+
+// in reports whether a catalog lists o or hides objects of its kind.
+func (o Object) in(catalog map[string]bool) bool {
+	return catalog[o.String()] || catalog["hidden "+o.Kind]
+}
+
+// list returns the set of values that the single-column queries return.
+func list(ctx context.Context, q core.Query, queries ...string) (map[string]bool, error) {
+	rows, err := q(ctx, strings.Join(queries, "\nUNION ALL\n"))
+	set := make(map[string]bool, len(rows))
+	for _, row := range rows {
+		set[row[0]] = true
+	}
+	return set, err
+}
+
+// Missing lists the objects that a database lacks.
+type Missing []Object
+
+// restorable reports whether a [Plan] can create all the objects. It cannot if one of them
+// holds data, because a replacement would hide the loss or disturb a restore that is in progress.
+func (m Missing) restorable() bool {
+	return !slices.ContainsFunc(m, func(o Object) bool { return o.sql == "" })
+}
+
+// Describe names up to limit objects and says how to get them back.
+func (m Missing) Describe(limit int) (problem, remedy string) {
+	names := make([]string, min(limit, len(m)))
+	for i := range names {
+		names[i] = m[i].String()
+	}
+	problem = "the database schema is incomplete: missing " + strings.Join(names, ", ")
+	if len(m) > limit {
+		problem += fmt.Sprintf(" and %d more", len(m)-limit)
+	}
+	remedy = "if a restore is in progress, wait for it; otherwise "
+	if m.restorable() {
+		return problem, remedy + "run queuebox-server migrate"
+	}
+	return problem, remedy + "restore a complete backup, or use an empty database if a pre-release build created this one"
+}
+
+// err returns nil if m is empty, and otherwise an error that wraps [storage.ErrSchema].
+func (m Missing) err() error {
+	if len(m) == 0 {
+		return nil
+	}
+	problem, remedy := m.Describe(6)
+	return &storage.CauseError{Cause: problem + "; " + remedy, Err: storage.ErrSchema}
+}
