@@ -12,7 +12,12 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
 	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/server/internal/grpcapi"
 )
+
+// HealthCauseTrailer is the trailer in which a gRPC health check reports why the server is not
+// serving. It has the same text as /readyz.
+const HealthCauseTrailer = grpcapi.HealthCauseTrailer
 
 const readyInterval, readyTimeout = time.Second, 3 * time.Second
 
@@ -35,19 +40,24 @@ func (s *Server) HTTP() http.Handler {
 		s.mu.Lock()
 		err := s.notReady
 		s.mu.Unlock()
-		switch {
-		case err == nil:
-			_, _ = io.WriteString(w, "ok\n")
-		case errors.Is(err, errStarting), errors.Is(err, errDraining):
-			http.Error(w, err.Error(), http.StatusServiceUnavailable)
-		default:
-			http.Error(w, "not ready: "+broker.AsError(err).Message, http.StatusServiceUnavailable)
+		if err != nil {
+			http.Error(w, describeUnready(err), http.StatusServiceUnavailable)
+			return
 		}
+		_, _ = io.WriteString(w, "ok\n")
 	})
 	return mux
 }
 
-// watchReady probes the database and its schema version until ctx ends (D7).
+// describeUnready returns the cause of unreadiness in a form that is safe to show to any client.
+func describeUnready(err error) string {
+	if errors.Is(err, errStarting) || errors.Is(err, errDraining) {
+		return err.Error()
+	}
+	return "not ready: " + broker.AsError(err).Message
+}
+
+// watchReady probes the database and its schema until ctx ends (D7).
 func (s *Server) watchReady(ctx context.Context) {
 	for tick := time.Tick(readyInterval); ; {
 		select {
@@ -65,7 +75,8 @@ func (s *Server) checkReady(ctx context.Context) {
 	s.setReadiness(ctx, s.broker.Ready(call))
 }
 
-// setReadiness publishes and logs a change in readiness. A draining server never becomes ready.
+// setReadiness publishes and logs a change in readiness or in its cause. A draining server never
+// becomes ready.
 func (s *Server) setReadiness(ctx context.Context, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -78,10 +89,10 @@ func (s *Server) setReadiness(ctx context.Context, err error) {
 	case err == nil && old != nil:
 		s.cfg.Logger.InfoContext(ctx, "ready")
 		s.ready.Set(1)
-		s.grpc.SetServing(true)
-	case err != nil && (old == nil || errors.Is(old, errStarting)):
+		s.grpc.SetHealth("")
+	case err != nil && (old == nil || describeUnready(old) != describeUnready(err)):
 		s.cfg.Logger.WarnContext(ctx, "not ready", "error", cmp.Or(errors.Unwrap(err), err))
 		s.ready.Set(0)
-		s.grpc.SetServing(false)
+		s.grpc.SetHealth(describeUnready(err))
 	}
 }

@@ -1,11 +1,15 @@
 package server
 
 import (
+	"cmp"
+	"errors"
+	"fmt"
 	"net"
 	"os"
 	"regexp"
 	"slices"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -44,6 +48,20 @@ func TestD7ReadinessFollowsTheDatabase(t *testing.T) {
 	check(healthpb.HealthCheckResponse_NOT_SERVING, 503, "schema")
 	h.faults.Clear()
 	check(healthpb.HealthCheckResponse_SERVING, 200, "ok")
+}
+
+func TestD7LogNamesEachCause(t *testing.T) {
+	h := serve(t)
+	for _, cause := range []error{syscall.ECONNREFUSED, &storage.CauseError{Cause: "read-only", Err: errors.New("secret")}} {
+		h.faults.Inject(faults.Ready, faults.Fault{Err: fmt.Errorf("%w: secret: %w", storage.ErrUnavailable, cause)})
+		want := cmp.Or(storage.Advice(cause), "connection refused")
+		h.eventually(want, func() bool {
+			h.server.checkReady(t.Context())
+			_, body := h.get("/readyz")
+			return strings.Contains(body, want) && !strings.Contains(body, "secret")
+		})
+		require.Regexp(t, `msg="not ready".*`+want, h.log.String())
+	}
 }
 
 func TestHealthChecksAreQuiet(t *testing.T) {

@@ -4,14 +4,17 @@ import (
 	"context"
 	"fmt"
 	"net"
+	"strings"
 	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
+	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 
 	"github.com/queuebox/queuebox/internal/config"
+	"github.com/queuebox/queuebox/server"
 )
 
 type healthcheckCmd struct {
@@ -33,12 +36,14 @@ func (c *healthcheckCmd) Run(a *app) error {
 		return fmt.Errorf("healthcheck %s: %w", address, err)
 	}
 	defer func() { _ = conn.Close() }()
-	response, err := healthpb.NewHealthClient(conn).Check(ctx, &healthpb.HealthCheckRequest{})
+	var trailer metadata.MD
+	response, err := healthpb.NewHealthClient(conn).Check(ctx, &healthpb.HealthCheckRequest{}, grpc.Trailer(&trailer))
 	if err != nil {
 		return fmt.Errorf("healthcheck %s: %s", address, status.Convert(err).Message())
 	}
 	if response.GetStatus() != healthpb.HealthCheckResponse_SERVING {
-		return fmt.Errorf("healthcheck %s: %s", address, response.GetStatus())
+		text := append([]string{response.GetStatus().String()}, trailer.Get(server.HealthCauseTrailer)...)
+		return fmt.Errorf("healthcheck %s: %s", address, strings.Join(text, ": "))
 	}
 	_, err = fmt.Fprintln(a.stdout, response.GetStatus())
 	return err

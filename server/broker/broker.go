@@ -24,6 +24,7 @@ import (
 	"github.com/queuebox/queuebox/server/internal/lease"
 	"github.com/queuebox/queuebox/server/internal/maintenance"
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/intercept"
 	"github.com/queuebox/queuebox/storage/observe"
 )
 
@@ -92,8 +93,9 @@ func New(cfg Config) (*Broker, error) {
 	if err != nil {
 		return nil, fmt.Errorf("register metrics: %w", err)
 	}
-	cfg.Store = store
 	now := time.Now //nolint:forbidigo // measures intervals only; never compared with a stored time
+	store = intercept.Wrap(store, (&schemaGate{store: store, now: now}).hook)
+	cfg.Store = store
 	e := &env{
 		cfg: cfg, log: cfg.Logger, now: now, metrics: newMetrics(cfg.QueueLabels), clock: newDBClock(store, now),
 		keyed: &maintenance.KeyedQueues{}, draining: make(chan struct{}),
@@ -216,14 +218,6 @@ func (b *Broker) WaitingClaims() int { return b.env.dispatch.Waiters() }
 // ActiveLeases returns the number of leases that this replica granted or renewed and that are not
 // known to have ended.
 func (b *Broker) ActiveLeases() int { return b.env.leases.Len() }
-
-// Ready returns nil if the database is reachable and its schema is supported (D7).
-func (b *Broker) Ready(ctx context.Context) error {
-	if err := b.env.cfg.Store.Ready(ctx); err != nil {
-		return AsError(err)
-	}
-	return nil
-}
 
 // Recovered converts a panic that a transport recovered to an error and increments the panic
 // metric. Call it from the deferred function, so that the error includes the stack of the panic.

@@ -144,7 +144,7 @@ func AsError(err error) *Error {
 	case errors.Is(err, storage.ErrUnavailable):
 		e = errorf(ReasonStorageUnavailable, "the database is unreachable or rejected the transaction; nothing changed; retry the request")
 	case errors.Is(err, storage.ErrSchema):
-		e = errorf(ReasonStorageUnavailable, "unsupported database schema version; run queuebox-server migrate or deploy a matching server version")
+		e = errorf(ReasonStorageUnavailable, "the database schema is missing or incomplete; if a restore is in progress, wait for it; otherwise run queuebox-server doctor")
 	case errors.Is(err, dispatch.ErrTooManyWaiters):
 		e = errorf(ReasonTooManyWaiters, "too many claims are waiting on this server; claim more messages per request, raise --max-waiters or add a replica")
 	case errors.Is(err, batch.ErrLaneFull):

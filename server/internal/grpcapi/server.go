@@ -3,8 +3,10 @@
 package grpcapi
 
 import (
+	"context"
 	"fmt"
 	"net"
+	"sync/atomic"
 	"time"
 
 	grpcprom "github.com/grpc-ecosystem/go-grpc-middleware/providers/prometheus"
@@ -12,6 +14,7 @@ import (
 	"google.golang.org/grpc/health"
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/grpc/keepalive"
+	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/reflection"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
@@ -46,7 +49,7 @@ type Config struct {
 // Server is a gRPC server with the QueueBox, health and reflection services.
 type Server struct {
 	*grpc.Server
-	health *health.Server
+	health *healthService
 	conns  *connections
 }
 
@@ -81,7 +84,7 @@ func New(b *broker.Broker, cfg Config) (*Server, error) {
 	for _, i := range interceptors(callLog{cfg.Logger, now}, calls, mapper, b.Recovered) {
 		opts = append(opts, grpc.ChainUnaryInterceptor(i.unary), grpc.ChainStreamInterceptor(i.stream))
 	}
-	s := &Server{Server: grpc.NewServer(append(opts, cfg.Options...)...), health: health.NewServer()}
+	s := &Server{Server: grpc.NewServer(append(opts, cfg.Options...)...), health: &healthService{Server: health.NewServer()}}
 	s.conns = &connections{now: now, reconnectAfter: cfg.MaxConnectionAge * 9 / 10}
 	s.RegisterService(withDecodeErrors(&queueboxv1.ProducerService_ServiceDesc), &producerService{connections: s.conns, broker: b})
 	s.RegisterService(withDecodeErrors(&queueboxv1.WorkerService_ServiceDesc), &workerService{connections: s.conns, broker: b, errors: mapper})
@@ -89,17 +92,37 @@ func New(b *broker.Broker, cfg Config) (*Server, error) {
 	healthpb.RegisterHealthServer(s.Server, s.health)
 	reflection.Register(s.Server)
 	calls.InitializeMetrics(s.Server)
-	s.SetServing(false)
+	s.SetHealth("starting")
 	return s, nil
 }
 
 // Serve accepts connections until the server is stopped or the listener fails.
 func (s *Server) Serve(lis net.Listener) error { return s.Server.Serve(trackingListener{lis, s.conns}) }
 
-// SetServing sets the health status of the server and of each QueueBox service.
-func (s *Server) SetServing(serving bool) {
+// HealthCauseTrailer is the trailer in which a health check reports why the server is not serving.
+const HealthCauseTrailer = "queuebox-cause-bin"
+
+// healthService adds HealthCauseTrailer to the standard health service.
+type healthService struct {
+	*health.Server
+	cause atomic.Pointer[string]
+}
+
+// Check implements healthpb.HealthServer.
+func (h *healthService) Check(ctx context.Context, in *healthpb.HealthCheckRequest) (*healthpb.HealthCheckResponse, error) {
+	out, err := h.Server.Check(ctx, in)
+	if out.GetStatus() == healthpb.HealthCheckResponse_NOT_SERVING {
+		_ = grpc.SetTrailer(ctx, metadata.Pairs(HealthCauseTrailer, *h.cause.Load()))
+	}
+	return out, err
+}
+
+// SetHealth sets the health status of the server and of each QueueBox service. The status is
+// SERVING if cause is empty.
+func (s *Server) SetHealth(cause string) {
+	s.health.cause.Store(&cause)
 	state := healthpb.HealthCheckResponse_NOT_SERVING
-	if serving {
+	if cause == "" {
 		state = healthpb.HealthCheckResponse_SERVING
 	}
 	s.health.SetServingStatus("", state)
