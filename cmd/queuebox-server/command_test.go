@@ -2,6 +2,7 @@ package main
 
 import (
 	"bytes"
+	"database/sql"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -214,13 +215,19 @@ func TestTroubleshootingGuideQuotesRealErrors(t *testing.T) {
 	page, err := os.ReadFile("../../docs/guides/troubleshoot.md")
 	require.NoError(t, err)
 	t.Chdir(t.TempDir())
+	db, err := sql.Open("sqlite", "newer.db")
+	require.NoError(t, err)
+	_, err = db.ExecContext(t.Context(), "CREATE TABLE goose_db_version AS SELECT 999 AS version_id")
+	require.NoError(t, errors.Join(err, db.Close()))
+	_, newer := backends.Open(t.Context(), "sqlite://newer.db", backends.Options{})
+	require.Error(t, newer)
 	const url = "postgres://u@db/q"
 	messages := []string{
 		explainListen("listen", "127.0.0.1:1", syscall.EADDRINUSE).Error(),
 		explainStorage("sqlite://q.db", "", storage.ErrUnavailable).Error(),
 		explainStorage(url, "", storage.ErrUnavailable).Error(),
 		explainStorage(url, serveSchemaHint(url, backends.ErrNoSchema), backends.ErrNoSchema).Error(),
-		explainStorage(url, serveSchemaHint(url, storage.ErrSchema), storage.ErrSchema).Error(),
+		newer.Error(),
 		explainStorage(url, "", storage.ErrUnsafeDurability).Error(),
 	}
 	for _, args := range [][]string{{"--listen=:1"}, {"--stroage=x"}, {"--storage"}, {"--max-wait=1h"}, {"--storage=q.db"}} {

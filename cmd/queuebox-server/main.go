@@ -27,7 +27,8 @@ const (
 
 type commands struct {
 	Serve       serveCmd       `cmd:"" default:"withargs" help:"Run the server (default)."`
-	Migrate     migrateCmd     `cmd:"" help:"Create or upgrade the database schema."`
+	Migrate     migrateCmd     `cmd:"" help:"Create, upgrade or repair the database schema."`
+	Doctor      doctorCmd      `cmd:"" help:"Check the database and print a remedy for each problem. Exits with 1 on a fault."`
 	Version     versionCmd     `cmd:"" help:"Print the version."`
 	Healthcheck healthcheckCmd `cmd:"" help:"Check the local server's health. Exits with 0 if it is healthy."`
 

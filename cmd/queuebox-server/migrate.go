@@ -1,17 +1,23 @@
 package main
 
 import (
+	"cmp"
+	"context"
 	"errors"
 	"fmt"
+	"strings"
 
 	"github.com/queuebox/queuebox/internal/config"
 	"github.com/queuebox/queuebox/storage/backends"
 )
 
+const migrateSchemaHint = "check --storage, or run queuebox-server doctor"
+
 type migrateCmd struct {
 	config.ConfigOption
 	config.StorageOptions
 	config.LogOptions
+	DryRun bool `help:"Print the SQL instead of running it."`
 }
 
 // Run migrates the schema and prints the resulting version.
@@ -25,21 +31,38 @@ func (c *migrateCmd) Run(a *app) error {
 	logger := newLogger(a.stderr, c.LogOptions)
 	ctx, stop := untilSignal(logger)
 	defer stop()
+	if c.DryRun {
+		return c.printSQL(ctx, a)
+	}
+	var restored []string
 	result, err := backends.Migrate(ctx, c.Storage, backends.Options{
 		AllowUnsafeDurability: c.AllowUnsafeDurability,
 		Migrate:               true,
+		OnRestore:             func(object string) { restored = append(restored, object) },
 		Logger:                logger,
 	})
 	if err != nil && ctx.Err() != nil {
 		return errors.New("migration interrupted; run it again to resume")
 	}
 	if err != nil {
-		return explainStorage(c.Storage, "downgrades are not supported; use the QueueBox version that created this schema", err)
+		return explainStorage(c.Storage, migrateSchemaHint, err)
 	}
-	if result.From == result.To {
-		_, err = fmt.Fprintf(a.stdout, "%s: schema version %d, nothing to do\n", config.MaskURL(c.Storage), result.To)
-	} else {
-		_, err = fmt.Fprintf(a.stdout, "%s: schema version %d -> %d\n", config.MaskURL(c.Storage), result.From, result.To)
+	change := ", nothing to do"
+	if result.From != result.To {
+		change = fmt.Sprintf(" -> %d", result.To)
+	} else if len(restored) > 0 {
+		change = ", restored " + strings.Join(restored, ", ")
 	}
+	_, err = fmt.Fprintf(a.stdout, "%s: schema version %d%s\n", config.MaskURL(c.Storage), result.From, change)
+	return err
+}
+
+// printSQL prints the migration as a script for the database's command-line client.
+func (c *migrateCmd) printSQL(ctx context.Context, a *app) error {
+	script, err := backends.MigrationSQL(ctx, c.Storage, backends.Options{})
+	if err != nil {
+		return explainStorage(c.Storage, migrateSchemaHint, err)
+	}
+	_, err = fmt.Fprint(a.stdout, cmp.Or(script, "-- The schema is up to date.\n"))
 	return err
 }

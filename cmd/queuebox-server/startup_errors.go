@@ -22,7 +22,7 @@ func explainStorage(url, schemaHint string, err error) error {
 	}
 	hint := ""
 	switch {
-	case hasAdvice(err):
+	case storage.Advice(err) != "":
 	case errors.Is(err, storage.ErrSchema):
 		hint = schemaHint
 	case errors.Is(err, storage.ErrUnsafeDurability):
@@ -38,16 +38,6 @@ func explainStorage(url, schemaHint string, err error) error {
 		text += "; " + hint
 	}
 	return &startupError{text: fmt.Sprintf("storage %s: %s", shown, text), err: err}
-}
-
-// hasAdvice reports whether err already includes a remedy.
-func hasAdvice(err error) bool {
-	type adviser interface {
-		error
-		Advice() string
-	}
-	a, ok := errors.AsType[adviser](err)
-	return ok && a.Advice() != ""
 }
 
 // checkStorage validates the URLs without connecting. listenURL may be empty.

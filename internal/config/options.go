@@ -31,14 +31,14 @@ type ConfigOption struct {
 	Config string `placeholder:"PATH" predictor:"file" group:"General" help:"YAML configuration file. Keys are flag names without the leading dashes."`
 }
 
-// StorageOptions selects the database for the serve and migrate commands.
+// StorageOptions selects the database for the serve, migrate and doctor commands.
 type StorageOptions struct {
 	Storage               string `default:"sqlite://queuebox.db" placeholder:"URL" group:"Storage" secret:"" help:"Database URL: sqlite://relative/path, sqlite:///absolute/path, postgres://user:password@host/database, mysql://user:password@host/database (also MariaDB) or sqlserver://user:password@host?database=name. Flags are visible in the process list, so use the environment variable or --storage-file for passwords."`
 	StorageFile           string `placeholder:"PATH" predictor:"file" group:"Storage" help:"Read --storage from a file."`
 	AllowUnsafeDurability bool   `negatable:"" group:"Storage" help:"Start even if the database can lose acknowledged writes, for example with fsync=off or innodb_flush_log_at_trx_commit=2."`
 }
 
-// ConnectionOptions holds the database options that only the serve command uses.
+// ConnectionOptions holds the database options that the migrate command does not use.
 type ConnectionOptions struct {
 	ListenURL     string `name:"listen-url" placeholder:"URL" group:"Storage" secret:"" help:"Direct PostgreSQL URL for LISTEN. Set it if --storage points to a transaction-mode pooler. Defaults to --storage."`
 	ListenURLFile string `name:"listen-url-file" placeholder:"PATH" predictor:"file" group:"Storage" help:"Read --listen-url from a file."`

@@ -1,0 +1,67 @@
+package main
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"strings"
+
+	"github.com/dustin/go-humanize/english"
+
+	"github.com/queuebox/queuebox/internal/config"
+	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/backends"
+)
+
+type doctorCmd struct {
+	config.ConfigOption
+	config.StorageOptions
+	config.ConnectionOptions
+	Output string `short:"o" default:"table" enum:"table,json" placeholder:"FORMAT" help:"Output format: table, or json for one object per line."`
+}
+
+// Run prints the findings of every check and fails if one of them is a fault (D21).
+func (c *doctorCmd) Run(a *app) error {
+	if err := a.loader.Finish(&c.StorageOptions, &c.ConnectionOptions); err != nil {
+		return usageError{err}
+	}
+	if err := checkStorage(c.Storage, c.ListenURL); err != nil {
+		return usageError{err}
+	}
+	findings, err := backends.Diagnose(context.Background(), c.Storage, backends.Options{
+		AllowUnsafeDurability: c.AllowUnsafeDurability,
+		ListenURL:             c.ListenURL,
+		MaxConns:              c.MaxConns,
+	})
+	if err != nil {
+		return explainStorage(c.Storage, "", err)
+	}
+	faults := 0
+	for _, f := range findings {
+		if f.Severity == storage.SeverityFault {
+			faults++
+		}
+		if c.Output == "json" {
+			err = json.NewEncoder(a.stdout).Encode(f)
+		} else {
+			_, err = fmt.Fprintln(a.stdout, formatFinding(f))
+		}
+		if err != nil {
+			return fmt.Errorf("standard output: %w", err)
+		}
+	}
+	if faults > 0 {
+		return fmt.Errorf("doctor found %s in %s", english.Plural(faults, "fault", ""), config.MaskURL(c.Storage))
+	}
+	return nil
+}
+
+// formatFinding returns a table row. The remedy and its SQL are aligned below the problem.
+func formatFinding(f storage.Finding) string {
+	label := fmt.Sprintf("%-8s %-12s ", f.Severity, f.Check)
+	text := f.Problem
+	if f.Remedy != "" {
+		text += "\nremedy: " + f.Remedy + "\n" + f.SQL
+	}
+	return strings.TrimSpace(label + strings.ReplaceAll(text, "\n", "\n"+strings.Repeat(" ", len(label))))
+}
