@@ -27,6 +27,9 @@ const (
 	// cursorTTL is how long the scan cursors of an idle queue are kept. Nothing checks an idle
 	// queue for messages that its cursors skipped, so older cursors cannot be trusted (W7).
 	cursorTTL = 20 * time.Second
+	// rescanInterval is the minimum time between rescans, and how long a queue must be idle before
+	// one. A rescan is a scan that starts at cursors.unchecked instead of at the cursors.
+	rescanInterval = 500 * time.Millisecond
 )
 
 // sortKey orders the messages of one priority: by ready time (database clock, in microseconds),
@@ -69,6 +72,12 @@ type cursors struct {
 	lastLookback time.Time // database time
 	nextLookback time.Time // local time
 	inLookback   bool      // the running scan starts lookbackMargin early
+	lastScan     time.Time // database time
+	// unchecked is the earliest ready time that a cursor has passed since the last completed ready
+	// probe began. Rows that scans skipped because they were locked come after it. nextUnchecked is
+	// the same for the running probe.
+	unchecked, nextUnchecked time.Time
+	inRescan                 bool // the running scan starts at unchecked
 	// These fields record how far the cursors were moved back while a query was running: claim for
 	// the current claim scan, and probe for the current ready probe.
 	claim, probe *pendingRewind
@@ -232,8 +241,12 @@ func (c *cursors) snapshot(now time.Time) []storage.ScanCursor {
 // listening is true, only the point for delayed messages moves back, because other replicas send
 // notifications for ready messages.
 func (c *cursors) begin(now time.Time, listening bool) (from []storage.ScanCursor, due time.Time) {
-	c.claim = &pendingRewind{}
+	c.claim, c.inRescan = &pendingRewind{}, false
 	from, due = c.snapshot(now), c.due
+	c.markUnchecked(due)
+	for _, f := range from {
+		c.markUnchecked(f.ReadyTime)
+	}
 	if c.inLookback = !now.Before(c.nextLookback); !c.inLookback {
 		return from, due
 	}
@@ -253,13 +266,37 @@ func (c *cursors) begin(now time.Time, listening bool) (from []storage.ScanCurso
 	return from, due
 }
 
-func (c *cursors) beginProbe() { c.probe = &pendingRewind{} }
+func (c *cursors) markUnchecked(ready time.Time) {
+	c.unchecked, c.nextUnchecked = earliest(c.unchecked, ready), earliest(c.nextUnchecked, ready)
+}
+
+// rescan moves the starting points that begin returned back to c.unchecked. The scan then finds
+// messages that were locked when a cursor passed them (W7).
+func (c *cursors) rescan(p *storage.ClaimParams) {
+	c.inRescan = true
+	if c.unchecked.Before(p.DueFrom) {
+		p.DueFrom = c.unchecked
+	}
+	for i := range p.ScanFrom {
+		f := &p.ScanFrom[i]
+		f.ReadyTime, f.Position = earliest(f.ReadyTime, c.unchecked), 0
+	}
+}
+
+func (c *cursors) beginProbe() { c.probe, c.nextUnchecked = &pendingRewind{}, time.Time{} }
 
 // end advances the cursors past the last message that a scan claimed, because every earlier message
 // was claimed or unavailable. The cursors stay at least minCursorLag behind the database clock.
-func (c *cursors) end(res storage.ClaimResult) {
-	pending := c.claim
-	c.claim = nil
+//
+// If the database clock was set back, new messages sort before the cursors. In that case end
+// discards the cursors and returns false, and the caller must scan again (D20).
+func (c *cursors) end(res storage.ClaimResult) (valid bool) {
+	pending, previous := c.claim, c.lastScan
+	c.claim, c.lastScan = nil, res.Now
+	if res.Now.Add(minCursorLag).Before(previous) {
+		c.reset()
+		return false
+	}
 	if c.inLookback || c.lastLookback.IsZero() {
 		c.lastLookback = res.Now
 	}
@@ -285,6 +322,15 @@ func (c *cursors) end(res storage.ClaimResult) {
 			}
 		}
 	}
+	if c.inRescan && last != nil && !res.End {
+		// More skipped messages may follow the last one claimed.
+		for priority := range c.byPriority {
+			if priority < last.Priority {
+				c.rewind(priority, keyAt(c.unchecked))
+			}
+		}
+		c.rewind(last.Priority, keyOf(last))
+	}
 	if res.End && c.byPriority[0] == nil {
 		// Create a cursor for the default priority even if other replicas claim all its messages.
 		c.touch(0)
@@ -303,6 +349,7 @@ func (c *cursors) end(res storage.ClaimResult) {
 		}
 		cur.sortKey = pending.clamp(priority, p.min(limit))
 	}
+	return true
 }
 
 // sortsAfter reports whether m follows o in claim order.
@@ -352,6 +399,9 @@ func (c *cursors) touch(priority int32) {
 func (c *cursors) endProbe(res storage.ProbeReadyResult) (found bool) {
 	pending := c.probe
 	c.probe = nil
+	if pending != nil {
+		c.unchecked = c.nextUnchecked
+	}
 	limit := keyAt(res.Now.Add(-minCursorLag))
 	if !res.Due.IsZero() {
 		found = res.Due.Before(c.due)

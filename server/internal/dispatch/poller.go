@@ -250,6 +250,9 @@ func (q *queue) prepare(cause Cause) *scan {
 	}
 	q.maybeProbe(now)
 	s.params.ScanFrom, s.params.DueFrom = q.cursors.begin(now, q.d.listening.Load())
+	if len(s.params.ScanFrom) > 0 && !now.Before(q.rescanAt) {
+		q.cursors.rescan(&s.params)
+	}
 
 	s.lastSeq, s.freed = q.seq, q.freed
 	rows, ids := 0, map[storage.ClaimID]bool{}
@@ -306,6 +309,9 @@ func (q *queue) finishLate(w *waiter) {
 func (q *queue) distribute(s *scan, res storage.ClaimResult, err error) (cancelled []Result) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
+	if q.cursors.inRescan {
+		q.delayRescan(max(rescanInterval, probeIdleFactor*q.d.cfg.Now().Sub(s.sent)))
+	}
 	if err != nil {
 		// Check soon for claimable messages that the cursors have skipped. There may be some if the
 		// failed statement actually committed or if a failover lost earlier commits.
@@ -315,7 +321,9 @@ func (q *queue) distribute(s *scan, res storage.ClaimResult, err error) (cancell
 		return nil
 	}
 	q.lastScanEnd = q.d.cfg.Now()
-	q.cursors.end(res)
+	if !q.cursors.end(res) {
+		q.requestScan(CauseWake)
+	}
 	if s.params.QueueID != q.info.ID {
 		q.cursors.reset() // the queue was replaced during the scan
 	}
@@ -390,6 +398,7 @@ func (q *queue) scheduleNext(s *scan, res storage.ClaimResult, delivered, unserv
 	now := q.d.cfg.Now()
 	if delivered > 0 {
 		q.retryBackoff = 0
+		q.delayRescan(rescanInterval)
 	}
 	q.adaptPollInterval(s.cause, delivered)
 	if q.limit = res.Limit; q.limit != storage.LimitNone {
@@ -398,6 +407,7 @@ func (q *queue) scheduleNext(s *scan, res storage.ClaimResult, delivered, unserv
 	}
 	if unserved == 0 && !res.End || res.More && delivered > 0 {
 		// More messages may be ready.
+		q.empty = false
 		if q.waiting.Len() > 0 {
 			q.requestScan(CauseMore)
 		}

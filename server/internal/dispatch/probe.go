@@ -86,3 +86,10 @@ func (q *queue) probeSoon(now time.Time) time.Time {
 	}
 	return q.probeAt
 }
+
+// delayRescan prevents rescans (see rescanInterval) for at least d. q.mu must be held.
+func (q *queue) delayRescan(d time.Duration) {
+	if at := q.d.cfg.Now().Add(d); at.After(q.rescanAt) {
+		q.rescanAt = at
+	}
+}

@@ -74,6 +74,7 @@ type queue struct {
 	pollAt      time.Time // next fallback poll
 	limitAt     time.Time // when the in-flight or rate limit may allow more claims
 	probeAt     time.Time // next ready probe
+	rescanAt    time.Time // earliest time of the next rescan
 	notBefore   time.Time // end of the error backoff
 	lastScanEnd time.Time // end of the last successful scan
 
@@ -266,6 +267,7 @@ func (q *queue) wakeSince(since time.Time) {
 	defer q.mu.Unlock()
 	if !since.IsZero() {
 		q.cursors.rewindAll(since)
+		q.delayRescan(rescanInterval)
 	}
 	q.invalidate()
 }

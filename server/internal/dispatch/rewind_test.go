@@ -190,6 +190,11 @@ var hiddenRowCases = map[string]func(t *testing.T, h *cluster) (*row, time.Durat
 		h.withLock(func() { h.skew = -time.Minute })
 		return h.add(0), byPoll
 	},
+	"database clock steps back before the next scan": func(t *testing.T, h *cluster) (*row, time.Duration) {
+		h.idle(t, time.Minute)
+		h.withLock(func() { h.skew = -time.Hour })
+		return h.add(time.Second), byPoll
+	},
 	"queue is recreated": func(_ *testing.T, h *cluster) (*row, time.Duration) {
 		h.id = 2
 		return h.add(time.Minute, func(r *row) { r.queue = 2 }), byWakeUp
@@ -476,5 +481,58 @@ func TestW7RandomRowsAreFound(t *testing.T) {
 				claim()
 			}
 		})
+	}
+}
+
+// A queue that is otherwise idle delivers a row by the first poll after its lock is released.
+func TestW7IdleQueueFindsUnlockedRows(t *testing.T) {
+	for _, lockedFor := range []time.Duration{2 * time.Second, 7 * time.Second, 65 * time.Second} {
+		for _, delayed := range []bool{false, true} {
+			synctest.Test(t, func(t *testing.T) {
+				h := newCluster(t, true)
+				if delayed { // otherwise the replica's very first scan skips the rows
+					h.idle(t, time.Minute)
+				}
+				for range 5 {
+					r := h.add(time.Second, func(r *row) { r.locked, r.delayed = true, delayed })
+					time.AfterFunc(lockedFor+time.Millisecond, func() { h.withLock(func() { r.locked = false }) })
+				}
+				h.claimWithin(t, lockedFor+byPoll)
+				for range 4 {
+					h.claimWithin(t, byWakeUp)
+				}
+			})
+		}
+	}
+}
+
+// An idle queue rescans only recent rows, and does so less often if scans are slow.
+func TestC12W7RescansAreBounded(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h := newCluster(t, true)
+		h.idle(t, time.Minute)
+		began := time.Now()
+		h.withLock(func() { h.claims, h.slow = nil, 500*time.Millisecond })
+		h.idle(t, time.Minute)
+		h.mu.Lock()
+		defer h.mu.Unlock()
+		rescans := 0
+		for i, p := range h.claims[1:] {
+			require.WithinRange(t, p.ScanFrom[0].ReadyTime, began.Add(-byProbe), time.Now())
+			if !p.ScanFrom[0].ReadyTime.After(h.claims[i].ScanFrom[0].ReadyTime) {
+				rescans++
+			}
+		}
+		require.InDelta(t, 5, rescans, 1)
+	})
+}
+
+// idle keeps a Claim call waiting on replica h.a for the given duration.
+func (h *cluster) idle(t *testing.T, d time.Duration) {
+	t.Helper()
+	for until := time.Now().Add(d); time.Now().Before(until); {
+		a, err := h.a.Claim(t.Context(), h.request(time.Until(until)))
+		require.NoError(t, err)
+		require.Empty(t, a.Messages)
 	}
 }
