@@ -38,7 +38,8 @@ type SweepResult struct {
 	// Ready lists the queues in which a message may have become the head of its ordering key.
 	Ready []int64
 	// Overdue lists, in no particular order, the queues with claimable messages that a scan cursor
-	// may have skipped (W7). These are messages whose lease has expired. Backends that use
+	// may have skipped (W7). These are messages whose lease has expired and that no claim has
+	// requeued yet (C9). Backends that use
 	// [ClaimParams.DueFrom] also include messages whose delay ended several seconds ago. Each entry
 	// gives the earliest ready time among such messages in the queue. A backend may omit Overdue if
 	// SweepParams.Refs is set.

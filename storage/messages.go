@@ -223,6 +223,9 @@ type ClaimResult struct {
 	// the rate limit, it is when the token bucket next has a token. For the in-flight limit, it is
 	// the earliest lease expiry, although a settlement may free capacity sooner.
 	LimitEnd time.Time
+	// Requeued lists the positions of the messages that got a new ready time because their lease
+	// had expired (C9).
+	Requeued []int64
 }
 
 // HeldClaim identifies a claim by its message and token.

@@ -56,6 +56,10 @@ type Messages interface {
 	// Claim MUST NOT wait for messages or locked rows, lease more rows than it returns (C19), write
 	// if nothing is ready (C11), or change anything if it fails (C10).
 	//
+	// When Claim reaches a message whose lease expired after its ready time, it MUST first requeue
+	// the message: it sets the ready time to now and changes nothing else (C9). It may limit the
+	// number requeued, and need not undo this if it then fails.
+	//
 	// It MUST enforce MaxInFlight (L1) and MaxClaimsPerSecond (L2) in the database, across all
 	// replicas. Replayed requests count toward neither limit. A claim that Unclaim undoes still
 	// counts toward the rate limit.

@@ -100,6 +100,7 @@ var wants = map[string]want{
 	"probe_ready":         {kinds: "SELECT", locks: "message READPAST READCOMMITTEDLOCK ROWLOCK INDEX(MESSAGE_READY)", params: "queue_id neg_priority ready_time", result: rows},
 	"probe_priority":      {kinds: "SELECT", locks: "message READPAST READCOMMITTEDLOCK ROWLOCK INDEX(MESSAGE_READY)", params: "queue_id neg_priority", result: rows},
 	"claim_lock":          {kinds: "SELECT", locks: "message UPDLOCK READPAST ROWLOCK INDEX(MESSAGE_READY)", params: "queue_id neg_priority ready_time last_neg_priority limit", result: rows},
+	"claim_unleased":      {kinds: "SELECT", locks: "message READPAST READCOMMITTEDLOCK ROWLOCK INDEX(MESSAGE_READY)", params: "queue_id neg_priority ready_time last_neg_priority limit", result: rows},
 	"claim_due":           {kinds: "SELECT", locks: "message UPDLOCK READPAST ROWLOCK INDEX(MESSAGE_DELAYED)", params: "queue_id now limit", result: rows},
 	"claim_next":          {kinds: "SELECT", locks: "message READPAST READCOMMITTEDLOCK ROWLOCK INDEX(MESSAGE_DELAYED)", params: "queue_id now", result: rows},
 	"claim_move":          {kinds: "UPDATE SELECT", locks: "message ROWLOCK", params: "list", result: change},

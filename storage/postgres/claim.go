@@ -77,12 +77,16 @@ type claimRows struct {
 	// claimed. limitEnd is the time at which that limit next allows a claim.
 	limit    storage.Limit
 	limitEnd time.Time
+	// needsRequeue is set if the statement leased nothing because it reached an expired lease.
+	needsRequeue bool
+	requeued     []int64 // see storage.ClaimResult.Requeued
 }
 
 // addTo merges the statement's result into out. todo holds the indexes in p.Calls of the claim
 // calls that the statement served.
 func (c *claimRows) addTo(p storage.ClaimParams, todo []int, out *storage.ClaimResult) {
 	out.Now, out.NextReady, out.Limit, out.LimitEnd = c.now, c.next, c.limit, c.limitEnd
+	out.Requeued = append(out.Requeued, c.requeued...)
 	want := int64(requestedMessages(p, todo))
 	more := c.picked >= want || c.due >= maxDue || c.picked+c.due > int64(len(c.rows))
 	out.More = (out.More || more) && c.limit == storage.LimitNone
@@ -256,8 +260,31 @@ func (s *Store) replayOrClaim(ctx context.Context, p storage.ClaimParams, i int,
 // claim id is a duplicate. It also returns the indexes of the calls whose claim id is already in
 // the claim_call table. That list is valid even if err is not nil.
 func (s *Store) claimOnce(ctx context.Context, p storage.ClaimParams, todo []int) (out claimRows, known []int, err error) {
+	var requeued []int64
+	for round := 0; ; round++ {
+		out, known, err = s.tryClaim(ctx, p, todo, core.MayRequeue(round, requeued))
+		if out.requeued = requeued; err != nil || !out.needsRequeue {
+			return out, known, err
+		}
+		g := segmentsOf(p.ScanFrom)
+		err = s.write(ctx, "claim: requeue", step{
+			sql: s.sql.claimRequeue, args: []any{p.QueueID, int64(core.RequeueWindow), g.highest, g.lowest, g.from, g.position},
+			scan: scanEach(func() { requeued = out.requeued }, func(r pgx.Rows) error {
+				requeued = append(requeued, 0)
+				return r.Scan(&requeued[len(requeued)-1])
+			}),
+		})
+		if err != nil {
+			return out, known, err
+		}
+	}
+}
+
+// tryClaim runs the claim statement that suits the queue's limits. If mayRequeue is set and the
+// statement reaches a message that must be requeued (C9), it only sets out.needsRequeue.
+func (s *Store) tryClaim(ctx context.Context, p storage.ClaimParams, todo []int, mayRequeue bool) (out claimRows, known []int, err error) {
 	if !s.limited.has(p.QueueID) {
-		out, known, err = s.claimUnlimited(ctx, p, todo)
+		out, known, err = s.claimUnlimited(ctx, p, todo, mayRequeue)
 		if err != nil || !out.limited {
 			return out, known, err
 		}
@@ -267,11 +294,11 @@ func (s *Store) claimOnce(ctx context.Context, p storage.ClaimParams, todo []int
 			return out, known, nil
 		}
 	}
-	out, more, err := s.claimLimited(ctx, p, todo)
+	out, more, err := s.claimLimited(ctx, p, todo, mayRequeue)
 	if err == nil && !out.limited {
 		// The queue no longer has an in-flight or rate limit, so switch back to claimUnlimited.
 		s.limited.set(p.QueueID, false)
-		out, more, err = s.claimUnlimited(ctx, p, todo)
+		out, more, err = s.claimUnlimited(ctx, p, todo, mayRequeue)
 		if err == nil && out.limited {
 			err = fmt.Errorf("postgres: claim: %w: the queue's limits changed during the claim; retry", storage.ErrUnavailable)
 		}
@@ -283,7 +310,7 @@ func (s *Store) claimOnce(ctx context.Context, p storage.ClaimParams, todo []int
 
 // claimUnlimited tries claim_ready.sql if it applies, and falls back to claim.sql. If the queue has
 // an in-flight or rate limit, it claims nothing and sets out.limited.
-func (s *Store) claimUnlimited(ctx context.Context, p storage.ClaimParams, todo []int) (out claimRows, known []int, err error) {
+func (s *Store) claimUnlimited(ctx context.Context, p storage.ClaimParams, todo []int, mayRequeue bool) (out claimRows, known []int, err error) {
 	b := newClaimRequest(p, todo)
 	if b.fastPath() && !s.skipFastPath.has(p.QueueID) {
 		if err := s.write(ctx, "claim", b.readyStep(p, s.sql.claimReady, &out)); err != nil {
@@ -301,7 +328,7 @@ func (s *Store) claimUnlimited(ctx context.Context, p storage.ClaimParams, todo 
 		}
 	}()
 	steps := s.findCalls(p, b, &known)
-	if err := s.write(ctx, "claim", append(steps, b.step(p, s.sql.claim, &out))...); err != nil {
+	if err := s.write(ctx, "claim", append(steps, b.step(p, s.sql.claim, &out, mayRequeue))...); err != nil {
 		return claimRows{}, known, err
 	}
 	if out.missing {
@@ -428,17 +455,18 @@ func (c *claimRows) sort() {
 	}
 }
 
-// scan reads a row of claim.sql. The first six columns are a summary that every row repeats.
+// scan reads a row of claim.sql. The first seven columns are a summary that every row repeats.
 func (c *claimRows) scan(b *claimRequest, p storage.ClaimParams, r pgx.Rows) error {
 	row := rawRow(r)
 	if c.rows == nil {
 		c.now, c.next, c.open, c.limited = row.time(0), row.time(5), row.bool(1), row.bool(2)
 		c.picked, c.due, c.missing = row.int(3), row.int(4), row.null(1)
+		c.needsRequeue = row.bool(6)
 	}
-	if row.null(6) {
+	if row.null(7) {
 		return row.err
 	}
-	return c.add(b, p, &row, 6)
+	return c.add(b, p, &row, 7)
 }
 
 // add decodes a claimed message from row and appends it to c.rows. The parameter at is the index of

@@ -32,9 +32,9 @@ func (l *limitState) limited() bool { return l.maxInFlight > 0 || l.maxPerSecond
 // first round trip locks the claim_limit row and reads how many messages the limits allow, and the
 // second claims up to that many. If the queue has no limit, it claims nothing and leaves
 // out.limited false.
-func (s *Store) claimLimited(ctx context.Context, p storage.ClaimParams, todo []int) (out claimRows, known []int, err error) {
+func (s *Store) claimLimited(ctx context.Context, p storage.ClaimParams, todo []int, mayRequeue bool) (out claimRows, known []int, err error) {
 	for try := 0; ; try++ {
-		locked, err := s.tryLimited(ctx, p, todo, &out, &known)
+		locked, err := s.tryLimited(ctx, p, todo, mayRequeue, &out, &known)
 		if err != nil {
 			return claimRows{}, known, err
 		}
@@ -54,7 +54,9 @@ func (s *Store) claimLimited(ctx context.Context, p storage.ClaimParams, todo []
 
 // tryLimited runs claimLimited's transaction once. If the claim_limit row is missing, it claims
 // nothing and returns false.
-func (s *Store) tryLimited(ctx context.Context, p storage.ClaimParams, todo []int, out *claimRows, known *[]int) (locked bool, err error) {
+func (s *Store) tryLimited(
+	ctx context.Context, p storage.ClaimParams, todo []int, mayRequeue bool, out *claimRows, known *[]int,
+) (locked bool, err error) {
 	var (
 		l       limitState
 		filled  int64
@@ -87,7 +89,7 @@ func (s *Store) tryLimited(ctx context.Context, p storage.ClaimParams, todo []in
 		if allowed == 0 {
 			return nil, filled > 0 // commit any rows that limit_fill.sql inserted
 		}
-		return []step{b.step(p, s.sql.claimLimited, out,
+		return []step{b.step(p, s.sql.claimLimited, out, mayRequeue,
 			l.bucket.Full, l.maxPerSecond, l.maxInFlight > 0, l.renumbered, l.oldestSlot, l.staleSlots)}, true
 	})
 	if err != nil {

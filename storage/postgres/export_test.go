@@ -30,7 +30,7 @@ func Statements() (map[string]string, error) {
 		"ingest_reject": s.client.ingestReject, "mark_scan": s.client.markScan, "mark_lock": s.client.markLock, "finish": s.client.finish,
 
 		"claim": s.claim, "claim_ready": s.claimReady, "probe_ready": s.probeReady, "claim_calls": s.claimCalls, "claim_replay": s.claimReplay, "claim_replayed": s.claimReplayed,
-		"unclaim": s.unclaim, "unclaim_call": s.unclaimCall,
+		"unclaim": s.unclaim, "unclaim_call": s.unclaimCall, "claim_requeue": s.claimRequeue,
 		"renew": s.renew, "renew_wait": s.renewWait, "settle": s.settle, "settle_wait": s.settleWait,
 		"diagnose": s.diagnose, "complete": s.complete, "complete_one": s.completeOne, "enqueue": s.enqueue, "enqueue_one": s.enqueueOne, "enqueue_keys": s.enqueueKeys,
 		"enqueue_keys_read": s.enqueueKeysRead, "enqueue_keyed": s.enqueueKeyed,

@@ -113,7 +113,7 @@ func claimArgs(queueID int64, n int) []string {
 	return []string{
 		fmt.Sprint(queueID), fmt.Sprint(n), "0", "0", repeat(n, "1"), "'{30000000}'", "'{w}'", "'{NULL}'", "'{0}'",
 		"'{2147483647}'", "'{-2147483648}'", "'{-infinity}'", "false",
-		repeat(n, "6f1c9a52-3b7e-4d0f-9a51-0c2d7be84f13"), "'-infinity'",
+		repeat(n, "6f1c9a52-3b7e-4d0f-9a51-0c2d7be84f13"), "'-infinity'", "true",
 	}
 }
 
@@ -210,6 +210,7 @@ func TestC12PlansArePinned(t *testing.T) {
 			if at != "all leased" {
 				check("claim", 1, claimArgs(q.ID, 1)...)
 				check("claim", batch, claimArgs(q.ID, batch)...)
+				check("claim_requeue", batch, fmt.Sprint(q.ID), fmt.Sprint(batch), "'{0}'", "'{0}'", "'{-infinity}'", "'{0}'")
 				check("claim_ready", 1, readyArgs(claimArgs(q.ID, 1))...)
 				check("claim_ready", batch, readyArgs(claimArgs(q.ID, batch))...)
 			}

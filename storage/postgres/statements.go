@@ -25,7 +25,7 @@ type statements struct {
 	purgePending, purgeCompleted, purgeDead       string
 
 	claim, claimReady, claimCalls, claimReplay, claimReplayed, unclaim, unclaimCall         string
-	probeReady                                                                              string
+	probeReady, claimRequeue                                                                string
 	renew, renewWait, settle, settleWait, complete, completeOne, diagnose                   string
 	enqueue, enqueueOne, enqueueKeys, enqueueKeysLock, enqueueKeysRead, enqueueKeysReassign string
 	enqueueKeyed, findLocked                                                                string
@@ -60,7 +60,7 @@ func loadStatements(schema sqlfile.Schema, testClock string) (statements, error)
 	var s statements
 	for name, text := range s.client.fields(map[string]*string{
 		"claim": &s.claim, "claim_ready": &s.claimReady, "probe_ready": &s.probeReady, "claim_calls": &s.claimCalls, "claim_replay": &s.claimReplay,
-		"claim_replayed": &s.claimReplayed, "unclaim": &s.unclaim, "unclaim_call": &s.unclaimCall,
+		"claim_replayed": &s.claimReplayed, "unclaim": &s.unclaim, "unclaim_call": &s.unclaimCall, "claim_requeue": &s.claimRequeue,
 		"claim_limited": &s.claimLimited, "limit_lock": &s.limitLock, "limit_fill": &s.limitFill,
 		"limit_state": &s.limitState, "limit_set": &s.limitSet,
 		"count_live": &s.countLive, "count_finished": &s.countFinished,

@@ -120,6 +120,8 @@ type claimTx struct {
 	size    core.ResponseSize
 	// bucket is the queue's token bucket, if it has a rate limit (L2).
 	bucket storage.Bucket
+	// expired is the place of the first message in the last scan that must be requeued, or nil.
+	expired *storage.ScanCursor
 }
 
 func cursorTimes(cursors []storage.ScanCursor) map[int32]int64 {
@@ -162,6 +164,11 @@ func (k *claimTx) run(ctx, txCtx context.Context) (txAction, error) {
 			return rollback, err
 		}
 		found, more, err := k.scan(ctx, want)
+		for round := 0; err == nil && k.expired != nil && core.MayRequeue(round, k.res.Requeued); round++ {
+			if err = k.requeue(txCtx, *k.expired); err == nil {
+				found, more, err = k.scan(ctx, want)
+			}
+		}
 		if err != nil {
 			return rollback, err
 		}
@@ -248,10 +255,22 @@ func (k *claimTx) moveDue(ctx context.Context) (int64, error) {
 	return k.c.exec(ctx, qClaimDue, k.p.QueueID, dueLimit, text, k.res.Now.UnixMilli())
 }
 
+// requeue moves messages with expired leases, starting at from, behind the waiting messages (C9).
+func (k *claimTx) requeue(ctx context.Context, from storage.ScanCursor) error {
+	list := args(k.p.QueueID, from.Priority, from.ReadyTime.UnixMilli(), core.RequeueWindow, k.res.Now.UnixMilli())
+	return k.c.each(ctx, qClaimRequeue, list, func(rows *row) error {
+		var position int64
+		err := rows.Scan(&position)
+		k.res.Requeued = append(k.res.Requeued, position)
+		return err
+	})
+}
+
 // scan returns, in claim order, up to limit claimable messages that fit in the response, and
 // reports whether more remain. It queries each priority separately because each has its own scan
 // cursor.
 func (k *claimTx) scan(ctx context.Context, limit int) (found []storage.Claimed, more bool, err error) {
+	k.size, k.expired = core.ResponseSize{}, nil
 	for from := int64(math.MaxInt32); !more; {
 		var priority int64
 		err := k.c.one(ctx, qClaimPriority, args(k.p.QueueID, from), &priority)
@@ -267,7 +286,7 @@ func (k *claimTx) scan(ctx context.Context, limit int) (found []storage.Claimed,
 		}
 		// Fetch one extra row to detect whether more remain.
 		err = k.c.each(ctx, qClaimScan, args(k.p.QueueID, priority, cursor, limit-len(found)+1, k.res.Now.UnixMilli()), func(rows *row) error {
-			m, wire, err := scanClaimable(rows)
+			m, wire, requeue, err := scanClaimable(rows)
 			if err != nil {
 				return err
 			}
@@ -275,6 +294,9 @@ func (k *claimTx) scan(ctx context.Context, limit int) (found []storage.Claimed,
 			if len(found) == limit || !k.size.Add(&k.p, wire, m.Message.PayloadBytes) {
 				more = true
 				return errStopIteration
+			}
+			if requeue && k.expired == nil {
+				k.expired = &storage.ScanCursor{Priority: m.Message.Priority, ReadyTime: m.Message.ReadyTime}
 			}
 			found = append(found, m)
 			return nil
@@ -287,8 +309,9 @@ func (k *claimTx) scan(ctx context.Context, limit int) (found []storage.Claimed,
 	return found, more, nil
 }
 
-// scanClaimable scans a claim_scan row and also returns the message's wire size.
-func scanClaimable(r *row) (c storage.Claimed, wire int64, err error) {
+// scanClaimable scans a claim_scan row. It also returns the message's wire size and whether the
+// message must be requeued.
+func scanClaimable(r *row) (c storage.Claimed, wire int64, requeue bool, err error) {
 	var (
 		encoded                              column.Encoded
 		idempotency, ordering, failure, code sql.NullString
@@ -296,11 +319,11 @@ func scanClaimable(r *row) (c storage.Claimed, wire int64, err error) {
 		expire                               sql.NullInt64
 	)
 	m := &c.Message
-	err = r.Scan(&id, &wire, &m.PayloadBytes, &m.ContentType,
+	err = r.Scan(&id, &requeue, &wire, &m.PayloadBytes, &m.ContentType,
 		&encoded.Attributes, &encoded.Metadata, &m.Attempt, &m.MaxAttempts, &create, &ready, &expire,
 		&idempotency, &ordering, &failure, &code, &m.Payload)
 	if err != nil {
-		return c, wire, err
+		return c, wire, requeue, err
 	}
 	m.Ref.Position, m.Ref.Created = core.PositionOf(id, ordering.Valid), fromMillis(create).UnixMicro()
 	m.IdempotencyKey, m.OrderingKey = idempotency.String, ordering.String
@@ -308,7 +331,7 @@ func scanClaimable(r *row) (c storage.Claimed, wire int64, err error) {
 	m.CreateTime, m.ReadyTime = fromMillis(create), fromMillis(ready)
 	m.ExpireTime = fromNullMillis(expire)
 	m.Attributes, m.Metadata, err = encoded.Decode()
-	return c, wire, err
+	return c, wire, requeue, err
 }
 
 // distribute divides the messages among the Claim requests, in request order, and leases them.

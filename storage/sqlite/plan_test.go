@@ -24,6 +24,7 @@ var plans = map[query]string{
 	qClaimNextReady:    "message_delayed",
 	qClaimLease:        "SEARCH message USING INTEGER PRIMARY KEY",
 	qClaimReplay:       "SEARCH m USING INTEGER PRIMARY KEY",
+	qClaimRequeue:      "message_ready",
 	qClaimCallGet:      "sqlite_autoindex_claim_call",
 	qRenew:             "SEARCH message USING INTEGER PRIMARY KEY",
 	qUnclaim:           "SEARCH message USING INTEGER PRIMARY KEY",

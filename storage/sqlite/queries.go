@@ -41,6 +41,7 @@ const (
 	qKeyPromote query = "key_promote"
 
 	qProbeReady        query = "probe_ready"
+	qClaimRequeue      query = "claim_requeue"
 	qClaimDue          query = "claim_due"
 	qClaimPriority     query = "claim_priority"
 	qClaimScan         query = "claim_scan"

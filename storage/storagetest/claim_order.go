@@ -1,6 +1,7 @@
 package storagetest
 
 import (
+	"slices"
 	"testing"
 	"time"
 
@@ -17,6 +18,8 @@ func claimOrderTests() []testCase {
 		{name: "C9_lower_position_first", clocks: bothClocks, run: orderPosition},
 		{name: "C9_requeued_messages_use_new_ready_time", clocks: settable, run: orderRetries},
 		{name: "C9_expired_lease_keeps_its_priority", clocks: settable, run: orderExpired},
+		{name: "C9_expired_lease_goes_behind_waiting_messages", clocks: settable, run: orderExpiredLast},
+		{name: "C9_expired_lease_is_not_starved", clocks: settable, run: orderExpiredNotStarved},
 		{name: "C9_calls_are_served_in_order", clocks: settable, run: orderCalls},
 		{name: "C9_order_is_independent_of_batch_size", clocks: settable, run: orderSingle},
 	}
@@ -82,6 +85,48 @@ func orderExpired(t *testing.T, e *env) {
 	middle := e.enqueueOne(t, priority(4))
 	lowest := e.enqueueOne(t, priority(-1))
 	require.Equal(t, []storage.Ref{high, middle, low, lowest}, refsOf(e.claimN(t, 10)))
+}
+
+// orderExpiredLast checks that messages whose handlers hang do not delay healthy messages.
+func orderExpiredLast(t *testing.T, e *env) {
+	for _, maxInFlight := range []int32{0, 100} {
+		s := settings()
+		s.MaxInFlight = maxInFlight
+		e := e.withQueue(e.newQueue(t, s))
+		hung := append(e.enqueueN(t, 19), e.enqueueOne(t, ordered("key")))
+		e.enqueueOne(t, ordered("key")) // stays parked behind a hung message
+		e.claimExactly(t, hung...)
+		for round := range 2 {
+			e.advance(t, lease-e.tick)
+			healthy := e.enqueueN(t, 3)
+			e.advance(t, e.tick)
+			var id storage.ClaimID
+			if round > 0 {
+				id = claimID(1)
+			}
+			first := e.claimWithID(t, "A", id, 1).Messages
+			got := slices.Concat(first, e.claimN(t, 100))
+			require.Equal(t, slices.Concat(healthy, hung), refsOf(got))
+			require.EqualValues(t, round+2, got[len(healthy)].Message.Attempt)
+			for _, c := range got[:len(healthy)] {
+				e.complete(t, c)
+			}
+		}
+	}
+}
+
+func orderExpiredNotStarved(t *testing.T, e *env) {
+	hung := e.enqueueOne(t)
+	stale := e.claimOne(t)
+	backlog := e.enqueueN(t, 3)
+	e.advance(t, lease)
+	for _, want := range backlog {
+		require.Equal(t, want, e.claimOne(t).Message.Ref)
+		require.Equal(t, storage.LostLeaseExpired, e.renew(t, renewal(stale, lease))[0].Cause)
+		e.advance(t, time.Second)
+		e.enqueueOne(t)
+	}
+	require.Equal(t, hung, e.claimOne(t).Message.Ref, "later messages do not overtake it")
 }
 
 func orderCalls(t *testing.T, e *env) {

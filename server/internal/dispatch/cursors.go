@@ -308,6 +308,9 @@ func (c *cursors) end(res storage.ClaimResult) (valid bool) {
 		}
 	}
 	c.scanCount++
+	for _, position := range res.Requeued {
+		c.unpin(position)
+	}
 	var last *storage.Message
 	for _, call := range res.Calls {
 		if call.Status != storage.ClaimServed {

@@ -14,7 +14,17 @@ const (
 	// MaxAhead is the point at which Explain stops counting the messages that precede a given
 	// message in claim order.
 	MaxAhead = 10_000
+	// RequeueWindow is the number of unleased messages that one statement searches for expired
+	// leases to requeue.
+	RequeueWindow = 1000
 )
+
+// MayRequeue reports whether a claim may requeue more messages with expired leases (C9). It takes
+// the number of times that the claim has done so and the messages requeued so far. At the limit,
+// the claim leases such messages in their old order, so that it stays short.
+func MayRequeue(rounds int, requeued []int64) bool {
+	return rounds < 32 && len(requeued) < 2*RequeueWindow
+}
 
 // ServedCalls returns the initial outcomes for n Claim requests. Each has status ClaimServed and no
 // messages.

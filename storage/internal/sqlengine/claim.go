@@ -16,13 +16,14 @@ import (
 )
 
 const (
-	qClaimPoll  statement = "claim_poll"
-	qClaimLock  statement = "claim_lock"
-	qClaimDue   statement = "claim_due"
-	qClaimMove  statement = "claim_move"
-	qClaimLease statement = "claim_lease"
-	qClaimRead  statement = "claim_read"
-	qClaimNext  statement = "claim_next"
+	qClaimPoll     statement = "claim_poll"
+	qClaimLock     statement = "claim_lock"
+	qClaimUnleased statement = "claim_unleased"
+	qClaimDue      statement = "claim_due"
+	qClaimMove     statement = "claim_move"
+	qClaimLease    statement = "claim_lease"
+	qClaimRead     statement = "claim_read"
+	qClaimNext     statement = "claim_next"
 )
 
 // maxDue limits how many delayed messages one claim moves to the ready set, which keeps the claim
@@ -93,7 +94,7 @@ type claimer struct {
 	// probe method checked them.
 	idConflict bool
 	size       core.ResponseSize
-	// moved reports that this transaction moved delayed messages to the ready set.
+	// moved reports that this transaction requeued messages or moved them to the ready set.
 	moved bool
 	// reservations holds the pending INSERT of the new claim ids into claim_call. It is sent
 	// together with the first statement that locks messages.
@@ -298,20 +299,11 @@ func (k *claimer) selectCandidates(ctx context.Context, limit int) ([]candidate,
 			candidates[i].delayed = true
 		}
 	}
-	for _, part := range k.from {
-		n := limit - (len(candidates) - due)
-		if n == 0 {
-			break
-		}
-		err := k.lock(ctx, qClaimLock, &candidates, args(
-			arg("queue_id", k.p.QueueID), arg("neg_priority", part.negPriority), arg("ready_time", v.Time(part.ready)), arg("last_neg_priority", part.last),
-			arg("limit", int64(n)),
-		))
-		if err != nil || k.idConflict {
-			return nil, err
-		}
+	ready, err := k.lockReady(ctx, limit)
+	if err != nil || k.idConflict {
+		return nil, err
 	}
-	ready := len(candidates) - due
+	candidates = append(candidates, ready...)
 	slices.SortFunc(candidates, compareCandidates)
 	var selected []candidate
 	truncated := false
@@ -325,9 +317,75 @@ func (k *claimer) selectCandidates(ctx context.Context, limit int) ([]candidate,
 			unselected = append(unselected, m)
 		}
 	}
-	k.res.More = ready >= limit || due >= maxDue || truncated
+	k.res.More = len(ready) >= limit || due >= maxDue || truncated
 	k.res.End = !k.res.More && len(unselected) == 0
 	return selected, k.moveDue(ctx, unselected)
+}
+
+// lockReady locks and returns up to limit claimable messages of the ready set. If it reaches an
+// expired lease, it requeues such messages and scans again (C9).
+func (k *claimer) lockReady(ctx context.Context, limit int) (ready []candidate, err error) {
+	v := k.c.s.engine.Values
+	for parts, rounds := k.from, 0; len(parts) > 0 && len(ready) < limit; {
+		var found []candidate
+		part := parts[0]
+		err := k.lock(ctx, qClaimLock, &found, args(
+			arg("queue_id", k.p.QueueID), arg("neg_priority", part.negPriority), arg("ready_time", v.Time(part.ready)), arg("last_neg_priority", part.last),
+			arg("limit", int64(limit-len(ready))),
+		))
+		if err != nil || k.idConflict {
+			return nil, err
+		}
+		if core.MayRequeue(rounds, k.res.Requeued) && slices.ContainsFunc(found, func(m candidate) bool { return !m.claimable }) {
+			if err := k.requeue(ctx, part); err != nil {
+				return nil, err
+			}
+			rounds++
+			continue
+		}
+		for i := range found {
+			found[i].claimable = true
+		}
+		ready, parts = append(ready, found...), parts[1:]
+	}
+	return ready, nil
+}
+
+// requeue finds messages with expired leases near the start of a segment and makes them ready now,
+// behind the messages that are already waiting. A locked row is left for the next claim.
+func (k *claimer) requeue(ctx context.Context, part segment) error {
+	var ids []int64
+	positions := map[int64]int64{}
+	err := k.c.each(ctx, qClaimUnleased, args(
+		arg("queue_id", k.p.QueueID), arg("neg_priority", part.negPriority), arg("ready_time", k.c.s.engine.Values.Time(part.ready)),
+		arg("last_neg_priority", part.last), arg("limit", int64(core.RequeueWindow)),
+	), func(rows Row) error {
+		var (
+			id      int64
+			key     sql.NullInt64
+			expired bool
+		)
+		err := rows.Scan(&id, &key, &expired)
+		if expired {
+			ids, positions[id] = append(ids, id), core.PositionOf(id, key.Valid)
+		}
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	locked, now, err := k.c.lockHeads(ctx, ids)
+	var list [][]any
+	for _, id := range ids {
+		if row := locked[id]; row.free && row.stage == stageReady {
+			list, k.res.Requeued = append(list, []any{id, jsonTime(now)}), append(k.res.Requeued, positions[id])
+		}
+	}
+	if err != nil || len(list) == 0 {
+		return err
+	}
+	k.moved = true
+	return k.c.execExpect(ctx, qClaimMove, len(list), k.c.list(list))
 }
 
 // lock runs a query that locks messages and appends them to *into. The first call also inserts the

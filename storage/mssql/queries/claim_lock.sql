@@ -2,8 +2,10 @@
 -- Skips locked rows. Payloads are read later, because the response size limit may still exclude
 -- some messages (C13). The index provides the order, so no more than @limit rows are locked. A
 -- separate lock (sp_getapplock) serializes the claims of each queue.
+-- The last column is false if the message should be requeued instead of leased.
 -- Index: message_ready.
-SELECT TOP (@limit) m.id, m.neg_priority, m.ready_time, m.payload_bytes, m.wire_bytes, CAST(1 AS bit) AS claimable
+SELECT TOP (@limit) m.id, m.neg_priority, m.ready_time, m.payload_bytes, m.wire_bytes,
+    CAST(CASE WHEN {{needs_requeue}} THEN 0 ELSE 1 END AS bit) AS claimable
 FROM queuebox.message AS m WITH (UPDLOCK, READPAST, ROWLOCK, INDEX (message_ready))
 WHERE m.queue_id = @queue_id AND m.stage = 0 AND m.neg_priority >= @neg_priority AND m.neg_priority <= @last_neg_priority
   AND (m.neg_priority > @neg_priority OR m.ready_time >= @ready_time)

@@ -15,6 +15,8 @@
 -- $13: whether scan cursors are in use.
 -- $14: a claim token for each rank. Generating tokens in SQL would cost more than the claim.
 -- $15: the ready time at which the scan of delayed messages starts.
+-- $16: whether to stop at a message that claim_requeue.sql would move. The statement then writes
+--      nothing and returns requeue = true.
 --
 -- Indexes: message_ready, message_delayed.
 WITH gate AS MATERIALIZED (
@@ -36,13 +38,14 @@ due AS MATERIALIZED (
     FOR UPDATE SKIP LOCKED
 ),
 picked AS MATERIALIZED (
-    SELECT r.tid, r.position, r.priority, r.ready_time, r.payload_bytes, r.wire_bytes
+    SELECT r.tid, r.position, r.priority, r.ready_time, r.payload_bytes, r.wire_bytes, r.requeue
     FROM (
         SELECT unnest($10::integer[]) AS highest, unnest($11::integer[]) AS lowest,
             unnest($12::timestamptz[]) AS ready_from, unnest($9::bigint[]) AS position_from
     ) seg
     CROSS JOIN LATERAL (
-        SELECT m.ctid AS tid, m.position, m.priority, m.ready_time, m.payload_bytes, m.wire_bytes
+        SELECT m.ctid AS tid, m.position, m.priority, m.ready_time, m.payload_bytes, m.wire_bytes,
+            $16::boolean AND {{needs_requeue}} AS requeue
         FROM queuebox.message m
         {{claimable}}
     ) r
@@ -68,6 +71,7 @@ taken AS (
             AND (l.rank = 1 OR (($3::bigint = 0 OR l.wire_sum <= $3) AND ($4::bigint = 0 OR l.payload_sum <= $4)))
             THEN ($5::integer[])[l.rank] END AS call
     FROM ranked l
+    WHERE NOT EXISTS (SELECT 1 FROM picked p WHERE p.requeue)
 ),
 -- Lease the chosen rows and move the other due rows to the ready set. Rows are addressed by ctid,
 -- which is stable while they are locked. With a join on (queue_id, position), a plan cached on an
@@ -113,6 +117,7 @@ SELECT gate.now, gate.open, gate.limited, (SELECT count(*) FROM picked), (SELECT
     (SELECT d.ready_time FROM queuebox.message d
         WHERE d.queue_id = $1 AND d.stage = 1 AND d.ready_time > statement_timestamp()
         ORDER BY d.ready_time, d.position LIMIT 1),
+    EXISTS (SELECT 1 FROM picked p WHERE p.requeue) AS requeue,
     l.rank, l.position, l.idempotency_key, l.payload, {{content_columns "l"}}, l.priority, l.attempt, l.max_attempts,
     l.create_time, l.ready_time, l.expire_time, l.last_error, l.reason_code, l.lease_end,
     CASE WHEN l.key_id IS NULL THEN NULL ELSE (SELECT k.name FROM queuebox.ordering_key k WHERE k.key_id = l.key_id) END

@@ -1,7 +1,7 @@
 -- A faster form of claim.sql that avoids sorting and materializing the result. It applies only if
 -- the claim calls have no claim id or payload limit, the queue has no in-flight or rate limit, no
--- delayed message is due, and the selected messages fit in the response. Otherwise the caller must
--- run claim.sql. Skips locked rows.
+-- delayed message is due, and the selected messages fit in the response and need no requeuing (see
+-- claim_requeue.sql). Otherwise the caller must run claim.sql. Skips locked rows.
 --
 -- $1: queue id.
 -- $2: maximum number of messages.
@@ -27,15 +27,15 @@ WITH gate AS MATERIALIZED (
     WHERE q.queue_id = $1::bigint
 ),
 picked AS MATERIALIZED (
-    SELECT array_agg(r.tid) AS tids, sum(r.wire_bytes) AS wire, count(*) AS n
+    SELECT array_agg(r.tid) AS tids, sum(r.wire_bytes) AS wire, count(*) AS n, bool_or(r.requeue) AS requeue
     FROM (
-        SELECT m.tid, m.wire_bytes
+        SELECT m.tid, m.wire_bytes, m.requeue
         FROM (
             SELECT unnest($7::integer[]) AS highest, unnest($8::integer[]) AS lowest,
                 unnest($9::timestamptz[]) AS ready_from, unnest($10::bigint[]) AS position_from
         ) seg
         CROSS JOIN LATERAL (
-            SELECT m.ctid AS tid, m.wire_bytes
+            SELECT m.ctid AS tid, m.wire_bytes, {{needs_requeue}} AS requeue
             FROM queuebox.message m
             {{claimable}}
         ) m
@@ -56,7 +56,7 @@ SET state = 1,
 FROM (
     SELECT unnest(p.tids) AS tid, generate_subscripts(p.tids, 1) AS rank, p.n
     FROM picked p
-    WHERE $3::bigint = 0 OR p.wire <= $3
+    WHERE ($3::bigint = 0 OR p.wire <= $3) AND NOT p.requeue
 ) t
 WHERE m.ctid = t.tid
 RETURNING (SELECT g.now FROM gate g), t.n, (SELECT g.next FROM gate g),

@@ -160,7 +160,7 @@ CROSS JOIN (
     FROM (
         SELECT p.queue_id, min(p.ready_time) AS ready_time
         FROM page p
-        WHERE (p.state = 1 AND p.stage = 0 AND p.lease_end <= clock_timestamp()
+        WHERE (p.state = 1 AND p.stage = 0 AND p.lease_end <= clock_timestamp() AND p.ready_time < p.lease_end
                -- Also report delayed messages that have been due for 3 seconds. Claims may have
                -- skipped them while they were locked.
             OR p.state = 0 AND p.stage = 1 AND p.ready_time <= clock_timestamp() - interval '3 seconds')
