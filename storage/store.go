@@ -192,6 +192,9 @@ type Maintenance interface {
 	//   - If the lease expired after a cancellation request, the message is cancelled (S14).
 	//   - If the lease expired on the last attempt, it is dead with DeadReasonLeaseExpired (C18).
 	//   - If it is past its expire time with no live lease, it is dead with DeadReasonExpired (E7).
+	//
+	// A scan also corrects times that are over a second too far ahead because the clock was set
+	// back (D20). A message in the ready set becomes ready now, and a lease ends its length from now.
 	Sweep(ctx context.Context, p SweepParams) (SweepResult, error)
 
 	// SweepKeys scans up to p.Limit ordering keys and deletes the unused ones. It also repairs any

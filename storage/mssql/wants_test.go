@@ -211,9 +211,10 @@ var wants = map[string]want{
 
 	// The sweep searches for undeliverable messages without waiting for locks. It checks each
 	// message again after locking its row (C18, E7, S14).
-	"sweep_last":  {kinds: "SELECT", locks: "message NOLOCK INDEX(MESSAGE_ID)", params: "after rows", result: rows, exemptions: map[string]string{"hints": pageBounds}},
-	"sweep_page":  {kinds: "SELECT", locks: "message READPAST READCOMMITTEDLOCK ROWLOCK", params: "after last now", result: rows},
-	"sweep_by_id": {kinds: "SELECT", locks: "message READPAST READCOMMITTEDLOCK ROWLOCK", params: "list now", result: rows},
+	"sweep_last":    {kinds: "SELECT", locks: "message NOLOCK INDEX(MESSAGE_ID)", params: "after rows", result: rows, exemptions: map[string]string{"hints": pageBounds}},
+	"sweep_page":    {kinds: "SELECT", locks: "message READPAST READCOMMITTEDLOCK ROWLOCK", params: "after last now", result: rows},
+	"sweep_correct": {kinds: "UPDATE SELECT", locks: "message ROWLOCK", params: "list now", result: change},
+	"sweep_by_id":   {kinds: "SELECT", locks: "message READPAST READCOMMITTEDLOCK ROWLOCK", params: "list now", result: rows},
 
 	"message_insert": {
 		kinds: "INSERT", locks: "queue_guard REPEATABLEREAD ROWLOCK, message", params: "list payloads", result: rows,

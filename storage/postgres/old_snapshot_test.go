@@ -162,7 +162,7 @@ func TestC18W7RecheckFindsRowsInSkippedRange(t *testing.T) {
 	shape := expiredShape
 	_, err = tx.Exec(ctx, fmt.Sprintf(`INSERT INTO queuebox.message (queue_id, position, create_time, max_attempts, payload_bytes,
 		wire_bytes, content_type, payload, stage, state, ready_time, lease_end, token, priority, lease_ms, attempt)
-		SELECT %d, nextval('queuebox.message_position'), now(), 1, 1, 200, '', 'x', %s, 30000, 1`, q.ID, shape))
+		SELECT %d, nextval('queuebox.message_position'), now(), 1, 1, 200, '', 'x', %s, 86400000, 1`, q.ID, shape))
 	require.NoError(t, err)
 	d.fill(t, q.ID, 3000, pendingShape)
 	d.exec(t, "DELETE FROM queuebox.message WHERE stage = 0")

@@ -23,9 +23,9 @@ func (d *database) fillKeys(t testing.TB, queueID int64, n, others int) {
 	d.exec(t, fmt.Sprintf(`INSERT INTO queuebox.ordering_key (queue_id, name)
 		SELECT %[1]d, 'big' UNION ALL SELECT %[1]d, 'key-' || g FROM generate_series(1, %[2]d) g`, queueID, others))
 	d.exec(t, fmt.Sprintf(insert+`CASE g WHEN 1 THEN 0 ELSE 2 END, CASE g WHEN 1 THEN 1 ELSE 0 END,
-		CASE g WHEN 1 THEN gen_random_uuid() END, CASE g WHEN 1 THEN now() + interval '1 hour' END, 30000
+		CASE g WHEN 1 THEN gen_random_uuid() END, CASE g WHEN 1 THEN now() + interval '1 hour' END, 3600000
 		FROM queuebox.ordering_key k, generate_series(1, %d) g WHERE k.name = 'big' AND k.queue_id = %d`, n, queueID))
-	d.exec(t, fmt.Sprintf(insert+`0, 1, gen_random_uuid(), now() + interval '1 hour', 30000
+	d.exec(t, fmt.Sprintf(insert+`0, 1, gen_random_uuid(), now() + interval '1 hour', 3600000
 		FROM queuebox.ordering_key k WHERE k.name LIKE 'key-%%' AND k.queue_id = %d`, queueID))
 }
 

@@ -140,7 +140,7 @@ func (d *database) fill(t testing.TB, queueID int64, n int, shape string) {
 	t.Helper()
 	d.exec(t, fmt.Sprintf(`INSERT INTO queuebox.message (queue_id, position, create_time, max_attempts, payload_bytes,
 		wire_bytes, content_type, payload, stage, state, ready_time, lease_end, token, priority, lease_ms, attempt)
-		SELECT %d, nextval('queuebox.message_position'), now(), 20, 100, 200, '', decode(repeat('ab', 100), 'hex'), %s, 30000, 1
+		SELECT %d, nextval('queuebox.message_position'), now(), 20, 100, 200, '', decode(repeat('ab', 100), 'hex'), %s, 86400000, 1
 		FROM generate_series(1, %d) g`, queueID, shape, n))
 }
 

@@ -18,7 +18,7 @@ import (
 // only for table scans.
 var plans = map[query]string{
 	qClaimPriority:     "message_ready",
-	qClaimScan:         "message_ready (queue_id=? AND priority=? AND ready_time>? AND ready_time<?)",
+	qClaimScan:         "message_ready (queue_id=? AND priority=? AND ready_time>?)",
 	qProbeReady:        "message_ready (queue_id=? AND priority=? AND ready_time<?)",
 	qClaimDue:          "message_delayed (queue_id=? AND ready_time<?)",
 	qClaimNextReady:    "message_delayed",
@@ -42,6 +42,7 @@ var plans = map[query]string{
 	"list_dead":        "dead_queue (queue_id=? AND rowid>? AND rowid<?)",
 	"sweep_last":       "SEARCH message USING INTEGER PRIMARY KEY (rowid>?)",
 	"sweep_page":       "SEARCH m USING INTEGER PRIMARY KEY (rowid>? AND rowid<?)",
+	"sweep_correct":    "SEARCH message USING INTEGER PRIMARY KEY (rowid=?)",
 	"sweep_by_id":      "SEARCH m USING INTEGER PRIMARY KEY (rowid=?)",
 	qKeyRows:           "SEARCH m USING INTEGER PRIMARY KEY (rowid=?)",
 	qKeyStatus:         "SEARCH h USING INDEX message_head (key_id=?)",

@@ -78,6 +78,9 @@ func suite() []section {
 			{name: "round_trip", tests: roundTripTests()},
 			{name: "metadata", tests: metadataTests()},
 		}},
+		{stageMessages, "clock", []group{
+			{name: "clock_step", tests: clockStepTests()},
+		}},
 		{stageMessages, "volume", []group{
 			{name: "volume", tests: volumeTests()},
 		}},

@@ -114,7 +114,7 @@ func TestC12W7ClaimsSkipLeasedRows(t *testing.T) {
 	_, err := conn.ExecContext(t.Context(), `INSERT INTO queuebox.message (queue_id, position, create_time, max_attempts, payload_bytes,
 		wire_bytes, content_type, payload, stage, state, ready_time, lease_end, token, priority, lease_ms, attempt)
 		SELECT (SELECT queue_id FROM queuebox.queue WHERE name = 'leased'), nextval('queuebox.message_position'), now(), 20, 100, 200, '', '\x00',
-			0, 1, now() - interval '1 hour' + g * interval '1 microsecond', now() + interval '1 hour', gen_random_uuid(), 0, 30000, 1
+			0, 1, now() - interval '1 hour' + g * interval '1 microsecond', now() + interval '1 hour', gen_random_uuid(), 0, 3600000, 1
 		FROM generate_series(1, 100000) g`)
 	require.NoError(t, err)
 	_, err = conn.ExecContext(t.Context(), `VACUUM ANALYZE queuebox.message`)

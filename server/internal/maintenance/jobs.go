@@ -137,6 +137,7 @@ func (r *Runner) sweep(ctx context.Context, p storage.SweepParams) (next storage
 	}
 	if err == nil {
 		r.countSwept(res)
+		r.checkClock(ctx, res.Now, began)
 	}
 	return res.Next, err
 }

@@ -71,6 +71,9 @@ type Runner struct {
 	// failing records by job name whether the last call failed, so that an outage is logged once.
 	failing sync.Map
 
+	clock      clockMonitor
+	clockSteps *prometheus.CounterVec
+
 	failures, swept, ingested *prometheus.CounterVec
 	deleted                   prometheus.Counter
 }
@@ -87,7 +90,10 @@ func New(cfg Config) *Runner {
 		ingested: counter("queuebox_client_tx_ingested_total", "Messages ingested from client transactions, by result.", "result"),
 		deleted:  counter("queuebox_retention_deleted_total", "Rows deleted after their retention period.").WithLabelValues(),
 	}
+	r.clockSteps = counter("queuebox_clock_steps_total", "Jumps of the database clock by a second or more, by direction.", "direction")
 	// Initialize every metric series to zero, so that it is exported before its first increment.
+	r.clockSteps.WithLabelValues("forward")
+	r.clockSteps.WithLabelValues("backward")
 	r.countSwept(storage.SweepResult{})
 	r.countIngested(storage.IngestResult{})
 	for _, j := range r.jobs() {
@@ -98,7 +104,7 @@ func New(cfg Config) *Runner {
 
 // Collectors returns the Runner's metrics.
 func (r *Runner) Collectors() []prometheus.Collector {
-	return []prometheus.Collector{r.failures, r.swept, r.ingested, r.deleted}
+	return []prometheus.Collector{r.clockSteps, r.failures, r.swept, r.ingested, r.deleted}
 }
 
 // WakeClientTx reports that a client transaction has committed. It does not block.

@@ -374,7 +374,7 @@ func (k *claimer) requeue(ctx context.Context, part segment) error {
 	if err != nil {
 		return err
 	}
-	locked, now, err := k.c.lockHeads(ctx, ids)
+	locked, now, err := k.c.tryLockMessages(ctx, ids)
 	var list [][]any
 	for _, id := range ids {
 		if row := locked[id]; row.free && row.stage == stageReady {

@@ -167,7 +167,8 @@ func (b *batch) buildRows(ctx context.Context, keys map[core.Key]int64) ([]Messa
 		if m.Delay > 0 {
 			at = b.now.Add(ceilDuration(m.Delay))
 		}
-		if at.After(b.now) {
+		// Ingest may run after the clock was set back. That must not turn a past time into a delay.
+		if at.After(b.now) && at.After(row.CreateTime) {
 			row.ReadyTime, row.Stage = at, stageDelayed
 		}
 		if m.OrderingKey != "" {
@@ -178,6 +179,9 @@ func (b *batch) buildRows(ctx context.Context, keys map[core.Key]int64) ([]Messa
 				return nil, errConflict
 			}
 			if parked {
+				if row.Stage == stageReady {
+					row.ReadyTime = row.CreateTime // tells key_promote.sql that there is no delay
+				}
 				row.Stage = stageParked
 			}
 			occupied[row.KeyID] = true

@@ -194,7 +194,11 @@ func (c *session) finish(
 			completed, finished = append(completed, m.id), append(finished, m.id)
 		case storage.OutcomeRetried:
 			requeued, history = append(requeued, m.id), append(history, m.id)
-			res.Ready = core.AddReady(res.Ready, core.Later(m.settled.Add(m.delay), res.Now), m.queueID)
+			ready := res.Now
+			if m.delay > 0 {
+				ready = core.Later(m.settled.Add(m.delay), ready)
+			}
+			res.Ready = core.AddReady(res.Ready, ready, m.queueID)
 		default:
 			dead, history, finished = append(dead, m.id), append(history, m.id), append(finished, m.id)
 			if m.outcome == storage.OutcomeDead && m.key.Valid && m.head {

@@ -311,7 +311,7 @@ func (c *session) ingestRows(ctx context.Context, rows []incomingMessage, keys l
 			moves = append(moves, deadMove{ref: b.Items[i].Ref, state: storage.StateDead, reason: storage.DeadReasonKeyReused})
 			continue
 		}
-		res.Ready = core.AddReady(res.Ready, b.Items[i].ReadyTime, b.Items[i].Ref.QueueID)
+		res.Ready = core.AddReady(res.Ready, core.Later(b.Items[i].ReadyTime, b.now), b.Items[i].Ref.QueueID)
 	}
 	if err := c.deadLetterReused(ctx, b.now, moves); err != nil {
 		return err

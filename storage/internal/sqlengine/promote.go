@@ -83,8 +83,7 @@ func (c *session) promote(ctx context.Context, keys []int64) (ready []int64, inc
 	return c.updateHeads(ctx, states)
 }
 
-// lockedRow is a message that this transaction has locked because it is, or is about to become, the
-// head of its ordering key.
+// lockedRow is a message that this transaction has locked.
 type lockedRow struct {
 	stage int
 	free  bool // not claimed
@@ -106,7 +105,7 @@ func (c *session) updateHeads(ctx context.Context, states []keyState) (ready []i
 			}
 		}
 	}
-	locked, now, err := c.lockHeads(ctx, rows)
+	locked, now, err := c.tryLockMessages(ctx, rows)
 	if err != nil {
 		return nil, false, err
 	}
@@ -157,8 +156,8 @@ func (c *session) updateHeads(ctx context.Context, states []keyState) (ready []i
 	return ready, incomplete, nil
 }
 
-// lockHeads locks messages, skipping locked rows, and returns them with the database time.
-func (c *session) lockHeads(ctx context.Context, ids []int64) (locked map[int64]lockedRow, now time.Time, err error) {
+// tryLockMessages locks messages, skipping locked rows, and returns them with the database time.
+func (c *session) tryLockMessages(ctx context.Context, ids []int64) (locked map[int64]lockedRow, now time.Time, err error) {
 	locked = make(map[int64]lockedRow, len(ids))
 	if len(ids) == 0 {
 		return locked, now, nil

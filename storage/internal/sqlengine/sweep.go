@@ -4,6 +4,7 @@ import (
 	"context"
 	"database/sql"
 	"errors"
+	"maps"
 	"math"
 	"slices"
 	"time"
@@ -14,9 +15,17 @@ import (
 )
 
 const (
-	qSweepLast statement = "sweep_last"
-	qSweepPage statement = "sweep_page"
-	qSweepByID statement = "sweep_by_id"
+	qSweepLast    statement = "sweep_last"
+	qSweepPage    statement = "sweep_page"
+	qSweepByID    statement = "sweep_by_id"
+	qSweepCorrect statement = "sweep_correct"
+)
+
+// The kinds of message that sweep_page.sql returns.
+const (
+	kindOverdue = iota
+	kindTerminal
+	kindAhead
 )
 
 // sweepPacer returns a function to call before each transaction of a sweep. Every call except the
@@ -44,6 +53,7 @@ func (s *Store) Sweep(ctx context.Context, p storage.SweepParams) (storage.Sweep
 	var (
 		res   storage.SweepResult
 		found []sweepCandidate
+		ahead []int64
 		limit = max(p.Limit, 1)
 	)
 	err := s.read(ctx, "sweep", func(c *session) (err error) {
@@ -55,7 +65,7 @@ func (s *Store) Sweep(ctx context.Context, p storage.SweepParams) (storage.Sweep
 		if len(p.Refs) > 0 {
 			found, res.Next, err = c.sweepRefs(ctx, p.Refs, limit, now)
 		} else {
-			found, err = c.sweepPage(ctx, core.IDOf(p.After.Position), limit, now, &res)
+			found, ahead, err = c.sweepPage(ctx, core.IDOf(p.After.Position), limit, now, &res)
 		}
 		return err
 	})
@@ -63,6 +73,12 @@ func (s *Store) Sweep(ctx context.Context, p storage.SweepParams) (storage.Sweep
 		return storage.SweepResult{}, err
 	}
 	pace := s.sweepPacer(ctx)
+	for ids := range slices.Chunk(ahead, s.limits.SweepRows) {
+		pace()
+		if err := s.correctTimes(ctx, ids); err != nil {
+			return res, err
+		}
+	}
 	for _, withKeys := range []bool{false, true} {
 		group := slices.DeleteFunc(slices.Clone(found), func(f sweepCandidate) bool { return core.Keyed(f.ref) != withKeys })
 		for batch := range core.Batches(group, s.limits.SweepRows, func(f *sweepCandidate) int64 { return f.bytes }) {
@@ -73,6 +89,19 @@ func (s *Store) Sweep(ctx context.Context, p storage.SweepParams) (storage.Sweep
 		}
 	}
 	return res, nil
+}
+
+// correctTimes corrects ready times and lease ends that were stored before the clock was set back
+// (D20). It leaves locked rows for the next sweep.
+func (s *Store) correctTimes(ctx context.Context, ids []int64) error {
+	return s.writeBulk(ctx, "sweep: correct times", func(c *session) (txAction, error) {
+		locked, now, err := c.tryLockMessages(ctx, ids)
+		if err != nil || len(locked) == 0 {
+			return rollback, err
+		}
+		_, err = c.exec(ctx, qSweepCorrect, c.ids(slices.Sorted(maps.Keys(locked))), arg("now", s.engine.Values.Time(now)))
+		return commit, err
+	})
 }
 
 // sweep moves the undeliverable messages among refs to the dead table in one transaction, and
@@ -111,15 +140,17 @@ func (s *Store) sweep(ctx context.Context, refs []storage.Ref, withKeys bool, re
 
 // sweepPage scans up to limit messages of all queues in id order and returns those that appear
 // undeliverable. It also records in res.Overdue the queues that have claimable messages with
-// expired leases.
-func (c *session) sweepPage(ctx context.Context, after int64, limit int, now Arg, res *storage.SweepResult) (found []sweepCandidate, err error) {
+// expired leases. The ahead result lists the ids of the messages that need correctTimes.
+func (c *session) sweepPage(
+	ctx context.Context, after int64, limit int, now Arg, res *storage.SweepResult,
+) (found []sweepCandidate, ahead []int64, err error) {
 	last := int64(math.MaxInt64)
 	err = c.one(ctx, qSweepLast, args(arg("after", after), arg("rows", int64(limit-1))), &res.Next.QueueID, &last)
 	switch {
 	case err == nil:
 		res.Next.Position = core.PositionOf(last, false)
 	case !errors.Is(err, sql.ErrNoRows):
-		return nil, err
+		return nil, nil, err
 	}
 	list := args(arg("after", after), arg("last", last), now)
 	err = c.each(ctx, qSweepPage, list, func(rows Row) error {
@@ -128,18 +159,21 @@ func (c *session) sweepPage(ctx context.Context, after int64, limit int, now Arg
 			id    int64
 			key   sql.NullInt64
 			ready time.Time
-			ends  bool
+			kind  int64
 		)
-		err := rows.Scan(&id, &f.ref.QueueID, &key, &f.bytes, &ready, &ends)
+		err := rows.Scan(&id, &f.ref.QueueID, &key, &f.bytes, &ready, &kind)
 		f.ref.Position = core.PositionOf(id, key.Valid)
-		if ends {
+		switch kind {
+		case kindTerminal:
 			found = append(found, f)
-		} else {
+		case kindAhead:
+			ahead = append(ahead, id)
+		case kindOverdue:
 			res.Overdue = core.AddReady(res.Overdue, ready.UTC(), f.ref.QueueID)
 		}
 		return err
 	})
-	return found, err
+	return found, ahead, err
 }
 
 // sweepRefs checks up to limit of the given messages and returns those that appear undeliverable.

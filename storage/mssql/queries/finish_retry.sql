@@ -2,9 +2,11 @@
 -- new ready time is settle_time plus the retry delay, but no earlier than @now. Claims resume
 -- scanning where they last stopped, so they could miss a message with an earlier ready time. The
 -- caller has locked the rows.
+-- A message without a delay is ready now, even if the clock has been set back (D20).
 -- Index: primary key.
 UPDATE m
-SET stage = CASE WHEN a.at > @now THEN 1 ELSE 0 END, ready_time = CASE WHEN a.at > @now THEN a.at ELSE @now END,
+SET stage = CASE WHEN m.mark_delay_us > 0 AND a.at > @now THEN 1 ELSE 0 END,
+    ready_time = CASE WHEN m.mark_delay_us > 0 AND a.at > @now THEN a.at ELSE @now END,
     last_error = m.mark_error, reason_code = COALESCE(m.mark_reason_code, N''),
     state = 0, token = NULL, lease_end = NULL, claim_time = NULL, lease_us = NULL,
     outcome = NULL, mark_action = NULL, mark_dead_reason = NULL, settle_time = NULL, mark_delay_us = NULL,

@@ -1,4 +1,4 @@
--- Locks messages that are, or are about to become, the heads of their ordering keys. Returns each
+-- Locks the listed messages, such as the old and new heads of ordering keys. Returns each
 -- message's stage and whether the message is free, meaning that it is pending or its lease has
 -- expired. Skips locked rows. The clock is fixed at the start of the statement, which is accurate
 -- enough because the statement never waits.

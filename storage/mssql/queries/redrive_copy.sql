@@ -8,6 +8,8 @@
 -- key is parked until it becomes the head of that key (O7). IDENTITY_INSERT requires ALTER
 -- permission on the table.
 --
+-- A parked message without a delay takes its create time as its ready time (see key_promote.sql).
+--
 -- Indexes: primary keys.
 SET IDENTITY_INSERT queuebox.message ON;
 INSERT INTO queuebox.message ({{copied_columns}},
@@ -15,7 +17,8 @@ INSERT INTO queuebox.message ({{copied_columns}},
     reason_code)
 SELECT {{copied_columns "d"}},
     d.id, CASE WHEN j.key_id > 0 THEN 2 WHEN j.delay_us > 0 THEN 1 ELSE 0 END, -CAST(d.priority AS bigint),
-    DATEADD(microsecond, CAST(j.delay_us % 1000000 AS int), DATEADD(second, CAST(j.delay_us / 1000000 AS int), @now)),
+    CASE WHEN j.key_id > 0 AND j.delay_us = 0 THEN d.create_time
+        ELSE DATEADD(microsecond, CAST(j.delay_us % 1000000 AS int), DATEADD(second, CAST(j.delay_us / 1000000 AS int), @now)) END,
     CASE WHEN d.expire_time > @now THEN d.expire_time END, NULLIF(j.key_id, 0),
     CASE WHEN d.action = 0 THEN d.token END, d.attempt,
     CASE WHEN a.allowed = 0 THEN 0 WHEN d.attempt + a.allowed > 2147483647 THEN 2147483647 ELSE d.attempt + a.allowed END,

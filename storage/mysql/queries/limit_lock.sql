@@ -3,7 +3,7 @@
 -- max_in_flight. A locking read fetches only the latest row version, so the old versions left by
 -- frequent updates do not slow it down.
 -- Index: primary key.
-SELECT l.in_flight, l.rate, l.full_ns, COALESCE(l.fill_time <= {{now}}, FALSE) AS due
+SELECT l.in_flight, l.rate, l.full_ns, l.fill_time IS NOT NULL AND (l.fill_time <= {{now}} OR l.set_time > {{now}}) AS due
 FROM claim_limit AS l
 WHERE l.queue_id = :queue_id
 FOR UPDATE

@@ -7,13 +7,16 @@
 -- (action 0) is kept, so that its worker is told that the lease expired. A message with an ordering
 -- key is parked until it becomes the head of that key (O7).
 --
+-- A parked message without a delay takes its create time as its ready time (see key_promote.sql).
+--
 -- Indexes: primary keys.
 INSERT INTO message ({{copied_columns}},
     id, stage, neg_priority, ready_time, expire_time, key_id, token, attempt, max_attempts, wire_bytes, last_error,
     reason_code)
 SELECT {{copied_columns "d"}},
     d.id, CASE WHEN j.key_id > 0 THEN 2 WHEN j.delay_us > 0 THEN 1 ELSE 0 END, -d.priority,
-    :now + INTERVAL j.delay_us MICROSECOND, CASE WHEN d.expire_time > :now THEN d.expire_time END,
+    IF(j.key_id > 0 AND j.delay_us = 0, d.create_time, :now + INTERVAL j.delay_us MICROSECOND),
+    CASE WHEN d.expire_time > :now THEN d.expire_time END,
     NULLIF(j.key_id, 0), CASE WHEN d.action = 0 THEN d.token END, d.attempt,
     CASE WHEN :max_attempts > 0 THEN LEAST(d.attempt + :max_attempts, 2147483647)
         WHEN q.max_attempts > 0 THEN LEAST(d.attempt + q.max_attempts, 2147483647) ELSE 0 END,

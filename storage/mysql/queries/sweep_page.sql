@@ -1,15 +1,18 @@
--- Scans the message ids in (:after, :last] for the sweep. Returns two kinds of message, as of :now:
---   - terminal = 1: the message has no active lease and can never be claimed again
---   - terminal = 0: the message is claimable because its lease has expired (W7)
+-- Scans the message ids in (:after, :last] for the sweep. Returns three kinds of message:
+--   0: its lease has expired, and no claim has requeued it yet (W7)
+--   1: it has no live lease and can never be claimed again
+--   2: its ready time or lease end is over a second too far ahead; the clock was set back (D20)
 -- Leaves no rows locked.
 -- Index: primary key.
-SELECT p.id, p.queue_id, p.key_id, p.payload_bytes, p.ready_time, p.terminal
+SELECT p.id, p.queue_id, p.key_id, p.payload_bytes, p.ready_time, p.kind
 FROM (
-    SELECT m.id, m.queue_id, m.key_id, m.payload_bytes, m.ready_time, m.state, m.stage,
-        CASE WHEN {{terminal}} THEN 1 ELSE 0 END AS terminal
+    SELECT m.id, m.queue_id, m.key_id, m.payload_bytes, m.ready_time,
+        CASE WHEN {{terminal}} THEN 1
+            WHEN m.stage = 0 AND m.ready_time > :now + INTERVAL 1 SECOND THEN 2
+            WHEN m.state = 1 AND m.lease_end > :now + INTERVAL (m.lease_us + 1000000) MICROSECOND THEN 2
+            WHEN m.state = 1 AND m.stage = 0 AND m.lease_end <= :now AND m.ready_time < m.lease_end THEN 0 END AS kind
     FROM message AS m FORCE INDEX (PRIMARY)
-    WHERE m.id > :after AND m.id <= :last
-        AND (m.state = 0 OR (m.state = 1 AND m.lease_end <= :now))
+    WHERE m.id > :after AND m.id <= :last AND m.state < 2
 ) AS p
-WHERE p.terminal = 1 OR (p.state = 1 AND p.stage = 0)
+WHERE p.kind IS NOT NULL
 ORDER BY p.id

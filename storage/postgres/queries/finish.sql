@@ -8,6 +8,7 @@
 --
 -- finish_time is the mark's settle_time. A retried message becomes ready at settle_time plus its
 -- delay, but no earlier than now, because a scan cursor could skip a ready time in the past.
+-- Without a delay it is ready now, even if the clock has been set back (D20).
 --
 -- Indexes: message_pkey, marked_pkey.
 WITH taken AS MATERIALIZED (
@@ -32,8 +33,8 @@ timed AS MATERIALIZED (
 returned AS (
     UPDATE queuebox.message m
     SET state = 0,
-        stage = CASE WHEN d.available_time > d.now THEN 1 ELSE 0 END,
-        ready_time = greatest(d.available_time, d.now),
+        stage = CASE WHEN d.available_time > greatest(d.settled, d.now) THEN 1 ELSE 0 END,
+        ready_time = greatest(nullif(d.available_time, d.settled), d.now),
         last_error = d.new_error, reason_code = d.new_code,
         token = NULL, lease_end = NULL, claim_time = NULL, lease_ms = NULL,
         outcome = NULL, mark_action = NULL, mark_dead_reason = NULL, settle_time = NULL, mark_delay_us = NULL,

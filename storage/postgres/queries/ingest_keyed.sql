@@ -10,6 +10,8 @@
 -- The statement fails with a NOT NULL violation on stage if an ordering key is missing or not
 -- locked, and on max_attempts if a queue is missing.
 --
+-- A parked message without a delay takes its create time as its ready time (see promote.sql).
+--
 -- Indexes: incoming_pkey, queue_pkey, ordering_key_name_key, message_head, message_parked,
 -- dead_pkey.
 WITH clock AS MATERIALIZED (SELECT clock_timestamp() AS now),
@@ -24,7 +26,7 @@ deleted AS (
 ),
 item AS MATERIALIZED (
     SELECT g.*, clock.now, k.key_id, k.tid,
-        greatest(clock.now, coalesce(g.available_time, g.create_time + g.delay_us * interval '1 microsecond')) AS ready_time,
+        greatest(clock.now, {{delay_end}}) AS ready_time,
         k.taken OR row_number() OVER (PARTITION BY k.key_id ORDER BY g.position) > 1 AS parked,
         (SELECT CASE WHEN g.max_attempts > 0 THEN g.max_attempts ELSE q.max_attempts END
             FROM queuebox.queue q WHERE q.queue_id = g.queue_id) AS attempts
@@ -50,7 +52,9 @@ inserted AS (
         queue_id, position, key_id, ready_time, create_time, expire_time, priority, max_attempts,
         payload_bytes, wire_bytes, stage, payload, idempotency_key)
     SELECT {{content_columns "i"}},
-        i.queue_id, i.position, i.key_id, i.ready_time, i.create_time, i.expire_time, i.priority, i.attempts,
+        i.queue_id, i.position, i.key_id,
+        CASE WHEN i.key_id IS NOT NULL AND i.parked AND i.ready_time = i.now THEN i.create_time ELSE i.ready_time END,
+        i.create_time, i.expire_time, i.priority, i.attempts,
         octet_length(i.payload), i.wire_bytes,
         CASE WHEN i.ordering_key IS NOT NULL AND i.key_id IS NULL THEN NULL
             WHEN i.ordering_key IS NOT NULL AND i.parked THEN 2
@@ -82,5 +86,5 @@ blocked AS (
 )
 SELECT clock.now, (SELECT count(*) FROM deleted), p.queue_id, p.ready_time
 FROM clock LEFT JOIN (
-    SELECT queue_id, min(ready_time) AS ready_time FROM inserted GROUP BY queue_id
+    SELECT queue_id, greatest(min(ready_time), (SELECT now FROM clock)) AS ready_time FROM inserted GROUP BY queue_id
 ) p ON true

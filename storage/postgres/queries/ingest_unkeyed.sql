@@ -25,9 +25,9 @@ inserted AS (
             FROM queuebox.queue q WHERE q.queue_id = g.queue_id),
         octet_length(g.payload), g.wire_bytes, CASE WHEN g.ready_time > g.now THEN 1 ELSE 0 END, g.payload
     FROM (
-        SELECT o.*, clock.now, greatest(clock.now, coalesce(o.available_time, o.create_time + o.delay_us * interval '1 microsecond')) AS ready_time
-        FROM deleted o CROSS JOIN clock
-        ORDER BY o.xid, o.seq
+        SELECT g.*, clock.now, greatest(clock.now, {{delay_end}}) AS ready_time
+        FROM deleted g CROSS JOIN clock
+        ORDER BY g.xid, g.seq
     ) g
     RETURNING queue_id, ready_time
 )

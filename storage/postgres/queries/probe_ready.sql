@@ -35,7 +35,7 @@ LEFT JOIN LATERAL (
     SELECT m.ready_time, m.position
     FROM queuebox.message m
     WHERE m.queue_id = $1 AND m.stage = 0 AND m.priority = a.priority
-      AND (m.ready_time, m.position) < (a.ready_time, a.position) AND m.ready_time <= statement_timestamp()
+      AND (m.ready_time, m.position) < (a.ready_time, a.position)
       AND (m.state = 0 OR (m.state = 1 AND m.lease_end <= clock_timestamp()))
       AND NOT m.cancel_requested AND (m.max_attempts = 0 OR m.attempt < m.max_attempts)
       AND (m.expire_time IS NULL OR m.expire_time > clock_timestamp())

@@ -11,6 +11,9 @@
 -- it cannot be delivered out of order (O5). The key then has no head. SweepKeys repairs every key
 -- affected by a locked row (O9).
 --
+-- A parked message has a delay only if its ready time is after its create time. This test still
+-- works after the clock is set back (D20).
+--
 -- Indexes: ordering_key_pkey, message_head, message_parked, message_pkey, queue_pkey, dead_pkey.
 WITH clock AS MATERIALIZED (SELECT clock_timestamp() AS now),
 keys AS MATERIALIZED (
@@ -61,7 +64,7 @@ heads AS MATERIALIZED (
 ),
 demoted AS (
     UPDATE queuebox.message m
-    SET stage = 2
+    SET stage = 2, ready_time = CASE WHEN m.stage = 0 THEN m.create_time ELSE m.ready_time END
     FROM heads h
     WHERE m.ctid = h.tid
     RETURNING h.next
@@ -70,8 +73,8 @@ demoted AS (
 -- promoted.
 promoted AS (
     UPDATE queuebox.message m
-    SET stage = CASE WHEN m.ready_time > clock.now THEN 1 ELSE 0 END,
-        ready_time = greatest(m.ready_time, clock.now)
+    SET stage = CASE WHEN m.ready_time > greatest(m.create_time, clock.now) THEN 1 ELSE 0 END,
+        ready_time = CASE WHEN m.ready_time > greatest(m.create_time, clock.now) THEN m.ready_time ELSE clock.now END
     FROM (
         SELECT n.tid FROM successors n WHERE n.head IS NULL
         UNION ALL

@@ -9,6 +9,9 @@
 -- the head (O7).
 --
 -- $6 holds the create time that each message must have (I4).
+--
+-- A parked message without a delay takes its create time as its ready time (see promote.sql).
+--
 -- Indexes: dead_pkey, queue_pkey, ordering_key_name_key.
 WITH keys AS MATERIALIZED (
     SELECT string_to_array(current_setting('queuebox.keys', true), ',')::bigint[] AS ids
@@ -37,7 +40,8 @@ moved AS (
         position, ready_time, expire_time, key_id, token, priority, attempt, max_attempts, wire_bytes, stage,
         last_error, reason_code)
     SELECT {{copied_columns "r"}},
-        r.position, r.due, CASE WHEN r.expire_time > r.now THEN r.expire_time END,
+        r.position, CASE WHEN r.ordering_key IS NOT NULL AND r.due = r.now THEN r.create_time ELSE r.due END,
+        CASE WHEN r.expire_time > r.now THEN r.expire_time END,
         (SELECT k.key_id FROM queuebox.ordering_key k WHERE k.queue_id = r.queue_id AND k.name = r.ordering_key),
         CASE WHEN r.action = 0 THEN r.token END, r.priority, r.attempt,
         CASE WHEN $5::integer > 0 THEN least(r.attempt::bigint + $5::integer, 2147483647)

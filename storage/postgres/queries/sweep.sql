@@ -17,7 +17,7 @@
 -- Indexes: message_pkey, ordering_key_pkey.
 WITH page AS MATERIALIZED (
     SELECT m.queue_id, m.position, m.state, m.lease_end, m.expire_time, m.attempt, m.max_attempts, m.cancel_requested,
-        m.payload_bytes, m.stage, m.ready_time
+        m.payload_bytes, m.stage, m.ready_time, m.lease_ms
     FROM (SELECT DISTINCT u.queue_id, u.position FROM unnest($1::bigint[], $2::bigint[]) AS u (queue_id, position)) u
     JOIN queuebox.message m ON m.queue_id = u.queue_id AND m.position = u.position
     UNION ALL
@@ -26,7 +26,7 @@ WITH page AS MATERIALIZED (
         FROM unnest($3::bigint[], $4::bigint[], $9::bigint[], $10::bigint[]) AS s (from_queue, from_position, to_queue, to_position)
         CROSS JOIN LATERAL (
             SELECT m.queue_id, m.position, m.state, m.lease_end, m.expire_time, m.attempt, m.max_attempts, m.cancel_requested,
-                m.payload_bytes, m.stage, m.ready_time
+                m.payload_bytes, m.stage, m.ready_time, m.lease_ms
             FROM queuebox.message m
             WHERE (m.queue_id, m.position) >= (s.from_queue, s.from_position)
               AND (m.queue_id, m.position) < (s.to_queue, s.to_position)
@@ -42,6 +42,29 @@ due AS MATERIALIZED (
     WHERE (p.state = 0 OR (p.state = 1 AND p.lease_end <= clock_timestamp()))
       AND (p.cancel_requested OR p.expire_time <= clock_timestamp()
         OR (p.state = 1 AND p.max_attempts > 0 AND p.attempt >= p.max_attempts))
+),
+-- After the clock is set back, correct the times that are over a second too far ahead (D20). A
+-- lease keeps its whole length from now, so it never ends before its worker expects.
+ahead AS MATERIALIZED (
+    SELECT m.tid
+    FROM (
+        SELECT p.queue_id, p.position FROM page p
+        WHERE p.state < 2 AND p.stage = 0 AND p.ready_time > (SELECT clock_timestamp() + interval '1 second')
+           OR p.state = 1 AND p.lease_end > clock_timestamp() + (p.lease_ms + 1000::bigint) * interval '1 millisecond'
+        EXCEPT
+        SELECT d.queue_id, d.position FROM due d
+    ) a
+    CROSS JOIN LATERAL (
+        SELECT m.ctid AS tid FROM queuebox.message m
+        WHERE m.queue_id = a.queue_id AND m.position = a.position
+        FOR UPDATE SKIP LOCKED
+    ) m
+),
+corrected AS (
+    UPDATE queuebox.message m
+    SET ready_time = least(m.ready_time, statement_timestamp()),
+        lease_end = least(m.lease_end, clock_timestamp() + m.lease_ms * interval '1 millisecond')
+    WHERE m.ctid = ANY (ARRAY(SELECT a.tid FROM ahead a))
 ),
 ending AS MATERIALIZED (
     SELECT d.queue_id, d.position,

@@ -6,6 +6,9 @@
 -- Reading a value is expensive in the driver, so the statement omits columns that the claim
 -- overwrites and returns NULL for empty strings. It needs no sort, so the caller can stop early.
 --
+-- The ready time is not checked: a message in the ready set stays claimable if the clock is set
+-- back (D20).
+--
 -- Index: message_ready.
 SELECT id, state = 1 AND ready_time < lease_end, wire_bytes,
        payload_bytes, {{content_columns}}, attempt, max_attempts, create_time, ready_time, expire_time,
@@ -13,7 +16,7 @@ SELECT id, state = 1 AND ready_time < lease_end, wire_bytes,
        CASE WHEN key_id IS NOT NULL THEN (SELECT k.name FROM ordering_key AS k WHERE k.key_id = message.key_id) END,
        nullif(last_error, ''), nullif(reason_code, ''), payload
 FROM message
-WHERE queue_id = ?1 AND stage = 0 AND priority = ?2 AND ready_time >= ?3 AND ready_time <= ?5
+WHERE queue_id = ?1 AND stage = 0 AND priority = ?2 AND ready_time >= ?3
   AND CASE state WHEN 0 THEN 1
                  WHEN 1 THEN lease_end <= ?5
                  ELSE 0 END

@@ -3,7 +3,7 @@
 -- Index: message_ready.
 SELECT ready_time, 2 * id + (key_id IS NOT NULL)
 FROM message
-WHERE queue_id = ?1 AND stage = 0 AND priority = ?2 AND ready_time < min(?3, ?4 + 1)
+WHERE queue_id = ?1 AND stage = 0 AND priority = ?2 AND ready_time < ?3
   AND CASE state WHEN 0 THEN 1
                  WHEN 1 THEN lease_end <= ?4
                  ELSE 0 END

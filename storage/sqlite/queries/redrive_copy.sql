@@ -6,12 +6,15 @@
 -- (action 0) is kept, so that its worker is told that the lease expired. A message with an ordering
 -- key is parked until it is promoted (O7).
 --
+-- A parked message without a delay takes its create time as its ready time (see key_promote.sql).
+--
 -- Indexes: primary keys.
 INSERT INTO message ({{copied_columns}},
   id, stage, priority, ready_time, key_id, token, attempt, max_attempts, expire_time, wire_bytes, last_error, reason_code)
 SELECT {{copied_columns "d"}},
   d.id, CASE WHEN d.ordering_key <> '' THEN 2 WHEN j.value ->> 1 >= 1000 THEN 1 ELSE 0 END,
-  d.priority, :now + (j.value ->> 1) / 1000, nullif(j.value ->> 2, 0), iif(d.action = 0, d.token, NULL), d.attempt,
+  d.priority, iif(d.ordering_key <> '' AND j.value ->> 1 < 1000, d.create_time, :now + (j.value ->> 1) / 1000),
+  nullif(j.value ->> 2, 0), iif(d.action = 0, d.token, NULL), d.attempt,
   CASE WHEN :max_attempts > 0 THEN min(d.attempt + :max_attempts, 2147483647)
        WHEN q.max_attempts > 0 THEN min(d.attempt + q.max_attempts, 2147483647)
        ELSE 0 END,

@@ -6,6 +6,9 @@
 -- message instead. SweepKeys later promotes a successor that was locked, and unblocks keys whose
 -- dead message is gone (O9).
 --
+-- A parked message has a delay only if its ready time is after its create time. This test still
+-- works after the clock is set back (D20).
+--
 -- Indexes: message_parked, ordering_key_pkey, queue_pkey, dead_pkey.
 successors AS MATERIALIZED (
     SELECT p.tid
@@ -30,8 +33,8 @@ heads AS MATERIALIZED (
 ),
 promoted AS (
     UPDATE queuebox.message m
-    SET stage = CASE WHEN m.ready_time > (SELECT j.now FROM checked j) THEN 1 ELSE 0 END,
-        ready_time = greatest(m.ready_time, (SELECT j.now FROM checked j))
+    SET stage = CASE WHEN m.ready_time > greatest(m.create_time, (SELECT j.now FROM checked j)) THEN 1 ELSE 0 END,
+        ready_time = greatest(CASE WHEN m.ready_time > m.create_time THEN m.ready_time END, (SELECT j.now FROM checked j))
     WHERE m.ctid = ANY (ARRAY(SELECT h.tid FROM heads h))
     RETURNING m.queue_id
 )

@@ -1,0 +1,48 @@
+package maintenance
+
+import (
+	"context"
+	"sync"
+	"time"
+)
+
+// minClockStep is the smallest change of the database clock that is reported.
+const minClockStep = time.Second
+
+// clockReading is a database time that was read between the local times began and ended.
+type clockReading struct{ db, began, ended time.Time }
+
+// clockMonitor detects steps of the database clock by comparing it with the local monotonic clock.
+type clockMonitor struct {
+	mu   sync.Mutex
+	last clockReading
+}
+
+// step returns how far the database clock must have jumped since the previous reading. The result
+// is negative if the clock was set back, and zero if the duration of the calls explains the readings.
+func (m *clockMonitor) step(r clockReading) time.Duration {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	last := m.last
+	if m.last = r; last.db.IsZero() {
+		return 0
+	}
+	passed, least, most := r.db.Sub(last.db), r.began.Sub(last.ended), r.ended.Sub(last.began)
+	return passed - min(max(passed, least), most)
+}
+
+// checkClock logs and counts a step of the database clock (D20). It takes the database time that a
+// call has just returned and the local time at which that call began.
+func (r *Runner) checkClock(ctx context.Context, db, began time.Time) {
+	step := r.clock.step(clockReading{db, began, r.cfg.Now()})
+	if step.Abs() < minClockStep {
+		return
+	}
+	direction := "forward"
+	if step < 0 {
+		direction = "backward"
+	}
+	r.clockSteps.WithLabelValues(direction).Inc()
+	r.cfg.Logger.WarnContext(ctx, "the database clock jumped, which shifts leases and delays; check time synchronization on the database host",
+		"direction", direction, "step", step.Abs().Round(time.Millisecond))
+}
