@@ -298,7 +298,7 @@ func (l *ledger) check(t *testing.T, db *Database, worstWait time.Duration) {
 		var (
 			attempt  int32
 			attempts = map[string]int32{}
-			lastOpen *change // the latest claim or renewal, or nil once settled
+			lastOpen *change // the latest claim, renewal or requeue, or nil once settled
 		)
 		for i, c := range log[key] {
 			if c.oldAttempt != attempt {
@@ -320,7 +320,11 @@ func (l *ledger) check(t *testing.T, db *Database, worstWait time.Duration) {
 				if lastOpen != nil {
 					expired++
 					wait := time.Duration(c.at-lastOpen.leaseEnd) * time.Millisecond
-					longest = max(longest, l.uptime(time.UnixMilli(lastOpen.leaseEnd), time.UnixMilli(c.at)))
+					found := c.at
+					if lastOpen.at >= lastOpen.leaseEnd {
+						found = lastOpen.at // the message was requeued and then waited its turn (C9)
+					}
+					longest = max(longest, l.uptime(time.UnixMilli(lastOpen.leaseEnd), time.UnixMilli(found)))
 					if wait < -5*time.Millisecond {
 						t.Errorf("C3 %s was claimed %v before its lease ended", key, -wait)
 					}
@@ -331,7 +335,7 @@ func (l *ledger) check(t *testing.T, db *Database, worstWait time.Duration) {
 				lastOpen = nil
 			case c.attempt != c.oldAttempt:
 				t.Errorf("%s: attempt went from %d to %d in state %d", key, c.oldAttempt, c.attempt, c.state)
-			case c.state == 1: // a renewal
+			case c.state == 1: // a renewal or a requeue
 				lastOpen = &log[key][i]
 			case c.state == 0: // a retry
 				lastOpen = nil
