@@ -34,7 +34,8 @@ type Lifecycle interface {
 
 	// Ready returns nil if the database is reachable and its schema is supported. It returns
 	// [ErrSchema] for an unsupported or incomplete schema (D7), and [ErrReadOnly] if the database
-	// does not accept writes (D15). It MUST be cheap enough to call every second.
+	// does not accept writes (D15). It also repairs counters that are behind the rows (I5). It MUST
+	// be cheap enough to call every second.
 	Ready(ctx context.Context) error
 
 	// Close waits for running calls and releases all resources. The caller MUST NOT use the store

@@ -70,7 +70,7 @@ func (c *serveCmd) Run(a *app) error {
 		AllowUnsafeDurability: c.AllowUnsafeDurability,
 		Migrate:               c.AutoMigrate,
 		ListenURL:             c.ListenURL,
-		OnRestore:             func(object string) { logger.Warn("restored a missing schema object", slog.String("object", object)) },
+		OnRestore:             func(object string) { logger.Warn("restored a schema object", slog.String("object", object)) },
 		MaxConns:              c.MaxConns,
 		Logger:                logger,
 	})

@@ -41,6 +41,7 @@ func Diagnose(ctx context.Context, c Config) ([]storage.Finding, error) {
 		faults.Check(doctor.Writability),
 		{Name: "schema", Run: d.CheckSchema},
 		d.SQL("grants", checkSQL("grants")),
+		{Name: "counters", Run: d.CheckCounters},
 		{Name: "clock", Run: d.CheckClock},
 		d.Headroom(checkSQL("headroom"), c.MaxConns),
 		d.SQL("snapshots", checkSQL("snapshots")),

@@ -1,6 +1,8 @@
 package mssql_test
 
 import (
+	"os"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -17,5 +19,17 @@ func TestD21_DiagnosisAndDryRunParse(t *testing.T) {
 	require.Equal(t, "COMMIT;", batches[len(batches)-1])
 	for _, text := range slices.Concat(queries, batches) {
 		parseBatch(t, text)
+	}
+}
+
+// The counter check builds its repairs with CONCAT, so the test above sees them only as strings.
+func TestI5_CounterRepairsParse(t *testing.T) {
+	text, err := os.ReadFile("checks/counters.sql")
+	require.NoError(t, err)
+	calls := regexp.MustCompile(`(?s)CONCAT\(\s*N'(.*?;)'\)`).FindAllStringSubmatch(string(text), -1)
+	require.Len(t, calls, 2)
+	evaluate := strings.NewReplacer("', u.id + 1000000, N'", "7", "''', u.name, N'''", "'queuebox.marked'", "', N'", "")
+	for _, call := range calls {
+		parseBatch(t, evaluate.Replace(strings.Join(strings.Fields(call[1]), " ")))
 	}
 }

@@ -26,6 +26,7 @@ func loadSchema(name sqlfile.Schema) (*schema.Schema, error) {
 	return schema.Load(schemaFiles, schema.Dialect{
 		Goose: goose.DialectMSSQL, Prefix: string(name) + ".", VersionTable: "goose_db_version", Rewrite: name.Rewrite,
 		Catalog: name.Rewrite(checkSQL("catalog")), Columns: name.Rewrite(checkSQL("columns")), NoLock: "WITH (NOLOCK)",
+		Counters: schema.CounterQuery(name.Rewrite(checkSQL("counters"))),
 	})
 }
 
@@ -151,7 +152,7 @@ func (t target) planMigration(ctx context.Context, conn sqlengine.Querier) (p sc
 	if err != nil {
 		return p, err
 	}
-	p, err = expected.Plan(ctx, state)
+	p, err = expected.Plan(ctx, t.textQuery(conn), state)
 	if present == 0 {
 		p.Prepend(t.schema.Rewrite("CREATE SCHEMA queuebox"))
 	}

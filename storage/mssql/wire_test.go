@@ -27,7 +27,7 @@ func withStartupChecks(fn func(r faketds.Request) faketds.Response) func(faketds
 			return (&database{ours: 1, version: schemaVersion}).respond(r)
 		case strings.Contains(r.Text, "AS updateability"):
 			return rows([]string{"updateability"}, []any{"READ_WRITE"})
-		case fn == nil:
+		case strings.Contains(r.Text, "sys.identity_columns"), fn == nil:
 			return faketds.Response{}
 		}
 		return fn(r)

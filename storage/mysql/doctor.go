@@ -46,6 +46,7 @@ func Diagnose(ctx context.Context, c Config) ([]storage.Finding, error) {
 		faults.Check(doctor.Writability),
 		{Name: "schema", Run: d.CheckSchema},
 		{Name: "grants", Run: func(ctx context.Context) ([]storage.Finding, error) { return checkGrants(ctx, db, d) }},
+		{Name: "counters", Run: d.CheckCounters},
 		{Name: "clock", Run: d.CheckClock},
 		{Name: "headroom", Run: func(ctx context.Context) ([]storage.Finding, error) { return checkHeadroom(ctx, d, c.MaxConns) }},
 		d.SQL("snapshots", checkSQL("snapshots")),

@@ -116,7 +116,7 @@ func planMigration(ctx context.Context, conn *sql.Conn, c Config, exists bool) (
 			return schema.Plan{}, err
 		}
 	}
-	return expected.Plan(ctx, state)
+	return expected.Plan(ctx, textQuery(conn), state)
 }
 
 // loadSchema returns the schema that this build requires (D7).
@@ -127,7 +127,8 @@ func loadSchema(server serverInfo, c Config) (*schema.Schema, error) {
 	}
 	return schema.Load(schemaFiles, schema.Dialect{
 		Goose: goose.DialectMySQL, VersionTable: versionTable, Catalog: catalog, Columns: checkSQL("columns"),
-		Rewrite: strings.NewReplacer("{{bytes}}", server.collation(), "{{utc}}", c.procedureClock()).Replace,
+		Counters: checkCounters,
+		Rewrite:  strings.NewReplacer("{{bytes}}", server.collation(), "{{utc}}", c.procedureClock()).Replace,
 	})
 }
 

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"log/slog"
 	"regexp"
+	"sync/atomic"
 
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/internal/core"
@@ -85,12 +86,14 @@ func Open(ctx context.Context, c Config) (*sqlengine.Store, error) {
 	if err := faults.Err(c.AllowUnsafeDurability); err != nil {
 		return nil, fmt.Errorf("mysql: open: %w", err)
 	}
+	t.logins = new(atomic.Int64)
 	db, err := t.pool(found.maxPacket)
 	if err != nil {
 		return nil, err
 	}
 	sqlengine.ConfigurePool(db, c.MaxConns, maxIdle)
 	s, err := sqlengine.New(db, engine(c, t.config.DBName), sqlengine.Options{
+		Logins:       t.logins,
 		Capabilities: storage.Capabilities{Durability: found.durability(faults), Version: found.version, MaxPayload: maxPayload(found.maxPacket)},
 		Schema:       expected,
 	}, c.log())

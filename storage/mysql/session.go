@@ -6,6 +6,7 @@ import (
 	"database/sql/driver"
 	"errors"
 	"fmt"
+	"sync/atomic"
 	"time"
 
 	driversql "github.com/go-sql-driver/mysql"
@@ -46,7 +47,10 @@ const (
 
 // connector applies the session settings and adds a login timeout. The driver limits only the dial
 // and would wait forever for a handshake.
-type connector struct{ driver.Connector }
+type connector struct {
+	driver.Connector
+	logins *atomic.Int64 // may be nil
+}
 
 // Connect implements driver.Connector.
 func (c connector) Connect(ctx context.Context) (driver.Conn, error) {
@@ -66,6 +70,9 @@ func (c connector) Connect(ctx context.Context) (driver.Conn, error) {
 			_ = conn.Close()
 			return nil, err
 		}
+	}
+	if c.logins != nil {
+		c.logins.Add(1)
 	}
 	return conn, nil
 }
@@ -100,7 +107,7 @@ func (t target) pool(maxPacket int) (*sql.DB, error) {
 	if err != nil {
 		return nil, errURL
 	}
-	return sql.OpenDB(connector{c}), nil
+	return sql.OpenDB(connector{c, t.logins}), nil
 }
 
 // transaction implements sqlengine.Transaction by sending START TRANSACTION, COMMIT and ROLLBACK

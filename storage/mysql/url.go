@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync/atomic"
 
 	driversql "github.com/go-sql-driver/mysql"
 )
@@ -21,6 +22,8 @@ type target struct {
 	// oneWriter is true if the URL has cluster=one-writer, by which the operator confirms that all
 	// QueueBox replicas connect to the same database node.
 	oneWriter bool
+	// logins, if not nil, counts the connections that pools open.
+	logins *atomic.Int64
 }
 
 // errURL reports a malformed URL. It omits the URL and the parser's error, which could contain a

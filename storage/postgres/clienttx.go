@@ -7,8 +7,7 @@ import (
 
 const (
 	// rescanInterval is how often the "incoming" and "marked" tables are scanned from the beginning
-	// instead of from a cursor. A database failover that loses commits can bring back rows that the
-	// cursor has already passed.
+	// instead of from a cursor. This finds rows that were copied in with old transaction ids.
 	rescanInterval = 30 * time.Second
 	// clientTxRows is the maximum number of rows that Ingest or Finish processes in one
 	// transaction.
@@ -21,23 +20,24 @@ const (
 // xidCursor holds the transaction id at which the next scan for rows written by client transactions
 // starts. The "incoming" and "marked" tables each have one cursor.
 type xidCursor struct {
-	mu    sync.Mutex
-	xid   string
-	until time.Time // time of the next full scan
-	now   func() time.Time
+	mu         sync.Mutex
+	xid        string
+	until      time.Time   // time of the next full scan
+	generation *generation // of the last scan
+	now        func() time.Time
 }
 
 func newXIDCursor() *xidCursor {
 	return &xidCursor{xid: "0", now: time.Now} //nolint:forbidigo // Only schedules local work; never compared with database time.
 }
 
-// scanStart returns the transaction id at which the next scan starts. Once per rescanInterval, it
-// resets the cursor to force a full scan.
-func (b *xidCursor) scanStart() string {
+// scanStart returns the transaction id at which the next scan starts. In a new generation and once
+// per rescanInterval, it resets the cursor to force a full scan.
+func (b *xidCursor) scanStart(g *generation) string {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if at := b.now(); !at.Before(b.until) {
-		b.until, b.xid = at.Add(rescanInterval), "0"
+	if at := b.now(); g != b.generation || !at.Before(b.until) {
+		b.until, b.xid, b.generation = at.Add(rescanInterval), "0", g
 	}
 	return b.xid
 }

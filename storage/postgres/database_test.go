@@ -23,7 +23,7 @@ const grants = `
 GRANT USAGE ON SCHEMA queuebox TO %;
 GRANT SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA queuebox TO %;
 REVOKE INSERT, UPDATE, DELETE ON queuebox.goose_db_version FROM %;
-GRANT USAGE ON ALL SEQUENCES IN SCHEMA queuebox TO %;`
+GRANT USAGE, UPDATE ON ALL SEQUENCES IN SCHEMA queuebox TO %;`
 
 // role creates a role, runs sql with % replaced by its name, and returns a URL that logs in as it.
 func (d *database) role(t *testing.T, sql string) string {

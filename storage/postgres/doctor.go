@@ -35,6 +35,7 @@ func Diagnose(ctx context.Context, c Config) ([]storage.Finding, error) {
 		d.SQL("writability", checkSQL("writability")),
 		{Name: "schema", Run: d.CheckSchema},
 		d.SQL("grants", checkSQL("grants")),
+		{Name: "counters", Run: d.CheckCounters},
 		{Name: "clock", Run: d.CheckClock},
 		{Name: "pooler", Run: s.checkPooler},
 		d.Headroom(checkSQL("headroom"), c.MaxConns),
@@ -55,7 +56,13 @@ func (s *Store) startupFaults(ctx context.Context) (faults doctor.Startup, err e
 
 // query implements core.Query. It substitutes the store's schema name into text.
 func (s *Store) query(ctx context.Context, text string) (rows [][]string, err error) {
-	err = s.read(ctx, "check", step{sql: s.schema.Rewrite(text), scan: scanEach(func() { rows = nil }, func(r pgx.Rows) error {
+	err = s.read(ctx, "check", step{sql: s.schema.Rewrite(text), scan: scanText(&rows)})
+	return rows, err
+}
+
+// scanText returns a scanner that stores the result as text. NULL becomes the empty string.
+func scanText(rows *[][]string) func(pgx.Rows) error {
+	return scanEach(func() { *rows = nil }, func(r pgx.Rows) error {
 		values, err := r.Values()
 		row := make([]string, len(values))
 		for i, v := range values {
@@ -63,8 +70,7 @@ func (s *Store) query(ctx context.Context, text string) (rows [][]string, err er
 				row[i] = fmt.Sprint(v)
 			}
 		}
-		rows = append(rows, row)
+		*rows = append(*rows, row)
 		return err
-	})})
-	return rows, err
+	})
 }

@@ -116,6 +116,13 @@ func newEmptyRanges() *emptyRanges {
 	return &emptyRanges{queues: map[int64]struct{}{}, chunk: 20 * minRangeWidth, slowPage: slowPage}
 }
 
+// reset forgets all ranges and positions, because a restore can refill any range.
+func (s *emptyRanges) reset() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.empty, s.samples, s.newest, s.stable = nil, nil, 0, 0
+}
+
 // toScan returns the index ranges that the next sweep query should scan. They start after the given
 // row and leave out the ranges known to be empty.
 func (s *emptyRanges) toScan(last storage.Ref) []indexRange {

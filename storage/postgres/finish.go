@@ -51,7 +51,7 @@ func (s *Store) Finish(ctx context.Context, p storage.FinishParams) (storage.Fin
 func (s *Store) scanMarks(ctx context.Context, limit int64) (marks []mark, out storage.FinishResult, err error) {
 	var bound string
 	err = s.read(ctx, "finish: scan", step{
-		sql: s.sql.client.markScan, args: []any{s.markedCursor.scanStart(), limit},
+		sql: s.sql.client.markScan, args: []any{s.markedCursor.scanStart(s.generation.Load()), limit},
 		scan: scanEach(func() { marks = marks[:0] }, func(r pgx.Rows) error {
 			var (
 				xid      *string

@@ -41,10 +41,18 @@ type ingester struct {
 // Ingest implements storage.ClientTx. It scans without locking, then ingests the rows in small
 // transactions. A row that the database rejects is marked as refused so that it blocks no others.
 func (s *Store) Ingest(ctx context.Context, p storage.IngestParams) (storage.IngestResult, error) {
+	before := s.generation.Load()
 	rows, out, err := s.scanIncoming(ctx, int64(max(p.Limit, 1)))
 	if err != nil {
 		s.incomingCursor.reset()
 		return out, err
+	}
+	// After a restore, the scan may have missed earlier rows of the same ordering keys (I6).
+	if slices.ContainsFunc(rows, func(r incoming) bool { return r.orderingKey != "" }) {
+		if err := s.checkGeneration(ctx); err != nil || before == nil || s.generation.Load() != before {
+			out.More = err == nil
+			return out, err
+		}
 	}
 	var plain, keyed []incoming
 	for _, r := range rows {
@@ -74,7 +82,7 @@ func (s *Store) Ingest(ctx context.Context, p storage.IngestParams) (storage.Ing
 func (s *Store) scanIncoming(ctx context.Context, limit int64) (rows []incoming, out storage.IngestResult, err error) {
 	var bound string
 	err = s.read(ctx, "ingest: scan", step{
-		sql: s.sql.client.ingestScan, args: []any{s.incomingCursor.scanStart(), limit},
+		sql: s.sql.client.ingestScan, args: []any{s.incomingCursor.scanStart(s.generation.Load()), limit},
 		scan: scanEach(func() { rows = rows[:0] }, func(r pgx.Rows) error {
 			var (
 				xid, key   *string

@@ -28,6 +28,7 @@ func loadSchema(name sqlfile.Schema) (*schema.Schema, error) {
 	return schema.Load(schemaFiles, schema.Dialect{
 		Goose: goose.DialectPostgres, Prefix: string(name) + ".", VersionTable: "goose_db_version", Rewrite: name.Rewrite,
 		Catalog: name.Rewrite(checkSQL("catalog")), Columns: name.Rewrite(checkSQL("columns")),
+		Counters: schema.CounterQuery(name.Rewrite(checkSQL("counters"))),
 	})
 }
 
@@ -129,7 +130,7 @@ func planMigration(ctx context.Context, t target, db core.Querier) (schema.Plan,
 	if err != nil {
 		return schema.Plan{}, err
 	}
-	p, err := expected.Plan(ctx, state)
+	p, err := expected.Plan(ctx, q, state)
 	if schemas == 0 {
 		// IF NOT EXISTS would require the CREATE privilege even if the schema exists.
 		p.Prepend(t.schema.Rewrite("CREATE SCHEMA queuebox"))

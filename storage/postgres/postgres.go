@@ -66,9 +66,9 @@ type Store struct {
 	listenPooler poolerMode
 	hasListenURL bool
 
-	log    *slog.Logger
-	caps   storage.Capabilities
-	fence  *core.Fence
+	log   *slog.Logger
+	caps  storage.Capabilities
+	fence *core.Fence
 	// limited holds the queues that had an in-flight or rate limit at their last claim. It only
 	// selects which statement to try first; the statements enforce the limits.
 	limited queueSet
@@ -87,6 +87,8 @@ type Store struct {
 	emptyMessages, emptyKeys *emptyRanges
 
 	incomingCursor, markedCursor *xidCursor
+	// generation is nil until the counters have been checked.
+	generation atomic.Pointer[generation]
 
 	vacuumOnce sync.Once
 	vacuums    vacuums
@@ -213,7 +215,10 @@ func (s *Store) Ready(ctx context.Context) error {
 	if err := s.checkWritable(ctx); err != nil {
 		return err
 	}
-	return s.expected.Check(ctx, s.query)
+	if err := s.expected.Check(ctx, s.query); err != nil {
+		return err
+	}
+	return s.checkGeneration(ctx)
 }
 
 // Close implements storage.Lifecycle.

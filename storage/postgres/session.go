@@ -164,6 +164,11 @@ func (s *Store) withConn(ctx context.Context, op string, write bool, f func(conn
 			return err
 		}
 		defer conn.Release()
+		if write {
+			if err := s.beforeWrite(ctx, conn); err != nil {
+				return err
+			}
+		}
 		if err = f(conn, rerun); !rerun && keyConflict(err) && !conn.Conn().IsClosed() {
 			// Retry without a delay, because the transaction that created or deleted the ordering
 			// key has already ended.

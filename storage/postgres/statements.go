@@ -4,6 +4,7 @@ import (
 	"embed"
 	"fmt"
 	"regexp"
+	"strings"
 
 	"github.com/queuebox/queuebox/storage/internal/core"
 	"github.com/queuebox/queuebox/storage/internal/sqlfile"
@@ -91,6 +92,9 @@ func loadStatements(schema sqlfile.Schema, testClock string) (statements, error)
 	}) {
 		if *text = rendered[name]; *text == "" {
 			return statements{}, fmt.Errorf("postgres: queries/%s.sql is missing", name)
+		}
+		if !strings.HasPrefix(name, "client/") {
+			*text = guardWrite(*text, schema.Rewrite(restoreGuard))
 		}
 		if testClock != "" {
 			*text = clockCall.ReplaceAllString(*text, testClock+".$1()")

@@ -41,6 +41,7 @@ func Diagnose(ctx context.Context, c Config) ([]storage.Finding, error) {
 		{Name: doctor.Durability, Run: c.checkSynchronous},
 		{Name: doctor.Writability, Run: func(ctx context.Context) ([]storage.Finding, error) { return checkWritable(ctx, db) }},
 		{Name: "schema", Run: d.CheckSchema},
+		{Name: "counters", Run: d.CheckCounters},
 		{Name: "clock", Run: d.CheckClock},
 		{Name: "snapshots", Run: c.checkLogSize},
 		{Name: "maintenance", Run: d.CheckMaintenance},

@@ -29,6 +29,7 @@ func checkSQL(name string) string { return sqlfile.Check(schemaFiles, name) }
 func loadSchema() (*schema.Schema, error) {
 	return schema.Load(schemaFiles, schema.Dialect{
 		Goose: goose.DialectSQLite3, VersionTable: "goose_db_version", Catalog: checkSQL("catalog"), Columns: checkSQL("columns"),
+		Counters: schema.CounterQuery(checkSQL("counters")),
 	})
 }
 
@@ -123,7 +124,7 @@ func planMigration(ctx context.Context, db core.Querier) (schema.Plan, error) {
 	if err != nil {
 		return schema.Plan{}, err
 	}
-	return expected.Plan(ctx, state)
+	return expected.Plan(ctx, textQuery(db), state)
 }
 
 // textQuery returns a core.Query that runs on db.

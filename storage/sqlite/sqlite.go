@@ -296,7 +296,20 @@ func (s *Store) Ready(ctx context.Context) error {
 	if err := cmp.Or(s.checkPath(), s.checkWritable()); err != nil {
 		return fmt.Errorf("ready: %w", err)
 	}
-	return s.expected.Check(ctx, s.query)
+	if err := s.expected.Check(ctx, s.query); err != nil {
+		return err
+	}
+	return s.expected.RepairCounters(ctx, s.query, s.log, func(text string) error {
+		return s.write(ctx, "repair counter", func(txCtx context.Context, c *session) (_ txAction, err error) {
+			if c.stmts[query(text)] == nil {
+				_, err = c.prepare(txCtx, query(text), text)
+			}
+			if err == nil {
+				_, err = c.exec(txCtx, query(text))
+			}
+			return commit, err
+		})
+	})
 }
 
 // query implements core.Query. Each distinct text stays prepared until the store is closed.

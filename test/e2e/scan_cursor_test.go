@@ -43,7 +43,7 @@ func claimCost(t *testing.T, s *Statements) (blocks, claims float64) {
 	t.Helper()
 	require.NoError(t, s.conn.QueryRowContext(t.Context(), `
 		SELECT coalesce(sum(shared_blks_hit + shared_blks_read), 0)::float8, coalesce(sum(calls), 0)::float8 FROM pg_stat_statements
-		WHERE dbid = (SELECT oid FROM pg_database WHERE datname = current_database()) AND query LIKE 'WITH gate AS%'`).
+		WHERE dbid = (SELECT oid FROM pg_database WHERE datname = current_database()) AND query LIKE '% gate AS%'`).
 		Scan(&blocks, &claims))
 	return blocks, claims
 }

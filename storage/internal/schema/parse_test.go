@@ -40,7 +40,7 @@ DROP TABLE q.kept;`)},
 	require.NoError(t, err)
 	require.Equal(t, "[table kept primary key of kept column kept.id column kept.added procedure run]", fmt.Sprint(s.Objects))
 
-	p, err := s.Plan(t.Context(), schema.State{Versioned: true, Version: 1})
+	p, err := s.Plan(t.Context(), nil, schema.State{Versioned: true, Version: 1})
 	require.NoError(t, err)
 	require.Len(t, p.Statements, 6)
 	require.Equal(t, "DROP TABLE q.dropped;", p.Statements[0])

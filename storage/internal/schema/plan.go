@@ -23,9 +23,10 @@ type Plan struct {
 }
 
 // Plan returns the pending migrations for a database in the given state. If there are none, the
-// plan creates the missing indexes, procedures, functions and triggers. The error wraps
-// storage.ErrSchema if the schema is newer than this build or if anything else is missing.
-func (s *Schema) Plan(ctx context.Context, state State) (Plan, error) {
+// plan creates the missing indexes, procedures, functions and triggers, and repairs the counters.
+// The error wraps storage.ErrSchema if the schema is newer than this build or if anything else is
+// missing.
+func (s *Schema) Plan(ctx context.Context, q core.Query, state State) (Plan, error) {
 	if state.Version > s.Version {
 		return Plan{}, core.CheckSchema(state.Version, s.Version)
 	}
@@ -57,7 +58,15 @@ func (s *Schema) Plan(ctx context.Context, state State) (Plan, error) {
 	for _, o := range state.Missing {
 		p.Statements = append(p.Statements, o.sql)
 	}
-	return p, nil
+	if state.Version < s.Version {
+		return p, nil
+	}
+	behind, err := s.Counters(ctx, q)
+	for _, c := range behind {
+		p.Statements = append(p.Statements, c.Repair)
+		p.restores = append(p.restores, Object{Kind: "counter", Name: c.Name})
+	}
+	return p, err
 }
 
 // Prepend adds statements that must run first, unless the plan is empty.

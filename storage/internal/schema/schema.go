@@ -36,6 +36,8 @@ type Dialect struct {
 	Catalog string
 	// Columns is like Catalog, for columns.
 	Columns string
+	// Counters returns the counters that are behind the rows. It MUST NOT write.
+	Counters func(context.Context, core.Query) ([]Counter, error)
 	// NoLock is a table hint that keeps a read from waiting for row locks. It may be empty.
 	NoLock string
 	// Rewrite, if not nil, is applied to the text of each migration.

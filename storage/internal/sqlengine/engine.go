@@ -4,6 +4,7 @@ import (
 	"context"
 	"database/sql"
 	"io/fs"
+	"sync/atomic"
 	"time"
 
 	"github.com/queuebox/queuebox/storage"
@@ -123,4 +124,7 @@ type Options struct {
 	Capabilities storage.Capabilities
 	// Schema is the schema that this build requires (D7).
 	Schema *schema.Schema
+	// Logins, if not nil, counts the connections that the pool has opened. A new connection may reach
+	// another database, so the store checks the counters again before its next write (I5).
+	Logins *atomic.Int64
 }

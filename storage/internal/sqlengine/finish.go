@@ -59,6 +59,7 @@ func (s *Store) Finish(ctx context.Context, p storage.FinishParams) (storage.Fin
 		}
 		return err
 	})
+	s.markedCursor.finish(from, err)
 	if err != nil {
 		return out, err
 	}

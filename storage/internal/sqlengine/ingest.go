@@ -61,6 +61,7 @@ func (s *Store) Ingest(ctx context.Context, p storage.IngestParams) (storage.Ing
 		}
 		return err
 	})
+	s.incomingCursor.finish(from, err)
 	if err != nil || len(rows) == 0 {
 		return out, err
 	}

@@ -118,7 +118,7 @@ func (s pool) Write(ctx context.Context, op string, _ bool, fn TxFunc) error {
 // the BEGIN and COMMIT round trips. Both functions may be retried.
 func (s *Store) autocommit(ctx context.Context, op string, prepare, apply func(c *session) error) error {
 	return s.retry(ctx, op, func() (unknown bool, err error) {
-		conn, err := s.acquire(ctx)
+		conn, err := s.acquireWriter(ctx)
 		if err != nil {
 			return false, err
 		}
@@ -165,7 +165,7 @@ func (s *Store) retry(ctx context.Context, op string, run func() (unknown bool, 
 // transact runs fn in one transaction. unknown reports that a failed commit may have taken effect
 // (D8).
 func (s *Store) transact(ctx context.Context, fn TxFunc) (unknown bool, err error) {
-	conn, err := s.acquire(ctx)
+	conn, err := s.acquireWriter(ctx)
 	if err != nil {
 		return false, err
 	}

@@ -23,6 +23,7 @@ type Store struct {
 	options    Options
 	statements map[statement]compiled
 	log        *slog.Logger
+	counters   counterCheck
 	fence      *core.Fence
 	retention  core.Retention
 
@@ -87,7 +88,11 @@ func (s *Store) Ready(ctx context.Context) error {
 	if err := s.checkWritable(ctx); err != nil {
 		return err
 	}
-	return s.options.Schema.Check(ctx, s.query)
+	if err := s.options.Schema.Check(ctx, s.query); err != nil {
+		s.counters.due.Store(true) // a restore may be in progress
+		return err
+	}
+	return s.checkCounters(ctx)
 }
 
 // query implements core.Query.

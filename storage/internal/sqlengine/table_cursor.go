@@ -19,10 +19,12 @@ const (
 	// cursorAdvanceInterval is how often a cursor advances. It far exceeds the usual delay between
 	// allocating a row's id and inserting the row.
 	cursorAdvanceInterval = 5 * time.Second
-	// fullScanInterval is how often a scan ignores the cursor and reads the whole table. This finds
-	// rows whose insert took longer than cursorAdvanceInterval, and rows that reappear after a
-	// failover lost commits (W7).
+	// A full scan ignores the cursor. It finds rows whose insert took longer than
+	// cursorAdvanceInterval, and rows that a restore or failover put behind the cursor (I6). The time
+	// between full scans is fullScanFactor times the duration of the last, and at most
+	// fullScanInterval. The cursor therefore has an effect only while full scans are slow.
 	fullScanInterval = 30 * time.Second
+	fullScanFactor   = 20
 )
 
 // tableCursor tracks the id at which scans of the "incoming" or "marked" table start. It lets scans
@@ -34,32 +36,45 @@ const (
 type tableCursor struct {
 	mu sync.Mutex
 	// The from field is the id at which scans start. The previous field is the lowest id that the
-	// preceding call to advance saw. The last field is the highest id that any scan has returned.
+	// preceding call to advance saw. The last field is the highest id in the latest scan result.
 	from, previous, last int64
 	moved, rescanned     time.Time
+	interval             time.Duration // between full scans
 	now                  func() time.Time
 }
 
 func newTableCursor() *tableCursor {
-	return &tableCursor{now: time.Now} //nolint:forbidigo // Measures local intervals.
+	return &tableCursor{interval: fullScanInterval, now: time.Now} //nolint:forbidigo // Measures local intervals.
 }
 
 // start returns the id at which the next scan starts.
 func (b *tableCursor) start() int64 {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if at := b.now(); at.Sub(b.rescanned) >= fullScanInterval {
+	if at := b.now(); b.from == 0 || at.Sub(b.rescanned) >= b.interval {
 		b.rescanned = at
 		return 0
 	}
 	return b.from
 }
 
+// finish records the end of a scan that started at the given id. An error may mean a failover, so
+// the next scan is then a full scan.
+func (b *tableCursor) finish(from int64, err error) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if err != nil {
+		b.interval = 0
+	} else if from == 0 {
+		b.interval = min(fullScanFactor*b.now().Sub(b.rescanned), fullScanInterval)
+	}
+}
+
 // observe records the id range that a scan returned.
 func (b *tableCursor) observe(first, last int64) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.from, b.last = min(b.from, first), max(b.last, last)
+	b.from, b.last = min(b.from, first), last
 }
 
 // due returns the cursor's current id and reports whether it is time to advance it, which is true
@@ -74,8 +89,8 @@ func (b *tableCursor) due() (from int64, due bool) {
 	return b.from, due
 }
 
-// advance moves the cursor toward the id of the table's first row or, if there is none, past every
-// id seen so far. The cursor lags one call behind: it moves no further than the previous call's
+// advance moves the cursor toward the id of the table's first row or, if there is none, past the
+// last id seen. The cursor lags one call behind: it moves no further than the previous call's
 // target. This allows time for a row whose id is already allocated to be inserted.
 func (b *tableCursor) advance(first int64, found bool) {
 	b.mu.Lock()

@@ -1,6 +1,7 @@
 package sqlengine
 
 import (
+	"io"
 	"math/rand/v2"
 	"testing"
 	"time"
@@ -93,4 +94,30 @@ func TestE12CursorWithRandomCommitOrder(t *testing.T) {
 		}
 	}
 	require.Positive(t, b.from)
+}
+
+// After a restore, new rows get ids that the cursor has already passed.
+func TestI6CursorFollowsIDsBack(t *testing.T) {
+	at := time.Now()
+	b := newTableCursor()
+	b.now = func() time.Time { return at }
+	scan := func(took time.Duration, err error) int64 {
+		at = at.Add(time.Second)
+		from := b.start()
+		at = at.Add(took)
+		b.finish(from, err)
+		return from
+	}
+	ingest := func(id int64) {
+		b.observe(id, id)
+		b.advance(0, false)
+		b.advance(0, false)
+	}
+	ingest(1000)
+	require.Zero(t, scan(time.Millisecond, nil))
+	require.Zero(t, scan(time.Second, nil), "the previous full scan was fast")
+	require.EqualValues(t, 1001, scan(0, io.EOF), "the previous full scan was slow")
+	require.Zero(t, scan(time.Second, nil), "the previous scan failed")
+	ingest(5)
+	require.EqualValues(t, 6, scan(0, nil))
 }

@@ -1,7 +1,6 @@
 -- Returns the position, content hash, state and create time of the message that owns each
 -- idempotency key. The state is NULL if the message is gone or past retention, which frees the key
--- (E5). The message must carry the key, because a key can outlive its message and the position may
--- have been assigned again. An enqueue locks the keys in an earlier statement.
+-- (E5). An enqueue locks the keys in an earlier statement.
 -- For a message with a settlement mark, the state is the one that the settlement will produce.
 -- Indexes: idempotency_key_pkey and the position index of each message table.
 WITH wanted AS MATERIALIZED (
@@ -21,21 +20,21 @@ LEFT JOIN LATERAL (
     SELECT CASE WHEN m.state = 3 THEN CASE m.outcome WHEN 1 THEN 2 WHEN 3 THEN 4 WHEN 5 THEN 5 ELSE 0 END
         ELSE m.state END AS state, m.create_time
     FROM queuebox.message m
-    WHERE m.queue_id = h.queue_id AND m.position = h.position AND m.idempotency_key = h.key
+    WHERE m.queue_id = h.queue_id AND m.position = h.position
       -- A leftover message of a deleted queue does not count as a duplicate (I2).
       AND (SELECT true FROM queuebox.queue q WHERE q.queue_id = h.queue_id)
 ) live ON true
 LEFT JOIN LATERAL (
     SELECT 2 AS state, c.create_time
     FROM queuebox.completed c JOIN queuebox.queue q ON q.queue_id = c.queue_id
-    WHERE c.queue_id = h.queue_id AND c.position = h.position AND c.idempotency_key = h.key
+    WHERE c.queue_id = h.queue_id AND c.position = h.position
       AND c.finish_time + q.completed_retention_us * interval '1 microsecond' > clock_timestamp()
     LIMIT 1
 ) completed_row ON true
 LEFT JOIN LATERAL (
     SELECT d.state, d.create_time
     FROM queuebox.dead d JOIN queuebox.queue q ON q.queue_id = d.queue_id
-    WHERE d.queue_id = h.queue_id AND d.position = h.position AND d.idempotency_key = h.key
+    WHERE d.queue_id = h.queue_id AND d.position = h.position
       AND CASE WHEN d.state = 5 THEN d.finish_time + q.completed_retention_us * interval '1 microsecond' > clock_timestamp()
           ELSE q.dead_retention_us = 0 OR d.finish_time + q.dead_retention_us * interval '1 microsecond' > clock_timestamp() END
 ) dead_row ON true

@@ -1,0 +1,19 @@
+package doctor
+
+import (
+	"context"
+
+	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/core"
+	"github.com/queuebox/queuebox/storage/internal/schema"
+)
+
+// CheckCounters reports the counters that are behind the stored rows (I5).
+func (d *Database) CheckCounters(ctx context.Context) ([]storage.Finding, error) {
+	behind, err := d.Schema.Counters(ctx, d.Query)
+	return core.Map(behind, func(c schema.Counter) storage.Finding {
+		f := Fault(c.Problem()+", so new rows could repeat ids or be out of order", "run `queuebox-server migrate` or this SQL")
+		f.SQL = c.Repair
+		return f
+	}), err
+}

@@ -1,0 +1,56 @@
+package schema
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"strings"
+
+	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/core"
+)
+
+// Counter is a sequence or similar counter that is behind the values in the rows (I5). This happens
+// when rows are copied to another database without their counters.
+type Counter struct {
+	Name string
+	// Repair is SQL that corrects the problem. It MUST NOT move a counter back, even if it runs
+	// late, twice or concurrently with replicas.
+	Repair string
+}
+
+// Problem describes the fault to an operator.
+func (c Counter) Problem() string { return "counter " + c.Name + " is behind the stored rows" }
+
+// CounterQuery implements [Dialect.Counters] with a query that returns the columns Name and Repair.
+func CounterQuery(text string) func(context.Context, core.Query) ([]Counter, error) {
+	return func(ctx context.Context, q core.Query) ([]Counter, error) {
+		rows, err := q(ctx, text)
+		return core.Map(rows, func(row []string) Counter { return Counter{Name: row[0], Repair: row[1]} }), err
+	}
+}
+
+// RepairCounters passes the repair of each counter that is behind to exec. If the database refuses
+// a repair, the error wraps [storage.ErrSchema] and includes the SQL for an administrator to run.
+func (s *Schema) RepairCounters(ctx context.Context, q core.Query, log *slog.Logger, exec func(sql string) error) error {
+	behind, err := s.Counters(ctx, q)
+	if err != nil {
+		return err
+	}
+	for i, c := range behind {
+		err := exec(c.Repair)
+		if errors.Is(err, storage.ErrUnavailable) {
+			return err
+		}
+		if err != nil {
+			script := strings.Join(core.Map(behind[i:], func(c Counter) string { return c.Repair }), " ")
+			return fmt.Errorf("%w, or run: %s", &storage.CauseError{
+				Cause: c.Problem() + "; run `queuebox-server migrate` as the owner of the schema",
+				Err:   fmt.Errorf("%w: %w", storage.ErrSchema, err),
+			}, script)
+		}
+		log.WarnContext(ctx, "repaired a counter that was behind the stored rows", "counter", c.Name)
+	}
+	return nil
+}

@@ -1,0 +1,73 @@
+package sqlengine
+
+import (
+	"context"
+	"database/sql"
+	"sync/atomic"
+	"time"
+
+	"github.com/queuebox/queuebox/storage/internal/core"
+)
+
+// counterInterval is how often Ready checks the counters if nothing suggests a change.
+const counterInterval = 10 * time.Second
+
+// counterCheck records when the counters were last compared with the rows (I5).
+type counterCheck struct {
+	// due requests a check before the next write.
+	due atomic.Bool
+	// logins is the value of Options.Logins at the last successful check.
+	logins   atomic.Int64
+	periodic core.Cooldown
+}
+
+// checkCounters repairs the counters that are behind the rows (I5). It does nothing if they were
+// checked recently and nothing suggests that the database was replaced.
+func (s *Store) checkCounters(ctx context.Context) error {
+	if s.counters.periodic.Start(counterInterval) {
+		s.counters.due.Store(true)
+	}
+	conn, err := s.acquireWriter(ctx)
+	if err != nil {
+		return s.classify("ready", err, false)
+	}
+	return conn.Close()
+}
+
+// acquireWriter returns a connection to a database whose counters have been checked.
+func (s *Store) acquireWriter(ctx context.Context) (*sql.Conn, error) {
+	conn, err := s.acquire(ctx)
+	var logins int64
+	if s.options.Logins != nil {
+		logins = s.options.Logins.Load()
+	}
+	if err != nil || logins == s.counters.logins.Load() && !s.counters.due.Load() {
+		return conn, err
+	}
+	if err := s.repairCounters(ctx, conn); err != nil {
+		Discard(conn) // a repair may have left its transaction open
+		_ = conn.Close()
+		return nil, err
+	}
+	s.counters.logins.Store(logins)
+	s.counters.due.Store(false)
+	return conn, nil
+}
+
+func (s *Store) repairCounters(ctx context.Context, conn *sql.Conn) error {
+	query := func(ctx context.Context, text string) ([][]string, error) {
+		text, bind, err := s.engine.Compile(text)
+		if err != nil {
+			return nil, err
+		}
+		rows, err := core.TextRows(ctx, conn, text, bind(nil)...)
+		return rows, s.classify("check counters", err, false)
+	}
+	return s.options.Schema.RepairCounters(ctx, query, s.log, func(text string) error {
+		text, bind, err := s.engine.Compile(text)
+		if err == nil {
+			_, err = conn.ExecContext(ctx, text, bind(nil)...)
+		}
+		return s.classify("repair counter", err, false)
+	})
+}

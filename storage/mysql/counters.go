@@ -1,0 +1,46 @@
+package mysql
+
+import (
+	"context"
+	"fmt"
+	"regexp"
+	"strconv"
+
+	"github.com/queuebox/queuebox/storage/internal/core"
+	"github.com/queuebox/queuebox/storage/internal/schema"
+)
+
+const highestFinishedID = "SELECT GREATEST(COALESCE((SELECT MAX(id) FROM completed), 0), COALESCE((SELECT MAX(id) FROM dead), 0))"
+
+// raiseMessageID raises AUTO_INCREMENT by inserting and deleting a row. Unlike ALTER TABLE, this
+// cannot lower the counter and needs neither a table lock nor the ALTER privilege.
+const raiseMessageID = "START TRANSACTION; INSERT INTO message (id, queue_id, stage, neg_priority, ready_time, create_time, " +
+	"max_attempts, payload_bytes, wire_bytes, content_type, idempotency_key, payload) " +
+	"VALUES (%[1]d, 0, 2, 0, NOW(), NOW(), 0, 0, 0, '', '', ''); DELETE FROM message WHERE id = %[1]d AND queue_id = 0; COMMIT;"
+
+// idGap keeps the id in raiseMessageID clear of the ids that concurrent enqueues receive.
+const idGap = 1_000_000
+
+var autoIncrement = regexp.MustCompile(` AUTO_INCREMENT=(\d+)`)
+
+// checkCounters implements schema.Dialect.Counters. InnoDB keeps each counter above the rows of its
+// own table, so only the ids of finished messages can be ahead of one.
+func checkCounters(ctx context.Context, q core.Query) ([]schema.Counter, error) {
+	// Read the rows first, so that a message that finishes meanwhile cannot cause a false report.
+	used, err := q.Int(ctx, highestFinishedID)
+	if err != nil || used == 0 {
+		return nil, err
+	}
+	// MySQL 8 caches the value in information_schema for a day. SHOW CREATE TABLE is current, and
+	// omits the value if it is 1.
+	rows, err := q(ctx, "SHOW CREATE TABLE message")
+	if err != nil {
+		return nil, err
+	}
+	if m := autoIncrement.FindStringSubmatch(rows[0][1]); m != nil {
+		if next, err := strconv.ParseInt(m[1], 10, 64); err != nil || next > used {
+			return nil, err
+		}
+	}
+	return []schema.Counter{{Name: "message.id", Repair: fmt.Sprintf(raiseMessageID, used+idGap)}}, nil
+}

@@ -1,0 +1,99 @@
+package postgres
+
+import (
+	"context"
+	"regexp"
+	"strings"
+	"sync/atomic"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgxpool"
+)
+
+// generation is a period in which the database was not restored, failed over or moved. The counters
+// are checked once per generation (I5), and cached scan positions are valid only within one (I6).
+type generation struct {
+	id string // from checks/generation.sql
+	// position is a recent value of the message position sequence. A lower value ends the generation.
+	position atomic.Int64
+}
+
+// generationKey is the key in a connection's CustomData for the generation that it last saw.
+const generationKey = "generation"
+
+// checkGeneration detects a restore or failover that left the connections open.
+func (s *Store) checkGeneration(ctx context.Context) error {
+	return s.withConn(ctx, "ready", false, func(conn *pgxpool.Conn, _ bool) error { return s.readGeneration(ctx, conn) })
+}
+
+// beforeWrite ensures that the counters of the connection's database have been checked. It runs a
+// query only before the connection's first write in each generation.
+func (s *Store) beforeWrite(ctx context.Context, conn *pgxpool.Conn) error {
+	if conn.Conn().PgConn().CustomData()[generationKey] == s.generation.Load() {
+		return nil
+	}
+	return s.readGeneration(ctx, conn)
+}
+
+// readGeneration reads the connection's generation. If it is new, readGeneration repairs the
+// counters and discards the cached scan positions. All writes fail until that succeeds.
+func (s *Store) readGeneration(ctx context.Context, conn *pgxpool.Conn) error {
+	run := func(steps ...step) error {
+		if s.pooled.Load() {
+			steps = s.inTransaction(begin, steps)
+		}
+		return classify("check counters", s.send(ctx, conn, false, steps), false)
+	}
+	var (
+		id                 string
+		previous, position int64
+	)
+	g := s.generation.Load()
+	if g != nil {
+		previous = g.position.Load()
+	}
+	err := run(step{sql: s.schema.Rewrite(checkSQL("generation")), scan: scanOne(func(r pgx.Rows) error { return r.Scan(&id, &position) })})
+	if err != nil {
+		return err
+	}
+	if g == nil || g.id != id || position < previous {
+		s.generation.CompareAndSwap(g, nil)
+		query := func(_ context.Context, sql string) (rows [][]string, err error) {
+			err = run(step{sql: sql, scan: scanText(&rows)})
+			return rows, err
+		}
+		if err := s.expected.RepairCounters(ctx, query, s.log, func(sql string) error { return run(step{sql: sql}) }); err != nil {
+			return err
+		}
+		s.emptyMessages.reset()
+		s.emptyKeys.reset()
+		g = &generation{id: id}
+		s.generation.CompareAndSwap(nil, g)
+	}
+	g.position.Store(position)
+	conn.Conn().PgConn().CustomData()[generationKey] = g
+	return nil
+}
+
+// restoreGuard is a WITH query that makes a statement fail while pg_restore is running (I7).
+// pg_restore creates a table's indexes after it has loaded the rows. Until then, these names do not
+// resolve. Nothing refers to the query, so PostgreSQL checks it when parsing but never executes it.
+const restoreGuard = `restored AS (SELECT 'queuebox.queue_pkey'::regclass, 'queuebox.message_pkey'::regclass,
+ 'queuebox.completed_pkey'::regclass, 'queuebox.dead_pkey'::regclass,
+ 'queuebox.ordering_key_name_key'::regclass, 'queuebox.idempotency_key_pkey'::regclass)`
+
+var modifiesRows = regexp.MustCompile(`(INSERT INTO|UPDATE|DELETE FROM) \w+\.`)
+
+// guardWrite adds the WITH query guard to a statement if the statement modifies rows. A DO block
+// cannot have a WITH clause.
+func guardWrite(sql, guard string) string {
+	if !modifiesRows.MatchString(sql) || strings.HasPrefix(sql, "DO ") {
+		return sql
+	}
+	for _, with := range []string{"WITH RECURSIVE", "WITH"} {
+		if rest, ok := strings.CutPrefix(sql, with); ok {
+			return with + " " + guard + "," + rest
+		}
+	}
+	return "WITH " + guard + "\n" + sql
+}
