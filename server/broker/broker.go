@@ -116,7 +116,7 @@ func New(cfg Config) (*Broker, error) {
 	counts := newStatsCache(e, store)
 	b.maintenance = maintenance.New(maintenance.Config{
 		Store: store, Waker: e.dispatch, Keyed: e.keyed, Leases: e.leases,
-		LargeQueue: counts.prefetch, Prune: b.prune,
+		LargeQueue: counts.prefetch, Prune: b.prune, QueueName: e.queueName,
 		Finished: func(ref storage.Ref, o storage.Outcome) {
 			e.forgetLeases(ref)
 			e.metrics.clientTxFinished.WithLabelValues(outcomeLabel(o)).Inc()
@@ -251,4 +251,14 @@ func (e *env) statement(ctx context.Context) (context.Context, context.CancelFun
 // database time that it returned.
 func (e *env) announce(queueID int64, began, now time.Time) {
 	e.dispatch.Announce(queueID, maintenance.EarliestStart(now, e.now().Sub(began)))
+}
+
+// queueName returns a queue's name and metric label. If the queue cannot be read, the name shows
+// its id instead.
+func (e *env) queueName(ctx context.Context, id int64) (name, label string) {
+	q, err := e.cfg.Store.GetQueueByID(ctx, id)
+	if err != nil {
+		return fmt.Sprintf("(id %d)", id), otherQueues
+	}
+	return q.Name, e.metrics.queue(q.Name).label
 }

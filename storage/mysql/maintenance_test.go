@@ -289,3 +289,20 @@ func TestL1L2OldSnapshotDoesNotSlowClaims(t *testing.T) {
 	require.LessOrEqual(t, len(slots), 10)
 	require.LessOrEqual(t, after, before+100)
 }
+
+// The rows of one batched claim share a timestamp. One Maintain call must delete all of them, even
+// if they span many batches (D16).
+func TestD16MaintainDeletesCallsWithEqualTimes(t *testing.T) {
+	d := newDatabase(t, false)
+	d.exec(t, `INSERT INTO claim_call (queue_id, claim_id, claim_time, worker_id, held)
+		SELECT 1, UNHEX(LPAD(HEX(n.i), 32, '0')), '2020-01-01', 'w', '' FROM `+series(450))
+	require.NoError(t, d.store.Maintain(t.Context()))
+	require.Equal(t, []string{"0"}, d.lines(t, "SELECT COUNT(*) FROM claim_call"))
+}
+
+// Row-based replication and sql_require_primary_key need a primary key on every table (D17).
+func TestD17EveryTableHasPrimaryKey(t *testing.T) {
+	d := newDatabase(t, false)
+	require.Empty(t, d.lines(t, `SELECT table_name FROM information_schema.tables WHERE table_schema = DATABASE() AND table_name NOT IN (
+		SELECT table_name FROM information_schema.statistics WHERE table_schema = DATABASE() AND index_name = 'PRIMARY')`))
+}

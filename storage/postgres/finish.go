@@ -28,23 +28,22 @@ func (s *Store) Finish(ctx context.Context, p storage.FinishParams) (storage.Fin
 		return out, err
 	}
 	out.More = len(marks) >= max(p.Limit, 1)
-	for len(marks) > 0 {
-		n := min(len(marks), clientTxRows)
-		done, err := s.finishOnce(ctx, marks[:n], false, &out)
-		if hasCode(err, codeLockNotAvailable) {
-			// An ordering key is locked. Retry, skipping the messages of locked keys.
-			done, err = s.finishOnce(ctx, marks[:n], true, &out)
+	err = core.IsolateQueues("finish", marks, func(m mark) int64 { return m.ref.QueueID }, func(marks []mark) error {
+		for chunk := range slices.Chunk(marks, clientTxRows) {
+			done, err := s.finishOnce(ctx, chunk, false, &out)
+			if hasCode(err, codeLockNotAvailable) {
+				// An ordering key is locked. Retry, skipping the messages of locked keys.
+				done, err = s.finishOnce(ctx, chunk, true, &out)
+			}
+			// If some marks failed or were locked, calling Finish again at once would not help.
+			out.More = out.More && err == nil && done == len(chunk)
+			if err != nil {
+				return err
+			}
 		}
-		if err != nil {
-			return out, err
-		}
-		if done < n {
-			// The remaining rows are locked, so calling Finish again at once would not help.
-			out.More = false
-		}
-		marks = marks[n:]
-	}
-	return out, nil
+		return nil
+	})
+	return out, err
 }
 
 // scanMarks returns up to limit committed settlement marks.

@@ -125,6 +125,9 @@ func (p *ingester) ingestOrRefuse(ctx context.Context, batch []incoming) error {
 		return errors.Join(p.ingestOrRefuse(ctx, batch[:half]), p.ingestOrRefuse(ctx, batch[half:]))
 	}
 	if !invalidRow(err) {
+		if errors.Is(err, storage.ErrRefused) {
+			return p.isolateQueue(ctx, batch, err)
+		}
 		p.deferKeys(batch)
 		return err
 	}
@@ -146,6 +149,24 @@ func (p *ingester) ingestOrRefuse(ctx context.Context, batch []incoming) error {
 		"xid", batch[0].xid, "seq", batch[0].seq, "queue_id", batch[0].queueID, "error", err)
 	p.out.Refused++
 	return nil
+}
+
+// isolateQueue handles a batch that the database refused with err. It retries the first row's queue
+// separately from the others, so that one queue cannot fail the rest (D19).
+func (p *ingester) isolateQueue(ctx context.Context, batch []incoming, err error) error {
+	var first, rest []incoming
+	for _, r := range batch {
+		if r.queueID == batch[0].queueID {
+			first = append(first, r)
+		} else {
+			rest = append(rest, r)
+		}
+	}
+	if len(rest) > 0 {
+		return errors.Join(p.ingestOrRefuse(ctx, first), p.ingestOrRefuse(ctx, rest))
+	}
+	p.deferKeys(batch)
+	return &storage.StepError{Step: "ingest", QueueID: batch[0].queueID, Err: err}
 }
 
 // deferKeys records the ordering keys of rows that were not ingested, so that later rows with the

@@ -32,13 +32,9 @@ func (s *Store) sweepAt(ctx context.Context, p storage.SweepParams, now time.Tim
 		return s.sweepLive(ctx, p.After, int64(limit), now)
 	}
 	refs := slices.Clone(p.Refs[:min(limit, len(p.Refs))])
-	slices.SortFunc(refs, core.CompareRefs)
 	var sum storage.SweepResult
-	ordered, err := s.sweepRefs(ctx, refs, false, &sum)
-	if err != nil {
-		return sum, err
-	}
-	return sum, s.sweepKeyed(ctx, ordered, &sum)
+	err := s.sweepListed(ctx, refs, &sum)
+	return sum, err
 }
 
 // sweepLive sweeps up to limit live messages that follow the given reference. When it starts from
@@ -49,7 +45,7 @@ func (s *Store) sweepLive(ctx context.Context, after storage.Ref, limit int64, n
 		if !ok {
 			break
 		}
-		page, err := s.sweepOnce(ctx, sweepPage{parts: []indexRange{chunk}, limit: limit})
+		page, err := s.sweepScan(ctx, sweepPage{parts: []indexRange{chunk}, limit: limit})
 		if err != nil {
 			return sum, err
 		}
@@ -60,7 +56,7 @@ func (s *Store) sweepLive(ctx context.Context, after storage.Ref, limit int64, n
 		spent += max(page.took, recheckBudget/recheckChunks)
 	}
 	parts := s.emptyMessages.toScan(after)
-	page, err := s.sweepOnce(ctx, sweepPage{parts: parts, limit: limit, slowPage: s.emptyMessages.slowPage})
+	page, err := s.sweepScan(ctx, sweepPage{parts: parts, limit: limit, slowPage: s.emptyMessages.slowPage})
 	if err != nil {
 		if errors.Is(ctx.Err(), context.DeadlineExceeded) {
 			s.emptyMessages.recordTimeout()
@@ -76,7 +72,7 @@ func (s *Store) sweepLive(ctx context.Context, after storage.Ref, limit int64, n
 }
 
 // sweepAdd adds the counts from one sweep statement to sum. It then finishes the undeliverable
-// messages that the statement left because they have ordering keys.
+// messages that the statement only reported.
 func (s *Store) sweepAdd(ctx context.Context, page sweptPage, sum *storage.SweepResult) error {
 	sum.Dead += page.Dead
 	sum.Expired += page.Expired
@@ -85,18 +81,39 @@ func (s *Store) sweepAdd(ctx context.Context, page sweptPage, sum *storage.Sweep
 	if !page.Now.IsZero() {
 		sum.Now = page.Now
 	}
-	return s.sweepKeyed(ctx, page.keyed, sum)
+	return s.sweepListed(ctx, page.left, sum)
 }
 
-// sweepKeyed finishes undeliverable messages that have ordering keys, in batches of sweepRows.
-func (s *Store) sweepKeyed(ctx context.Context, refs []storage.Ref, sum *storage.SweepResult) error {
+// sweepScan sweeps index ranges. If the database refuses to move a message, it repeats the scan
+// without moving any, so that sweepListed can handle each queue separately (D19).
+func (s *Store) sweepScan(ctx context.Context, p sweepPage) (sweptPage, error) {
+	page, err := s.sweepOnce(ctx, p)
+	if p.reportOnly = errors.Is(err, storage.ErrRefused); p.reportOnly {
+		return s.sweepOnce(ctx, p)
+	}
+	return page, err
+}
+
+// sweepListed finishes the undeliverable messages among refs. Those with ordering keys are moved in
+// separate transactions, in batches of sweepRows.
+func (s *Store) sweepListed(ctx context.Context, refs []storage.Ref, sum *storage.SweepResult) error {
+	if len(refs) == 0 {
+		return nil
+	}
 	slices.SortFunc(refs, core.CompareRefs)
-	for batch := range slices.Chunk(refs, sweepRows) {
-		if _, err := s.sweepRefs(ctx, batch, true, sum); err != nil {
+	return core.IsolateQueues("sweep", refs, func(r storage.Ref) int64 { return r.QueueID }, func(refs []storage.Ref) error {
+		keyed, err := s.sweepRefs(ctx, refs, false, sum)
+		if err != nil {
 			return err
 		}
-	}
-	return nil
+		slices.SortFunc(keyed, core.CompareRefs)
+		for batch := range slices.Chunk(keyed, sweepRows) {
+			if _, err := s.sweepRefs(ctx, batch, true, sum); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
 }
 
 // sweepRefs sweeps the given sorted messages and adds the counts to sum. It returns the messages
@@ -111,7 +128,7 @@ func (s *Store) sweepRefs(ctx context.Context, refs []storage.Ref, ordered bool,
 		if !page.Now.IsZero() {
 			sum.Now = page.Now
 		}
-		keyed = append(keyed, page.keyed...)
+		keyed = append(keyed, page.left...)
 		if err != nil || !page.truncated {
 			return keyed, err
 		}
@@ -123,11 +140,12 @@ func (s *Store) sweepRefs(ctx context.Context, refs []storage.Ref, ordered bool,
 // sweepPage specifies the messages that one sweep statement checks, either as a list of references
 // or as index ranges.
 type sweepPage struct {
-	refs     []storage.Ref
-	parts    []indexRange
-	limit    int64
-	ordered  bool          // refs have ordering keys
-	slowPage time.Duration // return the scanned rows if the scan takes this long
+	refs       []storage.Ref
+	parts      []indexRange
+	limit      int64
+	ordered    bool          // refs have ordering keys
+	reportOnly bool          // find undeliverable messages without moving them
+	slowPage   time.Duration // return the scanned rows if the scan takes this long
 }
 
 // sweptPage is the result of one sweep statement.
@@ -135,7 +153,7 @@ type sweptPage struct {
 	storage.SweepResult
 
 	truncated bool          // stopped early at the row or byte limit
-	keyed     []storage.Ref // messages to finish once their ordering keys are locked
+	left      []storage.Ref // undeliverable messages that the statement did not move
 
 	took   time.Duration
 	newest int64         // highest position scanned
@@ -145,11 +163,15 @@ type sweptPage struct {
 func (s *Store) sweepOnce(ctx context.Context, p sweepPage) (out sweptPage, err error) {
 	ids, positions := splitRefs(p.refs)
 	fromIDs, fromPositions, toIDs, toPositions := splitRanges(p.parts)
+	maxRows := int64(sweepRows)
+	if p.reportOnly {
+		maxRows = 0
+	}
 	var ready []int64
 	steps := []step{{
 		sql: s.sql.sweep,
 		args: []any{
-			ids, positions, fromIDs, fromPositions, p.limit, int64(sweepRows), int64(sweepBytes), p.ordered,
+			ids, positions, fromIDs, fromPositions, p.limit, maxRows, int64(sweepBytes), p.ordered,
 			toIDs, toPositions, p.slowPage.Microseconds(),
 		},
 		scan: scanOne(func(r pgx.Rows) error {
@@ -188,7 +210,7 @@ func (s *Store) sweepOnce(ctx context.Context, p sweepPage) (out sweptPage, err 
 				out.Overdue = append(out.Overdue, storage.QueueReady{QueueID: id, ReadyTime: overdueTimes[i].UTC()})
 			}
 			for i, id := range keyedIDs {
-				out.keyed = append(out.keyed, storage.Ref{QueueID: id, Position: keyedPositions[i]})
+				out.left = append(out.left, storage.Ref{QueueID: id, Position: keyedPositions[i]})
 			}
 			if queueID != nil {
 				out.Next = storage.Ref{QueueID: *queueID, Position: *position}

@@ -138,7 +138,7 @@ func (s *Store) repairKeys(ctx context.Context, page keysPage, out *storage.Swee
 			s.promoteStep(&ready),
 		)
 		if err != nil {
-			return err
+			return &storage.StepError{Step: "keys", Err: err}
 		}
 		out.Removed += int(removed)
 		out.Ready = core.Union(out.Ready, ready...)

@@ -57,14 +57,14 @@ func (r *Runner) paged(interval time.Duration, jitterDivisor float64, page pageF
 	return func(ctx context.Context, _ bool) (time.Duration, error) {
 		began := r.cfg.Now()
 		more, err := page(ctx)
-		if err != nil {
+		if failedEntirely(err) {
 			return 0, err
 		}
 		pause := min(pauseFactor*r.cfg.Now().Sub(began), maxPause)
 		if !more {
 			pause = max(pause, r.jitter(interval, jitterDivisor))
 		}
-		return pause, nil
+		return pause, err
 	}
 }
 
@@ -78,7 +78,7 @@ func (r *Runner) polled(poll func(context.Context) (found, more bool, err error)
 		}
 		found, more, err := poll(ctx)
 		switch {
-		case err != nil && !found:
+		case failedEntirely(err) && !found:
 			return 0, err
 		case err != nil:
 			pause = maxClientTxPoll // no backoff: one failing row must not delay the others
@@ -121,7 +121,7 @@ func (r *Runner) sweepMessages() pageFunc {
 		if next.QueueID != 0 && next.QueueID == cursor.QueueID {
 			r.cfg.LargeQueue(ctx, next.QueueID) // two consecutive batches ended in this queue
 		}
-		if err == nil {
+		if !failedEntirely(err) {
 			cursor = next
 		}
 		return cursor != storage.Ref{}, err
@@ -135,7 +135,7 @@ func (r *Runner) sweep(ctx context.Context, p storage.SweepParams) (next storage
 	for _, o := range res.Overdue {
 		r.cfg.Waker.Overdue(o.QueueID, o.ReadyTime)
 	}
-	if err == nil {
+	if !failedEntirely(err) {
 		r.countSwept(res)
 		r.checkClock(ctx, res.Now, began)
 	}
@@ -151,13 +151,13 @@ func (r *Runner) sweepKeys() pageFunc {
 		res, err := r.cfg.Store.SweepKeys(ctx, storage.SweepKeysParams{After: cursor, Limit: pageSize, IdleFor: keyIdleTime})
 		r.announce(res.Ready, began, res.Now)
 		r.cfg.Keyed.Add(res.Queues...)
-		if err != nil {
+		if failedEntirely(err) {
 			return false, err
 		}
 		if cursor = res.Next; cursor == 0 {
 			r.cfg.Keyed.endPass()
 		}
-		return cursor != 0, nil
+		return cursor != 0, err
 	}
 }
 

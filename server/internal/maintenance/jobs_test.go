@@ -141,3 +141,30 @@ func TestO9_C18_JobsResumeSoonAfterHang(t *testing.T) {
 		}
 	})
 }
+
+// expiringStore gains 30,000 expired rows per second and can delete 40,000 per second.
+type expiringStore struct {
+	idleStore
+
+	began   time.Time
+	deleted int
+}
+
+func (s *expiringStore) backlog() int { return int(time.Since(s.began).Seconds()*30_000) - s.deleted }
+
+func (s *expiringStore) Retain(_ context.Context, p storage.RetainParams) (storage.RetainResult, error) {
+	n := min(p.Limit, s.backlog())
+	time.Sleep(time.Duration(n) * time.Second / 40_000)
+	s.deleted += n
+	return storage.RetainResult{Deleted: n, More: n == p.Limit}, nil
+}
+
+func TestD16RetentionKeepsUp(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := &expiringStore{began: time.Now()}
+		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
+		defer cancel()
+		newRunner(s, &recordingWaker{}, 0).Run(ctx)
+		require.Less(t, s.backlog(), 60*30_000, "retention is more than a minute behind")
+	})
+}

@@ -51,6 +51,8 @@ type Config struct {
 	// Finished is called for each message after a client transaction's settlement of it has been
 	// applied.
 	Finished func(storage.Ref, storage.Outcome)
+	// QueueName returns a queue's name and the label that represents it in metrics.
+	QueueName func(ctx context.Context, queueID int64) (name, label string)
 	// LargeQueue is called during a sweep for queues that have many unfinished messages.
 	LargeQueue func(ctx context.Context, queueID int64)
 	// Prune frees the memory that the replica holds for queues that no longer exist.
@@ -70,6 +72,9 @@ type Runner struct {
 	wakeDeleted            chan struct{}
 	// failing records by job name whether the last call failed, so that an outage is logged once.
 	failing sync.Map
+	// stepLogged records by step and queue label when a failure was last logged.
+	stepLogged   sync.Map
+	stepFailures *prometheus.CounterVec
 
 	clock      clockMonitor
 	clockSteps *prometheus.CounterVec
@@ -85,15 +90,17 @@ func New(cfg Config) *Runner {
 	}
 	r := &Runner{
 		cfg: cfg, wakeIngest: make(chan struct{}, 1), wakeFinish: make(chan struct{}, 1), wakeDeleted: make(chan struct{}, 1),
-		failures: counter("queuebox_maintenance_failures_total", "Failed maintenance calls, by job.", "job_name"),
-		swept:    counter("queuebox_swept_total", "Messages ended by the sweeper, by outcome.", "outcome"),
-		ingested: counter("queuebox_client_tx_ingested_total", "Messages ingested from client transactions, by result.", "result"),
-		deleted:  counter("queuebox_retention_deleted_total", "Rows deleted after their retention period.").WithLabelValues(),
+		failures:     counter("queuebox_maintenance_failures_total", "Failed maintenance calls, by job.", "job_name"),
+		swept:        counter("queuebox_swept_total", "Messages ended by the sweeper, by outcome.", "outcome"),
+		ingested:     counter("queuebox_client_tx_ingested_total", "Messages ingested from client transactions, by result.", "result"),
+		deleted:      counter("queuebox_retention_deleted_total", "Rows deleted after their retention period.").WithLabelValues(),
+		stepFailures: counter("queuebox_maintenance_step_failures_total", "Failed maintenance steps, by step and queue.", "step", "queue"),
 	}
 	r.clockSteps = counter("queuebox_clock_steps_total", "Jumps of the database clock by a second or more, by direction.", "direction")
 	// Initialize every metric series to zero, so that it is exported before its first increment.
 	r.clockSteps.WithLabelValues("forward")
 	r.clockSteps.WithLabelValues("backward")
+	r.stepFailures.WithLabelValues("claim_call", "")
 	r.countSwept(storage.SweepResult{})
 	r.countIngested(storage.IngestResult{})
 	for _, j := range r.jobs() {
@@ -104,7 +111,7 @@ func New(cfg Config) *Runner {
 
 // Collectors returns the Runner's metrics.
 func (r *Runner) Collectors() []prometheus.Collector {
-	return []prometheus.Collector{r.clockSteps, r.failures, r.swept, r.ingested, r.deleted}
+	return []prometheus.Collector{r.clockSteps, r.failures, r.stepFailures, r.swept, r.ingested, r.deleted}
 }
 
 // WakeClientTx reports that a client transaction has committed. It does not block.
@@ -163,19 +170,6 @@ func (r *Runner) loop(ctx context.Context, j job) {
 			pause, backoff = r.jitter(backoff, 5), min(2*backoff, maxBackoff)
 		}
 		woken = sleep(ctx, pause, j.wake)
-	}
-}
-
-// report records the result of a job's storage call. It counts every failure, but logs only the
-// first of consecutive failures.
-func (r *Runner) report(ctx context.Context, name string, err error) {
-	previous, _ := r.failing.Swap(name, err != nil)
-	if err == nil || ctx.Err() != nil {
-		return
-	}
-	r.failures.WithLabelValues(name).Inc()
-	if logged, _ := previous.(bool); !logged {
-		r.cfg.Logger.WarnContext(ctx, "maintenance failed; retrying", "job", name, "error", err)
 	}
 }
 

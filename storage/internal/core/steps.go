@@ -42,8 +42,9 @@ func RunSteps(ctx context.Context, steps ...Step) error {
 // IsolateQueues calls run for a batch of rows. If the database refuses the batch, it calls run
 // again for the rows of each queue, so that one queue cannot fail the others (D19).
 func IsolateQueues[T any](step string, rows []T, queueID func(T) int64, run func([]T) error) error {
-	if err := run(rows); !errors.Is(err, storage.ErrRefused) {
-		return err
+	err := run(rows)
+	if err == nil || errors.Is(err, storage.ErrUnavailable) || errors.Is(err, storage.ErrOutcomeUnknown) || errors.Is(err, storage.ErrSchema) {
+		return err // no single queue is at fault
 	}
 	var errs []error
 	for _, id := range Union(nil, Map(rows, queueID)...) {

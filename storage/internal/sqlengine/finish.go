@@ -67,19 +67,18 @@ func (s *Store) Finish(ctx context.Context, p storage.FinishParams) (storage.Fin
 		s.markedCursor.observe(marks[0].seq, marks[len(marks)-1].seq)
 	}
 	out.More = len(marks) >= limit
-	for chunk := range slices.Chunk(marks, clientTxRows) {
-		done, err := s.finishBatch(ctx, chunk, &out)
-		if err != nil {
-			out.More = false
-			return out, err
+	err = core.IsolateQueues("finish", marks, func(m mark) int64 { return m.queueID }, func(marks []mark) error {
+		for chunk := range slices.Chunk(marks, clientTxRows) {
+			done, err := s.finishBatch(ctx, chunk, &out)
+			// If some marks failed or were locked, calling Finish again at once would not help.
+			out.More = out.More && err == nil && done == len(chunk)
+			if err != nil {
+				return err
+			}
 		}
-		if done < len(chunk) {
-			// The remaining marks are locked by other transactions, so an immediate retry would not
-			// help.
-			out.More = false
-		}
-	}
-	return out, nil
+		return nil
+	})
+	return out, err
 }
 
 // finishBatch applies and deletes the settlement marks that it can lock, and returns their number.

@@ -108,7 +108,7 @@ func (s *Store) ingestOrSplit(ctx context.Context, first int64, batch []incoming
 			return commit, err
 		})
 	}
-	return err
+	return &storage.StepError{Step: "ingest", QueueID: batch[0].queueID, Err: err}
 }
 
 // reject flags an incoming row so that later scans skip it, and returns the number of rows flagged.

@@ -73,22 +73,27 @@ func (s *Store) Sweep(ctx context.Context, p storage.SweepParams) (storage.Sweep
 		return storage.SweepResult{}, err
 	}
 	pace := s.sweepPacer(ctx)
+	var correctErr error
 	for ids := range slices.Chunk(ahead, s.limits.SweepRows) {
 		pace()
 		if err := s.correctTimes(ctx, ids); err != nil {
-			return res, err
+			correctErr = &storage.StepError{Step: "sweep", Err: err}
+			break
 		}
 	}
-	for _, withKeys := range []bool{false, true} {
-		group := slices.DeleteFunc(slices.Clone(found), func(f sweepCandidate) bool { return core.Keyed(f.ref) != withKeys })
-		for batch := range core.Batches(group, s.limits.SweepRows, func(f *sweepCandidate) int64 { return f.bytes }) {
-			pace()
-			if err := s.sweep(ctx, core.Map(batch, func(f sweepCandidate) storage.Ref { return f.ref }), withKeys, &res); err != nil {
-				return res, err
+	err = core.IsolateQueues("sweep", found, func(f sweepCandidate) int64 { return f.ref.QueueID }, func(found []sweepCandidate) error {
+		for _, withKeys := range []bool{false, true} {
+			group := slices.DeleteFunc(slices.Clone(found), func(f sweepCandidate) bool { return core.Keyed(f.ref) != withKeys })
+			for batch := range core.Batches(group, s.limits.SweepRows, func(f *sweepCandidate) int64 { return f.bytes }) {
+				pace()
+				if err := s.sweep(ctx, core.Map(batch, func(f sweepCandidate) storage.Ref { return f.ref }), withKeys, &res); err != nil {
+					return err
+				}
 			}
 		}
-	}
-	return res, nil
+		return nil
+	})
+	return res, errors.Join(correctErr, err)
 }
 
 // correctTimes corrects ready times and lease ends that were stored before the clock was set back

@@ -71,7 +71,7 @@ func (s *Store) SweepKeys(ctx context.Context, p storage.SweepKeysParams) (stora
 			return commit, err
 		})
 		if err != nil {
-			return out, err
+			return out, &storage.StepError{Step: "keys", Err: err}
 		}
 		out.Removed += removed
 		out.Ready = core.Union(out.Ready, ready...)

@@ -12,7 +12,8 @@
 -- $11: if the scan takes at least this many microseconds, the scanned message ids are returned.
 --
 -- If $8 is false, messages with ordering keys are only reported. The caller moves them in a second
--- run, with $8 true, between try_lock_keys.sql and promote.sql.
+-- run, with $8 true, between try_lock_keys.sql and promote.sql. If $6 is 0, all messages are only
+-- reported.
 --
 -- Indexes: message_pkey, ordering_key_pkey.
 WITH page AS MATERIALIZED (
@@ -70,7 +71,7 @@ ending AS MATERIALIZED (
     SELECT d.queue_id, d.position,
         row_number() OVER w AS rank, sum(d.payload_bytes) OVER w AS bytes
     FROM due d
-    WHERE d.keyed = $8::boolean
+    WHERE d.keyed = $8::boolean AND $6::bigint > 0
     WINDOW w AS (ORDER BY d.queue_id, d.position ROWS UNBOUNDED PRECEDING)
 ),
 keys AS MATERIALIZED (
@@ -143,7 +144,7 @@ FROM (
 ) counted
 CROSS JOIN (
     SELECT array_agg(d.queue_id) AS queue_ids, array_agg(d.position) AS positions
-    FROM due d WHERE d.keyed AND NOT $8
+    FROM due d WHERE (d.keyed OR $6::bigint = 0) AND NOT $8
 ) deferred
 LEFT JOIN LATERAL (
     SELECT * FROM (

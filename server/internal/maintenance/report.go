@@ -1,0 +1,69 @@
+package maintenance
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/queuebox/queuebox/storage"
+)
+
+// stepLogInterval is the minimum time between two log messages about the same step and queue.
+const stepLogInterval = 10 * time.Minute
+
+// report records the result of a job's storage call. It counts every failure, but does not log
+// every repetition.
+func (r *Runner) report(ctx context.Context, name string, err error) {
+	previous, _ := r.failing.Swap(name, failedEntirely(err))
+	if err == nil || ctx.Err() != nil {
+		return
+	}
+	r.failures.WithLabelValues(name).Inc()
+	if logged, _ := previous.(bool); !logged && failedEntirely(err) {
+		r.cfg.Logger.WarnContext(ctx, "maintenance failed; retrying", "job", name, "error", err)
+	}
+	ctx, cancel := context.WithTimeout(ctx, r.cfg.StatementTimeout)
+	defer cancel()
+	seen := map[storage.StepError]bool{}
+	for _, e := range stepErrors(err) {
+		if key := (storage.StepError{Step: e.Step, QueueID: e.QueueID}); !seen[key] {
+			seen[key] = true
+			r.reportStep(ctx, name, e)
+		}
+	}
+}
+
+// reportStep names a failed step and its queue in the metric and the log (D19).
+func (r *Runner) reportStep(ctx context.Context, job string, e *storage.StepError) {
+	var queue, label string
+	if e.QueueID != 0 {
+		queue, label = r.cfg.QueueName(ctx, e.QueueID)
+	}
+	r.stepFailures.WithLabelValues(e.Step, label).Inc()
+	key, now := [2]string{e.Step, label}, r.cfg.Now()
+	previous, _ := r.stepLogged.Load(key)
+	if logged, _ := previous.(time.Time); now.Sub(logged) >= stepLogInterval {
+		r.stepLogged.Store(key, now)
+		r.cfg.Logger.WarnContext(ctx, "maintenance failed; retrying", "job", job, "step", e.Step, "queue", queue, "error", e.Err)
+	}
+}
+
+// failedEntirely reports whether a storage call failed as a whole. If only some of its steps failed,
+// its result is valid and the job continues at its normal pace.
+func failedEntirely(err error) bool { return err != nil && len(stepErrors(err)) == 0 }
+
+// stepErrors returns every StepError that err wraps.
+func stepErrors(err error) (all []*storage.StepError) {
+	switch e := err.(type) { //nolint:errorlint // errors.As would find only the first one.
+	case nil:
+	case *storage.StepError:
+		all = append(all, e)
+	case interface{ Unwrap() []error }:
+		for _, inner := range e.Unwrap() {
+			all = append(all, stepErrors(inner)...)
+		}
+	default:
+		all = stepErrors(errors.Unwrap(err))
+	}
+	return all
+}
