@@ -198,6 +198,7 @@ func (c *serveCmd) serverConfig(store storage.Store, logger *slog.Logger) server
 	cfg.MaxWait = c.MaxWait
 	cfg.DrainTimeout = c.DrainTimeout
 	cfg.PollInterval = c.PollInterval
+	cfg.IdlePollInterval = c.IdlePollInterval
 	cfg.MaxWaiters = c.MaxWaiters
 	cfg.MaxConnectionAge = c.MaxConnectionAge
 	cfg.QueueLabels = c.QueueLabels

@@ -65,6 +65,7 @@ type ServerOptions struct {
 	DrainTimeout     time.Duration `default:"20s" placeholder:"DURATION" group:"Server" help:"How long shutdown waits for in-flight requests. A second signal exits immediately."`
 	MaxWait          time.Duration `default:"20s" placeholder:"DURATION" group:"Server" help:"Maximum long-poll wait for Claim (at most 20s). Larger requested waits are capped."`
 	PollInterval     time.Duration `default:"1s" placeholder:"DURATION" group:"Server" help:"Fallback polling interval for queues with waiting claims (10ms to 1s)."`
+	IdlePollInterval time.Duration `default:"0s" placeholder:"DURATION" group:"Server" help:"Query the database only this often while there are no producers or workers (0 to disable)."`
 	MaxWaiters       int           `default:"10000" placeholder:"N" group:"Server" help:"Maximum number of concurrently waiting Claim requests."`
 	MaxStreamBytes   Bytes         `default:"256MiB" placeholder:"SIZE" group:"Server" help:"Memory limit for pending requests and unsent deliveries on all Work and Heartbeat streams. Reading pauses at half the limit; at the limit, a large frame ends its stream. One connection may use at most half. Partly received frames are not counted."`
 	Batching         bool          `default:"true" negatable:"" group:"Server" help:"Combine concurrent enqueue, claim, renew and settle requests into shared database statements. Disabling it greatly reduces throughput and is meant for benchmarks. Client-side batching is unaffected."`

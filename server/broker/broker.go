@@ -95,6 +95,11 @@ func New(cfg Config) (*Broker, error) {
 	}
 	now := time.Now //nolint:forbidigo // measures intervals only; never compared with a stored time
 	store = intercept.Wrap(store, (&schemaGate{store: store, now: now}).hook)
+	var idle *maintenance.IdleStore
+	if cfg.IdlePollInterval > 0 {
+		idle = maintenance.NewIdleStore(store, cfg.IdlePollInterval, now)
+		store = idle
+	}
 	cfg.Store = store
 	e := &env{
 		cfg: cfg, log: cfg.Logger, now: now, metrics: newMetrics(cfg.QueueLabels), clock: newDBClock(store, now),
@@ -115,7 +120,7 @@ func New(cfg Config) (*Broker, error) {
 	})
 	counts := newStatsCache(e, store)
 	b.maintenance = maintenance.New(maintenance.Config{
-		Store: store, Waker: e.dispatch, Keyed: e.keyed, Leases: e.leases,
+		Store: store, Idle: idle, Waker: e.dispatch, Keyed: e.keyed, Leases: e.leases,
 		LargeQueue: counts.prefetch, Prune: b.prune, QueueName: e.queueName,
 		Finished: func(ref storage.Ref, o storage.Outcome) {
 			e.forgetLeases(ref)

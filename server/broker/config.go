@@ -37,6 +37,10 @@ type Config struct {
 	MaxWait time.Duration
 	// PollInterval is the fallback polling interval for queues with waiting claims, at most 1s.
 	PollInterval time.Duration
+	// IdlePollInterval, if positive, is how often the broker queries the database after 30 seconds
+	// without producers or workers. Client transactions, maintenance and readiness checks are then
+	// delayed by up to this interval.
+	IdlePollInterval time.Duration
 	// MaxWaiters limits the number of claim requests in progress.
 	MaxWaiters int
 	// MaxStreamBytes limits the memory used by pending requests and deliveries of all streams.
@@ -81,6 +85,8 @@ func (c *Config) validate() error {
 		return errors.New("the fields Store, Logger and Registry are required; start from DefaultConfig and set Store")
 	case c.MaxPayloadBytes < 1 || c.MaxPayloadBytes > MaxPayloadLimit:
 		return fmt.Errorf("MaxPayloadBytes is %d; it must be between 1 and %d", c.MaxPayloadBytes, MaxPayloadLimit)
+	case c.IdlePollInterval != 0 && c.IdlePollInterval < time.Second:
+		return fmt.Errorf("IdlePollInterval is %v; it must be 0 or at least 1s", c.IdlePollInterval)
 	case c.PollInterval <= 0 || c.PollInterval > time.Second:
 		return fmt.Errorf("PollInterval is %v; it must be positive and at most 1s", c.PollInterval)
 	case c.MaxWait <= 0 || c.MaxWaiters < 1 || c.MaxStreamBytes < 1:

@@ -87,13 +87,17 @@ func (s *Store) startVacuum() {
 			v := newVacuumer()
 			tick := time.NewTicker(vacuumInterval)
 			defer tick.Stop()
-			for {
+			for acquired := int64(0); ; {
 				select {
 				case <-ctx.Done():
 					return
 				case <-tick.C:
 				}
+				if s.pool.Stat().AcquireCount() == acquired {
+					continue // the store has run no statement since the last check (D18)
+				}
 				_, err := s.vacuum(ctx, v, vacuumRows)
+				acquired = s.pool.Stat().AcquireCount()
 				if ctx.Err() != nil {
 					return
 				}

@@ -36,27 +36,30 @@ const (
 
 func (r *Runner) jobs() []job {
 	timeout := r.cfg.StatementTimeout
+	deleted := r.paged("deleted_queues", time.Minute, 6, r.clearDeleted)
+	deleted.wake = r.wakeDeleted
 	return []job{
-		{name: "sweep", timeout: timeout, step: r.paged(sweepInterval, 20, r.sweepMessages())},
-		{name: "keys", timeout: timeout, step: r.paged(sweepInterval, 20, r.sweepKeys())},
-		{name: "retention", timeout: timeout, step: r.retain()},
+		r.paged("sweep", sweepInterval, 20, r.sweepMessages()),
+		r.paged("keys", sweepInterval, 20, r.sweepKeys()),
+		r.retention(),
 		{name: "backend", timeout: backendTimeout, step: r.maintainBackend},
 		{name: "ingest", timeout: timeout, step: r.polled(r.ingest), wake: r.wakeIngest},
 		{name: "finish", timeout: timeout, step: r.polled(r.finish), wake: r.wakeFinish},
-		{name: "deleted_queues", timeout: timeout, step: r.paged(time.Minute, 6, r.clearDeleted), wake: r.wakeDeleted},
+		deleted,
 	}
 }
 
 // pageFunc processes a job's next batch of rows and reports whether more rows remain.
 type pageFunc func(context.Context) (more bool, err error)
 
-// paged returns a job step that processes one batch of rows by calling page. To limit database
+// paged returns a job whose steps each process one batch by calling page. To limit database
 // load, the job then pauses in proportion to the time taken. After the last batch, it pauses for
 // about the given interval before starting over.
-func (r *Runner) paged(interval time.Duration, jitterDivisor float64, page pageFunc) step {
-	return func(ctx context.Context, _ bool) (time.Duration, error) {
+func (r *Runner) paged(name string, interval time.Duration, jitterDivisor float64, page pageFunc) job {
+	var more bool
+	next := func(ctx context.Context, _ bool) (_ time.Duration, err error) {
 		began := r.cfg.Now()
-		more, err := page(ctx)
+		more, err = page(ctx)
 		if failedEntirely(err) {
 			return 0, err
 		}
@@ -66,6 +69,7 @@ func (r *Runner) paged(interval time.Duration, jitterDivisor float64, page pageF
 		}
 		return pause, err
 	}
+	return job{name: name, timeout: r.cfg.StatementTimeout, step: next, more: &more}
 }
 
 // polled returns a step that calls poll. The step repeats immediately while work remains, and
@@ -77,6 +81,9 @@ func (r *Runner) polled(poll func(context.Context) (found, more bool, err error)
 			pause = minClientTxPoll
 		}
 		found, more, err := poll(ctx)
+		if found && r.cfg.Idle != nil {
+			r.cfg.Idle.markActive()
+		}
 		switch {
 		case failedEntirely(err) && !found:
 			return 0, err
@@ -167,16 +174,17 @@ func (r *Runner) announce(queueIDs []int64, began, now time.Time) {
 	}
 }
 
-// retain returns the step that deletes rows whose retention period has ended (D6). It must keep up
+// retention returns the job that deletes rows whose retention period has ended (D6). It must keep up
 // with the workers, so it pauses between batches only for as long as a batch took.
-func (r *Runner) retain() step {
-	caughtUp := r.cfg.Now()
-	return func(ctx context.Context, _ bool) (time.Duration, error) {
+func (r *Runner) retention() job {
+	caughtUp, more := r.cfg.Now(), false
+	next := func(ctx context.Context, _ bool) (time.Duration, error) {
 		began := r.cfg.Now()
 		res, err := r.cfg.Store.Retain(ctx, storage.RetainParams{Limit: pageSize, SearchPause: pauseFactor})
 		r.deleted.Add(float64(res.Deleted))
+		more = res.More
 		switch now := r.cfg.Now(); {
-		case !res.More:
+		case !more:
 			caughtUp = now
 			return r.jitter(retentionInterval, 5), err
 		case err == nil && now.Sub(caughtUp) > retentionCatchUp:
@@ -185,6 +193,7 @@ func (r *Runner) retain() step {
 			return min(now.Sub(began), maxPause), err
 		}
 	}
+	return job{name: "retention", timeout: r.cfg.StatementTimeout, step: next, more: &more}
 }
 
 func (r *Runner) maintainBackend(ctx context.Context, _ bool) (time.Duration, error) {

@@ -40,10 +40,12 @@ type Waker interface {
 	Overdue(queueID int64, ready time.Time)
 }
 
-// Config configures a Runner. All fields are required.
+// Config configures a Runner. All fields except Idle are required.
 type Config struct {
 	Store Store
 	Waker Waker
+	// Idle, if set, lengthens the pauses between jobs while the replica has no clients.
+	Idle *IdleStore
 	// Keyed records the queues in which sweepKeys finds ordering keys.
 	Keyed *KeyedQueues
 	// Leases reports expired leases whose messages cannot be delivered again.
@@ -148,6 +150,9 @@ type job struct {
 	step    step
 	// wake, if set, interrupts the pause between steps.
 	wake <-chan struct{}
+	// more, if set, reports whether the last step left rows to process. An idle replica finishes
+	// them without waiting for its next poll.
+	more *bool
 }
 
 // step makes one storage call for a job and returns how long to pause before the next call. If it
@@ -170,6 +175,9 @@ func (r *Runner) loop(ctx context.Context, j job) {
 			pause, backoff = r.jitter(backoff, 5), min(2*backoff, maxBackoff)
 		}
 		woken = sleep(ctx, pause, j.wake)
+		if r.cfg.Idle != nil && !failedEntirely(err) && (j.more == nil || !*j.more) {
+			r.cfg.Idle.wait(ctx)
+		}
 	}
 }
 

@@ -1,0 +1,117 @@
+package maintenance
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/intercept"
+)
+
+// idleAfter is how long a replica must go without client activity to become idle.
+const idleAfter = 30 * time.Second
+
+// IdleStore wraps a store to reduce the background queries of an idle replica (D18). All polls then
+// run together once per interval, so that the database sees long periods without any query.
+type IdleStore struct {
+	storage.Store
+
+	interval time.Duration
+	now      func() time.Time
+
+	mu        sync.Mutex
+	idleFrom  time.Time     // when the replica became idle, or will become idle
+	resumed   chan struct{} // closed and replaced when an idle period ends
+	readyPoll time.Time     // the result of nextPoll at the last successful readiness check
+}
+
+// NewIdleStore wraps next. Pass the result as both Config.Store and Config.Idle.
+func NewIdleStore(next storage.Store, interval time.Duration, now func() time.Time) *IdleStore {
+	s := &IdleStore{interval: interval, now: now, idleFrom: now().Add(idleAfter), resumed: make(chan struct{})}
+	s.Store = intercept.Wrap(next, func(_ context.Context, method string, call func() error) error {
+		switch method {
+		case "Enqueue", "Claim", "Renew", "Settle", "CheckClaims", "Cancel", "Revoke", "Redrive", "Purge", "DeleteQueue":
+			s.markActive()
+		}
+		return call()
+	})
+	return s
+}
+
+func (s *IdleStore) markActive() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	now := s.now()
+	if !now.Before(s.idleFrom) {
+		close(s.resumed)
+		s.resumed = make(chan struct{})
+	}
+	s.idleFrom = now.Add(idleAfter)
+}
+
+// nextPoll returns the time of an idle replica's next poll, and a channel that is closed when the
+// replica becomes active. The time is zero if the replica is active now.
+func (s *IdleStore) nextPoll() (at time.Time, resumed <-chan struct{}) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if idle := s.now().Sub(s.idleFrom); idle >= 0 {
+		at = s.idleFrom.Add(idle.Truncate(s.interval) + s.interval)
+	}
+	return at, s.resumed
+}
+
+// wait blocks while the replica is idle, until the next poll is due.
+func (s *IdleStore) wait(ctx context.Context) {
+	if at, resumed := s.nextPoll(); !at.IsZero() {
+		sleep(ctx, at.Sub(s.now()), resumed)
+	}
+}
+
+// Ready implements storage.Lifecycle. An idle replica reuses a successful check until its next poll.
+func (s *IdleStore) Ready(ctx context.Context) error {
+	at, _ := s.nextPoll()
+	s.mu.Lock()
+	checked := !at.IsZero() && at.Equal(s.readyPoll)
+	s.mu.Unlock()
+	if checked {
+		return nil
+	}
+	if err := s.Store.Ready(ctx); err != nil {
+		return err
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.readyPoll = at
+	return nil
+}
+
+// Listen implements storage.Notifier. An idle replica closes its notification connection, because
+// that connection is pinged continuously.
+func (s *IdleStore) Listen(ctx context.Context, onNotice func(storage.Notice), onConnected func(bool)) error {
+	for ctx.Err() == nil {
+		if at, resumed := s.nextPoll(); !at.IsZero() {
+			sleep(ctx, s.interval, resumed)
+			continue
+		}
+		if err := s.listenUntilIdle(ctx, onNotice, onConnected); err != nil {
+			return err
+		}
+		onConnected(false)
+	}
+	return nil
+}
+
+func (s *IdleStore) listenUntilIdle(ctx context.Context, onNotice func(storage.Notice), onConnected func(bool)) error {
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	wg.Go(func() {
+		for at, _ := s.nextPoll(); at.IsZero() && ctx.Err() == nil; at, _ = s.nextPoll() {
+			sleep(ctx, time.Second, nil)
+		}
+		cancel()
+	})
+	return s.Store.Listen(ctx, onNotice, onConnected)
+}
