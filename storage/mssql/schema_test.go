@@ -284,3 +284,14 @@ func mysqlSchema(t *testing.T) (columns map[string][]string, indexes map[string]
 	}
 	return columns, indexes
 }
+
+// Transactional replication requires a primary key on every table (D17).
+func TestD17_EveryTableHasPrimaryKey(t *testing.T) {
+	l, keyed := readSchema(t), map[string]bool{}
+	for _, index := range l.indexes {
+		keyed[index.table] = keyed[index.table] || index.primary
+	}
+	for name := range l.columns {
+		require.True(t, keyed[name], "table %s has no primary key", name)
+	}
+}
