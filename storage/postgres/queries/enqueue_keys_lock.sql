@@ -9,6 +9,6 @@ FROM (
     WHERE u.key <> ''
     ORDER BY 1, 2
 ) w
-JOIN queuebox.idempotency_key k ON k.queue_id = w.queue_id AND k.key = w.key
-ORDER BY k.queue_id, k.key
-FOR UPDATE OF k
+CROSS JOIN LATERAL (
+    SELECT 1 FROM queuebox.idempotency_key k WHERE k.queue_id = w.queue_id AND k.key = w.key FOR UPDATE
+) k

@@ -10,7 +10,11 @@ WITH wanted AS MATERIALIZED (
 ),
 locked AS MATERIALIZED (
     SELECT k.queue_id, k.key, k.position, k.content_hash
-    FROM wanted w JOIN queuebox.idempotency_key k ON k.queue_id = w.queue_id AND k.key = w.key
+    FROM wanted w CROSS JOIN LATERAL (
+        -- LIMIT forces a lookup per key. A join that was planned on an empty table reads all keys.
+        SELECT k.queue_id, k.key, k.position, k.content_hash
+        FROM queuebox.idempotency_key k WHERE k.queue_id = w.queue_id AND k.key = w.key LIMIT 1
+    ) k
 )
 SELECT h.queue_id, h.key, h.position, h.content_hash,
     coalesce(live.state, completed_row.state, dead_row.state) AS state,
