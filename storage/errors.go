@@ -28,6 +28,9 @@ var (
 	// ErrOutcomeUnknown means that the connection failed or timed out during commit. The
 	// transaction may have committed; an idempotent retry is safe (D8).
 	ErrOutcomeUnknown = errors.New("storage: commit outcome unknown")
+	// ErrDiskFull means that the database has too little disk space for a write (D22). It always
+	// accompanies [ErrUnavailable] or [ErrOutcomeUnknown]. Other writes may still succeed.
+	ErrDiskFull = errors.New("storage: out of disk space")
 	// ErrQueueNotFound means that no queue has the given name or id.
 	ErrQueueNotFound = errors.New("storage: queue not found")
 	// ErrQueueExists is returned by CreateQueue if the name is taken.

@@ -45,6 +45,7 @@ func Diagnose(ctx context.Context, c Config) ([]storage.Finding, error) {
 		{Name: "clock", Run: d.CheckClock},
 		{Name: "snapshots", Run: c.checkLogSize},
 		{Name: "maintenance", Run: d.CheckMaintenance},
+		{Name: "disk", Run: func(ctx context.Context) ([]storage.Finding, error) { return diagnoseDisk(ctx, db, c) }},
 	}), nil
 }
 

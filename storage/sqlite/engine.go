@@ -66,10 +66,15 @@ func (r runner) Write(ctx context.Context, op string, bulk bool, fn sqlengine.Tx
 	if bulk {
 		write = r.s.writeAlone
 	}
-	return write(ctx, op, func(_ context.Context, c *session) (txAction, error) {
+	body := func(_ context.Context, c *session) (txAction, error) {
 		keep, err := fn(engineConn{s: r.s, c: c, writing: true})
 		return txAction(keep), err
-	})
+	}
+	err := write(ctx, op, body)
+	if isFull(err) {
+		err = write(ctx, op, body) // the failure released the reserved disk space
+	}
+	return err
 }
 
 // Duplicate always returns false, because write transactions never overlap.

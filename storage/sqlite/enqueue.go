@@ -28,7 +28,7 @@ func (s *Store) Enqueue(ctx context.Context, p storage.EnqueueParams) (storage.E
 		if err != nil || b.reused || b.inserted == 0 {
 			return rollback, err
 		}
-		return commit, nil
+		return commit, s.admit(txCtx, c, p.Messages)
 	})
 	if err != nil {
 		return storage.EnqueueResult{}, err

@@ -34,12 +34,15 @@ func classify(err error) error {
 	if !errors.As(err, &e) {
 		return err
 	}
+	if isFull(err) || e.Code() == sqlite3.SQLITE_IOERR_SHMSIZE {
+		return fmt.Errorf("%w: %w", storage.ErrUnavailable, core.DiskFull(err))
+	}
 	// The low byte of an extended result code is the primary code.
 	switch e.Code() & 0xff {
 	case sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED:
 		return fmt.Errorf("%w: %w", sqlengine.ErrDatabaseLocked, err)
 	case sqlite3.SQLITE_READONLY, sqlite3.SQLITE_INTERRUPT,
-		sqlite3.SQLITE_IOERR, sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_FULL, sqlite3.SQLITE_CANTOPEN,
+		sqlite3.SQLITE_IOERR, sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_CANTOPEN,
 		sqlite3.SQLITE_PROTOCOL, sqlite3.SQLITE_NOMEM, sqlite3.SQLITE_PERM, sqlite3.SQLITE_AUTH,
 		sqlite3.SQLITE_NOTADB, sqlite3.SQLITE_ABORT:
 		return fmt.Errorf("%w: %w", storage.ErrUnavailable, err)
@@ -52,6 +55,12 @@ func classify(err error) error {
 func isBusy(err error) bool {
 	var e *driversqlite.Error
 	return errors.As(err, &e) && e.Code()&0xff == sqlite3.SQLITE_BUSY
+}
+
+// isFull reports whether a write failed because the disk or the database is full.
+func isFull(err error) bool {
+	var e *driversqlite.Error
+	return errors.As(err, &e) && e.Code()&0xff == sqlite3.SQLITE_FULL
 }
 
 // notADatabase reports whether err means that the file is not a SQLite database.

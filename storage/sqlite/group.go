@@ -210,7 +210,10 @@ func (w *writer) begin(ctx context.Context) error {
 		}
 		w.session = c
 	}
-	err := w.s.begin(ctx, w.session, w.hasWaiters)
+	err := w.s.limitGrowth(ctx, w.session)
+	if err == nil {
+		err = w.s.begin(ctx, w.session, w.hasWaiters)
+	}
 	if err == nil {
 		err = w.peers.check(ctx, w.session)
 	}
@@ -381,6 +384,16 @@ func (g *group) end(ctx context.Context) {
 		outcome = g.c.commit(ctx)
 	default:
 		g.c.rollback(ctx)
+	}
+	if at := slices.IndexFunc(g.calls, func(k *call) bool { return isFull(k.err) }); at >= 0 || isFull(outcome) {
+		g.w.s.onDiskFull(ctx)
+		if at >= 0 && g.abortErr != nil {
+			outcome = g.calls[at].err // SQLite rolled back the other writes for the same reason
+		}
+	}
+	if g.c.truncateWAL {
+		g.c.truncateWAL = false
+		g.c.checkpoint(ctx, true)
 	}
 	for _, k := range g.calls {
 		k.result <- k.outcome(outcome)

@@ -11,10 +11,15 @@ import (
 // maintainBatch limits the rows per transaction, so that Maintain holds the write lock only briefly.
 const maintainBatch = 500
 
-// Maintain implements [storage.Maintenance]. It deletes claim replay records that are over an hour
-// old, oldest first, and skips those that still have a held claim.
+// Maintain implements [storage.Maintenance].
 func (s *Store) Maintain(ctx context.Context) error {
 	s.busy.Clear() // forgets deleted queues; the next claim adds a busy queue again
+	return errors.Join(s.deleteOldCalls(ctx), s.shrink(ctx))
+}
+
+// deleteOldCalls deletes claim replay records that are over an hour old, oldest first, and skips
+// those that still have a held claim.
+func (s *Store) deleteOldCalls(ctx context.Context) error {
 	type call struct {
 		id      int64
 		queueID int64

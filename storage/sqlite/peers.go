@@ -31,13 +31,8 @@ const dataVersion = query("PRAGMA data_version")
 // check records whether another process has committed since the writer's previous transaction. It
 // must be called inside a transaction.
 func (n *peerTracker) check(ctx context.Context, c *session) error {
-	if _, ok := c.stmts[dataVersion]; !ok {
-		if _, err := c.prepare(ctx, dataVersion, string(dataVersion)); err != nil {
-			return err
-		}
-	}
 	var version int64
-	if err := c.one(ctx, dataVersion, nil, &version); err != nil {
+	if err := c.queryText(ctx, dataVersion, &version); err != nil {
 		return err
 	}
 	if n.version != 0 && n.version != version {

@@ -21,6 +21,10 @@ type session struct {
 	stmts   map[query]*statement
 	// broken means that the transaction state is unknown and the session must be discarded.
 	broken bool
+	// limited means that Store.limitGrowth has set a size limit on this connection.
+	limited bool
+	// truncateWAL asks the writer to empty the WAL file after the current transaction.
+	truncateWAL bool
 }
 
 // statement is a prepared statement owned by a session.
@@ -120,6 +124,27 @@ func (c *session) control(ctx context.Context, text string) error {
 	}
 	_, err := st.ExecContext(ctx, nil)
 	return err
+}
+
+// pragma runs a PRAGMA to completion and ignores its rows. It does not cache the statement.
+func (c *session) pragma(ctx context.Context, text string) error {
+	q := query("PRAGMA " + text)
+	st, err := c.prepare(ctx, q, string(q))
+	if err != nil {
+		return err
+	}
+	defer delete(c.stmts, q)
+	return errors.Join(c.each(ctx, q, nil, func(*row) error { return nil }), st.Close())
+}
+
+// queryText scans the first row of a constant query that has no SQL file.
+func (c *session) queryText(ctx context.Context, text query, dest ...any) error {
+	if _, ok := c.stmts[text]; !ok {
+		if _, err := c.prepare(ctx, text, string(text)); err != nil {
+			return err
+		}
+	}
+	return c.one(ctx, text, nil, dest...)
 }
 
 // exec runs an INSERT, UPDATE or DELETE and returns the number of affected rows. For any other

@@ -52,6 +52,9 @@ type Config struct {
 	// ClockExpr replaces the clock with a SQL expression in Unix milliseconds. Use it only in
 	// tests: leases are unsafe if processes that share a file use different clocks.
 	ClockExpr string
+
+	// volumeSpace lets tests simulate a small volume.
+	volumeSpace func(dir string) (free, total int64, err error)
 }
 
 // Store is a storage.Store on one SQLite file.
@@ -72,6 +75,7 @@ type Store struct {
 	readConnector  driver.Connector
 
 	writer *writer
+	disk   diskState
 	// readers is the pool of read-only sessions. A nil entry is opened on first use.
 	readers chan *session
 
@@ -101,6 +105,10 @@ func Open(ctx context.Context, cfg Config) (*Store, error) {
 	if err != nil {
 		return nil, err
 	}
+	v := cfg.volume()
+	if v.free < mib {
+		cfg.releaseReserve(ctx) // even reading needs space, for the -shm file
+	}
 	if _, err := Migrate(ctx, cfg); err != nil {
 		return nil, err
 	}
@@ -120,6 +128,7 @@ func Open(ctx context.Context, cfg Config) (*Store, error) {
 		binders: binders,
 		readers: make(chan *session, cfg.Readers),
 	}
+	s.disk.exhausted.Store(v.free < v.workspace()/2)
 	s.writer = newWriter(s)
 	s.shared = newShared(runner{s}, cfg)
 	s.retention = core.Retention{Now: s.Now, Search: s.searchExpired, Delete: s.deleteExpired}
@@ -176,6 +185,7 @@ func (c Config) withDefaults() (Config, error) {
 
 // dsn returns the connection string.
 func (c Config) dsn(readOnly bool) string {
+	v := c.volume()
 	pragmas := []string{
 		"busy_timeout(" + strconv.FormatInt(c.BusyTimeout.Milliseconds(), 10) + ")",
 		"journal_mode(WAL)",
@@ -186,11 +196,13 @@ func (c Config) dsn(readOnly bool) string {
 		"checkpoint_fullfsync(ON)",
 		"temp_store(MEMORY)",
 		"cache_size(-32768)",
-		// Checkpoint only after 16 MiB of WAL, so that a database page modified by many commits is
-		// copied to the main file only once.
-		"wal_autocheckpoint(4000)",
-		"journal_size_limit(67108864)",
+		fmt.Sprintf("wal_autocheckpoint(%d)", v.walLimit()/4096), // in pages
+		fmt.Sprintf("journal_size_limit(%d)", 4*v.walLimit()),
 		"trusted_schema(OFF)",
+	}
+	if v.file == 0 {
+		// This must be set before the first write. The driver sorts it ahead of journal_mode.
+		pragmas = append(pragmas, "auto_vacuum(INCREMENTAL)")
 	}
 	if readOnly {
 		pragmas = append(pragmas, "query_only(ON)")

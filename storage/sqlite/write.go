@@ -88,6 +88,9 @@ func (c *session) rollback(txCtx context.Context) {
 func (c *session) commit(txCtx context.Context) error {
 	if err := c.control(txCtx, "COMMIT"); err != nil {
 		c.rollback(txCtx)
+		if isFull(err) {
+			return classify(err) // the commit record is written last, so the WAL does not contain it
+		}
 		return fmt.Errorf("%w: commit: %w", storage.ErrOutcomeUnknown, err)
 	}
 	return nil

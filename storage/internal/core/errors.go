@@ -67,6 +67,14 @@ func CheckSchema(have, want int64) error {
 	}
 }
 
+// DiskFull adds storage.ErrDiskFull and a public explanation to a database error (D22).
+func DiskFull(err error) error {
+	return &storage.CauseError{
+		Cause: "the database's disk is full or its size limit is reached; add space or purge messages",
+		Err:   fmt.Errorf("%w: %w", storage.ErrDiskFull, err),
+	}
+}
+
 func ignoreUnavailable(err error) error {
 	if errors.Is(err, storage.ErrUnavailable) {
 		return nil
