@@ -45,6 +45,9 @@ func (s *Server) HTTP() http.Handler {
 			return
 		}
 		_, _ = io.WriteString(w, "ok\n")
+		if warning := s.broker.Warning(); warning != "" {
+			_, _ = io.WriteString(w, "warning: "+warning+"\n")
+		}
 	})
 	return mux
 }

@@ -163,3 +163,29 @@ func TestConfigIsChecked(t *testing.T) {
 		})
 	}
 }
+
+func TestD22FullDiskKeepsServerReady(t *testing.T) {
+	h := serve(t)
+	enqueue := func() error {
+		_, err := queueboxv1.NewProducerServiceClient(h.conn).Enqueue(h.ctx(), &queueboxv1.EnqueueRequest{Queue: "q"})
+		return err
+	}
+	readyz := func() string {
+		code, body := h.get("/readyz")
+		require.Equal(t, 200, code)
+		return body
+	}
+	require.Eventually(t, func() bool { code, _ := h.get("/readyz"); return code == 200 }, time.Minute, 10*time.Millisecond)
+	for _, outcome := range []error{storage.ErrUnavailable, storage.ErrOutcomeUnknown} {
+		require.NoError(t, enqueue())
+		require.Equal(t, "ok\n", readyz())
+		h.faults.Inject(faults.Enqueue, faults.Fault{Err: &storage.CauseError{Cause: "the disk is full", Err: errors.Join(outcome, storage.ErrDiskFull)}})
+		require.ErrorContains(t, enqueue(), "the disk is full")
+		claimed, err := h.Claim(h.ctx(), &queueboxv1.ClaimRequest{Queue: "q", WaitMs: 20_000})
+		require.NoError(t, err)
+		require.Len(t, claimed.GetMessages(), 1)
+		require.Contains(t, readyz(), "the disk is full")
+		require.Contains(t, h.log.String(), "the disk is full")
+		h.faults.Clear()
+	}
+}

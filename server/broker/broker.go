@@ -78,6 +78,7 @@ type env struct {
 	keyed    *maintenance.KeyedQueues
 	dispatch *dispatch.Dispatcher
 	leases   *lease.Table
+	disk     *diskWatch
 	// draining is closed by Drain.
 	draining  chan struct{}
 	drainOnce sync.Once
@@ -94,6 +95,8 @@ func New(cfg Config) (*Broker, error) {
 		return nil, fmt.Errorf("register metrics: %w", err)
 	}
 	now := time.Now //nolint:forbidigo // measures intervals only; never compared with a stored time
+	disk := &diskWatch{}
+	store = intercept.Wrap(store, disk.hook)
 	store = intercept.Wrap(store, (&schemaGate{store: store, now: now}).hook)
 	var idle *maintenance.IdleStore
 	if cfg.IdlePollInterval > 0 {
@@ -103,7 +106,7 @@ func New(cfg Config) (*Broker, error) {
 	cfg.Store = store
 	e := &env{
 		cfg: cfg, log: cfg.Logger, now: now, metrics: newMetrics(cfg.QueueLabels), clock: newDBClock(store, now),
-		keyed: &maintenance.KeyedQueues{}, draining: make(chan struct{}),
+		keyed: &maintenance.KeyedQueues{}, disk: disk, draining: make(chan struct{}),
 	}
 	b := &Broker{env: e}
 	e.life, b.stop = context.WithCancel(context.Background())

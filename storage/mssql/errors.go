@@ -144,7 +144,8 @@ func (classifier) RolledBack(err error) bool {
 	}
 	switch errorNumber(err) {
 	case errDeadlock, errLockTimeout, errSnapshotConflict, errDependency, errUpdateConflict, errRepeatableRead,
-		errSerializable, errDependencies, errNoTransaction, errUncommittable, errUncommittableLeft, errReadOnly:
+		errSerializable, errDependencies, errNoTransaction, errUncommittable, errUncommittableLeft, errReadOnly,
+		errNoSpaceOnDisk, errNoSpace, errQuota, errElasticPoolQuota:
 		return true
 	}
 	return false
@@ -242,6 +243,9 @@ func (classifier) Redact(err error) error {
 		return err
 	}
 	if e, ok := errors.AsType[mssqldb.Error](err); ok {
+		if hasError(e, errNoSpaceOnDisk, errNoSpace, errLogFull, errQuota, errElasticPoolQuota) {
+			return core.DiskFull(&databaseError{cause: e})
+		}
 		return &databaseError{cause: e}
 	}
 	return cmp.Or(core.NetworkCause(err, "check the URL's host, certificate and hostnameincertificate: see docs/reference/sqlserver.md"), err)

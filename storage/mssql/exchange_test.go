@@ -321,10 +321,13 @@ func TestEnqueue_AutocommitErrors(t *testing.T) {
 		want  error
 		tries int
 	}{
-		"dropped":      {faketds.Response{Drop: true}, storage.ErrOutcomeUnknown, 1},
-		"deadlock":     {failing(errDeadlock, "deadlock"), nil, 2},
-		"lock timeout": {failing(errLockTimeout, "time out"), storage.ErrLocked, 1},
-		"read-only":    {failing(errReadOnly, "read-only"), storage.ErrUnavailable, 1},
+		"dropped":              {faketds.Response{Drop: true}, storage.ErrOutcomeUnknown, 1},
+		"deadlock":             {failing(errDeadlock, "deadlock"), nil, 2},
+		"lock timeout":         {failing(errLockTimeout, "time out"), storage.ErrLocked, 1},
+		"read-only":            {failing(errReadOnly, "read-only"), storage.ErrUnavailable, 1},
+		"disk full":            {failing(errNoSpace, "filegroup is full"), storage.ErrDiskFull, 1},
+		"disk full rolls back": {failing(errNoSpace, "filegroup is full"), storage.ErrUnavailable, 1},
+		"log full":             {failing(errLogFull, "log is full"), storage.ErrDiskFull, 1},
 		// Rows received before an error are discarded.
 		"error after rows": {faketds.Response{
 			Sets: []faketds.Set{faketds.Rows([]string{"id"}, []any{int64(10)})}, Error: faketds.Error{Number: errDeadlock, Message: "deadlock"},

@@ -185,6 +185,9 @@ func (classifier) ConnectionLimit(err error) bool {
 // Redact implements sqlengine.Errors.
 func (classifier) Redact(err error) error {
 	if e, ok := errors.AsType[*driversql.MySQLError](err); ok {
+		if e.Number == errDiskFull || e.Number == errTableFull {
+			return core.DiskFull(&databaseError{cause: e})
+		}
 		return &databaseError{cause: e}
 	}
 	if errors.Is(err, driversql.ErrPktTooLarge) {

@@ -30,6 +30,7 @@ const (
 	codeInvalidSchemaName          = "3F000"
 	codeTooManyConnections         = "53300"
 	codeProtocolViolation          = "08P01"
+	codeDiskFull                   = "53100"
 	codeLockNotAvailable           = "55P03"
 	codeQueryCanceled              = "57014"
 	codeAdminShutdown              = "57P01"
@@ -56,6 +57,10 @@ func hasCode(err error, want string) bool { return code(err) == want }
 // rolledBack reports whether err proves that the transaction did not commit (D8). Most server
 // errors do, but connection and shutdown errors can occur after the commit.
 func rolledBack(err error) bool {
+	// PostgreSQL panics if the WAL's disk is full. It may already have written the commit record.
+	if pg, ok := errors.AsType[*pgconn.PgError](err); ok && pg.SeverityUnlocalized == "PANIC" {
+		return false
+	}
 	switch c := code(err); {
 	case c == "":
 		return pgconn.SafeToRetry(err)
@@ -154,6 +159,9 @@ func redact(err error) error {
 		return context.Canceled
 	}
 	if pg, ok := errors.AsType[*pgconn.PgError](err); ok {
+		if pg.Code == codeDiskFull {
+			return core.DiskFull(&databaseError{pg: pg})
+		}
 		return &databaseError{pg: pg}
 	}
 	if connecting {
