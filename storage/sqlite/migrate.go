@@ -109,7 +109,7 @@ func MigrationSQL(ctx context.Context, cfg Config) (string, error) {
 	}
 	defer func() { _ = db.Close() }()
 	p, err := planMigration(ctx, db)
-	return p.Script("PRAGMA journal_mode = WAL;\nBEGIN IMMEDIATE;", ";", "COMMIT;"), err
+	return p.Script("PRAGMA auto_vacuum = INCREMENTAL;\nPRAGMA journal_mode = WAL;\nBEGIN IMMEDIATE;", ";", "COMMIT;"), err
 }
 
 func planMigration(ctx context.Context, db core.Querier) (schema.Plan, error) {
