@@ -142,6 +142,9 @@ func TestE12Plans(t *testing.T) {
 			storage.TransactionOutcome:    {id, claim},
 		} {
 			session.statements[name] = statement(t, d.store, q, name)
+			if name == storage.TransactionEnqueue {
+				session.explain(t, name, args...) // the first call reads the catalog to compile lock_queue
+			}
 			plan := session.explain(t, name, args...)
 			plan.walk(func(n planNode) {
 				// With default settings, a sequential scan of an empty table is expected.
@@ -220,6 +223,7 @@ func TestE12Plans(t *testing.T) {
 // docs/guides/client-transactions.md.
 const clientGrants = `
 GRANT USAGE ON SCHEMA queuebox TO %;
+GRANT EXECUTE ON FUNCTION queuebox.lock_queue TO %;
 GRANT INSERT ON queuebox.incoming, queuebox.marked TO %;
 GRANT SELECT (queue_id, name, retry_min_us, retry_max_us, retry_multiplier, retry_jitter) ON queuebox.queue TO %;
 GRANT SELECT (queue_id, position, state, token, lease_end, attempt, max_attempts, expire_time, cancel_requested,

@@ -55,7 +55,7 @@ func TestStatementsPerOperation(t *testing.T) {
 	n, wal := c.measure(t, func() {
 		enqueue(t, s, q.ID, 100, func(_ int, m *storage.NewMessage) { m.Payload = make([]byte, 100) })
 	})
-	require.Equal(t, 1, n, "enqueue")
+	require.Equal(t, 2, n, "enqueue takes an advisory lock and inserts, in one round trip")
 	t.Logf("enqueue: %d WAL bytes per message", wal/100)
 
 	var claimed []storage.Claimed

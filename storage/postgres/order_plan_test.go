@@ -171,7 +171,7 @@ func TestO8LargeKeyDoesNotSlowOthers(t *testing.T) {
 	}
 	round()
 	n, alone := round()
-	require.Equal(t, 2+3*(1+2), n, "want two statements per enqueue, one per claim and two per completion")
+	require.Equal(t, 3+3*(1+2), n, "want three statements per enqueue, one per claim and two per completion")
 	d.fillKeys(t, q.ID, 200000, 0)
 	_, withLargeKey := round()
 	t.Logf("three messages: %d pages alone, %d with 200,000 messages on another key", alone, withLargeKey)

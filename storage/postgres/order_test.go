@@ -43,7 +43,9 @@ func (d *database) promote(t testing.TB, key string) {
 	defer d.mu.Unlock()
 	tx, err := d.conn.Begin(ctx)
 	require.NoError(t, err)
-	_, err = tx.Exec(ctx, statements["lock_keys_by_name"], []int64{1}, []string{key})
+	var queueID int64
+	require.NoError(t, tx.QueryRow(ctx, "SELECT queue_id FROM queuebox.ordering_key WHERE name = $1", key).Scan(&queueID))
+	_, err = tx.Exec(ctx, statements["lock_keys_by_name"], []int64{queueID}, []string{key})
 	require.NoError(t, err)
 	_, err = tx.Exec(ctx, statements["promote"])
 	require.NoError(t, err)

@@ -37,7 +37,7 @@ func TestStatementsPerCall(t *testing.T) {
 		{"unkeyed Enqueue", nil, func(q string, _ int) error {
 			_, err := c.Enqueue(t.Context(), &queueboxv1.EnqueueRequest{Queue: q, Payload: []byte("x")})
 			return err
-		}, 1},
+		}, 2}, // an advisory lock and the insert, in one round trip
 		{"Claim", func(q string) { enqueueMany(t, c, q, n) }, func(q string, _ int) error {
 			out, err := c.Claim(t.Context(), &queueboxv1.ClaimRequest{Queue: q, LeaseMs: 3_600_000})
 			if err == nil && len(out.GetMessages()) != 1 {
