@@ -136,7 +136,7 @@ func (t target) planMigration(ctx context.Context, conn sqlengine.Querier) (p sc
 		SELECT CASE WHEN SCHEMA_ID(N'queuebox') IS NULL THEN 0 ELSE 1 END AS present,
 		    COALESCE(SUM(CASE WHEN o.name = N'goose_db_version' THEN 1 ELSE 0 END), 0) AS ours,
 		    COALESCE(SUM(CASE WHEN o.name = N'goose_db_version' THEN 0 ELSE 1 END), 0) AS others
-		FROM sys.objects AS o
+		FROM sys.objects AS o WITH (NOLOCK)
 		WHERE o.schema_id = SCHEMA_ID(N'queuebox') AND o.type IN ('U', 'V', 'P', 'FN', 'SN')`), &present, &ours, &others)
 	if err != nil {
 		return p, fmt.Errorf("inspect schema: %w", err)

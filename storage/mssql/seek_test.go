@@ -3,6 +3,7 @@ package mssql_test
 import (
 	"fmt"
 	"maps"
+	"os"
 	"regexp"
 	"slices"
 	"strings"
@@ -177,7 +178,8 @@ func parameterType(l dbSchema, statement, name string) string {
 	switch {
 	case slices.Contains([]string{"list", "claim_ids", "reason_codes", "error_contains", "reason"}, name):
 		return "nvarchar(max)"
-	case name == "now", name == "until", strings.HasSuffix(name, "_time"), name == "from" && strings.HasPrefix(statement, "retain_"):
+	case name == "now", name == "until", strings.HasSuffix(name, "_time"), name == "from" && strings.HasPrefix(statement, "retain_"),
+		name == "after" && strings.HasPrefix(statement, "count_"):
 		return "datetime2(6)"
 	case name == "payloads", name == "after" && statement == "queue_list":
 		return "varbinary(255)"
@@ -185,9 +187,23 @@ func parameterType(l dbSchema, statement, name string) string {
 		return "bit"
 	}
 	for _, table := range slices.Sorted(maps.Keys(l.columns)) {
-		if c, ok := l.column(table, name); ok {
+		if c, ok := l.column(table, strings.TrimPrefix(name, "after_")); ok {
 			return c.typ
 		}
 	}
 	return "bigint"
+}
+
+// An open transaction that creates a table locks rows of the catalog. The schema checks must not
+// wait for them, or another application's migration would make QueueBox unready.
+func TestD7_CatalogReadsDoNotWait(t *testing.T) {
+	for _, name := range statementNames(t, "checks") {
+		text, err := os.ReadFile("checks/" + name + ".sql")
+		require.NoError(t, err)
+		for _, tb := range parseBatch(t, string(text)).tables() {
+			if tb.schema == "sys" && tb.name != "databases" && !strings.HasPrefix(tb.name, "dm_") {
+				require.Contains(t, tb.hints, "NOLOCK", "%s reads sys.%s", name, tb.name)
+			}
+		}
+	}
 }

@@ -29,5 +29,5 @@ SELECT u.name, CASE WHEN u.name = N'queuebox.message' THEN CONCAT(
     ELSE CONCAT(N'DBCC CHECKIDENT (''', u.name, N''', RESEED) WITH NO_INFOMSGS;') END AS repair
 FROM (VALUES (N'queuebox.message', @message), (N'queuebox.ordering_key', @key),
     (N'queuebox.incoming', @incoming), (N'queuebox.marked', @marked)) AS u (name, id)
-INNER JOIN sys.identity_columns AS c ON c.object_id = OBJECT_ID(u.name)
+INNER JOIN sys.identity_columns AS c WITH (NOLOCK) ON c.object_id = OBJECT_ID(u.name)
 WHERE u.id > COALESCE(CAST(c.last_value AS bigint), 0)
