@@ -82,8 +82,8 @@ func TestParameters_HaveOneTypeEach(t *testing.T) {
 
 // ambiguous lists the argument names whose type differs between statements.
 var ambiguous = map[string][]string{
-	"after": {"bigint", "int", "varbinary(255)"}, // a message or ordering key id, a queue id, or a queue name
-	"from":  {"bigint", "datetime2(6)"},          // a row id in the incoming or marked table, or the start of a retention scan
+	"after": {"bigint", "datetime2(6)", "varbinary(255)"}, // a message or ordering key id, a finish time, or a queue name
+	"from":  {"bigint", "datetime2(6)"},                   // a row id in the incoming or marked table, or the start of a retention scan
 }
 
 // declaredType returns the SQL type that the declare function would assign to the value of e, or ""
