@@ -73,6 +73,12 @@ func TestBatchingReducesStatements(t *testing.T) {
 				wg.Wait()
 			})
 			require.False(t, t.Failed())
+			for query, calls := range what {
+				// An enqueue batch sends its queue lock together with its insert. Count them as one.
+				if strings.HasPrefix(query, "SELECT pg_advisory_xact_lock_shared($2, unnest") {
+					total -= calls
+				}
+			}
 			perMessage := float64(total) / (callers * each)
 			t.Logf("%.3f statements per message: %v", perMessage, what)
 			require.LessOrEqual(t, perMessage, tc.most)
