@@ -34,7 +34,7 @@ func TestCompletion(t *testing.T) {
 	}
 	for line, want := range map[string]string{
 		"q":                               "queues",
-		"queues ":                         "create get list pause resume stats update",
+		"queues ":                         "create get list pause resume delete stats update",
 		"queues get ":                     "jobs mail",
 		"queues get jobs ":                "",
 		"queues stats jobs m":             "mail",

@@ -207,7 +207,7 @@ const (
 	ErrorReason_ERROR_REASON_MESSAGE_STATE ErrorReason = 20
 	// RESOURCE_EXHAUSTED. The server has reached its limit on the number of queues.
 	ErrorReason_ERROR_REASON_QUEUE_LIMIT ErrorReason = 21
-	// DeleteQueue found unfinished or dead messages, and force was not set.
+	// FAILED_PRECONDITION. DeleteQueue found unfinished or dead messages, and force was not set.
 	ErrorReason_ERROR_REASON_QUEUE_NOT_EMPTY ErrorReason = 22
 )
 
