@@ -76,7 +76,7 @@ func TestParameters_HaveOneTypeEach(t *testing.T) {
 		}
 	}
 	require.Equal(t, ambiguous, several)
-	require.Equal(t, []string{"int"}, declared["queue_id"])
+	require.Equal(t, []string{"bigint"}, declared["queue_id"])
 	require.Equal(t, []string{"datetime2(6)"}, declared["now"])
 }
 
