@@ -13,7 +13,7 @@ import (
 func TestDocumentedTSQLParses(t *testing.T) {
 	block := regexp.MustCompile("(?s)<!-- tsql -->\n```sql\n(.*?)```")
 	var kinds []string
-	for _, page := range []string{"reference/sqlserver.md", "guides/client-transactions.md"} {
+	for _, page := range []string{"reference/sqlserver.md", "guides/client-transactions.md", "guides/recovery-sqlserver.md"} {
 		text, err := os.ReadFile("../../docs/" + page)
 		require.NoError(t, err)
 		for _, m := range block.FindAllStringSubmatch(string(text), -1) {
