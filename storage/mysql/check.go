@@ -28,12 +28,11 @@ type serverInfo struct {
 	otherEngines [][]string
 }
 
-// Minimum versions. MariaDB 10.6 added SKIP LOCKED and JSON_TABLE. MySQL 8.0.16 enforces CHECK
-// constraints, 8.0.17 added utf8mb4_0900_bin, and 8.0.18 lets unprivileged sessions set
-// auto_increment_increment.
+// Minimum versions. MariaDB 10.6 added SKIP LOCKED and JSON_TABLE. MySQL 8.0.33 is the oldest
+// release known to pass the conformance suite; 8.0.21 fails it.
 var (
 	minMariaDB = [3]int{10, 6, 0}
-	minMySQL   = [3]int{8, 0, 18}
+	minMySQL   = [3]int{8, 0, 33}
 )
 
 // minPacket is the smallest supported max_allowed_packet. It is MariaDB's default and easily fits

@@ -29,8 +29,8 @@ func TestMinimumVersion(t *testing.T) {
 	for version, good := range map[string]bool{
 		"10.6.0-MariaDB": true, "10.11.19-MariaDB-0+deb12u1": true, "5.5.5-10.6.12-MariaDB": true, "11.8.2-MariaDB-ubu2404": true,
 		"10.5.29-MariaDB": false, "5.5.5-10.3.39-MariaDB": false, "12.0.2-MariaDB": true,
-		"8.0.18": true, "8.0.43-0ubuntu0.24.04.1": true, "8.4.6": true, "9.5.0": true, "8.1.0-cluster": true,
-		"8.0.17": false, "8.0.1-dmr": false, "5.7.44-log": false, "8.0.11-TiDB-v8.5.3": false, "nonsense": false,
+		"8.0.33": true, "8.0.43-0ubuntu0.24.04.1": true, "8.4.6": true, "9.5.0": true, "8.1.0-cluster": true,
+		"8.0.32": false, "8.0.20": false, "8.0.1-dmr": false, "5.7.44-log": false, "8.0.11-TiDB-v8.5.3": false, "nonsense": false,
 	} {
 		_, _, err := mysql.CheckServer(version, validSettings(), false, anyURL)
 		require.Equal(t, good, err == nil, "%s: %v", version, err)
