@@ -278,6 +278,26 @@ func TestE12LeastPrivilegeRole(t *testing.T) {
 	}
 }
 
+// A locked incoming row must not be overtaken by a later row with the same ordering key (O5).
+func TestE12LockedRowKeepsKeyOrder(t *testing.T) {
+	d := newDatabase(t, false)
+	q := queue(t, d.store, "q")
+	for _, payload := range []string{"first", "second"} {
+		d.exec(t, statement(t, d.store, q, storage.TransactionEnqueue), []byte(payload), nil, nil, nil, "key", nil, nil, nil, nil, nil)
+	}
+	other := d.connect(t)
+	_, err := other.Exec(t.Context(), "BEGIN; SELECT 1 FROM queuebox.incoming WHERE payload = 'first' FOR UPDATE")
+	require.NoError(t, err)
+	res, err := d.store.Ingest(t.Context(), storage.IngestParams{Limit: 10})
+	require.Zero(t, res.Inserted)
+	require.ErrorIs(t, err, storage.ErrLocked)
+	_, err = other.Exec(t.Context(), "ROLLBACK")
+	require.NoError(t, err)
+	_, err = d.store.Ingest(t.Context(), storage.IngestParams{Limit: 10})
+	require.NoError(t, err)
+	require.Equal(t, "first", string(claim(t, d.store, q.ID, 2, time.Minute)[0].Message.Payload))
+}
+
 // An incoming row that cannot be ingested, such as one for a missing queue, is reported once and
 // blocks no other row (E12).
 func TestE12InvalidRowDoesNotBlockIngest(t *testing.T) {

@@ -1,6 +1,7 @@
--- Locks incoming rows ($1 transaction ids, $2 sequence numbers), skipping locked ones, and returns
+-- Locks incoming rows ($1 transaction ids, $2 sequence numbers) and returns
 -- their ordering keys, idempotency keys and content hashes. The hash must match
 -- storage.ContentHash. The caller has locked the ordering keys in an earlier statement.
+-- Waits for locked rows, because a later row with the same ordering key would overtake a skipped one.
 -- Index: incoming_pkey.
 SELECT i.xid::text, i.seq, i.queue_id, i.ordering_key, i.idempotency_key,
     CASE WHEN i.idempotency_key IS NOT NULL THEN sha256(
@@ -18,4 +19,4 @@ CROSS JOIN LATERAL (
         || int8send(octet_length(e.value)::bigint) || convert_to(e.value, 'UTF8'), ''::bytea ORDER BY e.key COLLATE "C"), ''::bytea) AS hashed
     FROM jsonb_each_text(i.attributes) e
 ) a
-FOR UPDATE OF i SKIP LOCKED
+FOR UPDATE OF i
