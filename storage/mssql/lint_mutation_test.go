@@ -35,7 +35,7 @@ func TestLintDetectsStatementDefects(t *testing.T) {
 		{"subquery may scan", "dead_copy", " WITH (FORCESEEK, INDEX (ordering_key_key))", "", "add the hints"},
 		{"index of another table", "renew", "(message_id)", "(dead_id)", "has no index dead_id"},
 		{"seek reads the whole queue", "purge_history", "(settlement_key)", "(settlement_time)", "needs a value for settle_time"},
-		{"lock through a secondary index", "redrive_lock", "(dead_id)", "(dead_queue)", "use the primary key"},
+		{"lock through a secondary index", "purge_dead_lock", "(dead_id)", "(dead_queue)", "use the primary key"},
 		{"index filter not repeated", "enqueue_keys", " AND m.key_id IS NOT NULL", "", "repeat the filter"},
 		{"collation conflict", "settle_dead", "CAST(j.error AS nvarchar(2000)) COLLATE Latin1_General_100_BIN2", "j.error", "j.error needs COLLATE"},
 		{"a subquery on the list", "message_delete", "ON m.id = j.id;", "ON m.id = j.id WHERE m.id IN (SELECT x.id FROM queuebox.message AS x);", "by a scan"},

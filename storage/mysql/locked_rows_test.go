@@ -2,6 +2,8 @@ package mysql_test
 
 import (
 	"context"
+	"database/sql"
+	"errors"
 	"slices"
 	"testing"
 	"time"
@@ -57,4 +59,33 @@ func TestS13BriefLockBypassesFullSlowLane(t *testing.T) {
 		}
 	}
 	require.Fail(t, "the settlement waited for a slow-lane slot in every round")
+}
+
+// Between the scan and the lock, a message can be redriven and fail again for a different reason.
+// Purge locks dead messages with the same statement as Redrive.
+func TestRedriveRechecksTheFilter(t *testing.T) {
+	d := newDatabase(t, false)
+	q := queue(t, d.store, "q")
+	enqueue(t, d.store, q.ID, 1, withKey("key"))
+	c := claim(t, d.store, q.ID, 1, time.Hour)[0]
+	settle(t, d.store, storage.Settlement{Ref: c.Message.Ref, Token: c.Token, Action: storage.ActionDeadLetter, ReasonCode: "X"})
+	// An uncommitted ordering key makes Redrive wait after its scan.
+	d.exec(t, "DELETE FROM ordering_key")
+	end := d.transaction(t, "ordering key not inserted", func(ctx context.Context, conn *sql.Conn) (int64, error) {
+		return changed(conn.ExecContext(ctx, "INSERT INTO ordering_key (queue_id, name) VALUES (?, 'key')", q.ID))
+	})
+	p := storage.RedriveParams{Filter: storage.ListMessagesParams{QueueID: q.ID, ReasonCodes: []string{"X"}}, Limit: 1}
+	done := background(func() (storage.BatchResult, error) {
+		for { // a slow test can outlast the lock timeout
+			if res, err := d.store.Redrive(t.Context(), p); !errors.Is(err, storage.ErrLocked) {
+				return res, err
+			}
+		}
+	})
+	d.awaitWaiters(t, 1, "Redrive waits for the ordering key")
+	d.exec(t, "UPDATE dead SET reason_code = 'Y'")
+	end(false)
+	r := await(t, done, "Redrive")
+	require.NoError(t, r.err)
+	require.Zero(t, r.value.Count)
 }

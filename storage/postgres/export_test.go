@@ -85,6 +85,19 @@ func (s *Store) SweepKeysAt(ctx context.Context, p storage.SweepKeysParams, now 
 	return s.sweepKeysAt(ctx, p, now)
 }
 
+// BulkWithPause runs Redrive or Purge, and calls pause after the scan for matching messages.
+func (s *Store) BulkWithPause(ctx context.Context, f storage.ListMessagesParams, purge bool, pause func()) (storage.BatchResult, error) {
+	pager := s.pager()
+	pager.Scan = func(ctx context.Context, t core.Table, f storage.ListMessagesParams, after int64, limit int) (core.Page, error) {
+		defer pause()
+		return s.pager().Scan(ctx, t, f, after, limit)
+	}
+	if purge {
+		return pager.Purge(ctx, storage.PurgeParams{Filter: f, Limit: 10}, s.purge)
+	}
+	return pager.Redrive(ctx, storage.RedriveParams{Filter: f, Limit: 10}, s.redrive)
+}
+
 // SweepAt is Sweep with an explicit local time.
 func (s *Store) SweepAt(ctx context.Context, p storage.SweepParams, now time.Time) (storage.SweepResult, error) {
 	return s.sweepAt(ctx, p, now)

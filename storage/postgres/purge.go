@@ -21,10 +21,9 @@ func (s *Store) purge(ctx context.Context, t core.Table, f storage.ListMessagesP
 	case core.Completed:
 		st.sql, st.args = s.sql.purgeCompleted, []any{f.QueueID, core.MatchIDs(rows), createTimes(rows)}
 	case core.Dead:
-		st.sql, st.args = s.sql.purgeDead, []any{f.QueueID, core.MatchIDs(rows), createTimes(rows)}
+		st.sql, st.args = s.sql.purgeDead, matchArgs(f, rows)
 	default:
-		f.Refs = core.Map(rows, func(m core.Match) storage.Ref { return storage.Ref{Position: m.ID} })
-		st.sql, st.args = s.sql.purgePending, append(filterArgs(f), createTimes(rows))
+		st.sql, st.args = s.sql.purgePending, matchArgs(f, rows)
 	}
 	var ready []int64
 	if refs, keys := keyedMatches(f.QueueID, rows, t != core.Pending); len(refs) == 0 {
@@ -42,4 +41,10 @@ func (s *Store) purge(ctx context.Context, t core.Table, f storage.ListMessagesP
 	}
 	out.Left, out.Ready = len(rows)-out.Count, len(ready) > 0
 	return out, err
+}
+
+// matchArgs returns the arguments $1 to $11 of a statement that locks rows and rechecks filter f.
+func matchArgs(f storage.ListMessagesParams, rows []core.Match) []any {
+	f.Refs = core.Map(rows, func(m core.Match) storage.Ref { return storage.Ref{Position: m.ID} })
+	return append(filterArgs(f), createTimes(rows))
 }

@@ -13,9 +13,8 @@ func (s *Store) Redrive(ctx context.Context, p storage.RedriveParams) (storage.B
 }
 
 func (s *Store) redrive(ctx context.Context, p storage.RedriveParams, rows []core.Match) (out storage.BatchResult, err error) {
-	st := step{sql: s.sql.redrive, args: []any{
-		p.Filter.QueueID, core.MatchIDs(rows), p.Delay.Nanoseconds(), p.Step.Nanoseconds(), p.MaxAttempts, createTimes(rows),
-	}, scan: scanBatchResult(&out)}
+	args := append(matchArgs(p.Filter, rows), p.Delay.Nanoseconds(), p.Step.Nanoseconds(), p.MaxAttempts)
+	st := step{sql: s.sql.redrive, args: args, scan: scanBatchResult(&out)}
 	var headLocked bool
 	refs, keys := keyedMatches(p.Filter.QueueID, rows, false)
 	if len(refs) == 0 {

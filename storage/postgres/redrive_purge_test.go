@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/postgres"
 )
 
 // finishAll moves all of a queue's messages directly into the dead or completed table.
@@ -79,8 +80,8 @@ func TestC12RedriveAndPurgePlans(t *testing.T) {
 			named[9] = some("dead", dead.ID, "position")
 			check("pick_dead", 10*batch, append(named, "0", "2000")...)
 			// The buffer limit allows for writing the moved rows and their index entries.
-			check("redrive", 30*batch, fmt.Sprint(dead.ID), named[9], "0", "1000", "0", some("dead", dead.ID, "create_time"))
-			check("purge_dead", 30*batch, fmt.Sprint(dead.ID), named[9], some("dead", dead.ID, "create_time"))
+			check("redrive", 30*batch, append(named, some("dead", dead.ID, "create_time"), "0", "1000", "0")...)
+			check("purge_dead", 30*batch, append(named, some("dead", dead.ID, "create_time"))...)
 			check("purge_completed", 30*batch, fmt.Sprint(done.ID), some("completed", done.ID, "position"), some("completed", done.ID, "create_time"))
 			pending := anyMessage(live.ID)
 			pending[9] = some("message", live.ID, "position")
@@ -176,4 +177,21 @@ func TestD12RedriveAndPurgeSkipLockedKey(t *testing.T) {
 	purged, err = d.store.Purge(ctx, storage.PurgeParams{Filter: p, Limit: 10})
 	require.NoError(t, err)
 	require.Equal(t, [2]int{1, 0}, [2]int{purged.Count, purged.Left})
+}
+
+// Between the scan and the lock, a message can be redriven and fail again for a different reason.
+func TestRedriveAndPurgeRecheckTheFilter(t *testing.T) {
+	d := newDatabase(t, false)
+	for _, purge := range []bool{false, true} {
+		q := queue(t, d.store, fmt.Sprint(purge))
+		changed := enqueue(t, d.store, q.ID, 2)[0].Ref
+		d.finishAll(t, q.ID, "dead")
+		f := storage.ListMessagesParams{QueueID: q.ID, States: []storage.State{storage.StateDead}, ReasonCodes: []string{"X"}}
+		res, err := d.store.(*postgres.Store).BulkWithPause(t.Context(), f, purge, func() {
+			d.exec(t, "UPDATE queuebox.dead SET reason_code = 'Y' WHERE position = $1", changed.Position)
+		})
+		require.NoError(t, err)
+		require.Equal(t, 1, res.Count, "purge: %v", purge)
+		require.Equal(t, []string{"Y"}, d.lines(t, "SELECT reason_code FROM queuebox.dead WHERE queue_id = $1", q.ID))
+	}
 }

@@ -108,7 +108,6 @@ var plans = map[query]string{
 	"message_keys":         "SEARCH m USING INTEGER PRIMARY KEY (rowid=?)",
 	"message_states":       "SEARCH m USING INTEGER PRIMARY KEY (rowid=?)",
 	"key_heads":            "SEARCH m USING INTEGER PRIMARY KEY (rowid=?)",
-	"redrive_lock":         "SEARCH m USING INTEGER PRIMARY KEY (rowid=?)",
 	"purge_pending_lock":   "SEARCH m USING INTEGER PRIMARY KEY (rowid=?)",
 	"purge_completed_lock": "SEARCH m USING INTEGER PRIMARY KEY (rowid=?)",
 	"purge_dead_lock":      "SEARCH m USING INTEGER PRIMARY KEY (rowid=?)",

@@ -45,12 +45,11 @@ type purgeRow struct {
 	idempotencyKey string
 }
 
-// purge deletes messages with their idempotency keys and settlement history, skipping locked rows.
-// It returns the number deleted.
-func (c *session) purge(ctx context.Context, t core.Table, f storage.ListMessagesParams, matches []core.Match) (int, error) {
+// lockMatches locks and returns the messages that still match the filter. It skips locked rows.
+func (c *session) lockMatches(ctx context.Context, t core.Table, f storage.ListMessagesParams, matches []core.Match) ([]purgeRow, error) {
 	filter, err := filterArgs(c.s.engine.Values, f)
 	if err != nil || len(matches) == 0 {
-		return 0, err
+		return nil, err
 	}
 	var rows []purgeRow
 	err = c.each(ctx, tableSQL[t].tryLock, append(filter, c.ids(core.MatchIDs(matches))), func(r Row) error {
@@ -64,6 +63,13 @@ func (c *session) purge(ctx context.Context, t core.Table, f storage.ListMessage
 		}
 		return err
 	})
+	return rows, err
+}
+
+// purge deletes messages with their idempotency keys and settlement history, skipping locked rows.
+// It returns the number deleted.
+func (c *session) purge(ctx context.Context, t core.Table, f storage.ListMessagesParams, matches []core.Match) (int, error) {
+	rows, err := c.lockMatches(ctx, t, f, matches)
 	if err != nil {
 		return 0, err
 	}

@@ -10,7 +10,6 @@ import (
 )
 
 const (
-	qRedriveLock statement = "redrive_lock"
 	qRedriveCopy statement = "redrive_copy"
 	qDeadDelete  statement = "dead_delete"
 )
@@ -53,22 +52,11 @@ func hasAll(k lockedKeys, names []core.Key) bool {
 // redrive moves dead messages to the live table, skipping locked rows, and returns how many it
 // moved. k must contain their ordering keys.
 func (c *session) redrive(ctx context.Context, p storage.RedriveParams, rows []core.Match, k lockedKeys) (int, error) {
-	ids := core.MatchIDs(rows)
-	if len(ids) == 0 {
-		return 0, nil
+	matches, err := c.lockMatches(ctx, core.Dead, p.Filter, rows)
+	locked := make(map[int64]bool, len(matches))
+	for _, m := range matches {
+		locked[m.id] = true
 	}
-	locked := make(map[int64]bool, len(ids))
-	err := c.each(ctx, qRedriveLock, args(arg("queue_id", p.Filter.QueueID), c.ids(ids)), func(r Row) error {
-		var (
-			id      int64
-			created time.Time
-		)
-		err := r.Scan(&id, &created)
-		if core.Matched(rows, id, created) {
-			locked[id] = true
-		}
-		return err
-	})
 	if err != nil || len(locked) == 0 {
 		return 0, err
 	}

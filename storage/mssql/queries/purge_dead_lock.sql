@@ -1,9 +1,10 @@
 -- Locks the listed dead and cancelled messages and returns their idempotency and ordering keys.
--- Skips locked rows. Finished messages never change, so there is no need to check again that they
--- match the Purge filter.
+-- Skips locked rows. Purge and Redrive both use this statement.
+-- The filter is rechecked under the lock, because a message can be redriven and fail again.
 -- Index: primary key.
 SELECT m.id, m.create_time, m.idempotency_key, m.ordering_key
 FROM OPENJSON(@list) WITH (id bigint '$[0]') AS j
 INNER LOOP JOIN queuebox.dead AS m WITH (UPDLOCK, READPAST, ROWLOCK, FORCESEEK, INDEX (dead_id)) ON m.id = j.id
 WHERE m.queue_id = @queue_id
+  AND {{filter_dead}}
 OPTION (FORCE ORDER)

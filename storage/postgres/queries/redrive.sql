@@ -1,5 +1,5 @@
--- Moves the dead messages $2 of queue $1 back to the message table, skipping locked rows. The first
--- is ready in $3 nanoseconds, and each further one $4 nanoseconds later. $5 is the number of
+-- Moves the dead messages $10 of queue $1 back to the message table, skipping locked rows. The first
+-- is ready in $12 nanoseconds, and each further one $13 nanoseconds later. $14 is the number of
 -- additional delivery attempts; 0 uses the queue's setting.
 --
 -- Messages keep their position and attempt count. An expire time in the past is cleared, because
@@ -8,7 +8,8 @@
 -- key moves only if this transaction has locked the key. It is parked until promote.sql makes it
 -- the head (O7).
 --
--- $6 holds the create time that each message must have (I4).
+-- The filter is rechecked under the lock, because a message can be redriven and fail again.
+-- $11 holds the create time that each message must have (I4).
 --
 -- A parked message without a delay takes its create time as its ready time (see promote.sql).
 --
@@ -17,17 +18,18 @@ WITH keys AS MATERIALIZED (
     SELECT string_to_array(current_setting('queuebox.keys', true), ',')::bigint[] AS ids
 ),
 locked AS MATERIALIZED (
-    SELECT d.queue_id, d.position
-    FROM unnest($2::bigint[], $6::timestamptz[]) AS u (position, create_time)
-    JOIN queuebox.dead d ON d.queue_id = $1::bigint AND d.position = u.position AND d.create_time = u.create_time AND d.state = 4
-    WHERE d.ordering_key IS NULL
-       OR (SELECT k.key_id FROM queuebox.ordering_key k WHERE k.queue_id = d.queue_id AND k.name = d.ordering_key)
+    SELECT a.queue_id, a.position
+    FROM unnest($10::bigint[], $11::timestamptz[]) AS u (position, create_time)
+    JOIN queuebox.dead a ON a.queue_id = $1::bigint AND a.position = u.position AND a.create_time = u.create_time AND a.state = 4
+        AND {{filter}}
+    WHERE a.ordering_key IS NULL
+       OR (SELECT k.key_id FROM queuebox.ordering_key k WHERE k.queue_id = a.queue_id AND k.name = a.ordering_key)
            = ANY ((SELECT k.ids FROM keys k)::bigint[])
-    FOR UPDATE OF d SKIP LOCKED
+    FOR UPDATE OF a SKIP LOCKED
 ),
 timed AS MATERIALIZED (
     SELECT l.queue_id, l.position, c.now,
-        c.now + ($3::bigint + (row_number() OVER (ORDER BY l.position) - 1) * $4::bigint) / 1000 * interval '1 microsecond' AS ready_time
+        c.now + ($12::bigint + (row_number() OVER (ORDER BY l.position) - 1) * $13::bigint) / 1000 * interval '1 microsecond' AS ready_time
     FROM (SELECT clock_timestamp() AS now) c CROSS JOIN locked l
 ),
 removed AS (
@@ -44,7 +46,7 @@ moved AS (
         CASE WHEN r.expire_time > r.now THEN r.expire_time END,
         (SELECT k.key_id FROM queuebox.ordering_key k WHERE k.queue_id = r.queue_id AND k.name = r.ordering_key),
         CASE WHEN r.action = 0 THEN r.token END, r.priority, r.attempt,
-        CASE WHEN $5::integer > 0 THEN least(r.attempt::bigint + $5::integer, 2147483647)
+        CASE WHEN $14::integer > 0 THEN least(r.attempt::bigint + $14::integer, 2147483647)
             WHEN q.max_attempts > 0 THEN least(r.attempt::bigint + q.max_attempts, 2147483647)
             ELSE 0 END,
         r.wire_bytes, CASE WHEN r.ordering_key IS NOT NULL THEN 2 WHEN r.due > r.now THEN 1 ELSE 0 END,

@@ -1,5 +1,5 @@
 -- Returns the listed dead or cancelled messages that still match the filter, with their idempotency
--- and ordering keys. Purge runs this under the write lock before deleting them.
+-- and ordering keys. Purge and Redrive run this under the write lock before changing them.
 -- Indexes: primary keys.
 SELECT m.id, m.create_time, m.idempotency_key, m.ordering_key
 FROM {{listed_ids}}
