@@ -140,8 +140,8 @@ func TestO2ClaimRechecksUnderLock(t *testing.T) {
 	// Replace the clock function with one that waits for an advisory lock. This pauses the claim
 	// statement after it has started but before it locks any row.
 	d.exec(t, `CREATE SCHEMA gate;
-		CREATE FUNCTION gate.statement_timestamp() RETURNS timestamptz LANGUAGE plpgsql STABLE AS
-		$$ BEGIN PERFORM pg_advisory_xact_lock_shared(4711); RETURN pg_catalog.statement_timestamp(); END $$;`)
+		CREATE FUNCTION gate.clock_timestamp() RETURNS timestamptz LANGUAGE plpgsql AS
+		$$ BEGIN PERFORM pg_advisory_xact_lock_shared(4711); RETURN pg_catalog.clock_timestamp(); END $$;`)
 	s := d.session(t)
 	s.exec(t, "SET search_path = gate, pg_catalog")
 	s.claimByHand(t, q.ID) // caches the plan
