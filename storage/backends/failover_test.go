@@ -121,8 +121,9 @@ func (p serverPair) run(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		_ = s.Ready(ctx)
-		// Waiting for each connection to time out would take longer than this.
-		ctx, cancel = context.WithTimeout(t.Context(), time.Minute)
+		// Waiting for each connection to time out would take longer than this. So would MariaDB's
+		// wait_timeout of 60 s.
+		ctx, cancel = context.WithTimeout(t.Context(), 50*time.Second)
 		defer cancel()
 		require.NoError(t, createQueue(ctx, s))
 	})

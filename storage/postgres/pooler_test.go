@@ -54,7 +54,7 @@ func TestD14PoolerSessionStaysClean(t *testing.T) {
 	END $$`)
 	pooler := pgbouncer(t, d, "transaction", "1")
 	var log bytes.Buffer
-	c := postgres.Config{URL: pooler, Logger: slog.New(slog.NewTextHandler(&log, nil))}
+	c := postgres.Config{URL: pooler + "&schema=fresh", Migrate: true, Logger: slog.New(slog.NewTextHandler(&log, nil))}
 	s := open(t, c)
 	require.Empty(t, sessionState(t, pooler))
 	require.False(t, s.Capabilities().Notifications)
