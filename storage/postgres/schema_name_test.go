@@ -39,6 +39,8 @@ func TestD13SchemasAreIndependent(t *testing.T) {
 	dead := storage.ListMessagesParams{QueueID: q.ID, States: []storage.State{storage.StateDead}}
 	must(s.Redrive(ctx, storage.RedriveParams{Filter: dead, Limit: 10}))
 	must(s.Purge(ctx, storage.PurgeParams{Filter: dead, Limit: 10}))
+	must(s.DeleteQueue(ctx, "smoke", true))
+	must(s.ClearDeleted(ctx, 100))
 	must(new(postgres.Vacuumer).Vacuum(ctx, s, 0))
 	require.Positive(t, s.Vacuums().Tables)
 	require.NoError(t, s.VacuumTable(ctx, "message"))

@@ -5,6 +5,7 @@ import (
 	"hash/fnv"
 	"io"
 	"io/fs"
+	"math"
 	"regexp"
 	"strconv"
 	"strings"
@@ -24,7 +25,7 @@ var (
 	builtInSchema = regexp.MustCompile(`^(public|information_schema|pg_.*|dbo|guest|sys)$`)
 	// schemaUse matches the text that Rewrite replaces. It also matches the names of PostgreSQL
 	// settings, such as queuebox.keys, so that Rewrite can skip them.
-	schemaUse = regexp.MustCompile(`(set_config|current_setting)\('queuebox\.|\bqueuebox\.|'queuebox'|SCHEMA( |::| IF NOT EXISTS )queuebox\b|\b74207420742074\d\d\b`)
+	schemaUse = regexp.MustCompile(`(set_config|current_setting)\('queuebox\.|\bqueuebox\.|'queuebox'|SCHEMA( |::| IF NOT EXISTS )queuebox\b|\b74207420(742074\d\d)?\b`)
 )
 
 // ParseSchema validates the value of a URL's schema parameter.
@@ -44,6 +45,7 @@ func ParseSchema(name string) (Schema, error) {
 //	'queuebox'         the name in a catalog query, or the notification channel
 //	SCHEMA queuebox    the name in CREATE or GRANT, also as SCHEMA::queuebox
 //	74207420742074NN   a PostgreSQL advisory lock key, which becomes a hash of the key and s
+//	74207420           the same for the first half of a two-part key
 func (s Schema) Rewrite(sql string) string {
 	if s == DefaultSchema {
 		return sql
@@ -57,6 +59,9 @@ func (s Schema) Rewrite(sql string) string {
 		}
 		key := fnv.New64a()
 		_, _ = io.WriteString(key, use+string(s))
+		if use == "74207420" {
+			return strconv.FormatUint(key.Sum64()&math.MaxInt32, 10)
+		}
 		return strconv.FormatUint(key.Sum64()>>1, 10)
 	})
 }
