@@ -58,6 +58,9 @@ type MigrateResult struct {
 
 // Open connects to the database at storageURL. The caller must close the store.
 func Open(ctx context.Context, storageURL string, o Options) (storage.Store, error) {
+	if o.ListenURL != "" && !strings.HasPrefix(scheme(storageURL), "postgres") {
+		return nil, fmt.Errorf("%w: only PostgreSQL uses a listen URL; remove --listen-url", ErrURL)
+	}
 	switch scheme(storageURL) {
 	case "sqlite":
 		cfg, err := sqliteConfig(storageURL, o)
