@@ -159,6 +159,11 @@ func TestD21_Postgres(t *testing.T) {
 	in.plant("ALTER SYSTEM SET synchronous_standby_names = gone"+reload, "fault replication", "ALTER SYSTEM RESET synchronous_standby_names"+reload)
 	in.requireHealthy()
 
+	pooler := dbserver.StartPgBouncer(t, admin, dbserver.Options{})
+	pooled := installation{t: t, server: pooler.URL()}
+	pooled.await("warning pooler", true)
+	require.Empty(t, pooled.findings("fault|skipped"))
+
 	standby := pg.StartStandby(dbserver.Replication{})
 	in.await("warning replication", true)
 	installation{t: t, server: standby.URL("app")}.await("fault writability: .*standby", true)

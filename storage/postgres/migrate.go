@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"log/slog"
 
-	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/stdlib"
 	"github.com/pressly/goose/v3"
 
@@ -58,7 +57,7 @@ func loggerOf(c Config) *slog.Logger {
 
 // migrate uses a single transaction, so that it works behind a transaction-mode pooler.
 func migrate(ctx context.Context, t target, onRestore func(string)) (from, to int64, err error) {
-	db := migrationDB(t)
+	db := stdlib.OpenDB(*t.connConfig())
 	defer func() { _ = db.Close() }()
 	tx, err := db.BeginTx(ctx, &sql.TxOptions{Isolation: sql.LevelReadCommitted})
 	if err != nil {
@@ -82,18 +81,11 @@ func MigrationSQL(ctx context.Context, c Config) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	db := migrationDB(t)
+	db := stdlib.OpenDB(*t.connConfig())
 	defer func() { _ = db.Close() }()
 	p, err := planMigration(ctx, t, db)
 	p.Prepend(t.schema.Rewrite(migrateLock))
 	return p.Script("BEGIN;", ";", "COMMIT;"), classify("migrate", err, false)
-}
-
-// migrationDB returns a connection pool that leaves no prepared statements in a pooler's sessions.
-func migrationDB(t target) *sql.DB {
-	cfg := t.connConfig()
-	cfg.DefaultQueryExecMode = pgx.QueryExecModeExec
-	return stdlib.OpenDB(*cfg)
 }
 
 func planMigration(ctx context.Context, t target, db core.Querier) (schema.Plan, error) {
