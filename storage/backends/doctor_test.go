@@ -147,6 +147,7 @@ func TestD21_Postgres(t *testing.T) {
 	in.plant("REVOKE UPDATE, DELETE ON queuebox.message FROM server", "fault grants: .*DELETE", "")
 	in.plant("REVOKE USAGE ON SEQUENCE queuebox.message_position FROM server", "fault grants: .*message_position", "")
 	in.plant("REVOKE USAGE ON SCHEMA queuebox FROM server", "fault grants: .*SCHEMA", "")
+	in.plant("ALTER SEQUENCE queuebox.message_position RESTART", "fault counters", "")
 	in.plant("ALTER ROLE server CONNECTION LIMIT 9", "warning headroom", "ALTER ROLE server CONNECTION LIMIT -1")
 	in.plant("SELECT pg_create_physical_replication_slot('forgotten', true)", "warning snapshots: replication slot forgotten", "")
 	in.plant("ALTER SYSTEM SET autovacuum = off"+reload, "fault autovacuum", "")
@@ -239,6 +240,7 @@ func TestD21_SQLite(t *testing.T) {
 	require.NoFileExists(t, path+"-wal")
 
 	installation{t: t, server: db + "?synchronous=NORMAL"}.await("fault durability", true)
+	in.plant("UPDATE message_sequence SET last = 0", "fault counters", "")
 	in.plantShared("", "604800000")
 	runSQL(t, db, "DROP INDEX message_ready")
 	in.plant("", "fault schema: .*index message_ready", dryRun(t, db))

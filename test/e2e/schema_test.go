@@ -37,7 +37,10 @@ func TestD7IncompleteSchema(t *testing.T) {
 		_, err := c.Enqueue(callContext(t), &queueboxv1.EnqueueRequest{Queue: "q", Payload: []byte("during")})
 		require.Equal(t, codes.Unavailable, status.Code(err))
 		require.ErrorContains(t, err, cause)
-		command(1, cause, "healthcheck", "--timeout=1m", "--listen="+s.Addr)
+		eventually(t, "the cause from healthcheck", func() bool {
+			text, code := Run(t, nil, "healthcheck", "--listen="+s.Addr)
+			return code == 1 && strings.Contains(text, cause)
+		})
 		command(1, `{"check":"schema","severity":"fault"`, "doctor", "-o", "json")
 		command(0, "message_head", "migrate", "--dry-run")
 		command(0, "restored index message_head", "migrate")
