@@ -11,6 +11,7 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/core"
 	"github.com/queuebox/queuebox/storage/internal/sqlengine"
 	"github.com/queuebox/queuebox/storage/internal/sqlfile"
+	"github.com/queuebox/queuebox/storage/internal/sqlrows"
 )
 
 //go:embed queries
@@ -116,9 +117,9 @@ func engine(c Config, schema sqlfile.Schema) *sqlengine.Engine {
 }
 
 // textQuery returns a core.Query that runs on db. It substitutes the schema name into each query.
-func (t target) textQuery(db core.Querier) core.Query {
+func (t target) textQuery(db sqlrows.Querier) core.Query {
 	return func(ctx context.Context, text string) ([][]string, error) {
-		rows, err := core.TextRows(ctx, db, procedure, settings+t.schema.Rewrite(text))
+		rows, err := sqlrows.Text(ctx, db, procedure, settings+t.schema.Rewrite(text))
 		if err != nil {
 			return nil, wrapError("check", err)
 		}

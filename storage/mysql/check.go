@@ -8,9 +8,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/queuebox/queuebox/storage/internal/core"
 	"github.com/queuebox/queuebox/storage/internal/doctor"
 	"github.com/queuebox/queuebox/storage/internal/schema"
+	"github.com/queuebox/queuebox/storage/internal/sqlrows"
 )
 
 // serverInfo holds the version and settings that the database reports.
@@ -76,7 +76,7 @@ func readServerInfo(ctx context.Context, conn *sql.Conn) (serverInfo, error) {
 	// Calling a procedure that does not exist tests the privilege, even if it comes from a role.
 	_, err = conn.ExecContext(ctx, "CALL queuebox_privilege_probe()")
 	s.proceduresHidden = errorNumber(err) == errRoutineDenied
-	s.otherEngines, err = core.TextRows(ctx, conn,
+	s.otherEngines, err = sqlrows.Text(ctx, conn,
 		"SELECT table_name, engine FROM information_schema.tables WHERE table_schema = DATABASE() AND engine <> 'InnoDB'")
 	if err != nil {
 		return s, err

@@ -13,6 +13,7 @@ import (
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/internal/core"
 	"github.com/queuebox/queuebox/storage/internal/sqlengine"
+	"github.com/queuebox/queuebox/storage/internal/sqlrows"
 )
 
 //go:embed queries
@@ -150,9 +151,9 @@ func engine(c Config, database string) *sqlengine.Engine {
 }
 
 // textQuery returns a core.Query that runs on db.
-func textQuery(db core.Querier) core.Query {
+func textQuery(db sqlrows.Querier) core.Query {
 	return func(ctx context.Context, text string) ([][]string, error) {
-		rows, err := core.TextRows(ctx, db, text)
+		rows, err := sqlrows.Text(ctx, db, text)
 		if err != nil {
 			return nil, wrapError("check", err)
 		}

@@ -14,6 +14,7 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/core"
 	"github.com/queuebox/queuebox/storage/internal/schema"
 	"github.com/queuebox/queuebox/storage/internal/sqlfile"
+	"github.com/queuebox/queuebox/storage/internal/sqlrows"
 )
 
 //go:embed migrations/*.sql checks/*.sql
@@ -88,8 +89,8 @@ func MigrationSQL(ctx context.Context, c Config) (string, error) {
 	return p.Script("BEGIN;", ";", "COMMIT;"), classify("migrate", err, false)
 }
 
-func planMigration(ctx context.Context, t target, db core.Querier) (schema.Plan, error) {
-	q := core.Query(func(ctx context.Context, text string) ([][]string, error) { return core.TextRows(ctx, db, text) })
+func planMigration(ctx context.Context, t target, db sqlrows.Querier) (schema.Plan, error) {
+	q := core.Query(func(ctx context.Context, text string) ([][]string, error) { return sqlrows.Text(ctx, db, text) })
 	expected, err := loadSchema(t.schema)
 	if err != nil {
 		return schema.Plan{}, err

@@ -17,6 +17,7 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/core"
 	"github.com/queuebox/queuebox/storage/internal/schema"
 	"github.com/queuebox/queuebox/storage/internal/sqlfile"
+	"github.com/queuebox/queuebox/storage/internal/sqlrows"
 )
 
 //go:embed migrations/*.sql checks/*.sql
@@ -112,7 +113,7 @@ func MigrationSQL(ctx context.Context, cfg Config) (string, error) {
 	return p.Script("PRAGMA auto_vacuum = INCREMENTAL;\nPRAGMA journal_mode = WAL;\nBEGIN IMMEDIATE;", ";", "COMMIT;"), err
 }
 
-func planMigration(ctx context.Context, db core.Querier) (schema.Plan, error) {
+func planMigration(ctx context.Context, db sqlrows.Querier) (schema.Plan, error) {
 	if err := checkOwnership(ctx, textQuery(db)); err != nil {
 		return schema.Plan{}, err
 	}
@@ -128,9 +129,9 @@ func planMigration(ctx context.Context, db core.Querier) (schema.Plan, error) {
 }
 
 // textQuery returns a core.Query that runs on db.
-func textQuery(db core.Querier) core.Query {
+func textQuery(db sqlrows.Querier) core.Query {
 	return func(ctx context.Context, text string) ([][]string, error) {
-		rows, err := core.TextRows(ctx, db, text)
+		rows, err := sqlrows.Text(ctx, db, text)
 		return rows, classify(err)
 	}
 }

@@ -2,7 +2,6 @@ package core
 
 import (
 	"context"
-	"database/sql"
 	"fmt"
 )
 
@@ -21,38 +20,4 @@ func (q Query) Int(ctx context.Context, text string) (n int64, err error) {
 	}
 	_, err = fmt.Sscan(rows[0][0], &n)
 	return n, err
-}
-
-// Querier is the part of *sql.DB and *sql.Conn that [TextRows] needs.
-type Querier interface {
-	QueryContext(ctx context.Context, query string, args ...any) (*sql.Rows, error)
-}
-
-// TextRows implements [Query] for database/sql.
-func TextRows(ctx context.Context, db Querier, text string, args ...any) ([][]string, error) {
-	rows, err := db.QueryContext(ctx, text, args...)
-	if err != nil {
-		return nil, err
-	}
-	defer func() { _ = rows.Close() }()
-	columns, err := rows.Columns()
-	if err != nil {
-		return nil, err
-	}
-	values, dest := make([]sql.NullString, len(columns)), make([]any, len(columns))
-	for i := range values {
-		dest[i] = &values[i]
-	}
-	var all [][]string
-	for rows.Next() {
-		if err := rows.Scan(dest...); err != nil {
-			return nil, err
-		}
-		row := make([]string, len(values))
-		for i, v := range values {
-			row[i] = v.String
-		}
-		all = append(all, row)
-	}
-	return all, rows.Err()
 }

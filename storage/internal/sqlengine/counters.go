@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/queuebox/queuebox/storage/internal/core"
+	"github.com/queuebox/queuebox/storage/internal/sqlrows"
 )
 
 // counterInterval is how often Ready checks the counters if nothing suggests a change.
@@ -60,7 +61,7 @@ func (s *Store) repairCounters(ctx context.Context, conn *sql.Conn) error {
 		if err != nil {
 			return nil, err
 		}
-		rows, err := core.TextRows(ctx, conn, text, bind(nil)...)
+		rows, err := sqlrows.Text(ctx, conn, text, bind(nil)...)
 		return rows, s.classify("check counters", err, false)
 	}
 	return s.options.Schema.RepairCounters(ctx, query, s.log, func(text string) error {

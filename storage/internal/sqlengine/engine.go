@@ -4,11 +4,12 @@ import (
 	"context"
 	"database/sql"
 	"io/fs"
+	"log/slog"
 	"sync/atomic"
 	"time"
 
 	"github.com/queuebox/queuebox/storage"
-	"github.com/queuebox/queuebox/storage/internal/schema"
+	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
 // Engine supplies the database-specific parts of a [Store].
@@ -123,8 +124,15 @@ type Errors interface {
 type Options struct {
 	Capabilities storage.Capabilities
 	// Schema is the schema that this build requires (D7).
-	Schema *schema.Schema
+	Schema Schema
 	// Logins, if not nil, counts the connections that the pool has opened. A new connection may reach
 	// another database, so the store checks the counters again before its next write (I5).
 	Logins *atomic.Int64
+}
+
+// Schema is the part of schema.Schema that a store uses. The interface keeps this package
+// independent of the migration library.
+type Schema interface {
+	Check(ctx context.Context, q core.Query) error
+	RepairCounters(ctx context.Context, q core.Query, log *slog.Logger, exec func(sql string) error) error
 }

@@ -10,6 +10,7 @@ import (
 
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/internal/core"
+	"github.com/queuebox/queuebox/storage/internal/sqlrows"
 )
 
 // Store implements storage.Store for an [Engine].
@@ -102,7 +103,7 @@ func (s *Store) query(ctx context.Context, text string) (rows [][]string, err er
 		return nil, err
 	}
 	err = s.read(ctx, "check", func(c *session) (err error) {
-		rows, err = core.TextRows(ctx, c.querier(), text, bind(nil)...)
+		rows, err = sqlrows.Text(ctx, c.querier(), text, bind(nil)...)
 		return err
 	})
 	return rows, err

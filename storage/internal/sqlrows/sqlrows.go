@@ -1,0 +1,41 @@
+// Package sqlrows reads the results of database/sql queries as text.
+package sqlrows
+
+import (
+	"context"
+	"database/sql"
+)
+
+// Querier is the part of *sql.DB and *sql.Conn that [Text] needs.
+type Querier interface {
+	QueryContext(ctx context.Context, query string, args ...any) (*sql.Rows, error)
+}
+
+// Text runs a query and returns its rows. NULL becomes the empty string.
+func Text(ctx context.Context, db Querier, text string, args ...any) ([][]string, error) {
+	rows, err := db.QueryContext(ctx, text, args...)
+	if err != nil {
+		return nil, err
+	}
+	defer func() { _ = rows.Close() }()
+	columns, err := rows.Columns()
+	if err != nil {
+		return nil, err
+	}
+	values, dest := make([]sql.NullString, len(columns)), make([]any, len(columns))
+	for i := range values {
+		dest[i] = &values[i]
+	}
+	var all [][]string
+	for rows.Next() {
+		if err := rows.Scan(dest...); err != nil {
+			return nil, err
+		}
+		row := make([]string, len(values))
+		for i, v := range values {
+			row[i] = v.String
+		}
+		all = append(all, row)
+	}
+	return all, rows.Err()
+}
