@@ -18,6 +18,7 @@ import (
 
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/mysql"
+	"github.com/queuebox/queuebox/test/testutil/dbserver"
 )
 
 // certificate writes a self-signed certificate and its key to dir and returns their paths.
@@ -46,15 +47,16 @@ func certificate(t *testing.T, dir, name string) (cert, key string) {
 
 func TestEncryptedConnections(t *testing.T) {
 	t.Parallel()
-	p := newPrivateServer(t)
-	cert, key := certificate(t, p.dir, "database.example")
-	other, _ := certificate(t, p.dir, "other.example")
-	p.start(t, "--ssl-cert="+cert, "--ssl-key="+key)
-	_, _, err := mysql.Migrate(t.Context(), mysql.Config{URL: p.url("queuebox")})
+	p := dbserver.StartMariaDB(t, dbserver.Options{})
+	cert, key := certificate(t, p.Dir, "database.example")
+	other, _ := certificate(t, p.Dir, "other.example")
+	p.Settings["ssl_cert"], p.Settings["ssl_key"] = cert, key
+	p.Restart()
+	_, _, err := mysql.Migrate(t.Context(), mysql.Config{URL: p.URL("queuebox")})
 	require.NoError(t, err)
-	p.setGlobal(t, "require_secure_transport = ON")
+	p.Exec("SET GLOBAL require_secure_transport = ON")
 	with := func(parameters ...string) string {
-		u, err := url.Parse(p.url("queuebox"))
+		u, err := url.Parse(p.URL("queuebox"))
 		require.NoError(t, err)
 		q := url.Values{}
 		for i := 0; i < len(parameters); i += 2 {
