@@ -6,8 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"math/rand/v2"
-	"net"
 	"net/http"
 	"os"
 	"os/exec"
@@ -18,12 +16,16 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/queuebox/queuebox/test/testutil/dbserver"
 )
 
 // Options configures a server process.
 type Options struct {
 	// Storage is the URL of the database.
 	Storage string
+	// Binary is the server executable. The default is the result of [Binary].
+	Binary string
 	// Args are appended to the flags that the harness sets.
 	Args []string
 	// Env is added to the inherited environment.
@@ -51,6 +53,9 @@ type Server struct {
 // race or panic in the server fails the test, and a failed test prints the server's log.
 func Start(tb testing.TB, o Options) *Server {
 	tb.Helper()
+	if o.Binary == "" {
+		o.Binary = Binary(tb)
+	}
 	if o.Addr == "" {
 		o.Addr = FreeAddr(tb)
 	}
@@ -84,7 +89,7 @@ func (s *Server) start() error {
 		args = append(args, "--drain-timeout=500ms")
 	}
 	args = append(args, s.opts.Args...)
-	cmd := exec.Command(Binary(s.tb), args...)
+	cmd := exec.Command(s.opts.Binary, args...)
 	cmd.Env = append(environment(), s.opts.Env...)
 	cmd.Stdout, cmd.Stderr = s.logs, s.logs
 	if err := cmd.Start(); err != nil {
@@ -239,27 +244,11 @@ func Run(tb testing.TB, env []string, args ...string) (output string, code int) 
 	return string(out), cmd.ProcessState.ExitCode()
 }
 
-// reservedAddrs keeps FreeAddr from returning the same address to two tests.
-var reservedAddrs sync.Map
-
 // FreeAddr returns an unused loopback address. The port is below the ephemeral range, so an
 // outgoing connection cannot take it while a server restarts.
 func FreeAddr(tb testing.TB) string {
 	tb.Helper()
-	for range 1000 {
-		addr := net.JoinHostPort("127.0.0.1", strconv.Itoa(12000+rand.IntN(18000)))
-		if _, taken := reservedAddrs.LoadOrStore(addr, true); taken {
-			continue
-		}
-		lis, err := new(net.ListenConfig).Listen(tb.Context(), "tcp", addr)
-		if err != nil {
-			continue
-		}
-		_ = lis.Close()
-		return addr
-	}
-	tb.Fatal("no free port")
-	return ""
+	return "127.0.0.1:" + strconv.Itoa(dbserver.ReservePort(tb))
 }
 
 // logs is a concurrency-safe buffer for process output.

@@ -84,9 +84,7 @@ func newServer(t testing.TB, e engine, o Options) *Server {
 		require.NoError(t, os.RemoveAll(dir))
 	})
 	require.NoError(t, chown(dir))
-	if o.FakeClock {
-		s.SetClockOffset(0)
-	}
+	s.writeFile(s.clockFile(), "+0\n")
 	return s
 }
 
