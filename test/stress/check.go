@@ -3,281 +3,386 @@ package stress
 import (
 	"fmt"
 	"slices"
+	"strings"
 	"time"
-
-	"github.com/queuebox/queuebox/storage"
 )
 
-// clockSlack is the tolerance for comparing database timestamps with client timestamps from the
-// same host.
-const clockSlack = 5 * time.Millisecond
+// Kind classifies violations.
+type Kind string
 
-// repairDeadline is the time that the server has to restore the order of an ordering key after a
-// redrive. If a later message was claimed during the redrive, the redriven message must be first
-// again within this time after that lease expires (O9).
-const repairDeadline = 5 * time.Second
+// The kinds of violation.
+const (
+	StaleSettlement  Kind = "stale settlement"
+	OverlappingLease Kind = "overlapping lease"
+	WrongMessage     Kind = "wrong message"
+	WrongQueue       Kind = "wrong queue"
+	LostWrite        Kind = "lost write"
+	Duplicate        Kind = "duplicate message"
+	OutOfOrder       Kind = "out of order"
+	BadResponse      Kind = "bad response"
+	NoProgress       Kind = "no progress"
+)
 
-// Check returns up to maxProblems contract violations found in the history, and the number of
-// further violations.
-func (h *History) Check() (problems []string, more int) {
+// A Violation is behavior that the contract forbids.
+type Violation struct {
+	Kind   Kind
+	Detail string
+}
+
+// blockQueue is the only queue in BLOCK_ON_DEAD mode (O7).
+const blockQueue = "block"
+
+// clockSlack allows for rounding and drift when a lease is measured on the test's clock.
+const clockSlack = 10 * time.Millisecond
+
+// Check returns the violations recorded so far. It may be called while the load is running.
+//
+// An operation takes effect at an unknown moment within its span. Check reports a violation only if
+// no choice of that moment makes the history legal, so a slow machine cannot cause one.
+//
+// Rewinds divide the history into epochs, which are checked separately. Each epoch starts from the
+// rows of the standby or backup.
+func (h *History) Check() []Violation {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	keys := map[string][]*message{}
-	for _, m := range h.messages {
-		slices.SortFunc(m.deliveries, func(a, b Delivery) int { return a.Received.Compare(b.Received) })
-		h.checkDeliveries(m)
-		h.checkSettles(m)
-		if m.key != "" {
-			k := fmt.Sprint(m.ref.QueueID, "/", m.key)
-			keys[k] = append(keys[k], m)
+	c := &checker{clockSteps: h.clockSteps, events: map[Payload][]*Event{}, violations: slices.Clone(h.violations)}
+	for _, e := range h.events {
+		if e.Op == Purge && e.Payload == "" {
+			c.queuePurges = append(c.queuePurges, e)
+		} else {
+			c.events[e.Payload] = append(c.events[e.Payload], e)
 		}
 	}
-	for k, ms := range keys {
-		slices.SortFunc(ms, func(a, b *message) int { return int(a.ref.Position - b.ref.Position) })
-		h.checkKey(k, ms)
-	}
-	return h.problems, h.dropped
-}
-
-// earliestEnd returns a lower bound for the time at which d's claim ended.
-func (m *message) earliestEnd(d Delivery) time.Time {
-	end := d.Sent.Add(d.Lease)
-	for _, s := range m.settles {
-		if s.Token == d.Token && s.Sent.Before(end) {
-			end = s.Sent
-		}
-	}
-	for _, c := range m.calls {
-		if (c.kind == "revoke" || c.kind == "close") && c.received.After(d.Sent) && c.sent.Before(end) {
-			end = c.sent
-		}
-	}
-	return end
-}
-
-// checkDeliveries checks that m's claims do not overlap (C1), have distinct tokens (C4) and have
-// increasing attempt numbers (S1, S3).
-func (h *History) checkDeliveries(m *message) {
-	tokens := map[string]bool{}
-	for i, d := range m.deliveries {
-		if tokens[d.Token] {
-			h.fail("C4", "%v: token delivered twice", m.ref)
-		}
-		tokens[d.Token] = true
-		if i == 0 {
-			continue
-		}
-		before := m.deliveries[i-1]
-		if d.Sent.After(before.Received) && d.Received.Before(m.earliestEnd(before)) {
-			h.fail("C1", "%v: delivered %v before its lease ended", m.ref, m.earliestEnd(before).Sub(d.Received))
-			h.addTimeline(m)
-		}
-		if d.Sent.After(before.Received) && (d.Attempt < before.Attempt || d.Attempt == before.Attempt && !m.refunded(before)) {
-			h.fail("S3", "%v: attempt %d after %d", m.ref, d.Attempt, before.Attempt)
-			h.addTimeline(m)
-		}
-	}
-}
-
-// refunded reports whether delivery d may have been released or revoked, in which case it need not
-// count toward the message's attempt number.
-func (m *message) refunded(d Delivery) bool {
-	return slices.ContainsFunc(m.settles, func(s Settle) bool { return s.Token == d.Token && s.Action == "release" }) ||
-		slices.ContainsFunc(m.calls, func(c call) bool { return c.kind == "revoke" && c.received.After(d.Sent) })
-}
-
-// checkSettles checks that at most one settlement per token was applied (S7) and that all responses
-// agree on it (S5, S6).
-func (h *History) checkSettles(m *message) {
-	type tokenState struct {
-		applied int
-		outcome string
-		facts   map[string]string
-	}
-	byToken := map[string]*tokenState{}
-	for _, s := range m.settles {
-		if s.Status == Lost || s.Status == Unknown {
-			continue
-		}
-		f := byToken[s.Token]
-		if f == nil {
-			f = &tokenState{outcome: s.Outcome, facts: map[string]string{}}
-			byToken[s.Token] = f
-		}
-		if s.Status == Applied {
-			f.applied++
-		}
-		if f.outcome != s.Outcome {
-			h.fail("S6", "%v: one token has the outcomes %s and %s", m.ref, f.outcome, s.Outcome)
-			h.addTimeline(m)
-		}
-		if s.Status == Settled {
-			continue
-		}
-		if facts, ok := f.facts[s.Action]; ok && facts != s.ResponseFields {
-			h.fail("S5", "%v: %s repeated: %s, then %s", m.ref, s.Action, facts, s.ResponseFields)
-			h.addTimeline(m)
-		}
-		f.facts[s.Action] = s.ResponseFields
-		if len(f.facts) > 1 {
-			h.fail("S7", "%v: two settlements of one token were accepted", m.ref)
-			h.addTimeline(m)
-		}
-	}
-	for _, f := range byToken {
-		if f.applied > 1 {
-			h.fail("S7", "%v: one token settled %d times", m.ref, f.applied)
-			h.addTimeline(m)
-		}
-	}
-}
-
-// checkKey checks that the messages of one ordering key were leased one at a time (O1) and in
-// enqueue order (O5).
-func (h *History) checkKey(key string, ms []*message) {
-	type held struct {
-		ref        storage.Ref
-		got, until time.Time
-	}
-	var holds []held
-	for _, m := range ms {
-		for _, d := range m.deliveries {
-			holds = append(holds, held{m.ref, d.Received, m.earliestEnd(d)})
-		}
-	}
-	slices.SortFunc(holds, func(a, b held) int { return a.got.Compare(b.got) })
-	for i, m := range ms {
-		for _, d := range m.deliveries {
-			// Leases are short, so only recent claims can overlap d.
-			from, _ := slices.BinarySearchFunc(holds, d.Received.Add(-2*d.Lease-time.Second), func(x held, t time.Time) int { return x.got.Compare(t) })
-			for _, o := range holds[from:] {
-				if o.got.After(d.Sent) {
-					break
-				}
-				if o.ref != m.ref && d.Received.Before(o.until) {
-					h.fail("O1", "key %s: %v delivered while %v was held for %v more", key, m.ref, o.ref, o.until.Sub(d.Received))
-					h.addTimeline(h.messages[o.ref])
-					h.addTimeline(m)
-				}
+	c.checkIdentity()
+	for i := range len(h.rewinds) + 1 {
+		ep := epoch{checker: c, span: Span{0, never}, initial: map[Payload]Row{}}
+		if i > 0 {
+			ep.rewind = h.rewinds[i-1].Span
+			ep.span.Start = ep.rewind.End
+			for _, row := range h.rewinds[i-1].Rows {
+				ep.initial[row.Payload] = row
 			}
-			for _, r := range ms[:i] {
-				if h.overtook(m, d, r) {
-					h.fail("O5", "key %s: %v delivered at %v before %v", key, m.ref, d.Received.Format(clock), r.ref)
-					h.addTimeline(r)
-					h.addTimeline(m)
-				}
+		}
+		if i < len(h.rewinds) {
+			ep.span.End = h.rewinds[i].Start
+		}
+		ep.check(h.snapshots)
+	}
+	return c.violations
+}
+
+type checker struct {
+	events      map[Payload][]*Event
+	queuePurges []*Event
+	clockSteps  []Span
+	violations  []Violation
+}
+
+// fail reports a violation and lists the events of the messages involved.
+func (c *checker) fail(kind Kind, problem string, messages ...Payload) {
+	var detail strings.Builder
+	detail.WriteString(problem)
+	for _, p := range slices.Compact(messages) {
+		fmt.Fprintf(&detail, "\n  message %s:", p)
+		for _, e := range c.events[p] {
+			fmt.Fprintf(&detail, "\n    %v", e)
+		}
+	}
+	c.violations = append(c.violations, Violation{kind, detail.String()})
+}
+
+// mayHave reports whether op may have taken effect on a message during a span.
+func (c *checker) mayHave(op Op, p Payload, during Span) bool {
+	match := func(e *Event) bool {
+		return e.Op == op && e.Status != Refused && e.Queue == p.Queue() && e.overlaps(during)
+	}
+	return slices.ContainsFunc(c.events[p], match) || op == Purge && slices.ContainsFunc(c.queuePurges, match)
+}
+
+// checkIdentity checks the rules that hold across epochs. An id names one message, a token names one
+// claim, and a message stays in its queue.
+func (c *checker) checkIdentity() {
+	ids, tokens := map[string]Payload{}, map[string]bool{}
+	for p, events := range c.events {
+		for _, e := range events {
+			if e.Op != Enqueue && e.Op != Deliver && e.Op != Read || e.ID == "" {
+				continue
+			}
+			if other, ok := ids[e.ID]; ok && other != p {
+				c.fail(WrongMessage, "id "+e.ID+" names two messages", other, p)
+			}
+			ids[e.ID] = p
+			if e.Queue != p.Queue() {
+				c.fail(WrongQueue, "a request for queue "+e.Queue+" returned a message of another queue", p)
+			}
+			if e.Op == Deliver && tokens[e.Token] {
+				c.fail(OverlappingLease, "a token was delivered twice (C4)", p)
+			}
+			tokens[e.Token] = true
+		}
+	}
+}
+
+// An epoch is the time between two rewinds. Only an operation that lies entirely within the epoch
+// can prove a violation. Other operations may have reached another copy of the database.
+type epoch struct {
+	*checker
+
+	span    Span
+	rewind  Span            // the rewind that started the epoch; zero for the first epoch
+	initial map[Payload]Row // the rows that the rewind restored
+}
+
+func (ep *epoch) contains(s Span) bool {
+	return ep.span.Start <= s.Start && s.End <= ep.span.End && s.End != never
+}
+
+// A claim is a delivery with a lower bound for the end of its lease.
+type claim struct {
+	*Event
+
+	heldUntil time.Duration
+}
+
+// conflicts reports whether neither claim can have ended before the other one was granted.
+func (c claim) conflicts(o claim) bool { return c.heldUntil > o.End && o.heldUntil > c.End }
+
+func (ep *epoch) check(snapshots []Snapshot) {
+	byKey := map[[2]string][]claim{}
+	for p := range ep.events {
+		claims := ep.claims(p)
+		ep.checkClaims(p, claims)
+		ep.checkSettlements(p, claims)
+		ep.checkLostID(p)
+		for _, c := range claims {
+			if key := [2]string{c.Queue, c.Key}; c.Key != "" {
+				byKey[key] = append(byKey[key], c)
 			}
 		}
 	}
+	for _, claims := range byKey {
+		ep.checkKey(claims)
+	}
+	for _, s := range snapshots {
+		if ep.contains(s.Span) {
+			ep.checkSnapshot(s)
+		}
+	}
 }
 
-// overtook reports whether delivery d of message m was out of order. That is the case if r, an
-// earlier message with the same ordering key, was certainly unfinished at the time.
-func (h *History) overtook(m *message, d Delivery, r *message) bool {
-	from, redrive, ok := r.liveSince(d.Sent)
-	if !ok || r.mayHaveReleasedKey(from, d.Received, h.blocking[m.ref.QueueID]) {
-		return false
-	}
-	return redrive.received.IsZero() || !m.mayRemainHead(d, redrive)
+// restored reports whether the claim of delivery d survived the rewind.
+func (ep *epoch) restored(d *Event) bool {
+	row := ep.initial[d.Payload]
+	return row.State == Processing && row.Token == d.Token
 }
 
-// liveSince returns the latest time before t at which m is known to have been unfinished. If a
-// redrive is the evidence, it also returns the times of that redrive's request and response.
-func (m *message) liveSince(t time.Time) (from time.Time, redrive span, ok bool) {
-	// early reports whether a delivery overlapped redrive s. If so, the message may have finished
-	// again before the redrive's response arrived.
-	early := func(s span) bool {
-		return slices.ContainsFunc(m.deliveries, func(d Delivery) bool { return d.Received.After(s.sent) && d.Sent.Before(s.received) })
-	}
-	// The message was certainly unfinished when the enqueue response arrived, unless a worker could
-	// have claimed it by then. The request's send time is not a safe substitute, because a producer
-	// can retry an enqueue after the message has finished.
-	before := slices.ContainsFunc(m.deliveries, func(d Delivery) bool { return d.Sent.Before(m.enqueued.received) })
-	if got := m.enqueued.received; !got.IsZero() && got.Before(t) && !before {
-		from, ok = got, true
-	}
-	for _, d := range m.deliveries {
-		if d.Received.Before(t) && d.Received.After(from) {
-			// The message was unfinished when it was claimed. mayHaveReleasedKey checks whether it
-			// finished afterward.
-			from, redrive, ok = d.Sent, span{}, true
+// claims returns the claims of a message that certainly existed in this epoch.
+func (ep *epoch) claims(p Payload) (claims []claim) {
+	for _, d := range ep.events[p] {
+		if d.Op == Deliver && (ep.contains(d.Span) || ep.restored(d)) {
+			claims = append(claims, claim{d, ep.heldUntil(d)})
 		}
 	}
-	for _, x := range m.redrives {
-		if x.received.Before(t) && x.received.After(from) && !early(x) {
-			from, redrive, ok = x.received, x, true
-		}
-	}
-	return from, redrive, ok
+	return claims
 }
 
-// mayHaveReleasedKey reports whether m may have stopped blocking its ordering key during [from,
-// to]. blocking is true for a BLOCK_ON_DEAD queue, in which a dead letter keeps blocking the key
-// (O7).
-func (m *message) mayHaveReleasedKey(from, to time.Time, blocking bool) bool {
-	within := func(s span) bool { return s.received.After(from) && s.sent.Before(to) }
-	for _, s := range m.settles {
-		dies := s.Action == "dead_letter" || s.Outcome == "dead"
-		if s.Status != Lost && within(span{s.Sent, s.Received}) && (!blocking || !dies) {
-			return true
+// heldUntil returns the earliest time at which the claim of delivery d can have ended.
+func (ep *epoch) heldUntil(d *Event) time.Duration {
+	if d.ReleaseOnClose {
+		return d.Start
+	}
+	end := d.Start + d.Lease - clockSlack
+	for _, step := range ep.clockSteps {
+		if !step.before(d.Span) {
+			end = min(end, step.Start)
 		}
 	}
-	// Canceling a claimed message takes effect later, at settlement or lease expiry.
-	for _, c := range m.calls {
-		if c.kind != "close" && c.received.After(from) && c.sent.Before(to) || c.kind == "cancel" && c.sent.Before(to) {
-			return true
+	for _, e := range ep.events[d.Payload] {
+		if e.Status != Refused && (e.Op.isSettlement() && e.Token == d.Token || e.Op == Revoke && !e.before(d.Span)) {
+			end = min(end, e.Start)
 		}
 	}
-	if blocking {
-		return false
-	}
-	for _, t := range m.deaths {
-		if t.After(from.Add(-clockSlack)) && t.Before(to.Add(clockSlack)) {
-			return true
-		}
-	}
-	return false
+	return max(end, d.Start)
 }
 
-// latestEnd returns an upper bound for the time at which d's claim ended.
-func (m *message) latestEnd(d Delivery) time.Time {
-	end := d.Received.Add(d.Lease)
-	for _, s := range m.settles {
-		if s.Token == d.Token && s.Status != Lost && s.Status != Unknown && s.Received.Before(end) {
-			end = s.Received
-		}
-	}
-	return end
+// completedBefore reports whether a message was certainly completed before span s.
+func (ep *epoch) completedBefore(p Payload, s Span) bool {
+	return ep.initial[p].State == Completed || slices.ContainsFunc(ep.events[p], func(e *Event) bool {
+		return e.Op == Complete && (e.Status == Applied || e.Status == Repeated) && ep.contains(e.Span) && e.before(s)
+	})
 }
 
-// mayRemainHead reports whether m may be delivered ahead of an earlier, redriven message. That is
-// allowed if m was leased during the redrive and has not been settled since (O7).
-func (m *message) mayRemainHead(d Delivery, redrive span) bool {
-	// A gap in the attempt numbers means that a claim response was lost. That unrecorded claim may
-	// have been held during the redrive.
-	unseen := d.Attempt > 1 && !slices.ContainsFunc(m.deliveries, func(o Delivery) bool { return o.Attempt == d.Attempt-1 })
-	if unseen && d.Sent.Before(redrive.received.Add(d.Lease+repairDeadline)) {
-		return true
-	}
-	held := false
-	last := time.Time{}
-	for _, o := range m.deliveries {
-		if o.Sent.Before(redrive.received) && m.latestEnd(o).After(redrive.sent) {
-			held = true
+// checkClaims compares the claims of one message with each other.
+func (ep *epoch) checkClaims(p Payload, claims []claim) {
+	for i, a := range claims {
+		if ep.completedBefore(p, a.Span) {
+			ep.fail(LostWrite, "a completed message was delivered again (C6)", p)
 		}
-		if o.Received.Before(d.Received) || o.Token == d.Token {
-			if end := o.Received.Add(o.Lease); o.Token != d.Token && end.After(last) {
-				last = end
+		if slices.ContainsFunc(claims[:i], a.conflicts) {
+			ep.fail(OverlappingLease, "a message had two live leases (C1)", p)
+		}
+		for _, b := range claims {
+			if !a.before(b.Span) || a.Attempt < b.Attempt {
+				continue
+			}
+			between := Span{a.Start, b.End}
+			if refunded := ep.mayHave(Release, p, between) || ep.mayHave(Revoke, p, between); !refunded || b.Attempt < a.Attempt {
+				ep.fail(BadResponse, "the attempt number did not increase (S3)", p)
 			}
 		}
 	}
-	if !held {
-		return false
-	}
-	for _, s := range m.settles {
-		if s.Status != Lost && s.Status != Unknown && s.Sent.After(redrive.received) && s.Received.Before(d.Sent) {
-			return false
+}
+
+// checkSettlements checks the settlements of each claim of a message.
+func (ep *epoch) checkSettlements(p Payload, claims []claim) {
+	for _, d := range ep.events[p] {
+		if d.Op != Deliver {
+			continue
+		}
+		var earlier []*Event
+		for _, s := range ep.events[p] {
+			if !s.Op.isSettlement() || s.Token != d.Token || s.Status == Refused || !ep.contains(s.Span) {
+				continue
+			}
+			if reason := ep.whyStale(d, s, claims); reason != "" {
+				ep.fail(StaleSettlement, fmt.Sprintf("token %.7s was accepted although %s", s.Token, reason), p)
+			}
+			for _, other := range earlier {
+				ep.checkAgreement(other, s)
+			}
+			earlier = append(earlier, s)
 		}
 	}
-	return last.IsZero() || d.Sent.Before(last.Add(repairDeadline))
+}
+
+// whyStale returns the reason why settlement s of delivery d had to be refused, or "".
+func (ep *epoch) whyStale(d, s *Event, claims []claim) string {
+	start := s.Start
+	if s.Status != Applied {
+		// The response reports the effect of another request, which may have been sent earlier.
+		for _, e := range ep.events[d.Payload] {
+			if e.Op.isSettlement() && e.Token == d.Token && e.Status != Refused {
+				start = min(start, e.Start)
+			}
+		}
+	}
+	switch {
+	case d.before(ep.rewind) && start >= ep.span.Start && !ep.restored(d):
+		return "the restored database did not contain its claim"
+	case start > d.End+d.Lease+clockSlack && !slices.ContainsFunc(ep.clockSteps, Span{d.Start, s.End}.overlaps):
+		return "its lease had expired (S2)"
+	case slices.ContainsFunc(claims, func(c claim) bool { return d.before(c.Span) && c.End < start }):
+		return "the message had been claimed again (S7)"
+	}
+	return ""
+}
+
+// checkAgreement checks that two responses for one token describe the same settlement.
+func (ep *epoch) checkAgreement(a, b *Event) {
+	accepted := a.Status != Conflict && b.Status != Conflict
+	switch {
+	case a.Status == Applied && b.Status == Applied, accepted && a.Op != b.Op:
+		ep.fail(StaleSettlement, "one claim was settled twice (S7)", a.Payload)
+	case a.Outcome != b.Outcome:
+		ep.fail(BadResponse, "one claim has two outcomes (S6)", a.Payload)
+	case a.Result != "" && b.Result != "" && a.Result != b.Result:
+		ep.fail(BadResponse, fmt.Sprintf("a settlement returned %s and then %s (S5)", a.Result, b.Result), a.Payload)
+	}
+}
+
+// checkLostID checks that no request succeeded with the id of a message that the rewind lost.
+func (ep *epoch) checkLostID(p Payload) {
+	if _, ok := ep.initial[p]; ok {
+		return
+	}
+	for _, e := range ep.events[p] {
+		if e.ID != "" && e.Status != Refused && ep.contains(e.Span) &&
+			slices.ContainsFunc(ep.events[p], func(old *Event) bool { return old.ID == e.ID && old.before(ep.rewind) }) {
+			ep.fail(WrongMessage, string(e.Op)+" succeeded with the id of a lost message", p)
+		}
+	}
+}
+
+// checkKey checks that the messages of one ordering key were leased one at a time and in order.
+func (ep *epoch) checkKey(claims []claim) {
+	for _, a := range claims {
+		for _, b := range claims {
+			switch {
+			case a.Position >= b.Position:
+			case a.conflicts(b):
+				ep.fail(OverlappingLease, "an ordering key had two live leases (O1)", a.Payload, b.Payload)
+			case ep.enqueued(b.Payload).before(ep.enqueued(a.Payload)):
+				ep.fail(OutOfOrder, "a later message has a lower position (O5)", a.Payload, b.Payload)
+			case b.before(a.Span) && !ep.mayOvertake(b, a):
+				ep.fail(OutOfOrder, "a message was delivered before its predecessor had finished (O5)", a.Payload, b.Payload)
+			}
+		}
+	}
+}
+
+// enqueued returns a span during which a message received its position.
+func (ep *epoch) enqueued(p Payload) Span {
+	for _, e := range ep.events[p] {
+		if _, restored := ep.initial[p]; e.Op == Enqueue && e.ID != "" && (restored || ep.contains(e.Span)) {
+			if restored {
+				return Span{0, ep.span.Start}
+			}
+			return e.Span
+		}
+	}
+	return Span{0, never}
+}
+
+// mayOvertake reports whether a redrive explains why claim later preceded claim earlier, whose
+// message has the lower position (O7).
+func (ep *epoch) mayOvertake(later, earlier claim) bool {
+	if later.Queue == blockQueue {
+		return false
+	}
+	// A message that is leased during the redrive stays the head until it is settled. That lease may
+	// be unrecorded, so count from the last time at which the message was certainly not leased.
+	unleased := ep.enqueued(later.Payload).Start
+	for _, s := range ep.events[later.Payload] {
+		if s.Op.isSettlement() && s.Status == Applied && ep.contains(s.Span) && s.before(later.Span) {
+			unleased = max(unleased, s.Start)
+		}
+	}
+	return ep.mayHave(Redrive, earlier.Payload, Span{unleased, earlier.End})
+}
+
+// checkSnapshot checks that s contains every acknowledged write and no change that nobody requested.
+func (ep *epoch) checkSnapshot(s Snapshot) {
+	stored := map[Payload]bool{}
+	for _, row := range s.Rows {
+		switch p, sofar := row.Payload, (Span{0, s.End}); {
+		case stored[p]:
+			ep.fail(Duplicate, "a message is stored twice (D3)", p)
+		case row.Queue != p.Queue():
+			ep.fail(WrongQueue, "a message is stored in queue "+row.Queue, p)
+		case row.State == Cancelled && !ep.mayHave(Cancel, p, sofar):
+			ep.fail(WrongMessage, "a message was cancelled without a request", p)
+		case row.State == Completed && !ep.mayHave(Complete, p, sofar):
+			ep.fail(WrongMessage, "a message was completed without an accepted request", p)
+		case row.State != Completed && row.State != Settling && ep.completedBefore(p, s.Span):
+			ep.fail(LostWrite, "an acknowledged completion was undone (D4)", p)
+		}
+		stored[row.Payload] = true
+	}
+	// existed holds, for each message, a time at or after which it was certainly in the database.
+	existed := map[Payload]time.Duration{}
+	for p := range ep.initial {
+		existed[p] = ep.rewind.Start
+	}
+	for p, events := range ep.events {
+		for _, e := range events {
+			if (e.Op == Enqueue || e.Op == Deliver) && ep.contains(e.Span) && e.before(s.Span) {
+				existed[p] = max(existed[p], e.Start)
+			}
+		}
+	}
+	for p, since := range existed {
+		if !stored[p] && !ep.mayHave(Purge, p, Span{since, s.End}) {
+			ep.fail(LostWrite, fmt.Sprintf("a message is missing from the snapshot at %.4f (E10)", s.Start.Seconds()), p)
+		}
+	}
 }

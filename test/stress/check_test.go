@@ -1,188 +1,155 @@
 package stress
 
 import (
+	"cmp"
+	"strconv"
+	"strings"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
-
-	"github.com/queuebox/queuebox/storage"
 )
 
-// Each case is a sequence of requests and responses that either violates one contract rule, or is
-// legal but resembles a violation.
+// parseHistory builds a history from statements that are separated by semicolons:
+//
+//	START-END OPERATION MESSAGE [FIELD=VALUE...]
+//	START-END snapshot|rewind [MESSAGE[:STATE[:TOKEN[:QUEUE]]]...]
+//	START-END step
+//
+// Times are in milliseconds, and an END of "?" means an unknown outcome. MESSAGE is a position, or
+// "*" for the whole queue. All messages share one ordering key, and leases last one second.
+func parseHistory(queue, text string) *History {
+	h, attempts := NewHistory(), map[string]int32{}
+	number := func(s string) int {
+		n, _ := strconv.Atoi(s)
+		return n
+	}
+	states := map[string]State{"processing": Processing, "completed": Completed, "cancelled": Cancelled}
+	for statement := range strings.SplitSeq(text, ";") {
+		words := strings.Fields(statement)
+		start, end, _ := strings.Cut(words[0], "-")
+		span := Span{time.Duration(number(start)) * time.Millisecond, time.Duration(number(end)) * time.Millisecond}
+		var rows []Row
+		fields := map[string]string{"queue": queue, "status": "applied"}
+		for _, word := range words[2:] {
+			parts := strings.Split(word+":::", ":")
+			rows = append(rows, Row{cmp.Or(parts[3], queue), Payload(queue + "/" + parts[0]), states[parts[1]], parts[2]})
+			name, value, _ := strings.Cut(word, "=")
+			fields[name] = value
+		}
+		switch words[1] {
+		case "step":
+			h.clockSteps = append(h.clockSteps, span)
+		case "snapshot":
+			h.Observe(Snapshot{span, rows})
+		case "rewind":
+			h.rewinds = append(h.rewinds, Snapshot{span, rows})
+		default:
+			message := words[2]
+			e := Event{
+				Span: span, Op: Op(words[1]), Status: Status(fields["status"]), Queue: fields["queue"], Token: fields["token"],
+				Key: "k", Position: int64(number(message)), Lease: time.Second, Outcome: fields["outcome"], Result: fields["result"],
+			}
+			if message != "*" {
+				e.Payload, e.ID = rows[0].Payload, cmp.Or(fields["id"], message)
+			}
+			if end == "?" {
+				e.End, e.Status = never, Unknown
+			}
+			if e.Op == Deliver {
+				attempts[message]++
+				e.Attempt = cmp.Or(int32(number(fields["attempt"])), attempts[message])
+			}
+			h.Add(e)
+		}
+	}
+	return h
+}
+
+// Each case either contains one kind of violation, or is legal but resembles one.
 func TestCheck(t *testing.T) {
 	t.Parallel()
-	start := time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
-	at := func(ms int) time.Time { return start.Add(time.Duration(ms) * time.Millisecond) }
-	ref := func(p int64) storage.Ref { return storage.Ref{QueueID: 1, Position: p} }
-	deliver := func(h *History, p int64, token string, attempt int32, sent, got int) {
-		h.Delivered([]Delivery{{Ref: ref(p), Key: "k", Token: token, Attempt: attempt, Sent: at(sent), Received: at(got), Lease: time.Second}})
-	}
-	settle := func(h *History, p int64, token, action, result, outcome, facts string, sent, got int) {
-		h.Settled(Settle{Ref: ref(p), Token: token, Action: action, Status: result, Outcome: outcome, ResponseFields: facts, Sent: at(sent), Received: at(got)})
-	}
-	two := func(h *History) {
-		h.Enqueued(ref(1), "k", at(0), at(1))
-		h.Enqueued(ref(2), "k", at(0), at(1))
-	}
-	cases := map[string]struct {
-		blocking []int64
-		run      func(h *History)
-		want     string
+	const (
+		legal     Kind = ""
+		enqueued       = "0-1 enqueue 1; 0-1 enqueue 2;"
+		claimed        = enqueued + "10-20 deliver 1 token=a;"
+		completed      = claimed + "30-40 complete 1 token=a result=x;"
+		dead           = claimed + "30-40 dead_letter 1 token=a;"
+		redriven       = dead + "50-60 deliver 2 token=b; 70-80 redrive 1;"
+	)
+	for _, c := range []struct {
+		name    string
+		want    Kind
+		history string
 	}{
-		"in order": {run: func(h *History) {
-			two(h)
-			deliver(h, 1, "a", 1, 10, 20)
-			settle(h, 1, "a", "complete", Applied, "completed", "x", 30, 40)
-			deliver(h, 2, "b", 1, 25, 50)
-			settle(h, 2, "b", "complete", Applied, "completed", "x", 60, 70)
-		}},
-		"out of order": {want: "O5", run: func(h *History) {
-			two(h)
-			deliver(h, 2, "b", 1, 10, 20)
-		}},
-		"enqueue response arrives after completion": {run: func(h *History) {
-			h.Enqueued(ref(1), "k", at(0), at(100))
-			h.Enqueued(ref(2), "k", at(0), at(1))
-			deliver(h, 1, "a", 1, 10, 20)
-			settle(h, 1, "a", "complete", Applied, "completed", "x", 30, 40)
-			deliver(h, 2, "b", 1, 110, 120)
-		}},
-		"enqueue retried after completion": {run: func(h *History) {
-			h.Enqueued(ref(1), "k", at(35), at(60))
-			h.Enqueued(ref(2), "k", at(60), at(65))
-			deliver(h, 1, "a", 1, 10, 20)
-			settle(h, 1, "a", "complete", Applied, "completed", "x", 30, 40)
-			deliver(h, 2, "b", 1, 70, 80)
-		}},
-		"retried enqueue is skipped": {want: "O5", run: func(h *History) {
-			h.Enqueued(ref(1), "k", at(35), at(60))
-			h.Enqueued(ref(2), "k", at(60), at(65))
-			deliver(h, 2, "b", 1, 70, 80)
-			settle(h, 2, "b", "complete", Applied, "completed", "x", 82, 86)
-			deliver(h, 1, "a", 1, 90, 100)
-		}},
-		"two leases on one key": {want: "O1", run: func(h *History) {
-			two(h)
-			deliver(h, 1, "a", 1, 10, 20)
-			deliver(h, 2, "b", 1, 30, 40)
-			settle(h, 1, "a", "complete", Applied, "completed", "x", 50, 60)
-		}},
-		"one key twice in a response": {want: "O3", run: func(h *History) {
-			h.Delivered([]Delivery{{Ref: ref(1), Key: "k", Token: "a"}, {Ref: ref(2), Key: "k", Token: "b"}})
-		}},
-		"two leases on one message": {want: "C1", run: func(h *History) {
-			two(h)
-			deliver(h, 1, "a", 1, 10, 20)
-			deliver(h, 1, "b", 2, 30, 40)
-		}},
-		"redelivery after lease expiry": {run: func(h *History) {
-			two(h)
-			deliver(h, 1, "a", 1, 10, 20)
-			deliver(h, 1, "b", 2, 30, 1020)
-		}},
-		"attempt not incremented": {want: "S3", run: func(h *History) {
-			two(h)
-			deliver(h, 1, "a", 2, 10, 20)
-			deliver(h, 1, "b", 2, 1030, 1040)
-		}},
-		"retried head is skipped": {want: "O5", run: func(h *History) {
-			two(h)
-			deliver(h, 1, "a", 1, 10, 20)
-			settle(h, 1, "a", "retry", Applied, "retried", "x", 30, 40)
-			deliver(h, 1, "b", 2, 50, 60)
-			deliver(h, 2, "c", 1, 1200, 1300)
-		}},
-		"redriven ahead of a pending message": {want: "O5", run: func(h *History) {
-			two(h)
-			deliver(h, 1, "a", 1, 10, 20)
-			settle(h, 1, "a", "dead_letter", Applied, "dead", "x", 30, 40)
-			h.Redriven(ref(1), at(50), at(60))
-			deliver(h, 2, "b", 1, 70, 80)
-		}},
-		"redriven ahead of a claimed message": {run: func(h *History) {
-			two(h)
-			deliver(h, 1, "a", 1, 10, 20)
-			settle(h, 1, "a", "dead_letter", Applied, "dead", "x", 30, 40)
-			deliver(h, 2, "b", 1, 50, 60)
-			h.Redriven(ref(1), at(70), at(80))
-			deliver(h, 2, "c", 2, 1100, 1110)
-		}},
-		"redriven ahead of a claim with a lost response": {run: func(h *History) {
-			two(h)
-			deliver(h, 1, "a", 1, 10, 20)
-			settle(h, 1, "a", "dead_letter", Applied, "dead", "x", 30, 40)
-			h.Redriven(ref(1), at(70), at(80))
-			deliver(h, 2, "b", 2, 100, 110)
-		}},
-		"redriven ahead of a retried message": {want: "O5", run: func(h *History) {
-			two(h)
-			deliver(h, 1, "a", 1, 10, 20)
-			settle(h, 1, "a", "dead_letter", Applied, "dead", "x", 30, 40)
-			deliver(h, 2, "b", 1, 50, 60)
-			settle(h, 2, "b", "retry", Applied, "retried", "x", 62, 64)
-			h.Redriven(ref(1), at(70), at(80))
-			deliver(h, 2, "c", 2, 100, 110)
-		}},
-		"retry overtakes a redriven message": {want: "O5", run: func(h *History) {
-			two(h)
-			deliver(h, 1, "a", 1, 10, 20)
-			settle(h, 1, "a", "dead_letter", Applied, "dead", "x", 30, 40)
-			deliver(h, 2, "b", 1, 50, 60)
-			h.Redriven(ref(1), at(70), at(80))
-			settle(h, 2, "b", "retry", Applied, "retried", "x", 90, 95)
-			deliver(h, 2, "c", 2, 100, 110)
-		}},
-		"dead head is skipped": {run: func(h *History) {
-			two(h)
-			deliver(h, 1, "a", 1, 10, 20)
-			h.SeenDead(ref(1), at(1020))
-			deliver(h, 2, "b", 1, 1030, 1040)
-		}},
-		"blocking dead head is skipped": {want: "O5", blocking: []int64{1}, run: func(h *History) {
-			two(h)
-			deliver(h, 1, "a", 1, 10, 20)
-			settle(h, 1, "a", "dead_letter", Applied, "dead", "x", 30, 40)
-			deliver(h, 2, "b", 1, 50, 60)
-		}},
-		"settled twice": {want: "S7", run: func(h *History) {
-			two(h)
-			deliver(h, 1, "a", 1, 10, 20)
-			settle(h, 1, "a", "complete", Applied, "completed", "x", 30, 40)
-			settle(h, 1, "a", "complete", Applied, "completed", "x", 30, 40)
-		}},
-		"settled in two ways": {want: "S7", run: func(h *History) {
-			two(h)
-			deliver(h, 1, "a", 1, 10, 20)
-			settle(h, 1, "a", "complete", Applied, "completed", "x", 30, 40)
-			settle(h, 1, "a", "retry", Applied, "completed", "x", 30, 40)
-		}},
-		"retry returns different fields": {want: "S5", run: func(h *History) {
-			two(h)
-			deliver(h, 1, "a", 1, 10, 20)
-			settle(h, 1, "a", "complete", Applied, "completed", "x", 30, 40)
-			settle(h, 1, "a", "complete", Already, "completed", "y", 50, 60)
-		}},
-		"conflicting outcomes": {want: "S6", run: func(h *History) {
-			two(h)
-			deliver(h, 1, "a", 1, 10, 20)
-			settle(h, 1, "a", "complete", Applied, "completed", "x", 30, 40)
-			settle(h, 1, "a", "retry", Settled, "dead", "", 50, 60)
-		}},
-	}
-	for name, c := range cases {
-		t.Run(name, func(t *testing.T) {
+		{"settlement after lease expiry", StaleSettlement, claimed + "1100-1110 complete 1 token=a"},
+		{"refusal after lease expiry", legal, claimed + "1100-1110 complete 1 token=a status=refused"},
+		{"slow settlement", legal, claimed + "900-5000 complete 1 token=a"},
+		{"late retry of a timely settlement", legal, claimed + "30-? complete 1 token=a; 2000-2010 complete 1 token=a status=repeated"},
+		{"late retry of a late settlement", StaleSettlement, claimed + "1500-? complete 1 token=a; 2000-2010 complete 1 token=a status=repeated"},
+		{"clock step extends a lease", legal, claimed + "500-501 step; 1100-1110 complete 1 token=a"},
+		{"clock step before the claim", StaleSettlement, claimed + "5-6 step; 1100-1110 complete 1 token=a"},
+		{"settlement after a new claim", StaleSettlement, claimed + "30-31 step; 40-50 deliver 1 token=b; 60-70 complete 1 token=a"},
+		{"token that the backup lacks", StaleSettlement, claimed + "30-40 rewind 1 2; 50-60 complete 1 token=a"},
+		{"settlement undone by a rewind", legal, completed + "50-60 rewind 1:processing:a; 70-80 retry 1 token=a"},
+		{"settled twice", StaleSettlement, completed + "30-40 complete 1 token=a"},
+		{"settled in two ways", StaleSettlement, completed + "30-40 retry 1 token=a status=repeated"},
+		{"retry returns different fields", BadResponse, completed + "50-60 complete 1 token=a status=repeated result=y"},
+		{"conflicting outcomes", BadResponse, completed + "50-60 retry 1 token=a status=conflict outcome=dead"},
+		{"attempt not incremented", BadResponse, claimed + "1030-1040 deliver 1 token=b attempt=1"},
+		{"attempt refunded", legal, claimed + "30-40 release 1 token=a; 50-60 deliver 1 token=b attempt=1"},
+
+		{"two leases on one message", OverlappingLease, claimed + "30-40 deliver 1 token=b"},
+		{"two concurrent claims", OverlappingLease, claimed + "10-20 deliver 1 token=b"},
+		{"two leases on one key", OverlappingLease, claimed + "30-40 deliver 2 token=b"},
+		{"token delivered twice", OverlappingLease, claimed + "2000-2010 deliver 1 token=a"},
+		{"redelivery after lease expiry", legal, claimed + "30-1020 deliver 1 token=b"},
+		{"redelivery after a clock step", legal, claimed + "25-26 step; 30-40 deliver 1 token=b"},
+		{"redelivery after a delayed revocation", legal, claimed + "2-? revoke 1; 30-40 deliver 1 token=b"},
+		{"lease that the standby has", OverlappingLease, claimed + "30-40 rewind 1:processing:a; 50-60 deliver 1 token=b"},
+		{"lease that the standby lacks", legal, claimed + "30-40 rewind 1; 50-60 deliver 1 token=b attempt=1"},
+
+		{"id assigned again", WrongMessage, enqueued + "10-20 rewind 1; 30-40 enqueue 3 id=2"},
+		{"lost id accepted", WrongMessage, enqueued + "10-20 rewind 1; 30-40 cancel 2"},
+		{"lost id refused", legal, enqueued + "10-20 rewind 1; 30-40 cancel 2 status=refused"},
+		{"other message cancelled", WrongMessage, enqueued + "10-20 cancel 1; 30-40 snapshot 1 2:cancelled"},
+		{"refused completion applied", WrongMessage, claimed + "30-40 complete 1 token=a status=refused; 50-60 snapshot 1:completed 2"},
+		{"read from another queue", WrongQueue, enqueued + "10-20 read 1 queue=other"},
+		{"stored in another queue", WrongQueue, enqueued + "10-20 snapshot 1 2:::other"},
+
+		{"acknowledged message missing", LostWrite, enqueued + "10-20 snapshot 1"},
+		{"enqueue during the snapshot", legal, "5-15 enqueue 1; 10-20 snapshot"},
+		{"message that the backup lacks", legal, enqueued + "10-20 rewind 1; 30-40 snapshot 1"},
+		{"message that the backup has", LostWrite, enqueued + "10-20 rewind 1 2; 30-40 snapshot 1"},
+		{"late response from the old primary", legal, "5-25 enqueue 1; 10-20 rewind; 30-40 snapshot"},
+		{"loss after a rewind", LostWrite, "10-20 rewind; 22-25 enqueue 1; 30-40 snapshot"},
+		{"purge", legal, enqueued + "10-20 purge *; 30-40 snapshot"},
+		{"purge of another queue", LostWrite, enqueued + "10-20 purge * queue=other; 30-40 snapshot"},
+		{"purge before the enqueue", LostWrite, "0-1 purge *; 10-20 enqueue 1; 30-40 snapshot"},
+		{"completion undone", LostWrite, completed + "50-60 snapshot 1 2"},
+		{"completed message delivered", LostWrite, completed + "50-60 deliver 1 token=b"},
+		{"stored twice", Duplicate, enqueued + "10-20 snapshot 1 2 2"},
+
+		{"in order", legal, completed + "25-50 deliver 2 token=b"},
+		{"out of order", OutOfOrder, enqueued + "10-20 deliver 2 token=b; 2000-2010 deliver 1 token=a"},
+		{"retried head is skipped", OutOfOrder, claimed + "30-40 retry 1 token=a; 50-60 deliver 2 token=b; 2000-2010 deliver 1 token=c"},
+		{"counter behind the rows", OutOfOrder, "0-1 enqueue 2; 2-3 rewind 2; 4-5 enqueue 1; 10-20 deliver 1 token=a; 2000-2010 deliver 2 token=b"},
+		{"redrive behind a leased message", legal, redriven + "1100-1110 deliver 2 token=c; 3000-3010 deliver 1 token=d"},
+		{"retry overtakes a redriven message", OutOfOrder, redriven + "90-95 retry 2 token=b; 100-110 deliver 2 token=c; 3000-3010 deliver 1 token=d"},
+		{"new message overtakes a redriven message", OutOfOrder, dead + "50-60 redrive 1; 70-80 enqueue 3; 90-95 deliver 3 token=b; 3000-3010 deliver 1 token=c"},
+		{"blocking dead head is skipped", OutOfOrder, redriven + "3000-3010 deliver 1 token=c"},
+	} {
+		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
-			h := NewHistory(c.blocking...)
-			c.run(h)
-			problems, _ := h.Check()
-			if c.want == "" {
-				require.Empty(t, problems)
-				return
+			queue := skipQueue
+			if strings.HasPrefix(c.name, "blocking") {
+				queue = blockQueue
 			}
-			require.NotEmpty(t, problems)
-			require.Equal(t, c.want, problems[0][:len(c.want)], problems[0])
+			violations := parseHistory(queue, c.history).Check()
+			require.Equal(t, c.want == legal, len(violations) == 0, "%v", violations)
+			for _, v := range violations {
+				require.Equal(t, c.want, v.Kind, v.Detail)
+			}
 		})
 	}
 }

@@ -1,5 +1,5 @@
-// Package stress implements `make torture`. Producers, workers and operators run against servers
-// that are killed repeatedly, while a sampler checks invariants in the database every 10 ms. A
-// [History] records all requests and responses and is checked against docs/reference/contract.md at
-// the end. `make test-all` runs the same load for a few seconds.
+// Package stress implements `make torture`. Producers, workers and operators use real servers while
+// a schedule injects faults such as crashes, failovers, restores and clock steps. A [History]
+// records every request and response, and [History.Check] compares it with the rules in
+// docs/reference/contract.md. See docs/internals/testing.md for usage.
 package stress

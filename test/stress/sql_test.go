@@ -1,110 +1,83 @@
 package stress
 
-import "github.com/queuebox/queuebox/test/e2e"
+import (
+	"context"
+	"database/sql"
+	"fmt"
 
-// queries holds one engine's SQL for inspecting the database.
-type queries struct {
-	// The conflicts query finds ordering keys that have two unblocked messages or two unexpired
-	// leases. The stuck query finds messages that can never be claimed. countLive and listLive
-	// count and list the unfinished messages. finalStates returns every message's state and finish
-	// time.
-	conflicts, stuck, countLive, listLive, finalStates string
-	// dead is a query for a random sample of dead letters and their finish times.
-	dead string
-	// deadlocks is a query for the cumulative deadlock count. It is empty if the test does not
-	// count deadlocks on this engine.
-	deadlocks string
-	// serverWide is true if the deadlock count includes other databases, and thus other tests.
-	serverWide bool
-	// messagesPerDeadlock sets the tolerated deadlock rate: 500 allows one deadlock per 500
-	// messages. If it is zero, any deadlock fails the test.
-	messagesPerDeadlock int
+	"github.com/stretchr/testify/require"
+
+	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/wireid"
+	"github.com/queuebox/queuebox/test/e2e"
+)
+
+// dialects holds each engine's expressions for the database clock and for a claim token as bytes.
+var dialects = map[string]struct{ now, token string }{
+	e2e.EnginePostgres: {"clock_timestamp()", "uuid_send(token)"},
+	e2e.EngineSQLite:   {"unixepoch('subsec') * 1000", "token"},
+	e2e.EngineMySQL:    {"sysdate(6)", "token"},
+	// Tokens are needed only after a rewind, and no schedule rewinds SQL Server.
+	e2e.EngineMSSQL: {"sysutcdatetime()", "NULL"},
 }
 
-var queriesByEngine = map[string]queries{
-	e2e.EnginePostgres: {
-		conflicts: `SELECT 'two heads', key_id, array_agg(position)::text FROM queuebox.message WHERE stage < 2 AND key_id IS NOT NULL GROUP BY key_id HAVING count(*) > 1
-				UNION ALL
-				SELECT 'two leases', key_id, array_agg(position)::text FROM queuebox.message WHERE key_id IS NOT NULL AND state = 1 AND lease_end > clock_timestamp() GROUP BY key_id HAVING count(*) > 1`,
-		stuck: `SELECT 'no head', k.key_id, count(*) FROM queuebox.ordering_key k JOIN queuebox.message m ON m.key_id = k.key_id
-				WHERE NOT EXISTS (SELECT 1 FROM queuebox.dead d WHERE d.queue_id = k.queue_id AND d.position = k.blocked_by AND d.state = 4)
-				GROUP BY k.key_id HAVING count(*) FILTER (WHERE m.stage < 2) <> 1
-				UNION ALL
-				SELECT 'parked without a key', position, 1 FROM queuebox.message WHERE stage = 2 AND key_id IS NULL
-				UNION ALL
-				SELECT 'delayed past its time', position, 1 FROM queuebox.message WHERE state = 0 AND stage < 2 AND attempt >= max_attempts`,
-		countLive: `SELECT count(*) FROM queuebox.message`,
-		listLive: `SELECT m.position, m.stage, m.state, m.attempt, m.max_attempts, m.ready_time, m.lease_end, m.cancel_requested, k.name, k.blocked_by
-				FROM queuebox.message m LEFT JOIN queuebox.ordering_key k ON k.key_id = m.key_id ORDER BY k.name, m.position LIMIT 40`,
-		finalStates: `SELECT queue_id, (extract(epoch FROM create_time) * 1000000)::bigint, position, state::bigint, 0::double precision FROM queuebox.message
-				UNION ALL SELECT queue_id, (extract(epoch FROM create_time) * 1000000)::bigint, position, 2, extract(epoch FROM finish_time)::double precision FROM queuebox.completed
-				UNION ALL SELECT queue_id, (extract(epoch FROM create_time) * 1000000)::bigint, position, state, extract(epoch FROM finish_time)::double precision FROM queuebox.dead`,
-		dead:      `SELECT queue_id, (extract(epoch FROM create_time) * 1000000)::bigint, position, extract(epoch FROM finish_time)::double precision FROM queuebox.dead WHERE state = 4 ORDER BY random() LIMIT 20`,
-		deadlocks: `SELECT deadlocks FROM pg_stat_database WHERE datname = current_database()`,
-	},
-	e2e.EngineSQLite: {
-		conflicts: `SELECT 'two heads', key_id, group_concat(id) FROM message WHERE stage < 2 AND key_id IS NOT NULL GROUP BY key_id HAVING count(*) > 1
-			UNION ALL
-			SELECT 'two leases', key_id, group_concat(id) FROM message WHERE key_id IS NOT NULL AND state = 1 AND lease_end > unixepoch('subsec') * 1000 GROUP BY key_id HAVING count(*) > 1`,
-		stuck: `SELECT 'no head', k.key_id, count(*) FROM ordering_key k JOIN message m ON m.key_id = k.key_id
-			WHERE NOT EXISTS (SELECT 1 FROM dead d WHERE d.queue_id = k.queue_id AND d.id = k.blocked_by / 2 AND d.state = 4)
-			GROUP BY k.key_id HAVING count(*) FILTER (WHERE m.stage < 2) <> 1
-			UNION ALL
-			SELECT 'parked without a key', id, 1 FROM message WHERE stage = 2 AND key_id IS NULL
-			UNION ALL
-			SELECT 'delayed past its time', id, 1 FROM message WHERE state = 0 AND stage < 2 AND attempt >= max_attempts`,
-		countLive: `SELECT count(*) FROM message`,
-		listLive: `SELECT m.id, m.stage, m.state, m.attempt, m.max_attempts, m.ready_time, m.lease_end, m.cancel_requested, k.name, k.blocked_by
-			FROM message m LEFT JOIN ordering_key k ON k.key_id = m.key_id ORDER BY k.name, m.id LIMIT 40`,
-		finalStates: `SELECT queue_id, 1000 * create_time, id * 2 + (key_id IS NOT NULL), state, 0.0 FROM message
-			UNION ALL SELECT queue_id, 1000 * create_time, id * 2 + (ordering_key <> ''), 2, finish_time / 1000.0 FROM completed
-			UNION ALL SELECT queue_id, 1000 * create_time, id * 2 + (ordering_key <> ''), state, finish_time / 1000.0 FROM dead`,
-		dead: `SELECT queue_id, 1000 * create_time, id * 2 + (ordering_key <> ''), finish_time / 1000.0 FROM dead WHERE state = 4 ORDER BY random() LIMIT 20`,
-	},
-	e2e.EngineMySQL: {
-		conflicts: `SELECT 'two heads', key_id, group_concat(id) FROM message WHERE stage < 2 AND key_id IS NOT NULL GROUP BY key_id HAVING count(*) > 1
-			UNION ALL
-			SELECT 'two leases', key_id, group_concat(id) FROM message WHERE key_id IS NOT NULL AND state = 1 AND lease_end > sysdate(6) GROUP BY key_id HAVING count(*) > 1`,
-		stuck: `SELECT 'no head', k.key_id, count(*) FROM ordering_key k JOIN message m ON m.key_id = k.key_id
-			WHERE NOT EXISTS (SELECT 1 FROM dead d WHERE d.queue_id = k.queue_id AND d.id = k.blocked_by DIV 2 AND d.state = 4)
-			GROUP BY k.key_id HAVING sum(m.stage < 2) <> 1
-			UNION ALL
-			SELECT 'parked without a key', id, 1 FROM message WHERE stage = 2 AND key_id IS NULL
-			UNION ALL
-			SELECT 'delayed past its time', id, 1 FROM message WHERE state = 0 AND stage < 2 AND attempt >= max_attempts`,
-		countLive: `SELECT count(*) FROM message`,
-		listLive: `SELECT m.id, m.stage, m.state, m.attempt, m.max_attempts, m.ready_time, m.lease_end, m.cancel_requested, k.name, k.blocked_by
-			FROM message m LEFT JOIN ordering_key k ON k.key_id = m.key_id ORDER BY k.name, m.id LIMIT 40`,
-		finalStates: `SELECT queue_id, timestampdiff(MICROSECOND, '1970-01-01', create_time), id * 2 + (key_id IS NOT NULL), state, 0e0 FROM message
-			UNION ALL SELECT queue_id, timestampdiff(MICROSECOND, '1970-01-01', create_time), id * 2 + (ordering_key <> ''), 2, timestampdiff(MICROSECOND, '1970-01-01', finish_time) / 1e6 FROM completed
-			UNION ALL SELECT queue_id, timestampdiff(MICROSECOND, '1970-01-01', create_time), id * 2 + (ordering_key <> ''), state, timestampdiff(MICROSECOND, '1970-01-01', finish_time) / 1e6 FROM dead`,
-		dead:       `SELECT queue_id, timestampdiff(MICROSECOND, '1970-01-01', create_time), id * 2 + (ordering_key <> ''), timestampdiff(MICROSECOND, '1970-01-01', finish_time) / 1e6 FROM dead WHERE state = 4 ORDER BY rand() LIMIT 20`,
-		deadlocks:  `SELECT count FROM information_schema.innodb_metrics WHERE name = 'lock_deadlocks'`,
-		serverWide: true,
-		// InnoDB locks adjacent entries when it checks a unique index. Transactions that unblock
-		// messages of adjacent ordering keys therefore deadlock occasionally and are retried (D2).
-		// A wrong lock order would cause hundreds of deadlocks.
-		messagesPerDeadlock: 500,
-	},
-	e2e.EngineMSSQL: {
-		conflicts: `SELECT 'two heads', key_id, string_agg(CAST(id AS varchar(20)), ',') FROM queuebox.message WHERE stage < 2 AND key_id IS NOT NULL GROUP BY key_id HAVING count(*) > 1
-			UNION ALL
-			SELECT 'two leases', key_id, string_agg(CAST(id AS varchar(20)), ',') FROM queuebox.message WHERE key_id IS NOT NULL AND state = 1 AND lease_end > sysutcdatetime() GROUP BY key_id HAVING count(*) > 1`,
-		stuck: `SELECT 'no head', k.key_id, count(*) FROM queuebox.ordering_key k JOIN queuebox.message m ON m.key_id = k.key_id
-			WHERE NOT EXISTS (SELECT 1 FROM queuebox.dead d WHERE d.queue_id = k.queue_id AND d.id = k.blocked_by / 2 AND d.state = 4)
-			GROUP BY k.key_id HAVING sum(CASE WHEN m.stage < 2 THEN 1 ELSE 0 END) <> 1
-			UNION ALL
-			SELECT 'parked without a key', id, 1 FROM queuebox.message WHERE stage = 2 AND key_id IS NULL
-			UNION ALL
-			SELECT 'delayed past its time', id, 1 FROM queuebox.message WHERE state = 0 AND stage < 2 AND attempt >= max_attempts`,
-		countLive: `SELECT count(*) FROM queuebox.message`,
-		listLive: `SELECT TOP (40) m.id, m.stage, m.state, m.attempt, m.max_attempts, m.ready_time, m.lease_end, m.cancel_requested, k.name, k.blocked_by
-			FROM queuebox.message m LEFT JOIN queuebox.ordering_key k ON k.key_id = m.key_id ORDER BY k.name, m.id`,
-		finalStates: `SELECT queue_id, datediff_big(MICROSECOND, '1970-01-01', create_time), id * 2 + CASE WHEN key_id IS NULL THEN 0 ELSE 1 END, CAST(state AS bigint), 0e0 FROM queuebox.message
-			UNION ALL SELECT queue_id, datediff_big(MICROSECOND, '1970-01-01', create_time), id * 2 + CASE WHEN datalength(ordering_key) = 0 THEN 0 ELSE 1 END, 2, datediff_big(MICROSECOND, '1970-01-01', finish_time) / 1e6 FROM queuebox.completed
-			UNION ALL SELECT queue_id, datediff_big(MICROSECOND, '1970-01-01', create_time), id * 2 + CASE WHEN datalength(ordering_key) = 0 THEN 0 ELSE 1 END, state, datediff_big(MICROSECOND, '1970-01-01', finish_time) / 1e6 FROM queuebox.dead`,
-		dead: `SELECT TOP (20) queue_id, datediff_big(MICROSECOND, '1970-01-01', create_time), id * 2 + CASE WHEN datalength(ordering_key) = 0 THEN 0 ELSE 1 END, datediff_big(MICROSECOND, '1970-01-01', finish_time) / 1e6 FROM queuebox.dead WHERE state = 4 ORDER BY newid()`,
-	},
+// connect opens a pool on a database, bypassing all proxies.
+func (r *run) connect(url string) *sql.DB {
+	db := (&e2e.Database{Engine: r.engine, URL: url}).Open(r.t)
+	db.SetMaxOpenConns(3)
+	db.SetMaxIdleConns(3)
+	return db
 }
 
-func (r *run) sql() queries { return queriesByEngine[r.engine.Name] }
+// readRows reads every message without using QueueBox. It uses one statement, so that the result is
+// consistent.
+func (r *run) readRows(db *sql.DB) []Row {
+	ctx, cancel := context.WithTimeout(r.t.Context(), hangTimeout)
+	defer cancel()
+	rows, err := db.QueryContext(ctx, fmt.Sprintf(`SELECT q.name, m.payload, m.state, m.token FROM (
+		SELECT queue_id, payload, state, %[2]s AS token FROM %[1]smessage
+		UNION ALL SELECT queue_id, payload, 0, NULL FROM %[1]sincoming
+		UNION ALL SELECT queue_id, payload, 2, NULL FROM %[1]scompleted
+		UNION ALL SELECT queue_id, payload, state, NULL FROM %[1]sdead
+	) m JOIN %[1]squeue q ON q.queue_id = m.queue_id`, r.engine.Schema, dialects[r.engine.Name].token))
+	require.NoError(r.t, err)
+	defer func() { _ = rows.Close() }()
+	var all []Row
+	for rows.Next() {
+		var row Row
+		var token []byte
+		require.NoError(r.t, rows.Scan(&row.Queue, &row.Payload, &row.State, &token))
+		if len(token) > 0 {
+			row.Token = wireid.Token(storage.Token(token))
+		}
+		all = append(all, row)
+	}
+	require.NoError(r.t, rows.Err())
+	return all
+}
+
+// observe adds the current content of the database to the history and returns it.
+func (r *run) observe() []Row {
+	start := r.history.Now()
+	rows := r.readRows(r.db.Load())
+	r.history.Observe(Snapshot{Span{start, r.history.Now()}, rows})
+	return rows
+}
+
+// sample checks in the database that no ordering key has two heads or two live leases (O1). This
+// also covers claims whose response was lost.
+func (r *run) sample(ctx context.Context, _ *actor) {
+	start := r.history.Now()
+	var keys int
+	err := r.db.Load().QueryRowContext(ctx, fmt.Sprintf(`SELECT count(*) FROM (
+		SELECT key_id FROM %smessage WHERE key_id IS NOT NULL GROUP BY key_id
+		HAVING sum(CASE WHEN stage < 2 THEN 1 ELSE 0 END) > 1 OR sum(CASE WHEN state = 1 AND lease_end > %s THEN 1 ELSE 0 END) > 1
+	) conflicts`, r.engine.Schema, dialects[r.engine.Name].now)).Scan(&keys)
+	if err != nil || r.history.RewoundSince(start) {
+		return
+	}
+	r.count(samples, 1)
+	if keys > 0 {
+		r.history.Fail(OverlappingLease, "at %v, %d ordering keys had two heads or two live leases (O1)", start, keys)
+	}
+}
