@@ -18,8 +18,11 @@ WITH ?= scripts/with-databases
 COUNT ?= 1
 # Flags for queuebox-bench, such as ARGS='--measures=throughput --rounds=5'.
 ARGS ?=
-# How long `make torture` runs on each engine.
-DURATION ?= 10m
+# Options of `make torture`; see docs/internals/testing.md.
+SCHEDULES ?= 100
+SEED ?= 0
+PARALLEL ?= 4
+MUTANTS ?= true
 
 EACH := scripts/each-module
 LINT := .tools/bin/golangci-lint
@@ -54,8 +57,9 @@ test-sqlserver: ## Run all tests on the SQL Server in QUEUEBOX_TEST_MSSQL, or on
 	QUEUEBOX_TEST_REQUIRE=mssql scripts/with-sqlserver \
 		scripts/test $(RACE) -count=1 -timeout=100m -skip 'TestMemoryOfWaiters|OtherPlatforms' $(TESTFLAGS)
 
-torture: ## Run random load with server crashes for DURATION (10m) on each engine.
-	$(WITH) $(GO) test -count=1 -timeout=0 -v -run TestStress ./test/stress -stress=$(DURATION)
+torture: ## Run 100 schedules of crashes, failovers, restores and other faults (10 minutes).
+	cd test/stress && QUEUEBOX_TEST_REQUIRE=$${QUEUEBOX_TEST_REQUIRE-all} $(GO) test -timeout=0 -parallel=$(PARALLEL) \
+		-run 'TestTorture|TestMutants' -schedules=$(SCHEDULES) -seed=$(SEED) -mutants=$(MUTANTS) $(TESTFLAGS)
 
 check: $(LINT) ## Check generated files, wire compatibility, go.mod files, vet and lint.
 	@scripts/step 'generated files' scripts/check-generated

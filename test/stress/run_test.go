@@ -215,7 +215,7 @@ func (r *run) inject(ctx context.Context, s step) {
 }
 
 func (r *run) abortIfViolated() {
-	if len(r.history.Check()) > 0 {
+	if slices.ContainsFunc(r.history.Check(), func(v Violation) bool { return r.stopAt == "" || v.Kind == r.stopAt }) {
 		r.abort()
 	}
 }

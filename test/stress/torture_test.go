@@ -45,6 +45,8 @@ type schedule struct {
 	timeout time.Duration
 	// binary overrides the server executable.
 	binary string
+	// stopAt is the kind of violation that ends the run early. By default any violation does.
+	stopAt Kind
 }
 
 // A step is a fault with the seed for its random choices.
@@ -168,7 +170,7 @@ func (r *run) summarize(totals *counters, planned int) {
 	switch {
 	case r.t.Failed() && *scheduleCount > 0:
 		result = "FAILED"
-		defer progress("    replay: make torture SEED=%d SCHEDULES=1", r.seed)
+		defer progress("    replay: make torture SEED=%d SCHEDULES=1 MUTANTS=false", r.seed)
 	case r.t.Failed():
 		r.t.Logf("replay: go test ./test/stress -run %s", r.t.Name())
 	case r.t.Skipped():
@@ -185,7 +187,7 @@ func (r *run) summarize(totals *counters, planned int) {
 
 // progress prints a line immediately during `make torture`.
 func progress(format string, args ...any) {
-	if *scheduleCount > 0 {
+	if *scheduleCount > 0 || *runMutants {
 		fmt.Printf(format+"\n", args...)
 	}
 }

@@ -1,0 +1,108 @@
+package stress
+
+import (
+	"encoding/json"
+	"flag"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/queuebox/queuebox/test/e2e"
+)
+
+var runMutants = flag.Bool("mutants", false, "run schedules on servers with planted bugs")
+
+// An edit replaces text in a file. The path is relative to the repository root.
+type edit struct{ path, from, to string }
+
+const queryDir = "storage/postgres/queries/"
+
+// mutants lists one planted bug for each main property, and a fault under which it must be detected.
+var mutants = []struct {
+	name  string
+	want  Kind
+	fault fault
+	edits []edit
+}{
+	{"completion ignores lease expiry", StaleSettlement, networkCut, []edit{
+		{queryDir + "complete_one.sql", "l.lease_end > l.now", "true"},
+	}},
+	{"claim ignores live leases", OverlappingLease, serverKill, []edit{
+		{queryDir + "parts/claimable.sql", "m.lease_end <= clock_timestamp()", "true"},
+	}},
+	{"cancel matches only the position", WrongMessage, asyncPromotion, []edit{
+		{queryDir + "cancel.sql", "m.create_time = $3::timestamptz", "$3::timestamptz IS NOT NULL"},
+	}},
+	{"queue ids are cached counters", WrongQueue, physicalRestore, []edit{
+		{queryDir + "queue_create.sql", "$18::bigint", "0 * $18::bigint + (SELECT coalesce(max(queue_id), 0) + 1 FROM queuebox.queue)"},
+		{"server/broker/catalog.go", "catalogTTL = time.Second", "catalogTTL = time.Hour"},
+	}},
+	{"commits are not flushed", LostWrite, databaseKill, []edit{
+		{"storage/postgres/session.go", "set_config('jit', 'off', false)", "set_config('jit', 'off', false), set_config('synchronous_commit', 'off', false)"},
+		{queryDir + "durability.sql", "current_setting('synchronous_commit')", "'on'::text"},
+	}},
+	{"expired leases are not claimed again", NoProgress, serverKill, []edit{
+		{queryDir + "parts/claimable.sql", "m.lease_end <= clock_timestamp()", "false"},
+	}},
+}
+
+// writeOverlay applies edits to copies of their files and returns a file for "go build -overlay".
+func writeOverlay(t *testing.T, edits []edit) string {
+	t.Helper()
+	dir, replace := t.TempDir(), map[string]string{}
+	for _, e := range edits {
+		path, err := filepath.Abs("../../" + e.path)
+		require.NoError(t, err)
+		text, err := os.ReadFile(path)
+		require.NoError(t, err)
+		require.Contains(t, string(text), e.from, "%s has changed; update the mutant", e.path)
+		replace[path] = filepath.Join(dir, filepath.Base(path))
+		require.NoError(t, os.WriteFile(replace[path], []byte(strings.ReplaceAll(string(text), e.from, e.to)), 0o600))
+	}
+	overlay, err := json.Marshal(map[string]any{"Replace": replace})
+	require.NoError(t, err)
+	path := filepath.Join(dir, "overlay.json")
+	require.NoError(t, os.WriteFile(path, overlay, 0o600))
+	return path
+}
+
+// TestMutants checks that a run detects each planted bug. Without the -mutants flag, it only checks
+// that the edits still apply.
+func TestMutants(t *testing.T) {
+	t.Parallel()
+	var template databaseServer
+	if *runMutants {
+		template = newTemplate(t, e2e.EnginePostgres)
+	}
+	for _, m := range mutants {
+		t.Run(m.name, func(t *testing.T) {
+			t.Parallel()
+			overlay := writeOverlay(t, m.edits)
+			if !*runMutants {
+				return
+			}
+			// A single fault may miss the bug, so repeat it. The run stops when it detects the bug.
+			s := newSchedule(*firstSeed, e2e.EnginePostgres, slices.Repeat([]fault{m.fault}, 20)...)
+			if m.want == NoProgress {
+				s.steps, s.timeout = s.steps[:1], 45*time.Second
+			}
+			s.stopAt, s.binary = m.want, filepath.Join(t.TempDir(), "queuebox-server")
+			out, err := exec.CommandContext(t.Context(), "go", "build", "-overlay", overlay, "-ldflags=-s -w", "-o", s.binary, "../../cmd/queuebox-server").CombinedOutput()
+			require.NoError(t, err, "%s", out)
+			violations := newRun(t, s).executeOnCopy(template)
+			i := slices.IndexFunc(violations, func(v Violation) bool { return v.Kind == m.want })
+			if i < 0 {
+				report(t, violations)
+				t.Fatalf("the run did not report %q", m.want)
+			}
+			problem, _, _ := strings.Cut(violations[i].Detail, "\n")
+			progress("Detected the planted bug %q as %s: %s", m.name, m.want, problem)
+		})
+	}
+}
