@@ -62,18 +62,23 @@ func (r *run) startLoad(ctx context.Context) *sync.WaitGroup {
 		group    *sync.WaitGroup
 	}{
 		{r.produce, 3, 2, producers},
-		{r.interfere, 1, 2, producers},
-		{r.useTemporaryQueue, 1, 2, producers},
-		{r.work, 5, 1, &r.background},
+		{r.interfere, 1, 3, producers},
+		{r.useTemporaryQueue, 1, 3, producers},
+		{r.work, 4, 1, &r.background},
 		{r.workOnStream, 2, 2, &r.background},
-		{r.redrive, 1, 3, &r.background},
-		{r.sample, 1, 2, &r.background},
+		{r.redrive, 1, 4, &r.background},
+		{r.sample, 1, 3, &r.background},
 	} {
 		for range role.actors {
 			a := r.driver.fork()
 			role.group.Go(func() {
 				for ctx.Err() == nil && (role.group != producers || !r.draining.Load()) {
+					start := time.Now()
 					role.act(ctx, a)
+					if role.actors == 1 {
+						// On a slow machine, leave most of the capacity to the producers and workers.
+						sleep(ctx, min(3*time.Since(start), time.Second))
+					}
 					sleep(ctx, time.Duration(a.Int64N(role.maxPause*int64(r.pace))))
 				}
 			})
@@ -113,7 +118,7 @@ func (r *run) produce(ctx context.Context, a *actor) {
 		return
 	}
 	idempotent := !a.oneIn(3)
-	batch := make([]*queueboxv1.EnqueueRequest, 1+a.IntN(4))
+	batch := make([]*queueboxv1.EnqueueRequest, 1+a.IntN(8))
 	for i := range batch {
 		m := r.newMessage(a.mainQueue())
 		m.Priority = a.Int32N(3)

@@ -42,7 +42,14 @@ func (r *run) useTemporaryQueue(ctx context.Context, a *actor) {
 	case 1:
 		a.operate(ctx, Purge, Event{Queue: queue})
 	case 2:
-		//DELETE
+		r.history.Do(Event{Op: Purge, Queue: queue}, func(e *Event) {
+			ctx, cancel := context.WithTimeout(ctx, callTimeout)
+			defer cancel()
+			_, err := a.replica().Admin.DeleteQueue(ctx, &queueboxv1.DeleteQueueRequest{Queue: queue, Force: true})
+			if e.Status = r.statusOf(Purge, e.Start, err, codes.NotFound); err == nil {
+				r.count("queue deletions", 1)
+			}
+		})
 	case 3:
 		a.enqueueWithSQL(ctx, r.newMessage(queue))
 	default:

@@ -15,6 +15,7 @@ import (
 // stream is an open Work stream shared by concurrent handlers.
 type stream struct {
 	history *History
+	replica *replica
 	wire    grpc.BidiStreamingClient[queueboxv1.WorkRequest, queueboxv1.WorkResponse]
 	// credits holds the time at which each unused credit was granted. The server cannot claim a
 	// message before it has the credit.
@@ -34,12 +35,13 @@ func (r *run) workOnStream(ctx context.Context, a *actor) {
 	defer cancel()
 	defer time.AfterFunc(time.Duration(1+a.IntN(3))*time.Second, cancel).Stop()
 	opened := r.history.Now()
-	wire, err := a.replica().Work(streamCtx)
+	rep := a.replica()
+	wire, err := rep.Work(streamCtx)
 	if err != nil {
 		return
 	}
 	claim := Event{Queue: a.mainQueue(), Lease: a.lease(), ReleaseOnClose: a.oneIn(4)}
-	s := &stream{history: r.history, wire: wire, credits: make(chan time.Duration, 1+a.IntN(6))}
+	s := &stream{history: r.history, replica: rep, wire: wire, credits: make(chan time.Duration, 1+a.IntN(6))}
 	s.request(&queueboxv1.WorkRequest{Credit: int32(cap(s.credits)), Start: &queueboxv1.WorkStart{
 		Queue: claim.Queue, WorkerId: "stream", LeaseMs: claim.Lease.Milliseconds(), ReleaseOnClose: claim.ReleaseOnClose,
 		MaxOutstandingBytes: pick(a.Rand, 0, 0, 1+a.Int64N(60)),
@@ -96,6 +98,9 @@ func (s *stream) send(_ context.Context, item *queueboxv1.SettleItem) (*queuebox
 	s.request(&queueboxv1.WorkRequest{Settlements: []*queueboxv1.SettleItem{item}}, result)
 	select {
 	case res := <-result:
+		if res.GetError() == nil && item.GetComplete() != nil && !res.GetAlreadySettled() {
+			s.replica.completed.Add(1)
+		}
 		return res, nil
 	case <-s.wire.Context().Done():
 		return nil, errUnknown

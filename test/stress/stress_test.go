@@ -27,6 +27,9 @@ func TestStress(t *testing.T) {
 				t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
 					s := newSchedule(seed, engine.Name, serverKill)
 					s.progress, s.pace = 100, 10*time.Millisecond
+					if *length > 0 {
+						s.progress = 1000
+					}
 					r, db := newRun(t, s), engine.NewDatabase(t)
 					deadlocks -= countDeadlocks(t, engine, db.Open(t))
 					report(t, r.execute(db.URL))

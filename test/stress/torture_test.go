@@ -57,7 +57,7 @@ type step struct {
 }
 
 func newSchedule(seed uint64, engine string, faults ...fault) schedule {
-	s := schedule{seed: seed, engineName: engine, progress: 20, pace: 50 * time.Millisecond, timeout: hangTimeout}
+	s := schedule{seed: seed, engineName: engine, progress: 15, pace: 50 * time.Millisecond, timeout: hangTimeout}
 	rnd := rand.New(rand.NewPCG(seed, 2))
 	for _, f := range faults {
 		s.steps = append(s.steps, step{f, rnd.Uint64()})
@@ -125,7 +125,7 @@ func TestRandomSchedules(t *testing.T) {
 }
 
 // TestTorture runs schedules on private database servers. By default it runs a few fixed schedules
-// that together contain every fault.
+// that together contain every kind of fault.
 func TestTorture(t *testing.T) {
 	need.Slow(t, "random load with crashes, failovers and restores")
 	schedules := []schedule{
