@@ -39,8 +39,9 @@ func (a *actor) replica() *replica { return pick(a.Rand, a.replicas...) }
 
 func (a *actor) mainQueue() string { return pick(a.Rand, skipQueue, skipQueue, blockQueue) }
 
+// lease returns a short lease. It is longer on a slow machine, so that most settlements succeed.
 func (a *actor) lease() time.Duration {
-	return pick(a.Rand, 300*time.Millisecond, time.Second) + time.Duration(a.extraLease.Load())
+	return pick(a.Rand, 300*time.Millisecond, time.Second) + 5*time.Duration(a.latency.Load())
 }
 
 func pick[T any](rnd *rand.Rand, choices ...T) T { return choices[rnd.IntN(len(choices))] }

@@ -45,10 +45,11 @@ var mutants = []struct {
 	}},
 	{"commits are not flushed", LostWrite, databaseKill, []edit{
 		{"storage/postgres/session.go", "set_config('jit', 'off', false)", "set_config('jit', 'off', false), set_config('synchronous_commit', 'off', false)"},
-		{queryDir + "durability.sql", "current_setting('synchronous_commit')", "'on'::text"},
+		{"storage/postgres/checks/startup.sql", ", 'synchronous_commit')", ")"},
 	}},
 	{"expired leases are not claimed again", NoProgress, serverKill, []edit{
 		{queryDir + "parts/claimable.sql", "m.lease_end <= clock_timestamp()", "false"},
+		{queryDir + "claim_requeue.sql", "m.lease_end <= statement_timestamp()", "false"},
 	}},
 }
 

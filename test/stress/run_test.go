@@ -49,9 +49,9 @@ type run struct {
 	// demand paces the producers. A worker sends to it when it runs short of messages.
 	demand   chan struct{}
 	draining atomic.Bool
-	// extraLease is added to each lease. It grows if the machine is too slow for short leases.
-	extraLease atomic.Int64
-	serial     atomic.Int64
+	// latency is a moving average of the time that a settlement takes, in nanoseconds.
+	latency atomic.Int64
+	serial  atomic.Int64
 	// savedSQL maps "queue/statement" to the first *queueboxv1.TransactionSql that a server returned.
 	savedSQL sync.Map
 
@@ -166,6 +166,7 @@ func (r *run) execute(url string) []Violation {
 		r.t.Logf("%.4f %s", r.history.Now().Seconds(), step.name)
 		r.inject(ctx, step)
 	}
+	r.driver.operate(ctx, Purge, Event{Queue: r.newQueue(ctx, 1)})
 	// A run proves nothing about an operation that never succeeded.
 	for _, name := range []string{keyedClaims, streamClaims, replays, transactions, cancellations, redrives, purges, samples, refusals} {
 		r.await(ctx, name, func() bool { return r.count(name, 0) > 0 })
@@ -230,7 +231,6 @@ func (r *run) await(ctx context.Context, what string, done func() bool) {
 			r.abort()
 		case <-slow:
 			r.t.Logf("%.4f still waiting for %s", r.history.Now().Seconds(), what)
-			r.extraLease.Add(int64(500 * time.Millisecond))
 			r.abortIfViolated()
 		case <-time.After(20 * time.Millisecond):
 		}

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"hash/crc32"
 	"strings"
+	"time"
 
 	"google.golang.org/genproto/googleapis/rpc/errdetails"
 	"google.golang.org/grpc/codes"
@@ -28,6 +29,7 @@ func (r *run) settle(ctx context.Context, d Event, op Op, send sender) Status {
 	return r.history.Do(Event{Op: op, Queue: d.Queue, Payload: d.Payload, ID: d.ID, Token: d.Token}, func(e *Event) {
 		item := settleItem(d, op)
 		res, err := send(ctx, item)
+		r.latency.Add((int64(min(r.history.Now()-e.Start, 2*time.Second)) - r.latency.Load()) / 16)
 		if problem := res.GetError(); problem != nil {
 			err = status.Error(codes.Code(problem.GetCode()), problem.GetMessage())
 		}
