@@ -207,9 +207,17 @@ func (r *run) rewind(ctx context.Context, save func(), restore func() []Row) {
 
 	// Create messages and queues that would receive the lost ids if ids were only counters.
 	r.fill(ctx, kept, batch)
-	for range 4 {
+	queues := map[string]bool{}
+	for _, e := range lost {
+		queues[e.Queue] = true
+	}
+	for range queues {
 		r.newQueue(ctx, 1)
+	}
+	// Repeat the requests, because each one goes to a random replica.
+	for range 3 {
 		a.enqueueWithSQL(ctx, r.newMessage(lostQueue))
+		a.enqueue(ctx, h.Now(), r.newMessage(lostQueue))
 		a.list(ctx, lostQueue)
 	}
 	r.observe()
