@@ -47,13 +47,35 @@ func (s *Store) checkPooler(ctx context.Context) ([]storage.Finding, error) {
 	conn, err := s.connectListener(ctx)
 	switch {
 	case err == nil:
-		return nil, conn.Close(ctx)
+		defer func() { _ = conn.Close(ctx) }()
+		return s.checkListenDatabase(ctx, conn)
 	case errors.Is(err, errListenPooled):
 		return []storage.Finding{doctor.Warning(pollingProblem, pollingRemedy)}, nil
 	case s.hasListenURL:
 		return []storage.Finding{doctor.Fault(classify("listen", err, false).Error(), "correct --listen-url")}, nil
 	}
 	return nil, classify("listen", err, false)
+}
+
+// checkListenDatabase reports a fault if conn is not connected to the store's database. PostgreSQL
+// delivers a notification only within one database. The URLs cannot be compared instead, because a
+// pooler has its own address and can rename databases.
+func (s *Store) checkListenDatabase(ctx context.Context, conn *pgx.Conn) ([]storage.Finding, error) {
+	if !s.hasListenURL {
+		return nil, nil
+	}
+	// The start time distinguishes servers that have databases with the same name.
+	const identity = "SELECT current_database() || ' ' || extract(epoch FROM pg_postmaster_start_time())"
+	var listening string
+	if err := conn.QueryRow(ctx, identity, pgx.QueryExecModeExec).Scan(&listening); err != nil {
+		return nil, classify("listen", err, false)
+	}
+	rows, err := s.query(ctx, identity)
+	if err != nil || rows[0][0] == listening {
+		return nil, err
+	}
+	return []storage.Finding{doctor.Fault(
+		"--listen-url and --storage connect to different databases, so no notifications arrive", "correct --listen-url")}, nil
 }
 
 // Notify implements storage.Notifier. Each NOTIFY payload is a comma-separated list of entries.

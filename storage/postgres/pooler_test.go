@@ -178,3 +178,13 @@ func TestConformancePgBouncer(t *testing.T) {
 		},
 	})
 }
+
+func TestD21DoctorFindsListenURLOfAnotherDatabase(t *testing.T) {
+	d, other := newDatabase(t, false), newDatabase(t, false)
+	for listenURL, want := range map[string]storage.Severity{d.url: storage.SeverityOK, other.url: storage.SeverityFault} {
+		findings, err := postgres.Diagnose(t.Context(), postgres.Config{URL: d.url, ListenURL: listenURL})
+		require.NoError(t, err)
+		i := slices.IndexFunc(findings, func(f storage.Finding) bool { return f.Check == "pooler" })
+		require.Equal(t, want, findings[i].Severity, "%+v", findings[i])
+	}
+}
