@@ -37,13 +37,16 @@ func (c *doctorCmd) Run(a *app) error {
 		return explainStorage(c.Storage, "", err)
 	}
 	faults := 0
-	for _, f := range findings {
+	for i, f := range findings {
 		if f.Severity == storage.SeverityFault {
 			faults++
 		}
 		if c.Output == "json" {
 			err = json.NewEncoder(a.stdout).Encode(f)
 		} else {
+			if f.Severity == storage.SeveritySkipped && f.SQL == "" && i+1 < len(findings) && findings[i+1].Remedy == f.Remedy {
+				f.Remedy = "" // print a shared remedy once, after the last check that needs it
+			}
 			_, err = fmt.Fprintln(a.stdout, formatFinding(f))
 		}
 		if err != nil {

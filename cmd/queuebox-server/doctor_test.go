@@ -3,8 +3,10 @@ package main
 import (
 	"bytes"
 	"path/filepath"
+	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
 
@@ -24,4 +26,11 @@ func TestD21DoctorAcceptsUnsafeDurabilityOnRequest(t *testing.T) {
 	require.Equal(t, exitFailure, run([]string{"doctor"}, environ, &out, &out))
 	require.Zero(t, run([]string{"doctor", "--allow-unsafe-durability"}, environ, &out, &out))
 	require.Regexp(t, `warning +durability`, out.String())
+}
+
+func TestD21DoctorSuggestsMigrateForANewDatabase(t *testing.T) {
+	var out bytes.Buffer
+	require.Equal(t, exitFailure, run([]string{"doctor", "--storage=sqlite://" + filepath.Join(t.TempDir(), "q.db")}, nil, &out, &out))
+	assert.Contains(t, out.String(), "queuebox-server migrate")
+	assert.Equal(t, 1, strings.Count(out.String(), "run doctor again"), "the skipped checks share one remedy")
 }

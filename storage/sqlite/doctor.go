@@ -3,6 +3,7 @@ package sqlite
 import (
 	"context"
 	"database/sql"
+	"errors"
 	"fmt"
 	"os"
 	"slices"
@@ -33,7 +34,9 @@ func Diagnose(ctx context.Context, c Config) ([]storage.Finding, error) {
 	}
 	return doctor.Run(ctx, []doctor.Check{
 		{Name: "connection", Run: func(ctx context.Context) (_ []storage.Finding, err error) {
-			if _, err := os.Stat(c.Path); err != nil {
+			if _, err := os.Stat(c.Path); errors.Is(err, os.ErrNotExist) {
+				return nil, storage.ErrNoSchema
+			} else if err != nil {
 				return nil, err
 			}
 			return nil, checkOwnership(ctx, d.Query)

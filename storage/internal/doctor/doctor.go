@@ -5,6 +5,7 @@ package doctor
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"strings"
 	"time"
@@ -55,7 +56,7 @@ func Run(ctx context.Context, checks []Check) []storage.Finding {
 		switch {
 		case err != nil && i == 0:
 			connected = false
-			found = append(found, Fault(explain(err, "check that the database is available and that --storage is correct")))
+			found = append(found, connectionFault(err))
 		case err != nil:
 			found = append(found, Skipped(explain(fmt.Errorf("the check could not run: %w", err), "correct that error and run doctor again")))
 		case len(found) == 0:
@@ -67,6 +68,15 @@ func Run(ctx context.Context, checks []Check) []storage.Finding {
 		}
 	}
 	return all
+}
+
+// connectionFault describes a failure to open the database.
+func connectionFault(err error) storage.Finding {
+	if errors.Is(err, storage.ErrNoSchema) {
+		// On MySQL and SQLite, the migration also creates the database.
+		return Fault("the database does not exist", "check --storage, or create the database with queuebox-server migrate")
+	}
+	return Fault(explain(err, "check that the database is available and that --storage is correct"))
 }
 
 // explain splits err into a problem and a remedy. It uses fallback if err includes no remedy.
