@@ -40,7 +40,7 @@ type StorageOptions struct {
 
 // ConnectionOptions holds the database options that the migrate command does not use.
 type ConnectionOptions struct {
-	ListenURL     string `name:"listen-url" placeholder:"URL" group:"Storage" secret:"" help:"Direct PostgreSQL URL for LISTEN. Set it if --storage points to a transaction-mode pooler. Defaults to --storage."`
+	ListenURL     string `name:"listen-url" placeholder:"URL" group:"Storage" secret:"" help:"Direct PostgreSQL URL for LISTEN. Set it if --storage points to a connection pooler. Defaults to --storage."`
 	ListenURLFile string `name:"listen-url-file" placeholder:"PATH" predictor:"file" group:"Storage" help:"Read --listen-url from a file."`
 	MaxConns      int    `default:"0" placeholder:"N" group:"Storage" help:"Maximum database connections per replica. 0 uses the engine's default."`
 	AutoMigrate   bool   `negatable:"" group:"Storage" help:"Migrate the schema at startup instead of requiring 'queuebox-server migrate'. SQLite always migrates automatically."`
@@ -65,7 +65,7 @@ type ServerOptions struct {
 	DrainTimeout     time.Duration `default:"20s" placeholder:"DURATION" group:"Server" help:"How long shutdown waits for in-flight requests. A second signal exits immediately."`
 	MaxWait          time.Duration `default:"20s" placeholder:"DURATION" group:"Server" help:"Maximum long-poll wait for Claim (at most 20s). Larger requested waits are capped."`
 	PollInterval     time.Duration `default:"1s" placeholder:"DURATION" group:"Server" help:"Fallback polling interval for queues with waiting claims (10ms to 1s)."`
-	IdlePollInterval time.Duration `default:"0s" placeholder:"DURATION" group:"Server" help:"Query the database only this often while there are no producers or workers (0 to disable)."`
+	IdlePollInterval time.Duration `default:"0s" placeholder:"DURATION" group:"Server" help:"Query the database only this often (at least 1s) after 30s without producers or workers. 0 disables it."`
 	MaxWaiters       int           `default:"10000" placeholder:"N" group:"Server" help:"Maximum number of concurrently waiting Claim requests."`
 	MaxStreamBytes   Bytes         `default:"256MiB" placeholder:"SIZE" group:"Server" help:"Memory limit for pending requests and unsent deliveries on all Work and Heartbeat streams. Reading pauses at half the limit; at the limit, a large frame ends its stream. One connection may use at most half. Partly received frames are not counted."`
 	Batching         bool          `default:"true" negatable:"" group:"Server" help:"Combine concurrent enqueue, claim, renew and settle requests into shared database statements. Disabling it greatly reduces throughput and is meant for benchmarks. Client-side batching is unaffected."`

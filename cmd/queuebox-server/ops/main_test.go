@@ -144,10 +144,10 @@ func (b *fixture) object(args ...string) map[string]any {
 	return all[0]
 }
 
-// waitForStats waits for the server's next periodic refresh of queue statistics.
+// waitForStats waits until the server has counted the queue's messages again.
 func (b *fixture) waitForStats() {
 	b.t.Helper()
-	need.Slow(b.t, "waits for the periodic statistics refresh")
+	need.Slow(b.t, "waits for cached statistics to expire")
 	stats := func() *queueboxv1.GetQueueStatsResponse {
 		out, err := b.admin.GetQueueStats(b.t.Context(), &queueboxv1.GetQueueStatsRequest{Queue: "jobs"})
 		require.NoError(b.t, err)

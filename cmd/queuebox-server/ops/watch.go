@@ -14,7 +14,7 @@ import (
 
 type watchCmd struct {
 	Queue []string      `arg:"" optional:"" predictor:"queue" help:"Queue names. Defaults to all queues."`
-	Every time.Duration `default:"1s" placeholder:"DURATION" help:"Polling interval. Default ${default}. The server refreshes statistics about every 4s."`
+	Every time.Duration `default:"1s" placeholder:"DURATION" help:"Polling interval. Default ${default}. The server caches counts, so those of a large queue change less often."`
 	Count int           `default:"0" placeholder:"N" help:"Exit after this many polls. 0 runs until interrupted."`
 	connection
 }

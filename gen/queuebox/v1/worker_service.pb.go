@@ -2008,7 +2008,7 @@ type WorkRequest struct {
 	// response and may set only the `start` and `credit` fields. Otherwise the frame gets exactly one
 	// response, so a frame with only a sequence number serves as a ping.
 	//
-	// The server processes up to four frames concurrently, so responses may arrive out of order.
+	// The server processes up to 256 frames concurrently, so responses may arrive out of order.
 	// Increment the number for each frame; the server does not check order or uniqueness.
 	Sequence      int64 `protobuf:"varint,5,opt,name=sequence,proto3" json:"sequence,omitempty"`
 	unknownFields protoimpl.UnknownFields
