@@ -71,8 +71,9 @@ func (e *CauseError) Unwrap() error { return e.Err }
 // Advice returns Cause.
 func (e *CauseError) Advice() string { return e.Cause }
 
-// Advice returns the remedy that the text of err includes, or "" if there is none. A backend supplies
-// it through an Advice method on any error in the chain. It is as safe to show as [CauseError.Cause].
+// Advice returns the part of err's message that tells the operator what to do, or "" if there is
+// none. A backend supplies it through an Advice method on any error in the chain. The text is safe
+// to show to clients.
 func Advice(err error) string {
 	type adviser interface {
 		error

@@ -38,11 +38,11 @@ type SweepResult struct {
 	// Ready lists the queues in which a message may have become the head of its ordering key.
 	Ready []int64
 	// Overdue lists, in no particular order, the queues with claimable messages that a scan cursor
-	// may have skipped (W7). These are messages whose lease has expired and that no claim has
-	// requeued yet (C9). Backends that use
-	// [ClaimParams.DueFrom] also include messages whose delay ended several seconds ago. Each entry
-	// gives the earliest ready time among such messages in the queue. A backend may omit Overdue if
-	// SweepParams.Refs is set.
+	// may have skipped (W7). Each entry gives the earliest ready time of the queue's overdue
+	// messages. A backend may omit Overdue if SweepParams.Refs is set.
+	//
+	// A message is overdue if its lease has expired and no claim has requeued it yet (C9). Backends
+	// that use [ClaimParams.DueFrom] also include messages whose delay ended several seconds ago.
 	Overdue []QueueReady
 	// Next is the [SweepParams.After] value that continues the scan, or zero if the scan is done.
 	Next Ref
@@ -79,13 +79,15 @@ type SweepKeysResult struct {
 type RetainParams struct {
 	// Limit is the maximum number of rows to delete; at least 1.
 	Limit int
-	// SearchPause limits the load of searching for queues with expired rows, which is slow while a
-	// long-running transaction can still see deleted rows. A search is not repeated for SearchPause
-	// times its duration. Meanwhile, Retain continues with the queues that it has already found.
+	// SearchPause limits how often Retain searches for queues with expired rows. After a search
+	// that took time d, Retain does not repeat it for SearchPause*d, but keeps deleting from the
+	// queues already found. Searches are slow while a long-running transaction can see deleted
+	// rows.
 	SearchPause int
 }
 
-// RetainResult is the result of [Maintenance.Retain]. It is also valid with a [StepError].
+// RetainResult is the result of [Maintenance.Retain]. It is valid even if Retain returns a
+// [StepError].
 type RetainResult struct {
 	// Deleted is the number of messages and settlement records deleted.
 	Deleted int

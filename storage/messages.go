@@ -10,8 +10,8 @@ import (
 // backend's default of about two seconds.
 //
 // A positive value limits each wait for the lock on an idempotency key (E6) or ordering key. On
-// timeout the call returns [ErrLocked]. A backend may round the value. For a settlement, it may
-// also not wait at all, or use its default timeout for ordering key locks.
+// timeout the call returns [ErrLocked]. A backend may round the value. For a settlement, the
+// backend may instead skip the wait, or use its default timeout for ordering key locks.
 //
 // With a positive value the backend MUST NOT wait for locked message rows, although it may retry
 // for a few milliseconds if many are locked. It reports them as [ItemLocked], and the caller

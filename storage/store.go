@@ -34,8 +34,8 @@ type Lifecycle interface {
 
 	// Ready returns nil if the database is reachable and its schema is supported. It returns
 	// [ErrSchema] for an unsupported or incomplete schema (D7), and [ErrReadOnly] if the database
-	// does not accept writes (D15). It also repairs counters that are behind the rows (I5). It MUST
-	// be cheap enough to call every second.
+	// does not accept writes (D15). It also advances any id counter that is behind the stored ids
+	// (I5). It MUST be cheap enough to call every second.
 	Ready(ctx context.Context) error
 
 	// Close waits for running calls and releases all resources. The caller MUST NOT use the store
@@ -57,9 +57,10 @@ type Messages interface {
 	// Claim MUST NOT wait for messages or locked rows, lease more rows than it returns (C19), write
 	// if nothing is ready (C11), or change anything if it fails (C10).
 	//
-	// When Claim reaches a message whose lease expired after its ready time, it MUST first requeue
-	// the message: it sets the ready time to now and changes nothing else (C9). It may limit the
-	// number requeued, and need not undo this if it then fails.
+	// A message whose lease has expired goes behind the waiting messages (C9). When Claim reaches
+	// such a message and its ready time is before its lease end, Claim MUST first requeue it.
+	// Requeuing sets the ready time to now and changes nothing else. Claim may limit the number of
+	// messages that it requeues. If Claim then fails, they may stay requeued.
 	//
 	// It MUST enforce MaxInFlight (L1) and MaxClaimsPerSecond (L2) in the database, across all
 	// replicas. Replayed requests count toward neither limit. A claim that Unclaim undoes still
@@ -194,8 +195,9 @@ type Maintenance interface {
 	//   - If the lease expired on the last attempt, it is dead with DeadReasonLeaseExpired (C18).
 	//   - If it is past its expire time with no live lease, it is dead with DeadReasonExpired (E7).
 	//
-	// A scan also corrects times that are over a second too far ahead because the clock was set
-	// back (D20). A message in the ready set becomes ready now, and a lease ends its length from now.
+	// Sweep also corrects times that were stored before the clock was set back, if they are more
+	// than a second too late (D20). A message in the ready set becomes ready now. A lease restarts
+	// now with its full duration.
 	Sweep(ctx context.Context, p SweepParams) (SweepResult, error)
 
 	// SweepKeys scans up to p.Limit ordering keys and deletes the unused ones. It also repairs any

@@ -17,16 +17,16 @@ type cache[K comparable, V any] struct {
 	now          func() time.Time
 	ttl, timeout time.Duration
 	load         func(context.Context, K) (V, error)
-	// newer, if set, reports whether a is more recent than b. It replaces the comparison of
-	// sequence numbers.
+	// newer, if set, reports whether a is more recent than b. The cache then uses it instead of
+	// sequence numbers to decide which value to keep.
 	newer   func(a, b V) bool
 	flights singleflight.Group
 
 	mu      sync.RWMutex
 	entries map[K]cacheEntry[V]
 	evicted time.Time
-	// sequence numbers each put and the start of each load. It stops a slow load from overwriting a
-	// more recent value.
+	// sequence is incremented by each put and at the start of each load. Entries record their
+	// number, so that a slow load cannot overwrite a more recent value.
 	sequence atomic.Uint64
 }
 

@@ -73,8 +73,8 @@ func (c *catalog) forgetTargets(ms []NewMessage) {
 	}
 }
 
-// owner returns the named queue, or the zero Queue if it does not exist. If ref has another queue
-// id, the cache may be out of date, so owner reads the database.
+// owner returns the named queue, or the zero Queue if it does not exist. If the cached queue's id
+// differs from ref.QueueID, the cache may be stale, so owner reads the queue from the database.
 func (r resolver) owner(ctx context.Context, name string, ref storage.Ref) (storage.Queue, error) {
 	q, found, err := r.find(ctx, name)
 	if found && !contains(q, ref) {
@@ -211,7 +211,7 @@ func (c *catalog) checkLimit(ctx context.Context, ms []NewMessage, missing []int
 	return nil
 }
 
-// ids reads the id of every queue from the database, by name.
+// ids reads all queues from the database and returns a map from name to id.
 func (c *catalog) ids(ctx context.Context) (map[string]int64, error) {
 	ids := map[string]int64{}
 	for after := ""; ; {

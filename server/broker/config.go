@@ -37,9 +37,9 @@ type Config struct {
 	MaxWait time.Duration
 	// PollInterval is the fallback polling interval for queues with waiting claims, at most 1s.
 	PollInterval time.Duration
-	// IdlePollInterval, if positive, is how often the broker queries the database after 30 seconds
-	// without producers or workers. Client transactions, maintenance and readiness checks are then
-	// delayed by up to this interval.
+	// IdlePollInterval, if positive, is how often an idle broker queries the database. A broker is
+	// idle after 30 seconds without producers or workers. Maintenance, readiness checks and the
+	// processing of client transactions are then delayed by up to this interval.
 	IdlePollInterval time.Duration
 	// MaxWaiters limits the number of claim requests in progress.
 	MaxWaiters int

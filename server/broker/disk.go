@@ -14,7 +14,8 @@ type diskWatch struct{ last atomic.Pointer[diskFailure] }
 
 type diskFailure struct{ method, message string }
 
-// hook is an intercept.Hook. It forgets the failure once Enqueue or the failed method succeeds.
+// hook is an intercept.Hook that records disk-full errors. It clears the record when a later call
+// to Enqueue, or to the method that failed, succeeds.
 func (d *diskWatch) hook(_ context.Context, method string, call func() error) error {
 	err := call()
 	switch last := d.last.Load(); {

@@ -172,14 +172,15 @@ func (m *metrics) queue(name string) *queueSeries {
 	return cmp.Or(s, m.other)
 }
 
-// queueNames returns the queues that have their own label.
+// queueNames returns the names of the queues that have their own metric label.
 func (m *metrics) queueNames() []string {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
 	return slices.Collect(maps.Keys(m.queues))
 }
 
-// forgetQueue removes a queue's series, which lets another queue have its own label.
+// forgetQueue removes a queue's time series. The number of queue labels is limited, so this frees a
+// label for another queue.
 func (m *metrics) forgetQueue(name string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

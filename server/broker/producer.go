@@ -61,7 +61,8 @@ func (p *Producer) enqueue(ctx context.Context, c Caller, list string, ms []NewM
 	}
 }
 
-// enqueueAttempts limits how often an enqueue looks up its queues if storage rejects their ids (I2).
+// enqueueAttempts is the maximum number of attempts for one enqueue. If storage rejects a cached
+// queue id, the producer looks up the queue again and retries (I2).
 const enqueueAttempts = 3
 
 // insert looks up or creates the queues of ms and inserts the messages.

@@ -9,7 +9,8 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// freezeCatalog keeps cached queues from expiring, so that expiry cannot explain a test's result.
+// freezeCatalog keeps cached queues from expiring, so that a test cannot pass merely because a
+// stale entry expired.
 func (h *harness) freezeCatalog() { h.env.catalog.byName.ttl = time.Hour }
 
 // replaceQueue re-creates queue "q" with one message, as another replica would.

@@ -50,7 +50,7 @@ type schemaFault struct {
 	checked time.Time
 }
 
-// hook is an intercept.Hook.
+// hook is an intercept.Hook that rejects calls while a schema error is recorded.
 func (g *schemaGate) hook(ctx context.Context, method string, call func() error) error {
 	switch method {
 	case "Ready":
@@ -72,8 +72,9 @@ func (g *schemaGate) hook(ctx context.Context, method string, call func() error)
 	return nil
 }
 
-// explain checks the schema after an unexpected error. If an object is missing, it returns that
-// cause together with err. Databases report missing objects with many different error codes.
+// explain checks whether a schema problem caused the unexpected error err. If so, it returns both
+// errors. It queries the schema because databases use many different error codes for missing
+// objects.
 func (g *schemaGate) explain(ctx context.Context, err error) error {
 	if errors.Is(err, storage.ErrSchema) {
 		g.fault.Store(&schemaFault{err, g.now()})
@@ -86,7 +87,7 @@ func (g *schemaGate) explain(ctx context.Context, err error) error {
 	return err
 }
 
-// check calls Ready and records the result. After a schema error, only a success allows calls again.
+// check calls Ready and records any schema error. The error stays recorded until Ready succeeds.
 func (g *schemaGate) check(ctx context.Context) error {
 	before := g.fault.Load()
 	err := g.store.Ready(ctx)

@@ -13,7 +13,7 @@ import (
 	"github.com/queuebox/queuebox/storage/sqlite"
 )
 
-// The gate must work between readiness probes, and in a program that never calls Ready.
+// schemaGate must also work between readiness probes, and in a program that never calls Ready.
 func TestD7GateFollowsFailedCalls(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "q.db")
 	inner, err := sqlite.Open(t.Context(), sqlite.Config{Path: path})

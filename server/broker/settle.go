@@ -145,8 +145,8 @@ type settleBatch struct {
 	// queues that have max_in_flight.
 	queue   storage.Queue
 	limited []int64
-	// queueIsCurrent is set if a mismatched message id caused queue to be read from the database.
-	// Further mismatches then need no query.
+	// queueIsCurrent is set if a message id did not match the queue even after the queue was
+	// reloaded from the database. It avoids another reload for each further id that does not match.
 	queueIsCurrent bool
 	// queueBudget is the number of queues that the request may still create.
 	queueBudget int

@@ -12,17 +12,18 @@ import (
 const (
 	// statsTTL is the minimum time for which a queue's statistics are cached.
 	statsTTL = 500 * time.Millisecond
-	// countTimeout limits one count. It is long because a queue can have millions of messages.
+	// countTimeout is the timeout for counting one queue, which can have millions of messages.
 	countTimeout = 5 * time.Minute
 	// countWait is how long requests wait for a running count before they use the previous one.
 	countWait = time.Second
-	// A count is cached for countTTLFactor times as long as it took, which limits database load.
+	// countTTLFactor is multiplied by the duration of a count to get its time in the cache.
+	// Expensive counts therefore run less often.
 	countTTLFactor = 20
 	// maxCountTime and maxCountTimePerRow bound the expected duration of a count. Any further time
 	// is treated as a database stall and does not extend the caching period.
 	maxCountTime, maxCountTimePerRow = 250 * time.Millisecond, 2 * time.Microsecond
-	// largeQueueRows is the size from which a queue in steady use is recounted without delaying
-	// requests.
+	// largeQueueRows is the number of rows at which a queue is considered large. If a large queue's
+	// count expired only recently, requests use it instead of waiting for a new one.
 	largeQueueRows = 10_000
 	// prefetchInterval is how often a large queue is counted if nobody asks for its statistics.
 	prefetchInterval = 10 * time.Minute
@@ -129,7 +130,7 @@ func (c *countCache[V]) run(ctx context.Context, id int64, e countEntry[V]) {
 	}()
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), countTimeout)
 	defer cancel()
-	// The count is shared, so it ends with the broker and not with the request that started it.
+	// Several requests may wait for this count, so cancel it only when the broker stops.
 	defer context.AfterFunc(c.life, cancel)()
 	var rows int64
 	if r.value, rows, r.err = c.count(ctx, id); r.err == nil {

@@ -13,7 +13,8 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/testdb"
 )
 
-// A trigger raises each engine's error for a full disk, because other tests share the servers.
+// The test cannot fill the disk of a shared server, so a trigger raises each engine's disk-full
+// error.
 func TestD22_FullDiskIsNamed(t *testing.T) {
 	for driver, c := range map[string]struct {
 		create     func(testing.TB) string

@@ -20,10 +20,10 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/need"
 )
 
-// installation is a database under diagnosis.
+// installation is a database that a test passes to Diagnose.
 type installation struct {
 	t *testing.T
-	// admin is the URL that plants and repairs faults. server is the URL that doctor uses.
+	// admin is the URL with which the test creates and repairs faults. Diagnose uses server.
 	admin, server string
 }
 
@@ -69,8 +69,8 @@ func (in installation) plant(fault, pattern, undo string) {
 	in.await(pattern, false)
 }
 
-// plantShared plants the faults that all engines detect with the same code. prefix qualifies table
-// names, and week is the SQL for a duration of seven days.
+// plantShared calls plant for the faults that all engines detect with the same code. prefix
+// qualifies table names, and week is the SQL for a duration of seven days.
 func (in installation) plantShared(prefix, week string) {
 	in.t.Helper()
 	message, completed := "UPDATE "+prefix+"message SET ", "UPDATE "+prefix+"completed SET "
@@ -180,7 +180,7 @@ func TestD21_Postgres(t *testing.T) {
 }
 
 func TestD21_MariaDB(t *testing.T) {
-	// The time zone exposes a comparison of local time with UTC.
+	// Use a time zone other than UTC, so that the test fails if a check confuses the two.
 	t.Setenv("TZ", "EST5")
 	m := dbserver.StartMariaDB(t, dbserver.Options{FakeClock: true, Settings: map[string]string{"log_bin": "binlog"}})
 	admin := m.CreateDatabase("queuebox")

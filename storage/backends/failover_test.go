@@ -121,8 +121,9 @@ func (p serverPair) run(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		_ = s.Ready(ctx)
-		// Waiting for each connection to time out would take longer than this. So would MariaDB's
-		// wait_timeout of 60 s.
+		// The store must discard all stale connections at once to meet this deadline. It is too
+		// short for them to time out one by one, or for MariaDB's wait_timeout of 60 s to close
+		// them.
 		ctx, cancel = context.WithTimeout(t.Context(), 50*time.Second)
 		defer cancel()
 		require.NoError(t, createQueue(ctx, s))

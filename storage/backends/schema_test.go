@@ -99,7 +99,8 @@ func TestD7_DryRunAndMissingObjects(t *testing.T) {
 	type damage struct{ sql, object string }
 	for name, engine := range map[string]struct {
 		create func(testing.TB) string
-		// Migrate repairs restorable damage. It refuses permanent damage, which accumulates.
+		// Migrate must repair restorable damage and fail on permanent damage. The test does not
+		// undo permanent damage between cases.
 		restorable, permanent []damage
 	}{
 		"sqlite": {

@@ -52,8 +52,9 @@ type claimSemaphores struct {
 	created atomic.Int64
 }
 
-// maxSemaphores limits the memory that the semaphores of deleted queues can use. Discarding a
-// semaphore that is in use is safe: one more session may then wait for the database lock.
+// maxSemaphores is the number of semaphores at which all are discarded, so that those of deleted
+// queues do not accumulate. Discarding one that is in use is safe, because the database lock still
+// serializes claims.
 const maxSemaphores = 100_000
 
 func (g *claimSemaphores) of(queueID int64) chan struct{} {

@@ -30,8 +30,8 @@ const (
 type hosts struct {
 	connectors []*mssqldb.Connector
 	timeout    time.Duration // for each host
-	// first is the index of the host to try first. It advances when that host fails, so that a
-	// silent host does not delay every new connection.
+	// first is the index of the host to try first. It advances when that host fails, so that an
+	// unresponsive host does not delay every new connection.
 	first atomic.Int32
 }
 

@@ -17,7 +17,8 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/need"
 )
 
-// silentPrimary returns the URL of a primary that never answers a login and of a working partner.
+// silentPrimary returns a URL with two hosts: a primary that never answers a login, and a working
+// failover partner.
 func silentPrimary(t *testing.T) string {
 	t.Helper()
 	primary := faketds.Start(t, always(faketds.Response{Hold: make(chan struct{})}))
@@ -36,7 +37,8 @@ func TestFailoverPartner_HasItsOwnTimeout(t *testing.T) {
 	require.NoError(t, db.PingContext(t.Context()))
 }
 
-// Most requests time out before a login does. Later connections must start with the other host.
+// A request's deadline usually passes before the login timeout. Even then, later connections must
+// try the failover partner first.
 func TestFailoverPartner_IsTriedFirstAfterTimeout(t *testing.T) {
 	target, err := parseURL(silentPrimary(t) + "&dial+timeout=3600")
 	require.NoError(t, err)

@@ -389,8 +389,9 @@ func TestEnqueue_WithKeysOnTheWire(t *testing.T) {
 	require.Equal(t, []any{5.0, base64.StdEncoding.EncodeToString([]byte("ä "))}, []any{row[7], row[13]})
 }
 
-// If enqueue_keys misses the head of an ordering key, the insert violates the index message_head.
-// Enqueue must retry and park the new message.
+// If enqueue_keys.sql misses an ordering key's head (its one claimable message), the insert
+// violates the unique index message_head. Enqueue must retry and park the new message behind the
+// head.
 func TestO1_EnqueueRetriesSecondHead(t *testing.T) {
 	reads := 0
 	store, x := openScripted(t, map[string]func(r faketds.Request) faketds.Response{

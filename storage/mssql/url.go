@@ -145,7 +145,8 @@ func newHosts(u url.URL, config msdsn.Config) (*hosts, error) {
 	u.RawQuery = params.Encode()
 	for i, address := range addresses {
 		u.Host = address
-		// Without fedauth, this returns an ordinary connector. Its error could contain the password.
+		// Without fedauth, NewConnector returns an ordinary connector. Do not pass on its error,
+		// which could contain the password.
 		c, err := azuread.NewConnector(u.String())
 		switch {
 		case err != nil && i > 0:

@@ -73,7 +73,8 @@ func readServerInfo(ctx context.Context, conn *sql.Conn) (serverInfo, error) {
 	}
 	s.sysdateIsNow = !after.After(before)
 	s.mariadb = isMariaDB(s.version)
-	// Calling a procedure that does not exist tests the privilege, even if it comes from a role.
+	// Test for the EXECUTE privilege by calling a procedure that does not exist. The error code
+	// shows whether the account has the privilege, even through a role.
 	_, err = conn.ExecContext(ctx, "CALL queuebox_privilege_probe()")
 	s.proceduresHidden = errorNumber(err) == errRoutineDenied
 	s.otherEngines, err = sqlrows.Text(ctx, conn,
@@ -146,11 +147,11 @@ func parseVersion(version string) (out [3]int) {
 // checkServer returns the versions and settings that would violate the contract.
 func checkServer(s serverInfo, t target, expected *schema.Schema) doctor.Startup {
 	faults := s.checkVersion()
-	// set reports a variable that SET GLOBAL can change.
+	// set records a fault for a variable that SET GLOBAL can change.
 	set := func(check, name, value string) {
 		faults.Add(check, name+" is "+s.settings[name], "set it to "+value+", also in the server's option file", "SET GLOBAL "+name+" = "+value+";")
 	}
-	// restart reports an unsafe variable that only a restart can change.
+	// restart records a fault for an unsafe variable that only a restart can change.
 	restart := func(name string) {
 		faults.Add(doctor.Durability, name+" is "+s.settings[name], "restart the database without that option", "")
 	}

@@ -18,13 +18,15 @@ const raiseMessageID = "START TRANSACTION; INSERT INTO message (id, queue_id, st
 	"max_attempts, payload_bytes, wire_bytes, content_type, idempotency_key, payload) " +
 	"VALUES (%[1]d, 0, 2, 0, NOW(), NOW(), 0, 0, 0, '', '', ''); DELETE FROM message WHERE id = %[1]d AND queue_id = 0; COMMIT;"
 
-// idGap keeps the id in raiseMessageID clear of the ids that concurrent enqueues receive.
+// idGap is added to the id that raiseMessageID inserts, so that it does not collide with the ids of
+// concurrent enqueues.
 const idGap = 1_000_000
 
 var autoIncrement = regexp.MustCompile(` AUTO_INCREMENT=(\d+)`)
 
-// checkCounters implements schema.Dialect.Counters. InnoDB keeps each counter above the rows of its
-// own table, so only the ids of finished messages can be ahead of one.
+// checkCounters implements schema.Dialect.Counters. It compares the message table's AUTO_INCREMENT
+// value with the ids in the completed and dead tables. No other check is needed, because InnoDB
+// keeps each counter above the ids in its own table.
 func checkCounters(ctx context.Context, q core.Query) ([]schema.Counter, error) {
 	// Read the rows first, so that a message that finishes meanwhile cannot cause a false report.
 	used, err := q.Int(ctx, highestFinishedID)

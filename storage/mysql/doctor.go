@@ -56,8 +56,8 @@ func Diagnose(ctx context.Context, c Config) ([]storage.Finding, error) {
 
 // checkReplication warns if commits do not wait for the connected replicas.
 func checkReplication(ctx context.Context, d *doctor.Database) ([]storage.Finding, error) {
-	// Without the PROCESS privilege, the process list silently omits other accounts. This query
-	// fails instead.
+	// Test for the PROCESS privilege with a statement that requires it. Without the privilege, the
+	// process list would silently omit the sessions of other accounts.
 	if _, err := d.Query(ctx, "SHOW ENGINE INNODB MUTEX"); err != nil {
 		return nil, err
 	}
@@ -112,8 +112,9 @@ func checkGrants(ctx context.Context, db *sql.DB, d *doctor.Database) (found []s
 			found = append(found, f)
 		}
 	}
-	// The procedures run as the account that created them, which a dump does not include. This one
-	// only reads. The schema check reports a procedure that is missing or hidden.
+	// Procedures run as the account that created them, and that account may not exist after a dump
+	// is restored. Call a read-only procedure to find out. Missing procedures are left to the
+	// schema check.
 	if _, err := d.Query(ctx, "CALL queuebox_outcome(0, '', '')"); errorNumber(err) == errNoDefiner {
 		found = append(found, doctor.Fault("the account that created the stored procedures does not exist",
 			"create it again, or drop the procedures and run queuebox-server migrate"))

@@ -21,7 +21,7 @@ import (
 //go:embed migrations/*.sql checks/*.sql
 var schemaFiles embed.FS
 
-// checkSQL returns a query from the directory checks.
+// checkSQL returns the query in the file checks/NAME.sql.
 func checkSQL(name string) string { return sqlfile.Check(schemaFiles, name) }
 
 // versionTable records applied migrations. Its name distinguishes a QueueBox database from that of

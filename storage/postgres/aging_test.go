@@ -14,7 +14,8 @@ import (
 )
 
 // addHistory gives every queue n completed messages with idempotency keys and settlement records.
-// Their times are spread over the given period, which ends now. Positions start after the given one.
+// Their times are spread over the given period, which ends now. Their positions are greater than
+// after.
 func (d *database) addHistory(t *testing.T, after, n int, period string) {
 	t.Helper()
 	d.exec(t, fmt.Sprintf(`WITH m AS (
@@ -54,8 +55,8 @@ func (p *planner) costs(t *testing.T, calls map[string][]string) map[string]int 
 	return out
 }
 
-// With a year of history and mixed retention periods, statements that read finished messages need
-// at most 1.5 times the locks, buffers and session memory of the first day (D16).
+// Statements that read finished messages must stay cheap as history grows (D16). After a year, they
+// may use at most 1.5 times the locks, buffers and session memory that they used on the first day.
 func TestD16YearOfHistory(t *testing.T) {
 	const day = 24 * time.Hour
 	// On a shared server, other tests' transactions could keep VACUUM from removing deleted rows.

@@ -23,7 +23,7 @@ type xidCursor struct {
 	mu         sync.Mutex
 	xid        string
 	until      time.Time   // time of the next full scan
-	generation *generation // of the last scan
+	generation *generation // the database's generation at the last scan
 	now        func() time.Time
 }
 
@@ -31,8 +31,8 @@ func newXIDCursor() *xidCursor {
 	return &xidCursor{xid: "0", now: time.Now} //nolint:forbidigo // Only schedules local work; never compared with database time.
 }
 
-// scanStart returns the transaction id at which the next scan starts. In a new generation and once
-// per rescanInterval, it resets the cursor to force a full scan.
+// scanStart returns the transaction id at which the next scan starts. It forces a full scan once
+// per rescanInterval, and whenever g has changed, as it does after a restore or failover.
 func (b *xidCursor) scanStart(g *generation) string {
 	b.mu.Lock()
 	defer b.mu.Unlock()

@@ -20,18 +20,20 @@ import (
 type poolerMode string
 
 const (
-	// detectPooler treats a connection as shared unless isDirect proves otherwise.
+	// detectPooler assumes that other clients share a connection's database session, unless
+	// isDirect proves otherwise.
 	detectPooler poolerMode = ""
-	// transactionPooler treats every connection as shared.
+	// transactionPooler assumes that every session is shared.
 	transactionPooler poolerMode = "transaction"
-	// sessionPooler is the operator's promise that every connection has a session to itself.
+	// sessionPooler assumes that every connection has its own session, even behind a pooler.
 	sessionPooler poolerMode = "session"
 )
 
 const (
 	// cancelTimeout limits a cancel request and the wait for the cancelled statement's result.
 	cancelTimeout = 2 * time.Second
-	// poolerWait is how long a caller waits for a pooler before it looks for an open connection.
+	// poolerWait is how long getConn waits for a new connection through a pooler before it tries to
+	// reuse an open one.
 	poolerWait = 100 * time.Millisecond
 )
 
@@ -61,8 +63,8 @@ func (s *Store) openPool(ctx context.Context, t target, maxConns int) (err error
 // configure sets up one connection of the pool. The connection gets prepared statements and session
 // settings only if no other client can use its session (D14).
 func (s *Store) configure(c *pgx.ConnConfig, mode poolerMode) {
-	// pgx fixes the query mode before it connects, so assume that this connection is like the
-	// earlier ones. AfterConnect rejects the connection if that is unsafe.
+	// pgx needs the query mode before it connects. Use prepared statements unless the store already
+	// knows of a pooler. AfterConnect rejects the connection if that choice turns out to be unsafe.
 	stateful := !s.pooled.Load()
 	c.OnNotice, c.BuildContextWatcherHandler = noteWarning, finishOnContext
 	if stateful {
@@ -103,8 +105,8 @@ func (m poolerMode) shared(direct bool) bool {
 	return m == transactionPooler || m == detectPooler && !direct
 }
 
-// dialer opens the sockets of one connection. After the login, pgx dials only to send a cancel
-// request, which it also does whenever a connection times out.
+// dialer opens the sockets of one connection and blocks cancel requests to a pooler. Any dial after
+// the login is a cancel request. pgx also sends one by itself whenever a connection times out.
 type dialer struct {
 	dial             pgconn.DialFunc
 	loggedIn, direct atomic.Bool
@@ -146,8 +148,9 @@ func (s *Store) getConn(ctx context.Context) (*pgxpool.Conn, error) {
 			return conn, err
 		}
 	}
-	// A pooler that has no free session makes a new connection wait instead of refusing it. The
-	// pool finishes an abandoned connection in the background, so try again for an open one.
+	// A pooler with no free session makes a new connection wait instead of refusing it. Retry every
+	// poolerWait, in case an open connection has become idle. pgxpool continues the abandoned
+	// connection attempt in the background.
 	for {
 		attempt, cancel := context.WithCancel(ctx)
 		timer := time.AfterFunc(poolerWait, func() {

@@ -43,14 +43,16 @@ func (s *Store) reconnect() {
 	}
 }
 
-// beforeClose runs when the pool discards a connection. If the connection failed, the others have
-// probably failed too. On a silent network, testing each of them would take seconds.
+// beforeClose runs when the pool discards a connection. If the connection failed, beforeClose
+// replaces all the others, which have probably failed too. Testing them one by one would take
+// seconds if the server is unreachable.
 func (s *Store) beforeClose(conn *pgx.Conn) {
 	if !conn.IsClosed() {
 		return
 	}
 	s.reconnect()
-	// pgx waits up to 15 s for the server to close the socket, and occupies a pool slot meanwhile.
+	// Close the socket early. Otherwise pgx holds a pool slot for up to 15 s while it waits for the
+	// server to close it.
 	socket := conn.PgConn().Conn()
 	time.AfterFunc(time.Second, func() { _ = socket.Close() })
 }

@@ -35,7 +35,8 @@ func (s *Store) Finish(ctx context.Context, p storage.FinishParams) (storage.Fin
 				// An ordering key is locked. Retry, skipping the messages of locked keys.
 				done, err = s.finishOnce(ctx, chunk, true, &out)
 			}
-			// If some marks failed or were locked, calling Finish again at once would not help.
+			// If some settlements failed or were locked, calling Finish again at once would not
+			// help.
 			out.More = out.More && err == nil && done == len(chunk)
 			if err != nil {
 				return err

@@ -151,8 +151,9 @@ func (p *ingester) ingestOrRefuse(ctx context.Context, batch []incoming) error {
 	return nil
 }
 
-// isolateQueue handles a batch that the database refused with err. It retries the first row's queue
-// separately from the others, so that one queue cannot fail the rest (D19).
+// isolateQueue handles a batch that the database rejected with err. It retries the rows of the
+// first queue separately from the rest, so that an error in one queue does not stop the others
+// (D19).
 func (p *ingester) isolateQueue(ctx context.Context, batch []incoming, err error) error {
 	var first, rest []incoming
 	for _, r := range batch {

@@ -71,7 +71,8 @@ func TestD14PoolerSessionStaysClean(t *testing.T) {
 	require.Empty(t, sessionState(t, pooler))
 }
 
-// Direct connections keep their prepared statements until the address starts to lead to a pooler.
+// The store uses prepared statements on direct connections. It must stop when a pooler takes over
+// the database's address.
 func TestD14PoolerAppearsWhileRunning(t *testing.T) {
 	d := newDatabase(t, false)
 	pooler := dbserver.StartPgBouncer(t, d.url, dbserver.Options{Settings: map[string]string{"default_pool_size": "1"}})

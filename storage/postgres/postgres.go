@@ -55,10 +55,11 @@ type Store struct {
 	schema sqlfile.Schema
 	sql    statements
 	conns  *core.Acquirer[*pgxpool.Conn]
-	// proxied is set once a connection has led to a pooler or proxy instead of to PostgreSQL.
+	// proxied is set once any connection has reached a pooler or proxy instead of PostgreSQL
+	// itself.
 	proxied atomic.Bool
-	// pooled is set once a connection may have shared its session with other clients. The store
-	// then creates no more session state (D14).
+	// pooled is set if a pooler may share the store's sessions with other clients. From then on,
+	// the store creates no prepared statements or session settings (D14).
 	pooled      atomic.Bool
 	reconnected core.Cooldown
 
@@ -87,7 +88,8 @@ type Store struct {
 	emptyMessages, emptyKeys *emptyRanges
 
 	incomingCursor, markedCursor *xidCursor
-	// generation is nil until the counters have been checked.
+	// generation changes after a restore or failover. It is nil until the sequences have been
+	// checked.
 	generation atomic.Pointer[generation]
 
 	vacuumOnce sync.Once

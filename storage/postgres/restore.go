@@ -10,11 +10,12 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 )
 
-// generation is a period in which the database was not restored, failed over or moved. The counters
-// are checked once per generation (I5), and cached scan positions are valid only within one (I6).
+// generation is a period in which the database was not restored, failed over or moved. When a new
+// generation begins, the store checks its sequences (I5) and discards its scan cursors (I6).
 type generation struct {
 	id string // from checks/generation.sql
-	// position is a recent value of the message position sequence. A lower value ends the generation.
+	// position is the last value read from the message position sequence. If a later read returns a
+	// lower value, the database has lost writes and a new generation begins.
 	position atomic.Int64
 }
 
@@ -84,8 +85,8 @@ const restoreGuard = `restored AS (SELECT 'queuebox.queue_pkey'::regclass, 'queu
 
 var modifiesRows = regexp.MustCompile(`(INSERT INTO|UPDATE|DELETE FROM) \w+\.`)
 
-// guardWrite adds the WITH query guard to a statement if the statement modifies rows. A DO block
-// cannot have a WITH clause.
+// guardWrite adds guard to the WITH clause of a statement that modifies rows. It leaves DO blocks
+// unchanged, because they cannot have a WITH clause.
 func guardWrite(sql, guard string) string {
 	if !modifiesRows.MatchString(sql) || strings.HasPrefix(sql, "DO ") {
 		return sql

@@ -13,7 +13,8 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/proxy"
 )
 
-// restartSequences leaves the sequences as a logical subscription does.
+// restartSequences resets all sequences. This simulates logical replication, which copies rows but
+// not sequence values.
 const restartSequences = `SELECT setval(schemaname || '.' || sequencename, start_value, false)
 	FROM pg_sequences WHERE schemaname = 'queuebox' AND sequencename NOT LIKE 'goose%'`
 
@@ -96,7 +97,8 @@ func TestI5SequencesAreRepaired(t *testing.T) {
 	}
 }
 
-// A replica that reconnects to a copy checks it before writing, without help from Ready.
+// A replica that reconnects to a copy of its database must check the sequences before it writes,
+// even if Ready is never called.
 func TestI5NewConnectionIsChecked(t *testing.T) {
 	d := newDatabase(t, false)
 	forwarder, url := proxy.ForURL(t, d.url)

@@ -25,7 +25,8 @@ const sessionSettings = `SELECT set_config('default_transaction_isolation', 'rea
  set_config('jit', 'off', false), set_config('lock_timeout', '2s', false),
  set_config('idle_in_transaction_session_timeout', '10s', false)`
 
-// transactionSettings also fixes the output formats, because results arrive as text behind a pooler.
+// transactionSettings replaces sessionSettings behind a pooler and lasts for one transaction. It
+// also sets the output formats, because results then arrive as text.
 const transactionSettings = `SELECT set_config('plan_cache_mode', 'force_generic_plan', true),
  set_config('enable_seqscan', 'off', true), set_config('enable_bitmapscan', 'off', true),
  set_config('enable_hashjoin', 'off', true), set_config('enable_mergejoin', 'off', true),

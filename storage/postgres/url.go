@@ -72,8 +72,9 @@ func parseURL(raw string) (target, error) {
 	if _, ok := c.ConnConfig.RuntimeParams["application_name"]; !ok {
 		c.ConnConfig.RuntimeParams["application_name"] = "queuebox"
 	}
-	// This mode is safe behind any pooler. It returns results as text, so it needs ISO timestamps.
-	// Poolers keep track of each client's DateStyle.
+	// QueryExecModeExec works behind any pooler. Its results arrive as text, so pgx needs
+	// timestamps in ISO format. Setting DateStyle does not affect other clients, because poolers
+	// track it per client.
 	c.ConnConfig.DefaultQueryExecMode, settings["DateStyle"] = pgx.QueryExecModeExec, "ISO"
 	otherHost := func(f *pgconn.FallbackConfig) bool { return f.Host != c.ConnConfig.Host || f.Port != c.ConnConfig.Port }
 	if c.ConnConfig.ValidateConnect != nil || slices.ContainsFunc(c.ConnConfig.Fallbacks, otherHost) {

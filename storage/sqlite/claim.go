@@ -120,7 +120,8 @@ type claimTx struct {
 	size    core.ResponseSize
 	// bucket is the queue's token bucket, if it has a rate limit (L2).
 	bucket storage.Bucket
-	// expired is the place of the first message in the last scan that must be requeued, or nil.
+	// expired points to the first message that the last scan found to need requeuing. It is nil if
+	// there was none.
 	expired *storage.ScanCursor
 }
 

@@ -17,7 +17,7 @@ import (
 
 // Claiming, settling and purging messages all need disk space. The store provides it in three ways
 // (D22):
-//   - Enqueue fails while there is still enough space to process the backlog.
+//   - Enqueue rejects messages before the disk is full, leaving space to process the backlog.
 //   - A reserve file holds space that other programs cannot take. The store deletes the file when
 //     a write finds the disk full.
 //   - Maintain returns unused pages to the file system.
@@ -35,7 +35,8 @@ const (
 )
 
 // usageQuery returns the columns of usage.fields. Counting the backlog would be slow, so the query
-// uses the range of its ids. It skips the first 256, because a few messages may be very old.
+// estimates it from the range of message ids. It ignores the 256 oldest messages, because a few
+// very old ones would inflate the estimate.
 const usageQuery = `SELECT (page_count - freelist_count) * page_size, freelist_count * page_size, auto_vacuum = 2,
 	coalesce((SELECT max(id) FROM message) - (SELECT id FROM message ORDER BY id LIMIT 1 OFFSET 256), 0)
 	FROM pragma_page_count, pragma_freelist_count, pragma_page_size, pragma_auto_vacuum`
@@ -47,7 +48,7 @@ type volume struct {
 	file, wal, reserve int64
 }
 
-// volume measures the database's files. If the file system reports no size, it counts as unlimited.
+// volume measures the database's files. A file system of unknown size is treated as unlimited.
 func (c Config) volume() volume {
 	v := volume{path: c.Path}
 	if path, err := filepath.EvalSymlinks(c.Path); err == nil {
@@ -103,8 +104,8 @@ func (u *usage) wantReserve() int64 { return min((3*u.used/mib+1)*mib, u.total/8
 // available is the space that is free once the reserve file has its intended size.
 func (u *usage) available() int64 { return u.free + u.reserve - u.wantReserve() }
 
-// spare returns the bytes that remain for new messages, or a negative number if space is missing.
-// Messages can reuse unused pages of the database file, but the WAL cannot.
+// spare returns the bytes available for new messages. It is negative if the disk is too full to
+// accept any. Messages can reuse unused pages of the database file, but the WAL cannot.
 func (u *usage) spare() int64 {
 	growth := min(u.backlog*messageGrowth, u.total/2, 1024*mib)
 	return min(u.available()+u.file-u.used-growth-u.workspace(), u.available()-u.workspace()/2)
@@ -231,8 +232,8 @@ func (c *session) checkpoint(ctx context.Context, truncate bool) {
 	_ = c.pragma(ctx, "wal_checkpoint("+mode+")")
 }
 
-// shrink returns unused pages to the file system. Unless space is low, it leaves a file that is at
-// least three quarters full, because a busy queue soon reuses those pages.
+// shrink returns unused pages to the file system. It stops once three quarters of the file are in
+// use, because a busy queue soon reuses the rest. If disk space is low, it continues.
 func (s *Store) shrink(ctx context.Context) error {
 	for start := time.Now(); ; time.Sleep(maintenancePause) { //nolint:forbidigo // measures elapsed time
 		var u usage
@@ -248,7 +249,8 @@ func (s *Store) shrink(ctx context.Context) error {
 			return nil
 		}
 		err = s.writeAlone(ctx, "shrink", func(txCtx context.Context, c *session) (_ txAction, err error) {
-			// Each step frees 16 pages. It may move as many, which needs room in the WAL.
+			// Each step frees 16 pages and may write as many to the WAL, so run fewer steps if disk
+			// space is low.
 			steps := min(max(u.free/(mib/2), 1), 256)
 			for began := time.Now(); err == nil && steps > 0; steps-- { //nolint:forbidigo // bounds the transaction
 				if err = c.pragma(txCtx, "incremental_vacuum(16)"); time.Since(began) > 2*groupTime {

@@ -173,7 +173,7 @@ func TestD22_AnotherProgramFillsVolume(t *testing.T) {
 			}
 			require.ErrorIs(t, d.enqueue(t, 30, 10_000), storage.ErrDiskFull)
 
-			// Workers continue until their large results have used all the space that they may.
+			// Complete messages with large results until the store runs out of space.
 			completed := 0
 			for failures := 0; failures < 5; {
 				n, err := d.work(t, 1, make([]byte, 20_000))
@@ -199,7 +199,8 @@ func TestD22_AnotherProgramFillsVolume(t *testing.T) {
 	}
 }
 
-// The documented last resort must not lose the commits that are only in the WAL.
+// The documentation says how to move a database off a full volume. That procedure must not lose
+// commits that are only in the WAL.
 func TestD22_MoveFromFullVolume(t *testing.T) {
 	cfg := mountedVolume(t)
 	d := openSmallDisk(t, cfg)

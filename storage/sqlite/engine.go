@@ -72,7 +72,7 @@ func (r runner) Write(ctx context.Context, op string, bulk bool, fn sqlengine.Tx
 	}
 	err := write(ctx, op, body)
 	if isFull(err) {
-		err = write(ctx, op, body) // the failure released the reserved disk space
+		err = write(ctx, op, body) // retry, because the store has now deleted its reserve file
 	}
 	return err
 }

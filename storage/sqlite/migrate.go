@@ -23,7 +23,7 @@ import (
 //go:embed migrations/*.sql checks/*.sql
 var schemaFiles embed.FS
 
-// checkSQL returns a query from the directory checks.
+// checkSQL returns the query in the file checks/NAME.sql.
 func checkSQL(name string) string { return sqlfile.Check(schemaFiles, name) }
 
 // loadSchema returns the schema that this build requires (D7).

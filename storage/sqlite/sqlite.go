@@ -201,7 +201,8 @@ func (c Config) dsn(readOnly bool) string {
 		"trusted_schema(OFF)",
 	}
 	if v.file == 0 {
-		// This must be set before the first write. The driver sorts it ahead of journal_mode.
+		// auto_vacuum must be set before the first write. The driver sorts the pragmas, so this one
+		// runs before journal_mode.
 		pragmas = append(pragmas, "auto_vacuum(INCREMENTAL)")
 	}
 	if readOnly {

@@ -89,7 +89,7 @@ func (c *session) commit(txCtx context.Context) error {
 	if err := c.control(txCtx, "COMMIT"); err != nil {
 		c.rollback(txCtx)
 		if isFull(err) {
-			return classify(err) // the commit record is written last, so the WAL does not contain it
+			return classify(err) // nothing committed, because SQLite writes the commit record last
 		}
 		return fmt.Errorf("%w: commit: %w", storage.ErrOutcomeUnknown, err)
 	}

@@ -69,7 +69,7 @@ func lostIDInBatch(t *testing.T, e *env) {
 	for _, action := range []storage.Action{storage.ActionComplete, storage.ActionDeadLetter} {
 		lost := storage.Claimed{Message: storage.Message{Ref: e.predecessor(e.enqueueOne(t))}, Token: unknownToken}
 		held := e.claimOne(t)
-		// A client could also pair the lost id with the successor's token.
+		// A client could also send the lost message's id with the new message's claim token.
 		mixed := storage.Claimed{Message: lost.Message, Token: held.Token}
 
 		renewed := e.renew(t, renewal(lost, 0), renewal(held, 0), renewal(mixed, 0))
@@ -83,7 +83,8 @@ func lostIDInBatch(t *testing.T, e *env) {
 	}
 }
 
-// stableIDs needs the real clock, on which each statement of a transaction reads a different time.
+// stableIDs checks that all operations report the same id for a message. It needs the real clock,
+// so that each statement of a transaction reads a different time.
 func stableIDs(t *testing.T, e *env) {
 	for _, key := range []string{"", "key"} {
 		e := e.withQueue(e.newQueue(t, settings()))

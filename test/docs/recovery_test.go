@@ -61,7 +61,8 @@ func TestMySQLRecoveryGuide(t *testing.T) {
 	})
 }
 
-// followMySQLGuide restores first, fails over to its standby second, and moves the data back.
+// followMySQLGuide follows the guide with two servers. It restores a backup on the first, fails
+// over to the second, and moves the data back.
 func followMySQLGuide(t *testing.T, first, second *dbserver.Server, failover string) {
 	t.Helper()
 	d := newDrill(t, "mysql", first.BinDir)
@@ -214,8 +215,8 @@ func (d *drill) move(url string) {
 	d.awaitProgress()
 }
 
-// finish checks that only the restore lost messages, that no id changed its meaning, and that the
-// remaining messages are delivered in order.
+// finish checks that only the restore lost messages, that no id refers to a different message, and
+// that the remaining messages are delivered in order.
 func (d *drill) finish() {
 	t := d.t
 	d.awaitProgress()

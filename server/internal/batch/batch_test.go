@@ -20,7 +20,8 @@ import (
 // queue behind them.
 type fakeStore struct {
 	gate chan struct{}
-	// unlocked holds channels that are closed to end the waits for an idempotency key.
+	// unlocked holds a channel per idempotency key. Closing it wakes the calls waiting for that
+	// key.
 	unlocked map[string]chan struct{}
 
 	mu           sync.Mutex

@@ -41,11 +41,12 @@ func (b *Batcher) Enqueue(ctx context.Context, conn any, ms []storage.NewMessage
 	return call.result, nil
 }
 
-// retryEnqueue retries a call that a lock blocked in lane l. The call runs alone, taking turns with
-// other blocked calls. It fails only after it has been blocked for defaultLockTimeout.
+// retryEnqueue retries an enqueue that failed with ErrLocked. Each retry runs outside a batch and
+// takes turns with other blocked calls. It gives up after the call has been blocked for
+// defaultLockTimeout.
 //
-// If another call succeeds with the same idempotency key, this call is batched again. Duplicates
-// that ran alone would keep locking the key against each other (E2).
+// Once another call with the same idempotency key succeeds, this call rejoins a batch in lane l. If
+// all duplicates ran separately, each would lock the key and block the others (E2).
 func (b *Batcher) retryEnqueue(ctx context.Context, l *lane[*enqueueCall], key flowKey, size weight, call *enqueueCall) error {
 	began, err := b.cfg.Now(), storage.ErrLocked
 	deadline := began.Add(defaultLockTimeout)

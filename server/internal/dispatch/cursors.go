@@ -27,8 +27,9 @@ const (
 	// cursorTTL is how long the scan cursors of an idle queue are kept. Nothing checks an idle
 	// queue for messages that its cursors skipped, so older cursors cannot be trusted (W7).
 	cursorTTL = 20 * time.Second
-	// rescanInterval is the minimum time between rescans, and how long a queue must be idle before
-	// one. A rescan is a scan that starts at cursors.unchecked instead of at the cursors.
+	// A rescan is a scan that starts before the cursors, to find messages that were skipped while
+	// locked. rescanInterval is the minimum time from the last rescan or delivery to the next
+	// rescan.
 	rescanInterval = 500 * time.Millisecond
 )
 
@@ -73,9 +74,9 @@ type cursors struct {
 	nextLookback time.Time // local time
 	inLookback   bool      // the running scan starts lookbackMargin early
 	lastScan     time.Time // database time
-	// unchecked is the earliest ready time that a cursor has passed since the last completed ready
-	// probe began. Rows that scans skipped because they were locked come after it. nextUnchecked is
-	// the same for the running probe.
+	// unchecked is the ready time at which a rescan starts. It is the earliest cursor position used
+	// since the start of the last completed ready probe. Scans may have skipped locked rows from
+	// there on. nextUnchecked replaces it when the running probe completes.
 	unchecked, nextUnchecked time.Time
 	inRescan                 bool // the running scan starts at unchecked
 	// These fields record how far the cursors were moved back while a query was running: claim for
@@ -270,7 +271,7 @@ func (c *cursors) markUnchecked(ready time.Time) {
 	c.unchecked, c.nextUnchecked = earliest(c.unchecked, ready), earliest(c.nextUnchecked, ready)
 }
 
-// rescan moves the starting points that begin returned back to c.unchecked. The scan then finds
+// rescan makes the scan p start at c.unchecked instead of at the cursors. The scan then finds
 // messages that were locked when a cursor passed them (W7).
 func (c *cursors) rescan(p *storage.ClaimParams) {
 	c.inRescan = true
@@ -326,7 +327,7 @@ func (c *cursors) end(res storage.ClaimResult) (valid bool) {
 		}
 	}
 	if c.inRescan && last != nil && !res.End {
-		// More skipped messages may follow the last one claimed.
+		// More skipped messages may follow the last one claimed, so move the cursors back to them.
 		for priority := range c.byPriority {
 			if priority < last.Priority {
 				c.rewind(priority, keyAt(c.unchecked))

@@ -39,8 +39,8 @@ const MinDeadline = 250 * time.Millisecond
 const (
 	// maxRows limits both the number of messages and the number of waiters in one scan.
 	maxRows = 1000
-	// maxAnnounced limits the memory used by the ids of deleted queues. Forgetting an id only causes
-	// an extra wake-up.
+	// maxAnnounced is the size at which Dispatcher.announced is cleared, so that the ids of deleted
+	// queues do not accumulate. Clearing it only causes extra wake-ups.
 	maxAnnounced = 100_000
 	// minBackoff and maxBackoff bound the delay before rescanning after an error or a locked row
 	// (C3).
@@ -57,7 +57,7 @@ const (
 	// reannounceDelay is how long LeasesShortened waits before waking waiters a second time. The
 	// shortened leases have expired by then.
 	reannounceDelay = 10 * time.Millisecond
-	// drainRetries limits the retries of an unclaim during a shutdown, which waits for it.
+	// drainRetries limits the retries of Store.Unclaim during a shutdown, because they delay it.
 	drainRetries = 3
 )
 
@@ -351,7 +351,7 @@ func (d *Dispatcher) retire(q *queue) {
 	delete(d.byID, q.indexedID)
 }
 
-// index makes q reachable by the given queue id instead of its previous one. d.mu must be held.
+// index stores q in d.byID under id and removes its previous entry. d.mu must be held.
 func (d *Dispatcher) index(q *queue, id int64) {
 	if q.indexedID != id {
 		delete(d.byID, q.indexedID)

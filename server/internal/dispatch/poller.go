@@ -342,8 +342,8 @@ func (q *queue) distribute(s *scan, res storage.ClaimResult, err error) (cancell
 		case a.Replayed, len(out.Messages) > 0:
 			if !a.Replayed {
 				delivered += len(out.Messages)
-				// Storage may read res.Now before it locks the rows, when the previous lease has
-				// not ended yet. Report the clock reading that granted the new lease (D11).
+				// Report the start of the new lease instead of res.Now (D11). Storage may read
+				// res.Now before it locks the rows, so res.Now can fall within the previous lease.
 				a.Now = lastLeaseEnd(out.Messages).Add(-w.lease)
 			}
 			q.d.cfg.Leases.Granted(out.Messages, a.Now)

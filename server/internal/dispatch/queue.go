@@ -132,8 +132,8 @@ func (q *queue) register(w *waiter, waits bool) {
 	}
 }
 
-// setInfo updates the queue's settings. If the name has a new id, it also discards the scan state
-// and resolves the lease duration of each waiter again. q.mu must be held.
+// setInfo updates the queue's settings. A changed id means that the queue was re-created. setInfo
+// then discards the scan state and recomputes each waiter's lease duration. q.mu must be held.
 func (q *queue) setInfo(info storage.Queue) {
 	changed := q.info.ID != info.ID
 	q.info = info

@@ -484,7 +484,7 @@ func TestW7RandomRowsAreFound(t *testing.T) {
 	}
 }
 
-// A queue that is otherwise idle delivers a row by the first poll after its lock is released.
+// On an idle queue, the first poll after a row is unlocked must deliver its message.
 func TestW7IdleQueueFindsUnlockedRows(t *testing.T) {
 	for _, lockedFor := range []time.Duration{2 * time.Second, 7 * time.Second, 65 * time.Second} {
 		for _, delayed := range []bool{false, true} {

@@ -12,14 +12,15 @@ const minClockStep = time.Second
 // clockReading is a database time that was read between the local times began and ended.
 type clockReading struct{ db, began, ended time.Time }
 
-// clockMonitor detects steps of the database clock by comparing it with the local monotonic clock.
+// clockMonitor detects steps (sudden jumps) of the database clock by comparing it with the local
+// monotonic clock.
 type clockMonitor struct {
 	mu   sync.Mutex
 	last clockReading
 }
 
-// step returns how far the database clock must have jumped since the previous reading. The result
-// is negative if the clock was set back, and zero if the duration of the calls explains the readings.
+// step returns how far the database clock has jumped since the previous reading. The result is
+// negative if the clock was set back. Differences that query latency could have caused are ignored.
 func (m *clockMonitor) step(r clockReading) time.Duration {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -21,7 +21,8 @@ const (
 
 	// backendTimeout limits one Maintain call, which runs many small statements.
 	backendTimeout = time.Hour
-	// retentionCatchUp is how long retention may have a backlog before it stops pausing.
+	// retentionCatchUp is how long a backlog of expired rows may last before the retention job
+	// stops pausing between batches.
 	retentionCatchUp = time.Minute
 	// finalLeasePause is the pause between the storage calls of sweepFinalLeases. It lets one call
 	// handle leases that expire close together.

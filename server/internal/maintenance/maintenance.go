@@ -74,7 +74,7 @@ type Runner struct {
 	wakeDeleted            chan struct{}
 	// failing records by job name whether the last call failed, so that an outage is logged once.
 	failing sync.Map
-	// stepLogged records by step and queue label when a failure was last logged.
+	// stepLogged maps a step and queue label to the time at which its failure was last logged.
 	stepLogged   sync.Map
 	stepFailures *prometheus.CounterVec
 
@@ -126,7 +126,7 @@ func (r *Runner) WakeClientTx() {
 	}
 }
 
-// WakeDeleted reports that a queue was deleted. It does not block.
+// WakeDeleted wakes the job that removes the rows of deleted queues. It does not block.
 func (r *Runner) WakeDeleted() {
 	select {
 	case r.wakeDeleted <- struct{}{}:

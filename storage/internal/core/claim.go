@@ -19,9 +19,9 @@ const (
 	RequeueWindow = 1000
 )
 
-// MayRequeue reports whether a claim may requeue more messages with expired leases (C9). It takes
-// the number of times that the claim has done so and the messages requeued so far. At the limit,
-// the claim leases such messages in their old order, so that it stays short.
+// MayRequeue reports whether a claim may move more messages with expired leases behind the waiting
+// messages (C9). rounds is the number of times it has done so, and requeued lists the messages
+// moved. The limit keeps the claim short. Beyond it, the claim leases messages without moving them.
 func MayRequeue(rounds int, requeued []int64) bool {
 	return rounds < 32 && len(requeued) < 2*RequeueWindow
 }

@@ -70,7 +70,8 @@ func NewAcquirer[C any](pool Pool[C], log *slog.Logger) *Acquirer[C] {
 	return &Acquirer[C]{pool: pool, log: log, turn: make(chan struct{}, 1)}
 }
 
-// Acquire returns a connection. It returns the database's refusal only if no connection is open.
+// Acquire returns a connection. It returns a connection limit error only if the pool has no open
+// connection to wait for.
 func (a *Acquirer[C]) Acquire(ctx context.Context) (conn C, err error) {
 	if !a.limited.Active() {
 		if conn, err = a.pool.Get(ctx); !a.refused(ctx, err) {
@@ -83,7 +84,7 @@ func (a *Acquirer[C]) Acquire(ctx context.Context) (conn C, err error) {
 	case <-ctx.Done():
 		return conn, ctx.Err()
 	}
-	// Poll, because neither driver can wait for an idle connection without opening a new one.
+	// Poll, because pgxpool and database/sql would open a new connection instead of waiting.
 	for range (retry.Policy{Delay: time.Millisecond, JitterPercent: 10}).Attempts(ctx) {
 		idle, busy := a.pool.Size()
 		if idle == 0 && busy > 0 && a.limited.Active() {
@@ -96,7 +97,8 @@ func (a *Acquirer[C]) Acquire(ctx context.Context) (conn C, err error) {
 	return conn, ctx.Err()
 }
 
-// refused reports whether err is a refusal. If so, it stops the pool from growing for a second.
+// refused reports whether err is a connection limit error. If so, it stops the pool from growing
+// for a second.
 func (a *Acquirer[C]) refused(ctx context.Context, err error) bool {
 	if err == nil || !a.pool.Refused(err) {
 		return false

@@ -19,8 +19,9 @@ const (
 	// Final means that the transaction must not be retried. Any error after which the write may
 	// have committed MUST be classified as Final (D8).
 	Final Failure = iota
-	// Interrupted means that the transaction stopped before its commit. The connection broke, led to
-	// a read-only server, or received a late cancel request that was meant for an earlier query.
+	// Interrupted means that the transaction stopped before its commit. The connection broke,
+	// reached a read-only server, or received a late cancel request that was meant for an earlier
+	// query.
 	// RunTx retries only if this was the transaction's first run.
 	Interrupted
 	// Conflict means that the transaction rolled back after a deadlock or similar race (D2).

@@ -34,8 +34,9 @@ type Facts struct {
 	OtherTokens bool
 }
 
-// SameMessage reports whether the row that f describes, which has the given create time, belongs
-// to the message that ref names (I4). A matching token also proves this, because tokens are random.
+// SameMessage reports whether f describes the message ref, and not another message that reuses its
+// position (I4). created is the row's create time. Either that time or the random claim token must
+// match.
 func (f *Facts) SameMessage(ref storage.Ref, created time.Time) bool {
 	return f.TokenMatches || created.UnixMicro() == ref.Created
 }

@@ -40,7 +40,7 @@ type DeletedBatch struct {
 
 // Retention implements [storage.Maintenance.Retain] with functions that a backend supplies. It
 // deletes one batch from each queue in turn, so that a large or failing queue does not hold up the
-// others (D19). A queue without expired rows costs no statement (D18).
+// others (D19). It runs no per-queue statement for a queue without expired rows (D18).
 type Retention struct {
 	Now func(context.Context) (time.Time, error)
 	// Search maps the id of each queue with expired rows to the timestamp of its oldest row. It must
@@ -140,7 +140,8 @@ func (r *Retention) deleteBatch(ctx context.Context, t retentionTask, limit int)
 		return 0, err
 	}
 	cursors[t.queueID] = Later(from, b.Last)
-	// If a full batch deleted nothing, its idempotency keys are locked. Leave it for the next search.
+	// A full batch deletes nothing if all its idempotency keys are locked. In that case, skip the
+	// queue until the next search.
 	if b.More && b.Rows > 0 {
 		r.schedule(t)
 	}

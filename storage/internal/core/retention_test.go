@@ -42,8 +42,8 @@ func TestD19RetentionVisitsQueuesInTurn(t *testing.T) {
 	})
 }
 
-// Under an old snapshot, searches become slow and finally time out. Deletion must continue from the
-// cursor, and the search must run less often.
+// While a long transaction keeps deleted rows visible, searches become slow and finally time out.
+// Retain must keep deleting from its cursor, and must search less often.
 func TestD6RetentionDoesNotRescanDeletedRows(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		searches, cursor := 0, time.Unix(0, 0)

@@ -39,8 +39,9 @@ func RunSteps(ctx context.Context, steps ...Step) error {
 	return errors.Join(errs...)
 }
 
-// IsolateQueues calls run for a batch of rows. If the database refuses the batch, it calls run
-// again for the rows of each queue, so that one queue cannot fail the others (D19).
+// IsolateQueues calls run for a batch of rows. If the database rejects the batch, it calls run
+// again for each queue's rows separately, so that an error in one queue does not stop the others
+// (D19).
 func IsolateQueues[T any](step string, rows []T, queueID func(T) int64, run func([]T) error) error {
 	err := run(rows)
 	if err == nil || errors.Is(err, storage.ErrUnavailable) || errors.Is(err, storage.ErrOutcomeUnknown) || errors.Is(err, storage.ErrSchema) {

@@ -12,7 +12,7 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/schema"
 )
 
-// maxSkew is the largest difference between the database clock and the local clock that passes.
+// maxSkew is the largest acceptable difference between the database clock and the local clock.
 const maxSkew = 5 * time.Second
 
 // Database implements the checks that all backends share.
@@ -25,7 +25,8 @@ type Database struct {
 	Age string
 	// Seconds is the SQL expression that converts the queue setting %s to seconds.
 	Seconds string
-	// CompletedFilter is "AND" and the predicate of the index completed_finish, if it is partial.
+	// CompletedFilter lets a query use the index completed_finish if that is a partial index. It is
+	// "AND" followed by the index's predicate.
 	CompletedFilter string
 }
 
@@ -128,7 +129,8 @@ func (d *Database) CheckMaintenance(ctx context.Context) ([]storage.Finding, err
 
 func (d *Database) age(timestamp string) string { return fmt.Sprintf(d.Age, timestamp) }
 
-// rowCheck yields a finding if any row of the table, which has the alias t, meets the condition.
+// rowCheck yields a finding if any row of the table meets the condition. The condition can refer to
+// the table as t.
 type rowCheck struct {
 	table, condition string
 	finding          storage.Finding

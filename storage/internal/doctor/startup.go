@@ -46,8 +46,8 @@ func (s *Startup) Unsafe() string {
 	return strings.Join(problems, ", ")
 }
 
-// Durability returns the text for storage.Capabilities. safe names the settings that make writes
-// durable.
+// Durability describes the database's durability for storage.Capabilities. The safe argument names
+// the settings that make writes durable.
 func (s *Startup) Durability(safe string) string {
 	if unsafe := s.Unsafe(); unsafe != "" {
 		return "UNSAFE: an acknowledged write may be lost (" + unsafe + ")"

@@ -11,8 +11,9 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
-// Counter is a sequence or similar counter that is behind the values in the rows (I5). This happens
-// when rows are copied to another database without their counters.
+// Counter describes a sequence or other id generator that is behind: its next value is not above
+// the ids already stored (I5). This happens when rows are copied to another database without their
+// counters.
 type Counter struct {
 	Name string
 	// Repair is SQL that corrects the problem. It MUST NOT move a counter back, even if it runs
@@ -31,8 +32,9 @@ func CounterQuery(text string) func(context.Context, core.Query) ([]Counter, err
 	}
 }
 
-// RepairCounters passes the repair of each counter that is behind to exec. If the database refuses
-// a repair, the error wraps [storage.ErrSchema] and includes the SQL for an administrator to run.
+// RepairCounters finds the counters that are behind and runs their Repair SQL with exec. If the
+// database rejects a repair, the error wraps [storage.ErrSchema] and includes the SQL for an
+// administrator to run.
 func (s *Schema) RepairCounters(ctx context.Context, q core.Query, log *slog.Logger, exec func(sql string) error) error {
 	behind, err := s.Counters(ctx, q)
 	if err != nil {

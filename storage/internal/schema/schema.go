@@ -2,8 +2,9 @@
 // number does not prove that they exist: a restore may be unfinished, or a dump may have omitted
 // them. Objects are compared by name, not by definition.
 //
-// The package also plans migrations. The files and the version table have the format of goose. Its
-// runner is not used, because it cannot print a plan or run inside the caller's transaction.
+// The package also plans migrations. The files and the version table use the format of the goose
+// migration library. The package does not run migrations through goose, which cannot print a plan
+// or use the caller's transaction.
 package schema
 
 import (
@@ -20,7 +21,7 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
-// seedRows is the kind of the rows that a migration inserts.
+// seedRows is the Object.Kind of the rows that a migration inserts.
 const seedRows = "initial rows of"
 
 // Dialect holds the database-specific parts of a [Schema].
@@ -36,7 +37,7 @@ type Dialect struct {
 	Catalog string
 	// Columns is like Catalog, for columns.
 	Columns string
-	// Counters returns the counters that are behind the rows. It MUST NOT write.
+	// Counters returns the counters that need a repair (see [Counter]). It MUST NOT write.
 	Counters func(context.Context, core.Query) ([]Counter, error)
 	// NoLock is a table hint that keeps a read from waiting for row locks. It may be empty.
 	NoLock string
@@ -162,7 +163,8 @@ func (s *Schema) rowsQuery(o Object) string {
 	return fmt.Sprintf("SELECT CASE WHEN COUNT(*) >= %d THEN '%s' ELSE '' END FROM %s%s %s", o.rows, o, s.Prefix, o.Name, s.NoLock)
 }
 
-// in reports whether a catalog lists o or hides objects of its kind.
+// in reports whether catalog contains o. If the role cannot list objects of o's kind, o is assumed
+// to exist.
 func (o Object) in(catalog map[string]bool) bool {
 	return catalog[o.String()] || catalog["hidden "+o.Kind]
 }
@@ -180,8 +182,8 @@ func list(ctx context.Context, q core.Query, queries ...string) (map[string]bool
 // Missing lists the objects that a database lacks.
 type Missing []Object
 
-// restorable reports whether a [Plan] can create all the objects. It cannot if one of them
-// holds data, because a replacement would hide the loss or disturb a restore that is in progress.
+// restorable reports whether a [Plan] can create all the missing objects. A plan never recreates an
+// object that holds data. An empty replacement would hide the loss or disturb a running restore.
 func (m Missing) restorable() bool {
 	return !slices.ContainsFunc(m, func(o Object) bool { return o.sql == "" })
 }

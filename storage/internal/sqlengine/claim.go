@@ -322,8 +322,8 @@ func (k *claimer) selectCandidates(ctx context.Context, limit int) ([]candidate,
 	return selected, k.moveDue(ctx, unselected)
 }
 
-// lockReady locks and returns up to limit claimable messages of the ready set. If it reaches an
-// expired lease, it requeues such messages and scans again (C9).
+// lockReady locks and returns up to limit claimable messages of the ready set. If it finds messages
+// with expired leases, it moves them behind the waiting messages and scans again (C9).
 func (k *claimer) lockReady(ctx context.Context, limit int) (ready []candidate, err error) {
 	v := k.c.s.engine.Values
 	for parts, rounds := k.from, 0; len(parts) > 0 && len(ready) < limit; {

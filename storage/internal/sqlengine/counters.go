@@ -10,10 +10,10 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/sqlrows"
 )
 
-// counterInterval is how often Ready checks the counters if nothing suggests a change.
+// counterInterval is the time between Ready's routine checks of the id counters.
 const counterInterval = 10 * time.Second
 
-// counterCheck records when the counters were last compared with the rows (I5).
+// counterCheck tracks when the id counters must next be compared with the stored ids (I5).
 type counterCheck struct {
 	// due requests a check before the next write.
 	due atomic.Bool
@@ -22,8 +22,9 @@ type counterCheck struct {
 	periodic core.Cooldown
 }
 
-// checkCounters repairs the counters that are behind the rows (I5). It does nothing if they were
-// checked recently and nothing suggests that the database was replaced.
+// checkCounters advances any id counter that is behind the stored ids (I5). It skips the check if
+// one ran within counterInterval, unless a new connection or a schema error suggests that the
+// database was replaced.
 func (s *Store) checkCounters(ctx context.Context) error {
 	if s.counters.periodic.Start(counterInterval) {
 		s.counters.due.Store(true)
@@ -35,7 +36,8 @@ func (s *Store) checkCounters(ctx context.Context) error {
 	return conn.Close()
 }
 
-// acquireWriter returns a connection to a database whose counters have been checked.
+// acquireWriter returns a connection for writing. It first checks the id counters if a check is
+// due.
 func (s *Store) acquireWriter(ctx context.Context) (*sql.Conn, error) {
 	conn, err := s.acquire(ctx)
 	var logins int64

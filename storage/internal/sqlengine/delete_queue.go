@@ -52,7 +52,7 @@ func (s *Store) DeleteQueue(ctx context.Context, name string, force bool) (q sto
 }
 
 // checkEmpty returns ErrQueueNotEmpty if a message is unfinished, dead or not yet ingested. The
-// caller has deleted the queue's guard row, so no transaction can add or ingest a message.
+// caller has deleted the queue's row in queue_guard, so no transaction can add or ingest a message.
 func (c *session) checkEmpty(ctx context.Context, queueID int64) error {
 	ids, err := c.queryIDs(ctx, qIDsIncoming, arg("queue_id", queueID), arg("limit", 1))
 	inUse := len(ids) > 0

@@ -62,7 +62,7 @@ func (s *Store) Enqueue(ctx context.Context, p storage.EnqueueParams) (storage.E
 					return rollback, err
 				}
 				if b.Reused {
-					_, err = b.readMaxAttempts(ctx) // the key may belong to a deleted queue
+					_, err = b.readMaxAttempts(ctx) // fails if the key's queue has been deleted
 				} else {
 					err = b.insertNew(ctx, keys.byName)
 				}
@@ -167,7 +167,8 @@ func (b *batch) buildRows(ctx context.Context, keys map[core.Key]int64) ([]Messa
 		if m.Delay > 0 {
 			at = b.now.Add(ceilDuration(m.Delay))
 		}
-		// Ingest may run after the clock was set back. That must not turn a past time into a delay.
+		// Also compare with the create time, in case the clock was set back before Ingest ran. A
+		// message that was ready when the client enqueued it must not become delayed.
 		if at.After(b.now) && at.After(row.CreateTime) {
 			row.ReadyTime, row.Stage = at, stageDelayed
 		}

@@ -70,7 +70,8 @@ func (s *Store) Finish(ctx context.Context, p storage.FinishParams) (storage.Fin
 	err = core.IsolateQueues("finish", marks, func(m mark) int64 { return m.queueID }, func(marks []mark) error {
 		for chunk := range slices.Chunk(marks, clientTxRows) {
 			done, err := s.finishBatch(ctx, chunk, &out)
-			// If some marks failed or were locked, calling Finish again at once would not help.
+			// If some settlements failed or were locked, calling Finish again at once would not
+			// help.
 			out.More = out.More && err == nil && done == len(chunk)
 			if err != nil {
 				return err

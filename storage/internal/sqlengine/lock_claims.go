@@ -27,8 +27,8 @@ func (c *session) claimRow(h storage.HeldClaim) []any {
 	return []any{h.Ref.QueueID, core.IDOf(h.Ref.Position), c.s.engine.Values.TokenText(h.Token)}
 }
 
-// claimsToLock returns the list argument of the statements that lock each claim's message if the
-// token still matches. There must be at least one claim.
+// claimsToLock encodes claims as the list argument of a statement that locks their messages. There
+// must be at least one claim.
 func (c *session) claimsToLock(claims []storage.HeldClaim) [][]any {
 	rows := make([][]any, len(claims))
 	for i, h := range claims {

@@ -20,9 +20,10 @@ const (
 	// allocating a row's id and inserting the row.
 	cursorAdvanceInterval = 5 * time.Second
 	// A full scan ignores the cursor. It finds rows whose insert took longer than
-	// cursorAdvanceInterval, and rows that a restore or failover put behind the cursor (I6). The time
-	// between full scans is fullScanFactor times the duration of the last, and at most
-	// fullScanInterval. The cursor therefore has an effect only while full scans are slow.
+	// cursorAdvanceInterval, and rows that a restore or failover put behind the cursor (I6).
+	//
+	// The time between full scans is the last one's duration multiplied by fullScanFactor, up to
+	// fullScanInterval. While full scans are fast, nearly every scan is a full scan.
 	fullScanInterval = 30 * time.Second
 	fullScanFactor   = 20
 )

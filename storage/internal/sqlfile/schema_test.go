@@ -14,7 +14,7 @@ import (
 
 // No SQL file may refer to the default schema in a form that Rewrite does not recognize.
 func TestD13EveryFileIsRewritten(t *testing.T) {
-	// Comments, setting names and error prefixes keep the word.
+	// The word "queuebox" may remain in comments, setting names and error prefixes.
 	allowed := regexp.MustCompile(`--.*|(set_config|current_setting)\('queuebox\.|'queuebox: `)
 	leftover := regexp.MustCompile(`.*(\bqueuebox\b[^-]|74207420).*`)
 	for _, engine := range []string{"postgres", "mssql"} {

@@ -1,5 +1,5 @@
--- Returns a name and repair statements for each identity column that is behind the rows (I5). The
--- rows are read before the counters, so that a concurrent insert cannot cause a false report.
+-- Returns a name and repair statements for each identity column that is behind the stored ids (I5).
+-- The rows are read before the counters, so that a concurrent insert cannot cause a false report.
 --
 -- Neither repair can lower a counter. DBCC CHECKIDENT without a value only raises it to the table's
 -- highest id. Message ids must also exceed those of finished messages, so that repair inserts and

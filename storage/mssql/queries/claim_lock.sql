@@ -2,7 +2,7 @@
 -- Skips locked rows. Payloads are read later, because the response size limit may still exclude
 -- some messages (C13). The index provides the order, so no more than @limit rows are locked. A
 -- separate lock (sp_getapplock) serializes the claims of each queue.
--- The last column is false if the message should be requeued instead of leased.
+-- The last column is false if the message's lease has expired and it must first be requeued.
 -- Index: message_ready.
 SELECT TOP (@limit) m.id, m.neg_priority, m.ready_time, m.payload_bytes, m.wire_bytes,
     CAST(CASE WHEN {{needs_requeue}} THEN 0 ELSE 1 END AS bit) AS claimable

@@ -1,3 +1,4 @@
--- Creates the row that enqueues lock to block the deletion of a queue (I3).
+-- Creates a queue's row in queue_guard. Each enqueue locks this row, so that the queue cannot be
+-- deleted until the enqueue ends (I3).
 INSERT INTO queuebox.queue_guard (name, queue_id) VALUES (@name, @queue_id);
 SELECT @@ROWCOUNT AS changed;

@@ -1,7 +1,7 @@
 -- Makes the listed messages the heads of their ordering keys. A ready time in the past is advanced
 -- to @now (O6). The caller has locked the rows.
--- A parked message has a delay only if its ready time is after its create time. This test still
--- works after the clock is set back (D20).
+-- A promoted message stays delayed only if its ready time is after both the current time and its
+-- create time. The second condition avoids a false delay after the clock is set back (D20).
 -- Index: primary key.
 UPDATE m
 SET stage = CASE WHEN m.ready_time > @now AND m.ready_time > m.create_time THEN 1 ELSE 0 END,

@@ -1,7 +1,7 @@
 -- Returns the listed completed messages that are still retained and match the filter. Leaves no
 -- rows locked, so the caller must lock and recheck a message before changing it.
--- Waits for rows that are being written, because the caller could not report a skipped row. Only
--- short QueueBox transactions write to this table.
+-- Waits for locked rows, because skipping them would silently omit matching messages. Only short
+-- QueueBox transactions write to this table.
 -- Index: primary key.
 SELECT m.id, m.create_time, m.ordering_key, m.payload_bytes, CAST(0 AS bit) AS blocks
 FROM OPENJSON(@list) WITH (id bigint '$[0]') AS j

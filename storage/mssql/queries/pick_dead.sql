@@ -1,8 +1,8 @@
 -- Returns the listed dead and cancelled messages that are still retained and match the filter, and
 -- whether each blocks its ordering key. Leaves no rows locked, so the caller must lock and recheck
 -- a message before changing it.
--- Waits for rows that are being written, because the caller could not report a skipped row. Only
--- short QueueBox transactions write to this table.
+-- Waits for locked rows, because skipping them would silently omit matching messages. Only short
+-- QueueBox transactions write to this table.
 -- Indexes: primary keys, ordering_key_name.
 SELECT m.id, m.create_time, m.ordering_key, m.payload_bytes,
     CAST(CASE WHEN m.ordering_key <> 0x AND EXISTS (SELECT 1 FROM queuebox.ordering_key AS k WITH (NOLOCK, FORCESEEK, INDEX (ordering_key_name))

@@ -1,7 +1,7 @@
 -- Returns the listed pending messages that match the filter. A processing message is excluded even
 -- if its lease has expired. Leaves no rows locked, so the caller must lock and recheck a message
--- before changing it. Reads uncommitted rows, because the caller could not report a skipped row and
--- a client transaction can keep a row locked for a long time.
+-- before changing it. Reads uncommitted rows: skipping locked rows would silently omit messages,
+-- and waiting for a client transaction could take a long time.
 -- Indexes: primary keys.
 SELECT m.id, m.create_time,
     COALESCE((SELECT k.name FROM queuebox.ordering_key AS k WITH (NOLOCK, FORCESEEK, INDEX (ordering_key_key))

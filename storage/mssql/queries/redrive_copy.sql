@@ -8,7 +8,7 @@
 -- key is parked until it becomes the head of that key (O7). IDENTITY_INSERT requires ALTER
 -- permission on the table.
 --
--- A parked message without a delay takes its create time as its ready time (see key_promote.sql).
+-- A parked message with no delay is stored with ready_time = create_time (see key_promote.sql).
 --
 -- Indexes: primary keys.
 SET IDENTITY_INSERT queuebox.message ON;

@@ -1,4 +1,4 @@
--- Lists the queues that have expired cancelled messages, with the time of the oldest one.
+-- Lists the queues that have cancelled messages past retention, with the time of the oldest one.
 -- Takes no locks.
 -- Index: dead_finish, once per queue.
 SELECT q.queue_id, o.oldest

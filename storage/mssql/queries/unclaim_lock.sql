@@ -1,6 +1,6 @@
 -- Locks the messages of the listed claims before they are undone (C15). Fails if a row is locked.
--- Skipping the row would leave it leased to nobody, and waiting could deadlock with a retry of the
--- claim.
+-- Skipping the row would leave a lease that no worker holds, and waiting could deadlock with a
+-- retry of the claim.
 -- Index: primary key.
 SELECT j.ord, m.lease_end
 FROM OPENJSON(@list) WITH (ord int '$[0]', queue_id bigint '$[1]', id bigint '$[2]', token uniqueidentifier '$[3]') AS j

@@ -1,7 +1,7 @@
 -- Locks up to :limit claimable messages in claim order, starting at the scan cursor (C3, C9, C19).
 -- Skips locked rows. Payloads are read later, because the response size limit may still exclude
 -- some messages (C13). The index provides the order, so no more than :limit rows are locked.
--- The last column is false if the message should be requeued instead of leased.
+-- The last column is false if the message's lease has expired and it must first be requeued.
 -- Index: message_ready.
 SELECT m.id, m.neg_priority, m.ready_time, m.payload_bytes, m.wire_bytes, NOT {{needs_requeue}}
 FROM message AS m FORCE INDEX (message_ready)

@@ -1,7 +1,7 @@
 -- Parks the listed messages, so that they stop being the heads of their ordering keys and cannot be
 -- claimed. Must run before key_promote.sql, because an ordering key can have only one head. The
 -- caller has locked the rows.
--- A parked message without a delay takes its create time as its ready time (see key_promote.sql).
+-- A parked message with no delay is stored with ready_time = create_time (see key_promote.sql).
 -- Index: primary key.
 UPDATE JSON_TABLE(:list, '$[*]' COLUMNS (id BIGINT PATH '$[0]')) AS j
 STRAIGHT_JOIN message AS m FORCE INDEX (PRIMARY) ON m.id = j.id

@@ -7,7 +7,7 @@
 -- (action 0) is kept, so that its worker is told that the lease expired. A message with an ordering
 -- key is parked until it becomes the head of that key (O7).
 --
--- A parked message without a delay takes its create time as its ready time (see key_promote.sql).
+-- A parked message with no delay is stored with ready_time = create_time (see key_promote.sql).
 --
 -- Indexes: primary keys.
 INSERT INTO message ({{copied_columns}},

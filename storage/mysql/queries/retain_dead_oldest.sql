@@ -1,4 +1,4 @@
--- Lists the queues that have expired dead messages, with the time of the oldest one.
+-- Lists the queues that have dead messages past retention, with the time of the oldest one.
 -- Takes no locks.
 -- Index: dead_finish, with a loose index scan that reads one entry per queue.
 SELECT q.queue_id, o.oldest

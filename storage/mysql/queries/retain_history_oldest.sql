@@ -1,4 +1,4 @@
--- Lists the queues that have expired settlement records, with the time of the oldest one.
+-- Lists the queues that have settlement records past retention, with the time of the oldest one.
 -- Takes no locks.
 -- Index: settlement_time, with a loose index scan that reads one entry per queue.
 SELECT q.queue_id, o.oldest

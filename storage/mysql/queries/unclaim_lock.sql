@@ -1,6 +1,6 @@
 -- Locks the messages of the listed claims before they are undone (C15). Fails if a row is locked.
--- Skipping the row would leave it leased to nobody, and waiting could deadlock with a retry of the
--- claim.
+-- Skipping the row would leave a lease that no worker holds, and waiting could deadlock with a
+-- retry of the claim.
 -- Index: primary key.
 SELECT j.ord, m.lease_end
 FROM JSON_TABLE(:list, '$[*]' COLUMNS (ord INT PATH '$[0]', queue_id BIGINT PATH '$[1]', id BIGINT PATH '$[2]',

@@ -1,4 +1,5 @@
--- Reports settings that disable autovacuum. It needs track_counts to find dead rows.
+-- Reports settings that disable autovacuum. These include track_counts = off, because autovacuum
+-- relies on those statistics to find dead rows.
 SELECT 'fault', name || ' is off, so dead rows accumulate', 'turn it on', format(E'ALTER SYSTEM SET %s = on;\nSELECT pg_reload_conf();', name)
 FROM pg_settings WHERE name IN ('autovacuum', 'track_counts') AND setting = 'off'
 UNION ALL

@@ -1,4 +1,4 @@
--- Returns a name and a repair statement for each counter that is behind the rows (I5).
+-- Returns a name and a repair statement for each counter that is behind the stored ids (I5).
 --
 -- A repair cannot lower a sequence. Repairs run one at a time, and each first checks that the
 -- sequence is still behind. The new value leaves a gap that concurrent calls to nextval cannot
@@ -36,10 +36,11 @@ SELECT qualified, format('SELECT setval(%1$L, %2$s) FROM pg_advisory_xact_lock(7
     qualified, used / 2 * 2 + 1000000, used)
 FROM behind WHERE used >= next
 UNION ALL
--- Rows of incoming are ingested in xid order. A row from another cluster can have an xid that is
--- higher than those of later rows. Only such a row has an xid above its xmin, the transaction that
--- copied it here. The repair uses that transaction's id instead, and seq orders the rows within it.
--- The arithmetic extends the 32-bit xmin to the 64-bit id that is nearest to the current one.
+-- Rows of the incoming table are ingested in the order of their xid column. A row copied from
+-- another cluster can have an xid so high that newer rows would overtake it. Such a row is
+-- recognized by an xid above its xmin, the id of the transaction that copied it. The repair sets
+-- xid to xmin. The seq column still orders rows with equal xids.
+-- The arithmetic converts the 32-bit xmin to the nearest 64-bit transaction id.
 SELECT 'queuebox.incoming.xid',
     format('UPDATE queuebox.incoming SET xid = %1$s WHERE xid > %1$s;',
         format('(%1$s - ((%1$s - xmin::text::bigint) & 4294967295))::text::xid8', x.top))

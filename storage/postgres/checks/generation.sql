@@ -1,6 +1,7 @@
--- Identifies the copy of the data that this session sees, and returns the last message position
--- assigned. The start time changes with a failover or move. The database or the files of its tables
--- change with a restore. Harmless events, such as a restart or VACUUM FULL, also change the result.
+-- Returns an identifier that changes when the database is replaced, and the last message position
+-- assigned. A failover or move changes the server's start time. A restore changes the database's
+-- OID or its tables' files. A restart or VACUUM FULL also changes the identifier, which is
+-- harmless.
 SELECT concat_ws(' ', extract(epoch FROM pg_postmaster_start_time()),
         (SELECT oid FROM pg_database WHERE datname = current_database()),
         pg_relation_filenode('queuebox.message'), pg_relation_filenode('queuebox.incoming')),

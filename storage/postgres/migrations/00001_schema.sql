@@ -41,7 +41,7 @@ CREATE TABLE queuebox.deleted_queue (
 -- Returns the id of a queue and blocks its deletion until the client transaction ends (I3).
 -- At READ COMMITTED it takes an advisory lock, which writes nothing, and then checks that the queue
 -- still exists. At stricter levels that check would use an old snapshot, so it locks the row.
--- SECURITY DEFINER spares clients the UPDATE privilege that a row lock requires.
+-- With SECURITY DEFINER, clients do not need the UPDATE privilege that a row lock requires.
 -- +goose StatementBegin
 CREATE FUNCTION queuebox.lock_queue(queue_name text) RETURNS bigint
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
@@ -169,8 +169,8 @@ CREATE TABLE queuebox.completed (
     autovacuum_vacuum_cost_delay = 0,
     toast.autovacuum_vacuum_cost_delay = 0
 );
--- Serves retention and statistics. The predicate is always true, and only queries that repeat it
--- can use the index. This keeps the planner from choosing it for lookups by position.
+-- Used by retention and statistics. The predicate is always true, but only queries that repeat it
+-- can use the index. This keeps the planner from choosing the index for lookups by position.
 CREATE INDEX completed_finish ON queuebox.completed (queue_id, finish_time) WHERE finish_time > '-infinity';
 
 -- Dead (state 4) and canceled (state 5) messages. action is 0 if the message ended without a
@@ -217,7 +217,7 @@ CREATE TABLE queuebox.settlement (
     dead_reason     smallint NOT NULL,
     CONSTRAINT settlement_pkey PRIMARY KEY (queue_id, position, token)
 ) WITH (autovacuum_vacuum_cost_delay = 0);
--- Serves retention. See completed_finish for the predicate.
+-- Used by retention. The comment on completed_finish explains the predicate.
 CREATE INDEX settlement_time ON queuebox.settlement (queue_id, settle_time) WHERE settle_time > '-infinity';
 
 -- Maps each idempotency key to its message.

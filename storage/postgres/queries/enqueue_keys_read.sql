@@ -11,7 +11,8 @@ WITH wanted AS MATERIALIZED (
 locked AS MATERIALIZED (
     SELECT k.queue_id, k.key, k.position, k.content_hash
     FROM wanted w CROSS JOIN LATERAL (
-        -- LIMIT forces a lookup per key. A join that was planned on an empty table reads all keys.
+        -- LIMIT forces one index lookup per key. Without it, a plan that was cached while the table
+        -- was empty would read all keys.
         SELECT k.queue_id, k.key, k.position, k.content_hash
         FROM queuebox.idempotency_key k WHERE k.queue_id = w.queue_id AND k.key = w.key LIMIT 1
     ) k

@@ -10,7 +10,7 @@
 -- The statement fails with a NOT NULL violation on stage if an ordering key is missing or not
 -- locked, and on max_attempts if a queue is missing.
 --
--- A parked message without a delay takes its create time as its ready time (see promote.sql).
+-- A parked message with no delay is stored with ready_time = create_time (see promote.sql).
 --
 -- Indexes: incoming_pkey, queue_pkey, ordering_key_name_key, message_head, message_parked,
 -- dead_pkey.

@@ -11,8 +11,8 @@
 -- it cannot be delivered out of order (O5). The key then has no head. SweepKeys repairs every key
 -- affected by a locked row (O9).
 --
--- A parked message has a delay only if its ready time is after its create time. This test still
--- works after the clock is set back (D20).
+-- A promoted message stays delayed only if its ready time is after both the current time and its
+-- create time. The second condition avoids a false delay after the clock is set back (D20).
 --
 -- Indexes: ordering_key_pkey, message_head, message_parked, message_pkey, queue_pkey, dead_pkey.
 WITH clock AS MATERIALIZED (SELECT clock_timestamp() AS now),

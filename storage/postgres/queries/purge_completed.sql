@@ -1,6 +1,6 @@
 -- Deletes the completed messages of queue $1 at positions $2, with their idempotency keys and
 -- settlement history. Skips locked rows.
--- $3 holds the create time that each message must have (I4).
+-- $3 lists the expected create times, because a failover can reassign a position (I4).
 -- Indexes: completed_pkey, idempotency_key_pkey, settlement_pkey.
 WITH locked AS MATERIALIZED (
     SELECT c.*

@@ -2,7 +2,7 @@
 -- skipping locked rows. A message that blocks an ordering key is deleted only if this transaction
 -- has locked the key; promote.sql then unblocks it (O7).
 -- The filter is rechecked under the lock, because a message can be redriven and fail again.
--- $11 holds the create time that each message must have (I4).
+-- $11 lists the expected create times, because a failover can reassign a position (I4).
 -- Indexes: dead_pkey, ordering_key_name_key, idempotency_key_pkey, settlement_pkey.
 WITH locked_keys AS MATERIALIZED (
     SELECT string_to_array(current_setting('queuebox.keys', true), ',')::bigint[] AS ids

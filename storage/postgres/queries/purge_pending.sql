@@ -1,7 +1,7 @@
 -- Deletes the pending messages $10 of queue $1 with their idempotency keys and history. It skips
 -- locked rows and rechecks the state and filter under the lock. A message with an ordering key is
 -- deleted only if this transaction has locked the key; promote.sql then chooses the next head.
--- $11 holds the create time that each message must have (I4).
+-- $11 lists the expected create times, because a failover can reassign a position (I4).
 -- Indexes: message_pkey, ordering_key_pkey, idempotency_key_pkey, settlement_pkey.
 WITH locked_keys AS MATERIALIZED (
     SELECT string_to_array(current_setting('queuebox.keys', true), ',')::bigint[] AS ids

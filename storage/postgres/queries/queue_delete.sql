@@ -1,5 +1,6 @@
--- Replaces queue $1 with a tombstone if it is empty or $2 (force) is true. Returns whether the
--- deletion was allowed and whether it happened. The caller has run queue_delete_lock.sql.
+-- Deletes queue $1 and records it in deleted_queue, if the queue is empty or $2 (force) is true.
+-- Returns whether the deletion was allowed and whether it happened. The caller has run
+-- queue_delete_lock.sql.
 -- Indexes: message_pkey, dead_finish, queue_pkey. The incoming table is small and is scanned.
 WITH checked AS MATERIALIZED (
     SELECT $2::boolean OR NOT (

@@ -9,9 +9,9 @@
 -- the head (O7).
 --
 -- The filter is rechecked under the lock, because a message can be redriven and fail again.
--- $11 holds the create time that each message must have (I4).
+-- $11 lists the expected create times, because a failover can reassign a position (I4).
 --
--- A parked message without a delay takes its create time as its ready time (see promote.sql).
+-- A parked message with no delay is stored with ready_time = create_time (see promote.sql).
 --
 -- Indexes: dead_pkey, queue_pkey, ordering_key_name_key.
 WITH keys AS MATERIALIZED (

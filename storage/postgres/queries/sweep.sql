@@ -44,8 +44,8 @@ due AS MATERIALIZED (
       AND (p.cancel_requested OR p.expire_time <= clock_timestamp()
         OR (p.state = 1 AND p.max_attempts > 0 AND p.attempt >= p.max_attempts))
 ),
--- After the clock is set back, correct the times that are over a second too far ahead (D20). A
--- lease keeps its whole length from now, so it never ends before its worker expects.
+-- Correct the times that are more than a second too late because the clock was set back (D20). A
+-- lease restarts now with its full duration, so it never ends before its worker expects.
 ahead AS MATERIALIZED (
     SELECT m.tid
     FROM (

@@ -1,8 +1,8 @@
 -- Undoes claims ($2 positions, $3 tokens) on queue $1 that never reached their worker (C15). The
 -- delivery attempt is not counted, the message is ready at once and no history is written.
 --
--- Fails if a row is locked. Skipping the row would leave it leased to nobody, and waiting could
--- deadlock with a retry of the claim.
+-- Fails if a row is locked. Skipping the row would leave a lease that no worker holds, and waiting
+-- could deadlock with a retry of the claim.
 --
 -- Index: message_pkey.
 WITH locked AS MATERIALIZED (

@@ -1,5 +1,5 @@
--- Returns a name and a repair statement if message_sequence is behind the rows (I5). The other
--- counters use AUTOINCREMENT, which never returns an id below an existing row's.
+-- Returns a name and a repair statement if message_sequence is behind the stored ids (I5). The
+-- other counters use AUTOINCREMENT, which never returns an id below an existing row's.
 -- Indexes: primary keys.
 SELECT 'message_sequence', 'UPDATE message_sequence SET last = max(last, ' || used.id || ');'
 FROM message_sequence AS s, (

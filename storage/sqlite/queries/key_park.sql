@@ -1,6 +1,6 @@
 -- Parks the listed heads of ordering keys. This must run before key_promote.sql, because an
 -- ordering key can have only one head.
--- A parked message without a delay takes its create time as its ready time (see key_promote.sql).
+-- A parked message with no delay is stored with ready_time = create_time (see key_promote.sql).
 -- Index: primary key.
 UPDATE message SET stage = 2, ready_time = iif(stage = 0, create_time, ready_time)
 WHERE id IN (SELECT j.value FROM {{listed_ids}})

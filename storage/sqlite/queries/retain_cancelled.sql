@@ -1,4 +1,5 @@
--- Deletes the oldest expired cancelled messages of queue ?1, up to ?2 rows and about ?3 payload bytes.
+-- Deletes the oldest cancelled messages of queue ?1 that are past retention, up to ?2 rows and
+-- about ?3 payload bytes.
 -- Index: dead_finish.
 DELETE FROM dead
 WHERE id IN (

@@ -1,4 +1,5 @@
--- Deletes the oldest expired completed messages of queue ?1, up to ?2 rows and about ?3 payload bytes.
+-- Deletes the oldest completed messages of queue ?1 that are past retention, up to ?2 rows and
+-- about ?3 payload bytes.
 -- Index: completed_finish.
 DELETE FROM completed
 WHERE id IN (

@@ -1,5 +1,6 @@
--- Corrects the times of the listed messages after the clock was set back (D20). A lease keeps its
--- whole length from now, so it never ends before its worker expects. The caller has locked the rows.
+-- Corrects the ready times and lease ends of the listed messages after the clock was set back
+-- (D20). A lease restarts now with its full duration, so it never ends before its worker expects.
+-- The caller has locked the rows.
 -- Index: primary key.
 UPDATE message
 SET ready_time = iif(stage = 0, min(ready_time, :now), ready_time), lease_end = min(lease_end, :now + lease)

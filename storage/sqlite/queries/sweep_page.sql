@@ -1,7 +1,7 @@
 -- Scans the message ids in (:after, :last] for the sweep. Returns three kinds of message:
 --   0: its lease has expired, and no claim has requeued it yet (W7)
 --   1: it has no live lease and can never be claimed again
---   2: its ready time or lease end is over a second too far ahead; the clock was set back (D20)
+--   2: its ready time or lease end is over a second too late because the clock was set back (D20)
 -- Index: primary key.
 SELECT p.id, p.queue_id, p.key_id, p.payload_bytes, p.ready_time, p.kind
 FROM (

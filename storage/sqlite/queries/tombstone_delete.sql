@@ -1,3 +1,3 @@
--- Removes the tombstone of a deleted queue that has no rows left.
+-- Removes a queue from deleted_queue after maintenance has removed all its other rows.
 -- Index: primary key.
 DELETE FROM deleted_queue WHERE queue_id = :queue_id

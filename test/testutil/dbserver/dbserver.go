@@ -3,8 +3,8 @@
 // shared server is enough.
 //
 // Servers listen on 127.0.0.1, require no password and are removed when the test ends. The test is
-// skipped under "go test -short", and as described in package need if a program is missing. Methods
-// report errors by failing the test, so call them from the test's goroutine.
+// skipped under "go test -short". If a program is missing, package need skips or fails the test.
+// Methods report errors by failing the test, so call them from the test's goroutine.
 package dbserver
 
 import (
@@ -41,7 +41,7 @@ type Options struct {
 	FakeClock bool
 }
 
-// Server is the part that all kinds of server share.
+// Server manages one server process. Postgres, MariaDB, MySQL and PgBouncer embed it.
 type Server struct {
 	// Options is read by each call to Start. Its Settings map is never nil.
 	Options
@@ -58,7 +58,7 @@ type Server struct {
 	exited chan struct{}
 }
 
-// engine is what differs between kinds of server.
+// engine holds the operations that differ between kinds of server.
 type engine interface {
 	// command returns the command that runs the server in the foreground.
 	command() *exec.Cmd
@@ -109,7 +109,8 @@ func ReservePort(t testing.TB) int {
 			continue
 		}
 		t.Cleanup(func() { _ = lock.Close() })
-		// Probe by connecting. A concurrently forked process could keep a probing listener open.
+		// Test the port by connecting instead of listening. A process forked at the same moment
+		// could inherit a listener and keep the port in use.
 		conn, err := net.Dial("tcp", address(port))
 		if err != nil {
 			return port

@@ -59,7 +59,8 @@ func (p *Postgres) command() *exec.Cmd {
 	return p.Command("postgres", "-D", p.DataDir)
 }
 
-// writeConfig writes the settings to a file. ALTER SYSTEM could not override command-line settings.
+// writeConfig writes the settings to a file. Passing them on the command line would prevent tests
+// from overriding them with ALTER SYSTEM.
 func (p *Postgres) writeConfig() {
 	var conf strings.Builder
 	for name, value := range merge(map[string]string{

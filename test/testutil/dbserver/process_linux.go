@@ -11,7 +11,8 @@ import (
 	"time"
 )
 
-// nobody is the user and group id of servers in a test that runs as root. They refuse to be root.
+// nobody is the user and group id of the servers if the test runs as root. The servers refuse to
+// run as root.
 const nobody = 65534
 
 // processAttributes drops root privileges. It also makes the kernel send onParentExit to the

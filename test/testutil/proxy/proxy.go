@@ -209,7 +209,8 @@ func (p *Proxy) serve(client net.Conn) {
 	}
 	l := &link{client: client, server: server}
 	p.mu.Lock()
-	// If Retarget or Refuse was called during the dial, a following Cut has missed this connection.
+	// Reject the connection if Retarget or Refuse was called during the dial. It is not registered
+	// yet, so a call to Cut could not have closed it.
 	reject, t := p.closed || p.refuse || p.target != target, newTap(p, l)
 	if !reject {
 		p.links[l] = struct{}{}

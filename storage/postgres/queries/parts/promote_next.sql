@@ -6,8 +6,8 @@
 -- message instead. SweepKeys later promotes a successor that was locked, and unblocks keys whose
 -- dead message is gone (O9).
 --
--- A parked message has a delay only if its ready time is after its create time. This test still
--- works after the clock is set back (D20).
+-- A promoted message stays delayed only if its ready time is after both the current time and its
+-- create time. The second condition avoids a false delay after the clock is set back (D20).
 --
 -- Indexes: message_parked, ordering_key_pkey, queue_pkey, dead_pkey.
 successors AS MATERIALIZED (
