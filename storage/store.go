@@ -195,9 +195,9 @@ type Maintenance interface {
 	//   - If the lease expired on the last attempt, it is dead with DeadReasonLeaseExpired (C18).
 	//   - If it is past its expire time with no live lease, it is dead with DeadReasonExpired (E7).
 	//
-	// Sweep also corrects times that were stored before the clock was set back, if they are more
-	// than a second too late (D20). A message in the ready set becomes ready now. A lease restarts
-	// now with its full duration.
+	// Sweep's scan also corrects times that were stored before the clock was set back, if they are
+	// more than a second too late (D20). A message in the ready set becomes ready now. A lease
+	// restarts now with its full duration.
 	Sweep(ctx context.Context, p SweepParams) (SweepResult, error)
 
 	// SweepKeys scans up to p.Limit ordering keys and deletes the unused ones. It also repairs any

@@ -40,8 +40,8 @@ const clockSlack = 10 * time.Millisecond
 // An operation takes effect at an unknown moment within its span. Check reports a violation only if
 // no choice of that moment makes the history legal, so a slow machine cannot cause one.
 //
-// Rewinds divide the history into epochs, which are checked separately. Each epoch starts from the
-// rows of the standby or backup.
+// A rewind is a restore or failover that replaces the database with an older copy. Check examines
+// each period between rewinds separately, starting from the rows of that copy.
 func (h *History) Check() []Violation {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -123,8 +123,9 @@ func (c *checker) checkIdentity() {
 	}
 }
 
-// An epoch is the time between two rewinds. Only an operation that lies entirely within the epoch
-// can prove a violation. Other operations may have reached another copy of the database.
+// An epoch is the time between two rewinds (see [History.Rewind]). Only an operation that lies
+// entirely within the epoch can prove a violation. Other operations may have reached another copy
+// of the database.
 type epoch struct {
 	*checker
 
@@ -144,7 +145,7 @@ type claim struct {
 	heldUntil time.Duration
 }
 
-// conflicts reports whether neither claim can have ended before the other one was granted.
+// conflicts reports whether the two claims were certainly held at the same time.
 func (c claim) conflicts(o claim) bool { return c.heldUntil > o.End && o.heldUntil > c.End }
 
 func (ep *epoch) check(snapshots []Snapshot) {
@@ -170,7 +171,7 @@ func (ep *epoch) check(snapshots []Snapshot) {
 	}
 }
 
-// restored reports whether the claim of delivery d survived the rewind.
+// restored reports whether the restored database contains the claim of delivery d.
 func (ep *epoch) restored(d *Event) bool {
 	row := ep.initial[d.Payload]
 	return row.State == Processing && row.Token == d.Token
@@ -290,7 +291,7 @@ func (ep *epoch) checkAgreement(a, b *Event) {
 	}
 }
 
-// checkLostID checks that no request succeeded with the id of a message that the rewind lost.
+// checkLostID checks that no request succeeded for a message that a restore or failover lost.
 func (ep *epoch) checkLostID(p Payload) {
 	if _, ok := ep.initial[p]; ok {
 		return
@@ -333,14 +334,15 @@ func (ep *epoch) enqueued(p Payload) Span {
 	return Span{0, never}
 }
 
-// mayOvertake reports whether a redrive explains why claim later preceded claim earlier, whose
-// message has the lower position (O7).
+// mayOvertake reports whether a redrive explains why two messages were claimed out of order (O7).
+// The names later and earlier refer to the order in which the messages were enqueued.
 func (ep *epoch) mayOvertake(later, earlier claim) bool {
 	if later.Queue == blockQueue {
 		return false
 	}
-	// A message that is leased during the redrive stays the head until it is settled. That lease may
-	// be unrecorded, so count from the last time at which the message was certainly not leased.
+	// A redriven message does not displace a leased message of the same ordering key. The history
+	// may lack that lease, so accept any redrive since the later message was last known to be
+	// unleased.
 	unleased := ep.enqueued(later.Payload).Start
 	for _, s := range ep.events[later.Payload] {
 		if s.Op.isSettlement() && s.Status == Applied && ep.contains(s.Span) && s.before(later.Span) {
@@ -368,7 +370,7 @@ func (ep *epoch) checkSnapshot(s Snapshot) {
 		}
 		stored[row.Payload] = true
 	}
-	// existed holds, for each message, a time at or after which it was certainly in the database.
+	// existed maps each message to the start of the last operation that proves it was stored.
 	existed := map[Payload]time.Duration{}
 	for p := range ep.initial {
 		existed[p] = ep.rewind.Start

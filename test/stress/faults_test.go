@@ -112,7 +112,8 @@ func (r *run) switchTo(next databaseServer) {
 	}
 }
 
-// promoteSynchronous records no rewind, so the checker allows no loss.
+// promoteSynchronous fails over to a synchronous standby. It does not call History.Rewind, so the
+// checker reports any lost write.
 func (r *run) promoteSynchronous(ctx context.Context, _ *rand.Rand) {
 	standby := r.primary().standby(dbserver.Replication{Synchronous: true})
 	r.awaitProgress(ctx)
@@ -171,9 +172,11 @@ func (r *run) restoreLogical(ctx context.Context, stopped []*replica) {
 	})
 }
 
-// rewind calls save to copy the database, lets the load continue, and calls restore to go back to
-// the copy. restore returns the copy's rows, read before any replica could change them. rewind then
-// uses queue names, message ids, a token and client SQL from the lost period.
+// rewind makes the database lose recent writes. It calls save to copy the database, lets the load
+// continue, and calls restore to go back to the copy. It then sends requests with the queue names,
+// message ids, claim token and client SQL that it obtained after the copy was made.
+//
+// restore must return the copy's rows, read before any replica could change them.
 func (r *run) rewind(ctx context.Context, save func(), restore func() []Row) {
 	// After a crash, PostgreSQL skips up to 32 values of a sequence. Lose more values than that, so
 	// that the restored database assigns some of them again.

@@ -135,7 +135,7 @@ type History struct {
 	mu        sync.Mutex
 	events    []*Event
 	snapshots []Snapshot
-	// A rewind replaces the database with an older copy. Its Rows are the content of that copy.
+	// rewinds records each replacement of the database by an older copy, with that copy's rows.
 	rewinds    []Snapshot
 	clockSteps []Span
 	violations []Violation

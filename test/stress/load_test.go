@@ -226,7 +226,7 @@ func (a *actor) claim(ctx context.Context, rep *replica, req *queueboxv1.ClaimRe
 	return deliveries
 }
 
-// recordDelivery completes d with the fields of m and adds it to the history.
+// recordDelivery fills in d from m and adds it to the history.
 func (r *run) recordDelivery(d Event, m *queueboxv1.ClaimedMessage) Event {
 	d.End, d.Op, d.Status, d.Token = r.history.Now(), Deliver, Applied, m.GetClaimToken()
 	d.Payload, d.ID = Payload(m.GetMessage().GetPayload()), m.GetMessage().GetMessageId()

@@ -23,7 +23,8 @@ type edit struct{ path, from, to string }
 
 const queryDir = "storage/postgres/queries/"
 
-// mutants lists one planted bug for each main property, and a fault under which it must be detected.
+// mutants lists deliberate bugs, one for each main guarantee. Each names the fault that must expose
+// it.
 var mutants = []struct {
 	name  string
 	want  Kind

@@ -167,7 +167,8 @@ func (r *run) execute(url string) []Violation {
 		r.inject(ctx, step)
 	}
 	r.driver.operate(ctx, Purge, Event{Queue: r.newQueue(ctx, 1)})
-	// A run proves nothing about an operation that never succeeded.
+	// Wait until each kind of operation has occurred, so that the run cannot pass without testing
+	// it.
 	for _, name := range []string{keyedClaims, streamClaims, replays, transactions, cancellations, redrives, purges, samples, refusals} {
 		r.await(ctx, name, func() bool { return r.count(name, 0) > 0 })
 	}

@@ -40,9 +40,9 @@ func TestStress(t *testing.T) {
 			if engine.Name != e2e.EngineMySQL {
 				require.Zero(t, deadlocks, "deadlocks")
 			} else if *length > time.Minute {
-				// InnoDB counts deadlocks for the whole server, which only a long run has to itself.
-				// Unique index checks lock adjacent entries and cause a few deadlocks (D2). A wrong lock
-				// order would cause hundreds.
+				// InnoDB counts deadlocks for the whole server. Short runs share the server with
+				// other tests, so check only long runs. Unique index checks lock adjacent entries
+				// and cause a few deadlocks (D2). A wrong lock order would cause hundreds.
 				require.LessOrEqual(t, deadlocks, messages/500, "deadlocks")
 			}
 		})

@@ -1,6 +1,6 @@
--- Deletes completed messages of queue $1 that are past retention, and their idempotency keys (D6,
--- E5), oldest first, starting at finish time $2. It deletes at most $3 rows and about $4 payload
--- bytes, and skips locked rows.
+-- Deletes completed messages of queue $1 that are past retention, with their idempotency keys (D6,
+-- E5). It starts at finish time $2 and deletes the oldest first, up to $3 rows and about $4 payload
+-- bytes. Skips locked rows.
 -- Returns the number deleted, whether a limit was reached, and the last finish time.
 -- Indexes: completed_finish, idempotency_key_pkey.
 WITH locked AS MATERIALIZED (
