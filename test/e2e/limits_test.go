@@ -32,7 +32,7 @@ func TestL1EmptyReasonAndWaiters(t *testing.T) {
 	EachParallel(t, func(t *testing.T, db *Database) {
 		c := db.Start(t, shortLeases).Client(t)
 		setLimits(t, c, &queueboxv1.Queue{MaxInFlight: 3}, "max_in_flight")
-		enqueueMany(t, c, "q", 20)
+		ids := enqueueMany(t, c, "q", 20)
 		held := claim(t, c, "q", 100, time.Minute)
 		require.Len(t, held, 3)
 		out := claimWith(t, c, &queueboxv1.ClaimRequest{Queue: "q", MaxMessages: 10})
@@ -47,9 +47,9 @@ func TestL1EmptyReasonAndWaiters(t *testing.T) {
 		require.NoError(t, err)
 		got := <-ch
 		require.Len(t, got.GetMessages(), 1)
-		// An expired lease no longer counts toward max_in_flight, so its message is redelivered.
+		// An expired lease no longer counts toward max_in_flight, so the next message is delivered (C9).
 		again := claimSoon(t, c, "q", time.Minute)
-		require.Equal(t, got.GetMessages()[0].GetMessage().GetMessageId(), again.GetMessage().GetMessageId())
+		require.Equal(t, ids[4], again.GetMessage().GetMessageId())
 		setLimits(t, c, &queueboxv1.Queue{}, "max_in_flight")
 		require.NotEmpty(t, claimSoon(t, c, "q", time.Minute))
 	})
