@@ -278,6 +278,39 @@ func TestE12LeastPrivilegeRole(t *testing.T) {
 	}
 }
 
+// All applications share PostgreSQL's lock table, so a client transaction must not take an entry for
+// each queue. It must still block the deletion of every queue that it uses.
+func TestI3ClientTransactionOverManyQueues(t *testing.T) {
+	d, ctx := newDatabase(t, false), t.Context()
+	tx, err := d.connect(t).Begin(ctx)
+	require.NoError(t, err)
+	var last storage.Queue
+	for i := range 70 {
+		last = queue(t, d.store, strconv.Itoa(i))
+		_, err := tx.Exec(ctx, statement(t, d.store, last, storage.TransactionEnqueue), []byte("x"), nil, nil, nil, nil, nil, nil, nil, nil, nil)
+		require.NoError(t, err)
+	}
+	var locks int
+	require.NoError(t, tx.QueryRow(ctx, "SELECT count(*) FROM pg_locks WHERE pid = pg_backend_pid()").Scan(&locks))
+	require.Less(t, locks, 64, "the default of max_locks_per_transaction")
+
+	// Commit while the deletion is waiting. It must then see the message.
+	deleted := make(chan error, 1)
+	go func() {
+		err := storage.ErrLocked
+		for errors.Is(err, storage.ErrLocked) && ctx.Err() == nil {
+			_, err = d.store.DeleteQueue(ctx, last.Name, false)
+		}
+		deleted <- err
+	}()
+	for waiting := false; !waiting && len(deleted) == 0; time.Sleep(10 * time.Millisecond) {
+		require.NoError(t, tx.QueryRow(ctx,
+			"SELECT EXISTS (SELECT FROM pg_locks WHERE NOT granted AND pg_backend_pid() = ANY (pg_blocking_pids(pid)))").Scan(&waiting))
+	}
+	require.NoError(t, tx.Commit(ctx))
+	require.ErrorIs(t, <-deleted, storage.ErrQueueNotEmpty)
+}
+
 // A locked incoming row must not be overtaken by a later row with the same ordering key (O5).
 func TestE12LockedRowKeepsKeyOrder(t *testing.T) {
 	d := newDatabase(t, false)

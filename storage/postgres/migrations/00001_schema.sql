@@ -41,15 +41,21 @@ CREATE TABLE queuebox.deleted_queue (
 -- Returns the id of a queue and blocks its deletion until the client transaction ends (I3).
 -- At READ COMMITTED it takes an advisory lock, which writes nothing, and then checks that the queue
 -- still exists. At stricter levels that check would use an old snapshot, so it locks the row.
+-- After 16 queues it locks only rows, because advisory locks fill a table that all applications share.
+-- A transaction-local setting lists the queues that have an advisory lock.
 -- With SECURITY DEFINER, clients do not need the UPDATE privilege that a row lock requires.
 -- +goose StatementBegin
 CREATE FUNCTION queuebox.lock_queue(queue_name text) RETURNS bigint
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     id bigint := (SELECT q.queue_id FROM queuebox.queue q WHERE q.name = queue_name);
+    locked bigint[] := coalesce(nullif(current_setting('queuebox.locked_queues', true), ''), '{}');
 BEGIN
-    PERFORM pg_advisory_xact_lock_shared(id);
-    IF current_setting('transaction_isolation') = 'read committed' THEN
+    IF id <> ALL (locked) AND cardinality(locked) < 16 THEN
+        locked := locked || id;
+        PERFORM pg_advisory_xact_lock_shared(id), set_config('queuebox.locked_queues', locked::text, true);
+    END IF;
+    IF id = ANY (locked) AND current_setting('transaction_isolation') = 'read committed' THEN
         PERFORM FROM queuebox.queue q WHERE q.queue_id = id;
     ELSE
         PERFORM FROM queuebox.queue q WHERE q.queue_id = id FOR KEY SHARE;
