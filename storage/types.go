@@ -118,8 +118,8 @@ type QueueSettings struct {
 	MaxMessages        int64         // 0: no limit
 }
 
-// Queue is a stored queue. ID and Name are immutable. Version increases with every settings change
-// and serves as the etag.
+// Queue is a stored queue. ID and Name are immutable. Version increases with every settings change.
+// It starts at ID, so a re-created queue does not repeat the versions of the deleted one.
 type Queue struct {
 	QueueSettings
 

@@ -20,6 +20,7 @@ func deleteQueueTests() []testCase {
 		{name: "I3_waits_for_client_transaction", clocks: settable, run: deleteDuringClientTx, needs: capRowLocks},
 		{name: "I3_old_snapshot_cannot_enqueue", clocks: settable, run: deleteAfterSnapshot, needs: capRowLocks},
 		{name: "I1_I2_old_id_is_rejected", clocks: settable, run: deleteOldID},
+		{name: "I1_old_version_is_rejected", clocks: settable, run: deleteOldVersion},
 		{name: "I2_saved_SQL_follows_the_name", clocks: settable, run: deleteSavedSQL},
 	}
 }
@@ -191,6 +192,13 @@ func deleteOldID(t *testing.T, e *env) {
 			require.ErrorIs(t, err, storage.ErrQueueNotFound)
 		})
 	}
+}
+
+func deleteOldVersion(t *testing.T, e *env) {
+	require.NoError(t, e.deleteQueue(t, false))
+	e.withNewQueue(t, e.queue.Name)
+	_, err := e.store.UpdateQueue(t.Context(), e.queue.Name, settings(), e.queue.Version)
+	require.ErrorIs(t, err, storage.ErrVersionMismatch)
 }
 
 func deleteSavedSQL(t *testing.T, e *env) {
