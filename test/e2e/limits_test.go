@@ -175,8 +175,13 @@ func TestL3QueueFull(t *testing.T) {
 			_, err := complete(t, b, "q", m)
 			require.NoError(t, err)
 		}
-		freshStats(t, a)
-		enqueue(t, a, "q", "there is room again on the other server")
+		eventually(t, "the other server recounts the queue and finds room", func() bool {
+			_, err := a.Enqueue(callContext(t), &queueboxv1.EnqueueRequest{Queue: "q"})
+			if err != nil {
+				RequireStatus(t, err, full)
+			}
+			return err == nil
+		})
 		setLimits(t, a, &queueboxv1.Queue{}, "max_messages")
 		enqueueMany(t, a, "q", 20)
 	})
