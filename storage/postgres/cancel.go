@@ -56,6 +56,7 @@ func (s *Store) Cancel(ctx context.Context, p storage.CancelParams) (storage.Can
 				return err
 			},
 		)},
+		{sql: s.sql.awaitStandby},
 		{sql: s.sql.now, scan: scanOne(func(r pgx.Rows) error { return r.Scan(&out.Now) })},
 	}
 	if core.Keyed(out.Ref) {

@@ -12,15 +12,19 @@ import (
 
 // ClaimFacts implements core.ClaimDriver. It uses one statement, so it sees all tables at the same
 // point in time.
-func (s claimDriver) ClaimFacts(ctx context.Context, claims []storage.HeldClaim) ([]core.Facts, time.Time, error) {
+func (s claimDriver) ClaimFacts(ctx context.Context, claims []storage.HeldClaim, durable bool) ([]core.Facts, time.Time, error) {
 	out := make([]core.Facts, len(claims))
 	var now time.Time
-	err := s.read(ctx, "diagnose claims", step{sql: s.sql.diagnose, args: claimArgs(claims), scan: scanEach(nil, func(r pgx.Rows) error {
+	steps := []step{{sql: s.sql.diagnose, args: claimArgs(claims), scan: scanEach(nil, func(r pgx.Rows) error {
 		row := rawRow(r)
 		i := row.int(1) - 1
 		now, out[i] = row.time(0), scanFacts(&row, claims[i].Ref)
 		return row.err
-	})})
+	})}}
+	if durable {
+		steps = append(steps, step{sql: s.sql.awaitStandby})
+	}
+	err := s.read(ctx, "diagnose claims", steps...)
 	return out, now, err
 }
 

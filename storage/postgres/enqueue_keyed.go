@@ -72,8 +72,13 @@ func (s *Store) enqueueKeyedOnce(ctx context.Context, messages []storage.NewMess
 	err = s.transact(ctx, "enqueue", first, func() ([]step, bool) {
 		plan = planKeyed(messages, reserved, now)
 		again = plan.again
-		if plan.again || plan.Reused || len(plan.New) == 0 {
+		if plan.again || plan.Reused {
 			return nil, false
+		}
+		if len(plan.New) == 0 {
+			// All messages are duplicates. Release the locks, then wait until the standby has the
+			// originals. AND CHAIN starts the next transaction on the same server, even behind a pooler.
+			return []step{{sql: "ROLLBACK AND CHAIN"}, {sql: s.sql.awaitStandby}}, true
 		}
 		return s.insertKeyed(messages, &plan, reserved, ordering, &rows), true
 	})

@@ -64,6 +64,7 @@ func (s *Store) CreateQueue(ctx context.Context, name string, settings storage.Q
 		step{sql: s.sql.queueCreate, args: append(args, core.NewQueueID()), scan: oneQueue(&created, &isCreated)},
 		step{sql: s.sql.limitSet, args: []any{name}},
 		step{sql: s.sql.queueGet, args: []any{name}, scan: oneQueue(&old, &existed)},
+		step{sql: s.sql.awaitStandby},
 	)
 	switch {
 	case err != nil:

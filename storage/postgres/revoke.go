@@ -42,6 +42,7 @@ func (s *Store) Revoke(ctx context.Context, p storage.RevokeParams) (storage.Rev
 				return err
 			},
 		)},
+		step{sql: s.sql.awaitStandby},
 		step{sql: s.sql.now, scan: scanOne(func(r pgx.Rows) error { return r.Scan(&now) })},
 	)
 	if err := s.write(ctx, "revoke", steps...); err != nil {

@@ -17,6 +17,7 @@ var queryFiles embed.FS
 type statements struct {
 	client                       clientStatements
 	blockKeyDeletion, writable   string
+	awaitStandby                 string
 	checkClaims, explain, revoke string
 	// Ordering keys.
 	enqueueOrdered, keyCreateAndLock, completeOrdered, keyCreate, lockKeysByName, tryLockKeysByName, lockKeys, tryLockKeys, promote, waitRow string
@@ -81,7 +82,7 @@ func loadStatements(schema sqlfile.Schema, testClock string) (statements, error)
 		"queue_clear": &s.queueClear, "tombstone_list": &s.tombstoneList, "tombstone_delete": &s.tombstoneDelete,
 		"queue_pause": &s.queuePause, "blocked": &s.blocked,
 		"message_get": &s.messageGet, "message_list": &s.messageList,
-		"notify": &s.notify, "now": &s.now,
+		"notify": &s.notify, "now": &s.now, "await_standby": &s.awaitStandby,
 		"maintain_calls": &s.maintainCalls, "vacuum_due": &s.vacuumDue,
 		"sweep": &s.sweep, "cancel": &s.cancel, "revoke": &s.revoke, "explain": &s.explain, "check_claims": &s.checkClaims,
 		"retain_search": &s.retainSearch, "retain_completed": &s.retain[core.CompletedRows], "retain_dead": &s.retain[core.DeadRows],

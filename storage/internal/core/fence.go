@@ -37,7 +37,9 @@ type ClaimDriver interface {
 	// WaitRow waits up to LockTimeout until the message is unlocked. It keeps no lock.
 	WaitRow(ctx context.Context, ref storage.Ref) error
 	// ClaimFacts returns one [Facts] per claim, in the same order, and the database time.
-	ClaimFacts(ctx context.Context, claims []storage.HeldClaim) ([]Facts, time.Time, error)
+	// If durable is set, the caller may acknowledge a settlement based on the result (S5). A driver
+	// whose reads can be ahead of a synchronous standby should then wait for that standby.
+	ClaimFacts(ctx context.Context, claims []storage.HeldClaim, durable bool) ([]Facts, time.Time, error)
 }
 
 // FenceConfig tunes a [Fence] to a database's locking behavior.
@@ -101,7 +103,7 @@ func (f *Fence) ExplainLost(ctx context.Context, claims []storage.HeldClaim, los
 	if len(lost) == 0 {
 		return res, nil
 	}
-	facts, now, err := f.driver.ClaimFacts(ctx, pick(claims, lost))
+	facts, now, err := f.driver.ClaimFacts(ctx, pick(claims, lost), false)
 	if err != nil {
 		return storage.RenewResult{}, err
 	}

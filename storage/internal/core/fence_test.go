@@ -89,7 +89,7 @@ func (d *fakeDriver) TryRenew(_ context.Context, items []storage.Renewal, _ Lock
 	})}, nil
 }
 
-func (d *fakeDriver) ClaimFacts(_ context.Context, claims []storage.HeldClaim) ([]Facts, time.Time, error) {
+func (d *fakeDriver) ClaimFacts(_ context.Context, claims []storage.HeldClaim, _ bool) ([]Facts, time.Time, error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.diagnoses++

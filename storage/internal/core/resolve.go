@@ -79,7 +79,8 @@ func (c *call[I, R]) diagnose(ctx context.Context, indexes []int) ([]int, error)
 	if len(indexes) == 0 {
 		return nil, nil
 	}
-	facts, now, err := c.fence.driver.ClaimFacts(ctx, Map(indexes, func(i int) storage.HeldClaim { return c.op.claim(&c.items[i]) }))
+	_, settling := any(c.op).(settlements)
+	facts, now, err := c.fence.driver.ClaimFacts(ctx, Map(indexes, func(i int) storage.HeldClaim { return c.op.claim(&c.items[i]) }), settling)
 	if err != nil {
 		return indexes, err
 	}

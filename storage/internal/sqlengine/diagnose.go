@@ -20,7 +20,7 @@ const (
 // settlement history, then among finished messages, stopping once it knows the claim's state. A
 // redrive can move a message between these queries, so it checks the live messages again at the
 // end.
-func (s claimDriver) ClaimFacts(ctx context.Context, claims []storage.HeldClaim) ([]core.Facts, time.Time, error) {
+func (s claimDriver) ClaimFacts(ctx context.Context, claims []storage.HeldClaim, _ bool) ([]core.Facts, time.Time, error) {
 	d := diagnosis{claims: claims, facts: make([]core.Facts, len(claims))}
 	unexplained := func(f *core.Facts) bool { return !f.Found && f.History.Action == 0 }
 	var now time.Time
