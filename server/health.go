@@ -94,7 +94,9 @@ func (s *Server) setReadiness(ctx context.Context, err error) {
 		s.ready.Set(1)
 		s.grpc.SetHealth("")
 	case err != nil && (old == nil || describeUnready(old) != describeUnready(err)):
-		s.cfg.Logger.WarnContext(ctx, "not ready", "error", cmp.Or(errors.Unwrap(err), err))
+		if !errors.Is(err, errDraining) { // the shutdown has its own log message
+			s.cfg.Logger.WarnContext(ctx, "not ready", "error", cmp.Or(errors.Unwrap(err), err))
+		}
 		s.ready.Set(0)
 		s.grpc.SetHealth(describeUnready(err))
 	}

@@ -152,6 +152,7 @@ func TestT5DrainSignalsHeartbeatStreams(t *testing.T) {
 	code, body := h.get("/readyz")
 	require.Equal(t, 503, code)
 	require.Contains(t, body, "draining")
+	require.NotContains(t, h.log.String(), "error=draining", "a clean shutdown is not a warning")
 	_, err = h.Complete(h.ctx(), completeItem(m).GetComplete())
 	require.NoError(t, err)
 
