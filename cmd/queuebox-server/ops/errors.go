@@ -44,6 +44,9 @@ func (s *session) explain(err error) error {
 	}
 	e.reason = info.GetReason()
 	text := st.Message()
+	if i := strings.LastIndex(text, "; "); i >= 0 && (e.reason == "QUEUE_NOT_FOUND" || e.reason == "QUEUE_NOT_EMPTY") {
+		text = text[:i] // the hint replaces the server's remedy
+	}
 	if len(violations) > 0 {
 		text = strings.Join(violations, "; ")
 	}
@@ -67,7 +70,7 @@ func (s *session) explain(err error) error {
 func hintFor(reason string) string {
 	return map[string]string{
 		"QUEUE_NOT_FOUND":   "'queues list' shows the existing queues",
-		"QUEUE_NOT_EMPTY":   "--force deletes the messages too",
+		"QUEUE_NOT_EMPTY":   "process or purge them first, or pass --force to delete them too",
 		"QUEUE_EXISTS":      "use 'queues update' to change it",
 		"MESSAGE_NOT_FOUND": "'messages list' shows the existing messages",
 		"ETAG_MISMATCH":     "'queues get' shows the current settings and etag",

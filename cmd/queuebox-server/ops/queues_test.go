@@ -190,7 +190,7 @@ func TestWatchSurvivesServerRestart(t *testing.T) {
 
 func TestQueuesErrors(t *testing.T) {
 	b := serve(t)
-	requireFailure(t, b.run("queues", "get", "nowhere").err, "QUEUE_NOT_FOUND); 'queues list' shows")
+	requireFailure(t, b.run("queues", "get", "nowhere").err, "not found (QUEUE_NOT_FOUND); 'queues list' shows")
 	b.ok("queues", "create", "jobs")
 	requireFailure(t, b.run("queues", "create", "jobs").err, "QUEUE_EXISTS")
 	requireFailure(t, b.run("queues", "update", "jobs", "--min-lease=2h", "--max-lease=1h").err, "--min-lease (queue.min_lease_ms): is 7200000; it must be between")
@@ -206,7 +206,7 @@ func TestDeleteQueue(t *testing.T) {
 	b.enqueue("x")
 	requireUsage(t, b.run("queues", "delete", "jobs", "--force").err, "pass --yes")
 	requireFailure(t, b.run("queues", "delete", "", "--yes").err, "is required")
-	requireFailure(t, b.run("queues", "delete", "jobs", "--yes").err, "QUEUE_NOT_EMPTY")
+	requireFailure(t, b.run("queues", "delete", "jobs", "--yes").err, "dead messages (QUEUE_NOT_EMPTY); process or purge")
 	require.Equal(t, "jobs was deleted\n", b.ok("queues", "delete", "jobs", "--force", "--yes"))
 	require.Empty(t, b.objects("queues", "list"))
 }
