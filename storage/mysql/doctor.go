@@ -10,6 +10,7 @@ import (
 
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/internal/doctor"
+	"github.com/queuebox/queuebox/storage/internal/sqlrows"
 )
 
 // Diagnose examines the database without changing it (D21). It also accepts a database that Open
@@ -25,7 +26,7 @@ func Diagnose(ctx context.Context, c Config) ([]storage.Finding, error) {
 	}
 	defer func() { _ = db.Close() }()
 	d := &doctor.Database{
-		Query: textQuery(db), UnixTime: "UNIX_TIMESTAMP()", Age: "TIMESTAMPDIFF(SECOND, %s, UTC_TIMESTAMP())", Seconds: "(%s_us DIV 1000000)",
+		Query: sqlrows.Query(db, checkError), UnixTime: "UNIX_TIMESTAMP()", Age: "TIMESTAMPDIFF(SECOND, %s, UTC_TIMESTAMP())", Seconds: "(%s_us DIV 1000000)",
 	}
 	var faults doctor.Startup
 	return doctor.Run(ctx, []doctor.Check{

@@ -16,6 +16,7 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/core"
 	"github.com/queuebox/queuebox/storage/internal/schema"
 	"github.com/queuebox/queuebox/storage/internal/sqlfile"
+	"github.com/queuebox/queuebox/storage/internal/sqlrows"
 )
 
 //go:embed migrations/*.sql checks/*.sql
@@ -112,11 +113,11 @@ func planMigration(ctx context.Context, conn *sql.Conn, c Config, exists bool) (
 	}
 	var state schema.State
 	if exists {
-		if state, err = expected.Inspect(ctx, textQuery(conn)); err != nil {
+		if state, err = expected.Inspect(ctx, sqlrows.Query(conn, checkError)); err != nil {
 			return schema.Plan{}, err
 		}
 	}
-	return expected.Plan(ctx, textQuery(conn), state)
+	return expected.Plan(ctx, sqlrows.Query(conn, checkError), state)
 }
 
 // loadSchema returns the schema that this build requires (D7).

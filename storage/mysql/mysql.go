@@ -11,7 +11,6 @@ import (
 	"sync/atomic"
 
 	"github.com/queuebox/queuebox/storage"
-	"github.com/queuebox/queuebox/storage/internal/core"
 	"github.com/queuebox/queuebox/storage/internal/sqlengine"
 	"github.com/queuebox/queuebox/storage/internal/sqlrows"
 )
@@ -102,7 +101,7 @@ func Open(ctx context.Context, c Config) (*sqlengine.Store, error) {
 		_ = db.Close()
 		return nil, err
 	}
-	if err := expected.Verify(ctx, textQuery(db)); err != nil {
+	if err := expected.Verify(ctx, sqlrows.Query(db, checkError)); err != nil {
 		_ = s.Close()
 		return nil, err
 	}
@@ -150,16 +149,8 @@ func engine(c Config, database string) *sqlengine.Engine {
 	}
 }
 
-// textQuery returns a core.Query that runs on db.
-func textQuery(db sqlrows.Querier) core.Query {
-	return func(ctx context.Context, text string) ([][]string, error) {
-		rows, err := sqlrows.Text(ctx, db, text)
-		if err != nil {
-			return nil, wrapError("check", err)
-		}
-		return rows, nil
-	}
-}
+// checkError classifies the error of a schema check or a diagnostic query.
+func checkError(err error) error { return wrapError("check", err) }
 
 // queryRow runs a query and scans its single row.
 func queryRow(ctx context.Context, conn *sql.Conn, text string, args []any, dest ...any) error {

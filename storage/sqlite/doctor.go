@@ -11,6 +11,7 @@ import (
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/internal/doctor"
 	"github.com/queuebox/queuebox/storage/internal/sqlengine"
+	"github.com/queuebox/queuebox/storage/internal/sqlrows"
 )
 
 // Diagnose examines the database without changing it (D21). It also accepts a database that Open
@@ -30,7 +31,7 @@ func Diagnose(ctx context.Context, c Config) ([]storage.Finding, error) {
 		return nil, err
 	}
 	d := &doctor.Database{
-		Query: textQuery(db), Schema: expected, UnixTime: "unixepoch()", Age: "(unixepoch() - %s / 1000)", Seconds: "(%s / 1000)",
+		Query: sqlrows.Query(db, classify), Schema: expected, UnixTime: "unixepoch()", Age: "(unixepoch() - %s / 1000)", Seconds: "(%s / 1000)",
 	}
 	return doctor.Run(ctx, []doctor.Check{
 		{Name: "connection", Run: func(ctx context.Context) (_ []storage.Finding, err error) {

@@ -114,26 +114,18 @@ func MigrationSQL(ctx context.Context, cfg Config) (string, error) {
 }
 
 func planMigration(ctx context.Context, db sqlrows.Querier) (schema.Plan, error) {
-	if err := checkOwnership(ctx, textQuery(db)); err != nil {
+	if err := checkOwnership(ctx, sqlrows.Query(db, classify)); err != nil {
 		return schema.Plan{}, err
 	}
 	expected, err := loadSchema()
 	if err != nil {
 		return schema.Plan{}, err
 	}
-	state, err := expected.Inspect(ctx, textQuery(db))
+	state, err := expected.Inspect(ctx, sqlrows.Query(db, classify))
 	if err != nil {
 		return schema.Plan{}, err
 	}
-	return expected.Plan(ctx, textQuery(db), state)
-}
-
-// textQuery returns a core.Query that runs on db.
-func textQuery(db sqlrows.Querier) core.Query {
-	return func(ctx context.Context, text string) ([][]string, error) {
-		rows, err := sqlrows.Text(ctx, db, text)
-		return rows, classify(err)
-	}
+	return expected.Plan(ctx, sqlrows.Query(db, classify), state)
 }
 
 // checkOwnership returns ErrSchema unless the file is empty or is a QueueBox database.

@@ -39,3 +39,14 @@ func Text(ctx context.Context, db Querier, text string, args ...any) ([][]string
 	}
 	return all, rows.Err()
 }
+
+// Query returns a function that calls [Text] on db and passes any error through wrap.
+func Query(db Querier, wrap func(error) error) func(context.Context, string) ([][]string, error) {
+	return func(ctx context.Context, text string) ([][]string, error) {
+		rows, err := Text(ctx, db, text)
+		if err != nil {
+			return nil, wrap(err)
+		}
+		return rows, nil
+	}
+}
