@@ -42,6 +42,13 @@ func TestCheckServer(t *testing.T) {
 	require.ErrorIs(t, faults.Err(true), storage.ErrUnavailable)
 }
 
+func TestD9_DefaultSettingsAreDurable(t *testing.T) {
+	store, err := Open(t.Context(), Config{URL: faketds.Start(t, withStartupChecks(nil)).URL()})
+	require.NoError(t, err)
+	require.Regexp(t, "^durable", store.Capabilities().Durability)
+	require.NoError(t, store.Close())
+}
+
 func TestD9_ForcedDelayedDurability(t *testing.T) {
 	forced := goodServer
 	forced.delayed = delayedForced

@@ -139,6 +139,22 @@ func (d *database) pagesRead(t testing.TB) int {
 	return n
 }
 
+// Deleted rows stay in the indexes while a long transaction can still see them. Between searches,
+// Retain must not scan their range again (D6). A row moved into that range would reveal a scan.
+func TestD6RetentionDoesNotRescanDeletedRows(t *testing.T) {
+	d := newDatabase(t, false)
+	d.completePastRetention(t, queue(t, d.store, "cursor"), 3)
+	d.exec(t, "UPDATE completed SET finish_time = SYSDATE(6) - INTERVAL 4 HOUR ORDER BY id LIMIT 1")
+	d.exec(t, "UPDATE completed SET finish_time = SYSDATE(6) ORDER BY id DESC LIMIT 1")
+	require.Equal(t, 2, retainAll(t, d.store))
+
+	d.exec(t, "UPDATE completed SET finish_time = SYSDATE(6) - INTERVAL 3 HOUR")
+	res, err := d.store.Retain(t.Context(), storage.RetainParams{Limit: 10, SearchPause: 1e8})
+	require.NoError(t, err)
+	require.Zero(t, res.Deleted, "the row is behind the cursor")
+	require.Equal(t, 1, retainAll(t, d.store), "the next search finds the row")
+}
+
 // The search for expired rows reads a few index entries per queue, however many rows are retained
 // (D16).
 func TestD16RetentionSearchSkipsRetainedRows(t *testing.T) {

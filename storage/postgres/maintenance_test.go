@@ -183,3 +183,28 @@ func TestD6RetentionLimitsBytes(t *testing.T) {
 	retainAll(t, d.store)
 	require.Equal(t, []string{"2", "2", "1"}, d.lines(t, "SELECT count(*)::text FROM deletion GROUP BY xid ORDER BY xid"))
 }
+
+// Retention uses indexes, whether its statements were planned on empty or on full tables (D6).
+func TestD6RetentionPlans(t *testing.T) {
+	d := newDatabase(t, false)
+	q := queue(t, d.store, "plans")
+	check := func() {
+		d.exec(t, "ANALYZE queuebox.queue, queuebox.completed, queuebox.dead, queuebox.settlement, queuebox.idempotency_key")
+		p := newPlanner(t, d)
+		args := []string{fmt.Sprint(q.ID), "'-infinity'", "100", "1000000"}
+		for name, args := range map[string][]string{
+			"retain_completed": args, "retain_dead": args, "retain_cancelled": args, "retain_history": args[:3],
+			"retain_search": {"'completed'"},
+		} {
+			p.explain(t, name, args...).walk(func(n planNode) {
+				// Only the small queue table may be scanned.
+				require.False(t, n.Type == "Seq Scan" && n.Table != "queue", "%s: sequential scan of %s", name, n.Table)
+			})
+		}
+	}
+	check()
+	d.fill(t, q.ID, 2000, pendingShape)
+	d.finishAll(t, q.ID, "dead")
+	d.addHistory(t, 100_000, 2000, "24 hours")
+	check()
+}

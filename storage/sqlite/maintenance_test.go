@@ -230,6 +230,20 @@ func TestD6_Batches(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, core.DeletedBatch{Rows: tt.rows, More: true}, b)
 	}
+
+	// Each remaining row needs its own batch. Cancel the call after the first one.
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	batches := 0
+	s.retention.Delete = func(ctx context.Context, k core.RowKind, id int64, from time.Time, limit int) (core.DeletedBatch, error) {
+		defer cancel()
+		batches++
+		return s.deleteExpired(ctx, k, id, from, limit)
+	}
+	res, err := s.Retain(ctx, storage.RetainParams{Limit: 10_000})
+	require.NoError(t, err)
+	require.Equal(t, 1, batches, "cancellation is checked between batches")
+	require.True(t, res.More)
 }
 
 // Retain frees an idempotency key only if it still belongs to the deleted message. It also checks

@@ -13,6 +13,7 @@ import (
 func countTests() []testCase {
 	return []testCase{
 		{name: "L3_D18_counting_writes_nothing", clocks: settable, run: countsWithoutWrites},
+		{name: "L3_large_queue", clocks: settable, run: countsOfMany, slow: true},
 		{name: "L3_E7_expired_message_is_not_ready", clocks: settable, run: countsExpired},
 		{name: "L3_unknown_queue", clocks: bothClocks, run: countsUnknown},
 	}
@@ -44,6 +45,30 @@ func countsWithoutWrites(t *testing.T, e *env) {
 		st.AsOf, st.OldestReady = time.Time{}, time.Time{}
 		require.Equal(t, storage.QueueStats{Ready: 3, Delayed: 1, Leased: 1, Completed: 1, Dead: 1}, st)
 	})
+}
+
+// countsOfMany checks that counts stay exact with over 1,000 ready, completed and dead messages.
+func countsOfMany(t *testing.T, e *env) {
+	const batch = 550
+	for range 6 {
+		e.enqueueN(t, batch)
+	}
+	for _, a := range []storage.Action{storage.ActionComplete, storage.ActionDeadLetter} {
+		for range 2 {
+			items := make([]storage.Settlement, 0, batch)
+			for _, c := range e.claimN(t, batch) {
+				items = append(items, settlement(c, a))
+			}
+			e.settle(t, items...)
+		}
+	}
+	e.claimN(t, 50)
+	small := e.withQueue(e.newQueue(t, settings()))
+	small.enqueueN(t, 3)
+	st := e.counts(t)
+	st.AsOf, st.OldestReady = time.Time{}, time.Time{}
+	require.Equal(t, storage.QueueStats{Ready: 2*batch - 50, Leased: 50, Completed: 2 * batch, Dead: 2 * batch}, st)
+	require.EqualValues(t, 3, small.counts(t).Ready)
 }
 
 func countsExpired(t *testing.T, e *env) {
