@@ -45,7 +45,7 @@ const clockSlack = 10 * time.Millisecond
 func (h *History) Check() []Violation {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	c := &checker{clockSteps: h.clockSteps, events: map[Payload][]*Event{}, violations: slices.Clone(h.violations)}
+	c := &checker{singleWriter: h.SingleWriter, clockSteps: h.clockSteps, events: map[Payload][]*Event{}, violations: slices.Clone(h.violations)}
 	for _, e := range h.events {
 		if e.Op == Purge && e.Payload == "" {
 			c.queuePurges = append(c.queuePurges, e)
@@ -72,10 +72,11 @@ func (h *History) Check() []Violation {
 }
 
 type checker struct {
-	events      map[Payload][]*Event
-	queuePurges []*Event
-	clockSteps  []Span
-	violations  []Violation
+	singleWriter bool
+	events       map[Payload][]*Event
+	queuePurges  []*Event
+	clockSteps   []Span
+	violations   []Violation
 }
 
 // fail reports a violation and lists the events of the messages involved.
@@ -348,6 +349,11 @@ func (ep *epoch) mayOvertake(later, earlier claim) bool {
 		if s.Op.isSettlement() && s.Status == Applied && ep.contains(s.Span) && s.before(later.Span) {
 			unleased = max(unleased, s.Start)
 		}
+	}
+	// A message was unleased before its first attempt, so an earlier redrive had to displace it.
+	// This holds only without row locks, because a redrive does not displace a locked row (O2).
+	if ep.singleWriter && later.Attempt == 1 && !ep.mayHave(Revoke, later.Payload, Span{0, later.End}) {
+		unleased = max(unleased, later.Start)
 	}
 	return ep.mayHave(Redrive, earlier.Payload, Span{unleased, earlier.End})
 }

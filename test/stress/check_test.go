@@ -76,6 +76,7 @@ func TestCheck(t *testing.T) {
 		completed      = claimed + "30-40 complete 1 token=a result=x;"
 		dead           = claimed + "30-40 dead_letter 1 token=a;"
 		redriven       = dead + "50-60 deliver 2 token=b; 70-80 redrive 1;"
+		overtaken      = dead + "50-60 redrive 1; 3000-3010 deliver 1 token=c; 70-80 deliver 2 token=b"
 	)
 	for _, c := range []struct {
 		name    string
@@ -135,6 +136,10 @@ func TestCheck(t *testing.T) {
 		{"retried head is skipped", OutOfOrder, claimed + "30-40 retry 1 token=a; 50-60 deliver 2 token=b; 2000-2010 deliver 1 token=c"},
 		{"counter behind the rows", OutOfOrder, "0-1 enqueue 2; 2-3 rewind 2; 4-5 enqueue 1; 10-20 deliver 1 token=a; 2000-2010 deliver 2 token=b"},
 		{"redrive behind a leased message", legal, redriven + "1100-1110 deliver 2 token=c; 3000-3010 deliver 1 token=d"},
+		{"redrive behind a locked message", legal, overtaken},
+		{"single writer: pending message overtakes a redriven message", OutOfOrder, overtaken},
+		{"single writer: redrive behind a claim with a lost response", legal, overtaken + " attempt=2"},
+		{"single writer: redrive behind a leased message", legal, redriven + "3000-3010 deliver 1 token=c"},
 		{"retry overtakes a redriven message", OutOfOrder, redriven + "90-95 retry 2 token=b; 100-110 deliver 2 token=c; 3000-3010 deliver 1 token=d"},
 		{"new message overtakes a redriven message", OutOfOrder, dead + "50-60 redrive 1; 70-80 enqueue 3; 90-95 deliver 3 token=b; 3000-3010 deliver 1 token=c"},
 		{"blocking dead head is skipped", OutOfOrder, redriven + "3000-3010 deliver 1 token=c"},
@@ -145,7 +150,9 @@ func TestCheck(t *testing.T) {
 			if strings.HasPrefix(c.name, "blocking") {
 				queue = blockQueue
 			}
-			violations := parseHistory(queue, c.history).Check()
+			h := parseHistory(queue, c.history)
+			h.SingleWriter = strings.HasPrefix(c.name, "single writer")
+			violations := h.Check()
 			require.Equal(t, c.want == legal, len(violations) == 0, "%v", violations)
 			for _, v := range violations {
 				require.Equal(t, c.want, v.Kind, v.Detail)

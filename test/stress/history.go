@@ -130,6 +130,10 @@ type Snapshot struct {
 
 // History records what clients observed. It is safe for concurrent use.
 type History struct {
+	// SingleWriter means that the database runs one write transaction at a time, which allows a
+	// stricter order check. Set it before the load starts.
+	SingleWriter bool
+
 	start time.Time
 
 	mu        sync.Mutex
