@@ -2,6 +2,7 @@ package backends_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net/url"
 	"sync"
@@ -30,6 +31,7 @@ func TestD15Postgres(t *testing.T) {
 	first.Exec("CREATE ROLE app LOGIN")
 	first.Exec("CREATE DATABASE q OWNER app")
 	p := serverPair{url: migrateAsApp(t, first.URL("q")), first: first.Server, limitUser: "ALTER ROLE app CONNECTION LIMIT %d"}
+	p.url += "&connect_timeout=60" // a burst of logins is slow on a busy machine
 	p.next = first.Clone(t).Server
 	p.next.Start()
 	p.setReadOnly = func(on bool) {
@@ -68,8 +70,7 @@ func TestD15Postgres(t *testing.T) {
 		s := openStore(t, "postgres://app@"+p.next.Addr()+"/q?sslmode=disable")
 		p.next.Exec("ALTER SYSTEM SET synchronous_standby_names = 'absent'")
 		p.next.Exec("SELECT pg_reload_conf()")
-		poll(t, "the store is not ready", func() bool { return s.Ready(t.Context()) != nil })
-		requireCause(t, s.Ready(t.Context()), storage.ErrReadOnly, "synchronous standby")
+		awaitNotReady(t, s, storage.ErrReadOnly, "synchronous standby")
 		p.next.Exec("CHECKPOINT") // the checkpointer activates the setting
 		result := make(chan error, 1)
 		go func() { result <- createQueue(t.Context(), s) }()
@@ -98,8 +99,7 @@ func (p serverPair) run(t *testing.T) {
 		idle, writing := openStore(t, through), openStore(t, through)
 		p.setReadOnly(true)
 		defer p.setReadOnly(false)
-		poll(t, "the idle store is not ready", func() bool { return idle.Ready(t.Context()) != nil })
-		requireCause(t, idle.Ready(t.Context()), storage.ErrReadOnly, "read-only")
+		awaitNotReady(t, idle, storage.ErrReadOnly, "read-only")
 		requireCause(t, createQueue(t.Context(), writing), storage.ErrReadOnly, "read-only")
 		_, err := idle.ListQueues(t.Context(), "", 1)
 		require.NoError(t, err, "reads must continue")
@@ -126,7 +126,11 @@ func (p serverPair) run(t *testing.T) {
 		// them.
 		ctx, cancel = context.WithTimeout(t.Context(), 50*time.Second)
 		defer cancel()
-		require.NoError(t, createQueue(ctx, s))
+		poll(t, "a write succeeds", func() bool {
+			err := createQueue(ctx, s) // may run before the pool has discarded its connections
+			require.NoError(t, ctx.Err(), "last error: %v", err)
+			return err == nil
+		})
 	})
 
 	t.Run("connection limit", func(t *testing.T) {
@@ -143,8 +147,7 @@ func (p serverPair) run(t *testing.T) {
 		openStore(t, p.url) // holds the only permitted connection
 		p.first.Exec(fmt.Sprintf(p.limitUser, 1))
 		endpoint.Cut()
-		_ = s.Ready(t.Context()) // may report the lost connection
-		requireCause(t, s.Ready(t.Context()), storage.ErrConnectionLimit, "--max-conns")
+		awaitNotReady(t, s, storage.ErrConnectionLimit, "--max-conns")
 
 		p.first.Exec(fmt.Sprintf(p.limitUser, 1000))
 		poll(t, "the pool grows again", func() bool { burst(t, s); return endpoint.Open() > 2 })
@@ -192,6 +195,18 @@ func createQueue(ctx context.Context, s storage.Store) error {
 		CompletedRetention: time.Hour,
 	}, 0)
 	return err
+}
+
+// awaitNotReady waits until Ready reports the given cause. Earlier calls may succeed or report a
+// lost connection.
+func awaitNotReady(t *testing.T, s storage.Store, sentinel error, text string) {
+	t.Helper()
+	var err error
+	poll(t, "Ready reports "+sentinel.Error(), func() bool {
+		err = s.Ready(t.Context())
+		return errors.Is(err, sentinel)
+	})
+	requireCause(t, err, sentinel, text)
 }
 
 func requireCause(t *testing.T, err, sentinel error, text string) {

@@ -99,7 +99,12 @@ func batchedWaitsForKey(t *testing.T, e *env) {
 		_, err := e.store.Enqueue(t.Context(), storage.EnqueueParams{Messages: ms, LockWait: time.Minute})
 		done <- err
 	}()
-	<-time.After(300 * time.Millisecond) // let Enqueue reach the lock
+	// Wait until Enqueue reaches the lock. Limit the wait, because some backends poll for the lock
+	// and never appear to be waiting.
+	for began := time.Now(); e.in.Waiting != nil && !e.in.Waiting(t) && time.Since(began) < 3*time.Second; {
+		time.Sleep(pollEvery)
+	}
+	time.Sleep(300 * time.Millisecond) // outlasts the short lock timeout of a shared batch
 	end(false)
 	require.NoError(t, receive(t, done, "enqueue result"))
 	e.claimOne(t)

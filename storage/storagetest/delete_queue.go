@@ -106,7 +106,7 @@ func deleteForced(t *testing.T, e *env) {
 // Exactly one of an enqueue and a concurrent deletion succeeds.
 func deleteDuringEnqueue(t *testing.T, e *env) {
 	replica := e.in.OpenReplica(t)
-	for i := range 30 {
+	for i, timeouts := 0, 0; i < 30+timeouts; i++ {
 		e := e.withQueue(e.newQueue(t, settings()))
 		// A large payload keeps the enqueue running while the deletion checks the queue.
 		ms := []storage.NewMessage{e.message(payload(make([]byte, 256<<10)))}
@@ -123,7 +123,9 @@ func deleteDuringEnqueue(t *testing.T, e *env) {
 		deleteErr := e.deleteQueue(t, false)
 		wg.Wait()
 		switch {
-		case errors.Is(errors.Join(enqueueErr, deleteErr), storage.ErrLocked): // a slow machine
+		case errors.Is(errors.Join(enqueueErr, deleteErr), storage.ErrLocked):
+			timeouts++ // a lock timeout proves nothing, so run another round
+			require.Less(t, timeouts, 30, "too many lock timeouts")
 		case enqueueErr == nil:
 			require.ErrorIs(t, deleteErr, storage.ErrQueueNotEmpty)
 		default:

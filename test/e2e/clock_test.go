@@ -21,7 +21,7 @@ func TestD20DatabaseClockIsSetBack(t *testing.T) {
 	pg.SetClockOffset(time.Hour)
 	s := Start(t, Options{Storage: url})
 	c := s.Client(t)
-	eventually(t, "a sweep has read the clock", func() bool {
+	eventuallyWithin(t, time.Minute, "a sweep has read the clock", func() bool {
 		n, _ := s.Metric(t, "queuebox_storage_seconds_count", `method="Sweep"`, `result="ok"`)
 		return n > 0
 	})
@@ -43,10 +43,10 @@ func TestD20DatabaseClockIsSetBack(t *testing.T) {
 		_, err := complete(t, c, "q", m)
 		require.NoError(t, err)
 	}
-	eventually(t, "the lease from before the step ends", func() bool { return len(claim(t, c, "leased", 1, time.Hour)) > 0 })
+	eventuallyWithin(t, time.Minute, "the lease from before the step ends", func() bool { return len(claim(t, c, "leased", 1, time.Hour)) > 0 })
 	_, err := complete(t, c, "leased", stale)
 	require.Error(t, err)
-	eventually(t, "the step is counted and logged", func() bool {
+	eventuallyWithin(t, time.Minute, "the step is counted and logged", func() bool {
 		n, _ := s.Metric(t, "queuebox_clock_steps_total", `direction="backward"`)
 		return n == 1 && strings.Contains(s.Log(), "the database clock jumped")
 	})

@@ -133,7 +133,13 @@ func waitForExpiry(t *testing.T, m *queueboxv1.ClaimedMessage) {
 // eventually polls condition and fails the test if it is still false after 15 s.
 func eventually(t *testing.T, what string, condition func() bool) {
 	t.Helper()
-	for end := time.Now().Add(15 * time.Second); !condition(); time.Sleep(5 * time.Millisecond) {
+	eventuallyWithin(t, 15*time.Second, what, condition)
+}
+
+// eventuallyWithin is like eventually, with the given timeout.
+func eventuallyWithin(t *testing.T, timeout time.Duration, what string, condition func() bool) {
+	t.Helper()
+	for end := time.Now().Add(timeout); !condition(); time.Sleep(5 * time.Millisecond) {
 		require.True(t, time.Now().Before(end), "timed out waiting for: %s", what)
 	}
 }

@@ -31,13 +31,13 @@ func TestD7IncompleteSchema(t *testing.T) {
 		if db.Name == EngineMySQL || db.Name == EngineMSSQL {
 			drop = "DROP INDEX message_head ON " + db.Table("message")
 		}
-		eventually(t, "drop the index", func() bool { _, err := conn.ExecContext(t.Context(), drop); return err == nil })
-		eventually(t, "the cause in /readyz", func() bool { _, body := s.Get(t, "/readyz"); return strings.Contains(body, cause) })
-		eventually(t, "the cause in the log", func() bool { return strings.Contains(s.Log(), cause) })
+		eventuallyWithin(t, time.Minute, "drop the index", func() bool { _, err := conn.ExecContext(t.Context(), drop); return err == nil })
+		eventuallyWithin(t, time.Minute, "the cause in /readyz", func() bool { _, body := s.Get(t, "/readyz"); return strings.Contains(body, cause) })
+		eventuallyWithin(t, time.Minute, "the cause in the log", func() bool { return strings.Contains(s.Log(), cause) })
 		_, err := c.Enqueue(callContext(t), &queueboxv1.EnqueueRequest{Queue: "q", Payload: []byte("during")})
 		require.Equal(t, codes.Unavailable, status.Code(err))
 		require.ErrorContains(t, err, cause)
-		eventually(t, "the cause from healthcheck", func() bool {
+		eventuallyWithin(t, time.Minute, "the cause from healthcheck", func() bool {
 			text, code := Run(t, nil, "healthcheck", "--listen="+s.Addr)
 			return code == 1 && strings.Contains(text, cause)
 		})

@@ -93,7 +93,15 @@ func (p postgres) dump(*testing.T) string {
 
 func (p postgres) restore(t *testing.T) {
 	t.Helper()
-	p.Run("pg_restore", "--clean", "--if-exists", "--dbname="+p.URL(databaseName), "dump")
+	// Dropping the tables can deadlock with a running replica. Start again if pg_restore loses.
+	for attempt := 1; ; attempt++ {
+		out, err := p.Command("pg_restore", "--clean", "--if-exists", "--exit-on-error", "--dbname="+p.URL(databaseName), "dump").CombinedOutput()
+		if err == nil {
+			return
+		}
+		require.Contains(t, string(out), "deadlock detected", "pg_restore: %v", err)
+		require.Less(t, attempt, 20, "pg_restore: %s", out)
+	}
 }
 
 type mariaDB struct{ *dbserver.MariaDB }

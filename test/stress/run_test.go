@@ -115,6 +115,7 @@ func (c *counters) table() string {
 func newRun(t *testing.T, s schedule) *run {
 	t.Helper()
 	r := &run{schedule: s, t: t, engine: e2e.EngineNamed(s.engineName), history: NewHistory(), demand: make(chan struct{}, 4)}
+	r.history.SingleWriter = s.engineName == e2e.EngineSQLite
 	r.driver = &actor{r, rand.New(rand.NewPCG(s.seed, 1))}
 	return r
 }
@@ -166,17 +167,40 @@ func (r *run) execute(url string) []Violation {
 		r.t.Logf("%.4f %s", r.history.Now().Seconds(), step.name)
 		r.inject(ctx, step)
 	}
-	r.driver.operate(ctx, Purge, Event{Queue: r.newQueue(ctx, 1)})
-	// Wait until each kind of operation has occurred, so that the run cannot pass without testing
-	// it.
-	for _, name := range []string{keyedClaims, streamClaims, replays, transactions, cancellations, redrives, purges, samples, refusals} {
-		r.await(ctx, name, func() bool { return r.count(name, 0) > 0 })
-	}
+	r.awaitCoverage(ctx)
 	r.t.Logf("%.4f drain", r.history.Now().Seconds())
 	r.draining.Store(true)
 	producers.Wait()
 	r.drain(ctx)
 	return r.history.Check()
+}
+
+// awaitCoverage waits until each kind of operation has occurred, so that the run cannot pass without
+// testing it. It performs the rarer operations itself if the random load has not.
+func (r *run) awaitCoverage(ctx context.Context) {
+	a := r.driver
+	perform := map[string]func(queue string){
+		transactions: func(queue string) { a.enqueueWithSQL(ctx, r.newMessage(queue)) },
+		purges:       func(queue string) { a.operate(ctx, Purge, Event{Queue: queue}) },
+		cancellations: func(queue string) {
+			for _, m := range a.list(ctx, queue) {
+				a.operate(ctx, Cancel, m)
+			}
+		},
+		redrives: func(queue string) {
+			d := r.claimOne(ctx, queue, longLease)
+			r.settle(ctx, d, DeadLetter, a.replica().send)
+			a.operate(ctx, Redrive, d)
+		},
+	}
+	for _, name := range []string{keyedClaims, streamClaims, replays, transactions, cancellations, redrives, purges, samples, refusals} {
+		r.await(ctx, name, func() bool {
+			if do := perform[name]; do != nil && r.count(name, 0) == 0 {
+				do(r.newQueue(ctx, 1))
+			}
+			return r.count(name, 0) > 0
+		})
+	}
 }
 
 func (r *run) createQueues(ctx context.Context) {
