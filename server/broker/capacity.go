@@ -146,7 +146,7 @@ func countFor(ms []NewMessage, queue string) (n int64) {
 }
 
 func queueFull(name string, have, limit int64) error {
-	return errorf(ReasonQueueFull, "queue %q has no room for the request (%d of %d messages); nothing was enqueued; "+
-		"retry later or raise max_messages", name, have, limit).
+	return errorf(ReasonQueueFull, "queue %q has no room for the request: it holds about %d messages and its limit is %d; "+
+		"nothing was enqueued; retry later or raise max_messages", name, have, limit).
 		with("queue", name).with("max_messages", strconv.FormatInt(limit, 10)).with("messages", strconv.FormatInt(have, 10))
 }

@@ -17,9 +17,9 @@ import (
 const (
 	// vacuumInterval is how often a replica checks whether any table needs VACUUM.
 	vacuumInterval = 5 * time.Second
-	// A table needs VACUUM when its obsolete row versions number at least vacuumRows and at least
-	// the fraction vacuumShare of its live rows. The fraction matters because VACUUM scans every
-	// index in full.
+	// A table needs VACUUM when the number of obsolete row versions reaches two thresholds:
+	// vacuumRows, and vacuumShare times the number of live rows. The second makes VACUUM less
+	// frequent on large tables, where scanning every index is expensive.
 	vacuumRows  = 20_000
 	vacuumShare = 0.05
 	// vacuumPauseFactor is the pause after a VACUUM, as a multiple of its duration.

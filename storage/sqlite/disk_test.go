@@ -232,7 +232,7 @@ func TestD22_FullDiskReleasesReserve(t *testing.T) {
 	require.Equal(t, before, d.cfg.volume(), "Maintain must not write if there is nothing to free")
 }
 
-// A file that was loaded from a SQL dump has auto_vacuum off.
+// Doctor warns if auto_vacuum is off, and its remedy clears the warning.
 func TestD22_DoctorEnablesShrinking(t *testing.T) {
 	d := openSmallDisk(t, simulatedVolume(t))
 	db := openDB(t, d.Store, false)

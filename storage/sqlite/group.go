@@ -24,8 +24,8 @@ const (
 
 // writeFunc runs inside the writer's transaction, under the write lock.
 //
-// txCtx is never cancelled, because the driver starts a goroutine for each statement with a
-// cancellable context. Long statements and loops should check the caller's context instead.
+// txCtx cannot be cancelled. This avoids the goroutine that the driver would otherwise start for
+// each statement. Long statements and loops should check the caller's context instead.
 type writeFunc func(txCtx context.Context, c *session) (txAction, error)
 
 // writer serializes a store's writes and commits them in groups. Writes that arrive during a commit

@@ -1,8 +1,8 @@
 -- Makes messages pending again if a client transaction settled them with the outcome RETRIED. The
--- new ready time is settle_time plus the retry delay, but no earlier than @now. Claims resume
--- scanning where they last stopped, so they could miss a message with an earlier ready time. The
--- caller has locked the rows.
+-- new ready time is settle_time plus the retry delay, but no earlier than @now. Without that bound,
+-- claims could miss the message, because they resume scanning where they last stopped.
 -- A message without a delay is ready now, even if the clock has been set back (D20).
+-- The caller has locked the rows.
 -- Index: primary key.
 UPDATE m
 SET stage = CASE WHEN m.mark_delay_us > 0 AND a.at > @now THEN 1 ELSE 0 END,

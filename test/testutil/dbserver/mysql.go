@@ -18,7 +18,8 @@ import (
 // MySQL is a MySQL server that assigns global transaction ids. Its superuser is root.
 type MySQL struct{ *Server }
 
-// StartMySQL creates a data directory and starts the server in QUEUEBOX_TEST_MYSQL_BIN on it.
+// StartMySQL starts a server with a new data directory. QUEUEBOX_TEST_MYSQL_BIN names the directory
+// that contains mysqld.
 func StartMySQL(t testing.TB) *MySQL {
 	t.Helper()
 	m := &MySQL{}
