@@ -278,6 +278,10 @@ func (h lockCase) acrossLeaseEnd(t *testing.T, e *env) {
 	require.Equal(t, storage.LostLeaseExpired, got.cause)
 	require.Equal(t, w.row, e.liveRow(t, w.ref), "the row must not change")
 	next := e.claimOneAs(t, "next", time.Hour)
+	// Messages that the batch retried or released precede the one whose lease expired (C9).
+	for i := 0; i < len(w.others) && next.Message.Ref != w.ref; i++ {
+		next = e.claimOneAs(t, "next", time.Hour)
+	}
 	require.Equal(t, w.ref, next.Message.Ref)
 	require.EqualValues(t, 2, next.Message.Attempt)
 	e.complete(t, next)

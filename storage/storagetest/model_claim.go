@@ -82,6 +82,10 @@ func (m *model) take(calls []storage.ClaimCall, outs []storage.ClaimOutcome) [][
 		for _, c := range out.Messages {
 			mm := got[n]
 			n++
+			if m.expired(mm) {
+				require.WithinRange(m.rt, c.Message.ReadyTime, mm.leaseEnd, m.now(), "C9: an expired lease is requeued")
+				mm.ready = c.Message.ReadyTime
+			}
 			claim := &modelClaim{m: mm, token: c.Token}
 			m.claims = append(m.claims, claim)
 			claims[i] = append(claims[i], claim)
@@ -95,9 +99,8 @@ func (m *model) take(calls []storage.ClaimCall, outs []storage.ClaimOutcome) [][
 	return claims
 }
 
-// checkOrder verifies the order of the claimed messages (C9). A backend may sort a message with an
-// expired lease by its old ready time or a new one, so only the priority of such a message is
-// checked.
+// checkOrder verifies the order of the claimed messages (C9). The model does not track which claim
+// requeues a message with an expired lease, so only the priority of such a message is checked.
 func (m *model) checkOrder(ready, got []*modelMessage) {
 	taken := map[*modelMessage]bool{}
 	last := map[bool]*modelMessage{}
