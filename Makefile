@@ -60,6 +60,7 @@ test-sqlserver: ## Run all tests on the SQL Server in QUEUEBOX_TEST_MSSQL, or on
 torture: ## Run 100 schedules of crashes, failovers, restores and other faults (10 minutes).
 	cd test/stress && QUEUEBOX_TEST_REQUIRE=$${QUEUEBOX_TEST_REQUIRE-all} $(GO) test -timeout=0 -parallel=$(PARALLEL) \
 		-run 'TestTorture|TestMutants' -schedules=$(SCHEDULES) -seed=$(SEED) -mutants=$(MUTANTS) $(TESTFLAGS)
+	$(if $(filter 0,$(SEED)),QUEUEBOX_TEST_KILLS=50 $(WITH) $(GO) test -count=1 -run TestD4O1O5O9Crash ./test/e2e)
 
 check: $(LINT) ## Check generated files, wire compatibility, go.mod files, vet and lint.
 	@scripts/step 'generated files' scripts/check-generated
