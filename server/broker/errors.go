@@ -138,8 +138,8 @@ func AsError(err error) *Error {
 		e = errorf(ReasonStorageUnavailable, "commit outcome unknown: the database did not confirm it; "+
 			"retry with the same idempotency_key, claim_id or claim_token").with("outcome", "unknown")
 		if hasCause {
-e.Message += "; " + explained.Cause
-}
+			e.Message += "; " + explained.Cause
+		}
 	case hasCause:
 		e = errorf(ReasonStorageUnavailable, "%s", explained.Cause)
 	case errors.Is(err, storage.ErrLocked):

@@ -89,7 +89,7 @@ func TestI2_StaleCatalog(t *testing.T) {
 		}
 		require.Equal(t, ref, res.Deliveries.Messages[0].Message.Ref)
 		p.cancel()
-		<-p.result
+		require.Error(t, <-p.result, "the stream was cancelled")
 	})
 }
 

@@ -131,7 +131,7 @@ func (c *countCache[V]) run(ctx context.Context, id int64, e countEntry[V]) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), countTimeout)
 	defer cancel()
 	// Several requests may wait for this count, so cancel it only when the broker stops.
-	defer context.AfterFunc(c.life, cancel)()
+	defer context.AfterFunc(c.life, cancel)() //nolint:contextcheck // See above.
 	var rows int64
 	if r.value, rows, r.err = c.count(ctx, id); r.err == nil {
 		e.value, e.counted, e.large = r.value, c.now(), rows >= largeQueueRows

@@ -52,7 +52,7 @@ func TestL3StatisticsAreCachedByCost(t *testing.T) {
 				first := asOf()
 				time.Sleep(tt.ttl - 1)
 				require.Equal(t, first, asOf())
-				time.Sleep(1)
+				time.Sleep(time.Nanosecond)
 				expired := time.Now()
 				asOf()
 				require.Equal(t, tt.wait, time.Since(expired), "time spent waiting for the refresh")

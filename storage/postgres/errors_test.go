@@ -40,8 +40,6 @@ func (l *logText) count(part string) int {
 	return strings.Count(l.text.String(), part)
 }
 
-func (l *logText) logger() *slog.Logger { return slog.New(slog.NewTextHandler(l, nil)) }
-
 // Connection errors state their cause without exposing the driver's error text.
 func TestConnectErrorCauses(t *testing.T) {
 	dial := func(err error) error { return &net.OpError{Op: "dial", Net: "tcp", Err: err} }

@@ -46,7 +46,7 @@ func mountedVolume(t *testing.T) Config {
 	if exec.CommandContext(t.Context(), "mount", "-t", "tmpfs", "-o", fmt.Sprint("size=", smallVolume), "tmpfs", dir).Run() != nil {
 		t.Skip("needs permission to mount a tmpfs")
 	}
-	t.Cleanup(func() { require.NoError(t, exec.Command("umount", "-l", dir).Run()) }) //nolint:noctx // The test's context has ended.
+	t.Cleanup(func() { require.NoError(t, exec.Command("umount", "-l", dir).Run()) })
 	return Config{Path: filepath.Join(dir, "q.db")}
 }
 

@@ -106,7 +106,7 @@ func (m *model) renew() {
 		mm.leaseLen, mm.leaseEnd = d, m.now().Add(d)
 		require.True(m.rt, mm.leaseEnd.Equal(got.LeaseEnd), "lease end")
 		require.Equal(m.rt, mm.cancel, got.CancelRequested, "R6")
-	case storage.ItemAlreadySettled, storage.ItemNotFound, storage.ItemUnknown, storage.ItemLocked, storage.ItemKeyReused:
+	case storage.ItemAlreadySettled, storage.ItemNotFound, storage.ItemUnknown, storage.ItemLocked, storage.ItemKeyReused, storage.ItemQueueNotFound:
 		// These statuses have no details to check.
 	}
 }
@@ -156,7 +156,7 @@ func (m *model) settle() {
 		require.Equal(m.rt, recorded(want), recorded(got))
 		c.action, c.settled = a, &want
 		m.order.requireReady(m, res.Ready)
-	case storage.ItemNotFound, storage.ItemUnknown, storage.ItemLocked, storage.ItemKeyReused:
+	case storage.ItemNotFound, storage.ItemUnknown, storage.ItemLocked, storage.ItemKeyReused, storage.ItemQueueNotFound:
 		// These statuses have no details to check.
 	}
 }

@@ -51,11 +51,13 @@ func TestPostgresRecoveryGuide(t *testing.T) {
 func TestMySQLRecoveryGuide(t *testing.T) {
 	t.Parallel()
 	t.Run("mariadb", func(t *testing.T) {
+		t.Parallel()
 		primary := dbserver.StartMariaDB(t, dbserver.Options{})
 		standby := primary.StartStandby(dbserver.Replication{Synchronous: true})
 		followMySQLGuide(t, primary.Server, standby.Server, "failover-mariadb")
 	})
 	t.Run("mysql", func(t *testing.T) {
+		t.Parallel()
 		primary := dbserver.StartMySQL(t)
 		followMySQLGuide(t, primary.Server, primary.StartStandby().Server, "failover-mysql")
 	})

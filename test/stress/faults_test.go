@@ -93,7 +93,7 @@ func (r *run) stepClock(ctx context.Context, rnd *rand.Rand) {
 	size := pick(rnd, 700*time.Millisecond, 10*time.Second, time.Hour)
 	step(size)
 	r.awaitProgress(ctx)
-	queue := r.newQueue(ctx, 1)
+	queue := r.newQueue(ctx)
 	step(-size)
 	r.complete(ctx, r.claimOne(ctx, queue, longLease)) // a message without a delay stays claimable
 	r.awaitProgress(ctx)
@@ -182,7 +182,7 @@ func (r *run) rewind(ctx context.Context, save func(), restore func() []Row) {
 	// that the restored database assigns some of them again.
 	const batch = 40
 	a, h := r.driver, r.history
-	kept, unclaimed := r.newQueue(ctx, 1), r.newQueue(ctx, 1)
+	kept, unclaimed := r.newQueue(ctx), r.newQueue(ctx)
 	saved := Span{Start: h.Now()}
 	save()
 	saved.End = h.Now()
@@ -190,7 +190,7 @@ func (r *run) rewind(ctx context.Context, save func(), restore func() []Row) {
 	r.fill(ctx, kept, 2*batch)
 	r.awaitProgress(ctx)
 	lostClaim := r.claimOne(ctx, unclaimed, longLease)
-	lostQueue := r.newQueue(ctx, 1)
+	lostQueue := r.newQueue(ctx)
 	r.await(ctx, "a client transaction", func() bool { return a.enqueueWithSQL(ctx, r.newMessage(lostQueue)) })
 	r.observe()
 	lost := h.Find(func(e *Event) bool { return e.Op == Enqueue && saved.before(e.Span) })
@@ -215,7 +215,7 @@ func (r *run) rewind(ctx context.Context, save func(), restore func() []Row) {
 		queues[e.Queue] = true
 	}
 	for range queues {
-		r.newQueue(ctx, 1)
+		r.newQueue(ctx)
 	}
 	// Repeat the requests, because each one goes to a random replica.
 	for range 3 {

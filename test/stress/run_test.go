@@ -196,7 +196,7 @@ func (r *run) awaitCoverage(ctx context.Context) {
 	for _, name := range []string{keyedClaims, streamClaims, replays, transactions, cancellations, redrives, purges, samples, refusals} {
 		r.await(ctx, name, func() bool {
 			if do := perform[name]; do != nil && r.count(name, 0) == 0 {
-				do(r.newQueue(ctx, 1))
+				do(r.newQueue(ctx))
 			}
 			return r.count(name, 0) > 0
 		})
@@ -222,8 +222,8 @@ func (r *run) createQueues(ctx context.Context) {
 // holds one live lease and one expired lease across the fault.
 func (r *run) inject(ctx context.Context, s step) {
 	const short = 20 * time.Millisecond
-	live := r.claimOne(ctx, r.newQueue(ctx, 1), longLease)
-	expired := r.claimOne(ctx, r.newQueue(ctx, 1), short)
+	live := r.claimOne(ctx, r.newQueue(ctx), longLease)
+	expired := r.claimOne(ctx, r.newQueue(ctx), short)
 	time.Sleep(short + 2*clockSlack)
 	if ctx.Err() != nil {
 		return
@@ -275,10 +275,10 @@ func (r *run) awaitProgress(ctx context.Context) {
 	}
 }
 
-// newQueue creates a queue with n messages that the random load does not touch.
-func (r *run) newQueue(ctx context.Context, n int) string {
+// newQueue creates a queue with one message that the random load does not touch.
+func (r *run) newQueue(ctx context.Context) string {
 	queue := fmt.Sprint("probe-", r.serial.Add(1))
-	r.fill(ctx, queue, n)
+	r.fill(ctx, queue, 1)
 	return queue
 }
 

@@ -56,12 +56,11 @@ func (r *run) readRows(db *sql.DB) []Row {
 	return all
 }
 
-// observe adds the current content of the database to the history and returns it.
-func (r *run) observe() []Row {
+// observe adds the current content of the database to the history.
+func (r *run) observe() {
 	start := r.history.Now()
 	rows := r.readRows(r.db.Load())
 	r.history.Observe(Snapshot{Span{start, r.history.Now()}, rows})
-	return rows
 }
 
 // sample checks in the database that no ordering key has two heads or two live leases (O1). This

@@ -128,6 +128,7 @@ func TestRandomSchedules(t *testing.T) {
 // that together contain every kind of fault.
 func TestTorture(t *testing.T) {
 	need.Slow(t, "random load with crashes, failovers and restores")
+	t.Parallel()
 	schedules := []schedule{
 		newSchedule(1, e2e.EnginePostgres, asyncPromotion, clockStep, onlineRestore),
 		newSchedule(2, e2e.EnginePostgres, poolerRestart, syncPromotion, networkCut, physicalRestore),
@@ -140,7 +141,6 @@ func TestTorture(t *testing.T) {
 			schedules = append(schedules, randomSchedule(*firstSeed+i))
 		}
 	}
-	t.Parallel()
 	e2e.Binary(t)
 	var totals counters
 	t.Cleanup(func() { progress("Totals:%s", totals.table()) })

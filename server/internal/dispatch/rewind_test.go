@@ -191,7 +191,7 @@ var hiddenRowCases = map[string]func(t *testing.T, h *cluster) (*row, time.Durat
 		return h.add(0), byPoll
 	},
 	"database clock steps back before the next scan": func(t *testing.T, h *cluster) (*row, time.Duration) {
-		h.idle(t, time.Minute)
+		h.idle(t)
 		h.withLock(func() { h.skew = -time.Hour })
 		return h.add(time.Second), byPoll
 	},
@@ -491,7 +491,7 @@ func TestW7IdleQueueFindsUnlockedRows(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				h := newCluster(t, true)
 				if delayed { // otherwise the replica's very first scan skips the rows
-					h.idle(t, time.Minute)
+					h.idle(t)
 				}
 				for range 5 {
 					r := h.add(time.Second, func(r *row) { r.locked, r.delayed = true, delayed })
@@ -510,10 +510,10 @@ func TestW7IdleQueueFindsUnlockedRows(t *testing.T) {
 func TestC12W7RescansAreBounded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := newCluster(t, true)
-		h.idle(t, time.Minute)
+		h.idle(t)
 		began := time.Now()
 		h.withLock(func() { h.claims, h.slow = nil, 500*time.Millisecond })
-		h.idle(t, time.Minute)
+		h.idle(t)
 		h.mu.Lock()
 		defer h.mu.Unlock()
 		rescans := 0
@@ -527,10 +527,10 @@ func TestC12W7RescansAreBounded(t *testing.T) {
 	})
 }
 
-// idle keeps a Claim call waiting on replica h.a for the given duration.
-func (h *cluster) idle(t *testing.T, d time.Duration) {
+// idle keeps a Claim call waiting on replica h.a for a minute.
+func (h *cluster) idle(t *testing.T) {
 	t.Helper()
-	for until := time.Now().Add(d); time.Now().Before(until); {
+	for until := time.Now().Add(time.Minute); time.Now().Before(until); {
 		a, err := h.a.Claim(t.Context(), h.request(time.Until(until)))
 		require.NoError(t, err)
 		require.Empty(t, a.Messages)

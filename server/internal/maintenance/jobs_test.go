@@ -29,7 +29,7 @@ func (k *pagedStore) SweepKeys(_ context.Context, p storage.SweepKeysParams) (st
 	k.pages = append(k.pages, p.After)
 	k.at = append(k.at, time.Now())
 	time.Sleep(10 * time.Millisecond)
-	res := storage.SweepKeysResult{Next: p.After + 1000, Ready: []int64{7}, Queues: []int64{int64(p.After)}}
+	res := storage.SweepKeysResult{Next: p.After + 1000, Ready: []int64{7}, Queues: []int64{p.After}}
 	if p.After == 2000 {
 		res.Next = 0
 	}

@@ -286,7 +286,7 @@ func (k *claimer) selectCandidates(ctx context.Context, limit int) ([]candidate,
 	if limit == 0 {
 		return nil, nil
 	}
-	var candidates, unselected []candidate
+	var candidates, unselected []candidate //nolint:prealloc // The queries below determine the sizes.
 	v := k.c.s.engine.Values
 	due := 0
 	if k.due {

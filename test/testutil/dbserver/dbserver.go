@@ -74,7 +74,7 @@ func newServer(t testing.TB, e engine, o Options) *Server {
 	if runtime.GOOS != "linux" {
 		need.Missing(t, "linux", "private database servers run only on Linux")
 	}
-	dir, err := os.MkdirTemp(tempRoot(), "queuebox-dbserver.")
+	dir, err := os.MkdirTemp(tempRoot(), "queuebox-dbserver.") //nolint:usetesting // The server user cannot access t.TempDir.
 	require.NoError(t, err)
 	o.Settings = merge(o.Settings)
 	s := &Server{Options: o, Port: ReservePort(t), Dir: dir, DataDir: filepath.Join(dir, "data"), t: t, engine: e}
