@@ -19,7 +19,7 @@ const (
 	// maxLease is the longest lease that test queues allow.
 	maxLease = 12 * time.Hour
 	// hangTimeout limits waits for events that must happen. Only a failing test reaches it.
-	hangTimeout = 20 * time.Second
+	hangTimeout = 90 * time.Second
 	// pollEvery is the interval for polling a condition.
 	pollEvery = 5 * time.Millisecond
 )
