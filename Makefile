@@ -10,6 +10,9 @@ LDFLAGS := -s -w -X main.version=$(VERSION)
 # driver has an internal race: it recycles a closed connection's buffers while its reader runs.
 # Keep these flags in sync with test/e2e/binary.go.
 RACE := -race -gcflags=modernc.org/sqlite/lib=-race=false -gcflags=github.com/microsoft/go-mssqldb=-race=false
+# Tests that run without the race detector. It distorts memory use, and it makes encoding very large
+# statements slow enough to reach MariaDB's idle transaction timeout.
+NO_RACE := TestMemoryOfWaiters|OtherPlatforms|TestC13LargeStatements|TestD1LargeFirst|TestE8LargestPayload|TestMaxAllowedPacket
 # Extra flags for go test, such as TESTFLAGS='-run Redrive'. CI bypasses the test cache.
 TESTFLAGS ?= $(if $(CI),-count=1)
 # The wrapper that starts database servers. WITH= uses only those that the environment names.
@@ -46,16 +49,15 @@ test: ## Run the quick tests on SQLite and list what was skipped. Needs only Go.
 	@unset QUEUEBOX_TEST_POSTGRES QUEUEBOX_TEST_MYSQL QUEUEBOX_TEST_MARIADBD QUEUEBOX_TEST_MSSQL QUEUEBOX_TEST_REQUIRE; \
 		scripts/test -short $(TESTFLAGS)
 
-# The first command runs the two tests that do not work well under the race detector.
 test-all: ## Run all tests with the race detector on every installed engine. Needs a C compiler.
-	code=0; $(GO) test -count=1 -run 'Memory|OtherPlatforms' ./bench/cost ./test/deps || code=1; \
+	code=0; $(WITH) $(GO) test -count=1 -run '$(NO_RACE)' ./bench/cost ./test/deps ./storage/mysql || code=1; \
 		$(if $(WITH),scripts/test-versions $(TESTFLAGS) || code=1;) \
 		$(WITH) scripts/test $(RACE) -timeout=40m -exec '"$(CURDIR)/scripts/test-package"' \
-			-skip 'TestMemoryOfWaiters|OtherPlatforms' $(TESTFLAGS) && exit $$code
+			-skip '$(NO_RACE)' $(TESTFLAGS) && exit $$code
 
 test-sqlserver: ## Run all tests on the SQL Server in QUEUEBOX_TEST_MSSQL, or on the Compose service.
 	QUEUEBOX_TEST_REQUIRE=mssql scripts/with-sqlserver \
-		scripts/test $(RACE) -count=1 -timeout=100m -skip 'TestMemoryOfWaiters|OtherPlatforms' $(TESTFLAGS)
+		scripts/test $(RACE) -count=1 -timeout=100m -skip '$(NO_RACE)' $(TESTFLAGS)
 
 torture: ## Run 100 schedules of crashes, failovers, restores and other faults (10 minutes).
 	cd test/stress && QUEUEBOX_TEST_REQUIRE=$${QUEUEBOX_TEST_REQUIRE-all} $(GO) test -timeout=0 -parallel=$(PARALLEL) \

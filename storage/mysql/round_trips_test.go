@@ -1,7 +1,6 @@
 package mysql_test
 
 import (
-	"errors"
 	"strings"
 	"sync"
 	"testing"
@@ -140,24 +139,12 @@ func TestC13LargeStatementsAreSentSeparately(t *testing.T) {
 	}
 	var trips roundTrips
 	trips.watch(p)
-	var (
-		sent []string
-		res  storage.SettleResult
-		err  error
-	)
-	// On a busy machine, encoding a statement can outlast MariaDB's idle_transaction_timeout.
-	for range 3 {
-		enqueue(t, s, q.ID, 1) // opens a connection
-		sent = trips.of(func() { res, err = s.Settle(t.Context(), storage.SettleParams{Items: items}) })
-		if !errors.Is(err, storage.ErrUnavailable) {
-			break
+	sent := trips.of(func() {
+		for _, it := range settle(t, s, items...) {
+			require.Equal(t, storage.ItemApplied, it.Status)
 		}
-	}
+	})
 	p.Disarm()
-	require.NoError(t, err)
-	for _, it := range res.Items {
-		require.Equal(t, storage.ItemApplied, it.Status)
-	}
 	require.Len(t, sent, 6, "want lock, three copies, delete and commit")
 	require.Equal(t, []string{"3"}, d.lines(t, "SELECT COUNT(*) FROM completed WHERE LENGTH(result) = ?", 3<<20))
 }
