@@ -3,6 +3,7 @@ package storagetest
 import (
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -68,14 +69,15 @@ func clientTxLockedKey(t *testing.T, e *env) {
 	require.Equal(t, 1, e.ingest(t).Inserted)
 }
 
-// requireNoLockWaits asserts that round() does not block until a lock timeout. It calls round() 25
-// times, so a wait of a second or more in every call would exceed hangTimeout.
+// requireNoLockWaits asserts that round() does not block until a lock timeout. A lock timeout
+// delays every call by at least a second, so the fastest of 25 calls must take less than that.
 func requireNoLockWaits(t *testing.T, round func()) {
 	t.Helper()
-	left := 25
-	eventually(t, "operations that must not wait for a lock", func() bool {
+	fastest := hangTimeout
+	for range 25 {
+		start := time.Now()
 		round()
-		left--
-		return left == 0
-	})
+		fastest = min(fastest, time.Since(start))
+	}
+	require.Less(t, fastest, 800*time.Millisecond, "every call waited for a lock")
 }
