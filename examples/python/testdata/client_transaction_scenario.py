@@ -21,7 +21,7 @@ else:
 work = json.load(sys.stdin)
 statements = work["statements"]
 cursor = connection.cursor()
-cursor.execute("CREATE TABLE invoice (message_id VARCHAR(40) PRIMARY KEY)")
+cursor.execute("CREATE TABLE invoice (message_id VARCHAR(64) PRIMARY KEY)")
 connection.commit()
 
 for claim in work["claims"]:
