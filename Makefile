@@ -59,7 +59,7 @@ test-sqlserver: ## Run all tests on the SQL Server in QUEUEBOX_TEST_MSSQL, or on
 	QUEUEBOX_TEST_REQUIRE=mssql scripts/with-sqlserver \
 		scripts/test $(RACE) -count=1 -timeout=100m -skip '$(NO_RACE)' $(TESTFLAGS)
 
-torture: ## Run 100 schedules of crashes, failovers, restores and other faults (10 minutes).
+torture: ## Run 100 schedules of crashes, failovers, restores and other faults (15 minutes).
 	cd test/stress && QUEUEBOX_TEST_REQUIRE=$${QUEUEBOX_TEST_REQUIRE-all} $(GO) test -timeout=0 -parallel=$(PARALLEL) \
 		-run 'TestTorture|TestMutants' -schedules=$(SCHEDULES) -seed=$(SEED) -mutants=$(MUTANTS) $(TESTFLAGS)
 	$(if $(filter 0,$(SEED)),QUEUEBOX_TEST_KILLS=50 $(WITH) $(GO) test -count=1 -run TestD4O1O5O9Crash ./test/e2e)

@@ -91,9 +91,9 @@ func TestC19FastClaimSkipsLockedRows(t *testing.T) {
 	require.Equal(t, []string{"5"}, d.lines(t, "SELECT count(*)::text FROM queuebox.message WHERE state = 1"))
 }
 
-// When delayed messages become due, a claim moves those that it does not lease into the ready set.
-// It may advance their ready times only if the caller uses scan cursors, which could otherwise skip
-// them (C9).
+// A claim without scan cursors must keep a delayed message's ready time when it moves the message
+// to the ready set (C9). A claim with cursors may advance that time, because a cursor may already
+// have passed it.
 func TestC9ClaimWithoutCursorsKeepsReadyTimes(t *testing.T) {
 	d := newDatabase(t, true)
 	now := time.Date(2030, 1, 1, 0, 0, 0, 0, time.UTC)

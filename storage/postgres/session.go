@@ -104,8 +104,9 @@ func (s *Store) inTransaction(sql string, steps []step) []step {
 	return slices.Concat(s.beginSteps(sql), steps, []step{{sql: "COMMIT"}})
 }
 
-// beginSteps returns the steps that open a transaction with the given BEGIN statement. Call it
-// after acquiring the connection, because connecting can reveal a pooler.
+// beginSteps returns the steps that open a transaction with the given BEGIN statement. Behind a
+// pooler, the steps also apply the session settings. Call it after acquiring the connection,
+// because the store detects a pooler when it connects.
 func (s *Store) beginSteps(sql string) []step {
 	if s.pooled.Load() {
 		return []step{{sql: sql}, {sql: transactionSettings}}

@@ -16,7 +16,8 @@ func identityTests() []testCase {
 	}
 }
 
-// predecessor returns the id of an older message that had ref's position and was lost in a failover.
+// predecessor returns a copy of ref with an earlier create time. It simulates the id of a message
+// that was lost in a failover and whose position was then reused.
 func (e *env) predecessor(ref storage.Ref) storage.Ref {
 	ref.Created -= e.tick.Microseconds()
 	return ref

@@ -143,8 +143,9 @@ func (s *pendingRewind) clamp(priority int32, p sortKey) sortKey {
 	return p
 }
 
-// reset discards all cursors. It also prevents a running ready probe from creating new ones,
-// because that probe checks only the messages that sort before the old cursors.
+// reset discards all cursors. It also prevents a running ready probe from creating new ones.
+// That probe checks only the messages before the old cursors, so a cursor based on its result could
+// skip claimable messages.
 func (c *cursors) reset() {
 	c.byPriority, c.pins, c.due, c.lastLookback, c.probe = nil, nil, time.Time{}, time.Time{}, nil
 }
