@@ -129,7 +129,7 @@ func newHosts(u url.URL, config msdsn.Config) (*hosts, error) {
 	switch {
 	case params.Has(msdsn.DialTimeout):
 		if h.timeout = config.DialTimeout; h.timeout <= 0 {
-			return nil, errors.New("mssql: URL parameter dial timeout must be at least 1 (seconds)")
+			return nil, errors.New(`mssql: URL parameter "dial timeout" must be a positive number of seconds`)
 		}
 	case params.Has(paramFedAuth):
 		h.timeout = entraTimeout

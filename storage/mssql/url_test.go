@@ -61,7 +61,7 @@ func TestURL_ErrorsOmitCredentials(t *testing.T) {
 		"sqlserver://db?database=q&fedauth=ActiveDirectoryInteractive":              "supported values are",
 		"sqlserver://someone@db?database=q&fedauth=ActiveDirectoryServicePrincipal": "needs a client id",
 		"sqlserver://someone:secret@db?database=q&resource+id=x":                    "require fedauth",
-		"sqlserver://someone:secret@db?database=q&dial+timeout=0":                   "at least 1",
+		"sqlserver://someone:secret@db?database=q&dial+timeout=0":                   "positive number of seconds",
 		"sqlserver://db?database=q":                                                 "has no user",
 		"sqlserver://someone:secret@?database=q":                                    "has no host",
 		"sqlserver://someone:secret@db":                                             "add ?database=name",
