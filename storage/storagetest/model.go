@@ -341,7 +341,9 @@ func (m *model) compare(mm *modelMessage, got storage.Message) {
 	require.True(rt, mm.finished.Equal(got.FinishTime), "finish time of %v: want %v, got %v", mm.ref, mm.finished, got.FinishTime)
 	require.True(rt, bytes.Equal(mm.result, got.Result), "result of %v", mm.ref)
 	if mm.state == storage.StatePending {
-		require.True(rt, mm.ready.Equal(got.ReadyTime), "ready time of %v: want %v, got %v", mm.ref, mm.ready, got.ReadyTime)
+		// A parked message with no remaining delay may report its create time instead (D20).
+		reset := !m.order.head(mm) && !mm.ready.After(m.now()) && got.ReadyTime.Equal(mm.created)
+		require.True(rt, reset || mm.ready.Equal(got.ReadyTime), "ready time of %v: want %v, got %v", mm.ref, mm.ready, got.ReadyTime)
 	}
 	if mm.state == storage.StateProcessing {
 		require.Equal(rt, mm.worker, got.WorkerID)

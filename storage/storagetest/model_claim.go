@@ -263,7 +263,9 @@ func (m *model) unclaim() {
 		// After Unclaim, the backend may keep the message's old ready time or reset it to now.
 		stored, err := m.store().GetMessage(m.t.Context(), mm.ref, false)
 		require.NoError(m.rt, err)
-		require.True(m.rt, stored.ReadyTime.Equal(m.now()) || stored.ReadyTime.Equal(mm.ready),
+		// If a redriven message takes over as head, this one is parked with its create time (D20).
+		parked := mm.key != "" && m.order.due(m, mm.key) != nil && stored.ReadyTime.Equal(mm.created)
+		require.True(m.rt, parked || stored.ReadyTime.Equal(m.now()) || stored.ReadyTime.Equal(mm.ready),
 			"ready time %v is neither %v nor %v", stored.ReadyTime, m.now(), mm.ready)
 		require.False(m.rt, stored.ReadyTime.After(m.now()))
 		mm.ready = stored.ReadyTime
