@@ -112,7 +112,7 @@ func TestBabelfishIsRefused(t *testing.T) {
 func TestD7_OpenRefusesOtherSchemas(t *testing.T) {
 	for want, d := range map[string]*database{
 		"no QueueBox schema":                {},
-		"has version 2":                     {ours: 1, version: schemaVersion + 1},
+		"has version 100":                   {ours: 1, version: 100},
 		"has version 0":                     {ours: 1},
 		"missing procedure enqueue_message": {ours: 1, version: schemaVersion, missing: "procedure enqueue_message"},
 	} {

@@ -32,46 +32,49 @@ func loadSchema(name sqlfile.Schema) (*schema.Schema, error) {
 
 // migrateSession initializes a migration session. Migration statements do not go through compile,
 // which sets these options for all other statements.
-const migrateSession = "SET XACT_ABORT ON; SET LOCK_TIMEOUT 30000;"
+const migrateSession = "SET XACT_ABORT ON; SET LOCK_TIMEOUT 500;"
 
-// Migrate updates the schema of an existing database and returns the old and new versions. The
-// migration is atomic. It is safe to call while replicas or other migrations are running.
+// Migrate updates the schema of an existing database and returns the old and new versions. It
+// is safe to call while replicas or other migrations are running.
 func Migrate(ctx context.Context, c Config) (from, to int64, err error) {
 	t, err := parseURL(c.URL)
 	if err != nil {
 		return 0, 0, err
 	}
-	if from, to, err = migrate(ctx, t, c.OnRestore); err != nil {
+	from, to, err = schema.Migrate(ctx, c.log(),
+		func(err error) bool { return hasError(err, errLockTimeout, errDeadlock) },
+		func() (schema.Plan, error) { return migrateStep(ctx, t, c.OnRestore) })
+	if err != nil {
 		return 0, 0, wrapError("migrate", err)
 	}
 	return from, to, nil
 }
 
-func migrate(ctx context.Context, t target, onRestore func(string)) (from, to int64, err error) {
+func migrateStep(ctx context.Context, t target, onRestore func(string)) (p schema.Plan, err error) {
 	db := t.pool(migrateSession)
 	defer func() { err = errors.Join(err, db.Close()) }()
 	if _, err := readServerInfo(ctx, db); err != nil {
-		return 0, 0, err
+		return p, err
 	}
 	conn, err := db.Conn(ctx)
 	if err != nil {
-		return 0, 0, err
+		return p, err
 	}
 	defer func() { _ = conn.Close() }()
 	if err := t.lockMigration(ctx, conn); err != nil {
-		return 0, 0, err
+		return p, err
 	}
 	defer t.unlockMigration(ctx, conn)
-	p, err := t.planMigration(ctx, conn)
+	p, err = t.planMigration(ctx, conn)
 	if err != nil {
-		return 0, 0, err
+		return p, err
 	}
 	tx, err := conn.BeginTx(ctx, nil)
 	if err != nil {
-		return 0, 0, err
+		return p, err
 	}
 	defer func() { _ = tx.Rollback() }()
-	return p.From, p.To, p.Run(ctx, tx, onRestore)
+	return p, p.RunStep(ctx, tx, onRestore)
 }
 
 // MigrationSQL returns the statements that Migrate would run, as a script for sqlcmd. It changes
@@ -129,7 +132,7 @@ func (t target) unlockMigration(ctx context.Context, conn *sql.Conn) {
 	}
 }
 
-// planMigration rejects a schema that is newer than this build or belongs to another program.
+// planMigration rejects a schema that is too new for this build or belongs to another program.
 func (t target) planMigration(ctx context.Context, conn sqlengine.Querier) (p schema.Plan, err error) {
 	var present, ours, others int
 	err = queryRow(ctx, conn, t.schema.Rewrite(`

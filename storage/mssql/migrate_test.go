@@ -15,7 +15,10 @@ import (
 	"github.com/queuebox/queuebox/storage/mssql/internal/faketds"
 )
 
-const schemaVersion = 1
+var schemaVersion = func() int64 {
+	s, _ := expectedSchema()
+	return s.Version
+}()
 
 var expectedSchema = sync.OnceValues(func() (*schema.Schema, error) { return loadSchema(sqlfile.DefaultSchema) })
 
@@ -81,7 +84,7 @@ func TestMigrate_EmptyDatabase(t *testing.T) {
 	from, to, sent, err := d.migrate(t)
 	require.NoError(t, err)
 	require.EqualValues(t, 0, from)
-	require.EqualValues(t, schemaVersion, to)
+	require.Equal(t, schemaVersion, to)
 
 	lock, schema, versions, tables, release := index(sent, "sp_getapplock"), index(sent, "CREATE SCHEMA queuebox"),
 		index(sent, "CREATE TABLE queuebox.goose_db_version"), index(sent, "CREATE TABLE queuebox.message "), index(sent, "sp_releaseapplock")
@@ -112,8 +115,8 @@ func TestMigrate_NothingToDo(t *testing.T) {
 	d := &database{schema: 1, ours: 1, others: 14, version: schemaVersion}
 	from, to, sent, err := d.migrate(t)
 	require.NoError(t, err)
-	require.EqualValues(t, schemaVersion, from)
-	require.EqualValues(t, schemaVersion, to)
+	require.Equal(t, schemaVersion, from)
+	require.Equal(t, schemaVersion, to)
 	require.Equal(t, -1, index(sent, "CREATE "))
 	require.NotEqual(t, -1, index(sent, "sp_releaseapplock"))
 }
@@ -129,8 +132,8 @@ func TestD7_MigrateRestoresProcedure(t *testing.T) {
 
 func TestMigrate_Refuses(t *testing.T) {
 	for want, d := range map[string]*database{
-		"another program":            {schema: 1, others: 1},
-		"the database has version 2": {schema: 1, ours: 1, others: 14, version: schemaVersion + 1},
+		"another program":              {schema: 1, others: 1},
+		"the database has version 100": {schema: 1, ours: 1, others: 14, version: 100},
 	} {
 		_, _, sent, err := d.migrate(t)
 		require.ErrorIs(t, err, storage.ErrSchema)

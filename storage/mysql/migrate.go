@@ -30,42 +30,47 @@ func checkSQL(name string) string { return sqlfile.Check(schemaFiles, name) }
 const versionTable = "queuebox_version"
 
 // Migrate creates the database if needed, updates its schema and returns the old and new versions.
-// It is safe to call while replicas or other migrations are running. DDL is not transactional, so
-// an interrupted migration is rerun from the start.
+// It is safe to call while replicas or other migrations are running. If it is interrupted, the next
+// call resumes the migration.
 func Migrate(ctx context.Context, c Config) (from, to int64, err error) {
 	t, err := parseURL(c.URL)
 	if err != nil {
 		return 0, 0, err
 	}
-	if from, to, err = migrate(ctx, t, c); err != nil {
+	from, to, err = schema.Migrate(ctx, c.log(),
+		func(err error) bool { return errorNumber(err) == errLockWaitTimeout || errorNumber(err) == errDeadlock },
+		func() (schema.Plan, error) { return migrateStep(ctx, t, c) })
+	if err != nil {
 		return 0, 0, wrapError("migrate", err)
 	}
 	return from, to, nil
 }
 
-func migrate(ctx context.Context, t target, c Config) (from, to int64, err error) {
+func migrateStep(ctx context.Context, t target, c Config) (p schema.Plan, err error) {
 	if err := createDatabase(ctx, t); err != nil {
-		return 0, 0, err
+		return p, err
 	}
 	db, err := t.pool(0)
 	if err != nil {
-		return 0, 0, err
+		return p, err
 	}
 	defer func() { _ = db.Close() }()
 	// The migration lock belongs to this connection, so the server releases it if the process dies.
 	lock, err := db.Conn(ctx)
 	if err != nil {
-		return 0, 0, err
+		return p, err
 	}
 	defer func() { _ = lock.Close() }()
 	if err := lockMigration(ctx, lock, t.config.DBName); err != nil {
-		return 0, 0, err
+		return p, err
 	}
-	p, err := planMigration(ctx, lock, c, true)
+	p, err = planMigration(ctx, lock, c, true)
 	if err != nil {
-		return 0, 0, err
+		return p, err
 	}
-	return p.From, p.To, p.Run(ctx, lock, c.OnRestore)
+	// Time out before the replicas that are waiting behind the schema change do.
+	p.Prepend("SET lock_wait_timeout = 1")
+	return p, p.Run(ctx, lock, c.OnRestore)
 }
 
 // MigrationSQL returns the statements that Migrate would run, as a script for the mysql or mariadb

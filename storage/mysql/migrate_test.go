@@ -36,15 +36,15 @@ func TestD7SchemaVersion(t *testing.T) {
 	from, to, err := mysql.Migrate(t.Context(), d.config)
 	require.NoError(t, err)
 	require.EqualValues(t, 0, from)
-	require.EqualValues(t, 1, to)
+	require.Equal(t, testdb.SchemaVersion(t), to)
 	from, to, err = mysql.Migrate(t.Context(), d.config)
 	require.NoError(t, err)
-	require.EqualValues(t, 1, from)
-	require.EqualValues(t, 1, to)
+	require.Equal(t, testdb.SchemaVersion(t), from)
+	require.Equal(t, testdb.SchemaVersion(t), to)
 
 	s := open(t, d.config)
 	require.NoError(t, s.Ready(t.Context()))
-	d.exec(t, "INSERT INTO queuebox_version (version_id, is_applied) VALUES (2, true)")
+	d.exec(t, "INSERT INTO queuebox_version (version_id, is_applied) VALUES (100, true)")
 	require.ErrorIs(t, s.Ready(t.Context()), storage.ErrSchema, "a newer schema, while running")
 	_, err = mysql.Open(t.Context(), d.config)
 	require.ErrorIs(t, err, storage.ErrSchema, "a newer schema, at Open")
@@ -78,7 +78,7 @@ func TestD7ConcurrentMigrations(t *testing.T) {
 	for range 3 {
 		require.NoError(t, <-errs)
 	}
-	require.EqualValues(t, 1, migrated.Load())
+	require.Equal(t, testdb.SchemaVersion(t), migrated.Load())
 }
 
 // DDL does not roll back, so a migration must be able to rerun over a partial schema.
@@ -92,7 +92,7 @@ func TestD7InterruptedMigration(t *testing.T) {
 		d.exec(t, "DROP TABLE "+table)
 		_, to, err := mysql.Migrate(t.Context(), d.config)
 		require.NoError(t, err)
-		require.EqualValues(t, 1, to)
+		require.Equal(t, testdb.SchemaVersion(t), to)
 		require.Equal(t, whole, d.tables(t))
 	}
 	require.Equal(t, turns, d.lines(t, "SELECT id FROM job_lock ORDER BY id"))
@@ -101,7 +101,7 @@ func TestD7InterruptedMigration(t *testing.T) {
 	d.exec(t, "DELETE FROM queuebox_version")
 	_, to, err := mysql.Migrate(t.Context(), d.config)
 	require.NoError(t, err)
-	require.EqualValues(t, 1, to)
+	require.Equal(t, testdb.SchemaVersion(t), to)
 	for _, table := range whole {
 		if table != "queuebox_version" {
 			d.exec(t, "DROP TABLE "+table)
@@ -110,7 +110,7 @@ func TestD7InterruptedMigration(t *testing.T) {
 	d.exec(t, "DELETE FROM queuebox_version")
 	_, to, err = mysql.Migrate(t.Context(), d.config)
 	require.NoError(t, err)
-	require.EqualValues(t, 1, to)
+	require.Equal(t, testdb.SchemaVersion(t), to)
 	require.Equal(t, whole, d.tables(t))
 	require.NoError(t, open(t, d.config).Ready(t.Context()))
 }
@@ -125,7 +125,7 @@ func TestD7MigrateAfterMissingPrivilege(t *testing.T) {
 	from, to, err := mysql.Migrate(t.Context(), d.config)
 	require.NoError(t, err)
 	require.EqualValues(t, 0, from)
-	require.EqualValues(t, 1, to)
+	require.Equal(t, testdb.SchemaVersion(t), to)
 	require.NoError(t, open(t, d.config).Ready(t.Context()))
 }
 
@@ -151,7 +151,7 @@ func TestMigrateCreatesDatabase(t *testing.T) {
 	d.exec(t, "DROP DATABASE "+d.name)
 	_, to, err := mysql.Migrate(t.Context(), d.config)
 	require.NoError(t, err)
-	require.EqualValues(t, 1, to)
+	require.Equal(t, testdb.SchemaVersion(t), to)
 	open(t, d.config)
 }
 

@@ -176,17 +176,17 @@ func TestD7SchemaVersion(t *testing.T) {
 	from, to, err := postgres.Migrate(t.Context(), postgres.Config{URL: u})
 	require.NoError(t, err)
 	require.EqualValues(t, 0, from)
-	require.EqualValues(t, 1, to)
+	require.Equal(t, testdb.SchemaVersion(t), to)
 	from, to, err = postgres.Migrate(t.Context(), postgres.Config{URL: u})
 	require.NoError(t, err)
-	require.EqualValues(t, 1, from)
-	require.EqualValues(t, 1, to)
+	require.Equal(t, testdb.SchemaVersion(t), from)
+	require.Equal(t, testdb.SchemaVersion(t), to)
 
 	d := &database{url: u}
 	d.conn = d.connect(t)
 	s := open(t, postgres.Config{URL: u})
 	require.NoError(t, s.Ready(t.Context()))
-	d.exec(t, "INSERT INTO queuebox.goose_db_version (version_id, is_applied) VALUES (2, true)")
+	d.exec(t, "INSERT INTO queuebox.goose_db_version (version_id, is_applied) VALUES (100, true)")
 	require.ErrorIs(t, s.Ready(t.Context()), storage.ErrSchema, "a newer schema, while running")
 	_, err = postgres.Open(t.Context(), postgres.Config{URL: u})
 	require.ErrorIs(t, err, storage.ErrSchema, "a newer schema, at Open")
@@ -213,7 +213,7 @@ func TestConcurrentMigrations(t *testing.T) {
 	for range 3 {
 		require.NoError(t, <-errs)
 	}
-	require.EqualValues(t, 1, migrated.Load())
+	require.Equal(t, testdb.SchemaVersion(t), migrated.Load())
 }
 
 // Open rejects an unsafe durability setting and names it (D9).

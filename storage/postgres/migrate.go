@@ -35,6 +35,9 @@ func loadSchema(name sqlfile.Schema) (*schema.Schema, error) {
 // migrateLock takes the advisory lock that serializes migrations.
 const migrateLock = "SELECT pg_advisory_xact_lock(7420742074207420)"
 
+// migrateLockTimeout limits how long a waiting schema change can block other sessions.
+const migrateLockTimeout = "SET LOCAL lock_timeout = '500ms'"
+
 // Migrate updates the schema and returns the old and new schema versions. It is safe to call while
 // replicas or other migrations are running.
 func Migrate(ctx context.Context, c Config) (from, to int64, err error) {
@@ -42,7 +45,9 @@ func Migrate(ctx context.Context, c Config) (from, to int64, err error) {
 	if err != nil {
 		return 0, 0, err
 	}
-	from, to, err = migrate(ctx, t, c.OnRestore)
+	from, to, err = schema.Migrate(ctx, loggerOf(c),
+		func(err error) bool { return hasCode(err, codeLockNotAvailable) || hasCode(err, codeDeadlockDetected) },
+		func() (schema.Plan, error) { return migrateStep(ctx, t, c.OnRestore) })
 	if err != nil {
 		return 0, 0, classify("migrate", err, false)
 	}
@@ -56,23 +61,24 @@ func loggerOf(c Config) *slog.Logger {
 	return c.Logger
 }
 
-// migrate uses a single transaction, so that it works behind a transaction-mode pooler.
-func migrate(ctx context.Context, t target, onRestore func(string)) (from, to int64, err error) {
+// migrateStep uses a single transaction, so that it works behind a transaction-mode pooler.
+func migrateStep(ctx context.Context, t target, onRestore func(string)) (p schema.Plan, err error) {
 	db := stdlib.OpenDB(*t.connConfig())
 	defer func() { _ = db.Close() }()
 	tx, err := db.BeginTx(ctx, &sql.TxOptions{Isolation: sql.LevelReadCommitted})
 	if err != nil {
-		return 0, 0, err
+		return p, err
 	}
 	defer func() { _ = tx.Rollback() }()
 	if _, err := tx.ExecContext(ctx, t.schema.Rewrite(migrateLock)); err != nil {
-		return 0, 0, fmt.Errorf("acquire migration lock: %w", err)
+		return p, fmt.Errorf("acquire migration lock: %w", err)
 	}
-	p, err := planMigration(ctx, t, tx)
+	p, err = planMigration(ctx, t, tx)
 	if err != nil {
-		return 0, 0, err
+		return p, err
 	}
-	return p.From, p.To, p.Run(ctx, tx, onRestore)
+	p.Prepend(migrateLockTimeout)
+	return p, p.RunStep(ctx, tx, onRestore)
 }
 
 // MigrationSQL returns the statements that Migrate would run, as a script for psql. It changes
@@ -85,7 +91,7 @@ func MigrationSQL(ctx context.Context, c Config) (string, error) {
 	db := stdlib.OpenDB(*t.connConfig())
 	defer func() { _ = db.Close() }()
 	p, err := planMigration(ctx, t, db)
-	p.Prepend(t.schema.Rewrite(migrateLock))
+	p.Prepend(t.schema.Rewrite(migrateLock), migrateLockTimeout)
 	return p.Script("BEGIN;", ";", "COMMIT;"), classify("migrate", err, false)
 }
 

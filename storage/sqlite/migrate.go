@@ -48,7 +48,7 @@ type MigrateResult struct {
 }
 
 // Migrate creates the file if needed and applies pending migrations. It returns [storage.ErrSchema]
-// if the schema is newer than this build or the file is not a QueueBox database.
+// if the schema is too new for this build or the file is not a QueueBox database.
 func Migrate(ctx context.Context, cfg Config) (MigrateResult, error) {
 	cfg, err := cfg.withDefaults()
 	if err != nil {

@@ -53,21 +53,6 @@ func IsClassified(err error) bool {
 	}, func(sentinel error) bool { return errors.Is(err, sentinel) })
 }
 
-// CheckSchema returns an ErrSchema unless the database has the wanted schema version (D7).
-func CheckSchema(have, want int64) error {
-	if have == want {
-		return nil
-	}
-	remedy := "run queuebox-server migrate, unless a restore is in progress"
-	if have > want {
-		remedy = "upgrade queuebox-server"
-	}
-	return &storage.CauseError{
-		Cause: fmt.Sprintf("unsupported schema: the database has version %d, this build requires %d; %s", have, want, remedy),
-		Err:   storage.ErrSchema,
-	}
-}
-
 // DiskFull adds storage.ErrDiskFull and a public explanation to a database error (D22).
 func DiskFull(err error) error {
 	return &storage.CauseError{

@@ -54,7 +54,7 @@ func (d *Database) CheckSchema(ctx context.Context) (found []storage.Finding, er
 		found = append(found, Fault("the database has no QueueBox schema", "check --storage, or run queuebox-server migrate"))
 	case state.Version < d.Schema.Version:
 		found = append(found, Fault(versions, "run queuebox-server migrate"))
-	case state.Version > d.Schema.Version:
+	case !d.Schema.Supports(state.Version):
 		found = append(found, Fault(versions, "upgrade queuebox-server"))
 	case len(state.Missing) > 0:
 		found = append(found, Fault(state.Missing.Describe(len(state.Missing))))

@@ -28,7 +28,8 @@ var (
 
 // Load parses the files in the directory migrations. It is not a full SQL parser.
 // Migrations must use upper-case keywords and lower-case names, define one column or constraint per
-// line, and make one change per ALTER TABLE. Renaming is not supported.
+// line, and make one change per ALTER TABLE. They must not rename objects, or reuse the name of a
+// dropped table, column, index or sequence.
 func Load(files fs.FS, d Dialect) (*Schema, error) {
 	paths, err := fs.Glob(files, "migrations/*.sql")
 	if err != nil {
@@ -103,6 +104,16 @@ func (s *Schema) parse(statement string) {
 		rows := 1 + len(nextRow.FindAllString(statement, -1))
 		s.record("ADD", Object{Kind: seedRows, Name: m[1], Table: m[1], rows: rows})
 	}
+}
+
+// created returns the table, column, index or sequence that a statement creates, or the zero Object.
+func created(statement string) Object {
+	var s Schema
+	s.parse(statement)
+	if len(s.Objects) == 0 || !slices.Contains([]string{"table", "column", "index", "sequence"}, s.Objects[0].Kind) {
+		return Object{}
+	}
+	return s.Objects[0]
 }
 
 // parseElement records a column, key or constraint of a table.

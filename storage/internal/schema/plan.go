@@ -1,6 +1,7 @@
 package schema
 
 import (
+	"cmp"
 	"context"
 	"database/sql"
 	"database/sql/driver"
@@ -24,11 +25,15 @@ type Plan struct {
 
 // Plan returns the pending migrations for a database in the given state. If there are none, the
 // plan creates the missing indexes, procedures, functions and triggers, and repairs the counters.
-// The error wraps storage.ErrSchema if the schema is newer than this build or if anything else is
-// missing.
+// The error wraps storage.ErrSchema if anything else is missing.
+//
+// A newer schema is left unchanged. It is an error if it is unsupported or incomplete.
 func (s *Schema) Plan(ctx context.Context, q core.Query, state State) (Plan, error) {
 	if state.Version > s.Version {
-		return Plan{}, core.CheckSchema(state.Version, s.Version)
+		if !s.Supports(state.Version) || len(state.Missing) == 0 {
+			return Plan{From: state.Version, To: state.Version}, s.checkVersion(state.Version)
+		}
+		return Plan{}, fmt.Errorf("%w (use the newer build that migrated this database)", state.Missing.err())
 	}
 	if !state.Missing.restorable() {
 		return Plan{}, state.Missing.err()
@@ -36,7 +41,13 @@ func (s *Schema) Plan(ctx context.Context, q core.Query, state State) (Plan, err
 	p := Plan{From: state.Version, To: s.Version, restores: state.Missing}
 	table := s.Prefix + s.VersionTable
 	add := func(m migration) {
-		p.Statements = append(p.Statements, m.statements...)
+		for _, statement := range m.statements {
+			// Resume a partly applied upgrade. The first migration is never resumed this way,
+			// because existing tables may belong to a restore that is still running.
+			if m.version <= 1 || !state.catalog[created(statement).String()] {
+				p.Statements = append(p.Statements, statement)
+			}
+		}
 		p.Statements = append(p.Statements, fmt.Sprintf("INSERT INTO %s (version_id, is_applied) VALUES (%d, '1');", table, m.version))
 	}
 	if !state.Versioned {
@@ -95,6 +106,18 @@ func (p *Plan) Run(ctx context.Context, conn database.DBTxConn, onRestore func(o
 		}
 	}
 	return nil
+}
+
+// RunStep is like [Plan.Run], for use with [Migrate]. When it upgrades an existing schema, it commits
+// after the first added column and leaves the rest to the next step. A transaction that locked
+// several tables would deadlock with the running replicas.
+func (p *Plan) RunStep(ctx context.Context, tx *sql.Tx, onRestore func(object string)) error {
+	i := slices.IndexFunc(p.Statements, func(s string) bool { return created(s).Kind == "column" })
+	if p.From == 0 || i < 0 {
+		return p.Run(ctx, tx, onRestore)
+	}
+	step := Plan{Statements: p.Statements[:i+1]}
+	return cmp.Or(step.Run(ctx, tx, nil), errUnfinished)
 }
 
 // Script returns the plan as input for a command-line client, or "" if the plan is empty. It writes

@@ -24,6 +24,10 @@ import (
 // seedRows is the Object.Kind of the rows that a migration inserts.
 const seedRows = "initial rows of"
 
+// seriesLength divides schema versions into series: 1 to 99, 100 to 199, and so on. Within a series,
+// a migration must keep earlier builds working. A migration that cannot do so starts a new series.
+const seriesLength = 100
+
 // Dialect holds the database-specific parts of a [Schema].
 type Dialect struct {
 	// Goose selects the definition of the version table.
@@ -53,6 +57,29 @@ type Schema struct {
 	// Objects is in order of creation.
 	Objects    []Object
 	migrations []migration
+}
+
+// Supports reports whether this build can use a database with the given schema version. It supports
+// its own version and later versions of the same series, which allows rolling upgrades.
+func (s *Schema) Supports(version int64) bool {
+	return s.Version <= version && version <= s.lastSupported()
+}
+
+func (s *Schema) lastSupported() int64 { return (s.Version/seriesLength+1)*seriesLength - 1 }
+
+// checkVersion returns an error that wraps [storage.ErrSchema] if version is not supported.
+func (s *Schema) checkVersion(version int64) error {
+	if s.Supports(version) {
+		return nil
+	}
+	remedy := "run queuebox-server migrate, unless a restore is in progress"
+	if version > s.Version {
+		remedy = "upgrade queuebox-server"
+	}
+	return &storage.CauseError{
+		Cause: fmt.Sprintf("unsupported schema: the database has version %d, this build requires %d; %s", version, s.Version, remedy),
+		Err:   storage.ErrSchema,
+	}
 }
 
 // Tables returns the column names of each table.
@@ -90,10 +117,12 @@ type State struct {
 	Versioned bool
 	// Version is 0 if no migration has been applied.
 	Version int64
-	// Missing is set only if Version is the current version.
+	// Missing is set only if Version is supported.
 	Missing Missing
 	// ProceduresHidden reports that the role cannot list procedures, so they were not checked.
 	ProceduresHidden bool
+	// catalog is the set of existing objects, in the format of [Object.String].
+	catalog map[string]bool
 }
 
 // Inspect reads the schema version and looks for every object. It queries only tables that exist,
@@ -105,12 +134,16 @@ func (s *Schema) Inspect(ctx context.Context, q core.Query) (State, error) {
 	}
 	state := State{Versioned: true, ProceduresHidden: have["hidden procedure"]}
 	state.Version, err = q.Int(ctx, "SELECT COALESCE(MAX(version_id), 0) FROM "+s.Prefix+s.VersionTable)
-	if err != nil || state.Version != s.Version {
+	if err != nil {
 		return state, err
 	}
 	// Read the catalog again, because a migration may have finished since the first read.
 	if have, err = list(ctx, q, s.Catalog, s.Columns); err != nil {
 		return state, err
+	}
+	state.catalog = have
+	if !s.Supports(state.Version) {
+		return state, nil
 	}
 	for _, o := range s.Objects {
 		if o.Table != "" && !have["table "+o.Table] {
@@ -129,20 +162,21 @@ func (s *Schema) Inspect(ctx context.Context, q core.Query) (State, error) {
 	return state, nil
 }
 
-// Verify returns an error that wraps [storage.ErrSchema] if the schema has another version or is
+// Verify returns an error that wraps [storage.ErrSchema] if the schema is unsupported or
 // incomplete. The error names the missing objects.
 func (s *Schema) Verify(ctx context.Context, q core.Query) error {
 	state, err := s.Inspect(ctx, q)
 	if err == nil && !state.Versioned {
 		return storage.ErrNoSchema
 	}
-	return cmp.Or(err, core.CheckSchema(state.Version, s.Version), state.Missing.err())
+	return cmp.Or(err, s.checkVersion(state.Version), state.Missing.err())
 }
 
 // Check is a cheaper [Schema.Verify] for readiness probes. It ignores columns, and it runs only one
 // statement if it finds nothing wrong.
 func (s *Schema) Check(ctx context.Context, q core.Query) error {
-	queries := []string{s.Catalog, fmt.Sprintf("SELECT CASE WHEN MAX(version_id) = %d THEN 'version' ELSE '' END FROM %s%s", s.Version, s.Prefix, s.VersionTable)}
+	queries := []string{s.Catalog, fmt.Sprintf("SELECT CASE WHEN MAX(version_id) BETWEEN %d AND %d THEN 'version' ELSE '' END FROM %s%s",
+		s.Version, s.lastSupported(), s.Prefix, s.VersionTable)}
 	for _, o := range s.Objects {
 		if o.Kind == seedRows {
 			queries = append(queries, s.rowsQuery(o))

@@ -51,3 +51,13 @@ func newName() string {
 func adminContext() (context.Context, context.CancelFunc) {
 	return context.WithTimeout(context.Background(), time.Minute)
 }
+
+// SchemaVersion returns the number of migrations of the backend in the current directory.
+func SchemaVersion(t testing.TB) int64 {
+	t.Helper()
+	files, err := os.ReadDir("migrations")
+	if err != nil {
+		t.Fatal(err)
+	}
+	return int64(len(files))
+}

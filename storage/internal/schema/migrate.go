@@ -1,0 +1,36 @@
+package schema
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"time"
+
+	"github.com/queuebox/queuebox/internal/retry"
+)
+
+// errUnfinished means that [Plan.RunStep] committed only a part of its plan.
+var errUnfinished = errors.New("the migration has more steps")
+
+// Migrate calls step until the database is up to date, and returns the old and new versions. Each
+// call of step must make a new plan and run it.
+//
+// A schema change that waits for a table lock blocks every later statement on that table. step must
+// therefore use a short lock timeout. Migrate retries the errors that lockFailed accepts until ctx
+// ends.
+func Migrate(ctx context.Context, log *slog.Logger, lockFailed func(error) bool, step func() (Plan, error)) (from, to int64, err error) {
+	for range (retry.Policy{Delay: time.Second, MaxDelay: 5 * time.Second}).Attempts(ctx) {
+		for more := true; more; more = errors.Is(err, errUnfinished) {
+			var p Plan
+			if p, err = step(); to == 0 {
+				from, to = p.From, p.To
+			}
+		}
+		if err == nil || !lockFailed(err) {
+			break
+		}
+		log.WarnContext(ctx, "migration is waiting for a table lock; retrying",
+			"hint", "end long transactions and backups that use QueueBox tables, or wait for them")
+	}
+	return from, to, err
+}
