@@ -29,7 +29,7 @@ func Example() {
 	stopped := make(chan error)
 	go func() { stopped <- srv.Run(ctx) }()
 
-	b, caller := srv.Broker(), broker.Caller{Principal: "mailer"}
+	b, caller := srv.Broker(), broker.Caller{}
 	_, err = b.EnqueueOne(ctx, caller, broker.NewMessage{Queue: "mail", Payload: []byte("hello")})
 	check(err)
 

@@ -19,6 +19,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/queuebox/queuebox/server/auth"
 	"github.com/queuebox/queuebox/server/internal/batch"
 	"github.com/queuebox/queuebox/server/internal/dispatch"
 	"github.com/queuebox/queuebox/server/internal/lease"
@@ -33,8 +34,9 @@ const statementTimeout = 10 * time.Second
 
 // Caller identifies the origin of a request. The zero value is an anonymous caller.
 type Caller struct {
-	// Principal is the caller's identity, if known. It appears in logs.
-	Principal string
+	// Principal is the caller's identity and permissions. A caller without a principal may do
+	// everything, unless Config.RequirePrincipal is set.
+	Principal *auth.Principal
 	// FairnessKey identifies a group of requests, such as those of one connection. The broker
 	// limits each group's share of write batches and stream memory, so that one group cannot starve
 	// the others. The value must be usable as a map key.

@@ -251,8 +251,8 @@ func (r resolver) ensure(ctx context.Context, name string) (storage.Queue, error
 // logAttr returns the principal as a log attribute. For an anonymous caller it returns the zero
 // Attr, which slog omits.
 func (c Caller) logAttr() slog.Attr {
-	if c.Principal == "" {
+	if c.Principal == nil {
 		return slog.Attr{}
 	}
-	return slog.String("principal", c.Principal)
+	return slog.String("principal", c.Principal.Name)
 }

@@ -24,6 +24,10 @@ type Config struct {
 	// Version is reported by Info and by the queuebox_build_info metric.
 	Version string
 
+	// RequirePrincipal rejects every Caller that has no Principal. It must be set whenever a
+	// transport authenticates its clients. In-process callers can then use auth.Unrestricted.
+	RequirePrincipal bool
+
 	// CreateQueues lets enqueues and follow-ups create missing queues with QueueDefaults.
 	CreateQueues bool
 	// MaxQueues limits the number of queues, however they are created. Zero means no limit.

@@ -1,0 +1,135 @@
+// Package auth describes who a caller is and what the caller may do. A transport verifies a
+// credential and builds a [Principal]. Package broker enforces the principal's grants and limits.
+// See docs/reference/access.md.
+package auth
+
+import (
+	"context"
+	"fmt"
+	"math"
+	"strings"
+	"time"
+)
+
+// Role names a set of operations.
+type Role string
+
+const (
+	// Producer enqueues messages and waits for their outcome.
+	Producer Role = "producer"
+	// Worker claims, renews and settles messages.
+	Worker Role = "worker"
+	// Observer reads queues, statistics and messages, but not payloads or results.
+	Observer Role = "observer"
+	// Admin manages queues and messages. It includes the other three roles.
+	Admin Role = "admin"
+)
+
+// Grant gives a role on the queues whose names match a pattern. Its text form is "role:pattern",
+// such as "worker:emails.*".
+type Grant struct {
+	Role Role
+	// Pattern must match the whole queue name and is case-sensitive. A "*" matches any sequence of
+	// characters, including an empty one. Every other character matches only itself.
+	Pattern string
+}
+
+// ParseGrant parses the text form of a Grant. It rejects an unknown role and an empty pattern.
+func ParseGrant(s string) (Grant, error) {
+	role, pattern, _ := strings.Cut(s, ":")
+	switch Role(role) {
+	case Producer, Worker, Observer, Admin:
+	default:
+		return Grant{}, fmt.Errorf("grant %q has an unknown role; use producer, worker, observer or admin, as in worker:emails", s)
+	}
+	if pattern == "" {
+		return Grant{}, fmt.Errorf("grant %q has no queue pattern; use %s:NAME for one queue or %[2]s:* for all queues", s, role)
+	}
+	return Grant{Role(role), pattern}, nil
+}
+
+// String returns the text form of g.
+func (g Grant) String() string { return string(g.Role) + ":" + g.Pattern }
+
+// MarshalText implements encoding.TextMarshaler.
+func (g Grant) MarshalText() ([]byte, error) { return []byte(g.String()), nil }
+
+// UnmarshalText implements encoding.TextUnmarshaler.
+func (g *Grant) UnmarshalText(text []byte) (err error) {
+	*g, err = ParseGrant(string(text))
+	return err
+}
+
+// matches reports whether g.Pattern matches a queue name. Unlike path.Match, it gives no special
+// meaning to "/", "?", "[" or a backslash, all of which are valid in queue names.
+func (g Grant) matches(name string) bool {
+	literal, pattern, wildcard := strings.Cut(g.Pattern, "*")
+	if !wildcard {
+		return name == literal
+	}
+	name, ok := strings.CutPrefix(name, literal)
+	for ok {
+		if literal, pattern, wildcard = strings.Cut(pattern, "*"); !wildcard {
+			return strings.HasSuffix(name, literal)
+		}
+		_, name, ok = strings.Cut(name, literal)
+	}
+	return false
+}
+
+// Unlimited disables one of a principal's [Limits], even if the server has a default for it.
+const Unlimited = -1
+
+// Limits restricts one principal's use of one replica. In a Principal, a zero field selects the
+// server's default. In the server's defaults, a zero field means no limit.
+type Limits struct {
+	// Rate is the number of calls and stream requests per second.
+	Rate float64 `json:"rate,omitempty" yaml:"rate,omitempty"`
+	// Waiters is the number of concurrent calls that wait for a message.
+	Waiters int `json:"waiters,omitempty" yaml:"waiters,omitempty"`
+	// Streams is the number of open Work and Heartbeat streams.
+	Streams int `json:"streams,omitempty" yaml:"streams,omitempty"`
+}
+
+// Validate returns an error unless every field is zero, a finite positive number or [Unlimited].
+func (l Limits) Validate() error {
+	for _, n := range []float64{l.Rate, float64(l.Waiters), float64(l.Streams)} {
+		if math.IsNaN(n) || math.IsInf(n, 0) || n < 0 && n != Unlimited {
+			return fmt.Errorf("limits are rate %v, waiters %d and streams %d; each must be a positive number, 0 for the default or -1 for no limit",
+				l.Rate, l.Waiters, l.Streams)
+		}
+	}
+	return nil
+}
+
+// Principal is an authenticated caller. Concurrent requests may share a Principal, so it must not
+// be modified after its first use.
+type Principal struct {
+	// Name identifies the principal in the audit log. Principals with the same name share their
+	// limits and can replay each other's claim requests.
+	Name string
+	// Grants lists everything that the principal may do.
+	Grants []Grant
+	Limits Limits
+	// Expires is when the credential stops being valid. The zero value means never.
+	Expires time.Time
+	// Revoked, if not nil, is cancelled when the credential is revoked or its grants change. After
+	// revocation or expiry, the broker rejects new calls and ends open streams and waiting calls.
+	Revoked context.Context //nolint:containedctx // lets waiting calls use context.AfterFunc instead of a goroutine
+}
+
+// Unrestricted returns a principal that has the admin role on all queues and no limits. It is
+// intended for in-process callers.
+func Unrestricted(name string) *Principal {
+	return &Principal{Name: name, Grants: []Grant{{Admin, "*"}}, Limits: Limits{Unlimited, Unlimited, Unlimited}}
+}
+
+// Allows reports whether one of p's grants gives it the role on the named queue.
+func (p *Principal) Allows(role Role, queue string) bool {
+	for _, g := range p.Grants {
+		if (g.Role == role || g.Role == Admin) && g.matches(queue) {
+			return true
+		}
+	}
+	return false
+}
