@@ -11,3 +11,9 @@ breaking:
   use:
     # Generated code in other languages must keep compiling: nothing may move between files.
     - FILE
+  except:
+    # These rules also reject setting an option for the first time. TestProtoFileOptions checks the
+    # values instead.
+    - FILE_SAME_CSHARP_NAMESPACE
+    - FILE_SAME_JAVA_MULTIPLE_FILES
+    - FILE_SAME_JAVA_PACKAGE

@@ -467,7 +467,7 @@ func (x *RetryPolicy) GetJitter() float64 {
 	return 0
 }
 
-// Queue holds a queue's name and settings.
+// Queue holds a queue's name and settings. See CreateQueueRequest for the meaning of 0 at creation.
 type Queue struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Name of the queue. Case-sensitive; at most 255 bytes.
@@ -645,7 +645,11 @@ func (x *Queue) GetMaxMessages() int64 {
 // CreateQueueRequest describes the queue to create.
 type CreateQueueRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The queue's name and settings.
+	// The queue's name and settings. The name must not start or end with whitespace.
+	//
+	// Here, a setting of 0 selects the server's default, as for a queue that an enqueue creates. Use
+	// -1 to request no limit, such as unlimited max_attempts or dead_retention_ms, or no jitter.
+	// Responses report these settings as 0.
 	Queue         *Queue `protobuf:"bytes,1,opt,name=queue,proto3" json:"queue,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1509,10 +1513,12 @@ type GetMessageRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Name of the queue that contains the message.
 	Queue string `protobuf:"bytes,1,opt,name=queue,proto3" json:"queue,omitempty"`
-	// ID of the message.
+	// ID of the message. Set either this or idempotency_key.
 	MessageId string `protobuf:"bytes,2,opt,name=message_id,json=messageId,proto3" json:"message_id,omitempty"`
 	// Whether to return the payload.
 	IncludePayload bool `protobuf:"varint,3,opt,name=include_payload,json=includePayload,proto3" json:"include_payload,omitempty"`
+	// Idempotency key of the message.
+	IdempotencyKey string `protobuf:"bytes,4,opt,name=idempotency_key,json=idempotencyKey,proto3" json:"idempotency_key,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -1566,6 +1572,13 @@ func (x *GetMessageRequest) GetIncludePayload() bool {
 		return x.IncludePayload
 	}
 	return false
+}
+
+func (x *GetMessageRequest) GetIdempotencyKey() string {
+	if x != nil {
+		return x.IdempotencyKey
+	}
+	return ""
 }
 
 // GetMessageResponse contains the requested message.
@@ -1717,7 +1730,10 @@ type MessageFilter struct {
 	// Message IDs to match.
 	MessageIds []string `protobuf:"bytes,8,rep,name=message_ids,json=messageIds,proto3" json:"message_ids,omitempty"`
 	// Reason codes to match.
-	ReasonCodes   []string `protobuf:"bytes,9,rep,name=reason_codes,json=reasonCodes,proto3" json:"reason_codes,omitempty"`
+	ReasonCodes []string `protobuf:"bytes,9,rep,name=reason_codes,json=reasonCodes,proto3" json:"reason_codes,omitempty"`
+	// Attributes that a message must all have, with exactly these values. At most 64 entries.
+	// Attributes are not indexed, so a search may return many empty pages.
+	Attributes    map[string]string `protobuf:"bytes,10,rep,name=attributes,proto3" json:"attributes,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1815,10 +1831,17 @@ func (x *MessageFilter) GetReasonCodes() []string {
 	return nil
 }
 
+func (x *MessageFilter) GetAttributes() map[string]string {
+	if x != nil {
+		return x.Attributes
+	}
+	return nil
+}
+
 // ListMessagesResponse is a page of messages.
 type ListMessagesResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Messages on this page.
+	// Messages on this page. Any page may be short or empty; continue until next_page_token is empty.
 	Messages []*Message `protobuf:"bytes,1,rep,name=messages,proto3" json:"messages,omitempty"`
 	// Token for the next page, or empty on the last page.
 	NextPageToken string `protobuf:"bytes,2,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
@@ -1875,10 +1898,12 @@ type ExplainMessageRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Name of the queue that contains the message.
 	Queue string `protobuf:"bytes,1,opt,name=queue,proto3" json:"queue,omitempty"`
-	// ID of the message.
-	MessageId     string `protobuf:"bytes,2,opt,name=message_id,json=messageId,proto3" json:"message_id,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	// ID of the message. Set either this or idempotency_key.
+	MessageId string `protobuf:"bytes,2,opt,name=message_id,json=messageId,proto3" json:"message_id,omitempty"`
+	// Idempotency key of the message.
+	IdempotencyKey string `protobuf:"bytes,3,opt,name=idempotency_key,json=idempotencyKey,proto3" json:"idempotency_key,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *ExplainMessageRequest) Reset() {
@@ -1921,6 +1946,13 @@ func (x *ExplainMessageRequest) GetQueue() string {
 func (x *ExplainMessageRequest) GetMessageId() string {
 	if x != nil {
 		return x.MessageId
+	}
+	return ""
+}
+
+func (x *ExplainMessageRequest) GetIdempotencyKey() string {
+	if x != nil {
+		return x.IdempotencyKey
 	}
 	return ""
 }
@@ -2266,6 +2298,168 @@ func (x *RedriveMessagesResponse) GetMore() bool {
 	return false
 }
 
+// RescheduleMessagesRequest selects pending messages and their new available_time. If neither
+// delay_ms nor available_time is set, delayed messages become claimable now.
+//
+// A message keeps its attempt count, its expire_time and its place within its ordering key. The
+// server skips a message that would expire before the new time. If the new time is now, it also
+// skips messages that are not delayed, so that they keep their place in the queue.
+type RescheduleMessagesRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Name of the queue that contains the messages.
+	Queue string `protobuf:"bytes,1,opt,name=queue,proto3" json:"queue,omitempty"`
+	// Conditions that messages must match. Must not be empty. Only pending messages are considered.
+	Filter *MessageFilter `protobuf:"bytes,2,opt,name=filter,proto3" json:"filter,omitempty"`
+	// Maximum number of messages to reschedule; 0 means all matches.
+	MaxMessages int32 `protobuf:"varint,3,opt,name=max_messages,json=maxMessages,proto3" json:"max_messages,omitempty"`
+	// If true, count the messages without changing them.
+	DryRun bool `protobuf:"varint,4,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
+	// Time from the start of the call until the messages become claimable, in milliseconds.
+	DelayMs int64 `protobuf:"varint,5,opt,name=delay_ms,json=delayMs,proto3" json:"delay_ms,omitempty"`
+	// When the messages become claimable; a past time means now. Cannot be combined with delay_ms.
+	AvailableTime *timestamppb.Timestamp `protobuf:"bytes,6,opt,name=available_time,json=availableTime,proto3" json:"available_time,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RescheduleMessagesRequest) Reset() {
+	*x = RescheduleMessagesRequest{}
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[34]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RescheduleMessagesRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RescheduleMessagesRequest) ProtoMessage() {}
+
+func (x *RescheduleMessagesRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[34]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RescheduleMessagesRequest.ProtoReflect.Descriptor instead.
+func (*RescheduleMessagesRequest) Descriptor() ([]byte, []int) {
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{34}
+}
+
+func (x *RescheduleMessagesRequest) GetQueue() string {
+	if x != nil {
+		return x.Queue
+	}
+	return ""
+}
+
+func (x *RescheduleMessagesRequest) GetFilter() *MessageFilter {
+	if x != nil {
+		return x.Filter
+	}
+	return nil
+}
+
+func (x *RescheduleMessagesRequest) GetMaxMessages() int32 {
+	if x != nil {
+		return x.MaxMessages
+	}
+	return 0
+}
+
+func (x *RescheduleMessagesRequest) GetDryRun() bool {
+	if x != nil {
+		return x.DryRun
+	}
+	return false
+}
+
+func (x *RescheduleMessagesRequest) GetDelayMs() int64 {
+	if x != nil {
+		return x.DelayMs
+	}
+	return 0
+}
+
+func (x *RescheduleMessagesRequest) GetAvailableTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.AvailableTime
+	}
+	return nil
+}
+
+// RescheduleMessagesResponse reports the progress of a reschedule.
+type RescheduleMessagesResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Number of messages rescheduled, or that a dry run would reschedule.
+	MessageCount int64 `protobuf:"varint,1,opt,name=message_count,json=messageCount,proto3" json:"message_count,omitempty"`
+	// True if more messages may match, because the call reached max_messages, ran out of time or
+	// skipped locked rows.
+	More bool `protobuf:"varint,2,opt,name=more,proto3" json:"more,omitempty"`
+	// The requested time, or unset for now. To continue, repeat the request with this available_time
+	// instead of delay_ms. The server skips messages that already have this time.
+	AvailableTime *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=available_time,json=availableTime,proto3" json:"available_time,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RescheduleMessagesResponse) Reset() {
+	*x = RescheduleMessagesResponse{}
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[35]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RescheduleMessagesResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RescheduleMessagesResponse) ProtoMessage() {}
+
+func (x *RescheduleMessagesResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[35]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RescheduleMessagesResponse.ProtoReflect.Descriptor instead.
+func (*RescheduleMessagesResponse) Descriptor() ([]byte, []int) {
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{35}
+}
+
+func (x *RescheduleMessagesResponse) GetMessageCount() int64 {
+	if x != nil {
+		return x.MessageCount
+	}
+	return 0
+}
+
+func (x *RescheduleMessagesResponse) GetMore() bool {
+	if x != nil {
+		return x.More
+	}
+	return false
+}
+
+func (x *RescheduleMessagesResponse) GetAvailableTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.AvailableTime
+	}
+	return nil
+}
+
 // PurgeMessagesRequest selects messages to delete.
 type PurgeMessagesRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2283,7 +2477,7 @@ type PurgeMessagesRequest struct {
 
 func (x *PurgeMessagesRequest) Reset() {
 	*x = PurgeMessagesRequest{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[34]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2295,7 +2489,7 @@ func (x *PurgeMessagesRequest) String() string {
 func (*PurgeMessagesRequest) ProtoMessage() {}
 
 func (x *PurgeMessagesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[34]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2308,7 +2502,7 @@ func (x *PurgeMessagesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PurgeMessagesRequest.ProtoReflect.Descriptor instead.
 func (*PurgeMessagesRequest) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{34}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *PurgeMessagesRequest) GetQueue() string {
@@ -2353,7 +2547,7 @@ type PurgeMessagesResponse struct {
 
 func (x *PurgeMessagesResponse) Reset() {
 	*x = PurgeMessagesResponse{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[35]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2365,7 +2559,7 @@ func (x *PurgeMessagesResponse) String() string {
 func (*PurgeMessagesResponse) ProtoMessage() {}
 
 func (x *PurgeMessagesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[35]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2378,7 +2572,7 @@ func (x *PurgeMessagesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PurgeMessagesResponse.ProtoReflect.Descriptor instead.
 func (*PurgeMessagesResponse) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{35}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *PurgeMessagesResponse) GetMessageCount() int64 {
@@ -2503,12 +2697,13 @@ const file_queuebox_v1_admin_service_proto_rawDesc = "" +
 	"\n" +
 	"as_of_time\x18\n" +
 	" \x01(\v2\x1a.google.protobuf.TimestampR\basOfTime\x12#\n" +
-	"\rblocked_count\x18\v \x01(\x03R\fblockedCount\"q\n" +
+	"\rblocked_count\x18\v \x01(\x03R\fblockedCount\"\x9a\x01\n" +
 	"\x11GetMessageRequest\x12\x14\n" +
 	"\x05queue\x18\x01 \x01(\tR\x05queue\x12\x1d\n" +
 	"\n" +
 	"message_id\x18\x02 \x01(\tR\tmessageId\x12'\n" +
-	"\x0finclude_payload\x18\x03 \x01(\bR\x0eincludePayload\"D\n" +
+	"\x0finclude_payload\x18\x03 \x01(\bR\x0eincludePayload\x12'\n" +
+	"\x0fidempotency_key\x18\x04 \x01(\tR\x0eidempotencyKey\"D\n" +
 	"\x12GetMessageResponse\x12.\n" +
 	"\amessage\x18\x01 \x01(\v2\x14.queuebox.v1.MessageR\amessage\"\xc4\x01\n" +
 	"\x13ListMessagesRequest\x12\x14\n" +
@@ -2517,7 +2712,7 @@ const file_queuebox_v1_admin_service_proto_rawDesc = "" +
 	"\x0finclude_payload\x18\x03 \x01(\bR\x0eincludePayload\x12\x1b\n" +
 	"\tpage_size\x18\x04 \x01(\x05R\bpageSize\x12\x1d\n" +
 	"\n" +
-	"page_token\x18\x05 \x01(\tR\tpageToken\"\xb1\x03\n" +
+	"page_token\x18\x05 \x01(\tR\tpageToken\"\xbc\x04\n" +
 	"\rMessageFilter\x121\n" +
 	"\x06states\x18\x01 \x03(\x0e2\x19.queuebox.v1.MessageStateR\x06states\x12!\n" +
 	"\fordering_key\x18\x02 \x01(\tR\vorderingKey\x12:\n" +
@@ -2528,14 +2723,22 @@ const file_queuebox_v1_admin_service_proto_rawDesc = "" +
 	"\tworker_id\x18\a \x01(\tR\bworkerId\x12\x1f\n" +
 	"\vmessage_ids\x18\b \x03(\tR\n" +
 	"messageIds\x12!\n" +
-	"\freason_codes\x18\t \x03(\tR\vreasonCodes\"p\n" +
+	"\freason_codes\x18\t \x03(\tR\vreasonCodes\x12J\n" +
+	"\n" +
+	"attributes\x18\n" +
+	" \x03(\v2*.queuebox.v1.MessageFilter.AttributesEntryR\n" +
+	"attributes\x1a=\n" +
+	"\x0fAttributesEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"p\n" +
 	"\x14ListMessagesResponse\x120\n" +
 	"\bmessages\x18\x01 \x03(\v2\x14.queuebox.v1.MessageR\bmessages\x12&\n" +
-	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\"L\n" +
+	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\"u\n" +
 	"\x15ExplainMessageRequest\x12\x14\n" +
 	"\x05queue\x18\x01 \x01(\tR\x05queue\x12\x1d\n" +
 	"\n" +
-	"message_id\x18\x02 \x01(\tR\tmessageId\"\xf5\x01\n" +
+	"message_id\x18\x02 \x01(\tR\tmessageId\x12'\n" +
+	"\x0fidempotency_key\x18\x03 \x01(\tR\x0eidempotencyKey\"\xf5\x01\n" +
 	"\x16ExplainMessageResponse\x12\x1c\n" +
 	"\tclaimable\x18\x01 \x01(\bR\tclaimable\x12\x1a\n" +
 	"\bblockers\x18\x02 \x03(\tR\bblockers\x12.\n" +
@@ -2558,7 +2761,18 @@ const file_queuebox_v1_admin_service_proto_rawDesc = "" +
 	"\fmax_attempts\x18\x06 \x01(\x05R\vmaxAttempts\"R\n" +
 	"\x17RedriveMessagesResponse\x12#\n" +
 	"\rmessage_count\x18\x01 \x01(\x03R\fmessageCount\x12\x12\n" +
-	"\x04more\x18\x02 \x01(\bR\x04more\"\x9c\x01\n" +
+	"\x04more\x18\x02 \x01(\bR\x04more\"\xff\x01\n" +
+	"\x19RescheduleMessagesRequest\x12\x14\n" +
+	"\x05queue\x18\x01 \x01(\tR\x05queue\x122\n" +
+	"\x06filter\x18\x02 \x01(\v2\x1a.queuebox.v1.MessageFilterR\x06filter\x12!\n" +
+	"\fmax_messages\x18\x03 \x01(\x05R\vmaxMessages\x12\x17\n" +
+	"\adry_run\x18\x04 \x01(\bR\x06dryRun\x12\x19\n" +
+	"\bdelay_ms\x18\x05 \x01(\x03R\adelayMs\x12A\n" +
+	"\x0eavailable_time\x18\x06 \x01(\v2\x1a.google.protobuf.TimestampR\ravailableTime\"\x98\x01\n" +
+	"\x1aRescheduleMessagesResponse\x12#\n" +
+	"\rmessage_count\x18\x01 \x01(\x03R\fmessageCount\x12\x12\n" +
+	"\x04more\x18\x02 \x01(\bR\x04more\x12A\n" +
+	"\x0eavailable_time\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\ravailableTime\"\x9c\x01\n" +
 	"\x14PurgeMessagesRequest\x12\x14\n" +
 	"\x05queue\x18\x01 \x01(\tR\x05queue\x122\n" +
 	"\x06filter\x18\x02 \x01(\v2\x1a.queuebox.v1.MessageFilterR\x06filter\x12!\n" +
@@ -2570,8 +2784,7 @@ const file_queuebox_v1_admin_service_proto_rawDesc = "" +
 	"\fOrderingMode\x12\x1d\n" +
 	"\x19ORDERING_MODE_UNSPECIFIED\x10\x00\x12\x1b\n" +
 	"\x17ORDERING_MODE_SKIP_DEAD\x10\x01\x12\x1f\n" +
-	"\x1bORDERING_MODE_BLOCK_ON_DEAD\x10\x022\xd8\n" +
-	"\n" +
+	"\x1bORDERING_MODE_BLOCK_ON_DEAD\x10\x022\xbf\v\n" +
 	"\fAdminService\x12V\n" +
 	"\rGetServerInfo\x12!.queuebox.v1.GetServerInfoRequest\x1a\".queuebox.v1.GetServerInfoResponse\x12b\n" +
 	"\x11GetTransactionSql\x12%.queuebox.v1.GetTransactionSqlRequest\x1a&.queuebox.v1.GetTransactionSqlResponse\x12P\n" +
@@ -2591,7 +2804,9 @@ const file_queuebox_v1_admin_service_proto_rawDesc = "" +
 	"\x0eExplainMessage\x12\".queuebox.v1.ExplainMessageRequest\x1a#.queuebox.v1.ExplainMessageResponse\x12P\n" +
 	"\vRevokeClaim\x12\x1f.queuebox.v1.RevokeClaimRequest\x1a .queuebox.v1.RevokeClaimResponse\x12\\\n" +
 	"\x0fRedriveMessages\x12#.queuebox.v1.RedriveMessagesRequest\x1a$.queuebox.v1.RedriveMessagesResponse\x12V\n" +
-	"\rPurgeMessages\x12!.queuebox.v1.PurgeMessagesRequest\x1a\".queuebox.v1.PurgeMessagesResponseB9Z7github.com/queuebox/queuebox/gen/queuebox/v1;queueboxv1b\x06proto3"
+	"\rPurgeMessages\x12!.queuebox.v1.PurgeMessagesRequest\x1a\".queuebox.v1.PurgeMessagesResponse\x12e\n" +
+	"\x12RescheduleMessages\x12&.queuebox.v1.RescheduleMessagesRequest\x1a'.queuebox.v1.RescheduleMessagesResponseBZ\n" +
+	"\x0fdev.queuebox.v1P\x01Z7github.com/queuebox/queuebox/gen/queuebox/v1;queueboxv1\xaa\x02\vQueueBox.V1b\x06proto3"
 
 var (
 	file_queuebox_v1_admin_service_proto_rawDescOnce sync.Once
@@ -2606,117 +2821,126 @@ func file_queuebox_v1_admin_service_proto_rawDescGZIP() []byte {
 }
 
 var file_queuebox_v1_admin_service_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_queuebox_v1_admin_service_proto_msgTypes = make([]protoimpl.MessageInfo, 36)
+var file_queuebox_v1_admin_service_proto_msgTypes = make([]protoimpl.MessageInfo, 39)
 var file_queuebox_v1_admin_service_proto_goTypes = []any{
-	(OrderingMode)(0),                 // 0: queuebox.v1.OrderingMode
-	(*GetServerInfoRequest)(nil),      // 1: queuebox.v1.GetServerInfoRequest
-	(*GetServerInfoResponse)(nil),     // 2: queuebox.v1.GetServerInfoResponse
-	(*GetTransactionSqlRequest)(nil),  // 3: queuebox.v1.GetTransactionSqlRequest
-	(*GetTransactionSqlResponse)(nil), // 4: queuebox.v1.GetTransactionSqlResponse
-	(*TransactionSql)(nil),            // 5: queuebox.v1.TransactionSql
-	(*RetryPolicy)(nil),               // 6: queuebox.v1.RetryPolicy
-	(*Queue)(nil),                     // 7: queuebox.v1.Queue
-	(*CreateQueueRequest)(nil),        // 8: queuebox.v1.CreateQueueRequest
-	(*CreateQueueResponse)(nil),       // 9: queuebox.v1.CreateQueueResponse
-	(*GetQueueRequest)(nil),           // 10: queuebox.v1.GetQueueRequest
-	(*GetQueueResponse)(nil),          // 11: queuebox.v1.GetQueueResponse
-	(*ListQueuesRequest)(nil),         // 12: queuebox.v1.ListQueuesRequest
-	(*ListQueuesResponse)(nil),        // 13: queuebox.v1.ListQueuesResponse
-	(*UpdateQueueRequest)(nil),        // 14: queuebox.v1.UpdateQueueRequest
-	(*UpdateQueueResponse)(nil),       // 15: queuebox.v1.UpdateQueueResponse
-	(*PauseQueueRequest)(nil),         // 16: queuebox.v1.PauseQueueRequest
-	(*PauseQueueResponse)(nil),        // 17: queuebox.v1.PauseQueueResponse
-	(*ResumeQueueRequest)(nil),        // 18: queuebox.v1.ResumeQueueRequest
-	(*ResumeQueueResponse)(nil),       // 19: queuebox.v1.ResumeQueueResponse
-	(*DeleteQueueRequest)(nil),        // 20: queuebox.v1.DeleteQueueRequest
-	(*DeleteQueueResponse)(nil),       // 21: queuebox.v1.DeleteQueueResponse
-	(*GetQueueStatsRequest)(nil),      // 22: queuebox.v1.GetQueueStatsRequest
-	(*GetQueueStatsResponse)(nil),     // 23: queuebox.v1.GetQueueStatsResponse
-	(*GetMessageRequest)(nil),         // 24: queuebox.v1.GetMessageRequest
-	(*GetMessageResponse)(nil),        // 25: queuebox.v1.GetMessageResponse
-	(*ListMessagesRequest)(nil),       // 26: queuebox.v1.ListMessagesRequest
-	(*MessageFilter)(nil),             // 27: queuebox.v1.MessageFilter
-	(*ListMessagesResponse)(nil),      // 28: queuebox.v1.ListMessagesResponse
-	(*ExplainMessageRequest)(nil),     // 29: queuebox.v1.ExplainMessageRequest
-	(*ExplainMessageResponse)(nil),    // 30: queuebox.v1.ExplainMessageResponse
-	(*RevokeClaimRequest)(nil),        // 31: queuebox.v1.RevokeClaimRequest
-	(*RevokeClaimResponse)(nil),       // 32: queuebox.v1.RevokeClaimResponse
-	(*RedriveMessagesRequest)(nil),    // 33: queuebox.v1.RedriveMessagesRequest
-	(*RedriveMessagesResponse)(nil),   // 34: queuebox.v1.RedriveMessagesResponse
-	(*PurgeMessagesRequest)(nil),      // 35: queuebox.v1.PurgeMessagesRequest
-	(*PurgeMessagesResponse)(nil),     // 36: queuebox.v1.PurgeMessagesResponse
-	(*timestamppb.Timestamp)(nil),     // 37: google.protobuf.Timestamp
-	(*fieldmaskpb.FieldMask)(nil),     // 38: google.protobuf.FieldMask
-	(*Message)(nil),                   // 39: queuebox.v1.Message
-	(MessageState)(0),                 // 40: queuebox.v1.MessageState
-	(DeadReason)(0),                   // 41: queuebox.v1.DeadReason
+	(OrderingMode)(0),                  // 0: queuebox.v1.OrderingMode
+	(*GetServerInfoRequest)(nil),       // 1: queuebox.v1.GetServerInfoRequest
+	(*GetServerInfoResponse)(nil),      // 2: queuebox.v1.GetServerInfoResponse
+	(*GetTransactionSqlRequest)(nil),   // 3: queuebox.v1.GetTransactionSqlRequest
+	(*GetTransactionSqlResponse)(nil),  // 4: queuebox.v1.GetTransactionSqlResponse
+	(*TransactionSql)(nil),             // 5: queuebox.v1.TransactionSql
+	(*RetryPolicy)(nil),                // 6: queuebox.v1.RetryPolicy
+	(*Queue)(nil),                      // 7: queuebox.v1.Queue
+	(*CreateQueueRequest)(nil),         // 8: queuebox.v1.CreateQueueRequest
+	(*CreateQueueResponse)(nil),        // 9: queuebox.v1.CreateQueueResponse
+	(*GetQueueRequest)(nil),            // 10: queuebox.v1.GetQueueRequest
+	(*GetQueueResponse)(nil),           // 11: queuebox.v1.GetQueueResponse
+	(*ListQueuesRequest)(nil),          // 12: queuebox.v1.ListQueuesRequest
+	(*ListQueuesResponse)(nil),         // 13: queuebox.v1.ListQueuesResponse
+	(*UpdateQueueRequest)(nil),         // 14: queuebox.v1.UpdateQueueRequest
+	(*UpdateQueueResponse)(nil),        // 15: queuebox.v1.UpdateQueueResponse
+	(*PauseQueueRequest)(nil),          // 16: queuebox.v1.PauseQueueRequest
+	(*PauseQueueResponse)(nil),         // 17: queuebox.v1.PauseQueueResponse
+	(*ResumeQueueRequest)(nil),         // 18: queuebox.v1.ResumeQueueRequest
+	(*ResumeQueueResponse)(nil),        // 19: queuebox.v1.ResumeQueueResponse
+	(*DeleteQueueRequest)(nil),         // 20: queuebox.v1.DeleteQueueRequest
+	(*DeleteQueueResponse)(nil),        // 21: queuebox.v1.DeleteQueueResponse
+	(*GetQueueStatsRequest)(nil),       // 22: queuebox.v1.GetQueueStatsRequest
+	(*GetQueueStatsResponse)(nil),      // 23: queuebox.v1.GetQueueStatsResponse
+	(*GetMessageRequest)(nil),          // 24: queuebox.v1.GetMessageRequest
+	(*GetMessageResponse)(nil),         // 25: queuebox.v1.GetMessageResponse
+	(*ListMessagesRequest)(nil),        // 26: queuebox.v1.ListMessagesRequest
+	(*MessageFilter)(nil),              // 27: queuebox.v1.MessageFilter
+	(*ListMessagesResponse)(nil),       // 28: queuebox.v1.ListMessagesResponse
+	(*ExplainMessageRequest)(nil),      // 29: queuebox.v1.ExplainMessageRequest
+	(*ExplainMessageResponse)(nil),     // 30: queuebox.v1.ExplainMessageResponse
+	(*RevokeClaimRequest)(nil),         // 31: queuebox.v1.RevokeClaimRequest
+	(*RevokeClaimResponse)(nil),        // 32: queuebox.v1.RevokeClaimResponse
+	(*RedriveMessagesRequest)(nil),     // 33: queuebox.v1.RedriveMessagesRequest
+	(*RedriveMessagesResponse)(nil),    // 34: queuebox.v1.RedriveMessagesResponse
+	(*RescheduleMessagesRequest)(nil),  // 35: queuebox.v1.RescheduleMessagesRequest
+	(*RescheduleMessagesResponse)(nil), // 36: queuebox.v1.RescheduleMessagesResponse
+	(*PurgeMessagesRequest)(nil),       // 37: queuebox.v1.PurgeMessagesRequest
+	(*PurgeMessagesResponse)(nil),      // 38: queuebox.v1.PurgeMessagesResponse
+	nil,                                // 39: queuebox.v1.MessageFilter.AttributesEntry
+	(*timestamppb.Timestamp)(nil),      // 40: google.protobuf.Timestamp
+	(*fieldmaskpb.FieldMask)(nil),      // 41: google.protobuf.FieldMask
+	(*Message)(nil),                    // 42: queuebox.v1.Message
+	(MessageState)(0),                  // 43: queuebox.v1.MessageState
+	(DeadReason)(0),                    // 44: queuebox.v1.DeadReason
 }
 var file_queuebox_v1_admin_service_proto_depIdxs = []int32{
-	37, // 0: queuebox.v1.GetServerInfoResponse.server_time:type_name -> google.protobuf.Timestamp
+	40, // 0: queuebox.v1.GetServerInfoResponse.server_time:type_name -> google.protobuf.Timestamp
 	5,  // 1: queuebox.v1.GetTransactionSqlResponse.statements:type_name -> queuebox.v1.TransactionSql
 	6,  // 2: queuebox.v1.Queue.retry_policy:type_name -> queuebox.v1.RetryPolicy
 	0,  // 3: queuebox.v1.Queue.ordering_mode:type_name -> queuebox.v1.OrderingMode
-	37, // 4: queuebox.v1.Queue.create_time:type_name -> google.protobuf.Timestamp
+	40, // 4: queuebox.v1.Queue.create_time:type_name -> google.protobuf.Timestamp
 	7,  // 5: queuebox.v1.CreateQueueRequest.queue:type_name -> queuebox.v1.Queue
 	7,  // 6: queuebox.v1.CreateQueueResponse.queue:type_name -> queuebox.v1.Queue
 	7,  // 7: queuebox.v1.GetQueueResponse.queue:type_name -> queuebox.v1.Queue
 	7,  // 8: queuebox.v1.ListQueuesResponse.queues:type_name -> queuebox.v1.Queue
 	7,  // 9: queuebox.v1.UpdateQueueRequest.queue:type_name -> queuebox.v1.Queue
-	38, // 10: queuebox.v1.UpdateQueueRequest.update_mask:type_name -> google.protobuf.FieldMask
+	41, // 10: queuebox.v1.UpdateQueueRequest.update_mask:type_name -> google.protobuf.FieldMask
 	7,  // 11: queuebox.v1.UpdateQueueResponse.queue:type_name -> queuebox.v1.Queue
 	7,  // 12: queuebox.v1.PauseQueueResponse.queue:type_name -> queuebox.v1.Queue
 	7,  // 13: queuebox.v1.ResumeQueueResponse.queue:type_name -> queuebox.v1.Queue
 	7,  // 14: queuebox.v1.DeleteQueueResponse.queue:type_name -> queuebox.v1.Queue
-	37, // 15: queuebox.v1.GetQueueStatsResponse.server_time:type_name -> google.protobuf.Timestamp
-	37, // 16: queuebox.v1.GetQueueStatsResponse.as_of_time:type_name -> google.protobuf.Timestamp
-	39, // 17: queuebox.v1.GetMessageResponse.message:type_name -> queuebox.v1.Message
+	40, // 15: queuebox.v1.GetQueueStatsResponse.server_time:type_name -> google.protobuf.Timestamp
+	40, // 16: queuebox.v1.GetQueueStatsResponse.as_of_time:type_name -> google.protobuf.Timestamp
+	42, // 17: queuebox.v1.GetMessageResponse.message:type_name -> queuebox.v1.Message
 	27, // 18: queuebox.v1.ListMessagesRequest.filter:type_name -> queuebox.v1.MessageFilter
-	40, // 19: queuebox.v1.MessageFilter.states:type_name -> queuebox.v1.MessageState
-	41, // 20: queuebox.v1.MessageFilter.dead_reasons:type_name -> queuebox.v1.DeadReason
-	37, // 21: queuebox.v1.MessageFilter.min_create_time:type_name -> google.protobuf.Timestamp
-	37, // 22: queuebox.v1.MessageFilter.max_create_time:type_name -> google.protobuf.Timestamp
-	39, // 23: queuebox.v1.ListMessagesResponse.messages:type_name -> queuebox.v1.Message
-	37, // 24: queuebox.v1.ExplainMessageResponse.earliest_claim_time:type_name -> google.protobuf.Timestamp
-	39, // 25: queuebox.v1.RevokeClaimResponse.message:type_name -> queuebox.v1.Message
-	27, // 26: queuebox.v1.RedriveMessagesRequest.filter:type_name -> queuebox.v1.MessageFilter
-	27, // 27: queuebox.v1.PurgeMessagesRequest.filter:type_name -> queuebox.v1.MessageFilter
-	1,  // 28: queuebox.v1.AdminService.GetServerInfo:input_type -> queuebox.v1.GetServerInfoRequest
-	3,  // 29: queuebox.v1.AdminService.GetTransactionSql:input_type -> queuebox.v1.GetTransactionSqlRequest
-	8,  // 30: queuebox.v1.AdminService.CreateQueue:input_type -> queuebox.v1.CreateQueueRequest
-	10, // 31: queuebox.v1.AdminService.GetQueue:input_type -> queuebox.v1.GetQueueRequest
-	12, // 32: queuebox.v1.AdminService.ListQueues:input_type -> queuebox.v1.ListQueuesRequest
-	14, // 33: queuebox.v1.AdminService.UpdateQueue:input_type -> queuebox.v1.UpdateQueueRequest
-	16, // 34: queuebox.v1.AdminService.PauseQueue:input_type -> queuebox.v1.PauseQueueRequest
-	18, // 35: queuebox.v1.AdminService.ResumeQueue:input_type -> queuebox.v1.ResumeQueueRequest
-	20, // 36: queuebox.v1.AdminService.DeleteQueue:input_type -> queuebox.v1.DeleteQueueRequest
-	22, // 37: queuebox.v1.AdminService.GetQueueStats:input_type -> queuebox.v1.GetQueueStatsRequest
-	24, // 38: queuebox.v1.AdminService.GetMessage:input_type -> queuebox.v1.GetMessageRequest
-	26, // 39: queuebox.v1.AdminService.ListMessages:input_type -> queuebox.v1.ListMessagesRequest
-	29, // 40: queuebox.v1.AdminService.ExplainMessage:input_type -> queuebox.v1.ExplainMessageRequest
-	31, // 41: queuebox.v1.AdminService.RevokeClaim:input_type -> queuebox.v1.RevokeClaimRequest
-	33, // 42: queuebox.v1.AdminService.RedriveMessages:input_type -> queuebox.v1.RedriveMessagesRequest
-	35, // 43: queuebox.v1.AdminService.PurgeMessages:input_type -> queuebox.v1.PurgeMessagesRequest
-	2,  // 44: queuebox.v1.AdminService.GetServerInfo:output_type -> queuebox.v1.GetServerInfoResponse
-	4,  // 45: queuebox.v1.AdminService.GetTransactionSql:output_type -> queuebox.v1.GetTransactionSqlResponse
-	9,  // 46: queuebox.v1.AdminService.CreateQueue:output_type -> queuebox.v1.CreateQueueResponse
-	11, // 47: queuebox.v1.AdminService.GetQueue:output_type -> queuebox.v1.GetQueueResponse
-	13, // 48: queuebox.v1.AdminService.ListQueues:output_type -> queuebox.v1.ListQueuesResponse
-	15, // 49: queuebox.v1.AdminService.UpdateQueue:output_type -> queuebox.v1.UpdateQueueResponse
-	17, // 50: queuebox.v1.AdminService.PauseQueue:output_type -> queuebox.v1.PauseQueueResponse
-	19, // 51: queuebox.v1.AdminService.ResumeQueue:output_type -> queuebox.v1.ResumeQueueResponse
-	21, // 52: queuebox.v1.AdminService.DeleteQueue:output_type -> queuebox.v1.DeleteQueueResponse
-	23, // 53: queuebox.v1.AdminService.GetQueueStats:output_type -> queuebox.v1.GetQueueStatsResponse
-	25, // 54: queuebox.v1.AdminService.GetMessage:output_type -> queuebox.v1.GetMessageResponse
-	28, // 55: queuebox.v1.AdminService.ListMessages:output_type -> queuebox.v1.ListMessagesResponse
-	30, // 56: queuebox.v1.AdminService.ExplainMessage:output_type -> queuebox.v1.ExplainMessageResponse
-	32, // 57: queuebox.v1.AdminService.RevokeClaim:output_type -> queuebox.v1.RevokeClaimResponse
-	34, // 58: queuebox.v1.AdminService.RedriveMessages:output_type -> queuebox.v1.RedriveMessagesResponse
-	36, // 59: queuebox.v1.AdminService.PurgeMessages:output_type -> queuebox.v1.PurgeMessagesResponse
-	44, // [44:60] is the sub-list for method output_type
-	28, // [28:44] is the sub-list for method input_type
-	28, // [28:28] is the sub-list for extension type_name
-	28, // [28:28] is the sub-list for extension extendee
-	0,  // [0:28] is the sub-list for field type_name
+	43, // 19: queuebox.v1.MessageFilter.states:type_name -> queuebox.v1.MessageState
+	44, // 20: queuebox.v1.MessageFilter.dead_reasons:type_name -> queuebox.v1.DeadReason
+	40, // 21: queuebox.v1.MessageFilter.min_create_time:type_name -> google.protobuf.Timestamp
+	40, // 22: queuebox.v1.MessageFilter.max_create_time:type_name -> google.protobuf.Timestamp
+	39, // 23: queuebox.v1.MessageFilter.attributes:type_name -> queuebox.v1.MessageFilter.AttributesEntry
+	42, // 24: queuebox.v1.ListMessagesResponse.messages:type_name -> queuebox.v1.Message
+	40, // 25: queuebox.v1.ExplainMessageResponse.earliest_claim_time:type_name -> google.protobuf.Timestamp
+	42, // 26: queuebox.v1.RevokeClaimResponse.message:type_name -> queuebox.v1.Message
+	27, // 27: queuebox.v1.RedriveMessagesRequest.filter:type_name -> queuebox.v1.MessageFilter
+	27, // 28: queuebox.v1.RescheduleMessagesRequest.filter:type_name -> queuebox.v1.MessageFilter
+	40, // 29: queuebox.v1.RescheduleMessagesRequest.available_time:type_name -> google.protobuf.Timestamp
+	40, // 30: queuebox.v1.RescheduleMessagesResponse.available_time:type_name -> google.protobuf.Timestamp
+	27, // 31: queuebox.v1.PurgeMessagesRequest.filter:type_name -> queuebox.v1.MessageFilter
+	1,  // 32: queuebox.v1.AdminService.GetServerInfo:input_type -> queuebox.v1.GetServerInfoRequest
+	3,  // 33: queuebox.v1.AdminService.GetTransactionSql:input_type -> queuebox.v1.GetTransactionSqlRequest
+	8,  // 34: queuebox.v1.AdminService.CreateQueue:input_type -> queuebox.v1.CreateQueueRequest
+	10, // 35: queuebox.v1.AdminService.GetQueue:input_type -> queuebox.v1.GetQueueRequest
+	12, // 36: queuebox.v1.AdminService.ListQueues:input_type -> queuebox.v1.ListQueuesRequest
+	14, // 37: queuebox.v1.AdminService.UpdateQueue:input_type -> queuebox.v1.UpdateQueueRequest
+	16, // 38: queuebox.v1.AdminService.PauseQueue:input_type -> queuebox.v1.PauseQueueRequest
+	18, // 39: queuebox.v1.AdminService.ResumeQueue:input_type -> queuebox.v1.ResumeQueueRequest
+	20, // 40: queuebox.v1.AdminService.DeleteQueue:input_type -> queuebox.v1.DeleteQueueRequest
+	22, // 41: queuebox.v1.AdminService.GetQueueStats:input_type -> queuebox.v1.GetQueueStatsRequest
+	24, // 42: queuebox.v1.AdminService.GetMessage:input_type -> queuebox.v1.GetMessageRequest
+	26, // 43: queuebox.v1.AdminService.ListMessages:input_type -> queuebox.v1.ListMessagesRequest
+	29, // 44: queuebox.v1.AdminService.ExplainMessage:input_type -> queuebox.v1.ExplainMessageRequest
+	31, // 45: queuebox.v1.AdminService.RevokeClaim:input_type -> queuebox.v1.RevokeClaimRequest
+	33, // 46: queuebox.v1.AdminService.RedriveMessages:input_type -> queuebox.v1.RedriveMessagesRequest
+	37, // 47: queuebox.v1.AdminService.PurgeMessages:input_type -> queuebox.v1.PurgeMessagesRequest
+	35, // 48: queuebox.v1.AdminService.RescheduleMessages:input_type -> queuebox.v1.RescheduleMessagesRequest
+	2,  // 49: queuebox.v1.AdminService.GetServerInfo:output_type -> queuebox.v1.GetServerInfoResponse
+	4,  // 50: queuebox.v1.AdminService.GetTransactionSql:output_type -> queuebox.v1.GetTransactionSqlResponse
+	9,  // 51: queuebox.v1.AdminService.CreateQueue:output_type -> queuebox.v1.CreateQueueResponse
+	11, // 52: queuebox.v1.AdminService.GetQueue:output_type -> queuebox.v1.GetQueueResponse
+	13, // 53: queuebox.v1.AdminService.ListQueues:output_type -> queuebox.v1.ListQueuesResponse
+	15, // 54: queuebox.v1.AdminService.UpdateQueue:output_type -> queuebox.v1.UpdateQueueResponse
+	17, // 55: queuebox.v1.AdminService.PauseQueue:output_type -> queuebox.v1.PauseQueueResponse
+	19, // 56: queuebox.v1.AdminService.ResumeQueue:output_type -> queuebox.v1.ResumeQueueResponse
+	21, // 57: queuebox.v1.AdminService.DeleteQueue:output_type -> queuebox.v1.DeleteQueueResponse
+	23, // 58: queuebox.v1.AdminService.GetQueueStats:output_type -> queuebox.v1.GetQueueStatsResponse
+	25, // 59: queuebox.v1.AdminService.GetMessage:output_type -> queuebox.v1.GetMessageResponse
+	28, // 60: queuebox.v1.AdminService.ListMessages:output_type -> queuebox.v1.ListMessagesResponse
+	30, // 61: queuebox.v1.AdminService.ExplainMessage:output_type -> queuebox.v1.ExplainMessageResponse
+	32, // 62: queuebox.v1.AdminService.RevokeClaim:output_type -> queuebox.v1.RevokeClaimResponse
+	34, // 63: queuebox.v1.AdminService.RedriveMessages:output_type -> queuebox.v1.RedriveMessagesResponse
+	38, // 64: queuebox.v1.AdminService.PurgeMessages:output_type -> queuebox.v1.PurgeMessagesResponse
+	36, // 65: queuebox.v1.AdminService.RescheduleMessages:output_type -> queuebox.v1.RescheduleMessagesResponse
+	49, // [49:66] is the sub-list for method output_type
+	32, // [32:49] is the sub-list for method input_type
+	32, // [32:32] is the sub-list for extension type_name
+	32, // [32:32] is the sub-list for extension extendee
+	0,  // [0:32] is the sub-list for field type_name
 }
 
 func init() { file_queuebox_v1_admin_service_proto_init() }
@@ -2731,7 +2955,7 @@ func file_queuebox_v1_admin_service_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_queuebox_v1_admin_service_proto_rawDesc), len(file_queuebox_v1_admin_service_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   36,
+			NumMessages:   39,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -19,22 +19,23 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	AdminService_GetServerInfo_FullMethodName     = "/queuebox.v1.AdminService/GetServerInfo"
-	AdminService_GetTransactionSql_FullMethodName = "/queuebox.v1.AdminService/GetTransactionSql"
-	AdminService_CreateQueue_FullMethodName       = "/queuebox.v1.AdminService/CreateQueue"
-	AdminService_GetQueue_FullMethodName          = "/queuebox.v1.AdminService/GetQueue"
-	AdminService_ListQueues_FullMethodName        = "/queuebox.v1.AdminService/ListQueues"
-	AdminService_UpdateQueue_FullMethodName       = "/queuebox.v1.AdminService/UpdateQueue"
-	AdminService_PauseQueue_FullMethodName        = "/queuebox.v1.AdminService/PauseQueue"
-	AdminService_ResumeQueue_FullMethodName       = "/queuebox.v1.AdminService/ResumeQueue"
-	AdminService_DeleteQueue_FullMethodName       = "/queuebox.v1.AdminService/DeleteQueue"
-	AdminService_GetQueueStats_FullMethodName     = "/queuebox.v1.AdminService/GetQueueStats"
-	AdminService_GetMessage_FullMethodName        = "/queuebox.v1.AdminService/GetMessage"
-	AdminService_ListMessages_FullMethodName      = "/queuebox.v1.AdminService/ListMessages"
-	AdminService_ExplainMessage_FullMethodName    = "/queuebox.v1.AdminService/ExplainMessage"
-	AdminService_RevokeClaim_FullMethodName       = "/queuebox.v1.AdminService/RevokeClaim"
-	AdminService_RedriveMessages_FullMethodName   = "/queuebox.v1.AdminService/RedriveMessages"
-	AdminService_PurgeMessages_FullMethodName     = "/queuebox.v1.AdminService/PurgeMessages"
+	AdminService_GetServerInfo_FullMethodName      = "/queuebox.v1.AdminService/GetServerInfo"
+	AdminService_GetTransactionSql_FullMethodName  = "/queuebox.v1.AdminService/GetTransactionSql"
+	AdminService_CreateQueue_FullMethodName        = "/queuebox.v1.AdminService/CreateQueue"
+	AdminService_GetQueue_FullMethodName           = "/queuebox.v1.AdminService/GetQueue"
+	AdminService_ListQueues_FullMethodName         = "/queuebox.v1.AdminService/ListQueues"
+	AdminService_UpdateQueue_FullMethodName        = "/queuebox.v1.AdminService/UpdateQueue"
+	AdminService_PauseQueue_FullMethodName         = "/queuebox.v1.AdminService/PauseQueue"
+	AdminService_ResumeQueue_FullMethodName        = "/queuebox.v1.AdminService/ResumeQueue"
+	AdminService_DeleteQueue_FullMethodName        = "/queuebox.v1.AdminService/DeleteQueue"
+	AdminService_GetQueueStats_FullMethodName      = "/queuebox.v1.AdminService/GetQueueStats"
+	AdminService_GetMessage_FullMethodName         = "/queuebox.v1.AdminService/GetMessage"
+	AdminService_ListMessages_FullMethodName       = "/queuebox.v1.AdminService/ListMessages"
+	AdminService_ExplainMessage_FullMethodName     = "/queuebox.v1.AdminService/ExplainMessage"
+	AdminService_RevokeClaim_FullMethodName        = "/queuebox.v1.AdminService/RevokeClaim"
+	AdminService_RedriveMessages_FullMethodName    = "/queuebox.v1.AdminService/RedriveMessages"
+	AdminService_PurgeMessages_FullMethodName      = "/queuebox.v1.AdminService/PurgeMessages"
+	AdminService_RescheduleMessages_FullMethodName = "/queuebox.v1.AdminService/RescheduleMessages"
 )
 
 // AdminServiceClient is the client API for AdminService service.
@@ -80,6 +81,9 @@ type AdminServiceClient interface {
 	// PurgeMessages permanently deletes matching messages, except claimed ones. It commits in batches
 	// and is not atomic.
 	PurgeMessages(ctx context.Context, in *PurgeMessagesRequest, opts ...grpc.CallOption) (*PurgeMessagesResponse, error)
+	// RescheduleMessages changes when matching pending messages become claimable. It commits in
+	// batches and is not atomic.
+	RescheduleMessages(ctx context.Context, in *RescheduleMessagesRequest, opts ...grpc.CallOption) (*RescheduleMessagesResponse, error)
 }
 
 type adminServiceClient struct {
@@ -250,6 +254,16 @@ func (c *adminServiceClient) PurgeMessages(ctx context.Context, in *PurgeMessage
 	return out, nil
 }
 
+func (c *adminServiceClient) RescheduleMessages(ctx context.Context, in *RescheduleMessagesRequest, opts ...grpc.CallOption) (*RescheduleMessagesResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(RescheduleMessagesResponse)
+	err := c.cc.Invoke(ctx, AdminService_RescheduleMessages_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // AdminServiceServer is the server API for AdminService service.
 // All implementations must embed UnimplementedAdminServiceServer
 // for forward compatibility.
@@ -293,6 +307,9 @@ type AdminServiceServer interface {
 	// PurgeMessages permanently deletes matching messages, except claimed ones. It commits in batches
 	// and is not atomic.
 	PurgeMessages(context.Context, *PurgeMessagesRequest) (*PurgeMessagesResponse, error)
+	// RescheduleMessages changes when matching pending messages become claimable. It commits in
+	// batches and is not atomic.
+	RescheduleMessages(context.Context, *RescheduleMessagesRequest) (*RescheduleMessagesResponse, error)
 	mustEmbedUnimplementedAdminServiceServer()
 }
 
@@ -350,6 +367,9 @@ func (UnimplementedAdminServiceServer) RedriveMessages(context.Context, *Redrive
 }
 func (UnimplementedAdminServiceServer) PurgeMessages(context.Context, *PurgeMessagesRequest) (*PurgeMessagesResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method PurgeMessages not implemented")
+}
+func (UnimplementedAdminServiceServer) RescheduleMessages(context.Context, *RescheduleMessagesRequest) (*RescheduleMessagesResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method RescheduleMessages not implemented")
 }
 func (UnimplementedAdminServiceServer) mustEmbedUnimplementedAdminServiceServer() {}
 func (UnimplementedAdminServiceServer) testEmbeddedByValue()                      {}
@@ -660,6 +680,24 @@ func _AdminService_PurgeMessages_Handler(srv interface{}, ctx context.Context, d
 	return interceptor(ctx, in, info, handler)
 }
 
+func _AdminService_RescheduleMessages_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(RescheduleMessagesRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServiceServer).RescheduleMessages(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: AdminService_RescheduleMessages_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServiceServer).RescheduleMessages(ctx, req.(*RescheduleMessagesRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // AdminService_ServiceDesc is the grpc.ServiceDesc for AdminService service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -730,6 +768,10 @@ var AdminService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "PurgeMessages",
 			Handler:    _AdminService_PurgeMessages_Handler,
+		},
+		{
+			MethodName: "RescheduleMessages",
+			Handler:    _AdminService_RescheduleMessages_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},

@@ -679,7 +679,8 @@ const file_queuebox_v1_message_proto_rawDesc = "" +
 	"\x1aERROR_REASON_ETAG_MISMATCH\x10\x13\x12\x1e\n" +
 	"\x1aERROR_REASON_MESSAGE_STATE\x10\x14\x12\x1c\n" +
 	"\x18ERROR_REASON_QUEUE_LIMIT\x10\x15\x12 \n" +
-	"\x1cERROR_REASON_QUEUE_NOT_EMPTY\x10\x16B9Z7github.com/queuebox/queuebox/gen/queuebox/v1;queueboxv1b\x06proto3"
+	"\x1cERROR_REASON_QUEUE_NOT_EMPTY\x10\x16BZ\n" +
+	"\x0fdev.queuebox.v1P\x01Z7github.com/queuebox/queuebox/gen/queuebox/v1;queueboxv1\xaa\x02\vQueueBox.V1b\x06proto3"
 
 var (
 	file_queuebox_v1_message_proto_rawDescOnce sync.Once

@@ -488,6 +488,189 @@ func (x *CancelResponse) GetServerTime() *timestamppb.Timestamp {
 	return nil
 }
 
+// WaitMessageRequest identifies the message to wait for.
+type WaitMessageRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Name of the queue that contains the message.
+	Queue string `protobuf:"bytes,1,opt,name=queue,proto3" json:"queue,omitempty"`
+	// ID of the message. Set either this or idempotency_key.
+	MessageId string `protobuf:"bytes,2,opt,name=message_id,json=messageId,proto3" json:"message_id,omitempty"`
+	// Idempotency key of the message.
+	IdempotencyKey string `protobuf:"bytes,3,opt,name=idempotency_key,json=idempotencyKey,proto3" json:"idempotency_key,omitempty"`
+	// Maximum time to wait, in milliseconds; 0 returns the current state. Values above the server's
+	// max_wait_ms are capped. The wait also ends shortly before the call's deadline.
+	WaitMs        int64 `protobuf:"varint,4,opt,name=wait_ms,json=waitMs,proto3" json:"wait_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *WaitMessageRequest) Reset() {
+	*x = WaitMessageRequest{}
+	mi := &file_queuebox_v1_producer_service_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *WaitMessageRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*WaitMessageRequest) ProtoMessage() {}
+
+func (x *WaitMessageRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_queuebox_v1_producer_service_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use WaitMessageRequest.ProtoReflect.Descriptor instead.
+func (*WaitMessageRequest) Descriptor() ([]byte, []int) {
+	return file_queuebox_v1_producer_service_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *WaitMessageRequest) GetQueue() string {
+	if x != nil {
+		return x.Queue
+	}
+	return ""
+}
+
+func (x *WaitMessageRequest) GetMessageId() string {
+	if x != nil {
+		return x.MessageId
+	}
+	return ""
+}
+
+func (x *WaitMessageRequest) GetIdempotencyKey() string {
+	if x != nil {
+		return x.IdempotencyKey
+	}
+	return ""
+}
+
+func (x *WaitMessageRequest) GetWaitMs() int64 {
+	if x != nil {
+		return x.WaitMs
+	}
+	return 0
+}
+
+// WaitMessageResponse reports a message's outcome. It never includes the payload or attributes.
+type WaitMessageResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// ID of the message.
+	MessageId string `protobuf:"bytes,1,opt,name=message_id,json=messageId,proto3" json:"message_id,omitempty"`
+	// True if state is COMPLETED, DEAD or CANCELLED. If false, call again to keep waiting.
+	Finished bool `protobuf:"varint,2,opt,name=finished,proto3" json:"finished,omitempty"`
+	// State of the message. If it is unfinished, the state may be up to one second old.
+	State MessageState `protobuf:"varint,3,opt,name=state,proto3,enum=queuebox.v1.MessageState" json:"state,omitempty"`
+	// Result passed to Complete.
+	Result []byte `protobuf:"bytes,4,opt,name=result,proto3" json:"result,omitempty"`
+	// Why the message was dead-lettered. Set only if state is DEAD.
+	DeadReason DeadReason `protobuf:"varint,5,opt,name=dead_reason,json=deadReason,proto3,enum=queuebox.v1.DeadReason" json:"dead_reason,omitempty"`
+	// Reason code from the most recent DeadLetter. Set only if state is DEAD.
+	ReasonCode string `protobuf:"bytes,6,opt,name=reason_code,json=reasonCode,proto3" json:"reason_code,omitempty"`
+	// Error text from the most recent Retry or DeadLetter. Set only if state is DEAD.
+	LastError string `protobuf:"bytes,7,opt,name=last_error,json=lastError,proto3" json:"last_error,omitempty"`
+	// Time on the database clock when the server produced this response.
+	ServerTime    *timestamppb.Timestamp `protobuf:"bytes,8,opt,name=server_time,json=serverTime,proto3" json:"server_time,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *WaitMessageResponse) Reset() {
+	*x = WaitMessageResponse{}
+	mi := &file_queuebox_v1_producer_service_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *WaitMessageResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*WaitMessageResponse) ProtoMessage() {}
+
+func (x *WaitMessageResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_queuebox_v1_producer_service_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use WaitMessageResponse.ProtoReflect.Descriptor instead.
+func (*WaitMessageResponse) Descriptor() ([]byte, []int) {
+	return file_queuebox_v1_producer_service_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *WaitMessageResponse) GetMessageId() string {
+	if x != nil {
+		return x.MessageId
+	}
+	return ""
+}
+
+func (x *WaitMessageResponse) GetFinished() bool {
+	if x != nil {
+		return x.Finished
+	}
+	return false
+}
+
+func (x *WaitMessageResponse) GetState() MessageState {
+	if x != nil {
+		return x.State
+	}
+	return MessageState_MESSAGE_STATE_UNSPECIFIED
+}
+
+func (x *WaitMessageResponse) GetResult() []byte {
+	if x != nil {
+		return x.Result
+	}
+	return nil
+}
+
+func (x *WaitMessageResponse) GetDeadReason() DeadReason {
+	if x != nil {
+		return x.DeadReason
+	}
+	return DeadReason_DEAD_REASON_UNSPECIFIED
+}
+
+func (x *WaitMessageResponse) GetReasonCode() string {
+	if x != nil {
+		return x.ReasonCode
+	}
+	return ""
+}
+
+func (x *WaitMessageResponse) GetLastError() string {
+	if x != nil {
+		return x.LastError
+	}
+	return ""
+}
+
+func (x *WaitMessageResponse) GetServerTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.ServerTime
+	}
+	return nil
+}
+
 var File_queuebox_v1_producer_service_proto protoreflect.FileDescriptor
 
 const file_queuebox_v1_producer_service_proto_rawDesc = "" +
@@ -534,11 +717,33 @@ const file_queuebox_v1_producer_service_proto_rawDesc = "" +
 	"\x0eCancelResponse\x12/\n" +
 	"\x05state\x18\x01 \x01(\x0e2\x19.queuebox.v1.MessageStateR\x05state\x12;\n" +
 	"\vserver_time\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
-	"serverTime2\xef\x01\n" +
+	"serverTime\"\x8b\x01\n" +
+	"\x12WaitMessageRequest\x12\x14\n" +
+	"\x05queue\x18\x01 \x01(\tR\x05queue\x12\x1d\n" +
+	"\n" +
+	"message_id\x18\x02 \x01(\tR\tmessageId\x12'\n" +
+	"\x0fidempotency_key\x18\x03 \x01(\tR\x0eidempotencyKey\x12\x17\n" +
+	"\await_ms\x18\x04 \x01(\x03R\x06waitMs\"\xd0\x02\n" +
+	"\x13WaitMessageResponse\x12\x1d\n" +
+	"\n" +
+	"message_id\x18\x01 \x01(\tR\tmessageId\x12\x1a\n" +
+	"\bfinished\x18\x02 \x01(\bR\bfinished\x12/\n" +
+	"\x05state\x18\x03 \x01(\x0e2\x19.queuebox.v1.MessageStateR\x05state\x12\x16\n" +
+	"\x06result\x18\x04 \x01(\fR\x06result\x128\n" +
+	"\vdead_reason\x18\x05 \x01(\x0e2\x17.queuebox.v1.DeadReasonR\n" +
+	"deadReason\x12\x1f\n" +
+	"\vreason_code\x18\x06 \x01(\tR\n" +
+	"reasonCode\x12\x1d\n" +
+	"\n" +
+	"last_error\x18\a \x01(\tR\tlastError\x12;\n" +
+	"\vserver_time\x18\b \x01(\v2\x1a.google.protobuf.TimestampR\n" +
+	"serverTime2\xc1\x02\n" +
 	"\x0fProducerService\x12D\n" +
 	"\aEnqueue\x12\x1b.queuebox.v1.EnqueueRequest\x1a\x1c.queuebox.v1.EnqueueResponse\x12S\n" +
 	"\fBatchEnqueue\x12 .queuebox.v1.BatchEnqueueRequest\x1a!.queuebox.v1.BatchEnqueueResponse\x12A\n" +
-	"\x06Cancel\x12\x1a.queuebox.v1.CancelRequest\x1a\x1b.queuebox.v1.CancelResponseB9Z7github.com/queuebox/queuebox/gen/queuebox/v1;queueboxv1b\x06proto3"
+	"\x06Cancel\x12\x1a.queuebox.v1.CancelRequest\x1a\x1b.queuebox.v1.CancelResponse\x12P\n" +
+	"\vWaitMessage\x12\x1f.queuebox.v1.WaitMessageRequest\x1a .queuebox.v1.WaitMessageResponseBZ\n" +
+	"\x0fdev.queuebox.v1P\x01Z7github.com/queuebox/queuebox/gen/queuebox/v1;queueboxv1\xaa\x02\vQueueBox.V1b\x06proto3"
 
 var (
 	file_queuebox_v1_producer_service_proto_rawDescOnce sync.Once
@@ -552,7 +757,7 @@ func file_queuebox_v1_producer_service_proto_rawDescGZIP() []byte {
 	return file_queuebox_v1_producer_service_proto_rawDescData
 }
 
-var file_queuebox_v1_producer_service_proto_msgTypes = make([]protoimpl.MessageInfo, 7)
+var file_queuebox_v1_producer_service_proto_msgTypes = make([]protoimpl.MessageInfo, 9)
 var file_queuebox_v1_producer_service_proto_goTypes = []any{
 	(*EnqueueRequest)(nil),        // 0: queuebox.v1.EnqueueRequest
 	(*EnqueueResponse)(nil),       // 1: queuebox.v1.EnqueueResponse
@@ -560,32 +765,40 @@ var file_queuebox_v1_producer_service_proto_goTypes = []any{
 	(*BatchEnqueueResponse)(nil),  // 3: queuebox.v1.BatchEnqueueResponse
 	(*CancelRequest)(nil),         // 4: queuebox.v1.CancelRequest
 	(*CancelResponse)(nil),        // 5: queuebox.v1.CancelResponse
-	nil,                           // 6: queuebox.v1.EnqueueRequest.AttributesEntry
-	(*timestamppb.Timestamp)(nil), // 7: google.protobuf.Timestamp
-	(MessageState)(0),             // 8: queuebox.v1.MessageState
+	(*WaitMessageRequest)(nil),    // 6: queuebox.v1.WaitMessageRequest
+	(*WaitMessageResponse)(nil),   // 7: queuebox.v1.WaitMessageResponse
+	nil,                           // 8: queuebox.v1.EnqueueRequest.AttributesEntry
+	(*timestamppb.Timestamp)(nil), // 9: google.protobuf.Timestamp
+	(MessageState)(0),             // 10: queuebox.v1.MessageState
+	(DeadReason)(0),               // 11: queuebox.v1.DeadReason
 }
 var file_queuebox_v1_producer_service_proto_depIdxs = []int32{
-	6,  // 0: queuebox.v1.EnqueueRequest.attributes:type_name -> queuebox.v1.EnqueueRequest.AttributesEntry
-	7,  // 1: queuebox.v1.EnqueueRequest.available_time:type_name -> google.protobuf.Timestamp
-	7,  // 2: queuebox.v1.EnqueueRequest.expire_time:type_name -> google.protobuf.Timestamp
-	8,  // 3: queuebox.v1.EnqueueResponse.state:type_name -> queuebox.v1.MessageState
-	7,  // 4: queuebox.v1.EnqueueResponse.server_time:type_name -> google.protobuf.Timestamp
+	8,  // 0: queuebox.v1.EnqueueRequest.attributes:type_name -> queuebox.v1.EnqueueRequest.AttributesEntry
+	9,  // 1: queuebox.v1.EnqueueRequest.available_time:type_name -> google.protobuf.Timestamp
+	9,  // 2: queuebox.v1.EnqueueRequest.expire_time:type_name -> google.protobuf.Timestamp
+	10, // 3: queuebox.v1.EnqueueResponse.state:type_name -> queuebox.v1.MessageState
+	9,  // 4: queuebox.v1.EnqueueResponse.server_time:type_name -> google.protobuf.Timestamp
 	0,  // 5: queuebox.v1.BatchEnqueueRequest.requests:type_name -> queuebox.v1.EnqueueRequest
 	1,  // 6: queuebox.v1.BatchEnqueueResponse.responses:type_name -> queuebox.v1.EnqueueResponse
-	7,  // 7: queuebox.v1.BatchEnqueueResponse.server_time:type_name -> google.protobuf.Timestamp
-	8,  // 8: queuebox.v1.CancelResponse.state:type_name -> queuebox.v1.MessageState
-	7,  // 9: queuebox.v1.CancelResponse.server_time:type_name -> google.protobuf.Timestamp
-	0,  // 10: queuebox.v1.ProducerService.Enqueue:input_type -> queuebox.v1.EnqueueRequest
-	2,  // 11: queuebox.v1.ProducerService.BatchEnqueue:input_type -> queuebox.v1.BatchEnqueueRequest
-	4,  // 12: queuebox.v1.ProducerService.Cancel:input_type -> queuebox.v1.CancelRequest
-	1,  // 13: queuebox.v1.ProducerService.Enqueue:output_type -> queuebox.v1.EnqueueResponse
-	3,  // 14: queuebox.v1.ProducerService.BatchEnqueue:output_type -> queuebox.v1.BatchEnqueueResponse
-	5,  // 15: queuebox.v1.ProducerService.Cancel:output_type -> queuebox.v1.CancelResponse
-	13, // [13:16] is the sub-list for method output_type
-	10, // [10:13] is the sub-list for method input_type
-	10, // [10:10] is the sub-list for extension type_name
-	10, // [10:10] is the sub-list for extension extendee
-	0,  // [0:10] is the sub-list for field type_name
+	9,  // 7: queuebox.v1.BatchEnqueueResponse.server_time:type_name -> google.protobuf.Timestamp
+	10, // 8: queuebox.v1.CancelResponse.state:type_name -> queuebox.v1.MessageState
+	9,  // 9: queuebox.v1.CancelResponse.server_time:type_name -> google.protobuf.Timestamp
+	10, // 10: queuebox.v1.WaitMessageResponse.state:type_name -> queuebox.v1.MessageState
+	11, // 11: queuebox.v1.WaitMessageResponse.dead_reason:type_name -> queuebox.v1.DeadReason
+	9,  // 12: queuebox.v1.WaitMessageResponse.server_time:type_name -> google.protobuf.Timestamp
+	0,  // 13: queuebox.v1.ProducerService.Enqueue:input_type -> queuebox.v1.EnqueueRequest
+	2,  // 14: queuebox.v1.ProducerService.BatchEnqueue:input_type -> queuebox.v1.BatchEnqueueRequest
+	4,  // 15: queuebox.v1.ProducerService.Cancel:input_type -> queuebox.v1.CancelRequest
+	6,  // 16: queuebox.v1.ProducerService.WaitMessage:input_type -> queuebox.v1.WaitMessageRequest
+	1,  // 17: queuebox.v1.ProducerService.Enqueue:output_type -> queuebox.v1.EnqueueResponse
+	3,  // 18: queuebox.v1.ProducerService.BatchEnqueue:output_type -> queuebox.v1.BatchEnqueueResponse
+	5,  // 19: queuebox.v1.ProducerService.Cancel:output_type -> queuebox.v1.CancelResponse
+	7,  // 20: queuebox.v1.ProducerService.WaitMessage:output_type -> queuebox.v1.WaitMessageResponse
+	17, // [17:21] is the sub-list for method output_type
+	13, // [13:17] is the sub-list for method input_type
+	13, // [13:13] is the sub-list for extension type_name
+	13, // [13:13] is the sub-list for extension extendee
+	0,  // [0:13] is the sub-list for field type_name
 }
 
 func init() { file_queuebox_v1_producer_service_proto_init() }
@@ -604,7 +817,7 @@ func file_queuebox_v1_producer_service_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_queuebox_v1_producer_service_proto_rawDesc), len(file_queuebox_v1_producer_service_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   7,
+			NumMessages:   9,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -22,13 +22,14 @@ const (
 	ProducerService_Enqueue_FullMethodName      = "/queuebox.v1.ProducerService/Enqueue"
 	ProducerService_BatchEnqueue_FullMethodName = "/queuebox.v1.ProducerService/BatchEnqueue"
 	ProducerService_Cancel_FullMethodName       = "/queuebox.v1.ProducerService/Cancel"
+	ProducerService_WaitMessage_FullMethodName  = "/queuebox.v1.ProducerService/WaitMessage"
 )
 
 // ProducerServiceClient is the client API for ProducerService service.
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// ProducerService enqueues and cancels messages.
+// ProducerService enqueues and cancels messages and waits for their results.
 type ProducerServiceClient interface {
 	// Enqueue stores one message. It is safe to retry if idempotency_key is set.
 	Enqueue(ctx context.Context, in *EnqueueRequest, opts ...grpc.CallOption) (*EnqueueResponse, error)
@@ -38,6 +39,10 @@ type ProducerServiceClient interface {
 	// stop, either on the worker's stream or in its next renewal response. The worker may still
 	// complete the message.
 	Cancel(ctx context.Context, in *CancelRequest, opts ...grpc.CallOption) (*CancelResponse, error)
+	// WaitMessage waits until a message is completed, dead or cancelled, or until wait_ms elapses. It
+	// fails with MESSAGE_NOT_FOUND if the message does not exist or is deleted during the wait. It
+	// changes nothing and is safe to retry.
+	WaitMessage(ctx context.Context, in *WaitMessageRequest, opts ...grpc.CallOption) (*WaitMessageResponse, error)
 }
 
 type producerServiceClient struct {
@@ -78,11 +83,21 @@ func (c *producerServiceClient) Cancel(ctx context.Context, in *CancelRequest, o
 	return out, nil
 }
 
+func (c *producerServiceClient) WaitMessage(ctx context.Context, in *WaitMessageRequest, opts ...grpc.CallOption) (*WaitMessageResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(WaitMessageResponse)
+	err := c.cc.Invoke(ctx, ProducerService_WaitMessage_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // ProducerServiceServer is the server API for ProducerService service.
 // All implementations must embed UnimplementedProducerServiceServer
 // for forward compatibility.
 //
-// ProducerService enqueues and cancels messages.
+// ProducerService enqueues and cancels messages and waits for their results.
 type ProducerServiceServer interface {
 	// Enqueue stores one message. It is safe to retry if idempotency_key is set.
 	Enqueue(context.Context, *EnqueueRequest) (*EnqueueResponse, error)
@@ -92,6 +107,10 @@ type ProducerServiceServer interface {
 	// stop, either on the worker's stream or in its next renewal response. The worker may still
 	// complete the message.
 	Cancel(context.Context, *CancelRequest) (*CancelResponse, error)
+	// WaitMessage waits until a message is completed, dead or cancelled, or until wait_ms elapses. It
+	// fails with MESSAGE_NOT_FOUND if the message does not exist or is deleted during the wait. It
+	// changes nothing and is safe to retry.
+	WaitMessage(context.Context, *WaitMessageRequest) (*WaitMessageResponse, error)
 	mustEmbedUnimplementedProducerServiceServer()
 }
 
@@ -110,6 +129,9 @@ func (UnimplementedProducerServiceServer) BatchEnqueue(context.Context, *BatchEn
 }
 func (UnimplementedProducerServiceServer) Cancel(context.Context, *CancelRequest) (*CancelResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Cancel not implemented")
+}
+func (UnimplementedProducerServiceServer) WaitMessage(context.Context, *WaitMessageRequest) (*WaitMessageResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method WaitMessage not implemented")
 }
 func (UnimplementedProducerServiceServer) mustEmbedUnimplementedProducerServiceServer() {}
 func (UnimplementedProducerServiceServer) testEmbeddedByValue()                         {}
@@ -186,6 +208,24 @@ func _ProducerService_Cancel_Handler(srv interface{}, ctx context.Context, dec f
 	return interceptor(ctx, in, info, handler)
 }
 
+func _ProducerService_WaitMessage_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(WaitMessageRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ProducerServiceServer).WaitMessage(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: ProducerService_WaitMessage_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ProducerServiceServer).WaitMessage(ctx, req.(*WaitMessageRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // ProducerService_ServiceDesc is the grpc.ServiceDesc for ProducerService service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -204,6 +244,10 @@ var ProducerService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Cancel",
 			Handler:    _ProducerService_Cancel_Handler,
+		},
+		{
+			MethodName: "WaitMessage",
+			Handler:    _ProducerService_WaitMessage_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},

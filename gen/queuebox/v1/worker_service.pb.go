@@ -2487,7 +2487,8 @@ const file_queuebox_v1_worker_service_proto_rawDesc = "" +
 	"\aRelease\x12\x1b.queuebox.v1.ReleaseRequest\x1a\x1c.queuebox.v1.ReleaseResponse\x12P\n" +
 	"\vBatchSettle\x12\x1f.queuebox.v1.BatchSettleRequest\x1a .queuebox.v1.BatchSettleResponse\x12N\n" +
 	"\tHeartbeat\x12\x1d.queuebox.v1.HeartbeatRequest\x1a\x1e.queuebox.v1.HeartbeatResponse(\x010\x01\x12?\n" +
-	"\x04Work\x12\x18.queuebox.v1.WorkRequest\x1a\x19.queuebox.v1.WorkResponse(\x010\x01B9Z7github.com/queuebox/queuebox/gen/queuebox/v1;queueboxv1b\x06proto3"
+	"\x04Work\x12\x18.queuebox.v1.WorkRequest\x1a\x19.queuebox.v1.WorkResponse(\x010\x01BZ\n" +
+	"\x0fdev.queuebox.v1P\x01Z7github.com/queuebox/queuebox/gen/queuebox/v1;queueboxv1\xaa\x02\vQueueBox.V1b\x06proto3"
 
 var (
 	file_queuebox_v1_worker_service_proto_rawDescOnce sync.Once

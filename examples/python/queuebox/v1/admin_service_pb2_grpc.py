@@ -95,6 +95,11 @@ class AdminServiceStub(object):
                 request_serializer=queuebox_dot_v1_dot_admin__service__pb2.PurgeMessagesRequest.SerializeToString,
                 response_deserializer=queuebox_dot_v1_dot_admin__service__pb2.PurgeMessagesResponse.FromString,
                 )
+        self.RescheduleMessages = channel.unary_unary(
+                '/queuebox.v1.AdminService/RescheduleMessages',
+                request_serializer=queuebox_dot_v1_dot_admin__service__pb2.RescheduleMessagesRequest.SerializeToString,
+                response_deserializer=queuebox_dot_v1_dot_admin__service__pb2.RescheduleMessagesResponse.FromString,
+                )
 
 
 class AdminServiceServicer(object):
@@ -218,6 +223,14 @@ class AdminServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def RescheduleMessages(self, request, context):
+        """RescheduleMessages changes when matching pending messages become claimable. It commits in
+        batches and is not atomic.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_AdminServiceServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -300,6 +313,11 @@ def add_AdminServiceServicer_to_server(servicer, server):
                     servicer.PurgeMessages,
                     request_deserializer=queuebox_dot_v1_dot_admin__service__pb2.PurgeMessagesRequest.FromString,
                     response_serializer=queuebox_dot_v1_dot_admin__service__pb2.PurgeMessagesResponse.SerializeToString,
+            ),
+            'RescheduleMessages': grpc.unary_unary_rpc_method_handler(
+                    servicer.RescheduleMessages,
+                    request_deserializer=queuebox_dot_v1_dot_admin__service__pb2.RescheduleMessagesRequest.FromString,
+                    response_serializer=queuebox_dot_v1_dot_admin__service__pb2.RescheduleMessagesResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -581,5 +599,22 @@ class AdminService(object):
         return grpc.experimental.unary_unary(request, target, '/queuebox.v1.AdminService/PurgeMessages',
             queuebox_dot_v1_dot_admin__service__pb2.PurgeMessagesRequest.SerializeToString,
             queuebox_dot_v1_dot_admin__service__pb2.PurgeMessagesResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def RescheduleMessages(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/queuebox.v1.AdminService/RescheduleMessages',
+            queuebox_dot_v1_dot_admin__service__pb2.RescheduleMessagesRequest.SerializeToString,
+            queuebox_dot_v1_dot_admin__service__pb2.RescheduleMessagesResponse.FromString,
             options, channel_credentials,
             insecure, call_credentials, compression, wait_for_ready, timeout, metadata)

@@ -6,7 +6,7 @@ from queuebox.v1 import producer_service_pb2 as queuebox_dot_v1_dot_producer__se
 
 
 class ProducerServiceStub(object):
-    """ProducerService enqueues and cancels messages.
+    """ProducerService enqueues and cancels messages and waits for their results.
     """
 
     def __init__(self, channel):
@@ -30,10 +30,15 @@ class ProducerServiceStub(object):
                 request_serializer=queuebox_dot_v1_dot_producer__service__pb2.CancelRequest.SerializeToString,
                 response_deserializer=queuebox_dot_v1_dot_producer__service__pb2.CancelResponse.FromString,
                 )
+        self.WaitMessage = channel.unary_unary(
+                '/queuebox.v1.ProducerService/WaitMessage',
+                request_serializer=queuebox_dot_v1_dot_producer__service__pb2.WaitMessageRequest.SerializeToString,
+                response_deserializer=queuebox_dot_v1_dot_producer__service__pb2.WaitMessageResponse.FromString,
+                )
 
 
 class ProducerServiceServicer(object):
-    """ProducerService enqueues and cancels messages.
+    """ProducerService enqueues and cancels messages and waits for their results.
     """
 
     def Enqueue(self, request, context):
@@ -59,6 +64,15 @@ class ProducerServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def WaitMessage(self, request, context):
+        """WaitMessage waits until a message is completed, dead or cancelled, or until wait_ms elapses. It
+        fails with MESSAGE_NOT_FOUND if the message does not exist or is deleted during the wait. It
+        changes nothing and is safe to retry.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_ProducerServiceServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -77,6 +91,11 @@ def add_ProducerServiceServicer_to_server(servicer, server):
                     request_deserializer=queuebox_dot_v1_dot_producer__service__pb2.CancelRequest.FromString,
                     response_serializer=queuebox_dot_v1_dot_producer__service__pb2.CancelResponse.SerializeToString,
             ),
+            'WaitMessage': grpc.unary_unary_rpc_method_handler(
+                    servicer.WaitMessage,
+                    request_deserializer=queuebox_dot_v1_dot_producer__service__pb2.WaitMessageRequest.FromString,
+                    response_serializer=queuebox_dot_v1_dot_producer__service__pb2.WaitMessageResponse.SerializeToString,
+            ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
             'queuebox.v1.ProducerService', rpc_method_handlers)
@@ -85,7 +104,7 @@ def add_ProducerServiceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class ProducerService(object):
-    """ProducerService enqueues and cancels messages.
+    """ProducerService enqueues and cancels messages and waits for their results.
     """
 
     @staticmethod
@@ -136,5 +155,22 @@ class ProducerService(object):
         return grpc.experimental.unary_unary(request, target, '/queuebox.v1.ProducerService/Cancel',
             queuebox_dot_v1_dot_producer__service__pb2.CancelRequest.SerializeToString,
             queuebox_dot_v1_dot_producer__service__pb2.CancelResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def WaitMessage(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/queuebox.v1.ProducerService/WaitMessage',
+            queuebox_dot_v1_dot_producer__service__pb2.WaitMessageRequest.SerializeToString,
+            queuebox_dot_v1_dot_producer__service__pb2.WaitMessageResponse.FromString,
             options, channel_credentials,
             insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
