@@ -160,7 +160,7 @@ type ClaimCall struct {
 	// Max is the maximum number of messages to claim; at least 1.
 	Max int
 	// Lease is the lease duration. The caller MUST ensure that it is positive and within the
-	// queue's limits.
+	// queue's limits. The backend caps it at the queue's MaxAttemptDuration (R8).
 	Lease    time.Duration
 	WorkerID string
 	// ClaimID makes the call idempotent (C14). It is optional, requires WorkerID and MUST be unique
@@ -196,6 +196,10 @@ type ClaimOutcome struct {
 type Claimed struct {
 	Message Message
 	Token   Token
+	// Reclaimed reports that this claim took over an expired lease. PreviousWorkerID then names the
+	// worker that held that lease. Both are unset in a replay.
+	Reclaimed        bool
+	PreviousWorkerID string
 }
 
 // ClaimResult has one outcome per [ClaimCall], in request order.
@@ -310,6 +314,9 @@ const (
 	LostCancelled
 	// LostNotClaimed means that the message is unclaimed and has no record of this token.
 	LostNotClaimed
+	// LostTimedOut means that the lease expired at the queue's MaxAttemptDuration (R8). Backends
+	// report this case as LostLeaseExpired, and the broker refines the cause.
+	LostTimedOut
 )
 
 // Renewal is one lease to renew.
@@ -320,6 +327,9 @@ type Renewal struct {
 	// MaxLease.
 	Lease    time.Duration
 	MaxLease time.Duration
+	// MaxAttemptDuration, if positive, prevents extending the lease beyond the claim time plus this
+	// duration. It never shortens the current lease (R8).
+	MaxAttemptDuration time.Duration
 }
 
 // RenewParams is a batch of renewals, which may span queues.
@@ -336,6 +346,8 @@ type Renewed struct {
 	Outcome         Outcome
 	LeaseEnd        time.Time
 	CancelRequested bool
+	// Capped reports that [Renewal.MaxAttemptDuration] prevents any further extension of the lease.
+	Capped bool
 }
 
 // RenewResult has one item per renewal, in request order.

@@ -116,6 +116,7 @@ type QueueSettings struct {
 	CompletedRetention time.Duration
 	DeadRetention      time.Duration // 0: keep forever
 	MaxMessages        int64         // 0: no limit
+	MaxAttemptDuration time.Duration // 0: no limit (R8)
 }
 
 // Queue is a stored queue. ID and Name are immutable. Version increases with every settings change.
@@ -151,8 +152,34 @@ type Message struct {
 	ReasonCode     string
 	WorkerID       string
 	LeaseEnd       time.Time
+	ClaimTime      time.Time // when it was most recently claimed (S15)
 	FinishTime     time.Time // when it became completed, dead or cancelled
 	Result         []byte
+	// FailedAttempts holds the last 10 failed attempts, oldest first (S16). Claim leaves it nil.
+	FailedAttempts []FailedAttempt
+}
+
+// AttemptOutcome is the way in which an attempt failed.
+type AttemptOutcome int16
+
+// AttemptOutcome values. They are stored, match the protobuf enum and MUST NOT change. An outcome
+// that results from an [Action] has the same number as that action.
+const (
+	AttemptLeaseExpired AttemptOutcome = 1
+	AttemptRetried      AttemptOutcome = 2
+	AttemptRejected     AttemptOutcome = 3
+	AttemptTimedOut     AttemptOutcome = 4
+	AttemptRevoked      AttemptOutcome = 5
+)
+
+// FailedAttempt describes a claim that was neither completed nor released.
+type FailedAttempt struct {
+	Attempt   int32
+	Outcome   AttemptOutcome
+	WorkerID  string
+	ClaimTime time.Time
+	EndTime   time.Time // when the claim was settled or revoked, or its lease expired
+	Error     string    // at most 256 characters
 }
 
 // Capabilities describes a backend's optional features and limits.

@@ -237,6 +237,8 @@ func claimLost(cause storage.LostCause) error {
 	switch cause {
 	case storage.LostLeaseExpired:
 		name, why = "LEASE_EXPIRED", "the lease expired"
+	case storage.LostTimedOut:
+		name, why = "ATTEMPT_TIMED_OUT", "the attempt reached the queue's max_attempt_duration_ms"
 	case storage.LostSuperseded:
 		name, why = "SUPERSEDED", "another claim holds or has settled the message"
 	case storage.LostRevoked:

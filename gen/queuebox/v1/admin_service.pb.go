@@ -502,9 +502,13 @@ type Queue struct {
 	Etag string `protobuf:"bytes,14,opt,name=etag,proto3" json:"etag,omitempty"`
 	// Maximum number of unfinished messages; 0 means unlimited. Beyond it, Enqueue fails with
 	// QUEUE_FULL. The limit is approximate, because it uses counts that may be a few seconds old.
-	MaxMessages   int64 `protobuf:"varint,15,opt,name=max_messages,json=maxMessages,proto3" json:"max_messages,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	MaxMessages int64 `protobuf:"varint,15,opt,name=max_messages,json=maxMessages,proto3" json:"max_messages,omitempty"`
+	// Maximum duration of one attempt, in milliseconds; 0 means unlimited. No claim or renewal
+	// extends a lease beyond the claim time plus this duration. A change also applies to running
+	// attempts, but does not shorten a lease that was already granted.
+	MaxAttemptDurationMs int64 `protobuf:"varint,16,opt,name=max_attempt_duration_ms,json=maxAttemptDurationMs,proto3" json:"max_attempt_duration_ms,omitempty"`
+	unknownFields        protoimpl.UnknownFields
+	sizeCache            protoimpl.SizeCache
 }
 
 func (x *Queue) Reset() {
@@ -638,6 +642,13 @@ func (x *Queue) GetEtag() string {
 func (x *Queue) GetMaxMessages() int64 {
 	if x != nil {
 		return x.MaxMessages
+	}
+	return 0
+}
+
+func (x *Queue) GetMaxAttemptDurationMs() int64 {
+	if x != nil {
+		return x.MaxAttemptDurationMs
 	}
 	return 0
 }
@@ -2624,7 +2635,7 @@ const file_queuebox_v1_admin_service_proto_rawDesc = "" +
 	"\n" +
 	"multiplier\x18\x03 \x01(\x01R\n" +
 	"multiplier\x12\x16\n" +
-	"\x06jitter\x18\x04 \x01(\x01R\x06jitter\"\xf0\x04\n" +
+	"\x06jitter\x18\x04 \x01(\x01R\x06jitter\"\xa7\x05\n" +
 	"\x05Queue\x12\x14\n" +
 	"\x05queue\x18\x01 \x01(\tR\x05queue\x12\x16\n" +
 	"\x06paused\x18\x02 \x01(\bR\x06paused\x12(\n" +
@@ -2644,7 +2655,8 @@ const file_queuebox_v1_admin_service_proto_rawDesc = "" +
 	"\vcreate_time\x18\r \x01(\v2\x1a.google.protobuf.TimestampR\n" +
 	"createTime\x12\x12\n" +
 	"\x04etag\x18\x0e \x01(\tR\x04etag\x12!\n" +
-	"\fmax_messages\x18\x0f \x01(\x03R\vmaxMessages\">\n" +
+	"\fmax_messages\x18\x0f \x01(\x03R\vmaxMessages\x125\n" +
+	"\x17max_attempt_duration_ms\x18\x10 \x01(\x03R\x14maxAttemptDurationMs\">\n" +
 	"\x12CreateQueueRequest\x12(\n" +
 	"\x05queue\x18\x01 \x01(\v2\x12.queuebox.v1.QueueR\x05queue\"?\n" +
 	"\x13CreateQueueResponse\x12(\n" +

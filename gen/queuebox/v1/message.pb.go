@@ -162,8 +162,8 @@ const (
 	// Not set.
 	ErrorReason_ERROR_REASON_UNSPECIFIED ErrorReason = 0
 	// FAILED_PRECONDITION. The caller no longer holds the claim. Stop the work and roll it back; do
-	// not retry with another token. metadata.cause is LEASE_EXPIRED, SUPERSEDED, REVOKED, CANCELLED
-	// or NOT_CLAIMED.
+	// not retry with another token. metadata.cause is LEASE_EXPIRED, ATTEMPT_TIMED_OUT, SUPERSEDED,
+	// REVOKED, CANCELLED or NOT_CLAIMED.
 	ErrorReason_ERROR_REASON_CLAIM_LOST ErrorReason = 1
 	// FAILED_PRECONDITION. The claim is already settled. metadata.outcome holds the recorded outcome.
 	ErrorReason_ERROR_REASON_CLAIM_SETTLED ErrorReason = 2
@@ -292,6 +292,71 @@ func (ErrorReason) EnumDescriptor() ([]byte, []int) {
 	return file_queuebox_v1_message_proto_rawDescGZIP(), []int{2}
 }
 
+// AttemptOutcome is the way in which an attempt failed.
+type AttemptOutcome int32
+
+const (
+	// Not set.
+	AttemptOutcome_ATTEMPT_OUTCOME_UNSPECIFIED AttemptOutcome = 0
+	// The lease expired before the worker settled the claim.
+	AttemptOutcome_ATTEMPT_OUTCOME_LEASE_EXPIRED AttemptOutcome = 1
+	// The worker called Retry.
+	AttemptOutcome_ATTEMPT_OUTCOME_RETRIED AttemptOutcome = 2
+	// The worker called DeadLetter.
+	AttemptOutcome_ATTEMPT_OUTCOME_REJECTED AttemptOutcome = 3
+	// The attempt reached the queue's max_attempt_duration_ms.
+	AttemptOutcome_ATTEMPT_OUTCOME_TIMED_OUT AttemptOutcome = 4
+	// An operator revoked the claim.
+	AttemptOutcome_ATTEMPT_OUTCOME_REVOKED AttemptOutcome = 5
+)
+
+// Enum value maps for AttemptOutcome.
+var (
+	AttemptOutcome_name = map[int32]string{
+		0: "ATTEMPT_OUTCOME_UNSPECIFIED",
+		1: "ATTEMPT_OUTCOME_LEASE_EXPIRED",
+		2: "ATTEMPT_OUTCOME_RETRIED",
+		3: "ATTEMPT_OUTCOME_REJECTED",
+		4: "ATTEMPT_OUTCOME_TIMED_OUT",
+		5: "ATTEMPT_OUTCOME_REVOKED",
+	}
+	AttemptOutcome_value = map[string]int32{
+		"ATTEMPT_OUTCOME_UNSPECIFIED":   0,
+		"ATTEMPT_OUTCOME_LEASE_EXPIRED": 1,
+		"ATTEMPT_OUTCOME_RETRIED":       2,
+		"ATTEMPT_OUTCOME_REJECTED":      3,
+		"ATTEMPT_OUTCOME_TIMED_OUT":     4,
+		"ATTEMPT_OUTCOME_REVOKED":       5,
+	}
+)
+
+func (x AttemptOutcome) Enum() *AttemptOutcome {
+	p := new(AttemptOutcome)
+	*p = x
+	return p
+}
+
+func (x AttemptOutcome) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (AttemptOutcome) Descriptor() protoreflect.EnumDescriptor {
+	return file_queuebox_v1_message_proto_enumTypes[3].Descriptor()
+}
+
+func (AttemptOutcome) Type() protoreflect.EnumType {
+	return &file_queuebox_v1_message_proto_enumTypes[3]
+}
+
+func (x AttemptOutcome) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use AttemptOutcome.Descriptor instead.
+func (AttemptOutcome) EnumDescriptor() ([]byte, []int) {
+	return file_queuebox_v1_message_proto_rawDescGZIP(), []int{3}
+}
+
 // Message is a stored message and its delivery state. Timestamps use the database clock.
 type Message struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -337,9 +402,15 @@ type Message struct {
 	// Result passed to Complete.
 	Result []byte `protobuf:"bytes,20,opt,name=result,proto3" json:"result,omitempty"`
 	// Reason code from the most recent DeadLetter.
-	ReasonCode    string `protobuf:"bytes,21,opt,name=reason_code,json=reasonCode,proto3" json:"reason_code,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	ReasonCode string `protobuf:"bytes,21,opt,name=reason_code,json=reasonCode,proto3" json:"reason_code,omitempty"`
+	// When the message was most recently claimed.
+	ClaimTime *timestamppb.Timestamp `protobuf:"bytes,22,opt,name=claim_time,json=claimTime,proto3" json:"claim_time,omitempty"`
+	// When the message was completed, dead-lettered or cancelled.
+	FinishTime *timestamppb.Timestamp `protobuf:"bytes,23,opt,name=finish_time,json=finishTime,proto3" json:"finish_time,omitempty"`
+	// The last 10 failed attempts, oldest first. Only GetMessage sets this field.
+	FailedAttempts []*FailedAttempt `protobuf:"bytes,24,rep,name=failed_attempts,json=failedAttempts,proto3" json:"failed_attempts,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *Message) Reset() {
@@ -519,6 +590,118 @@ func (x *Message) GetReasonCode() string {
 	return ""
 }
 
+func (x *Message) GetClaimTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.ClaimTime
+	}
+	return nil
+}
+
+func (x *Message) GetFinishTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.FinishTime
+	}
+	return nil
+}
+
+func (x *Message) GetFailedAttempts() []*FailedAttempt {
+	if x != nil {
+		return x.FailedAttempts
+	}
+	return nil
+}
+
+// FailedAttempt describes a claim that was neither completed nor released.
+type FailedAttempt struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Attempt number, starting at 1. A number can repeat if an operator refunded the attempt.
+	Attempt int32 `protobuf:"varint,1,opt,name=attempt,proto3" json:"attempt,omitempty"`
+	// Worker that held the claim.
+	WorkerId string `protobuf:"bytes,2,opt,name=worker_id,json=workerId,proto3" json:"worker_id,omitempty"`
+	// When the message was claimed.
+	ClaimTime *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=claim_time,json=claimTime,proto3" json:"claim_time,omitempty"`
+	// When the claim was settled or revoked, or its lease expired.
+	EndTime *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=end_time,json=endTime,proto3" json:"end_time,omitempty"`
+	// How the attempt failed.
+	Outcome AttemptOutcome `protobuf:"varint,5,opt,name=outcome,proto3,enum=queuebox.v1.AttemptOutcome" json:"outcome,omitempty"`
+	// Error text passed to Retry or DeadLetter, truncated to 256 characters.
+	Error         string `protobuf:"bytes,6,opt,name=error,proto3" json:"error,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FailedAttempt) Reset() {
+	*x = FailedAttempt{}
+	mi := &file_queuebox_v1_message_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FailedAttempt) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FailedAttempt) ProtoMessage() {}
+
+func (x *FailedAttempt) ProtoReflect() protoreflect.Message {
+	mi := &file_queuebox_v1_message_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FailedAttempt.ProtoReflect.Descriptor instead.
+func (*FailedAttempt) Descriptor() ([]byte, []int) {
+	return file_queuebox_v1_message_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *FailedAttempt) GetAttempt() int32 {
+	if x != nil {
+		return x.Attempt
+	}
+	return 0
+}
+
+func (x *FailedAttempt) GetWorkerId() string {
+	if x != nil {
+		return x.WorkerId
+	}
+	return ""
+}
+
+func (x *FailedAttempt) GetClaimTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.ClaimTime
+	}
+	return nil
+}
+
+func (x *FailedAttempt) GetEndTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.EndTime
+	}
+	return nil
+}
+
+func (x *FailedAttempt) GetOutcome() AttemptOutcome {
+	if x != nil {
+		return x.Outcome
+	}
+	return AttemptOutcome_ATTEMPT_OUTCOME_UNSPECIFIED
+}
+
+func (x *FailedAttempt) GetError() string {
+	if x != nil {
+		return x.Error
+	}
+	return ""
+}
+
 // ItemError describes a failed item in a batch or stream. It carries the status and error details
 // that the equivalent unary call would return.
 type ItemError struct {
@@ -537,7 +720,7 @@ type ItemError struct {
 
 func (x *ItemError) Reset() {
 	*x = ItemError{}
-	mi := &file_queuebox_v1_message_proto_msgTypes[1]
+	mi := &file_queuebox_v1_message_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -549,7 +732,7 @@ func (x *ItemError) String() string {
 func (*ItemError) ProtoMessage() {}
 
 func (x *ItemError) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_message_proto_msgTypes[1]
+	mi := &file_queuebox_v1_message_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -562,7 +745,7 @@ func (x *ItemError) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ItemError.ProtoReflect.Descriptor instead.
 func (*ItemError) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_message_proto_rawDescGZIP(), []int{1}
+	return file_queuebox_v1_message_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *ItemError) GetCode() int32 {
@@ -597,7 +780,7 @@ var File_queuebox_v1_message_proto protoreflect.FileDescriptor
 
 const file_queuebox_v1_message_proto_rawDesc = "" +
 	"\n" +
-	"\x19queuebox/v1/message.proto\x12\vqueuebox.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"\xaf\a\n" +
+	"\x19queuebox/v1/message.proto\x12\vqueuebox.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"\xec\b\n" +
 	"\aMessage\x12\x1d\n" +
 	"\n" +
 	"message_id\x18\x01 \x01(\tR\tmessageId\x12\x14\n" +
@@ -628,10 +811,23 @@ const file_queuebox_v1_message_proto_rawDesc = "" +
 	"\rpayload_bytes\x18\x13 \x01(\x03R\fpayloadBytes\x12\x16\n" +
 	"\x06result\x18\x14 \x01(\fR\x06result\x12\x1f\n" +
 	"\vreason_code\x18\x15 \x01(\tR\n" +
-	"reasonCode\x1a=\n" +
+	"reasonCode\x129\n" +
+	"\n" +
+	"claim_time\x18\x16 \x01(\v2\x1a.google.protobuf.TimestampR\tclaimTime\x12;\n" +
+	"\vfinish_time\x18\x17 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
+	"finishTime\x12C\n" +
+	"\x0ffailed_attempts\x18\x18 \x03(\v2\x1a.queuebox.v1.FailedAttemptR\x0efailedAttempts\x1a=\n" +
 	"\x0fAttributesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xea\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x85\x02\n" +
+	"\rFailedAttempt\x12\x18\n" +
+	"\aattempt\x18\x01 \x01(\x05R\aattempt\x12\x1b\n" +
+	"\tworker_id\x18\x02 \x01(\tR\bworkerId\x129\n" +
+	"\n" +
+	"claim_time\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\tclaimTime\x125\n" +
+	"\bend_time\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\aendTime\x125\n" +
+	"\aoutcome\x18\x05 \x01(\x0e2\x1b.queuebox.v1.AttemptOutcomeR\aoutcome\x12\x14\n" +
+	"\x05error\x18\x06 \x01(\tR\x05error\"\xea\x01\n" +
 	"\tItemError\x12\x12\n" +
 	"\x04code\x18\x01 \x01(\x05R\x04code\x120\n" +
 	"\x06reason\x18\x02 \x01(\x0e2\x18.queuebox.v1.ErrorReasonR\x06reason\x12\x18\n" +
@@ -679,7 +875,14 @@ const file_queuebox_v1_message_proto_rawDesc = "" +
 	"\x1aERROR_REASON_ETAG_MISMATCH\x10\x13\x12\x1e\n" +
 	"\x1aERROR_REASON_MESSAGE_STATE\x10\x14\x12\x1c\n" +
 	"\x18ERROR_REASON_QUEUE_LIMIT\x10\x15\x12 \n" +
-	"\x1cERROR_REASON_QUEUE_NOT_EMPTY\x10\x16BZ\n" +
+	"\x1cERROR_REASON_QUEUE_NOT_EMPTY\x10\x16*\xcb\x01\n" +
+	"\x0eAttemptOutcome\x12\x1f\n" +
+	"\x1bATTEMPT_OUTCOME_UNSPECIFIED\x10\x00\x12!\n" +
+	"\x1dATTEMPT_OUTCOME_LEASE_EXPIRED\x10\x01\x12\x1b\n" +
+	"\x17ATTEMPT_OUTCOME_RETRIED\x10\x02\x12\x1c\n" +
+	"\x18ATTEMPT_OUTCOME_REJECTED\x10\x03\x12\x1d\n" +
+	"\x19ATTEMPT_OUTCOME_TIMED_OUT\x10\x04\x12\x1b\n" +
+	"\x17ATTEMPT_OUTCOME_REVOKED\x10\x05BZ\n" +
 	"\x0fdev.queuebox.v1P\x01Z7github.com/queuebox/queuebox/gen/queuebox/v1;queueboxv1\xaa\x02\vQueueBox.V1b\x06proto3"
 
 var (
@@ -694,33 +897,41 @@ func file_queuebox_v1_message_proto_rawDescGZIP() []byte {
 	return file_queuebox_v1_message_proto_rawDescData
 }
 
-var file_queuebox_v1_message_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_queuebox_v1_message_proto_msgTypes = make([]protoimpl.MessageInfo, 4)
+var file_queuebox_v1_message_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
+var file_queuebox_v1_message_proto_msgTypes = make([]protoimpl.MessageInfo, 5)
 var file_queuebox_v1_message_proto_goTypes = []any{
 	(MessageState)(0),             // 0: queuebox.v1.MessageState
 	(DeadReason)(0),               // 1: queuebox.v1.DeadReason
 	(ErrorReason)(0),              // 2: queuebox.v1.ErrorReason
-	(*Message)(nil),               // 3: queuebox.v1.Message
-	(*ItemError)(nil),             // 4: queuebox.v1.ItemError
-	nil,                           // 5: queuebox.v1.Message.AttributesEntry
-	nil,                           // 6: queuebox.v1.ItemError.MetadataEntry
-	(*timestamppb.Timestamp)(nil), // 7: google.protobuf.Timestamp
+	(AttemptOutcome)(0),           // 3: queuebox.v1.AttemptOutcome
+	(*Message)(nil),               // 4: queuebox.v1.Message
+	(*FailedAttempt)(nil),         // 5: queuebox.v1.FailedAttempt
+	(*ItemError)(nil),             // 6: queuebox.v1.ItemError
+	nil,                           // 7: queuebox.v1.Message.AttributesEntry
+	nil,                           // 8: queuebox.v1.ItemError.MetadataEntry
+	(*timestamppb.Timestamp)(nil), // 9: google.protobuf.Timestamp
 }
 var file_queuebox_v1_message_proto_depIdxs = []int32{
-	5, // 0: queuebox.v1.Message.attributes:type_name -> queuebox.v1.Message.AttributesEntry
-	0, // 1: queuebox.v1.Message.state:type_name -> queuebox.v1.MessageState
-	7, // 2: queuebox.v1.Message.create_time:type_name -> google.protobuf.Timestamp
-	7, // 3: queuebox.v1.Message.available_time:type_name -> google.protobuf.Timestamp
-	7, // 4: queuebox.v1.Message.expire_time:type_name -> google.protobuf.Timestamp
-	1, // 5: queuebox.v1.Message.dead_reason:type_name -> queuebox.v1.DeadReason
-	7, // 6: queuebox.v1.Message.lease_expire_time:type_name -> google.protobuf.Timestamp
-	2, // 7: queuebox.v1.ItemError.reason:type_name -> queuebox.v1.ErrorReason
-	6, // 8: queuebox.v1.ItemError.metadata:type_name -> queuebox.v1.ItemError.MetadataEntry
-	9, // [9:9] is the sub-list for method output_type
-	9, // [9:9] is the sub-list for method input_type
-	9, // [9:9] is the sub-list for extension type_name
-	9, // [9:9] is the sub-list for extension extendee
-	0, // [0:9] is the sub-list for field type_name
+	7,  // 0: queuebox.v1.Message.attributes:type_name -> queuebox.v1.Message.AttributesEntry
+	0,  // 1: queuebox.v1.Message.state:type_name -> queuebox.v1.MessageState
+	9,  // 2: queuebox.v1.Message.create_time:type_name -> google.protobuf.Timestamp
+	9,  // 3: queuebox.v1.Message.available_time:type_name -> google.protobuf.Timestamp
+	9,  // 4: queuebox.v1.Message.expire_time:type_name -> google.protobuf.Timestamp
+	1,  // 5: queuebox.v1.Message.dead_reason:type_name -> queuebox.v1.DeadReason
+	9,  // 6: queuebox.v1.Message.lease_expire_time:type_name -> google.protobuf.Timestamp
+	9,  // 7: queuebox.v1.Message.claim_time:type_name -> google.protobuf.Timestamp
+	9,  // 8: queuebox.v1.Message.finish_time:type_name -> google.protobuf.Timestamp
+	5,  // 9: queuebox.v1.Message.failed_attempts:type_name -> queuebox.v1.FailedAttempt
+	9,  // 10: queuebox.v1.FailedAttempt.claim_time:type_name -> google.protobuf.Timestamp
+	9,  // 11: queuebox.v1.FailedAttempt.end_time:type_name -> google.protobuf.Timestamp
+	3,  // 12: queuebox.v1.FailedAttempt.outcome:type_name -> queuebox.v1.AttemptOutcome
+	2,  // 13: queuebox.v1.ItemError.reason:type_name -> queuebox.v1.ErrorReason
+	8,  // 14: queuebox.v1.ItemError.metadata:type_name -> queuebox.v1.ItemError.MetadataEntry
+	15, // [15:15] is the sub-list for method output_type
+	15, // [15:15] is the sub-list for method input_type
+	15, // [15:15] is the sub-list for extension type_name
+	15, // [15:15] is the sub-list for extension extendee
+	0,  // [0:15] is the sub-list for field type_name
 }
 
 func init() { file_queuebox_v1_message_proto_init() }
@@ -733,8 +944,8 @@ func file_queuebox_v1_message_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_queuebox_v1_message_proto_rawDesc), len(file_queuebox_v1_message_proto_rawDesc)),
-			NumEnums:      3,
-			NumMessages:   4,
+			NumEnums:      4,
+			NumMessages:   5,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

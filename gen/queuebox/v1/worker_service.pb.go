@@ -500,7 +500,11 @@ type RenewResponse struct {
 	// worker should stop processing and settle the claim.
 	CancelRequested bool `protobuf:"varint,3,opt,name=cancel_requested,json=cancelRequested,proto3" json:"cancel_requested,omitempty"`
 	// Time on the database clock when the server produced this response.
-	ServerTime    *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=server_time,json=serverTime,proto3" json:"server_time,omitempty"`
+	ServerTime *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=server_time,json=serverTime,proto3" json:"server_time,omitempty"`
+	// True if the queue's max_attempt_duration_ms prevents any further extension of the lease. The
+	// attempt times out after lease_remaining_ms. Keep renewing at the usual interval, to learn of a
+	// cancellation or a raised limit.
+	LeaseCapped   bool `protobuf:"varint,5,opt,name=lease_capped,json=leaseCapped,proto3" json:"lease_capped,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -561,6 +565,13 @@ func (x *RenewResponse) GetServerTime() *timestamppb.Timestamp {
 		return x.ServerTime
 	}
 	return nil
+}
+
+func (x *RenewResponse) GetLeaseCapped() bool {
+	if x != nil {
+		return x.LeaseCapped
+	}
+	return false
 }
 
 // RenewItem is one renewal in a batch or stream.
@@ -2306,13 +2317,14 @@ const file_queuebox_v1_worker_service_proto_rawDesc = "" +
 	"message_id\x18\x02 \x01(\tR\tmessageId\x12\x1f\n" +
 	"\vclaim_token\x18\x03 \x01(\tR\n" +
 	"claimToken\x12\x19\n" +
-	"\blease_ms\x18\x04 \x01(\x03R\aleaseMs\"\xed\x01\n" +
+	"\blease_ms\x18\x04 \x01(\x03R\aleaseMs\"\x90\x02\n" +
 	"\rRenewResponse\x12F\n" +
 	"\x11lease_expire_time\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x0fleaseExpireTime\x12,\n" +
 	"\x12lease_remaining_ms\x18\x02 \x01(\x03R\x10leaseRemainingMs\x12)\n" +
 	"\x10cancel_requested\x18\x03 \x01(\bR\x0fcancelRequested\x12;\n" +
 	"\vserver_time\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
-	"serverTime\"f\n" +
+	"serverTime\x12!\n" +
+	"\flease_capped\x18\x05 \x01(\bR\vleaseCapped\"f\n" +
 	"\tRenewItem\x12\x1d\n" +
 	"\n" +
 	"message_id\x18\x01 \x01(\tR\tmessageId\x12\x1f\n" +
