@@ -306,3 +306,24 @@ func TestC12ClaimCost(t *testing.T) {
 	require.LessOrEqual(t, ready, 3*base)
 	require.Greater(t, fromStart, hasCursor, "control: a claim without a cursor must scan the leased rows")
 }
+
+// An old snapshot can leave a drained queue with large indexes and statistics that report no rows.
+// The planner then estimates that it is cheaper to sort the whole queue than to use message_ready.
+func TestC12PlansSurviveAnalyzeOfDrainedQueue(t *testing.T) {
+	d := newDatabase(t, false)
+	q := queue(t, d.store, "drained")
+	d.fill(t, q.ID, 40000, pendingShape)
+	_, err := d.connect(t).Exec(t.Context(), "BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1", pgx.QueryExecModeSimpleProtocol)
+	require.NoError(t, err)
+	d.exec(t, "DELETE FROM queuebox.message")
+	d.exec(t, "ANALYZE queuebox.message")
+	p := newPlanner(t, d)
+	args := cursorArgs(q.ID, 1, "now()")
+	for name, args := range map[string][]string{
+		"claim": args, "claim_ready": readyArgs(args),
+		"claim_requeue": {fmt.Sprint(q.ID), "1", "'{0}'", "'{0}'", "ARRAY[now()]", "'{0}'"},
+		"probe_ready":   {fmt.Sprint(q.ID), "'{5}'", "ARRAY[now()]", "'{0}'", "'{9}'", "'{6}'", "64", "now()"},
+	} {
+		p.explain(t, name, args...).walk(func(n planNode) { require.NotEqual(t, "message_pkey", n.Index, name) })
+	}
+}

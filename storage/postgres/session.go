@@ -18,11 +18,14 @@ import (
 // sessionSettings configures each session; transactionSettings replaces it behind a pooler. The
 // planner options keep query plans stable although table statistics change rapidly (C12). The
 // timeouts limit lock waits and release the locks of an unreachable replica.
+//
+// With enable_sort off, the planner uses any index that provides the requested order. A statement
+// that looks up a list of ids and orders the result must use LATERAL, or it scans that index.
 const sessionSettings = `SELECT set_config('default_transaction_isolation', 'read committed', false),
  set_config('plan_cache_mode', 'force_generic_plan', false),
  set_config('enable_seqscan', 'off', false), set_config('enable_bitmapscan', 'off', false),
  set_config('enable_hashjoin', 'off', false), set_config('enable_mergejoin', 'off', false),
- set_config('jit', 'off', false), set_config('lock_timeout', '2s', false),
+ set_config('enable_sort', 'off', false), set_config('jit', 'off', false), set_config('lock_timeout', '2s', false),
  set_config('idle_in_transaction_session_timeout', '10s', false)`
 
 // transactionSettings replaces sessionSettings behind a pooler and lasts for one transaction. It
@@ -30,7 +33,7 @@ const sessionSettings = `SELECT set_config('default_transaction_isolation', 'rea
 const transactionSettings = `SELECT set_config('plan_cache_mode', 'force_generic_plan', true),
  set_config('enable_seqscan', 'off', true), set_config('enable_bitmapscan', 'off', true),
  set_config('enable_hashjoin', 'off', true), set_config('enable_mergejoin', 'off', true),
- set_config('jit', 'off', true), set_config('lock_timeout', '2s', true),
+ set_config('enable_sort', 'off', true), set_config('jit', 'off', true), set_config('lock_timeout', '2s', true),
  set_config('idle_in_transaction_session_timeout', '10s', true),
  set_config('bytea_output', 'hex', true), set_config('extra_float_digits', '1', true)`
 

@@ -17,7 +17,9 @@ page AS MATERIALIZED (
         SELECT c.position, 2::smallint, 0::smallint, c.ordering_key, c.reason_code, c.last_error, c.worker_id,
             c.create_time, c.finish_time, c.payload_bytes
         FROM (SELECT DISTINCT u.position FROM unnest($10::bigint[]) AS u (position)) u
-        JOIN queuebox.completed c ON c.queue_id = $1::bigint AND c.position = u.position
+        CROSS JOIN LATERAL (
+            SELECT * FROM queuebox.completed c WHERE c.queue_id = $1::bigint AND c.position = u.position LIMIT 1
+        ) c
         WHERE c.position > $11::bigint
         ORDER BY c.position LIMIT $12::bigint
     ) by_position

@@ -22,7 +22,9 @@ page AS MATERIALIZED (
         SELECT d.position, d.state, d.dead_reason, d.ordering_key, d.reason_code, d.last_error, d.worker_id,
             d.create_time, d.finish_time, d.payload_bytes
         FROM (SELECT DISTINCT u.position FROM unnest($10::bigint[]) AS u (position)) u
-        JOIN queuebox.dead d ON d.queue_id = $1::bigint AND d.position = u.position
+        CROSS JOIN LATERAL (
+            SELECT * FROM queuebox.dead d WHERE d.queue_id = $1::bigint AND d.position = u.position LIMIT 1
+        ) d
         WHERE d.position > $11::bigint
         ORDER BY d.position LIMIT $12::bigint
     ) by_position

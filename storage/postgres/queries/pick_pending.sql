@@ -14,7 +14,9 @@ WITH page AS MATERIALIZED (
         SELECT m.position, m.state, 0::smallint, m.key_id, m.reason_code, m.last_error, m.worker_id,
             m.create_time, m.payload_bytes
         FROM (SELECT DISTINCT u.position FROM unnest($10::bigint[]) AS u (position)) u
-        JOIN queuebox.message m ON m.queue_id = $1::bigint AND m.position = u.position
+        CROSS JOIN LATERAL (
+            SELECT * FROM queuebox.message m WHERE m.queue_id = $1::bigint AND m.position = u.position LIMIT 1
+        ) m
         WHERE m.position > $11::bigint
         ORDER BY m.position LIMIT $12::bigint
     ) by_position
