@@ -21,6 +21,8 @@ type IngestResult struct {
 	// and content match an existing message (E1). Reused counts rows stored as dead letters because
 	// their idempotency key belongs to a message with different content (E3).
 	Inserted, Duplicates, Reused int
+	// ReusedQueues holds the queue id of each row that Reused counts.
+	ReusedQueues []int64
 	// Refused counts rows that can never become messages, for example because their queue does not
 	// exist. They remain in the incoming table for an operator to inspect, and later calls skip
 	// them.
@@ -59,8 +61,9 @@ type FinishResult struct {
 
 // FinishedMark is one message that Finish settled.
 type FinishedMark struct {
-	Ref     Ref
-	Outcome Outcome
+	Ref        Ref
+	Outcome    Outcome
+	DeadReason DeadReason
 }
 
 // TransactionSQLParams identifies the queue to generate statements for.

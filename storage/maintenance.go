@@ -35,6 +35,8 @@ type SweepResult struct {
 	Dead      int // messages dead-lettered with DeadReasonLeaseExpired
 	Expired   int // messages dead-lettered with DeadReasonExpired
 	Cancelled int
+	// Swept lists the messages that the three fields above count, in no particular order.
+	Swept []SweptMessage
 	// Ready lists the queues in which a message may have become the head of its ordering key.
 	Ready []int64
 	// Overdue lists, in no particular order, the queues with claimable messages that a scan cursor
@@ -47,6 +49,16 @@ type SweepResult struct {
 	// Next is the [SweepParams.After] value that continues the scan, or zero if the scan is done.
 	Next Ref
 	Now  time.Time
+}
+
+// SweptMessage is one message that Sweep finished.
+type SweptMessage struct {
+	Ref Ref
+	// DeadReason is DeadReasonNone if the message was cancelled.
+	DeadReason DeadReason
+	// LeaseExpired reports that the message was still claimed, by the worker named in WorkerID.
+	LeaseExpired bool
+	WorkerID     string
 }
 
 // SweepKeysParams is the input to [Maintenance.SweepKeys].

@@ -157,9 +157,9 @@ type Inspector interface {
 	// completed and dead messages at [MaxFinishedCount] each (D16).
 	QueueStats(ctx context.Context, queueID int64) (QueueStats, error)
 
-	// CountLive returns [QueueStats.Live] without reading finished messages. An unknown queue has
-	// no messages.
-	CountLive(ctx context.Context, queueID int64) (int64, error)
+	// LiveStats is a cheaper QueueStats. It MUST NOT read completed messages, and it reads dead
+	// messages only if withDead is set. The counts that it skips are unspecified.
+	LiveStats(ctx context.Context, queueID int64, withDead bool) (QueueStats, error)
 }
 
 // Operator changes messages without a claim token. No method waits for a lease to end.

@@ -2,6 +2,7 @@ package broker
 
 import (
 	"context"
+	"errors"
 	"maps"
 	"strconv"
 	"sync"
@@ -43,7 +44,11 @@ func newCapacity(e *env, store storage.Inspector) *capacity {
 			n.net = d.net
 		}
 		c.mu.Unlock()
-		n.live, err = store.CountLive(ctx, id)
+		st, err := store.LiveStats(ctx, id, false)
+		if errors.Is(err, storage.ErrQueueNotFound) {
+			return n, 0, nil // the enqueue detects the deleted queue and looks up its name again (I2)
+		}
+		n.live = st.Live()
 		return n, n.live, err
 	}
 	return c

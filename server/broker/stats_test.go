@@ -25,9 +25,8 @@ func (s *slowCounter) QueueStats(context.Context, int64) (storage.QueueStats, er
 	return storage.QueueStats{Ready: s.ready.Load(), AsOf: time.Now()}, nil
 }
 
-func (s *slowCounter) CountLive(ctx context.Context, id int64) (int64, error) {
-	st, err := s.QueueStats(ctx, id)
-	return st.Live(), err
+func (s *slowCounter) LiveStats(ctx context.Context, id int64, _ bool) (storage.QueueStats, error) {
+	return s.QueueStats(ctx, id)
 }
 
 func TestL3StatisticsAreCachedByCost(t *testing.T) {

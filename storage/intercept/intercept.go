@@ -150,8 +150,8 @@ func (s *store) Blocked(ctx context.Context, queueID int64) (bool, error) {
 	return forward(ctx, s, "Blocked", func() (bool, error) { return s.next.Blocked(ctx, queueID) })
 }
 
-func (s *store) CountLive(ctx context.Context, queueID int64) (int64, error) {
-	return forward(ctx, s, "CountLive", func() (int64, error) { return s.next.CountLive(ctx, queueID) })
+func (s *store) LiveStats(ctx context.Context, queueID int64, withDead bool) (storage.QueueStats, error) {
+	return forward(ctx, s, "LiveStats", func() (storage.QueueStats, error) { return s.next.LiveStats(ctx, queueID, withDead) })
 }
 
 func (s *store) GetMessage(ctx context.Context, ref storage.Ref, payload bool) (storage.Message, error) {

@@ -17,14 +17,23 @@ const countRows = 20_000
 
 // QueueStats implements storage.Inspector.
 func (s *Store) QueueStats(ctx context.Context, queueID int64) (storage.QueueStats, error) {
-	st, err := s.liveStats(ctx, queueID)
+	return s.stats(ctx, queueID, true, true)
+}
+
+// LiveStats implements storage.Inspector.
+func (s *Store) LiveStats(ctx context.Context, queueID int64, withDead bool) (storage.QueueStats, error) {
+	return s.stats(ctx, queueID, false, withDead)
+}
+
+func (s *Store) stats(ctx context.Context, queueID int64, withCompleted, withDead bool) (storage.QueueStats, error) {
+	st, err := s.countLive(ctx, queueID)
 	if err != nil {
 		return storage.QueueStats{}, err
 	}
 	var completed, dead int64
 	found := false
 	err = s.read(ctx, "queue stats", step{
-		sql: s.sql.countFinished, args: []any{queueID, int64(storage.MaxFinishedCount)},
+		sql: s.sql.countFinished, args: []any{queueID, core.CountLimit(withCompleted), core.CountLimit(withDead)},
 		scan: scanEach(func() { found = false }, func(r pgx.Rows) error {
 			found = true
 			return r.Scan(&completed, &dead)
@@ -41,14 +50,8 @@ func (s *Store) QueueStats(ctx context.Context, queueID int64) (storage.QueueSta
 	return st, nil
 }
 
-// CountLive implements storage.Inspector.
-func (s *Store) CountLive(ctx context.Context, queueID int64) (int64, error) {
-	st, err := s.liveStats(ctx, queueID)
-	return st.Live(), err
-}
-
-// liveStats counts a queue's rows in the message table.
-func (s *Store) liveStats(ctx context.Context, queueID int64) (st storage.QueueStats, err error) {
+// countLive counts a queue's rows in the message table.
+func (s *Store) countLive(ctx context.Context, queueID int64) (st storage.QueueStats, err error) {
 	for after, scanned := int64(0), countRows; scanned == countRows; {
 		var (
 			p      storage.QueueStats

@@ -20,7 +20,7 @@ func TestL3CountPlans(t *testing.T) {
 	requireIndexPlan(t, "count_live", plan)
 	t.Logf("a page of 1000 live messages: %d buffers", plan.buffers())
 	require.LessOrEqual(t, plan.buffers(), 2*1000+200)
-	n, err := d.store.CountLive(t.Context(), q.ID)
+	live, err := d.store.LiveStats(t.Context(), q.ID, false)
 	require.NoError(t, err)
-	require.EqualValues(t, 20001, n, "the count spans two statements")
+	require.EqualValues(t, 20001, live.Live(), "the count spans two statements")
 }

@@ -118,9 +118,10 @@ func (s *Store) finishOnce(ctx context.Context, marks []mark, skipLocked bool, o
 					queueID     *int64
 					position    *int64
 					outcome     *int16
+					reason      *int16
 					created, at *time.Time
 				)
-				if err := r.Scan(&now, &cleared, &queueID, &position, &created, &outcome, &at); err != nil {
+				if err := r.Scan(&now, &cleared, &queueID, &position, &created, &outcome, &reason, &at); err != nil {
 					return err
 				}
 				done = int(cleared)
@@ -129,6 +130,7 @@ func (s *Store) finishOnce(ctx context.Context, marks []mark, skipLocked bool, o
 				}
 				finished = append(finished, storage.FinishedMark{
 					Ref: storage.Ref{QueueID: *queueID, Position: *position, Created: created.UnixMicro()}, Outcome: storage.Outcome(*outcome),
+					DeadReason: storage.DeadReason(*reason),
 				})
 				if at != nil {
 					ready = append(ready, storage.QueueReady{QueueID: *queueID, ReadyTime: at.UTC()})

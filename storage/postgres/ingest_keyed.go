@@ -66,7 +66,7 @@ func (s *Store) ingestKeyedOnce(ctx context.Context, batch []incoming, out *stor
 		}
 		steps := append(setLockTimeout(clientKeyTimeout), s.reassignKeys(&plan)...)
 		xids, seqs := splitRowIDs(rows, func(r lockedRow) rowID { return r.rowID })
-		steps = append(steps, step{sql: s.sql.client.ingestKeyed, args: []any{xids, seqs, locked.positions, decideKeyed(&plan, &res)}, scan: scanEach(nil, func(r pgx.Rows) error {
+		steps = append(steps, step{sql: s.sql.client.ingestKeyed, args: []any{xids, seqs, locked.positions, decideKeyed(&plan, messages, &res)}, scan: scanEach(nil, func(r pgx.Rows) error {
 			var (
 				gone    int64
 				queueID *int64
@@ -131,7 +131,7 @@ func (s *Store) lockIncoming(send func(...step) error, keys []core.Key, batch []
 
 // decideKeyed returns whether each incoming row is to be inserted, dropped as a duplicate or
 // dead-lettered for reusing an idempotency key. It stores the totals in res.
-func decideKeyed(plan *keyedPlan, res *storage.IngestResult) []int16 {
+func decideKeyed(plan *keyedPlan, messages []storage.NewMessage, res *storage.IngestResult) []int16 {
 	dispositions := slices.Repeat([]int16{dispositionDuplicate}, len(plan.Items))
 	for _, i := range plan.New {
 		dispositions[i] = dispositionInsert
@@ -140,6 +140,7 @@ func decideKeyed(plan *keyedPlan, res *storage.IngestResult) []int16 {
 		if item.Status == storage.EnqueueKeyReused {
 			dispositions[i] = dispositionReused
 			res.Reused++
+			res.ReusedQueues = append(res.ReusedQueues, messages[i].QueueID)
 		}
 	}
 	res.Inserted, res.Duplicates = len(plan.New), len(plan.Items)-len(plan.New)-res.Reused

@@ -74,9 +74,7 @@ func (s *Store) sweepLive(ctx context.Context, after storage.Ref, limit int64, n
 // sweepAdd adds the counts from one sweep statement to sum. It then finishes the undeliverable
 // messages that the statement only reported.
 func (s *Store) sweepAdd(ctx context.Context, page sweptPage, sum *storage.SweepResult) error {
-	sum.Dead += page.Dead
-	sum.Expired += page.Expired
-	sum.Cancelled += page.Cancelled
+	core.AddSwept(sum, page.Swept)
 	sum.Overdue = append(sum.Overdue, page.Overdue...)
 	if !page.Now.IsZero() {
 		sum.Now = page.Now
@@ -121,9 +119,7 @@ func (s *Store) sweepListed(ctx context.Context, refs []storage.Ref, sum *storag
 func (s *Store) sweepRefs(ctx context.Context, refs []storage.Ref, ordered bool, sum *storage.SweepResult) (keyed []storage.Ref, err error) {
 	for {
 		page, err := s.sweepOnce(ctx, sweepPage{refs: refs, ordered: ordered})
-		sum.Dead += page.Dead
-		sum.Expired += page.Expired
-		sum.Cancelled += page.Cancelled
+		core.AddSwept(sum, page.Swept)
 		sum.Ready = core.Union(sum.Ready, page.Ready...)
 		if !page.Now.IsZero() {
 			sum.Now = page.Now
@@ -177,7 +173,11 @@ func (s *Store) sweepOnce(ctx context.Context, p sweepPage) (out sweptPage, err 
 		scan: scanOne(func(r pgx.Rows) error {
 			var (
 				now                      time.Time
-				dead, expired, cancelled int64
+				sweptIDs, sweptPositions []int64
+				created                  []time.Time
+				reasons                  []int16
+				claimed                  []bool
+				workers                  []string
 				keyedIDs                 []int64
 				keyedPositions           []int64
 				queueID                  *int64
@@ -190,7 +190,8 @@ func (s *Store) sweepOnce(ctx context.Context, p sweepPage) (out sweptPage, err 
 				overdueIDs               []int64
 				overdueTimes             []time.Time
 			)
-			err := r.Scan(&now, &dead, &expired, &cancelled, &keyedIDs, &keyedPositions, &queueID, &position, &early,
+			err := r.Scan(&now, &sweptIDs, &sweptPositions, &created, &reasons, &claimed, &workers,
+				&keyedIDs, &keyedPositions, &queueID, &position, &early,
 				&newest, &us, &rowIDs, &rowPositions, &overdueIDs, &overdueTimes)
 			if err != nil {
 				return err
@@ -205,7 +206,13 @@ func (s *Store) sweepOnce(ctx context.Context, p sweepPage) (out sweptPage, err 
 			for i, id := range rowIDs {
 				out.rows = append(out.rows, storage.Ref{QueueID: id, Position: rowPositions[i]})
 			}
-			out.SweepResult = storage.SweepResult{Dead: int(dead), Expired: int(expired), Cancelled: int(cancelled), Now: now.UTC()}
+			out.Now = now.UTC()
+			for i, id := range sweptIDs {
+				out.Swept = append(out.Swept, storage.SweptMessage{
+					Ref:        storage.Ref{QueueID: id, Position: sweptPositions[i], Created: created[i].UnixMicro()},
+					DeadReason: storage.DeadReason(reasons[i]), LeaseExpired: claimed[i], WorkerID: workers[i],
+				})
+			}
 			for i, id := range overdueIDs {
 				out.Overdue = append(out.Overdue, storage.QueueReady{QueueID: id, ReadyTime: overdueTimes[i].UTC()})
 			}

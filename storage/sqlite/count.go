@@ -11,19 +11,28 @@ import (
 
 // QueueStats implements storage.Inspector.
 func (s *Store) QueueStats(ctx context.Context, queueID int64) (storage.QueueStats, error) {
+	return s.stats(ctx, queueID, true, true)
+}
+
+// LiveStats implements storage.Inspector.
+func (s *Store) LiveStats(ctx context.Context, queueID int64, withDead bool) (storage.QueueStats, error) {
+	return s.stats(ctx, queueID, false, withDead)
+}
+
+func (s *Store) stats(ctx context.Context, queueID int64, withCompleted, withDead bool) (storage.QueueStats, error) {
 	var st storage.QueueStats
 	err := s.read(ctx, "queue stats", func(c *session) (err error) {
-		st, err = c.count(ctx, queueID, storage.MaxFinishedCount)
+		st, err = c.count(ctx, queueID, core.CountLimit(withCompleted), core.CountLimit(withDead))
 		return err
 	})
 	return st, err
 }
 
 // count computes a queue's statistics in the session's read transaction. It counts at most
-// maxFinished completed messages and as many dead ones.
-func (c *session) count(ctx context.Context, queueID, maxFinished int64) (storage.QueueStats, error) {
+// maxCompleted completed messages and maxDead dead ones.
+func (c *session) count(ctx context.Context, queueID, maxCompleted, maxDead int64) (storage.QueueStats, error) {
 	var st storage.QueueStats
-	err := c.one(ctx, qStatsFinished, args(queueID, maxFinished), &st.Completed, &st.Dead)
+	err := c.one(ctx, qStatsFinished, args(queueID, maxCompleted, maxDead), &st.Completed, &st.Dead)
 	if errors.Is(err, sql.ErrNoRows) {
 		return st, storage.ErrQueueNotFound
 	}
@@ -55,17 +64,4 @@ func (c *session) count(ctx context.Context, queueID, maxFinished int64) (storag
 	st.OldestReady, st.AsOf = fromNullMillis(oldest), fromMillis(asOf)
 	st.OldestReady = core.Earlier(st.OldestReady, fromNullMillis(oldestDue))
 	return st, nil
-}
-
-// CountLive implements storage.Inspector.
-func (s *Store) CountLive(ctx context.Context, queueID int64) (n int64, err error) {
-	err = s.read(ctx, "count live messages", func(c *session) error {
-		st, err := c.count(ctx, queueID, 0)
-		n = st.Live()
-		return err
-	})
-	if errors.Is(err, storage.ErrQueueNotFound) {
-		return 0, nil
-	}
-	return n, err
 }

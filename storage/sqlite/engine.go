@@ -13,7 +13,7 @@ import (
 )
 
 // shared lists the methods that Store gets from package sqlengine. Store overrides QueueStats and
-// CountLive with queries that suit SQLite's indexes.
+// LiveStats with queries that suit SQLite's indexes.
 type shared interface {
 	storage.Queues
 	storage.Inspector

@@ -204,6 +204,7 @@ func cancelSwept(t *testing.T, e *env) {
 	e.requireEmptyClaim(t)
 	res := e.sweep(t, ref)
 	require.Equal(t, [3]int{0, 0, 1}, [3]int{res.Dead, res.Expired, res.Cancelled})
+	require.Equal(t, []storage.SweptMessage{{Ref: ref, LeaseExpired: true, WorkerID: "worker"}}, res.Swept)
 	e.requireCancelled(t, ref, 1)
 	e.requireLost(t, c, storage.LostCancelled)
 }

@@ -173,6 +173,7 @@ func (e *env) ingest(t *testing.T) (sum storage.IngestResult) {
 		sum.Inserted += res.Inserted
 		sum.Duplicates += res.Duplicates
 		sum.Reused += res.Reused
+		sum.ReusedQueues = append(sum.ReusedQueues, res.ReusedQueues...)
 		sum.Refused += res.Refused
 		sum.Ready = append(sum.Ready, res.Ready...)
 		if !res.More {

@@ -77,7 +77,7 @@ func clientTxSettle(t *testing.T, e *env, level string) {
 				require.Empty(t, e.claimN(t, 10), "a settling message is not claimable")
 			})
 			done := e.finishMarks(t)
-			require.Equal(t, []storage.FinishedMark{{Ref: mine.Message.Ref, Outcome: act.outcome}}, done.Finished)
+			require.Equal(t, []storage.FinishedMark{{Ref: mine.Message.Ref, Outcome: act.outcome, DeadReason: wantResult.DeadReason}}, done.Finished)
 			require.Empty(t, e.finishMarks(t).Finished, "once")
 			check("after it is finished")
 			if act.action == storage.ActionRetry {

@@ -19,14 +19,14 @@ func countTests() []testCase {
 	}
 }
 
-// counts returns the queue's statistics and checks that CountLive agrees with them.
+// counts returns the queue's statistics and checks that LiveStats agrees with them.
 func (e *env) counts(t *testing.T) storage.QueueStats {
 	t.Helper()
 	st, err := e.store.QueueStats(t.Context(), e.queue.ID)
 	require.NoError(t, err)
-	live, err := e.store.CountLive(t.Context(), e.queue.ID)
+	live, err := e.store.LiveStats(t.Context(), e.queue.ID, true)
 	require.NoError(t, err)
-	require.Equal(t, st.Live(), live)
+	require.Equal(t, [3]int64{st.Live(), st.Ready, st.Dead}, [3]int64{live.Live(), live.Ready, live.Dead})
 	return st
 }
 
@@ -45,6 +45,11 @@ func countsWithoutWrites(t *testing.T, e *env) {
 		st.AsOf, st.OldestReady = time.Time{}, time.Time{}
 		require.Equal(t, storage.QueueStats{Ready: 3, Delayed: 1, Leased: 1, Completed: 1, Dead: 1}, st)
 	})
+	for withDead, dead := range map[bool]int64{false: 0, true: 1} {
+		st, err := e.store.LiveStats(t.Context(), e.queue.ID, withDead)
+		require.NoError(t, err)
+		require.Equal(t, [3]int64{5, 0, dead}, [3]int64{st.Live(), st.Completed, st.Dead}, "LiveStats must skip finished messages")
+	}
 }
 
 // countsOfMany checks that counts stay exact with over 1,000 ready, completed and dead messages.
@@ -82,7 +87,6 @@ func countsExpired(t *testing.T, e *env) {
 func countsUnknown(t *testing.T, e *env) {
 	_, err := e.store.QueueStats(t.Context(), 1<<30)
 	require.ErrorIs(t, err, storage.ErrQueueNotFound)
-	live, err := e.store.CountLive(t.Context(), 1<<30)
-	require.NoError(t, err)
-	require.Zero(t, live)
+	_, err = e.store.LiveStats(t.Context(), 1<<30, false)
+	require.ErrorIs(t, err, storage.ErrQueueNotFound)
 }

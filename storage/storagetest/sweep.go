@@ -54,6 +54,7 @@ func sweepLastAttempt(t *testing.T, e *env) {
 	e.requireEmptyClaim(t)
 	res := e.sweep(t, ref)
 	require.Equal(t, [3]int{1, 0, 0}, [3]int{res.Dead, res.Expired, res.Cancelled})
+	require.Equal(t, []storage.SweptMessage{{Ref: ref, DeadReason: storage.DeadReasonLeaseExpired, LeaseExpired: true, WorkerID: "worker"}}, res.Swept)
 	e.requireDead(t, ref, storage.DeadReasonLeaseExpired, 1)
 	require.Equal(t, "worker", e.get(t, ref).WorkerID)
 	e.requireLost(t, c, storage.LostLeaseExpired)
@@ -292,6 +293,7 @@ func expirePending(t *testing.T, e *env) {
 	e.requireEmptyClaim(t)
 	res := e.sweep(t, ref)
 	require.Equal(t, [3]int{0, 1, 0}, [3]int{res.Dead, res.Expired, res.Cancelled})
+	require.Equal(t, []storage.SweptMessage{{Ref: ref, DeadReason: storage.DeadReasonExpired}}, res.Swept)
 	e.requireDead(t, ref, storage.DeadReasonExpired, 0)
 	e.requireEmptyClaim(t)
 }

@@ -50,19 +50,30 @@ func AddIngested(sum *storage.IngestResult, res storage.IngestResult) {
 	sum.Inserted += res.Inserted
 	sum.Duplicates += res.Duplicates
 	sum.Reused += res.Reused
+	sum.ReusedQueues = append(sum.ReusedQueues, res.ReusedQueues...)
 	sum.Refused += res.Refused
 	sum.Ready, sum.Now = MergeReady(sum.Ready, res.Ready), Later(sum.Now, res.Now)
 }
 
-// AddSwept increments the counter in sum that matches a swept message's final state and dead
-// reason.
-func AddSwept(sum *storage.SweepResult, state storage.State, reason storage.DeadReason) {
-	switch {
-	case state == storage.StateCancelled:
-		sum.Cancelled++
-	case reason == storage.DeadReasonExpired:
-		sum.Expired++
-	default:
-		sum.Dead++
+// AddSwept appends messages to sum.Swept and updates the counts in sum.
+func AddSwept(sum *storage.SweepResult, swept []storage.SweptMessage) {
+	sum.Swept = append(sum.Swept, swept...)
+	for _, m := range swept {
+		switch m.DeadReason {
+		case storage.DeadReasonNone:
+			sum.Cancelled++
+		case storage.DeadReasonExpired:
+			sum.Expired++
+		default:
+			sum.Dead++
+		}
 	}
+}
+
+// CountLimit returns the row limit for a count of finished messages. A limit of 0 skips the count.
+func CountLimit(wanted bool) int64 {
+	if wanted {
+		return storage.MaxFinishedCount
+	}
+	return 0
 }

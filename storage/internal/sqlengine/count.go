@@ -46,7 +46,16 @@ func (c *session) readRetention(ctx context.Context, queueID int64) (q queueRete
 }
 
 // QueueStats implements storage.Inspector.
-func (s *Store) QueueStats(ctx context.Context, queueID int64) (st storage.QueueStats, err error) {
+func (s *Store) QueueStats(ctx context.Context, queueID int64) (storage.QueueStats, error) {
+	return s.stats(ctx, queueID, true, true)
+}
+
+// LiveStats implements storage.Inspector.
+func (s *Store) LiveStats(ctx context.Context, queueID int64, withDead bool) (storage.QueueStats, error) {
+	return s.stats(ctx, queueID, false, withDead)
+}
+
+func (s *Store) stats(ctx context.Context, queueID int64, withCompleted, withDead bool) (st storage.QueueStats, err error) {
 	err = s.read(ctx, "queue stats", func(c *session) error {
 		q, now, err := c.readRetention(ctx, queueID)
 		if err != nil {
@@ -55,30 +64,18 @@ func (s *Store) QueueStats(ctx context.Context, queueID int64) (st storage.Queue
 		if st, err = c.liveStats(ctx, queueID, now); err != nil {
 			return err
 		}
-		completed, err := c.countFinished(ctx, qCountCompleted, queueID, q.completedCutoff(now))
-		if err != nil {
-			return err
+		var completed, dead int64
+		if withCompleted {
+			completed, err = c.countFinished(ctx, qCountCompleted, queueID, q.completedCutoff(now))
 		}
-		dead, err := c.countFinished(ctx, qCountDead, queueID, q.deadCutoff(now))
+		if withDead && err == nil {
+			dead, err = c.countFinished(ctx, qCountDead, queueID, q.deadCutoff(now))
+		}
 		st.Completed += completed
 		st.Dead += dead
 		return err
 	})
 	return st, err
-}
-
-// CountLive implements storage.Inspector.
-func (s *Store) CountLive(ctx context.Context, queueID int64) (n int64, err error) {
-	err = s.read(ctx, "count live messages", func(c *session) error {
-		now, err := c.now(ctx)
-		if err != nil {
-			return err
-		}
-		st, err := c.liveStats(ctx, queueID, now)
-		n = st.Live()
-		return err
-	})
-	return n, err
 }
 
 // liveStats counts a queue's rows in the message table.

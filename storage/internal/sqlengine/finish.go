@@ -102,6 +102,7 @@ type markedMessage struct {
 	head    bool
 	state   storage.State
 	outcome storage.Outcome
+	reason  storage.DeadReason
 	settled time.Time
 	delay   time.Duration
 }
@@ -206,7 +207,7 @@ func (c *session) finish(
 				heads = append(heads, deadHead{keyID: m.key.Int64, ref: m.ref()})
 			}
 		}
-		res.Finished = append(res.Finished, storage.FinishedMark{Ref: m.ref(), Outcome: m.outcome})
+		res.Finished = append(res.Finished, storage.FinishedMark{Ref: m.ref(), Outcome: m.outcome, DeadReason: m.reason})
 	}
 	for _, step := range []struct {
 		q   statement
@@ -243,7 +244,7 @@ func (c *session) lockMarkedMessages(ctx context.Context, marks []mark) (map[int
 			settled sql.NullTime
 			delay   sql.NullInt64
 		)
-		err := rows.Scan(&m.id, &m.created, &m.key, &m.head, &m.state, &outcome, &settled, &delay)
+		err := rows.Scan(&m.id, &m.created, &m.key, &m.head, &m.state, &outcome, &settled, &delay, &m.reason)
 		m.outcome, m.settled, m.delay = storage.Outcome(outcome.Int16), utc(settled), microseconds(delay.Int64)
 		locked[m.id] = m
 		return err

@@ -295,6 +295,7 @@ func (c *session) ingestRows(ctx context.Context, rows []incomingMessage, keys l
 	for i, item := range b.Items {
 		if item.Status == storage.EnqueueKeyReused {
 			reused = append(reused, i)
+			res.ReusedQueues = append(res.ReusedQueues, b.messages[i].QueueID)
 		}
 	}
 	b.New = append(b.New, reused...)

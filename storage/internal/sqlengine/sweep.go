@@ -113,7 +113,7 @@ func (s *Store) correctTimes(ctx context.Context, ids []int64) error {
 // counts them in res.
 func (s *Store) sweep(ctx context.Context, refs []storage.Ref, withKeys bool, res *storage.SweepResult) error {
 	var (
-		ended []termination
+		ended []storage.SweptMessage
 		ready []int64
 	)
 	err := s.writeBulk(ctx, "sweep", func(c *session) (txAction, error) {
@@ -137,9 +137,7 @@ func (s *Store) sweep(ctx context.Context, refs []storage.Ref, withKeys bool, re
 		return err
 	}
 	res.Ready = core.Union(res.Ready, ready...)
-	for _, e := range ended {
-		core.AddSwept(res, e.state, e.reason)
-	}
+	core.AddSwept(res, ended)
 	return nil
 }
 

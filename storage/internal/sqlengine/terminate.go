@@ -55,17 +55,10 @@ func (c *session) execExpect(ctx context.Context, q statement, rows int, args ..
 	return err
 }
 
-// termination is the final state of a message that ended without a settlement.
-type termination struct {
-	ref    storage.Ref
-	state  storage.State
-	reason storage.DeadReason
-}
-
 // terminate moves unclaimed messages that can never be claimed again to the dead table (C18, E7,
 // S14). With cancel set, it moves any unclaimed message. It skips rows locked by other transactions
 // and messages whose ordering key is not in keys. The caller must promote those keys afterwards.
-func (c *session) terminate(ctx context.Context, refs []storage.Ref, cancel bool, keys lockedKeys) ([]termination, error) {
+func (c *session) terminate(ctx context.Context, refs []storage.Ref, cancel bool, keys lockedKeys) ([]storage.SweptMessage, error) {
 	if len(refs) == 0 {
 		return nil, nil
 	}
@@ -74,31 +67,33 @@ func (c *session) terminate(ctx context.Context, refs []storage.Ref, cancel bool
 		rows[i] = []any{core.IDOf(ref.Position), ref.QueueID}
 	}
 	var (
-		ended []termination
+		ended []storage.SweptMessage
 		moves []deadMove
 		heads []deadHead
 		now   time.Time
 	)
 	err := c.each(ctx, qTerminateLock, args(c.list(rows), arg("cancel", cancel)), func(rows Row) error {
 		var (
-			id   int64
-			key  sql.NullInt64
-			head bool
-			at   time.Time
-			e    termination
+			id            int64
+			key           sql.NullInt64
+			head          bool
+			at, created   time.Time
+			before, after storage.State
+			e             storage.SweptMessage
 		)
-		err := rows.Scan(&id, &e.ref.QueueID, &key, &head, &e.state, &e.reason, &at)
+		err := rows.Scan(&id, &e.Ref.QueueID, &key, &head, &after, &e.DeadReason, &at, &created, &before, &e.WorkerID)
 		if err != nil || !keys.has(key) {
 			return err
 		}
 		if at.After(now) {
 			now = at
 		}
-		e.ref.Position = core.PositionOf(id, key.Valid)
+		e.Ref.Position = core.PositionOf(id, key.Valid)
+		e.Ref.Created, e.LeaseExpired = created.UnixMicro(), before == storage.StateProcessing
 		ended = append(ended, e)
-		moves = append(moves, deadMove{ref: e.ref, state: e.state, reason: e.reason})
-		if head && key.Valid && e.state == storage.StateDead {
-			heads = append(heads, deadHead{keyID: key.Int64, ref: e.ref})
+		moves = append(moves, deadMove{ref: e.Ref, state: after, reason: e.DeadReason})
+		if head && key.Valid && after == storage.StateDead {
+			heads = append(heads, deadHead{keyID: key.Int64, ref: e.Ref})
 		}
 		return nil
 	})

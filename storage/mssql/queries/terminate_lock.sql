@@ -8,7 +8,7 @@
 SELECT m.id, m.queue_id, m.key_id, CAST(CASE WHEN m.stage < 2 THEN 1 ELSE 0 END AS bit) AS head,
     CASE WHEN @cancel = 1 OR m.cancel_requested = 1 THEN 5 ELSE 4 END AS state,
     CASE WHEN @cancel = 1 OR m.cancel_requested = 1 THEN 0 WHEN m.expire_time <= {{now}} THEN 4 ELSE 3 END AS reason,
-    {{now}} AS now
+    {{now}} AS now, m.create_time, m.state AS old_state, m.worker_id
 FROM OPENJSON(@list) WITH (id bigint '$[0]', queue_id bigint '$[1]') AS j
 INNER LOOP JOIN queuebox.message AS m WITH (UPDLOCK, READPAST, ROWLOCK, FORCESEEK, INDEX (message_id))
     ON m.id = j.id AND m.queue_id = j.queue_id

@@ -100,6 +100,6 @@ cleared AS (
         OR (SELECT m.position FROM queuebox.message m WHERE m.queue_id = t.queue_id AND m.position = t.position) IS NULL)
     RETURNING 1
 )
-SELECT clock_timestamp(), (SELECT count(*) FROM cleared), d.queue_id, d.position, d.create_time, d.decided,
+SELECT clock_timestamp(), (SELECT count(*) FROM cleared), d.queue_id, d.position, d.create_time, d.decided, d.reason,
     (SELECT r.ready_time FROM returned r WHERE r.queue_id = d.queue_id AND r.position = d.position)
 FROM (SELECT 1) one LEFT JOIN timed d ON true

@@ -134,14 +134,15 @@ blocked AS (
     FROM blocking b
     WHERE k.ctid = b.tid
 )
-SELECT clock_timestamp(), counted.dead, counted.expired, counted.cancelled,
+SELECT clock_timestamp(), swept.queue_ids, swept.positions, swept.create_times, swept.reasons, swept.claimed, swept.workers,
     deferred.queue_ids, deferred.positions, resume.queue_id, resume.position, resume.truncated,
     scanned.newest, scanned.us, scanned.queue_ids, scanned.positions, overdue.queue_ids, overdue.ready_times
 FROM (
-    SELECT count(*) FILTER (WHERE r.end_reason = 3) AS dead, count(*) FILTER (WHERE r.end_reason = 4) AS expired,
-        count(*) FILTER (WHERE r.end_reason = 5) AS cancelled
+    SELECT array_agg(r.queue_id) AS queue_ids, array_agg(r.position) AS positions, array_agg(r.create_time) AS create_times,
+        array_agg(CASE r.end_reason WHEN 5 THEN 0 ELSE r.end_reason END::smallint) AS reasons,
+        array_agg(r.state = 1) AS claimed, array_agg(coalesce(r.worker_id, '')) AS workers
     FROM removed r
-) counted
+) swept
 CROSS JOIN (
     SELECT array_agg(d.queue_id) AS queue_ids, array_agg(d.position) AS positions
     FROM due d WHERE (d.keyed OR $6::bigint = 0) AND NOT $8

@@ -46,6 +46,7 @@ const (
 	UpdateQueue  Method = "UpdateQueue"
 	SetPaused    Method = "SetPaused"
 	QueueStats   Method = "QueueStats"
+	LiveStats    Method = "LiveStats"
 	Blocked      Method = "Blocked"
 	GetMessage   Method = "GetMessage"
 	ListMessages Method = "ListMessages"
