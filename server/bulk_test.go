@@ -73,7 +73,7 @@ func TestO7RedriveWakesAWaiter(t *testing.T) {
 	}
 	require.Positive(t, woken, "the waiter must not depend on the fallback poll")
 	require.True(t, containsLine(h.scrape(), `queuebox_redriven_total{queue="q"} 3`))
-	require.Contains(t, h.log.String(), "messages redriven")
+	require.Contains(t, h.log.String(), "action=RedriveMessages outcome=ok")
 	require.NotContains(t, h.log.String(), "broken")
 }
 
@@ -226,5 +226,5 @@ func TestBulkMoreIsExact(t *testing.T) {
 	require.EqualValues(t, 6, out.GetMessageCount())
 	require.False(t, out.GetMore())
 	require.True(t, containsLine(h.scrape(), `queuebox_purged_total{queue="q"} 10`))
-	require.Equal(t, 2, strings.Count(h.log.String(), "messages purged"))
+	require.Equal(t, 2, strings.Count(h.log.String(), "action=PurgeMessages outcome=ok"))
 }

@@ -65,6 +65,9 @@ func New(cfg Config, opts ...grpc.ServerOption) (*Server, error) {
 		return nil, fmt.Errorf("invalid configuration: DrainTimeout (%v) must be positive and MaxConnectionAge (%v) must not be negative",
 			cfg.DrainTimeout, cfg.MaxConnectionAge)
 	}
+	if cfg.Origin == nil {
+		cfg.Origin = grpcapi.Origin
+	}
 	b, err := broker.New(cfg.Config)
 	if err != nil {
 		return nil, err

@@ -200,6 +200,10 @@ func (c *serveCmd) serverConfig(store storage.Store, logger *slog.Logger) server
 	cfg.PollInterval = c.PollInterval
 	cfg.IdlePollInterval = c.IdlePollInterval
 	cfg.MaxWaiters = c.MaxWaiters
+	cfg.PrincipalLimits.Rate = c.PrincipalRate
+	cfg.PrincipalLimits.Waiters = c.PrincipalWaiters
+	cfg.PrincipalLimits.Streams = c.PrincipalStreams
+	cfg.AuditLogger = slog.New(allLevels{logger.Handler()})
 	cfg.MaxConnectionAge = c.MaxConnectionAge
 	cfg.QueueLabels = c.QueueLabels
 	return cfg

@@ -67,6 +67,9 @@ type ServerOptions struct {
 	PollInterval     time.Duration `default:"1s" placeholder:"DURATION" group:"Server" help:"Fallback polling interval for queues with waiting claims (10ms to 1s)."`
 	IdlePollInterval time.Duration `default:"0s" placeholder:"DURATION" group:"Server" help:"Database polling interval once a replica has had no producers or workers for 30s. The minimum is 1s. If 0, an idle replica polls at the normal rate."`
 	MaxWaiters       int           `default:"10000" placeholder:"N" group:"Server" help:"Maximum number of concurrently waiting Claim requests."`
+	PrincipalRate    float64       `default:"0" placeholder:"N" group:"Server" help:"Default limit on the calls per second of each authenticated principal. Renewals and settlements have separate, higher limits. 0 means unlimited."`
+	PrincipalWaiters int           `default:"4000" placeholder:"N" group:"Server" help:"Default limit on the waiting calls of each authenticated principal. 0 means unlimited."`
+	PrincipalStreams int           `default:"4000" placeholder:"N" group:"Server" help:"Default limit on the open streams of each authenticated principal. 0 means unlimited."`
 	MaxStreamBytes   Bytes         `default:"256MiB" placeholder:"SIZE" group:"Server" help:"Memory limit for pending requests and unsent deliveries on all Work and Heartbeat streams. The limit per connection is half this value. The server pauses streams at 50% of a limit, and ends a stream if a request over 256KiB would exceed it. Partly received requests are not counted."`
 	Batching         bool          `default:"true" negatable:"" group:"Server" help:"Combine concurrent enqueue, claim, renew and settle requests into shared database statements. Disabling it greatly reduces throughput and is meant for benchmarks. Client-side batching is unaffected."`
 	MaxPayloadBytes  Bytes         `default:"1MiB" placeholder:"SIZE" group:"Server" help:"Maximum payload size per message (at most 32MiB)."`

@@ -83,7 +83,8 @@ const Unlimited = -1
 // Limits restricts one principal's use of one replica. In a Principal, a zero field selects the
 // server's default. In the server's defaults, a zero field means no limit.
 type Limits struct {
-	// Rate is the number of calls and stream requests per second.
+	// Rate is the number of calls per second. Renewals, settlements and stream requests have
+	// separate, higher limits that are derived from it.
 	Rate float64 `json:"rate,omitempty" yaml:"rate,omitempty"`
 	// Waiters is the number of concurrent calls that wait for a message.
 	Waiters int `json:"waiters,omitempty" yaml:"waiters,omitempty"`

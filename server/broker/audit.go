@@ -1,10 +1,181 @@
 package broker
 
-import "context"
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"sync/atomic"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"golang.org/x/time/rate"
+
+	"github.com/queuebox/queuebox/server/auth"
+)
+
+const (
+	// The audit log accepts a burst of auditBurst rejections with the same outcome, and after that
+	// auditRate per second. It reports the number of suppressed records every auditSummaryInterval.
+	auditBurst, auditRate = 100, 10
+	auditSummaryInterval  = 10 * time.Second
+	// maxAuditText limits the length, in characters, of a value that auditText formats.
+	maxAuditText = 1000
+)
+
+// auditLog records admin actions and rejected requests (A9).
+type auditLog struct {
+	log    *slog.Logger
+	origin func(context.Context) (peer, requestID string)
+	events *prometheus.CounterVec
+	// Each reason for a rejection has its own rate limit, so that unauthenticated clients cannot
+	// suppress the records of denied principals. Admin actions are never suppressed.
+	rejections map[Reason]*rejectionLog
+}
+
+// rejectionLog limits the audit records of one outcome.
+type rejectionLog struct {
+	outcome    string
+	limiter    *rate.Limiter
+	suppressed atomic.Int64
+}
+
+func newAuditLog(cfg *Config, m *metrics) *auditLog {
+	a := &auditLog{
+		log: cmp.Or(cfg.AuditLogger, cfg.Logger), origin: cfg.Origin,
+		events: m.enum("queuebox_audit_events_total", "Admin actions and rejected requests, including those suppressed in the audit log.",
+			"outcome", "ok", "failed", "unauthenticated", "denied", "limited"),
+		rejections: map[Reason]*rejectionLog{
+			ReasonUnauthenticated: {outcome: "unauthenticated"}, ReasonPermissionDenied: {outcome: "denied"}, ReasonPrincipalLimit: {outcome: "limited"},
+		},
+	}
+	for _, r := range a.rejections {
+		r.limiter = rate.NewLimiter(auditRate, auditBurst)
+	}
+	return a
+}
+
+// run reports suppressed records periodically, and once more when ctx ends.
+func (a *auditLog) run(ctx context.Context) {
+	for done := false; !done; {
+		select {
+		case <-time.After(auditSummaryInterval):
+		case <-ctx.Done():
+			done = true
+		}
+		for _, r := range a.rejections {
+			if n := r.suppressed.Swap(0); n > 0 {
+				a.log.WarnContext(ctx, "audit", "outcome", r.outcome, "suppressed", n)
+			}
+		}
+	}
+}
+
+// write logs one record and omits its empty fields. details holds slog key-value pairs.
+func (a *auditLog) write(ctx context.Context, p *auth.Principal, action, queue, outcome string, details ...any) {
+	var principal, peer, requestID string
+	if p != nil {
+		principal = p.Name
+	}
+	if a.origin != nil {
+		peer, requestID = a.origin(ctx)
+	}
+	var args []any
+	for _, field := range [][2]string{
+		{"action", action}, {"outcome", outcome}, {"principal", principal}, {"queue", queue}, {"peer", peer}, {"request_id", requestID},
+	} {
+		if field[1] != "" {
+			args = append(args, field[0], auditText(field[1]))
+		}
+	}
+	level := slog.LevelWarn
+	if outcome == "ok" {
+		level = slog.LevelInfo
+	}
+	a.log.Log(ctx, level, "audit", append(args, details...)...)
+}
+
+// rejected counts a rejected request and logs it if the rate limit allows.
+func (a *auditLog) rejected(ctx context.Context, p *auth.Principal, action, queue string, reason Reason, cause string) {
+	r := a.rejections[reason]
+	a.events.WithLabelValues(r.outcome).Inc()
+	if !r.limiter.Allow() {
+		r.suppressed.Add(1)
+		return
+	}
+	a.write(ctx, p, action, queue, r.outcome, "cause", auditText(cause))
+}
 
 // AuthenticationFailed records a rejected credential in the audit log. A transport calls it with
 // the name of the RPC and a short cause, such as "unknown token". The cause must not contain the
 // credential.
 func (b *Broker) AuthenticationFailed(ctx context.Context, action, cause string) {
-	b.env.log.WarnContext(ctx, "authentication failed", "action", action, "cause", cause)
+	b.env.auditLog.rejected(ctx, nil, action, "", ReasonUnauthenticated, cause)
+}
+
+// reject records an authentication, permission or limit error in the audit log and returns it.
+func (e *env) reject(ctx context.Context, c *Caller, queue string, err *Error) error {
+	e.auditLog.rejected(ctx, c.Principal, rules[c.action].name, queue, err.Reason, err.Message)
+	return err
+}
+
+// audit records an admin action that ended with err. params holds slog key-value pairs, which must
+// not include message content. audit skips invalid requests and those that reject has recorded.
+func (e *env) audit(ctx context.Context, c Caller, queue string, err error, params ...any) {
+	outcome, details := "ok", []any{slog.Group("params", params...)}
+	if err != nil {
+		reason := AsError(err).Reason
+		if reason == ReasonInvalidArgument || e.auditLog.rejections[reason] != nil {
+			return
+		}
+		if errors.Is(err, ctx.Err()) {
+			reason = "CANCELLED"
+		}
+		outcome, details = "failed", append(details, "cause", string(reason))
+	}
+	e.auditLog.events.WithLabelValues(outcome).Inc()
+	e.auditLog.write(ctx, c.Principal, rules[c.action].name, queue, outcome, details...)
+}
+
+// auditRead records a request in which a principal asked for payloads. It ignores other reads.
+func (e *env) auditRead(ctx context.Context, c Caller, queue string, err error, params ...any) {
+	if c.action == actReadPayloads && c.Principal != nil {
+		e.audit(ctx, c, queue, err, params...)
+	}
+}
+
+// auditText formats a value whose size the client controls, and truncates the text.
+func auditText(v any) string { return fmt.Sprintf("%.*s", maxAuditText, fmt.Sprintf("%+v", v)) }
+
+// auditedFilter logs the non-empty fields of a Filter. It hides values that can quote message
+// content.
+type auditedFilter Filter
+
+// LogValue implements slog.LogValuer.
+func (f auditedFilter) LogValue() slog.Value {
+	var attrs []slog.Attr
+	add := func(key string, set bool, value any) {
+		if set {
+			attrs = append(attrs, slog.String(key, auditText(value)))
+		}
+	}
+	states, reasons := make([]string, len(f.States)), make([]string, len(f.DeadReasons))
+	for i, s := range f.States {
+		states[i] = stateLabel(s)
+	}
+	for i, r := range f.DeadReasons {
+		reasons[i] = deadReasonName(r)
+	}
+	const hidden = "(hidden)"
+	add("states", len(states) > 0, states)
+	add("dead_reasons", len(reasons) > 0, reasons)
+	add("reason_codes", len(f.ReasonCodes) > 0, f.ReasonCodes)
+	add("message_ids", len(f.MessageIDs) > 0, f.MessageIDs)
+	add("worker_id", f.WorkerID != "", f.WorkerID)
+	add("min_create_time", !f.MinCreateTime.IsZero(), formatTime(f.MinCreateTime))
+	add("max_create_time", !f.MaxCreateTime.IsZero(), formatTime(f.MaxCreateTime))
+	add("ordering_key", f.OrderingKey != "", hidden)
+	add("error_contains", f.ErrorContains != "", hidden)
+	return slog.GroupValue(attrs...)
 }

@@ -1,5 +1,5 @@
 // Package broker implements every queue operation in plain Go types, independent of any transport.
-// It validates requests, resolves queues, applies limits, calls storage and wakes waiting claims.
+// It validates and authorizes requests, applies limits, calls storage and wakes waiting claims.
 //
 // Most programs obtain a [Broker] from package server, which also manages its lifecycle. All
 // methods are safe for concurrent use. They return an [*Error], or the context's error if the
@@ -43,6 +43,8 @@ type Caller struct {
 	FairnessKey any
 	// ReconnectAt, if set, is when the caller's streams are asked to reconnect (T5).
 	ReconnectAt time.Time
+
+	action action // the operation in progress; set by env.begin
 }
 
 // validate rejects a FairnessKey that is not comparable. Using it as a map key would panic while a
@@ -77,6 +79,8 @@ type env struct {
 	metrics  *metrics
 	clock    *dbClock
 	catalog  *catalog
+	limits   *principalLimits
+	auditLog *auditLog
 	keyed    *maintenance.KeyedQueues
 	dispatch *dispatch.Dispatcher
 	leases   *lease.Table
@@ -113,6 +117,8 @@ func New(cfg Config) (*Broker, error) {
 	b := &Broker{env: e}
 	e.life, b.stop = context.WithCancel(context.Background())
 	e.catalog = newCatalog(e, store)
+	e.limits = &principalLimits{defaults: cfg.PrincipalLimits, now: now, byName: map[string]*usage{}}
+	e.auditLog = newAuditLog(&cfg, e.metrics)
 	e.leases = lease.New(lease.Config{Now: now, CheckClaims: store.CheckClaims, StatementTimeout: statementTimeout, Logger: e.log})
 	e.dispatch = dispatch.New(dispatch.Config{
 		Store: store, Resolve: e.catalog.find, Forget: e.catalog.byName.forget,
@@ -177,6 +183,7 @@ func New(cfg Config) (*Broker, error) {
 func (b *Broker) Run(ctx context.Context) {
 	var wg sync.WaitGroup
 	wg.Go(func() { b.env.dispatch.Run(ctx) })
+	wg.Go(func() { b.env.auditLog.run(ctx) })
 	wg.Go(func() { b.env.leases.Run(ctx) })
 	wg.Go(func() { b.maintenance.Run(ctx) })
 	<-ctx.Done()

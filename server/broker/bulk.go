@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"log/slog"
 	"math"
 	"slices"
 	"time"
@@ -48,7 +47,7 @@ type RedriveRequest struct {
 
 // BulkResult reports the progress of a redrive or purge. These operations use many small
 // transactions. They stop early before the context's deadline, after five minutes, when the broker
-// drains, or when storage fails after some progress.
+// drains, when the caller's credential becomes invalid, or when storage fails after some progress.
 type BulkResult struct {
 	Count int64
 	// More reports that matching messages may remain. Repeat the request to continue.
@@ -58,6 +57,9 @@ type BulkResult struct {
 // Redrive returns dead messages to the pending state, oldest first.
 func (o *Operator) Redrive(ctx context.Context, c Caller, r RedriveRequest) (res BulkResult, err error) {
 	defer wrapError(ctx, &err)
+	if err := o.begin(ctx, &c, actRedrive); err != nil {
+		return res, err
+	}
 	var v validator
 	v.queue("queue", r.Queue)
 	if r.Filter.empty() {
@@ -70,11 +72,13 @@ func (o *Operator) Redrive(ctx context.Context, c Caller, r RedriveRequest) (res
 	}
 	v.nonNegative("max_attempts", int64(r.MaxAttempts))
 	v.delay("spread_ms", r.Spread)
+	defer func() {
+		o.auditBulk(ctx, c, r.BulkRequest, res, err, "max_attempts", r.MaxAttempts, "spread_ms", r.Spread.Milliseconds())
+	}()
 	job, err := o.newBulkJob(ctx, c, &v, r.BulkRequest)
 	if err != nil || job.noMatch {
 		return res, err
 	}
-	defer func() { job.logResult(ctx, c, "messages redriven", res, err) }()
 
 	var step time.Duration
 	job.counter = o.metrics.queue(r.Queue).redriven
@@ -102,6 +106,9 @@ func (o *Operator) Redrive(ctx context.Context, c Caller, r RedriveRequest) (res
 // Purge permanently deletes messages. It never deletes a message in the processing state.
 func (o *Operator) Purge(ctx context.Context, c Caller, r BulkRequest) (res BulkResult, err error) {
 	defer wrapError(ctx, &err)
+	if err := o.begin(ctx, &c, actPurge); err != nil {
+		return res, err
+	}
 	var v validator
 	v.queue("queue", r.Queue)
 	if r.Filter.empty() {
@@ -110,6 +117,7 @@ func (o *Operator) Purge(ctx context.Context, c Caller, r BulkRequest) (res Bulk
 	if i := slices.Index(r.Filter.States, storage.StateProcessing); i >= 0 {
 		v.invalid(fmt.Sprintf("filter.states[%d]", i), "must not be PROCESSING; cancel those messages or revoke their claims first")
 	}
+	defer func() { o.auditBulk(ctx, c, r, res, err) }()
 	job, err := o.newBulkJob(ctx, c, &v, r)
 	if err != nil || job.noMatch {
 		return res, err
@@ -118,15 +126,14 @@ func (o *Operator) Purge(ctx context.Context, c Caller, r BulkRequest) (res Bulk
 	job.page = func(ctx context.Context, after int64, limit int, _ int64, dryRun bool) (storage.BatchResult, error) {
 		return o.store.Purge(ctx, storage.PurgeParams{Filter: job.filter, After: after, Limit: limit, DryRun: dryRun})
 	}
-	res, err = job.run(ctx, r.DryRun)
-	job.logResult(ctx, c, "messages purged", res, err)
-	return res, err
+	return job.run(ctx, r.DryRun)
 }
 
 // bulkJob holds the state of one redrive or purge request. It processes the matching messages in
 // batches, called pages, with one storage call per page.
 type bulkJob struct {
 	*env
+	caller  Caller
 	req     BulkRequest
 	filter  storage.ListMessagesParams
 	noMatch bool // the filter lists only ids from other queues
@@ -137,8 +144,7 @@ type bulkJob struct {
 
 	began, deadline time.Time
 	slowestPage     time.Duration
-	skipped         int   // matching messages that were locked
-	failure         error // the error that ended the job after some progress
+	skipped         int // matching messages that were locked
 }
 
 // newBulkJob finishes the validation begun in v and resolves the queue.
@@ -152,7 +158,7 @@ func (o *Operator) newBulkJob(ctx context.Context, c Caller, v *validator, r Bul
 	if err != nil {
 		return nil, err
 	}
-	j := &bulkJob{env: o.env, req: r, filter: filter, began: o.now()}
+	j := &bulkJob{env: o.env, caller: c, req: r, filter: filter, began: o.now()}
 	j.noMatch = !restrict(&j.filter, q, refs)
 	timeout := bulkTimeout
 	if deadline, ok := ctx.Deadline(); ok {
@@ -186,7 +192,8 @@ func (j *bulkJob) run(ctx context.Context, dryRun bool) (out BulkResult, _ error
 			if dryRun || out.Count == 0 {
 				return out, err
 			}
-			out.More, j.failure = true, err
+			j.log.WarnContext(ctx, "bulk request ended early", "queue", j.req.Queue, "count", out.Count, "error", err)
+			out.More = true
 			return out, nil
 		}
 		out.Count += int64(res.Count)
@@ -197,7 +204,7 @@ func (j *bulkJob) run(ctx context.Context, dryRun bool) (out BulkResult, _ error
 			return out, nil
 		case ctx.Err() != nil:
 			return out, ctx.Err()
-		case j.outOfTime():
+		case j.outOfTime(), j.checkCredential(ctx, &j.caller) != nil:
 			out.More = true
 			return out, nil
 		}
@@ -236,14 +243,8 @@ func (j *bulkJob) runPage(ctx context.Context, after int64, limit int, done int6
 	return res, nil
 }
 
-func (j *bulkJob) logResult(ctx context.Context, c Caller, msg string, res BulkResult, err error) {
-	level := slog.LevelInfo
-	attrs := []any{"queue", j.req.Queue, "count", res.Count, "skipped", j.skipped, "more", res.More, "duration", j.now().Sub(j.began), c.logAttr()}
-	if j.req.DryRun {
-		msg += ": dry run"
-	}
-	if err = cmp.Or(err, j.failure); err != nil {
-		level, msg, attrs = slog.LevelWarn, msg+": ended early", append(attrs, "error", err)
-	}
-	j.log.Log(ctx, level, msg, attrs...) //nolint:sloglint // built from constants
+// auditBulk records a bulk request and the number of messages that it affected.
+func (o *Operator) auditBulk(ctx context.Context, c Caller, r BulkRequest, res BulkResult, err error, params ...any) {
+	o.audit(ctx, c, r.Queue, err, append(params,
+		"filter", auditedFilter(r.Filter), "max_messages", r.MaxMessages, "dry_run", r.DryRun, "count", res.Count, "more", res.More)...)
 }

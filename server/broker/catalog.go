@@ -3,7 +3,6 @@ package broker
 import (
 	"context"
 	"errors"
-	"log/slog"
 	"slices"
 	"time"
 
@@ -46,8 +45,8 @@ func (c *catalog) find(ctx context.Context, name string) (q storage.Queue, found
 }
 
 // resolver looks up queues on behalf of one caller. Every operation reaches its queues through a
-// resolver, including queues named in batch items, follow-ups and stream requests. Access control
-// therefore belongs in resolver.find, resolver.direct and resolver.list.
+// resolver, including queues named in batch items, follow-ups and stream requests. The resolver
+// authorizes each name before it reads the cache or the database (A6).
 type resolver struct {
 	catalog *catalog
 	caller  Caller
@@ -57,13 +56,19 @@ func (e *env) resolver(c Caller) resolver { return resolver{e.catalog, c} }
 
 // find returns a queue from the cache, or the zero Queue if it does not exist.
 func (r resolver) find(ctx context.Context, name string) (q storage.Queue, found bool, err error) {
+	if err := r.catalog.env.authorize(ctx, &r.caller, name); err != nil {
+		return q, false, err
+	}
 	return r.catalog.find(ctx, name)
 }
 
 // refresh is like find, but it reads the queue from the database.
 func (r resolver) refresh(ctx context.Context, name string) (q storage.Queue, found bool, err error) {
+	if err := r.catalog.env.authorize(ctx, &r.caller, name); err != nil {
+		return q, false, err
+	}
 	r.catalog.byName.forget(name)
-	return r.find(ctx, name)
+	return r.catalog.find(ctx, name)
 }
 
 // forgetTargets removes the destination queues of ms from the cache.
@@ -86,6 +91,9 @@ func (r resolver) owner(ctx context.Context, name string, ref storage.Ref) (stor
 // direct runs op, which reads or writes the named queue in storage, and caches the queue that op
 // returns.
 func (r resolver) direct(ctx context.Context, name string, op func(context.Context, storage.Queues) (storage.Queue, error)) (storage.Queue, error) {
+	if err := r.catalog.env.authorize(ctx, &r.caller, name); err != nil {
+		return storage.Queue{}, err
+	}
 	call, cancel := r.catalog.env.statement(ctx)
 	defer cancel()
 	q, err := op(call, r.catalog.store)
@@ -101,11 +109,25 @@ func (r resolver) direct(ctx context.Context, name string, op func(context.Conte
 	return q, err
 }
 
-// list returns up to limit queues whose names sort after the given name.
-func (r resolver) list(ctx context.Context, after string, limit int) ([]storage.Queue, error) {
+// list returns up to limit queues whose names sort after the given name. It skips the queues that
+// the caller may not access.
+func (r resolver) list(ctx context.Context, after string, limit int) (out []storage.Queue, _ error) {
 	call, cancel := r.catalog.env.statement(ctx)
 	defer cancel()
-	return r.catalog.store.ListQueues(call, after, limit)
+	for size := limit; ; size = maxPageSize {
+		page, err := r.catalog.store.ListQueues(call, after, size)
+		if err != nil {
+			return nil, err
+		}
+		for _, q := range page {
+			if after = q.Name; len(out) < limit && r.catalog.env.permits(&r.caller, q.Name) {
+				out = append(out, q)
+			}
+		}
+		if len(out) == limit || len(page) < size {
+			return out, nil
+		}
+	}
 }
 
 // queue is like refresh, but a missing queue is an error.
@@ -242,17 +264,8 @@ func (r resolver) ensure(ctx context.Context, name string) (storage.Queue, error
 		return q, err
 	})
 	if created {
-		e.log.InfoContext(ctx, "queue created by its first enqueue", slog.String("queue", name), r.caller.logAttr())
+		e.audit(ctx, r.caller.as(actCreateQueue), name, nil, "implicit", true)
 		e.dispatch.WakeName(name)
 	}
 	return q, err
-}
-
-// logAttr returns the principal as a log attribute. For an anonymous caller it returns the zero
-// Attr, which slog omits.
-func (c Caller) logAttr() slog.Attr {
-	if c.Principal == nil {
-		return slog.Attr{}
-	}
-	return slog.String("principal", c.Principal.Name)
 }

@@ -104,6 +104,9 @@ func (r *ClaimResult) LeaseClock() time.Time { return r.Now.Add(time.Since(r.sen
 // for the request become ready again without losing an attempt (C15).
 func (w *Worker) Claim(ctx context.Context, c Caller, r ClaimRequest) (_ ClaimResult, err error) {
 	defer wrapError(ctx, &err)
+	if err := w.begin(ctx, &c, actClaim); err != nil {
+		return ClaimResult{}, err
+	}
 	var v validator
 	v.queue("queue", r.Queue)
 	v.lease("lease_ms", r.Lease)
@@ -112,7 +115,7 @@ func (w *Worker) Claim(ctx context.Context, c Caller, r ClaimRequest) (_ ClaimRe
 	}
 	v.nonNegative("wait_ms", int64(r.Wait))
 	v.name("worker_id", r.WorkerID)
-	claimID := v.claimID(r.ClaimID)
+	claimID := scopeClaimID(c.Principal, v.claimID(r.ClaimID))
 	if r.ClaimID != "" && r.WorkerID == "" {
 		v.invalid("worker_id", "is required when claim_id is set")
 	}
@@ -128,6 +131,13 @@ func (w *Worker) Claim(ctx context.Context, c Caller, r ClaimRequest) (_ ClaimRe
 	if err := w.resolve(ctx, c, &req); err != nil {
 		return ClaimResult{}, err
 	}
+	if r.Wait > 0 {
+		var release func(*error)
+		if ctx, release, err = w.hold(ctx, &c, waiterSlot); err != nil {
+			return ClaimResult{}, err
+		}
+		defer release(&err)
+	}
 	got, err := w.dispatch.Claim(ctx, req)
 	if err != nil {
 		return ClaimResult{}, err
@@ -140,9 +150,9 @@ func (w *Worker) Claim(ctx context.Context, c Caller, r ClaimRequest) (_ ClaimRe
 		}
 		res.Empty = w.emptyReason(ctx, c, r.Queue, got)
 	}
-	if ctx.Err() != nil {
+	if err := w.interrupted(ctx, &c); err != nil {
 		w.dispatch.Unclaim(got) //nolint:contextcheck // the unclaim outlives the request
-		return ClaimResult{}, ctx.Err()
+		return ClaimResult{}, err
 	}
 	w.metrics.claimed(r.Queue, len(res.Messages))
 	return res, nil

@@ -1,6 +1,7 @@
 package broker
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -8,6 +9,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/queuebox/queuebox/server/auth"
 	"github.com/queuebox/queuebox/storage"
 )
 
@@ -27,6 +29,14 @@ type Config struct {
 	// RequirePrincipal rejects every Caller that has no Principal. It must be set whenever a
 	// transport authenticates its clients. In-process callers can then use auth.Unrestricted.
 	RequirePrincipal bool
+	// PrincipalLimits applies to each principal that does not have its own limits. A zero field
+	// means no limit.
+	PrincipalLimits auth.Limits
+	// AuditLogger receives admin actions and rejected requests. If it is nil, Logger receives them.
+	AuditLogger *slog.Logger
+	// Origin, if set, returns the client address and the request id for an audit record, given the
+	// request's context. Package server provides a default for gRPC.
+	Origin func(ctx context.Context) (peer, requestID string)
 
 	// CreateQueues lets enqueues and follow-ups create missing queues with QueueDefaults.
 	CreateQueues bool
@@ -77,6 +87,7 @@ func DefaultConfig() Config {
 		MaxWait:         20 * time.Second,
 		PollInterval:    time.Second,
 		MaxWaiters:      10_000,
+		PrincipalLimits: auth.Limits{Waiters: 4000, Streams: 4000}, // together less than MaxWaiters
 		MaxStreamBytes:  256 << 20,
 		Batching:        true,
 		QueueLabels:     100,
@@ -97,6 +108,9 @@ func (c *Config) validate() error {
 		return fmt.Errorf("MaxWait (%v), MaxWaiters (%d) and MaxStreamBytes (%d) must be positive", c.MaxWait, c.MaxWaiters, c.MaxStreamBytes)
 	case c.MaxQueues < 0 || c.QueueLabels < 0:
 		return fmt.Errorf("MaxQueues (%d) and QueueLabels (%d) must not be negative", c.MaxQueues, c.QueueLabels)
+	}
+	if err := c.PrincipalLimits.Validate(); err != nil {
+		return fmt.Errorf("PrincipalLimits: %w", err)
 	}
 	var v validator
 	if v.settings(c.QueueDefaults); len(v.violations) > 0 {

@@ -1,6 +1,7 @@
 package broker
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -33,6 +34,7 @@ const (
 	ReasonTooManyWaiters       Reason = "TOO_MANY_WAITERS"
 	ReasonQueueFull            Reason = "QUEUE_FULL"
 	ReasonQueueLimit           Reason = "QUEUE_LIMIT"
+	ReasonPrincipalLimit       Reason = "PRINCIPAL_LIMIT"
 	ReasonStorageUnavailable   Reason = "STORAGE_UNAVAILABLE"
 	ReasonDraining             Reason = "DRAINING"
 	ReasonUnauthenticated      Reason = "UNAUTHENTICATED"
@@ -50,7 +52,7 @@ func (r Reason) RetryDelay() time.Duration {
 		return 100 * time.Millisecond
 	case ReasonStorageUnavailable:
 		return 500 * time.Millisecond
-	case ReasonTooManyWaiters:
+	case ReasonTooManyWaiters, ReasonPrincipalLimit:
 		return time.Second
 	case ReasonQueueFull:
 		return 5 * time.Second
@@ -74,8 +76,12 @@ type Error struct {
 	// Violations lists up to 20 invalid fields. The first determines Reason, Message and Field.
 	Violations []Violation
 
-	cause error
+	cause      error
+	retryDelay time.Duration // if set, overrides the delay of Reason
 }
+
+// RetryDelay is like [Reason.RetryDelay], but returns the exact delay if it is known.
+func (e *Error) RetryDelay() time.Duration { return cmp.Or(e.retryDelay, e.Reason.RetryDelay()) }
 
 // Violation describes one invalid field.
 type Violation struct {

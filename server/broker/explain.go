@@ -29,6 +29,9 @@ type Explanation struct {
 // Explain reports what prevents a message from being claimed.
 func (in *Inspector) Explain(ctx context.Context, c Caller, queue, messageID string) (_ Explanation, err error) {
 	defer wrapError(ctx, &err)
+	if err := in.begin(ctx, &c, actExplainMessage); err != nil {
+		return Explanation{}, err
+	}
 	ref, err := in.resolver(c).message(ctx, queue, messageID)
 	if err != nil {
 		return Explanation{}, err

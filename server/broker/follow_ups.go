@@ -14,7 +14,7 @@ import (
 // Queues are created outside the settlement's transaction, so the claim is verified before any is
 // created. Otherwise stale or forged tokens could create queues until MaxQueues is reached.
 func (b *settleBatch) resolveFollowUps(ctx context.Context, i int, s *storage.Settlement) (bool, error) {
-	r, queues := b.resolver(b.caller), make(map[string]storage.Queue, 1)
+	r, queues := b.resolver(b.caller.as(actFollowUp)), make(map[string]storage.Queue, 1)
 	missing, err := r.findTargets(ctx, s.FollowUps, queues)
 	if err != nil || len(missing) == 0 {
 		return err == nil, err

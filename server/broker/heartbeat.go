@@ -1,6 +1,7 @@
 package broker
 
 import (
+	"cmp"
 	"context"
 	"time"
 )
@@ -23,12 +24,17 @@ type HeartbeatRequest struct {
 // Ending the stream does not affect any lease (T2).
 //
 // Heartbeat returns nil after Recv returns io.EOF or shortly after asking the worker to reconnect.
-// It returns an error if a request is invalid or the worker stops reading. Errors from the stream
-// are returned unchanged.
-func (s *Streams) Heartbeat(ctx context.Context, c Caller, stream Stream[HeartbeatRequest]) error {
-	if err := c.validate(); err != nil {
+// It returns an error if a request is invalid, the worker stops reading, or the caller's
+// credential expires or is revoked. Errors from the stream are returned unchanged.
+func (s *Streams) Heartbeat(ctx context.Context, c Caller, stream Stream[HeartbeatRequest]) (err error) {
+	if err := cmp.Or(c.validate(), s.beginUnscoped(ctx, &c, actHeartbeat)); err != nil {
 		return err
 	}
+	ctx, release, err := s.hold(ctx, &c, streamSlot)
+	if err != nil {
+		return err
+	}
+	defer release(&err)
 	s.metrics.heartbeatStreams.Inc()
 	defer s.metrics.heartbeatStreams.Dec()
 	h := s.newSession(c, heartbeatQueue, nil)

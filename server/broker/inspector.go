@@ -24,13 +24,19 @@ type Inspector struct {
 // with [ReasonMessageNotFound].
 func (in *Inspector) GetMessage(ctx context.Context, c Caller, queue, messageID string, withPayload bool) (m storage.Message, err error) {
 	defer wrapError(ctx, &err)
+	if err := in.begin(ctx, &c, readAction(actGetMessage, withPayload)); err != nil {
+		return m, err
+	}
+	defer func() { in.auditRead(ctx, c, queue, err, "message_id", messageID) }()
 	ref, err := in.resolver(c).message(ctx, queue, messageID)
 	if err != nil {
 		return m, err
 	}
 	call, cancel := in.statement(ctx)
 	defer cancel()
-	return in.store.GetMessage(call, ref, withPayload)
+	m, err = in.store.GetMessage(call, ref, withPayload)
+	in.redact(c, queue, &m)
+	return m, err
 }
 
 // ListRequest selects a page of one queue's messages.
@@ -46,6 +52,10 @@ type ListRequest struct {
 // requested. The last page is the one whose nextToken is empty.
 func (in *Inspector) ListMessages(ctx context.Context, c Caller, r ListRequest) (_ []storage.Message, nextToken string, err error) {
 	defer wrapError(ctx, &err)
+	if err := in.begin(ctx, &c, readAction(actListMessages, r.IncludePayload)); err != nil {
+		return nil, "", err
+	}
+	defer func() { in.auditRead(ctx, c, r.Queue, err, "filter", auditedFilter(r.Filter)) }()
 	var v validator
 	v.queue("queue", r.Queue)
 	size := v.pageSize(r.Page.Size)
@@ -80,6 +90,7 @@ func (in *Inspector) ListMessages(ctx context.Context, c Caller, r ListRequest) 
 	}
 	var total int64
 	for i := range res.Messages {
+		in.redact(c, q.Name, &res.Messages[i])
 		if total += messageBytes(q.Name, &res.Messages[i]); i > 0 && total > in.cfg.maxResponseBytes() {
 			res.Messages, res.Next = res.Messages[:i], res.Messages[i-1].Ref.Position
 			break
@@ -111,6 +122,9 @@ type Stats struct {
 // half a second, or longer for a large queue. AsOf is the time of the count.
 func (in *Inspector) QueueStats(ctx context.Context, c Caller, queue string) (st Stats, err error) {
 	defer wrapError(ctx, &err)
+	if err := in.begin(ctx, &c, actGetQueueStats); err != nil {
+		return st, err
+	}
 	q, err := in.resolver(c).queue(ctx, queue)
 	if err != nil {
 		return st, err
@@ -134,8 +148,11 @@ type Info struct {
 }
 
 // Info returns the broker's version and limits.
-func (in *Inspector) Info(ctx context.Context, _ Caller) (info Info, err error) {
+func (in *Inspector) Info(ctx context.Context, c Caller) (info Info, err error) {
 	defer wrapError(ctx, &err)
+	if err := in.beginUnscoped(ctx, &c, actGetServerInfo); err != nil {
+		return info, err
+	}
 	info = Info{Version: in.cfg.Version, Storage: in.cfg.Store.Capabilities().Name, MaxPayloadBytes: in.cfg.MaxPayloadBytes, MaxWait: in.cfg.MaxWait}
 	err = in.clock.fill(ctx, &info.Now)
 	return info, err
@@ -146,6 +163,9 @@ func (in *Inspector) Info(ctx context.Context, _ Caller) (info Info, err error) 
 // [ReasonUnimplemented] if the backend does not support client transactions.
 func (in *Inspector) TransactionSQL(ctx context.Context, c Caller, queue string) (res storage.TransactionSQL, dialect string, err error) {
 	defer wrapError(ctx, &err)
+	if err := in.begin(ctx, &c, actGetTransactionSQL); err != nil {
+		return res, "", err
+	}
 	q, err := in.resolver(c).queue(ctx, queue)
 	if err != nil {
 		return res, "", err

@@ -2,10 +2,11 @@ package broker
 
 import (
 	"context"
-	"log/slog"
 	"strings"
 
+	"github.com/queuebox/queuebox/server/auth"
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/wireid"
 )
 
 // Operator cancels, redrives and purges messages and revokes claims. These operations need no claim
@@ -26,6 +27,18 @@ type CancelRequest struct {
 // finished message unchanged. The result has the message's state after the call.
 func (o *Operator) Cancel(ctx context.Context, c Caller, r CancelRequest) (res storage.CancelResult, err error) {
 	defer wrapError(ctx, &err)
+	if err := o.begin(ctx, &c, actCancel); err != nil {
+		return res, err
+	}
+	defer func() {
+		// Cancellation is routine for a producer, so only an admin's request is audited.
+		if c.Principal != nil && c.Principal.Allows(auth.Admin, r.Queue) {
+			if err == nil {
+				r.MessageID = wireid.Message(res.Ref) // the request may have used an idempotency key
+			}
+			o.audit(ctx, c, r.Queue, err, "message_id", r.MessageID)
+		}
+	}()
 	var v validator
 	v.queue("queue", r.Queue)
 	v.name("idempotency_key", r.IdempotencyKey)
@@ -75,6 +88,13 @@ func (o *Operator) Cancel(ctx context.Context, c Caller, r CancelRequest) (res s
 // attempt does not count. It fails with [ReasonMessageState] if no worker holds the message.
 func (o *Operator) RevokeClaim(ctx context.Context, c Caller, queue, messageID string, refund bool) (m storage.Message, err error) {
 	defer wrapError(ctx, &err)
+	if err := o.begin(ctx, &c, actRevokeClaim); err != nil {
+		return m, err
+	}
+	var res storage.RevokeResult
+	defer func() {
+		o.audit(ctx, c, queue, err, "message_id", messageID, "refund_attempt", refund, "worker_id", res.WorkerID)
+	}()
 	ref, err := o.resolver(c).message(ctx, queue, messageID)
 	if err != nil {
 		return m, err
@@ -82,7 +102,7 @@ func (o *Operator) RevokeClaim(ctx context.Context, c Caller, queue, messageID s
 	call, cancel := o.statement(ctx)
 	defer cancel()
 	began := o.now()
-	res, err := o.store.Revoke(call, storage.RevokeParams{Ref: ref, Refund: refund})
+	res, err = o.store.Revoke(call, storage.RevokeParams{Ref: ref, Refund: refund})
 	if err != nil {
 		return m, err
 	}
@@ -102,8 +122,6 @@ func (o *Operator) RevokeClaim(ctx context.Context, c Caller, queue, messageID s
 	// Wake waiters even if the message is now finished: the revocation may have unblocked its
 	// ordering key or freed a max_in_flight slot.
 	o.announce(ref.QueueID, began, res.Now)
-	o.log.InfoContext(ctx, "claim revoked", slog.String("queue", queue), slog.String("message_id", messageID),
-		slog.String("worker_id", res.WorkerID), slog.String("state", state), c.logAttr())
 	return res.Message, nil
 }
 

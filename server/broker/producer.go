@@ -43,10 +43,16 @@ func (p *Producer) EnqueueOne(ctx context.Context, c Caller, m NewMessage) (Enqu
 
 func (p *Producer) enqueue(ctx context.Context, c Caller, list string, ms []NewMessage) (res EnqueueResult, err error) {
 	defer wrapError(ctx, &err)
+	if err := p.beginBatch(ctx, &c, actEnqueue, len(ms)); err != nil {
+		return res, err
+	}
 	var v validator
 	v.messages(list, ms, p.cfg.MaxPayloadBytes)
 	if err := cmp.Or(c.validate(), v.err()); err != nil {
 		return res, err
+	}
+	if i, err := p.authorizeTargets(ctx, c, ms); err != nil {
+		return res, AsError(err).at(itemPrefix(list, i) + "queue")
 	}
 	if len(ms) == 0 {
 		err = p.clock.fill(ctx, &res.Now)

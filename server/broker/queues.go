@@ -7,7 +7,6 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"log/slog"
 	"strconv"
 	"strings"
 	"time"
@@ -49,6 +48,10 @@ func formatETag(n uint64) string { return "v" + strconv.FormatUint(n, 10) }
 // CreateQueue creates a queue. It fails with [ReasonQueueExists] or [ReasonQueueLimit].
 func (qs *Queues) CreateQueue(ctx context.Context, c Caller, spec QueueSpec) (q storage.Queue, err error) {
 	defer wrapError(ctx, &err)
+	if err := qs.begin(ctx, &c, actCreateQueue); err != nil {
+		return q, err
+	}
+	defer func() { qs.audit(ctx, c, spec.Name, err, "settings", auditText(spec.Settings)) }()
 	var v validator
 	v.queue("queue", spec.Name)
 	if spec.ETag != "" {
@@ -72,6 +75,9 @@ func (qs *Queues) CreateQueue(ctx context.Context, c Caller, spec QueueSpec) (q 
 // GetQueue returns a queue, or fails with [ReasonQueueNotFound].
 func (qs *Queues) GetQueue(ctx context.Context, c Caller, name string) (q storage.Queue, err error) {
 	defer wrapError(ctx, &err)
+	if err := qs.begin(ctx, &c, actGetQueue); err != nil {
+		return q, err
+	}
 	if err := validateQueue(name); err != nil {
 		return q, err
 	}
@@ -83,6 +89,14 @@ func (qs *Queues) GetQueue(ctx context.Context, c Caller, name string) (q storag
 // SetPaused pauses or resumes claims from a queue on all replicas. Existing leases are unaffected.
 func (qs *Queues) SetPaused(ctx context.Context, c Caller, name string, paused bool) (q storage.Queue, err error) {
 	defer wrapError(ctx, &err)
+	act := actResumeQueue
+	if paused {
+		act = actPauseQueue
+	}
+	if err := qs.begin(ctx, &c, act); err != nil {
+		return q, err
+	}
+	defer func() { qs.audit(ctx, c, name, err) }()
 	if err := validateQueue(name); err != nil {
 		return q, err
 	}
@@ -100,15 +114,20 @@ func (qs *Queues) SetPaused(ctx context.Context, c Caller, name string, paused b
 // be used again at once. A background job frees the queue's storage.
 func (qs *Queues) DeleteQueue(ctx context.Context, c Caller, name string, force bool) (q storage.Queue, err error) {
 	defer wrapError(ctx, &err)
+	if err := qs.begin(ctx, &c, actDeleteQueue); err != nil {
+		return q, err
+	}
+	defer func() { qs.audit(ctx, c, name, err, "force", force) }()
 	if err := validateQueue(name); err != nil {
 		return q, err
 	}
 	q, err = qs.resolver(c).direct(ctx, name, func(ctx context.Context, store storage.Queues) (storage.Queue, error) {
 		return store.DeleteQueue(ctx, name, force)
 	})
-	qs.catalog.byName.forget(name)
+	if qs.permits(&c, name) {
+		qs.catalog.byName.forget(name)
+	}
 	if err == nil {
-		qs.log.InfoContext(ctx, "queue deleted", slog.String("queue", name), slog.Bool("force", force), c.logAttr())
 		qs.dispatch.Announce(q.ID, time.Time{}) // makes waiting claims look up the name again
 		qs.wakeCleanup()
 	}
@@ -123,6 +142,12 @@ const updateAttempts = 5
 // single entry "*" selects all settings.
 func (qs *Queues) UpdateQueue(ctx context.Context, c Caller, spec QueueSpec, mask []string) (q storage.Queue, err error) {
 	defer wrapError(ctx, &err)
+	if err := qs.begin(ctx, &c, actUpdateQueue); err != nil {
+		return q, err
+	}
+	defer func() {
+		qs.audit(ctx, c, spec.Name, err, "update_mask", auditText(mask), "settings", auditText(spec.Settings))
+	}()
 	var v validator
 	v.queue("queue.queue", spec.Name)
 	if spec.ETag != "" {
@@ -175,8 +200,12 @@ type Page struct {
 }
 
 // ListQueues returns a page of queues in bytewise name order. The token is empty on the last page.
+// The list has only the queues on which the caller has the observer role.
 func (qs *Queues) ListQueues(ctx context.Context, c Caller, p Page) (_ []storage.Queue, nextToken string, err error) {
 	defer wrapError(ctx, &err)
+	if err := qs.beginUnscoped(ctx, &c, actListQueues); err != nil {
+		return nil, "", err
+	}
 	var v validator
 	size := v.pageSize(p.Size)
 	after, _ := base64.RawURLEncoding.DecodeString(strings.TrimPrefix(p.Token, "q"))

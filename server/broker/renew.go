@@ -38,6 +38,9 @@ type RenewResult struct {
 // so check each item's Err.
 func (w *Worker) Renew(ctx context.Context, c Caller, queue string, rs []Renewal) (res RenewResult, err error) {
 	defer wrapError(ctx, &err)
+	if err := w.beginBatch(ctx, &c, actRenew, len(rs)); err != nil {
+		return res, err
+	}
 	var v validator
 	v.queue("queue", queue)
 	v.count("items", len(rs))

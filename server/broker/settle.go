@@ -48,6 +48,9 @@ type SettleResult struct {
 // check each item's Err.
 func (w *Worker) Settle(ctx context.Context, c Caller, ss []Settlement) (res SettleResult, err error) {
 	defer wrapError(ctx, &err)
+	if err := w.beginBatch(ctx, &c, actSettle, len(ss)); err != nil {
+		return res, err
+	}
 	var v validator
 	v.settlementCounts("items", ss)
 	if err := cmp.Or(c.validate(), v.err()); err != nil {
@@ -63,6 +66,9 @@ func (w *Worker) Settle(ctx context.Context, c Caller, ss []Settlement) (res Set
 // rejection, such as [ReasonClaimLost], as its error.
 func (w *Worker) SettleOne(ctx context.Context, c Caller, s Settlement) (_ storage.Settled, now time.Time, err error) {
 	defer wrapError(ctx, &err)
+	if err := w.begin(ctx, &c, actSettle); err != nil {
+		return storage.Settled{}, now, err
+	}
 	if err := c.validate(); err != nil {
 		return storage.Settled{}, now, err
 	}
@@ -201,6 +207,10 @@ func (b *settleBatch) add(ctx context.Context, i int) (err error) {
 		b.out.Items[i].Err = v.err()
 		return nil
 	}
+	if denied := b.authorizeItem(ctx, i); denied != nil {
+		b.out.Items[i].Err = denied
+		return nil //nolint:nilerr // a denial fails only this item
+	}
 	if name := b.in[i].Queue; name != b.queue.Name || !contains(b.queue, s.Ref) && !b.queueIsCurrent {
 		if b.queue, err = b.resolver(b.caller).owner(ctx, name, s.Ref); err != nil {
 			return err
@@ -220,6 +230,17 @@ func (b *settleBatch) add(ctx context.Context, i int) (err error) {
 		}
 	}
 	b.pending, b.index = append(b.pending, s), append(b.index, i)
+	return nil
+}
+
+// authorizeItem checks that the caller may settle item i and enqueue its follow-ups.
+func (b *settleBatch) authorizeItem(ctx context.Context, i int) error {
+	if err := b.authorize(ctx, &b.caller, b.in[i].Queue); err != nil {
+		return err
+	}
+	if k, err := b.authorizeTargets(ctx, b.caller.as(actFollowUp), b.in[i].FollowUps); err != nil {
+		return b.followUpError(i, k, "queue", AsError(err))
+	}
 	return nil
 }
 

@@ -216,12 +216,18 @@ func (s *session) process(ctx context.Context, sequence int64, queue string, rs 
 	return resp, nil
 }
 
-// receive waits until the stream memory limit allows another request, and then reads one.
+// receive waits until the stream memory limit allows another request, and then reads one. It
+// delays a request that exceeds the principal's rate limit.
 func receive[R any](ctx context.Context, s *session, stream Stream[R]) (*R, error) {
 	if err := s.account.wait(ctx); err != nil {
 		return nil, err
 	}
-	return stream.Recv()
+	req, err := stream.Recv()
+	if err != nil {
+		return nil, err
+	}
+	s.limits.wait(ctx, s.caller.Principal, streamRequestBudget)
+	return req, s.interrupted(ctx, &s.caller)
 }
 
 func ignoreEOF(err error) error {

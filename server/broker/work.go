@@ -52,10 +52,15 @@ type WorkRequest struct {
 //
 // Work reports revocations and ends under the same conditions as [Streams.Heartbeat]. It also
 // returns an error if claiming messages keeps failing for 30 seconds.
-func (s *Streams) Work(ctx context.Context, c Caller, stream Stream[WorkRequest]) error {
-	if err := c.validate(); err != nil {
+func (s *Streams) Work(ctx context.Context, c Caller, stream Stream[WorkRequest]) (err error) {
+	if err := cmp.Or(c.validate(), s.beginUnscoped(ctx, &c, actWork)); err != nil {
 		return err
 	}
+	ctx, release, err := s.hold(ctx, &c, streamSlot)
+	if err != nil {
+		return err
+	}
+	defer release(&err)
 	s.metrics.workStreams.Inc()
 	defer s.metrics.workStreams.Dec()
 	wake := make(chan struct{}, 1)
@@ -107,13 +112,14 @@ type workSession struct {
 }
 
 // supervise blocks until the stream must end. closedByWorker reports whether the worker closed the
-// stream or disconnected. It is false once the server has asked the worker to reconnect, because
-// the worker then continues processing its messages on another stream.
+// stream or disconnected. It is false once the server has asked the worker to reconnect, or
+// the credential has become invalid. The worker may then continue on another stream.
 func (w *workSession) supervise(ctx context.Context, read, sent <-chan error, stopDelivering func()) (closedByWorker bool, err error) {
 	var grace <-chan time.Time
 	aged, draining := w.reconnectTimer(), w.draining
 	byWorker := func(err error) bool {
-		return grace == nil && (err == nil || ctx.Err() != nil || errors.Is(err, ErrDisconnected))
+		return grace == nil && w.checkCredential(ctx, &w.caller) == nil &&
+			(err == nil || ctx.Err() != nil || errors.Is(err, ErrDisconnected))
 	}
 	for {
 		select {
@@ -236,6 +242,9 @@ func (w *workSession) validate(ctx context.Context, req *WorkRequest) error {
 	v.settlementCounts("settlements", req.Settlements)
 	v.count("renewals", len(req.Renewals))
 	if err := v.err(); err != nil || !first {
+		return err
+	}
+	if err := w.authorize(ctx, &w.caller, start.Queue); err != nil {
 		return err
 	}
 	// Check the lease duration against the queue's limits. If the queue is missing or the database

@@ -46,7 +46,7 @@ func (w *workSession) deliverLoop(ctx context.Context) (err error) {
 			failingSince = time.Time{}
 		}
 		switch {
-		case ctx.Err() != nil, got.Empty == dispatch.Draining, got.Empty == dispatch.DeadlineTooShort:
+		case w.interrupted(ctx, &w.caller) != nil, got.Empty == dispatch.Draining, got.Empty == dispatch.DeadlineTooShort:
 			w.dispatch.Unclaim(got)
 			return nil
 		case err != nil:
@@ -68,6 +68,7 @@ func (w *workSession) deliverLoop(ctx context.Context) (err error) {
 				w.dispatch.Unclaim(got) // the worker never received the messages (C15)
 				return nil
 			}
+			w.limits.wait(ctx, w.caller.Principal, deliveryBudget)
 			continue
 		case w.now().Sub(began) >= minClaimBackoff:
 			backoff = 0

@@ -3,6 +3,7 @@ package grpcapi
 import (
 	"context"
 	"log/slog"
+	"slices"
 	"strings"
 	"time"
 
@@ -44,6 +45,9 @@ func (l callLog) finished(ctx context.Context, fullMethod, kind string, req any,
 	if service == healthpb.Health_ServiceDesc.ServiceName {
 		level = slog.LevelDebug // health checks are too frequent for a higher level
 	}
+	if audited(code, err) {
+		level = slog.LevelDebug // unlike the audit log, this log has no rate limit
+	}
 	if !l.log.Enabled(ctx, level) {
 		return
 	}
@@ -72,6 +76,26 @@ func (l callLog) finished(ctx context.Context, fullMethod, kind string, req any,
 	}
 	attrs = append(attrs, slog.Float64("grpc.time_ms", float64(l.now().Sub(began).Microseconds())/1000))
 	l.log.LogAttrs(ctx, level, "finished call", attrs...)
+}
+
+// audited reports whether err is a rejection that the broker has recorded in the audit log.
+func audited(code codes.Code, err error) bool {
+	switch code {
+	case codes.Unauthenticated, codes.PermissionDenied:
+		return errorFields(err) != nil // an error from an application's interceptor has no reason
+	case codes.ResourceExhausted:
+		return slices.ContainsFunc(errorFields(err), slog.String("reason", string(broker.ReasonPrincipalLimit)).Equal)
+	default:
+		return false
+	}
+}
+
+// Origin returns the client address and request id of an RPC, for broker.Config.Origin.
+func Origin(ctx context.Context) (address, id string) {
+	if p, ok := peer.FromContext(ctx); ok {
+		address = p.Addr.String()
+	}
+	return address, requestID(ctx)
 }
 
 // callLevel returns the log level for an RPC's status code: debug for success or cancellation, info

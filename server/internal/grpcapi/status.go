@@ -30,7 +30,7 @@ func codeOf(r broker.Reason) codes.Code {
 		return codes.AlreadyExists
 	case broker.ReasonInvalidArgument, broker.ReasonPayloadTooLarge, broker.ReasonLeaseOutOfRange:
 		return codes.InvalidArgument
-	case broker.ReasonTooManyWaiters, broker.ReasonQueueFull, broker.ReasonQueueLimit:
+	case broker.ReasonTooManyWaiters, broker.ReasonQueueFull, broker.ReasonQueueLimit, broker.ReasonPrincipalLimit:
 		return codes.ResourceExhausted
 	case broker.ReasonStorageUnavailable, broker.ReasonDraining:
 		return codes.Unavailable
@@ -104,7 +104,7 @@ func withErrorInfo(st *status.Status) error {
 
 func toStatus(e *broker.Error) error {
 	details := []protoadapt.MessageV1{&errdetails.ErrorInfo{Reason: string(e.Reason), Domain: errorDomain, Metadata: errorMetadata(e)}}
-	if d := e.Reason.RetryDelay(); d > 0 {
+	if d := e.RetryDelay(); d > 0 {
 		details = append(details, &errdetails.RetryInfo{RetryDelay: durationpb.New(d)})
 	}
 	if len(e.Violations) > 0 {

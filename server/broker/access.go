@@ -1,0 +1,262 @@
+package broker
+
+import (
+	"cmp"
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/queuebox/queuebox/server/auth"
+	"github.com/queuebox/queuebox/storage"
+)
+
+// action identifies an operation for access control. No principal may perform the zero action.
+type action uint8
+
+const (
+	actEnqueue action = iota + 1
+	actFollowUp
+	actCancel
+	actWaitMessage
+	actClaim
+	actRenew
+	actSettle
+	actWork
+	actHeartbeat
+	actGetServerInfo
+	actGetTransactionSQL
+	actGetQueue
+	actListQueues
+	actGetQueueStats
+	actGetMessage
+	actListMessages
+	actExplainMessage
+	actExplainQueue
+	actListWorkers
+	actReadPayloads
+	actCreateQueue
+	actUpdateQueue
+	actPauseQueue
+	actResumeQueue
+	actDeleteQueue
+	actRevokeClaim
+	actRedrive
+	actPurge
+	actReschedule
+)
+
+// rules gives each action's name in errors and audit records, and the roles that permit it (A5).
+// Any one of the roles is sufficient. The table is never modified.
+var rules = [...]struct {
+	name  string
+	roles []auth.Role
+}{
+	actEnqueue:           {"Enqueue", []auth.Role{auth.Producer}},
+	actFollowUp:          {"EnqueueFollowUp", []auth.Role{auth.Producer}},
+	actCancel:            {"Cancel", []auth.Role{auth.Producer}},
+	actWaitMessage:       {"WaitMessage", []auth.Role{auth.Producer}},
+	actClaim:             {"Claim", []auth.Role{auth.Worker}},
+	actRenew:             {"Renew", []auth.Role{auth.Worker}},
+	actSettle:            {"Settle", []auth.Role{auth.Worker}},
+	actWork:              {"Work", []auth.Role{auth.Worker}},
+	actHeartbeat:         {"Heartbeat", []auth.Role{auth.Worker}},
+	actGetServerInfo:     {"GetServerInfo", []auth.Role{auth.Producer, auth.Worker, auth.Observer}},
+	actGetTransactionSQL: {"GetTransactionSql", []auth.Role{auth.Producer, auth.Worker}},
+	actGetQueue:          {"GetQueue", []auth.Role{auth.Observer}},
+	actListQueues:        {"ListQueues", []auth.Role{auth.Observer}},
+	actGetQueueStats:     {"GetQueueStats", []auth.Role{auth.Observer}},
+	actGetMessage:        {"GetMessage", []auth.Role{auth.Observer}},
+	actListMessages:      {"ListMessages", []auth.Role{auth.Observer}},
+	actExplainMessage:    {"ExplainMessage", []auth.Role{auth.Observer}},
+	actExplainQueue:      {"ExplainQueue", []auth.Role{auth.Observer}},
+	actListWorkers:       {"ListWorkers", []auth.Role{auth.Observer}},
+	actReadPayloads:      {"ReadPayloads", []auth.Role{auth.Admin}},
+	actCreateQueue:       {"CreateQueue", []auth.Role{auth.Admin}},
+	actUpdateQueue:       {"UpdateQueue", []auth.Role{auth.Admin}},
+	actPauseQueue:        {"PauseQueue", []auth.Role{auth.Admin}},
+	actResumeQueue:       {"ResumeQueue", []auth.Role{auth.Admin}},
+	actDeleteQueue:       {"DeleteQueue", []auth.Role{auth.Admin}},
+	actRevokeClaim:       {"RevokeClaim", []auth.Role{auth.Admin}},
+	actRedrive:           {"RedriveMessages", []auth.Role{auth.Admin}},
+	actPurge:             {"PurgeMessages", []auth.Role{auth.Admin}},
+	actReschedule:        {"RescheduleMessages", []auth.Role{auth.Admin}},
+}
+
+// begin is the first step of every operation. It checks the caller's credential and call rate. It
+// also stores the action in c, so that the resolver can authorize each queue in the request.
+func (e *env) begin(ctx context.Context, c *Caller, a action) error {
+	c.action = a
+	err := e.checkCredential(ctx, c)
+	if err == nil && c.Principal != nil {
+		err = e.limits.allow(c.Principal, budgetOf(a))
+	}
+	if err != nil {
+		return e.reject(ctx, c, "", err)
+	}
+	return nil
+}
+
+// beginUnscoped is like begin, for a request that names no queue. The caller must be permitted to
+// perform the action on at least one queue pattern.
+func (e *env) beginUnscoped(ctx context.Context, c *Caller, a action) error {
+	if err := e.begin(ctx, c, a); err != nil || c.Principal == nil {
+		return err
+	}
+	for _, g := range c.Principal.Grants {
+		if g.Role == auth.Admin || slices.Contains(rules[a].roles, g.Role) {
+			return nil
+		}
+	}
+	return e.deny(ctx, c, "")
+}
+
+// beginBatch is like begin, for a batch of n items that each name a queue.
+func (e *env) beginBatch(ctx context.Context, c *Caller, a action, n int) error {
+	if n == 0 {
+		return e.beginUnscoped(ctx, c, a)
+	}
+	return e.begin(ctx, c, a)
+}
+
+// as returns a copy of c that performs action a.
+func (c Caller) as(a action) Caller {
+	c.action = a
+	return c
+}
+
+// permits reports whether c may perform its action on the named queue. The decision depends only on
+// the name, so it does not reveal whether the queue exists (A6).
+func (e *env) permits(c *Caller, queue string) bool {
+	if c.Principal == nil {
+		return !e.cfg.RequirePrincipal
+	}
+	return slices.ContainsFunc(rules[c.action].roles, func(r auth.Role) bool { return c.Principal.Allows(r, queue) })
+}
+
+// authorize is like permits, but it returns an error and records a denial in the audit log.
+func (e *env) authorize(ctx context.Context, c *Caller, queue string) error {
+	if e.permits(c, queue) {
+		return nil
+	}
+	return e.deny(ctx, c, queue)
+}
+
+// authorizeTargets authorizes the destination queue of every message. On failure it also returns
+// the index of the first message that was denied.
+func (e *env) authorizeTargets(ctx context.Context, c Caller, ms []NewMessage) (int, error) {
+	for i := range ms {
+		if err := e.authorize(ctx, &c, ms[i].Queue); err != nil {
+			return i, err
+		}
+	}
+	return 0, nil
+}
+
+// deny records that c lacks a role and returns the error. The queue is empty if the request named
+// none.
+func (e *env) deny(ctx context.Context, c *Caller, queue string) error {
+	if c.action == 0 {
+		return AsError(errors.New("the operation accessed a queue without calling begin"))
+	}
+	rule, scope := &rules[c.action], "at least one queue"
+	if queue != "" {
+		scope = fmt.Sprintf("queue %q", queue)
+	}
+	roles := rule.roles[0]
+	for _, r := range rule.roles[1:] {
+		roles += " or " + r
+	}
+	return e.reject(ctx, c, queue, errorf(ReasonPermissionDenied,
+		"%s requires the %s role on %s; ask the server's operator to grant it to principal %q", rule.name, roles, scope, c.Principal.Name))
+}
+
+// errExpired is the cancellation cause of a waiting call or stream whose credential has expired.
+var errExpired = errors.New("credential expired")
+
+// checkCredential returns an error if c's credential has expired, was revoked, or is required but
+// missing.
+func (e *env) checkCredential(ctx context.Context, c *Caller) *Error {
+	switch p := c.Principal; {
+	case p == nil:
+		if e.cfg.RequirePrincipal {
+			return errorf(ReasonUnauthenticated, "the request has no principal; send a credential, or set Caller.Principal in an in-process call").with("cause", "MISSING")
+		}
+	case p.Revoked != nil && p.Revoked.Err() != nil:
+		return errorf(ReasonUnauthenticated, "the credential of principal %q was revoked or its grants changed; retry with a valid credential", p.Name).with("cause", "REVOKED")
+	case p.Expires.IsZero():
+	case !e.now().Before(p.Expires), errors.Is(context.Cause(ctx), errExpired): // the clock may have been set back
+		return errorf(ReasonUnauthenticated, "the credential of principal %q expired at %s; retry with a new credential", p.Name, formatTime(p.Expires)).with("cause", "EXPIRED")
+	}
+	return nil
+}
+
+// interrupted returns an error if ctx has ended or c's credential is no longer valid. Checking ctx
+// alone is not enough, because a revocation cancels it asynchronously.
+func (e *env) interrupted(ctx context.Context, c *Caller) error {
+	if err := e.checkCredential(ctx, c); err != nil {
+		return err
+	}
+	return ctx.Err()
+}
+
+// hold counts a waiting call or a stream toward the principal's limit (A10). The returned context
+// is cancelled when the credential expires or is revoked (A8).
+//
+// The operation must defer release with a pointer to its error. If the operation failed and the
+// credential is no longer valid, release replaces the error with ReasonUnauthenticated.
+func (e *env) hold(ctx context.Context, caller *Caller, kind slot) (_ context.Context, release func(*error), _ error) {
+	p := caller.Principal
+	if p == nil {
+		return ctx, func(*error) {}, nil
+	}
+	if err := e.limits.acquire(p, kind); err != nil {
+		return ctx, nil, e.reject(ctx, caller, "", err)
+	}
+	held, cancel := context.WithCancelCause(ctx)
+	stopWatch := context.AfterFunc(cmp.Or(p.Revoked, context.Background()), func() { cancel(nil) }) //nolint:contextcheck // watches the credential, not the request
+	// A context deadline would not work here: claims return an empty result before their deadline.
+	stopTimer := func() bool { return false }
+	if !p.Expires.IsZero() {
+		stopTimer = time.AfterFunc(p.Expires.Sub(e.now()), func() { cancel(errExpired) }).Stop
+	}
+	a := caller.action
+	return held, func(err *error) {
+		stopWatch()
+		stopTimer()
+		cancel(nil)
+		e.limits.release(p, kind)
+		c := Caller{Principal: p, action: a}
+		if invalid := e.checkCredential(held, &c); invalid != nil && *err != nil {
+			*err = e.reject(ctx, &c, "", invalid)
+		}
+	}, nil
+}
+
+// scopeClaimID derives the stored claim id from the principal's name and the request's claim id.
+// Another principal that sends the same id therefore cannot replay the claims (A7). All replicas
+// and versions must derive the same value.
+func scopeClaimID(p *auth.Principal, id storage.ClaimID) storage.ClaimID {
+	if p == nil || id == (storage.ClaimID{}) {
+		return id
+	}
+	sum := sha256.Sum256(append(id[:], p.Name...))
+	return storage.ClaimID(sum[:len(id)])
+}
+
+// readAction returns the action of a request that reads messages: a, unless it asks for payloads.
+func readAction(a action, withPayload bool) action {
+	if withPayload {
+		return actReadPayloads
+	}
+	return a
+}
+
+// redact removes the result from m unless c may read the queue's payloads.
+func (e *env) redact(c Caller, queue string, m *storage.Message) {
+	if c.action = actReadPayloads; !e.permits(&c, queue) {
+		m.Result = nil
+	}
+}

@@ -1,0 +1,174 @@
+package broker
+
+import (
+	"cmp"
+	"context"
+	"maps"
+	"math"
+	"sync"
+	"time"
+
+	"golang.org/x/time/rate"
+
+	"github.com/queuebox/queuebox/internal/retry"
+	"github.com/queuebox/queuebox/server/auth"
+)
+
+// budget identifies one of a principal's token buckets. The buckets are separate so that a worker
+// that has exhausted its call rate can still renew and settle the messages that it holds.
+type budget int
+
+const (
+	// These budgets refill at the principal's rate.
+	callBudget budget = iota
+	deliveryBudget
+	// These budgets refill leaseRateFactor times faster, and at least at minLeaseRate per second.
+	renewBudget
+	settleBudget
+	streamRequestBudget
+	budgetCount
+
+	leaseRateFactor, minLeaseRate = 10, MaxClaimMessages
+)
+
+func budgetOf(a action) budget {
+	switch a {
+	case actRenew:
+		return renewBudget
+	case actSettle:
+		return settleBudget
+	default:
+		return callBudget
+	}
+}
+
+// slot is a kind of long-running call whose concurrency is limited per principal.
+type slot int
+
+const (
+	waiterSlot slot = iota
+	streamSlot
+	slotCount
+)
+
+// minSweepSize is the number of principals at which principalLimits starts to remove idle ones.
+const minSweepSize = 1024
+
+// principalLimits enforces auth.Limits (A10). It tracks usage by principal name, so a new token or
+// a reload of the credentials does not reset the usage.
+type principalLimits struct {
+	defaults auth.Limits
+	now      func() time.Time
+
+	mu     sync.Mutex
+	byName map[string]*usage
+	// sweepAt is the size of byName that triggers the next removal of idle principals.
+	sweepAt int
+}
+
+// usage is one principal's consumption of its limits.
+type usage struct {
+	buckets [budgetCount]*rate.Limiter // nil until first used
+	open    [slotCount]int
+}
+
+// idle reports whether u is equivalent to a new usage, and can therefore be discarded.
+func (u *usage) idle(now time.Time) bool {
+	for _, b := range u.buckets {
+		if b != nil && b.TokensAt(now) < float64(b.Burst()) {
+			return false
+		}
+	}
+	return u.open == [slotCount]int{}
+}
+
+// usageOf returns a principal's entry, creating it if necessary. l.mu must be held.
+func (l *principalLimits) usageOf(name string) *usage {
+	u := l.byName[name]
+	if u == nil {
+		if len(l.byName) >= l.sweepAt {
+			now := l.now()
+			maps.DeleteFunc(l.byName, func(_ string, u *usage) bool { return u.idle(now) })
+			l.sweepAt = max(minSweepSize, 2*len(l.byName))
+		}
+		u = &usage{}
+		l.byName[name] = u
+	}
+	return u
+}
+
+// bucket returns one of p's token buckets, or nil if p has no rate limit. A bucket holds the tokens
+// for one second.
+func (l *principalLimits) bucket(p *auth.Principal, b budget) *rate.Limiter {
+	limit := rate.Limit(cmp.Or(p.Limits.Rate, l.defaults.Rate))
+	if limit <= 0 {
+		return nil
+	}
+	if b >= renewBudget {
+		limit = max(leaseRateFactor*limit, minLeaseRate)
+	}
+	burst := int(min(math.Ceil(float64(limit)), math.MaxInt32))
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	u := l.usageOf(p.Name)
+	if u.buckets[b] == nil {
+		u.buckets[b] = rate.NewLimiter(limit, burst)
+	} else if u.buckets[b].Limit() != limit {
+		u.buckets[b].SetLimitAt(l.now(), limit)
+		u.buckets[b].SetBurstAt(l.now(), burst)
+	}
+	return u.buckets[b]
+}
+
+// allow takes a token from one of p's buckets. If the bucket is empty, it returns an error that
+// says when the next token is due.
+func (l *principalLimits) allow(p *auth.Principal, b budget) *Error {
+	bucket := l.bucket(p, b)
+	if bucket == nil || bucket.AllowN(l.now(), 1) {
+		return nil
+	}
+	err := errorf(ReasonPrincipalLimit, "principal %q exceeded its limit of %v calls per second; nothing changed; "+
+		"retry later, use batch requests, or raise the principal's limit or --principal-rate", p.Name, bucket.Limit())
+	seconds := (1 - bucket.TokensAt(l.now())) / float64(bucket.Limit())
+	err.retryDelay = max(time.Millisecond, time.Duration(min(seconds, time.Hour.Seconds())*float64(time.Second)))
+	return err.with("limit", "rate")
+}
+
+// wait takes a token from one of p's buckets. If the bucket is empty, it blocks until a token is
+// due or ctx ends. A nil principal has no limit.
+func (l *principalLimits) wait(ctx context.Context, p *auth.Principal, b budget) {
+	if p == nil {
+		return
+	}
+	// Limiter.Wait is unsuitable: it returns at once if the token is due after ctx's deadline.
+	if bucket := l.bucket(p, b); bucket != nil {
+		token := bucket.ReserveN(l.now(), 1)
+		if delay := token.DelayFrom(l.now()); delay > 0 && retry.Sleep(ctx, delay) != nil {
+			token.CancelAt(l.now())
+		}
+	}
+}
+
+// acquire counts a new waiting call or stream, or returns an error if p has reached its limit.
+func (l *principalLimits) acquire(p *auth.Principal, kind slot) *Error {
+	limit, name, what := cmp.Or(p.Limits.Waiters, l.defaults.Waiters), "waiters", "waiting calls"
+	if kind == streamSlot {
+		limit, name, what = cmp.Or(p.Limits.Streams, l.defaults.Streams), "streams", "open streams"
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	u := l.usageOf(p.Name)
+	if limit > 0 && u.open[kind] >= limit {
+		return errorf(ReasonPrincipalLimit, "principal %q reached its limit of %d %s; retry later, or raise the principal's limit or --principal-%s",
+			p.Name, limit, what, name).with("limit", name)
+	}
+	u.open[kind]++
+	return nil
+}
+
+// release undoes a successful acquire.
+func (l *principalLimits) release(p *auth.Principal, kind slot) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.byName[p.Name].open[kind]--
+}
