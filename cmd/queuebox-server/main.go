@@ -61,6 +61,7 @@ func run(args, environ []string, stdout, stderr io.Writer) int {
 			"For a command's options, run: queuebox-server serve --help"),
 		kong.Writers(stdout, stderr),
 		kong.Resolvers(a.loader),
+		config.Durations(),
 		kong.ConfigureHelp(kong.HelpOptions{Compact: true}),
 		kong.ValueFormatter(a.formatHelp),
 		kong.Bind(a, env),
@@ -85,12 +86,13 @@ func run(args, environ []string, stdout, stderr io.Writer) int {
 	if err := checkUTF8(args); err != nil {
 		return printError(stderr, err, exitUsage)
 	}
+	args = commandFirst(parser.Model.Node, args)
 	ctx, err := parser.Parse(args)
 	if helped {
 		return helpCode
 	}
 	if err != nil {
-		return printError(stderr, fmt.Errorf("%s (%s)", parseErrorText(err), usageHint(parser.Model.Node, args)), exitUsage)
+		return printError(stderr, fmt.Errorf("%s (see queuebox-server %s)", parseErrorText(err), helpFor(parser.Model.Node, args)), exitUsage)
 	}
 	if err := ctx.Run(); err != nil {
 		code := exitFailure
@@ -124,16 +126,34 @@ func parseErrorText(err error) string {
 	return text
 }
 
-// usageHint suggests a next step after a parse error. It detects flags placed before a command,
-// which kong parses as flags of the default serve command.
-func usageHint(root *kong.Node, args []string) string {
-	command := slices.IndexFunc(args, func(arg string) bool {
-		return slices.ContainsFunc(root.Children, func(child *kong.Node) bool { return child.Name == arg && arg != "serve" })
-	})
-	if command > 0 && strings.HasPrefix(args[0], "-") {
-		return fmt.Sprintf("put flags after the %s command; see queuebox-server %s", args[command], helpFor(root, args[command:]))
+// commandFirst moves the command and subcommand in front of any flags that precede them. Kong would
+// otherwise parse those flags as flags of the default serve command.
+func commandFirst(node *kong.Node, args []string) []string {
+	var words, flags []string
+	for len(args) > 0 && args[0] != "--" && len(node.Children) > 0 {
+		if strings.HasPrefix(args[0], "-") {
+			n := 1
+			if len(args) > 1 && takesValue(node, args[0]) {
+				n = 2
+			}
+			flags, args = append(flags, args[:n]...), args[n:]
+			continue
+		}
+		at := slices.IndexFunc(node.Children, func(child *kong.Node) bool { return child.Name == args[0] })
+		if at < 0 {
+			break
+		}
+		node, words, args = node.Children[at], append(words, args[0]), args[1:]
 	}
-	return "see queuebox-server " + helpFor(root, args)
+	return slices.Concat(words, flags, args)
+}
+
+// takesValue reports whether arg is a flag whose value is the next argument. It searches the flags
+// of node and of all its subcommands.
+func takesValue(node *kong.Node, arg string) bool {
+	return slices.ContainsFunc(node.Flags, func(f *kong.Flag) bool {
+		return !f.IsBool() && (arg == "--"+f.Name || arg == "-"+string(f.Short))
+	}) || slices.ContainsFunc(node.Children, func(child *kong.Node) bool { return takesValue(child, arg) })
 }
 
 // helpFor returns the arguments that print help for the command in args.

@@ -19,7 +19,7 @@ type queuesListCmd struct {
 // Run lists all queues, a page at a time.
 func (c *queuesListCmd) Run(e *Env) error {
 	return c.withSession(e, func(ctx context.Context, s *session) error {
-		t := newTable(s.Stdout, "QUEUE", "STATE", "LEASE", "ATTEMPTS", "RETRY", "IN FLIGHT", "RATE", "ORDERING", "KEPT", "CREATED")
+		t := newTable(s.Stdout, "QUEUE", "STATE", "LEASE", "MAX ATTEMPTS", "RETRY", "MAX IN FLIGHT", "MAX RATE", "ORDERING", "KEEP COMPLETED", "CREATED")
 		return s.eachQueuePage(ctx, func(page []*queueboxv1.Queue) error {
 			for _, q := range page {
 				if s.json {

@@ -36,7 +36,7 @@ func TestQueueCreatePauseResume(t *testing.T) {
 func TestUpdateKeepsOmittedSettings(t *testing.T) {
 	b := serve(t)
 	b.ok("queues", "create", "jobs", "--retry-min=2s", "--retry-max=20m", "--retry-jitter=0.5", "--max-attempts=7")
-	changed := b.object("queues", "update", "jobs", "--retry-max=30m", "--dead-retention=72h")
+	changed := b.object("queues", "update", "jobs", "--retry-max=30m", "--dead-retention=3d")
 	policy := changed["retryPolicy"].(map[string]any)
 	require.Equal(t, "2000", policy["minBackoffMs"], "omitted policy fields must be unchanged")
 	require.Equal(t, "1800000", policy["maxBackoffMs"])
@@ -148,6 +148,7 @@ func TestQueueStats(t *testing.T) {
 	all := b.objects("queues", "stats")
 	require.Len(t, all, 2)
 	text := b.ok("queues", "stats")
+	require.Regexp(t, `LEASED +EXPIRED LEASES .* WAITING CLAIMS\n`, text)
 	require.Regexp(t, `(?m)^jobs +2 +0 +0 +1 +0 +0 +0 `, text)
 	require.Regexp(t, `(?m)^empty +0 +0 +0 +0 +0 +0 +0 +- +0$`, text)
 	requireFailure(t, b.run("queues", "stats", "jobs", "nowhere").err, `queue "nowhere" not found`)

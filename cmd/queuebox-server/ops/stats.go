@@ -58,7 +58,7 @@ func (s *session) eachStats(ctx context.Context, queues []string, f func(string,
 	})
 }
 
-var statsHeader = []string{"QUEUE", "READY", "DELAYED", "BLOCKED", "LEASED", "EXPIRED", "COMPLETED", "DEAD", "OLDEST READY", "WAITING"}
+var statsHeader = []string{"QUEUE", "READY", "DELAYED", "BLOCKED", "LEASED", "EXPIRED LEASES", "COMPLETED", "DEAD", "OLDEST READY", "WAITING CLAIMS"}
 
 func statsRow(queue string, st *queueboxv1.GetQueueStatsResponse) []string {
 	oldest := ""

@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
+	"github.com/queuebox/queuebox/internal/config"
 )
 
 // timeFlag is a flag value that specifies a time. It is either an RFC 3339 timestamp or an offset,
@@ -22,7 +23,7 @@ type timeFlag struct {
 // UnmarshalText implements encoding.TextUnmarshaler.
 func (p *timeFlag) UnmarshalText(text []byte) error {
 	p.text = string(text)
-	if d, err := time.ParseDuration(p.text); err == nil {
+	if d, err := config.ParseDuration(p.text); err == nil {
 		if d < 0 {
 			return fmt.Errorf("want a duration without a sign, got %q", p.text)
 		}
@@ -31,7 +32,7 @@ func (p *timeFlag) UnmarshalText(text []byte) error {
 	}
 	t, err := time.Parse(time.RFC3339Nano, p.text)
 	if err != nil {
-		return fmt.Errorf("want a time such as 2026-11-30T07:00:00Z or a duration such as 90s, 2h or 72h, got %q", p.text)
+		return fmt.Errorf("want a time such as 2026-11-30T07:00:00Z or a duration such as 90s, 2h or 7d, got %q", p.text)
 	}
 	p.at = t
 	return nil
