@@ -20,6 +20,7 @@ import (
 	"github.com/alecthomas/kong"
 	"github.com/stretchr/testify/require"
 
+	"github.com/queuebox/queuebox/cmd/queuebox-server/ops"
 	"github.com/queuebox/queuebox/internal/config"
 	"github.com/queuebox/queuebox/server"
 	"github.com/queuebox/queuebox/storage"
@@ -314,7 +315,7 @@ func (failingWriter) Write([]byte) (int, error) { return 0, io.ErrClosedPipe }
 // The flag defaults must match server.DefaultConfig, which embedding programs use.
 func TestFlagDefaultsMatchServerDefaults(t *testing.T) {
 	var c serveCmd
-	parser, err := kong.New(&c)
+	parser, err := kong.New(&c, ops.Limits())
 	require.NoError(t, err)
 	_, err = parser.Parse(nil)
 	require.NoError(t, err)

@@ -196,7 +196,7 @@ func normalize(text string) string {
 
 func TestCLIReferenceCoversEveryCommand(t *testing.T) {
 	page, _ := cliPage(t)
-	p, err := kong.New(&ops.Commands{}, kong.Name("queuebox-server"))
+	p, err := kong.New(&ops.Commands{}, ops.Limits(), kong.Name("queuebox-server"))
 	require.NoError(t, err)
 	leaves := p.Model.Leaves(true)
 	require.NotEmpty(t, leaves)

@@ -62,6 +62,7 @@ func run(args, environ []string, stdout, stderr io.Writer) int {
 		kong.Writers(stdout, stderr),
 		kong.Resolvers(a.loader),
 		config.Durations(),
+		ops.Limits(),
 		kong.ConfigureHelp(kong.HelpOptions{Compact: true}),
 		kong.ValueFormatter(a.formatHelp),
 		kong.Bind(a, env),

@@ -31,13 +31,16 @@ func ParseDuration(s string) (time.Duration, error) {
 
 // Durations returns an option that makes kong parse every time.Duration with [ParseDuration].
 func Durations() kong.Option {
-	return kong.TypeMapper(reflect.TypeFor[time.Duration](), kong.MapperFunc(func(ctx *kong.DecodeContext, target reflect.Value) error {
-		var text string
-		if err := ctx.Scan.PopValueInto("duration", &text); err != nil {
-			return err
-		}
-		d, err := ParseDuration(text)
-		target.SetInt(int64(d))
+	return kong.TypeMapper(reflect.TypeFor[time.Duration](), kong.MapperFunc(DecodeDuration))
+}
+
+// DecodeDuration is the [kong.MapperFunc] for a time.Duration.
+func DecodeDuration(ctx *kong.DecodeContext, target reflect.Value) error {
+	var text string
+	if err := ctx.Scan.PopValueInto("duration", &text); err != nil {
 		return err
-	}))
+	}
+	d, err := ParseDuration(text)
+	target.SetInt(int64(d))
+	return err
 }

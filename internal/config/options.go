@@ -83,13 +83,13 @@ type QueueOptions struct {
 	QueueLease              time.Duration `default:"30s" placeholder:"DURATION" group:"Queue defaults" help:"Lease duration for claims that do not request one."`
 	QueueMinLease           time.Duration `default:"1s" placeholder:"DURATION" group:"Queue defaults" help:"Minimum lease duration (at least 1ms)."`
 	QueueMaxLease           time.Duration `default:"12h" placeholder:"DURATION" group:"Queue defaults" help:"Maximum lease duration (at most 168h)."`
-	QueueMaxAttempts        int           `default:"20" placeholder:"N" group:"Queue defaults" help:"Maximum delivery attempts before a message is dead-lettered. 0 means unlimited. Applies only to automatically created queues."`
+	QueueMaxAttempts        int           `default:"20" placeholder:"N" group:"Queue defaults" help:"Maximum delivery attempts before a message is dead-lettered. 0 means unlimited."`
 	QueueRetryMin           time.Duration `default:"1s" placeholder:"DURATION" group:"Queue defaults" help:"Delay before the first retry."`
 	QueueRetryMax           time.Duration `default:"1h" placeholder:"DURATION" group:"Queue defaults" help:"Maximum retry delay."`
 	QueueRetryMultiplier    float64       `default:"2" placeholder:"FACTOR" group:"Queue defaults" help:"Retry backoff multiplier (1 to 10)."`
 	QueueRetryJitter        float64       `default:"0.2" placeholder:"FRACTION" group:"Queue defaults" help:"Fraction of each retry delay that is randomized (0 to 1)."`
 	QueueCompletedRetention time.Duration `default:"1h" placeholder:"DURATION" group:"Queue defaults" help:"Retention period for completed messages (at least 10m). Afterwards the message is no longer visible and its idempotency key can be reused."`
-	QueueDeadRetention      time.Duration `default:"0s" placeholder:"DURATION" group:"Queue defaults" help:"Retention period for dead messages. 0 keeps them forever. Applies only to automatically created queues."`
+	QueueDeadRetention      time.Duration `default:"0s" placeholder:"DURATION" group:"Queue defaults" help:"Retention period for dead messages. 0 keeps them forever."`
 }
 
 // ClientOptions configures how administrative commands connect to a server. These options are not

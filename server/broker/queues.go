@@ -25,12 +25,12 @@ type Queues struct {
 // QueueSpec describes a queue to create or update.
 type QueueSpec struct {
 	Name string
-	// Settings are the requested settings. If a lease duration, a retry backoff, Retry.Multiplier
-	// or CompletedRetention is zero, the value from Config.QueueDefaults is used. A zero Ordering
-	// means OrderingSkipDead. For the other limits, zero means unlimited.
+	// Settings are the requested settings. A zero field takes its value from Config.QueueDefaults.
+	// Use Unlimited or Forever to request no limit. In an update, a zero limit also means no limit,
+	// so that the result of GetQueue can be written back unchanged.
 	Settings storage.QueueSettings
-	// HasRetry marks Settings.Retry as explicitly set. It matters only if all of Retry's fields are
-	// zero: the queue then gets no jitter instead of the default jitter.
+	// HasRetry marks Settings.Retry as explicitly set. It matters only in an update in which all of
+	// Retry's fields are zero: the queue then gets no jitter instead of the default jitter.
 	HasRetry bool
 	// ETag, if set, makes an update fail with ReasonETagMismatch if the queue has changed.
 	ETag string
@@ -57,7 +57,7 @@ func (qs *Queues) CreateQueue(ctx context.Context, c Caller, spec QueueSpec) (q 
 	if spec.ETag != "" {
 		v.invalid("etag", "is set by the server; leave it unset when creating a queue")
 	}
-	s := spec.withDefaults(qs.cfg.QueueDefaults)
+	s := resolveLimits(spec.withDefaults(qs.cfg.QueueDefaults), qs.cfg.QueueDefaults)
 	v.settings(s)
 	v.qualify(0, "queue.")
 	if err := v.err(); err != nil {
@@ -156,7 +156,7 @@ func (qs *Queues) UpdateQueue(ctx context.Context, c Caller, spec QueueSpec, mas
 			v.malformed("queue.etag")
 		}
 	}
-	setters := v.mask(mask, spec.withDefaults(qs.cfg.QueueDefaults))
+	setters := v.mask(mask, resolveLimits(spec.withDefaults(qs.cfg.QueueDefaults), storage.QueueSettings{}))
 	if err := v.err(); err != nil {
 		return q, err
 	}

@@ -124,3 +124,31 @@ func TestI3_DeleteQueueFreesResources(t *testing.T) {
 	require.False(t, h.env.metrics.enqueues.DeleteLabelValues("q"), "the series is already removed")
 	require.Len(t, h.Producer.capacity.queueIDs(), 1)
 }
+
+func TestCreateQueueAndEnqueueUseTheSameDefaults(t *testing.T) {
+	h := newHarness(t, func(c *Config) {
+		d := &c.QueueDefaults
+		d.DeadRetention, d.MaxInFlight, d.MaxClaimsPerSecond, d.MaxMessages, d.Ordering = time.Hour, 1, 2, 3, storage.OrderingBlockOnDead
+	})
+	h.add(1)
+	implicit, err := h.GetQueue(t.Context(), Caller{}, "q")
+	require.NoError(t, err)
+	explicit, err := h.CreateQueue(t.Context(), Caller{}, QueueSpec{Name: "explicit", HasRetry: true})
+	require.NoError(t, err)
+	require.Equal(t, implicit.QueueSettings, explicit.QueueSettings)
+
+	want := implicit.QueueSettings
+	want.MaxAttempts, want.DeadRetention, want.MaxInFlight, want.MaxClaimsPerSecond, want.MaxMessages, want.Retry.Jitter = 0, 0, 0, 0, 0, 0
+	none := storage.QueueSettings{
+		MaxAttempts: Unlimited, DeadRetention: Forever, MaxInFlight: Unlimited, MaxClaimsPerSecond: Unlimited, MaxMessages: Unlimited,
+		Retry: storage.RetryPolicy{Jitter: Unlimited},
+	}
+	q, err := h.CreateQueue(t.Context(), Caller{}, QueueSpec{Name: "unlimited", Settings: none})
+	require.NoError(t, err)
+	require.Equal(t, want, q.QueueSettings)
+	for name, s := range map[string]storage.QueueSettings{"q": none, "explicit": want} {
+		q, err = h.UpdateQueue(t.Context(), Caller{}, QueueSpec{Name: name, Settings: s}, []string{"*"})
+		require.NoError(t, err)
+		require.Equal(t, want, q.QueueSettings)
+	}
+}

@@ -21,13 +21,41 @@ const (
 	maxClaimRate   = 1e6
 )
 
+// Values that turn off a setting in a [QueueSpec], whatever the server's default is.
+const (
+	// Unlimited applies to the numeric limits. For Retry.Jitter, it means no jitter.
+	Unlimited = -1
+	// Forever applies to limits that are durations, such as DeadRetention.
+	Forever = -time.Millisecond
+)
+
+// resolveLimits converts the requested limits in s to their stored form, in which zero means no
+// limit. A limit that is zero in the request takes its value from d.
+func resolveLimits(s, d storage.QueueSettings) storage.QueueSettings {
+	s.MaxAttempts = resolveLimit(s.MaxAttempts, d.MaxAttempts, Unlimited)
+	s.MaxInFlight = resolveLimit(s.MaxInFlight, d.MaxInFlight, Unlimited)
+	s.MaxClaimsPerSecond = resolveLimit(s.MaxClaimsPerSecond, d.MaxClaimsPerSecond, Unlimited)
+	s.MaxMessages = resolveLimit(s.MaxMessages, d.MaxMessages, Unlimited)
+	s.DeadRetention = resolveLimit(s.DeadRetention, d.DeadRetention, Forever)
+	s.Retry.Jitter = resolveLimit(s.Retry.Jitter, d.Retry.Jitter, Unlimited)
+	return s
+}
+
+func resolveLimit[N ~int32 | ~int64 | ~float64](requested, fallback, unlimited N) N {
+	if requested == unlimited {
+		return 0
+	}
+	return cmp.Or(requested, fallback)
+}
+
+// withDefaults fills in the settings for which zero is not a valid value.
 func (spec QueueSpec) withDefaults(d storage.QueueSettings) storage.QueueSettings {
 	s := spec.Settings
 	s.DefaultLease = cmp.Or(s.DefaultLease, d.DefaultLease)
 	s.MinLease = cmp.Or(s.MinLease, d.MinLease)
 	s.MaxLease = cmp.Or(s.MaxLease, d.MaxLease)
 	s.CompletedRetention = cmp.Or(s.CompletedRetention, d.CompletedRetention)
-	s.Ordering = cmp.Or(s.Ordering, storage.OrderingSkipDead)
+	s.Ordering = cmp.Or(s.Ordering, d.Ordering)
 	if !spec.HasRetry && s.Retry == (storage.RetryPolicy{}) {
 		s.Retry = d.Retry
 	}

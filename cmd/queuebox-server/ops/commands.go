@@ -15,7 +15,7 @@ type Commands struct {
 type queuesCmd struct {
 	List   queuesListCmd   `cmd:"" help:"List all queues with their settings."`
 	Get    queuesGetCmd    `cmd:"" help:"Show a queue's settings."`
-	Create queuesCreateCmd `cmd:"" help:"Create a queue. Attempts are unlimited unless --max-attempts is set."`
+	Create queuesCreateCmd `cmd:"" help:"Create a queue. Omitted settings use the server's defaults."`
 	Update queuesUpdateCmd `cmd:"" help:"Change a queue's settings. Omitted settings are unchanged."`
 	Pause  queuesPauseCmd  `cmd:"" help:"Stop new claims. Workers can still settle existing claims."`
 	Resume queuesResumeCmd `cmd:"" help:"Resume a paused queue."`

@@ -2,11 +2,15 @@ package ops
 
 import (
 	"errors"
+	"reflect"
 	"slices"
 	"strconv"
 	"time"
 
+	"github.com/alecthomas/kong"
+
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
+	"github.com/queuebox/queuebox/internal/config"
 )
 
 // settingsFlags holds queue settings. A nil field means that the flag was omitted.
@@ -14,17 +18,17 @@ type settingsFlags struct {
 	Lease              *time.Duration `group:"Settings" placeholder:"DURATION" help:"Lease duration for claims that do not request one."`
 	MinLease           *time.Duration `group:"Settings" placeholder:"DURATION" help:"Minimum lease duration."`
 	MaxLease           *time.Duration `group:"Settings" placeholder:"DURATION" help:"Maximum lease duration."`
-	MaxAttempts        *int32         `group:"Settings" placeholder:"N" help:"Maximum delivery attempts before a message is dead-lettered. 0 means unlimited."`
+	MaxAttempts        *int32         `type:"limit" group:"Settings" placeholder:"N" help:"Maximum delivery attempts before a message is dead-lettered, or 'unlimited'."`
 	RetryMin           *time.Duration `group:"Settings" placeholder:"DURATION" help:"Delay before the first retry."`
 	RetryMax           *time.Duration `group:"Settings" placeholder:"DURATION" help:"Maximum retry delay."`
 	RetryMultiplier    *float64       `group:"Settings" placeholder:"FACTOR" help:"Retry backoff multiplier (1 to 10)."`
 	RetryJitter        *float64       `group:"Settings" placeholder:"FRACTION" help:"Fraction of each retry delay that is randomized (0 to 1)."`
-	MaxInFlight        *int32         `group:"Settings" placeholder:"N" help:"Maximum number of concurrently claimed messages. 0 means unlimited."`
-	MaxClaimsPerSecond *float64       `group:"Settings" placeholder:"N" help:"Maximum messages claimed per second. 0 means unlimited."`
+	MaxInFlight        *int32         `type:"limit" group:"Settings" placeholder:"N" help:"Maximum number of concurrently claimed messages, or 'unlimited'."`
+	MaxClaimsPerSecond *float64       `type:"limit" group:"Settings" placeholder:"N" help:"Maximum messages claimed per second, or 'unlimited'."`
 	Ordering           *string        `group:"Settings" placeholder:"MODE" enum:"skip-dead,block-on-dead" help:"How a dead message affects its ordering key: skip-dead delivers the next message; block-on-dead waits for a redrive or purge."`
 	CompletedRetention *time.Duration `group:"Settings" placeholder:"DURATION" help:"Retention period for completed messages (at least 10m). 0 uses the server's default."`
-	DeadRetention      *time.Duration `group:"Settings" placeholder:"DURATION" help:"Retention period for dead messages. 0 keeps them forever."`
-	MaxMessages        *int64         `group:"Settings" placeholder:"N" help:"Maximum number of unfinished messages. 0 means unlimited."`
+	DeadRetention      *time.Duration `type:"limit" group:"Settings" placeholder:"DURATION" help:"Retention period for dead messages, or 'unlimited'."`
+	MaxMessages        *int64         `type:"limit" group:"Settings" placeholder:"N" help:"Maximum number of unfinished messages, or 'unlimited'."`
 }
 
 // setting describes one queue setting: its command-line flag, the Queue field that the flag sets,
@@ -121,6 +125,38 @@ func (f *settingsFlags) apply(q *queueboxv1.Queue) ([]string, error) {
 		}
 	}
 	return paths, nil
+}
+
+// markUnlimited prepares q for CreateQueue, which treats 0 as the server's default. It replaces each
+// limit that the user set to 0 with -1, which means no limit.
+func (f *settingsFlags) markUnlimited(q *queueboxv1.Queue) {
+	markIfZero(f.MaxAttempts, &q.MaxAttempts)
+	markIfZero(f.MaxInFlight, &q.MaxInFlight)
+	markIfZero(f.MaxClaimsPerSecond, &q.MaxClaimsPerSecond)
+	markIfZero(f.MaxMessages, &q.MaxMessages)
+	markIfZero(f.DeadRetention, &q.DeadRetentionMs)
+	if f.RetryJitter != nil {
+		markIfZero(f.RetryJitter, &policy(q).Jitter)
+	}
+}
+
+func markIfZero[F, N ~int32 | ~int64 | ~float64](flag *F, field *N) {
+	if flag != nil && *flag == 0 {
+		*field = -1
+	}
+}
+
+// Limits returns an option that defines the kong flag type "limit". Such a flag accepts the word
+// "unlimited" as a synonym for 0. A parser for [Commands] requires this option.
+func Limits() kong.Option {
+	standard := kong.NewRegistry().RegisterDefaults().RegisterType(reflect.TypeFor[time.Duration](), kong.MapperFunc(config.DecodeDuration))
+	return kong.NamedMapper("limit", kong.MapperFunc(func(ctx *kong.DecodeContext, target reflect.Value) error {
+		if ctx.Scan.Peek().Value == "unlimited" {
+			ctx.Scan.Pop()
+			ctx.Scan.PushTyped("0", kong.FlagValueToken)
+		}
+		return standard.ForValue(target).Decode(ctx, target)
+	}))
 }
 
 var errNoSetting = UsageError{errors.New("specify at least one setting to change, such as --max-attempts=5 (see queuebox-server queues update --help)")}

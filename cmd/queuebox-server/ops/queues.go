@@ -132,6 +132,7 @@ func (c *queuesCreateCmd) Run(e *Env) error {
 	if _, err := c.apply(q); err != nil {
 		return err
 	}
+	c.markUnlimited(q)
 	return c.withSession(e, func(ctx context.Context, s *session) error {
 		resp, err := call(ctx, s, s.admin.CreateQueue, &queueboxv1.CreateQueueRequest{Queue: q})
 		if err != nil {

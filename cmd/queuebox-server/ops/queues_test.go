@@ -33,6 +33,16 @@ func TestQueueCreatePauseResume(t *testing.T) {
 	require.Equal(t, false, b.object("queues", "resume", "jobs")["paused"])
 }
 
+func TestUnlimitedMustBeRequested(t *testing.T) {
+	b := serve(t)
+	require.Regexp(t, `(?s)max attempts +20\n.*jitter 0.2\n`, b.ok("queues", "create", "default", "--retry-min=2s"))
+	for _, value := range []string{"unlimited", "0"} {
+		require.Regexp(t, `(?s)max attempts +unlimited\n.*jitter 0\n.*keep dead +forever`,
+			b.ok("queues", "create", value, "--max-attempts", value, "--dead-retention="+value, "--retry-jitter=0"))
+	}
+	require.Regexp(t, `max attempts +unlimited`, b.ok("queues", "update", "default", "--max-attempts=unlimited"))
+}
+
 func TestUpdateKeepsOmittedSettings(t *testing.T) {
 	b := serve(t)
 	b.ok("queues", "create", "jobs", "--retry-min=2s", "--retry-max=20m", "--retry-jitter=0.5", "--max-attempts=7")
@@ -116,7 +126,7 @@ func TestEverySettingHasAFlag(t *testing.T) {
 			value = "7s"
 		}
 		var c Commands
-		p, err := kong.New(&c)
+		p, err := kong.New(&c, Limits())
 		require.NoError(t, err)
 		_, err = p.Parse([]string{"queues", "create", "jobs", "--" + s.flag, value})
 		require.NoError(t, err, s.flag)
