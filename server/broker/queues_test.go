@@ -152,3 +152,30 @@ func TestCreateQueueAndEnqueueUseTheSameDefaults(t *testing.T) {
 		require.Equal(t, want, q.QueueSettings)
 	}
 }
+
+func TestE11NewQueueNamesHaveNoSurroundingWhitespace(t *testing.T) {
+	h, ctx := newHarness(t), t.Context()
+	h.add(1)
+	held := h.take()
+	for _, name := range []string{"mail ", "\tmail", "mail\n", "mail\u00a0", " "} {
+		_, err := h.CreateQueue(ctx, Caller{}, QueueSpec{Name: name})
+		require.Equal(t, "queue.queue", requireReason(t, err, ReasonInvalidArgument).Field)
+		_, err = h.Enqueue(ctx, Caller{}, []NewMessage{{Queue: "inner space"}, {Queue: name}})
+		require.Equal(t, "requests[1].queue", requireReason(t, err, ReasonInvalidArgument).Field)
+		err = h.apply(complete(held, NewMessage{Queue: name}))
+		require.Equal(t, "follow_ups[0].queue", requireReason(t, err, ReasonInvalidArgument).Field)
+	}
+	_, err := h.GetQueue(ctx, Caller{}, "inner space")
+	requireReason(t, err, ReasonQueueNotFound)
+
+	// A queue from an earlier version keeps working.
+	_, err = h.faults.CreateQueue(ctx, "old ", DefaultConfig().QueueDefaults, 0)
+	require.NoError(t, err)
+	_, err = h.EnqueueOne(ctx, Caller{}, NewMessage{Queue: "old "})
+	require.NoError(t, err)
+	res, err := h.Claim(ctx, Caller{}, ClaimRequest{Queue: "old ", Wait: time.Minute})
+	require.NoError(t, err)
+	require.NoError(t, h.apply(Settlement{Queue: "old ", Claim: RefOf(res.Messages[0]), Action: storage.ActionComplete}))
+	_, err = h.DeleteQueue(ctx, Caller{}, "old ", false)
+	require.NoError(t, err)
+}

@@ -106,6 +106,14 @@ func (v *validator) queue(field, name string) {
 	v.name(field, name)
 }
 
+// newQueue checks the additional rule for the name of a queue that is about to be created. Earlier
+// versions lacked this rule, so it must not apply to existing queues.
+func (v *validator) newQueue(field, name string) {
+	if len(name) <= MaxNameBytes && strings.TrimSpace(name) != name {
+		v.invalid(field, "is %q, which starts or ends with whitespace; remove the whitespace", name)
+	}
+}
+
 func validateQueue(name string) error {
 	var v validator
 	v.queue("queue", name)
