@@ -6,6 +6,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/emptypb"
 
@@ -160,4 +161,22 @@ func completeItem(m *queueboxv1.ClaimedMessage) *queueboxv1.SettleItem {
 	return &queueboxv1.SettleItem{Action: &queueboxv1.SettleItem_Complete{Complete: &queueboxv1.CompleteRequest{
 		Queue: m.GetMessage().GetQueue(), MessageId: m.GetMessage().GetMessageId(), ClaimToken: m.GetClaimToken(),
 	}}}
+}
+
+func TestReasonTrailer(t *testing.T) {
+	h := serve(t)
+	var trailer metadata.MD
+	_, err := h.GetQueue(h.ctx(), &queueboxv1.GetQueueRequest{Queue: "q"}, grpc.Trailer(&trailer))
+	require.Error(t, err)
+	require.Equal(t, []string{"QUEUE_NOT_FOUND"}, trailer.Get("queuebox-reason"))
+
+	require.Error(t, h.dial().Invoke(h.ctx(), "/queuebox.v1.AdminService/Unknown", &emptypb.Empty{}, &emptypb.Empty{}, grpc.Trailer(&trailer)))
+	require.Equal(t, []string{"UNIMPLEMENTED"}, trailer.Get("queuebox-reason"))
+
+	stream, err := h.Work(h.ctx())
+	require.NoError(t, err)
+	require.NoError(t, stream.Send(&queueboxv1.WorkRequest{}))
+	_, err = stream.Recv()
+	require.Error(t, err)
+	require.Equal(t, []string{"INVALID_ARGUMENT"}, stream.Trailer().Get("queuebox-reason"))
 }

@@ -9,6 +9,9 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protodesc"
+	"google.golang.org/protobuf/reflect/protoreflect"
+	"google.golang.org/protobuf/reflect/protoregistry"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
@@ -54,4 +57,16 @@ func TestConversionsKeepInvalidValuesInvalid(t *testing.T) {
 	require.Negative(t, fromMillis(math.MinInt64))
 	require.NotEqual(t, storage.OrderingSkipDead, fromEnum[storage.OrderingMode](queueboxv1.OrderingMode(1<<16+1)))
 	require.False(t, fromTime(timestamppb.New(time.Time{})).IsZero(), "an expire time in year 1 is still set")
+}
+
+// Changing these options would break generated code. buf.yaml explains why buf does not check them.
+func TestProtoFileOptions(t *testing.T) {
+	require.Positive(t, protoregistry.GlobalFiles.NumFilesByPackage("queuebox.v1"))
+	protoregistry.GlobalFiles.RangeFilesByPackage("queuebox.v1", func(file protoreflect.FileDescriptor) bool {
+		options := protodesc.ToFileDescriptorProto(file).GetOptions()
+		require.Equal(t, "dev.queuebox.v1", options.GetJavaPackage(), file.Path())
+		require.True(t, options.GetJavaMultipleFiles(), file.Path())
+		require.Equal(t, "QueueBox.V1", options.GetCsharpNamespace(), file.Path())
+		return true
+	})
 }

@@ -8,7 +8,9 @@ import (
 	"maps"
 
 	"google.golang.org/genproto/googleapis/rpc/errdetails"
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/protoadapt"
 	"google.golang.org/protobuf/types/known/durationpb"
@@ -17,7 +19,11 @@ import (
 	"github.com/queuebox/queuebox/server/broker"
 )
 
-const errorDomain = "queuebox.dev"
+const (
+	errorDomain = "queuebox.dev"
+	// reasonTrailer repeats ErrorInfo.reason as text, for clients that cannot decode status details.
+	reasonTrailer = "queuebox-reason"
+)
 
 // codeOf maps a reason to its gRPC code. A test compares it with docs/reference/errors.md.
 func codeOf(r broker.Reason) codes.Code {
@@ -75,11 +81,22 @@ func (m *errorMapper) report(ctx context.Context, err error) *broker.Error {
 	}
 }
 
-// status converts the error of an RPC. It returns nil if err is nil.
+// status converts the error of an RPC and sets the reason trailer. It returns nil if err is nil.
 func (m *errorMapper) status(ctx context.Context, err error) error {
 	if err == nil {
 		return nil
 	}
+	err = m.convert(ctx, err)
+	for _, detail := range status.Convert(err).Details() {
+		if info, ok := detail.(*errdetails.ErrorInfo); ok && info.GetDomain() == errorDomain {
+			// SetTrailer fails only if the call has already ended.
+			_ = grpc.SetTrailer(ctx, metadata.Pairs(reasonTrailer, info.GetReason()))
+		}
+	}
+	return err
+}
+
+func (m *errorMapper) convert(ctx context.Context, err error) error {
 	if _, ok := errors.AsType[*broker.Error](err); !ok {
 		if ctx.Err() != nil {
 			return status.FromContextError(ctx.Err()).Err()
