@@ -58,6 +58,12 @@ type ClaimOptions struct {
 // of o.Wait (K6, C14). It then returns the context's error. If the server claimed messages for the
 // request but could not deliver them, it returns them to the queue (C15).
 func (c *Client) Claim(ctx context.Context, o ClaimOptions) ([]*Handle, error) {
+	return c.claim(ctx, o, func(context.Context) {})
+}
+
+// claim implements Claim. It calls unknownQueue whenever the server reports that the queue does not
+// exist.
+func (c *Client) claim(ctx context.Context, o ClaimOptions, unknownQueue func(context.Context)) ([]*Handle, error) {
 	req := &queueboxv1.ClaimRequest{
 		Queue:       o.Queue,
 		LeaseMs:     milliseconds(o.Lease),
@@ -80,6 +86,9 @@ func (c *Client) Claim(ctx context.Context, o ClaimOptions) ([]*Handle, error) {
 		received := now()
 		if len(resp.GetMessages()) > 0 {
 			return c.newHandles(ctx, o, resp.GetMessages(), received)
+		}
+		if resp.GetEmptyReason() == queueboxv1.EmptyReason_EMPTY_REASON_QUEUE_UNKNOWN {
+			unknownQueue(ctx)
 		}
 		if o.remaining(begin) <= 0 {
 			return nil, nil

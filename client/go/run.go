@@ -49,6 +49,15 @@ type run struct {
 
 	// released counts the messages released by shutdown.
 	released atomic.Int64
+
+	unknownQueueWarning sync.Once
+}
+
+// warnUnknownQueue logs, once per Worker.Run call, that the queue does not exist.
+func (r *run) warnUnknownQueue(ctx context.Context) {
+	r.unknownQueueWarning.Do(func() {
+		r.logger.WarnContext(ctx, "queue does not exist; waiting until it is created; check the queue name")
+	})
 }
 
 // job is one delivered message to handle and settle.

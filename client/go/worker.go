@@ -57,7 +57,8 @@ type WorkerConfig struct {
 	// MaxBytes limits the total payload size per Claim RPC. Zero uses the server's limit. Any other
 	// value implies DeliverPoll.
 	MaxBytes int64
-	// Logger receives handler errors and settlement failures. It defaults to the client's logger.
+	// Logger receives a startup line, handler errors and settlement failures. It defaults to the
+	// client's logger.
 	Logger *slog.Logger
 }
 
@@ -142,12 +143,16 @@ var errGoexit = errors.New("handler called runtime.Goexit")
 // Run retries transient errors indefinitely. On a permanent error, such as an invalid queue name or
 // a denied permission, it shuts down and returns that error.
 //
+// If the queue does not exist, Run logs a warning and waits until it is created. With DeliverPoll,
+// the warning appears when the first poll ends, after up to 20 seconds.
+//
 // If a message is redelivered while its previous handler is still running in this client, the new
 // delivery waits for up to 30 seconds and is then released (K8).
 //
 // A message can be processed more than once. Deduplicate external side effects by Message.ID, or by
 // Message.Queue and Message.IdempotencyKey.
 func (w *Worker) Run(ctx context.Context, handler Handler) error {
+	w.logger.InfoContext(ctx, "worker started", "worker_id", w.config.WorkerID, "concurrency", w.config.Concurrency)
 	r := newRun(w, handler)
 	defer close(r.quit)
 	// Ignore the cancellation of ctx here, because handlers and settlements may continue for up to

@@ -18,14 +18,14 @@ func (r *run) poll(ctx context.Context, until time.Time) error {
 		if free == 0 {
 			return nil
 		}
-		handles, err := r.client.Claim(ctx, ClaimOptions{
+		handles, err := r.client.claim(ctx, ClaimOptions{
 			Queue:    r.config.Queue,
 			Max:      free,
 			Lease:    r.config.Lease,
 			Wait:     maxPollWait,
 			WorkerID: r.config.WorkerID,
 			MaxBytes: r.config.MaxBytes,
-		})
+		}, r.warnUnknownQueue)
 		for range free - len(handles) {
 			<-r.slots
 		}

@@ -311,6 +311,9 @@ func (s *session) receive(ctx context.Context) error {
 		for _, revoked := range resp.GetRevocations() {
 			s.run.applyRevocation(revoked)
 		}
+		if resp.GetQueueUnknown() {
+			s.run.warnUnknownQueue(ctx)
+		}
 		if resp.GetDraining() && !left {
 			left = true
 			close(s.draining) // keep receiving the messages that are already claimed (T5)

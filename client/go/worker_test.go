@@ -170,7 +170,7 @@ func TestK7_HandlerResultSelectsSettlement(t *testing.T) {
 				require.Contains(t, log.String(), `level=WARN msg="handler failed"`)
 				require.Contains(t, log.String(), "outcome=")
 			case "complete":
-				require.Empty(t, log.String(), "success must not be logged")
+				require.Regexp(t, `^.* msg="worker started" .*\n$`, log.String(), "success must not be logged")
 			}
 			if strings.HasPrefix(tc.name, "Reject") {
 				require.Contains(t, log.String(), "reason_code=MALFORMED")
@@ -284,6 +284,7 @@ func TestK7_ShutdownLogsSummary(t *testing.T) {
 			}
 		}
 		require.Equal(t, []string{
+			`"worker started" queue=q worker_id=w concurrency=4`,
 			`"worker stopping; waiting for handlers" queue=q handlers=4 wait=8s within=10s`,
 			`"worker stopped" queue=q released=3 took=8s`,
 		}, logged)

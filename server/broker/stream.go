@@ -46,6 +46,8 @@ type StreamResponse struct {
 	Draining bool
 	// Now is the database time, or zero if the database is unreachable.
 	Now time.Time
+	// QueueUnknown is set in the response to a Work stream's first request if the queue does not exist.
+	QueueUnknown bool
 }
 
 // Revocation tells a worker to stop processing the claim identified by Ref and Token (T6). If Lost

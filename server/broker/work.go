@@ -99,6 +99,8 @@ type workSession struct {
 	*session
 	start  atomic.Pointer[WorkStart]
 	credit atomic.Int64
+	// queueUnknown is set if the queue did not exist when the stream started.
+	queueUnknown bool
 	// slots is a semaphore for requests in progress.
 	slots chan struct{}
 	// wake notifies deliverLoop that credit was granted or a claim ended.
@@ -249,7 +251,9 @@ func (w *workSession) validate(ctx context.Context, req *WorkRequest) error {
 	}
 	// Check the lease duration against the queue's limits. If the queue is missing or the database
 	// is down, this check happens when the stream first claims messages.
-	if q, found, _ := w.resolver(w.caller).find(ctx, start.Queue); found {
+	q, found, err := w.resolver(w.caller).find(ctx, start.Queue)
+	w.queueUnknown = !found && err == nil
+	if found {
 		return checkLease(q, "start.lease_ms", start.Lease)
 	}
 	return nil
@@ -266,6 +270,7 @@ func (w *workSession) respond(ctx context.Context, req *WorkRequest, size int64)
 	if err != nil {
 		return err
 	}
+	resp.QueueUnknown = req.Start != nil && w.queueUnknown
 	_ = w.sendAndWait(ctx, resp) // if the send fails, sendLoop ends the session
 	w.account.release(size)
 	<-w.slots

@@ -80,19 +80,19 @@ type fixture struct {
 	stop func()
 }
 
-func newFixture(t *testing.T) *fixture {
+func newFixture(t *testing.T, configure ...func(*server.Config)) *fixture {
 	t.Helper()
 	store, err := sqlite.Open(t.Context(), sqlite.Config{Path: filepath.Join(t.TempDir(), "queue.db")})
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, store.Close()) })
 	w := &fixture{store: &hooks{Store: store}, addr: testserver.AnyPort}
-	w.start(t)
+	w.start(t, configure...)
 	w.proxy = proxy.New(t, w.addr)
 	w.admin = queueboxv1.NewAdminServiceClient(w.dial(t, w.addr).Conn())
 	return w
 }
 
-func (w *fixture) start(t *testing.T) {
+func (w *fixture) start(t *testing.T, configure ...func(*server.Config)) {
 	t.Helper()
 	config := server.DefaultConfig()
 	config.Store = w.store
@@ -101,6 +101,9 @@ func (w *fixture) start(t *testing.T) {
 	config.QueueDefaults.MinLease = time.Millisecond
 	config.QueueDefaults.Retry.Min = 10 * time.Millisecond
 	config.QueueDefaults.Retry.Max = 50 * time.Millisecond
+	for _, f := range configure {
+		f(&config)
+	}
 	w.addr, w.stop = testserver.Serve(t, config, w.addr)
 }
 

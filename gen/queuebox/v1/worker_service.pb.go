@@ -2202,7 +2202,10 @@ type WorkResponse struct {
 	// also drains immediately.
 	Draining bool `protobuf:"varint,6,opt,name=draining,proto3" json:"draining,omitempty"`
 	// Time on the database clock when the server produced this response.
-	ServerTime    *timestamppb.Timestamp `protobuf:"bytes,7,opt,name=server_time,json=serverTime,proto3" json:"server_time,omitempty"`
+	ServerTime *timestamppb.Timestamp `protobuf:"bytes,7,opt,name=server_time,json=serverTime,proto3" json:"server_time,omitempty"`
+	// True if the queue did not exist when the stream started. Set only in the response to the first
+	// frame. The stream stays open and delivers messages once the queue is created.
+	QueueUnknown  bool `protobuf:"varint,8,opt,name=queue_unknown,json=queueUnknown,proto3" json:"queue_unknown,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2284,6 +2287,13 @@ func (x *WorkResponse) GetServerTime() *timestamppb.Timestamp {
 		return x.ServerTime
 	}
 	return nil
+}
+
+func (x *WorkResponse) GetQueueUnknown() bool {
+	if x != nil {
+		return x.QueueUnknown
+	}
+	return false
 }
 
 var File_queuebox_v1_worker_service_proto protoreflect.FileDescriptor
@@ -2458,7 +2468,7 @@ const file_queuebox_v1_worker_service_proto_rawDesc = "" +
 	"\tworker_id\x18\x02 \x01(\tR\bworkerId\x12\x19\n" +
 	"\blease_ms\x18\x03 \x01(\x03R\aleaseMs\x122\n" +
 	"\x15max_outstanding_bytes\x18\x04 \x01(\x03R\x13maxOutstandingBytes\x12(\n" +
-	"\x10release_on_close\x18\x05 \x01(\bR\x0ereleaseOnClose\"\xfc\x02\n" +
+	"\x10release_on_close\x18\x05 \x01(\bR\x0ereleaseOnClose\"\xa1\x03\n" +
 	"\fWorkResponse\x12\x1a\n" +
 	"\bsequence\x18\x01 \x01(\x03R\bsequence\x12;\n" +
 	"\n" +
@@ -2469,7 +2479,8 @@ const file_queuebox_v1_worker_service_proto_rawDesc = "" +
 	"\vrevocations\x18\x05 \x03(\v2\x17.queuebox.v1.RevocationR\vrevocations\x12\x1a\n" +
 	"\bdraining\x18\x06 \x01(\bR\bdraining\x12;\n" +
 	"\vserver_time\x18\a \x01(\v2\x1a.google.protobuf.TimestampR\n" +
-	"serverTime*\xa5\x02\n" +
+	"serverTime\x12#\n" +
+	"\rqueue_unknown\x18\b \x01(\bR\fqueueUnknown*\xa5\x02\n" +
 	"\vEmptyReason\x12\x1c\n" +
 	"\x18EMPTY_REASON_UNSPECIFIED\x10\x00\x12\x1b\n" +
 	"\x17EMPTY_REASON_NONE_READY\x10\x01\x12\x17\n" +

@@ -70,7 +70,7 @@ func (s workStream) Recv() (*broker.WorkRequest, error) {
 func (s workStream) Send(r *broker.StreamResponse) error {
 	ctx := s.stream.Context()
 	return markDisconnect(s.stream.Send(&queueboxv1.WorkResponse{
-		Sequence: r.Sequence, Deliveries: toClaims(&r.Deliveries),
+		Sequence: r.Sequence, Deliveries: toClaims(&r.Deliveries), QueueUnknown: r.QueueUnknown,
 		SettleResults: s.service.toSettleResults(ctx, r.Settled), RenewResults: s.service.toRenewResults(ctx, r.Renewed),
 		Revocations: convertAll(r.Revocations, toRevocation), Draining: r.Draining, ServerTime: toTime(r.Now),
 	}))
