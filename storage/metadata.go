@@ -2,37 +2,29 @@ package storage
 
 import "encoding/json"
 
-// Metadata holds the message fields that QueueBox stores and returns but never filters on.
-// Backends keep it in one opaque column, so adding a field here changes no SQL and no backend.
+// Metadata holds key-value pairs that describe how a message was sent, such as its W3C trace
+// context. Backends keep it in one opaque column and never filter on it. Keys and values must be
+// valid UTF-8.
 //
-// Metadata is not part of [ContentHash]: a retried enqueue that differs only in its metadata is a
-// duplicate (E1, E3), and the first value is kept.
-//
-// The JSON names are stored and must never change. Every field must be comparable, and strings
-// must be valid UTF-8.
-type Metadata struct {
-	// TraceParent is the producer's W3C Trace Context traceparent header.
-	TraceParent string `json:"traceparent,omitempty"`
-	// TraceState is the producer's W3C Trace Context tracestate header.
-	TraceState string `json:"tracestate,omitempty"`
-}
+// Metadata is not part of [ContentHash]. A retried enqueue that differs only in its metadata is a
+// duplicate, and the first value is kept (E14).
+type Metadata map[string]string
 
-// Encode returns the stored form of m, a JSON object. For the zero Metadata it returns nil
-// without allocating; backends store that as NULL.
+// Encode returns the stored form of m, a JSON object. If m is empty, Encode returns nil, which
+// backends store as NULL.
 func (m Metadata) Encode() []byte {
-	if m == (Metadata{}) {
+	if len(m) == 0 {
 		return nil
 	}
-	data, _ := json.Marshal(m) // cannot fail for strings, integers and booleans
+	data, _ := json.Marshal(m) // cannot fail for strings
 	return data
 }
 
-// DecodeMetadata is the inverse of [Metadata.Encode]. It ignores unknown fields, which a newer
-// replica may have written. It also ignores malformed input, because an error would fail every
-// claim that includes the row and so block the queue.
+// DecodeMetadata is the inverse of [Metadata.Encode]. It ignores malformed input, because an error
+// would fail every claim that includes the row and so block the queue.
 func DecodeMetadata(data []byte) Metadata {
 	if len(data) == 0 {
-		return Metadata{}
+		return nil
 	}
 	var m Metadata
 	_ = json.Unmarshal(data, &m)

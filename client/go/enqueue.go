@@ -22,6 +22,10 @@ type NewMessage struct {
 	ContentType string
 	// Attributes are application-defined headers, limited to 64 entries and 64 KiB in total.
 	Attributes map[string]string
+	// Metadata describes how the message was sent, for example with a request ID. Unlike Attributes,
+	// it may differ when an IdempotencyKey is reused (E14). It is limited to 64 entries and 4 KiB,
+	// including any trace context. Packages pgxtx and sqltx do not support it.
+	Metadata map[string]string
 	// IdempotencyKey, if set, makes the enqueue safe to retry. While the queue retains a message
 	// with this key, another enqueue with the same key returns that message's ID and adds nothing
 	// (E1). The key is limited to 255 bytes.
@@ -128,6 +132,7 @@ func (m *NewMessage) request(queue string) *queueboxv1.EnqueueRequest {
 		Payload:        m.Payload,
 		ContentType:    m.ContentType,
 		Attributes:     m.Attributes,
+		Metadata:       m.Metadata,
 		IdempotencyKey: m.IdempotencyKey,
 		OrderingKey:    m.OrderingKey,
 		Priority:       m.Priority,

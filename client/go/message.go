@@ -20,6 +20,8 @@ type Message struct {
 	ContentType string
 	// Attributes are the headers set by the producer.
 	Attributes map[string]string
+	// Metadata holds NewMessage.Metadata and the trace context, if any.
+	Metadata map[string]string
 	// IdempotencyKey is the key set by the producer, if any. A message can be delivered twice, so
 	// use Queue and this key to deduplicate external side effects.
 	IdempotencyKey string
@@ -56,6 +58,7 @@ func newMessage(queue string, m *queueboxv1.Message) *Message {
 		Payload:        m.GetPayload(),
 		ContentType:    m.GetContentType(),
 		Attributes:     m.GetAttributes(),
+		Metadata:       m.GetMetadata(),
 		IdempotencyKey: m.GetIdempotencyKey(),
 		OrderingKey:    m.GetOrderingKey(),
 		Priority:       m.GetPriority(),

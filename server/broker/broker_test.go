@@ -51,8 +51,9 @@ func TestInProcessInputIsValidated(t *testing.T) {
 		{"requests[0].queue", enqueue(NewMessage{QueueID: m.Message.Ref.QueueID})},
 		{"requests[0].attributes", enqueue(NewMessage{Queue: "q", Attributes: attrs})},
 		{"requests[0].attributes", enqueue(NewMessage{Queue: "q", Attributes: map[string]string{"k": "\xff"}})},
-		{"requests[0].metadata", enqueue(NewMessage{Queue: "q", Metadata: storage.Metadata{TraceState: "\xff"}})},
-		{"requests[0].metadata", enqueue(NewMessage{Queue: "q", Metadata: storage.Metadata{TraceState: strings.Repeat("x", MaxMetadataBytes)}})},
+		{"requests[0].metadata", enqueue(NewMessage{Queue: "q", Metadata: storage.Metadata{"tracestate": "\xff"}})},
+		{"requests[0].metadata", enqueue(NewMessage{Queue: "q", Metadata: storage.Metadata{"tracestate": strings.Repeat("x", MaxMetadataBytes)}})},
+		{"requests[0].metadata", enqueue(NewMessage{Queue: "q", Metadata: attrs})},
 		{"action", settle(Settlement{Action: storage.ActionRevoke})},
 		{"error", settle(Settlement{Action: storage.ActionRetry, Error: "\xff"})},
 		{"follow_ups", settle(Settlement{Action: storage.ActionRetry, FollowUps: tooMany[:1]})},
@@ -87,7 +88,7 @@ func TestDerivedFieldsCannotBeForged(t *testing.T) {
 
 func TestMetadataReachesTheWorker(t *testing.T) {
 	h := newHarness(t)
-	in := NewMessage{Queue: "q", Metadata: storage.Metadata{TraceParent: "00-abc"}}
+	in := NewMessage{Queue: "q", Metadata: storage.Metadata{"traceparent": "00-abc"}}
 	_, err := h.EnqueueOne(t.Context(), Caller{}, in)
 	require.NoError(t, err)
 	m := h.take()

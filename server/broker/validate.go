@@ -17,11 +17,12 @@ const (
 	// MaxNameBytes limits the length of queue names, idempotency keys, ordering keys, worker ids,
 	// content types and reason codes.
 	MaxNameBytes = 255
-	// MaxAttributes limits the number of attributes of one message.
+	// MaxAttributes limits the number of attributes of one message. The same limit applies to its
+	// metadata entries.
 	MaxAttributes = 64
 	// MaxAttributeBytes limits the total size of one message's attribute keys and values.
 	MaxAttributeBytes = 64 << 10
-	// MaxMetadataBytes limits the encoded size of one message's metadata.
+	// MaxMetadataBytes limits the total size of one message's metadata keys and values.
 	MaxMetadataBytes = 4 << 10
 	// MaxBatchItems limits the number of items in each list of a request. It also limits the total
 	// number of follow-up messages in a request.
@@ -235,7 +236,8 @@ func (v *validator) message(m *NewMessage, maxPayload int64) {
 	v.queue("queue", m.Queue)
 	v.payload("payload", m.Payload, maxPayload)
 	v.name("content_type", m.ContentType)
-	v.attributes(m.Attributes)
+	v.stringMap("attributes", m.Attributes, MaxAttributeBytes)
+	v.stringMap("metadata", m.Metadata, MaxMetadataBytes)
 	v.name("idempotency_key", m.IdempotencyKey)
 	v.name("ordering_key", m.OrderingKey)
 	v.delay("delay_ms", m.Delay)
@@ -245,12 +247,6 @@ func (v *validator) message(m *NewMessage, maxPayload int64) {
 		v.invalid("available_time", "cannot be combined with delay_ms; set only one")
 	}
 	v.nonNegative("max_attempts", int64(m.MaxAttempts))
-	encoded := m.Metadata.Encode()
-	if len(encoded) > MaxMetadataBytes {
-		v.invalid("metadata", "has %d bytes; at most %d are allowed", len(encoded), MaxMetadataBytes)
-	} else if storage.DecodeMetadata(encoded) != m.Metadata {
-		v.invalid("metadata", "is not valid UTF-8") // encoding replaced the invalid bytes
-	}
 
 	m.ContentHash = [32]byte{}
 	if m.IdempotencyKey != "" {
@@ -261,29 +257,29 @@ func (v *validator) message(m *NewMessage, maxPayload int64) {
 	m.WireBytes = int64(contentBytes(m) + maxErrorBytes + 2*MaxNameBytes + envelopeBytes)
 }
 
-func (v *validator) attributes(attrs map[string]string) {
-	if len(attrs) > MaxAttributes {
-		v.invalid("attributes", "has %d entries; at most %d are allowed", len(attrs), MaxAttributes)
+func (v *validator) stringMap(field string, m map[string]string, maxBytes int) {
+	if len(m) > MaxAttributes {
+		v.invalid(field, "has %d entries; at most %d are allowed", len(m), MaxAttributes)
 	}
-	if n := mapBytes(attrs, 0); n > MaxAttributeBytes {
-		v.invalid("attributes", "has %d bytes; at most %d are allowed", n, MaxAttributeBytes)
+	if n := mapBytes(m, 0); n > maxBytes {
+		v.invalid(field, "has %d bytes; at most %d are allowed", n, maxBytes)
 		return
 	}
-	for key, value := range attrs {
-		if !v.text("attributes", key, MaxAttributeBytes) || !v.text("attributes", value, MaxAttributeBytes) {
+	for key, value := range m {
+		if !v.text(field, key, maxBytes) || !v.text(field, value, maxBytes) {
 			return
 		}
 	}
 }
 
 // Upper bounds on encoding overhead: envelopeBytes covers a message's ids, token, times, numbers
-// and field tags, and entryBytes covers the framing of one attribute.
+// and field tags, and entryBytes covers the framing of one map entry.
 const envelopeBytes, entryBytes = 512, 16
 
 // contentBytes returns an upper bound on the encoded size of m's variable-length fields.
 func contentBytes(m *NewMessage) int {
 	return len(m.Queue) + len(m.Payload) + len(m.ContentType) + len(m.IdempotencyKey) + len(m.OrderingKey) +
-		mapBytes(m.Attributes, entryBytes) + len(m.Metadata.Encode())
+		mapBytes(m.Attributes, entryBytes) + mapBytes(m.Metadata, entryBytes)
 }
 
 func mapBytes(m map[string]string, perEntry int) (n int) {

@@ -287,7 +287,7 @@ func TestEnqueue_OnTheWire(t *testing.T) {
 		"message_insert": always(rows([]string{"id"}, []any{int64(12)}, []any{int64(10)}, []any{int64(11)})),
 	})
 	res, err := store.Enqueue(t.Context(), storage.EnqueueParams{Messages: []storage.NewMessage{
-		{QueueID: 7, Payload: []byte("one"), ContentType: "text/plain", Priority: 5, Metadata: storage.Metadata{TraceState: "s"}},
+		{QueueID: 7, Payload: []byte("one"), ContentType: "text/plain", Priority: 5, Metadata: storage.Metadata{"tracestate": "s"}},
 		{QueueID: 7, Payload: []byte{}, Attributes: map[string]string{"ä": "𝄞"}, Delay: time.Second},
 		{QueueID: 7, Payload: []byte{0, 0xff}, ExpireTime: fakeNow.Add(time.Hour)},
 	}})

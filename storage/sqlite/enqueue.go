@@ -133,8 +133,8 @@ func (b *enqueueBatch) add(ctx context.Context, m *storage.NewMessage, encoded c
 	}
 	if m.IdempotencyKey == "" && !keyID.Valid {
 		err = b.buffer(ctx, enqueueRow{
-			shared: enqueueShared{m.QueueID, stage, m.Priority, ready, maxAttempts, now, toInstant(m.ExpireTime), m.ContentType, encoded.Metadata},
-			id:     id, wireBytes: m.WireBytes, attributes: nullText(encoded.Attributes), payload: m.Payload,
+			shared: enqueueShared{m.QueueID, stage, m.Priority, ready, maxAttempts, now, toInstant(m.ExpireTime), m.ContentType},
+			id:     id, wireBytes: m.WireBytes, attributes: nullText(encoded.Attributes), metadata: nullText(encoded.Metadata), payload: m.Payload,
 		})
 	} else {
 		if err = b.flush(ctx, 1); err != nil {

@@ -2,7 +2,6 @@ package sqlite
 
 import (
 	"context"
-	"database/sql"
 	"fmt"
 	"strconv"
 	"strings"
@@ -14,6 +13,7 @@ type enqueueRow struct {
 	id         int64
 	wireBytes  int64
 	attributes any
+	metadata   any
 	payload    []byte
 }
 
@@ -27,7 +27,6 @@ type enqueueShared struct {
 	created     int64
 	expire      any // an int64, or nil
 	contentType string
-	metadata    sql.NullString
 }
 
 // insertSizes lists the row counts of the prepared INSERT statements, largest first.
@@ -68,10 +67,10 @@ func (b *enqueueBatch) flush(ctx context.Context, atLeast int) error {
 func (c *session) insertRows(ctx context.Context, rows []enqueueRow) error {
 	s := rows[0].shared
 	args := append(make([]any, 0, sharedColumns+perRowColumns*len(rows)),
-		rows[0].id, s.queueID, s.stage, s.priority, s.ready, s.maxAttempts, s.created, s.expire, s.contentType, nullText(s.metadata))
+		rows[0].id, s.queueID, s.stage, s.priority, s.ready, s.maxAttempts, s.created, s.expire, s.contentType)
 	for i := range rows {
 		r := &rows[i]
-		args = append(args, r.wireBytes, r.attributes, len(r.payload), blob(r.payload))
+		args = append(args, r.wireBytes, r.attributes, r.metadata, len(r.payload), blob(r.payload))
 	}
 	name := query("enqueue_rows_" + strconv.Itoa(len(rows)))
 	if _, ok := c.stmts[name]; !ok {
@@ -92,20 +91,20 @@ func (c *session) insertRows(ctx context.Context, rows []enqueueRow) error {
 
 // The number of parameters that insertRows binds per statement and per row.
 const (
-	sharedColumns = 10
-	perRowColumns = 4
+	sharedColumns = 9
+	perRowColumns = 5
 )
 
 // insertRowsText returns the INSERT statement that insertRows uses for n rows.
 func insertRowsText(n int) string {
 	var b strings.Builder
 	b.WriteString(`INSERT INTO message (id, queue_id, stage, priority, ready_time, max_attempts, create_time, expire_time,
-	content_type, metadata, idempotency_key, wire_bytes, attributes, payload_bytes, payload) VALUES`)
+	content_type, idempotency_key, wire_bytes, attributes, metadata, payload_bytes, payload) VALUES`)
 	for i := range n {
 		if i > 0 {
 			b.WriteByte(',')
 		}
-		fmt.Fprintf(&b, "\n(?1 + %d, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, '', ?, ?, ?, ?)", i)
+		fmt.Fprintf(&b, "\n(?1 + %d, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, '', ?, ?, ?, ?, ?)", i)
 	}
 	return b.String()
 }

@@ -15,7 +15,7 @@ func metadataTests() []testCase {
 	return []testCase{
 		{name: "survives_enqueue_claim_replay_and_complete", clocks: settable, run: metadataEnqueue},
 		{name: "survives_every_transition", clocks: settable, stage: stageOperator, run: metadataTransitions},
-		{name: "E3_is_not_compared_and_the_first_value_is_kept", clocks: settable, run: metadataDuplicate},
+		{name: "E14_is_not_compared_and_the_first_value_is_kept", clocks: settable, run: metadataDuplicate},
 		{name: "E12_survives_settlement_marks", clocks: settable, run: metadataMarks, needs: capClientTx, stage: stageClientTx},
 		{name: "E12_is_copied_by_ingest", clocks: settable, run: metadataIngest, needs: capClientTx, stage: stageClientTx},
 	}
@@ -23,7 +23,7 @@ func metadataTests() []testCase {
 
 // sampleMetadata returns a distinct value for each n, with characters that need escaping.
 func sampleMetadata(n int) storage.Metadata {
-	return storage.Metadata{TraceParent: fmt.Sprintf("00-%032x-00f067aa0ba902b7-01", n), TraceState: "a=ü𝄞\"\\'\x00"}
+	return storage.Metadata{"traceparent": fmt.Sprintf("00-%032x-00f067aa0ba902b7-01", n), "tracestate": "a=ü𝄞\"\\'\x00"}
 }
 
 func withMetadata(m *storage.NewMessage) { m.Metadata = sampleMetadata(0) }
@@ -164,6 +164,6 @@ func metadataIngest(t *testing.T, e *env) {
 	ms := e.listAll(t)
 	require.Len(t, ms, 4)
 	for _, m := range ms {
-		require.Equal(t, storage.Metadata{TraceParent: "p"}, m.Metadata)
+		require.Equal(t, storage.Metadata{"traceparent": "p"}, m.Metadata)
 	}
 }

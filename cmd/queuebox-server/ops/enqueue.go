@@ -18,6 +18,7 @@ type enqueueCmd struct {
 	IdempotencyKey string            `placeholder:"KEY" help:"Deduplication key that makes the command safe to retry."`
 	ContentType    string            `placeholder:"TYPE" help:"Media type of the payload."`
 	Attribute      map[string]string `mapsep:"none" placeholder:"NAME=VALUE" help:"Message attribute. Repeatable."`
+	Metadata       map[string]string `mapsep:"none" placeholder:"NAME=VALUE" help:"Metadata entry, such as traceparent. Deduplication ignores it. Repeatable."`
 	OrderingKey    string            `placeholder:"KEY" help:"Messages with the same key are delivered one at a time, in order."`
 	Priority       int32             `placeholder:"N" help:"Priority. Larger values are delivered first."`
 	Delay          time.Duration     `xor:"when" placeholder:"DURATION" help:"Delay before the message can be claimed."`
@@ -45,7 +46,7 @@ func (c *enqueueCmd) Run(e *Env) error {
 			}
 		}
 		resp, err := call(ctx, s, s.producer.Enqueue, &queueboxv1.EnqueueRequest{
-			Queue: c.Queue, Payload: payload, ContentType: c.ContentType, Attributes: c.Attribute, IdempotencyKey: c.IdempotencyKey,
+			Queue: c.Queue, Payload: payload, ContentType: c.ContentType, Attributes: c.Attribute, Metadata: c.Metadata, IdempotencyKey: c.IdempotencyKey,
 			OrderingKey: c.OrderingKey, Priority: c.Priority, DelayMs: delay, AvailableTime: c.At.ahead(now), ExpireTime: c.Expire.ahead(now),
 			MaxAttempts: c.MaxAttempts,
 		})

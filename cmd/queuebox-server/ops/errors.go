@@ -121,7 +121,7 @@ func flagOfField() map[string]string {
 		"states": "state", "dead_reasons": "dead-reason", "ordering_key": "ordering-key", "error_contains": "error-contains",
 		"min_create_time": "since", "max_create_time": "before", "worker_id": "worker", "message_ids": "id", "reason_codes": "reason-code",
 		"max_messages": "max-messages", "spread_ms": "spread", "max_attempts": "max-attempts", "payload": "payload", "etag": "etag",
-		"content_type": "content-type", "attributes": "attribute", "idempotency_key": "idempotency-key", "priority": "priority",
+		"content_type": "content-type", "attributes": "attribute", "metadata": "metadata", "idempotency_key": "idempotency-key", "priority": "priority",
 		"delay_ms": "delay", "available_time": "at", "expire_time": "expire",
 	}
 	for _, f := range settingFlags() {

@@ -194,6 +194,9 @@ func messageFields(m *queueboxv1.Message, now time.Time) [][2]string {
 	for _, name := range slices.Sorted(maps.Keys(m.GetAttributes())) {
 		fields = append(fields, [2]string{"attribute", name + " = " + m.GetAttributes()[name]})
 	}
+	for _, name := range slices.Sorted(maps.Keys(m.GetMetadata())) {
+		fields = append(fields, [2]string{"metadata", name + " = " + m.GetMetadata()[name]})
+	}
 	fields = append(fields, [2]string{"payload", plural(m.GetPayloadBytes(), "byte")})
 	if len(m.GetResult()) > 0 {
 		fields = append(fields, [2]string{"result", formatPayload(m.GetResult())})

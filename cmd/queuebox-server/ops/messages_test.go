@@ -78,8 +78,9 @@ func TestGetShowsAllFields(t *testing.T) {
 	b := serve(t)
 	expire := time.Now().Add(2 * time.Hour).UTC().Format(time.RFC3339)
 	id := strings.TrimSpace(b.ok("enqueue", "jobs", "--payload", "line one\n\x1b]0;two", "--attribute", "traceparent=00-a;b", "--priority=5", "--expire", expire,
-		"--idempotency-key=order-1", "--content-type=text/plain"))
+		"--idempotency-key=order-1", "--content-type=text/plain", "--metadata=request=7"))
 	text := b.ok("messages", "get", "jobs", id)
+	require.Contains(t, text, "metadata         request = 7\n")
 	require.Contains(t, text, "id               "+id+"\n")
 	require.Contains(t, text, "attribute        traceparent = 00-a;b\n")
 	require.Contains(t, text, "idempotency key  order-1\n")

@@ -414,8 +414,10 @@ type Message struct {
 	FinishTime *timestamppb.Timestamp `protobuf:"bytes,23,opt,name=finish_time,json=finishTime,proto3" json:"finish_time,omitempty"`
 	// The last 10 failed attempts, oldest first. Only GetMessage sets this field.
 	FailedAttempts []*FailedAttempt `protobuf:"bytes,24,rep,name=failed_attempts,json=failedAttempts,proto3" json:"failed_attempts,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// Key-value pairs from EnqueueRequest.metadata, such as the W3C trace context.
+	Metadata      map[string]string `protobuf:"bytes,27,rep,name=metadata,proto3" json:"metadata,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Message) Reset() {
@@ -616,6 +618,13 @@ func (x *Message) GetFailedAttempts() []*FailedAttempt {
 	return nil
 }
 
+func (x *Message) GetMetadata() map[string]string {
+	if x != nil {
+		return x.Metadata
+	}
+	return nil
+}
+
 // FailedAttempt describes a claim that was neither completed nor released.
 type FailedAttempt struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -785,7 +794,7 @@ var File_queuebox_v1_message_proto protoreflect.FileDescriptor
 
 const file_queuebox_v1_message_proto_rawDesc = "" +
 	"\n" +
-	"\x19queuebox/v1/message.proto\x12\vqueuebox.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"\xec\b\n" +
+	"\x19queuebox/v1/message.proto\x12\vqueuebox.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"\xe9\t\n" +
 	"\aMessage\x12\x1d\n" +
 	"\n" +
 	"message_id\x18\x01 \x01(\tR\tmessageId\x12\x14\n" +
@@ -821,8 +830,12 @@ const file_queuebox_v1_message_proto_rawDesc = "" +
 	"claim_time\x18\x16 \x01(\v2\x1a.google.protobuf.TimestampR\tclaimTime\x12;\n" +
 	"\vfinish_time\x18\x17 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
 	"finishTime\x12C\n" +
-	"\x0ffailed_attempts\x18\x18 \x03(\v2\x1a.queuebox.v1.FailedAttemptR\x0efailedAttempts\x1a=\n" +
+	"\x0ffailed_attempts\x18\x18 \x03(\v2\x1a.queuebox.v1.FailedAttemptR\x0efailedAttempts\x12>\n" +
+	"\bmetadata\x18\x1b \x03(\v2\".queuebox.v1.Message.MetadataEntryR\bmetadata\x1a=\n" +
 	"\x0fAttributesEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a;\n" +
+	"\rMetadataEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x85\x02\n" +
 	"\rFailedAttempt\x12\x18\n" +
@@ -904,7 +917,7 @@ func file_queuebox_v1_message_proto_rawDescGZIP() []byte {
 }
 
 var file_queuebox_v1_message_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
-var file_queuebox_v1_message_proto_msgTypes = make([]protoimpl.MessageInfo, 5)
+var file_queuebox_v1_message_proto_msgTypes = make([]protoimpl.MessageInfo, 6)
 var file_queuebox_v1_message_proto_goTypes = []any{
 	(MessageState)(0),             // 0: queuebox.v1.MessageState
 	(DeadReason)(0),               // 1: queuebox.v1.DeadReason
@@ -914,30 +927,32 @@ var file_queuebox_v1_message_proto_goTypes = []any{
 	(*FailedAttempt)(nil),         // 5: queuebox.v1.FailedAttempt
 	(*ItemError)(nil),             // 6: queuebox.v1.ItemError
 	nil,                           // 7: queuebox.v1.Message.AttributesEntry
-	nil,                           // 8: queuebox.v1.ItemError.MetadataEntry
-	(*timestamppb.Timestamp)(nil), // 9: google.protobuf.Timestamp
+	nil,                           // 8: queuebox.v1.Message.MetadataEntry
+	nil,                           // 9: queuebox.v1.ItemError.MetadataEntry
+	(*timestamppb.Timestamp)(nil), // 10: google.protobuf.Timestamp
 }
 var file_queuebox_v1_message_proto_depIdxs = []int32{
 	7,  // 0: queuebox.v1.Message.attributes:type_name -> queuebox.v1.Message.AttributesEntry
 	0,  // 1: queuebox.v1.Message.state:type_name -> queuebox.v1.MessageState
-	9,  // 2: queuebox.v1.Message.create_time:type_name -> google.protobuf.Timestamp
-	9,  // 3: queuebox.v1.Message.available_time:type_name -> google.protobuf.Timestamp
-	9,  // 4: queuebox.v1.Message.expire_time:type_name -> google.protobuf.Timestamp
+	10, // 2: queuebox.v1.Message.create_time:type_name -> google.protobuf.Timestamp
+	10, // 3: queuebox.v1.Message.available_time:type_name -> google.protobuf.Timestamp
+	10, // 4: queuebox.v1.Message.expire_time:type_name -> google.protobuf.Timestamp
 	1,  // 5: queuebox.v1.Message.dead_reason:type_name -> queuebox.v1.DeadReason
-	9,  // 6: queuebox.v1.Message.lease_expire_time:type_name -> google.protobuf.Timestamp
-	9,  // 7: queuebox.v1.Message.claim_time:type_name -> google.protobuf.Timestamp
-	9,  // 8: queuebox.v1.Message.finish_time:type_name -> google.protobuf.Timestamp
+	10, // 6: queuebox.v1.Message.lease_expire_time:type_name -> google.protobuf.Timestamp
+	10, // 7: queuebox.v1.Message.claim_time:type_name -> google.protobuf.Timestamp
+	10, // 8: queuebox.v1.Message.finish_time:type_name -> google.protobuf.Timestamp
 	5,  // 9: queuebox.v1.Message.failed_attempts:type_name -> queuebox.v1.FailedAttempt
-	9,  // 10: queuebox.v1.FailedAttempt.claim_time:type_name -> google.protobuf.Timestamp
-	9,  // 11: queuebox.v1.FailedAttempt.end_time:type_name -> google.protobuf.Timestamp
-	3,  // 12: queuebox.v1.FailedAttempt.outcome:type_name -> queuebox.v1.AttemptOutcome
-	2,  // 13: queuebox.v1.ItemError.reason:type_name -> queuebox.v1.ErrorReason
-	8,  // 14: queuebox.v1.ItemError.metadata:type_name -> queuebox.v1.ItemError.MetadataEntry
-	15, // [15:15] is the sub-list for method output_type
-	15, // [15:15] is the sub-list for method input_type
-	15, // [15:15] is the sub-list for extension type_name
-	15, // [15:15] is the sub-list for extension extendee
-	0,  // [0:15] is the sub-list for field type_name
+	8,  // 10: queuebox.v1.Message.metadata:type_name -> queuebox.v1.Message.MetadataEntry
+	10, // 11: queuebox.v1.FailedAttempt.claim_time:type_name -> google.protobuf.Timestamp
+	10, // 12: queuebox.v1.FailedAttempt.end_time:type_name -> google.protobuf.Timestamp
+	3,  // 13: queuebox.v1.FailedAttempt.outcome:type_name -> queuebox.v1.AttemptOutcome
+	2,  // 14: queuebox.v1.ItemError.reason:type_name -> queuebox.v1.ErrorReason
+	9,  // 15: queuebox.v1.ItemError.metadata:type_name -> queuebox.v1.ItemError.MetadataEntry
+	16, // [16:16] is the sub-list for method output_type
+	16, // [16:16] is the sub-list for method input_type
+	16, // [16:16] is the sub-list for extension type_name
+	16, // [16:16] is the sub-list for extension extendee
+	0,  // [0:16] is the sub-list for field type_name
 }
 
 func init() { file_queuebox_v1_message_proto_init() }
@@ -951,7 +966,7 @@ func file_queuebox_v1_message_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_queuebox_v1_message_proto_rawDesc), len(file_queuebox_v1_message_proto_rawDesc)),
 			NumEnums:      4,
-			NumMessages:   5,
+			NumMessages:   6,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

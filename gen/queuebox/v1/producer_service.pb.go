@@ -50,7 +50,13 @@ type EnqueueRequest struct {
 	MaxAttempts int32 `protobuf:"varint,10,opt,name=max_attempts,json=maxAttempts,proto3" json:"max_attempts,omitempty"`
 	// Optional time after which the message is dead-lettered instead of delivered. It does not
 	// interrupt an active lease.
-	ExpireTime    *timestamppb.Timestamp `protobuf:"bytes,11,opt,name=expire_time,json=expireTime,proto3" json:"expire_time,omitempty"`
+	ExpireTime *timestamppb.Timestamp `protobuf:"bytes,11,opt,name=expire_time,json=expireTime,proto3" json:"expire_time,omitempty"`
+	// Key-value pairs that describe how the message was sent. At most 64 entries and 4 KiB in total.
+	// Unlike attributes, metadata may differ when an idempotency key is reused; the first value is kept.
+	//
+	// The keys "traceparent" and "tracestate" hold the W3C trace context. If "traceparent" is absent,
+	// the server copies both from the headers of a unary call.
+	Metadata      map[string]string `protobuf:"bytes,15,rep,name=metadata,proto3" json:"metadata,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -158,6 +164,13 @@ func (x *EnqueueRequest) GetMaxAttempts() int32 {
 func (x *EnqueueRequest) GetExpireTime() *timestamppb.Timestamp {
 	if x != nil {
 		return x.ExpireTime
+	}
+	return nil
+}
+
+func (x *EnqueueRequest) GetMetadata() map[string]string {
+	if x != nil {
+		return x.Metadata
 	}
 	return nil
 }
@@ -675,7 +688,7 @@ var File_queuebox_v1_producer_service_proto protoreflect.FileDescriptor
 
 const file_queuebox_v1_producer_service_proto_rawDesc = "" +
 	"\n" +
-	"\"queuebox/v1/producer_service.proto\x12\vqueuebox.v1\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x19queuebox/v1/message.proto\"\x95\x04\n" +
+	"\"queuebox/v1/producer_service.proto\x12\vqueuebox.v1\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x19queuebox/v1/message.proto\"\x99\x05\n" +
 	"\x0eEnqueueRequest\x12\x14\n" +
 	"\x05queue\x18\x01 \x01(\tR\x05queue\x12\x18\n" +
 	"\apayload\x18\x02 \x01(\fR\apayload\x12!\n" +
@@ -691,8 +704,12 @@ const file_queuebox_v1_producer_service_proto_rawDesc = "" +
 	"\fmax_attempts\x18\n" +
 	" \x01(\x05R\vmaxAttempts\x12;\n" +
 	"\vexpire_time\x18\v \x01(\v2\x1a.google.protobuf.TimestampR\n" +
-	"expireTime\x1a=\n" +
+	"expireTime\x12E\n" +
+	"\bmetadata\x18\x0f \x03(\v2).queuebox.v1.EnqueueRequest.MetadataEntryR\bmetadata\x1a=\n" +
 	"\x0fAttributesEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a;\n" +
+	"\rMetadataEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xbc\x01\n" +
 	"\x0fEnqueueResponse\x12\x1d\n" +
@@ -757,7 +774,7 @@ func file_queuebox_v1_producer_service_proto_rawDescGZIP() []byte {
 	return file_queuebox_v1_producer_service_proto_rawDescData
 }
 
-var file_queuebox_v1_producer_service_proto_msgTypes = make([]protoimpl.MessageInfo, 9)
+var file_queuebox_v1_producer_service_proto_msgTypes = make([]protoimpl.MessageInfo, 10)
 var file_queuebox_v1_producer_service_proto_goTypes = []any{
 	(*EnqueueRequest)(nil),        // 0: queuebox.v1.EnqueueRequest
 	(*EnqueueResponse)(nil),       // 1: queuebox.v1.EnqueueResponse
@@ -768,37 +785,39 @@ var file_queuebox_v1_producer_service_proto_goTypes = []any{
 	(*WaitMessageRequest)(nil),    // 6: queuebox.v1.WaitMessageRequest
 	(*WaitMessageResponse)(nil),   // 7: queuebox.v1.WaitMessageResponse
 	nil,                           // 8: queuebox.v1.EnqueueRequest.AttributesEntry
-	(*timestamppb.Timestamp)(nil), // 9: google.protobuf.Timestamp
-	(MessageState)(0),             // 10: queuebox.v1.MessageState
-	(DeadReason)(0),               // 11: queuebox.v1.DeadReason
+	nil,                           // 9: queuebox.v1.EnqueueRequest.MetadataEntry
+	(*timestamppb.Timestamp)(nil), // 10: google.protobuf.Timestamp
+	(MessageState)(0),             // 11: queuebox.v1.MessageState
+	(DeadReason)(0),               // 12: queuebox.v1.DeadReason
 }
 var file_queuebox_v1_producer_service_proto_depIdxs = []int32{
 	8,  // 0: queuebox.v1.EnqueueRequest.attributes:type_name -> queuebox.v1.EnqueueRequest.AttributesEntry
-	9,  // 1: queuebox.v1.EnqueueRequest.available_time:type_name -> google.protobuf.Timestamp
-	9,  // 2: queuebox.v1.EnqueueRequest.expire_time:type_name -> google.protobuf.Timestamp
-	10, // 3: queuebox.v1.EnqueueResponse.state:type_name -> queuebox.v1.MessageState
-	9,  // 4: queuebox.v1.EnqueueResponse.server_time:type_name -> google.protobuf.Timestamp
-	0,  // 5: queuebox.v1.BatchEnqueueRequest.requests:type_name -> queuebox.v1.EnqueueRequest
-	1,  // 6: queuebox.v1.BatchEnqueueResponse.responses:type_name -> queuebox.v1.EnqueueResponse
-	9,  // 7: queuebox.v1.BatchEnqueueResponse.server_time:type_name -> google.protobuf.Timestamp
-	10, // 8: queuebox.v1.CancelResponse.state:type_name -> queuebox.v1.MessageState
-	9,  // 9: queuebox.v1.CancelResponse.server_time:type_name -> google.protobuf.Timestamp
-	10, // 10: queuebox.v1.WaitMessageResponse.state:type_name -> queuebox.v1.MessageState
-	11, // 11: queuebox.v1.WaitMessageResponse.dead_reason:type_name -> queuebox.v1.DeadReason
-	9,  // 12: queuebox.v1.WaitMessageResponse.server_time:type_name -> google.protobuf.Timestamp
-	0,  // 13: queuebox.v1.ProducerService.Enqueue:input_type -> queuebox.v1.EnqueueRequest
-	2,  // 14: queuebox.v1.ProducerService.BatchEnqueue:input_type -> queuebox.v1.BatchEnqueueRequest
-	4,  // 15: queuebox.v1.ProducerService.Cancel:input_type -> queuebox.v1.CancelRequest
-	6,  // 16: queuebox.v1.ProducerService.WaitMessage:input_type -> queuebox.v1.WaitMessageRequest
-	1,  // 17: queuebox.v1.ProducerService.Enqueue:output_type -> queuebox.v1.EnqueueResponse
-	3,  // 18: queuebox.v1.ProducerService.BatchEnqueue:output_type -> queuebox.v1.BatchEnqueueResponse
-	5,  // 19: queuebox.v1.ProducerService.Cancel:output_type -> queuebox.v1.CancelResponse
-	7,  // 20: queuebox.v1.ProducerService.WaitMessage:output_type -> queuebox.v1.WaitMessageResponse
-	17, // [17:21] is the sub-list for method output_type
-	13, // [13:17] is the sub-list for method input_type
-	13, // [13:13] is the sub-list for extension type_name
-	13, // [13:13] is the sub-list for extension extendee
-	0,  // [0:13] is the sub-list for field type_name
+	10, // 1: queuebox.v1.EnqueueRequest.available_time:type_name -> google.protobuf.Timestamp
+	10, // 2: queuebox.v1.EnqueueRequest.expire_time:type_name -> google.protobuf.Timestamp
+	9,  // 3: queuebox.v1.EnqueueRequest.metadata:type_name -> queuebox.v1.EnqueueRequest.MetadataEntry
+	11, // 4: queuebox.v1.EnqueueResponse.state:type_name -> queuebox.v1.MessageState
+	10, // 5: queuebox.v1.EnqueueResponse.server_time:type_name -> google.protobuf.Timestamp
+	0,  // 6: queuebox.v1.BatchEnqueueRequest.requests:type_name -> queuebox.v1.EnqueueRequest
+	1,  // 7: queuebox.v1.BatchEnqueueResponse.responses:type_name -> queuebox.v1.EnqueueResponse
+	10, // 8: queuebox.v1.BatchEnqueueResponse.server_time:type_name -> google.protobuf.Timestamp
+	11, // 9: queuebox.v1.CancelResponse.state:type_name -> queuebox.v1.MessageState
+	10, // 10: queuebox.v1.CancelResponse.server_time:type_name -> google.protobuf.Timestamp
+	11, // 11: queuebox.v1.WaitMessageResponse.state:type_name -> queuebox.v1.MessageState
+	12, // 12: queuebox.v1.WaitMessageResponse.dead_reason:type_name -> queuebox.v1.DeadReason
+	10, // 13: queuebox.v1.WaitMessageResponse.server_time:type_name -> google.protobuf.Timestamp
+	0,  // 14: queuebox.v1.ProducerService.Enqueue:input_type -> queuebox.v1.EnqueueRequest
+	2,  // 15: queuebox.v1.ProducerService.BatchEnqueue:input_type -> queuebox.v1.BatchEnqueueRequest
+	4,  // 16: queuebox.v1.ProducerService.Cancel:input_type -> queuebox.v1.CancelRequest
+	6,  // 17: queuebox.v1.ProducerService.WaitMessage:input_type -> queuebox.v1.WaitMessageRequest
+	1,  // 18: queuebox.v1.ProducerService.Enqueue:output_type -> queuebox.v1.EnqueueResponse
+	3,  // 19: queuebox.v1.ProducerService.BatchEnqueue:output_type -> queuebox.v1.BatchEnqueueResponse
+	5,  // 20: queuebox.v1.ProducerService.Cancel:output_type -> queuebox.v1.CancelResponse
+	7,  // 21: queuebox.v1.ProducerService.WaitMessage:output_type -> queuebox.v1.WaitMessageResponse
+	18, // [18:22] is the sub-list for method output_type
+	14, // [14:18] is the sub-list for method input_type
+	14, // [14:14] is the sub-list for extension type_name
+	14, // [14:14] is the sub-list for extension extendee
+	0,  // [0:14] is the sub-list for field type_name
 }
 
 func init() { file_queuebox_v1_producer_service_proto_init() }
@@ -817,7 +836,7 @@ func file_queuebox_v1_producer_service_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_queuebox_v1_producer_service_proto_rawDesc), len(file_queuebox_v1_producer_service_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   9,
+			NumMessages:   10,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

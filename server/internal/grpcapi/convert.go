@@ -105,6 +105,7 @@ func fromEnqueue(r *queueboxv1.EnqueueRequest) broker.NewMessage {
 		Payload:        r.GetPayload(),
 		ContentType:    r.GetContentType(),
 		Attributes:     r.GetAttributes(),
+		Metadata:       r.GetMetadata(),
 		IdempotencyKey: r.GetIdempotencyKey(),
 		OrderingKey:    r.GetOrderingKey(),
 		Priority:       r.GetPriority(),
@@ -149,6 +150,7 @@ func (p *messageParts) fill(queue, id string, m *storage.Message) *queueboxv1.Me
 	w.Payload = m.Payload
 	w.ContentType = m.ContentType
 	w.Attributes = m.Attributes
+	w.Metadata = m.Metadata
 	w.OrderingKey = m.OrderingKey
 	w.Priority = m.Priority
 	w.State = toState(m.State)

@@ -18,9 +18,8 @@ func TestEmptyColumnsAreNullAndDoNotAllocate(t *testing.T) {
 
 func TestStoredMetadata(t *testing.T) {
 	for stored, want := range map[string]storage.Metadata{
-		`{"traceparent":"p","tracestate":"s"}`:      {TraceParent: "p", TraceState: "s"},
-		`{"from_a_newer_build":1,"tracestate":"s"}`: {TraceState: "s"},
-		`not JSON`: {},
+		`{"traceparent":"p","tracestate":"s"}`: {"traceparent": "p", "tracestate": "s"},
+		`not JSON`:                             nil,
 	} {
 		_, got, err := column.Encoded{Metadata: sql.NullString{String: stored, Valid: true}}.Decode()
 		require.NoError(t, err, stored)

@@ -208,6 +208,9 @@ func Milliseconds(d time.Duration) any {
 
 // EnqueueArgs returns the arguments of the enqueue statement for m.
 func EnqueueArgs(dialect string, m *queuebox.NewMessage) ([]any, error) {
+	if len(m.Metadata) > 0 {
+		return nil, errors.New("client transactions do not support Metadata; leave it unset or use Attributes")
+	}
 	var attributes any
 	if m.Attributes != nil {
 		raw, err := json.Marshal(m.Attributes)

@@ -15,7 +15,7 @@ from google.protobuf import timestamp_pb2 as google_dot_protobuf_dot_timestamp__
 from queuebox.v1 import message_pb2 as queuebox_dot_v1_dot_message__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\"queuebox/v1/producer_service.proto\x12\x0bqueuebox.v1\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x19queuebox/v1/message.proto\"\x88\x03\n\x0e\x45nqueueRequest\x12\r\n\x05queue\x18\x01 \x01(\t\x12\x0f\n\x07payload\x18\x02 \x01(\x0c\x12\x14\n\x0c\x63ontent_type\x18\x03 \x01(\t\x12?\n\nattributes\x18\x04 \x03(\x0b\x32+.queuebox.v1.EnqueueRequest.AttributesEntry\x12\x17\n\x0fidempotency_key\x18\x05 \x01(\t\x12\x14\n\x0cordering_key\x18\x06 \x01(\t\x12\x10\n\x08priority\x18\x07 \x01(\x05\x12\x10\n\x08\x64\x65lay_ms\x18\x08 \x01(\x03\x12\x32\n\x0e\x61vailable_time\x18\t \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x14\n\x0cmax_attempts\x18\n \x01(\x05\x12/\n\x0b\x65xpire_time\x18\x0b \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x1a\x31\n\x0f\x41ttributesEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"\x93\x01\n\x0f\x45nqueueResponse\x12\x12\n\nmessage_id\x18\x01 \x01(\t\x12\x11\n\tduplicate\x18\x02 \x01(\x08\x12(\n\x05state\x18\x03 \x01(\x0e\x32\x19.queuebox.v1.MessageState\x12/\n\x0bserver_time\x18\x04 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\"D\n\x13\x42\x61tchEnqueueRequest\x12-\n\x08requests\x18\x01 \x03(\x0b\x32\x1b.queuebox.v1.EnqueueRequest\"x\n\x14\x42\x61tchEnqueueResponse\x12/\n\tresponses\x18\x01 \x03(\x0b\x32\x1c.queuebox.v1.EnqueueResponse\x12/\n\x0bserver_time\x18\x02 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\"Y\n\rCancelRequest\x12\r\n\x05queue\x18\x01 \x01(\t\x12\x14\n\nmessage_id\x18\x02 \x01(\tH\x00\x12\x19\n\x0fidempotency_key\x18\x03 \x01(\tH\x00\x42\x08\n\x06target\"k\n\x0e\x43\x61ncelResponse\x12(\n\x05state\x18\x01 \x01(\x0e\x32\x19.queuebox.v1.MessageState\x12/\n\x0bserver_time\x18\x02 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\"a\n\x12WaitMessageRequest\x12\r\n\x05queue\x18\x01 \x01(\t\x12\x12\n\nmessage_id\x18\x02 \x01(\t\x12\x17\n\x0fidempotency_key\x18\x03 \x01(\t\x12\x0f\n\x07wait_ms\x18\x04 \x01(\x03\"\xfd\x01\n\x13WaitMessageResponse\x12\x12\n\nmessage_id\x18\x01 \x01(\t\x12\x10\n\x08\x66inished\x18\x02 \x01(\x08\x12(\n\x05state\x18\x03 \x01(\x0e\x32\x19.queuebox.v1.MessageState\x12\x0e\n\x06result\x18\x04 \x01(\x0c\x12,\n\x0b\x64\x65\x61\x64_reason\x18\x05 \x01(\x0e\x32\x17.queuebox.v1.DeadReason\x12\x13\n\x0breason_code\x18\x06 \x01(\t\x12\x12\n\nlast_error\x18\x07 \x01(\t\x12/\n\x0bserver_time\x18\x08 \x01(\x0b\x32\x1a.google.protobuf.Timestamp2\xc1\x02\n\x0fProducerService\x12\x44\n\x07\x45nqueue\x12\x1b.queuebox.v1.EnqueueRequest\x1a\x1c.queuebox.v1.EnqueueResponse\x12S\n\x0c\x42\x61tchEnqueue\x12 .queuebox.v1.BatchEnqueueRequest\x1a!.queuebox.v1.BatchEnqueueResponse\x12\x41\n\x06\x43\x61ncel\x12\x1a.queuebox.v1.CancelRequest\x1a\x1b.queuebox.v1.CancelResponse\x12P\n\x0bWaitMessage\x12\x1f.queuebox.v1.WaitMessageRequest\x1a .queuebox.v1.WaitMessageResponseBZ\n\x0f\x64\x65v.queuebox.v1P\x01Z7github.com/queuebox/queuebox/gen/queuebox/v1;queueboxv1\xaa\x02\x0bQueueBox.V1b\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\"queuebox/v1/producer_service.proto\x12\x0bqueuebox.v1\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x19queuebox/v1/message.proto\"\xf6\x03\n\x0e\x45nqueueRequest\x12\r\n\x05queue\x18\x01 \x01(\t\x12\x0f\n\x07payload\x18\x02 \x01(\x0c\x12\x14\n\x0c\x63ontent_type\x18\x03 \x01(\t\x12?\n\nattributes\x18\x04 \x03(\x0b\x32+.queuebox.v1.EnqueueRequest.AttributesEntry\x12\x17\n\x0fidempotency_key\x18\x05 \x01(\t\x12\x14\n\x0cordering_key\x18\x06 \x01(\t\x12\x10\n\x08priority\x18\x07 \x01(\x05\x12\x10\n\x08\x64\x65lay_ms\x18\x08 \x01(\x03\x12\x32\n\x0e\x61vailable_time\x18\t \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x14\n\x0cmax_attempts\x18\n \x01(\x05\x12/\n\x0b\x65xpire_time\x18\x0b \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12;\n\x08metadata\x18\x0f \x03(\x0b\x32).queuebox.v1.EnqueueRequest.MetadataEntry\x1a\x31\n\x0f\x41ttributesEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\x1a/\n\rMetadataEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"\x93\x01\n\x0f\x45nqueueResponse\x12\x12\n\nmessage_id\x18\x01 \x01(\t\x12\x11\n\tduplicate\x18\x02 \x01(\x08\x12(\n\x05state\x18\x03 \x01(\x0e\x32\x19.queuebox.v1.MessageState\x12/\n\x0bserver_time\x18\x04 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\"D\n\x13\x42\x61tchEnqueueRequest\x12-\n\x08requests\x18\x01 \x03(\x0b\x32\x1b.queuebox.v1.EnqueueRequest\"x\n\x14\x42\x61tchEnqueueResponse\x12/\n\tresponses\x18\x01 \x03(\x0b\x32\x1c.queuebox.v1.EnqueueResponse\x12/\n\x0bserver_time\x18\x02 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\"Y\n\rCancelRequest\x12\r\n\x05queue\x18\x01 \x01(\t\x12\x14\n\nmessage_id\x18\x02 \x01(\tH\x00\x12\x19\n\x0fidempotency_key\x18\x03 \x01(\tH\x00\x42\x08\n\x06target\"k\n\x0e\x43\x61ncelResponse\x12(\n\x05state\x18\x01 \x01(\x0e\x32\x19.queuebox.v1.MessageState\x12/\n\x0bserver_time\x18\x02 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\"a\n\x12WaitMessageRequest\x12\r\n\x05queue\x18\x01 \x01(\t\x12\x12\n\nmessage_id\x18\x02 \x01(\t\x12\x17\n\x0fidempotency_key\x18\x03 \x01(\t\x12\x0f\n\x07wait_ms\x18\x04 \x01(\x03\"\xfd\x01\n\x13WaitMessageResponse\x12\x12\n\nmessage_id\x18\x01 \x01(\t\x12\x10\n\x08\x66inished\x18\x02 \x01(\x08\x12(\n\x05state\x18\x03 \x01(\x0e\x32\x19.queuebox.v1.MessageState\x12\x0e\n\x06result\x18\x04 \x01(\x0c\x12,\n\x0b\x64\x65\x61\x64_reason\x18\x05 \x01(\x0e\x32\x17.queuebox.v1.DeadReason\x12\x13\n\x0breason_code\x18\x06 \x01(\t\x12\x12\n\nlast_error\x18\x07 \x01(\t\x12/\n\x0bserver_time\x18\x08 \x01(\x0b\x32\x1a.google.protobuf.Timestamp2\xc1\x02\n\x0fProducerService\x12\x44\n\x07\x45nqueue\x12\x1b.queuebox.v1.EnqueueRequest\x1a\x1c.queuebox.v1.EnqueueResponse\x12S\n\x0c\x42\x61tchEnqueue\x12 .queuebox.v1.BatchEnqueueRequest\x1a!.queuebox.v1.BatchEnqueueResponse\x12\x41\n\x06\x43\x61ncel\x12\x1a.queuebox.v1.CancelRequest\x1a\x1b.queuebox.v1.CancelResponse\x12P\n\x0bWaitMessage\x12\x1f.queuebox.v1.WaitMessageRequest\x1a .queuebox.v1.WaitMessageResponseBZ\n\x0f\x64\x65v.queuebox.v1P\x01Z7github.com/queuebox/queuebox/gen/queuebox/v1;queueboxv1\xaa\x02\x0bQueueBox.V1b\x06proto3')
 
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, globals())
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'queuebox.v1.producer_service_pb2', globals())
@@ -25,24 +25,28 @@ if _descriptor._USE_C_DESCRIPTORS == False:
   DESCRIPTOR._serialized_options = b'\n\017dev.queuebox.v1P\001Z7github.com/queuebox/queuebox/gen/queuebox/v1;queueboxv1\252\002\013QueueBox.V1'
   _ENQUEUEREQUEST_ATTRIBUTESENTRY._options = None
   _ENQUEUEREQUEST_ATTRIBUTESENTRY._serialized_options = b'8\001'
+  _ENQUEUEREQUEST_METADATAENTRY._options = None
+  _ENQUEUEREQUEST_METADATAENTRY._serialized_options = b'8\001'
   _ENQUEUEREQUEST._serialized_start=112
-  _ENQUEUEREQUEST._serialized_end=504
-  _ENQUEUEREQUEST_ATTRIBUTESENTRY._serialized_start=455
-  _ENQUEUEREQUEST_ATTRIBUTESENTRY._serialized_end=504
-  _ENQUEUERESPONSE._serialized_start=507
-  _ENQUEUERESPONSE._serialized_end=654
-  _BATCHENQUEUEREQUEST._serialized_start=656
-  _BATCHENQUEUEREQUEST._serialized_end=724
-  _BATCHENQUEUERESPONSE._serialized_start=726
-  _BATCHENQUEUERESPONSE._serialized_end=846
-  _CANCELREQUEST._serialized_start=848
-  _CANCELREQUEST._serialized_end=937
-  _CANCELRESPONSE._serialized_start=939
-  _CANCELRESPONSE._serialized_end=1046
-  _WAITMESSAGEREQUEST._serialized_start=1048
-  _WAITMESSAGEREQUEST._serialized_end=1145
-  _WAITMESSAGERESPONSE._serialized_start=1148
-  _WAITMESSAGERESPONSE._serialized_end=1401
-  _PRODUCERSERVICE._serialized_start=1404
-  _PRODUCERSERVICE._serialized_end=1725
+  _ENQUEUEREQUEST._serialized_end=614
+  _ENQUEUEREQUEST_ATTRIBUTESENTRY._serialized_start=516
+  _ENQUEUEREQUEST_ATTRIBUTESENTRY._serialized_end=565
+  _ENQUEUEREQUEST_METADATAENTRY._serialized_start=567
+  _ENQUEUEREQUEST_METADATAENTRY._serialized_end=614
+  _ENQUEUERESPONSE._serialized_start=617
+  _ENQUEUERESPONSE._serialized_end=764
+  _BATCHENQUEUEREQUEST._serialized_start=766
+  _BATCHENQUEUEREQUEST._serialized_end=834
+  _BATCHENQUEUERESPONSE._serialized_start=836
+  _BATCHENQUEUERESPONSE._serialized_end=956
+  _CANCELREQUEST._serialized_start=958
+  _CANCELREQUEST._serialized_end=1047
+  _CANCELRESPONSE._serialized_start=1049
+  _CANCELRESPONSE._serialized_end=1156
+  _WAITMESSAGEREQUEST._serialized_start=1158
+  _WAITMESSAGEREQUEST._serialized_end=1255
+  _WAITMESSAGERESPONSE._serialized_start=1258
+  _WAITMESSAGERESPONSE._serialized_end=1511
+  _PRODUCERSERVICE._serialized_start=1514
+  _PRODUCERSERVICE._serialized_end=1835
 # @@protoc_insertion_point(module_scope)
