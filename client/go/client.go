@@ -23,6 +23,7 @@ type Client struct {
 	worker   queueboxv1.WorkerServiceClient
 	producer queueboxv1.ProducerServiceClient
 	logger   *slog.Logger
+	tracer   Tracer // nil if tracing is off
 	workerID string
 
 	// lifetime is the context for background work such as renewals. Close cancels it.
@@ -75,6 +76,7 @@ func Dial(target string, opts ...Option) (*Client, error) {
 		worker:           queueboxv1.NewWorkerServiceClient(conn),
 		producer:         queueboxv1.NewProducerServiceClient(conn),
 		logger:           s.logger,
+		tracer:           s.tracer,
 		workerID:         s.workerID,
 		lifetime:         lifetime,
 		cancel:           finish,

@@ -66,11 +66,13 @@ type Enqueued struct {
 // have been enqueued.
 func (c *Client) Enqueue(ctx context.Context, queue string, m NewMessage) (Enqueued, error) {
 	req := m.request(queue)
+	ctx, end := c.traceEnqueue(ctx, queue, req)
 	var resp *queueboxv1.EnqueueResponse
 	err := c.produce(ctx, "enqueue", m.IdempotencyKey != "", func(ctx context.Context) (err error) {
 		resp, err = c.producer.Enqueue(ctx, req)
 		return err
 	})
+	end(err)
 	if err != nil {
 		return Enqueued{}, err
 	}
@@ -89,11 +91,13 @@ func (c *Client) EnqueueBatch(ctx context.Context, queue string, ms []NewMessage
 		req.Requests[i] = m.request(queue)
 		idempotent = idempotent && m.IdempotencyKey != ""
 	}
+	ctx, end := c.traceEnqueue(ctx, queue, req.GetRequests()...)
 	var resp *queueboxv1.BatchEnqueueResponse
 	err := c.produce(ctx, "batch enqueue", idempotent, func(ctx context.Context) (err error) {
 		resp, err = c.producer.BatchEnqueue(ctx, req)
 		return err
 	})
+	end(err)
 	if err != nil {
 		return nil, err
 	}

@@ -33,6 +33,7 @@ type settings struct {
 	perRPC           []credentials.PerRPCCredentials
 	dial             []grpc.DialOption
 	logger           *slog.Logger
+	tracer           Tracer
 	workerID         string
 	maxResponseBytes int
 	batchingDisabled bool

@@ -140,6 +140,18 @@ func (r *run) processJob(j job) {
 	defer unlock()
 
 	err := errGoexit
+	settleCtx := r.settleCtx
+	if tracer := r.client.tracer; tracer != nil {
+		var end func(error)
+		j.ctx, end = tracer.StartProcess(j.ctx, h.message)
+		defer func() { end(err) }()
+		// Settle within the handler's span, but keep the cancellation of r.settleCtx.
+		var cancel context.CancelCauseFunc
+		settleCtx, cancel = context.WithCancelCause(context.WithoutCancel(j.ctx))
+		defer cancel(nil)
+		stop := context.AfterFunc(r.settleCtx, func() { cancel(context.Cause(r.settleCtx)) })
+		defer stop()
+	}
 	// Settle in a deferred call, so that the message is settled even if the handler panics or calls
 	// runtime.Goexit (as t.Fatal does).
 	defer func() {
@@ -148,7 +160,7 @@ func (r *run) processJob(j job) {
 			r.logger.ErrorContext(j.ctx, "handler panicked", "message_id", h.message.ID, "attempt", h.message.Attempt,
 				"panic", fmt.Sprint(v), "stack", string(debug.Stack()))
 		}
-		r.settle(h, err)
+		r.settle(settleCtx, h, err)
 	}()
 	err = r.handler(j.ctx, h)
 }
@@ -208,7 +220,7 @@ func (c *Client) acquire(key runningKey) (other <-chan struct{}, unlock func()) 
 }
 
 // settle settles h according to the handler's result.
-func (r *run) settle(h *Handle, result error) {
+func (r *run) settle(ctx context.Context, h *Handle, result error) {
 	if h.done() {
 		// The handler settled the claim, the claim was lost, or shutdown released it.
 		if result != nil {
@@ -225,23 +237,23 @@ func (r *run) settle(h *Handle, result error) {
 	)
 	switch {
 	case result == nil:
-		settled, err = h.Complete(r.settleCtx)
+		settled, err = h.Complete(ctx)
 	case errors.As(result, &reject):
-		settled, err = h.DeadLetter(r.settleCtx, reject.code, result.Error())
+		settled, err = h.DeadLetter(ctx, reject.code, result.Error())
 	case errors.As(result, &retry):
-		settled, err = h.Retry(r.settleCtx, RetryOptions{Delay: retry.delay, Error: result.Error()})
+		settled, err = h.Retry(ctx, RetryOptions{Delay: retry.delay, Error: result.Error()})
 	case r.handlerCtx.Err() != nil && !errors.As(result, &panicked):
 		// Shutdown interrupted the handler. Release the message so that this delivery does not
 		// count toward its attempt limit. This is expected, so do not log a warning; run.stop logs
 		// the number of released messages.
-		settled, err = h.Release(r.settleCtx, 0)
+		settled, err = h.Release(ctx, 0)
 		if err == nil {
 			r.released.Add(1)
 			r.logger.Debug("handler interrupted by shutdown; message released", "message_id", h.message.ID, "attempt", h.message.Attempt, "error", result)
 			return
 		}
 	default:
-		settled, err = h.Retry(r.settleCtx, RetryOptions{Error: result.Error()})
+		settled, err = h.Retry(ctx, RetryOptions{Error: result.Error()})
 	}
 	if result != nil {
 		r.logHandlerError(h, result, settled, err)
@@ -250,12 +262,12 @@ func (r *run) settle(h *Handle, result error) {
 		return
 	}
 	r.logSettleError(h, err)
-	if h.done() || r.settleCtx.Err() != nil {
+	if h.done() || ctx.Err() != nil {
 		return
 	}
 	// The server rejected the settlement, for example because the reason code is too long. Retry
 	// the message rather than leave it until its lease expires.
-	if _, err := h.Retry(r.settleCtx, RetryOptions{Error: err.Error()}); err != nil {
+	if _, err := h.Retry(ctx, RetryOptions{Error: err.Error()}); err != nil {
 		r.logSettleError(h, err)
 	}
 }

@@ -135,7 +135,7 @@ func (h *Handle) Release(ctx context.Context, delay time.Duration) (Settled, err
 
 // settle sends a settlement and retries it until the lease expires. Each request may be batched
 // with the settlements of other handles.
-func (h *Handle) settle(ctx context.Context, op string, item *queueboxv1.SettleItem) (Settled, error) {
+func (h *Handle) settle(ctx context.Context, op string, item *queueboxv1.SettleItem) (_ Settled, err error) {
 	if err := ctx.Err(); err != nil {
 		return Settled{}, fmt.Errorf("queuebox: %s: %w", op, err) // the handle remains usable
 	}
@@ -144,6 +144,12 @@ func (h *Handle) settle(ctx context.Context, op string, item *queueboxv1.SettleI
 		return Settled{}, err
 	}
 	client := h.renewer.client
+	if client.tracer != nil {
+		var end func(error)
+		ctx, end = client.tracer.StartSettle(ctx, op, h.message)
+		defer func() { end(err) }()
+		client.injectTrace(ctx, item.GetComplete().GetFollowUps())
+	}
 	st := &settlement{
 		op: op, item: item, queue: h.message.Queue, token: h.token, bytes: sizeOf(item),
 		followUps: len(item.GetComplete().GetFollowUps()), timeout: attemptTimeout(lease), deadline: deadline,

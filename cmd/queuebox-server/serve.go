@@ -38,6 +38,11 @@ func (c *serveCmd) Run(a *app) error {
 	logger := newLogger(a.stderr, c.LogOptions)
 	ctx, stop := untilSignal(logger)
 	defer stop()
+	tracing, stopTracing, err := startTracing(ctx, logger)
+	if err != nil {
+		return usageError{err}
+	}
+	defer stopTracing()
 	gctune.Tune(gctune.Headroom)
 	if c.DebugListen == "" {
 		// Disable allocation sampling, which costs about 3% of CPU time with large batches. Without
@@ -83,7 +88,9 @@ func (c *serveCmd) Run(a *app) error {
 	}
 	defer closeStore(store, logger)
 
-	srv, err := server.New(c.serverConfig(store, logger))
+	cfg := c.serverConfig(store, logger)
+	cfg.TracerProvider = tracing
+	srv, err := server.New(cfg)
 	if err != nil {
 		return fmt.Errorf("server: %w", err)
 	}
@@ -102,7 +109,7 @@ func (c *serveCmd) Run(a *app) error {
 	return serve(ctx, srv, lis, web, logger)
 }
 
-// closeTimeout keeps an unresponsive database from blocking process exit.
+// closeTimeout keeps an unresponsive database or trace collector from blocking process exit.
 const closeTimeout = 2 * time.Second
 
 func closeStore(store storage.Store, logger *slog.Logger) {

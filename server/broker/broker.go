@@ -78,6 +78,7 @@ type env struct {
 	now      func() time.Time
 	metrics  *metrics
 	clock    *dbClock
+	tracer   *tracer
 	catalog  *catalog
 	limits   *principalLimits
 	auditLog *auditLog
@@ -114,6 +115,7 @@ func New(cfg Config) (*Broker, error) {
 		cfg: cfg, log: cfg.Logger, now: now, metrics: newMetrics(cfg.QueueLabels), clock: newDBClock(store, now),
 		keyed: &maintenance.KeyedQueues{}, disk: disk, draining: make(chan struct{}),
 	}
+	e.tracer = newTracer(&cfg)
 	b := &Broker{env: e}
 	e.life, b.stop = context.WithCancel(context.Background())
 	e.catalog = newCatalog(e, store)

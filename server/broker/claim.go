@@ -155,6 +155,7 @@ func (w *Worker) Claim(ctx context.Context, c Caller, r ClaimRequest) (_ ClaimRe
 		return ClaimResult{}, err
 	}
 	w.metrics.claimed(r.Queue, len(res.Messages))
+	w.tracer.delivered(ctx, &res)
 	return res, nil
 }
 

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
+	"go.opentelemetry.io/otel/trace"
 
 	"github.com/queuebox/queuebox/server/auth"
 	"github.com/queuebox/queuebox/storage"
@@ -23,6 +24,8 @@ type Config struct {
 	// Registry receives the metrics. Brokers that share a registry must each wrap it to add a
 	// distinguishing label.
 	Registry prometheus.Registerer
+	// TracerProvider, if not nil, records a span for each enqueue and delivery of a message.
+	TracerProvider trace.TracerProvider
 	// Version is reported by Info and by the queuebox_build_info metric.
 	Version string
 

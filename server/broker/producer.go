@@ -58,6 +58,8 @@ func (p *Producer) enqueue(ctx context.Context, c Caller, list string, ms []NewM
 		err = p.clock.fill(ctx, &res.Now)
 		return res, err
 	}
+	ms, spans := p.tracer.startEnqueue(ctx, ms)
+	defer func() { endEnqueue(ctx, spans, res.Items, err) }()
 	for try := 1; ; try++ {
 		res, err = p.insert(ctx, c, list, ms)
 		if !errors.Is(err, storage.ErrQueueNotFound) || try == enqueueAttempts {

@@ -225,6 +225,7 @@ func (b *settleBatch) add(ctx context.Context, i int) (err error) {
 		return nil
 	}
 	if len(s.FollowUps) > 0 {
+		s.FollowUps = inheritTrace(ctx, s.FollowUps)
 		if ok, err := b.resolveFollowUps(ctx, i, &s); !ok {
 			return err
 		}
@@ -271,6 +272,7 @@ func (b *settleBatch) flush(ctx context.Context) error {
 		}
 		if r.Status == storage.ItemApplied {
 			b.recordFollowUps(sent[k].FollowUps, r.Duplicates)
+			b.tracer.followUpsEnqueued(ctx, sent[k].FollowUps, r)
 		}
 		// Consecutive items with the same queue and result share one update of the metrics and of
 		// the queue's estimated message count. This avoids locking a mutex for every item.

@@ -203,7 +203,8 @@ func (s *session) process(ctx context.Context, sequence int64, queue string, rs 
 			renewed.Items[i].Err = failure
 		}
 	}
-	settled, err := s.worker.settle(ctx, s.caller, "settlements", ss)
+	// A stream carries unrelated messages, so follow-ups must not inherit its trace.
+	settled, err := s.worker.settle(withoutTrace(ctx), s.caller, "settlements", ss)
 	if err != nil {
 		if ctx.Err() != nil {
 			return nil, ctx.Err()

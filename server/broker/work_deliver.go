@@ -128,6 +128,7 @@ func (w *workSession) deliver(ctx context.Context, got dispatch.Result) bool {
 	}
 	w.metrics.claimed(res.Queue, len(ms))
 	w.metrics.workDelivered.Add(float64(len(ms)))
+	w.tracer.delivered(ctx, &res)
 	return true
 }
 

@@ -145,6 +145,11 @@ func TestClientTxHelperDependencies(t *testing.T) {
 	}
 }
 
+func TestLibrariesDoNotImportTheOpenTelemetrySDK(t *testing.T) {
+	requireNone(t, list(t, ours("client/go/..."), "./server/..."), "the application provides the SDK",
+		"go.opentelemetry.io/otel/sdk", "go.opentelemetry.io/otel/exporters")
+}
+
 func TestOnlyCommandsAndTestsOpenABackend(t *testing.T) {
 	for _, p := range list(t, "./...") {
 		if within(p.ImportPath, ours("cmd"), ours("test/testutil/testdb"), ours("test/e2e"), ours("bench")) {

@@ -56,12 +56,12 @@ func Main(m *testing.M) int {
 	return code
 }
 
-// environment returns the process environment without QUEUEBOX_ variables, which the server would
-// read as configuration.
+// environment returns the process environment without QUEUEBOX_ and OTEL_ variables, which the
+// server would read as configuration.
 func environment() []string {
 	var env []string
 	for _, kv := range os.Environ() {
-		if !strings.HasPrefix(kv, "QUEUEBOX_") {
+		if !strings.HasPrefix(kv, "QUEUEBOX_") && !strings.HasPrefix(kv, "OTEL_") {
 			env = append(env, kv)
 		}
 	}

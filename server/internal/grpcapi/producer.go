@@ -16,7 +16,7 @@ type producerService struct {
 }
 
 func (s *producerService) Enqueue(ctx context.Context, req *queueboxv1.EnqueueRequest) (*queueboxv1.EnqueueResponse, error) {
-	res, err := s.broker.EnqueueOne(ctx, s.caller(ctx), fromEnqueue(req))
+	res, err := s.broker.EnqueueOne(withTrace(ctx), s.caller(ctx), fromEnqueue(req))
 	if err != nil {
 		return nil, err
 	}
@@ -28,7 +28,7 @@ func (s *producerService) Enqueue(ctx context.Context, req *queueboxv1.EnqueueRe
 }
 
 func (s *producerService) BatchEnqueue(ctx context.Context, req *queueboxv1.BatchEnqueueRequest) (*queueboxv1.BatchEnqueueResponse, error) {
-	res, err := s.broker.Enqueue(ctx, s.caller(ctx), convertAll(req.GetRequests(), fromEnqueue))
+	res, err := s.broker.Enqueue(withTrace(ctx), s.caller(ctx), convertAll(req.GetRequests(), fromEnqueue))
 	if err != nil {
 		return nil, err
 	}

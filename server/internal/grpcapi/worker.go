@@ -50,7 +50,7 @@ func (s *workerService) BatchRenew(ctx context.Context, req *queueboxv1.BatchRen
 }
 
 func (s *workerService) Complete(ctx context.Context, req *queueboxv1.CompleteRequest) (*queueboxv1.CompleteResponse, error) {
-	res, now, err := s.broker.SettleOne(ctx, s.caller(ctx), fromComplete(req))
+	res, now, err := s.broker.SettleOne(withTrace(ctx), s.caller(ctx), fromComplete(req))
 	if err != nil {
 		return nil, err
 	}
@@ -91,7 +91,7 @@ func (s *workerService) Release(ctx context.Context, req *queueboxv1.ReleaseRequ
 }
 
 func (s *workerService) BatchSettle(ctx context.Context, req *queueboxv1.BatchSettleRequest) (*queueboxv1.BatchSettleResponse, error) {
-	res, err := s.broker.Settle(ctx, s.caller(ctx), convertAll(req.GetItems(), fromSettleItem))
+	res, err := s.broker.Settle(withTrace(ctx), s.caller(ctx), convertAll(req.GetItems(), fromSettleItem))
 	if err != nil {
 		return nil, err
 	}
