@@ -8,7 +8,7 @@ SELECT m.id, m.queue_id, m.key_id, m.stage < 2,
     IF(:cancel OR m.cancel_requested, 5, 4),
     CASE WHEN :cancel OR m.cancel_requested THEN 0 WHEN m.expire_time <= {{now}} THEN 4 ELSE 3 END,
     {{now}},
-    m.create_time, m.state, m.worker_id
+    m.create_time, m.state AS old_state, m.worker_id
 FROM JSON_TABLE(:list, '$[*]' COLUMNS (id BIGINT PATH '$[0]', queue_id BIGINT PATH '$[1]')) AS j
 STRAIGHT_JOIN message AS m FORCE INDEX (PRIMARY) ON m.id = j.id AND m.queue_id = j.queue_id
 WHERE (m.state = 0 OR (m.state = 1 AND m.lease_end <= {{now}}))
