@@ -76,6 +76,103 @@ func (OrderingMode) EnumDescriptor() ([]byte, []int) {
 	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{0}
 }
 
+// QueueCause classifies a QueueFinding. Later versions may add values.
+type QueueCause int32
+
+const (
+	// Not set.
+	QueueCause_QUEUE_CAUSE_UNSPECIFIED QueueCause = 0
+	// No other cause applies.
+	QueueCause_QUEUE_CAUSE_HEALTHY QueueCause = 1
+	// The queue has no unfinished messages.
+	QueueCause_QUEUE_CAUSE_EMPTY QueueCause = 2
+	// Every unfinished message is waiting for a delay or a retry.
+	QueueCause_QUEUE_CAUSE_ONLY_DELAYED QueueCause = 3
+	// The queue is paused.
+	QueueCause_QUEUE_CAUSE_PAUSED QueueCause = 4
+	// Messages are ready, but no worker is claiming them.
+	QueueCause_QUEUE_CAUSE_NO_WORKERS QueueCause = 5
+	// Messages are ready, but the workers have no free slots or are not keeping up.
+	QueueCause_QUEUE_CAUSE_WORKERS_BUSY QueueCause = 6
+	// An attempt has been running for more than twice the queue's default lease.
+	QueueCause_QUEUE_CAUSE_LONG_RUNNING QueueCause = 7
+	// Messages are waiting for a running message with the same ordering key.
+	QueueCause_QUEUE_CAUSE_KEY_BLOCKED_BY_RUNNING QueueCause = 8
+	// Messages are waiting for a delayed message with the same ordering key.
+	QueueCause_QUEUE_CAUSE_KEY_BLOCKED_BY_DELAYED QueueCause = 9
+	// Messages are waiting for a dead message with the same ordering key.
+	QueueCause_QUEUE_CAUSE_KEY_BLOCKED_BY_DEAD QueueCause = 10
+	// Messages are ready, but the queue has reached max_in_flight.
+	QueueCause_QUEUE_CAUSE_IN_FLIGHT_LIMIT QueueCause = 11
+	// Messages are ready, but the queue has reached max_claims_per_second.
+	QueueCause_QUEUE_CAUSE_RATE_LIMIT QueueCause = 12
+	// The queue has reached max_messages, so enqueues fail.
+	QueueCause_QUEUE_CAUSE_QUEUE_FULL QueueCause = 13
+)
+
+// Enum value maps for QueueCause.
+var (
+	QueueCause_name = map[int32]string{
+		0:  "QUEUE_CAUSE_UNSPECIFIED",
+		1:  "QUEUE_CAUSE_HEALTHY",
+		2:  "QUEUE_CAUSE_EMPTY",
+		3:  "QUEUE_CAUSE_ONLY_DELAYED",
+		4:  "QUEUE_CAUSE_PAUSED",
+		5:  "QUEUE_CAUSE_NO_WORKERS",
+		6:  "QUEUE_CAUSE_WORKERS_BUSY",
+		7:  "QUEUE_CAUSE_LONG_RUNNING",
+		8:  "QUEUE_CAUSE_KEY_BLOCKED_BY_RUNNING",
+		9:  "QUEUE_CAUSE_KEY_BLOCKED_BY_DELAYED",
+		10: "QUEUE_CAUSE_KEY_BLOCKED_BY_DEAD",
+		11: "QUEUE_CAUSE_IN_FLIGHT_LIMIT",
+		12: "QUEUE_CAUSE_RATE_LIMIT",
+		13: "QUEUE_CAUSE_QUEUE_FULL",
+	}
+	QueueCause_value = map[string]int32{
+		"QUEUE_CAUSE_UNSPECIFIED":            0,
+		"QUEUE_CAUSE_HEALTHY":                1,
+		"QUEUE_CAUSE_EMPTY":                  2,
+		"QUEUE_CAUSE_ONLY_DELAYED":           3,
+		"QUEUE_CAUSE_PAUSED":                 4,
+		"QUEUE_CAUSE_NO_WORKERS":             5,
+		"QUEUE_CAUSE_WORKERS_BUSY":           6,
+		"QUEUE_CAUSE_LONG_RUNNING":           7,
+		"QUEUE_CAUSE_KEY_BLOCKED_BY_RUNNING": 8,
+		"QUEUE_CAUSE_KEY_BLOCKED_BY_DELAYED": 9,
+		"QUEUE_CAUSE_KEY_BLOCKED_BY_DEAD":    10,
+		"QUEUE_CAUSE_IN_FLIGHT_LIMIT":        11,
+		"QUEUE_CAUSE_RATE_LIMIT":             12,
+		"QUEUE_CAUSE_QUEUE_FULL":             13,
+	}
+)
+
+func (x QueueCause) Enum() *QueueCause {
+	p := new(QueueCause)
+	*p = x
+	return p
+}
+
+func (x QueueCause) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (QueueCause) Descriptor() protoreflect.EnumDescriptor {
+	return file_queuebox_v1_admin_service_proto_enumTypes[1].Descriptor()
+}
+
+func (QueueCause) Type() protoreflect.EnumType {
+	return &file_queuebox_v1_admin_service_proto_enumTypes[1]
+}
+
+func (x QueueCause) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use QueueCause.Descriptor instead.
+func (QueueCause) EnumDescriptor() ([]byte, []int) {
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{1}
+}
+
 // GetServerInfoRequest has no parameters.
 type GetServerInfoRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1407,9 +1504,13 @@ type GetQueueStatsResponse struct {
 	// When the counts were taken.
 	AsOfTime *timestamppb.Timestamp `protobuf:"bytes,10,opt,name=as_of_time,json=asOfTime,proto3" json:"as_of_time,omitempty"`
 	// Pending messages waiting for an earlier message with the same ordering key.
-	BlockedCount  int64 `protobuf:"varint,11,opt,name=blocked_count,json=blockedCount,proto3" json:"blocked_count,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	BlockedCount int64 `protobuf:"varint,11,opt,name=blocked_count,json=blockedCount,proto3" json:"blocked_count,omitempty"`
+	// True if the queue is paused at server_time.
+	Paused bool `protobuf:"varint,12,opt,name=paused,proto3" json:"paused,omitempty"`
+	// How long the oldest attempt with an active lease has been running, in milliseconds.
+	LongestAttemptMs int64 `protobuf:"varint,13,opt,name=longest_attempt_ms,json=longestAttemptMs,proto3" json:"longest_attempt_ms,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *GetQueueStatsResponse) Reset() {
@@ -1515,6 +1616,20 @@ func (x *GetQueueStatsResponse) GetAsOfTime() *timestamppb.Timestamp {
 func (x *GetQueueStatsResponse) GetBlockedCount() int64 {
 	if x != nil {
 		return x.BlockedCount
+	}
+	return 0
+}
+
+func (x *GetQueueStatsResponse) GetPaused() bool {
+	if x != nil {
+		return x.Paused
+	}
+	return false
+}
+
+func (x *GetQueueStatsResponse) GetLongestAttemptMs() int64 {
+	if x != nil {
+		return x.LongestAttemptMs
 	}
 	return 0
 }
@@ -2051,6 +2166,474 @@ func (x *ExplainMessageResponse) GetMessagesAhead() int64 {
 	return 0
 }
 
+// ExplainQueueRequest identifies a queue.
+type ExplainQueueRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Name of the queue.
+	Queue         string `protobuf:"bytes,1,opt,name=queue,proto3" json:"queue,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ExplainQueueRequest) Reset() {
+	*x = ExplainQueueRequest{}
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[30]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ExplainQueueRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ExplainQueueRequest) ProtoMessage() {}
+
+func (x *ExplainQueueRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[30]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ExplainQueueRequest.ProtoReflect.Descriptor instead.
+func (*ExplainQueueRequest) Descriptor() ([]byte, []int) {
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{30}
+}
+
+func (x *ExplainQueueRequest) GetQueue() string {
+	if x != nil {
+		return x.Queue
+	}
+	return ""
+}
+
+// ExplainQueueResponse describes the condition of a queue.
+type ExplainQueueResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// At least one finding. Problems come first.
+	Findings []*QueueFinding `protobuf:"bytes,1,rep,name=findings,proto3" json:"findings,omitempty"`
+	// Human-readable reasons why the findings may be incomplete.
+	Warnings []string `protobuf:"bytes,2,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	// Time on the database clock when the server read the queue's messages.
+	ServerTime    *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=server_time,json=serverTime,proto3" json:"server_time,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ExplainQueueResponse) Reset() {
+	*x = ExplainQueueResponse{}
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[31]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ExplainQueueResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ExplainQueueResponse) ProtoMessage() {}
+
+func (x *ExplainQueueResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[31]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ExplainQueueResponse.ProtoReflect.Descriptor instead.
+func (*ExplainQueueResponse) Descriptor() ([]byte, []int) {
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{31}
+}
+
+func (x *ExplainQueueResponse) GetFindings() []*QueueFinding {
+	if x != nil {
+		return x.Findings
+	}
+	return nil
+}
+
+func (x *ExplainQueueResponse) GetWarnings() []string {
+	if x != nil {
+		return x.Warnings
+	}
+	return nil
+}
+
+func (x *ExplainQueueResponse) GetServerTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.ServerTime
+	}
+	return nil
+}
+
+// QueueFinding is one result of ExplainQueue.
+type QueueFinding struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Machine-readable cause.
+	Cause QueueCause `protobuf:"varint,1,opt,name=cause,proto3,enum=queuebox.v1.QueueCause" json:"cause,omitempty"`
+	// False if the finding describes normal operation.
+	Problem bool `protobuf:"varint,2,opt,name=problem,proto3" json:"problem,omitempty"`
+	// Human-readable description and advice. Do not parse it.
+	Description string `protobuf:"bytes,3,opt,name=description,proto3" json:"description,omitempty"`
+	// A queuebox-server command that fixes or investigates the cause, quoted for a POSIX shell. May
+	// be empty.
+	Command string `protobuf:"bytes,4,opt,name=command,proto3" json:"command,omitempty"`
+	// ID of the message that the description names, if any.
+	MessageId string `protobuf:"bytes,5,opt,name=message_id,json=messageId,proto3" json:"message_id,omitempty"`
+	// Worker that holds that message, if it is running.
+	WorkerId string `protobuf:"bytes,6,opt,name=worker_id,json=workerId,proto3" json:"worker_id,omitempty"`
+	// How long that message has been running, in milliseconds.
+	RunningMs     int64 `protobuf:"varint,7,opt,name=running_ms,json=runningMs,proto3" json:"running_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *QueueFinding) Reset() {
+	*x = QueueFinding{}
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[32]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *QueueFinding) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*QueueFinding) ProtoMessage() {}
+
+func (x *QueueFinding) ProtoReflect() protoreflect.Message {
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[32]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use QueueFinding.ProtoReflect.Descriptor instead.
+func (*QueueFinding) Descriptor() ([]byte, []int) {
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{32}
+}
+
+func (x *QueueFinding) GetCause() QueueCause {
+	if x != nil {
+		return x.Cause
+	}
+	return QueueCause_QUEUE_CAUSE_UNSPECIFIED
+}
+
+func (x *QueueFinding) GetProblem() bool {
+	if x != nil {
+		return x.Problem
+	}
+	return false
+}
+
+func (x *QueueFinding) GetDescription() string {
+	if x != nil {
+		return x.Description
+	}
+	return ""
+}
+
+func (x *QueueFinding) GetCommand() string {
+	if x != nil {
+		return x.Command
+	}
+	return ""
+}
+
+func (x *QueueFinding) GetMessageId() string {
+	if x != nil {
+		return x.MessageId
+	}
+	return ""
+}
+
+func (x *QueueFinding) GetWorkerId() string {
+	if x != nil {
+		return x.WorkerId
+	}
+	return ""
+}
+
+func (x *QueueFinding) GetRunningMs() int64 {
+	if x != nil {
+		return x.RunningMs
+	}
+	return 0
+}
+
+// ListWorkersRequest selects a page of workers.
+type ListWorkersRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Name of the queue, which need not exist. Empty selects every queue that the caller may observe.
+	Queue string `protobuf:"bytes,1,opt,name=queue,proto3" json:"queue,omitempty"`
+	// next_page_token from the previous response, or empty for the first page.
+	PageToken     string `protobuf:"bytes,2,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListWorkersRequest) Reset() {
+	*x = ListWorkersRequest{}
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[33]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListWorkersRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListWorkersRequest) ProtoMessage() {}
+
+func (x *ListWorkersRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[33]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListWorkersRequest.ProtoReflect.Descriptor instead.
+func (*ListWorkersRequest) Descriptor() ([]byte, []int) {
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{33}
+}
+
+func (x *ListWorkersRequest) GetQueue() string {
+	if x != nil {
+		return x.Queue
+	}
+	return ""
+}
+
+func (x *ListWorkersRequest) GetPageToken() string {
+	if x != nil {
+		return x.PageToken
+	}
+	return ""
+}
+
+// ListWorkersResponse is a page of workers. A page may be empty although more pages follow.
+type ListWorkersResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Workers sorted by queue and worker_id, at most 1,000 per queue.
+	Workers []*Worker `protobuf:"bytes,1,rep,name=workers,proto3" json:"workers,omitempty"`
+	// Token for the next page, or empty on the last page.
+	NextPageToken string `protobuf:"bytes,2,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
+	// Human-readable reasons why the list may be incomplete.
+	Warnings []string `protobuf:"bytes,3,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	// Time on the database clock when the server produced this response.
+	ServerTime    *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=server_time,json=serverTime,proto3" json:"server_time,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListWorkersResponse) Reset() {
+	*x = ListWorkersResponse{}
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[34]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListWorkersResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListWorkersResponse) ProtoMessage() {}
+
+func (x *ListWorkersResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[34]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListWorkersResponse.ProtoReflect.Descriptor instead.
+func (*ListWorkersResponse) Descriptor() ([]byte, []int) {
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{34}
+}
+
+func (x *ListWorkersResponse) GetWorkers() []*Worker {
+	if x != nil {
+		return x.Workers
+	}
+	return nil
+}
+
+func (x *ListWorkersResponse) GetNextPageToken() string {
+	if x != nil {
+		return x.NextPageToken
+	}
+	return ""
+}
+
+func (x *ListWorkersResponse) GetWarnings() []string {
+	if x != nil {
+		return x.Warnings
+	}
+	return nil
+}
+
+func (x *ListWorkersResponse) GetServerTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.ServerTime
+	}
+	return nil
+}
+
+// Worker describes the clients that use one queue with the same worker_id and principal. A worker
+// is listed if it is connected, holds a lease, or called Claim in the last 30 seconds.
+type Worker struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// ID that the worker chose. May be empty.
+	WorkerId string `protobuf:"bytes,1,opt,name=worker_id,json=workerId,proto3" json:"worker_id,omitempty"`
+	// Name of the queue.
+	Queue string `protobuf:"bytes,2,opt,name=queue,proto3" json:"queue,omitempty"`
+	// Replica that the worker used last. If the worker is known only from its leases, this field and
+	// the next three are empty.
+	Replica string `protobuf:"bytes,3,opt,name=replica,proto3" json:"replica,omitempty"`
+	// Authenticated name of the worker. Empty without authentication.
+	Principal string `protobuf:"bytes,4,opt,name=principal,proto3" json:"principal,omitempty"`
+	// Remote address of the worker's connection. It may be that of a proxy.
+	Address string `protobuf:"bytes,5,opt,name=address,proto3" json:"address,omitempty"`
+	// User agent of the first call on that connection, truncated to 128 bytes.
+	UserAgent string `protobuf:"bytes,6,opt,name=user_agent,json=userAgent,proto3" json:"user_agent,omitempty"`
+	// True if the worker has an open Work stream or a Claim in progress.
+	Connected bool `protobuf:"varint,7,opt,name=connected,proto3" json:"connected,omitempty"`
+	// Number of messages that the worker has requested and not yet received.
+	FreeSlots int64 `protobuf:"varint,8,opt,name=free_slots,json=freeSlots,proto3" json:"free_slots,omitempty"`
+	// Number of active leases with this worker_id.
+	HeldCount int64 `protobuf:"varint,9,opt,name=held_count,json=heldCount,proto3" json:"held_count,omitempty"`
+	// When the worker last claimed, renewed or was connected.
+	LastSeenTime  *timestamppb.Timestamp `protobuf:"bytes,10,opt,name=last_seen_time,json=lastSeenTime,proto3" json:"last_seen_time,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Worker) Reset() {
+	*x = Worker{}
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[35]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Worker) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Worker) ProtoMessage() {}
+
+func (x *Worker) ProtoReflect() protoreflect.Message {
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[35]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Worker.ProtoReflect.Descriptor instead.
+func (*Worker) Descriptor() ([]byte, []int) {
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{35}
+}
+
+func (x *Worker) GetWorkerId() string {
+	if x != nil {
+		return x.WorkerId
+	}
+	return ""
+}
+
+func (x *Worker) GetQueue() string {
+	if x != nil {
+		return x.Queue
+	}
+	return ""
+}
+
+func (x *Worker) GetReplica() string {
+	if x != nil {
+		return x.Replica
+	}
+	return ""
+}
+
+func (x *Worker) GetPrincipal() string {
+	if x != nil {
+		return x.Principal
+	}
+	return ""
+}
+
+func (x *Worker) GetAddress() string {
+	if x != nil {
+		return x.Address
+	}
+	return ""
+}
+
+func (x *Worker) GetUserAgent() string {
+	if x != nil {
+		return x.UserAgent
+	}
+	return ""
+}
+
+func (x *Worker) GetConnected() bool {
+	if x != nil {
+		return x.Connected
+	}
+	return false
+}
+
+func (x *Worker) GetFreeSlots() int64 {
+	if x != nil {
+		return x.FreeSlots
+	}
+	return 0
+}
+
+func (x *Worker) GetHeldCount() int64 {
+	if x != nil {
+		return x.HeldCount
+	}
+	return 0
+}
+
+func (x *Worker) GetLastSeenTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.LastSeenTime
+	}
+	return nil
+}
+
 // RevokeClaimRequest identifies the message whose claim to revoke.
 type RevokeClaimRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2066,7 +2649,7 @@ type RevokeClaimRequest struct {
 
 func (x *RevokeClaimRequest) Reset() {
 	*x = RevokeClaimRequest{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[30]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2078,7 +2661,7 @@ func (x *RevokeClaimRequest) String() string {
 func (*RevokeClaimRequest) ProtoMessage() {}
 
 func (x *RevokeClaimRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[30]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2091,7 +2674,7 @@ func (x *RevokeClaimRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeClaimRequest.ProtoReflect.Descriptor instead.
 func (*RevokeClaimRequest) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{30}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *RevokeClaimRequest) GetQueue() string {
@@ -2126,7 +2709,7 @@ type RevokeClaimResponse struct {
 
 func (x *RevokeClaimResponse) Reset() {
 	*x = RevokeClaimResponse{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[31]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2138,7 +2721,7 @@ func (x *RevokeClaimResponse) String() string {
 func (*RevokeClaimResponse) ProtoMessage() {}
 
 func (x *RevokeClaimResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[31]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2151,7 +2734,7 @@ func (x *RevokeClaimResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeClaimResponse.ProtoReflect.Descriptor instead.
 func (*RevokeClaimResponse) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{31}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *RevokeClaimResponse) GetMessage() *Message {
@@ -2183,7 +2766,7 @@ type RedriveMessagesRequest struct {
 
 func (x *RedriveMessagesRequest) Reset() {
 	*x = RedriveMessagesRequest{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[32]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2195,7 +2778,7 @@ func (x *RedriveMessagesRequest) String() string {
 func (*RedriveMessagesRequest) ProtoMessage() {}
 
 func (x *RedriveMessagesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[32]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2208,7 +2791,7 @@ func (x *RedriveMessagesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RedriveMessagesRequest.ProtoReflect.Descriptor instead.
 func (*RedriveMessagesRequest) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{32}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *RedriveMessagesRequest) GetQueue() string {
@@ -2267,7 +2850,7 @@ type RedriveMessagesResponse struct {
 
 func (x *RedriveMessagesResponse) Reset() {
 	*x = RedriveMessagesResponse{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[33]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2279,7 +2862,7 @@ func (x *RedriveMessagesResponse) String() string {
 func (*RedriveMessagesResponse) ProtoMessage() {}
 
 func (x *RedriveMessagesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[33]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2292,7 +2875,7 @@ func (x *RedriveMessagesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RedriveMessagesResponse.ProtoReflect.Descriptor instead.
 func (*RedriveMessagesResponse) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{33}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *RedriveMessagesResponse) GetMessageCount() int64 {
@@ -2335,7 +2918,7 @@ type RescheduleMessagesRequest struct {
 
 func (x *RescheduleMessagesRequest) Reset() {
 	*x = RescheduleMessagesRequest{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[34]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2347,7 +2930,7 @@ func (x *RescheduleMessagesRequest) String() string {
 func (*RescheduleMessagesRequest) ProtoMessage() {}
 
 func (x *RescheduleMessagesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[34]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2360,7 +2943,7 @@ func (x *RescheduleMessagesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RescheduleMessagesRequest.ProtoReflect.Descriptor instead.
 func (*RescheduleMessagesRequest) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{34}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *RescheduleMessagesRequest) GetQueue() string {
@@ -2422,7 +3005,7 @@ type RescheduleMessagesResponse struct {
 
 func (x *RescheduleMessagesResponse) Reset() {
 	*x = RescheduleMessagesResponse{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[35]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2434,7 +3017,7 @@ func (x *RescheduleMessagesResponse) String() string {
 func (*RescheduleMessagesResponse) ProtoMessage() {}
 
 func (x *RescheduleMessagesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[35]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2447,7 +3030,7 @@ func (x *RescheduleMessagesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RescheduleMessagesResponse.ProtoReflect.Descriptor instead.
 func (*RescheduleMessagesResponse) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{35}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *RescheduleMessagesResponse) GetMessageCount() int64 {
@@ -2488,7 +3071,7 @@ type PurgeMessagesRequest struct {
 
 func (x *PurgeMessagesRequest) Reset() {
 	*x = PurgeMessagesRequest{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[36]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2500,7 +3083,7 @@ func (x *PurgeMessagesRequest) String() string {
 func (*PurgeMessagesRequest) ProtoMessage() {}
 
 func (x *PurgeMessagesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[36]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2513,7 +3096,7 @@ func (x *PurgeMessagesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PurgeMessagesRequest.ProtoReflect.Descriptor instead.
 func (*PurgeMessagesRequest) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{36}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *PurgeMessagesRequest) GetQueue() string {
@@ -2558,7 +3141,7 @@ type PurgeMessagesResponse struct {
 
 func (x *PurgeMessagesResponse) Reset() {
 	*x = PurgeMessagesResponse{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[37]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2570,7 +3153,7 @@ func (x *PurgeMessagesResponse) String() string {
 func (*PurgeMessagesResponse) ProtoMessage() {}
 
 func (x *PurgeMessagesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[37]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2583,7 +3166,7 @@ func (x *PurgeMessagesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PurgeMessagesResponse.ProtoReflect.Descriptor instead.
 func (*PurgeMessagesResponse) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{37}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *PurgeMessagesResponse) GetMessageCount() int64 {
@@ -2692,7 +3275,7 @@ const file_queuebox_v1_admin_service_proto_rawDesc = "" +
 	"\x13DeleteQueueResponse\x12(\n" +
 	"\x05queue\x18\x01 \x01(\v2\x12.queuebox.v1.QueueR\x05queue\",\n" +
 	"\x14GetQueueStatsRequest\x12\x14\n" +
-	"\x05queue\x18\x01 \x01(\tR\x05queue\"\xea\x03\n" +
+	"\x05queue\x18\x01 \x01(\tR\x05queue\"\xb0\x04\n" +
 	"\x15GetQueueStatsResponse\x12\x1f\n" +
 	"\vready_count\x18\x01 \x01(\x03R\n" +
 	"readyCount\x12#\n" +
@@ -2709,7 +3292,9 @@ const file_queuebox_v1_admin_service_proto_rawDesc = "" +
 	"\n" +
 	"as_of_time\x18\n" +
 	" \x01(\v2\x1a.google.protobuf.TimestampR\basOfTime\x12#\n" +
-	"\rblocked_count\x18\v \x01(\x03R\fblockedCount\"\x9a\x01\n" +
+	"\rblocked_count\x18\v \x01(\x03R\fblockedCount\x12\x16\n" +
+	"\x06paused\x18\f \x01(\bR\x06paused\x12,\n" +
+	"\x12longest_attempt_ms\x18\r \x01(\x03R\x10longestAttemptMs\"\x9a\x01\n" +
 	"\x11GetMessageRequest\x12\x14\n" +
 	"\x05queue\x18\x01 \x01(\tR\x05queue\x12\x1d\n" +
 	"\n" +
@@ -2756,7 +3341,49 @@ const file_queuebox_v1_admin_service_proto_rawDesc = "" +
 	"\bblockers\x18\x02 \x03(\tR\bblockers\x12.\n" +
 	"\x13blocking_message_id\x18\x03 \x01(\tR\x11blockingMessageId\x12J\n" +
 	"\x13earliest_claim_time\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\x11earliestClaimTime\x12%\n" +
-	"\x0emessages_ahead\x18\x05 \x01(\x03R\rmessagesAhead\"p\n" +
+	"\x0emessages_ahead\x18\x05 \x01(\x03R\rmessagesAhead\"+\n" +
+	"\x13ExplainQueueRequest\x12\x14\n" +
+	"\x05queue\x18\x01 \x01(\tR\x05queue\"\xa6\x01\n" +
+	"\x14ExplainQueueResponse\x125\n" +
+	"\bfindings\x18\x01 \x03(\v2\x19.queuebox.v1.QueueFindingR\bfindings\x12\x1a\n" +
+	"\bwarnings\x18\x02 \x03(\tR\bwarnings\x12;\n" +
+	"\vserver_time\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
+	"serverTime\"\xee\x01\n" +
+	"\fQueueFinding\x12-\n" +
+	"\x05cause\x18\x01 \x01(\x0e2\x17.queuebox.v1.QueueCauseR\x05cause\x12\x18\n" +
+	"\aproblem\x18\x02 \x01(\bR\aproblem\x12 \n" +
+	"\vdescription\x18\x03 \x01(\tR\vdescription\x12\x18\n" +
+	"\acommand\x18\x04 \x01(\tR\acommand\x12\x1d\n" +
+	"\n" +
+	"message_id\x18\x05 \x01(\tR\tmessageId\x12\x1b\n" +
+	"\tworker_id\x18\x06 \x01(\tR\bworkerId\x12\x1d\n" +
+	"\n" +
+	"running_ms\x18\a \x01(\x03R\trunningMs\"I\n" +
+	"\x12ListWorkersRequest\x12\x14\n" +
+	"\x05queue\x18\x01 \x01(\tR\x05queue\x12\x1d\n" +
+	"\n" +
+	"page_token\x18\x02 \x01(\tR\tpageToken\"\xc5\x01\n" +
+	"\x13ListWorkersResponse\x12-\n" +
+	"\aworkers\x18\x01 \x03(\v2\x13.queuebox.v1.WorkerR\aworkers\x12&\n" +
+	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\x12\x1a\n" +
+	"\bwarnings\x18\x03 \x03(\tR\bwarnings\x12;\n" +
+	"\vserver_time\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
+	"serverTime\"\xca\x02\n" +
+	"\x06Worker\x12\x1b\n" +
+	"\tworker_id\x18\x01 \x01(\tR\bworkerId\x12\x14\n" +
+	"\x05queue\x18\x02 \x01(\tR\x05queue\x12\x18\n" +
+	"\areplica\x18\x03 \x01(\tR\areplica\x12\x1c\n" +
+	"\tprincipal\x18\x04 \x01(\tR\tprincipal\x12\x18\n" +
+	"\aaddress\x18\x05 \x01(\tR\aaddress\x12\x1d\n" +
+	"\n" +
+	"user_agent\x18\x06 \x01(\tR\tuserAgent\x12\x1c\n" +
+	"\tconnected\x18\a \x01(\bR\tconnected\x12\x1d\n" +
+	"\n" +
+	"free_slots\x18\b \x01(\x03R\tfreeSlots\x12\x1d\n" +
+	"\n" +
+	"held_count\x18\t \x01(\x03R\theldCount\x12@\n" +
+	"\x0elast_seen_time\x18\n" +
+	" \x01(\v2\x1a.google.protobuf.TimestampR\flastSeenTime\"p\n" +
 	"\x12RevokeClaimRequest\x12\x14\n" +
 	"\x05queue\x18\x01 \x01(\tR\x05queue\x12\x1d\n" +
 	"\n" +
@@ -2796,7 +3423,24 @@ const file_queuebox_v1_admin_service_proto_rawDesc = "" +
 	"\fOrderingMode\x12\x1d\n" +
 	"\x19ORDERING_MODE_UNSPECIFIED\x10\x00\x12\x1b\n" +
 	"\x17ORDERING_MODE_SKIP_DEAD\x10\x01\x12\x1f\n" +
-	"\x1bORDERING_MODE_BLOCK_ON_DEAD\x10\x022\xbf\v\n" +
+	"\x1bORDERING_MODE_BLOCK_ON_DEAD\x10\x02*\xb5\x03\n" +
+	"\n" +
+	"QueueCause\x12\x1b\n" +
+	"\x17QUEUE_CAUSE_UNSPECIFIED\x10\x00\x12\x17\n" +
+	"\x13QUEUE_CAUSE_HEALTHY\x10\x01\x12\x15\n" +
+	"\x11QUEUE_CAUSE_EMPTY\x10\x02\x12\x1c\n" +
+	"\x18QUEUE_CAUSE_ONLY_DELAYED\x10\x03\x12\x16\n" +
+	"\x12QUEUE_CAUSE_PAUSED\x10\x04\x12\x1a\n" +
+	"\x16QUEUE_CAUSE_NO_WORKERS\x10\x05\x12\x1c\n" +
+	"\x18QUEUE_CAUSE_WORKERS_BUSY\x10\x06\x12\x1c\n" +
+	"\x18QUEUE_CAUSE_LONG_RUNNING\x10\a\x12&\n" +
+	"\"QUEUE_CAUSE_KEY_BLOCKED_BY_RUNNING\x10\b\x12&\n" +
+	"\"QUEUE_CAUSE_KEY_BLOCKED_BY_DELAYED\x10\t\x12#\n" +
+	"\x1fQUEUE_CAUSE_KEY_BLOCKED_BY_DEAD\x10\n" +
+	"\x12\x1f\n" +
+	"\x1bQUEUE_CAUSE_IN_FLIGHT_LIMIT\x10\v\x12\x1a\n" +
+	"\x16QUEUE_CAUSE_RATE_LIMIT\x10\f\x12\x1a\n" +
+	"\x16QUEUE_CAUSE_QUEUE_FULL\x10\r2\xe6\f\n" +
 	"\fAdminService\x12V\n" +
 	"\rGetServerInfo\x12!.queuebox.v1.GetServerInfoRequest\x1a\".queuebox.v1.GetServerInfoResponse\x12b\n" +
 	"\x11GetTransactionSql\x12%.queuebox.v1.GetTransactionSqlRequest\x1a&.queuebox.v1.GetTransactionSqlResponse\x12P\n" +
@@ -2813,7 +3457,9 @@ const file_queuebox_v1_admin_service_proto_rawDesc = "" +
 	"\n" +
 	"GetMessage\x12\x1e.queuebox.v1.GetMessageRequest\x1a\x1f.queuebox.v1.GetMessageResponse\x12S\n" +
 	"\fListMessages\x12 .queuebox.v1.ListMessagesRequest\x1a!.queuebox.v1.ListMessagesResponse\x12Y\n" +
-	"\x0eExplainMessage\x12\".queuebox.v1.ExplainMessageRequest\x1a#.queuebox.v1.ExplainMessageResponse\x12P\n" +
+	"\x0eExplainMessage\x12\".queuebox.v1.ExplainMessageRequest\x1a#.queuebox.v1.ExplainMessageResponse\x12S\n" +
+	"\fExplainQueue\x12 .queuebox.v1.ExplainQueueRequest\x1a!.queuebox.v1.ExplainQueueResponse\x12P\n" +
+	"\vListWorkers\x12\x1f.queuebox.v1.ListWorkersRequest\x1a .queuebox.v1.ListWorkersResponse\x12P\n" +
 	"\vRevokeClaim\x12\x1f.queuebox.v1.RevokeClaimRequest\x1a .queuebox.v1.RevokeClaimResponse\x12\\\n" +
 	"\x0fRedriveMessages\x12#.queuebox.v1.RedriveMessagesRequest\x1a$.queuebox.v1.RedriveMessagesResponse\x12V\n" +
 	"\rPurgeMessages\x12!.queuebox.v1.PurgeMessagesRequest\x1a\".queuebox.v1.PurgeMessagesResponse\x12e\n" +
@@ -2832,127 +3478,144 @@ func file_queuebox_v1_admin_service_proto_rawDescGZIP() []byte {
 	return file_queuebox_v1_admin_service_proto_rawDescData
 }
 
-var file_queuebox_v1_admin_service_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_queuebox_v1_admin_service_proto_msgTypes = make([]protoimpl.MessageInfo, 39)
+var file_queuebox_v1_admin_service_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
+var file_queuebox_v1_admin_service_proto_msgTypes = make([]protoimpl.MessageInfo, 45)
 var file_queuebox_v1_admin_service_proto_goTypes = []any{
 	(OrderingMode)(0),                  // 0: queuebox.v1.OrderingMode
-	(*GetServerInfoRequest)(nil),       // 1: queuebox.v1.GetServerInfoRequest
-	(*GetServerInfoResponse)(nil),      // 2: queuebox.v1.GetServerInfoResponse
-	(*GetTransactionSqlRequest)(nil),   // 3: queuebox.v1.GetTransactionSqlRequest
-	(*GetTransactionSqlResponse)(nil),  // 4: queuebox.v1.GetTransactionSqlResponse
-	(*TransactionSql)(nil),             // 5: queuebox.v1.TransactionSql
-	(*RetryPolicy)(nil),                // 6: queuebox.v1.RetryPolicy
-	(*Queue)(nil),                      // 7: queuebox.v1.Queue
-	(*CreateQueueRequest)(nil),         // 8: queuebox.v1.CreateQueueRequest
-	(*CreateQueueResponse)(nil),        // 9: queuebox.v1.CreateQueueResponse
-	(*GetQueueRequest)(nil),            // 10: queuebox.v1.GetQueueRequest
-	(*GetQueueResponse)(nil),           // 11: queuebox.v1.GetQueueResponse
-	(*ListQueuesRequest)(nil),          // 12: queuebox.v1.ListQueuesRequest
-	(*ListQueuesResponse)(nil),         // 13: queuebox.v1.ListQueuesResponse
-	(*UpdateQueueRequest)(nil),         // 14: queuebox.v1.UpdateQueueRequest
-	(*UpdateQueueResponse)(nil),        // 15: queuebox.v1.UpdateQueueResponse
-	(*PauseQueueRequest)(nil),          // 16: queuebox.v1.PauseQueueRequest
-	(*PauseQueueResponse)(nil),         // 17: queuebox.v1.PauseQueueResponse
-	(*ResumeQueueRequest)(nil),         // 18: queuebox.v1.ResumeQueueRequest
-	(*ResumeQueueResponse)(nil),        // 19: queuebox.v1.ResumeQueueResponse
-	(*DeleteQueueRequest)(nil),         // 20: queuebox.v1.DeleteQueueRequest
-	(*DeleteQueueResponse)(nil),        // 21: queuebox.v1.DeleteQueueResponse
-	(*GetQueueStatsRequest)(nil),       // 22: queuebox.v1.GetQueueStatsRequest
-	(*GetQueueStatsResponse)(nil),      // 23: queuebox.v1.GetQueueStatsResponse
-	(*GetMessageRequest)(nil),          // 24: queuebox.v1.GetMessageRequest
-	(*GetMessageResponse)(nil),         // 25: queuebox.v1.GetMessageResponse
-	(*ListMessagesRequest)(nil),        // 26: queuebox.v1.ListMessagesRequest
-	(*MessageFilter)(nil),              // 27: queuebox.v1.MessageFilter
-	(*ListMessagesResponse)(nil),       // 28: queuebox.v1.ListMessagesResponse
-	(*ExplainMessageRequest)(nil),      // 29: queuebox.v1.ExplainMessageRequest
-	(*ExplainMessageResponse)(nil),     // 30: queuebox.v1.ExplainMessageResponse
-	(*RevokeClaimRequest)(nil),         // 31: queuebox.v1.RevokeClaimRequest
-	(*RevokeClaimResponse)(nil),        // 32: queuebox.v1.RevokeClaimResponse
-	(*RedriveMessagesRequest)(nil),     // 33: queuebox.v1.RedriveMessagesRequest
-	(*RedriveMessagesResponse)(nil),    // 34: queuebox.v1.RedriveMessagesResponse
-	(*RescheduleMessagesRequest)(nil),  // 35: queuebox.v1.RescheduleMessagesRequest
-	(*RescheduleMessagesResponse)(nil), // 36: queuebox.v1.RescheduleMessagesResponse
-	(*PurgeMessagesRequest)(nil),       // 37: queuebox.v1.PurgeMessagesRequest
-	(*PurgeMessagesResponse)(nil),      // 38: queuebox.v1.PurgeMessagesResponse
-	nil,                                // 39: queuebox.v1.MessageFilter.AttributesEntry
-	(*timestamppb.Timestamp)(nil),      // 40: google.protobuf.Timestamp
-	(*fieldmaskpb.FieldMask)(nil),      // 41: google.protobuf.FieldMask
-	(*Message)(nil),                    // 42: queuebox.v1.Message
-	(MessageState)(0),                  // 43: queuebox.v1.MessageState
-	(DeadReason)(0),                    // 44: queuebox.v1.DeadReason
+	(QueueCause)(0),                    // 1: queuebox.v1.QueueCause
+	(*GetServerInfoRequest)(nil),       // 2: queuebox.v1.GetServerInfoRequest
+	(*GetServerInfoResponse)(nil),      // 3: queuebox.v1.GetServerInfoResponse
+	(*GetTransactionSqlRequest)(nil),   // 4: queuebox.v1.GetTransactionSqlRequest
+	(*GetTransactionSqlResponse)(nil),  // 5: queuebox.v1.GetTransactionSqlResponse
+	(*TransactionSql)(nil),             // 6: queuebox.v1.TransactionSql
+	(*RetryPolicy)(nil),                // 7: queuebox.v1.RetryPolicy
+	(*Queue)(nil),                      // 8: queuebox.v1.Queue
+	(*CreateQueueRequest)(nil),         // 9: queuebox.v1.CreateQueueRequest
+	(*CreateQueueResponse)(nil),        // 10: queuebox.v1.CreateQueueResponse
+	(*GetQueueRequest)(nil),            // 11: queuebox.v1.GetQueueRequest
+	(*GetQueueResponse)(nil),           // 12: queuebox.v1.GetQueueResponse
+	(*ListQueuesRequest)(nil),          // 13: queuebox.v1.ListQueuesRequest
+	(*ListQueuesResponse)(nil),         // 14: queuebox.v1.ListQueuesResponse
+	(*UpdateQueueRequest)(nil),         // 15: queuebox.v1.UpdateQueueRequest
+	(*UpdateQueueResponse)(nil),        // 16: queuebox.v1.UpdateQueueResponse
+	(*PauseQueueRequest)(nil),          // 17: queuebox.v1.PauseQueueRequest
+	(*PauseQueueResponse)(nil),         // 18: queuebox.v1.PauseQueueResponse
+	(*ResumeQueueRequest)(nil),         // 19: queuebox.v1.ResumeQueueRequest
+	(*ResumeQueueResponse)(nil),        // 20: queuebox.v1.ResumeQueueResponse
+	(*DeleteQueueRequest)(nil),         // 21: queuebox.v1.DeleteQueueRequest
+	(*DeleteQueueResponse)(nil),        // 22: queuebox.v1.DeleteQueueResponse
+	(*GetQueueStatsRequest)(nil),       // 23: queuebox.v1.GetQueueStatsRequest
+	(*GetQueueStatsResponse)(nil),      // 24: queuebox.v1.GetQueueStatsResponse
+	(*GetMessageRequest)(nil),          // 25: queuebox.v1.GetMessageRequest
+	(*GetMessageResponse)(nil),         // 26: queuebox.v1.GetMessageResponse
+	(*ListMessagesRequest)(nil),        // 27: queuebox.v1.ListMessagesRequest
+	(*MessageFilter)(nil),              // 28: queuebox.v1.MessageFilter
+	(*ListMessagesResponse)(nil),       // 29: queuebox.v1.ListMessagesResponse
+	(*ExplainMessageRequest)(nil),      // 30: queuebox.v1.ExplainMessageRequest
+	(*ExplainMessageResponse)(nil),     // 31: queuebox.v1.ExplainMessageResponse
+	(*ExplainQueueRequest)(nil),        // 32: queuebox.v1.ExplainQueueRequest
+	(*ExplainQueueResponse)(nil),       // 33: queuebox.v1.ExplainQueueResponse
+	(*QueueFinding)(nil),               // 34: queuebox.v1.QueueFinding
+	(*ListWorkersRequest)(nil),         // 35: queuebox.v1.ListWorkersRequest
+	(*ListWorkersResponse)(nil),        // 36: queuebox.v1.ListWorkersResponse
+	(*Worker)(nil),                     // 37: queuebox.v1.Worker
+	(*RevokeClaimRequest)(nil),         // 38: queuebox.v1.RevokeClaimRequest
+	(*RevokeClaimResponse)(nil),        // 39: queuebox.v1.RevokeClaimResponse
+	(*RedriveMessagesRequest)(nil),     // 40: queuebox.v1.RedriveMessagesRequest
+	(*RedriveMessagesResponse)(nil),    // 41: queuebox.v1.RedriveMessagesResponse
+	(*RescheduleMessagesRequest)(nil),  // 42: queuebox.v1.RescheduleMessagesRequest
+	(*RescheduleMessagesResponse)(nil), // 43: queuebox.v1.RescheduleMessagesResponse
+	(*PurgeMessagesRequest)(nil),       // 44: queuebox.v1.PurgeMessagesRequest
+	(*PurgeMessagesResponse)(nil),      // 45: queuebox.v1.PurgeMessagesResponse
+	nil,                                // 46: queuebox.v1.MessageFilter.AttributesEntry
+	(*timestamppb.Timestamp)(nil),      // 47: google.protobuf.Timestamp
+	(*fieldmaskpb.FieldMask)(nil),      // 48: google.protobuf.FieldMask
+	(*Message)(nil),                    // 49: queuebox.v1.Message
+	(MessageState)(0),                  // 50: queuebox.v1.MessageState
+	(DeadReason)(0),                    // 51: queuebox.v1.DeadReason
 }
 var file_queuebox_v1_admin_service_proto_depIdxs = []int32{
-	40, // 0: queuebox.v1.GetServerInfoResponse.server_time:type_name -> google.protobuf.Timestamp
-	5,  // 1: queuebox.v1.GetTransactionSqlResponse.statements:type_name -> queuebox.v1.TransactionSql
-	6,  // 2: queuebox.v1.Queue.retry_policy:type_name -> queuebox.v1.RetryPolicy
+	47, // 0: queuebox.v1.GetServerInfoResponse.server_time:type_name -> google.protobuf.Timestamp
+	6,  // 1: queuebox.v1.GetTransactionSqlResponse.statements:type_name -> queuebox.v1.TransactionSql
+	7,  // 2: queuebox.v1.Queue.retry_policy:type_name -> queuebox.v1.RetryPolicy
 	0,  // 3: queuebox.v1.Queue.ordering_mode:type_name -> queuebox.v1.OrderingMode
-	40, // 4: queuebox.v1.Queue.create_time:type_name -> google.protobuf.Timestamp
-	7,  // 5: queuebox.v1.CreateQueueRequest.queue:type_name -> queuebox.v1.Queue
-	7,  // 6: queuebox.v1.CreateQueueResponse.queue:type_name -> queuebox.v1.Queue
-	7,  // 7: queuebox.v1.GetQueueResponse.queue:type_name -> queuebox.v1.Queue
-	7,  // 8: queuebox.v1.ListQueuesResponse.queues:type_name -> queuebox.v1.Queue
-	7,  // 9: queuebox.v1.UpdateQueueRequest.queue:type_name -> queuebox.v1.Queue
-	41, // 10: queuebox.v1.UpdateQueueRequest.update_mask:type_name -> google.protobuf.FieldMask
-	7,  // 11: queuebox.v1.UpdateQueueResponse.queue:type_name -> queuebox.v1.Queue
-	7,  // 12: queuebox.v1.PauseQueueResponse.queue:type_name -> queuebox.v1.Queue
-	7,  // 13: queuebox.v1.ResumeQueueResponse.queue:type_name -> queuebox.v1.Queue
-	7,  // 14: queuebox.v1.DeleteQueueResponse.queue:type_name -> queuebox.v1.Queue
-	40, // 15: queuebox.v1.GetQueueStatsResponse.server_time:type_name -> google.protobuf.Timestamp
-	40, // 16: queuebox.v1.GetQueueStatsResponse.as_of_time:type_name -> google.protobuf.Timestamp
-	42, // 17: queuebox.v1.GetMessageResponse.message:type_name -> queuebox.v1.Message
-	27, // 18: queuebox.v1.ListMessagesRequest.filter:type_name -> queuebox.v1.MessageFilter
-	43, // 19: queuebox.v1.MessageFilter.states:type_name -> queuebox.v1.MessageState
-	44, // 20: queuebox.v1.MessageFilter.dead_reasons:type_name -> queuebox.v1.DeadReason
-	40, // 21: queuebox.v1.MessageFilter.min_create_time:type_name -> google.protobuf.Timestamp
-	40, // 22: queuebox.v1.MessageFilter.max_create_time:type_name -> google.protobuf.Timestamp
-	39, // 23: queuebox.v1.MessageFilter.attributes:type_name -> queuebox.v1.MessageFilter.AttributesEntry
-	42, // 24: queuebox.v1.ListMessagesResponse.messages:type_name -> queuebox.v1.Message
-	40, // 25: queuebox.v1.ExplainMessageResponse.earliest_claim_time:type_name -> google.protobuf.Timestamp
-	42, // 26: queuebox.v1.RevokeClaimResponse.message:type_name -> queuebox.v1.Message
-	27, // 27: queuebox.v1.RedriveMessagesRequest.filter:type_name -> queuebox.v1.MessageFilter
-	27, // 28: queuebox.v1.RescheduleMessagesRequest.filter:type_name -> queuebox.v1.MessageFilter
-	40, // 29: queuebox.v1.RescheduleMessagesRequest.available_time:type_name -> google.protobuf.Timestamp
-	40, // 30: queuebox.v1.RescheduleMessagesResponse.available_time:type_name -> google.protobuf.Timestamp
-	27, // 31: queuebox.v1.PurgeMessagesRequest.filter:type_name -> queuebox.v1.MessageFilter
-	1,  // 32: queuebox.v1.AdminService.GetServerInfo:input_type -> queuebox.v1.GetServerInfoRequest
-	3,  // 33: queuebox.v1.AdminService.GetTransactionSql:input_type -> queuebox.v1.GetTransactionSqlRequest
-	8,  // 34: queuebox.v1.AdminService.CreateQueue:input_type -> queuebox.v1.CreateQueueRequest
-	10, // 35: queuebox.v1.AdminService.GetQueue:input_type -> queuebox.v1.GetQueueRequest
-	12, // 36: queuebox.v1.AdminService.ListQueues:input_type -> queuebox.v1.ListQueuesRequest
-	14, // 37: queuebox.v1.AdminService.UpdateQueue:input_type -> queuebox.v1.UpdateQueueRequest
-	16, // 38: queuebox.v1.AdminService.PauseQueue:input_type -> queuebox.v1.PauseQueueRequest
-	18, // 39: queuebox.v1.AdminService.ResumeQueue:input_type -> queuebox.v1.ResumeQueueRequest
-	20, // 40: queuebox.v1.AdminService.DeleteQueue:input_type -> queuebox.v1.DeleteQueueRequest
-	22, // 41: queuebox.v1.AdminService.GetQueueStats:input_type -> queuebox.v1.GetQueueStatsRequest
-	24, // 42: queuebox.v1.AdminService.GetMessage:input_type -> queuebox.v1.GetMessageRequest
-	26, // 43: queuebox.v1.AdminService.ListMessages:input_type -> queuebox.v1.ListMessagesRequest
-	29, // 44: queuebox.v1.AdminService.ExplainMessage:input_type -> queuebox.v1.ExplainMessageRequest
-	31, // 45: queuebox.v1.AdminService.RevokeClaim:input_type -> queuebox.v1.RevokeClaimRequest
-	33, // 46: queuebox.v1.AdminService.RedriveMessages:input_type -> queuebox.v1.RedriveMessagesRequest
-	37, // 47: queuebox.v1.AdminService.PurgeMessages:input_type -> queuebox.v1.PurgeMessagesRequest
-	35, // 48: queuebox.v1.AdminService.RescheduleMessages:input_type -> queuebox.v1.RescheduleMessagesRequest
-	2,  // 49: queuebox.v1.AdminService.GetServerInfo:output_type -> queuebox.v1.GetServerInfoResponse
-	4,  // 50: queuebox.v1.AdminService.GetTransactionSql:output_type -> queuebox.v1.GetTransactionSqlResponse
-	9,  // 51: queuebox.v1.AdminService.CreateQueue:output_type -> queuebox.v1.CreateQueueResponse
-	11, // 52: queuebox.v1.AdminService.GetQueue:output_type -> queuebox.v1.GetQueueResponse
-	13, // 53: queuebox.v1.AdminService.ListQueues:output_type -> queuebox.v1.ListQueuesResponse
-	15, // 54: queuebox.v1.AdminService.UpdateQueue:output_type -> queuebox.v1.UpdateQueueResponse
-	17, // 55: queuebox.v1.AdminService.PauseQueue:output_type -> queuebox.v1.PauseQueueResponse
-	19, // 56: queuebox.v1.AdminService.ResumeQueue:output_type -> queuebox.v1.ResumeQueueResponse
-	21, // 57: queuebox.v1.AdminService.DeleteQueue:output_type -> queuebox.v1.DeleteQueueResponse
-	23, // 58: queuebox.v1.AdminService.GetQueueStats:output_type -> queuebox.v1.GetQueueStatsResponse
-	25, // 59: queuebox.v1.AdminService.GetMessage:output_type -> queuebox.v1.GetMessageResponse
-	28, // 60: queuebox.v1.AdminService.ListMessages:output_type -> queuebox.v1.ListMessagesResponse
-	30, // 61: queuebox.v1.AdminService.ExplainMessage:output_type -> queuebox.v1.ExplainMessageResponse
-	32, // 62: queuebox.v1.AdminService.RevokeClaim:output_type -> queuebox.v1.RevokeClaimResponse
-	34, // 63: queuebox.v1.AdminService.RedriveMessages:output_type -> queuebox.v1.RedriveMessagesResponse
-	38, // 64: queuebox.v1.AdminService.PurgeMessages:output_type -> queuebox.v1.PurgeMessagesResponse
-	36, // 65: queuebox.v1.AdminService.RescheduleMessages:output_type -> queuebox.v1.RescheduleMessagesResponse
-	49, // [49:66] is the sub-list for method output_type
-	32, // [32:49] is the sub-list for method input_type
-	32, // [32:32] is the sub-list for extension type_name
-	32, // [32:32] is the sub-list for extension extendee
-	0,  // [0:32] is the sub-list for field type_name
+	47, // 4: queuebox.v1.Queue.create_time:type_name -> google.protobuf.Timestamp
+	8,  // 5: queuebox.v1.CreateQueueRequest.queue:type_name -> queuebox.v1.Queue
+	8,  // 6: queuebox.v1.CreateQueueResponse.queue:type_name -> queuebox.v1.Queue
+	8,  // 7: queuebox.v1.GetQueueResponse.queue:type_name -> queuebox.v1.Queue
+	8,  // 8: queuebox.v1.ListQueuesResponse.queues:type_name -> queuebox.v1.Queue
+	8,  // 9: queuebox.v1.UpdateQueueRequest.queue:type_name -> queuebox.v1.Queue
+	48, // 10: queuebox.v1.UpdateQueueRequest.update_mask:type_name -> google.protobuf.FieldMask
+	8,  // 11: queuebox.v1.UpdateQueueResponse.queue:type_name -> queuebox.v1.Queue
+	8,  // 12: queuebox.v1.PauseQueueResponse.queue:type_name -> queuebox.v1.Queue
+	8,  // 13: queuebox.v1.ResumeQueueResponse.queue:type_name -> queuebox.v1.Queue
+	8,  // 14: queuebox.v1.DeleteQueueResponse.queue:type_name -> queuebox.v1.Queue
+	47, // 15: queuebox.v1.GetQueueStatsResponse.server_time:type_name -> google.protobuf.Timestamp
+	47, // 16: queuebox.v1.GetQueueStatsResponse.as_of_time:type_name -> google.protobuf.Timestamp
+	49, // 17: queuebox.v1.GetMessageResponse.message:type_name -> queuebox.v1.Message
+	28, // 18: queuebox.v1.ListMessagesRequest.filter:type_name -> queuebox.v1.MessageFilter
+	50, // 19: queuebox.v1.MessageFilter.states:type_name -> queuebox.v1.MessageState
+	51, // 20: queuebox.v1.MessageFilter.dead_reasons:type_name -> queuebox.v1.DeadReason
+	47, // 21: queuebox.v1.MessageFilter.min_create_time:type_name -> google.protobuf.Timestamp
+	47, // 22: queuebox.v1.MessageFilter.max_create_time:type_name -> google.protobuf.Timestamp
+	46, // 23: queuebox.v1.MessageFilter.attributes:type_name -> queuebox.v1.MessageFilter.AttributesEntry
+	49, // 24: queuebox.v1.ListMessagesResponse.messages:type_name -> queuebox.v1.Message
+	47, // 25: queuebox.v1.ExplainMessageResponse.earliest_claim_time:type_name -> google.protobuf.Timestamp
+	34, // 26: queuebox.v1.ExplainQueueResponse.findings:type_name -> queuebox.v1.QueueFinding
+	47, // 27: queuebox.v1.ExplainQueueResponse.server_time:type_name -> google.protobuf.Timestamp
+	1,  // 28: queuebox.v1.QueueFinding.cause:type_name -> queuebox.v1.QueueCause
+	37, // 29: queuebox.v1.ListWorkersResponse.workers:type_name -> queuebox.v1.Worker
+	47, // 30: queuebox.v1.ListWorkersResponse.server_time:type_name -> google.protobuf.Timestamp
+	47, // 31: queuebox.v1.Worker.last_seen_time:type_name -> google.protobuf.Timestamp
+	49, // 32: queuebox.v1.RevokeClaimResponse.message:type_name -> queuebox.v1.Message
+	28, // 33: queuebox.v1.RedriveMessagesRequest.filter:type_name -> queuebox.v1.MessageFilter
+	28, // 34: queuebox.v1.RescheduleMessagesRequest.filter:type_name -> queuebox.v1.MessageFilter
+	47, // 35: queuebox.v1.RescheduleMessagesRequest.available_time:type_name -> google.protobuf.Timestamp
+	47, // 36: queuebox.v1.RescheduleMessagesResponse.available_time:type_name -> google.protobuf.Timestamp
+	28, // 37: queuebox.v1.PurgeMessagesRequest.filter:type_name -> queuebox.v1.MessageFilter
+	2,  // 38: queuebox.v1.AdminService.GetServerInfo:input_type -> queuebox.v1.GetServerInfoRequest
+	4,  // 39: queuebox.v1.AdminService.GetTransactionSql:input_type -> queuebox.v1.GetTransactionSqlRequest
+	9,  // 40: queuebox.v1.AdminService.CreateQueue:input_type -> queuebox.v1.CreateQueueRequest
+	11, // 41: queuebox.v1.AdminService.GetQueue:input_type -> queuebox.v1.GetQueueRequest
+	13, // 42: queuebox.v1.AdminService.ListQueues:input_type -> queuebox.v1.ListQueuesRequest
+	15, // 43: queuebox.v1.AdminService.UpdateQueue:input_type -> queuebox.v1.UpdateQueueRequest
+	17, // 44: queuebox.v1.AdminService.PauseQueue:input_type -> queuebox.v1.PauseQueueRequest
+	19, // 45: queuebox.v1.AdminService.ResumeQueue:input_type -> queuebox.v1.ResumeQueueRequest
+	21, // 46: queuebox.v1.AdminService.DeleteQueue:input_type -> queuebox.v1.DeleteQueueRequest
+	23, // 47: queuebox.v1.AdminService.GetQueueStats:input_type -> queuebox.v1.GetQueueStatsRequest
+	25, // 48: queuebox.v1.AdminService.GetMessage:input_type -> queuebox.v1.GetMessageRequest
+	27, // 49: queuebox.v1.AdminService.ListMessages:input_type -> queuebox.v1.ListMessagesRequest
+	30, // 50: queuebox.v1.AdminService.ExplainMessage:input_type -> queuebox.v1.ExplainMessageRequest
+	32, // 51: queuebox.v1.AdminService.ExplainQueue:input_type -> queuebox.v1.ExplainQueueRequest
+	35, // 52: queuebox.v1.AdminService.ListWorkers:input_type -> queuebox.v1.ListWorkersRequest
+	38, // 53: queuebox.v1.AdminService.RevokeClaim:input_type -> queuebox.v1.RevokeClaimRequest
+	40, // 54: queuebox.v1.AdminService.RedriveMessages:input_type -> queuebox.v1.RedriveMessagesRequest
+	44, // 55: queuebox.v1.AdminService.PurgeMessages:input_type -> queuebox.v1.PurgeMessagesRequest
+	42, // 56: queuebox.v1.AdminService.RescheduleMessages:input_type -> queuebox.v1.RescheduleMessagesRequest
+	3,  // 57: queuebox.v1.AdminService.GetServerInfo:output_type -> queuebox.v1.GetServerInfoResponse
+	5,  // 58: queuebox.v1.AdminService.GetTransactionSql:output_type -> queuebox.v1.GetTransactionSqlResponse
+	10, // 59: queuebox.v1.AdminService.CreateQueue:output_type -> queuebox.v1.CreateQueueResponse
+	12, // 60: queuebox.v1.AdminService.GetQueue:output_type -> queuebox.v1.GetQueueResponse
+	14, // 61: queuebox.v1.AdminService.ListQueues:output_type -> queuebox.v1.ListQueuesResponse
+	16, // 62: queuebox.v1.AdminService.UpdateQueue:output_type -> queuebox.v1.UpdateQueueResponse
+	18, // 63: queuebox.v1.AdminService.PauseQueue:output_type -> queuebox.v1.PauseQueueResponse
+	20, // 64: queuebox.v1.AdminService.ResumeQueue:output_type -> queuebox.v1.ResumeQueueResponse
+	22, // 65: queuebox.v1.AdminService.DeleteQueue:output_type -> queuebox.v1.DeleteQueueResponse
+	24, // 66: queuebox.v1.AdminService.GetQueueStats:output_type -> queuebox.v1.GetQueueStatsResponse
+	26, // 67: queuebox.v1.AdminService.GetMessage:output_type -> queuebox.v1.GetMessageResponse
+	29, // 68: queuebox.v1.AdminService.ListMessages:output_type -> queuebox.v1.ListMessagesResponse
+	31, // 69: queuebox.v1.AdminService.ExplainMessage:output_type -> queuebox.v1.ExplainMessageResponse
+	33, // 70: queuebox.v1.AdminService.ExplainQueue:output_type -> queuebox.v1.ExplainQueueResponse
+	36, // 71: queuebox.v1.AdminService.ListWorkers:output_type -> queuebox.v1.ListWorkersResponse
+	39, // 72: queuebox.v1.AdminService.RevokeClaim:output_type -> queuebox.v1.RevokeClaimResponse
+	41, // 73: queuebox.v1.AdminService.RedriveMessages:output_type -> queuebox.v1.RedriveMessagesResponse
+	45, // 74: queuebox.v1.AdminService.PurgeMessages:output_type -> queuebox.v1.PurgeMessagesResponse
+	43, // 75: queuebox.v1.AdminService.RescheduleMessages:output_type -> queuebox.v1.RescheduleMessagesResponse
+	57, // [57:76] is the sub-list for method output_type
+	38, // [38:57] is the sub-list for method input_type
+	38, // [38:38] is the sub-list for extension type_name
+	38, // [38:38] is the sub-list for extension extendee
+	0,  // [0:38] is the sub-list for field type_name
 }
 
 func init() { file_queuebox_v1_admin_service_proto_init() }
@@ -2966,8 +3629,8 @@ func file_queuebox_v1_admin_service_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_queuebox_v1_admin_service_proto_rawDesc), len(file_queuebox_v1_admin_service_proto_rawDesc)),
-			NumEnums:      1,
-			NumMessages:   39,
+			NumEnums:      2,
+			NumMessages:   45,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

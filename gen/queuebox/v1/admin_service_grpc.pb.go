@@ -32,6 +32,8 @@ const (
 	AdminService_GetMessage_FullMethodName         = "/queuebox.v1.AdminService/GetMessage"
 	AdminService_ListMessages_FullMethodName       = "/queuebox.v1.AdminService/ListMessages"
 	AdminService_ExplainMessage_FullMethodName     = "/queuebox.v1.AdminService/ExplainMessage"
+	AdminService_ExplainQueue_FullMethodName       = "/queuebox.v1.AdminService/ExplainQueue"
+	AdminService_ListWorkers_FullMethodName        = "/queuebox.v1.AdminService/ListWorkers"
 	AdminService_RevokeClaim_FullMethodName        = "/queuebox.v1.AdminService/RevokeClaim"
 	AdminService_RedriveMessages_FullMethodName    = "/queuebox.v1.AdminService/RedriveMessages"
 	AdminService_PurgeMessages_FullMethodName      = "/queuebox.v1.AdminService/PurgeMessages"
@@ -73,6 +75,12 @@ type AdminServiceClient interface {
 	ListMessages(ctx context.Context, in *ListMessagesRequest, opts ...grpc.CallOption) (*ListMessagesResponse, error)
 	// ExplainMessage reports whether a message is claimable and, if not, why.
 	ExplainMessage(ctx context.Context, in *ExplainMessageRequest, opts ...grpc.CallOption) (*ExplainMessageResponse, error)
+	// ExplainQueue reports why a queue's messages are waiting and what to do about it. It may wait
+	// for other replicas, like ListWorkers.
+	ExplainQueue(ctx context.Context, in *ExplainQueueRequest, opts ...grpc.CallOption) (*ExplainQueueResponse, error)
+	// ListWorkers returns a page of the workers of all replicas. The first call waits about 2 seconds
+	// for the other replicas to report. Calls in the next 40 seconds do not wait.
+	ListWorkers(ctx context.Context, in *ListWorkersRequest, opts ...grpc.CallOption) (*ListWorkersResponse, error)
 	// RevokeClaim ends a worker's claim. Later calls with its token fail with CLAIM_LOST.
 	RevokeClaim(ctx context.Context, in *RevokeClaimRequest, opts ...grpc.CallOption) (*RevokeClaimResponse, error)
 	// RedriveMessages makes matching dead messages pending again. It commits in batches and is not
@@ -224,6 +232,26 @@ func (c *adminServiceClient) ExplainMessage(ctx context.Context, in *ExplainMess
 	return out, nil
 }
 
+func (c *adminServiceClient) ExplainQueue(ctx context.Context, in *ExplainQueueRequest, opts ...grpc.CallOption) (*ExplainQueueResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ExplainQueueResponse)
+	err := c.cc.Invoke(ctx, AdminService_ExplainQueue_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminServiceClient) ListWorkers(ctx context.Context, in *ListWorkersRequest, opts ...grpc.CallOption) (*ListWorkersResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ListWorkersResponse)
+	err := c.cc.Invoke(ctx, AdminService_ListWorkers_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *adminServiceClient) RevokeClaim(ctx context.Context, in *RevokeClaimRequest, opts ...grpc.CallOption) (*RevokeClaimResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(RevokeClaimResponse)
@@ -299,6 +327,12 @@ type AdminServiceServer interface {
 	ListMessages(context.Context, *ListMessagesRequest) (*ListMessagesResponse, error)
 	// ExplainMessage reports whether a message is claimable and, if not, why.
 	ExplainMessage(context.Context, *ExplainMessageRequest) (*ExplainMessageResponse, error)
+	// ExplainQueue reports why a queue's messages are waiting and what to do about it. It may wait
+	// for other replicas, like ListWorkers.
+	ExplainQueue(context.Context, *ExplainQueueRequest) (*ExplainQueueResponse, error)
+	// ListWorkers returns a page of the workers of all replicas. The first call waits about 2 seconds
+	// for the other replicas to report. Calls in the next 40 seconds do not wait.
+	ListWorkers(context.Context, *ListWorkersRequest) (*ListWorkersResponse, error)
 	// RevokeClaim ends a worker's claim. Later calls with its token fail with CLAIM_LOST.
 	RevokeClaim(context.Context, *RevokeClaimRequest) (*RevokeClaimResponse, error)
 	// RedriveMessages makes matching dead messages pending again. It commits in batches and is not
@@ -358,6 +392,12 @@ func (UnimplementedAdminServiceServer) ListMessages(context.Context, *ListMessag
 }
 func (UnimplementedAdminServiceServer) ExplainMessage(context.Context, *ExplainMessageRequest) (*ExplainMessageResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ExplainMessage not implemented")
+}
+func (UnimplementedAdminServiceServer) ExplainQueue(context.Context, *ExplainQueueRequest) (*ExplainQueueResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ExplainQueue not implemented")
+}
+func (UnimplementedAdminServiceServer) ListWorkers(context.Context, *ListWorkersRequest) (*ListWorkersResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ListWorkers not implemented")
 }
 func (UnimplementedAdminServiceServer) RevokeClaim(context.Context, *RevokeClaimRequest) (*RevokeClaimResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method RevokeClaim not implemented")
@@ -626,6 +666,42 @@ func _AdminService_ExplainMessage_Handler(srv interface{}, ctx context.Context, 
 	return interceptor(ctx, in, info, handler)
 }
 
+func _AdminService_ExplainQueue_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ExplainQueueRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServiceServer).ExplainQueue(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: AdminService_ExplainQueue_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServiceServer).ExplainQueue(ctx, req.(*ExplainQueueRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _AdminService_ListWorkers_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ListWorkersRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServiceServer).ListWorkers(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: AdminService_ListWorkers_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServiceServer).ListWorkers(ctx, req.(*ListWorkersRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _AdminService_RevokeClaim_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(RevokeClaimRequest)
 	if err := dec(in); err != nil {
@@ -756,6 +832,14 @@ var AdminService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "ExplainMessage",
 			Handler:    _AdminService_ExplainMessage_Handler,
+		},
+		{
+			MethodName: "ExplainQueue",
+			Handler:    _AdminService_ExplainQueue_Handler,
+		},
+		{
+			MethodName: "ListWorkers",
+			Handler:    _AdminService_ListWorkers_Handler,
 		},
 		{
 			MethodName: "RevokeClaim",

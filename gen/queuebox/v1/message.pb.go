@@ -639,7 +639,9 @@ type FailedAttempt struct {
 	// How the attempt failed.
 	Outcome AttemptOutcome `protobuf:"varint,5,opt,name=outcome,proto3,enum=queuebox.v1.AttemptOutcome" json:"outcome,omitempty"`
 	// Error text passed to Retry or DeadLetter, truncated to 256 characters.
-	Error         string `protobuf:"bytes,6,opt,name=error,proto3" json:"error,omitempty"`
+	Error string `protobuf:"bytes,6,opt,name=error,proto3" json:"error,omitempty"`
+	// True if the message is pending behind an earlier message with the same ordering key.
+	Blocked       bool `protobuf:"varint,30,opt,name=blocked,proto3" json:"blocked,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -714,6 +716,13 @@ func (x *FailedAttempt) GetError() string {
 		return x.Error
 	}
 	return ""
+}
+
+func (x *FailedAttempt) GetBlocked() bool {
+	if x != nil {
+		return x.Blocked
+	}
+	return false
 }
 
 // ItemError describes a failed item in a batch or stream. It carries the status and error details
@@ -837,7 +846,7 @@ const file_queuebox_v1_message_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a;\n" +
 	"\rMetadataEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x85\x02\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x9f\x02\n" +
 	"\rFailedAttempt\x12\x18\n" +
 	"\aattempt\x18\x01 \x01(\x05R\aattempt\x12\x1b\n" +
 	"\tworker_id\x18\x02 \x01(\tR\bworkerId\x129\n" +
@@ -845,7 +854,8 @@ const file_queuebox_v1_message_proto_rawDesc = "" +
 	"claim_time\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\tclaimTime\x125\n" +
 	"\bend_time\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\aendTime\x125\n" +
 	"\aoutcome\x18\x05 \x01(\x0e2\x1b.queuebox.v1.AttemptOutcomeR\aoutcome\x12\x14\n" +
-	"\x05error\x18\x06 \x01(\tR\x05error\"\xea\x01\n" +
+	"\x05error\x18\x06 \x01(\tR\x05error\x12\x18\n" +
+	"\ablocked\x18\x1e \x01(\bR\ablocked\"\xea\x01\n" +
 	"\tItemError\x12\x12\n" +
 	"\x04code\x18\x01 \x01(\x05R\x04code\x120\n" +
 	"\x06reason\x18\x02 \x01(\x0e2\x18.queuebox.v1.ErrorReasonR\x06reason\x12\x18\n" +

@@ -80,6 +80,16 @@ class AdminServiceStub(object):
                 request_serializer=queuebox_dot_v1_dot_admin__service__pb2.ExplainMessageRequest.SerializeToString,
                 response_deserializer=queuebox_dot_v1_dot_admin__service__pb2.ExplainMessageResponse.FromString,
                 )
+        self.ExplainQueue = channel.unary_unary(
+                '/queuebox.v1.AdminService/ExplainQueue',
+                request_serializer=queuebox_dot_v1_dot_admin__service__pb2.ExplainQueueRequest.SerializeToString,
+                response_deserializer=queuebox_dot_v1_dot_admin__service__pb2.ExplainQueueResponse.FromString,
+                )
+        self.ListWorkers = channel.unary_unary(
+                '/queuebox.v1.AdminService/ListWorkers',
+                request_serializer=queuebox_dot_v1_dot_admin__service__pb2.ListWorkersRequest.SerializeToString,
+                response_deserializer=queuebox_dot_v1_dot_admin__service__pb2.ListWorkersResponse.FromString,
+                )
         self.RevokeClaim = channel.unary_unary(
                 '/queuebox.v1.AdminService/RevokeClaim',
                 request_serializer=queuebox_dot_v1_dot_admin__service__pb2.RevokeClaimRequest.SerializeToString,
@@ -200,6 +210,22 @@ class AdminServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ExplainQueue(self, request, context):
+        """ExplainQueue reports why a queue's messages are waiting and what to do about it. It may wait
+        for other replicas, like ListWorkers.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListWorkers(self, request, context):
+        """ListWorkers returns a page of the workers of all replicas. The first call waits about 2 seconds
+        for the other replicas to report. Calls in the next 40 seconds do not wait.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def RevokeClaim(self, request, context):
         """RevokeClaim ends a worker's claim. Later calls with its token fail with CLAIM_LOST.
         """
@@ -298,6 +324,16 @@ def add_AdminServiceServicer_to_server(servicer, server):
                     servicer.ExplainMessage,
                     request_deserializer=queuebox_dot_v1_dot_admin__service__pb2.ExplainMessageRequest.FromString,
                     response_serializer=queuebox_dot_v1_dot_admin__service__pb2.ExplainMessageResponse.SerializeToString,
+            ),
+            'ExplainQueue': grpc.unary_unary_rpc_method_handler(
+                    servicer.ExplainQueue,
+                    request_deserializer=queuebox_dot_v1_dot_admin__service__pb2.ExplainQueueRequest.FromString,
+                    response_serializer=queuebox_dot_v1_dot_admin__service__pb2.ExplainQueueResponse.SerializeToString,
+            ),
+            'ListWorkers': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListWorkers,
+                    request_deserializer=queuebox_dot_v1_dot_admin__service__pb2.ListWorkersRequest.FromString,
+                    response_serializer=queuebox_dot_v1_dot_admin__service__pb2.ListWorkersResponse.SerializeToString,
             ),
             'RevokeClaim': grpc.unary_unary_rpc_method_handler(
                     servicer.RevokeClaim,
@@ -548,6 +584,40 @@ class AdminService(object):
         return grpc.experimental.unary_unary(request, target, '/queuebox.v1.AdminService/ExplainMessage',
             queuebox_dot_v1_dot_admin__service__pb2.ExplainMessageRequest.SerializeToString,
             queuebox_dot_v1_dot_admin__service__pb2.ExplainMessageResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def ExplainQueue(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/queuebox.v1.AdminService/ExplainQueue',
+            queuebox_dot_v1_dot_admin__service__pb2.ExplainQueueRequest.SerializeToString,
+            queuebox_dot_v1_dot_admin__service__pb2.ExplainQueueResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def ListWorkers(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/queuebox.v1.AdminService/ListWorkers',
+            queuebox_dot_v1_dot_admin__service__pb2.ListWorkersRequest.SerializeToString,
+            queuebox_dot_v1_dot_admin__service__pb2.ListWorkersResponse.FromString,
             options, channel_credentials,
             insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
 
