@@ -429,6 +429,7 @@ type QueueStats struct {
 	Completed    int64 // within the retention period; see MaxFinishedCount
 	Dead         int64 // within the retention period; see MaxFinishedCount
 	OldestReady  time.Time
+	OldestClaim  time.Time // earliest claim time of a live lease
 	AsOf         time.Time
 }
 

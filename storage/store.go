@@ -21,6 +21,7 @@ type Store interface {
 	Operator
 	Maintenance
 	Notifier
+	Reports
 	ClientTx
 }
 
@@ -147,6 +148,10 @@ type Inspector interface {
 	// [ErrMessageNotFound]. It MUST read a bounded number of rows.
 	Explain(ctx context.Context, ref Ref) (Explanation, error)
 
+	// SampleQueue reads the messages that show whether a queue is making progress. It MUST NOT
+	// write or lock, and MUST read a bounded number of rows (M6). An unknown queue has no messages.
+	SampleQueue(ctx context.Context, p SampleParams) (QueueSample, error)
+
 	// Blocked reports whether any message in the queue is waiting behind the head of its ordering
 	// key. It scans a limited number of rows, so it may wrongly return false for a queue with very
 	// many ordering keys.
@@ -233,6 +238,16 @@ type Notifier interface {
 	// notifications sent in between are missed. Without Capabilities.Notifications, Listen returns
 	// [ErrNotSupported] immediately.
 	Listen(ctx context.Context, onNotice func(Notice), onConnected func(bool)) error
+}
+
+// Reports stores a few rows through which replicas share their lists of workers (M5).
+type Reports interface {
+	// PutReport creates or replaces a report. The body is opaque and at most 1 MiB. An empty body
+	// deletes the report.
+	PutReport(ctx context.Context, id int64, body []byte) error
+
+	// ListReports returns the reports whose id is at most maxID, in id order. It MUST NOT write.
+	ListReports(ctx context.Context, maxID int64) ([]Report, error)
 }
 
 // ClientTx supports applications that enqueue and settle inside their own transactions (E12).

@@ -146,6 +146,18 @@ func (s *store) QueueStats(ctx context.Context, queueID int64) (storage.QueueSta
 	return forward(ctx, s, "QueueStats", func() (storage.QueueStats, error) { return s.next.QueueStats(ctx, queueID) })
 }
 
+func (s *store) SampleQueue(ctx context.Context, p storage.SampleParams) (storage.QueueSample, error) {
+	return forward(ctx, s, "SampleQueue", func() (storage.QueueSample, error) { return s.next.SampleQueue(ctx, p) })
+}
+
+func (s *store) PutReport(ctx context.Context, id int64, body []byte) error {
+	return s.hook(ctx, "PutReport", func() error { return s.next.PutReport(ctx, id, body) })
+}
+
+func (s *store) ListReports(ctx context.Context, maxID int64) ([]storage.Report, error) {
+	return forward(ctx, s, "ListReports", func() ([]storage.Report, error) { return s.next.ListReports(ctx, maxID) })
+}
+
 func (s *store) Blocked(ctx context.Context, queueID int64) (bool, error) {
 	return forward(ctx, s, "Blocked", func() (bool, error) { return s.next.Blocked(ctx, queueID) })
 }

@@ -9,6 +9,23 @@ package mssql_test
 var wants = map[string]want{
 	"now": {kinds: "SELECT", result: rows},
 
+	// Queue diagnosis (M5, M6).
+	"report_put":    {kinds: "DELETE INSERT SELECT", locks: "replica_report UPDLOCK HOLDLOCK ROWLOCK, replica_report", params: "id body", result: change},
+	"report_delete": {kinds: "DELETE SELECT", locks: "replica_report", params: "id", result: change},
+	"report_list":   {kinds: "SELECT", locks: "replica_report", params: "last", result: rows},
+	"sample_ready": {
+		kinds: "SELECT", locks: "message NOLOCK INDEX(MESSAGE_READY)", params: "queue_id neg_priority limit", result: rows,
+		exemptions: map[string]string{"hints": "diagnostic output may be approximate"},
+	},
+	"sample_delayed": {
+		kinds: "SELECT", locks: "message NOLOCK INDEX(MESSAGE_DELAYED)", params: "queue_id limit", result: rows,
+		exemptions: map[string]string{"hints": "diagnostic output may be approximate"},
+	},
+	"sample_keys": {
+		kinds: "SELECT", locks: "message NOLOCK, ordering_key NOLOCK INDEX(ORDERING_KEY_NAME), message NOLOCK, dead NOLOCK", params: "queue_id limit", result: rows,
+		exemptions: map[string]string{"hints": "diagnostic output may be approximate"},
+	},
+
 	// Ordering keys. A transaction locks a key by locking its ordering_key row (D12). It looks the
 	// key up without a lock and rechecks it after locking.
 	"key_ids":      {kinds: "SELECT", locks: "ordering_key NOLOCK", params: "list", result: rows},

@@ -270,7 +270,7 @@ func TestL3CountsByQueue(t *testing.T) {
 	for id, w := range want {
 		st, err := d.store.QueueStats(t.Context(), id)
 		require.NoError(t, err)
-		st.AsOf, st.OldestReady = time.Time{}, time.Time{}
+		st.AsOf, st.OldestReady, st.OldestClaim = time.Time{}, time.Time{}, time.Time{}
 		require.Equal(t, w, st)
 	}
 }

@@ -12,6 +12,7 @@ import (
 
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/mysql"
+	"github.com/queuebox/queuebox/test/testutil/testdb"
 )
 
 // grants holds the minimum privileges for a replica, as documented in docs/reference/mysql.md.
@@ -63,7 +64,7 @@ func TestD7LeastPrivilegeRole(t *testing.T) {
 	require.NotContains(t, err.Error(), u.User.Username())
 	_, to, err := mysql.Migrate(t.Context(), mysql.Config{URL: createAccount(t, d.url, grants, migrateGrants)})
 	require.NoError(t, err)
-	require.EqualValues(t, 1, to)
+	require.Equal(t, testdb.SchemaVersion(t), to)
 	restricted := mysql.Config{URL: createAccount(t, d.url, grants)}
 	from, to, err := mysql.Migrate(t.Context(), restricted)
 	require.NoError(t, err, "a no-op migration must not need DDL privileges")

@@ -54,13 +54,13 @@ func (s *Store) stats(ctx context.Context, queueID int64, withCompleted, withDea
 func (s *Store) countLive(ctx context.Context, queueID int64) (st storage.QueueStats, err error) {
 	for after, scanned := int64(0), countRows; scanned == countRows; {
 		var (
-			p      storage.QueueStats
-			oldest *time.Time
+			p               storage.QueueStats
+			oldest, claimed *time.Time
 		)
 		err := s.read(ctx, "queue stats", step{
 			sql: s.sql.countLive, args: []any{queueID, after, int64(countRows)},
 			scan: scanOne(func(r pgx.Rows) error {
-				return r.Scan(&p.AsOf, &scanned, &after, &p.Ready, &p.Delayed, &p.Blocked, &p.Leased, &p.LeaseExpired, &p.Completed, &p.Dead, &oldest)
+				return r.Scan(&p.AsOf, &scanned, &after, &p.Ready, &p.Delayed, &p.Blocked, &p.Leased, &p.LeaseExpired, &p.Completed, &p.Dead, &oldest, &claimed)
 			}),
 		})
 		if err != nil {
@@ -74,6 +74,7 @@ func (s *Store) countLive(ctx context.Context, queueID int64) (st storage.QueueS
 		st.Completed += p.Completed
 		st.Dead += p.Dead
 		st.OldestReady = core.Earlier(st.OldestReady, utc(oldest))
+		st.OldestClaim = core.Earlier(st.OldestClaim, utc(claimed))
 		st.AsOf = core.Earlier(st.AsOf, p.AsOf.UTC())
 	}
 	return st, nil

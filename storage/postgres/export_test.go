@@ -38,6 +38,7 @@ func Statements() (map[string]string, error) {
 		"enqueue_ordered": s.enqueueOrdered, "key_create_and_lock": s.keyCreateAndLock, "complete_ordered": s.completeOrdered, "key_create": s.keyCreate, "lock_keys_by_name": s.lockKeysByName,
 		"lock_keys": s.lockKeys, "promote": s.promote, "wait_row": s.waitRow, "try_lock_keys": s.tryLockKeys,
 		"key_scan": s.keyScan, "try_lock_keys_by_id": s.tryLockKeysByID, "remove_keys": s.removeKeys,
+		"sample_ready": s.sampleReady, "sample_delayed": s.sampleDelayed, "sample_keys": s.sampleKeys,
 		"count_live": s.countLive, "count_finished": s.countFinished,
 		"claim_limited": s.claimLimited, "limit_lock": s.limitLock, "limit_fill": s.limitFill, "limit_state": s.limitState,
 		"maintain_rates": s.maintainRates, "maintain_slots": s.maintainSlots,

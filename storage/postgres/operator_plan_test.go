@@ -44,6 +44,12 @@ func TestC12OperatorsPlansArePinned(t *testing.T) {
 					require.LessOrEqual(t, plan.buffers(), 100, "explain")
 				}
 			}
+			// SampleQueue must read only the requested number of rows (M6).
+			for name, args := range map[string][]string{"sample_ready": {"0", "10"}, "sample_delayed": {"10"}, "sample_keys": {"10"}} {
+				plan := p.explain(t, name, append([]string{fmt.Sprint(q.ID)}, args...)...)
+				requireIndexPlan(t, name, plan)
+				require.LessOrEqual(t, plan.buffers(), 50, name)
+			}
 			for _, refund := range []string{"true", "false"} {
 				created := d.lines(t, "SELECT quote_nullable(max(create_time)) FROM queuebox.message WHERE position = "+position)[0]
 				plan := p.explain(t, "revoke", fmt.Sprint(q.ID), position, refund, created)

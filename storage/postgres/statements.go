@@ -19,6 +19,8 @@ type statements struct {
 	blockKeyDeletion, writable   string
 	awaitStandby                 string
 	checkClaims, explain, revoke string
+	// Queue diagnosis.
+	sampleReady, sampleDelayed, sampleKeys, reportPut, reportDelete, reportList string
 	// Ordering keys.
 	enqueueOrdered, keyCreateAndLock, completeOrdered, keyCreate, lockKeysByName, tryLockKeysByName, lockKeys, tryLockKeys, promote, waitRow string
 	keyScan, tryLockKeysByID, removeKeys                                                                                                     string
@@ -65,6 +67,8 @@ func loadStatements(schema sqlfile.Schema, testClock string) (statements, error)
 		"claim_replayed": &s.claimReplayed, "unclaim": &s.unclaim, "unclaim_call": &s.unclaimCall, "claim_requeue": &s.claimRequeue,
 		"claim_limited": &s.claimLimited, "limit_lock": &s.limitLock, "limit_fill": &s.limitFill,
 		"limit_state": &s.limitState, "limit_set": &s.limitSet,
+		"sample_ready": &s.sampleReady, "sample_delayed": &s.sampleDelayed, "sample_keys": &s.sampleKeys,
+		"report_put": &s.reportPut, "report_delete": &s.reportDelete, "report_list": &s.reportList,
 		"count_live": &s.countLive, "count_finished": &s.countFinished,
 		"maintain_rates": &s.maintainRates, "maintain_slots": &s.maintainSlots,
 		"renew": &s.renew, "settle": &s.settle, "complete": &s.complete, "complete_one": &s.completeOne, "diagnose": &s.diagnose,

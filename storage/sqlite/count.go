@@ -39,9 +39,9 @@ func (c *session) count(ctx context.Context, queueID, maxCompleted, maxDead int6
 	if err != nil {
 		return st, err
 	}
-	var oldest, oldestDue sql.NullInt64
+	var oldest, oldestDue, claimed sql.NullInt64
 	var notYet, due, asOf int64
-	err = c.one(ctx, qStatsLive, args(queueID), &st.Ready, &notYet, &st.Leased, &st.LeaseExpired, &oldest, &asOf)
+	err = c.one(ctx, qStatsLive, args(queueID), &st.Ready, &notYet, &st.Leased, &st.LeaseExpired, &oldest, &claimed, &asOf)
 	if err != nil {
 		return st, err
 	}
@@ -61,7 +61,7 @@ func (c *session) count(ctx context.Context, queueID, maxCompleted, maxDead int6
 	st.Dead += dead
 	st.Ready += due + ready
 	st.Delayed += notYet + delayed
-	st.OldestReady, st.AsOf = fromNullMillis(oldest), fromMillis(asOf)
+	st.OldestReady, st.OldestClaim, st.AsOf = fromNullMillis(oldest), fromNullMillis(claimed), fromMillis(asOf)
 	st.OldestReady = core.Earlier(st.OldestReady, fromNullMillis(oldestDue))
 	return st, nil
 }

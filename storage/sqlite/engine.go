@@ -18,6 +18,7 @@ type shared interface {
 	storage.Queues
 	storage.Inspector
 	storage.Operator
+	storage.Reports
 	Sweep(ctx context.Context, p storage.SweepParams) (storage.SweepResult, error)
 	SweepKeys(ctx context.Context, p storage.SweepKeysParams) (storage.SweepKeysResult, error)
 	ClearDeleted(ctx context.Context, limit int) (bool, error)

@@ -142,6 +142,7 @@ var (
 	sorts = []query{
 		qClaimScan, qClaimPriority, qClaimNextReady, qClaimDue, "list_live", "list_completed", "list_dead", qMaintainCalls, "queue_list", "sweep_last", "sweep_page",
 		"pick_page_dead", "pick_page_completed", "pick_page_pending", "page_live", "page_completed", "page_dead",
+		"sample_ready", "sample_delayed", "sample_keys",
 	}
 )
 

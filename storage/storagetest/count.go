@@ -42,7 +42,7 @@ func countsWithoutWrites(t *testing.T, e *env) {
 		st := e.withStore(e.replica).counts(t)
 		sameTime(t, e.now, st.AsOf, "as of")
 		sameTime(t, e.now.Add(-time.Second), st.OldestReady, "oldest ready")
-		st.AsOf, st.OldestReady = time.Time{}, time.Time{}
+		st.AsOf, st.OldestReady, st.OldestClaim = time.Time{}, time.Time{}, time.Time{}
 		require.Equal(t, storage.QueueStats{Ready: 3, Delayed: 1, Leased: 1, Completed: 1, Dead: 1}, st)
 	})
 	for withDead, dead := range map[bool]int64{false: 0, true: 1} {
@@ -71,7 +71,7 @@ func countsOfMany(t *testing.T, e *env) {
 	small := e.withQueue(e.newQueue(t, settings()))
 	small.enqueueN(t, 3)
 	st := e.counts(t)
-	st.AsOf, st.OldestReady = time.Time{}, time.Time{}
+	st.AsOf, st.OldestReady, st.OldestClaim = time.Time{}, time.Time{}, time.Time{}
 	require.Equal(t, storage.QueueStats{Ready: 2*batch - 50, Leased: 50, Completed: 2 * batch, Dead: 2 * batch}, st)
 	require.EqualValues(t, 3, small.counts(t).Ready)
 }

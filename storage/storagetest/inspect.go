@@ -264,7 +264,7 @@ func queueStats(t *testing.T, e *env) {
 		if !s.OldestReady.IsZero() {
 			require.Equal(t, time.UTC, s.OldestReady.Location())
 		}
-		s.AsOf = time.Time{}
+		s.AsOf, s.OldestClaim = time.Time{}, time.Time{}
 		return s
 	}
 	require.Equal(t, storage.QueueStats{}, stats(), "an empty queue")

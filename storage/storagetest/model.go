@@ -379,6 +379,6 @@ func (m *model) compareAll() {
 	}
 	stats, err := m.store().QueueStats(m.t.Context(), m.e.queue.ID)
 	require.NoError(m.rt, err)
-	stats.AsOf, stats.OldestReady = time.Time{}, time.Time{}
+	stats.AsOf, stats.OldestReady, stats.OldestClaim = time.Time{}, time.Time{}, time.Time{}
 	require.Equal(m.rt, want, stats)
 }

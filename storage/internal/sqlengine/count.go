@@ -80,10 +80,10 @@ func (s *Store) stats(ctx context.Context, queueID int64, withCompleted, withDea
 
 // liveStats counts a queue's rows in the message table.
 func (c *session) liveStats(ctx context.Context, queueID int64, now time.Time) (st storage.QueueStats, err error) {
-	var oldest sql.NullTime
+	var oldest, claimed sql.NullTime
 	err = c.one(ctx, qCountLive, args(arg("queue_id", queueID), arg("now", c.s.engine.Values.Time(now))),
-		&st.Ready, &st.Delayed, &st.Blocked, &st.Leased, &st.LeaseExpired, &st.Completed, &st.Dead, &oldest)
-	st.OldestReady, st.AsOf = utc(oldest), now
+		&st.Ready, &st.Delayed, &st.Blocked, &st.Leased, &st.LeaseExpired, &st.Completed, &st.Dead, &oldest, &claimed)
+	st.OldestReady, st.OldestClaim, st.AsOf = utc(oldest), utc(claimed), now
 	return st, err
 }
 

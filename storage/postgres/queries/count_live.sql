@@ -13,9 +13,10 @@ FROM c CROSS JOIN LATERAL (
         count(*) FILTER (WHERE s.state = 1 AND s.lease_end <= c.now) AS expired,
         count(*) FILTER (WHERE s.state = 3 AND s.outcome = 1) AS completed,
         count(*) FILTER (WHERE s.state = 3 AND s.outcome = 3) AS dead,
-        min(s.ready_time) FILTER (WHERE s.pending AND s.stage <> 2 AND s.ready_time <= c.now) AS oldest
+        min(s.ready_time) FILTER (WHERE s.pending AND s.stage <> 2 AND s.ready_time <= c.now) AS oldest,
+        min(s.claim_time) FILTER (WHERE s.state = 1 AND s.lease_end > c.now) AS oldest_claim
     FROM (
-        SELECT m.position, m.stage, m.state, m.outcome, m.lease_end,
+        SELECT m.position, m.stage, m.state, m.outcome, m.lease_end, m.claim_time,
             CASE WHEN m.state = 3 AND m.outcome = 2 THEN m.settle_time + m.mark_delay_us * interval '1 microsecond'
                 ELSE m.ready_time END AS ready_time,
             (m.state = 0 AND (m.expire_time IS NULL OR m.expire_time > c.now)) OR (m.state = 3 AND m.outcome IN (2, 4)) AS pending

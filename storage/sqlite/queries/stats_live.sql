@@ -6,6 +6,7 @@ SELECT count(*) FILTER (WHERE state = 0 AND (expire_time IS NULL OR expire_time 
        count(*) FILTER (WHERE state = 1 AND lease_end > {{now}}),
        count(*) FILTER (WHERE state = 1 AND lease_end <= {{now}}),
        min(ready_time) FILTER (WHERE state = 0 AND (expire_time IS NULL OR expire_time > {{now}}) AND ready_time <= {{now}}),
+       min(claim_time) FILTER (WHERE state = 1 AND lease_end > {{now}}),
        {{now}}
 FROM message
 WHERE queue_id = ?1 AND stage = 0

@@ -47,6 +47,8 @@ const (
 	SetPaused    Method = "SetPaused"
 	QueueStats   Method = "QueueStats"
 	LiveStats    Method = "LiveStats"
+	PutReport    Method = "PutReport"
+	ListReports  Method = "ListReports"
 	Blocked      Method = "Blocked"
 	GetMessage   Method = "GetMessage"
 	ListMessages Method = "ListMessages"

@@ -1,0 +1,128 @@
+package core
+
+import (
+	"database/sql"
+	"math"
+	"time"
+
+	"github.com/queuebox/queuebox/storage"
+)
+
+// samplePages is the maximum number of pages that Sampler.Sample reads from the ready set.
+const samplePages = 8
+
+// RowFunc receives a result row. It calls scan to copy the row's columns.
+type RowFunc func(scan func(dest ...any) error) error
+
+// Sampler implements storage.Inspector.SampleQueue with a backend's statements. Ready, Delayed and
+// Keys run sample_ready.sql, sample_delayed.sql and sample_keys.sql, and call f for every row.
+type Sampler struct {
+	Ready         func(maxPriority int32, f RowFunc) error
+	Delayed, Keys func(f RowFunc) error
+	Now           func() (time.Time, error)
+}
+
+// Sample reads the first messages of each priority. Leases have no index, but claims take the
+// messages of a priority in order, so leased messages are normally among the first.
+func (s Sampler) Sample(p storage.SampleParams) (out storage.QueueSample, err error) {
+	var messages []storage.SampledMessage
+	add := func(scan func(...any) error) error {
+		m, err := scanSampled(p.QueueID, scan)
+		messages = append(messages, m)
+		return err
+	}
+	for page, maxPriority := 1, int32(math.MaxInt32); ; page++ {
+		before := len(messages)
+		if err := s.Ready(maxPriority, add); err != nil {
+			return out, err
+		}
+		if len(messages)-before < p.Rows {
+			break
+		}
+		last := messages[len(messages)-1]
+		out.MoreReady = true
+		out.MoreLeased = out.MoreLeased || last.State != storage.StatePending || page == samplePages
+		if page == samplePages || last.Priority == math.MinInt32 {
+			break
+		}
+		maxPriority = last.Priority - 1
+	}
+	before := len(messages)
+	if p.Keys > 0 {
+		if err := s.Delayed(add); err != nil {
+			return out, err
+		}
+		if out.Keys, out.MoreKeys, err = s.blockedKeys(p); err != nil {
+			return out, err
+		}
+	}
+	// Read the clock last, so that a message enqueued during the call does not appear delayed.
+	if out.Now, err = s.Now(); err != nil {
+		return out, err
+	}
+	for _, m := range messages {
+		addSampled(&out, m)
+	}
+	if len(messages)-before == p.Rows && out.NextDelayed.ReadyTime.IsZero() {
+		out.MoreReady = true
+	}
+	return out, nil
+}
+
+// addSampled adds m to the sample as leased, delayed or ready.
+func addSampled(out *storage.QueueSample, m storage.SampledMessage) {
+	switch {
+	case m.State == storage.StateSettling:
+	case m.State == storage.StateProcessing && m.LeaseEnd.After(out.Now):
+		out.Leased = append(out.Leased, m)
+	case m.ReadyTime.After(out.Now):
+		if next := out.NextDelayed.ReadyTime; next.IsZero() || m.ReadyTime.Before(next) {
+			out.NextDelayed = m
+		}
+	default:
+		if m.State == storage.StateProcessing {
+			m.ReadyTime = m.LeaseEnd
+		}
+		if out.Ready++; out.Ready == 1 || m.ReadyTime.Before(out.OldestReady.ReadyTime) {
+			out.OldestReady = m
+		}
+	}
+}
+
+// scanSampled scans the columns of parts/sample_columns.sql.
+func scanSampled(queueID int64, scan func(...any) error) (m storage.SampledMessage, err error) {
+	var (
+		created           time.Time
+		claimed, leaseEnd sql.NullTime
+		leaseMicros       sql.NullInt64
+		worker            sql.NullString
+	)
+	err = scan(&m.Ref.Position, &created, &m.State, &m.Priority, &m.ReadyTime, &worker, &claimed, &leaseEnd, &leaseMicros)
+	m.Ref.QueueID, m.Ref.Created = queueID, created.UnixMicro()
+	m.ReadyTime, m.ClaimTime, m.LeaseEnd = m.ReadyTime.UTC(), claimed.Time.UTC(), leaseEnd.Time.UTC()
+	m.WorkerID, m.Lease = worker.String, time.Duration(leaseMicros.Int64)*time.Microsecond
+	return m, err
+}
+
+func (s Sampler) blockedKeys(p storage.SampleParams) (keys []storage.BlockedKey, more bool, err error) {
+	read := 0
+	err = s.Keys(func(scan func(...any) error) error {
+		var (
+			k              storage.BlockedKey
+			waiting        bool
+			head, state    sql.NullInt64
+			created, ready sql.NullTime
+		)
+		read++
+		if err := scan(&k.Name, &waiting, &head, &created, &state, &ready); err != nil || !waiting {
+			return err
+		}
+		if head.Valid {
+			k.Head = storage.Ref{QueueID: p.QueueID, Position: head.Int64, Created: created.Time.UnixMicro()}
+			k.State, k.ReadyTime = storage.State(state.Int64), ready.Time.UTC()
+		}
+		keys = append(keys, k)
+		return nil
+	})
+	return keys, read == p.Keys, err
+}

@@ -1,0 +1,4 @@
+-- Deletes a report.
+-- Index: primary key.
+DELETE FROM queuebox.replica_report WHERE id = @id;
+SELECT @@ROWCOUNT AS changed;

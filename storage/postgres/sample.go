@@ -1,0 +1,61 @@
+package postgres
+
+import (
+	"context"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgxpool"
+
+	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/core"
+)
+
+// SampleQueue implements storage.Inspector.
+func (s *Store) SampleQueue(ctx context.Context, p storage.SampleParams) (out storage.QueueSample, err error) {
+	err = s.withConn(ctx, "sample queue", false, func(conn *pgxpool.Conn, rerun bool) (err error) {
+		query := func(f core.RowFunc, sql string, args ...any) error {
+			scan := scanEach(func() {}, func(r pgx.Rows) error { return f(r.Scan) })
+			return s.send(ctx, conn, rerun, s.inTransaction(begin, []step{{sql: sql, args: args, scan: scan}}))
+		}
+		out, err = core.Sampler{
+			Ready: func(maxPriority int32, f core.RowFunc) error {
+				return query(f, s.sql.sampleReady, p.QueueID, maxPriority, int64(p.Rows))
+			},
+			Delayed: func(f core.RowFunc) error { return query(f, s.sql.sampleDelayed, p.QueueID, int64(p.Rows)) },
+			Keys:    func(f core.RowFunc) error { return query(f, s.sql.sampleKeys, p.QueueID, int64(p.Keys)) },
+			Now: func() (now time.Time, err error) {
+				err = query(func(scan func(...any) error) error { return scan(&now) }, s.sql.now)
+				return now.UTC(), err
+			},
+		}.Sample(p)
+		return err
+	})
+	return out, err
+}
+
+// PutReport implements storage.Reports.
+func (s *Store) PutReport(ctx context.Context, id int64, body []byte) error {
+	if len(body) == 0 {
+		return s.write(ctx, "put report", step{sql: s.sql.reportDelete, args: []any{id}})
+	}
+	return s.write(ctx, "put report", step{sql: s.sql.reportPut, args: []any{id, body}})
+}
+
+// ListReports implements storage.Reports.
+func (s *Store) ListReports(ctx context.Context, maxID int64) (reports []storage.Report, err error) {
+	err = s.read(ctx, "list reports", step{
+		sql: s.sql.reportList, args: []any{maxID},
+		scan: scanEach(func() { reports = nil }, func(r pgx.Rows) error {
+			var (
+				report       storage.Report
+				written, now time.Time
+			)
+			err := r.Scan(&report.ID, &report.Body, &written, &now)
+			report.Age = now.Sub(written)
+			reports = append(reports, report)
+			return err
+		}),
+	})
+	return reports, err
+}

@@ -1,0 +1,66 @@
+package storage
+
+import "time"
+
+// Report is a row written by [Reports.PutReport].
+type Report struct {
+	ID   int64
+	Body []byte
+	// Age is the time since the row was written, on the database clock.
+	Age time.Duration
+}
+
+// SampleParams is the input to [Inspector.SampleQueue].
+type SampleParams struct {
+	QueueID int64
+	// Rows is the number of ready or leased messages that one statement reads; at least 1. After a
+	// full page, the next statement starts at the next lower priority. At most 8 pages are read.
+	Rows int
+	// Keys is the number of ordering keys to read. If it is 0, delayed messages are skipped too.
+	Keys int
+}
+
+// QueueSample is the result of [Inspector.SampleQueue]. Its parts are read one after another, so
+// they may disagree if the queue is changing.
+type QueueSample struct {
+	// Leased holds the messages with a live lease. MoreLeased reports that some may be missing.
+	Leased     []SampledMessage
+	MoreLeased bool
+	// Ready counts the messages that are ready or have an expired lease. MoreReady reports that the
+	// count is a lower bound. OldestReady is the counted message that has waited longest.
+	Ready       int64
+	MoreReady   bool
+	OldestReady SampledMessage
+	// NextDelayed is the delayed message that becomes ready first. It is zero if there is none, or
+	// if the sample of delayed messages contains only those whose delay has ended.
+	NextDelayed SampledMessage
+	// Keys holds the ordering keys that have a message waiting behind another. MoreKeys reports
+	// that some keys may not have been read.
+	Keys     []BlockedKey
+	MoreKeys bool
+	Now      time.Time
+}
+
+// SampledMessage is an unfinished message without its content.
+type SampledMessage struct {
+	Ref       Ref
+	State     State
+	Priority  int32
+	ReadyTime time.Time
+
+	// The remaining fields are meaningful only if State is StateProcessing.
+	WorkerID            string
+	ClaimTime, LeaseEnd time.Time
+	Lease               time.Duration // the duration of the last claim or renewal
+}
+
+// BlockedKey is an ordering key with the message that its other messages are waiting for.
+type BlockedKey struct {
+	Name string
+	// Head is that message. It is zero while the key is advancing to its next message (O9).
+	Head Ref
+	// State is the head's state. It is StateDead if a dead message blocks the key (O7).
+	State State
+	// ReadyTime is the head's ready time, or zero if the head is dead.
+	ReadyTime time.Time
+}

@@ -1,0 +1,130 @@
+package storagetest
+
+import (
+	"bytes"
+	"math"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"golang.org/x/sync/errgroup"
+
+	"github.com/queuebox/queuebox/storage"
+)
+
+// sampleTests covers the storage calls behind ListWorkers and ExplainQueue (M5, M6).
+func sampleTests() []testCase {
+	return []testCase{
+		{name: "M5_reports", clocks: settable, run: reports},
+		{name: "M6_messages", clocks: settable, run: sampleMessages},
+		{name: "M6_limits", clocks: settable, run: sampleLimits},
+		{name: "M6_keys", clocks: settable, run: sampleKeys},
+	}
+}
+
+func reports(t *testing.T, e *env) {
+	list := func(maxID int64) []storage.Report {
+		got, err := e.replica.ListReports(t.Context(), maxID)
+		require.NoError(t, err)
+		return got
+	}
+	var g errgroup.Group
+	for _, s := range []storage.Store{e.store, e.replica} {
+		g.Go(func() error { return s.PutReport(t.Context(), 0, []byte("a")) })
+	}
+	require.NoError(t, g.Wait(), "replicas may create the same report concurrently")
+	require.NoError(t, e.store.PutReport(t.Context(), math.MaxInt64, []byte("old")))
+	e.advance(t, time.Second)
+	large := bytes.Repeat([]byte{0xff, 'x'}, 1<<19)
+	require.NoError(t, e.store.PutReport(t.Context(), math.MaxInt64, large))
+	want := []storage.Report{{Body: []byte("a"), Age: time.Second}, {ID: math.MaxInt64, Body: large}}
+	require.Equal(t, want, list(math.MaxInt64))
+	require.Equal(t, want[:1], list(0))
+	for _, id := range []int64{0, 1, math.MaxInt64} {
+		require.NoError(t, e.store.PutReport(t.Context(), id, nil))
+	}
+	require.Empty(t, list(math.MaxInt64))
+}
+
+func (e *env) sample(t *testing.T, limit int) (s storage.QueueSample) {
+	t.Helper()
+	e.requireUnchanged(t, func() {
+		var err error
+		s, err = e.replica.SampleQueue(t.Context(), storage.SampleParams{QueueID: e.queue.ID, Rows: limit, Keys: limit})
+		require.NoError(t, err)
+	})
+	return s
+}
+
+func sampleMessages(t *testing.T, e *env) {
+	e.withQueue(e.newQueue(t, settings())).enqueueN(t, 2, ordered("another queue"))
+	require.Equal(t, storage.QueueSample{Now: e.now}, e.sample(t, 10))
+
+	start := e.now
+	e.enqueueN(t, 2, priority(-3))
+	e.claimOneAs(t, "expires", 10*time.Second)
+	due := e.enqueueOne(t, delay(5*time.Second))
+	e.enqueueOne(t, delay(2*time.Hour))
+	next := e.enqueueOne(t, delay(time.Hour))
+	e.advance(t, time.Second)
+	held, claimed := e.claimOneAs(t, "wörker", time.Hour), e.now
+	e.advance(t, time.Minute)
+	e.renew(t, renewal(held, time.Minute))
+	e.enqueueOne(t)
+
+	s := e.sample(t, 10)
+	require.Equal(t, []storage.SampledMessage{{
+		Ref: held.Message.Ref, State: storage.StateProcessing, Priority: -3, ReadyTime: start,
+		WorkerID: "wörker", ClaimTime: claimed, LeaseEnd: e.now.Add(time.Minute), Lease: time.Minute,
+	}}, s.Leased)
+	require.EqualValues(t, 3, s.Ready, "a new message, an ended delay and an expired lease")
+	require.Equal(t, due, s.OldestReady.Ref)
+	require.Equal(t, next, s.NextDelayed.Ref)
+	require.False(t, s.MoreReady || s.MoreLeased || s.MoreKeys)
+	sameTime(t, claimed, e.counts(t).OldestClaim, "the oldest claim with a live lease")
+}
+
+func sampleLimits(t *testing.T, e *env) {
+	e.enqueueN(t, 10, priority(math.MinInt32))
+	e.claimOne(t)
+	e.enqueueN(t, 10, priority(math.MaxInt32))
+	s := e.sample(t, 3)
+	require.Len(t, s.Leased, 1, "a backlog with a higher priority must not hide the lease")
+	require.EqualValues(t, 5, s.Ready)
+	require.True(t, s.MoreReady)
+	require.False(t, s.MoreLeased)
+	e.claimN(t, 4)
+	require.True(t, e.sample(t, 3).MoreLeased)
+
+	e = e.withQueue(e.newQueue(t, settings()))
+	for p := range int32(10) {
+		e.enqueueOne(t, priority(p))
+	}
+	s = e.sample(t, 1)
+	require.EqualValues(t, 8, s.Ready, "the number of pages is limited")
+	require.True(t, s.MoreLeased)
+}
+
+func sampleKeys(t *testing.T, e *env) {
+	s := settings()
+	s.Ordering = storage.OrderingBlockOnDead
+	e = e.withQueue(e.newQueue(t, s))
+	dead := e.enqueueN(t, 2, ordered("dead"))[0]
+	e.settle(t, settlement(e.claimOne(t), storage.ActionDeadLetter))
+	running := e.enqueueN(t, 3, ordered("running"))[0]
+	e.claimOne(t)
+	delayed := e.enqueueN(t, 2, ordered("delayed"), delay(time.Hour))[0]
+	e.enqueueOne(t, ordered("alone"))
+
+	got := e.sample(t, 10)
+	want := []storage.BlockedKey{
+		{Name: "dead", Head: dead, State: storage.StateDead},
+		{Name: "delayed", Head: delayed, State: storage.StatePending, ReadyTime: e.now.Add(time.Hour)},
+		{Name: "running", Head: running, State: storage.StateProcessing, ReadyTime: e.now},
+	}
+	require.ElementsMatch(t, want, got.Keys)
+	require.Equal(t, running, got.Leased[0].Ref)
+	got = e.sample(t, 2)
+	require.Equal(t, want[:1], got.Keys)
+	require.True(t, got.MoreKeys)
+}
