@@ -125,8 +125,9 @@ func (e *env) reject(ctx context.Context, c *Caller, queue string, err *Error) e
 func (e *env) audit(ctx context.Context, c Caller, queue string, err error, params ...any) {
 	outcome, details := "ok", []any{slog.Group("params", params...)}
 	if err != nil {
-		reason := AsError(err).Reason
-		if reason == ReasonInvalidArgument || e.auditLog.rejections[reason] != nil {
+		failure := AsError(err)
+		reason := failure.Reason
+		if len(failure.Violations) > 0 || e.auditLog.rejections[reason] != nil {
 			return
 		}
 		if errors.Is(err, ctx.Err()) {
