@@ -135,7 +135,7 @@ func (c *Client) claimOnce(ctx context.Context, req *queueboxv1.ClaimRequest, o 
 		if err := c.checkActive(ctx); err != nil {
 			return nil, err
 		}
-		if !e.transient() && e.Reason != ReasonTooManyWaiters {
+		if !e.transient() && !e.busy() {
 			return nil, e
 		}
 		c.logger.WarnContext(ctx, "claim failed; retrying", "queue", o.Queue, "error", e)

@@ -14,6 +14,9 @@ import (
 // RPC. Unlike a worker, a producer usually has a caller waiting, so it must not retry forever.
 const maxProducerAttempts = 5
 
+// maxThrottleWait is how long sendThrottled keeps retrying.
+const maxThrottleWait = 30 * time.Second
+
 // NewMessage is a message to enqueue.
 type NewMessage struct {
 	// Payload is the message body. The server limits its size, to 1 MiB by default.
@@ -64,6 +67,9 @@ type Enqueued struct {
 // message without one is sent once. Each request times out after 30 seconds. After an error that
 // matches ErrUnavailable, context.DeadlineExceeded or context.Canceled, the message may or may not
 // have been enqueued.
+//
+// If the caller exceeds its rate limit, Enqueue retries any message for up to 30 seconds. It then
+// returns an error that matches ErrPrincipalLimit.
 func (c *Client) Enqueue(ctx context.Context, queue string, m NewMessage) (Enqueued, error) {
 	req := m.request(queue)
 	ctx, end := c.traceEnqueue(ctx, queue, req)
@@ -115,7 +121,7 @@ func (c *Client) EnqueueBatch(ctx context.Context, queue string, ms []NewMessage
 func (c *Client) produce(ctx context.Context, op string, idempotent bool, send func(context.Context) error) error {
 	pause := retryBackoff{base: 50 * time.Millisecond, limit: time.Second}
 	for try := 1; ; try++ {
-		err := send(ctx)
+		err := c.sendThrottled(ctx, send)
 		if err == nil {
 			return nil
 		}
@@ -126,6 +132,23 @@ func (c *Client) produce(ctx context.Context, op string, idempotent bool, send f
 		c.logger.WarnContext(ctx, "request failed; retrying", "call", op, "try", try, "error", e)
 		if c.sleep(ctx, pause.next(e.RetryDelay)) != nil {
 			return c.orClosed(e)
+		}
+	}
+}
+
+// sendThrottled calls send, and retries while the server responds with PRINCIPAL_LIMIT. Such a
+// request changed nothing, so it need not be idempotent.
+func (c *Client) sendThrottled(ctx context.Context, send func(context.Context) error) error {
+	pause, began := retryBackoff{base: 10 * time.Millisecond, limit: time.Second}, now()
+	for {
+		err := send(ctx)
+		if err == nil {
+			return nil
+		}
+		e := fromRPC("", err)
+		delay := pause.next(e.RetryDelay)
+		if e.Reason != ReasonPrincipalLimit || now().Sub(began)+delay > maxThrottleWait || c.sleep(ctx, delay) != nil {
+			return err
 		}
 	}
 }

@@ -37,6 +37,9 @@ var (
 	ErrLeaseOutOfRange = errors.New("queuebox: lease out of range")
 	// ErrQueueFull means that the queue has reached its max_messages limit (L3).
 	ErrQueueFull = errors.New("queuebox: queue full")
+	// ErrPrincipalLimit means that the caller has reached its limit on call rate, waiting calls or
+	// streams (A10). Nothing changed.
+	ErrPrincipalLimit = errors.New("queuebox: principal limit reached")
 	// ErrInvalidArgument means that the request is invalid. Error.Violations lists the fields.
 	ErrInvalidArgument = errors.New("queuebox: invalid argument")
 	// ErrUnimplemented means that the server does not support the RPC or one of its fields (E13).
@@ -74,6 +77,7 @@ const (
 	ReasonLeaseOutOfRange      Reason = "LEASE_OUT_OF_RANGE"
 	ReasonTooManyWaiters       Reason = "TOO_MANY_WAITERS"
 	ReasonQueueFull            Reason = "QUEUE_FULL"
+	ReasonPrincipalLimit       Reason = "PRINCIPAL_LIMIT"
 	ReasonStorageUnavailable   Reason = "STORAGE_UNAVAILABLE"
 	ReasonDraining             Reason = "DRAINING"
 	ReasonClaimIDReused        Reason = "CLAIM_ID_REUSED"
@@ -169,6 +173,8 @@ func (e *Error) Is(target error) bool {
 		return e.Reason == ReasonLeaseOutOfRange
 	case ErrQueueFull:
 		return e.Reason == ReasonQueueFull
+	case ErrPrincipalLimit:
+		return e.Reason == ReasonPrincipalLimit
 	case ErrInvalidArgument:
 		return e.Code() == codes.InvalidArgument
 	case ErrUnimplemented:

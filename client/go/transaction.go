@@ -53,7 +53,11 @@ func (c *Client) TransactionSQL(ctx context.Context, queue string) (TransactionS
 		return cached.sql, nil
 	}
 	read := now()
-	resp, err := queueboxv1.NewAdminServiceClient(c.conn).GetTransactionSql(ctx, &queueboxv1.GetTransactionSqlRequest{Queue: queue})
+	var resp *queueboxv1.GetTransactionSqlResponse
+	err := c.sendThrottled(ctx, func(ctx context.Context) (err error) {
+		resp, err = queueboxv1.NewAdminServiceClient(c.conn).GetTransactionSql(ctx, &queueboxv1.GetTransactionSqlRequest{Queue: queue})
+		return err
+	})
 	if err != nil {
 		e := fromRPC("transaction sql", err)
 		if ok && e.transient() && ctx.Err() == nil {
