@@ -55,8 +55,8 @@ func BenchmarkHotKeys(b *testing.B) {
 				b.StopTimer()
 				b.ReportMetric(float64(b.N)/b.Elapsed().Seconds(), "msg/s")
 				for _, method := range []string{"Claim", "Settle"} {
-					sum, _ := s.Metric(b, "queuebox_storage_seconds_sum", "method", method, "result", "ok")
-					count, _ := s.Metric(b, "queuebox_storage_seconds_count", "method", method, "result", "ok")
+					sum, _ := s.Metric(b, "queuebox_storage_seconds_sum", "method", method)
+					count, _ := s.Metric(b, "queuebox_storage_seconds_count", "method", method)
 					b.ReportMetric(sum/count*1000, method+"-ms")
 					b.ReportMetric(float64(b.N)/count, method+"-msgs")
 				}

@@ -104,6 +104,7 @@ func TestMetricsPage(t *testing.T) {
 	_, err = stream.Recv()
 	require.NoError(t, err)
 	require.NoError(t, stream.CloseSend())
+	h.eventually("the queue is counted", func() bool { return h.metric(`queuebox_queue_paused{queue="q"} 0`) })
 	var scraped []string
 	for _, m := range regexp.MustCompile(`(?m)^# TYPE (\S+) `).FindAllStringSubmatch(h.scrape(), -1) {
 		scraped = append(scraped, m[1])
@@ -129,7 +130,7 @@ func TestQueueLabelsAreBounded(t *testing.T) {
 	require.True(t, containsLine(scrape, `queuebox_messages_enqueued_total{queue="a"} 2`))
 	require.True(t, containsLine(scrape, `queuebox_messages_enqueued_total{queue="b"} 1`))
 	require.True(t, containsLine(scrape, `queuebox_messages_enqueued_total{queue="(other)"} 2`))
-	require.NotContains(t, scrape, `queue="c"`)
+	require.NotContains(t, scrape, `_total{queue="c"`)
 	require.True(t, containsLine(scrape, `queuebox_messages_settled_total{outcome="completed",queue="a"} 0`), "series begin at zero")
 }
 

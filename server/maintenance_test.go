@@ -26,6 +26,6 @@ func TestC18FailedSweepIsRetriedAndLoggedOnce(t *testing.T) {
 		m, err := h.GetMessage(h.ctx(), &queueboxv1.GetMessageRequest{Queue: "q", MessageId: out.GetMessageId()})
 		return err == nil && m.GetMessage().GetDeadReason() == queueboxv1.DeadReason_DEAD_REASON_LEASE_EXPIRED
 	}, 20*time.Second, 20*time.Millisecond)
-	require.Contains(t, h.scrape(), `queuebox_swept_total{outcome="lease_expired"} 1`)
-	require.Contains(t, h.scrape(), `queuebox_swept_total{outcome="expired"} 0`)
+	h.eventually("the dead letter is counted", func() bool { return h.metric(`queuebox_messages_dead_total{queue="q",reason="lease_expired"} 1`) })
+	require.Zero(t, h.value(`queuebox_messages_dead_total{queue="q",reason="expired"}`))
 }

@@ -68,6 +68,7 @@ type Broker struct {
 
 	env         *env
 	maintenance *maintenance.Runner
+	gauges      *queueGauges
 	stop        context.CancelFunc
 }
 
@@ -126,7 +127,7 @@ func New(cfg Config) (*Broker, error) {
 		Store: store, Resolve: e.catalog.find, Forget: e.catalog.byName.forget,
 		Leases: e.leases, OnClaimsChanged: e.leases.Changed, OnListening: e.leases.Listening,
 		ClientTx: func() { b.maintenance.WakeClientTx() },
-		Logger:   e.log, Metrics: e.metrics,
+		Logger:   e.log, Metrics: e.metrics, OnClaimed: e.recordClaims,
 		PollInterval: cfg.PollInterval, MaxWait: cfg.MaxWait, MaxWaiters: cfg.MaxWaiters,
 		NoBatching: !cfg.Batching, StatementTimeout: statementTimeout, MaxWireBytes: cfg.maxResponseBytes(),
 		Now: now, Jitter: rand.Float64,
@@ -135,10 +136,7 @@ func New(cfg Config) (*Broker, error) {
 	b.maintenance = maintenance.New(maintenance.Config{
 		Store: store, Idle: idle, Waker: e.dispatch, Keyed: e.keyed, Leases: e.leases,
 		LargeQueue: counts.prefetch, Prune: b.prune, QueueName: e.queueName,
-		Finished: func(ref storage.Ref, o storage.Outcome) {
-			e.forgetLeases(ref)
-			e.metrics.clientTxFinished.WithLabelValues(outcomeLabel(o)).Inc()
-		},
+		Swept: e.recordSwept, Finished: e.recordFinished, ReusedKeys: e.recordReusedKeys,
 		StatementTimeout: statementTimeout, Logger: e.log, Now: now, Jitter: rand.Float64,
 	})
 	batcher := batch.New(e.life, batch.Config{
@@ -168,6 +166,8 @@ func New(cfg Config) (*Broker, error) {
 	b.Inspector = &Inspector{env: e, store: store, stats: counts}
 	b.Operator = &Operator{env: e, store: store}
 
+	b.gauges = newQueueGauges(e, idle)
+	e.metrics.collectors = append(e.metrics.collectors, b.gauges)
 	e.metrics.observeState(e, batcher)
 	for _, c := range slices.Concat(e.metrics.collectors, b.maintenance.Collectors()) {
 		if err := cfg.Registry.Register(c); err != nil {
@@ -193,6 +193,7 @@ func (b *Broker) Run(ctx context.Context) {
 	b.stop()
 	b.Producer.batcher.Close()
 	b.env.dispatch.Close() //nolint:contextcheck // must wait although ctx has ended
+	b.gauges.wait()
 	wg.Wait()
 }
 
@@ -276,7 +277,7 @@ func (e *env) announce(queueID int64, began, now time.Time) {
 // queueName returns a queue's name and metric label. If the queue cannot be read, the name shows
 // its id instead.
 func (e *env) queueName(ctx context.Context, id int64) (name, label string) {
-	q, err := e.cfg.Store.GetQueueByID(ctx, id)
+	q, err := e.catalog.byID.get(ctx, id)
 	if err != nil {
 		return fmt.Sprintf("(id %d)", id), otherQueues
 	}

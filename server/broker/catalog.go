@@ -23,6 +23,8 @@ type catalog struct {
 	// byName stores pointers because storage.Queue is large. Passing it by value through the cache
 	// would double the goroutine stack size of every waiting claim request.
 	byName *cache[string, *storage.Queue]
+	// byID is used only to find queue names, which never change.
+	byID *cache[int64, storage.Queue]
 }
 
 func newCatalog(e *env, store storage.Queues) *catalog {
@@ -30,7 +32,7 @@ func newCatalog(e *env, store storage.Queues) *catalog {
 		q, err := store.GetQueue(ctx, name)
 		return &q, err
 	})
-	return &catalog{env: e, store: store, byName: byName}
+	return &catalog{env: e, store: store, byName: byName, byID: newCache(e.now, time.Minute, statementTimeout, store.GetQueueByID)}
 }
 
 func (c *catalog) find(ctx context.Context, name string) (q storage.Queue, found bool, err error) {
@@ -242,14 +244,21 @@ func (c *catalog) checkLimit(ctx context.Context, ms []NewMessage, missing []int
 
 // ids reads all queues from the database and returns a map from name to id.
 func (c *catalog) ids(ctx context.Context) (map[string]int64, error) {
-	ids := map[string]int64{}
-	for after := ""; ; {
+	all, err := c.all(ctx)
+	ids := make(map[string]int64, len(all))
+	for _, q := range all {
+		ids[q.Name] = q.ID
+	}
+	return ids, err
+}
+
+// all reads all queues from the database.
+func (c *catalog) all(ctx context.Context) (all []storage.Queue, _ error) {
+	for after := ""; ; after = all[len(all)-1].Name {
 		page, err := c.store.ListQueues(ctx, after, maxPageSize)
-		for _, q := range page {
-			ids[q.Name], after = q.ID, q.Name
-		}
+		all = append(all, page...)
 		if err != nil || len(page) < maxPageSize {
-			return ids, err
+			return all, err
 		}
 	}
 }

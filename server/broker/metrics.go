@@ -4,7 +4,9 @@ import (
 	"cmp"
 	"maps"
 	"slices"
+	"strings"
 	"sync"
+	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 
@@ -25,13 +27,15 @@ type metrics struct {
 	enqueues, duplicates, claims, settlements, rejections *prometheus.CounterVec
 	cancels, revokes, redrives, purges                    *prometheus.CounterVec
 	claimStatements, claimsLimited, unclaims              *prometheus.CounterVec
-	notificationsSent, signals, clientTxFinished          *prometheus.CounterVec
+	notificationsSent, signals, deaths, reclaims          *prometheus.CounterVec
 	batchRejections, batchSplits                          *prometheus.CounterVec
 
 	renewalsOK, renewalsLost, notificationsReceived, panics prometheus.Counter
-	workDelivered, workLeasesEnded, slowStreams             prometheus.Counter
+	workDelivered, workLeasesEnded, slowStreams, claimsLost prometheus.Counter
 
 	listenConnected, heartbeatStreams, workStreams, streamBytes prometheus.Gauge
+
+	waitTimes, runTimes *prometheus.HistogramVec
 
 	lanes map[string]laneSeries
 
@@ -46,10 +50,24 @@ type metrics struct {
 type queueSeries struct {
 	label string
 
-	enqueued, duplicate, claimed, redriven, purged prometheus.Counter
+	enqueued, duplicate, claimed, redriven, purged, reclaimed prometheus.Counter
+	waitTime, runTime                                         prometheus.Observer
 
 	settled  [storage.OutcomeCancelled + 1]prometheus.Counter
 	rejected map[storage.ItemStatus]prometheus.Counter
+	dead     map[storage.DeadReason]prometheus.Counter
+
+	// logLines counts the expired leases since logStart, to limit how many are logged.
+	logMu    sync.Mutex
+	logStart time.Time
+	logLines int
+}
+
+// countDead counts a new dead letter. It does nothing for DeadReasonNone.
+func (s *queueSeries) countDead(reason storage.DeadReason) {
+	if c := s.dead[reason]; c != nil {
+		c.Inc()
+	}
 }
 
 type laneSeries struct {
@@ -68,6 +86,11 @@ func newMetrics(maxQueueLabels int) *metrics {
 	m.revokes = m.vec("queuebox_revokes_total", "RevokeClaim requests, by result.", "queue", "result")
 	m.redrives = m.vec("queuebox_redriven_total", "Dead messages returned to pending by RedriveMessages.", "queue")
 	m.purges = m.vec("queuebox_purged_total", "Messages deleted by PurgeMessages.", "queue")
+	m.deaths = m.vec("queuebox_messages_dead_total", "Messages that became dead letters, by reason.", "queue", "reason")
+	m.reclaims = m.vec("queuebox_leases_reclaimed_total", "Expired leases ended by a new claim or by the sweep.", "queue")
+	seconds := []float64{.005, .025, .1, .5, 2.5, 10, 60, 300, 1800, 10800}
+	m.waitTimes = m.histogram("queuebox_message_wait_seconds", "Time from a message's ready time to its claim.", "queue", seconds)
+	m.runTimes = m.histogram("queuebox_message_run_seconds", "Time from a claim to its settlement.", "queue", seconds)
 	m.other = m.newQueueSeries(otherQueues)
 
 	renewals := m.vec("queuebox_renewals_total", "Lease renewals, by result.", "result")
@@ -80,8 +103,7 @@ func newMetrics(maxQueueLabels int) *metrics {
 	m.unclaims = m.enum("queuebox_unclaims_total", "Claims undone because they could not be delivered.", "result", "unclaimed", "kept", "failed")
 	m.notificationsSent = m.enum("queuebox_notifications_sent_total", "Notifications sent to other replicas.", "result", "ok", "failed")
 	m.signals = m.enum("queuebox_signals_total", "Claim signals sent on streams.", "signal", "lost", "stop_requested")
-	m.clientTxFinished = m.enum("queuebox_client_tx_finished_total", "Settlements from client transactions finished by this replica.",
-		"outcome", "completed", "retried", "dead", "cancelled")
+	m.claimsLost = m.vec("queuebox_claims_lost_total", "Claims ended by lease expiry or revocation.", "component").WithLabelValues("pull")
 
 	m.notificationsReceived = m.counter("queuebox_notifications_received_total", "Notifications received from the database.")
 	m.panics = m.counter("queuebox_panics_total", "Panics recovered while serving requests.")
@@ -97,10 +119,7 @@ func newMetrics(maxQueueLabels int) *metrics {
 	m.batchRejections = m.enum("queuebox_batch_rejected_total", "Requests rejected because their lane was full.", "lane", lanes...)
 	m.batchSplits = m.enum("queuebox_batch_splits_total", "Failed batches that were split and retried.", "lane", lanes...)
 	requests := m.vec("queuebox_batch_requests_total", "Requests included in batches.", "lane")
-	items := prometheus.NewHistogramVec(prometheus.HistogramOpts{
-		Name: "queuebox_batch_items", Help: "Messages per batch.", Buckets: prometheus.ExponentialBuckets(1, 2, 11),
-	}, []string{"lane"})
-	m.collectors = append(m.collectors, items)
+	items := m.histogram("queuebox_batch_items", "Messages per batch.", "lane", prometheus.ExponentialBuckets(1, 4, 6))
 	for _, lane := range lanes {
 		m.lanes[lane] = laneSeries{items.WithLabelValues(lane), requests.WithLabelValues(lane)}
 	}
@@ -149,6 +168,12 @@ func (m *metrics) counter(name, help string) prometheus.Counter {
 	return m.vec(name, help).WithLabelValues()
 }
 
+func (m *metrics) histogram(name, help, label string, buckets []float64) *prometheus.HistogramVec {
+	h := prometheus.NewHistogramVec(prometheus.HistogramOpts{Name: name, Help: help, Buckets: buckets}, []string{label})
+	m.collectors = append(m.collectors, h)
+	return h
+}
+
 func (m *metrics) gauge(name, help string) prometheus.Gauge {
 	g := prometheus.NewGauge(prometheus.GaugeOpts{Name: name, Help: help})
 	m.collectors = append(m.collectors, g)
@@ -186,7 +211,7 @@ func (m *metrics) forgetQueue(name string) {
 	defer m.mu.Unlock()
 	delete(m.queues, name)
 	for _, c := range m.collectors {
-		if vec, ok := c.(*prometheus.CounterVec); ok && name != otherQueues {
+		if vec, ok := c.(interface{ DeletePartialMatch(prometheus.Labels) int }); ok && name != otherQueues {
 			vec.DeletePartialMatch(prometheus.Labels{"queue": name})
 		}
 	}
@@ -196,6 +221,8 @@ func (m *metrics) newQueueSeries(label string) *queueSeries {
 	s := &queueSeries{
 		label: label, enqueued: m.enqueues.WithLabelValues(label), duplicate: m.duplicates.WithLabelValues(label),
 		claimed: m.claims.WithLabelValues(label), redriven: m.redrives.WithLabelValues(label), purged: m.purges.WithLabelValues(label),
+		reclaimed: m.reclaims.WithLabelValues(label), waitTime: m.waitTimes.WithLabelValues(label), runTime: m.runTimes.WithLabelValues(label),
+		dead: map[storage.DeadReason]prometheus.Counter{},
 		rejected: map[storage.ItemStatus]prometheus.Counter{
 			storage.ItemLost:      m.rejections.WithLabelValues(label, "claim_lost"),
 			storage.ItemSettled:   m.rejections.WithLabelValues(label, "claim_settled"),
@@ -206,6 +233,9 @@ func (m *metrics) newQueueSeries(label string) *queueSeries {
 	}
 	for o := storage.OutcomeCompleted; o <= storage.OutcomeCancelled; o++ {
 		s.settled[o] = m.settlements.WithLabelValues(label, outcomeLabel(o))
+	}
+	for r := storage.DeadReasonRejected; deadReasonName(r) != ""; r++ {
+		s.dead[r] = m.deaths.WithLabelValues(label, strings.ToLower(deadReasonName(r)))
 	}
 	for _, state := range []string{"cancelled", "requested", "finished"} {
 		m.cancels.WithLabelValues(label, state)

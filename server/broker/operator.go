@@ -117,6 +117,8 @@ func (o *Operator) RevokeClaim(ctx context.Context, c Caller, queue, messageID s
 		return m, errorf(ReasonMessageState, "no claim to revoke: %s; nothing changed", why).with("state", strings.ToUpper(state))
 	}
 	o.metrics.revokes.WithLabelValues(label, state).Inc()
+	o.metrics.claimsLost.Inc()
+	o.metrics.queue(queue).countDead(res.Message.DeadReason)
 	o.forgetLeases(ref)
 	o.claimChanged(ref)
 	// Wake waiters even if the message is now finished: the revocation may have unblocked its

@@ -122,6 +122,7 @@ func TestI3_DeleteQueueFreesResources(t *testing.T) {
 	require.NoError(t, h.prune(ctx))
 	require.Equal(t, []string{"kept"}, h.env.metrics.queueNames())
 	require.False(t, h.env.metrics.enqueues.DeleteLabelValues("q"), "the series is already removed")
+	require.False(t, h.env.metrics.waitTimes.DeleteLabelValues("q"), "the series is already removed")
 	require.Len(t, h.Producer.capacity.queueIDs(), 1)
 }
 

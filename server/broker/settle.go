@@ -286,6 +286,7 @@ func (b *settleBatch) flush(ctx context.Context) error {
 		}
 		run = 0
 	}
+	b.recordAttempts(sent, results, index)
 	b.announceSettled(sent, results, now)
 	return nil
 }

@@ -25,7 +25,7 @@ const (
 	// largeQueueRows is the number of rows at which a queue is considered large. If a large queue's
 	// count expired only recently, requests use it instead of waiting for a new one.
 	largeQueueRows = 10_000
-	// prefetchInterval is how often a large queue is counted if nobody asks for its statistics.
+	// prefetchInterval is how often a large queue is counted if no request asks for its statistics.
 	prefetchInterval = 10 * time.Minute
 	// countEviction is the age at which a count is dropped from memory.
 	countEviction = time.Hour
@@ -135,7 +135,11 @@ func (c *countCache[V]) run(ctx context.Context, id int64, e countEntry[V]) {
 	var rows int64
 	if r.value, rows, r.err = c.count(ctx, id); r.err == nil {
 		e.value, e.counted, e.large = r.value, c.now(), rows >= largeQueueRows
-		took := min(e.counted.Sub(r.began), maxCountTime+time.Duration(rows)*maxCountTimePerRow)
-		e.ttl = max(c.minTTL, countTTLFactor*took)
+		e.ttl = max(c.minTTL, countTTLFactor*countCost(e.counted.Sub(r.began), rows))
 	}
+}
+
+// countCost returns the duration of a count, excluding time that was probably a database stall.
+func countCost(took time.Duration, rows int64) time.Duration {
+	return min(took, maxCountTime+time.Duration(rows)*maxCountTimePerRow)
 }

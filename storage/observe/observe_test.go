@@ -30,14 +30,14 @@ func open(t *testing.T) (storage.Store, *faults.Store, *prometheus.Registry) {
 	return s, faulty, reg
 }
 
-// count returns the number of calls recorded with the given labels.
+// count returns the number of failures recorded with the given labels.
 func count(t *testing.T, reg *prometheus.Registry, method, result string) uint64 {
 	t.Helper()
 	families, err := reg.Gather()
 	require.NoError(t, err)
 	for _, m := range families[0].GetMetric() {
 		if m.GetLabel()[0].GetValue() == method && m.GetLabel()[1].GetValue() == result {
-			return m.GetHistogram().GetSampleCount()
+			return uint64(m.GetCounter().GetValue())
 		}
 	}
 	t.Fatalf("no series for %s, %s", method, result)
@@ -46,13 +46,13 @@ func count(t *testing.T, reg *prometheus.Registry, method, result string) uint64
 
 func TestResultLabels(t *testing.T) {
 	s, faulty, reg := open(t)
-	require.Zero(t, count(t, reg, "Now", "ok"), "series begin at zero")
+	require.Zero(t, count(t, reg, "Now", "error"), "series begin at zero")
 	_, err := s.Now(t.Context())
 	require.NoError(t, err)
-	require.EqualValues(t, 1, count(t, reg, "Now", "ok"))
+	require.Zero(t, count(t, reg, "Now", "error"))
 	_, err = s.GetQueue(t.Context(), "none")
 	require.ErrorIs(t, err, storage.ErrQueueNotFound)
-	require.EqualValues(t, 1, count(t, reg, "GetQueue", "refused"))
+	require.Zero(t, count(t, reg, "GetQueue", "error"), "an expected error is not a failure")
 	for result, fault := range map[string]faults.Fault{
 		"unavailable": {Refuse: true, Times: 1},
 		"unknown":     {DropRequest: true, Times: 1},
@@ -88,5 +88,9 @@ func TestEveryMethodIsMeasured(t *testing.T) {
 	}
 	families, err := reg.Gather()
 	require.NoError(t, err)
-	require.Len(t, families[0].GetMetric(), 5*measured, "one series for each method and result")
+	require.Len(t, families[0].GetMetric(), 3*measured, "one counter for each method and result")
+	require.Len(t, families[1].GetMetric(), measured, "one histogram for each method")
+	for _, m := range families[1].GetMetric() {
+		require.EqualValues(t, 1, m.GetHistogram().GetSampleCount(), m.GetLabel())
+	}
 }

@@ -22,7 +22,7 @@ func TestD20DatabaseClockIsSetBack(t *testing.T) {
 	s := Start(t, Options{Storage: url})
 	c := s.Client(t)
 	eventuallyWithin(t, time.Minute, "a sweep has read the clock", func() bool {
-		n, _ := s.Metric(t, "queuebox_storage_seconds_count", `method="Sweep"`, `result="ok"`)
+		n, _ := s.Metric(t, "queuebox_storage_seconds_count", `method="Sweep"`)
 		return n > 0
 	})
 	keyed := func() string {

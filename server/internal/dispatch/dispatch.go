@@ -89,6 +89,9 @@ type Config struct {
 	// not block.
 	OnClaimsChanged func(refs []storage.Ref)
 	OnListening     func(up bool)
+	// OnClaimed, if set, receives the new claims of each request and the database time of the scan.
+	// It is called before the request returns, and not for replays.
+	OnClaimed func(queue string, ms []storage.Claimed, now time.Time)
 	// ClientTx, if set, is called when a client transaction commits (E12). It must not block.
 	ClientTx func()
 	// PollInterval is the maximum time between scans of a queue with waiters.

@@ -140,6 +140,13 @@ func (q *queue) scanOnce(cause Cause) {
 	if err == nil && len(res.Calls) != len(s.calls) {
 		err = fmt.Errorf("claim: storage returned %d results for %d calls", len(res.Calls), len(s.calls))
 	}
+	if err == nil && q.d.cfg.OnClaimed != nil {
+		for i, out := range res.Calls {
+			if out.Status == storage.ClaimServed && len(out.Messages) > 0 {
+				q.d.cfg.OnClaimed(s.calls[i].req.Name, out.Messages, res.Now)
+			}
+		}
+	}
 	for _, a := range q.distribute(s, res, err) {
 		q.d.Unclaim(a) // acquires Dispatcher.mu, so q.mu must not be held
 	}

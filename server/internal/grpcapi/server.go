@@ -20,6 +20,7 @@ import (
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/storage/observe"
 )
 
 const (
@@ -55,7 +56,7 @@ type Server struct {
 
 // New returns a Server whose health status is NOT_SERVING.
 func New(b *broker.Broker, cfg Config) (*Server, error) {
-	calls := grpcprom.NewServerMetrics(grpcprom.WithServerHandlingTimeHistogram())
+	calls := grpcprom.NewServerMetrics(grpcprom.WithServerHandlingTimeHistogram(grpcprom.WithHistogramBuckets(observe.LatencyBuckets())))
 	if err := cfg.Registry.Register(calls); err != nil {
 		return nil, fmt.Errorf("register metrics: %w", err)
 	}

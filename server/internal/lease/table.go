@@ -83,7 +83,11 @@ type entry struct {
 	dbEnd  time.Time // lease end in database time
 	active bool      // the lease is not known to have ended
 	final  bool      // the message cannot be delivered again after this lease expires
-	claims *claim    // watched claims on the message, linked by claim.sibling
+	// tokenPrefix and claimTime (database time in Unix microseconds) describe the last claim that
+	// this replica granted. They are compact because the table has an entry for every lease.
+	tokenPrefix [4]byte
+	claimTime   int64
+	claims      *claim // watched claims on the message, linked by claim.sibling
 }
 
 // New returns an empty table.
@@ -115,6 +119,9 @@ func (t *Table) Granted(ms []storage.Claimed, dbNow time.Time) {
 		}
 		t.dropExpiredClaims(e, dbNow) // the previous lease's expiry timer may not have fired yet
 		e.Priority, e.ReadyTime = m.Priority, m.ReadyTime
+		if prefix := [4]byte(ms[i].Token[:]); prefix != e.tokenPrefix { // a replay keeps the original time
+			e.tokenPrefix, e.claimTime = prefix, dbNow.UnixMicro()
+		}
 		lastAttempt := m.MaxAttempts > 0 && m.Attempt >= m.MaxAttempts
 		e.final = e.final || lastAttempt || !m.ExpireTime.IsZero() && !m.ExpireTime.After(m.LeaseEnd)
 		t.schedule(e, m.LeaseEnd, dbNow, now)
@@ -145,6 +152,17 @@ func (t *Table) Ended(refs ...storage.Ref) {
 			t.deactivate(e)
 		}
 	}
+}
+
+// ClaimTime returns the database time at which this replica granted a claim. It reports false if
+// another replica granted the claim or the table no longer has it.
+func (t *Table) ClaimTime(ref storage.Ref, token storage.Token) (time.Time, bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if e := t.entries[ref]; e != nil && e.claimTime != 0 && e.tokenPrefix == [4]byte(token[:]) {
+		return time.UnixMicro(e.claimTime), true
+	}
+	return time.Time{}, false
 }
 
 // Len returns the number of leases that are not known to have ended.

@@ -23,7 +23,7 @@ type IdleStore struct {
 	mu        sync.Mutex
 	idleFrom  time.Time     // when the replica became idle, or will become idle
 	resumed   chan struct{} // closed and replaced when an idle period ends
-	readyPoll time.Time     // the result of nextPoll at the last successful readiness check
+	readyPoll time.Time     // the result of NextPoll at the last successful readiness check
 }
 
 // NewIdleStore wraps next. Pass the result as both Config.Store and Config.Idle.
@@ -50,9 +50,9 @@ func (s *IdleStore) markActive() {
 	s.idleFrom = now.Add(idleAfter)
 }
 
-// nextPoll returns the time of an idle replica's next poll, and a channel that is closed when the
+// NextPoll returns the time of an idle replica's next poll, and a channel that is closed when the
 // replica becomes active. The time is zero if the replica is active now.
-func (s *IdleStore) nextPoll() (at time.Time, resumed <-chan struct{}) {
+func (s *IdleStore) NextPoll() (at time.Time, resumed <-chan struct{}) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if idle := s.now().Sub(s.idleFrom); idle >= 0 {
@@ -63,14 +63,14 @@ func (s *IdleStore) nextPoll() (at time.Time, resumed <-chan struct{}) {
 
 // wait blocks while the replica is idle, until the next poll is due.
 func (s *IdleStore) wait(ctx context.Context) {
-	if at, resumed := s.nextPoll(); !at.IsZero() {
+	if at, resumed := s.NextPoll(); !at.IsZero() {
 		sleep(ctx, at.Sub(s.now()), resumed)
 	}
 }
 
 // Ready implements storage.Lifecycle. An idle replica reuses a successful check until its next poll.
 func (s *IdleStore) Ready(ctx context.Context) error {
-	at, _ := s.nextPoll()
+	at, _ := s.NextPoll()
 	s.mu.Lock()
 	checked := !at.IsZero() && at.Equal(s.readyPoll)
 	s.mu.Unlock()
@@ -90,7 +90,7 @@ func (s *IdleStore) Ready(ctx context.Context) error {
 // that connection is pinged continuously.
 func (s *IdleStore) Listen(ctx context.Context, onNotice func(storage.Notice), onConnected func(bool)) error {
 	for ctx.Err() == nil {
-		if at, resumed := s.nextPoll(); !at.IsZero() {
+		if at, resumed := s.NextPoll(); !at.IsZero() {
 			sleep(ctx, s.interval, resumed)
 			continue
 		}
@@ -108,7 +108,7 @@ func (s *IdleStore) listenUntilIdle(ctx context.Context, onNotice func(storage.N
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	wg.Go(func() {
-		for at, _ := s.nextPoll(); at.IsZero() && ctx.Err() == nil; at, _ = s.nextPoll() {
+		for at, _ := s.NextPoll(); at.IsZero() && ctx.Err() == nil; at, _ = s.NextPoll() {
 			sleep(ctx, time.Second, nil)
 		}
 		cancel()

@@ -144,9 +144,9 @@ func (r *Runner) sweep(ctx context.Context, p storage.SweepParams) (next storage
 		r.cfg.Waker.Overdue(o.QueueID, o.ReadyTime)
 	}
 	if !failedEntirely(err) {
-		r.countSwept(res)
 		r.checkClock(ctx, res.Now, began)
 	}
+	r.cfg.Swept(ctx, res.Swept)
 	return res.Next, err
 }
 
@@ -217,25 +217,18 @@ func (r *Runner) ingest(ctx context.Context) (found, more bool, err error) {
 	for _, q := range res.Ready {
 		r.cfg.Waker.ReadyAt(q.QueueID, q.ReadyTime, res.Now)
 	}
+	r.cfg.ReusedKeys(ctx, res.ReusedQueues)
 	return res.Inserted+res.Duplicates+res.Reused+res.Refused > 0, res.More, err
 }
 
 // finish applies the settlements that client transactions recorded on message rows (E12).
 func (r *Runner) finish(ctx context.Context) (found, more bool, err error) {
 	res, err := r.cfg.Store.Finish(ctx, storage.FinishParams{Limit: clientTxPageSize})
-	for _, f := range res.Finished {
-		r.cfg.Finished(f.Ref, f.Outcome)
-	}
+	r.cfg.Finished(ctx, res.Finished)
 	for _, q := range res.Ready {
 		r.cfg.Waker.ReadyAt(q.QueueID, q.ReadyTime, res.Now)
 	}
 	return len(res.Finished) > 0, res.More, err
-}
-
-func (r *Runner) countSwept(res storage.SweepResult) {
-	r.swept.WithLabelValues("lease_expired").Add(float64(res.Dead))
-	r.swept.WithLabelValues("expired").Add(float64(res.Expired))
-	r.swept.WithLabelValues("cancelled").Add(float64(res.Cancelled))
 }
 
 func (r *Runner) countIngested(res storage.IngestResult) {

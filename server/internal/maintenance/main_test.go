@@ -21,6 +21,9 @@ func newRunner(s Store, w Waker, jitter float64) *Runner {
 		Store: s, Waker: w, Keyed: &KeyedQueues{}, Leases: lease.New(lease.Config{Now: time.Now}),
 		StatementTimeout: statementTimeout, Logger: slog.New(slog.DiscardHandler), Now: time.Now,
 		Prune:      func(context.Context) error { return nil },
+		Swept:      func(context.Context, []storage.SweptMessage) {},
+		Finished:   func(context.Context, []storage.FinishedMark) {},
+		ReusedKeys: func(context.Context, []int64) {},
 		LargeQueue: func(context.Context, int64) {},
 		Jitter:     func() float64 { return jitter },
 	})

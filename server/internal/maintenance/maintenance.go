@@ -50,9 +50,11 @@ type Config struct {
 	Keyed *KeyedQueues
 	// Leases reports expired leases whose messages cannot be delivered again.
 	Leases *lease.Table
-	// Finished is called for each message after a client transaction's settlement of it has been
-	// applied.
-	Finished func(storage.Ref, storage.Outcome)
+	// Swept, Finished and ReusedKeys receive the messages that each call to Sweep, Finish and Ingest
+	// ended. The lists may be empty.
+	Swept      func(context.Context, []storage.SweptMessage)
+	Finished   func(context.Context, []storage.FinishedMark)
+	ReusedKeys func(ctx context.Context, queueIDs []int64)
 	// QueueName returns a queue's name and the label that represents it in metrics.
 	QueueName func(ctx context.Context, queueID int64) (name, label string)
 	// LargeQueue is called during a sweep for queues that have many unfinished messages.
@@ -81,8 +83,8 @@ type Runner struct {
 	clock      clockMonitor
 	clockSteps *prometheus.CounterVec
 
-	failures, swept, ingested *prometheus.CounterVec
-	deleted                   prometheus.Counter
+	failures, ingested *prometheus.CounterVec
+	deleted            prometheus.Counter
 }
 
 // New returns a Runner. The caller registers its [Runner.Collectors].
@@ -93,7 +95,6 @@ func New(cfg Config) *Runner {
 	r := &Runner{
 		cfg: cfg, wakeIngest: make(chan struct{}, 1), wakeFinish: make(chan struct{}, 1), wakeDeleted: make(chan struct{}, 1),
 		failures:     counter("queuebox_maintenance_failures_total", "Failed maintenance calls, by job.", "job_name"),
-		swept:        counter("queuebox_swept_total", "Messages ended by the sweeper, by outcome.", "outcome"),
 		ingested:     counter("queuebox_client_tx_ingested_total", "Messages ingested from client transactions, by result.", "result"),
 		deleted:      counter("queuebox_retention_deleted_total", "Rows deleted after their retention period.").WithLabelValues(),
 		stepFailures: counter("queuebox_maintenance_step_failures_total", "Failed maintenance steps, by step and queue.", "step", "queue"),
@@ -103,7 +104,6 @@ func New(cfg Config) *Runner {
 	r.clockSteps.WithLabelValues("forward")
 	r.clockSteps.WithLabelValues("backward")
 	r.stepFailures.WithLabelValues("claim_call", "")
-	r.countSwept(storage.SweepResult{})
 	r.countIngested(storage.IngestResult{})
 	for _, j := range r.jobs() {
 		r.failures.WithLabelValues(j.name)
@@ -113,7 +113,7 @@ func New(cfg Config) *Runner {
 
 // Collectors returns the Runner's metrics.
 func (r *Runner) Collectors() []prometheus.Collector {
-	return []prometheus.Collector{r.clockSteps, r.failures, r.stepFailures, r.swept, r.ingested, r.deleted}
+	return []prometheus.Collector{r.clockSteps, r.failures, r.stepFailures, r.ingested, r.deleted}
 }
 
 // WakeClientTx reports that a client transaction has committed. It does not block.

@@ -1,0 +1,282 @@
+package broker
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"log/slog"
+	"maps"
+	"math"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/queuebox/queuebox/server/internal/maintenance"
+	"github.com/queuebox/queuebox/storage"
+)
+
+const (
+	// scrapeWait is how long a scrape waits for new counts before it reports the previous ones.
+	scrapeWait = 250 * time.Millisecond
+	// minRefreshInterval is the minimum time between two refreshes of the queue gauges.
+	minRefreshInterval = time.Second
+	// failedCountTTL is the maximum age of a count that is reported after its refresh has failed.
+	// Queries take the maximum across replicas, so an outdated count could hide the correct ones.
+	failedCountTTL = time.Minute
+)
+
+// queueGauges is a Prometheus collector for the depth, age and pause state of every queue. Only a
+// scrape starts a refresh, so a replica that is not scraped runs no statements for it.
+//
+// Unlike countCache, it counts one queue at a time and limits the total load across all queues.
+type queueGauges struct {
+	*env
+	idle *maintenance.IdleStore // nil unless Config.IdlePollInterval is set
+
+	messages, oldest, paused, countAge *prometheus.Desc
+
+	mu     sync.Mutex
+	queues map[int64]queueCount
+	// listed is the time of the last successful listing of the queues, or the broker's start time.
+	listed time.Time
+	// refreshed is closed when the running refresh ends. It is nil if no refresh is running.
+	refreshed   chan struct{}
+	nextRefresh time.Time
+	// idlePoll identifies the idle poll interval in which the last successful refresh started.
+	idlePoll time.Time
+	failing  bool // the last refresh returned an error
+}
+
+// queueCount is the most recent count of one queue.
+type queueCount struct {
+	id     int64
+	name   string
+	paused bool
+	stats  storage.QueueStats // AsOf is zero until a count has succeeded
+	// counted is the time of the last successful count, or the time when the queue was first listed.
+	counted time.Time
+	// tried and cost are the end time and duration of the last count, successful or not.
+	tried time.Time
+	cost  time.Duration
+	// failed reports that an error has prevented the count from being refreshed.
+	failed bool
+}
+
+func newQueueGauges(e *env, idle *maintenance.IdleStore) *queueGauges {
+	desc := func(name, help string, labels ...string) *prometheus.Desc {
+		return prometheus.NewDesc(name, help, labels, nil)
+	}
+	return &queueGauges{
+		env: e, idle: idle, listed: e.now(),
+		messages: desc("queuebox_queue_messages", "Messages in the database, by state. Every replica reports every queue.", "queue", "state"),
+		oldest:   desc("queuebox_queue_oldest_ready_age_seconds", "Time for which the oldest ready message has been ready.", "queue"),
+		paused:   desc("queuebox_queue_paused", "1 if the queue is paused.", "queue"),
+		countAge: desc("queuebox_queue_counts_age_seconds", "Age of the oldest count in this replica's queue gauges."),
+	}
+}
+
+// Describe implements prometheus.Collector.
+func (g *queueGauges) Describe(ch chan<- *prometheus.Desc) {
+	for _, d := range []*prometheus.Desc{g.messages, g.oldest, g.paused, g.countAge} {
+		ch <- d
+	}
+}
+
+// Collect implements prometheus.Collector. It reports the Config.QueueLabels largest queues by name
+// and combines the rest under otherQueues.
+func (g *queueGauges) Collect(ch chan<- prometheus.Metric) {
+	if done := g.startRefresh(); done != nil {
+		select {
+		case <-done:
+		case <-time.After(scrapeWait):
+		}
+	}
+	send := func(d *prometheus.Desc, value float64, labels ...string) {
+		ch <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, value, labels...)
+	}
+	// report sends the combined gauges of a group of queues.
+	report := func(label string, group []queueCount) {
+		byState, oldest := map[string]int64{}, time.Duration(0)
+		for i := range group {
+			st := &group[i].stats
+			byState["ready"] += st.Ready
+			byState["delayed"] += st.Delayed
+			byState["blocked"] += st.Blocked
+			byState["leased"] += st.Leased
+			byState["lease_expired"] += st.LeaseExpired
+			byState["dead"] += st.Dead
+			// Age alerts ignore paused queues by name, which is impossible within otherQueues.
+			if !st.OldestReady.IsZero() && (label != otherQueues || !group[i].paused) {
+				oldest = max(oldest, st.AsOf.Sub(st.OldestReady))
+			}
+		}
+		for state, n := range byState {
+			send(g.messages, float64(n), label, state)
+		}
+		send(g.oldest, oldest.Seconds(), label)
+	}
+	queues, age := g.snapshot()
+	send(g.countAge, age.Seconds())
+	for i := range queues {
+		if i == g.cfg.QueueLabels {
+			report(otherQueues, queues[i:])
+			break
+		}
+		report(queues[i].name, queues[i:i+1])
+		if queues[i].paused {
+			send(g.paused, 1, queues[i].name)
+		} else {
+			send(g.paused, 0, queues[i].name)
+		}
+	}
+}
+
+// snapshot returns the counts to report, largest queue first. It also returns the age of the oldest
+// count, including counts that are too old to report.
+func (g *queueGauges) snapshot() (queues []queueCount, age time.Duration) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	now := g.now()
+	age = now.Sub(g.listed)
+	for _, q := range g.queues {
+		age = max(age, now.Sub(q.counted))
+		if !q.stats.AsOf.IsZero() && (!q.failed || now.Sub(q.counted) <= failedCountTTL) {
+			queues = append(queues, q)
+		}
+	}
+	slices.SortFunc(queues, func(a, b queueCount) int {
+		return cmp.Or(cmp.Compare(b.stats.Live(), a.stats.Live()), cmp.Compare(b.stats.Dead, a.stats.Dead), cmp.Compare(a.name, b.name))
+	})
+	return queues, age
+}
+
+// startRefresh starts a refresh if one is due. It returns a channel that is closed when the running
+// refresh ends, or nil if none is running.
+func (g *queueGauges) startRefresh() <-chan struct{} {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if g.refreshed != nil || g.now().Before(g.nextRefresh) || g.life.Err() != nil {
+		return g.refreshed
+	}
+	var poll time.Time
+	if g.idle != nil {
+		// An idle replica refreshes once per poll interval, so that its database can sleep (D18).
+		if poll, _ = g.idle.NextPoll(); !poll.IsZero() && poll.Equal(g.idlePoll) {
+			return nil
+		}
+	}
+	g.refreshed = make(chan struct{})
+	go func() {
+		err := g.refresh(g.life)
+		g.mu.Lock()
+		defer g.mu.Unlock()
+		if err == nil {
+			g.idlePoll = poll
+		} else if !g.failing && g.life.Err() == nil {
+			g.log.WarnContext(g.life, "cannot count messages for the queue gauges; retrying at the next scrape", slog.Any("error", err))
+		}
+		close(g.refreshed)
+		g.refreshed, g.failing = nil, err != nil
+	}()
+	return g.refreshed
+}
+
+// wait blocks until the running refresh, if any, has ended.
+func (g *queueGauges) wait() {
+	g.mu.Lock()
+	done := g.refreshed
+	g.mu.Unlock()
+	if done != nil {
+		<-done
+	}
+}
+
+// refresh lists the queues and counts those that are due.
+func (g *queueGauges) refresh(ctx context.Context) (err error) {
+	defer g.catch(&err)
+	if err := g.list(ctx); err != nil {
+		return err
+	}
+	for _, q := range g.due() {
+		countErr := g.count(ctx, q)
+		if errors.Is(countErr, storage.ErrUnavailable) {
+			return countErr // do not send thousands of statements to a database that is down
+		}
+		err = cmp.Or(err, countErr)
+	}
+	return err
+}
+
+// list updates g.queues to match the queues in the database.
+func (g *queueGauges) list(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, statementTimeout)
+	defer cancel()
+	began := g.now()
+	all, err := g.catalog.all(ctx)
+	now := g.now()
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.nextRefresh = began.Add(max(minRefreshInterval, countTTLFactor*countCost(now.Sub(began), int64(len(all)))))
+	if err != nil {
+		for id, q := range g.queues {
+			q.failed = true
+			g.queues[id] = q
+		}
+		return err
+	}
+	previous := g.queues
+	g.queues, g.listed = make(map[int64]queueCount, len(all)), now
+	for _, queue := range all {
+		q := previous[queue.ID]
+		q.id, q.name, q.paused, q.counted = queue.ID, queue.Name, queue.Paused, cmp.Or(q.counted, now)
+		g.queues[q.id] = q
+		if len(all) <= g.cfg.QueueLabels {
+			// Export the queue's counters at zero, so that Prometheus sees their first increment.
+			g.metrics.queue(q.name)
+		}
+	}
+	return nil
+}
+
+// due returns the queues to count now, least recently tried first.
+//
+// Counting may use 1/countTTLFactor of one connection's time. Each queue gets a share of that time
+// in proportion to the square root of its cost. A very large queue is therefore counted less often
+// and has little effect on how often small queues are counted.
+func (g *queueGauges) due() []queueCount {
+	g.mu.Lock()
+	queues := slices.Collect(maps.Values(g.queues))
+	g.mu.Unlock()
+	now, totalWeight := g.now(), 0.0
+	for i := range queues {
+		totalWeight += math.Sqrt(float64(queues[i].cost))
+	}
+	queues = slices.DeleteFunc(queues, func(q queueCount) bool {
+		return now.Sub(q.tried) < time.Duration(countTTLFactor*math.Sqrt(float64(q.cost))*totalWeight)
+	})
+	slices.SortFunc(queues, func(a, b queueCount) int { return a.tried.Compare(b.tried) })
+	return queues
+}
+
+// count counts the messages of one queue and stores the result in g.queues.
+func (g *queueGauges) count(ctx context.Context, q queueCount) error {
+	ctx, cancel := context.WithTimeout(ctx, countTimeout)
+	defer cancel()
+	began := g.now()
+	stats, err := g.cfg.Store.LiveStats(ctx, q.id, true)
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if errors.Is(err, storage.ErrQueueNotFound) {
+		delete(g.queues, q.id)
+		return nil
+	}
+	q.tried, q.failed = g.now(), err != nil
+	if err == nil {
+		q.stats, q.counted = stats, q.tried
+	}
+	q.cost = countCost(q.tried.Sub(began), q.stats.Live()+q.stats.Dead)
+	g.queues[q.id] = q
+	return err
+}

@@ -1,0 +1,129 @@
+package broker
+
+import (
+	"context"
+	"log/slog"
+	"time"
+
+	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/wireid"
+)
+
+// A replica logs at most leaseLogLines expired leases per queue label in each leaseLogInterval.
+const (
+	leaseLogLines    = 10
+	leaseLogInterval = time.Minute
+)
+
+// recordClaims records the wait times of newly claimed messages and the expired leases that the
+// claims replaced.
+func (e *env) recordClaims(queue string, ms []storage.Claimed, now time.Time) {
+	s := e.metrics.queue(queue)
+	for i := range ms {
+		m := &ms[i]
+		s.waitTime.Observe(max(0, now.Sub(m.Message.ReadyTime)).Seconds())
+		if m.Reclaimed {
+			e.recordExpiredLease(e.life, s, queue, m.Message.Ref, m.PreviousWorkerID, "redelivered")
+		}
+	}
+}
+
+// recordSwept records the dead letters and expired leases that a sweep found.
+func (e *env) recordSwept(ctx context.Context, swept []storage.SweptMessage) {
+	lookUp := e.seriesByID(ctx)
+	for _, m := range swept {
+		queue, s := lookUp(m.Ref.QueueID)
+		outcome := "dead"
+		if m.DeadReason == storage.DeadReasonNone {
+			outcome = "cancelled"
+		}
+		if m.LeaseExpired {
+			e.recordExpiredLease(ctx, s, queue, m.Ref, m.WorkerID, outcome)
+		}
+		s.countDead(m.DeadReason)
+	}
+}
+
+// recordFinished records the settlements of client transactions and stops tracking their leases.
+func (e *env) recordFinished(ctx context.Context, marks []storage.FinishedMark) {
+	lookUp := e.seriesByID(ctx)
+	for _, m := range marks {
+		e.forgetLeases(m.Ref)
+		_, s := lookUp(m.Ref.QueueID)
+		s.settled[m.Outcome].Inc()
+		s.countDead(m.DeadReason)
+	}
+}
+
+// recordReusedKeys records the dead letters that client transactions caused by reusing an
+// idempotency key. queueIDs has one element per dead letter.
+func (e *env) recordReusedKeys(ctx context.Context, queueIDs []int64) {
+	lookUp := e.seriesByID(ctx)
+	for _, id := range queueIDs {
+		_, s := lookUp(id)
+		s.countDead(storage.DeadReasonKeyReused)
+	}
+}
+
+// seriesByID returns a function that finds a queue's name and metrics. It remembers the previous
+// result, so that a failed lookup is not repeated for every message in a batch.
+func (e *env) seriesByID(ctx context.Context) func(queueID int64) (string, *queueSeries) {
+	var (
+		lastID      int64
+		name, label string
+	)
+	return func(id int64) (string, *queueSeries) {
+		if id != lastID {
+			lastID = id
+			name, label = e.queueName(ctx, id)
+		}
+		if label == otherQueues {
+			return name, e.metrics.other
+		}
+		return name, e.metrics.queue(name)
+	}
+}
+
+// recordExpiredLease counts and logs a claim that ended because its lease expired. Only the replica
+// whose statement ended the claim calls it, so each lost claim is counted once.
+func (e *env) recordExpiredLease(ctx context.Context, s *queueSeries, queue string, ref storage.Ref, worker, outcome string) {
+	s.reclaimed.Inc()
+	e.metrics.claimsLost.Inc()
+	if s.allowLeaseLog(e.now()) {
+		e.log.WarnContext(ctx, "lease expired before the worker settled the message", slog.String("queue", queue),
+			slog.String("message_id", wireid.Message(ref)), slog.String("worker_id", worker), slog.String("outcome", outcome))
+	}
+}
+
+func (s *queueSeries) allowLeaseLog(now time.Time) bool {
+	s.logMu.Lock()
+	defer s.logMu.Unlock()
+	if now.Sub(s.logStart) >= leaseLogInterval {
+		s.logStart, s.logLines = now, 0
+	}
+	s.logLines++
+	return s.logLines <= leaseLogLines
+}
+
+// recordAttempts records the run times and dead letters of applied settlements. index[k] is the
+// index of sent[k] in the request. It must run before the leases are removed from the lease table.
+func (b *settleBatch) recordAttempts(sent []storage.Settlement, results []storage.Settled, index []int) {
+	var (
+		queueID int64
+		s       *queueSeries
+	)
+	for k := range results {
+		r := &results[k]
+		if r.Status != storage.ItemApplied {
+			continue
+		}
+		if sent[k].Ref.QueueID != queueID {
+			queueID, s = sent[k].Ref.QueueID, b.metrics.queue(b.in[index[k]].Queue)
+		}
+		s.countDead(r.DeadReason)
+		// Workers release messages that they did not process, so a release has no run time.
+		if claimed, ok := b.leases.ClaimTime(sent[k].Ref, sent[k].Token); ok && sent[k].Action != storage.ActionRelease {
+			s.runTime.Observe(max(0, r.SettleTime.Sub(claimed)).Seconds())
+		}
+	}
+}
