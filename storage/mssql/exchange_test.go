@@ -142,22 +142,22 @@ func messageRow(id int64, key any, token faketds.GUID, payload string) []any {
 		id, int64(7), key, token, int32(1), nil, int64(-5), int32(1), int32(3), int32(len(payload)),
 		[]byte{},
 		"text/plain", nil, nil,
-		[]byte("k "), fakeNow, fakeNow, nil, fakeNow.Add(30 * time.Second), nil, "", "me", []byte(payload),
+		[]byte("k "), fakeNow, fakeNow, nil, fakeNow.Add(30 * time.Second), nil, "", "me", fakeNow, []byte(payload),
 	}
 }
 
 var messageColumns = strings.Fields(`id queue_id key_id token state outcome neg_priority attempt max_attempts payload_bytes
 	idempotency_key content_type attributes metadata ordering_key create_time ready_time expire_time lease_end last_error reason_code
-	worker_id payload`)
+	worker_id claim_time payload`)
 
 func claimResponses() map[string]func(r faketds.Request) faketds.Response {
 	var mu sync.Mutex
 	var leased [][]any
 	return map[string]func(r faketds.Request) faketds.Response{
-		"claim_poll": always(rows([]string{"now", "paused", "max_in_flight", "max_claims_per_second", "next_ready", "neg_priority", "ready_time", "known"},
-			[]any{fakeNow, false, int32(0), 0.0, nil, int64(-5), fakeNow, int32(0)})),
-		"claim_lock": always(rows([]string{"id", "neg_priority", "ready_time", "payload_bytes", "wire_bytes", "claimable"},
-			[]any{int64(11), int64(-5), fakeNow, int32(1), int64(1), true}, []any{int64(10), int64(-5), fakeNow, int32(1), int64(1), true})),
+		"claim_poll": always(rows([]string{"now", "paused", "max_in_flight", "max_claims_per_second", "max_attempt_us", "next_ready", "neg_priority", "ready_time", "known"},
+			[]any{fakeNow, false, int32(0), 0.0, int64(0), nil, int64(-5), fakeNow, int32(0)})),
+		"claim_lock": always(rows([]string{"id", "neg_priority", "ready_time", "payload_bytes", "wire_bytes", "claimable", "previous_worker"},
+			[]any{int64(11), int64(-5), fakeNow, int32(1), int64(1), true, nil}, []any{int64(10), int64(-5), fakeNow, int32(1), int64(1), true, nil})),
 		"claim_lease": func(r faketds.Request) faketds.Response {
 			mu.Lock()
 			defer mu.Unlock()
@@ -205,8 +205,8 @@ func TestClaim_OnTheWire(t *testing.T) {
 	require.Equal(t, values{}.TokenText(res.Calls[1].Messages[0].Token), leased[1][1])
 
 	// A claim that finds no messages runs one statement and starts no transaction.
-	x.on("claim_poll", always(rows([]string{"now", "paused", "max_in_flight", "max_claims_per_second", "next_ready", "neg_priority", "ready_time", "known"},
-		[]any{fakeNow, false, int32(0), 0.0, fakeNow.Add(time.Second), nil, nil, int32(0)})))
+	x.on("claim_poll", always(rows([]string{"now", "paused", "max_in_flight", "max_claims_per_second", "max_attempt_us", "next_ready", "neg_priority", "ready_time", "known"},
+		[]any{fakeNow, false, int32(0), 0.0, int64(0), fakeNow.Add(time.Second), nil, nil, int32(0)})))
 	res, err = store.Claim(t.Context(), storage.ClaimParams{QueueID: 7, Calls: []storage.ClaimCall{{Max: 1, Lease: time.Second, WorkerID: "me"}}})
 	require.NoError(t, err)
 	require.Equal(t, fakeNow.Add(time.Second), res.NextReady)
@@ -266,8 +266,8 @@ func TestRenew_OnTheWire(t *testing.T) {
 	token := storage.Token{0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15}
 	store, x := openScripted(t, map[string]func(r faketds.Request) faketds.Response{
 		"lease_try_lock": always(rows([]string{"ord", "lease_end"}, []any{int32(0), fakeNow})),
-		"renewed": always(rows([]string{"now", "ord", "lease_end", "cancel_requested"},
-			[]any{fakeNow, int32(0), fakeNow.Add(time.Minute), true})),
+		"renewed": always(rows([]string{"now", "ord", "lease_end", "cancel_requested", "claim_time"},
+			[]any{fakeNow, int32(0), fakeNow.Add(time.Minute), true, fakeNow})),
 	})
 	res, err := store.Renew(t.Context(), storage.RenewParams{Items: []storage.Renewal{
 		{Ref: storage.Ref{QueueID: 7, Position: 20}, Token: token, Lease: time.Minute},

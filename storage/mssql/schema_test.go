@@ -111,7 +111,9 @@ func parseSchema(t *testing.T, text string) dbSchema {
 		l.trees = append(l.trees, tr)
 		switch s := tr.statements[0].(type) {
 		case *ast.CreateTableStatement:
-			l.addTable(tr, s)
+			l.addTable(tr, s.SchemaObjectName.BaseIdentifier.Value, s.Definition)
+		case *ast.AlterTableAddTableElementStatement:
+			l.addTable(tr, s.SchemaObjectName.BaseIdentifier.Value, s.Definition)
 		case *ast.CreateIndexStatement:
 			name := s.OnName.BaseIdentifier.Value
 			index := indexDefinition{table: name, columns: keyColumns(s.Columns)}
@@ -132,9 +134,8 @@ func parseSchema(t *testing.T, text string) dbSchema {
 	return l
 }
 
-func (l dbSchema) addTable(tr tree, s *ast.CreateTableStatement) {
-	name := s.SchemaObjectName.BaseIdentifier.Value
-	for _, d := range s.Definition.ColumnDefinitions {
+func (l dbSchema) addTable(tr tree, name string, definition *ast.TableDefinition) {
+	for _, d := range definition.ColumnDefinitions {
 		c := column{name: d.ColumnIdentifier.Value, typ: strings.ToLower(tr.source(d.DataType)), nullable: true}
 		if d.Collation != nil {
 			c.collation = d.Collation.Value
@@ -156,7 +157,7 @@ func (l dbSchema) addTable(tr tree, s *ast.CreateTableStatement) {
 		c.required = !c.nullable && d.DefaultConstraint == nil && d.IdentityOptions == nil && d.ComputedColumnExpression == nil
 		l.columns[name] = append(l.columns[name], c)
 	}
-	for _, constraint := range s.Definition.TableConstraints {
+	for _, constraint := range definition.TableConstraints {
 		if u, ok := constraint.(*ast.UniqueConstraintDefinition); ok {
 			l.addUnique(name, u, "")
 		}
@@ -258,6 +259,7 @@ func schemaProblems(l dbSchema) []string {
 
 var (
 	mysqlTable  = regexp.MustCompile(`(?ms)^CREATE TABLE (?:IF NOT EXISTS )?(\w+) \((.*?)^\)`)
+	mysqlAdded  = regexp.MustCompile(`(?m)^ALTER TABLE (\w+) ADD COLUMN (\w+)`)
 	mysqlColumn = regexp.MustCompile(`^\s+(\w+)\s+([A-Z]+)`)
 	mysqlIndex  = regexp.MustCompile(`^\s+(?:UNIQUE )?KEY (\w+)`)
 )
@@ -272,6 +274,9 @@ func mysqlSchema(t *testing.T) (columns map[string][]string, indexes map[string]
 	for _, name := range files {
 		raw, err := os.ReadFile(name)
 		require.NoError(t, err)
+		for _, m := range mysqlAdded.FindAllStringSubmatch(string(raw), -1) {
+			columns[m[1]] = append(columns[m[1]], m[2])
+		}
 		for _, m := range mysqlTable.FindAllStringSubmatch(up(string(raw)), -1) {
 			for line := range strings.Lines(m[2]) {
 				if i := mysqlIndex.FindStringSubmatch(line); i != nil {

@@ -66,7 +66,7 @@ var wants = map[string]want{
 	// Messages that finish without a settlement (C18, E7, S14) are locked without waiting, copied
 	// to the dead table and deleted.
 	"terminate_lock":   {kinds: "SELECT", locks: "message UPDLOCK READPAST ROWLOCK", params: "list cancel", result: rows},
-	"dead_copy":        {kinds: "INSERT SELECT", locks: "ordering_key, message ROWLOCK, dead", params: "list now", result: change},
+	"dead_copy":        {kinds: "INSERT SELECT", locks: "queue NOLOCK, ordering_key, message ROWLOCK, dead", params: "list now", result: change},
 	"message_delete":   {kinds: "DELETE SELECT", locks: "message ROWLOCK", params: "list", result: change},
 	"message_lock":     {kinds: "SELECT", locks: "message UPDLOCK ROWLOCK", params: "queue_id id", result: rows},
 	"message_try_lock": {kinds: "SELECT", locks: "message UPDLOCK READPAST ROWLOCK", params: "queue_id id", result: rows},
@@ -120,6 +120,7 @@ var wants = map[string]want{
 	"claim_unleased":      {kinds: "SELECT", locks: "message READPAST READCOMMITTEDLOCK ROWLOCK INDEX(MESSAGE_READY)", params: "queue_id neg_priority ready_time last_neg_priority limit", result: rows},
 	"claim_due":           {kinds: "SELECT", locks: "message UPDLOCK READPAST ROWLOCK INDEX(MESSAGE_DELAYED)", params: "queue_id now limit", result: rows},
 	"claim_next":          {kinds: "SELECT", locks: "message READPAST READCOMMITTEDLOCK ROWLOCK INDEX(MESSAGE_DELAYED)", params: "queue_id now", result: rows},
+	"claim_expired":       {kinds: "UPDATE SELECT", locks: "message ROWLOCK", params: "list max_attempt_us", result: change},
 	"claim_move":          {kinds: "UPDATE SELECT", locks: "message ROWLOCK", params: "list", result: change},
 	"claim_lease":         {kinds: "UPDATE SELECT", locks: "message ROWLOCK", params: "queue_id list", result: change},
 	"claim_read":          {kinds: "SELECT", locks: "ordering_key NOLOCK, message", params: "list", result: rows},
@@ -143,12 +144,12 @@ var wants = map[string]want{
 	// Queues. A row lock serializes queue creation.
 	"queue_create_lock": {kinds: "SELECT", locks: "job_lock UPDLOCK ROWLOCK", result: rows},
 	"queue_count":       {kinds: "SELECT", locks: "queue", result: rows},
-	"queue_insert":      {kinds: "INSERT SELECT", locks: "queue", params: "queue_id name paused default_lease_us min_lease_us max_lease_us max_attempts retry_min_us retry_max_us retry_multiplier retry_jitter max_in_flight max_claims_per_second ordering_mode completed_retention_us dead_retention_us max_messages", result: change},
+	"queue_insert":      {kinds: "INSERT SELECT", locks: "queue", params: "queue_id name paused default_lease_us min_lease_us max_lease_us max_attempts retry_min_us retry_max_us retry_multiplier retry_jitter max_in_flight max_claims_per_second ordering_mode completed_retention_us dead_retention_us max_messages max_attempt_us", result: change},
 	"queue_get":         {kinds: "SELECT", locks: "queue", params: "name", result: rows},
 	"queue_get_by_id":   {kinds: "SELECT", locks: "queue", params: "queue_id", result: rows},
 	"queue_list":        {kinds: "SELECT", locks: "queue", params: "after limit", result: rows},
 	"queue_lock":        {kinds: "SELECT", locks: "queue UPDLOCK ROWLOCK", params: "name", result: rows},
-	"queue_update":      {kinds: "UPDATE SELECT", locks: "queue", params: "queue_id paused default_lease_us min_lease_us max_lease_us max_attempts retry_min_us retry_max_us retry_multiplier retry_jitter max_in_flight max_claims_per_second ordering_mode completed_retention_us dead_retention_us max_messages", result: change},
+	"queue_update":      {kinds: "UPDATE SELECT", locks: "queue", params: "queue_id paused default_lease_us min_lease_us max_lease_us max_attempts retry_min_us retry_max_us retry_multiplier retry_jitter max_in_flight max_claims_per_second ordering_mode completed_retention_us dead_retention_us max_messages max_attempt_us", result: change},
 	"queue_pause":       {kinds: "UPDATE SELECT", locks: "queue", params: "queue_id paused", result: change},
 
 	// DeleteQueue (I3) and the removal of a deleted queue's rows.
@@ -169,13 +170,13 @@ var wants = map[string]want{
 
 	// GetMessage and ListMessages return committed data. The statements that only choose which ids
 	// to scan use NOLOCK.
-	"message_live":         {kinds: snapshotRead, locks: "databases, ordering_key NOLOCK, message", params: "id queue_id payload", result: rows},
+	"message_live":         {kinds: snapshotRead, locks: "databases, ordering_key NOLOCK, queue NOLOCK, message", params: "id queue_id payload", result: rows},
 	"message_completed":    {kinds: snapshotRead, locks: "databases, completed, queue", params: "id queue_id payload", result: rows},
 	"message_dead":         {kinds: snapshotRead, locks: "databases, dead, queue", params: "id queue_id payload", result: rows},
-	"list_live":            {kinds: snapshotRead, locks: "databases, ordering_key NOLOCK, message INDEX(MESSAGE_ID), ordering_key", params: "queue_id first last limit payload " + filterParams, result: rows},
+	"list_live":            {kinds: snapshotRead, locks: "databases, ordering_key NOLOCK, queue NOLOCK, message INDEX(MESSAGE_ID), ordering_key", params: "queue_id first last limit payload " + filterParams, result: rows},
 	"list_completed":       {kinds: snapshotRead, locks: "databases, completed INDEX(COMPLETED_ID), queue", params: "queue_id first last limit payload " + filterParams, result: rows},
 	"list_dead":            {kinds: snapshotRead, locks: "databases, dead INDEX(DEAD_QUEUE), queue", params: "queue_id first last limit payload " + filterParams, result: rows},
-	"list_live_by_id":      {kinds: snapshotRead, locks: "databases, ordering_key NOLOCK, message, ordering_key", params: "queue_id list payload " + filterParams, result: rows},
+	"list_live_by_id":      {kinds: snapshotRead, locks: "databases, ordering_key NOLOCK, queue NOLOCK, message, ordering_key", params: "queue_id list payload " + filterParams, result: rows},
 	"list_completed_by_id": {kinds: snapshotRead, locks: "databases, completed, queue", params: "queue_id list payload " + filterParams, result: rows},
 	"list_dead_by_id":      {kinds: snapshotRead, locks: "databases, dead, queue", params: "queue_id list payload " + filterParams, result: rows},
 	"page_live":            {kinds: "SELECT", locks: "message NOLOCK INDEX(MESSAGE_ID)", params: "last rows", result: rows, exemptions: map[string]string{"hints": pageBounds}},

@@ -483,6 +483,9 @@ func (c *claimRows) add(b *claimRequest, p storage.ClaimParams, row *row, at int
 	call := b.todo[b.callOf[rank-1]-1]
 	c.owners = append(c.owners, rowOwner{call, rank})
 	m := row.claimed(at+1, p.QueueID, p.Calls[call].WorkerID, before)
-	c.rows = append(c.rows, storage.Claimed{Token: storage.Token(b.tokens[rank-1]), Message: m})
+	previous := row.nullText(len(row.values) - 1)
+	c.rows = append(c.rows, storage.Claimed{
+		Token: storage.Token(b.tokens[rank-1]), Message: m, Reclaimed: previous.Valid, PreviousWorkerID: previous.String,
+	})
 	return row.err
 }

@@ -202,7 +202,7 @@ func TestBatchedStatementsAreLinear(t *testing.T) {
 		check("settle", ids, positions, tokens, repeat(n, action), nulls, nulls, nulls, nulls)
 	}
 	check("complete", ids, positions, tokens)
-	check("renew", ids, positions, tokens, repeat(n, "30000000"), repeat(n, "0"))
+	check("renew", ids, positions, tokens, repeat(n, "30000000"), repeat(n, "0"), repeat(n, "0"))
 	check("diagnose", ids, positions, tokens)
 	check("unclaim", "1", positions, tokens)
 	check("claim", claimArgs(q.ID, n)...)

@@ -16,20 +16,21 @@ func us(d int64) time.Duration { return time.Duration(d) * time.Microsecond }
 
 func scanQueue(r pgx.Rows) (storage.Queue, error) {
 	var (
-		q                                                       storage.Queue
-		mode                                                    int16
-		lease, minLease, maxLease, first, last, completed, dead int64
+		q                                                                storage.Queue
+		mode                                                             int16
+		lease, minLease, maxLease, first, last, completed, dead, attempt int64
 	)
 	err := r.Scan(
 		&q.ID, &q.Name, &q.Version, &q.CreateTime, &q.Paused, &lease, &minLease, &maxLease, &q.MaxAttempts,
 		&first, &last, &q.Retry.Multiplier, &q.Retry.Jitter, &q.MaxInFlight, &q.MaxClaimsPerSecond,
-		&mode, &completed, &dead, &q.MaxMessages,
+		&mode, &completed, &dead, &q.MaxMessages, &attempt,
 	)
 	q.CreateTime = q.CreateTime.UTC()
 	q.Ordering = storage.OrderingMode(mode)
 	q.DefaultLease, q.MinLease, q.MaxLease = us(lease), us(minLease), us(maxLease)
 	q.Retry.Min, q.Retry.Max = us(first), us(last)
 	q.CompletedRetention, q.DeadRetention = us(completed), us(dead)
+	q.MaxAttemptDuration = us(attempt)
 	return q, err
 }
 
@@ -38,7 +39,7 @@ func settingsArgs(s storage.QueueSettings) []any {
 		s.Paused, s.DefaultLease.Microseconds(), s.MinLease.Microseconds(), s.MaxLease.Microseconds(), s.MaxAttempts,
 		s.Retry.Min.Microseconds(), s.Retry.Max.Microseconds(), s.Retry.Multiplier, s.Retry.Jitter,
 		s.MaxInFlight, s.MaxClaimsPerSecond, int16(s.Ordering),
-		s.CompletedRetention.Microseconds(), s.DeadRetention.Microseconds(), s.MaxMessages,
+		s.CompletedRetention.Microseconds(), s.DeadRetention.Microseconds(), s.MaxMessages, s.MaxAttemptDuration.Microseconds(),
 	}
 }
 

@@ -18,10 +18,11 @@ func (s *Store) Renew(ctx context.Context, p storage.RenewParams) (storage.Renew
 func (s claimDriver) TryRenew(ctx context.Context, items []storage.Renewal, mode core.LockMode) (storage.RenewResult, error) {
 	n := len(items)
 	ids, positions, tokens := make([]int64, n), make([]int64, n), make([][16]byte, n)
-	leases, maxLeases := make([]int64, n), make([]int64, n)
+	leases, maxLeases, maxDurations := make([]int64, n), make([]int64, n), make([]int64, n)
 	for i, it := range items {
 		ids[i], positions[i], tokens[i] = it.Ref.QueueID, it.Ref.Position, it.Token
 		leases[i], maxLeases[i] = it.Lease.Microseconds(), it.MaxLease.Microseconds()
+		maxDurations[i] = it.MaxAttemptDuration.Microseconds()
 	}
 	sql := s.sql.renew
 	if mode.WaitForRow {
@@ -29,7 +30,7 @@ func (s claimDriver) TryRenew(ctx context.Context, items []storage.Renewal, mode
 	}
 	out := storage.RenewResult{Items: make([]storage.Renewed, n)}
 	err := s.write(ctx, "renew", step{
-		sql: sql, args: []any{ids, positions, tokens, leases, maxLeases},
+		sql: sql, args: []any{ids, positions, tokens, leases, maxLeases, maxDurations},
 		scan: scanEach(func() { clear(out.Items) }, func(r pgx.Rows) error {
 			row := rawRow(r)
 			out.Now = row.time(0)
@@ -38,7 +39,7 @@ func (s claimDriver) TryRenew(ctx context.Context, items []storage.Renewal, mode
 			case row.null(2):
 				out.Items[i] = storage.Renewed{Status: storage.ItemLost, Cause: storage.LostLeaseExpired}
 			default:
-				out.Items[i] = storage.Renewed{Status: storage.ItemApplied, LeaseEnd: row.time(2), CancelRequested: row.bool(3)}
+				out.Items[i] = core.Renewed(&items[i], row.time(4), row.time(2), row.bool(3))
 			}
 			return row.err
 		}),

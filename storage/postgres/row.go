@@ -169,5 +169,6 @@ func (r *row) claimed(at int, queueID int64, workerID string, previous *storage.
 		WorkerID:       workerID,
 		LeaseEnd:       r.time(at + 14),
 		OrderingKey:    r.sharedText(at+15, previous.OrderingKey),
+		ClaimTime:      r.time(at + 16),
 	}
 }

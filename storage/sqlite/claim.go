@@ -9,6 +9,7 @@ import (
 	"math"
 	"slices"
 	"strconv"
+	"time"
 
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/internal/column"
@@ -174,7 +175,7 @@ func (k *claimTx) run(ctx, txCtx context.Context) (txAction, error) {
 			return rollback, err
 		}
 		k.res.More = more || moved == dueLimit
-		if err := k.distribute(ctx, txCtx, found); err != nil {
+		if err := k.distribute(ctx, txCtx, found, q.MaxAttemptDuration); err != nil {
 			return rollback, err
 		}
 		if err := k.chargeLimits(txCtx, q, want, found); err != nil {
@@ -314,15 +315,15 @@ func (k *claimTx) scan(ctx context.Context, limit int) (found []storage.Claimed,
 // message must be requeued.
 func scanClaimable(r *row) (c storage.Claimed, wire int64, requeue bool, err error) {
 	var (
-		encoded                              column.Encoded
-		idempotency, ordering, failure, code sql.NullString
-		id, create, ready                    int64
-		expire                               sql.NullInt64
+		encoded                                        column.Encoded
+		idempotency, ordering, failure, code, previous sql.NullString
+		id, create, ready                              int64
+		expire                                         sql.NullInt64
 	)
 	m := &c.Message
 	err = r.Scan(&id, &requeue, &wire, &m.PayloadBytes, &m.ContentType,
 		&encoded.Attributes, &encoded.Metadata, &m.Attempt, &m.MaxAttempts, &create, &ready, &expire,
-		&idempotency, &ordering, &failure, &code, &m.Payload)
+		&idempotency, &ordering, &failure, &code, &m.Payload, &previous)
 	if err != nil {
 		return c, wire, requeue, err
 	}
@@ -330,13 +331,14 @@ func scanClaimable(r *row) (c storage.Claimed, wire int64, requeue bool, err err
 	m.IdempotencyKey, m.OrderingKey = idempotency.String, ordering.String
 	m.LastError, m.ReasonCode = core.SanitizeText(failure.String), core.SanitizeText(code.String)
 	m.CreateTime, m.ReadyTime = fromMillis(create), fromMillis(ready)
+	c.Reclaimed, c.PreviousWorkerID = previous.Valid, previous.String
 	m.ExpireTime = fromNullMillis(expire)
 	m.Attributes, m.Metadata, err = encoded.Decode()
 	return c, wire, requeue, err
 }
 
 // distribute divides the messages among the Claim requests, in request order, and leases them.
-func (k *claimTx) distribute(ctx, txCtx context.Context, found []storage.Claimed) error {
+func (k *claimTx) distribute(ctx, txCtx context.Context, found []storage.Claimed, maxAttempt time.Duration) error {
 	for i, call := range k.p.Calls {
 		if k.res.Calls[i].Status != storage.ClaimServed || len(found) == 0 {
 			continue
@@ -344,6 +346,7 @@ func (k *claimTx) distribute(ctx, txCtx context.Context, found []storage.Claimed
 		if err := ctx.Err(); err != nil {
 			return err
 		}
+		call.Lease = core.FirstLease(call.Lease, maxAttempt)
 		n := min(call.Max, len(found))
 		if err := k.lease(txCtx, call, found[:n:n]); err != nil {
 			return err
@@ -360,6 +363,13 @@ func (k *claimTx) lease(ctx context.Context, call storage.ClaimCall, messages []
 	tokens := make([]byte, tokenBytes*len(messages))
 	if _, err := rand.Read(tokens); err != nil {
 		return err
+	}
+	for i := range messages {
+		if m := &messages[i]; m.Reclaimed {
+			if _, err := k.c.exec(ctx, qClaimExpired, core.IDOf(m.Message.Ref.Position)); err != nil {
+				return err
+			}
+		}
 	}
 	now, length := k.res.Now.UnixMilli(), toMillis(call.Lease)
 	for from := 0; from < len(messages); {
@@ -382,7 +392,7 @@ func (k *claimTx) lease(ctx context.Context, call storage.ClaimCall, messages []
 		m.Message.State = storage.StateProcessing
 		m.Message.Attempt++
 		m.Message.WorkerID = call.WorkerID
-		m.Message.LeaseEnd = end
+		m.Message.ClaimTime, m.Message.LeaseEnd = k.res.Now, end
 	}
 	if call.ClaimID == (storage.ClaimID{}) {
 		return nil

@@ -79,7 +79,7 @@ func scaled(n int) int {
 
 // insertQueue creates a queue with zero settings in the session's transaction.
 func insertQueue(ctx context.Context, c *session, name string) error {
-	const version, settings = 1, 15
+	const version, settings = 1, 16
 	_, err := c.exec(ctx, "queue_insert", append(args(nil, name, version), slices.Repeat(args(0), settings)...)...)
 	return err
 }

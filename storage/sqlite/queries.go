@@ -46,6 +46,7 @@ const (
 	qClaimPriority     query = "claim_priority"
 	qClaimScan         query = "claim_scan"
 	qClaimNextReady    query = "claim_next_ready"
+	qClaimExpired      query = "claim_expired"
 	qClaimLease        query = "claim_lease"
 	qClaimReplay       query = "claim_replay"
 	qClaimCallGet      query = "claim_call_get"

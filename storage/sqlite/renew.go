@@ -6,6 +6,7 @@ import (
 	"errors"
 
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
 // Renew implements [storage.Messages]. Leases are checked only after the write lock is acquired, so
@@ -38,16 +39,15 @@ func (s *Store) Renew(ctx context.Context, p storage.RenewParams) (storage.Renew
 }
 
 func (c *session) renew(ctx context.Context, it storage.Renewal) (storage.Renewed, error) {
-	var leaseEnd int64
-	res := storage.Renewed{Status: storage.ItemApplied}
-	a := args(it.Ref.QueueID, it.Ref.Position, it.Token[:], toMillis(it.Lease), toMillis(it.MaxLease))
-	err := c.one(ctx, qRenew, a, &leaseEnd, &res.CancelRequested)
+	var leaseEnd, claimed sql.NullTime
+	var cancelRequested bool
+	a := args(it.Ref.QueueID, it.Ref.Position, it.Token[:], toMillis(it.Lease), toMillis(it.MaxLease), toMillis(it.MaxAttemptDuration))
+	err := c.one(ctx, qRenew, a, &leaseEnd, &cancelRequested, &claimed)
 	if err == nil {
-		res.LeaseEnd = fromMillis(leaseEnd)
-		return res, nil
+		return core.Renewed(&it, claimed.Time, leaseEnd.Time, cancelRequested), nil
 	}
 	if !errors.Is(err, sql.ErrNoRows) {
-		return res, err
+		return storage.Renewed{}, err
 	}
 	facts, err := c.claimFacts(ctx, it.Ref, it.Token)
 	return facts.Renewed(), err

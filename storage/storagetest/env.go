@@ -257,6 +257,9 @@ func (e *env) checkClaim(t require.TestingT, p storage.ClaimParams, res storage.
 		if out.Status != storage.ClaimServed {
 			continue
 		}
+		if limit := e.queue.MaxAttemptDuration; limit > 0 {
+			c.Lease = min(c.Lease, limit)
+		}
 		require.LessOrEqual(t, len(out.Messages), c.Max, "C7: at most Max")
 		for _, m := range out.Messages {
 			require.Equal(t, p.QueueID, m.Message.Ref.QueueID, "C6: message from another queue")
@@ -267,8 +270,10 @@ func (e *env) checkClaim(t require.TestingT, p storage.ClaimParams, res storage.
 			require.Equal(t, storage.StateProcessing, m.Message.State)
 			require.Equal(t, c.WorkerID, m.Message.WorkerID)
 			require.Positive(t, m.Message.Attempt)
+			require.Nil(t, m.Message.FailedAttempts, "S16: a claim carries no history")
 			if e.settable() {
 				sameTime(t, e.now.Add(c.Lease), m.Message.LeaseEnd, "C5: lease end = clock + lease")
+				sameTime(t, e.now, m.Message.ClaimTime, "S15: claim time")
 			} else {
 				require.WithinDuration(t, res.Now.Add(c.Lease), m.Message.LeaseEnd, 5*time.Second, "C5")
 			}

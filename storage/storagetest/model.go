@@ -18,7 +18,7 @@ import (
 // failure, rapid prints the seed and a minimized sequence.
 func modelTests() []testCase {
 	return []testCase{
-		{name: "C1_C2_C3_C9_C14_C15_C18_R1_R2_S1_S2_S5_S6_S8_S14_T6_E1_E3_O1_O3_O5_O6_O7_O9_random_operations_against_a_model", clocks: settable, run: randomOperations},
+		{name: "C1_C2_C3_C9_C14_C15_C18_R1_R2_R8_S1_S2_S5_S6_S8_S14_S15_S16_T6_E1_E3_O1_O3_O5_O6_O7_O9_random_operations_against_a_model", clocks: settable, run: randomOperations},
 	}
 }
 
@@ -93,6 +93,8 @@ type modelMessage struct {
 	worker     string
 	finished   time.Time
 	result     []byte
+	claimed    time.Time
+	failed     []storage.FailedAttempt
 }
 
 // modelClaim is the expected state of one claim.
@@ -117,6 +119,7 @@ func newModel(t *testing.T, rt *rapid.T, e *env, stores []storage.Store) *model 
 	t.Helper()
 	s := settings()
 	s.MaxAttempts = 4
+	s.MaxAttemptDuration = rapid.SampledFrom([]time.Duration{0, 7 * time.Second}).Draw(rt, "max attempt duration")
 	s.Retry = storage.RetryPolicy{Min: 2 * time.Second, Max: 10 * time.Second, Multiplier: 2}
 	order := newModelOrder(rt)
 	s.Ordering = order.mode
@@ -290,6 +293,7 @@ func (m *model) sweep() {
 			m.cancelled(mm)
 		case m.expired(mm) && mm.maxAttempts > 0 && mm.attempt >= mm.maxAttempts:
 			want++
+			mm.failed = m.history(mm)
 			mm.state, mm.deadReason = storage.StateDead, storage.DeadReasonLeaseExpired
 			mm.finished, mm.leaseEnd = m.now(), time.Time{}
 			m.order.end(mm)
@@ -340,6 +344,8 @@ func (m *model) compare(mm *modelMessage, got storage.Message) {
 	require.Equal(rt, mm.deadReason, got.DeadReason, "dead reason of %v", mm.ref)
 	require.True(rt, mm.finished.Equal(got.FinishTime), "finish time of %v: want %v, got %v", mm.ref, mm.finished, got.FinishTime)
 	require.True(rt, bytes.Equal(mm.result, got.Result), "result of %v", mm.ref)
+	sameTime(rt, mm.claimed, got.ClaimTime, "claim time")
+	require.Equal(rt, m.history(mm), got.FailedAttempts, "failed attempts of %v", mm.ref)
 	if mm.state == storage.StatePending {
 		// A parked message with no remaining delay may report its create time instead (D20).
 		reset := !m.order.head(mm) && !mm.ready.After(m.now()) && got.ReadyTime.Equal(mm.created)

@@ -20,6 +20,38 @@ func (m *model) expired(mm *modelMessage) bool {
 	return mm.state == storage.StateProcessing && !mm.leaseEnd.After(m.now())
 }
 
+// leaseEnd returns the end of a lease of duration d that starts now (R8).
+func (m *model) leaseEnd(mm *modelMessage, d time.Duration) time.Time {
+	if limit := m.e.queue.MaxAttemptDuration; limit > 0 {
+		d = min(d, limit-m.now().Sub(mm.claimed))
+	}
+	return m.now().Add(d)
+}
+
+// capped reports whether mm's lease ends at the maximum attempt duration.
+func (m *model) capped(mm *modelMessage) bool {
+	return mm.leaseEnd.Sub(mm.claimed) == m.e.queue.MaxAttemptDuration
+}
+
+// history returns mm's failed attempts, including the current one if its lease has expired.
+func (m *model) history(mm *modelMessage) []storage.FailedAttempt {
+	switch {
+	case !m.expired(mm):
+		return mm.failed
+	case m.capped(mm):
+		return mm.withFailure(storage.AttemptTimedOut, mm.leaseEnd, "")
+	default:
+		return mm.withFailure(storage.AttemptLeaseExpired, mm.leaseEnd, "")
+	}
+}
+
+// withFailure returns mm's failed attempts with the current attempt added.
+func (mm *modelMessage) withFailure(outcome storage.AttemptOutcome, end time.Time, text string) []storage.FailedAttempt {
+	return append(slices.Clone(mm.failed[max(0, len(mm.failed)-9):]), storage.FailedAttempt{
+		Attempt: mm.attempt, Outcome: outcome, WorkerID: mm.worker, ClaimTime: mm.claimed, EndTime: end, Error: text,
+	})
+}
+
 func (m *model) claimable(mm *modelMessage) bool {
 	if m.paused || mm.cancel || !m.order.head(mm) {
 		return false
@@ -82,7 +114,10 @@ func (m *model) take(calls []storage.ClaimCall, outs []storage.ClaimOutcome) [][
 		for _, c := range out.Messages {
 			mm := got[n]
 			n++
+			require.Equal(m.rt, m.expired(mm), c.Reclaimed)
 			if m.expired(mm) {
+				require.Equal(m.rt, mm.worker, c.PreviousWorkerID)
+				mm.failed = m.history(mm)
 				require.WithinRange(m.rt, c.Message.ReadyTime, mm.leaseEnd, m.now(), "C9: an expired lease is requeued")
 				mm.ready = c.Message.ReadyTime
 			}
@@ -91,8 +126,9 @@ func (m *model) take(calls []storage.ClaimCall, outs []storage.ClaimOutcome) [][
 			claims[i] = append(claims[i], claim)
 			mm.state, mm.claim, mm.worker = storage.StateProcessing, claim, calls[i].WorkerID
 			mm.attempt++
-			mm.leaseLen = calls[i].Lease
-			mm.leaseEnd = m.now().Add(mm.leaseLen)
+			mm.claimed = m.now()
+			mm.leaseEnd = m.leaseEnd(mm, calls[i].Lease)
+			mm.leaseLen = mm.leaseEnd.Sub(m.now())
 			require.True(m.rt, mm.leaseEnd.Equal(c.Message.LeaseEnd), "lease end")
 		}
 	}
@@ -212,6 +248,8 @@ func (m *model) replayClaim() {
 		require.Equal(m.rt, mm.ref, claimed.Message.Ref)
 		require.Equal(m.rt, mm.attempt, claimed.Message.Attempt)
 		require.True(m.rt, mm.leaseEnd.Equal(claimed.Message.LeaseEnd))
+		sameTime(m.rt, mm.claimed, claimed.Message.ClaimTime, "claim time")
+		require.False(m.rt, claimed.Reclaimed)
 	}
 	require.Equal(m.rt, want, got, "replayed tokens")
 }
@@ -259,6 +297,7 @@ func (m *model) unclaim() {
 		c.unclaimed = true
 		mm := c.m
 		mm.state, mm.claim, mm.leaseEnd = storage.StatePending, nil, time.Time{}
+		mm.claimed = time.Time{}
 		mm.attempt--
 		// After Unclaim, the backend may keep the message's old ready time or reset it to now.
 		stored, err := m.store().GetMessage(m.t.Context(), mm.ref, false)

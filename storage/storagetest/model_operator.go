@@ -34,6 +34,7 @@ func (m *model) revokeOne() {
 // revoked applies a revocation to the model.
 func (m *model) revoked(mm *modelMessage, refund bool) {
 	out := mm.maxAttempts > 0 && mm.attempt >= mm.maxAttempts && !refund
+	mm.failed = mm.withFailure(storage.AttemptRevoked, m.now(), "")
 	mm.claim.revoked = true
 	mm.claim = nil
 	if refund {

@@ -152,6 +152,7 @@ func (o *modelOrder) requireReady(m *model, ready []int64) {
 
 // cancelled marks a message as cancelled in the model (S14).
 func (m *model) cancelled(mm *modelMessage) {
+	mm.failed = m.history(mm)
 	mm.state, mm.finished, mm.leaseEnd = storage.StateCancelled, m.now(), time.Time{}
 	m.order.end(mm)
 }

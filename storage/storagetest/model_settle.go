@@ -86,7 +86,7 @@ func (m *model) renew() {
 	}
 	d := time.Duration(rapid.IntRange(0, 12).Draw(m.rt, "lease")) * time.Second
 	res, err := m.store().Renew(m.t.Context(), storage.RenewParams{Items: []storage.Renewal{
-		{Ref: ref, Token: token, Lease: d, MaxLease: 8 * time.Second},
+		{Ref: ref, Token: token, Lease: d, MaxLease: 8 * time.Second, MaxAttemptDuration: m.e.queue.MaxAttemptDuration},
 	}})
 	require.NoError(m.rt, err)
 	require.Len(m.rt, res.Items, 1)
@@ -103,7 +103,8 @@ func (m *model) renew() {
 		if d == 0 {
 			d = min(mm.leaseLen, 8*time.Second)
 		}
-		mm.leaseLen, mm.leaseEnd = d, m.now().Add(d)
+		mm.leaseLen, mm.leaseEnd = d, m.leaseEnd(mm, d)
+		require.Equal(m.rt, m.capped(mm), got.Capped, "R8")
 		require.True(m.rt, mm.leaseEnd.Equal(got.LeaseEnd), "lease end")
 		require.Equal(m.rt, mm.cancel, got.CancelRequested, "R6")
 	case storage.ItemAlreadySettled, storage.ItemNotFound, storage.ItemUnknown, storage.ItemLocked, storage.ItemKeyReused, storage.ItemQueueNotFound:
@@ -166,6 +167,9 @@ func (m *model) apply(mm *modelMessage, s storage.Settlement) storage.Settled {
 	now := m.now()
 	want := storage.Settled{SettleTime: now}
 	mm.claim, mm.leaseEnd = nil, time.Time{}
+	if s.Action == storage.ActionRetry || s.Action == storage.ActionDeadLetter {
+		mm.failed = mm.withFailure(storage.AttemptOutcome(s.Action), now, s.Error)
+	}
 	finish := func(state storage.State) {
 		mm.state, mm.finished = state, now
 		m.order.end(mm)

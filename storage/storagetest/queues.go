@@ -38,6 +38,7 @@ func customSettings() storage.QueueSettings {
 		CompletedRetention: 36 * time.Hour,
 		DeadRetention:      90 * 24 * time.Hour,
 		MaxMessages:        1 << 40,
+		MaxAttemptDuration: 100 * time.Hour,
 	}
 }
 

@@ -107,6 +107,7 @@ func redriveOne(t *testing.T, e *env) {
 	want := before
 	want.State, want.Attempt, want.MaxAttempts, want.ReadyTime = got.State, 1, 21, got.ReadyTime
 	want.LastError, want.ReasonCode, want.WorkerID = got.LastError, got.ReasonCode, "worker"
+	want.ClaimTime, want.FailedAttempts = dead.ClaimTime, dead.FailedAttempts
 	require.Equal(t, want, got, "nothing else has changed")
 	e.requireUnchanged(t, func() { e.redrive(t, 0, storage.RedriveParams{}) })
 	c := e.claimOne(t)

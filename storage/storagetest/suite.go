@@ -130,6 +130,7 @@ func suite() []section {
 			{name: "cancel", tests: cancelTests()},
 			{name: "revoke", tests: revokeTests()},
 			{name: "identity", tests: identityTests()},
+			{name: "attempts", tests: attemptTests()},
 			{name: "outcomes", tests: outcomeTests()},
 		}},
 		{stageOperator, "redrives", []group{

@@ -6,6 +6,7 @@ import (
 	"database/sql"
 	"encoding/json"
 	"fmt"
+	"strings"
 	"unicode/utf8"
 
 	"github.com/queuebox/queuebox/storage"
@@ -17,7 +18,7 @@ const (
 	Content = "content_type, attributes, metadata"
 	// Copied lists the columns that keep their values when a row moves between the message,
 	// completed and dead tables.
-	Copied = "queue_id, create_time, worker_id, idempotency_key, " + Content + ", payload_bytes, payload"
+	Copied = "queue_id, create_time, claim_time, worker_id, idempotency_key, " + Content + ", payload_bytes, payload"
 )
 
 // Encoded holds the JSON columns of a message as they are stored.
@@ -46,9 +47,10 @@ func EncodeAll(messages []storage.NewMessage) []Encoded {
 	return all
 }
 
-// Decode is the inverse of [Encode].
+// Decode is the inverse of [Encode]. It ignores the attempt history; see [FailedAttempts].
 func (e Encoded) Decode() (map[string]string, storage.Metadata, error) {
-	metadata := storage.DecodeMetadata([]byte(e.Metadata.String))
+	object, _, _ := strings.Cut(e.Metadata.String, recordSeparator)
+	metadata := storage.DecodeMetadata([]byte(object))
 	if !e.Attributes.Valid {
 		return nil, metadata, nil
 	}

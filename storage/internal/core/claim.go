@@ -68,3 +68,20 @@ func (s *ResponseSize) Add(p *storage.ClaimParams, wireBytes, payloadBytes int64
 	within := func(n, limit int64) bool { return limit <= 0 || n <= limit }
 	return s.messages == 1 || within(s.wire, p.MaxWireBytes) && (len(p.Calls) != 1 || within(s.payload, p.Calls[0].MaxPayloadBytes))
 }
+
+// FirstLease returns the lease duration to grant to a new claim. A positive maxAttempt, the queue's
+// maximum attempt duration, caps it (R8).
+func FirstLease(requested, maxAttempt time.Duration) time.Duration {
+	if maxAttempt > 0 {
+		return min(requested, maxAttempt)
+	}
+	return requested
+}
+
+// Renewed returns the result of a renewal that was applied to a message with the given times.
+func Renewed(r *storage.Renewal, claimTime, leaseEnd time.Time, cancelRequested bool) storage.Renewed {
+	return storage.Renewed{
+		Status: storage.ItemApplied, LeaseEnd: leaseEnd, CancelRequested: cancelRequested,
+		Capped: r.MaxAttemptDuration > 0 && leaseEnd.Sub(claimTime) >= r.MaxAttemptDuration,
+	}
+}

@@ -21,6 +21,7 @@ const (
 	qClaimUnleased statement = "claim_unleased"
 	qClaimDue      statement = "claim_due"
 	qClaimMove     statement = "claim_move"
+	qClaimExpired  statement = "claim_expired"
 	qClaimLease    statement = "claim_lease"
 	qClaimRead     statement = "claim_read"
 	qClaimNext     statement = "claim_next"
@@ -85,10 +86,12 @@ type claimer struct {
 	//	due:             a delayed message has reached its ready time
 	//	from:            the ranges to scan, starting at the first claimable message
 	//	hasReplay:       one of the claim ids was used before
+	//	maxAttemptUS:    the queue's maximum attempt duration in microseconds, or 0
 	paused, limited bool
 	due             bool
 	from            []segment
 	hasReplay       bool
+	maxAttemptUS    int64
 
 	// idConflict reports that a concurrent request inserted one of this batch's claim ids after the
 	// probe method checked them.
@@ -154,7 +157,7 @@ func (k *claimer) probe(ctx context.Context, c *session) error {
 		err := c.one(
 			ctx, qClaimPoll,
 			args(arg("queue_id", p.QueueID), arg("neg_priority", part.negPriority), arg("ready_time", v.Time(part.ready)), arg("last_neg_priority", part.last), ids),
-			&k.res.Now, &k.paused, &inFlight, &perSecond, &next, &negPriority, &ready, &known,
+			&k.res.Now, &k.paused, &inFlight, &perSecond, &k.maxAttemptUS, &next, &negPriority, &ready, &known,
 		)
 		if errors.Is(err, sql.ErrNoRows) {
 			return storage.ErrQueueNotFound
@@ -273,6 +276,8 @@ type candidate struct {
 	ready                   time.Time
 	payloadBytes, wireBytes int64
 	claimable, delayed      bool
+	// previousWorker is valid if the message has an expired lease.
+	previousWorker sql.NullString
 }
 
 func compareCandidates(x, y candidate) int {
@@ -396,7 +401,7 @@ func (k *claimer) lock(ctx context.Context, q statement, into *[]candidate, list
 	k.reservations = nil
 	err := k.c.pipeline(ctx, append(reservations, queryStep(q, list, func(rows Row) error {
 		var m candidate
-		err := rows.Scan(&m.id, &m.negPriority, &m.ready, &m.payloadBytes, &m.wireBytes, &m.claimable)
+		err := rows.Scan(&m.id, &m.negPriority, &m.ready, &m.payloadBytes, &m.wireBytes, &m.claimable, &m.previousWorker)
 		m.ready = m.ready.UTC()
 		*into = append(*into, m)
 		return err
@@ -460,22 +465,24 @@ func (k *claimer) lease(ctx context.Context, selected []candidate, extra []step)
 		if k.res.Calls[i].Status == storage.ClaimServed {
 			n = min(n+call.Max, len(selected))
 		}
+		lease := ceilDuration(core.FirstLease(call.Lease, microseconds(k.maxAttemptUS)))
 		for at := len(leases); at < n; at++ {
-			leases = append(leases, []any{ids[at], v.TokenText(tokens[at]), ceilDuration(call.Lease).Microseconds(), call.WorkerID})
+			leases = append(leases, []any{ids[at], v.TokenText(tokens[at]), lease.Microseconds(), call.WorkerID})
 		}
 		ends[i] = n
 	}
 	claimed := make([]storage.Claimed, len(selected))
-	err := k.c.pipeline(ctx, append([]step{
+	err := k.c.pipeline(ctx, slices.Concat(k.recordExpired(selected), []step{
 		expectStep(qClaimLease, len(selected), k.c.list(leases), arg("queue_id", k.p.QueueID)),
 		queryStep(qClaimRead, args(k.c.ids(ids)), func(rows Row) error {
 			m, err := ScanClaimed(k.c.s.engine.Values, rows)
 			if i, ok := indexByID[core.IDOf(m.Message.Ref.Position)]; ok {
+				m.Reclaimed, m.PreviousWorkerID = selected[i].previousWorker.Valid, selected[i].previousWorker.String
 				claimed[i] = m
 			}
 			return err
 		}),
-	}, extra...)...)
+	}, extra)...)
 	if err != nil {
 		return nil, err
 	}
@@ -492,4 +499,19 @@ func (k *claimer) lease(ctx context.Context, selected []candidate, extra []step)
 		}
 	}
 	return claimed, nil
+}
+
+// recordExpired returns a step that records the expired leases of the selected messages as failed
+// attempts (S16). It returns nil if there are none.
+func (k *claimer) recordExpired(selected []candidate) []step {
+	var ids []int64
+	for _, m := range selected {
+		if m.previousWorker.Valid {
+			ids = append(ids, m.id)
+		}
+	}
+	if len(ids) == 0 {
+		return nil
+	}
+	return []step{expectStep(qClaimExpired, len(ids), k.c.ids(ids), arg("max_attempt_us", k.maxAttemptUS))}
 }

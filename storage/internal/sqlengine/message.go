@@ -20,18 +20,18 @@ func ScanClaimed(v Values, rows Row, more ...any) (storage.Claimed, error) {
 // scanLive is like ScanClaimed but also returns the stored state, which may be StateSettling.
 func scanLive(v Values, rows Row, more ...any) (out storage.Claimed, state storage.State, err error) {
 	var (
-		id, negPriority        int64
-		key                    sql.NullInt64
-		outcome                sql.NullInt16
-		expire, leaseEnd       sql.NullTime
-		encoded                column.Encoded
-		orderingKey, lastError sql.NullString
-		m                      = &out.Message
+		id, negPriority           int64
+		key                       sql.NullInt64
+		outcome                   sql.NullInt16
+		expire, leaseEnd, claimed sql.NullTime
+		encoded                   column.Encoded
+		orderingKey, lastError    sql.NullString
+		m                         = &out.Message
 	)
 	into := append(make([]any, 0, 24+len(more)),
 		&id, &m.Ref.QueueID, &key, v.ScanToken((*[16]byte)(&out.Token)), &state, &outcome, &negPriority,
 		&m.Attempt, &m.MaxAttempts, &m.PayloadBytes, &m.IdempotencyKey, &m.ContentType, &encoded.Attributes, &encoded.Metadata, &orderingKey,
-		&m.CreateTime, &m.ReadyTime, &expire, &leaseEnd, &lastError, &m.ReasonCode, &m.WorkerID, &m.Payload,
+		&m.CreateTime, &m.ReadyTime, &expire, &leaseEnd, &lastError, &m.ReasonCode, &m.WorkerID, &claimed, &m.Payload,
 	)
 	if err := rows.Scan(append(into, more...)...); err != nil {
 		return out, state, err
@@ -41,6 +41,7 @@ func scanLive(v Values, rows Row, more ...any) (out storage.Claimed, state stora
 	m.OrderingKey, m.LastError, m.ReasonCode = orderingKey.String, core.SanitizeText(lastError.String), core.SanitizeText(m.ReasonCode)
 	m.State = core.VisibleState(state, storage.Outcome(outcome.Int16))
 	m.CreateTime, m.ReadyTime, m.ExpireTime = m.CreateTime.UTC(), m.ReadyTime.UTC(), utc(expire)
+	m.ClaimTime = utc(claimed)
 	if state == storage.StateProcessing {
 		m.LeaseEnd = utc(leaseEnd)
 	}
@@ -53,14 +54,15 @@ func scanLive(v Values, rows Row, more ...any) (out storage.Claimed, state stora
 // the mark_columns fragment.
 func (c *session) scanVisible(rows Row) (storage.Message, error) {
 	var (
-		reason              sql.NullInt16
-		settled             sql.NullTime
-		delay               sql.NullInt64
-		failure, reasonCode sql.NullString
-		result              []byte
+		reason                        sql.NullInt16
+		settled                       sql.NullTime
+		delay                         sql.NullInt64
+		failure, reasonCode, metadata sql.NullString
+		result                        []byte
 	)
-	out, state, err := scanLive(c.s.engine.Values, rows, &reason, &settled, &delay, &failure, &reasonCode, &result)
+	out, state, err := scanLive(c.s.engine.Values, rows, &reason, &settled, &delay, &failure, &reasonCode, &result, &metadata)
 	m := out.Message
+	m.FailedAttempts = column.FailedAttempts(metadata.String)
 	if err != nil || state != storage.StateSettling {
 		return m, err
 	}
@@ -80,21 +82,22 @@ func (c *session) scanVisible(rows Row) (storage.Message, error) {
 // finished_columns SQL fragment, followed by the state, dead reason, result and payload.
 func scanFinished(rows Row) (storage.Message, error) {
 	var (
-		m         storage.Message
-		id        int64
-		expire    sql.NullTime
-		encoded   column.Encoded
-		lastError sql.NullString
+		m               storage.Message
+		id              int64
+		expire, claimed sql.NullTime
+		encoded         column.Encoded
+		lastError       sql.NullString
 	)
 	err := rows.Scan(&id, &m.Ref.QueueID, &m.Priority, &m.Attempt, &m.MaxAttempts, &m.PayloadBytes, &m.IdempotencyKey,
 		&m.ContentType, &encoded.Attributes, &encoded.Metadata, &m.OrderingKey, &m.CreateTime, &m.ReadyTime, &expire, &m.FinishTime, &lastError,
-		&m.ReasonCode, &m.WorkerID, &m.State, &m.DeadReason, &m.Result, &m.Payload)
+		&m.ReasonCode, &m.WorkerID, &claimed, &m.State, &m.DeadReason, &m.Result, &m.Payload)
 	if err != nil {
 		return m, err
 	}
 	m.Ref.Position, m.Ref.Created = core.PositionOf(id, m.OrderingKey != ""), m.CreateTime.UnixMicro()
 	m.LastError, m.ReasonCode = core.SanitizeText(lastError.String), core.SanitizeText(m.ReasonCode)
 	m.CreateTime, m.ReadyTime, m.FinishTime, m.ExpireTime = m.CreateTime.UTC(), m.ReadyTime.UTC(), m.FinishTime.UTC(), utc(expire)
+	m.ClaimTime, m.FailedAttempts = utc(claimed), column.FailedAttempts(encoded.Metadata.String)
 	m.Attributes, m.Metadata, err = encoded.Decode()
 	return m, err
 }

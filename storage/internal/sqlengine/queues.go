@@ -24,16 +24,17 @@ const (
 // ScanQueue scans a queue from a row that holds the columns of the queue_columns SQL fragment.
 func ScanQueue(rows Row) (storage.Queue, error) {
 	var (
-		q                                                 storage.Queue
-		lease, lower, upper, first, last, completed, dead int64
+		q                                                          storage.Queue
+		lease, lower, upper, first, last, completed, dead, attempt int64
 	)
 	err := rows.Scan(&q.ID, &q.Name, &q.Version, &q.CreateTime, &q.Paused, &lease, &lower, &upper, &q.MaxAttempts,
 		&first, &last, &q.Retry.Multiplier, &q.Retry.Jitter, &q.MaxInFlight, &q.MaxClaimsPerSecond,
-		&q.Ordering, &completed, &dead, &q.MaxMessages)
+		&q.Ordering, &completed, &dead, &q.MaxMessages, &attempt)
 	q.CreateTime = q.CreateTime.UTC()
 	q.DefaultLease, q.MinLease, q.MaxLease = microseconds(lease), microseconds(lower), microseconds(upper)
 	q.Retry.Min, q.Retry.Max = microseconds(first), microseconds(last)
 	q.CompletedRetention, q.DeadRetention = microseconds(completed), microseconds(dead)
+	q.MaxAttemptDuration = microseconds(attempt)
 	return q, err
 }
 
@@ -49,7 +50,7 @@ func settingsArgs(s storage.QueueSettings) []Arg {
 		arg("max_in_flight", s.MaxInFlight), arg("max_claims_per_second", s.MaxClaimsPerSecond),
 		arg("ordering_mode", int16(s.Ordering)),
 		arg("completed_retention_us", us(s.CompletedRetention)), arg("dead_retention_us", us(s.DeadRetention)),
-		arg("max_messages", s.MaxMessages),
+		arg("max_messages", s.MaxMessages), arg("max_attempt_us", us(s.MaxAttemptDuration)),
 	)
 }
 

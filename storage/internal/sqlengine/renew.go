@@ -2,6 +2,7 @@ package sqlengine
 
 import (
 	"context"
+	"database/sql"
 	"time"
 
 	"github.com/queuebox/queuebox/storage"
@@ -43,7 +44,7 @@ func (s claimDriver) TryRenew(ctx context.Context, items []storage.Renewal, mode
 		for n, l := range locked {
 			it := &items[l.item]
 			before[l.item] = l.leaseEnd
-			renewals[n] = append(c.claimRow(claims[l.item]), ceilDuration(it.Lease).Microseconds(), it.MaxLease.Microseconds())
+			renewals[n] = append(c.claimRow(claims[l.item]), ceilDuration(it.Lease).Microseconds(), it.MaxLease.Microseconds(), it.MaxAttemptDuration.Microseconds())
 			leases[n] = []any{l.item, core.IDOf(it.Ref.Position)}
 		}
 		var n int64
@@ -52,12 +53,13 @@ func (s claimDriver) TryRenew(ctx context.Context, items []storage.Renewal, mode
 				k               int
 				end             time.Time
 				cancelRequested bool
+				claimed         sql.NullTime
 			)
-			if err := rows.Scan(&now, &k, &end, &cancelRequested); err != nil {
+			if err := rows.Scan(&now, &k, &end, &cancelRequested, &claimed); err != nil {
 				return err
 			}
 			now, end = now.UTC(), end.UTC()
-			results[k] = storage.Renewed{Status: storage.ItemApplied, LeaseEnd: end, CancelRequested: cancelRequested}
+			results[k] = core.Renewed(&items[k], claimed.Time, end, cancelRequested)
 			if int(n) < len(locked) && end.Equal(before[k]) && !end.After(now) {
 				// The lease has expired and this transaction has locked the row, so no concurrent
 				// renewal can extend it. The claim is lost.

@@ -4,9 +4,11 @@
 // the .sql extension. Comment lines are removed first. A file can use:
 //
 //	{{claimable}}                the fragment in queries/parts/claimable.sql
+//	{{append_attempt "2" ...}}   a fragment with arguments, which it reads as {{index . 0}} and so on
 //	{{now}}                      a variable passed to [Load]
 //	{{content_columns}}          the column list [column.Content]
 //	{{copied_columns "m"}}       the column list [column.Copied]; both take an optional table alias
+//	{{copied_columns "m" "x"}}   the same list, with the expression x in place of m.metadata
 //	{{template "renew" "wait"}}  a variant of renew.sql, which tests {{if eq . "wait"}}
 //
 // Templates only assemble static text. Values are always bound as parameters.
@@ -25,9 +27,13 @@ import (
 // queries/parts are not returned.
 func Load(fsys fs.FS, vars map[string]string) (map[string]string, error) {
 	root := template.New("")
-	render := func(name string) (string, error) {
+	render := func(name string, args ...string) (string, error) {
+		var data any = ""
+		if len(args) > 0 {
+			data = args
+		}
 		var b strings.Builder
-		err := root.ExecuteTemplate(&b, name, "")
+		err := root.ExecuteTemplate(&b, name, data)
 		return b.String(), err
 	}
 	funcs := template.FuncMap{"content_columns": columns(column.Content), "copied_columns": columns(column.Copied)}
@@ -41,7 +47,7 @@ func Load(fsys fs.FS, vars map[string]string) (map[string]string, error) {
 			return err
 		}
 		if part, ok := strings.CutPrefix(name, "parts/"); ok {
-			funcs[part] = func() (string, error) { return render(name) }
+			funcs[part] = func(args ...string) (string, error) { return render(name, args...) }
 		} else {
 			statements[name] = ""
 		}
@@ -76,13 +82,19 @@ func Check(fsys fs.FS, name string) string {
 	return stripComments(string(data))
 }
 
-// columns returns a template function that prints list, qualified by an optional table alias.
-func columns(list string) func(alias ...string) string {
-	return func(alias ...string) string {
-		if len(alias) == 0 {
+// columns returns a template function that prints list. Its optional arguments are a table alias and
+// an expression that replaces the metadata column.
+func columns(list string) func(args ...string) string {
+	return func(args ...string) string {
+		if len(args) == 0 {
 			return list
 		}
-		return alias[0] + "." + strings.ReplaceAll(list, ", ", ", "+alias[0]+".")
+		prefix := args[0] + "."
+		qualified := prefix + strings.ReplaceAll(list, ", ", ", "+prefix)
+		if len(args) > 1 {
+			return strings.Replace(qualified, prefix+"metadata", args[1], 1)
+		}
+		return qualified
 	}
 }
 

@@ -5,7 +5,7 @@
 --   - how many of @claim_ids already have a claim_call row (C14)
 -- Leaves no rows locked. Skips locked messages, as the claim would.
 -- Indexes: primary keys, message_delayed, message_ready.
-SELECT {{now}} AS now, q.paused, q.max_in_flight, q.max_claims_per_second,
+SELECT {{now}} AS now, q.paused, q.max_in_flight, q.max_claims_per_second, COALESCE(q.max_attempt_us, 0) AS max_attempt_us,
     n.ready_time AS next_ready, f.neg_priority, f.ready_time,
     (SELECT COUNT(*) FROM OPENJSON(@claim_ids) WITH (claim_id uniqueidentifier '$[0]') AS j
         INNER LOOP JOIN queuebox.claim_call AS c WITH (FORCESEEK, INDEX (claim_call_id))

@@ -5,10 +5,11 @@
 -- The caller has locked the rows.
 -- Index: primary key.
 UPDATE m
-SET stage = CASE WHEN m.mark_delay_us > 0 AND a.at > @now THEN 1 ELSE 0 END,
+SET metadata = {{append_marked}},
+    stage = CASE WHEN m.mark_delay_us > 0 AND a.at > @now THEN 1 ELSE 0 END,
     ready_time = CASE WHEN m.mark_delay_us > 0 AND a.at > @now THEN a.at ELSE @now END,
     last_error = m.mark_error, reason_code = COALESCE(m.mark_reason_code, N''),
-    state = 0, token = NULL, lease_end = NULL, claim_time = NULL, lease_us = NULL,
+    state = 0, token = NULL, lease_end = NULL, lease_us = NULL,
     outcome = NULL, mark_action = NULL, mark_dead_reason = NULL, settle_time = NULL, mark_delay_us = NULL,
     mark_error = NULL, mark_reason_code = NULL, mark_result = NULL
 FROM OPENJSON(@list) WITH (id bigint '$[0]') AS j

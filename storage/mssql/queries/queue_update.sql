@@ -6,6 +6,6 @@ SET version = version + 1, paused = @paused, default_lease_us = @default_lease_u
     retry_max_us = @retry_max_us, retry_multiplier = @retry_multiplier, retry_jitter = @retry_jitter,
     max_in_flight = @max_in_flight, max_claims_per_second = @max_claims_per_second,
     ordering_mode = @ordering_mode, completed_retention_us = @completed_retention_us,
-    dead_retention_us = @dead_retention_us, max_messages = @max_messages
+    dead_retention_us = @dead_retention_us, max_messages = @max_messages, max_attempt_us = NULLIF(@max_attempt_us, 0)
 WHERE queue_id = @queue_id;
 SELECT @@ROWCOUNT AS changed;

@@ -6,7 +6,8 @@
 INSERT INTO queuebox.dead ({{copied_columns}},
     id, state, finish_time, ready_time, expire_time, token, action, dead_reason, priority, attempt,
     max_attempts, wire_bytes, last_error, reason_code, ordering_key)
-SELECT {{copied_columns "m"}},
+SELECT {{copied_columns "m" (printf "CASE WHEN j.action = 4 THEN m.metadata ELSE %s END"
+        (append_attempt "j.action" "@now" "CAST(j.error AS nvarchar(2000)) COLLATE Latin1_General_100_BIN2"))}},
     m.id, j.state, @now, m.ready_time, m.expire_time, m.token, j.action, j.reason, -m.neg_priority, m.attempt,
     m.max_attempts, m.wire_bytes,
     CASE WHEN j.action = 4 THEN m.last_error ELSE CAST(j.error AS nvarchar(2000)) COLLATE Latin1_General_100_BIN2 END,

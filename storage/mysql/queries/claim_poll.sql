@@ -5,7 +5,7 @@
 --   - how many of :claim_ids already have a claim_call row (C14)
 -- Leaves no rows locked.
 -- Indexes: primary keys, message_delayed, message_ready.
-SELECT {{now}}, q.paused, q.max_in_flight, q.max_claims_per_second,
+SELECT {{now}}, q.paused, q.max_in_flight, q.max_claims_per_second, COALESCE(q.max_attempt_us, 0) AS max_attempt_us,
     (SELECT d.ready_time FROM message AS d FORCE INDEX (message_delayed)
         WHERE d.queue_id = :queue_id AND d.stage = 1 ORDER BY d.ready_time, d.id LIMIT 1),
     f.neg_priority, f.ready_time,

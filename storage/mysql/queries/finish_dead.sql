@@ -5,7 +5,7 @@
 INSERT INTO dead ({{copied_columns}},
     id, state, finish_time, ready_time, expire_time, token, action, dead_reason, priority, attempt,
     max_attempts, wire_bytes, last_error, reason_code, ordering_key)
-SELECT {{copied_columns "m"}},
+SELECT {{copied_columns "m" append_marked}},
     m.id, CASE m.outcome WHEN 5 THEN 5 ELSE 4 END, m.settle_time, m.ready_time, m.expire_time, m.token,
     m.mark_action, COALESCE(m.mark_dead_reason, 0), -m.neg_priority, m.attempt, m.max_attempts, m.wire_bytes,
     m.mark_error, COALESCE(m.mark_reason_code, ''),

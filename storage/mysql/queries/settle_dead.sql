@@ -6,7 +6,8 @@
 INSERT INTO dead ({{copied_columns}},
     id, state, finish_time, ready_time, expire_time, token, action, dead_reason, priority, attempt,
     max_attempts, wire_bytes, last_error, reason_code, ordering_key)
-SELECT {{copied_columns "m"}},
+SELECT {{copied_columns "m" (printf "CASE WHEN j.action = 4 THEN m.metadata ELSE %s END"
+        (append_attempt "j.action" ":now" "j.error"))}},
     m.id, j.state, :now, m.ready_time, m.expire_time, m.token, j.action, j.reason, -m.neg_priority, m.attempt,
     m.max_attempts, m.wire_bytes, IF(j.action = 4, m.last_error, j.error),
     IF(j.action = 4, m.reason_code, j.reason_code),

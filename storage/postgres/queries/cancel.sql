@@ -32,13 +32,13 @@ removed AS (
     DELETE FROM queuebox.message m
     USING decided d
     WHERE m.queue_id = d.queue_id AND m.position = d.position AND d.new_state = 5
-    RETURNING d.now, m.*
+    RETURNING d.now, m.*, CASE WHEN m.state = 1 THEN {{append_expired}} ELSE m.metadata END AS new_metadata
 ),
 dead AS (
     INSERT INTO queuebox.dead ({{copied_columns}},
         position, finish_time, ready_time, expire_time, token, priority, attempt, max_attempts, wire_bytes,
         state, action, dead_reason, last_error, reason_code, ordering_key)
-    SELECT {{copied_columns "r"}},
+    SELECT {{copied_columns "r" "r.new_metadata"}},
         r.position, r.now, r.ready_time, r.expire_time, r.token, r.priority, r.attempt, r.max_attempts,
         r.wire_bytes, 5, 0, 0, r.last_error, r.reason_code,
         (SELECT k.name FROM queuebox.ordering_key k WHERE k.key_id = r.key_id)

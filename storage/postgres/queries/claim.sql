@@ -8,6 +8,9 @@
 -- it returns (C19). If the queue has an in-flight or rate limit, it leases nothing and returns
 -- limited = true; the caller then runs claim_limited.sql.
 --
+-- The queue's maximum attempt duration caps each lease (R8). If a message had an expired lease, the
+-- statement records the failed attempt (S16) and returns that lease's worker in the last column.
+--
 -- $3, $4: maximum total wire bytes and payload bytes; 0 means no limit.
 -- $5: for each rank, the 1-based index of the claim call that receives the message.
 -- $6, $7, $8: the lease duration, worker id and claim id of each claim call.
@@ -20,9 +23,9 @@
 --
 -- Indexes: message_ready, message_delayed.
 WITH gate AS MATERIALIZED (
-    SELECT clock_timestamp() AS now, NOT q.paused{{if ne . "limited"}} AND NOT q.limited{{end}} AS open, q.limited
+    SELECT clock_timestamp() AS now, NOT q.paused{{if ne . "limited"}} AND NOT q.limited{{end}} AS open, q.limited, q.max_attempt_us
     FROM (SELECT 1) one
-    LEFT JOIN (SELECT g.paused, g.max_in_flight > 0 OR g.max_claims_per_second > 0 AS limited
+    LEFT JOIN (SELECT g.paused, g.max_attempt_us, g.max_in_flight > 0 OR g.max_claims_per_second > 0 AS limited
         FROM queuebox.queue g WHERE g.queue_id = $1::bigint) q ON true
 ),
 due AS MATERIALIZED (
@@ -38,35 +41,39 @@ due AS MATERIALIZED (
     FOR UPDATE SKIP LOCKED
 ),
 picked AS MATERIALIZED (
-    SELECT r.tid, r.position, r.priority, r.ready_time, r.payload_bytes, r.wire_bytes, r.requeue
+    SELECT r.tid, r.position, r.priority, r.ready_time, r.payload_bytes, r.wire_bytes, r.requeue, r.previous_worker
     FROM (
         SELECT unnest($10::integer[]) AS highest, unnest($11::integer[]) AS lowest,
             unnest($12::timestamptz[]) AS ready_from, unnest($9::bigint[]) AS position_from
     ) seg
     CROSS JOIN LATERAL (
         SELECT m.ctid AS tid, m.position, m.priority, m.ready_time, m.payload_bytes, m.wire_bytes,
-            $16::boolean AND {{needs_requeue}} AS requeue
+            $16::boolean AND {{needs_requeue}} AS requeue,
+            CASE WHEN m.state = 1 THEN coalesce(m.worker_id, '') END AS previous_worker
         FROM queuebox.message m
         {{claimable}}
     ) r
     LIMIT $2
 ),
+-- The clock is read after the sort, when all rows are locked.
 ranked AS (
-    SELECT c.tid, c.claimable, c.due,
+    SELECT c.tid, c.claimable, c.due, c.previous_worker, clock_timestamp() AS now,
         row_number() OVER w AS rank,
         sum(c.wire_bytes) OVER w AS wire_sum,
         sum(c.payload_bytes) OVER w AS payload_sum
     FROM (
-        SELECT p.tid, p.position, p.priority, p.ready_time, p.payload_bytes, p.wire_bytes, true AS claimable, false AS due FROM picked p
+        SELECT p.tid, p.position, p.priority, p.ready_time, p.payload_bytes, p.wire_bytes, true AS claimable, false AS due,
+            p.previous_worker
+        FROM picked p
         UNION ALL
-        SELECT d.tid, d.position, d.priority, d.ready_time, d.payload_bytes, d.wire_bytes, d.claimable, true FROM due d
+        SELECT d.tid, d.position, d.priority, d.ready_time, d.payload_bytes, d.wire_bytes, d.claimable, true, NULL FROM due d
     ) c
     WINDOW w AS (ORDER BY c.claimable DESC, c.priority DESC, c.ready_time, c.position ROWS UNBOUNDED PRECEDING)
 ),
 -- Assign each candidate message to a claim call. The "call" column is NULL for messages that will
 -- not be leased.
 taken AS (
-    SELECT l.tid, l.rank, l.due,
+    SELECT l.tid, l.rank, l.due, l.previous_worker, l.now,
         CASE WHEN l.claimable AND l.rank <= $2
             AND (l.rank = 1 OR (($3::bigint = 0 OR l.wire_sum <= $3) AND ($4::bigint = 0 OR l.payload_sum <= $4)))
             THEN ($5::integer[])[l.rank] END AS call
@@ -88,16 +95,18 @@ written AS (
         state = CASE WHEN t.call IS NULL THEN m.state ELSE 1 END,
         token = CASE WHEN t.call IS NULL THEN m.token ELSE ($14::uuid[])[t.rank] END,
         lease_end = CASE WHEN t.call IS NULL THEN m.lease_end
-            ELSE clock_timestamp() + ($6::bigint[])[t.call] * interval '1 microsecond' END,
-        lease_ms = CASE WHEN t.call IS NULL THEN m.lease_ms ELSE (($6::bigint[])[t.call] + 999) / 1000 END,
-        claim_time = CASE WHEN t.call IS NULL THEN m.claim_time ELSE clock_timestamp() END,
+            ELSE t.now + least(($6::bigint[])[t.call], (SELECT g.max_attempt_us FROM gate g)) * interval '1 microsecond' END,
+        lease_ms = CASE WHEN t.call IS NULL THEN m.lease_ms
+            ELSE (least(($6::bigint[])[t.call], (SELECT g.max_attempt_us FROM gate g)) + 999) / 1000 END,
+        claim_time = CASE WHEN t.call IS NULL THEN m.claim_time ELSE t.now END,
+        metadata = CASE WHEN m.state = 1 THEN {{append_expired}} ELSE m.metadata END,
         worker_id = CASE WHEN t.call IS NULL THEN m.worker_id ELSE ($7::text[])[t.call] END,
         attempt = CASE WHEN t.call IS NULL THEN m.attempt ELSE m.attempt + 1 END
     FROM taken t
     WHERE m.ctid = t.tid AND (t.due OR t.call IS NOT NULL)
     RETURNING t.call, t.rank, m.position, m.token, m.claim_time, m.idempotency_key, m.payload, {{content_columns "m"}},
         m.priority, m.attempt, m.max_attempts, m.create_time, m.ready_time, m.expire_time, m.last_error, m.reason_code,
-        m.lease_end, m.key_id
+        m.lease_end, m.key_id, t.previous_worker
 ),
 leased AS NOT MATERIALIZED (
     SELECT * FROM written w WHERE w.call IS NOT NULL
@@ -120,5 +129,6 @@ SELECT gate.now, gate.open, gate.limited, (SELECT count(*) FROM picked), (SELECT
     EXISTS (SELECT 1 FROM picked p WHERE p.requeue) AS requeue,
     l.rank, l.position, l.idempotency_key, l.payload, {{content_columns "l"}}, l.priority, l.attempt, l.max_attempts,
     l.create_time, l.ready_time, l.expire_time, l.last_error, l.reason_code, l.lease_end,
-    CASE WHEN l.key_id IS NULL THEN NULL ELSE (SELECT k.name FROM queuebox.ordering_key k WHERE k.key_id = l.key_id) END
+    CASE WHEN l.key_id IS NULL THEN NULL ELSE (SELECT k.name FROM queuebox.ordering_key k WHERE k.key_id = l.key_id) END,
+    l.claim_time, l.previous_worker
 FROM gate LEFT JOIN leased l ON true

@@ -35,8 +35,8 @@ returned AS (
     SET state = 0,
         stage = CASE WHEN d.available_time > greatest(d.settled, d.now) THEN 1 ELSE 0 END,
         ready_time = greatest(nullif(d.available_time, d.settled), d.now),
-        last_error = d.new_error, reason_code = d.new_code,
-        token = NULL, lease_end = NULL, claim_time = NULL, lease_ms = NULL,
+        last_error = d.new_error, reason_code = d.new_code, metadata = {{append_marked}},
+        token = NULL, lease_end = NULL, lease_ms = NULL,
         outcome = NULL, mark_action = NULL, mark_dead_reason = NULL, settle_time = NULL, mark_delay_us = NULL,
         mark_error = NULL, mark_reason_code = NULL, mark_result = NULL
     FROM timed d
@@ -47,7 +47,8 @@ removed AS (
     DELETE FROM queuebox.message m
     USING timed d
     WHERE m.queue_id = d.queue_id AND m.position = d.position AND d.decided IN (1, 3, 5)
-    RETURNING d.decided, d.action, d.reason, d.settled, d.new_error, d.new_code, d.new_result, m.*
+    RETURNING d.decided, d.action, d.reason, d.settled, d.new_error, d.new_code, d.new_result, m.*,
+        CASE WHEN d.decided <> 1 THEN {{append_marked}} END AS new_metadata
 ),
 completed AS (
     INSERT INTO queuebox.completed ({{copied_columns}},
@@ -64,7 +65,7 @@ dead AS (
     INSERT INTO queuebox.dead ({{copied_columns}},
         position, finish_time, ready_time, expire_time, token, priority, attempt, max_attempts, wire_bytes,
         state, action, dead_reason, last_error, reason_code, ordering_key)
-    SELECT {{copied_columns "r"}},
+    SELECT {{copied_columns "r" "r.new_metadata"}},
         r.position, r.settled, r.ready_time, r.expire_time, r.token, r.priority, r.attempt, r.max_attempts,
         r.wire_bytes, CASE r.decided WHEN 5 THEN 5 ELSE 4 END, r.action, r.reason, r.new_error, r.new_code,
         (SELECT k.name FROM queuebox.ordering_key k WHERE k.key_id = r.key_id)

@@ -2,11 +2,12 @@
 -- is locked (R1, S13). A duration of 0 reuses the previous lease duration, capped at $5. Locked
 -- rows are skipped, so a claim missing from the result is not necessarily lost. The update changes
 -- no indexed column, so it can be a heap-only tuple (HOT) update.
+-- If $6 is positive, the lease is not extended beyond the claim time plus that duration (R8).
 -- Index: message_pkey.
 WITH locked AS MATERIALIZED (
-    SELECT u.ord, u.max_us, u.lease_us, m.queue_id, m.position, m.lease_end, m.lease_ms
-    FROM unnest($1::bigint[], $2::bigint[], $3::uuid[], $4::bigint[], $5::bigint[])
-        WITH ORDINALITY AS u (queue_id, position, token, lease_us, max_us, ord)
+    SELECT u.ord, u.max_us, u.lease_us, u.max_attempt_us, m.queue_id, m.position, m.lease_end, m.lease_ms
+    FROM unnest($1::bigint[], $2::bigint[], $3::uuid[], $4::bigint[], $5::bigint[], $6::bigint[])
+        WITH ORDINALITY AS u (queue_id, position, token, lease_us, max_us, max_attempt_us, ord)
     JOIN queuebox.message m ON m.queue_id = u.queue_id AND m.position = u.position
         AND CASE WHEN m.token = u.token THEN m.state = 1 ELSE false END
     FOR UPDATE OF m{{if ne . "wait"}} SKIP LOCKED{{end}}
@@ -16,7 +17,7 @@ timed AS MATERIALIZED (
     SELECT l.*, clock_timestamp() AS now FROM locked l
 ),
 wanted AS MATERIALIZED (
-    SELECT l.ord, l.queue_id, l.position,
+    SELECT l.ord, l.queue_id, l.position, l.max_attempt_us,
         CASE WHEN l.lease_us > 0 THEN l.lease_us
             WHEN l.max_us > 0 THEN least(l.lease_ms::bigint * 1000, l.max_us)
             ELSE l.lease_ms::bigint * 1000 END AS lease_us
@@ -25,16 +26,17 @@ wanted AS MATERIALIZED (
 ),
 renewed AS (
     UPDATE queuebox.message m
-    SET lease_end = clock_timestamp() + w.lease_us * interval '1 microsecond',
+    SET lease_end = least(clock_timestamp() + w.lease_us * interval '1 microsecond',
+            CASE WHEN w.max_attempt_us > 0 THEN greatest(m.lease_end, m.claim_time + w.max_attempt_us * interval '1 microsecond') END),
         lease_ms = (w.lease_us + 999) / 1000
     FROM wanted w
     WHERE m.queue_id = w.queue_id AND m.position = w.position
-    RETURNING w.ord, m.lease_end, m.cancel_requested
+    RETURNING w.ord, m.lease_end, m.cancel_requested, m.claim_time
 )
-SELECT clock_timestamp(), r.ord, r.lease_end, r.cancel_requested
+SELECT clock_timestamp(), r.ord, r.lease_end, r.cancel_requested, r.claim_time
 FROM (SELECT 1) one LEFT JOIN (
-    SELECT ord, lease_end, cancel_requested FROM renewed
+    SELECT ord, lease_end, cancel_requested, claim_time FROM renewed
     UNION ALL
     -- These leases had expired when checked under the row lock, so the claims are definitely lost.
-    SELECT t.ord, NULL, NULL FROM timed t WHERE t.lease_end <= t.now
+    SELECT t.ord, NULL, NULL, NULL FROM timed t WHERE t.lease_end <= t.now
 ) r ON true

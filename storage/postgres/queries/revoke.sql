@@ -34,9 +34,9 @@ decided AS MATERIALIZED (
 ),
 returned AS (
     UPDATE queuebox.message m
-    SET state = 0, stage = 0, ready_time = d.now,
+    SET state = 0, stage = 0, ready_time = d.now, metadata = {{append_attempt "5" "d.now" "''"}},
         attempt = m.attempt - CASE WHEN $3 THEN 1 ELSE 0 END,
-        token = NULL, lease_end = NULL, claim_time = NULL, lease_ms = NULL
+        token = NULL, lease_end = NULL, lease_ms = NULL
     FROM decided d
     WHERE m.queue_id = d.queue_id AND m.position = d.position AND d.outcome = 4
 ),
@@ -44,13 +44,13 @@ removed AS (
     DELETE FROM queuebox.message m
     USING decided d
     WHERE m.queue_id = d.queue_id AND m.position = d.position AND d.outcome IN (3, 5)
-    RETURNING d.outcome AS decided, d.dead_reason, d.now, m.*
+    RETURNING d.outcome AS decided, d.dead_reason, d.now, m.*, {{append_attempt "5" "d.now" "''"}} AS new_metadata
 ),
 dead AS (
     INSERT INTO queuebox.dead ({{copied_columns}},
         position, finish_time, ready_time, expire_time, token, priority, attempt, max_attempts, wire_bytes,
         state, action, dead_reason, last_error, reason_code, ordering_key)
-    SELECT {{copied_columns "r"}},
+    SELECT {{copied_columns "r" "r.new_metadata"}},
         r.position, r.now, r.ready_time, r.expire_time, r.token, r.priority,
         r.attempt - CASE WHEN $3 THEN 1 ELSE 0 END, r.max_attempts, r.wire_bytes,
         CASE r.decided WHEN 5 THEN 5 ELSE 4 END, 5, r.dead_reason, r.last_error, r.reason_code,

@@ -62,7 +62,8 @@ returned AS (
         attempt = m.attempt - CASE WHEN d.outcome = 4 THEN 1 ELSE 0 END,
         last_error = CASE WHEN d.action = 2 THEN d.error ELSE m.last_error END,
         reason_code = CASE WHEN d.action = 2 THEN d.reason_code ELSE m.reason_code END,
-        token = NULL, lease_end = NULL, claim_time = NULL, lease_ms = NULL
+        metadata = CASE WHEN d.action = 2 THEN {{append_attempt "2" "d.now" "d.error"}} ELSE m.metadata END,
+        token = NULL, lease_end = NULL, lease_ms = NULL
     FROM decided d
     WHERE m.queue_id = d.queue_id AND m.position = d.position AND d.outcome IN (2, 4)
 ),
@@ -70,7 +71,8 @@ removed AS (
     DELETE FROM queuebox.message m
     USING decided d
     WHERE m.queue_id = d.queue_id AND m.position = d.position AND d.outcome IN (1, 3, 5)
-    RETURNING d.action, d.outcome AS decided, d.dead_reason, d.now, d.error, d.reason_code AS code, d.result, m.*
+    RETURNING d.action, d.outcome AS decided, d.dead_reason, d.now, d.error, d.reason_code AS code, d.result, m.*,
+        CASE WHEN d.action IN (2, 3) THEN {{append_attempt "d.action" "d.now" "d.error"}} ELSE m.metadata END AS new_metadata
 ),
 completed AS (
     INSERT INTO queuebox.completed ({{copied_columns}},
@@ -87,7 +89,7 @@ dead AS (
     INSERT INTO queuebox.dead ({{copied_columns}},
         position, finish_time, ready_time, expire_time, token, priority, attempt, max_attempts, wire_bytes,
         state, action, dead_reason, last_error, reason_code, ordering_key)
-    SELECT {{copied_columns "r"}},
+    SELECT {{copied_columns "r" "r.new_metadata"}},
         r.position, r.now, r.ready_time, r.expire_time, r.token, r.priority, r.attempt, r.max_attempts,
         r.wire_bytes, CASE r.decided WHEN 5 THEN 5 ELSE 4 END, r.action, r.dead_reason,
         CASE WHEN r.action = 4 THEN r.last_error ELSE r.error END,

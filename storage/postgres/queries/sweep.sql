@@ -104,7 +104,7 @@ removed AS (
     DELETE FROM queuebox.message m
     USING decided d
     WHERE m.queue_id = d.queue_id AND m.position = d.position AND d.end_reason IS NOT NULL
-    RETURNING d.end_reason, d.now, m.*
+    RETURNING d.end_reason, d.now, m.*, CASE WHEN m.state = 1 THEN {{append_expired}} ELSE m.metadata END AS new_metadata
 ),
 -- Keep the last claim token with action 0 (not settled), so that a worker that presents the token
 -- is told that its claim was lost.
@@ -112,7 +112,7 @@ dead AS (
     INSERT INTO queuebox.dead ({{copied_columns}},
         position, finish_time, ready_time, expire_time, token, priority, attempt, max_attempts, wire_bytes,
         state, action, dead_reason, last_error, reason_code, ordering_key)
-    SELECT {{copied_columns "r"}},
+    SELECT {{copied_columns "r" "r.new_metadata"}},
         r.position, r.now, r.ready_time, r.expire_time, r.token, r.priority, r.attempt, r.max_attempts,
         r.wire_bytes, CASE r.end_reason WHEN 5 THEN 5 ELSE 4 END, 0, CASE r.end_reason WHEN 5 THEN 0 ELSE r.end_reason END,
         r.last_error, r.reason_code, (SELECT k.name FROM queuebox.ordering_key k WHERE k.key_id = r.key_id)

@@ -14,7 +14,7 @@ SELECT id, state = 1 AND ready_time < lease_end, wire_bytes,
        payload_bytes, {{content_columns}}, attempt, max_attempts, create_time, ready_time, expire_time,
        nullif(idempotency_key, ''),
        CASE WHEN key_id IS NOT NULL THEN (SELECT k.name FROM ordering_key AS k WHERE k.key_id = message.key_id) END,
-       nullif(last_error, ''), nullif(reason_code, ''), payload
+       nullif(last_error, ''), nullif(reason_code, ''), payload, CASE state WHEN 1 THEN worker_id END
 FROM message
 WHERE queue_id = ?1 AND stage = 0 AND priority = ?2 AND ready_time >= ?3
   AND CASE state WHEN 0 THEN 1

@@ -1,11 +1,13 @@
 -- Copies messages that finish without a settlement to the dead table. The claim token is kept so
 -- that the last worker can be told why it lost its claim.
 -- Each row of :list is [message id, queue id, state, dead reason, action, refunded attempts].
+-- A revoked claim (action 5) or an expired lease is recorded as a failed attempt (S16).
 -- Index: primary key.
 INSERT INTO dead ({{copied_columns}},
   id, token, max_attempts, priority, ready_time, expire_time, wire_bytes, ordering_key,
   state, dead_reason, action, attempt, finish_time, last_error, reason_code)
-SELECT {{copied_columns "m"}},
+SELECT {{copied_columns "m" (printf "CASE WHEN j.value ->> 4 = 5 THEN %s WHEN m.state = 1 THEN %s ELSE m.metadata END"
+        (append_attempt "5" ":now" "''") append_expired)}},
   m.id, m.token, m.max_attempts, m.priority, m.ready_time, m.expire_time, m.wire_bytes, {{key_name}},
   j.value ->> 2, j.value ->> 3, j.value ->> 4, m.attempt - (j.value ->> 5), :now, m.last_error, m.reason_code
 FROM json_each(:list) AS j

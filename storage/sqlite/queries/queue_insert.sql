@@ -5,9 +5,10 @@ INSERT INTO queue (queue_id, name, create_time, version,
   paused, default_lease, min_lease, max_lease,
   max_attempts, retry_min, retry_max, retry_multiplier,
   retry_jitter, max_in_flight, max_claims_per_second, ordering_mode,
-  completed_retention, dead_retention, max_messages)
+  completed_retention, dead_retention, max_messages, max_attempt_duration)
 VALUES (:queue_id, :name, {{now}}, :queue_id,
   :paused, (:default_lease_us + 999) / 1000, (:min_lease_us + 999) / 1000, (:max_lease_us + 999) / 1000,
   :max_attempts, (:retry_min_us + 999) / 1000, (:retry_max_us + 999) / 1000, :retry_multiplier,
   :retry_jitter, :max_in_flight, :max_claims_per_second, :ordering_mode,
-  (:completed_retention_us + 999) / 1000, (:dead_retention_us + 999) / 1000, :max_messages)
+  (:completed_retention_us + 999) / 1000, (:dead_retention_us + 999) / 1000, :max_messages,
+  nullif((:max_attempt_us + 999) / 1000, 0))

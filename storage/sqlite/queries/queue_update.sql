@@ -17,5 +17,6 @@ SET version = version + 1,
   ordering_mode = :ordering_mode,
   completed_retention = (:completed_retention_us + 999) / 1000,
   dead_retention = (:dead_retention_us + 999) / 1000,
-  max_messages = :max_messages
+  max_messages = :max_messages,
+  max_attempt_duration = nullif((:max_attempt_us + 999) / 1000, 0)
 WHERE queue_id = :queue_id

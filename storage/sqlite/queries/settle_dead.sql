@@ -4,11 +4,11 @@
 INSERT INTO dead ({{copied_columns}},
     id, state, finish_time, token, action, dead_reason, attempt, max_attempts, priority, ready_time,
     expire_time, last_error, reason_code, ordering_key, wire_bytes)
-SELECT {{copied_columns}},
+SELECT {{copied_columns "m" (printf "iif(?7 = 4, m.metadata, %s)" (append_attempt "?7" now "?5"))}},
     id, ?8, {{now}}, token, ?7, ?4, attempt, max_attempts, priority, ready_time, expire_time,
     iif(?7 = 4, last_error, ?5), iif(?7 = 4, reason_code, ?6),
-    coalesce((SELECT k.name FROM ordering_key AS k WHERE k.key_id = message.key_id), ''), wire_bytes
-FROM message
+    coalesce((SELECT k.name FROM ordering_key AS k WHERE k.key_id = m.key_id), ''), wire_bytes
+FROM message AS m
 WHERE {{matches_ref}}
   AND state = 1
   AND token = ?3

@@ -5,4 +5,4 @@
 m.id, m.queue_id, m.key_id, m.token, m.state, m.outcome, m.neg_priority, m.attempt, m.max_attempts, m.payload_bytes,
     m.idempotency_key, {{content_columns "m"}},
     (SELECT k.name FROM ordering_key AS k WHERE k.key_id = m.key_id) AS ordering_key,
-    m.create_time, m.ready_time, m.expire_time, m.lease_end, m.last_error, m.reason_code, m.worker_id
+    m.create_time, m.ready_time, m.expire_time, m.lease_end, m.last_error, m.reason_code, m.worker_id, m.claim_time
