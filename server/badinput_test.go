@@ -250,6 +250,7 @@ func badInputs() []badInput {
 		{"CreateQueue, rate too low", createWith(func(q *queueboxv1.Queue) { q.MaxClaimsPerSecond = 1e-9 }), bad, invalid, "queue.max_claims_per_second"},
 		{"CreateQueue, infinite rate", createWith(func(q *queueboxv1.Queue) { q.MaxClaimsPerSecond = math.Inf(1) }), bad, invalid, "queue.max_claims_per_second"},
 		{"CreateQueue, messages", createWith(func(q *queueboxv1.Queue) { q.MaxMessages = -2 }), bad, invalid, "queue.max_messages"},
+		{"R8 CreateQueue, attempt duration", createWith(func(q *queueboxv1.Queue) { q.MinLeaseMs, q.MaxAttemptDurationMs = 1000, 999 }), bad, invalid, "queue.max_attempt_duration_ms"},
 		{"UpdateQueue without a mask", updateWith(&queueboxv1.Queue{}), bad, invalid, "update_mask"},
 		{"UpdateQueue, unknown path", updateWith(&queueboxv1.Queue{}, "max_attempts", "name"), bad, invalid, "update_mask.paths[1]"},
 		{"UpdateQueue, output only", updateWith(&queueboxv1.Queue{}, "create_time"), bad, invalid, "update_mask.paths[0]"},

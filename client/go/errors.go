@@ -91,15 +91,17 @@ const (
 // Values of Error.Cause, which explains why a claim was lost. The last two are set by the client
 // rather than the server. CauseLocalDeadline means that no renewal succeeded before the lease
 // expired (K2). CauseSignal means that the server reported the loss on a Work stream, where it does
-// not give a cause (T6).
+// not give a cause (T6). CauseAttemptTimedOut means that the attempt reached the queue's maximum
+// attempt duration (R8).
 const (
-	CauseLeaseExpired  = "LEASE_EXPIRED"
-	CauseSuperseded    = "SUPERSEDED"
-	CauseRevoked       = "REVOKED"
-	CauseCancelled     = "CANCELLED"
-	CauseNotClaimed    = "NOT_CLAIMED"
-	CauseLocalDeadline = "LOCAL_DEADLINE"
-	CauseSignal        = "SIGNAL"
+	CauseLeaseExpired    = "LEASE_EXPIRED"
+	CauseAttemptTimedOut = "ATTEMPT_TIMED_OUT"
+	CauseSuperseded      = "SUPERSEDED"
+	CauseRevoked         = "REVOKED"
+	CauseCancelled       = "CANCELLED"
+	CauseNotClaimed      = "NOT_CLAIMED"
+	CauseLocalDeadline   = "LOCAL_DEADLINE"
+	CauseSignal          = "SIGNAL"
 )
 
 // errorDomain is the ErrorInfo domain used by QueueBox servers.

@@ -40,6 +40,8 @@ type Handle struct {
 	// deadline is when the lease expires by the local clock. It is conservative: the lease in the
 	// database lasts at least as long (K2).
 	deadline time.Time
+	// capped reports that the queue's maximum attempt duration prevents extending the lease (R8).
+	capped bool
 	// renewAt is the time of the next renewal. It is ignored while renewalInFlight is true.
 	renewAt         time.Time
 	renewalInFlight bool
@@ -146,6 +148,15 @@ func (h *Handle) requestCancel() {
 		close(h.cancelRequested)
 	}
 	h.cancelPending = true
+}
+
+// deadlineError returns the error for a claim that has passed its local deadline. The caller must
+// hold renewer.mu.
+func (h *Handle) deadlineError(op string) *Error {
+	if h.capped {
+		return lossOf(op, CauseAttemptTimedOut, "the attempt reached the queue's max_attempt_duration_ms")
+	}
+	return localLoss(op)
 }
 
 // end stops renewing the handle and cancels its context. The caller must hold renewer.mu.

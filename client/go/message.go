@@ -38,6 +38,8 @@ type Message struct {
 	CreateTime time.Time
 	// AvailableTime is the database time at which the message became claimable.
 	AvailableTime time.Time
+	// ClaimTime is the database time at which this attempt began.
+	ClaimTime time.Time
 	// ExpireTime is the time after which the message is no longer delivered, or zero if it never
 	// expires.
 	ExpireTime time.Time
@@ -66,6 +68,7 @@ func newMessage(queue string, m *queueboxv1.Message) *Message {
 		MaxAttempts:    m.GetMaxAttempts(),
 		CreateTime:     timeOf(m.GetCreateTime()),
 		AvailableTime:  timeOf(m.GetAvailableTime()),
+		ClaimTime:      timeOf(m.GetClaimTime()),
 		ExpireTime:     timeOf(m.GetExpireTime()),
 		LastError:      m.GetLastError(),
 	}

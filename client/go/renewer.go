@@ -107,7 +107,7 @@ func (r *renewer) step(at time.Time) []*Handle {
 	anyDue := false
 	for h := range r.handles {
 		if !h.deadline.After(at) {
-			r.lose(h, localLoss("renew"))
+			r.lose(h, h.deadlineError("renew"))
 			continue
 		}
 		anyDue = anyDue || !h.renewalInFlight && !h.renewAt.After(at)
@@ -170,9 +170,13 @@ func (r *renewer) renew(batch []*Handle) {
 // applyResult updates h from its renewal result. The caller must hold r.mu.
 func (r *renewer) applyResult(h *Handle, result *queueboxv1.RenewResult, sent time.Time) {
 	if renewed := result.GetRenewed(); renewed != nil {
-		// The lease may be shorter than before if the queue's max_lease_ms was lowered.
-		h.lease = time.Duration(renewed.GetLeaseRemainingMs()) * time.Millisecond
-		h.deadline = sent.Add(h.lease)
+		remaining := time.Duration(renewed.GetLeaseRemainingMs()) * time.Millisecond
+		h.deadline, h.capped = sent.Add(remaining), renewed.GetLeaseCapped()
+		// Follow the granted duration, which falls if the queue's max_lease_ms is lowered. A capped
+		// lease is shorter at every renewal, so following it would cause a burst of requests.
+		if !h.capped {
+			h.lease = remaining
+		}
 		h.renewAt = sent.Add(renewInterval(h.lease))
 		h.retries = leaseBackoff(h.lease)
 		if renewed.GetCancelRequested() {

@@ -50,6 +50,24 @@ func TestK1_RenewsEveryThirdOfLease(t *testing.T) {
 	})
 }
 
+func TestR8_CappedLeaseTimesOutWithoutExtraRenewals(t *testing.T) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
+		const limit = 42 * time.Second
+		f.onRenew = func(context.Context, int, *queueboxv1.BatchRenewRequest) (*queueboxv1.BatchRenewResponse, error) {
+			result := f.renewed(false)
+			if r, left := result.GetRenewed(), (limit - time.Since(f.began)).Milliseconds(); left <= r.GetLeaseRemainingMs() {
+				r.LeaseRemainingMs, r.LeaseCapped = left, true
+			}
+			return &queueboxv1.BatchRenewResponse{Results: []*queueboxv1.RenewResult{result}}, nil
+		}
+		f.put(1)
+		h := claimN(t, c, 1)[0]
+		require.InDelta(t, limit, endOf(h, f.began), float64(time.Millisecond))
+		require.Len(t, f.seen("renew"), 4, "one renewal every 9 to 10 s")
+		requireLost(t, context.Cause(h.Context()), CauseAttemptTimedOut)
+	})
+}
+
 func TestK1_RenewalsAreBatchedPerQueue(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		// Stagger the claims so that their first renewals are scheduled at different times.

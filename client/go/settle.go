@@ -227,7 +227,7 @@ func (h *Handle) beginSettle(op string) (lease time.Duration, deadline time.Time
 	case !now().Before(h.deadline):
 		// The renewer may not have noticed the expiry yet, for example after the process was
 		// suspended.
-		lost := localLoss(op)
+		lost := h.deadlineError(op)
 		h.renewer.lose(h, lost)
 		return 0, time.Time{}, lost
 	}

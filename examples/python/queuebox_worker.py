@@ -64,7 +64,7 @@ class Claim:
             raise ClaimLost("claim of %s" % self.message.message_id)
 
     def _renew_until_done(self):
-        while not self._done.wait(self._lease / 3):
+        while not self._done.wait(min(self._lease / 3, self._deadline - time.monotonic())):
             left = self._deadline - time.monotonic()
             if left <= 0:
                 self.lost.set()
@@ -95,7 +95,8 @@ class Claim:
                     return
                 continue
             # Measure from the send time, so the deadline is never later than the server's.
-            self._deadline = sent + self._lease
+            # The queue's maximum attempt duration can make the lease shorter than requested (R8).
+            self._deadline = sent + result.renewed.lease_remaining_ms / 1000.0
 
     def settle(self, **action):
         """Settles the claim. Pass one of complete=, retry=, dead_letter= or release=.

@@ -17,6 +17,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
+	"google.golang.org/protobuf/types/known/fieldmaskpb"
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 	"github.com/queuebox/queuebox/test/e2e"
@@ -58,6 +59,17 @@ func TestLostResponsesAreRetried(t *testing.T) {
 	require.Contains(t, lines, "claimed, attempt 1")
 	require.Equal(t, "completed attempt 1", lines[len(lines)-1])
 	f.requireMessage(queueboxv1.MessageState_MESSAGE_STATE_COMPLETED, 1, "")
+}
+
+// The worker asks for a lease of an hour, but must stop its handler at the queue's limit.
+func TestR8_HungHandlerLosesItsClaim(t *testing.T) {
+	f := newFixture(t)
+	_, err := queueboxv1.NewAdminServiceClient(f.conn).UpdateQueue(t.Context(), &queueboxv1.UpdateQueueRequest{
+		Queue:      &queueboxv1.Queue{Queue: "python", MinLeaseMs: 1, MaxAttemptDurationMs: 200},
+		UpdateMask: &fieldmaskpb.FieldMask{Paths: []string{"min_lease_ms", "max_attempt_duration_ms"}},
+	})
+	require.NoError(t, err)
+	require.Equal(t, []string{"claimed, attempt 1", "lost attempt 1 claim of " + f.id}, f.run("hung"))
 }
 
 func TestRejectDeadLetters(t *testing.T) {

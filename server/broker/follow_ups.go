@@ -37,6 +37,9 @@ func (b *settleBatch) resolveFollowUps(ctx context.Context, i int, s *storage.Se
 		s.FollowUps = nil
 		return true, nil
 	default:
+		if b.queue.MaxAttemptDuration > 0 {
+			b.markTimedOut(ctx, b.queue.ID, 1, func(int) (storage.Ref, *storage.LostCause) { return s.Ref, &state.Cause })
+		}
 		item.Status, item.Cause = state.Status, state.Cause
 		item.Err = itemError(state.Status, state.Cause, state.Outcome)
 		b.metrics.settled(b.queue.Name, state.Status, state.Outcome, 1)

@@ -26,6 +26,8 @@ type Renewed struct {
 	Remaining time.Duration
 	// CancelRequested reports that the worker should stop processing the message (S14).
 	CancelRequested bool
+	// Capped reports that the queue's maximum attempt duration prevents further extension (R8).
+	Capped bool
 }
 
 // RenewResult has one item per renewal, in request order.
@@ -94,6 +96,9 @@ func (w *Worker) renew(ctx context.Context, c Caller, queue string, rs []Renewal
 	if err != nil {
 		return out, err
 	}
+	if q.MaxAttemptDuration > 0 {
+		w.markTimedOut(ctx, q.ID, len(valid), func(i int) (storage.Ref, *storage.LostCause) { return valid[i].Ref, &res.Items[i].Cause })
+	}
 	out.Now = res.Now
 	clock, next := res.Now.Add(w.now().Sub(sent)), 0
 	for i := range out.Items {
@@ -109,6 +114,7 @@ func (w *Worker) renew(ctx context.Context, c Caller, queue string, rs []Renewal
 		}
 		w.metrics.renewalsOK.Inc()
 		item.LeaseEnd, item.Remaining, item.CancelRequested = r.LeaseEnd, max(0, r.LeaseEnd.Sub(clock)), r.CancelRequested
+		item.Capped = r.Capped
 	}
 	return out, nil
 }
@@ -123,7 +129,8 @@ func parseRenewal(q storage.Queue, r Renewal) (storage.Renewal, error) {
 	if !contains(q, ref) {
 		return storage.Renewal{}, messageNotFound()
 	}
-	return storage.Renewal{Ref: ref, Token: token, Lease: r.Lease, MaxLease: q.MaxLease}, checkLease(q, "lease_ms", r.Lease)
+	renewal := storage.Renewal{Ref: ref, Token: token, Lease: r.Lease, MaxLease: q.MaxLease, MaxAttemptDuration: q.MaxAttemptDuration}
+	return renewal, checkLease(q, "lease_ms", r.Lease)
 }
 
 // renewLeases renews leases in storage and updates this replica's record of them.
@@ -142,6 +149,37 @@ func (w *Worker) renewLeases(ctx context.Context, c Caller, items []storage.Rene
 		}
 	}
 	return res, nil
+}
+
+// markTimedOut changes LostLeaseExpired to LostTimedOut for the claims of one queue that reached
+// the maximum attempt duration (R8). item returns the message and the cause of each of n results.
+// Storage is read only if a lease has expired. If that read fails, the causes stay unchanged.
+func (w *Worker) markTimedOut(ctx context.Context, queueID int64, n int, item func(int) (storage.Ref, *storage.LostCause)) {
+	var expired []storage.Ref
+	for i := range n {
+		if ref, cause := item(i); ref.QueueID == queueID && *cause == storage.LostLeaseExpired {
+			expired = append(expired, ref)
+		}
+	}
+	if len(expired) == 0 {
+		return
+	}
+	ctx, cancel := w.statement(ctx)
+	defer cancel()
+	stored, err := w.store.ListMessages(ctx, storage.ListMessagesParams{QueueID: queueID, Refs: expired, Limit: len(expired)})
+	if err != nil {
+		return
+	}
+	timedOut := make(map[storage.Ref]bool, len(expired))
+	for i := range stored.Messages {
+		failed := stored.Messages[i].FailedAttempts
+		timedOut[stored.Messages[i].Ref] = len(failed) > 0 && failed[len(failed)-1].Outcome == storage.AttemptTimedOut
+	}
+	for i := range n {
+		if ref, cause := item(i); timedOut[ref] && *cause == storage.LostLeaseExpired {
+			*cause = storage.LostTimedOut
+		}
+	}
 }
 
 // forgetLeases stops tracking leases that are known to have ended.

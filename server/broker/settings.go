@@ -37,6 +37,7 @@ func resolveLimits(s, d storage.QueueSettings) storage.QueueSettings {
 	s.MaxClaimsPerSecond = resolveLimit(s.MaxClaimsPerSecond, d.MaxClaimsPerSecond, Unlimited)
 	s.MaxMessages = resolveLimit(s.MaxMessages, d.MaxMessages, Unlimited)
 	s.DeadRetention = resolveLimit(s.DeadRetention, d.DeadRetention, Forever)
+	s.MaxAttemptDuration = resolveLimit(s.MaxAttemptDuration, d.MaxAttemptDuration, Forever)
 	s.Retry.Jitter = resolveLimit(s.Retry.Jitter, d.Retry.Jitter, Unlimited)
 	return s
 }
@@ -73,6 +74,7 @@ func (v *validator) settings(s storage.QueueSettings) {
 	v.delay("default_lease_ms", s.DefaultLease)
 	v.delay("min_lease_ms", s.MinLease)
 	v.delay("max_lease_ms", s.MaxLease)
+	v.delay("max_attempt_duration_ms", s.MaxAttemptDuration)
 	v.delay("retry_policy.min_backoff_ms", s.Retry.Min)
 	v.delay("retry_policy.max_backoff_ms", s.Retry.Max)
 	v.delay("completed_retention_ms", s.CompletedRetention)
@@ -91,6 +93,10 @@ func (v *validator) settings(s storage.QueueSettings) {
 			s.DefaultLease.Milliseconds(), s.MinLease.Milliseconds(), s.MaxLease.Milliseconds())
 	}
 	v.nonNegative("max_attempts", int64(s.MaxAttempts))
+	if s.MaxAttemptDuration != 0 && s.MaxAttemptDuration < s.MinLease {
+		v.invalid("max_attempt_duration_ms", "is %d; it must be 0 (unlimited) or at least min_lease_ms (%d)",
+			s.MaxAttemptDuration.Milliseconds(), s.MinLease.Milliseconds())
+	}
 	if s.Retry.Min > s.Retry.Max {
 		v.invalid("retry_policy.min_backoff_ms", "is %d; it must not exceed max_backoff_ms (%d)", s.Retry.Min.Milliseconds(), s.Retry.Max.Milliseconds())
 	}
@@ -119,18 +125,19 @@ func (v *validator) between(field string, x, low, high float64) {
 func (v *validator) mask(paths []string, src storage.QueueSettings) []func(*storage.QueueSettings) {
 	type settings = storage.QueueSettings
 	all := map[string]func(*settings){
-		"paused":                 func(s *settings) { s.Paused = src.Paused },
-		"default_lease_ms":       func(s *settings) { s.DefaultLease = src.DefaultLease },
-		"min_lease_ms":           func(s *settings) { s.MinLease = src.MinLease },
-		"max_lease_ms":           func(s *settings) { s.MaxLease = src.MaxLease },
-		"max_attempts":           func(s *settings) { s.MaxAttempts = src.MaxAttempts },
-		"retry_policy":           func(s *settings) { s.Retry = src.Retry },
-		"max_in_flight":          func(s *settings) { s.MaxInFlight = src.MaxInFlight },
-		"max_claims_per_second":  func(s *settings) { s.MaxClaimsPerSecond = src.MaxClaimsPerSecond },
-		"ordering_mode":          func(s *settings) { s.Ordering = src.Ordering },
-		"completed_retention_ms": func(s *settings) { s.CompletedRetention = src.CompletedRetention },
-		"dead_retention_ms":      func(s *settings) { s.DeadRetention = src.DeadRetention },
-		"max_messages":           func(s *settings) { s.MaxMessages = src.MaxMessages },
+		"paused":                  func(s *settings) { s.Paused = src.Paused },
+		"default_lease_ms":        func(s *settings) { s.DefaultLease = src.DefaultLease },
+		"min_lease_ms":            func(s *settings) { s.MinLease = src.MinLease },
+		"max_lease_ms":            func(s *settings) { s.MaxLease = src.MaxLease },
+		"max_attempts":            func(s *settings) { s.MaxAttempts = src.MaxAttempts },
+		"max_attempt_duration_ms": func(s *settings) { s.MaxAttemptDuration = src.MaxAttemptDuration },
+		"retry_policy":            func(s *settings) { s.Retry = src.Retry },
+		"max_in_flight":           func(s *settings) { s.MaxInFlight = src.MaxInFlight },
+		"max_claims_per_second":   func(s *settings) { s.MaxClaimsPerSecond = src.MaxClaimsPerSecond },
+		"ordering_mode":           func(s *settings) { s.Ordering = src.Ordering },
+		"completed_retention_ms":  func(s *settings) { s.CompletedRetention = src.CompletedRetention },
+		"dead_retention_ms":       func(s *settings) { s.DeadRetention = src.DeadRetention },
+		"max_messages":            func(s *settings) { s.MaxMessages = src.MaxMessages },
 	}
 	if slices.Equal(paths, []string{"*"}) {
 		return slices.Collect(maps.Values(all))

@@ -154,6 +154,8 @@ type settleBatch struct {
 	// queueIsCurrent is set if a message id did not match the queue even after the queue was
 	// reloaded from the database. It avoids another reload for each further id that does not match.
 	queueIsCurrent bool
+	// timeLimited lists the queues of the request that have a maximum attempt duration.
+	timeLimited []int64
 	// queueBudget is the number of queues that the request may still create.
 	queueBudget int
 	// rejectedQueueCount avoids repeating the expensive MaxQueues check. When an item fails that
@@ -216,6 +218,9 @@ func (b *settleBatch) add(ctx context.Context, i int) (err error) {
 			return err
 		}
 		b.queueIsCurrent = !contains(b.queue, s.Ref)
+		if b.queue.MaxAttemptDuration > 0 && !slices.Contains(b.timeLimited, b.queue.ID) {
+			b.timeLimited = append(b.timeLimited, b.queue.ID)
+		}
 		if b.queue.MaxInFlight > 0 && !slices.Contains(b.limited, b.queue.ID) {
 			b.limited = append(b.limited, b.queue.ID)
 		}
@@ -255,6 +260,9 @@ func (b *settleBatch) flush(ctx context.Context) error {
 	results, now, err := b.batcher.Settle(ctx, b.caller.FairnessKey, sent)
 	if err != nil {
 		return err
+	}
+	for _, id := range b.timeLimited {
+		b.markTimedOut(ctx, id, len(sent), func(k int) (storage.Ref, *storage.LostCause) { return sent[k].Ref, &results[k].Cause })
 	}
 	b.out.Now = now
 	run := 0

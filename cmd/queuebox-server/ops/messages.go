@@ -183,6 +183,8 @@ func messageFields(m *queueboxv1.Message, now time.Time) [][2]string {
 		{"attempt", attempts(m)},
 		{"created", formatTime(m.GetCreateTime(), now)},
 		{"available", formatTime(m.GetAvailableTime(), now)},
+		{"claimed", formatTime(m.GetClaimTime(), now)},
+		{"finished", formatTime(m.GetFinishTime(), now)},
 		{"expires", formatTime(m.GetExpireTime(), now)},
 		{"lease expires", formatTime(m.GetLeaseExpireTime(), now)},
 		{"worker", m.GetWorkerId()},
@@ -201,7 +203,24 @@ func messageFields(m *queueboxv1.Message, now time.Time) [][2]string {
 	if len(m.GetResult()) > 0 {
 		fields = append(fields, [2]string{"result", formatPayload(m.GetResult())})
 	}
+	for _, a := range m.GetFailedAttempts() {
+		fields = append(fields, [2]string{fmt.Sprint("attempt ", a.GetAttempt()), formatAttempt(a, now)})
+	}
 	return fields
+}
+
+// formatAttempt formats a failed attempt, for example "retried after 2s on worker-1, 5m ago: EOF".
+func formatAttempt(a *queueboxv1.FailedAttempt, now time.Time) string {
+	end := a.GetEndTime().AsTime()
+	text := plainName("ATTEMPT_OUTCOME_", a.GetOutcome().String()) + " after " + formatDuration(end.Sub(a.GetClaimTime().AsTime()))
+	if a.GetWorkerId() != "" {
+		text += " on " + a.GetWorkerId()
+	}
+	text += ", " + formatOffset(end, now)
+	if a.GetError() != "" {
+		text += ": " + a.GetError()
+	}
+	return text
 }
 
 // formatPayload returns b as escaped text, or a placeholder if b is not UTF-8.

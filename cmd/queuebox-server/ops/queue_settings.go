@@ -19,6 +19,7 @@ type settingsFlags struct {
 	MinLease           *time.Duration `group:"Settings" placeholder:"DURATION" help:"Minimum lease duration."`
 	MaxLease           *time.Duration `group:"Settings" placeholder:"DURATION" help:"Maximum lease duration."`
 	MaxAttempts        *int32         `type:"limit" group:"Settings" placeholder:"N" help:"Maximum delivery attempts before a message is dead-lettered, or 'unlimited'."`
+	MaxAttemptDuration *time.Duration `type:"limit" group:"Settings" placeholder:"DURATION" help:"Maximum duration of one attempt, including renewals, or 'unlimited'."`
 	RetryMin           *time.Duration `group:"Settings" placeholder:"DURATION" help:"Delay before the first retry."`
 	RetryMax           *time.Duration `group:"Settings" placeholder:"DURATION" help:"Maximum retry delay."`
 	RetryMultiplier    *float64       `group:"Settings" placeholder:"FACTOR" help:"Retry backoff multiplier (1 to 10)."`
@@ -63,6 +64,8 @@ func settingFlags() []setting {
 			func(f *settingsFlags) *time.Duration { return f.MaxLease }, func(q *queueboxv1.Queue) *int64 { return &q.MaxLeaseMs }),
 		number("max-attempts", "max_attempts", "max_attempts",
 			func(f *settingsFlags) *int32 { return f.MaxAttempts }, func(q *queueboxv1.Queue) *int32 { return &q.MaxAttempts }),
+		length("max-attempt-duration", "max_attempt_duration_ms", "max_attempt_duration_ms",
+			func(f *settingsFlags) *time.Duration { return f.MaxAttemptDuration }, func(q *queueboxv1.Queue) *int64 { return &q.MaxAttemptDurationMs }),
 		length("retry-min", "retry_policy.min_backoff_ms", retry,
 			func(f *settingsFlags) *time.Duration { return f.RetryMin }, func(q *queueboxv1.Queue) *int64 { return &policy(q).MinBackoffMs }),
 		length("retry-max", "retry_policy.max_backoff_ms", retry,
@@ -135,6 +138,7 @@ func (f *settingsFlags) markUnlimited(q *queueboxv1.Queue) {
 	markIfZero(f.MaxClaimsPerSecond, &q.MaxClaimsPerSecond)
 	markIfZero(f.MaxMessages, &q.MaxMessages)
 	markIfZero(f.DeadRetention, &q.DeadRetentionMs)
+	markIfZero(f.MaxAttemptDuration, &q.MaxAttemptDurationMs)
 	if f.RetryJitter != nil {
 		markIfZero(f.RetryJitter, &policy(q).Jitter)
 	}

@@ -77,6 +77,10 @@ func (s *session) show(q *queueboxv1.Queue) error {
 		return s.print(q)
 	}
 	p := q.GetRetryPolicy()
+	duration := "unlimited"
+	if q.GetMaxAttemptDurationMs() != 0 {
+		duration = formatMillis(q.GetMaxAttemptDurationMs()) + " per attempt"
+	}
 	dead := "forever"
 	if q.GetDeadRetentionMs() != 0 {
 		dead = formatMillis(q.GetDeadRetentionMs())
@@ -86,6 +90,7 @@ func (s *session) show(q *queueboxv1.Queue) error {
 		[2]string{"state", activity(q)},
 		[2]string{"lease", fmt.Sprintf("%s (%s to %s)", formatMillis(q.GetDefaultLeaseMs()), formatMillis(q.GetMinLeaseMs()), formatMillis(q.GetMaxLeaseMs()))},
 		[2]string{"max attempts", limit(q.GetMaxAttempts())},
+		[2]string{"max duration", duration},
 		[2]string{"retry", fmt.Sprintf("%s, multiplier %s, jitter %s", retries(q),
 			strconv.FormatFloat(p.GetMultiplier(), 'f', -1, 64), strconv.FormatFloat(p.GetJitter(), 'f', -1, 64))},
 		[2]string{"max in flight", limit(q.GetMaxInFlight())},

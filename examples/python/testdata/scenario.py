@@ -60,9 +60,11 @@ class Lossy:
 
 def main(server, scenario):
     channel = grpc.insecure_channel(server)
-    # Only the "stopped" scenario should lose its claim. The others need a lease long enough
+    # Only "stopped" and "hung" should lose their claims. The others need a lease long enough
     # for a loaded machine.
     lease = 1.0 if scenario == "stopped" else 4.0
+    if scenario == "hung":
+        lease = 3600.0
     worker = Worker(channel, "python", "python-worker", lease=lease, wait=5.0)
     if scenario == "lossy":
         worker.stub = Lossy(worker.stub)
@@ -73,6 +75,8 @@ def main(server, scenario):
             time.sleep(1.5 * lease)
         elif scenario == "stopped":
             sys.stdin.readline()
+        elif scenario == "hung":
+            claim.lost.wait()
         elif scenario == "reject":
             raise Reject("invalid", "unusable payload")
         elif scenario == "retry" and claim.message.attempt == 1:

@@ -352,6 +352,9 @@ func (q *queue) distribute(s *scan, res storage.ClaimResult, err error) (cancell
 				// Report the start of the new lease instead of res.Now (D11). Storage may read
 				// res.Now before it locks the rows, so res.Now can fall within the previous lease.
 				a.Now = lastLeaseEnd(out.Messages).Add(-w.lease)
+				if claimed := out.Messages[0].Message.ClaimTime; claimed.Sub(a.Now) >= time.Millisecond {
+					a.Now = claimed // the queue's maximum attempt duration shortened the lease (R8)
+				}
 			}
 			q.d.cfg.Leases.Granted(out.Messages, a.Now)
 			if len(out.Messages) == 0 {

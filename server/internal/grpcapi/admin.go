@@ -94,7 +94,9 @@ func (s *adminService) GetMessage(ctx context.Context, req *queueboxv1.GetMessag
 	if err != nil {
 		return nil, err
 	}
-	return &queueboxv1.GetMessageResponse{Message: toMessage(req.GetQueue(), &m)}, nil
+	out := toMessage(req.GetQueue(), &m)
+	out.FailedAttempts = convertAll(m.FailedAttempts, toFailedAttempt)
+	return &queueboxv1.GetMessageResponse{Message: out}, nil
 }
 
 func (s *adminService) ListMessages(ctx context.Context, req *queueboxv1.ListMessagesRequest) (*queueboxv1.ListMessagesResponse, error) {
@@ -201,6 +203,7 @@ func fromQueue(q *queueboxv1.Queue) broker.QueueSpec {
 		CompletedRetention: fromMillis(q.GetCompletedRetentionMs()),
 		DeadRetention:      fromMillis(q.GetDeadRetentionMs()),
 		MaxMessages:        q.GetMaxMessages(),
+		MaxAttemptDuration: fromMillis(q.GetMaxAttemptDurationMs()),
 	}}
 }
 
@@ -224,5 +227,6 @@ func toQueue(q storage.Queue) *queueboxv1.Queue {
 		CreateTime:           toTime(q.CreateTime),
 		Etag:                 broker.ETag(q),
 		MaxMessages:          q.MaxMessages,
+		MaxAttemptDurationMs: q.MaxAttemptDuration.Milliseconds(),
 	}
 }

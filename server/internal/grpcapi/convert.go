@@ -137,9 +137,9 @@ func toState(s storage.State) queueboxv1.MessageState {
 // messageParts holds a message and everything it points to, so that a batch needs one allocation
 // instead of several per message.
 type messageParts struct {
-	claimed                             queueboxv1.ClaimedMessage
-	message                             queueboxv1.Message
-	create, available, expire, leaseEnd timestamppb.Timestamp
+	claimed                                    queueboxv1.ClaimedMessage
+	message                                    queueboxv1.Message
+	create, available, expire, leaseEnd, claim timestamppb.Timestamp
 }
 
 func (p *messageParts) fill(queue, id string, m *storage.Message) *queueboxv1.Message {
@@ -166,11 +166,20 @@ func (p *messageParts) fill(queue, id string, m *storage.Message) *queueboxv1.Me
 	w.PayloadBytes = m.PayloadBytes
 	w.Result = m.Result
 	w.ReasonCode = m.ReasonCode
+	w.ClaimTime = toTimeIn(&p.claim, m.ClaimTime)
+	w.FinishTime = toTime(m.FinishTime)
 	return w
 }
 
 func toMessage(queue string, m *storage.Message) *queueboxv1.Message {
 	return new(messageParts).fill(queue, wireid.Message(m.Ref), m)
+}
+
+func toFailedAttempt(a storage.FailedAttempt) *queueboxv1.FailedAttempt {
+	return &queueboxv1.FailedAttempt{
+		Attempt: a.Attempt, WorkerId: a.WorkerID, ClaimTime: toTime(a.ClaimTime), EndTime: toTime(a.EndTime),
+		Outcome: queueboxv1.AttemptOutcome(a.Outcome), Error: a.Error,
+	}
 }
 
 // toClaims converts claimed messages. Their ids and tokens share one string allocation.
