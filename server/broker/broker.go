@@ -24,6 +24,7 @@ import (
 	"github.com/queuebox/queuebox/server/internal/dispatch"
 	"github.com/queuebox/queuebox/server/internal/lease"
 	"github.com/queuebox/queuebox/server/internal/maintenance"
+	"github.com/queuebox/queuebox/server/internal/presence"
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/intercept"
 	"github.com/queuebox/queuebox/storage/observe"
@@ -41,6 +42,8 @@ type Caller struct {
 	// limits each group's share of write batches and stream memory, so that one group cannot starve
 	// the others. The value must be usable as a map key.
 	FairnessKey any
+	// Peer, if set, describes the caller's connection in the list of workers.
+	Peer *Peer
 	// ReconnectAt, if set, is when the caller's streams are asked to reconnect (T5).
 	ReconnectAt time.Time
 
@@ -86,6 +89,7 @@ type env struct {
 	keyed    *maintenance.KeyedQueues
 	dispatch *dispatch.Dispatcher
 	leases   *lease.Table
+	workers  *presence.Exchange
 	disk     *diskWatch
 	// draining is closed by Drain.
 	draining  chan struct{}
@@ -119,6 +123,7 @@ func New(cfg Config) (*Broker, error) {
 	e.tracer = newTracer(&cfg)
 	b := &Broker{env: e}
 	e.life, b.stop = context.WithCancel(context.Background())
+	e.workers = presence.NewExchange(store, cfg.Replica, now)
 	e.catalog = newCatalog(e, store)
 	e.limits = &principalLimits{defaults: cfg.PrincipalLimits, now: now, byName: map[string]*usage{}}
 	e.auditLog = newAuditLog(&cfg, e.metrics)
@@ -135,7 +140,7 @@ func New(cfg Config) (*Broker, error) {
 	counts := newStatsCache(e, store)
 	b.maintenance = maintenance.New(maintenance.Config{
 		Store: store, Idle: idle, Waker: e.dispatch, Keyed: e.keyed, Leases: e.leases,
-		LargeQueue: counts.prefetch, Prune: b.prune, QueueName: e.queueName,
+		LargeQueue: counts.prefetch, Prune: b.prune, ReportWorkers: e.workers.Publish, QueueName: e.queueName,
 		Swept: e.recordSwept, Finished: e.recordFinished, ReusedKeys: e.recordReusedKeys,
 		StatementTimeout: statementTimeout, Logger: e.log, Now: now, Jitter: rand.Float64,
 	})
@@ -163,7 +168,10 @@ func New(cfg Config) (*Broker, error) {
 		sendTimeout: sendTimeout, claimRetryTimeout: claimRetryTimeout,
 	}
 	b.Queues = &Queues{env: e, wakeCleanup: b.maintenance.WakeDeleted}
-	b.Inspector = &Inspector{env: e, store: store, stats: counts}
+	b.Inspector = &Inspector{
+		env: e, store: store, stats: counts, capacity: room,
+		remoteWorkers: newCache(now, remoteWorkersTTL, statementTimeout, e.collectWorkers),
+	}
 	b.Operator = &Operator{env: e, store: store}
 
 	b.gauges = newQueueGauges(e, idle)

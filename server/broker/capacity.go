@@ -97,6 +97,17 @@ func (c *capacity) reserveIn(ctx context.Context, q storage.Queue, n int64) erro
 	return nil
 }
 
+// size returns the estimated number of unfinished messages in a queue.
+func (c *capacity) size(ctx context.Context, queueID int64) (int64, error) {
+	count, err := c.counts.get(ctx, queueID)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if d := c.byID[queueID]; d != nil {
+		count.live += d.net - count.net
+	}
+	return count.live, err
+}
+
 // release ends a reservation and records the messages that were inserted.
 func (c *capacity) release(held reservation, ms []NewMessage, res EnqueueResult) {
 	if len(held) == 0 {

@@ -138,7 +138,9 @@ func (w *Worker) Claim(ctx context.Context, c Caller, r ClaimRequest) (_ ClaimRe
 		}
 		defer release(&err)
 	}
+	worker := w.beginClaim(&c, &req)
 	got, err := w.dispatch.Claim(ctx, req)
+	worker.EndClaim(req.Max, ctx.Err() != nil)
 	if err != nil {
 		return ClaimResult{}, err
 	}

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"os"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -28,6 +29,8 @@ type Config struct {
 	TracerProvider trace.TracerProvider
 	// Version is reported by Info and by the queuebox_build_info metric.
 	Version string
+	// Replica names this broker in the list of workers. The default is "hostname/pid".
+	Replica string
 
 	// RequirePrincipal rejects every Caller that has no Principal. It must be set whenever a
 	// transport authenticates its clients. In-process callers can then use auth.Unrestricted.
@@ -71,10 +74,12 @@ type Config struct {
 
 // DefaultConfig returns a Config that lacks only a Store. It discards logs and uses a new registry.
 func DefaultConfig() Config {
+	host, _ := os.Hostname() // on failure, the replica name has only the pid
 	return Config{
 		Logger:       slog.New(slog.DiscardHandler),
 		Registry:     prometheus.NewRegistry(),
 		Version:      "dev",
+		Replica:      fmt.Sprintf("%s/%d", host, os.Getpid()),
 		CreateQueues: true,
 		MaxQueues:    10_000,
 		QueueDefaults: storage.QueueSettings{

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"time"
 
+	"github.com/queuebox/queuebox/server/internal/presence"
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/wireid"
 )
@@ -16,8 +17,11 @@ const maxPayloadPage = 50
 // Inspector provides read-only access to messages, statistics and server information.
 type Inspector struct {
 	*env
-	store storage.Inspector
-	stats *countCache[storage.QueueStats]
+	store    storage.Inspector
+	stats    *countCache[storage.QueueStats]
+	capacity *capacity
+	// remoteWorkers caches the workers of the other replicas.
+	remoteWorkers *cache[struct{}, presence.View]
 }
 
 // GetMessage returns a message, including a finished one that has not been deleted yet, or fails
@@ -115,6 +119,7 @@ type Stats struct {
 	storage.QueueStats
 	// WaitingClaims is the number of claim requests waiting for this queue on this replica.
 	WaitingClaims int
+	Paused        bool
 	Now           time.Time
 }
 
@@ -132,7 +137,7 @@ func (in *Inspector) QueueStats(ctx context.Context, c Caller, queue string) (st
 	if st.QueueStats, err = in.stats.get(ctx, q.ID); err != nil {
 		return st, err
 	}
-	st.WaitingClaims = in.dispatch.Waiting(q.ID)
+	st.WaitingClaims, st.Paused = in.dispatch.Waiting(q.ID), q.Paused
 	err = in.clock.fill(ctx, &st.Now)
 	return st, err
 }

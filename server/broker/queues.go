@@ -209,18 +209,24 @@ func (qs *Queues) ListQueues(ctx context.Context, c Caller, p Page) (_ []storage
 	}
 	var v validator
 	size := v.pageSize(p.Size)
-	after, _ := base64.RawURLEncoding.DecodeString(strings.TrimPrefix(p.Token, "q"))
-	if p.Token != "" && (queuePageToken(string(after)) != p.Token || validateQueue(string(after)) != nil) {
-		v.malformed("page_token")
-	}
+	after := v.queuePageToken(p.Token)
 	if err := v.err(); err != nil {
 		return nil, "", err
 	}
-	list, err := qs.resolver(c).list(ctx, string(after), size+1) // one extra row shows whether more queues follow
+	list, err := qs.resolver(c).list(ctx, after, size+1) // one extra row shows whether more queues follow
 	if len(list) > size {
 		return list[:size], queuePageToken(list[size-1].Name), err
 	}
 	return list, "", err
+}
+
+// queuePageToken returns the name of the last queue on the previous page.
+func (v *validator) queuePageToken(token string) string {
+	after, _ := base64.RawURLEncoding.DecodeString(strings.TrimPrefix(token, "q"))
+	if token != "" && (queuePageToken(string(after)) != token || validateQueue(string(after)) != nil) {
+		v.malformed("page_token")
+	}
+	return string(after)
 }
 
 func queuePageToken(name string) string {

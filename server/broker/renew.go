@@ -3,6 +3,7 @@ package broker
 import (
 	"cmp"
 	"context"
+	"slices"
 	"time"
 
 	"github.com/queuebox/queuebox/server/internal/lease"
@@ -98,6 +99,9 @@ func (w *Worker) renew(ctx context.Context, c Caller, queue string, rs []Renewal
 	}
 	if q.MaxAttemptDuration > 0 {
 		w.markTimedOut(ctx, q.ID, len(valid), func(i int) (storage.Ref, *storage.LostCause) { return valid[i].Ref, &res.Items[i].Cause })
+	}
+	if i := slices.IndexFunc(res.Items, func(r storage.Renewed) bool { return r.Status == storage.ItemApplied }); i >= 0 {
+		w.workers.Renewed(c.workerKey(queue, ""), valid[i].Ref.Position)
 	}
 	out.Now = res.Now
 	clock, next := res.Now.Add(w.now().Sub(sent)), 0

@@ -29,6 +29,7 @@ const (
 func (w *workSession) deliverLoop(ctx context.Context) (err error) {
 	defer w.catch(&err)
 	start := w.start.Load()
+	defer w.beginStream(start)()
 	req := dispatch.Request{Name: start.Queue, WorkerID: start.WorkerID, Wait: w.cfg.MaxWait, LeaseFor: leaseFor("start.lease_ms", start.Lease)}
 	var (
 		nextSize     int64 // expected payload size of the next message

@@ -70,6 +70,10 @@ func requireIdle(t *testing.T, db *Database, statementsSQL string, position func
 		require.NoError(t, err)
 	}
 	copyQueue(t, db, conn)
+	// A waiting worker must not cause writes either (C11, M5).
+	stream, err := c.Work(t.Context())
+	require.NoError(t, err)
+	require.NoError(t, stream.Send(&queueboxv1.WorkRequest{Start: &queueboxv1.WorkStart{Queue: "empty-101", WorkerId: "idle"}, Credit: 1}))
 	statements := func() (n float64) {
 		if statementsSQL != "" {
 			n, err = strconv.ParseFloat(Rows(t, conn, statementsSQL)[0], 64)

@@ -81,7 +81,10 @@ func (s *adminService) GetQueueStats(ctx context.Context, req *queueboxv1.GetQue
 	resp := &queueboxv1.GetQueueStatsResponse{
 		ReadyCount: st.Ready, DelayedCount: st.Delayed, BlockedCount: st.Blocked, LeasedCount: st.Leased,
 		LeaseExpiredCount: st.LeaseExpired, CompletedCount: st.Completed, DeadCount: st.Dead,
-		WaitingClaims: int32(st.WaitingClaims), ServerTime: toTime(st.Now), AsOfTime: toTime(st.AsOf),
+		WaitingClaims: int32(st.WaitingClaims), ServerTime: toTime(st.Now), AsOfTime: toTime(st.AsOf), Paused: st.Paused,
+	}
+	if !st.OldestClaim.IsZero() {
+		resp.LongestAttemptMs = max(0, st.AsOf.Sub(st.OldestClaim).Milliseconds())
 	}
 	if !st.OldestReady.IsZero() {
 		resp.OldestReadyAgeMs = max(0, st.AsOf.Sub(st.OldestReady).Milliseconds())

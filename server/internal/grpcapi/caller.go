@@ -4,9 +4,11 @@ import (
 	"context"
 	"net"
 	"runtime"
+	"strings"
 	"sync"
 	"time"
 
+	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/peer"
 
 	"github.com/queuebox/queuebox/server/broker"
@@ -27,10 +29,27 @@ type connections struct {
 func (c *connections) caller(ctx context.Context) broker.Caller {
 	if p, ok := peer.FromContext(ctx); ok {
 		if v, ok := c.callers.Load(p.Addr); ok {
+			if v.(broker.Caller).Peer == nil {
+				v = c.addPeer(ctx, p.Addr, v)
+			}
 			return v.(broker.Caller)
 		}
 	}
 	return broker.Caller{}
+}
+
+// maxUserAgentBytes limits the user agent in the list of workers.
+const maxUserAgentBytes = 128
+
+// addPeer replaces a connection's stored Caller with a copy that has a Peer, and returns the copy.
+// It runs only for the first RPC, because reading metadata allocates.
+func (c *connections) addPeer(ctx context.Context, addr net.Addr, stored any) any {
+	agent := strings.Join(metadata.ValueFromIncomingContext(ctx, "user-agent"), " ")
+	agent = strings.ToValidUTF8(strings.Clone(agent[:min(len(agent), maxUserAgentBytes)]), "")
+	caller := stored.(broker.Caller)
+	caller.Peer = &broker.Peer{Address: addr.String(), UserAgent: agent}
+	c.callers.CompareAndSwap(addr, stored, caller)
+	return caller
 }
 
 // track creates the broker.Caller for a new connection and stores it under addr. The entry is

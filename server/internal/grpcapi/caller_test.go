@@ -3,10 +3,12 @@ package grpcapi
 import (
 	"net"
 	"runtime"
+	"strings"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/peer"
 )
 
@@ -32,7 +34,9 @@ func TestEachConnectionHasItsOwnCaller(t *testing.T) {
 	for _, lis := range []net.Listener{tcp, tcp, pipeListener{}, pipeListener{}} {
 		conn, err := trackingListener{lis, conns}.Accept()
 		require.NoError(t, err)
-		c := conns.caller(peer.NewContext(t.Context(), &peer.Peer{Addr: conn.RemoteAddr()}))
+		ctx := metadata.NewIncomingContext(t.Context(), metadata.Pairs("user-agent", "\xff"+strings.Repeat("é", 1000)))
+		c := conns.caller(peer.NewContext(ctx, &peer.Peer{Addr: conn.RemoteAddr()}))
+		require.Equal(t, strings.Repeat("é", 63), c.Peer.UserAgent, "protobuf strings must be valid UTF-8")
 		require.Equal(t, time.Unix(77, 0), c.ReconnectAt)
 		keys[c.FairnessKey] = true
 		require.NoError(t, conn.Close())

@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"github.com/queuebox/queuebox/server/internal/presence"
 	"github.com/queuebox/queuebox/storage"
 )
 
@@ -46,6 +47,7 @@ func (r *Runner) jobs() []job {
 		{name: "backend", timeout: backendTimeout, step: r.maintainBackend},
 		{name: "ingest", timeout: timeout, step: r.polled(r.ingest), wake: r.wakeIngest},
 		{name: "finish", timeout: timeout, step: r.polled(r.finish), wake: r.wakeFinish},
+		{name: "workers", timeout: timeout, step: r.reportWorkers, always: true},
 		deleted,
 	}
 }
@@ -199,6 +201,10 @@ func (r *Runner) retention() job {
 
 func (r *Runner) maintainBackend(ctx context.Context, _ bool) (time.Duration, error) {
 	return r.jitter(backendInterval, 6), r.cfg.Store.Maintain(ctx)
+}
+
+func (r *Runner) reportWorkers(ctx context.Context, _ bool) (time.Duration, error) {
+	return presence.Interval, r.cfg.ReportWorkers(ctx)
 }
 
 // clearDeleted removes one batch of the rows of deleted queues. After the last batch, it frees the

@@ -20,12 +20,13 @@ func newRunner(s Store, w Waker, jitter float64) *Runner {
 	return New(Config{
 		Store: s, Waker: w, Keyed: &KeyedQueues{}, Leases: lease.New(lease.Config{Now: time.Now}),
 		StatementTimeout: statementTimeout, Logger: slog.New(slog.DiscardHandler), Now: time.Now,
-		Prune:      func(context.Context) error { return nil },
-		Swept:      func(context.Context, []storage.SweptMessage) {},
-		Finished:   func(context.Context, []storage.FinishedMark) {},
-		ReusedKeys: func(context.Context, []int64) {},
-		LargeQueue: func(context.Context, int64) {},
-		Jitter:     func() float64 { return jitter },
+		Prune:         func(context.Context) error { return nil },
+		ReportWorkers: func(context.Context) error { return nil },
+		Swept:         func(context.Context, []storage.SweptMessage) {},
+		Finished:      func(context.Context, []storage.FinishedMark) {},
+		ReusedKeys:    func(context.Context, []int64) {},
+		LargeQueue:    func(context.Context, int64) {},
+		Jitter:        func() float64 { return jitter },
 	})
 }
 

@@ -61,6 +61,8 @@ type Config struct {
 	LargeQueue func(ctx context.Context, queueID int64)
 	// Prune frees the memory that the replica holds for queues that no longer exist.
 	Prune func(context.Context) error
+	// ReportWorkers shares the replica's workers with the other replicas.
+	ReportWorkers func(context.Context) error
 
 	StatementTimeout time.Duration
 	Logger           *slog.Logger
@@ -153,6 +155,8 @@ type job struct {
 	// more, if set, reports whether the last step left rows to process. An idle replica finishes
 	// them without waiting for its next poll.
 	more *bool
+	// always keeps the job on its normal schedule while the replica is idle.
+	always bool
 }
 
 // step makes one storage call for a job and returns how long to pause before the next call. If it
@@ -175,7 +179,7 @@ func (r *Runner) loop(ctx context.Context, j job) {
 			pause, backoff = r.jitter(backoff, 5), min(2*backoff, maxBackoff)
 		}
 		woken = sleep(ctx, pause, j.wake)
-		if r.cfg.Idle != nil && !failedEntirely(err) && (j.more == nil || !*j.more) {
+		if r.cfg.Idle != nil && !j.always && !failedEntirely(err) && (j.more == nil || !*j.more) {
 			r.cfg.Idle.wait(ctx)
 		}
 	}

@@ -1,0 +1,312 @@
+package broker
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/dustin/go-humanize/english"
+
+	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/wireid"
+)
+
+// normalWait is the longest wait for a worker or an ordering key that ExplainQueue treats as normal.
+const normalWait = 10 * time.Second
+
+// QueueCause classifies a [QueueFinding]. See docs/guides/troubleshoot.md.
+type QueueCause int32
+
+// The values match the QueueCause enum of the API.
+const (
+	CauseHealthy QueueCause = iota + 1
+	CauseEmpty
+	CauseOnlyDelayed
+	CausePaused
+	CauseNoWorkers
+	CauseWorkersBusy
+	CauseLongRunning
+	CauseKeyBlockedByRunning
+	CauseKeyBlockedByDelayed
+	CauseKeyBlockedByDead
+	CauseInFlightLimit
+	CauseRateLimit
+	CauseQueueFull
+)
+
+// QueueFinding is one reason why a queue's messages are waiting.
+type QueueFinding struct {
+	Cause QueueCause
+	// Problem is false if the finding describes normal operation.
+	Problem     bool
+	Description string
+	// Command, if set, is a shell command that fixes or investigates the cause.
+	Command string
+	// MessageID identifies the message that Description names, if any. If that message is leased,
+	// WorkerID and Running give its worker and the duration of its attempt.
+	MessageID, WorkerID string
+	Running             time.Duration
+}
+
+// QueueExplanation is the result of [Inspector.ExplainQueue].
+type QueueExplanation struct {
+	// Findings has at least one element. Problems come first.
+	Findings []QueueFinding
+	// Warnings lists human-readable reasons why the findings may be incomplete.
+	Warnings []string
+	Now      time.Time
+}
+
+// ExplainQueue reports why a queue's messages are waiting (M6), or fails with
+// [ReasonQueueNotFound]. If messages are ready, it may wait like [Inspector.ListWorkers].
+func (in *Inspector) ExplainQueue(ctx context.Context, c Caller, queue string) (_ QueueExplanation, err error) {
+	defer wrapError(ctx, &err)
+	if err := in.begin(ctx, &c, actExplainQueue); err != nil {
+		return QueueExplanation{}, err
+	}
+	var d diagnosis
+	if d.queue, err = in.resolver(c).queue(ctx, queue); err != nil {
+		return QueueExplanation{}, err
+	}
+	if d.QueueSample, err = in.sample(ctx, d.queue.ID, sampleKeys); err != nil {
+		return QueueExplanation{}, err
+	}
+	if d.Ready > 0 && !d.queue.Paused {
+		if err := in.readWorkersAndLimits(ctx, &d); err != nil {
+			return QueueExplanation{}, err
+		}
+	}
+	if d.queue.MaxMessages > 0 {
+		if d.size, err = in.capacity.size(ctx, d.queue.ID); err != nil {
+			return QueueExplanation{}, err
+		}
+	}
+	return d.explain(), nil
+}
+
+// readWorkersAndLimits reads the facts that can keep a ready message from being claimed.
+func (in *Inspector) readWorkersAndLimits(ctx context.Context, d *diagnosis) error {
+	began, q := in.now(), &d.queue
+	view, err := in.workerView(ctx, q.Name)
+	if err == nil && in.now().Sub(began) > remoteWorkersTTL {
+		d.QueueSample, err = in.sample(ctx, q.ID, sampleKeys) // the queue may have changed during the wait
+	}
+	if err != nil {
+		return err
+	}
+	d.workers, d.warnings = mergeWorkers(q.Name, view.Queues[q.Name], d.Leased, d.Now), view.Warnings
+	if d.Ready == 0 || q.MaxInFlight == 0 && q.MaxClaimsPerSecond == 0 {
+		return nil
+	}
+	call, cancel := in.statement(ctx)
+	defer cancel()
+	x, err := in.store.Explain(call, d.OldestReady.Ref)
+	if errors.Is(err, storage.ErrMessageNotFound) {
+		return nil
+	}
+	d.inFlightLimit, d.rateLimit = x.InFlightLimit, x.RateLimit
+	return err
+}
+
+// diagnosis holds the facts about a queue and the findings derived from them.
+type diagnosis struct {
+	storage.QueueSample
+
+	queue                    storage.Queue
+	workers                  []WorkerInfo
+	inFlightLimit, rateLimit bool
+	size                     int64 // unfinished messages; set only if the queue has MaxMessages
+
+	problems, notes []QueueFinding
+	warnings        []string
+}
+
+func (d *diagnosis) explain() QueueExplanation {
+	slices.SortStableFunc(d.Leased, func(a, b storage.SampledMessage) int { return a.ClaimTime.Compare(b.ClaimTime) })
+	if d.queue.Paused {
+		d.add(QueueFinding{Cause: CausePaused, Problem: true, Command: d.command("queues resume")}, "The queue is paused.")
+	}
+	d.explainAttempts()
+	if d.Ready > 0 && !d.queue.Paused {
+		d.explainBacklog()
+	}
+	d.explainKeys()
+	if limit := d.queue.MaxMessages; limit > 0 && d.size >= limit {
+		d.add(QueueFinding{Cause: CauseQueueFull, Problem: true, Command: d.raise("max-messages", 2*d.size)},
+			"The queue has reached max_messages (%d), so enqueues fail. Process the backlog or raise the limit.", limit)
+	}
+	if len(d.problems)+len(d.notes) == 0 {
+		d.explainNormal()
+	}
+	if d.MoreLeased {
+		d.warnings = append(d.warnings, missedLeasesWarning(d.queue.Name))
+	}
+	if d.MoreKeys {
+		d.warnings = append(d.warnings, fmt.Sprintf("only the first %d ordering keys of queue %q were checked", sampleKeys, d.queue.Name))
+	}
+	return QueueExplanation{Findings: slices.Concat(d.problems, d.notes), Warnings: d.warnings, Now: d.Now}
+}
+
+func (d *diagnosis) add(f QueueFinding, format string, args ...any) {
+	f.Description = fmt.Sprintf(format, args...)
+	if f.Problem {
+		d.problems = append(d.problems, f)
+	} else {
+		d.notes = append(d.notes, f)
+	}
+}
+
+// attempt returns a finding about the leased message m, and a sentence that describes its attempt.
+func (d *diagnosis) attempt(cause QueueCause, m *storage.SampledMessage) (QueueFinding, string) {
+	f := QueueFinding{Cause: cause, MessageID: wireid.Message(m.Ref), WorkerID: m.WorkerID, Running: max(0, d.Now.Sub(m.ClaimTime))}
+	worker := "an unnamed worker"
+	if m.WorkerID != "" {
+		worker = fmt.Sprintf("worker %q", m.WorkerID)
+	}
+	return f, fmt.Sprintf("Message %s has been running for %v on %s.", f.MessageID, d.since(m.ClaimTime), worker)
+}
+
+func (d *diagnosis) explainAttempts() {
+	if len(d.Leased) == 0 {
+		return
+	}
+	f, running := d.attempt(CauseLongRunning, &d.Leased[0])
+	if f.Running <= 2*d.queue.DefaultLease {
+		return
+	}
+	limit := "The queue has no maximum attempt duration."
+	if d.queue.MaxAttemptDuration > 0 {
+		limit = fmt.Sprintf("The maximum attempt duration is %v.", d.queue.MaxAttemptDuration)
+	}
+	f.Problem, f.Command = true, d.command("messages revoke", f.MessageID)
+	d.add(f, "%s %s If the worker is hung, revoke its claim.", running, limit)
+}
+
+// explainBacklog reports why ready messages have not been claimed.
+func (d *diagnosis) explainBacklog() {
+	var (
+		free      int64
+		connected bool
+		lastSeen  time.Time
+	)
+	for _, w := range d.workers {
+		free, connected, lastSeen = free+w.FreeSlots, connected || w.Connected, later(lastSeen, w.LastSeen)
+	}
+	q, wait := &d.queue, d.since(d.OldestReady.ReadyTime)
+	backlog := fmt.Sprintf("The queue has %s, and the oldest has waited %v.", d.readyText(), wait)
+	late := wait > normalWait
+	// A busy queue is briefly below its limits before each claim. Free slots together with an old
+	// backlog therefore also indicate a limit.
+	throttled := late && free > 0
+	f := QueueFinding{Problem: true, Command: d.command("workers list")}
+	switch {
+	case len(d.workers) == 0:
+		f.Cause, f.Command = CauseNoWorkers, "queuebox-server workers list"
+		d.add(f, "%s No worker was found. Start one, or check which queue the workers use.", backlog)
+	case !connected && len(d.Leased) == 0 && d.since(lastSeen) > normalWait:
+		f.Cause = CauseNoWorkers
+		d.add(f, "%s No worker has asked for a message in the last %v.", backlog, d.since(lastSeen))
+	case d.inFlightLimit, throttled && !d.rateLimit && q.MaxInFlight > 0 && int64(len(d.Leased))+free > int64(q.MaxInFlight):
+		f.Cause, f.Command = CauseInFlightLimit, d.raise("max-in-flight", 2*int64(q.MaxInFlight))
+		d.add(f, "%s Claims are limited by max_in_flight (%d).", backlog, q.MaxInFlight)
+	case d.rateLimit, throttled && q.MaxClaimsPerSecond > 0:
+		f.Cause, f.Command = CauseRateLimit, d.raise("max-claims-per-second", 2*q.MaxClaimsPerSecond)
+		d.add(f, "%s Claims are limited by max_claims_per_second (%v).", backlog, q.MaxClaimsPerSecond)
+	case free == 0 && len(d.Leased) > 0:
+		busy, running := d.attempt(CauseWorkersBusy, &d.Leased[0])
+		busy.Problem, busy.Command = late, f.Command
+		d.add(busy, "%s All workers are busy. %s Add workers or raise their concurrency.", backlog, running)
+	case late:
+		f.Cause = CauseWorkersBusy
+		d.add(f, "%s The workers are not keeping up. Add workers or raise their concurrency.", backlog)
+	}
+}
+
+// explainKeys reports one blocked ordering key for each kind of head.
+func (d *diagnosis) explainKeys() {
+	var dead, delayed []storage.BlockedKey
+	running := map[storage.Ref]string{}
+	for _, k := range d.Keys {
+		switch {
+		case k.State == storage.StateDead:
+			dead = append(dead, k)
+		case k.State == storage.StateProcessing:
+			running[k.Head] = k.Name
+		case k.ReadyTime.After(d.Now):
+			delayed = append(delayed, k)
+		}
+	}
+	blocked := func(name string, total int, head string) string {
+		if total > 1 {
+			return fmt.Sprintf("%d ordering keys are blocked by a %s message, including %q.", total, head, name)
+		}
+		return fmt.Sprintf("Ordering key %q is blocked by a %s message.", name, head)
+	}
+	if len(dead) > 0 {
+		id := wireid.Message(dead[0].Head)
+		d.add(QueueFinding{Cause: CauseKeyBlockedByDead, Problem: true, MessageID: id, Command: d.command("redrive --id=" + id)},
+			"%s Redrive or purge message %s.", blocked(dead[0].Name, len(dead), "dead"), id)
+	}
+	if i := slices.IndexFunc(d.Leased, func(m storage.SampledMessage) bool { return running[m.Ref] != "" }); i >= 0 {
+		f, text := d.attempt(CauseKeyBlockedByRunning, &d.Leased[i])
+		f.Problem, f.Command = f.Running > normalWait, d.command("messages revoke", f.MessageID)
+		d.add(f, "%s %s If the worker is hung, revoke its claim.", blocked(running[d.Leased[i].Ref], len(running), "running"), text)
+	}
+	if len(delayed) > 0 {
+		k := slices.MaxFunc(delayed, func(a, b storage.BlockedKey) int { return a.ReadyTime.Compare(b.ReadyTime) })
+		id, wait := wireid.Message(k.Head), -d.since(k.ReadyTime)
+		d.add(QueueFinding{Cause: CauseKeyBlockedByDelayed, Problem: wait > normalWait, MessageID: id, Command: d.command("reschedule --id=" + id)},
+			"%s Message %s becomes ready in %v. Reschedule it to run it now.", blocked(k.Name, len(delayed), "delayed"), id, wait)
+	}
+}
+
+// explainNormal describes a queue that has no other finding.
+func (d *diagnosis) explainNormal() {
+	switch next := d.NextDelayed; {
+	case len(d.Leased) > 0:
+		f, running := d.attempt(CauseHealthy, &d.Leased[0])
+		d.add(f, "The queue has %s and %d running. %s", d.readyText(), len(d.Leased), running)
+	case d.Ready > 0 || d.MoreReady || len(d.Keys) > 0 || d.MoreKeys:
+		d.add(QueueFinding{Cause: CauseHealthy}, "No problem was found. The queue has %s.", d.readyText())
+	case !next.ReadyTime.IsZero():
+		id := wireid.Message(next.Ref)
+		d.add(QueueFinding{Cause: CauseOnlyDelayed, MessageID: id, Command: d.command("messages get", id)},
+			"All messages are waiting for a delay or a retry. Message %s becomes ready in %v.", id, -d.since(next.ReadyTime))
+	default:
+		d.add(QueueFinding{Cause: CauseEmpty, Command: d.command("messages list")}, "The queue has no unfinished messages.")
+	}
+}
+
+func (d *diagnosis) since(t time.Time) time.Duration { return d.Now.Sub(t).Round(time.Second) }
+
+func (d *diagnosis) readyText() string {
+	text := english.Plural(int(d.Ready), "ready message", "")
+	if d.MoreReady {
+		return "at least " + text
+	}
+	return text
+}
+
+// raise returns the command that sets one of the queue's limits.
+func (d *diagnosis) raise(flag string, value any) string {
+	return d.command(fmt.Sprintf("queues update --%s=%v", flag, value))
+}
+
+var shellSafe = regexp.MustCompile(`^[\w./:@-]+$`)
+
+// command returns a CLI command line for the queue. Any producer can choose a queue name, so the
+// name is quoted for the shell and is never parsed as a flag.
+func (d *diagnosis) command(subcommand string, args ...string) string {
+	name := d.queue.Name
+	if strings.HasPrefix(name, "-") {
+		subcommand += " --"
+	}
+	if !shellSafe.MatchString(name) {
+		name = "'" + strings.ReplaceAll(name, "'", `'\''`) + "'"
+	}
+	return strings.Join(append([]string{"queuebox-server", subcommand, name}, args...), " ")
+}

@@ -1,0 +1,233 @@
+package broker
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/queuebox/queuebox/server/internal/dispatch"
+	"github.com/queuebox/queuebox/server/internal/presence"
+	"github.com/queuebox/queuebox/storage"
+)
+
+const (
+	// remoteWorkersTTL is how long the reports of other replicas are cached.
+	remoteWorkersTTL = 500 * time.Millisecond
+	// maxListedWorkers limits the workers that ListWorkers returns for one queue.
+	maxListedWorkers = 1000
+	// A page of ListWorkers ends after workerPageQueues queues, after workerPageTime, or after the
+	// queue that brings it to maxListedWorkers workers.
+	workerPageQueues, workerPageTime = 100, 2 * time.Second
+	// sampleRows and sampleKeys bound the cost of reading a queue; see storage.SampleParams.
+	sampleRows, sampleKeys = 5000, 5000
+)
+
+// Peer describes a client's connection for [Inspector.ListWorkers]. Each field must be valid UTF-8
+// of at most 255 bytes.
+type Peer struct{ Address, UserAgent string }
+
+func (c *Caller) workerKey(queue, workerID string) presence.Key {
+	k := presence.Key{Queue: queue, WorkerID: workerID}
+	if c.Principal != nil {
+		k.Principal = c.Principal.Name
+	}
+	if c.Peer != nil {
+		k.Address, k.UserAgent = c.Peer.Address, c.Peer.UserAgent
+	}
+	return k
+}
+
+// beginClaim records a claim in the worker table. It is not inlined, so that the key does not
+// enlarge the stack frame of a waiting Claim.
+//
+//go:noinline
+func (w *Worker) beginClaim(c *Caller, r *dispatch.Request) *presence.Entry {
+	return w.workers.BeginClaim(c.workerKey(r.Name, r.WorkerID), r.Max)
+}
+
+// beginStream is the equivalent of beginClaim for a Work stream.
+//
+//go:noinline
+func (w *workSession) beginStream(start *WorkStart) (end func()) {
+	return w.workers.BeginStream(w.caller.workerKey(start.Queue, start.WorkerID), &w.credit)
+}
+
+// WorkerInfo describes the clients that use one queue with the same worker id and principal.
+type WorkerInfo struct {
+	// Peer and Replica describe the worker's latest request. They and Principal are empty if the
+	// worker is known only from its leases.
+	Peer
+
+	Queue, ID, Principal, Replica string
+	// Connected reports that the worker has an open Work stream or a claim in progress.
+	Connected bool
+	// FreeSlots is the number of messages that the worker has requested and not yet received.
+	FreeSlots int64
+	// Held is the number of live leases with the worker's id.
+	Held int64
+	// LastSeen is the database time at which the worker last claimed, renewed or was connected.
+	LastSeen time.Time
+}
+
+// WorkerList is a page of workers, sorted by queue and id. It has at most 1,000 workers per queue.
+type WorkerList struct {
+	Workers []WorkerInfo
+	// NextToken is empty on the last page. Any page may have no workers.
+	NextToken string
+	// Warnings lists human-readable reasons why workers may be missing.
+	Warnings []string
+	Now      time.Time
+}
+
+// ListWorkers returns the workers of all replicas that are connected, hold a lease or have claimed
+// in the last 30 seconds (M5). The queue need not exist. An empty name selects every queue that the
+// caller may observe. The first call waits about 2 seconds for the other replicas to report.
+func (in *Inspector) ListWorkers(ctx context.Context, c Caller, queue, pageToken string) (out WorkerList, err error) {
+	defer wrapError(ctx, &err)
+	begin := in.begin
+	if queue == "" {
+		begin = in.beginUnscoped
+	}
+	if err := begin(ctx, &c, actListWorkers); err != nil {
+		return out, err
+	}
+	var v validator
+	after := v.queuePageToken(pageToken)
+	if queue != "" {
+		v.queue("queue", queue)
+		if pageToken != "" {
+			v.invalid("page_token", "must be empty when queue is set")
+		}
+	}
+	if err := v.err(); err != nil {
+		return out, err
+	}
+	queues := make([]storage.Queue, 1)
+	if queue != "" {
+		queues[0], _, err = in.resolver(c).refresh(ctx, queue)
+		queues[0].Name = queue
+	} else {
+		queues, err = in.resolver(c).list(ctx, after, workerPageQueues+1)
+	}
+	if err != nil {
+		return out, err
+	}
+	view, err := in.workerView(ctx, queue)
+	if err != nil {
+		return out, err
+	}
+	if err := in.clock.fill(ctx, &out.Now); err != nil {
+		return out, err
+	}
+	out.Warnings = view.Warnings
+
+	// Workers may be waiting for a queue that does not exist. Such a queue has id 0.
+	ids := map[string]int64{}
+	for name := range view.Queues {
+		if name > after && in.permits(&c, name) {
+			ids[name] = 0
+		}
+	}
+	for _, q := range queues {
+		ids[q.Name] = q.ID
+	}
+	names, began := slices.Sorted(maps.Keys(ids)), in.now()
+	for i, name := range names {
+		if i == workerPageQueues || len(out.Workers) >= maxListedWorkers || i > 0 && in.now().Sub(began) > workerPageTime {
+			out.NextToken = queuePageToken(names[i-1])
+			break
+		}
+		var s storage.QueueSample
+		if ids[name] != 0 {
+			if s, err = in.sample(ctx, ids[name], 0); err != nil {
+				return WorkerList{}, err
+			}
+		}
+		if s.MoreLeased {
+			out.Warnings = append(out.Warnings, missedLeasesWarning(name))
+		}
+		workers := mergeWorkers(name, view.Queues[name], s.Leased, out.Now)
+		if len(workers) > maxListedWorkers {
+			out.Warnings = append(out.Warnings, fmt.Sprintf("queue %q has %d workers; only the first %d are listed", name, len(workers), maxListedWorkers))
+			workers = workers[:maxListedWorkers]
+		}
+		out.Workers = append(out.Workers, workers...)
+	}
+	return out, nil
+}
+
+func missedLeasesWarning(queue string) string {
+	return fmt.Sprintf("queue %q is too large to read all of its leases", queue)
+}
+
+// workerView returns the activity on all replicas for one queue, or for all if the name is empty.
+func (in *Inspector) workerView(ctx context.Context, queue string) (presence.View, error) {
+	remote, err := in.remoteWorkers.get(ctx, struct{}{})
+	return in.workers.WithLocal(remote, queue), err
+}
+
+// collectWorkers loads the remoteWorkers cache.
+func (e *env) collectWorkers(ctx context.Context, _ struct{}) (presence.View, error) {
+	call, cancel := e.statement(ctx)
+	defer cancel()
+	return e.workers.Collect(call)
+}
+
+func (in *Inspector) sample(ctx context.Context, queueID int64, keys int) (storage.QueueSample, error) {
+	call, cancel := in.statement(ctx)
+	defer cancel()
+	return in.store.SampleQueue(call, storage.SampleParams{QueueID: queueID, Rows: sampleRows, Keys: keys})
+}
+
+// mergeWorkers combines the requests that replicas have seen with the leases in the database. It
+// returns one element for each worker id and principal, in that order.
+func mergeWorkers(queue string, activity []presence.Activity, leased []storage.SampledMessage, now time.Time) []WorkerInfo {
+	holders, holderOf := map[string]WorkerInfo{}, map[int64]string{}
+	for i := range leased {
+		m := &leased[i]
+		w := holders[m.WorkerID]
+		w.Queue, w.ID, w.Held, w.LastSeen = queue, m.WorkerID, w.Held+1, later(w.LastSeen, lastRenewal(m))
+		holders[m.WorkerID], holderOf[m.Ref.Position] = w, m.WorkerID
+	}
+	// Apply the latest request last, so that its replica and address are the ones reported.
+	slices.SortFunc(activity, func(a, b presence.Activity) int { return cmp.Compare(b.Idle, a.Idle) })
+	active := map[[2]string]WorkerInfo{}
+	for _, a := range activity {
+		if a.Renewal {
+			var held bool
+			if a.WorkerID, held = holderOf[a.Position]; !held {
+				continue
+			}
+		}
+		key, holder := [2]string{a.WorkerID, a.Principal}, holders[a.WorkerID]
+		active[key] = WorkerInfo{
+			Queue: queue, ID: a.WorkerID, Principal: a.Principal, Replica: a.Replica, Peer: Peer{a.Address, a.UserAgent},
+			Connected: a.Connected || active[key].Connected, FreeSlots: a.FreeSlots + active[key].FreeSlots,
+			Held: holder.Held, LastSeen: later(holder.LastSeen, now.Add(-a.Idle)),
+		}
+	}
+	for _, w := range active {
+		delete(holders, w.ID)
+	}
+	all := slices.AppendSeq(slices.Collect(maps.Values(active)), maps.Values(holders))
+	slices.SortFunc(all, func(a, b WorkerInfo) int {
+		return cmp.Or(cmp.Compare(a.ID, b.ID), cmp.Compare(a.Principal, b.Principal))
+	})
+	return all
+}
+
+// lastRenewal returns when a leased message was last claimed or renewed. The result is too early if
+// the maximum attempt duration has shortened the lease.
+func lastRenewal(m *storage.SampledMessage) time.Time {
+	return later(m.ClaimTime, m.LeaseEnd.Add(-m.Lease))
+}
+
+func later(a, b time.Time) time.Time {
+	if a.After(b) {
+		return a
+	}
+	return b
+}

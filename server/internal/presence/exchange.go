@@ -1,0 +1,224 @@
+package presence
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"math"
+	"math/rand/v2"
+	"slices"
+	"time"
+
+	"github.com/queuebox/queuebox/internal/retry"
+	"github.com/queuebox/queuebox/storage"
+)
+
+const (
+	// Interval is how often a replica must call Exchange.Publish.
+	Interval = time.Second
+	// firstWait is how long the replicas have to respond to a new request for reports.
+	firstWait = 2 * Interval
+	// staleAfter is the age at which a report's workers are no longer listed.
+	staleAfter = 5 * Interval
+	// requestTTL is how long a request for reports lasts. Collect extends a request that is older
+	// than extendAfter.
+	requestTTL, extendAfter = time.Minute, 20 * time.Second
+	// requestTimeout limits the writes of Collect, which can still succeed without them.
+	requestTimeout = 5 * time.Second
+	// maxReportBytes limits the encoded workers in one report.
+	maxReportBytes = 1_000_000
+)
+
+// The request for reports is stored as report 0. Its body says whether the replicas were already
+// reporting when it was written.
+const (
+	requestID                   = 0
+	requestNew, requestExtended = "new", "extended"
+)
+
+// report is the JSON body of a replica's row.
+type report struct {
+	Replica    string     `json:"replica"`
+	Incomplete bool       `json:"incomplete,omitempty"`
+	Workers    []Activity `json:"workers"`
+}
+
+// Exchange shares a Table through the database. Replicas write reports only on request, so that
+// waiting workers cause no writes (D18).
+type Exchange struct {
+	*Table
+
+	store     storage.Reports
+	id        int64
+	replica   string
+	published bool // this replica's row has been written during the current request
+}
+
+// NewExchange returns an Exchange with an empty Table. The replica name need not be unique.
+func NewExchange(store storage.Reports, replica string, now func() time.Time) *Exchange {
+	id := 1 + rand.Int64N(math.MaxInt64) //nolint:gosec // the id is not a secret
+	return &Exchange{Table: NewTable(now), store: store, id: id, replica: replica}
+}
+
+// Publish removes idle workers from the table and writes this replica's report if reports are
+// requested. A replica without workers does not query the database. Calls must not overlap.
+func (x *Exchange) Publish(ctx context.Context) error {
+	if x.expire() == 0 {
+		if !x.published {
+			return nil
+		}
+		x.published = false
+		return x.store.PutReport(ctx, x.id, nil)
+	}
+	rows, err := x.store.ListReports(ctx, requestID)
+	if err != nil {
+		return err
+	}
+	if x.published = requested(rows); !x.published {
+		return nil
+	}
+	body, err := x.encode()
+	if err != nil {
+		return err
+	}
+	return x.store.PutReport(ctx, x.id, body)
+}
+
+// requested reports whether rows starts with an unexpired request. A row's age is negative if the
+// database clock has been set back.
+func requested(rows []storage.Report) bool {
+	return len(rows) > 0 && rows[0].ID == requestID && rows[0].Age.Abs() < requestTTL
+}
+
+// encode returns this replica's report. If the workers do not fit, every principal and each of its
+// queues gets an equal share. A client with many worker ids therefore cannot hide other clients.
+func (x *Exchange) encode() ([]byte, error) {
+	r := report{Replica: x.replica}
+	r.Workers, r.Incomplete = x.list("")
+	r.Workers = interleave(r.Workers, func(a *Activity) string { return a.Queue })
+	r.Workers = interleave(r.Workers, func(a *Activity) string { return a.Principal })
+	size := 0
+	for i := range r.Workers {
+		text, err := json.Marshal(&r.Workers[i])
+		if err != nil {
+			return nil, err
+		}
+		if size += len(text) + 1; size > maxReportBytes {
+			r.Workers, r.Incomplete = r.Workers[:i], true
+			break
+		}
+	}
+	return json.Marshal(r)
+}
+
+// interleave returns the first element of every group, then the second of every group, and so on.
+func interleave(list []Activity, group func(*Activity) string) []Activity {
+	var rounds [][]Activity
+	next := map[string]int{}
+	for i := range list {
+		g := group(&list[i])
+		if next[g] == len(rounds) {
+			rounds = append(rounds, nil)
+		}
+		rounds[next[g]] = append(rounds[next[g]], list[i])
+		next[g]++
+	}
+	return slices.Concat(rounds...)
+}
+
+// View holds worker activity by queue name, and the reasons why it may be incomplete.
+type View struct {
+	Queues   map[string][]Activity
+	Warnings []string
+}
+
+func (v *View) warn(format string, args ...any) {
+	v.Warnings = append(v.Warnings, fmt.Sprintf(format, args...))
+}
+
+func (v *View) add(r report, age time.Duration) {
+	for _, a := range r.Workers {
+		a.Replica, a.Idle = r.Replica, a.Idle+age
+		v.Queues[a.Queue] = append(v.Queues[a.Queue], a)
+	}
+	if r.Incomplete {
+		v.warn("replica %s has too many workers to list them all", r.Replica)
+	}
+}
+
+// Collect returns the workers of the other replicas. If they are not reporting yet, it asks them to
+// and waits for firstWait.
+func (x *Exchange) Collect(ctx context.Context) (View, error) {
+	v := View{Queues: map[string][]Activity{}}
+	rows, err := x.store.ListReports(ctx, math.MaxInt64)
+	if err != nil {
+		return v, err
+	}
+	switch wait, err := x.request(ctx, rows); {
+	case errors.Is(err, storage.ErrReadOnly):
+		v.warn("the workers of other replicas may be missing, because the database is read-only")
+	case err != nil:
+		v.warn("the workers of other replicas may be missing, because a database write failed; run queuebox-server doctor")
+	case wait > 0:
+		if err := retry.Sleep(ctx, wait); err != nil {
+			return v, err
+		}
+		if rows, err = x.store.ListReports(ctx, math.MaxInt64); err != nil {
+			return v, err
+		}
+	}
+	for _, row := range rows {
+		var r report
+		switch age := row.Age.Abs(); {
+		case row.ID == requestID || row.ID == x.id || age > Linger:
+		case json.Unmarshal(row.Body, &r) != nil:
+			v.warn("the report of a replica is unreadable, so its workers are missing")
+		case age > staleAfter:
+			v.warn("replica %s stopped reporting; if it is still running, its workers are missing", r.Replica)
+		default:
+			v.add(r, age)
+		}
+	}
+	return v, nil
+}
+
+// request creates or extends the request for reports and returns how long to wait for them. Before
+// it writes, it deletes the rows that stopped replicas have left.
+func (x *Exchange) request(ctx context.Context, rows []storage.Report) (wait time.Duration, err error) {
+	body, wait := requestNew, firstWait
+	switch {
+	case !requested(rows):
+	case rows[0].Age.Abs() >= extendAfter:
+		body, wait = requestExtended, 0
+	case string(rows[0].Body) == requestNew:
+		return firstWait - rows[0].Age.Abs(), nil
+	default:
+		return 0, nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	for _, row := range rows {
+		if row.ID != requestID && row.Age.Abs() > requestTTL {
+			if err := x.store.PutReport(ctx, row.ID, nil); err != nil {
+				return 0, err
+			}
+		}
+	}
+	return wait, x.store.PutReport(ctx, requestID, []byte(body))
+}
+
+// WithLocal returns a copy of remote with this replica's workers added. If queue is not empty, the
+// copy has only that queue.
+func (x *Exchange) WithLocal(remote View, queue string) View {
+	v := View{Queues: map[string][]Activity{}, Warnings: slices.Clone(remote.Warnings)}
+	for name, list := range remote.Queues {
+		if queue == "" || name == queue {
+			v.Queues[name] = slices.Clone(list)
+		}
+	}
+	r := report{Replica: x.replica}
+	r.Workers, r.Incomplete = x.list(queue)
+	v.add(r, 0)
+	return v
+}

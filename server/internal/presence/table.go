@@ -1,0 +1,168 @@
+// Package presence tracks the workers of one replica and shares them with the other replicas (M5).
+// See docs/internals/adr/0015-worker-list.md.
+package presence
+
+import (
+	"maps"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+)
+
+const (
+	// Linger is how long a worker stays in the table after its last request.
+	Linger = 30 * time.Second
+	// maxLingering limits the entries that have no request in progress. The limits on waiting
+	// claims and streams bound the other entries.
+	maxLingering = 5000
+)
+
+// Key identifies the requests of one worker on one connection.
+type Key struct {
+	Queue     string `json:"queue"`
+	WorkerID  string `json:"id,omitempty"`
+	Principal string `json:"principal,omitempty"`
+	Address   string `json:"address,omitempty"`
+	UserAgent string `json:"agent,omitempty"`
+	// Renewal is set for renewals, which do not carry a worker id.
+	Renewal bool `json:"renewal,omitempty"`
+}
+
+// Activity describes the recent requests of one Key. Replicas of different versions exchange it as
+// JSON, so do not rename the JSON fields.
+type Activity struct {
+	Key
+
+	Replica   string `json:"-"`
+	Connected bool   `json:"connected,omitempty"`
+	FreeSlots int64  `json:"free,omitempty"`
+	// Idle is the time since the last request ended.
+	Idle time.Duration `json:"idle,omitempty"`
+	// Position identifies the last message that was renewed. That message's row names the worker.
+	Position int64 `json:"position,omitempty"`
+}
+
+// Table holds the workers of one replica. It is safe for concurrent use.
+type Table struct {
+	now func() time.Time
+
+	mu        sync.Mutex
+	entries   map[Key]*Entry
+	lingering int       // entries with no request in progress
+	dropped   time.Time // when an entry was last discarded because the table was full
+}
+
+// Entry is the state of one Key. Table.mu guards its fields.
+type Entry struct {
+	table    *Table
+	key      Key
+	requests int             // claims and streams in progress
+	slots    int64           // messages requested by those claims
+	credits  []*atomic.Int64 // unused credit of those streams
+	position int64
+	seen     time.Time
+}
+
+// NewTable returns an empty table that uses the given local clock.
+func NewTable(now func() time.Time) *Table { return &Table{now: now, entries: map[Key]*Entry{}} }
+
+// BeginClaim records a claim for up to slots messages. The caller must call EndClaim on the result.
+func (t *Table) BeginClaim(k Key, slots int) *Entry {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	e := t.begin(k)
+	e.slots += int64(slots)
+	return e
+}
+
+// EndClaim records the end of a claim. A worker that cancelled its claim has probably stopped, so
+// its entry does not linger.
+func (e *Entry) EndClaim(slots int, cancelled bool) {
+	e.table.mu.Lock()
+	defer e.table.mu.Unlock()
+	e.slots -= int64(slots)
+	e.table.end(e, !cancelled)
+}
+
+// BeginStream records a Work stream and its unused credit until the caller calls end.
+func (t *Table) BeginStream(k Key, credit *atomic.Int64) (end func()) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	e := t.begin(k)
+	e.credits = append(e.credits, credit)
+	return func() {
+		t.mu.Lock()
+		defer t.mu.Unlock()
+		e.credits = slices.DeleteFunc(e.credits, func(c *atomic.Int64) bool { return c == credit })
+		t.end(e, false)
+	}
+}
+
+// Renewed records that a connection renewed the lease of the message at the given position.
+func (t *Table) Renewed(k Key, position int64) {
+	k.Renewal = true
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	e := t.begin(k)
+	e.position = position
+	t.end(e, true)
+}
+
+func (t *Table) begin(k Key) *Entry {
+	e := t.entries[k]
+	if e == nil {
+		e = &Entry{table: t, key: k}
+		t.entries[k] = e
+	} else if e.requests == 0 {
+		t.lingering--
+	}
+	e.requests++
+	return e
+}
+
+func (t *Table) end(e *Entry, linger bool) {
+	switch e.requests--; {
+	case e.requests > 0:
+	case !linger:
+		delete(t.entries, e.key)
+	case t.lingering >= maxLingering:
+		t.dropped = t.now()
+		delete(t.entries, e.key)
+	default:
+		t.lingering++
+		e.seen = t.now()
+	}
+}
+
+// expire removes the entries that have been idle for Linger and returns how many entries remain.
+func (t *Table) expire() int {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	now, before := t.now(), len(t.entries)
+	maps.DeleteFunc(t.entries, func(_ Key, e *Entry) bool { return e.requests == 0 && now.Sub(e.seen) >= Linger })
+	t.lingering -= before - len(t.entries)
+	return len(t.entries)
+}
+
+// list returns the activity on a queue, or on all queues if the name is empty. incomplete reports
+// that the table has recently been full.
+func (t *Table) list(queue string) (list []Activity, incomplete bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	now := t.now()
+	for k, e := range t.entries {
+		if queue != "" && k.Queue != queue {
+			continue
+		}
+		a := Activity{Key: k, Connected: e.requests > 0, FreeSlots: e.slots, Position: e.position}
+		for _, credit := range e.credits {
+			a.FreeSlots += credit.Load()
+		}
+		if !a.Connected {
+			a.Idle = now.Sub(e.seen)
+		}
+		list = append(list, a)
+	}
+	return list, now.Sub(t.dropped) < Linger
+}
