@@ -55,6 +55,7 @@ func TestPurgeOnARealServer(t *testing.T) {
 }
 
 func TestExplainOnARealServer(t *testing.T) {
+	t.Parallel() // the list of workers takes 2 seconds
 	b := serve(t)
 	b.enqueue("x")
 	held := b.claim().GetMessage().GetMessageId()
@@ -62,7 +63,7 @@ func TestExplainOnARealServer(t *testing.T) {
 	delayed, err := b.Enqueue(t.Context(), &queueboxv1.EnqueueRequest{Queue: "jobs", DelayMs: 3_600_000})
 	require.NoError(t, err)
 
-	require.Regexp(t, `(?m)^claimable now +yes$`, b.ok("explain", "jobs", ready))
+	require.Regexp(t, `(?s)^claimable now +yes\n.*\nworkers +1, with 0 free slots\n$`, b.ok("explain", "jobs", ready))
 	text := b.ok("explain", "jobs", held)
 	require.Regexp(t, `(?m)^claimable now +no$`, text)
 	require.Regexp(t, `(?m)^blocked by .*worker-1`, text)

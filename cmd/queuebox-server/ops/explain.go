@@ -7,14 +7,17 @@ import (
 )
 
 type explainCmd struct {
-	Queue string `arg:"" predictor:"queue" help:"Queue name."`
-	ID    string `arg:"" name:"id" help:"Message ID."`
+	Queue string `arg:"" optional:"" predictor:"queue" help:"Queue name. Omit it to show the problems of all queues."`
+	ID    string `arg:"" optional:"" name:"id" help:"Message ID. Omit it to explain the whole queue."`
 	connection
 }
 
-// Run prints the reasons a message cannot be claimed.
+// Run prints the reasons why messages are not being claimed.
 func (c *explainCmd) Run(e *Env) error {
 	return c.withSession(e, func(ctx context.Context, s *session) error {
+		if c.ID == "" {
+			return s.explainQueues(ctx, c.Queue)
+		}
 		resp, err := call(ctx, s, s.admin.ExplainMessage, &queueboxv1.ExplainMessageRequest{Queue: c.Queue, MessageId: c.ID})
 		if err != nil {
 			return queueError(c.Queue, err)
@@ -39,6 +42,9 @@ func (c *explainCmd) Run(e *Env) error {
 		}
 		if resp.GetClaimable() || resp.GetMessagesAhead() != 0 {
 			fields = append(fields, [2]string{"ahead in queue", ahead(resp.GetMessagesAhead())})
+		}
+		if resp.GetClaimable() {
+			fields = append(fields, [2]string{"workers", s.workerSummary(ctx, c.Queue)})
 		}
 		return s.printFields(fields...)
 	})

@@ -159,8 +159,8 @@ func TestQueueStats(t *testing.T) {
 	require.Len(t, all, 2)
 	text := b.ok("queues", "stats")
 	require.Regexp(t, `LEASED +EXPIRED LEASES .* WAITING CLAIMS\n`, text)
-	require.Regexp(t, `(?m)^jobs +2 +0 +0 +1 +0 +0 +0 `, text)
-	require.Regexp(t, `(?m)^empty +0 +0 +0 +0 +0 +0 +0 +- +0$`, text)
+	require.Regexp(t, `(?m)^jobs +no +2 +0 +0 +1 +0 +0 +0 `, text)
+	require.Regexp(t, `(?m)^empty +no +0 +0 +0 +0 +0 +0 +0 +- +- +0$`, text)
 	requireFailure(t, b.run("queues", "stats", "jobs", "nowhere").err, `queue "nowhere" not found`)
 }
 
@@ -175,7 +175,7 @@ func TestWatch(t *testing.T) {
 		require.Equal(t, "2", o["readyCount"])
 	}
 	text := b.ok("watch", "--every=10ms", "--count=2")
-	require.Regexp(t, `^TIME +QUEUE +READY .*\n(\d\d:\d\d:\d\d +jobs +2 .*\n){2}$`, text)
+	require.Regexp(t, `^TIME +QUEUE +PAUSED +READY .*\n(\d\d:\d\d:\d\d +jobs +no +2 .*\n){2}$`, text)
 
 	b.env.NewContext = func() (context.Context, context.CancelFunc) {
 		return context.WithTimeout(t.Context(), 100*time.Millisecond)

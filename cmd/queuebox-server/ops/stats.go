@@ -58,16 +58,25 @@ func (s *session) eachStats(ctx context.Context, queues []string, f func(string,
 	})
 }
 
-var statsHeader = []string{"QUEUE", "READY", "DELAYED", "BLOCKED", "LEASED", "EXPIRED LEASES", "COMPLETED", "DEAD", "OLDEST READY", "WAITING CLAIMS"}
+var statsHeader = []string{
+	"QUEUE", "PAUSED", "READY", "DELAYED", "BLOCKED", "LEASED", "EXPIRED LEASES", "COMPLETED", "DEAD",
+	"OLDEST READY", "LONGEST ATTEMPT", "WAITING CLAIMS",
+}
 
 func statsRow(queue string, st *queueboxv1.GetQueueStatsResponse) []string {
-	oldest := ""
+	paused, oldest, longest := "no", "", ""
+	if st.GetPaused() {
+		paused = "yes"
+	}
+	if st.GetLeasedCount() > 0 {
+		longest = formatMillis(st.GetLongestAttemptMs())
+	}
 	if st.GetReadyCount() > 0 {
 		oldest = formatMillis(st.GetOldestReadyAgeMs())
 	}
 	return []string{
-		queue, count(st.GetReadyCount()), count(st.GetDelayedCount()), count(st.GetBlockedCount()), count(st.GetLeasedCount()),
-		count(st.GetLeaseExpiredCount()), finishedCount(st.GetCompletedCount()), finishedCount(st.GetDeadCount()), oldest,
+		queue, paused, count(st.GetReadyCount()), count(st.GetDelayedCount()), count(st.GetBlockedCount()), count(st.GetLeasedCount()),
+		count(st.GetLeaseExpiredCount()), finishedCount(st.GetCompletedCount()), finishedCount(st.GetDeadCount()), oldest, longest,
 		count(int64(st.GetWaitingClaims())),
 	}
 }

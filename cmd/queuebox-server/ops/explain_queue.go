@@ -1,0 +1,90 @@
+package ops
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"regexp"
+	"slices"
+	"strings"
+
+	"google.golang.org/grpc/codes"
+
+	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
+)
+
+// explainQueues prints the findings of one queue. If queue is empty, it prints the findings of every
+// queue that has a problem.
+func (s *session) explainQueues(ctx context.Context, queue string) error {
+	var checked, printed int64
+	warn := s.warner()
+	explain := func(name string) error {
+		resp, err := call(ctx, s, s.admin.ExplainQueue, &queueboxv1.ExplainQueueRequest{Queue: name})
+		if e, ok := errors.AsType[*rpcError](err); ok && e.code == codes.NotFound && queue == "" {
+			return nil // the queue was deleted after it was listed
+		}
+		if err != nil {
+			return queueError(name, err)
+		}
+		checked++
+		warn(resp.GetWarnings())
+		if queue == "" && !slices.ContainsFunc(resp.GetFindings(), (*queueboxv1.QueueFinding).GetProblem) {
+			return nil
+		}
+		printed++
+		if s.json {
+			return s.printWithQueue(name, resp)
+		}
+		return write(s.Stdout, formatFindings(name, resp.GetFindings()))
+	}
+	if queue != "" {
+		return explain(queue)
+	}
+	err := s.eachQueuePage(ctx, func(page []*queueboxv1.Queue) error {
+		for _, q := range page {
+			if err := explain(q.GetQueue()); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+	if err != nil || s.json {
+		return err
+	}
+	return s.printLine("%s checked, %s with a problem", plural(checked, "queue"), count(printed))
+}
+
+// sentenceEnd matches the gap between two sentences. It requires a capital letter, so that a worker
+// id or ordering key cannot start a line that looks like a suggested command.
+var sentenceEnd = regexp.MustCompile(`\. ([A-Z])`)
+
+func formatFindings(queue string, findings []*queueboxv1.QueueFinding) (text []byte) {
+	for _, f := range findings {
+		cause := strings.ToLower(strings.TrimPrefix(f.GetCause().String(), "QUEUE_CAUSE_"))
+		sentences := sentenceEnd.ReplaceAllString(escape(f.GetDescription()), ".\n  $1")
+		text = fmt.Appendf(text, "%s: %s\n  %s\n", escape(queue), strings.ReplaceAll(cause, "_", " "), sentences)
+		if f.GetCommand() != "" {
+			text = fmt.Appendf(text, "  $ %s\n", escape(f.GetCommand()))
+		}
+	}
+	return text
+}
+
+// workerSummary describes a queue's workers in one line. If the server cannot list them, it prints
+// a warning and returns "".
+func (s *session) workerSummary(ctx context.Context, queue string) string {
+	resp, err := call(ctx, s, s.admin.ListWorkers, &queueboxv1.ListWorkersRequest{Queue: queue})
+	if err != nil {
+		s.note("warning: cannot list the workers: %v", err)
+		return ""
+	}
+	s.warner()(resp.GetWarnings())
+	if len(resp.GetWorkers()) == 0 {
+		return "none found; start a worker for this queue"
+	}
+	var free int64
+	for _, w := range resp.GetWorkers() {
+		free += w.GetFreeSlots()
+	}
+	return fmt.Sprintf("%d, with %s", len(resp.GetWorkers()), plural(free, "free slot"))
+}
