@@ -1,0 +1,149 @@
+package authn
+
+import (
+	"bytes"
+	"crypto/sha256"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+
+	"go.yaml.in/yaml/v3"
+
+	"github.com/queuebox/queuebox/server/auth"
+)
+
+// authFile is the schema of the auth file.
+type authFile struct {
+	Principals map[string]principalEntry `yaml:"principals"`
+}
+
+type principalEntry struct {
+	Grants       []auth.Grant `yaml:"grants,flow"`
+	Limits       auth.Limits  `yaml:"limits,omitempty"`
+	Tokens       []tokenEntry `yaml:"tokens,omitempty"`
+	Certificates []string     `yaml:"certificates,omitempty"`
+	OIDCSubjects []string     `yaml:"oidc-subjects,omitempty"`
+	OIDCGroups   []string     `yaml:"oidc-groups,omitempty"`
+}
+
+type tokenEntry struct {
+	// Expires is written first, so that truncating the file cannot make a token permanent.
+	Expires time.Time `yaml:"expires,omitempty"`
+	SHA256  string    `yaml:"sha256"`
+}
+
+// identity is a value that links a credential to a principal, such as a token's hash.
+type identity struct{ kind, value string }
+
+// Kinds of identity.
+const (
+	tokenHash      = "token hash"
+	certificateURI = "certificate URI"
+	certificateDNS = "certificate DNS name"
+	oidcSubject    = "OIDC subject"
+	oidcGroup      = "OIDC group"
+)
+
+func (id identity) String() string { return fmt.Sprintf("%s %q", id.kind, id.value) }
+
+// index maps each identity in the auth file to its principal.
+type index map[identity]*auth.Principal
+
+// resolve combines the grants of the identities' principals. The other fields come from the first
+// principal. It returns the zero Principal if no identity is in the index.
+func (x index) resolve(identities []identity) auth.Principal {
+	var out auth.Principal
+	for _, id := range identities {
+		p := x[id]
+		if p == nil {
+			continue
+		}
+		if out.Name == "" {
+			out = *p
+		}
+		out.Grants = sortedGrants(slices.Concat(out.Grants, p.Grants))
+	}
+	return out
+}
+
+// sortedGrants returns a sorted copy of grants without duplicates.
+func sortedGrants(grants []auth.Grant) []auth.Grant {
+	return slices.Compact(slices.SortedFunc(slices.Values(grants), func(a, b auth.Grant) int { return strings.Compare(a.String(), b.String()) }))
+}
+
+// Check returns an error unless data is a valid auth file.
+func Check(data []byte) error {
+	_, _, err := parse(data)
+	return err
+}
+
+func parse(data []byte) (authFile, index, error) {
+	var f authFile
+	// Check this first, because the errors below may quote the file.
+	if at := regexp.MustCompile(TokenPrefix + `[0-9a-f]{64}`).FindIndex(data); at != nil {
+		return f, nil, fmt.Errorf("line %d contains a token; store only its SHA-256 hash", 1+bytes.Count(data[:at[0]], []byte("\n")))
+	}
+	decoder := yaml.NewDecoder(bytes.NewReader(data))
+	decoder.KnownFields(true)
+	if err := decoder.Decode(&f); err != nil && !errors.Is(err, io.EOF) {
+		return f, nil, err
+	}
+	if f.Principals == nil {
+		return f, nil, errors.New("no principals are listed; run 'queuebox-server token create', or write 'principals: {}' to reject every caller")
+	}
+	if err := decoder.Decode(&yaml.Node{}); !errors.Is(err, io.EOF) {
+		return f, nil, errors.New("want a single YAML document")
+	}
+	// A name cannot contain a colon, so it cannot equal the "oidc:SUBJECT" name of a JWT.
+	validName := regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9_.@/-]{0,127}$`)
+	x := index{}
+	for _, name := range slices.Sorted(maps.Keys(f.Principals)) {
+		if !validName.MatchString(name) {
+			return f, nil, fmt.Errorf("principal %q: want a name of up to 128 letters, digits and _.@/- that starts with a letter or digit", name)
+		}
+		if err := x.add(name, f.Principals[name]); err != nil {
+			return f, nil, fmt.Errorf("principal %q: %w", name, err)
+		}
+	}
+	return f, x, nil
+}
+
+func (x index) add(name string, e principalEntry) error {
+	err := e.Limits.Validate()
+	put := func(kind, value string, expires time.Time) {
+		id := identity{kind, value}
+		if other := x[id]; other != nil {
+			err = fmt.Errorf("%v already belongs to principal %q; list it only once", id, other.Name)
+		}
+		if value == "" {
+			err = fmt.Errorf("%s is empty; remove it", kind)
+		}
+		x[id] = &auth.Principal{Name: name, Grants: e.Grants, Limits: e.Limits, Expires: expires.UTC()}
+	}
+	for i, t := range e.Tokens {
+		if hash, err := hex.DecodeString(t.SHA256); err != nil || len(hash) != sha256.Size {
+			return fmt.Errorf("tokens[%d].sha256: want 64 hexadecimal digits", i)
+		}
+		put(tokenHash, strings.ToLower(t.SHA256), t.Expires)
+	}
+	for _, san := range e.Certificates {
+		if strings.Contains(san, ":") {
+			put(certificateURI, san, time.Time{})
+		} else {
+			put(certificateDNS, strings.ToLower(san), time.Time{})
+		}
+	}
+	for _, subject := range e.OIDCSubjects {
+		put(oidcSubject, subject, time.Time{})
+	}
+	for _, group := range e.OIDCGroups {
+		put(oidcGroup, group, time.Time{})
+	}
+	return err
+}

@@ -1,0 +1,101 @@
+package authn
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"os"
+	"reflect"
+	"strings"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+)
+
+// pollInterval is how often each file is read. A change takes effect within two intervals.
+const pollInterval = 500 * time.Millisecond
+
+// watchedFile is a file that is reloaded when its contents change. A certificate and its key count
+// as one file. Comparing contents also detects the symlink swaps that update a Kubernetes Secret.
+type watchedFile struct {
+	label, description string
+	paths              []string
+	// apply receives the contents of each path. It must change nothing if it returns an error.
+	apply  func(contents [][]byte) error
+	usable prometheus.Gauge
+	// attempted is the latest snapshot that was passed to load.
+	attempted snapshot
+}
+
+// snapshot is the result of reading a watchedFile.
+type snapshot struct {
+	contents [][]byte
+	err      error
+}
+
+func (a *Authenticator) loadFiles() error {
+	for _, f := range []*watchedFile{
+		{label: "auth", description: "auth file", paths: []string{a.cfg.AuthFile}, apply: a.setPrincipals},
+		{label: "certificate", description: "TLS certificate and key", paths: []string{a.cfg.CertFile, a.cfg.KeyFile}, apply: a.setCertificate},
+		{label: "client_ca", description: "client CA file", paths: []string{a.cfg.ClientCAFile}, apply: a.setClientCAs},
+	} {
+		if f.paths[0] == "" {
+			continue
+		}
+		if err := f.load(f.read()); err != nil {
+			return err
+		}
+		a.files = append(a.files, f)
+	}
+	return nil
+}
+
+func (a *Authenticator) setPrincipals(contents [][]byte) error {
+	_, index, err := parse(contents[0])
+	if err == nil {
+		a.update(func() { a.index = index })
+	}
+	return err
+}
+
+func (f *watchedFile) read() snapshot {
+	var s snapshot
+	for _, path := range f.paths {
+		data, err := os.ReadFile(path)
+		if err != nil {
+			return snapshot{err: err}
+		}
+		s.contents = append(s.contents, data)
+	}
+	return s
+}
+
+func (f *watchedFile) load(s snapshot) error {
+	f.attempted = s
+	if s.err != nil {
+		return fmt.Errorf("%s: %w", f.description, s.err)
+	}
+	if err := f.apply(s.contents); err != nil {
+		return fmt.Errorf("%s %s: %w", f.description, strings.Join(f.paths, ", "), err)
+	}
+	return nil
+}
+
+func (f *watchedFile) watch(ctx context.Context, log *slog.Logger) {
+	current := f.attempted
+	for sleep(ctx, pollInterval) {
+		previous := current
+		current = f.read()
+		// A partly written file can be valid, so wait until two consecutive reads agree.
+		if !reflect.DeepEqual(current, previous) || reflect.DeepEqual(current, f.attempted) {
+			continue
+		}
+		if err := f.load(current); err != nil {
+			log.ErrorContext(ctx, "reload failed; keeping the previous credentials", "file", f.label, "error", err)
+			f.usable.Set(0)
+			continue
+		}
+		log.InfoContext(ctx, "reloaded credentials", "file", f.label, "path", f.paths[0])
+		f.usable.Set(1)
+	}
+}
