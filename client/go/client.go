@@ -49,8 +49,8 @@ type Client struct {
 }
 
 // Dial returns a client for target, a gRPC target such as "127.0.0.1:7420" or
-// "dns:///queuebox.example.com:7420". A non-loopback target requires [WithTLS],
-// [WithTransportCredentials] or [WithInsecure].
+// "dns:///queuebox.example.com:7420". A non-loopback target requires [WithTLS], [WithCAFile],
+// [WithClientCertificate], [WithTransportCredentials] or [WithInsecure].
 //
 // The client connects on first use. While the server is unreachable, calls wait and the client logs
 // a warning (see [WithLogger]). The caller must call Close when done.

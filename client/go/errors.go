@@ -44,6 +44,11 @@ var (
 	ErrInvalidArgument = errors.New("queuebox: invalid argument")
 	// ErrUnimplemented means that the server does not support the RPC or one of its fields (E13).
 	ErrUnimplemented = errors.New("queuebox: unimplemented")
+	// ErrUnauthenticated means that the credential is missing, invalid, expired or revoked, or that
+	// the TokenSource failed.
+	ErrUnauthenticated = errors.New("queuebox: unauthenticated")
+	// ErrPermissionDenied means that the caller lacks the required role on the queue.
+	ErrPermissionDenied = errors.New("queuebox: permission denied")
 	// ErrUnavailable means that the server or its database is unreachable. The operation may or may
 	// not have taken effect.
 	ErrUnavailable = errors.New("queuebox: unavailable")
@@ -181,6 +186,10 @@ func (e *Error) Is(target error) bool {
 		return e.Code() == codes.InvalidArgument
 	case ErrUnimplemented:
 		return e.Code() == codes.Unimplemented
+	case ErrUnauthenticated:
+		return e.Code() == codes.Unauthenticated
+	case ErrPermissionDenied:
+		return e.Code() == codes.PermissionDenied
 	case ErrUnavailable:
 		return e.Code() == codes.Unavailable
 	case context.Canceled:

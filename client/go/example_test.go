@@ -49,8 +49,9 @@ func Example() {
 }
 
 func ExampleDial_tls() {
-	token := func(context.Context) (string, error) { return os.Getenv("MAIL_QUEUE_TOKEN"), nil }
-	client, err := queuebox.Dial("queuebox.example.com:443", queuebox.WithTLS(nil), queuebox.WithToken(token))
+	client, err := queuebox.Dial("queuebox.example.com:7420",
+		queuebox.WithCAFile("ca.crt"), // or WithTLS(nil) to trust the system's CAs
+		queuebox.WithToken(queuebox.StaticToken(os.Getenv("QUEUEBOX_TOKEN"))))
 	if err != nil {
 		log.Fatal(err)
 	}

@@ -1,6 +1,7 @@
 package queuebox
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -28,6 +29,7 @@ type Option func(*settings)
 
 type settings struct {
 	transport        credentials.TransportCredentials
+	tls              tlsSettings
 	insecure         bool
 	token            TokenSource
 	perRPC           []credentials.PerRPCCredentials
@@ -40,8 +42,9 @@ type settings struct {
 }
 
 // WithTLS enables TLS. A nil config uses the system's root certificates and the target's host name.
+// [WithCAFile] and [WithClientCertificate] override the corresponding fields of config.
 func WithTLS(config *tls.Config) Option {
-	return func(s *settings) { s.transport = credentials.NewTLS(config.Clone()) }
+	return func(s *settings) { s.tls.base = cmp.Or(config.Clone(), &tls.Config{MinVersion: tls.VersionTLS12}) }
 }
 
 // WithTransportCredentials sets custom gRPC transport credentials. Most programs use [WithTLS].
@@ -55,7 +58,8 @@ func WithInsecure() Option {
 	return func(s *settings) { s.insecure = true }
 }
 
-// WithToken sends "authorization: Bearer <token>" with every call.
+// WithToken sends "authorization: Bearer <token>" with every call. See [StaticToken] and
+// [TokenFile]. A token is sent without TLS only to a loopback target, or with [WithInsecure].
 func WithToken(source TokenSource) Option {
 	return func(s *settings) { s.token = source }
 }
@@ -112,6 +116,16 @@ func (s *settings) dialOptions(target string) ([]grpc.DialOption, error) {
 	}
 	local := loopback(target)
 	transport := s.transport
+	if s.tls != (tlsSettings{}) {
+		if transport != nil {
+			return nil, fmt.Errorf("queuebox: dial %q: WithTransportCredentials cannot be combined with other TLS options", target)
+		}
+		initial, err := s.tls.load()
+		if err != nil {
+			return nil, fmt.Errorf("queuebox: dial %q: %w", target, err)
+		}
+		transport = reloadingTLS{initial, s.tls}
+	}
 	if transport == nil {
 		if !local && !s.insecure {
 			return nil, fmt.Errorf("queuebox: dial %q: a non-loopback address requires transport credentials; "+

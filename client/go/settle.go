@@ -156,6 +156,7 @@ func (h *Handle) settle(ctx context.Context, op string, item *queueboxv1.SettleI
 	}
 	pause := leaseBackoff(lease)
 	maybeWritten := false
+	var rejected rejections
 	for {
 		// Wait for the response even if the lease expires meanwhile, so that the caller learns the
 		// outcome.
@@ -170,15 +171,17 @@ func (h *Handle) settle(ctx context.Context, op string, item *queueboxv1.SettleI
 		cause := result.err
 		var d time.Duration
 		if e, ok := errors.AsType[*Error](result.err); ok && result.sent {
+			// In both of these cases nothing was written, and a retry may succeed.
+			temporary := e.busy() || e.Code() == codes.Unauthenticated && rejected.retry()
 			switch {
 			case e.endsClaim():
 				h.finish(e)
 				return Settled{}, e
-			case e.rejected() && !e.busy() && !maybeWritten:
+			case e.rejected() && !temporary && !maybeWritten:
 				h.resume()
 				return Settled{}, e
 			}
-			maybeWritten = maybeWritten || !e.busy()
+			maybeWritten = maybeWritten || !temporary
 			if !result.logged {
 				client.logger.WarnContext(ctx, "settlement request failed", "op", op, "queue", h.message.Queue, "message_id", h.message.ID, "error", e)
 			}

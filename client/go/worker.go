@@ -141,7 +141,9 @@ var errGoexit = errors.New("handler called runtime.Goexit")
 // StopTimeout: nil if all handlers have returned, and otherwise an error that matches ErrStopped.
 //
 // Run retries transient errors indefinitely. On a permanent error, such as an invalid queue name or
-// a denied permission, it shuts down and returns that error.
+// a denied permission, it shuts down and returns that error. If the server rejects the credential,
+// Run keeps its claims and retries for 30 seconds, calling the TokenSource each time. It then
+// returns an error that matches ErrUnauthenticated.
 //
 // If the queue does not exist, Run logs a warning and waits until it is created. With DeliverPoll,
 // the warning appears when the first poll ends, after up to 20 seconds.

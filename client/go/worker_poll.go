@@ -13,11 +13,13 @@ import (
 // also stops claiming at that time.
 func (r *run) poll(ctx context.Context, until time.Time) error {
 	pause := retryBackoff{base: 100 * time.Millisecond, limit: 5 * time.Second}
+	var rejected rejections
 	for until.IsZero() || now().Before(until) {
 		free := r.acquireSlots(ctx)
 		if free == 0 {
 			return nil
 		}
+		sent := now()
 		handles, err := r.client.claim(ctx, ClaimOptions{
 			Queue:    r.config.Queue,
 			Max:      free,
@@ -32,18 +34,24 @@ func (r *run) poll(ctx context.Context, until time.Time) error {
 		for i, h := range handles {
 			r.startJob(ctx, h, i < free || r.extraSlot(ctx))
 		}
+		// A long wait shows that the credential was accepted, even if it expired during the wait.
+		if err == nil || now().Sub(sent) >= minHealthyAge {
+			rejected, pause.failures = rejections{}, 0
+		}
 		switch {
 		case err == nil:
-			pause.failures = 0
+			continue
 		case ctx.Err() != nil:
 			return nil //nolint:nilerr // cancellation is a normal shutdown
+		case credentialRejected(err) && rejected.retry():
+			r.logger.WarnContext(ctx, "credential rejected; retrying", "error", err)
 		case isPermanent(err):
 			return err
 		default:
 			r.logger.ErrorContext(ctx, "claim failed", "error", err)
-			if r.client.sleep(ctx, pause.next(0)) != nil {
-				return nil //nolint:nilerr // cancellation is a normal shutdown
-			}
+		}
+		if r.client.sleep(ctx, pause.next(0)) != nil {
+			return nil //nolint:nilerr // cancellation is a normal shutdown
 		}
 	}
 	return nil

@@ -49,6 +49,7 @@ func (r *run) deliver(ctx context.Context) error {
 		pause    = retryBackoff{base: 25 * time.Millisecond, limit: 2 * time.Second}
 		fallback = minFallback
 		failures = 0
+		rejected rejections
 	)
 	for {
 		if !r.waitForSlot(ctx) {
@@ -56,6 +57,10 @@ func (r *run) deliver(ctx context.Context) error {
 		}
 		s, err := r.stream(ctx)
 		e, _ := errors.AsType[*Error](err)
+		accepted := s.lastRecv.Load() > 0
+		if accepted {
+			rejected = rejections{}
+		}
 		switch {
 		case ctx.Err() != nil:
 			return nil //nolint:nilerr // cancellation is a normal shutdown
@@ -65,6 +70,10 @@ func (r *run) deliver(ctx context.Context) error {
 			failures = 0
 		case e != nil && e.Code() == codes.Unimplemented:
 			failures = maxStreamFailures
+		case credentialRejected(err) && accepted:
+			r.logger.InfoContext(ctx, "credential expired or changed; reopening the work stream", "error", err)
+		case credentialRejected(err) && rejected.retry():
+			r.logger.WarnContext(ctx, "credential rejected; retrying", "error", err)
 		case isPermanent(err):
 			return err
 		case s.healthy():

@@ -1,0 +1,138 @@
+package queuebox
+
+import (
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"strings"
+	"sync"
+	"time"
+
+	"google.golang.org/grpc/credentials"
+)
+
+// StaticToken returns a source that always returns token, without surrounding white space.
+func StaticToken(token string) TokenSource {
+	token = strings.TrimSpace(token)
+	return func(context.Context) (string, error) { return token, nil }
+}
+
+// TokenFile returns a source that reads a token from a file, at most once per second. Replace the
+// file to rotate the token. While the file is missing or empty, the source returns the previous
+// token, or an error if there is none.
+func TokenFile(path string) TokenSource {
+	var (
+		mu     sync.Mutex
+		token  string
+		readAt time.Time
+	)
+	return func(context.Context) (string, error) {
+		mu.Lock()
+		defer mu.Unlock()
+		if token != "" && now().Sub(readAt) < time.Second {
+			return token, nil
+		}
+		readAt = now()
+		data, err := os.ReadFile(path)
+		if text := strings.TrimSpace(string(data)); err == nil && text != "" {
+			token = text
+		}
+		if token != "" {
+			return token, nil
+		}
+		if err == nil {
+			err = fmt.Errorf("%s is empty", path)
+		}
+		return "", err
+	}
+}
+
+// WithCAFile enables TLS and trusts the PEM certificates in a file instead of the system's. The
+// file is read by Dial and again for each new connection. An empty path has no effect.
+func WithCAFile(path string) Option {
+	return func(s *settings) { s.tls.caFile = path }
+}
+
+// WithClientCertificate enables TLS and authenticates with a PEM certificate and key (mutual TLS).
+// The files are read by Dial and again for each new connection, so they can be renewed in place.
+// Two empty paths have no effect.
+func WithClientCertificate(certFile, keyFile string) Option {
+	return func(s *settings) { s.tls.certFile, s.tls.keyFile = certFile, keyFile }
+}
+
+// tlsSettings combines WithTLS, WithCAFile and WithClientCertificate.
+type tlsSettings struct {
+	base                      *tls.Config
+	caFile, certFile, keyFile string
+}
+
+// load returns credentials that use the current contents of the files.
+func (s tlsSettings) load() (credentials.TransportCredentials, error) {
+	config := &tls.Config{MinVersion: tls.VersionTLS12}
+	if s.base != nil {
+		config = s.base.Clone()
+	}
+	if s.caFile != "" {
+		data, err := os.ReadFile(s.caFile)
+		if err != nil {
+			return nil, fmt.Errorf("CA file: %w", err)
+		}
+		config.RootCAs = x509.NewCertPool()
+		if !config.RootCAs.AppendCertsFromPEM(data) {
+			return nil, fmt.Errorf("CA file: %s contains no PEM certificate", s.caFile)
+		}
+	}
+	if s.certFile != "" || s.keyFile != "" {
+		pair, err := tls.LoadX509KeyPair(s.certFile, s.keyFile)
+		if err != nil {
+			return nil, fmt.Errorf("client certificate: %w", err)
+		}
+		// Send the certificate even if the server does not list its CA, so that the server's error
+		// names the real problem.
+		config.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &pair, nil }
+	}
+	return credentials.NewTLS(config), nil
+}
+
+// reloadingTLS reads the certificate files before each handshake.
+type reloadingTLS struct {
+	credentials.TransportCredentials
+	settings tlsSettings
+}
+
+func (r reloadingTLS) ClientHandshake(ctx context.Context, authority string, conn net.Conn) (net.Conn, credentials.AuthInfo, error) {
+	current, err := r.settings.load()
+	if err != nil {
+		return nil, nil, err // gRPC retries the connection
+	}
+	return current.ClientHandshake(ctx, authority, conn)
+}
+
+func (r reloadingTLS) Clone() credentials.TransportCredentials {
+	return reloadingTLS{r.TransportCredentials.Clone(), r.settings}
+}
+
+// credentialGrace is how long the client retries after the server starts rejecting its credential.
+// This leaves time for a token or certificate to be renewed, and for the server to load a new token.
+const credentialGrace = 30 * time.Second
+
+// rejections tracks consecutive authentication failures. The zero value has recorded none.
+type rejections struct{ first time.Time }
+
+// retry records a failure and reports whether the first one was less than credentialGrace ago.
+func (r *rejections) retry() bool {
+	if r.first.IsZero() {
+		r.first = now()
+	}
+	return now().Sub(r.first) < credentialGrace
+}
+
+// credentialRejected reports whether err is an authentication failure from a QueueBox server.
+func credentialRejected(err error) bool {
+	e, ok := errors.AsType[*Error](err)
+	return ok && e.Reason == ReasonUnauthenticated
+}
