@@ -16,6 +16,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"google.golang.org/grpc"
 
+	"github.com/queuebox/queuebox/server/authn"
 	"github.com/queuebox/queuebox/server/broker"
 	"github.com/queuebox/queuebox/server/internal/grpcapi"
 )
@@ -30,6 +31,9 @@ const settleGrace = 5 * time.Second
 // Config configures a Server. Start from [DefaultConfig] and set Store.
 type Config struct {
 	broker.Config
+	// Security configures TLS and authentication. If it enables authentication, in-process callers
+	// of the broker also need a principal, such as auth.Unrestricted.
+	Security authn.Config
 	// DrainTimeout limits how long Run and Serve continue after their context ends.
 	DrainTimeout time.Duration
 	// MaxConnectionAge is the approximate lifetime of a gRPC connection. Reconnecting spreads
@@ -47,6 +51,7 @@ type Server struct {
 	cfg     Config
 	broker  *broker.Broker
 	grpc    *grpcapi.Server
+	authn   *authn.Authenticator
 	started atomic.Bool
 
 	ready prometheus.Gauge
@@ -58,8 +63,8 @@ type Server struct {
 // New returns a Server without querying the database. The caller must call either Run or Serve
 // once, and close the store after that call returns.
 //
-// The options, such as TLS credentials, are applied after the built-in ones. Chained interceptors
-// run inside the built-in logging, metrics, recovery and error mapping. Do not replace the codec.
+// The options are applied after the built-in ones. Chained interceptors run inside the built-in
+// logging, metrics, recovery, error mapping and authentication. Do not replace the codec.
 func New(cfg Config, opts ...grpc.ServerOption) (*Server, error) {
 	if cfg.DrainTimeout <= 0 || cfg.MaxConnectionAge < 0 {
 		return nil, fmt.Errorf("invalid configuration: DrainTimeout (%v) must be positive and MaxConnectionAge (%v) must not be negative",
@@ -68,6 +73,7 @@ func New(cfg Config, opts ...grpc.ServerOption) (*Server, error) {
 	if cfg.Origin == nil {
 		cfg.Origin = grpcapi.Origin
 	}
+	cfg.RequirePrincipal = cfg.RequirePrincipal || cfg.Security.AuthFile != ""
 	b, err := broker.New(cfg.Config)
 	if err != nil {
 		return nil, err
@@ -78,7 +84,10 @@ func New(cfg Config, opts ...grpc.ServerOption) (*Server, error) {
 	if err := cfg.Registry.Register(s.ready); err != nil {
 		return nil, fmt.Errorf("register metrics: %w", err)
 	}
-	s.grpc, err = grpcapi.New(b, grpcapi.Config{Config: cfg.Config, MaxConnectionAge: cfg.MaxConnectionAge, Options: opts})
+	if s.authn, err = authn.New(cfg.Security, cfg.Logger, cfg.Registry); err != nil {
+		return nil, err
+	}
+	s.grpc, err = grpcapi.New(b, grpcapi.Config{Config: cfg.Config, MaxConnectionAge: cfg.MaxConnectionAge, Authenticator: s.authn, Options: opts})
 	if err != nil {
 		return nil, err
 	}
@@ -93,8 +102,15 @@ func (s *Server) Broker() *broker.Broker { return s.broker }
 // Config.DrainTimeout and returns nil.
 func (s *Server) Run(ctx context.Context) error { return s.run(ctx, nil) }
 
-// Serve is like Run, but also serves gRPC on lis. It returns an error if the listener fails.
-func (s *Server) Serve(ctx context.Context, lis net.Listener) error { return s.run(ctx, lis) }
+// Serve is like Run, but also serves gRPC on lis. It returns an error if the listener fails, or
+// if lis has a non-loopback address that Config.Security does not allow. Serve closes lis.
+func (s *Server) Serve(ctx context.Context, lis net.Listener) error {
+	if err := s.cfg.Security.CheckListener(lis.Addr()); err != nil {
+		_ = lis.Close()
+		return fmt.Errorf("invalid Config.Security: %w", err)
+	}
+	return s.run(ctx, lis)
+}
 
 func (s *Server) run(ctx context.Context, lis net.Listener) error {
 	if s.started.Swap(true) {
@@ -105,6 +121,7 @@ func (s *Server) run(ctx context.Context, lis net.Listener) error {
 	// Background work must continue during the drain.
 	background, stop := context.WithCancel(context.WithoutCancel(ctx))
 	defer stop()
+	wg.Go(func() { s.authn.Run(background) })
 	s.checkReady(background)
 	wg.Go(func() { s.watchReady(background) })
 	wg.Go(func() { s.broker.Run(background) })

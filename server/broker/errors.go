@@ -38,6 +38,7 @@ const (
 	ReasonStorageUnavailable   Reason = "STORAGE_UNAVAILABLE"
 	ReasonDraining             Reason = "DRAINING"
 	ReasonUnauthenticated      Reason = "UNAUTHENTICATED"
+	ReasonIssuerUnavailable    Reason = "ISSUER_UNAVAILABLE"
 	ReasonPermissionDenied     Reason = "PERMISSION_DENIED"
 	ReasonUnimplemented        Reason = "UNIMPLEMENTED"
 	ReasonETagMismatch         Reason = "ETAG_MISMATCH"
@@ -52,7 +53,7 @@ func (r Reason) RetryDelay() time.Duration {
 		return 100 * time.Millisecond
 	case ReasonStorageUnavailable:
 		return 500 * time.Millisecond
-	case ReasonTooManyWaiters, ReasonPrincipalLimit:
+	case ReasonIssuerUnavailable, ReasonTooManyWaiters, ReasonPrincipalLimit:
 		return time.Second
 	case ReasonQueueFull:
 		return 5 * time.Second

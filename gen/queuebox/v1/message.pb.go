@@ -212,6 +212,8 @@ const (
 	// RESOURCE_EXHAUSTED. The caller has reached one of its own limits. metadata.limit is rate,
 	// waiters or streams. Nothing changed; retry after the delay in google.rpc.RetryInfo.
 	ErrorReason_ERROR_REASON_PRINCIPAL_LIMIT ErrorReason = 23
+	// UNAVAILABLE. The server cannot fetch the OIDC issuer's keys. Nothing changed. Retry later.
+	ErrorReason_ERROR_REASON_ISSUER_UNAVAILABLE ErrorReason = 24
 )
 
 // Enum value maps for ErrorReason.
@@ -241,6 +243,7 @@ var (
 		21: "ERROR_REASON_QUEUE_LIMIT",
 		22: "ERROR_REASON_QUEUE_NOT_EMPTY",
 		23: "ERROR_REASON_PRINCIPAL_LIMIT",
+		24: "ERROR_REASON_ISSUER_UNAVAILABLE",
 	}
 	ErrorReason_value = map[string]int32{
 		"ERROR_REASON_UNSPECIFIED":            0,
@@ -267,6 +270,7 @@ var (
 		"ERROR_REASON_QUEUE_LIMIT":            21,
 		"ERROR_REASON_QUEUE_NOT_EMPTY":        22,
 		"ERROR_REASON_PRINCIPAL_LIMIT":        23,
+		"ERROR_REASON_ISSUER_UNAVAILABLE":     24,
 	}
 )
 
@@ -878,7 +882,7 @@ const file_queuebox_v1_message_proto_rawDesc = "" +
 	"\x1eDEAD_REASON_ATTEMPTS_EXHAUSTED\x10\x02\x12\x1d\n" +
 	"\x19DEAD_REASON_LEASE_EXPIRED\x10\x03\x12\x17\n" +
 	"\x13DEAD_REASON_EXPIRED\x10\x04\x12&\n" +
-	"\"DEAD_REASON_IDEMPOTENCY_KEY_REUSED\x10\x05*\xa8\x06\n" +
+	"\"DEAD_REASON_IDEMPOTENCY_KEY_REUSED\x10\x05*\xcd\x06\n" +
 	"\vErrorReason\x12\x1c\n" +
 	"\x18ERROR_REASON_UNSPECIFIED\x10\x00\x12\x1b\n" +
 	"\x17ERROR_REASON_CLAIM_LOST\x10\x01\x12\x1e\n" +
@@ -904,7 +908,8 @@ const file_queuebox_v1_message_proto_rawDesc = "" +
 	"\x1aERROR_REASON_MESSAGE_STATE\x10\x14\x12\x1c\n" +
 	"\x18ERROR_REASON_QUEUE_LIMIT\x10\x15\x12 \n" +
 	"\x1cERROR_REASON_QUEUE_NOT_EMPTY\x10\x16\x12 \n" +
-	"\x1cERROR_REASON_PRINCIPAL_LIMIT\x10\x17*\xcb\x01\n" +
+	"\x1cERROR_REASON_PRINCIPAL_LIMIT\x10\x17\x12#\n" +
+	"\x1fERROR_REASON_ISSUER_UNAVAILABLE\x10\x18*\xcb\x01\n" +
 	"\x0eAttemptOutcome\x12\x1f\n" +
 	"\x1bATTEMPT_OUTCOME_UNSPECIFIED\x10\x00\x12!\n" +
 	"\x1dATTEMPT_OUTCOME_LEASE_EXPIRED\x10\x01\x12\x1b\n" +

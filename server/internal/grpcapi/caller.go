@@ -25,17 +25,18 @@ type connections struct {
 	callers        sync.Map // net.Addr to broker.Caller
 }
 
-// caller returns the Caller of an RPC's connection, or the zero Caller if it is unknown.
-func (c *connections) caller(ctx context.Context) broker.Caller {
+// caller returns a Caller that describes an RPC's connection and principal.
+func (c *connections) caller(ctx context.Context) (caller broker.Caller) {
 	if p, ok := peer.FromContext(ctx); ok {
 		if v, ok := c.callers.Load(p.Addr); ok {
 			if v.(broker.Caller).Peer == nil {
 				v = c.addPeer(ctx, p.Addr, v)
 			}
-			return v.(broker.Caller)
+			caller = v.(broker.Caller)
 		}
 	}
-	return broker.Caller{}
+	caller.Principal = principalOf(ctx)
+	return caller
 }
 
 // maxUserAgentBytes limits the user agent in the list of workers.

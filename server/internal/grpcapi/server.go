@@ -19,6 +19,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
+	"github.com/queuebox/queuebox/server/authn"
 	"github.com/queuebox/queuebox/server/broker"
 	"github.com/queuebox/queuebox/storage/observe"
 )
@@ -43,6 +44,8 @@ type Config struct {
 	broker.Config
 	// MaxConnectionAge is the approximate lifetime of a connection. Zero means no limit.
 	MaxConnectionAge time.Duration
+	// Authenticator supplies TLS and verifies credentials. It must not be nil.
+	Authenticator *authn.Authenticator
 	// Options are applied after the built-in options.
 	Options []grpc.ServerOption
 }
@@ -85,11 +88,13 @@ func New(b *broker.Broker, cfg Config) (*Server, error) {
 	for _, i := range interceptors(callLog{cfg.Logger, now}, calls, mapper, b.Recovered) {
 		opts = append(opts, grpc.ChainUnaryInterceptor(i.unary), grpc.ChainStreamInterceptor(i.stream))
 	}
+	guard := authenticator{cfg.Authenticator, b}
+	opts = append(opts, guard.options()...)
 	s := &Server{Server: grpc.NewServer(append(opts, cfg.Options...)...), health: &healthService{Server: health.NewServer()}}
 	s.conns = &connections{now: now, reconnectAfter: cfg.MaxConnectionAge * 9 / 10}
-	s.RegisterService(withDecodeErrors(&queueboxv1.ProducerService_ServiceDesc), &producerService{connections: s.conns, broker: b})
-	s.RegisterService(withDecodeErrors(&queueboxv1.WorkerService_ServiceDesc), &workerService{connections: s.conns, broker: b, errors: mapper})
-	s.RegisterService(withDecodeErrors(&queueboxv1.AdminService_ServiceDesc), &adminService{connections: s.conns, broker: b})
+	s.RegisterService(guard.beforeBody(withDecodeErrors(&queueboxv1.ProducerService_ServiceDesc)), &producerService{connections: s.conns, broker: b})
+	s.RegisterService(guard.beforeBody(withDecodeErrors(&queueboxv1.WorkerService_ServiceDesc)), &workerService{connections: s.conns, broker: b, errors: mapper})
+	s.RegisterService(guard.beforeBody(withDecodeErrors(&queueboxv1.AdminService_ServiceDesc)), &adminService{connections: s.conns, broker: b})
 	healthpb.RegisterHealthServer(s.Server, s.health)
 	reflection.Register(s.Server)
 	calls.InitializeMetrics(s.Server)

@@ -38,7 +38,7 @@ func codeOf(r broker.Reason) codes.Code {
 		return codes.InvalidArgument
 	case broker.ReasonTooManyWaiters, broker.ReasonQueueFull, broker.ReasonQueueLimit, broker.ReasonPrincipalLimit:
 		return codes.ResourceExhausted
-	case broker.ReasonStorageUnavailable, broker.ReasonDraining:
+	case broker.ReasonStorageUnavailable, broker.ReasonDraining, broker.ReasonIssuerUnavailable:
 		return codes.Unavailable
 	case broker.ReasonUnauthenticated:
 		return codes.Unauthenticated

@@ -1,0 +1,151 @@
+package grpcapi
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	grpcauth "github.com/grpc-ecosystem/go-grpc-middleware/v2/interceptors/auth"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/peer"
+
+	"github.com/queuebox/queuebox/server/auth"
+	"github.com/queuebox/queuebox/server/authn"
+	"github.com/queuebox/queuebox/server/broker"
+)
+
+// authResultKey is the context key for an RPC's *auth.Principal or its authentication error.
+type authResultKey struct{}
+
+// principalOf returns the RPC's principal, or nil if authentication is disabled.
+func principalOf(ctx context.Context) *auth.Principal {
+	p, _ := ctx.Value(authResultKey{}).(*auth.Principal)
+	return p
+}
+
+// authenticator applies an authn.Authenticator to a gRPC server.
+type authenticator struct {
+	*authn.Authenticator
+	broker *broker.Broker
+}
+
+// options returns the TLS credentials and the interceptors, each only if it is configured.
+func (a authenticator) options() []grpc.ServerOption {
+	var opts []grpc.ServerOption
+	if config := a.TLSConfig("h2"); config != nil {
+		opts = append(opts, grpc.Creds(serverTLS{credentials.NewTLS(config)}))
+	}
+	if a.Required() {
+		opts = append(opts, grpc.ChainUnaryInterceptor(grpcauth.UnaryServerInterceptor(a.require)),
+			grpc.ChainStreamInterceptor(grpcauth.StreamServerInterceptor(a.require)))
+	}
+	return opts
+}
+
+// AuthFuncOverride exempts the health service from the authentication interceptors.
+func (*healthService) AuthFuncOverride(ctx context.Context, _ string) (context.Context, error) {
+	return ctx, nil
+}
+
+// beforeBody makes a service's unary methods authenticate before they read the request. gRPC reads
+// a unary request before it runs interceptors, so any client could otherwise fill the server's
+// memory. A rejected call continues with an empty request until the interceptor reports the error.
+func (a authenticator) beforeBody(desc *grpc.ServiceDesc) *grpc.ServiceDesc {
+	if !a.Required() {
+		return desc
+	}
+	out := *desc
+	out.Methods = slices.Clone(desc.Methods)
+	for i, m := range desc.Methods {
+		out.Methods[i].Handler = func(srv any, ctx context.Context, read func(any) error, intercept grpc.UnaryServerInterceptor) (any, error) {
+			authenticated := a.withResult(ctx)
+			if principalOf(authenticated) == nil {
+				read = func(any) error { return nil }
+			}
+			return m.Handler(srv, authenticated, read, intercept)
+		}
+	}
+	return &out
+}
+
+// require is the grpcauth.AuthFunc. It reuses the result of beforeBody if there is one.
+func (a authenticator) require(ctx context.Context) (context.Context, error) {
+	if ctx.Value(authResultKey{}) == nil {
+		ctx = a.withResult(ctx)
+	}
+	err, _ := ctx.Value(authResultKey{}).(error)
+	e, ok := errors.AsType[*authn.Error](err)
+	if !ok {
+		return ctx, err
+	}
+	if e.Cause == authn.Unavailable {
+		return nil, &broker.Error{Reason: broker.ReasonIssuerUnavailable, Message: e.Message}
+	}
+	fullMethod, _ := grpc.Method(ctx)
+	_, method := methodOf(fullMethod)
+	a.broker.AuthenticationFailed(ctx, fmt.Sprintf("%.64s", method), e.Message) // the client chooses the method name
+	return nil, &broker.Error{
+		Reason: broker.ReasonUnauthenticated, Message: e.Message, Metadata: map[string]string{"cause": strings.ToUpper(string(e.Cause))},
+	}
+}
+
+// withResult authenticates an RPC and stores the principal or error under authResultKey.
+func (a authenticator) withResult(ctx context.Context) context.Context {
+	p, err := a.identify(ctx)
+	if err != nil {
+		return context.WithValue(ctx, authResultKey{}, err)
+	}
+	return context.WithValue(ctx, authResultKey{}, p)
+}
+
+func (a authenticator) identify(ctx context.Context) (_ *auth.Principal, err error) {
+	defer func() {
+		if p := recover(); p != nil { // beforeBody runs outside the recovery interceptor
+			err = a.broker.Recovered(p)
+		}
+	}()
+	if header := metadata.ValueFromIncomingContext(ctx, "authorization"); len(header) > 0 {
+		scheme, token, _ := strings.Cut(header[0], " ")
+		if len(header) > 1 || !strings.EqualFold(scheme, "Bearer") {
+			token = "" // reject the call, without falling back to the client certificate
+		}
+		return a.Authenticate(ctx, token, nil)
+	}
+	var info clientCertificateInfo
+	if p, ok := peer.FromContext(ctx); ok {
+		info, _ = p.AuthInfo.(clientCertificateInfo)
+	}
+	principal, err := a.Authenticate(ctx, "", info.State.PeerCertificates)
+	if e, ok := errors.AsType[*authn.Error](err); ok && (e.Cause == authn.Expired || e.Cause == authn.Invalid) {
+		// The client can present a renewed certificate only on a new connection.
+		info.disconnect()
+	}
+	return principal, err
+}
+
+// clientCertificateInfo is the credentials.AuthInfo of a connection with a client certificate.
+type clientCertificateInfo struct {
+	credentials.TLSInfo
+	// disconnect closes the connection after a second, which lets pending responses be sent.
+	disconnect func()
+}
+
+// serverTLS attaches a clientCertificateInfo to connections.
+type serverTLS struct {
+	credentials.TransportCredentials
+}
+
+func (s serverTLS) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthInfo, error) {
+	conn, info, err := s.TransportCredentials.ServerHandshake(raw)
+	if t, ok := info.(credentials.TLSInfo); ok && len(t.State.PeerCertificates) > 0 {
+		info = clientCertificateInfo{t, sync.OnceFunc(func() { time.AfterFunc(time.Second, func() { _ = raw.Close() }) })}
+	}
+	return conn, info, err
+}
