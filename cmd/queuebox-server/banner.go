@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/queuebox/queuebox/internal/config"
+	"github.com/queuebox/queuebox/server/authn"
 	"github.com/queuebox/queuebox/storage"
 )
 
@@ -18,7 +19,7 @@ type banner struct {
 	capabilities storage.Capabilities
 	grpc         string
 	metrics      string // empty if the metrics listener is disabled
-	insecure     bool
+	security     authn.Config
 	settings     []config.Setting
 }
 
@@ -29,12 +30,9 @@ func (b *banner) write(w io.Writer, logger *slog.Logger, format string) error {
 		logger.LogAttrs(context.Background(), slog.LevelInfo, "started",
 			slog.String("version", b.version), slog.String("storage", b.storage),
 			slog.String("database", b.database()), slog.String("durability", b.capabilities.Durability),
-			slog.String("grpc", b.grpc), slog.String("metrics", b.metrics), slog.String("settings", b.settingsText()))
+			slog.String("grpc", b.grpc), slog.String("security", b.securityText()),
+			slog.String("metrics", b.metrics), slog.String("settings", b.settingsText()))
 		return nil
-	}
-	security := "plaintext, loopback only"
-	if b.insecure {
-		security = "plaintext, NO authentication (--insecure)"
 	}
 	metrics := "off"
 	if b.metrics != "" {
@@ -47,14 +45,13 @@ func (b *banner) write(w io.Writer, logger *slog.Logger, format string) error {
 		{"storage", b.storage},
 		{"database", b.database()},
 		{"durability", b.capabilities.Durability},
-		{"gRPC", b.grpc + "  (" + security + ")"},
+		{"gRPC", b.grpc + "  (" + b.securityText() + ")"},
 		{"metrics", metrics},
 	}
 	if settings := b.settingsText(); settings != "" {
 		lines = append(lines, [2]string{"settings", settings})
 	}
-	lines = append(lines, [2]string{"try", fmt.Sprintf(
-		`grpcurl -plaintext -d '{"queue":"hello","payload":"aGVsbG8="}' %s queuebox.v1.ProducerService/Enqueue`, reachable(b.grpc))})
+	lines = append(lines, [2]string{"try", b.example()})
 
 	var text strings.Builder
 	fmt.Fprintf(&text, "QueueBox %s\n", b.version)
@@ -63,6 +60,35 @@ func (b *banner) write(w io.Writer, logger *slog.Logger, format string) error {
 	}
 	_, err := io.WriteString(w, text.String())
 	return err
+}
+
+// securityText describes the encryption and authentication of the gRPC listener.
+func (b *banner) securityText() string {
+	text := "plaintext"
+	if b.security.CertFile != "" {
+		text = "TLS"
+	} else if b.security.BehindTLSProxy {
+		text = "plaintext behind a TLS proxy"
+	}
+	switch {
+	case b.security.AuthFile != "":
+		return text + ", authentication required"
+	case b.security.Insecure:
+		return text + ", NO authentication (--insecure)"
+	}
+	return text + ", loopback only"
+}
+
+// example returns a command that enqueues a message on this server.
+func (b *banner) example() string {
+	flags := "-plaintext"
+	if b.security.CertFile != "" {
+		flags = "-cacert " + b.security.CertFile
+	}
+	if b.security.AuthFile != "" {
+		flags += ` -H "authorization: Bearer $QUEUEBOX_TOKEN"`
+	}
+	return fmt.Sprintf(`grpcurl %s -d '{"queue":"hello","payload":"aGVsbG8="}' %s queuebox.v1.ProducerService/Enqueue`, flags, reachable(b.grpc))
 }
 
 // reachable replaces a wildcard host with loopback, so that the printed address can be dialed.

@@ -292,7 +292,7 @@ func TestBanner(t *testing.T) {
   try         grpcurl -plaintext -d '{"queue":"hello","payload":"aGVsbG8="}' 127.0.0.1:7420 queuebox.v1.ProducerService/Enqueue
 `, text.String())
 
-	b.insecure, b.metrics, b.settings = true, "", nil
+	b.security.Insecure, b.metrics, b.settings = true, "", nil
 	text.Reset()
 	require.NoError(t, b.write(&text, slog.New(slog.DiscardHandler), "text"))
 	require.Contains(t, text.String(), "NO authentication")

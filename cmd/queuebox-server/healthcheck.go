@@ -2,12 +2,15 @@ package main
 
 import (
 	"context"
+	"crypto/tls"
 	"fmt"
 	"net"
 	"strings"
 	"time"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/credentials/insecure"
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/grpc/metadata"
@@ -31,13 +34,20 @@ func (c *healthcheckCmd) Run(a *app) error {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), c.Timeout)
 	defer cancel()
-	conn, err := grpc.NewClient("passthrough:///"+address, grpc.WithTransportCredentials(insecure.NewCredentials()))
-	if err != nil {
-		return fmt.Errorf("healthcheck %s: %w", address, err)
-	}
-	defer func() { _ = conn.Close() }()
 	var trailer metadata.MD
-	response, err := healthpb.NewHealthClient(conn).Check(ctx, &healthpb.HealthCheckRequest{}, grpc.Trailer(&trailer))
+	check := func(transport credentials.TransportCredentials) (*healthpb.HealthCheckResponse, error) {
+		conn, err := grpc.NewClient("passthrough:///"+address, grpc.WithTransportCredentials(transport))
+		if err != nil {
+			return nil, err
+		}
+		defer func() { _ = conn.Close() }()
+		return healthpb.NewHealthClient(conn).Check(ctx, &healthpb.HealthCheckRequest{}, grpc.Trailer(&trailer))
+	}
+	response, err := check(insecure.NewCredentials())
+	if status.Code(err) == codes.Unavailable {
+		// The server may use TLS. Its certificate rarely names the local address, so do not verify it.
+		response, err = check(credentials.NewTLS(&tls.Config{InsecureSkipVerify: true})) //nolint:gosec // the check sends no credential
+	}
 	if err != nil {
 		return fmt.Errorf("healthcheck %s: %s", address, status.Convert(err).Message())
 	}

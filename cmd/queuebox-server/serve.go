@@ -16,6 +16,7 @@ import (
 	"github.com/queuebox/queuebox/internal/config"
 	"github.com/queuebox/queuebox/internal/gctune"
 	"github.com/queuebox/queuebox/server"
+	"github.com/queuebox/queuebox/server/authn"
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/backends"
 )
@@ -36,6 +37,10 @@ func (c *serveCmd) Run(a *app) error {
 		return usageError{err}
 	}
 	logger := newLogger(a.stderr, c.LogOptions)
+	// Report an unusable certificate or auth file before the database is modified.
+	if _, err := authn.New(c.security(), logger, prometheus.NewRegistry()); err != nil {
+		return usageError{err}
+	}
 	ctx, stop := untilSignal(logger)
 	defer stop()
 	tracing, stopTracing, err := startTracing(ctx, logger)
@@ -193,6 +198,7 @@ func (c *serveCmd) serverConfig(store storage.Store, logger *slog.Logger) server
 	registry.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	cfg := server.DefaultConfig()
 	cfg.Store = store
+	cfg.Security = c.security()
 	cfg.Logger = logger
 	cfg.Registry = registry
 	cfg.Version = versionText()
@@ -214,6 +220,14 @@ func (c *serveCmd) serverConfig(store storage.Store, logger *slog.Logger) server
 	cfg.MaxConnectionAge = c.MaxConnectionAge
 	cfg.QueueLabels = c.QueueLabels
 	return cfg
+}
+
+func (c *serveCmd) security() authn.Config {
+	return authn.Config{
+		CertFile: c.TLSCert, KeyFile: c.TLSKey, ClientCAFile: c.TLSClientCA, AuthFile: c.AuthFile,
+		OIDCIssuer: c.OIDCIssuer, OIDCAudience: c.OIDCAudience, OIDCGroupsClaim: c.OIDCGroupsClaim,
+		BehindTLSProxy: c.BehindTLSProxy, Insecure: c.Insecure,
+	}
 }
 
 func (c *serveCmd) queueDefaults() storage.QueueSettings {
@@ -240,7 +254,7 @@ func (c *serveCmd) banner(a *app, location string, store storage.Store, lis, met
 		storage:      location,
 		capabilities: store.Capabilities(),
 		grpc:         lis.Addr().String(),
-		insecure:     c.Insecure,
+		security:     c.security(),
 		settings:     a.loader.Settings(&c.Options),
 	}
 	if metrics != nil {
@@ -251,9 +265,9 @@ func (c *serveCmd) banner(a *app, location string, store storage.Store, lis, met
 
 // warn logs a warning for each risky option that is enabled.
 func (c *serveCmd) warn(logger *slog.Logger) {
-	if c.Insecure {
-		logger.Warn("TLS and authentication are disabled: any client that can connect can read and settle every message",
-			slog.String("listen", c.Listen))
+	if missing, _ := c.Unprotected(); c.Insecure && missing != "" {
+		logger.Warn("--insecure is set: anyone on the network may be able to read and settle messages",
+			slog.String("listen", c.Listen), slog.String("cause", missing))
 	}
 	if c.MetricsExposed() {
 		logger.Warn("metrics are served on a non-loopback address and expose queue names",

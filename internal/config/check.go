@@ -60,6 +60,9 @@ func (l *Loader) sourceOf(name string) string {
 
 // Check returns an error for the first invalid option.
 func (o *Options) Check() error {
+	if err := o.checkSecurity(); err != nil {
+		return err
+	}
 	if err := o.ListenOptions.Check(); err != nil {
 		return err
 	}
@@ -103,16 +106,56 @@ func (o *Options) Check() error {
 	return nil
 }
 
-// Check validates the listen addresses. A non-loopback gRPC address requires --insecure.
-func (o *ListenOptions) Check() error {
+// checkSecurity rejects an incomplete combination of security options, and a non-loopback gRPC
+// address that they do not protect (A1).
+func (o *Options) checkSecurity() error {
+	set := map[string]bool{
+		"tls-cert": o.TLSCert != "", "tls-key": o.TLSKey != "", "tls-client-ca": o.TLSClientCA != "",
+		"oidc-issuer": o.OIDCIssuer != "", "oidc-audience": o.OIDCAudience != "",
+		"auth-file": o.AuthFile != "", "behind-tls-proxy": o.BehindTLSProxy,
+	}
+	for _, rule := range []struct{ option, requires string }{
+		{"tls-cert", "tls-key"},
+		{"tls-key", "tls-cert"},
+		{"tls-client-ca", "tls-cert"},
+		{"tls-client-ca", "auth-file"},
+		{"oidc-issuer", "oidc-audience"},
+		{"oidc-audience", "oidc-issuer"},
+		{"oidc-issuer", "auth-file"},
+		{"behind-tls-proxy", "auth-file"},
+	} {
+		if set[rule.option] && !set[rule.requires] {
+			return fmt.Errorf("%s: requires --%s; see docs/guides/secure.md", rule.option, rule.requires)
+		}
+	}
 	loopback, err := isLoopback(o.Listen)
 	if err != nil {
 		return fmt.Errorf("listen: %w", err)
 	}
-	if !loopback && !o.Insecure {
-		return fmt.Errorf("listen: %s is not a loopback address and this server has no encryption and no authentication;"+
-			" listen on 127.0.0.1, or pass --insecure on a trusted network", o.Listen)
+	if missing, flags := o.Unprotected(); missing != "" && !loopback && !o.Insecure {
+		return fmt.Errorf("listen: %s is not a loopback address and this server has %s; set %s as in docs/guides/secure.md,"+
+			" or pass --insecure on a trusted network", o.Listen, missing, flags)
 	}
+	return nil
+}
+
+// Unprotected describes what the gRPC listener lacks, such as "no encryption", and the flags that
+// would provide it. Both results are empty if it has encryption and authentication.
+func (o *SecurityOptions) Unprotected() (missing, flags string) {
+	encrypted := o.TLSCert != "" || o.BehindTLSProxy
+	switch {
+	case !encrypted && o.AuthFile == "":
+		return "no encryption and no authentication", "--tls-cert, --tls-key and --auth-file"
+	case !encrypted:
+		return "no encryption", "--tls-cert and --tls-key (or --behind-tls-proxy)"
+	case o.AuthFile == "":
+		return "no authentication", "--auth-file"
+	}
+	return "", ""
+}
+
+// Check validates the debug and metrics addresses.
+func (o *ListenOptions) Check() error {
 	if o.DebugListen != "" {
 		loopback, err := isLoopback(o.DebugListen)
 		if err != nil {
@@ -139,15 +182,20 @@ func (o *ClientOptions) Check() error {
 	if err != nil {
 		return fmt.Errorf("server: %w", err)
 	}
-	tls := o.ServerTLS || o.ServerCA != ""
+	tls := o.TLS()
 	switch {
+	case (o.ClientCert == "") != (o.ClientKey == ""):
+		return errors.New("client-cert and client-key must be set together")
 	case tls && o.ServerPlaintext:
-		return errors.New("server-plaintext: cannot be combined with server-tls or server-ca; use only one")
+		return errors.New("server-plaintext: cannot be combined with server-tls, ca-cert or client-cert; use only one")
 	case !tls && !loopback && !o.ServerPlaintext:
-		return fmt.Errorf("server: %s is not a loopback address; pass --server-tls for a TLS proxy, or --server-plaintext on a trusted network", o.Server)
+		return fmt.Errorf("server: %s is not a loopback address; pass --server-tls or --ca-cert, or --server-plaintext on a trusted network", o.Server)
 	}
 	return nil
 }
+
+// TLS reports whether any option selects TLS.
+func (o *ClientOptions) TLS() bool { return o.ServerTLS || o.CACert != "" || o.ClientCert != "" }
 
 // MetricsOff reports whether the metrics listener is disabled.
 func (o *ListenOptions) MetricsOff() bool {

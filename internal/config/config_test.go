@@ -1,6 +1,7 @@
 package config_test
 
 import (
+	"maps"
 	"os"
 	"path/filepath"
 	"testing"
@@ -101,16 +102,28 @@ func TestEveryOptionFromEverySource(t *testing.T) {
 		"queue-retry-jitter": "0.5", "queue-completed-retention": "10m", "queue-dead-retention": "1h", "log-level": "debug",
 		"log-format": "json",
 	}
+	// The security options depend on each other, so each is tested with the others set.
+	security := map[string]string{
+		"auth-file": "a", "tls-cert": "c", "tls-key": "k", "tls-client-ca": "ca", "behind-tls-proxy": "true",
+		"oidc-issuer": "i", "oidc-audience": "q", "oidc-groups-claim": "g",
+	}
+	maps.Copy(other, security)
 	for _, option := range config.Table() {
 		t.Run(option.Flag, func(t *testing.T) {
+			var env []string
+			for flag, value := range security {
+				if option.Group == "Security" && flag != option.Flag {
+					env = append(env, config.EnvName(flag)+"="+value)
+				}
+			}
 			value, ok := other[option.Flag]
 			require.True(t, ok, "give this test a value for the new option")
 			delete(other, option.Flag)
 
-			byVariable, loader, err := load(t, nil, []string{option.Env + "=" + value})
+			byVariable, loader, err := load(t, nil, append(env, option.Env+"="+value))
 			require.NoError(t, err)
 			require.NotEmpty(t, loader.Settings(byVariable))
-			byFlag, _, err := load(t, []string{"--" + option.Flag + "=" + value}, nil)
+			byFlag, _, err := load(t, []string{"--" + option.Flag + "=" + value}, env)
 			require.NoError(t, err)
 			require.Equal(t, byFlag, byVariable)
 			untouched, _, err := load(t, nil, nil)
@@ -118,7 +131,7 @@ func TestEveryOptionFromEverySource(t *testing.T) {
 			require.NotEqual(t, untouched, byVariable)
 			if option.InFile {
 				file := write(t, option.Flag+": "+value)
-				byFile, _, err := load(t, []string{"--config", file}, nil)
+				byFile, _, err := load(t, []string{"--config", file}, env)
 				require.NoError(t, err)
 				byFile.Config = ""
 				require.Equal(t, byVariable, byFile)
@@ -235,7 +248,7 @@ func TestMaskURL(t *testing.T) {
 	}
 }
 
-func TestLoopbackRule(t *testing.T) {
+func TestA1LoopbackRule(t *testing.T) {
 	tests := []struct {
 		args []string
 		want string // empty if the arguments are valid
@@ -251,6 +264,15 @@ func TestLoopbackRule(t *testing.T) {
 		{args: []string{"--listen=example.org:7420"}, want: "pass --insecure"},
 		{args: []string{"--listen=localhost.example.org:7420"}, want: "pass --insecure"},
 		{args: []string{"--listen=0.0.0.0:7420", "--insecure"}},
+		{args: []string{"--listen=:1", "--tls-cert=c", "--tls-key=k", "--auth-file=a"}},
+		{args: []string{"--listen=:1", "--behind-tls-proxy", "--auth-file=a"}},
+		{args: []string{"--listen=:1", "--tls-cert=c", "--tls-key=k"}, want: "has no authentication; set --auth-file"},
+		{args: []string{"--listen=:1", "--auth-file=a"}, want: "has no encryption; set --tls-cert"},
+		{args: []string{"--behind-tls-proxy"}, want: "requires --auth-file"},
+		{args: []string{"--tls-cert=c"}, want: "requires --tls-key"},
+		{args: []string{"--tls-client-ca=ca", "--tls-cert=c", "--tls-key=k"}, want: "requires --auth-file"},
+		{args: []string{"--oidc-issuer=i", "--auth-file=a"}, want: "requires --oidc-audience"},
+		{args: []string{"--oidc-issuer=i", "--oidc-audience=q"}, want: "requires --auth-file"},
 		{args: []string{"--listen=7420"}, want: `want HOST:PORT such as 127.0.0.1:7420, got "7420"`},
 		{args: []string{"--metrics-listen=7421"}, want: "metrics-listen: want HOST:PORT"},
 		{args: []string{"--listen=127.0.0.1:99999"}, want: `listen: want a port from 0 to 65535, got "127.0.0.1:99999"`},
@@ -316,13 +338,13 @@ func TestDocsPage(t *testing.T) {
 func TestFileRejectsClientOptions(t *testing.T) {
 	_, _, err := load(t, []string{"--config", write(t, "server: 127.0.0.1:1\n")}, nil)
 	require.ErrorContains(t, err, `unknown key "server"`)
-	_, _, err = load(t, nil, []string{"QUEUEBOX_SERVER=127.0.0.1:1", "QUEUEBOX_SERVER_CA=/ca.pem"})
+	_, _, err = load(t, nil, []string{"QUEUEBOX_SERVER=127.0.0.1:1", "QUEUEBOX_CA_CERT=/ca.pem"})
 	require.NoError(t, err, "the server must accept the admin commands' variables")
 }
 
 func TestClientOptionsCheck(t *testing.T) {
 	for _, o := range []config.ClientOptions{
-		{Server: "127.0.0.1:1"}, {Server: "localhost:1"}, {Server: "[::1]:1"}, {Server: "db:1", ServerTLS: true}, {Server: "db:1", ServerCA: "ca"}, {Server: "db:1", ServerPlaintext: true},
+		{Server: "127.0.0.1:1"}, {Server: "localhost:1"}, {Server: "[::1]:1"}, {Server: "db:1", ServerTLS: true}, {Server: "db:1", CACert: "ca"}, {Server: "db:1", ServerPlaintext: true},
 	} {
 		require.NoError(t, o.Check())
 	}

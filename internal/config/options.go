@@ -20,6 +20,7 @@ type Options struct {
 	ConfigOption
 	StorageOptions
 	ConnectionOptions
+	SecurityOptions
 	ListenOptions
 	ServerOptions
 	QueueOptions
@@ -54,9 +55,26 @@ type ListenOptions struct {
 	Insecure      bool   `negatable:"" group:"Network" help:"Allow unencrypted, unauthenticated gRPC on a non-loopback address. Use only on a trusted network."`
 }
 
+// SecurityOptions configures TLS and authentication on the gRPC listener.
+type SecurityOptions struct {
+	AuthFileOption
+	TLSCert         string `name:"tls-cert" placeholder:"PATH" predictor:"file" group:"Security" help:"PEM certificate chain for the gRPC listener. Enables TLS. Reloaded when it changes."`
+	TLSKey          string `name:"tls-key" placeholder:"PATH" predictor:"file" group:"Security" help:"PEM private key for --tls-cert."`
+	TLSClientCA     string `name:"tls-client-ca" placeholder:"PATH" predictor:"file" group:"Security" help:"PEM file of CAs whose client certificates are accepted as an alternative to tokens. Reloaded when it changes."`
+	OIDCIssuer      string `name:"oidc-issuer" placeholder:"URL" group:"Security" help:"OpenID Connect issuer whose JWTs are accepted as tokens."`
+	OIDCAudience    string `name:"oidc-audience" placeholder:"NAME" group:"Security" help:"Audience that every JWT must have. Required with --oidc-issuer."`
+	OIDCGroupsClaim string `name:"oidc-groups-claim" placeholder:"NAME" group:"Security" help:"JWT claim that lists the caller's groups. Defaults to 'groups'."`
+	BehindTLSProxy  bool   `name:"behind-tls-proxy" negatable:"" group:"Security" help:"Allow plaintext gRPC on a non-loopback address because a proxy terminates TLS. Requires --auth-file."`
+}
+
+// AuthFileOption locates the auth file for the serve and token commands.
+type AuthFileOption struct {
+	AuthFile string `placeholder:"PATH" predictor:"file" group:"Security" help:"YAML file of principals, their credentials and their grants. Enables authentication. Reloaded when it changes."`
+}
+
 // AddressOption is the gRPC address, shared by the serve and healthcheck commands.
 type AddressOption struct {
-	Listen string `default:"127.0.0.1:7420" placeholder:"HOST:PORT" group:"Network" help:"gRPC listen address. A non-loopback address requires --insecure."`
+	Listen string `default:"127.0.0.1:7420" placeholder:"HOST:PORT" group:"Network" help:"gRPC listen address. A non-loopback address requires --auth-file with --tls-cert or --behind-tls-proxy, or else --insecure."`
 }
 
 // ServerOptions holds the server's limits and timeouts.
@@ -96,8 +114,12 @@ type QueueOptions struct {
 // read from the configuration file.
 type ClientOptions struct {
 	Server          string `default:"127.0.0.1:7420" placeholder:"HOST:PORT" group:"Connection" help:"gRPC address of the server."`
-	ServerTLS       bool   `name:"server-tls" negatable:"" group:"Connection" help:"Connect with TLS, for example to a TLS-terminating proxy, using the system's root certificates."`
-	ServerCA        string `name:"server-ca" placeholder:"PATH" predictor:"file" group:"Connection" help:"PEM file of CA certificates to trust instead of the system's. Implies --server-tls."`
+	ServerTLS       bool   `name:"server-tls" negatable:"" group:"Connection" help:"Connect with TLS, using the system's root certificates."`
+	CACert          string `name:"ca-cert" placeholder:"PATH" predictor:"file" group:"Connection" help:"PEM file of CA certificates to trust instead of the system's. Implies --server-tls."`
+	ClientCert      string `placeholder:"PATH" predictor:"file" group:"Connection" help:"PEM client certificate for mutual TLS. Implies --server-tls."`
+	ClientKey       string `placeholder:"PATH" predictor:"file" group:"Connection" help:"PEM private key for --client-cert."`
+	Token           string `placeholder:"TOKEN" group:"Connection" help:"Bearer token or JWT. Flags are visible in the process list, so prefer the environment variable or --token-file."`
+	TokenFile       string `placeholder:"PATH" predictor:"file" group:"Connection" help:"Read the token from a file. Overrides --token."`
 	ServerPlaintext bool   `negatable:"" group:"Connection" help:"Allow an unencrypted connection to a non-loopback address. Use only on a trusted network."`
 }
 

@@ -60,12 +60,17 @@ func Complete(parser *kong.Kong, loader *config.Loader, e *Env) error {
 	return nil
 }
 
-// connectionArgs extracts the --server* flags and their values from a partial command line.
+// connectionArgs extracts the connection flags and their values from a partial command line.
 func connectionArgs(words []string) []string {
+	takesValue := map[string]bool{}
+	for _, o := range config.ClientTable() {
+		takesValue["--"+o.Flag] = o.Placeholder != ""
+	}
 	var args []string
 	previous := ""
 	for _, word := range words {
-		if strings.HasPrefix(word, "--server") || previous == "--server" || previous == "--server-ca" {
+		flag, _, _ := strings.Cut(word, "=")
+		if _, known := takesValue[flag]; known || takesValue[previous] {
 			args = append(args, word)
 		}
 		previous = word

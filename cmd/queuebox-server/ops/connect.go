@@ -4,8 +4,10 @@ import (
 	"context"
 	"crypto/tls"
 	"crypto/x509"
+	"errors"
 	"fmt"
 	"os"
+	"strings"
 	"time"
 
 	"google.golang.org/grpc"
@@ -36,6 +38,7 @@ type session struct {
 	server   string
 	timeout  time.Duration
 	json     bool
+	tls      bool
 }
 
 // open validates the flags and creates a session. It does not connect until the first RPC.
@@ -50,36 +53,75 @@ func (c *connection) open(e *Env) (*session, error) {
 	if err != nil {
 		return nil, UsageError{err}
 	}
+	token := bearer{c.Token, c.TokenFile}
+	if _, err := token.GetRequestMetadata(context.Background()); err != nil {
+		return nil, UsageError{err}
+	}
 	conn, err := grpc.NewClient("dns:///"+c.Server,
 		grpc.WithTransportCredentials(transport),
+		grpc.WithPerRPCCredentials(token),
 		grpc.WithUserAgent("queuebox-server-cli"),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(maxResponseBytes)))
 	if err != nil {
 		return nil, UsageError{fmt.Errorf("--server %s: %w", c.Server, err)}
 	}
 	return &session{
-		Env: e, conn: conn, server: c.Server, timeout: c.Timeout, json: c.Output == "json",
+		Env: e, conn: conn, server: c.Server, timeout: c.Timeout, json: c.Output == "json", tls: c.TLS(),
 		admin: queueboxv1.NewAdminServiceClient(conn), producer: queueboxv1.NewProducerServiceClient(conn),
 	}, nil
 }
 
 func (c *connection) transport() (credentials.TransportCredentials, error) {
-	if !c.ServerTLS && c.ServerCA == "" {
+	if !c.TLS() {
 		return insecure.NewCredentials(), nil
 	}
 	cfg := &tls.Config{MinVersion: tls.VersionTLS12}
-	if c.ServerCA != "" {
-		pem, err := os.ReadFile(c.ServerCA)
+	if c.CACert != "" {
+		pem, err := os.ReadFile(c.CACert)
 		if err != nil {
-			return nil, fmt.Errorf("--server-ca: %w", err)
+			return nil, fmt.Errorf("--ca-cert: %w", err)
 		}
 		cfg.RootCAs = x509.NewCertPool()
 		if !cfg.RootCAs.AppendCertsFromPEM(pem) {
-			return nil, fmt.Errorf("--server-ca: %s contains no PEM certificate", c.ServerCA)
+			return nil, fmt.Errorf("--ca-cert: %s contains no PEM certificate", c.CACert)
 		}
+	}
+	if c.ClientCert != "" {
+		pair, err := tls.LoadX509KeyPair(c.ClientCert, c.ClientKey)
+		if err != nil {
+			return nil, fmt.Errorf("--client-cert and --client-key: %w", err)
+		}
+		cfg.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &pair, nil }
 	}
 	return credentials.NewTLS(cfg), nil
 }
+
+// bearer implements credentials.PerRPCCredentials for --token and --token-file.
+type bearer struct{ token, file string }
+
+// GetRequestMetadata reads the file for each RPC, so that a long command uses a renewed token.
+func (b bearer) GetRequestMetadata(context.Context, ...string) (map[string]string, error) {
+	token := strings.TrimSpace(b.token)
+	if b.file != "" {
+		data, err := os.ReadFile(b.file)
+		if err != nil {
+			return nil, fmt.Errorf("--token-file: %w", err)
+		}
+		if token = strings.TrimSpace(string(data)); token == "" {
+			return nil, fmt.Errorf("--token-file: %s is empty", b.file)
+		}
+	}
+	if token == "" {
+		return nil, nil
+	}
+	if strings.ContainsFunc(token, func(r rune) bool { return r <= ' ' || r > '~' }) {
+		return nil, errors.New("the token contains white space or a non-ASCII character; pass only the token")
+	}
+	return map[string]string{"authorization": "Bearer " + token}, nil
+}
+
+// RequireTransportSecurity returns false, because ClientOptions.Check already restricts plaintext.
+func (bearer) RequireTransportSecurity() bool { return false }
 
 // withSession opens a session and calls run with a context that is cancelled on interrupt.
 func (c *connection) withSession(e *Env, run func(ctx context.Context, s *session) error) error {

@@ -3,6 +3,7 @@ package ops
 import (
 	"fmt"
 	"maps"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -71,6 +72,7 @@ func hintFor(reason string) string {
 	return map[string]string{
 		"QUEUE_NOT_FOUND":   "'queues list' shows the existing queues",
 		"QUEUE_NOT_EMPTY":   "process or purge them first, or pass --force to delete them too",
+		"UNAUTHENTICATED":   "set QUEUEBOX_TOKEN, --token-file or --client-cert",
 		"QUEUE_EXISTS":      "use 'queues update' to change it",
 		"MESSAGE_NOT_FOUND": "'messages list' shows the existing messages",
 		"ETAG_MISMATCH":     "'queues get' shows the current settings and etag",
@@ -83,16 +85,11 @@ func (s *session) transportError(st *status.Status) string {
 	what := escape(st.Message())
 	switch st.Code() {
 	case codes.Unavailable:
-		// Keep only the underlying dial error, without the text that gRPC wraps around it.
-		if _, cause, ok := strings.Cut(what, "Error while dialing: "); ok {
-			what = strings.TrimSuffix(cause, `"`)
-		}
-		if strings.Contains(what, "tls:") || strings.Contains(what, "x509:") {
-			return fmt.Sprintf("%s: TLS handshake failed: %s; check --server-tls and --server-ca", s.server, what)
-		}
-		return fmt.Sprintf("cannot connect to %s: %s; start the server, or set --server HOST:PORT or QUEUEBOX_SERVER", s.server, what)
+		return s.connectionError(what)
 	case codes.DeadlineExceeded:
 		return fmt.Sprintf("%s did not respond within %s; check the server and the network, or increase --timeout", s.server, s.timeout)
+	case codes.Unauthenticated:
+		return fmt.Sprintf("cannot authenticate to %s: %s", s.server, what)
 	case codes.Canceled:
 		return "interrupted"
 	case codes.Unimplemented:
@@ -102,6 +99,29 @@ func (s *session) transportError(st *status.Status) string {
 	default:
 		return fmt.Sprintf("%s returned %s: %s; is it a QueueBox server?", s.server, st.Code(), what)
 	}
+}
+
+// connectionError suggests a remedy for a failed connection. gRPC reports the cause only as text.
+func (s *session) connectionError(what string) string {
+	_, dialError, dialFailed := strings.Cut(what, "Error while dialing: ")
+	_, tlsError, tlsFailed := strings.Cut(what, "authentication handshake failed: ")
+	closed := !dialFailed && regexp.MustCompile(`preface|broken pipe|connection reset|closed network connection|remote error: tls`).MatchString(what)
+	hint := "start the server, or set --server HOST:PORT or QUEUEBOX_SERVER"
+	switch {
+	case dialFailed:
+		what = strings.TrimSuffix(dialError, `"`)
+	case tlsFailed:
+		what = "TLS handshake failed: " + strings.TrimSuffix(tlsError, `"`)
+		hint = "if the server does not use TLS, omit --server-tls, --ca-cert and --client-cert"
+		if strings.Contains(what, "x509:") {
+			hint = "pass the server's CA with --ca-cert, and use a --server name that its certificate lists"
+		}
+	case closed && s.tls:
+		hint = "check that any --client-cert is current and signed by the server's --tls-client-ca"
+	case closed:
+		hint = "if the server uses TLS, pass --server-tls or --ca-cert"
+	}
+	return fmt.Sprintf("cannot connect to %s: %s; %s", s.server, what, hint)
 }
 
 // flagOf names a request field in an error message. It returns "--flag (field)" if a command-line

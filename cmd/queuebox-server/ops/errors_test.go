@@ -2,18 +2,9 @@ package ops
 
 import (
 	"context"
-	"crypto/ecdsa"
-	"crypto/elliptic"
-	"crypto/rand"
-	"crypto/tls"
-	"crypto/x509"
-	"encoding/pem"
-	"math/big"
-	"net"
 	"os"
 	"path/filepath"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 	"google.golang.org/grpc"
@@ -22,6 +13,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
+	"github.com/queuebox/queuebox/test/testutil/testcert"
 )
 
 // fake is an AdminService whose responses come from test callbacks.
@@ -126,42 +118,31 @@ func TestInvalidConnectionFlags(t *testing.T) {
 		args []string
 		want string
 	}{
-		{[]string{"--server=queue.example.com:443"}, "is not a loopback address; pass --server-tls for a TLS proxy, or --server-plaintext"},
+		{[]string{"--server=queue.example.com:443"}, "is not a loopback address; pass --server-tls or --ca-cert, or --server-plaintext"},
 		{[]string{"--server=7420"}, "want HOST:PORT"},
 		{[]string{"--server=127.0.0.1:99999"}, "want a port from 0 to 65535"},
 		{[]string{"--server-tls", "--server-plaintext"}, "use only one"},
-		{[]string{"--server-ca=/nowhere"}, "--server-ca: open /nowhere"},
+		{[]string{"--token-file=/nowhere"}, "--token-file: open /nowhere"},
+		{[]string{"--token=Bearer x"}, "pass only the token"},
+		{[]string{"--client-cert=c"}, "must be set together"},
+		{[]string{"--ca-cert=/nowhere"}, "--ca-cert: open /nowhere"},
 	} {
 		requireUsage(t, b.run(append([]string{"queues", "list"}, tt.args...)...).err, tt.want)
 	}
 	noPEM := filepath.Join(t.TempDir(), "ca.pem")
 	require.NoError(t, os.WriteFile(noPEM, []byte("x"), 0o600))
-	requireUsage(t, b.run("queues", "list", "--server-ca", noPEM).err, "contains no PEM certificate")
+	requireUsage(t, b.run("queues", "list", "--ca-cert", noPEM).err, "contains no PEM certificate")
 }
 
 func TestTLS(t *testing.T) {
-	certificate, ca := selfSigned(t)
+	ca := testcert.NewCA(t)
 	b := serveFake(t, &fake{getQueue: func(context.Context) (*queueboxv1.GetQueueResponse, error) {
 		return &queueboxv1.GetQueueResponse{Queue: &queueboxv1.Queue{Queue: "jobs"}}, nil
-	}}, grpc.Creds(credentials.NewServerTLSFromCert(&certificate)))
-	require.Equal(t, "jobs", b.object("queues", "get", "jobs", "--server-ca", ca)["queue"])
-	requireFailure(t, b.run("queues", "get", "jobs", "--server-tls").err, "TLS handshake failed")
-	requireFailure(t, b.run("queues", "get", "jobs").err, "cannot connect to "+b.addr)
-}
-
-func selfSigned(t *testing.T) (certificate tls.Certificate, ca string) {
-	t.Helper()
-	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
-	require.NoError(t, err)
-	template := &x509.Certificate{
-		SerialNumber: big.NewInt(1), NotAfter: time.Now().Add(time.Hour), IPAddresses: []net.IP{net.IPv4(127, 0, 0, 1)},
-		IsCA: true, BasicConstraintsValid: true,
-	}
-	der, err := x509.CreateCertificate(rand.Reader, template, template, &key.PublicKey, key)
-	require.NoError(t, err)
-	ca = filepath.Join(t.TempDir(), "ca.pem")
-	require.NoError(t, os.WriteFile(ca, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}), 0o600))
-	return tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key}, ca
+	}}, grpc.Creds(credentials.NewServerTLSFromCert(&ca.Issue(t, "127.0.0.1").Certificate)))
+	require.Equal(t, "jobs", b.object("queues", "get", "jobs", "--ca-cert", ca.CertFile)["queue"])
+	requireFailure(t, b.run("queues", "get", "jobs", "--server-tls").err, "pass the server's CA with --ca-cert")
+	requireFailure(t, b.run("queues", "get", "jobs").err, "if the server uses TLS, pass --server-tls")
+	requireFailure(t, serveFake(t, &fake{}).run("queues", "list", "--server-tls").err, "if the server does not use TLS")
 }
 
 // No admin command flag may have the same name as a server option. Otherwise the environment
