@@ -452,6 +452,8 @@ type ListMessagesParams struct {
 	MaxCreateTime time.Time // exclusive
 	Refs          []Ref     // messages of this queue; empty matches all
 	Payload       bool
+	// Attributes lists entries that a message must all have. They are compared as bytes.
+	Attributes map[string]string
 	// Before resumes the listing. Set it to the previous call's [ListMessagesResult.Next], or to 0
 	// to start with the newest message.
 	Before int64

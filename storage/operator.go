@@ -82,7 +82,23 @@ type PurgeParams struct {
 	DryRun bool
 }
 
-// BatchResult is the result of one Redrive or Purge call.
+// RescheduleParams is the input to [Operator.Reschedule].
+type RescheduleParams struct {
+	// Filter selects pending messages. Its States, Payload, Before and Limit are ignored.
+	Filter ListMessagesParams
+	// After is the previous call's [BatchResult.Next], or 0 for the first call.
+	After int64
+	// Limit is the maximum number of messages to change; at least 1.
+	Limit int
+	// DryRun counts the messages without changing them.
+	DryRun bool
+	// ReadyTime is the new ready time. It is rounded up to milliseconds. A zero or past time means
+	// now and affects only delayed messages. A message is skipped if it already has this ready time
+	// or would have expired by then.
+	ReadyTime time.Time
+}
+
+// BatchResult is the result of one Redrive, Purge or Reschedule call.
 type BatchResult struct {
 	Count int
 	// Left counts matching messages that were skipped because their row or ordering key was locked.

@@ -140,8 +140,19 @@ type Inspector interface {
 	// if payload is true.
 	GetMessage(ctx context.Context, ref Ref, payload bool) (Message, error)
 
+	// FindByKey returns the unfinished or retained message that has an idempotency key, or
+	// [ErrMessageNotFound]. It MUST use an index (M1).
+	FindByKey(ctx context.Context, queueID int64, idempotencyKey string) (Ref, error)
+
+	// Unfinished returns the state of each listed message that is pending or processing. It omits a
+	// message that has a settlement mark or whose queue was deleted. It MUST use one statement and
+	// MUST NOT wait for locked rows. The result may reflect uncommitted changes, so callers confirm
+	// an omission with GetMessage.
+	Unfinished(ctx context.Context, refs []Ref) (map[Ref]State, error)
+
 	// ListMessages returns one page, newest first. A message that does not change MUST appear on
-	// exactly one page, regardless of concurrent writes.
+	// exactly one page, regardless of concurrent writes. With an attribute filter, any page may be
+	// short or empty (M2).
 	ListMessages(ctx context.Context, p ListMessagesParams) (ListMessagesResult, error)
 
 	// Explain reports everything that currently prevents a message from being claimed, or returns
@@ -189,6 +200,10 @@ type Operator interface {
 	// transaction. It MUST NOT delete a processing message, even if its lease has expired. Call
 	// again until Next is 0.
 	Purge(ctx context.Context, p PurgeParams) (BatchResult, error)
+
+	// Reschedule sets the ready time of pending messages in one short transaction (M4). It MUST NOT
+	// change anything else, or change a claimed message. Call again until Next is 0.
+	Reschedule(ctx context.Context, p RescheduleParams) (BatchResult, error)
 }
 
 // Maintenance holds the periodic jobs. Every method is safe to run on all replicas at once, uses

@@ -170,6 +170,14 @@ func (s *store) GetMessage(ctx context.Context, ref storage.Ref, payload bool) (
 	return forward(ctx, s, "GetMessage", func() (storage.Message, error) { return s.next.GetMessage(ctx, ref, payload) })
 }
 
+func (s *store) FindByKey(ctx context.Context, queueID int64, key string) (storage.Ref, error) {
+	return forward(ctx, s, "FindByKey", func() (storage.Ref, error) { return s.next.FindByKey(ctx, queueID, key) })
+}
+
+func (s *store) Unfinished(ctx context.Context, refs []storage.Ref) (map[storage.Ref]storage.State, error) {
+	return forward(ctx, s, "Unfinished", func() (map[storage.Ref]storage.State, error) { return s.next.Unfinished(ctx, refs) })
+}
+
 func (s *store) ListMessages(ctx context.Context, p storage.ListMessagesParams) (storage.ListMessagesResult, error) {
 	return forward(ctx, s, "ListMessages", func() (storage.ListMessagesResult, error) { return s.next.ListMessages(ctx, p) })
 }
@@ -204,6 +212,10 @@ func (s *store) Redrive(ctx context.Context, p storage.RedriveParams) (storage.B
 
 func (s *store) Purge(ctx context.Context, p storage.PurgeParams) (storage.BatchResult, error) {
 	return forward(ctx, s, "Purge", func() (storage.BatchResult, error) { return s.next.Purge(ctx, p) })
+}
+
+func (s *store) Reschedule(ctx context.Context, p storage.RescheduleParams) (storage.BatchResult, error) {
+	return forward(ctx, s, "Reschedule", func() (storage.BatchResult, error) { return s.next.Reschedule(ctx, p) })
 }
 
 func (s *store) Ingest(ctx context.Context, p storage.IngestParams) (storage.IngestResult, error) {

@@ -100,6 +100,10 @@ var wants = map[string]want{
 	"idempotency_add":      {kinds: "INSERT SELECT", locks: "idempotency_key", params: "list", result: change},
 	"idempotency_reassign": {kinds: "UPDATE SELECT", locks: "idempotency_key ROWLOCK", params: "list", result: change},
 	"idempotency_try_lock": {kinds: "SELECT", locks: "idempotency_key NOWAIT ROWLOCK UPDLOCK", params: "list", result: rows},
+	"unfinished": {
+		kinds: "SELECT", locks: "message NOLOCK, queue NOLOCK", params: "list", result: rows,
+		exemptions: map[string]string{"hints": "the caller confirms a finished message with a committed read"},
+	},
 	"message_states": {
 		kinds: "SELECT", params: "list", result: rows,
 		locks:      "message NOLOCK, completed READCOMMITTEDLOCK, queue NOLOCK, dead READCOMMITTEDLOCK, queue NOLOCK, message NOLOCK",
@@ -283,6 +287,7 @@ var wants = map[string]want{
 		kinds: "SETIDENTITYINSERT INSERT SELECT SETIDENTITYINSERT", locks: "dead, queue NOLOCK, message", params: "list max_attempts now", result: change,
 		exemptions: map[string]string{"constructs": "IDENTITY_INSERT restores the original id", "count": "IDENTITY_INSERT is turned off after the count"},
 	},
+	"reschedule":             {kinds: "UPDATE SELECT", locks: "message ROWLOCK", params: "list ready_time delayed", result: change},
 	"dead_delete":            {kinds: "DELETE SELECT", locks: "dead ROWLOCK", params: "queue_id list", result: change},
 	"purge_completed_lock":   {kinds: "SELECT", locks: "completed UPDLOCK READPAST ROWLOCK", params: "queue_id list", result: rows},
 	"purge_dead_lock":        {kinds: "SELECT", locks: "dead UPDLOCK READPAST ROWLOCK", params: "queue_id list " + filterParams, result: rows},

@@ -19,7 +19,7 @@ func (s *Store) Cancel(ctx context.Context, p storage.CancelParams) (storage.Can
 	notFound := fmt.Errorf("postgres: cancel: %w", storage.ErrMessageNotFound)
 	if p.Ref == (storage.Ref{}) {
 		var err error
-		if out.Ref, err = s.refByIdempotencyKey(ctx, p.QueueID, p.IdempotencyKey); err != nil {
+		if out.Ref, err = s.FindByKey(ctx, p.QueueID, p.IdempotencyKey); err != nil {
 			return storage.CancelResult{}, err
 		}
 	}
@@ -80,9 +80,9 @@ func (s *Store) Cancel(ctx context.Context, p storage.CancelParams) (storage.Can
 	return out, nil
 }
 
-// refByIdempotencyKey returns the message with an idempotency key, or the zero Ref if none has it.
-func (s *Store) refByIdempotencyKey(ctx context.Context, queueID int64, key string) (ref storage.Ref, err error) {
-	err = s.read(ctx, "cancel: key", step{sql: s.sql.enqueueKeysRead, args: []any{[]int64{queueID}, []string{key}}, scan: scanEach(
+// FindByKey implements storage.Inspector.
+func (s *Store) FindByKey(ctx context.Context, queueID int64, key string) (ref storage.Ref, err error) {
+	err = s.read(ctx, "find by key", step{sql: s.sql.enqueueKeysRead, args: []any{[]int64{queueID}, []string{key}}, scan: scanEach(
 		func() { ref = storage.Ref{} },
 		func(r pgx.Rows) error {
 			row := rawRow(r)
@@ -92,5 +92,8 @@ func (s *Store) refByIdempotencyKey(ctx context.Context, queueID int64, key stri
 			return row.err
 		},
 	)})
+	if err == nil && ref == (storage.Ref{}) {
+		err = fmt.Errorf("postgres: find by key: %w", storage.ErrMessageNotFound)
+	}
 	return ref, err
 }

@@ -49,6 +49,7 @@ func Statements() (map[string]string, error) {
 		"revoke": s.revoke, "explain": s.explain, "check_claims": s.checkClaims,
 		"pick_pending": s.pickPending, "pick_completed": s.pickCompleted, "pick_dead": s.pickDead, "redrive": s.redrive,
 		"purge_pending": s.purgePending, "purge_completed": s.purgeCompleted, "purge_dead": s.purgeDead,
+		"pick_details": s.pickDetails, "reschedule": s.reschedule, "unfinished": s.unfinished,
 	}, err
 }
 

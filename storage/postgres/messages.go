@@ -63,8 +63,28 @@ func (s *Store) GetMessage(ctx context.Context, ref storage.Ref, payload bool) (
 	return out, nil
 }
 
+// Unfinished implements storage.Inspector.
+func (s *Store) Unfinished(ctx context.Context, refs []storage.Ref) (map[storage.Ref]storage.State, error) {
+	states := make(map[storage.Ref]storage.State, len(refs))
+	queues := core.Map(refs, func(r storage.Ref) int64 { return r.QueueID })
+	err := s.read(ctx, "find unfinished messages", step{
+		sql: s.sql.unfinished, args: []any{queues, core.Positions(refs)},
+		scan: scanEach(func() { clear(states) }, func(r pgx.Rows) error {
+			row := rawRow(r)
+			if ref := refs[row.int(0)]; ref.Created == row.time(1).UnixMicro() {
+				states[ref] = storage.State(row.int(2))
+			}
+			return row.err
+		}),
+	})
+	return states, err
+}
+
 // ListMessages implements storage.Inspector. It fetches one extra row to detect a next page.
 func (s *Store) ListMessages(ctx context.Context, p storage.ListMessagesParams) (storage.ListMessagesResult, error) {
+	if len(p.Attributes) > 0 {
+		return core.ListByAttributes(ctx, s, p)
+	}
 	var out storage.ListMessagesResult
 	limit := max(p.Limit, 1)
 	before := p.Before

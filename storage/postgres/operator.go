@@ -8,12 +8,13 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/column"
 	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
 // pager returns the core.Pager with which Redrive and Purge process messages in batches.
 func (s *Store) pager() core.Pager {
-	return core.Pager{TxRows: 500, DryRunRows: 10_000, Now: s.Now, Scan: s.scanTable}
+	return core.Pager{TxRows: 500, DryRunRows: 10_000, Now: s.Now, Scan: s.scanTable, Details: s.details}
 }
 
 // scanTable implements core.Pager.Scan. The ID of each match is the message's position.
@@ -36,6 +37,27 @@ func (s *Store) scanTable(ctx context.Context, t core.Table, f storage.ListMessa
 		}),
 	})
 	return out, err
+}
+
+// details implements core.Pager.Details.
+func (s *Store) details(ctx context.Context, _ core.Table, queueID int64, positions []int64, visit func(int64, *storage.Message)) error {
+	return s.read(ctx, "read message details", step{
+		sql: s.sql.pickDetails, args: []any{queueID, positions},
+		scan: scanEach(func() {}, func(r pgx.Rows) (err error) {
+			var (
+				m       storage.Message
+				expire  *time.Time
+				encoded column.Encoded
+			)
+			if err := r.Scan(&m.Ref.Position, &m.CreateTime, &m.ReadyTime, &expire, &encoded.Attributes); err != nil {
+				return err
+			}
+			m.ExpireTime = utc(expire)
+			m.Attributes, _, err = encoded.Decode()
+			visit(m.Ref.Position, &m)
+			return err
+		}),
+	})
 }
 
 func createTimes(rows []core.Match) []time.Time {

@@ -85,6 +85,9 @@ func TestC12RedriveAndPurgePlans(t *testing.T) {
 			check("purge_completed", 30*batch, fmt.Sprint(done.ID), some("completed", done.ID, "position"), some("completed", done.ID, "create_time"))
 			pending := anyMessage(live.ID)
 			pending[9] = some("message", live.ID, "position")
+			check("pick_details", 15*batch, fmt.Sprint(dead.ID), named[9])
+			check("unfinished", 10*batch, some("message", live.ID, "queue_id"), pending[9])
+			check("reschedule", 30*batch, append(pending, some("message", live.ID, "create_time"), "NULL")...)
 			check("purge_pending", 30*batch, append(pending, some("message", live.ID, "create_time"))...)
 		})
 	}

@@ -27,6 +27,7 @@ type statements struct {
 	// Redrive and purge.
 	pickPending, pickCompleted, pickDead, redrive string
 	purgePending, purgeCompleted, purgeDead       string
+	pickDetails, reschedule, unfinished           string
 
 	claim, claimReady, claimCalls, claimReplay, claimReplayed, unclaim, unclaimCall         string
 	probeReady, claimRequeue                                                                string
@@ -93,6 +94,7 @@ func loadStatements(schema sqlfile.Schema, testClock string) (statements, error)
 		"retain_cancelled": &s.retain[core.CancelledRows], "retain_history": &s.retain[core.HistoryRows],
 		"pick_pending": &s.pickPending, "pick_completed": &s.pickCompleted, "pick_dead": &s.pickDead, "redrive": &s.redrive,
 		"purge_pending": &s.purgePending, "purge_completed": &s.purgeCompleted, "purge_dead": &s.purgeDead,
+		"pick_details": &s.pickDetails, "reschedule": &s.reschedule, "unfinished": &s.unfinished,
 		"renew_wait": &s.renewWait, "settle_wait": &s.settleWait, "try_lock_keys": &s.tryLockKeys, "try_lock_keys_by_name": &s.tryLockKeysByName,
 	}) {
 		if *text = rendered[name]; *text == "" {

@@ -73,6 +73,8 @@ var plans = map[query]string{
 	"pick_page_pending":      "SEARCH message USING INTEGER PRIMARY KEY (rowid>?)",
 	"pick_dead":              "SEARCH m USING INTEGER PRIMARY KEY (rowid=?)",
 	"pick_completed":         "SEARCH m USING INTEGER PRIMARY KEY (rowid=?)",
+	"unfinished":             "SEARCH m USING INTEGER PRIMARY KEY (rowid=?)",
+	"reschedule":             "SEARCH message USING INTEGER PRIMARY KEY (rowid=?)",
 	"pick_pending":           "SEARCH m USING INTEGER PRIMARY KEY (rowid=?)",
 	"redrive_copy":           "SEARCH d USING INTEGER PRIMARY KEY (rowid=?)",
 	"dead_delete":            "SEARCH dead USING INTEGER PRIMARY KEY (rowid=?)",

@@ -156,6 +156,7 @@ func (m *model) step() {
 		{"sweep", 2, m.sweep},
 		{"cancel", 2, m.cancelOne},
 		{"redrive", 2, m.redriveOne},
+		{"reschedule", 3, m.rescheduleOne},
 		{"sweep keys", 1, m.sweepKeys},
 		{"ordering mode", 1, m.setMode},
 		{"revoke", 2, m.revokeOne},

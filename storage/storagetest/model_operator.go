@@ -139,3 +139,23 @@ func (m *model) checkAhead(mm *modelMessage, got int64) {
 	}
 	require.Equal(m.rt, want, got, "messages ahead of %v", mm.ref)
 }
+
+// rescheduleOne calls Reschedule on a random message (M4).
+func (m *model) rescheduleOne() {
+	if len(m.messages) == 0 {
+		return
+	}
+	mm := rapid.SampledFrom(m.messages).Draw(m.rt, "message")
+	ready := m.now()
+	if seconds := rapid.IntRange(-3, 5).Draw(m.rt, "delay"); seconds > 0 {
+		ready = ready.Add(time.Duration(seconds) * time.Second).Truncate(time.Millisecond)
+	}
+	filter := storage.ListMessagesParams{QueueID: mm.ref.QueueID, Refs: []storage.Ref{mm.ref}}
+	res, err := m.store().Reschedule(m.t.Context(), storage.RescheduleParams{Filter: filter, Limit: 1, ReadyTime: ready})
+	require.NoError(m.rt, err)
+	changes := mm.state == storage.StatePending && !mm.ready.Equal(ready) && (ready.After(m.now()) || mm.ready.After(m.now()))
+	require.Equal(m.rt, changes, res.Count == 1, "rescheduled")
+	if changes {
+		mm.ready = ready
+	}
+}

@@ -141,6 +141,10 @@ func suite() []section {
 			{name: "purge_ordering", tests: purgeOrderingTests()},
 			{name: "purge", tests: purgeTests()},
 		}},
+		{stageOperator, "lookups", []group{
+			{name: "reschedule", tests: rescheduleTests()},
+			{name: "lookup", tests: lookupTests()},
+		}},
 		{stageOperator, "load", []group{
 			{name: "operator_race", tests: operatorRaceTests()},
 			{name: "operator_ordering_race", tests: operatorOrderingRaceTests()},

@@ -31,7 +31,7 @@ func NewIdleStore(next storage.Store, interval time.Duration, now func() time.Ti
 	s := &IdleStore{interval: interval, now: now, idleFrom: now().Add(idleAfter), resumed: make(chan struct{})}
 	s.Store = intercept.Wrap(next, func(_ context.Context, method string, call func() error) error {
 		switch method {
-		case "Enqueue", "Claim", "Renew", "Settle", "CheckClaims", "Cancel", "Revoke", "Redrive", "Purge", "DeleteQueue":
+		case "Enqueue", "Claim", "Renew", "Settle", "CheckClaims", "Cancel", "Revoke", "Redrive", "Purge", "Reschedule", "FindByKey", "Unfinished", "DeleteQueue":
 			s.markActive()
 		}
 		return call()

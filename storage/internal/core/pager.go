@@ -1,6 +1,7 @@
 package core
 
 import (
+	"cmp"
 	"context"
 	"math"
 	"slices"
@@ -66,7 +67,7 @@ func NextIDs(ids []int64, after int64, limit int) []int64 {
 	return ids[first:min(len(ids), first+limit)]
 }
 
-// Pager implements pagination, limits and dry runs for Redrive and Purge. Each call scans for
+// Pager implements pagination, limits and dry runs for bulk operations. Each call scans for
 // matching messages without locks and passes one batch to the backend. The backend rechecks and
 // changes those messages in one transaction.
 type Pager struct {
@@ -76,6 +77,9 @@ type Pager struct {
 	Now                func(context.Context) (time.Time, error)
 	// Scan reads up to limit messages with IDs greater than after and returns those that match.
 	Scan func(ctx context.Context, t Table, f storage.ListMessagesParams, after int64, limit int) (Page, error)
+	// Details calls visit for each listed message that still exists. It sets at least the message's
+	// Attributes, CreateTime, ReadyTime and ExpireTime.
+	Details func(ctx context.Context, t Table, queueID int64, ids []int64, visit func(id int64, m *storage.Message)) error
 }
 
 // scanRows limits how many messages one Redrive or Purge call scans for matches, except in a dry
@@ -88,7 +92,7 @@ func (g Pager) Redrive(
 	ctx context.Context, p storage.RedriveParams, move func(context.Context, storage.RedriveParams, []Match) (storage.BatchResult, error),
 ) (storage.BatchResult, error) {
 	p.Filter.States = []storage.State{storage.StateDead}
-	page, err := g.page(ctx, Dead, p.Filter, p.After, p.Limit, p.DryRun)
+	page, err := g.page(ctx, Dead, p.Filter, p.After, p.Limit, p.DryRun, nil)
 	if err != nil {
 		return storage.BatchResult{}, err
 	}
@@ -113,7 +117,7 @@ func (g Pager) Purge(
 		if !t.MayMatch(p.Filter) {
 			continue
 		}
-		page, err := g.page(ctx, t, p.Filter, after, p.Limit, p.DryRun)
+		page, err := g.page(ctx, t, p.Filter, after, p.Limit, p.DryRun, nil)
 		if err != nil {
 			return storage.BatchResult{}, err
 		}
@@ -137,19 +141,75 @@ func (g Pager) Purge(
 	return g.unchanged(ctx, 0, 0)
 }
 
+// Reschedule implements [storage.Operator]. The update function reschedules one batch of messages
+// and must set Count, Left and Now in its result. It receives a zero p.ReadyTime for "now".
+func (g Pager) Reschedule(
+	ctx context.Context, p storage.RescheduleParams, update func(context.Context, storage.RescheduleParams, []Match) (storage.BatchResult, error),
+) (storage.BatchResult, error) {
+	now, err := g.Now(ctx)
+	if err != nil {
+		return storage.BatchResult{}, err
+	}
+	if p.ReadyTime.After(now) {
+		// Every engine stores milliseconds exactly, so a repeated call recognizes this time.
+		p.ReadyTime = p.ReadyTime.Add(time.Millisecond - 1).Truncate(time.Millisecond)
+	} else {
+		p.ReadyTime = time.Time{}
+	}
+	p.Filter.States = []storage.State{storage.StatePending}
+	page, err := g.page(ctx, Pending, p.Filter, p.After, p.Limit, p.DryRun, func(m *storage.Message) bool {
+		return needsReschedule(m, p.ReadyTime, now)
+	})
+	if err != nil || p.DryRun || len(page.Rows) == 0 {
+		return storage.BatchResult{Count: len(page.Rows), Next: page.Last, Now: now}, err
+	}
+	res, err := update(ctx, p, page.Rows)
+	if err != nil {
+		return storage.BatchResult{}, err
+	}
+	// Set Ready for a future time too, so that waiting claims learn when to wake up.
+	res.Next, res.Ready = page.Last, res.Count > 0
+	return res, nil
+}
+
+// needsReschedule reports whether m should get the given ready time. A zero time means now.
+func needsReschedule(m *storage.Message, ready, now time.Time) bool {
+	if !m.ExpireTime.IsZero() && !m.ExpireTime.After(cmp.Or(ready, now)) {
+		return false
+	}
+	if ready.IsZero() {
+		// A ready time equal to the create time means no delay, even if the clock was set back (D20).
+		return m.ReadyTime.After(now) && !m.ReadyTime.Equal(m.CreateTime)
+	}
+	return !m.ReadyTime.Equal(ready)
+}
+
 func (g Pager) unchanged(ctx context.Context, count int, next int64) (storage.BatchResult, error) {
 	now, err := g.Now(ctx)
 	return storage.BatchResult{Count: count, Next: next, Now: now}, err
 }
 
-// page returns the next messages that match the filter, limited to as many as one Redrive or Purge
-// call may change or, in a dry run, count.
-func (g Pager) page(ctx context.Context, t Table, f storage.ListMessagesParams, after int64, limit int, dryRun bool) (Page, error) {
+// page returns the next messages that match the filter and, if it is not nil, the accept function.
+// It returns only as many as one call may change or, in a dry run, count.
+func (g Pager) page(
+	ctx context.Context, t Table, f storage.ListMessagesParams, after int64, limit int, dryRun bool, accept func(*storage.Message) bool,
+) (Page, error) {
 	scan, maxRows, maxBytes := scanRows, min(limit, g.TxRows), int64(TxBytes)
 	if dryRun {
 		scan, maxRows, maxBytes = g.DryRunRows, limit, math.MaxInt64
 	}
+	needsDetails := accept != nil || len(f.Attributes) > 0
+	if needsDetails {
+		scan = examineRows
+	}
 	page, err := g.Scan(ctx, t, f, after, scan)
+	if err == nil && needsDetails && len(page.Rows) > 0 {
+		keep := make(map[int64]bool, len(page.Rows))
+		err = g.Details(ctx, t, f.QueueID, MatchIDs(page.Rows), func(id int64, m *storage.Message) {
+			keep[id] = Matched(page.Rows, id, m.CreateTime) && hasAttributes(m, f.Attributes) && (accept == nil || accept(m))
+		})
+		page.Rows = slices.DeleteFunc(page.Rows, func(m Match) bool { return !keep[m.ID] })
+	}
 	if n := Fit(page.Rows, maxRows, maxBytes, func(m *Match) int64 { return m.Bytes }); n < len(page.Rows) {
 		page = Page{Rows: page.Rows[:n], Last: page.Rows[n-1].ID}
 	}

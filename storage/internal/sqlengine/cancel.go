@@ -20,7 +20,7 @@ func (s *Store) Cancel(ctx context.Context, p storage.CancelParams) (storage.Can
 	ref := p.Ref
 	if ref == (storage.Ref{}) {
 		var err error
-		if ref, err = s.refByIdempotencyKey(ctx, p.QueueID, p.IdempotencyKey); err != nil {
+		if ref, err = s.FindByKey(ctx, p.QueueID, p.IdempotencyKey); err != nil {
 			return storage.CancelResult{}, err
 		}
 	}
@@ -67,11 +67,10 @@ func (c *session) cancel(ctx context.Context, out *storage.CancelResult, keys lo
 	return txAction(n > 0), err
 }
 
-// refByIdempotencyKey returns the message that an idempotency key refers to. The Ref is zero if
-// that message is past its retention period.
-func (s *Store) refByIdempotencyKey(ctx context.Context, queueID int64, key string) (storage.Ref, error) {
+// FindByKey implements storage.Inspector.
+func (s *Store) FindByKey(ctx context.Context, queueID int64, key string) (storage.Ref, error) {
 	ref := storage.Ref{QueueID: queueID}
-	err := s.read(ctx, "cancel: key", func(c *session) error {
+	err := s.read(ctx, "find by key", func(c *session) error {
 		if key == "" {
 			return storage.ErrMessageNotFound
 		}
@@ -81,6 +80,9 @@ func (s *Store) refByIdempotencyKey(ctx context.Context, queueID int64, key stri
 		}
 		if err == nil {
 			ref, err = c.refAt(ctx, queueID, ref.Position)
+		}
+		if err == nil && ref == (storage.Ref{}) {
+			return storage.ErrMessageNotFound
 		}
 		return err
 	})

@@ -3,9 +3,11 @@ package sqlengine
 import (
 	"cmp"
 	"context"
+	"database/sql"
 	"fmt"
 	"math"
 	"slices"
+	"time"
 
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/internal/core"
@@ -15,6 +17,7 @@ const (
 	qMessageLive      statement = "message_live"
 	qMessageCompleted statement = "message_completed"
 	qMessageDead      statement = "message_dead"
+	qUnfinished       statement = "unfinished"
 
 	qListLive          statement = "list_live"
 	qListLiveByID      statement = "list_live_by_id"
@@ -75,6 +78,29 @@ func (c *session) message(ctx context.Context, ref storage.Ref, payload bool) (s
 	return storage.Message{}, storage.ErrMessageNotFound
 }
 
+// Unfinished implements storage.Inspector.
+func (s *Store) Unfinished(ctx context.Context, refs []storage.Ref) (map[storage.Ref]storage.State, error) {
+	states := make(map[storage.Ref]storage.State, len(refs))
+	err := s.read(ctx, "find unfinished messages", func(c *session) error {
+		clear(states)
+		return c.each(ctx, qUnfinished, args(c.ids(core.Map(core.Positions(refs), core.IDOf))), func(rows Row) error {
+			var (
+				queueID, id int64
+				key         sql.NullInt64
+				created     time.Time
+				state       storage.State
+			)
+			err := rows.Scan(&queueID, &id, &key, &created, &state)
+			ref := storage.Ref{QueueID: queueID, Position: core.PositionOf(id, key.Valid), Created: created.UnixMicro()}
+			if slices.Contains(refs, ref) {
+				states[ref] = state
+			}
+			return err
+		})
+	})
+	return states, err
+}
+
 // listSource holds the statements with which ListMessages reads one table. It reads either by id
 // range or by a list of ids.
 //
@@ -112,6 +138,9 @@ func listSources(p storage.ListMessagesParams) []listSource {
 // through an index on the queue id. Otherwise it scans the table by descending id, one range at a
 // time. Results are sorted by position, which never changes, so pagination is stable.
 func (s *Store) ListMessages(ctx context.Context, p storage.ListMessagesParams) (storage.ListMessagesResult, error) {
+	if len(p.Attributes) > 0 {
+		return core.ListByAttributes(ctx, s, p)
+	}
 	p.Limit = max(p.Limit, 1)
 	if p.Before <= 0 {
 		p.Before = math.MaxInt64

@@ -33,7 +33,7 @@ var tableSQL = [...]struct{ nextIDs, match, tryLock, purge statement }{
 }
 
 func (s *Store) pager() core.Pager {
-	return core.Pager{TxRows: 250, DryRunRows: 5000, Now: s.Now, Scan: s.scanTable}
+	return core.Pager{TxRows: 250, DryRunRows: 5000, Now: s.Now, Scan: s.scanTable, Details: s.details}
 }
 
 // scanTable implements core.Pager.Scan. IDs are row ids, not positions.
@@ -67,12 +67,32 @@ func (s *Store) scanTable(ctx context.Context, t core.Table, f storage.ListMessa
 	return out, err
 }
 
+// details implements core.Pager.Details.
+func (s *Store) details(ctx context.Context, t core.Table, queueID int64, ids []int64, visit func(int64, *storage.Message)) error {
+	filter, err := filterArgs(s.engine.Values, storage.ListMessagesParams{QueueID: queueID})
+	if err != nil {
+		return err
+	}
+	q := [...]statement{core.Completed: qListCompletedByID, core.Dead: qListDeadByID, core.Pending: qListLiveByID}[t]
+	return s.read(ctx, "read message details", func(c *session) error {
+		scan := scanFinished
+		if t == core.Pending {
+			scan = c.scanVisible
+		}
+		return c.each(ctx, q, append(filter, c.ids(ids), arg("payload", false)), func(rows Row) error {
+			m, err := scan(rows)
+			visit(core.IDOf(m.Ref.Position), &m)
+			return err
+		})
+	})
+}
+
 // keyRetry returns the retry policy for operations that find some of their ordering keys locked.
 // They wait between transactions, because waiting inside a transaction would keep the keys already
 // acquired locked.
 func keyRetry() retry.Policy { return retry.Policy{Delay: 20 * time.Millisecond, MaxRetries: 4} }
 
-// changePage redrives or purges one batch of messages in a transaction. It locks the ordering keys
+// changePage changes one batch of messages in a transaction. It locks the ordering keys
 // of the rows for which needsKey is true, calls change, and then updates the heads of those keys.
 // The change function returns the number of rows that it changed.
 //

@@ -39,7 +39,7 @@ func (s *Store) purge(ctx context.Context, t core.Table, f storage.ListMessagesP
 	return out, err
 }
 
-// purgeRow is a message locked for deletion.
+// purgeRow is a message that a bulk operation has locked.
 type purgeRow struct {
 	id, position   int64
 	idempotencyKey string

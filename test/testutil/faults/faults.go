@@ -60,6 +60,9 @@ const (
 	Revoke       Method = "Revoke"
 	Redrive      Method = "Redrive"
 	Purge        Method = "Purge"
+	Reschedule   Method = "Reschedule"
+	FindByKey    Method = "FindByKey"
+	Unfinished   Method = "Unfinished"
 	Ingest       Method = "Ingest"
 	Finish       Method = "Finish"
 )

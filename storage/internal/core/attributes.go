@@ -1,0 +1,55 @@
+package core
+
+import (
+	"context"
+	"errors"
+
+	"github.com/queuebox/queuebox/storage"
+)
+
+// examineRows limits the messages that one call reads in order to filter them in Go.
+const examineRows = 500
+
+// hasAttributes reports whether m has every entry of want. The comparison is done in Go because the
+// engines' JSON functions disagree about collation, escapes and trailing spaces.
+func hasAttributes(m *storage.Message, want map[string]string) bool {
+	for name, value := range want {
+		if got, ok := m.Attributes[name]; !ok || got != value {
+			return false
+		}
+	}
+	return true
+}
+
+// ListByAttributes implements ListMessages for a filter that has attributes (M2). It lists a bounded
+// number of messages with the rest of the filter, and returns those that have the attributes.
+func ListByAttributes(ctx context.Context, s storage.Inspector, p storage.ListMessagesParams) (storage.ListMessagesResult, error) {
+	rest := p
+	rest.Attributes, rest.Payload, rest.Limit = nil, false, examineRows
+	candidates, err := s.ListMessages(ctx, rest)
+	if err != nil {
+		return storage.ListMessagesResult{}, err
+	}
+	out := storage.ListMessagesResult{Next: candidates.Next}
+	for _, m := range candidates.Messages {
+		if !hasAttributes(&m, p.Attributes) {
+			continue
+		}
+		if n := len(out.Messages); n >= max(p.Limit, 1) {
+			out.Next = out.Messages[n-1].Ref.Position
+			break
+		}
+		if p.Payload {
+			full, err := s.GetMessage(ctx, m.Ref, true)
+			if errors.Is(err, storage.ErrMessageNotFound) {
+				continue // the message was deleted after it was listed
+			}
+			if err != nil {
+				return storage.ListMessagesResult{}, err
+			}
+			m.Payload = full.Payload
+		}
+		out.Messages = append(out.Messages, m)
+	}
+	return out, nil
+}
