@@ -159,6 +159,40 @@ func (r resolver) message(ctx context.Context, queue, id string) (storage.Ref, e
 	return ref, err
 }
 
+// Target identifies a message by exactly one of MessageID and IdempotencyKey.
+type Target struct {
+	Queue          string
+	MessageID      string
+	IdempotencyKey string
+}
+
+// target is like message, but it also accepts an idempotency key (M1).
+func (r resolver) target(ctx context.Context, t Target) (storage.Ref, error) {
+	if t.IdempotencyKey == "" {
+		return r.message(ctx, t.Queue, t.MessageID)
+	}
+	var v validator
+	v.queue("queue", t.Queue)
+	v.name("idempotency_key", t.IdempotencyKey)
+	if t.MessageID != "" {
+		v.invalid("idempotency_key", "cannot be combined with message_id; set only one")
+	}
+	if err := v.err(); err != nil {
+		return storage.Ref{}, err
+	}
+	q, found, err := r.refresh(ctx, t.Queue)
+	if err != nil {
+		return storage.Ref{}, err
+	}
+	if !found {
+		return storage.Ref{}, messageNotFound()
+	}
+	e := r.catalog.env
+	call, cancel := e.statement(ctx)
+	defer cancel()
+	return e.cfg.Store.FindByKey(call, q.ID, t.IdempotencyKey)
+}
+
 // contains reports whether queue q exists and ref has its queue id.
 func contains(q storage.Queue, ref storage.Ref) bool { return q.ID != 0 && q.ID == ref.QueueID }
 

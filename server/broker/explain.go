@@ -26,13 +26,18 @@ type Explanation struct {
 	Ahead int64
 }
 
-// Explain reports what prevents a message from being claimed.
-func (in *Inspector) Explain(ctx context.Context, c Caller, queue, messageID string) (_ Explanation, err error) {
+// Explain is shorthand for [Inspector.ExplainMessage] with a message id.
+func (in *Inspector) Explain(ctx context.Context, c Caller, queue, messageID string) (Explanation, error) {
+	return in.ExplainMessage(ctx, c, Target{Queue: queue, MessageID: messageID})
+}
+
+// ExplainMessage reports what prevents a message from being claimed.
+func (in *Inspector) ExplainMessage(ctx context.Context, c Caller, t Target) (_ Explanation, err error) {
 	defer wrapError(ctx, &err)
 	if err := in.begin(ctx, &c, actExplainMessage); err != nil {
 		return Explanation{}, err
 	}
-	ref, err := in.resolver(c).message(ctx, queue, messageID)
+	ref, err := in.resolver(c).target(ctx, t)
 	if err != nil {
 		return Explanation{}, err
 	}

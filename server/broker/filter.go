@@ -19,10 +19,13 @@ type Filter struct {
 	MinCreateTime time.Time // inclusive
 	MaxCreateTime time.Time // exclusive
 	MessageIDs    []string
+	// Attributes lists entries that a message must all have. They are not indexed, so a search may
+	// return empty pages before it ends.
+	Attributes map[string]string
 }
 
 func (f *Filter) empty() bool {
-	return len(f.States)+len(f.DeadReasons)+len(f.ReasonCodes)+len(f.MessageIDs) == 0 &&
+	return len(f.States)+len(f.DeadReasons)+len(f.ReasonCodes)+len(f.MessageIDs)+len(f.Attributes) == 0 &&
 		f.OrderingKey == "" && f.ErrorContains == "" && f.WorkerID == "" && f.MinCreateTime.IsZero() && f.MaxCreateTime.IsZero()
 }
 
@@ -49,6 +52,7 @@ func (v *validator) filter(f Filter) (storage.ListMessagesParams, []storage.Ref)
 	}
 	v.text("error_contains", f.ErrorContains, maxErrorBytes)
 	v.name("worker_id", f.WorkerID)
+	v.stringMap("attributes", f.Attributes, MaxAttributeBytes)
 	v.count("message_ids", len(f.MessageIDs))
 	refs := make([]storage.Ref, len(f.MessageIDs))
 	for i, id := range f.MessageIDs {
@@ -56,7 +60,7 @@ func (v *validator) filter(f Filter) (storage.ListMessagesParams, []storage.Ref)
 	}
 	return storage.ListMessagesParams{
 		States: f.States, OrderingKey: f.OrderingKey, DeadReasons: f.DeadReasons, ReasonCodes: f.ReasonCodes,
-		ErrorContains: f.ErrorContains, WorkerID: f.WorkerID,
+		ErrorContains: f.ErrorContains, WorkerID: f.WorkerID, Attributes: f.Attributes,
 		MinCreateTime: v.time("min_create_time", f.MinCreateTime), MaxCreateTime: v.time("max_create_time", f.MaxCreateTime),
 	}, refs
 }

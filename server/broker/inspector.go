@@ -24,22 +24,28 @@ type Inspector struct {
 	remoteWorkers *cache[struct{}, presence.View]
 }
 
-// GetMessage returns a message, including a finished one that has not been deleted yet, or fails
+// GetMessage is shorthand for [Inspector.FindMessage] with a message id.
+func (in *Inspector) GetMessage(ctx context.Context, c Caller, queue, messageID string, withPayload bool) (storage.Message, error) {
+	return in.FindMessage(ctx, c, Target{Queue: queue, MessageID: messageID}, withPayload)
+}
+
+// FindMessage returns a message, including a finished one that has not been deleted yet, or fails
 // with [ReasonMessageNotFound].
-func (in *Inspector) GetMessage(ctx context.Context, c Caller, queue, messageID string, withPayload bool) (m storage.Message, err error) {
+func (in *Inspector) FindMessage(ctx context.Context, c Caller, t Target, withPayload bool) (m storage.Message, err error) {
 	defer wrapError(ctx, &err)
 	if err := in.begin(ctx, &c, readAction(actGetMessage, withPayload)); err != nil {
 		return m, err
 	}
-	defer func() { in.auditRead(ctx, c, queue, err, "message_id", messageID) }()
-	ref, err := in.resolver(c).message(ctx, queue, messageID)
+	defer func() { in.auditRead(ctx, c, t.Queue, err, "message_id", t.MessageID) }()
+	ref, err := in.resolver(c).target(ctx, t)
 	if err != nil {
 		return m, err
 	}
+	t.MessageID = wireid.Message(ref) // for the audit record
 	call, cancel := in.statement(ctx)
 	defer cancel()
 	m, err = in.store.GetMessage(call, ref, withPayload)
-	in.redact(c, queue, &m)
+	in.redact(c, t.Queue, &m)
 	return m, err
 }
 

@@ -16,12 +16,8 @@ type Operator struct {
 	store storage.Operator
 }
 
-// CancelRequest identifies a message by exactly one of MessageID and IdempotencyKey.
-type CancelRequest struct {
-	Queue          string
-	MessageID      string
-	IdempotencyKey string
-}
+// CancelRequest identifies the message to cancel.
+type CancelRequest = Target
 
 // Cancel cancels a pending message, or asks the worker that holds it to stop (S14). It leaves a
 // finished message unchanged. The result has the message's state after the call.

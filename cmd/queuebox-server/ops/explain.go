@@ -7,18 +7,19 @@ import (
 )
 
 type explainCmd struct {
-	Queue string `arg:"" optional:"" predictor:"queue" help:"Queue name. Omit it to show the problems of all queues."`
-	ID    string `arg:"" optional:"" name:"id" help:"Message ID. Omit it to explain the whole queue."`
+	Queue          string `arg:"" optional:"" predictor:"queue" help:"Queue name. Omit it to show the problems of all queues."`
+	ID             string `arg:"" optional:"" name:"id" help:"Message ID. Omit it to explain the whole queue."`
+	IdempotencyKey string `placeholder:"KEY" help:"Select the message by idempotency key instead of ID."`
 	connection
 }
 
 // Run prints the reasons why messages are not being claimed.
 func (c *explainCmd) Run(e *Env) error {
 	return c.withSession(e, func(ctx context.Context, s *session) error {
-		if c.ID == "" {
+		if c.ID == "" && c.IdempotencyKey == "" {
 			return s.explainQueues(ctx, c.Queue)
 		}
-		resp, err := call(ctx, s, s.admin.ExplainMessage, &queueboxv1.ExplainMessageRequest{Queue: c.Queue, MessageId: c.ID})
+		resp, err := call(ctx, s, s.admin.ExplainMessage, &queueboxv1.ExplainMessageRequest{Queue: c.Queue, MessageId: c.ID, IdempotencyKey: c.IdempotencyKey})
 		if err != nil {
 			return queueError(c.Queue, err)
 		}

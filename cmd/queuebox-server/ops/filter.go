@@ -12,14 +12,15 @@ import (
 
 // filterFlags selects the messages that match all given flags.
 type filterFlags struct {
-	DeadReason    []string  `group:"Filter" placeholder:"REASON" enum:"rejected,attempts-exhausted,lease-expired,expired,idempotency-key-reused" help:"Match any of these dead reasons: rejected, attempts-exhausted, lease-expired, expired, idempotency-key-reused."`
-	ReasonCode    []string  `group:"Filter" placeholder:"CODE" help:"Match any of these reason codes passed to DeadLetter."`
-	ErrorContains string    `group:"Filter" placeholder:"TEXT" help:"Match a substring of the last error."`
-	OrderingKey   string    `group:"Filter" placeholder:"KEY" help:"Match an ordering key."`
-	Worker        string    `group:"Filter" placeholder:"NAME" help:"Match the ID of the current or most recent worker."`
-	Since         *timeFlag `group:"Filter" placeholder:"TIME" help:"Match messages created at or after a timestamp (2026-11-30T07:00:00Z) or a duration ago (2h)."`
-	Before        *timeFlag `group:"Filter" placeholder:"TIME" help:"Match messages created before a timestamp or a duration ago."`
-	ID            []string  `name:"id" group:"Filter" placeholder:"ID" help:"Match any of these message IDs."`
+	DeadReason    []string          `group:"Filter" placeholder:"REASON" enum:"rejected,attempts-exhausted,lease-expired,expired,idempotency-key-reused" help:"Match any of these dead reasons: rejected, attempts-exhausted, lease-expired, expired, idempotency-key-reused."`
+	ReasonCode    []string          `group:"Filter" placeholder:"CODE" help:"Match any of these reason codes passed to DeadLetter."`
+	ErrorContains string            `group:"Filter" placeholder:"TEXT" help:"Match a substring of the last error."`
+	OrderingKey   string            `group:"Filter" placeholder:"KEY" help:"Match an ordering key."`
+	Worker        string            `group:"Filter" placeholder:"NAME" help:"Match the ID of the current or most recent worker."`
+	Attribute     map[string]string `group:"Filter" mapsep:"none" placeholder:"NAME=VALUE" help:"Match an attribute exactly. Repeat the flag to require several."`
+	Since         *timeFlag         `group:"Filter" placeholder:"TIME" help:"Match messages created at or after a timestamp (2026-11-30T07:00:00Z) or a duration ago (2h)."`
+	Before        *timeFlag         `group:"Filter" placeholder:"TIME" help:"Match messages created before a timestamp or a duration ago."`
+	ID            []string          `name:"id" group:"Filter" placeholder:"ID" help:"Match any of these message IDs."`
 }
 
 // stateFlag is separate from filterFlags because redrive always selects dead messages.
@@ -41,6 +42,7 @@ func (f *filterFlags) filter(ctx context.Context, s *session, states []string) (
 		OrderingKey:   f.OrderingKey,
 		ErrorContains: f.ErrorContains,
 		WorkerId:      f.Worker,
+		Attributes:    f.Attribute,
 		MessageIds:    f.ID,
 		ReasonCodes:   f.ReasonCode,
 		MinCreateTime: f.Since.ago(now),

@@ -144,17 +144,33 @@ func formatNext(m *queueboxv1.Message, now time.Time) string {
 	}
 }
 
+// messageArgs selects one message by ID or idempotency key.
+type messageArgs struct {
+	Queue          string `arg:"" predictor:"queue" help:"Queue name."`
+	ID             string `arg:"" name:"id" optional:"" help:"Message ID."`
+	IdempotencyKey string `placeholder:"KEY" help:"Select the message by idempotency key instead of ID."`
+}
+
+// Validate is called by kong after it has parsed the arguments.
+func (a *messageArgs) Validate() error {
+	if (a.ID == "") == (a.IdempotencyKey == "") {
+		return errors.New("specify a queue and either a message ID or --idempotency-key")
+	}
+	return nil
+}
+
 type messagesGetCmd struct {
-	Queue   string `arg:"" predictor:"queue" help:"Queue name."`
-	ID      string `arg:"" name:"id" help:"Message ID."`
-	Payload bool   `help:"Include the payload. Binary payloads require -o json."`
+	messageArgs
+	Payload bool `help:"Include the payload. Binary payloads require -o json."`
 	connection
 }
 
 // Run prints a message's details.
 func (c *messagesGetCmd) Run(e *Env) error {
 	return c.withSession(e, func(ctx context.Context, s *session) error {
-		resp, err := call(ctx, s, s.admin.GetMessage, &queueboxv1.GetMessageRequest{Queue: c.Queue, MessageId: c.ID, IncludePayload: c.Payload})
+		resp, err := call(ctx, s, s.admin.GetMessage, &queueboxv1.GetMessageRequest{
+			Queue: c.Queue, MessageId: c.ID, IdempotencyKey: c.IdempotencyKey, IncludePayload: c.Payload,
+		})
 		if err != nil {
 			return queueError(c.Queue, err)
 		}

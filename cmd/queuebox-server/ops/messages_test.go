@@ -229,3 +229,17 @@ func TestJSONOutputIsDeterministic(t *testing.T) {
 	}
 	require.Contains(t, string(first), fmt.Sprintf("%q:{%q:%q,%q:%q}", "attributes", "a", "1", "b", "2"))
 }
+
+func TestM1M2FindByKeyOrAttribute(t *testing.T) {
+	b := serve(t)
+	id := b.object("enqueue", "jobs", "--payload=x", "--idempotency-key=order-17", "--attribute=customer=a;b", "--delay=1d")["messageId"].(string)
+	b.fill(500) // makes the first page of the search empty
+	require.Equal(t, id, b.object("messages", "get", "jobs", "--idempotency-key=order-17")["messageId"])
+	require.Contains(t, b.ok("explain", "jobs", "--idempotency-key=order-17"), "delayed until")
+	requireUsage(t, b.run("messages", "get", "jobs", id, "--idempotency-key=order-17").err, "either a message ID or")
+	require.Equal(t, id, b.object("messages", "list", "jobs", "--attribute=customer=a;b")["messageId"])
+	require.Equal(t, "1", b.object("purge", "jobs", "--attribute=customer=a;b", "--yes")["messageCount"])
+	for _, queue := range []string{"jobs", "unknown"} {
+		requireFailure(t, b.run("messages", "get", queue, "--idempotency-key=order-17").err, "MESSAGE_NOT_FOUND")
+	}
+}

@@ -93,7 +93,7 @@ func (s *adminService) GetQueueStats(ctx context.Context, req *queueboxv1.GetQue
 }
 
 func (s *adminService) GetMessage(ctx context.Context, req *queueboxv1.GetMessageRequest) (*queueboxv1.GetMessageResponse, error) {
-	m, err := s.broker.GetMessage(ctx, s.caller(ctx), req.GetQueue(), req.GetMessageId(), req.GetIncludePayload())
+	m, err := s.broker.FindMessage(ctx, s.caller(ctx), fromTarget(req), req.GetIncludePayload())
 	if err != nil {
 		return nil, err
 	}
@@ -115,7 +115,7 @@ func (s *adminService) ListMessages(ctx context.Context, req *queueboxv1.ListMes
 }
 
 func (s *adminService) ExplainMessage(ctx context.Context, req *queueboxv1.ExplainMessageRequest) (*queueboxv1.ExplainMessageResponse, error) {
-	x, err := s.broker.Explain(ctx, s.caller(ctx), req.GetQueue(), req.GetMessageId())
+	x, err := s.broker.ExplainMessage(ctx, s.caller(ctx), fromTarget(req))
 	if err != nil {
 		return nil, err
 	}
@@ -180,11 +180,22 @@ func (s *adminService) GetTransactionSql(ctx context.Context, req *queueboxv1.Ge
 	return resp, nil
 }
 
+// targetRequest is a request that names a message by id or idempotency key.
+type targetRequest interface {
+	GetQueue() string
+	GetMessageId() string
+	GetIdempotencyKey() string
+}
+
+func fromTarget(req targetRequest) broker.Target {
+	return broker.Target{Queue: req.GetQueue(), MessageID: req.GetMessageId(), IdempotencyKey: req.GetIdempotencyKey()}
+}
+
 func fromFilter(f *queueboxv1.MessageFilter) broker.Filter {
 	return broker.Filter{
 		States: convertAll(f.GetStates(), fromState), DeadReasons: convertAll(f.GetDeadReasons(), fromEnum[storage.DeadReason]),
 		OrderingKey: f.GetOrderingKey(), ReasonCodes: f.GetReasonCodes(), ErrorContains: f.GetErrorContains(),
-		WorkerID: f.GetWorkerId(), MessageIDs: f.GetMessageIds(),
+		WorkerID: f.GetWorkerId(), MessageIDs: f.GetMessageIds(), Attributes: f.GetAttributes(),
 		MinCreateTime: fromTime(f.GetMinCreateTime()), MaxCreateTime: fromTime(f.GetMaxCreateTime()),
 	}
 }

@@ -50,9 +50,7 @@ func (s *producerService) Cancel(ctx context.Context, req *queueboxv1.CancelRequ
 		}
 		return nil, invalidField(field, "must not be empty")
 	}
-	res, err := s.broker.Cancel(ctx, s.caller(ctx), broker.CancelRequest{
-		Queue: req.GetQueue(), MessageID: req.GetMessageId(), IdempotencyKey: req.GetIdempotencyKey(),
-	})
+	res, err := s.broker.Cancel(ctx, s.caller(ctx), fromTarget(req))
 	if err != nil {
 		return nil, err
 	}
