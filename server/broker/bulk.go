@@ -24,7 +24,7 @@ const (
 	bulkSlack = time.Second
 )
 
-// BulkRequest selects the messages to redrive or purge.
+// BulkRequest selects the messages to redrive, purge or reschedule.
 type BulkRequest struct {
 	Queue string
 	// Filter must not be empty, so that an omitted field cannot affect a whole queue.
@@ -45,7 +45,7 @@ type RedriveRequest struct {
 	Spread time.Duration
 }
 
-// BulkResult reports the progress of a redrive or purge. These operations use many small
+// BulkResult reports the progress of a bulk operation. These operations use many small
 // transactions. They stop early before the context's deadline, after five minutes, when the broker
 // drains, when the caller's credential becomes invalid, or when storage fails after some progress.
 type BulkResult struct {
@@ -129,7 +129,74 @@ func (o *Operator) Purge(ctx context.Context, c Caller, r BulkRequest) (res Bulk
 	return job.run(ctx, r.DryRun)
 }
 
-// bulkJob holds the state of one redrive or purge request. It processes the matching messages in
+// RescheduleRequest selects pending messages and their new ready time. If Delay and AvailableTime
+// are both zero, the new time is now.
+type RescheduleRequest struct {
+	BulkRequest
+	// Delay is measured from the start of the request.
+	Delay time.Duration
+	// AvailableTime cannot be combined with Delay. A past time means now.
+	AvailableTime time.Time
+}
+
+// RescheduleResult reports the progress of a reschedule.
+type RescheduleResult struct {
+	BulkResult
+	// AvailableTime is the requested time, or zero for now. To continue, repeat the request with
+	// this time instead of a Delay. Messages that already have this time are skipped.
+	AvailableTime time.Time
+}
+
+// Reschedule changes when pending messages become claimable (M4). It skips a message that would
+// expire first. If the new time is now, it changes only delayed messages.
+func (o *Operator) Reschedule(ctx context.Context, c Caller, r RescheduleRequest) (res RescheduleResult, err error) {
+	defer wrapError(ctx, &err)
+	if err := o.begin(ctx, &c, actReschedule); err != nil {
+		return res, err
+	}
+	var v validator
+	v.queue("queue", r.Queue)
+	if r.Filter.empty() {
+		v.invalid("filter", "is empty; to reschedule all pending messages, set filter.states to PENDING")
+	}
+	for i, s := range r.Filter.States {
+		if filterable(s) && s != storage.StatePending {
+			v.invalid(fmt.Sprintf("filter.states[%d]", i), "must be PENDING; only pending messages can be rescheduled")
+		}
+	}
+	v.delay("delay_ms", r.Delay)
+	res.AvailableTime = v.time("available_time", r.AvailableTime)
+	if r.Delay != 0 && !r.AvailableTime.IsZero() {
+		v.invalid("available_time", "cannot be combined with delay_ms; set only one")
+	}
+	defer func() {
+		when := "now"
+		if !res.AvailableTime.IsZero() {
+			when = formatTime(res.AvailableTime)
+		}
+		o.auditBulk(ctx, c, r.BulkRequest, res.BulkResult, err, "available_time", when)
+	}()
+	job, err := o.newBulkJob(ctx, c, &v, r.BulkRequest)
+	if err != nil || job.noMatch {
+		return res, err
+	}
+	if r.Delay > 0 {
+		call, cancel := o.statement(ctx)
+		defer cancel()
+		now, err := o.cfg.Store.Now(call)
+		if err != nil {
+			return res, err
+		}
+		res.AvailableTime = now.Add(r.Delay)
+	}
+	job.page = func(ctx context.Context, after int64, limit int, _ int64, dryRun bool) (storage.BatchResult, error) {
+		return o.store.Reschedule(ctx, storage.RescheduleParams{Filter: job.filter, After: after, Limit: limit, DryRun: dryRun, ReadyTime: res.AvailableTime})
+	}
+	res.BulkResult, err = job.run(ctx, r.DryRun)
+	return res, err
+}
+
+// bulkJob holds the state of one bulk request. It processes the matching messages in
 // batches, called pages, with one storage call per page.
 type bulkJob struct {
 	*env
@@ -137,10 +204,10 @@ type bulkJob struct {
 	req     BulkRequest
 	filter  storage.ListMessagesParams
 	noMatch bool // the filter lists only ids from other queues
-	// page redrives or purges up to limit messages, resuming from the cursor passed as after. Its
+	// page changes up to limit messages, resuming from the cursor passed as after. Its
 	// done argument is the number of messages that earlier calls processed.
 	page    func(ctx context.Context, after int64, limit int, done int64, dryRun bool) (storage.BatchResult, error)
-	counter prometheus.Counter
+	counter prometheus.Counter // counts changed messages; may be nil
 
 	began, deadline time.Time
 	slowestPage     time.Duration
@@ -234,7 +301,7 @@ func (j *bulkJob) runPage(ctx context.Context, after int64, limit int, done int6
 		return res, err
 	}
 	j.clock.observe(res.Now, j.now())
-	if !dryRun {
+	if !dryRun && j.counter != nil {
 		j.counter.Add(float64(res.Count))
 	}
 	if res.Ready {

@@ -9,14 +9,14 @@ import (
 	"time"
 )
 
-// bulkFlags are shared by redrive and purge.
+// bulkFlags are shared by redrive, purge and reschedule.
 type bulkFlags struct {
 	DryRun bool  `help:"Count the matching messages without changing them."`
 	Max    int64 `default:"0" placeholder:"N" help:"Maximum number of messages to process. 0 means all that match at the start."`
 	Yes    bool  `short:"y" help:"Skip the confirmation prompt."`
 }
 
-// bulkOp runs a redrive or purge as a series of batches.
+// bulkOp runs a redrive, purge or reschedule as a series of batches.
 type bulkOp struct {
 	verb, pastTense string // for example, "redrive" and "redriven"
 	queue           string
@@ -27,6 +27,8 @@ type bulkOp struct {
 	runBatch func(ctx context.Context, maxCount int32, dryRun bool) (n int64, more bool, err error)
 	// report prints, as JSON, the number of messages processed and whether more match.
 	report func(n int64, more bool) error
+	// explainCount, if set, receives the number of matches and may say why messages were left out.
+	explainCount func(n int64)
 }
 
 const (
@@ -48,6 +50,9 @@ func (b *bulkOp) run(ctx context.Context, s *session) error {
 	total, exact, err := b.count(ctx)
 	if err != nil {
 		return queueError(b.queue, err)
+	}
+	if b.explainCount != nil && exact {
+		b.explainCount(total)
 	}
 	if b.flags.DryRun {
 		if s.json {

@@ -8,6 +8,7 @@ type Commands struct {
 	Enqueue    enqueueCmd    `cmd:"" group:"Administration" help:"Enqueue one message, from a flag, a file or standard input."`
 	Explain    explainCmd    `cmd:"" group:"Administration" help:"Explain why a queue is stuck or a message is not being delivered."`
 	Redrive    redriveCmd    `cmd:"" group:"Administration" help:"Requeue dead messages that match a filter."`
+	Reschedule rescheduleCmd `cmd:"" group:"Administration" help:"Deliver delayed messages now, or postpone pending messages."`
 	Purge      purgeCmd      `cmd:"" group:"Administration" help:"Permanently delete unclaimed messages that match a filter."`
 	Watch      watchCmd      `cmd:"" group:"Administration" help:"Print queue statistics periodically."`
 	Completion completionCmd `cmd:"" group:"Administration" help:"Print a shell completion script."`

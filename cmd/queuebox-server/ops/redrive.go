@@ -44,7 +44,22 @@ func (c *redriveCmd) Run(e *Env) error {
 			report: func(n int64, more bool) error {
 				return s.print(&queueboxv1.RedriveMessagesResponse{MessageCount: n, More: more})
 			},
+			explainCount: func(n int64) {
+				if n < int64(len(c.ID)) {
+					c.suggestReschedule(ctx, s)
+				}
+			},
 		}
 		return b.run(ctx, s)
 	})
+}
+
+// suggestReschedule prints a hint if any message named by --id is delayed. It ignores errors.
+func (c *redriveCmd) suggestReschedule(ctx context.Context, s *session) {
+	resp, _ := call(ctx, s, s.admin.RescheduleMessages, &queueboxv1.RescheduleMessagesRequest{
+		Queue: c.Queue, Filter: &queueboxv1.MessageFilter{MessageIds: c.ID}, DryRun: true,
+	})
+	if n := resp.GetMessageCount(); n > 0 {
+		s.note("redrive affects only dead messages; to deliver %s now, run 'reschedule' with the same --id", plural(n, "delayed message"))
+	}
 }

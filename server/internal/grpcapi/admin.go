@@ -146,6 +146,19 @@ func (s *adminService) RedriveMessages(ctx context.Context, req *queueboxv1.Redr
 	return &queueboxv1.RedriveMessagesResponse{MessageCount: res.Count, More: res.More}, nil
 }
 
+func (s *adminService) RescheduleMessages(ctx context.Context, req *queueboxv1.RescheduleMessagesRequest) (*queueboxv1.RescheduleMessagesResponse, error) {
+	res, err := s.broker.Reschedule(ctx, s.caller(ctx), broker.RescheduleRequest{
+		BulkRequest: broker.BulkRequest{
+			Queue: req.GetQueue(), Filter: fromFilter(req.GetFilter()), MaxMessages: int64(req.GetMaxMessages()), DryRun: req.GetDryRun(),
+		},
+		Delay: fromMillis(req.GetDelayMs()), AvailableTime: fromTime(req.GetAvailableTime()),
+	})
+	if err != nil {
+		return nil, err
+	}
+	return &queueboxv1.RescheduleMessagesResponse{MessageCount: res.Count, More: res.More, AvailableTime: toTime(res.AvailableTime)}, nil
+}
+
 func (s *adminService) PurgeMessages(ctx context.Context, req *queueboxv1.PurgeMessagesRequest) (*queueboxv1.PurgeMessagesResponse, error) {
 	res, err := s.broker.Purge(ctx, s.caller(ctx), broker.BulkRequest{
 		Queue: req.GetQueue(), Filter: fromFilter(req.GetFilter()), MaxMessages: int64(req.GetMaxMessages()), DryRun: req.GetDryRun(),
