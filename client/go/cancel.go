@@ -8,8 +8,11 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-// CancelTarget identifies the message to cancel. Set exactly one field.
-type CancelTarget struct {
+// CancelTarget identifies the message to cancel.
+type CancelTarget = Target
+
+// Target identifies a message within a queue. Set exactly one field.
+type Target struct {
 	// MessageID is the ID returned by Enqueue.
 	MessageID string
 	// IdempotencyKey is the key that the message was enqueued with.

@@ -40,7 +40,8 @@ const serviceConfig = `{
       "name": [
         {"service": "queuebox.v1.ProducerService", "method": "Enqueue"},
         {"service": "queuebox.v1.ProducerService", "method": "BatchEnqueue"},
-        {"service": "queuebox.v1.ProducerService", "method": "Cancel"}
+        {"service": "queuebox.v1.ProducerService", "method": "Cancel"},
+        {"service": "queuebox.v1.ProducerService", "method": "WaitMessage"}
       ],
       "waitForReady": true,
       "timeout": "30s"

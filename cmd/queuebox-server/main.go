@@ -102,6 +102,9 @@ func run(args, environ []string, stdout, stderr io.Writer) int {
 		if _, opsUsage := errors.AsType[ops.UsageError](err); serverUsage || opsUsage {
 			code = exitUsage
 		}
+		if exit, ok := errors.AsType[ops.ExitError](err); ok {
+			code = exit.Code
+		}
 		return printError(stderr, err, code)
 	}
 	return 0

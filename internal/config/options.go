@@ -81,10 +81,10 @@ type AddressOption struct {
 type ServerOptions struct {
 	MaxConnectionAge time.Duration `default:"30m" placeholder:"DURATION" group:"Network" help:"Gracefully close connections at about this age so that clients rebalance across replicas. 0 disables it."`
 	DrainTimeout     time.Duration `default:"20s" placeholder:"DURATION" group:"Server" help:"How long shutdown waits for in-flight requests. A second signal exits immediately."`
-	MaxWait          time.Duration `default:"20s" placeholder:"DURATION" group:"Server" help:"Maximum long-poll wait for Claim (at most 20s). Larger requested waits are capped."`
-	PollInterval     time.Duration `default:"1s" placeholder:"DURATION" group:"Server" help:"Fallback polling interval for queues with waiting claims (10ms to 1s)."`
+	MaxWait          time.Duration `default:"20s" placeholder:"DURATION" group:"Server" help:"Maximum long-poll wait for Claim and WaitMessage (at most 20s). Larger requested waits are capped."`
+	PollInterval     time.Duration `default:"1s" placeholder:"DURATION" group:"Server" help:"Fallback polling interval for queues with waiting claims, and for WaitMessage (10ms to 1s)."`
 	IdlePollInterval time.Duration `default:"0s" placeholder:"DURATION" group:"Server" help:"Database polling interval once a replica has had no producers or workers for 30s. The minimum is 1s. If 0, an idle replica polls at the normal rate."`
-	MaxWaiters       int           `default:"10000" placeholder:"N" group:"Server" help:"Maximum number of concurrently waiting Claim requests."`
+	MaxWaiters       int           `default:"10000" placeholder:"N" group:"Server" help:"Maximum number of concurrently waiting Claim and WaitMessage requests. WaitMessage may use at most half."`
 	PrincipalRate    float64       `default:"0" placeholder:"N" group:"Server" help:"Default limit on the calls per second of each authenticated principal. Renewals and settlements have separate, higher limits. 0 means unlimited."`
 	PrincipalWaiters int           `default:"4000" placeholder:"N" group:"Server" help:"Default limit on the waiting calls of each authenticated principal. 0 means unlimited."`
 	PrincipalStreams int           `default:"4000" placeholder:"N" group:"Server" help:"Default limit on the open streams of each authenticated principal. 0 means unlimited."`

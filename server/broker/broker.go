@@ -90,6 +90,7 @@ type env struct {
 	dispatch *dispatch.Dispatcher
 	leases   *lease.Table
 	workers  *presence.Exchange
+	finishes waitTable
 	disk     *diskWatch
 	// draining is closed by Drain.
 	draining  chan struct{}
@@ -195,6 +196,7 @@ func (b *Broker) Run(ctx context.Context) {
 	wg.Go(func() { b.env.dispatch.Run(ctx) })
 	wg.Go(func() { b.env.auditLog.run(ctx) })
 	wg.Go(func() { b.env.leases.Run(ctx) })
+	wg.Go(func() { b.env.finishes.run(ctx, b.env) })
 	wg.Go(func() { b.maintenance.Run(ctx) })
 	<-ctx.Done()
 	b.Drain()

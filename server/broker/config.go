@@ -53,7 +53,7 @@ type Config struct {
 	QueueDefaults storage.QueueSettings
 	// MaxPayloadBytes limits a message's payload and a completion's result.
 	MaxPayloadBytes int64
-	// MaxWait caps ClaimRequest.Wait.
+	// MaxWait caps ClaimRequest.Wait and the wait of WaitMessage.
 	MaxWait time.Duration
 	// PollInterval is the fallback polling interval for queues with waiting claims, at most 1s.
 	PollInterval time.Duration
@@ -61,7 +61,8 @@ type Config struct {
 	// idle after 30 seconds without producers or workers. Maintenance, readiness checks and the
 	// processing of client transactions are then delayed by up to this interval.
 	IdlePollInterval time.Duration
-	// MaxWaiters limits the number of claim requests in progress.
+	// MaxWaiters limits the number of claim requests and WaitMessage calls in progress. WaitMessage
+	// calls may use at most half of it.
 	MaxWaiters int
 	// MaxStreamBytes limits the memory used by pending requests and deliveries of all streams.
 	MaxStreamBytes int64

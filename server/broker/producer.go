@@ -22,7 +22,7 @@ type NewMessage = storage.NewMessage
 // to a message id.
 type EnqueueResult = storage.EnqueueResult
 
-// Producer enqueues messages.
+// Producer enqueues messages and waits for their outcomes.
 type Producer struct {
 	*env
 	batcher  *batch.Batcher

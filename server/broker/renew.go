@@ -186,8 +186,10 @@ func (w *Worker) markTimedOut(ctx context.Context, queueID int64, n int, item fu
 	}
 }
 
-// forgetLeases stops tracking leases that are known to have ended.
+// forgetLeases stops tracking leases that are known to have ended. The messages may have finished,
+// so it also wakes their WaitMessage calls.
 func (e *env) forgetLeases(refs ...storage.Ref) {
+	e.finishes.changed(refs)
 	start := 0
 	for i, ref := range refs {
 		if i+1 == len(refs) || refs[i+1].QueueID != ref.QueueID {

@@ -3,7 +3,7 @@ package ops
 // Commands declares the administrative commands for kong.
 type Commands struct {
 	Queues     queuesCmd     `cmd:"" group:"Administration" help:"Queues: list, get, create, update, pause, resume, delete, stats."`
-	Messages   messagesCmd   `cmd:"" group:"Administration" help:"Messages: list, get, cancel, revoke."`
+	Messages   messagesCmd   `cmd:"" group:"Administration" help:"Messages: list, get, wait, cancel, revoke."`
 	Workers    workersCmd    `cmd:"" group:"Administration" help:"Workers: list."`
 	Enqueue    enqueueCmd    `cmd:"" group:"Administration" help:"Enqueue one message, from a flag, a file or standard input."`
 	Explain    explainCmd    `cmd:"" group:"Administration" help:"Explain why a queue is stuck or a message is not being delivered."`
@@ -28,6 +28,7 @@ type queuesCmd struct {
 type messagesCmd struct {
 	List   messagesListCmd   `cmd:"" help:"List messages, newest first."`
 	Get    messagesGetCmd    `cmd:"" help:"Show one message."`
+	Wait   messagesWaitCmd   `cmd:"" help:"Wait for a message's outcome. Exits with 0 if it is completed, 3 if dead, 4 if cancelled and 5 if still unfinished."`
 	Cancel messagesCancelCmd `cmd:"" help:"Cancel messages. If a message is claimed, its worker is asked to stop."`
 	Revoke messagesRevokeCmd `cmd:"" help:"Revoke a worker's claim on a message."`
 }

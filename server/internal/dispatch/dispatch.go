@@ -205,8 +205,9 @@ type Dispatcher struct {
 	work   taskGroup // pollers, probes and unclaims
 
 	waiters   atomic.Int64
-	notifies  bool        // the engine supports notifications
-	listening atomic.Bool // notifications are known to arrive
+	reserved  atomic.Int64 // see Reserve
+	notifies  bool         // the engine supports notifications
+	listening atomic.Bool  // notifications are known to arrive
 	// Notifications identify this replica by sender + connects, so its id changes on every
 	// reconnect. Other replicas reply to each id that is new to them (see noteSender). This replica
 	// therefore discovers them even if their earlier replies were lost while it was disconnected.
@@ -305,7 +306,7 @@ func (d *Dispatcher) Claim(ctx context.Context, req Request) (Result, error) {
 // enter adds w to its queue's list of waiters. This happens before the database is queried for w,
 // so that no wake-up is missed (W1). It returns false if the dispatcher is draining or closed.
 func (d *Dispatcher) enter(w *waiter, waits bool) (*queue, bool, error) {
-	if int(d.waiters.Add(1)) > d.cfg.MaxWaiters {
+	if int(d.waiters.Add(1)+d.reserved.Load()) > d.cfg.MaxWaiters {
 		d.waiters.Add(-1)
 		return nil, false, ErrTooManyWaiters
 	}
@@ -326,6 +327,20 @@ func (d *Dispatcher) enter(w *waiter, waits bool) (*queue, bool, error) {
 	q.register(w, waits)
 	return q, true, nil
 }
+
+// Reserve counts a waiting call other than Claim toward Config.MaxWaiters. It reports whether there
+// was room; if so, the caller must call Unreserve. Such calls may use only half of the limit, so that
+// they cannot lock out the workers that they are waiting for.
+func (d *Dispatcher) Reserve() bool {
+	if n := int(d.reserved.Add(1)); n > d.cfg.MaxWaiters/2 || n+d.Waiters() > d.cfg.MaxWaiters {
+		d.Unreserve()
+		return false
+	}
+	return true
+}
+
+// Unreserve undoes a successful Reserve.
+func (d *Dispatcher) Unreserve() { d.reserved.Add(-1) }
 
 // retire discards an idle queue's state once its error backoff and scan cursors have expired.
 func (d *Dispatcher) retire(q *queue) {

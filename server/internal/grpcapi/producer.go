@@ -56,3 +56,14 @@ func (s *producerService) Cancel(ctx context.Context, req *queueboxv1.CancelRequ
 	}
 	return &queueboxv1.CancelResponse{State: toState(res.State), ServerTime: toTime(res.Now)}, nil
 }
+
+func (s *producerService) WaitMessage(ctx context.Context, req *queueboxv1.WaitMessageRequest) (*queueboxv1.WaitMessageResponse, error) {
+	res, err := s.broker.WaitMessage(ctx, s.caller(ctx), fromTarget(req), fromMillis(req.GetWaitMs()))
+	if err != nil {
+		return nil, err
+	}
+	return &queueboxv1.WaitMessageResponse{
+		MessageId: wireid.Message(res.Ref), Finished: res.Finished(), State: toState(res.State), Result: res.Result,
+		DeadReason: queueboxv1.DeadReason(res.DeadReason), ReasonCode: res.ReasonCode, LastError: res.LastError, ServerTime: toTime(res.Now),
+	}, nil
+}

@@ -1,0 +1,65 @@
+package queuebox
+
+import (
+	"context"
+	"strings"
+	"time"
+
+	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
+)
+
+// Finished describes how a message ended.
+type Finished struct {
+	// MessageID identifies the message.
+	MessageID string
+	// State is StateCompleted, StateDead or StateCancelled.
+	State State
+	// Result is the result that the worker stored when it completed the message.
+	Result []byte
+	// DeadReason, ReasonCode and LastError are set only for a dead message. DeadReason is the name
+	// of a DeadReason enum value without its prefix, such as "ATTEMPTS_EXHAUSTED".
+	DeadReason, ReasonCode, LastError string
+}
+
+// Wait blocks until a message is completed, dead or cancelled (M3). All three outcomes have a nil
+// error, so check the State. Wait retries through outages and overload until ctx is done.
+//
+// The error matches ErrMessageNotFound if the message does not exist, was purged or is past the
+// queue's retention period.
+func (c *Client) Wait(ctx context.Context, queue string, target Target) (Finished, error) {
+	req := &queueboxv1.WaitMessageRequest{
+		Queue: queue, MessageId: target.MessageID, IdempotencyKey: target.IdempotencyKey, WaitMs: maxPollWait.Milliseconds(),
+	}
+	pause := retryBackoff{base: 50 * time.Millisecond, limit: 2 * time.Second}
+	for {
+		resp, err := c.producer.WaitMessage(ctx, req)
+		var requested time.Duration
+		switch {
+		case resp.GetFinished():
+			return finishedOf(resp), nil
+		case err == nil:
+			// Continue by ID, because the key can be reused after the message is deleted.
+			req.MessageId, req.IdempotencyKey, pause.failures = resp.GetMessageId(), "", 0
+		case c.checkActive(ctx) == nil:
+			e := fromRPC("wait", err)
+			if requested = e.RetryDelay; requested == 0 && !e.transient() {
+				return Finished{}, e
+			}
+			c.logger.WarnContext(ctx, "wait failed; retrying", "queue", queue, "error", e)
+		}
+		if err := c.sleep(ctx, pause.next(requested)); err != nil {
+			return Finished{}, err
+		}
+	}
+}
+
+func finishedOf(resp *queueboxv1.WaitMessageResponse) Finished {
+	f := Finished{
+		MessageID: resp.GetMessageId(), State: stateOf(resp.GetState()), Result: resp.GetResult(),
+		ReasonCode: resp.GetReasonCode(), LastError: resp.GetLastError(),
+	}
+	if f.State == StateDead {
+		f.DeadReason = strings.TrimPrefix(resp.GetDeadReason().String(), "DEAD_REASON_")
+	}
+	return f
+}

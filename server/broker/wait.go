@@ -1,0 +1,149 @@
+package broker
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/queuebox/queuebox/internal/retry"
+	"github.com/queuebox/queuebox/server/internal/dispatch"
+	"github.com/queuebox/queuebox/storage"
+)
+
+// ingestGrace is how long WaitMessage looks for an unknown idempotency key. A message from a client
+// transaction gets its key only when it is ingested, up to a second after the commit (E12).
+const ingestGrace = 2 * time.Second
+
+// WaitResult is the outcome of a message. It omits the message's content, which a producer may not
+// read.
+type WaitResult struct {
+	Ref storage.Ref
+	// State may be up to Config.PollInterval old if the message is unfinished.
+	State storage.State
+	// Result is set only for a completed message.
+	Result []byte
+	// DeadReason, ReasonCode and LastError are set only for a dead message.
+	DeadReason            storage.DeadReason
+	ReasonCode, LastError string
+	Now                   time.Time
+}
+
+// Finished reports whether the message is completed, dead or cancelled.
+func (r WaitResult) Finished() bool {
+	return r.State == storage.StateCompleted || r.State == storage.StateDead || r.State == storage.StateCancelled
+}
+
+// WaitMessage waits until a message is finished (M3). The wait is capped at Config.MaxWait and ends
+// shortly before ctx's deadline. If the message is unfinished by then, the result has its state and
+// the error is nil.
+//
+// WaitMessage fails with [ReasonMessageNotFound] if the message does not exist or is deleted, and
+// with [ReasonDraining] if the broker drains during the wait.
+func (p *Producer) WaitMessage(ctx context.Context, c Caller, t Target, wait time.Duration) (res WaitResult, err error) {
+	defer wrapError(ctx, &err)
+	if err := p.begin(ctx, &c, actWaitMessage); err != nil {
+		return res, err
+	}
+	var v validator
+	v.queue("queue", t.Queue)
+	v.nonNegative("wait_ms", int64(wait))
+	if err := v.err(); err != nil {
+		return res, err
+	}
+	if err := p.authorize(ctx, &c, t.Queue); err != nil {
+		return res, err
+	}
+	wait = min(wait, p.cfg.MaxWait)
+	if deadline, ok := ctx.Deadline(); ok {
+		wait = min(wait, deadline.Sub(p.now())-dispatch.MinDeadline)
+	}
+	if wait > 0 {
+		var release func(*error)
+		if ctx, release, err = p.hold(ctx, &c, waiterSlot); err != nil {
+			return res, err
+		}
+		defer release(&err)
+		if !p.dispatch.Reserve() {
+			return res, errorf(ReasonTooManyWaiters, "too many calls are waiting on this server; retry later, raise --max-waiters or add a replica")
+		}
+		defer p.dispatch.Unreserve()
+	}
+	if res, err = p.awaitFinish(ctx, c, t, wait); err != nil {
+		return WaitResult{}, err
+	}
+	if err := p.interrupted(ctx, &c); err != nil {
+		return WaitResult{}, err
+	}
+	err = p.clock.fill(ctx, &res.Now)
+	return res, err
+}
+
+// findIngested resolves t. It retries an unknown idempotency key for the given time.
+func (p *Producer) findIngested(ctx context.Context, c Caller, t Target, left time.Duration) (storage.Ref, error) {
+	for pause := 100 * time.Millisecond; ; pause *= 2 {
+		ref, err := p.resolver(c).target(ctx, t)
+		if t.IdempotencyKey == "" || !errors.Is(err, storage.ErrMessageNotFound) || left <= 0 {
+			return ref, err
+		}
+		if err := retry.Sleep(ctx, min(pause, left)); err != nil {
+			return ref, err
+		}
+		left -= pause
+	}
+}
+
+// awaitFinish reads the message each time it may have finished, until it has or the wait ends.
+func (p *Producer) awaitFinish(ctx context.Context, c Caller, t Target, wait time.Duration) (WaitResult, error) {
+	timeout := time.NewTimer(wait)
+	defer timeout.Stop()
+	ref, err := p.findIngested(ctx, c, t, min(wait, ingestGrace))
+	if err != nil {
+		return WaitResult{}, err
+	}
+	// Register before the first read, so that a settlement after that read is not missed.
+	w := p.finishes.add(ref)
+	defer p.finishes.remove(ref, w)
+	for {
+		res, err := p.readOutcome(ctx, c, t.Queue, ref)
+		if err != nil || res.Finished() || wait <= 0 {
+			return res, err
+		}
+		w.state.Store(int32(res.State))
+		select {
+		case err := <-w.wake:
+			if err != nil {
+				return res, err
+			}
+		case <-timeout.C:
+			res.State = storage.State(w.state.Load())
+			return res, nil
+		case <-p.draining:
+			return res, errorf(ReasonDraining, "the server is shutting down; reconnect and wait again")
+		case <-ctx.Done():
+			return res, ctx.Err()
+		}
+	}
+}
+
+func (p *Producer) readOutcome(ctx context.Context, c Caller, queue string, ref storage.Ref) (WaitResult, error) {
+	// Check the queue first, because the rows of a deleted queue remain for a while.
+	q, err := p.resolver(c).owner(ctx, queue, ref)
+	if err != nil {
+		return WaitResult{}, err
+	}
+	if !contains(q, ref) {
+		return WaitResult{}, messageNotFound()
+	}
+	call, cancel := p.statement(ctx)
+	defer cancel()
+	m, err := p.cfg.Store.GetMessage(call, ref, false)
+	res := WaitResult{Ref: ref, State: m.State}
+	switch m.State {
+	case storage.StateCompleted:
+		res.Result = m.Result
+	case storage.StateDead:
+		res.DeadReason, res.ReasonCode, res.LastError = m.DeadReason, m.ReasonCode, m.LastError
+	default:
+	}
+	return res, err
+}

@@ -1,0 +1,109 @@
+package broker
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"sync"
+	"sync/atomic"
+
+	"github.com/queuebox/queuebox/internal/retry"
+	"github.com/queuebox/queuebox/storage"
+)
+
+// waitTable holds this replica's WaitMessage calls. A local settlement or cancellation wakes them at
+// once. A poll that all calls share detects every other change. The zero value is ready for use.
+type waitTable struct {
+	// size is the number of calls. It lets settlements skip the mutex if there are none.
+	size  atomic.Int64
+	mu    sync.Mutex
+	byRef map[storage.Ref][]*messageWaiter
+}
+
+// messageWaiter is one WaitMessage call.
+type messageWaiter struct {
+	// wake receives nil if the message may have finished, or the error of a failed poll.
+	wake chan error
+	// state is the message's most recently read storage.State.
+	state atomic.Int32
+}
+
+func (w *messageWaiter) notify(err error) {
+	select {
+	case w.wake <- err:
+	default:
+	}
+}
+
+func (t *waitTable) add(ref storage.Ref) *messageWaiter {
+	w := &messageWaiter{wake: make(chan error, 1)}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.byRef == nil {
+		t.byRef = map[storage.Ref][]*messageWaiter{}
+	}
+	t.byRef[ref] = append(t.byRef[ref], w)
+	t.size.Add(1)
+	return w
+}
+
+func (t *waitTable) remove(ref storage.Ref, w *messageWaiter) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.byRef[ref] = slices.DeleteFunc(t.byRef[ref], func(other *messageWaiter) bool { return other == w })
+	if len(t.byRef[ref]) == 0 {
+		delete(t.byRef, ref)
+	}
+	t.size.Add(-1)
+}
+
+// changed wakes the calls that wait for the given messages.
+func (t *waitTable) changed(refs []storage.Ref) {
+	if t.size.Load() == 0 {
+		return
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for _, ref := range refs {
+		for _, w := range t.byRef[ref] {
+			w.notify(nil)
+		}
+	}
+}
+
+// run calls poll every Config.PollInterval until ctx ends.
+func (t *waitTable) run(ctx context.Context, e *env) {
+	for retry.Sleep(ctx, e.cfg.PollInterval) == nil {
+		t.poll(ctx, e)
+	}
+}
+
+// poll wakes the calls whose messages are no longer pending or processing. It runs one statement
+// per MaxBatchItems messages.
+func (t *waitTable) poll(ctx context.Context, e *env) {
+	t.mu.Lock()
+	all := slices.Collect(maps.Keys(t.byRef))
+	t.mu.Unlock()
+	for refs := range slices.Chunk(all, MaxBatchItems) {
+		states, err := e.unfinished(ctx, refs)
+		t.mu.Lock()
+		for _, ref := range refs {
+			for _, w := range t.byRef[ref] {
+				if state, ok := states[ref]; ok {
+					w.state.Store(int32(state))
+				} else {
+					w.notify(err)
+				}
+			}
+		}
+		t.mu.Unlock()
+	}
+}
+
+// unfinished calls Store.Unfinished and converts a panic to an error.
+func (e *env) unfinished(ctx context.Context, refs []storage.Ref) (_ map[storage.Ref]storage.State, err error) {
+	defer e.catch(&err)
+	call, cancel := e.statement(ctx)
+	defer cancel()
+	return e.cfg.Store.Unfinished(call, refs)
+}

@@ -1,0 +1,49 @@
+package client_test
+
+import (
+	"context"
+	"log/slog"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	queuebox "github.com/queuebox/queuebox/client/go"
+	"github.com/queuebox/queuebox/server"
+)
+
+func TestM3_Wait(t *testing.T) {
+	t.Parallel()
+	w := newFixture(t, func(c *server.Config) { c.MaxWaiters = 1 }) // leaves no room for Wait
+	lines := make(logChannel, 1000)
+	c := w.dial(t, w.addr, queuebox.WithLogger(slog.New(slog.NewTextHandler(lines, nil))))
+	sent, err := c.Enqueue(t.Context(), "q", queuebox.NewMessage{IdempotencyKey: "key"})
+	require.NoError(t, err)
+	target := queuebox.Target{IdempotencyKey: "key"}
+
+	var got queuebox.Finished
+	done := make(chan error, 1)
+	go func() {
+		var err error
+		got, err = c.Wait(t.Context(), "q", target)
+		lines <- "returned"
+		done <- err
+	}()
+	require.Contains(t, <-lines, "wait failed; retrying")
+	w.stop()
+	w.start(t, shortPolls)
+	h := claimOne(t, c, time.Hour)
+
+	ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
+	defer cancel()
+	_, err = c.Wait(ctx, "q", target)
+	require.ErrorIs(t, err, context.DeadlineExceeded)
+
+	_, err = h.Complete(t.Context(), queuebox.WithResult([]byte("42")))
+	require.NoError(t, err)
+	require.NoError(t, <-done)
+	require.Equal(t, queuebox.Finished{MessageID: sent.MessageID, State: queuebox.StateCompleted, Result: []byte("42")}, got)
+
+	_, err = c.Wait(t.Context(), "q", queuebox.Target{IdempotencyKey: "unknown"})
+	require.ErrorIs(t, err, queuebox.ErrMessageNotFound)
+}

@@ -1,0 +1,44 @@
+package e2e
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
+)
+
+// A wait must end when another replica's worker completes the message in a client transaction.
+func TestM3WaitAcrossReplicas(t *testing.T) {
+	EachParallel(t, func(t *testing.T, db *Database) {
+		server, worker := db.Start(t), db.Start(t).Client(t)
+		producer, ctx := server.Client(t), callContext(t)
+		sent, err := producer.Enqueue(ctx, &queueboxv1.EnqueueRequest{Queue: "q", IdempotencyKey: "key"})
+		require.NoError(t, err)
+		m := claimSoon(t, worker, "q", time.Hour)
+		conn, statement := openAsClient(t, db), clientTxStatements(t, worker)["complete"].GetSql()
+		output, code := Run(t, nil, "--server", server.Addr, "messages", "wait", "q", sent.GetMessageId(), "--for=0")
+		require.Equal(t, 5, code, output)
+
+		var got *queueboxv1.WaitMessageResponse
+		done := make(chan error, 1)
+		go func() {
+			var err error
+			got, err = producer.WaitMessage(ctx, &queueboxv1.WaitMessageRequest{Queue: "q", IdempotencyKey: "key", WaitMs: 20_000})
+			done <- err
+		}()
+		eventually(t, "the replica polls for the message", func() bool {
+			polls, _ := server.Metric(t, "queuebox_storage_seconds_count", `method="Unfinished"`)
+			return polls > 0
+		})
+		tx, err := conn.BeginTx(ctx, nil)
+		require.NoError(t, err)
+		require.NoError(t, tx.QueryRowContext(ctx, statement, sent.GetMessageId(), m.GetClaimToken(), []byte("42")).Scan(new(any), new(any), new(any), new(any)))
+		require.NoError(t, tx.Commit())
+		require.NoError(t, <-done)
+		require.True(t, got.GetFinished())
+		require.Equal(t, sent.GetMessageId(), got.GetMessageId())
+		require.Equal(t, "42", string(got.GetResult()))
+	})
+}
