@@ -322,7 +322,7 @@ func TestFlagDefaultsMatchServerDefaults(t *testing.T) {
 	want := server.DefaultConfig()
 	got := c.serverConfig(nil, want.Logger)
 	require.NotNil(t, got.Registry)
-	got.Registry, got.Version = want.Registry, want.Version
+	got.Registry, got.Version, got.AuditLogger = want.Registry, want.Version, nil
 	require.Equal(t, want, got)
 }
 
@@ -333,4 +333,6 @@ func TestLogLevel(t *testing.T) {
 	logger.Warn("loud")
 	require.NotContains(t, text.String(), "quiet")
 	require.Contains(t, text.String(), "loud")
+	new(serveCmd).serverConfig(nil, logger).AuditLogger.Info("audit")
+	require.Contains(t, text.String(), "audit", "the audit log ignores the level (A9)")
 }
