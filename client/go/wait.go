@@ -22,7 +22,8 @@ type Finished struct {
 }
 
 // Wait blocks until a message is completed, dead or cancelled (M3). All three outcomes have a nil
-// error, so check the State. Wait retries through outages and overload until ctx is done.
+// error, so check the State. Wait retries through outages and overload until ctx is done. If the
+// server rejects the credential, Wait retries for 30 seconds so that it can be renewed.
 //
 // The error matches ErrMessageNotFound if the message does not exist, was purged or is past the
 // queue's retention period.
@@ -31,6 +32,7 @@ func (c *Client) Wait(ctx context.Context, queue string, target Target) (Finishe
 		Queue: queue, MessageId: target.MessageID, IdempotencyKey: target.IdempotencyKey, WaitMs: maxPollWait.Milliseconds(),
 	}
 	pause := retryBackoff{base: 50 * time.Millisecond, limit: 2 * time.Second}
+	var rejected rejections
 	for {
 		resp, err := c.producer.WaitMessage(ctx, req)
 		var requested time.Duration
@@ -39,10 +41,12 @@ func (c *Client) Wait(ctx context.Context, queue string, target Target) (Finishe
 			return finishedOf(resp), nil
 		case err == nil:
 			// Continue by ID, because the key can be reused after the message is deleted.
-			req.MessageId, req.IdempotencyKey, pause.failures = resp.GetMessageId(), "", 0
+			req.MessageId, req.IdempotencyKey = resp.GetMessageId(), ""
+			pause.failures, rejected = 0, rejections{}
 		case c.checkActive(ctx) == nil:
 			e := fromRPC("wait", err)
-			if requested = e.RetryDelay; requested == 0 && !e.transient() {
+			temporary := e.transient() || e.busy() || credentialRejected(e) && rejected.retry()
+			if requested = e.RetryDelay; !temporary {
 				return Finished{}, e
 			}
 			c.logger.WarnContext(ctx, "wait failed; retrying", "queue", queue, "error", e)

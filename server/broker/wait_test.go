@@ -13,6 +13,7 @@ import (
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/wireid"
 	"github.com/queuebox/queuebox/test/testutil/faults"
+	"github.com/queuebox/queuebox/test/testutil/need"
 )
 
 type waitReply struct {
@@ -146,6 +147,7 @@ func TestM3WaitEnds(t *testing.T) {
 func errorOf[T any](_ T, err error) error { return err }
 
 func TestM3WaitersShareOnePoll(t *testing.T) {
+	need.Slow(t, "starts 1,000 calls")
 	synctest.Test(t, func(t *testing.T) {
 		h := newHarness(t)
 		h.add(1000)

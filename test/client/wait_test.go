@@ -3,6 +3,8 @@ package client_test
 import (
 	"context"
 	"log/slog"
+	"path/filepath"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -10,6 +12,8 @@ import (
 
 	queuebox "github.com/queuebox/queuebox/client/go"
 	"github.com/queuebox/queuebox/server"
+	"github.com/queuebox/queuebox/server/auth"
+	"github.com/queuebox/queuebox/server/authn"
 )
 
 func TestM3_Wait(t *testing.T) {
@@ -46,4 +50,27 @@ func TestM3_Wait(t *testing.T) {
 
 	_, err = c.Wait(t.Context(), "q", queuebox.Target{IdempotencyKey: "unknown"})
 	require.ErrorIs(t, err, queuebox.ErrMessageNotFound)
+}
+
+// A producer's wait must survive the replacement of its token.
+func TestM3_WaitRetriesWithANewToken(t *testing.T) {
+	t.Parallel()
+	path := filepath.Join(t.TempDir(), "auth.yaml")
+	secret, err := authn.CreateToken(path, "producer", []auth.Grant{{Role: auth.Producer, Pattern: "q"}}, time.Time{})
+	require.NoError(t, err)
+	w := newFixture(t, func(c *server.Config) { c.Security.AuthFile = path })
+	var outdated atomic.Bool
+	c := w.dial(t, w.addr, queuebox.WithToken(func(context.Context) (string, error) {
+		if outdated.Swap(false) {
+			return "outdated", nil
+		}
+		return secret, nil
+	}))
+	target := queuebox.Target{MessageID: w.fill(t, c, 1)[0]}
+	_, err = c.Cancel(t.Context(), "q", target)
+	require.NoError(t, err)
+	outdated.Store(true)
+	got, err := c.Wait(t.Context(), "q", target)
+	require.NoError(t, err)
+	require.Equal(t, queuebox.StateCancelled, got.State)
 }
