@@ -142,6 +142,7 @@ type Message struct {
 	OrderingKey    string
 	Priority       int32
 	State          State
+	Blocked        bool // pending behind an earlier message with the same ordering key
 	Attempt        int32
 	MaxAttempts    int32 // 0: no limit
 	CreateTime     time.Time

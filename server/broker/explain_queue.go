@@ -178,7 +178,7 @@ func (d *diagnosis) explainAttempts() {
 	if f.Running <= 2*d.queue.DefaultLease {
 		return
 	}
-	limit := "The queue has no maximum attempt duration."
+	limit := "Attempts have no time limit, because the queue has no --max-attempt-duration."
 	if d.queue.MaxAttemptDuration > 0 {
 		limit = fmt.Sprintf("The maximum attempt duration is %v.", d.queue.MaxAttemptDuration)
 	}

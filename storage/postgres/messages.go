@@ -26,7 +26,7 @@ func scanMessage(r pgx.Rows) (storage.Message, error) {
 	err := r.Scan(
 		&m.Ref.QueueID, &m.Ref.Position, &key, &m.Payload, &bytes, &m.ContentType, &encoded.Attributes, &encoded.Metadata,
 		&ordering, &m.Priority, &state, &m.Attempt, &m.MaxAttempts, &create, &ready, &expire,
-		&lastError, &dead, &reason, &w, &lease, &finish, &m.Result, &claimed,
+		&lastError, &dead, &reason, &w, &lease, &finish, &m.Result, &claimed, &m.Blocked,
 	)
 	if err != nil {
 		return m, err

@@ -338,6 +338,7 @@ func (m *model) compare(mm *modelMessage, got storage.Message) {
 	require.Equal(rt, mm.maxAttempts, got.MaxAttempts)
 	require.Equal(rt, mm.priority, got.Priority)
 	require.Equal(rt, mm.key, got.OrderingKey)
+	require.Equal(rt, mm.state == storage.StatePending && !m.order.head(mm), got.Blocked, "blocked flag of %v", mm.ref)
 	require.Equal(rt, mm.payload, got.Payload)
 	require.True(rt, mm.created.Equal(got.CreateTime), "create time of %v", mm.ref)
 	require.Equal(rt, mm.lastError, got.LastError, "last error of %v", mm.ref)

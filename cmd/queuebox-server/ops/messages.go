@@ -126,17 +126,24 @@ func attempts(m *queueboxv1.Message) string {
 	return text
 }
 
-// formatNext formats the NEXT column: when the message becomes ready or its lease expires.
+// formatNext formats the NEXT column: what a message is waiting for, or how long it has been running.
 func formatNext(m *queueboxv1.Message, now time.Time) string {
 	switch m.GetState() {
 	case queueboxv1.MessageState_MESSAGE_STATE_PENDING:
+		if m.GetBlocked() {
+			return "blocked by key"
+		}
 		if d := m.GetAvailableTime().AsTime().Sub(now); d > 0 {
 			return "ready in " + formatDuration(d)
 		}
 		return "ready"
 	case queueboxv1.MessageState_MESSAGE_STATE_PROCESSING:
 		if d := m.GetLeaseExpireTime().AsTime().Sub(now); d > 0 {
-			return "leased for " + formatDuration(d)
+			lease := "lease ends in " + formatDuration(d)
+			if m.GetClaimTime() == nil { // older servers omit the claim time
+				return lease
+			}
+			return "running for " + formatDuration(max(0, now.Sub(m.GetClaimTime().AsTime()))) + ", " + lease
 		}
 		return "lease expired"
 	default:

@@ -69,7 +69,7 @@ func TestListFilters(t *testing.T) {
 
 	text := b.ok("messages", "list", "jobs")
 	require.Regexp(t, dead+` +dead +1/20 +\S+ +- +- +worker-1 +rejected/no_paper +the printer\\n\\x1b\[31mis out of paper\n`, text)
-	require.Regexp(t, held+` +processing +1/20 +\S+ +leased for \S+ +- +worker-1 `, text)
+	require.Regexp(t, held+` +processing +1/20 +\S+ +running for \S+, lease ends in \S+ +- +worker-1 `, text)
 	require.Regexp(t, ready+` +pending +0/20 +\S+ +ready +- +- +- +-\n`, text)
 	require.NotContains(t, text, "\x1b", "control characters must be escaped")
 }

@@ -418,6 +418,8 @@ type Message struct {
 	FinishTime *timestamppb.Timestamp `protobuf:"bytes,23,opt,name=finish_time,json=finishTime,proto3" json:"finish_time,omitempty"`
 	// The last 10 failed attempts, oldest first. Only GetMessage sets this field.
 	FailedAttempts []*FailedAttempt `protobuf:"bytes,24,rep,name=failed_attempts,json=failedAttempts,proto3" json:"failed_attempts,omitempty"`
+	// True if the message is pending behind an earlier message with the same ordering key.
+	Blocked bool `protobuf:"varint,25,opt,name=blocked,proto3" json:"blocked,omitempty"`
 	// Key-value pairs from EnqueueRequest.metadata, such as the W3C trace context.
 	Metadata      map[string]string `protobuf:"bytes,27,rep,name=metadata,proto3" json:"metadata,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
@@ -622,6 +624,13 @@ func (x *Message) GetFailedAttempts() []*FailedAttempt {
 	return nil
 }
 
+func (x *Message) GetBlocked() bool {
+	if x != nil {
+		return x.Blocked
+	}
+	return false
+}
+
 func (x *Message) GetMetadata() map[string]string {
 	if x != nil {
 		return x.Metadata
@@ -643,9 +652,7 @@ type FailedAttempt struct {
 	// How the attempt failed.
 	Outcome AttemptOutcome `protobuf:"varint,5,opt,name=outcome,proto3,enum=queuebox.v1.AttemptOutcome" json:"outcome,omitempty"`
 	// Error text passed to Retry or DeadLetter, truncated to 256 characters.
-	Error string `protobuf:"bytes,6,opt,name=error,proto3" json:"error,omitempty"`
-	// True if the message is pending behind an earlier message with the same ordering key.
-	Blocked       bool `protobuf:"varint,30,opt,name=blocked,proto3" json:"blocked,omitempty"`
+	Error         string `protobuf:"bytes,6,opt,name=error,proto3" json:"error,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -720,13 +727,6 @@ func (x *FailedAttempt) GetError() string {
 		return x.Error
 	}
 	return ""
-}
-
-func (x *FailedAttempt) GetBlocked() bool {
-	if x != nil {
-		return x.Blocked
-	}
-	return false
 }
 
 // ItemError describes a failed item in a batch or stream. It carries the status and error details
@@ -807,7 +807,8 @@ var File_queuebox_v1_message_proto protoreflect.FileDescriptor
 
 const file_queuebox_v1_message_proto_rawDesc = "" +
 	"\n" +
-	"\x19queuebox/v1/message.proto\x12\vqueuebox.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"\xe9\t\n" +
+	"\x19queuebox/v1/message.proto\x12\vqueuebox.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"\x83\n" +
+	"\n" +
 	"\aMessage\x12\x1d\n" +
 	"\n" +
 	"message_id\x18\x01 \x01(\tR\tmessageId\x12\x14\n" +
@@ -843,14 +844,15 @@ const file_queuebox_v1_message_proto_rawDesc = "" +
 	"claim_time\x18\x16 \x01(\v2\x1a.google.protobuf.TimestampR\tclaimTime\x12;\n" +
 	"\vfinish_time\x18\x17 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
 	"finishTime\x12C\n" +
-	"\x0ffailed_attempts\x18\x18 \x03(\v2\x1a.queuebox.v1.FailedAttemptR\x0efailedAttempts\x12>\n" +
+	"\x0ffailed_attempts\x18\x18 \x03(\v2\x1a.queuebox.v1.FailedAttemptR\x0efailedAttempts\x12\x18\n" +
+	"\ablocked\x18\x19 \x01(\bR\ablocked\x12>\n" +
 	"\bmetadata\x18\x1b \x03(\v2\".queuebox.v1.Message.MetadataEntryR\bmetadata\x1a=\n" +
 	"\x0fAttributesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a;\n" +
 	"\rMetadataEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x9f\x02\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x85\x02\n" +
 	"\rFailedAttempt\x12\x18\n" +
 	"\aattempt\x18\x01 \x01(\x05R\aattempt\x12\x1b\n" +
 	"\tworker_id\x18\x02 \x01(\tR\bworkerId\x129\n" +
@@ -858,8 +860,7 @@ const file_queuebox_v1_message_proto_rawDesc = "" +
 	"claim_time\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\tclaimTime\x125\n" +
 	"\bend_time\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\aendTime\x125\n" +
 	"\aoutcome\x18\x05 \x01(\x0e2\x1b.queuebox.v1.AttemptOutcomeR\aoutcome\x12\x14\n" +
-	"\x05error\x18\x06 \x01(\tR\x05error\x12\x18\n" +
-	"\ablocked\x18\x1e \x01(\bR\ablocked\"\xea\x01\n" +
+	"\x05error\x18\x06 \x01(\tR\x05error\"\xea\x01\n" +
 	"\tItemError\x12\x12\n" +
 	"\x04code\x18\x01 \x01(\x05R\x04code\x120\n" +
 	"\x06reason\x18\x02 \x01(\x0e2\x18.queuebox.v1.ErrorReasonR\x06reason\x12\x18\n" +

@@ -161,6 +161,7 @@ func (p *messageParts) fill(queue, id string, m *storage.Message) *queueboxv1.Me
 	w.ExpireTime = toTimeIn(&p.expire, m.ExpireTime)
 	w.LastError = m.LastError
 	w.DeadReason = queueboxv1.DeadReason(m.DeadReason)
+	w.Blocked = m.Blocked
 	w.WorkerId = m.WorkerID
 	w.LeaseExpireTime = toTimeIn(&p.leaseEnd, m.LeaseEnd)
 	w.PayloadBytes = m.PayloadBytes

@@ -50,8 +50,8 @@ func scanLive(v Values, rows Row, more ...any) (out storage.Claimed, state stora
 }
 
 // scanVisible scans a live message as clients should see it: a message with a settlement mark
-// appears already settled (E12). The row holds the message_columns SQL fragment, the payload and
-// the mark_columns fragment.
+// appears already settled (E12). The row holds the message_columns SQL fragment, the payload,
+// the mark_columns fragment and the stage.
 func (c *session) scanVisible(rows Row) (storage.Message, error) {
 	var (
 		reason                        sql.NullInt16
@@ -59,9 +59,11 @@ func (c *session) scanVisible(rows Row) (storage.Message, error) {
 		delay                         sql.NullInt64
 		failure, reasonCode, metadata sql.NullString
 		result                        []byte
+		stage                         int
 	)
-	out, state, err := scanLive(c.s.engine.Values, rows, &reason, &settled, &delay, &failure, &reasonCode, &result, &metadata)
+	out, state, err := scanLive(c.s.engine.Values, rows, &reason, &settled, &delay, &failure, &reasonCode, &result, &metadata, &stage)
 	m := out.Message
+	m.Blocked = state == storage.StatePending && stage == stageParked
 	m.FailedAttempts = column.FailedAttempts(metadata.String)
 	if err != nil || state != storage.StateSettling {
 		return m, err

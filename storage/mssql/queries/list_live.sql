@@ -3,7 +3,7 @@
 -- Index: primary key.
 {{snapshot_read}}
 SELECT TOP (@limit) {{message_columns}},
-    CASE WHEN @payload = 1 THEN m.payload END AS payload, {{mark_columns}}
+    CASE WHEN @payload = 1 THEN m.payload END AS payload, {{mark_columns}}, m.stage
 FROM queuebox.message AS m WITH (INDEX (message_id))
 WHERE m.queue_id = @queue_id AND m.id >= @first AND m.id <= @last
     AND {{filter_live}}

@@ -2,7 +2,7 @@
 -- Index: primary key.
 {{snapshot_read}}
 SELECT {{message_columns}},
-    CASE WHEN @payload = 1 THEN m.payload END AS payload, {{mark_columns}}
+    CASE WHEN @payload = 1 THEN m.payload END AS payload, {{mark_columns}}, m.stage
 FROM OPENJSON(@list) WITH (id bigint '$[0]') AS j
 INNER LOOP JOIN queuebox.message AS m WITH (FORCESEEK, INDEX (message_id)) ON m.id = j.id
 WHERE m.queue_id = @queue_id

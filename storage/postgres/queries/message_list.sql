@@ -4,7 +4,7 @@
 -- Indexes: message_pkey, completed_pkey, dead_pkey.
 SELECT s.queue_id, s.position, s.idempotency_key, CASE WHEN $13::boolean THEN s.payload END, s.payload_bytes, {{content_columns "s"}},
     s.ordering_key, s.priority, s.state, s.attempt, s.max_attempts, s.create_time, s.ready_time, s.expire_time,
-    s.last_error, s.dead_reason, s.reason_code, s.worker_id, s.lease_end, s.finish_time, s.result, s.claim_time
+    s.last_error, s.dead_reason, s.reason_code, s.worker_id, s.lease_end, s.finish_time, s.result, s.claim_time, s.blocked
 FROM (
     SELECT * FROM (
         SELECT a.* FROM (
@@ -18,7 +18,8 @@ FROM (
             (CASE WHEN m.state = 3 THEN coalesce(m.mark_dead_reason, 0) ELSE 0 END)::smallint AS dead_reason,
             CASE WHEN m.state = 3 AND m.mark_reason_code IS NOT NULL THEN m.mark_reason_code ELSE m.reason_code END AS reason_code,
             m.worker_id, CASE WHEN m.state = 1 THEN m.lease_end END AS lease_end,
-            CASE WHEN m.state = 3 AND m.outcome IN (1, 3, 5) THEN m.settle_time END AS finish_time, m.mark_result AS result, m.claim_time
+            CASE WHEN m.state = 3 AND m.outcome IN (1, 3, 5) THEN m.settle_time END AS finish_time, m.mark_result AS result, m.claim_time,
+            m.state = 0 AND m.stage = 2 AS blocked
             FROM queuebox.message m
             WHERE m.queue_id = $1::bigint AND m.position < $11::bigint
         ) a
@@ -30,7 +31,7 @@ FROM (
         SELECT a.* FROM (
             SELECT c.queue_id, c.position, c.idempotency_key, c.payload, c.payload_bytes, {{content_columns "c"}},
             c.ordering_key, c.priority, 2::smallint AS state, c.attempt, c.max_attempts, c.create_time, c.ready_time, c.expire_time,
-            c.last_error, 0::smallint AS dead_reason, c.reason_code, c.worker_id, NULL::timestamptz, c.finish_time, c.result, c.claim_time
+            c.last_error, 0::smallint AS dead_reason, c.reason_code, c.worker_id, NULL::timestamptz, c.finish_time, c.result, c.claim_time, false
             FROM queuebox.completed c JOIN queuebox.queue q ON q.queue_id = c.queue_id
             WHERE c.queue_id = $1::bigint AND c.position < $11::bigint
               AND c.finish_time + q.completed_retention_us * interval '1 microsecond' > clock_timestamp()
@@ -43,7 +44,7 @@ FROM (
         SELECT a.* FROM (
             SELECT d.queue_id, d.position, d.idempotency_key, d.payload, d.payload_bytes, {{content_columns "d"}},
             d.ordering_key, d.priority, d.state, d.attempt, d.max_attempts, d.create_time, d.ready_time, d.expire_time,
-            d.last_error, d.dead_reason, d.reason_code, d.worker_id, NULL::timestamptz, d.finish_time, NULL::bytea, d.claim_time
+            d.last_error, d.dead_reason, d.reason_code, d.worker_id, NULL::timestamptz, d.finish_time, NULL::bytea, d.claim_time, false
             FROM queuebox.dead d JOIN queuebox.queue q ON q.queue_id = d.queue_id
             WHERE d.queue_id = $1::bigint AND d.position < $11::bigint
               AND CASE WHEN d.state = 5 THEN d.finish_time + q.completed_retention_us * interval '1 microsecond' > clock_timestamp()
