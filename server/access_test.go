@@ -1,0 +1,228 @@
+package server
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/encoding/protojson"
+	"google.golang.org/protobuf/reflect/protoreflect"
+	"google.golang.org/protobuf/reflect/protoregistry"
+	"google.golang.org/protobuf/types/dynamicpb"
+
+	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
+	"github.com/queuebox/queuebox/server/auth"
+	"github.com/queuebox/queuebox/server/authn"
+	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/storage"
+)
+
+// TestA5RoleMatrix calls every RPC in the service descriptors with every role. Each role is granted
+// on "mine.*". The table in docs/reference/access.md gives the expected outcomes.
+func TestA5RoleMatrix(t *testing.T) {
+	t.Parallel()
+	h, documented := serveRoles(t), documentedRoles(t)
+	mine, other := h.newTarget("mine.existing"), h.newTarget("other.existing")
+	for _, rpc := range h.rpcs() {
+		name := string(rpc.Name())
+		roles := documented[name]
+		delete(documented, name)
+		t.Run(name, func(t *testing.T) {
+			require.NotEmpty(t, roles, "add the RPC to the table in docs/reference/access.md")
+			require.Contains(t, h.invoke(t, "", rpc, mine), "Unauthenticated")
+			for _, role := range []string{"producer", "worker", "observer", "admin"} {
+				if strings.Contains(requestJSON(rpc.Input(), other), other.queue) {
+					h.requireDenied(t, role, rpc, other)
+				}
+				if role != "admin" && !slices.Contains(roles, role) {
+					h.requireDenied(t, role, rpc, mine)
+					continue
+				}
+				allowed := target{queue: "mine." + name + "." + role}
+				if name != "CreateQueue" {
+					allowed = h.newTarget(allowed.queue)
+				}
+				got := h.invoke(t, role, rpc, allowed)
+				require.NotRegexp(t, `rpc error|ERROR_REASON|other\.existing`, got, role)
+				if role == "observer" {
+					require.NotContains(t, got, `"payload"`)
+				}
+				if roles[0] == "admin" {
+					require.Regexp(t, "msg=audit action="+name+" outcome=ok principal=admin queue="+allowed.queue+` peer=127\S+ request_id=\w`, h.log.String())
+				}
+				allowed.queue += ".missing"
+				require.NotRegexp(t, "PERMISSION_DENIED|INTERNAL", h.invoke(t, role, rpc, allowed), role)
+			}
+		})
+	}
+	require.Empty(t, documented, "the table lists RPCs that do not exist")
+	require.NotRegexp(t, `level=(INFO|WARN) msg="finished call".*(PermissionDenied|Unauthenticated)`, h.log.String(), "only the audit log is rate limited")
+}
+
+func TestA10RateLimitErrorHasRetryInfo(t *testing.T) {
+	h := serveRoles(t, func(c *Config) { c.PrincipalLimits.Rate = 1e-6 })
+	_, err := h.GetServerInfo(h.as("worker"), &queueboxv1.GetServerInfoRequest{})
+	require.NoError(t, err)
+	_, err = h.GetServerInfo(h.as("worker"), &queueboxv1.GetServerInfoRequest{})
+	require.Equal(t, time.Hour, requireReason(t, err, codes.ResourceExhausted, "PRINCIPAL_LIMIT").retry, "the longest retry delay")
+	require.Equal(t, 1, h.value(`queuebox_audit_events_total{outcome="limited"}`))
+	require.NotContains(t, h.log.String(), `level=WARN msg="finished call"`)
+}
+
+// roleHarness is a server with one principal for each role, named after the role.
+type roleHarness struct {
+	*harness
+	tokens map[string]string
+	root   broker.Caller
+}
+
+func serveRoles(t *testing.T, change ...func(*Config)) *roleHarness {
+	t.Helper()
+	path, tokens := filepath.Join(t.TempDir(), "auth.yaml"), map[string]string{}
+	for _, role := range []auth.Role{auth.Producer, auth.Worker, auth.Observer, auth.Admin} {
+		token, err := authn.CreateToken(path, string(role), []auth.Grant{{Role: role, Pattern: "mine.*"}}, time.Time{})
+		require.NoError(t, err)
+		tokens[string(role)] = token
+	}
+	h := serve(t, append(change, func(c *Config) { c.Security.AuthFile = path })...)
+	return &roleHarness{h, tokens, broker.Caller{Principal: auth.Unrestricted("root")}}
+}
+
+// as returns a context with the token of a role. The empty role has no token.
+func (h *roleHarness) as(role string) context.Context {
+	if role == "" {
+		return h.ctx()
+	}
+	return metadata.AppendToOutgoingContext(h.ctx(), "authorization", "Bearer "+h.tokens[role])
+}
+
+// documentedRoles maps each RPC name to the roles that the reference page lists for it.
+func documentedRoles(t *testing.T) map[string][]string {
+	t.Helper()
+	page, err := os.ReadFile("../docs/reference/access.md")
+	require.NoError(t, err)
+	_, table, _ := strings.Cut(string(page), "| Role | RPCs |\n")
+	table, _, _ = strings.Cut(table, "\n\n")
+	roles, word := map[string][]string{}, regexp.MustCompile(`\w+`)
+	for row := range strings.Lines(table) {
+		cells := strings.Split(row, "|")
+		for _, rpc := range word.FindAllString(cells[2], -1) {
+			roles[rpc] = append(roles[rpc], word.FindAllString(cells[1], -1)...)
+		}
+	}
+	return roles
+}
+
+// rpcs returns every method that the server has registered, except for health and reflection.
+func (h *roleHarness) rpcs() (out []protoreflect.MethodDescriptor) {
+	for service := range h.server.grpc.GetServiceInfo() {
+		if strings.HasPrefix(service, "grpc.") {
+			continue
+		}
+		d, err := protoregistry.GlobalFiles.FindDescriptorByName(protoreflect.FullName(service))
+		require.NoError(h.t, err)
+		methods := d.(protoreflect.ServiceDescriptor).Methods()
+		for i := range methods.Len() {
+			out = append(out, methods.Get(i))
+		}
+	}
+	return out
+}
+
+// target holds the queue name and the claim that a request refers to.
+type target struct {
+	queue string
+	claim broker.ClaimRef
+}
+
+// newTarget creates a queue with one claimed, one dead and one pending message.
+func (h *roleHarness) newTarget(queue string) target {
+	b, ctx := h.server.Broker(), h.ctx()
+	_, err := b.Enqueue(ctx, h.root, slices.Repeat([]broker.NewMessage{{Queue: queue, Payload: []byte("x")}}, 3))
+	require.NoError(h.t, err)
+	res, err := b.Claim(ctx, h.root, broker.ClaimRequest{Queue: queue, MaxMessages: 2, Lease: time.Hour})
+	require.NoError(h.t, err)
+	require.Len(h.t, res.Messages, 2)
+	_, _, err = b.SettleOne(ctx, h.root, broker.Settlement{Queue: queue, Claim: broker.RefOf(res.Messages[1]), Action: storage.ActionDeadLetter})
+	require.NoError(h.t, err)
+	return target{queue, broker.RefOf(res.Messages[0])}
+}
+
+// requireDenied checks that a request is denied and changes nothing. The response must be the same
+// for a queue that does not exist (A6).
+func (h *roleHarness) requireDenied(t *testing.T, role string, rpc protoreflect.MethodDescriptor, existing target) {
+	t.Helper()
+	b, missing := h.server.Broker(), target{existing.queue + ".not", existing.claim}
+	state := func() []any {
+		q, err := b.GetQueue(t.Context(), h.root, existing.queue)
+		require.NoError(t, err)
+		ms, _, err := b.ListMessages(t.Context(), h.root, broker.ListRequest{Queue: existing.queue})
+		require.NoError(t, err)
+		_, err = b.GetQueue(t.Context(), h.root, missing.queue)
+		require.ErrorContains(t, err, "QUEUE_NOT_FOUND")
+		return []any{q, ms}
+	}
+	before, got := state(), h.invoke(t, role, rpc, existing)
+	require.Contains(t, got, "PERMISSION_DENIED", "%s on %s", role, existing.queue)
+	require.Equal(t, got, strings.ReplaceAll(h.invoke(t, role, rpc, missing), missing.queue, existing.queue), role)
+	require.Equal(t, before, state(), role)
+}
+
+// invoke sends one request. It returns the error with its details, or the first response as JSON
+// without the server time.
+func (h *roleHarness) invoke(t *testing.T, role string, rpc protoreflect.MethodDescriptor, to target) string {
+	t.Helper()
+	req, resp := dynamicpb.NewMessage(rpc.Input()), dynamicpb.NewMessage(rpc.Output())
+	require.NoError(t, protojson.Unmarshal([]byte(requestJSON(rpc.Input(), to)), req))
+	ctx, cancel := context.WithCancel(h.as(role))
+	defer cancel()
+	desc := &grpc.StreamDesc{ClientStreams: rpc.IsStreamingClient(), ServerStreams: rpc.IsStreamingServer()}
+	stream, err := h.conn.NewStream(ctx, desc, fmt.Sprintf("/%s/%s", rpc.Parent().FullName(), rpc.Name()))
+	require.NoError(t, err)
+	_ = stream.SendMsg(req) // RecvMsg returns the error
+	if err := stream.RecvMsg(resp); err != nil {
+		return fmt.Sprint(err, status.Convert(err).Details())
+	}
+	if f := rpc.Output().Fields().ByName("server_time"); f != nil {
+		resp.Clear(f)
+	}
+	return protojson.Format(resp)
+}
+
+// requestJSON returns a valid request of the given type. It chooses each field's value by the
+// field's name.
+func requestJSON(d protoreflect.MessageDescriptor, to target) string {
+	values := map[protoreflect.Name]string{
+		"queue": `"` + to.queue + `"`, "message_id": `"` + to.claim.MessageID + `"`, "claim_token": `"` + to.claim.Token + `"`,
+		"sequence": "1", "credit": "1", "wait_ms": "1", "force": "true", "paused": "true", "update_mask": `"paused"`,
+		"filter": `{"min_create_time": "2000-01-01T00:00:00Z"}`,
+	}
+	nested := []protoreflect.Name{"queue", "requests", "items", "renewals", "complete", "start"}
+	var fields []string
+	for i := range d.Fields().Len() {
+		f := d.Fields().Get(i)
+		value := values[f.Name()]
+		if f.Message() != nil && slices.Contains(nested, f.Name()) {
+			value = requestJSON(f.Message(), to)
+		}
+		if value == "" {
+			continue
+		}
+		if f.IsList() {
+			value = "[" + value + "]"
+		}
+		fields = append(fields, fmt.Sprintf("%q: %s", f.Name(), value))
+	}
+	return "{" + strings.Join(fields, ",") + "}"
+}
