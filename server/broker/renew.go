@@ -155,32 +155,28 @@ func (w *Worker) renewLeases(ctx context.Context, c Caller, items []storage.Rene
 	return res, nil
 }
 
+// maxTimeoutLookups limits the reads of one markTimedOut call, so that many expired leases do not
+// delay the other results of a batch.
+const maxTimeoutLookups = 50
+
 // markTimedOut changes LostLeaseExpired to LostTimedOut for the claims of one queue that reached
 // the maximum attempt duration (R8). item returns the message and the cause of each of n results.
-// Storage is read only if a lease has expired. If that read fails, the causes stay unchanged.
+// It reads only messages with an expired lease. After a failed read, the remaining causes stay
+// unchanged.
 func (w *Worker) markTimedOut(ctx context.Context, queueID int64, n int, item func(int) (storage.Ref, *storage.LostCause)) {
-	var expired []storage.Ref
-	for i := range n {
-		if ref, cause := item(i); ref.QueueID == queueID && *cause == storage.LostLeaseExpired {
-			expired = append(expired, ref)
+	for i, lookups := 0, 0; i < n && lookups < maxTimeoutLookups; i++ {
+		ref, cause := item(i)
+		if ref.QueueID != queueID || *cause != storage.LostLeaseExpired {
+			continue
 		}
-	}
-	if len(expired) == 0 {
-		return
-	}
-	ctx, cancel := w.statement(ctx)
-	defer cancel()
-	stored, err := w.store.ListMessages(ctx, storage.ListMessagesParams{QueueID: queueID, Refs: expired, Limit: len(expired)})
-	if err != nil {
-		return
-	}
-	timedOut := make(map[storage.Ref]bool, len(expired))
-	for i := range stored.Messages {
-		failed := stored.Messages[i].FailedAttempts
-		timedOut[stored.Messages[i].Ref] = len(failed) > 0 && failed[len(failed)-1].Outcome == storage.AttemptTimedOut
-	}
-	for i := range n {
-		if ref, cause := item(i); timedOut[ref] && *cause == storage.LostLeaseExpired {
+		lookups++
+		call, cancel := w.statement(ctx)
+		m, err := w.store.GetMessage(call, ref, false)
+		cancel()
+		if err != nil {
+			return
+		}
+		if last := len(m.FailedAttempts) - 1; last >= 0 && m.FailedAttempts[last].Outcome == storage.AttemptTimedOut {
 			*cause = storage.LostTimedOut
 		}
 	}
