@@ -2,8 +2,10 @@
 
 GO ?= go
 export GO
-VERSION ?= $(shell git describe --tags --always --dirty 2>/dev/null || echo dev)
+VERSION ?= $(shell git describe --tags --always --abbrev=12 --dirty 2>/dev/null || echo dev)
 LDFLAGS := -s -w -X main.version=$(VERSION)
+# The platforms of `make release`: all or host.
+PLATFORMS ?= all
 
 # Two dependencies are built without race instrumentation. Each SQLite connection is used by one
 # goroutine at a time, and instrumenting it makes the tests four times slower. The SQL Server
@@ -33,13 +35,19 @@ BENCHSTAT := .tools/bin/benchstat
 RESULTS := docs/internals/benchmarks
 
 .DEFAULT_GOAL := help
-.PHONY: help build test test-all test-sqlserver torture check generate lint fmt demo bench bench-peers tools clean
+.PHONY: help build install release test test-all test-sqlserver torture check generate lint fmt demo bench bench-peers tools clean
 
 help: ## List the targets.
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-14s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
 build: ## Build a static bin/queuebox-server.
 	CGO_ENABLED=0 $(GO) build -trimpath -ldflags '$(LDFLAGS)' -o bin/queuebox-server ./cmd/queuebox-server
+
+install: ## Install queuebox-server in GOBIN (by default ~/go/bin).
+	CGO_ENABLED=0 $(GO) install -trimpath -ldflags '$(LDFLAGS)' ./cmd/queuebox-server
+
+release: ## Build archives, SBOMs and checksums in dist/. Needs GoReleaser and Syft.
+	scripts/release '$(VERSION)' '$(PLATFORMS)'
 
 demo: ## Run the webhook demo on SQLite. Needs only Go.
 	$(GO) run ./examples/webhooks/demo
@@ -106,4 +114,4 @@ $(BENCHSTAT): tools.mod tools.sum
 	mv $@.new $@
 
 clean: ## Remove build output and tools.
-	rm -rf bin .tools
+	rm -rf bin dist .tools

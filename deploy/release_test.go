@@ -1,0 +1,65 @@
+package deploy_test
+
+import (
+	"bytes"
+	"encoding/json"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/queuebox/queuebox/test/testutil/need"
+)
+
+// shell runs a bash script in dir and returns its output.
+func shell(t *testing.T, dir, script string, args ...string) string {
+	t.Helper()
+	cmd := exec.CommandContext(t.Context(), need.Program(t, "bash"), append([]string{"-euo", "pipefail", "-c", script, "bash"}, args...)...)
+	cmd.Dir = dir
+	out, err := cmd.CombinedOutput()
+	require.NoError(t, err, "%s\n%s", script, out)
+	return string(out)
+}
+
+func TestReleaseIsReproducible(t *testing.T) {
+	need.Slow(t, "builds two releases")
+	for _, tool := range []string{"goreleaser", "syft", "git", "make", "sha256sum"} {
+		need.Program(t, tool)
+	}
+	// The first repository has no tag or remote. Its clone has other paths, file modes and times.
+	dir := t.TempDir()
+	shell(t, "..", `
+		mkdir "$1/first"
+		git ls-files -z | tar --null -T - -cf - | tar -xf - -C "$1/first"
+		cd "$1/first"
+		export GIT_CONFIG_GLOBAL=/dev/null
+		git init -q
+		git add .
+		git -c user.name=test -c user.email=test@example.com commit -qm test
+		make release PLATFORMS=host
+		umask 077
+		git clone -q . ../second
+		TZ=JST-9 make -C ../second release PLATFORMS=host
+		diff -rq dist ../second/dist`, dir)
+
+	dist := filepath.Join(dir, "first", "dist")
+	require.Regexp(t, `^\S+\.tar\.gz: OK\n\S+\.cdx\.json: OK\n$`, shell(t, dist, "sha256sum --check checksums.txt"))
+	require.Regexp(t, `^queuebox-server [0-9a-f]{12} `, shell(t, dist, "tar -xzf *.tar.gz; ./queuebox-server version"))
+	sbom := []byte(shell(t, dist, "cat *.cdx.json"))
+	var parsed struct{ Components []struct{ Name string } }
+	require.NoError(t, json.Unmarshal(sbom, &parsed))
+	require.Contains(t, parsed.Components, struct{ Name string }{"google.golang.org/grpc"})
+
+	binary, err := os.ReadFile(filepath.Join(dist, "queuebox-server"))
+	require.NoError(t, err)
+	for _, path := range []string{dir, shell(t, dir, `printf %s "$(go env GOMODCACHE)"`)} {
+		require.False(t, bytes.Contains(binary, []byte(path)) || bytes.Contains(sbom, []byte(path)), "the release contains %s", path)
+	}
+}
+
+func TestReleaseNamesAMissingTool(t *testing.T) {
+	out := shell(t, "..", `! PATH=$1 "$BASH" scripts/release v1 all`, t.TempDir())
+	require.Contains(t, out, "goreleaser is not on PATH. Install")
+}
