@@ -19,6 +19,10 @@ COPY --from=build --chown=65532:65532 /out/data /var/lib/queuebox
 USER 65532:65532
 WORKDIR /var/lib/queuebox
 VOLUME /var/lib/queuebox
+# A published port cannot reach the container's loopback address, so listen on all interfaces.
+# The server then starts only with TLS and authentication, or with --insecure.
+ENV QUEUEBOX_LISTEN=0.0.0.0:7420
+ENV QUEUEBOX_METRICS_LISTEN=0.0.0.0:7421
 EXPOSE 7420 7421
 HEALTHCHECK --interval=5s --timeout=4s --start-period=30s CMD ["/usr/local/bin/queuebox-server", "healthcheck"]
 ENTRYPOINT ["/usr/local/bin/queuebox-server"]

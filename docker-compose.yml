@@ -10,7 +10,7 @@
 #
 # Name a service to start only that service and its dependencies, for example "docker compose up
 # --build server-mariadb" or "docker compose up mariadb". All ports are published on the host's
-# loopback address only.
+# loopback address only. To publish the database ports too, see deploy/compose-database-ports.yml.
 name: queuebox
 
 services:
@@ -43,8 +43,6 @@ services:
       POSTGRES_USER: queuebox
       POSTGRES_PASSWORD: queuebox
       POSTGRES_DB: queuebox
-    ports:
-      - 127.0.0.1:5432:5432
     volumes:
       - postgres:/var/lib/postgresql/data
     healthcheck:
@@ -74,8 +72,6 @@ services:
       MARIADB_PASSWORD: queuebox
       MARIADB_DATABASE: queuebox
       MARIADB_ROOT_PASSWORD: queuebox
-    ports:
-      - 127.0.0.1:3306:3306
     volumes:
       - mariadb:/var/lib/mysql
     # Use TCP: the temporary server that initializes the data directory does not listen on it.
@@ -106,8 +102,6 @@ services:
       MYSQL_PASSWORD: queuebox
       MYSQL_DATABASE: queuebox
       MYSQL_ROOT_PASSWORD: queuebox
-    ports:
-      - 127.0.0.1:3307:3306
     volumes:
       - mysql:/var/lib/mysql
     healthcheck:
@@ -158,8 +152,6 @@ services:
       MSSQL_SA_PASSWORD: Queuebox-2022
       MSSQL_MEMORY_LIMIT_MB: "2048"
     mem_limit: 3g
-    ports:
-      - 127.0.0.1:1433:1433
     volumes:
       - sqlserver:/var/opt/mssql
     # The port opens before logins work, so run a query.

@@ -172,4 +172,11 @@ jobs:
       - uses: actions/checkout@v4
       - run: docker build --build-arg VERSION=${{ github.sha }} -t queuebox-server .
       - run: docker run --rm queuebox-server version
-      - run: docker compose --profile mariadb --profile mysql --profile sqlserver config --quiet
+      - run: docker run --rm queuebox-server 2>&1 | grep -e --insecure
+      - run: docker run -d --name queuebox -p 127.0.0.1:7420:7420 -v queuebox:/var/lib/queuebox queuebox-server serve --insecure
+      - name: Enqueue from the host through the published port
+        run: |
+          timeout 60 sh -c 'until docker exec queuebox queuebox-server healthcheck; do sleep 1; done'
+          docker cp queuebox:/usr/local/bin/queuebox-server .
+          ./queuebox-server enqueue jobs --payload=hello
+      - run: docker compose -f docker-compose.yml -f deploy/compose-database-ports.yml --profile mariadb --profile mysql --profile sqlserver config --quiet

@@ -1,0 +1,26 @@
+{{- if .Values.migration.enabled }}
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: {{ .Release.Name }}-migrate
+  labels: {{- include "queuebox.labels" . | nindent 4 }}
+  annotations:
+    helm.sh/hook: pre-install,pre-upgrade
+    # Keep a failed Job so that its log can be read.
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+spec:
+  backoffLimit: 3
+  template:
+    spec:
+      {{- include "queuebox.pod" . | nindent 6 }}
+      restartPolicy: Never
+      containers:
+        - name: migrate
+          {{- include "queuebox.container" . | nindent 10 }}
+          args: [migrate]
+          volumeMounts:
+            - {name: storage, mountPath: /etc/queuebox/storage, readOnly: true}
+      volumes:
+        - name: storage
+          secret: {secretName: {{ .Values.secrets.migration | default .Values.secrets.storage | quote }}, defaultMode: 0440}
+{{- end }}

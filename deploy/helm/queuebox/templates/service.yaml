@@ -1,0 +1,10 @@
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ .Release.Name }}
+  labels: {{- include "queuebox.labels" . | nindent 4 }}
+spec:
+  selector: {{- include "queuebox.labels" . | nindent 4 }}
+  ports:
+    # Service meshes infer the protocol from the port's name.
+    - {name: {{ if .Values.secrets.tls }}tls{{ else }}grpc{{ end }}, port: 7420, targetPort: grpc}

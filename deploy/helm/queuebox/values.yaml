@@ -1,0 +1,37 @@
+# No image is published. Build one from the Dockerfile and push it to your registry.
+image: localhost/queuebox-server:dev
+imagePullSecrets: []
+replicas: 2
+
+# Names of Secrets that must exist before the chart is installed.
+secrets:
+  # The key "url" holds the database URL. Do not use SQLite: the pods have no persistent volume.
+  storage: queuebox-storage
+  # Like storage, for a database user that may change the schema. Defaults to storage.
+  migration: ""
+  # The keys "tls.crt" and "tls.key" hold the certificate and its key. Other keys, such as "ca.crt",
+  # are also mounted in /etc/queuebox/tls. If empty, set options.behind-tls-proxy or options.insecure.
+  tls: queuebox-tls
+  # The key "auth.yaml" holds the file for --auth-file. If empty, set options.insecure.
+  auth: queuebox-auth
+
+# Server options by flag name; see docs/reference/configuration.md. Do not put passwords here.
+options:
+  log-format: json
+# Additional environment variables in the Kubernetes format, such as OTEL_EXPORTER_OTLP_ENDPOINT.
+env: []
+# Must be at least 10 s longer than options.drain-timeout, which defaults to 20 s.
+terminationGracePeriodSeconds: 35
+
+migration:
+  # Run "queuebox-server migrate" before each install and upgrade.
+  enabled: true
+
+resources:
+  requests: {cpu: 100m, memory: 256Mi}
+  limits: {memory: 1Gi}
+podAnnotations:
+  prometheus.io/scrape: "true"
+  prometheus.io/port: "7421"
+nodeSelector: {}
+tolerations: []

@@ -1,0 +1,138 @@
+package deploy_test
+
+import (
+	"os"
+	"path"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"go.yaml.in/yaml/v3"
+
+	"github.com/queuebox/queuebox/test/e2e"
+	"github.com/queuebox/queuebox/test/testutil/need"
+)
+
+// manifest holds the fields of a Deployment or Job that the tests inspect.
+type manifest struct {
+	Kind     string
+	Metadata struct{ Annotations map[string]string }
+	Spec     struct{ Template struct{ Spec pod } }
+}
+
+type pod struct {
+	ServiceLinks *bool   `yaml:"enableServiceLinks"`
+	GraceSeconds float64 `yaml:"terminationGracePeriodSeconds"`
+	Containers   [1]struct {
+		Args   []string
+		Env    []struct{ Name, Value string }
+		Mounts []map[string]string `yaml:"volumeMounts"`
+	}
+	Volumes []struct {
+		Name   string
+		Secret map[string]string
+	}
+}
+
+// render runs "helm template" and returns the manifests by kind.
+func render(t *testing.T, flags string) map[string]manifest {
+	t.Helper()
+	need.Program(t, "helm")
+	manifests := map[string]manifest{}
+	for document := range strings.SplitSeq(shell(t, ".", "helm template queuebox helm/queuebox --kube-version 1.30.0 "+flags), "---\n") {
+		var m manifest
+		require.NoError(t, yaml.Unmarshal([]byte(document), &m), document)
+		manifests[m.Kind] = m
+	}
+	return manifests
+}
+
+// env returns the container's environment, including the image's variables.
+func (p pod) env(t *testing.T) []string {
+	t.Helper()
+	require.Equal(t, new(false), p.ServiceLinks, "service links add QUEUEBOX_ variables that the server rejects")
+	env := imageEnv(t)
+	for _, v := range p.Containers[0].Env {
+		env = append(env, v.Name+"="+v.Value)
+	}
+	return env
+}
+
+// source returns "SECRET/KEY" for a file that Kubernetes keeps up to date, and "" for other paths.
+func (p pod) source(file string) string {
+	for _, mount := range p.Containers[0].Mounts {
+		for _, volume := range p.Volumes {
+			if mount["name"] == volume.Name && mount["mountPath"] == path.Dir(file) && mount["subPath"] == "" {
+				return volume.Secret["secretName"] + "/" + path.Base(file)
+			}
+		}
+	}
+	return ""
+}
+
+func TestHelmLint(t *testing.T) {
+	need.Program(t, "helm")
+	shell(t, ".", "helm lint --strict helm/queuebox")
+}
+
+func TestHelmDefaultsAreSecure(t *testing.T) {
+	manifests := render(t, "")
+	require.Contains(t, manifests, "Service")
+	require.Contains(t, manifests, "PodDisruptionBudget")
+	p := manifests["Deployment"].Spec.Template.Spec
+	o := parseServe(t, p.env(t), p.Containers[0].Args)
+	require.False(t, o.Insecure)
+	require.Equal(t, "0.0.0.0:7420", o.Listen)
+	require.Equal(t, "0.0.0.0:7421", o.MetricsListen, "the kubelet must reach the probes")
+	require.Equal(t, "queuebox-storage/url", p.source(o.StorageFile))
+	require.Equal(t, "queuebox-tls/tls.crt", p.source(o.TLSCert))
+	require.Equal(t, "queuebox-tls/tls.key", p.source(o.TLSKey))
+	require.Equal(t, "queuebox-auth/auth.yaml", p.source(o.AuthFile))
+	require.GreaterOrEqual(t, p.GraceSeconds, o.DrainTimeout.Seconds()+10)
+
+	for _, secret := range []string{"secrets.tls", "secrets.auth", "secrets.storage"} {
+		require.Contains(t, shell(t, ".", `! helm template q helm/queuebox --kube-version 1.30.0 --set "$1="`, secret), secret+" is empty")
+	}
+}
+
+func TestHelmOptions(t *testing.T) {
+	for _, security := range []string{"secrets.tls=,options.behind-tls-proxy=true", "secrets.tls=,secrets.auth=,options.insecure=true"} {
+		p := render(t, "--set "+security+` --set-json 'options.max-queues=1000000,env=[{"name":"A","value":"b"}]'`)["Deployment"].Spec.Template.Spec
+		o := parseServe(t, p.env(t), p.Containers[0].Args)
+		require.Empty(t, o.TLSCert)
+		require.Equal(t, 1_000_000, o.MaxQueues)
+		require.Contains(t, p.env(t), "A=b")
+	}
+}
+
+func TestHelmMigrationJob(t *testing.T) {
+	need.Slow(t, "builds the server")
+	job := render(t, "--set secrets.migration=owner,options.max-conns=5")["Job"]
+	require.Equal(t, "pre-install,pre-upgrade", job.Metadata.Annotations["helm.sh/hook"])
+	p := job.Spec.Template.Spec
+	require.Equal(t, "owner/url", p.source(matches(t, `^QUEUEBOX_STORAGE_FILE=(.*)`, strings.Join(p.env(t), "\n"))[0]))
+
+	file := filepath.Join(t.TempDir(), "url")
+	require.NoError(t, os.WriteFile(file, []byte(e2e.SQLite(t).URL), 0o600))
+	out, code := e2e.Run(t, append(p.env(t), "QUEUEBOX_STORAGE_FILE="+file), p.Containers[0].Args...)
+	require.Zero(t, code, out)
+	require.Contains(t, out, "schema version 0 ->")
+}
+
+func TestKEDAExampleUsesExportedSeries(t *testing.T) {
+	need.Slow(t, "builds the server")
+	example := read(t, "deploy/helm/keda.yaml")
+	require.NoError(t, yaml.Unmarshal([]byte(example), new(manifest)))
+	s := e2e.SQLite(t).Start(t)
+	out, code := e2e.Run(t, nil, "enqueue", "mail", "--payload=x", "--server="+s.Addr)
+	require.Zero(t, code, out)
+	metric, queue := matches(t, `(\w+)\{`, example)[0], matches(t, `\{(.*?),`, example)[0]
+	for state := range strings.SplitSeq(matches(t, `state=~"(.*?)"`, example)[0], "|") {
+		require.Eventually(t, func() bool {
+			_, found := s.Metric(t, metric, queue, `state="`+state+`"`)
+			return found
+		}, time.Minute, 50*time.Millisecond, state)
+	}
+}
