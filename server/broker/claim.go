@@ -102,10 +102,38 @@ func (r *ClaimResult) LeaseClock() time.Time { return r.Now.Add(time.Since(r.sen
 // Claim leases ready messages and returns as soon as there is at least one. An empty, paused or
 // unknown queue yields an empty result, not an error. If ctx ends first, messages already claimed
 // for the request become ready again without losing an attempt (C15).
-func (w *Worker) Claim(ctx context.Context, c Caller, r ClaimRequest) (_ ClaimResult, err error) {
+func (w *Worker) Claim(ctx context.Context, c Caller, r ClaimRequest) (res ClaimResult, err error) {
 	defer wrapError(ctx, &err)
-	if err := w.begin(ctx, &c, actClaim); err != nil {
-		return ClaimResult{}, err
+	// The steps before and after the wait are separate functions that take pointers. This keeps the
+	// goroutine stack of a waiting request within 8 KiB; see TestMemoryOfWaitersAndStreams.
+	var req dispatch.Request
+	if err := w.parseClaim(ctx, &c, &r, &req); err != nil {
+		return res, err
+	}
+	if err := w.resolve(ctx, c, &req); err != nil {
+		return res, err
+	}
+	if r.Wait > 0 {
+		var release func(*error)
+		if ctx, release, err = w.hold(ctx, &c, waiterSlot); err != nil {
+			return res, err
+		}
+		defer release(&err)
+	}
+	worker := w.beginClaim(&c, &req)
+	got, err := w.dispatch.Claim(ctx, req)
+	worker.EndClaim(req.Max, ctx.Err() != nil)
+	if err != nil {
+		return res, err
+	}
+	err = w.finishClaim(ctx, &c, r.Queue, &got, &res)
+	return res, err
+}
+
+// parseClaim checks the caller and the request r, and stores the dispatcher's request in req.
+func (w *Worker) parseClaim(ctx context.Context, c *Caller, r *ClaimRequest, req *dispatch.Request) error {
+	if err := w.begin(ctx, c, actClaim); err != nil {
+		return err
 	}
 	var v validator
 	v.queue("queue", r.Queue)
@@ -121,44 +149,35 @@ func (w *Worker) Claim(ctx context.Context, c Caller, r ClaimRequest) (_ ClaimRe
 	}
 	v.nonNegative("max_bytes", r.MaxBytes)
 	if err := v.err(); err != nil {
-		return ClaimResult{}, err
+		return err
 	}
 
-	req := dispatch.Request{
+	*req = dispatch.Request{
 		Name: r.Queue, LeaseFor: leaseFor("lease_ms", r.Lease), Max: max(1, r.MaxMessages),
 		WorkerID: r.WorkerID, ClaimID: claimID, MaxPayloadBytes: r.MaxBytes, Wait: min(r.Wait, w.cfg.MaxWait),
 	}
-	if err := w.resolve(ctx, c, &req); err != nil {
-		return ClaimResult{}, err
-	}
-	if r.Wait > 0 {
-		var release func(*error)
-		if ctx, release, err = w.hold(ctx, &c, waiterSlot); err != nil {
-			return ClaimResult{}, err
-		}
-		defer release(&err)
-	}
-	worker := w.beginClaim(&c, &req)
-	got, err := w.dispatch.Claim(ctx, req)
-	worker.EndClaim(req.Max, ctx.Err() != nil)
-	if err != nil {
-		return ClaimResult{}, err
-	}
-	res := w.accept(r.Queue, got)
+	return nil
+}
+
+// finishClaim stores the result of a claim in out. If the caller can no longer receive the messages,
+// it returns them to the queue instead.
+func (w *Worker) finishClaim(ctx context.Context, c *Caller, queue string, got *dispatch.Result, out *ClaimResult) error {
+	res := w.accept(queue, *got)
 	if len(res.Messages) == 0 {
 		res.Now = time.Time{} // discard the database time, which may date from the previous poll
 		if err := w.clock.fill(ctx, &res.Now); err != nil {
-			return ClaimResult{}, err
+			return err
 		}
-		res.Empty = w.emptyReason(ctx, c, r.Queue, got)
+		res.Empty = w.emptyReason(ctx, *c, queue, *got)
 	}
-	if err := w.interrupted(ctx, &c); err != nil {
-		w.dispatch.Unclaim(got) //nolint:contextcheck // the unclaim outlives the request
-		return ClaimResult{}, err
+	if err := w.interrupted(ctx, c); err != nil {
+		w.dispatch.Unclaim(*got) //nolint:contextcheck // the unclaim outlives the request
+		return err
 	}
-	w.metrics.claimed(r.Queue, len(res.Messages))
+	w.metrics.claimed(queue, len(res.Messages))
 	w.tracer.delivered(ctx, &res)
-	return res, nil
+	*out = res
+	return nil
 }
 
 // leaseFor returns a function that validates lease duration d for a queue and replaces zero with
@@ -172,9 +191,6 @@ func leaseFor(field string, d time.Duration) func(storage.Queue) (time.Duration,
 
 // resolve looks up the queue, stores it in r.Queue and checks the requested lease against the
 // queue's limits. r.Queue is zero if the queue does not exist.
-//
-// Keeping this code out of Claim and passing r by pointer keeps the goroutine stack of each waiting
-// request within 8 KiB; see TestMemoryOfWaitersAndStreams.
 func (w *Worker) resolve(ctx context.Context, c Caller, r *dispatch.Request) (err error) {
 	var found bool
 	if r.Queue, found, err = w.resolver(c).find(ctx, r.Name); found {
