@@ -144,6 +144,7 @@ func editPrincipals(path string, edit func(f authFile, principals *yaml.Node) (a
 		if err != nil {
 			return nil, err
 		}
+		placeLineComments(&document)
 		var out bytes.Buffer
 		encoder := yaml.NewEncoder(&out)
 		encoder.SetIndent(2)
@@ -169,8 +170,6 @@ func child(mapping *yaml.Node, key string, kind yaml.Kind) *yaml.Node {
 		if value := pair[1]; pair[0].Value == key {
 			if len(value.Content) == 0 && value.Kind != yaml.AliasNode {
 				value.Kind, value.Style, value.Tag, value.Value = kind, 0, "", ""
-				// The encoder supports a trailing comment only on the key of a block-style value.
-				pair[0].LineComment, value.LineComment = pair[0].LineComment+value.LineComment, ""
 			}
 			return value
 		}
@@ -178,4 +177,20 @@ func child(mapping *yaml.Node, key string, kind yaml.Kind) *yaml.Node {
 	value := &yaml.Node{Kind: kind}
 	mapping.Content = append(mapping.Content, &yaml.Node{Kind: yaml.ScalarNode, Tag: "!!str", Value: key}, value)
 	return value
+}
+
+// placeLineComments moves each trailing comment to where the YAML encoder supports it. That is the
+// key if the value spans several lines, and the value if it is empty.
+func placeLineComments(node *yaml.Node) {
+	for i, value := range node.Content {
+		placeLineComments(value)
+		if node.Kind != yaml.MappingNode || i%2 == 0 || value.Kind == yaml.ScalarNode || value.Style != 0 {
+			continue
+		}
+		from, to := value, node.Content[i-1]
+		if len(value.Content) == 0 {
+			from, to = to, from
+		}
+		from.LineComment, to.LineComment = "", to.LineComment+from.LineComment
+	}
 }
