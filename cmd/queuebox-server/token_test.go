@@ -1,0 +1,50 @@
+package main
+
+import (
+	"path/filepath"
+	"strings"
+	"testing"
+	"testing/synctest"
+
+	"github.com/alecthomas/kong"
+	"github.com/stretchr/testify/require"
+
+	"github.com/queuebox/queuebox/server/authn"
+)
+
+func TestTokenCommands(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) { // the date is 2000-01-01
+		environ := []string{"QUEUEBOX_AUTH_FILE=" + filepath.Join(t.TempDir(), "auth.yaml")}
+		token := func(code int, args string) string {
+			var stdout, stderr strings.Builder
+			require.Equal(t, code, run(strings.Fields("token "+args), environ, &stdout, &stderr), "%s: %s", args, &stderr)
+			require.NotContains(t, stderr.String(), authn.TokenPrefix)
+			return stdout.String()
+		}
+		secret := token(0, "create mailer --grant worker:a,b --grant producer:* --expires 30d")
+		require.Regexp(t, `^qbx_[0-9a-f]{64}\n$`, secret)
+		id := authn.TokenID(strings.TrimSpace(secret))
+		for _, flag := range []string{"--expires=0s", "--grant=root:*", "--auth-file="} {
+			require.Empty(t, token(exitUsage, "create mailer "+flag))
+		}
+		require.JSONEq(t, `{"id":"`+id+`","principal":"mailer","grants":["worker:a,b","producer:*"],"expires":"2000-01-31T00:00:00Z"}`, token(0, "list -o json"))
+		require.Contains(t, token(0, "list"), id)
+		require.Contains(t, token(0, "revoke mailer"), id)
+		require.NotContains(t, token(0, "list"), id)
+		token(exitFailure, "revoke "+secret)
+	})
+}
+
+func TestSecurityOptionsReachTheServer(t *testing.T) {
+	var c serveCmd
+	_, err := kong.Must(&c).Parse(strings.Fields("--tls-cert=c --tls-key=k --tls-client-ca=ca --auth-file=a" +
+		" --oidc-issuer=i --oidc-audience=q --oidc-groups-claim=g --behind-tls-proxy --insecure"))
+	require.NoError(t, err)
+	require.Equal(t, authn.Config{
+		CertFile: "c", KeyFile: "k", ClientCAFile: "ca", AuthFile: "a",
+		OIDCIssuer: "i", OIDCAudience: "q", OIDCGroupsClaim: "g", BehindTLSProxy: true, Insecure: true,
+	}, c.security())
+	b := banner{security: c.security()}
+	require.Equal(t, "TLS, authentication required", b.securityText())
+	require.Contains(t, b.example(), `-cacert c -H "authorization: Bearer $QUEUEBOX_TOKEN"`)
+}
