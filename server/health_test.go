@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net"
 	"os"
+	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
@@ -18,8 +19,10 @@ import (
 	reflectionpb "google.golang.org/grpc/reflection/grpc_reflection_v1"
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
+	"github.com/queuebox/queuebox/server/authn"
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/test/testutil/faults"
+	"github.com/queuebox/queuebox/test/testutil/testcert"
 )
 
 func containsLine(page, line string) bool { return slices.Contains(strings.Split(page, "\n"), line) }
@@ -105,8 +108,13 @@ func TestMetricsPage(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, stream.CloseSend())
 	h.eventually("the queue is counted", func() bool { return h.metric(`queuebox_queue_paused{queue="q"} 0`) })
+	cert, authFile := testcert.NewCA(t), filepath.Join(t.TempDir(), "auth.yaml")
+	require.NoError(t, os.WriteFile(authFile, []byte("principals: {}"), 0o600))
+	secure := serve(t, func(c *Config) {
+		c.Security = authn.Config{CertFile: cert.CertFile, KeyFile: cert.KeyFile, AuthFile: authFile}
+	})
 	var scraped []string
-	for _, m := range regexp.MustCompile(`(?m)^# TYPE (\S+) `).FindAllStringSubmatch(h.scrape(), -1) {
+	for _, m := range regexp.MustCompile(`(?m)^# TYPE (\S+) `).FindAllStringSubmatch(h.scrape()+secure.scrape(), -1) {
 		scraped = append(scraped, m[1])
 	}
 	page, err := os.ReadFile("../docs/reference/metrics.md")
@@ -118,7 +126,7 @@ func TestMetricsPage(t *testing.T) {
 	}
 	slices.Sort(scraped)
 	slices.Sort(documented)
-	require.Equal(t, scraped, documented)
+	require.Equal(t, slices.Compact(scraped), documented)
 }
 
 func TestQueueLabelsAreBounded(t *testing.T) {

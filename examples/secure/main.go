@@ -1,0 +1,44 @@
+// Command secure connects with TLS and a token, enqueues one message and runs a worker. See
+// docs/guides/secure.md.
+package main
+
+import (
+	"context"
+	"flag"
+	"fmt"
+	"log"
+	"os"
+	"os/signal"
+
+	queuebox "github.com/queuebox/queuebox/client/go"
+)
+
+func main() {
+	server := flag.String("server", "127.0.0.1:7420", "address of queuebox-server")
+	caFile := flag.String("ca-cert", "tls.crt", "certificate of the server or its CA")
+	tokenFile := flag.String("token-file", "mailer.token", "file that contains the token")
+	flag.Parse()
+	if err := run(*server, *caFile, *tokenFile); err != nil {
+		log.Fatal(err)
+	}
+}
+
+func run(server, caFile, tokenFile string) error {
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
+	defer stop()
+	client, err := queuebox.Dial(server, queuebox.WithCAFile(caFile), queuebox.WithToken(queuebox.TokenFile(tokenFile)))
+	if err != nil {
+		return err
+	}
+	defer func() { _ = client.Close() }()
+
+	const queue = "mail.welcome"
+	if _, err := client.Enqueue(ctx, queue, queuebox.NewMessage{Payload: []byte("hello")}); err != nil {
+		return err
+	}
+	worker := queuebox.NewWorker(client, queuebox.WorkerConfig{Queue: queue})
+	return worker.Run(ctx, func(_ context.Context, h *queuebox.Handle) error {
+		fmt.Printf("received %s\n", h.Message().Payload)
+		return nil
+	})
+}
