@@ -35,7 +35,7 @@ type queueGauges struct {
 	*env
 	idle *maintenance.IdleStore // nil unless Config.IdlePollInterval is set
 
-	messages, oldest, paused, countAge *prometheus.Desc
+	messages, oldest, oldestClaim, paused, countAge *prometheus.Desc
 
 	mu     sync.Mutex
 	queues map[int64]queueCount
@@ -70,16 +70,17 @@ func newQueueGauges(e *env, idle *maintenance.IdleStore) *queueGauges {
 	}
 	return &queueGauges{
 		env: e, idle: idle, listed: e.now(),
-		messages: desc("queuebox_queue_messages", "Messages in the database, by state. Every replica reports every queue.", "queue", "state"),
-		oldest:   desc("queuebox_queue_oldest_ready_age_seconds", "Time for which the oldest ready message has been ready.", "queue"),
-		paused:   desc("queuebox_queue_paused", "1 if the queue is paused.", "queue"),
-		countAge: desc("queuebox_queue_counts_age_seconds", "Age of the oldest count in this replica's queue gauges."),
+		messages:    desc("queuebox_queue_messages", "Messages in the database, by state. Every replica reports every queue.", "queue", "state"),
+		oldest:      desc("queuebox_queue_oldest_ready_age_seconds", "Time for which the oldest ready message has been ready.", "queue"),
+		oldestClaim: desc("queuebox_queue_oldest_claim_age_seconds", "Duration so far of the longest running attempt.", "queue"),
+		paused:      desc("queuebox_queue_paused", "1 if the queue is paused.", "queue"),
+		countAge:    desc("queuebox_queue_counts_age_seconds", "Age of the oldest count in this replica's queue gauges."),
 	}
 }
 
 // Describe implements prometheus.Collector.
 func (g *queueGauges) Describe(ch chan<- *prometheus.Desc) {
-	for _, d := range []*prometheus.Desc{g.messages, g.oldest, g.paused, g.countAge} {
+	for _, d := range []*prometheus.Desc{g.messages, g.oldest, g.oldestClaim, g.paused, g.countAge} {
 		ch <- d
 	}
 }
@@ -98,7 +99,8 @@ func (g *queueGauges) Collect(ch chan<- prometheus.Metric) {
 	}
 	// report sends the combined gauges of a group of queues.
 	report := func(label string, group []queueCount) {
-		byState, oldest := map[string]int64{}, time.Duration(0)
+		byState := map[string]int64{}
+		var oldest, oldestClaim time.Duration
 		for i := range group {
 			st := &group[i].stats
 			byState["ready"] += st.Ready
@@ -107,6 +109,9 @@ func (g *queueGauges) Collect(ch chan<- prometheus.Metric) {
 			byState["leased"] += st.Leased
 			byState["lease_expired"] += st.LeaseExpired
 			byState["dead"] += st.Dead
+			if !st.OldestClaim.IsZero() {
+				oldestClaim = max(oldestClaim, st.AsOf.Sub(st.OldestClaim))
+			}
 			// Age alerts ignore paused queues by name, which is impossible within otherQueues.
 			if !st.OldestReady.IsZero() && (label != otherQueues || !group[i].paused) {
 				oldest = max(oldest, st.AsOf.Sub(st.OldestReady))
@@ -116,6 +121,7 @@ func (g *queueGauges) Collect(ch chan<- prometheus.Metric) {
 			send(g.messages, float64(n), label, state)
 		}
 		send(g.oldest, oldest.Seconds(), label)
+		send(g.oldestClaim, oldestClaim.Seconds(), label)
 	}
 	queues, age := g.snapshot()
 	send(g.countAge, age.Seconds())
@@ -245,16 +251,21 @@ func (g *queueGauges) list(ctx context.Context) error {
 // Counting may use 1/countTTLFactor of one connection's time. Each queue gets a share of that time
 // in proportion to the square root of its cost. A very large queue is therefore counted less often
 // and has little effect on how often small queues are counted.
+//
+// No interval is longer than it would be if all queues had the same one. Without that cap, a single
+// slow count among thousands would leave its queue stale. The cap at most doubles the load.
 func (g *queueGauges) due() []queueCount {
 	g.mu.Lock()
 	queues := slices.Collect(maps.Values(g.queues))
 	g.mu.Unlock()
-	now, totalWeight := g.now(), 0.0
+	now, totalCost, totalWeight := g.now(), time.Duration(0), 0.0
 	for i := range queues {
+		totalCost += queues[i].cost
 		totalWeight += math.Sqrt(float64(queues[i].cost))
 	}
 	queues = slices.DeleteFunc(queues, func(q queueCount) bool {
-		return now.Sub(q.tried) < time.Duration(countTTLFactor*math.Sqrt(float64(q.cost))*totalWeight)
+		weighted := time.Duration(math.Sqrt(float64(q.cost)) * totalWeight)
+		return now.Sub(q.tried) < countTTLFactor*min(weighted, totalCost)
 	})
 	slices.SortFunc(queues, func(a, b queueCount) int { return a.tried.Compare(b.tried) })
 	return queues

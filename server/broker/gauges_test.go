@@ -182,7 +182,7 @@ func TestGaugesLimitDatabaseLoad(t *testing.T) {
 		}
 		h.scrapeFor(period)
 		busy := time.Duration(slowCounts.Load()) * maxCountTime
-		require.InDelta(t, 0.04, busy.Seconds()/period.Seconds(), 0.01, "share of the time spent counting")
+		require.InDelta(t, 0.05, busy.Seconds()/period.Seconds(), 0.02, "share of the time spent counting")
 		require.Greater(t, fastCounts.Load(), int64(55), "every scrape counts the fast queue")
 	})
 }
@@ -197,4 +197,14 @@ func TestD18ScrapesDoNotWakeAnIdleDatabase(t *testing.T) {
 		h.scrapeFor(time.Minute)
 		require.Equal(t, before+1, h.faults.Calls(faults.ListQueues))
 	})
+}
+
+func TestGaugesRecountAQueueAfterOneSlowCount(t *testing.T) {
+	g := newQueueGauges(&env{now: time.Now}, nil)
+	tried := time.Now().Add(-4 * time.Minute)
+	g.queues = map[int64]queueCount{0: {tried: tried, cost: maxCountTime}}
+	for id := range int64(10_000) {
+		g.queues[id+1] = queueCount{tried: tried, cost: time.Millisecond}
+	}
+	require.True(t, slices.ContainsFunc(g.due(), func(q queueCount) bool { return q.cost == maxCountTime }))
 }
