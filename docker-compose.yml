@@ -2,7 +2,9 @@
 #
 #   docker compose up --build
 #
-# Each profile adds another database and a QueueBox server on separate host ports:
+# Add "--profile grafana" for a dashboard on port 3000.
+#
+# Each other profile adds another database and a QueueBox server on separate host ports:
 #
 #   docker compose --profile mariadb up --build      gRPC on 7430, metrics on 7431
 #   docker compose --profile mysql up --build        gRPC on 7440, metrics on 7441
@@ -165,11 +167,26 @@ services:
     image: prom/prometheus:v3.5.0
     volumes:
       - ./deploy/prometheus.yml:/etc/prometheus/prometheus.yml:ro
+      - ./deploy/alerts.yml:/etc/prometheus/alerts.yml:ro
       - prometheus:/prometheus
     ports:
       - 127.0.0.1:9090:9090
     depends_on:
       - server
+
+  grafana:
+    image: grafana/grafana:12.1.0
+    profiles: [grafana]
+    environment:
+      GF_AUTH_ANONYMOUS_ENABLED: "true"
+      GF_DASHBOARDS_DEFAULT_HOME_DASHBOARD_PATH: /etc/grafana/queuebox.json
+    volumes:
+      - ./deploy/grafana/datasource.yml:/etc/grafana/provisioning/datasources/queuebox.yml:ro
+      - ./deploy/grafana/queuebox.json:/etc/grafana/queuebox.json:ro
+    ports:
+      - 127.0.0.1:3000:3000
+    depends_on:
+      - prometheus
 
 secrets:
   storage-postgres:

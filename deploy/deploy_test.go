@@ -166,6 +166,7 @@ func TestPrometheusScrapesTheServer(t *testing.T) {
 			ScrapeInterval     string `yaml:"scrape_interval"`
 			EvaluationInterval string `yaml:"evaluation_interval"`
 		} `yaml:"global"`
+		RuleFiles     []string `yaml:"rule_files"`
 		ScrapeConfigs []struct {
 			JobName       string `yaml:"job_name"`
 			StaticConfigs []struct {
@@ -174,6 +175,7 @@ func TestPrometheusScrapesTheServer(t *testing.T) {
 		} `yaml:"scrape_configs"`
 	}
 	decode(t, &p, "deploy", "prometheus.yml")
+	require.Contains(t, c.Services["prometheus"].Volumes, "./deploy/alerts.yml:/etc/prometheus/"+p.RuleFiles[0]+":ro")
 	listen := c.Services["server"].Environment["QUEUEBOX_METRICS_LISTEN"]
 	require.Equal(t, []string{strings.Replace(listen, "0.0.0.0", "server", 1)}, p.ScrapeConfigs[0].StaticConfigs[0].Targets)
 }

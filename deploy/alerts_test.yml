@@ -1,0 +1,81 @@
+# Run with: promtool test rules deploy/alerts_test.yml
+# "1+2x90" is a series that starts at 1 and grows by 2 in each of 90 minutes. "_" is a missing sample.
+rule_files: [alerts.yml]
+evaluation_interval: 1m
+
+tests:
+  - name: normal operation and brief problems fire nothing
+    interval: 1m
+    input_series:
+      - {series: 'up{job="queuebox",instance="a"}', values: 1x20 0 1x70}
+      - {series: 'up{job="other"}', values: 0+0x90}
+      - {series: 'queuebox_ready{instance="a"}', values: 1x20 0 1x70}
+      - {series: 'queuebox_storage_failures_total{instance="a"}', values: 0+0x20 50x70}
+      - {series: 'queuebox_queue_counts_age_seconds{instance="a"}', values: 200x90}
+      - {series: 'queuebox_queue_oldest_ready_age_seconds{instance="a",queue="q"}', values: 30x20 900x40 30x30}
+      - {series: 'queuebox_queue_paused{instance="a",queue="q"}', values: 0+0x20 1x40 0+0x30}
+      - {series: 'queuebox_queue_messages{instance="a",queue="q",state="ready"}', values: 3000x90}
+      - {series: 'queuebox_queue_paused{instance="a",queue="empty"}', values: 1x90}
+      - {series: 'queuebox_queue_messages{instance="a",queue="empty",state="ready"}', values: 0+0x90}
+      - {series: 'queuebox_queue_oldest_claim_age_seconds{instance="a",queue="q"}', values: 2000x90}
+      - {series: 'queuebox_queue_oldest_claim_age_seconds{instance="b",queue="q"}', values: 2000x90}
+      - {series: 'queuebox_messages_dead_total{instance="a",queue="q",reason="rejected"}', values: 0+0x90}
+      - {series: 'queuebox_messages_claimed_total{instance="a",queue="q"}', values: 0+1000x90}
+      - {series: 'queuebox_leases_reclaimed_total{instance="a",queue="q"}', values: 0+1x20 500+1x70}
+      - {series: 'queuebox_tls_certificate_expiry_timestamp_seconds{instance="a"}', values: 2592000x90}
+      - {series: 'queuebox_credentials_reload_successful{instance="a",file="auth"}', values: 1x20 0 1x70}
+      - {series: 'queuebox_audit_events_total{instance="a",outcome="ok"}', values: 0+100x90}
+      - {series: 'queuebox_audit_events_total{instance="a",outcome="denied"}', values: 0+0x20 5x70}
+    promql_expr_test:
+      - expr: count_over_time(ALERTS{alertstate="firing"}[2h])
+        eval_time: 90m
+        exp_samples: []
+
+  - name: lasting problems fire every alert
+    interval: 1m
+    input_series:
+      - {series: 'up{job="queuebox",instance="a"}', values: 0+0x90}
+      - {series: 'queuebox_ready{instance="a"}', values: 0+0x90}
+      - {series: 'queuebox_storage_failures_total{instance="a"}', values: 0+1x90}
+      - {series: 'queuebox_queue_counts_age_seconds{instance="a"}', values: 0+60x90}
+      - {series: 'queuebox_queue_oldest_ready_age_seconds{instance="a",queue="q"}', values: 0+60x90}
+      - {series: 'queuebox_queue_oldest_ready_age_seconds{instance="b",queue="q"}', values: 0+60x90}
+      - {series: 'queuebox_queue_paused{instance="a",queue="q"}', values: 0+0x90}
+      - {series: 'queuebox_queue_oldest_ready_age_seconds{instance="a",queue="(other)"}', values: 0+60x90}
+      - {series: 'queuebox_queue_oldest_claim_age_seconds{instance="a",queue="q"}', values: 0+60x90}
+      - {series: 'queuebox_queue_paused{instance="a",queue="paused"}', values: 1x90}
+      - {series: 'queuebox_queue_messages{instance="a",queue="paused",state="ready"}', values: 5x90}
+      - {series: 'queuebox_messages_dead_total{instance="a",queue="q",reason="rejected"}', values: 0+0x85 1x5}
+      - {series: 'queuebox_messages_dead_total{instance="a",queue="new",reason="rejected"}', values: _x85 1x5}
+      - {series: 'queuebox_messages_dead_total{instance="a",queue="recovered",reason="rejected"}', values: 7x90}
+      - {series: 'queuebox_messages_claimed_total{instance="a",queue="q"}', values: 0+100x90}
+      - {series: 'queuebox_leases_reclaimed_total{instance="a",queue="q"}', values: 0+2x90}
+      - {series: 'queuebox_tls_certificate_expiry_timestamp_seconds{instance="a"}', values: 86400x90}
+      - {series: 'queuebox_credentials_reload_successful{instance="a",file="auth"}', values: 0+0x90}
+      - {series: 'queuebox_audit_events_total{instance="a",outcome="denied"}', values: 0+5x90}
+    promql_expr_test:
+      - expr: count by (alertname, queue) (ALERTS{alertstate="firing"})
+        eval_time: 90m
+        exp_samples:
+          - {labels: '{alertname="QueueBoxDown"}', value: 1}
+          - {labels: '{alertname="QueueBoxNotReady"}', value: 1}
+          - {labels: '{alertname="QueueBoxStorageFailures"}', value: 1}
+          - {labels: '{alertname="QueueBoxCountsStale"}', value: 1}
+          - {labels: '{alertname="QueueBoxBacklogOld",queue="q"}', value: 1}
+          - {labels: '{alertname="QueueBoxBacklogOld",queue="(other)"}', value: 1}
+          - {labels: '{alertname="QueueBoxAttemptStuck",queue="q"}', value: 1}
+          - {labels: '{alertname="QueueBoxQueuePaused",queue="paused"}', value: 1}
+          - {labels: '{alertname="QueueBoxDeadLetters",queue="q"}', value: 1}
+          - {labels: '{alertname="QueueBoxDeadLetters",queue="new"}', value: 1}
+          - {labels: '{alertname="QueueBoxLeasesExpiring",queue="q"}', value: 1}
+          - {labels: '{alertname="QueueBoxCertificateExpiring"}', value: 1}
+          - {labels: '{alertname="QueueBoxReloadFailed"}', value: 1}
+          - {labels: '{alertname="QueueBoxRequestsDenied"}', value: 1}
+
+  - name: no replica is discovered
+    interval: 1m
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 5m
+        exp_samples:
+          - {labels: '{alertname="QueueBoxDown"}', value: 1}
