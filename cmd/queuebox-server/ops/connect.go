@@ -16,6 +16,7 @@ import (
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 	"github.com/queuebox/queuebox/internal/config"
+	"github.com/queuebox/queuebox/internal/retry"
 )
 
 // maxResponseBytes is the gRPC response size limit. It fits the largest payload that a server can
@@ -135,15 +136,22 @@ func (c *connection) withSession(e *Env, run func(ctx context.Context, s *sessio
 	return run(ctx, s)
 }
 
-// call makes one RPC with the --timeout deadline and converts any error for display.
+// call makes one RPC with the --timeout deadline and converts any error for display. It retries
+// an RPC that exceeded the principal's limits, because such an RPC changed nothing.
 func call[Req, Resp any](ctx context.Context, s *session,
 	rpc func(context.Context, *Req, ...grpc.CallOption) (*Resp, error), req *Req,
 ) (*Resp, error) {
 	ctx, cancel := context.WithTimeout(ctx, s.timeout)
 	defer cancel()
-	resp, err := rpc(ctx, req)
-	if err != nil {
-		return nil, s.explain(err)
+	for {
+		resp, err := rpc(ctx, req)
+		if err == nil {
+			return resp, nil
+		}
+		err = s.explain(err)
+		e, ok := errors.AsType[*rpcError](err)
+		if !ok || e.reason != "PRINCIPAL_LIMIT" || e.retryDelay <= 0 || e.retryDelay >= s.timeout || retry.Sleep(ctx, e.retryDelay) != nil {
+			return nil, err
+		}
 	}
-	return resp, nil
 }

@@ -6,6 +6,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"time"
 
 	"google.golang.org/genproto/googleapis/rpc/errdetails"
 	"google.golang.org/grpc/codes"
@@ -14,10 +15,11 @@ import (
 
 // rpcError is a gRPC error formatted for the command line.
 type rpcError struct {
-	text   string
-	code   codes.Code
-	reason string // empty if the error did not come from QueueBox
-	err    error
+	text       string
+	code       codes.Code
+	reason     string // empty if the error did not come from QueueBox
+	retryDelay time.Duration
+	err        error
 }
 
 func (e *rpcError) Error() string { return e.text }
@@ -33,6 +35,8 @@ func (s *session) explain(err error) error {
 		switch d := d.(type) {
 		case *errdetails.ErrorInfo:
 			info = d
+		case *errdetails.RetryInfo:
+			e.retryDelay = d.GetRetryDelay().AsDuration()
 		case *errdetails.BadRequest:
 			for _, v := range d.GetFieldViolations() {
 				violations = append(violations, flagOf(v.GetField())+": "+v.GetDescription())
