@@ -34,7 +34,12 @@ func build() error {
 		return fmt.Errorf("build server: %w", err)
 	}
 	binary.dir, binary.path = dir, filepath.Join(dir, "queuebox-server")
-	args := []string{"build", "-o", binary.path}
+	return compile(binary.path)
+}
+
+// compile writes the server executable to path. flags are passed to go build.
+func compile(path string, flags ...string) error {
+	args := append([]string{"build", "-o", path}, flags...)
 	if raceEnabled {
 		// Use the same flags as the Makefile, to reuse the build cache.
 		args = append(args, "-race", "-gcflags=modernc.org/sqlite/lib=-race=false", "-gcflags=github.com/microsoft/go-mssqldb=-race=false")

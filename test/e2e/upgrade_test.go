@@ -1,0 +1,197 @@
+package e2e
+
+import (
+	"context"
+	"crypto/tls"
+	"database/sql"
+	"encoding/json"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/resolver"
+	"google.golang.org/grpc/resolver/manual"
+
+	queuebox "github.com/queuebox/queuebox/client/go"
+	"github.com/queuebox/queuebox/server/auth"
+	"github.com/queuebox/queuebox/server/authn"
+	"github.com/queuebox/queuebox/test/testutil/need"
+	"github.com/queuebox/queuebox/test/testutil/testcert"
+)
+
+// Three replicas follow docs/guides/upgrade.md and change their certificate under load. Every
+// message must complete on its first attempt.
+func TestD7RollingUpgradeAndCertificateRotation(t *testing.T) {
+	need.Slow(t, "builds a second server")
+	next := buildNextRelease(t)
+	runOnEngines(t, enginesWhere(func(e *Engine) bool { return e.Servers > 1 }), func(t *testing.T, db *Database) {
+		ca := testcert.NewCA(t)
+		cert, authFile := ca.Issue(t, "127.0.0.1"), filepath.Join(t.TempDir(), "auth.yaml")
+		grant, err := auth.ParseGrant("admin:*")
+		require.NoError(t, err)
+		token, err := authn.CreateToken(authFile, "app", []auth.Grant{grant}, time.Time{})
+		require.NoError(t, err)
+		var replicas []*Server
+		for range 3 {
+			replicas = append(replicas, db.Start(t, "--drain-timeout=30s", "--tls-cert", cert.CertFile, "--tls-key", cert.KeyFile, "--auth-file", authFile))
+		}
+		load := startUpgradeLoad(t, replicas, queuebox.WithCAFile(ca.CertFile), queuebox.WithToken(queuebox.StaticToken(token)))
+		load.requireProgress(t)
+
+		cert.Rotate(t, ca.Issue(t, "127.0.0.1", "rotated.test"))
+		dialer := tls.Dialer{Config: ca.ClientConfig()}
+		dialer.Config.ServerName, dialer.Config.NextProtos = "rotated.test", []string{"h2"}
+		for _, s := range replicas {
+			require.Eventually(t, func() bool {
+				conn, err := dialer.DialContext(t.Context(), "tcp", s.Addr)
+				return err == nil && conn.Close() == nil
+			}, time.Minute, 100*time.Millisecond, "the replica still presents the old certificate")
+		}
+
+		killBlockedMigration(t, db, next, load)
+		out, err := exec.CommandContext(t.Context(), next, "migrate", "--storage", db.URL).CombinedOutput()
+		require.NoError(t, err, "%s", out)
+		require.Contains(t, string(out), " -> 99")
+
+		restart := func(s *Server, binary string) {
+			load.requireProgress(t)
+			s.Signal(syscall.SIGTERM)
+			code, err := s.ExitCode(time.Minute)
+			require.NoError(t, err)
+			require.Zero(t, code)
+			s.opts.Binary = binary
+			s.Restart()
+		}
+		for _, s := range replicas {
+			restart(s, next)
+		}
+		// A rollback runs the old release, and possibly its migration job, on the new schema.
+		text, code := Run(t, nil, "migrate", "--storage", db.URL)
+		require.Zero(t, code, text)
+		require.Contains(t, text, "schema version 99, nothing to do")
+		restart(replicas[0], Binary(t))
+		load.requireProgress(t)
+
+		load.stopProducers()
+		conn, sent := db.Open(t), fmt.Sprint(load.sent.Load())
+		require.Eventually(t, func() bool { return Rows(t, conn, "SELECT count(*) FROM "+db.Table("message"))[0] == "0" },
+			time.Minute, 50*time.Millisecond, "messages are still unfinished")
+		require.Equal(t, []string{"1|" + sent}, Rows(t, conn, "SELECT attempt, count(*) FROM "+db.Table("completed")+" GROUP BY attempt"))
+		require.Equal(t, load.sent.Load(), load.handled.Load(), "handler runs")
+		t.Logf("%s messages", sent)
+	})
+}
+
+// buildNextRelease builds a server with one more migration, which alters two tables.
+func buildNextRelease(t *testing.T) string {
+	t.Helper()
+	dir, replace := t.TempDir(), map[string]string{}
+	for _, e := range Engines() {
+		path, err := filepath.Abs("../../storage/" + e.Name + "/migrations/00099_next.sql")
+		require.NoError(t, err)
+		replace[path] = filepath.Join(dir, e.Name+".sql")
+		migration := fmt.Sprintf("ALTER TABLE %s ADD next_release int;\nALTER TABLE %s ADD next_release int;\n", e.Table("queue"), e.Table("completed"))
+		require.NoError(t, os.WriteFile(replace[path], []byte(migration), 0o600))
+	}
+	text, err := json.Marshal(map[string]any{"Replace": replace})
+	require.NoError(t, err)
+	overlay, binary := filepath.Join(dir, "overlay.json"), filepath.Join(dir, "queuebox-server")
+	require.NoError(t, os.WriteFile(overlay, text, 0o600))
+	require.NoError(t, compile(binary, "-overlay", overlay, "-ldflags=-s -w"))
+	return binary
+}
+
+// killBlockedMigration runs the migration while a long transaction uses the second table that it
+// alters. It checks that messages still complete, and then kills the half-finished migration.
+func killBlockedMigration(t *testing.T, db *Database, binary string, load *upgradeLoad) {
+	t.Helper()
+	conn := db.Open(t)
+	tx, err := conn.BeginTx(t.Context(), &sql.TxOptions{Isolation: sql.LevelReadCommitted})
+	require.NoError(t, err)
+	defer func() { _ = tx.Rollback() }()
+	_, err = tx.ExecContext(t.Context(), "DELETE FROM "+db.Table("completed")+" WHERE queue_id = 0")
+	require.NoError(t, err)
+
+	var log logs
+	cmd := exec.CommandContext(t.Context(), binary, "migrate", "--storage", db.URL)
+	cmd.Stderr = &log
+	require.NoError(t, cmd.Start())
+	require.Eventually(t, func() bool {
+		_, err := conn.ExecContext(t.Context(), "SELECT next_release FROM "+db.Table("queue"))
+		return err == nil && strings.Contains(log.String(), "waiting for a table lock")
+	}, time.Minute, 50*time.Millisecond, "%s", &log)
+	load.requireProgress(t)
+	require.NoError(t, cmd.Process.Kill())
+	require.Error(t, cmd.Wait())
+}
+
+// upgradeLoad counts the messages of the producers and workers that run during an upgrade.
+type upgradeLoad struct {
+	sent, handled atomic.Int64
+	stopProducers func()
+}
+
+// startUpgradeLoad starts one client per replica, each with a producer, a streaming worker and a
+// polling worker. A client connects to another replica when its own stops.
+func startUpgradeLoad(t *testing.T, replicas []*Server, options ...queuebox.Option) *upgradeLoad {
+	t.Helper()
+	var producers sync.WaitGroup
+	producing, stop := context.WithCancel(t.Context())
+	l := &upgradeLoad{stopProducers: func() { stop(); producers.Wait() }}
+	for i := range replicas {
+		var state resolver.State
+		for j := range replicas {
+			state.Addresses = append(state.Addresses, resolver.Address{Addr: replicas[(i+j)%len(replicas)].Addr})
+		}
+		addresses := manual.NewBuilderWithScheme("replicas")
+		addresses.InitialState(state)
+		c, err := queuebox.Dial("replicas:///127.0.0.1", append(options, queuebox.WithDialOptions(grpc.WithResolvers(addresses)))...)
+		require.NoError(t, err)
+		var workers sync.WaitGroup
+		t.Cleanup(func() { l.stopProducers(); workers.Wait(); _ = c.Close() })
+		for _, delivery := range []queuebox.Delivery{queuebox.DeliverStream, queuebox.DeliverPoll} {
+			w := queuebox.NewWorker(c, queuebox.WorkerConfig{Queue: "q", Concurrency: 8, Lease: 5 * time.Minute, Delivery: delivery})
+			workers.Go(func() {
+				assert.NoError(t, w.Run(t.Context(), func(context.Context, *queuebox.Handle) error {
+					time.Sleep(50 * time.Millisecond) // hold claims while replicas stop
+					l.handled.Add(1)
+					return nil
+				}))
+			})
+		}
+		producers.Go(func() {
+			for tick := time.Tick(10 * time.Millisecond); producing.Err() == nil; <-tick {
+				if l.sent.Load()-l.handled.Load() > 200 {
+					continue // limit the backlog on a slow machine
+				}
+				n := l.sent.Add(1)
+				m := queuebox.NewMessage{IdempotencyKey: strconv.FormatInt(n, 10)}
+				if n%2 == 0 {
+					m.OrderingKey = strconv.FormatInt(n%100, 10)
+				}
+				_, err := c.Enqueue(t.Context(), "q", m)
+				assert.NoError(t, err)
+			}
+		})
+	}
+	return l
+}
+
+// requireProgress waits for more handler runs than the workers have slots, which shows that both
+// claims and completions succeed.
+func (l *upgradeLoad) requireProgress(t *testing.T) {
+	t.Helper()
+	want := l.handled.Load() + 150
+	require.Eventually(t, func() bool { return l.handled.Load() >= want }, time.Minute, 10*time.Millisecond, "the workers are stalled")
+}
