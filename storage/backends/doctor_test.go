@@ -39,7 +39,7 @@ func (in installation) findings(pattern string) []storage.Finding {
 }
 
 // await polls until matching findings are present or absent. Some changes, such as a configuration
-// reload, take effect asynchronously. InnoDB refreshes its list of transactions only if nobody has
+// reload, take effect asynchronously. InnoDB refreshes its list of transactions only if no session has
 // read the list for 100 ms, so the interval must be longer than that.
 func (in installation) await(pattern string, present bool) []storage.Finding {
 	in.t.Helper()

@@ -358,7 +358,7 @@ func (ep *epoch) mayOvertake(later, earlier claim) bool {
 	return ep.mayHave(Redrive, earlier.Payload, Span{unleased, earlier.End})
 }
 
-// checkSnapshot checks that s contains every acknowledged write and no change that nobody requested.
+// checkSnapshot checks that s contains every acknowledged write and no unrequested change.
 func (ep *epoch) checkSnapshot(s Snapshot) {
 	stored := map[Payload]bool{}
 	for _, row := range s.Rows {
