@@ -46,7 +46,7 @@ func maskQuery(query string) string {
 	for i, pair := range pairs {
 		name, _, found := strings.Cut(pair, "=")
 		plain, err := url.QueryUnescape(name)
-		if found && (err != nil || strings.Contains(strings.ToLower(plain), "pass")) {
+		if found && (err != nil || strings.Contains(strings.ToLower(plain), "pass") || strings.EqualFold(plain, "pwd")) {
 			pairs[i] = name + "=" + masked
 		}
 	}

@@ -158,6 +158,10 @@ func MigrationSQL(ctx context.Context, storageURL string, o Options) (string, er
 
 // Check validates storageURL without connecting. Any error wraps [ErrURL].
 func Check(storageURL string) error {
+	if scheme(storageURL) != "sqlite" && hasMisplacedAt(storageURL) {
+		return fmt.Errorf("%w: found @ after the host; special characters in the user name, password and database name "+
+			"must be percent-encoded (%%2F is /, %%3F is ?, %%23 is #, %%40 is @)", ErrURL)
+	}
 	switch scheme(storageURL) {
 	case "sqlite":
 		_, err := sqliteConfig(storageURL, Options{})
@@ -182,6 +186,20 @@ func Check(storageURL string) error {
 	}
 }
 
+// hasMisplacedAt reports whether a URL has an @ after its host, other than in a parameter value.
+// The usual cause is an unescaped /, ? or # in the password. Part of the password would then be
+// parsed as the host or path, and appear in logs.
+func hasMisplacedAt(storageURL string) bool {
+	_, rest, _ := strings.Cut(storageURL, "://")
+	hostEnd := strings.IndexAny(rest, "/?#")
+	if hostEnd < 0 {
+		return false
+	}
+	beforeAt, _, found := strings.Cut(rest[hostEnd:], "@")
+	_, query, _ := strings.Cut(beforeAt, "?")
+	return found && !strings.Contains(query, "=")
+}
+
 // File returns the database path in a valid SQLite URL, or "" for any other URL.
 func File(storageURL string) string {
 	if scheme(storageURL) != "sqlite" {
@@ -196,7 +214,7 @@ func File(storageURL string) string {
 
 func scheme(storageURL string) string {
 	s, _, ok := strings.Cut(storageURL, ":")
-	if !ok {
+	if !ok || strings.Contains(s, "=") { // a key=value connection string may contain a password
 		return ""
 	}
 	return strings.ToLower(s)
