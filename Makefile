@@ -28,6 +28,9 @@ SCHEDULES ?= 100
 SEED ?= 0
 PARALLEL ?= 4
 MUTANTS ?= true
+# Options of `make fuzz`: the time per target, and a pattern that selects targets by name.
+FUZZTIME ?= 30s
+FUZZ ?= .
 
 EACH := scripts/each-module
 LINT := .tools/bin/golangci-lint
@@ -35,7 +38,7 @@ BENCHSTAT := .tools/bin/benchstat
 RESULTS := docs/internals/benchmarks
 
 .DEFAULT_GOAL := help
-.PHONY: help build install release test test-all test-sqlserver torture check generate lint fmt demo bench bench-peers tools clean
+.PHONY: help build install release test test-all test-sqlserver torture fuzz check generate lint fmt demo bench bench-peers tools clean
 
 help: ## List the targets.
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-14s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -71,6 +74,9 @@ torture: ## Run 100 schedules of crashes, failovers, restores and other faults (
 	cd test/stress && QUEUEBOX_TEST_REQUIRE=$${QUEUEBOX_TEST_REQUIRE-all} $(GO) test -timeout=0 -parallel=$(PARALLEL) \
 		-run 'TestTorture|TestMutants' -schedules=$(SCHEDULES) -seed=$(SEED) -mutants=$(MUTANTS) $(TESTFLAGS)
 	$(if $(filter 0,$(SEED)),QUEUEBOX_TEST_KILLS=50 $(WITH) $(GO) test -count=1 -run TestD4O1O5O9Crash ./test/e2e)
+
+fuzz: ## Run every fuzz target for FUZZTIME (30s). FUZZ=Request selects targets by name.
+	scripts/fuzz '$(FUZZTIME)' '$(FUZZ)'
 
 check: $(LINT) ## Check generated files, wire compatibility, go.mod files, vet and lint.
 	@scripts/step 'generated files' scripts/check-generated

@@ -18,20 +18,20 @@ const AnyPort = "127.0.0.1:0"
 
 // Serve starts a server on the given address, usually [AnyPort], and returns the bound address. The
 // stop function drains the server and waits for it to exit; it also runs when the test ends.
-func Serve(t *testing.T, config server.Config, at string) (addr string, stop func()) {
-	t.Helper()
+func Serve(tb testing.TB, config server.Config, at string) (addr string, stop func()) {
+	tb.Helper()
 	s, err := server.New(config)
-	require.NoError(t, err)
-	lis, err := new(net.ListenConfig).Listen(t.Context(), "tcp", at)
-	require.NoError(t, err)
-	// t.Context is canceled before cleanup functions run, and they may still need the server.
-	ctx, cancel := context.WithCancel(context.WithoutCancel(t.Context()))
+	require.NoError(tb, err)
+	lis, err := new(net.ListenConfig).Listen(tb.Context(), "tcp", at)
+	require.NoError(tb, err)
+	// tb.Context is canceled before cleanup functions run, and they may still need the server.
+	ctx, cancel := context.WithCancel(context.WithoutCancel(tb.Context()))
 	ended := make(chan error, 1)
 	go func() { ended <- s.Serve(ctx, lis) }()
 	stop = sync.OnceFunc(func() {
 		cancel()
-		require.NoError(t, <-ended)
+		require.NoError(tb, <-ended)
 	})
-	t.Cleanup(stop)
+	tb.Cleanup(stop)
 	return lis.Addr().String(), stop
 }
