@@ -4,7 +4,7 @@
 //
 // A larger fixed GOGC would waste gigabytes once the heap grows. Instead, [Tune] adjusts GOGC after
 // each collection so that the process can allocate a fixed number of bytes, called the headroom,
-// before the next one. If the live heap is larger than the headroom, Tune uses the default GOGC.
+// before the next one. A large heap may grow by a third of its size instead.
 package gctune
 
 import (
@@ -17,11 +17,11 @@ import (
 // Headroom is the number of bytes that queuebox-server may allocate between collections.
 const Headroom = 64 << 20
 
-// Bounds on the GC percentage (GOGC). minPercent is the runtime's default. maxPercent applies when
-// the heap is nearly empty.
+// Bounds on the GC percentage (GOGC). minPercent limits the CPU time spent on a large heap.
+// The runtime does not collect a heap below 4 MiB * GOGC/100, which is Headroom at maxPercent.
 const (
-	minPercent = 100
-	maxPercent = 3200
+	minPercent = 33
+	maxPercent = 1600
 )
 
 // Tune keeps adjusting the GC percentage so that the process can allocate about headroom bytes
@@ -31,7 +31,7 @@ func Tune(headroom uint64) bool {
 	if os.Getenv("GOGC") != "" {
 		return false
 	}
-	t := &tuner{headroom: headroom, live: []metrics.Sample{{Name: "/gc/heap/live:bytes"}}}
+	t := &tuner{headroom: headroom, live: []metrics.Sample{{Name: "/gc/heap/live:bytes"}, {Name: "/gc/scan/stack:bytes"}}}
 	t.set()
 	t.watch()
 	return true
@@ -57,7 +57,8 @@ func (t *tuner) watch() {
 
 func (t *tuner) set() {
 	metrics.Read(t.live)
-	percent := percentFor(t.live[0].Value.Uint64(), t.headroom)
+	// The runtime applies the percentage to the live heap plus the goroutine stacks.
+	percent := percentFor(t.live[0].Value.Uint64()+t.live[1].Value.Uint64(), t.headroom)
 	// SetGCPercent stops the world, so skip small changes.
 	if diff := percent - t.percent; diff > t.percent/8 || -diff > t.percent/8 {
 		t.percent = percent

@@ -13,8 +13,8 @@ func TestPercentFor(t *testing.T) {
 	const mib = 1 << 20
 	require.Equal(t, 1600, percentFor(4*mib, 64*mib))
 	require.Equal(t, 200, percentFor(32*mib, 64*mib))
-	require.Equal(t, minPercent, percentFor(64*mib, 64*mib))
-	require.Equal(t, minPercent, percentFor(2000*mib, 64*mib), "a large heap must use the default percentage")
+	require.Equal(t, 100, percentFor(64*mib, 64*mib))
+	require.Equal(t, minPercent, percentFor(2000*mib, 64*mib), "a large heap must use the minimum percentage")
 	require.Equal(t, maxPercent, percentFor(0, 64*mib))
 }
 
@@ -36,7 +36,7 @@ func TestPercentTracksLiveHeap(t *testing.T) {
 		}, 20e9, 1e6)
 	}
 	collect(func(percent int) bool { return percent > 400 })
-	held := make([]byte, 2*Headroom)
+	held := make([]byte, 4*Headroom)
 	collect(func(percent int) bool { return percent == minPercent })
 	runtime.KeepAlive(held)
 	held = nil
