@@ -10,8 +10,7 @@ import (
 	"github.com/queuebox/queuebox/storage/wireid"
 )
 
-// maxPayloadPage is the maximum number of messages that ListMessages returns with payloads. It is
-// small because all payloads are read before the result is trimmed to the response size limit.
+// maxPayloadPage is the maximum number of messages that ListMessages returns with payloads.
 const maxPayloadPage = 50
 
 // Inspector provides read-only access to messages, statistics and server information.
@@ -94,7 +93,7 @@ func (in *Inspector) ListMessages(ctx context.Context, c Caller, r ListRequest) 
 
 	call, cancel := in.statement(ctx)
 	defer cancel()
-	res, err := in.store.ListMessages(call, p)
+	res, err := in.readPage(call, q.Name, p)
 	if err != nil {
 		return nil, "", err
 	}
@@ -110,6 +109,29 @@ func (in *Inspector) ListMessages(ctx context.Context, c Caller, r ListRequest) 
 		nextToken = wireid.Message(storage.Ref{QueueID: q.ID, Position: res.Next})
 	}
 	return res.Messages, nextToken, nil
+}
+
+// readPage lists messages. It reads payloads a few at a time and stops once the response is full,
+// so that a page of large messages is never in memory all at once.
+func (in *Inspector) readPage(ctx context.Context, queue string, p storage.ListMessagesParams) (page storage.ListMessagesResult, _ error) {
+	if !p.Payload {
+		return in.store.ListMessages(ctx, p)
+	}
+	size, room := p.Limit, in.cfg.maxResponseBytes()
+	for {
+		p.Limit = min(size-len(page.Messages), int(room/in.cfg.MaxPayloadBytes)+1)
+		part, err := in.store.ListMessages(ctx, p)
+		if err != nil {
+			return page, err
+		}
+		page.Messages, page.Next, p.Before = append(page.Messages, part.Messages...), part.Next, part.Next
+		for i := range part.Messages {
+			room -= messageBytes(queue, &part.Messages[i])
+		}
+		if room <= 0 || part.Next == 0 || len(part.Messages) < p.Limit || len(page.Messages) == size {
+			return page, nil
+		}
+	}
 }
 
 // messageBytes returns an upper bound on the encoded size of a stored message.

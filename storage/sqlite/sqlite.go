@@ -195,7 +195,6 @@ func (c Config) dsn(readOnly bool) string {
 		"fullfsync(ON)",
 		"checkpoint_fullfsync(ON)",
 		"temp_store(MEMORY)",
-		"cache_size(-32768)",
 		fmt.Sprintf("wal_autocheckpoint(%d)", v.walLimit()/4096), // in pages
 		fmt.Sprintf("journal_size_limit(%d)", 4*v.walLimit()),
 		"trusted_schema(OFF)",
@@ -206,7 +205,10 @@ func (c Config) dsn(readOnly bool) string {
 		pragmas = append(pragmas, "auto_vacuum(INCREMENTAL)")
 	}
 	if readOnly {
+		// Readers keep the default 2 MB page cache. Every commit invalidates their caches anyway.
 		pragmas = append(pragmas, "query_only(ON)")
+	} else {
+		pragmas = append(pragmas, "cache_size(-32768)") // in KiB
 	}
 	return c.uri(url.Values{"_pragma": pragmas})
 }

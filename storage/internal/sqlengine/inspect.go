@@ -207,7 +207,11 @@ func (c *session) listByIDs(ctx context.Context, k listSource, p storage.ListMes
 	ids = slices.Compact(ids)
 	slices.Reverse(ids)
 	var found []storage.Message
-	for chunk := range slices.Chunk(ids, c.s.limits.FetchRows) {
+	fetchRows := c.s.limits.FetchRows
+	if p.Payload {
+		fetchRows = min(fetchRows, max(p.Limit+1, 16)) // payloads beyond the page would waste memory
+	}
+	for chunk := range slices.Chunk(ids, fetchRows) {
 		if chunk[len(chunk)-1] > core.IDOf(p.Before) {
 			continue
 		}
