@@ -14,7 +14,7 @@ PLATFORMS ?= all
 RACE := -race -gcflags=modernc.org/sqlite/lib=-race=false -gcflags=github.com/microsoft/go-mssqldb=-race=false
 # Tests that run without the race detector. It distorts memory use, and it makes encoding very large
 # statements slow enough to reach MariaDB's idle transaction timeout.
-NO_RACE := TestMemoryOfWaiters|OtherPlatforms|TestC13LargeStatements|TestD1LargeFirst|TestE8LargestPayload|TestMaxAllowedPacket
+NO_RACE := TestMemoryOfWaiters|TestA11HostileClients|OtherPlatforms|TestC13LargeStatements|TestD1LargeFirst|TestE8LargestPayload|TestMaxAllowedPacket
 # Extra flags for go test, such as TESTFLAGS='-run Redrive'. CI bypasses the test cache.
 TESTFLAGS ?= $(if $(CI),-count=1)
 # The wrapper that starts database servers. WITH= uses only those that the environment names.
@@ -61,7 +61,7 @@ test: ## Run the quick tests on SQLite and list what was skipped. Needs only Go.
 		scripts/test -short $(TESTFLAGS)
 
 test-all: ## Run all tests with the race detector on every installed engine. Needs a C compiler.
-	code=0; $(WITH) $(GO) test -count=1 -run '$(NO_RACE)' ./bench/cost ./test/deps ./storage/mysql || code=1; \
+	code=0; $(WITH) $(GO) test -count=1 -run '$(NO_RACE)' ./bench/cost ./test/hostile ./test/deps ./storage/mysql || code=1; \
 		$(if $(WITH),scripts/test-versions $(TESTFLAGS) || code=1;) \
 		$(WITH) scripts/test $(RACE) -timeout=40m -exec '"$(CURDIR)/scripts/test-package"' \
 			-skip '$(NO_RACE)' $(TESTFLAGS) && exit $$code

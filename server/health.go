@@ -21,6 +21,9 @@ const HealthCauseTrailer = grpcapi.HealthCauseTrailer
 
 const readyInterval, readyTimeout = time.Second, 3 * time.Second
 
+// maxScrapes limits concurrent requests for /metrics, each of which holds a copy of all metrics.
+const maxScrapes = 16
+
 var (
 	errStarting = errors.New("starting")
 	errDraining = errors.New("draining")
@@ -31,7 +34,7 @@ var (
 func (s *Server) HTTP() http.Handler {
 	mux := http.NewServeMux()
 	if g, ok := s.cfg.Registry.(prometheus.Gatherer); ok {
-		mux.Handle("GET /metrics", promhttp.HandlerFor(g, promhttp.HandlerOpts{}))
+		mux.Handle("GET /metrics", promhttp.HandlerFor(g, promhttp.HandlerOpts{MaxRequestsInFlight: maxScrapes}))
 	}
 	mux.HandleFunc("GET /livez", func(w http.ResponseWriter, _ *http.Request) {
 		_, _ = io.WriteString(w, "ok\n")

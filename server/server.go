@@ -18,6 +18,7 @@ import (
 
 	"github.com/queuebox/queuebox/server/authn"
 	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/server/internal/connlimit"
 	"github.com/queuebox/queuebox/server/internal/grpcapi"
 )
 
@@ -39,11 +40,21 @@ type Config struct {
 	// MaxConnectionAge is the approximate lifetime of a gRPC connection. Reconnecting spreads
 	// clients over new replicas. Zero means no limit.
 	MaxConnectionAge time.Duration
+	// MaxClientConnections limits the gRPC connections that have authenticated a call. At the limit,
+	// the server closes the one that has been idle longest, or the new one if none is idle.
+	MaxClientConnections int
+	// MaxBufferBytes limits the partly received requests and unsent responses of those connections.
+	// Above the limit, the server closes the connections that have held the most data for longest.
+	// A value below 3 * (MaxPayloadBytes + 16 MiB) is raised to that size.
+	MaxBufferBytes int64
 }
 
 // DefaultConfig returns a Config that lacks only a Store.
 func DefaultConfig() Config {
-	return Config{Config: broker.DefaultConfig(), DrainTimeout: 20 * time.Second, MaxConnectionAge: 30 * time.Minute}
+	return Config{
+		Config: broker.DefaultConfig(), DrainTimeout: 20 * time.Second, MaxConnectionAge: 30 * time.Minute,
+		MaxClientConnections: 2000, MaxBufferBytes: 64 << 20,
+	}
 }
 
 // Server is one QueueBox replica.
@@ -52,6 +63,7 @@ type Server struct {
 	broker  *broker.Broker
 	grpc    *grpcapi.Server
 	authn   *authn.Authenticator
+	limiter *connlimit.Limiter
 	started atomic.Bool
 
 	ready prometheus.Gauge
@@ -64,7 +76,9 @@ type Server struct {
 // once, and close the store after that call returns.
 //
 // The options are applied after the built-in ones. Chained interceptors run inside the built-in
-// logging, metrics, recovery, error mapping and authentication. Do not replace the codec.
+// logging, metrics, recovery, error mapping and authentication. Do not replace the codec or set a
+// tap handle. Configure TLS in Config.Security, because grpc.Creds disables MaxClientConnections and
+// MaxBufferBytes.
 func New(cfg Config, opts ...grpc.ServerOption) (*Server, error) {
 	if cfg.DrainTimeout <= 0 || cfg.MaxConnectionAge < 0 {
 		return nil, fmt.Errorf("invalid configuration: DrainTimeout (%v) must be positive and MaxConnectionAge (%v) must not be negative",
@@ -74,20 +88,29 @@ func New(cfg Config, opts ...grpc.ServerOption) (*Server, error) {
 		cfg.Origin = grpcapi.Origin
 	}
 	cfg.RequirePrincipal = cfg.RequirePrincipal || cfg.Security.AuthFile != ""
+	limiter, collectors, err := newLimiter(&cfg)
+	if err != nil {
+		return nil, err
+	}
+	if cfg.Store != nil { // broker.New reports a missing store
+		cfg.Store = pacedStore{cfg.Store, limiter}
+	}
 	b, err := broker.New(cfg.Config)
 	if err != nil {
 		return nil, err
 	}
-	s := &Server{cfg: cfg, broker: b, notReady: errStarting, ready: prometheus.NewGauge(prometheus.GaugeOpts{
+	s := &Server{cfg: cfg, broker: b, limiter: limiter, notReady: errStarting, ready: prometheus.NewGauge(prometheus.GaugeOpts{
 		Name: "queuebox_ready", Help: "1 while the database is reachable, its schema is supported and the server is not draining.",
 	})}
-	if err := cfg.Registry.Register(s.ready); err != nil {
-		return nil, fmt.Errorf("register metrics: %w", err)
+	for _, c := range append(collectors, s.ready) {
+		if err := cfg.Registry.Register(c); err != nil {
+			return nil, fmt.Errorf("register metrics: %w", err)
+		}
 	}
 	if s.authn, err = authn.New(cfg.Security, cfg.Logger, cfg.Registry); err != nil {
 		return nil, err
 	}
-	s.grpc, err = grpcapi.New(b, grpcapi.Config{Config: cfg.Config, MaxConnectionAge: cfg.MaxConnectionAge, Authenticator: s.authn, Options: opts})
+	s.grpc, err = grpcapi.New(b, grpcapi.Config{Config: cfg.Config, MaxConnectionAge: cfg.MaxConnectionAge, Authenticator: s.authn, Limiter: limiter, Options: opts})
 	if err != nil {
 		return nil, err
 	}
@@ -151,6 +174,7 @@ func (s *Server) drain(ctx context.Context) {
 	s.broker.Drain()
 	s.awaitSettlements()
 
+	go s.limiter.CloseStalled(ctx)
 	stopped := make(chan struct{})
 	go func() {
 		s.grpc.GracefulStop()

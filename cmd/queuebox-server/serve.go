@@ -166,12 +166,7 @@ func serve(ctx context.Context, srv *server.Server, lis net.Listener, ports []we
 	defer cancel()
 	failed := make(chan error, len(ports))
 	for _, port := range ports {
-		web := &http.Server{
-			Handler:           port.handler,
-			ReadHeaderTimeout: 5 * time.Second,
-			IdleTimeout:       2 * time.Minute,
-			ErrorLog:          slog.NewLogLogger(logger.Handler(), slog.LevelWarn),
-		}
+		web := newHTTPServer(port.handler, logger)
 		defer func() { _ = web.Close() }()
 		go func() {
 			if err := web.Serve(port.lis); !errors.Is(err, http.ErrServerClosed) {
@@ -208,6 +203,8 @@ func (c *serveCmd) serverConfig(store storage.Store, logger *slog.Logger) server
 	cfg.QueueDefaults = c.queueDefaults()
 	cfg.MaxPayloadBytes = int64(c.MaxPayloadBytes)
 	cfg.MaxStreamBytes = int64(c.MaxStreamBytes)
+	cfg.MaxBufferBytes = int64(c.MaxBufferBytes)
+	cfg.MaxClientConnections = c.MaxClientConnections
 	cfg.MaxWait = c.MaxWait
 	cfg.DrainTimeout = c.DrainTimeout
 	cfg.PollInterval = c.PollInterval

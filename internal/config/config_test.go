@@ -97,7 +97,7 @@ func TestEveryOptionFromEverySource(t *testing.T) {
 		"listen": "127.0.0.1:1", "metrics-listen": "off", "debug-listen": "127.0.0.1:2", "insecure": "true", "max-connection-age": "1m", "drain-timeout": "1s",
 		"idle-poll-interval": "1m",
 		"max-wait":           "1s", "poll-interval": "20ms", "max-waiters": "1", "max-stream-bytes": "16MiB", "max-payload-bytes": "2KiB", "create-queues": "false", "batching": "false",
-		"principal-rate": "2.5", "principal-waiters": "3", "principal-streams": "4",
+		"principal-rate": "2.5", "principal-waiters": "3", "principal-streams": "4", "max-buffer-bytes": "96MiB", "max-client-connections": "9",
 		"max-queues": "1", "queue-labels": "1", "queue-lease": "2s", "queue-min-lease": "2s", "queue-max-lease": "1m",
 		"queue-max-attempts": "1", "queue-retry-min": "2s", "queue-retry-max": "2s", "queue-retry-multiplier": "3",
 		"queue-retry-jitter": "0.5", "queue-completed-retention": "10m", "queue-dead-retention": "1h", "log-level": "debug",

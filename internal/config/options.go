@@ -79,7 +79,10 @@ type AddressOption struct {
 
 // ServerOptions holds the server's limits and timeouts.
 type ServerOptions struct {
-	MaxConnectionAge time.Duration `default:"30m" placeholder:"DURATION" group:"Network" help:"Gracefully close connections at about this age so that clients rebalance across replicas. 0 disables it."`
+	MaxConnectionAge     time.Duration `default:"30m" placeholder:"DURATION" group:"Network" help:"Gracefully close connections at about this age so that clients rebalance across replicas. 0 disables it."`
+	MaxClientConnections int           `default:"2000" placeholder:"N" group:"Network" help:"Maximum number of authenticated gRPC connections. At the limit, the server closes the one that has been idle longest, or the new one if none is idle."`
+	MaxBufferBytes       Bytes         `default:"64MiB" placeholder:"SIZE" group:"Network" help:"Memory limit for partly received requests and unsent responses. Above it, the server closes the connections that have held the most data for longest. The effective minimum is three times the sum of --max-payload-bytes and 16MiB."`
+
 	DrainTimeout     time.Duration `default:"20s" placeholder:"DURATION" group:"Server" help:"How long shutdown waits for in-flight requests. A second signal exits immediately."`
 	MaxWait          time.Duration `default:"20s" placeholder:"DURATION" group:"Server" help:"Maximum long-poll wait for Claim and WaitMessage (at most 20s). Larger requested waits are capped."`
 	PollInterval     time.Duration `default:"1s" placeholder:"DURATION" group:"Server" help:"Fallback polling interval for queues with waiting claims, and for WaitMessage (10ms to 1s)."`
@@ -88,7 +91,7 @@ type ServerOptions struct {
 	PrincipalRate    float64       `default:"0" placeholder:"N" group:"Server" help:"Default limit on the calls per second of each authenticated principal. Renewals and settlements have separate, higher limits. 0 means unlimited."`
 	PrincipalWaiters int           `default:"4000" placeholder:"N" group:"Server" help:"Default limit on the waiting calls of each authenticated principal. 0 means unlimited."`
 	PrincipalStreams int           `default:"4000" placeholder:"N" group:"Server" help:"Default limit on the open streams of each authenticated principal. 0 means unlimited."`
-	MaxStreamBytes   Bytes         `default:"256MiB" placeholder:"SIZE" group:"Server" help:"Memory limit for pending requests and unsent deliveries on all Work and Heartbeat streams. The limit per connection is half this value. The server pauses streams at 50% of a limit, and ends a stream if a request over 256KiB would exceed it. Partly received requests are not counted."`
+	MaxStreamBytes   Bytes         `default:"64MiB" placeholder:"SIZE" group:"Server" help:"Memory limit for pending requests and unsent deliveries on all Work and Heartbeat streams. The limit per connection is half this value. The server pauses streams at 50% of a limit, and ends a stream if a request over 256KiB would exceed it."`
 	Batching         bool          `default:"true" negatable:"" group:"Server" help:"Combine concurrent enqueue, claim, renew and settle requests into shared database statements. Disabling it greatly reduces throughput and is meant for benchmarks. Client-side batching is unaffected."`
 	MaxPayloadBytes  Bytes         `default:"1MiB" placeholder:"SIZE" group:"Server" help:"Maximum payload size per message (at most 32MiB)."`
 	CreateQueues     bool          `default:"true" negatable:"" group:"Queues" help:"Create a queue automatically on its first Enqueue. If disabled, use CreateQueue."`

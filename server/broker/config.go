@@ -97,7 +97,7 @@ func DefaultConfig() Config {
 		PollInterval:    time.Second,
 		MaxWaiters:      10_000,
 		PrincipalLimits: auth.Limits{Waiters: 4000, Streams: 4000}, // together less than MaxWaiters
-		MaxStreamBytes:  256 << 20,
+		MaxStreamBytes:  64 << 20,
 		Batching:        true,
 		QueueLabels:     100,
 	}

@@ -52,11 +52,12 @@ type streamAccount struct {
 
 func (m *streamMemory) open(key any) *streamAccount { return &streamAccount{pool: m, key: key} }
 
-// wait blocks until usage is below the backpressure threshold or ctx ends.
+// wait blocks until usage is below the backpressure threshold or ctx ends. A FairnessKey that holds
+// no memory waits only at the full limit, so that stalled clients do not pause healthy ones.
 func (a *streamAccount) wait(ctx context.Context) error {
 	for m := a.pool; ; {
 		m.mu.Lock()
-		if a.hasRoomLocked() {
+		if a.hasRoomLocked() || m.byKey[a.key] == 0 && m.used < m.limit {
 			m.mu.Unlock()
 			return nil
 		}

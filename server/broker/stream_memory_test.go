@@ -28,6 +28,7 @@ func TestT4MemoryBackpressure(t *testing.T) {
 	go func() { waited <- two.wait(t.Context()) }()
 	other.acquire(50)
 	require.ErrorIs(t, other.wait(ended), context.Canceled, "half of the total is in use")
+	require.NoError(t, b.open("c").wait(ended), "a key that holds no memory may continue")
 	other.close()
 	one.release(20)
 	require.NoError(t, <-waited)

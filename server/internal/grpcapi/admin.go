@@ -5,6 +5,7 @@ import (
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/server/internal/connlimit"
 	"github.com/queuebox/queuebox/storage"
 )
 
@@ -93,6 +94,11 @@ func (s *adminService) GetQueueStats(ctx context.Context, req *queueboxv1.GetQue
 }
 
 func (s *adminService) GetMessage(ctx context.Context, req *queueboxv1.GetMessageRequest) (*queueboxv1.GetMessageResponse, error) {
+	if req.GetIncludePayload() {
+		if err := connlimit.FromContext(ctx).WaitToRead(ctx); err != nil {
+			return nil, err
+		}
+	}
 	m, err := s.broker.FindMessage(ctx, s.caller(ctx), fromTarget(req), req.GetIncludePayload())
 	if err != nil {
 		return nil, err
@@ -103,6 +109,11 @@ func (s *adminService) GetMessage(ctx context.Context, req *queueboxv1.GetMessag
 }
 
 func (s *adminService) ListMessages(ctx context.Context, req *queueboxv1.ListMessagesRequest) (*queueboxv1.ListMessagesResponse, error) {
+	if req.GetIncludePayload() {
+		if err := connlimit.FromContext(ctx).WaitToRead(ctx); err != nil {
+			return nil, err
+		}
+	}
 	ms, next, err := s.broker.ListMessages(ctx, s.caller(ctx), broker.ListRequest{
 		Queue: req.GetQueue(), Filter: fromFilter(req.GetFilter()), IncludePayload: req.GetIncludePayload(),
 		Page: broker.Page{Size: int(req.GetPageSize()), Token: req.GetPageToken()},

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -13,12 +12,14 @@ import (
 	grpcauth "github.com/grpc-ecosystem/go-grpc-middleware/v2/interceptors/auth"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/peer"
 
 	"github.com/queuebox/queuebox/server/auth"
 	"github.com/queuebox/queuebox/server/authn"
 	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/server/internal/connlimit"
 )
 
 // authResultKey is the context key for an RPC's *auth.Principal or its authentication error.
@@ -36,12 +37,13 @@ type authenticator struct {
 	broker *broker.Broker
 }
 
-// options returns the TLS credentials and the interceptors, each only if it is configured.
-func (a authenticator) options() []grpc.ServerOption {
-	var opts []grpc.ServerOption
+// options returns the transport credentials and, if authentication is enabled, the interceptors.
+func (a authenticator) options(limiter *connlimit.Limiter) []grpc.ServerOption {
+	creds := insecure.NewCredentials()
 	if config := a.TLSConfig("h2"); config != nil {
-		opts = append(opts, grpc.Creds(serverTLS{credentials.NewTLS(config)}))
+		creds = serverTLS{credentials.NewTLS(config)}
 	}
+	opts := limiter.ServerOptions(creds)
 	if a.Required() {
 		opts = append(opts, grpc.ChainUnaryInterceptor(grpcauth.UnaryServerInterceptor(a.require)),
 			grpc.ChainStreamInterceptor(grpcauth.StreamServerInterceptor(a.require)))
@@ -54,28 +56,18 @@ func (*healthService) AuthFuncOverride(ctx context.Context, _ string) (context.C
 	return ctx, nil
 }
 
-// beforeBody makes a service's unary methods authenticate before they read the request. gRPC reads
-// a unary request before it runs interceptors, so any client could otherwise fill the server's
-// memory. A rejected call continues with an empty request until the interceptor reports the error.
-func (a authenticator) beforeBody(desc *grpc.ServiceDesc) *grpc.ServiceDesc {
-	if !a.Required() {
-		return desc
-	}
-	out := *desc
-	out.Methods = slices.Clone(desc.Methods)
-	for i, m := range desc.Methods {
-		out.Methods[i].Handler = func(srv any, ctx context.Context, read func(any) error, intercept grpc.UnaryServerInterceptor) (any, error) {
-			authenticated := a.withResult(ctx)
-			if principalOf(authenticated) == nil {
-				read = func(any) error { return nil }
-			}
-			return m.Handler(srv, authenticated, read, intercept)
+// admit is the admitFunc of the QueueBox services.
+func (a authenticator) admit(ctx context.Context) (context.Context, bool) {
+	if a.Required() && principalOf(ctx) == nil {
+		if ctx = a.withResult(ctx); principalOf(ctx) == nil {
+			return ctx, false
 		}
 	}
-	return &out
+	connlimit.FromContext(ctx).Authenticated()
+	return ctx, true
 }
 
-// require is the grpcauth.AuthFunc. It reuses the result of beforeBody if there is one.
+// require is the grpcauth.AuthFunc. It reuses the result of admit if there is one.
 func (a authenticator) require(ctx context.Context) (context.Context, error) {
 	if ctx.Value(authResultKey{}) == nil {
 		ctx = a.withResult(ctx)
@@ -107,7 +99,7 @@ func (a authenticator) withResult(ctx context.Context) context.Context {
 
 func (a authenticator) identify(ctx context.Context) (_ *auth.Principal, err error) {
 	defer func() {
-		if p := recover(); p != nil { // beforeBody runs outside the recovery interceptor
+		if p := recover(); p != nil { // admit runs outside the recovery interceptor
 			err = a.broker.Recovered(p)
 		}
 	}()

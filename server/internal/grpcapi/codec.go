@@ -14,14 +14,16 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/server/internal/connlimit"
 )
 
 // decodeTarget receives a decoded request or its decoding error. If the codec returned the error,
 // gRPC would report INTERNAL and bypass the interceptors. The handler returns the stored error
 // instead, so that the metrics, logging and error-mapping interceptors see it.
 type decodeTarget struct {
-	msg proto.Message
-	err error
+	msg  proto.Message
+	err  error
+	size int // bytes of the encoded request
 }
 
 // requestCodec wraps the standard protobuf codec. It checks a request's list sizes before decoding
@@ -48,16 +50,24 @@ func (c requestCodec) Unmarshal(data mem.BufferSlice, v any) error {
 		return c.CodecV2.Unmarshal(data, v)
 	}
 	f.err = c.decode(data, f.msg)
+	f.size = data.Len()
 	return nil
 }
 
 func (c requestCodec) decode(data mem.BufferSlice, msg proto.Message) error {
+	layout := c.plans[msg.ProtoReflect().Descriptor().FullName()]
+	if layout == nil { // a health or reflection request
+		if data.Len() > maxHeaderBytes || c.CodecV2.Unmarshal(data, msg) != nil {
+			return invalidField("(request)", "is malformed or larger than %d bytes", maxHeaderBytes)
+		}
+		return nil
+	}
 	// This copies only if the request spans several buffers.
 	buf := data.MaterializeToBuffer(mem.DefaultBufferPool())
 	defer buf.Free()
 	raw := buf.ReadOnlyData()
 	var s scan
-	s.message(raw, c.plans[msg.ProtoReflect().Descriptor().FullName()])
+	s.message(raw, layout)
 	if err := s.err(); err != nil {
 		return err
 	}
@@ -71,31 +81,52 @@ func (c requestCodec) decode(data mem.BufferSlice, msg proto.Message) error {
 	return nil
 }
 
-// withDecodeErrors returns a copy of desc whose handlers decode requests into a decodeTarget.
-func withDecodeErrors(desc *grpc.ServiceDesc) *grpc.ServiceDesc {
+// admitFunc authenticates an RPC and reports whether its request may be read. Interceptors cannot
+// decide that, because gRPC reads a unary request before it runs them. A rejected call continues
+// with an empty request until the authentication interceptor reports the error.
+type admitFunc func(context.Context) (context.Context, bool)
+
+// withDecodeErrors returns a copy of desc whose handlers decode requests into a decodeTarget. The
+// handlers also call admit and apply the buffer limit.
+func withDecodeErrors(desc *grpc.ServiceDesc, admit admitFunc) *grpc.ServiceDesc {
 	out := *desc
 	out.Methods = make([]grpc.MethodDesc, len(desc.Methods))
 	for i, m := range desc.Methods {
-		out.Methods[i] = grpc.MethodDesc{MethodName: m.MethodName, Handler: decodeUnary(m.Handler)}
+		out.Methods[i] = grpc.MethodDesc{MethodName: m.MethodName, Handler: decodeUnary(m.Handler, admit)}
 	}
 	out.Streams = make([]grpc.StreamDesc, len(desc.Streams))
 	for i, s := range desc.Streams {
 		out.Streams[i] = s
 		out.Streams[i].Handler = func(srv any, stream grpc.ServerStream) error {
-			return s.Handler(srv, decodingStream{stream})
+			if err := refuseCompression(stream.Context()); err != nil {
+				return err
+			}
+			admit(stream.Context()) // always succeeds, because the interceptors have already run
+			return s.Handler(srv, decodingStream{stream, connlimit.FromContext(stream.Context())})
 		}
 	}
 	return &out
 }
 
-func decodeUnary(next grpc.MethodHandler) grpc.MethodHandler {
+func decodeUnary(next grpc.MethodHandler, admit admitFunc) grpc.MethodHandler {
 	return func(srv any, ctx context.Context, dec func(any) error, intercept grpc.UnaryServerInterceptor) (any, error) {
+		ctx, admitted := admit(ctx)
 		var f decodeTarget
+		limits := connlimit.FromContext(ctx)
 		decode := func(v any) error {
 			f.msg = v.(proto.Message)
-			return dec(&f)
+			if f.err = refuseCompression(ctx); f.err != nil || !admitted {
+				return nil //nolint:nilerr // the handler below returns f.err
+			}
+			limits.BeginUnary(ctx)
+			defer limits.EndUnary()
+			if err := dec(&f); err != nil {
+				return err
+			}
+			limits.Decoded(f.size)
+			return nil
 		}
-		return next(srv, ctx, decode, func(ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
+		resp, err := next(srv, ctx, decode, func(ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
 			if f.err != nil {
 				handler = func(context.Context, any) (any, error) { return nil, f.err }
 			}
@@ -104,11 +135,13 @@ func decodeUnary(next grpc.MethodHandler) grpc.MethodHandler {
 			}
 			return intercept(ctx, req, info, handler)
 		})
+		return counted(limits, resp), err
 	}
 }
 
 type decodingStream struct {
 	grpc.ServerStream
+	limits *connlimit.Stream
 }
 
 func (s decodingStream) RecvMsg(m any) error {
@@ -116,6 +149,7 @@ func (s decodingStream) RecvMsg(m any) error {
 	if err := s.ServerStream.RecvMsg(&f); err != nil {
 		return err
 	}
+	s.limits.Decoded(f.size)
 	return f.err
 }
 

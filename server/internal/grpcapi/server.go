@@ -21,16 +21,19 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 	"github.com/queuebox/queuebox/server/authn"
 	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/server/internal/connlimit"
 	"github.com/queuebox/queuebox/storage/observe"
 )
 
 const (
-	maxHeaderBytes = 64 << 10
+	maxHeaderBytes = 16 << 10
+	// handshakeTimeout limits the TLS and HTTP/2 handshakes of a new connection.
+	handshakeTimeout = 10 * time.Second
 	// maxStreams limits concurrent RPCs on one connection, including waiting claims.
 	maxStreams = 4096
 	// Static flow-control windows, enough for 25 MB/s per stream at 10 ms latency. Dynamic windows
 	// would buffer up to 16 MiB per stream and add a PING to every call of a sequential client.
-	streamWindow, connWindow = 256 << 10, 4 << 20
+	streamWindow, connWindow = connlimit.StreamWindow, 4 << 20
 	// streamWorkers is the number of reusable handler goroutines, each with about 16 KiB of stack.
 	// Growing a new stack for every call took an eighth of the server's CPU time at 256 clients.
 	streamWorkers = 512
@@ -39,6 +42,9 @@ const (
 	recvHeadroom = 16 << 20
 )
 
+// MaxRequestBytes returns the size of the largest request that the server reads.
+func MaxRequestBytes(maxPayloadBytes int64) int64 { return maxPayloadBytes + recvHeadroom }
+
 // Config configures a Server.
 type Config struct {
 	broker.Config
@@ -46,6 +52,8 @@ type Config struct {
 	MaxConnectionAge time.Duration
 	// Authenticator supplies TLS and verifies credentials. It must not be nil.
 	Authenticator *authn.Authenticator
+	// Limiter limits the connections and their buffers.
+	Limiter *connlimit.Limiter
 	// Options are applied after the built-in options.
 	Options []grpc.ServerOption
 }
@@ -76,7 +84,9 @@ func New(b *broker.Broker, cfg Config) (*Server, error) {
 	opts := []grpc.ServerOption{
 		grpc.ForceServerCodecV2(newRequestCodec()),
 		grpc.UnknownServiceHandler(unknownMethod),
-		grpc.MaxRecvMsgSize(int(cfg.MaxPayloadBytes) + recvHeadroom),
+		grpc.MaxRecvMsgSize(int(MaxRequestBytes(cfg.MaxPayloadBytes))),
+		grpc.ConnectionTimeout(handshakeTimeout),
+		grpc.ChainStreamInterceptor(countResponses),
 		grpc.MaxHeaderListSize(maxHeaderBytes),
 		grpc.MaxConcurrentStreams(maxStreams),
 		grpc.StaticStreamWindowSize(streamWindow),
@@ -89,14 +99,14 @@ func New(b *broker.Broker, cfg Config) (*Server, error) {
 		opts = append(opts, grpc.ChainUnaryInterceptor(i.unary), grpc.ChainStreamInterceptor(i.stream))
 	}
 	guard := authenticator{cfg.Authenticator, b}
-	opts = append(opts, guard.options()...)
+	opts = append(opts, guard.options(cfg.Limiter)...)
 	s := &Server{Server: grpc.NewServer(append(opts, cfg.Options...)...), health: &healthService{Server: health.NewServer()}}
 	s.conns = &connections{now: now, reconnectAfter: cfg.MaxConnectionAge * 9 / 10}
-	s.RegisterService(guard.beforeBody(withDecodeErrors(&queueboxv1.ProducerService_ServiceDesc)), &producerService{connections: s.conns, broker: b})
-	s.RegisterService(guard.beforeBody(withDecodeErrors(&queueboxv1.WorkerService_ServiceDesc)), &workerService{connections: s.conns, broker: b, errors: mapper})
-	s.RegisterService(guard.beforeBody(withDecodeErrors(&queueboxv1.AdminService_ServiceDesc)), &adminService{connections: s.conns, broker: b})
-	healthpb.RegisterHealthServer(s.Server, s.health)
-	reflection.Register(s.Server)
+	s.RegisterService(withDecodeErrors(&queueboxv1.ProducerService_ServiceDesc, guard.admit), &producerService{connections: s.conns, broker: b})
+	s.RegisterService(withDecodeErrors(&queueboxv1.WorkerService_ServiceDesc, guard.admit), &workerService{connections: s.conns, broker: b, errors: mapper})
+	s.RegisterService(withDecodeErrors(&queueboxv1.AdminService_ServiceDesc, guard.admit), &adminService{connections: s.conns, broker: b})
+	healthpb.RegisterHealthServer(limitedRegistrar{s.Server}, s.health)
+	reflection.Register(limitedRegistrar{s.Server})
 	calls.InitializeMetrics(s.Server)
 	s.SetHealth("starting")
 	return s, nil

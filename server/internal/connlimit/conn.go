@@ -1,0 +1,222 @@
+package connlimit
+
+import (
+	"bufio"
+	"io"
+	"net"
+	"runtime"
+	"time"
+
+	"golang.org/x/net/http2"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials"
+)
+
+// plaintextReadBuffer is the size of the read buffer of a connection without TLS.
+const plaintextReadBuffer = 16 << 10
+
+// ServerOptions returns the options that apply the Limiter to a server that uses creds.
+func (l *Limiter) ServerOptions(creds credentials.TransportCredentials) []grpc.ServerOption {
+	// A conn buffers its input, so gRPC does not need to.
+	return []grpc.ServerOption{grpc.Creds(limitedCredentials{creds, l}), grpc.InTapHandle(openStream), grpc.ReadBufferSize(0)}
+}
+
+// limitedCredentials wraps each connection above TLS, where its frames are readable.
+type limitedCredentials struct {
+	credentials.TransportCredentials
+	limiter *Limiter
+}
+
+func (lc limitedCredentials) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthInfo, error) {
+	l := lc.limiter
+	c := &conn{
+		Conn: raw, raw: raw, limiter: l, budget: &l.anonymous, accepted: l.cfg.Now(), lastData: l.cfg.Now(),
+		streams: map[uint32]*Stream{}, uploads: make(chan struct{}, maxUploads), in: frameScanner{skip: len(http2.ClientPreface)},
+	}
+	l.mu.Lock()
+	c.budget.conns[c] = struct{}{}
+	c.add(handshakeBytes, 0)
+	l.mu.Unlock()
+
+	secured, info, err := lc.TransportCredentials.ServerHandshake(raw)
+	if err != nil {
+		_ = c.Close()
+		return nil, nil, err
+	}
+	c.Conn, c.reader = secured, secured
+	if secured == raw {
+		c.reader = bufio.NewReaderSize(raw, plaintextReadBuffer)
+	}
+	return c, info, nil
+}
+
+// conn observes the frames of a connection to learn when its streams receive data and end.
+type conn struct {
+	net.Conn
+	raw      net.Conn // the connection below TLS, whose Close does not block
+	limiter  *Limiter
+	accepted time.Time
+	uploads  chan struct{} // semaphore for large unary requests
+
+	// Only gRPC's reader goroutine uses these fields.
+	reader        io.Reader
+	in            frameScanner
+	lastStreamID  uint32
+	lastEndStream bool // the last HEADERS frame announced an empty body
+	backlogged    bool // the connection held several megabytes when its last stream opened
+
+	// limiter.mu guards these fields.
+	budget       *budget // nil once the connection is closed
+	used, unsent int64   // this connection's part of the budget's totals
+	streams      map[uint32]*Stream
+	lastData     time.Time // time of the last DATA frame in either direction
+	out          frameScanner
+	writing      bool
+	// canceled lists the streams that the client reset during the current Write. gRPC cannot free
+	// their buffers until that Write returns.
+	canceled []*Stream
+}
+
+// localAddr lets openStream find the conn through the RPC's peer.Peer.
+type localAddr struct {
+	net.Addr
+	conn *conn
+}
+
+func (c *conn) LocalAddr() net.Addr { return localAddr{c.raw.LocalAddr(), c} }
+
+// Read never reads past the end of a frame. When gRPC calls openStream, lastStreamID is therefore
+// the id of the new stream.
+func (c *conn) Read(p []byte) (int, error) {
+	n, err := c.reader.Read(p[:min(len(p), c.in.remaining())])
+	c.in.scan(p[:n], c.frameReceived)
+	return n, err
+}
+
+func (c *conn) frameReceived(h http2.FrameHeader) {
+	c.lastStreamID = h.StreamID
+	if h.Type == http2.FrameHeaders {
+		c.lastEndStream = h.Flags.Has(http2.FlagHeadersEndStream)
+	}
+	if h.Type == http2.FrameRSTStream || h.Type == http2.FrameHeaders && c.backlogged {
+		// Let the handlers catch up before the client opens more streams.
+		runtime.Gosched()
+	}
+	if h.Type != http2.FrameData && h.Type != http2.FrameRSTStream {
+		return
+	}
+	c.limiter.mu.Lock()
+	defer c.limiter.mu.Unlock()
+	switch s := c.streams[h.StreamID]; {
+	case s == nil || s.canceled:
+	case h.Type == http2.FrameData:
+		c.lastData = c.limiter.cfg.Now()
+		s.dataReceived(int64(h.Length), h.Flags.Has(http2.FlagDataEndStream))
+	case c.writing:
+		s.canceled = true
+		c.canceled = append(c.canceled, s)
+	default:
+		s.close()
+	}
+}
+
+func (c *conn) Write(p []byte) (int, error) {
+	c.limiter.mu.Lock()
+	c.writing = true
+	c.out.scan(p, c.frameSent)
+	c.limiter.mu.Unlock()
+
+	n, err := c.Conn.Write(p)
+
+	c.limiter.mu.Lock()
+	defer c.limiter.mu.Unlock()
+	for _, s := range c.canceled {
+		s.close()
+	}
+	c.writing, c.canceled = false, nil
+	return n, err
+}
+
+func (c *conn) frameSent(h http2.FrameHeader) {
+	switch s := c.streams[h.StreamID]; {
+	case s == nil:
+	case h.Type == http2.FrameData:
+		c.lastData = c.limiter.cfg.Now()
+	case h.Type == http2.FrameRSTStream, h.Type == http2.FrameHeaders && h.Flags.Has(http2.FlagHeadersEndStream):
+		s.close()
+	}
+}
+
+func (c *conn) Close() error {
+	c.limiter.mu.Lock()
+	c.release()
+	c.limiter.mu.Unlock()
+	// Skip the TLS close alert, which blocks for five seconds if the client does not read. HTTP/2
+	// detects truncation without it.
+	return c.raw.Close()
+}
+
+// The remaining methods require limiter.mu.
+
+// add changes the connection's usage. It may close any connection in the same budget, including c.
+func (c *conn) add(used, unsent int64) {
+	b, l := c.budget, c.limiter
+	if b == nil {
+		return
+	}
+	c.used, c.unsent = c.used+used, c.unsent+unsent
+	b.used, b.unsent = b.used+used, b.unsent+unsent
+	if used > 0 {
+		l.enforce(b)
+	}
+	if l.responsesSent != nil && !l.congested() {
+		close(l.responsesSent)
+		l.responsesSent = nil
+	}
+}
+
+func (c *conn) leaveBudget() {
+	if c.budget != nil {
+		c.add(-c.used, -c.unsent)
+		delete(c.budget.conns, c)
+		c.budget = nil
+	}
+}
+
+func (c *conn) release() {
+	c.leaveBudget()
+	for _, s := range c.streams {
+		s.close()
+	}
+}
+
+func (c *conn) evict(cause Cause) {
+	c.release()
+	_ = c.raw.Close()
+	c.limiter.cfg.Closed(c.raw.RemoteAddr(), cause)
+}
+
+// byteSeconds returns the sum of the connection's buffer sizes, each multiplied by its age.
+func (c *conn) byteSeconds(now time.Time) float64 {
+	// Add a millisecond to every age, so that size decides between new buffers.
+	sum := float64(c.used) * time.Millisecond.Seconds()
+	if c.budget == &c.limiter.anonymous {
+		sum += handshakeBytes * now.Sub(c.accepted).Seconds()
+	}
+	for _, s := range c.streams {
+		// Cap the age, so that a small, long-lived stream does not outrank a recent flood.
+		sum += float64(s.bytes()) * min(now.Sub(s.since), stallTimeout).Seconds()
+	}
+	return sum
+}
+
+// stalled reports whether every open stream is waiting for the client, and no data has been
+// transferred after the given time.
+func (c *conn) stalled(since time.Time) bool {
+	for _, s := range c.streams {
+		if s.started && s.unsent == 0 {
+			return false
+		}
+	}
+	return !c.lastData.After(since)
+}

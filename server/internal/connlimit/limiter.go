@@ -1,0 +1,181 @@
+// Package connlimit limits the connections of a gRPC server and the memory that their buffers use.
+//
+// grpc-go has no such limit. It buffers a partly received request and an unread response on every
+// stream for as long as the client likes. A Limiter counts those bytes and closes connections when
+// the total is too large. Unauthenticated connections have a separate budget, so they cannot cause
+// an authenticated connection to be closed.
+package connlimit
+
+import (
+	"context"
+	"net"
+	"sync"
+	"time"
+)
+
+const (
+	// anonymousBytes is the budget of all connections that have not authenticated an RPC yet.
+	anonymousBytes = 32 << 20
+	// handshakeBytes is the estimated cost of one such connection. The budget allows 512 of them.
+	handshakeBytes = 64 << 10
+	// maxReads limits the RPCs that read stored payloads at the same time.
+	maxReads = 3
+	// stallTimeout is how long a client may delay claims or shutdown.
+	stallTimeout = 2 * time.Second
+)
+
+// Cause is the reason why a Limiter closed a connection. It is used as a metric label.
+type Cause string
+
+// The causes are described in docs/reference/metrics.md.
+const (
+	CauseUnauthenticated Cause = "unauthenticated"
+	CauseBufferBytes     Cause = "max_buffer_bytes"
+	CauseConnections     Cause = "max_client_connections"
+	CauseShutdown        Cause = "shutdown"
+)
+
+// Config configures a Limiter. All fields are required.
+type Config struct {
+	// MaxBytes limits the buffered requests and responses of all authenticated connections.
+	MaxBytes int64
+	// MaxConnections limits the number of authenticated connections.
+	MaxConnections int
+	// Closed is called for each connection that the Limiter closes. It must not call the Limiter.
+	Closed func(client net.Addr, cause Cause)
+	Now    func() time.Time
+}
+
+// Limiter enforces the limits of one gRPC server. Install it with [Limiter.ServerOptions].
+type Limiter struct {
+	cfg   Config
+	reads chan struct{} // semaphore for Stream.WaitToRead
+
+	// mu also guards the mutable fields of every conn and Stream.
+	mu                       sync.Mutex
+	anonymous, authenticated budget
+	// responsesSent is closed when WaitForReaders may return. It is nil if no call is waiting.
+	responsesSent chan struct{}
+}
+
+// budget is a group of connections that share a limit in bytes.
+type budget struct {
+	conns       map[*conn]struct{}
+	used, limit int64
+	unsent      int64 // the part of used that responses occupy
+	cause       Cause
+}
+
+// New returns a Limiter without connections.
+func New(cfg Config) *Limiter {
+	return &Limiter{
+		cfg:           cfg,
+		reads:         make(chan struct{}, maxReads),
+		anonymous:     budget{conns: map[*conn]struct{}{}, limit: anonymousBytes, cause: CauseUnauthenticated},
+		authenticated: budget{conns: map[*conn]struct{}{}, limit: cfg.MaxBytes, cause: CauseBufferBytes},
+	}
+}
+
+// Usage returns the number of authenticated connections and the bytes that they have buffered.
+func (l *Limiter) Usage() (connections int, bytes int64) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return len(l.authenticated.conns), l.authenticated.used
+}
+
+// WaitForReaders blocks while unsent responses use more than half of MaxBytes, or until ctx ends.
+// Call it before producing a large response, so that clients on a slow network can catch up. After
+// two seconds, it closes the connections with the most unsent bytes and returns.
+func (l *Limiter) WaitForReaders(ctx context.Context) {
+	l.mu.Lock()
+	if !l.congested() {
+		l.mu.Unlock()
+		return
+	}
+	if l.responsesSent == nil {
+		l.responsesSent = make(chan struct{})
+	}
+	sent := l.responsesSent
+	l.mu.Unlock()
+	select {
+	case <-sent:
+	case <-ctx.Done():
+	case <-time.After(stallTimeout):
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		for l.congested() {
+			l.authenticated.highest(func(c *conn) float64 { return float64(c.unsent) }).evict(CauseBufferBytes)
+		}
+	}
+}
+
+func (l *Limiter) congested() bool { return l.authenticated.unsent > l.authenticated.limit/2 }
+
+// CloseStalled keeps clients from delaying a shutdown. Every two seconds, it closes the connections
+// that have transferred no data and have no RPC that the server is working on. When ctx ends, it
+// closes the unauthenticated connections and returns, because grpc.Server.Stop would wait for their
+// handshakes.
+func (l *Limiter) CloseStalled(ctx context.Context) {
+	for ctx.Err() == nil {
+		since := l.cfg.Now()
+		select {
+		case <-time.After(stallTimeout):
+		case <-ctx.Done():
+		}
+		l.mu.Lock()
+		for c := range l.anonymous.conns {
+			if ctx.Err() != nil || c.stalled(since) {
+				c.evict(CauseShutdown)
+			}
+		}
+		for c := range l.authenticated.conns {
+			if ctx.Err() == nil && c.stalled(since) {
+				c.evict(CauseShutdown)
+			}
+		}
+		l.mu.Unlock()
+	}
+}
+
+// enforce closes connections until b is within its limit. It ranks them by bytes multiplied by
+// time, so that a stalled client is closed before one that is busy with a large request.
+func (l *Limiter) enforce(b *budget) {
+	for b.used > b.limit {
+		now := l.cfg.Now()
+		b.highest(func(c *conn) float64 { return c.byteSeconds(now) }).evict(b.cause)
+	}
+}
+
+// promote moves c to the authenticated budget. If that exceeds MaxConnections, it closes the
+// connection that has been idle longest, or c if every connection has an open RPC.
+func (l *Limiter) promote(c *conn) {
+	if len(l.authenticated.conns) >= l.cfg.MaxConnections {
+		victim := c
+		for other := range l.authenticated.conns {
+			if len(other.streams) == 0 && (victim == c || other.lastData.Before(victim.lastData)) {
+				victim = other
+			}
+		}
+		victim.evict(CauseConnections)
+		if victim == c {
+			return
+		}
+	}
+	used, unsent := c.used-handshakeBytes, c.unsent
+	c.leaveBudget()
+	c.budget = &l.authenticated
+	c.budget.conns[c] = struct{}{}
+	c.add(used, unsent)
+}
+
+// highest returns the connection with the highest score. The budget must not be empty.
+func (b *budget) highest(score func(*conn) float64) *conn {
+	var best *conn
+	var bestScore float64
+	for c := range b.conns {
+		if s := score(c); best == nil || s > bestScore {
+			best, bestScore = c, s
+		}
+	}
+	return best
+}

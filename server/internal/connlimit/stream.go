@@ -1,0 +1,234 @@
+package connlimit
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/mem"
+	"google.golang.org/grpc/peer"
+	"google.golang.org/grpc/status"
+	"google.golang.org/grpc/tap"
+)
+
+// StreamWindow is the HTTP/2 flow-control window, in bytes, that the server must give each stream.
+const StreamWindow = 256 << 10
+
+const (
+	// openBytes is the estimated cost of a stream until its first request arrives. After that, the
+	// broker's limits on waiters and streams apply.
+	openBytes = 16 << 10
+	// itemBytes is the estimated overhead of one DATA frame or header field.
+	itemBytes = 96
+	// freeHeaderBytes of each stream's headers are not counted, so that waiting claims with
+	// ordinary headers use none of the budget.
+	freeHeaderBytes = 4 << 10
+	// A connection receives at most maxUploads unary requests of largeRequest bytes or more at a
+	// time. Flow control holds back the others.
+	maxUploads, largeRequest = 3, StreamWindow * 3 / 4
+	// minResponseBuffer is above 1 KiB, because gRPC does not report when it frees smaller buffers.
+	minResponseBuffer = 2 << 10
+	// maxPooledBuffer keeps large buffers out of the pool, which rounds sizes up and retains memory.
+	maxPooledBuffer = 1 << 20
+)
+
+// Stream counts the buffered bytes of one RPC. Except for Get and Put, the methods of a nil Stream
+// do nothing.
+type Stream struct {
+	conn *conn
+	id   uint32
+
+	// conn.limiter.mu guards these fields.
+	headers  int64     // counted bytes of headers
+	received int64     // request bytes that have not been decoded
+	overhead int64     // openBytes and the itemBytes of undecoded frames
+	unsent   int64     // capacity of the response buffers that gRPC holds
+	since    time.Time // approximate creation time of the oldest buffer
+	arrived  sync.Cond // signaled when BeginUnary may continue
+
+	authenticated bool
+	started       bool // a request has been decoded
+	complete      bool // no more request data will arrive
+	canceled      bool // the stream is in conn.canceled
+	uploading     bool // the handler holds a slot of conn.uploads; only the handler uses this field
+}
+
+type streamKey struct{}
+
+// FromContext returns the Stream of an RPC, or nil if its connection has no Limiter.
+func FromContext(ctx context.Context) *Stream {
+	s, _ := ctx.Value(streamKey{}).(*Stream)
+	return s
+}
+
+// openStream runs in gRPC's reader goroutine when the headers of an RPC have arrived.
+func openStream(ctx context.Context, info *tap.Info) (context.Context, error) {
+	p, _ := peer.FromContext(ctx)
+	addr, ok := p.LocalAddr.(localAddr)
+	if !ok {
+		return ctx, nil // the embedding program replaced the transport credentials
+	}
+	size := len(info.FullMethodName)
+	for name, values := range info.Header {
+		for _, v := range values {
+			size += len(name) + len(v) + itemBytes
+		}
+	}
+	c, l := addr.conn, addr.conn.limiter
+	s := &Stream{
+		conn: c, id: c.lastStreamID, complete: c.lastEndStream, since: l.cfg.Now(),
+		headers: int64(max(0, size-freeHeaderBytes)), overhead: openBytes,
+	}
+	s.arrived.L = &l.mu
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if c.budget == nil {
+		return ctx, status.Error(codes.Unavailable, "the connection is closed")
+	}
+	c.streams[s.id] = s
+	c.add(s.bytes(), 0)
+	c.backlogged = c.used > 256*openBytes
+	return context.WithValue(ctx, streamKey{}, s), nil
+}
+
+// Authenticated records that the server has accepted the RPC's credentials.
+func (s *Stream) Authenticated() {
+	if s == nil {
+		return
+	}
+	l := s.conn.limiter
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	s.authenticated = true
+	if s.conn.budget == &l.anonymous {
+		l.promote(s.conn)
+	}
+}
+
+// BeginUnary waits until the handler may read its unary request, or the RPC ends. The handler must
+// call EndUnary after reading.
+//
+// When a handler starts reading, gRPC extends the flow-control window to the whole request. Without
+// this wait, a client's concurrent large requests would all be buffered at once.
+func (s *Stream) BeginUnary(ctx context.Context) {
+	if s == nil {
+		return
+	}
+	s.conn.limiter.mu.Lock()
+	for !s.complete && s.received < largeRequest {
+		s.arrived.Wait()
+	}
+	complete := s.complete
+	s.conn.limiter.mu.Unlock()
+	if complete {
+		return
+	}
+	select {
+	case s.conn.uploads <- struct{}{}:
+		s.uploading = true
+	case <-ctx.Done():
+	}
+}
+
+// EndUnary lets the connection's next large request proceed.
+func (s *Stream) EndUnary() {
+	if s != nil && s.uploading {
+		<-s.conn.uploads
+	}
+}
+
+// WaitToRead waits until a unary RPC may read payloads from the database, and returns ctx.Err().
+// Only a few RPCs may read at a time, because a response is not counted until it is encoded.
+func (s *Stream) WaitToRead(ctx context.Context) error {
+	if s == nil {
+		return nil
+	}
+	l := s.conn.limiter
+	select {
+	case l.reads <- struct{}{}:
+		// gRPC cancels ctx when it has queued the response, whether or not the client reads it.
+		context.AfterFunc(ctx, func() { <-l.reads })
+		l.WaitForReaders(ctx)
+	case <-ctx.Done():
+	}
+	return ctx.Err()
+}
+
+// Decoded stops counting a request whose encoding had the given size in bytes.
+func (s *Stream) Decoded(size int) {
+	if s == nil {
+		return
+	}
+	const prefix = 5 // gRPC's compression flag and message length
+	s.conn.limiter.mu.Lock()
+	defer s.conn.limiter.mu.Unlock()
+	if !s.authenticated {
+		return // the broker's limits do not apply to a health watch, so keep counting it
+	}
+	n := min(int64(size+prefix), s.received)
+	overhead := s.overhead * n / max(1, s.received)
+	s.received, s.overhead, s.started = s.received-n, s.overhead-overhead, true
+	if s.unsent == 0 {
+		s.since = s.conn.lastData
+	}
+	s.conn.add(-n-overhead, 0)
+}
+
+// Get implements mem.BufferPool. It returns a buffer for a response, which is counted until Put.
+func (s *Stream) Get(length int) *[]byte {
+	if length > maxPooledBuffer {
+		s.addUnsent(int64(length))
+		return new(make([]byte, length))
+	}
+	buf := mem.DefaultBufferPool().Get(max(length, minResponseBuffer))
+	*buf = (*buf)[:length]
+	s.addUnsent(int64(cap(*buf)))
+	return buf
+}
+
+// Put implements mem.BufferPool. gRPC calls it when it has sent or discarded the response.
+func (s *Stream) Put(buf *[]byte) {
+	s.addUnsent(-int64(cap(*buf)))
+	if cap(*buf) <= maxPooledBuffer {
+		mem.DefaultBufferPool().Put(buf)
+	}
+}
+
+func (s *Stream) addUnsent(n int64) {
+	l := s.conn.limiter
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if s.conn.streams[s.id] == nil {
+		return // close has released everything
+	}
+	if s.received+s.unsent == 0 {
+		s.since = l.cfg.Now()
+	}
+	s.unsent += n
+	s.conn.add(n, n)
+}
+
+// The remaining methods require conn.limiter.mu.
+
+func (s *Stream) bytes() int64 { return s.headers + s.received + s.overhead + s.unsent }
+
+func (s *Stream) dataReceived(n int64, last bool) {
+	if s.received+s.unsent == 0 {
+		s.since = s.conn.lastData
+	}
+	s.received, s.overhead, s.complete = s.received+n, s.overhead+itemBytes, s.complete || last
+	if s.complete || s.received >= largeRequest {
+		s.arrived.Signal()
+	}
+	s.conn.add(n+itemBytes, 0)
+}
+
+// close stops counting the stream. That includes its responses, because gRPC does not always call
+// Put after a reset.
+func (s *Stream) close() {
+	delete(s.conn.streams, s.id)
+	s.conn.add(-s.bytes(), -s.unsent)
+	s.headers, s.received, s.overhead, s.unsent, s.complete = 0, 0, 0, 0, true
+	s.arrived.Signal()
+}

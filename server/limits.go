@@ -1,0 +1,60 @@
+package server
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/queuebox/queuebox/server/internal/connlimit"
+	"github.com/queuebox/queuebox/server/internal/grpcapi"
+	"github.com/queuebox/queuebox/storage"
+)
+
+// newLimiter returns the connection limiter and its metrics.
+func newLimiter(cfg *Config) (*connlimit.Limiter, []prometheus.Collector, error) {
+	if cfg.MaxBufferBytes < 1 || cfg.MaxClientConnections < 1 {
+		return nil, nil, fmt.Errorf("invalid configuration: MaxBufferBytes (%d) and MaxClientConnections (%d) must be positive",
+			cfg.MaxBufferBytes, cfg.MaxClientConnections)
+	}
+	closed := prometheus.NewCounterVec(prometheus.CounterOpts{
+		Name: "queuebox_connections_closed_total", Help: "Client connections that the server closed to stay within a limit.",
+	}, []string{"cause"})
+	for _, cause := range []connlimit.Cause{connlimit.CauseUnauthenticated, connlimit.CauseBufferBytes, connlimit.CauseConnections} {
+		closed.WithLabelValues(string(cause))
+	}
+	l := connlimit.New(connlimit.Config{
+		MaxBytes:       max(cfg.MaxBufferBytes, 3*grpcapi.MaxRequestBytes(cfg.MaxPayloadBytes)),
+		MaxConnections: cfg.MaxClientConnections,
+		Now:            time.Now, //nolint:forbidigo // measures intervals only; never compared with a stored time
+		Closed: func(client net.Addr, cause connlimit.Cause) {
+			closed.WithLabelValues(string(cause)).Inc()
+			if cause == connlimit.CauseBufferBytes || cause == connlimit.CauseConnections {
+				cfg.Logger.Warn("closed a client connection to stay within a limit", "peer", client.String(), "limit", string(cause))
+			}
+		},
+	})
+	return l, []prometheus.Collector{
+		closed,
+		prometheus.NewGaugeFunc(prometheus.GaugeOpts{
+			Name: "queuebox_client_connections", Help: "Open client connections that have authenticated a call.",
+		}, func() float64 { n, _ := l.Usage(); return float64(n) }),
+		prometheus.NewGaugeFunc(prometheus.GaugeOpts{
+			Name: "queuebox_buffer_bytes", Help: "Estimated bytes of partly received requests and unsent responses.",
+		}, func() float64 { _, n := l.Usage(); return float64(n) }),
+	}, nil
+}
+
+// pacedStore delays claims while many responses are unsent. The database could otherwise outpace
+// the network, and the server would have to close the connections of healthy workers.
+type pacedStore struct {
+	storage.Store
+	limiter *connlimit.Limiter
+}
+
+func (s pacedStore) Claim(ctx context.Context, p storage.ClaimParams) (storage.ClaimResult, error) {
+	s.limiter.WaitForReaders(ctx)
+	return s.Store.Claim(ctx, p)
+}
