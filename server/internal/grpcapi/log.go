@@ -15,6 +15,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/storage/wireid"
 )
 
 // callLog logs one line per finished RPC. It builds the attributes only if the level is enabled.
@@ -128,7 +129,10 @@ func requestAttrs(req any) []slog.Attr {
 		add("queue", r.GetQueue())
 	}
 	if r, ok := req.(interface{ GetMessageId() string }); ok {
-		add("message_id", r.GetMessageId())
+		// A malformed id may be a claim token that the client put in the wrong field.
+		if _, err := wireid.ParseMessage(r.GetMessageId()); err == nil {
+			add("message_id", r.GetMessageId())
+		}
 	}
 	if r, ok := req.(interface{ GetWorkerId() string }); ok {
 		add("worker_id", r.GetWorkerId())

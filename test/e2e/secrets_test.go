@@ -1,0 +1,201 @@
+package e2e
+
+import (
+	"context"
+	"crypto/ecdsa"
+	"crypto/elliptic"
+	"crypto/rand"
+	"encoding/base64"
+	"encoding/hex"
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"net/url"
+	"os"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/go-jose/go-jose/v4"
+	"github.com/go-jose/go-jose/v4/jwt"
+	"github.com/stretchr/testify/require"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
+
+	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
+	"github.com/queuebox/queuebox/server/authn"
+	"github.com/queuebox/queuebox/test/testutil/need"
+	"github.com/queuebox/queuebox/test/testutil/otlptest"
+)
+
+const canary = "canary5ecret"
+
+// requireNoSecret fails if output contains a secret as text, hexadecimal, base64 or a Go byte list.
+func requireNoSecret(t *testing.T, output string, secrets ...string) {
+	t.Helper()
+	for _, secret := range secrets {
+		raw := []byte(secret)
+		for _, form := range []string{secret, hex.EncodeToString(raw), base64.RawStdEncoding.EncodeToString(raw), strings.Trim(fmt.Sprint(raw), "[]")} {
+			for line := range strings.Lines(output) {
+				require.NotContains(t, line, form)
+			}
+		}
+	}
+}
+
+// canaryIssuer starts an OIDC issuer. The JWTs from sign have the canary in a private claim.
+func canaryIssuer(t *testing.T) (issuerURL string, sign func(subject, audience string, life time.Duration) string) {
+	t.Helper()
+	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+	require.NoError(t, err)
+	issuer := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		_ = json.NewEncoder(w).Encode(map[string]any{
+			"issuer": "http://" + r.Host, "jwks_uri": "http://" + r.Host, "keys": []jose.JSONWebKey{{Key: key.Public()}},
+		})
+	}))
+	t.Cleanup(issuer.Close)
+	signer, err := jose.NewSigner(jose.SigningKey{Algorithm: jose.ES256, Key: key}, nil)
+	require.NoError(t, err)
+	return issuer.URL, func(subject, audience string, life time.Duration) string {
+		token, err := jwt.Signed(signer).Claims(map[string]any{
+			"iss": issuer.URL, "sub": subject, "aud": audience, "exp": time.Now().Add(life).Unix(), "private": canary,
+		}).Serialize()
+		require.NoError(t, err)
+		return token
+	}
+}
+
+func TestA12SecretsAppearInNoOutput(t *testing.T) {
+	need.Slow(t, "runs many commands")
+	EachParallel(t, func(t *testing.T, db *Database) {
+		authFile := filepath.Join(t.TempDir(), "auth.yaml")
+		require.NoError(t, os.WriteFile(authFile, []byte(`principals:
+  admin: {grants: ['admin:*'], oidc-subjects: [ann]}
+  other: {grants: ['admin:other']}
+`), 0o600))
+		admin, err := authn.CreateToken(authFile, "admin", nil, time.Time{})
+		require.NoError(t, err)
+		denied, err := authn.CreateToken(authFile, "other", nil, time.Time{})
+		require.NoError(t, err)
+		issuer, sign := canaryIssuer(t)
+		traces, storageURL := otlptest.Start(t), db.URL
+		if u, _ := url.Parse(db.URL); db.Name == EnginePostgres {
+			if _, has := u.User.Password(); !has { // with trust authentication, any password works
+				u.User = url.UserPassword(u.User.Username(), canary)
+				storageURL = u.String()
+			}
+		}
+		s := Start(t, Options{Storage: storageURL, Env: traces.Env(), Args: []string{
+			"--log-level=debug", "--max-payload-bytes=1KiB", "--auth-file", authFile, "--oidc-issuer", issuer, "--oidc-audience=qb",
+		}})
+		c, secrets := s.Client(t), []string{canary}
+		as := func(token string) context.Context {
+			secrets = append(secrets, token[strings.LastIndex(token, ".")+1:]) // of a JWT, the signature
+			return metadata.AppendToOutgoingContext(t.Context(), "authorization", "Bearer "+token)
+		}
+		var output strings.Builder
+		succeeds := func(_ any, err error) { t.Helper(); require.NoError(t, err) }
+		fails := func(_ any, err error) {
+			t.Helper()
+			require.Error(t, err)
+			fmt.Fprintln(&output, err, status.Convert(err).Details())
+		}
+		ctx, values, tooLong := as(admin), map[string]string{"k": canary}, strings.Repeat(canary, 10_000)
+		message := &queueboxv1.EnqueueRequest{Queue: "q", Payload: []byte(canary), Attributes: values, Metadata: values, IdempotencyKey: "key"}
+
+		// Credentials.
+		validJWT := sign("ann", "qb", time.Hour)
+		succeeds(c.Enqueue(ctx, message))
+		succeeds(c.Enqueue(as(validJWT), message))
+		for _, token := range []string{
+			denied, canary, canary + "." + canary + "." + canary, admin + "x", validJWT + "xx",
+			sign("ann", "other", time.Hour), sign("ann", "qb", -time.Hour), sign("unknown", "qb", time.Hour),
+		} {
+			fails(c.Enqueue(as(token), message))
+		}
+		fails(c.Enqueue(metadata.AppendToOutgoingContext(t.Context(), "authorization", admin), message))
+
+		// Message content.
+		fails(c.Enqueue(ctx, &queueboxv1.EnqueueRequest{Queue: "q", Payload: []byte(canary + "2"), IdempotencyKey: "key"}))
+		fails(c.Enqueue(ctx, &queueboxv1.EnqueueRequest{Queue: "q", Payload: []byte(tooLong)}))
+		fails(c.Enqueue(ctx, &queueboxv1.EnqueueRequest{Queue: "q", Attributes: map[string]string{"k": tooLong, "": canary + "\x00"}}))
+		succeeds(c.Admin.ListMessages(ctx, &queueboxv1.ListMessagesRequest{
+			Queue: "q", IncludePayload: true, Filter: &queueboxv1.MessageFilter{Attributes: values},
+		}))
+
+		// Claim tokens and results.
+		stream, err := c.Work(ctx)
+		require.NoError(t, err)
+		require.NoError(t, stream.Send(&queueboxv1.WorkRequest{Start: &queueboxv1.WorkStart{Queue: "q", WorkerId: "w", LeaseMs: 3_600_000}, Credit: 1}))
+		var delivered *queueboxv1.WorkResponse
+		for len(delivered.GetDeliveries()) == 0 {
+			delivered, err = stream.Recv()
+			require.NoError(t, err)
+		}
+		id, token := delivered.GetDeliveries()[0].GetMessage().GetMessageId(), delivered.GetDeliveries()[0].GetClaimToken()
+		secrets = append(secrets, token)
+		finish := func(ctx context.Context, id, token, result string) (any, error) {
+			return c.Complete(ctx, &queueboxv1.CompleteRequest{Queue: "q", MessageId: id, ClaimToken: token, Result: []byte(result)})
+		}
+		cli := func(bearer string, wantCode int, args ...string) {
+			out, code := Run(t, []string{"QUEUEBOX_SERVER=" + s.Addr, "QUEUEBOX_TOKEN=" + bearer}, args...)
+			require.Equal(t, wantCode, code, out)
+			output.WriteString(out)
+		}
+		cli(admin, 0, "explain", "q", id)
+		fails(finish(as(denied), id, token, canary))
+		fails(finish(ctx, id, token+"x", canary))
+		fails(finish(ctx, token, id, canary)) // swapped arguments
+		fails(finish(ctx, id, token, tooLong))
+		succeeds(finish(ctx, id, token, canary))
+		fails(c.Renew(ctx, &queueboxv1.RenewRequest{Queue: "q", MessageId: id, ClaimToken: token}))
+		fails(c.Release(ctx, &queueboxv1.ReleaseRequest{Queue: "q", MessageId: id, ClaimToken: token}))
+
+		cli(validJWT, 0, "enqueue", "q", "--payload="+canary, "--attribute=k="+canary)
+		cli(canary, 1, "queues", "list")
+		cli(admin, 0, "queues", "list", "--help")
+
+		// A database error, which the server logs with its cause.
+		_, err = db.Open(t).ExecContext(t.Context(), "ALTER TABLE "+db.Table("message")+" DROP COLUMN content_type")
+		require.NoError(t, err)
+		message.IdempotencyKey = ""
+		fails(c.Enqueue(ctx, message))
+
+		traces.Wait(t, "deliver q", 1)
+		_, metrics := s.Get(t, "/metrics")
+		_, ready := s.Get(t, "/readyz")
+		require.NoError(t, stream.CloseSend())
+		s.Signal(syscall.SIGTERM) // flushes the remaining spans
+		succeeds(s.ExitCode(time.Minute))
+		for _, want := range []string{"level=DEBUG", "outcome=denied", "outcome=unauthenticated", "action=ReadPayloads"} {
+			require.Contains(t, s.Log(), want)
+		}
+		require.Contains(t, metrics, `queue="q"`)
+		requireNoSecret(t, output.String()+s.Log()+metrics+ready+traces.String(), secrets...)
+	})
+}
+
+func TestA12DatabasePasswordAppearsInNoOutput(t *testing.T) {
+	need.Slow(t, "runs many commands")
+	t.Parallel()
+	for _, e := range Engines() {
+		if e.Name == EngineSQLite {
+			continue
+		}
+		t.Run(e.Name, func(t *testing.T) {
+			t.Parallel()
+			u, err := url.Parse(e.newUnmigrated(t).URL)
+			require.NoError(t, err)
+			u.User = url.UserPassword("no_such_user", canary)
+			env := []string{"QUEUEBOX_STORAGE=" + u.String(), "QUEUEBOX_LOG_LEVEL=debug", "QUEUEBOX_LISTEN=" + FreeAddr(t), "QUEUEBOX_METRICS_LISTEN=off"}
+			for _, command := range []string{"serve", "migrate", "doctor"} {
+				out, code := Run(t, env, command)
+				require.Equal(t, 1, code, out)
+				requireNoSecret(t, out, canary)
+			}
+		})
+	}
+}
