@@ -19,7 +19,7 @@ const (
 	// handshakeBytes is the estimated cost of one such connection. The budget allows 512 of them.
 	handshakeBytes = 64 << 10
 	// maxReads limits the RPCs that read stored payloads at the same time.
-	maxReads = 3
+	maxReads = 2
 	// stallTimeout is how long a client may delay claims or shutdown.
 	stallTimeout = 2 * time.Second
 )
