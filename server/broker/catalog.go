@@ -36,14 +36,21 @@ func newCatalog(e *env, store storage.Queues) *catalog {
 }
 
 func (c *catalog) find(ctx context.Context, name string) (q storage.Queue, found bool, err error) {
+	found, err = c.findInto(ctx, name, &q)
+	return q, found, err
+}
+
+func (c *catalog) findInto(ctx context.Context, name string, q *storage.Queue) (found bool, err error) {
+	*q = storage.Queue{}
 	cached, err := c.byName.get(ctx, name)
 	if errors.Is(err, storage.ErrQueueNotFound) {
-		return q, false, nil
+		return false, nil
 	}
 	if err != nil {
-		return q, false, err
+		return false, err
 	}
-	return *cached, true, nil
+	*q = *cached
+	return true, nil
 }
 
 // resolver looks up queues on behalf of one caller. Every operation reaches its queues through a
@@ -58,10 +65,17 @@ func (e *env) resolver(c Caller) resolver { return resolver{e.catalog, c} }
 
 // find returns a queue from the cache, or the zero Queue if it does not exist.
 func (r resolver) find(ctx context.Context, name string) (q storage.Queue, found bool, err error) {
+	found, err = r.findInto(ctx, name, &q)
+	return q, found, err
+}
+
+// findInto is like find, but stores the queue in q. Returning a Queue by value would double the
+// stack size of many waiting claims.
+func (r resolver) findInto(ctx context.Context, name string, q *storage.Queue) (found bool, err error) {
 	if err := r.catalog.env.authorize(ctx, &r.caller, name); err != nil {
-		return q, false, err
+		return false, err
 	}
-	return r.catalog.find(ctx, name)
+	return r.catalog.findInto(ctx, name, q)
 }
 
 // refresh is like find, but it reads the queue from the database.

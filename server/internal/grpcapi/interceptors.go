@@ -82,7 +82,7 @@ func requestID(ctx context.Context) string {
 }
 
 // withRequestID adopts the client's request id if it is safe to log, and otherwise generates one.
-func withRequestID(ctx context.Context) (context.Context, metadata.MD) {
+func withRequestID(ctx context.Context) (context.Context, string) {
 	id := ""
 	if sent := metadata.ValueFromIncomingContext(ctx, requestIDHeader); len(sent) == 1 && safeToLog(sent[0]) {
 		id = sent[0]
@@ -90,7 +90,7 @@ func withRequestID(ctx context.Context) (context.Context, metadata.MD) {
 	if id == "" {
 		id = randomID()
 	}
-	return context.WithValue(ctx, requestIDKey{}, id), metadata.MD{requestIDHeader: []string{id}}
+	return context.WithValue(ctx, requestIDKey{}, id), id
 }
 
 func safeToLog(s string) bool {
@@ -114,14 +114,15 @@ func randomID() string {
 }
 
 func requestIDUnary(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
-	ctx, header := withRequestID(ctx)
-	// SetHeader fails only if the header has been sent, which cannot have happened yet.
-	_ = grpc.SetHeader(ctx, header)
-	return handler(ctx, req)
+	ctx, id := withRequestID(ctx)
+	resp, err := handler(ctx, req)
+	// Set the header last, so that waiting claims do not hold its memory.
+	_ = grpc.SetHeader(ctx, metadata.MD{requestIDHeader: {id}})
+	return resp, err
 }
 
 func requestIDStream(srv any, ss grpc.ServerStream, _ *grpc.StreamServerInfo, handler grpc.StreamHandler) error {
-	ctx, header := withRequestID(ss.Context())
-	_ = ss.SetHeader(header)
+	ctx, id := withRequestID(ss.Context())
+	_ = ss.SetHeader(metadata.MD{requestIDHeader: {id}})
 	return handler(srv, &middleware.WrappedServerStream{ServerStream: ss, WrappedContext: ctx})
 }
