@@ -268,13 +268,3 @@ func (a *Authenticator) trusts(signer digest) bool {
 
 // expired uses the replica's clock, so that authentication works while the database is down.
 func expired(at time.Time) bool { return !at.IsZero() && time.Until(at) <= 0 }
-
-// sleep waits for d. It returns false if ctx ends first.
-func sleep(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-ctx.Done():
-		return false
-	case <-time.After(d):
-		return true
-	}
-}

@@ -77,12 +77,6 @@ func sortedGrants(grants []auth.Grant) []auth.Grant {
 	return slices.Compact(slices.SortedFunc(slices.Values(grants), func(a, b auth.Grant) int { return strings.Compare(a.String(), b.String()) }))
 }
 
-// Check returns an error unless data is a valid auth file.
-func Check(data []byte) error {
-	_, _, err := parse(data)
-	return err
-}
-
 func parse(data []byte) (authFile, index, error) {
 	var f authFile
 	// Check this first, because the errors below may quote the file.

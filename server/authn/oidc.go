@@ -17,6 +17,8 @@ import (
 
 	"github.com/coreos/go-oidc/v3/oidc"
 	"github.com/go-jose/go-jose/v4"
+
+	"github.com/queuebox/queuebox/internal/retry"
 )
 
 const (
@@ -94,7 +96,7 @@ func (i *issuer) run(ctx context.Context, log *slog.Logger, trust func([]digest)
 		if previous.fetched != nil {
 			close(previous.fetched)
 		}
-		if !sleep(ctx, minFetchInterval) {
+		if retry.Sleep(ctx, minFetchInterval) != nil {
 			return
 		}
 		if err == nil {

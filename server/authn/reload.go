@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/queuebox/queuebox/internal/retry"
 )
 
 // pollInterval is how often each file is read. A change takes effect within two intervals.
@@ -83,7 +85,7 @@ func (f *watchedFile) load(s snapshot) error {
 
 func (f *watchedFile) watch(ctx context.Context, log *slog.Logger) {
 	current := f.attempted
-	for sleep(ctx, pollInterval) {
+	for retry.Sleep(ctx, pollInterval) == nil {
 		previous := current
 		current = f.read()
 		// A partly written file can be valid, so wait until two consecutive reads agree.
