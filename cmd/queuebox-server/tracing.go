@@ -8,7 +8,6 @@ import (
 	"net/url"
 	"os"
 	"strings"
-	"sync/atomic"
 	"time"
 
 	"github.com/go-logr/logr"
@@ -19,6 +18,7 @@ import (
 	sdktrace "go.opentelemetry.io/otel/sdk/trace"
 	semconv "go.opentelemetry.io/otel/semconv/v1.43.0"
 	"go.opentelemetry.io/otel/trace"
+	"golang.org/x/time/rate"
 )
 
 // startTracing returns a provider that exports spans by OTLP, or nil if tracing is off. The stop
@@ -30,10 +30,10 @@ func startTracing(ctx context.Context, logger *slog.Logger) (_ trace.TracerProvi
 		return nil, func() {}, err
 	}
 	otel.SetLogger(logr.FromSlogHandler(otelLogHandler{logger.Handler()}))
-	var lastMinute atomic.Int64
+	logLimit := rate.NewLimiter(rate.Every(time.Minute), 1)
 	otel.SetErrorHandler(otel.ErrorHandlerFunc(func(err error) {
 		// An unreachable collector fails every export. Log at most one error per minute.
-		if minute := time.Now().Unix() / 60; lastMinute.Swap(minute) != minute {
+		if logLimit.Allow() {
 			logger.Warn("tracing failed; check the collector and the OTEL_* variables", slog.Any("error", err))
 		}
 	}))

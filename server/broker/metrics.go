@@ -6,9 +6,9 @@ import (
 	"slices"
 	"strings"
 	"sync"
-	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
+	"golang.org/x/time/rate"
 
 	"github.com/queuebox/queuebox/server/internal/batch"
 	"github.com/queuebox/queuebox/server/internal/dispatch"
@@ -57,10 +57,8 @@ type queueSeries struct {
 	rejected map[storage.ItemStatus]prometheus.Counter
 	dead     map[storage.DeadReason]prometheus.Counter
 
-	// logLines counts the expired leases since logStart, to limit how many are logged.
-	logMu    sync.Mutex
-	logStart time.Time
-	logLines int
+	// leaseLog limits the rate of log lines about expired leases.
+	leaseLog *rate.Limiter
 }
 
 // countDead counts a new dead letter. It does nothing for DeadReasonNone.
@@ -222,7 +220,8 @@ func (m *metrics) newQueueSeries(label string) *queueSeries {
 		label: label, enqueued: m.enqueues.WithLabelValues(label), duplicate: m.duplicates.WithLabelValues(label),
 		claimed: m.claims.WithLabelValues(label), redriven: m.redrives.WithLabelValues(label), purged: m.purges.WithLabelValues(label),
 		reclaimed: m.reclaims.WithLabelValues(label), waitTime: m.waitTimes.WithLabelValues(label), runTime: m.runTimes.WithLabelValues(label),
-		dead: map[storage.DeadReason]prometheus.Counter{},
+		leaseLog: rate.NewLimiter(rate.Every(leaseLogInterval/leaseLogLines), leaseLogLines),
+		dead:     map[storage.DeadReason]prometheus.Counter{},
 		rejected: map[storage.ItemStatus]prometheus.Counter{
 			storage.ItemLost:      m.rejections.WithLabelValues(label, "claim_lost"),
 			storage.ItemSettled:   m.rejections.WithLabelValues(label, "claim_settled"),

@@ -9,7 +9,8 @@ import (
 	"github.com/queuebox/queuebox/storage/wireid"
 )
 
-// A replica logs at most leaseLogLines expired leases per queue label in each leaseLogInterval.
+// For each queue label, a replica logs a burst of leaseLogLines expired leases. After that, it logs
+// leaseLogLines per leaseLogInterval.
 const (
 	leaseLogLines    = 10
 	leaseLogInterval = time.Minute
@@ -89,20 +90,10 @@ func (e *env) seriesByID(ctx context.Context) func(queueID int64) (string, *queu
 func (e *env) recordExpiredLease(ctx context.Context, s *queueSeries, queue string, ref storage.Ref, worker, outcome string) {
 	s.reclaimed.Inc()
 	e.metrics.claimsLost.Inc()
-	if s.allowLeaseLog(e.now()) {
+	if s.leaseLog.AllowN(e.now(), 1) {
 		e.log.WarnContext(ctx, "lease expired before the worker settled the message", slog.String("queue", queue),
 			slog.String("message_id", wireid.Message(ref)), slog.String("worker_id", worker), slog.String("outcome", outcome))
 	}
-}
-
-func (s *queueSeries) allowLeaseLog(now time.Time) bool {
-	s.logMu.Lock()
-	defer s.logMu.Unlock()
-	if now.Sub(s.logStart) >= leaseLogInterval {
-		s.logStart, s.logLines = now, 0
-	}
-	s.logLines++
-	return s.logLines <= leaseLogLines
 }
 
 // recordAttempts records the run times and dead letters of applied settlements. index[k] is the
