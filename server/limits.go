@@ -47,8 +47,8 @@ func newLimiter(cfg *Config) (*connlimit.Limiter, []prometheus.Collector, error)
 	}, nil
 }
 
-// pacedStore delays claims while many responses are unsent. The database could otherwise outpace
-// the network, and the server would have to close the connections of healthy workers.
+// pacedStore delays claims while many responses are unsent. The server could otherwise claim
+// messages faster than it can send them, exceed its buffer limit and disconnect healthy workers.
 type pacedStore struct {
 	storage.Store
 	limiter *connlimit.Limiter

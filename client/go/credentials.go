@@ -52,14 +52,16 @@ func TokenFile(path string) TokenSource {
 }
 
 // WithCAFile enables TLS and trusts the PEM certificates in a file instead of the system's. The
-// file is read by Dial and again for each new connection. An empty path has no effect.
+// file is read by Dial and again for each new connection. An empty path has no effect. Dial returns
+// an error if the file is unreadable or contains no certificate.
 func WithCAFile(path string) Option {
 	return func(s *settings) { s.tls.caFile = path }
 }
 
 // WithClientCertificate enables TLS and authenticates with a PEM certificate and key (mutual TLS).
 // The files are read by Dial and again for each new connection, so they can be renewed in place.
-// Two empty paths have no effect.
+// Two empty paths have no effect. Dial returns an error if a file is unreadable or the key does not
+// match the certificate.
 func WithClientCertificate(certFile, keyFile string) Option {
 	return func(s *settings) { s.tls.certFile, s.tls.keyFile = certFile, keyFile }
 }
@@ -120,7 +122,8 @@ func (r reloadingTLS) Clone() credentials.TransportCredentials {
 // This leaves time for a token or certificate to be renewed, and for the server to load a new token.
 const credentialGrace = 30 * time.Second
 
-// rejections tracks consecutive authentication failures. The zero value has recorded none.
+// rejections records when a series of consecutive authentication failures began. Reset it to the
+// zero value after a success.
 type rejections struct{ first time.Time }
 
 // retry records a failure and reports whether the first one was less than credentialGrace ago.

@@ -172,8 +172,9 @@ func (r *renewer) applyResult(h *Handle, result *queueboxv1.RenewResult, sent ti
 	if renewed := result.GetRenewed(); renewed != nil {
 		remaining := time.Duration(renewed.GetLeaseRemainingMs()) * time.Millisecond
 		h.deadline, h.capped = sent.Add(remaining), renewed.GetLeaseCapped()
-		// Follow the granted duration, which falls if the queue's max_lease_ms is lowered. A capped
-		// lease is shorter at every renewal, so following it would cause a burst of requests.
+		// Base the renewal interval on the granted duration, which shrinks if the queue's
+		// max_lease_ms is lowered. Keep the old interval for a capped lease. Its remaining time
+		// shrinks with every renewal, so renewals would become more and more frequent.
 		if !h.capped {
 			h.lease = remaining
 		}

@@ -145,7 +145,8 @@ func (r *run) processJob(j job) {
 		var end func(error)
 		j.ctx, end = tracer.StartProcess(j.ctx, h.message)
 		defer func() { end(err) }()
-		// Settle within the handler's span, but keep the cancellation of r.settleCtx.
+		// Make the settlement's span a child of the handler's span. The settlement must still be
+		// cancelled by r.settleCtx only.
 		var cancel context.CancelCauseFunc
 		settleCtx, cancel = context.WithCancelCause(context.WithoutCancel(j.ctx))
 		defer cancel(nil)

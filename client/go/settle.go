@@ -171,7 +171,8 @@ func (h *Handle) settle(ctx context.Context, op string, item *queueboxv1.SettleI
 		cause := result.err
 		var d time.Duration
 		if e, ok := errors.AsType[*Error](result.err); ok && result.sent {
-			// In both of these cases nothing was written, and a retry may succeed.
+			// The server writes nothing if it is overloaded or rejects the credential. A retry may
+			// succeed.
 			temporary := e.busy() || e.Code() == codes.Unauthenticated && rejected.retry()
 			switch {
 			case e.endsClaim():

@@ -21,12 +21,13 @@ type Finished struct {
 	DeadReason, ReasonCode, LastError string
 }
 
-// Wait blocks until a message is completed, dead or cancelled (M3). All three outcomes have a nil
-// error, so check the State. Wait retries through outages and overload until ctx is done. If the
-// server rejects the credential, Wait retries for 30 seconds so that it can be renewed.
+// Wait blocks until a message is completed, dead or cancelled (M3). It returns a nil error for all
+// three outcomes, so check Finished.State. If the server is unavailable or overloaded, Wait retries
+// until ctx is done. If the server rejects the credential, Wait retries for 30 seconds, which
+// leaves time to renew it.
 //
 // The error matches ErrMessageNotFound if the message does not exist, was purged or is past the
-// queue's retention period.
+// queue's retention period. It matches ErrPermissionDenied if the caller lacks the producer role.
 func (c *Client) Wait(ctx context.Context, queue string, target Target) (Finished, error) {
 	req := &queueboxv1.WaitMessageRequest{
 		Queue: queue, MessageId: target.MessageID, IdempotencyKey: target.IdempotencyKey, WaitMs: maxPollWait.Milliseconds(),
@@ -40,7 +41,8 @@ func (c *Client) Wait(ctx context.Context, queue string, target Target) (Finishe
 		case resp.GetFinished():
 			return finishedOf(resp), nil
 		case err == nil:
-			// Continue by ID, because the key can be reused after the message is deleted.
+			// Use the message ID from now on. If the message is deleted, its idempotency key could
+			// refer to a new message.
 			req.MessageId, req.IdempotencyKey = resp.GetMessageId(), ""
 			pause.failures, rejected = 0, rejections{}
 		case c.checkActive(ctx) == nil:

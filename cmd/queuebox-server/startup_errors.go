@@ -49,7 +49,7 @@ func checkStorage(url, listenURL string) error {
 		return nil
 	}
 	if err := backends.Check(listenURL); err != nil {
-		return fmt.Errorf("listen-url: %w", err) // an invalid URL cannot be masked reliably
+		return fmt.Errorf("listen-url: %w", err) // omit the URL, whose password cannot be masked reliably
 	}
 	return nil
 }

@@ -92,8 +92,8 @@ func tracingProtocol(getenv func(string) string) (string, error) {
 	}
 }
 
-// otelLogHandler logs the OpenTelemetry SDK's errors without their attributes. The SDK quotes
-// malformed settings there, and OTEL_EXPORTER_OTLP_HEADERS usually holds an API key.
+// otelLogHandler logs the OpenTelemetry SDK's errors without their attributes. The attributes can
+// quote a malformed setting, and OTEL_EXPORTER_OTLP_HEADERS usually holds an API key.
 type otelLogHandler struct{ slog.Handler }
 
 func (h otelLogHandler) Handle(ctx context.Context, r slog.Record) error {

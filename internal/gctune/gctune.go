@@ -17,8 +17,8 @@ import (
 // Headroom is the number of bytes that queuebox-server may allocate between collections.
 const Headroom = 64 << 20
 
-// Bounds on the GC percentage (GOGC). minPercent limits the CPU time spent on a large heap.
-// The runtime does not collect a heap below 4 MiB * GOGC/100, which is Headroom at maxPercent.
+// Bounds on the GC percentage (GOGC). minPercent limits the CPU time spent on a large heap. The
+// runtime's minimum heap size is 4 MiB * GOGC/100, so maxPercent keeps that size within Headroom.
 const (
 	minPercent = 33
 	maxPercent = 1600

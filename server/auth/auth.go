@@ -83,12 +83,13 @@ const Unlimited = -1
 // Limits restricts one principal's use of one replica. In a Principal, a zero field selects the
 // server's default. In the server's defaults, a zero field means no limit.
 type Limits struct {
-	// Rate is the number of calls per second. Renewals, settlements and stream requests have
-	// separate, higher limits that are derived from it.
+	// Rate is the maximum number of calls per second. A batch counts as one call. Renewals,
+	// settlements and stream requests each have a separate limit of 10 times Rate, and at least
+	// 1,000 per second.
 	Rate float64 `json:"rate,omitempty" yaml:"rate,omitempty"`
-	// Waiters is the number of concurrent calls that wait for a message.
+	// Waiters is the maximum number of Claim and WaitMessage calls that wait at the same time.
 	Waiters int `json:"waiters,omitempty" yaml:"waiters,omitempty"`
-	// Streams is the number of open Work and Heartbeat streams.
+	// Streams is the maximum number of open Work and Heartbeat streams.
 	Streams int `json:"streams,omitempty" yaml:"streams,omitempty"`
 }
 

@@ -95,9 +95,9 @@ type credential struct {
 	expires time.Time
 }
 
-// binding records the access that was given to a set of identities, so that a reload can revoke
-// it. Credentials with the same identities and signer share one binding. Bindings are kept apart
-// from the cache, because an open stream may outlive its credential's cache entry.
+// binding holds the principal that a set of identities resolved to, so that a reload can revoke
+// that principal. Credentials with the same identities and signer share one binding. Bindings are
+// stored outside the cache, because a stream can stay open after its credential is evicted.
 type binding struct {
 	identities []identity
 	signer     digest
@@ -262,9 +262,12 @@ func (a *Authenticator) update(change func()) {
 	}
 }
 
+// trusts reports whether signer is a current client CA or issuer key. A token in the auth file has
+// a zero signer, which is always trusted. a.mu must be held.
 func (a *Authenticator) trusts(signer digest) bool {
 	return signer == digest{} || slices.Contains(a.trustedCAs, signer) || slices.Contains(a.trustedKeys, signer)
 }
 
-// expired uses the replica's clock, so that authentication works while the database is down.
+// expired reports whether a nonzero expiry time has passed. It uses the replica's clock, so that
+// authentication works while the database is down.
 func expired(at time.Time) bool { return !at.IsZero() && time.Until(at) <= 0 }

@@ -77,9 +77,10 @@ func sortedGrants(grants []auth.Grant) []auth.Grant {
 	return slices.Compact(slices.SortedFunc(slices.Values(grants), func(a, b auth.Grant) int { return strings.Compare(a.String(), b.String()) }))
 }
 
+// parse validates the contents of an auth file and indexes its identities.
 func parse(data []byte) (authFile, index, error) {
 	var f authFile
-	// Check this first, because the errors below may quote the file.
+	// Reject a plaintext token first, because the errors below may quote the file.
 	if at := regexp.MustCompile(TokenPrefix + `[0-9a-f]{64}`).FindIndex(data); at != nil {
 		return f, nil, fmt.Errorf("line %d contains a token; store only its SHA-256 hash", 1+bytes.Count(data[:at[0]], []byte("\n")))
 	}
@@ -92,9 +93,9 @@ func parse(data []byte) (authFile, index, error) {
 		return f, nil, errors.New("no principals are listed; run 'queuebox-server token create', or write 'principals: {}' to reject every caller")
 	}
 	if err := decoder.Decode(&yaml.Node{}); !errors.Is(err, io.EOF) {
-		return f, nil, errors.New("want a single YAML document")
+		return f, nil, errors.New("want a single YAML document; merge the documents and remove the --- line between them")
 	}
-	// A name cannot contain a colon, so it cannot equal the "oidc:SUBJECT" name of a JWT.
+	// Callers with a JWT are named "oidc:SUBJECT". Colons are forbidden here to prevent collisions.
 	validName := regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9_.@/-]{0,127}$`)
 	x := index{}
 	for _, name := range slices.Sorted(maps.Keys(f.Principals)) {

@@ -30,8 +30,8 @@ const (
 	maxResponseBytes = 1 << 20
 )
 
-// issuer verifies the JWTs of one OIDC issuer. It fetches the signing keys itself, because
-// oidc.RemoteKeySet sends a request for every forged token and never refreshes a working key.
+// issuer verifies the JWTs of one OIDC issuer. It does not use oidc.RemoteKeySet, which contacts
+// the issuer for every forged token and keeps a withdrawn key until a verification fails.
 type issuer struct {
 	cfg    Config
 	client *http.Client
@@ -148,7 +148,7 @@ func (i *issuer) fetch(ctx context.Context) ([]signingKey, error) {
 }
 
 // keysFor returns the keys with the given id, or all keys if id is empty. If there are none, it
-// waits for a new fetch, provided that one is allowed.
+// requests a fetch and waits for it, unless the last fetch failed or was too recent.
 func (i *issuer) keysFor(ctx context.Context, id string) ([]signingKey, error) {
 	matching := func(s *issuerState) []signingKey {
 		return slices.DeleteFunc(slices.Clone(s.keys), func(k signingKey) bool { return id != "" && k.KeyID != id })

@@ -83,6 +83,7 @@ func (f *watchedFile) load(s snapshot) error {
 	return nil
 }
 
+// watch polls the file and loads each change until ctx ends.
 func (f *watchedFile) watch(ctx context.Context, log *slog.Logger) {
 	current := f.attempted
 	for retry.Sleep(ctx, pollInterval) == nil {

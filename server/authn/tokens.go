@@ -44,6 +44,9 @@ func (t tokenEntry) id() string { return strings.ToLower(t.SHA256[:idLength]) }
 // CreateToken adds a token to a principal in the auth file and returns the secret. It creates the
 // file and the principal if necessary. A new principal needs grants. For an existing principal,
 // grants must be empty or equal to its current grants. A zero expires means never.
+//
+// A principal's name has up to 128 letters, digits and the characters _.@/- and starts with a
+// letter or digit. Concurrent updates are safe. After an error, the file is unchanged.
 func CreateToken(path, principal string, grants []auth.Grant, expires time.Time) (string, error) {
 	var random [32]byte
 	_, _ = rand.Read(random[:]) // never fails
@@ -101,7 +104,8 @@ func RevokeTokens(path, target string) ([]Token, error) {
 	return revoked, nil
 }
 
-// ListTokens returns the tokens in the auth file, ordered by principal and then as in the file.
+// ListTokens returns the tokens in the auth file, sorted by principal. Each principal's tokens keep
+// their order in the file. It returns an error if the file is unreadable or invalid.
 func ListTokens(path string) ([]Token, error) {
 	data, err := os.ReadFile(path)
 	if err != nil {
@@ -124,9 +128,9 @@ func (f authFile) tokens() []Token {
 	return tokens
 }
 
-// editPrincipals lets edit modify the YAML syntax tree of the auth file, which preserves comments.
-// The edit function returns the intended change in the number of tokens. The file is replaced only
-// if the result is valid and has that change.
+// editPrincipals calls edit to modify the auth file's YAML syntax tree. Editing the tree preserves
+// comments. edit returns the number of tokens that it added, or a negative number for removals. The
+// file is replaced only if the result is valid and has the expected number of tokens.
 func editPrincipals(path string, edit func(f authFile, principals *yaml.Node) (added int, err error)) error {
 	err := replaceFile(path, func(data []byte) ([]byte, error) {
 		var document yaml.Node
@@ -179,8 +183,8 @@ func child(mapping *yaml.Node, key string, kind yaml.Kind) *yaml.Node {
 	return value
 }
 
-// placeLineComments moves each trailing comment to where the YAML encoder supports it. That is the
-// key if the value spans several lines, and the value if it is empty.
+// placeLineComments moves each end-of-line comment to the node on which the YAML encoder can write
+// it. For a non-empty list or mapping, that node is the key. For an empty one, it is the value.
 func placeLineComments(node *yaml.Node) {
 	for i, value := range node.Content {
 		placeLineComments(value)

@@ -217,7 +217,8 @@ func (e *env) hold(ctx context.Context, caller *Caller, kind slot) (_ context.Co
 	}
 	held, cancel := context.WithCancelCause(ctx)
 	stopWatch := context.AfterFunc(cmp.Or(p.Revoked, context.Background()), func() { cancel(nil) }) //nolint:contextcheck // watches the credential, not the request
-	// A context deadline would not work here: claims return an empty result before their deadline.
+	// Use a timer instead of a context deadline. Claim returns an empty result shortly before its
+	// deadline, so it would not report the expired credential.
 	stopTimer := func() bool { return false }
 	if !p.Expires.IsZero() {
 		stopTimer = time.AfterFunc(p.Expires.Sub(e.now()), func() { cancel(errExpired) }).Stop
@@ -246,7 +247,8 @@ func scopeClaimID(p *auth.Principal, id storage.ClaimID) storage.ClaimID {
 	return storage.ClaimID(sum[:len(id)])
 }
 
-// readAction returns the action of a request that reads messages: a, unless it asks for payloads.
+// readAction returns the action to authorize for a request that reads messages. It is
+// actReadPayloads if the request includes payloads, and otherwise the given action.
 func readAction(a action, withPayload bool) action {
 	if withPayload {
 		return actReadPayloads

@@ -16,8 +16,9 @@ import (
 )
 
 const (
-	// The audit log accepts a burst of auditBurst rejections with the same outcome, and after that
-	// auditRate per second. It reports the number of suppressed records every auditSummaryInterval.
+	// For each kind of rejection, the audit log writes a burst of auditBurst records and then
+	// auditRate records per second. It logs the number of suppressed records every
+	// auditSummaryInterval.
 	auditBurst, auditRate = 100, 10
 	auditSummaryInterval  = 10 * time.Second
 	// maxAuditText limits the length, in characters, of a value that auditText formats.
@@ -120,8 +121,9 @@ func (e *env) reject(ctx context.Context, c *Caller, queue string, err *Error) e
 	return err
 }
 
-// audit records an admin action that ended with err. params holds slog key-value pairs, which must
-// not include message content. audit skips invalid requests and those that reject has recorded.
+// audit records an admin action and its result; err is nil for a success. params holds slog
+// key-value pairs, which must not include message content. Invalid requests are not recorded.
+// Rejected requests are skipped too, because env.reject has already recorded them.
 func (e *env) audit(ctx context.Context, c Caller, queue string, err error, params ...any) {
 	outcome, details := "ok", []any{slog.Group("params", params...)}
 	if err != nil {

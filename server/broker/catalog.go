@@ -180,7 +180,7 @@ type Target struct {
 	IdempotencyKey string
 }
 
-// target is like message, but it also accepts an idempotency key (M1).
+// target resolves a message id or an idempotency key to a storage reference (M1).
 func (r resolver) target(ctx context.Context, t Target) (storage.Ref, error) {
 	if t.IdempotencyKey == "" {
 		return r.message(ctx, t.Queue, t.MessageID)

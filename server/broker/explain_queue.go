@@ -21,7 +21,7 @@ const normalWait = 10 * time.Second
 // QueueCause classifies a [QueueFinding]. See docs/guides/troubleshoot.md.
 type QueueCause int32
 
-// The values match the QueueCause enum of the API.
+// The values match the QueueCause enum in admin_service.proto, which describes each one.
 const (
 	CauseHealthy QueueCause = iota + 1
 	CauseEmpty
@@ -88,7 +88,8 @@ func (in *Inspector) ExplainQueue(ctx context.Context, c Caller, queue string) (
 	return d.explain(), nil
 }
 
-// readWorkersAndLimits reads the facts that can keep a ready message from being claimed.
+// readWorkersAndLimits stores the queue's workers in d, and records whether the queue has reached
+// its in-flight limit or its rate limit.
 func (in *Inspector) readWorkersAndLimits(ctx context.Context, d *diagnosis) error {
 	began, q := in.now(), &d.queue
 	view, err := in.workerView(ctx, q.Name)
@@ -199,8 +200,9 @@ func (d *diagnosis) explainBacklog() {
 	q, wait := &d.queue, d.since(d.OldestReady.ReadyTime)
 	backlog := fmt.Sprintf("The queue has %s, and the oldest has waited %v.", d.readyText(), wait)
 	late := wait > normalWait
-	// A busy queue is briefly below its limits before each claim. Free slots together with an old
-	// backlog therefore also indicate a limit.
+	// A throttled queue drops below its limit just before each claim, so the limit check can miss
+	// it. Also treat the queue as throttled if messages wait too long while workers have free
+	// slots.
 	throttled := late && free > 0
 	f := QueueFinding{Problem: true, Command: d.command("workers list")}
 	switch {
@@ -226,7 +228,8 @@ func (d *diagnosis) explainBacklog() {
 	}
 }
 
-// explainKeys reports one blocked ordering key for each kind of head.
+// explainKeys reports blocked ordering keys. It adds at most three findings: one each for keys
+// blocked by a dead, a running and a delayed message.
 func (d *diagnosis) explainKeys() {
 	var dead, delayed []storage.BlockedKey
 	running := map[storage.Ref]string{}

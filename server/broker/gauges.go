@@ -22,8 +22,9 @@ const (
 	scrapeWait = 250 * time.Millisecond
 	// minRefreshInterval is the minimum time between two refreshes of the queue gauges.
 	minRefreshInterval = time.Second
-	// failedCountTTL is the maximum age of a count that is reported after its refresh has failed.
-	// Queries take the maximum across replicas, so an outdated count could hide the correct ones.
+	// failedCountTTL is the age at which a count that cannot be refreshed is no longer reported.
+	// Prometheus queries take the maximum across replicas, so a stale count could hide current
+	// ones.
 	failedCountTTL = time.Minute
 )
 
@@ -112,7 +113,8 @@ func (g *queueGauges) Collect(ch chan<- prometheus.Metric) {
 			if !st.OldestClaim.IsZero() {
 				oldestClaim = max(oldestClaim, st.AsOf.Sub(st.OldestClaim))
 			}
-			// Age alerts ignore paused queues by name, which is impossible within otherQueues.
+			// Leave paused queues out of the combined age. The backlog alert ignores paused queues,
+			// but it cannot identify them under the shared otherQueues label.
 			if !st.OldestReady.IsZero() && (label != otherQueues || !group[i].paused) {
 				oldest = max(oldest, st.AsOf.Sub(st.OldestReady))
 			}
@@ -246,14 +248,15 @@ func (g *queueGauges) list(ctx context.Context) error {
 	return nil
 }
 
-// due returns the queues to count now, least recently tried first.
+// due returns the queues whose counts need a refresh, in order of their last attempt.
 //
-// Counting may use 1/countTTLFactor of one connection's time. Each queue gets a share of that time
-// in proportion to the square root of its cost. A very large queue is therefore counted less often
-// and has little effect on how often small queues are counted.
+// The refresh intervals limit counting to 1/countTTLFactor of one connection's time. A queue's
+// interval is proportional to the square root of its last count's duration. A very large queue is
+// therefore counted less often, and hardly delays the counts of small queues.
 //
-// No interval is longer than it would be if all queues had the same one. Without that cap, a single
-// slow count among thousands would leave its queue stale. The cap at most doubles the load.
+// An interval is capped at countTTLFactor times the duration of counting every queue once. Without
+// the cap, one slow queue among thousands would rarely be refreshed. The cap at most doubles the
+// load.
 func (g *queueGauges) due() []queueCount {
 	g.mu.Lock()
 	queues := slices.Collect(maps.Values(g.queues))

@@ -22,7 +22,8 @@ const (
 	// These budgets refill at the principal's rate.
 	callBudget budget = iota
 	deliveryBudget
-	// These budgets refill leaseRateFactor times faster, and at least at minLeaseRate per second.
+	// These budgets refill at leaseRateFactor times the principal's rate, or at minLeaseRate tokens
+	// per second if that is higher.
 	renewBudget
 	settleBudget
 	streamRequestBudget
@@ -97,8 +98,8 @@ func (l *principalLimits) usageOf(name string) *usage {
 	return u
 }
 
-// bucket returns one of p's token buckets, or nil if p has no rate limit. A bucket holds the tokens
-// for one second.
+// bucket returns one of p's token buckets, or nil if p has no rate limit. The burst size equals the
+// number of tokens added per second.
 func (l *principalLimits) bucket(p *auth.Principal, b budget) *rate.Limiter {
 	limit := rate.Limit(cmp.Or(p.Limits.Rate, l.defaults.Rate))
 	if limit <= 0 {

@@ -159,10 +159,11 @@ func (w *Worker) renewLeases(ctx context.Context, c Caller, items []storage.Rene
 // delay the other results of a batch.
 const maxTimeoutLookups = 50
 
-// markTimedOut changes LostLeaseExpired to LostTimedOut for the claims of one queue that reached
-// the maximum attempt duration (R8). item returns the message and the cause of each of n results.
-// It reads only messages with an expired lease. After a failed read, the remaining causes stay
-// unchanged.
+// markTimedOut changes the cause of a lost claim from LostLeaseExpired to LostTimedOut if the
+// attempt reached its maximum duration (R8). It checks only the claims of the given queue.
+//
+// For each i below n, item(i) returns a message and a pointer to its cause. Each expired lease
+// needs one database read. If a read fails, the remaining causes stay unchanged.
 func (w *Worker) markTimedOut(ctx context.Context, queueID int64, n int, item func(int) (storage.Ref, *storage.LostCause)) {
 	for i, lookups := 0, 0; i < n && lookups < maxTimeoutLookups; i++ {
 		ref, cause := item(i)

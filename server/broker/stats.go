@@ -139,7 +139,8 @@ func (c *countCache[V]) run(ctx context.Context, id int64, e countEntry[V]) {
 	}
 }
 
-// countCost returns the duration of a count, excluding time that was probably a database stall.
+// countCost returns the duration of a count, capped at a plausible time for the number of rows. A
+// database stall therefore does not make the count look expensive.
 func countCost(took time.Duration, rows int64) time.Duration {
 	return min(took, maxCountTime+time.Duration(rows)*maxCountTimePerRow)
 }

@@ -107,8 +107,8 @@ func (v *validator) queue(field, name string) {
 	v.name(field, name)
 }
 
-// newQueue checks the additional rule for the name of a queue that is about to be created. Earlier
-// versions lacked this rule, so it must not apply to existing queues.
+// newQueue rejects a new queue's name if it starts or ends with whitespace. Earlier versions
+// allowed such names, so this check must not apply to existing queues.
 func (v *validator) newQueue(field, name string) {
 	if len(name) <= MaxNameBytes && strings.TrimSpace(name) != name {
 		v.invalid(field, "is %q, which starts or ends with whitespace; remove the whitespace", name)

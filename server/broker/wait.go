@@ -10,8 +10,8 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// ingestGrace is how long WaitMessage looks for an unknown idempotency key. A message from a client
-// transaction gets its key only when it is ingested, up to a second after the commit (E12).
+// ingestGrace is how long WaitMessage retries the lookup of an unknown idempotency key. A message
+// enqueued in a client transaction can take a second after the commit to become visible (E12).
 const ingestGrace = 2 * time.Second
 
 // WaitResult is the outcome of a message. It omits the message's content, which a producer may not
@@ -38,7 +38,8 @@ func (r WaitResult) Finished() bool {
 // the error is nil.
 //
 // WaitMessage fails with [ReasonMessageNotFound] if the message does not exist or is deleted, and
-// with [ReasonDraining] if the broker drains during the wait.
+// with [ReasonDraining] if the broker drains during the wait. It fails with [ReasonTooManyWaiters]
+// or [ReasonPrincipalLimit] if too many calls are already waiting.
 func (p *Producer) WaitMessage(ctx context.Context, c Caller, t Target, wait time.Duration) (res WaitResult, err error) {
 	defer wrapError(ctx, &err)
 	if err := p.begin(ctx, &c, actWaitMessage); err != nil {
@@ -78,8 +79,9 @@ func (p *Producer) WaitMessage(ctx context.Context, c Caller, t Target, wait tim
 	return res, err
 }
 
-// findIngested resolves t. It retries an unknown idempotency key for the given time.
-func (p *Producer) findIngested(ctx context.Context, c Caller, t Target, left time.Duration) (storage.Ref, error) {
+// awaitTarget resolves t to a message. If the idempotency key is unknown, it retries for up to the
+// given duration; see ingestGrace.
+func (p *Producer) awaitTarget(ctx context.Context, c Caller, t Target, left time.Duration) (storage.Ref, error) {
 	for pause := 100 * time.Millisecond; ; pause *= 2 {
 		ref, err := p.resolver(c).target(ctx, t)
 		if t.IdempotencyKey == "" || !errors.Is(err, storage.ErrMessageNotFound) || left <= 0 {
@@ -92,11 +94,12 @@ func (p *Producer) findIngested(ctx context.Context, c Caller, t Target, left ti
 	}
 }
 
-// awaitFinish reads the message each time it may have finished, until it has or the wait ends.
+// awaitFinish blocks until the message is finished or the wait has elapsed. It reads the message
+// once at the start and again after each wake-up from the waitTable.
 func (p *Producer) awaitFinish(ctx context.Context, c Caller, t Target, wait time.Duration) (WaitResult, error) {
 	timeout := time.NewTimer(wait)
 	defer timeout.Stop()
-	ref, err := p.findIngested(ctx, c, t, min(wait, ingestGrace))
+	ref, err := p.awaitTarget(ctx, c, t, min(wait, ingestGrace))
 	if err != nil {
 		return WaitResult{}, err
 	}

@@ -11,8 +11,9 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// waitTable holds this replica's WaitMessage calls. A local settlement or cancellation wakes them at
-// once. A poll that all calls share detects every other change. The zero value is ready for use.
+// waitTable holds this replica's waiting WaitMessage calls. A settlement or cancellation on this
+// replica wakes the affected calls immediately. Other changes are detected by one periodic poll for
+// all calls. The zero value is ready for use.
 type waitTable struct {
 	// size is the number of calls. It lets settlements skip the mutex if there are none.
 	size  atomic.Int64

@@ -18,8 +18,8 @@ const (
 	remoteWorkersTTL = 500 * time.Millisecond
 	// maxListedWorkers limits the workers that ListWorkers returns for one queue.
 	maxListedWorkers = 1000
-	// A page of ListWorkers ends after workerPageQueues queues, after workerPageTime, or after the
-	// queue that brings it to maxListedWorkers workers.
+	// A page of ListWorkers ends when it covers workerPageQueues queues, has taken workerPageTime,
+	// or has at least maxListedWorkers workers. A queue is never split across pages.
 	workerPageQueues, workerPageTime = 100, 2 * time.Second
 	// sampleRows and sampleKeys bound the cost of reading a queue; see storage.SampleParams.
 	sampleRows, sampleKeys = 5000, 5000
@@ -183,7 +183,7 @@ func (in *Inspector) sample(ctx context.Context, queueID int64, keys int) (stora
 }
 
 // mergeWorkers combines the requests that replicas have seen with the leases in the database. It
-// returns one element for each worker id and principal, in that order.
+// returns one element per pair of worker id and principal, sorted by id and then by principal.
 func mergeWorkers(queue string, activity []presence.Activity, leased []storage.SampledMessage, now time.Time) []WorkerInfo {
 	holders, holderOf := map[string]WorkerInfo{}, map[int64]string{}
 	for i := range leased {
@@ -192,7 +192,7 @@ func mergeWorkers(queue string, activity []presence.Activity, leased []storage.S
 		w.Queue, w.ID, w.Held, w.LastSeen = queue, m.WorkerID, w.Held+1, later(w.LastSeen, lastRenewal(m))
 		holders[m.WorkerID], holderOf[m.Ref.Position] = w, m.WorkerID
 	}
-	// Apply the latest request last, so that its replica and address are the ones reported.
+	// Process the oldest activity first, so that the most recent replica and address are reported.
 	slices.SortFunc(activity, func(a, b presence.Activity) int { return cmp.Compare(b.Idle, a.Idle) })
 	active := map[[2]string]WorkerInfo{}
 	for _, a := range activity {

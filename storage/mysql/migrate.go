@@ -68,7 +68,7 @@ func migrateStep(ctx context.Context, t target, c Config) (p schema.Plan, err er
 	if err != nil {
 		return p, err
 	}
-	// Time out before the replicas that are waiting behind the schema change do.
+	// A waiting schema change blocks the replicas' statements, so it must time out before they do.
 	p.Prepend("SET lock_wait_timeout = 1")
 	return p, p.Run(ctx, lock, c.OnRestore)
 }

@@ -19,8 +19,9 @@ import (
 // planner options keep query plans stable although table statistics change rapidly (C12). The
 // timeouts limit lock waits and release the locks of an unreachable replica.
 //
-// With enable_sort off, the planner uses any index that provides the requested order. A statement
-// that looks up a list of ids and orders the result must use LATERAL, or it scans that index.
+// With enable_sort off, the planner prefers any index that provides the requested order. A
+// statement that looks up a list of ids and has an ORDER BY must use a LATERAL subquery. Otherwise,
+// the planner may scan that whole index instead of looking up each id.
 const sessionSettings = `SELECT set_config('default_transaction_isolation', 'read committed', false),
  set_config('plan_cache_mode', 'force_generic_plan', false),
  set_config('enable_seqscan', 'off', false), set_config('enable_bitmapscan', 'off', false),

@@ -71,8 +71,9 @@ func (tracer) Inject(ctx context.Context, metadata map[string]string) map[string
 	return merged
 }
 
-// extract replaces the span in ctx with the trace context of m. If m has none, the result has no
-// span. This keeps unrelated messages out of a span that surrounds Worker.Run.
+// extract replaces the span in ctx with the trace context of m. If m has none, the returned context
+// has no span. Otherwise, untraced messages would all become children of the span that was active
+// when Worker.Run was called.
 func extract(ctx context.Context, m *queuebox.Message) context.Context {
 	return propagation.TraceContext{}.Extract(trace.ContextWithSpanContext(ctx, trace.SpanContext{}), propagation.MapCarrier(m.Metadata))
 }

@@ -27,7 +27,8 @@ type bulkOp struct {
 	runBatch func(ctx context.Context, maxCount int32, dryRun bool) (n int64, more bool, err error)
 	// report prints, as JSON, the number of messages processed and whether more match.
 	report func(n int64, more bool) error
-	// explainCount, if set, receives the number of matches and may say why messages were left out.
+	// explainCount, if set, is called with the number of matching messages. It may print a hint
+	// about why other messages did not match.
 	explainCount func(n int64)
 }
 

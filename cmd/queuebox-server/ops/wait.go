@@ -71,7 +71,8 @@ func (c *messagesWaitCmd) wait(ctx context.Context, s *session, total time.Durat
 			return resp, err
 		}
 		if err == nil {
-			// Continue by ID, because the key can be reused after the message is deleted.
+			// Use the message ID from now on. If the message is deleted, its idempotency key could
+			// refer to a new message.
 			req.MessageId, req.IdempotencyKey, reached, failures = resp.GetMessageId(), "", true, 0
 			continue
 		}

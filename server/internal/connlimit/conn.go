@@ -21,7 +21,8 @@ func (l *Limiter) ServerOptions(creds credentials.TransportCredentials) []grpc.S
 	return []grpc.ServerOption{grpc.Creds(limitedCredentials{creds, l}), grpc.InTapHandle(openStream), grpc.ReadBufferSize(0)}
 }
 
-// limitedCredentials wraps each connection above TLS, where its frames are readable.
+// limitedCredentials wraps each connection in a conn. It does so outside the TLS layer, so that the
+// conn sees decrypted HTTP/2 frames.
 type limitedCredentials struct {
 	credentials.TransportCredentials
 	limiter *Limiter
@@ -50,7 +51,8 @@ func (lc limitedCredentials) ServerHandshake(raw net.Conn) (net.Conn, credential
 	return c, info, nil
 }
 
-// conn observes the frames of a connection to learn when its streams receive data and end.
+// conn is a client connection that counts its buffered bytes. It reads the HTTP/2 frame headers to
+// detect when a stream receives data or is closed.
 type conn struct {
 	net.Conn
 	raw      net.Conn // the connection below TLS, whose Close does not block
@@ -63,7 +65,7 @@ type conn struct {
 	in            frameScanner
 	lastStreamID  uint32
 	lastEndStream bool // the last HEADERS frame announced an empty body
-	backlogged    bool // the connection held several megabytes when its last stream opened
+	backlogged    bool // usage exceeded backlogBytes when the last stream opened
 
 	// limiter.mu guards these fields.
 	budget       *budget // nil once the connection is closed
@@ -158,7 +160,8 @@ func (c *conn) Close() error {
 
 // The remaining methods require limiter.mu.
 
-// add changes the connection's usage. It may close any connection in the same budget, including c.
+// add adjusts the byte counts of the connection and its budget. If the budget is then exceeded, add
+// closes some of the budget's connections, possibly including c.
 func (c *conn) add(used, unsent int64) {
 	b, l := c.budget, c.limiter
 	if b == nil {
@@ -183,6 +186,7 @@ func (c *conn) leaveBudget() {
 	}
 }
 
+// release stops counting the connection and all its streams.
 func (c *conn) release() {
 	c.leaveBudget()
 	for _, s := range c.streams {
@@ -190,6 +194,7 @@ func (c *conn) release() {
 	}
 }
 
+// evict closes the connection and reports the cause to Config.Closed.
 func (c *conn) evict(cause Cause) {
 	c.release()
 	_ = c.raw.Close()
@@ -198,13 +203,13 @@ func (c *conn) evict(cause Cause) {
 
 // byteSeconds returns the sum of the connection's buffer sizes, each multiplied by its age.
 func (c *conn) byteSeconds(now time.Time) float64 {
-	// Add a millisecond to every age, so that size decides between new buffers.
+	// Add a millisecond to every age. New buffers would otherwise score zero regardless of size.
 	sum := float64(c.used) * time.Millisecond.Seconds()
 	if c.budget == &c.limiter.anonymous {
 		sum += handshakeBytes * now.Sub(c.accepted).Seconds()
 	}
 	for _, s := range c.streams {
-		// Cap the age, so that a small, long-lived stream does not outrank a recent flood.
+		// Cap the age, so that a small, old buffer does not score higher than a large, recent one.
 		sum += float64(s.bytes()) * min(now.Sub(s.since), stallTimeout).Seconds()
 	}
 	return sum

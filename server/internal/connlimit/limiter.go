@@ -1,9 +1,9 @@
 // Package connlimit limits the connections of a gRPC server and the memory that their buffers use.
 //
-// grpc-go has no such limit. It buffers a partly received request and an unread response on every
-// stream for as long as the client likes. A Limiter counts those bytes and closes connections when
-// the total is too large. Unauthenticated connections have a separate budget, so they cannot cause
-// an authenticated connection to be closed.
+// grpc-go has no such limit. On every stream, it can buffer a partly received request and an unread
+// response indefinitely. A Limiter counts those bytes and closes connections when the total is too
+// large. Unauthenticated connections have a separate budget, so they cannot cause an authenticated
+// connection to be closed.
 package connlimit
 
 import (
@@ -16,7 +16,8 @@ import (
 const (
 	// anonymousBytes is the budget of all connections that have not authenticated an RPC yet.
 	anonymousBytes = 32 << 20
-	// handshakeBytes is the estimated cost of one such connection. The budget allows 512 of them.
+	// handshakeBytes is the estimated memory use of one unauthenticated connection. anonymousBytes
+	// therefore allows 512 connections.
 	handshakeBytes = 64 << 10
 	// maxReads limits the RPCs that read stored payloads at the same time.
 	maxReads = 2
@@ -137,8 +138,8 @@ func (l *Limiter) CloseStalled(ctx context.Context) {
 	}
 }
 
-// enforce closes connections until b is within its limit. It ranks them by bytes multiplied by
-// time, so that a stalled client is closed before one that is busy with a large request.
+// enforce closes connections until b is within its limit. It closes the connection with the highest
+// byteSeconds first, so a stalled client is closed before an active client with a large request.
 func (l *Limiter) enforce(b *budget) {
 	for b.used > b.limit {
 		now := l.cfg.Now()

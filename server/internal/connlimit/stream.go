@@ -16,18 +16,21 @@ import (
 const StreamWindow = 256 << 10
 
 const (
-	// openBytes is the estimated cost of a stream until its first request arrives. After that, the
-	// broker's limits on waiters and streams apply.
+	// openBytes is the estimated memory use of a stream. It is counted only until the first request
+	// is decoded. After that, the broker's limits on waiters and streams apply.
 	openBytes = 16 << 10
+	// backlogBytes is the usage above which a connection's reader yields before each new stream.
+	backlogBytes = 256 * openBytes
 	// itemBytes is the estimated overhead of one DATA frame or header field.
 	itemBytes = 96
-	// freeHeaderBytes of each stream's headers are not counted, so that waiting claims with
-	// ordinary headers use none of the budget.
+	// freeHeaderBytes is the header size per stream that is exempt from the limit. A waiting claim
+	// with ordinary headers therefore uses none of the budget.
 	freeHeaderBytes = 4 << 10
 	// A connection receives at most maxUploads unary requests of largeRequest bytes or more at a
 	// time. Flow control holds back the others.
 	maxUploads, largeRequest = 3, StreamWindow * 3 / 4
-	// minResponseBuffer is above 1 KiB, because gRPC does not report when it frees smaller buffers.
+	// minResponseBuffer is the minimum capacity of a response buffer. It must exceed 1 KiB, because
+	// gRPC does not call Put for smaller buffers.
 	minResponseBuffer = 2 << 10
 	// maxPooledBuffer keeps large buffers out of the pool, which rounds sizes up and retains memory.
 	maxPooledBuffer = 1 << 20
@@ -88,7 +91,7 @@ func openStream(ctx context.Context, info *tap.Info) (context.Context, error) {
 	}
 	c.streams[s.id] = s
 	c.add(s.bytes(), 0)
-	c.backlogged = c.used > 256*openBytes
+	c.backlogged = c.used > backlogBytes
 	return context.WithValue(ctx, streamKey{}, s), nil
 }
 
@@ -155,7 +158,7 @@ func (s *Stream) WaitToRead(ctx context.Context) error {
 	return ctx.Err()
 }
 
-// Decoded stops counting a request whose encoding had the given size in bytes.
+// Decoded subtracts a decoded request from the stream's usage. size is its encoded length in bytes.
 func (s *Stream) Decoded(size int) {
 	if s == nil {
 		return
@@ -200,7 +203,7 @@ func (s *Stream) addUnsent(n int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if s.conn.streams[s.id] == nil {
-		return // close has released everything
+		return // the stream is closed, so its buffers are no longer counted
 	}
 	if s.received+s.unsent == 0 {
 		s.since = l.cfg.Now()
@@ -224,8 +227,8 @@ func (s *Stream) dataReceived(n int64, last bool) {
 	s.conn.add(n+itemBytes, 0)
 }
 
-// close stops counting the stream. That includes its responses, because gRPC does not always call
-// Put after a reset.
+// close subtracts all of the stream's bytes from its connection's usage. It includes unsent
+// responses, because gRPC does not always call Put after a stream is reset.
 func (s *Stream) close() {
 	delete(s.conn.streams, s.id)
 	s.conn.add(-s.bytes(), -s.unsent)

@@ -328,9 +328,9 @@ func (d *Dispatcher) enter(w *waiter, waits bool) (*queue, bool, error) {
 	return q, true, nil
 }
 
-// Reserve counts a waiting call other than Claim toward Config.MaxWaiters. It reports whether there
-// was room; if so, the caller must call Unreserve. Such calls may use only half of the limit, so that
-// they cannot lock out the workers that they are waiting for.
+// Reserve counts a WaitMessage call toward Config.MaxWaiters and reports whether the limit allows
+// it. If it does, the caller must call Unreserve. These calls may use only half of the limit, so
+// that workers can still claim messages.
 func (d *Dispatcher) Reserve() bool {
 	if n := int(d.reserved.Add(1)); n > d.cfg.MaxWaiters/2 || n+d.Waiters() > d.cfg.MaxWaiters {
 		d.Unreserve()

@@ -56,7 +56,8 @@ func (*healthService) AuthFuncOverride(ctx context.Context, _ string) (context.C
 	return ctx, nil
 }
 
-// admit is the admitFunc of the QueueBox services.
+// admit authenticates an RPC before its request is read, and reports whether it succeeded. After a
+// success, the connection counts as authenticated in package connlimit. See admitFunc.
 func (a authenticator) admit(ctx context.Context) (context.Context, bool) {
 	if a.Required() && principalOf(ctx) == nil {
 		if ctx = a.withResult(ctx); principalOf(ctx) == nil {
@@ -67,7 +68,8 @@ func (a authenticator) admit(ctx context.Context) (context.Context, bool) {
 	return ctx, true
 }
 
-// require is the grpcauth.AuthFunc. It reuses the result of admit if there is one.
+// require implements the authentication interceptor. It records a rejected credential in the audit
+// log and returns the error. For a unary call, it reuses the result of admit.
 func (a authenticator) require(ctx context.Context) (context.Context, error) {
 	if ctx.Value(authResultKey{}) == nil {
 		ctx = a.withResult(ctx)
@@ -97,6 +99,8 @@ func (a authenticator) withResult(ctx context.Context) context.Context {
 	return context.WithValue(ctx, authResultKey{}, p)
 }
 
+// identify verifies the RPC's bearer token. Without an authorization header, it verifies the
+// connection's client certificate instead.
 func (a authenticator) identify(ctx context.Context) (_ *auth.Principal, err error) {
 	defer func() {
 		if p := recover(); p != nil { // admit runs outside the recovery interceptor

@@ -81,14 +81,14 @@ func (c requestCodec) decode(data mem.BufferSlice, msg proto.Message) error {
 	return nil
 }
 
-// admitFunc authenticates an RPC and reports whether its request may be read. Interceptors cannot
-// decide that, because gRPC reads a unary request before it runs them. A rejected call continues
-// with an empty request until the authentication interceptor reports the error.
+// admitFunc authenticates an RPC and reports whether its request may be read. An interceptor would
+// run too late, because gRPC reads a unary request first. A rejected call passes through the
+// interceptors with an empty request, and the authentication interceptor returns the error.
 type admitFunc func(context.Context) (context.Context, bool)
 
-// withDecodeErrors returns a copy of desc whose handlers decode requests into a decodeTarget. The
+// wrapHandlers returns a copy of desc whose handlers decode requests into a decodeTarget. The
 // handlers also call admit and apply the buffer limit.
-func withDecodeErrors(desc *grpc.ServiceDesc, admit admitFunc) *grpc.ServiceDesc {
+func wrapHandlers(desc *grpc.ServiceDesc, admit admitFunc) *grpc.ServiceDesc {
 	out := *desc
 	out.Methods = make([]grpc.MethodDesc, len(desc.Methods))
 	for i, m := range desc.Methods {

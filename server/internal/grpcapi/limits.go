@@ -18,7 +18,8 @@ type countedResponse struct {
 	stream *connlimit.Stream
 }
 
-// counted returns the value to pass to gRPC in place of a response.
+// counted wraps a response in a countedResponse. If stream is nil, it returns the response
+// unchanged.
 func counted(stream *connlimit.Stream, response any) any {
 	if msg, ok := response.(proto.Message); ok && stream != nil {
 		return countedResponse{msg, stream}
@@ -39,7 +40,8 @@ func (c requestCodec) Marshal(v any) (mem.BufferSlice, error) {
 	return mem.BufferSlice{mem.NewBuffer(buf, r.stream)}, nil
 }
 
-// countResponses is the outermost stream interceptor, so that the others see plain messages.
+// countResponses counts a stream's responses toward the buffer limit. It must be the outermost
+// interceptor, so that the other interceptors do not see the countedResponse wrapper.
 func countResponses(srv any, ss grpc.ServerStream, _ *grpc.StreamServerInfo, handler grpc.StreamHandler) error {
 	return handler(srv, countingStream{ss, connlimit.FromContext(ss.Context())})
 }
@@ -67,5 +69,5 @@ func refuseCompression(ctx context.Context) error {
 type limitedRegistrar struct{ *grpc.Server }
 
 func (r limitedRegistrar) RegisterService(desc *grpc.ServiceDesc, impl any) {
-	r.Server.RegisterService(withDecodeErrors(desc, func(ctx context.Context) (context.Context, bool) { return ctx, true }), impl)
+	r.Server.RegisterService(wrapHandlers(desc, func(ctx context.Context) (context.Context, bool) { return ctx, true }), impl)
 }

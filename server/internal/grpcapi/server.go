@@ -102,9 +102,9 @@ func New(b *broker.Broker, cfg Config) (*Server, error) {
 	opts = append(opts, guard.options(cfg.Limiter)...)
 	s := &Server{Server: grpc.NewServer(append(opts, cfg.Options...)...), health: &healthService{Server: health.NewServer()}}
 	s.conns = &connections{now: now, reconnectAfter: cfg.MaxConnectionAge * 9 / 10}
-	s.RegisterService(withDecodeErrors(&queueboxv1.ProducerService_ServiceDesc, guard.admit), &producerService{connections: s.conns, broker: b})
-	s.RegisterService(withDecodeErrors(&queueboxv1.WorkerService_ServiceDesc, guard.admit), &workerService{connections: s.conns, broker: b, errors: mapper})
-	s.RegisterService(withDecodeErrors(&queueboxv1.AdminService_ServiceDesc, guard.admit), &adminService{connections: s.conns, broker: b})
+	s.RegisterService(wrapHandlers(&queueboxv1.ProducerService_ServiceDesc, guard.admit), &producerService{connections: s.conns, broker: b})
+	s.RegisterService(wrapHandlers(&queueboxv1.WorkerService_ServiceDesc, guard.admit), &workerService{connections: s.conns, broker: b, errors: mapper})
+	s.RegisterService(wrapHandlers(&queueboxv1.AdminService_ServiceDesc, guard.admit), &adminService{connections: s.conns, broker: b})
 	healthpb.RegisterHealthServer(limitedRegistrar{s.Server}, s.health)
 	reflection.Register(limitedRegistrar{s.Server})
 	calls.InitializeMetrics(s.Server)

@@ -47,7 +47,7 @@ func (r *Runner) jobs() []job {
 		{name: "backend", timeout: backendTimeout, step: r.maintainBackend},
 		{name: "ingest", timeout: timeout, step: r.polled(r.ingest), wake: r.wakeIngest},
 		{name: "finish", timeout: timeout, step: r.polled(r.finish), wake: r.wakeFinish},
-		{name: "workers", timeout: timeout, step: r.reportWorkers, always: true},
+		{name: "workers", timeout: timeout, step: r.reportWorkers, runWhenIdle: true},
 		deleted,
 	}
 }

@@ -50,8 +50,8 @@ type Config struct {
 	Keyed *KeyedQueues
 	// Leases reports expired leases whose messages cannot be delivered again.
 	Leases *lease.Table
-	// Swept, Finished and ReusedKeys receive the messages that each call to Sweep, Finish and Ingest
-	// ended. The lists may be empty.
+	// Swept, Finished and ReusedKeys receive the results of Store.Sweep, Store.Finish and
+	// Store.Ingest, respectively. The lists may be empty.
 	Swept      func(context.Context, []storage.SweptMessage)
 	Finished   func(context.Context, []storage.FinishedMark)
 	ReusedKeys func(ctx context.Context, queueIDs []int64)
@@ -155,8 +155,8 @@ type job struct {
 	// more, if set, reports whether the last step left rows to process. An idle replica finishes
 	// them without waiting for its next poll.
 	more *bool
-	// always keeps the job on its normal schedule while the replica is idle.
-	always bool
+	// runWhenIdle keeps the job on its normal schedule while the replica is idle.
+	runWhenIdle bool
 }
 
 // step makes one storage call for a job and returns how long to pause before the next call. If it
@@ -179,7 +179,7 @@ func (r *Runner) loop(ctx context.Context, j job) {
 			pause, backoff = r.jitter(backoff, 5), min(2*backoff, maxBackoff)
 		}
 		woken = sleep(ctx, pause, j.wake)
-		if r.cfg.Idle != nil && !j.always && !failedEntirely(err) && (j.more == nil || !*j.more) {
+		if r.cfg.Idle != nil && !j.runWhenIdle && !failedEntirely(err) && (j.more == nil || !*j.more) {
 			r.cfg.Idle.wait(ctx)
 		}
 	}

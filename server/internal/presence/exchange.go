@@ -30,8 +30,9 @@ const (
 	maxReportBytes = 1_000_000
 )
 
-// The request for reports is stored as report 0. Its body says whether the replicas were already
-// reporting when it was written.
+// A replica asks the others for reports by writing the row with id requestID. The row's body is
+// requestNew if reporting has just started, so readers must wait for the first reports. It is
+// requestExtended if the replicas were already reporting.
 const (
 	requestID                   = 0
 	requestNew, requestExtended = "new", "extended"
@@ -52,7 +53,7 @@ type Exchange struct {
 	store     storage.Reports
 	id        int64
 	replica   string
-	published bool // this replica's row has been written during the current request
+	published bool // reports were requested at the last Publish, so this replica may have a row
 }
 
 // NewExchange returns an Exchange with an empty Table. The replica name need not be unique.
@@ -183,8 +184,8 @@ func (x *Exchange) Collect(ctx context.Context) (View, error) {
 	return v, nil
 }
 
-// request creates or extends the request for reports and returns how long to wait for them. Before
-// it writes, it deletes the rows that stopped replicas have left.
+// request asks the replicas to start or continue reporting, and returns how long to wait for their
+// reports. Whenever it writes the request row, it also deletes outdated reports.
 func (x *Exchange) request(ctx context.Context, rows []storage.Report) (wait time.Duration, err error) {
 	body, wait := requestNew, firstWait
 	switch {

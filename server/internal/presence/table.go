@@ -39,7 +39,8 @@ type Activity struct {
 	FreeSlots int64  `json:"free,omitempty"`
 	// Idle is the time since the last request ended.
 	Idle time.Duration `json:"idle,omitempty"`
-	// Position identifies the last message that was renewed. That message's row names the worker.
+	// Position identifies the last message that was renewed. A renewal has no worker id, so
+	// ListWorkers takes the id from this message.
 	Position int64 `json:"position,omitempty"`
 }
 
@@ -76,8 +77,8 @@ func (t *Table) BeginClaim(k Key, slots int) *Entry {
 	return e
 }
 
-// EndClaim records the end of a claim. A worker that cancelled its claim has probably stopped, so
-// its entry does not linger.
+// EndClaim records the end of a claim request. A worker that cancelled its request has probably
+// stopped, so its entry is removed without waiting for Linger.
 func (e *Entry) EndClaim(slots int, cancelled bool) {
 	e.table.mu.Lock()
 	defer e.table.mu.Unlock()

@@ -151,7 +151,8 @@ func (g Pager) Reschedule(
 		return storage.BatchResult{}, err
 	}
 	if p.ReadyTime.After(now) {
-		// Every engine stores milliseconds exactly, so a repeated call recognizes this time.
+		// Round up to milliseconds, which every engine stores exactly. A repeated call can then
+		// skip the messages that already have this time.
 		p.ReadyTime = p.ReadyTime.Add(time.Millisecond - 1).Truncate(time.Millisecond)
 	} else {
 		p.ReadyTime = time.Time{}

@@ -22,8 +22,8 @@ type Sampler struct {
 	Now           func() (time.Time, error)
 }
 
-// Sample reads the first messages of each priority. Leases have no index, but claims take the
-// messages of a priority in order, so leased messages are normally among the first.
+// Sample reads the first messages of each priority in claim order. No index covers leases. Leased
+// messages are normally in the sample anyway, because workers claim the first messages.
 func (s Sampler) Sample(p storage.SampleParams) (out storage.QueueSample, err error) {
 	var messages []storage.SampledMessage
 	add := func(scan func(...any) error) error {

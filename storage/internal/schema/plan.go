@@ -42,8 +42,9 @@ func (s *Schema) Plan(ctx context.Context, q core.Query, state State) (Plan, err
 	table := s.Prefix + s.VersionTable
 	add := func(m migration) {
 		for _, statement := range m.statements {
-			// Resume a partly applied upgrade. The first migration is never resumed this way,
-			// because existing tables may belong to a restore that is still running.
+			// Skip objects that an interrupted upgrade has already created. Do not do this for the
+			// first migration, because existing tables may belong to a restore that is still
+			// running.
 			if m.version <= 1 || !state.catalog[created(statement).String()] {
 				p.Statements = append(p.Statements, statement)
 			}
@@ -108,9 +109,9 @@ func (p *Plan) Run(ctx context.Context, conn database.DBTxConn, onRestore func(o
 	return nil
 }
 
-// RunStep is like [Plan.Run], for use with [Migrate]. When it upgrades an existing schema, it commits
-// after the first added column and leaves the rest to the next step. A transaction that locked
-// several tables would deadlock with the running replicas.
+// RunStep is like [Plan.Run], for use with [Migrate]. When it upgrades an existing schema, it
+// commits after adding one column and returns errUnfinished. Adding several columns in one
+// transaction would lock several tables and could deadlock with running replicas.
 func (p *Plan) RunStep(ctx context.Context, tx *sql.Tx, onRestore func(object string)) error {
 	i := slices.IndexFunc(p.Statements, func(s string) bool { return created(s).Kind == "column" })
 	if p.From == 0 || i < 0 {

@@ -209,7 +209,7 @@ func (c *session) listByIDs(ctx context.Context, k listSource, p storage.ListMes
 	var found []storage.Message
 	fetchRows := c.s.limits.FetchRows
 	if p.Payload {
-		fetchRows = min(fetchRows, max(p.Limit+1, 16)) // payloads beyond the page would waste memory
+		fetchRows = min(fetchRows, max(p.Limit+1, 16)) // avoid loading many more payloads than the page holds
 	}
 	for chunk := range slices.Chunk(ids, fetchRows) {
 		if chunk[len(chunk)-1] > core.IDOf(p.Before) {

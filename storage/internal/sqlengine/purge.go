@@ -39,21 +39,21 @@ func (s *Store) purge(ctx context.Context, t core.Table, f storage.ListMessagesP
 	return out, err
 }
 
-// purgeRow is a message that a bulk operation has locked.
-type purgeRow struct {
+// lockedMatch is a message that a bulk operation has locked.
+type lockedMatch struct {
 	id, position   int64
 	idempotencyKey string
 }
 
 // lockMatches locks and returns the messages that still match the filter. It skips locked rows.
-func (c *session) lockMatches(ctx context.Context, t core.Table, f storage.ListMessagesParams, matches []core.Match) ([]purgeRow, error) {
+func (c *session) lockMatches(ctx context.Context, t core.Table, f storage.ListMessagesParams, matches []core.Match) ([]lockedMatch, error) {
 	filter, err := filterArgs(c.s.engine.Values, f)
 	if err != nil || len(matches) == 0 {
 		return nil, err
 	}
-	var rows []purgeRow
+	var rows []lockedMatch
 	err = c.each(ctx, tableSQL[t].tryLock, append(filter, c.ids(core.MatchIDs(matches))), func(r Row) error {
-		var m purgeRow
+		var m lockedMatch
 		var orderingKey string
 		var created time.Time
 		err := r.Scan(&m.id, &created, &m.idempotencyKey, &orderingKey)
@@ -76,7 +76,7 @@ func (c *session) purge(ctx context.Context, t core.Table, f storage.ListMessage
 	if rows, err = c.purgeIdempotencyKeys(ctx, f.QueueID, rows); err != nil || len(rows) == 0 {
 		return 0, err
 	}
-	deleted := core.Map(rows, func(m purgeRow) int64 { return m.id })
+	deleted := core.Map(rows, func(m lockedMatch) int64 { return m.id })
 	if _, err := c.exec(ctx, qPurgeHistory, arg("queue_id", f.QueueID), c.ids(deleted)); err != nil {
 		return 0, err
 	}
@@ -90,7 +90,7 @@ func (c *session) purge(ctx context.Context, t core.Table, f storage.ListMessage
 // purgeIdempotencyKeys deletes the messages' idempotency keys and returns the messages that can now
 // be deleted. It skips locked keys, because a transaction that has locked messages must not wait
 // for a key (D12).
-func (c *session) purgeIdempotencyKeys(ctx context.Context, queueID int64, rows []purgeRow) ([]purgeRow, error) {
+func (c *session) purgeIdempotencyKeys(ctx context.Context, queueID int64, rows []lockedMatch) ([]lockedMatch, error) {
 	var list [][]any
 	for _, m := range rows {
 		if m.idempotencyKey != "" {
@@ -114,5 +114,5 @@ func (c *session) purgeIdempotencyKeys(ctx context.Context, queueID int64, rows 
 			return nil, err
 		}
 	}
-	return slices.DeleteFunc(rows, func(m purgeRow) bool { return existing[m.position] && !locked[m.position] }), nil
+	return slices.DeleteFunc(rows, func(m lockedMatch) bool { return existing[m.position] && !locked[m.position] }), nil
 }

@@ -31,7 +31,7 @@ func (s *Store) reschedule(ctx context.Context, p storage.RescheduleParams, rows
 		if delayed {
 			ready = p.ReadyTime
 		}
-		ids := core.Map(locked, func(m purgeRow) int64 { return m.id })
+		ids := core.Map(locked, func(m lockedMatch) int64 { return m.id })
 		return len(ids), c.execExpect(ctx, qReschedule, len(ids), c.ids(ids), arg("ready_time", s.engine.Values.Time(ready)), arg("delayed", delayed))
 	})
 	return out, err

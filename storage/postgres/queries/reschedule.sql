@@ -1,6 +1,7 @@
 -- Makes the messages that parts/lock_pending.sql selects ready at $12, or now if $12 is NULL or in
 -- the past.
--- A parked message stays parked. If it has no delay, its ready time is its create time (D20).
+-- A message that waits behind its ordering key (stage 2) keeps waiting. If such a message is
+-- rescheduled to now, its ready time is set to its create time, which means "no delay" (D20).
 -- Indexes: message_pkey, ordering_key_pkey.
 WITH {{lock_pending}},
 clock AS MATERIALIZED (SELECT clock_timestamp() AS now),
