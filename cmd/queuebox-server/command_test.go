@@ -44,7 +44,8 @@ func TestUsageErrors(t *testing.T) {
 		environ []string
 		want    string
 	}{
-		{name: "unknown command", args: []string{"sevre"}, want: "unexpected argument sevre"},
+		{name: "unknown command", args: []string{"sevre"}, want: `unknown command "sevre"; the closest match is "serve"`},
+		{name: "unknown command with a subcommand", args: []string{"queue", "list"}, want: `the closest match is "queues"`},
 		{name: "unknown flag", args: []string{"--stroage=x"}, want: `did you mean "--storage"?`},
 		{name: "flag of another command", args: []string{"migrate", "--max-wait=1s"}, want: "unknown flag --max-wait"},
 		{name: "unknown variable", environ: []string{"QUEUEBOX_STROAGE=x"}, want: "closest match is QUEUEBOX_STORAGE"},

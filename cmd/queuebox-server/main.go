@@ -89,6 +89,9 @@ func run(args, environ []string, stdout, stderr io.Writer) int {
 		return printError(stderr, err, exitUsage)
 	}
 	args = commandFirst(parser.Model.Node, args)
+	if err := checkCommand(parser.Model.Node, args); err != nil {
+		return printError(stderr, err, exitUsage)
+	}
 	ctx, err := parser.Parse(args)
 	if helped {
 		return helpCode
@@ -119,6 +122,19 @@ func checkUTF8(args []string) error {
 		}
 	}
 	return nil
+}
+
+// checkCommand rejects a misspelled command. Kong would report it as an unexpected argument of the
+// default serve command.
+func checkCommand(root *kong.Node, args []string) error {
+	var names []string
+	for _, child := range root.Children {
+		names = append(names, child.Name)
+	}
+	if len(args) == 0 || strings.HasPrefix(args[0], "-") || slices.Contains(names, args[0]) {
+		return nil
+	}
+	return fmt.Errorf("unknown command %q; the closest match is %q (see queuebox-server --help)", args[0], config.Nearest(args[0], slices.Values(names)))
 }
 
 // parseErrorText simplifies kong's messages for a missing flag value.

@@ -51,7 +51,7 @@ func (f *file) decode(data []byte) error {
 		case key == "config":
 			return errors.New("the config option cannot be set in the file")
 		case !slices.Contains(known, key):
-			return fmt.Errorf("unknown key %q; the closest match is %q", key, nearest(key, slices.Values(known)))
+			return fmt.Errorf("unknown key %q; the closest match is %q", key, Nearest(key, slices.Values(known)))
 		case value.Kind != yaml.ScalarNode:
 			return fmt.Errorf("line %d: %s: want a scalar value", value.Line, key)
 		case value.Tag == "!!null":

@@ -170,7 +170,7 @@ func (l *Loader) readEnv() (map[string]string, error) {
 		}
 		if !known[name] {
 			return nil, fmt.Errorf("unknown environment variable %s; the closest match is %s",
-				name, nearest(name, maps.Keys(known)))
+				name, Nearest(name, maps.Keys(known)))
 		}
 		values[name] = value
 	}

@@ -5,9 +5,9 @@ import (
 	"strings"
 )
 
-// nearest returns the known name with the smallest edit distance to unknown. It ignores case and
+// Nearest returns the known name with the smallest edit distance to unknown. It ignores case and
 // treats dashes and underscores as equal.
-func nearest(unknown string, known iter.Seq[string]) string {
+func Nearest(unknown string, known iter.Seq[string]) string {
 	best, bestDistance := "", -1
 	for name := range known {
 		d := distance(canonical(unknown), canonical(name))
