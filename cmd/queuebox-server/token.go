@@ -44,6 +44,14 @@ func (c *tokenCreateCmd) Run(a *app) error {
 	if err := c.check(); err != nil {
 		return err
 	}
+	for _, grant := range c.Grant {
+		// A queue name may contain a comma, so reject only a comma that starts another grant.
+		for _, part := range strings.Split(grant.Pattern, ",")[1:] {
+			if _, err := auth.ParseGrant(strings.TrimSpace(part)); err == nil {
+				return usageError{fmt.Errorf("--grant: %q contains several grants; repeat --grant for each one", grant)}
+			}
+		}
+	}
 	var expires time.Time
 	if c.Expires != nil {
 		if *c.Expires < time.Second {

@@ -24,7 +24,7 @@ func TestTokenCommands(t *testing.T) {
 		secret := token(0, "create mailer --grant worker:a,b --grant producer:* --expires 30d")
 		require.Regexp(t, `^qbx_[0-9a-f]{64}\n$`, secret)
 		id := authn.TokenID(strings.TrimSpace(secret))
-		for _, flag := range []string{"--expires=0s", "--grant=root:*", "--auth-file="} {
+		for _, flag := range []string{"--expires=0s", "--grant=root:*", "--grant=worker:a,producer:a", "--auth-file="} {
 			require.Empty(t, token(exitUsage, "create mailer "+flag))
 		}
 		require.JSONEq(t, `{"id":"`+id+`","principal":"mailer","grants":["worker:a,b","producer:*"],"expires":"2000-01-31T00:00:00Z"}`, token(0, "list -o json"))
