@@ -190,6 +190,8 @@ func (a *Authenticator) authenticate(ctx context.Context, token string, chain []
 		key.hash = sha256.Sum256([]byte(token))
 	case len(chain) > 0 && a.cfg.ClientCAFile != "":
 		key = cacheKey{sha256.Sum256(chain[0].Raw), true}
+	case a.cfg.ClientCAFile == "":
+		return nil, &Error{Missing, "this server requires a bearer token; it accepts client certificates only if started with --tls-client-ca"}
 	default:
 		return nil, &Error{Missing, "this server requires authentication; send a bearer token or a client certificate"}
 	}

@@ -170,7 +170,7 @@ func TestInvalidConfiguration(t *testing.T) {
 	}
 	for entries, want := range map[string]string{
 		"":                            "no principals",
-		"{a: {grant: []}}":            "field grant not found",
+		"{a: {grant: []}}":            `line 1: unknown key "grant"`,
 		"{a: {grants: ['root:*']}}":   "unknown role",
 		"{a: {limits: {rate: -2}}}":   "limits are",
 		"{a: {tokens: [sha256: ab]}}": "tokens[0].sha256",
@@ -182,6 +182,15 @@ func TestInvalidConfiguration(t *testing.T) {
 	} {
 		require.ErrorContains(t, authn.Check([]byte("principals: "+entries)), want)
 	}
+}
+
+func TestMissingCredentialNamesClientCAOption(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "auth.yaml")
+	require.NoError(t, os.WriteFile(path, []byte("principals: {}"), 0o600))
+	a, err := authn.New(authn.Config{AuthFile: path}, slog.New(slog.DiscardHandler), prometheus.NewRegistry())
+	require.NoError(t, err)
+	_, err = a.Authenticate(t.Context(), "", nil)
+	require.ErrorContains(t, err, "--tls-client-ca")
 }
 
 func TestA3ReloadRevokesOnlyChangedTokens(t *testing.T) {

@@ -87,6 +87,10 @@ func parse(data []byte) (authFile, index, error) {
 	decoder := yaml.NewDecoder(bytes.NewReader(data))
 	decoder.KnownFields(true)
 	if err := decoder.Decode(&f); err != nil && !errors.Is(err, io.EOF) {
+		// The YAML library's message for an unknown key names a Go type.
+		if m := regexp.MustCompile(`(line \d+): field (.+) not found in type`).FindStringSubmatch(err.Error()); m != nil {
+			err = fmt.Errorf("%s: unknown key %q; compare its spelling and indentation with the example in docs/guides/secure.md", m[1], m[2])
+		}
 		return f, nil, err
 	}
 	if f.Principals == nil {

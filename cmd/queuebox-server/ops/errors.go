@@ -67,6 +67,9 @@ func (s *session) explain(err error) error {
 	if hint := hintFor(e.reason); hint != "" {
 		e.text += "; " + hint
 	}
+	if e.reason == "UNAUTHENTICATED" && info.GetMetadata()["cause"] == "MISSING" {
+		e.text += "; set QUEUEBOX_TOKEN or --token-file"
+	}
 	e.text = escape(e.text)
 	return e
 }
@@ -76,7 +79,6 @@ func hintFor(reason string) string {
 	return map[string]string{
 		"QUEUE_NOT_FOUND":   "'queues list' shows the existing queues",
 		"QUEUE_NOT_EMPTY":   "process or purge them first, or pass --force to delete them too",
-		"UNAUTHENTICATED":   "set QUEUEBOX_TOKEN, --token-file or --client-cert",
 		"QUEUE_EXISTS":      "use 'queues update' to change it",
 		"MESSAGE_NOT_FOUND": "'messages list' shows the existing messages",
 		"ETAG_MISMATCH":     "'queues get' shows the current settings and etag",
@@ -120,6 +122,9 @@ func (s *session) connectionError(what string) string {
 		if strings.Contains(what, "x509:") {
 			hint = "pass the server's CA with --ca-cert, and use a --server name that its certificate lists"
 		}
+	case strings.Contains(what, "HTTP/1.1"):
+		what = "the port serves HTTP/1.1 instead of gRPC"
+		hint = "set --server to the server's --listen address, not its --metrics-listen address"
 	case closed && s.tls:
 		hint = "check that any --client-cert is current and signed by the server's --tls-client-ca"
 	case closed:

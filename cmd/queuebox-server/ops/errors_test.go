@@ -2,6 +2,7 @@ package ops
 
 import (
 	"context"
+	"io"
 	"os"
 	"path/filepath"
 	"testing"
@@ -110,6 +111,33 @@ func TestErrorIncludesReasonAndMetadata(t *testing.T) {
 		WithDetails(errorInfo("INTERNAL", "error_id", "e-1"))
 	require.NoError(t, err)
 	require.EqualError(t, s.explain(st.Err()), "internal error; see the server log (INTERNAL, error_id=e-1)")
+}
+
+func TestHTTPPortHint(t *testing.T) {
+	lis := listen(t)
+	defer func() { _ = lis.Close() }()
+	// An HTTP server closes the connection after it responds, so the client may see only a reset.
+	// This server keeps the connection open.
+	go func() {
+		for {
+			conn, err := lis.Accept()
+			if err != nil {
+				return
+			}
+			_, _ = io.WriteString(conn, "HTTP/1.1 404 Not Found\r\n\r\n")
+			_, _ = io.Copy(io.Discard, conn)
+			_ = conn.Close()
+		}
+	}()
+	requireFailure(t, newFixture(t, lis.Addr().String()).run("queues", "list").err, "not its --metrics-listen address")
+}
+
+func TestAuthenticationHintOnlyWithoutCredential(t *testing.T) {
+	for cause, hint := range map[string]string{"MISSING": "; set QUEUEBOX_TOKEN or --token-file", "INVALID": "", "UNMAPPED": ""} {
+		st, err := status.New(codes.Unauthenticated, "rejected").WithDetails(errorInfo("UNAUTHENTICATED", "cause", cause))
+		require.NoError(t, err)
+		require.EqualError(t, new(session).explain(st.Err()), "rejected (UNAUTHENTICATED, cause="+cause+")"+hint)
+	}
 }
 
 func TestInvalidConnectionFlags(t *testing.T) {
