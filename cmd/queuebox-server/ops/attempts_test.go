@@ -14,7 +14,7 @@ func TestS15_S16_GetShowsTimesAndFailedAttempts(t *testing.T) {
 	id := b.deadLetterNext("no_paper", "out of\npaper")
 	text := b.ok("messages", "get", "jobs", id)
 	require.Regexp(t, `\nclaimed:? +\d{4}-.*\nfinished:? +\d{4}-`, text)
-	require.Regexp(t, `\nattempt 1:? +rejected after \S+ on worker-1, .*: out of\\npaper\n`, text)
+	require.Regexp(t, `\nattempt 1:? +rejected after running for \S+ on worker-1, .*: out of\\npaper\n`, text)
 	require.Empty(t, b.objects("messages", "list", "jobs")[0]["failedAttempts"])
 }
 

@@ -232,10 +232,11 @@ func messageFields(m *queueboxv1.Message, now time.Time) [][2]string {
 	return fields
 }
 
-// formatAttempt formats a failed attempt, for example "retried after 2s on worker-1, 5m ago: EOF".
+// formatAttempt formats a failed attempt, for example
+// "retried after running for 2s on worker-1, 5m ago: EOF".
 func formatAttempt(a *queueboxv1.FailedAttempt, now time.Time) string {
 	end := a.GetEndTime().AsTime()
-	text := plainName("ATTEMPT_OUTCOME_", a.GetOutcome().String()) + " after " + formatDuration(end.Sub(a.GetClaimTime().AsTime()))
+	text := plainName("ATTEMPT_OUTCOME_", a.GetOutcome().String()) + " after running for " + formatDuration(end.Sub(a.GetClaimTime().AsTime()))
 	if a.GetWorkerId() != "" {
 		text += " on " + a.GetWorkerId()
 	}
