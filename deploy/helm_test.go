@@ -97,6 +97,11 @@ func TestHelmDefaultsAreSecure(t *testing.T) {
 	}
 }
 
+func TestHelmRejectsImageTag(t *testing.T) {
+	render(t, "--set image=queuebox:v1")
+	require.Contains(t, shell(t, ".", `! helm template q helm/queuebox --kube-version 1.30.0 --set image.tag=v1`), "image must be a string")
+}
+
 func TestHelmOptions(t *testing.T) {
 	for _, security := range []string{"secrets.tls=,options.behind-tls-proxy=true", "secrets.tls=,secrets.auth=,options.insecure=true"} {
 		p := render(t, "--set "+security+` --set-json 'options.max-queues=1000000,env=[{"name":"A","value":"b"}]'`)["Deployment"].Spec.Template.Spec

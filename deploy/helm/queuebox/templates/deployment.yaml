@@ -1,4 +1,7 @@
 {{- $secrets := pick .Values.secrets "storage" "tls" "auth" }}
+{{- if not (kindIs "string" .Values.image) }}
+{{- fail "image must be a string that includes the tag, as in --set image=registry.example.com/queuebox-server:v1" }}
+{{- end }}
 {{- if not (or $secrets.tls (index .Values.options "behind-tls-proxy") .Values.options.insecure) }}
 {{- fail "secrets.tls is empty; set it, options.behind-tls-proxy=true or options.insecure=true" }}
 {{- end }}
