@@ -138,7 +138,12 @@ func TestQueueLabelsAreBounded(t *testing.T) {
 	require.True(t, containsLine(scrape, `queuebox_messages_enqueued_total{queue="a"} 2`))
 	require.True(t, containsLine(scrape, `queuebox_messages_enqueued_total{queue="b"} 1`))
 	require.True(t, containsLine(scrape, `queuebox_messages_enqueued_total{queue="(other)"} 2`))
-	require.NotContains(t, scrape, `_total{queue="c"`)
+	for line := range strings.Lines(scrape) {
+		// The queue gauges have their own limit, which selects the largest queues.
+		if !strings.HasPrefix(line, "queuebox_queue_") {
+			require.NotContains(t, line, `queue="c"`)
+		}
+	}
 	require.True(t, containsLine(scrape, `queuebox_messages_settled_total{outcome="completed",queue="a"} 0`), "series begin at zero")
 }
 

@@ -23,7 +23,8 @@ func TestD20DatabaseClockIsSetBack(t *testing.T) {
 	c := s.Client(t)
 	eventuallyWithin(t, time.Minute, "a sweep has read the clock", func() bool {
 		n, _ := s.Metric(t, "queuebox_storage_seconds_count", `method="Sweep"`)
-		return n > 0
+		failed, _ := s.Metric(t, "queuebox_storage_failures_total", `method="Sweep"`)
+		return n > failed
 	})
 	keyed := func() string {
 		res, err := c.Enqueue(callContext(t), &queueboxv1.EnqueueRequest{Queue: "q", OrderingKey: "key"})

@@ -25,4 +25,7 @@ func TestStoredMetadata(t *testing.T) {
 		require.NoError(t, err, stored)
 		require.Equal(t, want, got, stored)
 	}
+	_, got, err := column.Encoded{Metadata: sql.NullString{String: `{"from_a_newer_build":1,"tracestate":"s"}`, Valid: true}}.Decode()
+	require.NoError(t, err)
+	require.Equal(t, "s", got["tracestate"], "a value of another type must not hide the other entries")
 }
