@@ -32,7 +32,7 @@ func TestReleaseIsReproducible(t *testing.T) {
 	dir := t.TempDir()
 	shell(t, "..", `
 		mkdir "$1/first"
-		git ls-files -z | tar --null -T - -cf - | tar -xf - -C "$1/first"
+		git -c safe.directory='*' ls-files -z | tar --null -T - -cf - | tar -xf - -C "$1/first"
 		cd "$1/first"
 		export GIT_CONFIG_GLOBAL=/dev/null
 		git init -q
