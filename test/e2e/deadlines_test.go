@@ -191,5 +191,14 @@ func TestW2EmptyWaitDeadline(t *testing.T) {
 			require.Empty(t, claimWith(t, c, &queueboxv1.ClaimRequest{Queue: "q", WaitMs: wait.Milliseconds()}).GetMessages())
 			require.Equal(t, min(wait, 20*time.Second), time.Since(start))
 		}
+
+		// The wait must end with an empty response shortly before the caller's deadline.
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		start := time.Now()
+		out, err := c.Claim(ctx, &queueboxv1.ClaimRequest{Queue: "q", WaitMs: 20_000})
+		require.NoError(t, err)
+		require.Equal(t, queueboxv1.EmptyReason_EMPTY_REASON_NONE_READY, out.GetEmptyReason())
+		require.Equal(t, 750*time.Millisecond, time.Since(start))
 	})
 }

@@ -71,15 +71,13 @@ func TestStatementsPerCall(t *testing.T) {
 			if tc.prepare != nil {
 				tc.prepare(tc.name)
 			}
-			// Exclude background statements by subtracting the number that an idle server runs in
-			// the same length of time.
 			start := time.Now()
 			total, each := count.During(t, func() {
 				for i := range n {
 					require.NoError(t, tc.call(tc.name, i))
 				}
 			})
-			idle, _ := count.During(t, func() { time.Sleep(time.Since(start)) })
+			took := time.Since(start).Seconds()
 			// Check notifications separately. The server coalesces them over a time interval, so
 			// their number depends on the machine's speed.
 			for query, calls := range each {
@@ -88,11 +86,9 @@ func TestStatementsPerCall(t *testing.T) {
 					total -= calls
 				}
 			}
-			perCall := float64(total-idle) / n
-			t.Logf("%.2f statements per call; %d total, %d background: %v", perCall, total, idle, each)
-			// Allow a margin, because the number of background statements can differ between the
-			// two measurements.
-			require.LessOrEqual(t, perCall, tc.limit+0.1)
+			t.Logf("%d statements in %.1f seconds: %v", total, took, each)
+			// Readiness checks and maintenance run up to 11 statements per second, in bursts.
+			require.LessOrEqual(t, float64(total), n*tc.limit+11*(took+2))
 		})
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -83,14 +84,6 @@ func TestW2EmptyWaitReturnsOK(t *testing.T) {
 		t.Run("at wait_ms", func(t *testing.T) {
 			took := empty(callContext(t), 400*time.Millisecond)
 			require.Greater(t, took, 390*time.Millisecond)
-		})
-		t.Run("at the caller's deadline", func(t *testing.T) {
-			for range 3 {
-				ctx, cancel := context.WithTimeout(t.Context(), time.Second)
-				took := empty(ctx, 20*time.Second)
-				cancel()
-				require.Greater(t, took, 300*time.Millisecond)
-			}
 		})
 		t.Run("at the server's limit", func(t *testing.T) {
 			took := empty(callContext(t), time.Hour)
@@ -208,8 +201,8 @@ func TestW4WaitersAreServedInOrderAndOneByOne(t *testing.T) {
 }
 
 // startWaiters spreads n Claim requests over the given queues and ten connections. It returns once
-// all of them are waiting.
-func startWaiters(t *testing.T, s *Server, queues []string, n int) <-chan *queueboxv1.ClaimResponse {
+// all of them are waiting. A request whose wait ends is sent again and counted in repeats.
+func startWaiters(t *testing.T, s *Server, queues []string, n int, repeats *atomic.Int64) <-chan *queueboxv1.ClaimResponse {
 	t.Helper()
 	c := s.Client(t)
 	for _, q := range queues {
@@ -223,14 +216,20 @@ func startWaiters(t *testing.T, s *Server, queues []string, n int) <-chan *queue
 	all := make(chan *queueboxv1.ClaimResponse, n)
 	for i := range n {
 		go func() {
-			out, err := conns[i%len(conns)].Claim(t.Context(), &queueboxv1.ClaimRequest{Queue: queues[i%len(queues)], WaitMs: 20_000, LeaseMs: 3_600_000})
-			if err != nil && t.Context().Err() == nil {
-				t.Errorf("claim: %v", err)
+			for ; ; repeats.Add(1) {
+				began := time.Now()
+				out, err := conns[i%len(conns)].Claim(t.Context(), &queueboxv1.ClaimRequest{Queue: queues[i%len(queues)], WaitMs: 20_000, LeaseMs: 3_600_000})
+				if err != nil && t.Context().Err() == nil {
+					t.Errorf("claim: %v", err)
+				}
+				if err != nil || len(out.GetMessages()) > 0 || time.Since(began) < 19*time.Second {
+					all <- out
+					return
+				}
 			}
-			all <- out
 		}()
 	}
-	eventually(t, "all Claims wait", func() bool {
+	eventuallyWithin(t, time.Minute, "all Claims wait", func() bool {
 		sum := 0
 		for _, q := range queues {
 			sum += waiting(t, c, q)
@@ -247,13 +246,7 @@ func TestW4AThousandWaiters(t *testing.T) {
 		for _, tc := range []struct {
 			name   string
 			queues int
-			limit  float64 // statements per second
-		}{
-			// Each queue is polled about once per second. The limits leave room for readiness
-			// checks and maintenance.
-			{"on one queue", 1, 12},
-			{"on 100 queues", 100, 110},
-		} {
+		}{{"on one queue", 1}, {"on 100 queues", 100}} {
 			t.Run(tc.name, func(t *testing.T) {
 				s := db.Start(t)
 				var queues []string
@@ -261,7 +254,8 @@ func TestW4AThousandWaiters(t *testing.T) {
 					queues = append(queues, fmt.Sprintf("%d of %d", i, tc.queues))
 				}
 				const n = 1000
-				all := startWaiters(t, s, queues, n)
+				var repeats atomic.Int64
+				all := startWaiters(t, s, queues, n, &repeats)
 				if db.Name == EnginePostgres { // only PostgreSQL counts statements
 					t.Run("statements", func(t *testing.T) {
 						count := CountStatements(t, db)
@@ -270,8 +264,12 @@ func TestW4AThousandWaiters(t *testing.T) {
 						total, each := count.During(t, func() { time.Sleep(window) })
 						took := time.Since(start).Seconds()
 						t.Logf("%.1f statements per second: %v", float64(total)/took, each)
-						// A window of n seconds can contain n+1 polls of every queue.
-						require.LessOrEqual(t, float64(total), tc.limit*took+float64(tc.queues))
+						// Each queue is polled at most every 0.98 seconds. Readiness checks and maintenance
+						// add up to 11 statements per second. The window can include one more round of both.
+						periodic := float64(tc.queues+11) * (took/0.98 + 1)
+						// Every 15 to 25 seconds, two statements check each queue for skipped messages.
+						probes := float64(2 * tc.queues)
+						require.LessOrEqual(t, float64(total), periodic+probes+float64(2*repeats.Load()))
 					})
 				}
 				require.Empty(t, all, "no claim may return while the queue is empty")
@@ -284,9 +282,13 @@ func TestW4AThousandWaiters(t *testing.T) {
 				require.NoError(t, err)
 				seen := map[string]bool{}
 				for range n {
-					a := <-all
-					require.Len(t, a.GetMessages(), 1)
-					seen[a.GetMessages()[0].GetMessage().GetMessageId()] = true
+					select {
+					case a := <-all:
+						require.Len(t, a.GetMessages(), 1)
+						seen[a.GetMessages()[0].GetMessage().GetMessageId()] = true
+					case <-time.After(time.Minute):
+						require.FailNow(t, "a waiting claim received no message")
+					}
 				}
 				require.Len(t, seen, n)
 			})
