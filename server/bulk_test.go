@@ -112,29 +112,30 @@ func TestRedriveSpread(t *testing.T) {
 }
 
 func TestBulkReturnsPartialResultBeforeDeadline(t *testing.T) {
-	need.Slow(t, "waits for request deadlines")
+	need.Slow(t, "processes 2,500 messages")
 	for _, method := range []faults.Method{faults.Redrive, faults.Purge} {
 		t.Run(string(method), func(t *testing.T) {
-			h := serve(t)
-			const n = 2500
-			h.addDead(n)
-			h.faults.Inject(method, faults.Fault{DelayAfter: 400 * time.Millisecond})
-			ctx, cancel := context.WithTimeout(t.Context(), 4*time.Second)
-			defer cancel()
-			count, more, err := h.bulk(ctx, method, false)
-			require.NoError(t, err, "no DEADLINE_EXCEEDED")
-			require.True(t, more)
-			require.Positive(t, count)
-			require.Less(t, count, int64(n))
-			h.faults.Clear()
-			dry, more, err := h.bulk(h.ctx(), method, true)
-			require.NoError(t, err)
-			require.False(t, more)
-			require.Equal(t, n-count, dry, "the other messages remain")
-			rest, more, err := h.bulk(h.ctx(), method, false)
-			require.NoError(t, err)
-			require.False(t, more)
-			require.Equal(t, n-count, rest)
+			withFakeClock(t, func(t *testing.T, h *harness) {
+				const n = 2500
+				h.addDead(n)
+				h.faults.Inject(method, faults.Fault{DelayAfter: 400 * time.Millisecond})
+				ctx, cancel := context.WithTimeout(t.Context(), 4*time.Second)
+				defer cancel()
+				count, more, err := h.bulk(ctx, method, false)
+				require.NoError(t, err, "no DEADLINE_EXCEEDED")
+				require.True(t, more)
+				require.Positive(t, count)
+				require.Less(t, count, int64(n))
+				h.faults.Clear()
+				dry, more, err := h.bulk(h.ctx(), method, true)
+				require.NoError(t, err)
+				require.False(t, more)
+				require.Equal(t, n-count, dry, "the other messages remain")
+				rest, more, err := h.bulk(h.ctx(), method, false)
+				require.NoError(t, err)
+				require.False(t, more)
+				require.Equal(t, n-count, rest)
+			})
 		})
 	}
 }

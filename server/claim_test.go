@@ -31,49 +31,50 @@ func (h *harness) startClaim(ctx context.Context, r *queueboxv1.ClaimRequest) <-
 }
 
 func TestC17EmptyReasons(t *testing.T) {
-	h := serve(t)
-	reason := func(r *queueboxv1.ClaimRequest) queueboxv1.EmptyReason {
-		out, err := h.Claim(h.ctx(), r)
+	withFakeClock(t, func(t *testing.T, h *harness) {
+		reason := func(r *queueboxv1.ClaimRequest) queueboxv1.EmptyReason {
+			out, err := h.Claim(h.ctx(), r)
+			require.NoError(t, err)
+			require.Empty(t, out.GetMessages())
+			require.NotNil(t, out.GetServerTime(), "D11")
+			return out.GetEmptyReason()
+		}
+		require.Equal(t, queueboxv1.EmptyReason_EMPTY_REASON_QUEUE_UNKNOWN, reason(&queueboxv1.ClaimRequest{Queue: "q"}))
+		require.Equal(t, queueboxv1.EmptyReason_EMPTY_REASON_QUEUE_UNKNOWN, reason(&queueboxv1.ClaimRequest{Queue: "q", WaitMs: 50}))
+		h.enqueue("q", "x")
+		h.claim()
+		require.Equal(t, queueboxv1.EmptyReason_EMPTY_REASON_NONE_READY, reason(&queueboxv1.ClaimRequest{Queue: "q"}))
+		h.enqueue("q", "x")
+		_, err := h.PauseQueue(h.ctx(), &queueboxv1.PauseQueueRequest{Queue: "q"})
 		require.NoError(t, err)
-		require.Empty(t, out.GetMessages())
-		require.NotNil(t, out.GetServerTime(), "D11")
-		return out.GetEmptyReason()
-	}
-	require.Equal(t, queueboxv1.EmptyReason_EMPTY_REASON_QUEUE_UNKNOWN, reason(&queueboxv1.ClaimRequest{Queue: "q"}))
-	require.Equal(t, queueboxv1.EmptyReason_EMPTY_REASON_QUEUE_UNKNOWN, reason(&queueboxv1.ClaimRequest{Queue: "q", WaitMs: 50}))
-	h.enqueue("q", "x")
-	h.claim()
-	require.Equal(t, queueboxv1.EmptyReason_EMPTY_REASON_NONE_READY, reason(&queueboxv1.ClaimRequest{Queue: "q"}))
-	h.enqueue("q", "x")
-	_, err := h.PauseQueue(h.ctx(), &queueboxv1.PauseQueueRequest{Queue: "q"})
-	require.NoError(t, err)
-	require.Equal(t, queueboxv1.EmptyReason_EMPTY_REASON_PAUSED, reason(&queueboxv1.ClaimRequest{Queue: "q"}))
+		require.Equal(t, queueboxv1.EmptyReason_EMPTY_REASON_PAUSED, reason(&queueboxv1.ClaimRequest{Queue: "q"}))
 
-	// The only pending message is blocked by its ordering key.
-	for range 2 {
-		_, err := h.Enqueue(h.ctx(), &queueboxv1.EnqueueRequest{Queue: "ordered", OrderingKey: "a"})
+		// The only pending message is blocked by its ordering key.
+		for range 2 {
+			_, err := h.Enqueue(h.ctx(), &queueboxv1.EnqueueRequest{Queue: "ordered", OrderingKey: "a"})
+			require.NoError(t, err)
+		}
+		got, err := h.Claim(h.ctx(), &queueboxv1.ClaimRequest{Queue: "ordered", MaxMessages: 10})
 		require.NoError(t, err)
-	}
-	got, err := h.Claim(h.ctx(), &queueboxv1.ClaimRequest{Queue: "ordered", MaxMessages: 10})
-	require.NoError(t, err)
-	require.Len(t, got.GetMessages(), 1)
-	require.Equal(t, "a", got.GetMessages()[0].GetMessage().GetOrderingKey())
-	require.Equal(t, queueboxv1.EmptyReason_EMPTY_REASON_ORDERING_BLOCKED, reason(&queueboxv1.ClaimRequest{Queue: "ordered"}))
-	require.Equal(t, queueboxv1.EmptyReason_EMPTY_REASON_ORDERING_BLOCKED, reason(&queueboxv1.ClaimRequest{Queue: "ordered", WaitMs: 50}))
-	// The reason falls back to NONE_READY if the query for blocked messages fails or a delayed
-	// message exists.
-	h.faults.Inject(faults.Blocked, faults.Fault{Refuse: true, Times: 1})
-	time.Sleep(200 * time.Millisecond) // until the cached result expires
-	require.Equal(t, queueboxv1.EmptyReason_EMPTY_REASON_NONE_READY, reason(&queueboxv1.ClaimRequest{Queue: "ordered"}))
-	_, err = h.Enqueue(h.ctx(), &queueboxv1.EnqueueRequest{Queue: "ordered", DelayMs: 60_000})
-	require.NoError(t, err)
-	require.Equal(t, queueboxv1.EmptyReason_EMPTY_REASON_NONE_READY, reason(&queueboxv1.ClaimRequest{Queue: "ordered"}))
+		require.Len(t, got.GetMessages(), 1)
+		require.Equal(t, "a", got.GetMessages()[0].GetMessage().GetOrderingKey())
+		require.Equal(t, queueboxv1.EmptyReason_EMPTY_REASON_ORDERING_BLOCKED, reason(&queueboxv1.ClaimRequest{Queue: "ordered"}))
+		require.Equal(t, queueboxv1.EmptyReason_EMPTY_REASON_ORDERING_BLOCKED, reason(&queueboxv1.ClaimRequest{Queue: "ordered", WaitMs: 50}))
+		// The reason falls back to NONE_READY if the query for blocked messages fails or a delayed
+		// message exists.
+		h.faults.Inject(faults.Blocked, faults.Fault{Refuse: true, Times: 1})
+		time.Sleep(200 * time.Millisecond) // until the cached result expires
+		require.Equal(t, queueboxv1.EmptyReason_EMPTY_REASON_NONE_READY, reason(&queueboxv1.ClaimRequest{Queue: "ordered"}))
+		_, err = h.Enqueue(h.ctx(), &queueboxv1.EnqueueRequest{Queue: "ordered", DelayMs: 60_000})
+		require.NoError(t, err)
+		require.Equal(t, queueboxv1.EmptyReason_EMPTY_REASON_NONE_READY, reason(&queueboxv1.ClaimRequest{Queue: "ordered"}))
 
-	ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
-	defer cancel()
-	out, err := h.Claim(ctx, &queueboxv1.ClaimRequest{Queue: "q"})
-	require.NoError(t, err)
-	require.Equal(t, queueboxv1.EmptyReason_EMPTY_REASON_DEADLINE_TOO_SHORT, out.GetEmptyReason())
+		ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
+		defer cancel()
+		out, err := h.Claim(ctx, &queueboxv1.ClaimRequest{Queue: "q"})
+		require.NoError(t, err)
+		require.Equal(t, queueboxv1.EmptyReason_EMPTY_REASON_DEADLINE_TOO_SHORT, out.GetEmptyReason())
+	})
 }
 
 func TestResumeWakesWaitingClaims(t *testing.T) {
@@ -91,12 +92,12 @@ func TestResumeWakesWaitingClaims(t *testing.T) {
 
 func TestW1ClaimOnAnUnknownQueueIsServedByItsFirstEnqueue(t *testing.T) {
 	h := serve(t)
-	ch := h.startClaim(h.ctx(), &queueboxv1.ClaimRequest{Queue: "q", WaitMs: 20_000, LeaseMs: 5000})
+	ch := h.startClaim(h.ctx(), &queueboxv1.ClaimRequest{Queue: "q", WaitMs: 20_000, LeaseMs: 600_000})
 	id := h.enqueue("q", "x")
 	c := <-ch
 	require.NoError(t, c.err)
 	require.Equal(t, id, c.out.GetMessages()[0].GetMessage().GetMessageId())
-	require.InDelta(t, 5000, c.out.GetMessages()[0].GetLeaseRemainingMs(), 2000)
+	require.InDelta(t, 600_000, c.out.GetMessages()[0].GetLeaseRemainingMs(), 30_000)
 }
 
 func TestC8LeaseIsCheckedWhenQueueIsCreated(t *testing.T) {
@@ -129,7 +130,7 @@ func TestC15CancelledClaimIsUnclaimed(t *testing.T) {
 
 func TestTooManyWaitersAreRefused(t *testing.T) {
 	h := serve(t, func(c *Config) { c.MaxWaiters = 1 })
-	h.startClaim(h.ctx(), &queueboxv1.ClaimRequest{Queue: "q", WaitMs: 2000})
+	h.startClaim(h.ctx(), &queueboxv1.ClaimRequest{Queue: "q", WaitMs: 20_000})
 	_, err := h.Claim(h.ctx(), &queueboxv1.ClaimRequest{Queue: "q"})
 	require.Positive(t, requireReason(t, err, codes.ResourceExhausted, "TOO_MANY_WAITERS").retry)
 }
@@ -186,11 +187,11 @@ func TestD11ResponsesIncludeServerTime(t *testing.T) {
 
 	m := h.claim()
 	id, token := m.GetMessage().GetMessageId(), m.GetClaimToken()
-	renew, err := h.Renew(h.ctx(), &queueboxv1.RenewRequest{Queue: "q", MessageId: id, ClaimToken: token, LeaseMs: 60_000})
+	renew, err := h.Renew(h.ctx(), &queueboxv1.RenewRequest{Queue: "q", MessageId: id, ClaimToken: token, LeaseMs: 3_600_000})
 	require.NoError(t, err)
 	require.NotNil(t, renew.GetServerTime())
-	require.InDelta(t, 60_000, renew.GetLeaseRemainingMs(), 2000)
-	require.WithinDuration(t, renew.GetServerTime().AsTime().Add(time.Minute), renew.GetLeaseExpireTime().AsTime(), time.Second)
+	require.InDelta(t, 3_600_000, renew.GetLeaseRemainingMs(), 30_000)
+	require.WithinDuration(t, renew.GetServerTime().AsTime().Add(time.Hour), renew.GetLeaseExpireTime().AsTime(), 30*time.Second)
 	many, err := h.BatchRenew(h.ctx(), &queueboxv1.BatchRenewRequest{Queue: "q"})
 	require.NoError(t, err)
 	require.NotNil(t, many.GetServerTime())

@@ -13,6 +13,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -22,6 +23,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/status"
+	"google.golang.org/grpc/test/bufconn"
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 	"github.com/queuebox/queuebox/storage/sqlite"
@@ -37,6 +39,7 @@ type harness struct {
 	t      *testing.T
 	server *Server
 	faults *faults.Store
+	lis    net.Listener
 	addr   string
 	path   string // database file
 	conn   *grpc.ClientConn
@@ -65,6 +68,20 @@ func (l *logBuffer) String() string {
 
 func serve(t *testing.T, change ...func(*Config)) *harness {
 	t.Helper()
+	lis, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
+	require.NoError(t, err)
+	return serveOn(t, lis, change...)
+}
+
+// withFakeClock runs test in a synctest bubble, so that machine load cannot cause a timeout. The
+// database still uses the real clock.
+func withFakeClock(t *testing.T, test func(*testing.T, *harness)) {
+	t.Helper()
+	synctest.Test(t, func(t *testing.T) { test(t, serveOn(t, bufconn.Listen(1<<20))) })
+}
+
+func serveOn(t *testing.T, lis net.Listener, change ...func(*Config)) *harness {
+	t.Helper()
 	path := filepath.Join(t.TempDir(), "queuebox.db")
 	store, err := sqlite.Open(t.Context(), sqlite.Config{Path: path})
 	require.NoError(t, err)
@@ -79,9 +96,7 @@ func serve(t *testing.T, change ...func(*Config)) *harness {
 	}
 	h.server, err = New(cfg)
 	require.NoError(t, err)
-	lis, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
-	require.NoError(t, err)
-	h.addr = lis.Addr().String()
+	h.lis, h.addr = lis, lis.Addr().String()
 	ctx, cancel := context.WithCancel(context.WithoutCancel(t.Context()))
 	served := make(chan error, 1)
 	go func() { served <- h.server.Serve(ctx, lis) }()
@@ -102,7 +117,11 @@ func serve(t *testing.T, change ...func(*Config)) *harness {
 
 func (h *harness) dial() *grpc.ClientConn {
 	h.t.Helper()
-	conn, err := grpc.NewClient(h.addr, grpc.WithTransportCredentials(insecure.NewCredentials()))
+	options := []grpc.DialOption{grpc.WithTransportCredentials(insecure.NewCredentials())}
+	if lis, ok := h.lis.(*bufconn.Listener); ok {
+		options = append(options, grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) { return lis.DialContext(ctx) }))
+	}
+	conn, err := grpc.NewClient("passthrough:///"+h.addr, options...)
 	require.NoError(h.t, err)
 	h.t.Cleanup(func() { _ = conn.Close() })
 	return conn
@@ -188,7 +207,7 @@ func requireReason(t *testing.T, err error, code codes.Code, reason string) deta
 
 func (h *harness) eventually(what string, ok func() bool) {
 	h.t.Helper()
-	require.Eventually(h.t, ok, 10*time.Second, time.Millisecond, what)
+	require.Eventually(h.t, ok, time.Minute, time.Millisecond, what)
 }
 
 func (h *harness) metric(line string) bool {

@@ -180,7 +180,7 @@ func TestStatsCount(t *testing.T) {
 	h.claim()
 	_, err := h.Enqueue(h.ctx(), &queueboxv1.EnqueueRequest{Queue: "q", DelayMs: 3_600_000})
 	require.NoError(t, err)
-	h.startClaim(h.ctx(), &queueboxv1.ClaimRequest{Queue: "elsewhere", WaitMs: 1000})
+	h.startClaim(h.ctx(), &queueboxv1.ClaimRequest{Queue: "elsewhere", WaitMs: 20_000})
 	var st *queueboxv1.GetQueueStatsResponse
 	require.Eventually(t, func() bool {
 		st, err = h.GetQueueStats(h.ctx(), &queueboxv1.GetQueueStatsRequest{Queue: "q"})

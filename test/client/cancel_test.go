@@ -23,7 +23,7 @@ func TestS14_Cancel(t *testing.T) {
 	require.Equal(t, queuebox.StateCancelled, state)
 	require.Equal(t, queueboxv1.MessageState_MESSAGE_STATE_CANCELLED, w.message(t, sent.MessageID).GetState())
 
-	h := claimOne(t, c, 600*time.Millisecond)
+	h := claimOne(t, c, 9*time.Second)
 	require.Equal(t, held, h.Message().ID)
 	state, err = c.Cancel(t.Context(), "q", queuebox.CancelTarget{MessageID: held})
 	require.NoError(t, err)

@@ -208,8 +208,8 @@ func TestK2_PartitionedWorkerLosesClaim(t *testing.T) {
 	cutOff := w.dial(t, w.proxy.Addr(), queuebox.WithWorkerID("a"))
 	other := w.dial(t, w.addr, queuebox.WithWorkerID("b"))
 	id := w.fill(t, other, 1)[0]
-	h := claimOne(t, cutOff, 4*time.Second)
-	require.Never(t, func() bool { return h.Context().Err() != nil }, 6*time.Second, 50*time.Millisecond, "the lease must be renewed")
+	h := claimOne(t, cutOff, 6*time.Second)
+	require.Never(t, func() bool { return h.Context().Err() != nil }, 8*time.Second, 50*time.Millisecond, "the lease must be renewed")
 	w.proxy.BlackHole(true)
 
 	h2 := claimOne(t, other, 10*time.Second)

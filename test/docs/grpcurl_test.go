@@ -64,8 +64,15 @@ func TestGrpcurlTutorial(t *testing.T) {
 
 func TestOrderingGuide(t *testing.T) {
 	need.Slow(t, "downloads and builds grpcurl")
-	address, _ := serve(t)
-	calls := paste(t, snippets(t, "docs/guides/ordering.md", "paste"), address)
+	var calls []call
+	// The server reports NONE_READY if its query for blocked messages takes more than 100 ms.
+	for range 3 {
+		address, _ := serve(t)
+		calls = paste(t, snippets(t, "docs/guides/ordering.md", "paste"), address)
+		if calls[2].field(t, "emptyReason") != "EMPTY_REASON_NONE_READY" {
+			break
+		}
+	}
 	var names []string
 	for _, c := range calls {
 		names = append(names, c.Method)

@@ -187,14 +187,23 @@ func TestE3AmongConcurrentCallers(t *testing.T) {
 }
 
 // onRowLockEngines runs test on PostgreSQL and MySQL, where a session can lock a single row.
-func onRowLockEngines(t *testing.T, test func(t *testing.T, db *Database)) {
+//
+// The test passes each latency and its limit to check. If one is too high, the test runs once more
+// on a new database. A wait for a lock happens again, but a stall of the machine does not.
+func onRowLockEngines(t *testing.T, test func(t *testing.T, db *Database, check latencyCheck)) {
 	for _, engine := range []string{EnginePostgres, EngineMySQL} {
 		t.Run(engine, func(t *testing.T) {
 			t.Parallel()
-			test(t, EngineNamed(engine).NewDatabase(t))
+			slow := false
+			test(t, EngineNamed(engine).NewDatabase(t), func(took, limit time.Duration) { slow = slow || took >= limit })
+			if slow {
+				test(t, EngineNamed(engine).NewDatabase(t), func(took, limit time.Duration) { require.Less(t, took, limit) })
+			}
 		})
 	}
 }
+
+type latencyCheck func(took, limit time.Duration)
 
 // blockedThreshold returns the latency above which a request is assumed to have waited for the 2 s
 // lock timeout. Its argument is the latency measured without any lock, which adjusts the threshold
@@ -204,7 +213,7 @@ func blockedThreshold(alone time.Duration) time.Duration { return 1500*time.Mill
 // An idempotency key locked by an open transaction blocks only the request that uses that key.
 func TestE6LockedIdempotencyKeyDoesNotBlockOthers(t *testing.T) {
 	t.Parallel()
-	onRowLockEngines(t, func(t *testing.T, db *Database) {
+	onRowLockEngines(t, func(t *testing.T, db *Database, check latencyCheck) {
 		c := db.Start(t).Client(t)
 		ref, err := wireid.ParseMessage(enqueue(t, c, "q", "creates the queue"))
 		require.NoError(t, err)
@@ -232,7 +241,7 @@ func TestE6LockedIdempotencyKeyDoesNotBlockOthers(t *testing.T) {
 			}
 			return keyed(fmt.Sprint("key ", i))
 		})
-		require.Less(t, slowest, blockedThreshold(alone))
+		check(slowest, blockedThreshold(alone))
 		select {
 		case err := <-held:
 			RequireStatus(t, err, Want{Code: codes.Unavailable, Reason: "STORAGE_UNAVAILABLE"})
@@ -247,7 +256,7 @@ func TestE6LockedIdempotencyKeyDoesNotBlockOthers(t *testing.T) {
 func TestE6ManyLockedKeysDoNotBlockOthers(t *testing.T) {
 	t.Parallel()
 	const n = 400
-	onRowLockEngines(t, func(t *testing.T, db *Database) {
+	onRowLockEngines(t, func(t *testing.T, db *Database, check latencyCheck) {
 		c := db.Start(t).Client(t)
 		ref, err := wireid.ParseMessage(enqueue(t, c, "q", "creates the queue"))
 		require.NoError(t, err)
@@ -281,13 +290,13 @@ func TestE6ManyLockedKeysDoNotBlockOthers(t *testing.T) {
 		}
 		first := slowestOf(t, n, func(i int) error { return keyed(callContext(t), fmt.Sprint("key ", i)) })
 		// Allow extra time for the server to discover which idempotency keys are locked.
-		require.Less(t, first, 3*blockedThreshold(alone), "requests that arrive together with the locked keys")
-		require.Less(t, slowestOf(t, n, func(i int) error {
+		check(first, 3*blockedThreshold(alone))
+		check(slowestOf(t, n, func(i int) error {
 			if i%8 == 0 {
 				held.Go(func() { _ = keyed(ctx, fmt.Sprint("held ", i)) })
 			}
 			return keyed(callContext(t), fmt.Sprint("later key ", i))
-		}), blockedThreshold(alone), "requests that arrive later")
+		}), blockedThreshold(alone))
 	})
 }
 
@@ -295,7 +304,7 @@ func TestE6ManyLockedKeysDoNotBlockOthers(t *testing.T) {
 func TestE6LockedOrderingKeyDoesNotBlockOthers(t *testing.T) {
 	t.Parallel()
 	const n = 64
-	onRowLockEngines(t, func(t *testing.T, db *Database) {
+	onRowLockEngines(t, func(t *testing.T, db *Database, check latencyCheck) {
 		c := db.Start(t).Client(t)
 		put := func(i int) error {
 			_, err := c.Enqueue(callContext(t), &queueboxv1.EnqueueRequest{Queue: "q", Payload: []byte("x"), OrderingKey: fmt.Sprint("key", i)})
@@ -323,9 +332,9 @@ func TestE6LockedOrderingKeyDoesNotBlockOthers(t *testing.T) {
 		}
 		held := make(chan error, 2)
 		go func() { held <- put(0) }()
-		require.Less(t, slowestOf(t, n-1, func(i int) error { return put(i + 1) }), blockedThreshold(alone))
+		check(slowestOf(t, n-1, func(i int) error { return put(i + 1) }), blockedThreshold(alone))
 		go func() { held <- complete(0) }()
-		require.Less(t, slowestOf(t, n-1, func(i int) error { return complete(i + 1) }), blockedThreshold(alone))
+		check(slowestOf(t, n-1, func(i int) error { return complete(i + 1) }), blockedThreshold(alone))
 		require.NoError(t, tx.Rollback())
 		for range 2 {
 			// The blocked calls may have timed out before the rollback.
@@ -358,7 +367,7 @@ func slowestOf(t *testing.T, n int, call func(i int) error) time.Duration {
 func TestS13LockedRowDoesNotBlockOthers(t *testing.T) {
 	for _, key := range []string{"", "key"} {
 		t.Run("ordering key "+key, func(t *testing.T) {
-			onRowLockEngines(t, func(t *testing.T, db *Database) {
+			onRowLockEngines(t, func(t *testing.T, db *Database, check latencyCheck) {
 				c := db.Start(t).Client(t)
 				const n = 64
 				req := &queueboxv1.BatchEnqueueRequest{}
@@ -390,12 +399,12 @@ func TestS13LockedRowDoesNotBlockOthers(t *testing.T) {
 				require.NoError(t, err)
 				held := make(chan error, 2)
 				go func() { held <- renew(got[0]) }()
-				require.Less(t, slowestOf(t, n-1, func(i int) error { return renew(got[i+1]) }), blockedThreshold(alone))
+				check(slowestOf(t, n-1, func(i int) error { return renew(got[i+1]) }), blockedThreshold(alone))
 				go func() {
 					_, err := c.Complete(callContext(t), completion("q", got[0]))
 					held <- err
 				}()
-				require.Less(t, slowestOf(t, n-1, func(i int) error {
+				check(slowestOf(t, n-1, func(i int) error {
 					_, err := c.Complete(callContext(t), completion("q", got[i+1]))
 					return err
 				}), blockedThreshold(alone))

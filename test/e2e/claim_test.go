@@ -219,9 +219,15 @@ func TestClaim(t *testing.T) {
 			enqueue(t, c, "c15", "x")
 			conn := db.Open(t)
 			before := db.Dump(t, conn)
-			ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
-			defer cancel()
-			out, err := c.Claim(ctx, &queueboxv1.ClaimRequest{Queue: "c15", WaitMs: 1_000})
+			var out *queueboxv1.ClaimResponse
+			var err error
+			// A busy machine can miss this deadline. None of the attempts may claim the message.
+			eventually(t, "a response arrives before the deadline", func() bool {
+				ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
+				defer cancel()
+				out, err = c.Claim(ctx, &queueboxv1.ClaimRequest{Queue: "c15", WaitMs: 1_000})
+				return status.Code(err) != codes.DeadlineExceeded
+			})
 			require.NoError(t, err)
 			require.Empty(t, out.GetMessages())
 			require.Equal(t, queueboxv1.EmptyReason_EMPTY_REASON_DEADLINE_TOO_SHORT, out.GetEmptyReason())

@@ -64,6 +64,10 @@ func TestL2EmptyReasonAndWaiters(t *testing.T) {
 		began := time.Now()
 		require.Len(t, claim(t, c, "q", 5, time.Minute), 1)
 		out := claimWith(t, c, &queueboxv1.ClaimRequest{Queue: "q", MaxMessages: 10})
+		if len(out.GetMessages()) > 0 && time.Since(began) >= 1900*time.Millisecond {
+			// The machine stalled until the limit allowed another claim.
+			out = claimWith(t, c, &queueboxv1.ClaimRequest{Queue: "q", MaxMessages: 10})
+		}
 		require.Equal(t, queueboxv1.EmptyReason_EMPTY_REASON_RATE_LIMIT, out.GetEmptyReason(), "C17")
 		require.NotEmpty(t, claimSoon(t, c, "q", time.Minute))
 		require.GreaterOrEqual(t, time.Since(began), 1900*time.Millisecond)

@@ -130,6 +130,15 @@ func waitForExpiry(t *testing.T, m *queueboxv1.ClaimedMessage) {
 	}
 }
 
+// expireLease shortens the lease of m and waits until it has expired. Unlike a short initial lease,
+// it puts no time limit on the preceding steps. The server needs the shortLeases flag.
+func expireLease(t *testing.T, c *Client, queue string, m *queueboxv1.ClaimedMessage) {
+	t.Helper()
+	out, err := c.Renew(callContext(t), &queueboxv1.RenewRequest{Queue: queue, MessageId: m.GetMessage().GetMessageId(), ClaimToken: m.GetClaimToken(), LeaseMs: 50})
+	require.NoError(t, err)
+	waitForExpiry(t, &queueboxv1.ClaimedMessage{LeaseExpireTime: out.GetLeaseExpireTime()})
+}
+
 // eventually polls condition and fails the test if it is still false after 15 s.
 func eventually(t *testing.T, what string, condition func() bool) {
 	t.Helper()

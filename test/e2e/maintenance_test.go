@@ -85,9 +85,15 @@ func TestE7ExpiredMessagesAreDeadLettered(t *testing.T) {
 
 		// A lease may outlast the message's expire_time, but calling Retry after that time
 		// dead-letters the message.
-		_, err = c.Enqueue(callContext(t), &queueboxv1.EnqueueRequest{Queue: "q", ExpireTime: timestamppb.New(time.Now().Add(1500 * time.Millisecond))})
-		require.NoError(t, err)
-		m := claimOne(t, c, "q", time.Minute)
+		var got []*queueboxv1.ClaimedMessage
+		eventually(t, "a message is claimed before it expires", func() bool {
+			expires := time.Now().Add(1500 * time.Millisecond)
+			_, err = c.Enqueue(callContext(t), &queueboxv1.EnqueueRequest{Queue: "q", ExpireTime: timestamppb.New(expires)})
+			require.NoError(t, err)
+			got = claim(t, c, "q", 1, time.Minute)
+			return len(got) == 1
+		})
+		m := got[0]
 		time.Sleep(time.Until(m.GetMessage().GetExpireTime().AsTime()) + 20*time.Millisecond)
 		require.Equal(t, queueboxv1.MessageState_MESSAGE_STATE_PROCESSING, message(t, c, "q", m.GetMessage().GetMessageId()).GetState())
 		retried, err := c.Retry(callContext(t), &queueboxv1.RetryRequest{
@@ -127,8 +133,9 @@ func TestS14CancelOverTheWire(t *testing.T) {
 		RequireStatus(t, err, settledAs("CANCELLED"))
 
 		id = enqueue(t, c, "q", "left")
-		m = claimOne(t, c, "q", 500*time.Millisecond)
+		m = claimOne(t, c, "q", time.Hour)
 		require.Equal(t, queueboxv1.MessageState_MESSAGE_STATE_PROCESSING, cancelID(t, c, id))
+		expireLease(t, c, "q", m)
 		waitForState(t, c, id, queueboxv1.MessageState_MESSAGE_STATE_CANCELLED)
 		_, err = complete(t, c, "q", m)
 		RequireStatus(t, err, lost("CANCELLED"))

@@ -34,8 +34,14 @@ func enqueueOrdered(t *testing.T, c *Client, key, payload string) string {
 
 func requireEmpty(t *testing.T, c *Client, want queueboxv1.EmptyReason) {
 	t.Helper()
-	out := claimWith(t, c, &queueboxv1.ClaimRequest{Queue: "q", MaxMessages: 100})
-	require.Empty(t, out.GetMessages())
+	var out *queueboxv1.ClaimResponse
+	// The server reports NONE_READY if its query for blocked messages takes more than 100 ms.
+	eventually(t, "a response that is not affected by a timeout", func() bool {
+		began := time.Now()
+		out = claimWith(t, c, &queueboxv1.ClaimRequest{Queue: "q", MaxMessages: 100})
+		require.Empty(t, out.GetMessages())
+		return out.GetEmptyReason() == want || time.Since(began) < 100*time.Millisecond
+	})
 	require.Equal(t, want, out.GetEmptyReason(), "C17")
 }
 
@@ -66,9 +72,11 @@ func TestO1O5O6OverTheWire(t *testing.T) {
 		// The first message of an ordering key must keep blocking the later ones, both during its
 		// retry delay and after its lease expires (O6).
 		head := got[0]
-		_, err = a.Retry(callContext(t), &queueboxv1.RetryRequest{Queue: "q", MessageId: first[0], ClaimToken: head.GetClaimToken(), DelayMs: proto.Int64(700)})
+		_, err = a.Retry(callContext(t), &queueboxv1.RetryRequest{Queue: "q", MessageId: first[0], ClaimToken: head.GetClaimToken(), DelayMs: proto.Int64(3_600_000)})
 		require.NoError(t, err)
 		requireEmpty(t, b, noneReady)
+		_, err = a.Admin.RescheduleMessages(callContext(t), &queueboxv1.RescheduleMessagesRequest{Queue: "q", Filter: &queueboxv1.MessageFilter{MessageIds: first[:1]}})
+		require.NoError(t, err)
 		head = claimSoon(t, a, "q", 300*time.Millisecond)
 		require.Equal(t, first[0], head.GetMessage().GetMessageId())
 		require.EqualValues(t, 2, head.GetMessage().GetAttempt())

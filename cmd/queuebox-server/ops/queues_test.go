@@ -178,7 +178,9 @@ func TestWatch(t *testing.T) {
 	require.Regexp(t, `^TIME +QUEUE +PAUSED +READY .*\n(\d\d:\d\d:\d\d +jobs +no +2 .*\n){2}$`, text)
 
 	b.env.NewContext = func() (context.Context, context.CancelFunc) {
-		return context.WithTimeout(t.Context(), 100*time.Millisecond)
+		ctx, cancel := context.WithCancel(t.Context())
+		time.AfterFunc(100*time.Millisecond, cancel)
+		return ctx, cancel
 	}
 	require.NoError(t, b.run("watch", "--every=10ms").err, "an interrupt is not an error")
 	requireUsage(t, b.run("watch", "--every=0").err, "--every")
