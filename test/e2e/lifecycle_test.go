@@ -352,10 +352,10 @@ func TestS8R3CausesOnTheWire(t *testing.T) {
 
 		id := enqueue(t, c, "q", "x")
 		t.Run("NOT_CLAIMED", func(t *testing.T) { check(t, "q", id, foreign.GetClaimToken(), lost("NOT_CLAIMED")) })
-		first := claimOne(t, c, "q", 300*time.Millisecond)
+		first := claimOne(t, c, "q", time.Hour)
 		t.Run("a token of another message", func(t *testing.T) { check(t, "q", id, foreign.GetClaimToken(), lost("SUPERSEDED")) })
 		t.Run("the empty token", func(t *testing.T) { check(t, "q", id, "", lost("SUPERSEDED")) })
-		waitForExpiry(t, first)
+		expireLease(t, c, "q", first)
 		t.Run("S2 LEASE_EXPIRED without a new claim", func(t *testing.T) { check(t, "q", id, first.GetClaimToken(), lost("LEASE_EXPIRED")) })
 		second := claimOne(t, c, "q", time.Minute)
 		t.Run("SUPERSEDED by a held claim", func(t *testing.T) { check(t, "q", id, first.GetClaimToken(), lost("SUPERSEDED")) })

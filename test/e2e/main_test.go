@@ -136,7 +136,8 @@ func expireLease(t *testing.T, c *Client, queue string, m *queueboxv1.ClaimedMes
 	t.Helper()
 	out, err := c.Renew(callContext(t), &queueboxv1.RenewRequest{Queue: queue, MessageId: m.GetMessage().GetMessageId(), ClaimToken: m.GetClaimToken(), LeaseMs: 50})
 	require.NoError(t, err)
-	waitForExpiry(t, &queueboxv1.ClaimedMessage{LeaseExpireTime: out.GetLeaseExpireTime()})
+	// The replica starts its timer after the commit, so wait for the whole lease from now.
+	time.Sleep(leaseLength(out) + 20*time.Millisecond)
 }
 
 // eventually polls condition and fails the test if it is still false after 15 s.
