@@ -62,7 +62,7 @@ func attemptCapsClaims(t *testing.T, e *env) {
 	for range 2 {
 		ref := e.enqueueOne(t, maxAttempts(1))
 		c := e.claimOne(t)
-		require.LessOrEqual(t, c.Message.LeaseEnd.Sub(c.Message.ClaimTime), limit)
+		require.Equal(t, limit, c.Message.LeaseEnd.Sub(c.Message.ClaimTime))
 		e.waitClock(t, c.Message.LeaseEnd)
 		e.sweep(t, ref)
 		e.requireHistory(t, c, failedAttempt(c, storage.AttemptTimedOut, c.Message.LeaseEnd, ""))
