@@ -91,8 +91,12 @@ func (s *Store) ListMessages(ctx context.Context, p storage.ListMessagesParams) 
 	if before == 0 {
 		before = math.MaxInt64
 	}
+	sql := s.sql.messageList
+	if len(p.Refs) > 0 {
+		sql = s.sql.messageListByID
+	}
 	err := s.read(ctx, "list messages", step{
-		sql:  s.sql.messageList,
+		sql:  sql,
 		args: append(filterArgs(p), before, int64(limit)+1, p.Payload),
 		scan: scanEach(func() { out.Messages = nil }, func(r pgx.Rows) error {
 			m, err := scanMessage(r)

@@ -265,6 +265,7 @@ func TestC12PlansArePinned(t *testing.T) {
 			plan = p.explain(t, "message_list", append(anyMessage(q.ID), "9223372036854775807", "101", "false")...)
 			requireIndexPlan(t, "message_list", plan)
 			require.LessOrEqual(t, plan.buffers(), 10*101+100, "message_list")
+			check("message_list_by_id", 3, append(anyMessage(other.ID)[:9], "'{"+one+"}'", "9223372036854775807", "101", "false")...)
 		})
 	}
 }

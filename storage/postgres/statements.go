@@ -36,7 +36,7 @@ type statements struct {
 	enqueueKeyed, findLocked                                                                string
 	queueLock, queueCreate, queueGet, queueGetByID, queueList, queueUpdate                  string
 	enqueueLock, queueDeleteLock, queueDelete, queueClear, tombstoneList, tombstoneDelete   string
-	queuePause, blocked, messageGet, messageList, notify, now                               string
+	queuePause, blocked, messageGet, messageList, messageListByID, notify, now              string
 	// Counts, limits, maintenance and follow-ups.
 	countLive, countFinished                                 string
 	claimLimited, limitLock, limitFill, limitState, limitSet string
@@ -86,7 +86,7 @@ func loadStatements(schema sqlfile.Schema, testClock string) (statements, error)
 		"enqueue_lock": &s.enqueueLock, "queue_delete_lock": &s.queueDeleteLock, "queue_delete": &s.queueDelete,
 		"queue_clear": &s.queueClear, "tombstone_list": &s.tombstoneList, "tombstone_delete": &s.tombstoneDelete,
 		"queue_pause": &s.queuePause, "blocked": &s.blocked,
-		"message_get": &s.messageGet, "message_list": &s.messageList,
+		"message_get": &s.messageGet, "message_list": &s.messageList, "message_list_by_id": &s.messageListByID,
 		"notify": &s.notify, "now": &s.now, "await_standby": &s.awaitStandby,
 		"maintain_calls": &s.maintainCalls, "vacuum_due": &s.vacuumDue,
 		"sweep": &s.sweep, "cancel": &s.cancel, "revoke": &s.revoke, "explain": &s.explain, "check_claims": &s.checkClaims,

@@ -2,6 +2,7 @@
 -- first, with payloads if $13 is true. Positions never change, so an unchanged message appears on
 -- exactly one page. A message with a settlement mark appears as if the mark had been applied.
 -- Indexes: message_pkey, completed_pkey, dead_pkey.
+{{$positions := "< $11::bigint"}}{{if eq . "by_id"}}{{$positions = "= u.position"}}{{end -}}
 SELECT s.queue_id, s.position, s.idempotency_key, CASE WHEN $13::boolean THEN s.payload END, s.payload_bytes, {{content_columns "s"}},
     s.ordering_key, s.priority, s.state, s.attempt, s.max_attempts, s.create_time, s.ready_time, s.expire_time,
     s.last_error, s.dead_reason, s.reason_code, s.worker_id, s.lease_end, s.finish_time, s.result, s.claim_time, s.blocked
@@ -21,7 +22,7 @@ FROM (
             CASE WHEN m.state = 3 AND m.outcome IN (1, 3, 5) THEN m.settle_time END AS finish_time, m.mark_result AS result, m.claim_time,
             m.state = 0 AND m.stage = 2 AS blocked
             FROM queuebox.message m
-            WHERE m.queue_id = $1::bigint AND m.position < $11::bigint
+            WHERE m.queue_id = $1::bigint AND m.position {{$positions}}
         ) a
         WHERE {{filter}}
         ORDER BY a.position DESC LIMIT $12::bigint
@@ -33,7 +34,7 @@ FROM (
             c.ordering_key, c.priority, 2::smallint AS state, c.attempt, c.max_attempts, c.create_time, c.ready_time, c.expire_time,
             c.last_error, 0::smallint AS dead_reason, c.reason_code, c.worker_id, NULL::timestamptz, c.finish_time, c.result, c.claim_time, false
             FROM queuebox.completed c JOIN queuebox.queue q ON q.queue_id = c.queue_id
-            WHERE c.queue_id = $1::bigint AND c.position < $11::bigint
+            WHERE c.queue_id = $1::bigint AND c.position {{$positions}}
               AND c.finish_time + q.completed_retention_us * interval '1 microsecond' > clock_timestamp()
         ) a
         WHERE {{filter}}
@@ -46,7 +47,7 @@ FROM (
             d.ordering_key, d.priority, d.state, d.attempt, d.max_attempts, d.create_time, d.ready_time, d.expire_time,
             d.last_error, d.dead_reason, d.reason_code, d.worker_id, NULL::timestamptz, d.finish_time, NULL::bytea, d.claim_time, false
             FROM queuebox.dead d JOIN queuebox.queue q ON q.queue_id = d.queue_id
-            WHERE d.queue_id = $1::bigint AND d.position < $11::bigint
+            WHERE d.queue_id = $1::bigint AND d.position {{$positions}}
               AND CASE WHEN d.state = 5 THEN d.finish_time + q.completed_retention_us * interval '1 microsecond' > clock_timestamp()
                   ELSE q.dead_retention_us = 0 OR d.finish_time + q.dead_retention_us * interval '1 microsecond' > clock_timestamp() END
         ) a
