@@ -147,6 +147,12 @@ func TestD7_DryRunAndMissingObjects(t *testing.T) {
 				require.Equal(t, []string{d.object}, migrate(t, db))
 				require.NoError(t, s.Ready(t.Context()))
 			}
+			// An upgrade must also repair the schema, for example after restoring an old backup.
+			versions := map[string]string{"sqlite": "goose_db_version", "postgres": "queuebox.goose_db_version", "mysql": "queuebox_version"}
+			runSQL(t, db, engine.restorable[0].sql+"; DELETE FROM "+versions[name]+" WHERE version_id > 1")
+			require.Equal(t, []string{engine.restorable[0].object}, migrate(t, db))
+			require.NoError(t, s.Ready(t.Context()))
+
 			for _, d := range engine.permanent {
 				runSQL(t, db, d.sql)
 				requireMissing(t, s.Ready(t.Context()), d.object)

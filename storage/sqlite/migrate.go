@@ -69,6 +69,9 @@ func Migrate(ctx context.Context, cfg Config) (MigrateResult, error) {
 			break
 		}
 	}
+	if err == nil && p.Upgrades() {
+		_, err = migrateOnce(ctx, db, cfg.OnRestore)
+	}
 	if err != nil {
 		return MigrateResult{}, fmt.Errorf("migrate %s: %w", cfg.Path, classify(err))
 	}

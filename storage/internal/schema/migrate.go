@@ -20,11 +20,12 @@ var errUnfinished = errors.New("the migration has more steps")
 // ends.
 func Migrate(ctx context.Context, log *slog.Logger, lockFailed func(error) bool, step func() (Plan, error)) (from, to int64, err error) {
 	for range (retry.Policy{Delay: time.Second, MaxDelay: 5 * time.Second}).Attempts(ctx) {
-		for more := true; more; more = errors.Is(err, errUnfinished) {
+		for more := true; more; {
 			var p Plan
 			if p, err = step(); to == 0 {
 				from, to = p.From, p.To
 			}
+			more = errors.Is(err, errUnfinished) || err == nil && p.Upgrades()
 		}
 		if err == nil || !lockFailed(err) {
 			break

@@ -81,6 +81,10 @@ func (s *Schema) Plan(ctx context.Context, q core.Query, state State) (Plan, err
 	return p, err
 }
 
+// Upgrades reports whether the plan upgrades an existing schema. Such a plan repairs nothing, so a
+// migration must make and run another plan afterwards.
+func (p *Plan) Upgrades() bool { return 0 < p.From && p.From < p.To }
+
 // Prepend adds statements that must run first, unless the plan is empty.
 func (p *Plan) Prepend(statements ...string) {
 	if len(p.Statements) > 0 {
