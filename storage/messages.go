@@ -451,7 +451,7 @@ type ListMessagesParams struct {
 	MinCreateTime time.Time // inclusive
 	MaxCreateTime time.Time // exclusive
 	Refs          []Ref     // messages of this queue; empty matches all
-	Payload       bool
+	Payload       bool      // return payloads and results
 	// Attributes lists entries that a message must all have. They are compared as bytes.
 	Attributes map[string]string
 	// Before resumes the listing. Set it to the previous call's [ListMessagesResult.Next], or to 0

@@ -157,7 +157,7 @@ func TestA5ObserverCannotReadPayloadsOrResults(t *testing.T) {
 			require.NoError(t, getErr)
 			require.NoError(t, listErr)
 			require.Equal(t, grant == "admin:q", len(m.Result) > 0)
-			require.Equal(t, grant == "admin:q", len(list[0].Result) > 0)
+			require.Equal(t, withPayload, len(list[0].Result) > 0)
 		}
 	}
 }

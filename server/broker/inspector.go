@@ -53,7 +53,7 @@ type ListRequest struct {
 	Queue  string
 	Filter Filter
 	Page   Page
-	// IncludePayload returns the messages with their payloads and caps the page size at 50.
+	// IncludePayload returns the messages with their payloads and results. It caps the page size at 50.
 	IncludePayload bool
 }
 

@@ -248,10 +248,12 @@ func listPayload(t *testing.T, e *env) {
 	require.Equal(t, storage.ItemApplied, e.settle(t, settlement(cs[1], storage.ActionDeadLetter))[0].Status)
 	for _, m := range e.list(t, storage.ListMessagesParams{Limit: 10}) {
 		require.Nil(t, m.Payload)
+		require.Empty(t, m.Result, "a result can be as large as a payload")
 		require.EqualValues(t, 4, m.PayloadBytes)
 	}
 	for _, m := range e.list(t, storage.ListMessagesParams{Limit: 10, Payload: true}) {
 		require.Equal(t, []byte("body"), m.Payload)
+		require.Equal(t, m.State == storage.StateCompleted, string(m.Result) == "result")
 	}
 }
 

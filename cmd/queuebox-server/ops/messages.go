@@ -19,7 +19,7 @@ type messagesListCmd struct {
 	Queue   string `arg:"" predictor:"queue" help:"Queue name."`
 	Limit   int    `default:"100" placeholder:"N" help:"Maximum number of messages to list. Default ${default}."`
 	All     bool   `help:"List all matching messages."`
-	Payload bool   `help:"Include payloads. Requires -o json."`
+	Payload bool   `help:"Include payloads and results. Requires -o json."`
 	stateFlag
 	filterFlags
 	connection

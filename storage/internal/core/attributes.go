@@ -47,7 +47,7 @@ func ListByAttributes(ctx context.Context, s storage.Inspector, p storage.ListMe
 			if err != nil {
 				return storage.ListMessagesResult{}, err
 			}
-			m.Payload = full.Payload
+			m.Payload, m.Result = full.Payload, full.Result
 		}
 		out.Messages = append(out.Messages, m)
 	}

@@ -171,6 +171,9 @@ func (s *Store) ListMessages(ctx context.Context, p storage.ListMessagesParams) 
 	}
 	for i := range all {
 		all[i] = core.WithPayload(all[i], p.Payload)
+		if !p.Payload {
+			all[i].Result = nil // a settlement mark may have supplied it
+		}
 	}
 	res.Messages = all
 	return res, nil

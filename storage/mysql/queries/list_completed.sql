@@ -2,7 +2,8 @@
 -- first. Scans the ids from :first to :last.
 -- Index: primary key.
 SELECT {{finished_columns}},
-    2 AS state, 0 AS dead_reason, m.result, CASE WHEN :payload THEN m.payload END AS payload
+    2 AS state, 0 AS dead_reason, CASE WHEN :payload THEN m.result END AS result,
+    CASE WHEN :payload THEN m.payload END AS payload
 FROM completed AS m FORCE INDEX (PRIMARY)
 STRAIGHT_JOIN queue AS q ON q.queue_id = m.queue_id
 WHERE m.queue_id = :queue_id AND m.id >= :first AND m.id <= :last

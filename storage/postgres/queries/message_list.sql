@@ -5,7 +5,8 @@
 {{$positions := "< $11::bigint"}}{{if eq . "by_id"}}{{$positions = "= u.position"}}{{end -}}
 SELECT s.queue_id, s.position, s.idempotency_key, CASE WHEN $13::boolean THEN s.payload END, s.payload_bytes, {{content_columns "s"}},
     s.ordering_key, s.priority, s.state, s.attempt, s.max_attempts, s.create_time, s.ready_time, s.expire_time,
-    s.last_error, s.dead_reason, s.reason_code, s.worker_id, s.lease_end, s.finish_time, s.result, s.claim_time, s.blocked
+    s.last_error, s.dead_reason, s.reason_code, s.worker_id, s.lease_end, s.finish_time,
+    CASE WHEN $13 THEN s.result END, s.claim_time, s.blocked
 FROM (
     SELECT * FROM (
         SELECT a.* FROM (

@@ -1,6 +1,6 @@
 -- Returns the listed completed messages that are still retained and match the filter.
 -- Indexes: primary keys.
-SELECT {{finished_columns}}, 2, 0, m.result, iif(:payload, m.payload, NULL)
+SELECT {{finished_columns}}, 2, 0, iif(:payload, m.result, NULL), iif(:payload, m.payload, NULL)
 FROM {{listed_ids}}
 CROSS JOIN completed AS m ON m.id = j.value
 CROSS JOIN queue AS q ON q.queue_id = m.queue_id
