@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -20,6 +21,7 @@ type planNode struct {
 	Type  string  `json:"Node Type"`
 	Table string  `json:"Relation Name"`
 	Index string  `json:"Index Name"`
+	Cond  string  `json:"Index Cond"`
 	Hit   int     `json:"Shared Hit Blocks"`
 	Read  int     `json:"Shared Read Blocks"`
 	CTE   string  `json:"CTE Name"`
@@ -326,5 +328,28 @@ func TestC12PlansSurviveAnalyzeOfDrainedQueue(t *testing.T) {
 		"probe_ready":   {fmt.Sprint(q.ID), "'{5}'", "ARRAY[now()]", "'{0}'", "'{9}'", "'{6}'", "64", "now()"},
 	} {
 		p.explain(t, name, args...).walk(func(n planNode) { require.NotEqual(t, "message_pkey", n.Index, name) })
+	}
+}
+
+// After VACUUM of a drained table, the planner expects no rows even if a backlog builds up.
+// Statements must still look up each message instead of scanning the table.
+func TestC12LookupsSurviveVacuumOfDrainedQueue(t *testing.T) {
+	d := newDatabase(t, false)
+	d.fill(t, queue(t, d.store, "drained").ID, 20000, pendingShape)
+	d.exec(t, "DELETE FROM queuebox.message")
+	d.exec(t, "VACUUM (TRUNCATE FALSE, ANALYZE) queuebox.message")
+	p := newPlanner(t, d)
+	for _, name := range []string{"renew", "settle", "check_claims", "diagnose", "enqueue_keys_read", "promote", "finish", "sweep", "cancel", "revoke"} {
+		t.Run(name, func(t *testing.T) {
+			prepared, err := p.conn.Prepare(t.Context(), name, p.statements[name])
+			require.NoError(t, err)
+			plan := p.explain(t, name, slices.Repeat([]string{"NULL"}, len(prepared.ParamOIDs))...)
+			requireIndexPlan(t, name, plan)
+			plan.walk(func(n planNode) {
+				if n.Index == "message_pkey" {
+					require.Contains(t, n.Cond, "position")
+				}
+			})
+		})
 	}
 }

@@ -26,12 +26,12 @@ requested AS (
     UPDATE queuebox.message m
     SET cancel_requested = true
     FROM decided d
-    WHERE m.queue_id = d.queue_id AND m.position = d.position AND d.new_state = 1 AND NOT d.cancel_requested
+    WHERE {{join_message "d"}} AND d.new_state = 1 AND NOT d.cancel_requested
 ),
 removed AS (
     DELETE FROM queuebox.message m
     USING decided d
-    WHERE m.queue_id = d.queue_id AND m.position = d.position AND d.new_state = 5
+    WHERE {{join_message "d"}} AND d.new_state = 5
     RETURNING d.now, m.*, CASE WHEN m.state = 1 THEN {{append_expired}} ELSE m.metadata END AS new_metadata
 ),
 dead AS (

@@ -21,7 +21,7 @@ LEFT JOIN LATERAL (
         m.attempt, m.outcome, m.mark_action, m.mark_dead_reason, m.settle_time,
         m.settle_time + m.mark_delay_us * interval '1 microsecond' AS available_time
     FROM queuebox.message m
-    WHERE m.queue_id = u.queue_id AND m.position = u.position
+    WHERE {{join_message "u"}}
 ) live ON true
 LEFT JOIN LATERAL (
     SELECT min(s.action) FILTER (WHERE s.token = u.token) AS action,

@@ -25,7 +25,7 @@ LEFT JOIN LATERAL (
     SELECT CASE WHEN m.state = 3 THEN CASE m.outcome WHEN 1 THEN 2 WHEN 3 THEN 4 WHEN 5 THEN 5 ELSE 0 END
         ELSE m.state END AS state, m.create_time
     FROM queuebox.message m
-    WHERE m.queue_id = h.queue_id AND m.position = h.position
+    WHERE {{join_message "h"}}
       -- A leftover message of a deleted queue does not count as a duplicate (I2).
       AND (SELECT true FROM queuebox.queue q WHERE q.queue_id = h.queue_id)
 ) live ON true

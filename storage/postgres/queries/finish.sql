@@ -23,7 +23,7 @@ locked AS MATERIALIZED (
         m.settle_time + m.mark_delay_us * interval '1 microsecond' AS available_time,
         m.mark_error AS new_error, m.mark_reason_code AS new_code, m.mark_result AS new_result
     FROM (SELECT DISTINCT t.queue_id, t.position FROM taken t ORDER BY t.queue_id, t.position) t
-    JOIN queuebox.message m ON m.queue_id = t.queue_id AND m.position = t.position
+    JOIN queuebox.message m ON {{join_message "t"}}
     WHERE CASE WHEN t.position & 1 = 1 THEN m.key_id = ANY ((SELECT k.ids FROM keys k)::bigint[]) ELSE true END
     FOR UPDATE OF m SKIP LOCKED
 ),
@@ -40,13 +40,13 @@ returned AS (
         outcome = NULL, mark_action = NULL, mark_dead_reason = NULL, settle_time = NULL, mark_delay_us = NULL,
         mark_error = NULL, mark_reason_code = NULL, mark_result = NULL
     FROM timed d
-    WHERE m.queue_id = d.queue_id AND m.position = d.position AND d.decided = 2
+    WHERE {{join_message "d"}} AND d.decided = 2
     RETURNING m.queue_id, m.position, m.ready_time
 ),
 removed AS (
     DELETE FROM queuebox.message m
     USING timed d
-    WHERE m.queue_id = d.queue_id AND m.position = d.position AND d.decided IN (1, 3, 5)
+    WHERE {{join_message "d"}} AND d.decided IN (1, 3, 5)
     RETURNING d.decided, d.action, d.reason, d.settled, d.new_error, d.new_code, d.new_result, m.*,
         CASE WHEN d.decided <> 1 THEN {{append_marked}} END AS new_metadata
 ),

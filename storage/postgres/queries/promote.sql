@@ -93,6 +93,5 @@ WHERE EXISTS (SELECT 1 FROM heads h WHERE h.next IS NULL)
    OR EXISTS (
     SELECT 1 FROM successors n
     WHERE n.head IS NOT NULL AND NOT EXISTS (SELECT 1 FROM heads h WHERE h.head = n.head)
-      AND EXISTS (SELECT 1 FROM queuebox.message m
-          WHERE m.queue_id = n.queue_id AND m.position = n.head AND CASE m.state WHEN 0 THEN true ELSE false END)
+      AND (SELECT m.state = 0 FROM queuebox.message m WHERE m.queue_id = n.queue_id AND m.position = n.head)
 )

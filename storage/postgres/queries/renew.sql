@@ -8,7 +8,7 @@ WITH locked AS MATERIALIZED (
     SELECT u.ord, u.max_us, u.lease_us, u.max_attempt_us, m.queue_id, m.position, m.lease_end, m.lease_ms
     FROM unnest($1::bigint[], $2::bigint[], $3::uuid[], $4::bigint[], $5::bigint[], $6::bigint[])
         WITH ORDINALITY AS u (queue_id, position, token, lease_us, max_us, max_attempt_us, ord)
-    JOIN queuebox.message m ON m.queue_id = u.queue_id AND m.position = u.position
+    JOIN queuebox.message m ON {{join_message "u"}}
         AND CASE WHEN m.token = u.token THEN m.state = 1 ELSE false END
     FOR UPDATE OF m{{if ne . "wait"}} SKIP LOCKED{{end}}
 ),
@@ -30,7 +30,7 @@ renewed AS (
             CASE WHEN w.max_attempt_us > 0 THEN greatest(m.lease_end, m.claim_time + w.max_attempt_us * interval '1 microsecond') END),
         lease_ms = (w.lease_us + 999) / 1000
     FROM wanted w
-    WHERE m.queue_id = w.queue_id AND m.position = w.position
+    WHERE {{join_message "w"}}
     RETURNING w.ord, m.lease_end, m.cancel_requested, m.claim_time
 )
 SELECT clock_timestamp(), r.ord, r.lease_end, r.cancel_requested, r.claim_time

@@ -38,12 +38,12 @@ returned AS (
         attempt = m.attempt - CASE WHEN $3 THEN 1 ELSE 0 END,
         token = NULL, lease_end = NULL, lease_ms = NULL
     FROM decided d
-    WHERE m.queue_id = d.queue_id AND m.position = d.position AND d.outcome = 4
+    WHERE {{join_message "d"}} AND d.outcome = 4
 ),
 removed AS (
     DELETE FROM queuebox.message m
     USING decided d
-    WHERE m.queue_id = d.queue_id AND m.position = d.position AND d.outcome IN (3, 5)
+    WHERE {{join_message "d"}} AND d.outcome IN (3, 5)
     RETURNING d.outcome AS decided, d.dead_reason, d.now, m.*, {{append_attempt "5" "d.now" "''"}} AS new_metadata
 ),
 dead AS (

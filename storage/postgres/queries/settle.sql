@@ -14,7 +14,7 @@ WITH locked AS MATERIALIZED (
         m.queue_id, m.position, m.lease_end, m.attempt, m.max_attempts, m.expire_time, m.cancel_requested
     FROM unnest($1::bigint[], $2::bigint[], $3::uuid[], $4::smallint[], $5::bigint[], $6::text[], $7::text[], $8::bytea[])
         WITH ORDINALITY AS u (queue_id, position, token, action, delay_us, error, reason_code, result, ord)
-    JOIN queuebox.message m ON m.queue_id = u.queue_id AND m.position = u.position
+    JOIN queuebox.message m ON {{join_message "u"}}
         AND CASE WHEN m.token = u.token THEN m.state = 1 ELSE false END
     FOR UPDATE OF m{{if ne . "wait"}} SKIP LOCKED{{end}}
 ),
@@ -65,12 +65,12 @@ returned AS (
         metadata = CASE WHEN d.action = 2 THEN {{append_attempt "2" "d.now" "d.error"}} ELSE m.metadata END,
         token = NULL, lease_end = NULL, lease_ms = NULL
     FROM decided d
-    WHERE m.queue_id = d.queue_id AND m.position = d.position AND d.outcome IN (2, 4)
+    WHERE {{join_message "d"}} AND d.outcome IN (2, 4)
 ),
 removed AS (
     DELETE FROM queuebox.message m
     USING decided d
-    WHERE m.queue_id = d.queue_id AND m.position = d.position AND d.outcome IN (1, 3, 5)
+    WHERE {{join_message "d"}} AND d.outcome IN (1, 3, 5)
     RETURNING d.action, d.outcome AS decided, d.dead_reason, d.now, d.error, d.reason_code AS code, d.result, m.*,
         CASE WHEN d.action IN (2, 3) THEN {{append_attempt "d.action" "d.now" "d.error"}} ELSE m.metadata END AS new_metadata
 ),

@@ -20,7 +20,7 @@ WITH page AS MATERIALIZED (
     SELECT m.queue_id, m.position, m.state, m.lease_end, m.expire_time, m.attempt, m.max_attempts, m.cancel_requested,
         m.payload_bytes, m.stage, m.ready_time, m.lease_ms
     FROM (SELECT DISTINCT u.queue_id, u.position FROM unnest($1::bigint[], $2::bigint[]) AS u (queue_id, position)) u
-    JOIN queuebox.message m ON m.queue_id = u.queue_id AND m.position = u.position
+    JOIN queuebox.message m ON {{join_message "u"}}
     UNION ALL
     SELECT * FROM (
         SELECT m.*
@@ -84,7 +84,7 @@ locked AS MATERIALIZED (
         WHERE e.rank = 1 OR (e.rank <= $6::bigint AND e.bytes <= $7::bigint)
         ORDER BY e.queue_id, e.position
     ) e
-    JOIN queuebox.message m ON m.queue_id = e.queue_id AND m.position = e.position
+    JOIN queuebox.message m ON {{join_message "e"}}
     WHERE CASE WHEN $8 THEN m.key_id = ANY ((SELECT k.ids FROM keys k)::bigint[]) ELSE true END
     FOR UPDATE OF m SKIP LOCKED
 ),
@@ -103,7 +103,7 @@ decided AS MATERIALIZED (
 removed AS (
     DELETE FROM queuebox.message m
     USING decided d
-    WHERE m.queue_id = d.queue_id AND m.position = d.position AND d.end_reason IS NOT NULL
+    WHERE {{join_message "d"}} AND d.end_reason IS NOT NULL
     RETURNING d.end_reason, d.now, m.*, CASE WHEN m.state = 1 THEN {{append_expired}} ELSE m.metadata END AS new_metadata
 ),
 -- Keep the last claim token with action 0 (not settled), so that a worker that presents the token
