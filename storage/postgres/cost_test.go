@@ -93,7 +93,9 @@ func TestStatementsPerOperation(t *testing.T) {
 	n, _ = c.measure(t, func() { settle(t, s, completions(claimed)...) })
 	require.Equal(t, 1, n, "one complete")
 
-	// C11: an empty claim writes nothing.
+	// C11: an empty claim writes nothing. Remove the dead rows first, because any read may prune
+	// them and write WAL. When that happens depends on other transactions on the server.
+	d.exec(t, "TRUNCATE queuebox.message")
 	n, wal = c.measure(t, func() { require.Empty(t, claim(t, s, q.ID, 10, time.Minute)) })
 	require.Equal(t, 2, n, "the first empty claim runs the fast and the general statement")
 	require.Zero(t, wal, "an empty claim must write no WAL")
