@@ -222,7 +222,7 @@ func (s *session) process(ctx context.Context, sequence int64, queue string, rs 
 // receive waits until the stream memory limit allows another request, and then reads one. It
 // delays a request that exceeds the principal's rate limit.
 func receive[R any](ctx context.Context, s *session, stream Stream[R]) (*R, error) {
-	if err := s.account.wait(ctx); err != nil {
+	if err := s.account.waitToRead(ctx); err != nil {
 		return nil, err
 	}
 	req, err := stream.Recv()

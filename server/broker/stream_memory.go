@@ -2,6 +2,7 @@ package broker
 
 import (
 	"context"
+	"math"
 	"sync"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -54,10 +55,16 @@ func (m *streamMemory) open(key any) *streamAccount { return &streamAccount{pool
 
 // wait blocks until usage is below the backpressure threshold or ctx ends. A FairnessKey that holds
 // no memory waits only at the full limit, so that stalled clients do not pause healthy ones.
-func (a *streamAccount) wait(ctx context.Context) error {
+func (a *streamAccount) wait(ctx context.Context) error { return a.waitBelow(ctx, a.pool.limit) }
+
+// waitToRead is like wait, but a FairnessKey that holds no memory never waits. Its next request may
+// renew leases, so other clients must not be able to delay it.
+func (a *streamAccount) waitToRead(ctx context.Context) error { return a.waitBelow(ctx, math.MaxInt64) }
+
+func (a *streamAccount) waitBelow(ctx context.Context, limit int64) error {
 	for m := a.pool; ; {
 		m.mu.Lock()
-		if a.hasRoomLocked() || m.byKey[a.key] == 0 && m.used < m.limit {
+		if a.hasRoomLocked() || m.byKey[a.key] == 0 && m.used < limit {
 			m.mu.Unlock()
 			return nil
 		}
