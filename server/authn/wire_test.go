@@ -162,8 +162,7 @@ func TestA2OnlyHealthIsExempt(t *testing.T) {
 	require.ErrorContains(t, err, "ISSUER_UNAVAILABLE")
 }
 
-// Each case revokes a credential while a worker holds a claim. Only then does the worker get a new
-// credential.
+// Each case revokes a credential while a worker holds a claim, and gives the worker a new one.
 func TestA3WorkerSurvivesRevocation(t *testing.T) {
 	need.Slow(t, "waits for file reloads")
 	for name, setup := range map[string]func(*files) (credential queuebox.Option, revoke, renew func()){
@@ -176,6 +175,14 @@ func TestA3WorkerSurvivesRevocation(t *testing.T) {
 			cert, ca := f.ca.Issue(f.t, "mailer.example.com"), testcert.NewCA(f.t)
 			return queuebox.WithClientCertificate(cert.CertFile, cert.KeyFile),
 				func() { f.write(f.ClientCAFile, string(ca.CertPEM)) }, func() { cert.Rotate(f.t, ca.Issue(f.t, "mailer.example.com")) }
+		},
+		"certificate name": func(f *files) (queuebox.Option, func(), func()) {
+			cert := f.ca.Issue(f.t, "mailer.example.com")
+			// The server disconnects only once in this case, so the new certificate must be ready.
+			return queuebox.WithClientCertificate(cert.CertFile, cert.KeyFile), func() {
+				cert.Rotate(f.t, f.ca.Issue(f.t, "new.example.com"))
+				f.write(f.AuthFile, strings.Replace(f.authText(), "Mailer.example.com", "new.example.com", 1))
+			}, func() {}
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -190,6 +197,15 @@ func TestA3WorkerSurvivesRevocation(t *testing.T) {
 				return s
 			}
 			affected, unaffected := open(dial(credential)), open(ops)
+
+			reflection, err := reflectionpb.NewServerReflectionClient(dial(credential).Conn()).ServerReflectionInfo(ctx)
+			require.NoError(t, err)
+			listServices := func() error {
+				_ = reflection.Send(&reflectionpb.ServerReflectionRequest{MessageRequest: &reflectionpb.ServerReflectionRequest_ListServices{}})
+				_, err := reflection.Recv()
+				return err
+			}
+			require.NoError(t, listServices())
 
 			var handled atomic.Int64
 			working, stop := context.WithCancel(ctx)
@@ -210,8 +226,9 @@ func TestA3WorkerSurvivesRevocation(t *testing.T) {
 			}
 			deliver(1)
 			revoke()
-			_, err := affected.Recv()
+			_, err = affected.Recv()
 			require.Equal(t, codes.Unauthenticated, status.Code(err))
+			require.Error(t, listServices())
 			unaffected.Ask(&queueboxv1.WorkRequest{Sequence: 2})
 			renew()
 			deliver(2)

@@ -5,8 +5,10 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	grpcauth "github.com/grpc-ecosystem/go-grpc-middleware/v2/interceptors/auth"
@@ -119,16 +121,55 @@ func (a authenticator) identify(ctx context.Context) (_ *auth.Principal, err err
 		info, _ = p.AuthInfo.(clientCertificateInfo)
 	}
 	principal, err := a.Authenticate(ctx, "", info.State.PeerCertificates)
-	if e, ok := errors.AsType[*authn.Error](err); ok && (e.Cause == authn.Expired || e.Cause == authn.Invalid) {
+	switch e, rejected := errors.AsType[*authn.Error](err); {
+	case info.accepted == nil: // no client certificate
+	case !rejected:
+		info.accepted.Store(true)
+	case e.Cause == authn.Unmapped && !info.accepted.Load():
+		// Keep the connection. It may belong to a proxy whose other callers send tokens.
+	default:
 		// The client can present a renewed certificate only on a new connection.
 		info.disconnect()
 	}
 	return principal, err
 }
 
+// reauthenticatingRegistrar checks the credential again for each request on a service's streams.
+// The reflection service needs this, because the broker ends only its own streams on revocation.
+type reauthenticatingRegistrar struct {
+	limitedRegistrar
+	guard authenticator
+}
+
+func (r reauthenticatingRegistrar) RegisterService(desc *grpc.ServiceDesc, impl any) {
+	out := *desc
+	out.Streams = slices.Clone(desc.Streams)
+	for i, s := range desc.Streams {
+		out.Streams[i].Handler = func(srv any, stream grpc.ServerStream) error {
+			return s.Handler(srv, reauthenticatingStream{stream, r.guard})
+		}
+	}
+	r.limitedRegistrar.RegisterService(&out, impl)
+}
+
+type reauthenticatingStream struct {
+	grpc.ServerStream
+	guard authenticator
+}
+
+func (s reauthenticatingStream) RecvMsg(m any) error {
+	err := s.ServerStream.RecvMsg(m)
+	if err == nil && s.guard.Required() {
+		_, err = s.guard.require(s.guard.withResult(s.Context()))
+	}
+	return err
+}
+
 // clientCertificateInfo is the credentials.AuthInfo of a connection with a client certificate.
 type clientCertificateInfo struct {
 	credentials.TLSInfo
+	// accepted is set once the certificate has authenticated a call on this connection.
+	accepted *atomic.Bool
 	// disconnect closes the connection after a second, which lets pending responses be sent.
 	disconnect func()
 }
@@ -141,7 +182,7 @@ type serverTLS struct {
 func (s serverTLS) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthInfo, error) {
 	conn, info, err := s.TransportCredentials.ServerHandshake(raw)
 	if t, ok := info.(credentials.TLSInfo); ok && len(t.State.PeerCertificates) > 0 {
-		info = clientCertificateInfo{t, sync.OnceFunc(func() { time.AfterFunc(time.Second, func() { _ = raw.Close() }) })}
+		info = clientCertificateInfo{t, new(atomic.Bool), sync.OnceFunc(func() { time.AfterFunc(time.Second, func() { _ = raw.Close() }) })}
 	}
 	return conn, info, err
 }

@@ -106,7 +106,7 @@ func New(b *broker.Broker, cfg Config) (*Server, error) {
 	s.RegisterService(wrapHandlers(&queueboxv1.WorkerService_ServiceDesc, guard.admit), &workerService{connections: s.conns, broker: b, errors: mapper})
 	s.RegisterService(wrapHandlers(&queueboxv1.AdminService_ServiceDesc, guard.admit), &adminService{connections: s.conns, broker: b})
 	healthpb.RegisterHealthServer(limitedRegistrar{s.Server}, s.health)
-	reflection.Register(limitedRegistrar{s.Server})
+	reflection.Register(reauthenticatingRegistrar{limitedRegistrar{s.Server}, guard})
 	calls.InitializeMetrics(s.Server)
 	s.SetHealth("starting")
 	return s, nil
