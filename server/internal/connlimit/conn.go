@@ -2,6 +2,7 @@ package connlimit
 
 import (
 	"bufio"
+	"encoding/binary"
 	"io"
 	"net"
 	"runtime"
@@ -64,12 +65,14 @@ type conn struct {
 	reader        io.Reader
 	in            frameScanner
 	lastStreamID  uint32
-	lastEndStream bool // the last HEADERS frame announced an empty body
-	backlogged    bool // usage exceeded backlogBytes when the last stream opened
+	lastEndStream bool    // the last HEADERS frame announced an empty body
+	backlogged    bool    // usage exceeded backlogBytes when the last stream opened
+	firstData     *Stream // set if the next Read returns the start of this stream's first request
 
 	// limiter.mu guards these fields.
 	budget       *budget // nil once the connection is closed
 	used, unsent int64   // this connection's part of the budget's totals
+	sent         int64   // total bytes of the DATA frames sent
 	streams      map[uint32]*Stream
 	lastData     time.Time // time of the last DATA frame in either direction
 	out          frameScanner
@@ -91,6 +94,10 @@ func (c *conn) LocalAddr() net.Addr { return localAddr{c.raw.LocalAddr(), c} }
 // the id of the new stream.
 func (c *conn) Read(p []byte) (int, error) {
 	n, err := c.reader.Read(p[:min(len(p), c.in.remaining())])
+	if c.firstData != nil && n >= messagePrefix {
+		c.firstData.requestSize.Store(binary.BigEndian.Uint32(p[1:]))
+	}
+	c.firstData = nil
 	c.in.scan(p[:n], c.frameReceived)
 	return n, err
 }
@@ -113,6 +120,9 @@ func (c *conn) frameReceived(h http2.FrameHeader) {
 	case s == nil || s.canceled:
 	case h.Type == http2.FrameData:
 		c.lastData = c.limiter.cfg.Now()
+		if !s.started && s.received == 0 && h.Length > 0 && !h.Flags.Has(http2.FlagDataPadded) {
+			c.firstData = s
+		}
 		s.dataReceived(int64(h.Length), h.Flags.Has(http2.FlagDataEndStream))
 	case c.writing:
 		s.canceled = true
@@ -144,6 +154,7 @@ func (c *conn) frameSent(h http2.FrameHeader) {
 	case s == nil:
 	case h.Type == http2.FrameData:
 		c.lastData = c.limiter.cfg.Now()
+		c.sent += int64(h.Length)
 	case h.Type == http2.FrameRSTStream, h.Type == http2.FrameHeaders && h.Flags.Has(http2.FlagHeadersEndStream):
 		s.close()
 	}
@@ -213,6 +224,16 @@ func (c *conn) byteSeconds(now time.Time) float64 {
 		sum += float64(s.bytes()) * min(now.Sub(s.since), stallTimeout).Seconds()
 	}
 	return sum
+}
+
+// idle reports whether the connection has no open RPC other than health checks and reflection.
+func (c *conn) idle() bool {
+	for _, s := range c.streams {
+		if s.authenticated {
+			return false
+		}
+	}
+	return true
 }
 
 // stalled reports whether every open stream is waiting for the client, and no data has been

@@ -11,6 +11,8 @@ import (
 	"net"
 	"sync"
 	"time"
+
+	"golang.org/x/sync/semaphore"
 )
 
 const (
@@ -23,6 +25,9 @@ const (
 	maxReads = 2
 	// stallTimeout is how long a client may delay claims or shutdown.
 	stallTimeout = 2 * time.Second
+	// maxDrainTime separates slow readers from stalled ones. At its current rate, a slow reader will
+	// receive all of its unsent responses within this time.
+	maxDrainTime = 30 * time.Second
 )
 
 // Cause is the reason why a Limiter closed a connection. It is used as a metric label.
@@ -51,6 +56,8 @@ type Config struct {
 type Limiter struct {
 	cfg   Config
 	reads chan struct{} // semaphore for Stream.WaitToRead
+	// uploadBytes holds the reservations of large unary requests. Its capacity is half of MaxBytes.
+	uploadBytes *semaphore.Weighted
 
 	// mu also guards the mutable fields of every conn and Stream.
 	mu                       sync.Mutex
@@ -72,6 +79,7 @@ func New(cfg Config) *Limiter {
 	return &Limiter{
 		cfg:           cfg,
 		reads:         make(chan struct{}, maxReads),
+		uploadBytes:   semaphore.NewWeighted(cfg.MaxBytes / 2),
 		anonymous:     budget{conns: map[*conn]struct{}{}, limit: anonymousBytes, cause: CauseUnauthenticated},
 		authenticated: budget{conns: map[*conn]struct{}{}, limit: cfg.MaxBytes, cause: CauseBufferBytes},
 	}
@@ -86,7 +94,7 @@ func (l *Limiter) Usage() (connections int, bytes int64) {
 
 // WaitForReaders blocks while unsent responses use more than half of MaxBytes, or until ctx ends.
 // Call it before producing a large response, so that clients on a slow network can catch up. After
-// two seconds, it closes the connections with the most unsent bytes and returns.
+// two seconds, it closes stalled connections, those with the most unsent bytes first, and returns.
 func (l *Limiter) WaitForReaders(ctx context.Context) {
 	l.mu.Lock()
 	if !l.congested() {
@@ -97,6 +105,13 @@ func (l *Limiter) WaitForReaders(ctx context.Context) {
 		l.responsesSent = make(chan struct{})
 	}
 	sent := l.responsesSent
+	// A connection is stalled unless conn.sent reaches its target during the wait.
+	targets := map[*conn]int64{}
+	for c := range l.authenticated.conns {
+		if c.unsent > 0 {
+			targets[c] = c.sent + c.unsent/int64(maxDrainTime/stallTimeout)
+		}
+	}
 	l.mu.Unlock()
 	select {
 	case <-sent:
@@ -104,8 +119,18 @@ func (l *Limiter) WaitForReaders(ctx context.Context) {
 	case <-time.After(stallTimeout):
 		l.mu.Lock()
 		defer l.mu.Unlock()
+		stalledBytes := func(c *conn) float64 {
+			if c.sent >= targets[c] {
+				return 0
+			}
+			return float64(c.unsent)
+		}
 		for l.congested() {
-			l.authenticated.highest(func(c *conn) float64 { return float64(c.unsent) }).evict(CauseBufferBytes)
+			c := l.authenticated.highest(stalledBytes)
+			if stalledBytes(c) == 0 {
+				return
+			}
+			c.evict(CauseBufferBytes)
 		}
 	}
 }
@@ -148,12 +173,12 @@ func (l *Limiter) enforce(b *budget) {
 }
 
 // promote moves c to the authenticated budget. If that exceeds MaxConnections, it closes the
-// connection that has been idle longest, or c if every connection has an open RPC.
+// connection that has been idle longest, or c if no connection is idle.
 func (l *Limiter) promote(c *conn) {
 	if len(l.authenticated.conns) >= l.cfg.MaxConnections {
 		victim := c
 		for other := range l.authenticated.conns {
-			if len(other.streams) == 0 && (victim == c || other.lastData.Before(victim.lastData)) {
+			if other.idle() && (victim == c || other.lastData.Before(victim.lastData)) {
 				victim = other
 			}
 		}

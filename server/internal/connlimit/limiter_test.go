@@ -1,12 +1,16 @@
 package connlimit
 
 import (
+	"bytes"
+	"encoding/binary"
+	"io"
 	"net"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"golang.org/x/net/http2"
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/peer"
 	"google.golang.org/grpc/tap"
@@ -86,4 +90,70 @@ func TestA11ShutdownKeepsRunningCalls(t *testing.T) {
 		require.True(t, isOpen(running))
 		require.False(t, isOpen(silent))
 	})
+}
+
+func TestA11SlowReaderIsNotClosed(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := newLimiter()
+		slow, trickling := connect(t, l, true), connect(t, l, true)
+		slow.Get(6 * mib)
+		trickling.Get(3 * mib)
+		time.AfterFunc(time.Second, func() {
+			l.mu.Lock()
+			defer l.mu.Unlock()
+			slow.conn.frameSent(http2.FrameHeader{Type: http2.FrameData, Length: mib})
+			trickling.conn.frameSent(http2.FrameHeader{Type: http2.FrameData, Length: 100})
+		})
+		l.WaitForReaders(t.Context())
+		require.True(t, isOpen(slow))
+		require.False(t, isOpen(trickling))
+	})
+}
+
+// beginUpload sends the first flow-control window of a request on a new connection. It returns when
+// the server is ready to read the rest.
+func beginUpload(t *testing.T, l *Limiter, size uint32) *Stream {
+	t.Helper()
+	s, data := connect(t, l, false), make([]byte, StreamWindow)
+	s.Authenticated()
+	binary.BigEndian.PutUint32(data[1:], size)
+	wire := bytes.NewBufferString(http2.ClientPreface)
+	framer := http2.NewFramer(wire, nil)
+	framer.AllowIllegalWrites = true // the stream id is 0
+	require.NoError(t, framer.WriteData(s.id, false, data))
+	s.conn.reader = wire
+	_, err := io.Copy(io.Discard, s.conn)
+	require.NoError(t, err)
+	s.BeginUnary(t.Context())
+	return s
+}
+
+func TestA11LargeRequestsWaitForMemory(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l, began := newLimiter(), time.Now()
+		first := beginUpload(t, l, 4*mib)
+		beginUpload(t, l, mib).EndUnary()
+		require.Zero(t, time.Since(began), "both requests fit")
+
+		time.AfterFunc(time.Second, first.EndUnary)
+		stalled := beginUpload(t, l, 4*mib)
+		require.Equal(t, time.Second, time.Since(began))
+
+		beginUpload(t, l, 9*mib).EndUnary()
+		require.Equal(t, 6*time.Second, time.Since(began), "a stalled request loses its reservation")
+		stalled.EndUnary()
+	})
+}
+
+// A health watch needs no credential, so it stays open after its client's credential is revoked.
+func TestA11HealthWatchDoesNotReserveAConnection(t *testing.T) {
+	l := newLimiter()
+	l.cfg.MaxConnections = 1
+	watch := connect(t, l, false)
+	l.mu.Lock()
+	l.promote(watch.conn) // as by an earlier call
+	l.mu.Unlock()
+	require.True(t, isOpen(connect(t, l, true)))
+	require.False(t, isOpen(watch))
+	require.False(t, isOpen(connect(t, l, true)), "an authenticated call does reserve its connection")
 }

@@ -3,6 +3,7 @@ package connlimit
 import (
 	"context"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -29,6 +30,11 @@ const (
 	// A connection receives at most maxUploads unary requests of largeRequest bytes or more at a
 	// time. Flow control holds back the others.
 	maxUploads, largeRequest = 3, StreamWindow * 3 / 4
+	// A large request waits up to maxUploadWait for a memory reservation and keeps it for up to
+	// maxReservation. Stalled clients therefore cannot block the requests of others indefinitely.
+	maxUploadWait, maxReservation = 10 * time.Second, 5 * time.Second
+	// messagePrefix is the size of gRPC's compression flag and message length.
+	messagePrefix = 5
 	// minResponseBuffer is the minimum capacity of a response buffer. It must exceed 1 KiB, because
 	// gRPC does not call Put for smaller buffers.
 	minResponseBuffer = 2 << 10
@@ -41,6 +47,10 @@ const (
 type Stream struct {
 	conn *conn
 	id   uint32
+	// requestSize is the announced size of the first request, or zero if it is unknown.
+	requestSize atomic.Uint32
+	// endUpload is set while the handler holds a slot of conn.uploads. Only the handler uses it.
+	endUpload func()
 
 	// conn.limiter.mu guards these fields.
 	headers  int64     // counted bytes of headers
@@ -54,7 +64,6 @@ type Stream struct {
 	started       bool // a request has been decoded
 	complete      bool // no more request data will arrive
 	canceled      bool // the stream is in conn.canceled
-	uploading     bool // the handler holds a slot of conn.uploads; only the handler uses this field
 }
 
 type streamKey struct{}
@@ -113,7 +122,7 @@ func (s *Stream) Authenticated() {
 // call EndUnary after reading.
 //
 // When a handler starts reading, gRPC extends the flow-control window to the whole request. Without
-// this wait, a client's concurrent large requests would all be buffered at once.
+// this wait, concurrent large requests would all be buffered at once.
 func (s *Stream) BeginUnary(ctx context.Context) {
 	if s == nil {
 		return
@@ -129,14 +138,33 @@ func (s *Stream) BeginUnary(ctx context.Context) {
 	}
 	select {
 	case s.conn.uploads <- struct{}{}:
-		s.uploading = true
+		s.endUpload = s.reserve(ctx)
 	case <-ctx.Done():
 	}
 }
 
-// EndUnary lets the connection's next large request proceed.
+// reserve waits for memory for the part of the request that exceeds the flow-control window. It
+// returns a function that releases the reservation.
+func (s *Stream) reserve(ctx context.Context) (release func()) {
+	l := s.conn.limiter
+	n := min(int64(s.requestSize.Load())-StreamWindow, l.cfg.MaxBytes/2)
+	ctx, cancel := context.WithTimeout(ctx, maxUploadWait)
+	defer cancel()
+	if n <= 0 || l.uploadBytes.Acquire(ctx, n) != nil {
+		return func() {} // MaxBytes still applies
+	}
+	expiry := time.AfterFunc(maxReservation, func() { l.uploadBytes.Release(n) })
+	return func() {
+		if expiry.Stop() {
+			l.uploadBytes.Release(n)
+		}
+	}
+}
+
+// EndUnary lets the next large request proceed.
 func (s *Stream) EndUnary() {
-	if s != nil && s.uploading {
+	if s != nil && s.endUpload != nil {
+		s.endUpload()
 		<-s.conn.uploads
 	}
 }
@@ -163,13 +191,12 @@ func (s *Stream) Decoded(size int) {
 	if s == nil {
 		return
 	}
-	const prefix = 5 // gRPC's compression flag and message length
 	s.conn.limiter.mu.Lock()
 	defer s.conn.limiter.mu.Unlock()
 	if !s.authenticated {
 		return // the broker's limits do not apply to a health watch, so keep counting it
 	}
-	n := min(int64(size+prefix), s.received)
+	n := min(int64(size+messagePrefix), s.received)
 	overhead := s.overhead * n / max(1, s.received)
 	s.received, s.overhead, s.started = s.received-n, s.overhead-overhead, true
 	if s.unsent == 0 {
