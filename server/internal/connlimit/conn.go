@@ -2,6 +2,7 @@ package connlimit
 
 import (
 	"bufio"
+	"context"
 	"encoding/binary"
 	"io"
 	"net"
@@ -35,11 +36,7 @@ func (lc limitedCredentials) ServerHandshake(raw net.Conn) (net.Conn, credential
 		Conn: raw, raw: raw, limiter: l, budget: &l.anonymous, accepted: l.cfg.Now(), lastData: l.cfg.Now(),
 		streams: map[uint32]*Stream{}, uploads: make(chan struct{}, maxUploads), in: frameScanner{skip: len(http2.ClientPreface)},
 	}
-	l.mu.Lock()
-	c.budget.conns[c] = struct{}{}
-	c.add(handshakeBytes, 0)
-	l.mu.Unlock()
-
+	c.beginHandshake()
 	secured, info, err := lc.TransportCredentials.ServerHandshake(raw)
 	if err != nil {
 		_ = c.Close()
@@ -52,6 +49,30 @@ func (lc limitedCredentials) ServerHandshake(raw net.Conn) (net.Conn, credential
 	return c, info, nil
 }
 
+// beginHandshake adds a new connection to the anonymous budget and waits for a handshake slot.
+func (c *conn) beginHandshake() {
+	l := c.limiter
+	ctx, cancel := context.WithCancel(context.Background())
+	c.endHandshake = cancel
+	l.mu.Lock()
+	c.budget.conns[c] = struct{}{}
+	c.add(queuedBytes, 0)
+	l.mu.Unlock()
+	select {
+	case l.handshakes <- struct{}{}:
+		expiry := time.AfterFunc(handshakeSlotTime, cancel)
+		context.AfterFunc(ctx, func() {
+			expiry.Stop()
+			<-l.handshakes
+		})
+	case <-time.After(maxHandshakeWait):
+	case <-ctx.Done():
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	c.add(handshakeBytes-queuedBytes, 0)
+}
+
 // conn is a client connection that counts its buffered bytes. It reads the HTTP/2 frame headers to
 // detect when a stream receives data or is closed.
 type conn struct {
@@ -60,6 +81,8 @@ type conn struct {
 	limiter  *Limiter
 	accepted time.Time
 	uploads  chan struct{} // semaphore for large unary requests
+	// endHandshake releases the handshake slot, or ends the wait for one.
+	endHandshake context.CancelFunc
 
 	// Only gRPC's reader goroutine uses these fields.
 	reader        io.Reader
@@ -190,6 +213,7 @@ func (c *conn) add(used, unsent int64) {
 }
 
 func (c *conn) leaveBudget() {
+	c.endHandshake()
 	if c.budget != nil {
 		c.add(-c.used, -c.unsent)
 		delete(c.budget.conns, c)

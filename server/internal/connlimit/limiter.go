@@ -21,6 +21,11 @@ const (
 	// handshakeBytes is the estimated memory use of one unauthenticated connection. anonymousBytes
 	// therefore allows 512 connections.
 	handshakeBytes = 64 << 10
+	// maxHandshakes new connections are set up at a time, so that a burst does not exceed the budget.
+	// The others wait for up to maxHandshakeWait and cost only queuedBytes each. A connection keeps
+	// its slot until it authenticates, but for at most handshakeSlotTime.
+	maxHandshakes, queuedBytes          = 192, 8 << 10
+	maxHandshakeWait, handshakeSlotTime = 5 * time.Second, time.Second
 	// maxReads limits the RPCs that read stored payloads at the same time.
 	maxReads = 2
 	// stallTimeout is how long a client may delay claims or shutdown.
@@ -54,8 +59,9 @@ type Config struct {
 
 // Limiter enforces the limits of one gRPC server. Install it with [Limiter.ServerOptions].
 type Limiter struct {
-	cfg   Config
-	reads chan struct{} // semaphore for Stream.WaitToRead
+	cfg        Config
+	reads      chan struct{} // semaphore for Stream.WaitToRead
+	handshakes chan struct{} // semaphore for new connections
 	// uploadBytes holds the reservations of large unary requests. Its capacity is half of MaxBytes.
 	uploadBytes *semaphore.Weighted
 
@@ -79,6 +85,7 @@ func New(cfg Config) *Limiter {
 	return &Limiter{
 		cfg:           cfg,
 		reads:         make(chan struct{}, maxReads),
+		handshakes:    make(chan struct{}, maxHandshakes),
 		uploadBytes:   semaphore.NewWeighted(cfg.MaxBytes / 2),
 		anonymous:     budget{conns: map[*conn]struct{}{}, limit: anonymousBytes, cause: CauseUnauthenticated},
 		authenticated: budget{conns: map[*conn]struct{}{}, limit: cfg.MaxBytes, cause: CauseBufferBytes},

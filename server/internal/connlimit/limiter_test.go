@@ -157,3 +157,23 @@ func TestA11HealthWatchDoesNotReserveAConnection(t *testing.T) {
 	require.False(t, isOpen(watch))
 	require.False(t, isOpen(connect(t, l, true)), "an authenticated call does reserve its connection")
 }
+
+// nginx opens a connection for each call, so a burst of calls is a burst of new connections.
+func TestA11BurstOfConnectionsIsQueued(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const burst = 2000
+		l := newLimiter()
+		l.cfg.MaxConnections = burst
+		for range burst {
+			go func() {
+				raw, _ := net.Pipe()
+				c, _, _ := limitedCredentials{insecure.NewCredentials(), l}.ServerHandshake(raw)
+				time.Sleep(100 * time.Millisecond)
+				(&Stream{conn: c.(*conn)}).Authenticated()
+			}()
+		}
+		time.Sleep(2 * time.Second)
+		connections, _ := l.Usage()
+		require.Equal(t, burst, connections)
+	})
+}
