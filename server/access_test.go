@@ -41,7 +41,7 @@ func TestA5RoleMatrix(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			require.NotEmpty(t, roles, "add the RPC to the table in docs/reference/access.md")
 			require.Contains(t, h.invoke(t, "", rpc, mine), "Unauthenticated")
-			for _, role := range []string{"producer", "worker", "observer", "admin"} {
+			for _, role := range []string{"none", "producer", "worker", "observer", "admin"} {
 				if strings.Contains(requestJSON(rpc.Input(), other), other.queue) {
 					h.requireDenied(t, role, rpc, other)
 				}
@@ -80,7 +80,8 @@ func TestA10RateLimitErrorHasRetryInfo(t *testing.T) {
 	require.NotContains(t, h.log.String(), `level=WARN msg="finished call"`)
 }
 
-// roleHarness is a server with one principal for each role, named after the role.
+// roleHarness is a server with one principal for each role, named after the role. The principal
+// "none" has no grants.
 type roleHarness struct {
 	*harness
 	tokens map[string]string
@@ -89,7 +90,11 @@ type roleHarness struct {
 
 func serveRoles(t *testing.T, change ...func(*Config)) *roleHarness {
 	t.Helper()
-	path, tokens := filepath.Join(t.TempDir(), "auth.yaml"), map[string]string{}
+	path := filepath.Join(t.TempDir(), "auth.yaml")
+	require.NoError(t, os.WriteFile(path, []byte("principals:\n  none:\n    grants: []\n"), 0o600))
+	none, err := authn.CreateToken(path, "none", nil, time.Time{})
+	require.NoError(t, err)
+	tokens := map[string]string{"none": none}
 	for _, role := range []auth.Role{auth.Producer, auth.Worker, auth.Observer, auth.Admin} {
 		token, err := authn.CreateToken(path, string(role), []auth.Grant{{Role: role, Pattern: "mine.*"}}, time.Time{})
 		require.NoError(t, err)
