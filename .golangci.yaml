@@ -141,11 +141,14 @@ linters:
               desc: transport types belong in server/internal/grpcapi
             - pkg: github.com/queuebox/queuebox/gen
               desc: transport types belong in server/internal/grpcapi
-        # Transports only convert.
+        # Transports only convert. Package connlimit is part of the gRPC transport.
         grpcapi:
           files:
             - "**/server/internal/grpcapi/**"
             - "!$test"
+          list-mode: lax
+          allow:
+            - github.com/queuebox/queuebox/server/internal/connlimit
           deny:
             - pkg: github.com/queuebox/queuebox/server/internal
               desc: add an operation to server/broker instead

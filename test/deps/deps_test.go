@@ -192,7 +192,12 @@ func TestBrokerIsIndependentOfTransports(t *testing.T) {
 			require.False(t, within(imported, "google.golang.org/protobuf"), "%s imports %s", p.ImportPath, imported)
 		}
 	}
+	// Package connlimit is part of the gRPC transport. It must not provide a way around the broker.
+	requireNone(t, list(t, "./server/internal/connlimit"), "connlimit only manages connections", ours("server"), ours("storage"))
 	for _, imported := range list(t, "./server/internal/grpcapi")[0].Imports {
+		if imported == ours("server/internal/connlimit") {
+			continue
+		}
 		require.False(t, within(imported, ours("server/internal")), "grpcapi bypasses the broker by importing %s", imported)
 	}
 }
