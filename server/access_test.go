@@ -30,7 +30,7 @@ import (
 
 // TestA5RoleMatrix calls every RPC in the service descriptors with every role. Each role is granted
 // on "mine.*". The table in docs/reference/access.md gives the expected outcomes.
-func TestA5RoleMatrix(t *testing.T) {
+func TestA5RoleMatrix(t *testing.T) { //nolint:tparallel // the subtests share one server and its log
 	t.Parallel()
 	h, documented := serveRoles(t), documentedRoles(t)
 	mine, other := h.newTarget("mine.existing"), h.newTarget("other.existing")

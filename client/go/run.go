@@ -115,6 +115,8 @@ func (r *run) work(j job) {
 }
 
 // processJob runs the handler for one message, settles the message and frees its concurrency slot.
+//
+//nolint:contextcheck // the job carries the handler's context
 func (r *run) processJob(j job) {
 	h := j.handle
 	defer func() {

@@ -231,7 +231,7 @@ func (a *Authenticator) bind(key cacheKey, c credential) (*auth.Principal, error
 	b := a.bindings[bindingKey]
 	if b == nil {
 		b = &binding{identities: matched, signer: c.signer, principal: a.index.resolve(matched)}
-		b.principal.Revoked, b.revoke = context.WithCancel(context.Background())
+		b.principal.Revoked, b.revoke = context.WithCancel(context.Background()) //nolint:fatcontext // a new root context, not a nested one
 		a.bindings[bindingKey] = b
 	}
 	p := b.principal

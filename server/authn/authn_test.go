@@ -266,7 +266,7 @@ func TestA4UnusableFilesKeepThePreviousState(t *testing.T) {
 		p := r.accepts(token)
 
 		// This prefix is a valid file, but the server sees it only once.
-		f.write(f.AuthFile, good[:strings.Index(good, "  ops:")])
+		f.write(f.AuthFile, strings.Split(good, "  ops:")[0])
 		advance(500 * time.Millisecond)
 		f.write(f.AuthFile, "")
 		f.write(f.CertFile, string(next.CertPEM))

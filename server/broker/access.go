@@ -216,7 +216,7 @@ func (e *env) hold(ctx context.Context, caller *Caller, kind slot) (_ context.Co
 		return ctx, nil, e.reject(ctx, caller, "", err)
 	}
 	held, cancel := context.WithCancelCause(ctx)
-	stopWatch := context.AfterFunc(cmp.Or(p.Revoked, context.Background()), func() { cancel(nil) }) //nolint:contextcheck // watches the credential, not the request
+	stopWatch := context.AfterFunc(cmp.Or(p.Revoked, context.Background()), func() { cancel(nil) })
 	// Use a timer instead of a context deadline. Claim returns an empty result shortly before its
 	// deadline, so it would not report the expired credential.
 	stopTimer := func() bool { return false }

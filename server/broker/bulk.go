@@ -274,7 +274,7 @@ func (j *bulkJob) run(ctx context.Context, dryRun bool) (out BulkResult, _ error
 			return out, ctx.Err()
 		case j.outOfTime(), j.checkCredential(ctx, &j.caller) != nil:
 			out.More = true
-			return out, nil
+			return out, nil //nolint:nilerr // report the progress; the next call reports an invalid credential
 		}
 	}
 }

@@ -73,7 +73,7 @@ func TestM6ExplainQueue(t *testing.T) {
 				require.NoError(t, err)
 			}
 			if tc.claim {
-				if m := b.poll(Caller{}, tc.queue, "w", 1)[0]; tc.settle != 0 {
+				if m := b.poll(tc.queue, "w", 1)[0]; tc.settle != 0 {
 					require.NoError(t, b.apply(Settlement{Queue: tc.queue, Claim: RefOf(m), Action: tc.settle}))
 				}
 			}
@@ -99,7 +99,7 @@ func TestM6ExplainQueue(t *testing.T) {
 		}
 		require.Zero(t, a.faults.Calls(faults.QueueStats), "counting would read every message")
 		_, err := a.ExplainQueue(t.Context(), Caller{}, "missing")
-		requireReason(t, err, ReasonQueueNotFound)
+		_ = requireReason(t, err, ReasonQueueNotFound)
 	})
 }
 

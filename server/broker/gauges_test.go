@@ -165,7 +165,7 @@ func TestGaugesSkipAFailingQueue(t *testing.T) {
 func TestGaugesLimitDatabaseLoad(t *testing.T) {
 	const period, slowQueues = 10 * time.Minute, 10
 	var fastID, fastCounts, slowCounts atomic.Int64
-	delay := func(id int64) error {
+	delay := func(id int64) error { //nolint:unparam // hookedCounts requires this signature
 		if id == fastID.Load() {
 			fastCounts.Add(1)
 			time.Sleep(time.Millisecond)

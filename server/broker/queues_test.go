@@ -167,7 +167,7 @@ func TestE11NewQueueNamesHaveNoSurroundingWhitespace(t *testing.T) {
 		require.Equal(t, "follow_ups[0].queue", requireReason(t, err, ReasonInvalidArgument).Field)
 	}
 	_, err := h.GetQueue(ctx, Caller{}, "inner space")
-	requireReason(t, err, ReasonQueueNotFound)
+	_ = requireReason(t, err, ReasonQueueNotFound)
 
 	// A queue from an earlier version keeps working.
 	_, err = h.faults.CreateQueue(ctx, "old ", DefaultConfig().QueueDefaults, 0)

@@ -134,7 +134,7 @@ func TestM3WaitEnds(t *testing.T) {
 				got := <-reply
 				require.LessOrEqual(t, time.Since(began), tt.within)
 				if tt.reason != "" {
-					requireReason(t, got.err, tt.reason)
+					_ = requireReason(t, got.err, tt.reason)
 				} else {
 					require.Equal(t, waitReply{WaitResult: tt.want}, got)
 				}
@@ -171,13 +171,13 @@ func TestM3WaiterLimits(t *testing.T) {
 		target, limited := targetOf(h.snapshot()[0].Ref), Caller{Principal: auth.Unrestricted("p")}
 		limited.Principal.Limits.Waiters = 1
 		first := h.startWait(ctx, limited, target)
-		requireReason(t, (<-h.startWait(ctx, limited, target)).err, ReasonPrincipalLimit)
-		requireReason(t, (<-h.startWait(ctx, Caller{}, target)).err, ReasonTooManyWaiters)
+		_ = requireReason(t, (<-h.startWait(ctx, limited, target)).err, ReasonPrincipalLimit)
+		_ = requireReason(t, (<-h.startWait(ctx, Caller{}, target)).err, ReasonTooManyWaiters)
 
 		held := h.take() // workers have the other half of the limit
 		go func() { _, _ = h.Claim(ctx, Caller{}, ClaimRequest{Queue: "q", Wait: time.Minute}) }()
 		synctest.Wait()
-		requireReason(t, errorOf(h.Claim(ctx, Caller{}, ClaimRequest{Queue: "q"})), ReasonTooManyWaiters)
+		_ = requireReason(t, errorOf(h.Claim(ctx, Caller{}, ClaimRequest{Queue: "q"})), ReasonTooManyWaiters)
 
 		require.NoError(t, h.apply(complete(held)))
 		require.NoError(t, (<-first).err)
@@ -189,7 +189,7 @@ func TestM3WaitAllowsTimeForIngestion(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h, target := newHarness(t), Target{Queue: "q", IdempotencyKey: "late"}
 		h.add(1)
-		requireReason(t, (<-h.startWait(t.Context(), Caller{}, target)).err, ReasonMessageNotFound)
+		_ = requireReason(t, (<-h.startWait(t.Context(), Caller{}, target)).err, ReasonMessageNotFound)
 		reply := h.startWait(t.Context(), Caller{}, target)
 		time.Sleep(time.Second)
 		require.NoError(t, errorOf(h.EnqueueOne(t.Context(), Caller{}, NewMessage{Queue: "q", IdempotencyKey: "late", Priority: 1})))

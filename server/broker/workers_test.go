@@ -52,9 +52,9 @@ func withReplicas(t *testing.T, test func(t *testing.T, a, b *harness)) {
 }
 
 // poll claims without waiting. The lease lasts an hour.
-func (h *harness) poll(c Caller, queue, worker string, n int) []storage.Claimed {
+func (h *harness) poll(queue, worker string, n int) []storage.Claimed {
 	h.t.Helper()
-	res, err := h.Claim(h.t.Context(), c, ClaimRequest{Queue: queue, WorkerID: worker, MaxMessages: n, Lease: time.Hour})
+	res, err := h.Claim(h.t.Context(), Caller{}, ClaimRequest{Queue: queue, WorkerID: worker, MaxMessages: n, Lease: time.Hour})
 	require.NoError(h.t, err)
 	return res.Messages
 }
@@ -86,17 +86,17 @@ func (h *harness) workerLines(c Caller, queue string) (lines []string) {
 func TestM5ListsEveryKindOfWorker(t *testing.T) {
 	withReplicas(t, func(t *testing.T, a, b *harness) {
 		a.add(4)
-		a.poll(Caller{}, "q", "silent", 1)
-		held := a.poll(Caller{}, "q", "renews", 2)
+		a.poll("q", "silent", 1)
+		held := a.poll("q", "renews", 2)
 		stream := b.subscribe("stream", 4)
 		<-stream.responses
-		b.poll(Caller{}, "q", "gone", 1)
+		b.poll("q", "gone", 1)
 		time.Sleep(32 * time.Second)
 
 		c, renewed := Caller{Principal: auth.Unrestricted("mailer"), Peer: &Peer{"10.0.0.1:5", "sdk/1"}}, time.Now().UTC()
 		_, err := b.Renew(t.Context(), c, "q", []Renewal{{Claim: RefOf(held[0])}})
 		require.NoError(t, err)
-		b.poll(Caller{}, "typo", "polls", 1)
+		b.poll("typo", "polls", 1)
 		ctx, disconnect := context.WithCancel(t.Context())
 		for _, h := range []*harness{a, b} {
 			go func() {
@@ -169,19 +169,19 @@ func TestM5PagesAndAuthorization(t *testing.T) {
 		var want []string
 		for i := range workerPageQueues + 5 {
 			name := fmt.Sprintf("team.%03d", i)
-			b.poll(Caller{}, name, "w", 1)
+			b.poll(name, "w", 1)
 			want = append(want, name+" w@b free=0 held=0")
 		}
 		b.add(1)
-		b.poll(Caller{}, "q", "hidden", 1)
-		b.poll(Caller{}, "unknown", "hidden", 1)
+		b.poll("q", "hidden", 1)
+		b.poll("unknown", "hidden", 1)
 		c := Caller{Principal: &auth.Principal{Name: "team", Grants: []auth.Grant{{Role: auth.Observer, Pattern: "team.*"}}}}
 		require.Equal(t, want, a.workerLines(c, ""))
 		_, err := a.ListWorkers(t.Context(), c, "q", "")
-		requireReason(t, err, ReasonPermissionDenied)
+		_ = requireReason(t, err, ReasonPermissionDenied)
 		for _, bad := range [][2]string{{"\xff", ""}, {"", "bad"}, {"team.1", queuePageToken("a")}} {
 			_, err = a.ListWorkers(t.Context(), c, bad[0], bad[1])
-			requireReason(t, err, ReasonInvalidArgument)
+			_ = requireReason(t, err, ReasonInvalidArgument)
 		}
 	})
 }

@@ -38,7 +38,7 @@ func requireNoSecret(t *testing.T, output string, secrets ...string) {
 	t.Helper()
 	for _, secret := range secrets {
 		raw := []byte(secret)
-		for _, form := range []string{secret, hex.EncodeToString(raw), base64.RawStdEncoding.EncodeToString(raw), strings.Trim(fmt.Sprint(raw), "[]")} {
+		for _, form := range []string{secret, hex.EncodeToString(raw), base64.RawStdEncoding.EncodeToString(raw), strings.Trim(fmt.Sprintf("%d", raw), "[]")} {
 			for line := range strings.Lines(output) {
 				require.NotContains(t, line, form)
 			}

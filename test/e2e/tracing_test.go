@@ -28,7 +28,7 @@ func TestE14OneTraceFromProducerToFollowUp(t *testing.T) {
 		const secret = "do-not-export"
 		ctx, receiver := callContext(t), otlptest.Start(t)
 		env := receiver.Env()
-		if db.Engine.Name == EnginePostgres { // the other engines cover the default, HTTP
+		if db.Name == EnginePostgres { // the other engines cover the default, HTTP
 			env = append(env, "OTEL_EXPORTER_OTLP_PROTOCOL=grpc")
 		}
 		s := Start(t, Options{Storage: db.URL, Env: env})

@@ -32,7 +32,7 @@ import (
 
 // Three replicas follow docs/guides/upgrade.md and change their certificate under load. Every
 // message must complete on its first attempt.
-func TestD7RollingUpgradeAndCertificateRotation(t *testing.T) {
+func TestD7RollingUpgradeAndCertificateRotation(t *testing.T) { //nolint:tparallel // its load would slow down other tests
 	need.Slow(t, "builds a second server")
 	next := buildNextRelease(t)
 	runOnEngines(t, enginesWhere(func(e *Engine) bool { return e.Servers > 1 }), func(t *testing.T, db *Database) {

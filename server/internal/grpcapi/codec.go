@@ -116,7 +116,7 @@ func decodeUnary(next grpc.MethodHandler, admit admitFunc) grpc.MethodHandler {
 		decode := func(v any) error {
 			f.msg = v.(proto.Message)
 			if f.err = refuseCompression(ctx); f.err != nil || !admitted {
-				return nil //nolint:nilerr // the handler below returns f.err
+				return nil // the handler below returns f.err
 			}
 			limits.BeginUnary(ctx)
 			defer limits.EndUnary()
