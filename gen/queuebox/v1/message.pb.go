@@ -190,7 +190,7 @@ const (
 	ErrorReason_ERROR_REASON_CLAIM_ID_REUSED ErrorReason = 12
 	// INVALID_ARGUMENT. The request is invalid. The google.rpc.BadRequest detail names the fields.
 	ErrorReason_ERROR_REASON_INVALID_ARGUMENT ErrorReason = 13
-	// UNAUTHENTICATED. Credentials are missing or invalid.
+	// UNAUTHENTICATED. The credential is missing, invalid, expired or revoked; see metadata.cause.
 	ErrorReason_ERROR_REASON_UNAUTHENTICATED ErrorReason = 14
 	// PERMISSION_DENIED. The caller may not use this queue. This does not reveal whether the queue
 	// exists.
