@@ -127,7 +127,7 @@ func checkUTF8(args []string) error {
 // checkCommand rejects a misspelled command. Kong would report it as an unexpected argument of the
 // default serve command.
 func checkCommand(root *kong.Node, args []string) error {
-	var names []string
+	names := make([]string, 0, len(root.Children))
 	for _, child := range root.Children {
 		names = append(names, child.Name)
 	}
