@@ -14,7 +14,7 @@ PLATFORMS ?= all
 RACE := -race -gcflags=modernc.org/sqlite/lib=-race=false -gcflags=github.com/microsoft/go-mssqldb=-race=false
 # Tests that run without the race detector. It distorts memory use, and it makes encoding very large
 # statements slow enough to reach MariaDB's idle transaction timeout.
-NO_RACE := TestMemoryOfWaiters|TestA11HostileClients|OtherPlatforms|TestC13LargeStatements|TestD1LargeFirst|TestE8LargestPayload|TestMaxAllowedPacket
+NO_RACE := TestA11BurstOfLarge|TestMemoryOfWaiters|TestA11HostileClients|OtherPlatforms|TestC13LargeStatements|TestD1LargeFirst|TestE8LargestPayload|TestMaxAllowedPacket
 # Extra flags for go test, such as TESTFLAGS='-run Redrive'. CI bypasses the test cache.
 TESTFLAGS ?= $(if $(CI),-count=1)
 # The wrapper that starts database servers. WITH= uses only those that the environment names.

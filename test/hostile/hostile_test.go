@@ -19,8 +19,11 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+	"golang.org/x/sync/errgroup"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
@@ -68,6 +71,25 @@ func TestA11HostileClients(t *testing.T) {
 			a.server.Kill()
 		})
 	}
+}
+
+// A burst of valid requests that together exceed --max-buffer-bytes must not close the connection.
+func TestA11BurstOfLargeRequests(t *testing.T) {
+	need.Slow(t, "sends 150 MB to a server")
+	a, _ := newAttacker(t)
+	require.NoError(t, work(t.Context(), a.healthy))
+	request := &queueboxv1.EnqueueRequest{Queue: "burst", Payload: make([]byte, 300<<10)}
+	var producers errgroup.Group
+	for range 500 {
+		producers.Go(func() error {
+			_, err := a.healthy.Enqueue(t.Context(), request)
+			if status.Code(err) == codes.ResourceExhausted {
+				return nil // the database is behind; nothing changed and the producer can retry
+			}
+			return err
+		})
+	}
+	require.NoError(t, producers.Wait())
 }
 
 func keepWorking(ctx context.Context, c *e2e.Client, stop <-chan struct{}) error {

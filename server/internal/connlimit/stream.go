@@ -14,7 +14,8 @@ import (
 )
 
 // StreamWindow is the HTTP/2 flow-control window, in bytes, that the server must give each stream.
-const StreamWindow = 256 << 10
+// It is small because every request that waits in [Stream.BeginUnary] can buffer this much.
+const StreamWindow = 64 << 10
 
 const (
 	// openBytes is the estimated memory use of a stream. It is counted only until the first request

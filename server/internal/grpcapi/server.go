@@ -31,7 +31,7 @@ const (
 	handshakeTimeout = 10 * time.Second
 	// maxStreams limits concurrent RPCs on one connection, including waiting claims.
 	maxStreams = 4096
-	// Static flow-control windows, enough for 25 MB/s per stream at 10 ms latency. Dynamic windows
+	// Static flow-control windows, enough for 6 MB/s per stream at 10 ms latency. Dynamic windows
 	// would buffer up to 16 MiB per stream and add a PING to every call of a sequential client.
 	streamWindow, connWindow = connlimit.StreamWindow, 4 << 20
 	// streamWorkers is the number of reusable handler goroutines, each with about 16 KiB of stack.
