@@ -8,22 +8,22 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 
 	"github.com/queuebox/queuebox/storage"
-	"github.com/queuebox/queuebox/storage/internal/core"
+	"github.com/queuebox/queuebox/storage/internal/sqlrows"
 )
 
 // SampleQueue implements storage.Inspector.
 func (s *Store) SampleQueue(ctx context.Context, p storage.SampleParams) (out storage.QueueSample, err error) {
 	err = s.withConn(ctx, "sample queue", false, func(conn *pgxpool.Conn, rerun bool) (err error) {
-		query := func(f core.RowFunc, sql string, args ...any) error {
+		query := func(f sqlrows.RowFunc, sql string, args ...any) error {
 			scan := scanEach(func() {}, func(r pgx.Rows) error { return f(r.Scan) })
 			return s.send(ctx, conn, rerun, s.inTransaction(begin, []step{{sql: sql, args: args, scan: scan}}))
 		}
-		out, err = core.Sampler{
-			Ready: func(maxPriority int32, f core.RowFunc) error {
+		out, err = sqlrows.Sampler{
+			Ready: func(maxPriority int32, f sqlrows.RowFunc) error {
 				return query(f, s.sql.sampleReady, p.QueueID, maxPriority, int64(p.Rows))
 			},
-			Delayed: func(f core.RowFunc) error { return query(f, s.sql.sampleDelayed, p.QueueID, int64(p.Rows)) },
-			Keys:    func(f core.RowFunc) error { return query(f, s.sql.sampleKeys, p.QueueID, int64(p.Keys)) },
+			Delayed: func(f sqlrows.RowFunc) error { return query(f, s.sql.sampleDelayed, p.QueueID, int64(p.Rows)) },
+			Keys:    func(f sqlrows.RowFunc) error { return query(f, s.sql.sampleKeys, p.QueueID, int64(p.Keys)) },
 			Now: func() (now time.Time, err error) {
 				err = query(func(scan func(...any) error) error { return scan(&now) }, s.sql.now)
 				return now.UTC(), err

@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/queuebox/queuebox/storage"
-	"github.com/queuebox/queuebox/storage/internal/core"
+	"github.com/queuebox/queuebox/storage/internal/sqlrows"
 )
 
 const (
@@ -21,15 +21,15 @@ const (
 func (s *Store) SampleQueue(ctx context.Context, p storage.SampleParams) (out storage.QueueSample, err error) {
 	queue := arg("queue_id", p.QueueID)
 	err = s.read(ctx, "sample queue", func(c *session) (err error) {
-		out, err = core.Sampler{
-			Ready: func(maxPriority int32, f core.RowFunc) error {
+		out, err = sqlrows.Sampler{
+			Ready: func(maxPriority int32, f sqlrows.RowFunc) error {
 				params := args(queue, arg("neg_priority", -int64(maxPriority)), arg("limit", p.Rows))
 				return c.each(ctx, qSampleReady, params, func(r Row) error { return f(r.Scan) })
 			},
-			Delayed: func(f core.RowFunc) error {
+			Delayed: func(f sqlrows.RowFunc) error {
 				return c.each(ctx, qSampleDelayed, args(queue, arg("limit", p.Rows)), func(r Row) error { return f(r.Scan) })
 			},
-			Keys: func(f core.RowFunc) error {
+			Keys: func(f sqlrows.RowFunc) error {
 				return c.each(ctx, qSampleKeys, args(queue, arg("limit", p.Keys)), func(r Row) error { return f(r.Scan) })
 			},
 			Now: func() (time.Time, error) { return c.now(ctx) },

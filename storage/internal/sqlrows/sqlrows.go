@@ -1,4 +1,4 @@
-// Package sqlrows reads the results of database/sql queries as text.
+// Package sqlrows converts query results for the SQL backends: to text, or to a sample of a queue.
 package sqlrows
 
 import (

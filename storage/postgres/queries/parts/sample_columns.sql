@@ -1,3 +1,3 @@
--- The columns of live message m, in the order that core.Sampler scans them.
+-- The columns of live message m, in the order that sqlrows.Sampler scans them.
 m.position, m.create_time, m.state,
     m.priority, m.ready_time, m.worker_id, m.claim_time, m.lease_end, 1000 * m.lease_ms::bigint

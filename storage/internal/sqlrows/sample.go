@@ -1,4 +1,4 @@
-package core
+package sqlrows
 
 import (
 	"database/sql"
