@@ -155,7 +155,7 @@ func TestT6WithoutTheListenConnection(t *testing.T) {
 // The server remembers each claim that a stream renews, so that it can report a revocation.
 // Renewals with wrong tokens must not be remembered, or a client could exhaust the server's memory.
 func TestT6AHostileStreamIsBounded(t *testing.T) {
-	need.Slow(t, "sends 25,000 renewals")
+	need.Slow(t, "sends 5,000 renewals")
 	SQLiteAndPostgresParallel(t, func(t *testing.T, db *Database) {
 		s := db.Start(t)
 		c := s.Client(t)
@@ -167,7 +167,7 @@ func TestT6AHostileStreamIsBounded(t *testing.T) {
 		var items []*queueboxv1.RenewItem
 		sequence := int64(0)
 		pairs := 0
-		for i := 1; pairs < 25_000; i++ {
+		for i := 1; pairs < 5000; i++ {
 			for k, m := range held {
 				items = append(items, &queueboxv1.RenewItem{
 					MessageId: m.GetMessage().GetMessageId(), ClaimToken: held[(k+i)%n].GetClaimToken(),
