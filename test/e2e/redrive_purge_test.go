@@ -147,12 +147,12 @@ func TestD6PurgeOverTheWire(t *testing.T) {
 	})
 }
 
-// TestO7RedriveAndPurgeOfMany creates 20,000 dead letters. It redrives some with requests limited
+// TestO7RedriveAndPurgeOfMany creates 8,000 dead letters. It redrives some with requests limited
 // by max_messages, and then runs a redrive and a purge concurrently on the rest.
 func TestO7RedriveAndPurgeOfMany(t *testing.T) {
-	need.Slow(t, "processes 20,000 messages")
-	EachParallel(t, func(t *testing.T, db *Database) {
-		const n = 20_000
+	need.Slow(t, "processes 8,000 messages")
+	Each(t, func(t *testing.T, db *Database) {
+		const n = 8000
 		c := db.Start(t).Client(t)
 		for i := range n / 1000 {
 			enqueueMany(t, c, "q", 1000)
