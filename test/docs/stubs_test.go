@@ -1,0 +1,61 @@
+package docs
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
+	"github.com/queuebox/queuebox/test/e2e"
+	"github.com/queuebox/queuebox/test/testutil/need"
+)
+
+const stubsGuide = "docs/guides/generate-stubs.md"
+
+// generateStubs runs the guide's commands for lang in a new directory, which it returns.
+func generateStubs(t *testing.T, lang string) string {
+	t.Helper()
+	need.Slow(t, "runs protoc")
+	need.Program(t, "protoc")
+	need.Program(t, "grpc_"+lang+"_plugin")
+	script := strings.Replace(snippets(t, stubsGuide, "generate"), "lang=ruby", "lang="+lang, 1)
+	if lang == "csharp" {
+		script = snippets(t, stubsGuide, "csharp")
+	}
+	clone, err := filepath.Abs(root)
+	require.NoError(t, err)
+	dir := t.TempDir()
+	command(t, dir, "env", "QUEUEBOX="+clone, "bash", "-ec", script)
+	return dir
+}
+
+func TestStubsAreGenerated(t *testing.T) {
+	for _, c := range []struct{ lang, file, pattern string }{
+		{"csharp", "Generated/WorkerServiceGrpc.cs", `(?s)namespace QueueBox\.V1.*class WorkerServiceClient`},
+		{"php", "generated/Queuebox/V1/WorkerServiceClient.php", "class WorkerServiceClient"},
+		{"cpp", "generated/queuebox/v1/worker_service.grpc.pb.h", "class WorkerService"},
+	} {
+		t.Run(c.lang, func(t *testing.T) {
+			code, err := os.ReadFile(filepath.Join(generateStubs(t, c.lang), c.file))
+			require.NoError(t, err)
+			require.Regexp(t, c.pattern, string(code))
+		})
+	}
+}
+
+func TestStubsProcessAMessage(t *testing.T) {
+	dir, ruby := generateStubs(t, "ruby"), need.Program(t, "ruby")
+	if command(t, dir, ruby, "-e", `begin; require "grpc"; rescue LoadError; print "missing"; end`) != "" {
+		need.Missing(t, "ruby-grpc", "install the grpc gem")
+	}
+	server := e2e.SQLite(t).Start(t)
+	program := strings.ReplaceAll(snippets(t, stubsGuide, "ruby"), defaultAddress, server.Addr)
+	require.Equal(t, "hello\n", command(t, dir, ruby, "-I", "generated", "-e", program))
+	list, err := server.Client(t).Admin.ListMessages(t.Context(), &queueboxv1.ListMessagesRequest{Queue: "mail"})
+	require.NoError(t, err)
+	require.Len(t, list.GetMessages(), 1)
+	require.Equal(t, queueboxv1.MessageState_MESSAGE_STATE_COMPLETED, list.GetMessages()[0].GetState())
+}
