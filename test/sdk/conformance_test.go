@@ -1,0 +1,141 @@
+package sdk
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/queuebox/queuebox/test/testutil/testdb"
+)
+
+type mode int
+
+const (
+	parallel mode = iota
+	heavy         // uses much CPU or disk, so it runs alone
+	together      // runs alone and once, with every driver
+)
+
+// scenarios pairs each scenario with a defect that it must detect.
+var scenarios = []struct {
+	name   string
+	mode   mode
+	run    func(*scenario)
+	defect func(*scenario) defect
+}{
+	{"Shutdown", parallel, shutdown, countsInterruptedAttempt},
+	{"ShutdownDuringClaim", parallel, shutdownDuringClaim, discardsDelivery},
+	{"LongHandler", parallel, longHandler, neverRenews},
+	{"BlockingHandler", parallel, blockingHandler(false), renewsOnHandlerThread},
+	{"BlockingIsolatedHandler", parallel, blockingHandler(true), renewsOnHandlerThread},
+	{"Handles", parallel, handles, neverRenews},
+	{"ServerCrash", parallel, serverRestart(false), stopsRenewingAfterDisconnect},
+	{"ServerDrain", parallel, serverRestart(true), stopsRenewingAfterDisconnect},
+	{"ServerDownAtStart", parallel, serverDownAtStart, treatsOutageAsPermanent},
+	{"ClaimResponseLost", parallel, claimResponseLost, changesClaimID},
+	{"SettlementResponseLost", parallel, settlementResponseLost, fallsBackToRetry},
+	{"Partition", parallel, partition, settlesLostClaim},
+	{"PausedProcess", parallel, pausedProcess, settlesLostClaim},
+	{"Revoke", parallel, revokedClaim, settlesLostClaim},
+	{"Redelivery", parallel, redelivery, forgetsRunningHandlers},
+	{"Cancel", parallel, cancelRunning, treatsCancelAsLoss},
+	{"StreamSignals", parallel, streamSignals, renewsWithUnaryCalls},
+	{"Timeout", parallel, handlerTimeout, sendsLateOutcome},
+	{"TimeoutOfIsolatedHandler", parallel, isolatedTimeout, omitsErrorText},
+	{"Outcomes", parallel, outcomes, retriesOnSnooze},
+	{"FollowUps", parallel, followUps, dropsFollowUps},
+	{"SeveralQueues", parallel, severalQueues, sharesOneHandler},
+	{"Backlog", parallel, backlog, prefetches},
+	{"ThousandHandlers", heavy, thousandHandlers, renewsOneByOne},
+	{"UndecodablePayload", parallel, undecodablePayload, retriesUndecodablePayload},
+	{"HandlerErrors", parallel, handlerErrors, crashesOnErrorText},
+	{"RejectedSettlement", heavy, rejectedSettlement, hidesRejection},
+	{"InvalidArguments", heavy, invalidArguments, ignoresNegativeDelay},
+	{"Enqueue", parallel, enqueueOptions, dropsOrderingKey},
+	{"EnqueueResponseLost", parallel, enqueueResponseLost, retriesWithoutKey},
+	{"UnreachableServer", parallel, unreachableServer, ignoresDeadline},
+	{"Wait", parallel, waitForResult, treatsDeadAsCompleted},
+	{"Payloads", together, payloads, treatsBytesAsText},
+	{"LargePayload", heavy, largePayload, keepsDefaultReceiveLimit},
+	{"Token", parallel, bearerToken, sendsNoCredential},
+	{"ClientCertificate", parallel, clientCertificate, sendsNoCredential},
+	{"UntrustedServer", parallel, untrustedServer, trustsAnyServer},
+	{"PermissionDenied", parallel, permissionDenied, hidesWorkerError},
+	{"Tracing", parallel, tracing, dropsFollowUpTrace},
+	{"TransactionEnqueue", parallel, transactionEnqueue, alwaysCommits},
+	{"TransactionComplete", parallel, transactionComplete, alwaysCommits},
+	{"TransactionLostClaim", parallel, transactionLostClaim, skipsFence},
+	{"TransactionLeftOpen", parallel, transactionLeftOpen, renewsBehindRowLock},
+}
+
+// variant is a driver executable.
+type variant struct{ name, path string }
+
+// TestConformance runs every scenario with every driver. The subtests are siblings, so the builds
+// and the heavy scenarios finish before any parallel scenario starts.
+func TestConformance(t *testing.T) {
+	var variants []variant
+	for _, path := range splitList(*driverFlag) {
+		variants = append(variants, variant{filepath.Base(path), path})
+	}
+	for _, lang := range splitList(*sdkFlag) {
+		if toolchains[lang] == nil || missingProgram(lang) != "" {
+			t.Run(lang, func(t *testing.T) { requireSDK(t, lang) }) // skips or fails
+			continue
+		}
+		variants = append(variants, buildDrivers(t, lang)...)
+	}
+	if len(variants) == 0 {
+		t.Skip("run make test-sdks")
+	}
+	shared := startSharedServers(t)
+	for _, c := range scenarios {
+		if c.mode == together {
+			t.Run("all/"+c.name, func(t *testing.T) { c.run(newScenario(t, c.mode, shared, variants...)) })
+			continue
+		}
+		for _, v := range variants {
+			t.Run(v.name+"/"+c.name, func(t *testing.T) { c.run(newScenario(t, c.mode, shared, v)) })
+		}
+	}
+}
+
+// buildDrivers builds and installs an SDK outside the repository.
+func buildDrivers(t *testing.T, lang string) []variant {
+	t.Helper()
+	dir := t.TempDir()
+	mustRun(t, filepath.Join(repoRoot(t), "test/sdk/drivers", lang, "build"), dir)
+	paths, err := filepath.Glob(filepath.Join(dir, "driver*"))
+	require.NoError(t, err)
+	var variants []variant
+	for _, path := range paths {
+		if info, err := os.Stat(path); err == nil && !info.IsDir() && info.Mode()&0o100 != 0 {
+			variants = append(variants, variant{lang + strings.TrimPrefix(info.Name(), "driver"), path})
+		}
+	}
+	require.NotEmpty(t, variants, "the build script of %s wrote no driver", lang)
+	return variants
+}
+
+// slowRetries keeps a retried message pending, so that a scenario can inspect it.
+const slowRetries = "--queue-retry-min=1h"
+
+// sharedServers serve all scenarios that do not restart or configure a server.
+type sharedServers struct {
+	sqlite      *serverProcess
+	postgres    *serverProcess // nil without PostgreSQL
+	postgresURL string
+}
+
+func startSharedServers(t *testing.T) sharedServers {
+	t.Helper()
+	shared := sharedServers{sqlite: startServer(t, slowRetries, "--log-level=error")}
+	if os.Getenv(testdb.EnvPostgres) != "" {
+		shared.postgresURL = testdb.Postgres(t)
+		shared.postgres = startServerOn(t, shared.postgresURL, slowRetries, "--log-level=error", "--auto-migrate")
+	}
+	return shared
+}

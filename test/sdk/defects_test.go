@@ -1,0 +1,267 @@
+package sdk
+
+import (
+	"bytes"
+	"crypto/rand"
+	"strings"
+	"sync"
+	"sync/atomic"
+
+	"github.com/google/uuid"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+
+	pb "github.com/queuebox/queuebox/gen/queuebox/v1"
+)
+
+func countsInterruptedAttempt(s *scenario) defect {
+	return defect{failure: "shutdown releases unfinished messages", wire: retryInstead[*pb.ReleaseRequest](s)}
+}
+
+func discardsDelivery(*scenario) defect {
+	var deliveries atomic.Int32
+	return defect{failure: "shutdown leaves no message claimed", wire: func(f frame) error {
+		if has[*pb.ClaimedMessage](f) && deliveries.Add(1) > 1 {
+			return errDrop
+		}
+		return nil
+	}}
+}
+
+func neverRenews(*scenario) defect {
+	return defect{failure: "leases are renewed", wire: dropRenewals(func() bool { return true })}
+}
+
+func renewsOnHandlerThread(s *scenario) defect {
+	// The second delivery is the one that blocks.
+	return defect{failure: "a blocked handler keeps its lease", wire: dropRenewals(func() bool { return len(s.deliveries()) >= 2 })}
+}
+
+func stopsRenewingAfterDisconnect(*scenario) defect {
+	var disconnected atomic.Bool
+	return defect{failure: "renewals resume after a restart", wire: func(f frame) error {
+		disconnected.CompareAndSwap(false, f.stream && f.end != nil)
+		return dropRenewals(disconnected.Load)(f)
+	}}
+}
+
+func treatsOutageAsPermanent(*scenario) defect {
+	var failed atomic.Bool
+	return defect{failure: "the driver exited", wire: func(f frame) error {
+		if failed.CompareAndSwap(false, status.Code(f.end) == codes.Unavailable); failed.Load() {
+			return status.Error(codes.PermissionDenied, "misclassified outage")
+		}
+		return nil
+	}}
+}
+
+func changesClaimID(*scenario) defect {
+	return defect{failure: "a retry reuses the claim_id", wire: each(func(r *pb.ClaimRequest) { r.ClaimId = uuid.NewString() })}
+}
+
+func fallsBackToRetry(s *scenario) defect {
+	var completions atomic.Int32
+	retry := retryInstead[*pb.CompleteRequest](s)
+	return defect{failure: "an unconfirmed settlement is repeated unchanged", wire: func(f frame) error {
+		if has[*pb.CompleteRequest](f) && completions.Add(1) == 2 {
+			return retry(f)
+		}
+		return nil
+	}}
+}
+
+func settlesLostClaim(s *scenario) defect {
+	return defect{failure: "a lost claim is not settled", output: completeOnReturn(s)}
+}
+
+func forgetsRunningHandlers(*scenario) defect {
+	return defect{failure: "does not start while its previous handler runs", wire: each(func(m *pb.Message) {
+		if m.GetAttempt() > 1 {
+			m.MessageId += "-again"
+		}
+	})}
+}
+
+func treatsCancelAsLoss(*scenario) defect {
+	return defect{failure: "the signal names its cause", wire: each(func(m proto.Message) {
+		switch m := m.(type) {
+		case *pb.Revocation:
+			m.ClaimLost = true
+		case *pb.RenewResponse:
+			m.CancelRequested = false
+		}
+	})}
+}
+
+func renewsWithUnaryCalls(*scenario) defect {
+	return defect{
+		failure: "a worker that polls renews over a stream",
+		command: func(c obj) { merge(c, withLease(leases(2))) },
+		wire: func(f frame) error {
+			if f.stream {
+				return status.Error(codes.Unimplemented, "no streams")
+			}
+			return nil
+		},
+	}
+}
+
+func sendsLateOutcome(s *scenario) defect {
+	return defect{failure: "an outcome after the timeout is discarded", output: completeOnReturn(s)}
+}
+
+func omitsErrorText(*scenario) defect {
+	return defect{failure: "the error text reports the timeout", wire: each(func(r *pb.RetryRequest) { r.Error = "" })}
+}
+
+func retriesOnSnooze(s *scenario) defect {
+	return defect{failure: "Snooze costs no attempt", wire: retryInstead[*pb.ReleaseRequest](s)}
+}
+
+func dropsFollowUps(*scenario) defect {
+	return defect{failure: "enqueues its follow-ups", wire: each(func(r *pb.CompleteRequest) { r.FollowUps = nil })}
+}
+
+func sharesOneHandler(*scenario) defect {
+	return defect{failure: "each queue has its own handler", command: func(c obj) {
+		if queues, ok := c["queues"].([]obj); ok {
+			delete(queues[1], "echo")
+		}
+	}}
+}
+
+func prefetches(*scenario) defect {
+	return defect{failure: "claims only for free slots", wire: each(func(r *pb.WorkRequest) { r.Credit *= 2 })}
+}
+
+func renewsOneByOne(s *scenario) defect {
+	stubs := s.stubs()
+	return defect{failure: "renewals are batched", wire: func(f frame) error {
+		var calls sync.WaitGroup
+		for _, r := range renewals(f) {
+			calls.Go(func() {
+				_, _ = stubs.Renew(s.t.Context(), &pb.RenewRequest{Queue: s.queue, MessageId: r.GetMessageId(), ClaimToken: r.GetClaimToken()})
+			})
+		}
+		calls.Wait()
+		return nil
+	}}
+}
+
+func retriesUndecodablePayload(s *scenario) defect {
+	return defect{failure: "an undecodable payload is dead-lettered", wire: retryInstead[*pb.DeadLetterRequest](s)}
+}
+
+func crashesOnErrorText(s *scenario) defect {
+	return defect{failure: "the driver exited", wire: each(func(r *pb.RetryRequest) {
+		if strings.Contains(r.GetError(), "bad") {
+			_ = s.drivers[0].cmd.Process.Kill()
+		}
+	})}
+}
+
+func hidesRejection(*scenario) defect {
+	return defect{failure: "a rejected completion retries", wire: each(func(r *pb.CompleteRequest) { r.Result = nil })}
+}
+
+func ignoresNegativeDelay(*scenario) defect {
+	return defect{failure: "an invalid delay is an error", command: func(c obj) {
+		message, _ := c["message"].(obj)
+		delete(message, "delay_ms")
+	}}
+}
+
+func dropsOrderingKey(*scenario) defect {
+	return defect{failure: "every option is stored", wire: each(func(r *pb.EnqueueRequest) { r.OrderingKey = "" })}
+}
+
+// retriesWithoutKey gives the SDK a key that the server never receives.
+func retriesWithoutKey(*scenario) defect {
+	key := rand.Text()
+	return defect{
+		failure: "a lost response creates no duplicate",
+		command: func(c obj) {
+			if message, ok := c["message"].(obj); ok && message["key"] == nil {
+				message["key"] = key
+			}
+		},
+		wire: each(func(r *pb.EnqueueRequest) { r.IdempotencyKey = strings.TrimPrefix(r.GetIdempotencyKey(), key) }),
+	}
+}
+
+func ignoresDeadline(*scenario) defect {
+	return defect{failure: "all attempts share one deadline", command: func(c obj) { delete(c, "deadline_ms") }}
+}
+
+func treatsDeadAsCompleted(*scenario) defect {
+	return defect{failure: "a dead message has no result", wire: each(func(r *pb.WaitMessageResponse) {
+		if r.GetFinished() {
+			r.State = pb.MessageState_MESSAGE_STATE_COMPLETED
+		}
+	})}
+}
+
+func treatsBytesAsText(*scenario) defect {
+	return defect{failure: "the result is intact", wire: each(func(m *pb.Message) { m.Payload = bytes.ToValidUTF8(m.GetPayload(), []byte("?")) })}
+}
+
+func keepsDefaultReceiveLimit(*scenario) defect {
+	return defect{failure: "wait failed: &{Code:RESOURCE_EXHAUSTED", wire: func(f frame) error {
+		if has[*pb.WaitMessageResponse](f) && proto.Size(f.parts[0]) > 4<<20 {
+			return status.Error(codes.ResourceExhausted, "response too large")
+		}
+		return nil
+	}}
+}
+
+func sendsNoCredential(*scenario) defect {
+	return defect{failure: "enqueue failed: &{Code:UNAUTHENTICATED", command: func(c obj) {
+		for _, field := range []string{"token", "cert_file", "key_file"} {
+			delete(c, field)
+		}
+	}}
+}
+
+func trustsAnyServer(s *scenario) defect {
+	return defect{failure: "certificate is verified", command: func(c obj) { c["ca_file"] = s.caFile }}
+}
+
+func hidesWorkerError(*scenario) defect {
+	return defect{failure: "a permanent error ends the worker", output: func(o *output) { o.Error = nil }}
+}
+
+func dropsFollowUpTrace(s *scenario) defect {
+	return defect{failure: "a follow-up continues the trace", wire: each(func(r *pb.EnqueueRequest) {
+		if r.GetQueue() != s.queue {
+			r.Metadata = nil
+		}
+	})}
+}
+
+func alwaysCommits(*scenario) defect {
+	return defect{
+		failure: "a rollback leaves nothing behind",
+		command: func(c obj) { c["commit"] = true },
+		wire: each(func(m *pb.Message) {
+			m.Payload = bytes.ReplaceAll(m.GetPayload(), []byte(`"commit":false`), []byte(`"commit":true`))
+		}),
+	}
+}
+
+func skipsFence(*scenario) defect {
+	return defect{failure: "a lost claim commits nothing", wire: each(func(statement *pb.TransactionSql) {
+		if statement.GetName() == "complete" {
+			statement.Sql = "SELECT 'COMPLETED', '', now(), now() FROM (SELECT $1::text, $2::text, $3::bytea) AS unused"
+		}
+	})}
+}
+
+func renewsBehindRowLock(*scenario) defect {
+	var locked atomic.Bool
+	return defect{
+		failure: "an open transaction does not delay other messages",
+		output:  func(o *output) { locked.CompareAndSwap(false, o.Event == "tx_open") },
+		wire:    dropRenewals(locked.Load),
+	}
+}

@@ -1,0 +1,136 @@
+// Package sdk tests the built and installed SDKs. Its tests run only with -sdk or -driver; see
+// docs/internals/sdk-conformance.md.
+package sdk
+
+import (
+	"flag"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/queuebox/queuebox/test/e2e"
+	"github.com/queuebox/queuebox/test/testutil/need"
+)
+
+var (
+	sdkFlag    = flag.String("sdk", "", "comma-separated SDKs to build and test: go, python, typescript, java")
+	driverFlag = flag.String("driver", "", "comma-separated absolute paths of driver executables to test")
+	shortLease = flag.Duration("lease", 4*time.Second, "lease in scenarios that wait for it to expire; raise it on a busy machine")
+)
+
+// toolchains lists the programs that each SDK needs.
+var toolchains = map[string][]string{
+	"go":         {"go"},
+	"python":     {"python3"},
+	"typescript": {"node", "npm"},
+	"java":       {"javac", "mvn"},
+}
+
+func TestMain(m *testing.M) {
+	// Scenarios spend most of their time waiting. The command line overrides this default.
+	_ = flag.Set("test.parallel", "32")
+	os.Exit(e2e.Main(m))
+}
+
+// TestPackages runs each SDK's own linters and tests.
+func TestPackages(t *testing.T) {
+	forEachSDK(t, func(t *testing.T, lang string) {
+		if lang == "go" {
+			t.Skip("make test and make check cover client/go")
+		}
+		t.Setenv("QUEUEBOX_TEST_SERVER_BIN", serverBinary(t))
+		mustRun(t, "make", "-j1", "-C", filepath.Join("client", lang), "check", "test")
+	})
+}
+
+func splitList(list string) []string {
+	return strings.FieldsFunc(list, func(r rune) bool { return r == ',' || r == ' ' })
+}
+
+// forEachSDK runs one subtest for each SDK in -sdk, one at a time.
+func forEachSDK(t *testing.T, test func(t *testing.T, lang string)) {
+	t.Helper()
+	if *sdkFlag == "" {
+		t.Skip("run make test-sdks")
+	}
+	for _, lang := range splitList(*sdkFlag) {
+		t.Run(lang, func(t *testing.T) {
+			requireSDK(t, lang)
+			test(t, lang)
+		})
+	}
+}
+
+// requireSDK skips the test unless -sdk selects lang and its toolchain is installed.
+func requireSDK(t *testing.T, lang string) {
+	t.Helper()
+	require.Contains(t, toolchains, lang, "-sdk names an unknown SDK")
+	if !slices.Contains(splitList(*sdkFlag), lang) {
+		t.Skip("run make test-sdks")
+	}
+	if program := missingProgram(lang); program != "" {
+		need.Missing(t, lang, "install "+program)
+	}
+}
+
+// missingProgram returns a missing part of lang's toolchain, or "" if the toolchain is complete.
+func missingProgram(lang string) string {
+	for _, program := range toolchains[lang] {
+		if _, err := exec.LookPath(program); err != nil {
+			return program
+		}
+	}
+	if lang == "python" && exec.Command("python3", "-c", "import ensurepip").Run() != nil {
+		return "python3-venv"
+	}
+	return ""
+}
+
+func repoRoot(t *testing.T) string {
+	t.Helper()
+	root, err := filepath.Abs("../..")
+	require.NoError(t, err)
+	return root
+}
+
+// mustRun runs a program in the repository's root directory.
+func mustRun(t *testing.T, program string, args ...string) {
+	t.Helper()
+	cmd := exec.CommandContext(t.Context(), program, args...)
+	cmd.Dir = repoRoot(t)
+	if out, err := cmd.CombinedOutput(); err != nil {
+		t.Fatalf("%s: %v\n%s", cmd, err, out)
+	}
+}
+
+// serverBinary returns the executable in QUEUEBOX_TEST_SERVER_BIN, or builds the server.
+func serverBinary(t *testing.T) string {
+	t.Helper()
+	if path := os.Getenv("QUEUEBOX_TEST_SERVER_BIN"); path != "" {
+		return path
+	}
+	return e2e.Binary(t)
+}
+
+type serverProcess struct {
+	*e2e.Server
+	address string
+}
+
+// startServer starts a server on a new SQLite database.
+func startServer(t *testing.T, args ...string) *serverProcess {
+	t.Helper()
+	return startServerOn(t, e2e.SQLite(t).URL, args...)
+}
+
+func startServerOn(t *testing.T, storage string, args ...string) *serverProcess {
+	t.Helper()
+	s := e2e.Start(t, e2e.Options{Binary: serverBinary(t), Storage: storage, Args: args})
+	return &serverProcess{s, s.Addr}
+}

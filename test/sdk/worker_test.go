@@ -1,0 +1,147 @@
+package sdk
+
+import (
+	"strings"
+	"time"
+
+	pb "github.com/queuebox/queuebox/gen/queuebox/v1"
+)
+
+func followUp(queue string, message obj) obj {
+	return step("follow_up", obj{"queue": queue, "message": message})
+}
+
+func outcomes(s *scenario) {
+	s.connect().work(1)
+	m := s.ends("returning completes", "COMPLETED", s.enqueue(step("return", obj{"value": obj{"n": 7}})))
+	s.JSONEq(`{"n":7}`, string(m.GetResult()))
+	m = s.ends("returning completes", "COMPLETED", s.enqueue(step("return", obj{"value": false})))
+	s.Equal("false", string(m.GetResult()), "false is a result")
+	s.Empty(s.ends("returning completes", "COMPLETED", s.enqueue()).GetResult(), "no result is stored as no bytes")
+
+	delayHours := func(m *pb.Message) float64 {
+		return m.GetAvailableTime().AsTime().Sub(m.GetCreateTime().AsTime()).Hours()
+	}
+	m = s.ends("throwing retries", "PENDING after RETRIED", s.enqueue(throw))
+	s.Contains(m.GetLastError(), "handler failed")
+	s.InDelta(1, delayHours(m), 0.3, "an error uses the queue's backoff")
+
+	fiveHours := obj{"ms": (5 * time.Hour).Milliseconds(), "text": "busy"}
+	m = s.ends("RetryAfter retries", "PENDING after RETRIED", s.enqueue(step("retry_after", fiveHours)))
+	s.Contains(m.GetLastError(), "busy")
+	s.InDelta(5, delayHours(m), 0.1, "RetryAfter sets the delay")
+	m = s.ends("Snooze costs no attempt", "PENDING", s.enqueue(step("snooze", fiveHours)))
+	s.InDelta(5, delayHours(m), 0.1, "Snooze sets the delay")
+
+	// The limit of 255 bytes falls inside a character of the second code.
+	for code, want := range map[string]string{"no_user": "no_user", strings.Repeat("é", 150): strings.Repeat("é", 127)} {
+		m = s.ends("Reject dead-letters", "DEAD after REJECTED", s.enqueue(step("reject", obj{"code": code, "text": "unknown user"})))
+		s.Equal(want, m.GetReasonCode())
+		s.Contains(m.GetLastError(), "unknown user")
+	}
+}
+
+func followUps(s *scenario) {
+	next := s.on("next")
+	failed := s.enqueue(followUp(next.queue, obj{"data": 0}), throw)
+	id := s.enqueue(followUp(next.queue, everyOption()), followUp(s.on("other").queue, obj{"data": 2}))
+	s.connect().work(1)
+	s.retried("throwing retries", failed)
+	s.completes("returning completes", id)
+	s.Len(next.messages(), 1, "only a completion enqueues its follow-ups")
+	s.requireEveryOption(next.messages()[0])
+	s.Len(s.on("other").messages(), 1, "follow-ups can go to several queues")
+	s.Len(find[*pb.CompleteRequest](s.proxy.frames()...)[0].GetFollowUps(), 2, "follow-ups are part of the completion")
+}
+
+func severalQueues(s *scenario) {
+	gate, open := s.gate()
+	busy := s.enqueueMany(3, gate)
+	d := s.connect()
+	echo := s.on("echo") // does not exist yet
+	d.work(0, obj{"queues": []obj{workQueue(s.queue, 2), workQueue(echo.queue, 1, obj{"echo": true})}})
+	d.await("started", busy[:2]...)
+	s.until("a log line that names the unknown queue", func() bool { return strings.Contains(d.log(), echo.queue) })
+	m := echo.ends("a busy queue does not delay another", "COMPLETED", echo.enqueue())
+	s.Equal("[]", string(m.GetResult()), "each queue has its own handler")
+	s.Equal("PENDING", state(s.message(busy[2])), "each queue has its own concurrency")
+	open()
+	s.completes("the worker continues", busy...)
+}
+
+func backlog(s *scenario) {
+	first, openFirst := s.gate()
+	rest, openRest := s.gate()
+	ids := append(s.enqueueMany(1, first), s.enqueueMany(29, rest)...)
+	d := s.connect().work(3)
+	requireClaimed := func(n int) {
+		s.until("handlers to start", func() bool { return len(d.events("started", "")) >= n })
+		time.Sleep(quietPeriod)
+		claimed := len(s.deliveries())
+		s.Equal(n, claimed, "K7: a worker claims only for free slots")
+	}
+	requireClaimed(3)
+	openFirst()
+	requireClaimed(4)
+	openRest()
+	s.completes("the worker drains the backlog", ids...)
+}
+
+func thousandHandlers(s *scenario) {
+	gate, open := s.gate()
+	ids := s.enqueueMany(1000, merge(gate, obj{"ms": 500}))
+	// Settlements accumulate only while a call is in flight, so give each call some latency.
+	s.proxy.intercept(func(f frame) error {
+		if len(settlements(f)) > 0 {
+			time.Sleep(100 * time.Millisecond)
+		}
+		return nil
+	})
+	d := s.connect().work(len(ids), withLease(leases(4)))
+	s.until("every handler to start", func() bool { return len(d.events("started", "")) >= len(ids) })
+	s.until("every lease to be renewed", func() bool { return len(renewals(s.proxy.frames()...)) >= len(ids) })
+	requireBatches := func(rule string, size func(frame) int) {
+		items, calls := 0, 0
+		for _, f := range s.proxy.frames() {
+			items += size(f)
+			calls += min(size(f), 1)
+		}
+		s.LessOrEqual(calls, items/4, rule)
+	}
+	requireBatches("claims are batched", func(f frame) int { return len(find[*pb.ClaimedMessage](f)) })
+	requireBatches("K1: renewals are batched", func(f frame) int { return len(renewals(f)) })
+	open()
+	s.completes("every handler keeps its lease", ids...)
+	requireBatches("settlements are batched", func(f frame) int { return len(settlements(f)) })
+}
+
+func tracing(s *scenario) {
+	const traceID, parentID = "0123456789abcdef0123456789abcdef", "0123456789abcdef"
+	next := s.on("next")
+	d := s.connect(obj{"tracing": true})
+	id := d.ok("enqueue", withData([]obj{followUp(next.queue, obj{"data": 1})}), obj{"traceparent": "00-" + traceID + "-" + parentID + "-01"}).ID
+	d.work(1)
+	s.completes("a traced message completes", id)
+	span := func(operation string, index int) output {
+		var spans []output
+		s.until("the span "+operation, func() bool {
+			spans = nil
+			for _, o := range d.events("span", "") {
+				if o.Name == operation+" "+s.queue {
+					spans = append(spans, o)
+				}
+			}
+			return len(spans) > index
+		})
+		return spans[index]
+	}
+	send, process, complete := span("send", 0), span("process", 0), span("complete", 0)
+	s.Equal([]string{traceID, traceID, traceID}, []string{send.TraceID, process.TraceID, complete.TraceID})
+	s.Equal([]string{parentID, send.SpanID, process.SpanID}, []string{send.ParentID, process.ParentID, complete.ParentID})
+	s.Contains(s.message(id).GetMetadata()["traceparent"], traceID+"-"+send.SpanID, "a message carries its send span")
+	s.Len(next.messages(), 1)
+	s.Contains(next.message(next.messages()[0].GetMessageId()).GetMetadata()["traceparent"], traceID, "a follow-up continues the trace")
+
+	s.completes("an untraced message completes", s.enqueue())
+	s.NotEqual(traceID, span("process", 1).TraceID, "a trace does not leak into the next handler")
+}
