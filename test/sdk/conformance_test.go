@@ -132,10 +132,10 @@ type sharedServers struct {
 
 func startSharedServers(t *testing.T) sharedServers {
 	t.Helper()
-	shared := sharedServers{sqlite: startServer(t, slowRetries, "--log-level=error")}
+	shared := sharedServers{sqlite: startServer(t, slowRetries)}
 	if os.Getenv(testdb.EnvPostgres) != "" {
 		shared.postgresURL = testdb.Postgres(t)
-		shared.postgres = startServerOn(t, shared.postgresURL, slowRetries, "--log-level=error", "--auto-migrate")
+		shared.postgres = startServerOn(t, shared.postgresURL, slowRetries, "--auto-migrate")
 	}
 	return shared
 }

@@ -4,9 +4,11 @@ package sdk
 
 import (
 	"flag"
+	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -105,7 +107,14 @@ func mustRun(t *testing.T, program string, args ...string) {
 	cmd := exec.CommandContext(t.Context(), program, args...)
 	cmd.Dir = repoRoot(t)
 	if out, err := cmd.CombinedOutput(); err != nil {
-		t.Fatalf("%s: %v\n%s", cmd, err, out)
+		// The summary of make test-sdks shows the first line of each log entry.
+		lines := strings.Split(strings.TrimSpace(string(out)), "\n")
+		tail := max(0, len(lines)-7)
+		t.Logf("%s: %v\n%s", cmd, err, strings.Join(lines[:tail], "\n"))
+		for _, line := range lines[tail:] {
+			t.Log(line)
+		}
+		t.FailNow()
 	}
 }
 
@@ -116,6 +125,14 @@ func serverBinary(t *testing.T) string {
 		return path
 	}
 	return e2e.Binary(t)
+}
+
+// withoutAudit omits audit records from the server log that a failed test prints. Every scenario
+// creates queues, so these records would hide the failure.
+type withoutAudit struct{ testing.TB }
+
+func (t withoutAudit) Logf(format string, args ...any) {
+	t.Log(regexp.MustCompile(`\n.* msg=audit .*`).ReplaceAllString(fmt.Sprintf(format, args...), ""))
 }
 
 type serverProcess struct {
@@ -131,6 +148,6 @@ func startServer(t *testing.T, args ...string) *serverProcess {
 
 func startServerOn(t *testing.T, storage string, args ...string) *serverProcess {
 	t.Helper()
-	s := e2e.Start(t, e2e.Options{Binary: serverBinary(t), Storage: storage, Args: args})
+	s := e2e.Start(withoutAudit{t}, e2e.Options{Binary: serverBinary(t), Storage: storage, Args: args})
 	return &serverProcess{s, s.Addr}
 }

@@ -62,7 +62,8 @@ func transactionComplete(s *scenario) {
 	s.renews("renewals continue after a rollback", throws)
 	open()
 	s.Contains(s.retried("an error after a rollback retries", throws), "handler failed")
-	s.until("the settlement of a handler that returns after a rollback", func() bool { return len(s.sent(returns)) > 0 })
+	s.until("the settlement of a handler that returns after a rollback", func() bool { return state(s.message(returns)) != "PROCESSING" })
+	s.NotEmpty(s.sent(returns), "a rollback does not strand the message")
 	s.Empty(s.message(returns).GetResult(), "a result that was rolled back is not stored")
 }
 
