@@ -19,6 +19,8 @@ NO_RACE := TestA11BurstOfLarge|TestMemoryOfWaiters|TestA11HostileClients|OtherPl
 TESTFLAGS ?= $(if $(CI),-count=1)
 # The wrapper that starts database servers. WITH= uses only those that the environment names.
 WITH ?= scripts/with-databases
+# The SDKs that `make test-sdks` builds and tests. `make test-all SDKS=` omits them.
+SDKS ?= go,python,typescript,java
 # Runs per benchmark. benchstat needs at least 6.
 COUNT ?= 1
 # Flags for queuebox-bench, such as ARGS='--measures=throughput --rounds=5'.
@@ -32,13 +34,15 @@ MUTANTS ?= true
 FUZZTIME ?= 30s
 FUZZ ?= .
 
+TEST_SDKS = $(if $(WITH),scripts/with-postgres) $(GO) test -json -count=1 -timeout=40m ./test/sdk -sdk='$(SDKS)' $(TESTFLAGS) \
+	| $(GO) run ./test/testutil/testreport
 EACH := scripts/each-module
 LINT := .tools/bin/golangci-lint
 BENCHSTAT := .tools/bin/benchstat
 RESULTS := docs/internals/benchmarks
 
 .DEFAULT_GOAL := help
-.PHONY: help build install release test test-all test-sqlserver torture fuzz check generate lint fmt demo bench bench-peers tools clean
+.PHONY: help build install release test test-all test-sdks test-sqlserver torture fuzz check generate lint fmt demo bench bench-peers tools clean
 
 help: ## List the targets.
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-14s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -60,11 +64,15 @@ test: ## Run the quick tests on SQLite and list what was skipped. Needs only Go.
 	@unset QUEUEBOX_TEST_POSTGRES QUEUEBOX_TEST_MYSQL QUEUEBOX_TEST_MARIADBD QUEUEBOX_TEST_MSSQL QUEUEBOX_TEST_REQUIRE; \
 		scripts/test -short $(TESTFLAGS)
 
-test-all: ## Run all tests with the race detector on every installed engine. Needs a C compiler.
+test-all: ## Run all tests with the race detector on every installed engine, then test-sdks. Needs a C compiler.
 	code=0; $(WITH) $(GO) test -count=1 -run '$(NO_RACE)' ./bench/cost ./test/hostile ./test/deps ./storage/mysql || code=1; \
 		$(if $(WITH),scripts/test-versions $(TESTFLAGS) || code=1;) \
 		$(WITH) scripts/test $(RACE) -timeout=40m -exec '"$(CURDIR)/scripts/test-package"' \
-			-skip '$(NO_RACE)' $(TESTFLAGS) && exit $$code
+			-skip '$(NO_RACE)' $(TESTFLAGS) || code=1; \
+		$(if $(SDKS),$(if $(findstring -run,$(TESTFLAGS)),,$(TEST_SDKS) || code=1;)) exit $$code
+
+test-sdks: ## Build, lint and test each SDK whose toolchain is installed. SDKS=python selects one.
+	$(TEST_SDKS)
 
 test-sqlserver: ## Run all tests on the SQL Server in QUEUEBOX_TEST_MSSQL, or on the Compose service.
 	QUEUEBOX_TEST_REQUIRE=mssql scripts/with-sqlserver \
