@@ -2,7 +2,6 @@ package queuebox
 
 import (
 	"context"
-	"fmt"
 	"strings"
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
@@ -35,24 +34,16 @@ const (
 // StateCancelled. A claimed message stays StateProcessing: its worker is notified through
 // [Handle.CancelRequested] and may still complete it. A finished message keeps its state.
 //
-// Cancel is idempotent. If the server is unavailable, it sends the request up to five times.
+// Cancel is idempotent. If the server is unavailable, it retries until the request timeout.
 func (c *Client) Cancel(ctx context.Context, queue string, target CancelTarget) (State, error) {
-	req := &queueboxv1.CancelRequest{Queue: queue}
-	// Only the client can detect that both fields are set, because the request stores the target in
-	// a oneof. If neither is set, the server rejects the request.
-	switch {
-	case target.MessageID != "" && target.IdempotencyKey != "":
-		return "", fmt.Errorf("queuebox: cancel: set MessageID or IdempotencyKey, not both: %w", ErrInvalidArgument)
-	case target.MessageID != "":
-		req.Target = &queueboxv1.CancelRequest_MessageId{MessageId: target.MessageID}
-	case target.IdempotencyKey != "":
+	if v := checkTarget(queue, target); v != nil {
+		return "", v.err("cancel")
+	}
+	req := &queueboxv1.CancelRequest{Queue: queue, Target: &queueboxv1.CancelRequest_MessageId{MessageId: target.MessageID}}
+	if target.MessageID == "" {
 		req.Target = &queueboxv1.CancelRequest_IdempotencyKey{IdempotencyKey: target.IdempotencyKey}
 	}
-	var resp *queueboxv1.CancelResponse
-	err := c.produce(ctx, "cancel", true, func(ctx context.Context) (err error) {
-		resp, err = c.producer.Cancel(ctx, req)
-		return err
-	})
+	resp, err := produce(ctx, c, "cancel", true, c.producer.Cancel, req)
 	if err != nil {
 		return "", err
 	}

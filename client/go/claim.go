@@ -1,6 +1,7 @@
 package queuebox
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"time"
@@ -58,6 +59,10 @@ type ClaimOptions struct {
 // of o.Wait (K6, C14). It then returns the context's error. If the server claimed messages for the
 // request but could not deliver them, it returns them to the queue (C15).
 func (c *Client) Claim(ctx context.Context, o ClaimOptions) ([]*Handle, error) {
+	if v := cmp.Or(checkQueue(o.Queue), checkName("worker_id", o.WorkerID), checkNotNegative("max_messages", o.Max),
+		checkNotNegative("lease_ms", o.Lease), checkNotNegative("max_bytes", o.MaxBytes)); v != nil {
+		return nil, v.err("claim")
+	}
 	return c.claim(ctx, o, func(context.Context) {})
 }
 

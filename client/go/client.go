@@ -1,12 +1,14 @@
 package queuebox
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"fmt"
 	"log/slog"
 	"os"
 	"sync"
+	"time"
 
 	"google.golang.org/grpc"
 
@@ -25,6 +27,8 @@ type Client struct {
 	logger   *slog.Logger
 	tracer   Tracer // nil if tracing is off
 	workerID string
+
+	requestTimeout time.Duration
 
 	// lifetime is the context for background work such as renewals. Close cancels it.
 	lifetime context.Context //nolint:containedctx // spans the client's lifetime, not one call
@@ -48,9 +52,12 @@ type Client struct {
 	transactions transactions
 }
 
-// Dial returns a client for target, a gRPC target such as "127.0.0.1:7420" or
-// "dns:///queuebox.example.com:7420". A non-loopback target requires [WithTLS], [WithCAFile],
-// [WithClientCertificate], [WithTransportCredentials] or [WithInsecure].
+// Dial returns a client for target, which is HOST, HOST:PORT or a gRPC target such as
+// "dns:///queuebox.example.com:7420". An empty target selects the value of QUEUEBOX_SERVER, or else
+// 127.0.0.1. The default port is 7420.
+//
+// By default the client uses plaintext for a loopback address and TLS for any other. To change that,
+// pass [WithTLS], [WithCAFile], [WithClientCertificate] or [WithInsecure].
 //
 // The client connects on first use. While the server is unreachable, calls wait and the client logs
 // a warning (see [WithLogger]). The caller must call Close when done.
@@ -61,6 +68,13 @@ func Dial(target string, opts ...Option) (*Client, error) {
 	}
 	if s.workerID == "" {
 		s.workerID = defaultWorkerID()
+	}
+	if v := cmp.Or(checkName("worker_id", s.workerID), checkNotNegative("request_timeout", s.requestTimeout)); v != nil {
+		return nil, v.err("dial")
+	}
+	target, err := resolveAddress(target)
+	if err != nil {
+		return nil, err
 	}
 	options, err := s.dialOptions(target)
 	if err != nil {
@@ -78,6 +92,7 @@ func Dial(target string, opts ...Option) (*Client, error) {
 		logger:           s.logger,
 		tracer:           s.tracer,
 		workerID:         s.workerID,
+		requestTimeout:   cmp.Or(s.requestTimeout, DefaultRequestTimeout),
 		lifetime:         lifetime,
 		cancel:           finish,
 		renewers:         make(map[string]*renewer),

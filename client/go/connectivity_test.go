@@ -60,7 +60,7 @@ func TestOutageWarningsAreRateLimited(t *testing.T) {
 		f.refuse.Store(false)
 		f.put(1)
 		require.NoError(t, <-enqueued)
-	}, WithLogger(slog.New(slog.NewTextHandler(&log, nil))))
+	}, WithRequestTimeout(time.Minute), WithLogger(slog.New(slog.NewTextHandler(&log, nil))))
 }
 
 func TestDefaultAndNilLogger(t *testing.T) {

@@ -10,13 +10,6 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-// maxProducerAttempts is the maximum number of times that the client sends an idempotent producer
-// RPC. Unlike a worker, a producer usually has a caller waiting, so it must not retry forever.
-const maxProducerAttempts = 5
-
-// maxThrottleWait is how long sendThrottled keeps retrying.
-const maxThrottleWait = 30 * time.Second
-
 // NewMessage is a message to enqueue.
 type NewMessage struct {
 	// Payload is the message body. The server limits its size, to 1 MiB by default.
@@ -63,21 +56,19 @@ type Enqueued struct {
 
 // Enqueue adds a message to a queue. When it returns without error, the message is durable (E10).
 //
-// If the server is unavailable, a message with an IdempotencyKey is sent up to five times, and a
-// message without one is sent once. Each request times out after 30 seconds. After an error that
-// matches ErrUnavailable, context.DeadlineExceeded or context.Canceled, the message may or may not
-// have been enqueued.
+// The call takes at most 10 seconds, including retries; see [WithRequestTimeout]. If the server is
+// unreachable, the error matches ErrUnavailable, and Error.MaybeApplied reports whether the message
+// may have been enqueued. Such a message is sent again only if it has an IdempotencyKey.
 //
-// If the caller exceeds its rate limit, Enqueue retries any message for up to 30 seconds. It then
+// If the caller exceeds its rate limit, Enqueue retries any message until the timeout. It then
 // returns an error that matches ErrPrincipalLimit.
 func (c *Client) Enqueue(ctx context.Context, queue string, m NewMessage) (Enqueued, error) {
 	req := m.request(queue)
+	if v := checkEnqueue(req); v != nil {
+		return Enqueued{}, v.err("enqueue")
+	}
 	ctx, end := c.traceEnqueue(ctx, queue, req)
-	var resp *queueboxv1.EnqueueResponse
-	err := c.produce(ctx, "enqueue", m.IdempotencyKey != "", func(ctx context.Context) (err error) {
-		resp, err = c.producer.Enqueue(ctx, req)
-		return err
-	})
+	resp, err := produce(ctx, c, "enqueue", m.IdempotencyKey != "", c.producer.Enqueue, req)
 	end(err)
 	if err != nil {
 		return Enqueued{}, err
@@ -97,12 +88,11 @@ func (c *Client) EnqueueBatch(ctx context.Context, queue string, ms []NewMessage
 		req.Requests[i] = m.request(queue)
 		idempotent = idempotent && m.IdempotencyKey != ""
 	}
+	if v := checkEnqueues("requests", req.GetRequests()); v != nil {
+		return nil, v.err("batch enqueue")
+	}
 	ctx, end := c.traceEnqueue(ctx, queue, req.GetRequests()...)
-	var resp *queueboxv1.BatchEnqueueResponse
-	err := c.produce(ctx, "batch enqueue", idempotent, func(ctx context.Context) (err error) {
-		resp, err = c.producer.BatchEnqueue(ctx, req)
-		return err
-	})
+	resp, err := produce(ctx, c, "batch enqueue", idempotent, c.producer.BatchEnqueue, req)
 	end(err)
 	if err != nil {
 		return nil, err
@@ -117,40 +107,13 @@ func (c *Client) EnqueueBatch(ctx context.Context, queue string, ms []NewMessage
 	return out, nil
 }
 
-// produce sends a producer RPC. It retries transient failures only if the RPC is idempotent.
-func (c *Client) produce(ctx context.Context, op string, idempotent bool, send func(context.Context) error) error {
-	pause := retryBackoff{base: 50 * time.Millisecond, limit: time.Second}
-	for try := 1; ; try++ {
-		err := c.sendThrottled(ctx, send)
-		if err == nil {
-			return nil
-		}
-		e := fromRPC(op, err)
-		if !idempotent || try == maxProducerAttempts || ctx.Err() != nil || !e.transient() {
-			return c.orClosed(e)
-		}
-		c.logger.WarnContext(ctx, "request failed; retrying", "call", op, "try", try, "error", e)
-		if c.sleep(ctx, pause.next(e.RetryDelay)) != nil {
-			return c.orClosed(e)
-		}
+// Validate returns an error that matches ErrInvalidArgument if m has a field that no server would
+// accept, such as invalid UTF-8 or a negative delay. The enqueue functions make the same checks.
+func (m *NewMessage) Validate(queue string) error {
+	if v := checkEnqueue(m.request(queue)); v != nil {
+		return v.err("enqueue")
 	}
-}
-
-// sendThrottled calls send, and retries while the server responds with PRINCIPAL_LIMIT. Such a
-// request changed nothing, so it need not be idempotent.
-func (c *Client) sendThrottled(ctx context.Context, send func(context.Context) error) error {
-	pause, began := retryBackoff{base: 10 * time.Millisecond, limit: time.Second}, now()
-	for {
-		err := send(ctx)
-		if err == nil {
-			return nil
-		}
-		e := fromRPC("", err)
-		delay := pause.next(e.RetryDelay)
-		if e.Reason != ReasonPrincipalLimit || now().Sub(began)+delay > maxThrottleWait || c.sleep(ctx, delay) != nil {
-			return err
-		}
-	}
+	return nil
 }
 
 func (m *NewMessage) request(queue string) *queueboxv1.EnqueueRequest {

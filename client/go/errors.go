@@ -49,8 +49,8 @@ var (
 	ErrUnauthenticated = errors.New("queuebox: unauthenticated")
 	// ErrPermissionDenied means that the caller lacks the required role on the queue.
 	ErrPermissionDenied = errors.New("queuebox: permission denied")
-	// ErrUnavailable means that the server or its database is unreachable. The operation may or may
-	// not have taken effect.
+	// ErrUnavailable means that the server or its database is unreachable. For an enqueue or a
+	// cancellation, Error.MaybeApplied reports whether it may have taken effect.
 	ErrUnavailable = errors.New("queuebox: unavailable")
 
 	// ErrAlreadySettled is returned when a handle is settled a second time (K5). It is also the
@@ -120,8 +120,8 @@ type FieldViolation struct {
 	Description string
 }
 
-// Error describes a failed RPC. It works with errors.Is, for this package's sentinel errors, and
-// with status.FromError.
+// Error describes a failed RPC or an invalid argument. It works with errors.Is, for this package's
+// sentinel errors, and with status.FromError.
 type Error struct {
 	// Op is the operation that failed, such as "claim" or "complete".
 	Op string
@@ -138,6 +138,9 @@ type Error struct {
 	Violations []FieldViolation
 	// Metadata holds additional details from google.rpc.ErrorInfo.
 	Metadata map[string]string
+	// MaybeApplied reports that a failed enqueue or cancellation may have taken effect. If it is
+	// false, repeating the enqueue cannot create a duplicate. Claims and settlements do not set it.
+	MaybeApplied bool
 
 	status *status.Status
 }
@@ -154,7 +157,10 @@ func (e *Error) Error() string {
 	return fmt.Sprintf("queuebox: %s: %s: %s", e.Op, name, e.status.Message())
 }
 
-// GRPCStatus returns the status as the server sent it.
+// Field returns the path of the first invalid field, such as "requests[3].delay_ms", or "".
+func (e *Error) Field() string { return e.Metadata["field"] }
+
+// GRPCStatus returns the error as a gRPC status, with the server's details.
 func (e *Error) GRPCStatus() *status.Status { return e.status }
 
 // Code returns the gRPC status code.

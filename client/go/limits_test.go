@@ -34,8 +34,8 @@ func TestA10_ThrottledEnqueueIsRetriedWithoutAKey(t *testing.T) {
 
 		_, err = c.Enqueue(t.Context(), "q", NewMessage{})
 		require.ErrorIs(t, err, ErrPrincipalLimit)
-		require.Equal(t, 21*time.Second+maxThrottleWait, time.Since(f.began))
-	})
+		require.Equal(t, 51*time.Second, time.Since(f.began))
+	}, WithRequestTimeout(31*time.Second))
 }
 
 func TestA10_ThrottledWorkerWaitsForTheRetryDelay(t *testing.T) {

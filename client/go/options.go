@@ -4,12 +4,10 @@ import (
 	"cmp"
 	"context"
 	"crypto/tls"
-	"errors"
 	"fmt"
 	"log/slog"
-	"net"
-	"net/url"
-	"strings"
+	"os"
+	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
@@ -19,6 +17,11 @@ import (
 // DefaultMaxResponseBytes is the default response size limit. It fits the largest payload that a
 // server can be configured to accept, plus overhead.
 const DefaultMaxResponseBytes = 36 << 20
+
+// DefaultRequestTimeout is the default for [WithRequestTimeout].
+const DefaultRequestTimeout = 10 * time.Second
+
+const userAgent = "queuebox-go/0.1.0"
 
 // TokenSource returns a bearer token. It is called for every RPC, so it should cache tokens. It
 // must be safe for concurrent use.
@@ -39,6 +42,13 @@ type settings struct {
 	workerID         string
 	maxResponseBytes int
 	batchingDisabled bool
+	requestTimeout   time.Duration
+}
+
+// WithRequestTimeout limits the total time of an enqueue or cancellation, including connecting and
+// retrying. Zero means DefaultRequestTimeout. An earlier deadline on the call's context also applies.
+func WithRequestTimeout(d time.Duration) Option {
+	return func(s *settings) { s.requestTimeout = d }
 }
 
 // WithTLS enables TLS. A nil config uses the system's root certificates and the target's host name.
@@ -60,6 +70,7 @@ func WithInsecure() Option {
 
 // WithToken sends "authorization: Bearer <token>" with every call. See [StaticToken] and
 // [TokenFile]. A token is sent without TLS only to a loopback target, or with [WithInsecure].
+// The default token is the value of QUEUEBOX_TOKEN, if any.
 func WithToken(source TokenSource) Option {
 	return func(s *settings) { s.token = source }
 }
@@ -109,11 +120,8 @@ func WithSeparateSettlements() Option {
 	return func(s *settings) { s.batchingDisabled = true }
 }
 
-// dialOptions validates the target and credentials and returns the gRPC dial options.
+// dialOptions validates the credentials and returns the gRPC dial options.
 func (s *settings) dialOptions(target string) ([]grpc.DialOption, error) {
-	if err := checkTarget(target); err != nil {
-		return nil, err
-	}
 	local := loopback(target)
 	transport := s.transport
 	if s.tls != (tlsSettings{}) {
@@ -127,14 +135,17 @@ func (s *settings) dialOptions(target string) ([]grpc.DialOption, error) {
 		transport = reloadingTLS{initial, s.tls}
 	}
 	if transport == nil {
-		if !local && !s.insecure {
-			return nil, fmt.Errorf("queuebox: dial %q: a non-loopback address requires transport credentials; "+
-				"pass WithTLS(nil), or WithInsecure() on a trusted network", target)
+		transport = credentials.NewTLS(&tls.Config{MinVersion: tls.VersionTLS12})
+		if local || s.insecure {
+			transport = insecure.NewCredentials()
 		}
-		transport = insecure.NewCredentials()
+	}
+	if token := os.Getenv("QUEUEBOX_TOKEN"); token != "" && s.token == nil && len(s.perRPC) == 0 {
+		s.token = StaticToken(token)
 	}
 	options := []grpc.DialOption{
 		grpc.WithTransportCredentials(transport),
+		grpc.WithUserAgent(userAgent),
 		grpc.WithDefaultServiceConfig(serviceConfig),
 		grpc.WithConnectParams(connectParams()),
 		grpc.WithKeepaliveParams(keepaliveParams()),
@@ -174,54 +185,3 @@ func (b bearer) GetRequestMetadata(ctx context.Context, _ ...string) (map[string
 }
 
 func (b bearer) RequireTransportSecurity() bool { return !b.allowPlaintext }
-
-// checkTarget rejects an empty target or an HTTP URL. gRPC would treat either as a host name and
-// keep trying to resolve it.
-func checkTarget(target string) error {
-	scheme, _, found := strings.Cut(target, "://")
-	switch {
-	case target == "":
-		return errors.New(`queuebox: dial: target is empty; use HOST:PORT, such as "127.0.0.1:7420"`)
-	case found && (strings.EqualFold(scheme, "http") || strings.EqualFold(scheme, "https")):
-		return fmt.Errorf(`queuebox: dial %q: unsupported URL scheme; use HOST:PORT, such as "127.0.0.1:7420", and pass WithTLS(nil) for TLS`, target)
-	}
-	return nil
-}
-
-// loopback reports whether target always refers to the local host. It does not resolve names,
-// because DNS results can change after the check.
-func loopback(target string) bool {
-	address := target
-	if u, err := url.Parse(target); err == nil && strings.Contains(target, ":") {
-		switch u.Scheme {
-		case "unix", "unix-abstract":
-			return true
-		case "dns", "passthrough":
-			address = strings.TrimPrefix(u.Path, "/")
-			if address == "" {
-				address = u.Opaque
-			}
-		case "ipv4", "ipv6":
-			for one := range strings.SplitSeq(u.Opaque, ",") {
-				if !loopbackHost(one) {
-					return false
-				}
-			}
-			return u.Opaque != ""
-		}
-	}
-	return loopbackHost(address)
-}
-
-// loopbackHost reports whether a host or host:port is "localhost" or a loopback IP address.
-func loopbackHost(address string) bool {
-	host, _, err := net.SplitHostPort(address)
-	if err != nil {
-		host = strings.Trim(address, "[]")
-	}
-	if strings.EqualFold(host, "localhost") {
-		return true
-	}
-	ip := net.ParseIP(host)
-	return ip != nil && ip.IsLoopback()
-}

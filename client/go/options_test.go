@@ -3,18 +3,20 @@ package queuebox
 import (
 	"context"
 	"errors"
+	"net"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/metadata"
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-func TestDial_PlaintextRequiresLoopback(t *testing.T) {
+func TestLoopback(t *testing.T) {
 	for target, local := range map[string]bool{
 		"127.0.0.1:7420":                   true,
 		"127.9.9.9:1":                      true,
@@ -39,20 +41,12 @@ func TestDial_PlaintextRequiresLoopback(t *testing.T) {
 	} {
 		t.Run(target, func(t *testing.T) {
 			require.Equal(t, local, loopback(target))
-			c, err := Dial(target)
-			if local {
-				require.NoError(t, err)
-				require.NoError(t, c.Close())
-				return
-			}
-			require.ErrorContains(t, err, "WithTLS")
-			require.ErrorContains(t, err, "WithInsecure")
 		})
 	}
 }
 
 func TestDial_RejectsMalformedTarget(t *testing.T) {
-	for _, target := range []string{"", "http://127.0.0.1:7420", "HTTPS://queuebox.example.com:7420"} {
+	for _, target := range []string{"http://127.0.0.1:7420", "HTTPS://queuebox.example.com:7420"} {
 		for _, o := range []Option{WithTLS(nil), WithInsecure(), WithWorkerID("w")} {
 			_, err := Dial(target, o)
 			require.ErrorContains(t, err, "use HOST:PORT", target)
@@ -126,4 +120,56 @@ func TestBackoff_GrowsToLimitAndHonorsServerDelay(t *testing.T) {
 		require.GreaterOrEqual(t, d, full/2)
 	}
 	require.Equal(t, time.Minute, p.next(time.Minute))
+}
+
+func TestDial_DefaultAddressAndPort(t *testing.T) {
+	for _, tc := range []struct{ target, env, want string }{
+		{"", "", "127.0.0.1:7420"},
+		{"", "example.com", "example.com:7420"},
+		{"localhost", "example.com", "localhost:7420"},
+		{"localhost:1", "", "localhost:1"},
+		{"::1", "", "[::1]:7420"},
+		{"[::1]", "", "[::1]:7420"},
+		{"[::1]:1", "", "[::1]:1"},
+		{"dns:///example.com", "", "dns:///example.com:7420"},
+		{"unix:///run/queuebox.sock", "", "unix:///run/queuebox.sock"},
+	} {
+		t.Setenv("QUEUEBOX_SERVER", tc.env)
+		c, err := Dial(tc.target)
+		require.NoError(t, err)
+		require.NoError(t, c.Close())
+		require.Equal(t, tc.want, c.conn.Target())
+	}
+}
+
+func TestDial_PlaintextRequiresLoopback(t *testing.T) {
+	const http2Preface, tlsHandshake = 'P', 0x16
+	for host, want := range map[string]byte{"127.0.0.1": http2Preface, "example.com": tlsHandshake} {
+		near, far := net.Pipe()
+		dialer := grpc.WithContextDialer(func(context.Context, string) (net.Conn, error) { return near, nil })
+		c, err := Dial("passthrough:///"+host+":7420", WithDialOptions(dialer), WithLogger(nil))
+		require.NoError(t, err)
+		c.conn.Connect()
+		var first [1]byte
+		_, err = far.Read(first[:])
+		require.NoError(t, errors.Join(err, far.Close(), c.Close()))
+		require.Equal(t, want, first[0], host)
+	}
+}
+
+func TestDial_DefaultTokenAndUserAgent(t *testing.T) {
+	t.Setenv("QUEUEBOX_TOKEN", "default")
+	for want, options := range map[string][]Option{"default": nil, "explicit": {WithToken(StaticToken("explicit"))}} {
+		withFake(t, func(t *testing.T, f *fake, c *Client) {
+			var md metadata.MD
+			f.onEnqueue = func(ctx context.Context, _ int, _ *queueboxv1.EnqueueRequest) (*queueboxv1.EnqueueResponse, error) {
+				md, _ = metadata.FromIncomingContext(ctx)
+				return nil, nil
+			}
+			_, err := c.Enqueue(t.Context(), "q", NewMessage{})
+			require.NoError(t, err)
+			require.Equal(t, []string{"Bearer " + want}, md.Get("authorization"))
+			require.Contains(t, md.Get("user-agent")[0], "queuebox-go/")
+		}, options...)
+	}
 }

@@ -13,7 +13,7 @@ import (
 //
 // Worker RPCs are idempotent (S5, C14), so gRPC retries them on UNAVAILABLE. Producer RPCs only
 // wait for a connection, because retrying an enqueue without an idempotency key could create a
-// duplicate. Client.produce retries the ones that are safe.
+// duplicate. The produce function retries the ones that are safe.
 const serviceConfig = `{
   "methodConfig": [
     {

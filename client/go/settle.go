@@ -1,6 +1,7 @@
 package queuebox
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -100,6 +101,9 @@ func (h *Handle) Complete(ctx context.Context, opts ...CompleteOption) (Settled,
 	req := &queueboxv1.CompleteRequest{Queue: h.message.Queue, MessageId: h.message.ID, ClaimToken: h.token}
 	for _, o := range opts {
 		o(req)
+	}
+	if v := cmp.Or(checkSize("result", req.GetResult()), checkEnqueues("follow_ups", req.GetFollowUps())); v != nil {
+		return Settled{}, v.err("complete")
 	}
 	return h.settle(ctx, "complete", &queueboxv1.SettleItem{Action: &queueboxv1.SettleItem_Complete{Complete: req}})
 }

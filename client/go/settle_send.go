@@ -51,7 +51,7 @@ func (c *Client) settleUnary(ctx context.Context, st *settlement) settleResult {
 		}
 	}
 	if err != nil {
-		return settleResult{err: fromRPC(st.op, err), sent: true}
+		return settleResult{err: fromRPC(st.op, err).orTooLarge(st.item), sent: true}
 	}
 	return settleResult{settled: settled, sent: true}
 }

@@ -2,6 +2,7 @@ package queuebox
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"sync"
 	"time"
@@ -52,18 +53,18 @@ func (c *Client) TransactionSQL(ctx context.Context, queue string) (TransactionS
 	if ok && now().Sub(cached.fetchedAt) < transactionTTL {
 		return cached.sql, nil
 	}
+	if v := checkQueue(queue); v != nil {
+		return TransactionSQL{}, v.err("transaction sql")
+	}
 	read := now()
-	var resp *queueboxv1.GetTransactionSqlResponse
-	err := c.sendThrottled(ctx, func(ctx context.Context) (err error) {
-		resp, err = queueboxv1.NewAdminServiceClient(c.conn).GetTransactionSql(ctx, &queueboxv1.GetTransactionSqlRequest{Queue: queue})
-		return err
-	})
+	// Do not retry during an outage, because the caller may have a transaction open.
+	resp, err := produce(ctx, c, "transaction sql", false,
+		queueboxv1.NewAdminServiceClient(c.conn).GetTransactionSql, &queueboxv1.GetTransactionSqlRequest{Queue: queue})
 	if err != nil {
-		e := fromRPC("transaction sql", err)
-		if ok && e.transient() && ctx.Err() == nil {
+		if ok && errors.Is(err, ErrUnavailable) && ctx.Err() == nil {
 			return cached.sql, nil // the server is unavailable but the database may be up, so use the expired cache entry
 		}
-		return TransactionSQL{}, c.orClosed(e)
+		return TransactionSQL{}, err
 	}
 	if resp.GetContractVersion() != TransactionContract {
 		return TransactionSQL{}, fmt.Errorf("queuebox: transaction sql: server uses contract version %d but this client supports version %d; use matching releases",

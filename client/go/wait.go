@@ -2,8 +2,11 @@ package queuebox
 
 import (
 	"context"
+	"errors"
 	"strings"
 	"time"
+
+	"google.golang.org/grpc/connectivity"
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
@@ -22,16 +25,26 @@ type Finished struct {
 }
 
 // Wait blocks until a message is completed, dead or cancelled (M3). It returns a nil error for all
-// three outcomes, so check Finished.State. If the server is unavailable or overloaded, Wait retries
-// until ctx is done. If the server rejects the credential, Wait retries for 30 seconds, which
-// leaves time to renew it.
+// three outcomes, so check Finished.State.
+//
+// If Wait cannot connect within the request timeout, the error matches ErrUnavailable. If the server
+// becomes unavailable or overloaded later, Wait retries until ctx is done. If the server rejects the
+// credential, Wait retries for 30 seconds, which leaves time to renew it.
 //
 // The error matches ErrMessageNotFound if the message does not exist, was purged or is past the
 // queue's retention period. It matches ErrPermissionDenied if the caller lacks the producer role.
 func (c *Client) Wait(ctx context.Context, queue string, target Target) (Finished, error) {
-	req := &queueboxv1.WaitMessageRequest{
-		Queue: queue, MessageId: target.MessageID, IdempotencyKey: target.IdempotencyKey, WaitMs: maxPollWait.Milliseconds(),
+	if v := checkTarget(queue, target); v != nil {
+		return Finished{}, v.err("wait")
 	}
+	req := &queueboxv1.WaitMessageRequest{Queue: queue, MessageId: target.MessageID, IdempotencyKey: target.IdempotencyKey}
+	if c.conn.GetState() != connectivity.Ready {
+		// Report a wrong address instead of waiting forever. The loop handles every other result.
+		if _, err := produce(ctx, c, "wait", true, c.producer.WaitMessage, req); errors.Is(err, ErrUnavailable) {
+			return Finished{}, err
+		}
+	}
+	req.WaitMs = maxPollWait.Milliseconds()
 	pause := retryBackoff{base: 50 * time.Millisecond, limit: 2 * time.Second}
 	var rejected rejections
 	for {

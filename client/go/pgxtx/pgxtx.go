@@ -93,7 +93,7 @@ func Enqueue(ctx context.Context, tx pgx.Tx, c *queuebox.Client, queue string, m
 	}
 	b := &pgx.Batch{}
 	for i := range ms {
-		args, err := clienttx.EnqueueArgs(sql.Dialect, &ms[i])
+		args, err := clienttx.EnqueueArgs(sql.Dialect, queue, &ms[i])
 		if err != nil {
 			return err
 		}

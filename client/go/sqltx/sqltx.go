@@ -92,7 +92,7 @@ func Enqueue(ctx context.Context, tx *sql.Tx, c *queuebox.Client, queue string, 
 		return err
 	}
 	for i := range ms {
-		args, err := clienttx.EnqueueArgs(statements.Dialect, &ms[i])
+		args, err := clienttx.EnqueueArgs(statements.Dialect, queue, &ms[i])
 		if err != nil {
 			return err
 		}

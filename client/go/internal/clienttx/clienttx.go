@@ -207,7 +207,10 @@ func Milliseconds(d time.Duration) any {
 }
 
 // EnqueueArgs returns the arguments of the enqueue statement for m.
-func EnqueueArgs(dialect string, m *queuebox.NewMessage) ([]any, error) {
+func EnqueueArgs(dialect, queue string, m *queuebox.NewMessage) ([]any, error) {
+	if err := m.Validate(queue); err != nil {
+		return nil, err
+	}
 	if len(m.Metadata) > 0 {
 		return nil, errors.New("client transactions do not support Metadata; leave it unset or use Attributes")
 	}

@@ -9,6 +9,6 @@ import (
 )
 
 func TestEnqueueArgsRejectsMetadata(t *testing.T) {
-	_, err := EnqueueArgs("postgres", &queuebox.NewMessage{Metadata: map[string]string{"a": "b"}})
+	_, err := EnqueueArgs("postgres", "q", &queuebox.NewMessage{Metadata: map[string]string{"a": "b"}})
 	require.ErrorContains(t, err, "do not support Metadata")
 }

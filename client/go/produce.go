@@ -1,0 +1,71 @@
+package queuebox
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/peer"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+)
+
+// produce sends a producer RPC and retries it until the request timeout (K12). It repeats a request
+// that may have been applied only if the request is idempotent.
+func produce[Req proto.Message, Resp any](ctx context.Context, c *Client, op string, idempotent bool,
+	rpc func(context.Context, Req, ...grpc.CallOption) (*Resp, error), req Req,
+) (*Resp, error) {
+	deadline := now().Add(c.requestTimeout)
+	limited, cancel := context.WithDeadline(ctx, deadline)
+	defer cancel()
+	pause := retryBackoff{base: 25 * time.Millisecond, limit: time.Second}
+	var sent, maybeApplied bool
+	for {
+		var server peer.Peer // gRPC fills this in only if the request was assigned to a connection
+		resp, err := rpc(limited, req, grpc.Peer(&server))
+		if err == nil {
+			return resp, nil
+		}
+		e := fromRPC(op, err).orTooLarge(req)
+		if server.Addr != nil {
+			sent, maybeApplied = true, maybeApplied || !e.changedNothing()
+		}
+		e.MaybeApplied = maybeApplied
+		timedOut := e.Code() == codes.DeadlineExceeded
+		retry := e.Reason == ReasonPrincipalLimit || idempotent && e.transient() || timedOut && !sent
+		if delay := pause.next(e.RetryDelay); retry && now().Add(delay).Before(deadline) && c.sleep(limited, delay) == nil {
+			c.logger.DebugContext(ctx, "request failed; retrying", "call", op, "error", e)
+			continue
+		}
+		// The server can report that the caller's deadline has passed just before ctx is done.
+		effective, _ := limited.Deadline()
+		callerEnded := ctx.Err() != nil || timedOut && effective.Before(deadline)
+		if e.transient() && !callerEnded {
+			c.describeUnavailable(e, sent)
+		}
+		return nil, c.orClosed(e)
+	}
+}
+
+// changedNothing reports whether the server's response proves that the request had no effect.
+func (e *Error) changedNothing() bool {
+	return e.rejected() || e.Code() == codes.Unavailable && e.Reason != "" && e.Metadata["outcome"] == ""
+}
+
+// describeUnavailable gives e the code UNAVAILABLE and a text that names the server and says what
+// happened to the request.
+func (c *Client) describeUnavailable(e *Error, sent bool) {
+	effect := "was not sent"
+	if e.MaybeApplied {
+		effect = "may have been applied"
+	} else if sent {
+		effect = "was not applied"
+	}
+	st := e.status.Proto()
+	st.Code = int32(codes.Unavailable)
+	st.Message = fmt.Sprintf("server %s is unavailable (request timeout %v); the request %s: %s",
+		c.conn.Target(), c.requestTimeout, effect, st.GetMessage())
+	e.status = status.FromProto(st)
+}

@@ -1,0 +1,88 @@
+package queuebox
+
+import (
+	"context"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
+)
+
+// errorOf returns the error from a call with two results.
+func errorOf[T any](_ T, err error) error { return err }
+
+func requireError(t *testing.T, err, sentinel error) *Error {
+	t.Helper()
+	require.ErrorIs(t, err, sentinel)
+	var e *Error
+	require.ErrorAs(t, err, &e)
+	return e
+}
+
+func TestK12_UnreachableServerFailsWithinOneTimeout(t *testing.T) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
+		f.refuse.Store(true)
+		ctx := t.Context()
+		for _, err := range []error{
+			errorOf(c.Enqueue(ctx, "q", NewMessage{})),
+			errorOf(c.Enqueue(ctx, "q", NewMessage{IdempotencyKey: "k"})),
+			errorOf(c.EnqueueBatch(ctx, "q", []NewMessage{{}})),
+			errorOf(c.Cancel(ctx, "q", Target{MessageID: "m"})),
+			errorOf(c.Wait(ctx, "q", Target{MessageID: "m"})),
+		} {
+			require.False(t, requireError(t, err, ErrUnavailable).MaybeApplied)
+			require.Regexp(t, "passthrough:///fake.*was not sent.*connection refused", err.Error())
+		}
+		require.Equal(t, 5*DefaultRequestTimeout, time.Since(f.began))
+
+		ctx, cancel := context.WithTimeout(ctx, time.Second)
+		defer cancel()
+		require.ErrorIs(t, errorOf(c.Enqueue(ctx, "q", NewMessage{})), context.DeadlineExceeded)
+	})
+}
+
+func TestK12_UnansweredEnqueueMayHaveBeenApplied(t *testing.T) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
+		f.onEnqueue = func(ctx context.Context, n int, _ *queueboxv1.EnqueueRequest) (*queueboxv1.EnqueueResponse, error) {
+			if n == 1 { // the retry of the second message finds no connection
+				f.refuse.Store(true)
+				f.disconnect()
+			}
+			<-ctx.Done()
+			return nil, ctx.Err()
+		}
+		for _, key := range []string{"", "k"} {
+			_, err := c.Enqueue(t.Context(), "q", NewMessage{IdempotencyKey: key})
+			require.True(t, requireError(t, err, ErrUnavailable).MaybeApplied)
+			require.ErrorContains(t, err, "may have been applied")
+		}
+		require.Len(t, f.seen("enqueue"), 2)
+	}, WithRequestTimeout(time.Minute))
+}
+
+func TestK13_InvalidArgumentsFailLocally(t *testing.T) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
+		const latin1 = "caf\xe9"
+		f.put(1)
+		ctx, h, entries := t.Context(), claimN(t, c, 1)[0], map[string]string{"k": latin1}
+		for field, err := range map[string]error{
+			"queue":                    errorOf(c.Enqueue(ctx, "", NewMessage{})),
+			"idempotency_key":          errorOf(c.Enqueue(ctx, "q", NewMessage{IdempotencyKey: latin1})),
+			"content_type":             errorOf(c.Enqueue(ctx, "q", NewMessage{ContentType: latin1})),
+			"metadata":                 errorOf(c.Enqueue(ctx, "q", NewMessage{Metadata: entries})),
+			"delay_ms":                 errorOf(c.Enqueue(ctx, "q", NewMessage{Delay: -1})),
+			"requests[1].ordering_key": errorOf(c.EnqueueBatch(ctx, "q", []NewMessage{{}, {OrderingKey: latin1}})),
+			"message_id":               errorOf(c.Wait(ctx, "q", Target{MessageID: latin1})),
+			"worker_id":                errorOf(c.Claim(ctx, ClaimOptions{Queue: "q", WorkerID: latin1})),
+			"request_timeout":          errorOf(Dial("", WithRequestTimeout(-1))),
+			"follow_ups[0].attributes": errorOf(h.Complete(ctx, WithFollowUps(FollowUp{NewMessage: NewMessage{Attributes: entries}}))),
+		} {
+			require.Equal(t, field, requireError(t, err, ErrInvalidArgument).Field())
+		}
+		require.Zero(t, time.Since(f.began))
+		time.Sleep(time.Hour)
+		require.NoError(t, errorOf(h.Complete(ctx)), "the claim must stay held")
+	})
+}

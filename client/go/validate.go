@@ -1,0 +1,145 @@
+package queuebox
+
+import (
+	"cmp"
+	"fmt"
+	"strings"
+	"time"
+	"unicode/utf8"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/protobuf/proto"
+
+	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
+)
+
+// These limits hold for every server configuration; see docs/reference/errors.md.
+const (
+	maxNameBytes    = 255
+	maxPayloadBytes = 32 << 20
+	// requestAllowance is how far a request may exceed the server's payload limit before gRPC
+	// rejects it unread.
+	requestAllowance = 16 << 20
+)
+
+// violation is an invalid field that the client found without asking the server. The check
+// functions return nil for a valid value, so cmp.Or selects the first violation.
+type violation struct {
+	reason             Reason
+	field, description string
+}
+
+func invalid(field, format string, args ...any) *violation {
+	return &violation{ReasonInvalidArgument, field, fmt.Sprintf(format, args...)}
+}
+
+func tooLarge(field string, size int) *violation {
+	return &violation{ReasonPayloadTooLarge, field, fmt.Sprintf(
+		"exceeds the server's size limit (about %d bytes); store the data elsewhere and send a reference", size)}
+}
+
+// in qualifies the field as part of a list element.
+func (v *violation) in(list string, index int) *violation {
+	v.field = fmt.Sprintf("%s[%d].%s", list, index, v.field)
+	return v
+}
+
+// err returns the error that the server would return for v.
+func (v *violation) err(op string) *Error {
+	metadata := map[string]string{"field": v.field}
+	return &Error{
+		Op: op, Reason: v.reason, Metadata: metadata, Violations: []FieldViolation{{v.field, v.description}},
+		status: statusOf(codes.InvalidArgument, v.field+" "+v.description, v.reason, metadata),
+	}
+}
+
+func validText(s string) bool { return utf8.ValidString(s) && strings.IndexByte(s, 0) < 0 }
+
+func checkName(field, s string) *violation {
+	if len(s) > maxNameBytes {
+		return invalid(field, "has %d bytes; the limit is %d", len(s), maxNameBytes)
+	}
+	if !validText(s) {
+		return invalid(field, "must be valid UTF-8 without NUL")
+	}
+	return nil
+}
+
+func checkQueue(name string) *violation {
+	if name == "" {
+		return invalid("queue", "is required")
+	}
+	return checkName("queue", name)
+}
+
+func checkMap(field string, m map[string]string) *violation {
+	for key, value := range m {
+		if !validText(key) || !validText(value) {
+			return invalid(field, "entry %.64q must be valid UTF-8 without NUL", key)
+		}
+	}
+	return nil
+}
+
+func checkNotNegative[N int | int32 | int64 | time.Duration](field string, n N) *violation {
+	if n < 0 {
+		return invalid(field, "is %v; it must not be negative", n)
+	}
+	return nil
+}
+
+func checkSize(field string, data []byte) *violation {
+	if len(data) > maxPayloadBytes {
+		return tooLarge(field, len(data))
+	}
+	return nil
+}
+
+func checkEnqueue(r *queueboxv1.EnqueueRequest) *violation {
+	return cmp.Or(
+		checkQueue(r.GetQueue()),
+		checkSize("payload", r.GetPayload()),
+		checkName("content_type", r.GetContentType()),
+		checkMap("attributes", r.GetAttributes()),
+		checkMap("metadata", r.GetMetadata()),
+		checkName("idempotency_key", r.GetIdempotencyKey()),
+		checkName("ordering_key", r.GetOrderingKey()),
+		checkNotNegative("delay_ms", r.GetDelayMs()),
+		checkNotNegative("max_attempts", r.GetMaxAttempts()),
+	)
+}
+
+func checkEnqueues(field string, requests []*queueboxv1.EnqueueRequest) *violation {
+	for i, r := range requests {
+		if v := checkEnqueue(r); v != nil {
+			return v.in(field, i)
+		}
+	}
+	return nil
+}
+
+func checkTarget(queue string, t Target) *violation {
+	if (t.MessageID == "") == (t.IdempotencyKey == "") {
+		return invalid("message_id", "or idempotency_key must be set, but not both")
+	}
+	return cmp.Or(checkQueue(queue), checkName("message_id", t.MessageID), checkName("idempotency_key", t.IdempotencyKey))
+}
+
+// orTooLarge converts gRPC's rejection of an oversized request, which has no reason, to the
+// PAYLOAD_TOO_LARGE error that a smaller excess causes. It returns other errors unchanged.
+func (e *Error) orTooLarge(req proto.Message) *Error {
+	if e.Code() != codes.ResourceExhausted || e.Reason != "" || proto.Size(req) <= requestAllowance {
+		return e
+	}
+	field := "payload"
+	switch req := req.(type) {
+	case *queueboxv1.BatchEnqueueRequest:
+		field = "requests"
+	case *queueboxv1.SettleItem:
+		field = "follow_ups"
+		if len(req.GetComplete().GetResult()) > proto.Size(req)/2 {
+			field = "result"
+		}
+	}
+	return tooLarge(field, proto.Size(req)).err(e.Op)
+}
