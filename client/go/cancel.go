@@ -31,8 +31,8 @@ const (
 )
 
 // Cancel cancels a message and returns its resulting state (S14). A pending message becomes
-// StateCancelled. A claimed message stays StateProcessing: its worker is notified through
-// [Handle.CancelRequested] and may still complete it. A finished message keeps its state.
+// StateCancelled. A claimed message stays StateProcessing: its handler's context is cancelled with
+// [ErrCancelled], but the handler may still complete it. A finished message keeps its state.
 //
 // Cancel is idempotent. If the server is unavailable, it retries until the request timeout.
 func (c *Client) Cancel(ctx context.Context, queue string, target CancelTarget) (State, error) {

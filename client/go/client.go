@@ -84,6 +84,9 @@ func Dial(target string, opts ...Option) (*Client, error) {
 	if err != nil {
 		return nil, fmt.Errorf("queuebox: dial %q: %w", target, err)
 	}
+	if s.tracer != nil {
+		s.tracer = safeTracer{s.tracer, s.logger}
+	}
 	lifetime, finish := context.WithCancelCause(context.Background())
 	c := &Client{
 		conn:             conn,

@@ -54,6 +54,9 @@ type Enqueued struct {
 	Duplicate bool
 }
 
+// Target identifies the message for Wait and Cancel.
+func (e Enqueued) Target() Target { return Target{MessageID: e.MessageID} }
+
 // Enqueue adds a message to a queue. When it returns without error, the message is durable (E10).
 //
 // The call takes at most 10 seconds, including retries; see [WithRequestTimeout]. If the server is

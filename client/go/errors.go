@@ -65,6 +65,12 @@ var (
 	// ErrStopped means that a handler was still running when its worker's shutdown grace period
 	// ended (K7). It is the cancellation cause of that handler's context.
 	ErrStopped = errors.New("queuebox: worker stopped")
+	// ErrCancelled is the cancellation cause of a handler's context after a producer or operator
+	// cancelled its message (S14).
+	ErrCancelled = errors.New("queuebox: message cancelled")
+	// ErrHandlerTimeout is the cancellation cause of a handler's context after
+	// WorkerConfig.HandlerTimeout (K10).
+	ErrHandlerTimeout = errors.New("queuebox: handler timed out")
 )
 
 // Reason is the machine-readable reason from google.rpc.ErrorInfo: the name of an ErrorReason enum

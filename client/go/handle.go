@@ -2,6 +2,9 @@ package queuebox
 
 import (
 	"context"
+	"errors"
+	"fmt"
+	"maps"
 	"time"
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
@@ -22,12 +25,18 @@ const (
 // it with exactly one of Complete, Retry, DeadLetter and Release (K5). It is safe for concurrent
 // use.
 type Handle struct {
-	message *Message
-	token   string
+	// The client reads only message. The application receives the copy, which it may modify.
+	message, messageCopy *Message
+	// token is a pointer so that package fmt cannot print it, even for a dereferenced Handle.
+	token   *string
 	renewer *renewer
 
 	ctx    context.Context //nolint:containedctx // spans the claim's lifetime, not one call
 	cancel context.CancelCauseFunc
+
+	// cancelHandler cancels the context of a Worker's handler. It is nil for a handle from Claim. It
+	// is set once, under renewer.mu, before the handler starts.
+	cancelHandler context.CancelCauseFunc
 
 	// The fields below are guarded by renewer.mu.
 
@@ -46,6 +55,11 @@ type Handle struct {
 	renewAt         time.Time
 	renewalInFlight bool
 	retries         retryBackoff
+	// result and followUps are stored if the message is completed.
+	result    []byte
+	followUps []FollowUp
+	// onResume, if set, runs when the settlement in progress fails and the claim is held again.
+	onResume func()
 }
 
 // newHandle returns a handle whose lease deadline is measured from the time the message was
@@ -55,11 +69,13 @@ func newHandle(ctx context.Context, r *renewer, m *queueboxv1.ClaimedMessage, wa
 	remaining := time.Duration(m.GetLeaseRemainingMs()) * time.Millisecond
 	h := &Handle{
 		message:  newMessage(r.queue, m.GetMessage()),
-		token:    m.GetClaimToken(),
+		token:    new(m.GetClaimToken()),
 		renewer:  r,
 		lease:    max(remaining, wanted),
 		deadline: received.Add(remaining - latencyMargin(remaining)),
 	}
+	h.messageCopy = new(*h.message)
+	h.messageCopy.Metadata = maps.Clone(h.message.Metadata) // the tracer reads the original
 	h.ctx, h.cancel = context.WithCancelCause(ctx)
 	// If the server repeated an earlier response to a retried Claim (C14), the lease may be about
 	// to expire. Schedule the first renewal from the remaining time rather than the full lease
@@ -97,8 +113,13 @@ func attemptTimeout(lease time.Duration) time.Duration {
 	return min(max(lease/4, 100*time.Millisecond), 10*time.Second)
 }
 
-// Message returns the claimed message.
-func (h *Handle) Message() *Message { return h.message }
+// Message returns the claimed message. Modifying it does not affect the claim.
+func (h *Handle) Message() *Message { return h.messageCopy }
+
+// String identifies the claim without its token or payload.
+func (h *Handle) String() string {
+	return fmt.Sprintf("message %s of queue %q, attempt %d", h.message.ID, h.message.Queue, h.message.Attempt)
+}
 
 // Context returns a context that is cancelled when the claim ends. Use it while processing the
 // message. context.Cause matches ErrClaimLost if the claim was lost, ErrAlreadySettled after a
@@ -108,7 +129,7 @@ func (h *Handle) Context() context.Context { return h.ctx }
 
 // CancelRequested returns a channel that is closed when a producer or operator cancels the message.
 // The claim remains valid: Complete and DeadLetter work as usual, while Retry and Release mark the
-// message cancelled (S14).
+// message cancelled (S14). A Worker also cancels the handler's context with [ErrCancelled].
 //
 // A Worker that uses a stream is notified directly. Otherwise the request arrives with the next
 // renewal, within a third of the lease.
@@ -148,6 +169,9 @@ func (h *Handle) requestCancel() {
 		close(h.cancelRequested)
 	}
 	h.cancelPending = true
+	if h.cancelHandler != nil {
+		h.cancelHandler(ErrCancelled)
+	}
 }
 
 // deadlineError returns the error for a claim that has passed its local deadline. The caller must
@@ -164,4 +188,72 @@ func (h *Handle) end(cause error) {
 	h.state = finished
 	delete(h.renewer.handles, h)
 	h.cancel(cause)
+	if h.cancelHandler != nil && !errors.Is(cause, ErrAlreadySettled) {
+		h.cancelHandler(cause)
+	}
+}
+
+// attachHandler arranges for cancel to be called if the claim is lost or the message is cancelled.
+func (h *Handle) attachHandler(cancel context.CancelCauseFunc) {
+	h.renewer.mu.Lock()
+	defer h.renewer.mu.Unlock()
+	h.cancelHandler = cancel
+	if h.state == finished {
+		cancel(context.Cause(h.ctx))
+	} else if h.cancelPending {
+		cancel(ErrCancelled)
+	}
+}
+
+// whenHeld calls f now if the claim is held. If a settlement is in progress, f is called only if
+// that settlement fails without ending the claim, for example when a transaction rolls back.
+func (h *Handle) whenHeld(f func()) {
+	h.renewer.mu.Lock()
+	state := h.state
+	if state == settling {
+		h.onResume = f
+	}
+	h.renewer.mu.Unlock()
+	if state == held {
+		f()
+	}
+}
+
+// checkHeld returns an error unless the handle can be settled. The caller must hold renewer.mu.
+func (h *Handle) checkHeld(op string) error {
+	switch h.state {
+	case settling:
+		return fmt.Errorf("queuebox: %s: %w", op, ErrAlreadySettled)
+	case finished:
+		return fmt.Errorf("queuebox: %s: %w", op, context.Cause(h.ctx))
+	default:
+		return nil
+	}
+}
+
+func (h *Handle) setResult(result []byte) error {
+	h.renewer.mu.Lock()
+	defer h.renewer.mu.Unlock()
+	err := h.checkHeld("set result")
+	if err == nil {
+		h.result = result
+	}
+	return err
+}
+
+func (h *Handle) addFollowUp(f FollowUp) error {
+	h.renewer.mu.Lock()
+	defer h.renewer.mu.Unlock()
+	err := h.checkHeld("add follow-up")
+	if err == nil {
+		h.followUps = append(h.followUps, f)
+	}
+	return err
+}
+
+// output returns the values recorded by setResult and addFollowUp.
+func (h *Handle) output() ([]byte, []FollowUp) {
+	h.renewer.mu.Lock()
+	defer h.renewer.mu.Unlock()
+	return h.result, h.followUps
 }

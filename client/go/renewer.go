@@ -135,7 +135,7 @@ func (r *renewer) renew(batch []*Handle) {
 	for i, h := range batch {
 		// Omit lease_ms so that the renewal cannot fail with LEASE_OUT_OF_RANGE. The server then
 		// reuses the previous duration, capped at the queue's current maximum (C8).
-		req.Items[i] = &queueboxv1.RenewItem{MessageId: h.message.ID, ClaimToken: h.token}
+		req.Items[i] = &queueboxv1.RenewItem{MessageId: h.message.ID, ClaimToken: *h.token}
 		timeout = min(timeout, attemptTimeout(h.lease))
 	}
 	r.mu.Unlock()

@@ -1,10 +1,11 @@
 package queuebox
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"runtime/debug"
+	"log/slog"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -23,9 +24,11 @@ const (
 // errAbandoned is the cancellation cause for a handle that the worker failed to settle.
 var errAbandoned = errors.New("queuebox: worker abandoned the message without settling it")
 
-// run holds the state of one Worker.Run call.
+// run holds the state of one queue during a Worker.Run call.
 type run struct {
-	*Worker
+	client  *Client
+	config  WorkerConfig
+	logger  *slog.Logger
 	handler Handler
 	// slots is a semaphore that enforces WorkerConfig.Concurrency. A slot is occupied from the time
 	// the worker requests a message until the message has been handled and settled.
@@ -69,15 +72,46 @@ type job struct {
 	holdsSlot, afterShutdown bool
 }
 
-func newRun(w *Worker, handler Handler) *run {
+func newRun(w *Worker, config WorkerConfig, handler Handler) *run {
+	config.Concurrency = cmp.Or(config.Concurrency, 1)
+	config.HandlerTimeout = cmp.Or(config.HandlerTimeout, DefaultHandlerTimeout)
+	config.StopTimeout = cmp.Or(config.StopTimeout, DefaultStopTimeout)
+	config.WorkerID = cmp.Or(config.WorkerID, w.client.workerID)
 	return &run{
-		Worker:         w,
+		client:         w.client,
+		config:         config,
+		logger:         w.logger.With("queue", config.Queue),
 		handler:        handler,
-		slots:          make(chan struct{}, w.config.Concurrency),
+		slots:          make(chan struct{}, config.Concurrency),
 		jobs:           make(chan job),
 		quit:           make(chan struct{}),
 		handlerCancels: make(map[*Handle]context.CancelCauseFunc),
 	}
+}
+
+// consume handles the queue's messages until ctx is done or a permanent error occurs. It then calls
+// stopWorker, so that all queues shut down at the same time.
+func (r *run) consume(ctx context.Context, stopWorker func()) error {
+	r.logger.InfoContext(ctx, "worker started", "worker_id", r.config.WorkerID, "concurrency", r.config.Concurrency)
+	defer close(r.quit)
+	// Ignore the cancellation of ctx here, because handlers and settlements may continue for up to
+	// StopTimeout after it.
+	detached := context.WithoutCancel(ctx)
+	r.settleCtx, r.cancelSettleCtx = context.WithCancelCause(detached)
+	defer r.cancelSettleCtx(ErrStopped)
+	r.handlerCtx, r.cancelHandlerCtx = context.WithCancelCause(detached)
+	defer r.cancelHandlerCtx(ErrStopped)
+
+	ended := make(chan time.Time, 1)
+	defer context.AfterFunc(ctx, func() { ended <- now() })()
+	err := r.deliver(ctx)
+	at := now()
+	stopWorker()
+	select {
+	case at = <-ended: // count the time spent closing the stream toward StopTimeout
+	default:
+	}
+	return errors.Join(err, r.stop(at))
 }
 
 // runningKey identifies a message in Client.running.
@@ -87,9 +121,11 @@ type runningKey struct{ queue, id string }
 // the message is released without running the handler.
 func (r *run) startJob(ctx context.Context, h *Handle, slot bool) {
 	j := job{handle: h, holdsSlot: slot, afterShutdown: ctx.Err() != nil}
-	// Derive a context so that shutdown can cancel the handler without ending the claim.
+	// The handler has its own context. It can be cancelled while the claim is held, and it outlives
+	// a settlement that the handler makes itself.
 	var cancel context.CancelCauseFunc
-	j.ctx, cancel = context.WithCancelCause(h.Context())
+	j.ctx, cancel = context.WithCancelCause(context.WithoutCancel(ctx))
+	h.attachHandler(cancel)
 	r.mu.Lock()
 	r.handlerCancels[h] = cancel
 	r.mu.Unlock()
@@ -140,32 +176,7 @@ func (r *run) processJob(j job) {
 		return
 	}
 	defer unlock()
-
-	err := errGoexit
-	settleCtx := r.settleCtx
-	if tracer := r.client.tracer; tracer != nil {
-		var end func(error)
-		j.ctx, end = tracer.StartProcess(j.ctx, h.message)
-		defer func() { end(err) }()
-		// Make the settlement's span a child of the handler's span. The settlement must still be
-		// cancelled by r.settleCtx only.
-		var cancel context.CancelCauseFunc
-		settleCtx, cancel = context.WithCancelCause(context.WithoutCancel(j.ctx))
-		defer cancel(nil)
-		stop := context.AfterFunc(r.settleCtx, func() { cancel(context.Cause(r.settleCtx)) })
-		defer stop()
-	}
-	// Settle in a deferred call, so that the message is settled even if the handler panics or calls
-	// runtime.Goexit (as t.Fatal does).
-	defer func() {
-		if v := recover(); v != nil {
-			err = &panicError{value: v}
-			r.logger.ErrorContext(j.ctx, "handler panicked", "message_id", h.message.ID, "attempt", h.message.Attempt,
-				"panic", fmt.Sprint(v), "stack", string(debug.Stack()))
-		}
-		r.settle(settleCtx, h, err)
-	}()
-	err = r.handler(j.ctx, h)
+	r.attempt(j.ctx, h)
 }
 
 // acquire waits until no other handler in this client is processing the message (K8). It returns
@@ -220,74 +231,6 @@ func (c *Client) acquire(key runningKey) (other <-chan struct{}, unlock func()) 
 			close(ended)
 		}
 	}
-}
-
-// settle settles h according to the handler's result.
-func (r *run) settle(ctx context.Context, h *Handle, result error) {
-	if h.done() {
-		// The handler settled the claim, the claim was lost, or shutdown released it.
-		if result != nil {
-			r.logger.Warn("handler failed after its claim ended", "message_id", h.message.ID, "error", result)
-		}
-		return
-	}
-	var (
-		settled  Settled
-		err      error
-		retry    *retryAfterError
-		reject   *rejectError
-		panicked *panicError
-	)
-	switch {
-	case result == nil:
-		settled, err = h.Complete(ctx)
-	case errors.As(result, &reject):
-		settled, err = h.DeadLetter(ctx, reject.code, result.Error())
-	case errors.As(result, &retry):
-		settled, err = h.Retry(ctx, RetryOptions{Delay: retry.delay, Error: result.Error()})
-	case r.handlerCtx.Err() != nil && !errors.As(result, &panicked):
-		// Shutdown interrupted the handler. Release the message so that this delivery does not
-		// count toward its attempt limit. This is expected, so do not log a warning; run.stop logs
-		// the number of released messages.
-		settled, err = h.Release(ctx, 0)
-		if err == nil {
-			r.released.Add(1)
-			r.logger.Debug("handler interrupted by shutdown; message released", "message_id", h.message.ID, "attempt", h.message.Attempt, "error", result)
-			return
-		}
-	default:
-		settled, err = h.Retry(ctx, RetryOptions{Error: result.Error()})
-	}
-	if result != nil {
-		r.logHandlerError(h, result, settled, err)
-	}
-	if err == nil {
-		return
-	}
-	r.logSettleError(h, err)
-	if h.done() || ctx.Err() != nil {
-		return
-	}
-	// The server rejected the settlement, for example because the reason code is too long. Retry
-	// the message rather than leave it until its lease expires.
-	if _, err := h.Retry(ctx, RetryOptions{Error: err.Error()}); err != nil {
-		r.logSettleError(h, err)
-	}
-}
-
-// logHandlerError logs a handler's error, with the message's outcome if the settlement succeeded.
-func (r *run) logHandlerError(h *Handle, result error, settled Settled, err error) {
-	attributes := []any{"message_id", h.message.ID, "attempt", h.message.Attempt, "error", result}
-	if err == nil {
-		attributes = append(attributes, "outcome", settled.Outcome)
-		if !settled.AvailableTime.IsZero() {
-			attributes = append(attributes, "available_time", settled.AvailableTime)
-		}
-	}
-	if reject, ok := errors.AsType[*rejectError](result); ok {
-		attributes = append(attributes, "reason_code", reject.code)
-	}
-	r.logger.Warn("handler failed", attributes...)
 }
 
 // release returns an unprocessed or interrupted message to the queue.

@@ -88,7 +88,8 @@ type RetryOptions struct {
 	Error string
 }
 
-// Complete marks the message as successfully processed.
+// Complete marks the message as successfully processed. It includes the values from
+// [Queue.SetResult] and [Queue.FollowUp].
 //
 // Like all settlements, it first stops lease renewal (K4). It retries transient failures until the
 // lease expires or ctx is done (S5), and then returns ErrOutcomeUnknown. It returns ErrClaimLost if
@@ -98,7 +99,9 @@ type RetryOptions struct {
 // If the server rejects the request itself, for example because a field is too long, renewal
 // resumes and the handle can be settled again.
 func (h *Handle) Complete(ctx context.Context, opts ...CompleteOption) (Settled, error) {
-	req := &queueboxv1.CompleteRequest{Queue: h.message.Queue, MessageId: h.message.ID, ClaimToken: h.token}
+	result, followUps := h.output()
+	req := &queueboxv1.CompleteRequest{Queue: h.message.Queue, MessageId: h.message.ID, ClaimToken: *h.token, Result: result}
+	WithFollowUps(followUps...)(req)
 	for _, o := range opts {
 		o(req)
 	}
@@ -111,7 +114,7 @@ func (h *Handle) Complete(ctx context.Context, opts ...CompleteOption) (Settled,
 // Retry schedules the message for redelivery, or dead-letters it if it has no delivery attempts
 // left (S4). See [Handle.Complete] for errors.
 func (h *Handle) Retry(ctx context.Context, o RetryOptions) (Settled, error) {
-	req := &queueboxv1.RetryRequest{Queue: h.message.Queue, MessageId: h.message.ID, ClaimToken: h.token, Error: wireText(o.Error)}
+	req := &queueboxv1.RetryRequest{Queue: h.message.Queue, MessageId: h.message.ID, ClaimToken: *h.token, Error: wireText(o.Error)}
 	if o.Delay != 0 {
 		delay := max(milliseconds(o.Delay), 0)
 		req.DelayMs = &delay
@@ -123,7 +126,7 @@ func (h *Handle) Retry(ctx context.Context, o RetryOptions) (Settled, error) {
 // most 255 bytes, and errText is a human-readable description. See [Handle.Complete] for errors.
 func (h *Handle) DeadLetter(ctx context.Context, reasonCode, errText string) (Settled, error) {
 	req := &queueboxv1.DeadLetterRequest{
-		Queue: h.message.Queue, MessageId: h.message.ID, ClaimToken: h.token, ReasonCode: wireText(reasonCode), Error: wireText(errText),
+		Queue: h.message.Queue, MessageId: h.message.ID, ClaimToken: *h.token, ReasonCode: wireText(reasonCode), Error: wireText(errText),
 	}
 	return h.settle(ctx, "dead-letter", &queueboxv1.SettleItem{Action: &queueboxv1.SettleItem_DeadLetter{DeadLetter: req}})
 }
@@ -132,7 +135,7 @@ func (h *Handle) DeadLetter(ctx context.Context, reasonCode, errText string) (Se
 // attempt. See [Handle.Complete] for errors.
 func (h *Handle) Release(ctx context.Context, delay time.Duration) (Settled, error) {
 	req := &queueboxv1.ReleaseRequest{
-		Queue: h.message.Queue, MessageId: h.message.ID, ClaimToken: h.token, DelayMs: max(milliseconds(delay), 0),
+		Queue: h.message.Queue, MessageId: h.message.ID, ClaimToken: *h.token, DelayMs: max(milliseconds(delay), 0),
 	}
 	return h.settle(ctx, "release", &queueboxv1.SettleItem{Action: &queueboxv1.SettleItem_Release{Release: req}})
 }
@@ -140,6 +143,9 @@ func (h *Handle) Release(ctx context.Context, delay time.Duration) (Settled, err
 // settle sends a settlement and retries it until the lease expires. Each request may be batched
 // with the settlements of other handles.
 func (h *Handle) settle(ctx context.Context, op string, item *queueboxv1.SettleItem) (_ Settled, err error) {
+	if ctx.Err() != nil && errors.Is(context.Cause(ctx), ErrCancelled) {
+		ctx = context.WithoutCancel(ctx) // a handler may still settle a cancelled message (S14)
+	}
 	if err := ctx.Err(); err != nil {
 		return Settled{}, fmt.Errorf("queuebox: %s: %w", op, err) // the handle remains usable
 	}
@@ -155,7 +161,7 @@ func (h *Handle) settle(ctx context.Context, op string, item *queueboxv1.SettleI
 		client.injectTrace(ctx, item.GetComplete().GetFollowUps())
 	}
 	st := &settlement{
-		op: op, item: item, queue: h.message.Queue, token: h.token, bytes: sizeOf(item),
+		op: op, item: item, queue: h.message.Queue, token: *h.token, bytes: sizeOf(item),
 		followUps: len(item.GetComplete().GetFollowUps()), timeout: attemptTimeout(lease), deadline: deadline,
 	}
 	pause := leaseBackoff(lease)
@@ -227,12 +233,10 @@ func (h *Handle) abortSettle(err error) error {
 func (h *Handle) beginSettle(op string) (lease time.Duration, deadline time.Time, err error) {
 	h.renewer.mu.Lock()
 	defer h.renewer.mu.Unlock()
-	switch {
-	case h.state == settling:
-		return 0, time.Time{}, fmt.Errorf("queuebox: %s: %w", op, ErrAlreadySettled)
-	case h.state == finished:
-		return 0, time.Time{}, fmt.Errorf("queuebox: %s: %w", op, context.Cause(h.ctx))
-	case !now().Before(h.deadline):
+	if err := h.checkHeld(op); err != nil {
+		return 0, time.Time{}, err
+	}
+	if !now().Before(h.deadline) {
 		// The renewer may not have noticed the expiry yet, for example after the process was
 		// suspended.
 		lost := h.deadlineError(op)
@@ -257,8 +261,13 @@ func (h *Handle) finish(cause error) {
 func (h *Handle) resume() {
 	h.renewer.mu.Lock()
 	h.state = held
+	onResume := h.onResume
+	h.onResume = nil
 	h.renewer.mu.Unlock()
 	h.renewer.add(h)
+	if onResume != nil {
+		onResume()
+	}
 }
 
 // endsClaim reports whether e means that the claim no longer exists.
@@ -300,14 +309,17 @@ func (e *Error) transient() bool {
 	}
 }
 
-// wireText prepares s for a protobuf string field by replacing invalid UTF-8, which protobuf cannot
-// marshal. It also truncates s to 8 KiB to save bandwidth; the server stores even less (S9).
-func wireText(s string) string {
-	const limit = 8 << 10
+// wireText prepares an error text for a request. It truncates s to 8 KiB to save bandwidth; the
+// server stores even less (S9).
+func wireText(s string) string { return cleanText(s, 8<<10) }
+
+// cleanText returns s as at most limit bytes of valid UTF-8 without NUL.
+func cleanText(s string, limit int) string {
+	s = strings.ToValidUTF8(strings.ReplaceAll(s, "\x00", ""), "\uFFFD")
 	if len(s) > limit {
-		s = s[:limit]
+		s = strings.ToValidUTF8(s[:limit], "") // drop a split character
 	}
-	return strings.ToValidUTF8(s, "\uFFFD")
+	return s
 }
 
 func outcomeOf(o queueboxv1.SettleOutcome) Outcome {

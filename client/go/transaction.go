@@ -128,7 +128,11 @@ func (s *DetachedClaim) MessageID() string { return s.handle.message.ID }
 
 // Token returns the claim token, the second parameter of the settlement statements. It is a secret
 // and must not be logged.
-func (s *DetachedClaim) Token() string { return s.handle.token }
+func (s *DetachedClaim) Token() string { return *s.handle.token }
+
+// Output returns the values from [Queue.SetResult] and [Queue.FollowUp]. A transaction that
+// completes the message must store them.
+func (s *DetachedClaim) Output() (result []byte, followUps []FollowUp) { return s.handle.output() }
 
 // Settled records that the transaction committed, and cancels the handle's context.
 func (s *DetachedClaim) Settled() { s.once.Do(func() { s.handle.finish(ErrAlreadySettled) }) }
@@ -137,7 +141,7 @@ func (s *DetachedClaim) Settled() { s.once.Do(func() { s.handle.finish(ErrAlread
 // returns an error that matches ErrClaimLost.
 func (s *DetachedClaim) Lost() error {
 	s.once.Do(func() {
-		s.handle.finish(fmt.Errorf("queuebox: client transaction: %w", ErrClaimLost))
+		s.handle.finish(lossOf("client transaction", "", "the settlement statement matched no claim; roll back"))
 	})
 	return context.Cause(s.handle.ctx)
 }

@@ -379,7 +379,7 @@ func (r *run) applyRevocation(v *queueboxv1.Revocation) {
 	r.mu.Lock()
 	var found *Handle
 	for h := range r.handlerCancels {
-		if h.token == v.GetClaimToken() && h.message.ID == v.GetMessageId() {
+		if *h.token == v.GetClaimToken() && h.message.ID == v.GetMessageId() {
 			found = h
 			break
 		}

@@ -87,7 +87,7 @@ func TestT6_CancelSignalReachesHandler(t *testing.T) {
 		w := runWorker(t, c, WorkerConfig{}, func(ctx context.Context, h *Handle) error {
 			<-h.CancelRequested()
 			requested <- time.Now()
-			return ctx.Err()
+			return errorOf(h.Complete(ctx))
 		})
 		time.Sleep(time.Second)
 		for range 2 { // a duplicate signal must be harmless

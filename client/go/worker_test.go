@@ -189,7 +189,7 @@ func TestK7_RejectedDeadLetterBecomesRetry(t *testing.T) {
 			return true, nil
 		}
 		f.put(1)
-		w := runWorker(t, c, WorkerConfig{}, func(context.Context, *Handle) error { return Reject(strings.Repeat("x", 300), nil) })
+		w := runWorker(t, c, WorkerConfig{}, func(context.Context, *Handle) error { return Reject("code", nil) })
 		time.Sleep(time.Second)
 		_, err := w.end()
 		require.NoError(t, err)
@@ -363,7 +363,7 @@ func TestK7_DeliveryDuringShutdownIsReleased(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		var handled atomic.Bool
 		w := NewWorker(c, WorkerConfig{Queue: "q"})
-		r := newRun(w, func(context.Context, *Handle) error {
+		r := newRun(w, w.config, func(context.Context, *Handle) error {
 			handled.Store(true)
 			return nil
 		})
@@ -454,9 +454,9 @@ func TestK8_RedeliveryWaitsForPreviousHandler(t *testing.T) {
 			mu.Lock()
 			active++
 			require.Equal(t, 1, active, "one handler at a time")
-			tokens = append(tokens, h.token)
+			tokens = append(tokens, *h.token)
 			mu.Unlock()
-			if h.token == "t1" {
+			if *h.token == "t1" {
 				<-ctx.Done()
 				time.Sleep(5 * time.Second) // simulate slow cleanup after the claim is lost
 			}

@@ -51,12 +51,16 @@ func WithoutNotify() Option { return func(s *options) { s.noNotify = true } }
 // Complete runs work and completes the message in one transaction. A database lock protects the
 // claim during the transaction, so work may outlast the lease.
 //
+// In a typed handler, pass job.Handle. The transaction includes the values from earlier calls to
+// [queuebox.Queue.SetResult] and [queuebox.Queue.FollowUp]; it adds follow-ups as [Enqueue] does.
+// After a commit, the worker discards the handler's returned result.
+//
 // If work fails, Complete rolls back, resumes lease renewal and returns the error.
 // [queuebox.ErrClaimLost] means that the claim was already lost and nothing was committed.
 // [queuebox.ErrOutcomeUnknown] means that the COMMIT could not be confirmed.
 func Complete(ctx context.Context, db DB, h *queuebox.Handle, work Work, opts ...Option) (queuebox.Settled, error) {
 	o := optionsOf(opts)
-	mark := clienttx.Mark{Statement: func(s queuebox.TransactionSQL) string { return s.Complete }, Args: []any{o.bytes()}}
+	mark := clienttx.Complete(o.result)
 	return clienttx.Settle(ctx, &database{db: db, work: work, options: o.tx}, h, mark, !o.noNotify)
 }
 
@@ -113,15 +117,6 @@ func Notify(ctx context.Context, tx *sql.Tx, c *queuebox.Client, queue string) e
 	}
 	_, err = tx.ExecContext(ctx, statements.Notify)
 	return err
-}
-
-// bytes returns the value passed to WithResult as a SQL argument. It returns nil (NULL) if no
-// result was set.
-func (o *options) bytes() any {
-	if o.result == nil {
-		return nil
-	}
-	return o.result
 }
 
 func optionsOf(opts []Option) options {
@@ -189,8 +184,8 @@ func (m *timestamp) Scan(v any) error {
 	return nil
 }
 
-func (t *transaction) Exec(ctx context.Context, text string) error {
-	_, err := t.tx.ExecContext(ctx, text)
+func (t *transaction) Exec(ctx context.Context, text string, args ...any) error {
+	_, err := t.tx.ExecContext(ctx, text, args...)
 	return err
 }
 

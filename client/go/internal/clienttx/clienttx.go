@@ -29,7 +29,7 @@ type Tx interface {
 	// Query runs a statement that returns at most one row. It returns nil, nil if there is none.
 	Query(ctx context.Context, sql string, args ...any) (*Row, error)
 	// Exec runs a statement and discards its result.
-	Exec(ctx context.Context, sql string) error
+	Exec(ctx context.Context, sql string, args ...any) error
 	// Work runs the application's callback in the transaction.
 	Work(ctx context.Context) error
 	Commit(ctx context.Context) error
@@ -51,6 +51,15 @@ type DB interface {
 type Mark struct {
 	Statement func(queuebox.TransactionSQL) string
 	Args      []any
+	// completes is true for a Mark from Complete, and result is that function's argument.
+	completes bool
+	result    []byte
+}
+
+// Complete returns the Mark that completes a message and enqueues its handle's follow-ups. A nil
+// result selects the handle's result.
+func Complete(result []byte) Mark {
+	return Mark{Statement: func(s queuebox.TransactionSQL) string { return s.Complete }, completes: true, result: result}
 }
 
 // Settle stops lease renewal, then runs the settlement statement m and the application's callback
@@ -70,7 +79,17 @@ func Settle(ctx context.Context, db DB, h *queuebox.Handle, m Mark, notify bool)
 		return queuebox.Settled{}, err
 	}
 	r := run{db: db, s: s, sql: sql, mark: m, notify: notify}
+	if m.completes {
+		if err := r.prepareCompletion(ctx); err != nil {
+			return queuebox.Settled{}, err
+		}
+	}
 	return r.settle(ctx)
+}
+
+type statement struct {
+	sql  string
+	args []any
 }
 
 type run struct {
@@ -79,8 +98,40 @@ type run struct {
 	sql    queuebox.TransactionSQL
 	mark   Mark
 	notify bool
+	// followUps holds the statements that enqueue the follow-ups and notify the servers of them.
+	followUps []statement
 	// commitErr is set once a COMMIT has failed with an unknown outcome.
 	commitErr error
+}
+
+// prepareCompletion builds the result argument and the follow-up statements. It runs before the
+// transaction begins, because it may call the server.
+func (r *run) prepareCompletion(ctx context.Context) error {
+	result, followUps := r.s.Output()
+	if r.mark.result != nil {
+		result = r.mark.result
+	}
+	r.mark.Args = []any{nil} // an untyped nil is NULL with every driver
+	if result != nil {
+		r.mark.Args[0] = result
+	}
+	notified := map[string]bool{r.s.Queue(): true}
+	for _, f := range followUps {
+		sql, err := r.s.Client().TransactionSQL(ctx, f.Queue)
+		if err != nil {
+			return err
+		}
+		args, err := EnqueueArgs(sql.Dialect, f.Queue, &f.NewMessage)
+		if err != nil {
+			return err
+		}
+		r.followUps = append(r.followUps, statement{sql.Enqueue, args})
+		if r.notify && sql.Notify != "" && !notified[f.Queue] {
+			notified[f.Queue] = true
+			r.followUps = append(r.followUps, statement{sql: sql.Notify})
+		}
+	}
+	return nil
 }
 
 func (r *run) settle(ctx context.Context) (queuebox.Settled, error) {
@@ -149,6 +200,11 @@ func (r *run) once(ctx context.Context) (row *Row, err error) {
 	}
 	if err := tx.Work(ctx); err != nil {
 		return nil, err
+	}
+	for _, s := range r.followUps {
+		if err := tx.Exec(ctx, s.sql, s.args...); err != nil {
+			return nil, err
+		}
 	}
 	if r.notify && r.sql.Notify != "" {
 		if err := tx.Exec(ctx, r.sql.Notify); err != nil {

@@ -1,0 +1,143 @@
+package queuebox
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"runtime/debug"
+	"sync"
+	"time"
+)
+
+var errGoexit = errors.New("handler called runtime.Goexit")
+
+// attempt runs the handler for one delivery and settles the message.
+//
+//nolint:contextcheck // a settlement must outlive the handler's context
+func (r *run) attempt(ctx context.Context, h *Handle) {
+	d := decision{outcome: OutcomeRetried, text: errGoexit.Error(), err: errGoexit}
+	settleCtx := r.settleCtx
+	if tracer := r.client.tracer; tracer != nil {
+		var end func(error)
+		ctx, end = tracer.StartProcess(ctx, h.Message())
+		defer func() { end(d.err) }()
+		// Make the settlement's span a child of the handler's span. The settlement must still be
+		// cancelled by r.settleCtx only.
+		var cancel context.CancelCauseFunc
+		settleCtx, cancel = context.WithCancelCause(context.WithoutCancel(ctx))
+		defer cancel(nil)
+		stop := context.AfterFunc(r.settleCtx, func() { cancel(context.Cause(r.settleCtx)) })
+		defer stop()
+	}
+	var timeoutSent sync.WaitGroup
+	timeoutSent.Add(1)
+	timer := time.AfterFunc(r.config.HandlerTimeout, func() {
+		defer timeoutSent.Done()
+		r.timeOut(settleCtx, h)
+	})
+	// Settle in a deferred call, so that the message is settled even if the handler panics or calls
+	// runtime.Goexit (as t.Fatal does).
+	defer func() {
+		if v := recover(); v != nil {
+			text := panicText(v)
+			d = retryDecision(&panicError{text})
+			r.logger.ErrorContext(ctx, "handler panicked", "message_id", h.message.ID, "attempt", h.message.Attempt,
+				"panic", text, "stack", string(debug.Stack()))
+		}
+		if timer.Stop() {
+			r.settle(settleCtx, h, d)
+			return
+		}
+		d.err = ErrHandlerTimeout
+		timeoutSent.Wait()
+	}()
+	d = decide(r.handler(ctx, h))
+}
+
+// timeOut cancels a handler and retries its message without waiting for the handler to return (K10).
+func (r *run) timeOut(ctx context.Context, h *Handle) {
+	cause := fmt.Errorf("%w after %v", ErrHandlerTimeout, r.config.HandlerTimeout)
+	r.logger.WarnContext(ctx, "handler timed out; it occupies a concurrency slot until it returns",
+		"message_id", h.message.ID, "attempt", h.message.Attempt, "timeout", r.config.HandlerTimeout)
+	h.cancelHandler(cause)
+	var retry func()
+	retry = func() {
+		_, err := h.Retry(ctx, RetryOptions{Error: cause.Error()})
+		if errors.Is(err, ErrAlreadySettled) {
+			h.whenHeld(retry) // the handler has just begun its own settlement, which may fail
+		} else if err != nil {
+			r.logSettleError(h, err)
+			h.abandon(errAbandoned)
+		}
+	}
+	h.whenHeld(retry)
+}
+
+// settle settles h according to the handler's decision.
+func (r *run) settle(ctx context.Context, h *Handle, d decision) {
+	if h.done() {
+		// The handler settled the claim, the claim was lost, or shutdown released it.
+		if d.err != nil {
+			r.logger.WarnContext(ctx, "handler failed after its claim ended", d.logAttributes(h)...)
+		}
+		return
+	}
+	var (
+		settled Settled
+		err     error
+	)
+	switch {
+	case d.outcome == OutcomeCompleted:
+		settled, err = h.Complete(ctx)
+	case d.outcome == OutcomeDead:
+		settled, err = h.DeadLetter(ctx, d.code, d.text)
+	case d.outcome == OutcomeReleased:
+		settled, err = h.Release(ctx, d.delay)
+	case d.plainError && r.handlerCtx.Err() != nil:
+		// Shutdown interrupted the handler. Release the message so that this delivery does not
+		// count toward its attempt limit. This is expected, so do not log a warning; run.stop logs
+		// the number of released messages.
+		settled, err = h.Release(ctx, 0)
+		if err == nil {
+			r.released.Add(1)
+			r.logger.DebugContext(ctx, "handler interrupted by shutdown; message released", d.logAttributes(h)...)
+			return
+		}
+	default:
+		settled, err = h.Retry(ctx, RetryOptions{Delay: d.delay, Error: d.text})
+	}
+	if d.err != nil {
+		attributes := d.logAttributes(h)
+		if err == nil {
+			attributes = append(attributes, "outcome", settled.Outcome)
+		}
+		if !settled.AvailableTime.IsZero() {
+			attributes = append(attributes, "available_time", settled.AvailableTime)
+		}
+		r.logger.WarnContext(ctx, "handler failed", attributes...)
+	}
+	if err == nil {
+		return
+	}
+	r.logSettleError(h, err)
+	if h.done() || ctx.Err() != nil {
+		return
+	}
+	// The settlement was rejected, for example because the result is too large. Retry the message
+	// rather than leave it until its lease expires.
+	if _, err := h.Retry(ctx, RetryOptions{Error: err.Error()}); err != nil {
+		r.logSettleError(h, err)
+	}
+}
+
+// logAttributes describes a failed attempt.
+func (d *decision) logAttributes(h *Handle) []any {
+	attributes := []any{"message_id", h.message.ID, "attempt", h.message.Attempt}
+	if d.code != ReasonCodeDecodeError { // a decoder's error may quote the payload
+		attributes = append(attributes, "error", d.text)
+	}
+	if d.outcome == OutcomeDead {
+		attributes = append(attributes, "reason_code", d.code)
+	}
+	return attributes
+}

@@ -1,0 +1,57 @@
+package queuebox
+
+import "time"
+
+// EnqueueOption sets a field of a message for a typed [Queue]. [NewMessage] describes each field and
+// its limits.
+type EnqueueOption func(*NewMessage)
+
+// WithIdempotencyKey makes the enqueue safe to retry. A repeated key adds no message.
+func WithIdempotencyKey(key string) EnqueueOption {
+	return func(m *NewMessage) { m.IdempotencyKey = key }
+}
+
+// WithOrderingKey makes messages with the same key run one at a time, in order.
+func WithOrderingKey(key string) EnqueueOption {
+	return func(m *NewMessage) { m.OrderingKey = key }
+}
+
+// WithPriority delivers the message before those with a smaller priority. The default is 0.
+func WithPriority(priority int32) EnqueueOption {
+	return func(m *NewMessage) { m.Priority = priority }
+}
+
+// WithDelay postpones delivery by d.
+func WithDelay(d time.Duration) EnqueueOption {
+	return func(m *NewMessage) { m.Delay = d }
+}
+
+// WithAvailableTime postpones delivery until t.
+func WithAvailableTime(t time.Time) EnqueueOption {
+	return func(m *NewMessage) { m.AvailableTime = t }
+}
+
+// WithExpireTime dead-letters the message instead of delivering it after t.
+func WithExpireTime(t time.Time) EnqueueOption {
+	return func(m *NewMessage) { m.ExpireTime = t }
+}
+
+// WithMaxAttempts limits the number of deliveries.
+func WithMaxAttempts(n int32) EnqueueOption {
+	return func(m *NewMessage) { m.MaxAttempts = n }
+}
+
+// WithAttributes sets application-defined headers.
+func WithAttributes(attributes map[string]string) EnqueueOption {
+	return func(m *NewMessage) { m.Attributes = attributes }
+}
+
+// WithMetadata sets headers that may differ when an idempotency key is reused.
+func WithMetadata(metadata map[string]string) EnqueueOption {
+	return func(m *NewMessage) { m.Metadata = metadata }
+}
+
+// WithContentType overrides the codec's media type.
+func WithContentType(mediaType string) EnqueueOption {
+	return func(m *NewMessage) { m.ContentType = mediaType }
+}

@@ -1,0 +1,126 @@
+package queuebox
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+)
+
+// Handler processes one message without decoding it. Most programs write a [JobHandler] instead,
+// and use this type only in [Middleware].
+//
+// Returning nil completes the message. Returning an error or panicking retries it under the queue's
+// retry policy. [RetryAfter], [Reject] and [Snooze] select other outcomes. If the handler settles h
+// itself, ctx stays valid and the returned error is only logged.
+//
+// The worker cancels ctx to stop the handler (K10). context.Cause then matches one of these errors:
+//   - [ErrClaimLost]: another worker may have the message. The return value is discarded.
+//   - [ErrCancelled]: a producer or operator cancelled the message. Returning nil still completes it.
+//   - [ErrHandlerTimeout]: the worker is retrying the message. The return value is discarded.
+//   - [ErrStopped]: the worker is shutting down. A plain error releases the message.
+//
+// Closing the client, or a settlement whose outcome is unknown, also cancels ctx.
+//
+// Errors are logged as warnings, and panics as errors with a stack trace.
+type Handler func(ctx context.Context, h *Handle) error
+
+// Middleware wraps a worker's handlers; see [Worker.Use]. It runs around the decoding of the
+// payload and the handler, and before the settlement.
+type Middleware func(next Handler) Handler
+
+// RetryAfter wraps a handler's error so that the message is retried after delay, overriding the
+// queue's backoff. A delay of zero or less retries immediately. The failed delivery counts toward
+// the message's attempt limit.
+func RetryAfter(err error, delay time.Duration) error {
+	if err == nil {
+		err = errors.New("retry requested")
+	}
+	if delay <= 0 {
+		delay = NoDelay
+	}
+	return &retryAfterError{err: err, delay: delay}
+}
+
+// Reject wraps a handler's error so that the message is dead-lettered instead of retried.
+// reasonCode is a short code for filtering. It is truncated to 255 bytes.
+func Reject(reasonCode string, err error) error {
+	if err == nil {
+		err = errors.New("rejected")
+	}
+	return &rejectError{err: err, code: cleanText(reasonCode, maxNameBytes)}
+}
+
+// Snooze returns an error with which a handler postpones its message by delay. The delivery does not
+// count toward the attempt limit and is not logged as a failure. A negative delay means zero.
+func Snooze(delay time.Duration) error { return &snoozeError{delay} }
+
+type retryAfterError struct {
+	err   error
+	delay time.Duration
+}
+
+func (e *retryAfterError) Error() string { return e.err.Error() }
+func (e *retryAfterError) Unwrap() error { return e.err }
+
+type rejectError struct {
+	err  error
+	code string
+}
+
+func (e *rejectError) Error() string { return e.err.Error() }
+func (e *rejectError) Unwrap() error { return e.err }
+
+type snoozeError struct{ delay time.Duration }
+
+func (e *snoozeError) Error() string { return "snoozed for " + e.delay.String() }
+
+// decision is the settlement that a handler asked for. It holds a copy of the error's text, because
+// any method of an application's error can panic.
+type decision struct {
+	outcome    Outcome
+	text, code string
+	delay      time.Duration
+	// plainError reports that the handler returned an error without choosing an outcome.
+	plainError bool
+	// err is the error to record in the handler's span.
+	err error
+}
+
+// decide interprets a handler's return value. The caller must recover from panics.
+func decide(err error) decision {
+	if err == nil {
+		return decision{outcome: OutcomeCompleted}
+	}
+	d := retryDecision(err)
+	if reject, ok := errors.AsType[*rejectError](err); ok {
+		d.outcome, d.code = OutcomeDead, reject.code
+	} else if retry, ok := errors.AsType[*retryAfterError](err); ok {
+		d.delay = retry.delay
+	} else if snooze, ok := errors.AsType[*snoozeError](err); ok {
+		d = decision{outcome: OutcomeReleased, delay: snooze.delay}
+	} else {
+		d.plainError = true
+	}
+	return d
+}
+
+func retryDecision(err error) decision {
+	return decision{outcome: OutcomeRetried, text: wireText(err.Error()), err: err}
+}
+
+// panicError describes a handler's panic. Its text is sent to the server and omits the stack trace.
+type panicError struct{ text string }
+
+func (e *panicError) Error() string { return "panic: " + e.text }
+
+// panicText formats a panic value. Package fmt recovers from a panic in the value's Error method,
+// but not from a second one while it prints the first.
+func panicText(value any) (text string) {
+	defer func() {
+		if recover() != nil {
+			text = fmt.Sprintf("%T", value)
+		}
+	}()
+	return fmt.Sprint(value)
+}

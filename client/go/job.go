@@ -1,0 +1,103 @@
+package queuebox
+
+import (
+	"context"
+	"errors"
+	"reflect"
+)
+
+// ReasonCodeDecodeError is the reason code of a message that was dead-lettered because its payload
+// could not be decoded.
+const ReasonCodeDecodeError = "decode_error"
+
+// Job is one delivery of a message to a [JobHandler].
+type Job[T any] struct {
+	*Message
+
+	// Data is the decoded payload.
+	Data T
+	// Handle is the claim on the message. Pass it to [Queue.FollowUp], or to package pgxtx or sqltx.
+	Handle *Handle
+}
+
+// JobHandler processes one job. Returning a nil error completes the message and stores the result;
+// nothing is stored for a nil result. Errors, panics and ctx are treated as for a [Handler].
+//
+// If the payload cannot be decoded, the worker dead-letters the message with
+// [ReasonCodeDecodeError] and does not call the handler. If the result cannot be encoded or the
+// server rejects it, the worker retries the message.
+type JobHandler[T, R any] func(ctx context.Context, job *Job[T]) (R, error)
+
+// Handle registers the queue's handler with w. It must be called before [Worker.Run], which reports
+// invalid arguments. The options override the worker's configuration for this queue.
+func (q *Queue[T, R]) Handle(w *Worker, handler JobHandler[T, R], opts ...HandlerOption) {
+	s := subscription{config: w.config}
+	s.config.Queue = q.name
+	for _, o := range opts {
+		o(&s.config)
+	}
+	if handler != nil {
+		s.handler = q.Untyped(handler)
+	}
+	w.subscriptions = append(w.subscriptions, s)
+}
+
+// Untyped returns a Handler that decodes the payload, calls handler and sets the result. Most
+// programs use [Queue.Handle] instead.
+func (q *Queue[T, R]) Untyped(handler JobHandler[T, R]) Handler {
+	return func(ctx context.Context, h *Handle) error {
+		job := &Job[T]{Message: h.Message(), Handle: h}
+		if err := q.codec.Unmarshal(job.Payload, &job.Data); err != nil {
+			return Reject(ReasonCodeDecodeError, err)
+		}
+		result, err := handler(ctx, job)
+		if err != nil || isNil(result) {
+			return err
+		}
+		if err := q.SetResult(h, result); errors.Is(err, ErrInvalidArgument) {
+			return err
+		}
+		return nil // any other error means that the claim has ended, so the result is discarded
+	}
+}
+
+// SetResult sets the result to store when h is completed. A handler normally returns its result
+// instead. Call SetResult before pgxtx.Complete or sqltx.Complete, because those complete the
+// message before the handler returns.
+//
+// It returns an error if the result cannot be encoded, the claim has ended or a settlement has begun.
+func (q *Queue[T, R]) SetResult(h *Handle, result R) error {
+	if isNil(result) {
+		return h.setResult(nil)
+	}
+	encoded, err := q.codec.Marshal(result)
+	if err != nil {
+		return invalid("result", "cannot be encoded: %v", err).err("complete")
+	}
+	return h.setResult(encoded)
+}
+
+// FollowUp adds a message that is enqueued to q atomically with the completion of h (S10). With any
+// other outcome, it is not enqueued. A claim can have up to 1000 follow-ups.
+//
+// It returns an error if the message is invalid, the claim has ended or a settlement has begun.
+// Inside the callback of pgxtx.Complete or sqltx.Complete, use that package's Enqueue instead.
+func (q *Queue[T, R]) FollowUp(h *Handle, data T, opts ...EnqueueOption) error {
+	m, err := q.Encode(data, opts...)
+	if err != nil {
+		return err
+	}
+	if err := m.Validate(q.name); err != nil {
+		return err
+	}
+	return h.addFollowUp(FollowUp{NewMessage: m, Queue: q.name})
+}
+
+func isNil(v any) bool {
+	switch value := reflect.ValueOf(v); value.Kind() {
+	case reflect.Pointer, reflect.Map, reflect.Slice:
+		return value.IsNil()
+	default:
+		return v == nil
+	}
+}

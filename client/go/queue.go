@@ -1,0 +1,128 @@
+package queuebox
+
+import (
+	"context"
+	"fmt"
+)
+
+// Queue is a queue whose messages have payloads of type T and results of type R. If the handler has
+// no result, use any for R and return nil. A Queue is safe for concurrent use.
+type Queue[T, R any] struct {
+	client *Client
+	name   string
+	codec  Codec
+}
+
+// NewQueue returns a typed queue that uses [JSONCodec]. It does not contact the server, which by
+// default creates the queue on the first enqueue.
+func NewQueue[T, R any](c *Client, name string) *Queue[T, R] {
+	return &Queue[T, R]{client: c, name: name, codec: JSONCodec{}}
+}
+
+// WithCodec returns a copy of q that encodes payloads and results with codec, which must not be nil.
+func (q *Queue[T, R]) WithCodec(codec Codec) *Queue[T, R] {
+	return &Queue[T, R]{client: q.client, name: q.name, codec: codec}
+}
+
+// Name returns the queue's name.
+func (q *Queue[T, R]) Name() string { return q.name }
+
+// Codec returns the queue's codec.
+func (q *Queue[T, R]) Codec() Codec { return q.codec }
+
+// Enqueue encodes data and adds it to the queue. See [Client.Enqueue] for retries and errors.
+func (q *Queue[T, R]) Enqueue(ctx context.Context, data T, opts ...EnqueueOption) (Enqueued, error) {
+	m, err := q.Encode(data, opts...)
+	if err != nil {
+		return Enqueued{}, err
+	}
+	return q.client.Enqueue(ctx, q.name, m)
+}
+
+// Item is one message for [Queue.EnqueueBatch].
+type Item[T any] struct {
+	Data    T
+	Options []EnqueueOption
+}
+
+// EnqueueBatch atomically adds up to 1000 messages and returns the results in input order. See
+// [Client.EnqueueBatch] for retries.
+func (q *Queue[T, R]) EnqueueBatch(ctx context.Context, items []Item[T]) ([]Enqueued, error) {
+	ms := make([]NewMessage, len(items))
+	for i, item := range items {
+		var v *violation
+		if ms[i], v = q.encode(item.Data, item.Options); v != nil {
+			return nil, v.in("requests", i).err("batch enqueue")
+		}
+	}
+	return q.client.EnqueueBatch(ctx, q.name, ms)
+}
+
+// Encode returns the message that Enqueue would send. Pass it to pgxtx.Enqueue or sqltx.Enqueue to
+// enqueue it in a transaction. If the codec fails, the error matches ErrInvalidArgument.
+func (q *Queue[T, R]) Encode(data T, opts ...EnqueueOption) (NewMessage, error) {
+	m, v := q.encode(data, opts)
+	if v != nil {
+		return m, v.err("enqueue")
+	}
+	return m, nil
+}
+
+func (q *Queue[T, R]) encode(data T, opts []EnqueueOption) (NewMessage, *violation) {
+	payload, err := q.codec.Marshal(data)
+	if err != nil {
+		return NewMessage{}, invalid("payload", "cannot be encoded: %v", err)
+	}
+	m := NewMessage{Payload: payload, ContentType: q.codec.ContentType()}
+	for _, o := range opts {
+		o(&m)
+	}
+	return m, nil
+}
+
+// Call enqueues data and waits for the result, like Enqueue followed by Wait. If ctx ends during the
+// wait, the message stays in the queue.
+func (q *Queue[T, R]) Call(ctx context.Context, data T, opts ...EnqueueOption) (result R, err error) {
+	sent, err := q.Enqueue(ctx, data, opts...)
+	if err != nil {
+		return result, err
+	}
+	return q.Wait(ctx, sent.Target())
+}
+
+// Wait blocks until a message is finished and returns its result, or the zero R if the handler
+// stored none. If the message is dead or cancelled, the error is a [*NotCompletedError]. See
+// [Client.Wait] for other errors.
+func (q *Queue[T, R]) Wait(ctx context.Context, target Target) (result R, err error) {
+	done, err := q.client.Wait(ctx, q.name, target)
+	switch {
+	case err != nil:
+		return result, err
+	case done.State != StateCompleted:
+		return result, &NotCompletedError{done}
+	case len(done.Result) > 0:
+		if err := q.codec.Unmarshal(done.Result, &result); err != nil {
+			return result, fmt.Errorf("queuebox: wait: decode the result of message %s: %w", done.MessageID, err)
+		}
+	}
+	return result, nil
+}
+
+// Cancel cancels a message and returns its resulting state. See [Client.Cancel].
+func (q *Queue[T, R]) Cancel(ctx context.Context, target Target) (State, error) {
+	return q.client.Cancel(ctx, q.name, target)
+}
+
+// NotCompletedError means that an awaited message is dead or cancelled.
+type NotCompletedError struct{ Finished }
+
+// Error returns the message's state and, if the message is dead, the reason.
+func (e *NotCompletedError) Error() string {
+	text := fmt.Sprintf("queuebox: message %s is %s", e.MessageID, e.State)
+	for _, detail := range []string{e.DeadReason, e.ReasonCode, e.LastError} {
+		if detail != "" {
+			text += ": " + detail
+		}
+	}
+	return text
+}

@@ -1,0 +1,93 @@
+package queuebox
+
+import (
+	"cmp"
+	"log/slog"
+	"math"
+	"time"
+)
+
+const (
+	// DefaultStopTimeout is the default for WorkerConfig.StopTimeout.
+	DefaultStopTimeout = 30 * time.Second
+	// DefaultHandlerTimeout is the default for WorkerConfig.HandlerTimeout.
+	DefaultHandlerTimeout = 30 * time.Minute
+	// NoTimeout in WorkerConfig.HandlerTimeout lets a handler run indefinitely.
+	NoTimeout time.Duration = math.MaxInt64
+)
+
+// Delivery selects how a worker receives messages.
+type Delivery int
+
+const (
+	// DeliverStream receives messages, cancellation requests and reports of lost claims over one
+	// Work stream, which is reopened as needed. If the server or a proxy does not support streams,
+	// the worker polls and periodically tries a stream again. If the connection breaks while a
+	// message is in transit, the message is redelivered after its lease expires. The lost delivery
+	// counts toward its attempt limit.
+	DeliverStream Delivery = iota
+	// DeliverPoll long-polls with unary Claim RPCs. If a response is lost, the client retries and
+	// receives the same messages (C14), so a broken connection does not use up a delivery attempt.
+	DeliverPoll
+)
+
+// WorkerConfig configures a [Worker]. The zero value is ready to use.
+type WorkerConfig struct {
+	// Queue is needed only if an untyped Handler is passed to [Worker.Run].
+	Queue string
+	// Concurrency is the maximum number of concurrent handlers for each queue. Zero means 1. The
+	// worker claims only as many messages as it can start (K7).
+	Concurrency int
+	// Lease is how long a claim lasts without renewal. Zero uses the queue's default. Leases are
+	// renewed automatically, so handlers may run for longer.
+	Lease time.Duration
+	// HandlerTimeout limits how long a handler may run. Zero means DefaultHandlerTimeout; see also
+	// NoTimeout. At the limit, the worker cancels the handler's context and retries the message. A
+	// handler that ignores its context counts toward Concurrency until it returns.
+	HandlerTimeout time.Duration
+	// StopTimeout limits graceful shutdown; see [Worker.Run]. Zero means DefaultStopTimeout.
+	// Keep it below the time after which the process is killed: by default, 10 seconds for
+	// "docker stop" and 30 seconds on Kubernetes.
+	StopTimeout time.Duration
+	// WorkerID identifies the worker and should be unique. It is at most 255 bytes and defaults to
+	// the client's worker ID.
+	WorkerID string
+	// Delivery selects streaming or polling. It defaults to DeliverStream.
+	Delivery Delivery
+	// MaxBytes limits the total payload size per Claim RPC. Zero uses the server's limit. Any other
+	// value implies DeliverPoll.
+	MaxBytes int64
+	// Logger receives a startup line, handler errors and settlement failures. It defaults to the
+	// client's logger.
+	Logger *slog.Logger
+}
+
+func (c *WorkerConfig) check() *violation {
+	return cmp.Or(
+		checkQueue(c.Queue),
+		checkName("worker_id", c.WorkerID),
+		checkNotNegative("concurrency", c.Concurrency),
+		checkNotNegative("lease_ms", c.Lease),
+		checkNotNegative("handler_timeout", c.HandlerTimeout),
+		checkNotNegative("stop_timeout", c.StopTimeout),
+		checkNotNegative("max_bytes", c.MaxBytes),
+	)
+}
+
+// HandlerOption overrides a field of the [WorkerConfig] for one queue; see [Queue.Handle].
+type HandlerOption func(*WorkerConfig)
+
+// WithConcurrency sets the maximum number of concurrent handlers for the queue.
+func WithConcurrency(n int) HandlerOption {
+	return func(c *WorkerConfig) { c.Concurrency = n }
+}
+
+// WithLease sets how long a claim on the queue lasts without renewal.
+func WithLease(d time.Duration) HandlerOption {
+	return func(c *WorkerConfig) { c.Lease = d }
+}
+
+// WithHandlerTimeout limits how long the queue's handler may run.
+func WithHandlerTimeout(d time.Duration) HandlerOption {
+	return func(c *WorkerConfig) { c.HandlerTimeout = d }
+}
