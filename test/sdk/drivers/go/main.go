@@ -1,0 +1,158 @@
+// This program is the conformance driver for the Go client; see docs/internals/sdk-conformance.md.
+package main
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+
+	"github.com/jackc/pgx/v5"
+	"go.opentelemetry.io/otel/propagation"
+	sdktrace "go.opentelemetry.io/otel/sdk/trace"
+
+	queuebox "github.com/queuebox/queuebox/client/go"
+	"github.com/queuebox/queuebox/client/go/otelqueuebox"
+	"github.com/queuebox/queuebox/client/go/pgxtx"
+)
+
+type driver struct {
+	client   *queuebox.Client
+	database string
+	handles  map[string]*queuebox.Handle
+}
+
+func main() {
+	d := driver{handles: map[string]*queuebox.Handle{}}
+	for input := json.NewDecoder(os.Stdin); ; {
+		var c command
+		err := input.Decode(&c)
+		if errors.Is(err, io.EOF) {
+			return
+		}
+		check(err)
+		ctx := propagation.TraceContext{}.Extract(context.Background(), propagation.MapCarrier{"traceparent": c.Traceparent})
+		if ok, err := d.execute(ctx, &c); err != nil {
+			emit(object{"error": describe(err)})
+		} else {
+			emit(object{"ok": ok})
+		}
+		if c.Op == "work" {
+			return
+		}
+	}
+}
+
+func (d *driver) queue(name, codec string) *queuebox.Queue[any, any] {
+	q := queuebox.NewQueue[any, any](d.client, name)
+	if codec == "bytes" {
+		return q.WithCodec(queuebox.RawCodec{})
+	}
+	return q
+}
+
+func (d *driver) execute(ctx context.Context, c *command) (object, error) {
+	q := d.queue(c.Queue, c.Codec)
+	switch c.Op {
+	case "connect":
+		return object{}, d.connect(c)
+	case "enqueue":
+		sent, err := q.Enqueue(ctx, c.Message.data(c.Codec), c.Message.options()...)
+		return object{"id": sent.MessageID, "duplicate": sent.Duplicate}, err
+	case "enqueue_batch":
+		var items []queuebox.Item[any]
+		for _, m := range c.Messages {
+			items = append(items, queuebox.Item[any]{Data: m.data(c.Codec), Options: m.options()})
+		}
+		batch, err := q.EnqueueBatch(ctx, items)
+		results := []object{}
+		for _, sent := range batch {
+			results = append(results, object{"id": sent.MessageID, "duplicate": sent.Duplicate})
+		}
+		return object{"results": results}, err
+	case "enqueue_tx":
+		return object{}, d.enqueueTx(ctx, c)
+	case "wait":
+		ctx, cancel := context.WithTimeout(ctx, c.Timeout.duration())
+		defer cancel()
+		result, err := q.Wait(ctx, queuebox.Target{MessageID: c.ID})
+		return object{"result": result}, err
+	case "cancel":
+		_, err := q.Cancel(ctx, queuebox.Target{MessageID: c.ID})
+		return object{}, err
+	case "claim":
+		handles, err := d.client.Claim(ctx, queuebox.ClaimOptions{Queue: c.Queue, Max: c.Max, Lease: c.Lease.duration(), Wait: c.Wait.duration()})
+		ids := []string{}
+		for _, h := range handles {
+			ids = append(ids, h.Message().ID)
+			d.handles[h.Message().ID] = h
+		}
+		return object{"ids": ids}, err
+	case "settle":
+		_, err := settle(ctx, d.handles[c.ID], c.Action)
+		return object{}, err
+	case "await_cancel":
+		h := d.handles[c.ID]
+		select {
+		case <-h.CancelRequested():
+			return object{"cause": "cancelled"}, nil
+		case <-h.Context().Done():
+			return object{"cause": causeOf(h.Context())}, nil
+		}
+	case "work":
+		return object{}, d.work(ctx, c)
+	default:
+		return nil, fmt.Errorf("unknown command %q", c.Op)
+	}
+}
+
+func (d *driver) connect(c *command) (err error) {
+	options := []queuebox.Option{
+		queuebox.WithCAFile(c.CAFile), queuebox.WithClientCertificate(c.CertFile, c.KeyFile),
+		queuebox.WithRequestTimeout(c.Deadline.duration()),
+	}
+	if c.Token != "" {
+		options = append(options, queuebox.WithToken(queuebox.StaticToken(c.Token)))
+	}
+	if c.Tracing {
+		provider := sdktrace.NewTracerProvider(sdktrace.WithSyncer(spanExporter{}))
+		options = append(options, queuebox.WithTracer(otelqueuebox.NewTracer(provider)))
+	}
+	db := c.Database
+	d.database = fmt.Sprintf("host='%s' port=%s user='%s' password='%s' dbname='%s' sslmode=disable", db.Host, db.Port, db.User, db.Password, db.Name)
+	d.client, err = queuebox.Dial(c.Address, options...)
+	return err
+}
+
+func settle(ctx context.Context, h *queuebox.Handle, action string) (queuebox.Settled, error) {
+	switch action {
+	case "complete":
+		return h.Complete(ctx)
+	case "retry":
+		return h.Retry(ctx, queuebox.RetryOptions{Error: "failed"})
+	case "dead_letter":
+		return h.DeadLetter(ctx, "rejected", "failed")
+	default:
+		return h.Release(ctx, 0)
+	}
+}
+
+func (d *driver) enqueueTx(ctx context.Context, c *command) error {
+	m, err := d.queue(c.Queue, c.Codec).Encode(c.Message.data(c.Codec), c.Message.options()...)
+	if err != nil {
+		return err
+	}
+	conn, err := pgx.Connect(ctx, d.database)
+	check(err)
+	defer func() { _ = conn.Close(ctx) }()
+	tx, err := conn.Begin(ctx)
+	check(err)
+	_, err = tx.Exec(ctx, c.SQL)
+	check(err)
+	if err := pgxtx.Enqueue(ctx, tx, d.client, c.Queue, m); err != nil || !c.Commit {
+		return errors.Join(err, tx.Rollback(ctx))
+	}
+	return tx.Commit(ctx)
+}

@@ -1,0 +1,122 @@
+package main
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"os"
+	"time"
+
+	sdktrace "go.opentelemetry.io/otel/sdk/trace"
+	"google.golang.org/genproto/googleapis/rpc/code"
+
+	queuebox "github.com/queuebox/queuebox/client/go"
+)
+
+const invalidText = "bad\x00\xe9"
+
+type object = map[string]any
+
+type milliseconds int64
+
+func (ms milliseconds) duration() time.Duration { return time.Duration(ms) * time.Millisecond }
+
+type command struct {
+	Op, Address, Token, Queue, Codec, ID, Action, SQL, Traceparent string
+
+	CAFile      string       `json:"ca_file"`
+	CertFile    string       `json:"cert_file"`
+	KeyFile     string       `json:"key_file"`
+	Deadline    milliseconds `json:"deadline_ms"`
+	Timeout     milliseconds `json:"timeout_ms"`
+	StopTimeout milliseconds `json:"stop_timeout_ms"`
+	Lease       milliseconds `json:"lease_ms"`
+	Wait        milliseconds `json:"wait_ms"`
+
+	Tracing, Commit, Poll bool
+	Max                   int
+	Message               message
+	Messages              []message
+	Database              struct {
+		Host, User, Password, Name string
+		Port                       json.Number
+	}
+	Queues []struct {
+		Name, Codec string
+		Concurrency int
+		Echo        bool
+	}
+}
+
+type message struct {
+	Data        json.RawMessage
+	Key         string
+	Priority    int32
+	Attributes  map[string]string
+	OrderingKey string       `json:"ordering_key"`
+	Delay       milliseconds `json:"delay_ms"`
+	MaxAttempts int32        `json:"max_attempts"`
+	InvalidKey  bool         `json:"invalid_key"`
+}
+
+func (m message) data(codec string) any {
+	if codec != "bytes" {
+		return m.Data
+	}
+	var data []byte
+	check(json.Unmarshal(m.Data, &data))
+	return data
+}
+
+func (m message) options() []queuebox.EnqueueOption {
+	if m.InvalidKey {
+		m.Key = invalidText
+	}
+	return []queuebox.EnqueueOption{
+		queuebox.WithIdempotencyKey(m.Key), queuebox.WithOrderingKey(m.OrderingKey), queuebox.WithPriority(m.Priority),
+		queuebox.WithDelay(m.Delay.duration()), queuebox.WithMaxAttempts(m.MaxAttempts), queuebox.WithAttributes(m.Attributes),
+	}
+}
+
+// emit writes one line. An os.File serializes concurrent writes.
+func emit(line object) { check(json.NewEncoder(os.Stdout).Encode(line)) }
+
+func check(err error) {
+	if err != nil {
+		panic(err)
+	}
+}
+
+func describe(err error) object {
+	out := object{"message": err.Error()}
+	if e, ok := errors.AsType[*queuebox.Error](err); ok {
+		out["code"], out["reason"], out["field"] = code.Code(e.Code()).String(), e.Reason, e.Field()
+	}
+	return out
+}
+
+func causeOf(ctx context.Context) string {
+	for name, cause := range map[string]error{
+		"lost": queuebox.ErrClaimLost, "cancelled": queuebox.ErrCancelled,
+		"timeout": queuebox.ErrHandlerTimeout, "shutdown": queuebox.ErrStopped,
+	} {
+		if errors.Is(context.Cause(ctx), cause) {
+			return name
+		}
+	}
+	return context.Cause(ctx).Error()
+}
+
+type spanExporter struct{}
+
+func (spanExporter) Shutdown(context.Context) error { return nil }
+
+func (spanExporter) ExportSpans(_ context.Context, spans []sdktrace.ReadOnlySpan) error {
+	for _, s := range spans {
+		emit(object{
+			"event": "span", "name": s.Name(),
+			"trace_id": s.SpanContext().TraceID(), "span_id": s.SpanContext().SpanID(), "parent_id": s.Parent().SpanID(),
+		})
+	}
+	return nil
+}
