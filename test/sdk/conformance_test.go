@@ -34,8 +34,9 @@ var scenarios = []struct {
 	{"Handles", parallel, handles, neverRenews},
 	{"ServerCrash", parallel, serverRestart(false), stopsRenewingAfterDisconnect},
 	{"ServerDrain", parallel, serverRestart(true), stopsRenewingAfterDisconnect},
-	{"ServerDownAtStart", parallel, serverDownAtStart, treatsOutageAsPermanent},
+	{"ServerDownAtStart", parallel, serverDownAtStart, exitsDuringOutage},
 	{"ClaimResponseLost", parallel, claimResponseLost, changesClaimID},
+	{"RenewalStalls", parallel, renewalStalls, waitsForRenewalForever},
 	{"SettlementResponseLost", parallel, settlementResponseLost, fallsBackToRetry},
 	{"Partition", parallel, partition, settlesLostClaim},
 	{"PausedProcess", parallel, pausedProcess, settlesLostClaim},
@@ -56,6 +57,7 @@ var scenarios = []struct {
 	{"InvalidArguments", heavy, invalidArguments, ignoresNegativeDelay},
 	{"Enqueue", parallel, enqueueOptions, dropsOrderingKey},
 	{"EnqueueResponseLost", parallel, enqueueResponseLost, retriesWithoutKey},
+	{"RateLimit", parallel, rateLimit, ignoresErrorDetails},
 	{"UnreachableServer", parallel, unreachableServer, ignoresDeadline},
 	{"Wait", parallel, waitForResult, treatsDeadAsCompleted},
 	{"Payloads", together, payloads, treatsBytesAsText},
@@ -132,10 +134,10 @@ type sharedServers struct {
 
 func startSharedServers(t *testing.T) sharedServers {
 	t.Helper()
-	shared := sharedServers{sqlite: startServer(t, slowRetries)}
+	shared := sharedServers{sqlite: startServer(t, slowRetries, "--log-level=error")}
 	if os.Getenv(testdb.EnvPostgres) != "" {
 		shared.postgresURL = testdb.Postgres(t)
-		shared.postgres = startServerOn(t, shared.postgresURL, slowRetries, "--auto-migrate")
+		shared.postgres = startServerOn(t, shared.postgresURL, slowRetries, "--log-level=error", "--auto-migrate")
 	}
 	return shared
 }

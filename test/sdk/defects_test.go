@@ -46,14 +46,17 @@ func stopsRenewingAfterDisconnect(*scenario) defect {
 	}}
 }
 
-func treatsOutageAsPermanent(*scenario) defect {
-	var failed atomic.Bool
+func exitsDuringOutage(s *scenario) defect {
 	return defect{failure: "the driver exited", wire: func(f frame) error {
-		if failed.CompareAndSwap(false, status.Code(f.end) == codes.Unavailable); failed.Load() {
-			return status.Error(codes.PermissionDenied, "misclassified outage")
+		if status.Code(f.end) == codes.Unavailable {
+			return s.drivers[0].cmd.Process.Kill()
 		}
 		return nil
 	}}
+}
+
+func waitsForRenewalForever(s *scenario) defect {
+	return defect{failure: "a stalled renewal is retried", wire: dropRenewals(func() bool { return len(renewals(s.proxy.frames()...)) > 0 })}
 }
 
 func changesClaimID(*scenario) defect {
@@ -190,6 +193,15 @@ func retriesWithoutKey(*scenario) defect {
 	}
 }
 
+func ignoresErrorDetails(*scenario) defect {
+	return defect{failure: "a throttled enqueue is retried", wire: func(f frame) error {
+		if status.Code(f.end) == codes.ResourceExhausted {
+			return status.Error(codes.Unknown, "request failed")
+		}
+		return nil
+	}}
+}
+
 func ignoresDeadline(*scenario) defect {
 	return defect{failure: "all attempts share one deadline", command: func(c obj) { delete(c, "deadline_ms") }}
 }
@@ -224,7 +236,9 @@ func sendsNoCredential(*scenario) defect {
 }
 
 func trustsAnyServer(s *scenario) defect {
-	return defect{failure: "certificate is verified", command: func(c obj) { c["ca_file"] = s.caFile }}
+	return defect{failure: "certificate is verified", command: func(c obj) {
+		c["ca_file"], c["deadline_ms"] = s.caFile, hangTimeout.Milliseconds()
+	}}
 }
 
 func hidesWorkerError(*scenario) defect {

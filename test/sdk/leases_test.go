@@ -2,6 +2,7 @@ package sdk
 
 import (
 	"slices"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -88,6 +89,18 @@ func serverDownAtStart(s *scenario) {
 	s.until("the worker to retry", func() bool { return len(s.proxy.frames()) >= 2 })
 	s.proxy.intercept(nil)
 	s.completes("the worker outlives an outage", id)
+}
+
+// renewalStalls never answers the call or stream that carries the first renewal.
+func renewalStalls(s *scenario) {
+	gate, open := s.gate()
+	id := s.enqueue(gate)
+	var stalled atomic.Bool
+	s.hold(func(f frame) bool { return len(renewals(f)) > 0 && !stalled.Swap(true) })
+	s.connect().work(1, withLease(leases(3))).await("started", id)
+	s.renews("K2: a stalled renewal is retried", id)
+	open()
+	s.completes("a stalled renewal costs no attempt", id)
 }
 
 func claimResponseLost(s *scenario) {

@@ -10,7 +10,11 @@ import (
 	"sync/atomic"
 	"time"
 
+	"google.golang.org/genproto/googleapis/rpc/errdetails"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/types/known/durationpb"
 
 	pb "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
@@ -84,6 +88,26 @@ func enqueueResponseLost(s *scenario) {
 			s.Equal("UNAVAILABLE", o.Error.Code, o.Error.Message)
 		}
 	}
+}
+
+func rateLimit(s *scenario) {
+	const delay = 500 * time.Millisecond
+	limited, err := status.New(codes.ResourceExhausted, "rate limit reached").WithDetails(
+		&errdetails.ErrorInfo{Domain: "queuebox.dev", Reason: "PRINCIPAL_LIMIT"}, &errdetails.RetryInfo{RetryDelay: durationpb.New(delay)})
+	s.must(limited, err)
+	d := s.connect()
+	d.ok("enqueue", withData(1)) // connects, so that start-up does not count as the delay
+	var rejected atomic.Bool
+	s.proxy.intercept(func(f frame) error {
+		if has[*pb.EnqueueRequest](f) && !rejected.Swap(true) {
+			return limited.Err()
+		}
+		return nil
+	})
+	start := time.Now()
+	s.Nil(d.call("enqueue", withData(2)).Error, "a throttled enqueue is retried, even without a key")
+	s.Greater(time.Since(start), delay*9/10, "the retry waits for the delay in RetryInfo")
+	s.Len(s.messages(), 2)
 }
 
 func unreachableServer(s *scenario) {

@@ -13,6 +13,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 
 	pb "github.com/queuebox/queuebox/gen/queuebox/v1"
 	"github.com/queuebox/queuebox/test/e2e"
@@ -156,7 +158,10 @@ func (s *scenario) message(id string) *pb.Message {
 
 // messages returns the first 50 messages of the queue, which need not exist.
 func (s *scenario) messages() []*pb.Message {
-	out, _ := s.api.Admin.ListMessages(s.t.Context(), &pb.ListMessagesRequest{Queue: s.queue, IncludePayload: true})
+	out, err := s.api.Admin.ListMessages(s.t.Context(), &pb.ListMessagesRequest{Queue: s.queue, IncludePayload: true})
+	if status.Code(err) != codes.NotFound {
+		require.NoError(s.t, err)
+	}
 	return out.GetMessages()
 }
 

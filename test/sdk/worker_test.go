@@ -1,6 +1,7 @@
 package sdk
 
 import (
+	"slices"
 	"strings"
 	"time"
 
@@ -61,7 +62,11 @@ func severalQueues(s *scenario) {
 	echo := s.on("echo") // does not exist yet
 	d.work(0, obj{"queues": []obj{workQueue(s.queue, 2), workQueue(echo.queue, 1, obj{"echo": true})}})
 	d.await("started", busy[:2]...)
-	s.until("a log line that names the unknown queue", func() bool { return strings.Contains(d.log(), echo.queue) })
+	s.until(`a log line with the queue's name and "does not exist"`, func() bool {
+		return slices.ContainsFunc(strings.Split(d.log(), "\n"), func(line string) bool {
+			return strings.Contains(line, echo.queue) && strings.Contains(line, "does not exist")
+		})
+	})
 	m := echo.ends("a busy queue does not delay another", "COMPLETED", echo.enqueue())
 	s.Equal("[]", string(m.GetResult()), "each queue has its own handler")
 	s.Equal("PENDING", state(s.message(busy[2])), "each queue has its own concurrency")
