@@ -51,7 +51,7 @@ func (q *Queue[T, R]) Untyped(handler JobHandler[T, R]) Handler {
 			return Reject(ReasonCodeDecodeError, err)
 		}
 		result, err := handler(ctx, job)
-		if err != nil || isNil(result) {
+		if err != nil {
 			return err
 		}
 		if err := q.SetResult(h, result); errors.Is(err, ErrInvalidArgument) {
@@ -63,7 +63,8 @@ func (q *Queue[T, R]) Untyped(handler JobHandler[T, R]) Handler {
 
 // SetResult sets the result to store when h is completed. A handler normally returns its result
 // instead. Call SetResult before pgxtx.Complete or sqltx.Complete, because those complete the
-// message before the handler returns.
+// message before the handler returns. If the transaction rolls back, the handler's returned result
+// replaces this one.
 //
 // It returns an error if the result cannot be encoded, the claim has ended or a settlement has begun.
 func (q *Queue[T, R]) SetResult(h *Handle, result R) error {
