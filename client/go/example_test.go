@@ -7,51 +7,60 @@ import (
 	"log"
 	"os"
 	"os/signal"
+	"syscall"
 	"time"
 
 	queuebox "github.com/queuebox/queuebox/client/go"
+	"github.com/queuebox/queuebox/client/go/queueboxtest"
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-// The examples need a running server, so go test compiles them but does not run them.
+// The examples without output need a running server, so go test only compiles them.
 var (
 	ctx    = context.Background()
 	client *queuebox.Client // from Dial
 	handle *queuebox.Handle // from Client.Claim, or a handler's argument
 	worker *queuebox.Worker // from NewWorker
+
+	greetings = queuebox.NewQueue[string, string](client, "greetings")
 )
+
+func greet(_ context.Context, job *queuebox.Job[string]) (string, error) {
+	return "Hello, " + job.Data, nil
+}
 
 func sendMail(context.Context, *queuebox.Message) error { return nil }
 
 // This example enqueues a message and runs a worker until the process is interrupted.
 func Example() {
-	client, err := queuebox.Dial("127.0.0.1:7420")
+	client, err := queuebox.Dial("") // QUEUEBOX_SERVER, or 127.0.0.1:7420
 	if err != nil {
 		log.Fatal(err)
 	}
 	defer func() { _ = client.Close() }()
 
-	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
 
-	if _, err := client.Enqueue(ctx, "mail", queuebox.NewMessage{Payload: []byte("hello")}); err != nil {
+	greetings := queuebox.NewQueue[string, string](client, "greetings")
+	if _, err := greetings.Enqueue(ctx, "Ada"); err != nil {
 		log.Print(err)
 		return
 	}
 
-	worker := queuebox.NewWorker(client, queuebox.WorkerConfig{Queue: "mail", Concurrency: 10})
-	err = worker.Run(ctx, func(ctx context.Context, h *queuebox.Handle) error {
-		return sendMail(ctx, h.Message()) // nil completes the message; an error retries it
+	worker := queuebox.NewWorker(client, queuebox.WorkerConfig{Concurrency: 10})
+	greetings.Handle(worker, func(_ context.Context, job *queuebox.Job[string]) (string, error) {
+		return "Hello, " + job.Data, nil // an error retries the message
 	})
-	if err != nil {
+	if err := worker.Run(ctx); err != nil {
 		log.Print(err)
 	}
 }
 
 func ExampleDial_tls() {
 	client, err := queuebox.Dial("queuebox.example.com:7420",
-		queuebox.WithCAFile("ca.crt"), // or WithTLS(nil) to trust the system's CAs
-		queuebox.WithToken(queuebox.StaticToken(os.Getenv("QUEUEBOX_TOKEN"))))
+		queuebox.WithCAFile("ca.crt"), // omit this option to trust the system's CAs
+		queuebox.WithToken(queuebox.TokenFile("mailer.token")))
 	if err != nil {
 		log.Fatal(err)
 	}
@@ -59,44 +68,84 @@ func ExampleDial_tls() {
 }
 
 // An idempotency key makes an enqueue safe to retry.
-func ExampleClient_Enqueue() {
-	result, err := client.Enqueue(ctx, "mail", queuebox.NewMessage{
-		Payload:        []byte(`{"order": 17}`),
-		IdempotencyKey: "receipt-17",
-	})
-	if err != nil {
-		log.Fatal(err)
-	}
-	fmt.Println(result.MessageID, "duplicate:", result.Duplicate)
+func ExampleQueue_Enqueue() {
+	recorder := queueboxtest.NewRecorder() // in place of Dial
+	defer recorder.Close()
+	type Receipt struct{ Order int }
+	receipts := queuebox.NewQueue[Receipt, any](recorder.Client, "receipts")
+
+	_, err := receipts.Enqueue(ctx, Receipt{Order: 17},
+		queuebox.WithIdempotencyKey("receipt-17"), queuebox.WithMaxAttempts(3), queuebox.WithPriority(10))
+
+	m := recorder.Messages()[0]
+	fmt.Println(string(m.Payload), m.ContentType, m.IdempotencyKey, m.MaxAttempts, m.Priority, err)
+	// Output: {"Order":17} application/json receipt-17 3 10 <nil>
 }
 
-// This example enqueues a reminder that becomes claimable in an hour and expires after a day. It is
-// delivered before messages with a lower priority.
-func ExampleClient_Enqueue_scheduled() {
-	_, err := client.Enqueue(ctx, "mail", queuebox.NewMessage{
-		Payload:    []byte("reminder"),
-		Delay:      time.Hour,
-		Priority:   10,
-		ExpireTime: time.Now().Add(24 * time.Hour),
-	})
-	if err != nil {
-		log.Fatal(err)
-	}
+func ExampleQueue_Enqueue_scheduled() {
+	recorder := queueboxtest.NewRecorder() // in place of Dial
+	defer recorder.Close()
+	reminders := queuebox.NewQueue[string, any](recorder.Client, "reminders")
+
+	meeting := time.Date(2040, time.May, 1, 9, 0, 0, 0, time.UTC)
+	_, err := reminders.Enqueue(ctx, "Ada", queuebox.WithAvailableTime(meeting.Add(-time.Hour)), queuebox.WithExpireTime(meeting))
+
+	m := recorder.Messages()[0]
+	fmt.Println(m.AvailableTime.Format(time.Kitchen), m.ExpireTime.Format(time.Kitchen), err)
+	// Output: 8:00AM 9:00AM <nil>
 }
 
 // A batch is atomic. Messages that share an ordering key are processed one at a time, in order.
-func ExampleClient_EnqueueBatch() {
-	_, err := client.EnqueueBatch(ctx, "orders", []queuebox.NewMessage{
-		{Payload: []byte("created"), OrderingKey: "order-17"},
-		{Payload: []byte("paid"), OrderingKey: "order-17"},
-	})
+func ExampleQueue_EnqueueBatch() {
+	recorder := queueboxtest.NewRecorder() // in place of Dial
+	defer recorder.Close()
+	events := queuebox.NewQueue[string, any](recorder.Client, "events")
+
+	ordered := []queuebox.EnqueueOption{queuebox.WithOrderingKey("order-17")}
+	sent, err := events.EnqueueBatch(ctx, []queuebox.Item[string]{{Data: "created", Options: ordered}, {Data: "paid", Options: ordered}})
+
+	fmt.Println(len(sent), recorder.Messages()[1].OrderingKey, err)
+	// Output: 2 order-17 <nil>
+}
+
+func ExampleQueue_WithCodec() {
+	pages := queuebox.NewQueue[[]byte, any](client, "pages").WithCodec(queuebox.RawCodec{})
+	m, err := pages.Encode([]byte("<p>Hello</p>"), queuebox.WithContentType("text/html"))
+	fmt.Println(string(m.Payload), m.ContentType, err)
+	// Output: <p>Hello</p> text/html <nil>
+}
+
+func ExampleQueue_Call() {
+	ctx, cancel := context.WithTimeout(ctx, time.Minute)
+	defer cancel()
+	fmt.Println(greetings.Call(ctx, "Ada"))
+}
+
+func ExampleQueue_Wait() {
+	sent, err := greetings.Enqueue(ctx, "Ada")
 	if err != nil {
+		log.Fatal(err)
+	}
+	greeting, err := greetings.Wait(ctx, sent.Target())
+	if failed, ok := errors.AsType[*queuebox.NotCompletedError](err); ok {
+		log.Fatal(failed.State, failed.LastError)
+	}
+	fmt.Println(greeting, err)
+}
+
+// One worker consumes two queues, each with its own limits.
+func ExampleQueue_Handle() {
+	bulk := queuebox.NewQueue[string, string](client, "greetings.bulk")
+	worker := queuebox.NewWorker(client, queuebox.WorkerConfig{HandlerTimeout: time.Minute})
+	greetings.Handle(worker, greet, queuebox.WithConcurrency(50))
+	bulk.Handle(worker, greet, queuebox.WithHandlerTimeout(time.Hour))
+	if err := worker.Run(ctx); err != nil {
 		log.Fatal(err)
 	}
 }
 
-func ExampleClient_Cancel() {
-	state, err := client.Cancel(ctx, "mail", queuebox.CancelTarget{IdempotencyKey: "receipt-17"})
+func ExampleQueue_Cancel() {
+	state, err := greetings.Cancel(ctx, queuebox.Target{IdempotencyKey: "greeting-17"})
 	if err != nil {
 		log.Fatal(err)
 	}
@@ -132,48 +181,23 @@ func ExampleClient_Conn() {
 	fmt.Println(resp.GetQueues())
 }
 
-// After an interrupt, handlers get 80% of StopTimeout (48 seconds) to finish, and Run returns
-// within a minute.
+// After SIGTERM, handlers get 80% of StopTimeout to finish. Run returns within 9 seconds, before
+// "docker stop" kills the process.
 func ExampleWorker_Run_gracefulShutdown() {
-	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
 
-	worker := queuebox.NewWorker(client, queuebox.WorkerConfig{Queue: "mail", StopTimeout: time.Minute})
-	err := worker.Run(ctx, func(ctx context.Context, h *queuebox.Handle) error {
-		return sendMail(ctx, h.Message())
-	})
-	if err != nil {
+	worker := queuebox.NewWorker(client, queuebox.WorkerConfig{StopTimeout: 9 * time.Second})
+	greetings.Handle(worker, greet)
+	if err := worker.Run(ctx); err != nil {
 		log.Print(err) // ErrStopped if a handler ignored its context
 	}
 }
 
 // Polling works through proxies that do not support gRPC streams.
 func ExampleDelivery() {
-	worker = queuebox.NewWorker(client, queuebox.WorkerConfig{Queue: "mail", Delivery: queuebox.DeliverPoll})
-}
-
-func ExampleRetryAfter() {
-	err := worker.Run(ctx, func(ctx context.Context, h *queuebox.Handle) error {
-		if err := sendMail(ctx, h.Message()); err != nil {
-			return queuebox.RetryAfter(err, 5*time.Minute)
-		}
-		return nil
-	})
-	if err != nil {
-		log.Fatal(err)
-	}
-}
-
-func ExampleReject() {
-	err := worker.Run(ctx, func(ctx context.Context, h *queuebox.Handle) error {
-		if len(h.Message().Payload) == 0 {
-			return queuebox.Reject("EMPTY", errors.New("message has no body"))
-		}
-		return sendMail(ctx, h.Message())
-	})
-	if err != nil {
-		log.Fatal(err)
-	}
+	worker = queuebox.NewWorker(client, queuebox.WorkerConfig{Delivery: queuebox.DeliverPoll})
+	greetings.Handle(worker, greet)
 }
 
 // This example completes a message, stores a result and enqueues a follow-up, all in one
@@ -187,40 +211,26 @@ func ExampleHandle_Complete() {
 	fmt.Println(settled.FollowUpIDs)
 }
 
-// Release postpones a message without counting the delivery toward its attempt limit. This is
-// useful after hitting a rate limit, for example.
-func ExampleHandle_Release() {
-	_, err := handle.Release(ctx, 30*time.Second)
-	if err != nil {
-		log.Fatal(err)
-	}
-}
-
-func ExampleHandle_CancelRequested() {
-	err := worker.Run(ctx, func(ctx context.Context, h *queuebox.Handle) error {
-		ctx, cancel := context.WithCancel(ctx)
-		defer cancel()
-		go func() {
-			select {
-			case <-h.CancelRequested():
-				cancel()
-			case <-ctx.Done():
-			}
-		}()
-		// If the handler returns an error after a cancellation request, the server cancels the
-		// message instead of retrying it.
-		return sendMail(ctx, h.Message())
-	})
-	if err != nil {
-		log.Fatal(err)
-	}
-}
-
 func ExampleError() {
-	_, err := client.Enqueue(ctx, "mail", queuebox.NewMessage{Delay: -time.Second})
+	recorder := queueboxtest.NewRecorder() // in place of Dial
+	defer recorder.Close()
+	_, err := recorder.Client.Enqueue(ctx, "mail", queuebox.NewMessage{Delay: -time.Second})
 	if e, ok := errors.AsType[*queuebox.Error](err); ok {
-		for _, v := range e.Violations {
-			fmt.Println(v.Field, v.Description)
-		}
+		fmt.Println(e.Reason, e.Field())
 	}
+	// Output: INVALID_ARGUMENT delay_ms
+}
+
+func ExampleWithRequestTimeout() {
+	client, err := queuebox.Dial("127.0.0.1:1", queuebox.WithRequestTimeout(50*time.Millisecond))
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer func() { _ = client.Close() }()
+
+	_, err = client.Enqueue(ctx, "mail", queuebox.NewMessage{})
+	if e, ok := errors.AsType[*queuebox.Error](err); ok {
+		fmt.Println("unavailable:", errors.Is(e, queuebox.ErrUnavailable), "maybe applied:", e.MaybeApplied)
+	}
+	// Output: unavailable: true maybe applied: false
 }

@@ -17,21 +17,23 @@ var (
 
 // The invoice and the completion commit together. If the claim is lost, neither is written.
 func ExampleComplete() {
-	worker := queuebox.NewWorker(client, queuebox.WorkerConfig{Queue: "orders"})
-	err := worker.Run(context.Background(), func(ctx context.Context, h *queuebox.Handle) error {
-		_, err := sqltx.Complete(ctx, db, h, func(ctx context.Context, tx *sql.Tx) error {
-			_, err := tx.ExecContext(ctx, "INSERT INTO invoices (order_id) VALUES ($1)", string(h.Message().Payload))
+	orders := queuebox.NewQueue[string, any](client, "orders")
+	worker := queuebox.NewWorker(client, queuebox.WorkerConfig{})
+	orders.Handle(worker, func(ctx context.Context, job *queuebox.Job[string]) (any, error) {
+		_, err := sqltx.Complete(ctx, db, job.Handle, func(ctx context.Context, tx *sql.Tx) error {
+			_, err := tx.ExecContext(ctx, "INSERT INTO invoices (order_id) VALUES ($1)", job.Data)
 			return err
 		})
-		return err
+		return nil, err
 	})
-	if err != nil {
+	if err := worker.Run(context.Background()); err != nil {
 		log.Fatal(err)
 	}
 }
 
 // The message is enqueued only if the order commits.
 func ExampleEnqueue() {
+	orders := queuebox.NewQueue[string, any](client, "orders")
 	placeOrder := func(ctx context.Context, id string) error {
 		tx, err := db.BeginTx(ctx, nil)
 		if err != nil {
@@ -41,7 +43,11 @@ func ExampleEnqueue() {
 		if _, err := tx.ExecContext(ctx, "INSERT INTO orders (id) VALUES ($1)", id); err != nil {
 			return err
 		}
-		if err := sqltx.Enqueue(ctx, tx, client, "orders", queuebox.NewMessage{Payload: []byte(id)}); err != nil {
+		m, err := orders.Encode(id)
+		if err != nil {
+			return err
+		}
+		if err := sqltx.Enqueue(ctx, tx, client, orders.Name(), m); err != nil {
 			return err
 		}
 		if err := sqltx.Notify(ctx, tx, client, "orders"); err != nil {

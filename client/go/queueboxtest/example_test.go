@@ -1,0 +1,45 @@
+package queueboxtest_test
+
+import (
+	"context"
+	"fmt"
+
+	queuebox "github.com/queuebox/queuebox/client/go"
+	"github.com/queuebox/queuebox/client/go/queueboxtest"
+)
+
+var greetings = queuebox.NewQueue[string, string](nil, "greetings")
+
+func greet(_ context.Context, job *queuebox.Job[string]) (string, error) {
+	return fmt.Sprintf("Hello, %s (attempt %d)", job.Data, job.Attempt), nil
+}
+
+func ExampleRun() {
+	report, err := queueboxtest.Run(context.Background(), greetings, greet, "Ada")
+	fmt.Println(report.Outcome, report.Result, err)
+	// Output: COMPLETED Hello, Ada (attempt 1) <nil>
+}
+
+func ExampleRunMessage() {
+	ctx, handler := context.Background(), greetings.Untyped(greet)
+	got, _ := queueboxtest.RunMessage(ctx, handler, queuebox.Message{Payload: []byte(`"Ada"`), Attempt: 3})
+	fmt.Println(got.Outcome, string(got.EncodedResult))
+	got, _ = queueboxtest.RunMessage(ctx, handler, queuebox.Message{Payload: []byte("{")})
+	fmt.Println(got.Outcome, got.ReasonCode, got.Error)
+	// Output:
+	// COMPLETED "Hello, Ada (attempt 3)"
+	// DEAD decode_error unexpected end of JSON input
+}
+
+func ExampleRecorder() {
+	recorder := queueboxtest.NewRecorder()
+	defer recorder.Close()
+	mail := queuebox.NewQueue[string, any](recorder.Client, "mail")
+	audit := queuebox.NewQueue[int, any](recorder.Client, "audit")
+
+	_, _ = mail.Enqueue(context.Background(), "ada@example.com")
+	_, _ = audit.Enqueue(context.Background(), 17)
+
+	fmt.Println(queueboxtest.Decode(mail, recorder.Messages()))
+	// Output: [ada@example.com] <nil>
+}

@@ -1,0 +1,131 @@
+package queueboxtest
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strconv"
+	"sync"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+
+	queuebox "github.com/queuebox/queuebox/client/go"
+	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
+)
+
+// Recorder provides a client that records enqueued messages instead of sending them. It does not
+// deduplicate or deliver them. The client's other calls fail with queuebox.ErrUnimplemented. A
+// Recorder is safe for concurrent use.
+type Recorder struct {
+	// Client is the client to pass to the code under test.
+	Client *queuebox.Client
+
+	mu       sync.Mutex
+	messages []Message
+}
+
+// Message is a recorded message and its destination queue.
+type Message = queuebox.FollowUp
+
+// NewRecorder returns an empty Recorder. The caller must call Close when done.
+func NewRecorder() *Recorder {
+	r := &Recorder{}
+	r.Client = newClient(r.respond)
+	return r
+}
+
+// Close closes the client.
+func (r *Recorder) Close() { _ = r.Client.Close() }
+
+// Messages returns the messages enqueued so far, in order.
+func (r *Recorder) Messages() []Message {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return slices.Clone(r.messages)
+}
+
+// Decode returns the payloads of those messages whose destination is q.
+func Decode[T, R any](q *queuebox.Queue[T, R], messages []Message) ([]T, error) {
+	var payloads []T
+	for i, m := range messages {
+		if m.Queue == q.Name() {
+			var data T
+			if err := q.Codec().Unmarshal(m.Payload, &data); err != nil {
+				return nil, fmt.Errorf("queueboxtest: decode message %d: %w", i, err)
+			}
+			payloads = append(payloads, data)
+		}
+	}
+	return payloads, nil
+}
+
+func (r *Recorder) respond(req any) proto.Message {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	record := func(req *queueboxv1.EnqueueRequest) *queueboxv1.EnqueueResponse {
+		r.messages = append(r.messages, messageOf(req))
+		return &queueboxv1.EnqueueResponse{MessageId: strconv.Itoa(len(r.messages))}
+	}
+	switch req := req.(type) {
+	case *queueboxv1.EnqueueRequest:
+		return record(req)
+	case *queueboxv1.BatchEnqueueRequest:
+		resp := &queueboxv1.BatchEnqueueResponse{}
+		for _, item := range req.GetRequests() {
+			resp.Responses = append(resp.Responses, record(item))
+		}
+		return resp
+	default:
+		return nil
+	}
+}
+
+func messageOf(r *queueboxv1.EnqueueRequest) Message {
+	m := queuebox.NewMessage{
+		Payload: bytes.Clone(r.GetPayload()), ContentType: r.GetContentType(),
+		Attributes: maps.Clone(r.GetAttributes()), Metadata: maps.Clone(r.GetMetadata()),
+		IdempotencyKey: r.GetIdempotencyKey(), OrderingKey: r.GetOrderingKey(), Priority: r.GetPriority(),
+		Delay: time.Duration(r.GetDelayMs()) * time.Millisecond, MaxAttempts: r.GetMaxAttempts(),
+	}
+	if t := r.GetAvailableTime(); t != nil {
+		m.AvailableTime = t.AsTime()
+	}
+	if t := r.GetExpireTime(); t != nil {
+		m.ExpireTime = t.AsTime()
+	}
+	return Message{NewMessage: m, Queue: r.GetQueue()}
+}
+
+// newClient returns a client that never connects. It passes each request to respond, which returns
+// nil for an unsupported request.
+func newClient(respond func(req any) proto.Message) *queuebox.Client {
+	unsupported := func(method string) error {
+		return status.Errorf(codes.Unimplemented, "queueboxtest does not support %s; use package servertest", method)
+	}
+	unary := func(ctx context.Context, method string, req, reply any, _ *grpc.ClientConn, _ grpc.UnaryInvoker, _ ...grpc.CallOption) error {
+		if err := ctx.Err(); err != nil {
+			return status.FromContextError(err).Err()
+		}
+		resp := respond(req)
+		if resp == nil {
+			return unsupported(method)
+		}
+		proto.Merge(reply.(proto.Message), resp)
+		return nil
+	}
+	stream := func(_ context.Context, _ *grpc.StreamDesc, _ *grpc.ClientConn, method string, _ grpc.Streamer, _ ...grpc.CallOption) (grpc.ClientStream, error) {
+		return nil, unsupported(method)
+	}
+	client, err := queuebox.Dial("127.0.0.1:0", queuebox.WithLogger(nil),
+		queuebox.WithDialOptions(grpc.WithUnaryInterceptor(unary), grpc.WithStreamInterceptor(stream)))
+	if err != nil {
+		panic(err) // the arguments are always valid
+	}
+	return client
+}

@@ -1,0 +1,123 @@
+// Package queueboxtest tests handlers and producers without a server.
+//
+// [Run] passes one message through a real queuebox.Worker and reports the settlement. A [Recorder]
+// captures enqueued messages. Neither applies the server's rules, such as attempt and size limits.
+// For those, and for client transactions, use github.com/queuebox/queuebox/server/servertest.
+package queueboxtest
+
+import (
+	"cmp"
+	"context"
+	"strconv"
+	"sync"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	queuebox "github.com/queuebox/queuebox/client/go"
+	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
+)
+
+// Settlement is what the worker would have sent to the server.
+type Settlement struct {
+	// Outcome is OutcomeCompleted, OutcomeRetried (an error or panic), OutcomeDead (Reject or an
+	// undecodable payload) or OutcomeReleased (Snooze).
+	Outcome queuebox.Outcome
+	// Error is the text of the handler's error or panic, and ReasonCode is the code from Reject.
+	Error, ReasonCode string
+	// Delay is the delay from RetryAfter or Snooze.
+	Delay time.Duration
+	// EncodedResult is the stored result of a completed message.
+	EncodedResult []byte
+	// FollowUps holds the follow-ups of a completed message; see [Decode].
+	FollowUps []Message
+}
+
+// Report is a settlement with its decoded result.
+type Report[R any] struct {
+	Settlement
+
+	Result R
+}
+
+// Run runs handler on the first attempt of a message with the given data. It does not use the
+// client of q, which may be nil. It returns an error only if the codec fails on data or on the stored
+// result, or if an argument is invalid. The report describes a handler's failure.
+func Run[T, R any](ctx context.Context, q *queuebox.Queue[T, R], handler queuebox.JobHandler[T, R], data T,
+	middleware ...queuebox.Middleware,
+) (report Report[R], err error) {
+	encoded, err := q.Encode(data)
+	if err != nil {
+		return report, err
+	}
+	m := queuebox.Message{Queue: q.Name(), Payload: encoded.Payload, ContentType: encoded.ContentType}
+	report.Settlement, err = RunMessage(ctx, q.Untyped(handler), m, middleware...)
+	if err == nil && len(report.EncodedResult) > 0 {
+		err = q.Codec().Unmarshal(report.EncodedResult, &report.Result)
+	}
+	return report, err
+}
+
+// RunMessage is like [Run], but lets the test set every field of the message. ID, Queue and Attempt
+// default to "1", "test" and 1. Use Queue.Untyped to convert a typed handler.
+//
+// The handler receives ctx, so a test can cancel it with a cause such as queuebox.ErrCancelled.
+func RunMessage(ctx context.Context, handler queuebox.Handler, m queuebox.Message, middleware ...queuebox.Middleware) (Settlement, error) {
+	m.ID, m.Queue, m.Attempt = cmp.Or(m.ID, "1"), cmp.Or(m.Queue, "test"), cmp.Or(m.Attempt, 1)
+	var d delivery
+	client := newClient(d.respond) //nolint:contextcheck // Dial takes no context
+	defer func() { _ = client.Close() }()
+
+	running, stop := context.WithCancel(context.WithoutCancel(ctx))
+	defer stop()
+	worker := queuebox.NewWorker(client, queuebox.WorkerConfig{Queue: m.Queue, Delivery: queuebox.DeliverPoll, HandlerTimeout: queuebox.NoTimeout})
+	worker.Use(func(next queuebox.Handler) queuebox.Handler {
+		return func(_ context.Context, h *queuebox.Handle) error {
+			defer stop() // the worker settles this message but claims no other
+			*h.Message() = m
+			return next(ctx, h)
+		}
+	})
+	worker.Use(middleware...)
+	err := worker.Run(running, handler)
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return d.settlement, err
+}
+
+// lease is long enough to need no renewal, even in the virtual time of package synctest.
+const lease = 10 * 365 * 24 * time.Hour
+
+// delivery responds to a worker's requests for one message.
+type delivery struct {
+	mu         sync.Mutex
+	settlement Settlement
+}
+
+func (d *delivery) respond(req any) proto.Message {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	switch req := req.(type) {
+	case *queueboxv1.ClaimRequest:
+		return &queueboxv1.ClaimResponse{Messages: []*queueboxv1.ClaimedMessage{{LeaseRemainingMs: lease.Milliseconds()}}}
+	case *queueboxv1.CompleteRequest:
+		d.settlement = Settlement{Outcome: queuebox.OutcomeCompleted, EncodedResult: req.GetResult()}
+		resp := &queueboxv1.CompleteResponse{}
+		for i, followUp := range req.GetFollowUps() {
+			d.settlement.FollowUps = append(d.settlement.FollowUps, messageOf(followUp))
+			resp.FollowUpMessageIds = append(resp.FollowUpMessageIds, "follow-up-"+strconv.Itoa(i+1))
+		}
+		return resp
+	case *queueboxv1.RetryRequest:
+		d.settlement = Settlement{Outcome: queuebox.OutcomeRetried, Error: req.GetError(), Delay: time.Duration(req.GetDelayMs()) * time.Millisecond}
+		return &queueboxv1.RetryResponse{Outcome: queueboxv1.SettleOutcome_SETTLE_OUTCOME_RETRIED}
+	case *queueboxv1.DeadLetterRequest:
+		d.settlement = Settlement{Outcome: queuebox.OutcomeDead, Error: req.GetError(), ReasonCode: req.GetReasonCode()}
+		return &queueboxv1.DeadLetterResponse{}
+	case *queueboxv1.ReleaseRequest:
+		d.settlement = Settlement{Outcome: queuebox.OutcomeReleased, Delay: time.Duration(req.GetDelayMs()) * time.Millisecond}
+		return &queueboxv1.ReleaseResponse{Outcome: queueboxv1.SettleOutcome_SETTLE_OUTCOME_RELEASED}
+	default:
+		return nil
+	}
+}
