@@ -1,7 +1,23 @@
 // Package queuebox is the Go client for QueueBox, a pull queue backed by a SQL database.
 //
-// Producers call [Client.Enqueue]. Consumers either run a handler for each message with
-// [Worker.Run], or call [Client.Claim] and settle the returned handles themselves.
+// A [Queue] binds a queue name to a payload type and a result type. Producers enqueue to it, and a
+// [Worker] runs its handler:
+//
+//	client, err := queuebox.Dial("") // QUEUEBOX_SERVER, or 127.0.0.1:7420
+//	greetings := queuebox.NewQueue[string, string](client, "greetings")
+//	sent, err := greetings.Enqueue(ctx, "Ada")
+//
+//	worker := queuebox.NewWorker(client, queuebox.WorkerConfig{Concurrency: 8})
+//	greetings.Handle(worker, func(ctx context.Context, job *queuebox.Job[string]) (string, error) {
+//		return "Hello, " + job.Data, nil
+//	})
+//	err = worker.Run(ctx)
+//
+// [Queue.Wait] returns the result to the producer. [Handler] describes errors, timeouts and
+// cancellation. Package queueboxtest runs handlers in unit tests.
+//
+// The typed API is built on [Client.Enqueue], [Client.Claim] and [Handle], which work with bytes. Use
+// them directly if you need to control when messages are claimed and settled.
 //
 // # Claims and leases
 //

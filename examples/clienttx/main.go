@@ -26,6 +26,7 @@ import (
 	"os/signal"
 	"strconv"
 	"strings"
+	"syscall"
 	"time"
 
 	"github.com/go-sql-driver/mysql"
@@ -47,7 +48,7 @@ func main() {
 	database := flag.String("database", "", "database shared with the server: a postgres://, mysql:// or sqlserver:// URL, or a SQLite path")
 	orders := flag.Int("orders", 10, "number of orders to place and ship")
 	flag.Parse()
-	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	err := run(ctx, os.Stdout, *server, *database, *orders)
 	stop()
 	if err != nil {

@@ -9,6 +9,7 @@ import (
 	"log"
 	"os"
 	"os/signal"
+	"syscall"
 
 	queuebox "github.com/queuebox/queuebox/client/go"
 )
@@ -24,7 +25,7 @@ func main() {
 }
 
 func run(server, caFile, tokenFile string) error {
-	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
 	client, err := queuebox.Dial(server, queuebox.WithCAFile(caFile), queuebox.WithToken(queuebox.TokenFile(tokenFile)))
 	if err != nil {
@@ -32,13 +33,14 @@ func run(server, caFile, tokenFile string) error {
 	}
 	defer func() { _ = client.Close() }()
 
-	const queue = "mail.welcome"
-	if _, err := client.Enqueue(ctx, queue, queuebox.NewMessage{Payload: []byte("hello")}); err != nil {
+	mail := queuebox.NewQueue[string, any](client, "mail.welcome").WithCodec(queuebox.RawCodec{})
+	if _, err := mail.Enqueue(ctx, "hello"); err != nil {
 		return err
 	}
-	worker := queuebox.NewWorker(client, queuebox.WorkerConfig{Queue: queue})
-	return worker.Run(ctx, func(_ context.Context, h *queuebox.Handle) error {
-		fmt.Printf("received %s\n", h.Message().Payload)
-		return nil
+	worker := queuebox.NewWorker(client, queuebox.WorkerConfig{})
+	mail.Handle(worker, func(_ context.Context, job *queuebox.Job[string]) (any, error) {
+		fmt.Println("received", job.Data)
+		return nil, nil
 	})
+	return worker.Run(ctx)
 }

@@ -12,53 +12,18 @@ import (
 	"github.com/stretchr/testify/require"
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
-	"github.com/queuebox/queuebox/test/testutil/need"
+	"github.com/queuebox/queuebox/test/e2e"
 	"github.com/queuebox/queuebox/test/testutil/pythontest"
 )
 
-const goTutorial = "docs/tutorials/go.md"
-
 func TestReadmeWorker(t *testing.T) {
 	address, admin := serve(t)
-	_, log := runSnippet(t, strings.ReplaceAll(snippets(t, "README.md", "go"), defaultAddress, address))
+	command(t, root, e2e.Binary(t), "enqueue", "mail", `--payload="hello"`, "--server", address)
+	program, log := runSnippet(t, strings.ReplaceAll(snippets(t, "README.md", "go"), defaultAddress, address))
 	awaitCompleted(t, admin, log)
-	require.Eventually(t, func() bool { return strings.Contains(log.String(), "received hello") }, time.Minute, 10*time.Millisecond)
-}
-
-func TestGoTutorialBuildsInItsOwnModule(t *testing.T) {
-	need.Slow(t, "resolves a new module's dependencies")
-	t.Setenv("TMPDIR", t.TempDir())
-	script := snippets(t, goTutorial, "module") + `printf %s "$1" >main.go; go mod tidy; go build`
-	command(t, root, "bash", "-ec", script, "bash", snippets(t, goTutorial, "go"))
-}
-
-func TestGoTutorial(t *testing.T) {
-	source := snippets(t, goTutorial, "go")
-	address, admin := serve(t)
-	program, log := runSnippet(t, strings.ReplaceAll(source, defaultAddress, address))
-	awaitCompleted(t, admin, log)
-	require.NoError(t, program.Process.Signal(os.Interrupt))
-	require.NoError(t, program.Wait(), "%s", log)
-	require.Contains(t, log.String(), "attempt 1 of hello")
-	require.NotContains(t, log.String(), "WARN")
-
-	// If the handler ignores its context, a second Ctrl-C still exits immediately.
-	const end, key = "return ctx.Err()", `"mail-1"`
-	require.Equal(t, 1, strings.Count(source, end))
-	require.Equal(t, 1, strings.Count(source, key))
-	source = strings.ReplaceAll(strings.ReplaceAll(source, end, "select {}"), key, `"mail-2"`)
-	program, log = runSnippet(t, strings.ReplaceAll(source, defaultAddress, address))
-	awaitLog := func(text string) {
-		require.Eventually(t, func() bool { return strings.Contains(log.String(), text) }, time.Minute, 10*time.Millisecond, "%s", log)
-	}
-	awaitLog("attempt 1 of hello")
-	require.NoError(t, program.Process.Signal(os.Interrupt))
-	awaitLog("stopping")
-	require.NoError(t, program.Process.Signal(os.Interrupt))
-	require.Error(t, program.Wait())
-	status, ok := program.ProcessState.Sys().(syscall.WaitStatus)
-	require.True(t, ok)
-	require.True(t, status.Signaled() && status.Signal() == os.Interrupt, "the second Ctrl-C must kill the program\n%s", log)
+	require.NoError(t, program.Process.Signal(syscall.SIGTERM))
+	require.NoError(t, program.Wait(), "SIGTERM must stop the worker gracefully\n%s", log)
+	require.Contains(t, log.String(), "received hello")
 }
 
 func TestPythonTutorial(t *testing.T) {
