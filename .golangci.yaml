@@ -111,6 +111,7 @@ linters:
         server:
           files:
             - "**/server/**"
+            - "!**/server/servertest/**"
             - "!$test"
           deny:
             - pkg: database/sql

@@ -25,10 +25,10 @@ import (
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 	"github.com/queuebox/queuebox/server"
+	"github.com/queuebox/queuebox/server/servertest"
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/sqlite"
 	"github.com/queuebox/queuebox/storage/wireid"
-	"github.com/queuebox/queuebox/test/testutil/testserver"
 )
 
 // The fuzzer cannot guess ids or tokens. FuzzRequest therefore replaces these placeholders with the
@@ -187,7 +187,7 @@ func fuzzServer(f *testing.F) *grpc.ClientConn {
 	f.Cleanup(func() { _ = store.Close() })
 	cfg := server.DefaultConfig()
 	cfg.Store, cfg.MaxQueues, cfg.MaxWait, cfg.DrainTimeout = store, 0, time.Millisecond, time.Millisecond
-	addr, _ := testserver.Serve(f, cfg, testserver.AnyPort)
+	addr, _ := servertest.Serve(f, cfg, servertest.AnyPort)
 	conn, err := grpc.NewClient(addr, grpc.WithTransportCredentials(insecure.NewCredentials()))
 	require.NoError(f, err)
 	f.Cleanup(func() { _ = conn.Close() })

@@ -26,10 +26,10 @@ import (
 	queuebox "github.com/queuebox/queuebox/client/go"
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 	"github.com/queuebox/queuebox/server"
+	"github.com/queuebox/queuebox/server/servertest"
 	"github.com/queuebox/queuebox/storage/sqlite"
 	"github.com/queuebox/queuebox/test/testutil/need"
 	"github.com/queuebox/queuebox/test/testutil/testcert"
-	"github.com/queuebox/queuebox/test/testutil/testserver"
 	"github.com/queuebox/queuebox/test/testutil/worktest"
 )
 
@@ -46,7 +46,7 @@ func (f *files) serverConfig() server.Config {
 // serve starts a server. It returns a context with a hang timeout and a function that connects.
 func (f *files) serve() (context.Context, func(...queuebox.Option) *queuebox.Client) {
 	f.t.Helper()
-	addr, _ := testserver.Serve(f.t, f.serverConfig(), testserver.AnyPort)
+	addr, _ := servertest.Serve(f.t, f.serverConfig(), servertest.AnyPort)
 	ctx, cancel := context.WithTimeout(f.t.Context(), time.Minute)
 	f.t.Cleanup(cancel)
 	return ctx, func(opts ...queuebox.Option) *queuebox.Client {
@@ -66,7 +66,7 @@ func (wildcardListener) Addr() net.Addr { return &net.TCPAddr{IP: net.IPv4zero} 
 func TestA1EmbeddedServerRefusesAnUnprotectedListener(t *testing.T) {
 	s, err := server.New((&files{t: t}).serverConfig())
 	require.NoError(t, err)
-	lis, err := net.Listen("tcp", testserver.AnyPort)
+	lis, err := net.Listen("tcp", servertest.AnyPort)
 	require.NoError(t, err)
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()

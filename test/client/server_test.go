@@ -14,10 +14,10 @@ import (
 	queuebox "github.com/queuebox/queuebox/client/go"
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 	"github.com/queuebox/queuebox/server"
+	"github.com/queuebox/queuebox/server/servertest"
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/sqlite"
 	"github.com/queuebox/queuebox/test/testutil/proxy"
-	"github.com/queuebox/queuebox/test/testutil/testserver"
 )
 
 // hooks wraps a Store to run test callbacks after a commit but before the client gets the response.
@@ -85,7 +85,7 @@ func newFixture(t *testing.T, configure ...func(*server.Config)) *fixture {
 	store, err := sqlite.Open(t.Context(), sqlite.Config{Path: filepath.Join(t.TempDir(), "queue.db")})
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, store.Close()) })
-	w := &fixture{store: &hooks{Store: store}, addr: testserver.AnyPort}
+	w := &fixture{store: &hooks{Store: store}, addr: servertest.AnyPort}
 	w.start(t, configure...)
 	w.proxy = proxy.New(t, w.addr)
 	w.admin = queueboxv1.NewAdminServiceClient(w.dial(t, w.addr).Conn())
@@ -104,13 +104,13 @@ func (w *fixture) start(t *testing.T, configure ...func(*server.Config)) {
 	for _, f := range configure {
 		f(&config)
 	}
-	w.addr, w.stop = testserver.Serve(t, config, w.addr)
+	w.addr, w.stop = servertest.Serve(t, config, w.addr)
 }
 
 // dial returns a client that is closed when the test ends.
 func (w *fixture) dial(t *testing.T, addr string, opts ...queuebox.Option) *queuebox.Client {
 	t.Helper()
-	opts = append([]queuebox.Option{queuebox.WithLogger(slog.New(slog.NewTextHandler(t.Output(), nil)))}, opts...)
+	opts = append([]queuebox.Option{queuebox.WithRequestTimeout(time.Minute), queuebox.WithLogger(slog.New(slog.NewTextHandler(t.Output(), nil)))}, opts...)
 	c, err := queuebox.Dial(addr, opts...)
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, c.Close()) })

@@ -80,7 +80,7 @@ func drivers() []string {
 }
 
 func TestServerImportsNoBackend(t *testing.T) {
-	packages := list(t, "./server/...")
+	packages := slices.DeleteFunc(list(t, "./server/..."), func(p pkg) bool { return p.ImportPath == ours("server/servertest") })
 	requireNone(t, packages, "the server must use only the storage interfaces",
 		append(drivers(), ours("storage/backends"), ours("storage/postgres"), ours("storage/sqlite"),
 			ours("storage/mysql"), ours("storage/mssql"), ours("storage/internal/sqlengine"))...)
@@ -164,7 +164,7 @@ func TestBinariesExcludeTestCode(t *testing.T) {
 	require.NotEmpty(t, binaries)
 	requireNone(t, binaries, "test code must not be linked into a binary",
 		ours("storage/storagetest"), ours("test/testutil/faults"), ours("test/testutil/testdb"), ours("test/e2e"),
-		ours("test/testutil/proxy"), "github.com/stretchr/testify", "pgregory.net/rapid", "go.uber.org/goleak")
+		ours("test/testutil/proxy"), ours("server/servertest"), "github.com/stretchr/testify", "pgregory.net/rapid", "go.uber.org/goleak")
 }
 
 // The comparison benchmark depends on other queues, so it must remain a separate module.

@@ -156,7 +156,7 @@ func startUpgradeLoad(t *testing.T, replicas []*Server, options ...queuebox.Opti
 		}
 		addresses := manual.NewBuilderWithScheme("replicas")
 		addresses.InitialState(state)
-		c, err := queuebox.Dial("replicas:///127.0.0.1", append(options, queuebox.WithDialOptions(grpc.WithResolvers(addresses)))...)
+		c, err := queuebox.Dial("replicas:///127.0.0.1", append(options, queuebox.WithRequestTimeout(time.Minute), queuebox.WithDialOptions(grpc.WithResolvers(addresses)))...)
 		require.NoError(t, err)
 		var workers sync.WaitGroup
 		t.Cleanup(func() { l.stopProducers(); workers.Wait(); _ = c.Close() })

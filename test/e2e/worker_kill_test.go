@@ -46,7 +46,7 @@ func killUnderWorker(t *testing.T, db *Database, method queuebox.Delivery) {
 		queue    = "kill"
 	)
 	s := db.Start(t)
-	c, err := queuebox.Dial(s.Addr, queuebox.WithLogger(slog.New(slog.DiscardHandler)))
+	c, err := queuebox.Dial(s.Addr, queuebox.WithRequestTimeout(time.Minute), queuebox.WithLogger(slog.New(slog.DiscardHandler)))
 	require.NoError(t, err)
 	defer func() { require.NoError(t, c.Close()) }()
 	ids := make(map[string]bool, messages)

@@ -22,10 +22,10 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 	"github.com/queuebox/queuebox/internal/config"
 	"github.com/queuebox/queuebox/server"
+	"github.com/queuebox/queuebox/server/servertest"
 	"github.com/queuebox/queuebox/storage/sqlite"
 	"github.com/queuebox/queuebox/test/testutil/leaktest"
 	"github.com/queuebox/queuebox/test/testutil/need"
-	"github.com/queuebox/queuebox/test/testutil/testserver"
 )
 
 func TestMain(m *testing.M) { leaktest.Main(m) }
@@ -54,7 +54,7 @@ func serve(t *testing.T) *fixture {
 	cfg.Registry = prometheus.NewRegistry()
 	cfg.DrainTimeout = 10 * time.Millisecond
 	cfg.Logger = slog.New(slog.DiscardHandler)
-	addr, _ := testserver.Serve(t, cfg, testserver.AnyPort)
+	addr, _ := servertest.Serve(t, cfg, servertest.AnyPort)
 	return newFixture(t, addr)
 }
 

@@ -25,6 +25,7 @@ import (
 	"github.com/queuebox/queuebox/client/go/sqltx"
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 	"github.com/queuebox/queuebox/server"
+	"github.com/queuebox/queuebox/server/servertest"
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/mssql"
 	"github.com/queuebox/queuebox/storage/mysql"
@@ -33,7 +34,6 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/leaktest"
 	"github.com/queuebox/queuebox/test/testutil/proxy"
 	"github.com/queuebox/queuebox/test/testutil/testdb"
-	"github.com/queuebox/queuebox/test/testutil/testserver"
 )
 
 func TestMain(m *testing.M) { leaktest.Main(m) }
@@ -52,7 +52,7 @@ type helper struct {
 
 // action describes the settlement to perform.
 type action struct {
-	kind         string // complete, retry or dead
+	kind         string // complete, job (complete without WithResult), retry or dead
 	serializable bool
 	retry        queuebox.RetryOptions
 }
@@ -87,6 +87,8 @@ func pgxHelper(t *testing.T, databaseURL string) helper {
 			switch a.kind {
 			case "retry":
 				return pgxtx.Retry(ctx, pool, h, a.retry, f, opts...)
+			case "job":
+				return pgxtx.Complete(ctx, pool, h, f, opts...)
 			case "dead":
 				return pgxtx.DeadLetter(ctx, pool, h, "bad", "invalid order", f, opts...)
 			}
@@ -130,6 +132,8 @@ func helperOn(driver string, db *sql.DB) helper {
 			switch a.kind {
 			case "retry":
 				return sqltx.Retry(ctx, db, h, a.retry, f, opts...)
+			case "job":
+				return sqltx.Complete(ctx, db, h, f, opts...)
 			case "dead":
 				return sqltx.DeadLetter(ctx, db, h, "bad", "invalid order", f, opts...)
 			}
@@ -192,8 +196,8 @@ func serve(t *testing.T, config server.Config) *queuebox.Client {
 	config.QueueDefaults.MinLease = time.Millisecond
 	config.QueueDefaults.Retry.Min, config.QueueDefaults.Retry.Max = 10*time.Millisecond, 50*time.Millisecond
 	config.DrainTimeout = 5 * time.Second
-	addr, _ := testserver.Serve(t, config, testserver.AnyPort)
-	c, err := queuebox.Dial(addr, queuebox.WithLogger(slog.New(slog.DiscardHandler)))
+	addr, _ := servertest.Serve(t, config, servertest.AnyPort)
+	c, err := queuebox.Dial(addr, queuebox.WithRequestTimeout(time.Minute), queuebox.WithLogger(slog.New(slog.DiscardHandler)))
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, c.Close()) })
 	return c
