@@ -154,7 +154,7 @@ func TestClaim_ReturnsRejection(t *testing.T) {
 		require.ErrorIs(t, err, ErrLeaseOutOfRange)
 		calls := f.seen("claim")
 		require.Len(t, calls, 1)
-		require.EqualValues(t, 1000, calls[0].req.(*queueboxv1.ClaimRequest).GetLeaseMs(), "invalid values are left for the server to reject")
+		require.EqualValues(t, 1000, calls[0].req.(*queueboxv1.ClaimRequest).GetLeaseMs(), "values out of range are left for the server to reject")
 		require.EqualValues(t, 3000, calls[0].req.(*queueboxv1.ClaimRequest).GetMaxMessages())
 	})
 }

@@ -566,3 +566,49 @@ func TestWorker_SurvivesAnOutage(t *testing.T) {
 		require.NoError(t, err)
 	})
 }
+
+func TestK7_PermanentErrorStopsEveryQueue(t *testing.T) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
+		f.onClaim = func(_ context.Context, _ int, req *queueboxv1.ClaimRequest) (*queueboxv1.ClaimResponse, error) {
+			if req.GetQueue() == "q" {
+				return nil, nil
+			}
+			time.Sleep(time.Second)
+			return nil, failure(t, codes.PermissionDenied, ReasonPermissionDenied, nil)
+		}
+		f.put(5)
+		handler := func(ctx context.Context, _ *Job[string]) (any, error) {
+			<-ctx.Done()
+			return nil, ctx.Err()
+		}
+		w := NewWorker(c, WorkerConfig{Delivery: DeliverPoll})
+		rawQueue(c).Handle(w, handler, WithConcurrency(3))
+		NewQueue[string, any](c, "denied").Handle(w, handler)
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		require.ErrorIs(t, w.Run(ctx), ErrPermissionDenied)
+		require.Equal(t, 25*time.Second, time.Since(f.began))
+		require.Len(t, f.seen("release"), 3)
+	})
+}
+
+func TestK13_RunRejectsInvalidConfiguration(t *testing.T) {
+	withFake(t, func(t *testing.T, _ *fake, c *Client) {
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		q, handler := rawQueue(c), func(context.Context, *Job[string]) (any, error) { return nil, nil }
+		for text, configure := range map[string]func(*Worker){
+			"handler is missing": func(*Worker) {},
+			`"q" is nil`:         func(w *Worker) { q.Handle(w, nil) },
+			"more than one":      func(w *Worker) { q.Handle(w, handler); q.Handle(w, handler) },
+			"middleware is nil":  func(w *Worker) { q.Handle(w, handler); w.Use(nil) },
+			"concurrency is -1":  func(w *Worker) { q.Handle(w, handler, WithConcurrency(-1)) },
+			"lease_ms is -1s":    func(w *Worker) { q.Handle(w, handler, WithLease(-time.Second)) },
+		} {
+			w := NewWorker(c, WorkerConfig{})
+			configure(w)
+			require.ErrorContains(t, requireError(t, w.Run(ctx), ErrInvalidArgument), text)
+		}
+		require.ErrorIs(t, NewWorker(c, WorkerConfig{Queue: "q"}).Run(ctx, nil), ErrInvalidArgument)
+	})
+}

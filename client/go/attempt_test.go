@@ -1,0 +1,226 @@
+package queuebox
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"runtime"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
+)
+
+// runFor runs a worker for d of virtual time.
+func runFor(t *testing.T, d time.Duration, w *Worker, untyped ...Handler) {
+	t.Helper()
+	ctx, cancel := context.WithTimeout(t.Context(), d)
+	defer cancel()
+	require.NoError(t, w.Run(ctx, untyped...))
+}
+
+func rawQueue(c *Client) *Queue[string, any] {
+	return NewQueue[string, any](c, "q").WithCodec(RawCodec{})
+}
+
+func requireRetry(t *testing.T, c call, text string) {
+	t.Helper()
+	require.Equal(t, "retry", c.method)
+	require.Contains(t, c.req.(*queueboxv1.RetryRequest).GetError(), text)
+}
+
+func TestK10_TimeoutRetriesAHungHandler(t *testing.T) {
+	for configured, want := range map[time.Duration]time.Duration{0: 30 * time.Minute, time.Minute: time.Minute} {
+		withFake(t, func(t *testing.T, f *fake, c *Client) {
+			f.put(2)
+			w, cause := NewWorker(c, WorkerConfig{HandlerTimeout: time.Second}), error(nil)
+			rawQueue(c).Handle(w, func(ctx context.Context, job *Job[string]) (any, error) {
+				if job.ID == "m1" {
+					time.Sleep(time.Hour)
+					cause = context.Cause(ctx)
+				}
+				return "result", nil
+			}, WithHandlerTimeout(configured))
+			runFor(t, 2*time.Hour, w)
+			require.ErrorIs(t, cause, ErrHandlerTimeout)
+			calls := f.settlements()
+			require.Len(t, calls, 2, "the late result must be discarded")
+			requireRetry(t, calls[0], "timed out")
+			require.Equal(t, want, calls[0].at)
+			require.Equal(t, time.Hour, calls[1].at, "the hung handler must keep its slot")
+		})
+	}
+}
+
+func TestK10_TimeoutDuringATransactionRetriesAfterRollback(t *testing.T) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
+		f.put(1)
+		runFor(t, time.Hour, NewWorker(c, WorkerConfig{Queue: "q", HandlerTimeout: time.Second}), func(_ context.Context, h *Handle) error {
+			claim, err := h.Detach()
+			time.Sleep(2 * time.Second)
+			claim.Resume()
+			time.Sleep(time.Minute)
+			return err
+		})
+		calls := f.settlements()
+		require.Len(t, calls, 1)
+		requireRetry(t, calls[0], "timed out")
+		require.Equal(t, 2*time.Second, calls[0].at)
+	})
+}
+
+func TestK10_CancelEndsTheContextButKeepsTheClaim(t *testing.T) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
+		f.onRenew = func(context.Context, int, *queueboxv1.BatchRenewRequest) (*queueboxv1.BatchRenewResponse, error) {
+			return &queueboxv1.BatchRenewResponse{Results: []*queueboxv1.RenewResult{f.renewed(true)}}, nil
+		}
+		f.put(1)
+		var cause error
+		runFor(t, time.Hour, NewWorker(c, WorkerConfig{Queue: "q"}), func(ctx context.Context, _ *Handle) error {
+			time.Sleep(5 * time.Minute)
+			cause = context.Cause(ctx)
+			return nil
+		})
+		require.ErrorIs(t, cause, ErrCancelled)
+		require.Len(t, f.seen("complete"), 1)
+	})
+}
+
+func TestK10_ContextOutlivesTheHandlersOwnSettlement(t *testing.T) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
+		f.put(1)
+		var err, lateFollowUp error
+		runFor(t, time.Second, NewWorker(c, WorkerConfig{Queue: "q"}), func(ctx context.Context, h *Handle) error {
+			err = errors.Join(errorOf(h.Complete(ctx)), errorOf(c.Enqueue(ctx, "q", NewMessage{})))
+			lateFollowUp = rawQueue(c).FollowUp(h, "late")
+			return nil
+		})
+		require.NoError(t, err)
+		require.ErrorIs(t, lateFollowUp, ErrAlreadySettled)
+	})
+}
+
+// faultyError is an error, Codec and Tracer that calls fail in the method with the given name.
+type faultyError struct {
+	RawCodec
+
+	method string
+	fail   func()
+}
+
+func (e *faultyError) enter(method string) {
+	if method == e.method {
+		e.fail()
+	}
+}
+
+func (e *faultyError) Error() string               { e.enter("Error"); return "faulty" }
+func (e *faultyError) Unwrap() error               { e.enter("Unwrap"); return nil }
+func (e *faultyError) As(any) bool                 { e.enter("As"); return false }
+func (e *faultyError) Marshal(any) ([]byte, error) { e.enter("Marshal"); return nil, nil }
+func (e *faultyError) Unmarshal([]byte, any) error { e.enter("Unmarshal"); return nil }
+
+func (e *faultyError) StartEnqueue(ctx context.Context, _ string, _ int) (context.Context, func(error)) {
+	return e.StartProcess(ctx, nil)
+}
+
+func (e *faultyError) StartSettle(ctx context.Context, _ string, _ *Message) (context.Context, func(error)) {
+	return e.StartProcess(ctx, nil)
+}
+
+func (e *faultyError) StartProcess(ctx context.Context, _ *Message) (context.Context, func(error)) {
+	e.enter("Start")
+	return ctx, func(error) { e.enter("End") }
+}
+
+func (e *faultyError) Inject(_ context.Context, m map[string]string) map[string]string {
+	e.enter("Inject")
+	return m
+}
+
+func TestK11_FailingApplicationCodeRetriesTheMessage(t *testing.T) {
+	unprintable := &faultyError{method: "Error"}
+	unprintable.fail = func() { panic(unprintable) }
+	for text, fail := range map[string]func(){"panic: boom": func() { panic("boom") }, "Goexit": runtime.Goexit, "faultyError": unprintable.fail} {
+		for _, method := range []string{"Error", "Unwrap", "As", "Marshal", "Unmarshal", "middleware"} {
+			t.Run(method+"/"+text, func(t *testing.T) {
+				withFake(t, func(t *testing.T, f *fake, c *Client) {
+					f.put(2)
+					faulty, w := &faultyError{method: method, fail: fail}, NewWorker(c, WorkerConfig{})
+					w.Use(func(next Handler) Handler {
+						return func(ctx context.Context, h *Handle) error {
+							faulty.enter("middleware")
+							return errors.Join(next(ctx, h), faulty)
+						}
+					})
+					rawQueue(c).WithCodec(faulty).Handle(w, func(context.Context, *Job[string]) (any, error) { return "result", nil })
+					runFor(t, time.Second, w)
+					require.Len(t, f.settlements(), 2)
+					requireRetry(t, f.settlements()[1], text)
+				}, WithLogger(nil))
+			})
+		}
+	}
+}
+
+func TestK11_TypedNilErrorRetries(t *testing.T) {
+	// Unlike the standard log handlers, this function does not recover from a panic in Error.
+	options := &slog.HandlerOptions{ReplaceAttr: func(_ []string, a slog.Attr) slog.Attr {
+		if err, ok := a.Value.Any().(error); ok {
+			return slog.String(a.Key, err.Error())
+		}
+		return a
+	}}
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
+		f.put(2)
+		runFor(t, time.Second, NewWorker(c, WorkerConfig{Queue: "q"}), func(ctx context.Context, h *Handle) error {
+			if h.Message().ID == "m1" {
+				_, _ = h.Complete(ctx) // the error below is then only logged
+			}
+			return (*os.PathError)(nil)
+		})
+		requireRetry(t, f.settlements()[1], "nil pointer")
+	}, WithLogger(slog.New(slog.NewTextHandler(&logText{}, options))))
+}
+
+func TestK11_TracerPanicChangesNoOutcome(t *testing.T) {
+	for _, method := range []string{"Start", "End", "Inject"} {
+		withFake(t, func(t *testing.T, f *fake, c *Client) {
+			f.put(1)
+			runFor(t, time.Second, NewWorker(c, WorkerConfig{Queue: "q"}), func(ctx context.Context, h *Handle) error {
+				return errors.Join(errorOf(rawQueue(c).Enqueue(ctx, "a")), rawQueue(c).FollowUp(h, "b"))
+			})
+			require.Len(t, f.seen("complete"), 1, method)
+		}, WithTracer(&faultyError{method: method, fail: func() { panic("boom") }}), WithLogger(nil))
+	}
+}
+
+func TestK11_NilResultIsNotStoredAndDecodeErrorIsNotLogged(t *testing.T) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
+		f.putAgain("1") // the ID is also the payload
+		f.putAgain("secret")
+		var log logText
+		w := NewWorker(c, WorkerConfig{Logger: slog.New(slog.NewTextHandler(&log, nil))})
+		NewQueue[int, *int](c, "q").Handle(w, func(context.Context, *Job[int]) (*int, error) { return nil, nil })
+		runFor(t, time.Second, w)
+		require.Empty(t, f.seen("complete")[0].req.(*queueboxv1.CompleteRequest).GetResult())
+		decoderText := f.seen("dead-letter")[0].req.(*queueboxv1.DeadLetterRequest).GetError()
+		require.Zero(t, log.count(decoderText), "a decoder's error may quote the payload")
+	})
+}
+
+func TestHandle_HidesItsTokenAndKeepsItsOwnMessage(t *testing.T) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
+		f.put(1)
+		h := claimN(t, c, 1)[0]
+		h.Message().Queue, h.Message().ID = "other", "other"
+		require.NoError(t, errorOf(h.Complete(t.Context())))
+		req := f.seen("complete")[0].req.(*queueboxv1.CompleteRequest)
+		require.Equal(t, []string{"q", "m1"}, []string{req.GetQueue(), req.GetMessageId()})
+		require.NotContains(t, fmt.Sprintf("%+v %#v %+v", h, h, *h), req.GetClaimToken())
+	})
+}
