@@ -1,0 +1,40 @@
+# `make test` needs QUEUEBOX_TEST_SERVER_BIN, the path of a server executable. The transaction tests
+# also need QUEUEBOX_TEST_POSTGRES, a database URL.
+
+BIN := node_modules/.bin
+TOOLS := node_modules/.package-lock.json
+DRIVER := ../../test/sdk/drivers/typescript/driver.ts
+BUF := ../../scripts/buf
+
+# The stubs omit comments and the RPCs that the client does not call.
+TYPES := ProducerService WorkerService.Claim WorkerService.Heartbeat WorkerService.BatchSettle \
+	AdminService.GetTransactionSql
+GENERATE := $(BUF) build ../.. --exclude-source-info $(TYPES:%=--type queuebox.v1.%) -o - | $(BUF) generate -
+
+.PHONY: build check test format generate
+
+build: $(TOOLS)
+	node build.js
+
+# The driver is checked as a copy, because its imports resolve only inside this package.
+check: build
+	$(GENERATE) -o .build/stubs
+	diff -r src/gen .build/stubs/src/gen
+	cp $(DRIVER) .build/driver.ts
+	$(BIN)/prettier --config package.json --check . '!src/gen' $(DRIVER)
+	$(BIN)/tsc --noEmit
+	$(BIN)/eslint src test .build/driver.ts
+
+test: build
+	rm -rf .build/test
+	$(BIN)/esbuild test/*.ts --outdir=.build/test --target=node20 --sourcemap --log-level=warning
+	node --enable-source-maps --test --test-concurrency=2 --test-reporter=spec --test-timeout=300000 .build/test/*.test.js
+
+format: $(TOOLS)
+	$(BIN)/prettier --config package.json --log-level=warn --write . '!src/gen' $(DRIVER)
+
+generate: $(TOOLS)
+	$(GENERATE)
+
+$(TOOLS): package-lock.json
+	npm ci --include=dev --ignore-scripts --no-audit --no-fund

@@ -1,0 +1,98 @@
+import { setImmediate as nextTurn } from "node:timers/promises";
+import type { Client } from "./client.js";
+import { errorText } from "./errors.js";
+import type { Handle } from "./handle.js";
+import { execute, type Handler, type Middleware } from "./handler.js";
+import { JobState } from "./job.js";
+import type { Queue } from "./queue.js";
+import type { HandlerOptions } from "./worker.js";
+
+export interface Registration extends Required<HandlerOptions> {
+  queue: Queue<unknown, unknown, never>;
+  handler: Handler;
+  middleware: readonly Middleware[];
+}
+
+/** The messages whose handlers are running. All workers share the set, as K8 requires. */
+const running = new Set<string>();
+const redeliveryDelayMs = 1000;
+
+/** Claims the messages of one queue and runs their handlers. */
+export class Consumer {
+  /** The occupied slots. A slot is free once its handler has returned and its claim has ended. */
+  readonly handles = new Set<Handle>();
+  #onFree = () => {};
+
+  constructor(
+    readonly client: Client,
+    readonly registration: Registration,
+  ) {}
+
+  /** Claims until the signal is aborted. It rejects after a permanent error. */
+  async claim(signal: AbortSignal): Promise<void> {
+    const { queue, concurrency, leaseMs, timeoutMs } = this.registration;
+    try {
+      while (!signal.aborted) {
+        if (this.handles.size >= concurrency) await this.#slotFreed();
+        // One settlement response frees many slots. Wait for all of them to make one large claim.
+        await nextTurn();
+        const maxMessages = Math.min(concurrency - this.handles.size, 1000);
+        const params = { queue: queue.name, maxMessages, leaseMs, waitMs: Infinity, timeoutMs };
+        for (const handle of await this.client.thread.claim(params, signal)) {
+          this.handles.add(handle);
+          // Separate callbacks let a handler report its outcome before the next one can block.
+          setImmediate(() => void this.#occupySlot(handle, signal));
+        }
+      }
+    } catch (error) {
+      if (!signal.aborted) throw error;
+    }
+  }
+
+  /** Waits until all slots are free. Call it after `claim` has finished. */
+  async drain(): Promise<void> {
+    while (this.handles.size > 0) await this.#slotFreed();
+  }
+
+  #slotFreed(): Promise<void> {
+    return new Promise((resolve) => (this.#onFree = resolve));
+  }
+
+  async #occupySlot(handle: Handle, stopping: AbortSignal): Promise<void> {
+    const key = `${handle.info.id} ${handle.info.queue}`;
+    this.client.thread.poll();
+    if (!handle.held || stopping.aborted) {
+      await handle.finish({ type: "release" });
+    } else if (running.has(key)) {
+      await handle.finish({ type: "release", delayMs: redeliveryDelayMs });
+    } else {
+      try {
+        await this.client.tracer.process(handle.info, () => this.#process(handle, key));
+      } catch (error) {
+        // The claim has already ended, unless the tracer itself failed.
+        await handle.finish({ type: "retry", error: errorText(error) });
+      }
+    }
+    this.handles.delete(handle);
+    this.#onFree();
+  }
+
+  /** Runs the handler and ends the claim. It then rethrows the handler's error for the tracer. */
+  async #process(handle: Handle, key: string): Promise<void> {
+    const state = new JobState(this.registration.queue.results, handle, handle);
+    handle.post({ type: "started" });
+    running.add(key);
+    const { kind, action, thrown } = await execute(this.registration, handle, state);
+    running.delete(key);
+
+    if (kind === "undecodable") {
+      // The decoder's text is not logged, because it can quote the payload.
+      handle.warn("the payload cannot be decoded; dead-lettering the message");
+    } else if (kind === "failed" && !handle.cause) {
+      handle.warn(`the handler failed: ${errorText(thrown, "stack")}`);
+    }
+    const interrupted = kind === "failed" && handle.cause === "shutdown";
+    await handle.finish(interrupted ? { type: "release" } : action);
+    if (kind !== "returned" && action.type !== "release") throw thrown;
+  }
+}

@@ -1,0 +1,154 @@
+import { deferred } from "./async.js";
+import type { Client } from "./client.js";
+import {
+  Cancellation,
+  errorText,
+  QueueBoxError,
+  type CancellationCause,
+  type Status,
+} from "./errors.js";
+import type { Failure } from "./handler.js";
+import type { Completion } from "./job.js";
+import { toRequest, type MessageInfo, type SettleOutcome } from "./message.js";
+import { guardedController } from "./signal.js";
+import type { Delivery, LeaseCommand, LeaseEvent } from "./thread/protocol.js";
+
+const alreadySettled: Status = {
+  code: "FAILED_PRECONDITION",
+  reason: "CLAIM_SETTLED",
+  message: "the claim is already settled or being settled; settle each claim once",
+};
+
+/** The application thread's view of a claim. The lease thread holds the matching Lease. */
+export class Handle {
+  readonly info: MessageInfo;
+  readonly payload: Uint8Array;
+  /** The first cause of cancellation. */
+  cause: CancellationCause | undefined;
+  /** True during a client transaction, whose row lock replaces renewals. */
+  detached = false;
+  readonly #key: number;
+  readonly #token: string;
+  readonly #ended = deferred();
+  #controller: AbortController | undefined;
+  /** Why the application can no longer settle the claim. */
+  #closed: Status | undefined;
+  #onSettled: ((result: SettleOutcome | Status) => void) | undefined;
+
+  constructor(
+    readonly client: Client,
+    delivery: Delivery,
+  ) {
+    this.info = delivery.info;
+    this.payload = delivery.payload;
+    this.#key = delivery.key;
+    this.#token = delivery.token;
+  }
+
+  get token(): string {
+    return this.#token;
+  }
+
+  /** Resolves when the lease thread has finished all work on the claim. */
+  get ended(): Promise<void> {
+    return this.#ended.promise;
+  }
+
+  /** Created on first use, because an AbortSignal costs more than a short handler. */
+  get signal(): AbortSignal {
+    if (!this.#controller) {
+      this.#controller = guardedController((error) =>
+        this.warn(`an abort listener failed: ${errorText(error, "stack")}`),
+      );
+      if (this.cause) this.#controller.abort(new Cancellation(this.cause));
+    }
+    return this.#controller.signal;
+  }
+
+  get held(): boolean {
+    return !this.#closed && !this.#onSettled;
+  }
+
+  checkHeld(): void {
+    if (!this.held) throw new QueueBoxError(this.#closed ?? alreadySettled);
+  }
+
+  checkUnsettled(): void {
+    if (this.#onSettled || this.#closed === alreadySettled) throw new QueueBoxError(alreadySettled);
+  }
+
+  cancel(cause: CancellationCause): void {
+    this.cause ??= cause;
+    this.#controller?.abort(new Cancellation(this.cause));
+  }
+
+  /** Stops renewals for a client transaction. */
+  detach(): void {
+    this.checkHeld();
+    if (this.detached) throw new QueueBoxError(alreadySettled);
+    this.detached = true;
+    this.post({ type: "detach" });
+  }
+
+  /** Reports the end of a client transaction. Renewals resume unless it committed. */
+  reattach(committed: boolean): void {
+    this.detached = false;
+    if (committed) this.#closed = alreadySettled;
+    this.post({ type: committed ? "committed" : "resume" });
+  }
+
+  settle(action: Completion | Failure): Promise<SettleOutcome> {
+    const { tracer } = this.client;
+    return tracer.settle(action.type, this.info, async () => {
+      this.checkHeld();
+      if (this.detached) throw new QueueBoxError(alreadySettled);
+      this.post(
+        action.type === "complete"
+          ? { ...action, followUps: action.followUps.map((message) => toRequest(message, tracer)) }
+          : action,
+      );
+      const result = await new Promise<SettleOutcome | Status>(
+        (resolve) => (this.#onSettled = resolve),
+      );
+      if (typeof result === "string") return result;
+      throw new QueueBoxError(result);
+    });
+  }
+
+  /** Ends the claim and logs any failure. A rejected settlement is replaced with a retry. */
+  async finish(action: Completion | Failure, fallback = true): Promise<void> {
+    try {
+      if (this.held) await this.settle(action);
+    } catch (error) {
+      this.warn(`${action.type} failed: ${errorText(error)}`);
+      if (fallback) await this.finish({ type: "retry", error: errorText(error) }, false);
+      else this.post({ type: "abandon" });
+    }
+    await this.ended;
+  }
+
+  post(command: LeaseCommand): void {
+    this.client.thread.post({ key: this.#key, ...command });
+  }
+
+  receive(event: LeaseEvent): void {
+    if (event.type === "signal") {
+      this.#closed ??= event.status;
+      this.cancel(event.cause);
+      return;
+    }
+    // A settlement that raced with a timeout was discarded, so its caller gets the timeout's error.
+    this.#onSettled?.(this.#closed ?? event.result);
+    this.#onSettled = undefined;
+    if (event.type === "rejected") return;
+    this.#closed ??= typeof event.result === "string" ? alreadySettled : event.result;
+    if (typeof event.result !== "string" && event.result.reason !== "CLAIM_SETTLED")
+      this.cancel("lost");
+    this.#ended.resolve();
+  }
+
+  warn(text: string): void {
+    const { queue, id, attempt } = this.info;
+    this.client.log("warn", `queue "${queue}", message ${id}, attempt ${attempt}: ${text}`);
+  }
+}

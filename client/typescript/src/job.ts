@@ -1,0 +1,76 @@
+import type { Handle } from "./handle.js";
+import type { EnqueueOptions, MessageInfo, Outgoing } from "./message.js";
+import type { Queue } from "./queue.js";
+import type { Encoding } from "./encoding.js";
+import * as v from "./validate.js";
+
+/** A message that is being handled. */
+export interface Job<Data = unknown> extends MessageInfo {
+  /** The decoded payload. */
+  readonly data: Data;
+  /** Aborted when the handler should stop. Its `reason` is a Cancellation with the first cause. */
+  readonly signal: AbortSignal;
+  /** Adds a message that is enqueued atomically with the completion. The limit is 1,000. */
+  readonly followUp: <Input>(
+    queue: Queue<unknown, unknown, Input>,
+    data: NoInfer<Input>,
+    options?: EnqueueOptions,
+  ) => void;
+}
+
+/** @internal The encoded output of a successful handler. */
+export interface Completion {
+  type: "complete";
+  result?: Uint8Array;
+  followUps: Outgoing[];
+}
+
+/** @internal The part of a job that handlers cannot change. Jobs in unit tests have no handle. */
+export class JobState {
+  readonly followUps: Outgoing[] = [];
+
+  constructor(
+    readonly results: Encoding<unknown>,
+    readonly source: { signal: AbortSignal },
+    readonly handle?: Handle,
+  ) {}
+
+  async completion(value: unknown): Promise<Completion> {
+    const result =
+      value === undefined || value === null ? undefined : this.results.encode("result", value);
+    if (result) await this.results.validate("result", result);
+    for (const followUp of this.followUps) await followUp.validate();
+    return { type: "complete", result, followUps: this.followUps };
+  }
+}
+
+/** @internal */
+export class ActiveJob<Data> {
+  readonly #state: JobState;
+
+  private constructor(
+    readonly data: Data,
+    state: JobState,
+  ) {
+    this.#state = state;
+  }
+
+  static create<Data>(info: MessageInfo, data: Data, state: JobState): Job<Data> {
+    return Object.assign(new ActiveJob(data, state), info);
+  }
+
+  get state(): JobState {
+    return this.#state;
+  }
+
+  get signal(): AbortSignal {
+    return this.#state.source.signal;
+  }
+
+  readonly followUp: Job["followUp"] = (queue, data, options = {}) => {
+    const { handle, followUps } = this.#state;
+    v.check("queue", queue, v.queue);
+    handle?.checkUnsettled();
+    followUps.push(queue.prepare(data, options, `followUps[${followUps.length}].`));
+  };
+}

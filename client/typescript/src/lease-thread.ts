@@ -1,0 +1,144 @@
+import {
+  MessageChannel,
+  receiveMessageOnPort,
+  Worker,
+  type MessagePort,
+} from "node:worker_threads";
+import type { Client } from "./client.js";
+import type { Config } from "./config.js";
+import { clientClosed, errorText, QueueBoxError, type Status } from "./errors.js";
+import { Handle } from "./handle.js";
+import type { ClaimParams, Command, ThreadData, ThreadEvent } from "./thread/protocol.js";
+import { source } from "./thread/source.js";
+
+const tokenRefreshMs = 1000;
+
+/**
+ * Starts the lease thread on first use and exchanges messages with it. The thread keeps the process
+ * alive only while a claim is requested or held.
+ */
+export class LeaseThread {
+  readonly #client: Client;
+  readonly #config: Config;
+  readonly #requests = new Map<number, (result: Handle[] | Status) => void>();
+  readonly #handles = new Map<number, Handle>();
+  #nextRequest = 0;
+  #thread: Worker | undefined;
+  #port: MessagePort | undefined;
+  #failure: Status | undefined;
+
+  constructor(client: Client, config: Config) {
+    this.#client = client;
+    this.#config = config;
+  }
+
+  /** Claims messages. After an abort, it releases them and rejects with the signal's reason. */
+  async claim(params: ClaimParams, signal?: AbortSignal): Promise<Handle[]> {
+    signal?.throwIfAborted();
+    if (this.#failure) throw new QueueBoxError(this.#failure);
+    this.#thread ??= this.#start();
+    this.#thread.ref();
+    const request = this.#nextRequest++;
+    const abort = () => this.post({ type: "abort", request });
+    signal?.addEventListener("abort", abort);
+    this.post({ type: "claim", request, params });
+    const result = await new Promise<Handle[] | Status>((resolve) =>
+      this.#requests.set(request, resolve),
+    );
+    signal?.removeEventListener("abort", abort);
+    if (signal?.aborted && Array.isArray(result)) {
+      await Promise.all(result.map((handle) => handle.finish({ type: "release" })));
+    }
+    signal?.throwIfAborted();
+    if (!Array.isArray(result)) throw new QueueBoxError(result);
+    return result;
+  }
+
+  /** Commands are not buffered, because the next handler could block before a buffer is flushed. */
+  post(command: Command): void {
+    this.#port?.postMessage(command);
+  }
+
+  /** Applies the events that arrived while this thread was busy. */
+  poll(): void {
+    for (let next; (next = this.#port && receiveMessageOnPort(this.#port));) {
+      this.#receive(next.message as ThreadEvent[]);
+    }
+  }
+
+  async close(failure = clientClosed): Promise<void> {
+    this.#failure ??= failure;
+    this.#port?.close();
+    this.#port = undefined;
+    for (const resolve of this.#requests.values()) resolve(failure);
+    for (const handle of this.#handles.values()) {
+      handle.receive({ type: "ended", result: { ...failure, outcomeUnknown: !handle.held } });
+    }
+    this.#requests.clear();
+    this.#handles.clear();
+    await this.#thread?.terminate();
+  }
+
+  get #active(): boolean {
+    return this.#requests.size + this.#handles.size > 0;
+  }
+
+  #start(): Worker {
+    const { port1, port2: port } = new MessageChannel();
+    const workerData: ThreadData = { config: this.#config, workerId: this.#client.workerId, port };
+    // The application's flags, such as --input-type and --import, must not apply to the thread.
+    const thread = new Worker(source, {
+      eval: true,
+      execArgv: [],
+      workerData,
+      transferList: [port],
+    });
+    thread.on("error", (error) => {
+      void this.close({
+        code: "INTERNAL",
+        message: `the lease thread failed: ${errorText(error, "stack")}`,
+      });
+    });
+    this.#port = port1.on("message", (events: ThreadEvent[]) => this.#receive(events));
+    this.#port.unref();
+    if (this.#config.token === undefined) setImmediate(() => void this.#refreshToken(false));
+    return thread;
+  }
+
+  #receive(events: ThreadEvent[]): void {
+    if (this.#failure) return;
+    for (const event of events) {
+      if (event.type === "log") {
+        this.#client.log(event.level, event.message);
+      } else if (event.type === "claimed") {
+        const handles = event.deliveries.map((delivery) => {
+          const handle = new Handle(this.#client, delivery);
+          this.#handles.set(delivery.key, handle);
+          return handle;
+        });
+        this.#requests.get(event.request)?.(event.error ?? handles);
+        this.#requests.delete(event.request);
+      } else {
+        this.#handles.get(event.key)?.receive(event);
+        if (event.type === "ended") this.#handles.delete(event.key);
+      }
+    }
+    if (!this.#active) this.#thread?.unref();
+  }
+
+  /** Pushes tokens ahead of their use, so that a renewal never waits for this thread. */
+  async #refreshToken(failing: boolean): Promise<void> {
+    if (this.#failure) return;
+    try {
+      if (this.#active) {
+        const token = await this.#client.connection.fetchToken(this.#config.timeoutMs);
+        this.post({ type: "token", token });
+      }
+      failing = false;
+    } catch (error) {
+      if (!failing) this.#client.log("warn", `${errorText(error)}; retrying`);
+      failing = true;
+    }
+    setTimeout(() => void this.#refreshToken(failing), tokenRefreshMs).unref();
+  }
+}

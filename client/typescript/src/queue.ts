@@ -1,0 +1,177 @@
+import type { StandardSchemaV1 } from "@standard-schema/spec";
+import { claim, type Claim, type ClaimOptions } from "./claim.js";
+import type { Client } from "./client.js";
+import { json, type Codec } from "./codec.js";
+import { Encoding } from "./encoding.js";
+import * as pb from "./gen/queuebox/v1/message_pb.js";
+import { ProducerService } from "./gen/queuebox/v1/producer_service_pb.js";
+import { enqueueRules, type EnqueueOptions, type MessageState, type Outgoing } from "./message.js";
+import * as v from "./validate.js";
+import { waitForResult } from "./wait.js";
+
+export interface QueueOptions<Data, Result, Input = Data> {
+  /** Encodes payloads. The default is `json`. */
+  codec?: Codec<Input>;
+  /** Encodes results. The default is `json`. */
+  resultCodec?: Codec<Result>;
+  /**
+   * A validator that implements https://standardschema.dev. Enqueuing an invalid payload fails.
+   * A worker that receives one dead-letters it with the code `decode_error`.
+   */
+  schema?: StandardSchemaV1<Input, Data>;
+  /** Validates results. A worker retries a message whose handler returns an invalid result. */
+  resultSchema?: StandardSchemaV1<Result>;
+}
+
+export interface CallOptions {
+  /** Makes the call reject with the signal's reason. The request may still be applied. */
+  signal?: AbortSignal;
+}
+
+export interface WaitOptions extends CallOptions {
+  /** How long to wait. By default there is no limit, even while the server is unavailable. */
+  timeoutMs?: number;
+}
+
+/** A message id or an idempotency key. */
+export type Target = string | { idempotencyKey: string };
+
+/** A stored message. */
+export interface Enqueued<Result> {
+  readonly id: string;
+  /** True if the idempotency key matched an existing message. `id` then identifies that message. */
+  readonly duplicate: boolean;
+  /** See {@link Queue.result}. */
+  result(options?: WaitOptions): Promise<Result>;
+  /** See {@link Queue.cancel}. */
+  cancel(options?: CallOptions): Promise<MessageState>;
+}
+
+const callRules = { signal: v.signal };
+
+/** A queue with typed payloads and results. Its methods reject with a QueueBoxError. */
+export class Queue<Data = unknown, Result = unknown, Input = Data> {
+  readonly name: string;
+  /** @internal */
+  readonly client: Client;
+  /** @internal */
+  readonly payloads: Encoding<Data>;
+  /** @internal */
+  readonly results: Encoding<Result>;
+
+  /** @internal */
+  constructor(client: Client, name: string, options: QueueOptions<Data, Result, Input>) {
+    const codec = v.having("a Codec", "contentType", "encode", "decode");
+    const schema = v.having("a Standard Schema", "~standard");
+    v.check("queue", name, v.name);
+    v.checkOptions(options, { codec, resultCodec: codec, schema, resultSchema: schema });
+    this.name = name;
+    this.client = client;
+    this.payloads = new Encoding(options.codec ?? json, options.schema);
+    this.results = new Encoding(options.resultCodec ?? json, options.resultSchema);
+  }
+
+  /**
+   * Stores a message. The server's default payload limit is 1 MiB. A request that may have reached
+   * the server is retried only if it has an idempotency key; see `QueueBoxError.outcomeUnknown`.
+   */
+  async enqueue(
+    data: Input,
+    options: EnqueueOptions & CallOptions = {},
+  ): Promise<Enqueued<Result>> {
+    v.check("options", options, v.object);
+    const { signal, ...messageOptions } = options;
+    const [sent] = await this.#send([this.prepare(data, messageOptions)], false, { signal });
+    return sent!;
+  }
+
+  /** Stores up to 1,000 messages atomically, and returns one result for each, in order. */
+  async enqueueBatch(
+    messages: readonly (EnqueueOptions & { data: Input })[],
+    options: CallOptions = {},
+  ): Promise<Enqueued<Result>[]> {
+    v.check("messages", messages, v.array);
+    const prepared = Array.from(messages, (message, i) => {
+      v.check(`requests[${i}]`, message, v.having("an object with a data property", "data"));
+      const { data, ...messageOptions } = message;
+      return this.prepare(data, messageOptions, `requests[${i}].`);
+    });
+    return this.#send(prepared, true, options);
+  }
+
+  /**
+   * Waits until a message is completed and returns its result, or undefined if the result is empty.
+   * It rejects with a MessageFailedError if the message is dead or cancelled, and with the code
+   * `DEADLINE_EXCEEDED` if it is still unfinished after `timeoutMs`.
+   */
+  async result(target: Target, options: WaitOptions = {}): Promise<Result> {
+    v.checkOptions(options, { ...callRules, timeoutMs: v.milliseconds(0, Infinity) });
+    const { case: field, value } = parseTarget(target);
+    const data = await waitForResult(this.client, this.name, { [field]: value }, options);
+    return data.length > 0 ? this.results.decode("result", data) : (undefined as Result);
+  }
+
+  /**
+   * Cancels a message and returns its state. `PROCESSING` means that the worker was asked to stop,
+   * but can still complete the message. A finished message keeps its state.
+   */
+  async cancel(target: Target, options: CallOptions = {}): Promise<MessageState> {
+    v.checkOptions(options, callRules);
+    const request = { queue: this.name, target: parseTarget(target) };
+    const { state } = await this.client.connection.call(
+      ProducerService.method.cancel,
+      () => request,
+      { ...options, idempotent: true },
+    );
+    return pb.MessageState[state] as MessageState;
+  }
+
+  /**
+   * Claims messages without a Worker. Each claim is renewed, and keeps the process alive, until you
+   * settle it. Undecodable messages are dead-lettered and omitted. The result can be empty.
+   */
+  claim(options: ClaimOptions = {}): Promise<Claim<Data, Result>[]> {
+    return claim(this, options);
+  }
+
+  /** @internal */
+  prepare(data: Input, options: EnqueueOptions, prefix = ""): Outgoing {
+    v.checkOptions(options, enqueueRules, prefix);
+    const payload = this.payloads.encode(`${prefix}payload`, data);
+    return {
+      queue: this.name,
+      data,
+      options: { ...options },
+      payload,
+      contentType: options.contentType ?? this.payloads.codec.contentType,
+      validate: () => this.payloads.validate(`${prefix}payload`, payload),
+    };
+  }
+
+  async #send(
+    messages: Outgoing[],
+    batch: boolean,
+    options: CallOptions,
+  ): Promise<Enqueued<Result>[]> {
+    v.checkOptions(options, callRules);
+    if (this.payloads.schema) for (const message of messages) await message.validate();
+    const responses = await this.client.tracer.send(this.name, messages.length, () =>
+      this.client.send(messages, batch, options.signal),
+    );
+    return responses.map(({ messageId: id, duplicate }) => ({
+      id,
+      duplicate,
+      result: (options) => this.result(id, options),
+      cancel: (options) => this.cancel(id, options),
+    }));
+  }
+}
+
+function parseTarget(target: Target) {
+  const parsed =
+    typeof target === "object" && target !== null
+      ? { case: "idempotencyKey" as const, value: target.idempotencyKey }
+      : { case: "messageId" as const, value: target };
+  v.check(parsed.case, parsed.value, v.name);
+  return parsed;
+}

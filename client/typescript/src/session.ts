@@ -1,0 +1,61 @@
+import { lookup } from "node:dns";
+import type { SecureClientSessionOptions } from "node:http2";
+import type { LookupFunction } from "node:net";
+import type { Transport } from "@connectrpc/connect";
+import { createGrpcTransport, Http2SessionManager } from "@connectrpc/connect-node";
+import { within } from "./async.js";
+import type { Config } from "./config.js";
+
+const connectTimeoutMs = 4000;
+
+/** An HTTP/2 connection to one server. While it is idle, it does not keep the process alive. */
+export class Session {
+  readonly transport: Transport;
+  /** The number of RPCs in progress. */
+  calls = 0;
+  readonly #manager: Http2SessionManager;
+
+  /** Successive values of `turn` rotate through the servers, and then through their DNS records. */
+  constructor({ servers, tls }: Config, turn: number) {
+    const baseUrl = servers[turn % servers.length]!.url;
+    const options: SecureClientSessionOptions = {
+      ...tls,
+      lookup: rotatedLookup(Math.floor(turn / servers.length)),
+      maxSessionMemory: 4096, // In megabytes. With the default of 10, large batches reset streams.
+    };
+    this.#manager = new Http2SessionManager(
+      baseUrl,
+      { pingIntervalMs: 30_000, pingTimeoutMs: 10_000 },
+      options,
+    );
+    this.transport = createGrpcTransport({
+      baseUrl,
+      sessionManager: this.#manager,
+      acceptCompression: [],
+    });
+  }
+
+  async connect(timeoutMs: number, signal?: AbortSignal): Promise<void> {
+    const state = await within(
+      this.#manager.connect(),
+      Math.min(timeoutMs, connectTimeoutMs),
+      signal,
+    );
+    if (state === "error") throw this.#manager.error();
+  }
+
+  close(): void {
+    this.#manager.abort();
+  }
+}
+
+function rotatedLookup(turn: number): LookupFunction {
+  return (host, options, callback) => {
+    lookup(host, { ...options, all: true }, (error, records) => {
+      if (error) return callback(error, []);
+      records.push(...records.splice(0, turn % records.length));
+      if (options.all) callback(null, records);
+      else callback(null, records[0]!.address, records[0]!.family);
+    });
+  };
+}

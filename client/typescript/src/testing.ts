@@ -1,0 +1,112 @@
+// Helpers for unit tests that run without a server.
+
+import { Client } from "./client.js";
+import { execute, type Handler, type Middleware } from "./handler.js";
+import { JobState } from "./job.js";
+import { enqueueRules, type EnqueueOptions, type MessageInfo, type Outgoing } from "./message.js";
+import type { Queue } from "./queue.js";
+import * as v from "./validate.js";
+
+/** A message that the code under test enqueued. */
+export interface RecordedMessage {
+  queue: string;
+  data: unknown;
+  options: EnqueueOptions;
+}
+
+/** A client that validates and records enqueues, without deduplication. Other requests fail. */
+export class TestClient extends Client {
+  /** The enqueued messages, in order. */
+  readonly enqueued: RecordedMessage[] = [];
+
+  constructor() {
+    super({ address: "127.0.0.1", token: "" });
+    void this.close(); // A unit test must never reach a real server.
+  }
+
+  /** @internal */
+  override send(messages: Outgoing[]): ReturnType<Client["send"]> {
+    return Promise.resolve(
+      messages.map((message) => ({
+        messageId: `test-${this.enqueued.push(record(message))}`,
+        duplicate: false,
+      })),
+    );
+  }
+}
+
+export interface RunOptions extends Partial<Omit<MessageInfo, "queue">> {
+  /** Becomes `job.signal`, for example `AbortSignal.abort(new Cancellation("timeout"))`. */
+  signal?: AbortSignal;
+  middleware?: Middleware[];
+}
+
+export interface RunResult<Result> {
+  /** The settlement that the handler selected. */
+  outcome: "complete" | "retry" | "dead-letter" | "release";
+  /** The result as a producer would receive it. */
+  result?: Result;
+  /** Empty unless the outcome is `complete`. */
+  followUps: RecordedMessage[];
+  /** The error text that the server would store. */
+  error?: string;
+  reasonCode?: string;
+  delayMs?: number;
+}
+
+/** Runs a handler once. The data and the result pass through the queue's codecs and schemas. */
+export async function runHandler<Data, Result, Input>(
+  queue: Queue<Data, Result, Input>,
+  handler: NoInfer<Handler<Data, Result>>,
+  data: NoInfer<Input>,
+  options: RunOptions = {},
+): Promise<RunResult<Result>> {
+  v.check("queue", queue, v.queue);
+  v.check("handler", handler, v.callable);
+  v.checkOptions(options, {
+    id: v.text,
+    attempt: v.integer(1),
+    maxAttempts: v.integer(0),
+    idempotencyKey: v.text,
+    orderingKey: v.text,
+    priority: enqueueRules.priority,
+    contentType: v.text,
+    attributes: v.textMap,
+    metadata: v.textMap,
+    createTime: v.date,
+    lastError: v.text,
+    signal: v.signal,
+    middleware: v.array,
+  });
+  const { signal = new AbortController().signal, middleware = [], ...overrides } = options;
+  const { payload, contentType } = queue.prepare(data, {});
+  const info = {
+    id: "test",
+    queue: queue.name,
+    attempt: 1,
+    maxAttempts: 0,
+    idempotencyKey: "",
+    orderingKey: "",
+    priority: 0,
+    contentType,
+    attributes: {},
+    metadata: {},
+    createTime: new Date(),
+    lastError: "",
+    ...overrides,
+  };
+  const state = new JobState(queue.results, { signal });
+  const { action } = await execute({ queue, handler, middleware }, { info, payload }, state);
+  if (action.type !== "complete") {
+    const { type, ...details } = action;
+    return { outcome: type, followUps: [], ...details };
+  }
+  const result = action.result?.length
+    ? await queue.results.decode("result", action.result)
+    : undefined;
+  return { outcome: "complete", result, followUps: action.followUps.map(record) };
+}
+
+function record({ queue, data, options }: Outgoing): RecordedMessage {
+  return { queue, data, options };
+}

@@ -1,0 +1,67 @@
+import type { ClaimedMessage, RenewResponse } from "../gen/queuebox/v1/worker_service_pb.js";
+import type { ClaimParams, Settlement } from "./protocol.js";
+
+/** The state and schedule of one claim. Times are values of performance.now(). */
+export class Lease {
+  readonly queue: string;
+  readonly messageId: string;
+  readonly claimToken: string;
+  readonly timeoutMs: number;
+  /** Only a held lease is renewed (K4). A detached lease is locked by a client transaction. */
+  state: "held" | "detached" | "settling" | "ended" = "held";
+  started = false;
+  /** The settlement that a timeout or shutdown selected. It replaces the handler's outcome. */
+  forced: Settlement | undefined;
+  durationMs: number;
+  /** The local deadline, at which the claim counts as lost (K2). */
+  deadline: number;
+  /** When the next renewal is due, or Infinity while one is in flight. */
+  renewAt = Infinity;
+  /** From this time, the lease joins the renewals of other leases. */
+  batchFrom = Infinity;
+  timeoutAt: number;
+  shutdownSignalAt = Infinity;
+  shutdownReleaseAt = Infinity;
+
+  constructor(
+    readonly key: number,
+    claimed: ClaimedMessage,
+    params: ClaimParams,
+  ) {
+    const now = performance.now();
+    const remainingMs = Number(claimed.leaseRemainingMs);
+    this.queue = params.queue;
+    this.messageId = claimed.message!.messageId;
+    this.claimToken = claimed.claimToken;
+    this.timeoutMs = params.timeoutMs;
+    this.timeoutAt = now + params.timeoutMs;
+    this.durationMs = params.leaseMs || remainingMs;
+    this.deadline = now + remainingMs - Math.min(remainingMs / 10, 1000);
+    // The first renewal is early, because the server signals only the claims renewed on a stream.
+    this.#renewAfter(now, Math.min(remainingMs / 3, 1000));
+  }
+
+  /** The earliest time at which the lease needs attention. */
+  get dueAt(): number {
+    if (this.state === "settling" || this.state === "ended" || this.forced) return Infinity;
+    const limit = Math.min(this.timeoutAt, this.shutdownSignalAt, this.shutdownReleaseAt);
+    return this.state === "held" ? Math.min(limit, this.renewAt, this.deadline) : limit;
+  }
+
+  renewed(sentAt: number, response: RenewResponse): void {
+    const remainingMs = Number(response.leaseRemainingMs);
+    this.deadline = sentAt + remainingMs;
+    if (!response.leaseCapped) this.durationMs = remainingMs;
+    this.#renewAfter(sentAt, this.durationMs / 3);
+  }
+
+  /** Schedules a renewal after a failure or an interruption. */
+  renewSoon(): void {
+    this.#renewAfter(performance.now(), Math.min(this.durationMs / 20, 1000));
+  }
+
+  #renewAfter(start: number, delayMs: number): void {
+    this.renewAt = start + delayMs * (1 - Math.random() / 10);
+    this.batchFrom = start + delayMs / 2;
+  }
+}

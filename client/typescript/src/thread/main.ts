@@ -1,0 +1,46 @@
+// The lease thread claims messages, renews leases, enforces timeouts and sends settlements. It has
+// its own connection and runs no application code, so a blocking handler cannot delay it.
+
+import { workerData } from "node:worker_threads";
+import { deferred } from "../async.js";
+import { Connection } from "../connection.js";
+import { statusOf } from "../errors.js";
+import { Claimer, toDelivery } from "./claimer.js";
+import { Leases } from "./leases.js";
+import { Outbox } from "./outbox.js";
+import type { ClaimParams, Command, ThreadData } from "./protocol.js";
+
+const { config, workerId, port } = workerData as ThreadData;
+const firstToken = deferred<string>();
+let token: string | undefined;
+const connection = new Connection(config, () => token ?? firstToken.promise);
+const outbox = new Outbox(port);
+const claimer = new Claimer(connection, outbox, workerId, config.timeoutMs);
+const leases = new Leases(connection, outbox, workerId);
+const requests = new Map<number, AbortController>();
+
+async function claim(request: number, params: ClaimParams): Promise<void> {
+  const controller = new AbortController();
+  requests.set(request, controller);
+  try {
+    const messages = await claimer.claim(params, controller.signal);
+    const deliveries = messages.map((claimed) => toDelivery(leases.add(claimed, params), claimed));
+    outbox.emit({ type: "claimed", request, deliveries });
+  } catch (error) {
+    outbox.emit({ type: "claimed", request, deliveries: [], error: statusOf(error) });
+  }
+  requests.delete(request);
+}
+
+port.on("message", (command: Command) => {
+  if (command.type === "claim") {
+    void claim(command.request, command.params);
+  } else if (command.type === "abort") {
+    requests.get(command.request)?.abort();
+  } else if (command.type === "token") {
+    token = command.token;
+    firstToken.resolve(token);
+  } else {
+    leases.apply(command.key, command);
+  }
+});

@@ -1,0 +1,65 @@
+// The messages between the application thread and the lease thread.
+
+import type { MessagePort } from "node:worker_threads";
+import type { Config } from "../config.js";
+import type { CancellationCause, Status } from "../errors.js";
+import type { EnqueueRequest } from "../gen/queuebox/v1/producer_service_pb.js";
+import type { Failure } from "../handler.js";
+import type { Logger } from "../logger.js";
+import type { MessageInfo, SettleOutcome } from "../message.js";
+
+export interface ThreadData {
+  config: Config;
+  workerId: string;
+  port: MessagePort;
+}
+
+export interface ClaimParams {
+  queue: string;
+  maxMessages: number;
+  leaseMs: number;
+  waitMs: number;
+  /** The handler timeout. */
+  timeoutMs: number;
+}
+
+export interface Delivery {
+  /** Identifies the claim in later commands and events. */
+  key: number;
+  token: string;
+  info: MessageInfo;
+  payload: Uint8Array;
+}
+
+export type Settlement =
+  Failure | { type: "complete"; result?: Uint8Array; followUps: EnqueueRequest[] };
+
+export type LeaseCommand =
+  | Settlement
+  // The handler has started, so its timeout begins.
+  | { type: "started" }
+  // The worker must stop within timeoutMs.
+  | { type: "shutdown"; timeoutMs: number }
+  // A client transaction has begun, rolled back or committed.
+  | { type: "detach" | "resume" | "committed" }
+  // The claim cannot be settled, so its lease is left to expire.
+  | { type: "abandon" };
+
+export type Command =
+  | { type: "claim"; request: number; params: ClaimParams }
+  | { type: "abort"; request: number }
+  | { type: "token"; token: string }
+  | (LeaseCommand & { key: number });
+
+export type LeaseEvent =
+  // The handler should stop. If status is set, the application can no longer settle the claim.
+  | { type: "signal"; cause: CancellationCause; status?: Status }
+  // The server rejected a settlement, and the claim is still held.
+  | { type: "rejected"; result: Status }
+  // The last event of every claim.
+  | { type: "ended"; result: SettleOutcome | Status };
+
+export type ThreadEvent =
+  | { type: "claimed"; request: number; deliveries: Delivery[]; error?: Status }
+  | { type: "log"; level: keyof Logger; message: string }
+  | (LeaseEvent & { key: number });

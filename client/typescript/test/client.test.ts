@@ -1,0 +1,131 @@
+import assert from "node:assert/strict";
+import { execFileSync, spawnSync } from "node:child_process";
+import { once } from "node:events";
+import { createServer, type AddressInfo } from "node:net";
+import { test } from "node:test";
+import { inspect } from "node:util";
+import { Worker } from "@queuebox/client";
+import { aborted, connect, directory, hang, serverBinary, startServer } from "./support.js";
+
+const address = await startServer();
+
+test("the client fails over to the next address", async () => {
+  const { queue } = connect(`127.0.0.1:1,${address.replace("127.0.0.1", "localhost")}`);
+  await queue.enqueue(1, { idempotencyKey: "k" });
+  const [claim] = await queue.claim();
+  await claim!.complete("done");
+  assert.equal(await queue.result({ idempotencyKey: "k" }), "done");
+});
+
+test("an address that is not loopback uses TLS unless insecure is set", async (t) => {
+  const server = createServer((socket) =>
+    socket.once("data", (data) => {
+      server.emit("firstByte", data[0]);
+      socket.destroy();
+    }),
+  );
+  t.after(() => server.close());
+  await once(server.listen(0, "127.0.0.1"), "listening");
+  // The client does not recognize this short form of 127.0.0.1 as loopback.
+  const { client, queue } = connect(`127.1:${(server.address() as AddressInfo).port}`);
+  const rejected = assert.rejects(queue.enqueue(1));
+  assert.deepEqual(await once(server, "firstByte"), [22]); // a TLS handshake record
+  await client.close();
+  await rejected;
+  await connect(address.replace("127.0.0.1", "127.1"), { insecure: true }).queue.enqueue(1);
+});
+
+test("an abort rejects a call with the signal's reason", async () => {
+  const { queue } = connect(address);
+  const sent = await queue.enqueue(1, { availableTime: new Date(Date.now() + 3600_000) });
+  const signal = AbortSignal.timeout(300);
+  const calls = [
+    sent.result({ signal, ...hang }),
+    queue.claim({ signal, waitMs: hang.timeoutMs }),
+    connect("127.0.0.1:1").queue.enqueue(1, { signal }),
+  ];
+  await Promise.all(calls.map((call) => assert.rejects(call, (error) => error === signal.reason)));
+});
+
+test("a claim hides its token, ignores changes to its fields and ends with its client", async () => {
+  const { client, queue } = connect(address);
+  await queue.enqueueBatch([{ data: 1 }, { data: 2 }]);
+  const [first, second] = await queue.claim({ maxMessages: 2 });
+  assert.doesNotMatch(inspect(first, { depth: null }) + JSON.stringify(first), /token/i);
+  assert.equal(await Object.assign(first!, { queue: "other" }).complete(), "COMPLETED");
+  assert.throws(() => first!.followUp(queue, 1), { reason: "CLAIM_SETTLED" });
+  await client.close();
+  assert.deepEqual([first!.signal.aborted, second!.signal.aborted], [false, true]);
+  await assert.rejects(second!.complete(), { code: "CANCELLED" });
+});
+
+test("errors in abort listeners are logged", async () => {
+  const { client, queue, logs } = connect(address);
+  const sent = await queue.enqueue(1);
+  const worker = new Worker(client).handle(queue, async (job) => {
+    const removed = () => assert.fail("removed");
+    job.signal.addEventListener("abort", removed);
+    job.signal.removeEventListener("abort", removed);
+    job.signal.addEventListener("abort", () => assert.fail("listener"));
+    job.signal.onabort = () => Promise.reject(new Error("async listener"));
+    await sent.cancel();
+    await aborted(job);
+    return "survived";
+  });
+  await worker.start();
+  assert.equal(await sent.result(hang), "survived");
+  await worker.stop();
+  assert.equal(logs.filter((line) => line.includes("abort listener failed")).length, 2);
+});
+
+test("a blocked handler times out without using the attempts of its neighbors", async () => {
+  const { client, queue } = connect(address);
+  const [before, blocker, after] = await queue.enqueueBatch(
+    [1, 2, 3].map((data) => ({ data, maxAttempts: 1 })),
+  );
+  const started: unknown[] = [];
+  let wait: { error?: Error } | undefined;
+  const worker = new Worker(client).handle(queue, { concurrency: 3, timeoutMs: 3000 }, (job) => {
+    started.push(job.data);
+    if (job.id !== blocker!.id) return;
+    // Block the event loop until the message is dead.
+    const args = ["messages", "wait", job.queue, job.id, `--server=${address}`];
+    wait = spawnSync(serverBinary, args, { env: {}, timeout: hang.timeoutMs });
+  });
+  await worker.start();
+  await assert.rejects(blocker!.result(), { state: "DEAD", lastError: /timed out/ });
+  await before!.result(hang);
+  await after!.result(hang);
+  await worker.stop();
+  assert.ifError(wait!.error);
+  assert.deepEqual(started, [1, 2, 3]);
+});
+
+test("a token callback is refreshed, and renewals do not wait for it", async () => {
+  const authFile = `--auth-file=${directory}/auth.yaml`;
+  const args = ["token", "create", "test", authFile, "--grant=admin:*"];
+  const token = execFileSync(serverBinary, args, { encoding: "utf8", stdio: "pipe", env: {} });
+  const secured = await startServer(undefined, authFile);
+  const stale: (() => string)[] = [];
+  const { queue } = connect(secured, { token: () => stale.shift()?.() ?? Promise.resolve(token) });
+  await queue.enqueue(1);
+  stale.push(
+    () => assert.fail("the issuer is offline"),
+    () => "expired",
+  );
+  const [claim] = await queue.claim({ leaseMs: 4000 });
+  Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 4500);
+  assert.equal(await claim!.complete(), "COMPLETED");
+});
+
+test("stop reports a permanent error of a started worker", async () => {
+  let log!: (line: string) => void;
+  const logged = new Promise<string>((resolve) => (log = resolve));
+  const logger = { info: () => assert.fail("a faulty logger"), warn() {}, error: log };
+  const { client, queue } = connect(address, { logger });
+  await queue.enqueue(1);
+  const worker = new Worker(client).handle(queue, { leaseMs: 1 }, () => {});
+  await worker.start();
+  assert.match(await logged, /stopping the worker/);
+  await assert.rejects(worker.stop(), { reason: "LEASE_OUT_OF_RANGE", field: "lease_ms" });
+});

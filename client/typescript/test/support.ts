@@ -1,0 +1,97 @@
+import assert from "node:assert/strict";
+import { execFile, spawn } from "node:child_process";
+import { randomUUID } from "node:crypto";
+import { once } from "node:events";
+import { mkdtempSync, rmSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { after } from "node:test";
+import { promisify } from "node:util";
+import { Client, type ClientOptions, type Job } from "@queuebox/client";
+import pg from "pg";
+
+/** Limits waits that end only if the code under test works. */
+export const hang = { timeoutMs: 60_000 };
+export const serverBinary = process.env.QUEUEBOX_TEST_SERVER_BIN ?? "";
+export const directory = mkdtempSync(join(tmpdir(), "queuebox-"));
+export const needsPostgres = {
+  skip: !process.env.QUEUEBOX_TEST_POSTGRES && "set QUEUEBOX_TEST_POSTGRES",
+};
+
+/** Functions that run in reverse order after the last test of the file. */
+export const cleanups: (() => unknown)[] = [() => rmSync(directory, { recursive: true })];
+after(async () => {
+  for (const cleanup of cleanups.reverse()) await cleanup();
+});
+
+/** Starts a server and returns its address. */
+export function startServer(
+  storage = `sqlite://${directory}/${randomUUID()}.db`,
+  ...args: string[]
+): Promise<string> {
+  assert.ok(serverBinary, "set QUEUEBOX_TEST_SERVER_BIN to the server executable");
+  const listen = ["--listen=127.0.0.1:0", "--metrics-listen=127.0.0.1:0"];
+  const server = spawn(
+    serverBinary,
+    [`--storage=${storage}`, "--auto-migrate", ...listen, ...args],
+    { env: {} },
+  );
+  const exited = once(server, "exit");
+  cleanups.push(() => server.kill("SIGKILL") && exited);
+  return new Promise((resolve, reject) => {
+    let output = "";
+    const read = (chunk: Buffer) => {
+      output += chunk.toString();
+      const address = /gRPC +(\S+) /.exec(output)?.[1];
+      if (address && output.includes("msg=ready")) resolve(address);
+    };
+    server.stdout.on("data", read);
+    server.stderr.on("data", read);
+    exited.then(() => reject(new Error(output)), reject);
+  });
+}
+
+export function connect(address: string, options: ClientOptions = {}) {
+  const logs: string[] = [];
+  const log = (line: string) => logs.push(line);
+  const client = new Client({
+    address,
+    logger: { info: log, warn: log, error: log },
+    ...hang,
+    ...options,
+  });
+  cleanups.push(() => client.close());
+  return { client, logs, queue: client.queue(randomUUID()) };
+}
+
+export async function connectPostgres(url: string): Promise<pg.Client> {
+  const db = new pg.Client(url);
+  await db.connect();
+  cleanups.push(() => db.end());
+  return db;
+}
+
+/** Creates an empty database and returns its URL. */
+export async function createDatabase(): Promise<string> {
+  const url = new URL(process.env.QUEUEBOX_TEST_POSTGRES!);
+  const admin = await connectPostgres(url.href);
+  const name = `typescript_${randomUUID().slice(0, 8)}`;
+  await admin.query(`CREATE DATABASE ${name}`);
+  cleanups.push(() => admin.query(`DROP DATABASE ${name} WITH (FORCE)`));
+  url.pathname = name;
+  return url.href;
+}
+
+/** Runs Node.js and returns its output. It fails unless the process exits by itself with status 0. */
+export async function node(
+  args: string[],
+  env: NodeJS.ProcessEnv = {},
+  cwd?: string,
+): Promise<string> {
+  const options = { env, cwd, timeout: hang.timeoutMs, killSignal: "SIGKILL" as const };
+  return (await promisify(execFile)(process.execPath, args, options)).stdout;
+}
+
+export async function aborted({ signal }: Job): Promise<void> {
+  if (!signal.aborted) await once(signal, "abort", { signal: AbortSignal.timeout(hang.timeoutMs) });
+}
