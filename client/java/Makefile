@@ -1,0 +1,20 @@
+# Short builds are faster without the optimizing compiler and the concurrent garbage collector.
+JVM := -XX:TieredStopAtLevel=1 -XX:+UseSerialGC
+# Error Prone uses javac's internal packages: https://errorprone.info/docs/installation.
+OPENS := $(foreach p,api code comp file main model parser processing tree util,--add-opens=jdk.compiler/com.sun.tools.javac.$(p)=ALL-UNNAMED)
+export MAVEN_OPTS += $(JVM) $(OPENS)
+MVN := mvn --batch-mode --no-transfer-progress -Pdev
+
+.PHONY: check format test
+
+# The linters run in the compiler, so remove classes that an ordinary build may have left.
+check:
+	rm -f target/classes/dev/queuebox/*.class
+	$(MVN) spotless:check test-compile
+
+format:
+	$(MVN) spotless:apply
+
+# Requires QUEUEBOX_TEST_SERVER_BIN. The JDBC tests also require QUEUEBOX_TEST_POSTGRES.
+test:
+	$(MVN) -DargLine="$(JVM)" verify

@@ -1,0 +1,44 @@
+package dev.queuebox;
+
+import dev.queuebox.v1.EnqueueResponse;
+import java.time.Duration;
+
+/**
+ * A message that the server has stored.
+ *
+ * @param <R> the result type
+ */
+public final class Enqueued<R> {
+  private final JobQueue<?, R> queue;
+  private final EnqueueResponse response;
+
+  Enqueued(JobQueue<?, R> queue, EnqueueResponse response) {
+    this.queue = queue;
+    this.response = response;
+  }
+
+  /** Returns the message ID. */
+  public String id() {
+    return response.getMessageId();
+  }
+
+  /** Returns whether the idempotency key matched an existing message. */
+  public boolean duplicate() {
+    return response.getDuplicate();
+  }
+
+  /** Waits for the result. See {@link JobQueue#result}. */
+  public R result(Duration timeout) {
+    return queue.result(id(), timeout);
+  }
+
+  /** Cancels the message. See {@link JobQueue#cancel}. */
+  public MessageState cancel() {
+    return queue.cancel(id());
+  }
+
+  @Override
+  public String toString() {
+    return "Enqueued[queue=" + queue.name() + ", id=" + id() + "]";
+  }
+}

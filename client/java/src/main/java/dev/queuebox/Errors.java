@@ -1,0 +1,122 @@
+package dev.queuebox;
+
+import static java.nio.charset.StandardCharsets.UTF_8;
+
+import com.google.protobuf.InvalidProtocolBufferException;
+import com.google.rpc.ErrorInfo;
+import com.google.rpc.RetryInfo;
+import dev.queuebox.v1.ItemError;
+import io.grpc.Status;
+import io.grpc.protobuf.StatusProto;
+import java.nio.ByteBuffer;
+import java.nio.CharBuffer;
+import java.nio.charset.CodingErrorAction;
+import java.time.Duration;
+import java.util.Map;
+import java.util.Objects;
+
+/** Creates {@link QueueBoxException} values and error texts. */
+final class Errors {
+  private Errors() {}
+
+  static QueueBoxException local(Status.Code code, String reason, String message) {
+    return new QueueBoxException(code, reason, message, Map.of(), null);
+  }
+
+  static QueueBoxException invalid(String field, String problem) {
+    return invalid(field, problem, null);
+  }
+
+  static QueueBoxException invalid(String field, String problem, Throwable cause) {
+    return new QueueBoxException(
+        Status.Code.INVALID_ARGUMENT,
+        "INVALID_ARGUMENT",
+        field + " " + problem,
+        Map.of("field", field),
+        cause);
+  }
+
+  static QueueBoxException tooLarge(String field, String detail) {
+    return new QueueBoxException(
+        Status.Code.INVALID_ARGUMENT,
+        "PAYLOAD_TOO_LARGE",
+        field + " is too large (" + detail + "); store the data elsewhere and send a reference",
+        Map.of("field", field),
+        null);
+  }
+
+  static QueueBoxException lost(String why) {
+    return local(Status.Code.FAILED_PRECONDITION, "CLAIM_LOST", "the claim is lost: " + why);
+  }
+
+  static QueueBoxException fromItem(ItemError error) {
+    return new QueueBoxException(
+        Status.fromCodeValue(error.getCode()).getCode(),
+        error.getReason().name().replace("ERROR_REASON_", ""),
+        error.getMessage(),
+        error.getMetadataMap(),
+        null);
+  }
+
+  /** Converts a failed call. {@code sent} is false if the request never reached a connection. */
+  static QueueBoxException fromCall(Throwable failure, boolean sent) {
+    Status status = Status.fromThrowable(failure);
+    var info = ErrorInfo.getDefaultInstance();
+    var retry = RetryInfo.getDefaultInstance();
+    try {
+      for (var detail :
+          StatusProto.fromStatusAndTrailers(status, Status.trailersFromThrowable(failure))
+              .getDetailsList()) {
+        if (detail.is(RetryInfo.class)) {
+          retry = detail.unpack(RetryInfo.class);
+        } else if (detail.is(ErrorInfo.class)
+            && detail.unpack(ErrorInfo.class).getDomain().equals("queuebox.dev")) {
+          info = detail.unpack(ErrorInfo.class);
+        }
+      }
+    } catch (InvalidProtocolBufferException | IllegalArgumentException e) {
+      failure.addSuppressed(e); // The status code is still usable.
+    }
+    String text =
+        Objects.toString(status.getDescription(), status.getCode().name())
+            .lines()
+            .findFirst()
+            .orElse("");
+    if (status.getCause() != null) {
+      text += ": " + describe(status.getCause());
+    }
+    boolean fromQueueBox = !info.getReason().isEmpty();
+    if (!fromQueueBox && status.getCode() == Status.Code.RESOURCE_EXHAUSTED) {
+      return tooLarge(
+          "payload", text); // gRPC refuses a very large request before QueueBox sees it.
+    }
+    var error =
+        new QueueBoxException(
+            status.getCode(), info.getReason(), text, info.getMetadataMap(), failure);
+    var delay = retry.getRetryDelay();
+    error.retryDelayMs = Duration.ofSeconds(delay.getSeconds(), delay.getNanos()).toMillis();
+    if (!fromQueueBox) {
+      error.outcomeUnknown = sent && error.temporary();
+    }
+    return error;
+  }
+
+  /** Returns the class and message of an exception, even if its own methods fail. */
+  static String describe(Throwable failure) {
+    try {
+      return failure.toString();
+    } catch (Throwable e) {
+      return failure.getClass().getName();
+    }
+  }
+
+  /** Removes NUL, replaces lone surrogates and truncates at a character boundary. */
+  static String sanitize(String text, int maxBytes) {
+    var bytes = ByteBuffer.allocate(maxBytes);
+    UTF_8
+        .newEncoder()
+        .onMalformedInput(CodingErrorAction.REPLACE)
+        .encode(CharBuffer.wrap(Objects.toString(text, "").replace("\0", "")), bytes, true);
+    return new String(bytes.array(), 0, bytes.position(), UTF_8);
+  }
+}

@@ -1,0 +1,28 @@
+package dev.queuebox;
+
+/**
+ * Processes a job. Returning completes the message, and throwing retries it. {@link
+ * RejectException}, {@link RetryAfterException} and {@link SnoozeException} select other outcomes,
+ * also as the cause of another exception.
+ *
+ * <p>The worker interrupts a handler that must stop. {@link Job#cancelCause} says why.
+ *
+ * @param <T> the payload type
+ * @param <R> the result type
+ */
+@FunctionalInterface
+public interface Handler<T, R> {
+  /** Returns the result to store, or null for none. */
+  R handle(Job<T> job) throws Exception;
+
+  /**
+   * A handler without a result.
+   *
+   * @param <T> the payload type
+   */
+  @FunctionalInterface
+  interface NoResult<T> {
+    /** Processes the job. */
+    void handle(Job<T> job) throws Exception;
+  }
+}

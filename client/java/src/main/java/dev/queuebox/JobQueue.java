@@ -1,0 +1,207 @@
+package dev.queuebox;
+
+import com.google.protobuf.ByteString;
+import dev.queuebox.v1.CancelRequest;
+import dev.queuebox.v1.EnqueueRequest;
+import dev.queuebox.v1.WaitMessageRequest;
+import java.sql.Connection;
+import java.sql.SQLException;
+import java.time.Duration;
+import java.util.ArrayList;
+import java.util.List;
+
+/**
+ * A named queue with a payload type and a result type. It is thread-safe.
+ *
+ * <p>If the thread is interrupted during a call to the server, the method throws {@link
+ * QueueBoxException} with the code {@code CANCELLED}, and the interrupt status stays set.
+ *
+ * @param <T> the payload type
+ * @param <R> the result type
+ */
+public final class JobQueue<T, R> {
+  private final QueueBox client;
+  private final String name;
+  private final Codec<T> payloads;
+  private final Codec<R> results;
+  private final Producer producer;
+
+  JobQueue(QueueBox client, String name, Codec<T> payloads, Codec<R> results) {
+    this.client = client;
+    this.name = Arguments.name("queue", name);
+    this.payloads = Arguments.required("codec", payloads);
+    this.results = Arguments.required("codec", results);
+    producer = new Producer(client.transport, client.tracing, name);
+  }
+
+  /** Returns the queue's name. */
+  public String name() {
+    return name;
+  }
+
+  /** Enqueues a message with the default options. See {@link #enqueue(NewMessage)}. */
+  public Enqueued<R> enqueue(T data) {
+    return enqueue(NewMessage.<T>of(data));
+  }
+
+  /**
+   * Enqueues a message. A request that may have reached the server is retried only if the message
+   * has an idempotency key.
+   *
+   * @throws QueueBoxException with the code {@code UNAVAILABLE} if no response arrives within the
+   *     client's deadline; see {@link QueueBoxException#outcomeUnknown}
+   */
+  public Enqueued<R> enqueue(NewMessage<? extends T> message) {
+    return new Enqueued<>(this, producer.enqueue(encode(message, "")));
+  }
+
+  /**
+   * Enqueues up to 1,000 messages atomically and returns one entry for each, in order. A request
+   * that may have reached the server is retried only if every message has an idempotency key.
+   */
+  public List<Enqueued<R>> enqueueBatch(List<? extends NewMessage<? extends T>> messages) {
+    var requests = new ArrayList<EnqueueRequest>();
+    for (var message : Arguments.required("requests", messages)) {
+      requests.add(encode(message, "requests[" + requests.size() + "]."));
+    }
+    return producer.enqueueBatch(requests).stream()
+        .map(response -> new Enqueued<>(this, response))
+        .toList();
+  }
+
+  /** Enqueues in a transaction. See {@link #enqueueIn(Connection, NewMessage)}. */
+  public void enqueueIn(Connection transaction, T data) throws SQLException {
+    enqueueIn(transaction, NewMessage.<T>of(data));
+  }
+
+  /**
+   * Enqueues a message in the caller's transaction. The queue must exist, and the message must have
+   * no metadata. Its ID is assigned after the commit, so use an idempotency key to refer to it.
+   *
+   * @param transaction a connection to the server's PostgreSQL database, with auto-commit off
+   * @throws SQLException if a statement fails; the caller must roll back
+   */
+  public void enqueueIn(Connection transaction, NewMessage<? extends T> message)
+      throws SQLException {
+    client.transactions.enqueue(transaction, encode(message, ""));
+  }
+
+  /**
+   * Completes a job of this queue and enqueues its follow-ups in the caller's transaction. Call it
+   * first in the transaction and outside any savepoint. A row lock then protects the claim until
+   * the transaction ends. After a rollback, it can be called again.
+   *
+   * <p>Commit before the handler returns. The worker ignores the handler's return value, and
+   * retries the message if the transaction was not committed.
+   *
+   * @param transaction a connection to the server's PostgreSQL database, with auto-commit off
+   * @param result the result to store, or null for none
+   * @throws QueueBoxException with the reason {@code CLAIM_LOST} if the claim is no longer held;
+   *     this method has then rolled the transaction back
+   * @throws SQLException if a statement fails; the caller must roll back
+   */
+  public void completeIn(Connection transaction, Job<T> job, R result) throws SQLException {
+    if (!Arguments.required("job", job).queue().equals(name)) {
+      throw Errors.invalid("job", "belongs to queue " + job.queue() + ", not " + name);
+    }
+    client.transactions.complete(transaction, job.lease, encodeResult(result), job.followUps);
+  }
+
+  /**
+   * Waits until a message is completed and returns its result, or null if it has none.
+   *
+   * @throws QueueBoxException with the reason {@code MESSAGE_DEAD} or {@code MESSAGE_CANCELLED} if
+   *     the message ended in another way, or with the code {@code DEADLINE_EXCEEDED} if it is
+   *     unfinished after the timeout
+   */
+  public R result(String id, Duration timeout) {
+    return decodeResult(
+        producer.await(
+            WaitMessageRequest.newBuilder().setMessageId(Arguments.text("message_id", id)),
+            timeout));
+  }
+
+  /** Like {@link #result}, but finds the message by its idempotency key. */
+  public R resultByKey(String key, Duration timeout) {
+    return decodeResult(
+        producer.await(
+            WaitMessageRequest.newBuilder()
+                .setIdempotencyKey(Arguments.text("idempotency_key", key)),
+            timeout));
+  }
+
+  /**
+   * Cancels a message and returns its state. A claimed message stays {@code PROCESSING}: its
+   * handler is interrupted but can still complete it. A finished message keeps its state.
+   */
+  public MessageState cancel(String id) {
+    return producer.cancel(
+        CancelRequest.newBuilder().setMessageId(Arguments.text("message_id", id)));
+  }
+
+  /** Like {@link #cancel}, but finds the message by its idempotency key. */
+  public MessageState cancelByKey(String key) {
+    return producer.cancel(
+        CancelRequest.newBuilder().setIdempotencyKey(Arguments.text("idempotency_key", key)));
+  }
+
+  /** Claims messages with the queue's default lease. */
+  public List<Claim<T, R>> claim(int max, Duration wait) {
+    return claim(max, wait, Duration.ZERO);
+  }
+
+  /**
+   * Claims messages without a {@link Worker}. The caller must settle each claim. A message with an
+   * undecodable payload is dead-lettered and omitted.
+   *
+   * @param max the maximum number of messages, from 1 to 1,000
+   * @param wait how long to wait for the first message before returning an empty list
+   * @param lease how long a claim lasts without renewal; zero uses the queue's default
+   */
+  public List<Claim<T, R>> claim(int max, Duration wait, Duration lease) {
+    var claimer = new Claimer(client, name, Arguments.millis("lease_ms", lease));
+    var claims = new ArrayList<Claim<T, R>>();
+    for (Lease held :
+        claimer.claim(Arguments.positive("max_messages", max), Arguments.millis("wait_ms", wait))) {
+      try {
+        claims.add(new Claim<>(this, held, decode(held.message.getPayload())));
+      } catch (RejectException e) {
+        held.settleOrLog(Settlement.forFailure(e)).join();
+      }
+    }
+    return claims;
+  }
+
+  EnqueueRequest encode(NewMessage<? extends T> message, String fieldPrefix) {
+    return Arguments.required(fieldPrefix + "message", message)
+        .options
+        .clone()
+        .setQueue(name)
+        .setContentType(
+            message.options.getContentType().isEmpty()
+                ? payloads.contentType()
+                : message.options.getContentType())
+        .setPayload(Arguments.encode(fieldPrefix + "payload", payloads, message.data))
+        .build();
+  }
+
+  T decode(ByteString payload) {
+    try {
+      return payloads.decode(payload.toByteArray());
+    } catch (Exception | StackOverflowError e) {
+      throw new RejectException("decode_error", Errors.describe(e));
+    }
+  }
+
+  ByteString encodeResult(R result) {
+    return result == null ? ByteString.EMPTY : Arguments.encode("result", results, result);
+  }
+
+  R decodeResult(ByteString result) {
+    try {
+      return result.isEmpty() ? null : results.decode(result.toByteArray());
+    } catch (Exception e) {
+      throw Errors.invalid("result", "cannot be decoded; check the queue's result type", e);
+    }
+  }
+}

@@ -1,0 +1,178 @@
+package dev.queuebox;
+
+import dev.queuebox.v1.ClaimedMessage;
+import dev.queuebox.v1.Message;
+import io.grpc.Status;
+import java.util.concurrent.CompletableFuture;
+import org.slf4j.Logger;
+import org.slf4j.LoggerFactory;
+
+/**
+ * The state of one claim. It is shared by the handler, the {@link Renewer} and the {@link Settler}.
+ */
+final class Lease {
+  private static final Logger log = LoggerFactory.getLogger(Worker.class);
+
+  final Message message;
+  final String token;
+  final Signal signal;
+  private final QueueBox client;
+
+  volatile long durationMs;
+
+  /** The local time at which the claim counts as lost (K2). */
+  volatile long deadline;
+
+  /**
+   * True once a client transaction has tried to complete the message. The transaction may hold the
+   * row lock, so requests for this claim are not batched with others. The lock also protects the
+   * claim, so the deadline does not apply.
+   */
+  volatile boolean transactional;
+
+  // After the lease is added to the Renewer, only its thread uses these fields.
+  long nextRenewal;
+  int renewalFailures;
+
+  private boolean settled;
+  private QueueBoxException loss;
+
+  Lease(QueueBox client, ClaimedMessage claimed, long received) {
+    this.client = client;
+    message = claimed.getMessage();
+    token = claimed.getClaimToken();
+    signal = new Signal(client.transport.callbacks);
+    durationMs = claimed.getLeaseRemainingMs();
+    deadline = received + durationMs - Math.min(durationMs / 10, 1000);
+    nextRenewal = received + firstRenewalMs();
+  }
+
+  String id() {
+    return message.getMessageId();
+  }
+
+  String queue() {
+    return message.getQueue();
+  }
+
+  /** The first renewal is early, because a stream reports only on claims that it has renewed. */
+  long firstRenewalMs() {
+    return Math.min(1000, durationMs / 3);
+  }
+
+  long requestTimeoutMs() {
+    return Threads.clamp(durationMs / 4, 500, 10_000);
+  }
+
+  long retryDelayMs(int failures, QueueBoxException error) {
+    return Math.max(
+        error.retryDelayMs, Threads.backoff(failures, Threads.clamp(durationMs / 10, 10, 1000)));
+  }
+
+  /** Returns whether the claim can be renewed or settled. It is lost once its deadline passes. */
+  synchronized boolean held() {
+    if (!transactional && Threads.now() >= deadline) {
+      lose(Errors.lost("the lease expired before a renewal succeeded"));
+    }
+    return !settled && loss == null;
+  }
+
+  synchronized void requireHeld() {
+    if (!held()) {
+      throw loss != null
+          ? loss.rethrown()
+          : Errors.local(
+              Status.Code.FAILED_PRECONDITION, "CLAIM_SETTLED", this + " is already settled");
+    }
+  }
+
+  /** Records a lost claim, unless its settlement has begun. */
+  synchronized void lose(QueueBoxException error) {
+    if (settled || loss != null) {
+      return;
+    }
+    client.renewer.remove(this);
+    if (committed(error)) {
+      settled = true;
+      return;
+    }
+    loss = error;
+    signal.raise(CancelCause.LOST);
+    // When the client closes, a committed transaction may not have been detected yet.
+    if (!transactional || !client.transport.closed()) {
+      log.warn("abandoning {}: {}", this, error.getMessage());
+    }
+  }
+
+  /** Returns whether the error is expected after a client transaction completed the message. */
+  private boolean committed(QueueBoxException error) {
+    return transactional && error.endsClaim() && !error.reason().equals("CLAIM_LOST");
+  }
+
+  synchronized void beginTransaction() {
+    requireHeld();
+    transactional = true;
+  }
+
+  /** Stops renewal and sends the settlement (K4). The future fails with QueueBoxException. */
+  CompletableFuture<Outcome> settle(Settlement settlement) {
+    synchronized (this) {
+      try {
+        requireHeld();
+      } catch (QueueBoxException e) {
+        return CompletableFuture.failedFuture(e);
+      }
+      settled = true;
+      client.renewer.remove(this);
+    }
+    try (var span = client.tracing.startSettle(settlement.operation(), message)) {
+      var future = client.settler.submit(this, settlement.toItem(this, client.tracing));
+      future.whenComplete((outcome, error) -> span.end(error));
+      return future;
+    }
+  }
+
+  /** Undoes a settlement that was certainly not applied. Renewal resumes unless the claim ended. */
+  synchronized void settlementRejected(QueueBoxException error) {
+    settled = false;
+    if (error.endsClaim()) {
+      lose(error);
+    } else {
+      client.renewer.resume(this);
+    }
+  }
+
+  /**
+   * Settles for a caller that cannot handle errors. If the server rejects the settlement, the
+   * message is retried with the server's error text. The future never fails.
+   */
+  CompletableFuture<?> settleOrLog(Settlement settlement) {
+    return settle(settlement)
+        .exceptionallyCompose(
+            error -> {
+              if (!held()) {
+                return CompletableFuture.failedFuture(error);
+              }
+              log.warn(
+                  "{} was rejected for {}; retrying the message: {}",
+                  settlement.operation(),
+                  this,
+                  error.getMessage());
+              return settle(Settlement.forFailure(error));
+            })
+        .exceptionally(
+            wrapped -> {
+              var error = (QueueBoxException) wrapped.getCause();
+              if (!error.endsClaim()) {
+                log.warn("settlement failed for {}: {}", this, error.getMessage());
+              }
+              lose(error);
+              return null;
+            });
+  }
+
+  @Override
+  public String toString() {
+    return "message " + id() + " (queue " + queue() + ", attempt " + message.getAttempt() + ")";
+  }
+}

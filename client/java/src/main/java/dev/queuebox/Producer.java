@@ -1,0 +1,114 @@
+package dev.queuebox;
+
+import com.google.protobuf.ByteString;
+import dev.queuebox.v1.BatchEnqueueRequest;
+import dev.queuebox.v1.CancelRequest;
+import dev.queuebox.v1.EnqueueRequest;
+import dev.queuebox.v1.EnqueueResponse;
+import dev.queuebox.v1.ProducerServiceGrpc;
+import dev.queuebox.v1.WaitMessageRequest;
+import dev.queuebox.v1.WaitMessageResponse;
+import io.grpc.MethodDescriptor;
+import io.grpc.Status;
+import java.time.Duration;
+import java.util.List;
+import java.util.Map;
+import java.util.function.Function;
+
+/** The ProducerService calls for one queue, on encoded messages. */
+record Producer(Transport transport, Tracing tracing, String queue) {
+  EnqueueResponse enqueue(EnqueueRequest request) {
+    return send(ProducerServiceGrpc.getEnqueueMethod(), List.of(request), traced -> traced.get(0));
+  }
+
+  List<EnqueueResponse> enqueueBatch(List<EnqueueRequest> requests) {
+    return send(
+            ProducerServiceGrpc.getBatchEnqueueMethod(),
+            requests,
+            traced -> BatchEnqueueRequest.newBuilder().addAllRequests(traced).build())
+        .getResponsesList();
+  }
+
+  private <Q, A> A send(
+      MethodDescriptor<Q, A> method,
+      List<EnqueueRequest> messages,
+      Function<List<EnqueueRequest>, Q> toRequest) {
+    boolean idempotent = messages.stream().noneMatch(m -> m.getIdempotencyKey().isEmpty());
+    Throwable failure = null;
+    var span = tracing.startEnqueue(queue, messages.size());
+    try (span) {
+      return transport.callWithRetries(
+          method, toRequest.apply(tracing.inject(messages)), idempotent);
+    } catch (RuntimeException e) {
+      failure = e;
+      throw e;
+    } finally {
+      span.end(failure);
+    }
+  }
+
+  MessageState cancel(CancelRequest.Builder request) {
+    var response =
+        transport.callWithRetries(
+            ProducerServiceGrpc.getCancelMethod(), request.setQueue(queue).build(), true);
+    return MessageState.valueOf(response.getState().name().replace("MESSAGE_STATE_", ""));
+  }
+
+  ByteString await(WaitMessageRequest.Builder request, Duration timeout) {
+    long end = Threads.now() + Arguments.millis("timeout", timeout);
+    request.setQueue(queue);
+    while (true) {
+      var response =
+          transport.longPoll(
+              ProducerServiceGrpc.getWaitMessageMethod(),
+              waitMs -> request.setWaitMs(waitMs).build(),
+              end,
+              end);
+      if (response.getFinished()) {
+        return resultOf(response);
+      }
+      if (Threads.now() >= end) {
+        throw Errors.local(
+            Status.Code.DEADLINE_EXCEEDED,
+            "",
+            "message "
+                + response.getMessageId()
+                + " did not finish within "
+                + timeout.toMillis()
+                + " ms; check that a worker handles queue "
+                + queue);
+      }
+      // If the message is deleted, its idempotency key could refer to a new message.
+      request.setMessageId(response.getMessageId()).clearIdempotencyKey();
+      Threads.sleep(50); // A draining server responds without waiting.
+    }
+  }
+
+  private static ByteString resultOf(WaitMessageResponse response) {
+    String subject = "message " + response.getMessageId();
+    return switch (response.getState()) {
+      case MESSAGE_STATE_COMPLETED -> response.getResult();
+      case MESSAGE_STATE_DEAD -> {
+        String reason = response.getDeadReason().name().replace("DEAD_REASON_", "");
+        throw new QueueBoxException(
+            Status.Code.ABORTED,
+            "MESSAGE_DEAD",
+            subject
+                + " is dead ("
+                + (reason + " " + response.getReasonCode()).strip()
+                + "): "
+                + response.getLastError(),
+            Map.of(
+                "dead_reason",
+                reason,
+                "reason_code",
+                response.getReasonCode(),
+                "last_error",
+                response.getLastError()),
+            null);
+      }
+      default ->
+          throw Errors.local(Status.Code.ABORTED, "MESSAGE_CANCELLED", subject + " was cancelled");
+    };
+  }
+}

@@ -1,0 +1,211 @@
+package dev.queuebox;
+
+import io.grpc.ClientInterceptor;
+import io.grpc.TlsChannelCredentials;
+import io.opentelemetry.api.OpenTelemetry;
+import java.io.IOException;
+import java.net.InetAddress;
+import java.net.UnknownHostException;
+import java.nio.file.Path;
+import java.time.Duration;
+import java.util.List;
+import java.util.Set;
+import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.ThreadLocalRandom;
+import java.util.function.Supplier;
+
+/**
+ * A client of a QueueBox server. It is thread-safe and connects on first use. Share one client in
+ * an application.
+ *
+ * <pre>{@code
+ * try (var client = QueueBox.connect()) {
+ *   var greetings = client.queue("greetings", String.class);
+ *   greetings.enqueue("Ada");
+ *   client.worker().handle(greetings, 8, job -> "Hello, " + job.data()).run();
+ * }
+ * }</pre>
+ */
+public final class QueueBox implements AutoCloseable {
+  final Transport transport;
+  final Tracing tracing;
+  final String workerId;
+  final Renewer renewer;
+  final Settler settler;
+  final Transactions transactions;
+  final Set<Worker> workers = ConcurrentHashMap.newKeySet();
+
+  /** IDs of the messages whose handlers are running (K8). */
+  final Set<String> running = ConcurrentHashMap.newKeySet();
+
+  private QueueBox(Builder options) {
+    transport = new Transport(options);
+    tracing = options.tracing;
+    workerId = options.workerId == null ? defaultWorkerId() : options.workerId;
+    renewer = new Renewer(transport, workerId);
+    settler = new Settler(transport);
+    transactions = new Transactions(transport);
+  }
+
+  /** Returns a client for the address in {@code QUEUEBOX_SERVER}, or else 127.0.0.1:7420. */
+  public static QueueBox connect() {
+    return builder().connect();
+  }
+
+  /** Returns a client for {@code host} or {@code host:port}. The default port is 7420. */
+  public static QueueBox connect(String address) {
+    return builder().address(address).connect();
+  }
+
+  /** Returns a builder for a client with credentials, tracing or other options. */
+  public static Builder builder() {
+    return new Builder();
+  }
+
+  /** Returns a queue with JSON payloads and untyped JSON results. */
+  public <T> JobQueue<T, Object> queue(String name, Class<T> payload) {
+    return queue(name, payload, Object.class);
+  }
+
+  /** Returns a queue with JSON payloads and results. */
+  public <T, R> JobQueue<T, R> queue(String name, Class<T> payload, Class<R> result) {
+    return queue(name, Codec.json(payload), Codec.json(result));
+  }
+
+  /** Returns a queue with the given codecs. This method does not call the server. */
+  public <T, R> JobQueue<T, R> queue(String name, Codec<T> payload, Codec<R> result) {
+    return new JobQueue<>(this, name, payload, result);
+  }
+
+  /** Returns a new worker without handlers. */
+  public Worker worker() {
+    return new Worker(this);
+  }
+
+  /**
+   * Stops this client's workers gracefully and closes the connection. Unsettled {@link Claim
+   * claims} are lost, and their messages are redelivered when the leases expire.
+   */
+  @Override
+  public void close() {
+    workers.forEach(Worker::requestStop);
+    workers.forEach(Worker::stopAndWait);
+    transport.close();
+    renewer.close();
+    settler.close();
+  }
+
+  private static String defaultWorkerId() {
+    String host;
+    try {
+      host = InetAddress.getLocalHost().getHostName();
+    } catch (UnknownHostException e) {
+      host = "java";
+    }
+    return host
+        + "-"
+        + ProcessHandle.current().pid()
+        + "-"
+        + Integer.toHexString(ThreadLocalRandom.current().nextInt());
+  }
+
+  /** Client options. By default, a loopback address uses plaintext and any other uses TLS. */
+  public static final class Builder {
+    String address = environment("QUEUEBOX_SERVER", "127.0.0.1");
+    String token = environment("QUEUEBOX_TOKEN", "");
+    Supplier<String> tokenSource;
+    TlsChannelCredentials.Builder tls;
+    boolean insecure;
+    long deadlineMs = 10_000;
+    List<ClientInterceptor> interceptors = List.of();
+    private String workerId;
+    private Tracing tracing = new Tracing() {};
+
+    private Builder() {}
+
+    /** Sets the server's {@code host} or {@code host:port}. The default port is 7420. */
+    public Builder address(String address) {
+      this.address = Arguments.text("address", address);
+      return this;
+    }
+
+    /** Sets the bearer token. The default is {@code QUEUEBOX_TOKEN}. */
+    public Builder token(String token) {
+      this.token = Arguments.required("token", token);
+      tokenSource = null;
+      return this;
+    }
+
+    /** Gets a token for each request from {@code source}, which must be thread-safe. */
+    public Builder token(Supplier<String> source) {
+      tokenSource = Arguments.required("token", source);
+      return this;
+    }
+
+    /** Uses TLS even for a loopback address. */
+    public Builder tls() {
+      if (tls == null) {
+        tls = TlsChannelCredentials.newBuilder();
+      }
+      return this;
+    }
+
+    /** Uses TLS and trusts the certificates in a PEM file instead of the JVM's trust store. */
+    public Builder caFile(Path file) {
+      tls();
+      try {
+        tls.trustManager(Arguments.required("ca_file", file).toFile());
+      } catch (IOException e) {
+        throw Errors.invalid("ca_file", "cannot be read: " + e.getMessage(), e);
+      }
+      return this;
+    }
+
+    /** Uses TLS with a PEM certificate and an unencrypted PKCS #8 key. Both are read once. */
+    public Builder clientCertificate(Path certificate, Path key) {
+      tls();
+      try {
+        tls.keyManager(
+            Arguments.required("cert_file", certificate).toFile(),
+            Arguments.required("key_file", key).toFile());
+      } catch (IOException e) {
+        throw Errors.invalid("cert_file", "or its key cannot be read: " + e.getMessage(), e);
+      }
+      return this;
+    }
+
+    /** Uses plaintext for any address. Tokens and payloads are then visible on the network. */
+    public Builder insecure() {
+      insecure = true;
+      return this;
+    }
+
+    /** Limits the total time of an enqueue or cancel, including retries. The default is 10 s. */
+    public Builder deadline(Duration deadline) {
+      deadlineMs = Arguments.positiveMillis("deadline", deadline);
+      return this;
+    }
+
+    /** Sets the unique name that operators see. The default includes the host and process ID. */
+    public Builder workerId(String id) {
+      workerId = Arguments.name("worker_id", id);
+      return this;
+    }
+
+    /** Records spans and propagates W3C trace context. Requires {@code opentelemetry-api}. */
+    public Builder openTelemetry(OpenTelemetry openTelemetry) {
+      tracing = new OpenTelemetryTracing(Arguments.required("open_telemetry", openTelemetry));
+      return this;
+    }
+
+    /** Returns the client. This method does not call the server. */
+    public QueueBox connect() {
+      return new QueueBox(this);
+    }
+
+    private static String environment(String name, String fallback) {
+      String value = System.getenv(name);
+      return value == null || value.isBlank() ? fallback : value.strip();
+    }
+  }
+}

@@ -1,0 +1,141 @@
+package dev.queuebox;
+
+import dev.queuebox.v1.ClaimedMessage;
+import dev.queuebox.v1.EnqueueRequest;
+import dev.queuebox.v1.Message;
+import java.time.Instant;
+import java.util.List;
+
+/**
+ * Runs handlers and records enqueues without a server. Payloads and results pass through the
+ * queue's codecs. Server rules, such as deduplication and attempt limits, are not applied.
+ */
+public final class QueueBoxTester implements AutoCloseable {
+  private final EnqueueRecorder recorder = new EnqueueRecorder();
+  private final QueueBox client;
+  private int attempt = 1;
+  private CancelCause cancelCause;
+
+  /** Creates a tester with no recorded messages. */
+  public QueueBoxTester() {
+    var builder = QueueBox.builder().address("127.0.0.1").token("").workerId("test");
+    builder.interceptors = List.of(recorder);
+    client = builder.connect();
+  }
+
+  /** Returns a client that records enqueues. Other calls fail with {@code UNIMPLEMENTED}. */
+  public QueueBox client() {
+    return client;
+  }
+
+  /** Sets the attempt number of the following jobs. The default is 1. */
+  public QueueBoxTester attempt(int attempt) {
+    this.attempt = Arguments.positive("attempt", attempt);
+    return this;
+  }
+
+  /** Makes the following handlers start interrupted, with the given cause. Null turns this off. */
+  public QueueBoxTester cancel(CancelCause cause) {
+    cancelCause = cause;
+    return this;
+  }
+
+  /** Runs a handler on the calling thread. */
+  public <T, R> Run<R> run(JobQueue<T, R> queue, T data, Handler<T, ? extends R> handler) {
+    return runMessage(queue, NewMessage.of(data), handler);
+  }
+
+  /** Runs a handler on a message with keys, attributes or other options. */
+  public <T, R> Run<R> runMessage(
+      JobQueue<T, R> queue, NewMessage<? extends T> message, Handler<T, ? extends R> handler) {
+    var route = new Route<>(queue, 1, handler, List.of());
+    Lease lease = deliver(queue.encode(message, ""), attempt);
+    if (cancelCause != null) {
+      lease.signal.raise(cancelCause);
+    }
+    return new Run<>(queue, route.invoke(lease));
+  }
+
+  /** Returns the messages that {@link #client} enqueued to a queue, as a handler would see them. */
+  public <T> List<Job<T>> enqueued(JobQueue<T, ?> queue) {
+    return jobs(queue, recorder.messages());
+  }
+
+  @Override
+  public void close() {
+    client.close();
+  }
+
+  private <T> List<Job<T>> jobs(JobQueue<T, ?> queue, List<EnqueueRequest> messages) {
+    return messages.stream()
+        .filter(message -> message.getQueue().equals(queue.name()))
+        .map(message -> new Job<>(deliver(message, 1), queue.decode(message.getPayload())))
+        .toList();
+  }
+
+  private Lease deliver(EnqueueRequest request, int attempt) {
+    var message =
+        Message.newBuilder()
+            .setMessageId("test")
+            .setQueue(request.getQueue())
+            .setPayload(request.getPayload())
+            .setContentType(request.getContentType())
+            .setIdempotencyKey(request.getIdempotencyKey())
+            .setOrderingKey(request.getOrderingKey())
+            .setPriority(request.getPriority())
+            .setMaxAttempts(request.getMaxAttempts())
+            .putAllAttributes(request.getAttributesMap())
+            .putAllMetadata(request.getMetadataMap())
+            .setCreateTime(Arguments.timestamp("create_time", Instant.now()))
+            .setAttempt(attempt);
+    var claimed =
+        ClaimedMessage.newBuilder()
+            .setMessage(message)
+            .setLeaseRemainingMs(Arguments.MAX_DURATION.toMillis());
+    return new Lease(client, claimed.build(), Threads.now());
+  }
+
+  /**
+   * A finished handler call.
+   *
+   * @param <R> the result type
+   */
+  public final class Run<R> {
+    private final JobQueue<?, R> queue;
+    private final Route.Result call;
+
+    private Run(JobQueue<?, R> queue, Route.Result call) {
+      this.queue = queue;
+      this.call = call;
+    }
+
+    /** Returns the outcome that the handler requested. It is never {@code CANCELLED}. */
+    public Outcome outcome() {
+      if (call.settlement() instanceof Settlement.Complete) {
+        return Outcome.COMPLETED;
+      } else if (call.settlement() instanceof Settlement.DeadLetter) {
+        return Outcome.DEAD;
+      }
+      return call.settlement() instanceof Settlement.Retry ? Outcome.RETRIED : Outcome.RELEASED;
+    }
+
+    /** Returns the stored result, or null if there is none. */
+    public R result() {
+      return call.settlement() instanceof Settlement.Complete complete
+          ? queue.decodeResult(complete.result())
+          : null;
+    }
+
+    /** Returns what the handler threw, or null if the job was completed. */
+    public Throwable failure() {
+      return call.failure();
+    }
+
+    /** Returns the follow-ups for a queue. The list is empty unless the job was completed. */
+    public <F> List<Job<F>> followUps(JobQueue<F, ?> destination) {
+      return call.settlement() instanceof Settlement.Complete complete
+          ? jobs(destination, complete.followUps())
+          : List.of();
+    }
+  }
+}

@@ -1,0 +1,61 @@
+package dev.queuebox;
+
+import java.util.List;
+
+/** A queue with its handler and middleware. */
+record Route<T, R>(
+    JobQueue<T, R> queue,
+    int concurrency,
+    Handler<T, ? extends R> handler,
+    List<Middleware> middleware) {
+  /** The settlement that a handler call selected, and its exception or null. */
+  record Result(Settlement settlement, Throwable failure) {}
+
+  Route {
+    Arguments.required("queue", queue);
+    Arguments.positive("concurrency", concurrency);
+    Arguments.required("handler", handler);
+  }
+
+  /** Runs the handler on this thread. It never throws, and it clears the interrupt status. */
+  Result invoke(Lease lease) {
+    try {
+      // Decode before interrupts are enabled. An interrupted codec would dead-letter the message.
+      var job = new Job<>(lease, queue.decode(lease.message.getPayload()));
+      lease.signal.attach();
+      @SuppressWarnings("unchecked") // The codec rejects a wrong type from middleware.
+      R result = (R) call(job, 0);
+      if (lease.transactional) {
+        // The server refuses this retry after a commit. Complete would succeed after a rollback,
+        // without the application's writes.
+        return new Result(
+            new Settlement.Retry(
+                "the transaction that completed the message was not committed", null),
+            null);
+      }
+      return new Result(
+          new Settlement.Complete(queue.encodeResult(result), List.copyOf(job.followUps)), null);
+    } catch (Throwable failure) {
+      Settlement settlement = Settlement.forFailure(failure);
+      if (lease.signal.cause() == CancelCause.SHUTDOWN
+          && settlement instanceof Settlement.Retry retry
+          && retry.delayMs() == null) {
+        settlement = new Settlement.Release(0);
+      }
+      return new Result(settlement, failure);
+    } finally {
+      lease.signal.detach();
+    }
+  }
+
+  private Object call(Job<T> job, int layer) throws Exception {
+    return layer == middleware.size()
+        ? handler.handle(job)
+        : middleware.get(layer).handle(job, () -> call(job, layer + 1));
+  }
+
+  @Override
+  public String toString() {
+    return "queue " + queue.name() + " (concurrency " + concurrency + ")";
+  }
+}

@@ -1,0 +1,103 @@
+package dev.queuebox;
+
+import com.google.common.base.Throwables;
+import com.google.protobuf.ByteString;
+import dev.queuebox.v1.CompleteRequest;
+import dev.queuebox.v1.DeadLetterRequest;
+import dev.queuebox.v1.EnqueueRequest;
+import dev.queuebox.v1.ReleaseRequest;
+import dev.queuebox.v1.RetryRequest;
+import dev.queuebox.v1.SettleItem;
+import java.util.List;
+
+/** A way to end a claim. */
+sealed interface Settlement {
+  int MAX_ERROR_BYTES = 2000;
+  int MAX_REASON_CODE_BYTES = 255;
+
+  /** Returns the name that logs and spans use. */
+  String operation();
+
+  SettleItem toItem(Lease lease, Tracing tracing);
+
+  /** Chooses the settlement for an exception from a handler. */
+  static Settlement forFailure(Throwable failure) {
+    try {
+      for (Throwable cause : Throwables.getCausalChain(failure)) {
+        if (cause instanceof RejectException e) {
+          return new DeadLetter(e.reasonCode(), e.getMessage());
+        } else if (cause instanceof RetryAfterException e) {
+          return new Retry(e.getMessage(), e.delay().toMillis());
+        } else if (cause instanceof SnoozeException e) {
+          return new Release(e.delay().toMillis());
+        }
+      }
+    } catch (Throwable ignored) {
+      // The chain of causes has a cycle, or getCause failed. Treat this as an ordinary failure.
+    }
+    return new Retry(Errors.describe(failure), null);
+  }
+
+  record Complete(ByteString result, List<EnqueueRequest> followUps) implements Settlement {
+    @Override
+    public String operation() {
+      return "complete";
+    }
+
+    @Override
+    public SettleItem toItem(Lease lease, Tracing tracing) {
+      var request = CompleteRequest.newBuilder().setResult(result);
+      request.addAllFollowUps(tracing.inject(followUps));
+      request.setQueue(lease.queue()).setMessageId(lease.id()).setClaimToken(lease.token);
+      return SettleItem.newBuilder().setComplete(request).build();
+    }
+  }
+
+  /** A null delay selects the queue's backoff. */
+  record Retry(String error, Long delayMs) implements Settlement {
+    @Override
+    public String operation() {
+      return "retry";
+    }
+
+    @Override
+    public SettleItem toItem(Lease lease, Tracing tracing) {
+      var request = RetryRequest.newBuilder().setError(Errors.sanitize(error, MAX_ERROR_BYTES));
+      if (delayMs != null) {
+        request.setDelayMs(delayMs);
+      }
+      request.setQueue(lease.queue()).setMessageId(lease.id()).setClaimToken(lease.token);
+      return SettleItem.newBuilder().setRetry(request).build();
+    }
+  }
+
+  record DeadLetter(String reasonCode, String error) implements Settlement {
+    @Override
+    public String operation() {
+      return "dead-letter";
+    }
+
+    @Override
+    public SettleItem toItem(Lease lease, Tracing tracing) {
+      var request = DeadLetterRequest.newBuilder();
+      request.setReasonCode(Errors.sanitize(reasonCode, MAX_REASON_CODE_BYTES));
+      request.setError(Errors.sanitize(error, MAX_ERROR_BYTES));
+      request.setQueue(lease.queue()).setMessageId(lease.id()).setClaimToken(lease.token);
+      return SettleItem.newBuilder().setDeadLetter(request).build();
+    }
+  }
+
+  record Release(long delayMs) implements Settlement {
+    @Override
+    public String operation() {
+      return "release";
+    }
+
+    @Override
+    public SettleItem toItem(Lease lease, Tracing tracing) {
+      var request = ReleaseRequest.newBuilder().setDelayMs(delayMs);
+      request.setQueue(lease.queue()).setMessageId(lease.id()).setClaimToken(lease.token);
+      return SettleItem.newBuilder().setRelease(request).build();
+    }
+  }
+}

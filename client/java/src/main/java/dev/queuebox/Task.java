@@ -1,0 +1,117 @@
+package dev.queuebox;
+
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.atomic.AtomicBoolean;
+import java.util.function.Consumer;
+import org.slf4j.Logger;
+import org.slf4j.LoggerFactory;
+
+/**
+ * One job in a worker. It holds a slot until the handler has returned and the settlement has ended.
+ * The handler, the timeout and shutdown compete to settle it, and the first one wins.
+ */
+final class Task implements Runnable {
+  static final long REDELIVERY_DELAY_MS = 1000;
+
+  private static final Logger log = LoggerFactory.getLogger(Worker.class);
+
+  private final QueueBox client;
+  private final Route<?, ?> route;
+  private final Lease lease;
+  private final Consumer<Task> onFinish;
+  private final AtomicBoolean decided = new AtomicBoolean();
+  private final CompletableFuture<Void> settled = new CompletableFuture<>();
+  private volatile long startTime = Long.MAX_VALUE;
+
+  Task(QueueBox client, Route<?, ?> route, Lease lease, Consumer<Task> onFinish) {
+    this.client = client;
+    this.route = route;
+    this.lease = lease;
+    this.onFinish = onFinish;
+  }
+
+  @Override
+  public void run() {
+    if (!lease.held() || lease.signal.cause() != null) {
+      skip(0); // The job was cancelled while it waited in the executor.
+    } else if (!client.running.add(lease.id())) {
+      log.debug("releasing {}: its previous handler is still running", lease);
+      skip(REDELIVERY_DELAY_MS);
+    } else {
+      startTime = Threads.now();
+      try (var span = client.tracing.startProcess(lease.message)) {
+        Route.Result result = route.invoke(lease);
+        client.running.remove(lease.id());
+        if (decide()) {
+          logFailure(result);
+          settle(result.settlement());
+        }
+        settled
+            .thenRun(() -> span.end(result.failure()))
+            .whenComplete((unused, error) -> onFinish.accept(this));
+      }
+    }
+  }
+
+  /** Releases the message without running its handler. */
+  void skip(long delayMs) {
+    if (decide()) {
+      settle(new Settlement.Release(delayMs));
+    }
+    settled.thenRun(() -> onFinish.accept(this));
+  }
+
+  void checkTimeout(long timeoutMs) {
+    if (Threads.now() - startTime >= timeoutMs && decide()) {
+      String text = "handler timed out after " + timeoutMs + " ms";
+      lease.signal.raise(CancelCause.TIMEOUT);
+      settle(new Settlement.Retry(text, null));
+      log.warn("{} for {}; it keeps its slot until it returns", text, lease);
+    }
+  }
+
+  void signalShutdown() {
+    if (!decided.get()) {
+      lease.signal.raise(CancelCause.SHUTDOWN);
+    }
+  }
+
+  void releaseForShutdown() {
+    if (decide()) {
+      settle(new Settlement.Release(0));
+      log.warn("releasing {}: its handler did not return before the stop timeout", lease);
+    }
+  }
+
+  boolean unsettled() {
+    return !settled.isDone();
+  }
+
+  boolean runsOnCurrentThread() {
+    return lease.signal.attachedToCurrentThread();
+  }
+
+  private boolean decide() {
+    return decided.compareAndSet(false, true);
+  }
+
+  private void settle(Settlement settlement) {
+    lease.settleOrLog(settlement).whenComplete((outcome, error) -> settled.complete(null));
+  }
+
+  private void logFailure(Route.Result result) {
+    if (result.settlement() instanceof Settlement.DeadLetter dead) {
+      // A decoder's error text can quote the payload.
+      log.warn("dead-lettering {} with reason code {}", lease, dead.reasonCode());
+    } else if (result.failure() != null
+        && result.settlement() instanceof Settlement.Retry
+        && lease.signal.cause() == null) {
+      try {
+        log.warn("handler failed for {}", lease, result.failure());
+      } catch (Throwable e) {
+        // The logger calls the exception's own methods, which can fail.
+        log.warn("handler failed for {}: {}", lease, result.failure().getClass().getName());
+      }
+    }
+  }
+}

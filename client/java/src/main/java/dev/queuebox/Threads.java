@@ -1,0 +1,68 @@
+package dev.queuebox;
+
+import static java.util.concurrent.TimeUnit.MILLISECONDS;
+
+import io.grpc.Status;
+import java.util.concurrent.ScheduledThreadPoolExecutor;
+import java.util.concurrent.ThreadFactory;
+import java.util.concurrent.ThreadLocalRandom;
+import java.util.concurrent.ThreadPoolExecutor;
+import java.util.concurrent.atomic.AtomicInteger;
+
+/** Threads and monotonic time. All times in this package are in milliseconds. */
+final class Threads {
+  private static final long ORIGIN = System.nanoTime();
+
+  private Threads() {}
+
+  static long now() {
+    return (System.nanoTime() - ORIGIN) / 1_000_000;
+  }
+
+  static long clamp(long value, long min, long max) {
+    return Math.max(min, Math.min(value, max));
+  }
+
+  /** Returns a delay that doubles with each failure, starting at 25 ms. */
+  static long backoff(int failures, long limit) {
+    return jitter(Math.min(25L << Math.min(failures, 16), limit));
+  }
+
+  /** Shortens a delay by up to 10%. */
+  static long jitter(long delay) {
+    return delay - ThreadLocalRandom.current().nextLong(delay / 10 + 1);
+  }
+
+  static void sleep(long millis) {
+    try {
+      Thread.sleep(Math.max(millis, 0));
+    } catch (InterruptedException e) {
+      Thread.currentThread().interrupt();
+      throw Errors.local(Status.Code.CANCELLED, "", "the thread was interrupted");
+    }
+  }
+
+  static ThreadFactory daemons(String name) {
+    var count = new AtomicInteger();
+    return task -> {
+      var thread = new Thread(task, "queuebox-" + name + "-" + count.incrementAndGet());
+      thread.setDaemon(true);
+      return thread;
+    };
+  }
+
+  static ScheduledThreadPoolExecutor eventLoop(String name) {
+    var loop = new ScheduledThreadPoolExecutor(1, daemons(name));
+    loop.setRemoveOnCancelPolicy(true);
+    return loop;
+  }
+
+  /**
+   * Ends the threads of a pool once they are idle. Unlike shutdown, this lets the callbacks of
+   * aborted calls run, so that no caller waits forever.
+   */
+  static void exitWhenIdle(ThreadPoolExecutor pool) {
+    pool.setKeepAliveTime(10, MILLISECONDS);
+    pool.allowCoreThreadTimeOut(true);
+  }
+}

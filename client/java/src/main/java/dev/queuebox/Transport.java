@@ -1,0 +1,253 @@
+package dev.queuebox;
+
+import static java.util.concurrent.TimeUnit.MILLISECONDS;
+import static java.util.concurrent.TimeUnit.SECONDS;
+
+import com.google.common.net.HostAndPort;
+import io.grpc.Attributes;
+import io.grpc.CallOptions;
+import io.grpc.ClientCall;
+import io.grpc.ClientStreamTracer;
+import io.grpc.Context;
+import io.grpc.ManagedChannel;
+import io.grpc.Metadata;
+import io.grpc.MethodDescriptor;
+import io.grpc.Status;
+import io.grpc.StatusRuntimeException;
+import io.grpc.stub.ClientCalls;
+import io.grpc.stub.StreamObserver;
+import java.util.concurrent.Executor;
+import java.util.concurrent.SynchronousQueue;
+import java.util.concurrent.ThreadPoolExecutor;
+import java.util.concurrent.atomic.AtomicBoolean;
+import java.util.function.Consumer;
+import java.util.function.LongFunction;
+import org.slf4j.Logger;
+import org.slf4j.LoggerFactory;
+
+/** Sends calls with deadlines, retries them and converts their errors. */
+final class Transport {
+  private static final Logger log = LoggerFactory.getLogger(QueueBox.class);
+  private static final long MAX_WAIT_MS = 20_000;
+  private static final long CREDENTIAL_GRACE_MS = 30_000;
+
+  /** Runs application callbacks, which must not block the renewal or settlement thread. */
+  final ThreadPoolExecutor callbacks =
+      new ThreadPoolExecutor(
+          0, Integer.MAX_VALUE, 60, SECONDS, new SynchronousQueue<>(), Threads.daemons("callback"));
+
+  final long deadlineMs;
+  private final HostAndPort address;
+  private final ManagedChannel channel;
+  private final CallOptions defaults;
+  private final Throttle reconnects = new Throttle(250);
+  private final Throttle warnings = new Throttle(10_000);
+  private final AtomicBoolean warned = new AtomicBoolean();
+
+  /** False while a fixed credential has never been accepted. Retrying it would only hide a typo. */
+  private volatile boolean retryCredential;
+
+  Transport(QueueBox.Builder options) {
+    address = Channels.parse(options.address);
+    deadlineMs = options.deadlineMs;
+    retryCredential = options.tokenSource != null;
+    defaults = CallOptions.DEFAULT.withCallCredentials(Channels.credentials(options, callbacks));
+    channel = Channels.open(address, options);
+  }
+
+  /** Sends one request and waits for the response. */
+  <Q, A> A call(MethodDescriptor<Q, A> method, Q request, long timeoutMs) {
+    var attempt = new Attempt();
+    try {
+      A response =
+          ClientCalls.blockingUnaryCall(channel, method, attempt.options(timeoutMs), request);
+      retryCredential = true;
+      if (warned.compareAndSet(true, false)) {
+        log.info("server {} is available again", address);
+      }
+      return response;
+    } catch (StatusRuntimeException e) {
+      throw attempt.failed(e);
+    }
+  }
+
+  /** Sends one request. Exactly one of the callbacks runs later on {@code executor}. */
+  <Q, A> void callAsync(
+      MethodDescriptor<Q, A> method,
+      Q request,
+      long timeoutMs,
+      Executor executor,
+      Consumer<A> onResponse,
+      Consumer<QueueBoxException> onFailure) {
+    var attempt = new Attempt();
+    var call = channel.newCall(method, attempt.options(timeoutMs).withExecutor(Runnable::run));
+    ClientCalls.asyncUnaryCall(
+        call,
+        request,
+        new StreamObserver<A>() {
+          private A response;
+
+          @Override
+          public void onNext(A value) {
+            response = value;
+          }
+
+          @Override
+          public void onCompleted() {
+            executor.execute(() -> onResponse.accept(response));
+          }
+
+          @Override
+          public void onError(Throwable e) {
+            executor.execute(() -> onFailure.accept(attempt.failed(e)));
+          }
+        });
+  }
+
+  <Q, A> ClientCall<Q, A> newStream(MethodDescriptor<Q, A> method, Executor executor) {
+    return channel.newCall(method, defaults.withExecutor(executor));
+  }
+
+  /** Retries until the deadline. A possibly applied request is retried only if it is idempotent. */
+  <Q, A> A callWithRetries(MethodDescriptor<Q, A> method, Q request, boolean idempotent) {
+    long end = Threads.now() + deadlineMs;
+    boolean unknown = false;
+    try {
+      for (int failures = 0; ; failures++) {
+        try {
+          return call(method, request, end - Threads.now());
+        } catch (QueueBoxException e) {
+          unknown |= e.outcomeUnknown;
+          if (!e.temporary() || e.reason().equals("INTERNAL") || cancelledByCaller()) {
+            throw e;
+          }
+          long delay = Math.max(e.retryDelayMs, Threads.backoff(failures, 500));
+          if ((unknown && !idempotent) || Threads.now() + delay >= end) {
+            throw unavailable(e, unknown);
+          }
+          Threads.sleep(delay);
+        }
+      }
+    } catch (QueueBoxException e) {
+      e.outcomeUnknown = unknown;
+      throw e;
+    }
+  }
+
+  /**
+   * Sends an idempotent request that waits on the server until {@code waitEnd}, for at most 20 s.
+   * It is retried until {@code retryEnd}. {@code request} receives the wait in milliseconds.
+   */
+  <Q, A> A longPoll(
+      MethodDescriptor<Q, A> method, LongFunction<Q> request, long waitEnd, long retryEnd) {
+    long credentialEnd = Long.MAX_VALUE;
+    for (int failures = 0; ; failures++) {
+      long waitMs = Threads.clamp(waitEnd - Threads.now(), 0, MAX_WAIT_MS);
+      try {
+        // The server claims nothing if the call's deadline is less than 250 ms away.
+        return call(method, request.apply(waitMs), waitMs + Math.max(deadlineMs, 1000));
+      } catch (QueueBoxException e) {
+        long now = Threads.now();
+        boolean retry = e.temporary();
+        if (e.code() == Status.Code.UNAUTHENTICATED) {
+          credentialEnd = Math.min(credentialEnd, now + CREDENTIAL_GRACE_MS);
+          retry =
+              (retryCredential || "REVOKED".equals(e.metadata().get("cause")))
+                  && now < Math.min(credentialEnd, retryEnd);
+        }
+        if (!retry || cancelledByCaller()) {
+          throw e;
+        }
+        if (now >= retryEnd) {
+          throw unavailable(e, e.outcomeUnknown);
+        }
+        warnRetrying(method.getBareMethodName(), e);
+        Threads.sleep(
+            Math.min(Math.max(e.retryDelayMs, Threads.backoff(failures, 1000)), retryEnd - now));
+      }
+    }
+  }
+
+  private static boolean cancelledByCaller() {
+    return Thread.currentThread().isInterrupted() || Context.current().isCancelled();
+  }
+
+  /** Returns the error for a request that is no longer retried. */
+  QueueBoxException unavailable(QueueBoxException last, boolean unknown) {
+    if (last.code() == Status.Code.RESOURCE_EXHAUSTED && !unknown) {
+      return last;
+    }
+    String effect = unknown ? "may have been applied" : "was not applied";
+    var error =
+        new QueueBoxException(
+            Status.Code.UNAVAILABLE,
+            last.reason(),
+            "server "
+                + address
+                + " is unavailable, and the request "
+                + effect
+                + "; check the address and that the server is running: "
+                + last.getMessage(),
+            last.metadata(),
+            last.getCause());
+    error.outcomeUnknown = unknown;
+    return error;
+  }
+
+  void warnRetrying(String operation, QueueBoxException error) {
+    if (!closed() && warnings.allow()) {
+      warned.set(true);
+      log.warn(
+          "{} failed on server {}; retrying: {}: {}",
+          operation,
+          address,
+          error.code(),
+          error.getMessage());
+    }
+  }
+
+  boolean closed() {
+    return channel.isShutdown();
+  }
+
+  void close() {
+    channel.shutdownNow();
+    Threads.exitWhenIdle(callbacks);
+  }
+
+  /** Records whether one call reached a connection. If it did not, it is always safe to retry. */
+  private final class Attempt extends ClientStreamTracer.Factory {
+    private volatile boolean sent;
+
+    CallOptions options(long timeoutMs) {
+      return defaults.withDeadlineAfter(timeoutMs, MILLISECONDS).withStreamTracerFactory(this);
+    }
+
+    @Override
+    public ClientStreamTracer newClientStreamTracer(
+        ClientStreamTracer.StreamInfo info, Metadata headers) {
+      if (info.isTransparentRetry()) {
+        sent = false; // gRPC knows that the server did not process the previous stream.
+      }
+      return new ClientStreamTracer() {
+        @Override
+        public void streamCreated(Attributes attributes, Metadata headers) {
+          sent = true;
+        }
+      };
+    }
+
+    QueueBoxException failed(Throwable failure) {
+      if (closed()) {
+        var error = Errors.local(Status.Code.FAILED_PRECONDITION, "", "the client is closed");
+        error.outcomeUnknown = sent;
+        return error;
+      }
+      // gRPC's reconnect delay grows to two minutes, which outlasts most leases.
+      if (!sent && reconnects.allow()) {
+        channel.resetConnectBackoff();
+      }
+      return Errors.fromCall(failure, sent);
+    }
+  }
+}

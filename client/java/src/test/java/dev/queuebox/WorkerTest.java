@@ -1,0 +1,234 @@
+package dev.queuebox;
+
+import static dev.queuebox.TestServer.WAIT;
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertFalse;
+import static org.junit.jupiter.api.Assertions.assertThrows;
+import static org.junit.jupiter.api.Assertions.assertTrue;
+
+import io.grpc.Context;
+import io.grpc.Status;
+import java.nio.file.Path;
+import java.time.Duration;
+import java.util.List;
+import java.util.Map;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.RejectedExecutionException;
+import java.util.concurrent.atomic.AtomicBoolean;
+import java.util.concurrent.atomic.AtomicReference;
+import org.junit.jupiter.api.AutoClose;
+import org.junit.jupiter.api.BeforeAll;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.io.TempDir;
+
+class WorkerTest {
+  @AutoClose static TestServer server;
+
+  private final JobQueue<String, String> queue = server.newQueue();
+  @AutoClose private final Worker worker = server.client.worker();
+
+  @BeforeAll
+  static void startServer(@TempDir Path directory) throws Exception {
+    server = TestServer.sqlite(directory);
+  }
+
+  @Test
+  void interruptDoesNotReachTheNextJob() {
+    var first = queue.enqueue("first");
+    var second = queue.enqueue("second");
+    var started = new CompletableFuture<Void>();
+    // Unlike ThreadPoolExecutor, this executor does not clear interrupts between tasks.
+    worker
+        .executor(Runnable::run)
+        .handle(
+            queue,
+            2,
+            job -> {
+              if (job.data().equals("first")) {
+                started.complete(null);
+                job.onCancel().join();
+              }
+              return job.cancelCause() + " " + Thread.currentThread().isInterrupted();
+            })
+        .start();
+    started.join();
+    first.cancel();
+    assertEquals("Optional[CANCELLED] true", first.result(WAIT));
+    assertEquals("Optional.empty false", second.result(WAIT));
+  }
+
+  @Test
+  void lateSignalDoesNotInterruptTheThread() {
+    var signal = new Signal(Runnable::run);
+    signal.attach();
+    signal.detach();
+    signal.raise(CancelCause.LOST);
+    assertFalse(Thread.interrupted());
+  }
+
+  @Test
+  void blockedCancellationCallbackDoesNotStopRenewals() {
+    queue.enqueueBatch(List.of(NewMessage.of("a"), NewMessage.of("b")));
+    var claims = queue.claim(2, WAIT);
+    var blocked = new CompletableFuture<Void>();
+    claims
+        .get(0)
+        .onCancel()
+        .thenRun(
+            () -> {
+              blocked.complete(null);
+              claims.get(1).onCancel().join();
+            });
+    queue.cancel(claims.get(0).id());
+    blocked.join();
+    queue.cancel(claims.get(1).id());
+    assertEquals(CancelCause.CANCELLED, claims.get(1).onCancel().join());
+  }
+
+  @Test
+  void settlementIgnoresInterruptAndCancelledContext() throws Exception {
+    var sent = queue.enqueue("a");
+    var claim = queue.claim(1, WAIT).get(0);
+    var context = Context.current().withCancellation();
+    context.close();
+    Thread.currentThread().interrupt();
+    assertEquals(Outcome.COMPLETED, context.call(() -> claim.complete("done")));
+    assertTrue(Thread.interrupted());
+    assertEquals("done", sent.result(WAIT));
+  }
+
+  @Test
+  void interruptEndsAWait() {
+    var sent = queue.enqueue("a");
+    Thread.currentThread().interrupt();
+    assertEquals(
+        Status.Code.CANCELLED,
+        assertThrows(QueueBoxException.class, () -> sent.result(WAIT)).code());
+    assertTrue(Thread.interrupted());
+  }
+
+  @Test
+  void rejectedTaskDoesNotCountAsAnAttempt() {
+    var sent = queue.enqueue("a");
+    var full = new AtomicBoolean(true);
+    worker.executor(
+        task -> {
+          if (full.getAndSet(false)) {
+            throw new RejectedExecutionException();
+          }
+          new Thread(task, "custom").start();
+        });
+    worker.handle(queue, job -> Thread.currentThread().getName() + job.attempt()).start();
+    assertEquals("custom1", sent.result(WAIT));
+  }
+
+  @Test
+  void middlewareRunsOutermostFirst() {
+    var sent = queue.enqueue("c");
+    worker
+        .use((job, next) -> "a" + next.call())
+        .handle(queue, Job::data)
+        .use((job, next) -> "b" + next.call())
+        .start();
+    assertEquals("abc", sent.result(WAIT));
+  }
+
+  @Test
+  void exceptionWithFailingMethodsFailsOnlyItsMessage() {
+    class Broken extends Error {
+      private static final long serialVersionUID = 1;
+
+      @Override
+      public String getMessage() {
+        throw new AssertionError();
+      }
+    }
+    var sent = queue.enqueue(NewMessage.of("a").maxAttempts(1));
+    worker
+        .consume(
+            queue,
+            job -> {
+              throw new Broken();
+            })
+        .start();
+    var error = assertThrows(QueueBoxException.class, () -> sent.result(WAIT));
+    assertEquals(Broken.class.getName(), error.metadata().get("last_error"));
+  }
+
+  @Test
+  void handlerCanStopItsWorker() {
+    var sent = queue.enqueue("a");
+    worker
+        .handle(
+            queue,
+            job -> {
+              worker.stop();
+              return job.cancelCause().toString();
+            })
+        .run();
+    assertEquals("Optional.empty", sent.result(Duration.ZERO));
+    assertThrows(IllegalStateException.class, worker::start);
+  }
+
+  @Test
+  void interruptStopsRunGracefully() {
+    var sent = queue.enqueue("a");
+    var runner = Thread.currentThread();
+    worker
+        .handle(
+            queue,
+            job -> {
+              runner.interrupt();
+              return "done";
+            })
+        .run();
+    assertTrue(Thread.interrupted());
+    assertEquals("done", sent.result(Duration.ZERO));
+  }
+
+  @Test
+  void closeEndsClaimsAndThreads() throws Exception {
+    var before = Thread.getAllStackTraces().keySet();
+    var client = server.builder().token(() -> "").connect();
+    var own = client.queue(queue.name(), String.class);
+    own.enqueue("held");
+    var claim = own.claim(1, WAIT).get(0);
+    client.worker().handle(own, Job::data).start();
+    assertEquals("a", own.enqueue("a").result(WAIT));
+    client.close();
+    assertEquals(CancelCause.LOST, claim.onCancel().join());
+    assertEquals(
+        Status.Code.FAILED_PRECONDITION,
+        assertThrows(QueueBoxException.class, () -> own.enqueue("b")).code());
+    for (Thread thread : Thread.getAllStackTraces().keySet()) {
+      if (thread.getName().matches("queuebox-(?!callback).*") && !before.contains(thread)) {
+        thread.join(WAIT.toMillis());
+        assertFalse(thread.isAlive(), thread.getName());
+      }
+    }
+  }
+
+  @Test
+  void tokenSourceIsCalledForEachRequest() {
+    var token = new AtomicReference<>("valid");
+    try (var client = server.builder().token(token::get).connect()) {
+      var own = client.queue(queue.name(), String.class);
+      own.enqueue("a");
+      token.set("secret\nvalue");
+      var error = assertThrows(QueueBoxException.class, () -> own.enqueue("b"));
+      assertEquals(Status.Code.UNAUTHENTICATED, error.code());
+      assertFalse(error.getMessage().contains("secret"));
+    }
+  }
+
+  @Test
+  void metadataAndKeyReachTheServer() {
+    queue.enqueue(NewMessage.of("private").metadata("k", "v").idempotencyKey("key"));
+    var claim = queue.claim(1, WAIT).get(0);
+    assertEquals(Map.of("k", "v"), claim.metadata());
+    assertEquals(
+        "message %s (queue %s, attempt 1)".formatted(claim.id(), queue.name()), claim.toString());
+    assertEquals(MessageState.PROCESSING, queue.cancelByKey("key"));
+    assertEquals(Outcome.CANCELLED, claim.release());
+  }
+}

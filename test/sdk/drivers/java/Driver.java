@@ -1,0 +1,331 @@
+package conformance;
+
+import static java.nio.charset.StandardCharsets.UTF_8;
+
+import com.fasterxml.jackson.core.JsonFactory;
+import com.fasterxml.jackson.core.StreamReadConstraints;
+import com.fasterxml.jackson.databind.JsonNode;
+import com.fasterxml.jackson.databind.ObjectMapper;
+import com.google.common.util.concurrent.Uninterruptibles;
+import dev.queuebox.CancelCause;
+import dev.queuebox.Claim;
+import dev.queuebox.Codec;
+import dev.queuebox.Enqueued;
+import dev.queuebox.Job;
+import dev.queuebox.JobQueue;
+import dev.queuebox.NewMessage;
+import dev.queuebox.QueueBox;
+import dev.queuebox.QueueBoxException;
+import dev.queuebox.RejectException;
+import dev.queuebox.RetryAfterException;
+import dev.queuebox.SnoozeException;
+import io.opentelemetry.api.trace.Span;
+import io.opentelemetry.api.trace.SpanContext;
+import io.opentelemetry.api.trace.TraceFlags;
+import io.opentelemetry.api.trace.TraceState;
+import io.opentelemetry.context.Context;
+import java.io.BufferedReader;
+import java.io.IOException;
+import java.io.InputStreamReader;
+import java.io.UncheckedIOException;
+import java.nio.file.Files;
+import java.nio.file.Path;
+import java.sql.Connection;
+import java.sql.DriverManager;
+import java.sql.SQLException;
+import java.time.Duration;
+import java.util.ArrayList;
+import java.util.HashMap;
+import java.util.Locale;
+import java.util.Map;
+import java.util.function.Consumer;
+
+/** Runs the commands in docs/internals/sdk-conformance.md with the SDK's public API. */
+public final class Driver {
+  private static final ObjectMapper JSON =
+      new ObjectMapper(
+          JsonFactory.builder()
+              .streamReadConstraints(
+                  StreamReadConstraints.builder().maxStringLength(64 << 20).build())
+              .build());
+  private static final String INVALID_TEXT = "bad\0" + (char) 0xDCE9;
+
+  private final Map<String, Claim<Object, Object>> claims = new HashMap<>();
+  private QueueBox client;
+  private JsonNode database;
+
+  private Driver() {}
+
+  public static void main(String[] args) throws IOException {
+    var driver = new Driver();
+    var input = new BufferedReader(new InputStreamReader(System.in, UTF_8));
+    for (String line = input.readLine(); line != null; line = input.readLine()) {
+      JsonNode command = JSON.readTree(line);
+      try {
+        write(Map.of("ok", driver.execute(command)));
+      } catch (Exception e) {
+        write(Map.of("error", error(e)));
+      }
+      if (text(command, "op").equals("work")) {
+        break;
+      }
+    }
+    if (driver.client != null) {
+      driver.client.close();
+    }
+  }
+
+  private Object execute(JsonNode c) throws Exception {
+    switch (text(c, "op")) {
+      case "connect" -> connect(c);
+      case "enqueue" -> {
+        var message = message(c, c.get("message"));
+        return Context.root()
+            .with(parentSpan(c))
+            .wrap(() -> enqueued(queue(c, "queue").enqueue(message)))
+            .call();
+      }
+      case "enqueue_batch" -> {
+        var messages = new ArrayList<NewMessage<Object>>();
+        for (JsonNode message : c.get("messages")) {
+          messages.add(message(c, message));
+        }
+        return Map.of(
+            "results",
+            queue(c, "queue").enqueueBatch(messages).stream().map(Driver::enqueued).toList());
+      }
+      case "enqueue_tx" -> {
+        try (var connection = begin();
+            var statement = connection.createStatement()) {
+          statement.execute(text(c, "sql"));
+          queue(c, "queue").enqueueIn(connection, message(c, c.get("message")));
+          end(connection, c);
+        }
+      }
+      case "wait" -> {
+        return JSON.createObjectNode()
+            .putPOJO(
+                "result", queue(c, "queue").result(text(c, "id"), millis(c.path("timeout_ms"))));
+      }
+      case "cancel" -> queue(c, "queue").cancel(text(c, "id"));
+      case "claim" -> {
+        var claimed =
+            queue(c, "queue")
+                .claim(
+                    c.path("max").asInt(), millis(c.path("wait_ms")), millis(c.path("lease_ms")));
+        claimed.forEach(claim -> claims.put(claim.id(), claim));
+        return Map.of("ids", claimed.stream().map(Claim::id).toList());
+      }
+      case "settle" -> {
+        var claim = claims.get(text(c, "id"));
+        switch (text(c, "action")) {
+          case "complete" -> claim.complete();
+          case "retry" -> claim.retry("failed");
+          case "dead_letter" -> claim.deadLetter("rejected", "failed");
+          default -> claim.release();
+        }
+      }
+      case "await_cancel" -> {
+        return cause(claims.get(text(c, "id")).onCancel().join());
+      }
+      case "work" -> work(c);
+      default -> throw new IllegalArgumentException("unknown command " + c.get("op"));
+    }
+    return Map.of();
+  }
+
+  private void connect(JsonNode c) {
+    var builder = QueueBox.builder();
+    option(c, "address", v -> builder.address(v.asText()));
+    option(c, "token", v -> builder.token(v.asText()));
+    option(c, "ca_file", v -> builder.caFile(Path.of(v.asText())));
+    option(
+        c,
+        "cert_file",
+        v -> builder.clientCertificate(Path.of(v.asText()), Path.of(text(c, "key_file"))));
+    option(c, "deadline_ms", v -> builder.deadline(millis(v)));
+    if (c.path("tracing").asBoolean()) {
+      builder.openTelemetry(SpanEvents.openTelemetry());
+    }
+    database = c.get("database");
+    client = builder.connect();
+  }
+
+  private void work(JsonNode c) {
+    var worker = client.worker();
+    option(c, "lease_ms", v -> worker.lease(millis(v)));
+    option(c, "timeout_ms", v -> worker.handlerTimeout(millis(v)));
+    option(c, "stop_timeout_ms", v -> worker.stopTimeout(millis(v)));
+    for (JsonNode q : c.get("queues")) {
+      var queue = queue(q, "name");
+      worker.handle(
+          queue,
+          q.path("concurrency").asInt(1),
+          job -> {
+            event("started", job, Map.of());
+            try {
+              return q.path("echo").asBoolean() ? job.data() : runSteps(queue, job);
+            } finally {
+              event("finished", job, Map.of());
+            }
+          });
+    }
+    worker.run();
+  }
+
+  private Object runSteps(JobQueue<Object, Object> queue, Job<Object> job) throws Exception {
+    for (JsonNode s : JSON.<JsonNode>valueToTree(job.data())) {
+      if (s.path("attempt").asInt(job.attempt()) != job.attempt()) {
+        continue;
+      }
+      switch (text(s, "do")) {
+        case "sleep", "block" -> Uninterruptibles.sleepUninterruptibly(millis(s.path("ms")));
+        case "gate" -> awaitGate(s);
+        case "await_cancel" -> {
+          try {
+            Thread.sleep(Long.MAX_VALUE);
+          } catch (InterruptedException e) {
+            event("cancelled", job, cause(job.cancelCause().orElseThrow()));
+          }
+        }
+        case "follow_up" -> job.followUpMessage(queue(s, "queue"), message(s, s.get("message")));
+        case "complete_tx" -> event("tx_closed", job, completeInTransaction(queue, job, s));
+        case "return" -> {
+          return value(s);
+        }
+        case "return_large" -> {
+          return "x".repeat(s.path("size").asInt());
+        }
+        case "return_invalid" -> {
+          return new Object();
+        }
+        case "throw" -> throw new IOException(text(s, "text"));
+        case "throw_invalid" -> throw new IOException(INVALID_TEXT);
+        case "panic" -> throw new StackOverflowError();
+        case "reject" -> throw new RejectException(text(s, "code"), text(s, "text"));
+        case "retry_after" -> throw new RetryAfterException(millis(s.path("ms")), text(s, "text"));
+        case "snooze" -> throw new SnoozeException(millis(s.path("ms")));
+        default -> throw new IllegalArgumentException("unknown step " + s.get("do"));
+      }
+    }
+    return null;
+  }
+
+  private Map<String, ?> completeInTransaction(
+      JobQueue<Object, Object> queue, Job<Object> job, JsonNode step) {
+    try (var connection = begin();
+        var statement = connection.createStatement()) {
+      queue.completeIn(connection, job, value(step));
+      statement.execute(text(step, "sql"));
+      event("tx_open", job, Map.of());
+      awaitGate(step);
+      end(connection, step);
+      return Map.of();
+    } catch (SQLException | QueueBoxException e) {
+      return Map.of("error", error(e));
+    }
+  }
+
+  private Connection begin() throws SQLException {
+    String url =
+        "jdbc:postgresql://%s:%s/%s?sslmode=disable"
+            .formatted(text(database, "host"), text(database, "port"), text(database, "name"));
+    var connection =
+        DriverManager.getConnection(url, text(database, "user"), text(database, "password"));
+    connection.setAutoCommit(false);
+    return connection;
+  }
+
+  private static void end(Connection connection, JsonNode c) throws SQLException {
+    if (c.path("commit").asBoolean()) {
+      connection.commit();
+    } else {
+      connection.rollback();
+    }
+  }
+
+  private static void awaitGate(JsonNode step) {
+    while (!Files.exists(Path.of(text(step, "path")))) {
+      Uninterruptibles.sleepUninterruptibly(Duration.ofMillis(step.path("ms").asLong(20)));
+    }
+  }
+
+  @SuppressWarnings("unchecked") // The message method creates the type that the codec expects.
+  private JobQueue<Object, Object> queue(JsonNode c, String nameField) {
+    Codec<?> codec = text(c, "codec").equals("bytes") ? Codec.bytes() : Codec.json(Object.class);
+    return (JobQueue<Object, Object>) client.queue(text(c, nameField), codec, codec);
+  }
+
+  private static NewMessage<Object> message(JsonNode c, JsonNode m) throws IOException {
+    NewMessage<Object> message =
+        NewMessage.of(
+            text(c, "codec").equals("bytes") ? m.path("data").binaryValue() : m.get("data"));
+    option(m, "key", v -> message.idempotencyKey(v.asText()));
+    option(m, "ordering_key", v -> message.orderingKey(v.asText()));
+    option(m, "priority", v -> message.priority(v.asInt()));
+    option(m, "delay_ms", v -> message.delay(millis(v)));
+    option(m, "max_attempts", v -> message.maxAttempts(v.asInt()));
+    m.path("attributes")
+        .properties()
+        .forEach(e -> message.attribute(e.getKey(), e.getValue().asText()));
+    return m.path("invalid_key").asBoolean() ? message.idempotencyKey(INVALID_TEXT) : message;
+  }
+
+  private static Span parentSpan(JsonNode c) {
+    if (!c.has("traceparent")) {
+      return Span.getInvalid();
+    }
+    String[] parts = text(c, "traceparent").split("-", -1);
+    return Span.wrap(
+        SpanContext.createFromRemoteParent(
+            parts[1], parts[2], TraceFlags.fromHex(parts[3], 0), TraceState.getDefault()));
+  }
+
+  private static void option(JsonNode node, String name, Consumer<JsonNode> set) {
+    if (node.hasNonNull(name)) {
+      set.accept(node.get(name));
+    }
+  }
+
+  private static String text(JsonNode node, String name) {
+    return node.path(name).asText();
+  }
+
+  private static Duration millis(JsonNode node) {
+    return Duration.ofMillis(node.asLong());
+  }
+
+  private static Object value(JsonNode step) {
+    return step.hasNonNull("value") ? step.get("value") : null;
+  }
+
+  private static Object enqueued(Enqueued<?> message) {
+    return Map.of("id", message.id(), "duplicate", message.duplicate());
+  }
+
+  private static Map<String, ?> cause(CancelCause cause) {
+    return Map.of("cause", cause.name().toLowerCase(Locale.ROOT));
+  }
+
+  private static Object error(Exception failure) {
+    return failure instanceof QueueBoxException e
+        ? Map.of(
+            "code", e.code(), "reason", e.reason(), "field", e.field(), "message", e.getMessage())
+        : Map.of("message", failure.toString());
+  }
+
+  private static void event(String name, Job<?> job, Map<String, ?> details) {
+    var event = new HashMap<String, Object>(details);
+    event.putAll(Map.of("event", name, "id", job.id(), "attempt", job.attempt()));
+    write(event);
+  }
+
+  static void write(Object line) {
+    try {
+      System.out.write((JSON.writeValueAsString(line) + "\n").getBytes(UTF_8));
+      System.out.flush();
+    } catch (IOException e) {
+      throw new UncheckedIOException(e);
+    }
+  }
+}
