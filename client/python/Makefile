@@ -1,0 +1,38 @@
+# The targets install their tools under .venv. They need pip 22.3 or later.
+PYTHON ?= python3
+# The oldest supported grpcio has wheels for Python 3.10 to 3.12.
+PYTHON_OLDEST ?= $(PYTHON)
+
+NEWEST := .venv/newest/bin
+OLDEST := .venv/oldest/bin
+PROGRAMS := ../../test/sdk/drivers/python/driver.py ../../examples/webhooks/worker.py
+export PYTHONPATH := $(CURDIR)/src
+
+.PHONY: check test generate stubs
+
+check: .venv/newest/installed stubs
+	diff -ru -x __init__.py -x __pycache__ src/queuebox/v1 .venv/stubs/queuebox/v1 || \
+		{ echo "the Python stubs are out of date; run make -C client/python generate" >&2; exit 1; }
+	$(NEWEST)/ruff format --config pyproject.toml --check src tests $(PROGRAMS)
+	$(NEWEST)/ruff check --config pyproject.toml src tests $(PROGRAMS)
+	$(NEWEST)/mypy src tests/static_types.py $(PROGRAMS)
+
+# Set QUEUEBOX_TEST_SERVER_BIN, or run make build in the repository root first.
+test: .venv/newest/installed .venv/oldest/installed
+	$(NEWEST)/pytest
+	$(OLDEST)/pytest tests/test_client.py tests/test_fork.py
+
+generate: stubs
+	rm -f src/queuebox/v1/*_pb2*
+	cp .venv/stubs/queuebox/v1/* src/queuebox/v1/
+
+stubs: .venv/oldest/installed
+	rm -rf .venv/stubs && mkdir .venv/stubs
+	$(OLDEST)/python -m grpc_tools.protoc -I../../proto --python_out=.venv/stubs \
+		--pyi_out=.venv/stubs --grpc_python_out=.venv/stubs ../../proto/queuebox/v1/*.proto
+	rm .venv/stubs/queuebox/v1/message_pb2_grpc.py
+
+.venv/%/installed: requirements/%.txt
+	$(if $(filter oldest,$*),$(PYTHON_OLDEST),$(PYTHON)) -m venv --clear --without-pip $(@D)
+	$(PYTHON) -m pip --python $(@D)/bin/python install -q --no-compile --only-binary :all: -r $<
+	touch $@

@@ -1,0 +1,49 @@
+"""Client and worker for QueueBox. Durations are seconds or timedelta values."""
+
+from ._aio import AsyncClient, AsyncEnqueued, AsyncHandle, AsyncQueue
+from ._arguments import EnqueueOptions, NewMessage
+from ._cancellation import Cancellation, Cause
+from ._codecs import Codec, JsonCodec, PydanticCodec
+from ._errors import (
+    Cancelled,
+    ClaimLostError,
+    MessageFailedError,
+    QueueBoxError,
+    WaitTimeoutError,
+)
+from ._handler import Middleware, Reject, RetryAfter, Snooze
+from ._job import Job
+from ._sync import Client, Enqueued, Handle, Queue
+from ._transport import VERSION
+from ._worker import AsyncWorker, Worker
+
+__version__ = VERSION
+__all__ = [
+    "AsyncClient",
+    "AsyncEnqueued",
+    "AsyncHandle",
+    "AsyncQueue",
+    "AsyncWorker",
+    "Cancellation",
+    "Cancelled",
+    "Cause",
+    "ClaimLostError",
+    "Client",
+    "Codec",
+    "EnqueueOptions",
+    "Enqueued",
+    "Handle",
+    "Job",
+    "JsonCodec",
+    "MessageFailedError",
+    "Middleware",
+    "NewMessage",
+    "PydanticCodec",
+    "Queue",
+    "QueueBoxError",
+    "Reject",
+    "RetryAfter",
+    "Snooze",
+    "WaitTimeoutError",
+    "Worker",
+]

@@ -1,0 +1,125 @@
+"""Validation of arguments. Limits that the server enforces are not repeated here."""
+
+import math
+from collections.abc import Callable, Mapping
+from datetime import datetime, timedelta
+from typing import Any, Generic, TypedDict
+
+from google.protobuf.timestamp_pb2 import Timestamp
+from typing_extensions import Unpack
+
+from ._codecs import Codec, T, encode
+from ._errors import invalid
+from .v1.producer_service_pb2 import EnqueueRequest
+
+Duration = float | timedelta
+_TEN_YEARS = 10 * 366 * 24 * 3600
+
+
+class EnqueueOptions(TypedDict, total=False):
+    """The keyword arguments of every enqueue method. None is the same as omitting an option."""
+
+    idempotency_key: str | None
+    """Deduplicates the message and lets the client retry the enqueue. At most 255 bytes."""
+    ordering_key: str | None
+    """Messages with the same key run one at a time, in enqueue order. At most 255 bytes."""
+    priority: int | None
+    """Higher priorities are claimed first. The default is 0."""
+    delay: Duration | None
+    """The time until the message can be claimed."""
+    available_time: datetime | None
+    """When the message can be claimed, as an alternative to `delay`. Needs a time zone."""
+    expire_time: datetime | None
+    """When the message is dead-lettered instead of delivered. Needs a time zone."""
+    max_attempts: int | None
+    """Overrides the queue's setting."""
+    content_type: str | None
+    """Overrides the codec's media type."""
+    attributes: Mapping[str, str] | None
+    """Headers for the handler. At most 64 entries and 64 KiB."""
+    metadata: Mapping[str, str] | None
+    """Headers that do not affect deduplication. At most 64 entries and 4 KiB."""
+
+
+class NewMessage(Generic[T]):
+    """An item for `enqueue_batch` that has its own options."""
+
+    def __init__(self, data: T, **options: Unpack[EnqueueOptions]) -> None:
+        self.data = data
+        self.options = options
+
+
+def text(field: str, value: object) -> str:
+    if not isinstance(value, str):
+        raise invalid(field, f"must be a str, not {type(value).__name__}")
+    try:
+        value.encode()
+    except UnicodeEncodeError as error:
+        raise invalid(
+            field, f"must be valid Unicode, but has a surrogate at index {error.start}"
+        ) from None
+    return value
+
+
+def integer(field: str, value: object, low: int = -(2**31), high: int = 2**31 - 1) -> int:
+    if isinstance(value, bool) or not isinstance(value, int) or not low <= value <= high:
+        raise invalid(field, f"must be an integer from {low} to {high}, not {value!r}")
+    return value
+
+
+def seconds(field: str, value: object, *, positive: bool = False) -> float:
+    if isinstance(value, timedelta):
+        value = value.total_seconds()
+    if isinstance(value, bool) or not isinstance(value, int | float):
+        raise invalid(field, f"must be seconds or a timedelta, not {type(value).__name__}")
+    if not 0 <= value <= _TEN_YEARS:
+        raise invalid(field, f"must be between 0 and 10 years, not {value} s")
+    if positive and value == 0:
+        raise invalid(field, "must be greater than 0")
+    return value
+
+
+def milliseconds(field: str, value: object) -> int:
+    # Rounding first removes floating-point error, as in 2.007 * 1000.
+    return math.ceil(round(seconds(field, value) * 1000, 3))
+
+
+def _timestamp(field: str, value: object) -> Timestamp:
+    if not isinstance(value, datetime) or value.utcoffset() is None:
+        raise invalid(field, f"must be a datetime with a time zone, not {value!r}")
+    timestamp = Timestamp()
+    timestamp.FromDatetime(value)
+    return timestamp
+
+
+def _headers(field: str, value: object) -> dict[str, str]:
+    if not isinstance(value, Mapping):
+        raise invalid(field, f"must be a mapping, not {type(value).__name__}")
+    return {text(field, key): text(field, item) for key, item in value.items()}
+
+
+_OPTIONS: dict[str, Callable[[str, object], object]] = {
+    "idempotency_key": text,
+    "ordering_key": text,
+    "priority": integer,
+    "delay": milliseconds,
+    "available_time": _timestamp,
+    "expire_time": _timestamp,
+    "max_attempts": lambda field, value: integer(field, value, 0),
+    "content_type": text,
+    "attributes": _headers,
+    "metadata": _headers,
+}
+
+
+def enqueue_request(
+    queue: str, codec: Codec[T], data: T, options: Mapping[str, object], path: str = ""
+) -> EnqueueRequest:
+    """Builds a request. In errors, `path` precedes the field name."""
+    fields: dict[str, Any] = {"content_type": codec.content_type}
+    for name, value in options.items():
+        if name not in _OPTIONS:
+            raise invalid(path + name, f"is not an option; use one of {', '.join(_OPTIONS)}")
+        if value is not None:
+            fields["delay_ms" if name == "delay" else name] = _OPTIONS[name](path + name, value)
+    return EnqueueRequest(queue=queue, payload=encode(path + "payload", codec, data), **fields)

@@ -1,0 +1,177 @@
+"""The parts that the sync and asyncio APIs share. Each operation returns a future."""
+
+import os
+import socket
+import uuid
+import weakref
+from collections.abc import Iterable
+from concurrent.futures import Future
+from functools import partial
+from typing import Any, Generic, TypeVar
+
+from ._arguments import (
+    Duration,
+    EnqueueOptions,
+    NewMessage,
+    enqueue_request,
+    integer,
+    milliseconds,
+    seconds,
+    text,
+)
+from ._claim import Claim, Outcome
+from ._codecs import Codec, R, T, codec_for
+from ._core import Core
+from ._endpoint import Endpoint, File
+from ._errors import invalid
+from ._job import Job
+from ._renewer import MAX_BATCH
+from ._runtime import Runtime
+from ._tracing import Tracer
+from ._transactions import Statement
+from ._transport import Token, Transport
+from .v1.producer_service_pb2 import (
+    CancelRequest,
+    EnqueueRequest,
+    EnqueueResponse,
+    WaitMessageRequest,
+)
+
+H = TypeVar("H", bound="BaseHandle[Any]")
+
+
+class BaseClient:
+    def __init__(
+        self,
+        address: str | None = None,
+        *,
+        token: Token = None,
+        tls: bool | None = None,
+        ca_file: File = None,
+        cert_file: File = None,
+        key_file: File = None,
+        timeout: Duration = 10,
+        worker_id: str | None = None,
+        tracer_provider: object = None,
+    ) -> None:
+        """Creates a client. It connects on first use.
+
+        Args:
+            address: HOST or HOST:PORT. The default is QUEUEBOX_SERVER, or else 127.0.0.1:7420.
+            token: A bearer token, or a function that returns one for each request. The function
+                runs on a separate thread. The default is QUEUEBOX_TOKEN.
+            tls: Whether to use TLS. By default, only a loopback address without `ca_file` and
+                `cert_file` uses plaintext. False is insecure on an untrusted network.
+            ca_file: A PEM file of CAs to trust instead of the system's.
+            cert_file: A PEM client certificate.
+            key_file: The PEM key of that certificate.
+            timeout: The total time for an enqueue or cancel, including retries.
+            worker_id: The name that operators see. The default is unique to this client.
+            tracer_provider: An OpenTelemetry TracerProvider, which enables tracing.
+        """
+        runtime = Runtime()
+        transport = Transport(
+            runtime,
+            Endpoint(address, tls, ca_file, cert_file, key_file),
+            os.getenv("QUEUEBOX_TOKEN") if token is None else token,
+            seconds("timeout", timeout, positive=True),
+        )
+        worker_id = worker_id or f"{socket.gethostname()}-{os.getpid()}-{uuid.uuid4().hex[:6]}"
+        tracer = Tracer(tracer_provider) if tracer_provider else None
+        self._core = Core(transport, text("worker_id", worker_id), tracer)
+        weakref.finalize(self, runtime.close, wait=False).atexit = False
+
+
+class BaseQueue(Generic[T, R]):
+    def __init__(self, client: BaseClient, name: str, data: object, result: object) -> None:
+        if not text("queue", name) or name != name.strip():
+            raise invalid("queue", f"must be a name without surrounding whitespace, not {name!r}")
+        if result is None and data is bytes:
+            result = bytes
+        self.name = name
+        self._client = client  # A client closes when it is no longer referenced.
+        self._core = client._core
+        self._submit = self._core.runtime.submit
+        self._codecs: tuple[Codec[T], Codec[R]] = (
+            codec_for("data", data),
+            codec_for("result", result),
+        )
+
+    def __repr__(self) -> str:
+        return f"{type(self).__name__}({self.name!r})"
+
+    def _request(self, data: T, options: EnqueueOptions, path: str = "") -> EnqueueRequest:
+        return enqueue_request(self.name, self._codecs[0], data, options, path)
+
+    def _enqueue(self, data: T, options: EnqueueOptions) -> Future[EnqueueResponse]:
+        return self._submit(partial(self._core.enqueue, self._request(data, options)))
+
+    def _enqueue_batch(self, items: Iterable[T | NewMessage[T]]) -> Future[list[EnqueueResponse]]:
+        if isinstance(items, str | bytes | dict) or not isinstance(items, Iterable):
+            raise invalid("items", f"must be an iterable of messages, not {type(items).__name__}")
+        messages = (item if isinstance(item, NewMessage) else NewMessage(item) for item in items)
+        requests = [
+            self._request(m.data, m.options, f"requests[{i}].") for i, m in enumerate(messages)
+        ]
+        return self._submit(partial(self._core.enqueue_batch, requests))
+
+    def _enqueue_statements(self, data: T, options: EnqueueOptions) -> Future[list[Statement]]:
+        return self._submit(partial(self._core.enqueue_statements, self._request(data, options)))
+
+    def _wait(
+        self, message_id: str | None, key: str | None, timeout: Duration | None
+    ) -> Future[bytes]:
+        request = WaitMessageRequest(**self._target(message_id, key))
+        limit = None if timeout is None else seconds("timeout", timeout)
+        return self._submit(partial(self._core.wait, request, limit))
+
+    def _cancel(self, message_id: str | None, key: str | None) -> Future[str]:
+        request = CancelRequest(**self._target(message_id, key))
+        return self._submit(partial(self._core.cancel, request))
+
+    def _target(self, message_id: str | None, key: str | None) -> dict[str, Any]:
+        if (message_id is None) == (key is None):
+            raise invalid("message_id", "or idempotency_key must be set, but not both")
+        field, value = ("message_id", message_id) if key is None else ("idempotency_key", key)
+        return {"queue": self.name, field: text(field, value)}
+
+    def _claim(
+        self, handle: type[H], count: int, lease: Duration, wait: Duration
+    ) -> Future[list[H]]:
+        count = integer("max_messages", count, 1, MAX_BATCH)
+        lease_ms, wait_seconds = milliseconds("lease", lease), seconds("wait", wait)
+
+        async def claim() -> list[H]:
+            max_outage = self._core.transport.timeout
+            claims = await self._core.claim(self.name, count, lease_ms, wait_seconds, max_outage)
+            return [handle(self, claim) for claim in claims]
+
+        return self._submit(claim)
+
+    def _detach(self, claim: Claim, outcome: Outcome) -> Future[list[Statement]]:
+        return self._submit(partial(self._core.detach, claim, outcome))
+
+
+class BaseHandle(Job[T]):
+    def __init__(self, queue: BaseQueue[T, Any], claim: Claim) -> None:
+        super().__init__(
+            claim.message, queue._codecs, claim.cancellation, partial(queue._detach, claim)
+        )
+        self._core = core = queue._core
+        self._claim = claim
+        # Without this, an exception in the caller could leave the lease renewing forever.
+        why = "its handle was discarded without a settlement"
+        weakref.finalize(self, core.runtime.post, core.renewer.abandon, claim, why).atexit = False
+
+    def _settle(self, outcome: Outcome) -> Future[None]:
+        return self._core.runtime.submit(partial(self._core.settle, self._claim, outcome))
+
+    def _retry(self, error: object, delay: Duration | None) -> Future[None]:
+        delay_ms = None if delay is None else milliseconds("delay", delay)
+        return self._settle(Outcome("retry", str(error), delay_ms=delay_ms))
+
+    def _dead_letter(self, code: str, error: object) -> Future[None]:
+        return self._settle(Outcome("dead_letter", str(error), str(code)))
+
+    def _release(self, delay: Duration) -> Future[None]:
+        return self._settle(Outcome("release", delay_ms=milliseconds("delay", delay)))

@@ -1,0 +1,69 @@
+"""The signal that asks a handler to stop."""
+
+import asyncio
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from typing import Literal
+
+from ._errors import Cancelled
+
+Cause = Literal["lost", "cancelled", "timeout", "shutdown"]
+
+
+class Cancellation:
+    """Tells a handler to stop. It is safe to use from any thread.
+
+    `cause` is None until the first of these events:
+
+    - "lost": the claim is lost, so the handler's outcome will be discarded.
+    - "cancelled": the message was cancelled. Returning still completes it.
+    - "timeout": the handler ran too long, and the attempt has been reported as failed.
+    - "shutdown": the worker is stopping. Raising an exception releases the message.
+    """
+
+    def __init__(self) -> None:
+        self.cause: Cause | None = None
+        self._lock = threading.Lock()
+        self._callbacks: list[Callable[[], object]] = []
+
+    def check(self) -> None:
+        """Raises Cancelled if there is a cause. Call it between the steps of a long job."""
+        if self.cause:
+            raise Cancelled(self.cause)
+
+    def wait(self, timeout: float | None = None) -> Cause | None:
+        """Blocks until there is a cause and returns it, or returns None after `timeout` seconds."""
+        event = threading.Event()
+        with self._subscribe(event.set):
+            event.wait(timeout)
+        return self.cause
+
+    async def wait_async(self) -> Cause:
+        """Waits until there is a cause and returns it."""
+        event, loop = asyncio.Event(), asyncio.get_running_loop()
+        with self._subscribe(lambda: loop.call_soon_threadsafe(event.set)):
+            while self.cause is None:
+                await event.wait()
+        return self.cause
+
+    def _signal(self, cause: Cause) -> None:
+        with self._lock:
+            if self.cause is None:
+                self.cause = cause
+                for callback in self._callbacks:
+                    with suppress(RuntimeError):  # The subscriber's event loop has been closed.
+                        callback()
+
+    @contextmanager
+    def _subscribe(self, callback: Callable[[], object]) -> Iterator[None]:
+        """Calls `callback`, which must not block, once there is a cause."""
+        with self._lock:
+            self._callbacks.append(callback)
+            if self.cause:
+                callback()
+        try:
+            yield
+        finally:
+            with self._lock:
+                self._callbacks.remove(callback)

@@ -1,0 +1,72 @@
+"""The state of one claim, and the ways to settle it."""
+
+import asyncio
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Any, Literal
+
+from ._cancellation import Cancellation
+from ._errors import sanitize
+from .v1.producer_service_pb2 import EnqueueRequest
+from .v1.worker_service_pb2 import ClaimedMessage, SettleItem
+
+Action = Literal["complete", "retry", "dead_letter", "release"]
+
+
+class Claim:
+    """A claimed message. Times are monotonic seconds. Only the client thread changes it."""
+
+    def __init__(self, queue: str, claimed: ClaimedMessage, lease: float, received: float) -> None:
+        remaining = claimed.lease_remaining_ms / 1000
+        self.queue = queue
+        self.message = claimed.message
+        self.id = self.message.message_id
+        self.token = claimed.claim_token
+        self.state: Literal["held", "settled", "lost"] = "held"
+        # True once a client transaction may have locked or completed the message.
+        self.detached = False
+        self.cancellation = Cancellation()
+        self.lease = max(lease, remaining)
+        self.deadline = received + remaining - min(remaining / 10, 1)
+        # Renew early, because the server sends signals only for claims that were renewed.
+        self.renew_at = received + min(remaining / 3, 1)
+        self.renewal: asyncio.Task[None] | None = None
+        self.renewal_failures = 0
+        self.span: Any = None
+
+    @property
+    def request_timeout(self) -> float:
+        """A timeout that leaves time to retry a request within the lease."""
+        return min(max(self.lease / 4, 0.5), 10)
+
+
+@dataclass(slots=True, repr=False)
+class Outcome:
+    """A settlement to send."""
+
+    action: Action
+    error: str = ""
+    reason_code: str = ""
+    delay_ms: int | None = None
+    result: bytes = b""
+    follow_ups: Sequence[EnqueueRequest] = ()
+    error_type: str = ""
+
+    def size(self) -> int:
+        """Estimates the encoded size in bytes."""
+        size = 512 + len(self.result) + min(len(self.error), 2000)
+        return size + sum(f.ByteSize() for f in self.follow_ups) if self.follow_ups else size
+
+    def write(self, claim: Claim, item: SettleItem) -> None:
+        request = getattr(item, self.action)
+        request.queue, request.message_id, request.claim_token = claim.queue, claim.id, claim.token
+        if self.result:
+            request.result = self.result
+        if self.follow_ups:
+            request.follow_ups.extend(self.follow_ups)
+        if self.error:
+            request.error = sanitize(self.error)
+        if self.reason_code:
+            request.reason_code = sanitize(self.reason_code, 255)
+        if self.delay_ms is not None:
+            request.delay_ms = self.delay_ms

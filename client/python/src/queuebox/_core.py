@@ -1,0 +1,175 @@
+"""The operations behind both APIs. Every coroutine runs on the client thread."""
+
+import asyncio
+import math
+import uuid
+from contextlib import nullcontext, suppress
+from time import monotonic
+
+from ._claim import Claim, Outcome
+from ._errors import MessageFailedError, QueueBoxError, WaitTimeoutError, enum_name, is_temporary
+from ._renewer import Renewer
+from ._runtime import log, resolve
+from ._settler import Settler
+from ._tracing import Tracer
+from ._transactions import QueueSql, Statement
+from ._transport import Transport, backoff
+from .v1.admin_service_pb2 import GetTransactionSqlRequest
+from .v1.message_pb2 import DeadReason, MessageState
+from .v1.producer_service_pb2 import (
+    BatchEnqueueRequest,
+    CancelRequest,
+    EnqueueRequest,
+    EnqueueResponse,
+    WaitMessageRequest,
+    WaitMessageResponse,
+)
+from .v1.worker_service_pb2 import EMPTY_REASON_QUEUE_UNKNOWN, ClaimRequest, ClaimResponse
+
+# Seconds for which transaction SQL is cached. A server upgrade may change the statements.
+_SQL_TTL = 60
+
+
+class Core:
+    def __init__(self, transport: Transport, worker_id: str, tracer: Tracer | None) -> None:
+        self.transport = transport
+        self.runtime = transport.runtime
+        self.worker_id = worker_id
+        self.tracer = tracer
+        self.renewer = Renewer(transport, worker_id)
+        self.settler = Settler(transport, self.renewer, tracer)
+        # The queue and ID of each message whose handler is running, in any worker (K8).
+        self.running: set[tuple[str, str]] = set()
+        self._sql: dict[str, tuple[QueueSql, float]] = {}
+        self._unknown_queues: set[str] = set()
+
+    async def enqueue(self, request: EnqueueRequest) -> EnqueueResponse:
+        with self.tracer.sending([request]) if self.tracer else nullcontext():
+            response: EnqueueResponse = await self.transport.call(
+                "Enqueue", request, idempotent=bool(request.idempotency_key)
+            )
+        return response
+
+    async def enqueue_batch(self, requests: list[EnqueueRequest]) -> list[EnqueueResponse]:
+        if not requests:
+            return []
+        idempotent = all(request.idempotency_key for request in requests)
+        with self.tracer.sending(requests) if self.tracer else nullcontext():
+            batch = BatchEnqueueRequest(requests=requests)
+            response = await self.transport.call("BatchEnqueue", batch, idempotent=idempotent)
+        return list(response.responses)
+
+    async def cancel(self, request: CancelRequest) -> str:
+        return _state((await self.transport.call("Cancel", request)).state)
+
+    async def wait(self, request: WaitMessageRequest, timeout: float | None) -> bytes:
+        end = math.inf if timeout is None else monotonic() + timeout
+        max_outage = self.transport.timeout if timeout is None else math.inf
+        while True:
+            response: WaitMessageResponse = await self.transport.poll(
+                "WaitMessage", request, end, max_outage=max_outage, retry_until=end
+            )
+            state = _state(response.state)
+            if state == "COMPLETED":
+                return response.result
+            summary = f"message {response.message_id} is {state}"
+            if response.finished:
+                error = MessageFailedError(
+                    f"{summary}: {response.last_error}".removesuffix(": "), "FAILED_PRECONDITION"
+                )
+                error.state = state
+                error.dead_reason = enum_name(DeadReason, response.dead_reason, "DEAD_REASON_")
+                error.reason_code, error.last_error = response.reason_code, response.last_error
+                raise error
+            if monotonic() >= end:
+                raise WaitTimeoutError(f"{summary} after {timeout:g} s", "DEADLINE_EXCEEDED")
+            # If the message is deleted, its idempotency key can refer to a new message.
+            request.message_id, request.idempotency_key = response.message_id, ""
+            await asyncio.sleep(backoff(1))
+
+    async def claim(
+        self, queue: str, count: int, lease_ms: int, wait: float, max_outage: float
+    ) -> list[Claim]:
+        """Claims up to `count` messages and starts renewing them."""
+        request = ClaimRequest(
+            queue=queue, max_messages=count, lease_ms=lease_ms, worker_id=self.worker_id
+        )
+        end, early_responses = monotonic() + wait, 0
+        while True:
+            request.claim_id, sent = str(uuid.uuid4()), monotonic()
+            try:
+                response = await self.transport.poll("Claim", request, end, max_outage=max_outage)
+            except asyncio.CancelledError:
+                await self._undo_claim(request)
+                raise
+            if (
+                response.empty_reason == EMPTY_REASON_QUEUE_UNKNOWN
+                and queue not in self._unknown_queues
+            ):
+                self._unknown_queues.add(queue)
+                log.warning(
+                    "queue %r does not exist; check the name, or enqueue to create it", queue
+                )
+            if response.messages or monotonic() >= end:
+                return self._hold(request, response)
+            if monotonic() - sent < 0.25:  # A draining server responds without waiting.
+                await asyncio.sleep(min(backoff(early_responses), end - monotonic()))
+                early_responses += 1
+
+    async def _undo_claim(self, request: ClaimRequest) -> None:
+        """Replays a cancelled Claim (C14), whose response may have been sent, and releases it."""
+        request.wait_ms = 0
+        with suppress(QueueBoxError):
+            response = await self.transport.send("Claim", request, self.transport.timeout)
+            releases = [self.settle(c, Outcome("release")) for c in self._hold(request, response)]
+            await asyncio.gather(*releases, return_exceptions=True)
+
+    def _hold(self, request: ClaimRequest, response: ClaimResponse) -> list[Claim]:
+        queue, lease, now = request.queue, request.lease_ms / 1000, monotonic()
+        claims = [Claim(queue, claimed, lease, now) for claimed in response.messages]
+        for claim in claims:
+            self.renewer.add(claim)
+        return claims
+
+    async def settle(self, claim: Claim, outcome: Outcome) -> None:
+        if claim.detached and outcome.action == "complete":
+            raise QueueBoxError(
+                "complete cannot follow complete_in; repeat the transaction or call retry",
+                "FAILED_PRECONDITION",
+            )
+        done: asyncio.Future[QueueBoxError | None] = asyncio.Future()
+        self.settler.settle(claim, outcome, lambda _claim, _outcome, error: resolve(done, error))
+        if error := await done:
+            raise error
+
+    async def enqueue_statements(self, request: EnqueueRequest) -> list[Statement]:
+        sql = await self._queue_sql(request.queue)
+        return [sql.enqueue(request), *sql.notify()]
+
+    async def detach(self, claim: Claim, outcome: Outcome) -> list[Statement]:
+        """Prepares a claim for a transaction, and returns the statements that complete it."""
+        sql = await self._queue_sql(claim.queue)
+        follow_ups = [(await self._queue_sql(f.queue)).enqueue(f) for f in outcome.follow_ups]
+        await self.renewer.detach(claim)
+        return [sql.complete(claim.id, claim.token, outcome.result), *follow_ups, *sql.notify()]
+
+    async def _queue_sql(self, queue: str) -> QueueSql:
+        request = GetTransactionSqlRequest(queue=queue)
+        sql, expiry = self._sql.get(queue, (None, 0))
+        if sql is None:
+            sql = QueueSql(await self.transport.call("GetTransactionSql", request))
+        elif monotonic() < expiry:
+            return sql
+        else:
+            try:
+                sql = QueueSql(await self.transport.send("GetTransactionSql", request, 1))
+            except QueueBoxError as error:
+                # The cached statements still work while only the server is down.
+                if not is_temporary(error):
+                    raise
+        self._sql[queue] = sql, monotonic() + _SQL_TTL
+        return sql
+
+
+def _state(state: int) -> str:
+    return enum_name(MessageState, state, "MESSAGE_STATE_")

@@ -1,0 +1,115 @@
+"""Exceptions, and their conversion from gRPC statuses."""
+
+from collections.abc import Mapping
+from typing import Any
+
+import grpc
+from google.rpc import code_pb2, error_details_pb2, status_pb2
+
+from .v1.message_pb2 import ErrorReason, ItemError
+
+_TEMPORARY_CODES = {"UNAVAILABLE", "DEADLINE_EXCEEDED", "CANCELLED", "UNKNOWN", "INTERNAL"}
+THROTTLED_REASONS = {"TOO_MANY_WAITERS", "PRINCIPAL_LIMIT"}
+CLAIM_ENDED_REASONS = {"CLAIM_LOST", "CLAIM_SETTLED", "MESSAGE_NOT_FOUND"}
+
+
+class QueueBoxError(Exception):
+    """A failed operation. Branch on `reason` or `code`, because the text may change.
+
+    Attributes:
+        code: The name of a gRPC status code, such as "INVALID_ARGUMENT".
+        reason: A reason from docs/reference/errors.md, or "".
+        metadata: The details that belong to the reason.
+        field: The name of the invalid field, or "".
+        outcome_unknown: True if the request may have been applied.
+        retry_delay: The minimum number of seconds to wait before a retry.
+    """
+
+    def __init__(
+        self,
+        message: str,
+        code: str = "UNKNOWN",
+        reason: str = "",
+        metadata: Mapping[str, str] | None = None,
+    ) -> None:
+        super().__init__(message)
+        self.code = code
+        self.reason = reason
+        self.metadata = dict(metadata or {})
+        self.field = self.metadata.get("field", "")
+        self.outcome_unknown = self.metadata.get("outcome") == "unknown"
+        self.retry_delay = 0.0
+
+
+class ClaimLostError(QueueBoxError):
+    """The worker no longer holds the claim. Stop processing the message and roll back."""
+
+
+class WaitTimeoutError(QueueBoxError, TimeoutError):
+    """The message did not finish within the timeout. It may still finish later."""
+
+
+class MessageFailedError(QueueBoxError):
+    """The awaited message ended without being completed.
+
+    `state` is "DEAD" or "CANCELLED". The other attributes are set only for a dead message.
+    """
+
+    state = dead_reason = reason_code = last_error = ""
+
+
+class Cancelled(Exception):
+    """Raised by `Cancellation.check` after a handler has been asked to stop."""
+
+
+def invalid(field: str, problem: str, reason: str = "INVALID_ARGUMENT") -> QueueBoxError:
+    return QueueBoxError(f"{field} {problem}", "INVALID_ARGUMENT", reason, {"field": field})
+
+
+def claim_lost(why: str) -> ClaimLostError:
+    return ClaimLostError(f"the claim is lost: {why}", "FAILED_PRECONDITION", "CLAIM_LOST")
+
+
+def is_temporary(error: QueueBoxError) -> bool:
+    """Reports whether the same request may succeed later."""
+    return error.code in _TEMPORARY_CODES or error.reason in THROTTLED_REASONS
+
+
+def from_rpc(call: Any) -> QueueBoxError:
+    """Converts a grpc.RpcError."""
+    info, retry = error_details_pb2.ErrorInfo(), error_details_pb2.RetryInfo()
+    for key, value in call.trailing_metadata() or ():
+        if key == "grpc-status-details-bin":
+            for detail in status_pb2.Status.FromString(value).details:
+                if not detail.Unpack(info):
+                    detail.Unpack(retry)
+    code: grpc.StatusCode = call.code()
+    error = QueueBoxError(call.details() or code.name, code.name, info.reason, info.metadata)
+    error.retry_delay = retry.retry_delay.ToMilliseconds() / 1000
+    error.outcome_unknown |= error.code in _TEMPORARY_CODES and error.reason in ("", "INTERNAL")
+    return error
+
+
+def from_item(item: ItemError) -> QueueBoxError:
+    reason = enum_name(ErrorReason, item.reason, "ERROR_REASON_")
+    kind = ClaimLostError if reason in ("CLAIM_LOST", "MESSAGE_NOT_FOUND") else QueueBoxError
+    return kind(item.message, enum_name(code_pb2.Code, item.code), reason, item.metadata)
+
+
+def enum_name(enum: Any, number: int, prefix: str = "") -> str:
+    """Returns the name of an enum value, or "" if it is unset or from a newer server."""
+    return enum.Name(number).removeprefix(prefix) if number and number in enum.values() else ""
+
+
+def describe(error: BaseException) -> str:
+    """Returns the type and text of any exception."""
+    try:
+        return f"{type(error).__name__}: {error}".removesuffix(": ")
+    except BaseException:  # __str__ is application code.
+        return type(error).__name__
+
+
+def sanitize(text: str, max_bytes: int = 2000) -> str:
+    """Escapes surrogates, removes NUL and truncates, so that the server accepts the text."""
+    encoded = text.replace("\0", "").encode(errors="backslashreplace")
+    return encoded[:max_bytes].decode(errors="ignore")

@@ -1,0 +1,143 @@
+"""Runs a handler and converts its return value or exception to an outcome."""
+
+import asyncio
+import inspect
+from collections.abc import Callable, Sequence
+from contextlib import (
+    AbstractAsyncContextManager,
+    AbstractContextManager,
+    AsyncExitStack,
+    ExitStack,
+)
+from typing import Any
+
+from ._arguments import Duration, milliseconds
+from ._claim import Outcome
+from ._errors import QueueBoxError, describe
+from ._job import Job
+from ._runtime import log
+from ._tracing import use_span
+
+Middleware = Callable[[Job[Any]], AbstractContextManager[Any] | AbstractAsyncContextManager[Any]]
+"""Returns a context manager that wraps a handler. An asynchronous one needs an async handler."""
+
+NOT_COMMITTED = "the handler returned without committing the transaction of complete_in"
+
+
+class _Settle(Exception):
+    _outcome: Outcome
+
+
+class Reject(_Settle):
+    """Raise it to dead-letter the message. The code is truncated to 255 bytes."""
+
+    def __init__(self, code: str, error: str | Exception = "") -> None:
+        super().__init__(code, error)
+        self._outcome = Outcome("dead_letter", str(error), str(code), error_type="Reject")
+
+
+class RetryAfter(_Settle):
+    """Raise it to fail the attempt and retry after `delay` instead of the queue's backoff."""
+
+    def __init__(self, delay: Duration, error: str | Exception = "") -> None:
+        super().__init__(delay, error)
+        delay_ms = milliseconds("delay", delay)
+        self._outcome = Outcome("retry", str(error), delay_ms=delay_ms, error_type="RetryAfter")
+
+
+class Snooze(_Settle):
+    """Raise it to process the message again after `delay`, without counting the attempt."""
+
+    def __init__(self, delay: Duration) -> None:
+        super().__init__(delay)
+        self._outcome = Outcome("release", delay_ms=milliseconds("delay", delay))
+
+
+class Handler:
+    """A function with its middleware. Neither `run` nor `run_async` raises an exception."""
+
+    def __init__(
+        self, function: Callable[[Job[Any]], Any], middleware: Sequence[Middleware]
+    ) -> None:
+        self._function = function
+        self._middleware: Sequence[Callable[[Job[Any]], Any]] = middleware
+        candidates = (function, inspect.unwrap(function), type(function).__call__)
+        self.is_async = any(map(inspect.iscoroutinefunction, candidates))
+
+    def run(self, job: Job[Any]) -> Outcome:
+        try:
+            _prepare(job)
+            if not self._middleware and not job._span:
+                return _returned(job, self._function(job))
+            result = None
+            with ExitStack() as stack:
+                if job._span:
+                    stack.enter_context(use_span(job._span))
+                for middleware in self._middleware:
+                    stack.enter_context(middleware(job))
+                result = self._function(job)
+            return _returned(job, result)
+        except BaseException as error:
+            return _raised(job, error)
+
+    async def run_async(self, job: Job[Any]) -> Outcome:
+        """Must run in its own task, which the job's cancellation signal cancels."""
+        task, loop = asyncio.current_task(), asyncio.get_running_loop()
+
+        def cancel() -> None:
+            # After complete_in has raised ClaimLostError, do not interrupt the rollback.
+            if task and not job._lost:
+                task.cancel()
+
+        try:
+            _prepare(job)
+            result = None
+            async with AsyncExitStack() as stack:
+                stack.enter_context(
+                    job.cancellation._subscribe(lambda: loop.call_soon_threadsafe(cancel))
+                )
+                if job._span:
+                    stack.enter_context(use_span(job._span))
+                for middleware in self._middleware:
+                    manager = middleware(job)
+                    if isinstance(manager, AbstractAsyncContextManager):
+                        await stack.enter_async_context(manager)
+                    else:
+                        stack.enter_context(manager)
+                result = await self._function(job)
+            return _returned(job, result)
+        except BaseException as error:
+            return _raised(job, error)
+
+
+def timed_out(job: Job[Any], timeout: float) -> Outcome:
+    log.warning("%r timed out after %g s", job, timeout)
+    return Outcome("retry", f"handler timed out after {timeout:g} s", error_type="timeout")
+
+
+def _prepare(job: Job[Any]) -> None:
+    if job.cancellation.cause in ("lost", "timeout"):
+        job.cancellation.check()  # Another worker may already have the message.
+    try:
+        _ = job.data
+    except QueueBoxError as error:
+        log.warning("dead-lettering %r: %s", job, error)
+        raise Reject("decode_error", error) from None
+
+
+def _returned(job: Job[Any], result: object) -> Outcome:
+    if job._in_transaction:
+        # Only the database knows whether the transaction committed. If it did, the server refuses
+        # this Retry. Complete would be wrong, because it would also succeed after a rollback.
+        return Outcome("retry", NOT_COMMITTED)
+    return job._completion(result)
+
+
+def _raised(job: Job[Any], error: BaseException) -> Outcome:
+    if isinstance(error, _Settle) and hasattr(error, "_outcome"):
+        return error._outcome
+    if job.cancellation.cause == "shutdown":
+        return Outcome("release")
+    if job.cancellation.cause is None:
+        log.warning("handler failed for %r", job, exc_info=error)
+    return Outcome("retry", describe(error), error_type=type(error).__name__)

@@ -1,0 +1,161 @@
+"""A delivered message, as handlers and low-level handles see it."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterator
+from concurrent.futures import Future
+from contextlib import contextmanager
+from datetime import datetime, timezone
+from typing import TYPE_CHECKING, Any, Generic
+
+from typing_extensions import Unpack
+
+from ._arguments import EnqueueOptions, enqueue_request
+from ._cancellation import Cancellation
+from ._claim import Outcome
+from ._codecs import Codec, T, decode, encode_result
+from ._errors import ClaimLostError, QueueBoxError
+from ._runtime import V, block
+from ._transactions import Statement, execute, execute_async
+from .v1.message_pb2 import Message
+from .v1.producer_service_pb2 import EnqueueRequest
+
+if TYPE_CHECKING:
+    from ._base import BaseQueue
+
+Detach = Callable[[Outcome], Future[list[Statement]]]
+
+
+class Job(Generic[T]):
+    """One attempt to process a message. Use `queuebox.testing` to create one in a test."""
+
+    cancellation: Cancellation
+    """Tells the handler to stop. The task of an `async def` handler is also cancelled."""
+
+    def __init__(
+        self,
+        message: Message,
+        codecs: tuple[Codec[T], Codec[Any]],
+        cancellation: Cancellation,
+        detach: Detach,
+        span: Any = None,
+    ) -> None:
+        self.cancellation = cancellation
+        self._message = message
+        self._codec, self._result_codec = codecs
+        self._detach = detach
+        self._span = span
+        self._decoded: tuple[T] | None = None
+        self._follow_ups: list[EnqueueRequest] = []
+        self._in_transaction = False
+        self._lost = False
+
+    def __repr__(self) -> str:
+        return (
+            f"{type(self).__name__}(queue={self.queue!r}, id={self.id!r}, attempt={self.attempt})"
+        )
+
+    @property
+    def data(self) -> T:
+        """The decoded payload. On a low-level handle, an invalid payload raises QueueBoxError."""
+        if self._decoded is None:
+            self._decoded = (decode("payload", self._codec, self._message.payload),)
+        return self._decoded[0]
+
+    @property
+    def id(self) -> str:
+        return self._message.message_id
+
+    @property
+    def queue(self) -> str:
+        return self._message.queue
+
+    @property
+    def attempt(self) -> int:
+        """The attempt number, starting at 1."""
+        return self._message.attempt
+
+    @property
+    def max_attempts(self) -> int:
+        """The maximum number of attempts; 0 means unlimited."""
+        return self._message.max_attempts
+
+    @property
+    def last_error(self) -> str:
+        """The error text of the most recent failed attempt, if any."""
+        return self._message.last_error
+
+    @property
+    def idempotency_key(self) -> str:
+        return self._message.idempotency_key
+
+    @property
+    def ordering_key(self) -> str:
+        return self._message.ordering_key
+
+    @property
+    def priority(self) -> int:
+        return self._message.priority
+
+    @property
+    def content_type(self) -> str:
+        return self._message.content_type
+
+    @property
+    def attributes(self) -> dict[str, str]:
+        return dict(self._message.attributes)
+
+    @property
+    def metadata(self) -> dict[str, str]:
+        return dict(self._message.metadata)
+
+    @property
+    def create_time(self) -> datetime:
+        """When the message was enqueued, by the database clock."""
+        return self._message.create_time.ToDatetime(timezone.utc)
+
+    def follow_up(
+        self, queue: BaseQueue[V, Any], data: V, **options: Unpack[EnqueueOptions]
+    ) -> None:
+        """Adds a message that is enqueued atomically with the completion. The limit is 1,000."""
+        if self._in_transaction:
+            raise QueueBoxError(
+                "call follow_up before complete_in, or use enqueue_in", "FAILED_PRECONDITION"
+            )
+        request = enqueue_request(queue.name, queue._codecs[0], data, options)
+        if tracer := queue._core.tracer:
+            tracer.inject(request)
+        self._follow_ups.append(request)
+
+    def complete_in(self, connection: object, result: object = None) -> None:
+        """Completes the message and enqueues its follow-ups when your transaction commits.
+
+        `connection` is a DB-API, SQLAlchemy or Django connection, or a SQLAlchemy session. Call
+        this method first in the transaction, and not in a savepoint that may be rolled back.
+        The transaction's row lock then protects the claim, even if the lease expires.
+
+        The worker ignores the handler's return value. If the transaction did not commit, the
+        message is retried. If this method raises ClaimLostError or a driver error, roll back.
+        """
+        with self._transaction(result) as statements:
+            execute(connection, block(statements))
+
+    async def complete_in_async(self, connection: object, result: object = None) -> None:
+        """Like `complete_in`, for an asynchronous psycopg or SQLAlchemy connection or session."""
+        with self._transaction(result) as statements:
+            await execute_async(connection, await asyncio.wrap_future(statements))
+
+    @contextmanager
+    def _transaction(self, result: object) -> Iterator[Future[list[Statement]]]:
+        self._in_transaction = True
+        try:
+            yield self._detach(self._completion(result))
+        except ClaimLostError:
+            self._lost = True
+            self.cancellation._signal("lost")
+            raise
+
+    def _completion(self, result: object) -> Outcome:
+        encoded = encode_result(self._result_codec, result)
+        return Outcome("complete", result=encoded, follow_ups=tuple(self._follow_ups))

@@ -1,0 +1,92 @@
+"""Runners execute handlers outside the client thread."""
+
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from queue import SimpleQueue
+from typing import Any
+
+from ._claim import Outcome
+from ._handler import Handler
+from ._job import Job
+from ._runtime import start_thread
+
+Report = Callable[[Job[Any], Outcome], None]
+
+
+class ThreadRunner:
+    """Runs handlers on threads that it starts on demand."""
+
+    def __init__(self, handler: Handler, report: Report) -> None:
+        self._handler = handler
+        self._report = report
+        self._jobs: SimpleQueue[Job[Any] | None] = SimpleQueue()
+        self._threads = 0
+
+    def start(self, jobs: list[Job[Any]], running: int) -> None:
+        """Starts jobs. `running` counts all unfinished jobs, including these."""
+        for job in jobs:
+            self._jobs.put(job)
+        if self._threads < running:
+            # Starting a thread blocks until it runs, which is slow while handlers use the CPU.
+            count, self._threads = running - self._threads, running
+            start_thread(
+                "start", lambda: [start_thread("handler", self._work) for _ in range(count)]
+            )
+
+    def close(self) -> None:
+        for _ in range(self._threads):
+            self._jobs.put(None)
+
+    def _work(self) -> None:
+        while job := self._jobs.get():
+            self._report(job, self._handler.run(job))
+            del job  # An idle thread must not keep a Claim response in memory.
+
+
+class TaskRunner:
+    """Runs `async def` handlers as tasks on an event loop."""
+
+    def __init__(self, handler: Handler, report: Report, loop: asyncio.AbstractEventLoop) -> None:
+        self._handler = handler
+        self._report = report
+        self._loop = loop
+        self._tasks: dict[Job[Any], asyncio.Task[Outcome]] = {}
+
+    def start(self, jobs: list[Job[Any]], running: int) -> None:
+        self._loop.call_soon_threadsafe(self._create_tasks, jobs)
+
+    def close(self) -> None:
+        pass
+
+    def _create_tasks(self, jobs: list[Job[Any]]) -> None:
+        for job in jobs:
+            task = self._tasks[job] = self._loop.create_task(self._handler.run_async(job))
+            task.add_done_callback(partial(self._done, job))
+
+    def _done(self, job: Job[Any], task: asyncio.Task[Outcome]) -> None:
+        del self._tasks[job]
+        self._report(job, Outcome("release") if task.cancelled() else task.result())
+
+
+class HandlerLoop:
+    """An event loop on its own thread, for the `async def` handlers of a blocking Worker."""
+
+    def __init__(self) -> None:
+        self.loop = asyncio.new_event_loop()
+        self._stop = self.loop.create_future()
+        start_thread("handlers", self._run)
+
+    def close(self) -> None:
+        self.loop.call_soon_threadsafe(self._stop.set_result, None)
+
+    def _run(self) -> None:
+        while not self._stop.done():
+            with suppress(SystemExit, KeyboardInterrupt):  # Raised in a handler's own subtask.
+                self.loop.run_until_complete(self._stop)
+        if tasks := asyncio.all_tasks(self.loop):
+            for task in tasks:
+                task.cancel()
+            self.loop.run_until_complete(asyncio.wait(tasks))
+        self.loop.close()

@@ -1,0 +1,121 @@
+"""The client thread, which runs all retries, renewals and settlements on a private event loop.
+
+The sync and asyncio APIs both submit coroutines to this thread and differ only in how they wait.
+Handlers, codecs and token callbacks never run on it, so they cannot delay a renewal. State that
+only this thread uses needs no locks.
+"""
+
+import asyncio
+import atexit
+import logging
+import os
+import threading
+from collections.abc import Callable, Coroutine
+from concurrent.futures import Future
+from contextlib import suppress
+from typing import Any, ClassVar, TypeVar
+
+from ._errors import QueueBoxError
+
+V = TypeVar("V")
+log = logging.getLogger("queuebox")
+
+
+def start_thread(name: str, target: Callable[[], object]) -> threading.Thread:
+    """Starts a daemon thread, so that a hung handler cannot keep the process alive."""
+    thread = threading.Thread(target=target, name=f"queuebox-{name}", daemon=True)
+    thread.start()
+    return thread
+
+
+def block(future: Future[V]) -> V:
+    """Waits for a result. If the wait is interrupted, it cancels the operation."""
+    try:
+        return future.result()
+    finally:
+        future.cancel()
+
+
+def resolve(future: asyncio.Future[V], value: V) -> None:
+    if not future.done():
+        future.set_result(value)
+
+
+class Runtime:
+    # gRPC's threads and sockets belong to the process, so a fork affects new clients too.
+    _grpc_pid: ClassVar[int | None] = None
+
+    def __init__(self) -> None:
+        self.on_close: list[Callable[[], None]] = []
+        self._closed = False
+        self._lock = threading.Lock()
+        self._thread: threading.Thread | None = None
+        self._stop = asyncio.Event()
+        self._tasks: set[asyncio.Task[Any]] = set()
+
+    def submit(self, operation: Callable[[], Coroutine[Any, Any, V]]) -> Future[V]:
+        """Runs an operation on the client thread, with the caller's context variables."""
+        if self._forked():
+            raise QueueBoxError(
+                f"process {Runtime._grpc_pid} used a QueueBox client and then forked, but gRPC "
+                "cannot be used after a fork; make the first call after the fork (in Gunicorn, "
+                'move it out of import time or remove --preload), or use the "spawn" start method',
+                "FAILED_PRECONDITION",
+            )
+
+        async def run() -> V:
+            try:
+                return await operation()
+            except asyncio.CancelledError:
+                self.check_open()
+                raise
+
+        with self._lock:
+            self.check_open()
+            if self._thread is None:
+                Runtime._grpc_pid = os.getpid()
+                self.loop = asyncio.new_event_loop()
+                self._thread = start_thread("client", self._run)
+                atexit.register(self.close)
+            return asyncio.run_coroutine_threadsafe(run(), self.loop)
+
+    def post(self, callback: Callable[..., object], *args: object) -> None:
+        """Schedules a callback on the client thread, unless that thread has ended."""
+        with suppress(RuntimeError):
+            self.loop.call_soon_threadsafe(callback, *args)
+
+    def spawn(self, coroutine: Coroutine[Any, Any, V]) -> asyncio.Task[V]:
+        """Starts a background task. Only the client thread may call it."""
+        task = self.loop.create_task(coroutine)
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+        return task
+
+    def check_open(self) -> None:
+        if self._closed:
+            raise QueueBoxError("the client is closed; create a new one", "FAILED_PRECONDITION")
+
+    def close(self, *, wait: bool = True) -> None:
+        if self._forked():
+            return
+        with self._lock:
+            self._closed = True
+        if self._thread:
+            self.post(self._stop.set)
+            if wait:
+                self._thread.join()
+
+    @staticmethod
+    def _forked() -> bool:
+        return Runtime._grpc_pid not in (None, os.getpid())
+
+    def _run(self) -> None:
+        self.loop.run_until_complete(self._stop.wait())
+        while tasks := asyncio.all_tasks(self.loop):
+            for task in tasks:
+                task.cancel()
+            self.loop.run_until_complete(asyncio.gather(*tasks, return_exceptions=True))
+        for callback in reversed(self.on_close):
+            callback()
+        self.loop.close()
+        atexit.unregister(self.close)

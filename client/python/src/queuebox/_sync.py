@@ -1,0 +1,143 @@
+"""The blocking API."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+from typing import Any, Generic
+
+from typing_extensions import Self, Unpack
+
+from ._arguments import Duration, EnqueueOptions, NewMessage
+from ._base import BaseClient, BaseHandle, BaseQueue
+from ._codecs import Codec, R, T, decode_result
+from ._runtime import block
+from ._transactions import execute
+
+
+class Client(BaseClient):
+    """A connection to QueueBox. Create one per process and share it between threads."""
+
+    def queue(
+        self,
+        name: str,
+        data: type[T] | Codec[T] | None = None,
+        result: type[R] | Codec[R] | None = None,
+    ) -> Queue[T, R]:
+        """Returns a typed queue, without contacting the server.
+
+        `data` and `result` are each a type that JsonCodec supports, a pydantic model, `bytes` or
+        a Codec. The default is any JSON value. If `data` is `bytes`, `result` defaults to `bytes`.
+        """
+        return Queue(self, name, data, result)
+
+    def close(self) -> None:
+        """Closes the connection. Stop workers first, because unsettled claims are lost."""
+        self._core.runtime.close()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+
+class Queue(BaseQueue[T, R]):
+    """A queue with payloads of type T and results of type R. Failures raise QueueBoxError."""
+
+    def enqueue(self, data: T, **options: Unpack[EnqueueOptions]) -> Enqueued[R]:
+        """Stores a message.
+
+        A request that may have reached the server is retried only if it has an idempotency key.
+        Otherwise the error has the code UNAVAILABLE, and `outcome_unknown` is true.
+        """
+        response = block(self._enqueue(data, options))
+        return Enqueued(self, response.message_id, response.duplicate)
+
+    def enqueue_batch(self, items: Iterable[T | NewMessage[T]]) -> list[Enqueued[R]]:
+        """Stores up to 1,000 messages atomically, and returns one result for each."""
+        responses = block(self._enqueue_batch(items))
+        return [Enqueued(self, r.message_id, r.duplicate) for r in responses]
+
+    def enqueue_in(self, connection: object, data: T, **options: Unpack[EnqueueOptions]) -> None:
+        """Stores a message when your transaction commits.
+
+        `connection` is a DB-API, SQLAlchemy or Django connection, or a SQLAlchemy session. The
+        queue must exist, and `metadata` is not supported. Database errors come from the driver.
+        """
+        execute(connection, block(self._enqueue_statements(data, options)))
+
+    def result(
+        self,
+        message_id: str | None = None,
+        *,
+        idempotency_key: str | None = None,
+        timeout: Duration | None = None,
+    ) -> R:
+        """Waits for a message to complete and returns its result.
+
+        If the handler stored no result, the value is None, or empty for `bytes`. Raises
+        MessageFailedError if the message is dead or cancelled, and WaitTimeoutError after
+        `timeout`. Without a timeout, an outage that exceeds the client's timeout ends the wait.
+        """
+        encoded = block(self._wait(message_id, idempotency_key, timeout))
+        result: R = decode_result(self._codecs[1], encoded)
+        return result
+
+    def cancel(self, message_id: str | None = None, *, idempotency_key: str | None = None) -> str:
+        """Cancels a message and returns its state.
+
+        The state is "CANCELLED", or "PROCESSING" if a handler has been asked to stop. A message
+        that is "COMPLETED" or "DEAD" keeps its state.
+        """
+        return block(self._cancel(message_id, idempotency_key))
+
+    def claim(
+        self, max_messages: int = 1, *, lease: Duration = 0, wait: Duration = 0
+    ) -> list[Handle[T]]:
+        """Claims up to 1,000 messages, waiting up to `wait` for the first.
+
+        A `lease` of 0 uses the queue's default. Most programs use a Worker instead.
+        """
+        return block(self._claim(Handle, max_messages, lease, wait))
+
+
+@dataclass(frozen=True)
+class Enqueued(Generic[R]):
+    """A stored message. `duplicate` is true if its idempotency key matched an earlier message."""
+
+    queue: Queue[Any, R]
+    id: str
+    duplicate: bool
+
+    def result(self, timeout: Duration | None = None) -> R:
+        """Waits for the result. See `Queue.result`."""
+        return self.queue.result(self.id, timeout=timeout)
+
+    def cancel(self) -> str:
+        """Cancels the message. See `Queue.cancel`."""
+        return self.queue.cancel(self.id)
+
+
+class Handle(BaseHandle[T]):
+    """A claim whose lease is renewed until it is settled, lost or garbage collected.
+
+    Settle it once. A settlement is retried until the lease expires, and raises ClaimLostError if
+    the claim is lost. If the server rejects a settlement as invalid, the claim is still held.
+    """
+
+    def complete(self, result: object = None) -> None:
+        """Completes the message, stores the result and enqueues the follow-ups."""
+        block(self._settle(self._completion(result)))
+
+    def retry(self, error: str | Exception = "", *, delay: Duration | None = None) -> None:
+        """Reports a failed attempt. The default delay is the queue's backoff."""
+        block(self._retry(error, delay))
+
+    def dead_letter(self, code: str, error: str | Exception = "") -> None:
+        """Reports a permanent failure. The code is truncated to 255 bytes."""
+        block(self._dead_letter(code, error))
+
+    def release(self, *, delay: Duration = 0) -> None:
+        """Returns the message to the queue without counting the attempt."""
+        block(self._release(delay))

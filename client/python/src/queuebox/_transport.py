@@ -1,0 +1,204 @@
+"""gRPC calls and their retries. Every method runs on the client thread."""
+
+import asyncio
+import math
+import random
+from collections.abc import Callable
+from time import monotonic
+from typing import Any
+
+import grpc
+from google.protobuf.empty_pb2 import Empty
+
+from ._endpoint import Endpoint
+from ._errors import QueueBoxError, describe, from_rpc, invalid, is_temporary
+from ._runtime import Runtime, log, resolve, start_thread
+from .v1.admin_service_pb2_grpc import AdminServiceStub
+from .v1.producer_service_pb2_grpc import ProducerServiceStub
+from .v1.worker_service_pb2_grpc import WorkerServiceStub
+
+VERSION = "0.1.0"
+Token = str | Callable[[], str] | None
+Headers = tuple[tuple[str, str], ...]
+
+# Durations in seconds.
+MAX_WAIT = 20
+_CREDENTIAL_GRACE = 30
+_PROBE_AFTER_IDLE = 5
+_WARNING_INTERVAL = 30
+
+
+def backoff(failures: int, limit: float = 1) -> float:
+    return min(0.05 * 2.0 ** min(failures, 10), limit) * random.uniform(0.5, 1)
+
+
+class Transport:
+    def __init__(self, runtime: Runtime, endpoint: Endpoint, token: Token, timeout: float) -> None:
+        self.runtime = runtime
+        self.endpoint = endpoint
+        self.timeout = timeout
+        self._token = token
+        self._headers = _authorization(token) if token and not callable(token) else ()
+        self._methods: dict[str, Any] = {}
+        self._last_response = -math.inf
+        self._last_warning: dict[str, float] = {}
+
+    def method(self, name: str) -> Any:
+        """Returns an RPC's stub, and opens the channel on first use."""
+        self.runtime.check_open()
+        if not self._methods:
+            # grpc.aio is not used, because its event loops share one poller with the application's.
+            channel = self.endpoint.open(f"queuebox-python/{VERSION}")
+            self.runtime.on_close.append(channel.close)
+            for stub in (AdminServiceStub, ProducerServiceStub, WorkerServiceStub):
+                self._methods.update(vars(stub(channel)))
+            self._methods["Check"] = channel.unary_unary(
+                "/grpc.health.v1.Health/Check", Empty.SerializeToString
+            )
+        return self._methods[name]
+
+    async def headers(self, timeout: float) -> Headers:
+        callback = self._token
+        if not callable(callback):
+            return self._headers
+        fetched: asyncio.Future[Headers | str] = asyncio.Future()
+
+        def fetch() -> None:
+            try:
+                self.runtime.post(resolve, fetched, _authorization(callback()))
+            except Exception as error:
+                self.runtime.post(resolve, fetched, describe(error))
+
+        start_thread("token", fetch)
+        await asyncio.wait([fetched], timeout=timeout)
+        result = fetched.result() if fetched.done() else "timed out"
+        if isinstance(result, str):
+            raise QueueBoxError(f"the token callback failed: {result}", "UNAVAILABLE")
+        return result
+
+    async def send(
+        self, name: str, request: Any, timeout: float, *, wait_for_ready: bool = False
+    ) -> Any:
+        """Sends a request once."""
+        deadline = monotonic() + timeout
+        headers = await self.headers(timeout)
+        call = self.method(name).future(
+            request, timeout=deadline - monotonic(), metadata=headers, wait_for_ready=wait_for_ready
+        )
+        done: asyncio.Future[None] = asyncio.Future()
+        call.add_done_callback(lambda _: self.runtime.post(resolve, done, None))
+        try:
+            await done
+        finally:
+            call.cancel()
+        if call.code() is grpc.StatusCode.OK:
+            self._last_response = monotonic()
+            return call.result()
+        error = from_rpc(call)
+        self._last_response = -math.inf if error.outcome_unknown else monotonic()
+        if error.code == "RESOURCE_EXHAUSTED" and not error.reason and request.ByteSize() > 1 << 20:
+            # gRPC rejects a very large request before the server can validate it.
+            raise invalid(
+                "payload",
+                f"is too large ({error}); send a reference to the data instead",
+                "PAYLOAD_TOO_LARGE",
+            )
+        raise error
+
+    async def call(self, name: str, request: Any, *, idempotent: bool = True) -> Any:
+        """Sends a request, and retries it within the client's timeout while that is safe."""
+        deadline, failures, maybe_applied = monotonic() + self.timeout, 0, False
+        while True:
+            try:
+                await self._connect(deadline)
+                return await self.send(name, request, deadline - monotonic(), wait_for_ready=True)
+            except QueueBoxError as error:
+                maybe_applied |= error.outcome_unknown
+                error.outcome_unknown = maybe_applied
+                rotated = error.code == "UNAUTHENTICATED" and callable(self._token) and not failures
+                if error.reason == "INTERNAL" or not (is_temporary(error) or rotated):
+                    raise
+                delay = max(backoff(failures), error.retry_delay)
+                if (maybe_applied and not idempotent) or monotonic() + delay >= deadline:
+                    raise self.unavailable(name, error, maybe_applied) from None
+            failures += 1
+            await asyncio.sleep(delay)
+
+    async def poll(
+        self,
+        name: str,
+        request: Any,
+        wait_until: float,
+        *,
+        max_outage: float = math.inf,
+        retry_until: float = math.inf,
+    ) -> Any:
+        """Sends a long poll, and retries it until the server responds or a limit is reached."""
+        failures, rejected_since = 0, math.inf
+        while True:
+            sent = monotonic()
+            wait = min(max(wait_until - sent, 0), MAX_WAIT)
+            request.wait_ms = math.ceil(wait * 1000)
+            try:
+                response = await self.send(name, request, wait + max(self.timeout, 1))
+            except QueueBoxError as error:
+                now = monotonic()
+                retry_until = min(retry_until, now + max_outage)
+                if error.code == "UNAUTHENTICATED":
+                    # The credential may be in rotation. A long wait shows that it was accepted.
+                    rejected_since = now if now - sent > 5 else min(rejected_since, now)
+                    if now >= min(rejected_since + _CREDENTIAL_GRACE, retry_until):
+                        raise
+                elif not is_temporary(error):
+                    raise
+                if now >= retry_until:
+                    raise self.unavailable(name, error, name == "Claim") from None
+                self.warn(name, error)
+                await asyncio.sleep(
+                    min(max(backoff(failures), error.retry_delay), retry_until - now)
+                )
+                failures += 1
+            else:
+                return response
+
+    async def _connect(self, deadline: float) -> None:
+        """Checks an unused or failed connection with a request that is safe to retry.
+
+        grpcio does not report whether a failed request left the process. Without this check, the
+        client could never say that an enqueue was not applied.
+        """
+        if monotonic() - self._last_response < _PROBE_AFTER_IDLE:
+            return
+        try:
+            await self.send("Check", Empty(), deadline - monotonic())
+        except QueueBoxError as error:
+            if error.code in ("UNAVAILABLE", "DEADLINE_EXCEEDED"):
+                error.outcome_unknown = False
+                raise
+
+    def unavailable(self, name: str, cause: QueueBoxError, maybe_applied: bool) -> QueueBoxError:
+        if cause.code == "RESOURCE_EXHAUSTED":
+            return cause
+        effect = "may have been applied" if maybe_applied else "was not applied"
+        error = QueueBoxError(
+            f"{name} failed because the server at {self.endpoint.address} is unavailable; "
+            f"the request {effect}: {cause}",
+            "UNAVAILABLE",
+            cause.reason,
+            cause.metadata,
+        )
+        error.outcome_unknown = maybe_applied
+        return error
+
+    def warn(self, name: str, error: QueueBoxError) -> None:
+        """Logs a failed call, at most once per interval for each RPC."""
+        if monotonic() - self._last_warning.get(name, -math.inf) >= _WARNING_INTERVAL:
+            self._last_warning[name] = monotonic()
+            log.warning("%s to %s failed; retrying: %s", name, self.endpoint.address, error)
+
+
+def _authorization(token: object) -> Headers:
+    # gRPC's own error for an invalid header would quote the token.
+    if not isinstance(token, str) or not token.isascii() or not token.strip().isprintable():
+        raise invalid("token", "must be a str of printable ASCII characters")
+    return (("authorization", f"Bearer {token.strip()}"),)

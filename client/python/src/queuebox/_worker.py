@@ -1,0 +1,271 @@
+"""Workers: handler registration, start-up and shutdown."""
+
+import asyncio
+import math
+import multiprocessing
+import signal
+import threading
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from concurrent.futures import Future, wait
+from contextlib import contextmanager
+from typing import Any, Protocol, overload
+
+from typing_extensions import Self
+
+from ._arguments import Duration, integer, milliseconds, seconds
+from ._base import BaseClient, BaseQueue
+from ._codecs import R, T
+from ._consumer import Consumer, Registration
+from ._errors import QueueBoxError, invalid
+from ._handler import Handler, Middleware
+from ._job import Job
+from ._processes import PROCESS_NAME
+from ._runners import HandlerLoop
+from ._runtime import log
+
+
+class _Decorator(Protocol[T, R]):
+    """Checks a handler's types against its queue's, and returns the handler unchanged."""
+
+    @overload
+    def __call__(
+        self, function: Callable[[Job[T]], Awaitable[R | None]], /
+    ) -> Callable[[Job[T]], Awaitable[R | None]]: ...
+
+    @overload
+    def __call__(
+        self, function: Callable[[Job[T]], R | None], /
+    ) -> Callable[[Job[T]], R | None]: ...
+
+
+class BaseWorker:
+    def __init__(
+        self,
+        client: BaseClient,
+        *,
+        middleware: Sequence[Middleware] = (),
+        stop_timeout: Duration = 30,
+    ) -> None:
+        """Creates a worker.
+
+        Args:
+            client: The client of the worker's queues.
+            middleware: Functions that take a Job and return a context manager, outermost first.
+            stop_timeout: The maximum duration of a shutdown. Handlers are signalled at 80% of it,
+                and their messages are released at 90%. Keep it below the time that your process
+                manager allows, which is 10 s for `docker stop`.
+        """
+        if not isinstance(client, BaseClient):
+            raise invalid("client", f"must be a Client or AsyncClient, not {type(client).__name__}")
+        if not isinstance(middleware, Sequence) or not all(map(callable, middleware)):
+            raise invalid("middleware", "must be a list of functions")
+        self._core = client._core
+        self._middleware = tuple(middleware)
+        self._stop_timeout = seconds("stop_timeout", stop_timeout, positive=True)
+        self._registrations: dict[str, Registration] = {}
+        self._done: Future[None] | None = None
+
+    def handler(
+        self,
+        queue: BaseQueue[T, R],
+        *,
+        concurrency: int = 1,
+        lease: Duration = 0,
+        timeout: Duration | None = 30 * 60,
+        processes: bool = False,
+    ) -> _Decorator[T, R]:
+        """Returns a decorator that registers a `def` or `async def` handler for a queue.
+
+        Returning completes the message and stores the value as its result. Raising an exception
+        retries the message, except for Reject and Snooze.
+
+        Args:
+            queue: A queue of the worker's client.
+            concurrency: The maximum number of this queue's handlers that run at once.
+            lease: How soon a message is redelivered if the worker dies. 0 uses the queue's default.
+            timeout: The time after which an attempt fails. None disables the timeout.
+            processes: Run each concurrent handler in its own process. Use it for code that holds
+                the GIL, can crash, or must be killed at the timeout.
+        """
+        if not isinstance(queue, BaseQueue) or queue._core is not self._core:
+            raise invalid("queue", "must come from the queue method of the worker's client")
+        concurrency, lease_ms = integer("concurrency", concurrency, 1), milliseconds("lease", lease)
+        limit = math.inf if timeout is None else seconds("timeout", timeout, positive=True)
+
+        def register(function: Any) -> Any:
+            self._check_stopped()
+            if not callable(function):
+                raise invalid("handler", f"must be a function, not {type(function).__name__}")
+            if queue.name in self._registrations:
+                raise invalid("queue", f"{queue.name!r} already has a handler")
+            handler = Handler(function, self._middleware)
+            self._registrations[queue.name] = Registration(
+                queue, handler, concurrency, lease_ms, limit, processes
+            )
+            return function
+
+        return register
+
+    def _check_stopped(self) -> None:
+        if self._done and not self._done.done():
+            raise QueueBoxError("the worker is running; stop it first", "FAILED_PRECONDITION")
+
+    def _start(self, loop: asyncio.AbstractEventLoop | None) -> Future[None]:
+        self._check_stopped()
+        if not self._registrations:
+            raise invalid("handler", "is missing; register one with @worker.handler(queue)")
+        if multiprocessing.current_process().name == PROCESS_NAME:
+            raise QueueBoxError(
+                "a handler process imported a module that starts the worker; "
+                'start it under `if __name__ == "__main__":`',
+                "FAILED_PRECONDITION",
+            )
+        consumers = [Consumer(r, loop) for r in self._registrations.values()]
+        self._stopping = asyncio.Event()
+        self._done = self._core.runtime.submit(lambda: self._serve(consumers))
+        return self._done
+
+    def _request_stop(self) -> None:
+        if self._done:
+            self._core.runtime.post(self._stopping.set)
+
+    async def _serve(self, consumers: list[Consumer]) -> None:
+        queues = ", ".join(
+            f"{name} (concurrency {r.concurrency})" for name, r in self._registrations.items()
+        )
+        address, spawn = self._core.transport.endpoint.address, self._core.runtime.spawn
+        log.info(
+            "worker started: id %s, server %s, queues %s", self._core.worker_id, address, queues
+        )
+        claiming = [spawn(consumer.claim()) for consumer in consumers]
+        stopping = spawn(self._stopping.wait())
+        tasks: list[asyncio.Task[Any]] = [*claiming, stopping]
+        try:
+            tasks += [spawn(consumer.enforce_timeouts()) for consumer in consumers]
+            await asyncio.wait([*claiming, stopping], return_when=asyncio.FIRST_COMPLETED)
+            errors = [error for task in claiming if task.done() and (error := task.exception())]
+            for error in errors:
+                log.error("worker failed: %s", error)
+            log.info("worker stopping; waiting up to %g s for handlers", self._stop_timeout)
+            for task in claiming:
+                task.cancel()
+            draining = [spawn(consumer.drain(self._stop_timeout)) for consumer in consumers]
+            tasks += draining
+            await asyncio.wait(claiming + draining, timeout=self._stop_timeout)
+            if errors:
+                raise errors[0]
+        finally:
+            for task in tasks:
+                task.cancel()
+            for consumer in consumers:
+                consumer.close()
+
+    @contextmanager
+    def _stop_on_signals(self, start: Callable[[], Future[None]]) -> Iterator[Future[None]]:
+        """Starts the worker. The first signal stops it, and a second one has its usual effect."""
+        previous: dict[int, Any] = {}
+        signalled = False
+
+        def restore() -> None:
+            for number, handler in previous.items():
+                signal.signal(number, signal.SIG_DFL if handler is None else handler)
+
+        def stop(*_: object) -> None:
+            nonlocal signalled
+            signalled = True
+            restore()
+            self._request_stop()
+
+        if threading.current_thread() is threading.main_thread():
+            for number in (signal.SIGINT, signal.SIGTERM):
+                previous[number] = signal.signal(number, stop)
+        try:
+            done = start()
+            if signalled:
+                self._request_stop()
+            yield done
+        finally:
+            restore()
+
+
+class Worker(BaseWorker):
+    """Runs handlers for one or more queues. A `with` statement starts and stops it.
+
+    `def` handlers run on threads. `async def` handlers share an event loop on another thread.
+    """
+
+    def run(self) -> None:
+        """Runs until `stop` is called or, on the main thread, until SIGTERM or SIGINT.
+
+        The worker outlasts a server outage. A permanent error, such as a denied permission, stops
+        it and is raised as QueueBoxError.
+        """
+        with self._stop_on_signals(self._start_with_loop) as done:
+            # A signal that another thread receives does not interrupt the wait.
+            while not done.done():
+                wait([done], timeout=0.2)
+        done.result()
+
+    def start(self) -> None:
+        """Starts the worker in the background, without handling signals."""
+        self._start_with_loop()
+
+    def stop(self) -> None:
+        """Stops the worker within its stop timeout, and raises its permanent error, if any.
+
+        It waits for the handlers, so do not call it from a handler.
+        """
+        self._request_stop()
+        if self._done:
+            self._done.result()
+
+    def __enter__(self) -> Self:
+        self.start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.stop()
+
+    def _start_with_loop(self) -> Future[None]:
+        if not any(r.handler.is_async for r in self._registrations.values()):
+            return self._start(None)
+        handlers = HandlerLoop()
+        try:
+            done = self._start(handlers.loop)
+        except BaseException:
+            handlers.close()
+            raise
+        done.add_done_callback(lambda _: handlers.close())
+        return done
+
+
+class AsyncWorker(BaseWorker):
+    """The asyncio version of `Worker`. `async def` handlers run on the loop that starts it."""
+
+    async def run(self) -> None:
+        """Like `Worker.run`. Cancelling the task also stops the worker gracefully."""
+        with self._stop_on_signals(lambda: self._start(asyncio.get_running_loop())) as done:
+            finished = asyncio.wrap_future(done)
+            try:
+                while not finished.done():
+                    await asyncio.wait([finished], timeout=0.2)
+            finally:
+                self._request_stop()
+                await asyncio.shield(finished)
+
+    async def start(self) -> None:
+        """Starts the worker in the background, without handling signals."""
+        self._start(asyncio.get_running_loop())
+
+    async def stop(self) -> None:
+        """Like `Worker.stop`."""
+        self._request_stop()
+        if self._done:
+            await asyncio.shield(asyncio.wrap_future(self._done))
+
+    async def __aenter__(self) -> Self:
+        await self.start()
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.stop()

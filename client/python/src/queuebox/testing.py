@@ -1,0 +1,170 @@
+"""Helpers that test handlers and producers without a server."""
+
+import asyncio
+import json
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import Future
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from datetime import timezone
+from typing import Any, Generic
+from unittest.mock import patch
+
+from typing_extensions import Unpack
+
+from ._arguments import EnqueueOptions
+from ._base import BaseClient, BaseQueue
+from ._cancellation import Cancellation, Cause
+from ._claim import Action, Outcome
+from ._codecs import R, T, decode_result
+from ._errors import sanitize
+from ._handler import NOT_COMMITTED, Handler, Middleware
+from ._job import Job
+from ._transactions import Statement
+from .v1.message_pb2 import Message
+from .v1.producer_service_pb2 import EnqueueRequest, EnqueueResponse
+
+__all__ = ["HandlerRun", "Recorded", "record_enqueues", "run_handler", "run_handler_async"]
+
+
+@dataclass
+class Recorded:
+    """A message that would have been enqueued. `data` is its parsed JSON, or else its bytes."""
+
+    queue: str
+    data: Any
+    options: dict[str, Any] = field(default_factory=dict)
+
+
+@dataclass
+class HandlerRun(Generic[R]):
+    """What a worker would have done after the handler ended. `delay` is in seconds."""
+
+    outcome: Action
+    result: R | None
+    error: str
+    reason_code: str
+    delay: float | None
+    follow_ups: list[Recorded]
+    enqueued: list[Recorded]
+
+
+@contextmanager
+def record_enqueues(client: BaseClient) -> Iterator[list[Recorded]]:
+    """Records the client's enqueues, including those in transactions, instead of sending them."""
+    recorded: list[Recorded] = []
+
+    async def enqueue(request: EnqueueRequest) -> EnqueueResponse:
+        recorded.append(_record(request))
+        return EnqueueResponse(message_id=f"recorded-{len(recorded)}")
+
+    async def batch(requests: list[EnqueueRequest]) -> list[EnqueueResponse]:
+        return [await enqueue(request) for request in requests]
+
+    async def statements(request: EnqueueRequest) -> list[Statement]:
+        await enqueue(request)
+        return []
+
+    with patch.multiple(
+        client._core, enqueue=enqueue, enqueue_batch=batch, enqueue_statements=statements
+    ):
+        yield recorded
+
+
+def run_handler(
+    queue: BaseQueue[T, R],
+    handler: Callable[[Job[T]], object],
+    data: T,
+    *,
+    attempt: int = 1,
+    cause: Cause | None = None,
+    middleware: Sequence[Middleware] = (),
+    **options: Unpack[EnqueueOptions],
+) -> HandlerRun[R]:
+    """Runs a `def` or `async def` handler on one message, and records the client's enqueues.
+
+    The data and the result pass through the queue's codecs. `cause` signals cancellation as the
+    handler starts. `Job.complete_in` runs no SQL, and is assumed to commit.
+    """
+    test = _Test(queue, handler, queue._request(data, options), attempt, cause, middleware)
+    with record_enqueues(queue._client) as enqueued:
+        if test.handler.is_async:
+            return test.report(asyncio.run(test.handler.run_async(test.job)), enqueued)
+        return test.report(test.handler.run(test.job), enqueued)
+
+
+async def run_handler_async(
+    queue: BaseQueue[T, R],
+    handler: Callable[[Job[T]], object],
+    data: T,
+    *,
+    attempt: int = 1,
+    cause: Cause | None = None,
+    middleware: Sequence[Middleware] = (),
+    **options: Unpack[EnqueueOptions],
+) -> HandlerRun[R]:
+    """Like `run_handler`, but runs an `async def` handler on the current event loop."""
+    test = _Test(queue, handler, queue._request(data, options), attempt, cause, middleware)
+    with record_enqueues(queue._client) as enqueued:
+        return test.report(await asyncio.create_task(test.handler.run_async(test.job)), enqueued)
+
+
+class _Test:
+    def __init__(
+        self,
+        queue: BaseQueue[Any, Any],
+        function: Callable[[Job[Any]], object],
+        request: EnqueueRequest,
+        attempt: int,
+        cause: Cause | None,
+        middleware: Sequence[Middleware],
+    ) -> None:
+        @contextmanager
+        def signal(job: Job[Any]) -> Iterator[None]:
+            if cause:
+                job.cancellation._signal(cause)
+            yield
+
+        fields = {f.name: value for f, value in request.ListFields() if f.name != "delay_ms"}
+        message = Message(message_id="test", attempt=attempt, **fields)
+        message.create_time.GetCurrentTime()
+        self.job = Job(message, queue._codecs, Cancellation(), self._detach)
+        self.handler = Handler(function, [*middleware, signal])
+        self._completion: Outcome | None = None
+
+    def _detach(self, outcome: Outcome) -> Future[list[Statement]]:
+        self._completion = outcome
+        statements: Future[list[Statement]] = Future()
+        statements.set_result([])
+        return statements
+
+    def report(self, outcome: Outcome, enqueued: list[Recorded]) -> HandlerRun[Any]:
+        if self._completion and outcome.error == NOT_COMMITTED:
+            outcome = self._completion
+        return HandlerRun(
+            outcome.action,
+            decode_result(self.job._result_codec, outcome.result),
+            sanitize(outcome.error),
+            sanitize(outcome.reason_code, 255),
+            None if outcome.delay_ms is None else outcome.delay_ms / 1000,
+            [_record(request) for request in outcome.follow_ups],
+            enqueued,
+        )
+
+
+def _record(request: EnqueueRequest) -> Recorded:
+    options = {}
+    for descriptor, value in request.ListFields():
+        name = descriptor.name
+        if name == "delay_ms":
+            options["delay"] = value / 1000
+        elif name in ("available_time", "expire_time"):
+            options[name] = value.ToDatetime(timezone.utc)
+        elif name in ("attributes", "metadata"):
+            options[name] = dict(value)
+        elif name not in ("queue", "payload", "content_type"):
+            options[name] = value
+    is_json = request.content_type == "application/json"
+    return Recorded(
+        request.queue, json.loads(request.payload) if is_json else request.payload, options
+    )

@@ -1,0 +1,533 @@
+from google.protobuf import field_mask_pb2 as _field_mask_pb2
+from google.protobuf import timestamp_pb2 as _timestamp_pb2
+from queuebox.v1 import message_pb2 as _message_pb2
+from google.protobuf.internal import containers as _containers
+from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
+from google.protobuf import descriptor as _descriptor
+from google.protobuf import message as _message
+from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Mapping, Optional as _Optional, Union as _Union
+
+DESCRIPTOR: _descriptor.FileDescriptor
+
+class OrderingMode(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+    __slots__ = ()
+    ORDERING_MODE_UNSPECIFIED: _ClassVar[OrderingMode]
+    ORDERING_MODE_SKIP_DEAD: _ClassVar[OrderingMode]
+    ORDERING_MODE_BLOCK_ON_DEAD: _ClassVar[OrderingMode]
+
+class QueueCause(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+    __slots__ = ()
+    QUEUE_CAUSE_UNSPECIFIED: _ClassVar[QueueCause]
+    QUEUE_CAUSE_HEALTHY: _ClassVar[QueueCause]
+    QUEUE_CAUSE_EMPTY: _ClassVar[QueueCause]
+    QUEUE_CAUSE_ONLY_DELAYED: _ClassVar[QueueCause]
+    QUEUE_CAUSE_PAUSED: _ClassVar[QueueCause]
+    QUEUE_CAUSE_NO_WORKERS: _ClassVar[QueueCause]
+    QUEUE_CAUSE_WORKERS_BUSY: _ClassVar[QueueCause]
+    QUEUE_CAUSE_LONG_RUNNING: _ClassVar[QueueCause]
+    QUEUE_CAUSE_KEY_BLOCKED_BY_RUNNING: _ClassVar[QueueCause]
+    QUEUE_CAUSE_KEY_BLOCKED_BY_DELAYED: _ClassVar[QueueCause]
+    QUEUE_CAUSE_KEY_BLOCKED_BY_DEAD: _ClassVar[QueueCause]
+    QUEUE_CAUSE_IN_FLIGHT_LIMIT: _ClassVar[QueueCause]
+    QUEUE_CAUSE_RATE_LIMIT: _ClassVar[QueueCause]
+    QUEUE_CAUSE_QUEUE_FULL: _ClassVar[QueueCause]
+ORDERING_MODE_UNSPECIFIED: OrderingMode
+ORDERING_MODE_SKIP_DEAD: OrderingMode
+ORDERING_MODE_BLOCK_ON_DEAD: OrderingMode
+QUEUE_CAUSE_UNSPECIFIED: QueueCause
+QUEUE_CAUSE_HEALTHY: QueueCause
+QUEUE_CAUSE_EMPTY: QueueCause
+QUEUE_CAUSE_ONLY_DELAYED: QueueCause
+QUEUE_CAUSE_PAUSED: QueueCause
+QUEUE_CAUSE_NO_WORKERS: QueueCause
+QUEUE_CAUSE_WORKERS_BUSY: QueueCause
+QUEUE_CAUSE_LONG_RUNNING: QueueCause
+QUEUE_CAUSE_KEY_BLOCKED_BY_RUNNING: QueueCause
+QUEUE_CAUSE_KEY_BLOCKED_BY_DELAYED: QueueCause
+QUEUE_CAUSE_KEY_BLOCKED_BY_DEAD: QueueCause
+QUEUE_CAUSE_IN_FLIGHT_LIMIT: QueueCause
+QUEUE_CAUSE_RATE_LIMIT: QueueCause
+QUEUE_CAUSE_QUEUE_FULL: QueueCause
+
+class GetServerInfoRequest(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class GetServerInfoResponse(_message.Message):
+    __slots__ = ("version", "storage", "max_payload_bytes", "max_claim_messages", "max_batch_items", "max_wait_ms", "server_time")
+    VERSION_FIELD_NUMBER: _ClassVar[int]
+    STORAGE_FIELD_NUMBER: _ClassVar[int]
+    MAX_PAYLOAD_BYTES_FIELD_NUMBER: _ClassVar[int]
+    MAX_CLAIM_MESSAGES_FIELD_NUMBER: _ClassVar[int]
+    MAX_BATCH_ITEMS_FIELD_NUMBER: _ClassVar[int]
+    MAX_WAIT_MS_FIELD_NUMBER: _ClassVar[int]
+    SERVER_TIME_FIELD_NUMBER: _ClassVar[int]
+    version: str
+    storage: str
+    max_payload_bytes: int
+    max_claim_messages: int
+    max_batch_items: int
+    max_wait_ms: int
+    server_time: _timestamp_pb2.Timestamp
+    def __init__(self, version: _Optional[str] = ..., storage: _Optional[str] = ..., max_payload_bytes: _Optional[int] = ..., max_claim_messages: _Optional[int] = ..., max_batch_items: _Optional[int] = ..., max_wait_ms: _Optional[int] = ..., server_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ...) -> None: ...
+
+class GetTransactionSqlRequest(_message.Message):
+    __slots__ = ("queue",)
+    QUEUE_FIELD_NUMBER: _ClassVar[int]
+    queue: str
+    def __init__(self, queue: _Optional[str] = ...) -> None: ...
+
+class GetTransactionSqlResponse(_message.Message):
+    __slots__ = ("contract_version", "dialect", "statements")
+    CONTRACT_VERSION_FIELD_NUMBER: _ClassVar[int]
+    DIALECT_FIELD_NUMBER: _ClassVar[int]
+    STATEMENTS_FIELD_NUMBER: _ClassVar[int]
+    contract_version: int
+    dialect: str
+    statements: _containers.RepeatedCompositeFieldContainer[TransactionSql]
+    def __init__(self, contract_version: _Optional[int] = ..., dialect: _Optional[str] = ..., statements: _Optional[_Iterable[_Union[TransactionSql, _Mapping]]] = ...) -> None: ...
+
+class TransactionSql(_message.Message):
+    __slots__ = ("name", "sql", "parameters")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    SQL_FIELD_NUMBER: _ClassVar[int]
+    PARAMETERS_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    sql: str
+    parameters: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, name: _Optional[str] = ..., sql: _Optional[str] = ..., parameters: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class RetryPolicy(_message.Message):
+    __slots__ = ("min_backoff_ms", "max_backoff_ms", "multiplier", "jitter")
+    MIN_BACKOFF_MS_FIELD_NUMBER: _ClassVar[int]
+    MAX_BACKOFF_MS_FIELD_NUMBER: _ClassVar[int]
+    MULTIPLIER_FIELD_NUMBER: _ClassVar[int]
+    JITTER_FIELD_NUMBER: _ClassVar[int]
+    min_backoff_ms: int
+    max_backoff_ms: int
+    multiplier: float
+    jitter: float
+    def __init__(self, min_backoff_ms: _Optional[int] = ..., max_backoff_ms: _Optional[int] = ..., multiplier: _Optional[float] = ..., jitter: _Optional[float] = ...) -> None: ...
+
+class Queue(_message.Message):
+    __slots__ = ("queue", "paused", "default_lease_ms", "min_lease_ms", "max_lease_ms", "max_attempts", "retry_policy", "max_in_flight", "max_claims_per_second", "ordering_mode", "completed_retention_ms", "dead_retention_ms", "create_time", "etag", "max_messages", "max_attempt_duration_ms")
+    QUEUE_FIELD_NUMBER: _ClassVar[int]
+    PAUSED_FIELD_NUMBER: _ClassVar[int]
+    DEFAULT_LEASE_MS_FIELD_NUMBER: _ClassVar[int]
+    MIN_LEASE_MS_FIELD_NUMBER: _ClassVar[int]
+    MAX_LEASE_MS_FIELD_NUMBER: _ClassVar[int]
+    MAX_ATTEMPTS_FIELD_NUMBER: _ClassVar[int]
+    RETRY_POLICY_FIELD_NUMBER: _ClassVar[int]
+    MAX_IN_FLIGHT_FIELD_NUMBER: _ClassVar[int]
+    MAX_CLAIMS_PER_SECOND_FIELD_NUMBER: _ClassVar[int]
+    ORDERING_MODE_FIELD_NUMBER: _ClassVar[int]
+    COMPLETED_RETENTION_MS_FIELD_NUMBER: _ClassVar[int]
+    DEAD_RETENTION_MS_FIELD_NUMBER: _ClassVar[int]
+    CREATE_TIME_FIELD_NUMBER: _ClassVar[int]
+    ETAG_FIELD_NUMBER: _ClassVar[int]
+    MAX_MESSAGES_FIELD_NUMBER: _ClassVar[int]
+    MAX_ATTEMPT_DURATION_MS_FIELD_NUMBER: _ClassVar[int]
+    queue: str
+    paused: bool
+    default_lease_ms: int
+    min_lease_ms: int
+    max_lease_ms: int
+    max_attempts: int
+    retry_policy: RetryPolicy
+    max_in_flight: int
+    max_claims_per_second: float
+    ordering_mode: OrderingMode
+    completed_retention_ms: int
+    dead_retention_ms: int
+    create_time: _timestamp_pb2.Timestamp
+    etag: str
+    max_messages: int
+    max_attempt_duration_ms: int
+    def __init__(self, queue: _Optional[str] = ..., paused: bool = ..., default_lease_ms: _Optional[int] = ..., min_lease_ms: _Optional[int] = ..., max_lease_ms: _Optional[int] = ..., max_attempts: _Optional[int] = ..., retry_policy: _Optional[_Union[RetryPolicy, _Mapping]] = ..., max_in_flight: _Optional[int] = ..., max_claims_per_second: _Optional[float] = ..., ordering_mode: _Optional[_Union[OrderingMode, str]] = ..., completed_retention_ms: _Optional[int] = ..., dead_retention_ms: _Optional[int] = ..., create_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., etag: _Optional[str] = ..., max_messages: _Optional[int] = ..., max_attempt_duration_ms: _Optional[int] = ...) -> None: ...
+
+class CreateQueueRequest(_message.Message):
+    __slots__ = ("queue",)
+    QUEUE_FIELD_NUMBER: _ClassVar[int]
+    queue: Queue
+    def __init__(self, queue: _Optional[_Union[Queue, _Mapping]] = ...) -> None: ...
+
+class CreateQueueResponse(_message.Message):
+    __slots__ = ("queue",)
+    QUEUE_FIELD_NUMBER: _ClassVar[int]
+    queue: Queue
+    def __init__(self, queue: _Optional[_Union[Queue, _Mapping]] = ...) -> None: ...
+
+class GetQueueRequest(_message.Message):
+    __slots__ = ("queue",)
+    QUEUE_FIELD_NUMBER: _ClassVar[int]
+    queue: str
+    def __init__(self, queue: _Optional[str] = ...) -> None: ...
+
+class GetQueueResponse(_message.Message):
+    __slots__ = ("queue",)
+    QUEUE_FIELD_NUMBER: _ClassVar[int]
+    queue: Queue
+    def __init__(self, queue: _Optional[_Union[Queue, _Mapping]] = ...) -> None: ...
+
+class ListQueuesRequest(_message.Message):
+    __slots__ = ("page_size", "page_token")
+    PAGE_SIZE_FIELD_NUMBER: _ClassVar[int]
+    PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    page_size: int
+    page_token: str
+    def __init__(self, page_size: _Optional[int] = ..., page_token: _Optional[str] = ...) -> None: ...
+
+class ListQueuesResponse(_message.Message):
+    __slots__ = ("queues", "next_page_token")
+    QUEUES_FIELD_NUMBER: _ClassVar[int]
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    queues: _containers.RepeatedCompositeFieldContainer[Queue]
+    next_page_token: str
+    def __init__(self, queues: _Optional[_Iterable[_Union[Queue, _Mapping]]] = ..., next_page_token: _Optional[str] = ...) -> None: ...
+
+class UpdateQueueRequest(_message.Message):
+    __slots__ = ("queue", "update_mask")
+    QUEUE_FIELD_NUMBER: _ClassVar[int]
+    UPDATE_MASK_FIELD_NUMBER: _ClassVar[int]
+    queue: Queue
+    update_mask: _field_mask_pb2.FieldMask
+    def __init__(self, queue: _Optional[_Union[Queue, _Mapping]] = ..., update_mask: _Optional[_Union[_field_mask_pb2.FieldMask, _Mapping]] = ...) -> None: ...
+
+class UpdateQueueResponse(_message.Message):
+    __slots__ = ("queue",)
+    QUEUE_FIELD_NUMBER: _ClassVar[int]
+    queue: Queue
+    def __init__(self, queue: _Optional[_Union[Queue, _Mapping]] = ...) -> None: ...
+
+class PauseQueueRequest(_message.Message):
+    __slots__ = ("queue",)
+    QUEUE_FIELD_NUMBER: _ClassVar[int]
+    queue: str
+    def __init__(self, queue: _Optional[str] = ...) -> None: ...
+
+class PauseQueueResponse(_message.Message):
+    __slots__ = ("queue",)
+    QUEUE_FIELD_NUMBER: _ClassVar[int]
+    queue: Queue
+    def __init__(self, queue: _Optional[_Union[Queue, _Mapping]] = ...) -> None: ...
+
+class ResumeQueueRequest(_message.Message):
+    __slots__ = ("queue",)
+    QUEUE_FIELD_NUMBER: _ClassVar[int]
+    queue: str
+    def __init__(self, queue: _Optional[str] = ...) -> None: ...
+
+class ResumeQueueResponse(_message.Message):
+    __slots__ = ("queue",)
+    QUEUE_FIELD_NUMBER: _ClassVar[int]
+    queue: Queue
+    def __init__(self, queue: _Optional[_Union[Queue, _Mapping]] = ...) -> None: ...
+
+class DeleteQueueRequest(_message.Message):
+    __slots__ = ("queue", "force")
+    QUEUE_FIELD_NUMBER: _ClassVar[int]
+    FORCE_FIELD_NUMBER: _ClassVar[int]
+    queue: str
+    force: bool
+    def __init__(self, queue: _Optional[str] = ..., force: bool = ...) -> None: ...
+
+class DeleteQueueResponse(_message.Message):
+    __slots__ = ("queue",)
+    QUEUE_FIELD_NUMBER: _ClassVar[int]
+    queue: Queue
+    def __init__(self, queue: _Optional[_Union[Queue, _Mapping]] = ...) -> None: ...
+
+class GetQueueStatsRequest(_message.Message):
+    __slots__ = ("queue",)
+    QUEUE_FIELD_NUMBER: _ClassVar[int]
+    queue: str
+    def __init__(self, queue: _Optional[str] = ...) -> None: ...
+
+class GetQueueStatsResponse(_message.Message):
+    __slots__ = ("ready_count", "delayed_count", "leased_count", "lease_expired_count", "completed_count", "dead_count", "oldest_ready_age_ms", "waiting_claims", "server_time", "as_of_time", "blocked_count", "paused", "longest_attempt_ms")
+    READY_COUNT_FIELD_NUMBER: _ClassVar[int]
+    DELAYED_COUNT_FIELD_NUMBER: _ClassVar[int]
+    LEASED_COUNT_FIELD_NUMBER: _ClassVar[int]
+    LEASE_EXPIRED_COUNT_FIELD_NUMBER: _ClassVar[int]
+    COMPLETED_COUNT_FIELD_NUMBER: _ClassVar[int]
+    DEAD_COUNT_FIELD_NUMBER: _ClassVar[int]
+    OLDEST_READY_AGE_MS_FIELD_NUMBER: _ClassVar[int]
+    WAITING_CLAIMS_FIELD_NUMBER: _ClassVar[int]
+    SERVER_TIME_FIELD_NUMBER: _ClassVar[int]
+    AS_OF_TIME_FIELD_NUMBER: _ClassVar[int]
+    BLOCKED_COUNT_FIELD_NUMBER: _ClassVar[int]
+    PAUSED_FIELD_NUMBER: _ClassVar[int]
+    LONGEST_ATTEMPT_MS_FIELD_NUMBER: _ClassVar[int]
+    ready_count: int
+    delayed_count: int
+    leased_count: int
+    lease_expired_count: int
+    completed_count: int
+    dead_count: int
+    oldest_ready_age_ms: int
+    waiting_claims: int
+    server_time: _timestamp_pb2.Timestamp
+    as_of_time: _timestamp_pb2.Timestamp
+    blocked_count: int
+    paused: bool
+    longest_attempt_ms: int
+    def __init__(self, ready_count: _Optional[int] = ..., delayed_count: _Optional[int] = ..., leased_count: _Optional[int] = ..., lease_expired_count: _Optional[int] = ..., completed_count: _Optional[int] = ..., dead_count: _Optional[int] = ..., oldest_ready_age_ms: _Optional[int] = ..., waiting_claims: _Optional[int] = ..., server_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., as_of_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., blocked_count: _Optional[int] = ..., paused: bool = ..., longest_attempt_ms: _Optional[int] = ...) -> None: ...
+
+class GetMessageRequest(_message.Message):
+    __slots__ = ("queue", "message_id", "include_payload", "idempotency_key")
+    QUEUE_FIELD_NUMBER: _ClassVar[int]
+    MESSAGE_ID_FIELD_NUMBER: _ClassVar[int]
+    INCLUDE_PAYLOAD_FIELD_NUMBER: _ClassVar[int]
+    IDEMPOTENCY_KEY_FIELD_NUMBER: _ClassVar[int]
+    queue: str
+    message_id: str
+    include_payload: bool
+    idempotency_key: str
+    def __init__(self, queue: _Optional[str] = ..., message_id: _Optional[str] = ..., include_payload: bool = ..., idempotency_key: _Optional[str] = ...) -> None: ...
+
+class GetMessageResponse(_message.Message):
+    __slots__ = ("message",)
+    MESSAGE_FIELD_NUMBER: _ClassVar[int]
+    message: _message_pb2.Message
+    def __init__(self, message: _Optional[_Union[_message_pb2.Message, _Mapping]] = ...) -> None: ...
+
+class ListMessagesRequest(_message.Message):
+    __slots__ = ("queue", "filter", "include_payload", "page_size", "page_token")
+    QUEUE_FIELD_NUMBER: _ClassVar[int]
+    FILTER_FIELD_NUMBER: _ClassVar[int]
+    INCLUDE_PAYLOAD_FIELD_NUMBER: _ClassVar[int]
+    PAGE_SIZE_FIELD_NUMBER: _ClassVar[int]
+    PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    queue: str
+    filter: MessageFilter
+    include_payload: bool
+    page_size: int
+    page_token: str
+    def __init__(self, queue: _Optional[str] = ..., filter: _Optional[_Union[MessageFilter, _Mapping]] = ..., include_payload: bool = ..., page_size: _Optional[int] = ..., page_token: _Optional[str] = ...) -> None: ...
+
+class MessageFilter(_message.Message):
+    __slots__ = ("states", "ordering_key", "dead_reasons", "error_contains", "min_create_time", "max_create_time", "worker_id", "message_ids", "reason_codes", "attributes")
+    class AttributesEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: str
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
+    STATES_FIELD_NUMBER: _ClassVar[int]
+    ORDERING_KEY_FIELD_NUMBER: _ClassVar[int]
+    DEAD_REASONS_FIELD_NUMBER: _ClassVar[int]
+    ERROR_CONTAINS_FIELD_NUMBER: _ClassVar[int]
+    MIN_CREATE_TIME_FIELD_NUMBER: _ClassVar[int]
+    MAX_CREATE_TIME_FIELD_NUMBER: _ClassVar[int]
+    WORKER_ID_FIELD_NUMBER: _ClassVar[int]
+    MESSAGE_IDS_FIELD_NUMBER: _ClassVar[int]
+    REASON_CODES_FIELD_NUMBER: _ClassVar[int]
+    ATTRIBUTES_FIELD_NUMBER: _ClassVar[int]
+    states: _containers.RepeatedScalarFieldContainer[_message_pb2.MessageState]
+    ordering_key: str
+    dead_reasons: _containers.RepeatedScalarFieldContainer[_message_pb2.DeadReason]
+    error_contains: str
+    min_create_time: _timestamp_pb2.Timestamp
+    max_create_time: _timestamp_pb2.Timestamp
+    worker_id: str
+    message_ids: _containers.RepeatedScalarFieldContainer[str]
+    reason_codes: _containers.RepeatedScalarFieldContainer[str]
+    attributes: _containers.ScalarMap[str, str]
+    def __init__(self, states: _Optional[_Iterable[_Union[_message_pb2.MessageState, str]]] = ..., ordering_key: _Optional[str] = ..., dead_reasons: _Optional[_Iterable[_Union[_message_pb2.DeadReason, str]]] = ..., error_contains: _Optional[str] = ..., min_create_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., max_create_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., worker_id: _Optional[str] = ..., message_ids: _Optional[_Iterable[str]] = ..., reason_codes: _Optional[_Iterable[str]] = ..., attributes: _Optional[_Mapping[str, str]] = ...) -> None: ...
+
+class ListMessagesResponse(_message.Message):
+    __slots__ = ("messages", "next_page_token")
+    MESSAGES_FIELD_NUMBER: _ClassVar[int]
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    messages: _containers.RepeatedCompositeFieldContainer[_message_pb2.Message]
+    next_page_token: str
+    def __init__(self, messages: _Optional[_Iterable[_Union[_message_pb2.Message, _Mapping]]] = ..., next_page_token: _Optional[str] = ...) -> None: ...
+
+class ExplainMessageRequest(_message.Message):
+    __slots__ = ("queue", "message_id", "idempotency_key")
+    QUEUE_FIELD_NUMBER: _ClassVar[int]
+    MESSAGE_ID_FIELD_NUMBER: _ClassVar[int]
+    IDEMPOTENCY_KEY_FIELD_NUMBER: _ClassVar[int]
+    queue: str
+    message_id: str
+    idempotency_key: str
+    def __init__(self, queue: _Optional[str] = ..., message_id: _Optional[str] = ..., idempotency_key: _Optional[str] = ...) -> None: ...
+
+class ExplainMessageResponse(_message.Message):
+    __slots__ = ("claimable", "blockers", "blocking_message_id", "earliest_claim_time", "messages_ahead")
+    CLAIMABLE_FIELD_NUMBER: _ClassVar[int]
+    BLOCKERS_FIELD_NUMBER: _ClassVar[int]
+    BLOCKING_MESSAGE_ID_FIELD_NUMBER: _ClassVar[int]
+    EARLIEST_CLAIM_TIME_FIELD_NUMBER: _ClassVar[int]
+    MESSAGES_AHEAD_FIELD_NUMBER: _ClassVar[int]
+    claimable: bool
+    blockers: _containers.RepeatedScalarFieldContainer[str]
+    blocking_message_id: str
+    earliest_claim_time: _timestamp_pb2.Timestamp
+    messages_ahead: int
+    def __init__(self, claimable: bool = ..., blockers: _Optional[_Iterable[str]] = ..., blocking_message_id: _Optional[str] = ..., earliest_claim_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., messages_ahead: _Optional[int] = ...) -> None: ...
+
+class ExplainQueueRequest(_message.Message):
+    __slots__ = ("queue",)
+    QUEUE_FIELD_NUMBER: _ClassVar[int]
+    queue: str
+    def __init__(self, queue: _Optional[str] = ...) -> None: ...
+
+class ExplainQueueResponse(_message.Message):
+    __slots__ = ("findings", "warnings", "server_time")
+    FINDINGS_FIELD_NUMBER: _ClassVar[int]
+    WARNINGS_FIELD_NUMBER: _ClassVar[int]
+    SERVER_TIME_FIELD_NUMBER: _ClassVar[int]
+    findings: _containers.RepeatedCompositeFieldContainer[QueueFinding]
+    warnings: _containers.RepeatedScalarFieldContainer[str]
+    server_time: _timestamp_pb2.Timestamp
+    def __init__(self, findings: _Optional[_Iterable[_Union[QueueFinding, _Mapping]]] = ..., warnings: _Optional[_Iterable[str]] = ..., server_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ...) -> None: ...
+
+class QueueFinding(_message.Message):
+    __slots__ = ("cause", "problem", "description", "command", "message_id", "worker_id", "running_ms")
+    CAUSE_FIELD_NUMBER: _ClassVar[int]
+    PROBLEM_FIELD_NUMBER: _ClassVar[int]
+    DESCRIPTION_FIELD_NUMBER: _ClassVar[int]
+    COMMAND_FIELD_NUMBER: _ClassVar[int]
+    MESSAGE_ID_FIELD_NUMBER: _ClassVar[int]
+    WORKER_ID_FIELD_NUMBER: _ClassVar[int]
+    RUNNING_MS_FIELD_NUMBER: _ClassVar[int]
+    cause: QueueCause
+    problem: bool
+    description: str
+    command: str
+    message_id: str
+    worker_id: str
+    running_ms: int
+    def __init__(self, cause: _Optional[_Union[QueueCause, str]] = ..., problem: bool = ..., description: _Optional[str] = ..., command: _Optional[str] = ..., message_id: _Optional[str] = ..., worker_id: _Optional[str] = ..., running_ms: _Optional[int] = ...) -> None: ...
+
+class ListWorkersRequest(_message.Message):
+    __slots__ = ("queue", "page_token")
+    QUEUE_FIELD_NUMBER: _ClassVar[int]
+    PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    queue: str
+    page_token: str
+    def __init__(self, queue: _Optional[str] = ..., page_token: _Optional[str] = ...) -> None: ...
+
+class ListWorkersResponse(_message.Message):
+    __slots__ = ("workers", "next_page_token", "warnings", "server_time")
+    WORKERS_FIELD_NUMBER: _ClassVar[int]
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    WARNINGS_FIELD_NUMBER: _ClassVar[int]
+    SERVER_TIME_FIELD_NUMBER: _ClassVar[int]
+    workers: _containers.RepeatedCompositeFieldContainer[Worker]
+    next_page_token: str
+    warnings: _containers.RepeatedScalarFieldContainer[str]
+    server_time: _timestamp_pb2.Timestamp
+    def __init__(self, workers: _Optional[_Iterable[_Union[Worker, _Mapping]]] = ..., next_page_token: _Optional[str] = ..., warnings: _Optional[_Iterable[str]] = ..., server_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ...) -> None: ...
+
+class Worker(_message.Message):
+    __slots__ = ("worker_id", "queue", "replica", "principal", "address", "user_agent", "connected", "free_slots", "held_count", "last_seen_time")
+    WORKER_ID_FIELD_NUMBER: _ClassVar[int]
+    QUEUE_FIELD_NUMBER: _ClassVar[int]
+    REPLICA_FIELD_NUMBER: _ClassVar[int]
+    PRINCIPAL_FIELD_NUMBER: _ClassVar[int]
+    ADDRESS_FIELD_NUMBER: _ClassVar[int]
+    USER_AGENT_FIELD_NUMBER: _ClassVar[int]
+    CONNECTED_FIELD_NUMBER: _ClassVar[int]
+    FREE_SLOTS_FIELD_NUMBER: _ClassVar[int]
+    HELD_COUNT_FIELD_NUMBER: _ClassVar[int]
+    LAST_SEEN_TIME_FIELD_NUMBER: _ClassVar[int]
+    worker_id: str
+    queue: str
+    replica: str
+    principal: str
+    address: str
+    user_agent: str
+    connected: bool
+    free_slots: int
+    held_count: int
+    last_seen_time: _timestamp_pb2.Timestamp
+    def __init__(self, worker_id: _Optional[str] = ..., queue: _Optional[str] = ..., replica: _Optional[str] = ..., principal: _Optional[str] = ..., address: _Optional[str] = ..., user_agent: _Optional[str] = ..., connected: bool = ..., free_slots: _Optional[int] = ..., held_count: _Optional[int] = ..., last_seen_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ...) -> None: ...
+
+class RevokeClaimRequest(_message.Message):
+    __slots__ = ("queue", "message_id", "refund_attempt")
+    QUEUE_FIELD_NUMBER: _ClassVar[int]
+    MESSAGE_ID_FIELD_NUMBER: _ClassVar[int]
+    REFUND_ATTEMPT_FIELD_NUMBER: _ClassVar[int]
+    queue: str
+    message_id: str
+    refund_attempt: bool
+    def __init__(self, queue: _Optional[str] = ..., message_id: _Optional[str] = ..., refund_attempt: bool = ...) -> None: ...
+
+class RevokeClaimResponse(_message.Message):
+    __slots__ = ("message",)
+    MESSAGE_FIELD_NUMBER: _ClassVar[int]
+    message: _message_pb2.Message
+    def __init__(self, message: _Optional[_Union[_message_pb2.Message, _Mapping]] = ...) -> None: ...
+
+class RedriveMessagesRequest(_message.Message):
+    __slots__ = ("queue", "filter", "max_messages", "dry_run", "spread_ms", "max_attempts")
+    QUEUE_FIELD_NUMBER: _ClassVar[int]
+    FILTER_FIELD_NUMBER: _ClassVar[int]
+    MAX_MESSAGES_FIELD_NUMBER: _ClassVar[int]
+    DRY_RUN_FIELD_NUMBER: _ClassVar[int]
+    SPREAD_MS_FIELD_NUMBER: _ClassVar[int]
+    MAX_ATTEMPTS_FIELD_NUMBER: _ClassVar[int]
+    queue: str
+    filter: MessageFilter
+    max_messages: int
+    dry_run: bool
+    spread_ms: int
+    max_attempts: int
+    def __init__(self, queue: _Optional[str] = ..., filter: _Optional[_Union[MessageFilter, _Mapping]] = ..., max_messages: _Optional[int] = ..., dry_run: bool = ..., spread_ms: _Optional[int] = ..., max_attempts: _Optional[int] = ...) -> None: ...
+
+class RedriveMessagesResponse(_message.Message):
+    __slots__ = ("message_count", "more")
+    MESSAGE_COUNT_FIELD_NUMBER: _ClassVar[int]
+    MORE_FIELD_NUMBER: _ClassVar[int]
+    message_count: int
+    more: bool
+    def __init__(self, message_count: _Optional[int] = ..., more: bool = ...) -> None: ...
+
+class RescheduleMessagesRequest(_message.Message):
+    __slots__ = ("queue", "filter", "max_messages", "dry_run", "delay_ms", "available_time")
+    QUEUE_FIELD_NUMBER: _ClassVar[int]
+    FILTER_FIELD_NUMBER: _ClassVar[int]
+    MAX_MESSAGES_FIELD_NUMBER: _ClassVar[int]
+    DRY_RUN_FIELD_NUMBER: _ClassVar[int]
+    DELAY_MS_FIELD_NUMBER: _ClassVar[int]
+    AVAILABLE_TIME_FIELD_NUMBER: _ClassVar[int]
+    queue: str
+    filter: MessageFilter
+    max_messages: int
+    dry_run: bool
+    delay_ms: int
+    available_time: _timestamp_pb2.Timestamp
+    def __init__(self, queue: _Optional[str] = ..., filter: _Optional[_Union[MessageFilter, _Mapping]] = ..., max_messages: _Optional[int] = ..., dry_run: bool = ..., delay_ms: _Optional[int] = ..., available_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ...) -> None: ...
+
+class RescheduleMessagesResponse(_message.Message):
+    __slots__ = ("message_count", "more", "available_time")
+    MESSAGE_COUNT_FIELD_NUMBER: _ClassVar[int]
+    MORE_FIELD_NUMBER: _ClassVar[int]
+    AVAILABLE_TIME_FIELD_NUMBER: _ClassVar[int]
+    message_count: int
+    more: bool
+    available_time: _timestamp_pb2.Timestamp
+    def __init__(self, message_count: _Optional[int] = ..., more: bool = ..., available_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ...) -> None: ...
+
+class PurgeMessagesRequest(_message.Message):
+    __slots__ = ("queue", "filter", "max_messages", "dry_run")
+    QUEUE_FIELD_NUMBER: _ClassVar[int]
+    FILTER_FIELD_NUMBER: _ClassVar[int]
+    MAX_MESSAGES_FIELD_NUMBER: _ClassVar[int]
+    DRY_RUN_FIELD_NUMBER: _ClassVar[int]
+    queue: str
+    filter: MessageFilter
+    max_messages: int
+    dry_run: bool
+    def __init__(self, queue: _Optional[str] = ..., filter: _Optional[_Union[MessageFilter, _Mapping]] = ..., max_messages: _Optional[int] = ..., dry_run: bool = ...) -> None: ...
+
+class PurgeMessagesResponse(_message.Message):
+    __slots__ = ("message_count", "more")
+    MESSAGE_COUNT_FIELD_NUMBER: _ClassVar[int]
+    MORE_FIELD_NUMBER: _ClassVar[int]
+    message_count: int
+    more: bool
+    def __init__(self, message_count: _Optional[int] = ..., more: bool = ...) -> None: ...

@@ -1,0 +1,127 @@
+"""These tests also run on the oldest supported grpcio and protobuf."""
+
+import asyncio
+import pickle
+import subprocess
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from datetime import datetime, timedelta, timezone
+
+import pytest
+from conftest import SERVER, serve
+
+from queuebox import AsyncClient, Client, MessageFailedError, NewMessage, QueueBoxError, Worker
+from queuebox._endpoint import Endpoint
+
+
+@pytest.mark.parametrize(
+    ("given", "address", "tls"),
+    [
+        ("localhost", "localhost:7420", False),
+        ("[::1]:9", "[::1]:9", False),
+        ("10.0.0.1", "10.0.0.1:7420", True),
+        ("127.0.0.1.example.com:443", "127.0.0.1.example.com:443", True),
+    ],
+)
+def test_address_defaults(given, address, tls):
+    endpoint = Endpoint(given, None, None, None, None)
+    assert (endpoint.address, endpoint.tls) == (address, tls)
+
+
+@pytest.mark.parametrize(
+    ("field", "call"),
+    [
+        ("address", lambda q: Client("http://localhost")),
+        ("token", lambda q: Client(token="secret\nsecret")),
+        ("ca_file", lambda q: Client(ca_file=__file__)),
+        ("key_file", lambda q: Client(cert_file=__file__)),
+        ("data", lambda q: Client().queue("q", set[int])),
+        ("dealy", lambda q: q.enqueue(1, dealy=1)),
+        ("delay", lambda q: q.enqueue(1, delay=float("nan"))),
+        ("priority", lambda q: q.enqueue(1, priority=2**31)),
+        ("attributes", lambda q: q.enqueue(1, attributes={"a": 1})),
+        ("expire_time", lambda q: q.enqueue(1, expire_time=datetime(2100, 1, 1))),
+        ("ordering_key", lambda q: q.enqueue(1, ordering_key="k" * 256)),
+        ("items", lambda q: q.enqueue_batch("abc")),
+        ("requests[1].delay", lambda q: q.enqueue_batch([1, NewMessage(2, delay="1")])),
+        ("message_id", lambda q: q.cancel()),
+        ("queue", lambda q: Worker(Client()).handler(q)),
+        ("handler", lambda q: Worker(Client()).run()),
+    ],
+)
+def test_invalid_argument(queue, field, call):
+    with pytest.raises(QueueBoxError) as caught:
+        call(queue)
+    error = pickle.loads(pickle.dumps(caught.value))
+    assert (error.code, error.reason, error.field) == ("INVALID_ARGUMENT",) * 2 + (field,)
+    assert "secret" not in str(error)
+
+
+def test_times_keep_their_zone(queue):
+    west = timezone(timedelta(hours=-8))
+    queue.enqueue("later", available_time=datetime.now(west) + timedelta(hours=1))
+    queue.enqueue("now", expire_time=datetime.now(west) + timedelta(hours=1))
+    assert [handle.data for handle in queue.claim(2)] == ["now"]
+
+
+def test_result_errors(queue):
+    sent = queue.enqueue(1)
+    [handle] = queue.claim()
+    with pytest.raises(TimeoutError):
+        sent.result(timeout=0)
+    handle.dead_letter("code", "text")
+    with pytest.raises(MessageFailedError) as caught:
+        sent.result()
+    e = caught.value
+    assert (e.state, e.dead_reason, e.reason_code, e.last_error) == (
+        "DEAD",
+        "REJECTED",
+        "code",
+        "text",
+    )
+
+
+def test_discarded_handle_stops_renewing(queue):
+    queue.enqueue(1)
+    cancellation = queue.claim()[0].cancellation
+    assert cancellation.wait(60) == "lost"
+
+
+def test_close_ends_calls_claims_and_threads(queue):
+    sent = queue.enqueue(1)
+    before = set(threading.enumerate())
+    with ThreadPoolExecutor() as pool:
+        with Client(timeout=60) as client:
+            waiting = pool.submit(client.queue(queue.name).result, sent.id)
+            [handle] = client.queue(queue.name).claim()
+            sent.cancel()
+            assert handle.cancellation.wait(60) == "cancelled"  # The Heartbeat stream is open.
+        for call in (waiting.result, handle.complete):
+            with pytest.raises(QueueBoxError, match="closed"):
+                call()
+    for thread in set(threading.enumerate()) - before:
+        thread.join(60)
+        assert not thread.is_alive()
+
+
+def test_async_client_serves_several_event_loops(queue):
+    shared = AsyncClient(timeout=60).queue(queue.name)
+    sent = asyncio.run(shared.enqueue(1))
+    [handle] = asyncio.run(shared.claim())
+    asyncio.run(handle.complete(2))
+    assert asyncio.run(sent.result()) == 2
+
+
+def test_token_callback_is_called_for_each_request(tmp_path):
+    auth = f"--auth-file={tmp_path}/auth.yaml"
+    command = [SERVER, "token", "create", "test", auth, "--grant=producer:*"]
+    token = subprocess.check_output(command, env={}, text=True)
+    with (
+        serve(f"sqlite://{tmp_path}/db", auth) as address,
+        Client(address, token=lambda: token, timeout=60) as client,
+    ):
+        client.queue("q").enqueue(1)
+        token = "wrong"
+        with pytest.raises(QueueBoxError) as caught:
+            client.queue("q").enqueue(1)
+    assert caught.value.code == "UNAUTHENTICATED"

@@ -1,0 +1,104 @@
+from __future__ import annotations
+
+import enum
+import pickle
+from dataclasses import dataclass, field
+from datetime import datetime, timezone
+from decimal import Decimal
+from typing import Literal, TypedDict
+from uuid import UUID
+
+import pydantic
+import pytest
+from typing_extensions import NotRequired
+
+from queuebox import Client, JsonCodec, PydanticCodec, QueueBoxError
+from queuebox.testing import run_handler
+
+
+class Color(enum.Enum):
+    RED = "red"
+
+
+@dataclass
+class Leaf:
+    size: int
+
+
+@dataclass
+class Tree:
+    size: int
+    children: list[Tree] = field(default_factory=list)
+
+
+class Point(TypedDict):
+    x: float
+    y: NotRequired[float]
+
+
+class User(pydantic.BaseModel):
+    age: int = pydantic.Field(gt=0, alias="Age")
+
+
+@pytest.mark.parametrize(
+    ("schema", "value"),
+    [
+        (Tree, Tree(1, [Tree(2)])),
+        (Leaf | Tree, Tree(1, [Tree(2)])),
+        (Tree | Leaf, Leaf(1)),
+        (Point, {"x": 1.5}),
+        (dict[str, Color | None], {"é": Color.RED, "b": None}),
+        (tuple[UUID, ...], (UUID(int=1),)),
+        (datetime, datetime(2030, 1, 2, tzinfo=timezone.utc)),
+        (Decimal, Decimal("0.10")),
+        (Literal["a", 1], 1),
+    ],
+)
+def test_round_trip(schema, value):
+    codec = pickle.loads(pickle.dumps(JsonCodec(schema)))
+    assert codec.decode(codec.encode(value)) == value
+
+
+def test_unknown_keys_are_ignored():
+    assert JsonCodec(Tree).decode(b'{"size":1,"new":2}') == Tree(1)
+
+
+@pytest.mark.parametrize("fraction", ["5", "500000001"])
+def test_times_from_other_languages(fraction):
+    decoded = JsonCodec(datetime).decode(f'"2030-01-02T00:00:00.{fraction}Z"'.encode())
+    assert decoded == datetime(2030, 1, 2, microsecond=500_000, tzinfo=timezone.utc)
+
+
+@pytest.mark.parametrize(
+    ("codec", "payload", "problem"),
+    [
+        (JsonCodec(Tree), b'{"size":1,"children":[{"size":"secret"}]}', "$.children[0].size:"),
+        (JsonCodec(Tree), b"{}", "$.size: field is required"),
+        (JsonCodec(int), b"true", "expected int, got bool"),
+        (JsonCodec(Literal[1]), b"true", "expected one of"),
+        (JsonCodec(Color), b'"secret"', "expected Color"),
+        (JsonCodec(datetime | None), b'"secret"', "expected datetime"),
+        (JsonCodec(), b"NaN", "not valid JSON"),
+        (PydanticCodec(list[User]), b'[{"Age":"secret"}]', "$.0.Age:"),
+    ],
+)
+def test_errors_name_the_path_but_not_the_value(codec, payload, problem):
+    with pytest.raises(ValueError) as caught:
+        codec.decode(payload)
+    assert problem in str(caught.value)
+    assert "secret" not in str(caught.value)
+
+
+@pytest.mark.parametrize(
+    ("schema", "value"),
+    [(Leaf, Leaf("1")), (User, {"Age": 0}), (bytes, "a"), (bytes, 3), (None, float("nan"))],
+)
+def test_enqueue_validates(client, schema, value):
+    with pytest.raises(QueueBoxError) as caught:
+        client.queue("invalid", schema).enqueue(value)
+    assert caught.value.field == "payload"
+
+
+def test_pydantic_model_selects_its_codec():
+    users = Client().queue("users", User, result=User)
+    assert run_handler(users, lambda job: job.data, User(Age=3)).result == User(Age=3)

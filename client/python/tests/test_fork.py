@@ -1,0 +1,30 @@
+import http.client
+import os
+import signal
+import socket
+import sys
+from contextlib import closing
+
+import pytest
+from conftest import running
+
+
+@pytest.mark.parametrize(
+    ("call_before_fork", "response", "stored"),
+    [(False, "enqueued", ["child", "child"]), (True, "remove --preload", ["parent"])],
+)
+def test_gunicorn(queue, monkeypatch, call_before_fork, response, stored):
+    monkeypatch.setenv("QUEUE", queue.name)
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        fd = listener.fileno()
+        command = f"-m gunicorn --preload --no-control-socket -w 2 -b fd://{fd}".split()
+        command.append(f"app:web({call_before_fork})")
+        with running(sys.executable, *command, pass_fds=[fd], start_new_session=True) as gunicorn:
+            for path in ("/inherited", "/new"):
+                with closing(
+                    http.client.HTTPConnection(*listener.getsockname(), timeout=60)
+                ) as web:
+                    web.request("GET", path)
+                    assert response in web.getresponse().read().decode()
+            os.killpg(gunicorn.pid, signal.SIGKILL)
+    assert [handle.data for handle in queue.claim(10)] == stored

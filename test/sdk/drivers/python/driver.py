@@ -1,0 +1,266 @@
+"""The conformance driver for both Python APIs. See docs/internals/sdk-conformance.md.
+
+Commands and steps are written once, as coroutines. With the sync API they never suspend.
+"""
+
+import asyncio
+import base64
+import ctypes
+import inspect
+import json
+import logging
+import os
+import sys
+import threading
+import time
+from collections.abc import Coroutine
+from contextlib import nullcontext, suppress
+from functools import partial
+from typing import Any
+
+import queuebox
+
+Object = dict[str, Any]
+ASYNC = sys.argv[1] == "asyncio"
+INVALID_TEXT = "bad\0\udce9"
+stdout_lock = threading.Lock()
+handles: Object = {}
+# A handler process keeps this unconnected client, which is enough to build follow-ups.
+client: Any = queuebox.Client("localhost")
+database: Object = {}
+
+
+def emit(**line: object) -> None:
+    with stdout_lock:
+        sys.stdout.write(json.dumps(line) + "\n")
+        sys.stdout.flush()
+
+
+def describe(error: Exception) -> Object:
+    parts = {name: getattr(error, name, "") for name in ("code", "reason", "field")}
+    return {"message": str(error), **parts}
+
+
+async def done(value: Any) -> Any:
+    return await value if inspect.isawaitable(value) else value
+
+
+def run_sync(coroutine: Coroutine[Any, Any, Any]) -> Any:
+    try:
+        coroutine.send(None)
+    except StopIteration as stop:
+        return stop.value
+    raise RuntimeError("the sync API suspended")
+
+
+def durations(source: Object, **names: str) -> Object:
+    return {name: source[key] / 1000 for name, key in names.items() if key in source}
+
+
+def queue_of(name: str, codec: str | None) -> Any:
+    return client.queue(name, bytes if codec == "bytes" else None)
+
+
+def arguments(message: Object, codec: str = "json") -> Object:
+    return {
+        "data": base64.b64decode(message["data"]) if codec == "bytes" else message["data"],
+        "idempotency_key": INVALID_TEXT if message.get("invalid_key") else message.get("key"),
+        **{k: message.get(k) for k in ("ordering_key", "priority", "max_attempts", "attributes")},
+        **durations(message, delay="delay_ms"),
+    }
+
+
+def tracer_provider() -> object:
+    from opentelemetry.sdk.trace import SpanProcessor, TracerProvider
+
+    class Printer(SpanProcessor):
+        def on_end(self, span: Any) -> None:
+            emit(
+                event="span",
+                name=span.name,
+                trace_id=f"{span.context.trace_id:032x}",
+                span_id=f"{span.context.span_id:016x}",
+                parent_id=f"{span.parent.span_id:016x}" if span.parent else "",
+            )
+
+    provider = TracerProvider()
+    provider.add_span_processor(Printer())
+    return provider
+
+
+def traced(carrier: Object) -> Any:
+    if "traceparent" not in carrier:
+        return nullcontext()
+    from opentelemetry import propagate, trace
+
+    return trace.use_span(trace.get_current_span(propagate.extract(carrier)))
+
+
+async def connect_database() -> Any:
+    psycopg = __import__("psycopg")
+    return await done((psycopg.AsyncConnection if ASYNC else psycopg).connect(**database))
+
+
+async def sleep(ms: int) -> None:
+    end = time.monotonic() + ms / 1000
+    while (remaining := end - time.monotonic()) > 0:
+        with suppress(asyncio.CancelledError):
+            await done((asyncio.sleep if ASYNC else time.sleep)(remaining))
+
+
+async def gate(step: Object) -> None:
+    while not os.path.exists(step["path"]):
+        await sleep(step.get("ms", 20))
+
+
+async def complete_tx(job: queuebox.Job, step: Object, event: Any) -> None:
+    connection, failure = await connect_database(), None
+    try:
+        await done((job.complete_in_async if ASYNC else job.complete_in)(connection, step["value"]))
+        await done(connection.execute(step["sql"]))
+        event(event="tx_open")
+        await gate(step)
+        await done(connection.commit() if step["commit"] else connection.rollback())
+    except queuebox.QueueBoxError as error:
+        failure = describe(error)
+    await done(connection.close())
+    event(event="tx_closed", error=failure)
+
+
+async def handle(echo: bool, isolated: bool, job: queuebox.Job) -> object:
+    event = partial(emit, id=job.id, attempt=job.attempt)
+    event(event="started")
+    try:
+        if echo:
+            return job.data
+        for step in job.data:
+            match step["do"] if step.get("attempt", job.attempt) == job.attempt else None:
+                case "sleep":
+                    await sleep(step["ms"])
+                case "gate":
+                    await gate(step)
+                case "block" if isolated:
+                    ctypes.PyDLL(None).usleep(step["ms"] * 1000)
+                case "block":
+                    time.sleep(step["ms"] / 1000)
+                case "await_cancel":
+                    if not ASYNC:
+                        job.cancellation.wait()
+                    elif not job.cancellation.cause:
+                        with suppress(asyncio.CancelledError):
+                            await asyncio.Future()
+                    event(event="cancelled", cause=job.cancellation.cause)
+                case "follow_up":
+                    job.follow_up(client.queue(step["queue"]), **arguments(step["message"]))
+                case "complete_tx":
+                    await complete_tx(job, step, event)
+                case "return":
+                    return step["value"]
+                case "return_large":
+                    return "x" * step["size"]
+                case "return_invalid":
+                    return object()
+                case "throw":
+                    raise RuntimeError(step["text"])
+                case "throw_invalid":
+                    raise RuntimeError(INVALID_TEXT)
+                case "panic":
+                    raise SystemExit(3)
+                case "reject":
+                    raise queuebox.Reject(step["code"], step["text"])
+                case "retry_after":
+                    raise queuebox.RetryAfter(step["ms"] / 1000, step["text"])
+                case "snooze":
+                    raise queuebox.Snooze(step["ms"] / 1000)
+        return None
+    finally:
+        event(event="finished")
+
+
+def handle_sync(echo: bool, isolated: bool, job: queuebox.Job) -> object:
+    return run_sync(handle(echo, isolated, job))
+
+
+async def work(c: Object) -> None:
+    kind: Any = queuebox.AsyncWorker if ASYNC else queuebox.Worker
+    worker = kind(client, **durations(c, stop_timeout="stop_timeout_ms"))
+    isolated = c.get("isolated", False)
+    for q in c["queues"]:
+        worker.handler(
+            queue_of(q["name"], q["codec"]),
+            concurrency=q["concurrency"],
+            processes=isolated,
+            **durations(c, lease="lease_ms", timeout="timeout_ms"),
+        )(partial(handle if ASYNC else handle_sync, q.get("echo", False), isolated))
+    await done(worker.run())
+
+
+async def execute(c: Object) -> Object:
+    global client
+    queue: Any = queue_of(c["queue"], c.get("codec")) if "queue" in c else None
+    match c["op"]:
+        case "connect":
+            database.update(
+                {k.replace("name", "dbname"): v for k, v in c.get("database", {}).items()}
+            )
+            client = (queuebox.AsyncClient if ASYNC else queuebox.Client)(
+                **{
+                    k: c[k]
+                    for k in ("address", "token", "ca_file", "cert_file", "key_file")
+                    if k in c
+                },
+                **durations(c, timeout="deadline_ms"),
+                tracer_provider=tracer_provider() if c.get("tracing") else None,
+            )
+        case "enqueue":
+            with traced(c):
+                sent = await done(queue.enqueue(**arguments(c["message"], c["codec"])))
+            return {"id": sent.id, "duplicate": sent.duplicate}
+        case "enqueue_batch":
+            items = [queuebox.NewMessage(**arguments(m, c["codec"])) for m in c["messages"]]
+            batch = await done(queue.enqueue_batch(items))
+            return {"results": [{"id": sent.id, "duplicate": sent.duplicate} for sent in batch]}
+        case "enqueue_tx":
+            connection = await connect_database()
+            await done(connection.execute(c["sql"]))
+            await done(queue.enqueue_in(connection, **arguments(c["message"], c["codec"])))
+            await done(connection.commit() if c["commit"] else connection.rollback())
+            await done(connection.close())
+        case "wait":
+            result = await done(queue.result(c["id"], **durations(c, timeout="timeout_ms")))
+            if c["codec"] == "bytes":
+                result = base64.b64encode(result).decode() or None
+            return {"result": result}
+        case "cancel":
+            await done(queue.cancel(c["id"]))
+        case "claim":
+            options = durations(c, lease="lease_ms", wait="wait_ms")
+            claimed = {h.id: h for h in await done(queue.claim(c["max"], **options))}
+            handles.update(claimed)
+            return {"ids": list(claimed)}
+        case "settle":
+            args = {"retry": ["failed"], "dead_letter": ["rejected", "failed"]}.get(c["action"], [])
+            await done(getattr(handles[c["id"]], c["action"])(*args))
+        case "await_cancel":
+            signal = handles[c["id"]].cancellation
+            return {"cause": await signal.wait_async() if ASYNC else signal.wait()}
+        case "work":
+            await work(c)
+    return {}
+
+
+async def main() -> None:
+    for line in sys.stdin.buffer:
+        command = json.loads(line)
+        try:
+            emit(ok=await execute(command))
+        except Exception as error:
+            emit(error=describe(error))
+        if command["op"] == "work":
+            return
+
+
+if __name__ == "__main__":
+    logging.basicConfig(level=logging.INFO)
+    # asyncio.run would wait for the handlers that ignore cancellation.
+    (asyncio.new_event_loop().run_until_complete if ASYNC else run_sync)(main())
