@@ -34,7 +34,7 @@ MUTANTS ?= true
 FUZZTIME ?= 30s
 FUZZ ?= .
 
-TEST_SDKS = $(if $(WITH),scripts/with-postgres) $(GO) test -json -count=1 -timeout=40m ./test/sdk -sdk='$(SDKS)' $(TESTFLAGS) \
+TEST_SDKS = $(WITH) $(GO) test -json -count=1 -timeout=40m ./test/sdk -sdk='$(SDKS)' $(TESTFLAGS) \
 	| $(GO) run ./test/testutil/testreport
 EACH := scripts/each-module
 LINT := .tools/bin/golangci-lint
@@ -95,7 +95,7 @@ check: $(LINT) ## Check generated files, wire compatibility, go.mod files, vet a
 	@scripts/step 'go vet' $(EACH) $(GO) vet ./...
 	@scripts/step 'golangci-lint' $(EACH) '$(CURDIR)/$(LINT)' run ./...
 
-generate: ## Regenerate Go stubs and reference pages (Python stubs: scripts/generate-python).
+generate: ## Regenerate Go stubs and reference pages (Python stubs: make -C client/python generate).
 	scripts/buf generate
 	$(GO) run ./internal/config/docgen docs/reference/configuration.md
 

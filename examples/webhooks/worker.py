@@ -1,95 +1,73 @@
 #!/usr/bin/env python3
-"""Processes webhook deliveries, as the Go program in worker/ does.
-
-    python3 examples/webhooks/worker.py --server 127.0.0.1:7420 --downstream http://...
-"""
+"""Processes webhook deliveries, as the Go program in worker/ does. See README.md."""
 
 import argparse
 import collections
 import json
-import os
-import signal
-import sys
-import urllib.error
+import logging
 import urllib.request
 
-import grpc
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "python"))
-
-from queuebox_worker import Reject, Worker  # noqa: E402
+from queuebox import Client, Job, Reject, Worker
 
 
-def parse(message):
-    """Returns a delivery's (event, repository), or raises Reject with a code."""
-    if message.content_type.split(";")[0].strip() != "application/json":
-        raise Reject("unsupported_content_type", "content type %r" % message.content_type)
+def repository_of(job: Job[bytes]) -> str:
+    """Returns the name of a delivery's repository, or raises Reject with a code."""
+    if job.content_type.split(";")[0].strip() != "application/json":
+        raise Reject("unsupported_content_type", f"content type {job.content_type!r}")
     try:
-        payload = json.loads(message.payload)
+        payload = json.loads(job.data)
     except ValueError as error:
-        raise Reject("malformed_json", str(error)) from error
+        raise Reject("malformed_json", error) from error
     if not isinstance(payload, dict):
         raise Reject("wrong_type", "the body is not an object")
-    repository = payload.get("repository")
-    if repository is None:
-        raise Reject("missing_repository", "required field repository.full_name is missing")
-    if not isinstance(repository, dict) or not isinstance(repository.get("full_name", ""), str):
-        raise Reject("wrong_type", 'field "repository" is not an object')
-    if not repository.get("full_name"):
-        raise Reject("missing_repository", "required field repository.full_name is missing")
-    return message.attributes["x-github-event"], repository["full_name"]
+    match payload.get("repository"):
+        case {"full_name": str(name)} if name:
+            return name
+        case {"full_name": name} if name not in ("", None):
+            raise Reject("wrong_type", "field repository.full_name is not a string")
+        case None | {}:
+            raise Reject("missing_repository", "required field repository.full_name is missing")
+    raise Reject("wrong_type", "field repository is not an object")
 
 
-def main():
-    options = argparse.ArgumentParser()
-    options.add_argument("--server", default="127.0.0.1:7420")
-    options.add_argument("--queue", default="webhooks")
-    options.add_argument("--worker-id", default="python-worker")
-    options.add_argument("--downstream", required=True)
-    options.add_argument("--lease", type=float, default=10.0, help="seconds")
-    options.add_argument("--counts", help="file to write completion counts to on exit")
-    o = options.parse_args()
+def main() -> None:
+    parser = argparse.ArgumentParser()
+    parser.add_argument("--server")
+    parser.add_argument("--queue", default="webhooks")
+    parser.add_argument("--worker-id", default="python-worker")
+    parser.add_argument("--downstream", required=True)
+    parser.add_argument("--counts", help="file to write completion counts to on exit")
+    options = parser.parse_args()
+    # The handler prints one line for each failure, so omit the worker's tracebacks.
+    logging.getLogger("queuebox").addFilter(lambda record: not record.exc_info)
 
-    completed = collections.Counter()
+    client = Client(options.server, worker_id=options.worker_id)
+    worker = Worker(client)
+    completed: collections.Counter[str] = collections.Counter()
 
-    def handle(claim):
-        message = claim.message
-        event, _ = parse(message)
-        request = urllib.request.Request(
-            o.downstream,
-            data=message.payload,
-            headers={
-                "Content-Type": "application/json",
-                "X-GitHub-Delivery": message.idempotency_key,
-                "X-GitHub-Event": event,
-            },
-        )
+    @worker.handler(client.queue(options.queue, bytes))
+    def deliver(job: Job[bytes]) -> None:
+        event = job.attributes["x-github-event"]
+        headers = {
+            "Content-Type": "application/json",
+            "X-GitHub-Delivery": job.idempotency_key,
+            "X-GitHub-Event": event,
+        }
         try:
+            name = f"{event} {repository_of(job)}"
+            request = urllib.request.Request(options.downstream, job.data, headers)
             urllib.request.urlopen(request, timeout=30).close()
-        except urllib.error.HTTPError as error:
-            raise RuntimeError("downstream returned %d %s" % (error.code, error.reason)) from error
-        claim.check()
+        except Exception as error:
+            print(f"failed {event}, attempt {job.attempt}: {error}", flush=True)
+            raise
+        completed[name] += 1
+        print(f"completed {job.id}, {name}, attempt {job.attempt}", flush=True)
 
-    def settled(claim, outcome, error):
-        if outcome == "dead-letter":
-            name = claim.message.attributes["x-github-event"]
-        else:
-            name = "%s %s" % parse(claim.message)
-        if outcome == "completed":
-            completed[name] += 1
-            name = "%s, %s" % (claim.message.message_id, name)
-        text = "%s %s, attempt %d" % (outcome, name, claim.message.attempt)
-        print(text if error is None else "%s: %s" % (text, error), flush=True)
+    print("ready", flush=True)
+    worker.run()
 
-    with grpc.insecure_channel(o.server) as channel:
-        worker = Worker(channel, o.queue, o.worker_id, lease=o.lease)
-        for number in (signal.SIGTERM, signal.SIGINT):
-            signal.signal(number, lambda *_: worker.stop())
-        print("ready", flush=True)
-        worker.run(handle, settled)
-
-    if o.counts:
-        with open(o.counts, "w", encoding="utf-8") as file:
+    if options.counts:
+        with open(options.counts, "w", encoding="utf-8") as file:
             json.dump(completed, file)
 
 

@@ -13,7 +13,6 @@ import (
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 	"github.com/queuebox/queuebox/test/e2e"
-	"github.com/queuebox/queuebox/test/testutil/pythontest"
 )
 
 func TestReadmeWorker(t *testing.T) {
@@ -24,18 +23,6 @@ func TestReadmeWorker(t *testing.T) {
 	require.NoError(t, program.Process.Signal(syscall.SIGTERM))
 	require.NoError(t, program.Wait(), "SIGTERM must stop the worker gracefully\n%s", log)
 	require.Contains(t, log.String(), "received hello")
-}
-
-func TestPythonTutorial(t *testing.T) {
-	source := snippets(t, "docs/tutorials/python.md", "python")
-	python := pythontest.Find(t)
-	address, admin := serve(t)
-	out := command(t, root, python, "-B", "-c", strings.ReplaceAll(source, defaultAddress, address))
-	require.Equal(t, "completed b'hello' None\n", out)
-	list, err := admin.ListMessages(t.Context(), &queueboxv1.ListMessagesRequest{Queue: "letters"})
-	require.NoError(t, err)
-	require.Len(t, list.GetMessages(), 1)
-	require.Equal(t, queueboxv1.MessageState_MESSAGE_STATE_COMPLETED, list.GetMessages()[0].GetState())
 }
 
 func awaitCompleted(t *testing.T, admin queueboxv1.AdminServiceClient, log *syncBuffer) {

@@ -88,8 +88,8 @@ func missingProgram(lang string) string {
 			return program
 		}
 	}
-	if lang == "python" && exec.Command("python3", "-c", "import ensurepip").Run() != nil {
-		return "python3-venv"
+	if lang == "python" && exec.Command("python3", "-c", "import ensurepip, pip").Run() != nil {
+		return "python3-venv and python3-pip"
 	}
 	return ""
 }

@@ -4,7 +4,7 @@
 //
 //	go run ./examples/webhooks/demo
 //
-// Only Go is required. A Python worker also runs if grpcio is installed; see ../README.md.
+// Only Go is required. A Python worker also runs if the Python SDK is installed; see ../README.md.
 package main
 
 import (
@@ -59,7 +59,7 @@ type demo struct {
 
 	root   string // repository root
 	tmp    string
-	python string // interpreter that can import grpc, or ""
+	python string // interpreter that can import queuebox, or ""
 
 	address    string
 	admin      queueboxv1.AdminServiceClient
@@ -157,7 +157,7 @@ func (d *demo) build(ctx context.Context) error {
 	return d.findPython(ctx)
 }
 
-// findPython selects the first interpreter that can import the worker module.
+// findPython selects the first interpreter that can import the SDK.
 func (d *demo) findPython(ctx context.Context) error {
 	candidates := []string{"python3", "/usr/bin/python3"}
 	if chosen := os.Getenv("QUEUEBOX_DEMO_PYTHON"); chosen != "" {
@@ -168,14 +168,14 @@ func (d *demo) findPython(ctx context.Context) error {
 		if err != nil {
 			continue
 		}
-		_, err = run(ctx, filepath.Join(d.root, "examples", "python"), path, "-B", "-c", "import queuebox_worker")
+		_, err = run(ctx, d.root, path, "-B", "-c", "from queuebox import Worker")
 		if err == nil {
 			d.python = path
 			d.logf("Python worker: %s", path)
 			return nil
 		}
 	}
-	const advice = "python3 with grpcio not found (on Debian: apt-get install python3-grpcio)"
+	const advice = "python3 cannot import the SDK (pip install ./client/python)"
 	if os.Getenv("QUEUEBOX_DEMO_REQUIRE_PYTHON") == "1" {
 		return errors.New(advice)
 	}
