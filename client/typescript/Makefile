@@ -27,7 +27,8 @@ check: build
 
 test: build
 	rm -rf .build/test
-	$(BIN)/esbuild test/*.ts --outdir=.build/test --target=node20 --sourcemap --log-level=warning
+	$(BIN)/esbuild test/*.test.ts --bundle --packages=external --format=esm \
+		--outdir=.build/test --target=node20 --sourcemap --log-level=warning
 	node --enable-source-maps --test --test-concurrency=2 --test-reporter=spec --test-timeout=300000 .build/test/*.test.js
 
 format: $(TOOLS)

@@ -19,8 +19,10 @@ const redeliveryDelayMs = 1000;
 
 /** Claims the messages of one queue and runs their handlers. */
 export class Consumer {
-  /** The occupied slots. A slot is free once its handler has returned and its claim has ended. */
+  /** The claims whose handlers or settlements are unfinished. */
   readonly handles = new Set<Handle>();
+  /** The subset whose handlers have returned. */
+  readonly #settling = new Set<Handle>();
   #onFree = () => {};
 
   constructor(
@@ -30,13 +32,13 @@ export class Consumer {
 
   /** Claims until the signal is aborted. It rejects after a permanent error. */
   async claim(signal: AbortSignal): Promise<void> {
-    const { queue, concurrency, leaseMs, timeoutMs } = this.registration;
+    const { queue, leaseMs, timeoutMs } = this.registration;
     try {
       while (!signal.aborted) {
-        if (this.handles.size >= concurrency) await this.#slotFreed();
-        // One settlement response frees many slots. Wait for all of them to make one large claim.
+        while (this.#freeSlots <= 0) await this.#slotFreed();
+        // Let the other handlers of a batch finish too, so that they share one large claim.
         await nextTurn();
-        const maxMessages = Math.min(concurrency - this.handles.size, 1000);
+        const maxMessages = Math.min(this.#freeSlots, 1000);
         const params = { queue: queue.name, maxMessages, leaseMs, waitMs: Infinity, timeoutMs };
         for (const handle of await this.client.thread.claim(params, signal)) {
           this.handles.add(handle);
@@ -52,6 +54,12 @@ export class Consumer {
   /** Waits until all slots are free. Call it after `claim` has finished. */
   async drain(): Promise<void> {
     while (this.handles.size > 0) await this.#slotFreed();
+  }
+
+  /** Claims overlap with settlements, but a backlog of settlements stops them. */
+  get #freeSlots(): number {
+    const { concurrency } = this.registration;
+    return concurrency - this.handles.size + Math.min(this.#settling.size, concurrency);
   }
 
   #slotFreed(): Promise<void> {
@@ -74,6 +82,7 @@ export class Consumer {
       }
     }
     this.handles.delete(handle);
+    this.#settling.delete(handle);
     this.#onFree();
   }
 
@@ -84,6 +93,8 @@ export class Consumer {
     running.add(key);
     const { kind, action, thrown } = await execute(this.registration, handle, state);
     running.delete(key);
+    this.#settling.add(handle);
+    this.#onFree();
 
     if (kind === "undecodable") {
       // The decoder's text is not logged, because it can quote the payload.

@@ -1,5 +1,6 @@
 import { deferred } from "./async.js";
 import type { Client } from "./client.js";
+import type { Delivery } from "./delivery.js";
 import {
   Cancellation,
   errorText,
@@ -11,7 +12,7 @@ import type { Failure } from "./handler.js";
 import type { Completion } from "./job.js";
 import { toRequest, type MessageInfo, type SettleOutcome } from "./message.js";
 import { guardedController } from "./signal.js";
-import type { Delivery, LeaseCommand, LeaseEvent } from "./thread/protocol.js";
+import type { LeaseCommand, LeaseEvent } from "./thread/protocol.js";
 
 const alreadySettled: Status = {
   code: "FAILED_PRECONDITION",
@@ -30,6 +31,7 @@ export class Handle {
   readonly #key: number;
   readonly #token: string;
   readonly #ended = deferred();
+  #posted = false;
   #controller: AbortController | undefined;
   /** Why the application can no longer settle the claim. */
   #closed: Status | undefined;
@@ -128,7 +130,16 @@ export class Handle {
   }
 
   post(command: LeaseCommand): void {
-    this.client.thread.post({ key: this.#key, ...command });
+    const { thread } = this.client;
+    // A progress report could overtake an earlier command.
+    if (!this.#posted) {
+      if (command.type === "started" && thread.report(this.#key, "started")) return;
+      const empty =
+        command.type === "complete" && !command.result && command.followUps.length === 0;
+      if (empty && thread.report(this.#key, "completed")) return;
+    }
+    this.#posted = true;
+    thread.post({ key: this.#key, ...command });
   }
 
   receive(event: LeaseEvent): void {

@@ -6,8 +6,10 @@ import {
 } from "node:worker_threads";
 import type { Client } from "./client.js";
 import type { Config } from "./config.js";
+import { unpack, type Delivery } from "./delivery.js";
 import { clientClosed, errorText, QueueBoxError, type Status } from "./errors.js";
 import { Handle } from "./handle.js";
+import { Progress, type ProgressEvent } from "./progress.js";
 import type { ClaimParams, Command, ThreadData, ThreadEvent } from "./thread/protocol.js";
 import { source } from "./thread/source.js";
 
@@ -22,6 +24,8 @@ export class LeaseThread {
   readonly #config: Config;
   readonly #requests = new Map<number, (result: Handle[] | Status) => void>();
   readonly #handles = new Map<number, Handle>();
+  readonly #progress = new Progress();
+  #progressPending = false;
   #nextRequest = 0;
   #thread: Worker | undefined;
   #port: MessagePort | undefined;
@@ -54,9 +58,21 @@ export class LeaseThread {
     return result;
   }
 
-  /** Commands are not buffered, because the next handler could block before a buffer is flushed. */
+  /** Sends a command at once, because the next handler could block this thread. */
   post(command: Command): void {
     this.#port?.postMessage(command);
+  }
+
+  /** Reports progress, and wakes the thread once per batch. It returns false if the buffer is full. */
+  report(key: number, event: ProgressEvent): boolean {
+    if (!this.#progressPending) {
+      this.#progressPending = true;
+      setImmediate(() => {
+        this.#progressPending = false;
+        this.post({ type: "progress" });
+      });
+    }
+    return this.#progress.write(key, event);
   }
 
   /** Applies the events that arrived while this thread was busy. */
@@ -85,7 +101,12 @@ export class LeaseThread {
 
   #start(): Worker {
     const { port1, port2: port } = new MessageChannel();
-    const workerData: ThreadData = { config: this.#config, workerId: this.#client.workerId, port };
+    const workerData: ThreadData = {
+      config: this.#config,
+      workerId: this.#client.workerId,
+      port,
+      progress: this.#progress.buffer,
+    };
     // The application's flags, such as --input-type and --import, must not apply to the thread.
     const thread = new Worker(source, {
       eval: true,
@@ -111,19 +132,23 @@ export class LeaseThread {
       if (event.type === "log") {
         this.#client.log(event.level, event.message);
       } else if (event.type === "claimed") {
-        const handles = event.deliveries.map((delivery) => {
-          const handle = new Handle(this.#client, delivery);
-          this.#handles.set(delivery.key, handle);
-          return handle;
-        });
-        this.#requests.get(event.request)?.(event.error ?? handles);
-        this.#requests.delete(event.request);
+        const { request, result } = event;
+        this.#requests.get(request)?.(
+          "code" in result ? result : unpack(result).map((d) => this.#track(d)),
+        );
+        this.#requests.delete(request);
       } else {
         this.#handles.get(event.key)?.receive(event);
         if (event.type === "ended") this.#handles.delete(event.key);
       }
     }
     if (!this.#active) this.#thread?.unref();
+  }
+
+  #track(delivery: Delivery): Handle {
+    const handle = new Handle(this.#client, delivery);
+    this.#handles.set(delivery.key, handle);
+    return handle;
   }
 
   /** Pushes tokens ahead of their use, so that a renewal never waits for this thread. */

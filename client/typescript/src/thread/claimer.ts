@@ -1,5 +1,4 @@
 import { randomUUID } from "node:crypto";
-import { timestampDate } from "@bufbuild/protobuf/wkt";
 import { backoff, sleep } from "../async.js";
 import { maxPollMs, type Connection } from "../connection.js";
 import {
@@ -10,7 +9,7 @@ import {
 } from "../gen/queuebox/v1/worker_service_pb.js";
 import { toInt64 } from "../message.js";
 import type { Outbox } from "./outbox.js";
-import type { ClaimParams, Delivery } from "./protocol.js";
+import type { ClaimParams } from "./protocol.js";
 
 const replayTimeoutMs = 5000;
 const minPollMs = 250;
@@ -83,23 +82,4 @@ export class Claimer {
       return this.connection.callOnce(method, request, replayTimeoutMs);
     }
   }
-}
-
-export function toDelivery(key: number, claimed: ClaimedMessage): Delivery {
-  const m = claimed.message!;
-  const info = {
-    id: m.messageId,
-    queue: m.queue,
-    attempt: m.attempt,
-    maxAttempts: m.maxAttempts,
-    idempotencyKey: m.idempotencyKey,
-    orderingKey: m.orderingKey,
-    priority: m.priority,
-    contentType: m.contentType,
-    attributes: m.attributes,
-    metadata: m.metadata,
-    createTime: timestampDate(m.createTime!),
-    lastError: m.lastError,
-  };
-  return { key, token: claimed.claimToken, info, payload: m.payload };
 }

@@ -1,6 +1,9 @@
 import type { ClaimedMessage, RenewResponse } from "../gen/queuebox/v1/worker_service_pb.js";
 import type { ClaimParams, Settlement } from "./protocol.js";
 
+/** A handler can block before the lease thread is told of its start, so the thread also polls. */
+const startPollMs = 50;
+
 /** The state and schedule of one claim. Times are values of performance.now(). */
 export class Lease {
   readonly queue: string;
@@ -44,7 +47,9 @@ export class Lease {
   /** The earliest time at which the lease needs attention. */
   get dueAt(): number {
     if (this.state === "settling" || this.state === "ended" || this.forced) return Infinity;
-    const limit = Math.min(this.timeoutAt, this.shutdownSignalAt, this.shutdownReleaseAt);
+    const poll =
+      this.started || this.timeoutMs === Infinity ? Infinity : performance.now() + startPollMs;
+    const limit = Math.min(poll, this.timeoutAt, this.shutdownSignalAt, this.shutdownReleaseAt);
     return this.state === "held" ? Math.min(limit, this.renewAt, this.deadline) : limit;
   }
 

@@ -6,6 +6,7 @@ import type {
   Revocation,
 } from "../gen/queuebox/v1/worker_service_pb.js";
 import type { SettleOutcome } from "../message.js";
+import type { Progress } from "../progress.js";
 import { endsClaim, fromItem } from "../status.js";
 import { Heartbeat, type HeartbeatListener } from "./heartbeat.js";
 import { Lease } from "./lease.js";
@@ -30,6 +31,7 @@ export class Leases implements HeartbeatListener {
     readonly connection: Connection,
     readonly outbox: Outbox,
     readonly workerId: string,
+    readonly progress: Progress,
   ) {
     this.#settler = new Settler(connection, outbox, (lease, result) =>
       this.#onSettled(lease, result),
@@ -42,6 +44,12 @@ export class Leases implements HeartbeatListener {
     this.#leases.set(lease.key, lease);
     this.#schedule(lease.dueAt);
     return lease.key;
+  }
+
+  readProgress(): void {
+    this.progress.drain((key, event) =>
+      this.apply(key, event === "started" ? { type: event } : { type: "complete", followUps: [] }),
+    );
   }
 
   apply(key: number, command: LeaseCommand): void {
@@ -116,6 +124,7 @@ export class Leases implements HeartbeatListener {
   }
 
   #tick(): void {
+    this.readProgress();
     const now = performance.now();
     const leases = [...this.#leases.values()];
     for (const lease of leases) if (lease.dueAt <= now) this.#enforceLimits(lease, now);

@@ -4,19 +4,21 @@
 import { workerData } from "node:worker_threads";
 import { deferred } from "../async.js";
 import { Connection } from "../connection.js";
+import { pack } from "../delivery.js";
 import { statusOf } from "../errors.js";
-import { Claimer, toDelivery } from "./claimer.js";
+import { Progress } from "../progress.js";
+import { Claimer } from "./claimer.js";
 import { Leases } from "./leases.js";
 import { Outbox } from "./outbox.js";
 import type { ClaimParams, Command, ThreadData } from "./protocol.js";
 
-const { config, workerId, port } = workerData as ThreadData;
+const { config, workerId, port, progress } = workerData as ThreadData;
 const firstToken = deferred<string>();
 let token: string | undefined;
 const connection = new Connection(config, () => token ?? firstToken.promise);
 const outbox = new Outbox(port);
 const claimer = new Claimer(connection, outbox, workerId, config.timeoutMs);
-const leases = new Leases(connection, outbox, workerId);
+const leases = new Leases(connection, outbox, workerId, new Progress(progress));
 const requests = new Map<number, AbortController>();
 
 async function claim(request: number, params: ClaimParams): Promise<void> {
@@ -24,15 +26,16 @@ async function claim(request: number, params: ClaimParams): Promise<void> {
   requests.set(request, controller);
   try {
     const messages = await claimer.claim(params, controller.signal);
-    const deliveries = messages.map((claimed) => toDelivery(leases.add(claimed, params), claimed));
-    outbox.emit({ type: "claimed", request, deliveries });
+    const keys = messages.map((claimed) => leases.add(claimed, params));
+    outbox.emit({ type: "claimed", request, result: pack(messages, keys) });
   } catch (error) {
-    outbox.emit({ type: "claimed", request, deliveries: [], error: statusOf(error) });
+    outbox.emit({ type: "claimed", request, result: statusOf(error) });
   }
   requests.delete(request);
 }
 
 port.on("message", (command: Command) => {
+  leases.readProgress();
   if (command.type === "claim") {
     void claim(command.request, command.params);
   } else if (command.type === "abort") {
@@ -40,7 +43,7 @@ port.on("message", (command: Command) => {
   } else if (command.type === "token") {
     token = command.token;
     firstToken.resolve(token);
-  } else {
+  } else if (command.type !== "progress") {
     leases.apply(command.key, command);
   }
 });

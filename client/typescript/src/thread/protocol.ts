@@ -2,16 +2,18 @@
 
 import type { MessagePort } from "node:worker_threads";
 import type { Config } from "../config.js";
+import type { PackedDeliveries } from "../delivery.js";
 import type { CancellationCause, Status } from "../errors.js";
 import type { EnqueueRequest } from "../gen/queuebox/v1/producer_service_pb.js";
 import type { Failure } from "../handler.js";
 import type { Logger } from "../logger.js";
-import type { MessageInfo, SettleOutcome } from "../message.js";
+import type { SettleOutcome } from "../message.js";
 
 export interface ThreadData {
   config: Config;
   workerId: string;
   port: MessagePort;
+  progress: SharedArrayBuffer;
 }
 
 export interface ClaimParams {
@@ -21,14 +23,6 @@ export interface ClaimParams {
   waitMs: number;
   /** The handler timeout. */
   timeoutMs: number;
-}
-
-export interface Delivery {
-  /** Identifies the claim in later commands and events. */
-  key: number;
-  token: string;
-  info: MessageInfo;
-  payload: Uint8Array;
 }
 
 export type Settlement =
@@ -48,6 +42,7 @@ export type LeaseCommand =
 export type Command =
   | { type: "claim"; request: number; params: ClaimParams }
   | { type: "abort"; request: number }
+  | { type: "progress" }
   | { type: "token"; token: string }
   | (LeaseCommand & { key: number });
 
@@ -60,6 +55,6 @@ export type LeaseEvent =
   | { type: "ended"; result: SettleOutcome | Status };
 
 export type ThreadEvent =
-  | { type: "claimed"; request: number; deliveries: Delivery[]; error?: Status }
+  | { type: "claimed"; request: number; result: PackedDeliveries | Status }
   | { type: "log"; level: keyof Logger; message: string }
   | (LeaseEvent & { key: number });
