@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"net/url"
 	"slices"
-	"sort"
 	"strings"
 	"sync"
 	"testing"
@@ -54,6 +53,8 @@ type database struct {
 	config mysql.Config
 	store  storage.Store
 	db     *sql.DB // has no default database, so d.disconnect does not kill its connections
+
+	dumpQuery string // set by the first dump
 
 	connMu sync.Mutex
 	conn   *sql.Conn
@@ -202,32 +203,26 @@ func (d *database) row(t testing.TB, ref storage.Ref) map[string]string {
 	return rows[0]
 }
 
-// dump returns the contents of all tables except the schema versions and the test clock.
+// dump returns every row as a line of text. The server formats the rows, because scanning each
+// value is slow with the race detector and the suite takes thousands of dumps.
 func (d *database) dump(t testing.TB) string {
 	t.Helper()
-	var out []string
-	for _, table := range d.lines(t, `SELECT table_name FROM information_schema.tables WHERE table_schema = ?
-		AND table_name NOT IN ('queuebox_version', 'test_clock', 'test_client_clock')`, d.name) {
-		for _, row := range d.rows(t, "SELECT * FROM "+table) {
-			var b strings.Builder
-			b.WriteString(table)
-			for _, name := range sortedKeys(row) {
-				fmt.Fprintf(&b, " %s=%q", name, row[name])
-			}
-			out = append(out, b.String())
+	if d.dumpQuery == "" {
+		columns := map[string]string{}
+		for _, c := range d.rows(t, `SELECT table_name AS t, column_name AS c FROM information_schema.columns
+			WHERE table_schema = ? AND table_name NOT IN ('queuebox_version', 'test_clock', 'test_client_clock')`, d.name) {
+			columns[c["t"]] += fmt.Sprintf(`, ' %[1]s=', IFNULL(CONCAT('"', CAST(x.%[1]s AS BINARY), '"'), 'NULL')`, c["c"])
 		}
+		var parts []string
+		for table, values := range columns {
+			parts = append(parts, fmt.Sprintf("SELECT CONCAT('%[1]s'%[2]s) FROM %[1]s x", table, values))
+		}
+		d.dumpQuery = strings.Join(parts, " UNION ALL ")
 	}
-	sort.Strings(out)
-	return strings.Join(out, "\n")
-}
-
-func sortedKeys(m map[string]string) []string {
-	keys := make([]string, 0, len(m))
-	for k := range m {
-		keys = append(keys, k)
-	}
-	slices.Sort(keys)
-	return keys
+	rows := d.lines(t, d.dumpQuery)
+	require.False(t, slices.Contains(rows, "NULL"), "a row exceeds max_allowed_packet")
+	slices.Sort(rows)
+	return strings.Join(rows, "\n")
 }
 
 // transaction calls run in another session's transaction and leaves it open. The returned function

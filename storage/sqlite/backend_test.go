@@ -9,7 +9,6 @@ import (
 	"net/url"
 	"path/filepath"
 	"strconv"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -163,19 +162,18 @@ func queryText(t *testing.T, db *sql.DB, query string, args ...any) (names []str
 	return names, found
 }
 
-// dump returns the rows of every table except the migration log, as text in a stable order.
+// dump returns every row as a line of text. SQLite formats the rows, because scanning each value is
+// slow with the race detector and the suite takes thousands of dumps.
 func dump(t *testing.T, db *sql.DB) string {
 	t.Helper()
-	_, tables := queryText(t, db, `SELECT name FROM sqlite_schema WHERE type = 'table' AND name <> 'goose_db_version' ORDER BY name`)
-	var lines []string
-	for _, table := range tables {
-		names, rows := queryText(t, db, "SELECT * FROM "+table[0]+" ORDER BY 1, 2")
-		lines = append(lines, table[0], strings.Join(names, " "))
-		for _, row := range rows {
-			lines = append(lines, strings.Join(row, " "))
-		}
-	}
-	return strings.Join(lines, "\n")
+	ctx := context.WithoutCancel(t.Context())
+	// Build one SELECT per table. JSON cannot hold blobs, so they are converted to hexadecimal.
+	var query, text string
+	require.NoError(t, db.QueryRowContext(ctx, `SELECT group_concat(format('SELECT json_object(''table'', %Q, %s) AS line FROM %s', s.name,
+		(SELECT group_concat(format('%Q, iif(typeof(%s) = ''blob'', lower(quote(%s)), %s)', name, name, name, name)) FROM pragma_table_xinfo(s.name)),
+		s.name), ' UNION ALL ') FROM sqlite_schema s WHERE type = 'table' AND name <> 'goose_db_version'`).Scan(&query))
+	require.NoError(t, db.QueryRowContext(ctx, "SELECT coalesce(group_concat(line, char(10)), '') FROM ("+query+")").Scan(&text))
+	return text
 }
 
 // beginClaim claims a message in a separate transaction and leaves that transaction open.

@@ -14,7 +14,7 @@ import (
 
 // clientTxTests covers client transactions (E12), using the statements that TransactionSQL returns.
 func clientTxTests() []testCase {
-	tests := []testCase{
+	return []testCase{
 		{name: "E12_statements_have_each_placeholder_once_and_in_order", clocks: settable, run: clientTxPlaceholders},
 		{name: "E12_enqueue/ingest_preserves_fields", clocks: settable, run: clientTxEnqueue},
 		{name: "E12_enqueue/delay_starts_at_statement", clocks: settable, run: clientTxDelays},
@@ -41,6 +41,11 @@ func clientTxTests() []testCase {
 		{name: "E12_open_transaction_does_not_block_others", clocks: realClock, run: clientTxOpen, slow: true, needs: capRowLocks},
 		{name: "E12_O1_O9_random_transactions", clocks: realClock, run: clientTxRandom, slow: true},
 	}
+}
+
+// clientTxIsolationTests repeats the settlement tests at each isolation level.
+func clientTxIsolationTests() []testCase {
+	var tests []testCase
 	for _, level := range []string{"READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE", "SNAPSHOT", "IMMEDIATE"} {
 		at := func(name string, clocks clock, run func(*testing.T, *env, string)) testCase {
 			return testCase{

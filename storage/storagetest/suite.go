@@ -159,6 +159,9 @@ func suite() []section {
 		{stageClientTx, "transactions", []group{
 			{name: "client_tx", tests: clientTxTests(), needs: capClientTx},
 		}},
+		{stageClientTx, "isolation", []group{
+			{name: "client_tx", tests: clientTxIsolationTests(), needs: capClientTx},
+		}},
 		{stageClientTx, "queue_deletion", []group{
 			{name: "delete_queue", tests: deleteQueueTests(), needs: capClientTx},
 		}},
