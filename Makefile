@@ -8,13 +8,17 @@ LDFLAGS := -s -w -X main.version=$(VERSION)
 PLATFORMS ?= all
 
 # Two dependencies are built without race instrumentation. Each SQLite connection is used by one
-# goroutine at a time, and instrumenting it makes the tests four times slower. The SQL Server
+# goroutine at a time, and instrumenting SQLite's translated C code makes the tests several times
+# slower. Its Go driver stays instrumented, because the last matching -gcflags applies. The SQL Server
 # driver has an internal race: it recycles a closed connection's buffers while its reader runs.
 # Keep these flags in sync with test/e2e/binary.go.
-RACE := -race -gcflags=modernc.org/sqlite/lib=-race=false -gcflags=github.com/microsoft/go-mssqldb=-race=false
+RACE := -race -gcflags=modernc.org/...=-race=false -gcflags=modernc.org/sqlite=-d=checkptr=0 -gcflags=github.com/microsoft/go-mssqldb=-race=false
 # Tests that run without the race detector. It distorts memory use, and it makes encoding very large
 # statements slow enough to reach MariaDB's idle transaction timeout.
 NO_RACE := TestA11BurstOfLarge|TestMemoryOfWaiters|TestA11HostileClients|OtherPlatforms|TestC13LargeStatements|TestD1LargeFirst|TestE8LargestPayload|TestMaxAllowedPacket
+# These tests have no concurrency. They fill large tables or analyze source files.
+NO_RACE := $(NO_RACE)|TestC12_CostOfAClaim|TestO8_CostOfAnotherKey|TestLintDetects|TestParameters_HaveOneTypeEach
+NO_RACE_PACKAGES := ./bench/cost ./test/hostile ./test/deps ./storage/mysql ./storage/sqlite ./storage/mssql
 # Extra flags for go test, such as TESTFLAGS='-run Redrive'. CI bypasses the test cache.
 TESTFLAGS ?= $(if $(CI),-count=1)
 # The wrapper that starts database servers. WITH= uses only those that the environment names.
@@ -65,7 +69,7 @@ test: ## Run the quick tests on SQLite and list what was skipped. Needs only Go.
 		scripts/test -short $(TESTFLAGS)
 
 test-all: ## Run all tests with the race detector on every installed engine, then test-sdks. Needs a C compiler.
-	code=0; $(WITH) $(GO) test -count=1 -run '$(NO_RACE)' ./bench/cost ./test/hostile ./test/deps ./storage/mysql || code=1; \
+	code=0; $(WITH) $(GO) test -vet=off -count=1 -run '$(NO_RACE)' $(NO_RACE_PACKAGES) || code=1; \
 		$(if $(WITH),scripts/test-versions $(TESTFLAGS) || code=1;) \
 		$(WITH) scripts/test $(RACE) -timeout=40m -exec '"$(CURDIR)/scripts/test-package"' \
 			-skip '$(NO_RACE)' $(TESTFLAGS) || code=1; \

@@ -17,7 +17,7 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/need"
 )
 
-func TestMain(m *testing.M) { os.Exit(e2e.Main(m)) }
+func TestMain(m *testing.M) { os.Exit(e2e.MainWithoutRace(m)) }
 
 // matches returns the first group of every match of a multi-line pattern. There must be a match.
 func matches(t *testing.T, pattern, text string) (groups []string) {

@@ -40,7 +40,7 @@ func TestMain(m *testing.M) {
 		_, _ = os.Stdout.WriteString("draining\n")
 		select {}
 	}
-	os.Exit(e2e.Main(m))
+	os.Exit(e2e.MainWithoutRace(m))
 }
 
 // process is a child process and its captured output.

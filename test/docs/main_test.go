@@ -32,7 +32,7 @@ const (
 	defaultMetrics = "127.0.0.1:7421"
 )
 
-func TestMain(m *testing.M) { os.Exit(e2e.Main(m)) }
+func TestMain(m *testing.M) { os.Exit(e2e.MainWithoutRace(m)) }
 
 func readFile(t *testing.T, name string) string {
 	t.Helper()

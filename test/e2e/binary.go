@@ -16,9 +16,12 @@ var binary struct {
 	dir  string
 	path string
 	err  error
+
+	withoutRace bool // set by MainWithoutRace
 }
 
-// Binary builds queuebox-server on first use and returns its path.
+// Binary builds queuebox-server on first use and returns its path. The server uses the race
+// detector if the tests do.
 func Binary(tb testing.TB) string {
 	tb.Helper()
 	binary.once.Do(func() { binary.err = build() })
@@ -39,10 +42,12 @@ func build() error {
 
 // compile writes the server executable to path. flags are passed to go build.
 func compile(path string, flags ...string) error {
-	args := append([]string{"build", "-o", path}, flags...)
-	if raceEnabled {
+	// Omit DWARF, which takes most of the link time. Stack traces and profiles do not need it.
+	args := append([]string{"build", "-ldflags=-w", "-o", path}, flags...)
+	if raceEnabled && !binary.withoutRace {
 		// Use the same flags as the Makefile, to reuse the build cache.
-		args = append(args, "-race", "-gcflags=modernc.org/sqlite/lib=-race=false", "-gcflags=github.com/microsoft/go-mssqldb=-race=false")
+		args = append(args, "-race", "-gcflags=modernc.org/...=-race=false", "-gcflags=modernc.org/sqlite=-d=checkptr=0",
+			"-gcflags=github.com/microsoft/go-mssqldb=-race=false")
 	}
 	out, err := exec.Command("go", append(args, "github.com/queuebox/queuebox/cmd/queuebox-server")...).CombinedOutput()
 	if err != nil {
@@ -59,6 +64,13 @@ func Main(m *testing.M) int {
 		_ = os.RemoveAll(binary.dir)
 	}
 	return code
+}
+
+// MainWithoutRace is like [Main], but never builds the server with the race detector. Use it for
+// tests that start many short processes and do not test concurrency.
+func MainWithoutRace(m *testing.M) int {
+	binary.withoutRace = true
+	return Main(m)
 }
 
 // environment returns the process environment without QUEUEBOX_ and OTEL_ variables, which the

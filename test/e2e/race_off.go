@@ -2,5 +2,5 @@
 
 package e2e
 
-// raceEnabled reports whether the tests use the race detector. If so, the server does too.
+// raceEnabled reports whether the tests use the race detector.
 const raceEnabled = false
