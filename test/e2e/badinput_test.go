@@ -533,9 +533,9 @@ func TestBadInputsChangeNothing(t *testing.T) {
 				default:
 					RequireStatus(t, err, tc.want)
 				}
-				require.Equal(t, before, db.Dump(t, conn), "the database has changed")
 			})
 		}
+		require.Equal(t, before, db.Dump(t, conn), "the database has changed")
 		_, err = complete(t, c, "q", m)
 		require.NoError(t, err, "the claim must still be held")
 	})

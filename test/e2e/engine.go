@@ -11,6 +11,7 @@ import (
 	mssql "github.com/microsoft/go-mssqldb"
 	_ "modernc.org/sqlite" // registers the "sqlite" driver
 
+	"github.com/queuebox/queuebox/storage/backends"
 	"github.com/queuebox/queuebox/test/testutil/testdb"
 )
 
@@ -182,8 +183,8 @@ func (e *Engine) NewDatabase(tb testing.TB) *Database {
 	tb.Helper()
 	db := e.newUnmigrated(tb)
 	if !e.AutoMigrates {
-		if out, code := Run(tb, nil, "migrate", "--storage", db.URL); code != 0 {
-			tb.Fatalf("migrate exited with status %d:\n%s", code, out)
+		if _, err := backends.Migrate(tb.Context(), db.URL, backends.Options{}); err != nil {
+			tb.Fatalf("migrate: %v", err)
 		}
 	}
 	return db

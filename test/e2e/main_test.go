@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"runtime"
+	"slices"
 	"strconv"
 	"testing"
 	"time"
@@ -118,6 +119,23 @@ func message(t *testing.T, c *Client, queue, id string) *queueboxv1.Message {
 	out, err := c.Admin.GetMessage(callContext(t), &queueboxv1.GetMessageRequest{Queue: queue, MessageId: id, IncludePayload: true})
 	require.NoError(t, err)
 	return out.GetMessage()
+}
+
+// requireCompleted checks that the completed messages of queue are exactly those in ids.
+func requireCompleted(t *testing.T, c *Client, queue string, ids []string) {
+	t.Helper()
+	req := &queueboxv1.ListMessagesRequest{Queue: queue, PageSize: 500, Filter: states(queueboxv1.MessageState_MESSAGE_STATE_COMPLETED)}
+	var got []string
+	for more := true; more; more = req.GetPageToken() != "" {
+		out, err := c.Admin.ListMessages(callContext(t), req)
+		require.NoError(t, err)
+		for _, m := range out.GetMessages() {
+			got = append(got, m.GetMessageId())
+		}
+		req.PageToken = out.GetNextPageToken()
+	}
+	slices.Sort(got)
+	require.Equal(t, slices.Sorted(slices.Values(ids)), got, "completed messages")
 }
 
 // waitForExpiry sleeps until m's lease has expired. It assumes that the database shares this host's

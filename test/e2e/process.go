@@ -127,6 +127,7 @@ func (s *Server) get(ctx context.Context, path string) (int, string, error) {
 	if err != nil {
 		return 0, "", err
 	}
+	req.Header.Set("Accept-Encoding", "identity") // compression is slow with the race detector
 	resp, err := http.DefaultClient.Do(req)
 	if err != nil {
 		return 0, "", err
@@ -150,7 +151,11 @@ func (s *Server) Get(tb testing.TB, path string) (int, string) {
 // `queue="a"`. It returns false if no sample matches.
 func (s *Server) Metric(tb testing.TB, name string, labels ...string) (float64, bool) {
 	tb.Helper()
-	_, body := s.Get(tb, "/metrics")
+	// Request only this metric, because tests poll and encoding every metric is slow. The series of
+	// a histogram add a suffix to its name.
+	series, _, _ := strings.Cut(name, "{")
+	histogram := series[:max(0, strings.LastIndexByte(series, '_'))]
+	_, body := s.Get(tb, "/metrics?name[]="+series+"&name[]="+histogram)
 	sum, found := 0.0, false
 lines:
 	for line := range strings.Lines(body) {

@@ -210,10 +210,7 @@ func TestT3RandomWorkStreams(t *testing.T) {
 		require.Empty(t, r.problems)
 		require.Positive(t, kills)
 		require.Positive(t, r.cut.Load())
-		for _, id := range ids {
-			m := message(t, r.clients[0], "q", id)
-			require.Equal(t, queueboxv1.MessageState_MESSAGE_STATE_COMPLETED, m.GetState())
-		}
+		requireCompleted(t, r.clients[0], "q", ids)
 	})
 }
 

@@ -4,6 +4,8 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"maps"
+	"slices"
 	"sync"
 	"testing"
 	"time"
@@ -109,10 +111,8 @@ func killUnderWorker(t *testing.T, db *Database, method queuebox.Delivery) {
 	seen.mu.Lock()
 	defer seen.mu.Unlock()
 	require.Empty(t, seen.overlapping, "K8")
+	requireCompleted(t, admin, queue, slices.Collect(maps.Keys(ids)))
 	for id := range ids {
-		resp, err := admin.Admin.GetMessage(t.Context(), &queueboxv1.GetMessageRequest{Queue: queue, MessageId: id})
-		require.NoError(t, err)
-		require.Equal(t, queueboxv1.MessageState_MESSAGE_STATE_COMPLETED, resp.GetMessage().GetState())
 		require.LessOrEqual(t, seen.completions[id], 1, "settled twice")
 		require.Positive(t, seen.attempts[id])
 	}
