@@ -181,27 +181,18 @@ func TestD3BulkReportsProgressAfterFailure(t *testing.T) {
 }
 
 func TestBulkStopsOnDrain(t *testing.T) {
-	h := serve(t, func(c *Config) { c.DrainTimeout = 20 * time.Second })
-	h.addDead(1500)
-	arrived := make(chan struct{}, 100)
-	h.faults.Inject(faults.Redrive, faults.Fault{DelayAfter: 300 * time.Millisecond, OnCall: func() { arrived <- struct{}{} }})
-	type result struct {
-		count int64
-		more  bool
-		err   error
-	}
-	done := make(chan result, 1)
-	go func() {
-		count, more, err := h.bulk(h.ctx(), faults.Redrive, false)
-		done <- result{count, more, err}
-	}()
-	<-arrived
-	go h.stop()
-	got := <-done
-	require.NoError(t, got.err)
-	require.True(t, got.more)
-	require.Positive(t, got.count)
-	require.Less(t, got.count, int64(1500))
+	const n = 600 // two storage calls
+	h := serve(t, func(c *Config) { c.DrainTimeout = time.Minute })
+	h.addDead(n)
+	h.faults.Inject(faults.Redrive, faults.Fault{OnCall: func() {
+		h.server.broker.Drain() // stop also drains, but possibly after this storage call
+		go h.stop()
+	}})
+	count, more, err := h.bulk(h.ctx(), faults.Redrive, false)
+	require.NoError(t, err)
+	require.True(t, more)
+	require.Positive(t, count)
+	require.Less(t, count, int64(n))
 }
 
 func TestBulkMoreIsExact(t *testing.T) {

@@ -159,7 +159,7 @@ func TestK7_StreamShutdownUsesNoAttempt(t *testing.T) {
 
 func TestT3_BrokenStreamsLoseNoMessages(t *testing.T) {
 	if testing.Short() {
-		t.Skip("slow: waits for leases to expire")
+		t.Skip("slow: reconnects many times")
 	}
 	t.Parallel()
 	w := newFixture(t)
@@ -180,17 +180,35 @@ func TestT3_BrokenStreamsLoseNoMessages(t *testing.T) {
 	}
 	w.store.claimed.Store(&onClaim)
 	w.store.settled.Store(&onSettle)
+	list := func(state queueboxv1.MessageState, limit int32) []*queueboxv1.Message {
+		resp, err := w.admin.ListMessages(t.Context(), &queueboxv1.ListMessagesRequest{
+			Queue: "q", PageSize: limit, Filter: &queueboxv1.MessageFilter{States: []queueboxv1.MessageState{state}},
+		})
+		require.NoError(t, err)
+		return resp.GetMessages()
+	}
 	var mu sync.Mutex
 	done := map[string]int{}
-	// Use a short lease, because messages lost in transit are redelivered only after it expires.
-	r := run(t, c, queuebox.WorkerConfig{Concurrency: 16, Lease: 3 * time.Second}, func(_ context.Context, h *queuebox.Handle) error {
-		mu.Lock()
-		defer mu.Unlock()
-		done[h.Message().ID]++
-		return nil
-	})
-	require.Eventually(t, func() bool { return !w.hasUnfinished(t) }, 2*hangTimeout, 50*time.Millisecond)
-	r.end(t)
+	// Messages lost in transit stay leased. A short lease could also expire while a handler runs, so
+	// use a long one. Revoke the remaining claims after the worker stops, and then start another.
+	for round := 0; w.hasUnfinished(t); round++ {
+		require.Less(t, round, 100, "the workers make no progress")
+		r := run(t, c, queuebox.WorkerConfig{Concurrency: 16, Lease: time.Hour}, func(_ context.Context, h *queuebox.Handle) error {
+			mu.Lock()
+			defer mu.Unlock()
+			done[h.Message().ID]++
+			return nil
+		})
+		for end := time.Now().Add(2 * hangTimeout); len(list(queueboxv1.MessageState_MESSAGE_STATE_PENDING, 1)) > 0; {
+			require.True(t, time.Now().Before(end), "the worker stopped claiming")
+			time.Sleep(50 * time.Millisecond)
+		}
+		r.end(t)
+		for _, m := range list(queueboxv1.MessageState_MESSAGE_STATE_PROCESSING, n) {
+			// The call fails if the server has just released the claim.
+			_, _ = w.admin.RevokeClaim(t.Context(), &queueboxv1.RevokeClaimRequest{Queue: "q", MessageId: m.GetMessageId()})
+		}
+	}
 	for _, id := range ids {
 		m := w.message(t, id)
 		require.Equal(t, queueboxv1.MessageState_MESSAGE_STATE_COMPLETED, m.GetState())

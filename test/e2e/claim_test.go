@@ -62,9 +62,10 @@ func TestClaim(t *testing.T) {
 			require.NoError(t, err)
 			enqueueMany(t, c, "c8", 4)
 			for lease, want := range map[int64]int64{0: 7_000, 5_000: 5_000, 9_000: 9_000} {
+				began := time.Now()
 				got := claimWith(t, c, &queueboxv1.ClaimRequest{Queue: "c8", LeaseMs: lease})
 				require.Len(t, got.GetMessages(), 1)
-				requireLease(t, time.Duration(want)*time.Millisecond, leaseOf{got.GetMessages()[0], got})
+				requireLease(t, began, time.Duration(want)*time.Millisecond, leaseOf{got.GetMessages()[0], got})
 			}
 			conn := db.Open(t)
 			before := db.Dump(t, conn)

@@ -49,12 +49,13 @@ func TestHeartbeat(t *testing.T) {
 			require.Len(t, held, 3)
 			req := &queueboxv1.HeartbeatRequest{Sequence: 7, Queue: "q", WorkerId: "w"}
 			for _, m := range held {
-				req.Renewals = append(req.Renewals, &queueboxv1.RenewItem{MessageId: m.GetMessage().GetMessageId(), ClaimToken: m.GetClaimToken(), LeaseMs: 5_000})
+				req.Renewals = append(req.Renewals, &queueboxv1.RenewItem{MessageId: m.GetMessage().GetMessageId(), ClaimToken: m.GetClaimToken(), LeaseMs: 600_000})
 			}
 			req.Renewals = append(req.Renewals,
 				&queueboxv1.RenewItem{MessageId: held[0].GetMessage().GetMessageId(), ClaimToken: held[1].GetClaimToken()},
 				&queueboxv1.RenewItem{MessageId: "nonsense", ClaimToken: held[1].GetClaimToken()},
 				&queueboxv1.RenewItem{MessageId: held[0].GetMessage().GetMessageId(), ClaimToken: held[0].GetClaimToken(), LeaseMs: 1})
+			began := time.Now()
 			out := beat(t, stream, req)
 			require.Len(t, out.GetResults(), 6)
 			for i, r := range out.GetResults() {
@@ -62,7 +63,7 @@ func TestHeartbeat(t *testing.T) {
 				require.Equal(t, req.GetRenewals()[i].GetClaimToken(), r.GetClaimToken())
 				if i < 3 {
 					require.Nil(t, r.GetError())
-					requireLease(t, 5*time.Second, r.GetRenewed())
+					requireLease(t, began, 10*time.Minute, r.GetRenewed())
 				}
 			}
 			RequireItem(t, out.GetResults()[3].GetError(), lost("SUPERSEDED"))

@@ -66,6 +66,7 @@ func TestMessageLifecycle(t *testing.T) {
 			require.NoError(t, err)
 			require.False(t, out.GetDuplicate())
 			require.Equal(t, queueboxv1.MessageState_MESSAGE_STATE_PENDING, out.GetState())
+			began := time.Now()
 			got := claimWith(t, c, &queueboxv1.ClaimRequest{Queue: in.GetQueue(), WorkerId: "w ☂", LeaseMs: 30_000}).GetMessages()
 			require.Len(t, got, 1)
 			m := got[0].GetMessage()
@@ -80,17 +81,18 @@ func TestMessageLifecycle(t *testing.T) {
 			require.Equal(t, in.GetQueue(), m.GetQueue())
 			require.Equal(t, "w ☂", m.GetWorkerId())
 			require.Equal(t, queueboxv1.MessageState_MESSAGE_STATE_PROCESSING, m.GetState())
-			require.InDelta(t, 30_000, got[0].GetLeaseRemainingMs(), 5_000)
+			requireInterval(t, began, 30*time.Second, time.Duration(got[0].GetLeaseRemainingMs())*time.Millisecond)
 		})
 
 		t.Run("R1 R4 Renew resets the lease and changes nothing else", func(t *testing.T) {
 			enqueue(t, c, "renew", "x")
-			m := claimOne(t, c, "renew", time.Minute)
+			m := claimOne(t, c, "renew", time.Hour)
 			before := message(t, c, "renew", m.GetMessage().GetMessageId())
-			out, err := c.Renew(callContext(t), &queueboxv1.RenewRequest{Queue: "renew", MessageId: m.GetMessage().GetMessageId(), ClaimToken: m.GetClaimToken(), LeaseMs: 5_000})
+			began := time.Now()
+			out, err := c.Renew(callContext(t), &queueboxv1.RenewRequest{Queue: "renew", MessageId: m.GetMessage().GetMessageId(), ClaimToken: m.GetClaimToken(), LeaseMs: 600_000})
 			require.NoError(t, err)
 			require.False(t, out.GetCancelRequested())
-			requireLease(t, 5*time.Second, out) // a renewal can shorten the lease
+			requireLease(t, began, 10*time.Minute, out) // a renewal can shorten the lease
 			after := message(t, c, "renew", m.GetMessage().GetMessageId())
 			require.True(t, proto.Equal(out.GetLeaseExpireTime(), after.GetLeaseExpireTime()))
 			after.LeaseExpireTime = before.GetLeaseExpireTime()
@@ -98,7 +100,7 @@ func TestMessageLifecycle(t *testing.T) {
 
 			again, err := c.Renew(callContext(t), &queueboxv1.RenewRequest{Queue: "renew", MessageId: m.GetMessage().GetMessageId(), ClaimToken: m.GetClaimToken()})
 			require.NoError(t, err)
-			requireLease(t, 5*time.Second, again) // lease_ms 0 reuses the previous duration
+			requireLease(t, began, 10*time.Minute, again) // lease_ms 0 reuses the previous duration
 		})
 
 		t.Run("S3 S5 S6 Complete is idempotent and excludes other settlements", func(t *testing.T) {
@@ -156,9 +158,10 @@ func TestMessageLifecycle(t *testing.T) {
 			require.NoError(t, err)
 			enqueue(t, c, "backoff", "x")
 			m := claimOne(t, c, "backoff", time.Minute)
+			began := time.Now()
 			out, err := c.Retry(callContext(t), &queueboxv1.RetryRequest{Queue: "backoff", MessageId: m.GetMessage().GetMessageId(), ClaimToken: m.GetClaimToken()})
 			require.NoError(t, err)
-			require.InDelta(t, 60, out.GetAvailableTime().AsTime().Sub(out.GetServerTime().AsTime()).Seconds(), 1)
+			requireInterval(t, began, time.Minute, out.GetAvailableTime().AsTime().Sub(out.GetServerTime().AsTime()))
 		})
 
 		t.Run("S3 DeadLetter", func(t *testing.T) {
@@ -189,9 +192,10 @@ func TestMessageLifecycle(t *testing.T) {
 			require.Equal(t, queueboxv1.SettleOutcome_SETTLE_OUTCOME_RELEASED, out.GetOutcome())
 			m = claimOne(t, c, "release", time.Minute)
 			require.EqualValues(t, 1, m.GetMessage().GetAttempt())
+			began := time.Now()
 			out, err = c.Release(callContext(t), &queueboxv1.ReleaseRequest{Queue: "release", MessageId: id, ClaimToken: m.GetClaimToken(), DelayMs: 60_000})
 			require.NoError(t, err)
-			require.InDelta(t, 60, out.GetAvailableTime().AsTime().Sub(out.GetServerTime().AsTime()).Seconds(), 1)
+			requireInterval(t, began, time.Minute, out.GetAvailableTime().AsTime().Sub(out.GetServerTime().AsTime()))
 			require.Empty(t, claim(t, c, "release", 1, 0))
 		})
 
@@ -277,9 +281,10 @@ func TestMessageLifecycle(t *testing.T) {
 		})
 
 		t.Run("D11 every response includes the database time", func(t *testing.T) {
+			began := time.Now()
 			near := func(got interface{ AsTime() time.Time }) {
 				t.Helper()
-				require.WithinDuration(t, time.Now(), got.AsTime(), 5*time.Second)
+				require.WithinRange(t, got.AsTime(), began.Add(-5*time.Second), time.Now().Add(5*time.Second))
 			}
 			q := "clock"
 			e, err := c.Enqueue(callContext(t), &queueboxv1.EnqueueRequest{Queue: q})

@@ -217,10 +217,16 @@ func leaseLength(l lease) time.Duration {
 	return l.GetLeaseExpireTime().AsTime().Sub(l.GetServerTime().AsTime())
 }
 
-// requireLease checks that the lease expiry in a response is about want after the response's server
-// time. The match is approximate because the two timestamps come from separate readings of the
-// database clock.
-func requireLease(t *testing.T, want time.Duration, l lease) {
+// requireLease checks that the lease in a response expires want after the response's server time.
+// The request was sent after began.
+func requireLease(t *testing.T, began time.Time, want time.Duration, l lease) {
 	t.Helper()
-	require.InDelta(t, want.Seconds(), leaseLength(l).Seconds(), 0.5)
+	requireInterval(t, began, want, leaseLength(l))
+}
+
+// requireInterval checks the difference between two timestamps from a request that was sent after
+// began. They come from separate clock readings, so the tolerance includes the elapsed time.
+func requireInterval(t *testing.T, began time.Time, want, got time.Duration) {
+	t.Helper()
+	require.InDelta(t, want.Seconds(), got.Seconds(), 0.5+time.Since(began).Seconds())
 }

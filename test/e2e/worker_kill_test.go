@@ -24,7 +24,6 @@ type workerLog struct {
 	completions, attempts map[string]int
 	running               map[string]bool
 	overlapping           []string
-	done                  int
 }
 
 // The test repeatedly kills the server while a Go worker runs 200 handlers, once with a Work stream
@@ -142,12 +141,13 @@ func (w *workerLog) settled(id string, _ queuebox.Settled, err error) {
 	defer w.mu.Unlock()
 	if err == nil {
 		w.completions[id]++
-		w.done++
 	}
 }
 
+// count returns the number of messages that reached a handler. Counting successful Complete calls
+// would miss completions whose response was lost and whose lease then expired.
 func (w *workerLog) count() int {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return w.done
+	return len(w.attempts)
 }
