@@ -34,6 +34,8 @@ SCHEDULES ?= 100
 SEED ?= 0
 PARALLEL ?= 4
 MUTANTS ?= true
+# The tests that call need.Size.
+FULL_SIZE := Crash$$|KillUnderAWorker|RandomWorkStreams|PurgeOfMany|Test(Conformance|Suite)$$/(Operator|ClientTx)/./(random|transactions)
 # Options of `make fuzz`: the time per target, and a pattern that selects targets by name.
 FUZZTIME ?= 30s
 FUZZ ?= .
@@ -82,10 +84,11 @@ test-sqlserver: ## Run all tests on the SQL Server in QUEUEBOX_TEST_MSSQL, or on
 	QUEUEBOX_TEST_REQUIRE=mssql scripts/with-sqlserver \
 		scripts/test $(RACE) -count=1 -timeout=100m -skip '$(NO_RACE)' $(TESTFLAGS)
 
-torture: ## Run 100 schedules of crashes, failovers, restores and other faults (15 minutes).
+torture: ## Run 100 schedules of crashes, failovers, restores and other faults (20 minutes).
 	cd test/stress && QUEUEBOX_TEST_REQUIRE=$${QUEUEBOX_TEST_REQUIRE-all} $(GO) test -timeout=0 -parallel=$(PARALLEL) \
 		-run 'TestTorture|TestMutants' -schedules=$(SCHEDULES) -seed=$(SEED) -mutants=$(MUTANTS) $(TESTFLAGS)
-	$(if $(filter 0,$(SEED)),QUEUEBOX_TEST_KILLS=50 $(WITH) $(GO) test -count=1 -run TestD4O1O5O9Crash ./test/e2e)
+	$(if $(filter 0,$(SEED)),QUEUEBOX_TEST_FULL_SIZE=1 $(WITH) $(GO) test -count=1 -timeout=30m -p=1 -run '$(FULL_SIZE)' \
+		./test/e2e ./storage/sqlite ./storage/postgres ./storage/mysql)
 
 fuzz: ## Run every fuzz target for FUZZTIME (30s). FUZZ=Request selects targets by name.
 	scripts/fuzz '$(FUZZTIME)' '$(FUZZ)'

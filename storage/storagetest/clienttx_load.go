@@ -14,6 +14,7 @@ import (
 
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/wireid"
+	"github.com/queuebox/queuebox/test/testutil/need"
 )
 
 // clientTxOpen keeps a client transaction open after it has settled one message and enqueued
@@ -126,9 +127,9 @@ func clientTxRandom(t *testing.T, e *env) {
 	}
 	jobs.Go(func() { l.check(&stopJobs) })
 	cases := []string{"mark committed", "mark rolled back", "mark killed", "mark lost", "enqueue rolled back"}
-	// Run for 8 seconds. On a slow machine, continue for up to 60 seconds until each event listed
-	// in cases has occurred.
-	for i := 0; i < 8 || i < 60 && slices.ContainsFunc(cases, l.missing); i++ {
+	// Run for a few seconds. Then continue for up to 60 seconds until each event listed in
+	// cases has occurred.
+	for i := 0; i < need.Size(3, 8) || i < 60 && slices.ContainsFunc(cases, l.missing); i++ {
 		time.Sleep(time.Second) // let the load run between disconnects
 		if e.in.Disconnect != nil {
 			e.in.Disconnect(t)

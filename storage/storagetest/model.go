@@ -12,6 +12,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/test/testutil/need"
 )
 
 // modelTests compares random operation sequences with an in-memory model of the contract. On
@@ -25,10 +26,11 @@ func modelTests() []testCase {
 const (
 	// The test runs up to modelRuns sequences of up to modelSteps operations. It starts no new
 	// sequence after modelBudget, so a slow database runs fewer.
-	modelRuns   = 80
-	modelSteps  = 60
-	modelBudget = 8 * time.Second
+	modelRuns  = 80
+	modelSteps = 60
 )
+
+var modelBudget = need.Size(4*time.Second, 30*time.Second)
 
 func randomOperations(t *testing.T, e *env) {
 	stores := []storage.Store{e.store, e.replica}

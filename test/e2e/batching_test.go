@@ -29,12 +29,13 @@ func TestBatchingReducesStatements(t *testing.T) {
 		args []string
 		key  func(caller int) string
 		most float64
+		each int // messages per caller
 	}{
-		"plain":              {nil, func(int) string { return "" }, maxBatchedStatements},
-		"with ordering keys": {nil, func(n int) string { return fmt.Sprint("key ", n) }, 3 * maxBatchedStatements},
+		"plain":              {nil, func(int) string { return "" }, maxBatchedStatements, 20},
+		"with ordering keys": {nil, func(n int) string { return fmt.Sprint("key ", n) }, 3 * maxBatchedStatements, 8},
 	} {
 		t.Run(name, func(t *testing.T) {
-			const callers, each = 256, 20
+			const callers = 256
 			db := Postgres(t)
 			s := db.Start(t, tc.args...)
 			clients := make([]*Client, 4)
@@ -49,7 +50,7 @@ func TestBatchingReducesStatements(t *testing.T) {
 				for caller := range callers {
 					wg.Go(func() {
 						c := clients[caller%len(clients)]
-						for range each {
+						for range tc.each {
 							if _, err := c.Enqueue(t.Context(), &queueboxv1.EnqueueRequest{Queue: "q", Payload: []byte("x"), OrderingKey: tc.key(caller)}); err != nil {
 								t.Error(err)
 								return
@@ -80,7 +81,7 @@ func TestBatchingReducesStatements(t *testing.T) {
 				}
 			}
 			// Periodic jobs run about eight statements per second, however slow the machine is.
-			perMessage := (float64(total) - 8*time.Since(began).Seconds()) / (callers * each)
+			perMessage := (float64(total) - 8*time.Since(began).Seconds()) / float64(callers*tc.each)
 			t.Logf("%.3f statements per message: %v", perMessage, what)
 			require.LessOrEqual(t, perMessage, tc.most)
 		})

@@ -268,7 +268,7 @@ const maxBacklog = 40
 // QUEUEBOX_TEST_KILLS sets the number of kills and QUEUEBOX_TEST_SEED the random seed.
 func TestD4O1O5O9Crash(t *testing.T) { // not parallel: its load would starve tests that use short leases
 	need.Slow(t, "kills the server repeatedly")
-	kills := int(envUint(t, "QUEUEBOX_TEST_KILLS", 18))
+	kills := int(envUint(t, "QUEUEBOX_TEST_KILLS", need.Size[uint64](9, 50)))
 	seed := envUint(t, "QUEUEBOX_TEST_SEED", uint64(time.Now().UnixNano()))
 	EachConcurrently(t, func(t *testing.T, db *Database) {
 		t.Logf("QUEUEBOX_TEST_SEED=%d QUEUEBOX_TEST_KILLS=%d", seed, kills)

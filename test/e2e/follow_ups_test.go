@@ -71,10 +71,9 @@ func TestS10S5FollowUpsOverTheWire(t *testing.T) {
 	})
 }
 
-const (
-	chains = 12
-	links  = 40
-)
+const chains = 12
+
+var links = need.Size(15, 40)
 
 // chainRun holds the state of TestS10D4S5FollowUpsCrash. A chain is a sequence of messages (links)
 // in which completing one enqueues the next as a follow-up.

@@ -147,30 +147,31 @@ func TestD6PurgeOverTheWire(t *testing.T) {
 	})
 }
 
-// TestO7RedriveAndPurgeOfMany creates 8,000 dead letters. It redrives some with requests limited
+// TestO7RedriveAndPurgeOfMany creates many dead letters. It redrives some with requests limited
 // by max_messages, and then runs a redrive and a purge concurrently on the rest.
 func TestO7RedriveAndPurgeOfMany(t *testing.T) {
-	need.Slow(t, "processes 8,000 messages")
+	need.Slow(t, "processes thousands of messages")
 	Each(t, func(t *testing.T, db *Database) {
-		const n = 8000
+		// The limit exceeds the 500 messages that the server moves in one storage call.
+		n, limit := need.Size(2400, 8000), need.Size[int32](550, 1700)
 		c := db.Start(t).Client(t)
-		for i := range n / 1000 {
-			enqueueMany(t, c, "q", 1000)
-			deadLetter(t, c, "q", 1000, fmt.Sprint("R", i%4))
+		for i := range 8 {
+			enqueueMany(t, c, "q", n/8)
+			deadLetter(t, c, "q", n/8, fmt.Sprint("R", i%4))
 		}
 		few := &queueboxv1.MessageFilter{ReasonCodes: []string{"R3"}}
 		require.EqualValues(t, n/4, redriveAll(t, c, &queueboxv1.RedriveMessagesRequest{Queue: "q", Filter: few, DryRun: true}))
 		var moved int64
 		for calls := 0; ; calls++ {
 			require.Less(t, calls, 10)
-			out, err := c.Admin.RedriveMessages(callContext(t), &queueboxv1.RedriveMessagesRequest{Queue: "q", Filter: few, MaxMessages: 1700})
+			out, err := c.Admin.RedriveMessages(callContext(t), &queueboxv1.RedriveMessagesRequest{Queue: "q", Filter: few, MaxMessages: limit})
 			require.NoError(t, err)
-			require.LessOrEqual(t, out.GetMessageCount(), int64(1700))
+			require.LessOrEqual(t, out.GetMessageCount(), int64(limit))
 			moved += out.GetMessageCount()
 			if !out.GetMore() {
 				break
 			}
-			require.EqualValues(t, 1700, out.GetMessageCount())
+			require.EqualValues(t, limit, out.GetMessageCount())
 		}
 		require.EqualValues(t, n/4, moved)
 		require.EqualValues(t, n*3/4, purgeAll(t, c, &queueboxv1.PurgeMessagesRequest{Queue: "q", Filter: states(dead), DryRun: true}))
@@ -198,8 +199,8 @@ func TestO7RedriveAndPurgeOfMany(t *testing.T) {
 		rest := purgeAll(t, c, &queueboxv1.PurgeMessagesRequest{Queue: "q", Filter: states(dead)})
 		t.Logf("%d redriven, %d purged, %d left for a second pass", *redriven, *purged, rest)
 		require.EqualValues(t, n*3/4, *redriven+*purged+rest)
-		require.Len(t, claim(t, c, "q", 1000, time.Minute), 1000)
-		require.Equal(t, moved+*redriven-1000, purgeAll(t, c, &queueboxv1.PurgeMessagesRequest{
+		require.Len(t, claim(t, c, "q", 100, time.Minute), 100)
+		require.Equal(t, moved+*redriven-100, purgeAll(t, c, &queueboxv1.PurgeMessagesRequest{
 			Queue: "q", Filter: states(queueboxv1.MessageState_MESSAGE_STATE_PENDING),
 		}))
 	})

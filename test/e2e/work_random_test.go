@@ -131,11 +131,11 @@ func (r *streamRun) stream(ctx context.Context, rnd *rand.Rand) {
 		req.Credit = int32(rnd.IntN(2 * len(out.GetDeliveries())))
 		given += int(req.GetCredit())
 		pending[sequence] = req.GetSettlements()
-		switch rnd.IntN(20) {
-		case 0:
+		switch roll := rnd.IntN(20); {
+		case roll == 0, r.cut.Load() == 0: // every run cancels at least one stream
 			r.cut.Add(1)
 			return // cancels the stream with requests possibly in flight
-		case 1:
+		case roll == 1:
 			halfClosed = true
 			if err = stream.Send(req); err == nil {
 				err = stream.CloseSend()
@@ -179,7 +179,8 @@ func (r *streamRun) checkResults(items []*queueboxv1.SettleItem, results []*queu
 func TestT3RandomWorkStreams(t *testing.T) {
 	need.Slow(t, "random load with server crashes")
 	EachParallel(t, func(t *testing.T, db *Database) {
-		const n, workers = 2_000, 6
+		const workers = 6
+		n := need.Size(600, 2_000)
 		var servers []*Server
 		r := &streamRun{seed: envUint(t, "QUEUEBOX_TEST_SEED", uint64(time.Now().UnixNano())), completed: map[string]time.Time{}}
 		for range db.Servers {

@@ -42,17 +42,17 @@ func TestD4_K7_KillUnderAWorkerWith200Handlers(t *testing.T) {
 func killUnderWorker(t *testing.T, db *Database, method queuebox.Delivery) {
 	t.Helper()
 	const (
-		messages = 3000
-		kills    = 4
-		queue    = "kill"
+		kills = 4
+		queue = "kill"
 	)
+	messages := need.Size(1200, 3000)
 	s := db.Start(t)
 	c, err := queuebox.Dial(s.Addr, queuebox.WithRequestTimeout(time.Minute), queuebox.WithLogger(slog.New(slog.DiscardHandler)))
 	require.NoError(t, err)
 	defer func() { require.NoError(t, c.Close()) }()
 	ids := make(map[string]bool, messages)
 	for len(ids) < messages {
-		ms := make([]queuebox.NewMessage, 500)
+		ms := make([]queuebox.NewMessage, 600)
 		for i := range ms {
 			ms[i] = queuebox.NewMessage{Payload: fmt.Append(nil, len(ids)+i)}
 		}

@@ -48,3 +48,12 @@ func Slow(tb testing.TB, reason string) {
 		tb.Skip("slow: " + reason)
 	}
 }
+
+// Size selects the size or duration of a load test. It returns full if QUEUEBOX_TEST_FULL_SIZE is
+// set, as it is by "make torture", and normal otherwise.
+func Size[T any](normal, full T) T {
+	if os.Getenv("QUEUEBOX_TEST_FULL_SIZE") != "" {
+		return full
+	}
+	return normal
+}
