@@ -2,10 +2,10 @@ package queuebox
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"log/slog"
-	"os"
 	"runtime"
 	"testing"
 	"time"
@@ -181,7 +181,7 @@ func TestK11_TypedNilErrorRetries(t *testing.T) {
 			if h.Message().ID == "m1" {
 				_, _ = h.Complete(ctx) // the error below is then only logged
 			}
-			return (*os.PathError)(nil)
+			return (*json.SyntaxError)(nil)
 		})
 		requireRetry(t, f.settlements()[1], "nil pointer")
 	}, WithLogger(slog.New(slog.NewTextHandler(&logText{}, options))))

@@ -24,7 +24,8 @@ func requireError(t *testing.T, err, sentinel error) *Error {
 func TestK12_UnreachableServerFailsWithinOneTimeout(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.refuse.Store(true)
-		ctx := t.Context()
+		ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
+		defer cancel()
 		for _, err := range []error{
 			errorOf(c.Enqueue(ctx, "q", NewMessage{})),
 			errorOf(c.Enqueue(ctx, "q", NewMessage{IdempotencyKey: "k"})),
@@ -37,7 +38,7 @@ func TestK12_UnreachableServerFailsWithinOneTimeout(t *testing.T) {
 		}
 		require.Equal(t, 5*DefaultRequestTimeout, time.Since(f.began))
 
-		ctx, cancel := context.WithTimeout(ctx, time.Second)
+		ctx, cancel = context.WithTimeout(ctx, time.Second)
 		defer cancel()
 		require.ErrorIs(t, errorOf(c.Enqueue(ctx, "q", NewMessage{})), context.DeadlineExceeded)
 	})
