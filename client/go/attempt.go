@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"runtime/debug"
-	"sync"
 	"time"
 )
 
@@ -14,7 +13,7 @@ var errGoexit = errors.New("handler called runtime.Goexit")
 // attempt runs the handler for one delivery and settles the message.
 //
 //nolint:contextcheck // a settlement must outlive the handler's context
-func (r *run) attempt(ctx context.Context, h *Handle) {
+func (r *run) attempt(ctx context.Context, h *Handle, timer *reusableTimer) {
 	d := decision{outcome: OutcomeRetried, text: errGoexit.Error(), err: errGoexit}
 	settleCtx := r.settleCtx
 	if tracer := r.client.tracer; tracer != nil {
@@ -29,12 +28,7 @@ func (r *run) attempt(ctx context.Context, h *Handle) {
 		stop := context.AfterFunc(r.settleCtx, func() { cancel(context.Cause(r.settleCtx)) })
 		defer stop()
 	}
-	var timeoutSent sync.WaitGroup
-	timeoutSent.Add(1)
-	timer := time.AfterFunc(r.config.HandlerTimeout, func() {
-		defer timeoutSent.Done()
-		r.timeOut(settleCtx, h)
-	})
+	timer.start(r.config.HandlerTimeout, func() { r.timeOut(settleCtx, h) })
 	// Settle in a deferred call, so that the message is settled even if the handler panics or calls
 	// runtime.Goexit (as t.Fatal does).
 	defer func() {
@@ -44,12 +38,11 @@ func (r *run) attempt(ctx context.Context, h *Handle) {
 			r.logger.ErrorContext(ctx, "handler panicked", "message_id", h.message.ID, "attempt", h.message.Attempt,
 				"panic", text, "stack", string(debug.Stack()))
 		}
-		if timer.Stop() {
+		if timer.stop() {
 			r.settle(settleCtx, h, d)
-			return
+		} else {
+			d.err = ErrHandlerTimeout
 		}
-		d.err = ErrHandlerTimeout
-		timeoutSent.Wait()
 	}()
 	d = decide(r.handler(ctx, h))
 }
@@ -140,4 +133,35 @@ func (d *decision) logAttributes(h *Handle) []any {
 		attributes = append(attributes, "reason_code", d.code)
 	}
 	return attributes
+}
+
+// reusableTimer is like time.AfterFunc, but lets one goroutine use the same timer for many messages.
+// Each call to start must be followed by a call to stop.
+type reusableTimer struct {
+	timer *time.Timer
+	f     func()
+	ran   chan struct{}
+}
+
+func (t *reusableTimer) start(d time.Duration, f func()) {
+	t.f = f
+	if t.timer != nil {
+		t.timer.Reset(d)
+		return
+	}
+	t.ran = make(chan struct{}, 1)
+	t.timer = time.AfterFunc(d, func() {
+		defer notify(t.ran)
+		t.f()
+	})
+}
+
+// stop reports whether it prevented the call to f. If not, it waits for f to return.
+func (t *reusableTimer) stop() bool {
+	stopped := t.timer.Stop()
+	if !stopped {
+		<-t.ran
+	}
+	t.f = nil // let the message be garbage collected
+	return stopped
 }

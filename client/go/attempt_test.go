@@ -56,6 +56,21 @@ func TestK10_TimeoutRetriesAHungHandler(t *testing.T) {
 	}
 }
 
+func TestK10_EachMessageHasItsOwnTimeout(t *testing.T) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
+		f.put(5)
+		runFor(t, time.Hour, NewWorker(c, WorkerConfig{Queue: "q", HandlerTimeout: time.Minute}), func(ctx context.Context, h *Handle) error {
+			time.Sleep(59 * time.Second)
+			if id := h.Message().ID; id == "m3" || id == "m4" {
+				<-ctx.Done()
+			}
+			return nil
+		})
+		require.Len(t, f.seen("retry"), 2)
+		require.Len(t, f.seen("complete"), 3)
+	})
+}
+
 func TestK10_TimeoutDuringATransactionRetriesAfterRollback(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.put(1)

@@ -140,8 +140,9 @@ func (r *run) startJob(ctx context.Context, h *Handle, slot bool) {
 // work processes j and then further jobs, until Worker.Run returns or a handler calls
 // runtime.Goexit.
 func (r *run) work(j job) {
+	var timer reusableTimer
 	for {
-		r.processJob(j)
+		r.processJob(j, &timer)
 		select {
 		case j = <-r.jobs:
 		case <-r.quit:
@@ -153,7 +154,7 @@ func (r *run) work(j job) {
 // processJob runs the handler for one message, settles the message and frees its concurrency slot.
 //
 //nolint:contextcheck // the job carries the handler's context
-func (r *run) processJob(j job) {
+func (r *run) processJob(j job, timer *reusableTimer) {
 	h := j.handle
 	defer func() {
 		h.abandon(errAbandoned)
@@ -176,7 +177,7 @@ func (r *run) processJob(j job) {
 		return
 	}
 	defer unlock()
-	r.attempt(j.ctx, h)
+	r.attempt(j.ctx, h, timer)
 }
 
 // acquire waits until no other handler in this client is processing the message (K8). It returns
