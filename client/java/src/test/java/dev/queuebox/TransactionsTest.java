@@ -11,6 +11,7 @@ import java.nio.file.Path;
 import java.sql.Connection;
 import java.sql.DriverManager;
 import java.sql.SQLException;
+import java.time.Duration;
 import java.time.Instant;
 import java.util.List;
 import java.util.Map;
@@ -100,9 +101,13 @@ class TransactionsTest {
             .attribute("k", "\"é")
             .availableTime(available)
             .expireTime(expiry));
-    queue.enqueueIn(connection, "marker");
     connection.commit();
-    assertEquals("marker", queue.claim(1, WAIT).get(0).data());
+    // Wait until the server has ingested the message.
+    while (assertThrows(QueueBoxException.class, () -> queue.resultByKey("key", Duration.ZERO))
+        .reason()
+        .equals("MESSAGE_NOT_FOUND")) {
+      Threads.sleep(20);
+    }
     var request =
         GetMessageRequest.newBuilder()
             .setQueue(queue.name())
