@@ -229,7 +229,7 @@
               <java>
                 <includes>
                   <include>client/java/src/**/*.java</include>
-                  <include>test/sdk/drivers/java/*.java</include>
+                  <include>test/sdk/drivers/java/**/*.java</include>
                 </includes>
                 <googleJavaFormat>
                   <version>1.28.0</version>
