@@ -1,6 +1,8 @@
 """These tests also run on the oldest supported grpcio and protobuf."""
 
 import asyncio
+import hashlib
+import json
 import pickle
 import subprocess
 import threading
@@ -125,3 +127,19 @@ def test_token_callback_is_called_for_each_request(tmp_path):
         with pytest.raises(QueueBoxError) as caught:
             client.queue("q").enqueue(1)
     assert caught.value.code == "UNAUTHENTICATED"
+
+
+def test_renewal_falls_back_to_unary_calls_at_the_stream_limit(tmp_path):
+    principal = {
+        "grants": ["producer:*", "worker:*"],
+        "limits": {"streams": 1},
+        "tokens": [{"sha256": hashlib.sha256(b"token").hexdigest()}],
+    }
+    (tmp_path / "auth.yaml").write_text(json.dumps({"principals": {"test": principal}}))
+    with serve(f"sqlite://{tmp_path}/db", f"--auth-file={tmp_path}/auth.yaml") as address:
+        queues = [Client(address, token="token", timeout=60).queue("q") for _ in range(2)]
+        queues[0].enqueue_batch([1, 2])
+        handles = [queue.claim()[0] for queue in queues]
+        for handle in handles:
+            queues[0].cancel(handle.id)
+        assert [handle.cancellation.wait(60) for handle in handles] == ["cancelled"] * 2

@@ -221,3 +221,20 @@ def test_sqlalchemy_async_session(engines):
             assert [h.data for h in await queue.claim(10, wait=60)] == ["commit"]
 
     asyncio.run(main())
+
+
+def test_expired_statements_are_used_while_the_server_is_down(tmp_path, monkeypatch):
+    monkeypatch.setattr("queuebox._core._SQL_TTL", 0)
+    url = f"sqlite://{tmp_path}/db"
+    with serve(url) as address:
+        queue = Client(address, timeout=60).queue("q")
+        queue.enqueue(1)
+        with dbapi(url) as (db, _):
+            queue.enqueue_in(db, 2)
+    with dbapi(url) as (db, _):
+        queue.enqueue_in(db, 3)
+    with serve(url) as address, Client(address, timeout=60) as client:
+        seen = []
+        while len(seen) < 3:
+            seen += [handle.data for handle in client.queue("q").claim(3, lease=600, wait=60)]
+    assert sorted(seen) == [1, 2, 3]
