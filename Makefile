@@ -48,7 +48,7 @@ BENCHSTAT := .tools/bin/benchstat
 RESULTS := docs/internals/benchmarks
 
 .DEFAULT_GOAL := help
-.PHONY: help build install release test test-all test-sdks test-sqlserver torture fuzz check generate lint fmt demo bench bench-peers tools clean
+.PHONY: help build install release test test-all test-sdks test-sqlserver torture fuzz check generate lint fmt demo bench bench-peers bench-sdks tools clean
 
 help: ## List the targets.
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-14s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -119,6 +119,10 @@ bench: ## Run the benchmarks on every installed engine. Use COUNT=6 for benchsta
 bench-peers: ## Compare QueueBox with other queues on PostgreSQL. ARGS=--help lists the options.
 	$(GO) build -C bench/cmd/queuebox-bench -o '$(CURDIR)/bin/queuebox-bench' .
 	bin/queuebox-bench --json=$(RESULTS)/peers.json --markdown=docs/internals/benchmark-results.md --charts=$(RESULTS) $(ARGS)
+
+bench-sdks: ## Measure each SDK's worker and pg-boss on PostgreSQL. ARGS=--help lists the options.
+	$(GO) build -C bench/cmd/queuebox-bench -o '$(CURDIR)/bin/queuebox-bench' .
+	bin/queuebox-bench sdks $(ARGS)
 
 tools: $(LINT) $(BENCHSTAT) ## Build buf, golangci-lint and benchstat under .tools/.
 	scripts/buf --version

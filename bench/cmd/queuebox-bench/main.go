@@ -19,6 +19,7 @@ import (
 
 type commands struct {
 	Run    runCmd    `cmd:"" default:"withargs" help:"Run the benchmark (the default)."`
+	SDKs   sdksCmd   `cmd:"" name:"sdks" help:"Measure the throughput and memory of each SDK's worker and of pg-boss."`
 	Report reportCmd `cmd:"" help:"Render a saved JSON report as text, and optionally as Markdown and charts."`
 	Drive  driveCmd  `cmd:"" hidden:"" help:"Generate load for one window."`
 	Echo   echoCmd   `cmd:"" hidden:"" help:"Run the gRPC echo server."`
@@ -35,7 +36,7 @@ func main() {
 		kong.BindTo(ctx, (*context.Context)(nil)))
 	err := parsed.Run()
 	if ctx.Err() != nil && err != nil {
-		err = errors.New("interrupted; only completed measures were saved")
+		err = errors.New("interrupted; unfinished measures were discarded")
 	}
 	parsed.FatalIfErrorf(err)
 }

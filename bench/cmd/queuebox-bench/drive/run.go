@@ -45,6 +45,7 @@ func loads() map[string]func(context.Context, Spec) (load, error) {
 		"queuebox-stream":      openStream,
 		"queuebox-worker-256":  workers{handlers: 256}.open,
 		"queuebox-worker-2000": workers{handlers: 2000}.open,
+		"queuebox-worker-json": workers{handlers: 256, json: true}.open,
 		// The two "-single" loads enqueue one message per RPC. For a fair comparison, they use as
 		// many producers as the 256-caller unary load and the single-insert River load,
 		// respectively.

@@ -16,6 +16,8 @@ type workers struct {
 	// single is the number of producers that enqueue one message per RPC. If it is 0, producers use
 	// EnqueueBatch.
 	single int
+	// json wraps each payload in the JSON object that the Node.js load generators use.
+	json bool
 
 	spec              Spec
 	producing, client *queuebox.Client
@@ -24,6 +26,9 @@ type workers struct {
 
 func (w workers) open(_ context.Context, s Spec) (load, error) {
 	w.spec, w.bodies = s, newBodies(s.Payload, nil)
+	if w.json {
+		w.bodies = newBodies(s.Payload, func(text string) string { return `{"body":"` + text + `"}` })
+	}
 	var err error
 	quiet := queuebox.WithLogger(slog.New(slog.DiscardHandler))
 	if w.producing, err = queuebox.Dial(s.Server, quiet); err != nil {

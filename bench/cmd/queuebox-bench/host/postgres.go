@@ -140,7 +140,7 @@ func StartPostgres(ctx context.Context, parent string) (_ *Postgres, err error) 
 	if err := p.Exec(ctx, "postgres", "CREATE EXTENSION pg_stat_statements"); err != nil {
 		return nil, fmt.Errorf("%w: install the PostgreSQL contrib modules", err)
 	}
-	return p, p.query(ctx, "SHOW server_version", &p.Version)
+	return p, p.Query(ctx, "postgres", "SHOW server_version", &p.Version)
 }
 
 // addSettings appends Settings to the file at path, preserving its owner.
@@ -210,8 +210,9 @@ func (p *Postgres) Exec(ctx context.Context, database, sql string) error {
 	return nil
 }
 
-func (p *Postgres) query(ctx context.Context, sql string, into ...any) error {
-	conn, err := pgx.Connect(ctx, p.URL("postgres"))
+// Query runs a query in a database and scans its first row.
+func (p *Postgres) Query(ctx context.Context, database, sql string, into ...any) error {
+	conn, err := pgx.Connect(ctx, p.URL(database))
 	if err != nil {
 		return fmt.Errorf("connect to PostgreSQL: %w", err)
 	}

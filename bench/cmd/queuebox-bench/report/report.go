@@ -76,6 +76,10 @@ type Window struct {
 	LoadBefore float64 `json:"load_before,omitempty"`
 	Statements float64 `json:"statements"`
 	WAL        float64 `json:"wal"`
+	// Resident is the worker's resident memory in bytes. Heap is its live heap after a full garbage
+	// collection, or 0 if the runtime does not report it. Only the SDK benchmark sets them.
+	Resident float64 `json:"resident,omitempty"`
+	Heap     float64 `json:"heap,omitempty"`
 }
 
 // Rate returns messages per second.
