@@ -48,7 +48,7 @@ BENCHSTAT := .tools/bin/benchstat
 RESULTS := docs/internals/benchmarks
 
 .DEFAULT_GOAL := help
-.PHONY: help build install release test test-all test-sdks test-sqlserver torture fuzz check generate lint fmt demo bench bench-peers bench-sdks tools clean
+.PHONY: help build install release test test-all test-sdks test-sqlserver torture fuzz check generate lint fmt demo demo-polyglot bench bench-peers bench-sdks tools clean
 
 help: ## List the targets.
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-14s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -64,6 +64,9 @@ release: ## Build archives, SBOMs and checksums in dist/. Needs GoReleaser and S
 
 demo: ## Run the webhook demo on SQLite. Needs only Go.
 	$(GO) run ./examples/webhooks/demo
+
+demo-polyglot: ## Pass messages through TypeScript, Python, Java and Go workers.
+	@examples/polyglot/run
 
 test: ## Run the quick tests on SQLite and list what was skipped. Needs only Go.
 	@echo 'Running the quick tests on SQLite. This takes a few minutes.'

@@ -5,7 +5,8 @@ PYTHON_OLDEST ?= $(PYTHON)
 
 NEWEST := .venv/newest/bin
 OLDEST := .venv/oldest/bin
-PROGRAMS := ../../test/sdk/drivers/python/driver.py ../../examples/webhooks/worker.py
+PROGRAMS := ../../test/sdk/drivers/python/driver.py ../../examples/webhooks/worker.py \
+	../../examples/polyglot/price.py
 export PYTHONPATH := $(CURDIR)/src
 
 .PHONY: check test generate stubs
