@@ -21,6 +21,9 @@ export interface ClaimOptions {
  * A claimed message whose lease is renewed automatically. Settle it with one of the four methods.
  * They reject with the reason `CLAIM_LOST` if the claim is lost, or `CLAIM_SETTLED` on a second
  * settlement. If the server rejects a settlement as invalid, the claim is still held.
+ *
+ * After `completeInTransaction`, each method returns `COMPLETED` if the transaction committed. If it
+ * did not, `complete` retries the message.
  */
 export interface Claim<Data = unknown, Result = unknown> extends Job<Data> {
   /** Completes the message, stores the result and enqueues the follow-ups. */

@@ -54,6 +54,8 @@ export class Client {
   readonly tracer: Tracer;
   /** @internal */
   readonly log: Log;
+  /** @internal True for a TestClient. */
+  readonly offline: boolean = false;
   /** The server addresses, with ports and separated by commas. */
   readonly address: string;
   /** The time limit of a request, including retries. */

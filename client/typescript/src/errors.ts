@@ -101,6 +101,12 @@ export const clientClosed: Status = {
   message: "the client is closed; create a new Client",
 };
 
+/** The settlement of a handler that returns after completeInTransaction without a commit. */
+export const notCommitted = {
+  type: "retry",
+  error: "the transaction that was to complete the message failed or was rolled back",
+} as const;
+
 export function claimLost(why: string): Status {
   return { code: "FAILED_PRECONDITION", reason: "CLAIM_LOST", message: `claim lost: ${why}` };
 }

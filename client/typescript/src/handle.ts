@@ -26,12 +26,13 @@ export class Handle {
   readonly payload: Uint8Array;
   /** The first cause of cancellation. */
   cause: CancellationCause | undefined;
-  /** True during a client transaction, whose row lock replaces renewals. */
-  detached = false;
   readonly #key: number;
   readonly #token: string;
   readonly #ended = deferred();
   #posted = false;
+  #transactional = false;
+  /** True if the server has confirmed the commit of a client transaction. */
+  #committed = false;
   #controller: AbortController | undefined;
   /** Why the application can no longer settle the claim. */
   #closed: Status | undefined;
@@ -84,26 +85,17 @@ export class Handle {
     this.#controller?.abort(new Cancellation(this.cause));
   }
 
-  /** Stops renewals for a client transaction. */
-  detach(): void {
-    this.checkHeld();
-    if (this.detached) throw new QueueBoxError(alreadySettled);
-    this.detached = true;
-    this.post({ type: "detach" });
-  }
-
-  /** Reports the end of a client transaction. Renewals resume unless it committed. */
-  reattach(committed: boolean): void {
-    this.detached = false;
-    if (committed) this.#closed = alreadySettled;
-    this.post({ type: committed ? "committed" : "resume" });
+  beginTransaction(): void {
+    if (!this.held) return;
+    this.#transactional = true;
+    this.post({ type: "transaction" });
   }
 
   settle(action: Completion | Failure): Promise<SettleOutcome> {
     const { tracer } = this.client;
     return tracer.settle(action.type, this.info, async () => {
+      if (this.#committed) return "COMPLETED";
       this.checkHeld();
-      if (this.detached) throw new QueueBoxError(alreadySettled);
       this.post(
         action.type === "complete"
           ? { ...action, followUps: action.followUps.map((message) => toRequest(message, tracer)) }
@@ -152,6 +144,7 @@ export class Handle {
     this.#onSettled?.(this.#closed ?? event.result);
     this.#onSettled = undefined;
     if (event.type === "rejected") return;
+    this.#committed = this.#transactional && event.result === "COMPLETED";
     this.#closed ??= typeof event.result === "string" ? alreadySettled : event.result;
     if (typeof event.result !== "string" && event.result.reason !== "CLAIM_SETTLED")
       this.cancel("lost");

@@ -28,6 +28,10 @@ export interface Completion {
 /** @internal The part of a job that handlers cannot change. Jobs in unit tests have no handle. */
 export class JobState {
   readonly followUps: Outgoing[] = [];
+  /** True once the handler has called completeInTransaction, even if the call failed. */
+  transactional = false;
+  /** What completeInTransaction would have written for a job in a unit test. */
+  simulated: Completion | undefined;
 
   constructor(
     readonly results: Encoding<unknown>,
@@ -35,7 +39,17 @@ export class JobState {
     readonly handle?: Handle,
   ) {}
 
-  async completion(value: unknown): Promise<Completion> {
+  beginTransaction(): void {
+    this.transactional = true;
+    this.handle?.beginTransaction();
+  }
+
+  /** Encodes the handler's output. It ignores the value after completeInTransaction. */
+  completion(value: unknown): Promise<Completion> {
+    return this.encode(this.transactional ? undefined : value);
+  }
+
+  async encode(value: unknown): Promise<Completion> {
     const result =
       value === undefined || value === null ? undefined : this.results.encode("result", value);
     if (result) await this.results.validate("result", result);
@@ -70,6 +84,12 @@ export class ActiveJob<Data> {
   readonly followUp: Job["followUp"] = (queue, data, options = {}) => {
     const { handle, followUps } = this.#state;
     v.check("queue", queue, v.queue);
+    if (this.#state.transactional) {
+      throw v.invalid(
+        "followUps",
+        "must be added before completeInTransaction; use enqueueInTransaction",
+      );
+    }
     handle?.checkUnsettled();
     followUps.push(queue.prepare(data, options, `followUps[${followUps.length}].`));
   };

@@ -1,18 +1,16 @@
 // Client transactions (E12) for node-postgres. The server must use the same database.
 
-import type { Client } from "./client.js";
-import { claimLost, errorText, QueueBoxError, statusOf } from "./errors.js";
+import { claimLost, QueueBoxError } from "./errors.js";
 import type { Handle } from "./handle.js";
-import type { ActiveJob, Job } from "./job.js";
+import type { ActiveJob, Completion, Job } from "./job.js";
 import { toInt64, type EnqueueOptions, type Outgoing } from "./message.js";
 import type { Queue } from "./queue.js";
-import { completeFailed, enqueueFailed, statementsFor } from "./statements.js";
+import { completeFailed, enqueueFailed, statementsFor, type Statements } from "./statements.js";
 import * as v from "./validate.js";
 
-/** One connection: a `pg.Client` or the result of `pool.connect()`. */
+/** A connection with an open transaction: a `pg.Client` or the result of `pool.connect()`. */
 export interface PgClient {
-  query(sql: string, values?: unknown[]): Promise<{ command: string; rows: unknown[] }>;
-  getTransactionStatus?(): string | null;
+  query(sql: string, values?: unknown[]): Promise<{ rows: unknown[] }>;
   /** Excludes `pg.Pool`, which can run each statement on a different connection. */
   totalCount?: never;
 }
@@ -25,13 +23,9 @@ export interface NotifyOptions {
   notify?: boolean;
 }
 
-const isolationLevels = ["read committed", "repeatable read", "serializable"] as const;
-
 export interface CompleteOptions extends NotifyOptions {
   /** The result to store with the message. */
   result?: unknown;
-  /** Defaults to the session's isolation level. */
-  isolation?: (typeof isolationLevels)[number];
 }
 
 /**
@@ -49,130 +43,82 @@ export async function enqueueInTransaction<Input>(
   v.check("options", options, v.object);
   const { notify = true, ...messageOptions } = options;
   v.check("notify", notify, v.boolean);
-  await insert(db, queue.client, queue.prepare(data, messageOptions), notify);
+  const message = queue.prepare(data, messageOptions);
+  checkMetadata(message);
+  await message.validate();
+  if (queue.client.offline) return void (await queue.client.send([message], false));
+  const sql = await statementsFor(queue.client, queue.name);
+  await checkTransaction(db);
+  await insert(db, sql, message, notify);
 }
 
 /**
- * Begins a transaction on `db`, completes the job, runs `work`, enqueues the job's follow-ups and
- * commits. It returns the value of `work`, which must not commit or roll back. After the commit,
- * the worker ignores the handler's outcome.
+ * Completes a job and enqueues its follow-ups in the transaction that you have begun on `db`. Await
+ * it before your own statements, and never call it inside a savepoint that you might roll back.
  *
- * If `work` or a statement fails, the function rolls back, resumes renewals and rethrows the error.
- * If the claim is lost, it commits nothing and rejects with the reason `CLAIM_LOST`. If the commit
- * cannot be confirmed, the error has `outcomeUnknown` set. The message is then redelivered only if
- * the commit failed.
+ * After this call, only a commit can complete the message. If the handler returns without one, the
+ * message is retried. The handler's return value is ignored. After a rollback, the lease is still
+ * renewed, and you can call this function again in a new transaction.
+ *
+ * An error aborts the transaction, so that your rows cannot commit without the completion. You must
+ * still roll back. The reason `CLAIM_LOST` means that another worker may have the message.
  */
-export async function completeInTransaction<T>(
+export async function completeInTransaction(
   db: PgClient,
   job: Job,
-  work: () => T | Promise<T>,
   options: CompleteOptions = {},
-): Promise<T> {
-  checkConnection(db);
-  v.check("work", work, v.callable);
-  v.checkOptions(options, {
-    result: v.anything,
-    notify: v.boolean,
-    isolation: v.rule(isolationLevels.join(" or "), (value) =>
-      isolationLevels.some((level) => level === value),
-    ),
-  });
+): Promise<void> {
   const state = (job as Partial<ActiveJob<unknown>> | undefined)?.state;
-  if (!state?.handle) throw v.invalid("job", "must come from a Worker or from queue.claim()");
-  if ((db.getTransactionStatus?.() ?? "I") !== "I") {
-    throw v.invalid("db", "is already in a transaction; move its statements into the callback");
-  }
-  const { handle } = state;
-  const { client, info } = handle;
-  const { isolation, notify = true } = options;
-  const { result } = await state.completion(options.result);
-  const sql = await statementsFor(client, info.queue);
-
-  await db.query(isolation ? `BEGIN ISOLATION LEVEL ${isolation}` : "BEGIN");
-  const earlierFollowUps = state.followUps.length;
-  let detached = false;
-  let value: T;
+  state?.beginTransaction();
+  checkConnection(db);
   try {
-    // Do not await between these steps. Another handler could block while neither renewals nor the
-    // row lock protect the claim.
-    handle.detach();
-    detached = true;
-    const { rows } = await db
-      .query(sql.complete, [info.id, handle.token, result])
-      .catch(completeFailed);
-    if (rows.length === 0) {
-      handle.post({ type: "abandon" });
-      await handle.ended;
-      throw new QueueBoxError(claimLost("the lease expired or was revoked; nothing was committed"));
-    }
-    value = await work();
-    for (const followUp of state.followUps) await insert(db, client, followUp, notify);
-    if (notify && sql.notify) await db.query(sql.notify);
-    // A handler that has timed out must not commit.
-    client.thread.poll();
-    handle.checkHeld();
+    if (!state) throw v.invalid("job", "must be the object from a Worker or from queue.claim()");
+    v.checkOptions(options, { result: v.anything, notify: v.boolean });
+    const completion = await state.encode(options.result);
+    for (const followUp of completion.followUps) checkMetadata(followUp);
+    if (state.handle) await complete(db, state.handle, completion, options.notify ?? true);
+    else state.simulated = completion;
   } catch (error) {
-    await db.query("ROLLBACK").catch(() => {}); // A broken connection also rolls back.
-    if (detached) handle.reattach(false);
+    // After a ROLLBACK, the caller's next statements would commit one by one. After an error, they fail.
+    await db.query("SELECT 'completeInTransaction failed'::integer").catch(() => {});
     throw error;
-  } finally {
-    // The follow-ups that `work` added belong to this transaction, even if it rolls back.
-    state.followUps.length = earlierFollowUps;
-  }
-  await commit(db, handle);
-  return value;
-}
-
-async function commit(db: PgClient, handle: Handle): Promise<void> {
-  let command: string;
-  try {
-    ({ command } = await db.query("COMMIT"));
-  } catch (cause) {
-    handle.reattach(false);
-    // Constraint violations, serialization failures and deadlocks prove a rollback.
-    if (/^(23...|40001|40P01)$/.test((cause as { code?: string }).code ?? "")) {
-      await db.query(""); // node-postgres reports an error before it updates the transaction status.
-      throw cause;
-    }
-    return resolveCommit(handle, cause);
-  }
-  handle.reattach(command === "COMMIT");
-  if (command !== "COMMIT") {
-    throw new QueueBoxError({
-      code: "ABORTED",
-      message: "the transaction was rolled back, because one of its statements failed",
-    });
   }
 }
 
-/** Resolves an unconfirmed commit with a retry, which the server refuses if it committed (S6). */
-async function resolveCommit(handle: Handle, cause: unknown): Promise<void> {
-  const message = `COMMIT failed: ${errorText(cause)}`;
-  try {
-    await handle.settle({ type: "retry", error: message });
-  } catch (error) {
-    if (statusOf(error).metadata?.outcome === "COMPLETED") return;
+async function complete(
+  db: PgClient,
+  handle: Handle,
+  { result, followUps }: Completion,
+  notify: boolean,
+): Promise<void> {
+  const { client, info } = handle;
+  const sql = await statementsFor(client, info.queue);
+  await checkTransaction(db);
+  client.thread.poll();
+  handle.checkHeld();
+  const { rows } = await db
+    .query(sql.complete, [info.id, handle.token, result])
+    .catch(completeFailed);
+  if (rows.length === 0) {
     handle.post({ type: "abandon" });
     await handle.ended;
-    throw new QueueBoxError({ code: "UNAVAILABLE", message, outcomeUnknown: true }, { cause });
+    throw new QueueBoxError(claimLost("it expired, was revoked or is already settled; roll back"));
   }
-  throw cause;
+  for (const followUp of followUps) {
+    await insert(db, await statementsFor(client, followUp.queue), followUp, notify);
+  }
+  if (notify && sql.notify) await db.query(sql.notify);
 }
 
 async function insert(
   db: PgClient,
-  client: Client,
-  message: Outgoing,
+  sql: Statements,
+  { payload, contentType, options }: Outgoing,
   notify: boolean,
 ): Promise<void> {
-  const { options } = message;
-  if (options.metadata)
-    throw v.invalid("metadata", "is not supported in a transaction; use attributes");
-  await message.validate();
-  const sql = await statementsFor(client, message.queue);
   const values = [
-    message.payload,
-    message.contentType,
+    payload,
+    contentType,
     options.attributes && JSON.stringify(options.attributes),
     options.idempotencyKey,
     options.orderingKey,
@@ -184,6 +130,22 @@ async function insert(
   ];
   await db.query(sql.enqueue, values).catch(enqueueFailed);
   if (notify && sql.notify) await db.query(sql.notify);
+}
+
+function checkMetadata({ options }: Outgoing): void {
+  if (options.metadata) {
+    throw v.invalid("metadata", "is not supported in a transaction; use attributes");
+  }
+}
+
+/** Asks the database, because the driver's transaction status ignores queued statements. */
+async function checkTransaction(db: PgClient): Promise<void> {
+  try {
+    await db.query("SAVEPOINT queuebox; RELEASE queuebox");
+  } catch (error) {
+    if ((error as { code?: string }).code !== "25P01") throw error; // no_active_sql_transaction
+    throw v.invalid("db", "is not in a transaction; run BEGIN first");
+  }
 }
 
 function checkConnection(db: PgClient): void {

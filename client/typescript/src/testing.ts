@@ -1,6 +1,7 @@
 // Helpers for unit tests that run without a server.
 
 import { Client } from "./client.js";
+import { notCommitted } from "./errors.js";
 import { execute, type Handler, type Middleware } from "./handler.js";
 import { JobState } from "./job.js";
 import { enqueueRules, type EnqueueOptions, type MessageInfo, type Outgoing } from "./message.js";
@@ -18,6 +19,8 @@ export interface RecordedMessage {
 export class TestClient extends Client {
   /** The enqueued messages, in order. */
   readonly enqueued: RecordedMessage[] = [];
+  /** @internal */
+  override readonly offline = true;
 
   constructor() {
     super({ address: "127.0.0.1", token: "" });
@@ -54,7 +57,11 @@ export interface RunResult<Result> {
   delayMs?: number;
 }
 
-/** Runs a handler once. The data and the result pass through the queue's codecs and schemas. */
+/**
+ * Runs a handler once. The data and the result pass through the queue's codecs and schemas.
+ * `completeInTransaction` records its result instead of writing it. The transaction counts as
+ * committed if the handler returns.
+ */
 export async function runHandler<Data, Result, Input>(
   queue: Queue<Data, Result, Input>,
   handler: NoInfer<Handler<Data, Result>>,
@@ -96,7 +103,8 @@ export async function runHandler<Data, Result, Input>(
     ...overrides,
   };
   const state = new JobState(queue.results, { signal });
-  const { action } = await execute({ queue, handler, middleware }, { info, payload }, state);
+  let { action } = await execute({ queue, handler, middleware }, { info, payload }, state);
+  if (action.type === "complete" && state.transactional) action = state.simulated ?? notCommitted;
   if (action.type !== "complete") {
     const { type, ...details } = action;
     return { outcome: type, followUps: [], ...details };

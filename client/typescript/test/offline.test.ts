@@ -1,7 +1,15 @@
 import assert from "node:assert/strict";
 import { createRequire } from "node:module";
 import { test } from "node:test";
-import { bytes, Client, RetryAfter, Snooze, Worker, type Middleware } from "@queuebox/client";
+import {
+  bytes,
+  Client,
+  RetryAfter,
+  Snooze,
+  Worker,
+  type Job,
+  type Middleware,
+} from "@queuebox/client";
 import { completeInTransaction, enqueueInTransaction } from "@queuebox/client/pg";
 import { runHandler, TestClient } from "@queuebox/client/testing";
 import pg from "pg";
@@ -43,7 +51,7 @@ test("invalid arguments and unknown options name the field", async () => {
     ["handler", () => new Worker(client).start()],
     // @ts-expect-error A Pool is also a type error.
     ["db", () => enqueueInTransaction(new pg.Pool(), queue, 1)],
-    ["db", () => completeInTransaction(new pg.Pool() as never, {} as never, () => {})],
+    ["db", () => completeInTransaction(new pg.Pool() as never, {} as never)],
   ];
   for (const [field, call] of cases) {
     await assert.rejects(
@@ -90,6 +98,24 @@ test("an outcome is recognized as a cause and across module formats", async () =
   assert.equal((await runThrowing(wrapped)).delayMs, 5);
   const commonjs = createRequire(import.meta.url)("@queuebox/client") as { Snooze: typeof Snooze };
   assert.equal((await runThrowing(new commonjs.Snooze(5))).outcome, "release");
+});
+
+test("the test helpers record transactional calls", async () => {
+  const db = { query: () => Promise.reject(new Error("there is no database")) };
+  const fake = new TestClient();
+  const handler = (result: unknown) => async (job: Job) => {
+    job.followUp(queue, "next");
+    await completeInTransaction(db, job, { result }).catch(() => {});
+    await enqueueInTransaction(db, fake.queue("other"), 2);
+    return "ignored";
+  };
+  assert.deepEqual(await runHandler(queue, handler(7), 1), {
+    outcome: "complete",
+    result: 7,
+    followUps: [{ queue: "q", data: "next", options: {} }],
+  });
+  assert.deepEqual(fake.enqueued, [{ queue: "other", data: 2, options: {} }]);
+  assert.equal((await runHandler(queue, handler(7n), 1)).outcome, "retry");
 });
 
 test("the first middleware is the outermost", async () => {

@@ -10,8 +10,13 @@ export class Lease {
   readonly messageId: string;
   readonly claimToken: string;
   readonly timeoutMs: number;
-  /** Only a held lease is renewed (K4). A detached lease is locked by a client transaction. */
-  state: "held" | "detached" | "settling" | "ended" = "held";
+  /** Only a held lease is renewed (K4). */
+  state: "held" | "settling" | "ended" = "held";
+  /**
+   * True if a client transaction may hold the row lock. Requests for the lease can then wait, so they
+   * join no batch. The lock also protects the claim, so only the server can declare it lost.
+   */
+  transactional = false;
   started = false;
   /** The settlement that a timeout or shutdown selected. It replaces the handler's outcome. */
   forced: Settlement | undefined;
@@ -50,7 +55,7 @@ export class Lease {
     const poll =
       this.started || this.timeoutMs === Infinity ? Infinity : performance.now() + startPollMs;
     const limit = Math.min(poll, this.timeoutAt, this.shutdownSignalAt, this.shutdownReleaseAt);
-    return this.state === "held" ? Math.min(limit, this.renewAt, this.deadline) : limit;
+    return Math.min(limit, this.renewAt, this.transactional ? Infinity : this.deadline);
   }
 
   renewed(sentAt: number, response: RenewResponse): void {

@@ -1,7 +1,8 @@
 import type { Connection } from "../connection.js";
-import { claimLost, type CancellationCause, type Status } from "../errors.js";
+import { claimLost, notCommitted, type CancellationCause, type Status } from "../errors.js";
 import type {
   ClaimedMessage,
+  RenewResponse,
   RenewResult,
   Revocation,
 } from "../gen/queuebox/v1/worker_service_pb.js";
@@ -13,15 +14,18 @@ import { Lease } from "./lease.js";
 import type { Outbox } from "./outbox.js";
 import type { ClaimParams, LeaseCommand, Settlement } from "./protocol.js";
 import { Settler } from "./settler.js";
+import { TransactionRenewer } from "./transaction-renewer.js";
 
 /** Limits how often the timer scans all leases. */
 const minTickMs = 10;
 const expired = claimLost("the lease expired before the server confirmed a renewal");
+const noResult: Status = { code: "INTERNAL", message: "the response has no result" };
 
 /** Tracks every claim of a client from delivery to settlement, with one shared timer. */
 export class Leases implements HeartbeatListener {
   readonly #leases = new Map<number, Lease>();
   readonly #settler: Settler;
+  readonly #transactions: TransactionRenewer;
   #heartbeat: Heartbeat | undefined;
   #nextKey = 0;
   #timer: NodeJS.Timeout | undefined;
@@ -33,6 +37,7 @@ export class Leases implements HeartbeatListener {
     readonly workerId: string,
     readonly progress: Progress,
   ) {
+    this.#transactions = new TransactionRenewer(connection, this.#onRenewed.bind(this));
     this.#settler = new Settler(connection, outbox, (lease, result) =>
       this.#onSettled(lease, result),
     );
@@ -64,17 +69,14 @@ export class Leases implements HeartbeatListener {
         lease.shutdownSignalAt = performance.now() + command.timeoutMs * 0.8;
         lease.shutdownReleaseAt = performance.now() + command.timeoutMs * 0.9;
         return this.#schedule(lease.dueAt);
-      case "detach":
-        if (lease.state === "held") lease.state = "detached";
+      case "transaction":
+        lease.transactional = true;
         return;
-      case "resume":
-        if (lease.state === "detached") this.#resume(lease);
-        return;
-      case "committed":
-        return this.#end(lease, "COMPLETED");
       case "abandon":
         return this.#end(lease, claimLost("the worker stopped renewing the lease"));
       case "complete":
+        // The server refuses the retry if the transaction committed (S6).
+        return this.#settle(lease, lease.transactional ? notCommitted : command);
       case "retry":
       case "dead-letter":
       case "release":
@@ -83,13 +85,18 @@ export class Leases implements HeartbeatListener {
   }
 
   onRenewal(lease: Lease, sentAt: number, outcome: RenewResult["outcome"] | undefined): void {
-    if (outcome?.case === "renewed") {
-      lease.renewed(sentAt, outcome.value);
-      if (outcome.value.cancelRequested && lease.state === "held") this.#signal(lease, "cancelled");
+    if (outcome?.case === "renewed") this.#onRenewed(lease, sentAt, outcome.value);
+    else this.#onRenewed(lease, sentAt, outcome?.value ? fromItem(outcome.value) : noResult);
+  }
+
+  #onRenewed(lease: Lease, sentAt: number, result: RenewResponse | Status): void {
+    if (!("code" in result)) {
+      lease.renewed(sentAt, result);
+      if (result.cancelRequested && lease.state === "held") this.#signal(lease, "cancelled");
     } else if (lease.state === "held") {
-      const status = outcome?.value && fromItem(outcome.value);
-      if (status && endsClaim(status)) return this.#lose(lease, status);
-      this.outbox.warn("renewal failed; retrying", status?.message ?? "the response has no result");
+      if (committed(lease, result)) return this.#end(lease, "COMPLETED");
+      if (endsClaim(result)) return this.#lose(lease, result);
+      if (!lease.transactional) this.outbox.warn("renewal failed; retrying", result.message);
       lease.renewSoon();
     }
     this.#schedule(lease.dueAt);
@@ -100,8 +107,10 @@ export class Leases implements HeartbeatListener {
     for (const lease of this.#leases.values()) {
       const revocation = byToken.get(lease.claimToken);
       if (revocation?.messageId !== lease.messageId || lease.state !== "held") continue;
-      if (revocation.claimLost) this.#lose(lease, claimLost("the server revoked it"));
-      else this.#signal(lease, "cancelled");
+      if (!revocation.claimLost) this.#signal(lease, "cancelled");
+      // A renewal distinguishes a commit from a loss.
+      else if (lease.transactional) this.#transactions.renew(lease);
+      else this.#lose(lease, claimLost("the server revoked it"));
     }
   }
 
@@ -129,7 +138,9 @@ export class Leases implements HeartbeatListener {
     const leases = [...this.#leases.values()];
     for (const lease of leases) if (lease.dueAt <= now) this.#enforceLimits(lease, now);
 
-    const batch = leases.filter((lease) => lease.state === "held" && lease.batchFrom <= now);
+    const batch = leases.filter(
+      (lease) => lease.state === "held" && !lease.transactional && lease.batchFrom <= now,
+    );
     if (batch.some((lease) => lease.renewAt <= now)) {
       for (const lease of batch) lease.renewAt = lease.batchFrom = Infinity;
       this.#heartbeat ??= new Heartbeat(this.connection, this.workerId, this);
@@ -141,7 +152,7 @@ export class Leases implements HeartbeatListener {
   }
 
   #enforceLimits(lease: Lease, now: number): void {
-    if (lease.state === "held" && lease.deadline <= now) {
+    if (!lease.transactional && lease.deadline <= now) {
       this.#lose(lease, expired);
     } else if (lease.timeoutAt <= now && lease.started) {
       const error = `the handler timed out after ${lease.timeoutMs} ms`;
@@ -158,10 +169,13 @@ export class Leases implements HeartbeatListener {
     } else if (lease.shutdownSignalAt <= now) {
       lease.shutdownSignalAt = Infinity;
       this.#signal(lease, "shutdown");
+    } else if (lease.transactional && lease.renewAt <= now) {
+      lease.renewAt = Infinity;
+      this.#transactions.renew(lease);
     }
   }
 
-  /** Settles without the handler. A detached lease is settled after its transaction rolls back. */
+  /** Settles without the handler. */
   #force(lease: Lease, cause: CancellationCause, settlement: Settlement): void {
     lease.forced = settlement;
     this.#signal(lease, cause, claimLost(`the worker ended the attempt (${cause})`));
@@ -170,6 +184,7 @@ export class Leases implements HeartbeatListener {
 
   #settle(lease: Lease, settlement: Settlement): void {
     if (lease.state !== "held") return;
+    if (lease.transactional) lease.deadline = performance.now() + lease.durationMs;
     // The timer is late if the process was suspended.
     if (lease.deadline <= performance.now()) return this.#lose(lease, expired);
     lease.state = "settling";
@@ -178,16 +193,14 @@ export class Leases implements HeartbeatListener {
 
   #onSettled(lease: Lease, result: SettleOutcome | Status): void {
     if (lease.state === "ended") return;
+    if (typeof result !== "string" && committed(lease, result))
+      return this.#end(lease, "COMPLETED");
+    if (typeof result === "string" && lease.transactional) this.#warn(lease, notCommitted.error);
     if (typeof result === "string" || endsClaim(result) || result.outcomeUnknown || lease.forced) {
       return this.#end(lease, result);
     }
     this.outbox.emit({ type: "rejected", key: lease.key, result });
-    this.#resume(lease);
-  }
-
-  #resume(lease: Lease): void {
     lease.state = "held";
-    if (lease.forced) return this.#settle(lease, lease.forced);
     lease.renewSoon();
     this.#schedule(lease.dueAt);
   }
@@ -212,4 +225,9 @@ export class Leases implements HeartbeatListener {
     const message = `queue "${lease.queue}", message ${lease.messageId}: ${text}`;
     this.outbox.emit({ type: "log", level: "warn", message });
   }
+}
+
+/** Reports whether a request failed because the lease's client transaction has committed. */
+function committed(lease: Lease, { reason, metadata }: Status): boolean {
+  return lease.transactional && reason === "CLAIM_SETTLED" && metadata?.outcome === "COMPLETED";
 }

@@ -34,8 +34,8 @@ export type LeaseCommand =
   | { type: "started" }
   // The worker must stop within timeoutMs.
   | { type: "shutdown"; timeoutMs: number }
-  // A client transaction has begun, rolled back or committed.
-  | { type: "detach" | "resume" | "committed" }
+  // A client transaction is about to complete the message.
+  | { type: "transaction" }
   // The claim cannot be settled, so its lease is left to expire.
   | { type: "abandon" };
 

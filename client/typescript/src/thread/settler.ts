@@ -42,7 +42,10 @@ export class Settler {
   }
 
   #enqueue(items: Pending[]): void {
-    this.#pending.push(...items);
+    for (const item of items) {
+      if (item.lease.transactional) void this.#send([item]);
+      else this.#pending.push(item);
+    }
     if (this.#flushing) return;
     this.#flushing = true;
     setImmediate(() => void this.#flush());

@@ -136,16 +136,14 @@ async function runSteps(job: qb.Job, emit: (event: string, fields?: object) => v
         job.followUp(queueOf(step.queue), step.message.data, optionsOf(step.message));
         break;
       case "complete_tx": {
-        const rollback = new Error("rollback requested");
-        const work = async (db: PgClient) => {
+        const error = await withDatabase(async (db) => {
+          await db.query("BEGIN");
+          await completeInTransaction(db, job, { result: step.value });
           await db.query(step.sql);
           emit("tx_open");
           await gate(step.path);
-          if (!step.commit) throw rollback;
-        };
-        const error = await withDatabase((db) =>
-          completeInTransaction(db, job, () => work(db), { result: step.value }),
-        ).catch((error) => (error === rollback ? undefined : describe(error)));
+          await db.query(step.commit ? "COMMIT" : "ROLLBACK");
+        }).catch(describe);
         emit("tx_closed", { error });
         break;
       }

@@ -16,7 +16,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file queuebox/v1/worker_service.proto.
  */
 export const file_queuebox_v1_worker_service: GenFile = /*@__PURE__*/
-  fileDesc("CiBxdWV1ZWJveC92MS93b3JrZXJfc2VydmljZS5wcm90bxILcXVldWVib3gudjEijgEKDENsYWltUmVxdWVzdBINCgVxdWV1ZRgBIAEoCRIQCghsZWFzZV9tcxgCIAEoAxIUCgxtYXhfbWVzc2FnZXMYAyABKAUSDwoHd2FpdF9tcxgEIAEoAxIRCgl3b3JrZXJfaWQYBSABKAkSEAoIY2xhaW1faWQYBiABKAkSEQoJbWF4X2J5dGVzGAcgASgDIp8BCg5DbGFpbWVkTWVzc2FnZRIlCgdtZXNzYWdlGAEgASgLMhQucXVldWVib3gudjEuTWVzc2FnZRITCgtjbGFpbV90b2tlbhgCIAEoCRI1ChFsZWFzZV9leHBpcmVfdGltZRgDIAEoCzIaLmdvb2dsZS5wcm90b2J1Zi5UaW1lc3RhbXASGgoSbGVhc2VfcmVtYWluaW5nX21zGAQgASgDIrEBCg1DbGFpbVJlc3BvbnNlEi0KCG1lc3NhZ2VzGAEgAygLMhsucXVldWVib3gudjEuQ2xhaW1lZE1lc3NhZ2USLgoMZW1wdHlfcmVhc29uGAIgASgOMhgucXVldWVib3gudjEuRW1wdHlSZWFzb24SEAoIcmVwbGF5ZWQYAyABKAgSLwoLc2VydmVyX3RpbWUYBCABKAsyGi5nb29nbGUucHJvdG9idWYuVGltZXN0YW1wIsMBCg1SZW5ld1Jlc3BvbnNlEjUKEWxlYXNlX2V4cGlyZV90aW1lGAEgASgLMhouZ29vZ2xlLnByb3RvYnVmLlRpbWVzdGFtcBIaChJsZWFzZV9yZW1haW5pbmdfbXMYAiABKAMSGAoQY2FuY2VsX3JlcXVlc3RlZBgDIAEoCBIvCgtzZXJ2ZXJfdGltZRgEIAEoCzIaLmdvb2dsZS5wcm90b2J1Zi5UaW1lc3RhbXASFAoMbGVhc2VfY2FwcGVkGAUgASgIIkYKCVJlbmV3SXRlbRISCgptZXNzYWdlX2lkGAEgASgJEhMKC2NsYWltX3Rva2VuGAIgASgJEhAKCGxlYXNlX21zGAMgASgDIpkBCgtSZW5ld1Jlc3VsdBISCgptZXNzYWdlX2lkGAEgASgJEhMKC2NsYWltX3Rva2VuGAIgASgJEi0KB3JlbmV3ZWQYAyABKAsyGi5xdWV1ZWJveC52MS5SZW5ld1Jlc3BvbnNlSAASJwoFZXJyb3IYBCABKAsyFi5xdWV1ZWJveC52MS5JdGVtRXJyb3JIAEIJCgdvdXRjb21lIooBCg9Db21wbGV0ZVJlcXVlc3QSDQoFcXVldWUYASABKAkSEgoKbWVzc2FnZV9pZBgCIAEoCRITCgtjbGFpbV90b2tlbhgDIAEoCRIOCgZyZXN1bHQYBCABKAwSLwoKZm9sbG93X3VwcxgFIAMoCzIbLnF1ZXVlYm94LnYxLkVucXVldWVSZXF1ZXN0InkKDFJldHJ5UmVxdWVzdBINCgVxdWV1ZRgBIAEoCRISCgptZXNzYWdlX2lkGAIgASgJEhMKC2NsYWltX3Rva2VuGAMgASgJEhUKCGRlbGF5X21zGAQgASgDSACIAQESDQoFZXJyb3IYBSABKAlCCwoJX2RlbGF5X21zIm8KEURlYWRMZXR0ZXJSZXF1ZXN0Eg0KBXF1ZXVlGAEgASgJEhIKCm1lc3NhZ2VfaWQYAiABKAkSEwoLY2xhaW1fdG9rZW4YAyABKAkSEwoLcmVhc29uX2NvZGUYBCABKAkSDQoFZXJyb3IYBSABKAkiWgoOUmVsZWFzZVJlcXVlc3QSDQoFcXVldWUYASABKAkSEgoKbWVzc2FnZV9pZBgCIAEoCRITCgtjbGFpbV90b2tlbhgDIAEoCRIQCghkZWxheV9tcxgEIAEoAyLbAQoKU2V0dGxlSXRlbRIwCghjb21wbGV0ZRgBIAEoCzIcLnF1ZXVlYm94LnYxLkNvbXBsZXRlUmVxdWVzdEgAEioKBXJldHJ5GAIgASgLMhkucXVldWVib3gudjEuUmV0cnlSZXF1ZXN0SAASNQoLZGVhZF9sZXR0ZXIYAyABKAsyHi5xdWV1ZWJveC52MS5EZWFkTGV0dGVyUmVxdWVzdEgAEi4KB3JlbGVhc2UYBCABKAsyGy5xdWV1ZWJveC52MS5SZWxlYXNlUmVxdWVzdEgAQggKBmFjdGlvbiKqAgoMU2V0dGxlUmVzdWx0EhIKCm1lc3NhZ2VfaWQYASABKAkSEwoLY2xhaW1fdG9rZW4YAiABKAkSKwoHb3V0Y29tZRgDIAEoDjIaLnF1ZXVlYm94LnYxLlNldHRsZU91dGNvbWUSFwoPYWxyZWFkeV9zZXR0bGVkGAQgASgIEiUKBWVycm9yGAUgASgLMhYucXVldWVib3gudjEuSXRlbUVycm9yEjIKDmF2YWlsYWJsZV90aW1lGAYgASgLMhouZ29vZ2xlLnByb3RvYnVmLlRpbWVzdGFtcBIxCg1jb21wbGV0ZV90aW1lGAcgASgLMhouZ29vZ2xlLnByb3RvYnVmLlRpbWVzdGFtcBIdChVmb2xsb3dfdXBfbWVzc2FnZV9pZHMYCCADKAkiPAoSQmF0Y2hTZXR0bGVSZXF1ZXN0EiYKBWl0ZW1zGAEgAygLMhcucXVldWVib3gudjEuU2V0dGxlSXRlbSJyChNCYXRjaFNldHRsZVJlc3BvbnNlEioKB3Jlc3VsdHMYASADKAsyGS5xdWV1ZWJveC52MS5TZXR0bGVSZXN1bHQSLwoLc2VydmVyX3RpbWUYAiABKAsyGi5nb29nbGUucHJvdG9idWYuVGltZXN0YW1wInAKEEhlYXJ0YmVhdFJlcXVlc3QSEAoIc2VxdWVuY2UYASABKAMSDQoFcXVldWUYAiABKAkSEQoJd29ya2VyX2lkGAMgASgJEigKCHJlbmV3YWxzGAQgAygLMhYucXVldWVib3gudjEuUmVuZXdJdGVtIsEBChFIZWFydGJlYXRSZXNwb25zZRIQCghzZXF1ZW5jZRgBIAEoAxIpCgdyZXN1bHRzGAIgAygLMhgucXVldWVib3gudjEuUmVuZXdSZXN1bHQSLAoLcmV2b2NhdGlvbnMYAyADKAsyFy5xdWV1ZWJveC52MS5SZXZvY2F0aW9uEhAKCGRyYWluaW5nGAQgASgIEi8KC3NlcnZlcl90aW1lGAUgASgLMhouZ29vZ2xlLnByb3RvYnVmLlRpbWVzdGFtcCJJCgpSZXZvY2F0aW9uEhIKCm1lc3NhZ2VfaWQYASABKAkSEwoLY2xhaW1fdG9rZW4YAiABKAkSEgoKY2xhaW1fbG9zdBgDIAEoCCqlAgoLRW1wdHlSZWFzb24SHAoYRU1QVFlfUkVBU09OX1VOU1BFQ0lGSUVEEAASGwoXRU1QVFlfUkVBU09OX05PTkVfUkVBRFkQARIXChNFTVBUWV9SRUFTT05fUEFVU0VEEAISIgoeRU1QVFlfUkVBU09OX0NPTkNVUlJFTkNZX0xJTUlUEAMSGwoXRU1QVFlfUkVBU09OX1JBVEVfTElNSVQQBBIhCh1FTVBUWV9SRUFTT05fT1JERVJJTkdfQkxPQ0tFRBAFEhkKFUVNUFRZX1JFQVNPTl9EUkFJTklORxAGEh4KGkVNUFRZX1JFQVNPTl9RVUVVRV9VTktOT1dOEAcSIwofRU1QVFlfUkVBU09OX0RFQURMSU5FX1RPT19TSE9SVBAIKr0BCg1TZXR0bGVPdXRjb21lEh4KGlNFVFRMRV9PVVRDT01FX1VOU1BFQ0lGSUVEEAASHAoYU0VUVExFX09VVENPTUVfQ09NUExFVEVEEAESGgoWU0VUVExFX09VVENPTUVfUkVUUklFRBACEhcKE1NFVFRMRV9PVVRDT01FX0RFQUQQAxIbChdTRVRUTEVfT1VUQ09NRV9SRUxFQVNFRBAEEhwKGFNFVFRMRV9PVVRDT01FX0NBTkNFTExFRBAFMvEBCg1Xb3JrZXJTZXJ2aWNlEj4KBUNsYWltEhkucXVldWVib3gudjEuQ2xhaW1SZXF1ZXN0GhoucXVldWVib3gudjEuQ2xhaW1SZXNwb25zZRJQCgtCYXRjaFNldHRsZRIfLnF1ZXVlYm94LnYxLkJhdGNoU2V0dGxlUmVxdWVzdBogLnF1ZXVlYm94LnYxLkJhdGNoU2V0dGxlUmVzcG9uc2USTgoJSGVhcnRiZWF0Eh0ucXVldWVib3gudjEuSGVhcnRiZWF0UmVxdWVzdBoeLnF1ZXVlYm94LnYxLkhlYXJ0YmVhdFJlc3BvbnNlKAEwAUJaCg9kZXYucXVldWVib3gudjFQAVo3Z2l0aHViLmNvbS9xdWV1ZWJveC9xdWV1ZWJveC9nZW4vcXVldWVib3gvdjE7cXVldWVib3h2MaoCC1F1ZXVlQm94LlYxYgZwcm90bzM", [file_google_protobuf_timestamp, file_queuebox_v1_message, file_queuebox_v1_producer_service]);
+  fileDesc("CiBxdWV1ZWJveC92MS93b3JrZXJfc2VydmljZS5wcm90bxILcXVldWVib3gudjEijgEKDENsYWltUmVxdWVzdBINCgVxdWV1ZRgBIAEoCRIQCghsZWFzZV9tcxgCIAEoAxIUCgxtYXhfbWVzc2FnZXMYAyABKAUSDwoHd2FpdF9tcxgEIAEoAxIRCgl3b3JrZXJfaWQYBSABKAkSEAoIY2xhaW1faWQYBiABKAkSEQoJbWF4X2J5dGVzGAcgASgDIp8BCg5DbGFpbWVkTWVzc2FnZRIlCgdtZXNzYWdlGAEgASgLMhQucXVldWVib3gudjEuTWVzc2FnZRITCgtjbGFpbV90b2tlbhgCIAEoCRI1ChFsZWFzZV9leHBpcmVfdGltZRgDIAEoCzIaLmdvb2dsZS5wcm90b2J1Zi5UaW1lc3RhbXASGgoSbGVhc2VfcmVtYWluaW5nX21zGAQgASgDIrEBCg1DbGFpbVJlc3BvbnNlEi0KCG1lc3NhZ2VzGAEgAygLMhsucXVldWVib3gudjEuQ2xhaW1lZE1lc3NhZ2USLgoMZW1wdHlfcmVhc29uGAIgASgOMhgucXVldWVib3gudjEuRW1wdHlSZWFzb24SEAoIcmVwbGF5ZWQYAyABKAgSLwoLc2VydmVyX3RpbWUYBCABKAsyGi5nb29nbGUucHJvdG9idWYuVGltZXN0YW1wIlgKDFJlbmV3UmVxdWVzdBINCgVxdWV1ZRgBIAEoCRISCgptZXNzYWdlX2lkGAIgASgJEhMKC2NsYWltX3Rva2VuGAMgASgJEhAKCGxlYXNlX21zGAQgASgDIsMBCg1SZW5ld1Jlc3BvbnNlEjUKEWxlYXNlX2V4cGlyZV90aW1lGAEgASgLMhouZ29vZ2xlLnByb3RvYnVmLlRpbWVzdGFtcBIaChJsZWFzZV9yZW1haW5pbmdfbXMYAiABKAMSGAoQY2FuY2VsX3JlcXVlc3RlZBgDIAEoCBIvCgtzZXJ2ZXJfdGltZRgEIAEoCzIaLmdvb2dsZS5wcm90b2J1Zi5UaW1lc3RhbXASFAoMbGVhc2VfY2FwcGVkGAUgASgIIkYKCVJlbmV3SXRlbRISCgptZXNzYWdlX2lkGAEgASgJEhMKC2NsYWltX3Rva2VuGAIgASgJEhAKCGxlYXNlX21zGAMgASgDIpkBCgtSZW5ld1Jlc3VsdBISCgptZXNzYWdlX2lkGAEgASgJEhMKC2NsYWltX3Rva2VuGAIgASgJEi0KB3JlbmV3ZWQYAyABKAsyGi5xdWV1ZWJveC52MS5SZW5ld1Jlc3BvbnNlSAASJwoFZXJyb3IYBCABKAsyFi5xdWV1ZWJveC52MS5JdGVtRXJyb3JIAEIJCgdvdXRjb21lIooBCg9Db21wbGV0ZVJlcXVlc3QSDQoFcXVldWUYASABKAkSEgoKbWVzc2FnZV9pZBgCIAEoCRITCgtjbGFpbV90b2tlbhgDIAEoCRIOCgZyZXN1bHQYBCABKAwSLwoKZm9sbG93X3VwcxgFIAMoCzIbLnF1ZXVlYm94LnYxLkVucXVldWVSZXF1ZXN0InkKDFJldHJ5UmVxdWVzdBINCgVxdWV1ZRgBIAEoCRISCgptZXNzYWdlX2lkGAIgASgJEhMKC2NsYWltX3Rva2VuGAMgASgJEhUKCGRlbGF5X21zGAQgASgDSACIAQESDQoFZXJyb3IYBSABKAlCCwoJX2RlbGF5X21zIm8KEURlYWRMZXR0ZXJSZXF1ZXN0Eg0KBXF1ZXVlGAEgASgJEhIKCm1lc3NhZ2VfaWQYAiABKAkSEwoLY2xhaW1fdG9rZW4YAyABKAkSEwoLcmVhc29uX2NvZGUYBCABKAkSDQoFZXJyb3IYBSABKAkiWgoOUmVsZWFzZVJlcXVlc3QSDQoFcXVldWUYASABKAkSEgoKbWVzc2FnZV9pZBgCIAEoCRITCgtjbGFpbV90b2tlbhgDIAEoCRIQCghkZWxheV9tcxgEIAEoAyLbAQoKU2V0dGxlSXRlbRIwCghjb21wbGV0ZRgBIAEoCzIcLnF1ZXVlYm94LnYxLkNvbXBsZXRlUmVxdWVzdEgAEioKBXJldHJ5GAIgASgLMhkucXVldWVib3gudjEuUmV0cnlSZXF1ZXN0SAASNQoLZGVhZF9sZXR0ZXIYAyABKAsyHi5xdWV1ZWJveC52MS5EZWFkTGV0dGVyUmVxdWVzdEgAEi4KB3JlbGVhc2UYBCABKAsyGy5xdWV1ZWJveC52MS5SZWxlYXNlUmVxdWVzdEgAQggKBmFjdGlvbiKqAgoMU2V0dGxlUmVzdWx0EhIKCm1lc3NhZ2VfaWQYASABKAkSEwoLY2xhaW1fdG9rZW4YAiABKAkSKwoHb3V0Y29tZRgDIAEoDjIaLnF1ZXVlYm94LnYxLlNldHRsZU91dGNvbWUSFwoPYWxyZWFkeV9zZXR0bGVkGAQgASgIEiUKBWVycm9yGAUgASgLMhYucXVldWVib3gudjEuSXRlbUVycm9yEjIKDmF2YWlsYWJsZV90aW1lGAYgASgLMhouZ29vZ2xlLnByb3RvYnVmLlRpbWVzdGFtcBIxCg1jb21wbGV0ZV90aW1lGAcgASgLMhouZ29vZ2xlLnByb3RvYnVmLlRpbWVzdGFtcBIdChVmb2xsb3dfdXBfbWVzc2FnZV9pZHMYCCADKAkiPAoSQmF0Y2hTZXR0bGVSZXF1ZXN0EiYKBWl0ZW1zGAEgAygLMhcucXVldWVib3gudjEuU2V0dGxlSXRlbSJyChNCYXRjaFNldHRsZVJlc3BvbnNlEioKB3Jlc3VsdHMYASADKAsyGS5xdWV1ZWJveC52MS5TZXR0bGVSZXN1bHQSLwoLc2VydmVyX3RpbWUYAiABKAsyGi5nb29nbGUucHJvdG9idWYuVGltZXN0YW1wInAKEEhlYXJ0YmVhdFJlcXVlc3QSEAoIc2VxdWVuY2UYASABKAMSDQoFcXVldWUYAiABKAkSEQoJd29ya2VyX2lkGAMgASgJEigKCHJlbmV3YWxzGAQgAygLMhYucXVldWVib3gudjEuUmVuZXdJdGVtIsEBChFIZWFydGJlYXRSZXNwb25zZRIQCghzZXF1ZW5jZRgBIAEoAxIpCgdyZXN1bHRzGAIgAygLMhgucXVldWVib3gudjEuUmVuZXdSZXN1bHQSLAoLcmV2b2NhdGlvbnMYAyADKAsyFy5xdWV1ZWJveC52MS5SZXZvY2F0aW9uEhAKCGRyYWluaW5nGAQgASgIEi8KC3NlcnZlcl90aW1lGAUgASgLMhouZ29vZ2xlLnByb3RvYnVmLlRpbWVzdGFtcCJJCgpSZXZvY2F0aW9uEhIKCm1lc3NhZ2VfaWQYASABKAkSEwoLY2xhaW1fdG9rZW4YAiABKAkSEgoKY2xhaW1fbG9zdBgDIAEoCCqlAgoLRW1wdHlSZWFzb24SHAoYRU1QVFlfUkVBU09OX1VOU1BFQ0lGSUVEEAASGwoXRU1QVFlfUkVBU09OX05PTkVfUkVBRFkQARIXChNFTVBUWV9SRUFTT05fUEFVU0VEEAISIgoeRU1QVFlfUkVBU09OX0NPTkNVUlJFTkNZX0xJTUlUEAMSGwoXRU1QVFlfUkVBU09OX1JBVEVfTElNSVQQBBIhCh1FTVBUWV9SRUFTT05fT1JERVJJTkdfQkxPQ0tFRBAFEhkKFUVNUFRZX1JFQVNPTl9EUkFJTklORxAGEh4KGkVNUFRZX1JFQVNPTl9RVUVVRV9VTktOT1dOEAcSIwofRU1QVFlfUkVBU09OX0RFQURMSU5FX1RPT19TSE9SVBAIKr0BCg1TZXR0bGVPdXRjb21lEh4KGlNFVFRMRV9PVVRDT01FX1VOU1BFQ0lGSUVEEAASHAoYU0VUVExFX09VVENPTUVfQ09NUExFVEVEEAESGgoWU0VUVExFX09VVENPTUVfUkVUUklFRBACEhcKE1NFVFRMRV9PVVRDT01FX0RFQUQQAxIbChdTRVRUTEVfT1VUQ09NRV9SRUxFQVNFRBAEEhwKGFNFVFRMRV9PVVRDT01FX0NBTkNFTExFRBAFMrECCg1Xb3JrZXJTZXJ2aWNlEj4KBUNsYWltEhkucXVldWVib3gudjEuQ2xhaW1SZXF1ZXN0GhoucXVldWVib3gudjEuQ2xhaW1SZXNwb25zZRI+CgVSZW5ldxIZLnF1ZXVlYm94LnYxLlJlbmV3UmVxdWVzdBoaLnF1ZXVlYm94LnYxLlJlbmV3UmVzcG9uc2USUAoLQmF0Y2hTZXR0bGUSHy5xdWV1ZWJveC52MS5CYXRjaFNldHRsZVJlcXVlc3QaIC5xdWV1ZWJveC52MS5CYXRjaFNldHRsZVJlc3BvbnNlEk4KCUhlYXJ0YmVhdBIdLnF1ZXVlYm94LnYxLkhlYXJ0YmVhdFJlcXVlc3QaHi5xdWV1ZWJveC52MS5IZWFydGJlYXRSZXNwb25zZSgBMAFCWgoPZGV2LnF1ZXVlYm94LnYxUAFaN2dpdGh1Yi5jb20vcXVldWVib3gvcXVldWVib3gvZ2VuL3F1ZXVlYm94L3YxO3F1ZXVlYm94djGqAgtRdWV1ZUJveC5WMWIGcHJvdG8z", [file_google_protobuf_timestamp, file_queuebox_v1_message, file_queuebox_v1_producer_service]);
 
 /**
  * @generated from message queuebox.v1.ClaimRequest
@@ -130,6 +130,38 @@ export const ClaimResponseSchema: GenMessage<ClaimResponse> = /*@__PURE__*/
   messageDesc(file_queuebox_v1_worker_service, 2);
 
 /**
+ * @generated from message queuebox.v1.RenewRequest
+ */
+export type RenewRequest = Message<"queuebox.v1.RenewRequest"> & {
+  /**
+   * @generated from field: string queue = 1;
+   */
+  queue: string;
+
+  /**
+   * @generated from field: string message_id = 2;
+   */
+  messageId: string;
+
+  /**
+   * @generated from field: string claim_token = 3;
+   */
+  claimToken: string;
+
+  /**
+   * @generated from field: int64 lease_ms = 4;
+   */
+  leaseMs: bigint;
+};
+
+/**
+ * Describes the message queuebox.v1.RenewRequest.
+ * Use `create(RenewRequestSchema)` to create a new message.
+ */
+export const RenewRequestSchema: GenMessage<RenewRequest> = /*@__PURE__*/
+  messageDesc(file_queuebox_v1_worker_service, 3);
+
+/**
  * @generated from message queuebox.v1.RenewResponse
  */
 export type RenewResponse = Message<"queuebox.v1.RenewResponse"> & {
@@ -164,7 +196,7 @@ export type RenewResponse = Message<"queuebox.v1.RenewResponse"> & {
  * Use `create(RenewResponseSchema)` to create a new message.
  */
 export const RenewResponseSchema: GenMessage<RenewResponse> = /*@__PURE__*/
-  messageDesc(file_queuebox_v1_worker_service, 3);
+  messageDesc(file_queuebox_v1_worker_service, 4);
 
 /**
  * @generated from message queuebox.v1.RenewItem
@@ -191,7 +223,7 @@ export type RenewItem = Message<"queuebox.v1.RenewItem"> & {
  * Use `create(RenewItemSchema)` to create a new message.
  */
 export const RenewItemSchema: GenMessage<RenewItem> = /*@__PURE__*/
-  messageDesc(file_queuebox_v1_worker_service, 4);
+  messageDesc(file_queuebox_v1_worker_service, 5);
 
 /**
  * @generated from message queuebox.v1.RenewResult
@@ -230,7 +262,7 @@ export type RenewResult = Message<"queuebox.v1.RenewResult"> & {
  * Use `create(RenewResultSchema)` to create a new message.
  */
 export const RenewResultSchema: GenMessage<RenewResult> = /*@__PURE__*/
-  messageDesc(file_queuebox_v1_worker_service, 5);
+  messageDesc(file_queuebox_v1_worker_service, 6);
 
 /**
  * @generated from message queuebox.v1.CompleteRequest
@@ -267,7 +299,7 @@ export type CompleteRequest = Message<"queuebox.v1.CompleteRequest"> & {
  * Use `create(CompleteRequestSchema)` to create a new message.
  */
 export const CompleteRequestSchema: GenMessage<CompleteRequest> = /*@__PURE__*/
-  messageDesc(file_queuebox_v1_worker_service, 6);
+  messageDesc(file_queuebox_v1_worker_service, 7);
 
 /**
  * @generated from message queuebox.v1.RetryRequest
@@ -304,7 +336,7 @@ export type RetryRequest = Message<"queuebox.v1.RetryRequest"> & {
  * Use `create(RetryRequestSchema)` to create a new message.
  */
 export const RetryRequestSchema: GenMessage<RetryRequest> = /*@__PURE__*/
-  messageDesc(file_queuebox_v1_worker_service, 7);
+  messageDesc(file_queuebox_v1_worker_service, 8);
 
 /**
  * @generated from message queuebox.v1.DeadLetterRequest
@@ -341,7 +373,7 @@ export type DeadLetterRequest = Message<"queuebox.v1.DeadLetterRequest"> & {
  * Use `create(DeadLetterRequestSchema)` to create a new message.
  */
 export const DeadLetterRequestSchema: GenMessage<DeadLetterRequest> = /*@__PURE__*/
-  messageDesc(file_queuebox_v1_worker_service, 8);
+  messageDesc(file_queuebox_v1_worker_service, 9);
 
 /**
  * @generated from message queuebox.v1.ReleaseRequest
@@ -373,7 +405,7 @@ export type ReleaseRequest = Message<"queuebox.v1.ReleaseRequest"> & {
  * Use `create(ReleaseRequestSchema)` to create a new message.
  */
 export const ReleaseRequestSchema: GenMessage<ReleaseRequest> = /*@__PURE__*/
-  messageDesc(file_queuebox_v1_worker_service, 9);
+  messageDesc(file_queuebox_v1_worker_service, 10);
 
 /**
  * @generated from message queuebox.v1.SettleItem
@@ -414,7 +446,7 @@ export type SettleItem = Message<"queuebox.v1.SettleItem"> & {
  * Use `create(SettleItemSchema)` to create a new message.
  */
 export const SettleItemSchema: GenMessage<SettleItem> = /*@__PURE__*/
-  messageDesc(file_queuebox_v1_worker_service, 10);
+  messageDesc(file_queuebox_v1_worker_service, 11);
 
 /**
  * @generated from message queuebox.v1.SettleResult
@@ -466,7 +498,7 @@ export type SettleResult = Message<"queuebox.v1.SettleResult"> & {
  * Use `create(SettleResultSchema)` to create a new message.
  */
 export const SettleResultSchema: GenMessage<SettleResult> = /*@__PURE__*/
-  messageDesc(file_queuebox_v1_worker_service, 11);
+  messageDesc(file_queuebox_v1_worker_service, 12);
 
 /**
  * @generated from message queuebox.v1.BatchSettleRequest
@@ -483,7 +515,7 @@ export type BatchSettleRequest = Message<"queuebox.v1.BatchSettleRequest"> & {
  * Use `create(BatchSettleRequestSchema)` to create a new message.
  */
 export const BatchSettleRequestSchema: GenMessage<BatchSettleRequest> = /*@__PURE__*/
-  messageDesc(file_queuebox_v1_worker_service, 12);
+  messageDesc(file_queuebox_v1_worker_service, 13);
 
 /**
  * @generated from message queuebox.v1.BatchSettleResponse
@@ -505,7 +537,7 @@ export type BatchSettleResponse = Message<"queuebox.v1.BatchSettleResponse"> & {
  * Use `create(BatchSettleResponseSchema)` to create a new message.
  */
 export const BatchSettleResponseSchema: GenMessage<BatchSettleResponse> = /*@__PURE__*/
-  messageDesc(file_queuebox_v1_worker_service, 13);
+  messageDesc(file_queuebox_v1_worker_service, 14);
 
 /**
  * @generated from message queuebox.v1.HeartbeatRequest
@@ -537,7 +569,7 @@ export type HeartbeatRequest = Message<"queuebox.v1.HeartbeatRequest"> & {
  * Use `create(HeartbeatRequestSchema)` to create a new message.
  */
 export const HeartbeatRequestSchema: GenMessage<HeartbeatRequest> = /*@__PURE__*/
-  messageDesc(file_queuebox_v1_worker_service, 14);
+  messageDesc(file_queuebox_v1_worker_service, 15);
 
 /**
  * @generated from message queuebox.v1.HeartbeatResponse
@@ -574,7 +606,7 @@ export type HeartbeatResponse = Message<"queuebox.v1.HeartbeatResponse"> & {
  * Use `create(HeartbeatResponseSchema)` to create a new message.
  */
 export const HeartbeatResponseSchema: GenMessage<HeartbeatResponse> = /*@__PURE__*/
-  messageDesc(file_queuebox_v1_worker_service, 15);
+  messageDesc(file_queuebox_v1_worker_service, 16);
 
 /**
  * @generated from message queuebox.v1.Revocation
@@ -601,7 +633,7 @@ export type Revocation = Message<"queuebox.v1.Revocation"> & {
  * Use `create(RevocationSchema)` to create a new message.
  */
 export const RevocationSchema: GenMessage<Revocation> = /*@__PURE__*/
-  messageDesc(file_queuebox_v1_worker_service, 16);
+  messageDesc(file_queuebox_v1_worker_service, 17);
 
 /**
  * @generated from enum queuebox.v1.EmptyReason
@@ -711,6 +743,14 @@ export const WorkerService: GenService<{
     methodKind: "unary";
     input: typeof ClaimRequestSchema;
     output: typeof ClaimResponseSchema;
+  },
+  /**
+   * @generated from rpc queuebox.v1.WorkerService.Renew
+   */
+  renew: {
+    methodKind: "unary";
+    input: typeof RenewRequestSchema;
+    output: typeof RenewResponseSchema;
   },
   /**
    * @generated from rpc queuebox.v1.WorkerService.BatchSettle
