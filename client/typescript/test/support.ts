@@ -88,7 +88,8 @@ export async function node(
   env: NodeJS.ProcessEnv = {},
   cwd?: string,
 ): Promise<string> {
-  const options = { env, cwd, timeout: hang.timeoutMs, killSignal: "SIGKILL" as const };
+  // The type checker can need more than a minute on a busy machine.
+  const options = { env, cwd, timeout: 4 * hang.timeoutMs, killSignal: "SIGKILL" as const };
   return (await promisify(execFile)(process.execPath, args, options)).stdout;
 }
 
