@@ -113,7 +113,7 @@ export async function execute<Data>(
   }
   const call = async (index: number): Promise<unknown> => {
     const layer = middleware[index];
-    return await (layer ? layer(job, () => call(index + 1)) : handler(job));
+    return await (layer ? runMiddleware(layer, job, () => call(index + 1)) : handler(job));
   };
   try {
     return { kind: "returned", action: await state.completion(await call(0)) };
@@ -122,4 +122,21 @@ export async function execute<Data>(
     if (action) return { kind: "requested", action, thrown };
     return { kind: "failed", action: { type: "retry", error: errorText(thrown) }, thrown };
   }
+}
+
+/** If the middleware returns without awaiting `next`, the outcome of `next` applies instead. */
+async function runMiddleware(
+  layer: Middleware,
+  job: Job,
+  next: () => Promise<unknown>,
+): Promise<unknown> {
+  let pending: Promise<unknown> | undefined;
+  const clear = () => (pending = undefined);
+  const value = await layer(job, () => {
+    // Starting in a microtask keeps even a synchronous failure pending until such middleware returns.
+    pending = Promise.resolve().then(next);
+    pending.then(clear, clear);
+    return pending;
+  });
+  return pending ?? value;
 }

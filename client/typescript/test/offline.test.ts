@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { createRequire } from "node:module";
 import { test } from "node:test";
+import { setImmediate } from "node:timers/promises";
 import {
   bytes,
   Client,
@@ -116,6 +117,19 @@ test("the test helpers record transactional calls", async () => {
   });
   assert.deepEqual(fake.enqueued, [{ queue: "other", data: 2, options: {} }]);
   assert.equal((await runHandler(queue, handler(7n), 1)).outcome, "retry");
+});
+
+test("middleware that does not await next cannot complete a failed message", async () => {
+  const run = (layer: Middleware, handler: () => unknown) =>
+    runHandler(queue, handler, 1, { middleware: [layer] });
+  for (const handler of [
+    () => assert.fail("x"),
+    () => setImmediate().then(() => assert.fail("x")),
+  ]) {
+    assert.equal((await run((_, next) => void next(), handler)).error, "x");
+    assert.equal((await run((_, next) => Promise.resolve(void next()), handler)).error, "x");
+    assert.equal((await run((_, next) => next().catch(() => "caught"), handler)).result, "caught");
+  }
 });
 
 test("the first middleware is the outermost", async () => {
