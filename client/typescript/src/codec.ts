@@ -11,7 +11,10 @@ export interface Codec<T> {
 const encoder = new TextEncoder();
 const decoder = new TextDecoder("utf-8", { fatal: true });
 
-/** The default codec. It follows the rules of JSON.stringify, so a Date becomes a string. */
+/**
+ * The default codec. It follows the rules of JSON.stringify and JSON.parse: a Date becomes a string,
+ * NaN becomes null, and integers beyond 2^53 are rounded. Send such integers as strings.
+ */
 export const json: Codec<unknown> = {
   contentType: "application/json",
   encode(value) {

@@ -116,7 +116,10 @@ export class Worker {
     this.#finished = this.#serve([...this.#consumers.values()]);
   }
 
-  /** Stops claiming and waits up to `stopTimeoutMs` for handlers. Repeated calls are safe. */
+  /**
+   * Stops claiming and waits up to `stopTimeoutMs` for handlers. Repeated calls are safe. A handler
+   * can call it but must not await it, because the handler would wait for itself.
+   */
   async stop(): Promise<void> {
     this.#stopping.abort();
     await this.#result();
