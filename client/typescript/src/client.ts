@@ -2,6 +2,7 @@ import { randomUUID } from "node:crypto";
 import { hostname } from "node:os";
 import { resolveConfig } from "./config.js";
 import { Connection } from "./connection.js";
+import { QueueBoxError } from "./errors.js";
 import { ProducerService } from "./gen/queuebox/v1/producer_service_pb.js";
 import { LeaseThread } from "./lease-thread.js";
 import { logTo, type Log, type Logger } from "./logger.js";
@@ -120,7 +121,15 @@ export class Client {
     const requests = messages.map((message) => toRequest(message, this.tracer));
     const options = { idempotent: requests.every((request) => request.idempotencyKey), signal };
     const { enqueue, batchEnqueue } = ProducerService.method;
-    if (!batch) return [await this.connection.call(enqueue, () => requests[0]!, options)];
-    return (await this.connection.call(batchEnqueue, () => ({ requests }), options)).responses;
+    const responses = batch
+      ? (await this.connection.call(batchEnqueue, () => ({ requests }), options)).responses
+      : [await this.connection.call(enqueue, () => requests[0]!, options)];
+    if (responses.length === requests.length && responses.every((r) => r.messageId))
+      return responses;
+    throw new QueueBoxError({
+      code: "INTERNAL",
+      outcomeUnknown: true,
+      message: `${this.address} did not return an id for each message; check that it is a QueueBox server`,
+    });
   }
 }

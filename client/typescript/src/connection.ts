@@ -118,7 +118,7 @@ export class Connection {
       if (this.#closed) throw new QueueBoxError({ ...clientClosed, outcomeUnknown: sent });
       const status = fromRpc(error, sent);
       const broken = !sent || (status.code === "UNAVAILABLE" && !signal?.aborted);
-      if (broken && session === this.#current) this.rotate();
+      if (broken) this.rotate(session.transport);
       throw new QueueBoxError(status);
     } finally {
       session.calls--;
@@ -140,8 +140,12 @@ export class Connection {
     }
   }
 
-  /** Sends later RPCs to the next address. RPCs in progress continue. */
-  rotate(): void {
+  /**
+   * Sends later RPCs to the next address, unless the failed transport has already been replaced.
+   * RPCs in progress continue.
+   */
+  rotate(failed = this.#current?.transport): void {
+    if (failed !== this.#current?.transport) return;
     this.#current = undefined;
     this.#closeUnused();
   }

@@ -14,11 +14,12 @@ export class Session {
   /** The number of RPCs in progress. */
   calls = 0;
   readonly #manager: Http2SessionManager;
+  readonly #options: SecureClientSessionOptions;
 
   /** Successive values of `turn` rotate through the servers, and then through their DNS records. */
   constructor({ servers, tls }: Config, turn: number) {
     const baseUrl = servers[turn % servers.length]!.url;
-    const options: SecureClientSessionOptions = {
+    this.#options = {
       ...tls,
       lookup: rotatedLookup(Math.floor(turn / servers.length)),
       maxSessionMemory: 4096, // In megabytes. With the default of 10, large batches reset streams.
@@ -26,7 +27,7 @@ export class Session {
     this.#manager = new Http2SessionManager(
       baseUrl,
       { pingIntervalMs: 30_000, pingTimeoutMs: 10_000 },
-      options,
+      this.#options,
     );
     this.transport = createGrpcTransport({
       baseUrl,
@@ -45,6 +46,10 @@ export class Session {
   }
 
   close(): void {
+    // The manager would reconnect if the abort interrupted a ping.
+    this.#options.createConnection = () => {
+      throw new Error("the session is closed");
+    };
     this.#manager.abort();
   }
 }

@@ -17,7 +17,12 @@ export function fromRpc(thrown: unknown, sent: boolean): Status {
   if (!error.metadata.has("grpc-status") || code === "CANCELLED" || code === "DEADLINE_EXCEEDED") {
     return { code: "UNAVAILABLE", message, outcomeUnknown: sent };
   }
-  const details = detailsOf(error);
+  let details: Partial<Status> = {};
+  try {
+    details = detailsOf(error);
+  } catch {
+    // The code and message are valid even if the details are malformed.
+  }
   if (code === "RESOURCE_EXHAUSTED" && !details.reason && !details.retryDelayMs) {
     // gRPC rejects a very large request before the server can validate it.
     return tooLarge("payload", message);

@@ -1,4 +1,5 @@
 import type { MessageInitShape } from "@bufbuild/protobuf";
+import type { Transport } from "@connectrpc/connect";
 import type { Connection } from "../connection.js";
 import { errorText } from "../errors.js";
 import {
@@ -31,6 +32,7 @@ export class Heartbeat {
     bigint,
     { leases: Lease[]; sentAt: number; timer: NodeJS.Timeout }
   >();
+  #transport: Transport | undefined;
   #sequence = 0n;
   #wake = () => {};
 
@@ -42,6 +44,7 @@ export class Heartbeat {
     const { signal } = this.#controller;
     connection
       .use(maxTimeoutMs, signal, async (transport, headers) => {
+        this.#transport = transport;
         const method = WorkerService.method.heartbeat;
         const stream = await transport.stream(method, signal, undefined, headers, this.#requests());
         for await (const response of stream.message) if (!signal.aborted) this.#receive(response);
@@ -105,7 +108,7 @@ export class Heartbeat {
   }
 
   #reconnect(problem?: string): void {
-    this.connection.rotate();
+    if (this.#transport) this.connection.rotate(this.#transport);
     this.close(problem);
   }
 }

@@ -119,7 +119,9 @@ export class Settler {
         delayMs = Math.min(delayMs, Math.max(pauseMs, result.retryDelayMs ?? 0));
         retries.push(item);
       } else {
-        this.report(item.lease, { ...result, outcomeUnknown: item.outcomeUnknown });
+        // Repeating an applied settlement succeeds (S5), unless the permission was withdrawn.
+        const outcomeUnknown = item.outcomeUnknown && result.code === "PERMISSION_DENIED";
+        this.report(item.lease, { ...result, outcomeUnknown });
       }
     }
     if (retries.length > 0) setTimeout(() => this.#enqueue(retries), delayMs);
@@ -138,10 +140,8 @@ function shouldRetry(status: Status): boolean {
 }
 
 function toResult(result: pb.SettleResult | undefined): SettleOutcome | Status {
-  if (!result) return unconfirmed;
-  return result.error
-    ? fromItem(result.error)
-    : (pb.SettleOutcome[result.outcome] as SettleOutcome);
+  if (result?.error) return fromItem(result.error);
+  return (result?.outcome && (pb.SettleOutcome[result.outcome] as SettleOutcome)) || unconfirmed;
 }
 
 function toItem({ lease, settlement: s }: Pending): MessageInitShape<typeof pb.SettleItemSchema> {
