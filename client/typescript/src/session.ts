@@ -24,7 +24,7 @@ export class Session {
       lookup: rotatedLookup(Math.floor(turn / servers.length)),
       maxSessionMemory: 4096, // In megabytes. With the default of 10, large batches reset streams.
     };
-    this.#manager = new Http2SessionManager(
+    this.#manager = new SessionManager(
       baseUrl,
       { pingIntervalMs: 30_000, pingTimeoutMs: 10_000 },
       this.#options,
@@ -53,6 +53,20 @@ export class Session {
     this.#manager.abort();
   }
 }
+
+/**
+ * Node.js emits a connection's error after those of its streams. The base class may have removed its
+ * listener by then, which would make the error an uncaught exception.
+ */
+class SessionManager extends Http2SessionManager {
+  override async request(...args: Parameters<Http2SessionManager["request"]>) {
+    const stream = await super.request(...args);
+    if (stream.session?.listenerCount("error", ignore) === 0) stream.session.on("error", ignore);
+    return stream;
+  }
+}
+
+function ignore(): void {}
 
 function rotatedLookup(turn: number): LookupFunction {
   return (host, options, callback) => {

@@ -62,16 +62,21 @@ test("the client rotates through DNS records", async (t) => {
   await connect(`queue.test:${port}`, { insecure: true }).queue.enqueue(1);
 });
 
-test("a script exits after requests to a silent peer", async () => {
-  const address = await listen(net.createServer({ allowHalfOpen: true }));
-  const script = `
-    import { Client } from "@queuebox/client";
-    for (const tls of [false, true]) {
-      const queue = new Client({ address: "${address}", tls, timeoutMs: 300 }).queue("q");
-      await queue.enqueue(1).catch((error) => console.log(error.code));
-    }`;
-  assert.equal(await node(["--input-type=module", "--eval", script]), "UNAVAILABLE\nUNAVAILABLE\n");
-});
+for (const [name, respond] of Object.entries({
+  "a silent peer": () => {},
+  "an HTTP/1.1 server": (socket: net.Socket) => socket.end("HTTP/1.1 400 Bad Request\r\n\r\n"),
+})) {
+  test(`a script exits normally after requests to ${name}`, async () => {
+    const address = await listen(net.createServer({ allowHalfOpen: true }, respond));
+    const script = `
+      import { Client } from "@queuebox/client";
+      for (const tls of [false, true]) {
+        const queue = new Client({ address: "${address}", tls, timeoutMs: 500 }).queue("q");
+        await queue.enqueue(1).catch((error) => console.log(error.code));
+      }`;
+    assert.equal(await node(["--input-type=module", "--eval", script]), "UNAVAILABLE\n".repeat(2));
+  });
+}
 
 test("a failed Heartbeat stream does not undo an earlier failover", async (t) => {
   const [opened, drain, closed] = [deferred(), deferred(), deferred<unknown>()];
