@@ -8,7 +8,11 @@ import (
 	"time"
 )
 
-var errGoexit = errors.New("handler called runtime.Goexit")
+var (
+	errGoexit     = errors.New("handler called runtime.Goexit")
+	errRolledBack = errors.New("handler returned no error after its transaction rolled back; " +
+		"return the transaction's error, or call Handle.Complete to complete the message without it")
+)
 
 // attempt runs the handler for one delivery and settles the message.
 //
@@ -39,7 +43,7 @@ func (r *run) attempt(ctx context.Context, h *Handle, timer *reusableTimer) {
 				"panic", text, "stack", string(debug.Stack()))
 		}
 		if timer.stop() {
-			r.settle(settleCtx, h, d)
+			r.settle(settleCtx, h, &d)
 		} else {
 			d.err = ErrHandlerTimeout
 		}
@@ -67,13 +71,17 @@ func (r *run) timeOut(ctx context.Context, h *Handle) {
 }
 
 // settle settles h according to the handler's decision.
-func (r *run) settle(ctx context.Context, h *Handle, d decision) {
+func (r *run) settle(ctx context.Context, h *Handle, d *decision) {
 	if h.done() {
 		// The handler settled the claim, the claim was lost, or shutdown released it.
 		if d.err != nil {
 			r.logger.WarnContext(ctx, "handler failed after its claim ended", d.logAttributes(h)...)
 		}
 		return
+	}
+	if d.outcome == OutcomeCompleted && h.wasDetached() {
+		// The claim is held again, so the transaction rolled back. Completing would lose its work.
+		*d = decide(errRolledBack)
 	}
 	var (
 		settled Settled

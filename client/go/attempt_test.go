@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"google.golang.org/grpc/codes"
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
@@ -237,5 +238,87 @@ func TestHandle_HidesItsTokenAndKeepsItsOwnMessage(t *testing.T) {
 		req := f.seen("complete")[0].req.(*queueboxv1.CompleteRequest)
 		require.Equal(t, []string{"q", "m1"}, []string{req.GetQueue(), req.GetMessageId()})
 		require.NotContains(t, fmt.Sprintf("%+v %#v %+v", h, h, *h), req.GetClaimToken())
+	})
+}
+
+func TestK11_ReturnAfterRollbackRetries(t *testing.T) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
+		f.put(2)
+		runFor(t, time.Second, NewWorker(c, WorkerConfig{Queue: "q"}), func(ctx context.Context, h *Handle) error {
+			claim, err := h.Detach()
+			claim.Resume()
+			if h.Message().ID == "m2" {
+				_, err = h.Complete(ctx)
+			}
+			return err
+		})
+		calls := f.settlements()
+		require.Len(t, calls, 2)
+		requireRetry(t, calls[0], "rolled back")
+		require.Equal(t, "complete", calls[1].method, "an explicit completion is still possible")
+	})
+}
+
+func TestK7_LateRollbackDoesNotKeepTheLease(t *testing.T) {
+	for name, handlerTime := range map[string]time.Duration{"after the handler returned": 0, "after shutdown": time.Hour} {
+		withFake(t, func(t *testing.T, f *fake, c *Client) {
+			f.put(1)
+			ctx, stop := context.WithCancel(t.Context())
+			defer stop()
+			_ = NewWorker(c, WorkerConfig{Queue: "q", StopTimeout: time.Second}).Run(ctx, func(_ context.Context, h *Handle) error {
+				claim, err := h.Detach()
+				time.AfterFunc(2*time.Second, claim.Resume)
+				stop()
+				time.Sleep(handlerTime)
+				return err
+			})
+			time.Sleep(2 * time.Hour)
+			require.Empty(t, f.seen("renew", "complete"), name)
+		})
+	}
+}
+
+func TestK11_InvalidResultRetriesEvenAfterALostResponse(t *testing.T) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
+		f.onSettle = func(ctx context.Context, n int, method string) (bool, error) {
+			if method != "complete" {
+				return true, nil
+			}
+			if n == 0 {
+				<-ctx.Done()
+				return false, ctx.Err()
+			}
+			return false, failure(t, codes.InvalidArgument, ReasonPayloadTooLarge, nil)
+		}
+		f.put(1)
+		runFor(t, time.Hour, NewWorker(c, WorkerConfig{Queue: "q"}), func(context.Context, *Handle) error { return nil })
+		requireRetry(t, f.settlements()[2], "PAYLOAD_TOO_LARGE")
+	})
+}
+
+func TestK7_ShutdownReleasesAClaimInTransit(t *testing.T) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
+		f.onClaim = func(ctx context.Context, n int, req *queueboxv1.ClaimRequest) (*queueboxv1.ClaimResponse, error) {
+			if n > 0 {
+				return nil, nil
+			}
+			_, _ = f.Claim(ctx, req)
+			<-ctx.Done()
+			return nil, ctx.Err()
+		}
+		f.put(1)
+		runFor(t, time.Second, NewWorker(c, WorkerConfig{Queue: "q", Delivery: DeliverPoll}), func(context.Context, *Handle) error { return nil })
+		require.Len(t, f.seen("release"), 1)
+	})
+}
+
+func TestWorker_CloseDuringBackoffIsAnError(t *testing.T) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
+		f.onClaim = func(context.Context, int, *queueboxv1.ClaimRequest) (*queueboxv1.ClaimResponse, error) {
+			return nil, failure(t, codes.Internal, ReasonInternal, nil)
+		}
+		time.AfterFunc(time.Millisecond, func() { _ = c.Close() })
+		err := NewWorker(c, WorkerConfig{Queue: "q", Delivery: DeliverPoll}).Run(t.Context(), func(context.Context, *Handle) error { return nil })
+		require.ErrorIs(t, err, ErrClosed)
 	})
 }

@@ -7,9 +7,6 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-// CancelTarget identifies the message to cancel.
-type CancelTarget = Target
-
 // Target identifies a message within a queue. Set exactly one field.
 type Target struct {
 	// MessageID is the ID returned by Enqueue.
@@ -35,7 +32,7 @@ const (
 // [ErrCancelled], but the handler may still complete it. A finished message keeps its state.
 //
 // Cancel is idempotent. If the server is unavailable, it retries until the request timeout.
-func (c *Client) Cancel(ctx context.Context, queue string, target CancelTarget) (State, error) {
+func (c *Client) Cancel(ctx context.Context, queue string, target Target) (State, error) {
 	if v := checkTarget(queue, target); v != nil {
 		return "", v.err("cancel")
 	}

@@ -63,12 +63,11 @@ func (c *Client) Claim(ctx context.Context, o ClaimOptions) ([]*Handle, error) {
 		checkNotNegative("lease_ms", o.Lease), checkNotNegative("max_bytes", o.MaxBytes)); v != nil {
 		return nil, v.err("claim")
 	}
-	return c.claim(ctx, o, func(context.Context) {})
+	return c.claim(ctx, o, nil)
 }
 
-// claim implements Claim. It calls unknownQueue whenever the server reports that the queue does not
-// exist.
-func (c *Client) claim(ctx context.Context, o ClaimOptions, unknownQueue func(context.Context)) ([]*Handle, error) {
+// claim implements Claim. The worker argument is nil unless the caller is a Worker.
+func (c *Client) claim(ctx context.Context, o ClaimOptions, worker *run) ([]*Handle, error) {
 	req := &queueboxv1.ClaimRequest{
 		Queue:       o.Queue,
 		LeaseMs:     milliseconds(o.Lease),
@@ -85,6 +84,9 @@ func (c *Client) claim(ctx context.Context, o ClaimOptions, unknownQueue func(co
 		wait := o.remaining(begin)
 		sent := now()
 		resp, err := c.claimOnce(ctx, req, o, begin)
+		if err != nil && ctx.Err() != nil && worker != nil {
+			resp, err = worker.recoverClaim(ctx, req)
+		}
 		if err != nil {
 			return nil, err
 		}
@@ -92,8 +94,8 @@ func (c *Client) claim(ctx context.Context, o ClaimOptions, unknownQueue func(co
 		if len(resp.GetMessages()) > 0 {
 			return c.newHandles(ctx, o, resp.GetMessages(), received)
 		}
-		if resp.GetEmptyReason() == queueboxv1.EmptyReason_EMPTY_REASON_QUEUE_UNKNOWN {
-			unknownQueue(ctx)
+		if worker != nil && resp.GetEmptyReason() == queueboxv1.EmptyReason_EMPTY_REASON_QUEUE_UNKNOWN {
+			worker.warnUnknownQueue(ctx)
 		}
 		if o.remaining(begin) <= 0 {
 			return nil, nil

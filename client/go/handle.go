@@ -58,6 +58,8 @@ type Handle struct {
 	// result and followUps are stored if the message is completed.
 	result    []byte
 	followUps []FollowUp
+	// detached reports that the application has begun to settle the claim in a transaction.
+	detached bool
 	// onResume, if set, runs when the settlement in progress fails and the claim is held again.
 	onResume func()
 }
@@ -152,13 +154,23 @@ func (h *Handle) done() bool {
 	return h.state != held
 }
 
-// abandon stops renewing an unsettled handle so that its lease expires.
+// wasDetached reports whether Detach has ever succeeded.
+func (h *Handle) wasDetached() bool {
+	h.renewer.mu.Lock()
+	defer h.renewer.mu.Unlock()
+	return h.detached
+}
+
+// abandon stops renewing an unsettled handle so that its lease expires. If a settlement is in
+// progress, the handle is abandoned when that settlement fails.
 func (h *Handle) abandon(cause error) {
 	h.renewer.mu.Lock()
 	defer h.renewer.mu.Unlock()
 	if h.state == held {
 		h.end(cause)
 		h.renewer.stopIfIdle()
+	} else if h.state == settling && h.onResume == nil {
+		h.onResume = func() { h.abandon(cause) }
 	}
 }
 

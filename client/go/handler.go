@@ -12,7 +12,8 @@ import (
 //
 // Returning nil completes the message. Returning an error or panicking retries it under the queue's
 // retry policy. [RetryAfter], [Reject] and [Snooze] select other outcomes. If the handler settles h
-// itself, ctx stays valid and the returned error is only logged.
+// itself, ctx stays valid and the returned error is only logged. If its settlement in a database
+// transaction rolls back, returning nil retries the message.
 //
 // The worker cancels ctx to stop the handler (K10). context.Cause then matches one of these errors:
 //   - [ErrClaimLost]: another worker may have the message. The return value is discarded.

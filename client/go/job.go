@@ -63,8 +63,7 @@ func (q *Queue[T, R]) Untyped(handler JobHandler[T, R]) Handler {
 
 // SetResult sets the result to store when h is completed. A handler normally returns its result
 // instead. Call SetResult before pgxtx.Complete or sqltx.Complete, because those complete the
-// message before the handler returns. If the transaction rolls back, the handler's returned result
-// replaces this one.
+// message before the handler returns.
 //
 // It returns an error if the result cannot be encoded, the claim has ended or a settlement has begun.
 func (q *Queue[T, R]) SetResult(h *Handle, result R) error {

@@ -35,7 +35,9 @@ func (r *renewer) add(handles ...*Handle) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, h := range handles {
-		r.handles[h] = struct{}{}
+		if h.state == held { // another goroutine may have settled a resumed handle
+			r.handles[h] = struct{}{}
+		}
 	}
 	if !r.running {
 		if !r.client.start(r.run) {

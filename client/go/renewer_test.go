@@ -424,3 +424,19 @@ func TestHandle_ContextInheritsValuesButNotCancellation(t *testing.T) {
 		require.NotErrorIs(t, context.Cause(hs[0].Context()), ErrClaimLost)
 	})
 }
+
+// Handle.resume calls add after unlocking, so another goroutine can settle the handle first.
+func TestK4_SettledHandleIsNotAddedAgain(t *testing.T) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
+		f.onRenew = func(context.Context, int, *queueboxv1.BatchRenewRequest) (*queueboxv1.BatchRenewResponse, error) {
+			time.Sleep(time.Second) // lets virtual time advance if the client renews in a loop
+			return nil, nil
+		}
+		f.put(1)
+		h := claimN(t, c, 1)[0]
+		require.NoError(t, errorOf(h.Complete(t.Context())))
+		h.renewer.add(h)
+		time.Sleep(time.Minute)
+		require.Empty(t, f.seen("renew"))
+	})
+}

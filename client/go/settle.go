@@ -188,7 +188,7 @@ func (h *Handle) settle(ctx context.Context, op string, item *queueboxv1.SettleI
 			case e.endsClaim():
 				h.finish(e)
 				return Settled{}, e
-			case e.rejected() && !temporary && !maybeWritten:
+			case e.rejected() && !temporary && !maybeWritten, e.rejectedContent():
 				h.resume()
 				return Settled{}, e
 			}
@@ -289,6 +289,12 @@ func (e *Error) rejected() bool {
 	default:
 		return false
 	}
+}
+
+// rejectedContent reports whether the server rejected the request for its content. An earlier copy
+// of the request whose response was lost was then rejected too.
+func (e *Error) rejectedContent() bool {
+	return e.Reason == ReasonInvalidArgument || e.Reason == ReasonPayloadTooLarge || e.Reason == ReasonIdempotencyKeyReused
 }
 
 // busy reports whether the server rejected the request because of load and asked for a retry.

@@ -114,6 +114,9 @@ func (h *Handle) Detach() (*DetachedClaim, error) {
 	if _, _, err := h.beginSettle("detach"); err != nil {
 		return nil, err
 	}
+	h.renewer.mu.Lock()
+	defer h.renewer.mu.Unlock()
+	h.detached = true
 	return &DetachedClaim{handle: h}, nil
 }
 

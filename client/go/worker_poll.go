@@ -5,7 +5,10 @@ import (
 	"errors"
 	"time"
 
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
+
+	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
 // poll repeatedly claims one message for each free concurrency slot and starts the handlers. It
@@ -27,7 +30,7 @@ func (r *run) poll(ctx context.Context, until time.Time) error {
 			Wait:     maxPollWait,
 			WorkerID: r.config.WorkerID,
 			MaxBytes: r.config.MaxBytes,
-		}, r.warnUnknownQueue)
+		}, r)
 		for range free - len(handles) {
 			<-r.slots
 		}
@@ -50,11 +53,24 @@ func (r *run) poll(ctx context.Context, until time.Time) error {
 		default:
 			r.logger.ErrorContext(ctx, "claim failed", "error", err)
 		}
-		if r.client.sleep(ctx, pause.next(0)) != nil {
+		if r.client.sleep(ctx, pause.next(0)) != nil && ctx.Err() != nil {
 			return nil //nolint:nilerr // cancellation is a normal shutdown
 		}
 	}
 	return nil
+}
+
+// recoverClaim repeats a Claim that shutdown interrupted. If the response was in transit, the server
+// sends it again (C14), so that the worker can release its messages. Without messages, recoverClaim
+// returns the error of ctx.
+func (r *run) recoverClaim(ctx context.Context, req *queueboxv1.ClaimRequest) (*queueboxv1.ClaimResponse, error) {
+	limited, cancel := context.WithTimeout(context.WithoutCancel(ctx), r.closeTimeout())
+	defer cancel()
+	req.WaitMs = 0
+	if resp, _ := r.client.worker.Claim(limited, req, grpc.WaitForReady(false)); len(resp.GetMessages()) > 0 {
+		return resp, nil
+	}
+	return nil, ctx.Err()
 }
 
 // acquireSlots waits until a concurrency slot is free, then takes all free slots, up to maxClaim.

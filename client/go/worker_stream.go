@@ -33,9 +33,6 @@ const (
 	maxStreamFailures = 3
 	minFallback       = time.Minute
 	maxFallback       = 16 * time.Minute
-	// closeTimeout is how long the worker waits for the server to end a stream after the worker has
-	// closed its sending side.
-	closeTimeout = 2 * time.Second
 )
 
 var errStreamTimeout = errors.New("queuebox: work: stream timed out waiting for the server")
@@ -286,13 +283,16 @@ func (s *session) grant() *queueboxv1.WorkRequest {
 	return &queueboxv1.WorkRequest{Credit: int32(n)}
 }
 
+// closeTimeout returns how long the worker waits for messages in transit after it stops claiming.
+func (r *run) closeTimeout() time.Duration { return min(r.config.StopTimeout/20, 10*time.Second) }
+
 // halfClose closes the sending side and waits briefly for the server to flush its deliveries and
 // end the stream.
 func (s *session) halfClose(lifetime context.Context, cancel context.CancelCauseFunc) {
 	if s.stream.CloseSend() != nil {
 		return
 	}
-	timeout := time.NewTimer(min(closeTimeout, s.run.config.StopTimeout/20))
+	timeout := time.NewTimer(s.run.closeTimeout())
 	defer timeout.Stop()
 	select {
 	case <-lifetime.Done():

@@ -18,14 +18,14 @@ func TestS14_Cancel(t *testing.T) {
 	require.NoError(t, err)
 	held := w.fill(t, c, 1)[0]
 
-	state, err := c.Cancel(t.Context(), "q", queuebox.CancelTarget{IdempotencyKey: "key"})
+	state, err := c.Cancel(t.Context(), "q", queuebox.Target{IdempotencyKey: "key"})
 	require.NoError(t, err)
 	require.Equal(t, queuebox.StateCancelled, state)
 	require.Equal(t, queueboxv1.MessageState_MESSAGE_STATE_CANCELLED, w.message(t, sent.MessageID).GetState())
 
 	h := claimOne(t, c, 9*time.Second)
 	require.Equal(t, held, h.Message().ID)
-	state, err = c.Cancel(t.Context(), "q", queuebox.CancelTarget{MessageID: held})
+	state, err = c.Cancel(t.Context(), "q", queuebox.Target{MessageID: held})
 	require.NoError(t, err)
 	require.Equal(t, queuebox.StateProcessing, state)
 	select {
@@ -39,9 +39,9 @@ func TestS14_Cancel(t *testing.T) {
 	require.Equal(t, queuebox.Outcome("CANCELLED"), settled.Outcome)
 	require.Equal(t, queueboxv1.MessageState_MESSAGE_STATE_CANCELLED, w.message(t, held).GetState())
 
-	_, err = c.Cancel(t.Context(), "q", queuebox.CancelTarget{IdempotencyKey: "unknown"})
+	_, err = c.Cancel(t.Context(), "q", queuebox.Target{IdempotencyKey: "unknown"})
 	require.ErrorIs(t, err, queuebox.ErrMessageNotFound)
-	for _, target := range []queuebox.CancelTarget{{}, {MessageID: held, IdempotencyKey: "key"}} {
+	for _, target := range []queuebox.Target{{}, {MessageID: held, IdempotencyKey: "key"}} {
 		_, err = c.Cancel(t.Context(), "q", target)
 		require.ErrorIs(t, err, queuebox.ErrInvalidArgument)
 	}

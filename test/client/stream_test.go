@@ -120,7 +120,7 @@ func TestT6_StreamSignalsReachHandlers(t *testing.T) {
 	case <-time.After(hangTimeout):
 		require.Fail(t, "the handler's context was not cancelled")
 	}
-	state, err := c.Cancel(t.Context(), "q", queuebox.CancelTarget{MessageID: ids[1]})
+	state, err := c.Cancel(t.Context(), "q", queuebox.Target{MessageID: ids[1]})
 	require.NoError(t, err)
 	require.Equal(t, queuebox.StateProcessing, state)
 	require.Eventually(t, func() bool {
