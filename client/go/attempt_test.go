@@ -12,6 +12,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
@@ -320,5 +321,20 @@ func TestWorker_CloseDuringBackoffIsAnError(t *testing.T) {
 		time.AfterFunc(time.Millisecond, func() { _ = c.Close() })
 		err := NewWorker(c, WorkerConfig{Queue: "q", Delivery: DeliverPoll}).Run(t.Context(), func(context.Context, *Handle) error { return nil })
 		require.ErrorIs(t, err, ErrClosed)
+	})
+}
+
+// gRPC reports HTTP status 404, which a proxy may send during a deployment, as UNIMPLEMENTED.
+func TestK7_WorkerOutlivesAMissingProxyRoute(t *testing.T) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
+		f.onClaim = func(_ context.Context, n int, _ *queueboxv1.ClaimRequest) (*queueboxv1.ClaimResponse, error) {
+			if n < 3 {
+				return nil, status.Error(codes.Unimplemented, "404 (Not Found)")
+			}
+			return nil, nil
+		}
+		f.put(1)
+		runFor(t, time.Minute, NewWorker(c, WorkerConfig{Queue: "q", Delivery: DeliverPoll}), func(context.Context, *Handle) error { return nil })
+		require.Len(t, f.seen("complete"), 1)
 	})
 }

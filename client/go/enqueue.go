@@ -2,6 +2,7 @@ package queuebox
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"time"
 
@@ -76,6 +77,13 @@ func (c *Client) Enqueue(ctx context.Context, queue string, m NewMessage) (Enque
 	if err != nil {
 		return Enqueued{}, err
 	}
+	return enqueuedOf(resp)
+}
+
+func enqueuedOf(resp *queueboxv1.EnqueueResponse) (Enqueued, error) {
+	if resp.GetMessageId() == "" {
+		return Enqueued{}, errors.New("queuebox: enqueue: the response has no message ID; check the server address")
+	}
 	return Enqueued{MessageID: resp.GetMessageId(), Duplicate: resp.GetDuplicate()}, nil
 }
 
@@ -105,7 +113,9 @@ func (c *Client) EnqueueBatch(ctx context.Context, queue string, ms []NewMessage
 	}
 	out := make([]Enqueued, len(ms))
 	for i, r := range resp.GetResponses() {
-		out[i] = Enqueued{MessageID: r.GetMessageId(), Duplicate: r.GetDuplicate()}
+		if out[i], err = enqueuedOf(r); err != nil {
+			return nil, err
+		}
 	}
 	return out, nil
 }

@@ -90,3 +90,12 @@ func TestK13_InvalidArgumentsFailLocally(t *testing.T) {
 		require.NoError(t, errorOf(h.Complete(ctx)), "the claim must stay held")
 	})
 }
+
+func TestEnqueue_ResponseWithoutAnIDIsAnError(t *testing.T) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
+		f.onEnqueue = func(context.Context, int, *queueboxv1.EnqueueRequest) (*queueboxv1.EnqueueResponse, error) {
+			return &queueboxv1.EnqueueResponse{}, nil
+		}
+		require.ErrorContains(t, errorOf(c.Enqueue(t.Context(), "q", NewMessage{})), "no message ID")
+	})
+}

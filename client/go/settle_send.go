@@ -103,6 +103,9 @@ func checkResults(batch []*settlement, results []*queueboxv1.SettleResult) error
 		if token := results[i].GetClaimToken(); token != "" && token != st.token {
 			return status.Errorf(codes.Internal, "result %d belongs to a different claim", i)
 		}
+		if results[i].GetError() == nil && outcomeOf(results[i].GetOutcome()) == "" {
+			return status.Errorf(codes.Internal, "result %d has no outcome", i)
+		}
 	}
 	return nil
 }

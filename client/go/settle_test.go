@@ -315,3 +315,7 @@ func TestK2_SuspendedProcessDoesNotSettleExpiredClaim(t *testing.T) {
 		requireLost(t, context.Cause(h.Context()), CauseLocalDeadline)
 	})
 }
+
+func TestSettle_EmptyResultIsNotASuccess(t *testing.T) {
+	require.Error(t, checkResults([]*settlement{{}}, []*queueboxv1.SettleResult{{}}))
+}

@@ -102,7 +102,7 @@ func isPermanent(err error) bool {
 		return errors.Is(err, ErrClosed)
 	}
 	switch e.Code() {
-	case codes.InvalidArgument, codes.Unimplemented:
+	case codes.InvalidArgument:
 		return true
 	case codes.ResourceExhausted:
 		return false
