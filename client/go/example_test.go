@@ -15,12 +15,11 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-// The examples without output need a running server, so go test only compiles them.
+// The examples without output need a server; see TestExamplesWithServer.
 var (
 	ctx    = context.Background()
 	client *queuebox.Client // from Dial
 	handle *queuebox.Handle // from Client.Claim, or a handler's argument
-	worker *queuebox.Worker // from NewWorker
 
 	greetings = queuebox.NewQueue[string, string](client, "greetings")
 )
@@ -76,10 +75,13 @@ func ExampleQueue_Enqueue() {
 
 	_, err := receipts.Enqueue(ctx, Receipt{Order: 17},
 		queuebox.WithIdempotencyKey("receipt-17"), queuebox.WithMaxAttempts(3), queuebox.WithPriority(10))
+	if err != nil {
+		panic(err)
+	}
 
 	m := recorder.Messages()[0]
-	fmt.Println(string(m.Payload), m.ContentType, m.IdempotencyKey, m.MaxAttempts, m.Priority, err)
-	// Output: {"Order":17} application/json receipt-17 3 10 <nil>
+	fmt.Println(string(m.Payload), m.ContentType, m.IdempotencyKey, m.MaxAttempts, m.Priority)
+	// Output: {"Order":17} application/json receipt-17 3 10
 }
 
 func ExampleQueue_Enqueue_scheduled() {
@@ -89,10 +91,13 @@ func ExampleQueue_Enqueue_scheduled() {
 
 	meeting := time.Date(2040, time.May, 1, 9, 0, 0, 0, time.UTC)
 	_, err := reminders.Enqueue(ctx, "Ada", queuebox.WithAvailableTime(meeting.Add(-time.Hour)), queuebox.WithExpireTime(meeting))
+	if err != nil {
+		panic(err)
+	}
 
 	m := recorder.Messages()[0]
-	fmt.Println(m.AvailableTime.Format(time.Kitchen), m.ExpireTime.Format(time.Kitchen), err)
-	// Output: 8:00AM 9:00AM <nil>
+	fmt.Println(m.AvailableTime.Format(time.Kitchen), m.ExpireTime.Format(time.Kitchen))
+	// Output: 8:00AM 9:00AM
 }
 
 // A batch is atomic. Messages that share an ordering key are processed one at a time, in order.
@@ -103,22 +108,32 @@ func ExampleQueue_EnqueueBatch() {
 
 	ordered := []queuebox.EnqueueOption{queuebox.WithOrderingKey("order-17")}
 	sent, err := events.EnqueueBatch(ctx, []queuebox.Item[string]{{Data: "created", Options: ordered}, {Data: "paid", Options: ordered}})
+	if err != nil {
+		panic(err)
+	}
 
-	fmt.Println(len(sent), recorder.Messages()[1].OrderingKey, err)
-	// Output: 2 order-17 <nil>
+	fmt.Println(len(sent), recorder.Messages()[1].OrderingKey)
+	// Output: 2 order-17
 }
 
 func ExampleQueue_WithCodec() {
 	pages := queuebox.NewQueue[[]byte, any](client, "pages").WithCodec(queuebox.RawCodec{})
 	m, err := pages.Encode([]byte("<p>Hello</p>"), queuebox.WithContentType("text/html"))
-	fmt.Println(string(m.Payload), m.ContentType, err)
-	// Output: <p>Hello</p> text/html <nil>
+	if err != nil {
+		panic(err)
+	}
+	fmt.Println(string(m.Payload), m.ContentType)
+	// Output: <p>Hello</p> text/html
 }
 
 func ExampleQueue_Call() {
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
-	defer cancel()
-	fmt.Println(greetings.Call(ctx, "Ada"))
+	greeting, err := greetings.Call(ctx, "Ada")
+	cancel()
+	if err != nil {
+		log.Fatal(err)
+	}
+	fmt.Println(greeting)
 }
 
 func ExampleQueue_Wait() {
@@ -128,9 +143,11 @@ func ExampleQueue_Wait() {
 	}
 	greeting, err := greetings.Wait(ctx, sent.Target())
 	if failed, ok := errors.AsType[*queuebox.NotCompletedError](err); ok {
-		log.Fatal(failed.State, failed.LastError)
+		log.Fatalf("the message is %s: %s", failed.State, failed.LastError)
+	} else if err != nil {
+		log.Fatal(err)
 	}
-	fmt.Println(greeting, err)
+	fmt.Println(greeting)
 }
 
 // One worker consumes two queues, each with its own limits.
@@ -196,8 +213,11 @@ func ExampleWorker_Run_gracefulShutdown() {
 
 // Polling works through proxies that do not support gRPC streams.
 func ExampleDelivery() {
-	worker = queuebox.NewWorker(client, queuebox.WorkerConfig{Delivery: queuebox.DeliverPoll})
+	worker := queuebox.NewWorker(client, queuebox.WorkerConfig{Delivery: queuebox.DeliverPoll})
 	greetings.Handle(worker, greet)
+	if err := worker.Run(ctx); err != nil {
+		log.Fatal(err)
+	}
 }
 
 // This example completes a message, stores a result and enqueues a follow-up, all in one

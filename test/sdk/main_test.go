@@ -44,7 +44,9 @@ func TestMain(m *testing.M) {
 func TestPackages(t *testing.T) {
 	forEachSDK(t, func(t *testing.T, lang string) {
 		if lang == "go" {
-			t.Skip("make test and make check cover client/go")
+			// make check and make test cover the rest of client/go.
+			mustRun(t, "go", "-C", "client/go", "test", "-count=1", "-timeout=3m", "-run=ExamplesWithServer", "-server="+startServer(t).address)
+			return
 		}
 		t.Setenv("QUEUEBOX_TEST_SERVER_BIN", serverBinary(t))
 		mustRun(t, "make", "-j1", "-C", filepath.Join("client", lang), "check", "test")

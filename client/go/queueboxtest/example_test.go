@@ -16,8 +16,11 @@ func greet(_ context.Context, job *queuebox.Job[string]) (string, error) {
 
 func ExampleRun() {
 	report, err := queueboxtest.Run(context.Background(), greetings, greet, "Ada")
-	fmt.Println(report.Outcome, report.Result, err)
-	// Output: COMPLETED Hello, Ada (attempt 1) <nil>
+	if err != nil {
+		panic(err)
+	}
+	fmt.Println(report.Outcome, report.Result)
+	// Output: COMPLETED Hello, Ada (attempt 1)
 }
 
 func ExampleRunMessage() {
