@@ -166,7 +166,8 @@ func shutdown(s *scenario) {
 }
 
 func shutdownDuringClaim(s *scenario) {
-	d := s.connect().work(1)
+	// An SDK may wait only a fraction of its stop timeout for the delayed response.
+	d := s.connect().work(1, obj{"stop_timeout_ms": leases(50).Milliseconds()})
 	s.completes("the worker starts", s.enqueue())
 	resume := s.hold(has[*pb.ClaimedMessage])
 	id := s.enqueue()

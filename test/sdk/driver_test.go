@@ -44,6 +44,9 @@ type output struct {
 	ParentID         string `json:"parent_id"`
 }
 
+// invalidLine is the event that the harness records for a line that it cannot parse.
+const invalidLine = "invalid line"
+
 type result struct {
 	ID, Cause string
 	IDs       []string
@@ -144,7 +147,7 @@ func (d *driver) read(stdout io.Reader, started func()) {
 		}
 		var o output
 		if err := json.Unmarshal(lines.Bytes(), &o); err != nil {
-			o = output{Error: &sdkError{Message: "the driver wrote an invalid line: " + lines.Text()}}
+			o = output{Event: invalidLine, Name: lines.Text()}
 		}
 		if d.s.defect.output != nil {
 			d.s.defect.output(&o)
@@ -217,7 +220,7 @@ func (d *driver) ok(op string, fields ...obj) *result {
 	return o.OK
 }
 
-// fails runs a command that must fail, as the rule says.
+// fails runs a command that must fail. If it succeeds, rule is the failure message.
 func (d *driver) fails(rule, op string, fields ...obj) *sdkError {
 	o := d.call(op, fields...)
 	d.s.NotNil(o.Error, rule)

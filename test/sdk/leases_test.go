@@ -63,7 +63,8 @@ func serverRestart(drain bool) func(*scenario) {
 		during, openDuring := s.gate()
 		after, openAfter := s.gate()
 		settling, running := s.enqueue(during), s.enqueue(after)
-		s.connect().work(3, withLease(leases(5))).await("started", settling, running)
+		// The lease covers the outage, a slow server start and the SDK's reconnection backoff.
+		s.connect().work(3, withLease(leases(8))).await("started", settling, running)
 		if drain {
 			server.Signal(syscall.SIGTERM)
 			s.must(server.ExitCode(hangTimeout))
@@ -71,7 +72,7 @@ func serverRestart(drain bool) func(*scenario) {
 			server.Kill()
 		}
 		openDuring()
-		time.Sleep(leases(2)) // more than a renewal interval
+		time.Sleep(leases(3)) // more than a renewal interval
 		server.Restart()
 		s.renews("K2: renewals resume after a restart", running)
 		openAfter()

@@ -24,7 +24,9 @@ func withData(data any, options ...obj) obj {
 	return obj{"message": merge(obj{"data": data}, options...)}
 }
 
-func waitFor(id string) obj { return obj{"id": id, "timeout_ms": hangTimeout.Milliseconds()} }
+// waitFor returns the fields of a wait command. Its timeout outlasts the scenario, so that a timeout
+// cannot pass for an expected error.
+func waitFor(id string) obj { return obj{"id": id, "timeout_ms": time.Hour.Milliseconds()} }
 
 func everyOption() obj {
 	return obj{
@@ -122,7 +124,9 @@ func unreachableServer(s *scenario) {
 	// that the SDK was willing to wait, however slow the machine is.
 	var total atomic.Int64
 	s.hold(func(f frame) bool {
-		if end, ok := f.ctx.Deadline(); ok && !f.response {
+		if end, ok := f.ctx.Deadline(); !ok {
+			total.Add(int64(time.Hour)) // the call could wait forever
+		} else if !f.response {
 			total.Add(int64(time.Until(end)))
 		}
 		return true

@@ -86,7 +86,7 @@ func (s *scenario) on(suffix string) *scenario {
 
 func (s *scenario) must(_ any, err error) { require.NoError(s.t, err) }
 
-// until polls done. It fails at once if a driver exits unexpectedly.
+// until polls done. It fails at once if a driver exits unexpectedly or writes an invalid line.
 func (s *scenario) until(what string, done func() bool) {
 	deadline := time.Now().Add(hangTimeout + leases(6))
 	for pause := time.Millisecond; ; pause = min(pause*3/2, 200*time.Millisecond) {
@@ -95,6 +95,9 @@ func (s *scenario) until(what string, done func() bool) {
 			return
 		}
 		s.Falsef(crashed, "the driver exited while the scenario waited for %s", what)
+		for _, d := range s.drivers {
+			s.Empty(d.events(invalidLine, ""), "the driver writes only JSON objects to stdout")
+		}
 		require.Truef(s.t, time.Now().Before(deadline), "timed out waiting for %s", what)
 		time.Sleep(pause)
 	}
