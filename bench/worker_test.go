@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"google.golang.org/grpc"
 
@@ -47,7 +48,8 @@ func work(b *testing.B, db *e2e.Database, config queuebox.WorkerConfig, options 
 	b.Helper()
 	s := db.Start(b)
 	wire := &trafficCounter{}
-	c, err := queuebox.Dial(s.Addr, append(options, wire.option(), queuebox.WithLogger(slog.New(slog.NewTextHandler(b.Output(), nil))))...)
+	c, err := queuebox.Dial(s.Addr, append(options, wire.option(), queuebox.WithRequestTimeout(time.Minute),
+		queuebox.WithLogger(slog.New(slog.NewTextHandler(b.Output(), nil))))...)
 	if err != nil {
 		b.Fatal(err)
 	}

@@ -50,7 +50,7 @@ func (f *files) serve() (context.Context, func(...queuebox.Option) *queuebox.Cli
 	ctx, cancel := context.WithTimeout(f.t.Context(), time.Minute)
 	f.t.Cleanup(cancel)
 	return ctx, func(opts ...queuebox.Option) *queuebox.Client {
-		c, err := queuebox.Dial(addr, append(opts, queuebox.WithCAFile(f.ca.CertFile), queuebox.WithLogger(nil))...)
+		c, err := queuebox.Dial(addr, append(opts, queuebox.WithCAFile(f.ca.CertFile), queuebox.WithLogger(nil), queuebox.WithRequestTimeout(time.Minute))...)
 		require.NoError(f.t, err)
 		f.t.Cleanup(func() { require.NoError(f.t, c.Close()) })
 		return c

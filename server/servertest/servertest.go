@@ -23,8 +23,8 @@ import (
 const AnyPort = "127.0.0.1:0"
 
 // NewClient starts a server on a temporary SQLite database and returns a client for it. Both are
-// closed when the test ends. The server retries failed messages within 10 ms, and the client logs
-// to the test's output.
+// closed when the test ends. The server retries failed messages within 10 ms. The client logs to the
+// test's output, and its request timeout is one minute, which tolerates a busy machine.
 func NewClient(tb testing.TB, opts ...queuebox.Option) *queuebox.Client {
 	tb.Helper()
 	config := server.DefaultConfig()
@@ -32,7 +32,7 @@ func NewClient(tb testing.TB, opts ...queuebox.Option) *queuebox.Client {
 	config.QueueDefaults.Retry.Min, config.QueueDefaults.Retry.Max = 10*time.Millisecond, 10*time.Millisecond
 	addr, _ := Serve(tb, config, AnyPort)
 	logger := queuebox.WithLogger(slog.New(slog.NewTextHandler(tb.Output(), nil)))
-	client, err := queuebox.Dial(addr, append([]queuebox.Option{logger}, opts...)...)
+	client, err := queuebox.Dial(addr, append([]queuebox.Option{logger, queuebox.WithRequestTimeout(time.Minute)}, opts...)...)
 	check(tb, err)
 	tb.Cleanup(func() { check(tb, client.Close()) })
 	return client

@@ -16,7 +16,7 @@ import (
 func TestK11_TypedQueuesShareAWorker(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
-	client := servertest.NewClient(t, queuebox.WithRequestTimeout(time.Minute))
+	client := servertest.NewClient(t)
 	type order struct{ Items []string }
 	orders := queuebox.NewQueue[order, int](client, "orders")
 	labels := queuebox.NewQueue[string, []byte](client, "labels").WithCodec(queuebox.RawCodec{})
@@ -48,7 +48,7 @@ func TestK11_TypedQueuesShareAWorker(t *testing.T) {
 
 // The server, gRPC and the client each reject one of these sizes.
 func TestK13_AnyOversizedPayloadIsTooLarge(t *testing.T) {
-	ctx, client := t.Context(), servertest.NewClient(t, queuebox.WithRequestTimeout(time.Minute))
+	ctx, client := t.Context(), servertest.NewClient(t)
 	_, err := client.Enqueue(ctx, "q", queuebox.NewMessage{})
 	require.NoError(t, err)
 	handles, err := client.Claim(ctx, queuebox.ClaimOptions{Queue: "q", Lease: time.Hour, Wait: time.Minute})

@@ -43,7 +43,7 @@ func TestE14OneTraceFromProducerToFollowUp(t *testing.T) {
 		require.NoError(t, err)
 		provider := sdktrace.NewTracerProvider(sdktrace.WithSyncer(exporter))
 		defer func() { require.NoError(t, provider.Shutdown(ctx)) }()
-		client, err := queuebox.Dial(s.Addr, queuebox.WithTracer(otelqueuebox.NewTracer(provider)), queuebox.WithLogger(nil))
+		client, err := queuebox.Dial(s.Addr, queuebox.WithTracer(otelqueuebox.NewTracer(provider)), queuebox.WithLogger(nil), queuebox.WithRequestTimeout(time.Minute))
 		require.NoError(t, err)
 		defer func() { require.NoError(t, client.Close()) }()
 

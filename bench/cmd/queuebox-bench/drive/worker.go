@@ -31,7 +31,7 @@ func (w workers) open(_ context.Context, s Spec) (load, error) {
 	}
 	var err error
 	quiet := queuebox.WithLogger(slog.New(slog.DiscardHandler))
-	if w.producing, err = queuebox.Dial(s.Server, quiet); err != nil {
+	if w.producing, err = queuebox.Dial(s.Server, quiet, queuebox.WithRequestTimeout(time.Minute)); err != nil {
 		return nil, fmt.Errorf("producer: %w", err)
 	}
 	if w.client, err = queuebox.Dial(s.Server, quiet); err != nil {
@@ -86,8 +86,6 @@ func (w *workers) cycle(ctx context.Context, m *Meter) error {
 					return err
 				}
 				start := time.Now()
-				// Do not pass the handle's context to Complete, because settling cancels that
-				// context.
 				if _, err := h.Complete(context.WithoutCancel(ctx)); err != nil {
 					return err
 				}
