@@ -35,7 +35,7 @@ func invalid(field, format string, args ...any) *violation {
 
 func tooLarge(field string, size int) *violation {
 	return &violation{ReasonPayloadTooLarge, field, fmt.Sprintf(
-		"exceeds the server's size limit (about %d bytes); store the data elsewhere and send a reference", size)}
+		"has about %d bytes, which exceeds the server's limit; store the data elsewhere and send a reference", size)}
 }
 
 // in qualifies the field as part of a list element.

@@ -43,6 +43,10 @@ func ExampleRecorder() {
 	_, _ = mail.Enqueue(context.Background(), "ada@example.com")
 	_, _ = audit.Enqueue(context.Background(), 17)
 
-	fmt.Println(queueboxtest.Decode(mail, recorder.Messages()))
-	// Output: [ada@example.com] <nil>
+	addresses, err := queueboxtest.Decode(mail, recorder.Messages())
+	if err != nil {
+		panic(err)
+	}
+	fmt.Println(addresses)
+	// Output: [ada@example.com]
 }
