@@ -10,10 +10,12 @@ from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime, timedelta, timezone
 
 import pytest
-from conftest import SERVER, serve
+from conftest import SERVER, python, serve
 
 from queuebox import AsyncClient, Client, MessageFailedError, NewMessage, QueueBoxError, Worker
 from queuebox._endpoint import Endpoint
+
+WEST = timezone(timedelta(hours=-8))
 
 
 @pytest.mark.parametrize(
@@ -40,9 +42,11 @@ def test_address_defaults(given, address, tls):
         ("data", lambda q: Client().queue("q", set[int])),
         ("dealy", lambda q: q.enqueue(1, dealy=1)),
         ("delay", lambda q: q.enqueue(1, delay=float("nan"))),
+        ("delay", lambda q: q.enqueue(1, delay=timedelta(days=3651))),
         ("priority", lambda q: q.enqueue(1, priority=2**31)),
         ("attributes", lambda q: q.enqueue(1, attributes={"a": 1})),
         ("expire_time", lambda q: q.enqueue(1, expire_time=datetime(2100, 1, 1))),
+        ("expire_time", lambda q: q.enqueue(1, expire_time=datetime.max.replace(tzinfo=WEST))),
         ("ordering_key", lambda q: q.enqueue(1, ordering_key="k" * 256)),
         ("items", lambda q: q.enqueue_batch("abc")),
         ("requests[1].delay", lambda q: q.enqueue_batch([1, NewMessage(2, delay="1")])),
@@ -60,10 +64,15 @@ def test_invalid_argument(queue, field, call):
 
 
 def test_times_keep_their_zone(queue):
-    west = timezone(timedelta(hours=-8))
-    queue.enqueue("later", available_time=datetime.now(west) + timedelta(hours=1))
-    queue.enqueue("now", expire_time=datetime.now(west) + timedelta(hours=1))
+    queue.enqueue("later", available_time=datetime.now(WEST) + timedelta(hours=1))
+    queue.enqueue("now", expire_time=datetime.now(WEST) + timedelta(hours=1))
     assert [handle.data for handle in queue.claim(2)] == ["now"]
+
+
+def test_loopback_bypasses_the_http_proxy(server):
+    proxy = "import os; os.environ.update(grpc_proxy='http://127.0.0.1:1', no_grpc_proxy='other')"
+    run = python("-c", f"{proxy}; import app; app.queue.enqueue(1)")
+    assert run.returncode == 0, run.stderr
 
 
 def test_result_errors(queue):

@@ -13,7 +13,7 @@ from ._errors import invalid
 from .v1.producer_service_pb2 import EnqueueRequest
 
 Duration = float | timedelta
-_TEN_YEARS = 10 * 366 * 24 * 3600
+_TEN_YEARS = 10 * 365 * 24 * 3600
 
 
 class EnqueueOptions(TypedDict, total=False):
@@ -88,7 +88,10 @@ def _timestamp(field: str, value: object) -> Timestamp:
     if not isinstance(value, datetime) or value.utcoffset() is None:
         raise invalid(field, f"must be a datetime with a time zone, not {value!r}")
     timestamp = Timestamp()
-    timestamp.FromDatetime(value)
+    try:
+        timestamp.FromDatetime(value)
+    except OverflowError:
+        raise invalid(field, f"must be within the years 1 to 9999 in UTC, not {value}") from None
     return timestamp
 
 

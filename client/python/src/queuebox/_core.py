@@ -3,6 +3,7 @@
 import asyncio
 import math
 import uuid
+from collections.abc import Sequence
 from contextlib import nullcontext, suppress
 from time import monotonic
 
@@ -48,6 +49,7 @@ class Core:
             response: EnqueueResponse = await self.transport.call(
                 "Enqueue", request, idempotent=bool(request.idempotency_key)
             )
+            self._check_enqueued([response], 1)
         return response
 
     async def enqueue_batch(self, requests: list[EnqueueRequest]) -> list[EnqueueResponse]:
@@ -57,7 +59,17 @@ class Core:
         with self.tracer.sending(requests) if self.tracer else nullcontext():
             batch = BatchEnqueueRequest(requests=requests)
             response = await self.transport.call("BatchEnqueue", batch, idempotent=idempotent)
+            self._check_enqueued(response.responses, len(requests))
         return list(response.responses)
+
+    def _check_enqueued(self, responses: Sequence[EnqueueResponse], count: int) -> None:
+        if len(responses) != count or not all(response.message_id for response in responses):
+            raise QueueBoxError(
+                f"the response from {self.transport.endpoint.address} does not have one ID for "
+                "each message; check that it is a QueueBox server",
+                "INTERNAL",
+                metadata={"outcome": "unknown"},
+            )
 
     async def cancel(self, request: CancelRequest) -> str:
         return _state((await self.transport.call("Cancel", request)).state)

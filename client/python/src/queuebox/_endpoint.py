@@ -20,13 +20,14 @@ class Endpoint:
     ) -> None:
         host, port = _parse(text("address", address or os.getenv("QUEUEBOX_SERVER") or "127.0.0.1"))
         self.address = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+        self._loopback = _is_loopback(host)
         if bool(cert_file) != bool(key_file):
             raise invalid(
                 "key_file" if cert_file else "cert_file", "is required for a client certificate"
             )
         if tls is False and (ca_file or cert_file):
             raise invalid("tls", "must not be False if ca_file or cert_file is set")
-        self.tls = bool(ca_file or cert_file or not _is_loopback(host)) if tls is None else tls
+        self.tls = bool(ca_file or cert_file or not self._loopback) if tls is None else tls
         if self.tls and not ca_file:
             # Prefer the system's CAs to the list that is bundled with grpcio.
             ca_file = ssl.get_default_verify_paths().cafile
@@ -48,6 +49,8 @@ class Endpoint:
             ("grpc.keepalive_timeout_ms", 10_000),
             ("grpc.http2.max_pings_without_data", 0),
             ("grpc.use_local_subchannel_pool", 1),
+            # grpcio would otherwise send plaintext loopback traffic to the host in http_proxy.
+            ("grpc.enable_http_proxy", int(not self._loopback)),
         ]
         if self.tls:
             return grpc.secure_channel(

@@ -1,15 +1,19 @@
 """Exceptions, and their conversion from gRPC statuses."""
 
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import Any
 
 import grpc
+from google.protobuf.message import DecodeError
 from google.rpc import code_pb2, error_details_pb2, status_pb2
 
 from .v1.message_pb2 import ErrorReason, ItemError
 
 _TEMPORARY_CODES = {"UNAVAILABLE", "DEADLINE_EXCEEDED", "CANCELLED", "UNKNOWN", "INTERNAL"}
-THROTTLED_REASONS = {"TOO_MANY_WAITERS", "PRINCIPAL_LIMIT"}
+# gRPC reports the HTTP statuses 404 and 403 with the first two codes.
+_PROXY_CODES = {"UNIMPLEMENTED", "PERMISSION_DENIED", "RESOURCE_EXHAUSTED"}
+_THROTTLED_REASONS = {"TOO_MANY_WAITERS", "PRINCIPAL_LIMIT"}
 CLAIM_ENDED_REASONS = {"CLAIM_LOST", "CLAIM_SETTLED", "MESSAGE_NOT_FOUND"}
 
 
@@ -72,7 +76,12 @@ def claim_lost(why: str) -> ClaimLostError:
 
 def is_temporary(error: QueueBoxError) -> bool:
     """Reports whether the same request may succeed later."""
-    return error.code in _TEMPORARY_CODES or error.reason in THROTTLED_REASONS
+    return error.code in _TEMPORARY_CODES or error.reason in _THROTTLED_REASONS
+
+
+def is_outage(error: QueueBoxError) -> bool:
+    """Like `is_temporary`, but includes a proxy's rejections, which have no QueueBox reason."""
+    return is_temporary(error) or (error.code in _PROXY_CODES and not error.reason)
 
 
 def from_rpc(call: Any) -> QueueBoxError:
@@ -80,9 +89,10 @@ def from_rpc(call: Any) -> QueueBoxError:
     info, retry = error_details_pb2.ErrorInfo(), error_details_pb2.RetryInfo()
     for key, value in call.trailing_metadata() or ():
         if key == "grpc-status-details-bin":
-            for detail in status_pb2.Status.FromString(value).details:
-                if not detail.Unpack(info):
-                    detail.Unpack(retry)
+            with suppress(DecodeError):
+                for detail in status_pb2.Status.FromString(value).details:
+                    if not detail.Unpack(info):
+                        detail.Unpack(retry)
     code: grpc.StatusCode = call.code()
     error = QueueBoxError(call.details() or code.name, code.name, info.reason, info.metadata)
     error.retry_delay = retry.retry_delay.ToMilliseconds() / 1000

@@ -14,7 +14,7 @@ from ._errors import (
     QueueBoxError,
     claim_lost,
     from_item,
-    is_temporary,
+    is_outage,
 )
 from ._renewer import MAX_BATCH, Renewer
 from ._tracing import Tracer, end_span
@@ -146,4 +146,4 @@ class Settler:
 
 
 def _retryable(error: QueueBoxError) -> bool:
-    return is_temporary(error) or error.code == "UNAUTHENTICATED"
+    return is_outage(error) or error.code == "UNAUTHENTICATED"

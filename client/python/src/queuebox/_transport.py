@@ -11,7 +11,7 @@ import grpc
 from google.protobuf.empty_pb2 import Empty
 
 from ._endpoint import Endpoint
-from ._errors import QueueBoxError, describe, from_rpc, invalid, is_temporary
+from ._errors import QueueBoxError, describe, from_rpc, invalid, is_outage, is_temporary
 from ._runtime import Runtime, log, resolve, start_thread
 from .v1.admin_service_pb2_grpc import AdminServiceStub
 from .v1.producer_service_pb2_grpc import ProducerServiceStub
@@ -100,7 +100,7 @@ class Transport:
             # gRPC rejects a very large request before the server can validate it.
             raise invalid(
                 "payload",
-                f"is too large ({error}); send a reference to the data instead",
+                f"is too large ({error}); send a reference to the data, or a smaller batch",
                 "PAYLOAD_TOO_LARGE",
             )
         raise error
@@ -149,7 +149,7 @@ class Transport:
                     rejected_since = now if now - sent > 5 else min(rejected_since, now)
                     if now >= min(rejected_since + _CREDENTIAL_GRACE, retry_until):
                         raise
-                elif not is_temporary(error):
+                elif not is_outage(error):
                     raise
                 if now >= retry_until:
                     raise self.unavailable(name, error, name == "Claim") from None
