@@ -6,7 +6,7 @@ import sys
 from contextlib import closing
 
 import pytest
-from conftest import running
+from conftest import python, running
 
 
 @pytest.mark.parametrize(
@@ -28,3 +28,17 @@ def test_gunicorn(queue, monkeypatch, call_before_fork, response, stored):
                     assert response in web.getresponse().read().decode()
             os.killpg(gunicorn.pid, signal.SIGKILL)
     assert [handle.data for handle in queue.claim(10)] == stored
+
+
+def test_process_forked_during_run_can_be_terminated():
+    program = """
+import os, signal
+from queuebox._signals import stop_on_signal
+
+with stop_on_signal(lambda: None):
+    if os.fork() == 0:
+        signal.raise_signal(signal.SIGTERM)
+        os._exit(0)
+    print(os.waitstatus_to_exitcode(os.wait()[1]))
+"""
+    assert int(python("-c", program).stdout) == -signal.SIGTERM

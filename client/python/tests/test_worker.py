@@ -2,14 +2,17 @@ import asyncio
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager, contextmanager
+from queue import SimpleQueue
 
 import pytest
+from opentelemetry.sdk.trace import SpanProcessor, TracerProvider
 
 from queuebox import (
     AsyncClient,
     AsyncWorker,
     Client,
     MessageFailedError,
+    QueueBoxError,
     Reject,
     RetryAfter,
     Worker,
@@ -76,6 +79,78 @@ def test_cancelling_run_waits_for_handlers(queue):
     sent = queue.enqueue(1)
     asyncio.run(main())
     assert sent.result(timeout=0) == threading.get_ident()
+
+
+@pytest.mark.parametrize("kind", [Worker, AsyncWorker])
+def test_handler_stops_its_worker(client, queue, kind):
+    async def stop(job):
+        await worker.stop()
+
+    sent, worker = queue.enqueue(1), kind(client, stop_timeout=60)
+    worker.handler(queue)(stop if kind is AsyncWorker else lambda job: worker.stop())
+    asyncio.run(worker.run()) if kind is AsyncWorker else worker.run()
+    assert sent.result(timeout=0) is None
+
+
+def test_stop_before_the_task_of_run_begins(client, queue):
+    async def main():
+        run = asyncio.create_task(worker.run())
+        await worker.stop()
+        await asyncio.wait_for(run, 60)
+
+    worker = AsyncWorker(client)
+    worker.handler(queue)(lambda job: None)
+    asyncio.run(main())
+
+
+def test_released_message_does_not_start_late(client, queue):
+    worker, started = AsyncWorker(client, stop_timeout=0.1), []
+
+    @worker.handler(queue, concurrency=2)
+    async def handle(job):
+        started.append(job.data)
+        worker._request_stop()
+        worker._done.result()  # Blocks the event loop until the worker has given up both messages.
+
+    queue.enqueue_batch([1, 2])
+    asyncio.run(worker.run())
+    assert started == [1]
+
+
+def test_closing_the_client_loses_the_claims_of_its_worker(client, queue):
+    worker, jobs = Worker(client), SimpleQueue()
+    worker.handler(queue)(lambda job: jobs.put(job) or job.cancellation.wait())
+    queue.enqueue(1)
+    with pytest.raises(QueueBoxError, match="closed"), worker:
+        job = jobs.get()
+        client.close()
+    assert job.cancellation.cause == "lost"
+
+
+def test_handler_that_returns_with_a_pending_cancellation_completes(client, queue):
+    worker, runs = Worker(client), []
+
+    @worker.handler(queue)
+    async def handle(job):
+        if not runs:
+            asyncio.current_task().cancel()
+        runs.append(job)
+        return len(runs)
+
+    with worker:
+        assert queue.enqueue(1).result() == 1
+
+
+@pytest.mark.parametrize("hook", ["on_start", "on_end"])
+def test_failing_span_processor_does_not_affect_messages(queue, hook):
+    processor = SpanProcessor()
+    setattr(processor, hook, lambda *_, **__: 1 / 0)
+    provider = TracerProvider(active_span_processor=processor)
+    with Client(timeout=60, tracer_provider=provider) as client:
+        worker, traced = Worker(client), client.queue(queue.name)
+        worker.handler(traced)(lambda job: job.data)
+        with worker:
+            assert [sent.result() for sent in traced.enqueue_batch([1, 2, 3])] == [1, 2, 3]
 
 
 class Unprintable(Exception):

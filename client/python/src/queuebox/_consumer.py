@@ -96,7 +96,8 @@ class Consumer:
         self._signal_shutdown()
         self._runner.close()
         for job in list(self._deadlines):
-            log.warning("releasing %r, because its handler did not stop in time", job)
+            if self._running[job].state == "held":
+                log.warning("releasing %r, because its handler did not stop in time", job)
             self._decide(job, Outcome("release"))
         self._changed.set()
 

@@ -21,7 +21,7 @@ from ._tracing import use_span
 Middleware = Callable[[Job[Any]], AbstractContextManager[Any] | AbstractAsyncContextManager[Any]]
 """Returns a context manager that wraps a handler. An asynchronous one needs an async handler."""
 
-NOT_COMMITTED = "the handler returned without committing the transaction of complete_in"
+NOT_COMMITTED = "the handler returned without committing; the transaction was rolled back"
 
 
 class _Settle(Exception):
@@ -116,7 +116,7 @@ def timed_out(job: Job[Any], timeout: float) -> Outcome:
 
 
 def _prepare(job: Job[Any]) -> None:
-    if job.cancellation.cause in ("lost", "timeout"):
+    if job.cancellation.cause in ("lost", "timeout", "shutdown"):
         job.cancellation.check()  # Another worker may already have the message.
     try:
         _ = job.data

@@ -34,7 +34,7 @@ class Renewer:
         self._stream: HeartbeatStream | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at = math.inf
-        transport.runtime.on_close.append(self._close)
+        transport.runtime.on_close.append(self.close)
 
     def add(self, claim: Claim) -> None:
         self._claims[claim.token] = claim
@@ -184,6 +184,7 @@ class Renewer:
             claim.renew_at = min(claim.renew_at, soon)
         self._schedule(soon)
 
-    def _close(self) -> None:
+    def close(self) -> None:
+        """Marks every claim as lost."""
         for claim in list(self._claims.values()):
             self.lose(claim, "the client was closed")

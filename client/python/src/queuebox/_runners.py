@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress
+from contextvars import ContextVar
 from functools import partial
 from queue import SimpleQueue
 from typing import Any
@@ -13,6 +14,9 @@ from ._job import Job
 from ._runtime import start_thread
 
 Report = Callable[[Job[Any], Outcome], None]
+
+# The worker that started the current task or thread.
+current_worker: ContextVar[object] = ContextVar("queuebox.worker", default=None)
 
 
 class ThreadRunner:
@@ -31,13 +35,16 @@ class ThreadRunner:
         if self._threads < running:
             # Starting a thread blocks until it runs, which is slow while handlers use the CPU.
             count, self._threads = running - self._threads, running
-            start_thread(
-                "start", lambda: [start_thread("handler", self._work) for _ in range(count)]
-            )
+            run = partial(self._run_thread, current_worker.get())
+            start_thread("start", lambda: [start_thread("handler", run) for _ in range(count)])
 
     def close(self) -> None:
         for _ in range(self._threads):
             self._jobs.put(None)
+
+    def _run_thread(self, worker: object) -> None:
+        current_worker.set(worker)
+        self._work()
 
     def _work(self) -> None:
         while job := self._jobs.get():
@@ -52,7 +59,7 @@ class TaskRunner:
         self._handler = handler
         self._report = report
         self._loop = loop
-        self._tasks: dict[Job[Any], asyncio.Task[Outcome]] = {}
+        self._tasks: dict[Job[Any], asyncio.Task[None]] = {}
 
     def start(self, jobs: list[Job[Any]], running: int) -> None:
         self._loop.call_soon_threadsafe(self._create_tasks, jobs)
@@ -62,12 +69,17 @@ class TaskRunner:
 
     def _create_tasks(self, jobs: list[Job[Any]]) -> None:
         for job in jobs:
-            task = self._tasks[job] = self._loop.create_task(self._handler.run_async(job))
+            task = self._tasks[job] = self._loop.create_task(self._run(job))
             task.add_done_callback(partial(self._done, job))
 
-    def _done(self, job: Job[Any], task: asyncio.Task[Outcome]) -> None:
+    async def _run(self, job: Job[Any]) -> None:
+        # Report from the task, because asyncio discards its result if a cancellation is pending.
+        self._report(job, await self._handler.run_async(job))
         del self._tasks[job]
-        self._report(job, Outcome("release") if task.cancelled() else task.result())
+
+    def _done(self, job: Job[Any], _: object) -> None:
+        if self._tasks.pop(job, None):  # The task was cancelled before it started.
+            self._report(job, Outcome("release"))
 
 
 class HandlerLoop:

@@ -10,6 +10,7 @@ from typing import Any
 
 from ._claim import Claim
 from ._errors import QueueBoxError
+from ._runtime import log
 from .v1.producer_service_pb2 import EnqueueRequest
 
 # https://www.w3.org/TR/trace-context/ asks systems to propagate this many bytes of tracestate.
@@ -86,7 +87,11 @@ class Tracer:
             "messaging.operation.name": name,
             "messaging.operation.type": operation,
         }
-        return self._tracer.start_span(f"{name} {queue}", attributes=attributes, **options)
+        try:
+            return self._tracer.start_span(f"{name} {queue}", attributes=attributes, **options)
+        except Exception:  # Samplers and span processors are application code.
+            log.exception("cannot start a span")
+            return self._api.INVALID_SPAN
 
 
 def _attributes(claim: Claim) -> dict[str, Any]:
@@ -111,4 +116,7 @@ def end_span(span: Any, error_type: str) -> None:
     if error_type:
         span.set_status(trace.StatusCode.ERROR)
         span.set_attribute("error.type", error_type)
-    span.end()
+    try:
+        span.end()
+    except Exception:
+        log.exception("cannot end a span")

@@ -3,8 +3,6 @@
 import asyncio
 import math
 import multiprocessing
-import signal
-import threading
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from concurrent.futures import Future, wait
 from contextlib import contextmanager
@@ -20,8 +18,9 @@ from ._errors import QueueBoxError, invalid
 from ._handler import Handler, Middleware
 from ._job import Job
 from ._processes import PROCESS_NAME
-from ._runners import HandlerLoop
+from ._runners import HandlerLoop, current_worker
 from ._runtime import log
+from ._signals import stop_on_signal
 
 
 class _Decorator(Protocol[T, R]):
@@ -64,6 +63,8 @@ class BaseWorker:
         self._stop_timeout = seconds("stop_timeout", stop_timeout, positive=True)
         self._registrations: dict[str, Registration] = {}
         self._done: Future[None] | None = None
+        # True if a stop was requested before `run` could start the worker.
+        self._stop_pending = False
 
     def handler(
         self,
@@ -126,10 +127,14 @@ class BaseWorker:
         return self._done
 
     def _request_stop(self) -> None:
+        if not self._done:
+            self._stop_pending = True
+        # Check again, because another thread may have started the worker in between.
         if self._done:
             self._core.runtime.post(self._stopping.set)
 
     async def _serve(self, consumers: list[Consumer]) -> None:
+        current_worker.set(self)
         queues = ", ".join(
             f"{name} (concurrency {r.concurrency})" for name, r in self._registrations.items()
         )
@@ -154,6 +159,9 @@ class BaseWorker:
             await asyncio.wait(claiming + draining, timeout=self._stop_timeout)
             if errors:
                 raise errors[0]
+        except asyncio.CancelledError:
+            self._core.renewer.close()  # The client is closing and cannot release any message.
+            raise
         finally:
             for task in tasks:
                 task.cancel()
@@ -161,31 +169,22 @@ class BaseWorker:
                 consumer.close()
 
     @contextmanager
-    def _stop_on_signals(self, start: Callable[[], Future[None]]) -> Iterator[Future[None]]:
-        """Starts the worker. The first signal stops it, and a second one has its usual effect."""
-        previous: dict[int, Any] = {}
-        signalled = False
+    def _running(self, start: Callable[[], Future[None]]) -> Iterator[Future[None]]:
+        """Starts the worker for `run`, and stops it on a signal or an exception."""
 
-        def restore() -> None:
-            for number, handler in previous.items():
-                signal.signal(number, signal.SIG_DFL if handler is None else handler)
-
-        def stop(*_: object) -> None:
-            nonlocal signalled
-            signalled = True
-            restore()
+        def stop() -> None:
+            self._stop_pending = True
             self._request_stop()
 
-        if threading.current_thread() is threading.main_thread():
-            for number in (signal.SIGINT, signal.SIGTERM):
-                previous[number] = signal.signal(number, stop)
-        try:
+        with stop_on_signal(stop):
             done = start()
-            if signalled:
+            try:
+                if self._stop_pending:
+                    self._request_stop()
+                yield done
+            finally:
+                self._stop_pending = False
                 self._request_stop()
-            yield done
-        finally:
-            restore()
 
 
 class Worker(BaseWorker):
@@ -198,9 +197,9 @@ class Worker(BaseWorker):
         """Runs until `stop` is called or, on the main thread, until SIGTERM or SIGINT.
 
         The worker outlasts a server outage. A permanent error, such as a denied permission, stops
-        it and is raised as QueueBoxError.
+        it and is raised as QueueBoxError. A second signal ends the process at once.
         """
-        with self._stop_on_signals(self._start_with_loop) as done:
+        with self._running(self._start_with_loop) as done:
             # A signal that another thread receives does not interrupt the wait.
             while not done.done():
                 wait([done], timeout=0.2)
@@ -213,10 +212,12 @@ class Worker(BaseWorker):
     def stop(self) -> None:
         """Stops the worker within its stop timeout, and raises its permanent error, if any.
 
-        It waits for the handlers, so do not call it from a handler.
+        In one of the worker's handlers, it begins the shutdown and returns at once. It has no
+        effect in a handler that runs with `processes=True`. If the worker has never started, the
+        next `run` stops at once.
         """
         self._request_stop()
-        if self._done:
+        if self._done and current_worker.get() is not self:
             self._done.result()
 
     def __enter__(self) -> Self:
@@ -244,7 +245,7 @@ class AsyncWorker(BaseWorker):
 
     async def run(self) -> None:
         """Like `Worker.run`. Cancelling the task also stops the worker gracefully."""
-        with self._stop_on_signals(lambda: self._start(asyncio.get_running_loop())) as done:
+        with self._running(lambda: self._start(asyncio.get_running_loop())) as done:
             finished = asyncio.wrap_future(done)
             try:
                 while not finished.done():
@@ -260,7 +261,7 @@ class AsyncWorker(BaseWorker):
     async def stop(self) -> None:
         """Like `Worker.stop`."""
         self._request_stop()
-        if self._done:
+        if self._done and current_worker.get() is not self:
             await asyncio.shield(asyncio.wrap_future(self._done))
 
     async def __aenter__(self) -> Self:
