@@ -1,19 +1,28 @@
 """An application that the tests run in other processes."""
 
+import ctypes
+import multiprocessing
 import os
 import signal
 import sqlite3
+import subprocess
 import time
 from contextlib import closing
 
-from queuebox import Client, QueueBoxError, Worker
+from queuebox import AsyncWorker, Client, QueueBoxError, Worker
 
 client = Client(timeout=60)
 queue = client.queue(os.getenv("QUEUE", "app"))
 worker = Worker(client)
+async_worker = AsyncWorker(client)
+
+if os.getenv("HANG_ON_IMPORT") and multiprocessing.current_process().name != "MainProcess":
+    print(os.getpid(), flush=True)
+    time.sleep(600)
 
 
 @worker.handler(queue, processes=True)
+@async_worker.handler(queue, processes=True)
 def handle(job):
     match job.data:
         case "crash":
@@ -21,8 +30,13 @@ def handle(job):
         case "hang":
             print("started", flush=True)
             time.sleep(600)
+        case "hold the GIL":
+            ctypes.PyDLL(None).system(b"echo started; sleep 100")
+        case "crash in a program":
+            subprocess.run("kill -9 $PPID; sleep 100", shell=True)
+        case "read a line":
+            subprocess.run("echo started; read line", shell=True, check=True)
         case "wait":
-            print("started", flush=True)
             return job.cancellation.wait()
         case "transaction":
             with closing(sqlite3.connect(os.environ["DATABASE"], timeout=60)) as db, db:

@@ -2,6 +2,7 @@ import multiprocessing
 import os
 import signal
 import sys
+from contextlib import ExitStack
 from subprocess import PIPE
 
 import app
@@ -51,32 +52,62 @@ def test_local_function_is_rejected_at_start(client, queue):
 
 
 @pytest.fixture
-def command(queue, monkeypatch):
+def start(queue, monkeypatch):
+    """Yields a function that runs Python in a new process group.
+
+    All descendants inherit the pipes, so `communicate` returns only after they have exited too.
+    """
     monkeypatch.setenv("QUEUE", queue.name)
-    arguments = sys.executable, "-m", "queuebox", "app:worker"
-    with running(*arguments, stdout=PIPE, stderr=PIPE, start_new_session=True) as process:
-        yield process
+    options = {"stdin": PIPE, "stdout": PIPE, "stderr": PIPE, "start_new_session": True}
+    with ExitStack() as stack:
+        yield lambda *arguments: stack.enter_context(running(sys.executable, *arguments, **options))
 
 
-def test_signal_to_the_process_group_lets_handlers_finish(queue, command):
-    sent = queue.enqueue("wait", max_attempts=1)
-    assert command.stdout.readline() == "started\n"
-    os.killpg(command.pid, signal.SIGINT)
-    sent.cancel()
-    assert sent.result() == "cancelled"
-    assert "worker started" in command.communicate()[1]
-    assert command.returncode == 0
+def test_signal_to_the_process_group_lets_handlers_finish(queue, start):
+    sent = queue.enqueue("read a line", max_attempts=1)
+    worker = start("-m", "queuebox", "app:worker")
+    assert worker.stdout.readline() == "started\n"
+    os.killpg(worker.pid, signal.SIGINT)
+    assert "worker started" in worker.communicate("\n", timeout=60)[1]
+    assert worker.returncode == 0
+    assert sent.result()
 
 
-@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
-def test_second_signal_ends_the_worker_and_its_processes(queue, command, number):
-    queue.enqueue("hang")
-    assert command.stdout.readline() == "started\n"
-    command.send_signal(number)
-    assert any("worker stopping" in line for line in command.stderr)
-    command.send_signal(number)
-    command.communicate(timeout=60)  # The pipes stay open until the child has exited too.
-    assert command.returncode == -number
+@pytest.mark.parametrize(
+    ("name", "number"), [("async_worker", signal.SIGINT), ("worker", signal.SIGTERM)]
+)
+def test_second_signal_ends_the_worker_and_its_processes(queue, start, name, number):
+    queue.enqueue("hold the GIL" if sys.platform == "linux" else "hang")
+    worker = start("-m", "queuebox", f"app:{name}")
+    assert worker.stdout.readline() == "started\n"
+    worker.send_signal(number)
+    assert any("worker stopping" in line for line in worker.stderr)
+    worker.send_signal(number)
+    assert "releasing" not in worker.communicate(timeout=60)[1]
+    assert worker.returncode == -number
+
+
+def test_interpreter_exit_ends_handlers_and_their_programs(queue, start):
+    crash = queue.enqueue("crash in a program", max_attempts=1)
+    queue.enqueue("hold the GIL")
+    worker = start("-c", "import app; app.worker.start(); input()")
+    assert worker.stdout.readline() == "started\n"
+    with pytest.raises(MessageFailedError):
+        crash.result()
+    assert "Traceback" not in worker.communicate("\n", timeout=60)[1]
+    assert worker.returncode == 0
+
+
+def test_failure_to_start_a_process_does_not_count_as_an_attempt(queue, start, monkeypatch):
+    monkeypatch.setenv("HANG_ON_IMPORT", "1")
+    queue.enqueue("pid")
+    worker = start("-m", "queuebox", "app:worker")
+    child = int(worker.stdout.readline())
+    worker.terminate()
+    assert any("worker stopping" in line for line in worker.stderr)
+    os.kill(child, signal.SIGKILL)
+    assert "failed to start" in worker.communicate(timeout=60)[1]
+    assert [handle.attempt for handle in queue.claim(wait=60)] == [1]
 
 
 @pytest.mark.parametrize(

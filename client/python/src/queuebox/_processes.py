@@ -25,6 +25,7 @@ from ._handler import Handler, timed_out
 from ._job import Job
 from ._runners import Report, ThreadRunner
 from ._runtime import log, start_thread
+from ._signals import STOP_SIGNALS
 from ._tracing import picklable_span
 from ._transactions import Statement
 
@@ -73,53 +74,66 @@ class ProcessRunner(ThreadRunner):
                     child.wait_until_ready()
                 outcome = Outcome("release") if self._closed else child.run(job, self._timeout)
             except Exception as error:
-                status = self._discard(child) if child else None
-                child, outcome = None, self._failed(job, error, status)
+                if child:
+                    self._discard(child)
+                child, outcome = None, self._failed(job, error, child)
             self._report(job, outcome)
         if child:
             self._discard(child)
 
-    def _failed(self, job: Job[Any], error: Exception, status: int | None) -> Outcome:
+    def _failed(self, job: Job[Any], error: Exception, child: "_Child | None") -> Outcome:
         if self._closed:
             return Outcome("release")
+        if not child or not child.busy:
+            # The handler did not run. A broken deployment must not dead-letter the whole queue.
+            log.error("releasing %r, because its process failed to start: %s", job, error)
+            return Outcome("release", delay_ms=1000)
         if isinstance(error, TimeoutError):
             return timed_out(job, self._timeout)
-        exited = isinstance(error, EOFError | ConnectionError)
+        exited, status = isinstance(error, EOFError | ConnectionError), child.process.exitcode
         text = f"the handler's process exited with status {status}" if exited else describe(error)
         log.warning("handler failed for %r: %s", job, text)
         return Outcome("retry", text, error_type="crash")
 
-    def _discard(self, child: "_Child") -> int | None:
+    def _discard(self, child: "_Child") -> None:
         self._children.discard(child)
         child.kill()
         child.process.join()
         child.pipe.close()
-        return child.process.exitcode
 
 
 class _Child:
     """The parent's side of a child process."""
 
     def __init__(self, pickled: bytes) -> None:
+        self.busy = False
         context = multiprocessing.get_context("spawn")
         self.pipe, remote = context.Pipe()
         self.process = context.Process(target=_serve, args=(remote, pickled), name=PROCESS_NAME)
         with remote:
             self.process.start()
         # multiprocessing waits for its children at exit, even if the worker was never stopped.
-        self.kill = Finalize(None, self.process.kill, exitpriority=0)
+        self.kill = Finalize(None, self._kill, exitpriority=0)
+
+    def _kill(self) -> None:
+        """Kills the process and the programs that its handlers started."""
+        # An idle process may have exited so long ago that its ID has been reused.
+        if sys.platform != "win32" and self.process.pid and (self.busy or self.process.is_alive()):
+            with suppress(OSError):  # The group does not exist yet, or is empty.
+                os.killpg(self.process.pid, signal.SIGKILL)
+        self.process.kill()
 
     def wait_until_ready(self) -> None:
         with suppress(EOFError):
             if self.pipe.poll(_START_TIMEOUT) and self.pipe.recv():
                 return
-        raise RuntimeError("the handler's process failed to start; see the worker's standard error")
+        raise RuntimeError("it could not import the handler; see the worker's standard error")
 
     def run(self, job: Job[Any], timeout: float) -> Outcome:
         """Runs a job. Raises TimeoutError, or EOFError if the process exits."""
         cause = job.cancellation.cause
         self.pipe.send(("job", (job._message, job._span and picklable_span(job._span), cause)))
-        deadline = monotonic() + timeout
+        self.busy, deadline = True, monotonic() + timeout
         while monotonic() < deadline:
             if cause != job.cancellation.cause:
                 cause = job.cancellation.cause
@@ -128,6 +142,7 @@ class _Child:
                 response: tuple[str, Outcome, bool] = self.pipe.recv()
                 kind, outcome, job._lost = response
                 if kind == "outcome":
+                    self.busy = False
                     return outcome
                 statements = job._detach(outcome)
                 self.pipe.send(("statements", statements.exception() or statements.result()))
@@ -136,11 +151,25 @@ class _Child:
         raise TimeoutError
 
 
+def _isolate() -> None:
+    """Gives the parent sole control over the lifetime of this process and its descendants."""
+    for number in STOP_SIGNALS:  # A service manager may signal every process.
+        signal.signal(number, lambda *_: None)
+    if sys.platform != "win32":
+        os.setsid()  # Ctrl-C does not reach the new process group.
+    if sys.platform == "linux" and (parent := multiprocessing.parent_process()):
+        import fcntl
+
+        # The sentinel is a pipe that closes when the parent exits. The kernel then kills the group,
+        # even if a handler holds the GIL. See "Managing signals" in fcntl(2).
+        fcntl.fcntl(parent.sentinel, fcntl.F_SETOWN, -os.getpid())
+        fcntl.fcntl(parent.sentinel, fcntl.F_SETSIG, signal.SIGKILL)
+        fcntl.fcntl(parent.sentinel, fcntl.F_SETFL, os.O_ASYNC)
+
+
 def _serve(pipe: Connection, pickled: bytes) -> None:
     """The main function of a child process."""
-    # Terminals and service managers signal every process, but the parent controls the shutdown.
-    for number in (signal.SIGINT, signal.SIGTERM):
-        signal.signal(number, lambda *_: None)
+    _isolate()
     handler, codecs = pickle.loads(pickled)
     jobs: SimpleQueue[Job[Any]] = SimpleQueue()
     requests: SimpleQueue[Future[list[Statement]]] = SimpleQueue()
@@ -167,7 +196,10 @@ def _serve(pipe: Connection, pickled: bytes) -> None:
                     case "statements", statements:
                         requests.get().set_result(statements)
         finally:
-            os._exit(1)  # The parent has exited, so the lease is no longer renewed.
+            # The parent has exited, so the lease is no longer renewed.
+            if sys.platform != "win32":
+                os.killpg(0, signal.SIGKILL)
+            os._exit(1)
 
     start_thread("parent", receive)
     loop = asyncio.new_event_loop() if handler.is_async else None
