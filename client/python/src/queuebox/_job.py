@@ -65,10 +65,12 @@ class Job(Generic[T]):
 
     @property
     def id(self) -> str:
+        """The message ID, which is the same in every attempt."""
         return self._message.message_id
 
     @property
     def queue(self) -> str:
+        """The name of the queue."""
         return self._message.queue
 
     @property
@@ -88,26 +90,32 @@ class Job(Generic[T]):
 
     @property
     def idempotency_key(self) -> str:
+        """The key that deduplicated the enqueue, or an empty string."""
         return self._message.idempotency_key
 
     @property
     def ordering_key(self) -> str:
+        """The key whose messages run one at a time, or an empty string."""
         return self._message.ordering_key
 
     @property
     def priority(self) -> int:
+        """Higher priorities are claimed first."""
         return self._message.priority
 
     @property
     def content_type(self) -> str:
+        """The media type of the payload. It does not select the codec."""
         return self._message.content_type
 
     @property
     def attributes(self) -> dict[str, str]:
+        """A copy of the producer's headers."""
         return dict(self._message.attributes)
 
     @property
     def metadata(self) -> dict[str, str]:
+        """A copy of the headers that do not affect deduplication, such as the trace context."""
         return dict(self._message.metadata)
 
     @property
