@@ -8,6 +8,8 @@ OLDEST := .venv/oldest/bin
 PROGRAMS := ../../test/sdk/drivers/python/driver.py ../../examples/webhooks/worker.py \
 	../../examples/polyglot/price.py
 export PYTHONPATH := $(CURDIR)/src
+# The tests start many interpreters, which are slow without cached bytecode.
+unexport PYTHONDONTWRITEBYTECODE
 
 .PHONY: check test generate stubs
 
