@@ -82,7 +82,7 @@ test("client transactions", needsPostgres, async (t) => {
     }
   });
 
-  await t.test("a settlement that waits for the commit delays no other settlement", async () => {
+  await t.test("a transaction can commit while its claim is being settled", async () => {
     const { queue, job } = await claimOne();
     await queue.enqueue(2);
     const [neighbor] = await queue.claim({ waitMs: hang.timeoutMs });
