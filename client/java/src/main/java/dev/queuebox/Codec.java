@@ -23,7 +23,8 @@ public interface Codec<T> {
 
   /**
    * Returns a JSON codec. It supports records, beans, {@code Optional} and {@code java.time} (as
-   * ISO 8601 text). It ignores unknown properties, so producers can add them before workers do.
+   * ISO 8601 text). It ignores unknown properties, so producers can add them before workers do. It
+   * sorts map keys, rejects NaN and infinity when encoding, and decodes JSON {@code null} as null.
    */
   static <T> Codec<T> json(Class<T> type) {
     return json(JsonCodec.MAPPER, type);

@@ -1,13 +1,18 @@
 package dev.queuebox;
 
 import com.fasterxml.jackson.core.JsonFactory;
+import com.fasterxml.jackson.core.JsonGenerator;
 import com.fasterxml.jackson.core.StreamReadConstraints;
+import com.fasterxml.jackson.core.util.JsonGeneratorDelegate;
 import com.fasterxml.jackson.databind.DeserializationFeature;
 import com.fasterxml.jackson.databind.JavaType;
 import com.fasterxml.jackson.databind.ObjectMapper;
 import com.fasterxml.jackson.databind.ObjectReader;
 import com.fasterxml.jackson.databind.ObjectWriter;
 import com.fasterxml.jackson.databind.SerializationFeature;
+import com.fasterxml.jackson.databind.cfg.CoercionAction;
+import com.fasterxml.jackson.databind.cfg.CoercionInputShape;
+import com.fasterxml.jackson.databind.type.LogicalType;
 import com.fasterxml.jackson.datatype.jdk8.Jdk8Module;
 import com.fasterxml.jackson.datatype.jsr310.JavaTimeModule;
 import java.io.IOException;
@@ -36,11 +41,29 @@ final class JsonCodec<T> implements Codec<T> {
   private static ObjectMapper defaultMapper() {
     var limits =
         StreamReadConstraints.builder().maxStringLength(Arguments.MAX_PAYLOAD_BYTES).build();
-    return new ObjectMapper(JsonFactory.builder().streamReadConstraints(limits).build())
+    var mapper =
+        new ObjectMapper(
+            JsonFactory.builder()
+                .streamReadConstraints(limits)
+                .addDecorator((factory, generator) -> new FiniteNumbers(generator))
+                .build());
+    reject(
+        mapper,
+        LogicalType.Textual,
+        CoercionInputShape.Integer,
+        CoercionInputShape.Float,
+        CoercionInputShape.Boolean);
+    reject(mapper, LogicalType.Boolean, CoercionInputShape.Integer, CoercionInputShape.EmptyString);
+    reject(mapper, LogicalType.Integer, CoercionInputShape.Float, CoercionInputShape.EmptyString);
+    reject(mapper, LogicalType.Float, CoercionInputShape.EmptyString);
+    reject(mapper, LogicalType.Enum, CoercionInputShape.Integer);
+    return mapper
         .registerModules(new JavaTimeModule(), new Jdk8Module())
         .enable(DeserializationFeature.FAIL_ON_TRAILING_TOKENS)
         .disable(DeserializationFeature.FAIL_ON_UNKNOWN_PROPERTIES)
-        .disable(DeserializationFeature.ACCEPT_FLOAT_AS_INT)
+        // The order of Map.of differs between processes, and idempotency compares bytes.
+        .enable(SerializationFeature.ORDER_MAP_ENTRIES_BY_KEYS)
+        .disable(SerializationFeature.FAIL_ON_ORDER_MAP_BY_INCOMPARABLE_KEY)
         .disable(DeserializationFeature.ADJUST_DATES_TO_CONTEXT_TIME_ZONE)
         .disable(SerializationFeature.WRITE_DATES_AS_TIMESTAMPS)
         .disable(SerializationFeature.WRITE_DURATIONS_AS_TIMESTAMPS);
@@ -59,5 +82,48 @@ final class JsonCodec<T> implements Codec<T> {
   @Override
   public String contentType() {
     return "application/json";
+  }
+
+  private static void reject(
+      ObjectMapper mapper, LogicalType target, CoercionInputShape... inputs) {
+    for (var input : inputs) {
+      mapper.coercionConfigFor(target).setCoercion(input, CoercionAction.Fail);
+    }
+  }
+
+  /**
+   * Rejects NaN and infinity. Jackson writes them as strings, which other SDKs do not read as
+   * numbers.
+   */
+  private static final class FiniteNumbers extends JsonGeneratorDelegate {
+    FiniteNumbers(JsonGenerator generator) {
+      super(generator, false);
+    }
+
+    @Override
+    public void writeNumber(double value) throws IOException {
+      requireFinite(value);
+      super.writeNumber(value);
+    }
+
+    @Override
+    public void writeNumber(float value) throws IOException {
+      requireFinite(value);
+      super.writeNumber(value);
+    }
+
+    @Override
+    public void writeArray(double[] values, int offset, int length) throws IOException {
+      for (int i = 0; i < length; i++) {
+        requireFinite(values[offset + i]);
+      }
+      super.writeArray(values, offset, length);
+    }
+
+    private static void requireFinite(double value) throws IOException {
+      if (!Double.isFinite(value)) {
+        throw new IOException("JSON cannot represent " + value);
+      }
+    }
   }
 }

@@ -25,7 +25,8 @@ public final class NewMessage<T> {
 
   /**
    * Sets a deduplication key, which makes the enqueue safe to retry. Reusing it with different
-   * content fails with the reason {@code IDEMPOTENCY_KEY_REUSED}.
+   * content fails with the reason {@code IDEMPOTENCY_KEY_REUSED}. The encoded payloads are
+   * compared, so avoid collections without a stable order, such as {@code Set.of}.
    */
   public NewMessage<T> idempotencyKey(String key) {
     options.setIdempotencyKey(Arguments.text("idempotency_key", key));
