@@ -52,6 +52,9 @@ final class Claimer {
         }
         throw e;
       }
+      if (response.getMessagesCount() > max) {
+        throw Errors.badResponse("more messages than requested");
+      }
       queueUnknown = response.getEmptyReason() == EmptyReason.EMPTY_REASON_QUEUE_UNKNOWN;
       long now = Threads.now();
       if (response.getMessagesCount() > 0 || now >= end) {

@@ -13,6 +13,9 @@ public final class Enqueued<R> {
   private final EnqueueResponse response;
 
   Enqueued(JobQueue<?, R> queue, EnqueueResponse response) {
+    if (response.getMessageId().isEmpty()) {
+      throw Errors.badResponse("no message ID");
+    }
     this.queue = queue;
     this.response = response;
   }

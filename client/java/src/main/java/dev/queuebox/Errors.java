@@ -3,20 +3,26 @@ package dev.queuebox;
 import static java.nio.charset.StandardCharsets.UTF_8;
 
 import com.google.protobuf.InvalidProtocolBufferException;
+import com.google.protobuf.MessageLite;
 import com.google.rpc.ErrorInfo;
 import com.google.rpc.RetryInfo;
+import dev.queuebox.v1.BatchEnqueueRequest;
+import dev.queuebox.v1.BatchSettleRequest;
 import dev.queuebox.v1.ItemError;
 import io.grpc.Status;
 import io.grpc.protobuf.StatusProto;
 import java.nio.ByteBuffer;
 import java.nio.CharBuffer;
 import java.nio.charset.CodingErrorAction;
-import java.time.Duration;
+import java.util.HashMap;
 import java.util.Map;
 import java.util.Objects;
 
 /** Creates {@link QueueBoxException} values and error texts. */
 final class Errors {
+  /** gRPC's default limit. A peer that refuses a smaller request is overloaded. */
+  private static final int MIN_REQUEST_LIMIT = 4 << 20;
+
   private Errors() {}
 
   static QueueBoxException local(Status.Code code, String reason, String message) {
@@ -49,17 +55,28 @@ final class Errors {
     return local(Status.Code.FAILED_PRECONDITION, "CLAIM_LOST", "the claim is lost: " + why);
   }
 
+  static QueueBoxException badResponse(String problem) {
+    return local(
+        Status.Code.INTERNAL,
+        "",
+        "the server returned " + problem + "; check its address and version");
+  }
+
   static QueueBoxException fromItem(ItemError error) {
+    // The caller did not build the batch, so "items[3].complete.result" becomes "result".
+    var metadata = new HashMap<>(error.getMetadataMap());
+    metadata.computeIfPresent(
+        "field", (key, path) -> path.replaceFirst("^items\\[\\d+]\\.\\w+\\.", ""));
     return new QueueBoxException(
         Status.fromCodeValue(error.getCode()).getCode(),
         error.getReason().name().replace("ERROR_REASON_", ""),
         error.getMessage(),
-        error.getMetadataMap(),
+        metadata,
         null);
   }
 
   /** Converts a failed call. {@code sent} is false if the request never reached a connection. */
-  static QueueBoxException fromCall(Throwable failure, boolean sent) {
+  static QueueBoxException fromCall(Throwable failure, MessageLite request, boolean sent) {
     Status status = Status.fromThrowable(failure);
     var info = ErrorInfo.getDefaultInstance();
     var retry = RetryInfo.getDefaultInstance();
@@ -86,19 +103,32 @@ final class Errors {
       text += ": " + describe(status.getCause());
     }
     boolean fromQueueBox = !info.getReason().isEmpty();
-    if (!fromQueueBox && status.getCode() == Status.Code.RESOURCE_EXHAUSTED) {
-      return tooLarge(
-          "payload", text); // gRPC refuses a very large request before QueueBox sees it.
+    if (!fromQueueBox
+        && status.getCode() == Status.Code.RESOURCE_EXHAUSTED
+        && request.getSerializedSize() > MIN_REQUEST_LIMIT) {
+      // gRPC refuses a very large request before QueueBox sees it.
+      return tooLarge(oversizedField(request), text);
     }
     var error =
         new QueueBoxException(
             status.getCode(), info.getReason(), text, info.getMetadataMap(), failure);
     var delay = retry.getRetryDelay();
-    error.retryDelayMs = Duration.ofSeconds(delay.getSeconds(), delay.getNanos()).toMillis();
+    error.retryDelayMs = delay.getSeconds() * 1000 + delay.getNanos() / 1_000_000;
     if (!fromQueueBox) {
+      error.external = true;
       error.outcomeUnknown = sent && error.temporary();
     }
     return error;
+  }
+
+  private static String oversizedField(MessageLite request) {
+    if (request instanceof BatchSettleRequest batch) {
+      var complete = batch.getItems(0).getComplete();
+      return complete.getResult().size() > complete.getSerializedSize() / 2
+          ? "result"
+          : "follow_ups";
+    }
+    return request instanceof BatchEnqueueRequest ? "requests" : "payload";
   }
 
   /** Returns the class and message of an exception, even if its own methods fail. */

@@ -22,11 +22,16 @@ record Producer(Transport transport, Tracing tracing, String queue) {
   }
 
   List<EnqueueResponse> enqueueBatch(List<EnqueueRequest> requests) {
-    return send(
-            ProducerServiceGrpc.getBatchEnqueueMethod(),
-            requests,
-            traced -> BatchEnqueueRequest.newBuilder().addAllRequests(traced).build())
-        .getResponsesList();
+    var responses =
+        send(
+                ProducerServiceGrpc.getBatchEnqueueMethod(),
+                requests,
+                traced -> BatchEnqueueRequest.newBuilder().addAllRequests(traced).build())
+            .getResponsesList();
+    if (responses.size() != requests.size()) {
+      throw Errors.badResponse("the wrong number of results");
+    }
+    return responses;
   }
 
   private <Q, A> A send(
@@ -51,7 +56,11 @@ record Producer(Transport transport, Tracing tracing, String queue) {
     var response =
         transport.callWithRetries(
             ProducerServiceGrpc.getCancelMethod(), request.setQueue(queue).build(), true);
-    return MessageState.valueOf(response.getState().name().replace("MESSAGE_STATE_", ""));
+    try {
+      return MessageState.valueOf(response.getState().name().replace("MESSAGE_STATE_", ""));
+    } catch (IllegalArgumentException e) {
+      throw Errors.badResponse("the unknown state " + response.getStateValue());
+    }
   }
 
   ByteString await(WaitMessageRequest.Builder request, Duration timeout) {

@@ -17,6 +17,9 @@ public final class QueueBoxException extends RuntimeException {
   boolean outcomeUnknown;
   long retryDelayMs;
 
+  /** True if gRPC, a proxy or the token source produced the error instead of QueueBox. */
+  boolean external;
+
   QueueBoxException(
       Status.Code code,
       String reason,

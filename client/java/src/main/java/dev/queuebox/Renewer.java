@@ -10,7 +10,6 @@ import dev.queuebox.v1.RenewResponse;
 import dev.queuebox.v1.RenewResult;
 import dev.queuebox.v1.Revocation;
 import dev.queuebox.v1.WorkerServiceGrpc;
-import io.grpc.Status;
 import java.util.ArrayList;
 import java.util.HashMap;
 import java.util.List;
@@ -144,10 +143,7 @@ final class Renewer {
   private void onResults(
       List<Lease> batch, List<RenewResult> results, long sent, boolean streamed) {
     if (results.size() != batch.size()) {
-      retry(
-          batch,
-          Errors.local(
-              Status.Code.INTERNAL, "", "the server returned the wrong number of results"));
+      retry(batch, Errors.badResponse("the wrong number of results"));
       return;
     }
     long percent = Threads.jitter(100); // One value for the batch keeps its leases together.

@@ -124,18 +124,18 @@ final class Settler {
 
   private void onResponse(List<Pending> batch, List<SettleResult> results) {
     if (results.size() != batch.size()) {
-      onBatchFailure(
-          batch,
-          Errors.local(
-              Status.Code.INTERNAL, "", "the server returned the wrong number of results"));
+      onBatchFailure(batch, Errors.badResponse("the wrong number of results"));
       return;
     }
     for (int i = 0; i < batch.size(); i++) {
       SettleResult result = results.get(i);
+      Outcome outcome = outcomeOf(result);
       if (result.hasError()) {
         onFailure(batch.get(i), Errors.fromItem(result.getError()));
+      } else if (outcome == null) {
+        onFailure(batch.get(i), Errors.badResponse("an unknown outcome"));
       } else {
-        batch.get(i).future.complete(outcomeOf(result));
+        batch.get(i).future.complete(outcome);
       }
     }
   }
@@ -153,10 +153,13 @@ final class Settler {
   private void onFailure(Pending pending, QueueBoxException error) {
     boolean unknown = pending.unknown || error.outcomeUnknown;
     long delay = pending.lease.retryDelayMs(pending.failures, error);
-    if (error.endsClaim() || (!retryable(error) && !unknown)) {
+    if (!retryable(error)) {
+      // If an earlier request was applied after all, the server refuses any other settlement.
+      var rejection = error.rethrown();
+      rejection.outcomeUnknown = unknown;
       pending.lease.settlementRejected(error);
-      pending.future.completeExceptionally(error);
-    } else if (retryable(error) && Threads.now() + delay < pending.deadline) {
+      pending.future.completeExceptionally(rejection);
+    } else if (Threads.now() + delay < pending.deadline) {
       transport.warnRetrying("BatchSettle", error);
       var next =
           new Pending(
@@ -173,7 +176,7 @@ final class Settler {
   }
 
   private static boolean retryable(QueueBoxException error) {
-    return error.temporary() || error.code() == Status.Code.UNAUTHENTICATED;
+    return error.temporary() || error.external || error.code() == Status.Code.UNAUTHENTICATED;
   }
 
   private static Outcome outcomeOf(SettleResult result) {
@@ -182,7 +185,8 @@ final class Settler {
       case SETTLE_OUTCOME_DEAD -> Outcome.DEAD;
       case SETTLE_OUTCOME_RELEASED -> Outcome.RELEASED;
       case SETTLE_OUTCOME_CANCELLED -> Outcome.CANCELLED;
-      default -> Outcome.RETRIED;
+      case SETTLE_OUTCOME_RETRIED -> Outcome.RETRIED;
+      default -> null;
     };
   }
 }

@@ -4,6 +4,7 @@ import static java.util.concurrent.TimeUnit.MILLISECONDS;
 import static java.util.concurrent.TimeUnit.SECONDS;
 
 import com.google.common.net.HostAndPort;
+import com.google.protobuf.MessageLite;
 import io.grpc.Attributes;
 import io.grpc.CallOptions;
 import io.grpc.ClientCall;
@@ -67,7 +68,7 @@ final class Transport {
       }
       return response;
     } catch (StatusRuntimeException e) {
-      throw attempt.failed(e);
+      throw attempt.failed(e, request);
     }
   }
 
@@ -94,12 +95,16 @@ final class Transport {
 
           @Override
           public void onCompleted() {
-            executor.execute(() -> onResponse.accept(response));
+            if (response == null) {
+              executor.execute(() -> onFailure.accept(Errors.badResponse("no response")));
+            } else {
+              executor.execute(() -> onResponse.accept(response));
+            }
           }
 
           @Override
           public void onError(Throwable e) {
-            executor.execute(() -> onFailure.accept(attempt.failed(e)));
+            executor.execute(() -> onFailure.accept(attempt.failed(e, request)));
           }
         });
   }
@@ -155,6 +160,8 @@ final class Transport {
               (retryCredential || "REVOKED".equals(e.metadata().get("cause")))
                   && now < Math.min(credentialEnd, retryEnd);
         }
+        // A worker must outlive a proxy that returns HTTP 404 during a deployment, for example.
+        retry |= e.external && retryEnd == Long.MAX_VALUE;
         if (!retry || cancelledByCaller()) {
           throw e;
         }
@@ -237,7 +244,7 @@ final class Transport {
       };
     }
 
-    QueueBoxException failed(Throwable failure) {
+    QueueBoxException failed(Throwable failure, Object request) {
       if (closed()) {
         var error = Errors.local(Status.Code.FAILED_PRECONDITION, "", "the client is closed");
         error.outcomeUnknown = sent;
@@ -247,7 +254,7 @@ final class Transport {
       if (!sent && reconnects.allow()) {
         channel.resetConnectBackoff();
       }
-      return Errors.fromCall(failure, sent);
+      return Errors.fromCall(failure, (MessageLite) request, sent);
     }
   }
 }
