@@ -12,7 +12,10 @@ package dev.queuebox;
  */
 @FunctionalInterface
 public interface Handler<T, R> {
-  /** Returns the result to store, or null for none. */
+  /**
+   * Returns the result to store, or null for none. If it is a {@code Future}, the worker waits for
+   * its value.
+   */
   R handle(Job<T> job) throws Exception;
 
   /**
@@ -22,7 +25,7 @@ public interface Handler<T, R> {
    */
   @FunctionalInterface
   interface NoResult<T> {
-    /** Processes the job. */
+    /** Processes the job. It must wait for any asynchronous work that it starts. */
     void handle(Job<T> job) throws Exception;
   }
 }

@@ -9,6 +9,8 @@ import java.sql.SQLException;
 import java.time.Duration;
 import java.util.ArrayList;
 import java.util.List;
+import org.slf4j.Logger;
+import org.slf4j.LoggerFactory;
 
 /**
  * A named queue with a payload type and a result type. It is thread-safe.
@@ -20,6 +22,8 @@ import java.util.List;
  * @param <R> the result type
  */
 public final class JobQueue<T, R> {
+  private static final Logger log = LoggerFactory.getLogger(JobQueue.class);
+
   private final QueueBox client;
   private final String name;
   private final Codec<T> payloads;
@@ -165,7 +169,8 @@ public final class JobQueue<T, R> {
         claimer.claim(Arguments.positive("max_messages", max), Arguments.millis("wait_ms", wait))) {
       try {
         claims.add(new Claim<>(this, held, decode(held.message.getPayload())));
-      } catch (RejectException e) {
+      } catch (RejectException | Error e) {
+        log.warn("cannot decode {}; see its last error", held);
         held.settleOrLog(Settlement.forFailure(e)).join();
       }
     }

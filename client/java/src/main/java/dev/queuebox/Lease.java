@@ -72,7 +72,9 @@ final class Lease {
   /** Returns whether the claim can be renewed or settled. It is lost once its deadline passes. */
   synchronized boolean held() {
     if (!transactional && Threads.now() >= deadline) {
-      lose(Errors.lost("the lease expired before a renewal succeeded"));
+      lose(
+          Errors.lost(
+              "no renewal succeeded in time, or the attempt reached the queue's time limit"));
     }
     return !settled && loss == null;
   }
@@ -125,14 +127,19 @@ final class Lease {
       settled = true;
       client.renewer.remove(this);
     }
-    try (var span = client.tracing.startSettle(settlement.operation(), message)) {
+    // After a commit, the server refuses the worker's Retry. A span would show that as a failure.
+    boolean traced = !(transactional && settlement instanceof Settlement.Retry);
+    try (var span =
+        traced
+            ? client.tracing.startSettle(settlement.operation(), message)
+            : Tracing.ActiveSpan.NONE) {
       var future = client.settler.submit(this, settlement.toItem(this, client.tracing));
       future.whenComplete((outcome, error) -> span.end(error));
       return future;
     }
   }
 
-  /** Undoes a settlement that was certainly not applied. Renewal resumes unless the claim ended. */
+  /** Undoes a settlement that was rejected. Renewal resumes unless the claim ended. */
   synchronized void settlementRejected(QueueBoxException error) {
     settled = false;
     if (error.endsClaim()) {

@@ -15,13 +15,18 @@ import io.opentelemetry.context.propagation.TextMapGetter;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
+import org.slf4j.Logger;
+import org.slf4j.LoggerFactory;
 
 /** Records the spans in docs/guides/tracing.md. They contain no payloads, tokens or error texts. */
 final class OpenTelemetryTracing implements Tracing, TextMapGetter<Message> {
   /** The length that https://www.w3.org/TR/trace-context/ asks systems to propagate. */
   private static final int MAX_TRACE_STATE = 512;
 
+  private static final Logger log = LoggerFactory.getLogger(QueueBox.class);
+
   private final Tracer tracer;
+  private final Throttle warnings = new Throttle(10_000);
 
   OpenTelemetryTracing(OpenTelemetry openTelemetry) {
     tracer = openTelemetry.getTracer("dev.queuebox");
@@ -96,8 +101,14 @@ final class OpenTelemetryTracing implements Tracing, TextMapGetter<Message> {
   }
 
   @SuppressWarnings("MustBeClosedChecker") // ActiveSpan.close closes the scope.
-  private static ActiveSpan start(SpanBuilder builder) {
-    Span span = builder.startSpan();
+  private ActiveSpan start(SpanBuilder builder) {
+    Span span;
+    try {
+      span = builder.startSpan();
+    } catch (RuntimeException | LinkageError e) {
+      warn(e);
+      return ActiveSpan.NONE;
+    }
     Scope scope = span.makeCurrent();
     return new ActiveSpan() {
       @Override
@@ -115,8 +126,19 @@ final class OpenTelemetryTracing implements Tracing, TextMapGetter<Message> {
                   ? e.reason()
                   : failure.getClass().getName());
         }
-        span.end();
+        try {
+          span.end();
+        } catch (RuntimeException | LinkageError e) {
+          warn(e);
+        }
       }
     };
+  }
+
+  /** Reports a failure of the application's sampler or span processor. */
+  private void warn(Throwable failure) {
+    if (warnings.allow()) {
+      log.warn("cannot record a span", failure);
+    }
   }
 }

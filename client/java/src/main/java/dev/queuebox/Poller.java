@@ -66,14 +66,14 @@ final class Poller {
   private void run() {
     try {
       // The first claim does not wait, so that a misspelled name is reported at once.
-      claim(0).forEach(this::dispatch);
+      dispatch(claim(0));
       if (claimer.queueUnknown) {
         log.warn(
             "queue {} does not exist; waiting until it is created; check the queue name",
             route.queue().name());
       }
       while (stop.cause() == null) {
-        claim(Arguments.MAX_DURATION.toMillis()).forEach(this::dispatch);
+        dispatch(claim(Arguments.MAX_DURATION.toMillis()));
       }
     } catch (Throwable e) {
       if (stop.cause() == null) {
@@ -99,9 +99,14 @@ final class Poller {
     }
   }
 
-  private void dispatch(Lease lease) {
-    var task = new Task(client, route, lease, this::finish);
-    tasks.add(task);
+  private void dispatch(List<Lease> leases) {
+    // Register every task first, so that a stop releases them even if the executor blocks.
+    var batch = leases.stream().map(lease -> new Task(client, route, lease, this::finish)).toList();
+    tasks.addAll(batch);
+    batch.forEach(this::execute);
+  }
+
+  private void execute(Task task) {
     if (stop.cause() != null) {
       task.skip(0);
       return;
@@ -110,7 +115,7 @@ final class Poller {
       executor.execute(task);
     } catch (RuntimeException | OutOfMemoryError e) {
       if (warnings.allow()) {
-        log.warn("the executor rejected {}; releasing it: {}", lease, Errors.describe(e));
+        log.warn("the executor rejected {}; releasing it: {}", task.lease, Errors.describe(e));
       }
       task.skip(Task.REDELIVERY_DELAY_MS);
     }

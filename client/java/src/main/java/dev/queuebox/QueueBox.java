@@ -84,11 +84,16 @@ public final class QueueBox implements AutoCloseable {
 
   /**
    * Stops this client's workers gracefully and closes the connection. Unsettled {@link Claim
-   * claims} are lost, and their messages are redelivered when the leases expire.
+   * claims} are lost, and their messages are redelivered when the leases expire. In a handler, this
+   * method returns at once and the client closes in the background.
    */
   @Override
   public void close() {
     workers.forEach(Worker::requestStop);
+    if (workers.stream().anyMatch(Worker::inHandler)) {
+      Threads.daemons("closer").newThread(this::close).start();
+      return;
+    }
     workers.forEach(Worker::stopAndWait);
     transport.close();
     renewer.close();
@@ -123,7 +128,10 @@ public final class QueueBox implements AutoCloseable {
 
     private Builder() {}
 
-    /** Sets the server's {@code host} or {@code host:port}. The default port is 7420. */
+    /**
+     * Sets the server's {@code host} or {@code host:port}. The default port is 7420. gRPC for Java
+     * rejects host names that contain an underscore.
+     */
     public Builder address(String address) {
       this.address = Arguments.text("address", address);
       return this;

@@ -1,6 +1,7 @@
 package dev.queuebox;
 
 import java.util.List;
+import java.util.concurrent.Future;
 
 /** A queue with its handler and middleware. */
 record Route<T, R>(
@@ -30,7 +31,7 @@ record Route<T, R>(
         // without the application's writes.
         return new Result(
             new Settlement.Retry(
-                "the transaction that completed the message was not committed", null),
+                "the transaction that completed the message was rolled back", null),
             null);
       }
       return new Result(
@@ -49,9 +50,12 @@ record Route<T, R>(
   }
 
   private Object call(Job<T> job, int layer) throws Exception {
-    return layer == middleware.size()
-        ? handler.handle(job)
-        : middleware.get(layer).handle(job, () -> call(job, layer + 1));
+    Object result =
+        layer == middleware.size()
+            ? handler.handle(job)
+            : middleware.get(layer).handle(job, () -> call(job, layer + 1));
+    // Jackson would encode a future as a bean, which would complete the message too early.
+    return result instanceof Future<?> future ? future.get() : result;
   }
 
   @Override

@@ -17,7 +17,7 @@ final class Task implements Runnable {
 
   private final QueueBox client;
   private final Route<?, ?> route;
-  private final Lease lease;
+  final Lease lease;
   private final Consumer<Task> onFinish;
   private final AtomicBoolean decided = new AtomicBoolean();
   private final CompletableFuture<Void> settled = new CompletableFuture<>();

@@ -44,8 +44,8 @@ final class Transactions {
       throws SQLException {
     requireTransaction(connection);
     try {
-      var sql = statements(lease.queue());
       lease.beginTransaction();
+      var sql = statements(lease.queue());
       if (!execute(
           connection,
           sql.get("complete"),

@@ -37,7 +37,7 @@ public final class Worker implements AutoCloseable {
   private final List<Poller> pollers = new CopyOnWriteArrayList<>();
   private final CountDownLatch stopRequested = new CountDownLatch(1);
   private final CountDownLatch stopped = new CountDownLatch(1);
-  private volatile RuntimeException failure;
+  private volatile Throwable failure;
   private boolean started;
 
   Worker(QueueBox client) {
@@ -128,7 +128,8 @@ public final class Worker implements AutoCloseable {
 
   /**
    * Runs the worker until it is stopped, the thread is interrupted or the JVM shuts down, as it
-   * does on SIGTERM and SIGINT. In each case the worker stops gracefully.
+   * does on SIGTERM and SIGINT. In each case the worker stops gracefully. The JVM ignores a second
+   * signal.
    *
    * <p>The JVM runs shutdown hooks concurrently and then exits, so code after this call may not
    * run. A hook that closes resources used by handlers must call {@link #stop} first.
@@ -183,7 +184,9 @@ public final class Worker implements AutoCloseable {
   public void stop() {
     stopAndWait();
     if (failure != null) {
-      throw failure instanceof QueueBoxException e ? e.rethrown() : failure;
+      throw failure instanceof QueueBoxException e
+          ? e.rethrown()
+          : new IllegalStateException("the worker failed", failure);
     }
   }
 
@@ -200,8 +203,13 @@ public final class Worker implements AutoCloseable {
     return started;
   }
 
+  /** Returns whether one of this worker's handlers is the caller. */
+  boolean inHandler() {
+    return tasks().anyMatch(Task::runsOnCurrentThread);
+  }
+
   void stopAndWait() {
-    if (requestStop() && tasks().noneMatch(Task::runsOnCurrentThread)) {
+    if (requestStop() && !inHandler()) {
       Uninterruptibles.awaitUninterruptibly(stopped);
     }
   }
@@ -217,7 +225,7 @@ public final class Worker implements AutoCloseable {
         "worker {} is stopping after a permanent error: {}",
         client.workerId,
         Errors.describe(error));
-    failure = error instanceof RuntimeException e ? e : new IllegalStateException(error);
+    failure = error;
     requestStop();
   }
 

@@ -7,6 +7,8 @@ import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import dev.queuebox.v1.AdminServiceGrpc;
 import dev.queuebox.v1.GetMessageRequest;
+import io.opentelemetry.api.trace.StatusCode;
+import io.opentelemetry.sdk.testing.junit5.OpenTelemetryExtension;
 import java.nio.file.Path;
 import java.sql.Connection;
 import java.sql.DriverManager;
@@ -82,7 +84,7 @@ class TransactionsTest {
               })
           .start();
       var error = assertThrows(QueueBoxException.class, () -> sent.result(WAIT));
-      assertTrue(error.getMessage().contains("not committed"), error.getMessage());
+      assertTrue(error.getMessage().contains("rolled back"), error.getMessage());
     }
   }
 
@@ -130,5 +132,44 @@ class TransactionsTest {
             m.getAttributesMap(),
             Arguments.instant(m.getAvailableTime()),
             Arguments.instant(m.getExpireTime())));
+  }
+
+  @Test
+  void committedTransactionRecordsNoFailedSpan() {
+    var sent = queue.enqueue("b");
+    var telemetry = OpenTelemetryExtension.create();
+    try (var client = server.builder().openTelemetry(telemetry.getOpenTelemetry()).connect()) {
+      var traced = client.queue(queue.name(), String.class);
+      client
+          .worker()
+          .consume(
+              traced,
+              job -> {
+                traced.completeIn(connection, job, "done");
+                connection.commit();
+              })
+          .start();
+      assertEquals("done", sent.result(WAIT));
+    }
+    assertEquals(
+        List.of(StatusCode.UNSET),
+        telemetry.getSpans().stream().map(span -> span.getStatus().getStatusCode()).toList());
+  }
+
+  @Test
+  void rollbackByTheSdkFailsTheAttemptEvenIfTheHandlerReturns() {
+    // The tester cannot fetch the statements, so completeIn rolls back before it runs any SQL.
+    try (var tester = new QueueBoxTester()) {
+      var offline = tester.client().queue("q", String.class);
+      var run =
+          tester.run(
+              offline,
+              "a",
+              job ->
+                  assertThrows(
+                          QueueBoxException.class, () -> offline.completeIn(connection, job, null))
+                      .reason());
+      assertEquals(Outcome.RETRIED, run.outcome());
+    }
   }
 }

@@ -8,6 +8,11 @@ import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import io.grpc.Context;
 import io.grpc.Status;
+import io.opentelemetry.sdk.OpenTelemetrySdk;
+import io.opentelemetry.sdk.trace.ReadWriteSpan;
+import io.opentelemetry.sdk.trace.ReadableSpan;
+import io.opentelemetry.sdk.trace.SdkTracerProvider;
+import io.opentelemetry.sdk.trace.SpanProcessor;
 import java.nio.file.Path;
 import java.time.Duration;
 import java.util.List;
@@ -20,6 +25,8 @@ import org.junit.jupiter.api.AutoClose;
 import org.junit.jupiter.api.BeforeAll;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.ValueSource;
 
 class WorkerTest {
   @AutoClose static TestServer server;
@@ -230,5 +237,113 @@ class WorkerTest {
         "message %s (queue %s, attempt 1)".formatted(claim.id(), queue.name()), claim.toString());
     assertEquals(MessageState.PROCESSING, queue.cancelByKey("key"));
     assertEquals(Outcome.CANCELLED, claim.release());
+  }
+
+  @Test
+  void handlerCanCloseItsClient() {
+    var sent = queue.enqueue("a");
+    var client = server.builder().connect();
+    client.worker().consume(client.queue(queue.name(), String.class), job -> client.close()).run();
+    assertEquals(MessageState.COMPLETED, sent.cancel());
+    while (!client.transport.closed()) {
+      Threads.sleep(10);
+    }
+  }
+
+  @Test
+  void stopReleasesJobsThatABlockedExecutorHasNotAccepted() {
+    queue.enqueueBatch(List.of(NewMessage.of("a"), NewMessage.of("b")));
+    var finish = new CompletableFuture<Void>();
+    worker.executor(Runnable::run).stopTimeout(Duration.ofMillis(1));
+    worker
+        .consume(
+            queue,
+            2,
+            job -> {
+              worker.stop();
+              finish.join();
+            })
+        .run();
+    assertEquals(1, queue.claim(1, WAIT).get(0).attempt());
+    assertEquals(1, queue.claim(1, WAIT).get(0).attempt());
+    finish.complete(null);
+  }
+
+  @Test
+  void returnedFutureDecidesTheOutcome() {
+    var untyped = server.client.queue(queue.name(), String.class);
+    worker
+        .handle(
+            untyped,
+            job ->
+                CompletableFuture.supplyAsync(
+                    () -> {
+                      if (job.data().isEmpty()) {
+                        throw new RejectException("empty", "");
+                      }
+                      return job.data();
+                    }))
+        .start();
+    var error = assertThrows(QueueBoxException.class, () -> untyped.enqueue("").result(WAIT));
+    assertEquals("empty", error.metadata().get("reason_code"));
+    assertEquals("a", untyped.enqueue("a").result(WAIT));
+  }
+
+  @Test
+  void codecErrorFailsOnlyItsClaim() {
+    var codec =
+        new Codec<byte[]>() {
+          @Override
+          public byte[] encode(byte[] value) {
+            return value;
+          }
+
+          @Override
+          public byte[] decode(byte[] bytes) {
+            if (bytes.length == 0) {
+              throw new NoClassDefFoundError();
+            }
+            return bytes;
+          }
+        };
+    var raw = server.client.queue(queue.name(), codec, codec);
+    var bad = raw.enqueue(NewMessage.of(new byte[0]).maxAttempts(1));
+    raw.enqueue(new byte[1]);
+    assertEquals(1, raw.claim(2, WAIT).size());
+    assertEquals(MessageState.DEAD, bad.cancel());
+  }
+
+  @ParameterizedTest
+  @ValueSource(booleans = {true, false})
+  void failingSpanProcessorDoesNotAffectMessages(boolean atStart) {
+    var processor =
+        new SpanProcessor() {
+          @Override
+          public boolean isStartRequired() {
+            return atStart;
+          }
+
+          @Override
+          public void onStart(io.opentelemetry.context.Context parent, ReadWriteSpan span) {
+            throw new IllegalStateException();
+          }
+
+          @Override
+          public boolean isEndRequired() {
+            return true;
+          }
+
+          @Override
+          public void onEnd(ReadableSpan span) {
+            throw new IllegalStateException();
+          }
+        };
+    var provider = SdkTracerProvider.builder().addSpanProcessor(processor).build();
+    try (var sdk = OpenTelemetrySdk.builder().setTracerProvider(provider).build();
+        var client = server.builder().openTelemetry(sdk).connect()) {
+      var traced = client.queue(queue.name(), String.class);
+      client.worker().handle(traced, Job::data).start();
+      assertEquals("a", traced.enqueue("a").result(WAIT));
+    }
   }
 }
