@@ -1,15 +1,12 @@
 package dev.queuebox;
 
 import static java.util.concurrent.TimeUnit.MILLISECONDS;
-import static java.util.concurrent.TimeUnit.SECONDS;
 
 import java.util.List;
 import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.Executor;
-import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.Semaphore;
-import java.util.concurrent.ThreadPoolExecutor;
 import java.util.function.Consumer;
 import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
@@ -23,7 +20,7 @@ final class Poller {
   private final Route<?, ?> route;
   private final Claimer claimer;
   private final Executor executor;
-  private final ThreadPoolExecutor defaultPool;
+  private final HandlerPool defaultPool = new HandlerPool();
   private final Consumer<Throwable> onFailure;
   private final Semaphore slots;
   private final Thread thread = Threads.daemons("poller").newThread(this::run);
@@ -41,13 +38,8 @@ final class Poller {
     this.client = client;
     this.route = route;
     this.onFailure = onFailure;
-    int size = route.concurrency();
-    slots = new Semaphore(size);
+    slots = new Semaphore(route.concurrency());
     claimer = new Claimer(client, route.queue().name(), leaseMs);
-    defaultPool =
-        new ThreadPoolExecutor(
-            size, size, 60, SECONDS, new LinkedBlockingQueue<>(), Threads.daemons("handler"));
-    defaultPool.allowCoreThreadTimeOut(true);
     this.executor = executor == null ? defaultPool : executor;
   }
 
@@ -80,7 +72,7 @@ final class Poller {
         onFailure.accept(e);
       }
     } finally {
-      defaultPool.shutdown();
+      defaultPool.close();
     }
   }
 

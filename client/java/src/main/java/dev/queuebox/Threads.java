@@ -4,6 +4,7 @@ import static java.util.concurrent.TimeUnit.MILLISECONDS;
 
 import io.grpc.Status;
 import java.util.concurrent.ScheduledThreadPoolExecutor;
+import java.util.concurrent.SynchronousQueue;
 import java.util.concurrent.ThreadFactory;
 import java.util.concurrent.ThreadLocalRandom;
 import java.util.concurrent.ThreadPoolExecutor;
@@ -49,6 +50,11 @@ final class Threads {
       thread.setDaemon(true);
       return thread;
     };
+  }
+
+  static ThreadPoolExecutor cachedPool(String name) {
+    return new ThreadPoolExecutor(
+        0, Integer.MAX_VALUE, 60_000, MILLISECONDS, new SynchronousQueue<>(), daemons(name));
   }
 
   static ScheduledThreadPoolExecutor eventLoop(String name) {

@@ -1,7 +1,6 @@
 package dev.queuebox;
 
 import static java.util.concurrent.TimeUnit.MILLISECONDS;
-import static java.util.concurrent.TimeUnit.SECONDS;
 
 import com.google.common.net.HostAndPort;
 import com.google.protobuf.MessageLite;
@@ -18,7 +17,6 @@ import io.grpc.StatusRuntimeException;
 import io.grpc.stub.ClientCalls;
 import io.grpc.stub.StreamObserver;
 import java.util.concurrent.Executor;
-import java.util.concurrent.SynchronousQueue;
 import java.util.concurrent.ThreadPoolExecutor;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.function.Consumer;
@@ -33,9 +31,7 @@ final class Transport {
   private static final long CREDENTIAL_GRACE_MS = 30_000;
 
   /** Runs application callbacks, which must not block the renewal or settlement thread. */
-  final ThreadPoolExecutor callbacks =
-      new ThreadPoolExecutor(
-          0, Integer.MAX_VALUE, 60, SECONDS, new SynchronousQueue<>(), Threads.daemons("callback"));
+  final ThreadPoolExecutor callbacks = Threads.cachedPool("callback");
 
   final long deadlineMs;
   private final HostAndPort address;
