@@ -11,7 +11,7 @@ final class Arguments {
   static final int MAX_PAYLOAD_BYTES = 32 << 20;
 
   static final int MAX_BATCH = 1000;
-  static final Duration MAX_DURATION = Duration.ofDays(3653);
+  static final Duration MAX_DURATION = Duration.ofDays(3650);
 
   private Arguments() {}
 

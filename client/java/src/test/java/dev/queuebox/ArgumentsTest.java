@@ -24,6 +24,7 @@ class ArgumentsTest {
   void invalidArgumentsNameTheField() {
     assertInvalid("address", () -> QueueBox.connect("http://host:1"));
     assertInvalid("ca_file", () -> QueueBox.builder().caFile(Path.of("missing")));
+    assertInvalid("delay_ms", () -> NewMessage.of("a").delay(Duration.ofDays(3651)));
     assertInvalid("insecure", () -> QueueBox.builder().tls().insecure().connect());
     try (var client = QueueBox.connect("[::1]:1")) {
       var queue = client.queue("q", Codec.bytes(), Codec.bytes());
