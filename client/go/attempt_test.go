@@ -333,8 +333,14 @@ func TestK7_WorkerOutlivesAMissingProxyRoute(t *testing.T) {
 			}
 			return nil, nil
 		}
+		f.onSettle = func(_ context.Context, n int, _ string) (bool, error) {
+			if n == 0 {
+				return false, status.Error(codes.Unimplemented, "404 (Not Found)")
+			}
+			return true, nil
+		}
 		f.put(1)
 		runFor(t, time.Minute, NewWorker(c, WorkerConfig{Queue: "q", Delivery: DeliverPoll}), func(context.Context, *Handle) error { return nil })
-		require.Len(t, f.seen("complete"), 1)
+		require.Len(t, f.seen("complete"), 2)
 	})
 }

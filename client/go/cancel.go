@@ -40,7 +40,7 @@ func (c *Client) Cancel(ctx context.Context, queue string, target Target) (State
 	if target.MessageID == "" {
 		req.Target = &queueboxv1.CancelRequest_IdempotencyKey{IdempotencyKey: target.IdempotencyKey}
 	}
-	resp, err := produce(ctx, c, "cancel", true, c.producer.Cancel, req)
+	resp, err := produce(ctx, c, "cancel", retryAlways, c.producer.Cancel, req)
 	if err != nil {
 		return "", err
 	}

@@ -72,7 +72,7 @@ func (c *Client) Enqueue(ctx context.Context, queue string, m NewMessage) (Enque
 		return Enqueued{}, v.err("enqueue")
 	}
 	ctx, end := c.traceEnqueue(ctx, queue, req)
-	resp, err := produce(ctx, c, "enqueue", m.IdempotencyKey != "", c.producer.Enqueue, req)
+	resp, err := produce(ctx, c, "enqueue", enqueuePolicy(m.IdempotencyKey != ""), c.producer.Enqueue, req)
 	end(err)
 	if err != nil {
 		return Enqueued{}, err
@@ -88,7 +88,8 @@ func enqueuedOf(resp *queueboxv1.EnqueueResponse) (Enqueued, error) {
 }
 
 // EnqueueBatch atomically adds up to 1000 messages to a queue (E9) and returns the results in input
-// order. It retries like Enqueue, but only if every message has an IdempotencyKey.
+// order. It retries like Enqueue. A batch that may have been enqueued is sent again only if every
+// message has an IdempotencyKey.
 func (c *Client) EnqueueBatch(ctx context.Context, queue string, ms []NewMessage) ([]Enqueued, error) {
 	if len(ms) == 0 {
 		return nil, nil
@@ -103,7 +104,7 @@ func (c *Client) EnqueueBatch(ctx context.Context, queue string, ms []NewMessage
 		return nil, v.err("batch enqueue")
 	}
 	ctx, end := c.traceEnqueue(ctx, queue, req.GetRequests()...)
-	resp, err := produce(ctx, c, "batch enqueue", idempotent, c.producer.BatchEnqueue, req)
+	resp, err := produce(ctx, c, "batch enqueue", enqueuePolicy(idempotent), c.producer.BatchEnqueue, req)
 	end(err)
 	if err != nil {
 		return nil, err

@@ -12,9 +12,22 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// produce sends a producer RPC and retries it until the request timeout (K12). It repeats a request
-// that may have been applied only if the request is idempotent.
-func produce[Req proto.Message, Resp any](ctx context.Context, c *Client, op string, idempotent bool,
+// retryPolicy reports whether a request may be repeated after the transient error e.
+type retryPolicy func(e *Error) bool
+
+func retryAlways(*Error) bool { return true }
+func retryNever(*Error) bool  { return false }
+
+// enqueuePolicy repeats an enqueue only if that cannot create a duplicate.
+func enqueuePolicy(idempotent bool) retryPolicy {
+	if idempotent {
+		return retryAlways
+	}
+	return (*Error).changedNothing
+}
+
+// produce sends a producer RPC and retries it until the request timeout (K12).
+func produce[Req proto.Message, Resp any](ctx context.Context, c *Client, op string, mayRetry retryPolicy,
 	rpc func(context.Context, Req, ...grpc.CallOption) (*Resp, error), req Req,
 ) (*Resp, error) {
 	deadline := now().Add(c.requestTimeout)
@@ -34,7 +47,7 @@ func produce[Req proto.Message, Resp any](ctx context.Context, c *Client, op str
 		}
 		e.MaybeApplied = maybeApplied
 		timedOut := e.Code() == codes.DeadlineExceeded
-		retry := e.Reason == ReasonPrincipalLimit || idempotent && e.transient() || timedOut && !sent
+		retry := e.Reason == ReasonPrincipalLimit || e.transient() && mayRetry(e) || timedOut && !sent
 		if delay := pause.next(e.RetryDelay); retry && now().Add(delay).Before(deadline) && c.sleep(limited, delay) == nil {
 			c.logger.DebugContext(ctx, "request failed; retrying", "call", op, "error", e)
 			continue

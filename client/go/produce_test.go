@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"google.golang.org/grpc/codes"
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
@@ -97,5 +98,21 @@ func TestEnqueue_ResponseWithoutAnIDIsAnError(t *testing.T) {
 			return &queueboxv1.EnqueueResponse{}, nil
 		}
 		require.ErrorContains(t, errorOf(c.Enqueue(t.Context(), "q", NewMessage{})), "no message ID")
+	})
+}
+
+func TestK12_EnqueueWithoutAKeyIsRetriedOnlyIfNothingChanged(t *testing.T) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
+		failures := []error{
+			failure(t, codes.Unavailable, ReasonDraining, nil),
+			failure(t, codes.Unavailable, ReasonStorageUnavailable, nil),
+			failure(t, codes.Unavailable, ReasonStorageUnavailable, map[string]string{"outcome": "unknown"}),
+			nil,
+		}
+		f.onEnqueue = func(_ context.Context, n int, _ *queueboxv1.EnqueueRequest) (*queueboxv1.EnqueueResponse, error) {
+			return nil, failures[n]
+		}
+		require.True(t, requireError(t, errorOf(c.Enqueue(t.Context(), "q", NewMessage{})), ErrUnavailable).MaybeApplied)
+		require.Len(t, f.seen("enqueue"), 3)
 	})
 }

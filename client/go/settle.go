@@ -181,9 +181,10 @@ func (h *Handle) settle(ctx context.Context, op string, item *queueboxv1.SettleI
 		cause := result.err
 		var d time.Duration
 		if e, ok := errors.AsType[*Error](result.err); ok && result.sent {
-			// The server writes nothing if it is overloaded or rejects the credential. A retry may
-			// succeed.
-			temporary := e.busy() || e.Code() == codes.Unauthenticated && rejected.retry()
+			// The server writes nothing if it is overloaded or rejects the credential, or if a proxy has
+			// no route to it (HTTP 404). A retry may succeed.
+			temporary := e.busy() || e.Code() == codes.Unauthenticated && rejected.retry() ||
+				e.Code() == codes.Unimplemented && e.Reason == ""
 			switch {
 			case e.endsClaim():
 				h.finish(e)

@@ -58,7 +58,7 @@ func (c *Client) TransactionSQL(ctx context.Context, queue string) (TransactionS
 	}
 	read := now()
 	// Do not retry during an outage, because the caller may have a transaction open.
-	resp, err := produce(ctx, c, "transaction sql", false,
+	resp, err := produce(ctx, c, "transaction sql", retryNever,
 		queueboxv1.NewAdminServiceClient(c.conn).GetTransactionSql, &queueboxv1.GetTransactionSqlRequest{Queue: queue})
 	if err != nil {
 		if ok && errors.Is(err, ErrUnavailable) && ctx.Err() == nil {

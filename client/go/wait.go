@@ -40,7 +40,7 @@ func (c *Client) Wait(ctx context.Context, queue string, target Target) (Finishe
 	req := &queueboxv1.WaitMessageRequest{Queue: queue, MessageId: target.MessageID, IdempotencyKey: target.IdempotencyKey}
 	if c.conn.GetState() != connectivity.Ready {
 		// Report a wrong address instead of waiting forever. The loop handles every other result.
-		if _, err := produce(ctx, c, "wait", true, c.producer.WaitMessage, req); errors.Is(err, ErrUnavailable) {
+		if _, err := produce(ctx, c, "wait", retryAlways, c.producer.WaitMessage, req); errors.Is(err, ErrUnavailable) {
 			return Finished{}, err
 		}
 	}
