@@ -62,8 +62,7 @@ func transactionComplete(s *scenario) {
 	s.renews("renewals continue after a rollback", throws)
 	open()
 	s.Contains(s.retried("an error after a rollback retries", throws), "handler failed")
-	s.until("the settlement of a handler that returns after a rollback", func() bool { return state(s.message(returns)) != "PROCESSING" })
-	s.NotEmpty(s.sent(returns), "a rollback does not strand the message")
+	s.Contains(s.retried("K11: returning after a rollback retries", returns), "rolled back")
 	s.Empty(s.message(returns).GetResult(), "a result that was rolled back is not stored")
 }
 
