@@ -30,6 +30,8 @@ func (d defect) wrap(s *scenario) string {
 
 // TestBrokenDriver checks that each scenario detects its defect, and with the intended assertion.
 // TestConformance shows that the same driver passes without the defect.
+//
+//nolint:tparallel // other tests would delay the renewals of short leases
 func TestBrokenDriver(t *testing.T) {
 	requireSDK(t, "go")
 	variants := buildDrivers(t, "go")

@@ -78,6 +78,8 @@ type variant struct{ name, path string }
 
 // TestConformance runs every scenario with every driver. The subtests are siblings, so the builds
 // and the heavy scenarios finish before any parallel scenario starts.
+//
+//nolint:tparallel // other tests would delay the renewals of short leases
 func TestConformance(t *testing.T) {
 	var variants []variant
 	for _, path := range splitList(*driverFlag) {

@@ -39,10 +39,11 @@ func (s *scenario) requireEveryOption(m *pb.Message) {
 	var data any
 	s.NoError(json.Unmarshal(m.GetPayload(), &data))
 	delay := m.GetAvailableTime().AsTime().Sub(m.GetCreateTime().AsTime()).Round(10 * time.Minute)
-	s.Equal(everyOption(), obj{
+	stored := obj{
 		"data": data, "key": m.GetIdempotencyKey(), "ordering_key": m.GetOrderingKey(), "priority": int(m.GetPriority()),
 		"delay_ms": delay.Milliseconds(), "max_attempts": int(m.GetMaxAttempts()), "attributes": obj{"city": m.GetAttributes()["city"]},
-	}, "every option is stored")
+	}
+	s.Equal(everyOption(), stored, "every option is stored")
 	s.Equal("application/json", m.GetContentType())
 }
 
@@ -188,8 +189,10 @@ func payloads(s *scenario) {
 		d := s.connectVariant(v)
 		for _, name := range queues {
 			for _, data := range []any{
-				text, "", obj{text: []any{float64(1<<53 - 1), -0.5, true, nil, obj{}}},
-				[]byte{}, []byte("\x00\xff\xc3"), randomBytes(1 << 20),
+				text, "",
+				obj{text: []any{float64(1<<53 - 1), -0.5, true, nil, obj{}}},
+				[]byte{},
+				[]byte("\x00\xff\xc3"), randomBytes(1 << 20),
 			} {
 				d.roundTrip(name, data)
 			}
