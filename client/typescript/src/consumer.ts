@@ -5,6 +5,7 @@ import type { Handle } from "./handle.js";
 import { execute, type Handler, type Middleware } from "./handler.js";
 import { JobState } from "./job.js";
 import type { Queue } from "./queue.js";
+import { Table } from "./table.js";
 import type { HandlerOptions } from "./worker.js";
 
 export interface Registration extends Required<HandlerOptions> {
@@ -20,9 +21,9 @@ const redeliveryDelayMs = 1000;
 /** Claims the messages of one queue and runs their handlers. */
 export class Consumer {
   /** The claims whose handlers or settlements are unfinished. */
-  readonly handles = new Set<Handle>();
+  readonly handles = new Table<number, Handle>();
   /** The subset whose handlers have returned. */
-  readonly #settling = new Set<Handle>();
+  readonly #settling = new Table<number, Handle>();
   #onFree = () => {};
 
   constructor(
@@ -41,7 +42,7 @@ export class Consumer {
         const maxMessages = Math.min(this.#freeSlots, 1000);
         const params = { queue: queue.name, maxMessages, leaseMs, waitMs: Infinity, timeoutMs };
         for (const handle of await this.client.thread.claim(params, signal)) {
-          this.handles.add(handle);
+          this.handles.set(handle.key, handle);
           // Separate callbacks let a handler report its outcome before the next one can block.
           setImmediate(() => void this.#occupySlot(handle, signal));
         }
@@ -81,8 +82,8 @@ export class Consumer {
         await handle.finish({ type: "retry", error: errorText(error) });
       }
     }
-    this.handles.delete(handle);
-    this.#settling.delete(handle);
+    this.handles.delete(handle.key);
+    this.#settling.delete(handle.key);
     this.#onFree();
   }
 
@@ -93,7 +94,7 @@ export class Consumer {
     running.add(key);
     const { kind, action, thrown } = await execute(this.registration, handle, state);
     running.delete(key);
-    this.#settling.add(handle);
+    this.#settling.set(handle.key, handle);
     this.#onFree();
 
     if (kind === "undecodable") {

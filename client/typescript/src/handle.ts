@@ -1,6 +1,5 @@
 import { deferred } from "./async.js";
 import type { Client } from "./client.js";
-import type { Delivery } from "./delivery.js";
 import {
   Cancellation,
   errorText,
@@ -13,6 +12,7 @@ import type { Completion } from "./job.js";
 import { toRequest, type MessageInfo, type SettleOutcome } from "./message.js";
 import { guardedController } from "./signal.js";
 import type { LeaseCommand, LeaseEvent } from "./thread/protocol.js";
+import type { Delivery } from "./wire.js";
 
 const alreadySettled: Status = {
   code: "FAILED_PRECONDITION",
@@ -26,7 +26,6 @@ export class Handle {
   readonly payload: Uint8Array;
   /** The first cause of cancellation. */
   cause: CancellationCause | undefined;
-  readonly #key: number;
   readonly #token: string;
   readonly #ended = deferred();
   #posted = false;
@@ -40,11 +39,11 @@ export class Handle {
 
   constructor(
     readonly client: Client,
+    readonly key: number,
     delivery: Delivery,
   ) {
     this.info = delivery.info;
     this.payload = delivery.payload;
-    this.#key = delivery.key;
     this.#token = delivery.token;
   }
 
@@ -125,13 +124,13 @@ export class Handle {
     const { thread } = this.client;
     // A progress report could overtake an earlier command.
     if (!this.#posted) {
-      if (command.type === "started" && thread.report(this.#key, "started")) return;
+      if (command.type === "started" && thread.report(this.key, "started")) return;
       const empty =
         command.type === "complete" && !command.result && command.followUps.length === 0;
-      if (empty && thread.report(this.#key, "completed")) return;
+      if (empty && thread.report(this.key, "completed")) return;
     }
     this.#posted = true;
-    thread.post({ key: this.#key, ...command });
+    thread.post({ key: this.key, ...command });
   }
 
   receive(event: LeaseEvent): void {

@@ -6,12 +6,19 @@ import {
 } from "node:worker_threads";
 import type { Client } from "./client.js";
 import type { Config } from "./config.js";
-import { unpack, type Delivery } from "./delivery.js";
 import { clientClosed, errorText, QueueBoxError, type Status } from "./errors.js";
 import { Handle } from "./handle.js";
 import { Progress, type ProgressEvent } from "./progress.js";
-import type { ClaimParams, Command, ThreadData, ThreadEvent } from "./thread/protocol.js";
+import { Table } from "./table.js";
+import type {
+  ClaimedBatch,
+  ClaimParams,
+  Command,
+  ThreadData,
+  ThreadEvent,
+} from "./thread/protocol.js";
 import { source } from "./thread/source.js";
+import { decodeDeliveries } from "./wire.js";
 
 const tokenRefreshMs = 1000;
 
@@ -23,7 +30,7 @@ export class LeaseThread {
   readonly #client: Client;
   readonly #config: Config;
   readonly #requests = new Map<number, (result: Handle[] | Status) => void>();
-  readonly #handles = new Map<number, Handle>();
+  readonly #handles = new Table<number, Handle>();
   readonly #progress = new Progress();
   #progressPending = false;
   #nextRequest = 0;
@@ -134,9 +141,7 @@ export class LeaseThread {
         this.#client.log(event.level, event.message);
       } else if (event.type === "claimed") {
         const { request, result } = event;
-        this.#requests.get(request)?.(
-          "code" in result ? result : unpack(result).map((d) => this.#track(d)),
-        );
+        this.#requests.get(request)?.("code" in result ? result : this.#track(result));
         this.#requests.delete(request);
       } else {
         this.#handles.get(event.key)?.receive(event);
@@ -146,10 +151,12 @@ export class LeaseThread {
     if (!this.#active) this.#thread?.unref();
   }
 
-  #track(delivery: Delivery): Handle {
-    const handle = new Handle(this.#client, delivery);
-    this.#handles.set(delivery.key, handle);
-    return handle;
+  #track({ messages, keys }: ClaimedBatch): Handle[] {
+    return decodeDeliveries(messages).map((delivery, i) => {
+      const handle = new Handle(this.#client, keys[i]!, delivery);
+      this.#handles.set(keys[i]!, handle);
+      return handle;
+    });
   }
 
   /** Pushes tokens ahead of their use, so that a renewal never waits for this thread. */

@@ -1,13 +1,10 @@
 import { randomUUID } from "node:crypto";
+import type { Empty } from "@bufbuild/protobuf/wkt";
 import { backoff, sleep } from "../async.js";
 import { maxPollMs, type Connection } from "../connection.js";
-import {
-  EmptyReason,
-  WorkerService,
-  type ClaimedMessage,
-  type ClaimResponse,
-} from "../gen/queuebox/v1/worker_service_pb.js";
+import { EmptyReason, WorkerService } from "../gen/queuebox/v1/worker_service_pb.js";
 import { toInt64 } from "../message.js";
+import { splitClaimResponse, undecoded } from "../wire.js";
 import type { Outbox } from "./outbox.js";
 import type { ClaimParams } from "./protocol.js";
 
@@ -17,7 +14,7 @@ const minPollMs = 250;
 /** The server reports an unknown queue only at the end of a poll, so the first poll is short. */
 const firstPollMs = 1000;
 
-/** Claims messages with long polls. */
+/** Claims messages with long polls and returns them in encoded form. */
 export class Claimer {
   readonly #polledQueues = new Set<string>();
 
@@ -29,12 +26,13 @@ export class Claimer {
   ) {}
 
   /** Polls until a message arrives, the wait ends or the signal is aborted. */
-  async claim(params: ClaimParams, signal: AbortSignal): Promise<ClaimedMessage[]> {
+  async claim(params: ClaimParams, signal: AbortSignal): Promise<Uint8Array> {
     const deadline = performance.now() + params.waitMs;
     const remaining = () => Math.max(deadline - performance.now(), 0);
     for (let early = 0; !signal.aborted;) {
       const start = performance.now();
-      const { messages, emptyReason } = await this.#poll(params, remaining, signal);
+      const response = await this.#poll(params, remaining, signal);
+      const { messages, emptyReason } = splitClaimResponse(response);
       this.#polledQueues.add(params.queue);
       if (emptyReason === EmptyReason.DRAINING) this.connection.rotate();
       if (emptyReason === EmptyReason.QUEUE_UNKNOWN && !signal.aborted) {
@@ -47,7 +45,7 @@ export class Claimer {
       if (performance.now() - start >= minPollMs) early = 0;
       else await sleep(Math.min(backoff(early++, 1000), remaining()), signal);
     }
-    return [];
+    return new Uint8Array();
   }
 
   /** Sends one request. Its retries have the same claim id, so they recover a lost response (K6). */
@@ -55,8 +53,8 @@ export class Claimer {
     { queue, maxMessages, leaseMs }: ClaimParams,
     remaining: () => number,
     signal: AbortSignal,
-  ): Promise<ClaimResponse> {
-    const method = WorkerService.method.claim;
+  ): Promise<Empty> {
+    const method = undecoded(WorkerService.method.claim);
     const request = {
       queue,
       maxMessages,

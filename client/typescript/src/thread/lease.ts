@@ -1,4 +1,5 @@
-import type { ClaimedMessage, RenewResponse } from "../gen/queuebox/v1/worker_service_pb.js";
+import type { RenewResponse } from "../gen/queuebox/v1/worker_service_pb.js";
+import type { Delivery } from "../wire.js";
 import type { ClaimParams, Settlement } from "./protocol.js";
 
 /** A handler can block before the lease thread is told of its start, so the thread also polls. */
@@ -33,14 +34,14 @@ export class Lease {
 
   constructor(
     readonly key: number,
-    claimed: ClaimedMessage,
+    claimed: Delivery,
     params: ClaimParams,
   ) {
     const now = performance.now();
-    const remainingMs = Number(claimed.leaseRemainingMs);
+    const remainingMs = claimed.leaseRemainingMs;
     this.queue = params.queue;
-    this.messageId = claimed.message!.messageId;
-    this.claimToken = claimed.claimToken;
+    this.messageId = claimed.info.id;
+    this.claimToken = claimed.token;
     this.timeoutMs = params.timeoutMs;
     this.timeoutAt = now + params.timeoutMs;
     this.durationMs = params.leaseMs || remainingMs;

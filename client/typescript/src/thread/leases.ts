@@ -1,7 +1,6 @@
 import type { Connection } from "../connection.js";
 import { claimLost, notCommitted, type CancellationCause, type Status } from "../errors.js";
 import type {
-  ClaimedMessage,
   RenewResponse,
   RenewResult,
   Revocation,
@@ -9,6 +8,8 @@ import type {
 import type { SettleOutcome } from "../message.js";
 import type { Progress } from "../progress.js";
 import { endsClaim, fromItem } from "../status.js";
+import { Table } from "../table.js";
+import type { Delivery } from "../wire.js";
 import { Heartbeat, type HeartbeatListener } from "./heartbeat.js";
 import { Lease } from "./lease.js";
 import type { Outbox } from "./outbox.js";
@@ -23,7 +24,7 @@ const noResult: Status = { code: "INTERNAL", message: "the response has no resul
 
 /** Tracks every claim of a client from delivery to settlement, with one shared timer. */
 export class Leases implements HeartbeatListener {
-  readonly #leases = new Map<number, Lease>();
+  readonly #leases = new Table<number, Lease>();
   readonly #settler: Settler;
   readonly #transactions: TransactionRenewer;
   #heartbeat: Heartbeat | undefined;
@@ -44,7 +45,7 @@ export class Leases implements HeartbeatListener {
   }
 
   /** Starts renewing a claim and returns its key. */
-  add(claimed: ClaimedMessage, params: ClaimParams): number {
+  add(claimed: Delivery, params: ClaimParams): number {
     const lease = new Lease(this.#nextKey++, claimed, params);
     this.#leases.set(lease.key, lease);
     this.#schedule(lease.dueAt);
@@ -135,7 +136,7 @@ export class Leases implements HeartbeatListener {
   #tick(): void {
     this.readProgress();
     const now = performance.now();
-    const leases = [...this.#leases.values()];
+    const leases = this.#leases.values();
     for (const lease of leases) if (lease.dueAt <= now) this.#enforceLimits(lease, now);
 
     const batch = leases.filter(

@@ -4,9 +4,9 @@
 import { workerData } from "node:worker_threads";
 import { deferred } from "../async.js";
 import { Connection } from "../connection.js";
-import { pack } from "../delivery.js";
 import { statusOf } from "../errors.js";
 import { Progress } from "../progress.js";
+import { decodeDeliveries } from "../wire.js";
 import { Claimer } from "./claimer.js";
 import { Leases } from "./leases.js";
 import { Outbox } from "./outbox.js";
@@ -26,8 +26,8 @@ async function claim(request: number, params: ClaimParams): Promise<void> {
   requests.set(request, controller);
   try {
     const messages = await claimer.claim(params, controller.signal);
-    const keys = messages.map((claimed) => leases.add(claimed, params));
-    outbox.emit({ type: "claimed", request, result: pack(messages, keys) });
+    const keys = decodeDeliveries(messages).map((claimed) => leases.add(claimed, params));
+    outbox.emit({ type: "claimed", request, result: { messages, keys } });
   } catch (error) {
     outbox.emit({ type: "claimed", request, result: statusOf(error) });
   }

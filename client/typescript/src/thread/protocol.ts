@@ -2,7 +2,6 @@
 
 import type { MessagePort } from "node:worker_threads";
 import type { Config } from "../config.js";
-import type { PackedDeliveries } from "../delivery.js";
 import type { CancellationCause, Status } from "../errors.js";
 import type { EnqueueRequest } from "../gen/queuebox/v1/producer_service_pb.js";
 import type { Failure } from "../handler.js";
@@ -23,6 +22,13 @@ export interface ClaimParams {
   waitMs: number;
   /** The handler timeout. */
   timeoutMs: number;
+}
+
+export interface ClaimedBatch {
+  /** The input of decodeDeliveries. */
+  messages: Uint8Array;
+  /** One key per message, which identifies its claim in later commands and events. */
+  keys: number[];
 }
 
 export type Settlement =
@@ -55,6 +61,6 @@ export type LeaseEvent =
   | { type: "ended"; result: SettleOutcome | Status };
 
 export type ThreadEvent =
-  | { type: "claimed"; request: number; result: PackedDeliveries | Status }
+  | { type: "claimed"; request: number; result: ClaimedBatch | Status }
   | { type: "log"; level: keyof Logger; message: string }
   | (LeaseEvent & { key: number });

@@ -6,6 +6,7 @@ import { EnqueueRequestSchema } from "../gen/queuebox/v1/producer_service_pb.js"
 import * as pb from "../gen/queuebox/v1/worker_service_pb.js";
 import { toInt64, type SettleOutcome } from "../message.js";
 import { endsClaim, fromItem, isTemporary } from "../status.js";
+import { decodeSettleResults, undecoded, type SettleReply } from "../wire.js";
 import type { Lease } from "./lease.js";
 import type { Outbox } from "./outbox.js";
 import type { Settlement } from "./protocol.js";
@@ -89,11 +90,12 @@ export class Settler {
     const timeoutMs = Math.min(Math.max(shortestMs / 4, 1000), 10_000);
     try {
       const request = { items: batch.map(toItem) };
-      const { results } = await this.connection.callOnce(
-        pb.WorkerService.method.batchSettle,
+      const response = await this.connection.callOnce(
+        undecoded(pb.WorkerService.method.batchSettle),
         request,
         timeoutMs,
       );
+      const results = decodeSettleResults(response);
       this.#resolve(batch, (i) => toResult(results[i]));
     } catch (error) {
       const status = statusOf(error);
@@ -139,7 +141,7 @@ function shouldRetry(status: Status): boolean {
   return status.outcomeUnknown || isTemporary(status) || status.code === "UNAUTHENTICATED";
 }
 
-function toResult(result: pb.SettleResult | undefined): SettleOutcome | Status {
+function toResult(result: SettleReply | undefined): SettleOutcome | Status {
   if (result?.error) return fromItem(result.error);
   return (result?.outcome && (pb.SettleOutcome[result.outcome] as SettleOutcome)) || unconfirmed;
 }
