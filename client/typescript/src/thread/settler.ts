@@ -1,4 +1,4 @@
-import { toBinary, type MessageInitShape } from "@bufbuild/protobuf";
+import { create, toBinary, type MessageInitShape } from "@bufbuild/protobuf";
 import { backoff } from "../async.js";
 import type { Connection } from "../connection.js";
 import { claimLost, statusOf, type Status } from "../errors.js";
@@ -89,12 +89,13 @@ export class Settler {
     const shortestMs = Math.min(...batch.map(({ lease }) => lease.durationMs));
     const timeoutMs = Math.min(Math.max(shortestMs / 4, 1000), 10_000);
     try {
-      const request = { items: batch.map(toItem) };
+      const request = create(pb.BatchSettleRequestSchema, { items: batch.map(toItem) });
       const response = await this.connection.callOnce(
         undecoded(pb.WorkerService.method.batchSettle),
         request,
         timeoutMs,
       );
+      request.items = []; // The transport retains the request until a full garbage collection.
       const results = decodeSettleResults(response);
       this.#resolve(batch, (i) => toResult(results[i]));
     } catch (error) {
