@@ -39,6 +39,6 @@ func TestBenchmarkWorkers(t *testing.T) {
 		if strings.HasPrefix(name, "python") {
 			heap = "–"
 		}
-		require.Regexp(t, strings.Join([]string{name, positive, `[\d,.]+`, memory, heap}, ` \| `), string(out))
+		require.Regexp(t, strings.Join([]string{name, positive, `[\d,.]+( / [\d,.]+){2}`, memory, heap}, ` \| `), string(out))
 	}
 }

@@ -23,7 +23,7 @@ type sdksCmd struct {
 	Backlog      int      `help:"Number of messages per worker and round." default:"100000"`
 	Rounds       int      `help:"Number of rounds after the warm-up round." default:"5"`
 	Concurrency  int      `help:"Number of messages that a worker handles at a time." default:"256"`
-	PgBossLoops  int      `help:"Number of pg-boss polling loops, which share --concurrency." default:"2"`
+	PgBossLoops  int      `help:"Number of pg-boss polling loops. Each fetches batches of --concurrency jobs." default:"2"`
 	ServerBinary string   `help:"Server to measure, instead of one built from this clone." placeholder:"PATH"`
 }
 

@@ -123,6 +123,10 @@ func (w *sdkWorker) round(ctx context.Context, round int) (*report.Window, error
 		w.process.Stop(syscall.SIGKILL, 0) // makes Err valid
 		return nil, errors.Join(err, w.process.Err())
 	}
+	before, err := w.session.costs(ctx, &w.instance)
+	if err != nil {
+		return nil, err
+	}
 	// The first message can arrive before the resume command exits.
 	resumed := make(chan error, 1)
 	go func() { resumed <- w.queue(ctx, "resume") }()
@@ -135,6 +139,11 @@ func (w *sdkWorker) round(ctx context.Context, round int) (*report.Window, error
 		return nil, err
 	}
 	result := &report.Window{Round: round, Result: drive.Result{Messages: int64(w.backlog), Seconds: time.Since(first).Seconds()}}
+	after, err := w.session.costs(ctx, &w.instance)
+	if err != nil {
+		return nil, err
+	}
+	result.ServerCPU, result.DatabaseCPU = between(before.server, after.server), between(before.database, after.database)
 	if err := w.awaitCompleted(ctx, (round+1)*w.backlog); err != nil {
 		return nil, err
 	}

@@ -18,14 +18,15 @@ const (
 // first window is the warm-up, which provides only the initial memory sample.
 func SDKTables(workers []Contender) string {
 	var out strings.Builder
-	out.WriteString("| Worker | Messages/s | Worker CPU, µs per message | Resident MiB, after warm-up / at end | Live heap MiB, after warm-up / at end |\n|---|--:|--:|--:|--:|\n")
+	out.WriteString("| Worker | Messages/s | CPU µs per message, worker / server / database | Resident MiB, after warm-up / at end | Live heap MiB, after warm-up / at end |\n|---|--:|--:|--:|--:|\n")
 	var m Measure
 	var throughput, memory []Evaluation
 	for _, c := range workers {
 		first, last := c.Windows[0], c.Windows[len(c.Windows)-1]
 		c.Windows = c.Windows[1:]
 		m.Contenders = append(m.Contenders, c)
-		fmt.Fprintf(&out, "| %s | %s | %s | %s | %s |\n", c.Name, figure(Rate, 0)(&c), figure(ClientCPU, 1)(&c),
+		fmt.Fprintf(&out, "| %s | %s | %s / %s / %s | %s | %s |\n", c.Name, figure(Rate, 0)(&c),
+			figure(ClientCPU, 1)(&c), figure(ServerCPU, 1)(&c), figure(DatabaseCPU, 1)(&c),
 			mebibytes(first.Resident, last.Resident), mebibytes(first.Heap, last.Heap))
 		if messages := float64(last.Messages) * float64(len(c.Windows)); messages >= flatMessages && c.Name != "pg-boss" {
 			growth := (cmp.Or(last.Heap, last.Resident) - cmp.Or(first.Heap, first.Resident)) / messages

@@ -4,7 +4,7 @@ import { PgBoss } from "pg-boss";
 
 const [loops, concurrency, backlog] = process.argv.slice(2).map(Number);
 // burstWhenBatchFull makes each loop fetch again at once instead of waiting for its polling interval.
-const options = { localConcurrency: loops, batchSize: Math.ceil(concurrency / loops), burstWhenBatchFull: true, pollingIntervalSeconds: 0.5 };
+const options = { localConcurrency: loops, batchSize: concurrency, burstWhenBatchFull: true, pollingIntervalSeconds: 0.5 };
 const boss = new PgBoss({ connectionString: process.env.DATABASE_URL, max: loops + 4 });
 let handled = 0;
 
