@@ -3,6 +3,7 @@ package queuebox
 import (
 	"context"
 	"fmt"
+	"strings"
 )
 
 // Queue is a queue whose messages have payloads of type T and results of type R. If the handler has
@@ -118,11 +119,11 @@ type NotCompletedError struct{ Finished }
 
 // Error returns the message's state and, if the message is dead, the reason.
 func (e *NotCompletedError) Error() string {
-	text := fmt.Sprintf("queuebox: message %s is %s", e.MessageID, e.State)
+	parts := []string{fmt.Sprintf("queuebox: message %s is %s", e.MessageID, e.State)}
 	for _, detail := range []string{e.DeadReason, e.ReasonCode, e.LastError} {
 		if detail != "" {
-			text += ": " + detail
+			parts = append(parts, detail)
 		}
 	}
-	return text
+	return strings.Join(parts, ": ")
 }

@@ -152,8 +152,6 @@ func (r *run) work(j job) {
 }
 
 // processJob runs the handler for one message, settles the message and frees its concurrency slot.
-//
-//nolint:contextcheck // the job carries the handler's context
 func (r *run) processJob(j job, timer *reusableTimer) {
 	h := j.handle
 	defer func() {

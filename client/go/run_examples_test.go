@@ -62,9 +62,9 @@ func TestExamplesWithServer(t *testing.T) {
 	serve(ExampleWorker_Run_gracefulShutdown, terminate)
 
 	defer func() { ctx = context.Background() }()
-	for _, example := range []func(){ExampleQueue_Handle, ExampleDelivery} {
-		var cancel context.CancelFunc
-		ctx, cancel = context.WithCancel(t.Context())
-		serve(example, cancel)
-	}
+	var cancel context.CancelFunc
+	ctx, cancel = context.WithCancel(t.Context()) //nolint:fatcontext // the examples read this variable
+	serve(ExampleQueue_Handle, cancel)
+	ctx, cancel = context.WithCancel(t.Context())
+	serve(ExampleDelivery, cancel)
 }

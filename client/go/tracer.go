@@ -74,7 +74,7 @@ func (t safeTracer) Inject(ctx context.Context, metadata map[string]string) map[
 func (t safeTracer) start(ctx context.Context, start func() (context.Context, func(error))) (context.Context, func(error)) {
 	var traced context.Context
 	var end func(error)
-	t.guard(func() { traced, end = start() })
+	t.guard(func() { traced, end = start() }) //nolint:fatcontext // the function runs once
 	if traced == nil || end == nil {
 		return ctx, func(error) {}
 	}

@@ -65,7 +65,7 @@ func Run[T, R any](ctx context.Context, q *queuebox.Queue[T, R], handler queuebo
 func RunMessage(ctx context.Context, handler queuebox.Handler, m queuebox.Message, middleware ...queuebox.Middleware) (Settlement, error) {
 	m.ID, m.Queue, m.Attempt = cmp.Or(m.ID, "1"), cmp.Or(m.Queue, "test"), cmp.Or(m.Attempt, 1)
 	var d delivery
-	client := newClient(d.respond) //nolint:contextcheck // Dial takes no context
+	client := newClient(d.respond)
 	defer func() { _ = client.Close() }()
 
 	running, stop := context.WithCancel(context.WithoutCancel(ctx))
