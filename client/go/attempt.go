@@ -14,7 +14,8 @@ var (
 		"return the transaction's error, or call Handle.Complete to complete the message without it")
 )
 
-// attempt runs the handler for one delivery and settles the message.
+// attempt runs the handler for one delivery and then settles the message, that is, reports the
+// outcome to the server.
 //
 //nolint:contextcheck // a settlement must outlive the handler's context
 func (r *run) attempt(ctx context.Context, h *Handle, timer *reusableTimer) {

@@ -15,7 +15,8 @@ type Target struct {
 	IdempotencyKey string
 }
 
-// State is a message state: the name of a MessageState enum value without its prefix.
+// State is the state of a message. Its values are the names in the protobuf enum MessageState,
+// without the "MESSAGE_STATE_" prefix.
 type State string
 
 // Message states.

@@ -14,8 +14,8 @@ const (
 	// is done.
 	WaitForever time.Duration = -1
 
-	// maxPollWait is the longest time that one RPC asks the server to wait for a message. By
-	// default, the server allows no longer wait (W2).
+	// maxPollWait is the longest time that one RPC asks the server to wait for a message. It equals
+	// the default of the server's --max-wait limit (W2).
 	maxPollWait = 20 * time.Second
 	// claimSlack is how much longer a Claim RPC's timeout is than the wait_ms that it requests.
 	claimSlack = 20 * time.Second
@@ -34,8 +34,9 @@ type ClaimOptions struct {
 	// Max is the maximum number of messages to return, up to 1000. Zero means 1.
 	Max int
 	// Lease is how long a claim lasts without renewal, rounded up to milliseconds. Zero uses the
-	// queue's default. Handles renew automatically, so the lease does not limit processing time.
-	// The lease only determines how soon a message is redelivered after this process dies.
+	// queue's default. The client renews the lease automatically, so it does not limit processing
+	// time. It determines how soon a message is redelivered if this process dies or cannot reach
+	// the server.
 	Lease time.Duration
 	// Wait is how long to wait for the first message. Zero returns immediately, and WaitForever
 	// waits until the context is done. Waits longer than 20 s use several RPCs.
@@ -51,13 +52,14 @@ type ClaimOptions struct {
 // It returns as soon as one message is available (C16). If none arrives within o.Wait, it returns
 // nil, nil.
 //
-// Each lease is renewed until the handle is settled, the claim is lost or the client is closed, so
-// the caller must settle every handle. Handle contexts inherit the values of ctx but not its
-// cancellation.
+// The caller must settle every handle by reporting an outcome, for example with [Handle.Complete]
+// or [Handle.Retry]. The client renews each lease until the handle is settled, the claim is lost or
+// the client is closed. Each handle's context inherits the values of ctx but not its cancellation.
 //
-// If the server is unavailable, Claim retries with the same claim_id until ctx is done, regardless
-// of o.Wait (K6, C14). It then returns the context's error. If ctx ends after the server has
-// claimed messages but before it has sent them, the server puts them back in the queue (C15).
+// If the server is unavailable, Claim retries until ctx is done, regardless of o.Wait, and then
+// returns the context's error. Retries use the same request ID (claim_id), so that the server can
+// resend a lost response (K6, C14). If ctx ends after the server has claimed messages but before it
+// has sent them, the server puts them back in the queue (C15).
 func (c *Client) Claim(ctx context.Context, o ClaimOptions) ([]*Handle, error) {
 	if v := cmp.Or(checkQueue(o.Queue), checkName("worker_id", o.WorkerID), checkNotNegative("max_messages", o.Max),
 		checkNotNegative("lease_ms", o.Lease), checkNotNegative("max_bytes", o.MaxBytes)); v != nil {
@@ -121,9 +123,9 @@ func (o *ClaimOptions) remaining(begin time.Time) time.Duration {
 	return max(min(o.Wait-now().Sub(begin), maxPollWait), 0)
 }
 
-// claimOnce sends a Claim RPC and retries it until the server responds. All retries use the same
-// claim_id. If a response was lost, the server recognizes the ID and returns the same messages
-// instead of claiming more.
+// claimOnce sends a Claim RPC and retries it while the error is transient or the server is busy.
+// All retries use the same claim_id. If a response was lost, the server recognizes the ID and
+// returns the same messages instead of claiming more.
 func (c *Client) claimOnce(ctx context.Context, req *queueboxv1.ClaimRequest, o ClaimOptions, begin time.Time) (*queueboxv1.ClaimResponse, error) {
 	req.ClaimId = newUUID()
 	pause := retryBackoff{base: 50 * time.Millisecond, limit: 2 * time.Second}

@@ -18,8 +18,8 @@ import (
 // Client is a connection to a QueueBox server, or to several replicas behind one name. It is safe
 // for concurrent use.
 //
-// Use one Client per process. A Client batches the lease renewals of all its handles. It also keeps
-// its workers from running two handlers for the same message at once (K8).
+// Use one Client per process. A Client batches the lease renewals of all the messages that it has
+// claimed. It also keeps its workers from running two handlers for the same message at once (K8).
 type Client struct {
 	conn     *grpc.ClientConn
 	worker   queueboxv1.WorkerServiceClient
@@ -145,7 +145,7 @@ func (c *Client) start(f func()) bool {
 	return true
 }
 
-// renewer returns the queue's renewer, creating it on first use.
+// renewer returns the renewer that extends this client's leases in queue, creating it on first use.
 func (c *Client) renewer(queue string) *renewer {
 	c.mu.Lock()
 	defer c.mu.Unlock()

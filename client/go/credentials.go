@@ -21,8 +21,8 @@ func StaticToken(token string) TokenSource {
 	return func(context.Context) (string, error) { return token, nil }
 }
 
-// TokenFile returns a source that reads a token from a file, at most once per second. Replace the
-// file to rotate the token. While the file is missing or empty, the source returns the previous
+// TokenFile returns a source that reads a token from a file and caches it for one second. Replace
+// the file to rotate the token. While the file is missing or empty, the source returns the previous
 // token, or an error if there is none.
 func TokenFile(path string) TokenSource {
 	var (
@@ -119,9 +119,9 @@ func (r reloadingTLS) Clone() credentials.TransportCredentials {
 	return reloadingTLS{r.TransportCredentials.Clone(), r.settings}
 }
 
-// credentialGrace is how long the client retries after the server starts rejecting its credential.
-// This leaves time for a token or certificate to be renewed, and for the server to reload the
-// tokens that it accepts.
+// credentialGrace is how long workers, settlements and Wait keep retrying after the server starts
+// rejecting the client's credential. This leaves time for a token or certificate to be renewed, and
+// for the server to reload the tokens that it accepts.
 const credentialGrace = 30 * time.Second
 
 // rejections records when a series of consecutive authentication failures began. Reset it to the

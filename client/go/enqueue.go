@@ -43,9 +43,9 @@ type NewMessage struct {
 	AvailableTime time.Time
 	// MaxAttempts limits the number of deliveries. Zero uses the queue's setting.
 	MaxAttempts int32
-	// ExpireTime, if set, is the database time after which the message is dead-lettered (EXPIRED)
-	// instead of delivered. A worker that is processing the message at that time is not
-	// interrupted.
+	// ExpireTime, if set, is when the message expires by the database clock. After that time, the
+	// message is dead-lettered with the reason EXPIRED instead of being delivered. A worker that is
+	// already processing the message is not interrupted.
 	ExpireTime time.Time
 }
 
@@ -124,8 +124,9 @@ func (c *Client) EnqueueBatch(ctx context.Context, queue string, ms []NewMessage
 	return out, nil
 }
 
-// Validate returns an error that matches ErrInvalidArgument if m has a field that no server would
-// accept, such as invalid UTF-8 or a negative delay. The enqueue functions make the same checks.
+// Validate checks m and the queue name without contacting the server. If it finds an invalid value,
+// such as invalid UTF-8 or a negative delay, it returns an error that matches ErrInvalidArgument.
+// The enqueue functions make the same checks. The server may still reject a message that passes.
 func (m *NewMessage) Validate(queue string) error {
 	if v := checkEnqueue(m.request(queue)); v != nil {
 		return v.err("enqueue")

@@ -6,7 +6,8 @@ import "time"
 // its limits.
 type EnqueueOption func(*NewMessage)
 
-// WithIdempotencyKey makes the enqueue safe to retry. A repeated key adds no message.
+// WithIdempotencyKey makes the enqueue safe to retry. If the queue already holds a message with
+// this key, the enqueue adds nothing.
 func WithIdempotencyKey(key string) EnqueueOption {
 	return func(m *NewMessage) { m.IdempotencyKey = key }
 }

@@ -18,8 +18,8 @@ import (
 // status code.
 var (
 	// ErrClaimLost means that the lease expired, another worker claimed the message, or an operator
-	// revoked the claim. Stop processing and roll back. ErrClaimLost is also the cancellation cause
-	// of Handle.Context (K2, K3).
+	// revoked the claim. Stop processing and roll back any uncommitted work. When a claim is lost,
+	// Handle.Context is cancelled with a cause that matches ErrClaimLost (K2, K3).
 	ErrClaimLost = errors.New("queuebox: claim lost")
 	// ErrClaimSettled means that the claim was already settled with a different outcome, given in
 	// Error.Outcome (S6).
@@ -56,9 +56,10 @@ var (
 	// ErrAlreadySettled is returned when a handle is settled a second time (K5). It is also the
 	// cancellation cause of Handle.Context after a successful settlement.
 	ErrAlreadySettled = errors.New("queuebox: handle already settled")
-	// ErrOutcomeUnknown means that the client does not know whether a settlement was committed. The
-	// client stopped waiting for a response because the lease expired or the context was done. If
-	// the settlement was not committed, the message is redelivered.
+	// ErrOutcomeUnknown means that the client does not know whether a settlement was committed.
+	// Either the lease expired or the context was done before the server confirmed the settlement,
+	// or the commit of a client transaction could not be confirmed. If the settlement was not
+	// committed, the message is redelivered.
 	ErrOutcomeUnknown = errors.New("queuebox: settlement outcome unknown")
 	// ErrClosed means that the client has been closed.
 	ErrClosed = errors.New("queuebox: client closed")
@@ -68,13 +69,13 @@ var (
 	// ErrCancelled is the cancellation cause of a handler's context after a producer or operator
 	// cancelled its message (S14).
 	ErrCancelled = errors.New("queuebox: message cancelled")
-	// ErrHandlerTimeout is the cancellation cause of a handler's context after
-	// WorkerConfig.HandlerTimeout (K10).
+	// ErrHandlerTimeout is the cancellation cause of a handler's context when the handler has run
+	// for longer than WorkerConfig.HandlerTimeout (K10).
 	ErrHandlerTimeout = errors.New("queuebox: handler timed out")
 )
 
-// Reason is the machine-readable reason from google.rpc.ErrorInfo: the name of an ErrorReason enum
-// value without its prefix.
+// Reason is the machine-readable reason for an error, such as "CLAIM_LOST". It is the name of a
+// value of the protobuf enum ErrorReason, without the ERROR_REASON_ prefix.
 type Reason string
 
 // Common error reasons. The server may return others.
@@ -99,11 +100,12 @@ const (
 	ReasonUnimplemented        Reason = "UNIMPLEMENTED"
 )
 
-// Values of Error.Cause, which explains why a claim was lost. CauseLocalDeadline and CauseSignal
-// are set by the client rather than the server. CauseLocalDeadline means that no renewal succeeded
-// before the lease expired (K2). CauseSignal means that the server reported the loss on a Work
-// stream; such reports do not include a cause (T6). CauseAttemptTimedOut means that the attempt
-// reached the queue's maximum attempt duration (R8).
+// Values of Error.Cause, which explains why a claim was lost. CauseAttemptTimedOut means that the
+// attempt reached the queue's maximum attempt duration (R8).
+//
+// Two causes come only from the client. CauseLocalDeadline means that no renewal succeeded before
+// the lease expired (K2). CauseSignal means that the server reported the loss on the worker's Work
+// stream, where such reports do not say why the claim was lost (T6).
 const (
 	CauseLeaseExpired    = "LEASE_EXPIRED"
 	CauseAttemptTimedOut = "ATTEMPT_TIMED_OUT"
@@ -236,7 +238,8 @@ func fromRPC(op string, err error) *Error {
 	return e
 }
 
-// fromItem converts a batch item's failure to the error that the equivalent unary RPC would return.
+// fromItem converts the failure of one item in a batch RPC to an *Error. The result has the code,
+// reason and metadata that the equivalent unary RPC would return.
 func fromItem(op string, item *queueboxv1.ItemError) *Error {
 	e := &Error{
 		Op:     op,

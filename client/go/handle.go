@@ -17,7 +17,8 @@ const (
 	held handleState = iota
 	// In the settling state, a settlement is in progress and renewal has stopped (K4).
 	settling
-	// In the finished state, the claim has been settled or lost, or the client has been closed.
+	// In the finished state, the handle is no longer renewed and cannot be settled, for example
+	// because the claim was already settled or was lost.
 	finished
 )
 
@@ -28,7 +29,8 @@ type Handle struct {
 	// The message field is for this package's own use. Handle.Message returns messageCopy, so that
 	// changes made by the application cannot affect renewals and settlements.
 	message, messageCopy *Message
-	// token is a pointer so that package fmt cannot print it, even for a dereferenced Handle.
+	// token is the secret claim token. It is a pointer so that printing a Handle with package fmt
+	// shows an address instead of the token.
 	token   *string
 	renewer *renewer
 
@@ -45,7 +47,7 @@ type Handle struct {
 	cancelRequested chan struct{}
 	state           handleState
 	cancelPending   bool
-	// lease is the most recently granted lease duration.
+	// lease is the lease duration from which renewal intervals and RPC timeouts are computed.
 	lease time.Duration
 	// deadline is when the lease expires by the local clock. It is conservative: the lease in the
 	// database lasts at least as long (K2).
@@ -60,7 +62,8 @@ type Handle struct {
 	// result and followUps are sent to the server if the message is completed.
 	result    []byte
 	followUps []FollowUp
-	// detached reports that the application has begun to settle the claim in a transaction.
+	// detached reports that Detach has succeeded, which means that the application began to settle
+	// the claim in a database transaction. It remains true after a rollback.
 	detached bool
 	// onResume, if set, is called when the settlement in progress fails and the handle returns to
 	// the held state.
@@ -80,7 +83,8 @@ func newHandle(ctx context.Context, r *renewer, m *queueboxv1.ClaimedMessage, wa
 		deadline: received.Add(remaining - latencyMargin(remaining)),
 	}
 	h.messageCopy = new(*h.message)
-	h.messageCopy.Metadata = maps.Clone(h.message.Metadata) // the tracer reads the original
+	// Clone the map so that the application cannot change the trace context in h.message.
+	h.messageCopy.Metadata = maps.Clone(h.message.Metadata)
 	h.ctx, h.cancel = context.WithCancelCause(ctx)
 	// If this Claim was a retry, the server may have granted the lease to the original request
 	// (C14), so the lease may be about to expire. Schedule the first renewal from the remaining
@@ -128,8 +132,8 @@ func (h *Handle) String() string {
 
 // Context returns a context that is cancelled when the claim ends. Use it while processing the
 // message. context.Cause matches ErrClaimLost if the claim was lost, ErrAlreadySettled after a
-// settlement, and ErrClosed after Client.Close. The context has no deadline, because renewals keep
-// extending the lease.
+// successful settlement, ErrOutcomeUnknown after an unconfirmed one, and ErrClosed after
+// Client.Close. The context has no deadline, because renewals keep extending the lease.
 func (h *Handle) Context() context.Context { return h.ctx }
 
 // CancelRequested returns a channel that is closed when a producer or operator cancels the message.
@@ -166,7 +170,8 @@ func (h *Handle) wasDetached() bool {
 }
 
 // abandon stops renewing an unsettled handle so that its lease expires. If a settlement is in
-// progress, the handle is abandoned when that settlement fails.
+// progress, abandon sets h.onResume to abandon the handle should that settlement fail. It does not
+// replace an existing h.onResume.
 func (h *Handle) abandon(cause error) {
 	h.renewer.mu.Lock()
 	defer h.renewer.mu.Unlock()
@@ -209,7 +214,8 @@ func (h *Handle) end(cause error) {
 	}
 }
 
-// attachHandler arranges for cancel to be called if the claim is lost or the message is cancelled.
+// attachHandler arranges for cancel to be called if the message is cancelled or the claim ends
+// without a successful settlement.
 func (h *Handle) attachHandler(cancel context.CancelCauseFunc) {
 	h.renewer.mu.Lock()
 	defer h.renewer.mu.Unlock()

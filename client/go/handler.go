@@ -20,8 +20,8 @@ import (
 //   - [ErrCancelled]: a producer or operator cancelled the message. Returning nil still completes it.
 //   - [ErrHandlerTimeout]: the handler ran too long, so the worker is scheduling a redelivery. The
 //     return value is discarded.
-//   - [ErrStopped]: the worker is shutting down. Returning an ordinary error puts the message
-//     back in the queue without counting the attempt.
+//   - [ErrStopped]: the worker is shutting down. Returning an error that is not from RetryAfter,
+//     Reject or Snooze puts the message back in the queue without counting the attempt.
 //
 // The context is also cancelled if the client is closed, or if a settlement of h fails with
 // [ErrOutcomeUnknown].
@@ -86,7 +86,8 @@ type Settlement struct {
 	// Error is the text of the handler's error, and ReasonCode is the code passed to [Reject]. Both
 	// are valid UTF-8 without NUL.
 	Error, ReasonCode string
-	// Delay is the delay from [RetryAfter] or [Snooze].
+	// Delay is the delay from [RetryAfter] or [Snooze]. With OutcomeRetried, zero selects the
+	// queue's retry policy and [NoDelay] means an immediate retry.
 	Delay time.Duration
 }
 
@@ -137,8 +138,9 @@ type panicError struct{ text string }
 
 func (e *panicError) Error() string { return "panic: " + e.text }
 
-// panicText formats a panic value. Package fmt recovers from a panic in the value's Error method,
-// but not from a second panic that occurs while it prints the first.
+// panicText formats a panic value, or returns the value's type name if formatting panics. Package
+// fmt recovers from a panic in the value's Error method, but it can panic again while printing what
+// it recovered.
 func panicText(value any) (text string) {
 	defer func() {
 		if recover() != nil {

@@ -30,7 +30,7 @@ type Job[T any] struct {
 type JobHandler[T, R any] func(ctx context.Context, job *Job[T]) (R, error)
 
 // Handle registers the queue's handler with w. It must be called before [Worker.Run]. If the
-// handler is nil or an option is invalid, Run returns the error. The options override the worker's
+// handler is nil or an option is invalid, Run returns an error. The options override the worker's
 // configuration for this queue.
 func (q *Queue[T, R]) Handle(w *Worker, handler JobHandler[T, R], opts ...HandlerOption) {
 	s := subscription{config: w.config}
@@ -59,7 +59,7 @@ func (q *Queue[T, R]) Untyped(handler JobHandler[T, R]) Handler {
 		if err := q.SetResult(h, result); errors.Is(err, ErrInvalidArgument) {
 			return err
 		}
-		return nil // any other error means that the claim has ended, so the result is discarded
+		return nil // any other error means that the claim has ended or is already being settled
 	}
 }
 

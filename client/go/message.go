@@ -44,7 +44,7 @@ type Message struct {
 	// ExpireTime is the time after which the message is no longer delivered, or zero if it never
 	// expires.
 	ExpireTime time.Time
-	// LastError is the error text recorded by the most recent retry.
+	// LastError is the error text from the most recent Retry or DeadLetter of this message.
 	LastError string
 }
 

@@ -70,8 +70,9 @@ func WithInsecure() Option {
 }
 
 // WithToken sends "authorization: Bearer <token>" with every call. See [StaticToken] and
-// [TokenFile]. A token is sent without TLS only to a loopback target, or with [WithInsecure].
-// The default token is the value of QUEUEBOX_TOKEN, if any.
+// [TokenFile]. A token is sent without TLS only to a loopback target, or with [WithInsecure]. If
+// neither WithToken nor [WithPerRPCCredentials] is given, the client uses the token in the
+// environment variable QUEUEBOX_TOKEN, if any.
 func WithToken(source TokenSource) Option {
 	return func(s *settings) { s.token = source }
 }

@@ -92,9 +92,9 @@ func (q *Queue[T, R]) Call(ctx context.Context, data T, opts ...EnqueueOption) (
 	return q.Wait(ctx, sent.Target())
 }
 
-// Wait blocks until a message is finished and returns its result, or the zero R if the handler
-// stored none. If the message is dead or cancelled, the error is a [*NotCompletedError]. See
-// [Client.Wait] for other errors.
+// Wait blocks until a message is completed, dead-lettered or cancelled. For a completed message, it
+// returns the result, or the zero R if the handler stored none. For a dead-lettered or cancelled
+// message, it returns a [*NotCompletedError]. See [Client.Wait] for other errors.
 func (q *Queue[T, R]) Wait(ctx context.Context, target Target) (result R, err error) {
 	done, err := q.client.Wait(ctx, q.name, target)
 	switch {

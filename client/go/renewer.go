@@ -15,9 +15,9 @@ import (
 // maxRenewals is the maximum number of items per BatchRenew RPC.
 const maxRenewals = 1000
 
-// renewer renews the leases of all messages that the client has claimed from one queue (K1). Its
-// goroutine runs only while there are leases to renew. Each RPC runs in a separate goroutine, so a
-// slow response cannot delay other renewals or the detection of an expired lease.
+// renewer renews the leases of messages claimed from one queue (K1). Its goroutine runs only while
+// there are leases to renew. Each RPC runs in a separate goroutine, so a slow response cannot delay
+// other renewals or the detection of an expired lease.
 type renewer struct {
 	client *Client
 	queue  string
@@ -184,10 +184,10 @@ type streamRenewal struct {
 	results chan []*queueboxv1.RenewResult
 }
 
-// send sends a renewal request. It normally calls BatchRenew. With WorkerConfig.ReleaseOnClose, it
-// uses the worker's stream while that is open. That option asks the server to end the worker's
-// leases when the stream closes, and the server does not do so for a lease that was last renewed by
-// a separate RPC.
+// send sends a renewal request, normally as a BatchRenew RPC. If WorkerConfig.ReleaseOnClose is set
+// and the worker's Work stream is open, send uses the stream instead. ReleaseOnClose requires this:
+// when a stream closes, the server ends only the leases that were granted or last renewed on that
+// stream (T3).
 func (r *renewer) send(ctx context.Context, req *queueboxv1.BatchRenewRequest) (*queueboxv1.BatchRenewResponse, error) {
 	if s := r.session.Load(); s != nil {
 		renewal := streamRenewal{req.GetItems(), make(chan []*queueboxv1.RenewResult, 1)}

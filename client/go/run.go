@@ -35,15 +35,16 @@ type run struct {
 	// slots is a semaphore that enforces WorkerConfig.Concurrency. A slot is occupied from the time
 	// the worker requests a message until the message has been handled and settled.
 	slots chan struct{}
-	// tasks counts unfinished jobs. A goroutine that finishes a job waits on the jobs channel for
-	// another, until the quit channel is closed. Reusing goroutines avoids growing a new stack for
-	// each message.
+	// tasks counts unfinished jobs. The jobs channel passes a new job to an idle goroutine, which
+	// avoids growing a new stack for each message. Closing the quit channel makes the idle
+	// goroutines exit.
 	tasks sync.WaitGroup
 	jobs  chan job
 	quit  chan struct{}
 
-	// Shutdown cancels these contexts in two stages. It cancels handlerCtx when the handlers' grace
-	// period ends. It cancels settleCtx, which settlement RPCs use, when StopTimeout expires.
+	// Shutdown cancels these two contexts at different times. It cancels handlerCtx after 80% of
+	// StopTimeout, when it interrupts the running handlers. It cancels settleCtx, which settlement
+	// RPCs use, when StopTimeout expires.
 	settleCtx        context.Context //nolint:containedctx // outlives the caller's context during shutdown
 	cancelSettleCtx  context.CancelCauseFunc
 	handlerCtx       context.Context //nolint:containedctx // outlives the caller's context during shutdown
@@ -118,8 +119,10 @@ func (r *run) consume(ctx context.Context, stopWorker func()) error {
 		stopWorker()
 	})
 	<-ctx.Done()
-	at := now()                   // count the time spent closing the stream toward StopTimeout
-	if !r.config.ReleaseOnClose { // with ReleaseOnClose, deliver returns only after the handlers finish
+	at := now() // count the time spent closing the stream toward StopTimeout
+	// With ReleaseOnClose, deliver keeps the stream open until the handlers finish. Do not wait for
+	// deliver in that case, because r.stop must run to interrupt slow handlers.
+	if !r.config.ReleaseOnClose {
 		delivering.Wait()
 	}
 	stopErr := r.stop(at)

@@ -58,8 +58,9 @@ func connectParams() grpc.ConnectParams {
 	}
 }
 
-// keepaliveParams configures the pings that detect a dead connection. The ping interval exceeds the
-// longest Claim wait (20 s), so a healthy connection that is polling is never pinged.
+// keepaliveParams configures the pings that detect a dead connection. gRPC pings only after 30 s
+// without data from the server. A Claim RPC waits at most 20 s for messages, so a healthy
+// connection that is polling is never pinged.
 func keepaliveParams() keepalive.ClientParameters {
 	return keepalive.ClientParameters{Time: 30 * time.Second, Timeout: 10 * time.Second}
 }

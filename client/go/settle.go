@@ -32,8 +32,9 @@ const (
 // Settled describes a successful settlement.
 type Settled struct {
 	// Outcome is the outcome that the server recorded, which can differ from the requested one.
-	// Retry results in OutcomeDead if the message has no delivery attempts left (S4). Retry and
-	// Release result in OutcomeCancelled after a cancellation request (S14).
+	// After Handle.Retry, it is OutcomeDead if the message has no delivery attempts left (S4).
+	// After Handle.Retry or Handle.Release, it is OutcomeCancelled if a producer or operator had
+	// asked to cancel the message (S14).
 	Outcome Outcome
 	// AlreadySettled reports that an earlier request committed this settlement but its response was
 	// lost (S5). It is not an error.
@@ -92,9 +93,10 @@ type RetryOptions struct {
 // [Queue.SetResult] and enqueues any messages added with [Queue.FollowUp].
 //
 // Like all settlement methods, Complete first stops lease renewal (K4). It retries transient
-// failures (S5). If the lease expires or ctx is done before the server confirms the outcome, it
-// returns ErrOutcomeUnknown. It returns ErrClaimLost if the claim is lost (K3), and
-// ErrAlreadySettled if the handle was settled before (K5). Test for these errors with errors.Is.
+// failures until the lease expires or ctx is done (S5). If it gives up after sending a request that
+// may have been committed, it returns ErrOutcomeUnknown. It returns ErrClaimLost if the claim is
+// lost (K3), and ErrAlreadySettled if the handle was settled before (K5). Test for these errors
+// with errors.Is.
 //
 // If the server rejects the request itself, for example because a field is too long, renewal
 // resumes and the handle can be settled again.
@@ -215,7 +217,8 @@ func (h *Handle) settle(ctx context.Context, op string, item *queueboxv1.SettleI
 }
 
 // abortSettle cleans up after a settlement that is known not to have been committed, and returns
-// err. It resumes lease renewal unless the lease has expired or the client is closed.
+// err. If err matches ErrClaimLost or ErrClosed, abortSettle ends the claim. Otherwise it resumes
+// lease renewal.
 func (h *Handle) abortSettle(err error) error {
 	lost, ok := errors.AsType[*Error](err)
 	switch {
@@ -304,8 +307,9 @@ func (e *Error) busy() bool {
 	return e.Code() == codes.ResourceExhausted && (e.RetryDelay > 0 || e.Reason == ReasonTooManyWaiters)
 }
 
-// transient reports whether the server was unavailable or the RPC timed out. Callers must first
-// check that their own context is not done.
+// transient reports whether the server was unavailable, or the RPC timed out or was cancelled. The
+// expiry or cancellation of the caller's own context produces the same status codes, so the caller
+// must also check its context before it retries.
 func (e *Error) transient() bool {
 	switch e.Code() {
 	case codes.Unavailable:
@@ -317,8 +321,9 @@ func (e *Error) transient() bool {
 	}
 }
 
-// wireText makes an error text valid for a request. It also truncates s to 8 KiB to save bandwidth,
-// since the server stores only the first 2000 bytes (S9).
+// wireText prepares an error text or reason code for a request, which requires valid UTF-8 without
+// NUL. It also truncates s to 8 KiB to save bandwidth, since the server stores at most 2000 bytes
+// (S9).
 func wireText(s string) string { return cleanText(s, 8<<10) }
 
 // cleanText returns s as at most limit bytes of valid UTF-8 without NUL.

@@ -11,7 +11,7 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-// settleUnary sends one settlement with its unary RPC.
+// settleUnary sends st without batching, as a Complete, Retry, DeadLetter or Release RPC.
 func (c *Client) settleUnary(ctx context.Context, st *settlement) settleResult {
 	ctx, cancel := context.WithTimeout(ctx, st.timeout)
 	defer cancel()

@@ -15,7 +15,8 @@ import (
 // Each Start method starts a span. It returns a context that holds the span, and a function that
 // the client calls once with the operation's result.
 type Tracer interface {
-	// StartEnqueue is called before count messages are sent to a queue.
+	// StartEnqueue is called before the client enqueues messages. The count argument is the number
+	// of messages.
 	StartEnqueue(ctx context.Context, queue string, count int) (context.Context, func(error))
 	// StartProcess is called before a Worker runs its handler. The handler receives the returned
 	// context.
@@ -23,8 +24,9 @@ type Tracer interface {
 	// StartSettle is called before a Handle sends a settlement. The operation is "complete",
 	// "retry", "dead-letter" or "release".
 	StartSettle(ctx context.Context, operation string, m *Message) (context.Context, func(error))
-	// Inject returns a new message's metadata with the trace context of ctx added. It must not
-	// modify the metadata argument, which may be nil.
+	// Inject receives the metadata of a message that is about to be enqueued, and returns the
+	// metadata with the trace context of ctx added. It must not modify the map that it receives,
+	// which may be nil.
 	Inject(ctx context.Context, metadata map[string]string) map[string]string
 }
 

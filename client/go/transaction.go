@@ -10,7 +10,7 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-// TransactionContract is the version of the client transaction SQL that this client supports.
+// TransactionContract is the version of the [TransactionSQL] statements that this client supports.
 const TransactionContract = 1
 
 // TransactionSQL holds the statements that enqueue and settle messages inside an application's
@@ -27,9 +27,10 @@ type TransactionSQL struct {
 	// claim's recorded outcome. Notify makes the QueueBox servers check for changes when the
 	// transaction commits; it is empty on engines without notifications.
 	Enqueue, Complete, Retry, DeadLetter, Outcome, Notify string
-	// Take claims a message inside the transaction, for RunRowLock in pgxtx and sqltx. Lock and
-	// Unlock acquire and release an advisory lock, for RunAdvisoryLock. All three are empty except
-	// on PostgreSQL and MySQL; see docs/concepts/claim-forms.md.
+	// Take claims a message inside the transaction; RunRowLock in packages pgxtx and sqltx uses it.
+	// Lock tries to acquire an advisory lock without waiting, and Unlock releases the lock;
+	// RunAdvisoryLock uses both. All three fields are empty unless Dialect is "postgres" or
+	// "mysql". See docs/concepts/claim-forms.md.
 	Take, Lock, Unlock string
 }
 

@@ -13,7 +13,8 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-// These limits hold for every server configuration; see docs/reference/errors.md.
+// No server configuration can raise these limits, so the client can check them without asking the
+// server. See docs/reference/errors.md.
 const (
 	maxNameBytes    = 255
 	maxPayloadBytes = 32 << 20
@@ -73,7 +74,8 @@ func checkQueue(name string) *violation {
 	return checkName("queue", name)
 }
 
-// checkToken rejects a bearer token that cannot be sent in a header. It does not quote the token.
+// checkToken rejects a bearer token that cannot be sent in a header. The token is a secret, so the
+// error text does not include it.
 func checkToken(token string) *violation {
 	if strings.ContainsFunc(token, func(r rune) bool { return r < ' ' || r > '~' }) {
 		return invalid("token", "must be one line of printable ASCII characters")

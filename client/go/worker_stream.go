@@ -25,8 +25,9 @@ const (
 	pingAfter     = 20 * time.Second
 	streamTimeout = 40 * time.Second
 	openTimeout   = 10 * time.Second
-	// A stream that breaks within minHealthyAge of opening, without having delivered a message,
-	// counts toward maxStreamFailures.
+	// minHealthyAge is how long a stream must stay open to count as working if it delivers no
+	// messages. A stream that breaks sooner without a delivery counts as a failure; see
+	// maxStreamFailures.
 	minHealthyAge = 5 * time.Second
 	// After maxStreamFailures consecutive stream failures, the worker polls for a period before it
 	// tries a stream again. The first period lasts minFallback. If streams keep failing, each
@@ -127,16 +128,16 @@ type session struct {
 	// field counts slots whose messages have not been requested yet. The credit field counts
 	// messages that have been requested but not yet delivered.
 	credit, reserved atomic.Int64
-	// creditUsed wakes the sending goroutine when it should request more messages. The sending
-	// goroutine signals creditGranted when it requests them. The receiving goroutine waits on
-	// creditGranted if the server delivered more messages than requested.
+	// A signal on creditUsed wakes session.send so that it can request more messages. When it
+	// requests them, it signals creditGranted. If the server delivers more messages than requested,
+	// session.consumeCredit waits for that signal or for a free concurrency slot.
 	creditUsed, creditGranted chan struct{}
 	// The draining channel is closed when the server reports that it is shutting down. The worker
 	// then closes its sending side of the stream.
 	draining chan struct{}
-	// With ReleaseOnClose, lease renewals arrive on the renewals channel, and the sending goroutine
-	// writes them to the stream. The closed channel is closed when that goroutine exits. The
-	// pending map holds the streamRenewals that await a response, by sequence number.
+	// With ReleaseOnClose, lease renewals arrive on the renewals channel, and session.send writes
+	// them to the stream. The channel named closed is closed when session.send returns. The pending
+	// map holds the streamRenewals that await a response, keyed by sequence number.
 	renewals chan streamRenewal
 	closed   chan struct{}
 	pending  sync.Map
@@ -289,9 +290,10 @@ func (s *session) reserve() {
 	s.reserved.Add(n)
 }
 
-// grant returns a frame that requests one message for each reserved concurrency slot. To avoid
-// sending one frame per message, it returns nil until the reserved slots number at least a quarter
-// of all slots, or at least s.credit, the count of messages requested but not yet delivered.
+// grant returns a frame that requests one message for each reserved concurrency slot, or nil if no
+// slots are reserved. To avoid sending one frame per message, it also returns nil if fewer than a
+// quarter of the slots are reserved and s.credit (messages requested but not yet delivered) exceeds
+// the number of reserved slots.
 func (s *session) grant() *queueboxv1.WorkRequest {
 	n := s.reserved.Load()
 	if n == 0 || 4*n < int64(cap(s.run.slots)) && s.credit.Load() > n {

@@ -25,7 +25,8 @@ import (
 	queuebox "github.com/queuebox/queuebox/client/go"
 )
 
-// These values are defined by the server's storage/mongodb/document.go.
+// These values must match the server's definitions in storage/types.go and
+// storage/mongodb/document.go.
 const (
 	collectionName  = "queuebox"
 	stateProcessing = 1
@@ -52,9 +53,9 @@ type Work func(ctx context.Context) error
 // Complete runs work and completes the message in one transaction. work may be nil.
 //
 // During the transaction a document lock protects the claim, so work may outlast the lease. The
-// transaction also stores any result set with [queuebox.Queue.SetResult], and enqueues any messages
-// added with [queuebox.Queue.FollowUp] as if by [Enqueue]. In a [queuebox.JobHandler], pass
-// job.Handle as h.
+// transaction also stores any result passed to [queuebox.Queue.SetResult], and enqueues any
+// messages added with [queuebox.Queue.FollowUp] as if by [Enqueue]. In a [queuebox.JobHandler],
+// pass job.Handle as h.
 //
 // If work fails, Complete rolls back, resumes lease renewal and returns the error.
 // [queuebox.ErrClaimLost] means that the claim was already lost and nothing was committed.
@@ -136,8 +137,9 @@ func settle(ctx context.Context, db *mongo.Database, h *queuebox.Handle, mark bs
 	return queuebox.Settled{}, err
 }
 
-// addOutput stores the claim's result in mark["result"], and returns the claim's follow-up messages
-// as documents to insert. The map holds the fields that the settlement sets in the message's document.
+// addOutput adds the result from queuebox.Queue.SetResult to mark, the fields that the settlement
+// will set in the message's document. It returns the documents to insert for the messages added
+// with queuebox.Queue.FollowUp.
 func addOutput(ctx context.Context, db *mongo.Database, claim *queuebox.DetachedClaim, mark bson.M) (documents []any, err error) {
 	result, followUps := claim.Output()
 	if len(result) > 0 {
@@ -156,8 +158,8 @@ func addOutput(ctx context.Context, db *mongo.Database, claim *queuebox.Detached
 	return documents, nil
 }
 
-// marked holds the fields of a message's document that determine the outcome of a settlement. Mark
-// is the settlement that writeMark recorded.
+// marked holds the fields of a message's document that determine the outcome of a settlement. Its
+// Mark field is what writeMark recorded: the requested action, its time and any retry delay.
 type marked struct {
 	Attempt         int32     `bson:"attempt"`
 	MaxAttempts     int32     `bson:"maxAttempts"`
@@ -172,9 +174,9 @@ type marked struct {
 }
 
 // writeMark locks the message's document and records the settlement in it. It returns errLost if
-// the lease had expired by the time of that write, as recorded by $currentDate. Comparing with
-// $$NOW instead would miss a lease that expires while the write waits for the lock, because MongoDB
-// evaluates $$NOW before waiting (S13).
+// the claim is no longer valid. It checks the lease after the write, against the time that
+// $currentDate stored. A filter on $$NOW would miss a lease that expires while the write waits for
+// the lock, because MongoDB evaluates $$NOW before waiting (S13).
 func writeMark(ctx context.Context, db *mongo.Database, claim *queuebox.DetachedClaim, mark bson.M) (queuebox.Settled, error) {
 	id, token := decode(claim.MessageID()), decode(claim.Token())
 	if len(id) < 15 || len(token) < 16 {

@@ -53,10 +53,10 @@ func WithoutNotify() Option { return func(s *options) { s.noNotify = true } }
 // During the transaction a row lock protects the claim, so work may outlast the lease without
 // h.Context being cancelled. Keep it short anyway, because an open transaction delays vacuum.
 //
-// In a [queuebox.JobHandler], pass job.Handle as h. The transaction also stores any result set with
-// [queuebox.Queue.SetResult], and enqueues any messages added with [queuebox.Queue.FollowUp] as if
-// by [Enqueue]. Once the transaction has committed, the worker discards the result that the handler
-// returns.
+// In a [queuebox.JobHandler], pass job.Handle as h. The transaction also stores any result passed
+// to [queuebox.Queue.SetResult], and enqueues any messages added with [queuebox.Queue.FollowUp] as
+// if by [Enqueue]. Once the transaction has committed, the worker discards the result that the
+// handler returns.
 //
 // If work fails, Complete rolls back, resumes lease renewal and returns the error.
 // [queuebox.ErrClaimLost] means that the claim was already lost and nothing was committed.

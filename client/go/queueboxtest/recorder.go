@@ -50,7 +50,8 @@ func (r *Recorder) Messages() []Message {
 	return slices.Clone(r.messages)
 }
 
-// Decode returns the payloads of those messages whose destination is q.
+// Decode selects the messages whose destination is q and returns their payloads, decoded with the
+// codec of q.
 func Decode[T, R any](q *queuebox.Queue[T, R], messages []Message) ([]T, error) {
 	var payloads []T
 	for i, m := range messages {

@@ -50,10 +50,10 @@ func WithoutNotify() Option { return func(s *options) { s.noNotify = true } }
 // Complete runs work and completes the message in one transaction. A database lock protects the
 // claim during the transaction, so work may outlast the lease.
 //
-// In a [queuebox.JobHandler], pass job.Handle as h. The transaction also stores any result set with
-// [queuebox.Queue.SetResult], and enqueues any messages added with [queuebox.Queue.FollowUp] as if
-// by [Enqueue]. Once the transaction has committed, the worker discards the result that the handler
-// returns.
+// In a [queuebox.JobHandler], pass job.Handle as h. The transaction also stores any result passed
+// to [queuebox.Queue.SetResult], and enqueues any messages added with [queuebox.Queue.FollowUp] as
+// if by [Enqueue]. Once the transaction has committed, the worker discards the result that the
+// handler returns.
 //
 // If work fails, Complete rolls back, resumes lease renewal and returns the error.
 // [queuebox.ErrClaimLost] means that the claim was already lost and nothing was committed.

@@ -12,7 +12,8 @@ import (
 // RunRowLock consumes config.Queue until ctx is done. It claims, handles and settles each message
 // in one READ COMMITTED transaction, so a crash leaves the message unchanged and does not count as
 // an attempt. Each running handler holds a connection, so the pool must allow more than
-// config.Concurrency connections. On SQLite and SQL Server, it returns [queuebox.ErrUnimplemented].
+// config.Concurrency connections. On SQLite and SQL Server, RunRowLock returns
+// [queuebox.ErrUnimplemented].
 //
 // If handler returns nil, its writes commit with the completion. Otherwise they are rolled back, and
 // the message is retried or, after [queuebox.Reject], dead-lettered. [queuebox.Snooze] acts like
@@ -32,17 +33,17 @@ func RunRowLock(ctx context.Context, db *sql.DB, c *queuebox.Client, config queu
 	})
 }
 
-// RunAdvisoryLock consumes config.Queue until ctx is done, as a [queuebox.Worker] with
-// ReleaseOnClose does. For each message, it calls key and takes an advisory lock on the result; if
-// key is nil, it locks the message ID. A dedicated connection holds the lock while the handler
-// runs, so messages with equal keys are not handled concurrently, even after a lease expires. If
-// another handler holds the lock, the message returns to the queue and is redelivered after a short
-// delay.
+// RunAdvisoryLock consumes config.Queue until ctx is done. It runs a [queuebox.Worker] with
+// config.ReleaseOnClose set. For each message, it calls key and takes an advisory lock on the
+// result; if key is nil, it locks the message ID. A dedicated connection holds the lock while the
+// handler runs, so messages with equal keys are not handled concurrently, even after a lease
+// expires. If another handler holds the lock, the message returns to the queue and is redelivered
+// after a short delay.
 //
 // If handler succeeds, RunAdvisoryLock calls [Complete] on that connection with the Work that
-// handler returned. The Work may be nil. The handler must not settle h itself. Its errors and
-// context are as for a [queuebox.Handler]. If the connection fails, the context's cause matches
-// [queuebox.ErrClaimLost].
+// handler returned. The Work may be nil. The handler must not settle h itself. The handler's errors
+// and context behave as they do for a [queuebox.Handler]. If the connection fails, the handler's
+// context is cancelled with a cause that matches [queuebox.ErrClaimLost].
 //
 // The queue must exist. The pool must be larger than config.Concurrency and must not connect through
 // a transaction-mode pooler. On SQLite, keys are locked within this process and a handler holds no

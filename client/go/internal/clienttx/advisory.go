@@ -26,7 +26,8 @@ type Session[W any] interface {
 }
 
 // AdvisoryWorker keeps messages with the same key from being handled concurrently. While a handler
-// runs, a database session holds an advisory lock on the key of its message.
+// runs, a database session holds an advisory lock on the key of its message. On SQLite, which has
+// no advisory locks, the worker locks the key within this process only.
 type AdvisoryWorker[W any] struct {
 	Worker
 
@@ -152,8 +153,9 @@ func (w *AdvisoryWorker[W]) unlock(ctx context.Context, s Session[W], key []byte
 	s.Close(!held)
 }
 
-// completionContext returns the context in which to complete a message. A handler that succeeded
-// may complete its message even if a cancellation request or shutdown has cancelled ctx (K10).
+// completionContext returns the context in which to complete a message after its handler has
+// succeeded. That is normally ctx. If a cancellation request or shutdown has cancelled ctx, it
+// returns h.Context() instead, so that the handler's finished work can still be committed (K10).
 func completionContext(ctx context.Context, h *queuebox.Handle) context.Context {
 	if cause := context.Cause(ctx); errors.Is(cause, queuebox.ErrCancelled) || errors.Is(cause, queuebox.ErrStopped) {
 		return h.Context()

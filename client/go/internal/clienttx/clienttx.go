@@ -20,7 +20,8 @@ import (
 // a conflict, or after a COMMIT whose outcome is unknown.
 const maxAttempts = 10
 
-// Row is the row returned by a settlement statement or by the TransactionSQL.Outcome query.
+// Row describes how a claim was settled. The SQL statements that complete, retry or dead-letter a
+// message return it, and so does the TransactionSQL.Outcome query.
 type Row struct {
 	Outcome, DeadReason string
 	SettleTime          time.Time
@@ -54,15 +55,15 @@ type DB interface {
 type Mark struct {
 	Statement func(queuebox.TransactionSQL) string
 	Args      []any
-	// completes is true if the statement completes the message. The result field is then the result
-	// that was passed to Complete.
+	// completes is true if the Mark was created by Complete. In that case, result is the argument
+	// of Complete.
 	completes bool
 	result    []byte
 }
 
-// Complete returns the Mark, or settlement statement, that completes a message and stores result.
-// If result is nil, Settle stores the value from queuebox.Queue.SetResult instead. Settle also
-// enqueues the messages added with queuebox.Queue.FollowUp.
+// Complete returns a Mark that describes the SQL statement to complete a message and store result.
+// If result is nil, Settle stores the value from queuebox.Queue.SetResult instead. When given this
+// Mark, Settle also enqueues the messages added with queuebox.Queue.FollowUp.
 func Complete(result []byte) Mark {
 	return Mark{Statement: func(s queuebox.TransactionSQL) string { return s.Complete }, completes: true, result: result}
 }
@@ -76,8 +77,8 @@ func Settle(ctx context.Context, db DB, h *queuebox.Handle, m Mark, notify bool)
 	if err != nil {
 		return queuebox.Settled{}, err
 	}
-	// Resume lease renewal if the callback panics. This call does nothing if s.Settled, s.Lost,
-	// s.Unknown or s.Resume has already been called.
+	// Resume lease renewal if Settle fails before the transaction or the callback panics. This call
+	// does nothing if s.Settled, s.Lost, s.Unknown or s.Resume has already been called.
 	defer s.Resume()
 	sql, err := s.Client().TransactionSQL(ctx, s.Queue())
 	if err != nil {
@@ -103,7 +104,8 @@ type run struct {
 	sql    queuebox.TransactionSQL
 	mark   Mark
 	notify bool
-	// followUps holds the statements that enqueue the follow-ups and notify the servers of them.
+	// followUps holds the statements that enqueue the messages added with queuebox.Queue.FollowUp,
+	// and the statements that notify the QueueBox servers of those messages.
 	followUps []statement
 	// commitErr is set once a COMMIT has failed with an unknown outcome.
 	commitErr error

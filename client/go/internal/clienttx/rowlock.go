@@ -23,9 +23,9 @@ const (
 	// handler times out, the lease is then still valid, so the worker can record the failed
 	// attempt.
 	leaseMargin = 10 * time.Second
-	// maxLease caps the handler timeout when the lease is computed from it, because adding
-	// leaseMargin to queuebox.NoTimeout would overflow. The SQL that claims the message caps the
-	// lease further.
+	// maxLease limits the handler timeout before RunRowLock adds leaseMargin to it. Without the
+	// limit, the sum would overflow if the timeout is queuebox.NoTimeout. The database may grant a
+	// shorter lease than RunRowLock requests.
 	maxLease = 365 * 24 * time.Hour
 	// maxAborts is how many times the transaction for one delivery attempt may fail after running
 	// the handler. After that, the worker records the attempt as failed without running the handler
@@ -47,9 +47,10 @@ type Worker struct {
 	aborted abortedAttempts
 }
 
-// attemptKey identifies a delivery attempt. A rollback undoes the increment of the attempt number,
-// so the same number can recur much later. The key therefore includes the time at which the message
-// became claimable, which changes when an operator returns a dead message to its queue.
+// attemptKey identifies a delivery attempt. A rolled-back claim does not use up its attempt number,
+// so a message that is later dead-lettered and redriven can get the same number again. Its earlier
+// failures must not count then. The key therefore includes availableMs, the time at which the
+// message became claimable, which a redrive changes.
 type attemptKey struct {
 	id          string
 	attempt     int32
@@ -94,10 +95,10 @@ func (w *Worker) prepare(ctx context.Context) (err error) {
 	return err
 }
 
-// check returns an error if statement is empty, which means that the server provides no such SQL
-// for this database. It also returns an error unless the connection pool is larger than
-// Concurrency. Each handler holds one connection, so with a smaller pool, handlers that need a
-// second connection could wait forever (CF7).
+// check returns an error if statement is empty, which means that the server does not support this
+// kind of worker on this database. It also returns an error unless the connection pool is larger
+// than Concurrency. Each running handler holds one connection, so without a spare connection,
+// handlers that need a second one could wait forever (CF7).
 func (w *Worker) check(statement string) error {
 	if statement == "" {
 		return fmt.Errorf("%w: the QueueBox server does not support this kind of worker on %s; use queuebox.Worker",
@@ -192,8 +193,8 @@ func (w *Worker) takeAndHandle(ctx context.Context, database func(*queuebox.Mess
 	if err = w.commit(ctx, tx, key, token, s); err == nil {
 		return true, nil
 	}
-	// Store only the error's text. queuebox.SettlementFor may later choose an outcome from the
-	// stored error, and that outcome must be a retry.
+	// Store only the error's text. After maxAborts failures, the worker settles the message with
+	// queuebox.SettlementFor of the stored error. A plain error makes that settlement a retry.
 	text := "the transaction failed: " + err.Error()
 	if s.Error != "" {
 		text = s.Error + "; " + text
@@ -235,8 +236,8 @@ func (w *Worker) commit(ctx context.Context, tx Tx, key attemptKey, token string
 	return tx.Commit(ctx)
 }
 
-// releaseSavepoint is the SQL that ends the savepoint in which the handler runs. It must run before
-// the statement that settles the claim, because that statement must not run inside a savepoint
+// releaseSavepoint is the SQL that ends the savepoint in which the handler runs. The worker runs it
+// before it settles the claim, so that a rollback to the savepoint cannot undo the settlement
 // (E12).
 const releaseSavepoint = "RELEASE SAVEPOINT queuebox_handler"
 
