@@ -88,9 +88,9 @@ func (s *Server) checkReady(ctx context.Context) {
 	s.setReadiness(ctx, s.broker.Ready(call))
 }
 
-// setReadiness records the result of a readiness check; a nil err means ready. If the state or the
-// cause of unreadiness has changed, it logs that and updates the metric and the gRPC health status.
-// A draining server never becomes ready.
+// setReadiness records the result of a readiness check; a nil err means ready. If the result
+// differs from the previous one, setReadiness logs the change and updates the queuebox_ready metric
+// and the gRPC health status. Once shutdown has begun, the server never becomes ready again.
 func (s *Server) setReadiness(ctx context.Context, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

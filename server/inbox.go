@@ -105,8 +105,9 @@ func (l *inboxLimiter) remove(e *list.Element) {
 	c.bytes, l.bytes = 0, l.bytes-c.bytes
 }
 
-// closeOldest closes the oldest connection that has read at least minBytes of a request body. It
-// skips connections whose request is complete and being handled. l.mu must be held.
+// closeOldest closes the connection that has gone longest without a state change, among those that
+// have read at least minBytes of a request body. It skips connections whose request is complete and
+// being handled. l.mu must be held.
 func (l *inboxLimiter) closeOldest(ctx context.Context, limit string, minBytes int64) {
 	for e := l.order.Front(); e != nil; e = e.Next() {
 		if c := e.Value.(*inboxConn); !c.complete && c.bytes >= minBytes {
@@ -140,16 +141,17 @@ func (l *inboxLimiter) wrap(next http.Handler) http.Handler {
 	})
 }
 
-// received records that n more bytes of a request body have arrived on c. It returns an error if c
-// has been closed.
+// received records that n more bytes of a request body have arrived on c; last marks the end of the
+// body. If the total for all connections exceeds l.maxBytes, received closes connections, possibly
+// including c. It returns an error if c has been closed.
 func (l *inboxLimiter) received(ctx context.Context, c *inboxConn, n int, last bool) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.conns[c.Conn] != nil {
 		c.bytes, l.bytes = c.bytes+int64(n), l.bytes+int64(n)
 	}
-	// This loop terminates. At worst, closeOldest closes c itself, which undoes this read, and the
-	// total was within the limit before the read.
+	// This loop terminates because the total was within the limit before the n bytes were added.
+	// At worst, closeOldest closes c itself, which subtracts all of c's bytes from the total.
 	for l.bytes > l.maxBytes {
 		l.closeOldest(ctx, "buffer_bytes", 1)
 	}

@@ -30,8 +30,9 @@ import (
 // MaxPayloadLimit is the largest allowed Config.MaxPayloadBytes.
 const MaxPayloadLimit = broker.MaxPayloadLimit
 
-// settleGrace limits how long a draining server waits for settlements. Leases outlive the server,
-// so slower workers can settle through another replica.
+// settleGrace limits how long shutdown waits for workers to report the outcome of the messages that
+// they have claimed. Leases are stored in the database, so a worker that takes longer can still
+// report its outcome to another replica.
 const settleGrace = 5 * time.Second
 
 // Config configures a Server. Start from [DefaultConfig] and set Store. The limits on connections
@@ -39,7 +40,8 @@ const settleGrace = 5 * time.Second
 type Config struct {
 	broker.Config
 	// Security configures TLS and authentication. If it enables authentication, in-process callers
-	// of the broker also need a principal, such as auth.Unrestricted.
+	// of the broker must also identify themselves with an auth.Principal, such as the one that
+	// auth.Unrestricted returns.
 	Security authn.Config
 	// DrainTimeout limits how long Run and Serve continue after their context ends.
 	DrainTimeout time.Duration
@@ -94,9 +96,9 @@ type Server struct {
 // ServeListeners once, and close the store after that call returns.
 //
 // The gRPC options in opts are applied after the server's own. Chained interceptors in opts run
-// inside the built-in logging, metrics, recovery, error mapping and authentication. Do not replace
-// the codec or pass grpc.InTapHandle. Configure TLS in Config.Security, because grpc.Creds disables
-// MaxClientConnections and MaxBufferBytes.
+// after the built-in interceptors for logging, metrics, panic recovery, error mapping and
+// authentication. Do not replace the codec or pass grpc.InTapHandle. Configure TLS in
+// Config.Security, because passing grpc.Creds disables MaxClientConnections and MaxBufferBytes.
 func New(cfg Config, opts ...grpc.ServerOption) (*Server, error) {
 	if cfg.DrainTimeout <= 0 || cfg.MaxConnectionAge < 0 {
 		return nil, fmt.Errorf("invalid configuration: DrainTimeout (%v) must be positive and MaxConnectionAge (%v) must not be negative",
@@ -151,12 +153,14 @@ func New(cfg Config, opts ...grpc.ServerOption) (*Server, error) {
 // lifecycle; do not call its Run method.
 func (s *Server) Broker() *broker.Broker { return s.broker }
 
-// Relay returns the relay, for reloading its configuration and reading its status. The Server
-// starts and stops it.
+// Relay returns the component that runs the sources, routers, destinations and schedules in
+// Config.Relay. Use it to reload that configuration and to read status. The Server starts and stops
+// the relay.
 func (s *Server) Relay() *relay.Relay { return s.relay }
 
-// Run runs the broker without a listener until ctx ends. It then drains for at most
-// Config.DrainTimeout and returns nil.
+// Run runs the broker without a listener until ctx ends. It then shuts down gracefully, waiting at
+// most Config.DrainTimeout for work in progress, and returns nil. Run returns an error if the
+// Server has already been started or if the relay (see [Server.Relay]) fails to start.
 func (s *Server) Run(ctx context.Context) error { return s.ServeListeners(ctx, Listeners{}) }
 
 // Serve is like Run, but also serves gRPC on lis. It returns an error if the listener fails, or
@@ -171,7 +175,8 @@ type Listeners struct {
 	// HTTP serves the HTTP/JSON API and the web console. The gRPC options passed to [New] do not
 	// apply to it, so its requests bypass the application's interceptors.
 	HTTP net.Listener
-	// Inbox serves the relay's webhook sources, which verify requests with their own secrets.
+	// Inbox receives webhooks for the sources in Config.Relay. It uses the TLS settings in
+	// Config.Security, but each source configures how its requests are authenticated.
 	Inbox net.Listener
 }
 
@@ -196,7 +201,8 @@ func (s *Server) run(ctx context.Context, lis Listeners) error {
 	}
 	var wg sync.WaitGroup
 	defer wg.Wait()
-	// The drain starts when ctx ends. Background work must continue during it, so detach from ctx.
+	// Graceful shutdown starts when ctx ends. Background work must continue during shutdown, so it
+	// uses a context that is not cancelled with ctx.
 	background, stop := context.WithCancel(context.WithoutCancel(ctx))
 	defer stop()
 	wg.Go(func() { s.authn.Run(background) })
@@ -233,8 +239,9 @@ func (s *Server) run(ctx context.Context, lis Listeners) error {
 	}
 }
 
-// drain stops deliveries, gives workers time to settle, rejects new RPCs, and finally aborts the
-// RPCs that outlast DrainTimeout.
+// drain shuts the server down gracefully. It stops delivering messages and gives workers time to
+// report the outcome of the messages that they have claimed. It then rejects new RPCs, and aborts
+// the RPCs that are still running when DrainTimeout expires.
 func (s *Server) drain(ctx context.Context) {
 	logger := s.cfg.Logger
 	logger.InfoContext(ctx, "draining", "timeout", s.cfg.DrainTimeout.String())

@@ -13,8 +13,8 @@ import (
 const maxHTTPConnections = 256
 
 // newHTTPServer returns a server whose clients can use only a bounded amount of memory. At the
-// connection limit it closes the oldest connection. Refusing new ones would let an attacker make
-// liveness probes fail.
+// connection limit it closes the oldest connection. If it refused new connections instead, an
+// attacker could hold every connection open and make liveness probes fail.
 func newHTTPServer(handler http.Handler, logger *slog.Logger) *http.Server {
 	var mu sync.Mutex
 	var open []net.Conn

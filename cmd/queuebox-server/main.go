@@ -211,8 +211,8 @@ func printError(stderr io.Writer, err error, code int) int {
 	return code
 }
 
-// formatHelp appends an option's default and environment variable to its help. Kong's env tag
-// cannot be used for this, because kong would then read the variable itself.
+// formatHelp appends an option's default and environment variable to its help. Kong's env tag would
+// also show the variable, but it would make kong read the variable and bypass config.Loader.
 func (a *app) formatHelp(value *kong.Value) string {
 	if value.Flag == nil || !a.loader.Known(value.Name) {
 		return value.Help

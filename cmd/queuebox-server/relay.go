@@ -23,7 +23,8 @@ func protocols() []relay.Protocol {
 	return []relay.Protocol{webhook.Protocol(), kafka.Protocol(), amqp.Protocol(), nats.Protocol()}
 }
 
-// loadRelay parses the relay's sections of the configuration file. It returns nil if path is empty.
+// loadRelay reads the configuration file at path and parses the sections that configure the relay,
+// such as its sources and destinations. It returns nil if path is empty.
 func loadRelay(path string) (*relay.Config, error) {
 	if path == "" {
 		return nil, nil //nolint:nilnil // the file is optional

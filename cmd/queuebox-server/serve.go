@@ -25,7 +25,7 @@ type serveCmd struct {
 	config.Options
 }
 
-// Run runs the server until the process receives a signal, then shuts it down gracefully.
+// Run runs the server until the process receives SIGINT or SIGTERM, then shuts it down gracefully.
 func (c *serveCmd) Run(a *app) error {
 	if err := a.loader.Finish(&c.StorageOptions, &c.ConnectionOptions); err != nil {
 		return usageError{err}

@@ -9,8 +9,8 @@ import (
 // version is set by the build: -ldflags "-X main.version=v1.2.3".
 var version = "dev"
 
-// versionText returns the version set by the linker, or else the module version recorded by go
-// install.
+// versionText returns the version set by the linker. If none was set, it returns the module version
+// that the go command recorded in the binary, or "dev" as a last resort.
 func versionText() string {
 	if version != "dev" {
 		return version

@@ -24,7 +24,8 @@ func (a *api) openAPI() ([]byte, error) {
 		return nil, fmt.Errorf("base.yaml: %w", err)
 	}
 	paths, schemas := doc["paths"].(object), doc["components"].(object)["schemas"].(object)
-	// Describe only the types that the unary RPCs use.
+	// The generator adds a type's schema on first use, so the description contains only the types
+	// that the unary RPCs use.
 	g := schemaGenerator{schemas: schemas}
 	content := func(m protoreflect.MessageDescriptor) object {
 		return object{"application/json": object{"schema": g.message(m)}}
@@ -57,10 +58,10 @@ type schemaGenerator struct {
 	err     error
 }
 
-// addOptions adds the fields of request to operation as query parameters. The operation is the
-// enqueue route that takes the raw payload as its body, so it needs the other fields in its URL.
-// addOptions skips map fields, whose parameters OpenAPI cannot express; base.yaml describes those
-// in prose.
+// addOptions adds fields of request to operation as query parameters. The operation is the enqueue
+// route whose body is the raw payload. addOptions skips the fields that this route takes from the
+// path, the body or a header. It also skips map fields, which base.yaml describes in prose because
+// OpenAPI cannot express their parameters.
 func (g *schemaGenerator) addOptions(operation object, request protoreflect.MessageDescriptor) {
 	for _, f := range all(request.Fields()) {
 		if !f.IsMap() && !slices.Contains([]protoreflect.Name{"queue", "payload", "content_type", "idempotency_key"}, f.Name()) {

@@ -149,8 +149,9 @@ func (o *Options) checkProtected(option, address string) error {
 	return nil
 }
 
-// Unprotected describes what the API listeners lack, such as "no encryption", and the flags that
-// would provide it. Both results are empty if they have encryption and authentication.
+// Unprotected describes the protection that the API listeners lack, such as "no encryption", and
+// names the flags that would provide it. Both results are empty if encryption and authentication
+// are configured.
 func (o *SecurityOptions) Unprotected() (missing, flags string) {
 	encrypted := o.TLSCert != "" || o.BehindTLSProxy
 	switch {

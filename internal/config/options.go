@@ -1,6 +1,7 @@
-// Package config defines and loads the options of queuebox-server. Each field of [Options] yields a
-// flag, a QUEUEBOX_ variable, a configuration file key, help text and a reference entry. Flags
-// override variables, which override the file.
+// Package config defines and loads the options of queuebox-server. Each option is a tagged field in
+// one of the structs that [Options] embeds. The field defines a flag, a QUEUEBOX_ environment
+// variable, a configuration file key and the option's documentation. Flags override environment
+// variables, which override the configuration file.
 //
 // To load options, pass a [Loader] to kong as a resolver, then call [Loader.Finish].
 package config

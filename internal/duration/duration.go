@@ -1,4 +1,5 @@
-// Package duration parses and formats durations for people. Unlike package time, it supports days.
+// Package duration parses and formats human-readable durations. Unlike package time, it supports
+// days.
 package duration
 
 import (

@@ -4,8 +4,8 @@
 //
 // A larger fixed GOGC would waste gigabytes once the heap grows. Instead, [Tune] adjusts GOGC after
 // each collection so that the process can allocate a fixed number of bytes, called the headroom,
-// before the next one. If a third of the live heap is more than the headroom, the process can
-// allocate that much instead.
+// before the next collection. A large heap gets more room: the process can always allocate about a
+// third of the live heap's size.
 package gctune
 
 import (
@@ -19,8 +19,8 @@ import (
 const Headroom = 48 << 20
 
 // Bounds on the GC percentage (GOGC). minPercent keeps a large heap from being collected too often.
-// maxPercent is needed because the runtime lets even a tiny heap grow to 4 MiB * GOGC/100, which
-// should not exceed Headroom.
+// maxPercent keeps a tiny heap from growing past Headroom: the runtime does not start a collection
+// until the heap reaches 4 MiB * GOGC/100, which equals Headroom at maxPercent.
 const (
 	minPercent = 33
 	maxPercent = 1200

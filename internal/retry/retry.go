@@ -6,8 +6,9 @@
 //		}
 //	}
 //
-// The loop body decides which errors to retry. If ctx is cancelled, the loop ends and the caller
-// still has the last attempt's error, which may indicate whether a transaction committed.
+// The loop body decides which errors to retry. If ctx is cancelled, the loop ends and err still
+// holds the last attempt's error rather than ctx.Err(). A caller may need that error, for example
+// to tell whether the last attempt could have committed a transaction.
 package retry
 
 import (

@@ -17,7 +17,7 @@ type Role string
 const (
 	// Producer enqueues messages and waits for their outcome.
 	Producer Role = "producer"
-	// Worker claims, renews and settles messages.
+	// Worker claims messages, renews their leases and reports their outcome.
 	Worker Role = "worker"
 	// Observer reads queues, statistics and messages, but not payloads or results.
 	Observer Role = "observer"
@@ -83,9 +83,10 @@ const Unlimited = -1
 // Limits restricts one principal's use of one replica. In a Principal, a zero field selects the
 // server's default. In the server's defaults, a zero field means no limit.
 type Limits struct {
-	// Rate is the maximum number of calls per second. A batch counts as one call. Renewals,
-	// settlements and stream requests do not count toward Rate. Each of the three has its own
-	// limit, which is 10 times Rate or 1,000 per second, whichever is higher.
+	// Rate is the maximum number of calls per second. A batch counts as one call. Three kinds of
+	// request do not count toward Rate: lease renewals, reports of a message's outcome, and
+	// requests sent on an open stream. Each kind has its own limit, which is 10 times Rate or 1,000
+	// per second, whichever is higher.
 	Rate float64 `json:"rate,omitempty" yaml:"rate,omitempty"`
 	// Waiters is the maximum number of Claim and WaitMessage calls that wait at the same time.
 	Waiters int `json:"waiters,omitempty" yaml:"waiters,omitempty"`
@@ -108,7 +109,7 @@ func (l Limits) Validate() error {
 // be modified after its first use.
 type Principal struct {
 	// Name identifies the principal in the audit log. Principals with the same name share their
-	// limits and count as one caller when a claim request is retried with the same claim id.
+	// limits. One of them can also retry another's claim request by sending the same claim id.
 	Name string
 	// Grants lists everything that the principal may do.
 	Grants []Grant

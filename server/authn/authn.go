@@ -88,17 +88,18 @@ type cacheKey struct {
 // credential holds the verified contents of a token or certificate.
 type credential struct {
 	identities []identity
-	// signer is the fingerprint of the CA or issuer key. It is zero for a token in the auth file.
+	// signer is the fingerprint of the client CA or OIDC issuer key that signed the credential. It
+	// is zero for a token in the auth file.
 	signer digest
-	// name and expires, if set, override the values from the auth file.
+	// name and expires, if set, override the principal's name and expiry time in the auth file.
 	name    string
 	expires time.Time
 }
 
-// binding records the principal that was found in the auth file for a credential's identities. It
-// lets a later reload of the file revoke that principal. Credentials with the same identities and
-// signer share one binding. Bindings are stored outside the cache, because a stream can stay open
-// after its credential is evicted.
+// binding records the principal that the auth file gave to a credential, so that a later reload can
+// revoke that principal. Credentials with the same identities and signer share one binding.
+// Bindings are stored outside the credential cache, because revocation must still end an open
+// stream whose credential has been evicted from the cache.
 type binding struct {
 	identities []identity
 	signer     digest

@@ -41,7 +41,7 @@ type issuer struct {
 // issuerState is an immutable record of the latest fetch of the issuer's keys.
 type issuerState struct {
 	keys   []signingKey
-	failed bool // if set, keys is the result of an earlier fetch
+	failed bool // the latest fetch failed, so keys still holds the result of an earlier one
 	// A send on request starts a fetch, and fetched is closed when that fetch ends. Both channels
 	// are nil while callers may not request a fetch.
 	request, fetched chan struct{}
@@ -68,7 +68,8 @@ func newIssuer(cfg Config) (*issuer, error) {
 	return i, nil
 }
 
-// allowFetch lets callers of keysFor request a fetch and wait for it.
+// allowFetch stores keys in a new state that lets keysFor request a fetch of the issuer's keys. It
+// returns the channel on which the request arrives.
 func (i *issuer) allowFetch(keys []signingKey) (request <-chan struct{}) {
 	state := &issuerState{keys: keys, request: make(chan struct{}, 1), fetched: make(chan struct{})}
 	i.state.Store(state)
@@ -232,7 +233,8 @@ func stringsOf(token *oidc.IDToken, claim string) []string {
 	return nil
 }
 
-// issuerTransport requires HTTPS for every request, including redirects, and limits response sizes.
+// issuerTransport limits the size of responses. It also requires HTTPS for every request, including
+// redirects, unless the host is a loopback address.
 type issuerTransport struct{ next http.RoundTripper }
 
 func (t issuerTransport) RoundTrip(req *http.Request) (*http.Response, error) {

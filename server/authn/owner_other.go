@@ -4,5 +4,6 @@ package authn
 
 import "os"
 
-// copyOwner does nothing. On Windows, the new file inherits its directory's permissions.
+// copyOwner does nothing on non-Unix systems. On Windows, a new file inherits the permissions of
+// its directory.
 func copyOwner(*os.File, os.FileInfo) error { return nil }

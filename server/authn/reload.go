@@ -18,7 +18,8 @@ import (
 const pollInterval = 500 * time.Millisecond
 
 // watchedFile is a file that is reloaded when its contents change. A certificate and its key count
-// as one file. Comparing contents also detects the symlink swaps that update a Kubernetes Secret.
+// as one file. Changes are detected by comparing contents, which works even when Kubernetes updates
+// a mounted Secret by replacing a symbolic link.
 type watchedFile struct {
 	label, description string
 	paths              []string

@@ -15,8 +15,8 @@ const staleLockAge = time.Minute
 // replaceFile atomically replaces a file with the result of change. It keeps the file's owner and
 // mode, and follows symbolic links. A missing file is treated as empty and created with mode 0600.
 //
-// The new contents are written to PATH.lock, which is then renamed to PATH. Only one process can
-// create that file at a time, so concurrent updates are serialized.
+// The new contents are written to PATH.lock, which is then renamed to PATH. A process waits while
+// PATH.lock exists, so concurrent updates are serialized.
 func replaceFile(path string, change func([]byte) ([]byte, error)) error {
 	if target, err := filepath.EvalSymlinks(path); err == nil {
 		path = target

@@ -43,7 +43,7 @@ func (t tokenEntry) id() string { return strings.ToLower(t.SHA256[:idLength]) }
 
 // CreateToken adds a token to a principal in the auth file and returns the secret. It creates the
 // file and the principal if necessary. A new principal needs grants. For an existing principal,
-// grants must be empty or equal to its current grants. A zero expires means never.
+// grants must be empty or equal to its current grants. If expires is zero, the token never expires.
 //
 // A principal's name has up to 128 letters, digits and the characters _.@/- and starts with a
 // letter or digit. Concurrent updates are safe. After an error, the file is unchanged.
@@ -183,8 +183,9 @@ func child(mapping *yaml.Node, key string, kind yaml.Kind) *yaml.Node {
 	return value
 }
 
-// placeLineComments moves each end-of-line comment to the node on which the YAML encoder can write
-// it. For a non-empty list or mapping, that node is the key. For an empty one, it is the value.
+// placeLineComments moves end-of-line comments to where the YAML encoder can write them. It handles
+// each key whose value is a block-style list or mapping. The comment goes on the value if the value
+// is empty, and otherwise on the key.
 func placeLineComments(node *yaml.Node) {
 	for i, value := range node.Content {
 		placeLineComments(value)

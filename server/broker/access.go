@@ -90,7 +90,7 @@ var rules = [...]struct {
 }
 
 // begin is the first step of every operation. It checks the caller's credential and call rate. It
-// also stores the action in c, so that the resolver can authorize each queue in the request.
+// also stores the action in c, where [env.authorize] reads it to check access to each queue.
 func (e *env) begin(ctx context.Context, c *Caller, a action) error {
 	c.action = a
 	err := e.checkCredential(ctx, c)
@@ -160,8 +160,8 @@ func (e *env) authorizeTargets(ctx context.Context, c Caller, ms []NewMessage) (
 	return 0, nil
 }
 
-// deny writes an audit record that c lacks a role, and returns the error. The queue argument is ""
-// if the request named no queue.
+// deny returns a permission error that names the role c lacks, and records the error in the audit
+// log. The queue argument is "" if the request named no queue.
 func (e *env) deny(ctx context.Context, c *Caller, queue string) error {
 	if c.action == 0 {
 		return AsError(errors.New("bug: the operation checked access to a queue before env.begin recorded its action"))
@@ -192,7 +192,7 @@ func (e *env) checkCredential(ctx context.Context, c *Caller) *Error {
 	case p.Revoked != nil && p.Revoked.Err() != nil:
 		return errorf(ReasonUnauthenticated, "the credential of principal %q was revoked or its grants changed; retry with a valid credential", p.Name).with("cause", "REVOKED")
 	case p.Expires.IsZero():
-	case !e.now().Before(p.Expires), errors.Is(context.Cause(ctx), errExpired): // the clock may have been set back after the expiry timer fired
+	case !e.now().Before(p.Expires), errors.Is(context.Cause(ctx), errExpired): // a ctx cancelled with errExpired stays expired even if the clock is set back
 		return errorf(ReasonUnauthenticated, "the credential of principal %q expired at %s; retry with a new credential", p.Name, formatTime(p.Expires)).with("cause", "EXPIRED")
 	}
 	return nil

@@ -47,8 +47,8 @@ type Caller struct {
 	// ReconnectAt, if set, is the time at which the broker asks the worker to replace its streams
 	// with new ones (T5).
 	ReconnectAt time.Time
-	// ExistingQueuesOnly stops the caller's enqueues and follow-ups from creating a missing queue,
-	// even if Config.CreateQueues is set.
+	// ExistingQueuesOnly stops the caller from creating a missing queue by enqueueing to it, even if
+	// Config.CreateQueues is set. It also applies to messages enqueued as part of a settlement.
 	ExistingQueuesOnly bool
 
 	action action // the operation in progress; set by env.begin

@@ -17,9 +17,9 @@ const (
 	// A bulk request modifies up to bulkPageSize messages per storage call. A dry run counts up to
 	// bulkCountPageSize messages per call.
 	bulkPageSize, bulkCountPageSize = 500, 10_000
-	// bulkTimeout limits the duration of one bulk request. The server closes a connection that is
-	// too old after a grace period. With the default MaxConnectionAge, a bulk request ends within
-	// that period.
+	// bulkTimeout limits the duration of one bulk request. When the server retires an old gRPC
+	// connection, running calls get a grace period to finish. bulkTimeout is shorter than that
+	// period with the default server.Config.MaxConnectionAge.
 	bulkTimeout = 5 * time.Minute
 	// bulkSlack is the time reserved for returning a partial result before the caller's deadline.
 	bulkSlack = time.Second
@@ -28,7 +28,8 @@ const (
 // BulkRequest selects the messages to redrive, purge, reschedule or replay.
 type BulkRequest struct {
 	Queue string
-	// Filter must not be empty, so that an omitted field cannot affect a whole queue.
+	// Filter must not be empty, so that a caller who forgets to set it does not change every
+	// message in the queue.
 	Filter Filter
 	// MaxMessages limits the messages affected. Zero means all that match.
 	MaxMessages int64
@@ -52,10 +53,9 @@ type RedriveRequest struct {
 	Spread time.Duration
 }
 
-// BulkResult reports the progress of a bulk operation. These operations use many small
-// transactions. An operation stops early and sets More if the context's deadline is near, five
-// minutes have passed, the broker drains, the caller's credential becomes invalid, or storage fails
-// after some progress.
+// BulkResult reports the progress of a bulk operation, which runs as many small transactions. The
+// operation stops early and sets More if the context's deadline is near, five minutes have passed,
+// the broker drains, the caller's credential becomes invalid, or storage fails after some progress.
 type BulkResult struct {
 	Count int64
 	// More reports that matching messages may remain. Repeat the request to continue.
@@ -152,9 +152,9 @@ type RescheduleRequest struct {
 // RescheduleResult reports the progress of a reschedule.
 type RescheduleResult struct {
 	BulkResult
-	// AvailableTime is the messages' new ready time. It is zero if the request was to make them
-	// ready immediately. If More is set, repeat the request with this time instead of a Delay.
-	// Messages that already have this time are skipped.
+	// AvailableTime is the requested ready time. It is zero if the request set neither Delay nor
+	// AvailableTime. If More is set, repeat the request with this time instead of a Delay, so that
+	// the messages already rescheduled are skipped.
 	AvailableTime time.Time
 }
 
@@ -215,7 +215,7 @@ type bulkJob struct {
 	caller  Caller
 	req     BulkRequest
 	filter  storage.ListMessagesParams
-	noMatch bool // the filter lists only ids from other queues
+	noMatch bool // nothing can match: every message id in the filter belongs to another queue
 	// page processes up to limit messages in one storage call. The after argument is the cursor
 	// that the previous call returned, or 0. The done argument is the number of messages that
 	// earlier calls processed.

@@ -18,7 +18,7 @@ type cache[K comparable, V any] struct {
 	ttl, timeout time.Duration
 	load         func(context.Context, K) (V, error)
 	// newer, if set, reports whether a is more recent than b. The cache uses it to decide whether
-	// to replace an entry. If newer is nil, the higher sequence number wins.
+	// to replace an entry. If newer is nil, the cache compares the entries' sequence fields.
 	newer   func(a, b V) bool
 	flights singleflight.Group
 

@@ -47,7 +47,7 @@ func newCapacity(e *env, store storage.Inspector) *capacity {
 		c.mu.Unlock()
 		st, err := store.LiveStats(ctx, id, false)
 		if errors.Is(err, storage.ErrQueueNotFound) {
-			return n, 0, nil // not an error here: the insert will fail, and the producer then reloads the queue (I2)
+			return n, 0, nil // let the enqueue fail in storage, so that Producer looks up the queue by name again (I2)
 		}
 		n.live = st.Live()
 		return n, n.live, err

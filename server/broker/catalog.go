@@ -53,9 +53,9 @@ func (c *catalog) findInto(ctx context.Context, name string, q *storage.Queue) (
 	return true, nil
 }
 
-// resolver looks up queues on behalf of one caller. Every operation reaches its queues through a
-// resolver, including queues named in batch items, follow-ups and stream requests. The resolver
-// authorizes each name before it reads the cache or the database (A6).
+// resolver looks up queues on behalf of one caller. Given a queue name, it checks the caller's
+// access before it reads the cache or the database (A6). Operations use it for the queues that a
+// request names, including those in batch items and stream requests.
 type resolver struct {
 	catalog *catalog
 	caller  Caller
@@ -69,8 +69,8 @@ func (r resolver) find(ctx context.Context, name string) (q storage.Queue, found
 	return q, found, err
 }
 
-// findInto is like find, but stores the queue in q. Returning a Queue by value would double the
-// stack size of many waiting claims.
+// findInto is like find, but stores the queue in q. A Queue is large, and returning it by value
+// would double the goroutine stack size of a waiting claim request.
 func (r resolver) findInto(ctx context.Context, name string, q *storage.Queue) (found bool, err error) {
 	if err := r.catalog.env.authorize(ctx, &r.caller, name); err != nil {
 		return false, err
@@ -94,9 +94,9 @@ func (c *catalog) forgetTargets(ms []NewMessage) {
 	}
 }
 
-// owner returns the named queue, to which the message ref is expected to belong, or the zero Queue
-// if the queue does not exist. If the cached queue's id differs from ref.QueueID, the cache may be
-// stale, so owner reads the queue from the database.
+// owner looks up the named queue, which is expected to contain the message that ref identifies. It
+// returns the zero Queue if the queue does not exist. If the cached queue's id differs from
+// ref.QueueID, the cache may be stale, so owner reads the queue from the database.
 func (r resolver) owner(ctx context.Context, name string, ref storage.Ref) (storage.Queue, error) {
 	q, found, err := r.find(ctx, name)
 	if found && !contains(q, ref) {
@@ -208,7 +208,7 @@ func (r resolver) target(ctx context.Context, t Target) (storage.Ref, error) {
 	return e.cfg.Store.FindByKey(call, q.ID, t.IdempotencyKey)
 }
 
-// contains reports whether queue q exists and ref has its queue id.
+// contains reports whether ref identifies a message of queue q. It is false for the zero Queue.
 func contains(q storage.Queue, ref storage.Ref) bool { return q.ID != 0 && q.ID == ref.QueueID }
 
 // findTargets looks up the destination queue of each message. If the queue exists, findTargets sets

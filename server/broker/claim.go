@@ -101,8 +101,8 @@ type ClaimResult struct {
 func (r *ClaimResult) LeaseClock() time.Time { return r.Now.Add(time.Since(r.sent)) }
 
 // Claim leases ready messages and returns as soon as there is at least one. An empty, paused or
-// unknown queue yields an empty result, not an error. If ctx ends first, messages already claimed
-// for the request become ready again without losing an attempt (C15).
+// unknown queue yields an empty result, not an error. If ctx ends before Claim returns messages
+// that it has claimed, they become ready again and the delivery attempt is not counted (C15).
 func (w *Worker) Claim(ctx context.Context, c Caller, r ClaimRequest) (res ClaimResult, err error) {
 	defer wrapError(ctx, &err)
 	// The steps before and after the wait are separate functions that take pointers. This keeps the
@@ -165,14 +165,14 @@ func (w *Worker) parseClaim(ctx context.Context, c *Caller, r *ClaimRequest, req
 func (w *Worker) finishClaim(ctx context.Context, c *Caller, queue string, got *dispatch.Result, out *ClaimResult) error {
 	res := w.accept(queue, *got)
 	if len(res.Messages) == 0 {
-		res.Now = time.Time{} // discard the database time, which may date from the previous poll
+		res.Now = time.Time{} // the dispatcher's database time may be stale, so estimate the current one
 		if err := w.clock.fill(ctx, &res.Now); err != nil {
 			return err
 		}
 		res.Empty = w.emptyReason(ctx, *c, queue, *got)
 	}
 	if err := w.interrupted(ctx, c); err != nil {
-		w.dispatch.Unclaim(*got) //nolint:contextcheck // the unclaim outlives the request
+		w.dispatch.Unclaim(*got) //nolint:contextcheck // the messages must return to the queue even if ctx has ended
 		return err
 	}
 	w.metrics.claimed(queue, len(res.Messages))
@@ -198,7 +198,7 @@ func (w *Worker) resolve(ctx context.Context, c Caller, r *dispatch.Request) err
 		_, err = r.LeaseFor(r.Queue)
 	}
 	if r.MaxPayloadBytes >= w.cfg.maxResponseBytes() {
-		r.MaxPayloadBytes = 0 // redundant with the response size limit, and it would prevent batching
+		r.MaxPayloadBytes = 0 // drop a byte limit that the response size limit already enforces, so that the request can be batched
 	}
 	return err
 }

@@ -134,7 +134,7 @@ func (c *Config) validate() error {
 	return nil
 }
 
-// maxResponseBytes limits the encoded size of a claim result or a page of messages. The result is
-// 3.5 MiB, below the 4 MiB that gRPC clients accept by default, unless MaxPayloadBytes requires
-// more.
+// maxResponseBytes returns the limit on the encoded size of a claim response or a page of messages.
+// The limit is 3.5 MiB, because gRPC clients accept 4 MiB by default. It is higher if a payload of
+// MaxPayloadBytes needs more room.
 func (c *Config) maxResponseBytes() int64 { return max(7<<19, c.MaxPayloadBytes+1<<20) }

@@ -182,7 +182,8 @@ func AsError(err error) *Error {
 	return e
 }
 
-// wrapError converts *err to an Error or a context error. Every exported operation defers it.
+// wrapError converts a non-nil *err to an *Error. If ctx has ended and *err does not already
+// contain an *Error, it sets *err to ctx.Err() instead. The broker's request methods defer it.
 func wrapError(ctx context.Context, err *error) {
 	if *err == nil {
 		return

@@ -21,8 +21,8 @@ type Explanation struct {
 	// EarliestClaim is the earliest time at which the message can be claimed, or zero if that
 	// cannot be predicted.
 	EarliestClaim time.Time
-	// Ahead is the number of ready messages that would be claimed before this one, or -1 if there
-	// are more than 10,000.
+	// Ahead is the number of ready messages that would be claimed before this one. It is -1 if
+	// there are more than 10,000, and 0 if this message is not ready.
 	Ahead int64
 }
 

@@ -86,9 +86,9 @@ func (in *Inspector) ExplainQueue(ctx context.Context, c Caller, queue string) (
 	return d.explain(), nil
 }
 
-// diagnose gathers the facts that explain why the messages of q are waiting. It starts with the
-// given sample of messages. Where relevant, it adds the queue's workers, limits and size, and any
-// outage of the external system to which the relay delivers the queue's messages.
+// diagnose gathers the facts that explain why the messages of q are waiting, starting from the
+// given sample of messages. Where relevant, it adds the queue's workers, limits and size. If
+// QueueBox delivers the queue's messages to an external system, it also records any outage there.
 func (in *Inspector) diagnose(ctx context.Context, q storage.Queue, sample *storage.QueueSample) (d *diagnosis, err error) {
 	d = &diagnosis{QueueSample: *sample, queue: q}
 	if in.destinationOutage != nil {
@@ -151,8 +151,8 @@ func (d *diagnosis) explain() QueueExplanation {
 		d.add(QueueFinding{Cause: CauseDestinationFailing, Problem: true}, "%s", d.outage)
 	}
 	d.explainAttempts()
-	// The relay stops claiming messages while their destination is down. Skip explainBacklog during
-	// such an outage, because it would blame the backlog on the workers.
+	// While an external destination such as a webhook is down, QueueBox stops claiming the messages
+	// bound for it. Skip explainBacklog then, because it would blame the workers.
 	if d.Ready > 0 && !d.queue.Paused && d.outage == "" {
 		d.explainBacklog()
 	}

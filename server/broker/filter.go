@@ -19,8 +19,8 @@ type Filter struct {
 	MinCreateTime time.Time // inclusive
 	MaxCreateTime time.Time // exclusive
 	MessageIDs    []string
-	// Attributes lists entries that a message must all have. Attributes are not indexed, so a
-	// listing with this filter may return empty pages before its last page.
+	// Attributes selects the messages that have all of these key-value pairs. Attributes are not
+	// indexed, so ListMessages has to scan for matches and may return empty pages before the last.
 	Attributes map[string]string
 }
 
@@ -79,8 +79,8 @@ func restrict(p *storage.ListMessagesParams, q storage.Queue, refs []storage.Ref
 
 func filterable(s storage.State) bool { return s != storage.StateSettling && StateName(s) != "" }
 
-// StateName returns the lowercase API name of a state, or "" if the state is invalid. The API has
-// no name for StateSettling, so that state is reported as "processing".
+// StateName returns the lowercase API name of a state, or "" if the state is invalid.
+// [storage.StateSettling] is internal and has no API name, so it is reported as "processing".
 func StateName(s storage.State) string {
 	return map[storage.State]string{
 		storage.StatePending: "pending", storage.StateProcessing: "processing", storage.StateSettling: "processing",

@@ -8,11 +8,12 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// resolveFollowUps looks up or creates the destination queue of each follow-up message in s, which
-// is item i of the request. It reports whether s should be sent to storage.
+// resolveFollowUps looks up or creates the destination queues of s.FollowUps, the messages to
+// enqueue when s completes its message. i is the index of s in the request. resolveFollowUps
+// reports whether s should be sent to storage.
 //
-// Queues are created outside the settlement's transaction, so resolveFollowUps verifies the claim
-// before it creates a queue. Otherwise stale or forged tokens could create queues until MaxQueues
+// A new queue remains even if the settlement then fails, so resolveFollowUps verifies the claim
+// first. Otherwise a caller with stale or forged claim tokens could create queues until MaxQueues
 // is reached.
 func (b *settleBatch) resolveFollowUps(ctx context.Context, i int, s *storage.Settlement) (bool, error) {
 	r, queues := b.resolver(b.caller.as(actFollowUp)), make(map[string]storage.Queue, 1)

@@ -27,15 +27,14 @@ const (
 	// fails. The time is limited because Prometheus queries take the maximum across replicas, so
 	// one replica's stale count could hide the current counts of the others.
 	failedCountTTL = time.Minute
-	// If counting a queue's messages last took no longer than cheapCount, recount always counts
-	// them again instead of returning the previous result.
+	// cheapCount is the longest that counting a queue's messages can take and still be considered
+	// cheap. queueGauges.recount always repeats a cheap count instead of reusing its result.
 	cheapCount = 20 * time.Millisecond
 )
 
 // queueGauges is a Prometheus collector for the depth, age and pause state of every queue. It
-// queries the database only when Prometheus scrapes it or the Monitor needs its counts.
-//
-// Unlike countCache, it counts one queue at a time and limits the total load across all queues.
+// queries the database only on demand: for a scrape, for the Monitor or for Broker.GaugeCounts. A
+// refresh counts the messages of one queue at a time, and is paced to limit the database load.
 type queueGauges struct {
 	*env
 	idle *maintenance.IdleStore // nil unless Config.IdlePollInterval is set
@@ -49,9 +48,9 @@ type queueGauges struct {
 	// refreshed is closed when the running refresh ends. It is nil if no refresh is running.
 	refreshed   chan struct{}
 	nextRefresh time.Time
-	// idlePoll limits an idle replica to one refresh per idle polling interval. It is the time that
-	// idle.NextPoll returned when the last successful refresh started. No refresh starts while
-	// NextPoll returns the same nonzero time.
+	// idlePoll is the result of idle.NextPoll at the start of the last successful refresh. On an
+	// idle replica, no refresh starts until NextPoll returns a different time. This limits the
+	// replica to one refresh per Config.IdlePollInterval.
 	idlePoll time.Time
 	failing  bool // the last refresh returned an error
 }
@@ -64,7 +63,8 @@ type queueCount struct {
 	// lease and maxMessages are the queue's DefaultLease and MaxMessages settings.
 	lease       time.Duration
 	maxMessages int64
-	// blockOnDead reports that a dead letter blocks its ordering key.
+	// blockOnDead reports whether the queue is configured so that a dead letter blocks later
+	// messages with the same ordering key.
 	blockOnDead bool
 
 	stats storage.QueueStats // AsOf is zero until a count has succeeded
@@ -279,16 +279,16 @@ func (g *queueGauges) list(ctx context.Context) error {
 
 // due returns the queues whose message counts need a refresh, least recently tried first.
 //
-// Each queue has its own refresh interval. The intervals are chosen so that counting keeps one
-// database connection busy for 1/countTTLFactor of the time. A queue's interval is proportional to
-// the square root of its last count's duration. A very large queue is therefore counted less often,
-// and hardly delays the counts of small queues.
+// Each queue has its own refresh interval, proportional to the square root of the time that its
+// last count took. A very large queue is therefore counted less often than a small one. The
+// intervals are scaled so that counting keeps one database connection busy for 1/countTTLFactor of
+// the time.
 //
-// An interval is capped at countTTLFactor times the duration of counting every queue once. Without
-// the cap, one slow queue among thousands would rarely be refreshed. The cap at most doubles the
-// load.
+// No interval exceeds countTTLFactor times the time needed to count every queue once. Without this
+// cap, one slow queue among thousands would rarely be refreshed. In the worst case, the cap doubles
+// the load.
 //
-// A queue is not due if the Monitor has just counted it for a QueueSummary.
+// A queue is not due if the Monitor counted it for a QueueSummary within the last 2*monitorTTL.
 func (g *queueGauges) due() []queueCount {
 	queues := g.all()
 	now, totalCost, totalWeight := g.now(), time.Duration(0), 0.0
@@ -304,9 +304,9 @@ func (g *queueGauges) due() []queueCount {
 	return queues
 }
 
-// recount returns the counts of one queue. It normally counts the messages again. It returns the
-// previous counts instead if computing them took longer than countWait, or if they were both
-// expensive and computed recently.
+// recount counts the messages of one queue and returns the result. It returns the previous result
+// instead if the previous count took longer than countWait, or if that count was recent and took
+// longer than cheapCount.
 func (g *queueGauges) recount(ctx context.Context, queue *storage.Queue) (storage.QueueStats, error) {
 	g.mu.Lock()
 	q := g.queues[queue.ID]

@@ -19,13 +19,13 @@ type HeartbeatRequest struct {
 	Renewals []Renewal
 }
 
-// Heartbeat serves a stream of lease renewals and responds to each request in order (T1). It also
-// notifies the worker if a claim renewed on the stream is revoked or its message is cancelled (T6).
-// Ending the stream does not affect any lease (T2).
+// Heartbeat serves a stream of lease renewals and responds to each request in order (T1). Once the
+// worker has renewed a claim on the stream, Heartbeat notifies the worker if that claim is revoked
+// or its message is cancelled (T6). Ending the stream does not affect any lease (T2).
 //
 // Heartbeat returns nil after Recv returns io.EOF or shortly after asking the worker to reconnect.
-// It returns an error if a request is invalid, the worker stops reading, or the caller's
-// credential expires or is revoked. Errors from the stream are returned unchanged.
+// It returns an error if a request is invalid, the worker stops reading, or the caller's credential
+// expires or is revoked. Errors from the stream are returned unchanged.
 func (s *Streams) Heartbeat(ctx context.Context, c Caller, stream Stream[HeartbeatRequest]) (err error) {
 	if err := cmp.Or(c.validate(), s.beginUnscoped(ctx, &c, actHeartbeat)); err != nil {
 		return err

@@ -281,7 +281,7 @@ func (m *metrics) enqueued(queue string, duplicate bool) {
 }
 
 func (m *metrics) claimed(queue string, n int) {
-	if n > 0 { // avoid creating a label for a queue that may not exist
+	if n > 0 { // an empty claim may name a queue that does not exist, so create no label for it
 		m.queue(queue).claimed.Add(float64(n))
 	}
 }

@@ -66,8 +66,9 @@ type QueueSummary struct {
 	Warnings []string
 	// Workers has at most 1,000 elements.
 	Workers []WorkerInfo
-	// Running has the five longest-running messages. BlockedKeys has up to five ordering keys that
-	// have a message waiting behind another, starting with keys that a dead letter blocks.
+	// Running lists up to five leased messages, longest-running first. BlockedKeys lists up to five
+	// ordering keys in which one message waits for another. Keys blocked by a dead letter come
+	// first.
 	Running     []storage.SampledMessage
 	BlockedKeys []storage.BlockedKey
 	// History has a point for each summary that this replica computed within [HistoryWindow], oldest
@@ -81,7 +82,8 @@ func (s *QueueSummary) HasProblem() bool { return len(s.Findings) > 0 && s.Findi
 // QueuePoint is one measurement in a queue's history.
 type QueuePoint struct {
 	Time time.Time
-	// Ready includes messages whose lease has expired. Waiting counts delayed and blocked messages.
+	// Ready includes messages whose lease has expired. Waiting counts the messages that are delayed
+	// or are blocked by an earlier message with the same ordering key.
 	Ready, Running, Waiting int64
 	// Enqueued, Completed and Failed are this replica's messages per second since the previous point.
 	// Failed counts attempts that a worker retried or dead-lettered.
@@ -105,9 +107,8 @@ func (m *Monitor) QueueSummary(ctx context.Context, c Caller, queue string) (_ Q
 	if err != nil {
 		return QueueSummary{}, now, err
 	}
-	// If counting a queue's messages is slow, its summary reuses the previous counts (see
-	// queueGauges.recount). To keep those counts up to date, refresh m.ranking, which recounts all
-	// queues in the background.
+	// The summary of a queue that is slow to count reuses the counts stored in m.gauges (see
+	// queueGauges.recount). Refreshing m.ranking updates those counts in the background.
 	m.ranking.refresh(ctx, 0, 0)
 	summaries, err := m.summaries.recent(ctx, q.ID)
 	if err != nil {
@@ -145,9 +146,8 @@ func (m *Monitor) RefreshSummary(ctx context.Context, c Caller, queue string) (e
 
 // summarize computes the entry of m.summaries for one queue. A deleted queue has the zero summary.
 //
-// The cache keeps a result for a multiple of the time that this function took, including its wait
-// on the m.slots semaphore. Summaries are therefore refreshed less often when many queues are being
-// watched.
+// The longer summarize takes, the longer the cache keeps its result. When callers poll many queues,
+// summarize waits longer for the m.slots semaphore, so each summary is refreshed less often.
 func (m *Monitor) summarize(ctx context.Context, id int64) (s QueueSummary, rows int64, err error) {
 	m.slots <- struct{}{}
 	defer func() { <-m.slots }()
@@ -188,10 +188,10 @@ func (m *Monitor) summarize(ctx context.Context, id int64) (s QueueSummary, rows
 	return s, 0, nil
 }
 
-// sampleFront reads the messages that a diagnosis needs: the leased ones and the oldest ready one.
-// They normally come first in claim order, so it reads only the front of the queue. It reads
-// further if the first read appears to have missed a leased message, judging by its result and the
-// message counts in st.
+// sampleFront reads a queue's leased messages and its oldest ready message, for Inspector.diagnose.
+// These messages normally come first in claim order, so sampleFront reads only the front of the
+// queue. If that sample may have missed a leased message, it reads a larger one. st holds the
+// queue's latest message counts.
 func (m *Monitor) sampleFront(ctx context.Context, id int64, st *storage.QueueStats) (storage.QueueSample, error) {
 	call, cancel := m.statement(ctx)
 	defer cancel()
@@ -207,8 +207,8 @@ func (m *Monitor) sampleFront(ctx context.Context, id int64, st *storage.QueueSt
 }
 
 // frontRows returns how many messages to read from the front of a queue to find its leased
-// messages. The result exceeds the number of leases in st, to allow for leases granted since st was
-// computed.
+// messages, at most sampleRows. It adds a margin to the number of leases in st, because workers may
+// have claimed more messages since st was computed.
 func frontRows(st *storage.QueueStats) int {
 	return int(min(2*(st.Leased+st.LeaseExpired)+100, sampleRows))
 }

@@ -13,7 +13,7 @@ import (
 )
 
 const (
-	// DeadLetterSample is the number of dead letters that [Monitor.DeadLetters] examines.
+	// DeadLetterSample is the maximum number of dead letters that [Monitor.DeadLetters] examines.
 	DeadLetterSample = 1000
 	// maxDeadLetterGroups limits the groups that are returned for one queue.
 	maxDeadLetterGroups = 20
@@ -29,7 +29,8 @@ type DeadLetters struct {
 	Sampled int
 	// Partial reports that the groups may not cover all dead letters.
 	Partial bool
-	// Loading reports that the first sample is still being read.
+	// Loading reports that no result is available yet, because the dead letters are still being
+	// read.
 	Loading bool
 
 	loaded bool
@@ -135,8 +136,9 @@ func groupDeadLetters(ms []storage.Message) []DeadLetterGroup {
 	return groups
 }
 
-// causeFilter returns a filter for the dead letters that have the reason and code of m, and an error
-// that contains the longest constant part of pattern.
+// causeFilter returns a filter for dead letters with the same reason and reason code as m. pattern
+// is a result of errorPattern. The filter also requires the error to contain the longest part of
+// pattern that has no "…" placeholder.
 func causeFilter(m *storage.Message, pattern string) Filter {
 	f := Filter{States: []storage.State{storage.StateDead}, DeadReasons: []storage.DeadReason{m.DeadReason}}
 	if m.ReasonCode != "" {

@@ -137,12 +137,12 @@ func (m *Monitor) candidates(ctx context.Context, r *queueRanking, order Overvie
 	return slices.SortedFunc(maps.Values(queues), func(a, b *rankedQueue) int { return cmp.Compare(a.name, b.name) }), err
 }
 
-// summarizePage returns a summary for each queue. For a queue that has no cached summary yet, it
-// returns a partial one with the counts from the ranking.
+// summarizePage returns a summary for each queue in page. If a queue has no cached summary yet, the
+// result is a partial summary built from its entry in page.
 func (m *Monitor) summarizePage(ctx context.Context, page []*rankedQueue) ([]QueueSummary, error) {
 	ids := make([]int64, len(page))
 	for i, q := range page {
-		if ids[i] = q.id; q.id == 0 { // the queue may be newer than the ranking
+		if ids[i] = q.id; q.id == 0 { // the queue may have been created after m.ranking was computed
 			found, _, err := m.catalog.find(ctx, q.name)
 			if err != nil {
 				return nil, err
@@ -198,7 +198,8 @@ func (m *Monitor) rank(ctx context.Context, _ int64) (queueRanking, int64, error
 		m.gauges.refreshAndWait()
 		r.recounted, counts = m.now(), m.gauges.all()
 		if len(counts) == 0 {
-			// Distinguish an empty database from a listing that has failed or is still running.
+			// Either there are no queues, or the refresh has failed or has not listed them yet.
+			// List the queues here to find out.
 			if err := m.gauges.list(ctx); err != nil {
 				return r, 0, err
 			}

@@ -22,7 +22,7 @@ type System struct {
 	Replicas []ReplicaInfo
 	// Warnings lists failing maintenance jobs and other problems that do not affect readiness.
 	Warnings []string
-	// Now is zero if the database did not respond within a second.
+	// Now is the database time, or zero if the database did not respond within a second.
 	Now time.Time
 }
 

@@ -125,8 +125,9 @@ func (o *Operator) RevokeClaim(ctx context.Context, c Caller, queue, messageID s
 	return res.Message, nil
 }
 
-// claimChanged makes every replica reread the message's claim from the database, so that the
-// replica serving the worker's stream reports the revocation or cancellation (T6).
+// claimChanged notifies all replicas that a message's claim was revoked or that its cancellation
+// was requested. The replica that serves the worker's stream then rereads the claim from the
+// database and tells the worker (T6).
 func (o *Operator) claimChanged(ref storage.Ref) {
 	o.leases.Changed([]storage.Ref{ref})
 	o.dispatch.AnnounceClaim(ref)

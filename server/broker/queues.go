@@ -26,8 +26,9 @@ type Queues struct {
 type QueueSpec struct {
 	Name string
 	// Settings are the requested settings. Use Unlimited or Forever to request no limit. A zero
-	// field takes its value from Config.QueueDefaults, with one exception: in an update, a limit of
-	// zero means no limit, so that the result of GetQueue can be written back unchanged.
+	// field normally takes its value from Config.QueueDefaults. In an update, however, a zero limit
+	// means no limit, so that the result of GetQueue can be written back unchanged. Likewise, a
+	// zero Retry.Jitter in an update means no jitter, unless Retry is unset (see HasRetry).
 	Settings storage.QueueSettings
 	// HasRetry marks Settings.Retry as explicitly set. It matters only in an update in which all of
 	// Retry's fields are zero: the queue then gets no jitter instead of the default jitter.
@@ -45,7 +46,8 @@ func ETag(q storage.Queue) string {
 
 func formatETag(n uint64) string { return "v" + strconv.FormatUint(n, 10) }
 
-// CreateQueue creates a queue. It fails with [ReasonQueueExists] or [ReasonQueueLimit].
+// CreateQueue creates a queue. It fails with [ReasonQueueExists] if the name is in use, or with
+// [ReasonQueueLimit] if there are already Config.MaxQueues queues.
 func (qs *Queues) CreateQueue(ctx context.Context, c Caller, spec QueueSpec) (q storage.Queue, err error) {
 	defer wrapError(ctx, &err)
 	if err := qs.begin(ctx, &c, actCreateQueue); err != nil {
@@ -139,8 +141,8 @@ func (qs *Queues) DeleteQueue(ctx context.Context, c Caller, name string, force 
 // etag, UpdateQueue retries after a conflict with a concurrent update.
 const updateAttempts = 5
 
-// UpdateQueue changes the settings that mask lists by API name, such as "default_lease_ms". The
-// single entry "*" selects all settings.
+// UpdateQueue copies selected settings from spec to the queue. Each entry of mask is the API name
+// of a setting, such as "default_lease_ms". The single entry "*" selects all settings.
 func (qs *Queues) UpdateQueue(ctx context.Context, c Caller, spec QueueSpec, mask []string) (q storage.Queue, err error) {
 	defer wrapError(ctx, &err)
 	if err := qs.begin(ctx, &c, actUpdateQueue); err != nil {
@@ -200,7 +202,7 @@ type Page struct {
 	Token string
 }
 
-// ListQueues returns a page of queues in bytewise name order. The token is empty on the last page.
+// ListQueues returns a page of queues in bytewise name order. nextToken is empty on the last page.
 // The list has only the queues on which the caller has the observer role.
 func (qs *Queues) ListQueues(ctx context.Context, c Caller, p Page) (_ []storage.Queue, nextToken string, err error) {
 	defer wrapError(ctx, &err)

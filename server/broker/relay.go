@@ -37,8 +37,8 @@ func (b *Broker) ReportOutages(describe func(queue string) string) {
 	b.env.destinationOutage = describe
 }
 
-// GaugeCounts returns the counts of all queues by name, as a Prometheus scrape would report them.
-// It performs no authorization.
+// GaugeCounts returns the message counts that a Prometheus scrape would report, keyed by queue
+// name. It performs no authorization.
 func (b *Broker) GaugeCounts() map[string]storage.QueueStats {
 	b.gauges.refreshAndWait()
 	queues, _ := b.gauges.snapshot()
@@ -49,8 +49,8 @@ func (b *Broker) GaugeCounts() map[string]storage.QueueStats {
 	return counts
 }
 
-// Observable returns a function that reports whether the caller may observe a queue. It fails if
-// the caller may observe none.
+// Observable returns a function that reports whether the caller has the observer role on a queue.
+// Observable returns an error if the caller has that role on no queue.
 func (b *Broker) Observable(ctx context.Context, c Caller) (func(queue string) bool, error) {
 	return b.observable(ctx, c, actListQueues)
 }

@@ -11,7 +11,7 @@ import (
 )
 
 // Renewal asks for a claim's lease to end at the current time plus Lease (R1). A zero Lease reuses
-// the claim's previous lease duration.
+// the claim's previous lease duration, up to the queue's MaxLease.
 type Renewal struct {
 	Claim ClaimRef
 	Lease time.Duration

@@ -84,8 +84,7 @@ type replay struct {
 	producer *Producer
 	store    storage.Inspector
 	cursor   replayCursor
-	// width is the number of message positions that the oldest method will try to cover with its
-	// next listing.
+	// width is the size of the range of message positions that [replay.oldest] will try next.
 	width int64
 }
 
@@ -129,9 +128,9 @@ func (p *replay) nextPage(ctx context.Context, after int64, limit int, _ int64, 
 }
 
 // oldest returns the matching messages with positions in the range (after, end], oldest first and
-// without payloads. It chooses end itself. Storage lists only from newest to oldest, so the method
-// halves the range until one listing returns all of its messages. The next call starts with a range
-// twice as wide.
+// without payloads. It chooses end itself. Storage lists messages only from newest to oldest, so a
+// full page could omit the oldest ones. The method therefore halves the range until the whole range
+// fits in one page. The next call starts with a range twice as wide.
 func (p *replay) oldest(ctx context.Context, after int64) (_ []storage.Message, end int64, _ error) {
 	for after < p.cursor.last {
 		p.width = min(p.width, p.cursor.last-after)

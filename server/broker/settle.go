@@ -33,8 +33,8 @@ type Settlement struct {
 type Settled struct {
 	storage.Settled
 	Claim ClaimRef
-	// Err is an *Error if the settlement was rejected. Retrying a successful settlement succeeds
-	// with Status ItemAlreadySettled (S5).
+	// Err is an *Error if the settlement was rejected. Repeating a settlement that was already
+	// applied is not an error: Err is nil and Status is ItemAlreadySettled (S5).
 	Err error
 }
 
@@ -142,18 +142,18 @@ type settleBatch struct {
 	// in the request.
 	pending []storage.Settlement
 	index   []int
-	// postponed holds the indexes of settlements to apply after the rest, for one of two reasons:
-	//   - A follow-up needs a new queue, so the claim must be verified first, but an earlier item in
-	//     the request settles the same claim.
-	//   - Storage rejected the cached id of a follow-up's queue (I2).
+	// postponed holds the indexes of settlements to apply after all others. There are two cases:
+	//   - A follow-up message needs a new queue, which is created only for a claim that is still
+	//     held. An earlier item in the request may end that claim, so it must be applied first.
+	//   - Storage rejected the cached id of a follow-up's queue, so the item must be retried (I2).
 	postponed []int
 	// queue is the queue that was looked up most recently. limited holds the ids of the queues in
 	// this request that have a max_in_flight limit.
 	queue   storage.Queue
 	limited []int64
-	// A message id from another queue suggests that the cached queue is stale, so add reloads the
-	// queue. queueIsCurrent is set if the id still did not match afterward. Further mismatched ids
-	// then cause no more reloads.
+	// queueIsCurrent is set if the queue field was just read from the database and still did not
+	// match an item's message id. A mismatch normally makes add reload the queue, in case the cache
+	// is stale. This flag avoids repeating that read for every mismatched id.
 	queueIsCurrent bool
 	// timeLimited lists the queues of the request that have a maximum attempt duration.
 	timeLimited []int64
@@ -200,8 +200,9 @@ func (b *settleBatch) path(i int) string {
 	return itemPrefix(b.list, i)
 }
 
-// add validates item i and appends it to b.pending, or records its rejection in b.out. It returns
-// an error only if the whole request must fail, as after a storage error.
+// add validates item i. It then appends the item to b.pending, postpones it, or records its
+// rejection in b.out. It returns an error only if the whole request must fail, as after a storage
+// error.
 func (b *settleBatch) add(ctx context.Context, i int) (err error) {
 	var v validator
 	s := v.settlement(&b.in[i], b.cfg.MaxPayloadBytes)

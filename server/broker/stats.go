@@ -21,14 +21,13 @@ const (
 	// Expensive counts therefore run less often.
 	countTTLFactor = 20
 	// Counting a queue's messages is expected to take at most maxCountTime plus maxCountTimePerRow
-	// for each row. A result is cached longer if it took longer to compute, but time beyond this
-	// estimate is attributed to a database stall and ignored.
+	// for each row. Any further time is attributed to a database stall, and does not lengthen the
+	// time for which the count is cached (see countTTLFactor).
 	maxCountTime, maxCountTimePerRow = 250 * time.Millisecond, 2 * time.Microsecond
 	// largeQueueRows is the number of rows at which a queue is considered large. If a large queue's
 	// count expired only recently, requests use it instead of waiting for a new one.
 	largeQueueRows = 10_000
-	// prefetchInterval is how often the messages of a large queue are counted in the background
-	// while no request asks for its statistics.
+	// prefetchInterval is the minimum age of a cached count before prefetch replaces it.
 	prefetchInterval = 10 * time.Minute
 	// countEviction is the age at which a count is dropped from memory.
 	countEviction = time.Hour
@@ -197,8 +196,9 @@ func (c *countCache[V]) run(ctx context.Context, id int64, e countEntry[V]) {
 	}
 }
 
-// countCost returns the duration of a count, capped at a plausible time for the number of rows. A
-// database stall therefore does not make the count look expensive.
+// countCost returns how long it took to count a queue's messages, capped at a plausible time for
+// the number of rows. Slower counts are cached longer, so without the cap a database stall would
+// keep a stale count in the cache.
 func countCost(took time.Duration, rows int64) time.Duration {
 	return min(took, maxCountTime+time.Duration(rows)*maxCountTimePerRow)
 }

@@ -73,8 +73,8 @@ type session struct {
 	watch     *lease.Watch
 	account   *streamAccount
 	sendQueue chan outgoing
-	// drainSignal carries the response that asks the worker to reconnect. It is separate from
-	// sendQueue so that a full queue cannot block askToReconnect.
+	// drainSignal carries the response that asks the worker to reconnect. It is a separate channel
+	// so that askToReconnect does not block when sendQueue is full.
 	drainSignal chan *StreamResponse
 	// stalled is closed when a Send exceeds sendTimeout, and senderDone when sendLoop returns.
 	stalled, senderDone chan struct{}
@@ -153,7 +153,8 @@ func (s *session) sendLoop(ctx context.Context, send func(*StreamResponse) error
 	}
 }
 
-// sendAndWait returns nil once resp has been sent. It requires an unbuffered sendQueue.
+// sendAndWait passes resp to sendLoop and returns the result of sending it. sendQueue must be
+// unbuffered; otherwise sendLoop could exit with resp still queued, and the call would hang.
 func (s *session) sendAndWait(ctx context.Context, resp *StreamResponse) error {
 	sent := make(chan error, 1)
 	select {
@@ -218,7 +219,7 @@ func (s *session) process(ctx context.Context, sequence int64, queue string, rs 
 		}
 	}
 	resp := &StreamResponse{Sequence: sequence, Renewed: renewed, Settled: settled.Items, Now: cmp.Or(settled.Now, renewed.Now)}
-	_ = s.clock.fill(ctx, &resp.Now) // on failure, still respond, so that pings work during an outage
+	_ = s.clock.fill(ctx, &resp.Now) // if the database is down, still respond, with a zero Now
 	return resp, nil
 }
 

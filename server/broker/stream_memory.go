@@ -23,8 +23,8 @@ const (
 //
 // When usage reaches half the limit, streams stop reading requests and claiming messages, which
 // applies backpressure to workers. The other half is reserved for streams already blocked in Recv,
-// whose next request has an unknown size. A large request that would take usage above the full
-// limit ends its stream.
+// whose next request has an unknown size. If such a request is larger than smallRequest and does
+// not fit in the remaining memory, it is rejected and its stream ends.
 //
 // Lower thresholds apply to the combined usage of the streams with the same Caller.FairnessKey:
 // backpressure starts at a quarter of the limit, and large requests are rejected at half.
@@ -53,9 +53,9 @@ type streamAccount struct {
 
 func (m *streamMemory) open(key any) *streamAccount { return &streamAccount{pool: m, key: key} }
 
-// wait blocks until usage is below the backpressure threshold or ctx ends. If the streams with this
-// account's FairnessKey hold no memory, it blocks only while usage is at the full limit. This
-// exception keeps stalled clients from pausing healthy ones.
+// wait blocks until usage is below the backpressure thresholds (see [streamMemory]) or ctx ends. If
+// the streams with this account's FairnessKey hold no memory, it blocks only while usage is at the
+// full limit. This exception keeps stalled clients from pausing healthy ones.
 func (a *streamAccount) wait(ctx context.Context) error { return a.waitBelow(ctx, a.pool.limit) }
 
 // waitToRead is like wait, but never blocks if the streams with this account's FairnessKey hold no
@@ -88,8 +88,8 @@ func (a *streamAccount) hasRoomLocked() bool {
 }
 
 // admit reserves n bytes for a received request, or returns an error if that would exceed the
-// memory limit. It always accepts small requests, and accepts any request while usage is below the
-// backpressure threshold.
+// memory limit. There are two exceptions: it accepts any request of up to smallRequest bytes, and
+// any request while usage is below the backpressure thresholds (see [streamMemory]).
 func (a *streamAccount) admit(n int64) error {
 	m := a.pool
 	m.mu.Lock()

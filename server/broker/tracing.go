@@ -21,8 +21,8 @@ import (
 // https://www.w3.org/TR/trace-context/.
 const traceParent = "traceparent"
 
-// tracer records one span for each enqueue and each delivery of a message. A nil tracer records
-// nothing. Span names and attributes follow https://opentelemetry.io/docs/specs/semconv/messaging/.
+// tracer records spans for the enqueue and delivery of messages. A nil tracer records nothing. Span
+// names and attributes follow https://opentelemetry.io/docs/specs/semconv/messaging/.
 type tracer struct{ otel trace.Tracer }
 
 func newTracer(cfg *Config) *tracer {
@@ -33,8 +33,8 @@ func newTracer(cfg *Config) *tracer {
 		trace.WithInstrumentationVersion(cfg.Version), trace.WithSchemaURL(semconv.SchemaURL))}
 }
 
-// inheritTrace adds the trace context of ctx to each message that has none (E14). It does not
-// modify ms, because the caller may reuse the slice for another trace.
+// inheritTrace returns ms with the trace context of ctx added to each message that has none (E14).
+// It makes the changes in a copy, because the caller may reuse ms for another trace.
 func inheritTrace(ctx context.Context, ms []NewMessage) []NewMessage {
 	if !trace.SpanContextFromContext(ctx).IsValid() {
 		return ms
@@ -133,8 +133,9 @@ func (t *tracer) followUpsEnqueued(ctx context.Context, ms []NewMessage, r *stor
 	}
 }
 
-// delivered records a span for each claimed message that has a trace context. The span starts with
-// the claim statement, so it excludes the time that the worker waited.
+// delivered records a span for each claimed message that has a trace context. The span starts when
+// the claim was sent to the database, so it excludes the time that the worker spent waiting for a
+// message to arrive.
 func (t *tracer) delivered(ctx context.Context, res *ClaimResult) {
 	if t == nil {
 		return

@@ -29,7 +29,7 @@ const (
 	MaxBatchItems = 1000
 	// MaxClaimMessages limits the messages returned by one claim.
 	MaxClaimMessages = 1000
-	// MaxNewQueues limits the queues that one request may create implicitly.
+	// MaxNewQueues limits how many queues one request may create by enqueueing to new queue names.
 	MaxNewQueues = 100
 )
 

@@ -15,8 +15,8 @@ import (
 // become visible (E12).
 const ingestGrace = 2 * time.Second
 
-// WaitResult is the outcome of a message. It omits the message's content, because the producer role
-// does not permit reading it.
+// WaitResult is the outcome of a message. It omits the message's payload, because a caller with
+// only the producer role may not read payloads.
 type WaitResult struct {
 	Ref storage.Ref
 	// State may be up to Config.PollInterval old if the message is unfinished.
@@ -80,8 +80,8 @@ func (p *Producer) WaitMessage(ctx context.Context, c Caller, t Target, wait tim
 	return res, err
 }
 
-// awaitTarget resolves t to a message. If the idempotency key is unknown, it retries for up to the
-// given duration; see ingestGrace.
+// awaitTarget resolves t to a message. If t has an idempotency key that is not found, awaitTarget
+// retries until the duration left has elapsed; see ingestGrace.
 func (p *Producer) awaitTarget(ctx context.Context, c Caller, t Target, left time.Duration) (storage.Ref, error) {
 	for pause := 100 * time.Millisecond; ; pause *= 2 {
 		ref, err := p.resolver(c).target(ctx, t)

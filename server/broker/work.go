@@ -10,8 +10,8 @@ import (
 )
 
 const (
-	// maxConcurrentRequests limits the requests in progress on one Work stream. It is high so that
-	// settlements waiting for row locks do not delay a later renewal.
+	// maxConcurrentRequests limits the requests in progress on one Work stream. The limit is high
+	// so that settlements that are waiting for row locks do not reach it and delay a later renewal.
 	maxConcurrentRequests = 256
 	// MaxCredit limits the number of deliveries that a worker has requested on a Work stream but
 	// not yet received.
@@ -51,9 +51,9 @@ type WorkRequest struct {
 // the worker's settlements and renewals. Requests run concurrently, so responses may be out of
 // order.
 //
-// Work notifies the worker of revocations as [Streams.Heartbeat] does, and it returns under the
-// same conditions. In addition, it returns an error if claiming messages keeps failing for 30
-// seconds.
+// Like [Streams.Heartbeat], Work notifies the worker when it has lost a claim. Work returns under
+// the same conditions as Heartbeat. It also returns an error if claiming messages keeps failing for
+// 30 seconds.
 func (s *Streams) Work(ctx context.Context, c Caller, stream Stream[WorkRequest]) (err error) {
 	if err := cmp.Or(c.validate(), s.beginUnscoped(ctx, &c, actWork)); err != nil {
 		return err
@@ -82,7 +82,7 @@ func (s *Streams) Work(ctx context.Context, c Caller, stream Stream[WorkRequest]
 	stopDelivering()
 	select {
 	case <-w.stopTasks():
-	case <-w.stalled: // do not wait: the stalled Send blocks the tasks until Work returns
+	case <-w.stalled: // do not wait: the tasks are blocked on a Send that ends only when Work returns
 	}
 	select {
 	case <-w.stalled:
@@ -105,8 +105,8 @@ type workSession struct {
 	queueUnknown bool
 	// slots is a semaphore for requests in progress.
 	slots chan struct{}
-	// wake notifies deliverLoop that the worker has requested more messages or that a claim has
-	// ended.
+	// wake notifies deliverLoop that the worker has requested more messages, or that the worker no
+	// longer holds one of the delivered messages. Either event may allow another delivery.
 	wake chan struct{}
 	// failed receives the first error from a goroutine started by startTask.
 	failed chan error
@@ -265,8 +265,8 @@ func (w *workSession) validate(ctx context.Context, req *WorkRequest) error {
 	return nil
 }
 
-// respond processes one request and sends the response. Only then does it release the request's
-// slot in w.slots and its stream memory.
+// respond processes one request and sends the response. It then frees the request's slot in w.slots
+// and subtracts size bytes from the stream's memory usage in w.account.
 func (w *workSession) respond(ctx context.Context, req *WorkRequest, size int64) error {
 	queue := w.start.Load().Queue
 	for i := range req.Settlements {

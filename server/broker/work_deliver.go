@@ -26,7 +26,7 @@ const (
 
 // deliverLoop claims and sends messages until ctx ends.
 //
-//nolint:contextcheck // unclaims outlive the stream
+//nolint:contextcheck // Unclaim runs in the background and must outlive ctx
 func (w *workSession) deliverLoop(ctx context.Context) (err error) {
 	defer w.catch(&err)
 	start := w.start.Load()
@@ -63,8 +63,8 @@ func (w *workSession) deliverLoop(ctx context.Context) (err error) {
 				nextSize = max(nextSize, int64(len(got.Messages[i].Message.Payload)))
 			}
 			if len(got.Messages) == 1 && !w.fits(nextSize) {
-				// Storage returns the first message even if it exceeds the byte limit. Unclaim it
-				// and wait until the stream has room for its payload.
+				// Storage returns the first message even if it exceeds the byte limit. Undo the
+				// claim and wait until the stream has room for the payload.
 				w.dispatch.Unclaim(got)
 			} else if !w.deliver(ctx, got) {
 				w.dispatch.Unclaim(got) // the worker never received the messages (C15)
@@ -120,9 +120,9 @@ func (w *workSession) deliver(ctx context.Context, got dispatch.Result) bool {
 	size := deliveryBytes(ms)
 	w.account.acquire(size)
 	defer w.account.release(size)
-	// Start watching the claims before sending them, so that no revocation is missed. The watch
-	// withholds revocations until AfterSend, so the worker never receives a revocation before its
-	// message.
+	// A revocation tells the worker that it has lost a claim. Start watching the claims before
+	// sending the messages, so that no revocation is missed. The watch withholds revocations until
+	// AfterSend, so a revocation never arrives before its message.
 	w.watch.BeforeSend(ms)
 	err := w.sendAndWait(ctx, &StreamResponse{Deliveries: res, Now: res.Now})
 	w.watch.AfterSend(ms, got.Now, got.Sent, err)

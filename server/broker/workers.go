@@ -14,16 +14,16 @@ import (
 )
 
 const (
-	// remoteWorkersTTL is how long the worker lists that other replicas write to the database are
-	// cached.
+	// remoteWorkersTTL is how long this replica caches the other replicas' worker lists after
+	// reading them from the database.
 	remoteWorkersTTL = 500 * time.Millisecond
 	// maxListedWorkers limits the workers that ListWorkers returns for one queue.
 	maxListedWorkers = 1000
 	// A page of ListWorkers ends when it covers workerPageQueues queues, has taken workerPageTime,
 	// or has at least maxListedWorkers workers. A queue is never split across pages.
 	workerPageQueues, workerPageTime = 100, 2 * time.Second
-	// sampleRows and sampleKeys limit the messages per statement and the ordering keys that
-	// Store.SampleQueue reads; see storage.SampleParams.
+	// sampleRows limits the messages that each statement of Store.SampleQueue reads, and sampleKeys
+	// limits the ordering keys that it reads; see storage.SampleParams.
 	sampleRows, sampleKeys = 5000, 5000
 )
 
@@ -42,8 +42,9 @@ func (c *Caller) workerKey(queue, workerID string) presence.Key {
 	return k
 }
 
-// beginClaim records that a worker has a claim request in progress, for ListWorkers. It is not
-// inlined, so that the result of workerKey does not enlarge the stack frame of a waiting Claim.
+// beginClaim records, for ListWorkers, that a worker has a claim request in progress. Inlining is
+// disabled to keep the large presence.Key out of Claim's stack frame, which stays in memory for the
+// whole long poll.
 //
 //go:noinline
 func (w *Worker) beginClaim(c *Caller, r *dispatch.Request) *presence.Entry {
@@ -85,9 +86,11 @@ type WorkerList struct {
 }
 
 // ListWorkers returns the workers that are connected to any replica, hold a lease or have sent a
-// claim request in the last 30 seconds (M5). The queue need not exist. An empty name selects every
-// queue that the caller may observe. Replicas report their workers only on demand, so a call waits
-// about 2 seconds unless reports were requested recently.
+// claim request in the last 30 seconds (M5). The queue need not exist. If queue is empty,
+// ListWorkers covers every queue that the caller may observe.
+//
+// Replicas write their worker lists to the database only on request. Unless the lists were
+// requested recently, ListWorkers requests them and waits about 2 seconds.
 func (in *Inspector) ListWorkers(ctx context.Context, c Caller, queue, pageToken string) (out WorkerList, err error) {
 	defer wrapError(ctx, &err)
 	begin := in.begin
@@ -187,8 +190,9 @@ func (in *Inspector) sample(ctx context.Context, queueID int64, keys int) (stora
 	return in.store.SampleQueue(call, storage.SampleParams{QueueID: queueID, Rows: sampleRows, Keys: keys})
 }
 
-// mergeWorkers combines the requests that replicas have seen with the leases in the database. It
-// returns one element per pair of worker id and principal, sorted by id and then by principal.
+// mergeWorkers combines the recent worker activity that replicas reported with the leases in the
+// database. It returns one element per pair of worker id and principal, sorted by id and then by
+// principal.
 func mergeWorkers(queue string, activity []presence.Activity, leased []storage.SampledMessage, now time.Time) []WorkerInfo {
 	holders, holderOf := map[string]WorkerInfo{}, map[int64]string{}
 	for i := range leased {

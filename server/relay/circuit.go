@@ -31,7 +31,8 @@ type circuit struct {
 	// nextProbe is the earliest time of the next probe, and holdUntil is the end of the latest
 	// Retry-After period.
 	nextProbe, holdUntil time.Time
-	// probed has the messages that were sent as probes since the circuit opened.
+	// probed holds the messages that have been tried as probes. skip adds and removes them, and
+	// record clears the map when the circuit closes.
 	probed map[storage.Ref]bool
 }
 
@@ -43,7 +44,8 @@ func (c *circuit) state() (open bool, wait time.Duration) {
 	return c.probeDelay > 0, max(0, c.nextProbe.Sub(now), c.holdUntil.Sub(now))
 }
 
-// ready implements handler.
+// ready implements [handler]. It blocks until the replica may claim a message or ctx ends. It
+// reports whether the circuit is open, in which case the next message is a trial (probe).
 func (c *circuit) ready(ctx context.Context) (probe bool) {
 	for {
 		open, wait := c.state()
@@ -55,8 +57,8 @@ func (c *circuit) ready(ctx context.Context) (probe bool) {
 }
 
 // skip reports whether the caller should release a message unsent instead of using it as the trial
-// message (probe) of an open circuit. It returns true if the message has failed as a probe. It then
-// forgets that failure, so the message can be a probe the next time that it is claimed.
+// message (probe) of an open circuit. After a message has failed as a probe, skip returns true for
+// it once, which gives another message a turn.
 //
 // Without this check, a high-priority message that the destination cannot process would be claimed
 // for every probe and keep the circuit open.

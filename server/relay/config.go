@@ -87,7 +87,7 @@ func (c *Config) HasWebhooks() bool {
 	return slices.ContainsFunc(c.sources, func(s *Source) bool { return s.webhook != nil })
 }
 
-// stages returns every stage of the configuration, in the order in which a message passes them.
+// stages returns the sources, schedules, routers and destinations, in that order.
 func (c *Config) stages() (all []runner) {
 	for _, s := range c.sources {
 		all = append(all, s)
@@ -104,7 +104,8 @@ func (c *Config) stages() (all []runner) {
 	return all
 }
 
-// stageName is the syntax of a name, which appears in URLs, headers and metric labels.
+// stageName matches the valid names of sources, routers, destinations and schedules. The syntax is
+// restricted because these names appear in URLs, headers and metric labels.
 var stageName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9_.-]{0,63}$`)
 
 // sections returns the entries under each top-level key, sorted by name.
@@ -153,8 +154,9 @@ func parseEach[T any](c *Config, sections []*Section, parse func(*Config, *Secti
 	return all, nil
 }
 
-// protocol returns the protocol of a source or destination, and the protocol's own section. spec is
-// the struct that s was decoded into, and rest has the keys for which that struct has no field.
+// protocol returns the protocol that the source or destination s selects, and the subsection under
+// the protocol's key, such as "kafka". spec points to the struct that s was decoded into. rest
+// holds the keys that match no field of that struct.
 func (s *Section) protocol(spec any, rest map[string]yaml.Node) (*Protocol, *Section, error) {
 	protocols, known := map[string]*Protocol{}, map[string]reflect.Value{}
 	structFields(reflect.ValueOf(spec).Elem(), known)
@@ -192,7 +194,8 @@ func (s *Section) compile(env expr.Env, name, source string, kind expr.Kind) (fi
 // failed adds the expression's path to an evaluation error.
 func (f field) failed(err error) error { return fmt.Errorf("%s: %w", f.path, err) }
 
-// transformSpec has the options of a transform. Sources, routes and destinations accept them.
+// transformSpec holds the options that configure how a source, route or destination rewrites a
+// payload.
 type transformSpec struct {
 	Transform string `yaml:"transform"`
 	OnError   string `yaml:"on-error"`

@@ -19,7 +19,7 @@ const (
 	// destinationAttempts is the default attempt limit of a destination's queue. With the default
 	// retry policy, it gives nearly three days of retries.
 	destinationAttempts = 80
-	// A peer's Retry-After is kept within these bounds (OB5).
+	// The delay that a destination requests with Retry-After is clamped to these bounds (OB5).
 	minRetryAfter, maxRetryAfter = time.Second, time.Hour
 )
 
@@ -33,7 +33,8 @@ type destinationSpec struct {
 	Protocol    map[string]yaml.Node `yaml:",inline"`
 }
 
-// destination sends each message of a queue to a peer. Its metrics have the prefix queuebox_outbox.
+// destination sends each message of a queue to an external system, called the peer. Its metrics
+// have the prefix queuebox_outbox.
 type destination struct {
 	stage
 	circuit

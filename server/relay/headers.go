@@ -34,16 +34,15 @@ const (
 )
 
 // deliveryID returns the X-Message-Id header of a message, which is a hash of its message id (OB2).
-// A message id contains the random id of its queue and the create time, so two different messages
-// do not get the same header, even after a database restore or in separate databases.
+// A message id includes the queue's random id and the message's creation time. Different messages
+// therefore get different headers, even after a database restore or in separate databases.
 func deliveryID(ref storage.Ref) string {
 	sum := sha256.Sum256(wireid.AppendMessage(make([]byte, 0, wireid.MessageLen), ref))
 	return hex.EncodeToString(sum[:16])
 }
 
 // inboxID returns the X-Inbox-Id header of m, or "" if m did not come from a source. The value is
-// the deliveryID of the message that the source stored. If routers have copied that message to make
-// m, it is still the id of the original.
+// the deliveryID of the message that the source stored. Copies made by routers keep that value.
 func inboxID(m *storage.Message) string {
 	if id := m.Metadata[inboxIDMetadata]; id != "" || m.Metadata[sourceMetadata] == "" {
 		return id

@@ -79,8 +79,9 @@ func (m *metrics) Collect(ch chan<- prometheus.Metric) {
 	}
 }
 
-// outcomeLabels returns the values of the status label of a router or destination, in the order of
-// the outcomes in byOutcome. The argument is the value for a completed message, such as "sent".
+// outcomeLabels returns the values that the "status" metric label can have for a router or
+// destination. success is the value for a completed message, such as "sent". The order must match
+// the list of outcomes in byOutcome.
 func outcomeLabels(success string) []string {
 	return []string{success, "retried", "dead", "released", "cancelled"}
 }
@@ -94,7 +95,7 @@ func byOutcome(vec *prometheus.CounterVec, name, success string) map[storage.Out
 	return counters
 }
 
-// counts reads the counters of one stage.
+// counts returns the current value of vec for the named stage and each of the statuses.
 func (m *metrics) counts(vec *prometheus.CounterVec, name string, statuses []string) []Count {
 	counts := make([]Count, len(statuses))
 	for i, status := range statuses {

@@ -8,18 +8,19 @@ import (
 	"github.com/queuebox/queuebox/server/relay/expr"
 )
 
-// Protocol connects the relay to one kind of peer, such as Kafka.
+// Protocol connects the relay to one kind of external system (peer), such as Kafka.
 //
-// NewSender and NewReceiver validate a section of the configuration. They MUST NOT use the network,
-// because an unreachable peer must not affect startup (RL1). They MUST NOT start goroutines,
-// because the relay may discard their result without closing it.
+// NewSender and NewReceiver validate a section of the configuration and build a Sender or Receiver
+// from it. They MUST NOT use the network, because an unreachable peer must not affect startup
+// (RL1). They MUST NOT start goroutines, because the relay may discard their result without closing
+// it.
 type Protocol struct {
 	// Name is the protocol's key in the configuration of a source or destination.
 	Name        string
 	NewSender   func(*Section) (Sender, error)
 	NewReceiver func(*Section) (Receiver, error)
-	// TextHeaders reports that headers must follow the syntax of HTTP. The relay then dead-letters
-	// a message with any other header before it reaches the Sender (OB3).
+	// TextHeaders reports that header names and values must be valid in HTTP. If a message has an
+	// invalid header, the relay dead-letters the message without calling the Sender (OB3).
 	TextHeaders bool
 	// CloudEventsPrefix is the prefix, such as "ce-", of the headers that carry CloudEvents
 	// attributes in binary content mode.
@@ -47,8 +48,9 @@ type Delivery struct {
 	Key         string
 	Body        []byte
 	ContentType string
-	// Headers has the relay's own headers, the configured headers and the attributes. A Sender may
-	// modify it. It has no credential, signature or content type.
+	// Headers combines the relay's own headers, the configured headers and the message's
+	// attributes. Credentials, signatures and the content type are not included. A Sender may
+	// modify the map.
 	Headers map[string]string
 	// Input is the message before any transform, for rendering templates.
 	Input *expr.Input
@@ -56,15 +58,15 @@ type Delivery struct {
 	StatusCode int
 }
 
-// SendError describes a failed delivery. If only Err is set, the peer is available and the message
-// is retried according to its queue's policy.
+// SendError describes a failed delivery. If only Err is set, the relay retries the message
+// according to its queue's policy and does not count the failure as an outage.
 type SendError struct {
 	// Err is stored as the message's last error. The relay removes configured secrets from its text.
 	Err error
 	// DeadCode, if set, dead-letters the message with this reason code.
 	DeadCode string
-	// Outage reports that the peer is unreachable or overloaded, which counts toward opening the
-	// circuit (OB6).
+	// Outage reports that the peer is unreachable or overloaded. Several consecutive outages open
+	// the destination's circuit breaker, which suspends normal sending (OB6).
 	Outage bool
 	// RetryAfter, if positive, postpones the retry. During that time, this replica also claims no
 	// other message for the destination (OB5).
@@ -83,17 +85,17 @@ func (e *SendError) Unwrap() error { return e.Err }
 const (
 	// CodeExpressionFailed means that a condition, template or transform could not be evaluated.
 	CodeExpressionFailed = "expression_failed"
-	// CodeInvalidHeader means that an attribute or key cannot be sent as a header.
+	// CodeInvalidHeader means that an attribute, key or content type cannot be sent as a header.
 	CodeInvalidHeader = "invalid_header"
 	// CodeInvalidAddress means that a template produced an unusable URL, topic or subject.
 	CodeInvalidAddress = "invalid_address"
-	// CodeTooLarge means that the message exceeds a size limit of the peer or, for an incoming event,
-	// of QueueBox.
+	// CodeTooLarge means that an outgoing message exceeds a size limit of the peer, or that an
+	// incoming event exceeds a size limit of QueueBox.
 	CodeTooLarge = "too_large"
 	// CodeNoRoute means that no route of a router matches the message.
 	CodeNoRoute = "no_route"
-	// CodeInvalidMessage means that QueueBox refused to enqueue an incoming event or a router's copy
-	// of the message, or that the peer will never accept the message.
+	// CodeInvalidMessage means that the peer will never accept an outgoing message. It is also used
+	// when QueueBox refuses to enqueue an incoming event or a copy made by a router.
 	CodeInvalidMessage = "invalid_message"
 )
 
@@ -109,7 +111,7 @@ type Consumer interface {
 	Consume(ctx context.Context, s *Source) error
 }
 
-// Webhook is a Receiver for the requests to /inbox/NAME on the inbox listener.
+// Webhook is a Receiver that handles HTTP requests to /inbox/NAME, where NAME is the source's name.
 type Webhook interface {
 	// ServeWebhook verifies a POST request, passes it to [Source.Accept] and writes the response.
 	ServeWebhook(w http.ResponseWriter, r *http.Request, s *Source)

@@ -18,8 +18,8 @@ type queueSpec struct {
 	Settings *settingsSpec `yaml:"queue-settings"`
 }
 
-// settingsSpec has the settings with which a missing queue is created. Its keys are the flags of
-// "queues create". An absent setting takes the server's default.
+// settingsSpec holds the settings with which a missing queue is created. Its YAML keys are named
+// after the flags of the "queues create" command. An absent setting takes the server's default.
 type settingsSpec struct {
 	Lease              time.Duration `yaml:"lease"`
 	MaxAttempts        int32         `yaml:"max-attempts"`
@@ -34,7 +34,8 @@ type settingsSpec struct {
 	DeadRetention      time.Duration `yaml:"dead-retention"`
 }
 
-// queuePlan collects what all stages require of one queue.
+// queuePlan collects the requirements on one queue from all the sources, routers, destinations and
+// schedules that use it.
 type queuePlan struct {
 	// path is the YAML path to report if the queue cannot be created.
 	path     string
@@ -43,8 +44,8 @@ type queuePlan struct {
 	attempts int32
 	// consumer is the YAML path of the router or destination that claims from the queue.
 	consumer string
-	// retention is the longest period for which a stage relies on idempotency keys, and
-	// retentionPath is the option that set it.
+	// retention is how long the queue must keep idempotency keys. retentionPath is the YAML path of
+	// the option that requires this period.
 	retention     time.Duration
 	retentionPath string
 	// samples has one example message for each schedule that uses the queue. prepare validates them,

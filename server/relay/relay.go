@@ -1,12 +1,13 @@
 // Package relay moves messages between queues and other systems:
 //
-//	webhook or broker -> source -> queue -> router -> queue -> destination -> webhook or broker
+//	external system -> source -> queue -> router -> queue -> destination -> external system
 //
 // A source (source.go) enqueues incoming events. A router (router.go) copies a message to other
 // queues and completes the original in the same transaction. A destination (destination.go) sends a
 // message and then completes it. Routers and destinations share one worker loop (worker.go). A
-// schedule (schedule.go) enqueues a message at fixed times. All stages are clients of package
-// broker, so they store nothing themselves and can run on every replica.
+// schedule (schedule.go) enqueues a message at fixed times. These four components are called
+// stages. They keep all durable state in queues, through package broker, and can run on every
+// replica.
 //
 // The subpackages webhook, kafka, amqp and nats each implement a [Protocol]. Identifiers such as
 // OB1 refer to rules in docs/reference/contract.md.
@@ -111,9 +112,9 @@ func (r *Relay) Reload(ctx context.Context, c *Config) error {
 	if err := c.queues.prepare(ctx, r); err != nil {
 		return err
 	}
-	// Webhook requests use the new configuration's sources at once. Its other stages start only
-	// after the previous stages have stopped. Otherwise, both would run at once and could exceed a
-	// stage's concurrency limit.
+	// After adopt, webhook requests go to the new configuration's sources. Stop the old stages
+	// before running the new ones. If an old and a new stage ran together, they could exceed the
+	// configured concurrency limit.
 	r.adopt(c)
 	r.stop()
 	r.stop = r.run(ctx, c)
@@ -182,7 +183,8 @@ func (r *Relay) ServeHTTP(w http.ResponseWriter, req *http.Request) {
 // runner is a source, router, destination or schedule.
 type runner interface {
 	base() *stage
-	// initMetrics creates the stage's time series, so that Prometheus sees their first increment.
+	// initMetrics creates the stage's time series with the value zero. Prometheus would miss the
+	// first increment of a counter that did not exist before.
 	initMetrics()
 	// run returns when the stage has stopped.
 	run(phases)
@@ -200,8 +202,8 @@ type stage struct {
 	config *Config
 	log    *slog.Logger
 
-	// lastFailure is the most recent error. It appears in StageStatus. It also holds the time of
-	// the last log entry, which is used to limit the logging rate.
+	// lastFailure is the most recent error, for StageStatus. Its logged field is the time of the
+	// last log entry, which stage.failed uses to limit the logging rate.
 	lastFailure atomic.Pointer[failure]
 }
 

@@ -27,10 +27,11 @@ const (
 	// tickTimeout limits one attempt to enqueue a scheduled message, including reading the database
 	// clock.
 	tickTimeout = time.Minute
-	// maxMissedCount limits the work of counting missed ticks after the clock has jumped forward.
+	// maxMissedCount caps the loop that counts missed scheduled times (ticks), which could
+	// otherwise run for long after the clock has jumped forward.
 	maxMissedCount = 100_000
 
-	// The statuses of a tick, which are metric labels.
+	// Values of the "status" metric label, which tells what happened to a scheduled message.
 	tickEnqueued, tickDuplicate, tickSkipped, tickMissed = "enqueued", "duplicate", "skipped", "missed"
 )
 
@@ -63,8 +64,9 @@ type schedule struct {
 	// clockOffset is the database time minus the local time, in nanoseconds. It is used only to
 	// compute StageStatus.NextRun.
 	clockOffset atomic.Int64
-	// done is the time up to which this replica has handled all ticks. It never decreases, so a
-	// clock that moves back repeats no tick. Only run uses it.
+	// done is the time up to which this replica has handled all scheduled times (ticks). It never
+	// decreases, so no tick is repeated if the clock moves back. Only the goroutine that executes
+	// run accesses it.
 	done time.Time
 }
 
@@ -154,8 +156,9 @@ func (s *schedule) run(p phases) {
 	}
 }
 
-// step reads the database clock and handles at most one tick. It returns how long to wait before
-// the next step. A retry is a new step, so it never acts on an old reading of the clock (SC2).
+// step reads the database clock and enqueues at most one scheduled message. It returns how long to
+// wait before the next call. After a failure, run calls step again, so a retry never uses an old
+// reading of the clock (SC2).
 func (s *schedule) step(ctx context.Context) (wait time.Duration, _ error) {
 	ctx, cancel := context.WithTimeout(ctx, tickTimeout)
 	defer cancel()
@@ -168,9 +171,9 @@ func (s *schedule) step(ctx context.Context) (wait time.Duration, _ error) {
 		s.failed(ctx, "waiting for the database clock", fmt.Errorf("the database clock moved backward and is now %s behind the schedule's last tick", duration.Format(behind.Round(time.Second))))
 	}
 	tick := s.pick(ctx, info.Now)
-	// The local timer does not follow a jump of the database clock, and a tick is dropped once it
-	// is more than CatchUp late. Sleep for at most half of CatchUp, so that a jump is noticed
-	// before that happens.
+	// The local timer does not notice if the database clock jumps forward, and a tick is dropped
+	// once it is more than CatchUp late. Sleep for at most half of CatchUp, so that the database
+	// clock is read again soon after a jump.
 	if wait = s.spec.CatchUp / 2; tick.IsZero() {
 		return wait, nil
 	} else if tick.After(info.Now) {
@@ -184,9 +187,9 @@ func (s *schedule) step(ctx context.Context) (wait time.Duration, _ error) {
 	return 0, err
 }
 
-// pick returns the next tick to enqueue, which may be in the future, or the zero time if there is
-// none. It advances s.done past the ticks that are more than CatchUp late. With the option "missed:
-// latest", it also advances past all due ticks but the last (SC3).
+// pick returns the next scheduled time (tick) to enqueue, which may be in the future, or the zero
+// time if there is none. It skips the ticks that are more than CatchUp late by advancing s.done. If
+// the "missed" option is "latest", it also skips all due ticks except the most recent (SC3).
 func (s *schedule) pick(ctx context.Context, now time.Time) time.Time {
 	from := later(s.done, now.Add(-s.spec.CatchUp))
 	tick := s.next(from)
@@ -197,8 +200,8 @@ func (s *schedule) pick(ctx context.Context, now time.Time) time.Time {
 		}
 		from, tick = tick, following
 	}
-	// s.done is zero in the first call. Ticks from before the stage started are therefore not counted
-	// as missed, because an earlier process usually enqueued them.
+	// Count the ticks that were skipped. In the first call, s.done is zero and none are counted,
+	// because an earlier process has usually enqueued the ticks from before this schedule started.
 	missed := 0
 	for t := s.next(cmp.Or(s.done, from)); !t.IsZero() && !t.After(from) && missed < maxMissedCount; t = s.next(t) {
 		missed++
@@ -210,16 +213,16 @@ func (s *schedule) pick(ctx context.Context, now time.Time) time.Time {
 	return tick
 }
 
-// message returns the message of a tick.
+// message returns the message to enqueue for the scheduled time tick.
 func (s *schedule) message(tick time.Time) broker.NewMessage {
-	// A source's idempotency keys start with its name and a colon. That name cannot contain a
-	// slash, so they never collide with the keys built here.
+	// The idempotency key built here cannot collide with a key from a source. A source's keys start
+	// with "NAME:", and NAME cannot contain a slash.
 	prefix, at := "schedule/"+s.name, tick.UTC().Format(time.RFC3339)
 	m := broker.NewMessage{
 		Queue: s.queue, Payload: []byte(s.spec.Payload), ContentType: s.spec.ContentType, IdempotencyKey: prefix + "/" + at,
 		Attributes: map[string]string{scheduleAttribute: s.name, tickAttribute: at},
-		// If the database clock has moved back since step read it, the ready time still keeps workers
-		// from claiming the message before its tick.
+		// AvailableTime keeps workers from claiming the message early if the database clock has
+		// moved back since step read it.
 		AvailableTime: tick,
 	}
 	maps.Copy(m.Attributes, s.spec.Attributes)
@@ -229,7 +232,8 @@ func (s *schedule) message(tick time.Time) broker.NewMessage {
 	return m
 }
 
-// enqueue makes one attempt to enqueue a tick, and returns the tick's status.
+// enqueue makes one attempt to enqueue the message for the scheduled time tick. The status is one
+// of the values of tickStatuses.
 func (s *schedule) enqueue(ctx context.Context, tick time.Time) (status string, _ error) {
 	m := s.message(tick)
 	if s.spec.Overlap == "skip" {
@@ -257,7 +261,8 @@ func (s *schedule) enqueue(ctx context.Context, tick time.Time) (status string, 
 	case res.Now.Sub(tick) >= s.spec.CatchUp+keyMargin:
 		// The enqueue committed very late. Another replica's message for this tick may already have
 		// been deleted along with its idempotency key, so the new message could be a duplicate
-		// (SC2). Cancel the new message. The deadline of ctx has passed by now, so ignore it.
+		// (SC2). Cancel the new message, using a context without a deadline because ctx has
+		// probably expired.
 		_, err = s.relay.Broker.Cancel(context.WithoutCancel(ctx), s.relay.caller, broker.CancelRequest{Queue: m.Queue, IdempotencyKey: m.IdempotencyKey})
 		return tickMissed, err
 	}

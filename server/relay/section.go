@@ -67,7 +67,7 @@ func (s Secret) Value() string {
 
 // TLS configures the client side of a TLS connection. Its files are in PEM format.
 type TLS struct {
-	// CA replaces the system's trusted certificates.
+	// CA names a file of certificates to trust instead of the system's root certificates.
 	CA         string `yaml:"ca"`
 	Cert       string `yaml:"cert"`
 	Key        string `yaml:"key"`
@@ -166,8 +166,8 @@ func (p *parser) decode(node *yaml.Node, path string, v reflect.Value) error {
 	}
 }
 
-// decodeMapping decodes into a map or a struct. A struct's inline map receives the keys that have
-// no field.
+// decodeMapping decodes a YAML mapping into a map or a struct. A key that matches no struct field
+// is stored in the struct's map tagged ",inline". Without such a map, the key is an error.
 func (p *parser) decodeMapping(node *yaml.Node, path string, v reflect.Value) error {
 	fields, rest := map[string]reflect.Value{}, v
 	if v.Kind() == reflect.Struct {
@@ -200,8 +200,8 @@ func (p *parser) decodeMapping(node *yaml.Node, path string, v reflect.Value) er
 	return nil
 }
 
-// structFields adds the tagged fields of v and of its inline structs to fields. It returns the
-// inline map, if there is one.
+// structFields adds each field of the struct v to fields, keyed by its yaml tag. It descends into
+// structs tagged ",inline". It returns the map field of v that is tagged ",inline", if any.
 func structFields(v reflect.Value, fields map[string]reflect.Value) (rest reflect.Value) {
 	for i := range v.NumField() {
 		switch tag := v.Type().Field(i).Tag.Get("yaml"); {

@@ -178,10 +178,10 @@ func (s *Source) consume(ctx context.Context) (err error) {
 	return s.consumer.Consume(ctx, s)
 }
 
-// Accept makes one attempt to store a webhook's event, which must have an idempotency key. If it
-// returns a nil error, the event is committed or filtered and may be acknowledged (IN1). The error
-// is a [*Rejection] if the event can never be stored. Otherwise it is a [*broker.Error], and the
-// webhook's sender should retry.
+// Accept makes one attempt to store a webhook's event, which must have an idempotency key. A nil
+// error means that the event is committed or was filtered out, so it may be acknowledged (IN1). A
+// [*Rejection] means that the event can never be stored. Any other error is a [*broker.Error], and
+// the webhook's sender should retry.
 func (s *Source) Accept(ctx context.Context, e *Event) (Status, error) {
 	m, rejection := s.convert(e, true, s.countTransformFailure) //nolint:contextcheck // the trace context comes from the event
 	status, err := StatusFiltered, error(nil)
@@ -242,9 +242,10 @@ type pending struct {
 	rejection *Rejection
 }
 
-// Store commits a Consumer's events in order. It stores an unusable event in the queue
-// "QUEUE.rejected" (IN8). It retries while the database is unavailable or the queue is full (IN7),
-// so it fails only if ctx ends. Some of the events may then have been stored.
+// Store commits a Consumer's events in order. An event that the source's queue can never accept
+// goes to a second queue, whose name has the suffix ".rejected" (IN8). Store retries while the
+// database is unavailable or a queue is full (IN7), so it fails only if ctx ends. After a failure,
+// some of the events may have been stored.
 func (s *Source) Store(ctx context.Context, events []Event) error {
 	batch := make([]pending, 0, len(events))
 	for i := range events {
@@ -355,7 +356,8 @@ func (s *Source) convert(e *Event, needsKey bool, countTransformFailure func()) 
 	}
 	key := cmp.Or(e.DeliveryID, e.BrokerID)
 	if source, id := cloudEvent("source"), cloudEvent("id"); e.DeliveryID == "" && source != "" && id != "" {
-		// A CloudEvents source is a URI reference, which has no spaces, so the key is unambiguous.
+		// The space is an unambiguous separator, because a CloudEvents source is a URI reference
+		// and cannot contain one.
 		key = source + " " + id
 	}
 	key, err := s.idempotencyKey.Text(in, key)
@@ -387,8 +389,8 @@ func (s *Source) convert(e *Event, needsKey bool, countTransformFailure func()) 
 	return m, nil
 }
 
-// scopedKey returns the stored idempotency key. It includes the source's name, so that sources can
-// share a queue (IN3).
+// scopedKey prefixes an idempotency key with the source's name, so that the keys of sources that
+// share a queue do not collide (IN3).
 func (s *Source) scopedKey(key string) string {
 	return s.name + ":" + fit(key, broker.MaxNameBytes-len(s.name)-1)
 }
@@ -401,7 +403,8 @@ func fit(key string, limit int) string {
 	return fmt.Sprintf("sha256:%x", sha256.Sum256([]byte(key)))
 }
 
-// traceOf returns metadata with the W3C trace context of the headers, if that is valid (RL6).
+// traceOf returns the W3C trace context in headers as message metadata. The result is empty if the
+// trace context is missing or invalid (RL6).
 func traceOf(headers map[string]string) storage.Metadata {
 	metadata := propagation.MapCarrier{}
 	if headers["traceparent"] != "" {

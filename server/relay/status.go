@@ -9,7 +9,7 @@ import (
 	"github.com/queuebox/queuebox/server/broker"
 )
 
-// Kind is a kind of stage.
+// Kind identifies a stage of the relay as a source, router, destination or schedule.
 type Kind string
 
 // Kind values.
@@ -29,8 +29,8 @@ type StageStatus struct {
 	// Targets lists the queues to which a router copies messages. It omits queues that the caller
 	// may not observe.
 	Targets []string
-	// Schedule describes the ticks of a schedule, such as "0 3 * * * Europe/Berlin" or "every 5m".
-	// NextRun is its next tick, in the schedule's time zone.
+	// Schedule describes when a schedule enqueues messages, such as "0 3 * * * Europe/Berlin" or
+	// "every 5m". NextRun is the next scheduled time, in the schedule's time zone.
 	Schedule string
 	NextRun  time.Time
 	// Counts holds the number of messages by status since this replica started.

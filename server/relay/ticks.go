@@ -34,9 +34,10 @@ func cronTicks(expression string, zone *time.Location) (ticks, error) {
 	if !ok {
 		return nil, errors.New("set an interval with the every option")
 	}
-	// In a zone with daylight saving time, the library returns a repeated time twice and omits some
-	// skipped times. The library is therefore given only clock readings: local dates and times that
-	// are represented as if they were UTC. zonedCron converts them to instants.
+	// The cron library mishandles daylight saving time. It matches a local time twice when the
+	// clocks go back, and misses some local times when they go forward. Make the library work in
+	// UTC, and pass it local dates and times labeled as UTC. zonedCron converts the results to real
+	// instants.
 	spec.Location = time.UTC
 	if spec.Next(time.Unix(0, 0)).IsZero() {
 		return nil, errors.New("no date matches; check the day and the month")
@@ -50,8 +51,8 @@ func cronTicks(expression string, zone *time.Location) (ticks, error) {
 type zonedCron struct {
 	readings cron.Schedule
 	zone     *time.Location
-	// everyHour means that the expression matches all hours, so it needs no adjustment when the
-	// clocks change.
+	// everyHour means that the expression matches all 24 hours. Such a schedule follows elapsed
+	// time, so local times that a daylight saving change skips or repeats get no special treatment.
 	everyHour bool
 }
 
@@ -61,13 +62,16 @@ func (z *zonedCron) next(after time.Time) time.Time {
 	for at := after; ; {
 		start, end := at.In(z.zone).ZoneBounds()
 		if !end.IsZero() && !end.After(at) {
-			end = at.Add(24 * time.Hour) // ZoneBounds can omit the last day of a leap year
+			// On the last day of a leap year, ZoneBounds can return a period that has already
+			// ended. Extend the period so that the loop advances.
+			end = at.Add(24 * time.Hour)
 		}
 		offset, beforeStart := z.offset(at), start.Add(-time.Second)
 		from := later(after, beforeStart).Add(offset)
-		// Search from the last local time before the UTC offset changed. If the clocks went
-		// forward, the search then includes the local times that were skipped. If they went back,
-		// it excludes the second occurrence of the local times that are repeated.
+		// Just after a change of the UTC offset, search from the last local time before the change.
+		// If the clocks went forward, the search then includes the local times that were skipped.
+		// If they went back, it excludes the second occurrence of the local times that are
+		// repeated.
 		if last := beforeStart.Add(z.offset(beforeStart)); !z.everyHour && (after.Before(start) || last.After(from)) {
 			from = last
 		}

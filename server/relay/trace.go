@@ -16,12 +16,14 @@ import (
 )
 
 // Trace describes how the configured sources, routers and destinations would process a sample event
-// or message (RL4). It uses neither the database nor the network, so it does not verify signatures,
-// detect duplicates or apply size limits.
+// or message (RL4). Producing a Trace uses neither the database nor the network. It also skips
+// signature verification, duplicate detection and size limits.
 type Trace struct {
-	// Lines has the steps, indented by their depth.
+	// Lines describes the processing steps in order. A step's details, and the later steps of a
+	// router's copy of the message, are indented below that step.
 	Lines []string
-	// Stopped reports that a stage filtered, rejected or dead-lettered the sample or a copy of it.
+	// Stopped reports that a source, router or destination filtered, rejected or dead-lettered the
+	// sample or a copy of it.
 	Stopped bool
 
 	config *Config
@@ -58,7 +60,8 @@ func (c *Config) TraceMessage(m *broker.NewMessage) (*Trace, error) {
 	return t, nil
 }
 
-// follow passes a message to the consumer of its queue. It terminates because routers have no cycles.
+// follow traces n through the router or destination, if any, that consumes n.Queue. The recursion
+// through route terminates because a valid configuration has no cycle of routers.
 func (t *Trace) follow(depth int, n *broker.NewMessage) {
 	m := &storage.Message{
 		Payload: n.Payload, ContentType: n.ContentType, Attributes: n.Attributes, Metadata: n.Metadata,

@@ -17,8 +17,8 @@ import (
 const (
 	// claimWait is the duration of a long poll. The broker may shorten it.
 	claimWait = 20 * time.Second
-	// maxConcurrency limits a stage's concurrency option, so that one Renew call can cover all of the
-	// stage's claims.
+	// maxConcurrency limits the concurrency option of a router or destination, so that one Renew call
+	// can cover all of the messages that its worker is processing.
 	maxConcurrency = broker.MaxBatchItems
 )
 
@@ -28,21 +28,22 @@ var (
 	errCancelled = errors.New("the message was cancelled")
 )
 
-// handler holds the logic that is specific to a router or a destination. Both use the same worker
-// to claim, renew and settle messages.
+// handler holds the logic that is specific to a router or a destination. The logic that they share,
+// which claims messages, renews leases and records outcomes, is in [worker].
 type handler interface {
 	// ready blocks until the worker may claim. If probe is true, the worker claims one message and
 	// waits for its outcome before it calls ready again.
 	ready(ctx context.Context) (probe bool)
-	// handle processes a message and chooses its settlement. It must return when ctx ends.
+	// handle processes a message and returns what the broker should do with it, such as complete or
+	// retry it. handle must return when ctx ends.
 	handle(ctx context.Context, m *storage.Claimed, probe bool) broker.Settlement
 	// settled is called after the broker has applied a settlement.
 	settled(outcome storage.Outcome)
 }
 
-// worker claims the messages of a stage's queue, runs the handler, renews the leases and settles
-// the messages. It behaves like a worker of the client libraries (rules K1-K4, K7 and K8 in
-// docs/reference/contract.md).
+// worker consumes the queue of a router or destination. It claims messages, runs the handler,
+// renews the leases and reports each outcome to the broker. It behaves like a worker of the client
+// libraries (rules K1-K4, K7 and K8 in docs/reference/contract.md).
 type worker struct {
 	*stage
 	phases
@@ -51,7 +52,7 @@ type worker struct {
 	concurrency int
 	lostClaims  prometheus.Counter
 
-	// slots has an element for each job that is running or being claimed.
+	// slots is a semaphore that holds one element for each unfinished job.
 	slots chan struct{}
 	// ticker triggers a renewal every interval, which is about a third of the shortest lease that the
 	// worker has received.
@@ -66,15 +67,16 @@ type worker struct {
 type job struct {
 	claim  broker.ClaimRef
 	cancel context.CancelCauseFunc
-	// expiry fires when the lease may have ended, even if the database is unreachable (K2).
+	// expiry cancels the job at the earliest time that its lease could end. It is a local timer, so
+	// it fires even if the database is unreachable (K2).
 	expiry *time.Timer
 	done   chan struct{}
 	// The worker's mutex guards settling and lost.
 	settling, lost bool
 }
 
-// runWorker processes the stage's queue. It returns when the context p.intake has ended and every
-// job has finished.
+// runWorker claims messages from s.queue and passes them to h. It returns when the context p.intake
+// has ended and every job has finished.
 func runWorker(s *stage, p phases, h handler, concurrency int, lostClaims prometheus.Counter) {
 	w := &worker{
 		stage: s, phases: p, handler: h, concurrency: concurrency, lostClaims: lostClaims,
@@ -101,7 +103,8 @@ func runWorker(s *stage, p phases, h handler, concurrency int, lostClaims promet
 	}
 }
 
-// claim waits for a free slot, claims as many messages as there are free slots, and starts them.
+// claim waits until the worker can run another job, claims messages and starts a job for each. It
+// asks for enough messages to reach w.concurrency, or for one if w.handler.ready requests a probe.
 func (w *worker) claim(ctx context.Context) error {
 	select {
 	case w.slots <- struct{}{}:
@@ -218,8 +221,9 @@ func (w *worker) handle(ctx context.Context, m *storage.Claimed, probe bool) (s 
 	return w.handler.handle(ctx, m, probe)
 }
 
-// settleJob applies a settlement and reports whether it succeeded. It retries until the lease has
-// ended, which is safe because the broker recognizes a repeated settlement (S5).
+// settleJob reports the outcome s of a job to the broker and returns whether the broker recorded an
+// outcome. It retries a failed call until the claim ends or the context w.settle ends. Retrying is
+// safe because the broker recognizes a repeated request (S5).
 func (w *worker) settleJob(j *job, s broker.Settlement) bool {
 	for range backoff().Attempts(w.settle) {
 		if !w.beginSettlement(j) {
@@ -308,7 +312,8 @@ func (w *worker) renew(ctx context.Context) error {
 	return err
 }
 
-// caller identifies the stage to the broker, so that a busy stage cannot starve the others.
+// caller returns the identity with which s calls the broker. Each source, router and destination
+// has its own FairnessKey, so a busy one cannot starve the others.
 func (s *stage) caller() broker.Caller {
 	c := s.relay.caller
 	c.FairnessKey = s

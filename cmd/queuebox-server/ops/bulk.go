@@ -23,9 +23,8 @@ type bulkOp struct {
 	flags           *bulkFlags
 	// mustConfirm makes the command fail if it cannot prompt the user and --yes was not given.
 	mustConfirm bool
-	// resumable is set for an operation that needs a resume token to continue where it stopped. If
-	// messages remain, bulkOp does not print its usual advice to run the command again. The command
-	// prints the token instead.
+	// resumable is set if the command prints its own instructions, with a resume token, when
+	// messages remain. bulkOp then omits the note "more messages match; run the command again".
 	resumable bool
 	// runBatch makes one RPC that affects at most maxCount messages.
 	runBatch func(ctx context.Context, maxCount int32, dryRun bool) (n int64, more bool, err error)
@@ -37,9 +36,10 @@ type bulkOp struct {
 }
 
 const (
-	// A batch starts at firstBatch messages. Its size doubles, up to largestBatch, after an RPC
-	// faster than quickBatch, and halves after one slower than slowBatch. Fewer, larger batches are
-	// more efficient, because the server rescans the queue from the oldest message for each RPC.
+	// The batch size starts at firstBatch messages and stays between firstBatch and largestBatch.
+	// It doubles after an RPC faster than quickBatch and halves after one slower than slowBatch.
+	// Large batches are more efficient, because each RPC other than a replay rescans the queue from
+	// its oldest message.
 	firstBatch, largestBatch = 1000, 1 << 20
 	quickBatch, slowBatch    = 500 * time.Millisecond, 4 * time.Second
 	// batchTries is how many times the command sends a batch before giving up, if the server is
@@ -75,8 +75,8 @@ func (b *bulkOp) run(ctx context.Context, s *session) error {
 	if !exact {
 		p.total = -1
 	}
-	// Process no more messages than matched at the start. Otherwise the command might never end,
-	// because redriven messages can fail and match the filter again.
+	// If the count is exact, process at most that many messages. Otherwise the command might never
+	// end, because redriven messages can fail and match the filter again.
 	maxCount := b.flags.Max
 	if exact && (maxCount == 0 || maxCount > total) {
 		maxCount = total
@@ -174,8 +174,8 @@ func (b *bulkOp) loop(ctx context.Context, s *session, p *progress, maxCount int
 	}
 }
 
-// runBatchWithRetry runs one batch and retries transient errors. A retry skips the messages that
-// were already processed, because they no longer match the filter.
+// runBatchWithRetry runs one batch and retries transient errors. It does not retry if --max is set,
+// because the failed RPC may have been applied and a second batch could exceed the limit.
 func (b *bulkOp) runBatchWithRetry(ctx context.Context, s *session, maxCount int32) (n int64, more bool, err error) {
 	for try := 1; ; try++ {
 		n, more, err = b.runBatch(context.WithoutCancel(ctx), maxCount, false)

@@ -2,6 +2,5 @@
 // running server and never open the database.
 //
 // Commands write results to standard output, as a table or as JSON lines, and everything else to
-// standard error. They hold one page of results in memory at a time, escape untrusted text, and
-// never print claim tokens.
+// standard error. They escape untrusted text and never print claim tokens.
 package ops

@@ -62,9 +62,9 @@ func (c *enqueueCmd) Run(e *Env) error {
 	})
 }
 
-// maxBody limits how many payload bytes the command reads into memory. It exceeds the largest limit
-// that a server can have, so that a moderately oversized payload still reaches the server. The
-// server's error then states the configured limit.
+// maxBody limits how many payload bytes the command reads into memory. It is slightly above 32 MiB,
+// the largest payload that a server can be configured to accept. A payload just over that size is
+// still sent, so that the user sees the server's error, which states the configured limit.
 const maxBody = 34 << 20
 
 // PayloadFlags selects where a command reads a payload from.

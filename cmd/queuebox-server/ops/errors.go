@@ -85,8 +85,8 @@ func hintFor(reason string) string {
 	}[reason]
 }
 
-// transportError describes a status without ErrorInfo, such as a connection failure, a timeout or a
-// proxy's response.
+// transportError describes a gRPC error that did not come from QueueBox and so has no ErrorInfo
+// detail. Examples are a connection failure, a timeout and a proxy's response.
 func (s *session) transportError(st *status.Status) string {
 	what := escape(st.Message())
 	switch st.Code() {

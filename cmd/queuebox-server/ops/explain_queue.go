@@ -13,8 +13,8 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-// explainQueues prints the findings of one queue. If queue is empty, it prints the findings of every
-// queue that has a problem.
+// explainQueues prints the server's diagnosis of the named queue. If the name is empty, it prints
+// the diagnosis of every queue that has a problem.
 func (s *session) explainQueues(ctx context.Context, queue string) error {
 	var checked, printed int64
 	warn := s.warner()
@@ -54,9 +54,10 @@ func (s *session) explainQueues(ctx context.Context, queue string) error {
 	return s.printLine("%s checked, %s with a problem", plural(checked, "queue"), count(printed))
 }
 
-// sentenceEnd matches the gap between two sentences. formatFindings starts a new line there. The
-// pattern requires a capital letter after the gap. Otherwise a worker id or ordering key that
-// contains ". $ " could forge a line that looks like a suggested shell command.
+// sentenceEnd matches the gap between two sentences, where formatFindings starts a new line. The
+// text can contain untrusted worker IDs and ordering keys. The pattern requires a capital letter
+// after the gap, so that such a value cannot start a line with "$ " and pose as a suggested shell
+// command.
 var sentenceEnd = regexp.MustCompile(`\. ([A-Z])`)
 
 func formatFindings(queue string, findings []*queueboxv1.QueueFinding) (text []byte) {

@@ -130,8 +130,9 @@ func (f *settingsFlags) apply(q *queueboxv1.Queue) ([]string, error) {
 	return paths, nil
 }
 
-// markUnlimited prepares q for CreateQueue, which treats 0 as the server's default. It replaces each
-// limit that the user set to 0 with -1, which means no limit.
+// markUnlimited prepares q for CreateQueue, where 0 selects the server's default and -1 turns a
+// limit or the retry jitter off. If the user set a limit or the jitter to 0, markUnlimited changes
+// that field of q to -1.
 func (f *settingsFlags) markUnlimited(q *queueboxv1.Queue) {
 	markIfZero(f.MaxAttempts, &q.MaxAttempts)
 	markIfZero(f.MaxInFlight, &q.MaxInFlight)

@@ -250,7 +250,7 @@ type queuesDeleteCmd struct {
 	connection
 }
 
-// Run deletes a queue after asking for confirmation.
+// Run deletes a queue. It requires confirmation unless --yes was given.
 func (c *queuesDeleteCmd) Run(e *Env) error {
 	return c.withSession(e, func(ctx context.Context, s *session) error {
 		if err := c.confirm(s); err != nil {

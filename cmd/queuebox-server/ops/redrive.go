@@ -54,7 +54,8 @@ func (c *redriveCmd) Run(e *Env) error {
 	})
 }
 
-// suggestReschedule prints a hint if any message named by --id is delayed. It ignores errors.
+// suggestReschedule suggests the reschedule command if any message named by --id is delayed. It
+// ignores errors.
 func (c *redriveCmd) suggestReschedule(ctx context.Context, s *session) {
 	resp, _ := call(ctx, s, s.admin.RescheduleMessages, &queueboxv1.RescheduleMessagesRequest{
 		Queue: c.Queue, Filter: &queueboxv1.MessageFilter{MessageIds: c.ID}, DryRun: true,

@@ -71,8 +71,8 @@ func (c *messagesWaitCmd) wait(ctx context.Context, s *session, total time.Durat
 			return resp, err
 		}
 		if err == nil {
-			// Use the message ID from now on. If the message is deleted, its idempotency key could
-			// refer to a new message.
+			// Poll by message ID from now on. If the message is deleted, a producer could reuse its
+			// idempotency key for a different message.
 			req.MessageId, req.IdempotencyKey, reached, failures = resp.GetMessageId(), "", true, 0
 			continue
 		}

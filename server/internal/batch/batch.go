@@ -1,10 +1,10 @@
 // Package batch combines concurrent enqueue, settle and renew calls into shared statements, because
 // database cost depends more on statements and commits than on rows.
 //
-// Each kind of call waits in its own in-memory queue, called a lane. Separate lanes ensure that a
-// lock on an ordering key or idempotency key never delays messages without such keys. A call that
-// is blocked by another transaction's lock leaves its batch and waits separately. See
-// docs/internals/batching.md.
+// Each kind of call waits in its own in-memory queue, called a lane. Calls that may lock an
+// ordering key or idempotency key have separate lanes, so that waiting for such a lock does not
+// delay other calls. A call that is blocked by another transaction's lock leaves its batch and
+// waits separately. See docs/internals/batching.md.
 package batch
 
 import (
@@ -21,14 +21,15 @@ const (
 	maxQueuedBytes = 64 << 20
 
 	// batchLockTimeout is how long a batch waits for an ordering key or idempotency key that
-	// another transaction has locked. Other lanes and replicas normally release their locks sooner.
+	// another transaction has locked. QueueBox's own transactions normally release their locks
+	// within this time.
 	batchLockTimeout = 200 * time.Millisecond
 	// A batch that times out on a lock is repeatedly split in half and rerun to find the blocked
 	// calls. isolateTimeout is the approximate time limit for that search, and shortLockTimeout is
 	// the lock timeout of each rerun.
 	isolateTimeout   = 300 * time.Millisecond
 	shortLockTimeout = 20 * time.Millisecond
-	// defaultLockTimeout is what backends use if storage.LockWait is zero.
+	// defaultLockTimeout is the lock timeout that storage backends use if storage.LockWait is zero.
 	defaultLockTimeout = 2 * time.Second
 
 	// maxLockWaits limits the database connections that wait for a locked ordering key or
@@ -50,7 +51,8 @@ type Store interface {
 	Renew(ctx context.Context, p storage.RenewParams) (storage.RenewResult, error)
 }
 
-// Metrics receives batching events. Each lane argument is one of the values from LaneNames.
+// Metrics receives batching events. The lane argument names the in-memory queue that handled the
+// call; [LaneNames] lists the possible values.
 type Metrics interface {
 	// Batched records a statement and its size.
 	Batched(lane string, calls, items int)
@@ -92,8 +94,10 @@ type Batcher struct {
 	renew                                 *lane[*renewCall]
 	// lockWait runs the calls that left their batch because another transaction has locked their
 	// ordering key or idempotency key. Each call runs in its own statement, at most maxLockWaits at
-	// a time. Calls that can be blocked only by a lock on a message row do not use lockWait,
-	// because the backend already limits how many statements wait for such locks.
+	// a time.
+	//
+	// Renewals and plain settlements bypass lockWait. They can be blocked only by a lock on a
+	// message row, and the backend already limits how many statements wait for row locks.
 	lockWait   *lane[func() error]
 	lockedKeys lockedKeys
 }

@@ -42,12 +42,12 @@ func (b *Batcher) Enqueue(ctx context.Context, conn any, ms []storage.NewMessage
 }
 
 // retryEnqueue retries an enqueue that failed with ErrLocked. Each retry runs outside a batch and
-// takes turns with other blocked calls. It gives up after the call has been blocked for
+// takes turns with other blocked calls. retryEnqueue gives up after the call has been blocked for
 // defaultLockTimeout.
 //
-// If another call with the same idempotency key succeeds, the key is no longer locked. The timeout
-// then restarts, and this call returns to lane l for batching. If the waiting calls kept running
-// separately, each would lock the key in its own transaction and block the others (E2).
+// Several calls may be waiting for the same idempotency key. When one of them succeeds, the others
+// restart their timeouts and return to lane l, where they can share a transaction. If they kept
+// running separately, each would lock the key in turn and block the rest (E2).
 func (b *Batcher) retryEnqueue(ctx context.Context, l *lane[*enqueueCall], key flowKey, size weight, call *enqueueCall) error {
 	began, err := b.cfg.Now(), storage.ErrLocked
 	deadline := began.Add(defaultLockTimeout)
@@ -115,10 +115,12 @@ func (b *Batcher) runEnqueue(ctx context.Context, calls []*enqueueCall, p lockPo
 	return nil, nil
 }
 
-// afterKeyReuse decides which calls to rerun after a batch was rolled back because one call reused
-// an idempotency key for different content (E3). Normally that call fails and the others are rerun.
-// But if it conflicts with an earlier call in the same batch, it is rerun after the others. The
-// earlier call may fail in the rerun, and the key would then be free.
+// afterKeyReuse decides which calls to rerun after a batch was rolled back because a call reused an
+// idempotency key for different content (E3). Normally the conflicting call fails and the other
+// calls are rerun.
+//
+// If an earlier call in the same batch used the key, the conflicting call is instead rerun last. It
+// can still succeed, because the earlier call may fail in its rerun and leave the key unused.
 func afterKeyReuse(calls []*enqueueCall) []disposition {
 	firstUser := map[idempotencyKey]int{}
 	out := make([]disposition, len(calls))

@@ -34,8 +34,8 @@ func (c *itemsCall[I, R]) finish(err error) error {
 	return nil
 }
 
-// distribute copies a batch's results to the calls that submitted the items. An item that another
-// transaction's lock blocked gets no result and stays pending for a retry.
+// distribute copies a batch's results to the calls that submitted the items. If an item was blocked
+// by another transaction's lock, it gets no result and stays pending for a retry.
 func distribute[I, R any](calls []*itemsCall[I, R], results []R, now time.Time) []disposition {
 	var dispositions []disposition
 	for n, c := range calls {

@@ -13,7 +13,8 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// ErrLaneFull reports that a call was rejected, without effect, because its lane's queue is full.
+// ErrLaneFull reports that a call was rejected, without effect, because too many calls of its kind
+// are already waiting to be batched.
 var ErrLaneFull = errors.New("too many requests are waiting for the database")
 
 var (
@@ -93,8 +94,9 @@ type lane[C any] struct {
 	conns  map[any]weight // total size of each connection's queued calls
 }
 
-// group holds the flows whose calls may share a batch. A lane has a single group or, if perQueue is
-// set, one group per queue. The lane deletes a group when its last batch ends.
+// group holds the waiting calls that may share a batch, divided into flows (one per connection and
+// queue). A lane has a single group or, if perQueue is set, one group per queue. The lane deletes a
+// group when the group's last batch ends.
 type group struct {
 	id      int64
 	running int
@@ -202,7 +204,8 @@ func (l *lane[C]) groupOf(key flowKey) *group {
 	return &group{id: key.queue}
 }
 
-// stop records that one of the group's goroutines has run out of calls. l.mu must be held.
+// stop records that one of the goroutines running g's batches has finished, and deletes g if that
+// goroutine was the last. l.mu must be held.
 func (l *lane[C]) stop(g *group) {
 	if g.running--; g.running == 0 {
 		delete(l.groups, g.id)
@@ -244,9 +247,9 @@ func (l *lane[C]) account(t *ticket[C], sign int) {
 	}
 }
 
-// next dequeues the calls for the next batch. For fairness, it takes about a tenth of the batch
-// limit at a time from each flow (a connection and queue pair). If no calls are waiting, it
-// decrements g.running and returns nil.
+// next dequeues the calls for g's next batch. For fairness, it visits the flows (pairs of
+// connection and queue) in turn and takes about maxBatch.items/10 items per visit. If no calls are
+// waiting, it decrements g.running and returns nil.
 func (l *lane[C]) next(g *group) []*ticket[C] {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -354,9 +357,9 @@ func (l *lane[C]) isolate(batch []*ticket[C]) {
 	})
 }
 
-// splittable reports whether a batch that failed with err can be split and rerun. That requires an
-// error that proves that the batch was rolled back, or else a rerun could apply calls twice (D8).
-// The error must also be one that a single call can cause, or else both halves would fail again.
+// splittable reports whether a batch that failed with err can be split and rerun. The error must
+// prove that the batch was rolled back, or else a rerun could apply calls twice (D8). It must also
+// be an error that a single call can cause, or else both halves would fail again.
 func splittable(err error) bool {
 	return errors.Is(err, storage.ErrRefused) || errors.Is(err, storage.ErrLocked) || errors.Is(err, storage.ErrQueueNotFound)
 }

@@ -104,7 +104,7 @@ func (b *Batcher) settleKind(ctx context.Context, conn any, kind int, items []st
 	err := l.do(ctx, key, size, call)
 	switch {
 	case !errors.Is(err, storage.ErrLocked) || ctx.Err() != nil:
-	case kind == plain: // only a row lock can block it, and the backend limits those waits
+	case kind == plain: // only row locks can block the call; the backend limits those waits
 		b.cfg.Metrics.Batched(b.lockWait.name, 1, len(call.pending))
 		err = l.doAlone(call, lockPolicy{})
 	default:

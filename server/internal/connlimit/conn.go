@@ -50,7 +50,8 @@ func (lc limitedCredentials) ServerHandshake(raw net.Conn) (net.Conn, credential
 }
 
 // beginHandshake counts a new connection toward the memory budget of unauthenticated connections.
-// It then waits for one of the maxHandshakes slots.
+// It then waits up to maxHandshakeWait for one of the maxHandshakes slots. If no slot becomes free,
+// the connection proceeds without one.
 func (c *conn) beginHandshake() {
 	l := c.limiter
 	ctx, cancel := context.WithCancel(context.Background())
@@ -114,8 +115,8 @@ type localAddr struct {
 
 func (c *conn) LocalAddr() net.Addr { return localAddr{c.raw.LocalAddr(), c} }
 
-// Read never reads past the end of a frame. When gRPC calls openStream, lastStreamID is therefore
-// the id of the new stream.
+// Read never reads past the end of an HTTP/2 frame. gRPC calls openStream right after it has read a
+// new stream's headers, so at that point lastStreamID is the id of the new stream.
 func (c *conn) Read(p []byte) (int, error) {
 	n, err := c.reader.Read(p[:min(len(p), c.in.remaining())])
 	if c.firstData != nil && n >= messagePrefix {
@@ -252,7 +253,8 @@ func (c *conn) byteSeconds(now time.Time) float64 {
 	return sum
 }
 
-// idle reports whether the connection has no open RPC other than health checks and reflection.
+// idle reports whether the connection has no open RPC for which Stream.Authenticated was called.
+// Health checks and reflection never call that method, so they do not keep a connection busy.
 func (c *conn) idle() bool {
 	for _, s := range c.streams {
 		if s.authenticated {
@@ -262,8 +264,8 @@ func (c *conn) idle() bool {
 	return true
 }
 
-// stalled reports whether every open stream is waiting for the client, and no data has been
-// transferred after the given time.
+// stalled reports whether no data has been transferred after the given time and every open stream
+// is waiting for the client to send its first request or read a response.
 func (c *conn) stalled(since time.Time) bool {
 	for _, s := range c.streams {
 		if s.started && s.unsent == 0 {

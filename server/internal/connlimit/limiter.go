@@ -18,8 +18,8 @@ import (
 const (
 	// anonymousBytes is the budget of all connections that have not authenticated an RPC yet.
 	anonymousBytes = 32 << 20
-	// handshakeBytes is the estimated memory use of one unauthenticated connection. anonymousBytes
-	// therefore allows 512 connections.
+	// handshakeBytes is the estimated memory use of one unauthenticated connection. At this size,
+	// 512 connections fit in anonymousBytes.
 	handshakeBytes = 64 << 10
 	// At most maxHandshakes new connections are set up at a time, so that a burst does not exceed
 	// anonymousBytes. Other new connections wait up to maxHandshakeWait for a slot, and meanwhile
@@ -29,9 +29,9 @@ const (
 	maxHandshakeWait, handshakeSlotTime = 5 * time.Second, time.Second
 	// maxReads limits the RPCs that read stored payloads at the same time.
 	maxReads = 2
-	// stallTimeout is how long the server waits for a client that has stopped transferring data.
-	// After that, it closes the connection if the client is delaying other clients' claims or a
-	// shutdown.
+	// stallTimeout is how long a client may transfer no data before it counts as stalled. The
+	// server closes a stalled client's connection if it is delaying a shutdown or other clients'
+	// claims.
 	stallTimeout = 2 * time.Second
 	// maxDrainTime distinguishes a slow client from a stalled one. A client is stalled if, at its
 	// current rate, it would need longer than this to read its pending responses.
@@ -65,7 +65,8 @@ type Limiter struct {
 	cfg        Config
 	reads      chan struct{} // semaphore for Stream.WaitToRead
 	handshakes chan struct{} // semaphore for new connections
-	// uploadBytes holds the reservations of large unary requests. Its capacity is half of MaxBytes.
+	// uploadBytes limits the total size of the large unary requests that are being received. Its
+	// capacity is half of MaxBytes. See Stream.reserve.
 	uploadBytes *semaphore.Weighted
 
 	// mu also guards the mutable fields of every conn and Stream.
@@ -102,10 +103,12 @@ func (l *Limiter) Usage() (connections int, bytes int64) {
 	return len(l.authenticated.conns), l.authenticated.used
 }
 
-// WaitForReaders blocks while unsent responses use more than half of MaxBytes, or until ctx ends.
-// Call it before producing a large response, so that clients on a slow network can catch up. If the
-// wait lasts two seconds, WaitForReaders closes the connections of stalled clients, largest backlog
-// first, until usage is at most half of MaxBytes or no stalled client is left. It then returns.
+// WaitForReaders blocks until unsent responses use at most half of MaxBytes or ctx ends. Call it
+// before producing a large response, so that clients on a slow network can catch up.
+//
+// After two seconds, WaitForReaders stops waiting and closes the connections of clients that read
+// too slowly, largest backlog first. It returns as soon as unsent responses use at most half of
+// MaxBytes or no such client is left.
 func (l *Limiter) WaitForReaders(ctx context.Context) {
 	l.mu.Lock()
 	if !l.congested() {
@@ -175,8 +178,9 @@ func (l *Limiter) CloseStalled(ctx context.Context) {
 	}
 }
 
-// enforce closes connections until b is within its limit. It closes the connection with the highest
-// byteSeconds first, so a stalled client is closed before an active client with a large request.
+// enforce closes connections until b is within its limit, starting with the highest byteSeconds
+// (buffer size times age). A stalled client has old buffers, so it is normally closed before an
+// active client with a large request.
 func (l *Limiter) enforce(b *budget) {
 	for b.used > b.limit {
 		now := l.cfg.Now()

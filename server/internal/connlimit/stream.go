@@ -14,7 +14,8 @@ import (
 )
 
 // StreamWindow is the HTTP/2 flow-control window, in bytes, that the server must give each stream.
-// It is small because every request that waits in [Stream.BeginUnary] can buffer this much.
+// It is small because the server may buffer a full window for every request that is waiting in
+// [Stream.BeginUnary].
 const StreamWindow = 64 << 10
 
 const (
@@ -27,19 +28,22 @@ const (
 	backlogBytes = 256 * openBytes
 	// itemBytes is the estimated overhead of one DATA frame or header field.
 	itemBytes = 96
-	// freeHeaderBytes is how many bytes of each stream's headers are not counted. A claim request
-	// with ordinary headers therefore uses none of the memory budget while it waits for messages.
+	// freeHeaderBytes is how many bytes of each stream's headers are exempt from the memory budget.
+	// Ordinary headers are smaller, so a long-polling claim request uses none of the budget while
+	// it waits for messages.
 	freeHeaderBytes = 4 << 10
-	// A connection receives at most maxUploads unary requests of largeRequest bytes or more at a
-	// time. Flow control holds back the others.
+	// A unary request of largeRequest bytes or more is large. The server reads at most maxUploads
+	// large requests at a time from each connection. HTTP/2 flow control holds back the others.
 	maxUploads, largeRequest = 3, StreamWindow * 3 / 4
-	// A large request waits up to maxUploadWait for a memory reservation and keeps it for up to
-	// maxReservation. Stalled clients therefore cannot block the requests of others indefinitely.
+	// Before the server reads a large request, it reserves memory for it; see Stream.reserve. It
+	// waits up to maxUploadWait for the reservation and keeps it for up to maxReservation. These
+	// limits keep a stalled client from blocking other clients' requests indefinitely.
 	maxUploadWait, maxReservation = 10 * time.Second, 5 * time.Second
 	// messagePrefix is the size of gRPC's compression flag and message length.
 	messagePrefix = 5
 	// minResponseBuffer is the minimum capacity of a response buffer. It must exceed 1 KiB, because
-	// gRPC does not call Put for smaller buffers.
+	// gRPC does not pass smaller buffers to Stream.Put, so they would still be counted after being
+	// sent.
 	minResponseBuffer = 2 << 10
 	// maxPooledBuffer keeps large buffers out of the pool, which rounds sizes up and retains memory.
 	maxPooledBuffer = 1 << 20
@@ -146,8 +150,8 @@ func (s *Stream) BeginUnary(ctx context.Context) {
 	}
 }
 
-// reserve waits for memory for the part of the request that exceeds the flow-control window. It
-// returns a function that releases the reservation.
+// reserve reserves memory for the part of the request that exceeds the flow-control window, waiting
+// up to maxUploadWait. It returns a function that releases the reservation, if one was made.
 func (s *Stream) reserve(ctx context.Context) (release func()) {
 	l := s.conn.limiter
 	n := min(int64(s.requestSize.Load())-StreamWindow, l.cfg.MaxBytes/2)

@@ -14,15 +14,16 @@ import (
 	"github.com/queuebox/queuebox/storage/wireid"
 )
 
-// maxOneByOne limits how many messages a bulk operation changes if it needs one transaction per
-// message.
+// maxOneByOne limits how many messages one run of a oneByOne operation changes, because each
+// message needs its own transaction.
 const maxOneByOne = 10_000
 
 // bulkOp is an operation on the messages that match a filter. The console first shows how many
 // messages match and asks the user to confirm. An action on a single message is also a bulkOp, with
 // a filter that names that message's id.
 type bulkOp struct {
-	// Name is the "op" parameter, and Verb labels its button.
+	// Name identifies the operation in the "op" request parameter. Verb is the label of the
+	// operation's button.
 	Name, Verb string
 	// Question and Result are formats for the confirmation and the result. Their argument is text
 	// such as "3 messages".
@@ -122,7 +123,8 @@ type bulkPage struct {
 	Op         bulkOp
 	State      string
 	Conditions []string
-	// Total is the count of the dry run, and Done the number of messages changed so far.
+	// Total is the number of matching messages that the dry run counted. Done is the number of
+	// messages changed so far.
 	Total, Done int64
 	More        bool
 	// ResumeToken identifies one replay, the operation that copies messages. The dry run returns

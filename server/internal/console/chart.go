@@ -31,7 +31,7 @@ type series struct {
 	Name, Class, Latest, Line, Area string
 }
 
-// measure selects one value of a point.
+// measure defines one line of a chart. Its value function returns the number to plot for a point.
 type measure struct {
 	name, class string
 	value       func(*broker.QueuePoint) float64

@@ -99,8 +99,8 @@ func New(cfg Config) http.Handler {
 	})
 }
 
-// parsePages combines each page with the shared templates. The files are embedded, so a failure is
-// a bug that every test detects.
+// parsePages parses each page together with the shared templates. It panics on an error, because
+// the files are embedded and an invalid template is a programming error.
 func parsePages() map[string]*template.Template {
 	shared := template.Must(template.New("").Funcs(templateFuncs()).ParseFS(files, "templates/*.html"))
 	names, _ := fs.Glob(files, "templates/pages/*.html")
@@ -128,7 +128,7 @@ type request struct {
 	HasRelay   bool
 	// Now is the database time, to which displayed times are relative.
 	Now time.Time
-	// Page and Data are the name of the page's template and its own data.
+	// Page is the name of the page being rendered. Data holds the values specific to that page.
 	Page string
 	Data any
 	// Error is shown above a form that was rejected.

@@ -64,8 +64,8 @@ func describe(queue string, f *broker.QueueFinding) (string, []action) {
 		return action{label, link("/settings", "queue", queue) + "#" + name, false, true}
 	}
 	message := action{Label: "View message", URL: link("/message", "queue", queue, "id", f.MessageID)}
-	// Revoke the claim only if this worker still holds it. Another worker may have claimed the
-	// message by the time the user confirms.
+	// Revoke the claim only if the worker named in the finding still holds it. Another worker may
+	// have claimed the message by the time the user confirms.
 	revoke := bulk("Revoke claim", "revoke", "worker", f.WorkerID)
 	switch f.Cause {
 	case broker.CausePaused:

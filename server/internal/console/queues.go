@@ -23,8 +23,8 @@ const (
 type queueList struct {
 	broker.Overview
 
-	// First and Last number the listed queues from 1. Previous and Next are page numbers, or 0 if
-	// there is no such page.
+	// First and Last are the positions, counted from 1, of this page's first and last queue in the
+	// full list. Previous and Next are page numbers, or 0 if there is no such page.
 	First, Last, Previous, Next int
 }
 

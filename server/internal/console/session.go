@@ -111,8 +111,8 @@ func setToken(w http.ResponseWriter, r *http.Request, token string) {
 	http.SetCookie(w, cookie)
 }
 
-// localURL returns s if it is the address of a console page, and otherwise "/". This prevents
-// redirects to other sites.
+// localURL returns s if it has the form of a console page's address, such as "/queue?queue=mail",
+// and otherwise "/". This prevents redirects to other sites.
 func localURL(s string) string {
 	u, err := url.Parse(s)
 	name, rooted := strings.CutPrefix(s, "/")

@@ -35,7 +35,7 @@ const (
 )
 
 // sortKey orders the messages of one priority: by ready time (database clock, in microseconds),
-// then by position.
+// then by position in the queue (storage.Ref.Position).
 type sortKey struct{ ready, position int64 }
 
 func (p sortKey) before(o sortKey) bool {
@@ -76,10 +76,12 @@ type cursors struct {
 	inLookback   bool      // the running scan starts lookbackMargin early
 	lastScan     time.Time // database time
 	// A scan skips locked rows, so a cursor can advance past a claimable message. A periodic query,
-	// the ready probe, finds the messages that were skipped before it began. Messages skipped since
-	// the last completed probe began have a ready time of unchecked or later, because unchecked is
-	// the lowest starting point of any scan in that period. nextUnchecked tracks the same value for
-	// the running probe, and replaces unchecked when that probe completes.
+	// the ready probe, finds such messages, but only those skipped before the probe began.
+	//
+	// unchecked is the earliest ready time at which any scan has started since the last completed
+	// probe began. Messages skipped in that period therefore have a ready time of unchecked or
+	// later. nextUnchecked is the same minimum since the running probe began, and replaces
+	// unchecked when that probe completes.
 	unchecked, nextUnchecked time.Time
 	inRescan                 bool // the running scan is a rescan
 	// These fields record how far the cursors were moved back while a query was running: claim for
@@ -105,7 +107,7 @@ type pin struct {
 type pendingRewind struct {
 	all        *sortKey
 	byPriority map[int32]sortKey
-	due        time.Time // earliest ready time of a delayed message, or zero
+	due        time.Time // earliest time passed to cursors.rewindDue, or zero
 }
 
 func (s *pendingRewind) rewind(priority int32, p sortKey) {
@@ -146,9 +148,9 @@ func (s *pendingRewind) clamp(priority int32, p sortKey) sortKey {
 	return p
 }
 
-// reset discards all cursors. If a search for skipped messages (a ready probe) is running, reset
-// also prevents its result from creating cursors. That search covers only the messages before the
-// discarded cursors, so a cursor based on it could skip claimable messages.
+// reset discards all cursors. It also stops a running ready probe (see maybeProbe) from creating
+// new ones. That probe searches only up to the discarded cursors, so a cursor created from its
+// result could skip claimable messages that it never examined.
 func (c *cursors) reset() {
 	c.byPriority, c.pins, c.due, c.lastLookback, c.probe = nil, nil, time.Time{}, time.Time{}, nil
 }
@@ -243,9 +245,9 @@ func (c *cursors) snapshot(now time.Time) []storage.ScanCursor {
 }
 
 // begin is called before a scan. It returns where the scan must start searching for ready messages
-// (from) and for delayed messages (due). Once per lookbackInterval, it returns earlier positions,
-// to find messages that committed late. If listening is true, notifications from other replicas
-// already announce such ready messages, so only due is made earlier.
+// (from) and for delayed messages (due). Once per lookbackInterval, both are moved earlier, to find
+// messages whose transaction committed after a cursor had passed them. If listening is true, only
+// due is moved, because this replica learns of late ready messages through notifications.
 func (c *cursors) begin(now time.Time, listening bool) (from []storage.ScanCursor, due time.Time) {
 	c.claim, c.inRescan = &pendingRewind{}, false
 	from, due = c.snapshot(now), c.due
@@ -342,9 +344,9 @@ func (c *cursors) end(res storage.ClaimResult) (valid bool) {
 		c.rewind(last.Priority, keyOf(last))
 	}
 	if res.End && c.byPriority[0] == nil {
-		// A cursor is normally created when a scan claims a message of that priority. Create one
-		// for the default priority regardless, because other replicas may be claiming all the
-		// messages.
+		// A cursor is normally created when a scan claims a message of that priority. If other
+		// replicas claim all the messages, that never happens, and every scan would start at the
+		// beginning of the index. So always create a cursor for the default priority.
 		c.touch(0)
 	}
 	for priority, cur := range c.byPriority {

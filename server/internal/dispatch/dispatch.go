@@ -1,9 +1,10 @@
 // Package dispatch implements long polling for claims.
 //
-// Each queue has a FIFO list of waiting calls and, while that list is not empty, one poller
-// goroutine. The poller performs scans: a scan is one Store.Claim on behalf of many waiters. It
-// scans when a call arrives, a message is announced, or a known delay or lease expires. Because
-// announcements can be lost, it also scans every PollInterval.
+// Each queue has a FIFO list of waiting Claim calls (waiters) and, while that list is not empty,
+// one poller goroutine. The poller performs scans: a scan is one Store.Claim on behalf of many
+// waiters. The poller scans when a call arrives, when [Dispatcher.Announce] reports new messages,
+// or when a known delay or lease expires. Because announcements can be lost, it also scans every
+// PollInterval.
 //
 // All state is in memory and affects only timing; the database decides which call gets a message.
 // See docs/internals/scan-cursors.md.
@@ -57,7 +58,8 @@ const (
 	// LeasesShortened wakes waiting Claim calls twice, reannounceDelay apart. The shortened leases
 	// last another millisecond, so the first wake-up may arrive before they expire.
 	reannounceDelay = 10 * time.Millisecond
-	// drainRetries limits the retries of Store.Unclaim during a shutdown, because they delay it.
+	// drainRetries limits the retries of Store.Unclaim during a shutdown, because the shutdown
+	// waits for them.
 	drainRetries = 3
 )
 
@@ -74,8 +76,8 @@ type Store interface {
 // Config configures a Dispatcher. Fields are required unless noted.
 type Config struct {
 	Store Store
-	// Leases records the leases that the dispatcher grants. New subscribes to the table, so that an
-	// expired lease wakes waiters.
+	// Leases records the leases that the dispatcher grants. The dispatcher registers a callback
+	// with this table, so that an expired lease wakes waiting Claim calls.
 	Leases *lease.Table
 	// Resolve looks up a queue by name and reports whether it exists.
 	Resolve func(ctx context.Context, name string) (storage.Queue, bool, error)
@@ -100,7 +102,8 @@ type Config struct {
 	PollInterval time.Duration
 	// MaxWait caps Request.Wait.
 	MaxWait time.Duration
-	// MaxWaiters limits the waiting Claim calls across all queues.
+	// MaxWaiters limits the total number of waiting Claim calls and WaitMessage RPCs (see
+	// Dispatcher.Reserve) across all queues.
 	MaxWaiters int
 	// NoBatching, if set, makes each claim query serve only one Claim call.
 	NoBatching bool
@@ -204,16 +207,16 @@ type Dispatcher struct {
 	// base is the parent context of all statements. Close cancels it; Drain does not.
 	base   context.Context //nolint:containedctx // statements outlive their callers
 	cancel context.CancelFunc
-	work   taskGroup // pollers, probes and unclaims
+	work   taskGroup // goroutines started for queue.run, queue.runProbe and Unclaim
 
 	waiters   atomic.Int64
 	reserved  atomic.Int64 // see Reserve
 	notifies  bool         // the engine supports notifications
 	listening atomic.Bool  // notifications are known to arrive
-	// This replica's id in notifications is sender + connects, so the id changes on every
-	// reconnect. Other replicas reply whenever they see a new id (see noteSender). After a
-	// reconnect, this replica therefore hears from the others again, even if it missed their
-	// earlier replies.
+	// This replica's id in notifications is the sum of sender and connects, so it changes each time
+	// the notification connection is reopened. Other replicas reply to every id that is new to them
+	// (see noteSender). This replica therefore learns that other replicas exist even if it missed
+	// their replies while disconnected.
 	sender   uint64
 	connects atomic.Uint64
 
@@ -258,7 +261,8 @@ func New(cfg Config) *Dispatcher {
 }
 
 // Claim leases messages, waiting up to req.Wait for the first. Storage errors are returned
-// unchanged. If ctx is done first, Claim returns its cause and unclaims anything it leased (C15).
+// unchanged. If ctx is done first, Claim returns context.Cause(ctx) and undoes any claims that it
+// made (C15).
 func (d *Dispatcher) Claim(ctx context.Context, req Request) (Result, error) {
 	now := d.cfg.Now()
 	until := now.Add(min(req.Wait, d.cfg.MaxWait))
@@ -395,7 +399,8 @@ func (d *Dispatcher) queue(id int64) *queue {
 	return d.byID[id]
 }
 
-// Wake triggers a scan of the queue on this replica, without rewinding its cursors.
+// Wake makes the Claim calls that wait for the queue on this replica check for messages now. Unlike
+// Announce, it neither moves scan cursors back nor notifies other replicas.
 func (d *Dispatcher) Wake(queueID int64) {
 	if q := d.queue(queueID); q != nil {
 		q.wake()
@@ -423,9 +428,10 @@ func (d *Dispatcher) Announce(queueID int64, since time.Time) {
 	d.notifyQueue(queueID, since)
 }
 
-// Freed notifies other replicas that a lease has ended in a queue with max_in_flight, because Claim
-// calls waiting there may now get a message. It skips the notification if this replica is polling
-// the queue and its last claim query did not reach max_in_flight.
+// Freed notifies other replicas that a lease has ended in a queue with max_in_flight, because their
+// waiting Claim calls may now get a message. It skips the notification if this replica is polling
+// the queue and its last claim query did not reach max_in_flight, which suggests that the limit is
+// not blocking other replicas either.
 func (d *Dispatcher) Freed(queueID int64) {
 	if q := d.queue(queueID); q != nil && q.belowInFlightLimit() {
 		return
@@ -445,7 +451,7 @@ func (d *Dispatcher) ReadyAt(queueID int64, ready, now time.Time) {
 	}
 }
 
-// Renewed records a successful renewal at database time dbNow.
+// Renewed records that the lease on message ref was renewed at database time dbNow.
 func (d *Dispatcher) Renewed(ref storage.Ref, r storage.Renewed, dbNow time.Time) {
 	if q := d.queue(ref.QueueID); q != nil {
 		q.renewed(ref.Position)
@@ -461,9 +467,9 @@ func (d *Dispatcher) leasesExpired(expired []lease.Lease) {
 	}
 }
 
-// LeasesShortened records renewals that shortened leases to a millisecond, and announces the
-// affected queues. It announces each queue twice, because the first wake-up may arrive just before
-// the leases expire.
+// LeasesShortened records renewals that shortened leases to a millisecond, and wakes the Claim
+// calls waiting on the affected queues. It wakes them twice, because the first wake-up may arrive
+// just before the leases expire.
 func (d *Dispatcher) LeasesShortened(items []storage.Renewal, res storage.RenewResult) {
 	queues := map[int64]time.Time{}
 	for i, r := range res.Items {
@@ -485,9 +491,9 @@ func earliest(a, b time.Time) time.Time {
 	return a
 }
 
-// Overdue is called when the maintenance sweep finds messages whose lease or delay has expired. The
-// ready argument is their earliest ready time. Scan cursors that have passed that time are moved
-// back, so that the messages can be claimed (W7).
+// Overdue is called when background maintenance finds messages whose lease or delay has expired.
+// The ready argument is their earliest ready time. Scan cursors that have passed that time are
+// moved back, so that the messages can be claimed (W7).
 func (d *Dispatcher) Overdue(queueID int64, ready time.Time) {
 	if q := d.queue(queueID); q != nil {
 		q.overdueSince(ready)
@@ -545,7 +551,8 @@ func (d *Dispatcher) Close() {
 	d.work.wait(context.Background()) // no timeout, because the caller may close the store next
 }
 
-// Wait blocks until all pollers, probes and unclaims have finished or ctx is done.
+// Wait blocks until ctx is done or the dispatcher's background work has finished. That work
+// consists of polling queues, searching for skipped messages and undoing undelivered claims.
 func (d *Dispatcher) Wait(ctx context.Context) { d.work.wait(ctx) }
 
 // Unclaim undoes, in the background, the claims of a result that could not be sent to the worker
@@ -590,7 +597,9 @@ func (d *Dispatcher) Unclaim(a Result) {
 
 // retryUnclaim calls Store.Unclaim. While a row is locked or the database is unavailable, it
 // retries for up to length, the duration of the leases. It does not retry if a commit's outcome is
-// unknown, because the worker may since have made a new claim with the same claim id.
+// unknown. That commit may have succeeded and the worker may have claimed the messages again with
+// the same claim id. A retry would then delete the stored record of that claim id, which the
+// worker needs in order to repeat its request safely (C14).
 func (d *Dispatcher) retryUnclaim(p storage.UnclaimParams, length time.Duration) (res storage.UnclaimResult, err error) {
 	leased, stop := context.WithTimeout(d.base, length)
 	defer stop()

@@ -323,8 +323,9 @@ func (q *queue) distribute(s *scan, res storage.ClaimResult, err error) (cancell
 		q.delayRescan(max(rescanInterval, probeIdleFactor*q.d.cfg.Now().Sub(s.sent)))
 	}
 	if err != nil {
-		// Check soon for claimable messages that the cursors have skipped. There may be some if the
-		// failed statement actually committed or if a failover lost earlier commits.
+		// The failed statement may have committed, or a failover may have lost earlier commits.
+		// Either can leave claimable messages that the scan cursors have already passed, so search
+		// for such messages soon.
 		q.probeAt = q.probeSoon(q.d.cfg.Now())
 		q.failStarved()
 		q.fail(s.calls, err)
@@ -456,7 +457,7 @@ func (q *queue) scheduleNext(s *scan, res storage.ClaimResult, delivered, unserv
 func (q *queue) scheduleLimited(s *scan, res storage.ClaimResult, now time.Time) {
 	q.d.cfg.Metrics.Limited(res.Limit)
 	switch wait := res.LimitEnd.Sub(res.Now); {
-	case res.LimitEnd.IsZero(): // wait for a settlement or the next poll
+	case res.LimitEnd.IsZero(): // wait until a lease ends or the next poll is due
 	case wait > 0:
 		q.retryBackoff = 0
 		q.limitAt = now.Add(max(wait, minLimitDelay))
@@ -511,7 +512,7 @@ func (q *queue) adaptPollInterval(cause Cause, delivered int) {
 }
 
 // finishExpired sends an empty result to each waiter that has had a scan and whose wait has
-// elapsed. During a drain, it does so for all waiters. q.mu must be held.
+// elapsed. If the server is shutting down, all waiters get an empty result. q.mu must be held.
 func (q *queue) finishExpired() {
 	now := q.d.cfg.Now()
 	draining := q.d.draining.Load()
@@ -527,9 +528,9 @@ func (q *queue) finishExpired() {
 }
 
 // failStarved sends ErrStatementTimeout to each waiter that has waited StatementTimeout without a
-// completed scan. Some waiters need a scan of their own. Without failStarved, a hung database would
-// make those scans time out one after another, and the last waiter could wait for minutes. q.mu
-// must be held.
+// completed scan. Waiters cannot always share a scan (see prepare). If the database hangs, their
+// scans time out one after another, so the last waiter could otherwise wait for minutes. q.mu must
+// be held.
 func (q *queue) failStarved() {
 	now := q.d.cfg.Now()
 	for _, w := range q.all() {

@@ -13,8 +13,8 @@ const (
 	// These constants set the interval between ready probes, which search for messages that a scan
 	// cursor skipped. The minimum limits database load (W4), and the maximum limits how long a
 	// skipped message waits (W7). Within those bounds, the interval is at least probeIdleFactor
-	// times the last probe's duration, because probes are slow while a long-running transaction
-	// prevents the cleanup of old row versions.
+	// times the last probe's duration, so that slow probes run less often. Probes are slow while a
+	// long-running transaction prevents the cleanup of old row versions.
 	minProbeInterval = 15 * time.Second
 	maxProbeInterval = 25 * time.Second
 	probeIdleFactor  = 20
@@ -28,8 +28,9 @@ func (q *queue) maybeProbe(now time.Time) {
 	if q.probing || q.info.ID == 0 || q.probeAt.After(now) {
 		return
 	}
-	// Set probeAt to the latest allowed time for now. When this probe ends, runProbe computes the
-	// actual time. If other code has meanwhile moved probeAt earlier than that, runProbe keeps it.
+	// Schedule the next probe provisionally, with the maximum interval. runProbe computes the final
+	// time when this probe ends. If an earlier probe is requested in the meantime, that request
+	// takes precedence.
 	q.probing, q.probeAt = true, now.Add(maxProbeInterval)
 	scheduled := q.probeAt
 	p := storage.ProbeReadyParams{QueueID: q.info.ID, Below: q.cursors.snapshot(now), DueBelow: q.cursors.due}
@@ -87,8 +88,9 @@ func (q *queue) probeSoon(now time.Time) time.Time {
 	return q.probeAt
 }
 
-// delayRescan ensures that no rescan starts within d from now. A rescan is a scan that starts
-// before the cursors, to find messages that were skipped while locked. q.mu must be held.
+// delayRescan postpones the next rescan until at least d from now. A rescan reads the part of the
+// queue that the scan cursors have already passed, to find messages that were skipped while their
+// rows were locked. q.mu must be held.
 func (q *queue) delayRescan(d time.Duration) {
 	if at := q.d.cfg.Now().Add(d); at.After(q.rescanAt) {
 		q.rescanAt = at

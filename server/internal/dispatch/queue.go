@@ -64,8 +64,9 @@ type queue struct {
 	scanWanted    bool
 	cause         Cause
 	unscannedOnly bool
-	// empty means that the last scan left no ready messages and no wake-up has arrived since. After
-	// the poller stops, at the time in stopped, empty is trusted for another emptyTTL.
+	// empty means that the last scan left no ready messages and no wake-up has arrived since.
+	// stopped is when the poller last stopped. A restarted poller relies on empty only if less than
+	// emptyTTL has passed since then.
 	empty   bool
 	stopped time.Time
 
@@ -74,7 +75,7 @@ type queue struct {
 	pollAt      time.Time // next fallback poll
 	limitAt     time.Time // when the in-flight or rate limit may allow more claims
 	probeAt     time.Time // next search for messages that the cursors skipped
-	rescanAt    time.Time // earliest time of the next scan that starts before the cursors
+	rescanAt    time.Time // earliest time of the next rescan; see delayRescan
 	notBefore   time.Time // end of the error backoff
 	lastScanEnd time.Time // end of the last successful scan
 
@@ -224,7 +225,8 @@ func (q *queue) expire(w *waiter) {
 
 // abandon is called when the context of w's Claim call is done. It removes w from the queue or, if
 // a scan for w is running, marks w as cancelled. If a reply is already waiting in w.result, abandon
-// returns that reply and true, and the caller must unclaim its messages.
+// returns that reply and true. The caller must then pass the reply's result to Dispatcher.Unclaim,
+// because no worker will receive its messages.
 func (q *queue) abandon(w *waiter) (reply, bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -273,9 +275,9 @@ func (q *queue) wakeSince(since time.Time) {
 	q.invalidate()
 }
 
-// overdueSince rewinds the cursors to the given ready time and wakes the poller, but only if a
-// cursor has passed that time. Without this condition, an expired lease or delay in a paused queue
-// would cause a scan after every maintenance sweep.
+// overdueSince rewinds the scan cursors to the given ready time and wakes the poller, but only if a
+// cursor has passed that time. The condition avoids useless scans of a paused queue. Its overdue
+// messages cannot be claimed, so periodic maintenance reports them again on every run.
 func (q *queue) overdueSince(ready time.Time) {
 	q.mu.Lock()
 	defer q.mu.Unlock()

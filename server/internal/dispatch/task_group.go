@@ -6,8 +6,8 @@ import (
 )
 
 // taskGroup counts running tasks. Unlike sync.WaitGroup, it allows the count to rise from zero
-// while another goroutine is calling wait. That happens when a stream breaks during a drain and its
-// messages are unclaimed.
+// while another goroutine is calling wait. That happens when a worker's stream breaks during
+// shutdown and Dispatcher.Unclaim starts a task to return the undelivered messages to the queue.
 type taskGroup struct {
 	mu   sync.Mutex
 	n    int

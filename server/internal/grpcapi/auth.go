@@ -58,8 +58,9 @@ func (*healthService) AuthFuncOverride(ctx context.Context, _ string) (context.C
 	return ctx, nil
 }
 
-// admit authenticates an RPC before its request is read, and reports whether it succeeded. After a
-// success, the connection counts as authenticated in package connlimit. See admitFunc.
+// admit is the admitFunc of the QueueBox services. It authenticates an RPC before its request is
+// read, and reports whether authentication succeeded. On success, it also tells package connlimit,
+// which has separate memory limits for authenticated and unauthenticated connections.
 func (a authenticator) admit(ctx context.Context) (context.Context, bool) {
 	if a.Required() && principalOf(ctx) == nil {
 		if ctx = a.withResult(ctx); principalOf(ctx) == nil {
@@ -135,8 +136,8 @@ func (a authenticator) identify(ctx context.Context) (_ *auth.Principal, err err
 		// The certificate maps to no principal. Keep the connection anyway, because it may belong to
 		// a proxy whose other callers send tokens.
 	default:
-		// Close the connection, because the client can present a renewed certificate only on a new
-		// one.
+		// The certificate was rejected. Close the connection, because the client must reconnect to
+		// present a renewed certificate.
 		info.disconnect()
 	}
 	return principal, err
@@ -183,7 +184,7 @@ type clientCertificateInfo struct {
 	disconnect func()
 }
 
-// serverTLS attaches a clientCertificateInfo to connections.
+// serverTLS attaches a clientCertificateInfo to each connection that presents a client certificate.
 type serverTLS struct {
 	credentials.TransportCredentials
 }

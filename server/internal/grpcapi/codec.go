@@ -30,7 +30,8 @@ type decodeTarget struct {
 // it (see scan.go) and stores errors in a decodeTarget instead of returning them.
 type requestCodec struct {
 	encoding.CodecV2
-	// plans holds the field layout of every request type. It is read-only after construction.
+	// plans holds the field layout of every request type of the QueueBox services. It is read-only
+	// after construction.
 	plans map[protoreflect.FullName]*plan
 }
 
@@ -103,7 +104,9 @@ func wrapHandlers(desc *grpc.ServiceDesc, admit admitFunc) *grpc.ServiceDesc {
 			if err := refuseCompression(stream.Context()); err != nil {
 				return err
 			}
-			admit(stream.Context()) // always succeeds, because the interceptors have already run
+			// The interceptors have already authenticated the stream. Call admit only so that it
+			// can mark the connection as authenticated.
+			admit(stream.Context())
 			return s.Handler(srv, decodingStream{stream, connlimit.FromContext(stream.Context())})
 		}
 	}
@@ -118,7 +121,7 @@ func decodeUnary(next grpc.MethodHandler, admit admitFunc) grpc.MethodHandler {
 		decode := func(v any) error {
 			f.msg = v.(proto.Message)
 			if f.err = refuseCompression(ctx); f.err != nil || !admitted {
-				return nil // the handler below returns f.err
+				return nil // the authentication interceptor or the handler below fails the RPC
 			}
 			limits.BeginUnary(ctx)
 			defer limits.EndUnary()

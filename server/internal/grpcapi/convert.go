@@ -116,9 +116,8 @@ func fromEnqueue(r *queueboxv1.EnqueueRequest) broker.NewMessage {
 	}
 }
 
-// toState converts a storage state to its API value. An application can settle a message inside its
-// own database transaction. Such a message is reported as PROCESSING until a replica applies that
-// settlement.
+// toState converts a storage state to its API value. Storage never returns StateSettling, so the
+// API has no separate value for that state.
 func toState(s storage.State) queueboxv1.MessageState {
 	switch s {
 	case storage.StatePending:
@@ -135,8 +134,8 @@ func toState(s storage.State) queueboxv1.MessageState {
 	return queueboxv1.MessageState_MESSAGE_STATE_UNSPECIFIED
 }
 
-// messageParts holds a message and everything it points to, so that a batch needs one allocation
-// instead of several per message.
+// messageParts holds a protobuf message together with its ClaimedMessage wrapper and most of its
+// timestamps. A batch then needs one allocation for these values instead of several per message.
 type messageParts struct {
 	claimed                                    queueboxv1.ClaimedMessage
 	message                                    queueboxv1.Message

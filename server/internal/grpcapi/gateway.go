@@ -20,7 +20,7 @@ import (
 	"github.com/queuebox/queuebox/server/internal/connlimit"
 )
 
-// maxGatewayReads limits the calls of a Gateway that read stored payloads at the same time.
+// maxGatewayReads is the number of Gateway calls that may read stored payloads concurrently.
 const maxGatewayReads = 2
 
 // Gateway lets the HTTP transport call the unary RPCs in process. Its calls use the same handlers,
@@ -105,8 +105,9 @@ func gatewayCaller(ctx context.Context) broker.Caller {
 	return broker.Caller{Principal: principalOf(ctx), FairnessKey: p.Addr.String(), Peer: newPeer(ctx, p.Addr)}
 }
 
-// Report classifies err and logs any cause that the client must not see. If the request was
-// canceled or timed out, the returned error's Reason is empty.
+// Report converts err to a gRPC code and a broker.Error for the client. For an internal or storage
+// error, it logs the underlying cause, which the client must not see. If err is due to the
+// cancellation or timeout of the request, the returned error's Reason is empty.
 func (g *Gateway) Report(ctx context.Context, err error) (codes.Code, *broker.Error) {
 	if interrupted(ctx, err) {
 		st := status.FromContextError(ctx.Err())
@@ -124,7 +125,7 @@ func (g *Gateway) Unmarshal(data []byte, request proto.Message) error {
 	return g.codec.decode(mem.BufferSlice{mem.SliceBuffer(data)}, request)
 }
 
-// CountItems returns the number of list items that Unmarshal would decode.
+// CountItems returns the number of list items and map entries that Unmarshal would decode.
 func (g *Gateway) CountItems(data []byte, request proto.Message) int {
 	var s scan
 	s.message(data, g.codec.plans[request.ProtoReflect().Descriptor().FullName()])
@@ -146,8 +147,8 @@ func (m *Method) Call(ctx context.Context, request proto.Message) (proto.Message
 	return response.(proto.Message), nil
 }
 
-// Reject logs and counts a unary RPC that failed before its request was decoded. It returns cause
-// as a gRPC status.
+// Reject records in the log and metrics that a unary RPC failed before its request was decoded. It
+// returns cause as a gRPC status.
 func (m *Method) Reject(ctx context.Context, cause error) error {
 	_, err := m.intercept(ctx, nil, func(context.Context, any) (any, error) { return nil, cause })
 	return err
@@ -176,8 +177,8 @@ func runChain(ctx context.Context, chain []interceptor, request any, info *grpc.
 }
 
 // waitToRead waits until a call may read payloads from the database, and returns ctx.Err(). Only a
-// few calls may read at a time, because a response does not count toward the buffer limit until it
-// is encoded.
+// few calls may read at a time, because the server's memory limits do not cover the payloads until
+// the response is encoded.
 func waitToRead(ctx context.Context) error {
 	g, ok := ctx.Value(gatewayKey{}).(*Gateway)
 	if !ok {

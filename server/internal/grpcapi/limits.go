@@ -12,7 +12,8 @@ import (
 	"github.com/queuebox/queuebox/server/internal/connlimit"
 )
 
-// countedResponse makes the codec encode msg into a buffer that counts toward the buffer limit.
+// countedResponse makes the codec encode msg into a buffer that counts toward the memory limits of
+// package connlimit.
 type countedResponse struct {
 	msg    proto.Message
 	stream *connlimit.Stream
@@ -40,8 +41,9 @@ func (c requestCodec) Marshal(v any) (mem.BufferSlice, error) {
 	return mem.BufferSlice{mem.NewBuffer(buf, r.stream)}, nil
 }
 
-// countResponses counts a stream's responses toward the buffer limit. It must be the outermost
-// interceptor, so that the other interceptors do not see the countedResponse wrapper.
+// countResponses counts a stream's responses toward the memory limits of package connlimit. It must
+// be the outermost interceptor, so that the other interceptors do not see the countedResponse
+// wrapper.
 func countResponses(srv any, ss grpc.ServerStream, _ *grpc.StreamServerInfo, handler grpc.StreamHandler) error {
 	return handler(srv, countingStream{ss, connlimit.FromContext(ss.Context())})
 }

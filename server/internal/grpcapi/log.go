@@ -88,7 +88,7 @@ func (l callLog) finished(ctx context.Context, fullMethod, kind string, req any,
 func audited(code codes.Code, err error) bool {
 	switch code {
 	case codes.Unauthenticated, codes.PermissionDenied:
-		return errorFields(err) != nil // an error from an application's interceptor has no reason
+		return errorFields(err) != nil // errors from an embedding program's interceptors have no ErrorInfo
 	case codes.ResourceExhausted:
 		return slices.ContainsFunc(errorFields(err), slog.String("reason", string(broker.ReasonPrincipalLimit)).Equal)
 	default:
@@ -104,8 +104,8 @@ func Origin(ctx context.Context) (address, id string) {
 	return address, requestID(ctx)
 }
 
-// callLevel returns the log level for an RPC's status code: debug for success or cancellation, info
-// for client errors, warning for overload and outages, and error for server bugs.
+// callLevel returns the log level for an RPC's status code: debug for success, cancellation or
+// timeout, info for client errors, warning for overload and outages, and error for server bugs.
 func callLevel(code codes.Code) slog.Level {
 	switch code {
 	case codes.OK, codes.Canceled, codes.DeadlineExceeded:

@@ -53,14 +53,15 @@ func codeOf(r broker.Reason) codes.Code {
 	return codes.Internal
 }
 
-// errorMapper converts errors to gRPC statuses and item errors.
+// errorMapper converts errors to gRPC statuses, or to the errors of individual items in a batch.
 type errorMapper struct {
 	log   *slog.Logger
 	newID func() string
 }
 
-// report classifies err and logs any cause that the client must not see. An internal error gets
-// an id that links the response to the log entry.
+// report converts err to a broker.Error for the client. For an internal or storage error, it logs
+// the underlying cause, which the client must not see. An internal error also gets an id that links
+// the response to the log entry.
 func (m *errorMapper) report(ctx context.Context, err error) *broker.Error {
 	e := broker.AsError(err)
 	if e.Reason == broker.ReasonStorageUnavailable {
@@ -156,8 +157,8 @@ func errorMetadata(e *broker.Error) map[string]string {
 	return out
 }
 
-// itemErrors converts the item errors of one response. An error shared by consecutive items is
-// converted and logged once.
+// itemErrors converts the errors of the individual items in one batch response. An error shared by
+// consecutive items is converted and logged once.
 type itemErrors struct {
 	mapper    *errorMapper
 	last      error

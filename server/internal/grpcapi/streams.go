@@ -19,8 +19,8 @@ func (s *workerService) Work(stream queueboxv1.WorkerService_WorkServer) error {
 	return s.broker.Work(stream.Context(), s.caller(stream.Context()), workStream{s, stream})
 }
 
-// heartbeatStream adapts a gRPC stream to broker.Stream. When the handler returns, gRPC unblocks a
-// pending Recv or Send and leaves the connection's other streams open.
+// heartbeatStream adapts a gRPC stream to broker.Stream. That interface requires a pending Recv or
+// Send to be unblocked after Heartbeat returns. gRPC does so when the RPC handler returns.
 type heartbeatStream struct {
 	service *workerService
 	stream  queueboxv1.WorkerService_HeartbeatServer
@@ -76,8 +76,9 @@ func (s workStream) Send(r *broker.StreamResponse) error {
 	}))
 }
 
-// markDisconnect wraps err in broker.ErrDisconnected if it means that the client has disconnected,
-// so that the broker releases the stream's claims if the worker set release_on_close.
+// markDisconnect wraps err with broker.ErrDisconnected if err means that the client has
+// disconnected. On that error, the broker releases the claims of a worker that set
+// release_on_close.
 func markDisconnect(err error) error {
 	if c := status.Code(err); c == codes.Canceled || c == codes.DeadlineExceeded || c == codes.Unavailable {
 		return fmt.Errorf("%w: %w", broker.ErrDisconnected, err)

@@ -10,7 +10,8 @@ import (
 )
 
 // withTrace adds the W3C trace context from the request headers to ctx (E14). It ignores malformed
-// headers. A span that an embedding program's interceptor has started takes precedence.
+// headers. It leaves ctx unchanged if ctx already has a span, such as one started by an interceptor
+// of a program that embeds the server.
 func withTrace(ctx context.Context) context.Context {
 	parent := metadata.ValueFromIncomingContext(ctx, "traceparent")
 	if len(parent) != 1 || trace.SpanContextFromContext(ctx).IsValid() {

@@ -53,8 +53,8 @@ func (s *Server) serveEnqueue(w http.ResponseWriter, r *http.Request) {
 	})
 }
 
-// parseOptions converts a query to an EnqueueRequest. A parameter has the name of a field, or the
-// form FIELD.KEY for an entry of a map.
+// parseOptions converts a URL query string to an EnqueueRequest. Each parameter is named after a
+// request field, or has the form FIELD.KEY to set one entry of a map field.
 func parseOptions(rawQuery string) (*queueboxv1.EnqueueRequest, error) {
 	query, err := url.ParseQuery(rawQuery)
 	if err != nil {

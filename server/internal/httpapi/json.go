@@ -21,11 +21,13 @@ import (
 // wholeRequest is the field path of an error that concerns no single field.
 const wholeRequest = "(request)"
 
-// maxWellKnownBytes limits a value of a protobuf well-known type. A field mask is one string in
-// JSON, but it decodes to a list.
+// maxWellKnownBytes limits the JSON size of a value of a protobuf well-known type. A field mask is
+// one string in JSON, so the limits on list length do not apply to it. Without maxWellKnownBytes,
+// it could decode to a huge list of paths.
 const maxWellKnownBytes = 4 << 10
 
-// marshalJSON includes zero values, so that a script can iterate over an empty list.
+// marshalJSON encodes msg, including fields with zero values. An empty list thus appears as []
+// instead of being omitted, and a script can iterate over it without checking that it exists.
 func marshalJSON(msg proto.Message) ([]byte, error) {
 	data, err := protojson.MarshalOptions{EmitDefaultValues: true}.Marshal(msg)
 	return append(data, '\n'), err

@@ -22,8 +22,9 @@ const (
 	// server closes the oldest of them to make room for a new connection. It first waits until the
 	// oldest has been open for anonymousGrace, so that every client has time to send a request.
 	maxAnonymous, anonymousGrace = 256, 500 * time.Millisecond
-	// Bodies and responses up to freeBytes do not count toward the buffer limit, so large transfers
-	// cannot delay renewals and settlements.
+	// Request bodies and responses of up to freeBytes do not count toward MaxBufferBytes. Small
+	// requests, such as renewals and settlements, therefore never wait for memory behind large
+	// ones.
 	freeBytes = 16 << 10
 	// A request with up to freeItems list items does not count toward the limit on the total list
 	// items of concurrent requests (see reserveItems).
@@ -36,11 +37,11 @@ const (
 type limiter struct {
 	cfg    *Config
 	now    func() time.Time
-	bodies *semaphore.Weighted // bytes
+	bodies *semaphore.Weighted // bytes reserved for request bodies
 	items  *semaphore.Weighted
 	open   sync.WaitGroup // connections whose goroutine is running
 
-	// mu also guards the mutable fields of every conn.
+	// mu guards the fields below and the mutable fields of every conn.
 	mu                       sync.Mutex
 	anonymous, authenticated map[net.Conn]*conn
 	unsent                   int64
@@ -51,7 +52,7 @@ type conn struct {
 	net.Conn
 	opened time.Time
 	state  http.ConnState
-	since  time.Time // when the connection was opened, became idle or began to send a large response
+	since  time.Time // time of opening or, once authenticated, of the last state change or large response
 	unsent int64
 }
 

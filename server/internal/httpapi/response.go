@@ -176,7 +176,7 @@ func extendError(data []byte) (body []byte, httpStatus int, err error) {
 		return nil, 0, err
 	}
 	if e.Code == connect.CodeInvalidArgument {
-		e.Reason = broker.ReasonInvalidArgument // connect-go rejects a malformed header without details
+		e.Reason = broker.ReasonInvalidArgument // the default for connect-go's own errors, which have no ErrorInfo
 	}
 	for _, d := range e.Details {
 		var info errdetails.ErrorInfo

@@ -53,8 +53,8 @@ func (c *codec) Unmarshal(data []byte, v any) error {
 }
 
 func newRPCs(gateway *grpcapi.Gateway, limits *limiter) map[string]rpc {
-	// Estimate the items of a JSON request by counting its objects. Other items are not much larger
-	// in memory than in JSON.
+	// Estimate the list items of a JSON request by counting its objects. Strings and numbers need
+	// not be counted, because they are not much larger in memory than in JSON.
 	objects := func(data []byte, _ proto.Message) int { return bytes.Count(data, []byte("{")) }
 	options := connect.WithHandlerOptions(
 		connect.WithCodec(&codec{"json", marshalJSON, unmarshalJSON, objects}),
@@ -106,7 +106,8 @@ func (s *Server) serveRPC(w http.ResponseWriter, r *http.Request) {
 				return refusal(http.StatusUnsupportedMediaType, broker.ReasonInvalidArgument,
 					"Content-Type %.100q is not supported; send %s in UTF-8, or %s", sent, jsonType, protoType)
 			}
-			// Remove the parameters. With a charset, connect-go would choose its lenient JSON codec.
+			// Remove the Content-Type parameters. Given a charset, connect-go would choose its
+			// default JSON codec, which ignores unknown fields.
 			r.Header.Set("Content-Type", mediaType)
 			m.handler.ServeHTTP(w, r)
 			return nil

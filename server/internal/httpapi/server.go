@@ -50,7 +50,8 @@ var openAPI []byte
 // Config configures a Server.
 type Config struct {
 	Logger *slog.Logger
-	// Authenticator supplies TLS.
+	// Authenticator provides the listener's TLS configuration and the host names in the server's
+	// certificate.
 	Authenticator *authn.Authenticator
 	// Hosts lists the names that the Host header may contain, in addition to IP addresses, localhost
 	// and the names in the server's certificate.
@@ -101,8 +102,8 @@ func New(gateway *grpcapi.Gateway, cfg Config) *Server {
 // MountConsole serves h at every path that does not belong to the API. Call it before Serve.
 //
 // h receives only requests that passed the Host and cross-origin checks. It may write a response
-// for up to seven minutes, and it must limit the size of the bodies that it reads. The request's
-// context gives the broker's audit records a peer address and a request id.
+// for up to seven minutes, and it must limit the size of the bodies that it reads. Each request's
+// context carries the peer address and request id that the broker writes to the audit log.
 func (s *Server) MountConsole(h http.Handler) { s.console = h }
 
 // Authenticate verifies the Authorization header of r or, without that header, its client
@@ -128,8 +129,9 @@ func (s *Server) authenticate(ctx context.Context, action string) (context.Conte
 	return ctx, s.limits.admit(connOf(ctx))
 }
 
-// Report classifies a non-nil error as the API does, and logs any cause that the client must not
-// see. The exported fields of e are safe to show. If ctx has ended, e.Reason may be empty.
+// Report converts a non-nil error to the HTTP status and broker error that the API would return. It
+// logs any cause that the client must not see. The exported fields of e are safe to show to the
+// client. If ctx has ended, e.Reason may be empty.
 func (s *Server) Report(ctx context.Context, err error) (httpStatus int, e *broker.Error) {
 	code, e := s.gateway.Report(ctx, err)
 	return statusOf(code, e.Reason, e.Field), e
@@ -197,9 +199,10 @@ func countFields(header http.Header) (n int) {
 	return n
 }
 
-// checkOrigin refuses requests that a page of another site can make a browser send (A14). Such a
-// page can reach even a loopback listener. With DNS rebinding, it can also pose as the same origin,
-// but the Host header then contains the attacker's domain.
+// checkOrigin rejects cross-site browser requests (A14). Any web page can make a browser send a
+// request, even to a loopback listener. With DNS rebinding, the request appears to be same-origin,
+// but its Host header contains the attacker's domain. checkOrigin therefore checks the Host header
+// too.
 func (s *Server) checkOrigin(r *http.Request) error {
 	if host := strings.TrimSuffix((&url.URL{Host: r.Host}).Hostname(), "."); !s.allowsHost(host) {
 		return &broker.Error{Reason: broker.ReasonPermissionDenied, Message: fmt.Sprintf(

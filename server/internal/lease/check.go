@@ -166,7 +166,7 @@ func (c *claim) report(s *status) {
 		c.deferred = s
 		return
 	case s.Status == storage.ItemSettled || s.Status == storage.ItemAlreadySettled:
-		w.table.drop(c) // only the worker has the token, so it settled the claim itself
+		w.table.drop(c) // the worker settled the claim itself, so it needs no revocation
 		return
 	case lost:
 		w.table.drop(c)

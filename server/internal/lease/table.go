@@ -41,8 +41,9 @@ type Config struct {
 	Logger           *slog.Logger
 }
 
-// Lease identifies a leased message. It also holds the message's place in claim order, so that the
-// dispatcher can restart its search for claimable messages there when the lease expires.
+// Lease identifies a leased message. Priority and ReadyTime determine the order in which messages
+// are claimed. When the lease expires, the dispatcher uses them to restart its search for claimable
+// messages at this message.
 type Lease struct {
 	Ref storage.Ref
 	// Priority and ReadyTime are zero if another replica granted the lease.
@@ -85,8 +86,9 @@ type entry struct {
 	dbEnd  time.Time // lease end in database time
 	active bool      // the lease is not known to have ended
 	final  bool      // the message cannot be delivered again after this lease expires
-	// tokenPrefix and claimTime (database time in Unix microseconds) describe the last claim that
-	// this replica granted. They are compact because the table has an entry for every lease.
+	// tokenPrefix and claimTime (database time in Unix microseconds) describe the message's last
+	// claim that this replica granted. A full token and a time.Time would take more memory, and the
+	// table has an entry for every lease.
 	tokenPrefix [4]byte
 	claimTime   int64
 	claims      *claim // watched claims on the message, linked by claim.sibling
@@ -144,9 +146,9 @@ func (t *Table) Renewed(ref storage.Ref, r storage.Renewed, dbNow time.Time) Lea
 	return e.Lease
 }
 
-// Ended records that the leases on these messages were settled, revoked or unclaimed. Streams keep
-// watching the claims until Unwatch is called or the claims expire or are found lost, because a
-// worker may still need to be told that its claim has ended.
+// Ended records that the leases on these messages have ended, for example by settlement or
+// revocation. It does not stop streams from watching the claims, because a worker may still need to
+// be told that its claim has ended. See [Table.Unwatch].
 func (t *Table) Ended(refs ...storage.Ref) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -189,7 +191,7 @@ func (t *Table) popExpired(now time.Time) (expired []Lease) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.timerAt.After(now) {
-		t.timer.Reset(t.timerAt.Sub(now)) // Config.Now may lag the timer's clock
+		t.timer.Reset(t.timerAt.Sub(now)) // the timer may have fired before Config.Now reached timerAt
 		return nil
 	}
 	t.timerAt = time.Time{}

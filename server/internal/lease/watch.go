@@ -196,9 +196,9 @@ func (w *Watch) AfterSend(ms []storage.Claimed, dbNow, claimedAt time.Time, err 
 }
 
 // Room reports whether the stream may deliver another payload of need bytes. limit is the maximum
-// total payload size of its unsettled deliveries, or zero for no maximum. The first result is the
-// number of bytes left under limit. If that total is currently zero, a payload of any size may be
-// delivered.
+// total payload size of the stream's unsettled deliveries, or zero for no maximum. The first result
+// is the number of bytes left under limit. If the stream has no unsettled payload bytes, even a
+// payload larger than limit may be delivered.
 func (w *Watch) Room(limit, need int64) (int64, bool) {
 	w.table.mu.Lock()
 	defer w.table.mu.Unlock()

@@ -69,8 +69,8 @@ func (s *IdleStore) wait(ctx context.Context) {
 	}
 }
 
-// Ready implements storage.Lifecycle. While the replica is idle, Ready queries the database only
-// until one check succeeds in each polling interval.
+// Ready implements storage.Lifecycle. While the replica is idle, Ready caches a successful check
+// until the next poll. It does not cache a failure.
 func (s *IdleStore) Ready(ctx context.Context) error {
 	at, _ := s.NextPoll()
 	s.mu.Lock()

@@ -92,7 +92,7 @@ func (r *Runner) polled(poll func(context.Context) (found, more bool, err error)
 		case failedEntirely(err) && !found:
 			return 0, err
 		case err != nil:
-			pause = maxClientTxPoll // do not back off further: a failing row must not delay the others
+			pause = maxClientTxPoll // keep polling, so that one failing row does not delay other rows
 		case more:
 			pause = minClientTxPoll
 			return 0, nil
@@ -105,9 +105,10 @@ func (r *Runner) polled(poll func(context.Context) (found, more bool, err error)
 	}
 }
 
-// sweepFinalLeases waits for leases tracked by this replica to expire. If the message cannot be
-// delivered again, for example because it has used its last attempt, sweepFinalLeases dead-letters
-// or cancels it immediately (C18). If that fails, the periodic sweep finds the message later.
+// sweepFinalLeases waits for leases tracked by this replica to expire. If an expired lease's
+// message cannot be delivered again, for example because it has used its last attempt,
+// sweepFinalLeases immediately dead-letters or cancels the message (C18). If that fails, the
+// periodic scan (sweepMessages) finds the message later.
 func (r *Runner) sweepFinalLeases(ctx context.Context) {
 	for ctx.Err() == nil {
 		expired := r.cfg.Leases.TakeFinal(ctx, pageSize)
@@ -122,9 +123,9 @@ func (r *Runner) sweepFinalLeases(ctx context.Context) {
 	}
 }
 
-// sweepMessages returns a function that scans all unfinished messages, one batch per call, and
-// finishes those that can no longer be delivered. This includes messages leased through replicas
-// that have since stopped.
+// sweepMessages returns a function that scans all unfinished messages, one batch per call. The
+// function dead-letters or cancels those that can no longer be delivered. Unlike sweepFinalLeases,
+// it also finds messages whose leases were granted by a replica that has since stopped.
 func (r *Runner) sweepMessages() pageFunc {
 	var cursor storage.Ref
 	return func(ctx context.Context) (bool, error) {
@@ -180,8 +181,8 @@ func (r *Runner) announce(queueIDs []int64, began, now time.Time) {
 }
 
 // retention returns the job that deletes rows whose retention period has ended (D6). The job must
-// delete messages as fast as workers finish them. It therefore pauses between batches for at most
-// as long as the last batch took, which is much less than other jobs do.
+// delete messages as fast as workers finish them. Its pause between batches is therefore at most
+// the duration of the last batch, rather than pauseFactor times that duration.
 func (r *Runner) retention() job {
 	caughtUp, more := r.cfg.Now(), false
 	next := func(ctx context.Context, _ bool) (time.Duration, error) {

@@ -27,7 +27,7 @@ func (k *KeyedQueues) Add(ids ...int64) {
 }
 
 // Has reports whether a queue may have ordering keys. It returns true for every queue until the
-// first pass of sweepKeys has ended.
+// sweepKeys job has scanned all ordering keys once.
 func (k *KeyedQueues) Has(id int64) bool {
 	k.mu.Lock()
 	defer k.mu.Unlock()

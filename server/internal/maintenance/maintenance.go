@@ -45,15 +45,15 @@ type Waker interface {
 type Config struct {
 	Store Store
 	Waker Waker
-	// Idle, if set, lengthens the pauses between jobs while the replica has no clients.
+	// Idle, if set, makes the jobs run less often while the replica has no client activity.
 	Idle *IdleStore
 	// Keyed is updated with the ids of the queues in which maintenance finds ordering keys.
 	Keyed *KeyedQueues
 	// Leases reports expired leases whose messages cannot be delivered again.
 	Leases *lease.Table
-	// Swept receives the messages that Store.Sweep dead-lettered or cancelled, and Finished the
-	// messages that Store.Finish settled. ReusedKeys receives a queue id for each message that
-	// Store.Ingest dead-lettered because it reused an idempotency key. The lists may be empty.
+	// Swept receives the messages that Store.Sweep dead-lettered or cancelled. Finished receives
+	// the messages that Store.Finish settled. ReusedKeys receives a queue id for each message that
+	// Store.Ingest dead-lettered for reusing an idempotency key. The lists may be empty.
 	Swept      func(context.Context, []storage.SweptMessage)
 	Finished   func(context.Context, []storage.FinishedMark)
 	ReusedKeys func(ctx context.Context, queueIDs []int64)
@@ -80,7 +80,8 @@ type Runner struct {
 	cfg                    Config
 	wakeIngest, wakeFinish chan struct{}
 	wakeDeleted            chan struct{}
-	// failing records by job name whether the last call failed, so that an outage is logged once.
+	// failing records, by job name, whether the job's last storage call failed as a whole. It lets
+	// report log an outage only once.
 	failing sync.Map
 	// stepLogged maps a step name (storage.StepError.Step) and queue label to the time at which that
 	// step's failure was last logged.
@@ -107,7 +108,7 @@ func New(cfg Config) *Runner {
 		stepFailures: counter("queuebox_maintenance_step_failures_total", "Failed maintenance steps, by step and queue.", "step", "queue"),
 	}
 	r.clockSteps = counter("queuebox_clock_steps_total", "Jumps of the database clock by a second or more, by direction.", "direction")
-	// Initialize every metric series to zero, so that it is exported before its first increment.
+	// Initialize metric series to zero, so that they are exported before their first increment.
 	r.clockSteps.WithLabelValues("forward")
 	r.clockSteps.WithLabelValues("backward")
 	r.stepFailures.WithLabelValues("claim_call", "")

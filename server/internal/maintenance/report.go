@@ -49,8 +49,8 @@ func (r *Runner) reportStep(ctx context.Context, job string, e *storage.StepErro
 	}
 }
 
-// Failure names a job whose last storage call failed as a whole, or a part of such a call (a step)
-// that failed recently.
+// Failure names either a job whose last storage call failed as a whole, or a step that failed
+// recently. A step is one part of a storage call; see [storage.StepError].
 type Failure struct {
 	Name string
 	// Queue is the metric label of the step's queue, or empty if the failure concerns no queue.

@@ -65,7 +65,8 @@ func NewExchange(store storage.Reports, replica string, now func() time.Time) *E
 }
 
 // Publish removes idle workers from the table and writes this replica's report if reports are
-// requested. A replica without workers does not query the database. Calls must not overlap.
+// requested. A replica without workers deletes its previous report, if any, and then stops querying
+// the database. Calls must not overlap.
 func (x *Exchange) Publish(ctx context.Context) error {
 	if x.expire() == 0 {
 		if !x.published {

@@ -13,8 +13,9 @@ import (
 const (
 	// Linger is how long a worker stays in the table after its last request.
 	Linger = 30 * time.Second
-	// maxLingering limits the entries that have no request in progress. The limits on waiting
-	// claims and streams bound the other entries.
+	// maxLingering limits the table entries that have no request in progress. Entries with a
+	// request in progress need no limit here, because the server already limits concurrent claim
+	// requests and streams.
 	maxLingering = 5000
 )
 

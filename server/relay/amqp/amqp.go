@@ -52,7 +52,8 @@ func (e *endpoint) init(s *relay.Section) error {
 }
 
 func (e *endpoint) connect(dial link.Dialer) (*amqp091.Connection, error) {
-	// The library modifies the TLS configuration and erases the password, so it receives copies.
+	// The library modifies the TLS configuration and erases the password that it is given, so pass it
+	// a new copy of each for every connection.
 	config := amqp091.Config{Dial: dial, TLSClientConfig: e.tls.Clone(), Properties: amqp091.NewConnectionProperties()}
 	config.Properties.SetClientConnectionName("queuebox " + e.name)
 	switch {

@@ -49,8 +49,8 @@ func (r *receiver) Consume(ctx context.Context, s *relay.Source) error {
 	if err != nil {
 		return fmt.Errorf("open a channel: %w", err)
 	}
-	// Closing the channel first makes the broker process the last acknowledgement.
-	defer ch.Close() //nolint:errcheck // as above
+	// Close the channel before the connection, so that the broker processes the last acknowledgement.
+	defer ch.Close() //nolint:errcheck // the broker redelivers what was not acknowledged
 	if err := r.consume(ctx, ch, s); err != nil {
 		return fmt.Errorf("consume queue %q: %w", r.Queue, err)
 	}

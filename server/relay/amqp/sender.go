@@ -83,8 +83,8 @@ func (s *sender) route(d *relay.Delivery) (r route, err error) {
 	if !isShortString(r.exchange) || !isShortString(r.key) {
 		return r, deadLetter(relay.CodeInvalidAddress, "exchange %.300q or routing key %.300q is not text of at most %d bytes", r.exchange, r.key, maxShortString)
 	}
-	// Reject an empty name from a template. It selects the default exchange, through which a
-	// message could reach any queue.
+	// Reject an empty exchange name if an expression produced it. The empty name selects the default
+	// exchange, through which a message could reach any queue.
 	if _, constant := s.exchange.Prefix(); r.exchange == "" && !constant {
 		return r, deadLetter(relay.CodeInvalidAddress, "the exchange template produced an empty name")
 	}

@@ -26,7 +26,8 @@ type Input struct {
 	Raw        []byte
 	Attributes map[string]string
 	Topic, Key string
-	// Headers has lowercase names. Only the expressions of a source can read it.
+	// Headers holds an incoming event's headers, with lowercase names. Only the expressions that are
+	// configured on a source can read it.
 	Headers map[string]string
 
 	body ref.Val
@@ -213,7 +214,8 @@ func (e Env) Template(text string) (*Template, error) {
 // Prefix returns the text before the first expression, and whether that is the whole template.
 func (t *Template) Prefix() (text string, constant bool) { return t.literals[0], len(t.exprs) == 0 }
 
-// Render evaluates the template. If escape is not nil, it converts or rejects each inserted value.
+// Render evaluates the template. If escape is not nil, Render passes the result of each expression
+// through escape before inserting it, and fails if escape returns an error.
 func (t *Template) Render(in *Input, escape func(string) (string, error)) (string, error) {
 	if len(t.exprs) == 0 {
 		return t.literals[0], nil

@@ -82,7 +82,7 @@ func (c *consumer) Consume(ctx context.Context, s *relay.Source) error {
 			s.ReportError(ctx, err)
 		}
 	}
-	// The client must outlive ctx to commit for the last time.
+	// The client must outlive ctx, because client.Close commits the final offsets after ctx ends.
 	clientCtx, abort := context.WithCancel(context.WithoutCancel(ctx))
 	defer abort()
 	client, err := kgo.NewClient(append(slices.Clone(c.opts), kgo.WithContext(clientCtx), kgo.WithHooks(connectHook(report)),
@@ -149,8 +149,8 @@ func eventOf(r *kgo.Record) relay.Event {
 	}
 	return relay.Event{
 		Body: r.Value, ContentType: headers[contentTypeHeader], Headers: headers, Topic: r.Topic, Key: string(r.Key),
-		// Offsets restart at zero when a topic is recreated, so the id includes the timestamp
-		// (IN5).
+		// Offsets restart at zero when a topic is recreated. Include the timestamp in the id, so that a
+		// new record is not discarded as a duplicate of an old one (IN5).
 		BrokerID: fmt.Sprintf("%s/%d/%d/%d", r.Topic, r.Partition, r.Offset, r.Timestamp.UnixMilli()),
 	}
 }

@@ -21,7 +21,8 @@ func Protocol() relay.Protocol {
 	return relay.Protocol{Name: "kafka", NewSender: newSender, NewReceiver: newConsumer, CloudEventsPrefix: "ce_"}
 }
 
-// contentTypeHeader is the header that the Kafka binding of CloudEvents defines.
+// contentTypeHeader is the record header that carries the content type, as specified by the Kafka
+// binding of CloudEvents.
 const contentTypeHeader = "content-type"
 
 // clusterSpec holds the options that sources and destinations share.
@@ -49,8 +50,8 @@ func (c *clusterSpec) options(s *relay.Section) ([]kgo.Opt, error) {
 	}
 	opts := []kgo.Opt{
 		kgo.SeedBrokers(c.Brokers...), kgo.ClientID("queuebox"), kgo.DisableClientMetrics(),
-		// Refresh metadata more often than the default, with which the client can take 5 s to find
-		// a new partition leader and 5 min to find a new partition.
+		// Refresh metadata more often than by default. With the default settings, the client can take 5
+		// s to find a new partition leader and 5 min to find a new partition.
 		kgo.MetadataMinAge(250 * time.Millisecond), kgo.MetadataMaxAge(30 * time.Second),
 	}
 	config, err := s.TLS(c.TLS)

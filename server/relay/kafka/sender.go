@@ -16,10 +16,11 @@ import (
 )
 
 const (
-	// maxRecordBytes is the client's limit on a record that is sent alone. It is high, so that in
-	// practice only the topic's max.message.bytes rejects a record.
+	// maxRecordBytes is the size limit of the client that sends one record at a time (sender.single).
+	// It is high enough that, in practice, only the topic's max.message.bytes rejects a record.
 	maxRecordBytes = 96 << 20
-	// maxMissingTopics is the number of sends to missing topics after which a client is replaced.
+	// maxMissingTopics is the number of sends to nonexistent topics after which [producer.release]
+	// replaces the Kafka client.
 	maxMissingTopics = 1000
 )
 
@@ -62,7 +63,7 @@ func newSender(s *relay.Section) (relay.Sender, error) {
 		// still form batches while a request is in flight.
 		kgo.ProducerLinger(0),
 		// Fail a send to a missing topic quickly. Otherwise, the send would reach the destination's
-		// timeout and count as an outage.
+		// timeout, and the relay would treat the whole cluster as unavailable.
 		kgo.UnknownTopicRetries(1),
 	)
 	return &sender{
@@ -106,14 +107,15 @@ func (s *sender) Close() {
 	s.single.close()
 }
 
-// deadCode returns the reason code if err means that Kafka will never accept the batch, or else "".
+// deadCode returns a dead-letter reason code if err means that Kafka will never accept the record
+// batch. Otherwise, it returns "".
 func deadCode(err error) string {
 	switch {
 	case isAny(err, kerr.MessageTooLarge, kerr.RecordListTooLarge):
 		return relay.CodeTooLarge
 	case isAny(err, kerr.InvalidRecord): // for example, a record without a key for a compacted topic
 		return relay.CodeInvalidMessage
-	case isAny(err, kerr.InvalidTopicException): // an internal topic
+	case isAny(err, kerr.InvalidTopicException): // for example, a topic that Kafka reserves for itself
 		return relay.CodeInvalidAddress
 	default:
 		return ""

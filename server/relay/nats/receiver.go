@@ -96,7 +96,8 @@ func (r *receiver) open(ctx context.Context, conn *nats.Conn) (jetstream.Consume
 	want.MaxAckPending, want.AckWait = cmp.Or(r.MaxAckPending, want.MaxAckPending), cmp.Or(r.AckWait, want.AckWait)
 	switch {
 	case want.AckPolicy != jetstream.AckExplicitPolicy:
-		// With AckAll, one replica would acknowledge the messages that another has not stored yet.
+		// With AckAll, an acknowledgement also covers all earlier messages. One QueueBox replica could
+		// then acknowledge messages that another replica has not stored yet.
 		return nil, fmt.Errorf("its ack policy %v can lose messages; use a consumer with explicit acks", want.AckPolicy)
 	case want.MaxDeliver > 0:
 		return nil, fmt.Errorf("it drops a message after %d deliveries; use a consumer without max_deliver", want.MaxDeliver)
@@ -218,7 +219,8 @@ func eventOf(m jetstream.Msg) (relay.Event, error) {
 	}
 	return relay.Event{
 		Body: m.Data(), ContentType: headers["content-type"], Headers: headers, Topic: m.Subject(),
-		// Sequence numbers start again if the stream is recreated, so the id includes the time (IN5).
+		// Sequence numbers restart when a stream is recreated. Include the timestamp in the id, so that
+		// a new message is not discarded as a duplicate of an old one (IN5).
 		BrokerID: fmt.Sprintf("%s/%d/%d", metadata.Stream, metadata.Sequence.Stream, metadata.Timestamp.UnixNano()),
 	}, nil
 }

@@ -20,8 +20,8 @@ import (
 	"github.com/queuebox/queuebox/server/relay/internal/link"
 )
 
-// maxSubjectBytes keeps a publish below the server's default max_control_line of 4096 bytes. The
-// server closes a connection that exceeds it.
+// maxSubjectBytes limits the length of a subject. A subject is sent in a protocol line, and the
+// NATS server closes the connection if that line exceeds max_control_line (4096 bytes by default).
 const maxSubjectBytes = 2048
 
 // JetStream error codes for which the library has no constant.
@@ -118,7 +118,8 @@ func (s *sender) Send(ctx context.Context, d *relay.Delivery) error {
 
 func (s *sender) Close() { s.shared.Close() }
 
-// classify interprets the result of a publish. An error that it does not recognize is an outage.
+// classify converts the known errors of a publish to a [relay.SendError]. It only adds the subject
+// to any other error, which the relay takes to mean that the NATS server is unavailable.
 func classify(subject string, err error) error {
 	if err == nil {
 		return nil
@@ -176,8 +177,9 @@ func (c *connection) publish(ctx context.Context, m *nats.Msg) error {
 }
 
 // failDenied is called with asynchronous errors from the server. If err denies permission to
-// publish to a subject, failDenied fails the pending publishes to that subject. The server does not
-// reply to them, so they would otherwise time out and count as an outage.
+// publish to a subject, failDenied fails the pending publishes to that subject. The server never
+// replies to those publishes, so they would otherwise time out, and the relay would treat the
+// server as unavailable.
 func (c *connection) failDenied(err error) {
 	for m, cancel := range c.waiting.Range {
 		if denies(err, m.(*nats.Msg)) {

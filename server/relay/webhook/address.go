@@ -70,7 +70,7 @@ func (t target) render(in *expr.Input) (*url.URL, error) {
 	if t.constant != nil {
 		return t.constant, nil
 	}
-	const empty = "\x00" // marks an empty value; escaping removes this byte from all other values
+	const empty = "\x00" // placeholder for an empty value; a percent-encoded value cannot contain it
 	text, err := t.template.Render(in, func(value string) (string, error) {
 		if value == "" {
 			return empty, nil
@@ -82,7 +82,8 @@ func (t target) render(in *expr.Input) (*url.URL, error) {
 	}
 	u, err := parseURL(strings.ReplaceAll(text, empty, ""))
 	if path, _, _ := strings.Cut(text, "?"); strings.Contains(path, empty) {
-		// For example, /orders/{{ key }} would become /orders/, which is a different resource.
+		// An empty value in the path would address a different resource. For example, /orders/{{ key }}
+		// would become /orders/.
 		err = errors.New("an expression in the path has an empty result")
 	}
 	if err != nil {

@@ -26,7 +26,7 @@ import (
 const (
 	// maxResponseBytes limits the headers and, separately, the body of a response (OB5).
 	maxResponseBytes = 64 << 10
-	// maxExcerpt is the number of characters of a response body that an error includes.
+	// maxExcerpt is the maximum number of characters that an error quotes from a response.
 	maxExcerpt = 512
 )
 
@@ -208,7 +208,8 @@ func (s *sender) post(ctx context.Context, d *relay.Delivery, u *url.URL, creden
 // header returns the headers of one attempt.
 func (s *sender) header(d *relay.Delivery, credential string) (http.Header, error) {
 	h := make(http.Header, len(d.Headers)+6)
-	// Some web frameworks treat "_" in a header name as "-".
+	// Drop any message header that could be mistaken for the authentication header. Some web
+	// frameworks treat "_" in a header name as "-", so the comparison does the same.
 	authHeader := strings.ReplaceAll(s.authHeader, "_", "-")
 	for name, value := range d.Headers {
 		if len(name) != len(authHeader) || !strings.EqualFold(strings.ReplaceAll(name, "_", "-"), authHeader) { // only the credential may set authHeader (OB3)
@@ -221,10 +222,10 @@ func (s *sender) header(d *relay.Delivery, credential string) (http.Header, erro
 		h.Set(s.authHeader, credential)
 	}
 	// If a connection breaks, net/http automatically resends a POST that has one of the headers
-	// below. The resent request could succeed while the peer is still handling the original, and
-	// the next message with the same ordering key would then overlap with it (OB4). To prevent
-	// that, store the header names in lowercase, where net/http does not look for them. It then
-	// resends a request only if it has written none of it.
+	// below. The resent request could succeed while the peer is still handling the original, and the
+	// next message with the same ordering key would then overlap with the original (OB4). To prevent
+	// that, store these header names in lowercase, which hides them from net/http's check. net/http
+	// then resends a request only if none of it was written.
 	for _, name := range [...]string{"Idempotency-Key", "X-Idempotency-Key"} {
 		if values, ok := h[name]; ok {
 			delete(h, name)

@@ -37,7 +37,8 @@ type verifySpec struct {
 type scheme struct {
 	// header carries the signature or credential.
 	header string
-	// verify compares secret values in constant time. Unless signsBody is set, it ignores the body.
+	// verify reports whether a request is authentic. It compares secret values in constant time. It
+	// ignores body unless signsBody is set.
 	verify    func(h http.Header, body []byte) bool
 	signsBody bool
 	// deliveryID, if set, returns the sender's id for a verified request (IN5).
@@ -140,7 +141,8 @@ func stripeScheme(secrets []relay.Secret, now func() time.Time) scheme {
 
 // tokenScheme verifies a header that holds a secret after a case-insensitive prefix.
 func tokenScheme(header, prefix string, secrets []relay.Secret) scheme {
-	// Comparing hashes also hides the length of a secret.
+	// Compare fixed-size hashes, so that the duration of a comparison does not reveal the length of a
+	// secret.
 	hashes := make([][sha256.Size]byte, len(secrets))
 	for i, secret := range secrets {
 		hashes[i] = sha256.Sum256([]byte(secret.Value()))

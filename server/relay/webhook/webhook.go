@@ -1,4 +1,5 @@
-// Package webhook sends and receives the relay's messages as HTTP requests. Its options are
+// Package webhook is the HTTP protocol of the relay, the component that moves messages between
+// queues and external systems. It sends and receives messages as HTTP requests. Its options are
 // described in docs/reference/relay-http.md.
 package webhook
 
@@ -10,12 +11,13 @@ import (
 	"github.com/queuebox/queuebox/server/relay"
 )
 
-// Protocol returns the protocol with the configuration key "http".
+// Protocol returns the relay's webhook protocol, which is named "http" in the configuration.
 func Protocol() relay.Protocol {
 	return relay.Protocol{Name: "http", NewSender: newSender, NewReceiver: newReceiver, TextHeaders: true, CloudEventsPrefix: "ce-"}
 }
 
-// standardKeys decodes the Standard Webhooks secrets of a field.
+// standardKeys decodes Standard Webhooks signing secrets. The configuration section s and the field
+// name are used only to report an invalid secret.
 func standardKeys(s *relay.Section, field string, secrets []relay.Secret) ([]*standardwebhooks.Webhook, error) {
 	keys := make([]*standardwebhooks.Webhook, len(secrets))
 	for i, secret := range secrets {

@@ -14,7 +14,7 @@ import (
 )
 
 const (
-	// ConnectTimeout limits a TCP dial, and then the handshake that follows it.
+	// ConnectTimeout limits a TCP dial and, separately, the protocol handshake that follows it.
 	ConnectTimeout = 10 * time.Second
 	// Grace is how long a connection may take to shut down or to answer a ping. After that time, its
 	// socket is closed.
@@ -157,7 +157,8 @@ func (s *Shared[C]) Do(ctx context.Context, send func(C) error) error {
 	return err
 }
 
-// Close closes the connection and waits for the background calls. No call to Do may be in progress.
+// Close closes the connection and waits for the goroutines that Do has started. No call to Do may
+// be in progress.
 func (s *Shared[C]) Close() {
 	if s.current != nil {
 		s.current.close()
