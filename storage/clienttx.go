@@ -4,9 +4,9 @@ import (
 	"time"
 )
 
-// TransactionContract is the version of the [TransactionSQL] statements. Increment it when a
-// statement, its parameters or its result columns change. Clients ignore statements that they do
-// not know, so adding a statement needs no new version.
+// TransactionContract is the version of the [TransactionSQL] statements. Increment it when an
+// existing statement, its parameters or its result columns change. Adding a statement needs no new
+// version, because clients ignore statements that they do not know.
 const TransactionContract = 1
 
 // IngestParams is the input to [ClientTx.Ingest].
@@ -52,8 +52,8 @@ type FinishParams struct {
 type FinishResult struct {
 	// Finished lists the messages that this call settled.
 	Finished []FinishedMark
-	// Ready lists the queues in which a message was retried or became the head of its ordering key.
-	// It may also include queues in which neither happened.
+	// Ready lists the queues in which a message was retried or became the next to run for its
+	// ordering key. It may also include queues in which neither happened.
 	Ready []QueueReady
 	// More reports that settlement marks may remain, so the caller should call Finish again
 	// immediately.

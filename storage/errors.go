@@ -55,9 +55,8 @@ var (
 	ErrNotSupported = errors.New("storage: not supported by this backend")
 )
 
-// CauseError adds an explanation for clients to an error that wraps [ErrUnavailable] or
-// [ErrSchema]. The server shows Cause to clients and in /readyz. The text of Err appears only in
-// the log.
+// CauseError adds an explanation for clients to an error such as [ErrUnavailable] or [ErrSchema].
+// The server shows Cause to clients and in /readyz. The text of Err appears only in the log.
 type CauseError struct {
 	// Cause says what is wrong and what to do, such as "the database is read-only; connect to the
 	// primary". It MUST NOT contain hosts, user names, row values or text from the driver.

@@ -26,7 +26,7 @@ type SweepParams struct {
 	// After resumes the scan. Set it to the previous call's [SweepResult.Next], or to zero to start
 	// from the beginning.
 	After Ref
-	// Limit is the maximum number of rows to scan; at least 1.
+	// Limit is the maximum number of messages to check, even if Refs is set; at least 1.
 	Limit int
 }
 
@@ -37,15 +37,17 @@ type SweepResult struct {
 	Cancelled int
 	// Swept lists the messages that the three fields above count, in no particular order.
 	Swept []SweptMessage
-	// Ready lists the queues in which a message may have become the head of its ordering key.
+	// Ready lists the queues in which a message may have become the next to run for its ordering
+	// key.
 	Ready []int64
-	// Overdue lists, in no particular order, the queues with overdue messages. Such messages are
-	// claimable, but may sort before the [ScanCursor] at which claims start scanning, so claims can
-	// miss them (W7). Each entry gives the earliest ready time of the queue's overdue messages. A
-	// backend may omit Overdue if SweepParams.Refs is set.
+	// Overdue lists, in no particular order, the queues in which Sweep found overdue messages. Each
+	// entry gives the earliest ready time of those messages. A backend may omit Overdue if
+	// SweepParams.Refs is set.
 	//
 	// A message is overdue if its lease has expired and no claim has requeued it yet (C9). Backends
-	// that use [ClaimParams.DueFrom] also include messages whose delay ended several seconds ago.
+	// that use [ClaimParams.DueFrom] also count a message that is still stored as delayed several
+	// seconds after its delay ended. Overdue messages are claimable, but claims can miss them by
+	// starting to scan at a later point (W7).
 	Overdue []QueueReady
 	// Next is the [SweepParams.After] value that continues the scan, or zero if the scan is done.
 	Next Ref
@@ -94,10 +96,10 @@ type SweepKeysResult struct {
 type RetainParams struct {
 	// Limit is the maximum number of rows to delete; at least 1.
 	Limit int
-	// SearchPause limits how often Retain searches for queues with expired rows. After a search
-	// that took time d, Retain waits SearchPause*d before the next search, and meanwhile keeps
-	// deleting from the queues already found. The pause is needed because searches are slow while a
-	// long-running transaction keeps deleted rows in the indexes.
+	// SearchPause limits how often Retain searches for queues that have rows past their retention
+	// period. After a search that took time d, Retain does not search again for SearchPause*d.
+	// Meanwhile, it keeps deleting from the queues already found. The pause is needed because
+	// searches are slow while a long-running transaction keeps deleted rows in the indexes.
 	SearchPause int
 }
 
@@ -126,7 +128,7 @@ type VacuumStats struct {
 	Done, Ineffective, TimedOut, Failed int64
 	// Duration is the total time spent vacuuming.
 	Duration time.Duration
-	// Last is the host time of the last completed vacuum, or zero if there was none.
+	// Last is the host time of the last vacuum counted in Done, or zero if there was none.
 	Last time.Time
 	// Tables is the number of tables that the database role may vacuum. Dead is the number of
 	// obsolete row versions in those tables. Both date from the backend's last check for tables

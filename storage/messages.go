@@ -6,17 +6,18 @@ import (
 	"time"
 )
 
-// LockWait controls how a write that batches several callers' requests waits for locks. Zero
-// selects the backend's default lock timeout of about two seconds. A positive value affects key
-// locks and row locks differently.
+// LockWait controls how a write waits for locks. Set it on a write that batches several callers'
+// requests, so that one blocked request does not delay the whole batch. Zero selects the backend's
+// default lock timeout of about two seconds. A positive value affects key locks and row locks
+// differently.
 //
 // Key locks: the value limits each wait for the lock on an idempotency key (E6) or ordering key. On
-// timeout the call returns [ErrLocked]. A backend may round the value. For a settlement, a backend
-// may ignore the value and either skip the wait or use its default timeout.
+// timeout the call returns [ErrLocked]. A backend may round the value. In [Messages.Settle], a
+// backend may ignore the value and either skip the wait or use its default timeout.
 //
 // Row locks: the backend MUST NOT wait for a locked message row. If many rows are locked, it may
-// retry the write for a few milliseconds. It reports each item whose row is locked as [ItemLocked],
-// and the caller retries those items separately with a zero LockWait.
+// retry the write for a few milliseconds. It reports each item whose row is still locked as
+// [ItemLocked], and the caller retries those items separately with a zero LockWait.
 type LockWait = time.Duration
 
 // EnqueueParams is the input to [Messages.Enqueue].
@@ -33,7 +34,7 @@ type EnqueueParams struct {
 // NewMessage is a message to enqueue. At most one of Delay and AvailableTime may be set. An
 // AvailableTime in the past means now (E7).
 type NewMessage struct {
-	// Queue is the name that the broker resolves to QueueID. Backends ignore it.
+	// Queue is the queue's name, which the server resolves to QueueID. Backends ignore it.
 	Queue          string
 	QueueID        int64
 	Payload        []byte
@@ -98,14 +99,14 @@ type ClaimParams struct {
 	// cursor per priority. The scan may miss messages before a cursor. Priorities without a cursor
 	// are scanned from the beginning.
 	//
-	// A claim also moves messages whose delay has ended into the ready set, the index that claims
-	// scan. If ScanFrom is non-nil, even if empty, those messages get the current time as their
-	// ready time. With their original ready time, they could sort before another replica's cursor
-	// and be skipped.
+	// A non-nil ScanFrom, even an empty one, also tells the backend that replicas use cursors. This
+	// matters when the claim adds messages whose delay has ended to the index of ready messages.
+	// The backend then sets their ready time to the current time. With their original ready time,
+	// they could sort before another replica's cursor and be skipped.
 	ScanFrom []ScanCursor
-	// DueFrom lets the claim skip delayed messages with an earlier ready time when it looks for
-	// those whose delay has ended. The caller chooses it so that, as far as it knows, none is
-	// skipped. A backend may ignore DueFrom.
+	// DueFrom is the ready time at which the claim starts searching for delayed messages that have
+	// become due. The caller picks a time before which it knows of no delayed messages. A backend
+	// may ignore DueFrom.
 	DueFrom time.Time
 	// Combine allows the backend to serve this claim and concurrent claims on other queues with one
 	// statement. That statement runs with the context.Context of the claim that arrived first, so
@@ -127,8 +128,9 @@ type ScanCursor struct {
 type ProbeReadyParams struct {
 	QueueID int64
 	Below   []ScanCursor
-	// DueBelow makes ProbeReady look for delayed messages with a ready time before this one.
-	// Callers pass their current [ClaimParams.DueFrom].
+	// DueBelow makes ProbeReady also look for delayed messages whose ready time is before DueBelow.
+	// Callers pass their current [ClaimParams.DueFrom], to find the delayed messages that their
+	// claims would skip.
 	DueBelow time.Time
 }
 
@@ -235,8 +237,9 @@ type ClaimResult struct {
 	// the rate limit, it is when the token bucket next has a token. For the in-flight limit, it is
 	// the earliest lease expiry, although a settlement may free capacity sooner.
 	LimitEnd time.Time
-	// Requeued lists the positions of the messages whose lease had expired and that this claim
-	// moved behind the waiting messages by resetting their ready time (C9).
+	// Requeued lists the [Ref.Position] of each message that this claim requeued because its lease
+	// had expired. Requeuing sets the ready time to now, which moves the message behind those
+	// already waiting (C9).
 	Requeued []int64
 }
 
@@ -246,7 +249,8 @@ type HeldClaim struct {
 	Token Token
 }
 
-// UnclaimParams lists the undelivered claims from one [ClaimCall].
+// UnclaimParams is the input to [Messages.Unclaim]. It lists the claims that one [ClaimCall]
+// obtained but that never reached the worker.
 type UnclaimParams struct {
 	QueueID int64
 	ClaimID ClaimID // zero if the call had no claim id
@@ -296,14 +300,15 @@ const (
 	// ItemUnknown means that the wait for the row lock timed out, or that this item's part of a
 	// batch failed while another part succeeded. The item was not applied and can be retried.
 	ItemUnknown
-	// ItemKeyReused means that a follow-up's idempotency key belongs to a message with different
-	// content. The item was not applied and the claim is still held (S10, E3).
+	// ItemKeyReused means that a message in [Settlement.FollowUps] has the idempotency key of an
+	// existing message with different content. The item was not applied and the claim is still held
+	// (S10, E3).
 	ItemKeyReused
 	// ItemLocked means that the row was locked and was skipped because [LockWait] is set. Retry the
 	// item with a zero LockWait.
 	ItemLocked
-	// ItemQueueNotFound means that the queue of a follow-up does not exist. The item was not applied
-	// and the claim is still held (I2).
+	// ItemQueueNotFound means that the queue of a message in [Settlement.FollowUps] does not exist.
+	// The item was not applied and the claim is still held (I2).
 	ItemQueueNotFound
 )
 
@@ -314,8 +319,9 @@ type LostCause int
 const (
 	// LostLeaseExpired means that the lease expired and the message has not been claimed since.
 	LostLeaseExpired LostCause = iota + 1
-	// LostSuperseded means that another claim holds the message or has finished it, or that the
-	// message was replaced as the head of its ordering key after the lease expired (O7).
+	// LostSuperseded means that another claim holds the message or has finished it. It also applies
+	// if, after the lease expired, a redriven message with the same ordering key went ahead of the
+	// message (O7).
 	LostSuperseded
 	// LostRevoked means that an operator revoked the claim.
 	LostRevoked
@@ -324,7 +330,7 @@ const (
 	// LostNotClaimed means that the message is unclaimed and has no record of this token.
 	LostNotClaimed
 	// LostTimedOut means that the lease expired because the attempt had lasted for the queue's
-	// MaxAttemptDuration (R8). Backends report this case as LostLeaseExpired, and the broker
+	// MaxAttemptDuration (R8). Backends report this case as LostLeaseExpired, and the server
 	// changes the cause to LostTimedOut.
 	LostTimedOut
 )
@@ -419,8 +425,9 @@ type Settled struct {
 // SettleResult has one item per settlement, in request order.
 type SettleResult struct {
 	Items []Settled
-	// Ready lists the queues in which a message became the head of its ordering key or a follow-up
-	// was enqueued, even with a delay. It may also include queues in which neither happened.
+	// Ready lists the queues in which a message became the next to run for its ordering key. It
+	// also lists the queues that received a message from [Settlement.FollowUps], even a delayed
+	// one. It may include other queues too.
 	Ready []int64
 	Now   time.Time
 }
@@ -433,7 +440,7 @@ const MaxFinishedCount = 1_000_000
 type QueueStats struct {
 	Ready        int64 // claimable now
 	Delayed      int64 // pending, not ready yet
-	Blocked      int64 // pending behind the head of their ordering key
+	Blocked      int64 // pending, waiting for another message with the same ordering key
 	Leased       int64 // processing, lease live
 	LeaseExpired int64 // processing, lease expired
 	Completed    int64 // within the retention period; see MaxFinishedCount

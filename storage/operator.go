@@ -9,20 +9,23 @@ type Explanation struct {
 	Message Message
 	// Paused reports that the queue is paused.
 	Paused bool
-	// Settling reports that a client transaction settled the message but [ClientTx.Finish] has not
-	// processed that settlement yet (E12). Message.State already shows the outcome.
+	// Settling reports that a client transaction has completed, retried or dead-lettered the
+	// message, but [ClientTx.Finish] has not yet processed that change (E12). Message.State already
+	// shows the outcome.
 	Settling bool
-	// Parked reports that the message is waiting behind Head, the head of its ordering key.
-	// HeadState is StateDead if a dead letter blocks the key (O7). Head may be zero for a moment,
-	// after one head has finished and before the next message takes its place.
+	// Parked reports that the message is waiting for another message with the same ordering key.
+	// Head identifies that other message, and HeadState is its state: StateDead if a dead letter
+	// blocks the key (O7). Head may be zero briefly, after one message has finished and before the
+	// key advances to the next.
 	Parked    bool
 	Head      Ref
 	HeadState State
 	// InFlightLimit and RateLimit report that the queue is at its MaxInFlight (L1) or
 	// MaxClaimsPerSecond (L2) limit.
 	InFlightLimit, RateLimit bool
-	// CancelRequested reports a request to cancel the message. LastAttempt reports that it has no
-	// attempts left. In either case, it is not redelivered after its lease expires.
+	// CancelRequested reports that cancellation of the message was requested. LastAttempt reports
+	// that the message has no attempts left. If either is set, the message is not redelivered after
+	// its lease expires.
 	CancelRequested, LastAttempt bool
 	// Ahead is the number of messages that would be claimed before this one. It is -1 if there are
 	// more than 10,000, and 0 if the message is not ready.
@@ -92,9 +95,9 @@ type RescheduleParams struct {
 	Limit int
 	// DryRun counts the messages without changing them.
 	DryRun bool
-	// ReadyTime is the new ready time. It is rounded up to milliseconds. A zero or past time makes
-	// delayed messages ready now, and leaves the others unchanged. A message is skipped if it
-	// already has the new ready time or would have expired by then.
+	// ReadyTime is the new ready time, rounded up to milliseconds. A zero or past time makes
+	// delayed messages ready now and does not affect messages that are already ready. A message is
+	// skipped if it already has the new ready time or would have expired by then.
 	ReadyTime time.Time
 }
 
@@ -107,7 +110,8 @@ type BatchResult struct {
 	// Next is the value to pass as After, with the same filter, to continue the operation. It is 0
 	// if no messages remain to be scanned.
 	Next int64
-	// Ready reports that a message may have become claimable.
+	// Ready reports that waiting claims should check the queue again, because a message may have
+	// become claimable or has a new ready time.
 	Ready bool
 	Now   time.Time
 }

@@ -13,12 +13,12 @@ type Report struct {
 // SampleParams is the input to [Inspector.SampleQueue].
 type SampleParams struct {
 	QueueID int64
-	// Rows is the maximum number of ready or leased messages that one statement reads; at least 1.
-	// If a statement reaches this limit, SampleQueue runs another, starting at the next lower
-	// priority. It runs at most 8 such statements.
+	// Rows is the maximum number of messages that one query reads; at least 1. SampleQueue reads
+	// ready and leased messages from the highest priority down. If a query returns Rows of them,
+	// SampleQueue skips to the next lower priority and queries again, up to 8 queries in total.
 	Rows int
-	// Keys is the number of ordering keys to read. If it is 0, SampleQueue reads neither ordering
-	// keys nor delayed messages.
+	// Keys is the maximum number of ordering keys to read. If it is 0, SampleQueue reads neither
+	// ordering keys nor delayed messages.
 	Keys int
 }
 
@@ -57,10 +57,11 @@ type SampledMessage struct {
 	Lease               time.Duration // the duration of the last claim or renewal
 }
 
-// BlockedKey is an ordering key with the message that its other messages are waiting for.
+// BlockedKey describes an ordering key that has messages waiting behind another message.
 type BlockedKey struct {
 	Name string
-	// Head is that message. It is zero while the key is advancing to its next message (O9).
+	// Head is the message that the key's other messages are waiting for. It is zero while the key
+	// is advancing to its next message (O9).
 	Head Ref
 	// State is the head's state. It is StateDead if a dead message blocks the key (O7).
 	State State

@@ -44,11 +44,13 @@ type Lifecycle interface {
 	Close() error
 }
 
-// Messages is the hot path: it moves messages from enqueue to settlement.
+// Messages holds the most frequent operations: enqueueing messages, claiming them, renewing their
+// leases and recording their outcomes.
 type Messages interface {
-	// Enqueue MUST insert all messages or none (E9), assigning each queue's positions in request
-	// order. If any item reports [EnqueueKeyReused], nothing was inserted. The caller MUST validate
-	// names, sizes and ranges first. Enqueue returns [ErrQueueNotFound] if a queue does not exist.
+	// Enqueue MUST insert all messages or none (E9). Within each queue, it assigns [Ref.Position]
+	// values in request order. If any item reports [EnqueueKeyReused], nothing was inserted. The
+	// caller MUST validate names, sizes and ranges first. Enqueue returns [ErrQueueNotFound] if a
+	// queue does not exist.
 	Enqueue(ctx context.Context, p EnqueueParams) (EnqueueResult, error)
 
 	// Claim leases ready messages from one queue. It serves the requests in p.Calls in order,
@@ -60,9 +62,9 @@ type Messages interface {
 	//
 	// A message whose lease has expired goes behind the waiting messages (C9). Before leasing such
 	// a message, Claim MUST requeue it by setting its ready time to now and changing nothing else.
-	// This applies only if the ready time is before the lease end; otherwise the message was
-	// already requeued. Claim may limit the number of messages that it requeues. They may stay
-	// requeued even if Claim fails.
+	// A message whose ready time is at or after its lease end has already been requeued and is not
+	// requeued again. Claim may limit the number of messages that it requeues. As an exception to
+	// C10, a failed Claim may leave messages requeued.
 	//
 	// Claim MUST enforce MaxInFlight (L1) and MaxClaimsPerSecond (L2) in the database, across all
 	// replicas. A request that repeats an earlier claim id counts toward neither limit. A claim
@@ -79,12 +81,14 @@ type Messages interface {
 	// request.
 	Unclaim(ctx context.Context, p UnclaimParams) (UnclaimResult, error)
 
-	// Renew resets each lease to end at the database time plus its duration (R1 to R7). A lost
-	// claim MUST NOT affect other items.
+	// Renew sets each lease to end at the current database time plus the requested duration (R1 to
+	// R7), subject to the queue's maximum attempt duration (R8). A lost claim MUST NOT affect the
+	// other renewals in the call.
 	Renew(ctx context.Context, p RenewParams) (RenewResult, error)
 
-	// Settle applies each settlement independently (S1 to S13). If several items refer to the same
-	// message, it MUST NOT apply more than one.
+	// Settle ends claims by completing, retrying, dead-lettering or releasing their messages (S1 to
+	// S13). It applies each item independently. If several items refer to the same message, it MUST
+	// NOT apply more than one.
 	Settle(ctx context.Context, p SettleParams) (SettleResult, error)
 
 	// CheckClaims returns the status of each claim without modifying it (T6). It uses the same
@@ -96,10 +100,12 @@ type Messages interface {
 	// claim has ended permanently. The call should be cheap if all claims are held.
 	CheckClaims(ctx context.Context, claims []HeldClaim) (RenewResult, error)
 
-	// ProbeReady finds claimable messages that scan cursors would skip (W7). For each cursor in
-	// p.Below, it returns the first claimable message of that priority before the cursor. It also
-	// returns the first claimable message of a bounded number of priorities that have no cursor.
-	// Its cost grows with the number of index entries before the cursors.
+	// ProbeReady finds claimable messages that Claim would miss because they sort before the
+	// [ScanCursor] at which its scan starts (W7). For each cursor in p.Below, ProbeReady returns
+	// the first claimable message that has the cursor's priority and sorts before the cursor. It
+	// also checks a bounded number of priorities that have no cursor, and returns the first
+	// claimable message of each. Its cost grows with the number of index entries before the
+	// cursors.
 	//
 	// ProbeReady MUST NOT write or lock. It sees locked rows in their last committed state.
 	ProbeReady(ctx context.Context, p ProbeReadyParams) (ProbeReadyResult, error)
@@ -168,9 +174,9 @@ type Inspector interface {
 	// messages.
 	SampleQueue(ctx context.Context, p SampleParams) (QueueSample, error)
 
-	// Blocked reports whether any message in the queue is waiting behind the head of its ordering
-	// key. It scans a limited number of rows, so it may wrongly return false for a queue with very
-	// many ordering keys.
+	// Blocked reports whether any message in the queue is waiting for another message with the same
+	// ordering key. It scans a limited number of rows, so it may wrongly return false for a queue
+	// with very many ordering keys.
 	Blocked(ctx context.Context, queueID int64) (bool, error)
 
 	// QueueStats counts a queue's messages, or returns [ErrQueueNotFound]. It MUST NOT write (D18).
@@ -212,9 +218,10 @@ type Operator interface {
 	Reschedule(ctx context.Context, p RescheduleParams) (BatchResult, error)
 }
 
-// Maintenance holds the periodic jobs. Every method is safe to run on all replicas at once, uses
-// short transactions (under 100 ms) and leaves locked rows for the next run. A method that has
-// nothing to change MUST NOT write (D18). See [StepError] for partial failures.
+// Maintenance holds the periodic jobs. Every method is safe to run on all replicas at once and uses
+// short transactions (under 100 ms). Except for ClearDeleted, a method skips locked rows and leaves
+// them for its next run. A method that has nothing to change MUST NOT write (D18). See [StepError]
+// for partial failures.
 type Maintenance interface {
 	// Sweep finishes messages that can never be claimed again, and keeps their attempt counts:
 	//   - If the lease expired after a cancellation request, the message is cancelled (S14).
@@ -261,7 +268,8 @@ type Notifier interface {
 	Listen(ctx context.Context, onNotice func(Notice), onConnected func(bool)) error
 }
 
-// Reports stores a few rows through which replicas share their lists of workers (M5).
+// Reports stores the rows through which replicas share their lists of workers (M5). Each row is
+// called a report.
 type Reports interface {
 	// PutReport creates or replaces a report. The body is opaque and at most 1 MiB. An empty body
 	// deletes the report.
@@ -271,17 +279,19 @@ type Reports interface {
 	ListReports(ctx context.Context, maxID int64) ([]Report, error)
 }
 
-// ClientTx supports applications that enqueue and settle inside their own transactions (E12).
-// The application runs the statements from TransactionSQL, and the server calls Ingest and Finish
-// at least once a second to process what was committed. Both are safe to run on all replicas at
-// once: they use short transactions and skip rows that another replica is processing.
+// ClientTx supports applications that enqueue, complete, retry or dead-letter messages inside their
+// own transactions (E12). The application runs the statements from TransactionSQL, and the server
+// calls Ingest and Finish periodically to process what was committed. Both methods are safe to run
+// on all replicas at once: they use short transactions and skip rows that another replica is
+// processing.
 type ClientTx interface {
-	// Ingest turns rows committed to the incoming table into messages. It assigns positions and
-	// ready times and applies idempotency and ordering keys.
+	// Ingest creates messages from the rows that client transactions have committed to the staging
+	// table named incoming. It assigns each message's [Ref.Position] and ready time, and applies
+	// idempotency and ordering keys.
 	Ingest(ctx context.Context, p IngestParams) (IngestResult, error)
 
-	// Finish applies settlement marks: the outcomes that committed client transactions wrote to
-	// message rows. The effect MUST match that of [Messages.Settle].
+	// Finish applies the outcomes (complete, retry or dead-letter) that committed client
+	// transactions have recorded in message rows. The effect MUST match that of [Messages.Settle].
 	Finish(ctx context.Context, p FinishParams) (FinishResult, error)
 
 	// TransactionSQL returns the statements for one queue without querying the database. It returns

@@ -5,12 +5,13 @@ import "time"
 // MaxQueueID is the largest queue id. Ids up to this value are exact as JSON numbers.
 const MaxQueueID int64 = 1<<53 - 1
 
-// Ref identifies a message. QueueID and Position locate its row. A restore or failover can lose a
-// message and assign its position again, so Created tells the two messages apart (I4).
+// Ref identifies a message. QueueID and Position locate its row. After a restore or failover loses
+// a message, a new message can receive the same position. Created tells the lost message from the
+// new one (I4).
 //
-// A backend MUST return the same Ref for a message in every result. If the Created of a requested
-// Ref differs from the stored row's, the backend MUST treat the message as not found, unless the
-// request has that row's claim token.
+// A backend MUST return the same Ref for a message in every result. If a request's Ref and the
+// stored row differ in Created, the backend MUST treat the message as not found, unless the request
+// has that row's claim token.
 type Ref struct {
 	QueueID  int64
 	Position int64
@@ -54,7 +55,7 @@ const (
 	DeadReasonKeyReused         DeadReason = 5
 )
 
-// Action is the kind of settlement that a worker requests.
+// Action is the way in which a worker asks to settle (end) its claim on a message.
 type Action int16
 
 // Action values. They are stored in the database and MUST NOT change.
@@ -68,8 +69,8 @@ const (
 	ActionRevoke Action = 5
 )
 
-// Outcome is a settlement's effect. It can differ from the [Action]: for example, a retry on the
-// last attempt yields OutcomeDead.
+// Outcome is what happened to a message when its claim was settled (ended). It can differ from the
+// requested [Action]: for example, a retry on the last attempt yields OutcomeDead.
 type Outcome int16
 
 // Outcome values. They are stored, match the protobuf enum and MUST NOT change.
@@ -165,8 +166,9 @@ type Message struct {
 // AttemptOutcome is the way in which an attempt failed.
 type AttemptOutcome int16
 
-// AttemptOutcome values. They are stored, match the protobuf enum and MUST NOT change. An outcome
-// that results from an [Action] has the same number as that action.
+// AttemptOutcome values. They are stored, match the protobuf enum and MUST NOT change.
+// AttemptRetried, AttemptRejected and AttemptRevoked have the same numbers as the actions that
+// cause them: [ActionRetry], [ActionDeadLetter] and [ActionRevoke].
 const (
 	AttemptLeaseExpired AttemptOutcome = 1
 	AttemptRetried      AttemptOutcome = 2
@@ -196,8 +198,8 @@ type Capabilities struct {
 	// RowLocks reports that the database locks individual rows. If false, a writer locks the whole
 	// database.
 	RowLocks bool
-	// OddKeyed reports that a position is odd if and only if the message has an ordering key.
-	// Callers use this to batch messages with and without ordering keys separately.
+	// OddKeyed reports that a message's [Ref.Position] is odd if and only if the message has an
+	// ordering key. Callers use this to batch messages with and without ordering keys separately.
 	OddKeyed bool
 	// BatchPerQueue reports that queues may be stored on different machines. Callers should not
 	// batch unrelated requests for different queues, because the batch would then depend on all of
@@ -209,8 +211,7 @@ type Capabilities struct {
 	// Version is the human-readable database version.
 	Version string
 	// MaxPayload is the largest payload or result, in bytes, that the database accepts. It is 0 if
-	// the database's limit is at least as high as any limit that the QueueBox server can be
-	// configured with.
+	// the database accepts every size that QueueBox can be configured to allow.
 	MaxPayload int64
 }
 

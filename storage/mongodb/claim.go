@@ -10,8 +10,8 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
-// maxDue is the maximum number of delayed messages that one claim moves to the ready stage. The
-// same limit applies separately to messages whose lease has expired.
+// maxDue is the maximum number of delayed messages that one claim transaction moves to stageReady.
+// The same limit applies separately to messages whose lease has expired.
 const maxDue = core.RequeueWindow
 
 // Claim implements storage.Messages. It ignores the caller's scan cursors, because the queue's
@@ -40,7 +40,7 @@ type claimer struct {
 	res *storage.ClaimResult
 	// lapsed counts the messages whose lease has expired and that cannot be delivered again. They
 	// stay in stageLeased until Sweep finishes them, but do not count toward the in-flight limit
-	// (L1).
+	// (L1). lapsed remains zero if the queue has no such limit.
 	lapsed int
 }
 
@@ -104,8 +104,8 @@ func (k *claimer) setLimitEnd(bucket storage.Bucket, selected []*message) (err e
 	return err
 }
 
-// firstDue returns the earliest due time in stage st that is later than the time after. It returns
-// the zero time if there is none.
+// firstDue returns the earliest message.Due that is later than after, among the deliverable
+// messages in stage st. It returns the zero time if there is none.
 func (k *claimer) firstDue(st stage, after time.Time) (time.Time, error) {
 	for _, e := range k.q.Spans.of(st) {
 		e.From = core.Later(e.From, after.Add(tick))
@@ -140,8 +140,8 @@ func (k *claimer) makeReady() error {
 			case m.State == storage.StateSettling:
 				return pass
 			case m.undeliverable(k.now):
-				// The expired lease frees in-flight capacity. Lock the message, because an application's
-				// transaction may be about to commit a settlement of it.
+				// This message's lease has expired, so it no longer counts toward the in-flight limit. Lock
+				// it to make sure that no application's transaction is about to settle it.
 				if st == stageLeased && k.q.Settings.MaxInFlight > 0 {
 					k.lapsed, k.checks = k.lapsed+1, append(k.checks, m)
 				}
@@ -287,8 +287,9 @@ func (s *Store) Unclaim(ctx context.Context, p storage.UnclaimParams) (res stora
 	return res, ignoreDeleted(err)
 }
 
-// ProbeReady implements storage.Messages. On MongoDB, Claim ignores the caller's scan cursors, so a
-// message that ProbeReady finds was never at risk of being skipped.
+// ProbeReady implements storage.Messages. Callers use it to find ready messages that their scan
+// cursors have skipped. On MongoDB, Claim ignores those cursors, so it will deliver such messages
+// regardless.
 func (s *Store) ProbeReady(ctx context.Context, p storage.ProbeReadyParams) (res storage.ProbeReadyResult, err error) {
 	if res.Now, err = s.Now(ctx); err != nil {
 		return res, err
@@ -321,9 +322,9 @@ func (s *Store) ProbeReady(ctx context.Context, p storage.ProbeReadyParams) (res
 	return res, classify("probe ready", ignoreDeleted(err))
 }
 
-// eachClaimable calls visit for the first ready message of each span, or for up to maxDue of them
-// if the span covers several priorities. It also visits up to maxDue messages whose lease has
-// expired.
+// eachClaimable calls visit for the first ready message of each priority. If the queue tracks its
+// priorities as one range (see maxReadySpans), it visits the first maxDue ready messages instead.
+// It also visits up to maxDue messages whose lease has expired.
 func (s *Store) eachClaimable(ctx context.Context, v view, visit func(*message) bool) error {
 	for _, e := range v.Spans {
 		q := e.query(v.Queue, time.Time{}).deliverable(v.now)

@@ -88,10 +88,10 @@ func (s *Store) Ingest(ctx context.Context, p storage.IngestParams) (res storage
 
 // findIncoming returns the oldest incoming messages, and reports whether others may remain.
 //
-// A search outside a transaction has no single snapshot. It can miss a message whose transaction has
-// not yet committed, and then find a later message of the same transaction. To keep such messages in
-// order, findIncoming searches twice and cuts the result before the first message that only the
-// second search found.
+// A search outside a transaction has no single snapshot. If an application commits during the
+// search, the search can miss that application's first message and still find a later one. To keep
+// the messages in order, findIncoming searches twice. It returns the results of the second search
+// up to, but not including, the first message that the first search missed.
 func (s *Store) findIncoming(ctx context.Context, limit int) (found []*incoming, more bool, err error) {
 	first, _, err := search[incoming](ctx, s, tasks(taskIngest, limit))
 	if err != nil || len(first) == 0 {

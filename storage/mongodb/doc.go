@@ -8,11 +8,12 @@
 //
 // # Transactions
 //
-// MongoDB reads take no locks, and a write that meets a lock aborts its transaction. Concurrent
-// writers of one queue would therefore mostly abort each other. Instead, every write is a
-// transaction that first locks the queue's document (transaction.go). That one lock protects the
-// queue's positions, ordering keys, idempotency keys and limits. The transaction then loads
-// messages, changes them in memory (message.go) and writes the differences (flush.go).
+// MongoDB reads take no locks, and a transaction aborts if it writes to a locked document.
+// Concurrent writers of one queue would therefore mostly abort each other. To avoid that, every
+// write is a transaction that first locks the queue's document (transaction.go). That one lock
+// protects the queue's message sequence numbers, ordering keys, idempotency keys and limits. The
+// transaction then loads messages, changes them in memory (message.go) and writes the differences
+// (flush.go).
 //
 // Only an application's transaction (E12) locks a message without locking its queue. After a
 // conflict with such a transaction, the store finds the locked messages and retries its own
@@ -20,7 +21,8 @@
 //
 // # Clock
 //
-// The clock is that of the queue's shard, read with $currentDate while locking the queue. $$NOW is
-// never used: it is fixed before any lock wait, and mongos supplies it from its own clock. A fenced
-// write reads the clock again after it has locked its messages, and rolls back if a lease has ended.
+// A write uses the clock of the queue's shard, read with $currentDate while locking the queue.
+// $$NOW is never used: it is fixed before any lock wait, and mongos supplies it from its own clock.
+// A write that depends on a lease reads the clock again after it has locked its messages, and rolls
+// back if the lease has ended.
 package mongodb

@@ -65,8 +65,8 @@ func (i *serverInfo) withoutReplicaSet() *core.AdvisedError {
 	}
 }
 
-// explainTopology improves the error for a host that responds but does not match the URL. The driver
-// ignores such a host and reports only a timeout.
+// explainTopology improves the error for a host that responds but is not in the replica set that
+// the client expects. The driver ignores such a host and reports only a timeout.
 func explainTopology(ctx context.Context, o *options.ClientOptions, cause error) error {
 	if _, ok := errors.AsType[topology.ServerSelectionError](cause); !ok || len(o.Hosts) == 0 {
 		return cause

@@ -40,7 +40,8 @@ func queueID(queue int64) id[int64] { return id[int64]{queue, kindQueue, 0} }
 func messageID(ref storage.Ref) id[int64] { return id[int64]{ref.QueueID, kindMessage, ref.Position} }
 
 // stage groups a queue's documents in the index named "work", for example into ready, leased and
-// completed messages. Within a stage, the index sorts documents by rank, due time and position. The
+// completed messages. Within a stage, the index sorts documents by their Rank, Due and ID.Key
+// fields. Rank is zero except in stageReady, and the meaning of Due depends on the stage. The stage
 // values are stored in the database and must not change.
 type stage int32
 
@@ -56,15 +57,16 @@ const (
 	stageReady                       // due at the ready time; the rank is the negated priority
 )
 
-// place is a document's entry in the work index.
+// place holds a document's Stage, Rank and Due fields, which locate it in indexWork.
 type place struct {
 	stage stage
 	rank  int64
 	due   time.Time
 }
 
-// Values of the task field, through which maintenance finds its work in all queues at once. The
-// documents of one task are sorted by their "at" field.
+// Values of a document's "task" field. An index on this field lets one query find documents in all
+// queues, such as those that need a maintenance task. The index sorts the documents that have the
+// same value by their "at" field.
 const (
 	taskQueue   = "queue"   // a queue; sorted by name
 	taskClear   = "clear"   // a deleted queue; sorted by delete time
@@ -91,8 +93,8 @@ type queue struct {
 	// Now has ever had. If Latest is after Now, the clock was set back (D20).
 	Now    time.Time `bson:"now"`
 	Latest time.Time `bson:"latest"`
-	// Enqueued counts the messages ever added to the queue. It determines the next message's
-	// position.
+	// Enqueued counts the messages ever added to the queue. The next message's position, its sequence
+	// number in the queue, is derived from this count.
 	Enqueued int64          `bson:"enqueued"`
 	Bucket   storage.Bucket `bson:"bucket"`
 	Spans    spans          `bson:"spans"`
@@ -113,7 +115,7 @@ type message struct {
 	ID    id[int64] `bson:"_id"`
 	Queue int64     `bson:"queue"`
 
-	// These fields are indexed. The index method computes Rank, Due, Task and At.
+	// These fields are indexed. The method message.index computes Rank, Due, Task and At.
 	Stage stage     `bson:"stage"`
 	Rank  int64     `bson:"rank"`
 	Due   time.Time `bson:"due"`
@@ -157,7 +159,8 @@ type message struct {
 	FollowUps       []storage.Ref           `bson:"followUps,omitempty"`
 	// Action is the settlement or revocation that finished the message, if any.
 	Action storage.Action `bson:"action,omitempty"`
-	// Settlements counts the message's settlement documents, including expired ones.
+	// Settlements counts the settlement documents ever written for the message, including those
+	// deleted since.
 	Settlements int32 `bson:"settlements,omitempty"`
 	Mark        *mark `bson:"mark,omitempty"`
 

@@ -55,8 +55,8 @@ func (t *tx) enqueue(messages []storage.NewMessage) (core.EnqueuePlan, error) {
 	return plan, nil
 }
 
-// keyOwners returns the retained messages that have the idempotency keys of the given messages. It
-// returns storage.ErrQueueNotFound if one of the queues does not exist.
+// keyOwners looks up the idempotency keys of the given messages, and returns the newest stored
+// message for each key. It returns storage.ErrQueueNotFound if one of the queues does not exist.
 func (t *tx) keyOwners(messages []storage.NewMessage) (map[core.Key]core.KeyOwner, error) {
 	keys := map[int64][]string{}
 	for i := range messages {
@@ -94,9 +94,9 @@ func (m *message) owner(q *queue) core.KeyOwner {
 }
 
 // withKeys returns the query for the messages that have used the idempotency keys. A key can match
-// several messages, because it becomes reusable before its earlier message is deleted (E5). A
-// message without a content hash was dead-lettered for reusing its key, and does not own that key
-// (E12).
+// several messages, because it becomes reusable before its earlier message is deleted (E5). The
+// query omits messages without a content hash. Ingest dead-lettered those because their key already
+// belonged to a different message (E12).
 func withKeys(queue int64, keys ...string) query {
 	return query{
 		index: indexKey, filter: doc("queue", queue, "idempotencyKey", doc("$in", keys), "contentHash", doc("$exists", true)),
@@ -104,7 +104,7 @@ func withKeys(queue int64, keys ...string) query {
 	}
 }
 
-// insert adds a message at its queue's next position.
+// insert adds a new message to the transaction and gives it the queue's next sequence number.
 func (t *tx) insert(n *storage.NewMessage) *message {
 	q, columns := t.queues[n.QueueID], column.Encode(n)
 	q.Enqueued++

@@ -46,7 +46,8 @@ func hasLabel(err error, label string) bool {
 	return ok && labeled.HasErrorLabel(label)
 }
 
-// classify wraps the error of a read, or of a transaction that did not commit, in a sentinel error.
+// classify wraps err in a sentinel error of package storage, such as storage.ErrUnavailable. err
+// must come from a read or from a transaction that did not commit.
 func classify(op string, err error) error {
 	if err == nil || core.IsClassified(err) {
 		return err

@@ -59,8 +59,9 @@ func (q *queue) update() mongo.WriteModel {
 }
 
 // checkFences fails if a lease that the transaction relies on has ended (S13). It reads the clock
-// again now that the messages are locked, because a command may have waited for a transaction that
-// spans shards, or the replica may have stalled.
+// again now that the messages are locked, because much time may have passed since the first
+// reading. The replica may have stalled, or a command may have waited for a multi-shard transaction
+// to commit.
 func (t *tx) checkFences() error {
 	for id, leaseEnd := range t.fences {
 		if err := t.lock(id); err != nil {
@@ -81,9 +82,9 @@ type update struct {
 	tokens     [][]byte
 }
 
-// changes returns the writes that store the changed messages, and counts those messages in their
-// queues' spans. A batch usually changes all of its messages in the same way, and one statement for
-// all of them costs the database much less than one for each.
+// changes returns the writes that store the changed messages, and updates their queues' counters.
+// It combines identical updates into one statement, which costs the database much less than one
+// statement per message.
 func (t *tx) changes() (inserts, updates, deletes []mongo.WriteModel, err error) {
 	var groups []*update
 	byChange, removed := map[string]*update{}, map[int64][]id[int64]{}
@@ -217,7 +218,7 @@ func deleteAll[K any](queue int64, ids []id[K]) mongo.WriteModel {
 	return mongo.NewDeleteManyModel().SetFilter(byIDs(queue, ids...)).SetHint(indexID)
 }
 
-// insertRecord adds the insert of a settlement or claim document to the pending writes. It also
+// insertRecord schedules a settlement or claim document to be inserted by the next flush. It also
 // counts the document in q.Spans, under the stage and due time in p.
 func (t *tx) insertRecord(q *queue, p place, record any) {
 	q.Spans.add(p, 1)

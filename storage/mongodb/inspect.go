@@ -217,8 +217,8 @@ func (s *Store) heads(ctx context.Context, q *queue, names []string) ([]storage.
 	if len(names) == 0 {
 		return nil, nil
 	}
-	// If a key has both a dead message that blocks it and a live head, the head sorts last and so is
-	// the one reported.
+	// If a key has both a dead message that blocks it and a deliverable message, report the
+	// deliverable one. It is visited last, because slotHead sorts after slotBlocker.
 	err := each(ctx, s, query{index: indexSlot, filter: doc("queue", q.Queue, "slot", doc("$in", wanted)), sort: doc("slot", 1)}, func(m *message) bool {
 		k := &keys[index[m.OrderingKey]]
 		if k.Head, k.State = m.ref(), m.State; !m.finished() {

@@ -63,8 +63,9 @@ func (ts *turns) use(id int64, n int) *turn {
 const abandonedAfter = 3 * time.Second
 
 // killAbandoned rolls back the transactions of replicas that have died or stalled. A MongoDB
-// transaction outlives its connection, and would keep its queue locked for a minute. Only this
-// installation's own transactions have the application name that killAbandoned looks for.
+// transaction outlives its connection, and would keep its queue locked for a minute. killAbandoned
+// selects transactions by the connection's appName, so it leaves those of applications and of other
+// QueueBox installations alone.
 func (s *Store) killAbandoned(ctx context.Context) {
 	if !s.killed.Start(500 * time.Millisecond) {
 		return

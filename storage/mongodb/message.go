@@ -35,8 +35,9 @@ func (m *message) claimedWith(token storage.Token) bool {
 	return m != nil && m.State == storage.StateProcessing && m.hasToken(token)
 }
 
-// leased reports whether a worker holds the message at the given time. A message that left
-// stageLeased after its lease expired is not held again if the clock is set back (O1, D20).
+// leased reports whether a worker holds the message at the given time. It checks the stage as well
+// as the time, so that setting the clock back cannot revive an expired lease after the message has
+// left stageLeased (O1, D20).
 func (m *message) leased(now time.Time) bool {
 	return m.State == storage.StateProcessing && m.Stage == stageLeased && m.LeaseEnd.After(now)
 }
@@ -53,7 +54,7 @@ func (m *message) expired(now time.Time) bool {
 func (m *message) lastAttempt() bool { return m.MaxAttempts > 0 && m.Attempt >= m.MaxAttempts }
 
 // undeliverable reports whether the message has expired, run out of attempts or been canceled, and
-// holds no live lease. The sweep must finish such a message (C18, E7, S14).
+// has no live lease. Store.Sweep later marks such a message dead or canceled (C18, E7, S14).
 func (m *message) undeliverable(now time.Time) bool { return m.Task == taskEnd && !m.At.After(now) }
 
 func (m *message) attempt(now time.Time) core.Attempt {
@@ -188,8 +189,8 @@ func (m *message) settle(q *queue, it *storage.Settlement, at, now time.Time) co
 		m.finish(q, core.StateAfter(rec.Outcome), rec.DeadReason, at)
 		return rec
 	case !it.HasDelay:
-		// Derive the jitter from the token. A settlement made in an application's transaction is
-		// evaluated on every read until it is applied, and must always give the same delay.
+		// Derive the jitter from the token, so that the delay is the same on every call. Reads evaluate
+		// a settlement from an application's transaction repeatedly, until the store applies it.
 		delay = q.Settings.Retry.Backoff(m.Attempt, float64(binary.BigEndian.Uint32(m.Token))/(1<<32))
 	}
 	if rec.AvailableTime = at.Add(delay.Truncate(tick)); delay < tick {

@@ -31,7 +31,8 @@ type Config struct {
 	AllowUnsafeDurability bool
 	// Migrate makes Open create the collection and its indexes if they are missing.
 	Migrate bool
-	// OnRestore, if not nil, receives the name of each index or count that a migration repairs.
+	// OnRestore, if not nil, is called with a description of each object that a migration repairs: a
+	// missing index, or a queue's incorrect message counts.
 	OnRestore func(object string)
 	// Logger receives warnings; nil discards them.
 	Logger *slog.Logger

@@ -165,8 +165,8 @@ func (s *Store) Reschedule(ctx context.Context, p storage.RescheduleParams) (sto
 	})
 }
 
-// changePage reads the given rows again in one transaction, and calls change with those messages
-// that still match the filter and that no other transaction has locked.
+// changePage reloads the messages listed in rows and passes them to change, all in one transaction.
+// It omits messages that no longer match f or that another transaction has locked.
 func (s *Store) changePage(
 	ctx context.Context, op string, table core.Table, f storage.ListMessagesParams, rows []core.Match, change func(*tx, *queue, []*message) error,
 ) (res storage.BatchResult, err error) {
@@ -219,7 +219,8 @@ func tableStates(table core.Table) []storage.State {
 	}
 }
 
-// inTable reports whether a bulk operation on the table selects the message.
+// inTable reports whether the message matches f, is within its retention period and has one of the
+// states that table represents (see tableStates).
 func (m *message) inTable(v view, table core.Table, f *storage.ListMessagesParams) bool {
 	out := m.public(v, false)
 	return slices.Contains(tableStates(table), m.State) && m.retained(v.queue, v.now) && core.Matches(f, &out)

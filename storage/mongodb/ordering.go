@@ -16,23 +16,25 @@ import (
 )
 
 // An ordering key has no document of its own. Instead, its messages have a Slot field, which holds
-// one of these prefixes followed by the key. The head is the only message of the key that may be
-// delivered, and parked messages wait behind it. An index on Slot finds the oldest message with
-// each value.
+// one of these prefixes followed by the key. slotHead marks the only message of the key that may be
+// delivered, and slotParked marks the messages that wait behind it. An index on Slot finds the
+// oldest message for a given prefix and key.
 const (
 	slotBlocker = "b" // the dead message that blocks the key (O7)
 	slotHead    = "h"
 	slotParked  = "p"
 )
 
-// repair is a document that asks SweepKeys to choose again the next message to deliver for the
-// ordering key in ID. An empty key stands for all of the queue's keys that a dead message blocks.
+// repair is a document that asks SweepKeys to recompute which message of an ordering key is
+// delivered next. ID.Key is the ordering key. If it is empty, the request covers every key in the
+// queue that is blocked by a dead message.
 type repair struct {
 	ID    id[string] `bson:"_id"`
 	Queue int64      `bson:"queue"`
 	Task  string     `bson:"task"`
-	// At is written empty, and the shard replaces it with its current timestamp. A repair that must
-	// wait is written again, so that it moves behind the others and cannot keep them out of a page.
+	// At is written empty, and the shard replaces it with its current timestamp. SweepKeys reads a
+	// limited number of repairs, oldest first. It rewrites a repair that it cannot complete, which
+	// renews At, so that stuck repairs do not starve newer ones.
 	At bson.Timestamp `bson:"at"`
 }
 
@@ -54,8 +56,8 @@ type firstInSlot struct {
 	Position int64  `bson:"position"`
 }
 
-// firstInSlots returns the first message in each of the slots that match the condition, in slot
-// order. It reads one index entry per slot, however many messages the slot has (O8).
+// firstInSlots returns the oldest message for each value of message.Slot that matches the
+// condition. It reads one index entry per value, however many messages share that value (O8).
 func (s *Store) firstInSlots(ctx context.Context, queue int64, condition bson.D, limit int) (found []firstInSlot, err error) {
 	cursor, err := s.collection.Aggregate(ctx, []bson.D{
 		doc("$match", doc("queue", queue, "slot", condition)),
@@ -70,7 +72,7 @@ func (s *Store) firstInSlots(ctx context.Context, queue int64, condition bson.D,
 	return found, err
 }
 
-// slots returns the condition for every slot of the named keys.
+// slots returns a condition on message.Slot that matches the named ordering keys with any prefix.
 func slots(keys ...string) bson.D {
 	all := make([]string, 0, 3*len(keys))
 	for _, key := range keys {
@@ -86,8 +88,8 @@ func (t *tx) updateHeads() error {
 	for _, m := range t.order {
 		old := m.stored
 		if old != nil && old.Slot != "" && (m.removed || m.Slot != old.Slot) {
-			// firstInSlots returns only the first parked message of a key. If a message is no longer
-			// parked, write that change first so that the query does not return it.
+			// firstInSlots returns only the oldest waiting message of a key. If m has stopped waiting,
+			// write that change first, so that the query finds the message after m.
 			flush = flush || old.Stage == stageParked
 		} else if m.Slot == "" || old != nil && old.Slot == m.Slot && (old.State == m.State || m.State != storage.StatePending) {
 			continue
@@ -162,7 +164,8 @@ func (t *tx) updateHead(q *queue, members []*message) bool {
 		return false
 	case head != nil:
 		if head.State == storage.StateProcessing {
-			// Supersede the expired claim (O7).
+			// Replace the token, so that a late write by the worker whose lease expired fails with the
+			// cause SUPERSEDED (O7).
 			head.Token = make([]byte, len(storage.Token{}))
 			_, _ = rand.Read(head.Token) // never fails
 		}
@@ -242,7 +245,7 @@ func (t *tx) repair(q *queue, names []string) error {
 	return nil
 }
 
-// withPrefix returns the condition for all slots that have the given prefix.
+// withPrefix returns a condition that matches the values of message.Slot that start with prefix.
 func withPrefix(prefix string) bson.D { return doc("$gt", prefix, "$lt", string(prefix[0]+1)) }
 
 func inSlots(queue int64, prefix string, limit int) query {

@@ -14,7 +14,8 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
-// query is a find command. It always names its index, so that no plan depends on the data.
+// query is a find command. It always names its index, so that MongoDB's query plan does not change
+// with the data.
 type query struct {
 	index        string
 	filter, sort bson.D
@@ -24,8 +25,8 @@ type query struct {
 	payload, result bool
 }
 
-// each calls visit for the documents that match q, until it returns false. If ctx belongs to a
-// transaction, so does the read.
+// each calls visit for the documents that match q, until visit returns false. If ctx carries a
+// transaction, the query runs in that transaction.
 func each[T any](ctx context.Context, s *Store, q query, visit func(*T) bool) error {
 	o := options.Find().SetHint(q.index)
 	if q.sort != nil {
@@ -130,13 +131,14 @@ func searchWithin[T any](ctx context.Context, s *Store, q query, timeout time.Du
 	return response.Cursor.Batch, !response.Cursor.Partial, err
 }
 
-// tasks returns the query for the first documents of a task that also match the given conditions.
+// tasks returns the query for the documents that have the given value in their "task" field and
+// match the conditions. The query sorts them by their "at" field.
 func tasks(task string, limit int, conditions ...any) query {
 	return query{index: indexTask, filter: append(doc("task", task), doc(conditions...)...), sort: doc("at", 1), limit: limit}
 }
 
-// query returns the query for the span's documents, in order. If until is not zero, it selects
-// only those that are due by then.
+// query returns the query for the documents that e covers, in index order. If until is not zero, it
+// selects only those whose Due field is at or before until.
 func (e *span) query(queue int64, until time.Time) query {
 	due, rank := doc("$gte", e.From), doc("$gte", e.First, "$lte", e.Last)
 	if !until.IsZero() {

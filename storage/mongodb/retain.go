@@ -12,8 +12,8 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
-// minSettlementRetention is how long, at least, the record of a settlement is kept, so that a
-// worker that retries the settlement gets the original result (S5).
+// minSettlementRetention is the minimum time for which the outcome of a claim is kept. A worker
+// that retries its request, such as a completion, within that time gets the original result (S5).
 const minSettlementRetention = 10 * time.Minute
 
 // cutoff returns the time at or before which a message in stage st must have finished to be past
@@ -29,8 +29,8 @@ func (q *queue) cutoff(st stage, now time.Time) time.Time {
 	}
 }
 
-// deletable returns the stage that holds documents of kind k, and a cutoff time. Documents that are
-// due at or before the cutoff may be deleted.
+// deletable returns the stage that holds documents of kind k, and a cutoff time. A document may be
+// deleted if its message finished, or its claim ended, at or before the cutoff.
 func (q *queue) deletable(k core.RowKind, now time.Time) (stage, time.Time) {
 	st := [...]stage{
 		core.CompletedRows: stageCompleted, core.DeadRows: stageDead, core.CancelledRows: stageCancelled, core.HistoryRows: stageSettlement,
@@ -46,8 +46,9 @@ func (s *Store) Retain(ctx context.Context, p storage.RetainParams) (storage.Ret
 	return s.retention.Retain(ctx, p)
 }
 
-// searchExpired returns the queues that may have documents of kind k to delete. It reads only queue
-// documents, because their spans hold a lower bound on each stage's due times.
+// searchExpired returns the queues that may have documents of kind k to delete. It reads only the
+// queue documents, because [span.From] in each one is a lower bound on the times of the queue's
+// finished messages and settlement records.
 func (s *Store) searchExpired(ctx context.Context, k core.RowKind) (map[int64]time.Time, error) {
 	now, err := s.Now(ctx)
 	if err != nil {
@@ -115,8 +116,9 @@ func (s *Store) deleteExpired(ctx context.Context, k core.RowKind, queueID int64
 	return batch, nil
 }
 
-// Maintain implements storage.Maintenance. It deletes the records of claim ids that are older than
-// core.ClaimIDRetention, unless one of their claims is still held.
+// Maintain implements storage.Maintenance. It deletes the records of claim requests ([claimCall])
+// that are older than core.ClaimIDRetention. It keeps a record while any lease that the request
+// granted is still live.
 func (s *Store) Maintain(ctx context.Context) error {
 	now, err := s.Now(ctx)
 	if err != nil {
@@ -140,9 +142,10 @@ func (s *Store) Maintain(ctx context.Context) error {
 	})...)
 }
 
-// deleteClaimCalls examines one batch of claim id records. It deletes those that are older than
-// core.ClaimIDRetention and have no claim that is still held. The batch starts after the first skip
-// records, which earlier batches have kept. The result kept is the skip value for the next batch.
+// deleteClaimCalls examines one batch of [claimCall] records and deletes those that are older than
+// core.ClaimIDRetention and have no live lease. The batch starts after the first skip records,
+// which earlier batches examined and did not delete. The caller passes kept as skip for the next
+// batch.
 func (t *tx) deleteClaimCalls(q *queue, skip int) (more bool, kept int, err error) {
 	if q.Spans.count(stageClaim) == 0 {
 		return false, 0, nil
@@ -169,8 +172,9 @@ func (t *tx) deleteClaimCalls(q *queue, skip int) (more bool, kept int, err erro
 	return len(calls) == maintenanceBatch, skip + len(calls) - len(ids), err
 }
 
-// heldTokens reports which claims of the old calls are still held. Because the queue is locked
-// meanwhile, it reads either the calls' messages or the queue's leases, whichever are fewer.
+// heldTokens reports which claim tokens in calls still have a live lease. The calls must be older
+// than core.ClaimIDRetention. To keep the queue locked only briefly, it reads the smaller of two
+// sets: the messages listed in calls, or all of the queue's leased messages.
 func (t *tx) heldTokens(q *queue, calls []*claimCall) (map[storage.Token]bool, error) {
 	var ids []id[int64]
 	for _, c := range calls {
@@ -206,8 +210,8 @@ func (s *Store) ClearDeleted(ctx context.Context, limit int) (more bool, err err
 		return core.Tombstone{QueueID: q.Queue, DeleteTime: at.Time(), Now: now}
 	})
 	more, clearErr := core.ClearDeleted(page, func(queue int64) (bool, error) {
-		// Delete everything except the queue's own document and its incoming messages, which Ingest
-		// marks as refused.
+		// Delete everything except the queue's own document and the messages that applications enqueued
+		// in their own transactions (kindIncoming). Ingest marks those as refused.
 		found, err := find[bson.Raw](ctx, s, query{index: indexID, limit: max(limit, 1), filter: doc(
 			"queue", queue, "_id", doc("$gt", id[any]{queue, "", nil}, "$lt", id[any]{queue + 1, "", nil}),
 			"_id.kind", doc("$nin", []string{kindQueue, kindIncoming}))})

@@ -94,8 +94,9 @@ func (state schemaState) err() error {
 	return nil
 }
 
-// readyTimeout is how long Ready's first search waits for one shard. Together with shardTimeout, it
-// must stay below the 3 seconds that the server allows for a readiness check.
+// readyTimeout is how long Ready waits for the shards on its first attempt to find a queue. A
+// second attempt waits for shardTimeout. The sum must stay below the 3 seconds that the server
+// allows for a readiness check.
 const readyTimeout = 400 * time.Millisecond
 
 // Ready implements storage.Lifecycle. On a sharded cluster, the store stays ready while some shards
@@ -105,7 +106,8 @@ func (s *Store) Ready(ctx context.Context) error {
 	if s.sharded {
 		found, complete, err := searchWithin[queue](ctx, s, tasks(taskQueue, 1), s.readyTimeout)
 		if err == nil && !complete && len(found) == 0 {
-			// The remaining shards may only be slow.
+			// The shards that did not respond may be slow rather than down, so retry with a longer
+			// timeout.
 			found, complete, err = search[queue](ctx, s, tasks(taskQueue, 1))
 		}
 		if err == nil && !complete && len(found) > 0 {
@@ -124,7 +126,7 @@ func (s *Store) Ready(ctx context.Context) error {
 // command must run in the admin database.
 func (s *Store) migrationCommands(state schemaState) (commands []bson.D) {
 	if state.version == 0 {
-		// An explicit collation keeps names and keys comparing as bytes (E11).
+		// The "simple" collation compares names and keys byte by byte (E11).
 		commands = append(commands, doc("create", collectionName, "collation", doc("locale", "simple")))
 	}
 	if state.version == 0 && s.sharded {
@@ -213,7 +215,8 @@ func (q *queue) counts() (counts [stageReady + 1]int64) {
 	return counts
 }
 
-// recountQueue rebuilds a queue's spans and position counter.
+// recountQueue rebuilds the counters in a queue's document from the documents that belong to the
+// queue: q.Spans, q.Enqueued, q.Requeued and q.Displaced.
 func (t *tx) recountQueue(q *queue) error {
 	cursor, err := t.store.collection.Aggregate(t.ctx, []bson.D{
 		doc("$match", doc("queue", q.Queue, "stage", doc("$gte", stageCompleted))),

@@ -52,9 +52,10 @@ func (s *Store) CheckClaims(ctx context.Context, claims []storage.HeldClaim) (re
 type claimDriver struct{ *Store }
 
 // fenced groups the claims by queue and runs one or more transactions for each group. It calls
-// apply for each claim whose token is current and whose lease is live. It calls refuse to set the
-// status of any other claim, with a zero status if the reason is not known yet. If a transaction is
-// retried, it calls both functions again, and they must overwrite their earlier results.
+// apply for each claim whose token is current and whose lease is live. For any other claim, it
+// calls refuse with the status to report, which is zero if the reason is not known yet. Either
+// function may be called more than once for a claim, and each call must overwrite the earlier
+// result.
 func (d claimDriver) fenced(
 	ctx context.Context, op string, claims []storage.HeldClaim, mode core.LockMode,
 	apply func(t *tx, q *queue, i int, m *message) error, refuse func(i int, status storage.ItemStatus, cause storage.LostCause),
@@ -181,7 +182,8 @@ func (d claimDriver) TryComplete(ctx context.Context, it *storage.Settlement, _ 
 	return res, nil
 }
 
-// settle applies a settlement that has passed the fence.
+// settle ends the claim on m with the action in it.Action, such as completing or retrying the
+// message. The caller must have checked the claim's token and lease.
 func (t *tx) settle(q *queue, m *message, it *storage.Settlement) (storage.Settled, error) {
 	if it.Action < storage.ActionComplete || it.Action > storage.ActionRelease {
 		return storage.Settled{}, fmt.Errorf("%w: unknown settlement action %d", storage.ErrRefused, it.Action)
@@ -246,8 +248,8 @@ func (s *Store) whenUnlocked(ctx context.Context, try func() error) (err error) 
 	return err
 }
 
-// ClaimFacts implements core.ClaimDriver. It ignores the request for durable results, because it
-// always reads majority-committed data.
+// ClaimFacts implements core.ClaimDriver. It ignores the durable argument, because it always reads
+// majority-committed data, which survives a failover.
 func (d claimDriver) ClaimFacts(ctx context.Context, claims []storage.HeldClaim, _ bool) ([]core.Facts, time.Time, error) {
 	facts := make([]core.Facts, len(claims))
 	now, err := d.Now(ctx)

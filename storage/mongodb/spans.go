@@ -8,17 +8,18 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
-// maxReadySpans limits the size of a queue document. Ready messages normally have one span for each
-// priority. If there are more priorities than this, all ready messages share a single span.
+// maxReadySpans limits the size of a queue document. The document normally has one summary entry
+// ([span]) for each priority that has ready messages. If the number of these entries would exceed
+// maxReadySpans, they are merged into one.
 const maxReadySpans = 32
 
-// span summarizes the documents of one queue that are in one stage and have ranks from First to
-// Last. A span exists only while it has documents. Scans read only the index ranges that spans
-// cover, starting at the due time From. Otherwise they would step over every index entry deleted in
-// the last five minutes, which MongoDB keeps for snapshot reads.
+// span summarizes the documents of one queue that are in one [stage], such as ready or leased, and
+// have ranks from First to Last. The rank of a ready message is its negated priority. Spans are
+// stored in the queue's document, and a span is removed when its Count reaches zero.
 //
-// Unlike a replica's scan cursor, a span is exact, because every writer updates it under the
-// queue's lock.
+// Scans read only the index ranges that spans cover, starting at the time From. Otherwise they
+// would step over every index entry deleted in the last five minutes, which MongoDB keeps for
+// snapshot reads. A span is never stale, because every writer updates it under the queue's lock.
 type span struct {
 	Stage stage `bson:"stage"`
 	First int64 `bson:"first"`
@@ -53,7 +54,8 @@ func (s spans) count(st stage) (n int64) {
 	return n
 }
 
-// due reports whether a document of the stage may be due at or before t.
+// due reports whether a document in stage st may have a due time at or before t. The [stage]
+// constants say what the due time means in each stage.
 func (s spans) due(st stage, t time.Time) bool {
 	return slices.ContainsFunc(s.of(st), func(e span) bool { return !e.From.After(t) })
 }

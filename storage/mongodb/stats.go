@@ -163,7 +163,8 @@ func (s *Store) SampleQueue(ctx context.Context, p storage.SampleParams) (out st
 	if err := ignoreDeleted(err); err != nil {
 		return storage.QueueSample{}, classify("sample queue", err)
 	}
-	// Read the clock last, so that a message enqueued during the call does not appear delayed.
+	// Read the clock last. Otherwise, a message enqueued during this call would have a ready time
+	// after out.Now and would appear to be delayed.
 	if out.Now, err = s.Now(ctx); err != nil {
 		return storage.QueueSample{}, err
 	}
@@ -229,8 +230,8 @@ func (s *Store) PutReport(ctx context.Context, reportID int64, body []byte) erro
 	case len(body) == 0:
 		_, err = s.collection.DeleteOne(ctx, filter)
 	default:
-		// Check that the schema exists. If the database has been dropped, the upsert below would create
-		// an unsharded collection that a migration cannot shard.
+		// Check that the schema exists. If the database has been dropped, the upsert below would
+		// recreate the collection without sharding, and a later migration could not shard it.
 		if n, err := s.count(ctx, query{index: indexID, filter: byIDs(catalogID, queueID(catalogID))}); n == 0 {
 			return classify("put report", cmp.Or(err, storage.ErrNoSchema))
 		}

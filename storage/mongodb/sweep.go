@@ -95,8 +95,10 @@ func (s *Store) sweep(ctx context.Context, id int64, refs []storage.Ref, res *st
 	return err
 }
 
-// discard deletes messages of a deleted queue, and sets *progress if it deleted any. They would
-// otherwise fill every page of their task until ClearDeleted reached them, and delay other queues.
+// discard deletes messages of a deleted queue, and sets *progress if it deleted any. Sweep and
+// other maintenance jobs fetch a limited batch of messages from all queues at once. Without
+// discard, these messages could fill every batch and delay other queues until ClearDeleted removed
+// them.
 func (s *Store) discard(ctx context.Context, queue int64, refs []storage.Ref, progress *bool) error {
 	var ids []id[int64]
 	err := s.transact(ctx, "discard messages", []int64{queue}, func(t *tx) error {
@@ -138,12 +140,13 @@ func (s *Store) sweepQueues(ctx context.Context, res *storage.SweepResult) error
 	return errors.Join(errs...)
 }
 
-// correctTimes repairs times that lie in the future because the clock was set back. It moves such
-// ready times to now, and restarts such leases with their full duration.
+// correctTimes repairs a queue's messages after the clock was set back. It moves the ready time of
+// a ready message from the future to now. If a lease starts in the future, correctTimes restarts it
+// now with its full duration.
 func (t *tx) correctTimes(q *queue) error {
 	limit, done := t.now.Add(clockTolerance), true
 	if !q.Latest.After(limit) {
-		return nil // the shard's clock was not set back; the clock of mongos is merely behind it
+		return nil // nothing to correct by the shard's clock; the caller used the clock of mongos
 	}
 	for _, e := range slices.Concat(q.Spans.of(stageLeased), q.Spans.of(stageReady)) {
 		e.From = limit.Add(tick)

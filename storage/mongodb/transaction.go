@@ -18,13 +18,15 @@ import (
 )
 
 const (
-	// retryTimeout limits the reruns of one transaction. It is long enough for killAbandoned to
+	// retryTimeout limits how long a transaction is retried. It is long enough for killAbandoned to
 	// release a lock left by a replica that crashed.
 	retryTimeout = abandonedAfter + 2*time.Second
-	// maxUpdateBytes limits the payloads of the messages that one step of a transaction updates. MongoDB
-	// copies each updated document into its cache, and aborts a transaction that fills the cache.
+	// maxUpdateBytes limits the total payload size of a batch of messages that a transaction updates.
+	// MongoDB copies each updated document into its cache, and aborts a transaction that fills the
+	// cache.
 	maxUpdateBytes = 16 << 20
-	// commitRetries limits how often a commit with an unknown outcome is sent again.
+	// commitRetries is the maximum number of times that a commit is sent, including the first. A
+	// commit is sent again only if its outcome is unknown.
 	commitRetries = 3
 )
 
@@ -35,39 +37,41 @@ var (
 	errRollback = errors.New("rollback")
 )
 
-// tx is one run of a transaction that has locked one or more queues.
+// tx is one attempt at a transaction that has locked one or more queues. Each retry uses a new tx.
 type tx struct {
 	ctx   context.Context //nolint:containedctx // it carries the driver's session
 	store *Store
-	// queues holds the locked queues, including deleted ones. now is the clock of the first queue
-	// that the caller named.
+	// queues holds the locked queues, including deleted ones. now is the database time at which the
+	// first queue passed to transact was locked.
 	queues map[int64]*queue
 	now    time.Time
 
 	// messages holds the loaded and the new messages, and order lists them as they were added.
 	messages map[id[int64]]*message
 	order    []*message
-	// locked holds the messages that an application's transaction had locked in an earlier run.
+	// locked holds the messages that an earlier attempt found locked by an application's transaction.
 	locked map[id[int64]]bool
-	// written lists the existing messages that this run has tried to write.
+	// written lists the existing messages that this attempt has tried to write.
 	written []id[int64]
 
 	// checks lists unchanged messages that flush must lock. writes holds other pending writes.
 	checks []*message
 	writes []mongo.WriteModel
-	// keys holds the ordering keys whose heads flush must check, and ready lists the queues in which
-	// an ordering key's next message became deliverable.
+	// keys holds the ordering keys for which flush must choose the next message to deliver. ready
+	// lists the queues in which an ordering key's next message became deliverable.
 	keys  map[core.Key]bool
 	ready []int64
-	// delayed lists the ordering keys whose unclaimed head could not be replaced because of a lock.
+	// delayed lists the ordering keys for which an older message should now be delivered first, but
+	// an application's transaction has locked the message that is currently first.
 	delayed []string
-	// repairs holds the ordering keys whose repair documents SweepKeys is about to delete.
+	// repairs holds the ordering keys for which SweepKeys is choosing the next message to deliver.
+	// When it succeeds for a key, it deletes the key's [repair] document.
 	repairs map[core.Key]bool
 	// fences maps a queue id to the earliest end of the leases that the transaction relies on.
 	fences map[int64]time.Time
-	// commit is set if the transaction must commit rather than roll back. That is so if it has
-	// written, or if the caller's response depends on another transaction's write. In the second
-	// case, committing waits until that write is durable (E10).
+	// commit is set if the transaction must commit rather than roll back. A transaction that has
+	// written must commit. So must one whose result depends on another transaction's write, because
+	// committing waits until that write is durable (E10).
 	commit bool
 }
 
@@ -106,8 +110,9 @@ func (s *Store) transact(ctx context.Context, op string, queues []int64, fn func
 	}))
 }
 
-// awaitShards waits until the shards of a transaction on several queues have responded. The
-// transaction would otherwise keep one queue locked while it waits for a shard that is down.
+// awaitShards waits for a response from every shard that holds one of the queues. Without this
+// check, a transaction on several queues could keep one queue locked while it waits for a shard
+// that is down.
 func (s *Store) awaitShards(ctx context.Context, queues []int64) error {
 	if !s.sharded || slices.Min(queues) == slices.Max(queues) {
 		return nil
@@ -283,9 +288,9 @@ func (t *tx) unlocked(ref storage.Ref) *message {
 	return t.messages[messageID(ref)]
 }
 
-// fence reports whether a message's lease is live. If so, the transaction commits only if the
-// lease is still live after the message has been locked (S13). If not, the transaction locks the
-// message to rule out a change that is about to commit.
+// fence reports whether a message's lease is live. If it is live, flush checks the lease again
+// after locking the message, and fails if the lease has ended by then (S13). If it is not live,
+// flush still locks the message, to detect an uncommitted change by an application's transaction.
 func (t *tx) fence(m *message) bool {
 	if !m.leased(t.now) {
 		t.checks = append(t.checks, m)
@@ -304,10 +309,11 @@ const (
 	stop             // the document stays; stop
 )
 
-// scan calls visit for the documents of span e, in order. Its first query reads q.limit documents,
-// and each later query reads twice as many as the one before. If the span has a single rank, scan
-// advances e.From past the leading documents for which visit returns take. It reports whether it
-// reached the end of the span.
+// scan calls visit for the documents of span e, in order, and reports whether it reached the end of
+// the span. Its first query reads q.limit documents, and each later query reads twice as many as
+// the one before. If e.First equals e.Last, the documents are sorted by due time alone. In that
+// case scan advances e.From for as long as visit returns take, so that later scans start after the
+// removed documents.
 func scan[T any](t *tx, e *span, q query, due func(*T) time.Time, visit func(*T) step) (end bool, err error) {
 	advance, last := e.First == e.Last, take
 	for ; int64(q.skip) < e.Count; q.skip, q.limit = q.skip+q.limit, 2*q.limit {

@@ -116,7 +116,8 @@ func describeURL(err error) error {
 		errors.New("invalid URL; check the hosts and parameter values, and percent-encode the characters @ : / and ? in the password"))
 }
 
-// localReads is for administrative commands, which do not support the majority read concern.
+// localReads returns database options with the "local" read concern. Administrative commands need
+// it, because they do not support the "majority" read concern that the client uses by default.
 func localReads() *options.DatabaseOptionsBuilder {
 	return options.Database().SetReadConcern(readconcern.Local())
 }

@@ -51,9 +51,9 @@ type claimSemaphores struct {
 	created atomic.Int64
 }
 
-// Each time maxSemaphores semaphores have been created, all are discarded, so that those of deleted
-// queues do not accumulate. Discarding one that is in use is safe, because the database lock still
-// serializes claims.
+// maxSemaphores limits the size of claimSemaphores. Each time this many semaphores have been
+// created, all are discarded, so that those of deleted queues do not accumulate. Discarding one
+// that is in use is safe, because the database lock still serializes claims.
 const maxSemaphores = 100_000
 
 func (g *claimSemaphores) of(queueID int64) chan struct{} {
@@ -64,9 +64,10 @@ func (g *claimSemaphores) of(queueID int64) chan struct{} {
 	return gate.(chan struct{}) //nolint:forcetypeassert // The map holds only channels.
 }
 
-// takeClaimLock precedes the first statement of a claim transaction, in the same batch. Because
-// sp_getapplock reports failure only by its return code, THROW ends the batch if the lock was not
-// granted. The error number is lockErrorBase minus the code.
+// takeClaimLock acquires the lock that serializes a queue's claims. It is sent in the same batch as
+// the first statement of a claim transaction. sp_getapplock reports failure only by a negative
+// return code, so the batch uses THROW to stop if the lock was not granted. The number of the
+// thrown error is lockErrorBase minus the return code.
 const takeClaimLock = `DECLARE @lock_code int = -999;
 EXEC @lock_code = sys.sp_getapplock @Resource = @lock_name, @LockMode = 'Exclusive', @LockOwner = 'Transaction',
     @LockTimeout = @lock_timeout;

@@ -44,8 +44,8 @@ func insertAndCommit(ctx context.Context, conn *sql.Conn, st sqlengine.Statement
 		return ids[0], nil
 	}
 	// XACT_ABORT does not roll back after a compile error, such as a missing table, so close the
-	// connection to force a rollback. Keep it only after a duplicate key error, which is expected in
-	// normal operation and which XACT_ABORT does roll back.
+	// connection to force a rollback. Keep the connection only after a duplicate key error: that
+	// error is common in normal operation, and XACT_ABORT has already rolled the transaction back.
 	if !(classifier{}).Duplicate(err) {
 		sqlengine.Discard(conn)
 	}
@@ -80,8 +80,9 @@ func insertArgs(st sqlengine.Statement, rows []sqlengine.MessageRow) ([]any, err
 	return st.Bind([]sqlengine.Arg{{Name: "list", Value: v.List(text)}, {Name: "payloads", Value: v.Bytes(payloads)}}), nil
 }
 
-// queryIDs runs a batch whose first result set is that of message_insert, and returns the ids in
-// increasing order. It reads the response to the end, because a later statement may fail.
+// queryIDs runs a batch that includes queries/message_insert.sql, and returns the ids of the
+// inserted messages in increasing order. The ids must be the first result set. queryIDs reads the
+// response to the end, because a later statement may fail.
 func queryIDs(ctx context.Context, q sqlengine.Querier, args []any) (ids []int64, err error) {
 	defer func() {
 		if errorNumber(err) == nullViolation {

@@ -18,7 +18,8 @@ import (
 var queries embed.FS
 
 // clockExpr is the SQL expression for the current time. SQL Server evaluates it once per statement,
-// so a lease must be checked in a later statement than the one that waits for its lock.
+// so the value is stale if the statement waits for a lock. Therefore lock a message in one
+// statement and check its lease in a later one.
 const clockExpr = "CAST(SYSUTCDATETIME() AS datetime2(6))"
 
 // Config configures Open and Migrate.

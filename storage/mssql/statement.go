@@ -92,7 +92,7 @@ func join(calls []sqlengine.Call) (string, []any) {
 
 // batch holds the arguments of an sp_executesql call.
 type batch struct {
-	text     string // excludes settings
+	text     string // SQL text without the settings prefix
 	declared string
 	params   []any
 }

@@ -28,9 +28,9 @@ type target struct {
 var errURL = errors.New("mssql: invalid URL: want sqlserver://user:password@host:port?database=name; " +
 	"special characters in the user name and password must be percent-encoded (%25 is %, %40 is @, %2F is /, %23 is #, %20 is a space)")
 
-// parameters lists the driver parameters allowed in a URL. The driver's other parameters are
-// rejected, because some would change statement timeouts or how values are encoded, as "guid
-// conversion" and "timezone" do.
+// parameters lists the parameters allowed in a URL. Other driver parameters are rejected, because
+// some of them change statement timeouts or the encoding of values. For example, "guid conversion"
+// and "timezone" change the encoding.
 var parameters = []string{
 	msdsn.Database, msdsn.Encrypt, msdsn.TrustServerCertificate, msdsn.Certificate, msdsn.ServerCertificate,
 	msdsn.HostNameInCertificate, msdsn.TLSMin, msdsn.AppName, msdsn.KeepAlive, msdsn.PacketSize, msdsn.WorkstationID,
@@ -124,7 +124,8 @@ func parseURL(raw string) (target, error) {
 	return target{config: config, schema: schema, hosts: h}, err
 }
 
-// newHosts creates a separate driver connector for each host in u, whose parsed form is config.
+// newHosts creates a driver connector for the host in u, and another for the failover partner if
+// there is one. config is the result of parsing u.
 func newHosts(u url.URL, config msdsn.Config) (*hosts, error) {
 	h := &hosts{timeout: connectTimeout}
 	params := u.Query()

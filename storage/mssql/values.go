@@ -32,9 +32,10 @@ var (
 	latest   = time.Date(9999, 12, 31, 23, 59, 59, 999999000, time.UTC)
 )
 
-// Time implements sqlengine.Values. It declares the value as datetime2, the type of the columns,
-// because datetimeoffset would make SQL Server convert each column value that it is compared with.
-// It truncates t to microseconds, because the database might otherwise round it up.
+// Time implements sqlengine.Values. It declares the value as datetime2 to match the timestamp
+// columns. With datetimeoffset, the driver's default, SQL Server would convert every column value
+// in a comparison. Time truncates t to microseconds, because the database might otherwise round it
+// up.
 func (values) Time(t time.Time) any {
 	out := typed{declared: "datetime2(6)", value: mssqldb.NullDateTime{}}
 	if !t.IsZero() {
@@ -54,8 +55,9 @@ func storable(t time.Time) time.Time {
 	return t
 }
 
-// Token implements sqlengine.Values. mssqldb.UniqueIdentifier handles the wire byte order. NULL is
-// sent as a string, because driver v1.11.2 writes 16 extra bytes for a NULL NullUniqueIdentifier.
+// Token implements sqlengine.Values. mssqldb.UniqueIdentifier handles the wire byte order. The zero
+// token is sent as a NULL sql.NullString, because driver v1.11.2 writes 16 extra bytes when it
+// encodes NULL from a mssqldb.NullUniqueIdentifier.
 func (values) Token(t [16]byte) any {
 	out := typed{declared: "uniqueidentifier", value: sql.NullString{}}
 	if t != ([16]byte{}) {

@@ -21,8 +21,8 @@ type serverInfo struct {
 	maxPacket int
 	// sysdateIsNow is set if SYSDATE is an alias of NOW.
 	sysdateIsNow bool
-	// proceduresHidden is set if the account lacks EXECUTE on the database. The catalog may then
-	// omit procedures that exist.
+	// proceduresHidden is set if the account lacks the EXECUTE privilege on the database. In that
+	// case, information_schema may omit stored procedures that exist.
 	proceduresHidden bool
 	// otherEngines holds the name and storage engine of each table that does not use InnoDB.
 	otherEngines [][]string
@@ -165,7 +165,8 @@ func checkServer(s serverInfo, t target, expected *schema.Schema) doctor.Startup
 			faults.Add(doctor.Writability, fmt.Sprintf("the database is read-only (%s is %s)", name, s.settings[name]), "connect to the primary", "")
 		}
 	}
-	// Statement-based logging does not allow writes at READ COMMITTED.
+	// QueueBox's sessions use READ COMMITTED. At that isolation level, InnoDB rejects writes if the
+	// binary log is statement-based.
 	if s.on("log_bin") && strings.EqualFold(s.settings["binlog_format"], "STATEMENT") {
 		set(doctor.Settings, "binlog_format", "'ROW'")
 	}
@@ -206,7 +207,7 @@ func checkServer(s serverInfo, t target, expected *schema.Schema) doctor.Startup
 	return faults
 }
 
-// durability returns the text for storage.Capabilities.
+// durability describes the server's durability settings for storage.Capabilities.Durability.
 func (s serverInfo) durability(faults doctor.Startup) string {
 	return faults.Durability("innodb_flush_log_at_trx_commit " + s.settings["innodb_flush_log_at_trx_commit"])
 }

@@ -18,15 +18,15 @@ const raiseMessageID = "START TRANSACTION; INSERT INTO message (id, queue_id, st
 	"max_attempts, payload_bytes, wire_bytes, content_type, idempotency_key, payload) " +
 	"VALUES (%[1]d, 0, 2, 0, NOW(), NOW(), 0, 0, 0, '', '', ''); DELETE FROM message WHERE id = %[1]d AND queue_id = 0; COMMIT;"
 
-// idGap is added to the id that raiseMessageID inserts, so that it does not collide with the ids of
-// concurrent enqueues.
+// idGap is the distance between the highest finished message id and the id that raiseMessageID
+// inserts. The gap keeps the inserted row from colliding with concurrent enqueues.
 const idGap = 1_000_000
 
 var autoIncrement = regexp.MustCompile(` AUTO_INCREMENT=(\d+)`)
 
 // checkCounters implements schema.Dialect.Counters. It checks that the message table's
 // AUTO_INCREMENT value is above every id in the completed and dead tables, so that no message id is
-// reused. InnoDB itself keeps each counter above the ids in the counter's own table.
+// reused. InnoDB guarantees only that the value is above the ids still in the message table.
 func checkCounters(ctx context.Context, q core.Query) ([]schema.Counter, error) {
 	// Read the highest finished id before the counter. In the opposite order, a message that is
 	// enqueued and finished between the two reads would make the counter appear too low.

@@ -14,8 +14,8 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
-// Server error numbers, with their names in the manuals. Numbers that have different meanings in
-// MySQL and MariaDB are not used.
+// Server error numbers, with their names in the manuals. If an error is specific to MySQL or
+// MariaDB, its comment names that server.
 const (
 	errDuplicateKey        = 1022 // ER_DUP_KEY
 	errHostBlocked         = 1129 // ER_HOST_IS_BLOCKED
@@ -88,9 +88,9 @@ func errorNumber(err error) int {
 // classifier implements sqlengine.Errors.
 type classifier struct{}
 
-// RolledBack reports whether err proves that the transaction did not commit: a conflict, a lock
-// timeout, a read-only or full server, or an unsent COMMIT. Any other error could have occurred
-// after the commit (D8).
+// RolledBack reports whether err proves that the transaction did not commit. That is the case for a
+// transaction conflict, a lock timeout, a server that is read-only or out of space, and a COMMIT
+// that was never sent. Any other error could have occurred after the commit (D8).
 func (classifier) RolledBack(err error) bool {
 	switch errorNumber(err) {
 	case errDeadlock, errRecordChanged, errLockWaitTimeout, errHookRolledBack, errReadOnlyOption, errReadOnlyMode, errReadOnlyTransaction,
@@ -102,8 +102,9 @@ func (classifier) RolledBack(err error) bool {
 	return false
 }
 
-// Retryable implements sqlengine.Errors. MariaDB's snapshot conflict (innodb_snapshot_isolation) is not
-// expected at READ COMMITTED, but is as safe to retry as a deadlock.
+// Retryable implements sqlengine.Errors. It includes errRecordChanged, which MariaDB returns for a
+// write conflict under innodb_snapshot_isolation. That error is not expected at READ COMMITTED, but
+// is as safe to retry as a deadlock.
 func (classifier) Retryable(err error) bool {
 	switch errorNumber(err) {
 	case errDeadlock, errRecordChanged, errHookRolledBack, errDefinitionChanged, errReprepare:
@@ -265,8 +266,8 @@ func connectCause(err error) error {
 	return cmp.Or(core.NetworkCause(err, "check the URL's host, ca and server-name: see docs/reference/mysql.md"), err)
 }
 
-// wrapError prefixes an error from Open or Migrate with the name of the step that failed. It also
-// wraps the matching storage error, such as storage.ErrUnavailable.
+// wrapError prefixes err with what, the name of the step that failed. If err corresponds to an
+// error of package storage, such as storage.ErrUnavailable, the result wraps that error.
 func wrapError(what string, err error) error {
 	m := classifier{}
 	_, unverified := errors.AsType[*core.UnverifiedEngineError](err)

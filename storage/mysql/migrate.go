@@ -25,8 +25,8 @@ var schemaFiles embed.FS
 // checkSQL returns the query in the file checks/NAME.sql.
 func checkSQL(name string) string { return sqlfile.Check(schemaFiles, name) }
 
-// versionTable records applied migrations. Its name distinguishes a QueueBox database from that of
-// another program using goose.
+// versionTable is the table in which goose, the migration library, records applied migrations. The
+// custom name distinguishes a QueueBox database from that of another program that uses goose.
 const versionTable = "queuebox_version"
 
 // Migrate creates the database if needed, updates its schema and returns the old and new versions.
@@ -68,9 +68,9 @@ func migrateStep(ctx context.Context, t target, c Config) (p schema.Plan, err er
 	if err != nil {
 		return p, err
 	}
-	// While a schema change waits for a table lock, it blocks the running QueueBox replicas'
-	// statements on that table. Make it time out after 1 s, before those statements reach their own 2
-	// s timeout.
+	// While a schema change waits for a table lock, it blocks the statements that running QueueBox
+	// replicas send for that table. Those statements time out after two seconds, so limit the
+	// schema change's wait to one second.
 	p.Prepend("SET lock_wait_timeout = 1")
 	return p, p.Run(ctx, lock, c.OnRestore)
 }
@@ -96,7 +96,8 @@ func MigrationSQL(ctx context.Context, c Config) (string, error) {
 	if err != nil {
 		return "", wrapError("migrate", err)
 	}
-	// A stored procedure keeps the SQL mode and character set of the session that created it.
+	// Start the script with the session settings, because a stored procedure keeps the SQL mode and
+	// character set of the session that created it.
 	header := sessionSettings + ";\n"
 	if !exists {
 		header += t.createDatabaseSQL() + ";\n"
@@ -193,7 +194,8 @@ func lockMigration(ctx context.Context, conn *sql.Conn, database string) error {
 	}
 }
 
-// rejectForeignTables returns an error if the database contains another program's tables.
+// rejectForeignTables returns an error if the database has tables but lacks versionTable. Such a
+// database is assumed to belong to another program.
 func rejectForeignTables(ctx context.Context, conn *sql.Conn) error {
 	var tables, ours int
 	err := queryRow(ctx, conn, `SELECT COUNT(*), COALESCE(SUM(table_name = '`+versionTable+`'), 0)

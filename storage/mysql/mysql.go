@@ -116,9 +116,9 @@ func Open(ctx context.Context, c Config) (*sqlengine.Store, error) {
 // fits in a packet of maxPacket bytes. A result needs the most room, because it is hex-encoded,
 // which doubles its size.
 func maxPayload(maxPacket int) int64 {
-	// Reserve room for the statement text. The driver checks the packet size only up to the last
-	// argument. If the SQL after that argument overflows the packet, the driver fails instead of
-	// falling back to a prepared statement.
+	// Reserve room for the SQL text, so that the whole query fits in one packet. The driver falls
+	// back to a prepared statement for an oversized query, but it measures the query only up to the
+	// last argument. If the text after that argument overflows the packet, the query fails.
 	const overhead = 8 << 10
 	return int64(maxPacket-overhead) / 2
 }
@@ -128,8 +128,9 @@ func maxPayload(maxPacket int) int64 {
 func engine(c Config, database string) *sqlengine.Engine {
 	qualifier := ""
 	if plainName.MatchString(database) {
-		// Qualify client transaction SQL with the database name only if the name is a plain
-		// identifier. A client's driver could mistake other characters for placeholders.
+		// The qualifier appears in SQL that applications run in their own transactions. Use it only
+		// if the database name is a plain identifier, because an application's driver could mistake
+		// a character such as ? for a placeholder.
 		qualifier = "`" + database + "`."
 	}
 	return &sqlengine.Engine{

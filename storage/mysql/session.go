@@ -18,11 +18,13 @@ import (
 
 // sessionSettings overrides every server default that could affect the store (D1). The less obvious
 // settings are:
-//   - sql_mode rejects values instead of truncating them.
+//   - sql_mode makes the server reject values that do not fit, instead of truncating them.
 //   - auto_increment_* makes the ids of a multi-row INSERT consecutive.
-//   - default_storage_engine makes goose's version table crash-safe.
+//   - default_storage_engine makes versionTable crash-safe. The migration library creates that
+//     table without naming an engine.
 //   - The statement time limits are off because every call has a context deadline.
-//   - wait_timeout and idle_transaction_timeout release the locks of an unreachable replica.
+//   - wait_timeout and idle_transaction_timeout make the server close an idle session, which
+//     releases the locks of a QueueBox replica that has become unreachable.
 const sessionSettings = `SET NAMES utf8mb4, autocommit = 1, completion_type = 'NO_CHAIN',
  time_zone = '+00:00', sql_mode = 'STRICT_ALL_TABLES,STRICT_TRANS_TABLES,NO_ZERO_IN_DATE,NO_ZERO_DATE,ERROR_FOR_DIVISION_BY_ZERO,NO_ENGINE_SUBSTITUTION',
  auto_increment_increment = 1, auto_increment_offset = 1, unique_checks = 1, foreign_key_checks = 1,
@@ -31,8 +33,8 @@ const sessionSettings = `SET NAMES utf8mb4, autocommit = 1, completion_type = 'N
  /*!50708 , max_execution_time = 0 */
  /*M!100300 , max_statement_time = 0, idle_transaction_timeout = 10 */`
 
-// isolation sets the session's isolation level. It is not part of sessionSettings because MySQL and
-// MariaDB have different names for the variable.
+// isolation sets the session's isolation level. It is a separate statement from sessionSettings
+// because MySQL and MariaDB have different names for the isolation level variable.
 const isolation = "SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED, READ WRITE"
 
 const (
@@ -86,8 +88,9 @@ func (c connector) Connect(ctx context.Context) (driver.Conn, error) {
 	return conn, nil
 }
 
-// checkWritable implements sqlengine.Engine.CheckWritable. MySQL's super_read_only implies
-// read_only. MariaDB 12 reports read_only as a word instead of a number.
+// checkWritable implements sqlengine.Engine.CheckWritable. It need not read MySQL's
+// super_read_only, which implies read_only. It scans read_only as a string, because MariaDB 12
+// reports a word such as OFF instead of a number.
 func checkWritable(ctx context.Context, q sqlengine.Querier) error {
 	rows, err := q.QueryContext(ctx, "SELECT @@global.read_only, @@global.innodb_read_only")
 	if err != nil {

@@ -106,11 +106,12 @@ func parseURL(raw string) (target, error) {
 	c.ClientFoundRows = true // count matched rows, not changed rows (D10)
 	c.InterpolateParams = true
 	c.MultiStatements = true          // saves round trips within a transaction
-	c.Logger = &driversql.NopLogger{} // the driver returns the same errors, so its log is redundant
+	c.Logger = &driversql.NopLogger{} // the driver also returns the errors that it logs
 	return t, nil
 }
 
-// configureTLS applies the URL's TLS parameters. The default uses TLS if the server supports it.
+// configureTLS applies the URL's TLS parameters. If the URL has none, the connection uses TLS when
+// the server supports it, without verifying the server's certificate.
 func configureTLS(c *driversql.Config, q url.Values, host string) error {
 	mode := q.Get("tls")
 	ca, cert, key := q.Get("ca"), q.Get("cert"), q.Get("key")

@@ -58,8 +58,8 @@ func (values) BytesText(b []byte) string { return base64.StdEncoding.EncodeToStr
 // NameText implements sqlengine.Values.
 func (values) NameText(s string) string { return s }
 
-// List implements sqlengine.Values. It returns a string, because the server rejects binary JSON
-// input.
+// List implements sqlengine.Values. It returns a string, because the driver sends a []byte as a
+// binary string, which the server refuses to parse as JSON.
 func (values) List(json []byte) any {
 	if json == nil {
 		return sql.NullString{}

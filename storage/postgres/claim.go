@@ -15,9 +15,9 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
-// segments lists the priority ranges in which a claim looks for ready messages, in claim order, as
-// parallel slices. A priority that has a scan cursor gets its own range, which starts at the cursor.
-// All other priorities are scanned from their first message.
+// segments lists the priority ranges in which a claim looks for ready messages, highest priority
+// first, as parallel slices. A priority that has a [storage.ScanCursor] gets its own range, and the
+// scan of that range starts at the cursor. Other ranges are scanned from their first message.
 type segments struct {
 	highest, lowest []int32
 	from            []time.Time
@@ -60,7 +60,7 @@ func segmentsOf(cursors []storage.ScanCursor) segments {
 // claimRows is the result of one claim statement.
 type claimRows struct {
 	now    time.Time
-	picked int64 // number of candidate messages found in the ready set
+	picked int64 // number of ready messages selected as candidates, excluding those counted in due
 	due    int64 // number of delayed messages that became ready
 	open   bool  // the queue is not paused
 	next   time.Time
@@ -83,8 +83,8 @@ type claimRows struct {
 	requeued     []int64 // see storage.ClaimResult.Requeued
 }
 
-// addTo merges the statement's result into out. One statement serves a batch of Claim requests, and
-// todo holds their indexes in p.Calls.
+// addTo merges the statement's result into out. The parameter todo lists the Claim requests that
+// the statement served, as indexes into p.Calls.
 func (c *claimRows) addTo(p storage.ClaimParams, todo []int, out *storage.ClaimResult) {
 	out.Now, out.NextReady, out.Limit, out.LimitEnd = c.now, c.next, c.limit, c.limitEnd
 	out.Requeued = append(out.Requeued, c.requeued...)
@@ -118,15 +118,16 @@ func requestedMessages(p storage.ClaimParams, todo []int) int {
 	return want
 }
 
-// rowOwner holds the index of the claim call that receives a message, and the message's rank (its
-// 1-based place in claim order).
+// rowOwner identifies the Claim request that receives a message. call is an index into
+// storage.ClaimParams.Calls. rank is the message's 1-based place among the statement's messages,
+// ordered by priority, ready time and position.
 type rowOwner struct {
 	call int
 	rank int64
 }
 
-// maxDue is the maximum number of delayed messages that one claim statement moves to the ready set.
-// It must match the LIMIT in claim.sql.
+// maxDue is the maximum number of delayed messages that one claim statement makes ready because
+// their delay has ended. It must match the LIMIT in claim.sql.
 const maxDue = 200
 
 // Claim implements storage.Messages. It normally takes one round trip with one statement.
@@ -152,8 +153,8 @@ func (s *Store) claimAll(ctx context.Context, p storage.ClaimParams, todo []int,
 	if err != nil {
 		return err
 	}
-	// A replay is a retried Claim request whose claim id is already recorded (C14). Replays are rare,
-	// so handle them one at a time.
+	// A replay is a retry of an earlier Claim request, recognized by the claim id that the client
+	// sent with both (C14). Replays are rare, so handle them one at a time.
 	for _, i := range replays {
 		if err := s.replayOrClaim(ctx, p, i, out); err != nil {
 			return err
@@ -162,9 +163,9 @@ func (s *Store) claimAll(ctx context.Context, p storage.ClaimParams, todo []int,
 	return nil
 }
 
-// undoClaim unclaims the messages that Claim had leased before it failed, because a failed Claim
-// must leave nothing leased (C10). It returns the error failed, wrapped in ErrOutcomeUnknown if any
-// message stays leased.
+// undoClaim cancels the leases that Claim took before it failed, because a failed Claim must leave
+// nothing leased (C10). The parameter failed is Claim's error. undoClaim returns that error, joined
+// with ErrOutcomeUnknown if a message may still be leased.
 func (s *Store) undoClaim(ctx context.Context, p storage.ClaimParams, out storage.ClaimResult, failed error) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), core.LockTimeout)
 	defer cancel()
@@ -194,10 +195,10 @@ func (s *Store) undoClaim(ctx context.Context, p storage.ClaimParams, out storag
 func (s *Store) claimCalls(ctx context.Context, p storage.ClaimParams, todo []int, out *storage.ClaimResult) (replays []int, err error) {
 	rows, replays, err := s.claimOnce(ctx, p, todo)
 	if hasCode(err, codeUniqueViolation) {
-		// The statement rolled back because a claim id is already recorded. Run it again without the
-		// Claim requests in replays, whose ids were found before the statement ran. If replays is
-		// empty, a concurrent transaction has just recorded one of the ids. Run each request separately
-		// to find out which.
+		// The statement rolled back because one of the claim ids is already in the claim_call table.
+		// replays lists the requests whose ids were found there beforehand, so retry without them. If
+		// replays is empty, a concurrent transaction has just inserted one of the ids. In that case,
+		// run each request separately to find the duplicate.
 		if len(replays) == 0 {
 			return s.claimSingly(ctx, p, todo, out)
 		}
@@ -215,7 +216,9 @@ func (s *Store) claimCalls(ctx context.Context, p storage.ClaimParams, todo []in
 	return replays, nil
 }
 
-// claimSingly serves each claim call with a separate statement.
+// claimSingly runs each Claim request in todo separately, after the batch failed on a duplicate
+// claim id. It returns the indexes of the requests that are retries. A batch of one request is not
+// run again, because that request must be the duplicate.
 func (s *Store) claimSingly(ctx context.Context, p storage.ClaimParams, todo []int, out *storage.ClaimResult) (replays []int, err error) {
 	if len(todo) == 1 {
 		return todo, nil
@@ -244,7 +247,7 @@ func (s *Store) replayOrClaim(ctx context.Context, p storage.ClaimParams, i int,
 			out.Calls[i], out.Now, out.End, out.DueEnd = outcome, now, false, false
 			return nil
 		}
-		// The original request's messages have since been unclaimed, so treat this as a new claim.
+		// The record of the claim id has since been deleted, so treat the request as a new claim.
 		out.Calls[i] = storage.ClaimOutcome{Status: storage.ClaimServed}
 		rows, known, err := s.claimOnce(ctx, p, []int{i})
 		if hasCode(err, codeUniqueViolation) || (err == nil && len(known) > 0) {
@@ -283,9 +286,9 @@ func (s *Store) claimOnce(ctx context.Context, p storage.ClaimParams, todo []int
 	}
 }
 
-// tryClaim runs the claim statement that suits the queue's limits. If mayRequeue is set and the
-// statement reaches an expired lease that must move behind the waiting messages (C9), it leases
-// nothing and sets out.needsRequeue.
+// tryClaim runs the claim statement that suits the queue's limits. A message whose lease has
+// expired may need to be requeued behind the waiting messages (C9). If mayRequeue is set and the
+// statement reaches such a message, tryClaim leases nothing and sets out.needsRequeue.
 func (s *Store) tryClaim(ctx context.Context, p storage.ClaimParams, todo []int, mayRequeue bool) (out claimRows, known []int, err error) {
 	if !s.limited.has(p.QueueID) {
 		out, known, err = s.claimUnlimited(ctx, p, todo, mayRequeue)
@@ -351,8 +354,8 @@ type claimRequest struct {
 	idOfCall []*[16]byte
 	// claimIDs lists the claim ids in the batch.
 	claimIDs [][16]byte
-	// The nth message claimed gets the claim token tokens[n] and goes to the claim call callOf[n],
-	// which is a 1-based index into todo.
+	// These slices have one element per message requested. The message claimed at index n gets the
+	// claim token tokens[n]. It goes to the Claim request todo[callOf[n]-1].
 	callOf []int32
 	tokens [][16]byte
 }
@@ -418,8 +421,8 @@ func (s *Store) findCalls(p storage.ClaimParams, b *claimRequest, known *[]int) 
 	)}}
 }
 
-// step returns a step that runs the claim statement sql and scans its result into out. Any extra
-// arguments follow those of claim.sql.
+// step returns a step that runs the claim statement sql and scans its result into out. The
+// statement receives the arguments built from b and p, followed by the values in more.
 func (b *claimRequest) step(p storage.ClaimParams, sql string, out *claimRows, more ...any) step {
 	g := b.segments
 	args := append([]any{

@@ -11,7 +11,9 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
-// limitState is a queue's limits and their usage, read under the claim_limit row lock.
+// limitState holds a queue's in-flight and rate limits and their usage, read while the queue's row
+// in the claim_limit table is locked. Under an in-flight limit, each leased message has a row in
+// the claim_slot table.
 type limitState struct {
 	now          time.Time
 	paused       bool

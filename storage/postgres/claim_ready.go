@@ -44,8 +44,8 @@ type claimGroup struct {
 	err      error
 }
 
-// claimGroups combines concurrent claims. Claims that arrive while a statement runs form the next
-// group, so a lone claim is never delayed.
+// claimGroups combines concurrent claims into shared statements. If no group's statement is
+// running, a claim starts at once. Claims that arrive while one is running form the next group.
 type claimGroups struct {
 	mu   sync.Mutex
 	open *claimGroup     // the group that accepts claims, if any
@@ -170,8 +170,9 @@ func (s *Store) readyStep(claims []*readyClaim) step {
 	})}
 }
 
-// byteLimit returns the smaller of the batch's wire and payload limits, or 0 if it has neither. A
-// message's wire size includes its payload, so messages within this many wire bytes satisfy both.
+// byteLimit returns the smaller of two limits: total encoded message size and total payload size. A
+// value of 0 means no limit. The encoded size includes the payload, so applying the result to the
+// encoded size enforces both limits.
 func (b *claimRequest) byteLimit(p storage.ClaimParams) int64 {
 	if p.MaxWireBytes == 0 || b.maxPayloadBytes == 0 {
 		return max(p.MaxWireBytes, b.maxPayloadBytes)

@@ -24,7 +24,7 @@ type xidCursor struct {
 	mu         sync.Mutex
 	xid        string
 	until      time.Time   // time of the next full scan
-	generation *generation // the database's generation at the last scan
+	generation *generation // used to detect a restore or failover since the last scan
 	now        func() time.Time
 }
 
@@ -33,8 +33,8 @@ func newXIDCursor() *xidCursor {
 }
 
 // scanStart returns the transaction id at which the next scan starts. It forces a full scan once
-// per rescanInterval. It also does so if g, the database's current generation, has changed since
-// the last scan, which happens after a restore or failover.
+// per rescanInterval. It also forces one if g differs from the previous call's value, which means
+// that the database was restored, failed over or moved (see [generation]).
 func (b *xidCursor) scanStart(g *generation) string {
 	b.mu.Lock()
 	defer b.mu.Unlock()

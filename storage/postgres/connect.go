@@ -64,7 +64,8 @@ func (s *Store) openPool(ctx context.Context, t target, maxConns int) (err error
 // settings only if no other client can use its session (D14).
 func (s *Store) configure(c *pgx.ConnConfig, mode poolerMode) {
 	// pgx needs the query mode before it connects. Use prepared statements unless the store already
-	// knows of a pooler. AfterConnect rejects the connection if that choice turns out to be unsafe.
+	// knows that a pooler shares its sessions. If this connection's session turns out to be shared,
+	// AfterConnect closes the connection.
 	stateful := !s.pooled.Load()
 	c.OnNotice, c.BuildContextWatcherHandler = noteWarning, finishOnContext
 	if stateful {
@@ -108,8 +109,9 @@ func (m poolerMode) shared(direct bool) bool {
 	return m == transactionPooler || m == detectPooler && !direct
 }
 
-// dialer opens the sockets of one connection and blocks cancel requests to a pooler. Any dial after
-// the login is a cancel request. pgx also sends one by itself whenever a connection times out.
+// dialer opens the sockets of one connection and blocks cancel requests to a pooler. A cancel
+// request uses a new socket, so dialer treats any dial after the login as one. Blocking the dial
+// also stops the cancel request that pgx sends on its own when a connection times out.
 type dialer struct {
 	dial             pgconn.DialFunc
 	loggedIn, direct atomic.Bool
@@ -138,8 +140,9 @@ func finishOnContext(c *pgconn.PgConn) ctxwatch.Handler {
 	return &pgconn.DeadlineContextWatcherHandler{Conn: c.Conn(), DeadlineDelay: time.Second}
 }
 
-// cancelOnContext sends a cancel request when the context ends and waits for the statement's
-// result. Closing the connection instead would leave a write's outcome unknown.
+// cancelOnContext returns a pgx handler that sends a cancel request when a statement's context
+// ends, and then waits for the statement's result. Closing the connection instead would leave a
+// write's outcome unknown.
 func cancelOnContext(c *pgconn.PgConn) ctxwatch.Handler {
 	return &pgconn.CancelRequestContextWatcherHandler{Conn: c, DeadlineDelay: cancelTimeout}
 }

@@ -11,8 +11,8 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
-// countRows is the maximum number of unfinished messages that one statement counts. A statement
-// that ran longer would hold a snapshot that delays VACUUM.
+// countRows is the maximum number of unfinished messages that one statement counts. The limit keeps
+// the statement short, because its snapshot prevents VACUUM from removing dead rows.
 const countRows = 20_000
 
 // QueueStats implements storage.Inspector.

@@ -19,7 +19,7 @@ const queueLocks = 32
 func queueLock(id int64) int32 { return int32(id % queueLocks) }
 
 // blockQueueDeletion returns a step that keeps the queues from being deleted until the transaction
-// ends. It must precede any insert of new messages (I3).
+// ends. An enqueue must run the step before the statement that inserts its messages (I3).
 func (s *Store) blockQueueDeletion(queueIDs []int64) step {
 	var locks []int32
 	for _, id := range queueIDs {

@@ -10,9 +10,10 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
-// While a long-running transaction holds an old snapshot, PostgreSQL keeps the index entries of
-// deleted rows, and every sweep would rescan all of them. Sweeps therefore record wide index ranges
-// that contain only deleted rows, and skip these "empty ranges".
+// A sweep is a periodic maintenance scan of all messages or ordering keys (see [Store.Sweep] and
+// [Store.SweepKeys]). While a long-running transaction holds an old snapshot, PostgreSQL keeps the
+// index entries of deleted rows, and every sweep would rescan all of them. Sweeps therefore record
+// wide index ranges that contain only deleted rows, and skip these "empty ranges".
 //
 // Message positions only increase, so a row can appear in an empty range only through a redrive or
 // a transaction that stays open longer than rangeLag. To find such rows, sweeps occasionally scan
@@ -21,15 +22,14 @@ const (
 	// slowPage is how long a sweep query must take before the empty index ranges that it crossed
 	// are recorded for later sweeps to skip.
 	slowPage = 5 * time.Millisecond
-	// minRangeWidth is the width, in positions, of the smallest empty range worth recording.
-	// Positions advance by two per message.
+	// minRangeWidth is the width, in message positions, of the smallest empty index range worth
+	// recording. Positions come from a sequence that advances by two per message.
 	minRangeWidth = 1000
 	// maxRanges limits the number of recorded empty ranges. The widest are kept.
 	maxRanges = 128
-	// rangeLag is how long sweeps wait after they first see a message position before they may record
-	// a gap below that position as empty. A transaction that has not yet committed may be inserting a
-	// row into the gap, and the delay gives it time to commit. The value is just under the interval
-	// between sweeps.
+	// rangeLag is how old a message position must be before a gap below it may be recorded as empty.
+	// Its age counts from when a sweep first saw it. The delay lets a transaction that is inserting a
+	// row into the gap commit. The value is just under the interval between sweeps.
 	rangeLag = 900 * time.Millisecond
 	// sampleInterval is how often emptyRanges records the highest message position that sweeps have
 	// seen.
@@ -95,9 +95,9 @@ type positionSample struct {
 	newest   int64
 }
 
-// emptyRanges tracks the ranges of one index that contain only deleted rows, so that sweeps can
-// skip them. The ranges are sorted. For the ordering key index, each storage.Ref has QueueID 0 and
-// the ordering key's id as its Position.
+// emptyRanges tracks the ranges of one index that contain only deleted rows, so that maintenance
+// scans (sweeps) can skip them. The ranges are sorted, and their bounds are storage.Ref values. For
+// the ordering key index, a bound has QueueID 0 and an ordering key's id as its Position.
 type emptyRanges struct {
 	mu     sync.Mutex
 	empty  []emptyRange
@@ -148,7 +148,8 @@ func (s *emptyRanges) toScan(last storage.Ref) []indexRange {
 	return append(out, indexRange{from, to})
 }
 
-// recordTimeout reduces the range of positions that each sweep query scans after a query times out.
+// recordTimeout is called when a sweep query times out. It reduces the number of positions that
+// each later query scans.
 func (s *emptyRanges) recordTimeout() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -207,8 +208,9 @@ func (s *emptyRanges) samplePosition(now time.Time, newest int64) {
 	s.samples[n].to, s.samples[n].newest = now, s.newest
 }
 
-// addGap records that [from, to) has no live rows. A gap that spans queues is split by queue, so
-// that the end of each queue, where new rows arrive, is still scanned.
+// addGap records that [from, to) has no live rows. A gap that spans queues is recorded as one range
+// per queue. No range extends beyond position s.stable, so sweeps still scan the end of each queue,
+// where new rows arrive.
 func (s *emptyRanges) addGap(now time.Time, from, to storage.Ref) {
 	if from.QueueID == to.QueueID {
 		s.add(now, from, to.Position)
@@ -314,7 +316,7 @@ func (s *emptyRanges) recordRecheck(chunk indexRange, rows []storage.Ref, full b
 		if core.CompareRefs(e.done, e.to) >= 0 {
 			e.done, e.seen = e.from, e.begun
 			if e.took < s.slowPage {
-				s.empty = slices.Delete(s.empty, i, i+1) // a fast recheck means VACUUM has cleaned the range
+				s.empty = slices.Delete(s.empty, i, i+1) // the range is cheap to scan again, so stop skipping it
 			}
 		}
 	}

@@ -13,8 +13,8 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
-// keyTries is the maximum number of attempts of a transaction that has to restart because retention
-// deleted one of its idempotency keys while it ran.
+// keyTries is the maximum number of attempts of a transaction that uses idempotency keys. The
+// transaction restarts if retention cleanup deletes one of those keys while it runs.
 const keyTries = 3
 
 // briefLockTimeout limits how long a transaction that has locked ordering keys waits for an
@@ -87,9 +87,9 @@ func (s *Store) insertIfKeysNew(ctx context.Context, messages []storage.NewMessa
 	return rows, err
 }
 
-// beginKeyed returns the steps that set the lock timeout and lock the ordering keys. They must be
-// the transaction's first steps, so that it holds those locks when it allocates message positions
-// (D12).
+// beginKeyed returns the steps that set the lock timeout and lock the ordering keys. These steps
+// must come first in the transaction, because message positions must be allocated while the
+// ordering keys are locked (D12).
 func (s *Store) beginKeyed(ordering namedKeys, wait storage.LockWait) []step {
 	if len(ordering) > 0 {
 		return s.lockOrCreateKeys(ordering, wait)
@@ -97,7 +97,8 @@ func (s *Store) beginKeyed(ordering namedKeys, wait storage.LockWait) []step {
 	return setLockTimeout(wait)
 }
 
-// withBriefLockTimeout makes steps wait at most briefLockTimeout for a lock, unless wait is zero.
+// withBriefLockTimeout lowers the lock timeout to at most briefLockTimeout for steps, and then
+// restores it to wait. If wait is zero, it leaves the lock timeout unchanged.
 func withBriefLockTimeout(wait storage.LockWait, steps []step) []step {
 	return slices.Concat(setLockTimeout(min(wait, briefLockTimeout)), steps, setLockTimeout(wait))
 }

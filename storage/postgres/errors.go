@@ -136,7 +136,7 @@ func classify(op string, err error, write bool) error {
 	case codeLockNotAvailable:
 		return wrap(storage.ErrLocked)
 	case codeSerializationFailure, codeDeadlockDetected, codeQueryCanceled,
-		// The server closed the session before it ran this statement.
+		// These two codes mean that the server closed the session before it ran the statement.
 		codeIdleInTransactionTimeout, codeIdleSessionTimeout:
 		return wrap(storage.ErrUnavailable)
 	case codeUndefinedTable, codeUndefinedColumn, codeInvalidSchemaName:

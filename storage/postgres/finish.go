@@ -19,8 +19,9 @@ type mark struct {
 	ref storage.Ref
 }
 
-// Finish implements storage.ClientTx. It finds, without locking, the settlements that client
-// transactions have recorded in the "marked" table. It then locks and applies them in batches.
+// Finish implements storage.ClientTx. A client transaction that completes, retries or dead-letters
+// a message records that settlement in the "marked" table. Finish finds those rows without locking,
+// then locks and applies them in batches.
 func (s *Store) Finish(ctx context.Context, p storage.FinishParams) (storage.FinishResult, error) {
 	marks, out, err := s.scanMarks(ctx, int64(max(p.Limit, 1)))
 	if err != nil {

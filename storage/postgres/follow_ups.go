@@ -89,8 +89,8 @@ func (s *Store) lockCompletion(ref storage.Ref, followUps namedKeys, wait storag
 	)
 }
 
-// fromFollowUps decodes a completed message's follow_ups column, which holds the three fields of
-// each storage.Ref in turn.
+// fromFollowUps decodes a completed message's follow_ups column. The column is a flat array with
+// three elements per follow-up message: queue id, position and create time.
 func fromFollowUps(values []int64) []storage.Ref {
 	var refs []storage.Ref
 	for i := 0; i+2 < len(values); i += 3 {

@@ -49,8 +49,9 @@ func (s *Store) Ingest(ctx context.Context, p storage.IngestParams) (storage.Ing
 		return out, err
 	}
 	// If the database was restored since the previous scan, the scan above started from a stale
-	// cursor. It may then have missed earlier rows that have the same ordering keys as these. In that
-	// case, ingest nothing and set More, so that the caller scans again (I6).
+	// cursor and may have missed rows. Ingesting a row ahead of a missed row with the same ordering
+	// key would break their order. So after a restore, ingest nothing and set More, which makes the
+	// caller scan again (I6).
 	if slices.ContainsFunc(rows, func(r incoming) bool { return r.orderingKey != "" }) {
 		if err := s.checkGeneration(ctx); err != nil || before == nil || s.generation.Load() != before {
 			out.More = err == nil

@@ -13,29 +13,31 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
-// A disposition tells ingest_keyed.sql what to do with an incoming row, based on the check of its
-// idempotency key.
+// A disposition tells ingest_keyed.sql what to do with a message that a client transaction wrote to
+// the "incoming" table. It depends on whether the message's idempotency key is already in use.
 const (
 	dispositionInsert    int16 = 1
 	dispositionDuplicate int16 = 2
 	dispositionReused    int16 = 3
 )
 
-// lockedRow is an incoming row that this transaction has locked.
+// lockedRow is a row of the "incoming" table that the current transaction has locked.
 type lockedRow struct {
 	rowID
 
 	message storage.NewMessage // only QueueID, OrderingKey, IdempotencyKey and ContentHash are set
 }
 
-// ingestKeyed ingests rows that have ordering or idempotency keys.
+// ingestKeyed enqueues the messages that client transactions wrote to the "incoming" table with
+// ordering or idempotency keys.
 func (s *Store) ingestKeyed(ctx context.Context, batch []incoming, out *storage.IngestResult) error {
 	return retryKeyed(ctx, "ingest", false, 0, func(storage.LockWait) (bool, error) { return s.ingestKeyedOnce(ctx, batch, out) })
 }
 
-// ingestKeyedOnce runs one transaction. It locks the ordering keys and then the incoming rows
-// (D12), allocates positions, locks the idempotency keys and inserts the messages. It rolls back
-// and returns true if an idempotency key was deleted concurrently.
+// ingestKeyedOnce makes one attempt at ingestKeyed, in one transaction. It locks the ordering keys
+// and then the rows of the "incoming" table (D12), allocates message positions, locks the
+// idempotency keys and inserts the messages. It rolls back and returns true if an idempotency key
+// was deleted concurrently.
 func (s *Store) ingestKeyedOnce(ctx context.Context, batch []incoming, out *storage.IngestResult) (again bool, err error) {
 	var keys []core.Key
 	for _, r := range batch {
@@ -53,14 +55,15 @@ func (s *Store) ingestKeyedOnce(ctx context.Context, batch []incoming, out *stor
 		if err != nil || len(rows) == 0 {
 			return false, err
 		}
-		// Wait only briefly for a locked idempotency key, so that it delays neither the other rows
-		// nor transactions that need these ordering keys (E6). The next Ingest tries again.
+		// Wait only briefly for a locked idempotency key. A long wait would delay the rest of the
+		// batch and any transaction that needs the ordering keys locked above (E6). After a
+		// timeout, the next Ingest call tries again.
 		messages := core.Map(rows, func(r lockedRow) storage.NewMessage { return r.message })
 		locked := s.reserve(messages, 0, false)
 		if err := send(append(setLockTimeout(briefLockTimeout), locked.steps...)...); err != nil {
 			return false, err
 		}
-		plan := planKeyed(messages, locked, time.Time{}) // each row has its own create time
+		plan := planKeyed(messages, locked, time.Time{}) // no batch time: each row has its own create time
 		if again = plan.again; again {
 			return false, nil
 		}

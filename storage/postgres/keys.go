@@ -50,8 +50,9 @@ func (s *Store) withKeys(refs []storage.Ref, wait storage.LockWait, ready *[]int
 	return s.lockAndPromote(s.sql.lockKeys, refs, wait, ready, steps)
 }
 
-// withFreeKeys is like withKeys but skips ordering keys that other transactions have locked. The
-// steps must touch only messages whose keys are listed in the transaction's queuebox.keys setting.
+// withFreeKeys is like withKeys but skips ordering keys that other transactions have locked. It
+// records the ids of the keys that it did lock in the PostgreSQL setting queuebox.keys. The given
+// steps must change only the messages of those keys.
 func (s *Store) withFreeKeys(refs []storage.Ref, ready *[]int64, steps ...step) []step {
 	return s.lockAndPromote(s.sql.tryLockKeys, refs, 0, ready, steps)
 }

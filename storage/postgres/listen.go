@@ -28,7 +28,7 @@ const (
 	minReconnect = 75 * time.Millisecond
 	maxReconnect = 1500 * time.Millisecond
 	// warnEvery is the number of failed reconnects between two logged warnings. At the maximum
-	// backoff, that is about one warning every 30 s.
+	// backoff, that is about one warning every 22 s.
 	warnEvery = 15
 )
 
@@ -80,9 +80,9 @@ func (s *Store) checkListenDatabase(ctx context.Context, conn *pgx.Conn) ([]stor
 }
 
 // Notify implements storage.Notifier. Each NOTIFY payload is a comma-separated list of entries.
-// "s<id in hex>" identifies the sender. "<queue id>" announces a queue and may be followed by
-// "@<ready time in Unix microseconds>". "c<queue id>:<position>:<created>" identifies a message
-// whose claim has changed.
+// "s<id in hex>" identifies the sender. "<queue id>" identifies a queue that has messages to claim
+// and may be followed by "@<ready time in Unix microseconds>". "c<queue id>:<position>:<created>"
+// identifies a message whose claim has changed.
 func (s *Store) Notify(ctx context.Context, n storage.Notice) error {
 	if !s.caps.Notifications {
 		return nil
@@ -195,8 +195,8 @@ func (s *Store) Listen(ctx context.Context, onNotice func(storage.Notice), up fu
 		}
 		up(connected)
 	}
-	// listen runs one LISTEN session and reports whether it connected. A successful connection
-	// resets the backoff.
+	// listen runs one LISTEN session and reports whether it connected. If it did, the loop below
+	// restarts its backoff from the minimum delay.
 	listen := func() bool {
 		connected, err := s.listenOnce(ctx, onNotice, restored)
 		if errors.Is(err, errListenPooled) {
@@ -231,8 +231,8 @@ func (s *Store) Listen(ctx context.Context, onNotice func(storage.Notice), up fu
 	return nil
 }
 
-// connectListener opens a connection for LISTEN. It returns errListenPooled if the session may be
-// shared, because the pooler's other clients would then receive the notifications (D14).
+// connectListener opens a connection for LISTEN. It returns errListenPooled if a connection pooler
+// may share the session with other clients, which would then receive the notifications (D14).
 func (s *Store) connectListener(ctx context.Context) (*pgx.Conn, error) {
 	config := s.listen.Copy()
 	dial := &dialer{dial: config.DialFunc}

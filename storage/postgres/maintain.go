@@ -20,8 +20,9 @@ func (s *Store) Maintain(ctx context.Context) error {
 	return core.RunSteps(ctx, s.callCleanup(), s.limitCleanup("claim_rate", s.sql.maintainRates), s.limitCleanup("claim_slot", s.sql.maintainSlots))
 }
 
-// callCleanup returns the step that deletes old claim replay records. Each batch starts where the
-// previous one ended, so that it does not rescan deleted rows.
+// callCleanup returns the step that deletes old claim_call rows, which record the result of a Claim
+// request in case it is retried. Each batch starts where the previous one ended, so that it does
+// not rescan deleted rows.
 func (s *Store) callCleanup() core.Step {
 	from := time.Unix(0, 0)
 	return core.Step{Name: "claim_call", Batch: func(ctx context.Context) (more bool, err error) {

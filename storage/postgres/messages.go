@@ -116,7 +116,8 @@ func (s *Store) ListMessages(ctx context.Context, p storage.ListMessagesParams) 
 }
 
 // filterArgs returns parameters $1 to $10 of the statements that take a message filter. The
-// statements match p.Refs by position only, so callers must also check core.Requested.
+// statements compare only the positions in p.Refs, not the create times, so callers must also check
+// each returned message with core.Requested.
 func filterArgs(p storage.ListMessagesParams) []any {
 	states := make([]int16, 0, len(p.States))
 	for _, st := range p.States {

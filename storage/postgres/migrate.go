@@ -35,7 +35,8 @@ func loadSchema(name sqlfile.Schema) (*schema.Schema, error) {
 // migrateLock takes the advisory lock that serializes migrations.
 const migrateLock = "SELECT pg_advisory_xact_lock(7420742074207420)"
 
-// migrateLockTimeout limits how long a waiting schema change can block other sessions.
+// migrateLockTimeout limits how long a schema change waits for a table lock. While it waits, other
+// sessions' queries on that table wait behind it.
 const migrateLockTimeout = "SET LOCAL lock_timeout = '500ms'"
 
 // Migrate updates the schema and returns the old and new schema versions. It is safe to call while
@@ -106,7 +107,8 @@ func planMigration(ctx context.Context, t target, db sqlrows.Querier) (schema.Pl
 	if err != nil {
 		return schema.Plan{}, err
 	}
-	// Another program may also have a table named goose_db_version, so look for distinctive names.
+	// Check whether the schema belongs to another program: it has tables, but neither of two that
+	// are distinctive of QueueBox. Ignore goose_db_version, which any user of goose may have.
 	foreign, err := q(ctx, t.schema.Rewrite(`SELECT 1 FROM pg_tables WHERE schemaname = 'queuebox' AND tablename <> 'goose_db_version'
 		HAVING NOT bool_or(tablename IN ('ordering_key', 'claim_call'))`))
 	if err != nil {

@@ -12,7 +12,8 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
-// pager returns the core.Pager with which Redrive and Purge process messages in batches.
+// pager returns the core.Pager with which Redrive, Reschedule and Purge process messages in
+// batches.
 func (s *Store) pager() core.Pager {
 	return core.Pager{TxRows: 500, DryRunRows: 10_000, Now: s.Now, Scan: s.scanTable, Details: s.details}
 }
@@ -84,8 +85,9 @@ func (s *Store) lockNamesSQL(skipLocked bool) string {
 	return s.sql.lockKeysByName
 }
 
-// operatorKeyTimeout keeps lock waits in Redrive and Purge short. These operations lock many
-// ordering keys, and while they wait for one, they block the keys that they have already locked.
+// operatorKeyTimeout keeps lock waits in Redrive, Reschedule and Purge short. These operations lock
+// many ordering keys. While they wait for one key, other transactions cannot use the keys that are
+// already locked.
 const operatorKeyTimeout = "SELECT set_config('lock_timeout', '100ms', true)"
 
 // runWithKeyLocks locks ordering keys, runs st and then chooses each key's next claimable message,
@@ -104,8 +106,8 @@ func (s *Store) runWithKeyLocks(ctx context.Context, op string, lock func(skipLo
 	return err
 }
 
-// scanBatchResult returns a scanner for the time and row count that a redrive or purge statement
-// returns.
+// scanBatchResult returns a scanner for the time and row count that a redrive, reschedule or purge
+// statement returns.
 func scanBatchResult(out *storage.BatchResult) func(pgx.Rows) error {
 	return scanOne(func(r pgx.Rows) error {
 		var n int64

@@ -86,12 +86,14 @@ type Store struct {
 
 	keyUse        keyUse
 	slowKeyLookup time.Duration // overridden in tests
-	// The empty index ranges that Sweep and SweepKeys skip.
+	// emptyMessages and emptyKeys hold the primary key ranges of the message and ordering_key
+	// tables in which all rows have been deleted. Sweep and SweepKeys skip these ranges.
 	emptyMessages, emptyKeys *emptyRanges
 
 	incomingCursor, markedCursor *xidCursor
-	// generation is replaced whenever the store detects a database restore or failover. It is nil
-	// until the store has first checked that the database's sequences will not reuse an id.
+	// generation is replaced whenever the store detects a database restore or failover. At startup
+	// and after each such event, it is nil until the store has checked that the database's
+	// sequences will not reuse an id.
 	generation atomic.Pointer[generation]
 
 	vacuumOnce sync.Once
@@ -143,9 +145,9 @@ func newStore(ctx context.Context, c Config) (*Store, error) {
 		emptyMessages: newEmptyRanges(), emptyKeys: newEmptyRanges(), slowKeyLookup: slowKeyLookup,
 	}
 	s.retention = core.Retention{Now: s.Now, Search: s.searchExpired, Delete: s.deleteExpired}
-	// A claim statement can briefly lock messages that a concurrent claim has just leased.
-	// Settlements and renewals can therefore find many of their rows locked for a moment. Retry those
-	// rows a few times even in calls that set their own lock timeout (BatchedRetries).
+	// A claim statement can briefly lock messages that a concurrent claim has just leased. Settle
+	// and Renew can therefore find many of their rows locked for a moment. BatchedRetries makes
+	// them retry those rows a few times even if the caller has set its own lock timeout.
 	s.fence = core.NewFence(claimDriver{s}, core.FenceConfig{MaxLockWaits: 2, MinRetryRows: 5, Retries: 8, BatchedRetries: 3})
 	if s.expected, err = loadSchema(t.schema); err != nil {
 		return nil, err

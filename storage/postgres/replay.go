@@ -10,8 +10,9 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
-// replay returns the claims still held from an earlier Claim request with the same claim id (C14).
-// found is false if that request's claim_call row no longer exists.
+// replay serves a retried Claim request. It returns the claims that the original request, which had
+// the same claim id, made and that are still held (C14). found is false if the claim_call row that
+// recorded the original request no longer exists.
 func (s *Store) replay(ctx context.Context, queueID int64, call storage.ClaimCall) (out storage.ClaimOutcome, now time.Time, found bool, err error) {
 	id := [16]byte(call.ClaimID)
 	var owner *string
@@ -24,8 +25,9 @@ func (s *Store) replay(ctx context.Context, queueID int64, call storage.ClaimCal
 				return r.Scan(&other, &owner)
 			},
 		)},
-		// This step locks the claim_call row and marks it as replayed. A concurrent Unclaim waits for
-		// the lock and then sees that the messages have been returned to the worker again.
+		// This step locks the claim_call row and marks it as replayed. A concurrent Unclaim, which
+		// undoes the original request's claims, waits for the lock. It then sees the mark and
+		// leaves the claims in place, because the worker is receiving them.
 		step{sql: s.sql.claimReplayed, args: []any{queueID, id, call.WorkerID}, scan: scanEach(
 			func() { found = false },
 			func(r pgx.Rows) error {
@@ -80,8 +82,9 @@ func (s *Store) Unclaim(ctx context.Context, p storage.UnclaimParams) (storage.U
 	st.scan = scanOne(func(r pgx.Rows) error { return r.Scan(&now, &count) })
 	steps := []step{st}
 	if len(ordered) > 0 {
-		// Also choose again which message of each ordering key is claimable. If an earlier message was
-		// redriven while the claim was held, it must be delivered before the unclaimed message (O7).
+		// Also choose again which message of each ordering key is claimable. If an earlier message
+		// of the key was redriven during the claim, that earlier message must be delivered first
+		// (O7).
 		steps = s.withKeys(ordered, 0, nil, st)
 	}
 	if err := s.write(ctx, "unclaim", steps...); err != nil {

@@ -19,7 +19,8 @@ type generation struct {
 	position atomic.Int64
 }
 
-// generationKey is the key in a connection's CustomData for the generation that it last saw.
+// generationKey is the key under which a connection's CustomData stores the *generation that was
+// current when the connection was last checked for a restore or failover.
 const generationKey = "generation"
 
 // checkGeneration detects a restore or failover that left the connections open.
@@ -78,9 +79,9 @@ func (s *Store) readGeneration(ctx context.Context, conn *pgxpool.Conn) error {
 	return nil
 }
 
-// restoreGuard is a WITH query that makes a statement fail while pg_restore is running (I7).
-// pg_restore creates a table's indexes after it has loaded the rows. Until then, these names do not
-// resolve. Nothing refers to the query, so PostgreSQL checks it when parsing but never executes it.
+// restoreGuard is a WITH query that makes a statement fail while pg_restore is running (I7). It
+// names indexes, which pg_restore creates only after it has loaded the rows. The statement does not
+// read from the WITH query, so PostgreSQL resolves the index names but never executes the query.
 const restoreGuard = `restored AS (SELECT 'queuebox.queue_pkey'::regclass, 'queuebox.message_pkey'::regclass,
  'queuebox.completed_pkey'::regclass, 'queuebox.dead_pkey'::regclass,
  'queuebox.ordering_key_name_key'::regclass, 'queuebox.idempotency_key_pkey'::regclass)`

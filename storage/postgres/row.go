@@ -113,8 +113,8 @@ func (r *row) text(i int) string {
 	return s
 }
 
-// sharedText is like text, but returns the given string instead of allocating a new one if the two
-// are equal.
+// sharedText reads a string like text does. If the value equals before, it returns before, which
+// avoids an allocation.
 func (r *row) sharedText(i int, before string) string {
 	if v := r.values[i]; v != nil && string(v) == before {
 		return before
@@ -141,8 +141,8 @@ func (r *row) nullText(i int) sql.NullString {
 }
 
 // claimed reads the message that claim.sql, claim_ready.sql and claim_replay.sql return. The
-// parameter at is the index of the message's first column. Strings that equal those of the previous
-// message are shared with it.
+// parameter at is the index of the message's first column. To save allocations, claimed reuses some
+// strings from previous if their values are the same.
 func (r *row) claimed(at int, queueID int64, workerID string, previous *storage.Message) storage.Message {
 	attributes, metadata, err := column.Encoded{Attributes: r.nullText(at + 4), Metadata: r.nullText(at + 5)}.Decode()
 	if r.err == nil {

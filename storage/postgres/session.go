@@ -121,7 +121,7 @@ func (s *Store) inTransaction(sql string, steps []step) []step {
 }
 
 // beginSteps returns the steps that open a transaction with the given BEGIN statement. Behind a
-// pooler, the steps also apply the session settings. Call it after acquiring the connection,
+// pooler, the steps also apply transactionSettings. Call beginSteps after acquiring the connection,
 // because the store detects a pooler when it connects.
 func (s *Store) beginSteps(sql string) []step {
 	if s.pooled.Load() {
@@ -153,8 +153,8 @@ func (s *Store) transact(ctx context.Context, op string, first []step, next func
 	})
 }
 
-// withTx runs f in a transaction, with one round trip per call to send. If f returns false, it
-// rolls back. f must be safe to retry.
+// withTx runs f in a transaction, with one round trip per call to send. It commits if f returns
+// true and no error. f must be safe to retry.
 func (s *Store) withTx(ctx context.Context, op string, f func(send func(...step) error) (commit bool, err error)) error {
 	return s.withConn(ctx, op, true, func(conn *pgxpool.Conn, rerun bool) error {
 		before := s.beginSteps(begin)
@@ -173,8 +173,8 @@ func (s *Store) withTx(ctx context.Context, op string, f func(send func(...step)
 	})
 }
 
-// withConn runs a transaction on a pooled connection, retries it when that is safe (D2, D8) and
-// classifies the final error.
+// withConn calls f to run a transaction on a connection from s.pool. It calls f again if a retry is
+// safe (D2, D8), and converts the final error with classify.
 func (s *Store) withConn(ctx context.Context, op string, write bool, f func(conn *pgxpool.Conn, rerun bool) error) error {
 	err := core.RunTx(ctx, func(rerun bool) error {
 		conn, err := s.acquire(ctx)

@@ -13,7 +13,7 @@ import (
 //go:embed queries
 var queryFiles embed.FS
 
-// statements holds the rendered SQL, with one field per file in queries/.
+// statements holds the SQL statements rendered from the templates in queries/.
 type statements struct {
 	client                       clientStatements
 	blockKeyDeletion, writable   string
@@ -24,7 +24,7 @@ type statements struct {
 	// Ordering keys.
 	enqueueOrdered, keyCreateAndLock, completeOrdered, keyCreate, lockKeysByName, tryLockKeysByName, lockKeys, tryLockKeys, promote, waitRow string
 	keyScan, tryLockKeysByID, removeKeys                                                                                                     string
-	// Redrive and purge.
+	// Redrive, purge, reschedule and message lookups.
 	pickPending, pickCompleted, pickDead, redrive string
 	purgePending, purgeCompleted, purgeDead       string
 	pickDetails, reschedule, unfinished           string
@@ -37,7 +37,7 @@ type statements struct {
 	queueLock, queueCreate, queueGet, queueGetByID, queueList, queueUpdate                  string
 	enqueueLock, queueDeleteLock, queueDelete, queueClear, tombstoneList, tombstoneDelete   string
 	queuePause, blocked, messageGet, messageList, messageListByID, notify, now              string
-	// Counts, limits, maintenance and follow-ups.
+	// Counts, limits, maintenance, cancellation and completions that enqueue further messages.
 	countLive, countFinished                                 string
 	claimLimited, limitLock, limitFill, limitState, limitSet string
 	maintainRates, maintainSlots                             string

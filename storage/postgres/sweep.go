@@ -19,9 +19,9 @@ const (
 	sweepBytes = 4 << 20
 )
 
-// Sweep implements storage.Maintenance. One statement scans a batch of messages and moves the
-// undeliverable ones to the dead table. Messages with ordering keys are moved in separate
-// transactions that lock those keys.
+// Sweep implements storage.Maintenance. One statement scans a batch of messages and moves those
+// that are cancelled, expired or out of attempts to the dead table. Messages with ordering keys are
+// moved in separate transactions that lock those keys.
 func (s *Store) Sweep(ctx context.Context, p storage.SweepParams) (storage.SweepResult, error) {
 	return s.sweepAt(ctx, p, time.Now()) //nolint:forbidigo // Only schedules local work; never compared with database time.
 }
@@ -37,8 +37,10 @@ func (s *Store) sweepAt(ctx context.Context, p storage.SweepParams, now time.Tim
 	return sum, err
 }
 
-// sweepLive sweeps up to limit live messages that follow the given reference. When it starts from
-// the beginning of the table, it first rescans some of the index ranges that sweeps skip as empty.
+// sweepLive scans up to limit rows of the message table, starting after the given message, and
+// moves the undeliverable ones to the dead table. It skips the index ranges in which earlier scans
+// found no rows. When it starts from the beginning of the table, it first rechecks some of those
+// ranges.
 func (s *Store) sweepLive(ctx context.Context, after storage.Ref, limit int64, now time.Time) (sum storage.SweepResult, err error) {
 	for spent := time.Duration(0); after == (storage.Ref{}) && spent < recheckBudget; {
 		chunk, ok := s.emptyMessages.nextRecheck(now)
@@ -83,9 +85,10 @@ func (s *Store) sweepAdd(ctx context.Context, page sweptPage, sum *storage.Sweep
 	return s.sweepListed(ctx, page.left, sum)
 }
 
-// sweepScan sweeps index ranges. If the database rejects the move of a message to the dead table,
-// sweepScan repeats the scan but only lists the undeliverable messages. sweepListed can then move
-// them queue by queue, so that an error in one queue does not stop the others (D19).
+// sweepScan scans index ranges of the message table and moves undeliverable messages to the dead
+// table. If the database rejects a move, sweepScan repeats the scan but only lists the messages.
+// sweepListed can then move them queue by queue, so that an error in one queue does not stop the
+// others (D19).
 func (s *Store) sweepScan(ctx context.Context, p sweepPage) (sweptPage, error) {
 	page, err := s.sweepOnce(ctx, p)
 	if p.reportOnly = errors.Is(err, storage.ErrRefused); p.reportOnly {
@@ -94,8 +97,8 @@ func (s *Store) sweepScan(ctx context.Context, p sweepPage) (sweptPage, error) {
 	return page, err
 }
 
-// sweepListed finishes the undeliverable messages among refs. Those with ordering keys are moved in
-// separate transactions, in batches of sweepRows.
+// sweepListed moves the undeliverable messages among refs to the dead table. Those with ordering
+// keys are moved in separate transactions, in batches of sweepRows.
 func (s *Store) sweepListed(ctx context.Context, refs []storage.Ref, sum *storage.SweepResult) error {
 	if len(refs) == 0 {
 		return nil
@@ -116,8 +119,10 @@ func (s *Store) sweepListed(ctx context.Context, refs []storage.Ref, sum *storag
 	})
 }
 
-// sweepRefs sweeps the given sorted messages and adds the counts to sum. It returns the messages
-// that it could not finish without locking their ordering keys.
+// sweepRefs moves the undeliverable messages among refs, which must be sorted, to the dead table
+// and adds the counts to sum. If ordered is true, it locks ordering keys and moves the messages
+// that have them. Otherwise it moves the messages without ordering keys and returns the
+// undeliverable messages that have one.
 func (s *Store) sweepRefs(ctx context.Context, refs []storage.Ref, ordered bool, sum *storage.SweepResult) (keyed []storage.Ref, err error) {
 	for {
 		page, err := s.sweepOnce(ctx, sweepPage{refs: refs, ordered: ordered})

@@ -74,7 +74,7 @@ type keysPage struct {
 	now          time.Time
 	queues       []int64
 	next         int64
-	idle, repair []int64 // unused ordering keys, and those with a missing or wrong head
+	idle, repair []int64 // ids of unused keys, and of keys with no or the wrong claimable message
 	transaction  int64   // next transaction id
 
 	took   time.Duration
@@ -165,9 +165,10 @@ type xidSample struct {
 // SweepKeysParams.IdleFor.
 const samplesPerIdlePeriod = 8
 
-// since returns the transaction id that was current one idle period ago. An ordering key counts as
-// recently used if that transaction or a later one locked it. If no sample is old enough yet, since
-// returns 0, so that every key counts as recently used.
+// since returns the transaction id that was current at about the time now-idle. An ordering key
+// counts as recently used if that transaction or a later one locked it. If no sample is old enough
+// yet, since returns 0, so that every key counts as recently used. If idle is not positive, it
+// returns math.MaxInt64, so that no key does.
 func (u *keyUse) since(now time.Time, idle time.Duration) int64 {
 	if idle <= 0 {
 		return math.MaxInt64

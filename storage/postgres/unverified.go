@@ -27,8 +27,9 @@ func refuseUnverifiedEngine(_ context.Context, conn *pgconn.PgConn) error {
 	return nil
 }
 
-// checkCitus adds a fault for each of the store's tables that Citus manages (D23). Citus leaves other
-// tables to PostgreSQL, so the extension alone is no fault.
+// checkCitus adds a fault for each of the store's tables that the Citus extension manages (D23).
+// Having Citus installed is not a fault in itself, because tables that it does not manage behave as
+// usual.
 //
 // Citus lists the tables that it manages in pg_catalog.pg_dist_partition, which every role can read:
 // https://docs.citusdata.com/en/v13.0/develop/api_metadata.html.

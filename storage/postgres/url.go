@@ -85,7 +85,8 @@ func parseURL(raw string) (target, error) {
 	return t, nil
 }
 
-// checkParameters rejects the driver parameters that would have no effect.
+// checkParameters rejects URL parameters that are repeated, that QueueBox would override, or that
+// could select a read-only server.
 func checkParameters(query url.Values) error {
 	for name, values := range query {
 		if len(values) > 1 {

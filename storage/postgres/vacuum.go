@@ -44,7 +44,7 @@ func vacuumedTables() []string {
 
 // vacuumer holds the vacuum loop's state, by table.
 type vacuumer struct {
-	horizon     map[string]int64     // oldest visible transaction at the last VACUUM
+	horizon     map[string]int64     // oldest transaction id in any snapshot at the last VACUUM
 	notBefore   map[string]time.Time // earliest time of the next VACUUM
 	ineffective map[string]int       // consecutive vacuums that removed few rows
 
@@ -207,8 +207,9 @@ func (s *Store) vacuum(ctx context.Context, v *vacuumer, rows int64) (done []str
 	return done, nil
 }
 
-// updateBackoff lengthens the delay before a table's next VACUUM if the last one removed few rows.
-// Otherwise it resets the backoff.
+// updateBackoff records whether a table's last VACUUM was ineffective, that is, removed few rows.
+// If it was, updateBackoff may log a warning. If the database role cannot see other sessions, it
+// also delays the table's next VACUUM, longer after each consecutive ineffective one.
 func (s *Store) updateBackoff(ctx context.Context, v *vacuumer, t tableStats, ineffective bool, now time.Time) {
 	if !ineffective {
 		v.ineffective[t.name] = 0
@@ -244,8 +245,8 @@ func (s *Store) warnOfSnapshot(ctx context.Context, v *vacuumer, t tableStats, n
 
 func seconds(s float64) time.Duration { return time.Duration(s * float64(time.Second)) }
 
-// vacuumTable runs VACUUM outside a transaction. SKIP_LOCKED yields to other replicas and
-// autovacuum. Truncation is disabled because it needs an exclusive lock.
+// vacuumTable runs VACUUM outside a transaction. SKIP_LOCKED skips the table if another replica or
+// autovacuum is already vacuuming it. Truncation is disabled because it needs an exclusive lock.
 func (s *Store) vacuumTable(ctx context.Context, name string) error {
 	ctx, cancel := context.WithTimeout(ctx, vacuumTimeout)
 	defer cancel()

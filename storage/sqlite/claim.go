@@ -17,8 +17,8 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/sqlengine"
 )
 
-// dueLimit caps the delayed messages that one claim moves to the ready set, so that the transaction
-// stays short when many become due at once.
+// dueLimit caps the number of delayed messages that one claim transaction makes claimable, so that
+// the transaction stays short when many delays end at once.
 const dueLimit = 1000
 
 const tokenBytes = len(storage.Token{})
@@ -61,9 +61,9 @@ func (s *Store) noteBusy(queueID int64, res storage.ClaimResult) {
 	s.busy.Delete(queueID)
 }
 
-// precheck reports whether Claim can skip the write transaction, using only a read connection.
-// Claim can skip it if no message can be leased, no delayed message has become due and no request
-// repeats an earlier claim id. precheck then also returns the result for Claim.
+// precheck uses a read connection to report whether Claim can skip its write transaction. That is
+// the case if no message can be leased, no delayed message has become due, and no request is a
+// retry of a recorded request. If precheck reports true, it also returns the result for Claim.
 func (s *Store) precheck(ctx context.Context, p storage.ClaimParams) (storage.ClaimResult, bool, error) {
 	var res storage.ClaimResult
 	empty := false
@@ -121,8 +121,9 @@ type claimTx struct {
 	size    core.ResponseSize
 	// bucket is the queue's token bucket, if it has a rate limit (L2).
 	bucket storage.Bucket
-	// A message whose lease has expired must move behind the waiting messages before it is claimed
-	// again (C9). expired is the place of the first such message that the last scan found, or nil.
+	// expired locates the first message in the latest scan that must be requeued, or is nil if
+	// there is none. A message whose lease has expired is requeued behind the waiting messages
+	// before it is claimed again (C9).
 	expired *storage.ScanCursor
 }
 
@@ -204,8 +205,9 @@ func (k *claimTx) known(ctx context.Context, call storage.ClaimCall) (bool, erro
 	return known, err
 }
 
-// replay fills in the result of request i if its claim id has been used before (C14). It reports
-// whether it wrote to the database.
+// replay handles request i if its claim id (the idempotency key of a Claim request) is already
+// recorded (C14). A retry by the same worker receives the original messages that it still holds,
+// and any other worker gets ClaimIDReused. replay reports whether it wrote to the database.
 func (k *claimTx) replay(ctx context.Context, i int, call storage.ClaimCall) (bool, error) {
 	if call.ClaimID == (storage.ClaimID{}) {
 		return false, nil
@@ -244,7 +246,8 @@ func (k *claimTx) replay(ctx context.Context, i int, call storage.ClaimCall) (bo
 	return true, err
 }
 
-// moveDue moves messages whose delay has elapsed to the ready set and returns how many it moved.
+// moveDue makes up to dueLimit delayed messages claimable if their delay has elapsed, and returns
+// how many it changed.
 func (k *claimTx) moveDue(ctx context.Context) (int64, error) {
 	cursors := make(map[string]int64, len(k.cursors))
 	for priority, ms := range k.cursors {
@@ -258,7 +261,7 @@ func (k *claimTx) moveDue(ctx context.Context) (int64, error) {
 }
 
 // requeue moves messages whose leases have expired behind the messages that are waiting to be
-// claimed (C9). It starts searching at the cursor from.
+// claimed (C9). The from argument gives the priority to search and the ready time to start at.
 func (k *claimTx) requeue(ctx context.Context, from storage.ScanCursor) error {
 	list := args(k.p.QueueID, from.Priority, from.ReadyTime.UnixMilli(), core.RequeueWindow, k.res.Now.UnixMilli())
 	return k.c.each(ctx, qClaimRequeue, list, func(rows *row) error {
@@ -270,8 +273,8 @@ func (k *claimTx) requeue(ctx context.Context, from storage.ScanCursor) error {
 }
 
 // scan returns, in claim order, up to limit claimable messages that fit in the response, and
-// reports whether more remain. It queries each priority separately because each has its own scan
-// cursor.
+// reports whether more remain. It queries each priority separately, because k.cursors gives each
+// priority a different ready time to start from.
 func (k *claimTx) scan(ctx context.Context, limit int) (found []storage.Claimed, more bool, err error) {
 	k.size, k.expired = core.ResponseSize{}, nil
 	for from := int64(math.MaxInt32); !more; {
@@ -312,8 +315,9 @@ func (k *claimTx) scan(ctx context.Context, limit int) (found []storage.Claimed,
 	return found, more, nil
 }
 
-// scanClaimable decodes a row of claim_scan.sql. It also returns the message's size in a response,
-// and whether its lease has expired and it must first move behind the waiting messages.
+// scanClaimable decodes a row of claim_scan.sql. wire is the message's size in a response. requeue
+// is true if the message's lease has expired and the message has yet to be moved behind the waiting
+// messages.
 func scanClaimable(r *row) (c storage.Claimed, wire int64, requeue bool, err error) {
 	var (
 		encoded                                        column.Encoded
@@ -423,8 +427,9 @@ func (k *claimTx) nextReady(ctx context.Context) error {
 	})
 }
 
-// Unclaim implements [storage.Messages]. It cannot race with a claim replay (C15), because both
-// read the same claim_call row under the write lock.
+// Unclaim implements [storage.Messages]. It does nothing if a retry of the Claim request has
+// already received the messages (C15). Unclaim and the retry cannot race, because both read the
+// request's claim_call row under the write lock.
 func (s *Store) Unclaim(ctx context.Context, p storage.UnclaimParams) (storage.UnclaimResult, error) {
 	var res storage.UnclaimResult
 	err := s.write(ctx, "unclaim", func(txCtx context.Context, c *session) (txAction, error) {

@@ -24,7 +24,8 @@ import (
 
 const (
 	mib = 1 << 20
-	// reserveSuffix is appended to the database's path to name the reserve file.
+	// reserveSuffix is appended to the database's path to name the reserve file, which sets disk
+	// space aside for when the disk fills up.
 	reserveSuffix = "-reserve"
 	// messageGrowth estimates the bytes that claiming and completing add to one message.
 	messageGrowth = 256
@@ -106,8 +107,9 @@ func (u *usage) wantReserve() int64 { return min((3*u.used/mib+1)*mib, u.total/8
 // available is the space that is free once the reserve file has its intended size.
 func (u *usage) available() int64 { return u.free + u.reserve - u.wantReserve() }
 
-// spare returns the bytes available for new messages. It is negative if the disk is too full to
-// accept any. Messages can reuse unused pages of the database file, but the WAL cannot.
+// spare returns the bytes available for new messages, or a negative number if the disk is too full
+// to accept any. Unused pages of the database file count as available. The WAL cannot use those
+// pages, so spare also keeps half of u.workspace() free in the file system.
 func (u *usage) spare() int64 {
 	growth := min(u.backlog*messageGrowth, u.total/2, 1024*mib)
 	return min(u.available()+u.file-u.used-growth-u.workspace(), u.available()-u.workspace()/2)
@@ -115,7 +117,7 @@ func (u *usage) spare() int64 {
 
 // diskState is what a store remembers about disk space.
 type diskState struct {
-	// allowance is the number of bytes that can be enqueued before the next check.
+	// allowance is the number of bytes that can be enqueued before the next check of free space.
 	allowance atomic.Int64
 	// exhausted is set while there is no room for the reserve file.
 	exhausted atomic.Bool

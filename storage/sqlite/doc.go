@@ -2,13 +2,14 @@
 // needs neither cgo nor a database server. [Open] creates and migrates the file.
 //
 // SQLite allows one writer at a time. Every write transaction takes the write lock first (BEGIN
-// IMMEDIATE), so claims are always validated, and the clock read, under the lock. Concurrent calls
-// share one transaction and commit (group commit). Readers use WAL snapshots and do not block the
-// writer. Several processes may share a file; each waits up to [Config.BusyTimeout] for the write
-// lock.
+// IMMEDIATE), so it holds the lock when it reads the clock and checks tokens and leases. Concurrent
+// calls share one transaction and one commit (group commit). Readers use WAL snapshots and do not
+// block the writer. Several processes may share a file; each waits up to [Config.BusyTimeout] for
+// the write lock.
 //
 // The hot paths (enqueue, claim, renew and settle), Retain, queue statistics and Maintain are
-// implemented here. All other operations run in package sqlengine, through the adapter in engine.go.
+// implemented here. Most other operations run in package sqlengine, through the adapter in
+// engine.go.
 //
 // To read the code, start with write.go and group.go, then claim.go, settle.go and queries/.
 package sqlite

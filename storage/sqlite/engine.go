@@ -39,9 +39,9 @@ func newShared(r sqlengine.Runner, cfg Config) *sqlengine.Store {
 	}, cfg.Logger)
 }
 
-// aliases maps each sqlengine statement that has no SQL file of its own to the file to use instead.
-// On other databases, most of these statements differ from their alias only in how they lock rows,
-// and SQLite has no row locks.
+// aliases lists the sqlengine statements that have no SQL file of their own, and maps each to an
+// equivalent statement that does. On other databases, the two statements of a pair usually differ
+// only in how they lock rows, and SQLite has no row locks.
 var aliases = map[string]query{
 	"guard_add":            "queue_create_lock",
 	"guard_delete":         "queue_create_lock",
@@ -74,7 +74,7 @@ func (r runner) Write(ctx context.Context, op string, bulk bool, fn sqlengine.Tx
 	}
 	err := write(ctx, op, body)
 	if isFull(err) {
-		err = write(ctx, op, body) // retry, because the store has now deleted its reserve file
+		err = write(ctx, op, body) // retry, because Store.onDiskFull may have freed disk space
 	}
 	return err
 }
@@ -146,8 +146,8 @@ func (engineValues) List(json []byte) any        { return orNull(string(json), l
 func (engineValues) TokenText(t [16]byte) string { return hex.EncodeToString(t[:]) }
 func (engineValues) BytesText(b []byte) string   { return hex.EncodeToString(b) }
 
-// NameText uses hexadecimal because a client transaction can store invalid UTF-8, which JSON
-// encoding would alter.
+// NameText encodes s as hexadecimal for use in a JSON list. An application that enqueues in its own
+// transaction can store invalid UTF-8, which JSON encoding would alter.
 func (engineValues) NameText(s string) string { return hex.EncodeToString([]byte(s)) }
 
 func (engineValues) ScanToken(into *[16]byte) sql.Scanner { return (*tokenScanner)(into) }

@@ -10,9 +10,9 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
-// completeWith atomically completes a message and enqueues its follow-ups (S10). It returns the
-// queues that received a follow-up. If a follow-up is rejected, a savepoint undoes this completion
-// without affecting the rest of the batch.
+// completeWith atomically completes a message and enqueues the new messages in it.FollowUps (S10).
+// It returns the ids of the queues that received a new message. If a new message is rejected, a
+// savepoint undoes this completion without affecting the other settlements in the batch.
 func (c *session) completeWith(ctx, txCtx context.Context, now time.Time, keys keySet, it storage.Settlement) (storage.Settled, []int64, error) {
 	encoded := column.EncodeAll(it.FollowUps)
 	if err := c.control(txCtx, "SAVEPOINT completion"); err != nil {
@@ -48,8 +48,8 @@ func (c *session) completeWith(ctx, txCtx context.Context, now time.Time, keys k
 	return res, queues, err
 }
 
-// followUp enqueues a completed message's follow-ups and stores their references with it, so that a
-// retried completion returns the same ids (S5).
+// followUp enqueues the new messages in it.FollowUps. It stores their references in the completed
+// message's row, so that a retried completion returns the same ids (S5).
 func (c *session) followUp(ctx, txCtx context.Context, it storage.Settlement, encoded []column.Encoded, res *storage.Settled) ([]int64, error) {
 	b := newEnqueueBatch(c)
 	out, err := b.run(ctx, txCtx, it.FollowUps, encoded)

@@ -32,7 +32,7 @@ type writeFunc func(txCtx context.Context, c *session) (txAction, error)
 // share the next transaction; an idle writer starts immediately. Savepoints make each write atomic,
 // and a write succeeds only after its COMMIT is durable (E10).
 //
-// The writer goroutine runs only while writes are queued, and is the only user of the session.
+// The writer goroutine runs only while writes are queued, and is the only user of w.session.
 type writer struct {
 	s *Store
 	// Group commit limits, overridden in tests.
@@ -184,8 +184,8 @@ func (w *writer) stop() error {
 }
 
 // transact runs queued writes in one transaction. last is the sequence number of the newest write
-// queued so far. If the transaction cannot begin, the writes numbered last or lower fail, and any
-// that arrived later stay queued for the next transaction.
+// that was queued when transact was called. If the transaction cannot begin, the writes numbered
+// last or lower fail, and any that arrived later stay queued for the next transaction.
 func (w *writer) transact(last uint64) {
 	ctx := context.Background()
 	if err := w.begin(ctx); err != nil {

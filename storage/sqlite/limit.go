@@ -11,7 +11,8 @@ import (
 )
 
 // applyLimits returns how many of the wanted messages the queue's limits allow, and records the
-// restricting limit in the result (L1, L2). The write lock keeps that number valid until commit.
+// restricting limit in k.res (L1, L2). In a write transaction, the write lock keeps other claims
+// from using up the allowed number before the commit.
 func (k *claimTx) applyLimits(ctx context.Context, q storage.Queue, want int) (int, error) {
 	var leased int
 	var end sql.NullInt64

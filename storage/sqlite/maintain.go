@@ -13,7 +13,9 @@ const maintainBatch = 500
 
 // Maintain implements [storage.Maintenance].
 func (s *Store) Maintain(ctx context.Context) error {
-	s.busy.Clear() // forget deleted queues; the next successful claim adds a queue again
+	// Clear s.busy so that it does not accumulate the ids of deleted queues. A queue that is still
+	// in use is added again by its next successful claim.
+	s.busy.Clear()
 	return errors.Join(s.deleteOldCalls(ctx), s.shrink(ctx))
 }
 

@@ -34,8 +34,9 @@ func loadSchema() (*schema.Schema, error) {
 	})
 }
 
-// Processes that open a new file concurrently all try to migrate it. Each migration holds the write
-// lock, so only one succeeds; the others retry and find it applied.
+// Limits for retrying a migration that finds the database locked. Processes that open a new file
+// concurrently all try to migrate it. The first to take the write lock applies the migration, and
+// the others then find it applied.
 const (
 	migrateTries = 20
 	migratePause = 100 * time.Millisecond
@@ -78,7 +79,8 @@ func Migrate(ctx context.Context, cfg Config) (MigrateResult, error) {
 	return MigrateResult{From: p.From, To: p.To}, nil
 }
 
-// migrateOnce takes the write lock only if there is something to do.
+// migrateOnce plans and applies the pending migrations. It takes the write lock only if the plan
+// has statements to run.
 func migrateOnce(ctx context.Context, db *sql.DB, onRestore func(string)) (schema.Plan, error) {
 	p, err := planMigration(ctx, db)
 	if err != nil || len(p.Statements) == 0 {

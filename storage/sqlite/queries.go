@@ -17,7 +17,8 @@ var queryFiles embed.FS
 // are inexact in floating point.
 const clockExpr = "CAST(round(unixepoch('subsec') * 1000) AS INTEGER)"
 
-// query names a file in queries/. Statements that only sqlengine runs have no constant here.
+// query identifies a statement. It is usually the name of a file in queries/, without the .sql
+// extension. Statements that only sqlengine runs have no constant here.
 type query string
 
 const (
@@ -100,8 +101,9 @@ const (
 	qMaintainLiveToken  query = "maintain_live_token"
 )
 
-// clientClockExpr replaces clockExpr in client transaction statements, because an application's
-// SQLite library may be too old to support the subsec modifier.
+// clientClockExpr replaces clockExpr in the statements that applications run in their own
+// transactions, because an application's SQLite library may be too old to support the subsec
+// modifier.
 const clientClockExpr = "CAST(round((julianday('now') - 2440587.5) * 86400000) AS INTEGER)"
 
 // binder converts the named arguments of a statement to positional ones.

@@ -28,8 +28,9 @@ func (s *Store) Retain(ctx context.Context, p storage.RetainParams) (storage.Ret
 	return s.retention.Retain(ctx, p)
 }
 
-// searchExpired implements core.Retention.Search. It returns zero timestamps: SQLite needs no
-// cursors, because deleted rows leave its indexes immediately.
+// searchExpired implements core.Retention.Search. It returns the zero time for every queue. The
+// time would tell deleteExpired where to start, in order to skip the index entries of deleted rows,
+// but SQLite removes those entries immediately.
 func (s *Store) searchExpired(ctx context.Context, k core.RowKind) (map[int64]time.Time, error) {
 	found := map[int64]time.Time{}
 	err := s.read(ctx, "retain: search", func(c *session) error {

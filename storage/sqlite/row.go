@@ -133,8 +133,8 @@ func toValue(a any) (driver.Value, error) {
 }
 
 // stripParamNumbers rewrites ?N parameters as ? and returns each one's zero-based argument index.
-// The driver looks up a numbered parameter's name on every execution, which costs more than binding
-// a repeated value twice.
+// An argument that appears twice must then be bound twice. That is still faster than using ?N,
+// because the driver looks up each numbered parameter's name on every execution.
 func stripParamNumbers(text string) (string, []int) {
 	var b strings.Builder
 	var order []int

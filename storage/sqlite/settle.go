@@ -235,7 +235,8 @@ type claimState struct {
 	key    sql.NullInt64
 }
 
-// loadClaim reads the state of a held claim, or returns sql.ErrNoRows if the claim is not held.
+// loadClaim reads the state of the claim that the given settlement refers to. It returns
+// sql.ErrNoRows if the claim token is no longer valid or the lease has expired.
 func (c *session) loadClaim(ctx context.Context, it storage.Settlement) (claimState, error) {
 	var h claimState
 	var minDelay, maxDelay int64
@@ -257,8 +258,9 @@ func (c *session) retryOrRelease(ctx context.Context, keys keySet, it storage.Se
 		return storage.Settled{}, err
 	}
 	if h.key.Valid {
-		// Recheck the ordering key. An earlier message may have been redriven during this claim, and
-		// must now be delivered first (O7).
+		// Add the ordering key to keys, so that Settle chooses the key's claimable message again.
+		// An earlier dead letter may have been redriven during this claim, and it must be delivered
+		// before this message (O7).
 		keys[h.key.Int64] = struct{}{}
 	}
 	delay := toMillis(it.Delay)

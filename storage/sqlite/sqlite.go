@@ -107,7 +107,7 @@ func Open(ctx context.Context, cfg Config) (*Store, error) {
 	}
 	v := cfg.volume()
 	if v.free < mib {
-		cfg.releaseReserve(ctx) // even reading needs space, for the -shm file
+		cfg.releaseReserve(ctx) // free disk space, because even reads need to create SQLite's -shm file
 	}
 	if _, err := Migrate(ctx, cfg); err != nil {
 		return nil, err
@@ -306,8 +306,9 @@ func (s *Store) Now(ctx context.Context) (time.Time, error) {
 	return now, err
 }
 
-// Ready implements [storage.Lifecycle]. It checks that the file is still at its path, is readable
-// and has the expected schema (D7).
+// Ready implements [storage.Lifecycle]. It checks that the file is still at its path, is writable
+// and has the expected schema (D7). It also advances any id counter that is behind the stored ids
+// (I5).
 func (s *Store) Ready(ctx context.Context) error {
 	if err := cmp.Or(s.checkPath(), s.checkWritable()); err != nil {
 		return fmt.Errorf("ready: %w", err)

@@ -67,7 +67,8 @@ func toJSON(v any) (string, error) {
 // idList encodes ids as the :list parameter of queries/parts/listed_ids.sql.
 func idList(ids []int64) (string, error) { return toJSON([][]int64{ids}) }
 
-// nullText converts s to a value that binds without reflection.
+// nullText returns s as a plain string or nil, which can be bound to a statement without
+// reflection.
 func nullText(s sql.NullString) any {
 	if !s.Valid {
 		return nil

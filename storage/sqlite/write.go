@@ -83,8 +83,8 @@ func (c *session) rollback(txCtx context.Context) {
 }
 
 // commit commits the transaction. It is never cancelled, since that would leave the outcome
-// unknown. A failed commit returns ErrOutcomeUnknown because crash recovery may still find it in
-// the WAL (D8).
+// unknown. If COMMIT fails for any reason other than a full disk, the error wraps
+// ErrOutcomeUnknown, because crash recovery may still find the transaction in the WAL (D8).
 func (c *session) commit(txCtx context.Context) error {
 	if err := c.control(txCtx, "COMMIT"); err != nil {
 		c.rollback(txCtx)

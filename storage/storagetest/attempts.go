@@ -97,7 +97,7 @@ func attemptNewLimit(t *testing.T, e *env) {
 	e.advance(t, 9*time.Minute)
 	e.setMaxAttemptDuration(t, time.Minute)
 	e.requireRenewal(t, c, 0, time.Hour, true)
-	e.requireRenewal(t, c, time.Minute, 10*time.Minute, true) // the worker may still shorten it (R1)
+	e.requireRenewal(t, c, time.Minute, 10*time.Minute, true) // the lease may still be shortened (R1)
 	e.advance(t, time.Minute)
 	e.requireHistory(t, c, failedAttempt(c, storage.AttemptTimedOut, e.now, ""))
 }
@@ -106,8 +106,8 @@ func attemptHistory(t *testing.T, e *env) {
 	ref := e.enqueueOne(t, maxAttempts(4))
 	require.Zero(t, e.get(t, ref).ClaimTime)
 	var want []storage.FailedAttempt
-	// After each of the first three attempts, the message can be claimed again. Each later attempt
-	// dead-letters it, so the loop redrives it.
+	// The message allows four attempts, so it can be claimed again after each of the first three.
+	// From the fourth on, each failure dead-letters the message, and the loop redrives it.
 	for i, outcome := range []storage.AttemptOutcome{
 		storage.AttemptRetried, storage.AttemptLeaseExpired, storage.AttemptRevoked,
 		storage.AttemptRetried, storage.AttemptLeaseExpired, storage.AttemptRevoked, storage.AttemptRejected,

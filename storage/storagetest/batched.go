@@ -9,9 +9,9 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// batchedTests covers writes with a nonzero LockWait, which the server sets when it combines
-// several requests into one write. Such a write must report locked messages instead of waiting for
-// them, so that the server can retry those messages separately.
+// batchedTests covers writes with a nonzero [storage.LockWait], which the server sets when it
+// combines several requests into one write. Such a write must report a locked message row instead
+// of waiting for it. It waits for a locked idempotency key only until LockWait elapses.
 func batchedTests() []testCase {
 	var tests []testCase
 	for _, w := range batchWrites() {
@@ -105,7 +105,7 @@ func batchedWaitsForKey(t *testing.T, e *env) {
 	for began := time.Now(); e.in.Waiting != nil && !e.in.Waiting(t) && time.Since(began) < 3*time.Second; {
 		time.Sleep(pollEvery)
 	}
-	time.Sleep(300 * time.Millisecond) // outlasts the short lock timeout of a shared batch
+	time.Sleep(300 * time.Millisecond) // Enqueue must keep waiting, because LockWait is a minute
 	end(false)
 	require.NoError(t, receive(t, done, "enqueue result"))
 	e.claimOne(t)

@@ -2,7 +2,8 @@ package storagetest
 
 import "slices"
 
-// capability is an optional backend feature. Tests and groups that need it are skipped without it.
+// capability is an optional backend feature. If a backend lacks the feature, the tests that need it
+// are skipped.
 type capability struct {
 	name    string
 	present func(f *fixture) bool

@@ -9,7 +9,8 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// checkClaimsTests covers CheckClaims, which the server uses to notify streams of lost claims (T6).
+// checkClaimsTests covers CheckClaims, which the server calls so that it can tell a streaming
+// worker when the worker has lost a claim (T6).
 func checkClaimsTests() []testCase {
 	return []testCase{
 		{name: "T6_reports_each_status", clocks: settable, stage: stageOperator, run: checkClaimsStatuses},

@@ -87,14 +87,15 @@ func orderExpired(t *testing.T, e *env) {
 	require.Equal(t, []storage.Ref{high, middle, low, lowest}, refsOf(e.claimN(t, 10)))
 }
 
-// orderExpiredLast checks that messages whose handlers hang do not delay healthy messages.
+// orderExpiredLast checks that messages with expired leases are claimed after messages that were
+// already waiting. Otherwise, messages whose handlers hang would delay healthy ones.
 func orderExpiredLast(t *testing.T, e *env) {
 	for _, maxInFlight := range []int32{0, 100} {
 		s := settings()
 		s.MaxInFlight = maxInFlight
 		e := e.withQueue(e.newQueue(t, s))
 		hung := append(e.enqueueN(t, 19), e.enqueueOne(t, ordered("key")))
-		e.enqueueOne(t, ordered("key")) // stays parked behind a hung message
+		e.enqueueOne(t, ordered("key")) // waits behind the hung message with this ordering key
 		e.claimExactly(t, hung...)
 		for round := range 2 {
 			e.advance(t, lease-e.tick)

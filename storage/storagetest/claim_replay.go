@@ -90,8 +90,8 @@ func replayPart(t *testing.T, e *env) {
 	require.Equal(t, storage.ClaimReplayed, again.Status)
 	require.Equal(t, first.Messages[4:], again.Messages, "settled claims are omitted")
 
-	// Renew one claim and let the other expire. Retrying with the same claim id must omit the
-	// expired claim, even after the same worker claims that message again.
+	// Of the two unsettled claims, renew one and let the other expire. A retry with the same claim
+	// id must omit the expired claim, even after the same worker claims that message again.
 	require.Equal(t, storage.ItemApplied, e.renew(t, renewal(first.Messages[5], time.Hour))[0].Status)
 	e.advance(t, lease)
 	again = e.claimWithID(t, "A", claimID(1), 6)
@@ -189,7 +189,7 @@ func replayBatched(t *testing.T, e *env) {
 	}})
 	require.Equal(t, storage.ClaimIDReused, res.Calls[0].Status)
 	require.Equal(t, more, refsOf(res.Calls[1].Messages))
-	// Each request in the batch can be replayed on its own.
+	// Worker B's two requests from the first batch can each be retried separately.
 	require.Equal(t, refs[3:5], refsOf(e.claimWithID(t, "B", claimID(1<<20), 2).Messages))
 	require.Equal(t, refs[5:], refsOf(e.claimWithID(t, "B", claimID(2), 2).Messages))
 }
@@ -217,9 +217,9 @@ func replayPaused(t *testing.T, e *env) {
 	require.Empty(t, got.Messages)
 }
 
-// replayWithEmptyClaim batches a replayed request with a new request that receives nothing, because
-// the only ready row is locked. The replay makes the transaction commit, but the new request's
-// claim id must not be recorded.
+// replayWithEmptyClaim batches a retry of an earlier claim request with a new request. The new
+// request receives nothing, because the only ready row is locked. Its claim id must not be
+// recorded, even if the transaction commits on behalf of the retried request.
 func replayWithEmptyClaim(t *testing.T, e *env) {
 	refs := e.enqueueN(t, 2)
 	e.claimWithID(t, "A", claimID(1), 1)

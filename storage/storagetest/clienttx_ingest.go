@@ -304,7 +304,8 @@ func clientTxIngestedOnce(t *testing.T, e *env) {
 	require.Len(t, seen, transactions*each)
 }
 
-// incomingTable returns the name by which a client session refers to the incoming table.
+// incomingTable returns the SQL name of the table in which client transactions store the messages
+// that they enqueue.
 func (e *env) incomingTable() string {
 	if e.caps.Name == "postgres" || e.caps.Name == "mssql" {
 		return "queuebox.incoming"

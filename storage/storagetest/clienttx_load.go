@@ -99,8 +99,9 @@ func (l *clientTxLoad) fault(format string, args ...any) {
 }
 
 // clientTxRandom runs client transactions at random isolation levels, and randomly delays, rolls
-// back or kills them. Meanwhile two replicas call Ingest, Finish and Settle while the test drops
-// their connections. At the end, the stored messages must match the committed transactions.
+// back or kills them. Meanwhile, two replicas run their background jobs, and the test drops their
+// connections if the backend supports that. At the end, the stored messages must match the
+// committed transactions.
 func clientTxRandom(t *testing.T, e *env) {
 	set := settings()
 	set.MaxAttempts, set.Retry = 6, storage.RetryPolicy{Min: 5 * time.Millisecond, Max: 50 * time.Millisecond, Multiplier: 2}
@@ -127,8 +128,8 @@ func clientTxRandom(t *testing.T, e *env) {
 	}
 	jobs.Go(func() { l.check(&stopJobs) })
 	cases := []string{"mark committed", "mark rolled back", "mark killed", "mark lost", "enqueue rolled back"}
-	// Run for a few seconds. Then continue for up to 60 seconds until each event listed in
-	// cases has occurred.
+	// Run for a few seconds, and then until each event listed in cases has occurred. Give up after
+	// about 60 seconds in total.
 	for i := 0; i < need.Size(3, 8) || i < 60 && slices.ContainsFunc(cases, l.missing); i++ {
 		time.Sleep(time.Second) // let the load run between disconnects
 		if e.in.Disconnect != nil {

@@ -20,7 +20,7 @@ func clientTxOrder(t *testing.T, e *env) {
 			text := string([]byte{'a' + byte(i), 'a' + byte(k)})
 			m := e.message(ordered("key"), payload([]byte(text)))
 			if k == 1 {
-				m.IdempotencyKey = text // Ingest handles rows with an idempotency key differently
+				m.IdempotencyKey = text // Ingest has a separate path for idempotency keys
 			}
 			require.NoError(t, e.enqueueInTx(s, t, m))
 			want = append(want, text)

@@ -23,9 +23,9 @@ func outcomeText(o storage.Outcome) string {
 	}[o]
 }
 
-// requireMarked asserts that Settle, Renew and the TransactionOutcome SQL statement all report c as
-// already settled with the given outcome (S5, S6, S12). The argument as is the action that settled
-// c.
+// requireMarked asserts that Settle, Renew and the TransactionOutcome SQL statement all report that
+// claim c is already settled with the given outcome (S5, S6, S12). The parameter named "as" is the
+// action that settled the claim.
 func (e *env) requireMarked(t *testing.T, c storage.Claimed, as storage.Action, outcome storage.Outcome) storage.Settled {
 	t.Helper()
 	same := e.settle(t, settlement(c, as))[0]
@@ -166,7 +166,8 @@ func clientTxFence(t *testing.T, e *env, level string) {
 	require.NoError(t, s.Commit())
 }
 
-// malformedClaims returns pairs of a message id and a claim token that resemble those of c.
+// malformedClaims returns invalid {message id, claim token} pairs, most of them derived from the
+// valid pair of c.
 func malformedClaims(c storage.Claimed) [][2]string {
 	id, token := wireid.Message(c.Message.Ref), wireid.Token(c.Token)
 	return [][2]string{
@@ -258,7 +259,8 @@ func clientTxKilled(t *testing.T, e *env, level string) {
 	require.Empty(t, e.finishMarks(t).Finished)
 }
 
-// clientTxLocked makes the settlement statement wait for a row lock until the lease has expired.
+// clientTxLocked makes a client transaction's settlement statement wait for a row lock until the
+// lease has expired. The statement must then reject the claim.
 func clientTxLocked(t *testing.T, e *env, level string) {
 	for _, how := range []struct {
 		name string
@@ -307,9 +309,10 @@ type panicT struct{}
 func (panicT) Errorf(format string, _ ...any) { panic(format) }
 func (panicT) FailNow()                       { panic("failed") }
 
-// awaitLockWait returns once a session is waiting for a lock, or after a short sleep if the backend
-// cannot report that. A statement that starts after leaseEnd may be refused without waiting, so
-// awaitLockWait also returns if finished is set by then.
+// awaitLockWait waits until a database session is blocked on a lock. If the backend cannot report
+// lock waits, it sleeps briefly instead. It also returns once finished is true, meaning that the
+// statement under test has ended without blocking. That fails the test unless leaseEnd has passed,
+// because only an expired claim may be rejected without a wait.
 func (e *env) awaitLockWait(t *testing.T, finished *atomic.Bool, leaseEnd time.Time) {
 	t.Helper()
 	if e.in.Waiting == nil {

@@ -133,7 +133,9 @@ func stepRedriven(t *testing.T, e *env) {
 	e.completeInOrder(t, refs...)
 }
 
-// stepDisplaced sets the clock back into the expired lease of a head that a redrive has replaced.
+// stepDisplaced lets a message's lease expire, and then redrives and claims an earlier message with
+// the same ordering key. The expired claim must stay invalid when the clock is set back to before
+// its lease end.
 func stepDisplaced(t *testing.T, e *env) {
 	refs := e.seedDeadHead(t)
 	displaced := e.claimExactly(t, refs[1])[0]

@@ -227,7 +227,8 @@ func deleteSavedSQL(t *testing.T, e *env) {
 	e.finishMarks(t)
 }
 
-// deleteBeforeSweep leaves more than a page of expired messages in a deleted queue.
+// deleteBeforeSweep deletes a queue that holds more expired messages than the limit of one Sweep
+// call. Sweep must still dead-letter an expired message in another queue.
 func deleteBeforeSweep(t *testing.T, e *env) {
 	const page = 20
 	e.enqueueN(t, page+1, expires(e.now.Add(time.Second)))

@@ -116,7 +116,7 @@ func (e *env) withStore(s storage.Store) *env {
 	return &other
 }
 
-// advance moves the settable clock forward by d.
+// advance adds d, which may be negative, to the settable clock.
 func (f *fixture) advance(t *testing.T, d time.Duration) {
 	t.Helper()
 	require.True(t, f.settable(), "this test needs the settable clock")
@@ -423,7 +423,7 @@ func refsOf(cs []storage.Claimed) []storage.Ref {
 	return refs
 }
 
-// actions lists the four settlement actions and their usual outcomes.
+// actions lists the four actions with which a worker can settle a claim, and their usual outcomes.
 var actions = []struct {
 	name    string
 	action  storage.Action

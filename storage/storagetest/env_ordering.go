@@ -36,8 +36,9 @@ func (e *env) settleReady(t *testing.T, items ...storage.Settlement) bool {
 	return slices.Contains(res.Ready, e.queue.ID)
 }
 
-// completeHead completes c, the head of an ordering key. It asserts that SettleResult.Ready
-// includes the test queue, which signals that the key's next message may be claimable.
+// completeHead completes c, which must be the first unfinished message of its ordering key. It
+// asserts that SettleResult.Ready includes the test queue, which signals that the key's next
+// message may be claimable.
 func (e *env) completeHead(t *testing.T, c storage.Claimed) {
 	t.Helper()
 	require.True(t, e.settleReady(t, settlement(c, storage.ActionComplete)), "the queue must be reported ready")
@@ -59,7 +60,7 @@ func (e *env) checkKeys(t *testing.T, blocked ...string) {
 		}
 		want += n
 		if !slices.Contains(blocked, key) {
-			want-- // the head is not parked
+			want-- // stats.Blocked does not count the head
 		}
 	}
 	stats, err := e.store.QueueStats(t.Context(), e.queue.ID)

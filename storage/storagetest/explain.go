@@ -12,8 +12,8 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// explainTests covers Explain. Each test is named after the contract rule that determines when its
-// message can be claimed.
+// explainTests covers Explain. The rule ids in a test's name refer to the contract rules that
+// determine when the explained message can be claimed.
 func explainTests() []testCase {
 	return []testCase{
 		{name: "C2_ready_message", clocks: bothClocks, run: explainReady},
@@ -113,7 +113,7 @@ func explainEnding(t *testing.T, e *env) {
 	e.requireExplanation(t, last, storage.Explanation{LastAttempt: true})
 	e.requireExplanation(t, flagged, storage.Explanation{CancelRequested: true})
 	e.advanceTo(t, cs[0].Message.LeaseEnd)
-	e.requireExplanation(t, behind, storage.Explanation{}) // Explanation.Ahead omits the two unclaimable messages
+	e.requireExplanation(t, behind, storage.Explanation{}) // Ahead omits last and flagged, which cannot be claimed again
 }
 
 func explainPaused(t *testing.T, e *env) {

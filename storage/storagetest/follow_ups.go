@@ -12,8 +12,8 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/faults"
 )
 
-// followUpTests checks that follow-ups are enqueued atomically with their completion (S10). See
-// fenceTests for completions with an invalid claim.
+// followUpTests covers follow-ups, the messages that a completion enqueues in its own transaction
+// (S10). See fenceTests for completions with an invalid claim.
 func followUpTests() []testCase {
 	return []testCase{
 		{name: "S10_enqueued_with_completion", clocks: bothClocks, run: followUps},
@@ -321,7 +321,8 @@ func followUpSameKey(t *testing.T, e *env) {
 	require.Contains(t, ready, e.queue.ID)
 	require.Equal(t, slices.Concat(first[1:], refs), e.drain(t), "existing messages precede the follow-ups")
 
-	// If the ordering key has no other messages, the follow-up becomes its head immediately.
+	// If the ordering key has no other unfinished messages, the first follow-up is claimable
+	// immediately.
 	e.enqueueOne(t, ordered("b"))
 	refs, _ = e.completeWith(t, e.claimOne(t), e.message(ordered("b")), e.message(ordered("b")))
 	require.Equal(t, refs, e.drain(t))

@@ -206,8 +206,8 @@ func followUpDisconnects(t *testing.T, e *env) {
 	require.NoError(t, <-work)
 	retryOutage(t, "the store is ready again", func() error { return e.store.Ready(t.Context()) })
 	var got []storage.Ref
-	// The pool may still hold terminated connections. Retry each call separately, and with a claim
-	// id, so that a failed call loses no claimed message.
+	// The pool may still hold terminated connections, so retry each claim and completion. A retried
+	// claim reuses its claim id, which recovers the messages of a lost response.
 	for round, end := 0, time.Now().Add(hangTimeout); len(got) < len(all) && time.Now().Before(end); round++ {
 		var out storage.ClaimOutcome
 		retryOutage(t, "a claim succeeds", func() (err error) {

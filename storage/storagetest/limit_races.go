@@ -14,7 +14,7 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// inFlightRun is the minimum duration of the in-flight load tests.
+// inFlightRun is the minimum duration of each load test of the MaxInFlight limit.
 const inFlightRun = 2 * time.Second
 
 // claimAndEnd claims a few messages and randomly settles, renews, unclaims or abandons each. It
@@ -25,7 +25,7 @@ func (e *env) claimAndEnd(ctx context.Context, s storage.Store) (int, error) {
 		call("a", 1+rand.IntN(4), d), call("b", 1+rand.IntN(4), d),
 	}})
 	if errors.Is(err, storage.ErrUnavailable) {
-		return 0, nil // timed out waiting for the queue's limit lock
+		return 0, nil // timed out waiting for the lock that enforces the queue's limits
 	}
 	if err != nil {
 		return 0, err

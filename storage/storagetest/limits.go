@@ -200,8 +200,8 @@ func inFlightSetLate(t *testing.T, e *env) {
 	e.setLimits(t, 6, 0)
 	e.claimLimited(t, 10, 1, storage.LimitInFlight)
 	if e.settable() {
-		// A backend may scan for existing leases again as time passes. It must not count a lease
-		// twice toward the in-flight limit.
+		// A backend may periodically search for leases granted before the in-flight limit was set.
+		// Repeating the search must not count a lease twice.
 		for range 3 {
 			e.advance(t, 5*time.Second)
 			require.Equal(t, storage.ItemApplied, e.renew(t, renewal(got[0], time.Minute))[0].Status)
@@ -255,7 +255,7 @@ func inFlightReplay(t *testing.T, e *env) {
 	require.Equal(t, storage.ClaimReplayed, again.Status)
 	require.Equal(t, first.Messages, again.Messages)
 	require.Equal(t, storage.ClaimIDReused, e.claimWithID(t, "B", claimID(1), 2).Status)
-	// Send a claim replay and two new Claim requests in one batch.
+	// Send one batch with a repeat of the first Claim request and two new requests.
 	e.complete(t, full.Messages[0])
 	res := e.claimResult(t, storage.ClaimParams{Calls: []storage.ClaimCall{
 		{Max: 2, Lease: lease, WorkerID: "A", ClaimID: claimID(1)},

@@ -11,11 +11,12 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// lockTests covers writes that need a row or key locked by another session (S13, E6):
-//   - A write that gets the lock before its lease ends is applied.
-//   - A write that gets it afterward is rejected.
-//   - A write that times out reports ItemUnknown and never takes effect.
-//   - Other items in the batch are applied without waiting.
+// lockTests covers writes that need a row or idempotency key locked by another session (S13, E6).
+// For a renewal or settlement:
+//   - The write is applied if it gets the lock before the claim's lease ends.
+//   - The write is rejected if it gets the lock after the lease ends.
+//   - If the lock wait times out, the write reports ItemUnknown and never takes effect.
+//   - On a backend with row locks, other items in the batch are applied without waiting.
 func lockTests() []testCase {
 	var tests []testCase
 	for _, w := range batchWrites() {
@@ -280,8 +281,8 @@ func (h lockCase) acrossLeaseEnd(t *testing.T, e *env) {
 	require.Equal(t, storage.LostLeaseExpired, got.cause)
 	require.Equal(t, w.row, e.liveRow(t, w.ref), "the row must not change")
 	next := e.claimOneAs(t, "next", time.Hour)
-	// The batch may have retried or released its other messages. Claim returns those before the
-	// message whose lease expired (C9), so skip them.
+	// The batch may have retried or released its other messages. Claim returns them first (C9), so
+	// keep claiming until it returns the message whose lease expired.
 	for i := 0; i < len(w.others) && next.Message.Ref != w.ref; i++ {
 		next = e.claimOneAs(t, "next", time.Hour)
 	}
@@ -434,7 +435,7 @@ func lockedKeyEnqueue(t *testing.T, e *env) {
 }
 
 // lockedKeyFollowUp makes a completion wait because its follow-up's idempotency key is locked. The
-// wait must not block other operations on the message's ordering key.
+// wait must not block enqueues that use the ordering key of the message being completed.
 func lockedKeyFollowUp(t *testing.T, e *env) {
 	e.enqueueOne(t, ordered("order"))
 	c := e.claimOneAs(t, "worker", time.Hour)

@@ -41,8 +41,8 @@ func (e *env) requireMetadata(t *testing.T, ref storage.Ref, state storage.State
 }
 
 func metadataEnqueue(t *testing.T, e *env) {
-	// Backends use a different insert statement for each of these cases, and every statement must
-	// store the metadata.
+	// A backend may use a different insert statement for each of these cases, and every statement
+	// must store the metadata.
 	for _, tc := range []struct {
 		name                            string
 		n                               int
@@ -158,7 +158,8 @@ func metadataMarks(t *testing.T, e *env) {
 
 func metadataIngest(t *testing.T, e *env) {
 	e.commitEnqueue(t, e.message(), e.message(ordered("key")), e.message(idempotent("key", "a")), e.message(idempotent("key", "b"), priority(1)))
-	// The client enqueue statement has no metadata parameter, so set the column directly.
+	// The SQL statement that applications use to enqueue has no metadata parameter, so set the
+	// column directly.
 	e.in.ClientTx.Exec(t, "UPDATE "+e.incomingTable()+` SET metadata = '{"traceparent":"p"}'`)
 	require.Equal(t, 1, e.ingest(t).Reused)
 	ms := e.listAll(t)

@@ -279,7 +279,7 @@ func (m *model) advance() {
 	m.e.advance(m.t, time.Duration(rapid.IntRange(1, 5000).Draw(m.rt, "ms"))*time.Millisecond)
 }
 
-// sweep checks that Sweep changes exactly two kinds of message. It must dead-letter a message whose
+// sweep calls Sweep and compares the result with the model. Sweep must dead-letter a message whose
 // lease expired on its last attempt (C18). It must cancel a message that has a cancellation request
 // and no unexpired lease (S14).
 func (m *model) sweep() {

@@ -20,7 +20,8 @@ func (m *model) expired(mm *modelMessage) bool {
 	return mm.state == storage.StateProcessing && !mm.leaseEnd.After(m.now())
 }
 
-// leaseEnd returns the end of a lease of duration d that starts now (R8).
+// leaseEnd returns the end of a lease of duration d that starts now. The lease is shortened if mm's
+// attempt would otherwise exceed the queue's MaxAttemptDuration (R8).
 func (m *model) leaseEnd(mm *modelMessage, d time.Duration) time.Time {
 	if limit := m.e.queue.MaxAttemptDuration; limit > 0 {
 		d = min(d, limit-m.now().Sub(mm.claimed))
@@ -45,7 +46,7 @@ func (m *model) history(mm *modelMessage) []storage.FailedAttempt {
 	}
 }
 
-// withFailure returns mm's failed attempts with the current attempt added.
+// withFailure returns mm's nine most recent failed attempts, followed by the current attempt.
 func (mm *modelMessage) withFailure(outcome storage.AttemptOutcome, end time.Time, text string) []storage.FailedAttempt {
 	return append(slices.Clone(mm.failed[max(0, len(mm.failed)-9):]), storage.FailedAttempt{
 		Attempt: mm.attempt, Outcome: outcome, WorkerID: mm.worker, ClaimTime: mm.claimed, EndTime: end, Error: text,
@@ -202,7 +203,7 @@ func (m *model) claimWithID() {
 	}
 }
 
-// drawCallID picks a random claim id that can be replayed.
+// drawCallID picks the claim id of a random earlier Claim call that Unclaim has not undone.
 func (m *model) drawCallID() (storage.ClaimID, *modelCall, bool) {
 	var ids []storage.ClaimID
 	for id, call := range m.calls {
@@ -303,8 +304,8 @@ func (m *model) unclaim() {
 		// After Unclaim, the backend may keep the message's old ready time or reset it to now.
 		stored, err := m.store().GetMessage(m.t.Context(), mm.ref, false)
 		require.NoError(m.rt, err)
-		// If a redriven message now goes ahead of this one in their ordering key, the backend may
-		// instead set this message's ready time to its create time (D20).
+		// Unclaim may leave this message waiting behind a redriven message with the same ordering
+		// key. The backend may then report the create time as the ready time (D20).
 		parked := mm.key != "" && m.order.due(m, mm.key) != nil && stored.ReadyTime.Equal(mm.created)
 		require.True(m.rt, parked || stored.ReadyTime.Equal(m.now()) || stored.ReadyTime.Equal(mm.ready),
 			"ready time %v is neither %v nor %v", stored.ReadyTime, m.now(), mm.ready)

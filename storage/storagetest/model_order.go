@@ -46,8 +46,8 @@ func (o *modelOrder) blocker(key string) *modelMessage {
 	return nil
 }
 
-// first returns the ordering key's earliest live message, or nil. It ignores the message passed as
-// its last argument.
+// first returns the ordering key's earliest pending or processing message other than except, or nil
+// if there is none.
 func (o *modelOrder) first(m *model, key string, except *modelMessage) *modelMessage {
 	for _, mm := range m.messages {
 		if mm != except && mm.key == key && (mm.state == storage.StatePending || mm.state == storage.StateProcessing) {
@@ -57,8 +57,8 @@ func (o *modelOrder) first(m *model, key string, except *modelMessage) *modelMes
 	return nil
 }
 
-// add makes a new message the head if its ordering key has no other live messages and is not
-// blocked.
+// add records the newly enqueued mm as the head of its ordering key, unless the key has another
+// unfinished message or is blocked by a dead letter.
 func (o *modelOrder) add(m *model, mm *modelMessage) {
 	if mm.key != "" && o.first(m, mm.key, mm) == nil && o.blocker(mm.key) == nil {
 		o.heads[mm.key] = mm
@@ -85,9 +85,10 @@ func (o *modelOrder) end(mm *modelMessage) {
 	}
 }
 
-// promote makes the ordering key's earliest message its head, unless the current head is claimed or
-// the key is blocked (O5, O7). If the new head's ready time has passed, promote resets it to the
-// current time (O6).
+// promote makes the ordering key's earliest unfinished message its head, the only message of the
+// key that can be claimed. It keeps a head whose lease has not expired, and does not advance past a
+// dead letter that blocks the key (O5, O7). If the new head's ready time has passed, promote resets
+// it to the current time (O6).
 func (o *modelOrder) promote(m *model, key string) {
 	if key == "" {
 		return
@@ -100,7 +101,7 @@ func (o *modelOrder) promote(m *model, key string) {
 		return
 	}
 	if head := o.heads[key]; head != nil {
-		head.claim = nil // an expired claim on the replaced head is superseded (S8)
+		head.claim = nil // the old head's expired claim now counts as superseded (S8)
 	}
 	o.heads[key] = first
 	o.promoted = append(o.promoted, first)

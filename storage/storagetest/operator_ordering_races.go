@@ -77,8 +77,8 @@ func (e *env) work(ctx context.Context, s storage.Store, h *holders, live func()
 		if !live() {
 			return nil
 		}
-		// If a message was locked when it should have become the head, only SweepKeys can promote
-		// it (O9).
+		// If a message was locked when its turn in its ordering key came, it stays unclaimable
+		// until SweepKeys runs (O9).
 		if _, err := s.SweepKeys(ctx, storage.SweepKeysParams{Limit: 1000}); err != nil {
 			return err
 		}

@@ -180,7 +180,7 @@ func orderingPriority(t *testing.T, e *env) {
 func orderingDelayed(t *testing.T, e *env) {
 	d := time.Second
 	if !e.settable() {
-		d = 3 * time.Second // the checks below, with two database dumps, must finish within the delay
+		d = 3 * time.Second // the checks below are slow and must finish within the delay
 	}
 	head := e.enqueueOne(t, ordered("a"), delay(d))
 	behind := e.enqueueOne(t, ordered("a"))
@@ -234,7 +234,7 @@ func orderingRequeued(t *testing.T, e *env, a storage.Action) {
 	s = settlement(cs[0], a)
 	s.Delay = 0
 	e.settle(t, s)
-	// The message also remains the head if it is requeued without a delay.
+	// The message also stays first in its ordering key if it is requeued without a delay.
 	cs = e.claimExactly(t, refs[0])
 	e.completeHead(t, cs[0])
 	cs = e.claimExactly(t, refs[1])

@@ -31,8 +31,9 @@ func orderingDeadTests() []testCase {
 	return tests
 }
 
-// deadCause is one way for an ordering key's head to become a dead letter. Its trigger function
-// makes that happen and reports whether the Ready field of the store's result included the queue.
+// deadCause is one way for the first message of an ordering key to become a dead letter. The
+// trigger function dead-letters the message. It returns whether the store then reported the queue
+// as having a claimable message.
 type deadCause struct {
 	name, rules string
 	clocks      clock
@@ -240,7 +241,7 @@ func orderingModeLater(t *testing.T, e *env) {
 	e.setMode(t, storage.OrderingBlockOnDead)
 	e.sweepKeys(t, 100)
 	e.completeHead(t, e.claimExactly(t, refs[1])[0])
-	// A head that is dead-lettered after the mode change does block the ordering key.
+	// A message that is dead-lettered after the mode change does block its ordering key.
 	e.settle(t, settlement(e.claimExactly(t, refs[2])[0], storage.ActionDeadLetter))
 	e.enqueueOne(t, ordered("a"))
 	e.requireEmptyClaim(t)

@@ -16,8 +16,8 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// orderingRaceTests concurrently runs the operations that change which message of an ordering key
-// is its head, the only one that can be claimed.
+// orderingRaceTests runs enqueues, claims, settlements, cancellations and maintenance concurrently
+// on messages that share ordering keys.
 func orderingRaceTests() []testCase {
 	return []testCase{
 		{name: "O1_O3_O5_O9_D5_D12_claims_settlements_cancels_and_sweeps_on_few_keys", clocks: realClock, stage: stageMaintenance, run: raceOrdering},
@@ -332,7 +332,8 @@ func raceOrderingEnqueue(t *testing.T, e *env) {
 
 func raceOrderingSweepKeys(t *testing.T, e *env) {
 	// One goroutine repeatedly enqueues and completes messages with one ordering key. Two others
-	// run SweepKeys, which tries to delete that key whenever it has no messages.
+	// run SweepKeys, which tries to delete the backend's record of that key whenever the key has no
+	// unfinished messages.
 	stores := []storage.Store{e.store, e.replica}
 	ctx, cancel := context.WithTimeout(t.Context(), 2*hangTimeout)
 	defer cancel()

@@ -11,8 +11,8 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// orderingSettleTests checks that finishing an ordering key's head promotes exactly one message,
-// and that the usual settlement rules still apply.
+// orderingSettleTests checks that finishing the first message of an ordering key makes only the
+// next one claimable. It also checks that the usual settlement rules apply to ordered messages.
 func orderingSettleTests() []testCase {
 	tests := []testCase{
 		{name: "S3_O9_batch_over_many_keys", clocks: bothClocks, run: orderingSettleBatch},
@@ -93,8 +93,8 @@ func orderingSettleBatch(t *testing.T, e *env) {
 	e.checkKeys(t)
 	var want []storage.Ref
 	for i := range keys {
-		// Completing or dead-lettering a head promotes the next message. Retrying or releasing it
-		// does not.
+		// Completing or dead-lettering a message makes the next one with its ordering key
+		// claimable. Retrying or releasing the message does not.
 		if a := actions[i%4].action; a == storage.ActionComplete || a == storage.ActionDeadLetter {
 			want = append(want, refs[keys+i])
 		}

@@ -9,8 +9,8 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// uncommittedClaimTests enqueues and redrives messages while a claim on the head of their ordering
-// key is uncommitted (O2).
+// uncommittedClaimTests enqueues and redrives messages while another transaction has an uncommitted
+// claim on a message with the same ordering key (O2).
 func uncommittedClaimTests() []testCase {
 	return []testCase{
 		{name: "O2_redrive_during_claim_that_commits", clocks: settable, stage: stageOperator, run: func(t *testing.T, e *env) { orderingOpenClaim(t, e, true) }},
@@ -22,8 +22,8 @@ func uncommittedClaimTests() []testCase {
 // openToken is the token used by openClaim.
 var openToken = storage.Token{15: 0x0C}
 
-// openClaim claims ref in another transaction and returns a function that ends it. Test cleanup
-// rolls the transaction back if it is still open.
+// openClaim claims ref in another transaction and returns a function that commits or rolls back
+// that transaction. Test cleanup rolls the transaction back if it is still open.
 func (e *env) openClaim(t *testing.T, ref storage.Ref) (end func(commit bool)) {
 	t.Helper()
 	finish := e.in.BeginClaim(t, ref, openToken, e.now.Add(lease))

@@ -94,8 +94,8 @@ func disconnectUnderLoad(t *testing.T, e *env) {
 			}
 		}
 	}
-	// The channel is unbuffered so that the worker goroutine cannot finish before the test has
-	// dropped its connections.
+	// The worker goroutine sends on step after each message. The channel is unbuffered so that the
+	// worker cannot run ahead of the loop below, which terminates the connections.
 	step := make(chan int)
 	go func() {
 		work <- func() error {

@@ -11,9 +11,9 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
-// outcomeTests checks that Settle, Revoke and client transactions agree with core.Decide, the Go
-// function that chooses a settlement's outcome, for every combination of its inputs. PostgreSQL's
-// Settle and Revoke, and every engine's client statements, reimplement that function in SQL.
+// outcomeTests checks that Settle, Revoke and client transactions choose the same outcome as
+// core.Decide for every combination of inputs. That function's logic is duplicated in SQL, both in
+// PostgreSQL's Settle and Revoke and in the statements that applications run to settle a message.
 func outcomeTests() []testCase {
 	return []testCase{
 		{name: "S4_S14_E7_settle_matches_the_outcome_table", clocks: settable, run: settleOutcomes},

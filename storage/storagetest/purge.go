@@ -145,8 +145,8 @@ func purgeKeyReused(t *testing.T, e *env) {
 	e.purge(t, 0, storage.ListMessagesParams{})
 	fresh := e.enqueueResult(t, m)[0]
 	require.Equal(t, storage.EnqueueInserted, fresh.Status)
-	// Extending the retention period makes the old message visible again, but its idempotency key
-	// now belongs to the new message.
+	// The old message is past its retention period but has not been deleted, so extending the
+	// period makes it visible again. Its idempotency key now belongs to the new message.
 	_, err := e.store.UpdateQueue(t.Context(), e.queue.Name, retainSettings(100*time.Hour, time.Hour), 0)
 	require.NoError(t, err)
 	e.purge(t, 1, filterRefs(old))

@@ -9,8 +9,8 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// purgeOrderingTests checks that purging an ordering key's head or blocking dead letter promotes
-// the next message (D6, O7).
+// purgeOrderingTests checks that an ordering key's next message becomes claimable after Purge
+// deletes the message or dead letter that it was waiting behind (D6, O7).
 func purgeOrderingTests() []testCase {
 	return []testCase{
 		{name: "O7_O9_purging_head_promotes_next", clocks: bothClocks, run: purgeHead},
@@ -33,7 +33,8 @@ func purgeHead(t *testing.T, e *env) {
 	e.completeHead(t, e.claimBoth(t, refs[1], other))
 	e.claimExactly(t, refs[3])
 
-	// A delayed head holds back the other messages of its ordering key until it is purged.
+	// If the first message of an ordering key is delayed, the key's later messages wait behind it.
+	// Purging the delayed message makes the next one claimable.
 	delayed := e.enqueueOne(t, ordered("d"), delay(time.Hour))
 	next := e.enqueueOne(t, ordered("d"))
 	e.requireEmptyClaim(t)

@@ -153,7 +153,7 @@ func raceExpiring(t *testing.T, e *env) {
 							return fmt.Errorf("settled at %v after the lease end %v", got.SettleTime, c.Message.LeaseEnd)
 						}
 					case storage.ItemLost, storage.ItemUnknown:
-						d += d / 4 // otherwise a slow database would never complete a message
+						d += d / 4 // lengthen the lease, or on a slow database every lease might expire
 					default:
 						return fmt.Errorf("status %d", got.Status)
 					}
@@ -198,8 +198,9 @@ func raceClaimID(t *testing.T, e *env) {
 	stores := []storage.Store{e.store, e.replica}
 	for round := range 15 {
 		outs := make([]storage.ClaimOutcome, 6)
-		// Every call may lock three messages before one of them wins the claim id. With fewer
-		// messages, the winner could get a partial batch.
+		// All calls use the same claim id, so only one of them can commit a claim. Each call may
+		// first lock three messages, though. Enqueue three per call, so that the call that commits
+		// always gets a full batch.
 		e.enqueueN(t, 3*len(outs))
 		err := concurrently(len(outs), func(i int) (err error) {
 			outs[i], err = e.rawClaim(t.Context(), stores[i%2], storage.ClaimCall{
@@ -588,8 +589,8 @@ func raceQueue(t *testing.T, e *env) {
 }
 
 func raceCancelled(t *testing.T, e *env) {
-	// Cancel the contexts of Claim calls at various moments. Every call must return its messages,
-	// lease nothing, or report ErrOutcomeUnknown (D8).
+	// Cancel the contexts of Claim calls at various moments. A call that fails must leave no
+	// message leased, unless its error is ErrOutcomeUnknown (D8).
 	const n = 60
 	e.enqueueN(t, n)
 	var mu sync.Mutex

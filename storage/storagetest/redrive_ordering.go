@@ -71,8 +71,8 @@ func redriveBehindLease(t *testing.T, e *env) {
 	e.completeHead(t, e.claimExactly(t, refs[0])[0])
 	require.Equal(t, refs[2:], e.drain(t))
 
-	// If the worker retries the claimed message instead of completing it, the redriven message is
-	// delivered before the retry.
+	// Redrive a message while a worker holds a later message with the same ordering key. If the
+	// worker then requests a retry, the redriven message must be delivered first.
 	refs = e.seedDeadHead(t)
 	c = e.claimExactly(t, refs[1])[0]
 	e.redrive(t, 1, storage.RedriveParams{})
@@ -117,8 +117,9 @@ func redriveBeforeExpired(t *testing.T, e *env) {
 }
 
 func redriveLockedHead(t *testing.T, e *env) {
-	// If the head's row is locked, an uncommitted claim may hold the lock. Redrive therefore must
-	// not replace that head with the redriven message.
+	// The head of an ordering key is the only message of that key that can be claimed. If the
+	// head's row is locked, an uncommitted claim may be leasing it. Redrive must then not make the
+	// redriven message the head, or two messages of the key could be leased at once.
 	for _, how := range []LockKind{LockOnly, LockAndUpdate} {
 		refs := e.seedDeadHead(t)
 		release := e.in.LockRow(t, refs[1], how)
@@ -138,8 +139,8 @@ func redriveLockedHead(t *testing.T, e *env) {
 	}
 }
 
-// A claim may briefly lock an ordering key's head without leasing it. Redrive must still make the
-// redriven message the head once that lock is released.
+// A Claim call may briefly lock an ordering key's head (its one claimable message) without leasing
+// it. Once that lock is released, Redrive must still make the redriven message the head.
 func redriveBrieflyLockedHead(t *testing.T, e *env) {
 	refs := e.seedDeadHead(t)
 	release := e.in.LockRow(t, refs[1], LockOnly)
@@ -157,8 +158,8 @@ func redriveBrieflyLockedHead(t *testing.T, e *env) {
 	require.Equal(t, refs[:1], refsOf(e.claimN(t, 10)), "the redriven message must be the head when Redrive returns")
 }
 
-// A retried message must wait behind an earlier message with the same ordering key, even if the
-// earlier message cannot become the head yet because its row is locked.
+// A retried message must wait behind an earlier message with the same ordering key, even if a row
+// lock keeps the earlier message from becoming claimable.
 func redriveLockedEarlier(t *testing.T, e *env) {
 	for _, how := range []LockKind{LockOnly, LockAndUpdate} {
 		refs := e.seedDeadHead(t)

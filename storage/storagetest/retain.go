@@ -204,8 +204,8 @@ func retainKeyReused(t *testing.T, e *env) {
 
 func retainHistory(t *testing.T, e *env) {
 	for i, keep := range []time.Duration{time.Hour, time.Minute} {
-		// The settlement history is kept for at least ten minutes, even if the queue's retention
-		// period is shorter.
+		// The record that lets Settle recognize a repeated request is kept for at least ten
+		// minutes, even if the queue's retention period is shorter.
 		q := e.withQueue(e.newQueue(t, retainSettings(keep, time.Hour)))
 		q.enqueueOne(t)
 		c := q.claimOne(t)
@@ -239,8 +239,8 @@ func maintain(t *testing.T, e *env) {
 	require.Equal(t, first.Messages, again.Messages)
 	require.Equal(t, storage.EnqueueDuplicate, e.enqueueResult(t, e.message(idempotent("key", "content")))[0].Status)
 
-	// Retrying Claim with the same claim id returns a message for as long as the worker keeps
-	// renewing its lease.
+	// As long as the worker keeps renewing a message's lease, repeating Claim with the same claim
+	// id returns that message, even after Maintain has run.
 	for range 20 {
 		e.advance(t, 20*time.Second)
 		require.Equal(t, storage.ItemApplied, e.renew(t, renewal(first.Messages[0], lease))[0].Status)

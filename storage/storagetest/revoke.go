@@ -269,7 +269,8 @@ func revokeRemembered(t *testing.T, e *env) {
 	ref := e.enqueueOne(t, maxAttempts(1))
 	c := e.claimOne(t)
 	e.mustRevoke(t, c, false)
-	// After the settlement history expires, the dead letter's row still records the revocation.
+	// Let Retain delete the settlement history, which records how each claim ended. The dead
+	// letter's own row must still show that its claim was revoked.
 	e.advance(t, time.Hour+time.Second)
 	for {
 		res, err := e.store.Retain(t.Context(), storage.RetainParams{Limit: 1000})
@@ -366,7 +367,8 @@ func raceRevokeRenew(t *testing.T, e *env) {
 	for range 30 {
 		ref := e.enqueueOne(t)
 		c := e.claimOneAs(t, "A", time.Minute)
-		// Renew in a loop. Once one renewal is rejected, no later one may succeed.
+		// One goroutine renews the claim in a loop while another revokes it. Once a renewal is
+		// rejected, no later renewal may succeed.
 		refused := 0
 		err := concurrently(2, func(i int) error {
 			ctx, cancel := context.WithTimeout(t.Context(), hangTimeout)
@@ -417,7 +419,8 @@ func raceRevokeClaim(t *testing.T, e *env) {
 	err := concurrently(1+claimers, func(i int) error {
 		if i == 0 {
 			defer close(done)
-			// The workers may start late, so continue until a revocation has ended a claim.
+			// Revoke finds no claim until the workers have started, which may be late. Continue
+			// until at least one call has revoked a claim.
 			for k := 0; k < revocations || taken == 0; k++ {
 				res, err := stores[k%2].Revoke(ctx, storage.RevokeParams{Ref: refs[k%n], Refund: k%3 > 0})
 				if err != nil {
@@ -512,8 +515,8 @@ func revokeOrderedBlocks(t *testing.T, e *env) {
 	e.checkKeys(t, "a")
 }
 
-// revokeOrderedLocked checks that a Revoke waiting for a locked head does not block enqueues with
-// the same ordering key.
+// revokeOrderedLocked checks that while Revoke waits for a message's row lock, other messages can
+// still be enqueued with the same ordering key.
 func revokeOrderedLocked(t *testing.T, e *env) {
 	ref := e.enqueueOne(t, ordered("a"))
 	c := e.claimOneAs(t, "A", time.Hour)

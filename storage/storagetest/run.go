@@ -36,8 +36,9 @@ func RunQueues(t *testing.T, b Backend) {
 	stageQueues.run(t, b)
 }
 
-// RunMessages tests [storage.Messages]. To observe results it also needs GetMessage, ListMessages
-// and QueueStats. It calls Maintain too, but a no-op implementation is enough at this stage.
+// RunMessages tests [storage.Messages]. The backend must also implement GetMessage, ListMessages
+// and QueueStats, which the tests use to observe results. The tests call Maintain too, but a no-op
+// implementation is enough for them.
 func RunMessages(t *testing.T, b Backend) {
 	t.Helper()
 	stageMessages.run(t, b)

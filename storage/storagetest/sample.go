@@ -12,7 +12,8 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// sampleTests covers the storage calls behind ListWorkers and ExplainQueue (M5, M6).
+// sampleTests covers PutReport, ListReports and SampleQueue, which the server uses for the
+// ListWorkers and ExplainQueue RPCs (M5, M6).
 func sampleTests() []testCase {
 	return []testCase{
 		{name: "M5_reports", clocks: settable, run: reports},

@@ -11,7 +11,7 @@ type clock int
 const (
 	// settable marks tests that advance the database clock themselves and compare times exactly.
 	settable clock = 1 << iota
-	// realClock marks tests that use the production clock and short leases.
+	// realClock marks tests that use the same clock as production, which they cannot advance.
 	realClock
 
 	bothClocks = settable | realClock
@@ -19,7 +19,7 @@ const (
 
 // testCase is one conformance test.
 type testCase struct {
-	// name starts with the ids of the contract rules that the test checks.
+	// name starts with the ids of the contract rules that the test checks, if there are any.
 	name   string
 	clocks clock
 	run    func(t *testing.T, e *env)
@@ -39,8 +39,8 @@ type group struct {
 }
 
 // section holds test groups that share a database, because creating a database is slow on some
-// engines. Put groups that leave many rows last, since requireUnchanged slows down as the database
-// grows.
+// engines. Within a section, list last the groups that leave many rows behind. Those rows slow down
+// requireUnchanged, which dumps the whole database.
 type section struct {
 	stage  stage
 	name   string

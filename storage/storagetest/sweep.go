@@ -10,7 +10,8 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// sweepTests covers lease expiry on the last attempt (C18) and message expiry (E7).
+// sweepTests checks that Sweep dead-letters a message whose lease expired on its last attempt (C18)
+// or whose expire time has passed (E7).
 func sweepTests() []testCase {
 	return []testCase{
 		{name: "C18_S8_expired_last_attempt_is_dead", clocks: bothClocks, run: sweepLastAttempt},
@@ -46,8 +47,9 @@ const shortLease = 60 * time.Millisecond
 // briefLease is for tests that must act while the lease is live and then wait for it to expire.
 const briefLease = time.Second
 
-// claimExpirable claims one message and returns a function that lets its lease expire. On the real
-// clock the lease is long until that function shortens it (R1), so a stall cannot end it early.
+// claimExpirable claims one message and returns a function that makes the lease expire. On the real
+// clock, the lease lasts an hour so that it cannot expire early on a slow machine. The returned
+// function then shortens the lease by renewing it (R1) and waits for it to end.
 func (e *env) claimExpirable(t *testing.T, worker string) (c storage.Claimed, expire func()) {
 	t.Helper()
 	if e.settable() {

@@ -11,7 +11,8 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// sweepKeysTests checks that SweepKeys deletes idle ordering keys and nothing else.
+// sweepKeysTests checks that SweepKeys deletes only unused ordering keys: those with no unfinished
+// message and no dead letter that blocks them.
 func sweepKeysTests() []testCase {
 	return []testCase{
 		{name: "O9_deletes_only_idle_keys", clocks: bothClocks, run: sweepKeysIdle, needs: capKeyRows},

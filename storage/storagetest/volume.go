@@ -9,8 +9,8 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// volumeTests uses maximum-size batches. It needs a separate database, because its rows would make
-// every later requireUnchanged slow.
+// volumeTests uses maximum-size batches. The tests need a separate database, because their many
+// rows would slow down requireUnchanged, which dumps the whole database.
 func volumeTests() []testCase {
 	return []testCase{
 		{name: "E9_1000_messages_over_many_queues", clocks: bothClocks, run: enqueueThousand},
@@ -86,8 +86,7 @@ func claimDelayed(t *testing.T, e *env) {
 }
 
 // orderingLargeKey enqueues thousands of messages with one ordering key. Claims must still find
-// other messages, and the key's own messages must still become claimable one at a time. Each
-// backend tests the query cost separately.
+// other messages, and the key's own messages must still become claimable one at a time.
 func orderingLargeKey(t *testing.T, e *env) {
 	const n = 3000
 	head := e.enqueueOne(t, ordered("crowd"), priority(9))

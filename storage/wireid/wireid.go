@@ -90,7 +90,8 @@ func AppendToken(dst []byte, token storage.Token) []byte {
 }
 
 // ParseToken decodes a claim token or returns [ErrMalformed]. The empty string decodes to the zero
-// token, so a missing token is reported as a lost claim (R3).
+// token, which matches no claim. A request without a token is therefore reported as a lost claim
+// rather than as malformed (R3).
 func ParseToken(s string) (storage.Token, error) {
 	if s == "" {
 		return storage.Token{}, nil

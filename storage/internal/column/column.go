@@ -62,8 +62,8 @@ func (e Encoded) Decode() (map[string]string, storage.Metadata, error) {
 	return attributes, metadata, nil
 }
 
-// DecodeIncoming decodes the JSON columns of a row that a client transaction enqueued (E12) into m
-// and sets m.ContentHash. It rejects text that is not valid UTF-8, because some engines cannot
+// DecodeIncoming decodes e into m and sets m.ContentHash. It is used for messages that a client
+// transaction enqueued (E12). It rejects text that is not valid UTF-8, because some engines cannot
 // check that with a table constraint.
 func (e Encoded) DecodeIncoming(m *storage.NewMessage) (err error) {
 	for _, text := range []struct{ column, value string }{

@@ -9,7 +9,8 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// examineRows limits the messages that one call reads in order to filter them in Go.
+// examineRows is the maximum number of messages that one call reads when it has to evaluate a
+// filter in Go instead of in the database.
 const examineRows = 500
 
 // hasAttributes reports whether m has every entry of want. The comparison is done in Go because the

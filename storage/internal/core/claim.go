@@ -8,8 +8,8 @@ import (
 )
 
 const (
-	// MaxProbedPriorities is the maximum number of priority levels that ProbeReady checks in
-	// addition to those that have a scan cursor.
+	// MaxProbedPriorities is the maximum number of priorities that ProbeReady checks in addition to
+	// those for which the caller passes a [storage.ScanCursor].
 	MaxProbedPriorities = 64
 	// MaxAhead is the point at which Explain stops counting the messages that precede a given
 	// message in claim order.
@@ -18,7 +18,8 @@ const (
 	// retried request receives the same claims (C14).
 	ClaimIDRetention = time.Hour
 	// RequeueWindow is the maximum number of claimable messages that one statement checks for an
-	// expired lease. Such a message is requeued behind the ready messages of its priority (C9).
+	// expired lease. The statement moves each message whose lease has expired behind the ready
+	// messages of the same priority (C9).
 	RequeueWindow = 1000
 )
 
@@ -82,7 +83,8 @@ func FirstLease(requested, maxAttempt time.Duration) time.Duration {
 	return requested
 }
 
-// Renewed returns the result of a renewal that was applied to a message with the given times.
+// Renewed returns the result for the successful renewal r. claimTime is when the message was
+// claimed, and leaseEnd is when the renewed lease ends.
 func Renewed(r *storage.Renewal, claimTime, leaseEnd time.Time, cancelRequested bool) storage.Renewed {
 	return storage.Renewed{
 		Status: storage.ItemApplied, LeaseEnd: leaseEnd, CancelRequested: cancelRequested,

@@ -42,7 +42,7 @@ func (c *Cooldown) Start(d time.Duration) bool {
 	return started
 }
 
-// Active reports whether the period is still running.
+// Active reports whether c has been started and its period has not yet ended.
 func (c *Cooldown) Active() bool { return c.active.Load() }
 
 // Pool describes a driver's pool of connections of type C.

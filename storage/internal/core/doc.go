@@ -2,7 +2,7 @@
 // and imports no driver. A backend owns its transactions and locks, and calls core to decide what
 // the rows mean and what to try next:
 //
-//   - [Decide] is the table of settlement outcomes.
+//   - [Decide] gives the outcome of a settlement (Complete, Retry, DeadLetter or Release).
 //   - [Facts] explains why a claim is no longer held.
 //   - [Fence] runs Settle and Renew on top of a [ClaimDriver] and limits concurrent lock waits.
 //   - [PlanEnqueue] applies idempotency keys to a batch.

@@ -10,9 +10,9 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// Keyed reports whether a message has an ordering key, on backends that record that fact in the
-// lowest bit of the position. Except for Claim and Renew, every operation that writes such a
-// message must lock its ordering key first.
+// Keyed reports whether a message has an ordering key. It applies only to backends that record this
+// in the lowest bit of the position (see [PositionOf]). Backends use it to decide, without reading
+// the row, whether to lock an ordering key before they change the message.
 func Keyed(ref storage.Ref) bool { return ref.Position&1 == 1 }
 
 // PositionOf returns the position for a message's row id: twice the id, plus one if the message has

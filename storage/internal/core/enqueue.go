@@ -103,9 +103,10 @@ func (p *EnqueuePlan) Inserted(i int, ref storage.Ref, ready time.Time) {
 	}
 }
 
-// AddFollowUps records the enqueue results of a completion's follow-ups in res and returns the
-// queues that gained a message. If a follow-up reused an idempotency key with different content,
-// res.Status becomes ItemKeyReused and the backend must roll the completion back (S10).
+// AddFollowUps records in res the results of enqueuing follow-ups, the new messages that a worker
+// submits with a completion. It returns the ids of the queues that gained a message. If a follow-up
+// reused an idempotency key with different content, res.Status becomes ItemKeyReused and the
+// backend must roll the completion back (S10).
 func AddFollowUps(res *storage.Settled, items []storage.Enqueued) (ready []int64) {
 	for i, e := range items {
 		if e.Status == storage.EnqueueKeyReused {

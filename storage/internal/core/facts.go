@@ -35,9 +35,9 @@ type Facts struct {
 	OtherTokens bool
 }
 
-// SameMessage reports whether f describes the message ref, and not another message that reuses its
-// position (I4). created is the row's create time. The messages are the same if that time matches
-// ref or the row has the claim's token.
+// SameMessage reports whether the row that f describes is the message ref, and not another message
+// that reuses its position (I4). The created argument is the row's create time. The row is the same
+// message if created equals ref.Created or the row has the claim's token.
 func (f *Facts) SameMessage(ref storage.Ref, created time.Time) bool {
 	return f.TokenMatches || created.UnixMicro() == ref.Created
 }
@@ -86,10 +86,9 @@ func (f *Facts) lostCause() storage.LostCause {
 	case f.TokenMatches:
 		return storage.LostLeaseExpired
 	case f.State != storage.StatePending, f.Attempt > 0 && f.OtherTokens:
-		// The token belongs to an expired claim or was never issued. The two cases cannot be told
-		// apart, because a new claim overwrites an expired token, so both report LostSuperseded. A
-		// pending message with Attempt == 0 has never had an expired claim, so the default case
-		// handles it.
+		// Neither the row nor the history has this token. Either the token was never issued, or its
+		// claim expired and a later claim overwrote it. The two cases cannot be told apart, so both
+		// report LostSuperseded.
 		return storage.LostSuperseded
 	default:
 		return storage.LostNotClaimed

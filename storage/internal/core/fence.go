@@ -46,7 +46,8 @@ type ClaimDriver interface {
 
 // FenceConfig tunes a [Fence] to a database's locking behavior.
 type FenceConfig struct {
-	// MaxLockWaits limits how many connections of the store wait for locks at once.
+	// MaxLockWaits limits how many items wait for a locked row at once, across all Settle and Renew
+	// calls. Each wait occupies a database connection.
 	MaxLockWaits int
 	// If a Settle or Renew call finds at least MinRetryRows rows locked, the Fence retries them
 	// together, with exponential backoff from 1 ms. The maximum number of retries is BatchedRetries
@@ -59,8 +60,8 @@ type FenceConfig struct {
 const maxCompletions = 4
 
 // Fence implements Settle and Renew for databases with row locks. One ClaimDriver call usually
-// handles every item. For an item that it does not apply, the resolve function finds out whether
-// the claim has ended or the row was locked, and retries the locked rows.
+// applies every item of a request. If the driver skips an item, Fence finds out whether the claim
+// has ended or the row was locked. It retries the items whose rows were locked.
 type Fence struct {
 	driver                 ClaimDriver
 	config                 FenceConfig
@@ -84,7 +85,7 @@ func (f *Fence) Renew(ctx context.Context, p storage.RenewParams) (storage.Renew
 	seen := make(map[storage.HeldClaim]int, len(p.Items))
 	for i, it := range p.Items {
 		claim := renewals{}.claim(&it)
-		claim.Ref.Created = 0 // the write matches a row by position and token
+		claim.Ref.Created = 0 // ignore Created, because a renewal matches on position and token
 		k, ok := seen[claim]
 		if !ok {
 			k, distinct = len(distinct), append(distinct, it)
@@ -99,8 +100,9 @@ func (f *Fence) Renew(ctx context.Context, p storage.RenewParams) (storage.Renew
 	return storage.RenewResult{Items: res.Items, Now: res.Now}, err
 }
 
-// ExplainLost looks up why claims have ended and stores the reasons in res, for CheckClaims. The
-// lost argument holds the indexes of the claims that the backend found to be no longer held.
+// ExplainLost helps a backend implement CheckClaims. The lost argument holds the indexes of the
+// claims that the backend found to be no longer held. ExplainLost looks up why each of those claims
+// ended and returns res with the reasons filled in.
 func (f *Fence) ExplainLost(ctx context.Context, claims []storage.HeldClaim, lost []int, res storage.RenewResult) (storage.RenewResult, error) {
 	if len(lost) == 0 {
 		return res, nil

@@ -92,10 +92,12 @@ func RetryLocked(ctx context.Context, timeout time.Duration, try func(left time.
 }
 
 // RetryPromotion calls promote repeatedly, for up to about half a second, while promote returns
-// locked == true. The promote function makes a redriven message the head (the one claimable
-// message) of its ordering key, replacing a newer head that is unclaimed (O7). A concurrent claim
-// can prevent that by briefly locking the current head without leasing it. If the retries run out,
-// SweepKeys corrects the head later.
+// locked == true.
+//
+// Only one message of an ordering key, its head, can be claimed. The promote function makes a
+// redriven message the head if the current head is newer and has no lease (O7). It reports locked
+// if a concurrent Claim has briefly locked the current head. If the retries run out, the SweepKeys
+// maintenance job corrects the head later.
 func RetryPromotion(ctx context.Context, log *slog.Logger, promote func() (locked bool, err error)) {
 	for range (retry.Policy{Delay: 10 * time.Millisecond, MaxRetries: 50}).Retries(ctx) {
 		locked, err := promote()

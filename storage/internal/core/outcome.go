@@ -71,8 +71,8 @@ func OutcomeOf(state storage.State) storage.Outcome {
 }
 
 // VisibleState returns the state reported to callers. A message that a client transaction has
-// settled is stored as StateSettling, with its outcome in mark. Callers see the state that this
-// outcome leads to (E12).
+// settled is stored as StateSettling (E12). For such a message, the mark argument is the outcome
+// that the transaction recorded, and VisibleState returns the state that this outcome leads to.
 func VisibleState(state storage.State, mark storage.Outcome) storage.State {
 	if state == storage.StateSettling {
 		return StateAfter(mark)

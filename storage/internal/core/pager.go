@@ -10,8 +10,7 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// Table identifies a category of messages that Redrive or Purge can scan: completed, dead or
-// pending.
+// Table identifies a category of messages that a [Pager] can scan: completed, dead or pending.
 type Table int64
 
 // Purge visits the tables in this order. Pending comes last. Otherwise a message could be counted
@@ -71,8 +70,8 @@ func NextIDs(ids []int64, after int64, limit int) []int64 {
 // matching messages without locks and passes one batch to the backend. The backend rechecks and
 // changes those messages in one transaction.
 type Pager struct {
-	// TxRows is the maximum number of messages that one Redrive or Purge call changes. DryRunRows
-	// is the maximum number that one dry run scans.
+	// TxRows is the maximum number of messages that one Redrive, Purge or Reschedule call changes.
+	// DryRunRows is the maximum number that one dry run scans.
 	TxRows, DryRunRows int
 	Now                func(context.Context) (time.Time, error)
 	// Scan reads up to limit messages with IDs greater than after and returns those that match.
@@ -193,8 +192,9 @@ func (g Pager) unchanged(ctx context.Context, count int, next int64) (storage.Ba
 	return storage.BatchResult{Count: count, Next: next, Now: now}, err
 }
 
-// page returns the next messages that match the filter and, if it is not nil, the accept function.
-// It returns at most limit messages. Except in a dry run, they also fit in one transaction.
+// page returns up to limit messages with IDs greater than after that match the filter. If accept is
+// not nil, it must also return true for each message. Except in a dry run, page returns no more
+// than one transaction may change (g.TxRows messages and TxBytes bytes).
 func (g Pager) page(
 	ctx context.Context, t Table, f storage.ListMessagesParams, after int64, limit int, dryRun bool, accept func(*storage.Message) bool,
 ) (Page, error) {

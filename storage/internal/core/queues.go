@@ -23,8 +23,8 @@ const (
 	tombstoneTTL = 2 * time.Minute
 )
 
-// Tombstone records a deleted queue whose rows may still need to be removed. It is a row of the
-// deleted_queue table.
+// Tombstone records a deleted queue whose rows may still need to be removed. The SQL backends store
+// it in the deleted_queue table.
 type Tombstone struct {
 	QueueID int64
 	// Now is the database time at which the row was read.

@@ -50,8 +50,8 @@ func resolve[I, R any](ctx context.Context, f *Fence, op operation[I, R], items 
 	c := &call[I, R]{fence: f, op: op, items: items, timeout: timeout, out: first}
 	locked, err := c.diagnose(ctx, c.undecided())
 	if err != nil && len(locked) < len(items) {
-		// Some items may already be committed. Returning err could tell the caller that nothing
-		// changed.
+		// Some items may already be committed, so do not return err. It may be ErrUnavailable,
+		// which promises the caller that nothing changed.
 		c.mark(locked, storage.ItemUnknown)
 		return c.out, nil // the ItemUnknown statuses report the failure
 	}
@@ -95,8 +95,8 @@ func (c *call[I, R]) diagnose(ctx context.Context, indexes []int) ([]int, error)
 }
 
 // retryLocked retries locked items together and returns those still locked. If many rows are
-// locked, the lock holder is usually a claim that is about to commit, so one retry of the batch is
-// cheaper than a wait for each row.
+// locked, the locks usually belong to one Claim transaction that is about to commit. Retrying the
+// batch is then cheaper than waiting for each row.
 func (c *call[I, R]) retryLocked(ctx context.Context, locked []int) (_ []int, err error) {
 	config := c.fence.config
 	policy := retry.Policy{Delay: time.Millisecond, MaxDelay: time.Second, MaxRetries: config.Retries}

@@ -82,7 +82,9 @@ func CountLimit(wanted bool) int64 {
 // SamplePages is the maximum number of pages of ready or leased messages that SampleQueue reads.
 const SamplePages = 8
 
-// AddSampled adds m to the sample as leased, delayed or ready.
+// AddSampled records m in out. It appends a leased message to Leased, counts a ready message in
+// Ready, and keeps the earliest delayed message in NextDelayed. A message whose lease has expired
+// counts as ready. A message in StateSettling is ignored.
 func AddSampled(out *storage.QueueSample, m storage.SampledMessage) {
 	switch {
 	case m.State == storage.StateSettling:

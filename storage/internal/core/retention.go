@@ -25,7 +25,7 @@ const (
 func (k RowKind) String() string { return [...]string{"completed", "dead", "cancelled", "history"}[k] }
 
 const (
-	// retentionTasks limits the searches and batches of one Retain call.
+	// retentionTasks is the maximum number of tasks (see retentionTask) that one Retain call runs.
 	retentionTasks = 50
 	// searchInterval is how often Retain looks for more expired rows while it has a backlog.
 	searchInterval = 10 * time.Second
@@ -35,12 +35,13 @@ const (
 type DeletedBatch struct {
 	Rows int
 	More bool      // the batch reached its row or byte limit
-	Last time.Time // timestamp of the newest row in the batch, or zero if it was empty
+	Last time.Time // timestamp of the batch's newest row; zero if there is none or it is not tracked
 }
 
 // Retention implements [storage.Maintenance.Retain] with functions that a backend supplies. It
-// deletes one batch from each queue in turn, so that a large or failing queue does not hold up the
-// others (D19). It runs no per-queue statement for a queue without expired rows (D18).
+// deletes expired rows, which are rows past their retention period. It takes one batch from each
+// queue in turn, so that a large or failing queue does not hold up the others (D19). Queues without
+// expired rows need no statements of their own (D18).
 type Retention struct {
 	Now func(context.Context) (time.Time, error)
 	// Search finds the queues that have expired rows of kind k. It returns the timestamp of each
@@ -111,8 +112,9 @@ func (r *Retention) schedule(t retentionTask) {
 	}
 }
 
-// search schedules a batch for each queue with expired rows. If the search fails or is postponed,
-// it uses the queues from the previous search.
+// search schedules a batch for each queue with expired rows. After an r.Search call that took time
+// d, it does not call r.Search again for pause*d. During that time, or if r.Search fails, it uses
+// the queues that it found earlier.
 func (r *Retention) search(ctx context.Context, k RowKind, pause int) (err error) {
 	st := &r.kinds[k]
 	began := time.Now() //nolint:forbidigo // Measures a local duration.

@@ -1,9 +1,9 @@
 package core
 
-// UnverifiedEngineError reports that the server is not a supported database, but a distributed one
-// that implements the same protocol. QueueBox refuses to run on it (D23). Rejecting writes from an
-// expired claim depends on when the database reads its clock and how it locks rows. Neither has
-// been tested on such an engine.
+// UnverifiedEngineError reports that the database is an unsupported distributed engine that
+// implements the protocol of a supported one. QueueBox refuses to run on it (D23). To reject writes
+// from an expired claim, QueueBox relies on when the database reads its clock and how it locks
+// rows. Neither behavior has been tested on such an engine.
 type UnverifiedEngineError struct {
 	// Engine is the name of the refused product.
 	Engine string

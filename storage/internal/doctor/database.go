@@ -21,9 +21,11 @@ type Database struct {
 	Schema *schema.Schema
 	// UnixTime is the SQL expression for the database clock, in whole seconds since 1970.
 	UnixTime string
-	// Age is the SQL expression for the seconds that have passed since the timestamp %s.
+	// Age is the format of an SQL expression for the age of a timestamp, in seconds. Its %s stands
+	// for the timestamp.
 	Age string
-	// Seconds is the SQL expression that converts the queue setting %s to seconds.
+	// Seconds is the format of an SQL expression that converts a duration to seconds. Its %s stands
+	// for a column of the queue table, such as completed_retention.
 	Seconds string
 	// CompletedFilter lets a query use the index completed_finish if that is a partial index. It is
 	// "AND" followed by the index's predicate, or empty if the index is not partial.

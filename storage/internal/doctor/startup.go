@@ -18,8 +18,8 @@ const (
 	Writability = "writability"
 )
 
-// Startup holds the faults that prevent a store from opening. Open turns them into an error, and
-// Diagnose reports all of them.
+// Startup holds the faults that prevent a store from opening. A backend's Open function turns them
+// into an error with [Startup.Err]. The doctor command reports all of them.
 type Startup []storage.Finding
 
 // Add appends a fault. sql may be empty.

@@ -26,7 +26,7 @@ var (
 	uniqueLine = regexp.MustCompile(`^CONSTRAINT (\w+) UNIQUE`)
 )
 
-// Load parses the files in the directory migrations. It is not a full SQL parser.
+// Load builds a Schema by parsing migrations/*.sql in files. It is not a full SQL parser.
 // Migrations must use upper-case keywords and lower-case names, define one column or constraint per
 // line, and make one change per ALTER TABLE. They must not rename objects, or reuse the name of a
 // dropped table, column, index or sequence.

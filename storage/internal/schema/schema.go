@@ -36,8 +36,9 @@ type Dialect struct {
 	Prefix string
 	// VersionTable is the unqualified name of the table that records applied migrations.
 	VersionTable string
-	// Catalog is a query that lists the existing objects, except columns and rows, in the format
-	// of [Object.String]. The row "hidden procedure" means that the role cannot list procedures.
+	// Catalog is a query that lists the existing objects, except columns and rows, in the format of
+	// [Object.String]. It returns the row "hidden procedure" if the database user lacks the
+	// privilege to list procedures.
 	Catalog string
 	// Columns is like Catalog, for columns.
 	Columns string
@@ -119,7 +120,8 @@ type State struct {
 	Version int64
 	// Missing lists the objects that were not found. It is set only if Version is supported.
 	Missing Missing
-	// ProceduresHidden reports that the role cannot list procedures, so they were not checked.
+	// ProceduresHidden reports that the database user may not list procedures, so they were not
+	// checked.
 	ProceduresHidden bool
 	// catalog is the set of existing objects, in the format of [Object.String].
 	catalog map[string]bool
@@ -198,8 +200,8 @@ func (s *Schema) rowsQuery(o Object) string {
 	return fmt.Sprintf("SELECT CASE WHEN COUNT(*) >= %d THEN '%s' ELSE '' END FROM %s%s %s", o.rows, o, s.Prefix, o.Name, s.NoLock)
 }
 
-// in reports whether catalog contains o. If the role cannot list objects of o's kind, o is assumed
-// to exist.
+// in reports whether catalog contains o. If the database user may not list objects of o's kind, o
+// is assumed to exist.
 func (o Object) in(catalog map[string]bool) bool {
 	return catalog[o.String()] || catalog["hidden "+o.Kind]
 }

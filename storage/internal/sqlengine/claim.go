@@ -97,7 +97,8 @@ type claimer struct {
 	// probe method checked them.
 	idConflict bool
 	size       core.ResponseSize
-	// moved reports that this transaction requeued messages or moved them to the ready set.
+	// moved reports that this transaction updated messages in the requeue or moveDue method, and so
+	// must commit even if it claims nothing.
 	moved bool
 	// reservations holds the statement, not yet sent, that inserts the new claim ids into the
 	// claim_call table. It is sent together with the first statement that locks messages.
@@ -116,8 +117,8 @@ type segment struct {
 // earliest precedes every stored time and is valid on all engines.
 var earliest = time.Date(1970, 1, 1, 0, 0, 0, 0, time.UTC)
 
-// segments returns the ranges of the ready set that a claim scans, omitting the rows before each
-// scan cursor.
+// segments returns the index ranges that a claim scans for ready messages. For a priority that has
+// a cursor, the ranges omit the messages whose ready time is before the cursor's.
 func segments(cursors []storage.ScanCursor) []segment {
 	sorted := slices.Clone(cursors)
 	slices.SortFunc(sorted, func(a, b storage.ScanCursor) int {
@@ -137,8 +138,8 @@ func segments(cursors []storage.ScanCursor) []segment {
 }
 
 // probe checks, without locking, whether the queue has claimable messages and whether any request
-// repeats an earlier claim id. It also fills in k.res, which Claim returns unchanged if neither is
-// the case.
+// repeats an earlier claim id. It also fills in k.res, so that Claim can return without a
+// transaction if there is nothing to do.
 func (k *claimer) probe(ctx context.Context, c *session) error {
 	p := k.p
 	*k = claimer{c: c, p: p}
@@ -334,8 +335,8 @@ func (k *claimer) selectCandidates(ctx context.Context, limit int) ([]candidate,
 	return selected, k.moveDue(ctx, unselected)
 }
 
-// lockReady locks and returns up to limit claimable messages of the ready set. If it finds messages
-// with expired leases, it moves them behind the waiting messages and scans again (C9).
+// lockReady locks and returns up to limit claimable messages from the index ranges in k.from. If it
+// finds messages with expired leases, it moves them to the back of the queue and scans again (C9).
 func (k *claimer) lockReady(ctx context.Context, limit int) (ready []candidate, err error) {
 	v := k.c.s.engine.Values
 	for parts, rounds := k.from, 0; len(parts) > 0 && len(ready) < limit; {
@@ -363,8 +364,9 @@ func (k *claimer) lockReady(ctx context.Context, limit int) (ready []candidate, 
 	return ready, nil
 }
 
-// requeue finds messages with expired leases near the start of a segment and makes them ready now,
-// behind the messages that are already waiting. A locked row is left for the next claim.
+// requeue finds messages with expired leases near the start of part. It sets their ready time to
+// the current time, which puts them behind the messages that are already waiting. It skips rows
+// that another transaction has locked.
 func (k *claimer) requeue(ctx context.Context, part segment) error {
 	var ids []int64
 	positions := map[int64]int64{}
@@ -420,11 +422,11 @@ func (k *claimer) lock(ctx context.Context, q statement, into *[]candidate, list
 	return err
 }
 
-// moveDue moves messages whose delay has elapsed to the ready set. A message that kept its old
-// ready time could sort before the cursor at which claims start scanning, and be missed. If cursors
-// are in use, moveDue therefore raises the ready time to the current time or this claim's cursor,
-// whichever is later. It spaces the new times one microsecond apart to preserve the messages'
-// order.
+// moveDue moves messages whose delay has elapsed to the ready set, the index that claims scan. A
+// message that kept its old ready time could sort before the cursor at which claims start scanning,
+// and be missed. If cursors are in use, moveDue therefore raises the ready times to just before the
+// current time, one microsecond apart to preserve their order. If this claim's cursor is later
+// still, moveDue uses the cursor's time instead.
 func (k *claimer) moveDue(ctx context.Context, due []candidate) error {
 	if len(due) == 0 {
 		return nil

@@ -32,7 +32,8 @@ func (k *claimer) claimIDs(include func(i int) bool) [][]any {
 
 func (k *claimer) tokenText(id [16]byte) string { return k.c.s.engine.Values.TokenText(id) }
 
-// storedCall is a row of claim_call.
+// storedCall is a row of the claim_call table, which records the claims granted for each claim id.
+// held lists those claims, as encoded by core.EncodeClaims.
 type storedCall struct {
 	worker   string
 	replayed bool
@@ -40,9 +41,9 @@ type storedCall struct {
 }
 
 // replay answers the Claim requests whose claim ids were used before (C14) and reports whether it
-// changed any row. It locks their claim_call rows and flags them as replayed, so that a later
-// Unclaim does not undo claims that the worker has now received. If Unclaim has already deleted a
-// row, the request is treated as new.
+// changed any row. It locks their claim_call rows and flags them as replayed. The flag stops
+// Store.Unclaim, which undoes undelivered claims, from undoing claims that this response delivers.
+// If Store.Unclaim has already deleted a row, the request is treated as new.
 func (k *claimer) replay(ctx context.Context) (wrote bool, err error) {
 	if !k.hasReplay {
 		return false, nil
@@ -74,7 +75,8 @@ func (k *claimer) replay(ctx context.Context) (wrote bool, err error) {
 	}
 	found := make(map[storage.Token]storage.Claimed, len(list))
 	if len(list) > 0 {
-		// Read the clock again, because the original request may have committed since probe ran.
+		// Read the clock again. The original request may have committed since the probe method ran,
+		// so its leases may have started after the time in k.res.Now.
 		err = k.c.pipeline(ctx, clockStep(&k.res.Now), queryStep(qClaimReplay, args(arg("queue_id", k.p.QueueID), k.c.list(list)), func(rows Row) error {
 			m, err := ScanClaimed(k.c.s.engine.Values, rows)
 			found[m.Token] = m
@@ -95,7 +97,8 @@ func (k *claimer) replay(ctx context.Context) (wrote bool, err error) {
 		}
 	}
 	// Flag the claim_call row as replayed even if all of its claims have ended. The worker is about
-	// to receive a response for this claim id, so Unclaim must not delete the row.
+	// to receive a response for this claim id, so the row must be kept. Without the flag,
+	// Store.Unclaim could treat the response as undelivered and delete the row.
 	received := k.claimIDs(func(i int) bool {
 		return k.res.Calls[i].Status == storage.ClaimReplayed && !calls[k.p.Calls[i].ClaimID].replayed
 	})

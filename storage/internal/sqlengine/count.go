@@ -87,7 +87,8 @@ func (c *session) liveStats(ctx context.Context, queueID int64, now time.Time) (
 	return st, err
 }
 
-// countFinished runs q, which counts the queue's messages that finished after the given time.
+// countFinished runs q, which counts the queue's messages that finished after the given time. The
+// query stops counting at storage.MaxFinishedCount.
 func (c *session) countFinished(ctx context.Context, q statement, queueID int64, after time.Time) (n int64, err error) {
 	params := args(arg("queue_id", queueID), arg("after", c.s.engine.Values.Time(after)), arg("limit", int64(storage.MaxFinishedCount)))
 	err = c.one(ctx, q, params, &n)

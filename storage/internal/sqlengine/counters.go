@@ -14,7 +14,8 @@ import (
 // stored ids.
 const counterInterval = 10 * time.Second
 
-// counterCheck tracks when the id counters must next be compared with the stored ids (I5).
+// counterCheck tracks when the store must next check that the auto-increment counters are ahead of
+// the stored ids (I5).
 type counterCheck struct {
 	// due requests a check before the next write.
 	due atomic.Bool
@@ -23,8 +24,8 @@ type counterCheck struct {
 	periodic core.Cooldown
 }
 
-// checkCounters advances any id counter that is behind the stored ids (I5). It skips the check if
-// one ran within counterInterval, unless a new connection or a schema error suggests that the
+// checkCounters advances any auto-increment counter that is behind the stored ids (I5). It checks
+// at most once per counterInterval, unless a new connection or a schema error suggests that the
 // database was replaced.
 func (s *Store) checkCounters(ctx context.Context) error {
 	if s.counters.periodic.Start(counterInterval) {

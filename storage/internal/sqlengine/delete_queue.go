@@ -51,9 +51,10 @@ func (s *Store) DeleteQueue(ctx context.Context, name string, force bool) (q sto
 	return q, nil
 }
 
-// checkEmpty returns ErrQueueNotEmpty if a message is unfinished, dead or not yet ingested. No
-// message can arrive during the check: adding one requires a lock on the queue's row in
-// queue_guard, and the caller has deleted that row.
+// checkEmpty returns ErrQueueNotEmpty if the queue has an unfinished message, a dead letter or a
+// row in the incoming table, where client transactions enqueue messages. No message can arrive
+// during the check: adding one requires a lock on the queue's row in queue_guard, and the caller
+// has deleted that row.
 func (c *session) checkEmpty(ctx context.Context, queueID int64) error {
 	ids, err := c.queryIDs(ctx, qIDsIncoming, arg("queue_id", queueID), arg("limit", 1))
 	inUse := len(ids) > 0

@@ -22,10 +22,10 @@
 //
 // # Clock
 //
-// {{now}} is the database clock. It can advance during a statement, so it cannot bound an index
-// range: WHERE ready_time <= {{now}} would scan and lock the entire index. Range scans take a time
-// read by an earlier statement instead. Conditions that must hold at the moment of the write also
-// test {{now}} (S13).
+// In a statement, {{now}} expands to the database clock. The clock can advance during a statement,
+// so the database does not use it to limit an index scan: WHERE ready_time <= {{now}} would scan
+// and lock the entire index. Range scans take a time read by an earlier statement instead.
+// Conditions that must hold at the moment of the write also test {{now}} (S13).
 //
 // # Positions
 //

@@ -39,10 +39,9 @@ type Engine struct {
 	ClaimLock func(tx Querier, queueID int64) Querier
 	// Insert runs message_insert and returns the generated ids, which MUST increase in row order.
 	Insert func(ctx context.Context, q Querier, st Statement, rows []MessageRow) ([]int64, error)
-	// InsertAndCommit runs message_insert for one row, followed by the statement next, in a
-	// transaction that begins and commits in the same round trip. It returns the generated id. If
-	// either statement fails, the transaction MUST NOT commit, and conn MUST be rolled back or
-	// discarded.
+	// InsertAndCommit begins a transaction, runs message_insert for row, runs the call given by
+	// next, and commits, all in one round trip. It returns the generated id. If either statement
+	// fails, the transaction MUST NOT commit, and conn MUST be rolled back or discarded.
 	InsertAndCommit func(ctx context.Context, conn *sql.Conn, st Statement, row MessageRow, next Call) (int64, error)
 	// Qualifier prefixes the stored procedure names in the SQL that applications run in their own
 	// transactions (E12). It lets a session that uses another database on the same server call the

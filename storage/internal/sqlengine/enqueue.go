@@ -122,16 +122,17 @@ func (b *batch) isSingleInsert() bool {
 	return rowsPerInsert(rows) == len(rows)
 }
 
-// batch holds the messages that one transaction enqueues: new messages, follow-ups (S10) or
-// ingested rows (E12). The caller locks the ordering keys, calls plan to lock the idempotency keys,
-// and then calls insertNew. To keep the lock order, the caller may lock message rows only after
-// plan returns (D12).
+// batch holds the messages that one transaction enqueues. They come from Enqueue, from a completion
+// that enqueues follow-up messages (S10), or from a client transaction by way of Ingest (E12). The
+// caller locks the ordering keys, calls plan to lock the idempotency keys, and then calls
+// insertNew. To keep the lock order, the caller may lock message rows only after plan returns
+// (D12).
 type batch struct {
 	c        *session
 	messages []storage.NewMessage
 	encoded  []column.Encoded
-	// created holds the creation time of each ingested message. If it is nil, the current database
-	// time is used.
+	// created holds the time at which a client transaction enqueued each message. Only Ingest sets
+	// it. If created is nil, the messages get the current database time as their create time.
 	created []time.Time
 
 	// noWait makes the transaction fail at once if an idempotency key is locked. It is set if the
@@ -197,8 +198,9 @@ func (b *batch) buildRows(ctx context.Context, keys map[core.Key]int64) ([]Messa
 		if m.Delay > 0 {
 			at = b.now.Add(ceilDuration(m.Delay))
 		}
-		// A message that was ready when a client transaction enqueued it must not become delayed if
-		// the clock was set back before Ingest ran. The comparison with CreateTime prevents that.
+		// Compare with CreateTime as well, in case the clock was set back after a client
+		// transaction enqueued the message. A message that was ready at that time must not become
+		// delayed.
 		if at.After(b.now) && at.After(row.CreateTime) {
 			row.ReadyTime, row.Stage = at, stageDelayed
 		}

@@ -26,8 +26,8 @@ func (s *Store) checkWritable(ctx context.Context) error {
 	case errors.Is(err, storage.ErrReadOnly):
 		s.closeIdle()
 		// Shorten the connection lifetime, which is the only way to make database/sql replace busy
-		// connections. The store also discards a connection when a write on it fails, but that may
-		// never happen: MySQL's read_only setting still lets administrators write.
+		// connections. Waiting for a write to fail on each connection is not enough: if the store
+		// logs in as an administrator, MySQL accepts its writes despite the read_only setting.
 		s.switchover.Start(switchoverPeriod)
 		s.db.SetConnMaxLifetime(time.Second)
 	case err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded):

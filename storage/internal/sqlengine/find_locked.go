@@ -7,9 +7,9 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
-// findLocked sets EnqueueLocked for each message whose ordering or idempotency key is locked by
-// another transaction, and reports whether it found any. Its autocommit statements neither wait for
-// locks nor keep them.
+// findLocked looks for messages whose ordering or idempotency key is locked by another transaction.
+// It gives their items in out the status EnqueueLocked, and reports whether it found any. Its
+// autocommit statements neither wait for locks nor keep them.
 func (s *Store) findLocked(ctx context.Context, messages []storage.NewMessage) (out storage.EnqueueResult, found bool, err error) {
 	var locked map[core.Key]bool // idempotency keys
 	ordering := make(map[core.Key]bool)
@@ -46,8 +46,8 @@ func (s *Store) findLocked(ctx context.Context, messages []storage.NewMessage) (
 	return out, found, nil
 }
 
-// findLockedOrderingKeys records in the locked map which of the named ordering keys another
-// transaction has locked.
+// findLockedOrderingKeys sets locked[key] for each ordering key in names that another transaction
+// has locked.
 func (c *session) findLockedOrderingKeys(ctx context.Context, names []core.Key, locked map[core.Key]bool) error {
 	if len(names) == 0 {
 		return nil

@@ -22,8 +22,9 @@ const (
 	qFinishRetry    statement = "finish_retry"
 )
 
-// mark is a row of the table named "marked". That table lists the messages that client transactions
-// have settled and that Finish has yet to process.
+// mark is a settlement mark: a row of the table named "marked". A client transaction inserts one
+// when it settles a message, that is, records the outcome of an attempt. Finish later applies the
+// outcome and deletes the mark.
 type mark struct {
 	seq     int64
 	queueID int64
@@ -36,8 +37,9 @@ func (m mark) ref() storage.Ref {
 	return storage.Ref{QueueID: m.queueID, Position: core.PositionOf(m.id, m.key.Valid), Created: m.created.UnixMicro()}
 }
 
-// Finish implements storage.ClientTx. It scans for settlement marks without locking and applies
-// them in small transactions.
+// Finish implements storage.ClientTx. It scans the marked table, without locking, for messages
+// whose outcome a client transaction has recorded. It then applies those outcomes in small
+// transactions.
 func (s *Store) Finish(ctx context.Context, p storage.FinishParams) (storage.FinishResult, error) {
 	var (
 		out   storage.FinishResult
@@ -82,8 +84,9 @@ func (s *Store) Finish(ctx context.Context, p storage.FinishParams) (storage.Fin
 	return out, err
 }
 
-// finishBatch applies and deletes the settlement marks that it can lock, and returns their number.
-// If a message's ordering key is locked, it retries that mark a few times.
+// finishBatch applies the outcomes that client transactions have recorded for the messages listed
+// in marks. It returns the number of rows that it deleted from the marked table. If a message's
+// ordering key is locked, finishBatch retries that message a few times.
 func (s *Store) finishBatch(ctx context.Context, marks []mark, out *storage.FinishResult) (done int, err error) {
 	for range keyRetry().Attempts(ctx) {
 		var n int
@@ -95,7 +98,7 @@ func (s *Store) finishBatch(ctx context.Context, marks []mark, out *storage.Fini
 	return done, err
 }
 
-// markedMessage is a locked message together with its settlement mark.
+// markedMessage is a locked message together with its row in the marked table (see [mark]).
 type markedMessage struct {
 	mark
 
@@ -107,8 +110,9 @@ type markedMessage struct {
 	delay   time.Duration
 }
 
-// finishOnce applies settlement marks in one transaction. It returns the number of marks deleted,
-// and the marks that it skipped because their ordering keys were locked.
+// finishOnce processes rows of the marked table (see [mark]) in one transaction. It returns the
+// number of rows deleted, and the rows that it skipped because their messages' ordering keys were
+// locked.
 func (s *Store) finishOnce(ctx context.Context, marks []mark, out *storage.FinishResult) (done int, busy []mark, err error) {
 	var res storage.FinishResult
 	err = s.write(ctx, "finish", func(c *session) (txAction, error) {
@@ -147,17 +151,19 @@ func (s *Store) finishOnce(ctx context.Context, marks []mark, out *storage.Finis
 	return done, busy, nil
 }
 
-// lockMarks locks and returns the settlement marks that no other replica is processing.
+// lockMarks locks the given rows of the marked table and returns those that it locked. It skips
+// rows that another replica is processing.
 func (c *session) lockMarks(ctx context.Context, marks []mark) ([]mark, error) {
 	seqs := core.Map(marks, func(m mark) int64 { return m.seq })
 	got, err := c.queryIDSet(ctx, qMarkLock, c.ids(seqs))
 	return slices.DeleteFunc(slices.Clone(marks), func(m mark) bool { return !got[m.seq] }), err
 }
 
-// finish applies settlement marks to their messages and returns two lists. The first holds the
-// sequence numbers of the marks to delete, including marks whose message no longer exists. The
-// second holds the marks whose ordering key this transaction could not lock. A mark whose message
-// is locked by another transaction is in neither list.
+// finish applies the outcomes that client transactions have recorded for the messages listed in
+// marks (see [mark]). The cleared result holds the sequence numbers of the marks to delete,
+// including marks whose message no longer exists. The busy result holds the marks whose ordering
+// key this transaction could not lock. A mark whose message is locked by another transaction is in
+// neither list.
 func (c *session) finish(
 	ctx context.Context, marks []mark, keys lockedKeys, res *storage.FinishResult,
 ) (cleared []int64, busy []mark, err error) {
@@ -229,8 +235,8 @@ func (c *session) finish(
 	return cleared, busy, c.blockKeys(ctx, heads)
 }
 
-// lockMarkedMessages locks the messages that the settlement marks refer to and returns them by id.
-// It skips rows that another transaction has locked.
+// lockMarkedMessages locks the messages listed in marks and returns them by id. It skips rows that
+// another transaction has locked.
 func (c *session) lockMarkedMessages(ctx context.Context, marks []mark) (map[int64]markedMessage, error) {
 	rows := make([][]any, len(marks))
 	for i, m := range marks {
@@ -258,8 +264,8 @@ func (c *session) lockMarkedMessages(ctx context.Context, marks []mark) (map[int
 	return locked, err
 }
 
-// liveMessages looks up the messages that the settlement marks refer to. It returns the ids of
-// those still in the message table, including any that another transaction has locked.
+// liveMessages returns the ids of the messages listed in marks that are still in the message table,
+// including any that another transaction has locked.
 func (c *session) liveMessages(ctx context.Context, marks []mark) (map[int64]bool, error) {
 	ids := core.Map(marks, func(m mark) int64 { return m.id })
 	return c.queryIDSet(ctx, qFinishExists, c.ids(ids))

@@ -41,7 +41,7 @@ func (s *Store) completeOnce(ctx context.Context, it *storage.Settlement, noWait
 			return rollback, err
 		}
 		if b.Reused {
-			err = b.checkQueues(ctx) // fails if the key's queue has been deleted
+			err = b.checkQueues(ctx) // fails if a follow-up's queue has been deleted
 		} else {
 			err = b.insertNew(ctx, keys.byName)
 		}

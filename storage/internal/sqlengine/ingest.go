@@ -37,7 +37,8 @@ type incoming struct {
 
 func (r incoming) unkeyed() bool { return r.orderingKey == "" && !r.idempotent }
 
-// Ingest implements storage.ClientTx. It scans without locking and then ingests in small
+// Ingest implements storage.ClientTx. It scans the incoming table, without locking, for messages
+// that client transactions have enqueued. It then moves them to the message table in small
 // transactions. Rows with an ordering or idempotency key go in separate transactions, so that a
 // locked key cannot delay the other rows.
 func (s *Store) Ingest(ctx context.Context, p storage.IngestParams) (storage.IngestResult, error) {
@@ -66,9 +67,9 @@ func (s *Store) Ingest(ctx context.Context, p storage.IngestParams) (storage.Ing
 		return out, err
 	}
 	s.incomingCursor.observe(rows[0].id, rows[len(rows)-1].id)
-	// Each batch of rows with keys rescans the incoming table from this id, to find rows that an
-	// earlier batch failed to ingest. Otherwise a later message with the same ordering key could
-	// overtake them.
+	// If a batch fails, its rows stay in the incoming table. A later batch must not overtake them
+	// with messages that have the same ordering key, so lockIncoming rescans the table from this
+	// id.
 	first := rows[0].id
 	var unkeyed, keyed []incoming
 	for _, r := range rows {
@@ -89,9 +90,9 @@ func (s *Store) Ingest(ctx context.Context, p storage.IngestParams) (storage.Ing
 	return out, err
 }
 
-// ingestOrSplit ingests a batch. After a row lock timeout or an invalid row, it retries each half
-// of the batch separately, so that one row cannot hold up the others. A row whose queue does not
-// exist is rejected.
+// ingestOrSplit ingests a batch. If it fails with an error that a single row could have caused,
+// such as a row lock timeout, it retries each half of the batch separately. One row therefore
+// cannot hold up the others. A row whose queue does not exist is rejected.
 func (s *Store) ingestOrSplit(ctx context.Context, first int64, batch []incoming, out *storage.IngestResult) error {
 	err := s.ingestBatch(ctx, first, batch, out)
 	switch {
@@ -179,10 +180,11 @@ type incomingMessage struct {
 	invalid error
 }
 
-// lockIncoming locks and returns the batch's rows of the incoming table in id order, skipping any
-// that another replica has locked. Two rules keep the messages of each ordering key in order.
-// First, the result includes a key's earlier rows even if they are not in the batch. Second, once a
-// row is skipped, all later rows with the same key are omitted.
+// lockIncoming locks and returns the batch's rows of the incoming table in id order. It skips rows
+// that another transaction has locked, and rows whose ordering key is not in keys. Two rules keep
+// the messages of each ordering key in order. First, the result includes a key's earlier rows,
+// starting at the id given by first, even if they are not in the batch. Second, once a row is
+// skipped, all later rows with the same key are omitted.
 func (c *session) lockIncoming(ctx context.Context, first int64, batch []incoming, keys lockedKeys) ([]incomingMessage, error) {
 	inBatch := make(map[int64]bool, len(batch))
 	for _, r := range batch {
@@ -322,8 +324,8 @@ func (c *session) ingestRows(ctx context.Context, rows []incomingMessage, keys l
 	return c.execExpect(ctx, qIngestDelete, len(ingested), c.ids(ingested))
 }
 
-// deadLetterReused dead-letters messages that reused an idempotency key. If such a message is the
-// head of an ordering key, it can block that key like any other dead letter (O7).
+// deadLetterReused dead-letters messages that reused an idempotency key. If such a message is first
+// in line for its ordering key, it can block that key like any other dead letter (O7).
 func (c *session) deadLetterReused(ctx context.Context, now time.Time, moves []deadMove) error {
 	if len(moves) == 0 {
 		return nil

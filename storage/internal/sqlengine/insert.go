@@ -16,8 +16,9 @@ const (
 	qIdempotencyAddLast statement = "idempotency_add_last"
 )
 
-// Values of the stage column, which says whether an unfinished message is ready, delayed or parked
-// behind the head of its ordering key.
+// Values of the stage column, which says whether an unfinished message is ready, delayed or parked.
+// A parked message cannot be claimed because an earlier message with the same ordering key blocks
+// it.
 const (
 	stageReady   = 0
 	stageDelayed = 1
@@ -42,7 +43,8 @@ type MessageRow struct {
 	Payload        []byte
 }
 
-// isHead reports whether the message becomes the head of an ordering key.
+// isHead reports whether the message will be first in line for its ordering key. It is false for a
+// message without an ordering key.
 func (r MessageRow) isHead() bool { return r.KeyID != 0 && r.Stage != stageParked }
 
 // size returns the number of bytes in the columns that can be large.
@@ -70,8 +72,9 @@ func (c *session) insert(ctx context.Context, rows []MessageRow) ([]int64, error
 		n := rowsPerInsert(rows)
 		inserted, err := c.conn.Insert(ctx, rows[:n:n])
 		if err != nil && c.s.runner.Duplicate(err) && slices.ContainsFunc(rows[:n], MessageRow.isHead) {
-			// A unique index allows one head per ordering key. The key may have a head that the
-			// earlier check (enqueue_keys.sql) did not see, so retry the transaction.
+			// A unique index allows only one message to be first in line for each ordering key. The
+			// earlier check (enqueue_keys.sql) may have missed such a message, so retry the
+			// transaction.
 			err = fmt.Errorf("%w: %w", errConflict, err)
 		}
 		if err != nil {

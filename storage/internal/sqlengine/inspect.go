@@ -72,7 +72,8 @@ func (c *session) message(ctx context.Context, ref storage.Ref, payload bool) (s
 		if err != nil {
 			return m, err
 		}
-		// The query matches by row id only, so compare the full position and the create time here.
+		// The query ignores the create time and the position's lowest bit, which is not part of the
+		// row id. Compare the whole Ref here.
 		if m.Ref == ref && ref.Position > 0 {
 			return core.WithPayload(m, payload), nil
 		}
@@ -124,8 +125,8 @@ func listSources(p storage.ListMessagesParams) []listSource {
 	finished := func(_ *session, rows Row) (storage.Message, error) { return scanFinished(rows) }
 	live := listSource{qListLive, qListLiveByID, qPageLive, qIDsLive, (*session).scanVisible}
 	if !has(storage.StatePending, storage.StateProcessing) || len(p.DeadReasons) > 0 {
-		// The filter selects only finished messages. A row of the message table can match only if a
-		// client transaction has settled it (E12).
+		// The filter selects only finished messages. The message table holds such a message only if
+		// a client transaction has settled it and Finish has not yet moved it (E12).
 		live.page, live.ids = "", qIDsMarked
 	}
 	all := []listSource{live}
@@ -143,8 +144,9 @@ func listSources(p storage.ListMessagesParams) []listSource {
 }
 
 // ListMessages implements storage.Inspector. If the queue has few rows in a table, it finds them
-// through an index on the queue id. Otherwise it scans the table by descending id, one range at a
-// time. Results are sorted by position, which never changes, so pagination is stable.
+// through an index on the queue id. Otherwise, and always for dead letters, it scans the table by
+// descending id, one range at a time. Results are sorted by position, which never changes, so
+// pagination is stable.
 func (s *Store) ListMessages(ctx context.Context, p storage.ListMessagesParams) (storage.ListMessagesResult, error) {
 	if len(p.Attributes) > 0 {
 		return core.ListByAttributes(ctx, s, p)
@@ -180,7 +182,7 @@ func (s *Store) ListMessages(ctx context.Context, p storage.ListMessagesParams) 
 	for i := range all {
 		all[i] = core.WithPayload(all[i], p.Payload)
 		if !p.Payload {
-			all[i].Result = nil // set if a client transaction completed the message
+			all[i].Result = nil // the query may have read a result that a client transaction stored
 		}
 	}
 	res.Messages = all
@@ -211,9 +213,11 @@ func (c *session) listTable(ctx context.Context, k listSource, p storage.ListMes
 	return c.listPages(ctx, k, p, filters)
 }
 
-// listByIDs returns the matching messages among ids, newest first.
+// listByIDs returns the matching messages among ids, newest first. It may stop early once it has
+// more than p.Limit messages.
 func (c *session) listByIDs(ctx context.Context, k listSource, p storage.ListMessagesParams, filters []Arg, ids []int64) ([]storage.Message, error) {
-	// Remove duplicates, because positions that differ only in their lowest bit have the same id.
+	// Remove duplicate ids, which arise if two positions in p.Refs differ only in their lowest bit
+	// (see core.IDOf).
 	slices.Sort(ids)
 	ids = slices.Compact(ids)
 	slices.Reverse(ids)
@@ -241,8 +245,8 @@ func (c *session) listByIDs(ctx context.Context, k listSource, p storage.ListMes
 	return mergeNewest(nil, found), nil
 }
 
-// listPages scans a table in descending id order, starting at position p.Before. It stops when it
-// has more than p.Limit matching messages or no rows remain.
+// listPages scans a table in descending id order for messages with a position below p.Before. It
+// stops when it has more than p.Limit matching messages or no rows remain.
 func (c *session) listPages(ctx context.Context, k listSource, p storage.ListMessagesParams, filters []Arg) ([]storage.Message, error) {
 	var found []storage.Message
 	add := func(rows Row) error {
@@ -260,8 +264,8 @@ func (c *session) listPages(ctx context.Context, k listSource, p storage.ListMes
 		if err != nil {
 			return nil, err
 		}
-		// Fetch two extra rows: one shows that a next page exists, and the other replaces the
-		// message at position p.Before, which the query may return but add drops.
+		// Fetch two extra rows. One shows whether a next page exists. The other is needed because
+		// the query may return the message at position p.Before, which the add function discards.
 		params := append(args(arg("first", first), arg("last", last), arg("limit", int64(p.Limit+2-len(found))), arg("payload", p.Payload)), filters...)
 		if err := c.each(ctx, k.list, params, add); err != nil {
 			return nil, err

@@ -232,8 +232,8 @@ func (c *session) findKeysOf(ctx context.Context, refs []storage.Ref, byMessage 
 	})
 }
 
-// waitRow locks a message, waiting up to the lock timeout, and reports whether it is live. The
-// transaction must not have locked an ordering key (D12).
+// waitRow locks a message, waiting up to the lock timeout. It returns false if the message is
+// finished or does not exist. The transaction must not have locked an ordering key (D12).
 func (c *session) waitRow(ctx context.Context, ref storage.Ref) (bool, error) {
 	return c.selectsMessage(ctx, qMessageLock, ref)
 }

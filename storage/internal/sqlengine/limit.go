@@ -90,7 +90,8 @@ type allowance struct {
 type slot struct {
 	number int32
 	id     int64
-	// active is set while the slot's message is leased.
+	// active is set while the slot's message is leased, or has been settled by a client transaction
+	// that Finish has not yet processed.
 	active bool
 }
 
@@ -153,8 +154,8 @@ func (l *allowance) countLeases(ctx context.Context, fill bool) (leased int, err
 	}
 	if len(expired) > 0 {
 		// A lease may only appear expired: an uncommitted transaction may have renewed it or
-		// settled the message. Treat the lease as expired only if this transaction can lock the
-		// message's row.
+		// settled the message. That transaction would hold the message's row lock, so treat the
+		// lease as expired only if the row can be locked now.
 		slices.Sort(expired)
 		ended, err := l.c.queryIDSet(ctx, qLimitExpired, l.c.ids(expired))
 		if err != nil {
@@ -280,8 +281,9 @@ func (l *allowance) spend(ctx context.Context, claimed []storage.Claimed, res *s
 		}
 	}
 	if len(claimed) > 0 && l.queue.MaxClaimsPerSecond > 0 {
-		// Read the clock again. If the tokens were taken as of the start of the claim, the rate
-		// limit's token bucket would refill during the claim and allow the next one too early.
+		// Read the clock again before charging the rate limit's token bucket. With the time from
+		// the start of the claim, the bucket would refill while the claim runs and admit the next
+		// claim too early.
 		now, err := l.c.now(ctx)
 		if err != nil {
 			return err

@@ -16,7 +16,8 @@ const (
 // maintainBatch is the number of claim_call rows that one transaction deletes.
 const maintainBatch = 200
 
-// oldCall is a claim_call row older than core.ClaimIDRetention.
+// oldCall is a row of the claim_call table that is older than core.ClaimIDRetention. Each row
+// records the claims granted to one request, so that a retry of the request gets the same claims.
 type oldCall struct {
 	queueID int64
 	claimID [16]byte
@@ -24,8 +25,9 @@ type oldCall struct {
 	held    []byte
 }
 
-// Maintain implements storage.Maintenance. It deletes claim_call rows older than core.ClaimIDRetention,
-// oldest first, but keeps a row while any of its claims is still held.
+// Maintain implements storage.Maintenance. It deletes rows older than core.ClaimIDRetention, oldest
+// first, from the claim_call table, which records the claims granted to each request. It keeps a
+// row while a worker still holds any of the row's claims.
 func (s *Store) Maintain(ctx context.Context) error {
 	from := oldCall{time: earliest}
 	return core.RunSteps(ctx, core.Step{Name: "claim_call", Batch: func(ctx context.Context) (bool, error) {

@@ -9,15 +9,16 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
-// ScanClaimed scans a live message from a row that holds the columns of the message_columns SQL
-// fragment followed by the payload. Any further columns are scanned into more.
+// ScanClaimed scans an unfinished message from a row that holds the columns of the message_columns
+// SQL fragment followed by the payload. Any further columns are scanned into more.
 func ScanClaimed(v Values, rows Row, more ...any) (storage.Claimed, error) {
 	out, _, err := scanLive(v, rows, more...)
 	out.Message = core.WithPayload(out.Message, true)
 	return out, err
 }
 
-// scanLive is like ScanClaimed but also returns the stored state, which may be StateSettling.
+// scanLive is like ScanClaimed but also returns the state stored in the row. Unlike
+// out.Message.State, the stored state may be storage.StateSettling.
 func scanLive(v Values, rows Row, more ...any) (out storage.Claimed, state storage.State, err error) {
 	var (
 		id, negPriority           int64
@@ -49,9 +50,10 @@ func scanLive(v Values, rows Row, more ...any) (out storage.Claimed, state stora
 	return out, state, err
 }
 
-// scanVisible scans a live message as clients should see it: if a client transaction has settled
-// it, it appears settled even before Finish has run (E12). The row holds the message_columns SQL
-// fragment, the payload, the mark_columns fragment and the stage.
+// scanVisible scans a row of the message table as clients should see it. A message that a client
+// transaction has settled appears settled, even before [Store.Finish] has processed the settlement
+// (E12). The row holds the message_columns SQL fragment, the payload, the mark_columns fragment and
+// the stage column.
 func (c *session) scanVisible(rows Row) (storage.Message, error) {
 	var (
 		reason                        sql.NullInt16

@@ -36,7 +36,8 @@ func (s *Store) pager() core.Pager {
 	return core.Pager{TxRows: 250, DryRunRows: 5000, Now: s.Now, Scan: s.scanTable, Details: s.details}
 }
 
-// scanTable implements core.Pager.Scan. IDs are row ids, not positions.
+// scanTable implements core.Pager.Scan. The after argument and the returned IDs are values of the
+// table's id column, not storage.Ref positions.
 func (s *Store) scanTable(ctx context.Context, t core.Table, f storage.ListMessagesParams, after int64, limit int) (out core.Page, err error) {
 	filter, err := filterArgs(s.engine.Values, f)
 	if err != nil {
@@ -92,13 +93,13 @@ func (s *Store) details(ctx context.Context, t core.Table, queueID int64, ids []
 // locks that it had already acquired.
 func keyRetry() retry.Policy { return retry.Policy{Delay: 20 * time.Millisecond, MaxRetries: 4} }
 
-// changePage changes one batch of messages in a transaction. It locks the ordering keys
-// of the rows for which needsKey is true, calls change, and then updates the heads of those keys.
-// The change function returns the number of rows that it changed.
+// changePage changes one batch of messages in a transaction. It locks the ordering keys of the rows
+// for which needsKey is true and calls change, which returns the number of rows that it changed. It
+// then calls promote to update each key's head, the only message of the key that can be claimed.
 //
 // If another transaction has locked an ordering key, changePage retries a few times and then
-// proceeds without that key's messages. If a locked message prevented a head from being updated,
-// the unpromoted result lists the ordering keys that the caller should pass to promote again.
+// proceeds without that key's messages. If a row lock prevented promote from replacing a head, the
+// unpromoted result lists the ordering keys that the caller should pass to promote again.
 func (s *Store) changePage(
 	ctx context.Context, op string, queueID int64, rows []core.Match, needsKey func(core.Match) bool,
 	change func(*session, []core.Match, lockedKeys) (int, error),

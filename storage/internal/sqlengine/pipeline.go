@@ -58,9 +58,10 @@ func clockStep(now *time.Time) step {
 // text and fall back to a prepared statement, which cannot contain multiple statements.
 const maxPipelineBytes = 4 << 20
 
-// pipeline runs steps in order, in one round trip if the store has an Engine. Each step remains a
-// separate statement that sees the data committed before it starts, exactly as if sent alone. If a
-// step's callback fails, later steps may already have run, so the caller must roll back.
+// pipeline runs steps in order, in one round trip unless the store was created by NewWithRunner or
+// the arguments exceed maxPipelineBytes. Each step remains a separate statement that sees the data
+// committed before it starts, exactly as if sent alone. If a step's callback fails, later steps may
+// already have run, so the caller must roll back.
 func (c *session) pipeline(ctx context.Context, steps ...step) error {
 	conn, pooled := c.conn.(poolConn)
 	if !pooled || len(steps) < 2 {

@@ -224,8 +224,9 @@ func Discard(conn *sql.Conn) {
 	_ = conn.Raw(func(any) error { return driver.ErrBadConn })
 }
 
-// discardIfUnavailable closes a connection to a database that cannot serve. After a failover, the
-// old primary may still respond but reject writes, while a new connection reaches the new primary.
+// discardIfUnavailable closes conn if err shows that the database is unavailable. After a failover,
+// the old primary may still respond but reject writes, while a new connection reaches the new
+// primary. If the database is read-only, the pool's idle connections are closed too.
 func (s *Store) discardIfUnavailable(conn *sql.Conn, err error) {
 	if err != nil && s.engine.Errors.Unavailable(err) {
 		Discard(conn)

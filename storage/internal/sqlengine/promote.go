@@ -23,14 +23,15 @@ const (
 type keyState struct {
 	id      int64
 	queueID int64
-	// blockedBy is the position of the dead letter recorded as blocking the ordering key. The
-	// blocked field reports whether that block is still in effect.
+	// blockedBy is the storage.Ref position of the dead letter recorded as blocking the ordering
+	// key. The blocked field reports whether that block is still in effect.
 	blockedBy sql.NullInt64
 	blocked   bool
-	// The message ids of the ordering key's head and of its first parked message.
+	// head is the id of the ordering key's only claimable or claimed message. parked is the id of
+	// the oldest of the key's other unfinished messages, which must wait.
 	head, parked sql.NullInt64
-	// pending reports that the head was unclaimed. It is read without a row lock and may be out of
-	// date.
+	// pending reports that no worker had a lease on the message in the head field. It is read
+	// without a row lock and may be out of date.
 	pending bool
 }
 
@@ -38,13 +39,14 @@ type keyState struct {
 // longer blocks on dead letters.
 func (k keyState) stale() bool { return k.blockedBy.Valid && !k.blocked }
 
-// idle reports whether the ordering key has no live messages and is not blocked, so that its row
-// can be deleted.
+// idle reports whether the ordering key has no unfinished messages and is not blocked by a dead
+// letter, so that its row can be deleted.
 func (k keyState) idle() bool { return !k.head.Valid && !k.parked.Valid && !k.blocked }
 
-// needsPromotion reports whether the ordering key's first parked message should become its head,
-// because there is no head or the head was enqueued later (O5, O7). If a dead letter blocks a key
-// that has no head, only a message enqueued before the dead letter can become the head.
+// needsPromotion reports whether the ordering key's oldest waiting message (k.parked) should become
+// its head, the only message of the key that can be claimed. That is the case if the key has no
+// head, or if the head was enqueued after k.parked (O5, O7). If the key has no head and a dead
+// letter blocks it, k.parked must also have been enqueued before the dead letter.
 func (k keyState) needsPromotion() bool {
 	switch {
 	case !k.parked.Valid:
@@ -71,10 +73,10 @@ func (c *session) readKeys(ctx context.Context, ids []int64) ([]keyState, error)
 	return states, err
 }
 
-// promote updates the head of each given ordering key and returns the queues that gained a head.
-// Call it with the keys locked, after all other changes to their messages. The incomplete result is
-// true if a row lock prevented the replacement of an unclaimed head; the caller may then commit and
-// use core.RetryPromotion to try again.
+// promote updates the head (the only claimable message) of each given ordering key and returns the
+// queues in which a message became a head. Call it with the keys locked, after all other changes to
+// their messages. The incomplete result is true if a row lock prevented the replacement of an
+// unclaimed head; the caller may then commit and use core.RetryPromotion to try again.
 func (c *session) promote(ctx context.Context, keys []int64) (ready []int64, incomplete bool, err error) {
 	states, err := c.readKeys(ctx, keys)
 	if err != nil {
@@ -89,10 +91,10 @@ type lockedRow struct {
 	free  bool // not claimed
 }
 
-// updateHeads makes the oldest eligible message of each ordering key its head, and parks the head
-// that it replaces. It also clears a key's record of a blocking dead letter if that record is
-// obsolete. It skips messages that another transaction has locked; SweepKeys corrects their
-// ordering keys later (O9).
+// updateHeads makes the oldest eligible message of each ordering key its head, the only message of
+// the key that can be claimed. A head that is replaced goes back to waiting (stageParked).
+// updateHeads also clears obsolete records of blocking dead letters. It skips messages that another
+// transaction has locked; SweepKeys corrects their ordering keys later (O9).
 func (c *session) updateHeads(ctx context.Context, states []keyState) (ready []int64, incomplete bool, err error) {
 	var unblock, rows, park, heads []int64
 	for _, k := range states {
@@ -123,8 +125,8 @@ func (c *session) updateHeads(ctx context.Context, states []keyState) (ready []i
 			if !headLocked || !head.free || head.stage == stageParked || ok && next.stage != stageParked {
 				continue
 			}
-			// Park the current head even if its older replacement could not be locked. Otherwise
-			// the newer message could be delivered first (O5).
+			// Make the current head unclaimable even if the older message that should replace it
+			// could not be locked. Otherwise the two could be delivered out of order (O5).
 			park = append(park, k.head.Int64)
 			incomplete = incomplete || !ok
 		}
@@ -145,11 +147,11 @@ func (c *session) updateHeads(ctx context.Context, states []keyState) (ready []i
 		}
 	}
 	if len(heads) > 0 {
-		// Give all new heads the same ready time. Claims break ties by position, so the heads are
-		// then claimed in enqueue order (C9).
+		// Give all promoted messages the same ready time. Claims order messages with equal ready
+		// times by id, so these messages are then claimed in enqueue order (C9).
 		err := c.execExpect(ctx, qKeyPromote, len(heads), c.ids(heads), arg("now", c.s.engine.Values.Time(now)))
 		if err != nil && c.s.runner.Duplicate(err) {
-			err = errConflict // the ordering key gained a head after readKeys ran
+			err = errConflict // another message of the key was promoted after readKeys ran
 		}
 		if err != nil {
 			return nil, false, err
@@ -180,16 +182,16 @@ func (c *session) tryLockMessages(ctx context.Context, ids []int64) (locked map[
 	return locked, now, err
 }
 
-// deadHead is a message that this transaction dead-lettered while it was the head of its ordering
-// key.
+// deadHead is a message that this transaction dead-lettered while it was the head (the only
+// claimable message) of its ordering key.
 type deadHead struct {
 	keyID int64
 	ref   storage.Ref
 }
 
-// blockKeys blocks the ordering key of each dead-lettered head, if its queue uses
-// OrderingBlockOnDead (O7). If a key is already blocked, the later of the two dead letters is
-// recorded as the blocker.
+// blockKeys blocks the ordering key of each given dead letter, if its queue uses
+// OrderingBlockOnDead (O7). If another dead letter already blocks the key, the one that was
+// enqueued later is recorded as the blocker.
 func (c *session) blockKeys(ctx context.Context, heads []deadHead) error {
 	if len(heads) == 0 {
 		return nil

@@ -49,8 +49,8 @@ func hasAll(k lockedKeys, names []core.Key) bool {
 	return true
 }
 
-// redrive moves dead messages to the live table, skipping locked rows, and returns how many it
-// moved. The caller must have locked their ordering keys, and passes them in k.
+// redrive moves dead letters back to the message table, skipping locked rows, and returns how many
+// it moved. The caller must have locked their ordering keys, and passes them in k.
 func (c *session) redrive(ctx context.Context, p storage.RedriveParams, rows []core.Match, k lockedKeys) (int, error) {
 	matches, err := c.lockMatches(ctx, core.Dead, p.Filter, rows)
 	locked := make(map[int64]bool, len(matches))

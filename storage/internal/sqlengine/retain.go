@@ -174,8 +174,9 @@ func (c *session) expiredList(rows []expiredRow) Arg {
 	return c.list(list)
 }
 
-// freeKeys deletes the idempotency keys that still refer to the rows (E5) and returns the rows that
-// can be deleted. A row whose key is locked is left for the next call.
+// freeKeys deletes the idempotency keys that still refer to the given expired messages (E5) and
+// returns the messages that can now be deleted. It omits a message whose key another transaction
+// has locked, leaving it for a later Retain call.
 func (c *session) freeKeys(ctx context.Context, k retentionRule, rows []expiredRow) ([]expiredRow, error) {
 	hasKey, err := c.queryIDSet(ctx, k.keys, c.expiredList(rows))
 	if err != nil || len(hasKey) == 0 {

@@ -28,8 +28,9 @@ func (s *Store) Revoke(ctx context.Context, p storage.RevokeParams) (storage.Rev
 				return rollback, err
 			}
 		}
-		// A restore or failover can give another message the same position (I4). If the row belongs
-		// to such a message, this read fails and the revocation is rolled back.
+		// After a restore or failover, a different message can have the row id that p.Ref names
+		// (I4). In that case this read fails, because the create time differs, and the revocation
+		// is rolled back.
 		var err error
 		if out.Message, err = c.message(ctx, p.Ref, false); err != nil {
 			return rollback, err

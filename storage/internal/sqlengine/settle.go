@@ -13,9 +13,9 @@ import (
 // claimDriver implements core.ClaimDriver without adding its methods to the API of Store.
 type claimDriver struct{ *Store }
 
-// batchKeyTimeout caps how long a Settle call that sets LockWait retries items whose ordering keys
-// are locked. It is long enough for most transactions to release their locks, but does not
-// noticeably delay the other items.
+// batchKeyTimeout caps the time spent retrying settlements whose ordering keys are locked. It
+// applies only if SettleParams.LockWait is set. It is long enough for most transactions to release
+// their locks, but does not noticeably delay the rest of the batch.
 const batchKeyTimeout = 40 * time.Millisecond
 
 // Settle implements storage.Messages.

@@ -85,7 +85,8 @@ func Positional(text string) (string, func([]Arg) []any, error) {
 	}, nil
 }
 
-// missing replaces an absent or untyped argument. Every driver rejects it, so the statement fails.
+// missing replaces an argument that is absent or an untyped nil. Every driver rejects this type, so
+// the statement fails.
 type missing struct{ name string }
 
 func isNameStart(c byte) bool { return c >= 'a' && c <= 'z' }

@@ -60,10 +60,10 @@ func newStore(e *Engine, limits Limits, log *slog.Logger) *Store {
 		incomingCursor: newTableCursor(), markedCursor: newTableCursor(),
 	}
 	s.retention = core.Retention{Now: s.Now, Search: s.searchExpired, Delete: s.deleteExpired}
-	// Retry even a single locked row (MinRetryRows: 1), because brief row locks are common. On
-	// MariaDB, a claim's scan also locks the already leased rows that it passes over, and keeps
-	// those locks until it commits. InnoDB releases locks on non-matching rows early only in
-	// primary key scans.
+	// Brief row locks are common, so retry a settlement or renewal even if only one of its rows was
+	// locked (MinRetryRows: 1). On MariaDB, for example, a claim's index scan also locks the leased
+	// rows that it skips, and keeps those locks until it commits. The reason is that InnoDB
+	// releases locks on non-matching rows early only in primary key scans.
 	s.fence = core.NewFence(claimDriver{s}, core.FenceConfig{MaxLockWaits: 4, MinRetryRows: 1, Retries: 6})
 	return s
 }
@@ -110,7 +110,8 @@ func (s *Store) query(ctx context.Context, text string) (rows [][]string, err er
 	return rows, err
 }
 
-// Notify implements storage.Notifier. These engines have no notifications, so replicas poll.
+// Notify implements storage.Notifier. It does nothing, because the databases that use this package
+// have no notification mechanism. Replicas poll instead.
 func (s *Store) Notify(context.Context, storage.Notice) error { return nil }
 
 // Listen implements storage.Notifier.

@@ -34,7 +34,7 @@ func (s *Store) sweepPacer(ctx context.Context) func() {
 	var pause time.Duration
 	return func() {
 		if pause > 0 {
-			_ = retry.Sleep(ctx, pause) // the transaction reports a cancelled context
+			_ = retry.Sleep(ctx, pause) // if ctx is cancelled, the next transaction returns the error
 		}
 		pause = s.limits.SweepPause
 	}
@@ -191,7 +191,8 @@ func (c *session) sweepRefs(ctx context.Context, refs []storage.Ref, limit int, 
 		rows[i] = []any{core.IDOf(ref.Position), ref.QueueID}
 	}
 	found, err = c.querySweepCandidates(ctx, qSweepByID, args(c.list(rows), now))
-	// Drop duplicates, and rows that match a requested id but not the full position.
+	// Drop duplicates, and rows that have a requested id but are a different message. A Ref also
+	// encodes whether its message has an ordering key, and the query does not check that.
 	found = slices.DeleteFunc(found, func(f sweepCandidate) bool {
 		return !slices.ContainsFunc(refs, func(r storage.Ref) bool { return core.CompareRefs(r, f.ref) == 0 })
 	})

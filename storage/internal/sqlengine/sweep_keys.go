@@ -14,10 +14,11 @@ const (
 	qBlocked   statement = "blocked"
 )
 
-// SweepKeys implements storage.Maintenance. It scans a batch of ordering keys without locking and
-// writes only if a key is unused or its head or blocked state is out of date (C11). It locks and
-// rechecks those keys, skipping any that another transaction has locked. Transactions that
-// committed before an error remain in effect.
+// SweepKeys implements storage.Maintenance. It scans a batch of ordering keys without locking,
+// looking for keys that are unused, have the wrong message (or none) claimable, or record a dead
+// letter that no longer blocks them (C11). It then locks, rechecks and repairs those keys, skipping
+// any that another transaction has locked. Transactions that committed before an error remain in
+// effect.
 func (s *Store) SweepKeys(ctx context.Context, p storage.SweepKeysParams) (storage.SweepKeysResult, error) {
 	var (
 		out            storage.SweepKeysResult
@@ -59,7 +60,8 @@ func (s *Store) SweepKeys(ctx context.Context, p storage.SweepKeysParams) (stora
 		return storage.SweepKeysResult{}, err
 	}
 	pace := s.sweepPacer(ctx)
-	// Process the outdated keys before the unused ones, because messages may be waiting on them.
+	// Repair the outdated keys before deleting the unused ones, because an outdated key may be
+	// preventing its messages from being claimed.
 	for chunk := range slices.Chunk(append(outdated, idle...), s.limits.SweepRows) {
 		pace()
 		var (
@@ -79,8 +81,9 @@ func (s *Store) SweepKeys(ctx context.Context, p storage.SweepKeysParams) (stora
 	return out, nil
 }
 
-// repairKeys deletes unused ordering keys and corrects the heads of the others. A transaction that
-// was about to lock a deleted key detects the deletion and is retried.
+// repairKeys deletes the given ordering keys that are unused and calls updateHeads for the others.
+// Deleting is safe, because a transaction that looked up a key earlier notices that it is gone when
+// it tries to lock it.
 func (c *session) repairKeys(ctx context.Context, keys []int64) (removed int, ready []int64, err error) {
 	locked, err := c.lockKeyIDs(ctx, keys, skipLocked)
 	if err != nil {

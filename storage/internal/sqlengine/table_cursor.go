@@ -29,16 +29,17 @@ const (
 	fullScanFactor   = 20
 )
 
-// tableCursor tracks the id at which scans of the "incoming" or "marked" table start. It lets scans
-// skip deleted rows, which stay in the index while a long-running transaction can still see them.
-// Reading past 150,000 such rows takes 20 ms.
+// tableCursor tracks the id at which scans of a table start. It is used for the two tables in which
+// client transactions record their enqueues and settlements. The cursor lets scans skip deleted
+// rows, which stay in the index while a long-running transaction can still see them. Reading past
+// 150,000 such rows takes 20 ms.
 //
 // Rows can commit out of id order. Scans do not miss a row that commits late, because an
 // uncommitted row is locked and the cursor never advances past a locked row.
 type tableCursor struct {
 	mu sync.Mutex
-	// Scans start at the id in from. previous is the lowest id that the preceding call to advance
-	// saw, and last is the highest id that the latest scan returned.
+	// Scans start at the id in from. previous is the id that the latest call to advance moved the
+	// cursor toward. last is the highest id returned by the latest scan that found rows.
 	from, previous, last int64
 	moved, rescanned     time.Time
 	interval             time.Duration // between full scans
@@ -60,8 +61,8 @@ func (b *tableCursor) start() int64 {
 	return b.from
 }
 
-// finish records the end of a scan that started at the given id. An error may mean a failover, so
-// the next scan is then a full scan.
+// finish records the end of a scan that started at the given id. If the scan failed, the next scan
+// reads the whole table, because the cause may be a failover, which can put rows below the cursor.
 func (b *tableCursor) finish(from int64, err error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()

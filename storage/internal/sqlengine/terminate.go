@@ -25,8 +25,7 @@ type deadMove struct {
 }
 
 // moveToDead moves messages to the dead table, keeping each message's last claim token. The caller
-// must have locked their rows and ordering keys. Afterwards, it must call the blockKeys and promote
-// methods.
+// must lock their rows and ordering keys first, and call blockKeys and promote afterwards.
 func (c *session) moveToDead(ctx context.Context, now time.Time, moves []deadMove) error {
 	if len(moves) == 0 {
 		return nil
@@ -57,9 +56,10 @@ func (c *session) execExpect(ctx context.Context, q statement, rows int, args ..
 }
 
 // terminate moves unclaimed messages that can never be claimed again to the dead table (C18, E7,
-// S14). With cancel set, it moves any unclaimed message. It skips rows locked by other transactions
-// and messages whose ordering key is not in keys. Afterwards, the caller must call promote to
-// update the heads of the ordering keys in keys.
+// S14). With cancel set, it moves any unclaimed message. It skips rows locked by other
+// transactions. It also skips a message with an ordering key unless the caller has locked that key
+// and listed it in keys. Afterwards, the caller must call promote to choose the next message of
+// each locked key.
 func (c *session) terminate(ctx context.Context, refs []storage.Ref, cancel bool, keys lockedKeys) ([]storage.SweptMessage, error) {
 	if len(refs) == 0 {
 		return nil, nil

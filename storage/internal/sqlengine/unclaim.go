@@ -11,9 +11,9 @@ const (
 	qUnclaimLock statement = "unclaim_lock"
 )
 
-// Unclaim implements storage.Messages. The worker may concurrently repeat its Claim request with
-// the same claim id. Both calls lock that id's claim_call row. If the repeated request locks it
-// first, Unclaim changes nothing. Otherwise that request is treated as new (C15).
+// Unclaim implements storage.Messages. It can race with a retried Claim request that has the same
+// claim id. Both lock that id's claim_call row. If the retry locks the row first, Unclaim changes
+// nothing. If Unclaim locks it first, the retry is treated as a new request (C15).
 func (s *Store) Unclaim(ctx context.Context, p storage.UnclaimParams) (storage.UnclaimResult, error) {
 	var claims []storage.HeldClaim
 	var refs []storage.Ref
@@ -26,8 +26,8 @@ func (s *Store) Unclaim(ctx context.Context, p storage.UnclaimParams) (storage.U
 	var res storage.UnclaimResult
 	err := s.write(ctx, "unclaim", func(c *session) (_ txAction, err error) {
 		res = storage.UnclaimResult{}
-		// Lock the ordering keys, because their heads may change. If an older message was redriven
-		// while the head was claimed, it becomes the head once the claim is undone (O7).
+		// Lock the ordering keys, because undoing a claim can change which message of a key is
+		// delivered next. An older message that was redriven during the claim now goes first (O7).
 		keys, err := c.lockKeys(ctx, refs, waitLocked)
 		if err != nil {
 			return rollback, err

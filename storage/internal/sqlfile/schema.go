@@ -23,8 +23,9 @@ var (
 	schemaName = regexp.MustCompile(`^[a-z][a-z0-9_]{0,62}$`)
 	// builtInSchema matches the schemas that PostgreSQL and SQL Server create or reserve.
 	builtInSchema = regexp.MustCompile(`^(public|information_schema|pg_.*|dbo|guest|sys)$`)
-	// schemaUse matches the text that Rewrite replaces. It also matches the names of PostgreSQL
-	// settings, such as queuebox.keys, so that Rewrite can skip them.
+	// schemaUse matches the text that Rewrite may replace. It includes the names of PostgreSQL
+	// settings, such as queuebox.keys, only so that Rewrite can tell them from table names and leave
+	// them unchanged.
 	schemaUse = regexp.MustCompile(`(set_config|current_setting)\('queuebox\.|\bqueuebox\.|'queuebox'|SCHEMA( |::| IF NOT EXISTS )queuebox\b|\b74207420(742074\d\d)?\b`)
 )
 

@@ -21,9 +21,9 @@ type Sampler struct {
 	Now           func() (time.Time, error)
 }
 
-// Sample reads the first messages of each priority in claim order. It cannot look up leased
-// messages directly, because no index covers leases. Workers claim the first messages, however, so
-// the leased ones are normally among those read.
+// Sample reads the first messages of each priority in claim order. It has no separate query for
+// leased messages, because no index covers leases. A leased message keeps its place in claim order,
+// so it is normally among the first messages.
 func (s Sampler) Sample(p storage.SampleParams) (out storage.QueueSample, err error) {
 	var messages []storage.SampledMessage
 	add := func(scan func(...any) error) error {

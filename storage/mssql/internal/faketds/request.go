@@ -15,7 +15,8 @@ type Param struct {
 	Value any
 }
 
-// ExecuteSQL is the Procedure of a request that calls sp_executesql by its numeric id.
+// ExecuteSQL is the value of Request.Procedure when the driver calls sp_executesql by its numeric
+// id instead of its name.
 const ExecuteSQL = "procedure 10"
 
 // TDS data types that the driver sends.

@@ -31,12 +31,13 @@ type Response struct {
 	Drop bool
 }
 
-// Set is a result set. Values may be int64, int32, bool, string, []byte, GUID, time.Time, float64
-// or nil. A column's type is that of its first non-nil value.
+// Set is a result set. Values may be int, int64, int32, bool, string, []byte, GUID, time.Time,
+// float64 or nil. A column has the type of its first non-nil value, unless Kinds gives a type.
 type Set struct {
 	Columns []string
 	Rows    [][]any
-	// Kinds holds sample values that set the types of columns with no non-nil value.
+	// Kinds optionally holds one sample value per column, which sets the column's type. Use it for
+	// a column in which every value is nil.
 	Kinds []any
 }
 
@@ -106,7 +107,8 @@ func (c *connection) ackAttention() error {
 	return c.write(done(tokenDone, doneAttention, 0))
 }
 
-// reply sends the response, or acknowledges a cancellation that arrives while it is delayed.
+// reply sends the response a to the request r. If the driver cancels r while a.Hold delays the
+// response, reply acknowledges the cancellation instead, unless a.IgnoreCancel is set.
 func (c *connection) reply(r Request, a Response) error {
 	if a.Hold != nil {
 		select {
