@@ -16,14 +16,15 @@ import (
 // Load configures the streams that Run opens.
 type Load struct {
 	Queue string
-	// Window is how many messages each stream may hold at a time.
+	// Window is the maximum number of delivered but uncompleted messages on each stream.
 	Window int
 	// Frames is the maximum number of settlement requests that may await a response on each stream.
 	Frames int
 }
 
-// Run opens one stream per connection and completes n messages. It returns the mean number of
-// deliveries per stream response and of settlements per stream request.
+// Run opens one stream per connection and completes n messages. It returns the mean batch size in
+// each direction: deliveries per response and completions per request. Responses without deliveries
+// and requests without completions are not counted.
 func (l Load) Run(ctx context.Context, conns []*grpc.ClientConn, n int) (deliveries, settlements float64, err error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)

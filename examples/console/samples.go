@@ -87,7 +87,7 @@ func samples() []*sample {
 		settings: &queueboxv1.Queue{Queue: "ledger", DefaultLeaseMs: 10_000}, initial: 30, rate: 4, period: 80 * time.Second,
 		message: func(n int) item {
 			account := id("acct", 1+n%20)
-			if n <= 12 { // these share an ordering key, so message 1, which hangs, blocks the rest
+			if n <= 12 { // messages 1 to 12 share an ordering key; 1 hangs and blocks 2 to 12
 				account = id("acct", 0)
 			}
 			return newItem(id("entry", n), attributes{"type": pick(n, "charge", "refund", "payout")},

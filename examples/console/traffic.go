@@ -25,7 +25,7 @@ const (
 // runTraffic creates and fills the sample queues and calls ready. It then runs their producers and
 // workers until ctx ends.
 func runTraffic(ctx context.Context, address string, ready func()) error {
-	// The sample handlers fail on purpose, so their log is discarded.
+	// Discard the client's log, because the sample handlers fail on purpose.
 	quiet := queuebox.WithLogger(slog.New(slog.DiscardHandler))
 	client, err := queuebox.Dial(address, quiet)
 	if err != nil {

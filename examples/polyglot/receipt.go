@@ -1,5 +1,5 @@
-// This worker is step 4 of the pipeline in README.md. It writes the receipt, which the server
-// stores as the message's result.
+// This worker is the last step of the pipeline in examples/polyglot/README.md. It writes the
+// receipt, which the server stores as the message's result.
 package main
 
 import (

@@ -168,7 +168,7 @@ func post(ctx context.Context, url, secret, id, kind string) (int, error) {
 // deduplicate by X-Message-Id, because QueueBox sends a message again if a response is lost.
 type endpoint struct {
 	verifier *standardwebhooks.Webhook
-	done     chan struct{} // closed when as many distinct events have been handled as were sent
+	done     chan struct{} // closed when every event has been handled
 
 	mu       sync.Mutex
 	out      io.Writer

@@ -1,3 +1,4 @@
-// Package deps tests transitive dependencies and portability. The depguard rules in .golangci.yaml
-// enforce the same layering, but only for direct imports.
+// Package deps tests which packages may depend on which, including through indirect imports. The
+// depguard rules in .golangci.yaml check only direct imports. The package also tests that the code
+// type-checks on other platforms.
 package deps

@@ -1,3 +1,3 @@
-// Package docs tests the documentation. It checks links and runs the code blocks that follow a
-// <!-- doctest: KIND --> comment against a real server.
+// Package docs tests the documentation. It checks links and runs marked code blocks against a real
+// server. To mark a block, put a <!-- doctest: KIND --> comment before it.
 package docs

@@ -21,7 +21,7 @@ var binary struct {
 }
 
 // Binary builds queuebox-server on first use and returns its path. The server uses the race
-// detector if the tests do.
+// detector if the tests do, unless TestMain calls [MainWithoutRace].
 func Binary(tb testing.TB) string {
 	tb.Helper()
 	binary.once.Do(func() { binary.err = build() })

@@ -29,8 +29,8 @@ type Client struct {
 	Conn   *grpc.ClientConn
 }
 
-// Dial connects to a server. It keeps gRPC's default size limits, so that tests detect oversized
-// responses, and reconnects quickly after a restart.
+// Dial connects to a server. The connection keeps gRPC's default size limits, so that tests detect
+// oversized responses. It reconnects quickly after the server restarts.
 func Dial(tb testing.TB, addr string, opts ...grpc.DialOption) *Client {
 	tb.Helper()
 	opts = append([]grpc.DialOption{
@@ -127,7 +127,7 @@ func CheckStatus(err error, want Want) error {
 	return nil
 }
 
-// CheckItem is like [CheckStatus] for one item of a batch response.
+// CheckItem is like [CheckStatus] for one item of a batch response, but ignores want.Field.
 func CheckItem(e *queueboxv1.ItemError, want Want) error {
 	reason := strings.TrimPrefix(e.GetReason().String(), "ERROR_REASON_")
 	switch {

@@ -10,7 +10,7 @@ import (
 	"testing"
 )
 
-// Database is an empty, migrated database for one test.
+// Database is a database that belongs to one test.
 type Database struct {
 	*Engine
 

@@ -34,10 +34,11 @@ type Engine struct {
 	Notifies bool
 	// AutoMigrates is true if the server migrates the schema at startup by default.
 	AutoMigrates bool
-	// Proxied is true if package proxy can parse the engine's network protocol.
+	// Proxied is true if the fault-injecting proxy in test/testutil/proxy can parse the engine's
+	// network protocol.
 	Proxied bool
-	// UsesSQL is true if the engine has tables and SQL for client transactions (E12). The remaining
-	// fields, except url, apply only to such engines.
+	// UsesSQL is true if the engine has tables and supports client transactions in SQL (E12). The
+	// fields below, except url, apply only if UsesSQL is true.
 	UsesSQL bool
 	// Schema is the prefix for table names, including the dot.
 	Schema string
@@ -47,8 +48,9 @@ type Engine struct {
 	// url creates an empty database and returns its --storage URL. It skips the test if the engine
 	// is unavailable.
 	url func(tb testing.TB) string
-	// open connects to the database. If asClient is true, sessions have the default settings, as an
-	// application's would. Otherwise they are configured for tests that read the tables directly.
+	// open connects to the database. On PostgreSQL and SQL Server, asClient selects the default
+	// session settings, which an application would use, instead of settings for inspecting the
+	// tables. The other engines ignore asClient.
 	open func(d *Database, asClient bool) (*sql.DB, error)
 	// listTablesSQL is a query that returns the names of all tables.
 	listTablesSQL string
@@ -105,7 +107,8 @@ var postgresEngine = &Engine{
 			return nil, err
 		}
 		if !asClient {
-			// The simple protocol also works through a transaction-mode pooler.
+			// Use the simple query protocol, which works even through a connection pooler in
+			// transaction mode.
 			query := u.Query()
 			query.Set("application_name", applicationName)
 			query.Set("default_query_exec_mode", "simple_protocol")
@@ -187,8 +190,8 @@ func killEach(tb testing.TB, conn *sql.DB, sessions string) {
 	}
 }
 
-// NewDatabase creates an empty, migrated database for one test. It skips the test if the engine is
-// unavailable.
+// NewDatabase creates an empty database for one test and migrates it, unless the server does so at
+// startup (see [Engine.AutoMigrates]). It skips the test if the engine is unavailable.
 func (e *Engine) NewDatabase(tb testing.TB) *Database {
 	tb.Helper()
 	db := e.newUnmigrated(tb)

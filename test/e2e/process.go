@@ -49,8 +49,9 @@ type Server struct {
 	err    error
 }
 
-// Start starts a server and waits until it is ready. The server stops when the test ends. A data
-// race or panic in the server fails the test, and a failed test prints the server's log.
+// Start starts a server and, unless o.NotReady is set, waits until it is ready. The server stops
+// when the test ends. A data race or panic in the server fails the test, and a failed test prints
+// the server's log.
 func Start(tb testing.TB, o Options) *Server {
 	tb.Helper()
 	if o.Binary == "" {
@@ -140,7 +141,7 @@ func (s *Server) get(ctx context.Context, path string) (int, string, error) {
 	return resp.StatusCode, string(body), err
 }
 
-// Get requests path from the HTTP port and returns the status code and body.
+// Get requests path from s.HTTPAddr and returns the status code and body.
 func (s *Server) Get(tb testing.TB, path string) (int, string) {
 	tb.Helper()
 	code, body, err := s.get(tb.Context(), path)
@@ -150,8 +151,8 @@ func (s *Server) Get(tb testing.TB, path string) (int, string) {
 	return code, body
 }
 
-// Metric sums the samples of a metric whose labels contain all the given substrings, such as
-// `queue="a"`. It returns false if no sample matches.
+// Metric sums the samples of the named metric. It includes a sample only if the sample's labels
+// contain every string in labels, such as `queue="a"`. It returns false if no sample matches.
 func (s *Server) Metric(tb testing.TB, name string, labels ...string) (float64, bool) {
 	tb.Helper()
 	// Request only this metric, because tests poll and encoding every metric is slow. A histogram

@@ -29,7 +29,8 @@ type Violation struct {
 	Detail string
 }
 
-// blockQueue is the only queue in BLOCK_ON_DEAD mode (O7).
+// blockQueue is the only test queue in BLOCK_ON_DEAD mode, in which a dead letter blocks the later
+// messages of its ordering key (O7).
 const blockQueue = "block"
 
 // clockSlack allows for rounding and drift when a lease is measured on the test's clock.
@@ -37,8 +38,9 @@ const clockSlack = 10 * time.Millisecond
 
 // Check returns the violations recorded so far. It may be called while the load is running.
 //
-// An operation takes effect at an unknown moment within its span. Check reports a violation only if
-// no choice of that moment makes the history legal, so a slow machine cannot cause one.
+// An operation takes effect at an unknown moment between its request and its response. Check
+// reports a violation only if the history breaks a rule for every choice of those moments, so a
+// slow machine cannot cause a false report.
 //
 // A rewind is a restore or failover that replaces the database with an older copy. Check examines
 // each period between rewinds separately, starting from the rows of that copy.
@@ -324,7 +326,8 @@ func (ep *epoch) checkKey(claims []claim) {
 	}
 }
 
-// enqueued returns a span during which a message received its position.
+// enqueued returns a span during which message p was enqueued, which fixed its order within its
+// ordering key. If the time is unknown, the span covers the whole run.
 func (ep *epoch) enqueued(p Payload) Span {
 	for _, e := range ep.events[p] {
 		if _, restored := ep.initial[p]; e.Op == Enqueue && e.ID != "" && (restored || ep.contains(e.Span)) {
@@ -343,18 +346,20 @@ func (ep *epoch) mayOvertake(later, earlier claim) bool {
 	if later.Queue == blockQueue {
 		return false
 	}
-	// Find the last time at which the later message is known to have had no lease. A message
-	// redriven after that time may have waited behind it, because a redriven message does not go
-	// ahead of a leased one, and the history may not record every lease.
+	// A redriven message does not go ahead of a leased one (O7). A redrive of the earlier message
+	// can therefore explain the order if the later message may have been leased at the time. The
+	// history can miss leases, so assume that the later message was leased ever since the last time
+	// at which it certainly was not.
 	unleased := ep.enqueued(later.Payload).Start
 	for _, s := range ep.events[later.Payload] {
 		if s.Op.isSettlement() && s.Status == Applied && ep.contains(s.Span) && s.before(later.Span) {
 			unleased = max(unleased, s.Start)
 		}
 	}
-	// The later message had no lease before its first attempt, so a redrive before that attempt
-	// cannot explain the order. This holds only on a database without row locks. With row locks, a
-	// redriven message may also wait behind a row that is merely locked (O2).
+	// The later message had no lease before its first attempt, so a message redriven before then
+	// should have gone ahead of it. Check this only on a single-writer database. On other
+	// databases, a redriven message may also wait behind a message that an uncommitted claim has
+	// locked (O2).
 	if ep.singleWriter && later.Attempt == 1 && !ep.mayHave(Revoke, later.Payload, Span{0, later.End}) {
 		unleased = max(unleased, later.Start)
 	}

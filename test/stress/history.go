@@ -81,7 +81,8 @@ type Event struct {
 	Key     string
 	Attempt int32
 	Lease   time.Duration
-	// ReleaseOnClose means that the lease ends as soon as its Work stream breaks (T3).
+	// ReleaseOnClose means that the lease ends as soon as the gRPC stream that delivered the
+	// message breaks (T3).
 	ReleaseOnClose bool
 
 	// These fields describe the response to a settlement. Result holds the response fields that
@@ -131,8 +132,8 @@ type Snapshot struct {
 
 // History records what clients observed. It is safe for concurrent use.
 type History struct {
-	// SingleWriter means that the database runs one write transaction at a time, which allows a
-	// stricter order check. Set it before the load starts.
+	// SingleWriter means that the database runs one write transaction at a time. [History.Check] is
+	// then stricter about the delivery order of redriven messages. Set it before the load starts.
 	SingleWriter bool
 
 	start time.Time
@@ -175,7 +176,7 @@ func (h *History) Do(e Event, send func(*Event)) Event {
 	return e
 }
 
-// Find returns the events that match, oldest first.
+// Find returns the events that match, in the order in which they were recorded.
 func (h *History) Find(match func(*Event) bool) (found []Event) {
 	h.locked(func() {
 		for _, e := range h.events {

@@ -1,6 +1,6 @@
-// Command queuebox-bench compares QueueBox with other queues. The queues take turns running the
-// same workload on one temporary PostgreSQL server. Run it with `make bench-peers`; see
-// docs/internals/benchmarks.md.
+// Command queuebox-bench compares QueueBox with other queue systems, which take turns running the
+// same workload. Those that need a database share one temporary PostgreSQL server. Run the command
+// with `make bench-peers`; see docs/internals/benchmarks.md.
 package main
 
 import (
@@ -30,7 +30,8 @@ type commands struct {
 }
 
 func main() {
-	// Handle SIGHUP so that closing the terminal also cleans up.
+	// Handle SIGHUP so that closing the terminal also stops the child processes and removes the
+	// temporary files.
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM, syscall.SIGHUP)
 	defer stop()
 	var c commands

@@ -167,8 +167,8 @@ func (s *session) completed(ctx context.Context, i *instance) (t drive.Totals, e
 	return t, err
 }
 
-// verify checks that the database holds a completed message for each one that the client enqueued,
-// and that the messages that failed were retried.
+// verify checks that the numbers of completed and retried messages in i's database equal the totals
+// that the load generator reported.
 func (s *session) verify(ctx context.Context, i *instance, client drive.Totals) error {
 	stored, err := s.completed(ctx, i)
 	if err == nil && stored != client {

@@ -122,8 +122,8 @@ func (c *runCmd) withDefaults(m *measure) *runCmd {
 	}
 	out := *c
 	if c.Quick && m.profile != nil {
-		// Shorten the measurement to keep --quick fast. The production workload spends an extra
-		// second after the measurement waiting for its last retry.
+		// Shorten the warm-up and the measurement to keep --quick fast. This offsets the extra
+		// second that the production workload spends waiting for its last retry.
 		out.Window, out.Warmup = c.Window/4, c.Warmup/4
 		return &out
 	}
@@ -221,7 +221,7 @@ func (c *runCmd) take(ctx context.Context, s *session, m *measure) (*report.Meas
 			continue
 		}
 		result.Version, r.command = r.system.version(ctx), s.command(r.system)
-		if x.do == drive.Burn || m.profile != nil { // these prepare a database for each window
+		if x.do == drive.Burn || m.profile != nil { // c.once prepares a new database every round
 			all = append(all, r)
 			continue
 		}
@@ -298,8 +298,8 @@ func (c *runCmd) prepare(ctx context.Context, s *session, m *measure, r *running
 	return err
 }
 
-// backlogFor returns the number of messages to enqueue before scenario m starts. This is the
-// --backlog flag, capped at m.backlog if that is set.
+// backlogFor returns the number of messages to enqueue before scenario m starts. This is zero for
+// the production workload. Otherwise it is the --backlog flag, capped at m.backlog if that is set.
 func (c *runCmd) backlogFor(m *measure) int {
 	if m.profile != nil {
 		return 0

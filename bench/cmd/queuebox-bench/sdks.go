@@ -103,7 +103,8 @@ func (c *sdksCmd) build(ctx context.Context, s *session, source, name string) ([
 		classpath := sdk + "/lib/*:" + s.dir
 		return []string{"java", "-Xmx256m", "-cp", classpath, "Noop"}, execute(ctx, "javac", "-cp", classpath, "-d", s.dir, programs+"/Noop.java")
 	case "typescript":
-		// Node.js resolves packages relative to the program.
+		// Copy the script into the SDK directory, because Node.js resolves imports relative to the
+		// script.
 		return []string{s.node.node(), "--expose-gc", sdk + "/noop.mjs"}, execute(ctx, "cp", programs+"/noop.mjs", sdk)
 	default:
 		return []string{sdk + "/venv/bin/python", programs + "/noop.py", name}, nil
@@ -113,7 +114,7 @@ func (c *sdksCmd) build(ctx context.Context, s *session, source, name string) ([
 // execute runs a program. If the program fails, the error includes its output.
 func execute(ctx context.Context, program string, args ...string) error {
 	cmd := exec.CommandContext(ctx, program, args...)
-	cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGTERM) } // lets a script remove its files
+	cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGTERM) } // unlike SIGKILL, lets the program clean up
 	if out, err := cmd.CombinedOutput(); err != nil {
 		return fmt.Errorf("%s: %w\n%s", cmd, err, out)
 	}

@@ -113,7 +113,7 @@ func (w *sdkWorker) fill(ctx context.Context) error {
 	return s.postgres.Exec(ctx, w.instance.database, "ANALYZE")
 }
 
-// round enqueues a backlog and measures the worker while it drains it. Rounds start at 0.
+// round enqueues a backlog and measures how fast the worker drains it. Rounds are numbered from 0.
 func (w *sdkWorker) round(ctx context.Context, round int) (*report.Window, error) {
 	if err := w.fill(ctx); err != nil {
 		return nil, err

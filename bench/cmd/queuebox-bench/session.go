@@ -110,7 +110,8 @@ func sourceDir(named string) (string, error) {
 	}
 }
 
-// revision returns the output of git describe for source, or "unknown".
+// revision returns the output of git describe for the directory source. It returns a placeholder if
+// source is empty or git fails.
 func revision(ctx context.Context, source string) string {
 	if source == "" {
 		return "of --server-binary"
@@ -151,7 +152,8 @@ func moduleVersion(path string) string {
 	return name
 }
 
-// command returns the command line of a system's load generator, without the spec argument.
+// command returns the command line of a system's load generator. The caller must append a
+// JSON-encoded drive.Spec as the last argument.
 func (s *session) command(of system) []string {
 	if f, ok := of.(external); ok {
 		return f.command()

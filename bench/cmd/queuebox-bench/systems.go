@@ -39,7 +39,8 @@ func (i *instance) serverID() int {
 
 // system sets up and runs one kind of queue.
 type system interface {
-	// missing returns an error that names any software that must be installed.
+	// missing returns an error if software that the system needs is unavailable. It may try to
+	// install the software first.
 	missing(ctx context.Context) error
 	version(ctx context.Context) string
 	// prepare creates the database and schema.
@@ -50,7 +51,8 @@ type system interface {
 	stop(i *instance)
 }
 
-// external is a system whose load generator is a separate program.
+// external is a system that supplies its own load generator program instead of using "queuebox-bench
+// drive".
 type external interface{ command() []string }
 
 // systems returns all systems by name.

@@ -16,13 +16,14 @@ import (
 	"github.com/queuebox/queuebox/bench/cmd/queuebox-bench/report"
 )
 
-// skippedError carries the reason why a client cannot run.
+// skippedError carries the reason why a load generator cannot run the requested workload.
 type skippedError struct{ reason string }
 
 func (e *skippedError) Error() string { return e.reason }
 
-// costs holds cumulative CPU seconds and database counters at one point in time. It omits the load
-// generator, which may already have exited and therefore reports its own CPU time.
+// costs holds cumulative CPU seconds and database counters at one point in time. It has no field for
+// the load generator's CPU time, because that process may have exited before the reading. The load
+// generator reports its own CPU time in [drive.Event] instead.
 type costs struct {
 	server, database, proxy float64
 	// machine is the CPU time of all processes on the machine.
@@ -83,8 +84,9 @@ func loadBefore() float64 {
 	return load
 }
 
-// window runs a client process and records resource usage between its begin and end events. It
-// returns nil if the client measured nothing, as with drive.Fill.
+// window runs a load generator process and returns its result, along with the resources used between
+// its [drive.EventBegin] and [drive.EventEnd] events. The result is nil if the process measured
+// nothing, as with [drive.Fill].
 func (s *session) window(ctx context.Context, command []string, spec drive.Spec, i *instance) (*report.Window, error) {
 	load := loadBefore()
 	text, err := json.Marshal(spec)

@@ -80,8 +80,8 @@ func (d *demo) pausedWorker(ctx context.Context) error {
 	return nil
 }
 
-// startPaused starts a pausedworker and waits until it has claimed a message and called the
-// downstream service.
+// startPaused starts the pausedworker program and waits until it has claimed a message and called
+// the downstream service. It does not suspend the process; the caller does.
 func (d *demo) startPaused(ctx context.Context, name string, args ...string) (*process, error) {
 	args = append(args, "-server", d.address, "-queue", pausedQueue, "-worker-id", name, "-downstream", d.downstream.url+"/"+pausedQueue+"/held/"+name)
 	p, err := d.start(name, d.root, func(line string) { d.logf("%-8s %s", name, line) }, filepath.Join(d.tmp, "pausedworker"), args...)

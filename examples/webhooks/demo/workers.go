@@ -23,7 +23,7 @@ type workerProcess struct {
 
 // process starts the workers, runs the producer twice and waits until every message is finished.
 func (d *demo) process(ctx context.Context) error {
-	// Start the workers first so that all of them receive messages.
+	// Start the workers before the producer, so that every worker receives some messages.
 	workers, err := d.startWorkers(ctx)
 	if err != nil {
 		return err

@@ -1,7 +1,9 @@
-// Command pausedworker claims, processes and completes one message. The demo suspends it until its
-// lease expires, to show that it can then no longer complete the message. By default it uses the
-// generated gRPC stubs and sends Complete anyway, which the server rejects. With -client it uses
-// the Go client, which detects the expiry and sends nothing.
+// Command pausedworker claims, processes and completes one message. The demo suspends this process
+// until the lease expires, to show that a worker cannot complete a message after its lease ends.
+//
+// By default, pausedworker uses the generated gRPC stubs and sends Complete despite the expiry, and
+// the server rejects the request. With -client, pausedworker uses the Go client, which detects the
+// expiry and does not send Complete.
 package main
 
 import (
@@ -114,8 +116,8 @@ func explain(err error) string {
 	return b.String()
 }
 
-// runClient processes the message with the Go client, which cancels the handle's context when the
-// lease expires.
+// runClient claims and processes one message with the Go client. The client returns a
+// [queuebox.Handle] for the message and cancels the handle's context if the lease expires.
 //
 //nolint:contextcheck // the handle's context derives from ctx
 func (o options) runClient(ctx context.Context) error {

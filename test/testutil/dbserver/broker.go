@@ -24,15 +24,17 @@ const (
 	BrokerPassword = "broker-password"
 )
 
-// Broker is a single-node message broker. It writes a message to the operating system before it
-// acknowledges it, so acknowledged messages survive [Server.Kill]. It does not support SQL methods.
+// Broker is a single-node message broker. The broker writes each message to a file before
+// acknowledging it, so acknowledged messages survive [Server.Kill]. Do not call [Server.Exec] or
+// [Server.Query] on a Broker.
 type Broker struct {
 	*Server
 
 	// URL is the client address without TLS: a URL, or "host:port" for Kafka. It includes a password
 	// only if the broker requires one.
 	URL string
-	// TLSAddr is the "host:port" that accepts TLS. CAFile is the PEM file that verifies it.
+	// TLSAddr is the "host:port" that accepts TLS. CAFile is the PEM file of the certificate
+	// authority that signed the broker's certificate.
 	TLSAddr, CAFile string
 
 	newCommand func() *exec.Cmd
@@ -81,8 +83,8 @@ no_auth_user: anonymous
 `)
 }
 
-// StartNATSWith starts nats-server with JetStream and the given lines of configuration. In them, $PEM
-// is the file with the server's certificate and key.
+// StartNATSWith starts nats-server with JetStream and appends settings to its configuration file.
+// In settings, $PEM expands to the path of the file with the server's certificate and key.
 func StartNATSWith(t testing.TB, settings string) *Broker {
 	t.Helper()
 	program := need.Program(t, "nats-server")
@@ -97,15 +99,16 @@ jetstream: {store_dir: "$DATA"}
 	return b
 }
 
-// StartRabbitMQ starts RabbitMQ, which always requires the password. QUEUEBOX_TEST_RABBITMQ_BIN
-// names the directory that contains rabbitmq-server and epmd.
+// StartRabbitMQ starts RabbitMQ. Clients must log in with [BrokerUser] and [BrokerPassword].
+// QUEUEBOX_TEST_RABBITMQ_BIN names the directory that contains rabbitmq-server and epmd.
 func StartRabbitMQ(t testing.TB) *Broker {
 	t.Helper()
 	bin := os.Getenv("QUEUEBOX_TEST_RABBITMQ_BIN")
 	if bin == "" {
 		need.Missing(t, "rabbitmq", "set QUEUEBOX_TEST_RABBITMQ_BIN")
 	}
-	// Erlang would otherwise start its port mapper as a daemon, which would outlive the test.
+	// Start epmd, Erlang's port mapper, first. Otherwise Erlang would start it as a daemon, which
+	// would outlive the test.
 	epmd := &Broker{readyText: "entering the main select() loop"}
 	epmd.Server = newServer(t, epmd, Options{BinDir: bin})
 	epmd.newCommand = func() *exec.Cmd {
@@ -154,9 +157,10 @@ func (b *Broker) RabbitMQCtl(t testing.TB, args ...string) {
 	require.NoError(t, err, "%s", output)
 }
 
-// StartKafka starts Apache Kafka. It does not create topics automatically. Its TLS listener requires
-// the password, with SASL PLAIN, SCRAM-SHA-256 or SCRAM-SHA-512. QUEUEBOX_TEST_KAFKA_LIBS names the
-// directory of its JAR files: either libs in a Kafka distribution, or the result of
+// StartKafka starts Apache Kafka with automatic topic creation disabled. The TLS listener requires
+// [BrokerUser] and [BrokerPassword], with SASL PLAIN, SCRAM-SHA-256 or SCRAM-SHA-512.
+// QUEUEBOX_TEST_KAFKA_LIBS names the directory of Kafka's JAR files. Use the libs directory of a
+// Kafka distribution, or create a directory with
 //
 //	mvn -f kafka-pom.xml dependency:copy-dependencies -DoutputDirectory=DIR
 func StartKafka(t testing.TB) *Broker {
@@ -168,7 +172,8 @@ func StartKafka(t testing.TB) *Broker {
 	program := need.Program(t, "java")
 	b := newBroker(t, "", "Kafka Server started")
 	b.URL = b.Addr()
-	// After SIGKILL, the broker cannot register again until its previous session has timed out.
+	// broker.session.timeout.ms is short to speed up restarts. After SIGKILL, the broker cannot
+	// register with the controller again until its previous session has timed out.
 	config := b.configure("server.properties", fmt.Sprintf(`
 process.roles=broker,controller
 node.id=1

@@ -2,9 +2,10 @@
 // test can configure, stop, kill and restart them. Use package testdb if an empty database on a
 // shared server is enough.
 //
-// Servers listen on 127.0.0.1 and are removed when the test ends. Databases require no password. The
-// test is skipped under "go test -short". If a program is missing, package need skips or fails it.
-// Methods report errors by failing the test, so call them from the test's goroutine.
+// Servers listen on 127.0.0.1 and are removed when the test ends. Databases require no password. A
+// test that starts a server is skipped under "go test -short". If the server program is not
+// installed, [need.Missing] skips or fails the test. Methods report errors by failing the test, so
+// call them from the test's goroutine.
 package dbserver
 
 import (
@@ -29,14 +30,16 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/need"
 )
 
-// timeout limits each wait. It only detects hangs; RabbitMQ can take minutes to start on a busy machine.
+// timeout limits each wait for a server. It is long because RabbitMQ can take minutes to start on a
+// busy machine.
 const timeout = 5 * time.Minute
 
 // Options configures a server. The zero value selects a small server with durable commits.
 type Options struct {
 	// Settings overrides configuration parameters. Values are unquoted: {"max_connections": "20"}.
 	Settings map[string]string
-	// BinDir is the directory that contains the server program. The default is the installed one.
+	// BinDir is the directory that contains the server program. If it is empty, the function that
+	// starts the server looks for an installed program.
 	BinDir string
 	// FakeClock runs the server under libfaketime, which [Server.SetClockOffset] requires.
 	FakeClock bool

@@ -17,7 +17,8 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/need"
 )
 
-// MariaDB is a MariaDB server. Its superuser is root. Write setting names with underscores.
+// MariaDB is a MariaDB server. Its superuser is root. Names in Options.Settings must use
+// underscores, not hyphens.
 type MariaDB struct{ *Server }
 
 // StartMariaDB creates a data directory and starts a server on it.
@@ -80,8 +81,8 @@ func (m *MariaDB) CreateDatabase(name string) string {
 	return m.URL(name)
 }
 
-// Clone returns a stopped physical copy of the server that belongs to test t. The copy has its own
-// port and no clock offset. If the server is running, Clone stops it for the duration of the copy.
+// Clone returns a stopped physical copy of m, which is removed when test t ends. The copy has its
+// own port and no clock offset. If m is running, Clone stops it while copying the files.
 func (m *MariaDB) Clone(t testing.TB) *MariaDB {
 	t.Helper()
 	c := newMariaDB(t, m.Options)
@@ -93,9 +94,9 @@ func (m *MariaDB) Clone(t testing.TB) *MariaDB {
 	return c
 }
 
-// StartStandby starts a replica of m with read_only set. The root user can still write to it.
-// StartStandby restarts m to copy the data and to enable the binary log. If r.Synchronous is set,
-// the replica uses semisynchronous replication.
+// StartStandby starts a standby of m with read_only set. The root user can still write to the
+// standby. StartStandby restarts m to copy the data and to enable the binary log. If r.Synchronous
+// is set, the standby uses semisynchronous replication.
 func (m *MariaDB) StartStandby(r Replication) *MariaDB {
 	m.t.Helper()
 	m.Settings["log_bin"], m.Settings["log_slave_updates"] = "binlog", "ON"
@@ -116,7 +117,7 @@ func (m *MariaDB) StartStandby(r Replication) *MariaDB {
 	return s
 }
 
-// CatchUp waits until the replica m has applied everything that primary has committed.
+// CatchUp waits until the standby m has applied everything that primary has committed.
 func (m *MariaDB) CatchUp(primary *MariaDB) {
 	m.t.Helper()
 	m.waitForGTID(primary.Query("SELECT @@gtid_binlog_pos"))
@@ -127,8 +128,8 @@ func (m *MariaDB) waitForGTID(position string) {
 	m.waitFor("GTID "+position, func() bool { return m.Query("SELECT master_gtid_wait('"+position+"', 0)") == "0" })
 }
 
-// Promote applies what the replica m has received and makes it writable. It does not stop the old
-// primary.
+// Promote waits until the standby m has applied the transactions that it has received, and then
+// makes m writable. Promote does not stop the old primary.
 func (m *MariaDB) Promote() {
 	m.t.Helper()
 	m.Exec("STOP SLAVE IO_THREAD")

@@ -56,9 +56,9 @@ func newMongoDB(t testing.TB, o Options, program string) *MongoDB {
 	return m
 }
 
-// bypassFaketime is the C source of a library that keeps libfaketime from intercepting the calls
-// that MongoDB's allocator makes while it initializes. libfaketime allocates memory on its first
-// call, so without this library it would deadlock with the allocator.
+// bypassFaketime is the C source of a library that prevents a deadlock when MongoDB starts under
+// libfaketime. MongoDB's allocator calls time functions while it initializes, and libfaketime
+// allocates memory when it is first called. The library sends those calls directly to the kernel.
 const bypassFaketime = `#define _GNU_SOURCE
 #include <dlfcn.h>
 #include <poll.h>
@@ -236,15 +236,15 @@ type MongoCluster struct {
 	Config *MongoReplicaSet
 	// Shards are named shard0, shard1 and so on.
 	Shards []*MongoReplicaSet
-	// Router is the mongos that URL names.
+	// Router is the mongos whose address appears in [MongoCluster.URL].
 	Router *MongoDB
 
 	t       testing.TB
 	options Options
 }
 
-// StartMongoCluster starts a config server, a mongos and one shard for each element of shardNodes,
-// which is the size of that shard. The options apply to the nodes of the shards.
+// StartMongoCluster starts a config server, a mongos and len(shardNodes) shards. Shard i has
+// shardNodes[i] nodes. The options apply to the nodes of the shards.
 func StartMongoCluster(t testing.TB, o Options, shardNodes ...int) *MongoCluster {
 	t.Helper()
 	c := &MongoCluster{t: t, options: o}

@@ -93,8 +93,8 @@ func (p *Postgres) CreateDatabase(name string) string {
 	return p.URL(name)
 }
 
-// Clone returns a stopped physical copy of the server that belongs to test t. The copy has its own
-// port and no clock offset. If the server is running, Clone uses pg_basebackup.
+// Clone returns a stopped physical copy of p, which is removed when test t ends. The copy has its
+// own port and no clock offset. If p is running, Clone uses pg_basebackup.
 func (p *Postgres) Clone(t testing.TB) *Postgres {
 	t.Helper()
 	c := newPostgres(t, p.Options)

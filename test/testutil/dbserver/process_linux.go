@@ -13,8 +13,8 @@ import (
 	"time"
 )
 
-// nobody is the user and group id of the servers if the test runs as root. The servers refuse to
-// run as root.
+// nobody is the user and group id of the servers if the test runs as root. Some servers, such as
+// PostgreSQL, refuse to run as root.
 const nobody = 65534
 
 // processAttributes drops root privileges. It also makes the kernel send onParentExit to the
@@ -35,7 +35,8 @@ func chown(path string) error {
 	return os.Chown(path, nobody, nobody)
 }
 
-// tempRoot returns the parent of all data directories. It prefers a memory file system.
+// tempRoot returns the default parent of the servers' directories. It prefers the memory file
+// system /dev/shm if more than 4 GiB are free there.
 func tempRoot() string {
 	var fs syscall.Statfs_t
 	if syscall.Statfs("/dev/shm", &fs) == nil && fs.Bavail*uint64(fs.Bsize) > 4<<30 {

@@ -49,9 +49,8 @@ func Slow(tb testing.TB, reason string) {
 	}
 }
 
-// FullSize skips the test unless QUEUEBOX_TEST_FULL_SIZE is set. Use it for a long test whose
-// subject is a test suite or a benchmark rather than the server's contract. The reason says what
-// takes the time.
+// FullSize skips the test unless QUEUEBOX_TEST_FULL_SIZE is set. Use it for a long test that checks
+// a test suite or a benchmark, not the server itself. The reason says why the test is slow.
 func FullSize(tb testing.TB, reason string) {
 	tb.Helper()
 	if !Size(false, true) {

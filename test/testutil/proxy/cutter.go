@@ -33,7 +33,9 @@ func (s Statement) Contains(text string) bool {
 	return holds(s.SQL) || slices.ContainsFunc(s.Earlier, holds)
 }
 
-// Commits reports whether the statement is a COMMIT, an autocommitted write or a whole transaction.
+// Commits reports whether the statement commits a transaction. That is true of COMMIT, of a write
+// outside an explicit transaction, and of a multi-statement query that both begins and commits a
+// transaction.
 func (s Statement) Commits() bool {
 	switch {
 	case keyword(s.SQL) == "COMMIT", isWholeTransaction(s.SQL):
@@ -136,13 +138,13 @@ type protocol interface {
 	next(pending []byte) (sql string, rest []byte, ok bool)
 	// observe receives the database output that is forwarded to the client.
 	observe(response []byte)
-	// responseComplete consumes part of a response and reports whether it is complete, which proves
-	// that the database has executed the statement.
+	// responseComplete consumes the next chunk of a response. It reports whether enough of the
+	// response has arrived to prove that the database has executed the statement.
 	responseComplete(response []byte) bool
 }
 
-// tap parses the traffic of one connection to find the statement at which [Proxy.CutAt] should
-// break it.
+// tap parses the traffic of one connection and breaks the connection at the statement selected by
+// [Proxy.CutAt].
 type tap struct {
 	proxy *Proxy
 	link  *link

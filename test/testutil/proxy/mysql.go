@@ -10,8 +10,8 @@ import (
 // not.
 type mysql struct {
 	mu sync.Mutex
-	// preparing is the SQL that the client has asked to prepare, until the server responds with a
-	// statement id.
+	// preparing is the SQL that the client has asked to prepare. It is cleared when the server
+	// responds.
 	preparing       string
 	prepared        map[uint32]string
 	prepareResponse []byte // the bytes received so far
@@ -69,7 +69,8 @@ func (m *mysql) command(kind byte, body []byte) string {
 	return ""
 }
 
-// observe extracts the statement id, which follows the zero status byte of a prepare response.
+// observe looks for the response to a prepare command and records the prepared SQL under its
+// statement id. In that response, a zero status byte means success and is followed by the id.
 func (m *mysql) observe(response []byte) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -86,9 +87,9 @@ func (m *mysql) observe(response []byte) {
 	m.preparing, m.prepareResponse = "", nil
 }
 
-// responseComplete reports whether the server has executed the query. It skips the OK packets that
-// announce more results, which answer the earlier writes of a multi-statement query. It returns
-// true once any other packet has arrived in full.
+// responseComplete reports whether the server has executed the query. In a multi-statement query,
+// the server answers each write except a final one with an OK packet that announces more results.
+// responseComplete skips those packets and returns true once any other packet has arrived in full.
 func (m *mysql) responseComplete(response []byte) bool {
 	m.tail = append(m.tail, response...)
 	for {

@@ -176,8 +176,8 @@ func (p *Proxy) Accepted() int {
 	return p.accepted
 }
 
-// RoundTrips returns the number of times that a client has begun to send a request, on all
-// connections. Data that a client sends before it receives a response counts as one request.
+// RoundTrips returns the number of requests that clients have begun to send, summed over all
+// connections. All the data that a client sends between two responses counts as one request.
 func (p *Proxy) RoundTrips() int { return int(p.trips.Load()) }
 
 // signal wakes the goroutines blocked in waitToForward. The caller must hold p.mu.
@@ -215,8 +215,9 @@ func (p *Proxy) serve(client net.Conn) {
 	}
 	l := &link{client: client, server: server}
 	p.mu.Lock()
-	// Reject the connection if Retarget or Refuse was called during the dial. A call to Cut during
-	// the dial would have missed this connection, because it is not in p.links yet.
+	// Check again for Close, Refuse and Retarget, which may have been called during the dial. Tests
+	// call Cut afterwards to reset the open connections, but Cut cannot reset this one until it is
+	// in p.links.
 	reject, t := p.closed || p.refuse || p.target != target, newTap(p, l)
 	if !reject {
 		p.links[l] = struct{}{}
@@ -256,7 +257,8 @@ func (p *Proxy) copy(dst, src net.Conn, inspect func([]byte) bool, l *link) {
 			}
 		}
 		if err != nil {
-			// Propagate a half-close, because the sender may still be reading.
+			// After EOF, close only the write side of dst, because the peer on src may still be
+			// reading.
 			if tcp, ok := dst.(*net.TCPConn); ok && errors.Is(err, io.EOF) {
 				_ = tcp.CloseWrite()
 			} else {

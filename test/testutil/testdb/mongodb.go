@@ -14,7 +14,8 @@ func MongoDB(t testing.TB) string {
 	u := server(t, "mongodb", EnvMongoDB, " or use scripts/with-mongodb")
 	name := newName()
 	u.Path = "/" + name
-	// The store's default of 3 seconds can be too short to connect on a busy machine.
+	// The MongoDB backend's default server selection timeout, 3 seconds, can be too short on a busy
+	// machine.
 	if query := u.Query(); !query.Has("serverSelectionTimeoutMS") {
 		query.Set("serverSelectionTimeoutMS", "30000")
 		u.RawQuery = query.Encode()

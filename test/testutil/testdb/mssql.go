@@ -19,7 +19,8 @@ func MSSQL(t testing.TB) string {
 	u := server(t, "mssql", EnvMSSQL, "")
 	admin, name := u.String(), newName()
 	onMSSQL(t, admin, "CREATE DATABASE "+name)
-	// Tests inspect the database with snapshot isolation. Other sessions are unaffected.
+	// Allow snapshot isolation, which tests use to inspect the database. This setting does not
+	// change the default isolation level.
 	onMSSQL(t, admin, "ALTER DATABASE "+name+" SET ALLOW_SNAPSHOT_ISOLATION ON")
 	if os.Getenv(EnvMSSQLSnapshot) == "on" {
 		onMSSQL(t, admin, "ALTER DATABASE "+name+" SET READ_COMMITTED_SNAPSHOT ON WITH ROLLBACK IMMEDIATE")

@@ -67,7 +67,7 @@ func sessionsOf(ctx context.Context, conn *sql.Conn, name string) (ids []int64, 
 }
 
 // MySQLConfig converts mysql://user:password@host:port/database to a driver configuration. It
-// ignores query parameters, which configure the backend.
+// ignores the URL's query parameters, which are options for QueueBox's MySQL backend.
 func MySQLConfig(u *url.URL) *mysql.Config {
 	c := mysql.NewConfig()
 	c.Net, c.Addr = "tcp", u.Host

@@ -55,7 +55,8 @@ func adminContext() (context.Context, context.CancelFunc) {
 	return context.WithTimeout(context.Background(), time.Minute)
 }
 
-// SchemaVersion returns the number of migrations of the backend in the current directory.
+// SchemaVersion returns the latest schema version of the storage backend under test, which is the
+// number of files in ./migrations.
 func SchemaVersion(t testing.TB) int64 {
 	t.Helper()
 	files, err := os.ReadDir("migrations")

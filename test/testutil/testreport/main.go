@@ -113,8 +113,8 @@ func (r *report) fail(name string, output []string) {
 	r.failed = append(r.failed, strings.Join(excerpt, "\n      "))
 }
 
-// skipReason returns the last message that a skipped test logged. It returns the same text for all
-// tests skipped as slow, so that the summary groups them.
+// skipReason returns the last message that a skipped test logged. It replaces every message that
+// starts with "slow:" with one fixed text, so that the summary groups those tests.
 func skipReason(output []string) string {
 	var reason string
 	for _, line := range output {

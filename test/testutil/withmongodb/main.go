@@ -1,6 +1,6 @@
-// Withmongodb runs a command with a temporary MongoDB deployment. It is the body of
-// scripts/with-mongodb. It is written in Go because the MongoDB server packages contain no shell
-// that could initiate a replica set.
+// Withmongodb runs a command with a temporary MongoDB deployment. scripts/with-mongodb builds and
+// runs this program. A shell script alone could not initiate the replica set, because the MongoDB
+// server packages do not include a client such as mongosh.
 package main
 
 import (
@@ -58,8 +58,8 @@ func run(p *process, sharded bool, args []string) int {
 	return 0
 }
 
-// process implements the methods of testing.TB that package dbserver calls. The servers belong to
-// this process as they would to a test.
+// process implements the methods of testing.TB that package dbserver calls, so that dbserver can
+// start servers outside a test. The exit method runs the cleanups that stop those servers.
 type process struct {
 	testing.TB
 	cleanups []func()

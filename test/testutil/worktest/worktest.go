@@ -45,7 +45,8 @@ func (s Stream) Next() *queueboxv1.WorkResponse {
 	return out
 }
 
-// Take receives exactly n deliveries. Any other kind of frame fails the test.
+// Take receives frames until it has n claimed messages, and returns the messages. It fails the test
+// if a frame is not a delivery or if the frames contain more than n messages in total.
 func (s Stream) Take(n int) []*queueboxv1.ClaimedMessage {
 	s.tb.Helper()
 	var out []*queueboxv1.ClaimedMessage

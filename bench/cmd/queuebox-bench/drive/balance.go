@@ -6,9 +6,10 @@ import (
 	"golang.org/x/sync/semaphore"
 )
 
-// balance keeps the backlog constant when producers and workers run independently. Workers may
-// handle only as many messages as producers have added, and producers block when they are too far
-// ahead. The measured rate is therefore that of the slower side.
+// balance keeps the size of a prefilled queue nearly constant while producers and workers run
+// independently. A worker may handle a message only after a producer has enqueued a replacement.
+// Producers block when they get too far ahead of the workers. The measured rate is therefore that of
+// the slower side.
 type balance struct {
 	room, tokens *semaphore.Weighted
 }

@@ -9,8 +9,8 @@ import (
 // Bodies describes the payload contents. Benchmark reports include this description.
 const Bodies = "random text"
 
-// bodies is a pool of payloads generated before measurement starts. They are random so that
-// PostgreSQL cannot compress them, and text because some queues accept only JSON.
+// bodies is a pool of payloads generated before measurement starts. The payloads are random so that
+// PostgreSQL cannot compress them. They are text because some queues accept only JSON.
 type bodies struct {
 	texts  []string
 	raw    [][]byte // texts as byte slices

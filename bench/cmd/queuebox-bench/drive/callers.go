@@ -16,7 +16,7 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-// connections is the number of gRPC connections that a client process uses.
+// connections is the number of gRPC connections that dial opens.
 const connections = 4
 
 // stubs bundles the service clients of one connection.
@@ -212,7 +212,8 @@ func settled(results []*queueboxv1.SettleResult) error {
 	return nil
 }
 
-// latency enqueues at a fixed rate while unary claims wait for the messages.
+// latency measures the time from enqueue until a worker receives the message. It enqueues rate
+// messages per second while the workers long-poll with Claim.
 func (c *callers) latency(ctx context.Context, rate int, m *Meter) error {
 	started := newStarts(m, c.spec.Payload)
 	return runGroup(ctx, c.callers+1, func(ctx context.Context, i int) error {

@@ -42,7 +42,8 @@ func (*echo) BatchEnqueue(context.Context, *queueboxv1.BatchEnqueueRequest) (*qu
 	return &queueboxv1.BatchEnqueueResponse{}, nil
 }
 
-// ServeEcho runs the echo server until ctx is done.
+// ServeEcho runs a fake QueueBox server until ctx is done. The server returns canned responses and
+// uses no database. The payload argument is the payload size of claimed messages, in bytes.
 func ServeEcho(ctx context.Context, address string, payload int) error {
 	lis, err := new(net.ListenConfig).Listen(ctx, "tcp", address)
 	if err != nil {

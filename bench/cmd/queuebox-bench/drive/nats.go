@@ -23,7 +23,8 @@ const (
 	natsBatch   = 100
 	natsSubject = "bench"
 	natsStream  = "BENCH"
-	// natsTimeout is the timeout of each NATS request. It is much longer than a measurement window.
+	// natsTimeout is the timeout of each NATS request. It is much longer than the default
+	// measurement window.
 	natsTimeout = 30 * time.Second
 )
 

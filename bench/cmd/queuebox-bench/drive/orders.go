@@ -12,8 +12,8 @@ import (
 // OrderBodies describes the production profile's payloads in benchmark reports.
 const OrderBodies = "JSON (an order with line items)"
 
-// event is the payload of a message in the production profile. Every contender encodes it as JSON
-// and decodes it for the handler.
+// event is the payload of a message in the production profile. The client of each queue under test
+// encodes it as JSON and decodes it for the handler.
 type event struct {
 	// Key is a random UUID, and the message's idempotency key.
 	Key string `json:"key" river:"unique"`
@@ -46,7 +46,8 @@ type OrderItem struct {
 	Currency string `json:"currency"`
 }
 
-// Orders returns random orders. An event that contains one encodes to about size bytes.
+// Orders returns random orders. A JSON message payload that contains one order is about size bytes
+// long.
 func Orders(size int) []Order {
 	orders := make([]Order, 16)
 	for i := range orders {

@@ -45,12 +45,13 @@ type Totals struct {
 type application interface {
 	// enqueue adds e to the queue with the given index, unless that queue already has e.Key.
 	enqueue(ctx context.Context, queue int, e *event) error
-	// work consumes every queue until ctx is done. It stores all outcomes before it returns.
+	// work consumes every queue until ctx is done. It returns only after the result of every handler
+	// call is stored in the database.
 	work(ctx context.Context, handle handler) error
 	close()
 }
 
-// handler processes one attempt, counted from 1. An error requests a retry.
+// handler processes a message. The attempt number starts at 1. Returning an error requests a retry.
 type handler func(e *event, attempt int) error
 
 var errFirstAttempt = errors.New("simulated failure")
@@ -67,8 +68,9 @@ type production struct {
 	sent, retried, successful atomic.Int64
 }
 
-// runProduction measures one window of s.Profile. It then waits until every message is completed,
-// and reports the totals so that the caller can check them against the database.
+// runProduction runs the workload s.Profile for one measurement window and then waits until every
+// message is completed. Finally it writes the message counts to w, so that the parent process can
+// check them against the database.
 func runProduction(ctx context.Context, s Spec, w io.Writer, m *Meter, begin func()) error {
 	open := map[string]func(context.Context, Spec, int) (application, error){"queuebox": openQueueBoxApp, "river": openRiverApp}[s.Load]
 	if open == nil {
@@ -133,7 +135,8 @@ func (p *production) produce(ctx context.Context, rate int) error {
 	return calls.Wait()
 }
 
-// enqueue sends the next message. Messages and failures are spread evenly over the queues.
+// enqueue sends the next message. It spreads the messages, including those marked to fail their
+// first attempt, evenly over the queues.
 func (p *production) enqueue(ctx context.Context) error {
 	n := int(p.sent.Add(1) - 1)
 	queue, lap := n%len(p.Queues), n/len(p.Queues)
@@ -149,7 +152,7 @@ func (p *production) enqueue(ctx context.Context) error {
 	p.meter.Took(StepEnqueue, start)
 	if n == 0 {
 		// Send the first message twice to check deduplication. If the queue stores the duplicate,
-		// the totals will not match the database.
+		// the database will hold more messages than p.sent, which fails the benchmark.
 		return app.enqueue(ctx, queue, e)
 	}
 	return nil

@@ -13,7 +13,8 @@ import (
 	"github.com/riverqueue/river/rivermigrate"
 )
 
-// Settings from River's own benchmark, which its documentation recommends for throughput.
+// Settings of the River load generators. The first three come from River's own benchmark, "river
+// bench", and are tuned for throughput.
 const (
 	riverWorkers  = 2000
 	riverCooldown = 2 * time.Millisecond

@@ -11,7 +11,7 @@ import (
 	"github.com/queuebox/queuebox/bench/internal/cputime"
 )
 
-// ErrSkip indicates that the server or machine cannot run the requested workload.
+// ErrSkip indicates that the server or the load generator does not support the requested workload.
 var ErrSkip = errors.New("cannot run here")
 
 // load is a load generator, which sends traffic to one queue system.
@@ -46,9 +46,8 @@ func loads() map[string]func(context.Context, Spec) (load, error) {
 		"queuebox-worker-256":  workers{handlers: 256}.open,
 		"queuebox-worker-2000": workers{handlers: 2000}.open,
 		"queuebox-worker-json": workers{handlers: 256, json: true}.open,
-		// The two "-single" loads enqueue one message per RPC. Each uses as many producers as the
-		// load that it is compared with: the 256-caller unary load for the first, and
-		// "river-single" for the second.
+		// The next two loads enqueue one message per RPC. For a fair comparison, they use as many
+		// producers as "queuebox-unary-256" and "river-single", respectively.
 		"queuebox-worker-256-single":  workers{handlers: 256, single: 256}.open,
 		"queuebox-worker-2000-single": workers{handlers: 2000, single: riverInserters}.open,
 		"river":                       riverShape{}.open,

@@ -20,7 +20,7 @@ const (
 	Latency = "latency"
 )
 
-// Spec configures one client process.
+// Spec configures one load generator process.
 type Spec struct {
 	// Load names the load generator and its configuration.
 	Load string `json:"load"`
@@ -54,7 +54,7 @@ const (
 	EventDrained = "drained"
 )
 
-// Event is one line of a client process's output.
+// Event is one line of a load generator's standard output.
 type Event struct {
 	Event string `json:"event"`
 	// CPU is the process's cumulative CPU time in seconds.

@@ -34,8 +34,8 @@ func (s *starts) body(size int) []byte {
 	return text
 }
 
-// handle records the time elapsed since the payload body was enqueued. Handlers call it when they
-// start.
+// handle records the time since the message with the given payload was enqueued. Each message
+// handler calls it on entry.
 func (s *starts) handle(body []byte) {
 	digits, _, _ := bytes.Cut(body, []byte{' '})
 	n, err := strconv.ParseInt(string(digits), 10, 64)

@@ -121,7 +121,7 @@ func (t *tableShape) ids(ctx context.Context, sql string, args ...any) ([]int64,
 	return out, rows.Err()
 }
 
-// read claims n messages and scans every column, as a worker would.
+// read claims up to n messages and scans every column, as a worker would.
 func (t *tableShape) read(ctx context.Context, n int) ([]int64, error) {
 	rows, err := t.pool.Query(ctx, tableRead, n)
 	if err != nil {

@@ -4,7 +4,8 @@ package host
 
 import "syscall"
 
-// procAttr puts a child process in its own process group and runs it as owner, if not nil.
+// procAttr returns attributes that put a child process in its own process group. If owner is not
+// nil, the child runs as that user.
 func procAttr(owner *account) *syscall.SysProcAttr {
 	attr := &syscall.SysProcAttr{Setpgid: true}
 	if owner != nil {

@@ -12,12 +12,13 @@ import (
 	"github.com/jackc/pgx/v5"
 )
 
-// Delay forwards the connections that lis accepts to target, and adds delay to each round trip. It
-// closes lis and returns nil when ctx is done. Open connections last until either peer closes them.
+// Delay runs a TCP proxy from lis to target that adds delay to each round trip. It closes lis and
+// returns nil when ctx is done. Open connections last until either peer closes them.
 //
 // The whole delay is applied to requests and none to responses, which halves the number of timers.
-// Clients cannot observe the difference, because data that one client sends to another through the
-// server travels in one request and one response.
+// Clients see the same latency as with half the delay in each direction. This is true even for data
+// that one client sends to another through the server, because that data travels in one request and
+// one response.
 func Delay(ctx context.Context, lis net.Listener, target string, delay time.Duration) error {
 	defer context.AfterFunc(ctx, func() { _ = lis.Close() })()
 	for {
@@ -32,7 +33,8 @@ func Delay(ctx context.Context, lis net.Listener, target string, delay time.Dura
 	}
 }
 
-// forward serves one connection. After any error it closes the connection, which the client reports.
+// forward proxies one client connection to target. It does not report errors. It closes the
+// connection instead, so the failure appears as an error in the client.
 func forward(ctx context.Context, client net.Conn, target string, delay time.Duration) {
 	defer func() { _ = client.Close() }()
 	server, err := new(net.Dialer).DialContext(ctx, "tcp", target)
@@ -46,8 +48,8 @@ func forward(ctx context.Context, client net.Conn, target string, delay time.Dur
 	}
 	defer timer.close()
 	go func() {
-		// Hide the connections' types from io.Copy. It would use splice, which needs more system
-		// calls for small responses.
+		// Hide the connections' types from io.CopyBuffer. Otherwise it would use splice(2), which
+		// needs more system calls for small responses.
 		_, _ = io.CopyBuffer(struct{ io.Writer }{client}, struct{ io.Reader }{server}, make([]byte, chunkBytes))
 		_ = client.Close()
 	}()

@@ -22,7 +22,7 @@ func Load() (float64, error) {
 	return load, nil
 }
 
-// Busy returns the machine's total CPU time since boot, including kernel and steal time.
+// Busy returns the non-idle time of all CPUs since boot, including kernel and steal time.
 func Busy() (time.Duration, error) {
 	text, err := os.ReadFile("/proc/stat")
 	if err != nil {

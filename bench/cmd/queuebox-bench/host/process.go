@@ -117,7 +117,8 @@ func Listening(ctx context.Context, address string) bool {
 	return true
 }
 
-// Program finds an executable in PATH or in the usual directories for servers.
+// Program returns the path of the named executable. It searches PATH, then /usr/sbin,
+// /usr/local/sbin and /usr/local/bin.
 func Program(name string) (string, error) {
 	if path, err := exec.LookPath(name); err == nil {
 		return path, nil

@@ -186,8 +186,8 @@ func (m *Measure) span(f Figure) string {
 	return least + "–" + most
 }
 
-// ratios writes a table that compares each QueueBox configuration with each of the other queue
-// systems.
+// ratios writes a table that compares the throughput of each QueueBox configuration with that of
+// each other queue system. It does so only for the Throughput, Payload4K and Production scenarios.
 func (m *Measure) ratios(s *strings.Builder) {
 	if m.Name != Throughput && m.Name != Payload4K && m.Name != Production {
 		return

@@ -82,10 +82,13 @@ type Window struct {
 	// collection, or 0 if the runtime does not report it. Only the SDK benchmark sets them.
 	Resident float64 `json:"resident,omitempty"`
 	Heap     float64 `json:"heap,omitempty"`
-	// Only the production profile sets the remaining fields. RoundTrip is the median time of an
-	// empty query through the delay proxy before the load starts, in seconds. Verified holds the
-	// totals on which the client and the database agreed after the queues were drained.
-	// ServerPeak is the peak resident memory of the largest replica, in bytes.
+	// Only the production profile sets the remaining fields.
+	//   - ProxyCPU is the CPU time of the proxy that simulates network latency to the database.
+	//   - RoundTrip is the median time of an empty query through that proxy before the load starts,
+	//     in seconds.
+	//   - Verified holds the message counts on which the client and the database agreed after all
+	//     messages had been processed.
+	//   - ServerPeak is the highest resident memory that any replica reached, in bytes.
 	ProxyCPU   float64      `json:"proxy_cpu,omitempty"`
 	RoundTrip  float64      `json:"round_trip,omitempty"`
 	Verified   drive.Totals `json:"verified,omitzero"`
@@ -126,14 +129,15 @@ var (
 	WAL        Figure = func(w *Window) float64 { return w.per(w.WAL, float64(w.Messages)) }
 )
 
-// serverPeak returns the peak resident memory of the largest replica in MB.
+// serverPeak returns the highest resident memory that any replica reached, in MB.
 func (w *Window) serverPeak() float64 { return cmp.Or(w.ServerPeak/1e6, unknown) }
 
-// verified returns the number of messages that the database held as completed after the drain.
+// verified returns the number of messages that the database recorded as completed at the end of the
+// run.
 func (w *Window) verified() float64 { return cmp.Or(float64(w.Verified.Messages), unknown) }
 
-// Others returns the number of cores used by processes other than the client, server, database and
-// delay proxy.
+// Others returns the average number of cores used outside the benchmark's own processes, or -1 if
+// that is unknown.
 func (w *Window) Others() float64 {
 	if w.MachineCPU <= 0 || AllCPU(w) == unknown {
 		return unknown

@@ -15,8 +15,8 @@ const (
 	flatMessages = 500_000
 )
 
-// SDKTables renders the results of the SDK benchmark and its targets as Markdown. Each worker's
-// first window is the warm-up, which provides only the initial memory sample.
+// SDKTables renders the results of the SDK benchmark and its targets as Markdown. For each worker,
+// Windows[0] is the warm-up. It is used only as the baseline for memory growth.
 func SDKTables(workers []Contender) string {
 	var out strings.Builder
 	out.WriteString("| Worker | Messages/s | CPU µs per message, worker / server / database | Resident MiB, after warm-up / at end | Live heap MiB, after warm-up / at end |\n|---|--:|--:|--:|--:|\n")

@@ -149,7 +149,8 @@ func (r *Report) fullMeasure(name string) *Measure {
 }
 
 // Evaluate checks the results against every performance target. A target whose benchmarks did not
-// run is reported as not measured.
+// run is reported as not measured. Evaluate returns nil if the report is empty or contains only
+// --quick smoke tests.
 func (r *Report) Evaluate() []Evaluation {
 	if !slices.ContainsFunc(r.Measures, func(m Measure) bool { return !m.Quick }) {
 		return nil
@@ -215,7 +216,8 @@ func (r *Report) alone() Evaluation {
 	if ours == nil || bare == nil || echo == nil {
 		return v
 	}
-	// Add the two baseline latencies within each round.
+	// Add the two baseline latencies within each round. Store each total in Window.Seconds, so that
+	// CompareTwo can read it.
 	sum := Contender{}
 	for i := range bare.Windows {
 		for j := range echo.Windows {

@@ -1,4 +1,5 @@
-// Command workers is the no-op Go worker. See ../sdkworker.go for the protocol.
+// Command workers is the Go worker of the SDK benchmark. Its handler only counts messages. The
+// sdkWorker type in ../sdkworker.go describes the arguments, input and output of the process.
 package main
 
 import (

@@ -78,7 +78,8 @@ func (m message) options() []queuebox.EnqueueOption {
 	}
 }
 
-// emit writes one line. An os.File serializes concurrent writes.
+// emit writes line to standard output as JSON. Goroutines may call it concurrently, because os.File
+// serializes writes.
 func emit(line object) { check(json.NewEncoder(os.Stdout).Encode(line)) }
 
 func check(err error) {
