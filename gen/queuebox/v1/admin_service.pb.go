@@ -109,8 +109,8 @@ const (
 	// The queue has reached max_messages, so enqueues fail.
 	QueueCause_QUEUE_CAUSE_QUEUE_FULL QueueCause = 13
 	// The server is configured to forward the queue's messages to a webhook or message broker. The
-	// responding replica has suspended those deliveries because of repeated failures or a Retry-After
-	// response.
+	// replica that serves this call has suspended forwarding, because the destination failed
+	// repeatedly or responded with a Retry-After header.
 	QueueCause_QUEUE_CAUSE_DESTINATION_FAILING QueueCause = 14
 )
 
@@ -365,10 +365,11 @@ func (x *GetTransactionSqlRequest) GetQueue() string {
 // GetTransactionSqlResponse contains the SQL for client transactions, which are an application's
 // own database transactions that also enqueue or settle messages.
 //
-// A settlement statement writes an outcome to one message row and returns that outcome. If it
-// returns no row, the claim is lost and the application must roll back. The application must also
-// roll back after a serialization failure. After the commit, the server applies the settlements and
-// adds the enqueued messages to the queue.
+// The settlement statements are "complete", "retry" and "dead_letter". Each records an outcome in
+// the message's row and returns that outcome. If the statement returns no row, the claim is lost
+// and the application must roll back. The application must also roll back after a serialization
+// failure. After the commit, the server moves each settled message to its new state and adds the
+// enqueued messages to the queue.
 type GetTransactionSqlResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Version of the SQL interface. It changes whenever a statement or its parameters change.
@@ -442,10 +443,11 @@ type TransactionSql struct {
 	// The "postgres" dialect also has "notify", which the application may run just before COMMIT. The
 	// server then learns of the commit without waiting for its next database poll.
 	//
-	// The "postgres" and "mysql" dialects also have "take", "lock" and "unlock". The "take" statement
-	// claims one message and locks its row until the application's transaction ends. The "lock"
-	// statement tries to acquire a session-level advisory lock without waiting, and "unlock" releases
-	// that lock. See docs/concepts/claim-forms.md.
+	// The "postgres" and "mysql" dialects also have "take", "lock" and "unlock", for workers that
+	// protect a message with a database lock. The "take" statement claims one message and locks its
+	// row until the application's transaction ends. The "lock" statement tries to acquire a
+	// session-level advisory lock without waiting, and "unlock" releases that lock. See
+	// docs/concepts/claim-forms.md.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// SQL text, in the dialect's placeholder syntax.
 	Sql string `protobuf:"bytes,2,opt,name=sql,proto3" json:"sql,omitempty"`
@@ -506,15 +508,15 @@ func (x *TransactionSql) GetParameters() []string {
 	return nil
 }
 
-// RetryPolicy defines the exponential backoff for Retry calls without delay_ms. It does not apply
-// to expired leases, whose messages are claimable immediately.
+// RetryPolicy defines the exponential backoff for Retry calls without delay_ms. If a lease expires
+// instead, the message is claimable again without backoff.
 type RetryPolicy struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Delay after the first attempt, in milliseconds.
 	MinBackoffMs int64 `protobuf:"varint,1,opt,name=min_backoff_ms,json=minBackoffMs,proto3" json:"min_backoff_ms,omitempty"`
 	// Maximum delay, in milliseconds.
 	MaxBackoffMs int64 `protobuf:"varint,2,opt,name=max_backoff_ms,json=maxBackoffMs,proto3" json:"max_backoff_ms,omitempty"`
-	// Factor by which the delay grows with each attempt, from 1 to 10; 0 means 2.
+	// Factor by which the delay grows with each attempt, from 1 to 10; 0 uses the server's default.
 	Multiplier float64 `protobuf:"fixed64,3,opt,name=multiplier,proto3" json:"multiplier,omitempty"`
 	// Largest fraction by which each delay is randomly shortened, from 0 to 1.
 	Jitter        float64 `protobuf:"fixed64,4,opt,name=jitter,proto3" json:"jitter,omitempty"`
@@ -580,8 +582,8 @@ func (x *RetryPolicy) GetJitter() float64 {
 	return 0
 }
 
-// Queue holds a queue's name and settings. The meanings of 0 given below do not apply to
-// CreateQueue, where 0 selects the server's default; see CreateQueueRequest.
+// Queue holds a queue's name and settings. In a CreateQueue request, 0 selects the server's
+// default, even for a setting described below as "0 means unlimited"; see CreateQueueRequest.
 type Queue struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Name of the queue. Case-sensitive; at most 255 bytes.
@@ -614,8 +616,9 @@ type Queue struct {
 	// Opaque version of the settings. If an UpdateQueue request includes an etag that is no longer
 	// current, the update fails with ETAG_MISMATCH.
 	Etag string `protobuf:"bytes,14,opt,name=etag,proto3" json:"etag,omitempty"`
-	// Maximum number of unfinished messages; 0 means unlimited. Beyond it, Enqueue fails with
-	// QUEUE_FULL. The limit is approximate, because it uses counts that may be a few seconds old.
+	// Maximum number of unfinished messages; 0 means unlimited. If the queue is at this limit,
+	// Enqueue fails with QUEUE_FULL. The limit is approximate, because it uses counts that may be a
+	// few seconds old.
 	MaxMessages int64 `protobuf:"varint,15,opt,name=max_messages,json=maxMessages,proto3" json:"max_messages,omitempty"`
 	// Maximum duration of one attempt, in milliseconds; 0 means unlimited. No claim or renewal
 	// extends a lease beyond the claim time plus this duration. A change also applies to running
@@ -1070,7 +1073,7 @@ type UpdateQueueRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The queue's name and settings.
 	Queue *Queue `protobuf:"bytes,1,opt,name=queue,proto3" json:"queue,omitempty"`
-	// Fields to change, or "*" for all settings. Required.
+	// Fields to change, or "*" for all settings, including `paused`. Required.
 	UpdateMask    *fieldmaskpb.FieldMask `protobuf:"bytes,2,opt,name=update_mask,json=updateMask,proto3" json:"update_mask,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1512,7 +1515,7 @@ type GetQueueStatsResponse struct {
 	CompletedCount int64 `protobuf:"varint,5,opt,name=completed_count,json=completedCount,proto3" json:"completed_count,omitempty"`
 	// Dead messages that are still retained. Counting stops at 1,000,000.
 	DeadCount int64 `protobuf:"varint,6,opt,name=dead_count,json=deadCount,proto3" json:"dead_count,omitempty"`
-	// Age of the oldest ready message, in milliseconds.
+	// Longest time that any ready message has been claimable, in milliseconds.
 	OldestReadyAgeMs int64 `protobuf:"varint,7,opt,name=oldest_ready_age_ms,json=oldestReadyAgeMs,proto3" json:"oldest_ready_age_ms,omitempty"`
 	// Number of claim requests waiting for a message on the replica that serves this call.
 	WaitingClaims int32 `protobuf:"varint,8,opt,name=waiting_claims,json=waitingClaims,proto3" json:"waiting_claims,omitempty"`
@@ -1777,7 +1780,7 @@ type ListMessagesRequest struct {
 	Queue string `protobuf:"bytes,1,opt,name=queue,proto3" json:"queue,omitempty"`
 	// Optional conditions that messages must match.
 	Filter *MessageFilter `protobuf:"bytes,2,opt,name=filter,proto3" json:"filter,omitempty"`
-	// Whether to return payloads and results.
+	// Whether to return payloads and results. If true, a page has at most 50 messages.
 	IncludePayload bool `protobuf:"varint,3,opt,name=include_payload,json=includePayload,proto3" json:"include_payload,omitempty"`
 	// Maximum number of results; 0 means 100. Values above 1000 are capped.
 	PageSize int32 `protobuf:"varint,4,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`
@@ -2105,14 +2108,14 @@ type ExplainMessageResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// True if the message can be claimed now.
 	Claimable bool `protobuf:"varint,1,opt,name=claimable,proto3" json:"claimable,omitempty"`
-	// Human-readable reasons that the message is not claimable. If the message is claimable, the list
-	// may instead note that its previous lease has expired.
+	// Human-readable reasons that the message is not claimable. Empty if it is claimable.
 	Blockers []string `protobuf:"bytes,2,rep,name=blockers,proto3" json:"blockers,omitempty"`
 	// ID of the earlier message with the same ordering key that this message is waiting for, if any.
 	BlockingMessageId string `protobuf:"bytes,3,opt,name=blocking_message_id,json=blockingMessageId,proto3" json:"blocking_message_id,omitempty"`
 	// When the message is expected to become claimable. Unset if unknown.
 	EarliestClaimTime *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=earliest_claim_time,json=earliestClaimTime,proto3" json:"earliest_claim_time,omitempty"`
 	// Number of messages that would be claimed before this one, or -1 if there are more than 10,000.
+	// It is 0 if this message is not ready.
 	MessagesAhead int64 `protobuf:"varint,5,opt,name=messages_ahead,json=messagesAhead,proto3" json:"messages_ahead,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2523,17 +2526,17 @@ func (x *ListWorkersResponse) GetServerTime() *timestamppb.Timestamp {
 	return nil
 }
 
-// Worker describes the clients that use one queue with the same worker_id and authenticated name
-// (principal). A worker is listed if it is connected, holds a lease, or called Claim in the last 30
-// seconds.
+// Worker describes one worker of a queue. Clients with the same worker_id and authenticated name
+// (principal) count as one worker. A worker is listed if it is connected, holds a lease, or called
+// Claim in the last 30 seconds.
 type Worker struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// ID that the worker chose. May be empty.
 	WorkerId string `protobuf:"bytes,1,opt,name=worker_id,json=workerId,proto3" json:"worker_id,omitempty"`
 	// Name of the queue.
 	Queue string `protobuf:"bytes,2,opt,name=queue,proto3" json:"queue,omitempty"`
-	// Replica that the worker used last. If no replica reports the worker and it is listed only
-	// because it holds a lease, then replica, principal, address and user_agent are empty.
+	// Replica that the worker used last. If the worker holds a lease but no replica has seen it
+	// recently, this field is empty, as are principal, address and user_agent.
 	Replica string `protobuf:"bytes,3,opt,name=replica,proto3" json:"replica,omitempty"`
 	// Authenticated name of the worker. Empty without authentication.
 	Principal string `protobuf:"bytes,4,opt,name=principal,proto3" json:"principal,omitempty"`
@@ -2768,7 +2771,7 @@ type RedriveMessagesRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Name of the queue that contains the messages.
 	Queue string `protobuf:"bytes,1,opt,name=queue,proto3" json:"queue,omitempty"`
-	// Conditions that messages must match. Only dead messages are considered.
+	// Conditions that messages must match. Must not be empty. Only dead messages are considered.
 	Filter *MessageFilter `protobuf:"bytes,2,opt,name=filter,proto3" json:"filter,omitempty"`
 	// Maximum number of messages to redrive; 0 means all matches.
 	MaxMessages int32 `protobuf:"varint,3,opt,name=max_messages,json=maxMessages,proto3" json:"max_messages,omitempty"`
@@ -2914,9 +2917,10 @@ func (x *RedriveMessagesResponse) GetMore() bool {
 // RescheduleMessagesRequest selects pending messages and their new available_time. If neither
 // delay_ms nor available_time is set, delayed messages become claimable now.
 //
-// A message keeps its attempt count, its expire_time and its place within its ordering key. The
-// server skips a message that would expire before the new time. If the new time is now, it also
-// skips messages that are not delayed, so that they keep their place in the queue.
+// A message keeps its attempt count, its expire_time and its position among the messages with the
+// same ordering key. The server skips a message that would expire before the new time. If the new
+// time is now, the server changes only delayed messages. Messages that are already claimable thus
+// keep their place in the queue.
 type RescheduleMessagesRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Name of the queue that contains the messages.
@@ -3015,9 +3019,9 @@ type RescheduleMessagesResponse struct {
 	// True if more messages may match, because the call reached max_messages, ran out of time or
 	// skipped locked rows.
 	More bool `protobuf:"varint,2,opt,name=more,proto3" json:"more,omitempty"`
-	// The new available_time of the messages. Unset if the request was to make them claimable now. If
-	// `more` is true, repeat the request with this available_time instead of delay_ms. The server
-	// skips messages that already have this time.
+	// The new available_time of the messages. Unset if the request set neither delay_ms nor
+	// available_time. If `more` is true, repeat the request with this available_time instead of
+	// delay_ms, so that the server skips the messages that it has already rescheduled.
 	AvailableTime *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=available_time,json=availableTime,proto3" json:"available_time,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3217,10 +3221,10 @@ type ReplayMessagesRequest struct {
 	MaxMessages int32 `protobuf:"varint,3,opt,name=max_messages,json=maxMessages,proto3" json:"max_messages,omitempty"`
 	// If true, count the messages without copying them.
 	DryRun bool `protobuf:"varint,4,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
-	// Token from an earlier response with the same filter; empty starts a new replay. Retrying a
-	// request that has a token does not copy a message again while the queue retains the earlier
-	// copy. Retrying a request without a token can create duplicates. To make the first request safe
-	// to retry, send a dry run and use the token from its response.
+	// Token from an earlier response with the same filter; empty starts a new replay. A request with
+	// a token is safe to retry: the server does not copy a message twice, as long as the queue
+	// retains the first copy. Retrying a request without a token can create duplicates. To make the
+	// first request safe to retry, send a dry run and use the token from its response.
 	ResumeToken   string `protobuf:"bytes,5,opt,name=resume_token,json=resumeToken,proto3" json:"resume_token,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

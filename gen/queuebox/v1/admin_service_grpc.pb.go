@@ -49,13 +49,15 @@ const (
 // AdminService manages queues and lets operators inspect and repair messages.
 //
 // A worker claims a message for a limited time, called a lease. It then settles the claim by
-// reporting the outcome (see WorkerService). A message that has failed permanently is dead, or
-// dead-lettered. A replica is one server process; several replicas can share a database.
+// reporting the outcome (see WorkerService). A message is pending while it waits for a worker, and
+// ready once its delay and ordering key no longer hold it back. It is unfinished while it is
+// pending or claimed. A message that has failed permanently is dead, or dead-lettered. A replica is
+// one server process; several replicas can share a database.
 type AdminServiceClient interface {
 	// GetServerInfo returns the server's version, storage backend and limits.
 	GetServerInfo(ctx context.Context, in *GetServerInfoRequest, opts ...grpc.CallOption) (*GetServerInfoResponse, error)
 	// GetTransactionSql returns SQL with which an application that shares the database can enqueue
-	// and settle messages inside its own transactions.
+	// and settle messages inside its own transactions. It is not available on MongoDB.
 	GetTransactionSql(ctx context.Context, in *GetTransactionSqlRequest, opts ...grpc.CallOption) (*GetTransactionSqlResponse, error)
 	// CreateQueue creates a queue. It fails with QUEUE_EXISTS if the name is taken.
 	CreateQueue(ctx context.Context, in *CreateQueueRequest, opts ...grpc.CallOption) (*CreateQueueResponse, error)
@@ -70,8 +72,9 @@ type AdminServiceClient interface {
 	// ResumeQueue allows claims again and wakes waiting workers.
 	ResumeQueue(ctx context.Context, in *ResumeQueueRequest, opts ...grpc.CallOption) (*ResumeQueueResponse, error)
 	// DeleteQueue permanently deletes a queue with its settings, messages and idempotency keys. It
-	// fails with QUEUE_NOT_EMPTY if a message is unfinished or dead, unless force is set. The name can
-	// be used again at once. If automatic creation is enabled, the next enqueue creates a new queue.
+	// fails with QUEUE_NOT_EMPTY if a message is unfinished or dead, unless force is set. The name
+	// can be used again at once. If the server is configured to create missing queues, the next
+	// enqueue to that name creates a new queue.
 	DeleteQueue(ctx context.Context, in *DeleteQueueRequest, opts ...grpc.CallOption) (*DeleteQueueResponse, error)
 	// GetQueueStats returns message counts by state and the age of the oldest ready message.
 	GetQueueStats(ctx context.Context, in *GetQueueStatsRequest, opts ...grpc.CallOption) (*GetQueueStatsResponse, error)
@@ -85,8 +88,8 @@ type AdminServiceClient interface {
 	// ListWorkers, it may wait about 2 seconds for other replicas to report their workers.
 	ExplainQueue(ctx context.Context, in *ExplainQueueRequest, opts ...grpc.CallOption) (*ExplainQueueResponse, error)
 	// ListWorkers returns a page of the workers of all replicas. Replicas report their workers only
-	// on demand, so a call may wait about 2 seconds for the reports. Calls in the next 40 seconds do
-	// not wait.
+	// on demand, so a call may wait about 2 seconds for the reports. Reporting then continues, so
+	// calls in the next 40 seconds do not wait.
 	ListWorkers(ctx context.Context, in *ListWorkersRequest, opts ...grpc.CallOption) (*ListWorkersResponse, error)
 	// RevokeClaim ends a worker's claim. Later calls with its token fail with CLAIM_LOST.
 	RevokeClaim(ctx context.Context, in *RevokeClaimRequest, opts ...grpc.CallOption) (*RevokeClaimResponse, error)
@@ -331,13 +334,15 @@ func (c *adminServiceClient) ListSchedules(ctx context.Context, in *ListSchedule
 // AdminService manages queues and lets operators inspect and repair messages.
 //
 // A worker claims a message for a limited time, called a lease. It then settles the claim by
-// reporting the outcome (see WorkerService). A message that has failed permanently is dead, or
-// dead-lettered. A replica is one server process; several replicas can share a database.
+// reporting the outcome (see WorkerService). A message is pending while it waits for a worker, and
+// ready once its delay and ordering key no longer hold it back. It is unfinished while it is
+// pending or claimed. A message that has failed permanently is dead, or dead-lettered. A replica is
+// one server process; several replicas can share a database.
 type AdminServiceServer interface {
 	// GetServerInfo returns the server's version, storage backend and limits.
 	GetServerInfo(context.Context, *GetServerInfoRequest) (*GetServerInfoResponse, error)
 	// GetTransactionSql returns SQL with which an application that shares the database can enqueue
-	// and settle messages inside its own transactions.
+	// and settle messages inside its own transactions. It is not available on MongoDB.
 	GetTransactionSql(context.Context, *GetTransactionSqlRequest) (*GetTransactionSqlResponse, error)
 	// CreateQueue creates a queue. It fails with QUEUE_EXISTS if the name is taken.
 	CreateQueue(context.Context, *CreateQueueRequest) (*CreateQueueResponse, error)
@@ -352,8 +357,9 @@ type AdminServiceServer interface {
 	// ResumeQueue allows claims again and wakes waiting workers.
 	ResumeQueue(context.Context, *ResumeQueueRequest) (*ResumeQueueResponse, error)
 	// DeleteQueue permanently deletes a queue with its settings, messages and idempotency keys. It
-	// fails with QUEUE_NOT_EMPTY if a message is unfinished or dead, unless force is set. The name can
-	// be used again at once. If automatic creation is enabled, the next enqueue creates a new queue.
+	// fails with QUEUE_NOT_EMPTY if a message is unfinished or dead, unless force is set. The name
+	// can be used again at once. If the server is configured to create missing queues, the next
+	// enqueue to that name creates a new queue.
 	DeleteQueue(context.Context, *DeleteQueueRequest) (*DeleteQueueResponse, error)
 	// GetQueueStats returns message counts by state and the age of the oldest ready message.
 	GetQueueStats(context.Context, *GetQueueStatsRequest) (*GetQueueStatsResponse, error)
@@ -367,8 +373,8 @@ type AdminServiceServer interface {
 	// ListWorkers, it may wait about 2 seconds for other replicas to report their workers.
 	ExplainQueue(context.Context, *ExplainQueueRequest) (*ExplainQueueResponse, error)
 	// ListWorkers returns a page of the workers of all replicas. Replicas report their workers only
-	// on demand, so a call may wait about 2 seconds for the reports. Calls in the next 40 seconds do
-	// not wait.
+	// on demand, so a call may wait about 2 seconds for the reports. Reporting then continues, so
+	// calls in the next 40 seconds do not wait.
 	ListWorkers(context.Context, *ListWorkersRequest) (*ListWorkersResponse, error)
 	// RevokeClaim ends a worker's claim. Later calls with its token fail with CLAIM_LOST.
 	RevokeClaim(context.Context, *RevokeClaimRequest) (*RevokeClaimResponse, error)

@@ -95,7 +95,7 @@ const (
 	DeadReason_DEAD_REASON_UNSPECIFIED DeadReason = 0
 	// The worker called DeadLetter.
 	DeadReason_DEAD_REASON_REJECTED DeadReason = 1
-	// The worker called Retry on the last attempt.
+	// On the last attempt, the worker called Retry or an operator revoked the claim.
 	DeadReason_DEAD_REASON_ATTEMPTS_EXHAUSTED DeadReason = 2
 	// The lease expired on the last attempt, usually because the worker crashed or hung.
 	DeadReason_DEAD_REASON_LEASE_EXPIRED DeadReason = 3
@@ -155,15 +155,15 @@ func (DeadReason) EnumDescriptor() ([]byte, []int) {
 
 // ErrorReason lists the values of google.rpc.ErrorInfo.reason in the domain "queuebox.dev". The
 // reason string is the enum name without the ERROR_REASON_ prefix. Each description starts with the
-// gRPC status code.
+// gRPC status code. A name such as metadata.cause refers to an entry of ErrorInfo.metadata.
 type ErrorReason int32
 
 const (
 	// Not set.
 	ErrorReason_ERROR_REASON_UNSPECIFIED ErrorReason = 0
 	// FAILED_PRECONDITION. The caller no longer holds the claim. Stop processing and roll back any
-	// uncommitted work; do not retry with another token. metadata.cause is LEASE_EXPIRED,
-	// ATTEMPT_TIMED_OUT, SUPERSEDED, REVOKED, CANCELLED or NOT_CLAIMED.
+	// uncommitted work. Do not retry the call. metadata.cause is LEASE_EXPIRED, ATTEMPT_TIMED_OUT,
+	// SUPERSEDED (usually, the message was claimed again), REVOKED, CANCELLED or NOT_CLAIMED.
 	ErrorReason_ERROR_REASON_CLAIM_LOST ErrorReason = 1
 	// FAILED_PRECONDITION. The claim is already settled. metadata.outcome holds the recorded outcome.
 	ErrorReason_ERROR_REASON_CLAIM_SETTLED ErrorReason = 2
@@ -175,7 +175,7 @@ const (
 	ErrorReason_ERROR_REASON_IDEMPOTENCY_KEY_REUSED ErrorReason = 5
 	// INVALID_ARGUMENT. The payload exceeds the server's max_payload_bytes.
 	ErrorReason_ERROR_REASON_PAYLOAD_TOO_LARGE ErrorReason = 6
-	// INVALID_ARGUMENT. lease_ms is outside the queue's min_lease_ms and max_lease_ms.
+	// INVALID_ARGUMENT. lease_ms is below the queue's min_lease_ms or above its max_lease_ms.
 	ErrorReason_ERROR_REASON_LEASE_OUT_OF_RANGE ErrorReason = 7
 	// RESOURCE_EXHAUSTED. The server has too many waiting calls or open streams. Retry later.
 	ErrorReason_ERROR_REASON_TOO_MANY_WAITERS ErrorReason = 8
@@ -192,8 +192,8 @@ const (
 	ErrorReason_ERROR_REASON_INVALID_ARGUMENT ErrorReason = 13
 	// UNAUTHENTICATED. The credential is missing, invalid, expired or revoked; see metadata.cause.
 	ErrorReason_ERROR_REASON_UNAUTHENTICATED ErrorReason = 14
-	// PERMISSION_DENIED. The caller may not use this queue. This does not reveal whether the queue
-	// exists.
+	// PERMISSION_DENIED. The caller lacks the role that this operation requires. The error does not
+	// reveal whether the queue exists.
 	ErrorReason_ERROR_REASON_PERMISSION_DENIED ErrorReason = 15
 	// INTERNAL. An unexpected error occurred. Search the server log for metadata.error_id.
 	ErrorReason_ERROR_REASON_INTERNAL ErrorReason = 16
@@ -201,7 +201,7 @@ const (
 	ErrorReason_ERROR_REASON_UNIMPLEMENTED ErrorReason = 17
 	// ALREADY_EXISTS. A queue with this name already exists.
 	ErrorReason_ERROR_REASON_QUEUE_EXISTS ErrorReason = 18
-	// ABORTED. The queue has changed since the etag was read. Read it again and retry.
+	// ABORTED. The queue has changed since the etag was read. Read the queue again and retry.
 	ErrorReason_ERROR_REASON_ETAG_MISMATCH ErrorReason = 19
 	// FAILED_PRECONDITION. The operation is not allowed in the message's current state.
 	ErrorReason_ERROR_REASON_MESSAGE_STATE ErrorReason = 20

@@ -34,8 +34,9 @@ type EnqueueRequest struct {
 	// Key-value headers delivered with the message. At most 64 entries and 64 KiB in total.
 	Attributes map[string]string `protobuf:"bytes,4,rep,name=attributes,proto3" json:"attributes,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// Optional deduplication key, at most 255 bytes. While the queue retains a message with this key,
-	// enqueuing the same content returns that message, and different content fails with
-	// IDEMPOTENCY_KEY_REUSED.
+	// another enqueue with the key returns that message if the content is the same, and otherwise
+	// fails with IDEMPOTENCY_KEY_REUSED. The content is the payload, content_type, attributes,
+	// ordering_key, priority and max_attempts.
 	IdempotencyKey string `protobuf:"bytes,5,opt,name=idempotency_key,json=idempotencyKey,proto3" json:"idempotency_key,omitempty"`
 	// Optional, at most 255 bytes. Messages with the same ordering key are claimed one at a time, in
 	// enqueue order.
@@ -48,7 +49,7 @@ type EnqueueRequest struct {
 	AvailableTime *timestamppb.Timestamp `protobuf:"bytes,9,opt,name=available_time,json=availableTime,proto3" json:"available_time,omitempty"`
 	// Maximum number of attempts; 0 uses the queue's setting.
 	MaxAttempts int32 `protobuf:"varint,10,opt,name=max_attempts,json=maxAttempts,proto3" json:"max_attempts,omitempty"`
-	// Optional time after which the message is dead-lettered instead of delivered. It does not
+	// Optional time after which the message is dead-lettered instead of delivered. Expiry does not
 	// interrupt an active lease.
 	ExpireTime *timestamppb.Timestamp `protobuf:"bytes,11,opt,name=expire_time,json=expireTime,proto3" json:"expire_time,omitempty"`
 	// Key-value pairs that describe how the message was sent. At most 64 entries and 4 KiB in total.
@@ -56,7 +57,7 @@ type EnqueueRequest struct {
 	// message keeps the metadata of the first enqueue.
 	//
 	// The keys "traceparent" and "tracestate" hold the W3C trace context. If "traceparent" is absent,
-	// the server copies both keys from the request headers of a unary call.
+	// the server copies both values from the request headers, provided that the call is unary.
 	Metadata      map[string]string `protobuf:"bytes,15,rep,name=metadata,proto3" json:"metadata,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -583,7 +584,7 @@ type WaitMessageResponse struct {
 	MessageId string `protobuf:"bytes,1,opt,name=message_id,json=messageId,proto3" json:"message_id,omitempty"`
 	// True if state is COMPLETED, DEAD or CANCELLED. If false, call again to keep waiting.
 	Finished bool `protobuf:"varint,2,opt,name=finished,proto3" json:"finished,omitempty"`
-	// State of the message. If it is unfinished, the state may be up to one second old.
+	// State of the message. If the message is unfinished, the state may be up to one second old.
 	State MessageState `protobuf:"varint,3,opt,name=state,proto3,enum=queuebox.v1.MessageState" json:"state,omitempty"`
 	// Result passed to Complete.
 	Result []byte `protobuf:"bytes,4,opt,name=result,proto3" json:"result,omitempty"`

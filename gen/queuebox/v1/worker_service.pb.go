@@ -502,8 +502,8 @@ type RenewResponse struct {
 	// Time on the database clock when the server produced this response.
 	ServerTime *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=server_time,json=serverTime,proto3" json:"server_time,omitempty"`
 	// True if the queue's max_attempt_duration_ms prevents any further extension of the lease. The
-	// attempt times out after lease_remaining_ms. Keep renewing at the usual interval, to learn of a
-	// cancellation or a raised limit.
+	// attempt times out after lease_remaining_ms. Keep renewing at the usual interval, because a
+	// later response may report a cancellation, or extend the lease if an operator raises the limit.
 	LeaseCapped   bool `protobuf:"varint,5,opt,name=lease_capped,json=leaseCapped,proto3" json:"lease_capped,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1095,7 +1095,8 @@ func (x *RetryRequest) GetError() string {
 // RetryResponse reports whether and when the message will be retried.
 type RetryResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Normally RETRIED. It is DEAD if no attempts remain, or CANCELLED if cancellation was requested.
+	// Normally RETRIED. It is DEAD if no attempts remain or the message has passed its expire_time,
+	// and CANCELLED if cancellation was requested.
 	Outcome SettleOutcome `protobuf:"varint,1,opt,name=outcome,proto3,enum=queuebox.v1.SettleOutcome" json:"outcome,omitempty"`
 	// When the message becomes claimable again.
 	AvailableTime *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=available_time,json=availableTime,proto3" json:"available_time,omitempty"`
@@ -1380,7 +1381,8 @@ type ReleaseResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// True if an earlier call with this token already released the message.
 	AlreadySettled bool `protobuf:"varint,1,opt,name=already_settled,json=alreadySettled,proto3" json:"already_settled,omitempty"`
-	// RELEASED, or CANCELLED if cancellation was requested.
+	// Normally RELEASED. It is DEAD if the message has passed its expire_time, and CANCELLED if
+	// cancellation was requested.
 	Outcome SettleOutcome `protobuf:"varint,2,opt,name=outcome,proto3,enum=queuebox.v1.SettleOutcome" json:"outcome,omitempty"`
 	// When the message becomes claimable again.
 	AvailableTime *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=available_time,json=availableTime,proto3" json:"available_time,omitempty"`
@@ -2093,9 +2095,10 @@ func (x *WorkRequest) GetSequence() int64 {
 
 // WorkStart configures a Work stream.
 //
-// If release_on_close or max_outstanding_bytes is set, the server pauses deliveries while the
-// stream has 100000 unsettled messages. It lowers this limit to 16384 while all streams on the
-// replica together hold 262144 claims or more.
+// If release_on_close or max_outstanding_bytes is set, the server must track every unsettled
+// message of the stream. To bound its memory use, it pauses deliveries while the stream has 100000
+// unsettled messages. This limit drops to 16384 while the replica is tracking 262144 or more claims
+// across all its streams.
 type WorkStart struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Name of the queue to claim from. If it is paused or does not exist yet, the stream waits.
@@ -2105,13 +2108,13 @@ type WorkStart struct {
 	// Lease duration in milliseconds, within the queue's limits; 0 uses the queue's default.
 	LeaseMs int64 `protobuf:"varint,3,opt,name=lease_ms,json=leaseMs,proto3" json:"lease_ms,omitempty"`
 	// Limit on the total payload bytes of outstanding deliveries; 0 means unlimited. A delivery is
-	// outstanding until its lease expires or it is settled through the replica that serves the
-	// stream. If nothing is outstanding, one message is delivered regardless of its size.
+	// outstanding until its lease expires or the worker settles it through the replica that serves
+	// the stream. If nothing is outstanding, one message is delivered regardless of its size.
 	MaxOutstandingBytes int64 `protobuf:"varint,4,opt,name=max_outstanding_bytes,json=maxOutstandingBytes,proto3" json:"max_outstanding_bytes,omitempty"`
 	// If true, the server ends the stream's leases when the client closes the stream or the
 	// connection breaks. A lease belongs to the stream if it was last granted or renewed on that
-	// stream. The attempts still count toward max_attempts. The server does not end the leases if it
-	// closes the stream itself or crashes. It also does not end them after it has reported draining.
+	// stream. Unlike Release, this still counts the attempts toward max_attempts. The leases are left
+	// to expire normally if the server closes the stream, crashes or has already reported draining.
 	ReleaseOnClose bool `protobuf:"varint,5,opt,name=release_on_close,json=releaseOnClose,proto3" json:"release_on_close,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
@@ -2198,15 +2201,16 @@ type WorkResponse struct {
 	// Claims that the worker should stop processing. Only claims delivered or renewed on this stream
 	// are reported.
 	Revocations []*Revocation `protobuf:"bytes,5,rep,name=revocations,proto3" json:"revocations,omitempty"`
-	// True if the server is shutting down or the connection is near its maximum age. Deliveries stop.
-	// Settlements and renewals are accepted for two more seconds or until the client half-closes;
-	// then the stream ends with OK. Open a new stream on another connection, and back off if the new
-	// stream also reports draining immediately.
+	// True if the server is shutting down or will soon close the connection because of
+	// --max-connection-age. Deliveries stop. Settlements and renewals are accepted for two more
+	// seconds or until the client half-closes; then the stream ends with OK. Open a new stream on
+	// another connection, and back off if the new stream also reports draining immediately.
 	Draining bool `protobuf:"varint,6,opt,name=draining,proto3" json:"draining,omitempty"`
 	// Time on the database clock when the server produced this response.
 	ServerTime *timestamppb.Timestamp `protobuf:"bytes,7,opt,name=server_time,json=serverTime,proto3" json:"server_time,omitempty"`
 	// True if the queue did not exist when the stream started. Set only in the response to the first
-	// frame. The stream stays open and delivers messages once the queue is created.
+	// frame, if that frame has a nonzero sequence. The stream stays open and delivers messages once
+	// the queue is created.
 	QueueUnknown  bool `protobuf:"varint,8,opt,name=queue_unknown,json=queueUnknown,proto3" json:"queue_unknown,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

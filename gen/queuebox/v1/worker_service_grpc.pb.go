@@ -59,9 +59,9 @@ type WorkerServiceClient interface {
 	Release(ctx context.Context, in *ReleaseRequest, opts ...grpc.CallOption) (*ReleaseResponse, error)
 	// BatchSettle settles up to 1000 claims. Each item succeeds or fails independently.
 	BatchSettle(ctx context.Context, in *BatchSettleRequest, opts ...grpc.CallOption) (*BatchSettleResponse, error)
-	// Heartbeat renews leases over a stream, on which the server also reports revocations and
-	// cancellations, and warns before it closes the stream (draining). Closing the stream does not
-	// affect any lease.
+	// Heartbeat renews leases over a stream. The server also uses the stream to report lost claims
+	// and cancellation requests, and to warn that it is about to close the stream (draining). Closing
+	// the stream does not affect any lease.
 	Heartbeat(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[HeartbeatRequest, HeartbeatResponse], error)
 	// Work delivers messages as they become claimable, up to the number that the worker has requested
 	// (its credit). The stream also accepts settlements and renewals, and survives a database outage
@@ -212,9 +212,9 @@ type WorkerServiceServer interface {
 	Release(context.Context, *ReleaseRequest) (*ReleaseResponse, error)
 	// BatchSettle settles up to 1000 claims. Each item succeeds or fails independently.
 	BatchSettle(context.Context, *BatchSettleRequest) (*BatchSettleResponse, error)
-	// Heartbeat renews leases over a stream, on which the server also reports revocations and
-	// cancellations, and warns before it closes the stream (draining). Closing the stream does not
-	// affect any lease.
+	// Heartbeat renews leases over a stream. The server also uses the stream to report lost claims
+	// and cancellation requests, and to warn that it is about to close the stream (draining). Closing
+	// the stream does not affect any lease.
 	Heartbeat(grpc.BidiStreamingServer[HeartbeatRequest, HeartbeatResponse]) error
 	// Work delivers messages as they become claimable, up to the number that the worker has requested
 	// (its credit). The stream also accepts settlements and renewals, and survives a database outage

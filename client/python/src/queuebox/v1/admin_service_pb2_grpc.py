@@ -9,8 +9,10 @@ class AdminServiceStub(object):
     """AdminService manages queues and lets operators inspect and repair messages.
 
     A worker claims a message for a limited time, called a lease. It then settles the claim by
-    reporting the outcome (see WorkerService). A message that has failed permanently is dead, or
-    dead-lettered. A replica is one server process; several replicas can share a database.
+    reporting the outcome (see WorkerService). A message is pending while it waits for a worker, and
+    ready once its delay and ordering key no longer hold it back. It is unfinished while it is
+    pending or claimed. A message that has failed permanently is dead, or dead-lettered. A replica is
+    one server process; several replicas can share a database.
     """
 
     def __init__(self, channel):
@@ -130,8 +132,10 @@ class AdminServiceServicer(object):
     """AdminService manages queues and lets operators inspect and repair messages.
 
     A worker claims a message for a limited time, called a lease. It then settles the claim by
-    reporting the outcome (see WorkerService). A message that has failed permanently is dead, or
-    dead-lettered. A replica is one server process; several replicas can share a database.
+    reporting the outcome (see WorkerService). A message is pending while it waits for a worker, and
+    ready once its delay and ordering key no longer hold it back. It is unfinished while it is
+    pending or claimed. A message that has failed permanently is dead, or dead-lettered. A replica is
+    one server process; several replicas can share a database.
     """
 
     def GetServerInfo(self, request, context):
@@ -143,7 +147,7 @@ class AdminServiceServicer(object):
 
     def GetTransactionSql(self, request, context):
         """GetTransactionSql returns SQL with which an application that shares the database can enqueue
-        and settle messages inside its own transactions.
+        and settle messages inside its own transactions. It is not available on MongoDB.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -193,8 +197,9 @@ class AdminServiceServicer(object):
 
     def DeleteQueue(self, request, context):
         """DeleteQueue permanently deletes a queue with its settings, messages and idempotency keys. It
-        fails with QUEUE_NOT_EMPTY if a message is unfinished or dead, unless force is set. The name can
-        be used again at once. If automatic creation is enabled, the next enqueue creates a new queue.
+        fails with QUEUE_NOT_EMPTY if a message is unfinished or dead, unless force is set. The name
+        can be used again at once. If the server is configured to create missing queues, the next
+        enqueue to that name creates a new queue.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -238,8 +243,8 @@ class AdminServiceServicer(object):
 
     def ListWorkers(self, request, context):
         """ListWorkers returns a page of the workers of all replicas. Replicas report their workers only
-        on demand, so a call may wait about 2 seconds for the reports. Calls in the next 40 seconds do
-        not wait.
+        on demand, so a call may wait about 2 seconds for the reports. Reporting then continues, so
+        calls in the next 40 seconds do not wait.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -410,8 +415,10 @@ class AdminService(object):
     """AdminService manages queues and lets operators inspect and repair messages.
 
     A worker claims a message for a limited time, called a lease. It then settles the claim by
-    reporting the outcome (see WorkerService). A message that has failed permanently is dead, or
-    dead-lettered. A replica is one server process; several replicas can share a database.
+    reporting the outcome (see WorkerService). A message is pending while it waits for a worker, and
+    ready once its delay and ordering key no longer hold it back. It is unfinished while it is
+    pending or claimed. A message that has failed permanently is dead, or dead-lettered. A replica is
+    one server process; several replicas can share a database.
     """
 
     @staticmethod

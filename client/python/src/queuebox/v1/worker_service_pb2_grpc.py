@@ -138,9 +138,9 @@ class WorkerServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def Heartbeat(self, request_iterator, context):
-        """Heartbeat renews leases over a stream, on which the server also reports revocations and
-        cancellations, and warns before it closes the stream (draining). Closing the stream does not
-        affect any lease.
+        """Heartbeat renews leases over a stream. The server also uses the stream to report lost claims
+        and cancellation requests, and to warn that it is about to close the stream (draining). Closing
+        the stream does not affect any lease.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
