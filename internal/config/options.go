@@ -45,7 +45,7 @@ type StorageOptions struct {
 type ConnectionOptions struct {
 	ListenURL     string `name:"listen-url" placeholder:"URL" group:"Storage" secret:"" help:"PostgreSQL URL on which the server listens for notifications from other replicas (server processes). Set it to a direct connection if --storage points to a connection pooler. Defaults to --storage."`
 	ListenURLFile string `name:"listen-url-file" placeholder:"PATH" predictor:"file" group:"Storage" help:"Read --listen-url from a file."`
-	MaxConns      int    `default:"0" placeholder:"N" group:"Storage" help:"Maximum database connections per replica. 0 uses the engine's default."`
+	MaxConns      int    `default:"0" placeholder:"N" group:"Storage" help:"Maximum database connections per replica. 0 selects the default: 10 for PostgreSQL, MySQL, MariaDB and SQL Server, and 100 per server for MongoDB."`
 	AutoMigrate   bool   `negatable:"" group:"Storage" help:"Migrate the schema at startup instead of requiring 'queuebox-server migrate'. SQLite always migrates automatically."`
 }
 
@@ -87,7 +87,7 @@ type AddressOption struct {
 type ServerOptions struct {
 	MaxConnectionAge     time.Duration `default:"30m" placeholder:"DURATION" group:"Network" help:"Gracefully close connections at about this age so that clients rebalance across replicas. 0 disables it."`
 	MaxClientConnections int           `default:"2000" placeholder:"N" group:"Network" help:"Maximum number of authenticated connections, counted separately for gRPC and HTTP. At the limit, the server closes the connection that has been idle longest, or the new connection if none is idle."`
-	MaxBufferBytes       Bytes         `default:"64MiB" placeholder:"SIZE" group:"Network" help:"Memory limit for partly received requests and unsent responses, applied separately to gRPC and HTTP. Above it, the server closes the connections that have held the most data for longest. A value below 3 * (--max-payload-bytes + 16MiB) is raised to that size."`
+	MaxBufferBytes       Bytes         `default:"64MiB" placeholder:"SIZE" group:"Network" help:"Memory limit for partly received requests and unsent responses, applied separately to gRPC and HTTP. At the limit, the server frees memory by closing slow connections. A value below 3 * (--max-payload-bytes + 16MiB) is raised to that size."`
 
 	DrainTimeout     time.Duration `default:"20s" placeholder:"DURATION" group:"Server" help:"How long shutdown waits for in-flight requests. On a second SIGINT or SIGTERM, the server exits immediately."`
 	MaxWait          time.Duration `default:"20s" placeholder:"DURATION" group:"Server" help:"Maximum long-poll wait for Claim and WaitMessage (at most 20s). Larger requested waits are capped."`
@@ -97,7 +97,7 @@ type ServerOptions struct {
 	PrincipalRate    float64       `default:"0" placeholder:"N" group:"Server" help:"Default limit on the calls per second of each authenticated principal. Calls that renew a lease or settle a message (report its outcome) have separate, higher limits. 0 means unlimited."`
 	PrincipalWaiters int           `default:"4000" placeholder:"N" group:"Server" help:"Default limit on the waiting calls of each authenticated principal. 0 means unlimited."`
 	PrincipalStreams int           `default:"4000" placeholder:"N" group:"Server" help:"Default limit on the open streams of each authenticated principal. 0 means unlimited."`
-	MaxStreamBytes   Bytes         `default:"64MiB" placeholder:"SIZE" group:"Server" help:"Memory limit for pending requests and unsent deliveries on all streaming RPCs (Work and Heartbeat). At half the limit, the server pauses the streams. A request that was already being read can still arrive; if it is larger than 256KiB and would take usage above the limit, its stream ends with an error. Each connection also has its own limit of half this value, enforced in the same way."`
+	MaxStreamBytes   Bytes         `default:"64MiB" placeholder:"SIZE" group:"Server" help:"Total memory for the unanswered requests and unsent messages of all streaming RPCs (Work and Heartbeat). One connection may use half of it. The server pauses streams as usage grows, and may end a stream whose request does not fit."`
 	Batching         bool          `default:"true" negatable:"" group:"Server" help:"Combine concurrent enqueue, claim, renew and settle requests into shared database statements. Disabling it greatly reduces throughput and is meant for benchmarks. Client-side batching is unaffected."`
 	MaxPayloadBytes  Bytes         `default:"1MiB" placeholder:"SIZE" group:"Server" help:"Maximum payload size per message (at most 32MiB)."`
 	CreateQueues     bool          `default:"true" negatable:"" group:"Queues" help:"Create a queue automatically on its first Enqueue. If disabled, use CreateQueue."`

@@ -49,7 +49,7 @@ func productionMeasure(name, title string, rate int) measure {
 	}
 	return measure{
 		name: name, title: title, payload: productionPayload, profile: p,
-		workload: fmt.Sprintf("%d application instances in one process each enqueue to and consume %d queues, with up to %d messages in progress per queue. "+
+		workload: fmt.Sprintf("One process runs %d application instances. Each instance enqueues to and consumes %d queues, with up to %d messages in progress per queue. "+
 			"Every message is enqueued singly with a random idempotency key. One in %d fails once and is retried after %s. %s "+
 			"Each window starts on a new database after a checkpoint, with PostgreSQL's default checkpoint settings. "+
 			"Completed messages are counted in the database. After each window, the queues are drained and the database must hold one completed message per enqueued key. "+

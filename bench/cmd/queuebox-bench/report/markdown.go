@@ -47,10 +47,11 @@ func splice(page, section string) (string, error) {
 // howFormed is the report paragraph that explains how the results are aggregated.
 const howFormed = `Each figure, including each percentile, is the median over a contender's windows. Ratios are
 computed within each round and shown as median (minimum–maximum), so they can differ from the
-ratio of two table entries. A wide range indicates noise, whether or not the target is met.
+ratio of two table entries. A wide range indicates noise. A measurement with one round has no range.
 
 A ratio is QueueBox's result divided by the result named after "against". Rows compare throughput
-unless they name another quantity. A stretch value is a more ambitious, optional target.
+unless they name another quantity. CPU is the total for client, server and database, per message.
+A stretch value is a more ambitious, optional target.
 
 In some targets, the two sides use different batch sizes or caller counts. Three of these are followed
 by a "like for like" row, in which both sides enqueue in the same way.
@@ -119,15 +120,15 @@ func (m *Measure) conditions() string {
 	if m.Name == Published && seconds != "" {
 		windows = seconds // draining a backlog has no fixed duration
 	}
-	fmt.Fprintf(&s, "; rounds: %d, windows of %s s", m.Rounds, windows)
+	fmt.Fprintf(&s, ". Rounds: %d, with windows of %s s", m.Rounds, windows)
 	if m.Name == Published {
 		s.WriteString(" (until the backlog is empty, without a warm-up)")
 	} else if m.Warmup > 0 {
 		fmt.Fprintf(&s, " after a warm-up of %s s", Number(m.Warmup, 1))
 	}
-	fmt.Fprintf(&s, ", each figure is the %s; payload %s bytes of %s", m.middle(), Number(float64(m.Payload), 0), cmp.Or(m.Bodies, "one letter repeated"))
+	fmt.Fprintf(&s, "; each figure is the %s. Payload: %s bytes of %s", m.middle(), Number(float64(m.Payload), 0), cmp.Or(m.Bodies, "one letter repeated"))
 	if m.Name != LatencyOf && m.Workload == "" {
-		fmt.Fprintf(&s, ", backlog %s", Number(float64(m.Backlog), 0))
+		fmt.Fprintf(&s, ". Backlog: %s messages", Number(float64(m.Backlog), 0))
 	}
 	s.WriteString(".")
 	if m.Workload != "" {
@@ -206,8 +207,11 @@ func (m *Measure) ratios(s *strings.Builder) {
 	if len(ours) == 0 || len(peers) == 0 {
 		return
 	}
-	s.WriteString("\nEach cell below is the throughput of a QueueBox configuration (column) divided by that of another system (row). " +
-		"The ratio is the " + m.middle() + "; with several rounds, its range follows in parentheses.\n\n| against |")
+	s.WriteString("\nEach cell below is the throughput of a QueueBox configuration (column) divided by that of another system (row).")
+	if m.Rounds > 1 {
+		s.WriteString(" The range over the rounds is in parentheses.")
+	}
+	s.WriteString("\n\n| against |")
 	for _, c := range ours {
 		s.WriteString(" " + strings.TrimPrefix(c.Title, "QueueBox ") + " |")
 	}
