@@ -208,7 +208,7 @@ func (s *Store) SweepKeys(ctx context.Context, p storage.SweepKeysParams) (res s
 			ready = t.ready
 			return err
 		})
-		if errs = append(errs, stepError("sweep_keys", id, err)); err == nil {
+		if errs = append(errs, stepError("keys", id, err)); err == nil {
 			res.Ready = append(res.Ready, ready...)
 		}
 	}
