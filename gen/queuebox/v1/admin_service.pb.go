@@ -221,7 +221,7 @@ type GetServerInfoResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Server build version.
 	Version string `protobuf:"bytes,1,opt,name=version,proto3" json:"version,omitempty"`
-	// Storage backend: "sqlite", "postgres", "mssql", "mysql" or "mongodb".
+	// Storage backend: "sqlite", "postgres", "mssql", "mysql" (also for MariaDB) or "mongodb".
 	Storage string `protobuf:"bytes,2,opt,name=storage,proto3" json:"storage,omitempty"`
 	// Maximum payload size, in bytes.
 	MaxPayloadBytes int64 `protobuf:"varint,3,opt,name=max_payload_bytes,json=maxPayloadBytes,proto3" json:"max_payload_bytes,omitempty"`
@@ -434,24 +434,26 @@ func (x *GetTransactionSqlResponse) GetStatements() []*TransactionSql {
 }
 
 // TransactionSql is a parameterized SQL statement.
+//
+// Every dialect has the statements "enqueue", "complete", "retry", "dead_letter" and "outcome". The
+// "outcome" statement returns how a claim was settled.
+//
+// The "postgres" dialect also has "notify", which the application may run just before COMMIT. The
+// server then learns of the commit without waiting for its next database poll.
+//
+// The "postgres" and "mysql" dialects also have "take", "lock" and "unlock", for workers that
+// protect a message with a database lock. The "take" statement claims one message and locks its
+// row until the application's transaction ends. The "lock" statement tries to acquire a
+// session-level advisory lock without waiting, and "unlock" releases that lock. See
+// docs/concepts/claim-forms.md.
 type TransactionSql struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Name of the operation. Every dialect has "enqueue", "complete", "retry", "dead_letter" and
-	// "outcome". The "outcome" statement returns how a claim was settled. Ignore names that you do not
-	// know.
-	//
-	// The "postgres" dialect also has "notify", which the application may run just before COMMIT. The
-	// server then learns of the commit without waiting for its next database poll.
-	//
-	// The "postgres" and "mysql" dialects also have "take", "lock" and "unlock", for workers that
-	// protect a message with a database lock. The "take" statement claims one message and locks its
-	// row until the application's transaction ends. The "lock" statement tries to acquire a
-	// session-level advisory lock without waiting, and "unlock" releases that lock. See
-	// docs/concepts/claim-forms.md.
+	// Name of the statement. Ignore names that you do not know.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// SQL text, in the dialect's placeholder syntax.
 	Sql string `protobuf:"bytes,2,opt,name=sql,proto3" json:"sql,omitempty"`
-	// Names of the statement's parameters, in placeholder order.
+	// The statement's parameters, in placeholder order. Each entry is a name followed by a
+	// description of its type, such as "message_id text".
 	Parameters    []string `protobuf:"bytes,3,rep,name=parameters,proto3" json:"parameters,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1073,7 +1075,7 @@ type UpdateQueueRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The queue's name and settings.
 	Queue *Queue `protobuf:"bytes,1,opt,name=queue,proto3" json:"queue,omitempty"`
-	// Fields to change, or "*" for all settings, including `paused`. Required.
+	// Top-level fields of Queue to change, or "*" for all settings, including `paused`. Required.
 	UpdateMask    *fieldmaskpb.FieldMask `protobuf:"bytes,2,opt,name=update_mask,json=updateMask,proto3" json:"update_mask,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1500,7 +1502,8 @@ func (x *GetQueueStatsRequest) GetQueue() string {
 	return ""
 }
 
-// GetQueueStatsResponse describes a queue at as_of_time, which may be a few seconds ago.
+// GetQueueStatsResponse describes a queue at as_of_time, which is earlier than the call if the
+// counts come from the server's cache.
 type GetQueueStatsResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Pending messages that are ready to be claimed.
@@ -2863,8 +2866,8 @@ type RedriveMessagesResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Number of messages redriven, or matched in a dry run.
 	MessageCount int64 `protobuf:"varint,1,opt,name=message_count,json=messageCount,proto3" json:"message_count,omitempty"`
-	// True if more messages may match, because the call reached max_messages, ran out of time or
-	// skipped locked rows.
+	// True if more messages may match, for example because the call reached max_messages, ran out of
+	// time or skipped locked rows.
 	More          bool `protobuf:"varint,2,opt,name=more,proto3" json:"more,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2919,8 +2922,8 @@ func (x *RedriveMessagesResponse) GetMore() bool {
 //
 // A message keeps its attempt count, its expire_time and its position among the messages with the
 // same ordering key. The server skips a message that would expire before the new time. If the new
-// time is now, the server changes only delayed messages. Messages that are already claimable thus
-// keep their place in the queue.
+// time is now, the server changes only delayed messages. Messages that are already claimable keep
+// their place in the queue.
 type RescheduleMessagesRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Name of the queue that contains the messages.
@@ -3016,8 +3019,8 @@ type RescheduleMessagesResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Number of messages rescheduled, or that a dry run would reschedule.
 	MessageCount int64 `protobuf:"varint,1,opt,name=message_count,json=messageCount,proto3" json:"message_count,omitempty"`
-	// True if more messages may match, because the call reached max_messages, ran out of time or
-	// skipped locked rows.
+	// True if more messages may match, for example because the call reached max_messages, ran out of
+	// time or skipped locked rows.
 	More bool `protobuf:"varint,2,opt,name=more,proto3" json:"more,omitempty"`
 	// The new available_time of the messages. Unset if the request set neither delay_ms nor
 	// available_time. If `more` is true, repeat the request with this available_time instead of
@@ -3156,8 +3159,8 @@ type PurgeMessagesResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Number of messages deleted, or matched in a dry run.
 	MessageCount int64 `protobuf:"varint,1,opt,name=message_count,json=messageCount,proto3" json:"message_count,omitempty"`
-	// True if more messages may match, because the call reached max_messages, ran out of time or
-	// skipped locked rows.
+	// True if more messages may match, for example because the call reached max_messages, ran out of
+	// time or skipped locked rows.
 	More          bool `protobuf:"varint,2,opt,name=more,proto3" json:"more,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3301,8 +3304,8 @@ type ReplayMessagesResponse struct {
 	// Number of messages copied, or that a dry run would copy. It includes copies that an earlier
 	// request with the same resume_token made.
 	MessageCount int64 `protobuf:"varint,1,opt,name=message_count,json=messageCount,proto3" json:"message_count,omitempty"`
-	// True if more messages may match, because the call reached max_messages, ran out of time or
-	// filled the queue.
+	// True if more messages may match, for example because the call reached max_messages, ran out of
+	// time or filled the queue.
 	More bool `protobuf:"varint,2,opt,name=more,proto3" json:"more,omitempty"`
 	// Token to pass in the next request, to continue the replay after the last message copied. A dry
 	// run does not advance it.

@@ -49,10 +49,11 @@ const (
 // AdminService manages queues and lets operators inspect and repair messages.
 //
 // A worker claims a message for a limited time, called a lease. It then settles the claim by
-// reporting the outcome (see WorkerService). A message is pending while it waits for a worker, and
-// ready once its delay and ordering key no longer hold it back. It is unfinished while it is
-// pending or claimed. A message that has failed permanently is dead, or dead-lettered. A replica is
-// one server process; several replicas can share a database.
+// reporting the outcome (see WorkerService). A message is pending while it waits for a worker. It
+// is ready once its delay has passed and it is not waiting for an earlier message with the same
+// ordering key. A message is unfinished while it is pending or claimed. A message that has failed
+// permanently is dead, or dead-lettered. A replica is one server process; several replicas can
+// share a database.
 type AdminServiceClient interface {
 	// GetServerInfo returns the server's version, storage backend and limits.
 	GetServerInfo(ctx context.Context, in *GetServerInfoRequest, opts ...grpc.CallOption) (*GetServerInfoResponse, error)
@@ -334,10 +335,11 @@ func (c *adminServiceClient) ListSchedules(ctx context.Context, in *ListSchedule
 // AdminService manages queues and lets operators inspect and repair messages.
 //
 // A worker claims a message for a limited time, called a lease. It then settles the claim by
-// reporting the outcome (see WorkerService). A message is pending while it waits for a worker, and
-// ready once its delay and ordering key no longer hold it back. It is unfinished while it is
-// pending or claimed. A message that has failed permanently is dead, or dead-lettered. A replica is
-// one server process; several replicas can share a database.
+// reporting the outcome (see WorkerService). A message is pending while it waits for a worker. It
+// is ready once its delay has passed and it is not waiting for an earlier message with the same
+// ordering key. A message is unfinished while it is pending or claimed. A message that has failed
+// permanently is dead, or dead-lettered. A replica is one server process; several replicas can
+// share a database.
 type AdminServiceServer interface {
 	// GetServerInfo returns the server's version, storage backend and limits.
 	GetServerInfo(context.Context, *GetServerInfoRequest) (*GetServerInfoResponse, error)

@@ -177,7 +177,8 @@ const (
 	ErrorReason_ERROR_REASON_PAYLOAD_TOO_LARGE ErrorReason = 6
 	// INVALID_ARGUMENT. lease_ms is below the queue's min_lease_ms or above its max_lease_ms.
 	ErrorReason_ERROR_REASON_LEASE_OUT_OF_RANGE ErrorReason = 7
-	// RESOURCE_EXHAUSTED. The server has too many waiting calls or open streams. Retry later.
+	// RESOURCE_EXHAUSTED. The server is overloaded, or it closed a stream that the client had stopped
+	// reading. Retry later.
 	ErrorReason_ERROR_REASON_TOO_MANY_WAITERS ErrorReason = 8
 	// RESOURCE_EXHAUSTED. The queue has reached max_messages. Retry later.
 	ErrorReason_ERROR_REASON_QUEUE_FULL ErrorReason = 9
@@ -190,7 +191,8 @@ const (
 	ErrorReason_ERROR_REASON_CLAIM_ID_REUSED ErrorReason = 12
 	// INVALID_ARGUMENT. The request is invalid. The google.rpc.BadRequest detail names the fields.
 	ErrorReason_ERROR_REASON_INVALID_ARGUMENT ErrorReason = 13
-	// UNAUTHENTICATED. The credential is missing, invalid, expired or revoked; see metadata.cause.
+	// UNAUTHENTICATED. The credential is missing, invalid, expired or revoked, or matches no
+	// configured caller; see metadata.cause.
 	ErrorReason_ERROR_REASON_UNAUTHENTICATED ErrorReason = 14
 	// PERMISSION_DENIED. The caller lacks the role that this operation requires. The error does not
 	// reveal whether the queue exists.
@@ -387,8 +389,8 @@ type Message struct {
 	Priority int32 `protobuf:"varint,8,opt,name=priority,proto3" json:"priority,omitempty"`
 	// Current state.
 	State MessageState `protobuf:"varint,9,opt,name=state,proto3,enum=queuebox.v1.MessageState" json:"state,omitempty"`
-	// Number of attempts so far; 1 on the first delivery. Each claim adds one, and Release subtracts
-	// one.
+	// Number of attempts so far; 1 on the first delivery. Each claim adds one. Release, or
+	// RevokeClaim with refund_attempt, subtracts one.
 	Attempt int32 `protobuf:"varint,10,opt,name=attempt,proto3" json:"attempt,omitempty"`
 	// Maximum number of attempts; 0 means unlimited.
 	MaxAttempts int32 `protobuf:"varint,11,opt,name=max_attempts,json=maxAttempts,proto3" json:"max_attempts,omitempty"`
@@ -408,9 +410,10 @@ type Message struct {
 	LeaseExpireTime *timestamppb.Timestamp `protobuf:"bytes,18,opt,name=lease_expire_time,json=leaseExpireTime,proto3" json:"lease_expire_time,omitempty"`
 	// Payload size in bytes. Set even if the payload is omitted.
 	PayloadBytes int64 `protobuf:"varint,19,opt,name=payload_bytes,json=payloadBytes,proto3" json:"payload_bytes,omitempty"`
-	// Result passed to Complete.
+	// Result passed to Complete. If authentication is enabled, only a caller with the admin role
+	// receives it. ListMessages also requires include_payload.
 	Result []byte `protobuf:"bytes,20,opt,name=result,proto3" json:"result,omitempty"`
-	// Reason code from the most recent DeadLetter.
+	// Reason code from the most recent DeadLetter. A later Retry clears it.
 	ReasonCode string `protobuf:"bytes,21,opt,name=reason_code,json=reasonCode,proto3" json:"reason_code,omitempty"`
 	// When the message was most recently claimed.
 	ClaimTime *timestamppb.Timestamp `protobuf:"bytes,22,opt,name=claim_time,json=claimTime,proto3" json:"claim_time,omitempty"`
@@ -730,8 +733,8 @@ func (x *FailedAttempt) GetError() string {
 	return ""
 }
 
-// ItemError describes a failed item in a batch or stream. It carries the status and error details
-// that the equivalent unary call would return.
+// ItemError describes a failed item in a batch or stream. It carries the status code, reason and
+// metadata that the equivalent unary call would return.
 type ItemError struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Status code, as a google.rpc.Code value.

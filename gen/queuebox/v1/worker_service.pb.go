@@ -502,8 +502,8 @@ type RenewResponse struct {
 	// Time on the database clock when the server produced this response.
 	ServerTime *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=server_time,json=serverTime,proto3" json:"server_time,omitempty"`
 	// True if the queue's max_attempt_duration_ms prevents any further extension of the lease. The
-	// attempt times out after lease_remaining_ms. Keep renewing at the usual interval, because a
-	// later response may report a cancellation, or extend the lease if an operator raises the limit.
+	// attempt times out after lease_remaining_ms. Keep renewing at the usual interval: a later
+	// response may report a cancellation, and an operator may raise the limit.
 	LeaseCapped   bool `protobuf:"varint,5,opt,name=lease_capped,json=leaseCapped,proto3" json:"lease_capped,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2003,8 +2003,9 @@ func (x *Revocation) GetClaimLost() bool {
 	return false
 }
 
-// WorkRequest is a frame (one message of the stream) sent by the worker. One frame may set several
-// fields. An invalid frame has no effect and ends the stream with INVALID_ARGUMENT.
+// WorkRequest is a frame (one gRPC message) sent by the worker. One frame may set several fields. A
+// frame that breaks a rule below has no effect and ends the stream with INVALID_ARGUMENT. An
+// invalid settlement or renewal fails only that item.
 type WorkRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Settings for the stream. Required in the first frame and not allowed in later frames.
@@ -2112,9 +2113,9 @@ type WorkStart struct {
 	// the stream. If nothing is outstanding, one message is delivered regardless of its size.
 	MaxOutstandingBytes int64 `protobuf:"varint,4,opt,name=max_outstanding_bytes,json=maxOutstandingBytes,proto3" json:"max_outstanding_bytes,omitempty"`
 	// If true, the server ends the stream's leases when the client closes the stream or the
-	// connection breaks. A lease belongs to the stream if it was last granted or renewed on that
-	// stream. Unlike Release, this still counts the attempts toward max_attempts. The leases are left
-	// to expire normally if the server closes the stream, crashes or has already reported draining.
+	// connection breaks. The attempts still count toward max_attempts. A lease belongs to the stream
+	// if it was last granted or renewed on that stream. The leases are left to expire normally if the
+	// server closes the stream, crashes or has already reported draining.
 	ReleaseOnClose bool `protobuf:"varint,5,opt,name=release_on_close,json=releaseOnClose,proto3" json:"release_on_close,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
@@ -2201,7 +2202,7 @@ type WorkResponse struct {
 	// Claims that the worker should stop processing. Only claims delivered or renewed on this stream
 	// are reported.
 	Revocations []*Revocation `protobuf:"bytes,5,rep,name=revocations,proto3" json:"revocations,omitempty"`
-	// True if the server is shutting down or will soon close the connection because of
+	// True if the server is shutting down or the connection is near the server's
 	// --max-connection-age. Deliveries stop. Settlements and renewals are accepted for two more
 	// seconds or until the client half-closes; then the stream ends with OK. Open a new stream on
 	// another connection, and back off if the new stream also reports draining immediately.

@@ -9,10 +9,11 @@ class AdminServiceStub(object):
     """AdminService manages queues and lets operators inspect and repair messages.
 
     A worker claims a message for a limited time, called a lease. It then settles the claim by
-    reporting the outcome (see WorkerService). A message is pending while it waits for a worker, and
-    ready once its delay and ordering key no longer hold it back. It is unfinished while it is
-    pending or claimed. A message that has failed permanently is dead, or dead-lettered. A replica is
-    one server process; several replicas can share a database.
+    reporting the outcome (see WorkerService). A message is pending while it waits for a worker. It
+    is ready once its delay has passed and it is not waiting for an earlier message with the same
+    ordering key. A message is unfinished while it is pending or claimed. A message that has failed
+    permanently is dead, or dead-lettered. A replica is one server process; several replicas can
+    share a database.
     """
 
     def __init__(self, channel):
@@ -132,10 +133,11 @@ class AdminServiceServicer(object):
     """AdminService manages queues and lets operators inspect and repair messages.
 
     A worker claims a message for a limited time, called a lease. It then settles the claim by
-    reporting the outcome (see WorkerService). A message is pending while it waits for a worker, and
-    ready once its delay and ordering key no longer hold it back. It is unfinished while it is
-    pending or claimed. A message that has failed permanently is dead, or dead-lettered. A replica is
-    one server process; several replicas can share a database.
+    reporting the outcome (see WorkerService). A message is pending while it waits for a worker. It
+    is ready once its delay has passed and it is not waiting for an earlier message with the same
+    ordering key. A message is unfinished while it is pending or claimed. A message that has failed
+    permanently is dead, or dead-lettered. A replica is one server process; several replicas can
+    share a database.
     """
 
     def GetServerInfo(self, request, context):
@@ -415,10 +417,11 @@ class AdminService(object):
     """AdminService manages queues and lets operators inspect and repair messages.
 
     A worker claims a message for a limited time, called a lease. It then settles the claim by
-    reporting the outcome (see WorkerService). A message is pending while it waits for a worker, and
-    ready once its delay and ordering key no longer hold it back. It is unfinished while it is
-    pending or claimed. A message that has failed permanently is dead, or dead-lettered. A replica is
-    one server process; several replicas can share a database.
+    reporting the outcome (see WorkerService). A message is pending while it waits for a worker. It
+    is ready once its delay has passed and it is not waiting for an earlier message with the same
+    ordering key. A message is unfinished while it is pending or claimed. A message that has failed
+    permanently is dead, or dead-lettered. A replica is one server process; several replicas can
+    share a database.
     """
 
     @staticmethod
