@@ -198,8 +198,8 @@ func (w *blockedWrite) unlock() {
 	}
 }
 
-// untilWaiting returns once the background write is waiting for a lock or has finished. If the
-// backend has no Instance.Waiting hook, it sleeps briefly instead.
+// untilWaiting returns once the background write is waiting for a lock or has finished, or after
+// three seconds. If the backend has no Instance.Waiting hook, it sleeps briefly instead.
 func (w *blockedWrite) untilWaiting(t *testing.T) {
 	t.Helper()
 	timeout := 150 * time.Millisecond

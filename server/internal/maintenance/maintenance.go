@@ -167,7 +167,7 @@ type job struct {
 	runWhenIdle bool
 }
 
-// step makes one storage call for a job and returns how long to pause before the next call. If it
+// step does one unit of a job's work and returns how long to pause before the next step. If it
 // returns an error and a zero pause, the runner backs off exponentially. The woken argument is true
 // if the job's wake channel ended the previous pause.
 type step func(ctx context.Context, woken bool) (pause time.Duration, err error)
