@@ -20,6 +20,11 @@ import (
 // [ItemLocked], and the caller retries those items separately with a zero LockWait.
 type LockWait = time.Duration
 
+// WireOverhead is the number of bytes that [NewMessage.WireBytes] includes in addition to the queue
+// name and the message's content (C13). It covers the largest error text (2,000 bytes), reason code
+// and worker id (255 each), and the ids, token, times and field tags (512).
+const WireOverhead = 2000 + 2*255 + 512
+
 // EnqueueParams is the input to [Messages.Enqueue].
 type EnqueueParams struct {
 	Messages []NewMessage

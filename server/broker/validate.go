@@ -254,9 +254,7 @@ func (v *validator) message(m *NewMessage, maxPayload int64) {
 	if m.IdempotencyKey != "" {
 		m.ContentHash = storage.ContentHash(m)
 	}
-	// Include room for the error text, reason code and worker id that delivery attempts can add to
-	// the message (C13).
-	m.WireBytes = int64(contentBytes(m) + maxErrorBytes + 2*MaxNameBytes + envelopeBytes)
+	m.WireBytes = int64(contentBytes(m) + storage.WireOverhead)
 }
 
 func (v *validator) stringMap(field string, m map[string]string, maxBytes int) {

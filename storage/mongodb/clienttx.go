@@ -34,8 +34,8 @@ type incoming struct {
 }
 
 // wireOverhead is an upper bound, in bytes, on what a claim response adds to a message's content
-// (C13).
-const wireOverhead = 1024
+// (C13). An incoming document does not name its queue, so the bound allows for the longest name.
+const wireOverhead = storage.WireOverhead + 255
 
 func (in *incoming) decode() (storage.NewMessage, error) {
 	n := storage.NewMessage{

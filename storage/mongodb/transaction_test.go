@@ -28,6 +28,7 @@ func TestTransactions(t *testing.T) {
 		"W1_no_change_streams_or_TTL_indexes":       noChangeStreams,
 		"C2_large_due_messages_take_several_claims": largeDueMessages,
 		"C9_many_priorities_share_one_span":         manyPriorities,
+		"C13_ingested_message_has_room_for_errors":  ingestedSize,
 		"I3_message_for_a_deleted_queue_is_kept":    incomingAfterDeletion,
 		"I3_forced_deletion_removes_all_documents":  forcedDeletion,
 	} {
@@ -191,6 +192,25 @@ func manyPriorities(t *testing.T, _ *database, q testQueue, _ *hook) {
 	for want := int32(n - 1); want >= 0; want -= 2 {
 		got := q.claim(t, 2, time.Hour)
 		require.Equal(t, []int32{want, want - 1}, []int32{got[0].Message.Priority, got[1].Message.Priority})
+	}
+}
+
+// A retry can add 2,000 bytes of error text to a message, so two messages may not fit in 4,000 bytes.
+func ingestedSize(t *testing.T, db *database, q testQueue, _ *hook) {
+	t.Helper()
+	for range 2 {
+		_, err := db.collection.InsertOne(t.Context(), doc("_id", id[bson.ObjectID]{q.id, kindIncoming, bson.NewObjectID()},
+			"queue", q.id, "task", taskIngest, "at", bson.Timestamp{}, "payload", []byte("x")))
+		require.NoError(t, err)
+	}
+	_, err := q.Ingest(t.Context(), storage.IngestParams{Limit: 10})
+	require.NoError(t, err)
+	for range 2 {
+		res, err := q.Claim(t.Context(), storage.ClaimParams{
+			QueueID: q.id, MaxWireBytes: 4000, Calls: []storage.ClaimCall{{Max: 2, Lease: time.Hour, WorkerID: "worker"}},
+		})
+		require.NoError(t, err)
+		require.Len(t, res.Calls[0].Messages, 1)
 	}
 }
 

@@ -9,11 +9,6 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// wireOverhead is the number of bytes added to a message's estimated size in a response, for fields
-// that are set after enqueue, such as the last error. It must match the overhead that the broker
-// adds to messages sent with the Enqueue RPC.
-const wireOverhead = 2000 + 2*255 + 512
-
 // EpochMillis is the value of ClientTypes.Time for engines that take times as integers.
 const EpochMillis = "integer, milliseconds since the epoch"
 
@@ -34,7 +29,7 @@ func ClientStatements(p storage.TransactionSQLParams, t ClientTypes, source func
 	values := strings.NewReplacer(
 		"'71' /* queue */", "'"+name+"'",
 		"0x71 /* queue */", "0x"+name,
-		"3277 /* queue_name */", strconv.Itoa(wireOverhead+len(p.QueueName)),
+		"3277 /* queue_name */", strconv.Itoa(storage.WireOverhead+len(p.QueueName)),
 		"1048576 /* max_payload_bytes */", strconv.FormatInt(p.MaxPayloadBytes, 10),
 	)
 	out := storage.TransactionSQL{Version: storage.TransactionContract}
