@@ -48,7 +48,8 @@ func (in *incoming) decode() (storage.NewMessage, error) {
 	if len(in.Payload) > maxPayload {
 		return n, fmt.Errorf("the payload has %d bytes, and the limit is %d", len(in.Payload), maxPayload)
 	}
-	return n, encoded(in.Attributes, "").DecodeIncoming(&n)
+	err := encoded(in.Attributes, "").DecodeIncoming(&n)
+	return n, err
 }
 
 // TransactionSQL implements storage.ClientTx. Applications use package mongotx instead.

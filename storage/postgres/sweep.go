@@ -70,7 +70,8 @@ func (s *Store) sweepLive(ctx context.Context, after storage.Ref, limit int64, n
 	if end := parts[len(parts)-1].to; sum.Next == (storage.Ref{}) && end != maxRef {
 		sum.Next = storage.Ref{QueueID: end.QueueID, Position: end.Position - 1}
 	}
-	return sum, s.sweepAdd(ctx, page, &sum)
+	err = s.sweepAdd(ctx, page, &sum)
+	return sum, err
 }
 
 // sweepAdd adds the counts from one sweep statement to sum. That statement may have found

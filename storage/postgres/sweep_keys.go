@@ -66,7 +66,8 @@ func (s *Store) sweepKeysAt(ctx context.Context, p storage.SweepKeysParams, now 
 	if end := parts[len(parts)-1].to; out.Next == 0 && end != maxRef {
 		out.Next = end.Position - 1
 	}
-	return out, s.repairKeys(ctx, page, &out)
+	err = s.repairKeys(ctx, page, &out)
+	return out, err
 }
 
 // keysPage is the result of scanning one batch of ordering keys with key_scan.sql.

@@ -143,7 +143,8 @@ func (c *session) lockKeyIDs(ctx context.Context, ids []int64, policy lockPolicy
 	if err != nil {
 		return k, err
 	}
-	return k, c.lockSorted(ctx, found, policy, &k)
+	err = c.lockSorted(ctx, found, policy, &k)
+	return k, err
 }
 
 // lockSorted locks the given ordering keys in core.CompareKeys order and sets k.ids to those it
