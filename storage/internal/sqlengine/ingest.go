@@ -104,11 +104,15 @@ func (s *Store) ingestOrSplit(ctx context.Context, first int64, batch []incoming
 		half := len(batch) / 2
 		return errors.Join(s.ingestOrSplit(ctx, first, batch[:half], out), s.ingestOrSplit(ctx, first, batch[half:], out))
 	case errors.Is(err, storage.ErrQueueNotFound):
-		return s.write(ctx, "ingest: reject", func(c *session) (txAction, error) {
-			n, err := c.reject(ctx, batch[0].id, batch[0].queueID, "the queue does not exist")
-			out.Refused += n
+		var refused int
+		err = s.write(ctx, "ingest: reject", func(c *session) (_ txAction, err error) {
+			refused, err = c.reject(ctx, batch[0].id, batch[0].queueID, "the queue does not exist")
 			return commit, err
 		})
+		if err == nil {
+			out.Refused += refused
+		}
+		return err
 	}
 	return &storage.StepError{Step: "ingest", QueueID: batch[0].queueID, Err: err}
 }
