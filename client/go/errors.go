@@ -40,7 +40,8 @@ var (
 	// ErrPrincipalLimit means that the authenticated caller has reached the server's limit on its
 	// call rate, concurrent long polls or open streams (A10). The request had no effect.
 	ErrPrincipalLimit = errors.New("queuebox: principal limit reached")
-	// ErrInvalidArgument means that the request is invalid. Error.Violations lists the fields.
+	// ErrInvalidArgument means that the request is invalid. Error.Violations lists the invalid
+	// fields, unless the server rejected only one item of a batch.
 	ErrInvalidArgument = errors.New("queuebox: invalid argument")
 	// ErrUnimplemented means that the server does not support the RPC or one of its fields (E13).
 	ErrUnimplemented = errors.New("queuebox: unimplemented")
