@@ -140,8 +140,9 @@ func (k *claimer) makeReady() error {
 			case m.State == storage.StateSettling:
 				return pass
 			case m.undeliverable(k.now):
-				// This message's lease has expired, so it no longer counts toward the in-flight limit. Lock
-				// it to make sure that no application's transaction is about to settle it.
+				// A message in stageLeased has an expired lease at this point, so it must not count toward
+				// the in-flight limit. Lock it to make sure that no application's transaction is about to
+				// settle it.
 				if st == stageLeased && k.q.Settings.MaxInFlight > 0 {
 					k.lapsed, k.checks = k.lapsed+1, append(k.checks, m)
 				}

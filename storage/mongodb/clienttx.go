@@ -52,7 +52,8 @@ func (in *incoming) decode() (storage.NewMessage, error) {
 	return n, err
 }
 
-// TransactionSQL implements storage.ClientTx. Applications use package mongotx instead.
+// TransactionSQL implements storage.ClientTx. It always returns storage.ErrNotSupported. On
+// MongoDB, applications use package mongotx instead of SQL.
 func (s *Store) TransactionSQL(storage.TransactionSQLParams) (storage.TransactionSQL, error) {
 	return storage.TransactionSQL{}, fmt.Errorf("%w: MongoDB has no SQL; use the Go package mongotx", storage.ErrNotSupported)
 }

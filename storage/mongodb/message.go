@@ -81,7 +81,7 @@ func (m *message) index() {
 	case m.State == storage.StateSettling:
 	case m.State == storage.StateProcessing && (m.CancelRequested || m.lastAttempt()):
 		m.Task, m.At = taskEnd, m.LeaseEnd
-	case m.CancelRequested: // a cancel was requested, and then the message was unclaimed (C15)
+	case m.CancelRequested: // a cancel was requested, and then Unclaim undid the claim (C15)
 		m.Task, m.At = taskEnd, m.CreateTime
 	case !m.finished() && !m.ExpireTime.IsZero():
 		m.Task, m.At = taskEnd, core.Later(m.ExpireTime, m.LeaseEnd)
@@ -90,7 +90,7 @@ func (m *message) index() {
 	}
 }
 
-// schedule makes the message claimable from the given time, or at once if that time has passed.
+// schedule sets the message's ready time to the later of ready and now, and its stage to match.
 func (m *message) schedule(ready, now time.Time) {
 	if m.Stage, m.ReadyTime = stageReady, now; ready.After(now) {
 		m.Stage, m.ReadyTime = stageDelayed, ready
@@ -169,7 +169,8 @@ func (m *message) terminate(q *queue, now time.Time) storage.SweptMessage {
 	return swept
 }
 
-// settle applies a settlement that was made at the given time.
+// settle ends the message's claim with the action in it.Action. The parameter at is when the claim
+// was settled, which can be earlier than now if an application's transaction settled it.
 func (m *message) settle(q *queue, it *storage.Settlement, at, now time.Time) core.Record {
 	rec := core.Record{Action: it.Action, SettleTime: at}
 	rec.Outcome, rec.DeadReason = core.Decide(it.Action, m.attempt(at))
@@ -189,8 +190,9 @@ func (m *message) settle(q *queue, it *storage.Settlement, at, now time.Time) co
 		m.finish(q, core.StateAfter(rec.Outcome), rec.DeadReason, at)
 		return rec
 	case !it.HasDelay:
-		// Derive the jitter from the token, so that the delay is the same on every call. Reads evaluate
-		// a settlement from an application's transaction repeatedly, until the store applies it.
+		// Derive the jitter from the token, so that every call computes the same delay. If an
+		// application's transaction requested this retry, every read of the message computes the
+		// delay again until the store has applied the retry.
 		delay = q.Settings.Retry.Backoff(m.Attempt, float64(binary.BigEndian.Uint32(m.Token))/(1<<32))
 	}
 	if rec.AvailableTime = at.Add(delay.Truncate(tick)); delay < tick {
@@ -252,7 +254,7 @@ func (m *message) public(v view, payload bool) storage.Message {
 		DeadReason: m.DeadReason, ReasonCode: m.ReasonCode, WorkerID: m.WorkerID, LeaseEnd: m.LeaseEnd,
 		ClaimTime: m.ClaimTime, FinishTime: m.FinishTime, Result: m.Result, FailedAttempts: m.FailedAttempts,
 	}
-	// Both values were validated before they were stored.
+	// Decode cannot fail, because the attributes and metadata were validated before being stored.
 	out.Attributes, out.Metadata, _ = encoded(m.Attributes, m.Metadata).Decode()
 	return core.WithPayload(out, payload)
 }

@@ -16,8 +16,9 @@ import (
 // that retries its request, such as a completion, within that time gets the original result (S5).
 const minSettlementRetention = 10 * time.Minute
 
-// cutoff returns the time at or before which a message in stage st must have finished to be past
-// its retention period. It returns the zero time if the queue keeps such messages forever.
+// cutoff returns the retention cutoff for stage st. A message that finished at or before the cutoff
+// is past its retention period. The result is the zero time if the queue keeps the stage's messages
+// forever.
 func (q *queue) cutoff(st stage, now time.Time) time.Time {
 	switch {
 	case st != stageDead:

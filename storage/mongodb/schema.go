@@ -29,8 +29,8 @@ const (
 	indexKey  = "idempotency_key"
 )
 
-// indexes returns the index specifications by name. The partial indexes cost nothing for messages
-// without an expiry, ordering key or idempotency key.
+// indexes returns the index specifications by name. All but indexWork are partial indexes, so they
+// cost nothing for a message that lacks the field named in their filter.
 func indexes() map[string]bson.D {
 	having := func(field string) bson.D { return doc(field, doc("$exists", true)) }
 	return map[string]bson.D{

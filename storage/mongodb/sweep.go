@@ -152,7 +152,7 @@ func (t *tx) correctTimes(q *queue) error {
 		e.From = limit.Add(tick)
 		ahead := e.query(q.Queue, time.Time{})
 		if ahead.limit = maxDue; e.Stage == stageLeased {
-			// The lease duration is stored in nanoseconds.
+			// Convert the lease duration from nanoseconds to milliseconds, the unit of BSON dates.
 			start := doc("$subtract", bson.A{"$due", doc("$divide", bson.A{"$lease", int64(tick)})})
 			ahead = ahead.where("state", storage.StateProcessing, "$expr", doc("$gt", bson.A{start, limit}))
 		}

@@ -33,7 +33,7 @@ const (
 var (
 	errQueueLocked = fmt.Errorf("%w: another transaction is writing to the queue", storage.ErrLocked)
 	errLeaseEnded  = errors.New("a lease ended during the transaction")
-	// errRollback ends a transaction without committing and without an error.
+	// errRollback is returned by a transaction's callback to roll back. Store.run then returns nil.
 	errRollback = errors.New("rollback")
 )
 
@@ -253,8 +253,8 @@ func touch(ids []id[int64]) (writes []mongo.WriteModel) {
 	return writes
 }
 
-// track adds a message that was just read to the transaction. If the transaction already has the
-// message, track returns that version instead.
+// track registers m, which was just read from the database, with the transaction and returns m. If
+// the transaction already has a copy of the message, track returns that copy instead.
 func (t *tx) track(m *message) *message {
 	if known := t.messages[m.ID]; known != nil {
 		if known.Payload == nil {
@@ -280,7 +280,8 @@ func (t *tx) load(queue int64, refs []storage.Ref, payload bool) error {
 	return err
 }
 
-// unlocked returns a loaded message, or nil if it does not exist or is locked.
+// unlocked returns a message that the transaction has loaded. It returns nil if the message does
+// not exist or an application's transaction has locked it.
 func (t *tx) unlocked(ref storage.Ref) *message {
 	if t.locked[messageID(ref)] {
 		return nil
@@ -288,9 +289,9 @@ func (t *tx) unlocked(ref storage.Ref) *message {
 	return t.messages[messageID(ref)]
 }
 
-// fence reports whether a message's lease is live. If it is live, flush checks the lease again
-// after locking the message, and fails if the lease has ended by then (S13). If it is not live,
-// flush still locks the message, to detect an uncommitted change by an application's transaction.
+// fence reports whether a message's lease is live. If it is, flush checks the lease again just
+// before a commit, and fails if the lease has ended by then (S13). If it is not, flush locks the
+// message in order to detect an uncommitted change by an application's transaction.
 func (t *tx) fence(m *message) bool {
 	if !m.leased(t.now) {
 		t.checks = append(t.checks, m)
@@ -309,11 +310,13 @@ const (
 	stop             // the document stays; stop
 )
 
-// scan calls visit for the documents of span e, in order, and reports whether it reached the end of
-// the span. Its first query reads q.limit documents, and each later query reads twice as many as
-// the one before. If e.First equals e.Last, the documents are sorted by due time alone. In that
-// case scan advances e.From for as long as visit returns take, so that later scans start after the
-// removed documents.
+// scan calls visit, in order, for the documents that the [span] e covers, and reports whether it
+// reached the last one. Its first query reads q.limit documents, and each later query reads twice
+// as many as the one before.
+//
+// If e covers a single rank (e.First equals e.Last), the documents are sorted by due time alone. In
+// that case scan advances the start time e.From for as long as visit returns take, so that later
+// scans skip the index entries of removed documents.
 func scan[T any](t *tx, e *span, q query, due func(*T) time.Time, visit func(*T) step) (end bool, err error) {
 	advance, last := e.First == e.Last, take
 	for ; int64(q.skip) < e.Count; q.skip, q.limit = q.skip+q.limit, 2*q.limit {

@@ -21,8 +21,9 @@ import (
 // selectionTimeout is how long a call waits for a primary, unless the URL sets its own limit.
 const selectionTimeout = 3 * time.Second
 
-// driverParameters lists the URL parameters that the driver obeys, in lower case. The driver would
-// ignore a misspelled one, so all others are refused (D13).
+// driverParameters lists, in lower case, the URL parameters that are passed to the driver
+// unchecked. parseURL refuses unknown parameters, because the driver would silently ignore a
+// misspelled one (D13).
 func driverParameters() []string {
 	return strings.Fields(`appname authmechanism authmechanismproperties authsource compressors connecttimeoutms directconnection
 		heartbeatfrequencyms localthresholdms maxconnecting maxidletimems maxpoolsize minpoolsize replicaset retryreads retrywrites
@@ -49,7 +50,8 @@ func parseURL(text string) (a address, err error) {
 	rest, rawQuery, _ := strings.Cut(rest, "?")
 	hosts, path, _ := strings.Cut(rest, "/")
 	if strings.Contains(path+rawQuery, "@") {
-		// The password may extend into the path or the parameters, which other errors quote.
+		// An unescaped / or ? in the password would put part of the password in path or rawQuery.
+		// Stop here, because the errors below can quote parameters.
 		return a, errors.New("percent-encode the characters @ / and ? in the password and the parameters")
 	}
 	if a.database, err = url.PathUnescape(path); err != nil || hosts == "" || a.database == "" {
@@ -103,7 +105,8 @@ func (a address) clientOptions(cfg Config) (*options.ClientOptions, error) {
 	return o.SetWriteConcern(&concern).SetReadConcern(readconcern.Majority()).SetAppName(name), nil
 }
 
-// appNamePrefix starts the application name of every connection that a store makes to the database.
+// appNamePrefix returns the prefix of the application name (appName) that a store's connections
+// report to MongoDB.
 func appNamePrefix(database string) string { return "queuebox/" + database + "/" }
 
 // describeURL returns an error that explains why the driver rejected a URL. It omits the driver's

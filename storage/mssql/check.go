@@ -38,9 +38,10 @@ const (
 	delayedForced    = 2
 )
 
-// To write to a table with a filtered index, a session must have the @@OPTIONS bits in
-// optionsNeeded set and those in optionsBad clear. The driver requests these settings, but the
-// server's "user options" setting can override them.
+// A session must have the @@OPTIONS bits in optionsNeeded set and those in optionsBad clear.
+// IMPLICIT_TRANSACTIONS would leave transactions open. The other options matter because SQL Server
+// checks them before it writes to a table with a filtered index. The driver requests the right
+// settings, but the server's "user options" setting can override them.
 const (
 	optionsNeeded = 8 | 16 | 32 | 256 | 4096 // ANSI_WARNINGS, ANSI_PADDING, ANSI_NULLS, QUOTED_IDENTIFIER, CONCAT_NULL_YIELDS_NULL
 	optionsBad    = 2 | 8192                 // IMPLICIT_TRANSACTIONS, NUMERIC_ROUNDABORT

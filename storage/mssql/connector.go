@@ -114,8 +114,8 @@ func (d *dialer) DialContext(ctx context.Context, network, address string) (net.
 	return conn, nil
 }
 
-// alive reports whether any socket is open. The driver closes those it does not use, such as the
-// first one after an Azure SQL redirect.
+// alive reports whether at least one socket is open. A healthy connection can have closed sockets,
+// because the driver closes the ones it no longer needs, for example after an Azure SQL redirect.
 func (d *dialer) alive() bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()

@@ -19,10 +19,10 @@
 //
 // # Statements
 //
-// Statements run through sp_executesql with XACT_ABORT on, so any error rolls back the transaction.
-// The row counts in the wire protocol are not used. A write that must report how many rows it
-// changed ends with "SELECT @@ROWCOUNT AS changed". Always read results to the end: closing them
-// early cancels the statement and aborts the transaction.
+// Statements run through sp_executesql with XACT_ABORT on, so any run-time error rolls back the
+// transaction. The row counts in the wire protocol are not used. A write that must report how many
+// rows it changed ends with "SELECT @@ROWCOUNT AS changed". Always read results to the end: closing
+// them early cancels the statement and aborts the transaction.
 //
 // To save round trips, several statements can be combined in one sp_executesql call. For example,
 // the application lock that serializes a queue's claims is taken in the same call as the claim's

@@ -18,8 +18,9 @@ import (
 // SQL Server error numbers, from "Database Engine events and errors". The manual does not name
 // them.
 const (
-	// errNone is the number of the errors that the driver itself creates. It creates one if the
-	// server has already ended the transaction or has reported a failure without details.
+	// errNone is the error number that the driver uses when it creates an error itself. The driver
+	// does so if the server has already ended the transaction or has reported a failure without
+	// details.
 	errNone = 0
 
 	errDeadlock         = 1205
@@ -301,8 +302,8 @@ func redact(e mssqldb.Error) string {
 	return bracketed.ReplaceAllString(text, "(…)")
 }
 
-// wrapError prefixes an error from Open or Migrate with the name of the step that failed. It also
-// wraps the matching storage error, such as storage.ErrUnavailable.
+// wrapError prefixes err with the name of the step that failed. If err corresponds to an error of
+// package storage, such as storage.ErrUnavailable, the result wraps that error.
 func wrapError(what string, err error) error {
 	m := classifier{}
 	n := errorNumber(err)

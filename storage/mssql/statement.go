@@ -18,9 +18,9 @@ import (
 const procedure = "sp_executesql"
 
 // settings holds the SET options that are prepended to every statement. XACT_ABORT rolls back the
-// transaction on any error or cancellation. It also avoids a driver hang on result sets that follow
-// an error (microsoft/go-mssqldb#407). Setting these options separately would cost a round trip per
-// operation, because the pool resets a session each time it is reused.
+// transaction on any run-time error or cancellation. It also avoids a driver hang on result sets
+// that follow an error (microsoft/go-mssqldb#407). Setting these options separately would cost a
+// round trip per operation, because the pool resets a session each time it is reused.
 const settings = "SET NOCOUNT, XACT_ABORT ON; SET LOCK_TIMEOUT 2000;\n"
 
 // variable captures the name of a T-SQL variable or parameter (@name). It also matches strings,

@@ -49,7 +49,7 @@ const (
 )
 
 // connector wraps the driver's connector to apply the session settings and add a login timeout. The
-// driver's own timeout covers only the dial, so it would wait forever for a handshake.
+// driver's own timeout covers only the dial, not the handshake that follows.
 type connector struct {
 	driver.Connector
 	logins *atomic.Int64 // may be nil

@@ -10,9 +10,9 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
-// refuseUnverifiedEngine refuses TiDB and Vitess, on which PlanetScale is built (D23). Call it before
-// applying the session settings, which these engines may reject with an error that does not name the
-// cause.
+// refuseUnverifiedEngine returns an error if the server is TiDB, Vitess or the Vitess-based
+// PlanetScale (D23). Call it before applying the session settings, which these engines may reject
+// with an error that does not name the cause.
 //
 // TiDB reports a version such as 8.0.11-TiDB-v8.5.3:
 // https://docs.pingcap.com/tidb/stable/information-functions/. Vitess reports one such as

@@ -16,7 +16,7 @@ import (
 const (
 	resultUnavailable = "unavailable" // nothing changed
 	resultUnknown     = "unknown"     // the commit may have succeeded
-	resultError       = "error"       // a bug or an unsupported schema
+	resultError       = "error"       // any other failure, such as a bug or an unsupported schema
 )
 
 // LatencyBuckets returns the histogram bounds, in seconds, for storage calls and RPCs. There are few

@@ -6,9 +6,9 @@ import (
 	"github.com/jackc/pgx/v5/pgtype"
 )
 
-// arrayCodec encodes []T directly in the binary array format. pgx's generic codec inspects and
-// boxes each element, which took a third of the time to send a batch. Other Go types and the text
-// format fall back to pgx.
+// arrayCodec encodes []T directly in the binary array format. It replaces pgx's generic codec,
+// which inspects and boxes each element and accounted for a third of the time spent sending a
+// batch. Other Go types and the text format fall back to the generic codec.
 type arrayCodec[T any] struct {
 	*pgtype.ArrayCodec
 

@@ -11,9 +11,9 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
-// Cancel implements storage.Operator. One statement cancels the message if it is unfinished. A
-// second statement in the same round trip reads the message's state, in case the message had
-// already finished. The second also sees changes that committed while the first was running.
+// Cancel implements storage.Operator. One statement cancels an unfinished message or, if a worker
+// holds its lease, requests cancellation. A second statement in the same round trip reads the
+// message's state, in case the message finished before or during the first statement.
 func (s *Store) Cancel(ctx context.Context, p storage.CancelParams) (storage.CancelResult, error) {
 	out := storage.CancelResult{Ref: p.Ref}
 	notFound := fmt.Errorf("postgres: cancel: %w", storage.ErrMessageNotFound)

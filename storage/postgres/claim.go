@@ -73,8 +73,8 @@ type claimRows struct {
 	// limited is set if the queue has an in-flight or rate limit. claim.sql leases nothing from
 	// such a queue.
 	limited bool
-	// limit says whether the queue's in-flight or rate limit reduced the number of messages
-	// claimed. limitEnd is the time at which that limit next allows a claim.
+	// limit identifies the queue limit (in-flight or rate), if any, that reduced the number of
+	// messages claimed. limitEnd is the time at which that limit next allows a claim.
 	limit    storage.Limit
 	limitEnd time.Time
 	// needsRequeue is set if the statement leased nothing because it reached a message whose lease has

@@ -16,15 +16,17 @@ const (
 	// maxGroupMessages limits the total number of messages that the claims sharing one statement may
 	// request. A claim that would exceed it runs its own statement.
 	maxGroupMessages = 4000
-	// maxGroupWait limits how long a claim group waits for the previous group's statement, so that a
-	// slow scan of one queue does not hold up later claims on other queues.
+	// maxGroupWait limits how long a batch of claims (a [claimGroup]) waits for the previous
+	// batch's statement to finish, so that a slow scan of one queue does not hold up later claims
+	// on other queues.
 	maxGroupWait = 10 * time.Millisecond
 	// maxGroupBytes limits the total encoded size of the messages that one shared claim statement
 	// leases, because all of them stay in memory until the statement ends. Each claim in the group
 	// gets an equal share.
 	maxGroupBytes = 32 << 20
-	// groupLockTimeout limits how long a claim group waits for another transaction that is recording
-	// one of its claim ids.
+	// groupLockTimeout is the lock timeout of a statement that serves several claims and inserts
+	// their claim ids. The statement has to wait if another open transaction has inserted one of
+	// the same ids.
 	groupLockTimeout = 100 * time.Millisecond
 )
 

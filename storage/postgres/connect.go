@@ -110,8 +110,9 @@ func (m poolerMode) shared(direct bool) bool {
 }
 
 // dialer opens the sockets of one connection and blocks cancel requests to a pooler. A cancel
-// request uses a new socket, so dialer treats any dial after the login as one. Blocking the dial
-// also stops the cancel request that pgx sends on its own when a connection times out.
+// request uses a new socket, so dialer assumes that every dial after the login is for a cancel
+// request. Blocking the dial also stops the cancel request that pgx sends on its own when a
+// connection times out.
 type dialer struct {
 	dial             pgconn.DialFunc
 	loggedIn, direct atomic.Bool

@@ -27,9 +27,10 @@ const (
 	minRangeWidth = 1000
 	// maxRanges limits the number of recorded empty ranges. The widest are kept.
 	maxRanges = 128
-	// rangeLag is how old a message position must be before a gap below it may be recorded as empty.
-	// Its age counts from when a sweep first saw it. The delay lets a transaction that is inserting a
-	// row into the gap commit. The value is just under the interval between sweeps.
+	// rangeLag is how long sweeps wait after first seeing a message position before they may record
+	// an index range below that position as empty. An open transaction may have inserted a row into
+	// the range, and the delay gives it time to commit. The value is just under the interval
+	// between sweeps.
 	rangeLag = 900 * time.Millisecond
 	// sampleInterval is how often emptyRanges records the highest message position that sweeps have
 	// seen.
@@ -45,8 +46,9 @@ const (
 	chunkTime     = 20 * time.Millisecond
 	minChunk      = minRangeWidth
 	maxChunk      = 1 << 40
-	// After a sweep query times out, later queries scan at most firstWidth positions each. Further
-	// timeouts reduce that limit, down to minWidth.
+	// After a sweep query times out, later queries scan at most firstWidth positions in their last
+	// index range, which is otherwise unbounded. Further timeouts reduce that limit, down to
+	// minWidth.
 	firstWidth = 1 << 18
 	minWidth   = 1 << 12
 )
@@ -108,7 +110,7 @@ type emptyRanges struct {
 	newest, stable int64
 	samples        []positionSample
 	// chunk is the number of positions that one query covers when it rescans an empty range. width
-	// is the maximum number of positions that a regular sweep query covers, or 0 for no limit.
+	// limits the number of positions in the last range that toScan returns; 0 means no limit.
 	chunk, width int64
 	slowPage     time.Duration // overridden in tests
 }

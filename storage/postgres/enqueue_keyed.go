@@ -22,8 +22,8 @@ const keyTries = 3
 // After a timeout, the transaction rolls back, which releases its locks, and is retried.
 const briefLockTimeout = 10 * time.Millisecond
 
-// enqueueKeyed inserts a batch that has idempotency keys (E1 to E6). If all keys are new, it takes
-// one round trip. Otherwise it takes two more.
+// enqueueKeyed inserts a batch that has idempotency keys (E1 to E6). If all keys are new and
+// distinct, it takes one round trip. Otherwise it falls back to deduplicate, which takes two.
 func (s *Store) enqueueKeyed(ctx context.Context, p storage.EnqueueParams) (out storage.EnqueueResult, err error) {
 	ordering := orderingKeys(p.Messages)
 	err = retryKeyed(ctx, "enqueue", len(ordering) > 0, p.LockWait, func(wait storage.LockWait) (again bool, err error) {
@@ -182,8 +182,8 @@ type reservation struct {
 
 // reserve builds the steps that allocate positions for messages and lock their idempotency keys.
 // Running the steps fills in the returned reservation. Set ordering if the transaction has locked
-// ordering keys. If wait is nonzero, the steps then wait at most briefLockTimeout for each
-// idempotency key.
+// ordering keys. If ordering is set and wait is nonzero, the steps wait at most briefLockTimeout
+// for each idempotency key.
 func (s *Store) reserve(messages []storage.NewMessage, wait storage.LockWait, ordering bool) *reservation {
 	k := keyColumnsOf(messages)
 	t := &reservation{keys: k.keys, positions: make([]int64, len(messages))}

@@ -34,9 +34,9 @@ func (s *Store) checkWritable(ctx context.Context) error {
 	}, false)
 }
 
-// reconnect replaces all connections, because new ones may reach a new primary. Running
-// transactions finish first. It acts at most once a second, so that a database that stays read-only
-// is not flooded with logins.
+// reconnect replaces all connections, because new ones may reach a new primary. A connection in use
+// is not closed until it returns to the pool. reconnect acts at most once a second, so that a
+// database that stays read-only is not flooded with logins.
 func (s *Store) reconnect() {
 	if s.reconnected.Start(time.Second) {
 		s.pool.Reset()
@@ -51,8 +51,8 @@ func (s *Store) beforeClose(conn *pgx.Conn) {
 		return
 	}
 	s.reconnect()
-	// Close the socket early. Otherwise pgx holds a pool slot for up to 15 s while it waits for the
-	// server to close it.
+	// Close the socket after one second. Otherwise pgx waits up to 15 s for the server to close the
+	// socket, and the connection counts toward the pool's size limit during that time.
 	socket := conn.PgConn().Conn()
 	time.AfterFunc(time.Second, func() { _ = socket.Close() })
 }

@@ -20,8 +20,8 @@ type mark struct {
 }
 
 // Finish implements storage.ClientTx. A client transaction that completes, retries or dead-letters
-// a message records that settlement in the "marked" table. Finish finds those rows without locking,
-// then locks and applies them in batches.
+// a message records the outcome in the message's row and lists the message in the "marked" table.
+// Finish scans that table without locking, then locks its rows and applies the outcomes in batches.
 func (s *Store) Finish(ctx context.Context, p storage.FinishParams) (storage.FinishResult, error) {
 	marks, out, err := s.scanMarks(ctx, int64(max(p.Limit, 1)))
 	if err != nil {

@@ -63,7 +63,7 @@ func (s *Store) ingestKeyedOnce(ctx context.Context, batch []incoming, out *stor
 		if err := send(append(setLockTimeout(briefLockTimeout), locked.steps...)...); err != nil {
 			return false, err
 		}
-		plan := planKeyed(messages, locked, time.Time{}) // no batch time: each row has its own create time
+		plan := planKeyed(messages, locked, time.Time{}) // the time is unused; each row has its own create time
 		if again = plan.again; again {
 			return false, nil
 		}

@@ -107,8 +107,8 @@ func planMigration(ctx context.Context, t target, db sqlrows.Querier) (schema.Pl
 	if err != nil {
 		return schema.Plan{}, err
 	}
-	// Check whether the schema belongs to another program: it has tables, but neither of two that
-	// are distinctive of QueueBox. Ignore goose_db_version, which any user of goose may have.
+	// Assume that the schema belongs to another program if it has tables but neither ordering_key nor
+	// claim_call. Ignore goose_db_version, which any program that uses goose may have created.
 	foreign, err := q(ctx, t.schema.Rewrite(`SELECT 1 FROM pg_tables WHERE schemaname = 'queuebox' AND tablename <> 'goose_db_version'
 		HAVING NOT bool_or(tablename IN ('ordering_key', 'claim_call'))`))
 	if err != nil {

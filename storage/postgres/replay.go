@@ -10,9 +10,9 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
-// replay serves a retried Claim request. It returns the claims that the original request, which had
-// the same claim id, made and that are still held (C14). found is false if the claim_call row that
-// recorded the original request no longer exists.
+// replay serves a retried Claim request, which has the same claim id as the original request. It
+// returns the original request's claims that are still held (C14). found is false if the claim_call
+// row that recorded the original request no longer exists.
 func (s *Store) replay(ctx context.Context, queueID int64, call storage.ClaimCall) (out storage.ClaimOutcome, now time.Time, found bool, err error) {
 	id := [16]byte(call.ClaimID)
 	var owner *string

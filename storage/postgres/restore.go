@@ -19,8 +19,8 @@ type generation struct {
 	position atomic.Int64
 }
 
-// generationKey is the key under which a connection's CustomData stores the *generation that was
-// current when the connection was last checked for a restore or failover.
+// generationKey is a key in a connection's CustomData. Its value is the *generation that the
+// connection saw at its last check for a restore or failover.
 const generationKey = "generation"
 
 // checkGeneration detects a restore or failover that left the connections open.

@@ -113,8 +113,8 @@ func (r *row) text(i int) string {
 	return s
 }
 
-// sharedText reads a string like text does. If the value equals before, it returns before, which
-// avoids an allocation.
+// sharedText is like text, but avoids an allocation by returning its string argument if the column
+// has the same value.
 func (r *row) sharedText(i int, before string) string {
 	if v := r.values[i]; v != nil && string(v) == before {
 		return before

@@ -14,7 +14,8 @@ import (
 // SampleQueue implements storage.Inspector.
 func (s *Store) SampleQueue(ctx context.Context, p storage.SampleParams) (out storage.QueueSample, err error) {
 	err = s.withConn(ctx, "sample queue", false, func(conn *pgxpool.Conn, rerun bool) (err error) {
-		// postpone adds a statement to the next round trip, and query completes that round trip.
+		// postpone buffers a statement without sending it. query sends the buffered statements and its
+		// own statement in one round trip.
 		var steps []step
 		postpone := func(f sqlrows.RowFunc, sql string, args ...any) {
 			steps = append(steps, step{sql: sql, args: args, scan: scanEach(func() {}, func(r pgx.Rows) error { return f(r.Scan) })})

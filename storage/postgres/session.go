@@ -188,8 +188,8 @@ func (s *Store) withConn(ctx context.Context, op string, write bool, f func(conn
 			}
 		}
 		if err = f(conn, rerun); !rerun && keyConflict(err) && !conn.Conn().IsClosed() {
-			// Retry without a delay, because the transaction that created or deleted the ordering
-			// key has already ended.
+			// Another transaction created or deleted an ordering key that f needs. That transaction has
+			// already ended, so retry without a delay.
 			err = f(conn, true)
 		}
 		return err

@@ -52,8 +52,8 @@ var clockCall = regexp.MustCompile(`\b(clock_timestamp|statement_timestamp)\(\)`
 
 var identifier = regexp.MustCompile(`^[a-z_][a-z0-9_]{0,62}$`)
 
-// loadStatements renders the SQL files. If testClock is set, they call that schema's clock
-// functions.
+// loadStatements renders the SQL files. If testClock is not empty, it names a schema whose clock
+// functions the statements call instead of PostgreSQL's own.
 func loadStatements(schema sqlfile.Schema, testClock string) (statements, error) {
 	if testClock != "" && !identifier.MatchString(testClock) {
 		return statements{}, fmt.Errorf("postgres: test clock schema %q is not a lower-case identifier", testClock)

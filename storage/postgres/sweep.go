@@ -161,7 +161,7 @@ type sweptPage struct {
 
 	took   time.Duration
 	newest int64         // highest position scanned
-	rows   []storage.Ref // scanned rows in order; nil if the scan took less than slowPage
+	rows   []storage.Ref // scanned rows in order; nil if the scan took less than sweepPage.slowPage
 }
 
 func (s *Store) sweepOnce(ctx context.Context, p sweepPage) (out sweptPage, err error) {

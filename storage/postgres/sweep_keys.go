@@ -19,9 +19,10 @@ const (
 	maxKeysPerTx = 200
 	// slowKeyLookup is the time above which looking up an ordering key's messages counts as slow.
 	// SweepKeys normally keeps an unused key for a while, because constantly recreating keys would
-	// bloat the index on key names. If the lookup is slow, it deletes the unused key at once. A slow
-	// lookup means that a long-running transaction is keeping many of the key's deleted messages in
-	// the index. The key's next use recreates it with a new id, which has no such index entries.
+	// bloat the index on key names. However, a slow lookup means that a long-running transaction is
+	// keeping many of the key's deleted messages in the message indexes. SweepKeys then deletes the
+	// unused key at once. The key's next use recreates it with a new id, which has no such index
+	// entries.
 	slowKeyLookup = 50 * time.Microsecond
 )
 
@@ -80,7 +81,7 @@ type keysPage struct {
 
 	took   time.Duration
 	newest int64
-	rows   []storage.Ref // scanned rows in order; nil if the scan took less than slowPage
+	rows   []storage.Ref // scanned rows in order; nil if took is below the slowPage given to scanKeys
 }
 
 func (s *Store) scanKeys(ctx context.Context, parts []indexRange, limit, since int64, slowPage time.Duration) (out keysPage, err error) {

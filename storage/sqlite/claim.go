@@ -427,9 +427,9 @@ func (k *claimTx) nextReady(ctx context.Context) error {
 	})
 }
 
-// Unclaim implements [storage.Messages]. It does nothing if a retry of the Claim request has
-// already received the messages (C15). Unclaim and the retry cannot race, because both read the
-// request's claim_call row under the write lock.
+// Unclaim implements [storage.Messages]. It undoes the claims of a Claim request, unless a retry of
+// that request has already received the messages (C15). Unclaim and the retry cannot race, because
+// both read the request's claim_call row under the write lock.
 func (s *Store) Unclaim(ctx context.Context, p storage.UnclaimParams) (storage.UnclaimResult, error) {
 	var res storage.UnclaimResult
 	err := s.write(ctx, "unclaim", func(txCtx context.Context, c *session) (txAction, error) {

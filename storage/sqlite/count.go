@@ -29,7 +29,7 @@ func (s *Store) stats(ctx context.Context, queueID int64, withCompleted, withDea
 }
 
 // count computes a queue's statistics in the session's read transaction. It counts at most
-// maxCompleted completed messages and maxDead dead ones.
+// maxCompleted rows of the completed table and maxDead rows of the dead table.
 func (c *session) count(ctx context.Context, queueID, maxCompleted, maxDead int64) (storage.QueueStats, error) {
 	var st storage.QueueStats
 	err := c.one(ctx, qStatsFinished, args(queueID, maxCompleted, maxDead), &st.Completed, &st.Dead)

@@ -185,8 +185,8 @@ func (b *enqueueBatch) orderingKey(ctx context.Context, m *storage.NewMessage) (
 }
 
 // takeIdempotencyKey records that m's idempotency key belongs to the message at the given position,
-// and returns a result whose Status is zero. If a retained message already has the key,
-// takeIdempotencyKey changes nothing and returns a result that describes the retained message.
+// and returns a result whose Status is zero. If another message has the key and is not past its
+// retention period, takeIdempotencyKey changes nothing and returns a result for that message.
 func (b *enqueueBatch) takeIdempotencyKey(ctx context.Context, m *storage.NewMessage, position, now int64) (storage.Enqueued, error) {
 	// Most keys are new, so inserting before reading saves a search of the index.
 	row := args(m.QueueID, m.IdempotencyKey, position, m.ContentHash[:], now)

@@ -11,7 +11,7 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/column"
 )
 
-// enqueueRow is a buffered message.
+// enqueueRow is a message that waits in enqueueBatch.pending for a multi-row INSERT.
 type enqueueRow struct {
 	shared  enqueueShared
 	id      int64

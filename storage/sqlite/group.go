@@ -24,15 +24,16 @@ const (
 
 // writeFunc runs inside the writer's transaction, under the write lock.
 //
-// txCtx cannot be cancelled. This avoids the goroutine that the driver would otherwise start for
-// each statement. Long statements and loops should check the caller's context instead.
+// txCtx cannot be cancelled, so the driver need not start a goroutine for each statement to watch
+// for cancellation. Long statements and loops should check the caller's context instead.
 type writeFunc func(txCtx context.Context, c *session) (txAction, error)
 
 // writer serializes a store's writes and commits them in groups. Writes that arrive during a commit
 // share the next transaction; an idle writer starts immediately. Savepoints make each write atomic,
 // and a write succeeds only after its COMMIT is durable (E10).
 //
-// The writer goroutine runs only while writes are queued, and is the only user of w.session.
+// The writer goroutine runs only while writes are queued. While it runs, no other goroutine uses
+// the session field.
 type writer struct {
 	s *Store
 	// Group commit limits, overridden in tests.

@@ -124,8 +124,8 @@ func (c *session) promote(ctx context.Context, keyIDs []int64) ([]int64, error) 
 }
 
 // updateHeads makes the oldest eligible message of each ordering key its head, the one message that
-// can be claimed. A head that is replaced goes back to waiting. updateHeads also unblocks keys
-// whose dead letter no longer blocks them.
+// can be claimed. A head that is replaced goes back to waiting. updateHeads also clears obsolete
+// blocked_by values (see [keyState.stale]).
 func (c *session) updateHeads(ctx context.Context, states []keyState) ([]int64, error) {
 	var unblock, park, heads []int64
 	var ready []int64

@@ -28,9 +28,9 @@ func (s *Store) Retain(ctx context.Context, p storage.RetainParams) (storage.Ret
 	return s.retention.Retain(ctx, p)
 }
 
-// searchExpired implements core.Retention.Search. It returns the zero time for every queue. The
-// time would tell deleteExpired where to start, in order to skip the index entries of deleted rows,
-// but SQLite removes those entries immediately.
+// searchExpired implements core.Retention.Search, but returns the zero time for every queue instead
+// of the time of its oldest row. Other backends start deleting at that time, to skip index entries
+// left by earlier deletions. SQLite removes such entries immediately.
 func (s *Store) searchExpired(ctx context.Context, k core.RowKind) (map[int64]time.Time, error) {
 	found := map[int64]time.Time{}
 	err := s.read(ctx, "retain: search", func(c *session) error {
@@ -64,8 +64,8 @@ func (s *Store) deleteExpired(ctx context.Context, k core.RowKind, queueID int64
 	return b, err
 }
 
-// deleteMessages deletes expired messages with statement q and frees their idempotency keys. It
-// returns the number of messages and their total payload size.
+// deleteMessages runs statement q, which deletes messages that are past their retention period, and
+// frees their idempotency keys. It returns the number of messages and their total payload size.
 func (c *session) deleteMessages(ctx context.Context, q query, queueID int64, limit int) (n, bytes int64, err error) {
 	keys := map[int64]string{} // by position
 	err = c.each(ctx, q, args(queueID, limit, maintenanceBytes), func(rows *row) error {

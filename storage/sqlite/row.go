@@ -97,7 +97,8 @@ func fromValue(dest any, v driver.Value) error {
 	return fmt.Errorf("cannot scan %T into %T", v, dest)
 }
 
-// fromInteger uses reflection to scan into the remaining integer types, including named ones.
+// fromInteger uses reflection to scan into an integer type that fromValue has no case for, such as
+// a named type.
 func fromInteger(dest any, v driver.Value) error {
 	n, ok := v.(int64)
 	if !ok {

@@ -165,8 +165,9 @@ func (c *session) copyCompleted(ctx context.Context, now time.Time, queueID int6
 	return done, nil
 }
 
-// remove deletes live messages that have been copied to the completed or dead table. It returns
-// those with an ordering key so that the caller can make each key's next message claimable.
+// remove deletes the given rows from the message table, after the caller has copied them to the
+// completed or dead table. It returns the rows that have an ordering key, so that the caller can
+// make each key's next message claimable.
 func (c *session) remove(ctx context.Context, ids []int64) ([]keyedRow, error) {
 	list, err := idList(ids)
 	if err != nil {
@@ -283,8 +284,8 @@ func backoff(p storage.RetryPolicy, attempt int32, draw float64) int64 {
 	return p.Backoff(attempt, draw).Milliseconds()
 }
 
-// requeue runs statement q, which makes the message pending again, and records the settlement in
-// the history.
+// requeue runs statement q, which makes the message pending again. It records the outcome in the
+// settlement table, so that a repeated request gets the same response (S5).
 func (c *session) requeue(ctx context.Context, it storage.Settlement, q query, outcome storage.Outcome, a []any) (storage.Settled, error) {
 	var ready, now int64
 	err := c.one(ctx, q, a, &ready, &now)

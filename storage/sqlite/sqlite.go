@@ -45,7 +45,8 @@ type Config struct {
 	BusyTimeout time.Duration
 	// Readers is the number of read-only connections; 0 selects 4.
 	Readers int
-	// OnRestore, if not nil, receives the name of each missing object that a migration recreates.
+	// OnRestore, if not nil, receives the name of each missing schema object, such as an index,
+	// that a migration recreates.
 	OnRestore func(object string)
 	// Logger receives warnings and background errors; nil discards them.
 	Logger *slog.Logger
@@ -107,7 +108,7 @@ func Open(ctx context.Context, cfg Config) (*Store, error) {
 	}
 	v := cfg.volume()
 	if v.free < mib {
-		cfg.releaseReserve(ctx) // free disk space, because even reads need to create SQLite's -shm file
+		cfg.releaseReserve(ctx) // make room for SQLite's -shm file, which even a read needs
 	}
 	if _, err := Migrate(ctx, cfg); err != nil {
 		return nil, err
@@ -200,9 +201,9 @@ func (c Config) dsn(readOnly bool) string {
 		"trusted_schema(OFF)",
 	}
 	if v.file == 0 {
-		// auto_vacuum must be set before the first write to the file, and setting journal_mode is such
-		// a write. The driver runs the pragmas in alphabetical order, so auto_vacuum comes first even
-		// though it is appended here.
+		// auto_vacuum must be set before the first write to the file, and setting journal_mode is
+		// such a write. Appending it here is safe, because the driver sorts these two pragmas
+		// alphabetically before it runs them.
 		pragmas = append(pragmas, "auto_vacuum(INCREMENTAL)")
 	}
 	if readOnly {

@@ -53,8 +53,8 @@ func (s *Store) submit(op string, k *call) error {
 }
 
 // begin takes the write lock, polling until BusyTimeout expires or no caller is waiting. It does
-// not use SQLite's busy handler, which polls only every 100 ms and so rarely finds the lock free
-// while another process writes continuously.
+// not use SQLite's busy handler, which backs off to one attempt every 100 ms and so rarely finds
+// the lock free while another process writes continuously.
 func (s *Store) begin(ctx context.Context, c *session, hasWaiters func() bool) error {
 	err := c.control(ctx, "BEGIN IMMEDIATE")
 	if !isBusy(err) {

@@ -29,7 +29,7 @@ type Backend struct {
 }
 
 // Instance is a test database, a store opened on it, and hooks that access the database directly.
-// Hooks must not use the store's connections. They are required unless marked optional.
+// Hooks must not use the store's connections. Each hook is required unless marked optional.
 type Instance struct {
 	Store storage.Store
 	// OpenReplica opens another store on the same database, as a second server would.
@@ -45,8 +45,8 @@ type Instance struct {
 	// LockRow locks a message's row in another transaction. The returned function commits that
 	// transaction. A backend without row locks takes the database write lock instead.
 	LockRow func(t *testing.T, ref storage.Ref, how LockKind) (release func())
-	// BeginClaim claims a ready message in another transaction and leaves it open (O2). The
-	// returned function commits or rolls back that transaction.
+	// BeginClaim starts another transaction and claims a ready message in it, without committing
+	// (O2). The returned function commits or rolls back that transaction.
 	BeginClaim func(t *testing.T, ref storage.Ref, token storage.Token, leaseEnd time.Time) (end func(commit bool))
 	// LockIdempotencyKey inserts an idempotency key in another transaction, which stays open until
 	// the returned function is called (E6). It is optional, because a single-writer database cannot

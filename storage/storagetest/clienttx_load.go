@@ -140,7 +140,7 @@ func clientTxRandom(t *testing.T, e *env) {
 	load.Wait()
 	stopJobs.Store(true)
 	jobs.Wait()
-	e.flushPools(t) // the load stopped right after a disconnect
+	e.flushPools(t) // the last disconnect may have left dead connections in the pools
 	l.drain()
 	l.verify()
 	t.Logf("%d messages; %v", l.plain+len(l.idem), l.counts)

@@ -123,8 +123,8 @@ func clientTxLateCommit(t *testing.T, e *env) {
 		require.Equal(t, 1, e.ingest(t).Inserted)
 		require.Len(t, e.finishMarks(t).Finished, 1)
 	}
-	// Call Ingest and Finish with nothing to process, because even those calls advance the point at
-	// which their next scan starts.
+	// Call Ingest and Finish with nothing to process, because even those calls may advance the
+	// cursor at which the backend's next scan starts.
 	for range 3 {
 		require.Zero(t, e.ingest(t).Inserted)
 		require.Empty(t, e.finishMarks(t).Finished)

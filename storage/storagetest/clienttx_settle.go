@@ -180,9 +180,8 @@ func malformedClaims(c storage.Claimed) [][2]string {
 		{id + "0", token},
 		{id, token[1:]},
 		{token, id},
-		// These replace the last character with one that ids and tokens never contain. That
-		// character encodes only checksum bits, so the part that identifies the claim is still
-		// valid.
+		// The last character of an id or token encodes only checksum bits. These pairs replace it
+		// with an invalid character and leave the part that identifies the claim intact.
 		{id[:len(id)-1] + "!", token},
 		{id, token[:len(token)-1] + "u"},
 	}

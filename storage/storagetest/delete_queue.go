@@ -70,7 +70,7 @@ func deleteNotEmpty(t *testing.T, e *env) {
 
 func deleteForced(t *testing.T, e *env) {
 	e = e.withLimits(t, 100, 1e6)
-	e.advance(t, time.Second) // fills the rate limit's bucket
+	e.advance(t, time.Second)
 	for i := range 20 {
 		e.enqueueOne(t, ordered(strconv.Itoa(i%10)), idempotent(strconv.Itoa(i), ""))
 	}

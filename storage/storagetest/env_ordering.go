@@ -60,7 +60,7 @@ func (e *env) checkKeys(t *testing.T, blocked ...string) {
 		}
 		want += n
 		if !slices.Contains(blocked, key) {
-			want-- // stats.Blocked does not count the head
+			want-- // the key's first message does not wait, so stats.Blocked omits it
 		}
 	}
 	stats, err := e.store.QueueStats(t.Context(), e.queue.ID)

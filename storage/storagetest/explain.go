@@ -113,7 +113,8 @@ func explainEnding(t *testing.T, e *env) {
 	e.requireExplanation(t, last, storage.Explanation{LastAttempt: true})
 	e.requireExplanation(t, flagged, storage.Explanation{CancelRequested: true})
 	e.advanceTo(t, cs[0].Message.LeaseEnd)
-	e.requireExplanation(t, behind, storage.Explanation{}) // Ahead omits last and flagged, which cannot be claimed again
+	// The two messages whose leases expired cannot be claimed again, so Ahead is 0.
+	e.requireExplanation(t, behind, storage.Explanation{})
 }
 
 func explainPaused(t *testing.T, e *env) {

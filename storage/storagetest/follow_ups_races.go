@@ -58,9 +58,8 @@ func followUpRace(t *testing.T, e *env) {
 	}
 }
 
-// followUpCrossing completes messages on both replicas. Every completion enqueues follow-ups with
-// other ordering keys, so concurrent transactions lock overlapping sets of keys. They must not
-// deadlock.
+// followUpCrossing completes messages on both replicas and enqueues follow-ups with other ordering
+// keys. Concurrent transactions therefore lock overlapping sets of keys. They must not deadlock.
 func followUpCrossing(t *testing.T, e *env) {
 	const keys, chains, length = 4, 6, 12
 	stores := []storage.Store{e.store, e.replica}

@@ -123,8 +123,8 @@ func inFlightEnds(t *testing.T, e *env) {
 		q.claimLimited(t, 1, 1, storage.LimitNone)
 		q.claimLimited(t, 1, 0, storage.LimitInFlight)
 	}
-	// A message stops counting toward the in-flight limit when Sweep dead-letters it. A message
-	// with a cancellation request still counts until its worker settles it.
+	// A message that Sweep has dead-lettered does not count toward the in-flight limit. A claimed
+	// message with a cancellation request still counts until its worker settles it.
 	q := e.withLimits(t, 1, 0)
 	q.enqueueOne(t, maxAttempts(1))
 	q.enqueueN(t, 2)

@@ -49,7 +49,7 @@ func lockTests() []testCase {
 			})
 		}
 		if w.name != "renew" && w.name != "complete" {
-			continue // lock timeouts are slow, and all settlements share the same wait
+			continue // timeouts are slow to test, and all settlements wait for locks the same way
 		}
 		h := lockCase{write: w, kind: LockAndUpdate, batched: true}
 		tests = append(tests, testCase{
@@ -226,7 +226,7 @@ func (w *blockedWrite) untilWaiting(t *testing.T) {
 }
 
 // requireOthersApplied asserts that the rest of the batch commits while the target message's row is
-// still locked.
+// still locked. It does nothing on a backend without row locks.
 func (w *blockedWrite) requireOthersApplied(t *testing.T) {
 	t.Helper()
 	if !w.e.caps.RowLocks {
@@ -281,8 +281,8 @@ func (h lockCase) acrossLeaseEnd(t *testing.T, e *env) {
 	require.Equal(t, storage.LostLeaseExpired, got.cause)
 	require.Equal(t, w.row, e.liveRow(t, w.ref), "the row must not change")
 	next := e.claimOneAs(t, "next", time.Hour)
-	// The batch may have retried or released its other messages. Claim returns them first (C9), so
-	// keep claiming until it returns the message whose lease expired.
+	// The batch may have retried or released its other messages. Claim can return those first (C9),
+	// so keep claiming until it returns the message whose lease expired.
 	for i := 0; i < len(w.others) && next.Message.Ref != w.ref; i++ {
 		next = e.claimOneAs(t, "next", time.Hour)
 	}
@@ -393,8 +393,8 @@ func lockedKeyCommitted(t *testing.T, e *env) {
 	items, done := e.enqueueAsync(t, e.message(idempotent("key", "content")))
 	end(true)
 	require.NoError(t, receive(t, done, "enqueue result"))
-	// LockIdempotencyKey does not specify its message's content, so accept either EnqueueDuplicate
-	// or EnqueueKeyReused.
+	// The test does not know which content hash LockIdempotencyKey stored with the key, so accept
+	// either EnqueueDuplicate or EnqueueKeyReused.
 	require.NotEqual(t, storage.EnqueueInserted, (*items)[0].Status)
 	require.Subset(t, []storage.Ref{(*items)[0].Ref}, refsOf(e.claimN(t, 10)), "no second message may be inserted")
 }

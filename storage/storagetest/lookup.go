@@ -53,7 +53,7 @@ func unfinishedStates(t *testing.T, e *env) {
 	e.complete(t, e.claimN(t, 2)[0])
 	other := e.withQueue(e.newQueue(t, settings()))
 	keyed := other.enqueueOne(t, ordered("a"))
-	refs[2].Created++ // names another message at the same position
+	refs[2].Created++ // with the wrong create time, the reference matches no message
 	require.Equal(t, map[storage.Ref]storage.State{refs[1]: storage.StateProcessing, keyed: storage.StatePending}, e.unfinished(t, append(refs, keyed)...))
 	_, err := e.store.DeleteQueue(t.Context(), other.queue.Name, true)
 	require.NoError(t, err)

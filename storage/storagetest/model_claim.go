@@ -317,7 +317,7 @@ func (m *model) unclaim() {
 		m.order.promote(m, mm.key)
 	}
 	require.Equal(m.rt, n, res.Unclaimed)
-	m.order.promoted = nil // Unclaim does not report promotions
+	m.order.promoted = nil // UnclaimResult has no Ready field to check
 }
 
 func (m *model) hasCall(c *modelClaim) bool {

@@ -17,8 +17,8 @@ func notifyTests() []testCase {
 	}
 }
 
-// notifications sends each kind of notice between two replicas, then checks that the listener
-// reconnects after a disconnect.
+// notifications checks that a notice's Queues, Claims and Sender fields reach another replica. It
+// then checks that the listener reconnects after a disconnect.
 func notifications(t *testing.T, e *env) {
 	if !e.caps.Notifications {
 		noNotifications(t, e)

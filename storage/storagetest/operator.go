@@ -41,8 +41,8 @@ func (e *env) allPages(t *testing.T, limit int, call func(after int64) (storage.
 	}
 }
 
-// seedFilterCases creates messages that vary in every filterable field and returns named filters to
-// try on them.
+// seedFilterCases creates messages that differ in state, dead reason, reason code, error text,
+// worker and create time. It returns named filters to try on them.
 func seedFilterCases(t *testing.T, e *env) map[string]storage.ListMessagesParams {
 	t.Helper()
 	t0 := e.now

@@ -221,9 +221,9 @@ func raceClaimID(t *testing.T, e *env) {
 		require.Len(t, want, 3)
 		for _, out := range outs {
 			if out.Status == storage.ClaimServed && len(out.Messages) == 0 {
-				// This request returned nothing because uncommitted claims had locked every row.
-				// That is allowed: an empty response is not recorded for replay (C11), so the
-				// request counts as having run before the others.
+				// A call may return nothing if it skips rows that concurrent calls have locked. An
+				// empty response is not recorded for replay (C11), so this call counts as having
+				// run before the call that claimed the messages.
 				continue
 			}
 			require.Equal(t, want, out.Messages, "round %d: all calls must return the same leases", round)

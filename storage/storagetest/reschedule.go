@@ -86,7 +86,8 @@ func rescheduleLocked(t *testing.T, e *env) {
 	e.claimExactly(t, refs[1])
 }
 
-// Each message must be either claimed or postponed, but never both.
+// rescheduleRace postpones messages with Reschedule while a worker claims them. Each message must
+// be either claimed or postponed, but never both.
 func rescheduleRace(t *testing.T, e *env) {
 	const n = 60
 	e.enqueueN(t, n)

@@ -173,9 +173,9 @@ func sweepPages(t *testing.T, e *env) {
 	require.Zero(t, sum.Dead)
 }
 
-// sweepOverdue checks that SweepResult.Overdue lists a queue only if it has a claimable message
-// with an expired lease. If the replica that granted a lease has died, the other replicas learn of
-// the expiry from this field.
+// sweepOverdue checks that SweepResult.Overdue lists a queue while one of its messages has an
+// expired lease and can be claimed again. If the replica that granted a lease has died, the other
+// replicas learn of the expiry from this field.
 func sweepOverdue(t *testing.T, e *env) {
 	e.sweepAll(t, 100) // clean up after earlier tests
 	overdue := func(q *env) (ready []time.Time) {

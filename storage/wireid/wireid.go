@@ -21,7 +21,7 @@ import (
 var ErrMalformed = errors.New("wireid: malformed message id or claim token")
 
 // The first character of an encoded string says whether it is a message id or a claim token. The
-// checksum covers that character, so a token never parses as a message id.
+// checksum covers that character too.
 const (
 	kindMessage = 'm'
 	kindToken   = 't'
@@ -40,8 +40,8 @@ const (
 	TokenLen   = 1 + ((tokenBytes+sumBytes)*8+4)/5
 )
 
-// alphabet is Crockford's base32 in lower case. It is in ASCII order, so the message ids within a
-// queue sort by position.
+// alphabet is Crockford's base32 in lower case. It is in ASCII order, so sorting one queue's message
+// ids as strings sorts them by [storage.Ref.Position].
 const alphabet = "0123456789abcdefghjkmnpqrstvwxyz"
 
 // Message returns the message id for ref.

@@ -37,7 +37,8 @@ func Dial(tb testing.TB, addr string, opts ...grpc.DialOption) *Client {
 		grpc.WithTransportCredentials(insecure.NewCredentials()),
 		grpc.WithConnectParams(grpc.ConnectParams{
 			Backoff: backoff.Config{BaseDelay: 10 * time.Millisecond, Multiplier: 1.5, Jitter: 0.2, MaxDelay: 100 * time.Millisecond},
-			// A handshake that times out fails the RPCs that wait for it, so allow for a busy machine.
+			// Give the handshake ample time on a busy machine. If it times out, the RPCs that are
+			// waiting for the connection fail.
 			MinConnectTimeout: 20 * time.Second,
 		}),
 	}, opts...)

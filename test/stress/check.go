@@ -237,7 +237,9 @@ func (ep *epoch) checkClaims(p Payload, claims []claim) {
 	}
 }
 
-// checkSettlements checks the settlements of each claim of a message.
+// checkSettlements checks the requests that ended each claim of message p: completions, retries,
+// dead-letterings and releases. The server must not accept one for a stale claim, and all responses
+// for one claim must agree.
 func (ep *epoch) checkSettlements(p Payload, claims []claim) {
 	for _, d := range ep.events[p] {
 		if d.Op != Deliver {

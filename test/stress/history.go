@@ -56,7 +56,7 @@ func (o Op) isSettlement() bool {
 // Status is the result of an operation.
 type Status string
 
-// The possible results.
+// The possible results. A settlement is a Complete, Retry, DeadLetter or Release operation.
 const (
 	Applied  Status = "applied"
 	Repeated Status = "repeated" // the same settlement was applied earlier (S5)
@@ -85,8 +85,8 @@ type Event struct {
 	// message breaks (T3).
 	ReleaseOnClose bool
 
-	// These fields describe the response to a settlement. Result holds the response fields that
-	// must be the same if the client sends the settlement again (S5).
+	// These fields describe the response to a Complete, Retry, DeadLetter or Release request. Result
+	// holds the response fields that must be the same if the client repeats the request (S5).
 	Outcome, Result string
 }
 
@@ -188,11 +188,12 @@ func (h *History) Find(match func(*Event) bool) (found []Event) {
 	return found
 }
 
-// Observe records a snapshot of the database, a backup or a standby.
+// Observe records a snapshot that was read from the database, from a backup or from a standby.
 func (h *History) Observe(s Snapshot) { h.locked(func() { h.snapshots = append(h.snapshots, s) }) }
 
-// Rewind calls replace, which replaces the database with an older copy and returns the copy's rows.
-// Calls must not overlap.
+// Rewind calls replace and records the resulting restore or failover. The replace function must
+// replace the database with an older copy and return the copy's rows. Calls to Rewind must not
+// overlap.
 func (h *History) Rewind(replace func() []Row) {
 	h.locked(func() { h.rewinds = append(h.rewinds, Snapshot{Span: Span{h.Now(), never}}) })
 	rows := replace()
@@ -202,7 +203,8 @@ func (h *History) Rewind(replace func() []Row) {
 	})
 }
 
-// StepClock calls step, which changes the database clock. Calls must not overlap.
+// StepClock calls step, which changes the database clock, and records when the change happened.
+// Calls to StepClock must not overlap.
 func (h *History) StepClock(step func()) {
 	h.locked(func() { h.clockSteps = append(h.clockSteps, Span{h.Now(), never}) })
 	step()

@@ -14,11 +14,13 @@ const (
 	qBlocked   statement = "blocked"
 )
 
-// SweepKeys implements storage.Maintenance. It scans a batch of ordering keys without locking,
-// looking for keys that are unused, have the wrong message (or none) claimable, or record a dead
-// letter that no longer blocks them (C11). It then locks, rechecks and repairs those keys, skipping
-// any that another transaction has locked. Transactions that committed before an error remain in
-// effect.
+// SweepKeys implements storage.Maintenance. It deletes unused ordering keys and repairs outdated
+// ones. A key is outdated if its claimable message is missing or wrong, or if it refers to a dead
+// letter that no longer blocks it.
+//
+// SweepKeys scans a batch of keys without locking, and writes nothing if none needs a change (C11).
+// Otherwise it locks and rechecks the affected keys, skipping any that another transaction has
+// locked. Transactions that committed before an error remain in effect.
 func (s *Store) SweepKeys(ctx context.Context, p storage.SweepKeysParams) (storage.SweepKeysResult, error) {
 	var (
 		out            storage.SweepKeysResult

@@ -38,8 +38,8 @@ const (
 // uncommitted row is locked and the cursor never advances past a locked row.
 type tableCursor struct {
 	mu sync.Mutex
-	// Scans start at the id in from. previous is the id that the latest call to advance moved the
-	// cursor toward. last is the highest id returned by the latest scan that found rows.
+	// from is the id at which scans start. previous is the target id of the latest call to
+	// [tableCursor.advance]. last is the highest id returned by the latest scan that found rows.
 	from, previous, last int64
 	moved, rescanned     time.Time
 	interval             time.Duration // between full scans

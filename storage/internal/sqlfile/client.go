@@ -12,8 +12,8 @@ import (
 // EpochMillis is the value of ClientTypes.Time for engines that take times as integers.
 const EpochMillis = "integer, milliseconds since the epoch"
 
-// ClientTypes holds the engine-specific type names that describe the parameters of the SQL that
-// applications run in their own transactions.
+// ClientTypes holds a database engine's names for the types of byte strings, durations and times.
+// [ClientStatements] uses these names in its descriptions of statement parameters.
 type ClientTypes struct{ Bytes, Millis, Time string }
 
 // ClientStatements implements [storage.ClientTx.TransactionSQL]. The source function returns the

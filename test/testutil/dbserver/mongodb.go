@@ -57,8 +57,9 @@ func newMongoDB(t testing.TB, o Options, program string) *MongoDB {
 }
 
 // bypassFaketime is the C source of a library that prevents a deadlock when MongoDB starts under
-// libfaketime. MongoDB's allocator calls time functions while it initializes, and libfaketime
-// allocates memory when it is first called. The library sends those calls directly to the kernel.
+// libfaketime. MongoDB's allocator calls time functions while it initializes, and libfaketime calls
+// back into the allocator on first use. The C code sends the allocator's calls directly to the
+// kernel, bypassing libfaketime.
 const bypassFaketime = `#define _GNU_SOURCE
 #include <dlfcn.h>
 #include <poll.h>
@@ -97,7 +98,7 @@ func MongoDBBinDir() string {
 func newMongod(t testing.TB, o Options, args ...string) *MongoDB {
 	t.Helper()
 	m := newMongoDB(t, o, "mongod")
-	// By default, each server allocates 300 MB of journal files at startup.
+	// Disable journal preallocation, which would create 300 MB of files for each server at startup.
 	m.args = slices.Concat(args, []string{
 		"--dbpath=" + m.DataDir, "--wiredTigerCacheSizeGB=1", "--wiredTigerEngineConfigString=log=(prealloc=false,file_max=16MB)",
 	})
@@ -194,7 +195,7 @@ func startMongoReplicaSets(sets ...*MongoReplicaSet) {
 		for i, node := range r.Nodes {
 			members = append(members, bson.M{"_id": i, "host": node.Addr()})
 		}
-		// With the default settings, an election starts 10 s after the primary fails.
+		// Speed up failover. By default, an election starts only 10 s after the primary fails.
 		settings := bson.M{"electionTimeoutMillis": 3000, "heartbeatIntervalMillis": 500}
 		r.Nodes[0].Admin(bson.D{{Key: "replSetInitiate", Value: bson.M{"_id": r.Name, "members": members, "settings": settings}}})
 	}

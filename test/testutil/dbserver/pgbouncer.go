@@ -24,7 +24,8 @@ type PgBouncer struct {
 	upstream *url.URL
 }
 
-// StartPgBouncer starts a pooler for the server and the user in a PostgreSQL URL.
+// StartPgBouncer starts a pooler in front of the PostgreSQL server at the URL upstream. Clients
+// must connect as the user in that URL.
 func StartPgBouncer(t testing.TB, upstream string, o Options) *PgBouncer {
 	t.Helper()
 	u, err := url.Parse(upstream)

@@ -17,8 +17,8 @@ import (
 // PostgreSQL, refuse to run as root.
 const nobody = 65534
 
-// processAttributes drops root privileges. It also makes the kernel send onParentExit to the
-// process if the test binary exits without cleaning up.
+// processAttributes returns the attributes for a child process. If the test runs as root, the child
+// runs as nobody. The kernel sends onParentExit to the child if the test binary exits first.
 func processAttributes(onParentExit syscall.Signal) *syscall.SysProcAttr {
 	attr := &syscall.SysProcAttr{Pdeathsig: onParentExit}
 	if os.Geteuid() == 0 {
@@ -82,7 +82,8 @@ func Suspend(t testing.TB, pid int) (resume func()) {
 	return resume
 }
 
-// waitForState waits until the process has one of the given state letters.
+// waitForState waits until the process's state is one of the letters in states, or until timeout
+// elapses. See proc(5) for the letters.
 func waitForState(pid int, states string) {
 	for deadline := time.Now().Add(timeout); time.Now().Before(deadline); time.Sleep(time.Millisecond) {
 		if state, _ := processStatus(pid); strings.Contains(states, state) {

@@ -73,7 +73,8 @@ type Fault struct {
 	After int
 	// Times is the number of calls to affect; 0 means all calls until the fault is cleared.
 	Times int
-	// Delay sleeps before forwarding the call. The sleep ends early if the context is done.
+	// Delay sleeps before forwarding the call. If the context is done first, the call is not
+	// forwarded and returns ErrUnavailable.
 	Delay time.Duration
 	// Hang blocks until the context is done, without forwarding the call. The error wraps
 	// ErrUnavailable and the context's cause.

@@ -23,7 +23,7 @@ type Statement struct {
 	SQL string
 	// InTransaction is true if the connection has an explicit transaction open.
 	InTransaction bool
-	// Earlier lists the previous statements of that transaction.
+	// Earlier lists the statements that preceded this one in the open transaction.
 	Earlier []string
 }
 
@@ -59,7 +59,7 @@ func begins(sql string) bool { return slices.Contains([]string{"BEGIN", "START"}
 // isWholeTransaction reports whether sql is a multi-statement query that both begins and commits.
 func isWholeTransaction(sql string) bool { return begins(sql) && strings.Contains(sql, ";\nCOMMIT;") }
 
-// keyword returns the first word of sql in upper case, skipping comments.
+// keyword returns the first word of sql in upper case, skipping leading "--" comments.
 func keyword(sql string) string {
 	for {
 		sql = strings.TrimSpace(sql)

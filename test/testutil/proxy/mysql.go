@@ -14,7 +14,7 @@ type mysql struct {
 	// responds.
 	preparing       string
 	prepared        map[uint32]string
-	prepareResponse []byte // the bytes received so far
+	prepareResponse []byte // the part of the response to a prepare command received so far
 
 	tail []byte
 }
@@ -87,9 +87,9 @@ func (m *mysql) observe(response []byte) {
 	m.preparing, m.prepareResponse = "", nil
 }
 
-// responseComplete reports whether the server has executed the query. In a multi-statement query,
-// the server answers each write except a final one with an OK packet that announces more results.
-// responseComplete skips those packets and returns true once any other packet has arrived in full.
+// responseComplete reports whether the server has executed the query. If another statement follows
+// a write in the same query, the server answers the write with an OK packet that announces more
+// results. responseComplete skips those packets and returns true once any other packet is complete.
 func (m *mysql) responseComplete(response []byte) bool {
 	m.tail = append(m.tail, response...)
 	for {

@@ -215,9 +215,8 @@ func (p *Proxy) serve(client net.Conn) {
 	}
 	l := &link{client: client, server: server}
 	p.mu.Lock()
-	// Check again for Close, Refuse and Retarget, which may have been called during the dial. Tests
-	// call Cut afterwards to reset the open connections, but Cut cannot reset this one until it is
-	// in p.links.
+	// Close, Refuse or Retarget may have been called during the dial, so check again. Otherwise this
+	// connection could stay open, because a call to Cut during the dial did not find it in p.links.
 	reject, t := p.closed || p.refuse || p.target != target, newTap(p, l)
 	if !reject {
 		p.links[l] = struct{}{}

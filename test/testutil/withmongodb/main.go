@@ -20,7 +20,7 @@ import (
 )
 
 func main() {
-	testing.Init() // Package dbserver reads the -test.short flag.
+	testing.Init() // Register the -test.short flag, which package dbserver reads.
 	sharded := flag.Bool("sharded", false, "start a cluster with two shards instead of a replica set")
 	flag.Usage = func() { fmt.Fprintln(os.Stderr, "usage: scripts/with-mongodb [--sharded] COMMAND [ARGUMENT...]") }
 	flag.Parse()
@@ -32,7 +32,7 @@ func main() {
 	p.exit(run(p, *sharded, flag.Args()))
 }
 
-// run returns the exit status of the command.
+// run starts MongoDB if needed, runs the command in args and returns that command's exit status.
 func run(p *process, sharded bool, args []string) int {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	p.Cleanup(stop)

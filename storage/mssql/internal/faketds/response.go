@@ -25,7 +25,8 @@ type Response struct {
 	RolledBack bool
 	// Hold delays the response until the channel is closed or the request is cancelled.
 	Hold <-chan struct{}
-	// IgnoreCancel suppresses the acknowledgment of a cancellation.
+	// IgnoreCancel suppresses the acknowledgment of a cancellation that arrives while Hold delays
+	// the response.
 	IgnoreCancel bool
 	// Drop closes the connection instead of responding.
 	Drop bool
@@ -53,7 +54,7 @@ type Error struct {
 	State   byte
 	Class   byte // defaults to 16
 	Message string
-	// Fatal ends the session.
+	// Fatal tells the driver that the error ended the session.
 	Fatal bool
 }
 
