@@ -2,6 +2,8 @@
 
 GO ?= go
 export GO
+# QueueBox has no C code. Only the commands that use the race detector enable cgo.
+export CGO_ENABLED := 0
 VERSION ?= $(shell git describe --tags --always --abbrev=12 --dirty 2>/dev/null || echo dev)
 LDFLAGS := -s -w -X main.version=$(VERSION)
 # The platforms of `make release`: all or host.
@@ -69,10 +71,10 @@ help: ## List the targets.
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-14s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
 build: ## Build a static bin/queuebox-server.
-	CGO_ENABLED=0 $(GO) build -trimpath -ldflags '$(LDFLAGS)' -o bin/queuebox-server ./cmd/queuebox-server
+	$(GO) build -trimpath -ldflags '$(LDFLAGS)' -o bin/queuebox-server ./cmd/queuebox-server
 
 install: ## Install queuebox-server in GOBIN (by default ~/go/bin).
-	CGO_ENABLED=0 $(GO) install -trimpath -ldflags '$(LDFLAGS)' ./cmd/queuebox-server
+	$(GO) install -trimpath -ldflags '$(LDFLAGS)' ./cmd/queuebox-server
 
 release: ## Build archives, SBOMs and checksums in dist/. Needs GoReleaser and Syft.
 	scripts/release '$(VERSION)' '$(PLATFORMS)'
@@ -98,7 +100,7 @@ test-all: ## Run all tests on every installed engine, most with the race detecto
 	code=0; $(WITH) $(GO) test -vet=off -count=1 -run '$(NO_RACE)' $(NO_RACE_PACKAGES) || code=1; \
 		$(if $(findstring -run,$(TESTFLAGS)),,$(call TEST_CONFORMANCE,$(TESTFLAGS)) || code=1;) \
 		$(if $(WITH),scripts/test-versions -short $(TESTFLAGS) || code=1;) \
-		$(WITHOUT_MONGODB) $(WITH) scripts/test $(RACE) -timeout=40m -exec '"$(CURDIR)/scripts/test-package"' \
+		CGO_ENABLED=1 $(WITHOUT_MONGODB) $(WITH) scripts/test $(RACE) -timeout=40m -exec '"$(CURDIR)/scripts/test-package"' \
 			-skip '$(NO_RACE)$(if $(findstring -run,$(TESTFLAGS)),,|$(CONFORMANCE))' $(TESTFLAGS) || code=1; \
 		$(if $(findstring -run,$(TESTFLAGS)),,$(TEST_MONGODB) || code=1;) \
 		$(if $(findstring -run,$(TESTFLAGS)),,$(TEST_RELAY) || code=1;) \
@@ -118,7 +120,7 @@ test-mongodb: ## Test MongoDB as a replica set and as a sharded cluster. Needs m
 	$(TEST_MONGODB)
 
 test-sqlserver: ## Run all tests on the SQL Server in QUEUEBOX_TEST_MSSQL, or on the Compose service.
-	QUEUEBOX_TEST_REQUIRE=mssql scripts/with-sqlserver \
+	CGO_ENABLED=1 QUEUEBOX_TEST_REQUIRE=mssql scripts/with-sqlserver \
 		scripts/test $(RACE) -count=1 -timeout=100m -skip '$(NO_RACE)' $(TESTFLAGS)
 
 torture: ## Run 100 schedules of crashes, failovers, restores and other faults (25 minutes), then the long tests.
@@ -127,7 +129,7 @@ torture: ## Run 100 schedules of crashes, failovers, restores and other faults (
 	$(if $(filter 0,$(SEED)),QUEUEBOX_TEST_FULL_SIZE=1 $(WITH) $(GO) test -count=1 -timeout=30m -p=1 -run '$(FULL_SIZE)' \
 		./test/e2e ./storage/sqlite ./storage/postgres ./storage/mysql)
 	$(if $(filter 0,$(SEED)),QUEUEBOX_TEST_FULL_SIZE=1 $(GO) test -count=1 -timeout=30m -v -run ThroughCrashes ./test/relay -relay)
-	$(if $(filter 0,$(SEED)),$(call TEST_CONFORMANCE,$(RACE)))
+	$(if $(filter 0,$(SEED)),CGO_ENABLED=1 $(call TEST_CONFORMANCE,$(RACE)))
 	$(if $(filter 0,$(SEED)),scripts/test-versions)
 	$(if $(filter 0,$(SEED)),QUEUEBOX_TEST_FULL_SIZE=1 $(WITH) $(GO) test -count=1 -timeout=30m -run 'BrokenDriver|BenchmarkWorkers' ./test/sdk -sdk='$(SDKS)')
 	$(if $(filter 0,$(SEED)),QUEUEBOX_TEST_FULL_SIZE=1 $(GO) test -C bench/cmd/queuebox-bench -count=1 -run TestProgram .)

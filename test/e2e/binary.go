@@ -44,13 +44,16 @@ func build() error {
 func compile(path string, flags ...string) error {
 	// Omit DWARF, which takes most of the link time. Stack traces and profiles do not need it.
 	args := append([]string{"build", "-ldflags=-w", "-o", path}, flags...)
+	env := os.Environ()
 	if raceEnabled && !binary.withoutRace {
+		env = append(env, "CGO_ENABLED=1")
 		// Use the same flags as the Makefile, to reuse the build cache.
 		args = append(args, "-race", "-gcflags=modernc.org/...=-race=false", "-gcflags=modernc.org/sqlite=-d=checkptr=0",
 			"-gcflags=github.com/microsoft/go-mssqldb=-race=false")
 	}
-	out, err := exec.Command("go", append(args, "github.com/queuebox/queuebox/cmd/queuebox-server")...).CombinedOutput()
-	if err != nil {
+	cmd := exec.Command("go", append(args, "github.com/queuebox/queuebox/cmd/queuebox-server")...)
+	cmd.Env = env
+	if out, err := cmd.CombinedOutput(); err != nil {
 		return fmt.Errorf("build server: %w\n%s", err, out)
 	}
 	return nil
