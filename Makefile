@@ -21,8 +21,8 @@ NO_RACE := TestA11BurstOfLarge|TestMemoryOfWaiters|TestA11HostileClients|OtherPl
 # These tests have no concurrency. They fill large tables or analyze source files.
 NO_RACE := $(NO_RACE)|TestC12_CostOfAClaim|TestO8_CostOfAnotherKey|TestLintDetects|TestParameters_HaveOneTypeEach
 NO_RACE_PACKAGES := ./bench/cost ./test/hostile ./test/deps ./storage/mysql ./storage/sqlite ./storage/mssql
-# The conformance suite is slow with the race detector, so only `make torture` runs it that way.
-# In `make test-all`, the detector covers the engines through their own and the end-to-end tests.
+# The conformance suite and test/e2e are slow with the race detector, so only `make torture` runs them
+# that way. In `make test-all`, the detector covers the engines through their own tests and test/stress.
 CONFORMANCE := ^Test(Conformance|Suite)$$
 CONFORMANCE_PACKAGES := ./storage/postgres ./storage/mysql ./storage/sqlite ./storage/mssql
 # Extra flags for go test, such as TESTFLAGS='-run Redrive'. CI bypasses the test cache.
@@ -56,6 +56,8 @@ TEST_RELAY = $(if $(WITH),scripts/with-postgres) $(GO) test -json -count=1 -time
 	| $(GO) run ./test/testutil/testreport
 TEST_CONFORMANCE = $(WITH) $(GO) test -vet=off -json -count=1 -p=3 -timeout=40m -exec '"$(CURDIR)/scripts/test-package"' \
 	-run '$(CONFORMANCE)' $(1) $(CONFORMANCE_PACKAGES) | $(GO) run ./test/testutil/testreport
+TEST_E2E = $(WITHOUT_MONGODB) $(WITH) $(GO) test -vet=off -json -count=1 -timeout=40m $(1) ./test/e2e \
+	| $(GO) run ./test/testutil/testreport
 TEST_MONGODB = RACE='$(RACE)' scripts/test-mongodb $(TESTFLAGS)
 # MongoDB has its own step in test-all, so the other steps skip its tests.
 WITHOUT_MONGODB = QUEUEBOX_TEST_MONGODB= QUEUEBOX_TEST_REQUIRE="$$QUEUEBOX_TEST_REQUIRE,-mongodb"
@@ -99,8 +101,10 @@ test: ## Run the quick tests on SQLite and list what was skipped. Needs only Go.
 test-all: ## Run all tests on every installed engine, most with the race detector, then test-mongodb, test-relay, test-console and test-sdks. Needs a C compiler.
 	code=0; $(WITH) $(GO) test -vet=off -count=1 -run '$(NO_RACE)' $(NO_RACE_PACKAGES) || code=1; \
 		$(if $(findstring -run,$(TESTFLAGS)),,$(call TEST_CONFORMANCE,$(TESTFLAGS)) || code=1;) \
-		$(if $(WITH),scripts/test-versions -short $(TESTFLAGS) || code=1;) \
-		CGO_ENABLED=1 $(WITHOUT_MONGODB) $(WITH) scripts/test $(RACE) -timeout=40m -exec '"$(CURDIR)/scripts/test-package"' \
+		$(if $(WITH),scripts/test-versions -short $(TESTFLAGS) &) \
+		$(call TEST_E2E,$(TESTFLAGS)) || code=1; \
+		$(if $(WITH),wait $$! || code=1;) \
+		CGO_ENABLED=1 OMIT=test/e2e $(WITHOUT_MONGODB) $(WITH) scripts/test $(RACE) -timeout=40m -exec '"$(CURDIR)/scripts/test-package"' \
 			-skip '$(NO_RACE)$(if $(findstring -run,$(TESTFLAGS)),,|$(CONFORMANCE))' $(TESTFLAGS) || code=1; \
 		$(if $(findstring -run,$(TESTFLAGS)),,$(TEST_MONGODB) || code=1;) \
 		$(if $(findstring -run,$(TESTFLAGS)),,$(TEST_RELAY) || code=1;) \
@@ -130,6 +134,7 @@ torture: ## Run 100 schedules of crashes, failovers, restores and other faults (
 		./test/e2e ./storage/sqlite ./storage/postgres ./storage/mysql)
 	$(if $(filter 0,$(SEED)),QUEUEBOX_TEST_FULL_SIZE=1 $(GO) test -count=1 -timeout=30m -v -run ThroughCrashes ./test/relay -relay)
 	$(if $(filter 0,$(SEED)),CGO_ENABLED=1 $(call TEST_CONFORMANCE,$(RACE)))
+	$(if $(filter 0,$(SEED)),CGO_ENABLED=1 $(call TEST_E2E,$(RACE)))
 	$(if $(filter 0,$(SEED)),scripts/test-versions)
 	$(if $(filter 0,$(SEED)),QUEUEBOX_TEST_FULL_SIZE=1 $(WITH) $(GO) test -count=1 -timeout=30m -run 'BrokenDriver|BenchmarkWorkers' ./test/sdk -sdk='$(SDKS)')
 	$(if $(filter 0,$(SEED)),QUEUEBOX_TEST_FULL_SIZE=1 $(GO) test -C bench/cmd/queuebox-bench -count=1 -run TestProgram .)
