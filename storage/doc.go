@@ -43,9 +43,9 @@
 //
 // A statement that covers many items MUST skip rows locked by other sessions instead of waiting. A
 // row missing from its result therefore does not mean that the claim is lost. The backend retries
-// each such item separately with a lock timeout and reports [ItemUnknown] if the wait times out. If
-// the caller sets a [LockWait], the backend reports [ItemLocked] and leaves the retry to the
-// caller.
+// each skipped item separately with a lock timeout and reports [ItemUnknown] if the wait times out.
+// If the caller sets a [LockWait], the backend instead reports [ItemLocked] and leaves the retry to
+// the caller.
 //
 // # Order
 //

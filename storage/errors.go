@@ -36,7 +36,8 @@ var (
 	ErrQueueNotFound = errors.New("storage: queue not found")
 	// ErrQueueExists is returned by CreateQueue if the name is taken.
 	ErrQueueExists = errors.New("storage: queue exists")
-	// ErrQueueNotEmpty is returned by DeleteQueue if the queue still has messages.
+	// ErrQueueNotEmpty is returned by DeleteQueue if force is not set and the queue still has
+	// unfinished messages or dead letters.
 	ErrQueueNotEmpty = errors.New("storage: queue not empty")
 	// ErrQueueLimit is returned by CreateQueue if the maximum number of queues already exists.
 	ErrQueueLimit = errors.New("storage: queue limit reached")

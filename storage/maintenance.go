@@ -35,7 +35,7 @@ type SweepResult struct {
 	Dead      int // messages dead-lettered with DeadReasonLeaseExpired
 	Expired   int // messages dead-lettered with DeadReasonExpired
 	Cancelled int
-	// Swept lists the messages that the three fields above count, in no particular order.
+	// Swept lists the messages counted in Dead, Expired and Cancelled, in no particular order.
 	Swept []SweptMessage
 	// Ready lists the queues in which a message may have become the next to run for its ordering
 	// key.

@@ -104,10 +104,10 @@ type ClaimParams struct {
 	// cursor per priority. The scan may miss messages before a cursor. Priorities without a cursor
 	// are scanned from the beginning.
 	//
-	// A non-nil ScanFrom, even an empty one, also tells the backend that replicas use cursors. This
-	// matters when the claim adds messages whose delay has ended to the index of ready messages.
-	// The backend then sets their ready time to the current time. With their original ready time,
-	// they could sort before another replica's cursor and be skipped.
+	// A non-nil ScanFrom, even an empty one, also tells the backend that replicas use cursors. In
+	// that case, when the claim makes a delayed message ready, the backend resets the message's
+	// ready time to now. Otherwise the message could sort before another replica's cursor, and that
+	// replica would skip it.
 	ScanFrom []ScanCursor
 	// DueFrom is the ready time at which the claim starts searching for delayed messages that have
 	// become due. The caller picks a time before which it knows of no delayed messages. A backend
@@ -277,8 +277,9 @@ type Notice struct {
 	// Claims lists messages whose claim may have been revoked or whose cancellation was requested
 	// (T6). A notice never contains claim tokens.
 	Claims []Ref
-	// ClientTx reports that a client transaction committed work for Ingest or Finish (E12). Only
-	// applications send such a notice, by running the [TransactionNotify] statement.
+	// ClientTx reports that an application enqueued or settled a message in its own transaction, so
+	// [ClientTx.Ingest] or [ClientTx.Finish] has work to do (E12). Only applications send such a
+	// notice, by running the [TransactionNotify] statement.
 	ClientTx bool
 	// Sender, if not zero, is a random id that lets a replica recognize its own notices. A notice
 	// with a Sender is delivered even if it is otherwise empty.
@@ -324,9 +325,9 @@ type LostCause int
 const (
 	// LostLeaseExpired means that the lease expired and the message has not been claimed since.
 	LostLeaseExpired LostCause = iota + 1
-	// LostSuperseded means that another claim holds the message or has finished it. It also applies
-	// if, after the lease expired, a redriven message with the same ordering key went ahead of the
-	// message (O7).
+	// LostSuperseded means that another claim holds the message or has finished it. It is also
+	// reported if the lease expired and a redriven dead letter then became the next message to run
+	// for the same ordering key (O7).
 	LostSuperseded
 	// LostRevoked means that an operator revoked the claim.
 	LostRevoked

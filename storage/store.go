@@ -57,8 +57,9 @@ type Messages interface {
 	// giving each up to its Max messages. A paused queue yields no messages. Claim returns
 	// [ErrQueueNotFound] if the queue does not exist.
 	//
-	// Claim MUST NOT wait for messages or locked rows, lease more rows than it returns (C19), write
-	// if nothing is ready (C11), or change anything if it fails (C10).
+	// Claim MUST NOT wait for messages or for locked rows, and MUST NOT lease more rows than it
+	// returns (C19). It MUST NOT write if nothing is ready (C11). A failed Claim MUST change nothing
+	// (C10).
 	//
 	// A message whose lease has expired goes behind the waiting messages (C9). Before leasing such
 	// a message, Claim MUST requeue it by setting its ready time to now and changing nothing else.
@@ -168,10 +169,10 @@ type Inspector interface {
 	// [ErrMessageNotFound]. It MUST read a bounded number of rows.
 	Explain(ctx context.Context, ref Ref) (Explanation, error)
 
-	// SampleQueue reads a sample of a queue's leased, ready and delayed messages and of its
-	// ordering keys, from which the caller can tell whether the queue is making progress. It MUST
-	// NOT write or lock, and MUST read a bounded number of rows (M6). An unknown queue has no
-	// messages.
+	// SampleQueue reads a sample of a queue's ordering keys and of its leased, ready and delayed
+	// messages. The caller uses the sample to tell whether the queue is making progress.
+	// SampleQueue MUST NOT write or lock, and MUST read a bounded number of rows (M6). For an
+	// unknown queue, it returns an empty sample.
 	SampleQueue(ctx context.Context, p SampleParams) (QueueSample, error)
 
 	// Blocked reports whether any message in the queue is waiting for another message with the same
@@ -248,8 +249,8 @@ type Maintenance interface {
 	// lock timeout. It may leave rows that Finish, SweepKeys or Maintain will remove.
 	ClearDeleted(ctx context.Context, limit int) (more bool, err error)
 
-	// Maintain performs backend-specific housekeeping, such as deleting old claim replay records.
-	// It continues until no work remains or ctx ends. The server calls it about once a minute.
+	// Maintain performs backend-specific housekeeping, such as deleting old [ClaimID] records. It
+	// continues until no work remains or ctx ends. The server calls it about once a minute.
 	Maintain(ctx context.Context) error
 }
 

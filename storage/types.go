@@ -6,8 +6,8 @@ import "time"
 const MaxQueueID int64 = 1<<53 - 1
 
 // Ref identifies a message. QueueID and Position locate its row. After a restore or failover loses
-// a message, a new message can receive the same position. Created tells the lost message from the
-// new one (I4).
+// a message, a new message can receive the same position. Created distinguishes the two messages
+// (I4).
 //
 // A backend MUST return the same Ref for a message in every result. If a request's Ref and the
 // stored row differ in Created, the backend MUST treat the message as not found, unless the request
@@ -123,7 +123,8 @@ type QueueSettings struct {
 }
 
 // Queue is a stored queue. ID and Name are immutable. Version increases with every settings change.
-// It starts at ID, so a re-created queue does not repeat the versions of the deleted one.
+// Version starts at the value of ID, which is random, so a queue that is deleted and created again
+// does not reuse its earlier version numbers.
 type Queue struct {
 	QueueSettings
 

@@ -1,4 +1,5 @@
-// Package stream generates Work stream load for benchmarks.
+// Package stream generates benchmark load by receiving and completing messages over the streaming
+// Work RPC.
 package stream
 
 import (

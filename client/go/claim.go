@@ -34,9 +34,8 @@ type ClaimOptions struct {
 	// Max is the maximum number of messages to return, up to 1000. Zero means 1.
 	Max int
 	// Lease is how long a claim lasts without renewal, rounded up to milliseconds. Zero uses the
-	// queue's default. The client renews the lease automatically, so it does not limit processing
-	// time. It determines how soon a message is redelivered if this process dies or cannot reach
-	// the server.
+	// queue's default. Renewal is automatic, so Lease does not limit processing time. Lease
+	// determines how soon a message is redelivered if this process dies or cannot reach the server.
 	Lease time.Duration
 	// Wait is how long to wait for the first message. Zero returns immediately, and WaitForever
 	// waits until the context is done. Waits longer than 20 s use several RPCs.

@@ -25,8 +25,9 @@ type NewMessage struct {
 	// Packages pgxtx, sqltx and mongotx do not support it.
 	Metadata map[string]string
 	// IdempotencyKey, if set, makes the enqueue safe to retry. While the queue retains a message
-	// with this key, another enqueue with the same key returns that message's ID and adds nothing
-	// (E1). The key is limited to 255 bytes.
+	// with this key, another enqueue with the same key and content returns that message's ID and
+	// adds nothing (E1). If the content differs, the enqueue fails with [ErrIdempotencyKeyReused]
+	// (E3). The key is limited to 255 bytes.
 	IdempotencyKey string
 	// OrderingKey, if set, groups messages that must be processed in order. A message is delivered
 	// only after the previous message with the same ordering key has finished (O1, O5). At most 255

@@ -21,8 +21,9 @@ var (
 	// revoked the claim. Stop processing and roll back any uncommitted work. When a claim is lost,
 	// Handle.Context is cancelled with a cause that matches ErrClaimLost (K2, K3).
 	ErrClaimLost = errors.New("queuebox: claim lost")
-	// ErrClaimSettled means that the claim was already settled with a different outcome, given in
-	// Error.Outcome (S6).
+	// ErrClaimSettled means that the server has already recorded a different outcome for the claim
+	// than the one requested, for example a retry instead of a completion. Error.Outcome holds the
+	// recorded outcome (S6).
 	ErrClaimSettled = errors.New("queuebox: claim already settled with a different outcome")
 	// ErrMessageNotFound means that the message does not exist in the queue.
 	ErrMessageNotFound = errors.New("queuebox: message not found")
@@ -54,13 +55,15 @@ var (
 	// cancellation, Error.MaybeApplied reports whether it may have taken effect.
 	ErrUnavailable = errors.New("queuebox: unavailable")
 
-	// ErrAlreadySettled is returned when a handle is settled a second time (K5). It is also the
+	// ErrAlreadySettled is returned when a [Handle] is settled a second time (K5). To settle a handle
+	// is to complete, retry, dead-letter or release its message. ErrAlreadySettled is also the
 	// cancellation cause of Handle.Context after a successful settlement.
 	ErrAlreadySettled = errors.New("queuebox: handle already settled")
-	// ErrOutcomeUnknown means that the client does not know whether a settlement was committed.
-	// Either the lease expired or the context was done before the server confirmed the settlement,
-	// or the commit of a client transaction could not be confirmed. If the settlement was not
-	// committed, the message is redelivered.
+	// ErrOutcomeUnknown means that the client does not know whether a settlement, such as
+	// Handle.Complete, was committed. This happens if the server does not confirm the settlement
+	// before the lease expires or the context is done. It also happens if the commit of a client
+	// transaction cannot be confirmed. If the settlement was not committed, the message is
+	// redelivered.
 	ErrOutcomeUnknown = errors.New("queuebox: settlement outcome unknown")
 	// ErrClosed means that the client has been closed.
 	ErrClosed = errors.New("queuebox: client closed")
@@ -104,9 +107,9 @@ const (
 // Values of Error.Cause, which explains why a claim was lost. CauseAttemptTimedOut means that the
 // attempt reached the queue's maximum attempt duration (R8).
 //
-// Two causes come only from the client. CauseLocalDeadline means that no renewal succeeded before
-// the lease expired (K2). CauseSignal means that the server reported the loss on the worker's Work
-// stream, where such reports do not say why the claim was lost (T6).
+// The client itself sets two of the causes. CauseLocalDeadline means that no renewal succeeded
+// before the lease expired (K2). CauseSignal means that the server reported the loss on the
+// worker's streaming Work RPC. Such a report does not say why the claim was lost (T6).
 const (
 	CauseLeaseExpired    = "LEASE_EXPIRED"
 	CauseAttemptTimedOut = "ATTEMPT_TIMED_OUT"

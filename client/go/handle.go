@@ -170,8 +170,8 @@ func (h *Handle) wasDetached() bool {
 }
 
 // abandon stops renewing an unsettled handle so that its lease expires. If a settlement is in
-// progress, abandon sets h.onResume to abandon the handle should that settlement fail. It does not
-// replace an existing h.onResume.
+// progress, abandon instead sets h.onResume, so that the handle is abandoned if the settlement
+// fails. If h.onResume is already set, abandon leaves it unchanged.
 func (h *Handle) abandon(cause error) {
 	h.renewer.mu.Lock()
 	defer h.renewer.mu.Unlock()

@@ -43,7 +43,9 @@ func (r *renewer) add(handles ...*Handle) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, h := range handles {
-		if h.state == held { // another goroutine may have settled h since Handle.resume unlocked r.mu
+		// Check the state, because Handle.resume unlocks r.mu before it calls add. Another goroutine
+		// may have begun to settle h in between.
+		if h.state == held {
 			r.handles[h] = struct{}{}
 		}
 	}

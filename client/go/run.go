@@ -195,8 +195,9 @@ func (r *run) processJob(j job, timer *reusableTimer) {
 	r.attempt(j.ctx, h, timer)
 }
 
-// acquire waits until no other handler in this client is processing the message (K8). It returns
-// false if the claim was lost or released while waiting.
+// acquire waits until no other handler in this client is processing the message (K8). If shutdown
+// interrupts the wait or previousHandlerTimeout passes, acquire releases the message and returns
+// false. It also returns false if the claim ends during the wait.
 func (r *run) acquire(h *Handle) (unlock func(), ok bool) {
 	key := runningKey{h.message.Queue, h.message.ID}
 	other, unlock := r.client.acquire(key)

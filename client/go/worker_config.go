@@ -33,7 +33,8 @@ const (
 
 // WorkerConfig configures a [Worker]. The zero value is ready to use.
 type WorkerConfig struct {
-	// Queue is needed only if an untyped Handler is passed to [Worker.Run].
+	// Queue names the queue to consume if a [Handler] is passed directly to [Worker.Run]. Handlers
+	// registered with [Queue.Handle] do not use this field.
 	Queue string
 	// Concurrency is the maximum number of concurrent handlers for each queue. Zero means 1. The
 	// worker claims only as many messages as it can start (K7).

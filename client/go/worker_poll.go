@@ -13,7 +13,7 @@ import (
 
 // poll repeatedly claims one message for each free concurrency slot and starts the handlers. It
 // returns when ctx is done or a permanent error occurs. If the until argument is not zero, poll
-// also stops claiming at that time.
+// also returns after that time, once the claim request in progress has ended.
 func (r *run) poll(ctx context.Context, until time.Time) error {
 	pause := retryBackoff{base: 100 * time.Millisecond, limit: 5 * time.Second}
 	var rejected rejections
@@ -38,8 +38,8 @@ func (r *run) poll(ctx context.Context, until time.Time) error {
 			r.startJob(ctx, h, i < free || r.extraSlot(ctx))
 		}
 		// Reset the failure counts if the call succeeded or lasted at least minHealthyAge. The
-		// server rejects a bad credential at once, so a call that lasted that long had a valid
-		// credential, even if the credential then expired during the call.
+		// server rejects a bad credential at once, so assume that a call that lasted that long
+		// began with a valid credential, even if the credential expired during the call.
 		if err == nil || now().Sub(sent) >= minHealthyAge {
 			rejected, pause.failures = rejections{}, 0
 		}

@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-// maxHTTPConnections limits the open connections of each HTTP listener.
+// maxHTTPConnections limits the open connections on each of the metrics and debug listeners.
 const maxHTTPConnections = 256
 
 // newHTTPServer returns a server whose clients can use only a bounded amount of memory. At the

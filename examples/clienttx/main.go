@@ -180,8 +180,8 @@ func (s *shop) placeOrders(ctx context.Context, orders int) error {
 }
 
 func (s *shop) placeOrder(ctx context.Context, tx *sql.Tx, n int, declined bool) error {
-	// Enqueue first. On SQLite, a transaction that starts with a read can fail with SQLITE_BUSY
-	// when it later tries to write.
+	// Start the transaction with a write, such as Enqueue. On SQLite, a transaction that starts with
+	// a read can fail with SQLITE_BUSY when it later tries to write.
 	err := sqltx.Enqueue(ctx, tx, s.client, queue, queuebox.NewMessage{
 		Payload: fmt.Appendf(nil, "%d", n), IdempotencyKey: fmt.Sprintf("order-%d-%s", n, s.run),
 	})

@@ -138,8 +138,8 @@ func postEntry(ctx context.Context, j *job) (object, error) {
 	return succeed(200*time.Millisecond, object{"status": "posted"})(ctx, j)
 }
 
-// succeed returns a handler that sleeps for a random time, which averages mean, and then returns
-// result.
+// succeed returns a handler that sleeps for a random time and then returns result. The mean
+// parameter sets the average sleep time.
 func succeed(mean time.Duration, result object) handler {
 	return func(ctx context.Context, _ *job) (object, error) {
 		return result, sleep(ctx, mean/2+rand.N(mean)) //nolint:gosec // only varies the sample traffic

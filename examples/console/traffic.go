@@ -100,7 +100,7 @@ func (s *sample) produce(ctx context.Context, client *queuebox.Client) {
 	}
 }
 
-// enqueue adds the queue's next count messages.
+// enqueue generates count sample messages and enqueues them in one batch.
 func (s *sample) enqueue(ctx context.Context, client *queuebox.Client, count int) error {
 	items := make([]queuebox.Item[object], count)
 	for i := range items {

@@ -1,6 +1,6 @@
 // Command relay sends signed GitHub-style webhooks, each twice, to a server configured by
-// queuebox.yaml. The server routes them to an unreliable HTTP endpoint. The command fails unless
-// the endpoint handles each event exactly once. It uses a temporary SQLite file.
+// queuebox.yaml. The server stores them in a temporary SQLite file and routes them to an unreliable
+// HTTP endpoint. The command fails unless the endpoint handles each event exactly once.
 //
 //	go run ./examples/relay
 package main

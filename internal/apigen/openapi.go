@@ -60,8 +60,8 @@ type schemaGenerator struct {
 
 // addOptions adds fields of request to operation as query parameters. The operation is the enqueue
 // route whose body is the raw payload. addOptions skips the fields that this route takes from the
-// path, the body or a header. It also skips map fields, which base.yaml describes in prose because
-// OpenAPI cannot express their parameters.
+// path, the body or a header. It also skips map fields, because OpenAPI cannot express a variable
+// parameter name such as attributes.KEY. The file base.yaml describes those parameters in prose.
 func (g *schemaGenerator) addOptions(operation object, request protoreflect.MessageDescriptor) {
 	for _, f := range all(request.Fields()) {
 		if !f.IsMap() && !slices.Contains([]protoreflect.Name{"queue", "payload", "content_type", "idempotency_key"}, f.Name()) {

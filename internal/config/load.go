@@ -146,8 +146,8 @@ func (l *Loader) load(ctx *kong.Context) {
 	}
 }
 
-// Client parses connection options from args and the environment, for shell completion. It returns
-// the zero value on any error.
+// Client parses [ClientOptions] from args and the environment, so that shell completion can connect
+// to the server. It returns the zero value on any error.
 func (l *Loader) Client(args []string) ClientOptions {
 	var o ClientOptions
 	parser, err := kong.New(&o, kong.NoDefaultHelp(), kong.Resolvers(l))

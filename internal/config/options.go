@@ -1,7 +1,7 @@
-// Package config defines and loads the options of queuebox-server. Each option is a tagged field in
-// one of the structs that [Options] embeds. The field defines a flag, a QUEUEBOX_ environment
-// variable, a configuration file key and the option's documentation. Flags override environment
-// variables, which override the configuration file.
+// Package config defines and loads the options of queuebox-server. Each server option is a tagged
+// field in one of the structs that [Options] embeds. The field defines a flag, a QUEUEBOX_
+// environment variable, a configuration file key and the option's documentation. Flags override
+// environment variables, which override the configuration file.
 //
 // To load options, pass a [Loader] to kong as a resolver, then call [Loader.Finish].
 package config
@@ -15,8 +15,9 @@ const EnvPrefix = "QUEUEBOX_"
 // them instead of rejecting them as unknown.
 const testEnvPrefix = EnvPrefix + "TEST_"
 
-// Options holds all server options. A field tagged "secret" is masked in output and can also be
-// read from a file: for example, --storage has --storage-file.
+// Options holds all server options. A field tagged "secret" holds a URL whose password is masked in
+// output. Each such field has a companion option that reads the URL from a file, such as
+// --storage-file for --storage.
 type Options struct {
 	ConfigOption
 	StorageOptions

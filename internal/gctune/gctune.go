@@ -4,8 +4,8 @@
 //
 // A larger fixed GOGC would waste gigabytes once the heap grows. Instead, [Tune] adjusts GOGC after
 // each collection so that the process can allocate a fixed number of bytes, called the headroom,
-// before the next collection. A large heap gets more room: the process can always allocate about a
-// third of the live heap's size.
+// before the next collection. If a third of the live heap's size exceeds the headroom, the process
+// can allocate that amount instead.
 package gctune
 
 import (

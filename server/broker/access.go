@@ -242,9 +242,10 @@ func (e *env) hold(ctx context.Context, caller *Caller, kind slot) (_ context.Co
 	}, nil
 }
 
-// scopeClaimID derives the stored claim id from the principal's name and the request's claim id.
-// Another principal that sends the same id therefore cannot obtain the first principal's claimed
-// messages (A7). All replicas and versions must derive the same value.
+// scopeClaimID returns the claim id to store: a hash of the request's claim id and the principal's
+// name. A claim request that repeats an earlier id receives the messages already claimed with that
+// id. Including the name stops one principal from obtaining another's messages this way (A7). All
+// replicas and versions must derive the same value.
 func scopeClaimID(p *auth.Principal, id storage.ClaimID) storage.ClaimID {
 	if p == nil || id == (storage.ClaimID{}) {
 		return id

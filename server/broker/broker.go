@@ -48,7 +48,8 @@ type Caller struct {
 	// with new ones (T5).
 	ReconnectAt time.Time
 	// ExistingQueuesOnly stops the caller from creating a missing queue by enqueueing to it, even if
-	// Config.CreateQueues is set. It also applies to messages enqueued as part of a settlement.
+	// Config.CreateQueues is set. It also applies to the follow-up messages that a worker enqueues
+	// when it reports a message's outcome.
 	ExistingQueuesOnly bool
 
 	action action // the operation in progress; set by env.begin
@@ -97,7 +98,8 @@ type env struct {
 	workers  *presence.Exchange
 	finishes waitTable
 	disk     *diskWatch
-	// destinationOutage is nil unless ReportOutages has been called.
+	// destinationOutage describes an outage of the destination to which a queue's messages are
+	// delivered. It is nil unless ReportOutages has been called.
 	destinationOutage func(queue string) string
 	// draining is closed by Drain.
 	draining  chan struct{}
@@ -241,8 +243,8 @@ func (b *Broker) prune(ctx context.Context) error {
 }
 
 // Drain stops deliveries: claim requests return [EmptyDraining], and workers with open streams are
-// asked to reconnect. Other operations keep working, so that workers can settle the messages they
-// hold.
+// asked to reconnect. Other operations keep working, so that workers can report the outcome of the
+// messages that they have claimed.
 func (b *Broker) Drain() {
 	b.env.dispatch.Drain()
 	b.env.drainOnce.Do(func() { close(b.env.draining) })

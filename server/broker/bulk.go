@@ -18,8 +18,9 @@ const (
 	// bulkCountPageSize messages per call.
 	bulkPageSize, bulkCountPageSize = 500, 10_000
 	// bulkTimeout limits the duration of one bulk request. When the server retires an old gRPC
-	// connection, running calls get a grace period to finish. bulkTimeout is shorter than that
-	// period with the default server.Config.MaxConnectionAge.
+	// connection, it aborts the calls that outlast a grace period. With the default
+	// server.Config.MaxConnectionAge, bulkTimeout is shorter than that period, so a bulk request
+	// returns before it would be aborted.
 	bulkTimeout = 5 * time.Minute
 	// bulkSlack is the time reserved for returning a partial result before the caller's deadline.
 	bulkSlack = time.Second
@@ -153,8 +154,8 @@ type RescheduleRequest struct {
 type RescheduleResult struct {
 	BulkResult
 	// AvailableTime is the requested ready time. It is zero if the request set neither Delay nor
-	// AvailableTime. If More is set, repeat the request with this time instead of a Delay, so that
-	// the messages already rescheduled are skipped.
+	// AvailableTime. If More is set, repeat the request with this time instead of a Delay. The
+	// repeated request then skips the messages that already have this ready time.
 	AvailableTime time.Time
 }
 

@@ -56,8 +56,8 @@ type Config struct {
 	MaxPayloadBytes int64
 	// MaxWait caps ClaimRequest.Wait and the wait of WaitMessage.
 	MaxWait time.Duration
-	// PollInterval is how often the broker queries the database for waiting claim requests if no
-	// notification arrives. It must be at most 1s.
+	// PollInterval is how often the broker checks the database for ready messages while claim
+	// requests are waiting and no notification of new messages arrives. It must be at most 1s.
 	PollInterval time.Duration
 	// IdlePollInterval, if positive, is how often an idle broker queries the database. A broker is
 	// idle after 30 seconds without producers or workers. Maintenance, readiness checks and the

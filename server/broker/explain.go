@@ -18,8 +18,8 @@ type Explanation struct {
 	// BlockingMessageID identifies the message with the same ordering key that this message is
 	// waiting for, if any.
 	BlockingMessageID string
-	// EarliestClaim is the earliest time at which the message can be claimed, or zero if that
-	// cannot be predicted.
+	// EarliestClaim is the earliest time at which the message can be claimed. It is zero if that
+	// time cannot be predicted or no further claim is expected.
 	EarliestClaim time.Time
 	// Ahead is the number of ready messages that would be claimed before this one. It is -1 if
 	// there are more than 10,000, and 0 if this message is not ready.
@@ -138,7 +138,7 @@ func leaseExpired(x *storage.Explanation) bool {
 	return x.Message.State == storage.StateProcessing && !x.Settling && !x.Message.LeaseEnd.After(x.Now)
 }
 
-// terminal reports whether the message will never be claimed again.
+// terminal reports whether the message is not expected to be claimed again.
 func terminal(x *storage.Explanation) bool {
 	finished := x.Message.State != storage.StatePending && x.Message.State != storage.StateProcessing
 	return finished || x.CancelRequested || x.LastAttempt || expired(x)

@@ -136,7 +136,7 @@ type diagnosis struct {
 	workers                  []WorkerInfo
 	inFlightLimit, rateLimit bool
 	size                     int64  // unfinished messages; set only if the queue has MaxMessages
-	outage                   string // see Broker.ReportOutages
+	outage                   string // why delivery to an external system is failing; see Broker.ReportOutages
 
 	problems, notes []QueueFinding
 	warnings        []string

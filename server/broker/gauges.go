@@ -107,8 +107,8 @@ func (g *queueGauges) Describe(ch chan<- *prometheus.Desc) {
 	}
 }
 
-// Collect implements prometheus.Collector. It reports the Config.QueueLabels largest queues by name
-// and combines the rest under otherQueues.
+// Collect implements prometheus.Collector. The largest queues, up to Config.QueueLabels of them,
+// each get their own label. The remaining queues are combined under the otherQueues label.
 func (g *queueGauges) Collect(ch chan<- prometheus.Metric) {
 	g.refreshAndWait()
 	send := func(d *prometheus.Desc, value float64, labels ...string) {

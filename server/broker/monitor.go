@@ -17,7 +17,8 @@ const (
 	// If counting messages was expensive, the Monitor waits monitorTTLFactor times as long as the
 	// count took before it counts again. Such a count therefore uses 1% of one database connection.
 	monitorTTLFactor = 100
-	// monitorConcurrency limits the database connections that the Monitor's summaries use.
+	// monitorConcurrency limits how many queue summaries and dead-letter samples the Monitor reads
+	// from the database at once.
 	monitorConcurrency = 2
 	// summaryExamples limits the running messages and the blocked keys in a summary.
 	summaryExamples = 5

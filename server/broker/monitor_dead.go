@@ -45,9 +45,9 @@ type DeadLetterGroup struct {
 	Error string
 	// Count is the number of sampled messages in the group.
 	Count int
-	// Filter matches every message of the group. It can also match messages of other groups, because
-	// a filter cannot express a pattern or require an empty field. Overlap is the number of such
-	// messages in the sample.
+	// Filter matches every message of the group. It can also match messages of other groups,
+	// because it checks only a substring of the error and ignores an empty Code. Overlap is the
+	// number of sampled messages outside the group that Filter matches.
 	Filter  Filter
 	Overlap int
 	// LatestID and Latest identify the message that died last, and when.

@@ -53,9 +53,9 @@ type Overview struct {
 	Now     time.Time
 }
 
-// Overview returns a page of the queues on which the caller has the observer role. It computes
-// findings only for the queues on the page. The order and totals come from cached message counts of
-// all queues. With 10,000 queues, refreshing those counts takes minutes.
+// Overview returns a page of the queues on which the caller has the observer role. It computes a
+// [QueueSummary] only for the queues on the page. The order and totals come from cached message
+// counts of all queues. With 10,000 queues, refreshing those counts takes minutes.
 func (m *Monitor) Overview(ctx context.Context, c Caller, r OverviewRequest) (out Overview, err error) {
 	defer wrapError(ctx, &err)
 	if err := m.beginUnscoped(ctx, &c, actListQueues); err != nil {
@@ -186,8 +186,8 @@ type rankedQueue struct {
 	suspect bool
 }
 
-// rank sorts all queues by the message counts in m.gauges; m.ranking caches the result. It first
-// refreshes those counts, unless it did so recently.
+// rank computes the entry of m.ranking by sorting all queues by their message counts in m.gauges.
+// It first refreshes those counts, unless it did so recently.
 func (m *Monitor) rank(ctx context.Context, _ int64) (queueRanking, int64, error) {
 	r, counts := m.ranking.last(0), m.gauges.all()
 	var cost time.Duration

@@ -39,7 +39,8 @@ func (m *Monitor) RunningMessages(ctx context.Context, c Caller, queue string, s
 				return nil, "", nil
 			}
 			slices.SortFunc(s.Leased, func(a, b storage.SampledMessage) int { return cmp.Compare(b.Ref.Position, a.Ref.Position) })
-			// Some of these messages may finish before they are read, so ask for more than a page.
+			// Some sampled messages may finish before ListMessages reads them, so pass it more ids
+			// than fit in a page.
 			for _, leased := range s.Leased[:min(len(s.Leased), 4*size)] {
 				r.Filter.MessageIDs = append(r.Filter.MessageIDs, wireid.Message(leased.Ref))
 			}

@@ -59,9 +59,9 @@ func (e *env) recordFinished(ctx context.Context, marks []storage.FinishedMark) 
 	}
 }
 
-// recordReusedKeys counts the messages that were dead-lettered because a client enqueued them in
-// its own database transaction with an idempotency key that was already in use. queueIDs has one
-// element per dead letter.
+// recordReusedKeys updates the dead-letter metric for reused idempotency keys. A message that a
+// client enqueues in its own database transaction is dead-lettered if its key is already in use for
+// different content. queueIDs has one element per dead letter.
 func (e *env) recordReusedKeys(ctx context.Context, queueIDs []int64) {
 	lookUp := e.seriesByID(ctx)
 	for _, id := range queueIDs {

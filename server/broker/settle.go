@@ -143,17 +143,18 @@ type settleBatch struct {
 	pending []storage.Settlement
 	index   []int
 	// postponed holds the indexes of settlements to apply after all others. There are two cases:
-	//   - A follow-up message needs a new queue, which is created only for a claim that is still
-	//     held. An earlier item in the request may end that claim, so it must be applied first.
+	//   - A follow-up message needs a new queue. The broker creates the queue only if the worker
+	//     still holds the claim. An earlier item in the request may end that claim, so the earlier
+	//     items must be applied first.
 	//   - Storage rejected the cached id of a follow-up's queue, so the item must be retried (I2).
 	postponed []int
 	// queue is the queue that was looked up most recently. limited holds the ids of the queues in
 	// this request that have a max_in_flight limit.
 	queue   storage.Queue
 	limited []int64
-	// queueIsCurrent is set if the queue field was just read from the database and still did not
-	// match an item's message id. A mismatch normally makes add reload the queue, in case the cache
-	// is stale. This flag avoids repeating that read for every mismatched id.
+	// queueIsCurrent avoids repeated database reads of the same queue. A message id contains its
+	// queue's id. If that differs from queue.ID, add rereads the queue in case the cache is stale.
+	// If the ids still differ, add sets this flag and skips the read for later mismatches.
 	queueIsCurrent bool
 	// timeLimited lists the queues of the request that have a maximum attempt duration.
 	timeLimited []int64

@@ -91,8 +91,9 @@ func (c *countCache[V]) get(ctx context.Context, id int64) (V, error) {
 	}
 }
 
-// prefetch starts counting a large queue's messages in the background. A later get can then return
-// that result instead of waiting for a slow count.
+// prefetch starts counting a large queue's messages in the background, unless the cached count is
+// unexpired or newer than prefetchInterval. A later get can then return the cached result instead
+// of waiting for a slow count.
 func (c *countCache[V]) prefetch(ctx context.Context, id int64) { c.refresh(ctx, id, prefetchInterval) }
 
 // recent returns the cached values of several queues and refreshes expired ones in the background.

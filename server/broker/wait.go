@@ -39,8 +39,8 @@ func (r WaitResult) Finished() bool {
 // returns its state and a nil error.
 //
 // WaitMessage fails with [ReasonMessageNotFound] if the message does not exist or is deleted, and
-// with [ReasonDraining] if the broker drains during the wait. It fails with [ReasonTooManyWaiters]
-// or [ReasonPrincipalLimit] if too many calls are already waiting.
+// with [ReasonDraining] if the broker starts to shut down during the wait. It fails with
+// [ReasonTooManyWaiters] or [ReasonPrincipalLimit] if too many calls are already waiting.
 func (p *Producer) WaitMessage(ctx context.Context, c Caller, t Target, wait time.Duration) (res WaitResult, err error) {
 	defer wrapError(ctx, &err)
 	if err := p.begin(ctx, &c, actWaitMessage); err != nil {
@@ -81,7 +81,7 @@ func (p *Producer) WaitMessage(ctx context.Context, c Caller, t Target, wait tim
 }
 
 // awaitTarget resolves t to a message. If t has an idempotency key that is not found, awaitTarget
-// retries until the duration left has elapsed; see ingestGrace.
+// retries the lookup (see ingestGrace). The left parameter limits how long it retries.
 func (p *Producer) awaitTarget(ctx context.Context, c Caller, t Target, left time.Duration) (storage.Ref, error) {
 	for pause := 100 * time.Millisecond; ; pause *= 2 {
 		ref, err := p.resolver(c).target(ctx, t)
@@ -131,7 +131,8 @@ func (p *Producer) awaitFinish(ctx context.Context, c Caller, t Target, wait tim
 }
 
 func (p *Producer) readOutcome(ctx context.Context, c Caller, queue string, ref storage.Ref) (WaitResult, error) {
-	// Check the queue first, because the rows of a deleted queue remain for a while.
+	// Check that the queue still exists. The messages of a deleted queue stay in the database for a
+	// while, so GetMessage alone could still find this message.
 	q, err := p.resolver(c).owner(ctx, queue, ref)
 	if err != nil {
 		return WaitResult{}, err

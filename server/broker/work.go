@@ -11,7 +11,8 @@ import (
 
 const (
 	// maxConcurrentRequests limits the requests in progress on one Work stream. The limit is high
-	// so that settlements that are waiting for row locks do not reach it and delay a later renewal.
+	// because settlements can block on row locks. If blocked settlements reached the limit, the
+	// worker's next renewal would have to wait for them.
 	maxConcurrentRequests = 256
 	// MaxCredit limits the number of deliveries that a worker has requested on a Work stream but
 	// not yet received.

@@ -95,7 +95,8 @@ func byOutcome(vec *prometheus.CounterVec, name, success string) map[storage.Out
 	return counters
 }
 
-// counts returns the current value of vec for the named stage and each of the statuses.
+// counts returns the current value of vec for each of the statuses. name is the name of a source,
+// router, destination or schedule.
 func (m *metrics) counts(vec *prometheus.CounterVec, name string, statuses []string) []Count {
 	counts := make([]Count, len(statuses))
 	for i, status := range statuses {

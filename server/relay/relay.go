@@ -241,7 +241,8 @@ func (s *stage) failed(ctx context.Context, action string, err error) {
 	s.lastFailure.Store(f)
 }
 
-// countTransformFailure is the callback for transform.apply.
+// countTransformFailure increments the metric of failed transforms. Stages pass it to
+// transform.apply as a callback.
 func (s *stage) countTransformFailure() {
 	s.relay.metrics.transformFailures.WithLabelValues(string(s.kind)).Inc()
 }

@@ -89,8 +89,8 @@ func parseRouter(c *Config, s *Section) (*router, error) {
 	return r, err
 }
 
-// topicPattern compiles a pattern in which "*" matches text without a dot and "**" matches any text
-// (RT1). It returns nil for an empty pattern.
+// topicPattern compiles a pattern in which "*" matches nonempty text without a dot and "**" matches
+// any text (RT1). It returns nil for an empty pattern.
 func topicPattern(pattern string) *regexp.Regexp {
 	if pattern == "" {
 		return nil
@@ -201,8 +201,9 @@ func (r *router) route(m *storage.Message, countTransformFailure func()) (copies
 	return copies, "", nil
 }
 
-// originOf returns the metadata for a copy of m. It has the metadata of m, including the trace
-// context, and adds the inbox id and idempotency key with which the message entered QueueBox.
+// originOf returns the metadata for a copy of m. The result contains the metadata of m, including
+// the trace context. It also records the original message's idempotency key and, if a source stored
+// that message, the value for the X-Inbox-Id header (see [inboxID]).
 func originOf(m *storage.Message) storage.Metadata {
 	metadata := storage.Metadata{}
 	maps.Copy(metadata, m.Metadata)

@@ -200,8 +200,8 @@ func (s *schedule) pick(ctx context.Context, now time.Time) time.Time {
 		}
 		from, tick = tick, following
 	}
-	// Count the ticks that were skipped. In the first call, s.done is zero and none are counted,
-	// because an earlier process has usually enqueued the ticks from before this schedule started.
+	// Count the ticks that were skipped. In the first call, s.done is zero and none are counted.
+	// Those ticks predate this run of the schedule, and another process has usually enqueued them.
 	missed := 0
 	for t := s.next(cmp.Or(s.done, from)); !t.IsZero() && !t.After(from) && missed < maxMissedCount; t = s.next(t) {
 		missed++
@@ -215,8 +215,8 @@ func (s *schedule) pick(ctx context.Context, now time.Time) time.Time {
 
 // message returns the message to enqueue for the scheduled time tick.
 func (s *schedule) message(tick time.Time) broker.NewMessage {
-	// The idempotency key built here cannot collide with a key from a source. A source's keys start
-	// with "NAME:", and NAME cannot contain a slash.
+	// The idempotency key built here cannot collide with a key from a source. This key has a slash
+	// before its first colon. A source's keys start with "NAME:", and NAME cannot contain a slash.
 	prefix, at := "schedule/"+s.name, tick.UTC().Format(time.RFC3339)
 	m := broker.NewMessage{
 		Queue: s.queue, Payload: []byte(s.spec.Payload), ContentType: s.spec.ContentType, IdempotencyKey: prefix + "/" + at,

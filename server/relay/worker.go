@@ -184,8 +184,8 @@ func (w *worker) lose(j *job) {
 	j.cancel(errClaimLost)
 }
 
-// beginSettlement stops renewing a job's lease (K4), and returns false if its claim is known to be
-// lost.
+// beginSettlement stops the renewal of j's lease before j's outcome is reported to the broker (K4).
+// It returns false if j's claim is known to be lost.
 func (w *worker) beginSettlement(j *job) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()

@@ -19,8 +19,8 @@ const (
 	// productionDelay is the network latency that a proxy simulates in front of PostgreSQL. The
 	// loopback interface and the proxy's own work bring the round trip to about 1 ms.
 	productionDelay = 800 * time.Microsecond
-	// productionRate is the number of messages per second in the latency benchmark. Even the
-	// slowest of the compared queues sustains this rate on two cores.
+	// productionRate is the number of messages per second in the "production-latency" scenario.
+	// Even the slowest of the compared queues sustains this rate on two cores.
 	productionRate    = 100
 	productionPayload = 2048
 )

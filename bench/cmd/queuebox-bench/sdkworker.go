@@ -17,7 +17,8 @@ import (
 	"github.com/queuebox/queuebox/bench/cmd/queuebox-bench/report"
 )
 
-// sdkWorker controls a no-op worker process, which has its own database and runs for all rounds.
+// sdkWorker controls a worker process whose handler does nothing. The process has its own database
+// and stays alive for the whole benchmark. In each round, it drains a newly filled queue.
 //
 // The process's last two arguments are the concurrency and the number of messages per round. It
 // prints "handled" for the first and the last message of each round. When it reads the line "heap",

@@ -45,8 +45,8 @@ type system interface {
 	version(ctx context.Context) string
 	// prepare creates the database and schema.
 	prepare(ctx context.Context, i *instance) error
-	// start starts the server for one measurement. Servers are stopped between measurements, so
-	// that they do not affect other contenders.
+	// start starts the queue server for one measurement. The caller stops the server afterwards, so
+	// that it uses no CPU time while other queue systems are measured.
 	start(ctx context.Context, i *instance) error
 	stop(i *instance)
 }

@@ -46,8 +46,8 @@ const (
 )
 
 // Work performs the writes that commit with the settlement. It must pass ctx, which carries the
-// transaction, to every operation. It is rerun in a new transaction after a conflict, so it must
-// have no other side effects.
+// transaction, to every operation. Work is rerun in a new transaction after a conflict, so it must
+// have no side effects outside the transaction.
 type Work func(ctx context.Context) error
 
 // Complete runs work and completes the message in one transaction. work may be nil.

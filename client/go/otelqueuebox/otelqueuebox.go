@@ -26,7 +26,8 @@ import (
 )
 
 // maxTraceState is the number of tracestate bytes that https://www.w3.org/TR/trace-context/ asks
-// systems to propagate. A longer value is dropped, because it could exceed the metadata limit.
+// systems to propagate. Inject drops a longer value, which could exceed the server's size limit for
+// message metadata.
 const maxTraceState = 512
 
 type tracer struct{ otel trace.Tracer }

@@ -51,7 +51,7 @@ func WithoutNotify() Option { return func(s *options) { s.noNotify = true } }
 // Complete runs work and completes the message in one transaction.
 //
 // During the transaction a row lock protects the claim, so work may outlast the lease without
-// h.Context being cancelled. Keep it short anyway, because an open transaction delays vacuum.
+// h.Context being cancelled. Avoid long transactions anyway, because they delay vacuum.
 //
 // In a [queuebox.JobHandler], pass job.Handle as h. The transaction also stores any result passed
 // to [queuebox.Queue.SetResult], and enqueues any messages added with [queuebox.Queue.FollowUp] as

@@ -30,7 +30,8 @@ type Settlement struct {
 	Delay time.Duration
 	// EncodedResult is the stored result of a completed message.
 	EncodedResult []byte
-	// FollowUps holds the follow-ups of a completed message; see [Decode].
+	// FollowUps holds the messages that the handler added with [queuebox.Queue.FollowUp]. It is set
+	// only if Outcome is OutcomeCompleted. Use [Decode] to read their payloads.
 	FollowUps []Message
 }
 

@@ -86,9 +86,9 @@ func (d *database) Retryable(err error) bool {
 }
 
 // RolledBack reports whether an error from COMMIT proves that the transaction was rolled back. On
-// PostgreSQL, it returns true for server errors other than connection and shutdown errors. On other
-// engines, it returns true only for specific error codes. A false result is always safe, because
-// the caller then checks whether the settlement was committed.
+// PostgreSQL, every server error proves it except connection errors, shutdown errors and 40003
+// (statement_completion_unknown). On other engines, only specific error codes prove it. Returning
+// false is always safe, because the caller then checks whether the transaction committed.
 func (d *database) RolledBack(err error) bool {
 	switch state := sqlState(err); state {
 	case "":

@@ -30,8 +30,8 @@ type bulkOp struct {
 	runBatch func(ctx context.Context, maxCount int32, dryRun bool) (n int64, more bool, err error)
 	// report prints, as JSON, the number of messages processed and whether more match.
 	report func(n int64, more bool) error
-	// explainCount, if set, is called with the number of matching messages. It may print a hint
-	// about why other messages did not match.
+	// explainCount, if set, is called with the number of matching messages when that number is
+	// exact. It may print a hint about why other messages did not match.
 	explainCount func(n int64)
 }
 
@@ -75,8 +75,8 @@ func (b *bulkOp) run(ctx context.Context, s *session) error {
 	if !exact {
 		p.total = -1
 	}
-	// If the count is exact, process at most that many messages. Otherwise the command might never
-	// end, because redriven messages can fail and match the filter again.
+	// If the count is exact, process at most that many messages. Without this limit the command
+	// might never end, because redriven messages can fail and match the filter again.
 	maxCount := b.flags.Max
 	if exact && (maxCount == 0 || maxCount > total) {
 		maxCount = total

@@ -54,10 +54,10 @@ func (s *session) explainQueues(ctx context.Context, queue string) error {
 	return s.printLine("%s checked, %s with a problem", plural(checked, "queue"), count(printed))
 }
 
-// sentenceEnd matches the gap between two sentences, where formatFindings starts a new line. The
-// text can contain untrusted worker IDs and ordering keys. The pattern requires a capital letter
-// after the gap, so that such a value cannot start a line with "$ " and pose as a suggested shell
-// command.
+// sentenceEnd matches the gap between two sentences of a finding's description. formatFindings
+// starts a new line at each match. A description can contain untrusted worker IDs and ordering
+// keys. The pattern requires a capital letter after the gap, so that an untrusted value cannot
+// start a line with "$ " and pose as a suggested shell command.
 var sentenceEnd = regexp.MustCompile(`\. ([A-Z])`)
 
 func formatFindings(queue string, findings []*queueboxv1.QueueFinding) (text []byte) {

@@ -23,7 +23,8 @@ type filterFlags struct {
 	ID            []string          `name:"id" group:"Filter" placeholder:"ID" help:"Match any of these message IDs."`
 }
 
-// stateFlag is separate from filterFlags because redrive always selects dead messages.
+// stateFlag holds the --state filter. It is separate from filterFlags because the redrive, replay
+// and reschedule commands each work on one fixed state and so have no --state flag.
 type stateFlag struct {
 	State []string `group:"Filter" placeholder:"STATE" enum:"pending,processing,completed,dead,cancelled" help:"Match any of these states: pending, processing, completed, dead, cancelled."`
 }

@@ -22,8 +22,8 @@ var failures = map[string]int{
 
 const (
 	always = 1 << 30
-	// workTime is how long the downstream service takes per request. The delay ensures that every
-	// worker receives some messages.
+	// workTime is how long the downstream service takes per request. Without this delay, one worker
+	// could finish all the messages before another worker had claimed any.
 	workTime = 60 * time.Millisecond
 )
 

@@ -18,7 +18,8 @@ import (
 type process struct {
 	name string
 	cmd  *exec.Cmd
-	// mu guards lines and change. lines holds the combined standard output and standard error.
+	// mu guards the lines and change fields. The lines field holds the combined standard output and
+	// standard error.
 	mu     sync.Mutex
 	lines  []string
 	change chan struct{} // closed and replaced whenever a line is added, to wake await

@@ -38,8 +38,8 @@ const (
 	// followUpConcurrency limits concurrent settle calls that also enqueue follow-up messages. These
 	// calls are not batched, because each completion needs its own transaction.
 	followUpConcurrency = 4
-	// unbatchedConcurrency limits a lane's concurrent statements if batching is disabled. The
-	// connection pool is usually the tighter limit.
+	// unbatchedConcurrency limits the concurrent statements for each kind of call if batching is
+	// disabled. The connection pool is usually the tighter limit.
 	unbatchedConcurrency = 64
 )
 
@@ -96,8 +96,9 @@ type Batcher struct {
 	// ordering key or idempotency key. Each call runs in its own statement, at most maxLockWaits at
 	// a time.
 	//
-	// Renewals and plain settlements bypass lockWait. They can be blocked only by a lock on a
-	// message row, and the backend already limits how many statements wait for row locks.
+	// Renewals bypass lockWait, as do settlements that have no ordering key and no follow-up
+	// messages. Only a lock on a message row can block these calls, and the backend already limits
+	// how many statements wait for row locks.
 	lockWait   *lane[func() error]
 	lockedKeys lockedKeys
 }
@@ -108,7 +109,8 @@ type anyLane interface {
 	wait()
 }
 
-// LaneNames returns the lane labels used in metrics.
+// LaneNames returns the names of all lanes, for use as metric labels. A lane is the in-memory queue
+// in which calls of one kind wait to be batched.
 func LaneNames() []string {
 	return []string{
 		"enqueue", "enqueue_ordered", "enqueue_keyed",
@@ -149,7 +151,8 @@ func addLane[C any](ctx context.Context, b *Batcher, name string, concurrency, i
 	return l
 }
 
-// Waiting passes the name of every lane and its number of queued items to the callback.
+// Waiting invokes the callback once for every lane (see [LaneNames]), with the lane's name and
+// the number of items waiting in it.
 func (b *Batcher) Waiting(each func(lane string, items int)) {
 	for name, l := range b.lanes {
 		each(name, l.queuedItems())

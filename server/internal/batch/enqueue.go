@@ -72,7 +72,7 @@ func (b *Batcher) retryEnqueue(ctx context.Context, l *lane[*enqueueCall], key f
 
 // enqueueLockTimeout returns the lock timeout for retrying an enqueue that a lock blocked, or zero
 // for the backend's default. backlog is the number of other blocked calls waiting for a retry. The
-// timeout shrinks as the backlog grows, so that every waiting call is retried within a few seconds.
+// timeout shrinks as the backlog grows, so that those calls get their turn sooner.
 func enqueueLockTimeout(backlog int) storage.LockWait {
 	if backlog <= maxLockWaits {
 		return 0

@@ -10,8 +10,8 @@ import (
 )
 
 // Kinds of settlement. A settlement is withFollowUps if it also enqueues follow-up messages.
-// Otherwise it is ordered if its message has an ordering key, and plain if not. Each kind has its
-// own lane, so a batch never mixes kinds.
+// Otherwise it is ordered if its message has an ordering key, and plain if not. A batch never mixes
+// kinds.
 const (
 	plain = iota
 	ordered
@@ -43,9 +43,9 @@ func (b *Batcher) Settle(ctx context.Context, conn any, items []storage.Settleme
 	return b.settleMixed(ctx, conn, items, indexes)
 }
 
-// settleMixed splits items by kind and settles the parts concurrently, each in its own lane. If
-// only some parts fail, their items get ItemUnknown. An unknown commit outcome fails the whole
-// call.
+// settleMixed splits items by kind of settlement and settles the parts concurrently, in separate
+// batches. If only some parts fail, their items get the status ItemUnknown. If the outcome of any
+// part's commit is unknown, the whole call fails.
 func (b *Batcher) settleMixed(
 	ctx context.Context, conn any, items []storage.Settlement, indexes [settleKinds][]int,
 ) ([]storage.Settled, time.Time, error) {

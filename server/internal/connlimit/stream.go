@@ -56,7 +56,8 @@ type Stream struct {
 	id   uint32
 	// requestSize is the announced size of the first request, or zero if it is unknown.
 	requestSize atomic.Uint32
-	// endUpload is set while the handler holds a slot of conn.uploads. Only the handler uses it.
+	// endUpload releases the memory reservation of a large request. BeginUnary sets it after taking
+	// a slot of conn.uploads. Only the RPC's handler uses this field.
 	endUpload func()
 
 	// conn.limiter.mu guards these fields.
@@ -186,7 +187,8 @@ func (s *Stream) WaitToRead(ctx context.Context) error {
 	l := s.conn.limiter
 	select {
 	case l.reads <- struct{}{}:
-		// gRPC cancels ctx when it has queued the response, whether or not the client reads it.
+		// Release the semaphore when ctx ends. gRPC cancels ctx as soon as it has queued the
+		// response, so a client that does not read cannot delay the release.
 		context.AfterFunc(ctx, func() { <-l.reads })
 		l.WaitForReaders(ctx)
 	case <-ctx.Done():

@@ -41,7 +41,8 @@ type Config struct {
 	Report func(context.Context, error) (int, *broker.Error)
 	// NotReady returns the reason why the server is not ready, or "" if it is ready.
 	NotReady func() string
-	// ReadOnly reduces every user's admin role to the observer role.
+	// ReadOnly prevents all changes through the console. The admin role is treated as the observer
+	// role, and any role other than these two is ignored.
 	ReadOnly bool
 }
 
@@ -138,7 +139,7 @@ type request struct {
 // Param returns a query parameter or a submitted form field.
 func (r *request) Param(name string) string { return r.http.Form.Get(name) }
 
-// IsGet reports whether the request can be repeated safely.
+// IsGet reports whether the request uses the GET method and can therefore be repeated safely.
 func (r *request) IsGet() bool { return r.http.Method == http.MethodGet }
 
 // CanManage reports whether the user may change the named queue and read its payloads.
@@ -206,8 +207,8 @@ func (c *console) signedIn(h func(*request) error) http.Handler {
 type errorPage struct {
 	Title string
 	Cause *broker.Error
-	// Retry is set if the error is temporary. The error page then repeats the request in the
-	// background and reloads when the request succeeds.
+	// Retry is set if a GET request failed with a temporary error. The error page then repeats the
+	// request in the background and reloads when the request succeeds.
 	Retry bool
 }
 
@@ -257,8 +258,9 @@ func (c *console) finish(r *request, queue, location string) error {
 	return nil
 }
 
-// refresh updates the broker's cached summary of a queue that an action has changed.
+// refresh updates the broker's cached summary of a queue, so that the next page shows current
+// counts.
 func (c *console) refresh(r *request, queue string) {
-	// The action has succeeded. If the refresh fails, the page is a few seconds out of date.
+	// Ignore the error. Without the refresh, the page is only a few seconds out of date.
 	_ = c.Broker.RefreshSummary(r.ctx, r.caller, queue)
 }

@@ -84,8 +84,8 @@ type cursors struct {
 	// unchecked when that probe completes.
 	unchecked, nextUnchecked time.Time
 	inRescan                 bool // the running scan is a rescan
-	// These fields record how far the cursors were moved back while a query was running: claim for
-	// the current claim scan, and probe for the current ready probe.
+	// These fields record how far the cursors were moved back while a query was running. The claim
+	// field covers the running scan, and the probe field covers the running ready probe.
 	claim, probe *pendingRewind
 }
 
@@ -203,8 +203,8 @@ func (c *cursors) hides(ready time.Time) bool {
 }
 
 // pin moves a cursor back to the message at p. Scans keep starting there until the message is
-// claimed or the local clock reaches until. A single scan would miss the message if its row were
-// briefly locked.
+// claimed or the until time passes, because a single scan would miss a briefly locked row. If
+// maxPins messages are already pinned, pin only moves the cursor back.
 func (c *cursors) pin(position int64, priority int32, p sortKey, until time.Time) {
 	c.rewind(priority, p)
 	if len(c.pins) >= maxPins {

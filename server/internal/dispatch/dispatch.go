@@ -311,7 +311,8 @@ func (d *Dispatcher) Claim(ctx context.Context, req Request) (Result, error) {
 }
 
 // enter adds w to its queue's list of waiters. This happens before the database is queried for w,
-// so that no wake-up is missed (W1). It returns false if the dispatcher is draining or closed.
+// so that no wake-up is missed (W1). enter returns false if the dispatcher is draining or closed.
+// It returns false and ErrTooManyWaiters if Config.MaxWaiters has been reached.
 func (d *Dispatcher) enter(w *waiter, waits bool) (*queue, bool, error) {
 	if int(d.waiters.Add(1)+d.reserved.Load()) > d.cfg.MaxWaiters {
 		d.waiters.Add(-1)

@@ -254,7 +254,9 @@ func (q *queue) prepare(cause Cause) *scan {
 	q.due, q.retryAt, q.limitAt = time.Time{}, time.Time{}, time.Time{}
 	q.clearScanRequest()
 	if q.lastScanEnd.Add(cursorTTL).Before(now) {
-		q.cursors.reset() // nothing checked for skipped messages while the queue was idle
+		// The cursors may have passed claimable messages, because the periodic search for skipped
+		// messages does not run while the queue is idle.
+		q.cursors.reset()
 	}
 	q.maybeProbe(now)
 	s.params.ScanFrom, s.params.DueFrom = q.cursors.begin(now, q.d.listening.Load())

@@ -28,9 +28,9 @@ func (q *queue) maybeProbe(now time.Time) {
 	if q.probing || q.info.ID == 0 || q.probeAt.After(now) {
 		return
 	}
-	// Schedule the next probe provisionally, with the maximum interval. runProbe computes the final
-	// time when this probe ends. If an earlier probe is requested in the meantime, that request
-	// takes precedence.
+	// Schedule the next probe provisionally, with the maximum interval. When the current probe
+	// ends, runProbe reschedules the next one. If q.probeAt was moved to an earlier time meanwhile,
+	// runProbe does not postpone it.
 	q.probing, q.probeAt = true, now.Add(maxProbeInterval)
 	scheduled := q.probeAt
 	p := storage.ProbeReadyParams{QueueID: q.info.ID, Below: q.cursors.snapshot(now), DueBelow: q.cursors.due}

@@ -13,7 +13,7 @@ type waiterState int
 
 const (
 	stateWaiting waiterState = iota
-	// stateScanning means that the running scan includes the waiter.
+	// stateScanning means that a claim query is running on the waiter's behalf.
 	stateScanning
 	// stateDone means that the reply was sent or the caller cancelled.
 	stateDone
@@ -275,9 +275,10 @@ func (q *queue) wakeSince(since time.Time) {
 	q.invalidate()
 }
 
-// overdueSince rewinds the scan cursors to the given ready time and wakes the poller, but only if a
-// cursor has passed that time. The condition avoids useless scans of a paused queue. Its overdue
-// messages cannot be claimed, so periodic maintenance reports them again on every run.
+// overdueSince implements [Dispatcher.Overdue]. It moves the scan cursors back to the given ready
+// time and wakes the poller, but only if a cursor has passed that time. A paused queue's messages
+// stay unclaimed, so maintenance reports them on every run. Without the cursor check, each report
+// would cause a useless claim query.
 func (q *queue) overdueSince(ready time.Time) {
 	q.mu.Lock()
 	defer q.mu.Unlock()

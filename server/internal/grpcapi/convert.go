@@ -134,7 +134,7 @@ func toState(s storage.State) queueboxv1.MessageState {
 	return queueboxv1.MessageState_MESSAGE_STATE_UNSPECIFIED
 }
 
-// messageParts holds a protobuf message together with its ClaimedMessage wrapper and most of its
+// messageParts holds a queueboxv1.Message together with its ClaimedMessage wrapper and most of its
 // timestamps. A batch then needs one allocation for these values instead of several per message.
 type messageParts struct {
 	claimed                                    queueboxv1.ClaimedMessage

@@ -88,7 +88,9 @@ func (l callLog) finished(ctx context.Context, fullMethod, kind string, req any,
 func audited(code codes.Code, err error) bool {
 	switch code {
 	case codes.Unauthenticated, codes.PermissionDenied:
-		return errorFields(err) != nil // errors from an embedding program's interceptors have no ErrorInfo
+		// The broker's rejections have an ErrorInfo detail. A rejection without one comes from an
+		// interceptor of a program that embeds the server, and is not audited.
+		return errorFields(err) != nil
 	case codes.ResourceExhausted:
 		return slices.ContainsFunc(errorFields(err), slog.String("reason", string(broker.ReasonPrincipalLimit)).Equal)
 	default:

@@ -36,7 +36,8 @@ const (
 	// would buffer up to 16 MiB per stream and add a PING to every call of a sequential client.
 	streamWindow, connWindow = connlimit.StreamWindow, 4 << 20
 	// streamWorkers is the number of reusable handler goroutines, each with about 16 KiB of stack.
-	// Growing a new stack for every call took an eighth of the server's CPU time at 256 clients.
+	// Without reuse, every call grows a new goroutine stack. With 256 clients, that took an eighth
+	// of the server's CPU time.
 	streamWorkers = 512
 	// recvHeadroom is added to MaxPayloadBytes to get gRPC's receive limit. A moderately oversized
 	// payload then reaches the broker, whose error states the payload limit.

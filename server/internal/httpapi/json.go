@@ -21,9 +21,9 @@ import (
 // wholeRequest is the field path of an error that concerns no single field.
 const wholeRequest = "(request)"
 
-// maxWellKnownBytes limits the JSON size of a value of a protobuf well-known type. A field mask is
-// one string in JSON, so the limits on list length do not apply to it. Without maxWellKnownBytes,
-// it could decode to a huge list of paths.
+// maxWellKnownBytes limits the JSON size of a value of a protobuf well-known type. The limit is
+// needed for field masks. A mask decodes to a list of paths, but it is a single string in JSON and
+// so escapes the limits on list length.
 const maxWellKnownBytes = 4 << 10
 
 // marshalJSON encodes msg, including fields with zero values. An empty list thus appears as []

@@ -52,7 +52,9 @@ type conn struct {
 	net.Conn
 	opened time.Time
 	state  http.ConnState
-	since  time.Time // time of opening or, once authenticated, of the last state change or large response
+	// since is the time at which the connection was opened. After authentication, it is updated at
+	// every state change and at the start of every response larger than freeBytes.
+	since  time.Time
 	unsent int64
 }
 

@@ -130,8 +130,8 @@ func (s *Server) serveCall(rw http.ResponseWriter, r *http.Request, m *grpcapi.M
 	body := &body{ReadCloser: r.Body, ctx: ctx, limits: s.limits, announced: r.ContentLength, limit: maxBytes, reject: reject}
 	defer body.release()
 	r.Body = body
-	// Release the call's resources before sending the response, so that a client that does not read
-	// it cannot hold them.
+	// Release the call's context and request memory before sending the response. Otherwise, a client
+	// could keep both in use by not reading the response.
 	w.encoded = func() {
 		cancel()
 		body.release()

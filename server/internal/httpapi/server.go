@@ -57,8 +57,8 @@ type Config struct {
 	// and the names in the server's certificate.
 	Hosts           []string
 	MaxPayloadBytes int64
-	// MaxBufferBytes limits unsent responses. Request bodies have a separate limit of half that
-	// size, because decoding copies them.
+	// MaxBufferBytes limits the total size of unsent responses. Request bodies have a separate limit
+	// of half that size, because decoding a body makes a second copy in memory.
 	MaxBufferBytes int64
 	// MaxConnections limits the connections that have authenticated a request.
 	MaxConnections int

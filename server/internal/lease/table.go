@@ -86,9 +86,9 @@ type entry struct {
 	dbEnd  time.Time // lease end in database time
 	active bool      // the lease is not known to have ended
 	final  bool      // the message cannot be delivered again after this lease expires
-	// tokenPrefix and claimTime (database time in Unix microseconds) describe the message's last
-	// claim that this replica granted. A full token and a time.Time would take more memory, and the
-	// table has an entry for every lease.
+	// tokenPrefix and claimTime describe the latest claim that this replica granted on the message.
+	// They hold the start of its token and its database time in Unix microseconds. These compact
+	// forms save memory, because the table has an entry for every lease.
 	tokenPrefix [4]byte
 	claimTime   int64
 	claims      *claim // watched claims on the message, linked by claim.sibling

@@ -33,8 +33,9 @@ func (m *clockMonitor) step(r clockReading) time.Duration {
 	return passed - min(max(passed, least), most)
 }
 
-// checkClock logs and counts a step of the database clock (D20). It takes the database time that a
-// call has just returned and the local time at which that call began.
+// checkClock logs and counts any jump of the database clock of at least minClockStep (D20). db is
+// the database time that a storage call has just returned. began is the local time at which that
+// call began.
 func (r *Runner) checkClock(ctx context.Context, db, began time.Time) {
 	step := r.clock.step(clockReading{db, began, r.cfg.Now()})
 	if step.Abs() < minClockStep {

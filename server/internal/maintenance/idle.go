@@ -51,8 +51,8 @@ func (s *IdleStore) markActive() {
 	s.idleFrom = now.Add(idleAfter)
 }
 
-// NextPoll returns the time of an idle replica's next poll, and a channel that is closed when the
-// replica becomes active. The time is zero if the replica is active now.
+// NextPoll returns the time at which an idle replica next runs its periodic queries, or the zero
+// time if the replica is active. The channel is closed when an idle replica becomes active.
 func (s *IdleStore) NextPoll() (at time.Time, resumed <-chan struct{}) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -62,7 +62,8 @@ func (s *IdleStore) NextPoll() (at time.Time, resumed <-chan struct{}) {
 	return at, s.resumed
 }
 
-// wait blocks while the replica is idle, until the next poll is due.
+// wait blocks an idle replica's job until the time returned by NextPoll, or until the replica
+// becomes active or ctx ends.
 func (s *IdleStore) wait(ctx context.Context) {
 	if at, resumed := s.NextPoll(); !at.IsZero() {
 		sleep(ctx, at.Sub(s.now()), resumed)
@@ -70,7 +71,7 @@ func (s *IdleStore) wait(ctx context.Context) {
 }
 
 // Ready implements storage.Lifecycle. While the replica is idle, Ready caches a successful check
-// until the next poll. It does not cache a failure.
+// until the time returned by [IdleStore.NextPoll]. It does not cache a failure.
 func (s *IdleStore) Ready(ctx context.Context) error {
 	at, _ := s.NextPoll()
 	s.mu.Lock()

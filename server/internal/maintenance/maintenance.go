@@ -80,8 +80,8 @@ type Runner struct {
 	cfg                    Config
 	wakeIngest, wakeFinish chan struct{}
 	wakeDeleted            chan struct{}
-	// failing records, by job name, whether the job's last storage call failed as a whole. It lets
-	// report log an outage only once.
+	// failing records, by job name, whether the job's last storage call failed as a whole.
+	// [Runner.report] uses it to log only the first of consecutive failures.
 	failing sync.Map
 	// stepLogged maps a step name (storage.StepError.Step) and queue label to the time at which that
 	// step's failure was last logged.
@@ -208,10 +208,10 @@ func sleep(ctx context.Context, d time.Duration, wake <-chan struct{}) (woken bo
 	return false
 }
 
-// EarliestStart returns a lower bound, in database time, on the start of a storage call. It takes
-// the database time that the call returned and the call's duration. The messages that the call made
-// claimable have a ready time no earlier than the result, so the dispatcher can search for them
-// from there (W7).
+// EarliestStart returns a lower bound, in database time, on the start of a storage call. now is
+// the database time returned by the call, and took is the call's duration. Messages that the call
+// made claimable have a ready time at or after this bound, so a search for them can start at the
+// bound (W7).
 func EarliestStart(now time.Time, took time.Duration) time.Time {
 	if now.IsZero() {
 		return time.Unix(0, 0) // the call failed before it read the clock

@@ -23,7 +23,8 @@ const (
 	maxDecompressedBytes = 256 << 20
 	// pollRecords is the largest number of records for one call to Store.
 	pollRecords = 500
-	// leaveTimeout limits the final commit and leaving the group, in case Kafka is unreachable.
+	// leaveTimeout limits the time to commit the final offsets and leave the consumer group, in case
+	// Kafka is unreachable.
 	leaveTimeout = 2 * time.Second
 )
 
@@ -64,8 +65,8 @@ func newConsumer(s *relay.Section) (relay.Receiver, error) {
 		// fetch in progress returns.
 		kgo.FetchMaxWait(time.Second),
 		kgo.KeepRetryableFetchErrors(), // reports a missing topic
-		// The client commits the offsets of only those records that Consume has stored and marked. It
-		// does so periodically, on a rebalance and in Close (IN7).
+		// Commit only the offsets that Consume passes to MarkCommitRecords after storing the records.
+		// The client commits them periodically, on a rebalance and in Close (IN7).
 		kgo.AutoCommitMarks(), kgo.AutoCommitInterval(time.Second),
 	)}, nil
 }

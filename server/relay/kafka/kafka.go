@@ -50,8 +50,8 @@ func (c *clusterSpec) options(s *relay.Section) ([]kgo.Opt, error) {
 	}
 	opts := []kgo.Opt{
 		kgo.SeedBrokers(c.Brokers...), kgo.ClientID("queuebox"), kgo.DisableClientMetrics(),
-		// Refresh metadata more often than by default. With the default settings, the client can take 5
-		// s to find a new partition leader and 5 min to find a new partition.
+		// Refresh metadata more often than by default. With the default settings, the client can take
+		// 5 seconds to find a new partition leader and 5 minutes to find a new partition.
 		kgo.MetadataMinAge(250 * time.Millisecond), kgo.MetadataMaxAge(30 * time.Second),
 	}
 	config, err := s.TLS(c.TLS)

@@ -181,11 +181,11 @@ func (p *producer) acquire() (*sharedClient, error) {
 
 // release returns a client obtained from acquire. err is the result of the send that used it.
 //
-// release replaces the client if a topic was recreated, because the client would never write to
-// that topic again. It also does so after many sends to missing topics, because the client keeps
-// requesting metadata for each of them. Purging the topic from the client is not a safe
-// alternative: the client would reuse its sequence numbers, and Kafka could acknowledge a new
-// record as a duplicate without storing it.
+// release replaces the client in two cases. If a topic was recreated, the client would never write
+// to that topic again. After many sends to missing topics, the client would keep requesting
+// metadata for each of them. Making the existing client forget the topic (PurgeTopicsFromClient) is
+// not safe: the client would reuse its sequence numbers, and Kafka could acknowledge a new record
+// as a duplicate without storing it.
 func (p *producer) release(c *sharedClient, err error) {
 	p.mu.Lock()
 	if errors.Is(err, kerr.UnknownTopicOrPartition) {

@@ -118,8 +118,8 @@ func (s *sender) Send(ctx context.Context, d *relay.Delivery) error {
 
 func (s *sender) Close() { s.shared.Close() }
 
-// classify converts the known errors of a publish to a [relay.SendError]. It only adds the subject
-// to any other error, which the relay takes to mean that the NATS server is unavailable.
+// classify adds the subject to a publish error and wraps each known error in a [relay.SendError].
+// The relay treats any other error as an outage of the NATS server.
 func classify(subject string, err error) error {
 	if err == nil {
 		return nil

@@ -109,7 +109,7 @@ func (r *receiver) admit(w http.ResponseWriter, req *http.Request, limit int64) 
 	return body, response{}
 }
 
-// responseTo converts the results of Source.Accept (IN1).
+// responseTo converts the results of [relay.Source.Accept] to an HTTP response (IN1).
 func responseTo(status relay.Status, err error) response {
 	switch {
 	case err == nil && status == relay.StatusDuplicate:
@@ -131,7 +131,6 @@ func responseTo(status relay.Status, err error) response {
 	return rejected(http.StatusServiceUnavailable, "unavailable", "the server cannot store the event now; retry later", delay)
 }
 
-// event converts a verified request.
 func (r *receiver) event(h http.Header, body []byte) *relay.Event {
 	e := &relay.Event{Body: body, ContentType: h.Get("Content-Type"), Headers: make(map[string]string, len(h))}
 	for name, values := range h {

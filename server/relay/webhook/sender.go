@@ -99,8 +99,8 @@ func (s *sender) configureTransport(section *relay.Section, spec *senderSpec) (e
 	protocols.SetHTTP1(true)
 	s.transport = &http.Transport{
 		DialContext: newGuard(allowed).dialer().DialContext, TLSHandshakeTimeout: connectTimeout,
-		// The destination's concurrency already limits the connections, so keep every idle
-		// connection for reuse.
+		// The destination's concurrency setting already limits the number of connections, so keep
+		// every idle connection for reuse.
 		MaxIdleConnsPerHost: math.MaxInt, IdleConnTimeout: 30 * time.Second,
 		Protocols: &protocols, DisableCompression: true, MaxResponseHeaderBytes: maxResponseBytes,
 	}

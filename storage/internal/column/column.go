@@ -48,7 +48,8 @@ func EncodeAll(messages []storage.NewMessage) []Encoded {
 	return all
 }
 
-// Decode is the inverse of [Encode]. It ignores the attempt history; see [FailedAttempts].
+// Decode is the inverse of [Encode]. It ignores any attempt history that has been appended to the
+// metadata column; [FailedAttempts] decodes that part.
 func (e Encoded) Decode() (map[string]string, storage.Metadata, error) {
 	object, _, _ := strings.Cut(e.Metadata.String, recordSeparator)
 	metadata := storage.DecodeMetadata([]byte(object))

@@ -32,7 +32,7 @@ func Positions(refs []storage.Ref) []int64 {
 	return Map(refs, func(r storage.Ref) int64 { return r.Position })
 }
 
-// Requested reports whether the filter's list of messages is empty or includes ref.
+// Requested reports whether the filter f.Refs allows ref. An empty list allows every message.
 func Requested(f *storage.ListMessagesParams, ref storage.Ref) bool {
 	return len(f.Refs) == 0 || slices.Contains(f.Refs, ref)
 }

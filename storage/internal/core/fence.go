@@ -30,8 +30,8 @@ type LockMode struct {
 type ClaimDriver interface {
 	Now(ctx context.Context) (time.Time, error)
 	TryRenew(ctx context.Context, items []storage.Renewal, mode LockMode) (storage.RenewResult, error)
-	// TrySettle applies settlements that have no follow-ups. Either all of the messages have an
-	// ordering key or none does.
+	// TrySettle applies settlements that enqueue no follow-up messages. Either all of the settled
+	// messages have an ordering key or none does.
 	TrySettle(ctx context.Context, items []storage.Settlement, mode LockMode) (storage.SettleResult, error)
 	// TryComplete atomically completes one message and enqueues its follow-ups (S10).
 	TryComplete(ctx context.Context, item *storage.Settlement, mode LockMode) (storage.SettleResult, error)
@@ -55,8 +55,8 @@ type FenceConfig struct {
 	MinRetryRows, Retries, BatchedRetries int
 }
 
-// maxCompletions limits how many completions with follow-ups run at once. Each uses its own
-// transaction.
+// maxCompletions limits how many [ClaimDriver.TryComplete] calls run at once. Each call completes
+// one message and enqueues its follow-up messages in a transaction of its own.
 const maxCompletions = 4
 
 // Fence implements Settle and Renew for databases with row locks. One ClaimDriver call usually
@@ -123,8 +123,9 @@ func (f *Fence) ExplainLost(ctx context.Context, claims []storage.HeldClaim, los
 type settleCall = call[storage.Settlement, storage.Settled]
 
 // Settle implements [storage.Messages]. It uses separate transactions for messages without an
-// ordering key, for messages with one, and for each completion with follow-ups. The first group
-// therefore never waits for a lock on an ordering or idempotency key.
+// ordering key, for messages with one, and for each completion that enqueues follow-up messages.
+// As a result, a settlement that needs no lock on an ordering or idempotency key never waits for
+// one.
 func (f *Fence) Settle(ctx context.Context, p storage.SettleParams) (storage.SettleResult, error) {
 	if len(p.Items) == 0 {
 		now, err := f.driver.Now(ctx)
@@ -184,9 +185,9 @@ func (f *Fence) settleGroups(ctx context.Context, c *settleCall, unkeyed, keyed 
 	return nil
 }
 
-// completeEach runs one transaction for each completion with follow-ups. ErrUnavailable promises
-// that nothing changed, so completeEach returns it only if no item in the whole Settle call has a
-// result.
+// completeEach runs one transaction for each completion that enqueues follow-up messages.
+// ErrUnavailable tells the caller that nothing changed, so completeEach returns that error only if
+// no item in the whole Settle call has a result.
 func (f *Fence) completeEach(ctx context.Context, c *settleCall, indexes []int) error {
 	errs := make([]error, len(c.items))
 	locked := make([]bool, len(c.items))

@@ -70,10 +70,11 @@ func (f *Fence) WhenUnlocked(ctx context.Context, ref storage.Ref, try func() (d
 	return nil
 }
 
-// RetryLocked calls try every 20 to 100 ms while it fails with ErrLocked, for at most timeout. It
-// lets a caller wait for a locked idempotency key outside any transaction. Waiting inside one would
-// keep that transaction's ordering keys locked (E6). The try function receives the remaining time,
-// which is always positive.
+// RetryLocked calls try every 20 to 100 ms while it fails with ErrLocked, for at most timeout. The
+// try function receives the remaining time, which is always positive.
+//
+// RetryLocked lets a caller wait for a lock outside any transaction. For example, a transaction
+// that waited for a locked idempotency key would keep its ordering keys locked meanwhile (E6).
 func RetryLocked(ctx context.Context, timeout time.Duration, try func(left time.Duration) error) error {
 	deadline := time.Now().Add(timeout) //nolint:forbidigo // Local timeout.
 	err := try(timeout)

@@ -193,8 +193,8 @@ func (g Pager) unchanged(ctx context.Context, count int, next int64) (storage.Ba
 }
 
 // page returns up to limit messages with IDs greater than after that match the filter. If accept is
-// not nil, it must also return true for each message. Except in a dry run, page returns no more
-// than one transaction may change (g.TxRows messages and TxBytes bytes).
+// not nil, page omits the messages for which accept returns false. Except in a dry run, the result
+// is limited to the size of one transaction: g.TxRows messages and TxBytes bytes.
 func (g Pager) page(
 	ctx context.Context, t Table, f storage.ListMessagesParams, after int64, limit int, dryRun bool, accept func(*storage.Message) bool,
 ) (Page, error) {

@@ -15,7 +15,7 @@ func NewQueueID() int64 {
 }
 
 const (
-	// TombstonePage is the number of deleted queues that one ClearDeleted call visits.
+	// TombstonePage is the maximum number of deleted queues that one ClearDeleted call visits.
 	TombstonePage = 100
 	// tombstoneTTL is the minimum time for which a deleted queue's Tombstone is kept. A settlement
 	// or redrive that overlaps the deletion can still write rows for the queue, and a later

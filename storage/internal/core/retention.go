@@ -58,7 +58,8 @@ type Retention struct {
 	kinds    [RowKinds]retentionState
 }
 
-// retentionTask is the deletion of one batch or, if queueID is 0, a search.
+// retentionTask is the deletion of one batch of a queue's expired rows. If queueID is 0, the task
+// is instead a search for the queues that have expired rows.
 type retentionTask struct {
 	kind    RowKind
 	queueID int64

@@ -15,7 +15,7 @@ import (
 // maxSkew is the largest acceptable difference between the database clock and the local clock.
 const maxSkew = 5 * time.Second
 
-// Database implements the checks that all backends share.
+// Database implements the checks that the SQL backends share.
 type Database struct {
 	Query  core.Query
 	Schema *schema.Schema
@@ -25,7 +25,8 @@ type Database struct {
 	// for the timestamp.
 	Age string
 	// Seconds is the format of an SQL expression that converts a duration to seconds. Its %s stands
-	// for a column of the queue table, such as completed_retention.
+	// for the name of a column of the queue table, such as completed_retention. The format appends
+	// the unit suffix, such as "_us", if the backend's column names have one.
 	Seconds string
 	// CompletedFilter lets a query use the index completed_finish if that is a partial index. It is
 	// "AND" followed by the index's predicate, or empty if the index is not partial.

@@ -35,7 +35,8 @@ func (s *Startup) Check(name string) Check {
 	}}
 }
 
-// Unsafe names the settings that can lose acknowledged writes (D9). It returns "" if there are none.
+// Unsafe returns a description of the database settings that can lose acknowledged writes (D9), or
+// "" if there are none.
 func (s *Startup) Unsafe() string {
 	var problems []string
 	for _, f := range *s {

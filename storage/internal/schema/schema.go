@@ -2,8 +2,8 @@
 // number does not prove that they exist: a restore may be unfinished, or a dump may have omitted
 // them. Objects are compared by name, not by definition.
 //
-// The package also plans migrations. The files and the version table use the format of the goose
-// migration library. The package does not run migrations through goose, which cannot print a plan
+// The package also plans migrations. The migration files and the version table use the format of
+// the goose library. The package does not run migrations through goose, which cannot print a plan
 // or use the caller's transaction.
 package schema
 
@@ -120,8 +120,8 @@ type State struct {
 	Version int64
 	// Missing lists the objects that were not found. It is set only if Version is supported.
 	Missing Missing
-	// ProceduresHidden reports that the database user may not list procedures, so they were not
-	// checked.
+	// ProceduresHidden reports that stored procedures were not checked, because the database user
+	// lacks the privilege to list them.
 	ProceduresHidden bool
 	// catalog is the set of existing objects, in the format of [Object.String].
 	catalog map[string]bool

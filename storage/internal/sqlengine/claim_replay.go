@@ -110,7 +110,7 @@ func (k *claimer) replay(ctx context.Context) (wrote bool, err error) {
 
 // reserveClaimIDs prepares the insert of a claim_call row for each new claim id. The primary key
 // serializes concurrent requests with the same id (C14): the second insert waits and then fails as
-// a duplicate. Its Claim call then starts over and returns the first request's claims.
+// a duplicate. The second request then starts over and returns the first request's claims.
 func (k *claimer) reserveClaimIDs() {
 	var list [][]any
 	for i, call := range k.p.Calls {

@@ -44,8 +44,8 @@ type Engine struct {
 	// fails, the transaction MUST NOT commit, and conn MUST be rolled back or discarded.
 	InsertAndCommit func(ctx context.Context, conn *sql.Conn, st Statement, row MessageRow, next Call) (int64, error)
 	// Qualifier prefixes the stored procedure names in the SQL that applications run in their own
-	// transactions (E12). It lets a session that uses another database on the same server call the
-	// procedures. It may be empty.
+	// transactions (E12). With the prefix, an application can call the procedures while connected
+	// to another database on the same server. Qualifier may be empty.
 	Qualifier string
 	Values    Values
 	Errors    Errors
@@ -98,7 +98,7 @@ type Values interface {
 	// TokenText formats a token for a JSON list.
 	TokenText(t [16]byte) string
 	// NameText formats an ordering or idempotency key for a JSON list. Engines that store these
-	// keys in binary columns use base64.
+	// keys in binary columns encode them, for example as base64.
 	NameText(s string) string
 	// BytesText formats a content hash for a JSON list.
 	BytesText(b []byte) string

@@ -136,9 +136,9 @@ type batch struct {
 	created []time.Time
 
 	// noWait makes the transaction fail at once if an idempotency key is locked. It is set if the
-	// request has its own lock timeout (LockWait), because the databases cannot enforce timeouts
-	// that short. It is also set if the transaction has locked ordering keys, because those keys
-	// would stay locked during the wait and block other transactions (E6).
+	// request has its own lock timeout (LockWait), which is too short for the database to enforce.
+	// It is also set if the transaction has locked ordering keys, because those keys would stay
+	// locked during the wait and block other transactions (E6).
 	noWait bool
 
 	// The queuesStep method sets these fields. now is the database time, and attemptLimits maps

@@ -8,8 +8,8 @@ import (
 )
 
 // findLocked looks for messages whose ordering or idempotency key is locked by another transaction.
-// It gives their items in out the status EnqueueLocked, and reports whether it found any. Its
-// autocommit statements neither wait for locks nor keep them.
+// For each such message, it sets the status in out.Items to EnqueueLocked. It reports whether it
+// found any. Its autocommit statements neither wait for locks nor keep them.
 func (s *Store) findLocked(ctx context.Context, messages []storage.NewMessage) (out storage.EnqueueResult, found bool, err error) {
 	var locked map[core.Key]bool // idempotency keys
 	ordering := make(map[core.Key]bool)

@@ -50,7 +50,7 @@ func (b *batch) planWith(owners map[core.Key]core.KeyOwner) {
 }
 
 // lockIdempotencyKeys locks the batch's existing idempotency keys and then runs the steps in extra.
-// It returns the position and content hash that each key refers to.
+// For each key, it returns the position and content hash of the message that the key refers to.
 func (b *batch) lockIdempotencyKeys(ctx context.Context, extra ...step) (map[core.Key]core.KeyOwner, error) {
 	var names []core.Key
 	for i := range b.messages {

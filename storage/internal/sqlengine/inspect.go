@@ -143,10 +143,10 @@ func listSources(p storage.ListMessagesParams) []listSource {
 	return all
 }
 
-// ListMessages implements storage.Inspector. If the queue has few rows in a table, it finds them
-// through an index on the queue id. Otherwise, and always for dead letters, it scans the table by
-// descending id, one range at a time. Results are sorted by position, which never changes, so
-// pagination is stable.
+// ListMessages implements storage.Inspector. It reads the messages in p.Refs, if any, by id.
+// Without p.Refs, it scans each table by descending id, one range at a time. If the queue has few
+// rows in a table, it finds them through an index on the queue id instead, except for dead letters.
+// Results are sorted by position, which never changes, so pagination is stable.
 func (s *Store) ListMessages(ctx context.Context, p storage.ListMessagesParams) (storage.ListMessagesResult, error) {
 	if len(p.Attributes) > 0 {
 		return core.ListByAttributes(ctx, s, p)
@@ -279,7 +279,8 @@ func (c *session) listPages(ctx context.Context, k listSource, p storage.ListMes
 }
 
 // mergeNewest merges two message lists, newest first. If a message is in both lists, it moved to
-// another table between the reads. mergeNewest then keeps the copy in more, which was read later.
+// another table between the reads. mergeNewest then keeps the copy from the second list, which was
+// read later.
 func mergeNewest(all, more []storage.Message) []storage.Message {
 	all = append(slices.Clip(more), all...)
 	slices.SortStableFunc(all, func(a, b storage.Message) int { return cmp.Compare(b.Ref.Position, a.Ref.Position) })

@@ -31,7 +31,7 @@ const (
 type lockPolicy bool
 
 const (
-	// waitLocked waits for the row, up to the session's lock timeout.
+	// waitLocked waits for the row, up to the connection's lock timeout.
 	waitLocked lockPolicy = false
 	// skipLocked omits the row from the result.
 	skipLocked lockPolicy = true
@@ -109,7 +109,7 @@ func (c *session) lockAll(ctx context.Context, refs []storage.Ref, names []core.
 var errKeyLocked = fmt.Errorf("%w: an ordering or idempotency key is locked", storage.ErrLocked)
 
 // withKeyTimeout calls run, a transaction that locks keys, and limits its wait for those locks. If
-// timeout is zero, the session's lock timeout applies. Otherwise withKeyTimeout polls, because
+// timeout is zero, the connection's lock timeout applies. Otherwise withKeyTimeout polls, because
 // callers pass shorter timeouts than the database can enforce. It calls run with skipLocked until
 // run stops returning errKeyLocked or the timeout has roughly elapsed.
 func (s *Store) withKeyTimeout(ctx context.Context, timeout storage.LockWait, run func(policy lockPolicy) error) error {

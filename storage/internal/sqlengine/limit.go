@@ -32,13 +32,13 @@ func limited(q storage.Queue) bool { return q.MaxInFlight > 0 || q.MaxClaimsPerS
 type limitRow struct {
 	inFlight bool
 	bucket   storage.Bucket
-	// needsBackfill is set while leases granted before the in-flight limit took effect may still
-	// lack claim_slot rows.
+	// needsBackfill is set when it is time to search for leases that were granted before the
+	// in-flight limit took effect, and to add claim_slot rows for them.
 	needsBackfill bool
 }
 
 // lockLimit locks the queue's claim_limit row, which exists if the queue has ever had a limit. This
-// must be the transaction's first row lock.
+// must be the transaction's first row lock, unless the transaction is creating the queue.
 func (c *session) lockLimit(ctx context.Context, queueID int64) (row limitRow, found bool, err error) {
 	err = c.one(ctx, qLimitLock, args(arg("queue_id", queueID)), &row.inFlight, &row.bucket.Rate, &row.bucket.Full, &row.needsBackfill)
 	if errors.Is(err, sql.ErrNoRows) {
@@ -64,9 +64,9 @@ func (c *session) syncLimit(ctx context.Context, q storage.Queue) error {
 	return err
 }
 
-// allowance tracks how many messages one claim may take under a queue's limits (L1, L2). The lock
-// on the claim_limit row serializes the queue's claims across replicas, so every claim sees the
-// leases that earlier claims granted.
+// allowance tracks how many messages one Claim call may lease under a queue's limits (L1, L2). The
+// lock on the claim_limit row serializes the queue's Claim calls across replicas, so each call sees
+// the leases that earlier calls granted.
 type allowance struct {
 	c *session
 	// queue holds the queue's settings, read after locking its claim_limit row.

@@ -13,7 +13,7 @@ const (
 	qMaintainDelete statement = "maintain_delete"
 )
 
-// maintainBatch is the number of claim_call rows that one transaction deletes.
+// maintainBatch is the maximum number of claim_call rows that one transaction deletes.
 const maintainBatch = 200
 
 // oldCall is a row of the claim_call table that is older than core.ClaimIDRetention. Each row

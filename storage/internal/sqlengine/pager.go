@@ -20,7 +20,7 @@ const (
 	qPickPending       statement = "pick_pending"
 )
 
-// tableSQL holds the Redrive and Purge statements for each core.Table.
+// tableSQL holds, for each core.Table, the statements that Redrive, Reschedule and Purge use.
 //
 //	nextIDs: lists the next page of message ids
 //	match:   applies the filter to those ids

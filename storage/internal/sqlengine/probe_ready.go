@@ -34,7 +34,7 @@ func (s *Store) ProbeReady(ctx context.Context, p storage.ProbeReadyParams) (sto
 		hasCursor := map[int64]bool{}
 		for _, part := range segments(p.Below) {
 			if part.negPriority < -math.MaxInt32 {
-				continue // this segment has no scan cursor; the loop below checks its priorities
+				continue // no cursor in p.Below covers these priorities; the next loop checks them
 			}
 			hasCursor[part.negPriority] = true
 			if err := add(part.negPriority, part.ready); err != nil {
@@ -64,8 +64,9 @@ func (s *Store) ProbeReady(ctx context.Context, p storage.ProbeReadyParams) (sto
 	return out, nil
 }
 
-// nextPriority returns the smallest negated priority that is at least from. It ignores messages
-// that are delayed or waiting behind another message with the same ordering key.
+// nextPriority returns the smallest negated priority among the queue's messages that is not below
+// the from argument. It ignores messages that are delayed or waiting behind another message with
+// the same ordering key.
 func (c *session) nextPriority(ctx context.Context, queueID int64, from int64) (negPriority int64, found bool, err error) {
 	list := args(arg("queue_id", queueID), arg("neg_priority", from))
 	err = c.each(ctx, qProbePriority, list, func(rows Row) error {

@@ -94,7 +94,7 @@ type lockedRow struct {
 // updateHeads makes the oldest eligible message of each ordering key its head, the only message of
 // the key that can be claimed. A head that is replaced goes back to waiting (stageParked).
 // updateHeads also clears obsolete records of blocking dead letters. It skips messages that another
-// transaction has locked; SweepKeys corrects their ordering keys later (O9).
+// transaction has locked; SweepKeys later updates the heads of the affected keys (O9).
 func (c *session) updateHeads(ctx context.Context, states []keyState) (ready []int64, incomplete bool, err error) {
 	var unblock, rows, park, heads []int64
 	for _, k := range states {

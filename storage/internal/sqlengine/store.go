@@ -91,7 +91,7 @@ func (s *Store) Ready(ctx context.Context) error {
 		return err
 	}
 	if err := s.options.Schema.Check(ctx, s.query); err != nil {
-		s.counters.due.Store(true) // a restore may be in progress
+		s.counters.due.Store(true) // a restore may be in progress, so recheck the id counters later
 		return err
 	}
 	return s.checkCounters(ctx)

@@ -40,15 +40,17 @@ func (s *Store) sweepPacer(ctx context.Context) func() {
 	}
 }
 
-// sweepCandidate is a message that appeared undeliverable when Sweep read it without a lock.
+// sweepCandidate is a message that, when Sweep read it without a lock, appeared to be permanently
+// unclaimable: cancelled, expired or out of attempts.
 type sweepCandidate struct {
 	ref   storage.Ref
 	bytes int64
 }
 
-// Sweep implements storage.Maintenance. It scans without locking and rechecks each candidate under
-// its row lock. Messages with ordering keys use separate transactions that lock those keys first
-// (D12). Sweep skips locked rows and keys. Batches that committed before an error remain in effect.
+// Sweep implements storage.Maintenance. It scans, without locking, for messages that can never be
+// claimed again, and rechecks each one under its row lock. Messages with ordering keys use separate
+// transactions that lock those keys first (D12). Sweep skips locked rows and keys. Batches that
+// committed before an error remain in effect.
 func (s *Store) Sweep(ctx context.Context, p storage.SweepParams) (storage.SweepResult, error) {
 	var (
 		res   storage.SweepResult
@@ -109,8 +111,8 @@ func (s *Store) correctTimes(ctx context.Context, ids []int64) error {
 	})
 }
 
-// sweep moves the undeliverable messages among refs to the dead table in one transaction, and
-// counts them in res.
+// sweep moves to the dead table, in one transaction, the messages in refs that can never be claimed
+// again. It counts them in res.
 func (s *Store) sweep(ctx context.Context, refs []storage.Ref, withKeys bool, res *storage.SweepResult) error {
 	var (
 		ended []storage.SweptMessage
@@ -141,10 +143,10 @@ func (s *Store) sweep(ctx context.Context, refs []storage.Ref, withKeys bool, re
 	return nil
 }
 
-// sweepPage scans up to limit messages of all queues in id order and returns those that appear
-// undeliverable. It also records in res.Overdue the queues that have claimable messages with
-// expired leases. The ahead result lists the ids of the messages whose stored times are too far in
-// the future because the clock was set back.
+// sweepPage scans up to limit messages of all queues in id order and returns those that appear to
+// be cancelled, expired or out of attempts. It also records in res.Overdue the queues that have
+// claimable messages with expired leases. The ahead result lists the ids of the messages whose
+// stored times are too far in the future because the clock was set back.
 func (c *session) sweepPage(
 	ctx context.Context, after int64, limit int, now Arg, res *storage.SweepResult,
 ) (found []sweepCandidate, ahead []int64, err error) {
@@ -180,7 +182,8 @@ func (c *session) sweepPage(
 	return found, ahead, err
 }
 
-// sweepRefs checks up to limit of the given messages and returns those that appear undeliverable.
+// sweepRefs checks up to limit of the given messages and returns those that appear to be cancelled,
+// expired or out of attempts.
 func (c *session) sweepRefs(ctx context.Context, refs []storage.Ref, limit int, now Arg) (found []sweepCandidate, next storage.Ref, err error) {
 	if len(refs) > limit {
 		refs = refs[:limit]

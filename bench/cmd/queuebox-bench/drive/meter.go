@@ -36,7 +36,7 @@ func (m *Meter) Open() {
 	m.open.Store(true)
 }
 
-// Close ends the measurement window. Later calls have no effect.
+// Close ends the measurement window. It does nothing if the window is not open.
 func (m *Meter) Close() {
 	if m.open.CompareAndSwap(true, false) {
 		m.seconds = time.Since(m.begin).Seconds()

@@ -10,7 +10,7 @@ import (
 )
 
 // natsShape is the load generator for a NATS JetStream work queue. A message counts as completed
-// once the server has confirmed its acknowledgment ("double ack").
+// once the consumer has acknowledged it and the server has confirmed the ack ("double ack").
 type natsShape struct {
 	spec   Spec
 	conn   *nats.Conn

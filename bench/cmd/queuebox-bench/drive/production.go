@@ -114,7 +114,7 @@ func runProduction(ctx context.Context, s Spec, w io.Writer, m *Meter, begin fun
 func (p *production) produce(ctx context.Context, rate int) error {
 	calls, ctx := errgroup.WithContext(ctx)
 	// Do not cancel enqueue calls when the measurement ends. A canceled call might or might not
-	// have stored its message.
+	// have stored its message, so p.sent could differ from the number of stored messages.
 	send := func() error { return p.enqueue(context.WithoutCancel(ctx)) }
 	if rate > 0 {
 		// Each call has its own goroutine, so that slow calls do not reduce the load.

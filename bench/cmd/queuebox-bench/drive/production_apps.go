@@ -77,8 +77,8 @@ func openRiverApp(ctx context.Context, s Spec, _ int) (application, error) {
 		return nil, fmt.Errorf("river: %w", err)
 	}
 	config := &river.Config{Logger: slog.New(slog.DiscardHandler), Queues: map[string]river.QueueConfig{}, Workers: river.NewWorkers()}
-	// A fixed rate means that latency is being measured, so use the shortest FetchCooldown. River's
-	// default is better for throughput, because it gives large fetches and few notifications.
+	// Only the latency benchmark sets s.Rate, and it needs the shortest FetchCooldown. For
+	// throughput, River's default is better: it results in larger fetches and fewer notifications.
 	if s.Rate > 0 {
 		config.FetchCooldown = riverFastest
 	}

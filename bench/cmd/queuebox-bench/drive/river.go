@@ -23,7 +23,7 @@ const (
 	// FetchPollInterval.
 	riverFastest = time.Millisecond
 	// riverConns is the connection pool size. It is large enough for inserts, fetches and
-	// completions to run concurrently.
+	// completions to run concurrently. The "river-single" load adds one connection per inserter.
 	riverConns = 20
 	// riverInserters is the number of goroutines that insert single jobs.
 	riverInserters = 64

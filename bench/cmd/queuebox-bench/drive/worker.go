@@ -9,8 +9,8 @@ import (
 	queuebox "github.com/queuebox/queuebox/client/go"
 )
 
-// workers is a load generator that runs the Go client's Worker. Each handler waits for its
-// completion to be acknowledged. Producers use a separate client.
+// workers is a load generator that runs the Go client's Worker. Each handler completes its message
+// and waits for the server's response. Producers use a separate client.
 type workers struct {
 	handlers int
 	// single is the number of producers that enqueue one message per RPC. If it is 0, producers use

@@ -165,8 +165,8 @@ func addSettings(path string) error {
 type account struct{ uid, gid uint32 }
 
 // unprivileged returns the user that should run PostgreSQL, or nil for the current user. PostgreSQL
-// refuses to run as root, so under root it returns the postgres user and makes that user the owner
-// of dir.
+// refuses to run as root. If the current user is root, unprivileged therefore returns the postgres
+// user and makes that user the owner of dir.
 func unprivileged(dir string) (*account, error) {
 	if os.Getuid() != 0 {
 		return nil, nil //nolint:nilnil // no other user is needed

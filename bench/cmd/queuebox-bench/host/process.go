@@ -60,7 +60,8 @@ func (p *Process) Err() error {
 	return fmt.Errorf("%s: %w\n%s", p.name, p.err, p.output)
 }
 
-// Stop sends signal and kills the process if it has not exited within timeout.
+// Stop sends signal to the process and waits for it to exit. If the process is still running after
+// timeout, Stop kills it.
 func (p *Process) Stop(signal syscall.Signal, timeout time.Duration) {
 	if p == nil {
 		return

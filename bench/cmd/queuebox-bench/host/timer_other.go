@@ -4,8 +4,9 @@ package host
 
 import "time"
 
-// preciseTimer falls back to time.Sleep on systems other than Linux. It may oversleep, but the
-// benchmark report shows the round trip time that was actually measured.
+// preciseTimer times the network delay that [Delay] simulates. On systems other than Linux it uses
+// time.Sleep, which may oversleep and lengthen the delay. The benchmark report remains accurate,
+// because it shows the measured round trip time.
 type preciseTimer struct{}
 
 func newPreciseTimer() (*preciseTimer, error) { return &preciseTimer{}, nil }

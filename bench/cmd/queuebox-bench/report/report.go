@@ -145,7 +145,8 @@ func (w *Window) Others() float64 {
 	return max(0, w.per(w.MachineCPU-w.ClientCPU-w.ServerCPU-w.DatabaseCPU-w.ProxyCPU, w.Seconds))
 }
 
-// Calls returns a Figure for the number of latency samples recorded for step.
+// Calls returns a Figure for the number of latency samples recorded for step, which names an
+// operation such as [drive.StepEnqueue].
 func Calls(step string) Figure {
 	return func(w *Window) float64 {
 		s, ok := w.Steps[step]
@@ -156,7 +157,8 @@ func Calls(step string) Figure {
 	}
 }
 
-// Percentile returns a Figure for the p-th latency percentile of step. p must be 50, 95 or 99.
+// Percentile returns a Figure for the p-th latency percentile of step, which names an operation
+// such as [drive.StepEnqueue]. p must be 50, 95 or 99.
 func Percentile(step string, p int) Figure {
 	return func(w *Window) float64 {
 		s, ok := w.Steps[step]

@@ -13,7 +13,8 @@ func median(all []float64) float64 {
 }
 
 // Ratio summarizes the ratio between two queues' results, computed separately for each benchmark
-// round. The measurements in a round run close together, so background load affects both similarly.
+// round. A round measures each queue once, in quick succession, so background load affects the two
+// results similarly.
 type Ratio struct {
 	Median, Min, Max float64
 	Rounds           int

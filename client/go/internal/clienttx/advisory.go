@@ -13,8 +13,8 @@ import (
 // pingInterval is how often a worker checks the connection that holds an advisory lock (CF6).
 const pingInterval = time.Second
 
-// Session is a connection that an advisory-lock worker has taken from the pool. W is the driver's
-// type for the application's callback.
+// Session is a connection that an advisory-lock worker has taken from the pool. W is the type of
+// the application's callback, either pgxtx.Work or sqltx.Work.
 type Session[W any] interface {
 	// Bool runs a statement that has one argument and returns one Boolean.
 	Bool(ctx context.Context, sql string, arg []byte) (bool, error)

@@ -184,8 +184,8 @@ func (w *Worker) takeAndHandle(ctx context.Context, database func(*queuebox.Mess
 		err := w.commit(ctx, tx, key, token, queuebox.SettlementFor(failure))
 		return err == nil, err
 	}
-	// The handler must time out before the lease expires. The granted lease is shorter than
-	// requested if it reached the queue's max_attempt_duration_ms (R8).
+	// The handler must time out before the lease expires. The lease may be shorter than requested,
+	// because the database caps it at the queue's max_attempt_duration_ms (R8).
 	s := w.handle(ctx, tx, min(w.Config.HandlerTimeout, lease-min(lease/10, leaseMargin)))
 	if ctx.Err() != nil {
 		return true, context.Cause(ctx) // the rollback undoes the claim, so the attempt does not count
@@ -193,8 +193,8 @@ func (w *Worker) takeAndHandle(ctx context.Context, database func(*queuebox.Mess
 	if err = w.commit(ctx, tx, key, token, s); err == nil {
 		return true, nil
 	}
-	// Store only the error's text. After maxAborts failures, the worker settles the message with
-	// queuebox.SettlementFor of the stored error. A plain error makes that settlement a retry.
+	// After maxAborts failures, the worker settles the message according to the error stored here.
+	// Store only the error's text, so that queuebox.SettlementFor always chooses a retry.
 	text := "the transaction failed: " + err.Error()
 	if s.Error != "" {
 		text = s.Error + "; " + text
