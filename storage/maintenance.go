@@ -128,7 +128,8 @@ type VacuumStats struct {
 	Done, Ineffective, TimedOut, Failed int64
 	// Duration is the total time spent vacuuming.
 	Duration time.Duration
-	// Last is the host time of the last vacuum counted in Done, or zero if there was none.
+	// Last is when the most recent vacuum counted in Done finished, by this process's clock. It is
+	// zero if Done is 0.
 	Last time.Time
 	// Tables is the number of tables that the database role may vacuum. Dead is the number of
 	// obsolete row versions in those tables. Both date from the backend's last check for tables

@@ -82,8 +82,8 @@ func newSettler(c *Client) *settler {
 	return s
 }
 
-// lane returns the queue in which st waits to be batched. Settlements share a queue only if their
-// RPC timeouts differ by less than a factor of two.
+// lane returns the queue in which st waits to be batched. Settlements are grouped by RPC timeout,
+// with boundaries at 100 ms, 200 ms, 400 ms and so on. Those with follow-ups have separate queues.
 func (s *settler) lane(st *settlement) *settleLane {
 	i := min(bits.Len64(uint64(st.timeout/(100*time.Millisecond))), len(s.lanes)-1)
 	if st.followUps > 0 {

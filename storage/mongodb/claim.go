@@ -323,8 +323,8 @@ func (s *Store) ProbeReady(ctx context.Context, p storage.ProbeReadyParams) (res
 	return res, classify("probe ready", ignoreDeleted(err))
 }
 
-// eachClaimable calls visit for the first ready message of each priority. If the queue tracks its
-// priorities as one range (see maxReadySpans), it visits the first maxDue ready messages instead.
+// eachClaimable calls visit for the first ready message of each priority. If the queue's spans have
+// been merged into one (see maxReadySpans), it visits the first maxDue ready messages instead.
 // It also visits up to maxDue messages whose lease has expired.
 func (s *Store) eachClaimable(ctx context.Context, v view, visit func(*message) bool) error {
 	for _, e := range v.Spans {

@@ -30,7 +30,7 @@ type session struct {
 // statement is a prepared statement owned by a session.
 type statement struct {
 	driverStatement
-	// order maps each parameter to its argument index.
+	// order[i] is the index of the argument that is bound to the i'th placeholder.
 	order []int
 	// values is the argument buffer, reused across executions.
 	values []driver.NamedValue

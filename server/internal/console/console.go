@@ -119,8 +119,8 @@ type request struct {
 	ctx    context.Context //nolint:containedctx // the context of this request
 	caller broker.Caller
 
-	// Queue is the "queue" parameter. It is always in the URL, because browsers change line breaks
-	// in form fields and a queue name may contain them.
+	// Queue is the "queue" parameter. It is passed in the URL and never in a form field, because a
+	// queue name may contain line breaks, and browsers change those in form fields.
 	Queue string
 	// User is the name of the signed-in principal. It is empty if authentication is disabled.
 	User       string

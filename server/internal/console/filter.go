@@ -107,7 +107,7 @@ func (r *request) FilterLink(path string, pairs ...any) string {
 	return withQuery(path, query, pairs)
 }
 
-// groupLink returns a URL for path whose filter parameters select the dead letters in group g.
+// groupLink returns a link to path, with filter parameters that select the dead letters in g.
 func groupLink(path, queue string, g *broker.DeadLetterGroup, pairs ...any) string {
 	return link(path, append(pairs, "queue", queue, "state", "dead", "reason", reasonParam(g.Reason), "code", g.Code, "error", g.Filter.ErrorContains)...)
 }
