@@ -441,9 +441,9 @@ func (x *GetTransactionSqlResponse) GetStatements() []*TransactionSql {
 // The "postgres" dialect also has "notify", which the application may run just before COMMIT. The
 // server then learns of the commit without waiting for its next database poll.
 //
-// The "postgres" and "mysql" dialects also have "take", "lock" and "unlock", for workers that
-// protect a message with a database lock. The "take" statement claims one message and locks its
-// row until the application's transaction ends. The "lock" statement tries to acquire a
+// The "postgres" and "mysql" dialects also have "take", "lock" and "unlock", for workers that hold
+// a database lock while they process a message. The "take" statement claims one message and locks
+// its row until the application's transaction ends. The "lock" statement tries to acquire a
 // session-level advisory lock without waiting, and "unlock" releases that lock. See
 // docs/concepts/claim-forms.md.
 type TransactionSql struct {
@@ -510,8 +510,8 @@ func (x *TransactionSql) GetParameters() []string {
 	return nil
 }
 
-// RetryPolicy defines the exponential backoff for Retry calls without delay_ms. If a lease expires
-// instead, the message is claimable again without backoff.
+// RetryPolicy defines the exponential backoff for Retry calls without delay_ms. After a lease
+// expires, the message is claimable again without backoff.
 type RetryPolicy struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Delay after the first attempt, in milliseconds.
@@ -1881,7 +1881,8 @@ type MessageFilter struct {
 	// Values of reason_code to match. Workers set the code when they call DeadLetter.
 	ReasonCodes []string `protobuf:"bytes,9,rep,name=reason_codes,json=reasonCodes,proto3" json:"reason_codes,omitempty"`
 	// A message must have all of these attributes, with exactly these values. At most 64 entries.
-	// Attributes are not indexed, so a search may return many empty pages.
+	// Attributes are not indexed, and each ListMessages call examines a limited number of messages,
+	// so a search may return many empty pages.
 	Attributes    map[string]string `protobuf:"bytes,10,rep,name=attributes,proto3" json:"attributes,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2921,9 +2922,9 @@ func (x *RedriveMessagesResponse) GetMore() bool {
 // delay_ms nor available_time is set, delayed messages become claimable now.
 //
 // A message keeps its attempt count, its expire_time and its position among the messages with the
-// same ordering key. The server skips a message that would expire before the new time. If the new
-// time is now, the server changes only delayed messages. Messages that are already claimable keep
-// their place in the queue.
+// same ordering key. The server skips a message that already has the new available_time or would
+// expire by then. If the new time is now, the server also skips messages that are not delayed, so
+// they keep their place in the queue.
 type RescheduleMessagesRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Name of the queue that contains the messages.
@@ -3024,7 +3025,8 @@ type RescheduleMessagesResponse struct {
 	More bool `protobuf:"varint,2,opt,name=more,proto3" json:"more,omitempty"`
 	// The new available_time of the messages. Unset if the request set neither delay_ms nor
 	// available_time. If `more` is true, repeat the request with this available_time instead of
-	// delay_ms, so that the server skips the messages that it has already rescheduled.
+	// delay_ms. Repeating delay_ms would give a later time, so the server would reschedule the same
+	// messages again.
 	AvailableTime *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=available_time,json=availableTime,proto3" json:"available_time,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3224,10 +3226,11 @@ type ReplayMessagesRequest struct {
 	MaxMessages int32 `protobuf:"varint,3,opt,name=max_messages,json=maxMessages,proto3" json:"max_messages,omitempty"`
 	// If true, count the messages without copying them.
 	DryRun bool `protobuf:"varint,4,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
-	// Token from an earlier response with the same filter; empty starts a new replay. A request with
-	// a token is safe to retry: the server does not copy a message twice, as long as the queue
-	// retains the first copy. Retrying a request without a token can create duplicates. To make the
-	// first request safe to retry, send a dry run and use the token from its response.
+	// Token from the previous response, to continue a replay with the same filter; empty starts a new
+	// replay. A request with a token is safe to retry: the server does not copy a message twice, as
+	// long as the queue retains the first copy. Retrying a request without a token can create
+	// duplicates. To make the first request safe to retry, send a dry run and use the token from its
+	// response.
 	ResumeToken   string `protobuf:"bytes,5,opt,name=resume_token,json=resumeToken,proto3" json:"resume_token,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

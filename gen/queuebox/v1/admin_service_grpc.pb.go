@@ -48,10 +48,10 @@ const (
 //
 // AdminService manages queues and lets operators inspect and repair messages.
 //
-// A worker claims a message for a limited time, called a lease. It then settles the claim by
-// reporting the outcome (see WorkerService). A message is pending while it waits for a worker. It
-// is ready once its delay has passed and it is not waiting for an earlier message with the same
-// ordering key. A message is unfinished while it is pending or claimed. A message that has failed
+// A worker claims a message for a limited time, called a lease. The worker then settles the claim
+// by reporting the outcome (see WorkerService). A message is pending while it waits for a worker. A
+// pending message is ready if its delay has passed and no earlier message with the same ordering
+// key blocks it. A message is unfinished while it is pending or claimed. A message that has failed
 // permanently is dead, or dead-lettered. A replica is one server process; several replicas can
 // share a database.
 type AdminServiceClient interface {
@@ -89,8 +89,8 @@ type AdminServiceClient interface {
 	// ListWorkers, it may wait about 2 seconds for other replicas to report their workers.
 	ExplainQueue(ctx context.Context, in *ExplainQueueRequest, opts ...grpc.CallOption) (*ExplainQueueResponse, error)
 	// ListWorkers returns a page of the workers of all replicas. Replicas report their workers only
-	// on demand, so a call may wait about 2 seconds for the reports. Reporting then continues, so
-	// calls in the next 40 seconds do not wait.
+	// on demand, so a call may wait about 2 seconds for the reports. The replicas then keep
+	// reporting, so calls in the next 40 seconds do not wait.
 	ListWorkers(ctx context.Context, in *ListWorkersRequest, opts ...grpc.CallOption) (*ListWorkersResponse, error)
 	// RevokeClaim ends a worker's claim. Later calls with its token fail with CLAIM_LOST.
 	RevokeClaim(ctx context.Context, in *RevokeClaimRequest, opts ...grpc.CallOption) (*RevokeClaimResponse, error)
@@ -334,10 +334,10 @@ func (c *adminServiceClient) ListSchedules(ctx context.Context, in *ListSchedule
 //
 // AdminService manages queues and lets operators inspect and repair messages.
 //
-// A worker claims a message for a limited time, called a lease. It then settles the claim by
-// reporting the outcome (see WorkerService). A message is pending while it waits for a worker. It
-// is ready once its delay has passed and it is not waiting for an earlier message with the same
-// ordering key. A message is unfinished while it is pending or claimed. A message that has failed
+// A worker claims a message for a limited time, called a lease. The worker then settles the claim
+// by reporting the outcome (see WorkerService). A message is pending while it waits for a worker. A
+// pending message is ready if its delay has passed and no earlier message with the same ordering
+// key blocks it. A message is unfinished while it is pending or claimed. A message that has failed
 // permanently is dead, or dead-lettered. A replica is one server process; several replicas can
 // share a database.
 type AdminServiceServer interface {
@@ -375,8 +375,8 @@ type AdminServiceServer interface {
 	// ListWorkers, it may wait about 2 seconds for other replicas to report their workers.
 	ExplainQueue(context.Context, *ExplainQueueRequest) (*ExplainQueueResponse, error)
 	// ListWorkers returns a page of the workers of all replicas. Replicas report their workers only
-	// on demand, so a call may wait about 2 seconds for the reports. Reporting then continues, so
-	// calls in the next 40 seconds do not wait.
+	// on demand, so a call may wait about 2 seconds for the reports. The replicas then keep
+	// reporting, so calls in the next 40 seconds do not wait.
 	ListWorkers(context.Context, *ListWorkersRequest) (*ListWorkersResponse, error)
 	// RevokeClaim ends a worker's claim. Later calls with its token fail with CLAIM_LOST.
 	RevokeClaim(context.Context, *RevokeClaimRequest) (*RevokeClaimResponse, error)

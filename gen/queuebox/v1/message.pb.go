@@ -212,7 +212,8 @@ const (
 	// FAILED_PRECONDITION. DeleteQueue found unfinished or dead messages, and force was not set.
 	ErrorReason_ERROR_REASON_QUEUE_NOT_EMPTY ErrorReason = 22
 	// RESOURCE_EXHAUSTED. The caller has reached a per-caller limit. metadata.limit names the limit:
-	// "rate", "waiters" or "streams". Nothing changed; retry after the delay in google.rpc.RetryInfo.
+	// "rate" (calls per second), "waiters" (waiting calls) or "streams" (open streams). Nothing
+	// changed; retry after the delay in google.rpc.RetryInfo.
 	ErrorReason_ERROR_REASON_PRINCIPAL_LIMIT ErrorReason = 23
 	// UNAVAILABLE. The server cannot fetch the OIDC issuer's keys. Nothing changed. Retry later.
 	ErrorReason_ERROR_REASON_ISSUER_UNAVAILABLE ErrorReason = 24
@@ -411,7 +412,7 @@ type Message struct {
 	// Payload size in bytes. Set even if the payload is omitted.
 	PayloadBytes int64 `protobuf:"varint,19,opt,name=payload_bytes,json=payloadBytes,proto3" json:"payload_bytes,omitempty"`
 	// Result passed to Complete. If authentication is enabled, only a caller with the admin role
-	// receives it. ListMessages also requires include_payload.
+	// receives it. ListMessages omits it unless include_payload is set.
 	Result []byte `protobuf:"bytes,20,opt,name=result,proto3" json:"result,omitempty"`
 	// Reason code from the most recent DeadLetter. A later Retry clears it.
 	ReasonCode string `protobuf:"bytes,21,opt,name=reason_code,json=reasonCode,proto3" json:"reason_code,omitempty"`

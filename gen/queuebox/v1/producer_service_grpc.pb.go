@@ -36,8 +36,8 @@ type ProducerServiceClient interface {
 	// BatchEnqueue stores up to 1000 messages atomically: either all are enqueued or none.
 	BatchEnqueue(ctx context.Context, in *BatchEnqueueRequest, opts ...grpc.CallOption) (*BatchEnqueueResponse, error)
 	// Cancel cancels a pending message. If the message is claimed, the server asks the worker to
-	// stop, either on the worker's stream or in its next renewal response. The worker may still
-	// complete the message.
+	// stop, either on the worker's Work or Heartbeat stream or in the response to its next lease
+	// renewal. The worker may still complete the message.
 	Cancel(ctx context.Context, in *CancelRequest, opts ...grpc.CallOption) (*CancelResponse, error)
 	// WaitMessage waits until a message is completed, dead or cancelled, or until wait_ms elapses. It
 	// fails with MESSAGE_NOT_FOUND if the message does not exist or is deleted during the wait. It
@@ -104,8 +104,8 @@ type ProducerServiceServer interface {
 	// BatchEnqueue stores up to 1000 messages atomically: either all are enqueued or none.
 	BatchEnqueue(context.Context, *BatchEnqueueRequest) (*BatchEnqueueResponse, error)
 	// Cancel cancels a pending message. If the message is claimed, the server asks the worker to
-	// stop, either on the worker's stream or in its next renewal response. The worker may still
-	// complete the message.
+	// stop, either on the worker's Work or Heartbeat stream or in the response to its next lease
+	// renewal. The worker may still complete the message.
 	Cancel(context.Context, *CancelRequest) (*CancelResponse, error)
 	// WaitMessage waits until a message is completed, dead or cancelled, or until wait_ms elapses. It
 	// fails with MESSAGE_NOT_FOUND if the message does not exist or is deleted during the wait. It

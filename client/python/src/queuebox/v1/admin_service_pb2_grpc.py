@@ -8,10 +8,10 @@ from queuebox.v1 import admin_service_pb2 as queuebox_dot_v1_dot_admin__service_
 class AdminServiceStub(object):
     """AdminService manages queues and lets operators inspect and repair messages.
 
-    A worker claims a message for a limited time, called a lease. It then settles the claim by
-    reporting the outcome (see WorkerService). A message is pending while it waits for a worker. It
-    is ready once its delay has passed and it is not waiting for an earlier message with the same
-    ordering key. A message is unfinished while it is pending or claimed. A message that has failed
+    A worker claims a message for a limited time, called a lease. The worker then settles the claim
+    by reporting the outcome (see WorkerService). A message is pending while it waits for a worker. A
+    pending message is ready if its delay has passed and no earlier message with the same ordering
+    key blocks it. A message is unfinished while it is pending or claimed. A message that has failed
     permanently is dead, or dead-lettered. A replica is one server process; several replicas can
     share a database.
     """
@@ -132,10 +132,10 @@ class AdminServiceStub(object):
 class AdminServiceServicer(object):
     """AdminService manages queues and lets operators inspect and repair messages.
 
-    A worker claims a message for a limited time, called a lease. It then settles the claim by
-    reporting the outcome (see WorkerService). A message is pending while it waits for a worker. It
-    is ready once its delay has passed and it is not waiting for an earlier message with the same
-    ordering key. A message is unfinished while it is pending or claimed. A message that has failed
+    A worker claims a message for a limited time, called a lease. The worker then settles the claim
+    by reporting the outcome (see WorkerService). A message is pending while it waits for a worker. A
+    pending message is ready if its delay has passed and no earlier message with the same ordering
+    key blocks it. A message is unfinished while it is pending or claimed. A message that has failed
     permanently is dead, or dead-lettered. A replica is one server process; several replicas can
     share a database.
     """
@@ -245,8 +245,8 @@ class AdminServiceServicer(object):
 
     def ListWorkers(self, request, context):
         """ListWorkers returns a page of the workers of all replicas. Replicas report their workers only
-        on demand, so a call may wait about 2 seconds for the reports. Reporting then continues, so
-        calls in the next 40 seconds do not wait.
+        on demand, so a call may wait about 2 seconds for the reports. The replicas then keep
+        reporting, so calls in the next 40 seconds do not wait.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -416,10 +416,10 @@ def add_AdminServiceServicer_to_server(servicer, server):
 class AdminService(object):
     """AdminService manages queues and lets operators inspect and repair messages.
 
-    A worker claims a message for a limited time, called a lease. It then settles the claim by
-    reporting the outcome (see WorkerService). A message is pending while it waits for a worker. It
-    is ready once its delay has passed and it is not waiting for an earlier message with the same
-    ordering key. A message is unfinished while it is pending or claimed. A message that has failed
+    A worker claims a message for a limited time, called a lease. The worker then settles the claim
+    by reporting the outcome (see WorkerService). A message is pending while it waits for a worker. A
+    pending message is ready if its delay has passed and no earlier message with the same ordering
+    key blocks it. A message is unfinished while it is pending or claimed. A message that has failed
     permanently is dead, or dead-lettered. A replica is one server process; several replicas can
     share a database.
     """
