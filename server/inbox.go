@@ -87,7 +87,7 @@ func (l *inboxLimiter) accept(ctx context.Context, nc net.Conn) context.Context 
 	return context.WithValue(ctx, inboxConnKey{}, c)
 }
 
-// changed implements http.Server.ConnState.
+// changed is the http.Server.ConnState hook.
 func (l *inboxLimiter) changed(nc net.Conn, state http.ConnState) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

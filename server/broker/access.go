@@ -132,8 +132,8 @@ func (c Caller) as(a action) Caller {
 	return c
 }
 
-// permits reports whether c may perform its action on the named queue. The decision depends only on
-// the name, so it does not reveal whether the queue exists (A6).
+// permits reports whether c may perform its action on the named queue. It does not look up the
+// queue, so the result does not reveal whether the queue exists (A6).
 func (e *env) permits(c *Caller, queue string) bool {
 	if c.Principal == nil {
 		return !e.cfg.RequirePrincipal

@@ -67,10 +67,10 @@ type QueueSummary struct {
 	Warnings []string
 	// Workers has at most 1,000 elements.
 	Workers []WorkerInfo
-	// Running lists up to five leased messages, longest-running first. BlockedKeys lists up to five
-	// ordering keys in which one message waits for another. Keys blocked by a dead letter come
-	// first.
-	Running     []storage.SampledMessage
+	// Running lists up to five leased messages, longest-running first.
+	Running []storage.SampledMessage
+	// BlockedKeys lists up to five ordering keys in which one message waits for another. Keys
+	// blocked by a dead letter come first.
 	BlockedKeys []storage.BlockedKey
 	// History has a point for each summary that this replica computed within [HistoryWindow], oldest
 	// first. It has gaps for the periods in which no caller asked for the queue.

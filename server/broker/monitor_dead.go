@@ -50,7 +50,7 @@ type DeadLetterGroup struct {
 	// number of sampled messages outside the group that Filter matches.
 	Filter  Filter
 	Overlap int
-	// LatestID and Latest identify the message that died last, and when.
+	// LatestID identifies the group's message that died last. Latest is the time at which it died.
 	LatestID string
 	Latest   time.Time
 }

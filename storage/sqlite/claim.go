@@ -260,8 +260,9 @@ func (k *claimTx) moveDue(ctx context.Context) (int64, error) {
 	return k.c.exec(ctx, qClaimDue, k.p.QueueID, dueLimit, text, k.res.Now.UnixMilli())
 }
 
-// requeue moves messages whose leases have expired behind the messages that are waiting to be
-// claimed (C9). The from argument gives the priority to search and the ready time to start at.
+// requeue finds messages with expired leases and moves them behind the ready messages of the same
+// priority (C9). It checks up to core.RequeueWindow claimable messages of priority from.Priority,
+// starting at from.ReadyTime.
 func (k *claimTx) requeue(ctx context.Context, from storage.ScanCursor) error {
 	list := args(k.p.QueueID, from.Priority, from.ReadyTime.UnixMilli(), core.RequeueWindow, k.res.Now.UnixMilli())
 	return k.c.each(ctx, qClaimRequeue, list, func(rows *row) error {

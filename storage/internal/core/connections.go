@@ -109,7 +109,7 @@ func (a *Acquirer[C]) refused(ctx context.Context, err error) bool {
 	return true
 }
 
-// Warn logs that the pool could not grow, at most once a minute. It logs nothing if no connection
+// Warn logs, at most once a minute, that the pool could not grow. It logs nothing if no connection
 // is open, because Acquire then returns the connection limit error to its caller.
 func (a *Acquirer[C]) Warn(ctx context.Context) {
 	if idle, busy := a.pool.Size(); idle+busy > 0 && a.warned.Start(time.Minute) {
