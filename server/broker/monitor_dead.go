@@ -17,7 +17,7 @@ const (
 	DeadLetterSample = 1000
 	// maxDeadLetterGroups limits the groups that are returned for one queue.
 	maxDeadLetterGroups = 20
-	// Only the first maxPatternRunes characters of a dead letter's error are used to group it.
+	// maxPatternRunes limits how much of an error's first line is used to group dead letters.
 	maxPatternRunes = 200
 )
 
@@ -40,8 +40,9 @@ type DeadLetters struct {
 type DeadLetterGroup struct {
 	Reason storage.DeadReason
 	Code   string
-	// Error is the first line of the messages' last error. If that line differs between the
-	// messages, "…" replaces each number, id and quoted value.
+	// Error is the first line of the messages' last error, truncated to 200 characters. If that
+	// line differs between the messages, "…" replaces each double-quoted value and each word that
+	// contains a digit or "@". An HTTP status, as in "status 503", is kept.
 	Error string
 	// Count is the number of sampled messages in the group.
 	Count int

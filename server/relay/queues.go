@@ -109,8 +109,8 @@ func orderingMode(name string) storage.OrderingMode {
 	return map[string]storage.OrderingMode{"skip-dead": storage.OrderingSkipDead, "block-on-dead": storage.OrderingBlockOnDead}[name]
 }
 
-// prepare creates the missing queues and checks that every queue keeps idempotency keys as long as
-// the stages require (IN4). It changes no existing queue.
+// prepare creates the missing queues and checks that every queue keeps idempotency keys for as long
+// as the stages require (IN4). It changes no existing queue.
 func (plans queuePlans) prepare(ctx context.Context, r *Relay) error {
 	for _, name := range slices.Sorted(maps.Keys(plans)) {
 		if err := plans[name].prepare(ctx, r, name); err != nil {

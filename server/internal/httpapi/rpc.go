@@ -106,8 +106,8 @@ func (s *Server) serveRPC(w http.ResponseWriter, r *http.Request) {
 				return refusal(http.StatusUnsupportedMediaType, broker.ReasonInvalidArgument,
 					"Content-Type %.100q is not supported; send %s in UTF-8, or %s", sent, jsonType, protoType)
 			}
-			// Remove the Content-Type parameters. Given a charset, connect-go would choose its
-			// default JSON codec, which ignores unknown fields.
+			// Remove the Content-Type parameters. If the header had a charset parameter, connect-go
+			// would choose its default JSON codec, which ignores unknown fields.
 			r.Header.Set("Content-Type", mediaType)
 			m.handler.ServeHTTP(w, r)
 			return nil

@@ -35,7 +35,8 @@ type ClaimDriver interface {
 	TrySettle(ctx context.Context, items []storage.Settlement, mode LockMode) (storage.SettleResult, error)
 	// TryComplete atomically completes one message and enqueues its follow-ups (S10).
 	TryComplete(ctx context.Context, item *storage.Settlement, mode LockMode) (storage.SettleResult, error)
-	// WaitRow waits up to LockTimeout until the message is unlocked. It keeps no lock.
+	// WaitRow waits up to LockTimeout for the message's row to be unlocked. It holds no lock when it
+	// returns.
 	WaitRow(ctx context.Context, ref storage.Ref) error
 	// ClaimFacts returns one [Facts] per claim, in the same order, and the database time. The
 	// caller sets durable if it may use the result to tell a worker that a settlement succeeded
