@@ -203,10 +203,10 @@ func (p *queuePlan) checkRetention(name string, s *storage.QueueSettings, exists
 	}
 	remedy := fmt.Sprintf("set queue-settings.%s to %s", flag, needed)
 	if exists {
-		remedy = fmt.Sprintf("run 'queuebox-server queues update %s --%s=%s' on a server that runs without this stage", name, flag, needed)
+		remedy = fmt.Sprintf("start the server without this source or schedule, run 'queuebox-server queues update %s --%s=%s', and then add it back", name, flag, needed)
 	}
-	return fmt.Errorf("%s: is %s, but queue %q has a %s of %s, after which it forgets idempotency keys; lower this option, or %s",
-		p.retentionPath, needed, name, flag, duration.Format(kept), remedy)
+	return fmt.Errorf("%s: is %s, but queue %q has a %s of %s, after which it forgets idempotency keys; lower %s, or %s",
+		p.retentionPath, needed, name, flag, duration.Format(kept), p.retentionPath, remedy)
 }
 
 // reasonOf returns the reason of a broker error, or "" if err is nil.
