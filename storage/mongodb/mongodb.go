@@ -86,8 +86,8 @@ func open(ctx context.Context, cfg Config, extra *options.ClientOptions) (*Store
 	return s, nil
 }
 
-// connect returns a store even if the database is unsuitable for QueueBox. It lists any such
-// problems in the store's startup field, for the caller to check.
+// connect returns a store even if the database is unsuitable for QueueBox. It records the reasons
+// in the store's startup field, which the caller must check.
 func connect(ctx context.Context, cfg Config, extra *options.ClientOptions) (*Store, error) {
 	u, err := parseURL(cfg.URL)
 	if err != nil {

@@ -247,7 +247,7 @@ func (c *conn) byteSeconds(now time.Time) float64 {
 		sum += handshakeBytes * now.Sub(c.accepted).Seconds()
 	}
 	for _, s := range c.streams {
-		// Cap the age, so that a small, old buffer does not score higher than a large, recent one.
+		// Cap the age, so that a small buffer cannot outscore a much larger one just by being old.
 		sum += float64(s.bytes()) * min(now.Sub(s.since), stallTimeout).Seconds()
 	}
 	return sum
