@@ -72,7 +72,8 @@ func (s *Store) firstInSlots(ctx context.Context, queue int64, condition bson.D,
 	return found, err
 }
 
-// slots returns a condition on message.Slot that matches the named ordering keys with any prefix.
+// slots returns a condition on message.Slot that matches the blocker, head and parked messages of
+// the given ordering keys.
 func slots(keys ...string) bson.D {
 	all := make([]string, 0, 3*len(keys))
 	for _, key := range keys {

@@ -90,7 +90,8 @@ func (m *errorMapper) status(ctx context.Context, err error) error {
 	err = m.convert(ctx, err)
 	for _, detail := range status.Convert(err).Details() {
 		if info, ok := detail.(*errdetails.ErrorInfo); ok && info.GetDomain() == errorDomain {
-			// SetTrailer fails only if the call has already ended.
+			// Ignore the error. SetTrailer fails if the call has already ended, or if it came through
+			// the Gateway and so has no gRPC stream.
 			_ = grpc.SetTrailer(ctx, metadata.Pairs(reasonTrailer, info.GetReason()))
 		}
 	}
