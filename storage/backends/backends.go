@@ -211,9 +211,16 @@ func hasMisplacedAt(storageURL string) bool {
 	if hostEnd < 0 {
 		return false
 	}
-	beforeAt, _, found := strings.Cut(rest[hostEnd:], "@")
-	_, query, _ := strings.Cut(beforeAt, "?")
-	return found && !strings.Contains(query, "=")
+	beforeAt, afterAt, found := strings.Cut(rest[hostEnd:], "@")
+	if _, query, _ := strings.Cut(beforeAt, "?"); !strings.Contains(query, "=") {
+		return found
+	}
+	// In "user:123?a=b@host/db", the @ seems to be in the value of parameter a. Recognize this case
+	// by the path or query that follows the real host.
+	authority := rest[:hostEnd]
+	afterAt, _, _ = strings.Cut(afterAt, "&")
+	return rest[hostEnd] == '?' && strings.Contains(authority, ":") && !strings.Contains(authority, "@") &&
+		strings.ContainsAny(afterAt, "/?")
 }
 
 // File returns the database path in a valid SQLite URL, or "" for any other URL.

@@ -188,3 +188,21 @@ func TestOpen_RejectsPreReleaseSchema(t *testing.T) {
 	require.ErrorIs(t, err, storage.ErrSchema)
 	require.ErrorContains(t, err, "pre-release build")
 }
+
+// With an unescaped "?" and "=", the rest of a password looks like a URL parameter.
+func TestCheck_PasswordThatResemblesAParameter(t *testing.T) {
+	for _, scheme := range []string{"postgres", "mysql", "sqlserver", "mongodb"} {
+		for _, rest := range []string{"db/q", "db:5432?database=q"} {
+			err := backends.Check(scheme + "://someone:123?secret=x@" + rest)
+			require.ErrorContains(t, err, "must be percent-encoded", scheme)
+			require.NotContains(t, err.Error(), "secret", scheme)
+		}
+	}
+	for _, good := range []string{
+		"postgres://db:5432?user=someone@example&application_name=a/b",
+		"postgres://db:5432/q?application_name=someone@example/a",
+		"postgres://someone:secret@db:5432?application_name=someone@example/a",
+	} {
+		require.NoError(t, backends.Check(good), good)
+	}
+}
