@@ -54,10 +54,10 @@ type inboxLimiter struct {
 	maxBytes int64
 	log      *slog.Logger
 
-	// mu also guards the fields of every inboxConn.
+	// mu guards the fields below, and the bytes and complete fields of every inboxConn.
 	mu    sync.Mutex
 	conns map[net.Conn]*list.Element
-	// order holds each *inboxConn, sorted by the time of its last state change.
+	// order holds each *inboxConn, sorted by when its http.ConnState last changed, oldest first.
 	order list.List
 	bytes int64
 }

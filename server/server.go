@@ -48,13 +48,14 @@ type Config struct {
 	// MaxConnectionAge is the approximate lifetime of a connection. Closing old connections makes
 	// clients reconnect, which spreads them over newly added replicas. Zero means no limit.
 	MaxConnectionAge time.Duration
-	// MaxClientConnections limits the connections that have authenticated a call. At the limit,
-	// the server closes the one that has been idle longest, or the new one if none is idle.
+	// MaxClientConnections limits the number of authenticated connections. A connection counts as
+	// authenticated once the server has accepted an API call on it. At the limit, the server closes
+	// the connection that has been idle longest, or the new connection if none is idle.
 	MaxClientConnections int
 	// MaxBufferBytes limits the memory that authenticated connections use for partly received
-	// requests and unsent responses. Above the limit, the server closes the connections that have
-	// held the most data for longest. A value below 3 * (MaxPayloadBytes + 16 MiB) is raised to
-	// that size.
+	// requests and unsent responses. Above the limit, the server closes connections, starting with
+	// those whose buffers are largest and oldest. A value below 3 * (MaxPayloadBytes + 16 MiB) is
+	// raised to that size.
 	MaxBufferBytes int64
 	// HTTPHosts lists the host names, without ports, that clients may use to reach Listeners.HTTP.
 	// IP addresses, "localhost" and the names in the server's certificate are always allowed. Other
@@ -169,7 +170,8 @@ func (s *Server) Serve(ctx context.Context, lis net.Listener) error {
 	return s.ServeListeners(ctx, Listeners{GRPC: lis})
 }
 
-// Listeners holds the listeners of a Server. Any may be nil. Config.Security applies to all.
+// Listeners holds the listeners of a Server. Any may be nil. The TLS settings in Config.Security
+// apply to all of them.
 type Listeners struct {
 	GRPC net.Listener
 	// HTTP serves the HTTP/JSON API and the web console. The gRPC options passed to [New] do not

@@ -35,7 +35,7 @@ type IngestResult struct {
 	Now  time.Time
 }
 
-// QueueReady reports that a queue has a message that becomes claimable at ReadyTime.
+// QueueReady reports that a queue may have messages to claim at or after ReadyTime.
 type QueueReady struct {
 	QueueID   int64
 	ReadyTime time.Time

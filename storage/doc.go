@@ -5,12 +5,13 @@
 // # Terms
 //
 // A claim leases a message to one worker and issues a token, which is the only proof of the claim.
-// Each claim counts as one attempt. The worker settles the claim by completing, retrying,
-// dead-lettering or releasing the message. A claim that the worker no longer holds is lost.
+// Claiming increments the message's attempt count. The worker settles the claim by completing,
+// retrying, dead-lettering or releasing the message. A claim that ends before the worker settles
+// it, for example because the lease expires, is lost.
 //
 // A message's ready time is when it becomes claimable. Its position is an immutable sequence number
-// assigned at enqueue. Of the messages that share an ordering key, only one, called the head, can
-// be claimed; the others are parked.
+// assigned at enqueue. Of the unfinished messages that share an ordering key, only one, called the
+// head, can be claimed. The others wait their turn and are said to be parked.
 //
 // An application can also enqueue or settle in its own database transaction, called a client
 // transaction. Settling in this way only records the outcome in the message's row. That record is
@@ -18,10 +19,10 @@
 //
 // # Clock
 //
-// The database clock is the only clock. A backend MUST read it in SQL, MUST NOT compare a column
-// with the host clock, and MUST NOT store the host clock in a column that it compares. (SQLite runs
-// in process, so its clock is the host's.) The Now field of a result is the database time of the
-// statement that produced it.
+// The database clock is the only clock. A backend MUST get the time from the database. It MUST NOT
+// compare a column with the host clock, or store the host clock in a column that it compares.
+// (SQLite runs in process, so its clock is the host's.) The Now field of a result is the database
+// time of the statement that produced it.
 //
 // # Leases
 //

@@ -14,7 +14,7 @@ var (
 	// or serialization failures.
 	ErrUnavailable = errors.New("storage: database unavailable")
 	// ErrLocked wraps [ErrUnavailable]. The database is healthy, but another session, such as a
-	// client transaction (E12), held a required lock for longer than the lock timeout.
+	// client transaction (E12), holds a lock that the call could not acquire in time.
 	ErrLocked = fmt.Errorf("%w: timed out waiting for a lock", ErrUnavailable)
 	// ErrReadOnly wraps [ErrUnavailable]. The database responds but cannot commit writes, for
 	// example because it became a standby in a switchover (D15).
@@ -37,7 +37,7 @@ var (
 	// ErrQueueExists is returned by CreateQueue if the name is taken.
 	ErrQueueExists = errors.New("storage: queue exists")
 	// ErrQueueNotEmpty is returned by DeleteQueue if force is not set and the queue still has
-	// unfinished messages or dead letters.
+	// unfinished messages, dead letters or messages waiting for [ClientTx.Ingest].
 	ErrQueueNotEmpty = errors.New("storage: queue not empty")
 	// ErrQueueLimit is returned by CreateQueue if the maximum number of queues already exists.
 	ErrQueueLimit = errors.New("storage: queue limit reached")

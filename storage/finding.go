@@ -4,7 +4,7 @@ package storage
 type Severity string
 
 const (
-	// SeverityOK means that the check ran and found nothing.
+	// SeverityOK means that the check ran and found no problem.
 	SeverityOK Severity = "ok"
 	// SeveritySkipped means that the check, or a part of it, could not run.
 	SeveritySkipped Severity = "skipped"

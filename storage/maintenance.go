@@ -54,7 +54,7 @@ type SweepResult struct {
 	Now  time.Time
 }
 
-// SweptMessage is one message that Sweep finished.
+// SweptMessage is one message that Sweep dead-lettered or cancelled.
 type SweptMessage struct {
 	Ref Ref
 	// DeadReason is DeadReasonNone if the message was cancelled.
@@ -122,9 +122,9 @@ type Vacuumer interface {
 
 // VacuumStats describes the table vacuums run by one process.
 type VacuumStats struct {
-	// These fields count vacuums by result. A vacuum is Done if it removed most obsolete row
-	// versions. It is Ineffective if it removed few, because an open transaction could still see
-	// them.
+	// These fields count vacuums by result. A vacuum that finishes counts as Done, unless it is
+	// known to have left most of the obsolete row versions in place. It then counts as Ineffective.
+	// The usual cause is an open transaction that can still see those versions.
 	Done, Ineffective, TimedOut, Failed int64
 	// Duration is the total time spent vacuuming.
 	Duration time.Duration

@@ -21,8 +21,8 @@ import (
 type LockWait = time.Duration
 
 // WireOverhead is the number of bytes that [NewMessage.WireBytes] includes in addition to the queue
-// name and the message's content (C13). It covers the largest error text (2,000 bytes), reason code
-// and worker id (255 each), and the ids, token, times and field tags (512).
+// name and the message's content (C13). It allows 2,000 bytes for the error text, 255 for the
+// reason code, 255 for the worker id, and 512 for the ids, token, times and protobuf field tags.
 const WireOverhead = 2000 + 2*255 + 512
 
 // EnqueueParams is the input to [Messages.Enqueue].
@@ -293,8 +293,8 @@ type ItemStatus int
 const (
 	// ItemApplied means that the operation succeeded.
 	ItemApplied ItemStatus = iota + 1
-	// ItemAlreadySettled means that the same settlement was already recorded for this token. The
-	// result repeats the original values (S5).
+	// ItemAlreadySettled means that this token was already used to settle the message with the same
+	// [Action]. The result repeats that of the first settlement (S5).
 	ItemAlreadySettled
 	// ItemSettled means that the request conflicts with an earlier settlement of this token.
 	// Outcome holds the recorded outcome (S6, S12).
@@ -325,9 +325,9 @@ type LostCause int
 const (
 	// LostLeaseExpired means that the lease expired and the message has not been claimed since.
 	LostLeaseExpired LostCause = iota + 1
-	// LostSuperseded means that another claim holds the message or has finished it. It is also
-	// reported if the lease expired and a redriven dead letter then became the next message to run
-	// for the same ordering key (O7).
+	// LostSuperseded means that the message has since been claimed again. It is also reported if
+	// the lease expired and a redriven dead letter then became the next message to run for the same
+	// ordering key (O7). A token that was never issued can get this cause too.
 	LostSuperseded
 	// LostRevoked means that an operator revoked the claim.
 	LostRevoked
@@ -388,7 +388,7 @@ type Settlement struct {
 	Delay    time.Duration
 	HasDelay bool
 	// Error and ReasonCode say why the message is retried or dead-lettered. The caller MUST remove
-	// NUL bytes from the text and truncate it to 2000 bytes (S9).
+	// NUL bytes from Error and truncate it to 2000 bytes (S9).
 	Error      string
 	ReasonCode string
 	// Result is stored with a completed message.
@@ -473,7 +473,7 @@ type ListMessagesParams struct {
 	WorkerID      string
 	MinCreateTime time.Time // inclusive
 	MaxCreateTime time.Time // exclusive
-	Refs          []Ref     // messages of this queue; empty matches all
+	Refs          []Ref     // match only these messages; empty matches all
 	Payload       bool      // return payloads and results
 	// Attributes selects the messages that have all of these attributes. Names and values are
 	// compared byte by byte.

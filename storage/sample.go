@@ -2,7 +2,7 @@ package storage
 
 import "time"
 
-// Report is a row written by [Reports.PutReport].
+// Report is a row through which a replica shares its list of workers. See [Reports].
 type Report struct {
 	ID   int64
 	Body []byte
@@ -60,8 +60,8 @@ type SampledMessage struct {
 // BlockedKey describes an ordering key that has messages waiting behind another message.
 type BlockedKey struct {
 	Name string
-	// Head is the message that the key's other messages are waiting for. It is zero while the key
-	// is advancing to its next message (O9).
+	// Head is the message that the key's other messages are waiting for. It is zero if the previous
+	// head has finished and the next message has not yet replaced it (O9).
 	Head Ref
 	// State is the head's state. It is StateDead if a dead message blocks the key (O7).
 	State State

@@ -61,11 +61,12 @@ type Messages interface {
 	// returns (C19). It MUST NOT write if nothing is ready (C11). A failed Claim MUST change nothing
 	// (C10).
 	//
-	// A message whose lease has expired goes behind the waiting messages (C9). Before leasing such
-	// a message, Claim MUST requeue it by setting its ready time to now and changing nothing else.
-	// A message whose ready time is at or after its lease end has already been requeued and is not
-	// requeued again. Claim may limit the number of messages that it requeues. As an exception to
-	// C10, a failed Claim may leave messages requeued.
+	// If a message's lease has expired, the message is delivered after those already waiting (C9).
+	// Before leasing such a message, Claim MUST requeue it by setting its ready time to now and
+	// changing nothing else. A message whose ready time is at or after its lease end has already
+	// been requeued and is not requeued again. Claim may limit the number of messages that it
+	// requeues. A failed Claim may leave messages requeued, although it must change nothing else
+	// (C10).
 	//
 	// Claim MUST enforce MaxInFlight (L1) and MaxClaimsPerSecond (L2) in the database, across all
 	// replicas. A request that repeats an earlier claim id counts toward neither limit. A claim
@@ -127,8 +128,9 @@ type Queues interface {
 	// ListQueues returns up to limit queues whose names sort after the given name, in byte order.
 	ListQueues(ctx context.Context, after string, limit int) ([]Queue, error)
 
-	// UpdateQueue replaces all settings and increments the version. It returns [ErrQueueNotFound],
-	// or [ErrVersionMismatch] if version is neither 0 nor the current version.
+	// UpdateQueue replaces all settings and increments the version. It returns [ErrQueueNotFound]
+	// for an unknown queue, and [ErrVersionMismatch] if version is neither 0 nor the current
+	// version.
 	UpdateQueue(ctx context.Context, name string, s QueueSettings, version int64) (Queue, error)
 
 	// SetPaused pauses or resumes a queue, incrementing the version only if the setting changes. It
@@ -194,12 +196,13 @@ type Inspector interface {
 // Operator changes messages without a claim token. No method waits for a lease to end.
 type Operator interface {
 	// Cancel cancels an unclaimed message, or asks the worker holding a claimed one to stop (S14).
-	// It returns [ErrMessageNotFound], or [ErrUnavailable] on a lock timeout.
+	// It returns [ErrMessageNotFound] for an unknown message and [ErrUnavailable] on a lock
+	// timeout.
 	Cancel(ctx context.Context, p CancelParams) (CancelResult, error)
 
 	// Revoke ends a claim immediately. Later use of its token MUST report [LostRevoked]. The
 	// message becomes ready unless it is cancelled, expired or out of attempts. Revoke returns
-	// [ErrMessageNotFound], or [ErrUnavailable] on a lock timeout.
+	// [ErrMessageNotFound] for an unknown message and [ErrUnavailable] on a lock timeout.
 	Revoke(ctx context.Context, p RevokeParams) (RevokeResult, error)
 
 	// Redrive returns dead messages to pending, oldest first, in one short transaction. Each call

@@ -64,8 +64,9 @@ const (
 	ActionRetry      Action = 2
 	ActionDeadLetter Action = 3
 	ActionRelease    Action = 4
-	// ActionRevoke appears only in the settlement history, to record a revoked claim. A later
-	// request with that claim's token is reported as lost rather than already settled (S8).
+	// ActionRevoke records in a message's history that an operator revoked a claim; a worker cannot
+	// request it. A later request with that claim's token is reported as lost rather than already
+	// settled (S8).
 	ActionRevoke Action = 5
 )
 

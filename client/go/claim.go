@@ -17,11 +17,11 @@ const (
 	// maxPollWait is the longest time that one RPC asks the server to wait for a message. It equals
 	// the default of the server's --max-wait limit (W2).
 	maxPollWait = 20 * time.Second
-	// claimSlack is how much longer a Claim RPC's timeout is than the wait_ms that it requests.
+	// claimSlack is added to a Claim RPC's long-poll duration (wait_ms) to get the RPC's timeout.
 	claimSlack = 20 * time.Second
 	// minPollDuration keeps Claim from busy-looping if the server responds without waiting for a
-	// message. If an empty response arrives sooner than this, Claim backs off before it polls
-	// again.
+	// message. Claim backs off before it polls again if an empty response arrives within
+	// minPollDuration or half the requested wait, whichever is shorter.
 	minPollDuration = 250 * time.Millisecond
 	// maxClaim is the maximum number of messages per Claim RPC.
 	maxClaim = 1000

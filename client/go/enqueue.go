@@ -42,7 +42,8 @@ type NewMessage struct {
 	// AvailableTime postpones delivery until the given database time. A time in the past means now.
 	// It cannot be combined with Delay.
 	AvailableTime time.Time
-	// MaxAttempts limits the number of deliveries. Zero uses the queue's setting.
+	// MaxAttempts limits the number of delivery attempts. A delivery that ends with
+	// [Handle.Release] does not count. Zero uses the queue's setting.
 	MaxAttempts int32
 	// ExpireTime, if set, is when the message expires by the database clock. After that time, the
 	// message is dead-lettered with the reason EXPIRED instead of being delivered. A worker that is

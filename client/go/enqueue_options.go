@@ -38,7 +38,7 @@ func WithExpireTime(t time.Time) EnqueueOption {
 	return func(m *NewMessage) { m.ExpireTime = t }
 }
 
-// WithMaxAttempts limits the number of deliveries.
+// WithMaxAttempts limits the number of delivery attempts.
 func WithMaxAttempts(n int32) EnqueueOption {
 	return func(m *NewMessage) { m.MaxAttempts = n }
 }

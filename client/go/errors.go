@@ -17,9 +17,10 @@ import (
 // Sentinel errors, for use with errors.Is. An [*Error] matches the sentinel for its reason or
 // status code.
 var (
-	// ErrClaimLost means that the lease expired, another worker claimed the message, or an operator
-	// revoked the claim. Stop processing and roll back any uncommitted work. When a claim is lost,
-	// Handle.Context is cancelled with a cause that matches ErrClaimLost (K2, K3).
+	// ErrClaimLost means that the worker no longer holds its claim, for example because the lease
+	// expired or an operator revoked the claim. Stop processing and roll back any uncommitted work.
+	// When a claim is lost, Handle.Context is cancelled with a cause that matches ErrClaimLost
+	// (K2, K3).
 	ErrClaimLost = errors.New("queuebox: claim lost")
 	// ErrClaimSettled means that the server has already recorded a different outcome for the claim
 	// than the one requested, for example a retry instead of a completion. Error.Outcome holds the
@@ -42,7 +43,8 @@ var (
 	// call rate, concurrent long polls or open streams (A10). The request had no effect.
 	ErrPrincipalLimit = errors.New("queuebox: principal limit reached")
 	// ErrInvalidArgument means that the request is invalid. Error.Violations lists the invalid
-	// fields, unless the server rejected only one item of a batch.
+	// fields. The list is empty in the error for a single item of a batch, such as one settlement
+	// in a BatchSettle RPC.
 	ErrInvalidArgument = errors.New("queuebox: invalid argument")
 	// ErrUnimplemented means that the server does not support the RPC or one of its fields (E13).
 	ErrUnimplemented = errors.New("queuebox: unimplemented")
@@ -132,8 +134,8 @@ type FieldViolation struct {
 	Description string
 }
 
-// Error describes a failed RPC or an invalid argument. It works with errors.Is, for this package's
-// sentinel errors, and with status.FromError.
+// Error describes a failed RPC, an invalid argument or a lost claim. Use errors.Is to compare it
+// with this package's sentinel errors, and status.FromError to get its gRPC status.
 type Error struct {
 	// Op is the operation that failed, such as "claim" or "complete".
 	Op string

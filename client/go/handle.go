@@ -49,8 +49,8 @@ type Handle struct {
 	cancelPending   bool
 	// lease is the lease duration from which renewal intervals and RPC timeouts are computed.
 	lease time.Duration
-	// deadline is when the lease expires by the local clock. It is conservative: the lease in the
-	// database lasts at least as long (K2).
+	// deadline is when the lease expires by the local clock. It allows for network latency, so
+	// that the client normally gives up the claim before the lease expires in the database (K2).
 	deadline time.Time
 	// capped reports that renewals cannot extend the lease any further, because it already ends at
 	// the queue's limit on the duration of one attempt, max_attempt_duration_ms (R8).
@@ -116,8 +116,8 @@ func leaseBackoff(lease time.Duration) retryBackoff {
 	}
 }
 
-// attemptTimeout returns the timeout for one renewal or settlement RPC. The timeout is short enough
-// for the client to try about three times before the lease expires.
+// attemptTimeout returns the timeout for one renewal or settlement RPC: a quarter of the lease,
+// but at least 100 ms and at most 10 s. This normally leaves time to retry before the lease expires.
 func attemptTimeout(lease time.Duration) time.Duration {
 	return min(max(lease/4, 100*time.Millisecond), 10*time.Second)
 }

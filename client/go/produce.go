@@ -27,8 +27,8 @@ func enqueuePolicy(idempotent bool) retryPolicy {
 	return (*Error).changedNothing
 }
 
-// produce sends a producer RPC, such as Enqueue or Cancel. It retries the failures that are safe to
-// retry until the client's request timeout expires (K12).
+// produce sends a producer RPC, such as Enqueue or Cancel. If the RPC fails and a retry is safe,
+// produce retries until the client's request timeout expires (K12).
 func produce[Req proto.Message, Resp any](ctx context.Context, c *Client, op string, mayRetry retryPolicy,
 	rpc func(context.Context, Req, ...grpc.CallOption) (*Resp, error), req Req,
 ) (*Resp, error) {

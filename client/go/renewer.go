@@ -238,8 +238,9 @@ func (r *renewer) applyResult(h *Handle, result *queueboxv1.RenewResult, sent ti
 	}
 }
 
-// lose ends h because its claim is lost. The cancellation cause wraps e and always matches
-// ErrClaimLost, even if e has another reason such as MESSAGE_NOT_FOUND. The caller must hold r.mu.
+// lose handles a lost claim: it stops renewing h and cancels h's context. The cancellation cause
+// matches both e and ErrClaimLost, even if e has another reason such as MESSAGE_NOT_FOUND. The
+// caller must hold r.mu.
 func (r *renewer) lose(h *Handle, e *Error) {
 	var cause error = e
 	if !errors.Is(e, ErrClaimLost) {

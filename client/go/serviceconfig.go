@@ -11,9 +11,10 @@ import (
 // serviceConfig is the gRPC retry policy. A test checks it against the copy in
 // docs/guides/write-a-client.md.
 //
-// Worker RPCs are idempotent (S5, C14), so gRPC retries them on UNAVAILABLE. For producer RPCs,
-// gRPC waits for a connection but does not retry, because retrying an enqueue without an
-// idempotency key could create a duplicate. The produce function retries them when that is safe.
+// Unary worker RPCs are idempotent (S5, C14), so gRPC retries them on UNAVAILABLE. For producer
+// RPCs, gRPC waits for a connection but does not retry, because retrying an enqueue without an
+// idempotency key could create a duplicate. The produce function retries a producer RPC when that
+// is safe.
 const serviceConfig = `{
   "methodConfig": [
     {

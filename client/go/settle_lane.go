@@ -109,7 +109,8 @@ type settleLane struct {
 
 	mu      sync.Mutex
 	waiting []*settlement
-	// waitingSince is the time at which waiting[0] became the first settlement in the queue.
+	// waitingSince is when the queue last became non-empty or a batch was last dequeued, whichever
+	// is later. checkStall measures the wait from this time.
 	waitingSince time.Time
 	// inFlight counts the regular RPCs in progress. extraInFlight counts the additional RPCs that
 	// were started because a regular RPC was slow.
@@ -264,8 +265,8 @@ func (l *settleLane) failExpired(at time.Time) {
 	})
 }
 
-// checkStall keeps a slow RPC from blocking the queued settlements. It starts an extra RPC if a
-// settlement has been first in the queue for at least settleStall.
+// checkStall keeps a slow RPC from blocking the queued settlements. If they have waited for
+// settleStall since l.waitingSince, it starts an extra RPC, up to maxExtraCalls at a time.
 func (l *settleLane) checkStall() {
 	l.mu.Lock()
 	at := now()

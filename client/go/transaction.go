@@ -153,7 +153,7 @@ func (s *DetachedClaim) Output() (result []byte, followUps []FollowUp) { return 
 func (s *DetachedClaim) Settled() { s.once.Do(func() { s.handle.finish(ErrAlreadySettled) }) }
 
 // Lost records that the settlement statement matched no row, and cancels the handle's context. It
-// returns an error that matches ErrClaimLost.
+// returns an error that matches ErrClaimLost, unless Settled, Unknown or Resume was called first.
 func (s *DetachedClaim) Lost() error {
 	s.once.Do(func() {
 		s.handle.finish(lossOf("client transaction", "", "the settlement statement matched no claim; roll back"))

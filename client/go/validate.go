@@ -46,7 +46,7 @@ func (v *violation) in(list string, index int) *violation {
 	return v
 }
 
-// err returns the error that the server would return for v.
+// err converts v to an InvalidArgument error in the format of the server's validation errors.
 func (v *violation) err(op string) *Error {
 	metadata := map[string]string{"field": v.field}
 	return &Error{

@@ -128,9 +128,9 @@ type session struct {
 	// field counts slots whose messages have not been requested yet. The credit field counts
 	// messages that have been requested but not yet delivered.
 	credit, reserved atomic.Int64
-	// A signal on creditUsed wakes session.send so that it can request more messages. When it
-	// requests them, it signals creditGranted. If the server delivers more messages than requested,
-	// session.consumeCredit waits for that signal or for a free concurrency slot.
+	// A signal on creditUsed wakes session.send so that it can request more messages. Each such
+	// request signals creditGranted. If the server delivers more messages than requested,
+	// session.consumeCredit waits for creditGranted or for a free concurrency slot.
 	creditUsed, creditGranted chan struct{}
 	// The draining channel is closed when the server reports that it is shutting down. The worker
 	// then closes its sending side of the stream.

@@ -69,7 +69,7 @@ func (b *banner) write(w io.Writer, logger *slog.Logger, format string) error {
 	return err
 }
 
-// httpText returns the URL of the HTTP API and the console.
+// httpText returns the URL and a description of the HTTP API listener, or "off" if there is none.
 func (b *banner) httpText() string {
 	if b.http == "" {
 		return "off"

@@ -20,7 +20,7 @@ import (
 	"github.com/queuebox/queuebox/internal/gctune"
 )
 
-// Exit codes. exitUsage means an invalid flag, environment variable or configuration file.
+// Exit codes. exitUsage means an invalid command line, environment variable or configuration file.
 const (
 	exitFailure = 1
 	exitUsage   = 2

@@ -155,8 +155,8 @@ func (s *shop) prepare(ctx context.Context) error {
 	return nil
 }
 
-// placeOrders inserts and enqueues each order in one transaction. It rolls back one extra order to
-// show that neither write survives.
+// placeOrders runs one transaction per order, which inserts the order's row and enqueues its
+// message. It rolls back one extra order to show that neither the row nor the message survives.
 func (s *shop) placeOrders(ctx context.Context, orders int) error {
 	for n := range orders + 1 {
 		tx, err := s.db.BeginTx(ctx, nil)

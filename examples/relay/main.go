@@ -172,7 +172,7 @@ type endpoint struct {
 
 	mu       sync.Mutex
 	out      io.Writer
-	handled  map[string]int // by delivery id and path
+	handled  map[string]int // number of successful requests per delivery ID and URL path
 	failures int
 }
 

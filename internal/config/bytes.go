@@ -21,7 +21,8 @@ func (b *Bytes) UnmarshalText(text []byte) error {
 	return nil
 }
 
-// String formats b with a binary unit, or as a plain number if the unit would round it.
+// String formats b with a binary unit such as MiB. If that form would not be exact, String returns
+// the plain number of bytes.
 func (b Bytes) String() string {
 	text := humanize.IBytes(uint64(b))
 	if n, err := humanize.ParseBytes(text); err == nil && n == uint64(b) {

@@ -109,15 +109,17 @@ func (l Limits) Validate() error {
 // be modified after its first use.
 type Principal struct {
 	// Name identifies the principal in the audit log. Principals with the same name share their
-	// limits. One of them can also retry another's claim request by sending the same claim id.
+	// limits. They also share claim ids: a principal that repeats the id of another's claim request
+	// receives the messages that the earlier request claimed.
 	Name string
 	// Grants lists everything that the principal may do.
 	Grants []Grant
 	Limits Limits
 	// Expires is when the credential stops being valid. The zero value means never.
 	Expires time.Time
-	// Revoked, if not nil, is cancelled when the credential is revoked or its grants change. After
-	// revocation or expiry, the broker rejects new calls and ends open streams and waiting calls.
+	// Revoked, if not nil, is cancelled when the credential is revoked or its grants or limits
+	// change. After that, or after Expires, the broker rejects the principal's new calls and ends
+	// its open streams and waiting calls.
 	Revoked context.Context //nolint:containedctx // lets waiting calls use context.AfterFunc instead of a goroutine
 }
 

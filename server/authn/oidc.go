@@ -43,7 +43,7 @@ type issuerState struct {
 	keys   []signingKey
 	failed bool // the latest fetch failed, so keys still holds the result of an earlier one
 	// A send on request starts a fetch, and fetched is closed when that fetch ends. Both channels
-	// are nil while callers may not request a fetch.
+	// are nil for minFetchInterval after each fetch, and remain nil while fetches keep failing.
 	request, fetched chan struct{}
 }
 

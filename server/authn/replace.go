@@ -16,7 +16,8 @@ const staleLockAge = time.Minute
 // mode, and follows symbolic links. A missing file is treated as empty and created with mode 0600.
 //
 // The new contents are written to PATH.lock, which is then renamed to PATH. A process waits while
-// PATH.lock exists, so concurrent updates are serialized.
+// PATH.lock exists, so concurrent updates are serialized. If PATH.lock is older than staleLockAge,
+// replaceFile returns an error instead of waiting.
 func replaceFile(path string, change func([]byte) ([]byte, error)) error {
 	if target, err := filepath.EvalSymlinks(path); err == nil {
 		path = target

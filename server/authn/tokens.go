@@ -18,8 +18,8 @@ import (
 	"github.com/queuebox/queuebox/server/auth"
 )
 
-// TokenPrefix starts every token, so that secret scanners can recognize one. It is followed by 64
-// hexadecimal digits.
+// TokenPrefix starts every token that [CreateToken] generates, so that secret scanners can
+// recognize the token. The prefix is followed by 64 hexadecimal digits.
 const TokenPrefix = "qbx_"
 
 const idLength = 12

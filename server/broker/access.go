@@ -89,8 +89,8 @@ var rules = [...]struct {
 	actReschedule:        {"RescheduleMessages", []auth.Role{auth.Admin}},
 }
 
-// begin is the first step of every operation. It checks the caller's credential and call rate. It
-// also stores the action in c, where [env.authorize] reads it to check access to each queue.
+// begin checks the caller's credential and call rate at the start of an operation. It also stores
+// the action in c, where [env.authorize] reads it to check access to each queue.
 func (e *env) begin(ctx context.Context, c *Caller, a action) error {
 	c.action = a
 	err := e.checkCredential(ctx, c)
@@ -192,7 +192,7 @@ func (e *env) checkCredential(ctx context.Context, c *Caller) *Error {
 	case p.Revoked != nil && p.Revoked.Err() != nil:
 		return errorf(ReasonUnauthenticated, "the credential of principal %q was revoked or its grants changed; retry with a valid credential", p.Name).with("cause", "REVOKED")
 	case p.Expires.IsZero():
-	case !e.now().Before(p.Expires), errors.Is(context.Cause(ctx), errExpired): // a ctx cancelled with errExpired stays expired even if the clock is set back
+	case !e.now().Before(p.Expires), errors.Is(context.Cause(ctx), errExpired): // once errExpired has cancelled ctx, the credential stays expired even if the clock is set back
 		return errorf(ReasonUnauthenticated, "the credential of principal %q expired at %s; retry with a new credential", p.Name, formatTime(p.Expires)).with("cause", "EXPIRED")
 	}
 	return nil

@@ -110,7 +110,7 @@ func (a *auditLog) rejected(ctx context.Context, p *auth.Principal, action, queu
 	a.write(ctx, p, action, queue, r.outcome, "cause", auditText(cause))
 }
 
-// AuthenticationFailed records a rejected credential in the audit log. A transport calls it with
+// AuthenticationFailed records a failed authentication in the audit log. A transport calls it with
 // the name of the RPC and a short cause, such as "unknown token". The cause must not contain the
 // credential.
 func (b *Broker) AuthenticationFailed(ctx context.Context, action, cause string) {

@@ -98,8 +98,8 @@ type env struct {
 	workers  *presence.Exchange
 	finishes waitTable
 	disk     *diskWatch
-	// destinationOutage describes an outage of the destination to which a queue's messages are
-	// delivered. It is nil unless ReportOutages has been called.
+	// destinationOutage describes why a queue's messages cannot be delivered to an external system,
+	// such as a webhook. It is nil until [Broker.ReportOutages] sets it.
 	destinationOutage func(queue string) string
 	// draining is closed by Drain.
 	draining  chan struct{}
@@ -289,9 +289,9 @@ func (e *env) statement(ctx context.Context) (context.Context, context.CancelFun
 	}
 }
 
-// announce wakes the claim requests that wait for a queue, on all replicas, after a storage call
-// has made messages claimable. The argument began is the local time at which the call started, and
-// now is the database time that the call returned.
+// announce wakes a queue's waiting claim requests after a storage call has made messages claimable.
+// If the store supports notifications, it also notifies the other replicas. The argument began is
+// the local time at which the call started, and now is the database time that the call returned.
 func (e *env) announce(queueID int64, began, now time.Time) {
 	e.dispatch.Announce(queueID, maintenance.EarliestStart(now, e.now().Sub(began)))
 }

@@ -229,7 +229,7 @@ type bulkJob struct {
 }
 
 // newBulkJob validates r, looks up its queue and returns a job for it. The error for an invalid
-// request also includes any violations that the caller has already recorded in v.
+// request also includes any violations that v already holds.
 func (o *Operator) newBulkJob(ctx context.Context, c Caller, v *validator, r BulkRequest) (*bulkJob, error) {
 	filter, refs := v.filter(r.Filter)
 	v.nonNegative("max_messages", r.MaxMessages)

@@ -15,9 +15,9 @@ import (
 // max_messages limit.
 const depthTTL = 3 * time.Second
 
-// capacity enforces each queue's max_messages limit on unfinished messages (L3). To estimate a
-// queue's size, it starts from a cached count. It adds the messages that this replica has inserted
-// since the count began and subtracts those it has finished.
+// capacity enforces each queue's max_messages limit on unfinished messages (L3). It estimates a
+// queue's size as a cached count, plus the messages that this replica has inserted since the count
+// began, minus the messages that this replica has finished since then.
 type capacity struct {
 	counts *countCache[depthCount]
 

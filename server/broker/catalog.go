@@ -64,7 +64,8 @@ type resolver struct {
 
 func (e *env) resolver(c Caller) resolver { return resolver{e.catalog, c} }
 
-// find returns a queue from the cache, or the zero Queue if it does not exist.
+// find returns the named queue, from the cache if possible. It returns the zero Queue if the queue
+// does not exist.
 func (r resolver) find(ctx context.Context, name string) (q storage.Queue, found bool, err error) {
 	found, err = r.findInto(ctx, name, &q)
 	return q, found, err

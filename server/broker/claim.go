@@ -161,7 +161,8 @@ func (w *Worker) parseClaim(ctx context.Context, c *Caller, r *ClaimRequest, req
 }
 
 // finishClaim stores the result of a claim in out. If ctx has ended or the credential has become
-// invalid, finishClaim instead puts the messages back in the queue and returns an error.
+// invalid, finishClaim instead returns an error and puts any newly claimed messages back in the
+// queue.
 func (w *Worker) finishClaim(ctx context.Context, c *Caller, queue string, got *dispatch.Result, out *ClaimResult) error {
 	res := w.accept(queue, *got)
 	if len(res.Messages) == 0 {

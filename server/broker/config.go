@@ -35,8 +35,8 @@ type Config struct {
 	// RequirePrincipal rejects every Caller that has no Principal. It must be set whenever a
 	// transport authenticates its clients. In-process callers can then use auth.Unrestricted.
 	RequirePrincipal bool
-	// PrincipalLimits applies to each principal that does not have its own limits. A zero field
-	// means no limit.
+	// PrincipalLimits holds the default limits of a principal (an authenticated caller). Each field
+	// applies unless the principal sets that limit itself. A zero field means no default limit.
 	PrincipalLimits auth.Limits
 	// AuditLogger receives admin actions and rejected requests. If it is nil, Logger receives them.
 	AuditLogger *slog.Logger

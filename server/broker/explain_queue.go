@@ -40,7 +40,7 @@ const (
 	CauseDestinationFailing
 )
 
-// QueueFinding is one reason why a queue's messages are waiting.
+// QueueFinding is one observation about a queue, usually a reason why its messages are waiting.
 type QueueFinding struct {
 	Cause QueueCause
 	// Problem is false if the finding describes normal operation.
@@ -322,8 +322,9 @@ func (d *diagnosis) raise(flag string, value any) string {
 
 var shellSafe = regexp.MustCompile(`^[\w./:@-]+$`)
 
-// command returns a CLI command line for the queue. Any producer can choose a queue name, so the
-// name is quoted for the shell and is never parsed as a flag.
+// command returns a CLI command line for the queue. The queue's name is untrusted, because any
+// producer can choose it. If necessary, command quotes the name for the shell and puts "--" before
+// it so that it is not parsed as a flag.
 func (d *diagnosis) command(subcommand string, args ...string) string {
 	name := d.queue.Name
 	if strings.HasPrefix(name, "-") {

@@ -111,8 +111,8 @@ func (in *Inspector) ListMessages(ctx context.Context, c Caller, r ListRequest) 
 	return res.Messages, nextToken, nil
 }
 
-// readPage lists messages. It reads payloads a few at a time and stops once the response is full,
-// so that a page of large messages is never in memory all at once.
+// readPage lists messages. If p asks for payloads, readPage reads a few messages at a time and
+// stops at the response size limit. This avoids loading many payloads that would not be returned.
 func (in *Inspector) readPage(ctx context.Context, queue string, p storage.ListMessagesParams) (page storage.ListMessagesResult, _ error) {
 	if !p.Payload {
 		return in.store.ListMessages(ctx, p)

@@ -27,9 +27,9 @@ const (
 )
 
 // Monitor describes queues for dashboards that poll, such as the web console. All callers share its
-// cached results, so the load on the database does not grow with the number of callers (M7).
-// Results are usually a few seconds old, and older if they are expensive to compute. The Monitor
-// runs no statements unless it is called.
+// cached queue summaries and message counts, so more callers do not cause more counting (M7).
+// Cached results are usually a few seconds old, and older if they are expensive to compute. The
+// Monitor queries the database only as a result of a call.
 type Monitor struct {
 	*env
 	inspector   *Inspector
@@ -86,11 +86,12 @@ type QueuePoint struct {
 	// Ready includes messages whose lease has expired. Waiting counts the messages that are delayed
 	// or are blocked by an earlier message with the same ordering key.
 	Ready, Running, Waiting int64
-	// Enqueued, Completed and Failed are this replica's messages per second since the previous point.
-	// Failed counts attempts that a worker retried or dead-lettered.
+	// Enqueued, Completed and Failed are rates per second since the previous point. They cover only
+	// this replica. Failed counts attempts that a worker retried or dead-lettered.
 	Enqueued, Completed, Failed float64
 	// HasRates reports whether Enqueued, Completed and Failed are set. It is false for the first
-	// point, and for a queue that has no metrics of its own because of Config.QueueLabels.
+	// point. It is also false if the queue shares its counters with other queues, which happens
+	// when there are more than Config.QueueLabels queues.
 	HasRates bool
 
 	totals [3]float64 // the counters from which the three rates are computed

@@ -48,7 +48,8 @@ type Overview struct {
 	Total, Problems, Uncounted int
 	// Stats sums the counts of the matching queues. Its AsOf is the time of the oldest count.
 	Stats storage.QueueStats
-	// Loading reports that the queues have not been listed yet.
+	// Loading reports that the result is incomplete, because the Monitor is still reading the list
+	// of queues from the database.
 	Loading bool
 	Now     time.Time
 }

@@ -50,7 +50,8 @@ type schemaFault struct {
 	checked time.Time
 }
 
-// hook is an intercept.Hook that rejects calls while a schema error is recorded.
+// hook is an intercept.Hook that rejects storage calls, except Ready and Listen, while a schema
+// error is recorded.
 func (g *schemaGate) hook(ctx context.Context, method string, call func() error) error {
 	switch method {
 	case "Ready":

@@ -88,7 +88,8 @@ type replay struct {
 	width int64
 }
 
-// start sets the cursor to cover the messages up to the newest completed one.
+// start initializes the cursor of a new replay. The replay will stop at the newest message that is
+// completed now.
 func (p *replay) start(ctx context.Context) error {
 	call, cancel := p.statement(ctx)
 	defer cancel()

@@ -81,7 +81,9 @@ func (v *validator) settings(s storage.QueueSettings) {
 	v.delay("completed_retention_ms", s.CompletedRetention)
 	v.delay("dead_retention_ms", s.DeadRetention)
 	if len(v.violations) > start {
-		return // the checks below compare durations and would report valid fields as invalid
+		// The checks below compare durations with each other, so one invalid duration could make
+		// them reject a valid one.
+		return
 	}
 	if s.MinLease < leaseFloor || s.MinLease > s.MaxLease {
 		v.invalid("min_lease_ms", "is %d; it must be between 1 and max_lease_ms (%d)", s.MinLease.Milliseconds(), s.MaxLease.Milliseconds())

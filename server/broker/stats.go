@@ -29,12 +29,12 @@ const (
 	largeQueueRows = 10_000
 	// prefetchInterval is the minimum age of a cached count before prefetch replaces it.
 	prefetchInterval = 10 * time.Minute
-	// countEviction is the age at which a count is dropped from memory.
+	// countEviction is the age after which a cached count may be dropped from memory.
 	countEviction = time.Hour
 )
 
-// countCache caches the result of counting a queue's messages. Counts are not stored in the
-// database, so an idle replica writes nothing (D18).
+// countCache caches the result of counting a queue's messages. The cache is in memory, not in the
+// database, because an idle replica must not write to the database (D18).
 type countCache[V any] struct {
 	*env
 	// A value is cached for at least minTTL, and for at least rowTTL per row that was read.
@@ -188,7 +188,8 @@ func (c *countCache[V]) run(ctx context.Context, id int64, e countEntry[V]) {
 	}()
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), countTimeout)
 	defer cancel()
-	// Several requests may wait for this count, so cancel it only when the broker stops.
+	// Several requests may wait for this count, so it outlives the request that started it. Cancel
+	// the count when the broker stops.
 	defer context.AfterFunc(c.life, cancel)() //nolint:contextcheck // See above.
 	var rows int64
 	if r.value, rows, r.err = c.count(ctx, id); r.err == nil {

@@ -22,9 +22,10 @@ const (
 // streamMemory limits the memory held by the pending requests and deliveries of all streams.
 //
 // When usage reaches half the limit, streams stop reading requests and claiming messages, which
-// applies backpressure to workers. The other half is reserved for streams already blocked in Recv,
-// whose next request has an unknown size. If such a request is larger than smallRequest and does
-// not fit in the remaining memory, it is rejected and its stream ends.
+// applies backpressure to workers. (See [streamAccount.wait] for an exception.) The other half is
+// reserved for streams already blocked in Recv, whose next request has an unknown size. If such a
+// request is larger than smallRequest and does not fit in the remaining memory, it is rejected and
+// its stream ends.
 //
 // Lower thresholds apply to the combined usage of the streams with the same Caller.FairnessKey:
 // backpressure starts at a quarter of the limit, and large requests are rejected at half.

@@ -98,7 +98,8 @@ func (t *tracer) startEnqueue(ctx context.Context, ms []NewMessage) ([]NewMessag
 	return ms, spans
 }
 
-// endEnqueue ends the spans of startEnqueue. It omits the text of err, which may quote the request.
+// endEnqueue ends the spans that startEnqueue returned. If err is not nil, the spans record its
+// reason code but not its text, which may quote data from the request.
 func endEnqueue(ctx context.Context, spans []trace.Span, items []storage.Enqueued, err error) {
 	for i, span := range spans {
 		if err != nil {

@@ -45,8 +45,7 @@ const (
 	maxPageSize     = 1000
 )
 
-// validator collects the invalid fields of one request or batch item. It allocates nothing for
-// valid input.
+// validator collects the invalid fields of one request or batch item.
 type validator struct {
 	violations []Violation
 }
@@ -289,7 +288,7 @@ func mapBytes(m map[string]string, perEntry int) (n int) {
 	return n
 }
 
-// errorText removes NUL bytes from s and truncates it at a rune boundary (S9).
+// errorText removes NUL bytes from s and truncates it to maxErrorBytes, at a rune boundary (S9).
 func (v *validator) errorText(s string) string {
 	if !utf8.ValidString(s) {
 		v.invalid("error", "is not valid UTF-8")

@@ -81,7 +81,7 @@ func (p *Producer) WaitMessage(ctx context.Context, c Caller, t Target, wait tim
 }
 
 // awaitTarget resolves t to a message. If t has an idempotency key that is not found, awaitTarget
-// retries the lookup (see ingestGrace). The left parameter limits how long it retries.
+// retries the lookup for at most the duration left. See ingestGrace for the reason.
 func (p *Producer) awaitTarget(ctx context.Context, c Caller, t Target, left time.Duration) (storage.Ref, error) {
 	for pause := 100 * time.Millisecond; ; pause *= 2 {
 		ref, err := p.resolver(c).target(ctx, t)

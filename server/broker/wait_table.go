@@ -15,7 +15,7 @@ import (
 // replica wakes the affected calls immediately. To detect other changes, the table periodically
 // polls the database for all awaited messages together. The zero value is ready for use.
 type waitTable struct {
-	// size is the number of calls. It lets settlements skip the mutex if there are none.
+	// size is the number of waiting calls. If it is zero, a settlement need not lock mu.
 	size  atomic.Int64
 	mu    sync.Mutex
 	byRef map[storage.Ref][]*messageWaiter
@@ -80,7 +80,7 @@ func (t *waitTable) run(ctx context.Context, e *env) {
 }
 
 // poll wakes the calls whose messages are no longer pending or processing. It runs one statement
-// per MaxBatchItems messages.
+// per MaxBatchItems messages. If a statement fails, the calls for its messages receive the error.
 func (t *waitTable) poll(ctx context.Context, e *env) {
 	t.mu.Lock()
 	all := slices.Collect(maps.Keys(t.byRef))

@@ -20,7 +20,8 @@ const (
 	// claimRetryTimeout is how long a Work stream retries failing claim requests. The stream then
 	// ends, so that the worker can try another replica.
 	claimRetryTimeout = 30 * time.Second
-	// releasePageSize is the number of leases that one storage call ends for ReleaseOnClose.
+	// releasePageSize limits how many leases one storage call ends when a Work stream closes (see
+	// WorkStart.ReleaseOnClose).
 	releasePageSize = 500
 )
 

@@ -46,8 +46,8 @@ type ParseOptions struct {
 func Sections() []string { return []string{"sources", "routers", "destinations", "schedules"} }
 
 // Parse validates a YAML configuration and reads the secrets and certificates that it names. It
-// does not use the network. An error names the YAML path of the first problem (RL1). The format is
-// described in docs/reference/relay.md.
+// does not use the network. It stops at the first invalid setting, and the error names the YAML
+// path of that setting (RL1). The format is described in docs/reference/relay.md.
 func Parse(data []byte, opts ParseOptions) (*Config, error) {
 	if opts.Getenv == nil {
 		opts.Getenv = os.Getenv

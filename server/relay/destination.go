@@ -33,8 +33,8 @@ type destinationSpec struct {
 	Protocol    map[string]yaml.Node `yaml:",inline"`
 }
 
-// destination sends each message of a queue to an external system, called the peer. Its metrics
-// have the prefix queuebox_outbox.
+// destination sends each message of a queue to an external system, called the peer. Most of its
+// metrics have the prefix queuebox_outbox.
 type destination struct {
 	stage
 	circuit
@@ -111,8 +111,8 @@ func (d *destination) handle(ctx context.Context, m *storage.Claimed, probe bool
 	}
 	release := broker.Settlement{Action: storage.ActionRelease}
 	if open, wait := d.state(); !probe && (open || wait > 0) || ctx.Err() != nil {
-		// Release the message unsent. Either the circuit opened or the peer sent Retry-After while
-		// the worker was waiting in Claim, or ctx was cancelled before the send could start.
+		// Release the message unsent. While the worker was waiting in Claim, the circuit breaker
+		// opened, the peer sent Retry-After, or ctx was cancelled.
 		return release
 	}
 	if probe && d.skip(m.Message.Ref) {

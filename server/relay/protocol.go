@@ -72,7 +72,7 @@ type SendError struct {
 	// other message for the destination (OB5).
 	RetryAfter time.Duration
 	// Gone reports that the peer no longer exists. The relay pauses the queue and releases the
-	// message, so that the attempt does not count toward its limit.
+	// message, so that the attempt does not count toward the message's attempt limit.
 	Gone bool
 }
 
@@ -83,11 +83,12 @@ func (e *SendError) Unwrap() error { return e.Err }
 
 // Reason codes of the dead letters that the relay creates. A [Rejection] also uses some of them.
 const (
-	// CodeExpressionFailed means that a condition, template or transform could not be evaluated.
+	// CodeExpressionFailed means that an expression, such as a filter or a transform, could not be
+	// evaluated.
 	CodeExpressionFailed = "expression_failed"
 	// CodeInvalidHeader means that an attribute, key or content type cannot be sent as a header.
 	CodeInvalidHeader = "invalid_header"
-	// CodeInvalidAddress means that a template produced an unusable URL, topic or subject.
+	// CodeInvalidAddress means that a template produced an unusable address, such as a URL or topic.
 	CodeInvalidAddress = "invalid_address"
 	// CodeTooLarge means that an outgoing message exceeds a size limit of the peer, or that an
 	// incoming event exceeds a size limit of QueueBox.
@@ -126,10 +127,10 @@ type Event struct {
 	// Cookie.
 	Headers map[string]string
 	// Topic and Key become the message's topic and ordering key, unless the source configures
-	// expressions for them. A CloudEvents type takes precedence over Topic.
+	// expressions for them. If Headers has the CloudEvents attribute "type", it overrides Topic.
 	Topic, Key string
-	// DeliveryID and BrokerID identify the event for deduplication. Unless the source configures an
-	// idempotency key, the relay uses DeliveryID if it is set, then the CloudEvents source and id
-	// attributes if both are present, and otherwise BrokerID (IN5).
+	// DeliveryID and BrokerID identify the event for deduplication. The relay takes the idempotency
+	// key from the first of these that is present: DeliveryID, the pair of CloudEvents attributes
+	// "source" and "id", or BrokerID (IN5). The source's idempotency-key option overrides all three.
 	DeliveryID, BrokerID string
 }

@@ -199,7 +199,7 @@ func (p *queuePlan) checkRetention(name string, s *storage.QueueSettings, exists
 	}
 	needed := duration.Format(p.retention)
 	if parsed, err := duration.Parse(needed); err != nil || parsed != p.retention {
-		needed = p.retention.String() // Format rounded down; suggest the exact value
+		needed = p.retention.String() // duration.Format lost precision, so suggest the exact value
 	}
 	remedy := fmt.Sprintf("set queue-settings.%s to %s", flag, needed)
 	if exists {

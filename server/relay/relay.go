@@ -64,7 +64,7 @@ type Relay struct {
 func New(c *Config, opts Options) (*Relay, error) {
 	r := &Relay{
 		Options: opts, caller: broker.Caller{Principal: auth.Unrestricted("relay")},
-		now: time.Now, //nolint:forbidigo // measures intervals only; never compared with a stored time
+		now: time.Now, //nolint:forbidigo // measures intervals and the offset from the database clock
 	}
 	if c == nil {
 		c = &Config{}
@@ -192,7 +192,7 @@ type runner interface {
 	describe(*StageStatus)
 }
 
-// stage holds what all runners have in common.
+// stage holds the fields that sources, routers, destinations and schedules have in common.
 type stage struct {
 	kind        Kind
 	name, queue string

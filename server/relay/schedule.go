@@ -270,7 +270,8 @@ func (s *schedule) enqueue(ctx context.Context, tick time.Time) (status string, 
 }
 
 // unfinishedKey returns the idempotency key of the newest unfinished message that has the given
-// ordering key, or "" if there is no such message.
+// ordering key, or "" if there is no such message. If that message has no idempotency key,
+// unfinishedKey returns orderingKey.
 func (s *schedule) unfinishedKey(ctx context.Context, orderingKey string) (string, error) {
 	request := broker.ListRequest{Queue: s.queue, Page: broker.Page{Size: 1}, Filter: broker.Filter{
 		OrderingKey: orderingKey, States: []storage.State{storage.StatePending, storage.StateProcessing},

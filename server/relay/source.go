@@ -209,8 +209,8 @@ func (s *Source) Accept(ctx context.Context, e *Event) (Status, error) {
 }
 
 // classify interprets the error from enqueuing one message. It returns StatusDuplicate if the
-// idempotency key is already in use, and a Rejection if the message can never be stored. Both
-// results are empty if err is nil or a retry may succeed.
+// idempotency key belongs to a message with different content. It returns a Rejection if the
+// message can never be stored. Both results are empty if err is nil or a retry may succeed.
 func classify(err error) (Status, *Rejection) {
 	switch reasonOf(err) {
 	case broker.ReasonIdempotencyKeyReused:
@@ -319,7 +319,8 @@ func (s *Source) countStored(p *pending, status Status) {
 }
 
 // rejected returns the message that records an unusable event in the queue "QUEUE.rejected". It
-// truncates and cleans every field, so that the broker cannot refuse this message too.
+// truncates the body and reduces the event's other fields to short, valid UTF-8 text, so that the
+// broker does not refuse this message too.
 func (s *Source) rejected(e *Event, r *Rejection) pending {
 	clean := func(text string) string { return fmt.Sprintf("%.1000s", s.errorText(errors.New(text))) }
 	body := e.Body[:min(int64(len(e.Body)), s.MaxBodyBytes())]
@@ -395,7 +396,8 @@ func (s *Source) scopedKey(key string) string {
 	return s.name + ":" + fit(key, broker.MaxNameBytes-len(s.name)-1)
 }
 
-// fit returns key, or its hash if key is longer than limit bytes or is not printable text.
+// fit returns key unchanged if it is valid UTF-8 of at most limit bytes, without ASCII control
+// characters. Otherwise, it returns a SHA-256 hash of key.
 func fit(key string, limit int) string {
 	if len(key) <= limit && utf8.ValidString(key) && !slices.ContainsFunc([]byte(key), func(b byte) bool { return b < ' ' || b == 0x7f }) {
 		return key
@@ -410,7 +412,7 @@ func traceOf(headers map[string]string) storage.Metadata {
 	if headers["traceparent"] != "" {
 		var w3c propagation.TraceContext
 		w3c.Inject(w3c.Extract(context.Background(), propagation.MapCarrier(headers)), metadata)
-		if len(metadata["tracestate"]) > 512 { // the limit that the W3C specification asks systems to propagate
+		if len(metadata["tracestate"]) > 512 { // W3C Trace Context lets a system limit tracestate to this length
 			delete(metadata, "tracestate")
 		}
 	}

@@ -20,7 +20,7 @@ const (
 	KindSchedule    Kind = "schedule"
 )
 
-// StageStatus describes one stage on this replica.
+// StageStatus describes one stage (a source, router, destination or schedule) on this replica.
 type StageStatus struct {
 	Kind        Kind
 	Name, Queue string

@@ -37,7 +37,7 @@ type handler interface {
 	// handle processes a message and returns what the broker should do with it, such as complete or
 	// retry it. handle must return when ctx ends.
 	handle(ctx context.Context, m *storage.Claimed, probe bool) broker.Settlement
-	// settled is called after the broker has applied a settlement.
+	// settled is called after the broker has recorded the outcome of a message.
 	settled(outcome storage.Outcome)
 }
 
@@ -71,7 +71,8 @@ type job struct {
 	// it fires even if the database is unreachable (K2).
 	expiry *time.Timer
 	done   chan struct{}
-	// The worker's mutex guards settling and lost.
+	// settling means that the worker has begun to report the job's outcome. lost means that the
+	// worker considers the claim lost. worker.mu guards both.
 	settling, lost bool
 }
 
@@ -123,10 +124,10 @@ func (w *worker) claim(ctx context.Context) error {
 	switch {
 	case err != nil:
 		return err
-	case res.Empty == broker.EmptyQueueUnknown: // deleted, or lost in a restore
+	case res.Empty == broker.EmptyQueueUnknown: // the queue was deleted, or lost in a database restore
 		return w.config.queues[w.queue].prepare(ctx, w.relay, w.queue)
 	case res.Empty == broker.EmptyDraining:
-		// While the broker drains, Claim returns at once. Sleep to avoid a busy loop.
+		// While the server is shutting down, Claim returns at once. Sleep to avoid a busy loop.
 		_ = retry.Sleep(ctx, time.Second)
 	}
 	now := res.LeaseClock()
@@ -175,8 +176,8 @@ func (w *worker) start(m *storage.Claimed, remaining time.Duration, probe bool) 
 	return j
 }
 
-// lose interrupts a job whose claim has ended. The worker will not begin to settle the job's
-// message afterward (K3), but a settlement that is already in progress may still succeed.
+// lose interrupts a job whose claim has ended. The worker will not begin to report the job's
+// outcome afterward (K3), but a report that is already in progress may still succeed.
 func (w *worker) lose(j *job) {
 	w.mu.Lock()
 	defer w.mu.Unlock()

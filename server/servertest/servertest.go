@@ -23,9 +23,9 @@ import (
 const AnyPort = "127.0.0.1:0"
 
 // NewClient starts a server on a temporary SQLite database and returns a client for it. The server
-// and the client are closed when the test ends. By default, a failed message is retried within 10
-// ms. The client logs to the test's output, and its request timeout is one minute, which tolerates
-// a busy machine.
+// and the client are closed when the test ends. By default, queues use a retry backoff of at most
+// 10 ms. The client logs to the test's output, and its request timeout is one minute, which
+// tolerates a busy machine.
 func NewClient(tb testing.TB, opts ...queuebox.Option) *queuebox.Client {
 	tb.Helper()
 	config := server.DefaultConfig()

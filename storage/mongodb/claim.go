@@ -185,7 +185,7 @@ func (k *claimer) selectReady(limit int) (selected []*message, end bool, err err
 	return selected, true, nil
 }
 
-// assign leases the selected messages to the batch's calls, in order.
+// assign leases the selected messages to the claim requests in k.p.Calls, in order.
 func (k *claimer) assign(selected []*message) {
 	for i := range k.p.Calls {
 		call, out := &k.p.Calls[i], &k.res.Calls[i]

@@ -163,8 +163,8 @@ func (s *Store) checkSchema(ctx context.Context) ([]storage.Finding, error) {
 	return nil, err
 }
 
-// missingActions returns the actions on the collection that a replica needs and this user lacks. It
-// returns none if the connection is not authenticated.
+// missingActions returns the privilege actions, such as "insert", that QueueBox needs on its
+// collection but the database user lacks. It returns none if the connection is not authenticated.
 func (s *Store) missingActions(ctx context.Context) ([]string, error) {
 	var status struct {
 		AuthInfo struct {

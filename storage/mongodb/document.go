@@ -182,8 +182,9 @@ type mark struct {
 	ReasonCode string         `bson:"reasonCode,omitempty"`
 }
 
-// settlement records how a claim ended (S5). A claim that completed its message has no such record.
-// The key in ID is the message's position followed by the claim token.
+// settlement records how a claim ended, for example with a retry or a revocation (S5). No record is
+// written for a completion or an expired lease. The key in ID is the message's position followed by
+// the claim token.
 type settlement struct {
 	ID    id[[]byte] `bson:"_id"`
 	Queue int64      `bson:"queue"`

@@ -46,8 +46,9 @@ func hasLabel(err error, label string) bool {
 	return ok && labeled.HasErrorLabel(label)
 }
 
-// classify wraps err in a sentinel error of package storage, such as storage.ErrUnavailable. It
-// does not detect that a commit's outcome is unknown; the function [commit] does that.
+// classify converts err to an error that wraps a sentinel of package storage, such as
+// storage.ErrUnavailable. It does not detect that a commit's outcome is unknown; the function
+// [commit] does that.
 func classify(op string, err error) error {
 	if err == nil || core.IsClassified(err) {
 		return err

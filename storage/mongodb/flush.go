@@ -136,7 +136,8 @@ func (t *tx) recount(m *message) {
 	}
 }
 
-// countExpired adds n to q.Requeued or q.Displaced if m left stageLeased because its lease expired.
+// countExpired adds n to q's count of messages that have an expired lease and await redelivery, if
+// m is such a message. The count is q.Requeued for stageReady and q.Displaced for stageParked.
 func (q *queue) countExpired(m *message, n int64) {
 	switch {
 	case m.State != storage.StateProcessing:

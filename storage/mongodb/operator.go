@@ -14,7 +14,8 @@ import (
 )
 
 // withMessage loads a message and calls change on it, in a transaction that locks the message
-// before it commits. If an application's transaction has locked the message, withMessage waits.
+// before committing. If an application's transaction has locked the message, withMessage retries
+// for up to core.LockTimeout.
 func (s *Store) withMessage(ctx context.Context, op string, ref storage.Ref, change func(*tx, *queue, *message)) (last *tx, err error) {
 	err = s.whenUnlocked(ctx, func() error {
 		return s.write(ctx, op, ref.QueueID, func(t *tx, q *queue) error {
@@ -109,7 +110,8 @@ func (s *Store) Redrive(ctx context.Context, p storage.RedriveParams) (storage.B
 	})
 }
 
-// redrive makes a dead message pending and allows it the given number of further attempts.
+// redrive makes a dead or canceled message pending and allows it the given number of further
+// attempts. If attempts is 0, the number is the queue's MaxAttempts setting.
 func (m *message) redrive(q *queue, attempts int32, ready, now time.Time) {
 	if attempts == 0 {
 		attempts = q.Settings.MaxAttempts

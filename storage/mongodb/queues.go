@@ -82,7 +82,8 @@ func (s *Store) ListQueues(ctx context.Context, after string, limit int) ([]stor
 	return core.Map(found, (*queue).public), classify("list queues", err)
 }
 
-// changeQueue runs change on the named queue and returns the queue's settings afterward.
+// changeQueue calls change in a transaction that has locked the named queue, and returns the
+// updated queue.
 func (s *Store) changeQueue(ctx context.Context, op, name string, change func(*tx, *queue) error) (storage.Queue, error) {
 	out, err := s.GetQueue(ctx, name)
 	if err == nil {

@@ -162,8 +162,8 @@ func (q query) deliverable(now time.Time) query {
 	return q.where("at", doc("$not", doc("$lte", now)))
 }
 
-// Now implements storage.Lifecycle. On a sharded cluster it returns the clock of mongos. Writes do
-// not use that clock: they check leases against the clock of the queue's shard.
+// Now implements storage.Lifecycle. On a sharded cluster it returns the clock of mongos.
+// Transactions do not use that clock: they check leases against the clock of the queue's shard.
 func (s *Store) Now(ctx context.Context) (time.Time, error) {
 	var response struct {
 		LocalTime time.Time `bson:"localTime"`
@@ -211,7 +211,7 @@ func (s *Store) readMessages(ctx context.Context, queue int64, refs []storage.Re
 	return byPosition, err
 }
 
-// byQueue groups the indexes of items by queue id.
+// byQueue maps each queue id to the slice indexes of the items that belong to that queue.
 func byQueue[T any](items []T, ref func(T) storage.Ref) map[int64][]int {
 	groups := map[int64][]int{}
 	for i, it := range items {

@@ -195,8 +195,8 @@ func (t *tx) settle(q *queue, m *message, it *storage.Settlement) (storage.Settl
 	}, nil
 }
 
-// record stores how a claim ended. A completion needs no settlement document, because the message
-// itself holds that information.
+// record stores how the claim with the given token ended. A completion needs no settlement
+// document, because the completed message keeps the token and the finish time.
 func (t *tx) record(q *queue, m *message, token storage.Token, rec core.Record) {
 	if m.finished() {
 		m.Action = rec.Action

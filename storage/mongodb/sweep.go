@@ -96,9 +96,8 @@ func (s *Store) sweep(ctx context.Context, id int64, refs []storage.Ref, res *st
 }
 
 // discard deletes messages of a deleted queue, and sets *progress if it deleted any. Sweep and
-// other maintenance jobs fetch a limited batch of messages from all queues at once. Without
-// discard, these messages could fill every batch and delay other queues until ClearDeleted removed
-// them.
+// Finish fetch a limited batch of messages from all queues at once. Without discard, a deleted
+// queue's messages could fill every batch and delay the other queues until ClearDeleted ran.
 func (s *Store) discard(ctx context.Context, queue int64, refs []storage.Ref, progress *bool) error {
 	var ids []id[int64]
 	err := s.transact(ctx, "discard messages", []int64{queue}, func(t *tx) error {

@@ -49,20 +49,22 @@ type tx struct {
 	// messages holds the loaded and the new messages, and order lists them as they were added.
 	messages map[id[int64]]*message
 	order    []*message
-	// locked holds the messages that an earlier attempt found locked by an application's transaction.
+	// locked holds the messages that an application's transaction has locked. It is filled after a
+	// write conflict and is shared by all attempts at this transaction.
 	locked map[id[int64]]bool
 	// written lists the existing messages that this attempt has tried to write.
 	written []id[int64]
 
-	// checks lists unchanged messages that flush must lock. writes holds other pending writes.
+	// checks lists messages that flush must lock without changing them, in order to detect a
+	// concurrent write. writes holds additional writes for flush to send.
 	checks []*message
 	writes []mongo.WriteModel
 	// keys holds the ordering keys for which flush must choose the next message to deliver. ready
-	// lists the queues in which an ordering key's next message became deliverable.
+	// lists the queues in which a message became deliverable, such as an ordering key's next message.
 	keys  map[core.Key]bool
 	ready []int64
-	// delayed lists the ordering keys for which an older message should now be delivered first, but
-	// an application's transaction has locked the message that is currently first.
+	// delayed lists the ordering keys whose next message to deliver should be replaced by an older
+	// one. The replacement must wait, because an application's transaction has locked the current one.
 	delayed []string
 	// repairs holds the ordering keys for which SweepKeys is choosing the next message to deliver.
 	// When it succeeds for a key, it deletes the key's [repair] document.
@@ -144,7 +146,7 @@ func (s *Store) run(ctx context.Context, t *tx, queues []int64, fn func(*tx) err
 		return err
 	}
 	defer func() {
-		// This rolls back an open transaction, which would otherwise keep its locks for a minute.
+		// EndSession rolls back an open transaction, which would otherwise keep its locks for a minute.
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), core.LockTimeout)
 		defer cancel()
 		session.EndSession(ctx)
@@ -305,18 +307,18 @@ func (t *tx) fence(m *message) bool {
 type step int
 
 const (
-	take step = iota // the document leaves the span; continue
-	pass             // the document stays; continue
-	stop             // the document stays; stop
+	take step = iota // the document leaves the scanned index range; continue
+	pass             // the document stays in the scanned index range; continue
+	stop             // the document stays in the scanned index range; end the scan
 )
 
-// scan calls visit, in order, for the documents that the [span] e covers, and reports whether it
-// reached the last one. Its first query reads q.limit documents, and each later query reads twice
-// as many as the one before.
+// scan calls visit, in order, for the documents that the [span] e covers. The result end is false
+// if visit returned stop. The first query reads up to q.limit documents, and the limit doubles for
+// each later query.
 //
-// If e covers a single rank (e.First equals e.Last), the documents are sorted by due time alone. In
-// that case scan advances the start time e.From for as long as visit returns take, so that later
-// scans skip the index entries of removed documents.
+// If e.First equals e.Last, as in a span of one priority, the documents are sorted by due time
+// alone. In that case scan advances the start time e.From for as long as visit returns take, so
+// that later scans skip the index entries of removed documents.
 func scan[T any](t *tx, e *span, q query, due func(*T) time.Time, visit func(*T) step) (end bool, err error) {
 	advance, last := e.First == e.Last, take
 	for ; int64(q.skip) < e.Count; q.skip, q.limit = q.skip+q.limit, 2*q.limit {

@@ -44,7 +44,8 @@ func CheckURL(text string) error {
 	return err
 }
 
-// parseURL avoids url.Parse, which rejects a list of hosts.
+// parseURL validates a connection string. It splits the string itself, because url.Parse can reject
+// a comma-separated list of hosts.
 func parseURL(text string) (a address, err error) {
 	_, rest, _ := strings.Cut(text, "://")
 	rest, rawQuery, _ := strings.Cut(rest, "?")

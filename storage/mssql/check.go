@@ -22,8 +22,8 @@ type serverInfo struct {
 	options       int // @@OPTIONS
 }
 
-// EngineEdition values of Azure SQL. These editions always have the latest features, whatever
-// ProductVersion they report.
+// EngineEdition values of Azure SQL and Microsoft Fabric. These editions always have the latest
+// features, whatever ProductVersion they report.
 const (
 	editionAzureDatabase = 5
 	editionAzureManaged  = 8

@@ -24,8 +24,7 @@ const (
 // session occupies a SQL Server worker thread.
 const appLockTimeout = time.Second
 
-// lockError holds a failure code from sp_getapplock or sp_releaseapplock. Code -999 means an invalid
-// call.
+// lockError holds a failure code from sp_getapplock. Code -999 means an invalid call.
 type lockError struct {
 	procedure string
 	code      int

@@ -44,13 +44,13 @@ const (
 	errNoTable     = 208
 	errNoProcedure = 2812
 
-	errDenied         = 229 // on an object
+	errDenied         = 229 // permission denied on an object, such as a table
 	errDeniedColumn   = 230
 	errDeniedDatabase = 262
 	errNoAccess       = 916
 
 	errNoDatabase      = 4060 // also returned if the login has no access
-	errUsingDefault    = 4063 // like 4060, but the login's default database is accessible
+	errUsingDefault    = 4063 // like errNoDatabase, but the login's default database is accessible
 	errNoDefault       = 4064 // the login's default database cannot be opened
 	errLoginFailed     = 18456
 	errLoginUntrusted  = 18452

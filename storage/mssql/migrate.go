@@ -30,8 +30,8 @@ func loadSchema(name sqlfile.Schema) (*schema.Schema, error) {
 	})
 }
 
-// migrateSession holds the SET options for a migration's session. Other statements get their
-// options from the compile function, which migrations do not use.
+// migrateSession holds the SET options for a migration's session. The session needs them
+// because migration statements run without the [settings] prefix that other statements have.
 const migrateSession = "SET XACT_ABORT ON; SET LOCK_TIMEOUT 500;"
 
 // Migrate updates the schema of an existing database and returns the old and new versions. It

@@ -11,16 +11,16 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/sqlengine"
 )
 
-// procedure is the system procedure that runs every statement. This package calls it explicitly in
-// order to declare fixed parameter types. If the driver made the call, it would declare each string
-// parameter with the length of its value, and SQL Server would cache a separate plan for each
-// length.
+// procedure is the system procedure that runs the store's statements. This package calls it
+// explicitly in order to declare fixed parameter types. If the driver made the call, it would
+// declare each string parameter with the length of its value, and SQL Server would cache a separate
+// plan for each length.
 const procedure = "sp_executesql"
 
-// settings holds the SET options that are prepended to every statement. XACT_ABORT rolls back the
-// transaction on any run-time error or cancellation. It also avoids a driver hang on result sets
-// that follow an error (microsoft/go-mssqldb#407). Setting these options separately would cost a
-// round trip per operation, because the pool resets a session each time it is reused.
+// settings holds the SET options that start the text of each sp_executesql call. XACT_ABORT rolls
+// back the transaction on any run-time error or cancellation. It also avoids a driver hang on
+// result sets that follow an error (microsoft/go-mssqldb#407). Setting these options separately
+// would cost a round trip per operation, because the pool resets a session each time it is reused.
 const settings = "SET NOCOUNT, XACT_ABORT ON; SET LOCK_TIMEOUT 2000;\n"
 
 // variable captures the name of a T-SQL variable or parameter (@name). It also matches strings,

@@ -89,8 +89,9 @@ func errorNumber(err error) int {
 type classifier struct{}
 
 // RolledBack reports whether err proves that the transaction did not commit. That is the case for a
-// transaction conflict, a lock timeout, a server that is read-only or out of space, and a COMMIT
-// that was never sent. Any other error could have occurred after the commit (D8).
+// transaction conflict, a lock timeout, a changed table definition, a server that is read-only or
+// out of space, and a COMMIT that was never sent. Any other error could have occurred after the
+// commit (D8).
 func (classifier) RolledBack(err error) bool {
 	switch errorNumber(err) {
 	case errDeadlock, errRecordChanged, errLockWaitTimeout, errHookRolledBack, errReadOnlyOption, errReadOnlyMode, errReadOnlyTransaction,

@@ -16,13 +16,13 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/sqlengine"
 )
 
-// sessionSettings overrides every server default that could affect the store (D1). The less obvious
+// sessionSettings overrides server defaults that could affect the store (D1). The less obvious
 // settings are:
 //   - sql_mode makes the server reject values that do not fit, instead of truncating them.
 //   - auto_increment_* makes the ids of a multi-row INSERT consecutive.
 //   - default_storage_engine makes versionTable crash-safe. The migration library creates that
 //     table without naming an engine.
-//   - The statement time limits are off because every call has a context deadline.
+//   - The statement time limits are off because callers use context deadlines instead.
 //   - wait_timeout and idle_transaction_timeout make the server close an idle session, which
 //     releases the locks of a QueueBox replica that has become unreachable.
 const sessionSettings = `SET NAMES utf8mb4, autocommit = 1, completion_type = 'NO_CHAIN',
@@ -162,7 +162,9 @@ func begin(_ context.Context, conn *sql.Conn) (sqlengine.Transaction, error) {
 	return &transaction{Conn: conn}, nil
 }
 
-// start prepends startTransaction to the first query, or runs it separately if that query is large.
+// start returns the text to send for query. For the transaction's first query, it prepends START
+// TRANSACTION. If that query's arguments exceed maxWithStart, it sends START TRANSACTION separately
+// instead.
 func (t *transaction) start(ctx context.Context, query string, args []any) (string, error) {
 	if t.begun {
 		return query, nil

@@ -14,7 +14,7 @@ import (
 
 // Values of the "result" label.
 const (
-	resultUnavailable = "unavailable" // nothing changed
+	resultUnavailable = "unavailable" // the store was unavailable, and the call had no effect
 	resultUnknown     = "unknown"     // the commit may have succeeded
 	resultError       = "error"       // any other failure, such as a bug or an unsupported schema
 )
@@ -23,8 +23,9 @@ const (
 // of them because each one adds a time series for every method.
 func LatencyBuckets() []float64 { return []float64{.001, .005, .025, .1, 1, 5} }
 
-// New returns a Store that records the duration of each call to next and counts failed calls. It
-// registers its metrics with reg. Arguments, results and errors pass through unchanged.
+// New returns a Store that records the duration of each call to next and counts failed calls. Calls
+// to Listen are not measured. New registers its metrics with reg. Arguments, results and errors
+// pass through unchanged.
 func New(next storage.Store, reg prometheus.Registerer) (storage.Store, error) {
 	seconds := prometheus.NewHistogramVec(prometheus.HistogramOpts{
 		Name: "queuebox_storage_seconds", Help: "Duration of storage calls, by method.", Buckets: LatencyBuckets(),

@@ -62,7 +62,7 @@ type claimRows struct {
 	now    time.Time
 	picked int64 // number of ready messages selected as candidates, excluding those counted in due
 	due    int64 // number of delayed messages that became ready
-	open   bool  // the queue is not paused
+	open   bool  // the statement was allowed to lease messages; false if, for example, the queue is paused
 	next   time.Time
 	// missing is set if the queue does not exist.
 	missing bool
@@ -262,9 +262,9 @@ func (s *Store) replayOrClaim(ctx context.Context, p storage.ClaimParams, i int,
 	return fmt.Errorf("postgres: claim: %w: concurrent calls are using the same claim id; retry", storage.ErrUnavailable)
 }
 
-// claimOnce claims messages for the claim calls whose indexes are in todo, without retrying if a
-// claim id is a duplicate. It also returns the indexes of the calls whose claim id is already in
-// the claim_call table. That list is valid even if err is not nil.
+// claimOnce claims messages for the Claim requests in p.Calls whose indexes are in todo. It does
+// not retry if a claim id is a duplicate. It also returns the indexes of the requests whose claim
+// id is already in the claim_call table. That list is valid even if err is not nil.
 func (s *Store) claimOnce(ctx context.Context, p storage.ClaimParams, todo []int) (out claimRows, known []int, err error) {
 	var requeued []int64
 	for round := 0; ; round++ {
@@ -392,8 +392,8 @@ func newTokens(n int) [][16]byte {
 	return tokens
 }
 
-// truncate reduces the number of messages requested to at most n. The last claim calls in the batch
-// lose their share first.
+// truncate reduces the number of messages requested to at most n. It reduces the last Claim request
+// in the batch first.
 func (b *claimRequest) truncate(n int) {
 	if n < len(b.callOf) {
 		b.callOf, b.tokens = b.callOf[:n], b.tokens[:n]
@@ -401,7 +401,7 @@ func (b *claimRequest) truncate(n int) {
 }
 
 // findCalls returns the step, if one is needed, that looks up the batch's claim ids. The step sets
-// *known to the indexes of the claim calls whose id is already recorded.
+// *known to the indexes in p.Calls of the requests whose claim id is already recorded.
 func (s *Store) findCalls(p storage.ClaimParams, b *claimRequest, known *[]int) []step {
 	if len(b.claimIDs) == 0 {
 		return nil

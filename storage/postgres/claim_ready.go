@@ -92,8 +92,8 @@ func (gs *claimGroups) do(c *readyClaim, run func(...*readyClaim) error) error {
 	return g.err
 }
 
-// claimReady tries the fast claim statement, claim_ready.sql. If served is false, nothing was leased
-// and the caller must run the general statement, claim.sql.
+// claimReady tries the fast claim statement, claim_ready.sql. If served is false and err is nil,
+// nothing was leased and the caller must run the general statement, claim.sql.
 func (s *Store) claimReady(ctx context.Context, p storage.ClaimParams, b *claimRequest) (out claimRows, served bool, err error) {
 	c := &readyClaim{params: p, request: b}
 	run := func(claims ...*readyClaim) error { return s.runReady(ctx, claims) }
@@ -195,8 +195,8 @@ func (b *claimRequest) append(o *claimRequest) {
 	g.from, g.position = append(g.from, o.segments.from...), append(g.position, o.segments.position...)
 }
 
-// suitsFastPath is called on a result of the general statement, claim.sql. It reports whether the
-// fast statement, claim_ready.sql, could have produced the same result.
+// suitsFastPath reports whether the queue's next claim should try the fast statement,
+// claim_ready.sql. The receiver is a result of the general statement, claim.sql.
 func (c *claimRows) suitsFastPath() bool {
 	return c.open && c.due == 0 && c.picked == int64(len(c.rows))
 }

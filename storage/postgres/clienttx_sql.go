@@ -7,7 +7,9 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/sqlfile"
 )
 
-// clientStatements holds the server's and the application's SQL for client transactions (E12).
+// clientStatements holds the SQL for client transactions (E12). Applications run some of these
+// statements in their own transactions. QueueBox runs the others to process the rows that those
+// transactions commit.
 type clientStatements struct {
 	ingestScan, ingestUnkeyed, ingestLock, ingestKeyed, ingestReject, markScan, markLock, finish string
 	enqueue, complete, retry, deadLetter, outcome, notify, take, lock, unlock                    string

@@ -81,7 +81,7 @@ func (s *Store) ClearDeleted(ctx context.Context, limit int) (bool, error) {
 	})
 }
 
-// forgetQueue frees the memory that the store keeps for a queue.
+// forgetQueue removes a deleted queue from the store's in-memory sets of queue ids.
 func (s *Store) forgetQueue(id int64) {
 	s.limited.set(id, false)
 	s.skipFastPath.set(id, false)

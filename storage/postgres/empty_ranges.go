@@ -151,7 +151,7 @@ func (s *emptyRanges) toScan(last storage.Ref) []indexRange {
 }
 
 // recordTimeout is called when a sweep query times out. It reduces the number of positions that
-// each later query scans.
+// later queries scan in the last index range that toScan returns.
 func (s *emptyRanges) recordTimeout() {
 	s.mu.Lock()
 	defer s.mu.Unlock()

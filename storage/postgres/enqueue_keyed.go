@@ -13,8 +13,8 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
-// keyTries is the maximum number of attempts of a transaction that uses idempotency keys. The
-// transaction restarts if retention cleanup deletes one of those keys while it runs.
+// keyTries is how many times retryKeyed runs a transaction if, on each run, retention cleanup
+// concurrently deletes one of the transaction's idempotency keys.
 const keyTries = 3
 
 // briefLockTimeout limits how long a transaction that has locked ordering keys waits for an

@@ -88,17 +88,18 @@ func connectionLimit(err error) bool {
 	return errors.Is(err, errPoolerFull)
 }
 
-// poolerLimit matches the names of PgBouncer's connection limits.
+// poolerLimit matches the setting names that PgBouncer cites in an error when it has too many
+// clients or no free database session.
 var poolerLimit = regexp.MustCompile(`max_\w*client_conn|query_wait_timeout`)
 
-// connectError marks an error that happened before anything was sent.
+// connectError marks an error that occurred before any of the operation's statements were sent.
 type connectError struct{ err error }
 
 func (e *connectError) Error() string { return e.err.Error() }
 func (e *connectError) Unwrap() error { return e.err }
 
-// classify wraps a driver error in the matching storage sentinel error. Set write if the operation
-// could have modified data.
+// classify wraps a driver error in the matching storage sentinel error, if there is one. Set write
+// if the operation could have modified data.
 func classify(op string, err error, write bool) error {
 	if err == nil {
 		return nil
@@ -152,8 +153,8 @@ func classify(op string, err error, write bool) error {
 	return wrap(storage.ErrRefused)
 }
 
-// redact removes the user and database names from connection errors, and the detail field, which
-// can contain row values, from server errors.
+// redact removes sensitive text from err. It drops the user and database names that pgx adds to a
+// connection error. It also drops a server error's detail field, which can contain row values.
 func redact(err error) error {
 	_, connecting := errors.AsType[*pgconn.ConnectError](err)
 	if errors.Is(err, context.DeadlineExceeded) && !connecting {

@@ -75,9 +75,9 @@ func reportsReadOnly(conn *pgconn.PgConn) bool {
 // notReplicated is the key in a connection's CustomData that noteWarning sets.
 const notReplicated = "not replicated"
 
-// noteWarning records that a commit was cancelled while it waited for a synchronous standby.
-// PostgreSQL then reports success with a warning, although a failover could lose the transaction.
-// The warning has no SQLSTATE of its own, so it is identified by its source function in syncrep.c.
+// noteWarning records that a commit's wait for a synchronous standby was cancelled. PostgreSQL then
+// reports a successful commit with a warning, although a failover could lose the transaction. The
+// warning has no SQLSTATE of its own, so it is identified by its source function in syncrep.c.
 func noteWarning(conn *pgconn.PgConn, n *pgconn.Notice) {
 	if n.Routine == "SyncRepWaitForLSN" {
 		conn.CustomData()[notReplicated] = true

@@ -39,8 +39,9 @@ type ingester struct {
 	deferred map[core.Key]bool
 }
 
-// Ingest implements storage.ClientTx. It scans without locking, then ingests the rows in small
-// transactions. A row that the database rejects is marked as refused so that it blocks no others.
+// Ingest implements storage.ClientTx. It scans the "incoming" table without locking, then enqueues
+// the rows in small transactions. If the database rejects a row's values, Ingest marks the row as
+// refused so that it does not block other rows.
 func (s *Store) Ingest(ctx context.Context, p storage.IngestParams) (storage.IngestResult, error) {
 	before := s.generation.Load()
 	rows, out, err := s.scanIncoming(ctx, int64(max(p.Limit, 1)))

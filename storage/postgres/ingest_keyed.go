@@ -28,8 +28,8 @@ type lockedRow struct {
 	message storage.NewMessage // only QueueID, OrderingKey, IdempotencyKey and ContentHash are set
 }
 
-// ingestKeyed enqueues the messages that client transactions wrote to the "incoming" table with
-// ordering or idempotency keys.
+// ingestKeyed enqueues a batch of rows from the "incoming" table, to which client transactions write
+// messages. Each row has an ordering key, an idempotency key or both.
 func (s *Store) ingestKeyed(ctx context.Context, batch []incoming, out *storage.IngestResult) error {
 	return retryKeyed(ctx, "ingest", false, 0, func(storage.LockWait) (bool, error) { return s.ingestKeyedOnce(ctx, batch, out) })
 }

@@ -95,7 +95,7 @@ func (s *Store) Notify(ctx context.Context, n storage.Notice) error {
 	return nil
 }
 
-// payloads encodes a notice in as few NOTIFY payloads as possible.
+// payloads encodes a notice as NOTIFY payloads of at most maxNotify bytes each.
 func payloads(n storage.Notice) []string {
 	var out []string
 	var b strings.Builder
@@ -179,8 +179,8 @@ func parseQueueReady(entry string) (storage.QueueReady, bool) {
 	return q, true
 }
 
-// Listen implements storage.Notifier. It uses a dedicated connection. The channel has the same name
-// as the schema.
+// Listen implements storage.Notifier. It uses a dedicated connection. The LISTEN channel has the
+// same name as the store's schema.
 func (s *Store) Listen(ctx context.Context, onNotice func(storage.Notice), up func(bool)) error {
 	if !s.caps.Notifications {
 		return errListenPooled

@@ -39,8 +39,8 @@ func (s *Store) beforeWrite(ctx context.Context, conn *pgxpool.Conn) error {
 }
 
 // readGeneration checks whether the database that conn leads to may have been restored or failed
-// over since the last check. If so, it repairs the sequences and discards the cached scan
-// positions. The store's writes fail until that repair succeeds.
+// over since the last check. If so, it advances the sequences past the ids in use and forgets which
+// index ranges were empty. The store's writes fail until the sequences have been repaired.
 func (s *Store) readGeneration(ctx context.Context, conn *pgxpool.Conn) error {
 	run := func(steps ...step) error {
 		if s.pooled.Load() {

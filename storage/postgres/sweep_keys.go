@@ -27,7 +27,8 @@ const (
 )
 
 // SweepKeys implements storage.Maintenance. It scans a batch of ordering keys without locking, then
-// locks only the keys that are unused or need a new head (the key's one claimable message).
+// locks the keys that it must delete or repair. A key needs repair if the wrong message is
+// claimable, or if its messages are blocked without cause.
 func (s *Store) SweepKeys(ctx context.Context, p storage.SweepKeysParams) (storage.SweepKeysResult, error) {
 	return s.sweepKeysAt(ctx, p, time.Now()) //nolint:forbidigo // Only schedules local work; never compared with database time.
 }
@@ -76,8 +77,8 @@ type keysPage struct {
 	now          time.Time
 	queues       []int64
 	next         int64
-	idle, repair []int64 // ids of unused keys, and of keys with no or the wrong claimable message
-	transaction  int64   // next transaction id
+	idle, repair []int64 // ids of the unused keys to delete, and of the keys to pass to promote.sql
+	transaction  int64   // the database's next transaction id at the time of the scan
 
 	took   time.Duration
 	newest int64

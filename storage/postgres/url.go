@@ -38,7 +38,8 @@ func CheckURL(raw string) error {
 	return err
 }
 
-// parseURL extracts the schema and pooler parameters and passes the rest of the URL to pgx.
+// parseURL validates a URL and converts it to a pgx configuration. It handles the schema and pooler
+// parameters itself, so that pgx does not send them to PostgreSQL.
 func parseURL(raw string) (target, error) {
 	u, err := url.Parse(raw)
 	if err != nil || (u.Scheme != "postgres" && u.Scheme != "postgresql") {
@@ -109,7 +110,8 @@ func checkParameters(query url.Values) error {
 // optionSetting matches "-c name=value" and "--name=value" in the options parameter.
 var optionSetting = regexp.MustCompile(`(?:-c|--)[\s+]*([\w.-]+)=(\S*)`)
 
-// checkSettings rejects the PostgreSQL settings that would have no effect.
+// checkSettings rejects PostgreSQL settings that QueueBox would override, and a search path that
+// differs from QueueBox's schema.
 func checkSettings(settings map[string]string, schema sqlfile.Schema) error {
 	all := maps.Clone(settings)
 	for _, option := range optionSetting.FindAllStringSubmatch(settings["options"], -1) {

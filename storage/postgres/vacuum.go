@@ -33,7 +33,7 @@ const (
 	// removing rows. It does so at most once per vacuumWarnInterval.
 	oldSnapshotAge     = 30 * time.Second
 	vacuumWarnInterval = time.Minute
-	// vacuumTimeout cancels a long VACUUM and leaves the table to autovacuum.
+	// vacuumTimeout is how long a VACUUM may run before the store cancels it.
 	vacuumTimeout = 2 * time.Minute
 )
 
@@ -49,7 +49,7 @@ type vacuumer struct {
 	ineffective map[string]int       // consecutive vacuums that removed few rows
 
 	// The next three fields prevent repeated log messages.
-	denied  bool      // the database role may not vacuum the tables
+	denied  bool      // the database role is not allowed to vacuum the tables
 	failing bool      // the last VACUUM failed
 	warned  time.Time // time of the last warning about an old transaction
 

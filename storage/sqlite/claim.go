@@ -418,7 +418,7 @@ func endOfRun(messages []storage.Claimed, from int) int {
 	return to
 }
 
-// nextReady sets NextReady to the earliest ready time of any delayed message.
+// nextReady sets k.res.NextReady to the earliest ready time of the queue's delayed messages.
 func (k *claimTx) nextReady(ctx context.Context) error {
 	return k.c.each(ctx, qClaimNextReady, args(k.p.QueueID), func(rows *row) error {
 		var ms int64

@@ -15,7 +15,7 @@ import (
 )
 
 // Diagnose examines the database without changing it (D21). It also accepts a database that Open
-// would refuse. It returns an error only if c is invalid.
+// would refuse. Problems with the database are returned as findings, not as an error.
 func Diagnose(ctx context.Context, c Config) ([]storage.Finding, error) {
 	c, err := c.withDefaults()
 	if err != nil {

@@ -102,7 +102,8 @@ func (c *session) insertRows(ctx context.Context, rows []enqueueRow) error {
 	return err
 }
 
-// The number of parameters that insertRows binds per statement and, at most, per row.
+// insertRows binds sharedColumns parameters once per statement, plus at most perRowColumns
+// parameters for each row.
 const (
 	sharedColumns = 9
 	perRowColumns = 7

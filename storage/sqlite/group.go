@@ -25,7 +25,7 @@ const (
 // writeFunc runs inside the writer's transaction, under the write lock.
 //
 // txCtx cannot be cancelled, so the driver need not start a goroutine for each statement to watch
-// for cancellation. Long statements and loops should check the caller's context instead.
+// for cancellation. A writeFunc with a long loop should check the caller's context instead.
 type writeFunc func(txCtx context.Context, c *session) (txAction, error)
 
 // writer serializes a store's writes and commits them in groups. Writes that arrive during a commit
@@ -402,9 +402,9 @@ func (g *group) end(ctx context.Context) {
 }
 
 // outcome returns the error for k's caller. The argument end is the error that ended the shared
-// transaction, or nil if there was none. After a failed COMMIT, crash recovery may still find the
-// transaction in the WAL, so a caller that wrote gets ErrOutcomeUnknown (D8). A caller that only
-// read gets ErrUnavailable, because it may have seen data that was never committed.
+// transaction, or nil if there was none. If end is ErrOutcomeUnknown, only callers that wrote
+// receive that error (D8). A caller that only read gets ErrUnavailable, because it may have seen
+// data that was never committed.
 func (k *call) outcome(end error) error {
 	switch {
 	case end == nil, k.err != nil && !k.sawData():

@@ -123,9 +123,9 @@ func (c *session) promote(ctx context.Context, keyIDs []int64) ([]int64, error) 
 	return c.updateHeads(ctx, states)
 }
 
-// updateHeads makes the oldest eligible message of each ordering key its head, the one message that
-// can be claimed. A head that is replaced goes back to waiting. updateHeads also clears obsolete
-// blocked_by values (see [keyState.stale]).
+// updateHeads gives an ordering key a new head (its one claimable message) whenever [keyState.next]
+// calls for one. A head that is replaced goes back to waiting. updateHeads also clears obsolete
+// blocked_by values (see [keyState.stale]). It returns the ids of the queues with a new head.
 func (c *session) updateHeads(ctx context.Context, states []keyState) ([]int64, error) {
 	var unblock, park, heads []int64
 	var ready []int64

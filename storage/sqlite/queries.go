@@ -12,9 +12,9 @@ import (
 //go:embed queries
 var queryFiles embed.FS
 
-// clockExpr is the database clock in Unix milliseconds. SQLite reads the clock once per statement,
-// so all rows see the same time. The value is rounded before the cast because fractional seconds
-// are inexact in floating point.
+// clockExpr is the database clock in Unix milliseconds. An INSERT, UPDATE or DELETE reads the clock
+// once, so it uses the same time for all rows. The value is rounded before the cast because
+// fractional seconds are inexact in floating point.
 const clockExpr = "CAST(round(unixepoch('subsec') * 1000) AS INTEGER)"
 
 // query identifies a statement. It is usually the name of a file in queries/, without the .sql

@@ -9,12 +9,13 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
-// Limits for one maintenance transaction. Bytes are limited as well as rows because a 1 MiB payload
-// costs as much as a thousand small ones.
+// Limits for one transaction of Sweep or Retain. Retain limits payload bytes as well as rows,
+// because deleting a 1 MiB payload costs as much as deleting a thousand small ones.
 const (
 	maintenanceRows  = 100
 	maintenanceBytes = 4 << 20
-	// retainRows replaces maintenanceRows for retention, because deleting a row is cheap.
+	// retainRows is the row limit for Retain. It is higher than Sweep's limit, maintenanceRows,
+	// because deleting a row is cheap.
 	retainRows = 500
 )
 

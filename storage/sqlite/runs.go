@@ -40,7 +40,8 @@ type run struct {
 const minRun = 4
 
 // runsOf splits ids into contiguous runs, which are common because messages enqueued together
-// tend to be completed together. If the runs are too short, it returns a single non-contiguous run.
+// tend to be completed together. If there are several runs and their average length is below
+// minRun, it returns all of ids as one run with contiguous set to false.
 func runsOf(ids []int64) []run {
 	if len(ids) == 0 {
 		return nil

@@ -202,8 +202,8 @@ func (c Config) dsn(readOnly bool) string {
 	}
 	if v.file == 0 {
 		// auto_vacuum must be set before the first write to the file, and setting journal_mode is
-		// such a write. Appending it here is safe, because the driver sorts these two pragmas
-		// alphabetically before it runs them.
+		// such a write. The driver runs these two pragmas in alphabetical order, so auto_vacuum runs
+		// first even though it comes later in the list.
 		pragmas = append(pragmas, "auto_vacuum(INCREMENTAL)")
 	}
 	if readOnly {

@@ -47,7 +47,7 @@ func blob(b []byte) []byte {
 	return b
 }
 
-// nullBlob binds an empty slice as NULL.
+// nullBlob returns b, or nil (SQL NULL) if b is empty.
 func nullBlob(b []byte) any {
 	if len(b) == 0 {
 		return nil

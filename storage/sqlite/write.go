@@ -25,7 +25,8 @@ const (
 )
 
 // write runs fn under the write lock, in a transaction that other calls may share. If fn fails or
-// returns rollback, only its own changes are undone. op prefixes any error.
+// returns rollback, its changes are undone. The other calls keep their changes, unless the failure
+// aborts the whole transaction. op prefixes any error.
 func (s *Store) write(ctx context.Context, op string, fn writeFunc) error {
 	return s.submit(op, &call{ctx: ctx, fn: fn, result: make(chan error, 1)}) //nolint:contextcheck // the writer outlives any one caller
 }

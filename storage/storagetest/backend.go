@@ -1,4 +1,4 @@
-// Package storagetest is the conformance suite for [storage.Store] implementations. Test names
+// Package storagetest is the conformance suite for [storage.Store] implementations. Most test names
 // start with the ids of the rules in docs/reference/contract.md that they check.
 //
 // A complete backend calls [Run]. A new backend can implement and pass one interface at a time, in
@@ -68,8 +68,8 @@ type Instance struct {
 	// Disconnect terminates all of the stores' connections, as a database restart would. Optional.
 	Disconnect func(t *testing.T)
 	// Indexed is true if the backend finds leased, expired and parked messages through indexes, so
-	// that Sweep and queue sampling read no other messages. (A parked message is one that waits
-	// behind another with the same ordering key.) Such a backend stores no row per ordering key.
+	// that Sweep and SampleQueue need not scan the queue for them. (A parked message waits behind
+	// another with the same ordering key.) Such a backend stores no row per ordering key.
 	Indexed bool
 }
 

@@ -10,7 +10,7 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// cancelTests covers Cancel in every message state (S14, R6).
+// cancelTests covers Cancel on pending, claimed and finished messages (S14, R6).
 func cancelTests() []testCase {
 	tests := []testCase{
 		{name: "S14_pending_message", clocks: bothClocks, run: cancelPending},

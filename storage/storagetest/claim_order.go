@@ -10,7 +10,8 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// claimOrderTests checks that claims are ordered by priority, ready time and position (C9).
+// claimOrderTests checks that messages are claimed by priority, then by ready time, and then in
+// enqueue order (C9).
 func claimOrderTests() []testCase {
 	return []testCase{
 		{name: "C9_higher_priority_first", clocks: bothClocks, run: orderPriority},
@@ -49,7 +50,8 @@ func orderReadyTime(t *testing.T, e *env) {
 }
 
 func orderPosition(t *testing.T, e *env) {
-	// Messages in one batch share a ready time, so position determines their order.
+	// The messages in this batch have the same ready time, so they are claimed in order of
+	// Ref.Position.
 	refs := e.enqueueN(t, 50)
 	for i := 1; i < len(refs); i++ {
 		require.Greater(t, refs[i].Position, refs[i-1].Position, "positions must increase within a batch")

@@ -43,7 +43,8 @@ func clientTxTests() []testCase {
 	}
 }
 
-// clientTxIsolationTests repeats the settlement tests at each isolation level.
+// clientTxIsolationTests returns the tests that settle messages in client transactions at each
+// isolation level.
 func clientTxIsolationTests() []testCase {
 	var tests []testCase
 	for _, level := range []string{"READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE", "SNAPSHOT", "IMMEDIATE"} {
@@ -169,8 +170,8 @@ func (e *env) commitEnqueue(t *testing.T, ms ...storage.NewMessage) {
 	require.NoError(t, s.Commit())
 }
 
-// ingest calls Ingest until every row that client transactions enqueued has been processed, and
-// returns the totals.
+// ingest calls Ingest until it reports no more work, and returns the totals. Ingest turns the rows
+// that client transactions enqueued into messages.
 func (e *env) ingest(t *testing.T) (sum storage.IngestResult) {
 	t.Helper()
 	for {
@@ -189,8 +190,9 @@ func (e *env) ingest(t *testing.T) (sum storage.IngestResult) {
 	}
 }
 
-// finishMarks calls Finish until it has applied every settlement that client transactions recorded,
-// and returns the combined results. The Finished field lists only the test queue's messages.
+// finishMarks calls Finish until it reports no more work. Finish applies the settlements that
+// client transactions recorded. In the combined result, Finished lists only the test queue's
+// messages.
 func (e *env) finishMarks(t *testing.T) (sum storage.FinishResult) {
 	t.Helper()
 	for {

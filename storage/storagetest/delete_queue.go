@@ -110,8 +110,8 @@ func deleteForced(t *testing.T, e *env) {
 	successor.claimExactly(t, kept)
 }
 
-// deleteDuringEnqueue races Enqueue with the deletion of its queue. Exactly one of them must
-// succeed.
+// deleteDuringEnqueue races Enqueue with the deletion of its queue. Unless a lock wait times out,
+// exactly one of the two calls must succeed.
 func deleteDuringEnqueue(t *testing.T, e *env) {
 	replica := e.in.OpenReplica(t)
 	for i, timeouts := 0, 0; i < 30+timeouts; i++ {

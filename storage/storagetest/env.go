@@ -46,8 +46,9 @@ func newFixture(t *testing.T, b Backend, testClock bool) *fixture {
 	f.tick = f.caps.ClockTick
 	if testClock {
 		require.NotNil(t, in.SetClock, "Instance.SetClock is required with testClock")
-		// Start hours away from the host clock to expose any use of host time (C5). Use whole
-		// milliseconds, which every backend stores exactly.
+		// Set the database clock three hours ahead, so that tests fail if a backend uses time.Now
+		// instead of the database time (C5). Use whole milliseconds, which every backend stores
+		// exactly.
 		host := time.Now()
 		f.now = host.UTC().Add(3 * time.Hour).Truncate(time.Millisecond)
 		in.SetClock(t, f.now)
@@ -116,7 +117,8 @@ func (e *env) withStore(s storage.Store) *env {
 	return &other
 }
 
-// advance adds d, which may be negative, to the settable clock.
+// advance adds d, which may be negative, to the database clock. It fails the test if the database
+// uses the real clock.
 func (f *fixture) advance(t *testing.T, d time.Duration) {
 	t.Helper()
 	require.True(t, f.settable(), "this test needs the settable clock")
@@ -124,15 +126,15 @@ func (f *fixture) advance(t *testing.T, d time.Duration) {
 	f.in.SetClock(t, f.now)
 }
 
-// advanceTo moves the settable clock forward to the given time.
+// advanceTo moves the database clock forward to the given time.
 func (f *fixture) advanceTo(t *testing.T, to time.Time) {
 	t.Helper()
 	require.False(t, to.Before(f.now), "the clock must not move backward")
 	f.advance(t, to.Sub(f.now))
 }
 
-// waitClock returns once the database clock has reached the given time. It advances a settable
-// clock and polls a real one.
+// waitClock returns once the database clock has reached the given time. It advances the clock if
+// the test controls it, and polls it otherwise.
 func (e *env) waitClock(t *testing.T, until time.Time) {
 	t.Helper()
 	if e.settable() {

@@ -15,7 +15,7 @@ func ordered(key string) func(*storage.NewMessage) {
 	return func(m *storage.NewMessage) { m.OrderingKey = key }
 }
 
-// claimExactly claims all ready messages and asserts that they equal want, in order.
+// claimExactly claims up to 100 messages and asserts that they equal want, in order.
 func (e *env) claimExactly(t *testing.T, want ...storage.Ref) []storage.Claimed {
 	t.Helper()
 	got := e.claimN(t, 100)
@@ -68,9 +68,9 @@ func (e *env) checkKeys(t *testing.T, blocked ...string) {
 	require.Equal(t, want, stats.Blocked, "O9: parked message count for keys %v", live)
 }
 
-// drain claims and completes the queue's messages, waiting out delays and leases, and returns them
-// in delivery order. The messages passed as arguments must remain pending. The test fails if any
-// other message never becomes claimable (O9).
+// drain claims and completes the queue's messages, waiting for delays and leases to end. It returns
+// the messages in delivery order. The messages listed in stay must remain pending. The test fails
+// if any other message is stuck (O9).
 func (e *env) drain(t *testing.T, stay ...storage.Ref) []storage.Ref {
 	t.Helper()
 	var order []storage.Ref

@@ -68,8 +68,8 @@ func invalidClaims() []invalidClaim {
 	superseded := []storage.LostCause{storage.LostSuperseded}
 	expired := []storage.LostCause{storage.LostLeaseExpired}
 	notClaimed := []storage.LostCause{storage.LostNotClaimed}
-	// Some cases accept both causes, because a backend may be unable to distinguish an old token
-	// from one that was never issued.
+	// Some cases accept either LostSuperseded or LostNotClaimed, because a backend may be unable to
+	// distinguish an old token from one that was never issued.
 	either := []storage.LostCause{storage.LostSuperseded, storage.LostNotClaimed}
 	live := func(token func(storage.Claimed) storage.Token) func(*testing.T, *env) (storage.Ref, storage.Token, *storage.Claimed) {
 		return func(t *testing.T, e *env) (storage.Ref, storage.Token, *storage.Claimed) {

@@ -16,8 +16,9 @@ func identityTests() []testCase {
 	}
 }
 
-// predecessor returns a copy of ref with an earlier create time. It simulates the id of a message
-// that was lost in a failover and whose position was then reused.
+// predecessor returns a copy of ref with an earlier create time. The copy simulates the id of a
+// message that was lost in a database failover, after which a new message received the same
+// Ref.Position.
 func (e *env) predecessor(ref storage.Ref) storage.Ref {
 	ref.Created -= e.tick.Microseconds()
 	return ref
@@ -70,7 +71,8 @@ func lostIDInBatch(t *testing.T, e *env) {
 	for _, action := range []storage.Action{storage.ActionComplete, storage.ActionDeadLetter} {
 		lost := storage.Claimed{Message: storage.Message{Ref: e.predecessor(e.enqueueOne(t))}, Token: unknownToken}
 		held := e.claimOne(t)
-		// A client could also send the lost message's id with the new message's claim token.
+		// The mixed claim pairs the id of a message lost in a failover with the token of the new
+		// message that has the same Ref.Position.
 		mixed := storage.Claimed{Message: lost.Message, Token: held.Token}
 
 		renewed := e.renew(t, renewal(lost, 0), renewal(held, 0), renewal(mixed, 0))
@@ -84,9 +86,9 @@ func lostIDInBatch(t *testing.T, e *env) {
 	}
 }
 
-// stableIDs checks that all operations report the same id for a message. An id contains the
-// message's create time, so a backend that reads the clock twice could report two ids. The test
-// uses the real clock, because the test clock does not advance between statements.
+// stableIDs checks that Enqueue, Claim, Settle and Cancel report the same id for a message. An id
+// contains the message's create time, so a backend that reads the clock twice could report two ids.
+// The test uses the real clock, because the test clock does not advance between statements.
 func stableIDs(t *testing.T, e *env) {
 	for _, key := range []string{"", "key"} {
 		e := e.withQueue(e.newQueue(t, settings()))

@@ -144,7 +144,7 @@ type lockCase struct {
 }
 
 // start claims the messages, locks one of their rows and starts the settlement or renewal in a
-// goroutine. It returns once that call is waiting for the lock.
+// goroutine. It gives that call time to block on the lock before it returns.
 func (h lockCase) start(t *testing.T, e *env, d time.Duration) *blockedWrite {
 	t.Helper()
 	w := &blockedWrite{e: e, reader: e.replica, done: make(chan error, 1)}
@@ -365,7 +365,7 @@ func lockedExpired(t *testing.T, e *env) {
 	require.EqualValues(t, 2, c.Message.Attempt)
 }
 
-// enqueueAsync starts an enqueue in a goroutine and returns once it is waiting for a lock.
+// enqueueAsync starts an enqueue in a goroutine, and gives it time to block on a lock.
 func (e *env) enqueueAsync(t *testing.T, m storage.NewMessage) (items *[]storage.Enqueued, done chan error) {
 	t.Helper()
 	items, done = new([]storage.Enqueued), make(chan error, 1)
@@ -434,8 +434,9 @@ func lockedKeyEnqueue(t *testing.T, e *env) {
 	require.Equal(t, storage.EnqueueInserted, e.enqueueResult(t, m)[0].Status)
 }
 
-// lockedKeyFollowUp makes a completion wait because its follow-up's idempotency key is locked. The
-// wait must not block enqueues that use the ordering key of the message being completed.
+// lockedKeyFollowUp completes a message and enqueues a follow-up message in the same transaction.
+// The transaction must wait, because the follow-up's idempotency key is locked. The wait must not
+// block enqueues that use the ordering key of the message being completed.
 func lockedKeyFollowUp(t *testing.T, e *env) {
 	e.enqueueOne(t, ordered("order"))
 	c := e.claimOneAs(t, "worker", time.Hour)

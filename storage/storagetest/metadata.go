@@ -10,7 +10,8 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// metadataTests checks that storage.Metadata survives every path that writes or moves a message.
+// metadataTests checks that a message keeps its storage.Metadata as it is enqueued and changes
+// state.
 func metadataTests() []testCase {
 	return []testCase{
 		{name: "survives_enqueue_claim_replay_and_complete", clocks: settable, run: metadataEnqueue},

@@ -46,7 +46,8 @@ func (m *model) history(mm *modelMessage) []storage.FailedAttempt {
 	}
 }
 
-// withFailure returns mm's nine most recent failed attempts, followed by the current attempt.
+// withFailure returns up to nine of mm's most recent failed attempts, followed by an entry for the
+// current attempt.
 func (mm *modelMessage) withFailure(outcome storage.AttemptOutcome, end time.Time, text string) []storage.FailedAttempt {
 	return append(slices.Clone(mm.failed[max(0, len(mm.failed)-9):]), storage.FailedAttempt{
 		Attempt: mm.attempt, Outcome: outcome, WorkerID: mm.worker, ClaimTime: mm.claimed, EndTime: end, Error: text,

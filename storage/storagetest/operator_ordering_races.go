@@ -77,8 +77,9 @@ func (e *env) work(ctx context.Context, s storage.Store, h *holders, live func()
 		if !live() {
 			return nil
 		}
-		// If a message was locked when its turn in its ordering key came, it stays unclaimable
-		// until SweepKeys runs (O9).
+		// Completing a message normally makes the next message with the same ordering key
+		// claimable. If that next message was locked at the time, SweepKeys makes it claimable
+		// instead (O9).
 		if _, err := s.SweepKeys(ctx, storage.SweepKeysParams{Limit: 1000}); err != nil {
 			return err
 		}
@@ -100,8 +101,8 @@ func raceRedriveOrdered(t *testing.T, e *env) {
 		h := newHolders()
 		stores := []storage.Store{e.store, e.replica}
 		passes := 0
-		// QueueStats runs several statements and can miss a message that is redriven between them.
-		// Workers therefore do not conclude that the queue is empty until the redrive is done.
+		// QueueStats may run several statements, and can miss a message that is redriven between
+		// two of them. The workers therefore ignore the statistics until the redrive is done.
 		var redriven atomic.Bool
 		err := concurrently(3, func(i int) error {
 			if i == 2 {

@@ -23,8 +23,8 @@ func operatorRaceTests() []testCase {
 	}
 }
 
-// rawRedrive redrives all of the queue's dead letters in batches. It makes no assertions, so any
-// goroutine may call it.
+// rawRedrive calls Redrive on the test queue until it reaches the last page, and returns the number
+// of messages redriven. It makes no assertions, so any goroutine may call it.
 func (e *env) rawRedrive(ctx context.Context, s storage.Store, limit int) (count int, err error) {
 	p := storage.RedriveParams{Filter: storage.ListMessagesParams{QueueID: e.queue.ID}, Limit: limit}
 	for {
@@ -37,7 +37,8 @@ func (e *env) rawRedrive(ctx context.Context, s storage.Store, limit int) (count
 	}
 }
 
-// rawPurge purges all messages in the given states in batches. It makes no assertions, so any
+// rawPurge calls Purge on the test queue until it reaches the last page, and returns the number of
+// messages deleted. It filters by state if states is not empty. It makes no assertions, so any
 // goroutine may call it.
 func (e *env) rawPurge(ctx context.Context, s storage.Store, limit int, states ...storage.State) (count int, err error) {
 	p := storage.PurgeParams{Filter: storage.ListMessagesParams{QueueID: e.queue.ID, States: states}, Limit: limit}

@@ -159,7 +159,8 @@ func orderingPosition(t *testing.T, e *env) {
 		c := e.claimExactly(t, ref)
 		e.complete(t, c[0])
 	}
-	// Position also determines the order across separate Enqueue calls.
+	// Messages from separate Enqueue calls are also delivered in enqueue order, whatever their
+	// priority.
 	for i := range refs {
 		refs[i] = e.enqueueOne(t, ordered("b"), priority(int32(i*i%3)))
 	}
@@ -325,7 +326,7 @@ func orderingMixed(t *testing.T, e *env) {
 		require.Greater(t, ref.Position, last[ref.QueueID], "a queue's positions must increase within a batch")
 		last[ref.QueueID] = ref.Position
 	}
-	// The messages share a ready time, so position determines their order.
+	// The messages have the same ready time, so they are claimed in enqueue order.
 	cs := e.claimExactly(t, refs[0], refs[1], refs[3], refs[4], refs[8])
 	other.claimExactly(t, refs[2], refs[6])
 	var items []storage.Settlement

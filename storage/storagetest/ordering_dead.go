@@ -32,8 +32,8 @@ func orderingDeadTests() []testCase {
 }
 
 // deadCause is one way for the first message of an ordering key to become a dead letter. The
-// trigger function dead-letters the message. It returns whether the store then reported the queue
-// as having a claimable message.
+// trigger function dead-letters that message. Its result is true if the store reported that another
+// message in the queue may have become claimable.
 type deadCause struct {
 	name, rules string
 	clocks      clock

@@ -34,15 +34,16 @@ func retryOutage(t *testing.T, what string, do func() error) {
 	})
 }
 
-// disconnect terminates all connections. During cleanup it flushes dead connections from both
-// stores' pools, so that they do not fail the next test.
+// disconnect terminates the database connections of e.store and e.replica. When the test ends, it
+// flushes the terminated connections from their pools, so that the next test does not use one.
 func (e *env) disconnect(t *testing.T) {
 	t.Helper()
 	e.in.Disconnect(t)
 	t.Cleanup(func() { e.flushPools(t) })
 }
 
-// flushPools calls both stores until they no longer fail on terminated connections.
+// flushPools calls Ready on e.store and e.replica until their pools stop returning terminated
+// connections.
 func (e *env) flushPools(t *testing.T) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(t.Context()), hangTimeout)

@@ -27,7 +27,7 @@ func retainTests() []testCase {
 	}
 }
 
-// retainAll calls Retain until nothing remains and returns the totals.
+// retainAll calls Retain until it has nothing more to delete, and returns the totals.
 func (e *env) retainAll(t *testing.T) (sum storage.RetainResult) {
 	t.Helper()
 	for calls := 0; ; calls++ {

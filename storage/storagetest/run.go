@@ -69,7 +69,8 @@ func RunNotifier(t *testing.T, b Backend) {
 	stageNotifier.run(t, b)
 }
 
-// RunClientTx tests [storage.ClientTx]. It is skipped if [Instance.ClientTx] is nil.
+// RunClientTx tests [storage.ClientTx]. If [Instance.ClientTx] is nil, it skips the tests that
+// need a client transaction.
 func RunClientTx(t *testing.T, b Backend) {
 	t.Helper()
 	stageClientTx.run(t, b)

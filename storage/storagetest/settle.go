@@ -97,7 +97,7 @@ func settleRetryNow(t *testing.T, e *env) {
 }
 
 // retryByPolicy claims a message, retries it without an explicit delay and returns the delay chosen
-// by the queue's policy.
+// by the queue's policy. It also advances the clock to the end of that delay.
 func (e *env) retryByPolicy(t *testing.T, attempt int) time.Duration {
 	t.Helper()
 	c := e.claimOne(t)

@@ -19,7 +19,7 @@ func staleWorkerTests() []testCase {
 }
 
 func staleWorker(t *testing.T, e *env) {
-	// at(s) is the time s seconds after the start of the test. Worker A's lease ends at at(200).
+	// at(s) is the time s seconds after the start of the test. Worker A's lease lasts 200 seconds.
 	start := e.now
 	at := func(s int) time.Time { return start.Add(time.Duration(s) * time.Second) }
 	ref := e.enqueueOne(t, payload([]byte("E-41")))

@@ -5,7 +5,8 @@
 // encodes the claim's 128 random bits. Both end in a checksum, which distinguishes a mistyped
 // string from the valid id of a deleted message. The checksum is not a security measure.
 //
-// The encoding is canonical: each value has exactly one valid string.
+// The encoding is canonical: each value has exactly one valid string. The exception is the zero
+// token, for which [ParseToken] also accepts the empty string.
 package wireid
 
 import (
@@ -143,7 +144,8 @@ func encode(dst []byte, kind byte, raw []byte) []byte {
 	return dst
 }
 
-// decode reverses encode. It reports false for a bad checksum or a non-canonical encoding.
+// decode reverses encode. It reports false if s is not a string that encode produces for this kind
+// and for len(raw) bytes.
 func decode(kind byte, s string, raw []byte) bool {
 	if len(s) != 1+(len(raw)*8+4)/5 || s[0] != kind {
 		return false

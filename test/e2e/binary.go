@@ -60,7 +60,7 @@ func compile(path string, flags ...string) error {
 }
 
 // Main runs the tests, removes the server binary and returns the exit code. A package that uses
-// [Binary] must call it from TestMain.
+// [Binary] must call Main or [MainWithoutRace] from TestMain.
 func Main(m *testing.M) int {
 	code := m.Run()
 	if binary.dir != "" {

@@ -40,7 +40,7 @@ type Engine struct {
 	// UsesSQL is true if the engine has tables and supports client transactions in SQL (E12). The
 	// fields below, except url, apply only if UsesSQL is true.
 	UsesSQL bool
-	// Schema is the prefix for table names, including the dot.
+	// Schema is the prefix for table names, such as "queuebox.". It is empty if none is needed.
 	Schema string
 	// versionTable is the name of the schema version table.
 	versionTable string

@@ -28,7 +28,8 @@ type Options struct {
 	Binary string
 	// Args are appended to the flags that the harness sets.
 	Args []string
-	// Env is added to the inherited environment.
+	// Env lists extra environment variables. The server also inherits the test's environment,
+	// except for the QUEUEBOX_ and OTEL_ variables.
 	Env []string
 	// Addr and HTTPAddr default to free loopback ports.
 	Addr, HTTPAddr string
@@ -51,7 +52,7 @@ type Server struct {
 
 // Start starts a server and, unless o.NotReady is set, waits until it is ready. The server stops
 // when the test ends. A data race or panic in the server fails the test, and a failed test prints
-// the server's log.
+// the end of the server's log.
 func Start(tb testing.TB, o Options) *Server {
 	tb.Helper()
 	if o.Binary == "" {

@@ -298,7 +298,8 @@ func (ep *epoch) checkAgreement(a, b *Event) {
 	}
 }
 
-// checkLostID checks that no request succeeded for a message that a restore or failover lost.
+// checkLostID checks that the id of message p is no longer accepted if a restore or failover lost
+// the message.
 func (ep *epoch) checkLostID(p Payload) {
 	if _, ok := ep.initial[p]; ok {
 		return
@@ -368,7 +369,9 @@ func (ep *epoch) mayOvertake(later, earlier claim) bool {
 	return ep.mayHave(Redrive, earlier.Payload, Span{unleased, earlier.End})
 }
 
-// checkSnapshot checks that s contains every acknowledged write and no unrequested change.
+// checkSnapshot checks that s contains every acknowledged enqueue and completion, unless the
+// message may have been purged. Each message must be stored once and in its own queue, and must not
+// be cancelled or completed without a request.
 func (ep *epoch) checkSnapshot(s Snapshot) {
 	stored := map[Payload]bool{}
 	for _, row := range s.Rows {

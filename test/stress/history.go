@@ -65,7 +65,7 @@ const (
 	Unknown  Status = "unknown"
 )
 
-// An Event is one operation on one message.
+// An Event is one operation on one message, or a purge of a whole queue.
 type Event struct {
 	Span
 

@@ -28,7 +28,7 @@ const (
 func productionProfile() *drive.Profile {
 	p := &drive.Profile{
 		Instances: 2, Handlers: 100, Producers: 128, Backlog: 2000,
-		FailOneIn: 20, RetryDelay: time.Second, // pg-boss has no shorter delay
+		FailOneIn: 20, RetryDelay: time.Second, // pg-boss accepts retry delays only in whole seconds
 		Orders: drive.Orders(productionPayload),
 	}
 	for i := range 20 {
@@ -158,8 +158,8 @@ func (s *session) databaseURL(i *instance) string {
 	return strings.Replace(url, s.postgres.Address(), i.proxyAddress, 1)
 }
 
-// completed counts the completed messages in i's database. It returns zeros outside the production
-// profile.
+// completed counts the completed messages in i's database, and those among them that were retried.
+// It returns zeros unless i runs the production workload.
 func (s *session) completed(ctx context.Context, i *instance) (t drive.Totals, err error) {
 	if i.totals != "" {
 		err = s.postgres.Query(ctx, i.database, i.totals, &t.Messages, &t.Retried)

@@ -298,8 +298,9 @@ func (c *runCmd) prepare(ctx context.Context, s *session, m *measure, r *running
 	return err
 }
 
-// backlogFor returns the number of messages to enqueue before scenario m starts. This is zero for
-// the production workload. Otherwise it is the --backlog flag, capped at m.backlog if that is set.
+// backlogFor returns the default number of messages to enqueue before scenario m starts;
+// contender.backlog can override it. The default is zero for the production workload. Otherwise it
+// is the --backlog flag, capped at m.backlog if that is set.
 func (c *runCmd) backlogFor(m *measure) int {
 	if m.profile != nil {
 		return 0
@@ -318,7 +319,7 @@ func (c *runCmd) spec(s *session, m *measure, r *running) drive.Spec {
 	if r.do != "" {
 		spec.Do = r.do
 	}
-	spec.Count = c.backlogFor(m) // used only by drive.Burn
+	spec.Count = c.backlogFor(m) // the number of messages that drive.Burn must complete
 	return spec
 }
 

@@ -33,8 +33,8 @@ type session struct {
 	failures []error
 }
 
-// openSession starts PostgreSQL and builds the server if no binary is given. All files go in one
-// temporary directory, which close removes.
+// openSession starts PostgreSQL and, if server is empty, builds queuebox-server from source. The
+// database files and the built binary go in a temporary directory, which session.close removes.
 func openSession(ctx context.Context, server, source string, progress io.Writer) (_ *session, err error) {
 	s := &session{progress: progress, begun: time.Now(), machine: machine()}
 	s.node = &nodePeers{session: s}

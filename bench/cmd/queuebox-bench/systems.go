@@ -43,7 +43,8 @@ type system interface {
 	// install the software first.
 	missing(ctx context.Context) error
 	version(ctx context.Context) string
-	// prepare creates the database and schema.
+	// prepare creates the database, if the system needs one. It also creates the schema, unless the
+	// system's server or load generator does so at startup.
 	prepare(ctx context.Context, i *instance) error
 	// start starts the queue server for one measurement. The caller stops the server afterwards, so
 	// that it uses no CPU time while other queue systems are measured.

@@ -111,7 +111,7 @@ func Enqueue(ctx context.Context, tx pgx.Tx, c *queuebox.Client, queue string, m
 
 // Notify makes the QueueBox servers check for new messages as soon as tx commits. Call it as the
 // last step of a transaction that calls [Enqueue]. Complete, Retry and DeadLetter notify the
-// servers automatically.
+// servers automatically, unless they are given [WithoutNotify].
 func Notify(ctx context.Context, tx pgx.Tx, c *queuebox.Client, queue string) error {
 	sql, err := c.TransactionSQL(ctx, queue)
 	if err != nil || sql.Notify == "" {

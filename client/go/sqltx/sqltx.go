@@ -109,7 +109,7 @@ func Enqueue(ctx context.Context, tx *sql.Tx, c *queuebox.Client, queue string, 
 
 // Notify makes the QueueBox servers check for new messages as soon as tx commits. It does nothing
 // if the database does not support notifications. Complete, Retry and DeadLetter notify the servers
-// automatically.
+// automatically, unless they are given [WithoutNotify].
 func Notify(ctx context.Context, tx *sql.Tx, c *queuebox.Client, queue string) error {
 	statements, err := c.TransactionSQL(ctx, queue)
 	if err != nil || statements.Notify == "" {

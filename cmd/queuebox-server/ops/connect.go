@@ -140,7 +140,8 @@ func (c *connection) withSession(e *Env, run func(ctx context.Context, s *sessio
 
 // call makes an RPC with the --timeout deadline and converts any error for display. If the server
 // rejects the RPC because the caller exceeded a usage limit (PRINCIPAL_LIMIT), call retries after
-// the delay that the server suggests. Retrying is safe because a rejected RPC changes nothing.
+// the delay that the server suggests, as long as the deadline allows. Retrying is safe because a
+// rejected RPC changes nothing.
 func call[Req, Resp any](ctx context.Context, s *session,
 	rpc func(context.Context, *Req, ...grpc.CallOption) (*Resp, error), req *Req,
 ) (*Resp, error) {

@@ -74,7 +74,8 @@ func (s *session) explain(err error) error {
 	return e
 }
 
-// hintFor suggests a command that helps with an error reason, or returns "".
+// hintFor returns command-line advice for an error reason such as QUEUE_NOT_FOUND, or "" if it has
+// none.
 func hintFor(reason string) string {
 	return map[string]string{
 		"QUEUE_NOT_FOUND":   "'queues list' shows the existing queues",

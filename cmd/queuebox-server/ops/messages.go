@@ -159,7 +159,8 @@ type messageArgs struct {
 	IdempotencyKey string `placeholder:"KEY" help:"Select the message by idempotency key instead of ID."`
 }
 
-// Validate is called by kong after it has parsed the arguments.
+// Validate requires either a message ID or an idempotency key, but not both. Kong calls it after
+// parsing the command line.
 func (a *messageArgs) Validate() error {
 	if (a.ID == "") == (a.IdempotencyKey == "") {
 		return errors.New("specify a queue and either a message ID or --idempotency-key")

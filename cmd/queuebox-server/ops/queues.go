@@ -154,8 +154,8 @@ type queuesUpdateCmd struct {
 	connection
 }
 
-// updateTries is how many times the command tries to update a queue's retry policy. It tries again
-// if another client changed the queue after the command read the current policy.
+// updateTries limits how many times 'queues update' tries to change a queue's retry policy. The
+// command reads the current policy first, and tries again if the queue changes before the update.
 const updateTries = 5
 
 // Run changes settings and shows the queue.

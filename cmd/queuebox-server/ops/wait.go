@@ -29,7 +29,8 @@ type messagesWaitCmd struct {
 	connection
 }
 
-// Run waits until a message is finished and prints its outcome.
+// Run waits until a message is finished or the --for duration has elapsed. It then prints the
+// message's state and outcome.
 func (c *messagesWaitCmd) Run(e *Env) error {
 	total := time.Duration(math.MaxInt64)
 	if c.For != nil {

@@ -22,8 +22,8 @@ type watchCmd struct {
 // headerEvery is the number of rows after which watch repeats the table header.
 const headerEvery = 40
 
-// Run prints statistics periodically until it is interrupted. After the first successful poll, it
-// reports transient errors and continues.
+// Run prints queue statistics periodically until it is interrupted or has polled --count times.
+// After the first successful poll, it reports transient errors and continues.
 func (c *watchCmd) Run(e *Env) error {
 	if c.Every < 10*time.Millisecond || c.Count < 0 {
 		return UsageError{errors.New("watch: --every must be at least 10ms and --count must not be negative")}

@@ -38,7 +38,7 @@ type downstream struct {
 	accepted map[string]int // successful requests per deliveryKey
 
 	arrived chan string   // receives the name of each worker whose request is blocked
-	release chan struct{} // closed to unblock those requests
+	release chan struct{} // closed to unblock the requests that are waiting in d.hold
 }
 
 func startDownstream(ctx context.Context) (*downstream, error) {

@@ -218,7 +218,8 @@ func (d *demo) serve(ctx context.Context) (*grpc.ClientConn, error) {
 	return conn, nil
 }
 
-// serverInfo waits until the server responds or exits.
+// serverInfo waits for the server to respond to GetServerInfo. It returns an error if the server
+// exits first or does not respond within 20 seconds.
 func (d *demo) serverInfo(ctx context.Context, server *process) (*queueboxv1.GetServerInfoResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, 20*time.Second)
 	defer cancel()

@@ -21,7 +21,8 @@ type workerProcess struct {
 	counts string
 }
 
-// process starts the workers, runs the producer twice and waits until every message is finished.
+// process starts the workers, runs the producer twice and waits until every message is completed or
+// dead. It then stops the workers and adds their completion counts to the report.
 func (d *demo) process(ctx context.Context) error {
 	// Start the workers before the producer, so that every worker receives some messages.
 	workers, err := d.startWorkers(ctx)

@@ -33,7 +33,7 @@ const (
 	defaultLockTimeout = 2 * time.Second
 
 	// maxLockWaits limits the database connections that wait for a locked ordering key or
-	// idempotency key.
+	// idempotency key. If the backend sets Capabilities.BatchPerQueue, each queue has its own limit.
 	maxLockWaits = 4
 	// followUpConcurrency limits concurrent settle calls that also enqueue follow-up messages. These
 	// calls are not batched, because each completion needs its own transaction.
@@ -93,8 +93,8 @@ type Batcher struct {
 	settle                                [settleKinds]*lane[*settleCall]
 	renew                                 *lane[*renewCall]
 	// lockWait runs the calls that left their batch because another transaction has locked their
-	// ordering key or idempotency key. Each call runs in its own statement, at most maxLockWaits at
-	// a time.
+	// ordering key or idempotency key. Each call runs in its own statement, and maxLockWaits limits
+	// how many run at a time.
 	//
 	// Renewals bypass lockWait, as do settlements that have no ordering key and no follow-up
 	// messages. Only a lock on a message row can block these calls, and the backend already limits

@@ -79,7 +79,7 @@ func (c *conn) beginHandshake() {
 // detect when a stream receives data or is closed.
 type conn struct {
 	net.Conn
-	raw      net.Conn // the connection below TLS, whose Close does not block
+	raw      net.Conn // the underlying connection; unlike a TLS connection, it closes without blocking
 	limiter  *Limiter
 	accepted time.Time
 	uploads  chan struct{} // semaphore for large unary requests

@@ -21,13 +21,13 @@ const (
 	// handshakeBytes is the estimated memory use of one unauthenticated connection. At this size,
 	// 512 connections fit in anonymousBytes.
 	handshakeBytes = 64 << 10
-	// At most maxHandshakes new connections are set up at a time, so that a burst does not exceed
-	// anonymousBytes. Other new connections wait up to maxHandshakeWait for a slot, and meanwhile
-	// count as only queuedBytes each. A connection keeps its slot until it authenticates, but for at
-	// most handshakeSlotTime.
+	// A new connection waits for one of maxHandshakes slots before its handshake, so that a burst of
+	// connections does not exceed anonymousBytes. While it waits, it counts as only queuedBytes.
+	// After maxHandshakeWait, it proceeds without a slot. A connection keeps its slot until it
+	// authenticates, but for at most handshakeSlotTime.
 	maxHandshakes, queuedBytes          = 192, 8 << 10
 	maxHandshakeWait, handshakeSlotTime = 5 * time.Second, time.Second
-	// maxReads limits the RPCs that read stored payloads at the same time.
+	// maxReads is how many RPCs Stream.WaitToRead allows to read stored payloads at the same time.
 	maxReads = 2
 	// stallTimeout is how long a client may transfer no data before it counts as stalled. The
 	// server closes a stalled client's connection if it is delaying a shutdown or other clients'
@@ -69,7 +69,7 @@ type Limiter struct {
 	// capacity is half of MaxBytes. See Stream.reserve.
 	uploadBytes *semaphore.Weighted
 
-	// mu also guards the mutable fields of every conn and Stream.
+	// mu guards the fields below, and also the fields of conn and Stream whose comments say so.
 	mu                       sync.Mutex
 	anonymous, authenticated budget
 	// responsesSent is closed when WaitForReaders may return. It is nil if no call is waiting.
@@ -103,7 +103,7 @@ func (l *Limiter) Usage() (connections int, bytes int64) {
 	return len(l.authenticated.conns), l.authenticated.used
 }
 
-// WaitForReaders blocks until unsent responses use at most half of MaxBytes or ctx ends. Call it
+// WaitForReaders blocks until ctx ends or unsent responses use at most half of MaxBytes. Call it
 // before producing a large response, so that clients on a slow network can catch up.
 //
 // After two seconds, WaitForReaders stops waiting and closes the connections of clients that read

@@ -69,7 +69,7 @@ type Stream struct {
 	arrived  sync.Cond // signaled when BeginUnary may continue
 
 	authenticated bool
-	started       bool // a request has been decoded
+	started       bool // a request has been decoded; never set for an unauthenticated RPC
 	complete      bool // no more request data will arrive
 	canceled      bool // the stream is in conn.canceled
 }

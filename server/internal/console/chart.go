@@ -90,7 +90,8 @@ func newChart(title, unit string, points []broker.QueuePoint, minSpan time.Durat
 	return c
 }
 
-// axisTop rounds up to an even multiple of a power of ten, so that half of it is also round.
+// axisTop returns the top value of the y axis. It rounds largest up to an even multiple of a power
+// of ten, so that the label at the middle of the axis is also a round number.
 func axisTop(largest float64) float64 {
 	step := 2 * math.Pow(10, math.Floor(math.Log10(max(largest, 1))))
 	return step * max(1, math.Ceil(largest/step))

@@ -1,6 +1,7 @@
 // Package console serves the web console. Each page is a handler that calls the broker as the
-// signed-in user and renders a template. The broker authorizes and audits every call; the templates
-// only hide the actions that it would reject. See docs/internals/adr/0016-web-console.md.
+// signed-in user and renders a template. The broker checks the user's permissions and writes the
+// audit log. The templates merely hide the actions that the broker would reject. See
+// docs/internals/adr/0016-web-console.md.
 package console
 
 import (
@@ -156,7 +157,7 @@ func (r *request) CanManageAny() bool {
 }
 
 // With returns the current URL with some query parameters replaced. pairs holds alternating
-// parameter names and values.
+// parameter names and values. The current "done" parameter (see Notice) is dropped.
 func (r *request) With(pairs ...any) string {
 	query := r.http.URL.Query()
 	query.Del("done")

@@ -29,7 +29,8 @@ type content struct {
 // span is text with an optional CSS class.
 type span struct{ Class, Text string }
 
-// jsonToken matches a key with its colon, a string, or a number or keyword.
+// jsonToken matches a JSON string, number or keyword. The match for an object key includes the
+// colon after the key.
 var jsonToken = regexp.MustCompile(`"(?:[^"\\]|\\.)*":?|[-\w.+]+`)
 
 func formatContent(data []byte) *content {

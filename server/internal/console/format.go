@@ -78,7 +78,7 @@ func plural(n any, noun string) string {
 	return text + " " + english.PluralWord(2, noun, "")
 }
 
-// rate formats a value with one decimal place if it is below 10, and otherwise with none.
+// rate formats v, rounded to one decimal place if v is below 10 and to a whole number otherwise.
 func rate(v float64) string {
 	if v < 10 {
 		return humanize.Commaf(math.Round(v*10) / 10)
@@ -100,7 +100,7 @@ func abbreviate(text, id string) string {
 
 func timestamp(t time.Time) string { return t.UTC().Format("2006-01-02 15:04:05 UTC") }
 
-// age formats the time from t to now in whole seconds. It returns "" if t is zero.
+// age formats the time from t to now, ignoring fractions of a second. It returns "" if t is zero.
 func age(t, now time.Time) string {
 	if t.IsZero() {
 		return ""
@@ -125,7 +125,7 @@ type moment struct{ Relative, Exact string }
 // When describes t relative to the database time.
 func (r *request) When(t time.Time) moment { return moment{relative(t, r.Now), timestamp(t)} }
 
-// sentence capitalizes a message and ends it with a period. If the first word looks like a field
+// sentence capitalizes s and ends it with a period. If the first word looks like a field
 // name, such as max_attempts, its case is unchanged.
 func sentence(s string) string {
 	if word, _, _ := strings.Cut(s, " "); s != "" && !strings.ContainsAny(word, "_.:") {

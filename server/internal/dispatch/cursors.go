@@ -71,10 +71,10 @@ type cursors struct {
 	// pins holds the messages whose lease recently expired, keyed by position. For pinTTL after the
 	// expiry, every scan starts early enough to include them.
 	pins         map[int64]pin
-	lastLookback time.Time // database time
-	nextLookback time.Time // local time
-	inLookback   bool      // the running scan starts lookbackMargin early
-	lastScan     time.Time // database time
+	lastLookback time.Time // database time of the last scan that searched for late commits
+	nextLookback time.Time // local time at which the next search for late commits is due
+	inLookback   bool      // the running scan also searches for late commits; see cursors.begin
+	lastScan     time.Time // database time of the last scan
 	// A scan skips locked rows, so a cursor can advance past a claimable message. A periodic query,
 	// the ready probe, finds such messages, but only those skipped before the probe began.
 	//
@@ -98,7 +98,7 @@ type cursor struct {
 type pin struct {
 	priority int32
 	sortKey  sortKey
-	until    time.Time // local time
+	until    time.Time // local time at which the pin expires
 }
 
 // pendingRewind records how far the cursors were moved back while a scan or ready probe was
@@ -278,8 +278,9 @@ func (c *cursors) markUnchecked(ready time.Time) {
 	c.unchecked, c.nextUnchecked = earliest(c.unchecked, ready), earliest(c.nextUnchecked, ready)
 }
 
-// rescan makes the scan p start at c.unchecked instead of at the cursors. The scan then finds
-// messages that were locked when a cursor passed them (W7).
+// rescan moves the starting points of scan p back to c.unchecked, the earliest ready time at which
+// a recent scan started. Scan p then finds messages that recent scans skipped because their rows
+// were locked (W7).
 func (c *cursors) rescan(p *storage.ClaimParams) {
 	c.inRescan = true
 	if c.unchecked.Before(p.DueFrom) {
@@ -334,8 +335,9 @@ func (c *cursors) end(res storage.ClaimResult) (valid bool) {
 		}
 	}
 	if c.inRescan && last != nil && !res.End {
-		// This scan started behind the cursors and stopped before the end of the queue. More skipped
-		// messages may follow the last one claimed, so move the cursors back to them.
+		// This scan started before the cursors, to find messages that earlier scans skipped, but it did
+		// not reach the end of the queue. Move the cursors back, so that the next scan continues from
+		// the last message claimed.
 		for priority := range c.byPriority {
 			if priority < last.Priority {
 				c.rewind(priority, keyAt(c.unchecked))
@@ -374,8 +376,8 @@ func sortsAfter(m, o *storage.Message) bool {
 	return keyOf(o).before(keyOf(m))
 }
 
-// touch marks a priority's cursor as recently used, creating it at the start of the index if
-// needed.
+// touch marks a priority's cursor as recently used. If the priority has no cursor, touch creates one
+// at the start of the index. Above maxCursors, it evicts the least recently used cursor.
 func (c *cursors) touch(priority int32) {
 	cur := c.byPriority[priority]
 	if cur == nil {

@@ -55,8 +55,8 @@ const (
 	emptyTTL = 100 * time.Millisecond
 	// minPoll is the shortest adaptive polling interval on engines without notifications.
 	minPoll = 50 * time.Millisecond
-	// LeasesShortened wakes waiting Claim calls twice, reannounceDelay apart. The shortened leases
-	// last another millisecond, so the first wake-up may arrive before they expire.
+	// reannounceDelay is the time between the two wake-ups that [Dispatcher.LeasesShortened] sends
+	// to waiting Claim calls.
 	reannounceDelay = 10 * time.Millisecond
 	// drainRetries limits the retries of Store.Unclaim during a shutdown, because the shutdown
 	// waits for them.
@@ -111,7 +111,7 @@ type Config struct {
 	// statement serves many callers.
 	StatementTimeout time.Duration
 	// MaxWireBytes, if set, limits the encoded size of the messages that one claim query returns
-	// (C13).
+	// (C13). The first message is returned even if it alone exceeds the limit.
 	MaxWireBytes int64
 	// Now is the local clock. It is never compared with database time.
 	Now func() time.Time
@@ -220,7 +220,8 @@ type Dispatcher struct {
 	sender   uint64
 	connects atomic.Uint64
 
-	// draining is written under mu, so no waiter can register after it is set.
+	// Drain sets draining while holding mu, and enter checks it while holding mu. No waiter can
+	// therefore be added once draining has begun.
 	draining atomic.Bool
 
 	// mu must be acquired before queue.mu.
@@ -239,7 +240,7 @@ type Dispatcher struct {
 	notify   chan struct{}
 }
 
-// New returns a Dispatcher. Call Run to enable notifications and Close to stop it.
+// New returns a Dispatcher. Call Run to enable notifications. Call Close to stop the Dispatcher.
 func New(cfg Config) *Dispatcher {
 	base, cancel := context.WithCancel(context.Background())
 	d := &Dispatcher{

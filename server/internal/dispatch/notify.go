@@ -17,8 +17,8 @@ const (
 	// commit. Announcements made during the interval are merged into the next notification.
 	notifyInterval = 5 * time.Millisecond
 	// singleReplicaDelay is how long a replica waits before sending each notification, as long as
-	// it has received none from another replica. The delay merges more announcements, which saves
-	// commits when no other replica is listening (ADR 7).
+	// it receives its own notifications but has seen none from another replica. The delay merges
+	// more announcements, which saves commits when no other replica is listening (ADR 7).
 	singleReplicaDelay = 200 * time.Millisecond
 	maxSenders         = 10_000
 	// maxPendingClaims limits the revoked or cancelled claims queued for the next notification.

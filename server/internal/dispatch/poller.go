@@ -500,8 +500,9 @@ func (q *queue) markScanned(s *scan) {
 	}
 }
 
-// adaptPollInterval halves the polling interval when a poll finds messages and doubles it
-// otherwise. It applies only to engines without notifications. q.mu must be held.
+// adaptPollInterval halves the polling interval after a poll that finds messages, and doubles it
+// after a poll that finds none. It applies only to engines without notifications. q.mu must be
+// held.
 func (q *queue) adaptPollInterval(cause Cause, delivered int) {
 	if q.d.notifies || cause != CausePoll {
 		return

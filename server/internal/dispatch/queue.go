@@ -32,8 +32,8 @@ type waiter struct {
 	elem      *list.Element
 	seq       uint64
 	lease     time.Duration
-	scanned   bool // a scan found nothing for this waiter, so it may return empty
-	expired   bool // the wait has elapsed; return after the pending scan
+	scanned   bool // no message was available, so the call may return empty without another scan
+	expired   bool // the wait has elapsed; the call returns as soon as it has had a scan
 	cancelled bool // the caller cancelled during a scan
 }
 
@@ -71,7 +71,7 @@ type queue struct {
 	stopped time.Time
 
 	due         time.Time // when the next delayed message becomes ready
-	retryAt     time.Time // when to scan again for an expected message that the last scan missed
+	retryAt     time.Time // when to scan again for a message that should be ready but was missed
 	pollAt      time.Time // next fallback poll
 	limitAt     time.Time // when the in-flight or rate limit may allow more claims
 	probeAt     time.Time // next search for messages that the cursors skipped
@@ -89,6 +89,7 @@ type queue struct {
 	retiring      bool // a timer will call retire
 
 	// These fields hold the last scan's values for Result.Now, Result.Sent and Result.HasDelayed.
+	// The now field is in database time.
 	now, sent  time.Time
 	hasDelayed bool
 }

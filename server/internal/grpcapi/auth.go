@@ -27,7 +27,8 @@ import (
 // authResultKey is the context key for an RPC's *auth.Principal or its authentication error.
 type authResultKey struct{}
 
-// principalOf returns the RPC's principal, or nil if authentication is disabled.
+// principalOf returns the RPC's principal. It returns nil if authentication is disabled, has not
+// run yet or has failed.
 func principalOf(ctx context.Context) *auth.Principal {
 	p, _ := ctx.Value(authResultKey{}).(*auth.Principal)
 	return p
@@ -176,6 +177,7 @@ func (s reauthenticatingStream) RecvMsg(m any) error {
 }
 
 // clientCertificateInfo is the credentials.AuthInfo of a connection with a client certificate.
+// The Gateway also uses it for every call over TLS, but sets only TLSInfo.
 type clientCertificateInfo struct {
 	credentials.TLSInfo
 	// accepted is set once the certificate has authenticated a call on this connection.

@@ -52,7 +52,7 @@ func newPeer(ctx context.Context, addr net.Addr) *broker.Peer {
 }
 
 // addPeer replaces a connection's stored Caller with a copy that has a Peer, and returns the copy.
-// It runs only for the first RPC, because reading metadata allocates.
+// Later RPCs on the connection reuse the Peer, because reading an RPC's metadata allocates.
 func (c *connections) addPeer(ctx context.Context, addr net.Addr, stored any) any {
 	caller := stored.(broker.Caller)
 	caller.Peer = newPeer(ctx, addr)

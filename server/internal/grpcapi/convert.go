@@ -13,7 +13,8 @@ import (
 )
 
 // Functions named from* convert protobuf to broker types, and to* the reverse. A from* function
-// never fails: it maps a value that it cannot represent to one that the broker rejects.
+// returns no error, because validation is left to the broker. For example, fromTime converts an
+// invalid timestamp to a time that is out of range.
 
 func convertAll[A, B any](in []A, convert func(A) B) []B {
 	if len(in) == 0 {

@@ -87,8 +87,8 @@ func (g *Gateway) Begin(ctx context.Context, client net.Addr, state *tls.Connect
 	return withRequestID(metadata.NewIncomingContext(ctx, md))
 }
 
-// Authenticate verifies the credential of a request and returns a context with its principal. It
-// records a failure in the audit log under the given action.
+// Authenticate verifies the credential of a request and returns a context with its principal. If
+// the credential is rejected, Authenticate writes an audit record for the given action.
 func (g *Gateway) Authenticate(ctx context.Context, action string) (context.Context, error) {
 	if !g.guard.Required() {
 		return ctx, nil

@@ -176,7 +176,8 @@ func (s *scan) message(data []byte, p *plan) bool {
 	return true
 }
 
-// path returns the field's name, with the index of the current item if it is repeated.
+// path returns the field's name. For a repeated field, it appends the index of the current item,
+// given the count of items read so far.
 func (f *planField) path(count int) string {
 	if f.list == 0 {
 		return string(f.name)

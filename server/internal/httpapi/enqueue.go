@@ -34,7 +34,8 @@ func (s *Server) serveEnqueue(w http.ResponseWriter, r *http.Request) {
 		}
 		request.Queue, request.ContentType, request.IdempotencyKey = queue, r.Header.Get("Content-Type"), strings.Join(keys, "")
 		if request.Payload, err = io.ReadAll(r.Body); err != nil {
-			// body.Read has already logged and counted the failure, and err is a Connect error.
+			// r.Body has type *body. Its Read method has already logged and counted the failure, and
+			// has converted it to a Connect error.
 			w.writeError(err)
 			return nil
 		}

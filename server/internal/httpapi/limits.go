@@ -18,9 +18,10 @@ import (
 )
 
 const (
-	// maxAnonymous limits the connections that have not authenticated a request. At the limit, the
-	// server closes the oldest of them to make room for a new connection. It first waits until the
-	// oldest has been open for anonymousGrace, so that every client has time to send a request.
+	// maxAnonymous limits the number of connections on which no request has been authenticated yet.
+	// At the limit, the server closes the oldest of them to make room for a new connection. It
+	// first waits until the oldest has been open for anonymousGrace, so that every client has time
+	// to send a request.
 	maxAnonymous, anonymousGrace = 256, 500 * time.Millisecond
 	// Request bodies and responses of up to freeBytes do not count toward MaxBufferBytes. Small
 	// requests, such as renewals and settlements, therefore never wait for memory behind large
@@ -105,8 +106,8 @@ func (l *limiter) changed(nc net.Conn, state http.ConnState) {
 	}
 }
 
-// admit records that c has authenticated a request. If MaxConnections is reached, it closes the
-// connection that has been idle longest, or returns an error if none is idle.
+// admit records that a request on c has been authenticated. If MaxConnections is reached, it closes
+// the connection that has been idle longest, or returns an error if none is idle.
 func (l *limiter) admit(c *conn) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -198,8 +199,9 @@ func oldest(conns map[net.Conn]*conn, eligible func(*conn) bool) (found *conn) {
 	return found
 }
 
-// reserveItems waits until a request with n list items may be decoded and run. An empty item takes
-// two or three bytes in a body but hundreds in memory, so the limit on bodies is not enough.
+// reserveItems waits until n more list items fit within the limit on the total for all concurrent
+// requests. Limiting the size of request bodies is not enough, because an empty item takes two or
+// three bytes in a body but hundreds in memory.
 func (l *limiter) reserveItems(ctx context.Context, n int) (release func(), err error) {
 	if n <= freeItems {
 		return func() {}, nil

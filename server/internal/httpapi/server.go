@@ -29,7 +29,8 @@ const (
 	// maxHeaderFields limits the number of header fields. maxHeaderBytes alone is not enough, because
 	// short fields take twenty times their size in memory.
 	maxHeaderFields = 100
-	// headerTimeout limits the TLS handshake and the headers of a request.
+	// headerTimeout limits the time for the TLS handshake, and the time to read the headers of a
+	// request.
 	headerTimeout = 10 * time.Second
 	// transferTimeout limits the time to receive a request, and to send the response of an RPC.
 	transferTimeout = time.Minute
@@ -60,7 +61,7 @@ type Config struct {
 	// MaxBufferBytes limits the total size of unsent responses. Request bodies have a separate limit
 	// of half that size, because decoding a body makes a second copy in memory.
 	MaxBufferBytes int64
-	// MaxConnections limits the connections that have authenticated a request.
+	// MaxConnections limits the number of connections on which a request has been authenticated.
 	MaxConnections int
 	// MaxConnectionAge limits the lifetime of a connection. The server closes an older connection
 	// after responding to its next request. Zero means no limit.

@@ -11,13 +11,13 @@ import (
 )
 
 const (
-	// pageSize limits the number of claims checked by one query and the number of revocations sent
-	// in one stream response.
+	// pageSize is the target number of claims to check in one query, and the maximum number of
+	// revocations in one stream response.
 	pageSize = 1000
-	// pollInterval is the time between database checks of all watched claims (T6). While
-	// notifications from other replicas are arriving, the longer pollIntervalListening applies
-	// instead. Notifications alone are not enough, because a replica can crash between revoking a
-	// claim and sending the notification.
+	// pollInterval is the time between database checks of all watched claims (T6). While this
+	// replica is listening for notifications from other replicas, the longer pollIntervalListening
+	// applies instead. Notifications alone are not enough, because a replica can crash between
+	// revoking a claim and sending the notification.
 	pollInterval          = 700 * time.Millisecond
 	pollIntervalListening = 10 * time.Second
 	// idleFactor limits the database load of polling. The pause after a poll is at least idleFactor
@@ -45,8 +45,8 @@ func (t *Table) Changed(refs []storage.Ref) {
 	}
 }
 
-// Listening records whether notifications from other replicas are arriving. It also requests a
-// check of all watched claims, since notifications may have been missed.
+// Listening records whether this replica can receive notifications from other replicas. It also
+// requests a check of all watched claims, since notifications may have been missed.
 func (t *Table) Listening(up bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -25,9 +25,9 @@ const (
 	// finds them in the database after they expire.
 	maxEntries = 1 << 19
 	maxFinal   = 1 << 16
-	// The expiry heap keeps outdated items for leases that were renewed or have ended. They are
-	// removed when the heap reaches 2*len(entries) + staleSlack items. Adding staleSlack keeps this
-	// from happening too often when the table is small.
+	// The expiry heap keeps stale items for leases that were renewed or have ended. The table
+	// removes all stale items when the heap reaches 2*len(entries) + staleSlack items. staleSlack
+	// prevents frequent cleanups when the table is small.
 	staleSlack = 64
 )
 
@@ -87,8 +87,9 @@ type entry struct {
 	active bool      // the lease is not known to have ended
 	final  bool      // the message cannot be delivered again after this lease expires
 	// tokenPrefix and claimTime describe the latest claim that this replica granted on the message.
-	// They hold the start of its token and its database time in Unix microseconds. These compact
-	// forms save memory, because the table has an entry for every lease.
+	// tokenPrefix is the start of the claim token. claimTime is the database time of the claim, in
+	// Unix microseconds. These compact forms save memory, because the table has an entry for every
+	// lease.
 	tokenPrefix [4]byte
 	claimTime   int64
 	claims      *claim // watched claims on the message, linked by claim.sibling

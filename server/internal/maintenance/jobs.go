@@ -76,8 +76,8 @@ func (r *Runner) paged(name string, interval time.Duration, jitterDivisor float6
 	return job{name: name, timeout: r.cfg.StatementTimeout, step: next, more: &more}
 }
 
-// polled returns a step that calls poll. The step repeats immediately while work remains, and
-// doubles its pause each time poll finds nothing.
+// polled returns a job step that calls poll. The step repeats immediately while work remains. Each
+// time poll finds nothing, the pause before the next call doubles, up to maxClientTxPoll.
 func (r *Runner) polled(poll func(context.Context) (found, more bool, err error)) step {
 	pause := maxClientTxPoll
 	return func(ctx context.Context, woken bool) (time.Duration, error) {

@@ -17,11 +17,11 @@ import (
 )
 
 const (
-	// pauseFactor limits the database load of jobs that process rows in batches. After each batch,
-	// the job pauses pauseFactor times as long as the batch took.
+	// pauseFactor limits the database load of the jobs created by [Runner.paged]. After each batch
+	// of rows, such a job pauses pauseFactor times as long as the batch took, up to maxPause.
 	pauseFactor = 20
-	// maxPause caps the pause between batches, so that one stalled storage call does not suspend a
-	// job for minutes (O9, C18).
+	// maxPause caps the pause between batches, which is proportional to the last batch's duration.
+	// Without the cap, one stalled storage call could suspend a job for minutes (O9, C18).
 	maxPause = 3 * time.Second
 	// maxBackoff caps the pause after consecutive failures.
 	maxBackoff = 10 * time.Second
@@ -124,8 +124,8 @@ func (r *Runner) Collectors() []prometheus.Collector {
 	return []prometheus.Collector{r.clockSteps, r.failures, r.stepFailures, r.ingested, r.deleted}
 }
 
-// WakeClientTx wakes the jobs that process the enqueues and settlements that applications commit in
-// their own database transactions. It does not block.
+// WakeClientTx wakes the jobs that process enqueues and settlements from client transactions (the
+// database transactions of applications). It does not block.
 func (r *Runner) WakeClientTx() {
 	for _, c := range []chan struct{}{r.wakeIngest, r.wakeFinish} {
 		select {

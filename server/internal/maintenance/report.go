@@ -12,8 +12,8 @@ import (
 // maintenance step on the same queue.
 const stepLogInterval = 10 * time.Minute
 
-// report records the result of a job's storage call. It counts every failure, but does not log
-// every repetition.
+// report records the result of a storage call of the named job. It counts a failure in the metrics,
+// but limits how often a repeated failure is logged.
 func (r *Runner) report(ctx context.Context, name string, err error) {
 	previous, _ := r.failing.Swap(name, failedEntirely(err))
 	if err == nil || ctx.Err() != nil {
@@ -73,8 +73,8 @@ func (r *Runner) Failures() (all []Failure) {
 	return all
 }
 
-// failedEntirely reports whether a storage call failed as a whole. If only some of its steps failed,
-// its result is valid and the job continues at its normal pace.
+// failedEntirely reports whether a storage call failed as a whole. It returns false if err wraps a
+// [storage.StepError], which means that only part of the call failed and the result is still valid.
 func failedEntirely(err error) bool { return err != nil && len(stepErrors(err)) == 0 }
 
 // stepErrors returns every StepError that err wraps.

@@ -39,7 +39,7 @@ const (
 	requestNew, requestExtended = "new", "extended"
 )
 
-// report is the JSON body of a replica's row.
+// report lists the workers of one replica. The replica stores it as JSON in a database row.
 type report struct {
 	Replica    string     `json:"replica"`
 	Incomplete bool       `json:"incomplete,omitempty"`
@@ -64,9 +64,9 @@ func NewExchange(store storage.Reports, replica string, now func() time.Time) *E
 	return &Exchange{Table: NewTable(now), store: store, id: id, replica: replica}
 }
 
-// Publish removes idle workers from the table and writes this replica's report if reports are
-// requested. A replica without workers deletes its previous report, if any, and then stops querying
-// the database. Calls must not overlap.
+// Publish removes idle workers from the table. It then writes this replica's report if any replica
+// has requested reports. If no workers remain, Publish deletes the previous report and makes no
+// more queries until a worker appears. Calls must not overlap.
 func (x *Exchange) Publish(ctx context.Context) error {
 	if x.expire() == 0 {
 		if !x.published {
@@ -89,15 +89,16 @@ func (x *Exchange) Publish(ctx context.Context) error {
 	return x.store.PutReport(ctx, x.id, body)
 }
 
-// requested reports whether rows starts with an unexpired request. It uses the absolute value of
-// the row's age, which is negative if the database clock has been set back.
+// requested returns true if the first of rows is an unexpired request for worker reports. It uses
+// the absolute value of the row's age, because the age can be negative after the database clock has
+// been set back.
 func requested(rows []storage.Report) bool {
 	return len(rows) > 0 && rows[0].ID == requestID && rows[0].Age.Abs() < requestTTL
 }
 
-// encode returns this replica's report. If the list of workers exceeds maxReportBytes, the space is
-// shared equally among the principals, and then among each principal's queues. A client with many
-// worker ids therefore cannot crowd out other clients.
+// encode returns this replica's report as JSON, with the list of workers truncated to
+// maxReportBytes. It first orders the list so that the principals take turns, as do the queues of
+// each principal. A client with many worker ids therefore cannot crowd out other clients.
 func (x *Exchange) encode() ([]byte, error) {
 	r := report{Replica: x.replica}
 	r.Workers, r.Incomplete = x.list("")

@@ -11,7 +11,8 @@ import (
 )
 
 const (
-	// Linger is how long a worker stays in the table after its last request.
+	// Linger is how long a worker stays in the table after its last request. A worker that closes
+	// its stream or cancels its claim request is removed without this delay.
 	Linger = 30 * time.Second
 	// maxLingering limits the table entries that have no request in progress. Entries with a
 	// request in progress need no limit here, because the server already limits concurrent claim
@@ -38,7 +39,7 @@ type Activity struct {
 	Replica   string `json:"-"`
 	Connected bool   `json:"connected,omitempty"`
 	FreeSlots int64  `json:"free,omitempty"`
-	// Idle is the time since the last request ended.
+	// Idle is the time since the last request ended. Ignore it if Connected is true.
 	Idle time.Duration `json:"idle,omitempty"`
 	// Position identifies the message whose lease was renewed last. A renewal request has no worker
 	// id, so ListWorkers looks up which worker holds this message.

@@ -16,7 +16,7 @@ import (
 	"github.com/queuebox/queuebox/server/relay/internal/link"
 )
 
-// receiver consumes an existing queue.
+// receiver consumes an existing RabbitMQ queue.
 type receiver struct {
 	Endpoint endpoint `yaml:",inline"`
 	Queue    string   `yaml:"queue"`
@@ -106,7 +106,8 @@ func (r *receiver) consume(ctx context.Context, ch *amqp091.Channel, s *relay.So
 	return ctx.Err()
 }
 
-// eventOf converts a delivery. A message without a message-id is not deduplicated (IN5).
+// eventOf converts a delivery to an event. The optional message-id property becomes the event's
+// BrokerID, which the relay can use for deduplication (IN5).
 func eventOf(d *amqp091.Delivery) relay.Event {
 	headers := make(map[string]string, len(d.Headers)+1)
 	if d.CorrelationId != "" {

@@ -160,7 +160,7 @@ func (s *sender) connect(dial link.Dialer) (*connection, error) {
 			s.blocked.Store(&b)
 		}
 	}()
-	// Allow one channel fewer than the broker's limit, so that Ping can always open one.
+	// Reserve one channel of the broker's channel limit for Ping, unless the limit is one.
 	return &connection{Connection: conn, slots: make(chan struct{}, max(1, conn.Config.ChannelMax-1))}, nil
 }
 

@@ -187,7 +187,7 @@ func (e *Expr) Payload(in *Input) (data []byte, isJSON bool, _ error) {
 
 // Template is text with expressions between "{{" and "}}". It is safe for concurrent use.
 type Template struct {
-	literals []string // one more than exprs
+	literals []string // the text before each expression, followed by the text after the last
 	exprs    []*Expr
 }
 

@@ -33,7 +33,7 @@ func convertNumbers(v any) any {
 		if n, err := strconv.ParseUint(string(v), 10, 64); err == nil {
 			return n
 		}
-		f, _ := v.Float64() // infinite if out of range, which encodeJSON rejects
+		f, _ := v.Float64() // an out-of-range number becomes infinity, which encodeJSON rejects
 		return f
 	case []any:
 		for i := range v {

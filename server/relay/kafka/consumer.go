@@ -64,9 +64,9 @@ func newConsumer(s *relay.Section) (relay.Receiver, error) {
 		// Keep fetches short, because the client does not read a newly assigned partition until the
 		// fetch in progress returns.
 		kgo.FetchMaxWait(time.Second),
-		kgo.KeepRetryableFetchErrors(), // reports a missing topic
+		kgo.KeepRetryableFetchErrors(), // makes PollRecords report a missing topic
 		// Commit only the offsets that Consume passes to MarkCommitRecords after storing the records.
-		// The client commits them periodically, on a rebalance and in Close (IN7).
+		// The client commits those offsets every second, on a rebalance and in Close (IN7).
 		kgo.AutoCommitMarks(), kgo.AutoCommitInterval(time.Second),
 	)}, nil
 }

@@ -149,14 +149,15 @@ type producer struct {
 	opts []kgo.Opt
 	// turn, if not nil, is a semaphore that limits the client to one unacknowledged record.
 	turn chan struct{}
-	// connectErr holds the result of the latest connection attempt, which explains a timeout.
+	// connectErr holds the result of the latest connection attempt. If that attempt failed, produce
+	// includes its error when reporting a timeout.
 	connectErr atomic.Pointer[error]
 
 	mu      sync.Mutex
 	current *sharedClient
 }
 
-// sharedClient is a client with counters that the producer's mutex guards.
+// sharedClient is a Kafka client that concurrent sends share. producer.mu guards its counters.
 type sharedClient struct {
 	*kgo.Client
 
@@ -202,7 +203,7 @@ func (p *producer) release(c *sharedClient, err error) {
 	}
 }
 
-// produce returns nil when all in-sync replicas have the record.
+// produce sends d to topic. It returns nil once all of Kafka's in-sync replicas have the record.
 func (p *producer) produce(ctx context.Context, topic string, d *relay.Delivery) error {
 	for ctx.Err() == nil {
 		err := p.await(ctx, newRecord(topic, d))

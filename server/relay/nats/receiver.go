@@ -111,7 +111,8 @@ func (r *receiver) open(ctx context.Context, conn *nats.Conn) (jetstream.Consume
 	return consumer, nil
 }
 
-// consume stores the consumer's messages until ctx ends. It passes asynchronous errors to fail.
+// consume stores the consumer's messages in s and acknowledges them, until ctx ends or an error
+// occurs. It calls fail with any asynchronous error from the subscription.
 func consume(ctx context.Context, fail context.CancelCauseFunc, consumer jetstream.Consumer, s *relay.Source) error {
 	config := consumer.CachedInfo().Config
 	held := &unacked{arrived: make(chan struct{}, 1)}

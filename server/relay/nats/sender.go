@@ -30,7 +30,8 @@ const (
 	codeHeadersTooLarge jetstream.ErrorCode = 10097
 )
 
-// sender publishes messages and waits for JetStream to acknowledge them (OB11).
+// sender publishes messages to NATS. Unless Core is set, it waits for JetStream to acknowledge each
+// one (OB11).
 type sender struct {
 	Endpoint endpoint `yaml:",inline"`
 	Subject  string   `yaml:"subject"`
@@ -139,7 +140,7 @@ func classify(subject string, err error) error {
 	}
 }
 
-// connection carries all publishes of a sender concurrently.
+// connection is a NATS connection shared by a sender's concurrent Send calls.
 type connection struct {
 	*nats.Conn
 
@@ -192,7 +193,8 @@ func denies(err error, m *nats.Msg) bool {
 	return errors.Is(err, nats.ErrPermissionViolation) && strings.Contains(err.Error(), strconv.Quote(m.Subject))
 }
 
-// publishCore returns when the server has read the message, whether or not it has a subscriber.
+// publishCore publishes m without JetStream and waits until the NATS server has read it. It
+// succeeds even if the subject has no subscriber.
 func (c *connection) publishCore(ctx context.Context, m *nats.Msg) error {
 	// The library's flush requires a deadline.
 	ctx, cancel := context.WithTimeout(ctx, time.Hour)

@@ -65,7 +65,7 @@ func parseTarget(s *relay.Section, text string) (t target, err error) {
 	return t, nil
 }
 
-// render returns the URL for a message. The caller must not modify it.
+// render returns the URL for a message. The caller must not modify the URL, which may be shared.
 func (t target) render(in *expr.Input) (*url.URL, error) {
 	if t.constant != nil {
 		return t.constant, nil

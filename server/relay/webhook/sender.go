@@ -49,7 +49,8 @@ type sender struct {
 	deadOn    []int
 	now       func() time.Time
 
-	// authHeader, if set, carries either authValue or a token from tokens.
+	// authHeader is the name of the authentication header, or "" if there is none. The header holds
+	// an OAuth2 access token if tokens is set, and authValue otherwise.
 	authHeader, authValue string
 	tokens                *tokenSource
 	// secrets lists the configured credentials, which redact removes from error messages.

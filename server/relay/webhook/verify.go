@@ -41,7 +41,8 @@ type scheme struct {
 	// ignores body unless signsBody is set.
 	verify    func(h http.Header, body []byte) bool
 	signsBody bool
-	// deliveryID, if set, returns the sender's id for a verified request (IN5).
+	// deliveryID, if set, extracts the id that the sender assigned to a verified request. The relay
+	// uses that id to detect duplicates (IN5).
 	deliveryID func(h http.Header, body []byte) string
 }
 

@@ -9,8 +9,8 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// examineRows is the maximum number of messages that one call reads when it has to evaluate a
-// filter in Go instead of in the database.
+// examineRows is the maximum number of messages that one call fetches to check their attributes or,
+// for Reschedule, their ready and expire times. These checks run in Go, not in the database.
 const examineRows = 500
 
 // hasAttributes reports whether m has every entry of want. The comparison is done in Go because the
@@ -58,7 +58,8 @@ func ListByAttributes(ctx context.Context, s storage.Inspector, p storage.ListMe
 	return out, nil
 }
 
-// Matches reports whether m meets every condition of the filter, apart from its attributes.
+// Matches reports whether m meets the conditions of the filter f. It does not check f.QueueID,
+// f.Attributes or the pagination cursor f.Before.
 func Matches(f *storage.ListMessagesParams, m *storage.Message) bool {
 	return oneOf(f.States, m.State) && oneOf(f.DeadReasons, m.DeadReason) && oneOf(f.ReasonCodes, m.ReasonCode) && Requested(f, m.Ref) &&
 		(f.OrderingKey == "" || f.OrderingKey == m.OrderingKey) && (f.WorkerID == "" || f.WorkerID == m.WorkerID) &&

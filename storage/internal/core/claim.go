@@ -18,8 +18,8 @@ const (
 	// retried request receives the same claims (C14).
 	ClaimIDRetention = time.Hour
 	// RequeueWindow is the maximum number of claimable messages that one statement checks for an
-	// expired lease. The statement moves each message whose lease has expired behind the ready
-	// messages of the same priority (C9).
+	// expired lease. If a message's lease has expired, the statement requeues the message, which
+	// puts it after the ready messages of the same priority (C9).
 	RequeueWindow = 1000
 )
 
@@ -67,8 +67,9 @@ func Allow(want int, maxInFlight int32, leased int, bucket storage.Bucket, now t
 // than the response can carry (C13).
 type ResponseSize struct{ messages, wire, payload int64 }
 
-// Add adds a message's size to the total and reports whether the response is still within the byte
-// limits in p. The first message always fits.
+// Add adds a message's sizes to the totals and reports whether the response is still within
+// p.MaxWireBytes. If p holds a single request, Add also checks that request's MaxPayloadBytes. The
+// first message always fits.
 func (s *ResponseSize) Add(p *storage.ClaimParams, wireBytes, payloadBytes int64) bool {
 	s.messages, s.wire, s.payload = s.messages+1, s.wire+wireBytes, s.payload+payloadBytes
 	within := func(n, limit int64) bool { return limit <= 0 || n <= limit }

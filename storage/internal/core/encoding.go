@@ -10,9 +10,9 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// Keyed reports whether a message has an ordering key. It applies only to backends that record this
-// in the lowest bit of the position (see [PositionOf]). Backends use it to decide, without reading
-// the row, whether to lock an ordering key before they change the message.
+// Keyed reports whether a message has an ordering key. It is valid only for backends that record
+// this in the lowest bit of ref.Position (see [PositionOf]). Those backends call Keyed before they
+// change a message, to learn without reading its row whether they must lock an ordering key.
 func Keyed(ref storage.Ref) bool { return ref.Position&1 == 1 }
 
 // PositionOf returns the position for a message's row id: twice the id, plus one if the message has
@@ -79,8 +79,8 @@ func DecodeRefs(text string) ([]storage.Ref, error) {
 	return Map(triples, func(p [3]int64) storage.Ref { return storage.Ref{QueueID: p[0], Position: p[1], Created: p[2]} }), nil
 }
 
-// SanitizeText removes NUL bytes (S9) and replaces invalid UTF-8. Applications that settle messages
-// in their own transactions can store such text. The result is never longer than s.
+// SanitizeText removes NUL bytes (S9) and replaces invalid UTF-8. Stored text can contain either if
+// an application wrote it directly, in a client transaction. The result is never longer than s.
 func SanitizeText(s string) string {
 	return strings.ToValidUTF8(strings.ReplaceAll(s, "\x00", ""), "?")
 }

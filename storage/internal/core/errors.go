@@ -27,9 +27,9 @@ const (
 	Conflict
 )
 
-// RunTx runs a transaction and retries it if classify reports a transient failure. It stops after
-// five runs and returns the last error. The delays between runs are jittered so that conflicting
-// transactions do not collide again.
+// RunTx runs a transaction and retries it if classify reports a transient failure. It runs the
+// transaction at most five times and returns the result of the last run. The delays between runs
+// are jittered so that conflicting transactions are unlikely to collide again.
 func RunTx(ctx context.Context, run func(rerun bool) error, classify func(error) Failure) (err error) {
 	policy := retry.Policy{Delay: 20 * time.Millisecond, MaxDelay: 70 * time.Millisecond, JitterPercent: 50, MaxRetries: 4}
 	for n := range policy.Attempts(ctx) {
@@ -43,7 +43,8 @@ func RunTx(ctx context.Context, run func(rerun bool) error, classify func(error)
 	return err
 }
 
-// IsClassified reports whether err already wraps a sentinel error of package storage.
+// IsClassified reports whether err already wraps a sentinel error of package storage. ErrDiskFull
+// alone does not count, because it does not say whether the transaction rolled back.
 func IsClassified(err error) bool {
 	return slices.ContainsFunc([]error{
 		storage.ErrUnavailable, storage.ErrOutcomeUnknown, storage.ErrQueueNotFound, storage.ErrQueueExists,

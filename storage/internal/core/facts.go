@@ -6,8 +6,8 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// Record is a settlement as stored in the database. A zero Action means that no settlement is
-// stored.
+// Record is the stored form of a settlement, the operation that ended a claim. A zero Action means
+// that no settlement is stored.
 type Record struct {
 	Action        storage.Action
 	Outcome       storage.Outcome
@@ -28,10 +28,10 @@ type Facts struct {
 	State        storage.State
 	Attempt      int32
 	// Row is the settlement stored in the message's own row: either the one that finished the
-	// message or one that a client transaction recorded (E12). History is the token's entry in the
-	// settlement history.
+	// message or one that a client transaction recorded (E12). History is the settlement stored for
+	// the claim's token in the separate history of ended claims.
 	Row, History Record
-	// OtherTokens reports that the history has entries for other claims of the message.
+	// OtherTokens reports that the settlement history has entries for other claims of the message.
 	OtherTokens bool
 }
 

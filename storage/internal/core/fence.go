@@ -40,8 +40,8 @@ type ClaimDriver interface {
 	WaitRow(ctx context.Context, ref storage.Ref) error
 	// ClaimFacts returns one [Facts] per claim, in the same order, and the database time. The
 	// caller sets durable if it may use the result to tell a worker that a settlement succeeded
-	// (S5). If the driver can read commits that a synchronous standby has not yet received, it
-	// should then wait for the standby, because a failover could lose them.
+	// (S5). In that case the driver should wait until any synchronous standby has received the
+	// commits that the driver read. Otherwise a failover could lose the settlement.
 	ClaimFacts(ctx context.Context, claims []storage.HeldClaim, durable bool) ([]Facts, time.Time, error)
 }
 

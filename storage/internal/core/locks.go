@@ -15,8 +15,8 @@ import (
 const (
 	// LockTimeout is the lock timeout that backends set on their sessions.
 	LockTimeout = 2 * time.Second
-	// MaxRowWait limits a call's total wait for locked rows. It leaves time for one lock wait to
-	// time out and for the database to report that.
+	// MaxRowWait limits the total time that one storage call waits for locked rows. It exceeds
+	// LockTimeout so that the database has time to report a lock timeout.
 	MaxRowWait = LockTimeout + LockTimeout/2
 )
 
@@ -96,9 +96,9 @@ func RetryLocked(ctx context.Context, timeout time.Duration, try func(left time.
 // locked == true.
 //
 // Only one message of an ordering key, its head, can be claimed. The promote function makes a
-// redriven message the head if the current head is newer and has no lease (O7). It reports locked
-// if a concurrent Claim has briefly locked the current head. If the retries run out, the SweepKeys
-// maintenance job corrects the head later.
+// redriven message the head if the current head is newer and has no lease (O7). It returns locked
+// == true if another transaction, such as a Claim, has locked a row that it must change. If promote
+// fails or the retries run out, the SweepKeys maintenance job corrects the head later.
 func RetryPromotion(ctx context.Context, log *slog.Logger, promote func() (locked bool, err error)) {
 	for range (retry.Policy{Delay: 10 * time.Millisecond, MaxRetries: 50}).Retries(ctx) {
 		locked, err := promote()

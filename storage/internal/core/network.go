@@ -22,9 +22,9 @@ func (e *AdvisedError) Unwrap() error { return e.Err }
 // Advice returns the remedy.
 func (e *AdvisedError) Advice() string { return e.Text }
 
-// NetworkCause describes a network error using only its type, because a driver's message can
-// contain host and user names. It returns nil if err is not a network error. tlsAdvice is the
-// remedy for a certificate that fails verification.
+// NetworkCause returns an error that describes the network failure in err. It omits the driver's
+// message, which can contain host and user names. It returns nil if err is not a network error.
+// tlsAdvice is the remedy for a certificate that fails verification.
 func NetworkCause(err error, tlsAdvice string) error {
 	dns, isDNS := errors.AsType[*net.DNSError](err)
 	netErr, isNet := errors.AsType[net.Error](err)

@@ -2,7 +2,8 @@ package core
 
 import "github.com/queuebox/queuebox/storage"
 
-// Attempt holds the fields of a claimed message that determine the outcome of its settlement.
+// Attempt holds the fields of a claimed message that determine what happens to the message when its
+// claim is settled (ended) or revoked.
 type Attempt struct {
 	CancelRequested bool
 	Expired         bool  // the message's expire time has passed
@@ -36,7 +37,8 @@ func Decide(action storage.Action, a Attempt) (storage.Outcome, storage.DeadReas
 }
 
 // DecideRevoke returns the outcome of revoking a claim. The outcome is the same as for Release,
-// except that a message on its last delivery attempt is dead-lettered unless refund is set.
+// with one exception. If refund is false, a message that has no delivery attempts left is
+// dead-lettered instead of being requeued.
 func DecideRevoke(refund bool, a Attempt) (storage.Outcome, storage.DeadReason) {
 	if refund {
 		return Decide(storage.ActionRelease, a)

@@ -10,7 +10,8 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// batchTimeout limits one batch of a Step, so that a blocked step does not stop the others.
+// batchTimeout limits the duration of one Step.Batch call, so that a blocked step does not stop the
+// other steps.
 const batchTimeout = 30 * time.Second
 
 // Step is one part of [storage.Maintenance.Maintain].

@@ -73,7 +73,8 @@ func Run(ctx context.Context, checks []Check) []storage.Finding {
 // connectionFault describes a failure to open the database.
 func connectionFault(err error) storage.Finding {
 	if errors.Is(err, storage.ErrNoSchema) {
-		// On MySQL and SQLite, the migration also creates the database.
+		// While connecting, ErrNoSchema means that the database itself is missing. On MySQL and
+		// SQLite, the migrate command creates it.
 		return Fault("the database does not exist", "check --storage, or create the database with queuebox-server migrate")
 	}
 	return Fault(explain(err, "check that the database is available and that --storage is correct"))

@@ -57,7 +57,8 @@ func (s *Startup) Durability(safe string) string {
 }
 
 // Err returns the error with which Open refuses the database, or nil. A read-only database yields
-// storage.ErrUnavailable, because a failover may make it writable.
+// storage.ErrUnavailable, because a failover may make it writable. If allowUnsafe is set, Err
+// ignores durability faults.
 func (s *Startup) Err(allowUnsafe bool) error {
 	for _, f := range *s {
 		switch f.Check {

@@ -62,7 +62,7 @@ func (c *session) cancel(ctx context.Context, out *storage.CancelResult, keys lo
 		return commit, err
 	}
 	// Store the cancellation request in the row, where the worker will see it. If the lease has
-	// expired after the terminate call above, Sweep will cancel the message.
+	// expired since the terminate call above, Store.Sweep will cancel the message.
 	n, err := c.exec(ctx, qCancelRequest, arg("queue_id", out.Ref.QueueID), arg("id", core.IDOf(out.Ref.Position)))
 	if err == nil && n > 0 {
 		out.State = storage.StateProcessing

@@ -35,9 +35,10 @@ const maxDue = 200
 // claim id.
 const maxClaimAttempts = 5
 
-// Claim implements storage.Messages. It first reads the queue without locks and returns early if
-// there is nothing to claim. Otherwise a transaction locks messages, starting at the first
-// claimable one that the read found, writes their leases and reads them back.
+// Claim implements storage.Messages. It first reads the queue without locks, and returns early if
+// there is nothing to claim and no request repeats an earlier claim id. Otherwise a transaction
+// locks messages, starting at the first claimable one that the read found. The transaction then
+// writes their leases and reads the messages back.
 func (s *Store) Claim(ctx context.Context, p storage.ClaimParams) (storage.ClaimResult, error) {
 	if len(p.Calls) == 0 {
 		return storage.ClaimResult{}, nil
@@ -337,6 +338,7 @@ func (k *claimer) selectCandidates(ctx context.Context, limit int) ([]candidate,
 
 // lockReady locks and returns up to limit claimable messages from the index ranges in k.from. If it
 // finds messages with expired leases, it moves them to the back of the queue and scans again (C9).
+// Once core.MayRequeue returns false, lockReady returns those messages without moving them.
 func (k *claimer) lockReady(ctx context.Context, limit int) (ready []candidate, err error) {
 	v := k.c.s.engine.Values
 	for parts, rounds := k.from, 0; len(parts) > 0 && len(ready) < limit; {

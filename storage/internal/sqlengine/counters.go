@@ -25,8 +25,8 @@ type counterCheck struct {
 }
 
 // checkCounters advances any auto-increment counter that is behind the stored ids (I5). It checks
-// at most once per counterInterval, unless a new connection or a schema error suggests that the
-// database was replaced.
+// once per counterInterval. It checks sooner if the database may have been replaced, that is, after
+// a failed schema check or a change in Options.Logins.
 func (s *Store) checkCounters(ctx context.Context) error {
 	if s.counters.periodic.Start(counterInterval) {
 		s.counters.due.Store(true)

@@ -54,7 +54,7 @@ func (s *Store) DeleteQueue(ctx context.Context, name string, force bool) (q sto
 // checkEmpty returns ErrQueueNotEmpty if the queue has an unfinished message, a dead letter or a
 // row in the incoming table, where client transactions enqueue messages. No message can arrive
 // during the check: adding one requires a lock on the queue's row in queue_guard, and the caller
-// has deleted that row.
+// has deleted that row. On SQLite, the caller holds the database's write lock instead.
 func (c *session) checkEmpty(ctx context.Context, queueID int64) error {
 	ids, err := c.queryIDs(ctx, qIDsIncoming, arg("queue_id", queueID), arg("limit", 1))
 	inUse := len(ids) > 0

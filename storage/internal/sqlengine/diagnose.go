@@ -16,10 +16,10 @@ const (
 	qDiagnoseOthers   statement = "diagnose_others"
 )
 
-// ClaimFacts implements core.ClaimDriver. It looks for each claim among live messages, then in the
-// settlement history, then among finished messages, stopping once it knows the claim's state. A
-// concurrent redrive can make a dead message live again while these queries run, so ClaimFacts
-// checks the live messages a second time.
+// ClaimFacts implements core.ClaimDriver. It looks for each claim among unfinished messages, then
+// in the settlement history, then among finished messages. A concurrent redrive can return a dead
+// letter to its queue between these queries. If a claim is still not found, ClaimFacts therefore
+// checks the unfinished messages a second time.
 func (s claimDriver) ClaimFacts(ctx context.Context, claims []storage.HeldClaim, _ bool) ([]core.Facts, time.Time, error) {
 	d := diagnosis{claims: claims, facts: make([]core.Facts, len(claims))}
 	unexplained := func(f *core.Facts) bool { return !f.Found && f.History.Action == 0 }
@@ -57,8 +57,9 @@ func (s claimDriver) ClaimFacts(ctx context.Context, claims []storage.HeldClaim,
 }
 
 // diagnosis collects the stored state of claims from the diagnose_* queries. The first column of
-// each row is an index into claims. The queries match by message id, which omits the position's
-// lowest bit (set if the message has an ordering key), so that bit is checked in Go.
+// each row is an index into claims. A claim's Ref encodes both the message id and whether the
+// message has an ordering key. The queries compare the id, but the ordering key flag is compared in
+// Go.
 type diagnosis struct {
 	claims []storage.HeldClaim
 	facts  []core.Facts

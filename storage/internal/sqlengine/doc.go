@@ -36,8 +36,8 @@
 //
 // Transactions lock ordering keys, then idempotency keys (both by queue and name), then messages by
 // id, using a separate statement for each kind (D12). A transaction that has locked a message never
-// waits for a key, and a claim locks no keys. Batch operations skip locked rows. A claim's token
-// and lease are checked by a statement that runs after the lock is acquired (S13).
+// waits for a key, and a claim locks no keys. Batch operations skip locked message rows. A claim's
+// token and lease are checked by a statement that runs after the message is locked (S13).
 //
 // # Reads
 //

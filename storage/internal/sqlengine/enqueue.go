@@ -16,7 +16,7 @@ const (
 
 // Enqueue implements storage.Messages. A small batch without ordering or idempotency keys takes two
 // round trips: one reads the clock and queue settings, and the other inserts and commits. A single
-// message whose only key is a new idempotency key also takes two. Any other batch uses a
+// small message whose only key is a new idempotency key also takes two. Any other batch uses a
 // transaction that locks its keys first.
 func (s *Store) Enqueue(ctx context.Context, p storage.EnqueueParams) (storage.EnqueueResult, error) {
 	if len(p.Messages) == 0 {
@@ -258,8 +258,8 @@ func (b *batch) checkQueues(ctx context.Context) error {
 	return nil
 }
 
-// occupiedKeys reports, by ordering key id, whether the key has a live message or is blocked by a
-// dead letter. A new message with such a key must be parked, that is, held back from delivery.
+// occupiedKeys reports, by ordering key id, whether the key has an unfinished message or is blocked
+// by a dead letter. A new message with such a key must be parked, that is, held back from delivery.
 func (b *batch) occupiedKeys(ctx context.Context, keys map[core.Key]int64) (map[int64]bool, error) {
 	occupied := make(map[int64]bool, len(keys))
 	var list []int64

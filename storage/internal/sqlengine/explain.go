@@ -37,7 +37,7 @@ func (s *Store) Explain(ctx context.Context, ref storage.Ref) (storage.Explanati
 	return x, nil
 }
 
-// readBlockers fills in the reasons why a live message cannot be claimed.
+// readBlockers fills in the reasons why an unfinished message cannot be claimed.
 func (c *session) readBlockers(ctx context.Context, x *storage.Explanation) error {
 	var (
 		m               = &x.Message

@@ -102,7 +102,8 @@ type summary struct {
 	created int64
 }
 
-// summaries looks up [queue id, row id] pairs. It returns the live and retained messages by row id.
+// summaries looks up messages, finished or not, given as [queue id, row id] pairs. The result is
+// keyed by row id and omits messages that do not exist.
 func (c *session) summaries(ctx context.Context, messages [][]any) (map[int64]summary, error) {
 	found := make(map[int64]summary, len(messages))
 	err := c.each(ctx, qMessageStates, args(c.list(messages)), func(rows Row) error {

@@ -17,8 +17,7 @@ const (
 )
 
 // Values of the stage column, which says whether an unfinished message is ready, delayed or parked.
-// A parked message cannot be claimed because an earlier message with the same ordering key blocks
-// it.
+// A parked message cannot be claimed because another message with the same ordering key blocks it.
 const (
 	stageReady   = 0
 	stageDelayed = 1

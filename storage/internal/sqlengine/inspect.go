@@ -50,9 +50,9 @@ func (s *Store) GetMessage(ctx context.Context, ref storage.Ref, payload bool) (
 	return m, nil
 }
 
-// message reads a live or retained message, or returns ErrMessageNotFound. It checks the table of
-// live messages both first and last, because a concurrent redrive can move the message there from
-// the dead table (O7).
+// message reads a message in any state, or returns ErrMessageNotFound. It checks the table of
+// unfinished messages both first and last, because a concurrent redrive can move the message there
+// from the dead table (O7).
 func (c *session) message(ctx context.Context, ref storage.Ref, payload bool) (storage.Message, error) {
 	params := args(arg("id", core.IDOf(ref.Position)), arg("queue_id", ref.QueueID), arg("payload", payload))
 	for _, lookup := range []struct {
@@ -182,7 +182,7 @@ func (s *Store) ListMessages(ctx context.Context, p storage.ListMessagesParams) 
 	for i := range all {
 		all[i] = core.WithPayload(all[i], p.Payload)
 		if !p.Payload {
-			all[i].Result = nil // the query may have read a result that a client transaction stored
+			all[i].Result = nil // completion results are returned only together with payloads
 		}
 	}
 	res.Messages = all

@@ -38,8 +38,8 @@ func jsonTime(t time.Time) string { return t.UTC().Format("2006-01-02T15:04:05.0
 // packet size.
 const maxListBytes = 4 << 20
 
-// rowsPerList returns how many leading rows fit in one JSON list argument, given that their strings
-// may total maxListBytes. The first row is always included.
+// rowsPerList returns how many leading rows fit in one JSON list argument. The strings in those
+// rows total at most maxListBytes. The first row is included even if it exceeds that limit.
 func rowsPerList(rows [][]any) int {
 	bytes := 0
 	for i, row := range rows {

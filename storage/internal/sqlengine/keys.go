@@ -41,7 +41,8 @@ const (
 type lockedKeys struct {
 	// ids lists the ids of all locked ordering keys, in lock order.
 	ids []int64
-	// byName maps each ordering key that the caller requested by name to its id.
+	// byName holds the ids of the ordering keys that were requested by name and successfully
+	// locked.
 	byName map[core.Key]int64
 	// byMessage maps message ids to ordering key ids.
 	byMessage map[int64]int64
@@ -56,8 +57,8 @@ func (k lockedKeys) has(key sql.NullInt64) bool {
 	return !key.Valid || slices.Contains(k.ids, key.Int64)
 }
 
-// lockKeys locks the ordering keys of live messages (D12). Call it before reading a key's messages,
-// because anything read before a lock wait may be stale afterwards.
+// lockKeys locks the ordering keys of the unfinished messages in refs (D12). Call it before reading
+// a key's messages, because anything read before a lock wait may be stale afterwards.
 func (c *session) lockKeys(ctx context.Context, refs []storage.Ref, policy lockPolicy) (lockedKeys, error) {
 	return c.lockAll(ctx, refs, nil, policy)
 }
@@ -213,7 +214,7 @@ func (c *session) names(names []core.Key) Arg {
 	return c.list(rows)
 }
 
-// findKeysOf looks up the ordering keys of live messages without locking them.
+// findKeysOf looks up the ordering keys of the unfinished messages in refs. It takes no locks.
 func (c *session) findKeysOf(ctx context.Context, refs []storage.Ref, byMessage map[int64]int64, found map[int64]core.Key) error {
 	var rows [][]any
 	for _, ref := range refs {
@@ -239,7 +240,7 @@ func (c *session) waitRow(ctx context.Context, ref storage.Ref) (bool, error) {
 	return c.selectsMessage(ctx, qMessageLock, ref)
 }
 
-// tryRow tries to lock a live message without waiting. It reports whether the row exists and
+// tryRow tries to lock an unfinished message without waiting. It reports whether the row exists and
 // whether it acquired the lock.
 func (c *session) tryRow(ctx context.Context, ref storage.Ref) (live, locked bool, err error) {
 	if locked, err = c.selectsMessage(ctx, qMessageTryLock, ref); err != nil || locked {

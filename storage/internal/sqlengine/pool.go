@@ -80,7 +80,8 @@ func (c poolConn) Insert(ctx context.Context, rows []MessageRow) ([]int64, error
 	return c.s.engine.Insert(ctx, c.q, Statement{Text: st.text, Bind: st.bind}, rows)
 }
 
-// querier returns the session's database/sql connection, or nil if the store has its own Runner.
+// querier returns the session's database/sql connection, or nil if the store was created by
+// NewWithRunner.
 func (c *session) querier() Querier {
 	conn, _ := c.conn.(poolConn)
 	return conn.q
@@ -90,7 +91,7 @@ func (c *session) querier() Querier {
 func (s pool) Duplicate(err error) bool { return s.engine.Errors.Duplicate(err) }
 
 // Read implements Runner in autocommit mode. It retries once after a broken connection or a
-// deadlock.
+// retryable error such as a deadlock.
 func (s pool) Read(ctx context.Context, op string, fn func(Conn) error) error {
 	run := func() error {
 		conn, err := s.acquire(ctx)

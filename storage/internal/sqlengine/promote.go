@@ -30,8 +30,8 @@ type keyState struct {
 	// head is the id of the ordering key's only claimable or claimed message. parked is the id of
 	// the oldest of the key's other unfinished messages, which must wait.
 	head, parked sql.NullInt64
-	// pending reports that no worker had a lease on the message in the head field. It is read
-	// without a row lock and may be out of date.
+	// pending is true if the message in the head field was unclaimed or its lease had expired. It
+	// is read without a row lock and may be out of date.
 	pending bool
 }
 
@@ -88,7 +88,7 @@ func (c *session) promote(ctx context.Context, keys []int64) (ready []int64, inc
 // lockedRow is a message that this transaction has locked.
 type lockedRow struct {
 	stage int
-	free  bool // not claimed
+	free  bool // the message is unclaimed or its lease has expired
 }
 
 // updateHeads makes the oldest eligible message of each ordering key its head, the only message of

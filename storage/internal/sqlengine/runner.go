@@ -6,8 +6,9 @@ import (
 	"time"
 )
 
-// Runner provides connections and transactions. Read and Write return errors that are prefixed with
-// op and wrap the matching sentinel of package storage. They may call fn more than once.
+// Runner provides connections and transactions. Read and Write may call fn more than once. Their
+// errors name the operation op and wrap the matching sentinel error of package storage, if there is
+// one.
 type Runner interface {
 	// Read calls fn to run read-only statements.
 	Read(ctx context.Context, op string, fn func(Conn) error) error

@@ -57,7 +57,7 @@ func (c *session) settle(
 	for _, f := range found {
 		it := &items[f.item]
 		switch {
-		case f.key.Valid != core.Keyed(it.Ref): // the row is not the message that it.Ref names
+		case f.key.Valid != core.Keyed(it.Ref): // the settlement refers to a different message
 		case !keys.has(f.key):
 			return rollback, errConflict // the message was redriven after the ordering keys were locked
 		case settled[it.Ref.Position]:

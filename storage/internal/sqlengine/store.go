@@ -68,8 +68,8 @@ func newStore(e *Engine, limits Limits, log *slog.Logger) *Store {
 	return s
 }
 
-// GoString returns only the store's name, so that formatting it with %#v does not log SQL text or
-// addresses.
+// GoString returns only the store's name, so that formatting a Store with %#v does not print its
+// SQL text or connection details.
 func (s *Store) GoString() string { return s.engine.Name + ".Store" }
 
 // Capabilities implements storage.Lifecycle.
@@ -110,8 +110,8 @@ func (s *Store) query(ctx context.Context, text string) (rows [][]string, err er
 	return rows, err
 }
 
-// Notify implements storage.Notifier. It does nothing, because the databases that use this package
-// have no notification mechanism. Replicas poll instead.
+// Notify implements storage.Notifier. It does nothing, because this package does not send
+// notifications through the database. Replicas poll for new messages instead.
 func (s *Store) Notify(context.Context, storage.Notice) error { return nil }
 
 // Listen implements storage.Notifier.

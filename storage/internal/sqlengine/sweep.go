@@ -111,8 +111,8 @@ func (s *Store) correctTimes(ctx context.Context, ids []int64) error {
 	})
 }
 
-// sweep moves to the dead table, in one transaction, the messages in refs that can never be claimed
-// again. It counts them in res.
+// sweep rechecks the messages in refs in one transaction. If a message can never be claimed again,
+// sweep moves it to the dead table and counts it in res.
 func (s *Store) sweep(ctx context.Context, refs []storage.Ref, withKeys bool, res *storage.SweepResult) error {
 	var (
 		ended []storage.SweptMessage

@@ -15,8 +15,8 @@ const (
 )
 
 // SweepKeys implements storage.Maintenance. It deletes unused ordering keys and repairs outdated
-// ones. A key is outdated if its claimable message is missing or wrong, or if it refers to a dead
-// letter that no longer blocks it.
+// ones. A key is outdated if one of its waiting messages should have been made claimable, or if the
+// key still refers to a dead letter that no longer blocks it.
 //
 // SweepKeys scans a batch of keys without locking, and writes nothing if none needs a change (C11).
 // Otherwise it locks and rechecks the affected keys, skipping any that another transaction has
@@ -83,9 +83,9 @@ func (s *Store) SweepKeys(ctx context.Context, p storage.SweepKeysParams) (stora
 	return out, nil
 }
 
-// repairKeys deletes the given ordering keys that are unused and calls updateHeads for the others.
-// Deleting is safe, because a transaction that looked up a key earlier notices that it is gone when
-// it tries to lock it.
+// repairKeys locks the given ordering keys, skipping any that are already locked. It deletes the
+// unused keys and calls updateHeads for the others. Deleting is safe even if another transaction
+// has already looked up a key, because that transaction detects the deletion when it locks the key.
 func (c *session) repairKeys(ctx context.Context, keys []int64) (removed int, ready []int64, err error) {
 	locked, err := c.lockKeyIDs(ctx, keys, skipLocked)
 	if err != nil {

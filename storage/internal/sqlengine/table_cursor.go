@@ -50,7 +50,7 @@ func newTableCursor() *tableCursor {
 	return &tableCursor{interval: fullScanInterval, now: time.Now} //nolint:forbidigo // Measures local intervals.
 }
 
-// start returns the id at which the next scan starts.
+// start returns the id at which the next scan starts, or 0 if the scan must read the whole table.
 func (b *tableCursor) start() int64 {
 	b.mu.Lock()
 	defer b.mu.Unlock()

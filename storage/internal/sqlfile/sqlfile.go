@@ -1,7 +1,7 @@
 // Package sqlfile renders the SQL files of a backend.
 //
-// Each file under queries/ is a [text/template] named after its path, without the directory and
-// the .sql extension. Comment lines are removed first. A file can use:
+// Each file under queries/ is a [text/template] named after its path, without the "queries/" prefix
+// and the .sql extension. Comment lines are removed first. A file can use:
 //
 //	{{claimable}}                the fragment in queries/parts/claimable.sql
 //	{{append_attempt "2" ...}}   a fragment with arguments, which it reads as {{index . 0}} and so on

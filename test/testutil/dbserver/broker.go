@@ -18,7 +18,7 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/testcert"
 )
 
-// The account that every broker accepts.
+// The account that [StartNATS], [StartRabbitMQ] and [StartKafka] create on their brokers.
 const (
 	BrokerUser     = "queuebox"
 	BrokerPassword = "broker-password"

@@ -210,7 +210,8 @@ func (s *Server) ready(logOffset int) bool {
 	}) == nil
 }
 
-// waitFor polls done until it returns true. It fails the test if the server exits first.
+// waitFor polls done until it returns true. It fails the test if the server exits or timeout
+// elapses first.
 func (s *Server) waitFor(what string, done func() bool) {
 	s.t.Helper()
 	for deadline := time.After(timeout); !done(); {
@@ -224,7 +225,8 @@ func (s *Server) waitFor(what string, done func() bool) {
 	}
 }
 
-// Stop disconnects all clients and shuts the server down cleanly, if it is running.
+// Stop disconnects all clients and shuts the server down cleanly, if it is running. A [PgBouncer] is
+// killed instead.
 func (s *Server) Stop() {
 	clean, _ := s.engine.signals()
 	s.stop(clean)

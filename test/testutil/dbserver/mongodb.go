@@ -22,7 +22,7 @@ import (
 )
 
 // MongoDB is one mongod or mongos process with test commands, such as configureFailPoint, enabled.
-// Its settings are server parameters, as in --setParameter. Use Admin instead of Exec and Query.
+// Each entry of Options.Settings is passed with --setParameter. Use Admin instead of Exec and Query.
 type MongoDB struct {
 	*Server
 	program string
@@ -58,8 +58,9 @@ func newMongoDB(t testing.TB, o Options, program string) *MongoDB {
 
 // bypassFaketime is the C source of a library that prevents a deadlock when MongoDB starts under
 // libfaketime. MongoDB's allocator calls time functions while it initializes, and libfaketime calls
-// back into the allocator on first use. The C code sends the allocator's calls directly to the
-// kernel, bypassing libfaketime.
+// back into the allocator on first use. The library therefore sends nanosleep, poll and
+// clock_gettime directly to the kernel. Once it is initialized, it passes reads of the wall clock
+// to libfaketime.
 const bypassFaketime = `#define _GNU_SOURCE
 #include <dlfcn.h>
 #include <poll.h>
@@ -179,7 +180,8 @@ func newMongoReplicaSet(t testing.TB, name string, nodes int, o Options, args ..
 	return r
 }
 
-// startMongoReplicaSets starts and initiates new replica sets. Their startups overlap.
+// startMongoReplicaSets starts all nodes of the new replica sets in parallel, initiates each set
+// and waits until each has a primary.
 func startMongoReplicaSets(sets ...*MongoReplicaSet) {
 	var waits []func()
 	for _, r := range sets {
@@ -245,7 +247,7 @@ type MongoCluster struct {
 }
 
 // StartMongoCluster starts a config server, a mongos and len(shardNodes) shards. Shard i has
-// shardNodes[i] nodes. The options apply to the nodes of the shards.
+// shardNodes[i] nodes. o.BinDir applies to every process; the other options apply only to shards.
 func StartMongoCluster(t testing.TB, o Options, shardNodes ...int) *MongoCluster {
 	t.Helper()
 	c := &MongoCluster{t: t, options: o}

@@ -147,7 +147,8 @@ func (p *Postgres) StartStandby(r Replication) *Postgres {
 			WHERE application_name = '%s' AND state = 'streaming' AND sync_state = '%s'`, name, state)) != "0"
 	})
 	if r.Synchronous {
-		// Commits start to wait only after the checkpointer process has reloaded the configuration.
+		// Commits wait for the standby only after the checkpointer process has reloaded the
+		// configuration. That process runs CHECKPOINT, so the statement waits for the reload.
 		p.Exec("CHECKPOINT")
 	}
 	return s

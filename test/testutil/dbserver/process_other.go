@@ -8,7 +8,8 @@ import (
 	"testing"
 )
 
-// These functions let the package compile on other systems, where newServer skips the test.
+// These functions let the package compile on systems other than Linux. No server starts on those
+// systems, because newServer skips or fails the test.
 
 func processAttributes(syscall.Signal) *syscall.SysProcAttr { return nil }
 

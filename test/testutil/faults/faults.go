@@ -21,8 +21,8 @@ import (
 // Method is the name of a [storage.Store] method.
 type Method string
 
-// Methods that accept faults. [Any] matches all of them, but a fault injected for a specific
-// method takes precedence.
+// Method names for [Store.Inject]. [Any] matches every method in [intercept.Methods], but a fault
+// injected for a specific method takes precedence.
 const (
 	Any          Method = "Any"
 	Enqueue      Method = "Enqueue"
@@ -141,7 +141,8 @@ func (s *Store) Clear(methods ...Method) {
 	}
 }
 
-// Calls returns the number of calls to m, including failed ones. [Any] returns the total.
+// Calls returns the number of calls to m, including failed ones. If m is [Any], it returns the
+// total for all methods.
 func (s *Store) Calls(m Method) int {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -133,8 +133,8 @@ func (p *Proxy) takeCutter(st Statement) *Cutter {
 
 // protocol parses the traffic of one connection. It ignores messages that it does not understand.
 type protocol interface {
-	// next consumes one client message and returns the SQL that it executes, if any. ok is false if
-	// the message is incomplete.
+	// next consumes one client message and returns the SQL that the message asks the database to
+	// execute, if any. ok is false if the message is incomplete.
 	next(pending []byte) (sql string, rest []byte, ok bool)
 	// observe receives the database output that is forwarded to the client.
 	observe(response []byte)

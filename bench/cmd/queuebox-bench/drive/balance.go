@@ -14,8 +14,8 @@ type balance struct {
 	room, tokens *semaphore.Weighted
 }
 
-// maxTokens is the capacity of the balance.tokens semaphore. It is large enough never to be
-// reached.
+// maxTokens is the capacity of the balance.tokens semaphore. newBalance acquires the whole
+// capacity, so that workers block until balance.enqueued releases one token per new message.
 const maxTokens = 1 << 30
 
 func newBalance(limit int) *balance {

@@ -17,8 +17,8 @@ type bodies struct {
 	number atomic.Int64
 }
 
-// bodyStore is the number of pregenerated payloads. PostgreSQL compresses each row separately, so
-// reusing payloads does not make them compressible.
+// bodyStore is the number of pregenerated payloads. PostgreSQL compresses each value separately,
+// so reusing payloads does not make them compressible.
 const bodyStore = 256
 
 // newBodies generates payloads of size bytes and passes each through wrap, if it is not nil.

@@ -23,8 +23,8 @@ const (
 	natsBatch   = 100
 	natsSubject = "bench"
 	natsStream  = "BENCH"
-	// natsTimeout is the timeout of each NATS request. It is much longer than the default
-	// measurement window.
+	// natsTimeout is the timeout of NATS requests. It is also the time after which the server
+	// redelivers an unacknowledged message.
 	natsTimeout = 30 * time.Second
 )
 

@@ -24,8 +24,8 @@ type event struct {
 	Order Order `json:"order"`
 }
 
-// Order is a typical application document. It has repeated field names, words and random ids, so it
-// is about as compressible as real JSON.
+// Order is a typical application document. It mixes repetitive text (field names and common words)
+// with random ids, so it is about as compressible as real JSON.
 type Order struct {
 	ID       string      `json:"id"`
 	Customer string      `json:"customer_id"`

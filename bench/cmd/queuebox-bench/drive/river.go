@@ -29,8 +29,8 @@ const (
 	riverInserters = 64
 )
 
-// riverShape is the load generator for River. It inserts jobs with InsertManyFast, or with Insert
-// if the single field is true.
+// riverShape is the load generator for River. Its cycle method inserts jobs in batches, or one at a
+// time if the single field is true.
 type riverShape struct {
 	single bool
 

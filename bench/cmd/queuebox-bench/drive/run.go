@@ -33,7 +33,8 @@ type latency interface {
 	latency(ctx context.Context, rate int, m *Meter) error
 }
 
-// loads maps each Spec.Load name to its constructor.
+// loads maps Spec.Load names to load generator constructors. The production workload does not use
+// this map; see runProduction.
 func loads() map[string]func(context.Context, Spec) (load, error) {
 	return map[string]func(context.Context, Spec) (load, error){
 		"queuebox-unary-1":     callers{callers: 1, batch: 1}.open,
@@ -75,7 +76,7 @@ func run(ctx context.Context, s Spec, w io.Writer) error {
 	m := &Meter{}
 	begin := func() {
 		m.Open()
-		// Ignore the error: the write fails only if the parent process has exited.
+		// Ignore the error: if w is broken, the later write of EventEnd fails too.
 		_ = Emit(w, Event{Event: EventBegin, CPU: cputime.Self().Seconds()})
 	}
 	if s.Profile != nil {

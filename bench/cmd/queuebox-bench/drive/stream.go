@@ -25,8 +25,8 @@ const (
 	producerBatch   = 1000
 	producerBalance = 8000
 	// singleBalance is the number of messages by which producers may get ahead of the workers when
-	// each call enqueues one message. Producers reach this limit during the warm-up, so enqueue and
-	// completion rates are equal during the measurement.
+	// each call enqueues one message. It is small, so that fast producers reach it during the
+	// warm-up and then enqueue only as fast as the workers complete messages.
 	singleBalance = 2000
 )
 

@@ -35,8 +35,8 @@ func Busy() (time.Duration, error) {
 func busy(text string) (time.Duration, error) {
 	line, _, _ := strings.Cut(text, "\n")
 	fields := strings.Fields(line)
-	// The fields are user, nice, system, idle, iowait, irq, softirq and steal. Guest time is
-	// included in user.
+	// After the label "cpu", the fields are user, nice, system, idle, iowait, irq, softirq and
+	// steal. The guest times that follow are already included in user and nice.
 	const idle, iowait, last = 4, 5, 8
 	if len(fields) <= last || fields[0] != "cpu" {
 		return 0, fmt.Errorf("malformed /proc/stat: %q", line)

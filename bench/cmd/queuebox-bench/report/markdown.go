@@ -188,7 +188,7 @@ func (m *Measure) span(f Figure) string {
 }
 
 // ratios writes a table that compares the throughput of each QueueBox configuration with that of
-// each other queue system. It does so only for the Throughput, Payload4K and Production scenarios.
+// each competing system. It does so only for the Throughput, Payload4K and Production scenarios.
 func (m *Measure) ratios(s *strings.Builder) {
 	if m.Name != Throughput && m.Name != Payload4K && m.Name != Production {
 		return

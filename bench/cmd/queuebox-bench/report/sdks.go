@@ -16,7 +16,8 @@ const (
 )
 
 // SDKTables renders the results of the SDK benchmark and its targets as Markdown. For each worker,
-// Windows[0] is the warm-up. It is used only as the baseline for memory growth.
+// Windows[0] is the warm-up, which provides the initial memory figures but does not count toward
+// throughput or CPU time.
 func SDKTables(workers []Contender) string {
 	var out strings.Builder
 	out.WriteString("| Worker | Messages/s | CPU µs per message, worker / server / database | Resident MiB, after warm-up / at end | Live heap MiB, after warm-up / at end |\n|---|--:|--:|--:|--:|\n")

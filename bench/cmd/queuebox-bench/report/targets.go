@@ -65,7 +65,8 @@ func faster(what, measure, a, b string, bound, stretch float64) target {
 	return target{what: what, measure: measure, a: a, b: b, fa: Rate, fb: Rate, least: true, bound: bound, stretch: stretch}
 }
 
-// likeForLike compares the throughput of a and b without setting a target.
+// likeForLike returns a target without a bound. The report shows the ratio
+// throughput(a) / throughput(b) for reference only.
 func likeForLike(what, a, b string) target {
 	return target{what: "– like for like: " + what, measure: Throughput, a: a, b: b, fa: Rate, fb: Rate}
 }
@@ -206,8 +207,8 @@ func (r *Report) statements() Evaluation {
 	return v
 }
 
-// alone checks the latency of Complete with a single caller against its target. The baseline is the
-// latency of a plain SQL statement plus that of a gRPC echo call.
+// alone checks that the median latency of Complete with a single caller is at most 1.2 times a
+// baseline. The baseline is the latency of a plain SQL statement plus that of a gRPC echo call.
 func (r *Report) alone() Evaluation {
 	v := Evaluation{What: "single caller, p50 of Complete against the bare statement plus an echo call", Target: "at most 1.20x", Measured: "–"}
 	m := r.fullMeasure(Alone)

@@ -70,15 +70,15 @@ func Complete(result []byte) Mark {
 
 // Settle stops lease renewal, then runs the settlement statement m and the application's callback
 // in one transaction. The statement runs first and locks the message row, so no other worker can
-// claim the message during the callback. If the statement matches no row, Settle rolls back and
-// returns ErrClaimLost.
+// claim the message during the callback. If the claim is no longer valid, Settle returns
+// ErrClaimLost and commits nothing.
 func Settle(ctx context.Context, db DB, h *queuebox.Handle, m Mark, notify bool) (queuebox.Settled, error) {
 	s, err := h.Detach()
 	if err != nil {
 		return queuebox.Settled{}, err
 	}
-	// Resume lease renewal if Settle fails before the transaction or the callback panics. This call
-	// does nothing if s.Settled, s.Lost, s.Unknown or s.Resume has already been called.
+	// Resume lease renewal if the callback panics, or if Settle fails before it begins a transaction.
+	// This call does nothing if s.Settled, s.Lost, s.Unknown or s.Resume has already been called.
 	defer s.Resume()
 	sql, err := s.Client().TransactionSQL(ctx, s.Queue())
 	if err != nil {
@@ -112,8 +112,8 @@ type run struct {
 }
 
 // prepareCompletion sets the result argument of the completion statement and builds the statements
-// that enqueue the follow-up messages. It may call the server, so it runs before the transaction
-// begins.
+// that enqueue the follow-up messages. It runs before the transaction begins, so that no database
+// lock is held while it fetches SQL from the QueueBox server.
 func (r *run) prepareCompletion(ctx context.Context) error {
 	result, followUps := r.s.Output()
 	if r.mark.result != nil {

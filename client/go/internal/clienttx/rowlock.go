@@ -13,9 +13,9 @@ import (
 )
 
 const (
-	// pollInterval is how long RunRowLock waits before it polls an empty queue again. It is also
-	// how long an AdvisoryWorker postpones a message whose advisory lock is held by another
-	// handler.
+	// pollInterval is the average time that RunRowLock waits before it polls an empty queue again.
+	// It is also the average time by which an AdvisoryWorker postpones a message whose advisory
+	// lock is held by another handler.
 	pollInterval = 250 * time.Millisecond
 	// errorDelay replaces pollInterval after a database error.
 	errorDelay = time.Second
@@ -47,10 +47,10 @@ type Worker struct {
 	aborted abortedAttempts
 }
 
-// attemptKey identifies a delivery attempt. A rolled-back claim does not use up its attempt number,
-// so a message that is later dead-lettered and redriven can get the same number again. Its earlier
-// failures must not count then. The key therefore includes availableMs, the time at which the
-// message became claimable, which a redrive changes.
+// attemptKey identifies a delivery attempt in abortedAttempts. A rollback restores the message's
+// attempt count, so the same attempt number can recur even after the message is dead-lettered and
+// redriven. Failures from before a redrive must be ignored. The key therefore includes availableMs,
+// the time at which the message became claimable, because a redrive changes that time.
 type attemptKey struct {
 	id          string
 	attempt     int32
@@ -86,7 +86,7 @@ func (a *abortedAttempts) failure(key attemptKey) error {
 	return nil
 }
 
-// prepare applies the defaults and fetches the queue's statements.
+// prepare fills in the defaults of w.Config and fetches the queue's SQL statements from the server.
 func (w *Worker) prepare(ctx context.Context) (err error) {
 	if w.Config, err = w.Config.Resolve(w.Client); err != nil {
 		return err
@@ -95,10 +95,10 @@ func (w *Worker) prepare(ctx context.Context) (err error) {
 	return err
 }
 
-// check returns an error if statement is empty, which means that the server does not support this
-// kind of worker on this database. It also returns an error unless the connection pool is larger
-// than Concurrency. Each running handler holds one connection, so without a spare connection,
-// handlers that need a second one could wait forever (CF7).
+// check verifies that the worker can run. The statement argument is the SQL with which the worker
+// takes its lock; it is empty if the server does not support that lock on this database. The
+// connection pool must also be larger than Concurrency. Each running handler holds one connection,
+// so without a spare connection, handlers that need a second one could wait forever (CF7).
 func (w *Worker) check(statement string) error {
 	if statement == "" {
 		return fmt.Errorf("%w: the QueueBox server does not support this kind of worker on %s; use queuebox.Worker",
