@@ -1,4 +1,6 @@
-// Package sqlrows converts query results for the SQL backends: to text, or to a sample of a queue.
+// Package sqlrows provides query helpers for the SQL backends. [Text] runs a query and returns its
+// rows as strings. [Sampler] reads a limited number of a queue's messages and summarizes them in a
+// [storage.QueueSample].
 package sqlrows
 
 import (
