@@ -183,7 +183,7 @@ func (s *Store) undoClaim(ctx context.Context, p storage.ClaimParams, out storag
 			return err
 		})
 		if err != nil || r.Unclaimed != len(back.Claims) {
-			failed = fmt.Errorf("postgres: claim: %w: could not unclaim every message of a failed claim, so some may stay leased: %w", storage.ErrOutcomeUnknown, failed)
+			failed = fmt.Errorf("postgres: claim: %w: could not fully undo a failed claim, so some messages may stay leased until their leases expire; original error: %w", storage.ErrOutcomeUnknown, failed)
 		}
 	}
 	return failed
