@@ -13,10 +13,11 @@ import (
 // nextToken to [Inspector.ListMessages] with a filter for that state.
 //
 // ListMessages must scan the whole backlog to find such messages, because no index covers leases.
-// For a large queue, this method instead looks for leased messages only at the front of the queue,
-// as [Inspector.ExplainQueue] does. It falls back to the full scan if the queue's cached message
-// counts suggest that there are leased messages elsewhere. Those counts may be stale, so the result
-// can omit a message whose lease has just expired, or one that is far from the front of the queue.
+// For a large queue, this method instead looks for unexpired leases at the front of the queue, as
+// [Inspector.ExplainQueue] does. It falls back to the full scan if there may be more leases further
+// back. It also falls back if a lease has expired, because that message is still in the processing
+// state. Both checks use cached message counts, which may be stale. The result can therefore omit a
+// message whose lease has just expired, or one that is far from the front.
 func (m *Monitor) RunningMessages(ctx context.Context, c Caller, queue string, size int) (_ []storage.Message, nextToken string, err error) {
 	defer wrapError(ctx, &err)
 	if err := m.begin(ctx, &c, actListMessages); err != nil {

@@ -18,7 +18,7 @@ import (
 // not from the broker's cache.
 type Queues struct {
 	*env
-	// wakeCleanup starts the job that removes the rows of deleted queues.
+	// wakeCleanup wakes the job that removes the rows of deleted queues.
 	wakeCleanup func()
 }
 

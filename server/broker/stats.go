@@ -132,8 +132,8 @@ func (c *countCache[V]) last(id int64) V {
 
 // reload recomputes a queue's cached value and waits until that is done or ctx ends.
 func (c *countCache[V]) reload(ctx context.Context, id int64) {
-	// refresh may return a count that was already running before this call. Its result could be
-	// stale, so wait for it and then start another.
+	// If a computation is already in progress, refresh does not start a new one. A computation that
+	// began before reload was called may give a stale value, so wait for it and call refresh again.
 	for called := c.now(); ctx.Err() == nil; {
 		r := c.refresh(ctx, id, ignoreTTL).running
 		select {

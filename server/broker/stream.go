@@ -167,7 +167,7 @@ func (s *session) sendAndWait(ctx context.Context, resp *StreamResponse) error {
 	}
 }
 
-// reconnectTimer fires at the caller's ReconnectAt, or never if that is not set.
+// reconnectTimer returns a channel that fires at s.caller.ReconnectAt, or never if that is zero.
 func (s *session) reconnectTimer() <-chan time.Time {
 	if s.caller.ReconnectAt.IsZero() {
 		return nil

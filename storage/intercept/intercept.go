@@ -13,8 +13,9 @@ import (
 
 // A Hook runs around one Store method call, whose Go name (such as "Enqueue") is given by method.
 // The hook either invokes call() to forward the request or returns an error without forwarding it.
-// The Store method returns the hook's error. Unless that error is or wraps the one from call(), the
-// method's other result is the zero value. A Hook must be safe for concurrent use.
+// The Store method returns the hook's error. If that error is or wraps the error from call(), or
+// both are nil, the method also returns the wrapped Store's result. Otherwise it returns the zero
+// value. A Hook must be safe for concurrent use.
 type Hook func(ctx context.Context, method string, call func() error) error
 
 // Wrap returns a Store that forwards to next and runs hook around each of [Methods].
