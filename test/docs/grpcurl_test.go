@@ -105,7 +105,7 @@ func installGrpcurl(t *testing.T) string {
 	}
 	cmd := exec.CommandContext(t.Context(), "bash", "-c", line)
 	cmd.Dir = t.TempDir() // outside this module
-	cmd.Env = append(os.Environ(), "GOBIN="+dir, "GOFLAGS=")
+	cmd.Env = append(os.Environ(), "GOBIN="+dir)
 	out, err := cmd.CombinedOutput()
 	require.NoError(t, err, "%s", out)
 	return dir
