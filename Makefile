@@ -3,7 +3,7 @@
 GO ?= go
 export GO
 # QueueBox has no C code. Only the commands that use the race detector enable cgo.
-export CGO_ENABLED := 0
+export CGO_ENABLED ?= $(if $(findstring -race,$(TESTFLAGS)),1,0)
 VERSION ?= $(shell git describe --tags --always --abbrev=12 --dirty 2>/dev/null || echo dev)
 LDFLAGS := -s -w -X main.version=$(VERSION)
 # The platforms of `make release`: all or host.
@@ -56,8 +56,8 @@ TEST_RELAY = $(if $(WITH),scripts/with-postgres) $(GO) test -json -count=1 -time
 	| $(GO) run ./test/testutil/testreport
 TEST_CONFORMANCE = $(WITH) $(GO) test -vet=off -json -count=1 -p=3 -timeout=40m -exec '"$(CURDIR)/scripts/test-package"' \
 	-run '$(CONFORMANCE)' $(1) $(CONFORMANCE_PACKAGES) | $(GO) run ./test/testutil/testreport
-TEST_E2E = $(WITHOUT_MONGODB) $(WITH) $(GO) test -vet=off -json -count=1 -timeout=40m $(1) ./test/e2e \
-	| $(GO) run ./test/testutil/testreport
+TEST_E2E = QUEUEBOX_SERVER= QUEUEBOX_TOKEN= GORACE="atexit_sleep_ms=0 $$GORACE" $(WITHOUT_MONGODB) \
+	$(WITH) $(GO) test -vet=off -json -count=1 -timeout=40m $(1) ./test/e2e | $(GO) run ./test/testutil/testreport
 TEST_MONGODB = RACE='$(RACE)' scripts/test-mongodb $(TESTFLAGS)
 # MongoDB has its own step in test-all, so the other steps skip its tests.
 WITHOUT_MONGODB = QUEUEBOX_TEST_MONGODB= QUEUEBOX_TEST_REQUIRE="$$QUEUEBOX_TEST_REQUIRE,-mongodb"
@@ -73,10 +73,10 @@ help: ## List the targets.
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-14s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
 build: ## Build a static bin/queuebox-server.
-	$(GO) build -trimpath -ldflags '$(LDFLAGS)' -o bin/queuebox-server ./cmd/queuebox-server
+	CGO_ENABLED=0 $(GO) build -trimpath -ldflags '$(LDFLAGS)' -o bin/queuebox-server ./cmd/queuebox-server
 
 install: ## Install queuebox-server in GOBIN (by default ~/go/bin).
-	$(GO) install -trimpath -ldflags '$(LDFLAGS)' ./cmd/queuebox-server
+	CGO_ENABLED=0 $(GO) install -trimpath -ldflags '$(LDFLAGS)' ./cmd/queuebox-server
 
 release: ## Build archives, SBOMs and checksums in dist/. Needs GoReleaser and Syft.
 	scripts/release '$(VERSION)' '$(PLATFORMS)'
@@ -102,9 +102,9 @@ test-all: ## Run all tests on every installed engine, most with the race detecto
 	code=0; $(WITH) $(GO) test -vet=off -count=1 -run '$(NO_RACE)' $(NO_RACE_PACKAGES) || code=1; \
 		$(if $(findstring -run,$(TESTFLAGS)),,$(call TEST_CONFORMANCE,$(TESTFLAGS)) || code=1;) \
 		$(if $(WITH),scripts/test-versions -short $(TESTFLAGS) &) \
-		$(call TEST_E2E,$(TESTFLAGS)) || code=1; \
+		$(if $(findstring -run,$(TESTFLAGS)),,$(call TEST_E2E,$(TESTFLAGS)) || code=1;) \
 		$(if $(WITH),wait $$! || code=1;) \
-		CGO_ENABLED=1 OMIT=test/e2e $(WITHOUT_MONGODB) $(WITH) scripts/test $(RACE) -timeout=40m -exec '"$(CURDIR)/scripts/test-package"' \
+		CGO_ENABLED=1 $(if $(findstring -run,$(TESTFLAGS)),,OMIT=test/e2e) $(WITHOUT_MONGODB) $(WITH) scripts/test $(RACE) -timeout=40m -exec '"$(CURDIR)/scripts/test-package"' \
 			-skip '$(NO_RACE)$(if $(findstring -run,$(TESTFLAGS)),,|$(CONFORMANCE))' $(TESTFLAGS) || code=1; \
 		$(if $(findstring -run,$(TESTFLAGS)),,$(TEST_MONGODB) || code=1;) \
 		$(if $(findstring -run,$(TESTFLAGS)),,$(TEST_RELAY) || code=1;) \
