@@ -170,7 +170,7 @@ func MigrationSQL(ctx context.Context, storageURL string, o Options) (string, er
 // Check validates storageURL without connecting. Any error wraps [ErrURL].
 func Check(storageURL string) error {
 	if scheme(storageURL) != "sqlite" && hasMisplacedAt(storageURL) {
-		return fmt.Errorf("%w: found @ after the host; special characters in the user name, password and database name "+
+		return fmt.Errorf("%w: found @ after the host; special characters in the user name, password, database name and parameters "+
 			"must be percent-encoded (%%2F is /, %%3F is ?, %%23 is #, %%40 is @)", ErrURL)
 	}
 	switch scheme(storageURL) {
@@ -216,7 +216,10 @@ func hasMisplacedAt(storageURL string) bool {
 		return found
 	}
 	// In "user:123?a=b@host/db", the @ seems to be in the value of parameter a. Recognize this case
-	// by the path or query that follows the real host.
+	// by the path or query that follows the real host. The password parameter may contain anything.
+	if strings.Contains(strings.ToLower(beforeAt), "password=") {
+		return false
+	}
 	authority := rest[:hostEnd]
 	afterAt, _, _ = strings.Cut(afterAt, "&")
 	return rest[hostEnd] == '?' && strings.Contains(authority, ":") && !strings.Contains(authority, "@") &&

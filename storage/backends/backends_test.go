@@ -200,6 +200,7 @@ func TestCheck_PasswordThatResemblesAParameter(t *testing.T) {
 	}
 	for _, good := range []string{
 		"postgres://db:5432?user=someone@example&application_name=a/b",
+		"postgres://db:5432?user=someone&password=p@ss/word",
 		"postgres://db:5432/q?application_name=someone@example/a",
 		"postgres://someone:secret@db:5432?application_name=someone@example/a",
 	} {
