@@ -53,8 +53,9 @@ type conn struct {
 	net.Conn
 	opened time.Time
 	state  http.ConnState
-	// since is the time at which the connection was opened. After authentication, it is updated at
-	// every state change and at the start of every response larger than freeBytes.
+	// since determines which connection the limiter closes first: the eligible one with the earliest
+	// value. It initially equals opened. After authentication, the limiter resets it at every state
+	// change and at the start of every response larger than freeBytes.
 	since  time.Time
 	unsent int64
 }
