@@ -61,6 +61,10 @@ func newMongoDB(t testing.TB, o Options, program string) *MongoDB {
 // back into the allocator on first use. The library therefore sends nanosleep, poll and
 // clock_gettime directly to the kernel. Once it is initialized, it passes reads of the wall clock
 // to libfaketime.
+//
+// A second deadlock is possible later. libfaketime allocates memory in read_config_file while it
+// holds a lock, and the allocator reads the wall clock whenever it samples an allocation. That read
+// therefore also goes to the kernel.
 const bypassFaketime = `#define _GNU_SOURCE
 #include <dlfcn.h>
 #include <poll.h>
@@ -72,8 +76,19 @@ static int (*fake_clock)(clockid_t, struct timespec *);
 
 __attribute__((constructor)) static void load(void) { fake_clock = dlsym(RTLD_NEXT, "clock_gettime"); }
 
+static __thread int reading __attribute__((tls_model("initial-exec")));
+
+int read_config_file(void) {
+	static int (*next)(void);
+	reading++;
+	if (!next) next = dlsym(RTLD_NEXT, "read_config_file");
+	int result = next();
+	reading--;
+	return result;
+}
+
 int clock_gettime(clockid_t id, struct timespec *now) {
-	return fake_clock && id == CLOCK_REALTIME ? fake_clock(id, now) : syscall(SYS_clock_gettime, id, now);
+	return fake_clock && !reading && id == CLOCK_REALTIME ? fake_clock(id, now) : syscall(SYS_clock_gettime, id, now);
 }
 
 int nanosleep(const struct timespec *duration, struct timespec *rest) {
