@@ -250,8 +250,9 @@ func (c *session) tryRow(ctx context.Context, ref storage.Ref) (live, locked boo
 	return live, false, err
 }
 
-// selectsMessage runs a query by message id and reports whether it found the message. The row and
-// ref.Position must also agree on whether the message has an ordering key.
+// selectsMessage runs q, which selects a message by queue id and row id, and reports whether it
+// found the message that ref identifies. The lowest bit of ref.Position records whether the message
+// has an ordering key (see core.Keyed). If the row contradicts that bit, the result is false.
 func (c *session) selectsMessage(ctx context.Context, q statement, ref storage.Ref) (found bool, err error) {
 	err = c.each(ctx, q, args(arg("queue_id", ref.QueueID), arg("id", core.IDOf(ref.Position))), func(rows Row) error {
 		var key sql.NullInt64

@@ -84,16 +84,16 @@ func targets() []target {
 		faster("batch 1000 against raw SQL, read + delete 1000", Throughput, batch1000, "pgmq-delete-1000", 1, 1.2),
 		faster("batch 1000 against raw SQL, read + archive 1000", Throughput, batch1000, "pgmq-archive-1000", 1.1, 1.3),
 		faster("batch 1000 against NATS JetStream, double ack", Throughput, batch1000, "nats-jetstream", 1.5, 0),
-		faster("batch 1000, an ordering key on every message, 10k keys, against unkeyed", Ordering, "queuebox-batch-1000-keyed", batch1000, 0.5, 0),
+		faster("batch 1000 with messages spread over 10,000 ordering keys, against batch 1000 without keys", Ordering, "queuebox-batch-1000-keyed", batch1000, 0.5, 0),
 		faster("8 hot keys, 8 workers, against --no-batching", Ordering, "queuebox-hot-keys", "queuebox-hot-keys-unbatched", 2, 0),
-		faster("Go Worker, 2000 handlers, against River", Throughput, worker2000, rivers, 3, 0),
+		faster("Go Worker with 2000 handlers, against River; both enqueue in batches of 1000", Throughput, worker2000, rivers, 3, 0),
 		faster("Go Worker, 2000 handlers, enqueued in batches of 1000, against River inserting singly", Throughput, worker2000, riverOne, 7, 0),
-		likeForLike("Go Worker, 2000 handlers, against River, each enqueued singly by 64 callers", "queuebox-worker-2000-single", riverOne),
+		likeForLike("Go Worker with 2000 handlers, against River; on both sides, 64 callers enqueue one message per call", "queuebox-worker-2000-single", riverOne),
 		faster("Go Worker, 256 handlers, enqueued in batches of 1000, against unary with 256 callers", Throughput, "queuebox-worker-256", unary256, 2.5, 0),
-		likeForLike("Go Worker, 256 handlers, against unary, each enqueued singly by 256 callers", "queuebox-worker-256-single", unary256),
+		likeForLike("Go Worker with 256 handlers, against unary; on both sides, 256 callers enqueue one message per call", "queuebox-worker-256-single", unary256),
 		faster("unary, 256 callers, against River inserting singly from 64 callers", Throughput, unary256, riverOne, 1, 0),
 		likeForLike("unary against River inserting singly, 64 callers each", "queuebox-unary-64", riverOne),
-		faster("unary, 256 callers, against raw SQL singly, 16 connections", Throughput, unary256, "pgmq-delete-1", 5, 0),
+		faster("unary with 256 callers, against raw SQL with one message per statement on 16 connections", Throughput, unary256, "pgmq-delete-1", 5, 0),
 		faster("unary, 256 callers, against an echo server", Throughput, unary256, "echo", 0.6, 0),
 		atMost("WAL per message, batch 1000, against River", Throughput, batch1000, rivers, WAL, 0.25),
 		atMost("WAL per message, Work stream, against River", Throughput, stream, rivers, WAL, 0.25),
@@ -210,7 +210,7 @@ func (r *Report) statements() Evaluation {
 // alone checks that the median latency of Complete with a single caller is at most 1.2 times a
 // baseline. The baseline is the latency of a plain SQL statement plus that of a gRPC echo call.
 func (r *Report) alone() Evaluation {
-	v := Evaluation{What: "single caller, p50 of Complete against the bare statement plus an echo call", Target: "at most 1.20x", Measured: "–"}
+	v := Evaluation{What: "p50 latency of Complete with one caller, against the sum of a raw SQL completion and an echo call", Target: "at most 1.20x", Measured: "–"}
 	m := r.fullMeasure(Alone)
 	p50 := Percentile("complete", 50)
 	ours, bare, echo := m.Contender("queuebox-unary-1"), m.Contender("bare-statement"), m.Contender("echo-1")
