@@ -18,6 +18,7 @@ import (
 	"log/slog"
 	"net/url"
 	"path/filepath"
+	"regexp"
 	"strings"
 
 	"github.com/queuebox/queuebox/storage"
@@ -202,28 +203,17 @@ func Check(storageURL string) error {
 	}
 }
 
-// hasMisplacedAt reports whether a URL has an @ after its host, other than in a parameter value.
-// The usual cause is an unescaped /, ? or # in the password. Part of the password would then be
-// parsed as the host or path, and appear in logs.
+// parameterWithAt matches a URL parameter whose value commonly contains an @: a user name, a
+// password, an application or database name, or a file path. It matches the start of the name.
+var parameterWithAt = regexp.MustCompile(`(?i)[?&](user|pass|pwd|app|database|dbname|host|socket|ssl|tls|ca|cert|key|client|krb)[^=&?@]*=[^&]*`)
+
+// hasMisplacedAt reports whether a URL has an @ after its host, other than in a parameter that
+// [parameterWithAt] matches. The usual cause is an unescaped /, ? or # in the password. Part of the
+// password would then be parsed as the host, the path or a parameter, and appear in logs.
 func hasMisplacedAt(storageURL string) bool {
 	_, rest, _ := strings.Cut(storageURL, "://")
 	hostEnd := strings.IndexAny(rest, "/?#")
-	if hostEnd < 0 {
-		return false
-	}
-	beforeAt, afterAt, found := strings.Cut(rest[hostEnd:], "@")
-	if _, query, _ := strings.Cut(beforeAt, "?"); !strings.Contains(query, "=") {
-		return found
-	}
-	// In "user:123?a=b@host/db", the @ seems to be in the value of parameter a. Recognize this case
-	// by the path or query that follows the real host. The password parameter may contain anything.
-	if strings.Contains(strings.ToLower(beforeAt), "password=") {
-		return false
-	}
-	authority := rest[:hostEnd]
-	afterAt, _, _ = strings.Cut(afterAt, "&")
-	return rest[hostEnd] == '?' && strings.Contains(authority, ":") && !strings.Contains(authority, "@") &&
-		strings.ContainsAny(afterAt, "/?")
+	return hostEnd >= 0 && strings.Contains(parameterWithAt.ReplaceAllString(rest[hostEnd:], ""), "@")
 }
 
 // File returns the database path in a valid SQLite URL, or "" for any other URL.

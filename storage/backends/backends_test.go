@@ -192,18 +192,30 @@ func TestOpen_RejectsPreReleaseSchema(t *testing.T) {
 // With an unescaped "?" and "=", the rest of a password looks like a URL parameter.
 func TestCheck_PasswordThatResemblesAParameter(t *testing.T) {
 	for _, scheme := range []string{"postgres", "mysql", "sqlserver", "mongodb"} {
-		for _, rest := range []string{"db/q", "db:5432?database=q"} {
-			err := backends.Check(scheme + "://someone:123?secret=x@" + rest)
-			require.ErrorContains(t, err, "must be percent-encoded", scheme)
-			require.NotContains(t, err.Error(), "secret", scheme)
+		for _, password := range []string{"123?secret=x", "12/3?secret=x", "a@b?secret=x", "1?a=b&secret=x", "1?user=a@b&secret=x"} {
+			for _, rest := range []string{"db", "db/q", "db:5432?database=q"} {
+				bad := scheme + "://someone:" + password + "@" + rest
+				err := backends.Check(bad)
+				require.ErrorContains(t, err, "must be percent-encoded", bad)
+				require.NotContains(t, err.Error(), "secret", bad)
+			}
 		}
 	}
 	for _, good := range []string{
 		"postgres://db:5432?user=someone@example&application_name=a/b",
 		"postgres://db:5432?user=someone&password=p@ss/word",
+		"postgres://db:5432?passfile=/home/someone@example/pgpass",
+		"sqlserver://someone:secret@db:1433?database=q&app+name=someone@example",
 		"postgres://db:5432/q?application_name=someone@example/a",
 		"postgres://someone:secret@db:5432?application_name=someone@example/a",
 	} {
 		require.NoError(t, backends.Check(good), good)
 	}
+}
+
+func TestCheck_NamesUnreadableTLSFile(t *testing.T) {
+	missing := filepath.Join(t.TempDir(), "ca.pem")
+	err := backends.Check("postgres://someone:secret@db/q?sslmode=verify-full&sslrootcert=" + missing)
+	require.ErrorContains(t, err, "cannot read a certificate, key or service file: open "+missing)
+	require.NotContains(t, err.Error(), "secret")
 }

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"io/fs"
 	"maps"
 	"net/url"
 	"regexp"
@@ -29,7 +30,7 @@ type target struct {
 }
 
 // errURL omits the URL and the parser's error, which could contain a password.
-var errURL = errors.New("postgres: invalid URL: want postgres://user:password@host:port/database; " +
+var errURL = errors.New("postgres: invalid URL: want postgres://user:password@host:port/database with valid parameter values; " +
 	"special characters in the user name and password must be percent-encoded (%25 is %, %40 is @, %2F is /)")
 
 // CheckURL validates a URL without connecting. The error never contains credentials.
@@ -46,6 +47,9 @@ func parseURL(raw string) (target, error) {
 		return target{}, errURL
 	}
 	c, err := pgxpool.ParseConfig(u.String())
+	if pathErr, ok := errors.AsType[*fs.PathError](err); ok {
+		return target{}, fmt.Errorf("postgres: cannot read a certificate, key or service file: %w", pathErr)
+	}
 	if err != nil {
 		return target{}, errURL
 	}
