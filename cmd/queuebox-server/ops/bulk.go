@@ -24,7 +24,7 @@ type bulkOp struct {
 	// mustConfirm makes the command fail if it cannot prompt the user and --yes was not given.
 	mustConfirm bool
 	// resumable is set if the command prints its own instructions, with a resume token, when
-	// messages remain. bulkOp then omits the note "more messages match; run the command again".
+	// messages remain. bulkOp then does not advise the user to run the command again.
 	resumable bool
 	// runBatch makes one RPC that affects at most maxCount messages.
 	runBatch func(ctx context.Context, maxCount int32, dryRun bool) (n int64, more bool, err error)
@@ -140,7 +140,7 @@ func (b *bulkOp) loop(ctx context.Context, s *session, p *progress, maxCount int
 	size := int64(firstBatch)
 	for idle := 0; ; {
 		if ctx.Err() != nil {
-			return true, errors.New("interrupted; run the command again to continue")
+			return true, b.stopped("interrupted")
 		}
 		want := size
 		if maxCount > 0 {
@@ -167,11 +167,19 @@ func (b *bulkOp) loop(ctx context.Context, s *session, p *progress, maxCount int
 		if n == 0 {
 			// Other transactions have locked all remaining rows.
 			if idle++; idle >= batchTries {
-				return true, errors.New("the remaining messages are locked by other transactions; run the command again")
+				return true, b.stopped("the remaining messages are locked by other transactions")
 			}
 			s.pause(ctx, idle)
 		}
 	}
+}
+
+// stopped returns the error for a command that ends before it has processed all matching messages.
+func (b *bulkOp) stopped(cause string) error {
+	if b.resumable {
+		return errors.New(cause)
+	}
+	return errors.New(cause + "; run the command again to continue")
 }
 
 // runBatchWithRetry runs one batch and retries transient errors. It does not retry if --max is set,

@@ -214,7 +214,7 @@ func TestLockedRowsHaveRetryLimit(t *testing.T) {
 		return &queueboxv1.RedriveMessagesResponse{More: true}, nil
 	}
 	b := h.serve(t)
-	requireFailure(t, b.run("redrive", "jobs", "--all-dead").err, "locked by other transactions; run the command again; 0 messages were redriven so far")
+	requireFailure(t, b.run("redrive", "jobs", "--all-dead").err, "locked by other transactions; run the command again to continue; 0 messages were redriven so far")
 	require.Len(t, h.requests, batchTries)
 }
 
