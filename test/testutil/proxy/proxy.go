@@ -59,7 +59,7 @@ func ForURL(tb testing.TB, raw string) (p *Proxy, through string) {
 		tb.Fatal("proxy: the URL cannot be parsed")
 	}
 	p = New(tb, u.Host)
-	if u.Scheme == "mysql" {
+	if u.Scheme == "mysql" || u.Scheme == "mariadb" {
 		p.mu.Lock()
 		p.protocol = newMySQL
 		p.mu.Unlock()
