@@ -1,4 +1,5 @@
 -- Lists the objects in the schema (D7). A login sees a procedure only if it has a permission on it.
+-- The extra row "hidden procedure" warns that the login may not see every procedure.
 -- NOLOCK avoids waiting for the uncommitted schema changes of other applications.
 SELECT CASE o.type WHEN 'U' THEN N'table ' WHEN 'P' THEN N'procedure ' WHEN 'SO' THEN N'sequence '
     WHEN 'TR' THEN N'trigger ' ELSE N'function ' END + o.name AS name

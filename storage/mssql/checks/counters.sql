@@ -2,8 +2,8 @@
 -- The rows are read before the counters, so that a concurrent insert cannot cause a false report.
 --
 -- Neither repair can lower a counter. DBCC CHECKIDENT without a value only raises it to the table's
--- highest id. Message ids must also exceed those of finished messages, so that repair inserts and
--- deletes a row with a higher id.
+-- highest id. Message ids must also exceed those of finished messages, which are in other tables.
+-- The repair for the message table therefore inserts and deletes a row with a higher id.
 --
 -- Indexes: primary keys.
 DECLARE @message bigint;

@@ -2,7 +2,7 @@
 --   - the database time and the queue's settings
 --   - the earliest ready time of a delayed message
 --   - the priority and ready time of the first claimable message in a range of priorities,
---     omitting messages of priority @neg_priority that precede its scan cursor
+--     omitting messages with @neg_priority that are before the scan cursor, @ready_time
 --   - how many of @claim_ids already have a claim_call row (C14)
 -- Leaves no rows locked. Skips locked messages, as the claim would.
 -- Indexes: primary keys, message_delayed, message_ready.

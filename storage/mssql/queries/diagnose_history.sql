@@ -1,6 +1,6 @@
 -- Returns the settlement history of the listed claims, if it is still retained (S5, S6). It waits
 -- for an uncommitted settlement even with READ_COMMITTED_SNAPSHOT, because diagnose_live.sql
--- already sees that message as deleted.
+-- reads uncommitted changes and may already have found the settled message deleted.
 -- Indexes: primary keys.
 SELECT j.i, s.action, s.outcome, s.dead_reason, s.settle_time, s.available_time
 FROM OPENJSON(@list) WITH (i int '$[0]', queue_id bigint '$[1]', id bigint '$[2]', token uniqueidentifier '$[3]') AS j

@@ -1,6 +1,5 @@
--- Returns the listed messages that are still live, including locked ones. If the caller failed to
--- lock a message that still exists, it must try again later to apply the outcome that a client
--- transaction recorded.
+-- Returns the listed messages that are still live, including locked ones. If such a message could
+-- not be locked, the caller must apply its settlement mark later.
 -- Index: primary key.
 SELECT m.id
 FROM OPENJSON(@list) WITH (id bigint '$[0]') AS j

@@ -1,6 +1,6 @@
 -- Returns a queue's messages that are processing or have a settlement mark, so that the caller can
 -- count them toward max_in_flight by adding any missing claim_slot rows (L1). It scans the whole
--- ready set, but runs only three times after max_in_flight is set. Takes no locks. The result may
+-- ready set, but runs only on the schedule in limit_filled.sql. Takes no locks. The result may
 -- include claims that later roll back. The next claim treats their claim_slot rows as free.
 -- Index: message_ready.
 SELECT m.id

@@ -1,5 +1,5 @@
--- Deletes rows of the marked table once this transaction has locked them and applied the client
--- transaction settlements that they refer to.
+-- Deletes the listed rows of the marked table. The caller has locked the rows and applied the
+-- settlement marks that they refer to.
 -- Index: primary key.
 DELETE k FROM OPENJSON(@list) WITH (seq bigint '$[0]') AS j
 INNER LOOP JOIN queuebox.marked AS k WITH (ROWLOCK, FORCESEEK, INDEX (marked_seq)) ON k.seq = j.seq

@@ -1,7 +1,7 @@
 -- Returns the create time and API state of each listed message that is live, or finished but
--- still retained. Live rows are read with NOLOCK: the caller has locked the idempotency key, so the
--- message exists and only its state may be uncommitted. The message table is read again at the end,
--- because a concurrent redrive moves a row from the dead table back to the message table.
+-- still retained. Live rows are read with NOLOCK, so their state may be uncommitted. The message
+-- table is read again at the end, because a concurrent redrive moves a row from the dead table
+-- back to the message table.
 -- Indexes: primary keys.
 SELECT m.id, m.create_time, CASE WHEN m.state <> 3 THEN m.state WHEN m.outcome = 1 THEN 2 WHEN m.outcome = 3 THEN 4
     WHEN m.outcome = 5 THEN 5 ELSE 0 END AS state

@@ -1,5 +1,5 @@
 -- Lists the queues that have completed messages past retention, with the time of the oldest one.
--- Takes no locks.
+-- Takes no locks on the completed table.
 -- Index: completed_finish, once per queue.
 SELECT q.queue_id, o.oldest
 FROM queuebox.queue AS q

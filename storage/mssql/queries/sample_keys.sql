@@ -1,6 +1,6 @@
--- Returns a queue's first ordering keys by name. Each row says whether the key has a waiting
--- message. It also describes the key's head, or else the dead message that blocks it. Takes no locks.
--- The result may include uncommitted changes.
+-- Returns a queue's first ordering keys by name. Each row says whether the key has a parked
+-- message. It also describes the key's head, or else the dead message that blocks the key. Takes no
+-- locks. The result may include uncommitted changes.
 -- Indexes: ordering_key_name, message_key, message_head, dead_id.
 SELECT sampled.name,
     CAST(CASE WHEN EXISTS (SELECT 1 FROM queuebox.message AS m WITH (NOLOCK, FORCESEEK, INDEX (message_key))

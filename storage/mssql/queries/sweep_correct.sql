@@ -1,6 +1,6 @@
 -- Corrects the ready times and lease ends of the listed messages after the clock was set back
--- (D20). A lease restarts now with its full duration, so it never ends before its worker expects.
--- The caller has locked the rows.
+-- (D20). A lease that ends too late is shortened to one full lease length from now, so it never
+-- ends before its worker expects. The caller has locked the rows.
 -- Index: primary key.
 UPDATE m
 SET ready_time = CASE WHEN m.stage = 0 AND m.ready_time > @now THEN @now ELSE m.ready_time END,

@@ -1,5 +1,6 @@
--- Returns a queue's rate limit state and its number of unexpired leases at :now (L1, L2), or no row
--- if the queue has never set max_in_flight or max_claims_per_second. Takes no locks.
+-- Returns a queue's rate limit state and the number of messages that count toward max_in_flight
+-- (L1, L2). A message counts if it has a settlement mark or its lease is unexpired at :now. Returns
+-- no row if the queue has never set max_in_flight or max_claims_per_second. Takes no locks.
 -- Indexes: primary keys.
 SELECT l.rate, l.full_ns, (
     SELECT COUNT(*) FROM claim_slot AS s STRAIGHT_JOIN message AS m ON m.id = s.id

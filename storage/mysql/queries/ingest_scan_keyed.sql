@@ -1,6 +1,6 @@
 -- Lists the committed rows of the incoming table, from id :from to :last, that have an ordering key
--- or an idempotency key. The caller locks the ordering keys first (D12), because the rows visible
--- at that point determine the message order of each key. Never waits for locks.
+-- or an idempotency key. The caller must first lock the ordering keys (D12), because this result
+-- determines the order of each key's messages. Never waits for locks.
 -- Index: primary key.
 SELECT i.id, i.queue_id, i.ordering_key
 FROM incoming AS i FORCE INDEX (PRIMARY)

@@ -1,6 +1,6 @@
 -- Returns, for each listed ordering key:
 --   - the position of the dead message that blocked it, and whether that block still applies
---   - its head, and whether the head has no active lease
+--   - its head, and whether the head is pending or has an expired lease
 --   - its first parked message
 -- Never waits for locks. The caller must lock the ordering key first, or lock it later and recheck
 -- the result.

@@ -1,6 +1,6 @@
 -- Schedules the next search for leases that must count toward max_in_flight but were granted before
 -- the limit was set (L1). The search is repeated 1 and 12 seconds after the limit is set, because a
--- claim that started earlier may commit later. No QueueBox statement runs for more than 12 seconds.
+-- claim that started earlier may commit later. The server cancels a claim after 10 seconds.
 -- If the clock has been set back before set_time, the schedule starts over (D20).
 -- Index: primary key.
 UPDATE claim_limit

@@ -1,5 +1,5 @@
 -- Locks the listed completed messages and returns their idempotency and ordering keys. Skips locked
--- rows. Finished messages never change, so there is no need to check again that they match the
+-- rows. Completed messages never change, so there is no need to check again that they match the
 -- Purge filter.
 -- Index: primary key.
 SELECT m.id, m.create_time, m.idempotency_key, m.ordering_key

@@ -1,7 +1,7 @@
 -- Sets the ready time of the listed pending messages. :delayed is true if :ready_time is in the
 -- future. The caller has locked the rows.
--- A message that waits behind its ordering key (stage 2) keeps waiting. If such a message is
--- rescheduled to now, its ready time is set to its create time, which means "no delay" (D20).
+-- A parked message (stage 2) stays parked. If such a message is rescheduled to now, its ready time
+-- is set to its create time, which key_promote.sql treats as no delay (D20).
 -- Index: primary key.
 UPDATE JSON_TABLE(:list, '$[*]' COLUMNS (id BIGINT PATH '$[0]')) AS j
 STRAIGHT_JOIN message AS m FORCE INDEX (PRIMARY) ON m.id = j.id

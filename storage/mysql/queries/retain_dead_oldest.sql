@@ -1,6 +1,6 @@
 -- Lists the queues that have dead messages past retention, with the time of the oldest one.
 -- Takes no locks.
--- Index: dead_finish, with a loose index scan that reads one entry per queue.
+-- Index: dead_finish, with a loose index scan that reads one entry per queue and state.
 SELECT q.queue_id, o.oldest
 FROM (
     SELECT m.queue_id, m.state, MIN(m.finish_time) AS oldest

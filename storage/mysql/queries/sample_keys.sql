@@ -1,5 +1,6 @@
--- Returns a queue's first ordering keys by name. Each row says whether the key has a waiting
--- message. It also describes the key's head, or else the dead message that blocks it. Takes no locks.
+-- Returns a queue's first :limit ordering keys in name order. Each row reports whether the key has
+-- a parked message. It also describes the key's head or, if there is no head, the dead message that
+-- blocks the key. Takes no locks.
 -- Indexes: ordering_key_name, message_key, message_head, primary key of dead.
 SELECT sampled.name,
     (SELECT 1 FROM message AS m FORCE INDEX (message_key) WHERE m.key_id = sampled.key_id AND m.stage = 2 LIMIT 1) IS NOT NULL AS waiting,

@@ -1,7 +1,7 @@
 -- Inserts messages that have no idempotency or ordering key, assigning positions in input order. $1
--- lists the distinct queue ids, and $3 holds each message's index into $1. An array of default
--- values may be sent empty, because unnest pads it with NULL. A missing queue violates NOT NULL on
--- max_attempts.
+-- lists the distinct queue ids, and $3 holds each message's index into $1. If every message has
+-- the default value for a field, that field's array may be empty, because unnest pads it with NULL.
+-- A missing queue violates NOT NULL on max_attempts.
 -- Index: queue_pkey.
 WITH shared AS MATERIALIZED (
     SELECT clock_timestamp() AS now, ARRAY(

@@ -4,7 +4,7 @@
 -- The scan starts at transaction id $1, or at the oldest running transaction if that is lower, as
 -- after a failover. It also returns the start of the next scan: the lower of the first row's
 -- transaction and the oldest running one. No new row can have a lower transaction id, so later
--- scans can skip the obsolete row versions there.
+-- scans can skip the lower ids and the obsolete versions of rows that were already ingested.
 --
 -- Index: incoming_pkey.
 WITH seen AS MATERIALIZED (

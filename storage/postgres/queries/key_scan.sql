@@ -9,6 +9,9 @@
 -- checking it took $5 microseconds or more. A long-running transaction has then preserved many
 -- obsolete index entries for it, and re-creating the key with a new id avoids them.
 --
+-- If the scan takes $6 microseconds or more, the result also lists the id of every key scanned, so
+-- that later scans can skip the gaps between them.
+--
 -- Indexes: ordering_key_pkey, message_head, message_parked, message_pkey, queue_pkey, dead_pkey.
 WITH page AS MATERIALIZED (
     SELECT k.key_id, k.queue_id, k.blocked_by,

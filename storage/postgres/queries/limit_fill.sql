@@ -1,7 +1,7 @@
 -- Creates claim_slot rows for leases of queue $1 that were granted before max_in_flight was set, so
 -- that they count toward the limit (L1). It does so on the first claim after the change, and again
--- 1 and 12 seconds after the change, because a claim that started earlier may commit later. No
--- server statement runs for more than 12 seconds. At other times this statement does nothing.
+-- 1 and 12 seconds after the change, because a claim that started earlier may commit later. The
+-- server cancels a claim after 10 seconds. At other times this statement does nothing.
 -- If the clock has been set back before set_time, the schedule starts over (D20).
 -- Indexes: claim_limit_pkey, message_ready.
 WITH due AS MATERIALIZED (

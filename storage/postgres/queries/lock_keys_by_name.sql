@@ -1,6 +1,6 @@
 -- Locks the ordering keys ($1 queue ids, $2 names) and stores their ids in the transaction-local
--- setting queuebox.keys (see lock_keys.sql). A key is missing only if SweepKeys deleted it after
--- key_create.sql ran. The insert that needs it then fails, and the caller retries the transaction.
+-- setting queuebox.keys (see lock_keys.sql). Keys that do not exist are omitted. SweepKeys can
+-- delete a key even after key_create.sql has run, so later statements must check the setting.
 -- Index: ordering_key_name_key.
 WITH requested AS MATERIALIZED (
     SELECT DISTINCT u.queue_id, u.name COLLATE "C" AS name

@@ -1,6 +1,6 @@
 -- Deletes up to $1 claim_call rows that are over an hour old and whose claims have all ended. It
 -- starts at claim time $2 and skips locked rows. Returns whether the limit was reached and the
--- time at which the next batch starts.
+-- value of $2 for the next batch.
 -- Indexes: claim_call_time, message_pkey.
 WITH old AS MATERIALIZED (
     SELECT c.ctid AS tid

@@ -1,7 +1,8 @@
 -- Returns up to $12 messages of queue $1 below position $11 that match parts/filter.sql, newest
 -- first, with payloads if $13 is true. Positions never change, so an unchanged message appears on
 -- exactly one page. A message with a settlement mark appears as if the mark had been applied.
--- The conditions on $2 alone are evaluated once. They skip a table that has none of those states.
+-- The conditions that test the requested states ($2) without referring to a message row are
+-- evaluated once. They skip a table in which the queue has no message in those states.
 -- Indexes: message_pkey, completed_pkey, dead_pkey, dead_finish, marked_pkey.
 {{$positions := "< $11::bigint"}}{{if eq . "by_id"}}{{$positions = "= u.position"}}{{end -}}
 SELECT s.queue_id, s.position, s.idempotency_key, CASE WHEN $13::boolean THEN s.payload END, s.payload_bytes, {{content_columns "s"}},

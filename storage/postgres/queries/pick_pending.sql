@@ -1,5 +1,5 @@
--- Selects pending messages to purge. The parameters and result are as in pick_dead.sql. A claimed
--- message is excluded even if its lease has expired.
+-- Selects pending messages to purge or reschedule. The parameters and result are as in
+-- pick_dead.sql. A claimed message is excluded even if its lease has expired.
 -- Indexes: message_pkey, ordering_key_pkey.
 WITH page AS MATERIALIZED (
     SELECT * FROM (

@@ -1,4 +1,5 @@
--- Removes up to $2 rows of the deleted queue $1 from each table. Returns whether it found any.
+-- Removes up to $2 rows of the deleted queue $1 from each table listed below. Returns whether it
+-- found any.
 -- Indexes: primary keys. The incoming table is small and is scanned.
 {{define "clear" -}}
 {{.}} AS (

@@ -1,7 +1,7 @@
 -- Makes the messages that parts/lock_pending.sql selects ready at $12, or now if $12 is NULL or in
 -- the past.
--- A message that waits behind its ordering key (stage 2) keeps waiting. If such a message is
--- rescheduled to now, its ready time is set to its create time, which means "no delay" (D20).
+-- A parked message (stage 2) stays parked. If it is rescheduled to now, its ready time is set to
+-- its create time, which promote.sql treats as no delay (D20).
 -- Indexes: message_pkey, ordering_key_pkey.
 WITH {{lock_pending}},
 clock AS MATERIALIZED (SELECT clock_timestamp() AS now),

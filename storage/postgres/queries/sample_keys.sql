@@ -1,4 +1,4 @@
--- Returns a queue's first ordering keys by name. Each row says whether the key has a waiting
+-- Returns a queue's first ordering keys by name. Each row says whether the key has a parked
 -- message. It also describes the key's head, or else the dead message that blocks it. Takes no locks.
 -- Indexes: ordering_key_name_key, message_parked, message_head, dead_pkey.
 SELECT k.name, (SELECT 1 FROM queuebox.message m WHERE m.key_id = k.key_id AND m.stage = 2 LIMIT 1) IS NOT NULL,

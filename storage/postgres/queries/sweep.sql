@@ -44,8 +44,9 @@ due AS MATERIALIZED (
       AND (p.cancel_requested OR p.expire_time <= clock_timestamp()
         OR (p.state = 1 AND p.max_attempts > 0 AND p.attempt >= p.max_attempts))
 ),
--- Correct the times that are more than a second too late because the clock was set back (D20). A
--- lease restarts now with its full duration, so it never ends before its worker expects.
+-- If the clock was set back, correct the ready times and lease ends that are now more than a second
+-- too far in the future (D20). A corrected lease restarts now with its full duration, so it never
+-- ends before its worker expects.
 ahead AS MATERIALIZED (
     SELECT m.tid
     FROM (

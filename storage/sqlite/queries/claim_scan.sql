@@ -6,8 +6,8 @@
 -- Reading a value is expensive in the driver, so the statement omits columns that the claim
 -- overwrites and returns NULL for empty strings. It needs no sort, so the caller can stop early.
 --
--- The ready time is not checked: a message in the ready set stays claimable if the clock is set
--- back (D20).
+-- The ready time is not compared with the clock, so a message in the ready set stays claimable if
+-- the clock is set back (D20).
 --
 -- Index: message_ready.
 SELECT id, state = 1 AND ready_time < lease_end, wire_bytes,

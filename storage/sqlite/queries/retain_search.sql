@@ -1,5 +1,5 @@
--- Lists the queues that have expired rows of kind ?1. A dead retention of 0 keeps messages forever.
--- Settlement history is kept for at least ten minutes (S5).
+-- Lists the queues that have rows of kind ?1 that are past retention. A dead_retention of 0 keeps
+-- dead messages forever. Settlement history is kept for at least ten minutes (S5).
 -- Indexes: completed_finish, dead_finish or settlement_time, once per queue.
 SELECT q.queue_id
 FROM queue AS q

@@ -1,5 +1,6 @@
--- Returns a queue's first ordering keys by name. Each row says whether the key has a waiting
--- message. It also describes the key's head, or else the dead message that blocks it. Takes no locks.
+-- Returns a queue's first ordering keys by name. Each row says whether the key has a parked
+-- message. The row also describes the key's head or, if there is no head, the dead message that
+-- blocks the key. Takes no locks.
 -- Indexes: unique (queue_id, name), message_key, message_head, primary key of dead.
 SELECT k.name, EXISTS (SELECT 1 FROM message AS m WHERE m.key_id = k.key_id AND m.stage = 2),
     COALESCE(h.id, d.id) * 2 + 1 AS head, COALESCE(h.create_time, d.create_time) AS create_time,

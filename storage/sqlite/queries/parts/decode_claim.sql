@@ -1,5 +1,6 @@
 -- Decodes the base32 message id and claim token in params. The position is bits 56 to 119 of the id,
--- and the token is returned in hexadecimal. Malformed input yields no row.
+-- and the token is returned in hexadecimal. A wrong length, prefix or character yields no row. The
+-- checksums are not verified.
 position_bits (n, v) AS (
     SELECT 11, (instr('0123456789abcdefghjkmnpqrstvwxyz', substr(message_id, 13, 1)) - 1) & 15 FROM params
     UNION ALL
