@@ -1508,7 +1508,7 @@ type GetQueueStatsResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Pending messages that are ready to be claimed.
 	ReadyCount int64 `protobuf:"varint,1,opt,name=ready_count,json=readyCount,proto3" json:"ready_count,omitempty"`
-	// Pending messages whose available_time is in the future.
+	// Pending messages whose available_time is in the future, excluding those in blocked_count.
 	DelayedCount int64 `protobuf:"varint,2,opt,name=delayed_count,json=delayedCount,proto3" json:"delayed_count,omitempty"`
 	// Messages with an active lease.
 	LeasedCount int64 `protobuf:"varint,3,opt,name=leased_count,json=leasedCount,proto3" json:"leased_count,omitempty"`
@@ -2770,7 +2770,7 @@ func (x *RevokeClaimResponse) GetMessage() *Message {
 	return nil
 }
 
-// RedriveMessagesRequest selects dead messages to requeue.
+// RedriveMessagesRequest selects dead messages to make pending again.
 type RedriveMessagesRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Name of the queue that contains the messages.

@@ -95,7 +95,8 @@ const (
 	DeadReason_DEAD_REASON_UNSPECIFIED DeadReason = 0
 	// The worker called DeadLetter.
 	DeadReason_DEAD_REASON_REJECTED DeadReason = 1
-	// On the last attempt, the worker called Retry or an operator revoked the claim.
+	// On the last attempt, the worker called Retry, or an operator revoked the claim without
+	// refund_attempt.
 	DeadReason_DEAD_REASON_ATTEMPTS_EXHAUSTED DeadReason = 2
 	// The lease expired on the last attempt, usually because the worker crashed or hung.
 	DeadReason_DEAD_REASON_LEASE_EXPIRED DeadReason = 3

@@ -36,7 +36,8 @@ const (
 	EmptyReason_EMPTY_REASON_CONCURRENCY_LIMIT EmptyReason = 3
 	// The queue has reached max_claims_per_second.
 	EmptyReason_EMPTY_REASON_RATE_LIMIT EmptyReason = 4
-	// All otherwise ready messages are waiting for an earlier message with the same ordering key.
+	// No message is ready, and at least one is waiting for an earlier message with the same ordering
+	// key.
 	EmptyReason_EMPTY_REASON_ORDERING_BLOCKED EmptyReason = 5
 	// The server is shutting down. Reconnect and claim again.
 	EmptyReason_EMPTY_REASON_DRAINING EmptyReason = 6
