@@ -11,7 +11,7 @@ import (
 var (
 	errGoexit     = errors.New("handler called runtime.Goexit")
 	errRolledBack = errors.New("handler returned no error after its transaction rolled back; " +
-		"return the transaction's error, or call Handle.Complete to complete the message without it")
+		"return the transaction's error, or call Handle.Complete to complete the message without a transaction")
 )
 
 // attempt runs the handler for one delivery and then settles the message, that is, reports the

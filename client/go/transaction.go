@@ -156,7 +156,7 @@ func (s *DetachedClaim) Settled() { s.once.Do(func() { s.handle.finish(ErrAlread
 // returns an error that matches ErrClaimLost, unless Settled, Unknown or Resume was called first.
 func (s *DetachedClaim) Lost() error {
 	s.once.Do(func() {
-		s.handle.finish(lossOf("client transaction", "", "the settlement statement matched no claim; roll back"))
+		s.handle.finish(lossOf("client transaction", "", "the claim is no longer valid in this database; roll back the transaction"))
 	})
 	return context.Cause(s.handle.ctx)
 }

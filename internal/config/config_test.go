@@ -168,7 +168,7 @@ func TestUnknownNamesAndBadValues(t *testing.T) {
 		{name: "invalid file value", file: "max-wait: soon", want: `^max-wait in the configuration file: .*soon`},
 		{name: "invalid enum value", environ: []string{"QUEUEBOX_LOG_LEVEL=loud"}, want: `QUEUEBOX_LOG_LEVEL: must be one of debug,info,warn,error, got "loud"`},
 		{name: "size", args: []string{"--max-payload-bytes=1XB"}, want: `want a size such as 65536, 64KiB or 1MiB, got "1XB"`},
-		{name: "size out of range", args: []string{"--max-payload-bytes=33MiB"}, want: `max-payload-bytes: want 1 to 32MiB, got 33 MiB \(flag --max-payload-bytes\)$`},
+		{name: "size out of range", args: []string{"--max-payload-bytes=33MiB"}, want: `max-payload-bytes: want 1 byte to 32MiB, got 33 MiB \(flag --max-payload-bytes\)$`},
 		{name: "wait out of range", args: []string{"--max-wait=21s"}, want: `max-wait: want more than 0 and at most 20s, got 21s \(flag --max-wait\)$`},
 		{name: "wait out of range by a variable", environ: []string{"QUEUEBOX_MAX_WAIT=21s"}, want: `got 21s \(QUEUEBOX_MAX_WAIT\)$`},
 		{name: "wait out of range by a key", file: "max-wait: 21s", want: `got 21s \(key in the configuration file\)$`},

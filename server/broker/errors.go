@@ -251,7 +251,7 @@ func claimLost(cause storage.LostCause) error {
 	case storage.LostTimedOut:
 		name, why = "ATTEMPT_TIMED_OUT", "the attempt reached the queue's max_attempt_duration_ms"
 	case storage.LostSuperseded:
-		name, why = "SUPERSEDED", "another claim holds or has settled the message, or a redriven message went ahead of it"
+		name, why = "SUPERSEDED", "another claim holds or has settled the message, or it now waits behind a redriven message with the same ordering key"
 	case storage.LostRevoked:
 		name, why = "REVOKED", "an operator revoked it"
 	case storage.LostCancelled:

@@ -266,7 +266,7 @@ func (d *diagnosis) explainKeys() {
 	}
 	blocked := func(name string, total int, head string) string {
 		if total > 1 {
-			return fmt.Sprintf("%d ordering keys are blocked by a %s message, including %q.", total, head, name)
+			return fmt.Sprintf("%d ordering keys, including %q, are each blocked by a %s message.", total, name, head)
 		}
 		return fmt.Sprintf("Ordering key %q is blocked by a %s message.", name, head)
 	}

@@ -166,7 +166,7 @@ func (in *Inspector) ListWorkers(ctx context.Context, c Caller, queue, pageToken
 }
 
 func missedLeasesWarning(queue string) string {
-	return fmt.Sprintf("queue %q is too large to read all of its leases", queue)
+	return fmt.Sprintf("queue %q is too large for the server to read all of its leases; the results may be incomplete", queue)
 }
 
 // workerView returns the recent activity of a queue's workers on all replicas. If queue is "", it

@@ -154,7 +154,7 @@ func (d *destination) checkHeaders(s *Section) error {
 		case !httpguts.ValidHeaderFieldName(name) || !httpguts.ValidHeaderFieldValue(d.headers[name]):
 			return s.Errorf("headers."+name, "is not a valid header")
 		case d.isReserved(name):
-			return s.Errorf("headers."+name, "is reserved; use the protocol's own options for credentials")
+			return s.Errorf("headers."+name, "is reserved for QueueBox, the transport or authentication; remove it, and set any credentials in the protocol's options")
 		}
 	}
 	return nil

@@ -158,7 +158,7 @@ func (s *stage) withQueues(ctx context.Context, ms []broker.NewMessage, call fun
 		plans[ms[i].Queue] = s.config.queues[ms[i].Queue]
 	}
 	if err := plans.prepare(ctx, s.relay); err != nil {
-		s.failed(ctx, "cannot replace a deleted queue", err)
+		s.failed(ctx, "cannot re-create a deleted queue", err)
 		return missing
 	}
 	return call(c)

@@ -205,7 +205,7 @@ func (s *Store) checkPrivileges(ctx context.Context) ([]storage.Finding, error) 
 	}
 	cursor, err := s.client.Database("admin", localReads()).Aggregate(ctx, []bson.D{doc("$currentOp", doc("idleSessions", true)), doc("$limit", 1)})
 	if hasCode(err, codeUnauthorized) {
-		return []storage.Finding{doctor.Fault("this user cannot list transactions, so a killed replica locks a queue for a minute",
+		return []storage.Finding{doctor.Fault("this user cannot list transactions, so a queue can stay locked for a minute after a QueueBox replica crashes",
 			"grant the action inprog on the cluster")}, nil
 	}
 	if err != nil {
@@ -235,7 +235,7 @@ func (s *Store) checkMaintenance(ctx context.Context) (found []storage.Finding, 
 		},
 		{tasks(taskFinish, 0, "at", doc("$lt", late)), doctor.Fault("settlements from client transactions not finished after 5 minutes", remedy)},
 		{tasks(taskRefused, 0), doctor.Warning("messages from client transactions that were rejected",
-			`read the field refused of the documents that match {task: "refused"}, then delete them`)},
+			`read the reasons in field "refused" of the documents that match {task: "refused"}, then delete those documents`)},
 		{tasks(taskEnd, 0, "at", doc("$lt", now.Add(-time.Hour)), "createTime", doc("$lt", late)), doctor.Warning("messages still unfinished an hour after they expired", remedy)},
 	} {
 		n, err := s.count(ctx, c.query)

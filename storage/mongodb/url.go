@@ -53,7 +53,7 @@ func parseURL(text string) (a address, err error) {
 	if strings.Contains(path+rawQuery, "@") {
 		// An unescaped / or ? in the password would put part of the password in path or rawQuery.
 		// Stop here, because the errors below can quote parameters.
-		return a, errors.New("percent-encode the characters @ / and ? in the password and the parameters")
+		return a, errors.New("the URL has an @ in its path or parameters; percent-encode the characters @ / and ? in the password and the parameters")
 	}
 	if a.database, err = url.PathUnescape(path); err != nil || hosts == "" || a.database == "" {
 		return a, errors.New("a database name must follow the hosts, as in mongodb://user:password@host:27017/queuebox?authSource=admin")

@@ -103,7 +103,7 @@ func parseURL(raw string) (target, error) {
 	config, err := msdsn.Parse(u.String())
 	if err != nil {
 		// Omit the driver's error, which could contain the password.
-		return target{}, fmt.Errorf("mssql: the driver rejected the URL; check the port and %s", strings.Join(parameters[1:], ", "))
+		return target{}, fmt.Errorf("mssql: the driver rejected the URL; check the port and these parameters: %s", strings.Join(parameters[1:], ", "))
 	}
 	unchecked := config.TLSConfig == nil || config.TLSConfig.InsecureSkipVerify
 	if unchecked && (config.Parameters[msdsn.Certificate] != "" || config.Parameters[msdsn.HostNameInCertificate] != "") ||

@@ -193,7 +193,7 @@ func (classifier) Redact(err error) error {
 		return &databaseError{cause: e}
 	}
 	if errors.Is(err, driversql.ErrPktTooLarge) {
-		return fmt.Errorf("%w: the statement exceeds max_allowed_packet; raise that setting or send less data", driversql.ErrPktTooLarge)
+		return errors.New("the statement exceeds max_allowed_packet; raise that setting or send less data")
 	}
 	return connectCause(err)
 }

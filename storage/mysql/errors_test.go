@@ -96,6 +96,7 @@ func TestErrorRedaction(t *testing.T) {
 		{dbError(1146, "Table 'q.message' doesn't exist"), "Table 'q.message' doesn't exist (error 1146)"},
 		{&net.OpError{Op: "dial", Err: &net.DNSError{Err: "no such host", Name: "secret.example", IsNotFound: true}}, "connection failed: no such host"},
 		{fmt.Errorf("secret: %w", &tls.CertificateVerificationError{Err: errors.New("secret")}), "connection failed: cannot verify the database's certificate; check the URL's host, ca and server-name: see docs/reference/mysql.md"},
+		{driversql.ErrPktTooLarge, "the statement exceeds max_allowed_packet; raise that setting or send less data"},
 		{driversql.ErrNoTLS, "cannot connect: the database does not support TLS; enable TLS on the database or remove tls from the URL"},
 		{driversql.ErrInvalidConn, "connection lost, or the server is not MySQL or MariaDB: invalid connection"},
 		{&net.OpError{Op: "read", Net: "tcp", Addr: &net.TCPAddr{}, Err: errors.New("reset")}, "connection failed: reset"},

@@ -286,7 +286,7 @@ func diagnoseDisk(ctx context.Context, db *sql.DB, c Config) ([]storage.Finding,
 	case spare < mib:
 		found = append(found, doctor.Fault(problem+", which is too little for new messages", diskRemedy))
 	case spare < u.workspace():
-		found = append(found, doctor.Warning(fmt.Sprintf("%s; Enqueue will be refused after about %d MiB", problem, spare/mib), diskRemedy))
+		found = append(found, doctor.Warning(fmt.Sprintf("%s; the server will refuse new messages after about %d MiB more is used", problem, spare/mib), diskRemedy))
 	}
 	if !u.shrinkable {
 		f := doctor.Warning("auto_vacuum is not INCREMENTAL, so QueueBox cannot shrink the file", "stop the server and rebuild the file")

@@ -75,7 +75,7 @@ func checkWritable(ctx context.Context, db *sql.DB) (found []storage.Finding, er
 	case isBusy(err):
 		// SQLite does not grant the write lock in arrival order, so this timeout can also mean that a
 		// busy QueueBox server keeps taking the lock first.
-		found = append(found, doctor.Warning("timed out waiting for the write lock", "unless the server is very busy, end the open transaction of the other program"))
+		found = append(found, doctor.Warning("timed out waiting for the write lock", "if another program has an open write transaction, end it; a busy QueueBox server can also cause this timeout"))
 	case err != nil:
 		found = append(found, doctor.Fault(err.Error(), "make the directory, the file and its -wal and -shm files writable for this user"))
 	}

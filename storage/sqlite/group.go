@@ -412,7 +412,7 @@ func (k *call) outcome(end error) error {
 	case k.err == nil && k.action == commit || !errors.Is(end, storage.ErrOutcomeUnknown):
 		return end
 	default:
-		return fmt.Errorf("%w: an earlier write in the same transaction failed to commit", storage.ErrUnavailable)
+		return fmt.Errorf("%w: an earlier write in the same transaction may not have committed", storage.ErrUnavailable)
 	}
 }
 

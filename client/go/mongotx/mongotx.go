@@ -115,7 +115,7 @@ func settle(ctx context.Context, db *mongo.Database, h *queuebox.Handle, mark bs
 		if err == nil && !session.TransactionRunning() {
 			// work committed or aborted the transaction itself. Without this error, WithTransaction
 			// would report success in either case.
-			err = errors.New("mongotx: the callback's work ended the transaction; do not commit or abort in the callback, but return nil to commit or an error to roll back")
+			err = errors.New("mongotx: the callback committed or aborted the transaction itself; instead, return nil to commit or an error to roll back")
 		}
 		if err == nil && len(followUps) > 0 {
 			_, err = db.Collection(collectionName).InsertMany(ctx, followUps)

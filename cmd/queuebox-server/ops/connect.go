@@ -117,7 +117,7 @@ func (b bearer) GetRequestMetadata(context.Context, ...string) (map[string]strin
 		return nil, nil
 	}
 	if strings.ContainsFunc(token, func(r rune) bool { return r <= ' ' || r > '~' }) {
-		return nil, errors.New("the token contains white space or a non-ASCII character; pass only the token")
+		return nil, errors.New("the token contains white space or a character that is not printable ASCII; pass only the token")
 	}
 	return map[string]string{"authorization": "Bearer " + token}, nil
 }

@@ -67,7 +67,7 @@ func (d *downstream) close() { _ = d.server.Close() }
 // specifies for its event type, and then accepts it.
 func (d *downstream) handle(w http.ResponseWriter, r *http.Request) {
 	if _, err := io.Copy(io.Discard, r.Body); err != nil {
-		http.Error(w, "body", http.StatusBadRequest)
+		http.Error(w, "cannot read the request body", http.StatusBadRequest)
 		return
 	}
 	select {
@@ -99,7 +99,7 @@ func deliveryKey(r *http.Request) string {
 // closed.
 func (d *downstream) hold(w http.ResponseWriter, r *http.Request) {
 	if _, err := io.Copy(io.Discard, r.Body); err != nil {
-		http.Error(w, "body", http.StatusBadRequest)
+		http.Error(w, "cannot read the request body", http.StatusBadRequest)
 		return
 	}
 	d.mu.Lock()

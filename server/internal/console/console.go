@@ -174,7 +174,7 @@ func (r *request) Notice() string {
 		"deleted":   "The queue is deleted.",
 		"saved":     "The settings are saved.",
 		"enqueued":  "The message is enqueued.",
-		"duplicate": "This message already had that idempotency key, so nothing was enqueued.",
+		"duplicate": "Nothing was enqueued, because the existing message below has the same idempotency key.",
 	}[r.Param("done")]
 }
 

@@ -584,7 +584,7 @@ func (d *Dispatcher) Unclaim(a Result) {
 		res, err := d.retryUnclaim(p, length)
 		d.cfg.Metrics.Unclaimed(res.Unclaimed, err)
 		if err != nil {
-			d.log.WarnContext(d.base, "unclaiming undelivered messages failed; their leases will expire",
+			d.log.WarnContext(d.base, "cannot return undelivered messages to the queue; their leases will expire",
 				"queue_id", p.QueueID, "claims", len(p.Claims), "error", err)
 			return
 		}

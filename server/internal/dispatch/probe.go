@@ -47,7 +47,7 @@ func (q *queue) runProbe(p storage.ProbeReadyParams, scheduled time.Time) {
 	res, err := q.probeWithRecover(ctx, p)
 	now := q.d.cfg.Now()
 	if err != nil && q.d.base.Err() == nil {
-		q.d.log.WarnContext(ctx, "ready probe failed; retrying",
+		q.d.log.WarnContext(ctx, "periodic check for claimable messages failed; retrying",
 			"queue", q.name, "error", err)
 	}
 	q.mu.Lock()
@@ -72,9 +72,9 @@ func (q *queue) runProbe(p storage.ProbeReadyParams, scheduled time.Time) {
 func (q *queue) probeWithRecover(ctx context.Context, p storage.ProbeReadyParams) (res storage.ProbeReadyResult, err error) {
 	defer func() {
 		if panicked := recover(); panicked != nil {
-			q.d.log.ErrorContext(ctx, "panic in ready probe", "queue", q.name,
+			q.d.log.ErrorContext(ctx, "panic while checking for claimable messages", "queue", q.name,
 				"panic", fmt.Sprint(panicked), "stack", string(debug.Stack()))
-			err = fmt.Errorf("ready probe: panic: %v", panicked)
+			err = fmt.Errorf("check for claimable messages: panic: %v", panicked)
 		}
 	}()
 	return q.d.store.ProbeReady(ctx, p)

@@ -199,7 +199,8 @@ func expected(field protoreflect.FieldDescriptor) string {
 
 func join(path, name string) string { return strings.TrimPrefix(path+"."+name, ".") }
 
-// clip makes a name that the client chose safe to include in an error.
+// clip truncates a client-supplied name to 64 characters and replaces invalid UTF-8 with "?", so
+// that an error message can include the name.
 func clip(name string) string { return strings.ToValidUTF8(fmt.Sprintf("%.64s", name), "?") }
 
 func invalid(field, format string, args ...any) error {

@@ -30,7 +30,7 @@ func newReceiver(s *relay.Section) (relay.Receiver, error) {
 	}
 	switch {
 	case r.Queue == "" || !isShortString(r.Queue):
-		return nil, s.Errorf("queue", "want the name of a queue of the broker, up to %d bytes", maxShortString)
+		return nil, s.Errorf("queue", "want the name of a RabbitMQ queue, 1 to %d bytes long", maxShortString)
 	case r.Prefetch < 1 || r.Prefetch > math.MaxUint16:
 		return nil, s.Errorf("prefetch", "is %d; use 1 to %d", r.Prefetch, math.MaxUint16)
 	}

@@ -81,7 +81,7 @@ func (s *sender) route(d *relay.Delivery) (r route, err error) {
 		return r, deadLetter(relay.CodeExpressionFailed, "routing-key: %w", err)
 	}
 	if !isShortString(r.exchange) || !isShortString(r.key) {
-		return r, deadLetter(relay.CodeInvalidAddress, "exchange %.300q or routing key %.300q is not text of at most %d bytes", r.exchange, r.key, maxShortString)
+		return r, deadLetter(relay.CodeInvalidAddress, "exchange %.300q or routing key %.300q is longer than %d bytes or is not valid UTF-8", r.exchange, r.key, maxShortString)
 	}
 	// Reject an empty exchange name if an expression produced it. The empty name selects the default
 	// exchange, through which a message could reach any queue.
@@ -101,7 +101,7 @@ func (s *sender) Address(d *relay.Delivery) (string, error) {
 // the connection.
 func publishing(d *relay.Delivery) (_ *amqp091.Publishing, headerBytes int, _ error) {
 	if !isShortString(d.ContentType) {
-		return nil, 0, deadLetter(relay.CodeInvalidHeader, "the content type is not text of at most %d bytes", maxShortString)
+		return nil, 0, deadLetter(relay.CodeInvalidHeader, "the content type is longer than %d bytes or is not valid UTF-8", maxShortString)
 	}
 	p := &amqp091.Publishing{
 		DeliveryMode: amqp091.Persistent, MessageId: d.ID, ContentType: d.ContentType, Body: d.Body,
@@ -115,7 +115,7 @@ func publishing(d *relay.Delivery) (_ *amqp091.Publishing, headerBytes int, _ er
 	for name, value := range d.Headers {
 		switch {
 		case !isShortString(name):
-			return nil, 0, deadLetter(relay.CodeInvalidHeader, "header name %.300q is not text of at most %d bytes", name, maxShortString)
+			return nil, 0, deadLetter(relay.CodeInvalidHeader, "header name %.300q is longer than %d bytes or is not valid UTF-8", name, maxShortString)
 		case name == "CC" || name == "BCC":
 			return nil, 0, deadLetter(relay.CodeInvalidHeader, "RabbitMQ reserves header %q for routing; rename the attribute", name)
 		}

@@ -37,7 +37,7 @@ func (e *endpoint) init(s *relay.Section) error {
 		case err != nil || u.Scheme != "nats" && u.Scheme != "tls" || u.Hostname() == "" || len(u.Path) > 1 || u.RawQuery != "" || u.Fragment != "":
 			return s.Errorf("url", "want nats://HOST:PORT or tls://HOST:PORT; separate several servers with commas")
 		case u.User != nil:
-			return s.Errorf("url", "must not contain credentials; set username and password, token or credentials")
+			return s.Errorf("url", "must not contain credentials; use the options username and password, token, or credentials")
 		}
 	}
 	if (e.Username == "") != (e.Password.Value() == "") {

@@ -112,7 +112,7 @@ func (d *Database) CheckClock(ctx context.Context) (found []storage.Finding, err
 	}
 	future, err := d.count(ctx, rowCheck{"message", d.age("create_time") + " < -60", Warning(
 		"messages created in the future",
-		"the database clock was set back; correct it if it is wrong, or expect earlier delays and leases to end late")})
+		"the database clock was set back; correct it if it is wrong; otherwise, existing delays and leases can end late")})
 	return append(found, future...), err
 }
 
@@ -132,7 +132,7 @@ func (d *Database) CheckMaintenance(ctx context.Context) ([]storage.Finding, err
 		rowCheck{"message", "state = 3 AND " + d.age("settle_time") + " > 300", Fault(
 			"settlements from client transactions not finished after 5 minutes", remedy)},
 		rowCheck{"incoming", "refused IS NOT NULL", Warning(
-			"messages from client transactions that were rejected", "read the column refused of the table incoming, then delete those rows")},
+			"messages from client transactions that were rejected", `read the reasons in column "refused" of table "incoming", then delete the rows that have one`)},
 		rowCheck{"message", "state = 0 AND " + d.age("expire_time") + " > 3600 AND " + d.age("create_time") + " > 3600", Warning(
 			"messages still pending an hour after they expired", remedy)},
 		rowCheck{"queue", overdue("completed", d.CompletedFilter) + " OR " + overdue("dead", "AND f.state = 4"), Warning(

@@ -22,7 +22,7 @@ type Counter struct {
 }
 
 // Problem describes the fault to an operator.
-func (c Counter) Problem() string { return "counter " + c.Name + " is behind the stored rows" }
+func (c Counter) Problem() string { return "counter " + c.Name + " is behind the ids already stored" }
 
 // CounterQuery implements [Dialect.Counters] with a query that returns the columns Name and Repair.
 func CounterQuery(text string) func(context.Context, core.Query) ([]Counter, error) {
@@ -52,7 +52,7 @@ func (s *Schema) RepairCounters(ctx context.Context, q core.Query, log *slog.Log
 				Err:   fmt.Errorf("%w: %w", storage.ErrSchema, err),
 			}, script)
 		}
-		log.WarnContext(ctx, "repaired a counter that was behind the stored rows", "counter", c.Name)
+		log.WarnContext(ctx, "repaired a counter that was behind the ids already stored", "counter", c.Name)
 	}
 	return nil
 }

@@ -30,14 +30,15 @@ type Plan struct {
 // If the schema is newer than this build, the plan is empty. Plan returns an error if such a schema
 // is unsupported or incomplete.
 func (s *Schema) Plan(ctx context.Context, q core.Query, state State) (Plan, error) {
-	if state.Version > s.Version {
-		if !s.Supports(state.Version) || len(state.Missing) == 0 {
-			return Plan{From: state.Version, To: state.Version}, s.checkVersion(state.Version)
-		}
-		return Plan{}, fmt.Errorf("%w (use the newer build that migrated this database)", state.Missing.err())
-	}
-	if !state.Missing.restorable() {
+	newer := state.Version > s.Version
+	switch {
+	case newer && (!s.Supports(state.Version) || len(state.Missing) == 0):
+		return Plan{From: state.Version, To: state.Version}, s.checkVersion(state.Version)
+	case !state.Missing.restorable():
 		return Plan{}, state.Missing.err()
+	case newer:
+		// The wrapped error ends with "run queuebox-server migrate".
+		return Plan{}, fmt.Errorf("%w with the newer build that migrated this database", state.Missing.err())
 	}
 	p := Plan{From: state.Version, To: s.Version, restores: state.Missing}
 	table := s.Prefix + s.VersionTable

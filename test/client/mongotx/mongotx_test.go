@@ -147,7 +147,7 @@ func (f *fixture) aborted(t *testing.T) {
 	_, err := mongotx.Complete(t.Context(), f.db, h, func(ctx context.Context) error {
 		return mongo.SessionFromContext(ctx).AbortTransaction(ctx)
 	})
-	require.ErrorContains(t, err, "work ended the transaction")
+	require.ErrorContains(t, err, "the callback committed or aborted the transaction itself")
 	_, err = mongotx.Complete(t.Context(), f.db, h, nil)
 	require.NoError(t, err)
 }
