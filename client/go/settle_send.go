@@ -101,7 +101,7 @@ func checkResults(batch []*settlement, results []*queueboxv1.SettleResult) error
 	}
 	for i, st := range batch {
 		if token := results[i].GetClaimToken(); token != "" && token != st.token {
-			return status.Errorf(codes.Internal, "result %d belongs to a different claim", i)
+			return status.Errorf(codes.Internal, "server returned the wrong claim token in result %d", i)
 		}
 		if results[i].GetError() == nil && outcomeOf(results[i].GetOutcome()) == "" {
 			return status.Errorf(codes.Internal, "result %d has no outcome", i)

@@ -59,7 +59,7 @@ func (ts *turns) use(id int64, n int) *turn {
 	return t
 }
 
-// abandonedAfter is how long a transaction of QueueBox may be idle before other replicas end it.
+// abandonedAfter is how long a replica's transaction may be idle before other replicas abort it.
 const abandonedAfter = 3 * time.Second
 
 // killAbandoned rolls back the transactions of replicas that have died or stalled. A MongoDB

@@ -54,7 +54,7 @@ func incoming(ctx context.Context, db *mongo.Database, c *queuebox.Client, queue
 	err := primary.FindOne(mongo.NewSessionContext(ctx, nil), bson.M{"task": "queue", "at": queue},
 		options.FindOne().SetProjection(bson.M{"queue": 1})).Decode(&q)
 	if errors.Is(err, mongo.ErrNoDocuments) {
-		err = fmt.Errorf("mongotx: %w: %q; create it, and check that the server uses the database %q", queuebox.ErrQueueNotFound, queue, db.Name())
+		err = fmt.Errorf("mongotx: %w: %q; create it, or check that the server uses the database %q", queuebox.ErrQueueNotFound, queue, db.Name())
 	}
 	if err != nil {
 		return nil, err

@@ -12,9 +12,9 @@ import (
 
 // event is one entry in a message's timeline.
 type event struct {
-	// Tone is a CSS class. Time is zero if it is unknown.
-	Title, Tone  string
-	Time         time.Time
+	Title        string
+	Tone         string    // CSS class
+	Time         time.Time // zero if unknown
 	Worker, Took string
 	Error        string
 }

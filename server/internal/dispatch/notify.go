@@ -148,8 +148,8 @@ func (d *Dispatcher) notifyQueue(queueID int64, since time.Time) {
 	signal(d.notify)
 }
 
-// AnnounceClaim notifies other replicas that the claim on a message may have been revoked or
-// cancelled (T6).
+// AnnounceClaim notifies other replicas that a message's claim may have been revoked, or that
+// cancellation of the message may have been requested (T6).
 func (d *Dispatcher) AnnounceClaim(ref storage.Ref) {
 	d.notifyMu.Lock()
 	defer d.notifyMu.Unlock()

@@ -74,7 +74,7 @@ type retentionState struct {
 	searchTook time.Duration
 }
 
-// Retain deletes up to p.Limit expired rows.
+// Retain deletes up to p.Limit expired rows. It deletes nothing if another call is in progress.
 func (r *Retention) Retain(ctx context.Context, p storage.RetainParams) (out storage.RetainResult, err error) {
 	if out.Now, err = r.Now(ctx); err != nil || !r.mu.TryLock() {
 		return out, err

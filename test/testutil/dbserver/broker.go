@@ -84,7 +84,8 @@ no_auth_user: anonymous
 }
 
 // StartNATSWith starts nats-server with JetStream and appends settings to its configuration file.
-// In settings, $PEM expands to the path of the file with the server's certificate and key.
+// In settings, $PEM expands to the path of the file with the server's certificate and key, and
+// $USER and $PASSWORD expand to [BrokerUser] and [BrokerPassword].
 func StartNATSWith(t testing.TB, settings string) *Broker {
 	t.Helper()
 	program := need.Program(t, "nats-server")
