@@ -204,7 +204,7 @@ func (s *Store) Explain(ctx context.Context, ref storage.Ref) (storage.Explanati
 	return x, nil
 }
 
-// heads returns the message that each of the named ordering keys is waiting for.
+// heads returns, for each named ordering key, the message that blocks the key's other messages.
 func (s *Store) heads(ctx context.Context, q *queue, names []string) ([]storage.BlockedKey, error) {
 	keys, index := make([]storage.BlockedKey, len(names)), map[string]int{}
 	var wanted []string

@@ -50,7 +50,8 @@ const (
 var errBabelfish = errors.New("the database is Babelfish, which ignores the lock hints that keep claims exclusive and is not supported; " +
 	"use the PostgreSQL backend with a postgres:// URL for the same server")
 
-// readServerInfo reads the database's version and settings. It returns errBabelfish for Babelfish.
+// readServerInfo reads the database's version and settings. It returns errBabelfish if the server
+// is Babelfish, which emulates SQL Server on PostgreSQL.
 func readServerInfo(ctx context.Context, db *sql.DB) (serverInfo, error) {
 	var s serverInfo
 	conn, err := db.Conn(ctx)

@@ -181,7 +181,8 @@ func malformedClaims(c storage.Claimed) [][2]string {
 		{id, token[1:]},
 		{token, id},
 		// The last character of an id or token encodes only checksum bits. These pairs replace it
-		// with an invalid character and leave the part that identifies the claim intact.
+		// with a character outside the encoding's alphabet, which omits "u". They leave the part that
+		// identifies the claim intact.
 		{id[:len(id)-1] + "!", token},
 		{id, token[:len(token)-1] + "u"},
 	}

@@ -41,7 +41,7 @@ const (
 	// maxRows limits both the number of messages and the number of waiters in one scan.
 	maxRows = 1000
 	// maxAnnounced is the size at which Dispatcher.announced is cleared, so that the ids of deleted
-	// queues do not accumulate. Clearing it only causes extra wake-ups.
+	// queues do not accumulate. Clearing the map is safe; it only causes extra wake-ups.
 	maxAnnounced = 100_000
 	// minBackoff and maxBackoff bound the delay before the next scan when a scan fails or misses a
 	// message because its row is locked (C3).
