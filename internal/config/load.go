@@ -65,7 +65,7 @@ func (l *Loader) Known(flag string) bool {
 	return known
 }
 
-// IsSet reports whether a flag, a variable or the configuration file set the option.
+// IsSet reports whether a flag, an environment variable or the configuration file set the option.
 func (l *Loader) IsSet(flag string) bool { return l.origin[flag] != FromDefault }
 
 // Validate returns the error saved by Resolve. Resolve does not return the error itself, because

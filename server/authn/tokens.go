@@ -46,7 +46,9 @@ func (t tokenEntry) id() string { return strings.ToLower(t.SHA256[:idLength]) }
 // grants must be empty or equal to its current grants. If expires is zero, the token never expires.
 //
 // A principal's name has up to 128 letters, digits and the characters _.@/- and starts with a
-// letter or digit. Concurrent updates are safe. After an error, the file is unchanged.
+// letter or digit.
+//
+// Concurrent updates are safe. After an error, the file is unchanged.
 func CreateToken(path, principal string, grants []auth.Grant, expires time.Time) (string, error) {
 	var random [32]byte
 	_, _ = rand.Read(random[:]) // never fails

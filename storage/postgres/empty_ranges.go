@@ -68,7 +68,7 @@ func (s indexRange) has(r storage.Ref) bool {
 	return core.CompareRefs(s.from, r) <= 0 && core.CompareRefs(r, s.to) < 0
 }
 
-// splitRanges returns ranges as statement arguments.
+// splitRanges returns the bounds of parts as four parallel slices, for use as statement arguments.
 func splitRanges(parts []indexRange) (fromIDs []int64, from []int64, toIDs []int64, to []int64) {
 	for _, p := range parts {
 		fromIDs, from = append(fromIDs, p.from.QueueID), append(from, p.from.Position)

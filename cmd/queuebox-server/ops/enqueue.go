@@ -97,7 +97,7 @@ func readBody(name string, r io.Reader) ([]byte, error) {
 		return nil, fmt.Errorf("%s: %w", name, err)
 	}
 	if len(b) > maxBody {
-		return nil, UsageError{fmt.Errorf("%s: payload is more than 32 MiB, the maximum size; store it elsewhere and enqueue a reference", name)}
+		return nil, UsageError{fmt.Errorf("%s: payload is more than 32 MiB, the largest size that any server accepts; store it elsewhere and enqueue a reference", name)}
 	}
 	return b, nil
 }

@@ -91,7 +91,7 @@ func (d *demo) title(format string, args ...any) {
 func (d *demo) run(ctx context.Context) (err error) {
 	d.tmp, err = os.MkdirTemp("", "queuebox-demo-")
 	if err != nil {
-		return fmt.Errorf("temporary directory: %w", err)
+		return fmt.Errorf("create temporary directory: %w", err)
 	}
 	defer func() { err = errors.Join(err, os.RemoveAll(d.tmp)) }()
 	// Deferred calls run in reverse, so the server stops before its database is removed.

@@ -89,7 +89,7 @@ func (s *scanner) container(open json.Delim, path string, item func(index int) e
 }
 
 func (s *scanner) message(desc protoreflect.MessageDescriptor, path string) error {
-	// seen holds the fields and oneofs that are set.
+	// seen holds the fields and oneofs that have appeared in the object so far.
 	seen := map[protoreflect.Descriptor]bool{}
 	return s.container('{', path, func(int) error {
 		token, err := s.Token()

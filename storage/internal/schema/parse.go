@@ -42,7 +42,7 @@ func Load(files fs.FS, d Dialect) (*Schema, error) {
 			return nil, err
 		}
 		if s.Version, err = goose.NumericComponent(path); err != nil {
-			return nil, fmt.Errorf("read migration %s: %w", path, err)
+			return nil, fmt.Errorf("parse the version in migration file name %s: %w", path, err)
 		}
 		if d.Rewrite != nil {
 			text = []byte(d.Rewrite(string(text)))

@@ -226,7 +226,8 @@ func (m Missing) restorable() bool {
 	return !slices.ContainsFunc(m, func(o Object) bool { return o.sql == "" })
 }
 
-// Describe names up to limit objects and says how to get them back.
+// Describe returns a problem that names up to limit missing objects, and a remedy that says how to
+// restore them.
 func (m Missing) Describe(limit int) (problem, remedy string) {
 	names := make([]string, min(limit, len(m)))
 	for i := range names {

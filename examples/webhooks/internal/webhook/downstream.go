@@ -34,7 +34,7 @@ func (d Downstream) Post(ctx context.Context, id, event string, body []byte) err
 		return fmt.Errorf("read downstream response: %w", err)
 	}
 	if response.StatusCode != http.StatusNoContent {
-		return fmt.Errorf("downstream returned %s", response.Status)
+		return fmt.Errorf("downstream returned unexpected status %s", response.Status)
 	}
 	return nil
 }

@@ -206,7 +206,7 @@ func value(s *scanner) (string, any) {
 	}
 }
 
-// readFixed reads a value with a one-byte length. A length of zero means NULL.
+// readFixed reads a value that has a one-byte length prefix. A length of zero means NULL.
 func readFixed(s *scanner) any {
 	if raw := s.take(int(s.byte())); len(raw) > 0 {
 		return raw
