@@ -5,7 +5,7 @@
 // methods are safe for concurrent use. They return an [*Error], or the context's error if the
 // context ended first. A write that has reached the database finishes even if its context ends.
 //
-// Fields named Now hold the database clock. Identifiers such as C14 refer to rules in
+// Fields named Now hold the database's current time. Identifiers such as C14 refer to rules in
 // docs/reference/contract.md.
 package broker
 

@@ -38,7 +38,7 @@ type WorkStart struct {
 type WorkRequest struct {
 	// Start must be set in the first request and in no other.
 	Start *WorkStart
-	// Credit allows this many additional deliveries.
+	// Credit is the number of additional messages that the server may deliver.
 	Credit int
 	// Sequence, if positive, requests a response with the same Sequence. It must be positive if the
 	// request has Settlements or Renewals.

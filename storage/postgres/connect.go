@@ -109,10 +109,10 @@ func (m poolerMode) shared(direct bool) bool {
 	return m == transactionPooler || m == detectPooler && !direct
 }
 
-// dialer opens the sockets of one connection and blocks cancel requests to a pooler. A cancel
-// request uses a new socket, so dialer assumes that every dial after the login is for a cancel
-// request. Blocking the dial also stops the cancel request that pgx sends on its own when a
-// connection times out.
+// dialer opens the sockets of one connection and prevents cancel requests from reaching a pooler.
+// A cancel request uses a new socket, so dialer treats every dial after the login as a cancel
+// request. Such a dial fails with errNoCancel unless the connection leads directly to PostgreSQL.
+// This also applies to the cancel request that pgx sends on its own when a connection times out.
 type dialer struct {
 	dial             pgconn.DialFunc
 	loggedIn, direct atomic.Bool

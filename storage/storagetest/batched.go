@@ -35,7 +35,8 @@ func batchedTests() []testCase {
 	)
 }
 
-// batchLockWait is longer than a typical statement and much shorter than the default lock timeout.
+// batchLockWait is the LockWait that these tests use. It is longer than a typical statement and
+// much shorter than the default lock timeout.
 const batchLockWait = 50 * time.Millisecond
 
 func batchedLockedRow(t *testing.T, e *env, w batchWrite, key string) {

@@ -136,7 +136,8 @@ func (s *session) printFields(pairs ...[2]string) error {
 	return write(s.Stdout, []byte(text.String()))
 }
 
-// escape quotes non-printable characters so that untrusted text cannot control the terminal.
+// escape replaces non-printable characters with escape sequences, so that untrusted text cannot
+// control the terminal.
 func escape(s string) string { return replaceControls(s, "") }
 
 func replaceControls(s, keep string) string {
