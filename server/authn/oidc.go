@@ -68,8 +68,8 @@ func newIssuer(cfg Config) (*issuer, error) {
 	return i, nil
 }
 
-// allowFetch stores keys in a new state that lets keysFor request a fetch of the issuer's keys. It
-// returns the channel on which the request arrives.
+// allowFetch lets keysFor request the next fetch of the issuer's keys, and returns the channel on
+// which that request arrives. Until the fetch ends, keysFor uses the given keys.
 func (i *issuer) allowFetch(keys []signingKey) (request <-chan struct{}) {
 	state := &issuerState{keys: keys, request: make(chan struct{}, 1), fetched: make(chan struct{})}
 	i.state.Store(state)

@@ -156,7 +156,7 @@ type settleBatch struct {
 	// queue's id. If that differs from queue.ID, add rereads the queue in case the cache is stale.
 	// If the ids still differ, add sets this flag and skips the read for later mismatches.
 	queueIsCurrent bool
-	// timeLimited lists the queues of the request that have a maximum attempt duration.
+	// timeLimited holds the ids of the request's queues that have a maximum attempt duration.
 	timeLimited []int64
 	// queueBudget is the number of queues that the request may still create.
 	queueBudget int

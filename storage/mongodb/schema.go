@@ -41,7 +41,8 @@ func indexes() map[string]bson.D {
 	}
 }
 
-// schemaState is what exists in the database. The version is 0 if there is no schema.
+// schemaState holds the database's schema version and its missing indexes. The version is 0 if
+// there is no schema.
 type schemaState struct {
 	version int64
 	missing []string // index names

@@ -150,8 +150,8 @@ func (s *Store) deduplicate(ctx context.Context, messages []storage.NewMessage, 
 	return out, false, nil
 }
 
-// keyColumns holds the idempotency keys of a batch as one array per column. A message without a key
-// has an empty string.
+// keyColumns holds the idempotency keys of a batch as one array per column. If a message has no key,
+// its element of keys is empty.
 type keyColumns struct {
 	queueIDs []int64
 	keys     []string

@@ -352,8 +352,8 @@ func (m *model) compare(mm *modelMessage, got storage.Message) {
 	sameTime(rt, mm.claimed, got.ClaimTime, "claim time")
 	require.Equal(rt, m.history(mm), got.FailedAttempts, "failed attempts of %v", mm.ref)
 	if mm.state == storage.StatePending {
-		// If a message waits behind another with its ordering key and has no remaining delay, the
-		// backend may report its create time as its ready time (D20).
+		// If a message waits behind another with the same ordering key and has no remaining delay,
+		// the backend may report its create time as its ready time (D20).
 		reset := !m.order.head(mm) && !mm.ready.After(m.now()) && got.ReadyTime.Equal(mm.created)
 		require.True(rt, reset || mm.ready.Equal(got.ReadyTime), "ready time of %v: want %v, got %v", mm.ref, mm.ready, got.ReadyTime)
 	}

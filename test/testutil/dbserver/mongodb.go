@@ -56,15 +56,17 @@ func newMongoDB(t testing.TB, o Options, program string) *MongoDB {
 	return m
 }
 
-// bypassFaketime is the C source of a library that prevents a deadlock when MongoDB starts under
-// libfaketime. MongoDB's allocator calls time functions while it initializes, and libfaketime calls
-// back into the allocator on first use. The library therefore sends nanosleep, poll and
-// clock_gettime directly to the kernel. Once it is initialized, it passes reads of the wall clock
-// to libfaketime.
+// bypassFaketime is the C source of a preloaded library that prevents two deadlocks when MongoDB
+// runs under libfaketime.
 //
-// A second deadlock is possible later. libfaketime allocates memory in read_config_file while it
-// holds a lock, and the allocator reads the wall clock whenever it samples an allocation. That read
-// therefore also goes to the kernel.
+// The first occurs at startup. MongoDB's allocator calls time functions while it initializes, and
+// libfaketime calls back into the allocator on first use. The preloaded library therefore sends
+// nanosleep, poll and clock_gettime directly to the kernel. After the library's constructor has
+// run, the library forwards reads of the wall clock to libfaketime.
+//
+// The second can occur later. libfaketime's read_config_file allocates memory while it holds a
+// lock, and the allocator reads the wall clock whenever it samples an allocation. While a thread
+// is in read_config_file, the library therefore sends that thread's clock reads to the kernel.
 const bypassFaketime = `#define _GNU_SOURCE
 #include <dlfcn.h>
 #include <poll.h>

@@ -13,7 +13,7 @@ import (
 	"time"
 )
 
-// Proxy forwards connections from a free port of 127.0.0.1 to one target.
+// Proxy listens on a free port of 127.0.0.1 and forwards connections to one target.
 type Proxy struct {
 	protocol func() protocol
 	lis      net.Listener
