@@ -180,13 +180,16 @@ func (p *producer) acquire() (*sharedClient, error) {
 	return p.current, nil
 }
 
-// release returns a client obtained from acquire. err is the result of the send that used it.
+// release ends the caller's use of c, which it obtained from acquire. err is the result of the
+// caller's send.
 //
-// release replaces the client in two cases. If a topic was recreated, the client would never write
-// to that topic again. After many sends to missing topics, the client would keep requesting
-// metadata for each of them. Making the existing client forget the topic (PurgeTopicsFromClient) is
-// not safe: the client would reuse its sequence numbers, and Kafka could acknowledge a new record
-// as a duplicate without storing it.
+// In two cases, release retires c, so that the next call to acquire creates a new client:
+//   - A topic was recreated. c can never write to that topic again.
+//   - maxMissingTopics sends have failed because their topics do not exist. c keeps requesting
+//     metadata for each of those topics.
+//
+// Removing the topics from c with PurgeTopicsFromClient would be unsafe: c would reuse its sequence
+// numbers, and Kafka could acknowledge a new record as a duplicate without storing it.
 func (p *producer) release(c *sharedClient, err error) {
 	p.mu.Lock()
 	if errors.Is(err, kerr.UnknownTopicOrPartition) {
