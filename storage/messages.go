@@ -106,8 +106,8 @@ type ClaimParams struct {
 	//
 	// A non-nil ScanFrom, even an empty one, also tells the backend that replicas use cursors. In
 	// that case, when the claim makes a delayed message ready, the backend resets the message's
-	// ready time to now. Otherwise the message could sort before another replica's cursor, and that
-	// replica would skip it.
+	// ready time to now. Without this reset, the message could sort before another replica's
+	// cursor, and that replica would skip it.
 	ScanFrom []ScanCursor
 	// DueFrom is the ready time at which the claim starts searching for delayed messages that have
 	// become due. The caller picks a time before which it knows of no delayed messages. A backend
@@ -150,9 +150,9 @@ type FirstReady struct {
 	Position  int64
 }
 
-// ProbeReadyResult is the result of [Messages.ProbeReady]. Priorities has an entry for every
-// requested priority, in descending order. It may also include other priorities that have ready
-// messages.
+// ProbeReadyResult is the result of [Messages.ProbeReady]. Priorities has an entry for each cursor
+// in [ProbeReadyParams.Below], and may have entries for other priorities that have ready messages.
+// The entries are sorted by descending priority.
 type ProbeReadyResult struct {
 	Priorities []FirstReady
 	// Due is the earliest ready time among delayed messages, if that time is before

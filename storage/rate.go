@@ -36,9 +36,9 @@ func (b Bucket) debt(now time.Time) int64 { return max(0, b.Full-now.UnixNano())
 
 // At returns b converted to the given refill rate, preserving the number of spent tokens.
 //
-// A bucket never needs longer to refill than an empty one does. If b.Full implies a wait that is
-// more than a second longer than that, the database clock must have been set back. In that case At
-// returns a full bucket, so that claims do not stall.
+// If the time until b.Full exceeds the refill time of an empty bucket by more than a second, the
+// database clock must have been set back. At then returns a full bucket, so that claims do not
+// stall.
 func (b Bucket) At(rate float64, now time.Time) Bucket {
 	out := Bucket{Rate: rate}
 	if b.Rate <= 0 || b.debt(now) > b.span()+int64(time.Second) {

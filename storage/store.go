@@ -58,15 +58,15 @@ type Messages interface {
 	// [ErrQueueNotFound] if the queue does not exist.
 	//
 	// Claim MUST NOT wait for messages or for locked rows, and MUST NOT lease more rows than it
-	// returns (C19). It MUST NOT write if nothing is ready (C11). A failed Claim MUST change nothing
-	// (C10).
+	// returns (C19). It MUST NOT write if nothing is ready (C11).
 	//
-	// If a message's lease has expired, the message is delivered after those already waiting (C9).
-	// Before leasing such a message, Claim MUST requeue it by setting its ready time to now and
-	// changing nothing else. A message whose ready time is at or after its lease end has already
+	// Before leasing a message whose previous lease expired, Claim MUST requeue the message: set its
+	// ready time to now and change nothing else. The message then sorts after the waiting messages
+	// of the same priority (C9). A message whose ready time is at or after its lease end has already
 	// been requeued and is not requeued again. Claim may limit the number of messages that it
-	// requeues. A failed Claim may leave messages requeued, although it must change nothing else
-	// (C10).
+	// requeues.
+	//
+	// A failed Claim MUST change nothing, except that it may leave messages requeued (C10).
 	//
 	// Claim MUST enforce MaxInFlight (L1) and MaxClaimsPerSecond (L2) in the database, across all
 	// replicas. A request that repeats an earlier claim id counts toward neither limit. A claim
@@ -201,11 +201,12 @@ type Operator interface {
 	Cancel(ctx context.Context, p CancelParams) (CancelResult, error)
 
 	// Revoke ends a claim immediately. Later use of its token MUST report [LostRevoked]. The
-	// message becomes ready unless it is cancelled, expired or out of attempts. Revoke returns
-	// [ErrMessageNotFound] for an unknown message and [ErrUnavailable] on a lock timeout.
+	// message becomes ready unless it has a cancellation request, is past its expire time or has no
+	// attempts left. Revoke returns [ErrMessageNotFound] for an unknown message and
+	// [ErrUnavailable] on a lock timeout.
 	Revoke(ctx context.Context, p RevokeParams) (RevokeResult, error)
 
-	// Redrive returns dead messages to pending, oldest first, in one short transaction. Each call
+	// Redrive makes dead messages pending again, oldest first, in one short transaction. Each call
 	// scans a bounded number of messages and may match none; call again until Next is 0.
 	//
 	// A redriven message MUST keep its position (O7), idempotency key (E1), attempt count, last
@@ -228,13 +229,15 @@ type Operator interface {
 // for partial failures.
 type Maintenance interface {
 	// Sweep finishes messages that can never be claimed again, and keeps their attempt counts:
-	//   - If the lease expired after a cancellation request, the message is cancelled (S14).
-	//   - If the lease expired on the last attempt, it is dead with DeadReasonLeaseExpired (C18).
-	//   - If it is past its expire time with no live lease, it is dead with DeadReasonExpired (E7).
+	//   - It cancels a message whose lease expired after a cancellation request (S14).
+	//   - It dead-letters a message whose lease expired on the last attempt, with
+	//     DeadReasonLeaseExpired (C18).
+	//   - It dead-letters a message that is past its expire time and has no live lease, with
+	//     DeadReasonExpired (E7).
 	//
-	// If the database clock is set back, stored times can lie too far in the future. Sweep's scan
-	// corrects those that are off by more than a second (D20). A message that was already ready
-	// gets the current time as its ready time. A lease restarts now with its full duration.
+	// If p.Refs is empty, Sweep also corrects times that are more than a second too late because the
+	// database clock was set back (D20). It resets the ready time of a message that was already
+	// ready to the current time. It restarts a lease from the current time, with its full duration.
 	Sweep(ctx context.Context, p SweepParams) (SweepResult, error)
 
 	// SweepKeys scans up to p.Limit ordering keys and deletes the unused ones. It also repairs any

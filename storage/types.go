@@ -34,9 +34,9 @@ const (
 	StatePending    State = 0
 	StateProcessing State = 1
 	StateCompleted  State = 2
-	// StateSettling marks a message settled in a client transaction and awaiting [ClientTx.Finish]
-	// (E12). Backends never return it; they report the state that the message will have after
-	// Finish.
+	// StateSettling marks a message that was settled in a client transaction and awaits
+	// [ClientTx.Finish] (E12). Backends never return this state. Instead, they return the state that
+	// the message will have after Finish.
 	StateSettling  State = 3
 	StateDead      State = 4
 	StateCancelled State = 5
@@ -64,9 +64,9 @@ const (
 	ActionRetry      Action = 2
 	ActionDeadLetter Action = 3
 	ActionRelease    Action = 4
-	// ActionRevoke records in a message's history that an operator revoked a claim; a worker cannot
-	// request it. A later request with that claim's token is reported as lost rather than already
-	// settled (S8).
+	// ActionRevoke records that an operator revoked a claim. Workers cannot request this action. If
+	// a worker later uses the claim's token, the claim is reported as lost, not as already settled
+	// (S8).
 	ActionRevoke Action = 5
 )
 

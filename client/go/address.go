@@ -14,8 +14,8 @@ import (
 const defaultPort = "7420"
 
 // resolveAddress applies the default address and port to the target passed to Dial. It rejects a
-// malformed target, because gRPC would otherwise treat it as a host name and keep trying to resolve
-// it.
+// malformed target. Without this check, gRPC would treat such a target as a host name and retry the
+// lookup indefinitely.
 func resolveAddress(target string) (string, error) {
 	target = cmp.Or(target, os.Getenv("QUEUEBOX_SERVER"), "127.0.0.1")
 	var prefix string

@@ -18,8 +18,8 @@ import (
 // Client is a connection to a QueueBox server, or to several replicas behind one name. It is safe
 // for concurrent use.
 //
-// Use one Client per process. A Client batches the lease renewals of all the messages that it has
-// claimed. It also keeps its workers from running two handlers for the same message at once (K8).
+// Use one Client per process. Workers that share a Client have their lease renewals batched
+// together, and never run two handlers for the same message at once (K8).
 type Client struct {
 	conn     *grpc.ClientConn
 	worker   queueboxv1.WorkerServiceClient

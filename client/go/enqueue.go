@@ -19,10 +19,10 @@ type NewMessage struct {
 	ContentType string
 	// Attributes are application-defined headers, limited to 64 entries and 64 KiB in total.
 	Attributes map[string]string
-	// Metadata describes how the message was sent, for example with a request ID. An enqueue that
-	// repeats an IdempotencyKey must have the same Attributes as the first, but may have different
-	// Metadata (E14). Metadata is limited to 64 entries and 4 KiB, including any trace context.
-	// Packages pgxtx, sqltx and mongotx do not support it.
+	// Metadata holds information about the enqueue call, such as a request ID. Unlike Attributes,
+	// Metadata may differ between enqueues with the same IdempotencyKey (E14). It is limited to 64
+	// entries and 4 KiB, including any trace context. Packages pgxtx, sqltx and mongotx do not
+	// support Metadata.
 	Metadata map[string]string
 	// IdempotencyKey, if set, makes the enqueue safe to retry. While the queue retains a message
 	// with this key, another enqueue with the same key and content returns that message's ID and

@@ -86,9 +86,9 @@ func newHandle(ctx context.Context, r *renewer, m *queueboxv1.ClaimedMessage, wa
 	// Clone the map so that the application cannot change the trace context in h.message.
 	h.messageCopy.Metadata = maps.Clone(h.message.Metadata)
 	h.ctx, h.cancel = context.WithCancelCause(ctx)
-	// If this Claim was a retry, the server may have granted the lease to the original request
-	// (C14), so the lease may be about to expire. Schedule the first renewal from the remaining
-	// time rather than the full lease duration.
+	// Schedule the first renewal from the remaining time, which can be much shorter than the lease
+	// duration. A retried Claim RPC may return the lease granted to the original request, without
+	// extending it (C14).
 	h.renewAt = received.Add(renewInterval(min(h.lease, remaining)))
 	h.retries = leaseBackoff(h.lease)
 	return h

@@ -26,7 +26,7 @@ import (
 // The context is also cancelled if the client is closed, or if a settlement of h fails with
 // [ErrOutcomeUnknown].
 //
-// Errors are logged as warnings, and panics as errors with a stack trace.
+// The worker logs a returned error at level Warn, and a panic at level Error with a stack trace.
 type Handler func(ctx context.Context, h *Handle) error
 
 // Middleware wraps a worker's handlers; see [Worker.Use]. Calling next decodes the payload and runs

@@ -195,9 +195,10 @@ func (r *run) processJob(j job, timer *reusableTimer) {
 	r.attempt(j.ctx, h, timer)
 }
 
-// acquire waits until no other handler in this client is processing the message (K8). If shutdown
-// interrupts the wait or previousHandlerTimeout passes, acquire releases the message and returns
-// false. It also returns false if the claim ends during the wait.
+// acquire waits until no other handler in this client is processing the message (K8). On success,
+// the caller must call unlock after running its handler. If shutdown interrupts the wait or
+// previousHandlerTimeout passes, acquire puts the message back in the queue and returns false. It
+// also returns false if the claim ends during the wait.
 func (r *run) acquire(h *Handle) (unlock func(), ok bool) {
 	key := runningKey{h.message.Queue, h.message.ID}
 	other, unlock := r.client.acquire(key)

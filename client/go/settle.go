@@ -183,9 +183,11 @@ func (h *Handle) settle(ctx context.Context, op string, item *queueboxv1.SettleI
 		cause := result.err
 		var d time.Duration
 		if e, ok := errors.AsType[*Error](result.err); ok && result.sent {
-			// In three cases, nothing was written and a retry may succeed: the server is
-			// overloaded, the server rejected the credential, or a proxy has no route to the
-			// server. gRPC reports the proxy's HTTP 404 as Unimplemented.
+			// In three cases, nothing was written and a retry may succeed:
+			//   - The server is overloaded.
+			//   - The server rejected the credential, which may be renewed within credentialGrace.
+			//   - A proxy with no route to the server sent HTTP 404, which gRPC reports as
+			//     Unimplemented.
 			temporary := e.busy() || e.Code() == codes.Unauthenticated && rejected.retry() ||
 				e.Code() == codes.Unimplemented && e.Reason == ""
 			switch {
@@ -321,9 +323,9 @@ func (e *Error) transient() bool {
 	}
 }
 
-// wireText prepares an error text or reason code for a request, which requires valid UTF-8 without
-// NUL. It also truncates s to 8 KiB to save bandwidth, since the server stores at most 2000 bytes
-// (S9).
+// wireText converts an error text or reason code to valid UTF-8 without NUL, as requests require.
+// To save bandwidth, wireText also truncates s to 8 KiB, which is still well above the 2000 bytes
+// that the server stores (S9).
 func wireText(s string) string { return cleanText(s, 8<<10) }
 
 // cleanText returns s as at most limit bytes of valid UTF-8 without NUL.

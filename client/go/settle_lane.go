@@ -209,9 +209,8 @@ func (l *settleLane) drain() {
 	}
 }
 
-// nextBatch dequeues the settlements for the next RPC. It returns nil if none are waiting or the
-// client is closed. In that case it also decrements inFlight, because the calling goroutine will
-// stop sending.
+// nextBatch dequeues the settlements for the next RPC. If none are waiting or the client is closed,
+// it returns nil and decrements inFlight, because the calling goroutine will stop sending.
 func (l *settleLane) nextBatch() []*settlement {
 	if l.client.lifetime.Err() != nil {
 		l.failClosed(&l.inFlight)

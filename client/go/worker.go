@@ -36,23 +36,25 @@ func (w *Worker) Use(middleware ...Middleware) {
 	w.middleware = append(w.middleware, middleware...)
 }
 
-// Run claims and handles messages until ctx is done, then shuts down gracefully (K7). It stops
-// claiming and waits 80% of StopTimeout for running handlers. It then cancels their contexts with
-// cause ErrStopped and returns their messages to the queue without counting the attempt. Run
-// returns within StopTimeout. The error is nil if all handlers have returned, and otherwise matches
-// ErrStopped. To stop on SIGTERM, pass a context from signal.NotifyContext.
+// Run claims and handles messages until ctx is done, then shuts down gracefully (K7). To stop on
+// SIGTERM, pass a context from signal.NotifyContext.
+//
+// On shutdown, Run stops claiming and gives running handlers 80% of StopTimeout to finish. It then
+// cancels their contexts with cause ErrStopped and puts unfinished messages back in the queue
+// without counting the attempt. Run returns within StopTimeout. The error is nil if all handlers
+// have returned, and otherwise matches ErrStopped.
 //
 // Run retries transient errors indefinitely. On a permanent error, such as an invalid queue name or
 // a denied permission, it stops consuming every queue and returns that error. If the server rejects
 // the credential, Run keeps its claims and retries for 30 seconds, calling the TokenSource each
-// time. It then returns an error that matches ErrUnauthenticated.
+// time. If every retry is rejected, Run returns an error that matches ErrUnauthenticated.
 //
 // If the queue does not exist, Run logs a warning and waits until it is created. With DeliverPoll,
 // the warning appears when the first poll ends, after up to 20 seconds.
 //
 // If a message is redelivered while its previous handler is still running in this client, the
-// worker waits up to 30 seconds for that handler to return. If it does not return, the worker puts
-// the message back in the queue (K8).
+// worker waits up to 30 seconds for that handler to finish. If the handler is still running then,
+// the worker puts the message back in the queue (K8).
 //
 // A message can be processed more than once. Deduplicate external side effects by Message.ID, or by
 // Message.Queue and Message.IdempotencyKey.

@@ -38,8 +38,9 @@ func (r *run) poll(ctx context.Context, until time.Time) error {
 			r.startJob(ctx, h, i < free || r.extraSlot(ctx))
 		}
 		// Reset the failure counts if the call succeeded or lasted at least minHealthyAge. The
-		// server rejects a bad credential at once, so assume that a call that lasted that long
-		// began with a valid credential, even if the credential expired during the call.
+		// server rejects a bad credential at once, so a long call presumably began with a valid
+		// credential. If that credential expired during the call, the rejection starts a new
+		// series of failures.
 		if err == nil || now().Sub(sent) >= minHealthyAge {
 			rejected, pause.failures = rejections{}, 0
 		}

@@ -128,9 +128,9 @@ type session struct {
 	// field counts slots whose messages have not been requested yet. The credit field counts
 	// messages that have been requested but not yet delivered.
 	credit, reserved atomic.Int64
-	// A signal on creditUsed wakes session.send so that it can request more messages. Each such
-	// request signals creditGranted. If the server delivers more messages than requested,
-	// session.consumeCredit waits for creditGranted or for a free concurrency slot.
+	// session.consumeCredit signals creditUsed to wake session.send, which may then request more
+	// messages. session.grant signals creditGranted whenever it adds credit. That signal wakes
+	// consumeCredit if it is waiting because the server delivered more messages than requested.
 	creditUsed, creditGranted chan struct{}
 	// The draining channel is closed when the server reports that it is shutting down. The worker
 	// then closes its sending side of the stream.
@@ -207,8 +207,8 @@ func (s *session) cause(lifetime context.Context, err error) error {
 
 // send writes all of the stream's outgoing frames. It requests more messages as concurrency slots
 // become free, and pings the server if the stream is silent. It closes the sending side of the
-// stream when the worker or the server shuts down. With ReleaseOnClose, closing would end the
-// leases of running handlers, so a stopping worker first waits for its handlers to finish.
+// stream when the worker or the server shuts down. If the worker shuts down with ReleaseOnClose
+// set, send first waits for running handlers, because closing the stream ends their leases.
 func (s *session) send(ctx, lifetime context.Context, cancel context.CancelCauseFunc) {
 	r := s.run
 	req := &queueboxv1.WorkRequest{

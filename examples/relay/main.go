@@ -164,7 +164,7 @@ func post(ctx context.Context, url, secret, id, kind string) (int, error) {
 // endpoint is the HTTP service to which the server forwards webhooks. It verifies signatures and
 // fails the first attempt of each event.
 //
-// It does not deduplicate, so that the demo would reveal a duplicate. A real endpoint must
+// This endpoint does not deduplicate, so that the demo can detect duplicates. A real endpoint must
 // deduplicate by X-Message-Id, because QueueBox sends a message again if a response is lost.
 type endpoint struct {
 	verifier *standardwebhooks.Webhook

@@ -58,10 +58,10 @@ type schemaGenerator struct {
 	err     error
 }
 
-// addOptions adds fields of request to operation as query parameters. The operation is the enqueue
-// route whose body is the raw payload. addOptions skips the fields that this route takes from the
-// path, the body or a header. It also skips map fields, because OpenAPI cannot express a variable
-// parameter name such as attributes.KEY. The file base.yaml describes those parameters in prose.
+// addOptions adds the fields of the Enqueue request as query parameters to operation, which
+// describes POST /v1/queues/{queue}/messages. It skips the fields whose values come from the path,
+// the body or a header. It also skips map fields, because OpenAPI cannot express a variable
+// parameter name such as attributes.KEY. The file base.yaml describes the map fields in prose.
 func (g *schemaGenerator) addOptions(operation object, request protoreflect.MessageDescriptor) {
 	for _, f := range all(request.Fields()) {
 		if !f.IsMap() && !slices.Contains([]protoreflect.Name{"queue", "payload", "content_type", "idempotency_key"}, f.Name()) {

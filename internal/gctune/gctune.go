@@ -4,8 +4,8 @@
 //
 // A larger fixed GOGC would waste gigabytes once the heap grows. Instead, [Tune] adjusts GOGC after
 // each collection so that the process can allocate a fixed number of bytes, called the headroom,
-// before the next collection. If a third of the live heap's size exceeds the headroom, the process
-// can allocate that amount instead.
+// before the next collection. GOGC never drops below 33, so a large heap can still grow by a third
+// between collections, even if that exceeds the headroom.
 package gctune
 
 import (

@@ -109,8 +109,8 @@ func (l Limits) Validate() error {
 // be modified after its first use.
 type Principal struct {
 	// Name identifies the principal in the audit log. Principals with the same name share their
-	// limits. They also share claim ids: a principal that repeats the id of another's claim request
-	// receives the messages that the earlier request claimed.
+	// limits. They also share claim ids, which are the idempotency keys of claim requests. If one
+	// such principal reuses another's claim id, it receives the messages claimed with that id.
 	Name string
 	// Grants lists everything that the principal may do.
 	Grants []Grant

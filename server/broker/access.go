@@ -222,9 +222,9 @@ func (e *env) hold(ctx context.Context, caller *Caller, kind slot) (_ context.Co
 	}
 	held, cancel := context.WithCancelCause(ctx)
 	stopWatch := context.AfterFunc(cmp.Or(p.Revoked, context.Background()), func() { cancel(nil) })
-	// Cancel the context with a timer when the credential expires. A context deadline would not
-	// work: Claim returns an empty result shortly before a deadline, so it would never report the
-	// expiry.
+	// Use a timer to cancel the context when the credential expires. If the expiry were a context
+	// deadline, Claim would return an empty result shortly before the deadline instead of reporting
+	// the expired credential.
 	stopTimer := func() bool { return false }
 	if !p.Expires.IsZero() {
 		stopTimer = time.AfterFunc(p.Expires.Sub(e.now()), func() { cancel(errExpired) }).Stop

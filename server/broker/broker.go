@@ -291,7 +291,7 @@ func (e *env) statement(ctx context.Context) (context.Context, context.CancelFun
 
 // announce wakes a queue's waiting claim requests after a storage call has made messages claimable.
 // If the store supports notifications, it also notifies the other replicas. The argument began is
-// the local time at which the call started, and now is the database time that the call returned.
+// the local time at which the call started, and now is the database time in the call's result.
 func (e *env) announce(queueID int64, began, now time.Time) {
 	e.dispatch.Announce(queueID, maintenance.EarliestStart(now, e.now().Sub(began)))
 }

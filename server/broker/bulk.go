@@ -17,10 +17,10 @@ const (
 	// A bulk request modifies up to bulkPageSize messages per storage call. A dry run counts up to
 	// bulkCountPageSize messages per call.
 	bulkPageSize, bulkCountPageSize = 500, 10_000
-	// bulkTimeout limits the duration of one bulk request. When the server retires an old gRPC
-	// connection, it aborts the calls that outlast a grace period. With the default
-	// server.Config.MaxConnectionAge, bulkTimeout is shorter than that period, so a bulk request
-	// returns before it would be aborted.
+	// bulkTimeout limits the duration of one bulk request, so that the request finishes before its
+	// gRPC connection closes. When a connection nears server.Config.MaxConnectionAge, the server
+	// closes the connection after a grace period. With the default settings, the grace period is
+	// longer than bulkTimeout.
 	bulkTimeout = 5 * time.Minute
 	// bulkSlack is the time reserved for returning a partial result before the caller's deadline.
 	bulkSlack = time.Second
@@ -54,9 +54,12 @@ type RedriveRequest struct {
 	Spread time.Duration
 }
 
-// BulkResult reports the progress of a bulk operation, which runs as many small transactions. The
-// operation stops early and sets More if the context's deadline is near, five minutes have passed,
-// the broker drains, the caller's credential becomes invalid, or storage fails after some progress.
+// BulkResult reports the progress of a bulk operation, which is a series of small transactions. The
+// operation stops early and sets More in any of these cases:
+//   - The context's deadline is near, or the operation has run for five minutes.
+//   - [Broker.Drain] has been called.
+//   - The caller's credential has become invalid.
+//   - A storage call fails after the operation has changed some messages.
 type BulkResult struct {
 	Count int64
 	// More reports that matching messages may remain. Repeat the request to continue.

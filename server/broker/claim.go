@@ -101,8 +101,8 @@ type ClaimResult struct {
 func (r *ClaimResult) LeaseClock() time.Time { return r.Now.Add(time.Since(r.sent)) }
 
 // Claim leases ready messages and returns as soon as there is at least one. An empty, paused or
-// unknown queue yields an empty result, not an error. If ctx ends before Claim returns messages
-// that it has claimed, they become ready again and the delivery attempt is not counted (C15).
+// unknown queue yields an empty result, not an error. If ctx ends after messages are leased but
+// before Claim returns, the messages become ready again and the attempt is not counted (C15).
 func (w *Worker) Claim(ctx context.Context, c Caller, r ClaimRequest) (res ClaimResult, err error) {
 	defer wrapError(ctx, &err)
 	// The steps before and after the wait are separate functions that take pointers. This keeps the

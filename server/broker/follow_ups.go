@@ -12,9 +12,9 @@ import (
 // enqueue when s completes its message. i is the index of s in the request. resolveFollowUps
 // reports whether s should be sent to storage.
 //
-// A new queue remains even if the settlement then fails, so resolveFollowUps verifies the claim
-// first. Otherwise a caller with stale or forged claim tokens could create queues until MaxQueues
-// is reached.
+// Before it creates a queue, resolveFollowUps verifies the claim, because a failed settlement does
+// not undo the creation. Without this check, a caller with stale or forged claim tokens could create
+// queues until MaxQueues is reached.
 func (b *settleBatch) resolveFollowUps(ctx context.Context, i int, s *storage.Settlement) (bool, error) {
 	r, queues := b.resolver(b.caller.as(actFollowUp)), make(map[string]storage.Queue, 1)
 	missing, err := r.findTargets(ctx, s.FollowUps, queues)

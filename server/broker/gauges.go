@@ -48,9 +48,9 @@ type queueGauges struct {
 	// refreshed is closed when the running refresh ends. It is nil if no refresh is running.
 	refreshed   chan struct{}
 	nextRefresh time.Time
-	// idlePoll is the result of idle.NextPoll at the start of the last successful refresh. On an
-	// idle replica, no refresh starts until NextPoll returns a different time. This limits the
-	// replica to one refresh per Config.IdlePollInterval.
+	// idlePoll limits an idle replica to one refresh per Config.IdlePollInterval. It holds the time
+	// that idle.NextPoll returned at the start of the last successful refresh. An idle replica does
+	// not refresh again until NextPoll returns a different time.
 	idlePoll time.Time
 	failing  bool // the last refresh returned an error
 }
@@ -129,9 +129,8 @@ func (g *queueGauges) Collect(ch chan<- prometheus.Metric) {
 			if !st.OldestClaim.IsZero() {
 				oldestClaim = max(oldestClaim, st.AsOf.Sub(st.OldestClaim))
 			}
-			// Leave paused queues out of the combined age. The backlog alert must not fire for a
-			// paused queue, and it cannot tell which of the queues that share the otherQueues label
-			// are paused.
+			// The backlog alert must not fire for a paused queue. The otherQueues label has no paused
+			// gauge for the alert to check, so leave paused queues out of that label's age.
 			if !st.OldestReady.IsZero() && (label != otherQueues || !group[i].paused) {
 				oldest = max(oldest, st.AsOf.Sub(st.OldestReady))
 			}
@@ -304,9 +303,10 @@ func (g *queueGauges) due() []queueCount {
 	return queues
 }
 
-// recount counts the messages of one queue and returns the result. It returns the previous result
-// instead if the previous count took longer than countWait, or if that count was recent and took
-// longer than cheapCount.
+// recount counts the messages of one queue and returns the result. To limit the database load, it
+// returns the previous result instead in two cases:
+//   - The previous count took longer than countWait.
+//   - The previous count took longer than cheapCount and is recent (see monitorTTLFactor).
 func (g *queueGauges) recount(ctx context.Context, queue *storage.Queue) (storage.QueueStats, error) {
 	g.mu.Lock()
 	q := g.queues[queue.ID]

@@ -148,8 +148,9 @@ func (m *Monitor) RefreshSummary(ctx context.Context, c Caller, queue string) (e
 
 // summarize computes the entry of m.summaries for one queue. A deleted queue has the zero summary.
 //
-// The longer summarize takes, the longer the cache keeps its result. When callers poll many queues,
-// summarize waits longer for the m.slots semaphore, so each summary is refreshed less often.
+// The longer summarize takes, including its wait for the m.slots semaphore, the longer the cache
+// keeps its result, up to a limit (see countCost). Each summary is therefore refreshed less often
+// when callers poll many queues.
 func (m *Monitor) summarize(ctx context.Context, id int64) (s QueueSummary, rows int64, err error) {
 	m.slots <- struct{}{}
 	defer func() { <-m.slots }()

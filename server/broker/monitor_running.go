@@ -12,12 +12,14 @@ import (
 // RunningMessages returns up to size messages that are in the processing state. To get more, pass
 // nextToken to [Inspector.ListMessages] with a filter for that state.
 //
-// ListMessages must scan the whole backlog to find such messages, because no index covers leases.
-// For a large queue, this method instead looks for unexpired leases at the front of the queue, as
-// [Inspector.ExplainQueue] does. It falls back to the full scan if there may be more leases further
-// back. It also falls back if a lease has expired, because that message is still in the processing
-// state. Both checks use cached message counts, which may be stale. The result can therefore omit a
-// message whose lease has just expired, or one that is far from the front.
+// No index covers leases, so ListMessages must scan the whole backlog to find such messages. For a
+// large queue, RunningMessages instead looks for unexpired leases at the front of the queue, as
+// [Inspector.ExplainQueue] does. It falls back to the full scan in two cases:
+//   - There may be more leases further back.
+//   - A lease has expired. Its message is still in the processing state and must be listed.
+//
+// RunningMessages relies on cached message counts to detect these cases. If the counts are stale,
+// the result can omit a message that is far from the front or whose lease has just expired.
 func (m *Monitor) RunningMessages(ctx context.Context, c Caller, queue string, size int) (_ []storage.Message, nextToken string, err error) {
 	defer wrapError(ctx, &err)
 	if err := m.begin(ctx, &c, actListMessages); err != nil {

@@ -161,11 +161,11 @@ func (w *Worker) renewLeases(ctx context.Context, c Caller, items []storage.Rene
 const maxTimeoutLookups = 50
 
 // markTimedOut changes the cause of a lost claim from LostLeaseExpired to LostTimedOut if the
-// attempt reached its maximum duration (R8). It checks only the claims of the given queue.
+// attempt reached its maximum duration (R8).
 //
-// There are n claims to check. item(i) returns the message of claim i and a pointer to the cause to
-// update. Each expired lease needs one database read. If a read fails, the remaining causes stay
-// unchanged.
+// The caller supplies n claims: item(i) returns the message of claim i and a pointer to its cause.
+// markTimedOut skips claims in queues other than queueID. It reads the database once per expired
+// lease, and stops after a failed read or maxTimeoutLookups reads.
 func (w *Worker) markTimedOut(ctx context.Context, queueID int64, n int, item func(int) (storage.Ref, *storage.LostCause)) {
 	for i, lookups := 0, 0; i < n && lookups < maxTimeoutLookups; i++ {
 		ref, cause := item(i)

@@ -128,10 +128,12 @@ func (p *replay) nextPage(ctx context.Context, after int64, limit int, _ int64, 
 	return res, nil
 }
 
-// oldest returns the matching messages with positions in the range (after, end], oldest first and
-// without payloads. It chooses end itself. Storage lists messages only from newest to oldest, so a
-// full page could omit the oldest ones. The method therefore halves the range until the whole range
-// fits in one page. The next call starts with a range twice as wide.
+// oldest chooses a position end and returns all matching messages in the range (after, end], oldest
+// first and without payloads.
+//
+// Storage lists messages only from newest to oldest, so if a range spans several pages, the first
+// page omits the oldest messages. The method therefore halves the range until it fits in one page.
+// The next call starts with a range twice as wide.
 func (p *replay) oldest(ctx context.Context, after int64) (_ []storage.Message, end int64, _ error) {
 	for after < p.cursor.last {
 		p.width = min(p.width, p.cursor.last-after)

@@ -152,9 +152,9 @@ type settleBatch struct {
 	// this request that have a max_in_flight limit.
 	queue   storage.Queue
 	limited []int64
-	// queueIsCurrent avoids repeated database reads of the same queue. A message id contains its
-	// queue's id. If that differs from queue.ID, add rereads the queue in case the cache is stale.
-	// If the ids still differ, add sets this flag and skips the read for later mismatches.
+	// queueIsCurrent is set if the queue field is known not to be stale. If an item's message id
+	// contains a queue id other than queue.ID, add normally rereads the queue from the database. If
+	// the ids still differ, add sets this flag so that later mismatches do not repeat the read.
 	queueIsCurrent bool
 	// timeLimited holds the ids of the request's queues that have a maximum attempt duration.
 	timeLimited []int64

@@ -191,9 +191,9 @@ func (s *session) stalledError() error {
 	return errorf(ReasonTooManyWaiters, "stream closed: the client did not read a response for %v; open a new stream and keep reading it", s.sendTimeout)
 }
 
-// process applies one request, renewals first because they are urgent. A storage failure is
-// reported on each affected item. It does not end the stream, because the worker may still hold its
-// claims.
+// process applies one request, renewals first because they are urgent. If storage fails, process
+// reports the error on each affected item. The stream stays open, because the worker may still hold
+// its claims.
 func (s *session) process(ctx context.Context, sequence int64, queue string, rs []Renewal, ss []Settlement) (_ *StreamResponse, err error) {
 	defer s.catch(&err)
 	renewed, err := s.worker.renew(ctx, s.caller, queue, rs, s.watch)

@@ -88,10 +88,10 @@ func (a *streamAccount) hasRoomLocked() bool {
 	return a.pool.used < max(1, a.pool.limit/2) && a.pool.byKey[a.key] < max(1, a.pool.limit/4)
 }
 
-// admit reserves n bytes for a received request. It returns an error if total usage would exceed
-// the memory limit, or if the usage of this account's FairnessKey would exceed half the limit.
-// There are two exceptions: it accepts any request of up to smallRequest bytes, and any request
-// while usage is below the backpressure thresholds (see [streamMemory]).
+// admit reserves n bytes for a received request. It always succeeds if n is at most smallRequest or
+// current usage is below the backpressure thresholds (see [streamMemory]). Otherwise it fails if
+// the request would raise total usage above the limit, or the usage of this account's FairnessKey
+// above half the limit.
 func (a *streamAccount) admit(n int64) error {
 	m := a.pool
 	m.mu.Lock()

@@ -10,9 +10,9 @@ import (
 )
 
 const (
-	// maxConcurrentRequests limits the requests in progress on one Work stream. The limit is high
-	// because settlements can block on row locks. If blocked settlements reached the limit, the
-	// worker's next renewal would have to wait for them.
+	// maxConcurrentRequests limits the requests in progress on one Work stream. At the limit, new
+	// requests must wait, including lease renewals. The limit is high so that settlements blocked
+	// on row locks are unlikely to delay a renewal.
 	maxConcurrentRequests = 256
 	// MaxCredit limits the number of deliveries that a worker has requested on a Work stream but
 	// not yet received.

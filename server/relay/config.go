@@ -154,9 +154,9 @@ func parseEach[T any](c *Config, sections []*Section, parse func(*Config, *Secti
 	return all, nil
 }
 
-// protocol returns the protocol that the source or destination s selects, and the subsection under
-// the protocol's key, such as "kafka". spec points to the struct that s was decoded into. rest
-// holds the keys that match no field of that struct.
+// protocol returns the protocol of s, which is the section of a source or destination. It also
+// returns the subsection under the protocol's key, such as "kafka". spec points to the struct that
+// s was decoded into. rest holds the keys that match no field of that struct.
 func (s *Section) protocol(spec any, rest map[string]yaml.Node) (*Protocol, *Section, error) {
 	protocols, known := map[string]*Protocol{}, map[string]reflect.Value{}
 	structFields(reflect.ValueOf(spec).Elem(), known)

@@ -121,9 +121,9 @@ func (r *Relay) Reload(ctx context.Context, c *Config) error {
 	return nil
 }
 
-// Stop stops claiming and consuming, and waits for the messages in progress. After 80% of
-// StopTimeout it interrupts them and releases their claims, so the interrupted attempts do not
-// count toward the attempt limit (RL5).
+// Stop stops the stages from taking new messages and waits for the messages in progress. After 80%
+// of StopTimeout, it interrupts the remaining work and releases the claimed messages. An
+// interrupted attempt does not count toward the message's attempt limit (RL5).
 func (r *Relay) Stop() {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -202,8 +202,9 @@ func (r *router) route(m *storage.Message, countTransformFailure func()) (copies
 }
 
 // originOf returns the metadata for a copy of m. The result contains the metadata of m, including
-// the trace context. It also records the original message's idempotency key and, if a source stored
-// that message, the value for the X-Inbox-Id header (see [inboxID]).
+// the trace context. It also identifies the original message, which is m unless m is itself a copy.
+// It records the original's idempotency key and, if a source stored the original, the value for the
+// X-Inbox-Id header (see [inboxID]).
 func originOf(m *storage.Message) storage.Metadata {
 	metadata := storage.Metadata{}
 	maps.Copy(metadata, m.Metadata)

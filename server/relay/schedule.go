@@ -20,9 +20,9 @@ const (
 	// which the message was scheduled (its tick).
 	scheduleAttribute, tickAttribute = "schedule", "scheduled-time"
 
-	// A replica may enqueue a scheduled message late, by up to the schedule's catch-up option. The
-	// queue must keep the message's idempotency key for that long plus keyMargin. The margin covers
-	// the time from reading the clock to committing the enqueue (SC2).
+	// keyMargin allows for the time between reading the clock and committing an enqueue. A replica
+	// may start to enqueue a scheduled message up to CatchUp late. To detect that another replica has
+	// already enqueued it, the queue must keep idempotency keys for CatchUp plus keyMargin (SC2).
 	keyMargin = 30 * time.Minute
 	// tickTimeout limits one attempt to enqueue a scheduled message, including reading the database
 	// clock.
@@ -157,8 +157,8 @@ func (s *schedule) run(p phases) {
 }
 
 // step reads the database clock and enqueues at most one scheduled message. It returns how long to
-// wait before the next call. After a failure, run calls step again, so a retry never uses an old
-// reading of the clock (SC2).
+// wait before the next call. It leaves retries to the caller, so that every attempt starts with a
+// new reading of the clock (SC2).
 func (s *schedule) step(ctx context.Context) (wait time.Duration, _ error) {
 	ctx, cancel := context.WithTimeout(ctx, tickTimeout)
 	defer cancel()
@@ -188,7 +188,7 @@ func (s *schedule) step(ctx context.Context) (wait time.Duration, _ error) {
 }
 
 // pick returns the next scheduled time (tick) to enqueue, which may be in the future, or the zero
-// time if there is none. It skips the ticks that are more than CatchUp late by advancing s.done. If
+// time if there is none. It advances s.done to skip the ticks that are more than CatchUp late. If
 // the "missed" option is "latest", it also skips all due ticks except the most recent (SC3).
 func (s *schedule) pick(ctx context.Context, now time.Time) time.Time {
 	from := later(s.done, now.Add(-s.spec.CatchUp))

@@ -35,9 +35,9 @@ type StageStatus struct {
 	NextRun  time.Time
 	// Counts holds the number of messages by status since this replica started.
 	Counts []Count
-	// CircuitOpen reports that a destination's circuit breaker is open, so it sends only one trial
-	// message at a time. Wait is the time until the next trial, or until the end of a Retry-After
-	// period.
+	// CircuitOpen reports that a destination's circuit breaker is open. The destination then sends
+	// only one trial message at a time. Wait is the time until the next trial or the end of a
+	// Retry-After period, whichever is later.
 	CircuitOpen bool
 	Wait        time.Duration
 	// LastError is the stage's most recent failure, if any, which happened LastErrorAge ago.

@@ -11,11 +11,13 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// A Hook runs around one Store method call, whose Go name (such as "Enqueue") is given by method.
-// The hook either invokes call() to forward the request or returns an error without forwarding it.
-// The Store method returns the hook's error. If that error is or wraps the error from call(), or
-// both are nil, the method also returns the wrapped Store's result. Otherwise it returns the zero
-// value. A Hook must be safe for concurrent use.
+// A Hook runs around one call to a Store method. The method argument is the method's Go name, such
+// as "Enqueue". The hook either invokes call to forward the request or returns an error without
+// forwarding it. A Hook must be safe for concurrent use.
+//
+// The Store method returns the hook's error. Its result comes from the wrapped Store if
+// errors.Is(hookErr, callErr) is true, including when both errors are nil. Otherwise the result is
+// the zero value.
 type Hook func(ctx context.Context, method string, call func() error) error
 
 // Wrap returns a Store that forwards to next and runs hook around each of [Methods].

@@ -11,9 +11,9 @@ import (
 // collectionName is the only collection that QueueBox uses in its database.
 const collectionName = "queuebox"
 
-// catalogID is the queue id of the documents that belong to no queue: the schema version and the
-// replicas' worker reports. CreateQueue locks the queue document with this id, so queues are created
-// one at a time.
+// catalogID is the queue id of the documents that belong to no queue: the replicas' worker reports,
+// and a placeholder queue document that holds the schema version. CreateQueue locks the
+// placeholder, so that queues are created one at a time.
 const catalogID int64 = 0
 
 // Kinds of document. Package mongotx depends on the layout of queues, messages and incoming

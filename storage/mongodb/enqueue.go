@@ -93,10 +93,10 @@ func (m *message) owner(q *queue) core.KeyOwner {
 	}
 }
 
-// withKeys returns the query for the messages that have used the idempotency keys. A key can match
-// several messages, because it becomes reusable before its earlier message is deleted (E5). The
-// query omits messages without a content hash. Ingest dead-lettered those because their key already
-// belonged to a different message (E12).
+// withKeys returns a query for the messages that have the given idempotency keys. Several messages
+// can have the same key, because a key can be reused before the previous message is deleted (E5).
+// If Ingest dead-lettered a message because its key was already in use, the message has no content
+// hash, and the query omits it (E12).
 func withKeys(queue int64, keys ...string) query {
 	return query{
 		index: indexKey, filter: doc("queue", queue, "idempotencyKey", doc("$in", keys), "contentHash", doc("$exists", true)),

@@ -62,10 +62,10 @@ func (ts *turns) use(id int64, n int) *turn {
 // abandonedAfter is how long a replica's transaction may be idle before other replicas abort it.
 const abandonedAfter = 3 * time.Second
 
-// killAbandoned rolls back the transactions of replicas that have died or stalled. A MongoDB
-// transaction outlives its connection, and would keep its queue locked for a minute. killAbandoned
-// selects transactions by the connection's appName, so it leaves those of applications and of other
-// QueueBox installations alone.
+// killAbandoned rolls back the transactions of replicas that have died or stalled. Otherwise, such
+// a transaction would keep its queue locked for a minute, even after its connection has closed.
+// killAbandoned selects transactions by the connection's appName, so it does not affect
+// applications or other QueueBox installations.
 func (s *Store) killAbandoned(ctx context.Context) {
 	if !s.killed.Start(500 * time.Millisecond) {
 		return

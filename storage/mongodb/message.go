@@ -190,9 +190,9 @@ func (m *message) settle(q *queue, it *storage.Settlement, at, now time.Time) co
 		m.finish(q, core.StateAfter(rec.Outcome), rec.DeadReason, at)
 		return rec
 	case !it.HasDelay:
-		// Derive the jitter from the token, so that every call computes the same delay. If an
-		// application's transaction requested this retry, every read of the message computes the
-		// delay again until the store has applied the retry.
+		// Derive the jitter from the claim token, so that the delay is deterministic. If an
+		// application's transaction requested this retry, each read of the message recomputes the
+		// delay until the store applies the retry, and all of those reads must agree.
 		delay = q.Settings.Retry.Backoff(m.Attempt, float64(binary.BigEndian.Uint32(m.Token))/(1<<32))
 	}
 	if rec.AvailableTime = at.Add(delay.Truncate(tick)); delay < tick {

@@ -191,9 +191,9 @@ func (t *tx) requestRepair(k core.Key) {
 		mongo.NewReplaceOneModel().SetFilter(doc("queue", r.Queue, "_id", r.ID)).SetHint(indexID).SetReplacement(r).SetUpsert(true))
 }
 
-// SweepKeys implements storage.Maintenance. Ordering keys have no documents on MongoDB, so there
-// are no unused keys to delete. SweepKeys only chooses the next message to deliver for the keys
-// where an earlier transaction could not (O9).
+// SweepKeys implements storage.Maintenance. If a transaction could not choose an ordering key's
+// next message to deliver, SweepKeys tries again (O9). It has no unused keys to delete, because
+// ordering keys have no documents on MongoDB.
 func (s *Store) SweepKeys(ctx context.Context, p storage.SweepKeysParams) (res storage.SweepKeysResult, err error) {
 	if res.Now, err = s.Now(ctx); err != nil {
 		return res, err

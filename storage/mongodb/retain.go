@@ -48,8 +48,8 @@ func (s *Store) Retain(ctx context.Context, p storage.RetainParams) (storage.Ret
 }
 
 // searchExpired returns the queues that may have documents of kind k to delete. It reads only the
-// queue documents, because [span.From] in each one is a lower bound on the times of the queue's
-// finished messages and settlement records.
+// queue documents. Each of them holds a lower bound ([span.From]) on the times of the queue's
+// documents of kind k, and searchExpired compares this bound with the retention cutoff.
 func (s *Store) searchExpired(ctx context.Context, k core.RowKind) (map[int64]time.Time, error) {
 	now, err := s.Now(ctx)
 	if err != nil {
@@ -174,8 +174,9 @@ func (t *tx) deleteClaimCalls(q *queue, skip int) (more bool, kept int, err erro
 }
 
 // heldTokens reports which claim tokens in calls still have a live lease. The calls must be older
-// than core.ClaimIDRetention. To keep the queue locked only briefly, it reads the smaller of two
-// sets: the messages listed in calls, or all of the queue's leased messages.
+// than core.ClaimIDRetention, because the query skips messages that were claimed more recently. To
+// keep the queue locked only briefly, heldTokens searches the smaller of two sets: the messages
+// listed in calls, or all of the queue's leased messages.
 func (t *tx) heldTokens(q *queue, calls []*claimCall) (map[storage.Token]bool, error) {
 	var ids []id[int64]
 	for _, c := range calls {

@@ -175,9 +175,9 @@ func (s *Store) migrate(ctx context.Context, onRestore func(string)) (from int64
 	return state.version, classify("migrate", err)
 }
 
-// Migrate creates the collection and its indexes, and shards the collection if the URL names
-// mongos. It also recomputes every queue's bookkeeping from its documents, which repairs the result
-// of restoring an inconsistent backup (I5). It returns the schema versions before and after.
+// Migrate creates the collection and its indexes, and returns the old and new schema versions. On a
+// sharded cluster, it shards the collection. It also recomputes each queue's counters from the
+// queue's documents, because the counters can be wrong after a backup is restored (I5).
 func Migrate(ctx context.Context, cfg Config) (from, to int64, err error) {
 	s, err := connect(ctx, cfg, nil)
 	if err != nil {

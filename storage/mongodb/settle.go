@@ -53,9 +53,9 @@ type claimDriver struct{ *Store }
 
 // fenced groups the claims by queue and runs one or more transactions for each group. It calls
 // apply for each claim whose token is current and whose lease is live. For any other claim, it
-// calls refuse with the status to report, which is zero if the reason is not known yet. Either
-// function may be called more than once for a claim, and each call must overwrite the earlier
-// result.
+// calls refuse with the status to report, which is zero if the reason is not known yet. Both
+// functions may be called for the same claim, and more than once, so each call must overwrite the
+// earlier result.
 func (d claimDriver) fenced(
 	ctx context.Context, op string, claims []storage.HeldClaim, mode core.LockMode,
 	apply func(t *tx, q *queue, i int, m *message) error, refuse func(i int, status storage.ItemStatus, cause storage.LostCause),
@@ -261,9 +261,9 @@ func (d claimDriver) ClaimFacts(ctx context.Context, claims []storage.HeldClaim,
 	return facts, now, classify("read claims", err)
 }
 
-// readFacts fills in facts[i] for each i in indexes. Those claims must belong to one queue. It
-// reads the messages before the settlement records, so that if it sees that a claim has ended, it
-// also sees the settlement that ended it.
+// readFacts fills in facts[i] for each i in indexes. Each such claims[i] must belong to the given
+// queue. The messages are read before the settlement records. Thus, if a message shows that its
+// claim was settled, the second read finds the record of that settlement.
 func (d claimDriver) readFacts(ctx context.Context, queue int64, claims []storage.HeldClaim, indexes []int, facts []core.Facts, now time.Time) error {
 	q, err := d.readQueue(ctx, queue)
 	if err != nil {

@@ -291,9 +291,10 @@ func (t *tx) unlocked(ref storage.Ref) *message {
 	return t.messages[messageID(ref)]
 }
 
-// fence reports whether a message's lease is live. If it is, flush checks the lease again just
-// before a commit, and fails if the lease has ended by then (S13). If it is not, flush locks the
-// message in order to detect an uncommitted change by an application's transaction.
+// fence reports whether m's lease is live, and schedules one of two checks for flush:
+//   - If the lease is live, flush checks it again just before the commit, and fails if the lease
+//     has ended by then (S13).
+//   - Otherwise, flush locks m to detect an uncommitted change by an application's transaction.
 func (t *tx) fence(m *message) bool {
 	if !m.leased(t.now) {
 		t.checks = append(t.checks, m)

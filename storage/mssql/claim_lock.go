@@ -41,9 +41,9 @@ func (e *lockError) Error() string {
 	return fmt.Sprintf("%s: %s (code %d)", e.procedure, what, e.code)
 }
 
-// claimSemaphores holds one semaphore per queue. A database lock serializes each queue's claims. A
-// claim holds the semaphore while it requests that lock, and releases the semaphore when the
-// database responds. A replica therefore has at most one database session waiting for each queue.
+// claimSemaphores ensures that a replica has at most one database session waiting for each queue's
+// claim lock (see takeClaimLock). There is one semaphore per queue. A claim acquires the semaphore
+// before requesting the lock, and releases the semaphore when the database responds.
 type claimSemaphores struct {
 	schema  sqlfile.Schema
 	byQueue sync.Map // queue id (int64) -> chan struct{}
@@ -103,9 +103,9 @@ func (t *claimTx) ExecContext(ctx context.Context, query string, args ...any) (r
 	return res, err
 }
 
-// QueryContext implements sqlengine.Querier. If the claim lock is not granted, QueryContext itself
-// returns the error, rather than the rows returning it later. That is because the driver waits for
-// the first result set, which the server sends only after the locking statement has run.
+// QueryContext implements sqlengine.Querier. If the claim lock is not granted, the error comes from
+// QueryContext, not from Rows.Err. That is because the driver waits for the first result set, which
+// the server sends only after the locking statement has run.
 func (t *claimTx) QueryContext(ctx context.Context, query string, args ...any) (rows *sql.Rows, err error) {
 	err = t.run(ctx, args, func(args []any) error {
 		rows, err = t.tx.QueryContext(ctx, query, args...) //nolint:rowserrcheck,sqlclosecheck // The caller reads and closes the rows.

@@ -68,9 +68,9 @@ func migrateStep(ctx context.Context, t target, c Config) (p schema.Plan, err er
 	if err != nil {
 		return p, err
 	}
-	// While a schema change waits for a table lock, it blocks the statements that running QueueBox
-	// replicas send for that table. Those statements time out after two seconds, so limit the
-	// schema change's wait to one second.
+	// While a schema change waits for a table lock, the replicas' statements on that table wait behind
+	// it. Those statements time out after two seconds, so limit the schema change's wait to one
+	// second.
 	p.Prepend("SET lock_wait_timeout = 1")
 	return p, p.Run(ctx, lock, c.OnRestore)
 }

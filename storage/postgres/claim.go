@@ -195,10 +195,10 @@ func (s *Store) undoClaim(ctx context.Context, p storage.ClaimParams, out storag
 func (s *Store) claimCalls(ctx context.Context, p storage.ClaimParams, todo []int, out *storage.ClaimResult) (replays []int, err error) {
 	rows, replays, err := s.claimOnce(ctx, p, todo)
 	if hasCode(err, codeUniqueViolation) {
-		// The statement rolled back because one of the claim ids is already in the claim_call table.
-		// replays lists the requests whose ids were found there beforehand, so retry without them. If
-		// replays is empty, a concurrent transaction has just inserted one of the ids. In that case,
-		// run each request separately to find the duplicate.
+		// The statement rolled back because it inserted a duplicate claim id. A lookup before the
+		// statement normally identifies the duplicates and lists their requests in replays, so the
+		// batch can run again without them. If replays is empty, a concurrent transaction inserted the
+		// id after the lookup, and each request must run separately to find the duplicate.
 		if len(replays) == 0 {
 			return s.claimSingly(ctx, p, todo, out)
 		}
@@ -262,9 +262,10 @@ func (s *Store) replayOrClaim(ctx context.Context, p storage.ClaimParams, i int,
 	return fmt.Errorf("postgres: claim: %w: concurrent calls are using the same claim id; retry", storage.ErrUnavailable)
 }
 
-// claimOnce claims messages for the Claim requests in p.Calls whose indexes are in todo. It does
-// not retry if a claim id is a duplicate. It also returns the indexes of the requests whose claim
-// id is already in the claim_call table. That list is valid even if err is not nil.
+// claimOnce claims messages for the Claim requests in p.Calls whose indexes are in todo. Unlike
+// claimCalls, it does not recover from the unique violation that a duplicate claim id causes. known
+// lists the indexes of the requests whose claim id is already in the claim_call table, and is valid
+// even if err is not nil.
 func (s *Store) claimOnce(ctx context.Context, p storage.ClaimParams, todo []int) (out claimRows, known []int, err error) {
 	var requeued []int64
 	for round := 0; ; round++ {

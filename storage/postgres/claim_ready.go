@@ -24,9 +24,9 @@ const (
 	// leases, because all of them stay in memory until the statement ends. Each claim in the group
 	// gets an equal share.
 	maxGroupBytes = 32 << 20
-	// groupLockTimeout is the lock timeout of a statement that serves several claims and inserts
-	// their claim ids. The statement has to wait if another open transaction has inserted one of
-	// the same ids.
+	// groupLockTimeout limits lock waits in a shared claim statement, so that one blocked claim does
+	// not hold up its whole group. A claim blocks if another open transaction has inserted the same
+	// claim id.
 	groupLockTimeout = 100 * time.Millisecond
 )
 

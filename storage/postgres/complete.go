@@ -10,9 +10,10 @@ import (
 
 // completeStep is a faster form of settleStep for completions that store no result payload. If
 // several items refer to the same message, it sends only the first and leaves the status of the
-// others unset. The parameter ordered must be true if the messages have ordering keys, and the
-// caller must lock those keys first. In that case, out.Ready receives the queues in which an
-// ordering key's next message became deliverable.
+// others unset.
+//
+// If the messages have ordering keys, the caller must lock those keys and pass true for ordered.
+// The step then sets out.Ready to the queues in which a key's next message became deliverable.
 func (s *Store) completeStep(items []storage.Settlement, ordered bool, out *storage.SettleResult) step {
 	reset := func() {
 		clear(out.Items)

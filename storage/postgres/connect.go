@@ -63,9 +63,9 @@ func (s *Store) openPool(ctx context.Context, t target, maxConns int) (err error
 // configure sets up one connection of the pool. The connection gets prepared statements and session
 // settings only if no other client can use its session (D14).
 func (s *Store) configure(c *pgx.ConnConfig, mode poolerMode) {
-	// pgx needs the query mode before it connects. Use prepared statements unless the store already
-	// knows that a pooler shares its sessions. If this connection's session turns out to be shared,
-	// AfterConnect closes the connection.
+	// pgx needs the query mode before it connects, when it is not yet known whether the session is
+	// shared. Choose prepared statements unless the store already knows that sessions are shared. If
+	// that choice turns out to be wrong, AfterConnect closes the connection.
 	stateful := !s.pooled.Load()
 	c.OnNotice, c.BuildContextWatcherHandler = noteWarning, finishOnContext
 	if stateful {

@@ -46,9 +46,9 @@ const (
 	chunkTime     = 20 * time.Millisecond
 	minChunk      = minRangeWidth
 	maxChunk      = 1 << 40
-	// After a sweep query times out, later queries scan at most firstWidth positions in their last
-	// index range, which is otherwise unbounded. Further timeouts reduce that limit, down to
-	// minWidth.
+	// A sweep query scans a list of index ranges, the last of which normally has no upper bound.
+	// After a query times out, later queries limit that last range to firstWidth positions. Further
+	// timeouts reduce the limit, down to minWidth.
 	firstWidth = 1 << 18
 	minWidth   = 1 << 12
 )

@@ -75,9 +75,10 @@ func reportsReadOnly(conn *pgconn.PgConn) bool {
 // notReplicated is the key in a connection's CustomData that noteWarning sets.
 const notReplicated = "not replicated"
 
-// noteWarning records that a commit's wait for a synchronous standby was cancelled. PostgreSQL then
-// reports a successful commit with a warning, although a failover could lose the transaction. The
-// warning has no SQLSTATE of its own, so it is identified by its source function in syncrep.c.
+// noteWarning records that a commit's wait for a synchronous standby was cancelled. PostgreSQL
+// reports such a commit as successful and only sends a warning, although a failover could lose the
+// transaction. The warning has no SQLSTATE of its own, so noteWarning recognizes it by the name of
+// the PostgreSQL function that raised it (in syncrep.c).
 func noteWarning(conn *pgconn.PgConn, n *pgconn.Notice) {
 	if n.Routine == "SyncRepWaitForLSN" {
 		conn.CustomData()[notReplicated] = true

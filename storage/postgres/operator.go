@@ -91,9 +91,11 @@ func (s *Store) lockNamesSQL(skipLocked bool) string {
 const operatorKeyTimeout = "SELECT set_config('lock_timeout', '100ms', true)"
 
 // runWithKeyLocks locks ordering keys, runs st and then chooses each key's next claimable message,
-// all in one transaction. After a lock timeout, it retries and skips the keys that other
-// transactions have locked. If not nil, ready receives the queues in which a message became
-// claimable, and skipped reports whether a locked row kept a key from being updated.
+// all in one transaction. After a lock timeout, it retries once without the keys that other
+// transactions have locked.
+//
+// ready receives the queues in which a message became claimable. *skipped is set if a locked
+// message row prevented a change of a key's claimable message. Either pointer may be nil.
 func (s *Store) runWithKeyLocks(ctx context.Context, op string, lock func(skipLocked bool) []step, ready *[]int64, skipped *bool, st step) error {
 	steps := func(skipLocked bool) []step {
 		all := append([]step{{sql: operatorKeyTimeout}}, lock(skipLocked)...)

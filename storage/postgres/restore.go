@@ -38,9 +38,9 @@ func (s *Store) beforeWrite(ctx context.Context, conn *pgxpool.Conn) error {
 	return s.readGeneration(ctx, conn)
 }
 
-// readGeneration checks whether the database that conn leads to may have been restored or failed
-// over since the last check. If so, it advances the sequences past the ids in use and forgets which
-// index ranges were empty. The store's writes fail until the sequences have been repaired.
+// readGeneration uses conn to check whether the database may have been restored or failed over
+// since the last check. If so, it advances the sequences past the ids in use and clears
+// s.emptyMessages and s.emptyKeys. The store's writes fail until the sequences have been advanced.
 func (s *Store) readGeneration(ctx context.Context, conn *pgxpool.Conn) error {
 	run := func(steps ...step) error {
 		if s.pooled.Load() {
@@ -79,9 +79,9 @@ func (s *Store) readGeneration(ctx context.Context, conn *pgxpool.Conn) error {
 	return nil
 }
 
-// restoreGuard is a WITH query that makes a statement fail while pg_restore is running (I7). It
-// names indexes, which pg_restore creates only after it has loaded the rows. The statement does not
-// read from the WITH query, so PostgreSQL resolves the index names but never executes the query.
+// restoreGuard is a WITH query that makes a statement fail while pg_restore is running (I7). The
+// query names indexes that do not exist until pg_restore has loaded the rows. PostgreSQL must
+// resolve those names, but it never executes the query, because the statement does not read from it.
 const restoreGuard = `restored AS (SELECT 'queuebox.queue_pkey'::regclass, 'queuebox.message_pkey'::regclass,
  'queuebox.completed_pkey'::regclass, 'queuebox.dead_pkey'::regclass,
  'queuebox.ordering_key_name_key'::regclass, 'queuebox.idempotency_key_pkey'::regclass)`

@@ -15,9 +15,10 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
-// sessionSettings configures each session; transactionSettings replaces it behind a pooler. The
-// planner options keep query plans stable although table statistics change rapidly (C12). The
-// timeouts limit lock waits and release the locks of an unreachable replica.
+// sessionSettings configures each session. Behind a pooler, transactionSettings is used instead.
+// The planner options keep query plans stable although table statistics change rapidly (C12). The
+// timeouts limit lock waits and end the transactions of an unreachable QueueBox replica, which
+// releases their locks.
 //
 // With enable_sort off, the planner prefers any index that provides the requested order. A
 // statement that looks up a list of ids and has an ORDER BY must therefore use a LATERAL subquery.
@@ -30,9 +31,9 @@ const sessionSettings = `SELECT set_config('default_transaction_isolation', 'rea
  set_config('idle_in_transaction_session_timeout', '10s', false)`
 
 // preferLZ4 makes a session compress large payloads with LZ4, which is several times as fast as the
-// default method. It changes nothing if the server lacks LZ4 or the operator has chosen a method.
-// It is not used behind a pooler, where it would have to run in every transaction, because reading
-// pg_settings is too slow for that.
+// default method. The statement changes nothing if PostgreSQL lacks LZ4 or the operator has chosen
+// a method. Behind a pooler, the store omits the statement, because reading pg_settings in every
+// transaction would be too slow.
 const preferLZ4 = `SELECT set_config(name, 'lz4', false) FROM pg_settings
  WHERE name = 'default_toast_compression' AND source = 'default' AND 'lz4' = ANY (enumvals)`
 
@@ -206,9 +207,9 @@ func (s *Store) withConn(ctx context.Context, op string, write bool, f func(conn
 	return classify(op, err, write)
 }
 
-// strayCancel reports whether a statement may have been hit by a late cancel request meant for the
-// connection's previous user. Such a statement is retried only once, because a statement timeout
-// has the same SQLSTATE.
+// strayCancel reports whether a statement may have been cancelled by a late request meant for the
+// connection's previous user. A statement timeout has the same SQLSTATE and is likely to recur, so
+// the statement is retried only once.
 func strayCancel(err error) bool { return code(err) == codeQueryCanceled }
 
 func (s *Store) acquire(ctx context.Context) (*pgxpool.Conn, error) {

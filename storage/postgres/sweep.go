@@ -74,9 +74,9 @@ func (s *Store) sweepLive(ctx context.Context, after storage.Ref, limit int64, n
 	return sum, err
 }
 
-// sweepAdd adds the counts from one sweep statement to sum. That statement may have found
-// undeliverable messages without moving them to the dead table, for example because they have
-// ordering keys. sweepAdd moves those messages.
+// sweepAdd adds the results of one sweep statement to sum. It then moves to the dead table the
+// undeliverable messages that the statement found but did not move, such as those with ordering
+// keys.
 func (s *Store) sweepAdd(ctx context.Context, page sweptPage, sum *storage.SweepResult) error {
 	core.AddSwept(sum, page.Swept)
 	sum.Overdue = append(sum.Overdue, page.Overdue...)

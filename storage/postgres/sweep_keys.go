@@ -17,18 +17,18 @@ import (
 const (
 	// maxKeysPerTx is the maximum number of ordering keys that one SweepKeys transaction locks.
 	maxKeysPerTx = 200
-	// slowKeyLookup is the time above which looking up an ordering key's messages counts as slow.
-	// SweepKeys normally keeps an unused key for a while, because constantly recreating keys would
-	// bloat the index on key names. However, a slow lookup means that a long-running transaction is
-	// keeping many of the key's deleted messages in the message indexes. SweepKeys then deletes the
-	// unused key at once. The key's next use recreates it with a new id, which has no such index
-	// entries.
+	// slowKeyLookup is a threshold on the time to look up an unused ordering key's messages. If a
+	// lookup takes this long, a long-running transaction is keeping index entries for many deleted
+	// messages, so SweepKeys deletes the key immediately. The key's next use recreates it with a new
+	// id, which has no such entries. SweepKeys keeps other unused keys for a while, because constantly
+	// recreating keys would bloat the index on key names.
 	slowKeyLookup = 50 * time.Microsecond
 )
 
 // SweepKeys implements storage.Maintenance. It scans a batch of ordering keys without locking, then
-// locks the keys that it must delete or repair. A key needs repair if the wrong message is
-// claimable, or if its messages are blocked without cause.
+// locks the keys that it must delete or repair. A key needs repair if its head (the one claimable
+// message) is missing or wrong, or if the key is still marked as blocked by a dead message that no
+// longer blocks it.
 func (s *Store) SweepKeys(ctx context.Context, p storage.SweepKeysParams) (storage.SweepKeysResult, error) {
 	return s.sweepKeysAt(ctx, p, time.Now()) //nolint:forbidigo // Only schedules local work; never compared with database time.
 }
@@ -150,9 +150,9 @@ func (s *Store) repairKeys(ctx context.Context, page keysPage, out *storage.Swee
 	return nil
 }
 
-// keyUse maps local times to transaction ids. PostgreSQL records in each ordering_key row the last
-// transaction that locked it. With this mapping, SweepKeys can tell how long a key has been idle
-// without storing a timestamp on every use.
+// keyUse lets SweepKeys tell how long an ordering key has been idle without storing a timestamp on
+// every use. PostgreSQL already records in each ordering_key row the id of the last transaction
+// that locked the row, so keyUse only needs to map local times to transaction ids.
 type keyUse struct {
 	mu      sync.Mutex
 	samples []xidSample // oldest first

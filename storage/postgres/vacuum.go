@@ -208,8 +208,8 @@ func (s *Store) vacuum(ctx context.Context, v *vacuumer, rows int64) (done []str
 }
 
 // updateBackoff records whether a table's last VACUUM was ineffective, that is, removed few rows.
-// If it was, updateBackoff may log a warning. If the database role cannot see other sessions, it
-// also delays the table's next VACUUM, longer after each consecutive ineffective one.
+// After an ineffective VACUUM, updateBackoff may log a warning and, if the database role cannot see
+// other sessions, delays the table's next VACUUM with exponential backoff.
 func (s *Store) updateBackoff(ctx context.Context, v *vacuumer, t tableStats, ineffective bool, now time.Time) {
 	if !ineffective {
 		v.ineffective[t.name] = 0

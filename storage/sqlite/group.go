@@ -291,9 +291,9 @@ func (g *group) next() *call {
 
 const savepoint = "call"
 
-// run executes the write k and undoes its changes if it fails or requests a rollback. If the
-// transaction already contains changes, run protects them with a savepoint. Otherwise it undoes k
-// by having the whole transaction roll back.
+// run executes the write k and undoes its changes if k fails or requests a rollback. If the
+// transaction contains changes from earlier writes, run uses a savepoint to undo only k. If not, no
+// savepoint is needed, because rolling back the whole transaction has the same effect.
 func (g *group) run(ctx context.Context, k *call) {
 	useSavepoint := g.dirty
 	if useSavepoint {

@@ -10,9 +10,9 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
-// applyLimits returns how many of the wanted messages the queue's limits allow, and records the
-// restricting limit in k.res (L1, L2). In a write transaction, the write lock keeps other claims
-// from using up the allowed number before the commit.
+// applyLimits returns how many messages, up to want, the queue's limits allow to be claimed (L1,
+// L2). It records in k.res which limit, if any, restricts the claim. If the caller holds the write
+// lock, no other claim can reduce the returned number before the caller commits.
 func (k *claimTx) applyLimits(ctx context.Context, q storage.Queue, want int) (int, error) {
 	var leased int
 	var end sql.NullInt64

@@ -77,10 +77,10 @@ type keyState struct {
 // longer blocks on dead letters.
 func (k keyState) stale() bool { return k.blockedBy.Valid && !k.blocked }
 
-// next decides whether the ordering key's oldest waiting ("parked") message should become its head,
-// the one message that can be claimed. If so, promote is true. park is true if that message
-// displaces the current head, which must then wait. A dead letter that blocks the key holds back
-// only messages enqueued after it.
+// next decides whether to change the ordering key's head, its one claimable message. promote is
+// true if the oldest waiting ("parked") message should become the head. park is true if it replaces
+// a current head, which must go back to waiting. If a dead letter blocks the key, a message
+// enqueued before that dead letter can still become the head.
 func (k keyState) next() (promote, park bool) {
 	switch {
 	case !k.parked.Valid:

@@ -29,9 +29,9 @@ func (s *Store) Retain(ctx context.Context, p storage.RetainParams) (storage.Ret
 	return s.retention.Retain(ctx, p)
 }
 
-// searchExpired implements core.Retention.Search, but returns the zero time for every queue instead
-// of the time of its oldest row. Other backends start deleting at that time, to skip index entries
-// left by earlier deletions. SQLite removes such entries immediately.
+// searchExpired implements core.Retention.Search, but reports the zero time instead of the
+// timestamp of each queue's oldest expired row. Other backends start their index scan at that
+// timestamp, to skip entries left by earlier deletions. SQLite leaves no such entries.
 func (s *Store) searchExpired(ctx context.Context, k core.RowKind) (map[int64]time.Time, error) {
 	found := map[int64]time.Time{}
 	err := s.read(ctx, "retain: search", func(c *session) error {

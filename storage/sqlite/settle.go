@@ -259,9 +259,9 @@ func (c *session) retryOrRelease(ctx context.Context, keys keySet, it storage.Se
 		return storage.Settled{}, err
 	}
 	if h.key.Valid {
-		// Add the ordering key to keys, so that Settle chooses the key's claimable message again.
-		// An earlier dead letter may have been redriven during this claim, and it must be delivered
-		// before this message (O7).
+		// Make Settle choose the ordering key's claimable message again. An older message with this
+		// key may have been redriven from the dead letters while this one was claimed. The older
+		// message must then be delivered first (O7).
 		keys[h.key.Int64] = struct{}{}
 	}
 	delay := toMillis(it.Delay)

@@ -190,9 +190,8 @@ func (e *env) ingest(t *testing.T) (sum storage.IngestResult) {
 	}
 }
 
-// finishMarks calls Finish until it reports no more work. Finish applies the settlements that
-// client transactions recorded. In the combined result, Finished lists only the test queue's
-// messages.
+// finishMarks applies the settlements that client transactions recorded, by calling Finish until no
+// work remains. It merges the results, keeping only the test queue's messages in sum.Finished.
 func (e *env) finishMarks(t *testing.T) (sum storage.FinishResult) {
 	t.Helper()
 	for {

@@ -180,9 +180,9 @@ func malformedClaims(c storage.Claimed) [][2]string {
 		{id + "0", token},
 		{id, token[1:]},
 		{token, id},
-		// The last character of an id or token encodes only checksum bits. These pairs replace it
-		// with a character outside the encoding's alphabet, which omits "u". They leave the part that
-		// identifies the claim intact.
+		// The next two pairs replace the last character of the id or token with one that is not in
+		// the encoding's alphabet ("!" or "u"). The last character holds only checksum bits, so the
+		// remaining characters still identify the claim.
 		{id[:len(id)-1] + "!", token},
 		{id, token[:len(token)-1] + "u"},
 	}
@@ -309,10 +309,11 @@ type panicT struct{}
 func (panicT) Errorf(format string, _ ...any) { panic(format) }
 func (panicT) FailNow()                       { panic("failed") }
 
-// awaitLockWait waits until a database session is blocked on a lock. If the backend cannot report
-// lock waits, it sleeps briefly instead. It also returns once finished is true, meaning that the
-// statement under test has ended without blocking. That fails the test unless leaseEnd has passed,
-// because only an expired claim may be rejected without a wait.
+// awaitLockWait waits until a database session is blocked on a lock or finished is true. If the
+// backend cannot report lock waits, it sleeps briefly instead.
+//
+// The caller sets finished when the statement under test returns. The test fails if that happens
+// before leaseEnd, because the statement may skip the lock wait only if the lease has expired.
 func (e *env) awaitLockWait(t *testing.T, finished *atomic.Bool, leaseEnd time.Time) {
 	t.Helper()
 	if e.in.Waiting == nil {

@@ -86,9 +86,9 @@ func (o *modelOrder) end(mm *modelMessage) {
 }
 
 // promote makes the ordering key's earliest unfinished message its head, the only message of the
-// key that can be claimed. It keeps a head whose lease has not expired, and does not advance past a
-// dead letter that blocks the key (O5, O7). If the new head's ready time has passed, promote resets
-// it to the current time (O6).
+// key that can be claimed. The head does not change if the current head has an unexpired lease, or
+// if the earliest message must wait behind a dead letter (O5, O7). If the new head's ready time is
+// in the past, promote sets that time to now (O6).
 func (o *modelOrder) promote(m *model, key string) {
 	if key == "" {
 		return

@@ -221,9 +221,9 @@ func raceClaimID(t *testing.T, e *env) {
 		require.Len(t, want, 3)
 		for _, out := range outs {
 			if out.Status == storage.ClaimServed && len(out.Messages) == 0 {
-				// A call may return nothing if it skips rows that concurrent calls have locked. An
-				// empty response is not recorded for replay (C11), so this call counts as having
-				// run before the call that claimed the messages.
+				// An empty response is valid, because a call skips rows that concurrent calls have
+				// locked. Such a call does not record the claim id (C11), so another call with the
+				// same id can still claim messages.
 				continue
 			}
 			require.Equal(t, want, out.Messages, "round %d: all calls must return the same leases", round)

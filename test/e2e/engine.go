@@ -48,9 +48,9 @@ type Engine struct {
 	// url creates an empty database and returns its --storage URL. It skips the test if the engine
 	// is unavailable.
 	url func(tb testing.TB) string
-	// open connects to the database. On PostgreSQL and SQL Server, asClient selects the default
-	// session settings, which an application would use, instead of settings for inspecting the
-	// tables. The other engines ignore asClient.
+	// open connects to the database. If asClient is true, the connection keeps the default settings,
+	// like an application's connection. Otherwise, on PostgreSQL and SQL Server, it uses settings
+	// suited to inspecting QueueBox's tables.
 	open func(d *Database, asClient bool) (*sql.DB, error)
 	// listTablesSQL is a query that returns the names of all tables.
 	listTablesSQL string

@@ -349,20 +349,19 @@ func (ep *epoch) mayOvertake(later, earlier claim) bool {
 	if later.Queue == blockQueue {
 		return false
 	}
-	// A redriven message does not go ahead of a leased one (O7). A redrive of the earlier message
-	// can therefore explain the order if the later message may have been leased at the time. The
-	// history can miss leases, so assume that the later message was leased ever since the last time
-	// at which it certainly was not.
+	// A redriven message waits behind a leased one (O7). The order is therefore valid if the earlier
+	// message was redriven while the later one was leased. The history can miss leases, so find the
+	// last time at which the later message certainly had no lease, and accept any redrive after that.
 	unleased := ep.enqueued(later.Payload).Start
 	for _, s := range ep.events[later.Payload] {
 		if s.Op.isSettlement() && s.Status == Applied && ep.contains(s.Span) && s.before(later.Span) {
 			unleased = max(unleased, s.Start)
 		}
 	}
-	// The later message had no lease before its first attempt, so a message redriven before then
-	// should have gone ahead of it. Check this only on a single-writer database. On other
-	// databases, a redriven message may also wait behind a message that an uncommitted claim has
-	// locked (O2).
+	// If this claim is the later message's first attempt, a message redriven before the claim began
+	// should have been delivered first. This is certain only on a single-writer database. On other
+	// databases, the redriven message may also wait because an uncommitted claim has locked the later
+	// message (O2).
 	if ep.singleWriter && later.Attempt == 1 && !ep.mayHave(Revoke, later.Payload, Span{0, later.End}) {
 		unleased = max(unleased, later.Start)
 	}

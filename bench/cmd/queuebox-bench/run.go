@@ -298,9 +298,9 @@ func (c *runCmd) prepare(ctx context.Context, s *session, m *measure, r *running
 	return err
 }
 
-// backlogFor returns the default number of messages to enqueue before scenario m starts;
-// contender.backlog can override it. The default is zero for the production workload. Otherwise it
-// is the --backlog flag, capped at m.backlog if that is set.
+// backlogFor returns the default number of messages to enqueue before scenario m starts. This is
+// the value of --backlog, capped at m.backlog if m.backlog is nonzero. For the production workload,
+// the result is always zero. A contender can override the default with its own backlog field.
 func (c *runCmd) backlogFor(m *measure) int {
 	if m.profile != nil {
 		return 0

@@ -24,15 +24,15 @@ const (
 	maxAttributeBytes = 64 << 10
 )
 
-// Enqueue adds messages to an existing queue as part of a transaction. ctx must carry that
-// transaction, as does the context that mongo.Session.WithTransaction passes to its callback. The
-// server picks the messages up within a second of the commit, and measures a message's Delay from
-// the time it does so. Metadata is not supported.
+// Enqueue adds messages to a queue as part of a transaction. ctx must carry that transaction, so
+// pass the context that mongo.Session.WithTransaction gives its callback. Enqueue returns
+// [queuebox.ErrQueueNotFound] if the queue does not exist. Metadata is not supported.
 //
-// Idempotency keys are checked after the commit. The server drops a duplicate, and dead-letters a
-// message that reuses a key with different content. Enqueue returns [queuebox.ErrQueueNotFound] if
-// the queue does not exist. It uses c only if a payload exceeds 64 KiB, to ask the server for its
-// size limit.
+// The QueueBox server reads the new messages within a second of the commit. Only then does it start
+// each message's Delay and check idempotency keys. The server drops a duplicate, and dead-letters a
+// message that reuses a key with different content.
+//
+// Enqueue uses c only to fetch the server's payload limit when a payload exceeds 64 KiB.
 func Enqueue(ctx context.Context, db *mongo.Database, c *queuebox.Client, queue string, ms ...queuebox.NewMessage) error {
 	if session := mongo.SessionFromContext(ctx); session == nil || !session.TransactionRunning() {
 		return errors.New("mongotx: the context has no transaction; call Enqueue from the callback of Session.WithTransaction")

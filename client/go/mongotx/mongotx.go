@@ -1,9 +1,10 @@
 // Package mongotx settles claims and enqueues messages inside a MongoDB transaction (E12), so that
-// they commit atomically with your own writes. The server must store its queues in the same replica
-// set or sharded cluster.
+// these operations commit atomically with your own writes. Your collections and the queues must be
+// in the same replica set or sharded cluster.
 //
-// Each function takes the database that the server's --storage URL names. Your own collections may
-// be in any database of the same mongo.Client. MongoDB ends a transaction after 60 seconds by default.
+// Each function takes the database named in the QueueBox server's --storage URL. Your collections
+// may be in any database of the same mongo.Client. By default, MongoDB aborts a transaction after
+// 60 seconds.
 package mongotx
 
 import (
@@ -64,10 +65,11 @@ func Complete(ctx context.Context, db *mongo.Database, h *queuebox.Handle, work 
 	return settle(ctx, db, h, bson.M{"mark.action": actionComplete}, work)
 }
 
-// Retry is like [Complete] but schedules the message for redelivery. The outcome is DEAD if the
-// message has no delivery attempts left, and CANCELLED if its cancellation was requested. If
-// r.Delay is zero, the server computes the delay later from the queue's retry policy, so the
-// returned AvailableTime is zero.
+// Retry is like [Complete] but schedules the message for redelivery. If r.Delay is zero, the server
+// computes the delay later from the queue's retry policy, so the returned AvailableTime is zero.
+//
+// If cancellation of the message was requested, Retry cancels the message instead. Otherwise, if
+// the message has expired or has no delivery attempts left, Retry dead-letters it.
 func Retry(ctx context.Context, db *mongo.Database, h *queuebox.Handle, r queuebox.RetryOptions, work Work) (queuebox.Settled, error) {
 	mark := bson.M{"mark.action": actionRetry, "mark.error": truncate(r.Error)}
 	if r.Delay != 0 {
@@ -137,9 +139,9 @@ func settle(ctx context.Context, db *mongo.Database, h *queuebox.Handle, mark bs
 	return queuebox.Settled{}, err
 }
 
-// addOutput adds the result from queuebox.Queue.SetResult to mark, the fields that the settlement
-// will set in the message's document. It returns the documents to insert for the messages added
-// with queuebox.Queue.FollowUp.
+// addOutput stores the result from queuebox.Queue.SetResult in the mark map, which holds the fields
+// that the settlement will set in the message's document. addOutput returns one document to insert
+// for each message added with queuebox.Queue.FollowUp.
 func addOutput(ctx context.Context, db *mongo.Database, claim *queuebox.DetachedClaim, mark bson.M) (documents []any, err error) {
 	result, followUps := claim.Output()
 	if len(result) > 0 {

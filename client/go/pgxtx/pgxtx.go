@@ -43,9 +43,9 @@ func WithTxOptions(o pgx.TxOptions) Option { return func(s *options) { s.tx = o 
 // WithResult stores a result with the completed message for the queue's retention period.
 func WithResult(result []byte) Option { return func(s *options) { s.result = result } }
 
-// WithoutNotify omits the NOTIFY that tells the QueueBox server about the settlement. The server
-// then finds the settlement by polling, within a second. NOTIFY takes a global lock at commit,
-// which limits throughput at thousands of commits per second.
+// WithoutNotify omits the NOTIFY that tells the QueueBox server about the settlement. Use it if you
+// commit thousands of transactions per second, because NOTIFY takes a global lock at commit.
+// Without NOTIFY, the server finds the settlement by polling, within a second.
 func WithoutNotify() Option { return func(s *options) { s.noNotify = true } }
 
 // Complete runs work and completes the message in one transaction.

@@ -15,13 +15,13 @@ import (
 // an attempt. Each running handler holds a connection, so the pool must allow more than
 // config.Concurrency connections.
 //
-// If handler returns nil, its writes commit with the completion. Otherwise they are rolled back, and
-// the message is retried or, after [queuebox.Reject], dead-lettered. [queuebox.Snooze] acts like
-// [queuebox.RetryAfter]. The handler must not commit or roll back tx.
+// If handler returns nil, its writes commit with the completion. Otherwise its writes are rolled
+// back and the message is retried, or dead-lettered if the error came from [queuebox.Reject].
+// [queuebox.Snooze] acts like [queuebox.RetryAfter]. The handler must not commit or roll back tx.
 //
 // RunRowLock returns an error at once if the queue does not exist or has a concurrency or rate
-// limit. Once it has started, it logs database errors and retries. It uses the fields Queue,
-// Concurrency, HandlerTimeout, StopTimeout, WorkerID and Logger of config. See
+// limit. After startup, RunRowLock logs any database error and tries again. It uses the fields
+// Queue, Concurrency, HandlerTimeout, StopTimeout, WorkerID and Logger of config. See
 // docs/concepts/claim-forms.md for the trade-offs.
 func RunRowLock(ctx context.Context, pool *pgxpool.Pool, c *queuebox.Client, config queuebox.WorkerConfig,
 	handler func(ctx context.Context, tx pgx.Tx, m *queuebox.Message) error,

@@ -15,9 +15,10 @@ import (
 // config.Concurrency connections. On SQLite and SQL Server, RunRowLock returns
 // [queuebox.ErrUnimplemented].
 //
-// If handler returns nil, its writes commit with the completion. Otherwise they are rolled back, and
-// the message is retried or, after [queuebox.Reject], dead-lettered. [queuebox.Snooze] acts like
-// [queuebox.RetryAfter]. The handler must not commit or roll back tx.
+// If handler returns nil, its writes commit with the completion. Otherwise the writes are rolled
+// back and the message is retried, or dead-lettered if the error comes from [queuebox.Reject].
+// [queuebox.Snooze] counts as a failed attempt here, like [queuebox.RetryAfter]. The handler must
+// not commit or roll back tx.
 //
 // RunRowLock returns an error at once if the queue does not exist or has a concurrency or rate
 // limit. Once it has started, it logs database errors and retries. It uses the fields Queue,

@@ -38,8 +38,8 @@ type bulkOp struct {
 const (
 	// The batch size starts at firstBatch messages and stays between firstBatch and largestBatch.
 	// It doubles after an RPC faster than quickBatch and halves after one slower than slowBatch.
-	// Large batches are more efficient, because each RPC other than a replay rescans the queue from
-	// its oldest message.
+	// Large batches are more efficient, because every redrive, purge or reschedule RPC rescans the
+	// queue from its oldest message.
 	firstBatch, largestBatch = 1000, 1 << 20
 	quickBatch, slowBatch    = 500 * time.Millisecond, 4 * time.Second
 	// batchTries is how many times the command sends a batch before giving up, if the server is

@@ -130,9 +130,9 @@ func (f *settingsFlags) apply(q *queueboxv1.Queue) ([]string, error) {
 	return paths, nil
 }
 
-// markUnlimited prepares q for CreateQueue, where 0 selects the server's default and -1 turns a
-// limit or the retry jitter off. If the user set a limit or the jitter to 0, markUnlimited changes
-// that field of q to -1.
+// markUnlimited sets a limit or the retry jitter in q to -1 if the user set its flag to 0. On the
+// command line, 0 turns the setting off. CreateQueue uses -1 for "off" and treats 0 as a request
+// for the server's default.
 func (f *settingsFlags) markUnlimited(q *queueboxv1.Queue) {
 	markIfZero(f.MaxAttempts, &q.MaxAttempts)
 	markIfZero(f.MaxInFlight, &q.MaxInFlight)

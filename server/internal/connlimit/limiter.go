@@ -29,9 +29,8 @@ const (
 	maxHandshakeWait, handshakeSlotTime = 5 * time.Second, time.Second
 	// maxReads is how many RPCs Stream.WaitToRead allows to read stored payloads at the same time.
 	maxReads = 2
-	// stallTimeout is how long a client may transfer no data before it counts as stalled. The
-	// server closes a stalled client's connection if it is delaying a shutdown or other clients'
-	// claims.
+	// stallTimeout is how long a client may transfer no data before it counts as stalled. If a
+	// stalled client delays a shutdown or other clients' claims, the server closes its connection.
 	stallTimeout = 2 * time.Second
 	// maxDrainTime distinguishes a slow client from a stalled one. A client is stalled if, at its
 	// current rate, it would need longer than this to read its pending responses.
@@ -152,10 +151,10 @@ func (l *Limiter) WaitForReaders(ctx context.Context) {
 
 func (l *Limiter) congested() bool { return l.authenticated.unsent > l.authenticated.limit/2 }
 
-// CloseStalled keeps clients from delaying a shutdown. Every two seconds, it closes each connection
-// that transferred no data in that period and has no RPC that the server is working on. When ctx
-// ends, it closes the unauthenticated connections and returns, because grpc.Server.Stop would wait
-// for their handshakes.
+// CloseStalled keeps clients from delaying a shutdown. It runs until ctx ends. Every two seconds,
+// it closes each connection that transferred no data in that period and has no RPC that the server
+// is working on. Before returning, it closes all unauthenticated connections, so that
+// grpc.Server.Stop does not wait for their handshakes.
 func (l *Limiter) CloseStalled(ctx context.Context) {
 	for ctx.Err() == nil {
 		since := l.cfg.Now()

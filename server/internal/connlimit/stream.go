@@ -42,8 +42,8 @@ const (
 	// messagePrefix is the size of gRPC's compression flag and message length.
 	messagePrefix = 5
 	// minResponseBuffer is the minimum capacity of a response buffer. It must exceed 1 KiB, because
-	// gRPC does not pass smaller buffers to Stream.Put, so they would still be counted after being
-	// sent.
+	// gRPC calls Stream.Put only for buffers larger than that. A smaller buffer would still count
+	// toward the memory budget after the response was sent.
 	minResponseBuffer = 2 << 10
 	// maxPooledBuffer keeps large buffers out of the pool, which rounds sizes up and retains memory.
 	maxPooledBuffer = 1 << 20

@@ -17,9 +17,9 @@ import (
 
 const (
 	messagesPerPage = 25
-	// The page of a ready message shows how many messages are ahead of it. That count reads up to
-	// 10,000 rows on every refresh. If the queue has more than largeBacklog ready messages, the
-	// page therefore counts them only when the user asks.
+	// The page for a ready message shows how many messages are ahead of it, which requires reading
+	// up to 10,000 rows on every refresh. If the queue has more than largeBacklog ready messages,
+	// the page computes this number only when the user asks for it.
 	largeBacklog = 1000
 )
 
@@ -60,9 +60,9 @@ func (c *console) messages(r *request) error {
 func (c *console) searchMessages(r *request) error {
 	find := r.Param("find")
 	if find == "" {
-		// The URL of the form holds the previous filter. Browsers remove line breaks from text fields,
-		// so if a submitted value equals the previous one without its line breaks, the user has not
-		// edited it. Keep the previous value in that case.
+		// Preserve line breaks in filter values that the user did not edit. Browsers remove line
+		// breaks from text fields, but the form's URL still holds the previous values. If a submitted
+		// value equals the previous value without its line breaks, use the previous value.
 		for name := range r.http.PostForm {
 			value := r.Param(name)
 			if previous := r.http.URL.Query().Get(name); value != "" && value == strings.NewReplacer("\r", "", "\n", "").Replace(previous) {

@@ -12,10 +12,10 @@ const (
 	// its first message.
 	maxCursors = 32
 	maxPins    = 1000
-	// After a message's lease expires, claim queries start at or before that message for pinTTL, so
-	// that they find it. One query is not enough, because it would skip a briefly locked row. The
-	// period must end, because the message may never be found: another replica may have renewed the
-	// lease or claimed the message.
+	// pinTTL is how long claim queries keep starting at or before a message whose lease has expired.
+	// A single query could miss the message, because queries skip locked rows. The time is limited
+	// because this replica may never find the message: another replica may have renewed the lease or
+	// claimed the message.
 	pinTTL = 3 * time.Second
 	// A message is committed some time after its ready time is assigned, so a cursor could pass it
 	// before it becomes visible. Cursors therefore stay at least minCursorLag behind the database
@@ -75,13 +75,13 @@ type cursors struct {
 	nextLookback time.Time // local time at which the next search for late commits is due
 	inLookback   bool      // the running scan also searches for late commits; see cursors.begin
 	lastScan     time.Time // database time of the last scan
-	// A scan skips locked rows, so a cursor can advance past a claimable message. A periodic query,
-	// the ready probe, finds such messages, but only those skipped before the probe began.
+	// unchecked is a lower bound on the ready times of messages that scans may have skipped because
+	// their rows were locked. A rescan starts there.
 	//
-	// unchecked is the earliest ready time at which any scan has started since the last completed
-	// probe began. Messages skipped in that period therefore have a ready time of unchecked or
-	// later. nextUnchecked is the same minimum since the running probe began, and replaces
-	// unchecked when that probe completes.
+	// A periodic query, the ready probe, finds the messages that were skipped before it began.
+	// unchecked therefore covers only the scans since the last completed probe began, and is the
+	// earliest of their starting points. nextUnchecked is the same bound for the scans since the
+	// running probe began. It replaces unchecked when that probe completes.
 	unchecked, nextUnchecked time.Time
 	inRescan                 bool // the running scan is a rescan
 	// These fields record how far the cursors were moved back while a query was running. The claim
@@ -278,9 +278,8 @@ func (c *cursors) markUnchecked(ready time.Time) {
 	c.unchecked, c.nextUnchecked = earliest(c.unchecked, ready), earliest(c.nextUnchecked, ready)
 }
 
-// rescan moves the starting points of scan p back to c.unchecked, the earliest ready time at which
-// a recent scan started. Scan p then finds messages that recent scans skipped because their rows
-// were locked (W7).
+// rescan moves the starting points of scan p back to c.unchecked, so that p finds the messages that
+// recent scans skipped because their rows were locked (W7).
 func (c *cursors) rescan(p *storage.ClaimParams) {
 	c.inRescan = true
 	if c.unchecked.Before(p.DueFrom) {
@@ -346,9 +345,9 @@ func (c *cursors) end(res storage.ClaimResult) (valid bool) {
 		c.rewind(last.Priority, keyOf(last))
 	}
 	if res.End && c.byPriority[0] == nil {
-		// A cursor is normally created when a scan claims a message of that priority. If other
-		// replicas claim all the messages, that never happens, and every scan would start at the
-		// beginning of the index. So always create a cursor for the default priority.
+		// Create a cursor for the default priority, even though this scan claimed no such message.
+		// Without this, a replica that loses every message to other replicas would have no cursor, and
+		// all its scans would start at the beginning of the index.
 		c.touch(0)
 	}
 	for priority, cur := range c.byPriority {

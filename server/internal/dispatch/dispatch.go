@@ -32,9 +32,9 @@ var (
 	ErrClaimIDReused = errors.New("dispatch: claim id belongs to another worker")
 )
 
-// MinDeadline is the time that must remain before a caller's deadline for a claim query to start.
-// With less time, the caller would probably time out before receiving the messages, and the claims
-// would have to be undone (C15).
+// MinDeadline is the minimum time that a Claim call must have left before its deadline. With less
+// time, no claim query starts for the call, because the caller would probably time out before
+// receiving the messages and the claims would have to be undone (C15).
 const MinDeadline = 250 * time.Millisecond
 
 const (
@@ -261,9 +261,9 @@ func New(cfg Config) *Dispatcher {
 	return d
 }
 
-// Claim leases messages, waiting up to req.Wait for the first. Storage errors are returned
-// unchanged. If ctx is done first, Claim returns context.Cause(ctx) and undoes any claims that it
-// made (C15).
+// Claim leases messages, waiting up to req.Wait for at least one. Storage errors are returned
+// unchanged. If ctx is done before the result is ready, Claim returns context.Cause(ctx) and undoes
+// any claims that it made (C15).
 func (d *Dispatcher) Claim(ctx context.Context, req Request) (Result, error) {
 	now := d.cfg.Now()
 	until := now.Add(min(req.Wait, d.cfg.MaxWait))
@@ -469,9 +469,9 @@ func (d *Dispatcher) leasesExpired(expired []lease.Lease) {
 	}
 }
 
-// LeasesShortened records renewals that shortened leases to a millisecond, and wakes the Claim
-// calls waiting on the affected queues. It wakes them twice, because the first wake-up may arrive
-// just before the leases expire.
+// LeasesShortened is called after leases were ended early by renewing them for only a millisecond.
+// It records the renewals and wakes the Claim calls waiting on the affected queues. It wakes the
+// calls twice, because the first wake-up may arrive just before the leases expire.
 func (d *Dispatcher) LeasesShortened(items []storage.Renewal, res storage.RenewResult) {
 	queues := map[int64]time.Time{}
 	for i, r := range res.Items {

@@ -235,9 +235,9 @@ func (q *queue) all() []*waiter {
 	return out
 }
 
-// prepare selects the waiters for the next claim query, in arrival order, and builds its
-// parameters. A waiter with MaxPayloadBytes needs a query of its own, and two waiters with the same
-// claim id never share one.
+// prepare selects the waiters for the next claim query, in arrival order, and builds the query's
+// parameters. A waiter that sets MaxPayloadBytes needs a query of its own. Two waiters with the
+// same claim id never share a query.
 func (q *queue) prepare(cause Cause) *scan {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -297,9 +297,8 @@ func (q *queue) prepare(cause Cause) *scan {
 		}
 	}
 	if len(s.calls) == 0 && q.waiting.Len() > 0 {
-		// No waiter was selected for this scan, so it will not run. Request another scan for the
-		// remaining waiters. Otherwise the wake-up times cleared above would stay unset, because
-		// they are recomputed from a scan's result.
+		// This scan has no waiters and will not run. The scheduled scan times were cleared above,
+		// and only a scan's result restores them, so request another scan.
 		q.requestScan(CauseMore)
 	}
 	return s
@@ -315,9 +314,9 @@ func (q *queue) finishLate(w *waiter) {
 	q.finishEmpty(w, DeadlineTooShort)
 }
 
-// distribute sends the messages that scan s claimed to the waiting Claim calls. If a Claim call was
-// cancelled during the scan, no worker will receive its messages. distribute returns the results of
-// those calls, and its caller must pass each one to Unclaim.
+// distribute sends the messages that scan s claimed to the waiting Claim calls. It returns the
+// results of the calls that were cancelled during the scan. The caller must pass each of these
+// results to Dispatcher.Unclaim, because no worker will receive their messages.
 func (q *queue) distribute(s *scan, res storage.ClaimResult, err error) (cancelled []Result) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -477,11 +476,11 @@ func (q *queue) scheduleLimited(s *scan, res storage.ClaimResult, now time.Time)
 	q.empty = !q.scanWanted
 }
 
-// markScanned is called when scan s found nothing more to claim. It sets the scanned flag on the
-// waiters that arrived before s began, which allows them to return an empty result. Even waiters
-// that were not part of s get the flag, because they would have received nothing either. A waiter
-// with a claim id is the exception: it may be retrying a request that already claimed messages, so
-// markScanned requests another scan for it. q.mu must be held.
+// markScanned is called when scan s found nothing more to claim. It handles the waiters that
+// arrived before s began but were not part of it. They would have received nothing either, so
+// markScanned sets their scanned flag, which allows them to return an empty result. If such a
+// waiter has a claim id, markScanned requests another scan for it instead, because the waiter may
+// be retrying a request that already claimed messages. q.mu must be held.
 func (q *queue) markScanned(s *scan) {
 	again := false
 	for _, w := range q.all() {

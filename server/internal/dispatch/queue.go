@@ -276,10 +276,10 @@ func (q *queue) wakeSince(since time.Time) {
 	q.invalidate()
 }
 
-// overdueSince implements [Dispatcher.Overdue]. It moves the scan cursors back to the given ready
-// time and wakes the poller, but only if a cursor has passed that time. A paused queue's messages
-// stay unclaimed, so maintenance reports them on every run. Without the cursor check, each report
-// would cause a useless claim query.
+// overdueSince implements [Dispatcher.Overdue]. If a scan cursor has passed the given ready time,
+// overdueSince moves the cursors back to that time and wakes the poller. The condition avoids
+// useless claim queries on a paused queue, whose messages stay unclaimed and are therefore reported
+// as overdue by every maintenance run.
 func (q *queue) overdueSince(ready time.Time) {
 	q.mu.Lock()
 	defer q.mu.Unlock()

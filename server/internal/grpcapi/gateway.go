@@ -70,10 +70,12 @@ func (g *Gateway) register(desc *grpc.ServiceDesc, service any) error {
 // gatewayKey is the context key for the *Gateway of a call that did not arrive over gRPC.
 type gatewayKey struct{}
 
-// Begin returns the context for one request, and the request id. Pass the returned context to the
-// Gateway's other methods. The caller must cancel ctx after it has encoded the response. The
-// headers function returns the values of a request header. The state argument is nil if the
-// connection does not use TLS.
+// Begin returns the context and id of one request. Pass the returned context to the Gateway's other
+// methods. The headers function returns the values of a request header. The state argument is nil
+// if the connection does not use TLS.
+//
+// Cancel ctx once the response is encoded. Until then, a call that reads payloads counts toward the
+// limit on concurrent reads (see waitToRead).
 func (g *Gateway) Begin(ctx context.Context, client net.Addr, state *tls.ConnectionState, headers func(string) []string) (_ context.Context, id string) {
 	md := metadata.MD{}
 	for _, name := range []string{"authorization", "user-agent", "traceparent", "tracestate", requestIDHeader} {

@@ -81,10 +81,10 @@ func New(b *broker.Broker, cfg Config) (*Server, error) {
 	mapper := &errorMapper{log: cfg.Logger, newID: randomID}
 	params := keepalive.ServerParameters{Time: 30 * time.Second, Timeout: 10 * time.Second}
 	if age := cfg.MaxConnectionAge; age > 0 {
-		// gRPC sends GOAWAY at 80% of cfg.MaxConnectionAge, with 10% jitter. The broker asks
-		// workers to reopen their streams at 90% of cfg.MaxConnectionAge. Because that is after the
-		// GOAWAY, the new streams use a new connection. The grace period lets waiting claims finish
-		// (T5).
+		// Workers must reopen their streams after the GOAWAY, so that they use a new connection.
+		// gRPC sends GOAWAY at a random time between 72% and 88% of cfg.MaxConnectionAge, and the
+		// broker asks workers to reopen their streams at 90%. The grace period lets waiting claim
+		// requests finish (T5).
 		params.MaxConnectionAge = age * 8 / 10
 		params.MaxConnectionAgeGrace = age*2/10 + cfg.MaxWait + 5*time.Second
 	}

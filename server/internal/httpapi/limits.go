@@ -53,9 +53,9 @@ type conn struct {
 	net.Conn
 	opened time.Time
 	state  http.ConnState
-	// since determines which connection the limiter closes first: the eligible one with the earliest
-	// value. It initially equals opened. After authentication, the limiter resets it at every state
-	// change and at the start of every response larger than freeBytes.
+	// since orders connections for eviction: the earliest is closed first. It equals opened until a
+	// request is authenticated. After that, it is reset at every state change and at the start of
+	// every response larger than freeBytes.
 	since  time.Time
 	unsent int64
 }
@@ -200,9 +200,9 @@ func oldest(conns map[net.Conn]*conn, eligible func(*conn) bool) (found *conn) {
 	return found
 }
 
-// reserveItems waits until n more list items fit within the limit on the total for all concurrent
-// requests. Limiting the size of request bodies is not enough, because an empty item takes two or
-// three bytes in a body but hundreds in memory.
+// reserveItems waits until it can reserve n list items from a budget that all requests share.
+// Limiting the size of request bodies is not enough, because an empty item takes two or three bytes
+// in a body but hundreds in memory.
 func (l *limiter) reserveItems(ctx context.Context, n int) (release func(), err error) {
 	if n <= freeItems {
 		return func() {}, nil

@@ -107,12 +107,12 @@ func New(gateway *grpcapi.Gateway, cfg Config) *Server {
 // context carries the peer address and request id that the broker writes to the audit log.
 func (s *Server) MountConsole(h http.Handler) { s.console = h }
 
-// Authenticate verifies the Authorization header of r or, without that header, its client
-// certificate. The context of r must derive from that of a request passed to the console.
+// Authenticate verifies r's Authorization header or, if there is none, r's client certificate. The
+// request must be one that the console handler received, or have a context derived from such a
+// request. If authentication is disabled, the returned Caller has no principal.
 //
-// A rejected credential is recorded in the audit log. The error is then a *broker.Error with
-// ReasonUnauthenticated. Pass any error to Report. If authentication is disabled, the Caller has no
-// principal.
+// If the credential is rejected, Authenticate writes an audit record and returns a *broker.Error
+// with ReasonUnauthenticated. Use Report to convert this or any other error for the client.
 func (s *Server) Authenticate(r *http.Request) (broker.Caller, error) {
 	ctx, _ := s.begin(r.Context(), r) // read the headers again, because the console may have changed them
 	ctx, err := s.authenticate(ctx, "Console")

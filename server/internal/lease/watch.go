@@ -195,11 +195,12 @@ func (w *Watch) AfterSend(ms []storage.Claimed, dbNow, claimedAt time.Time, err 
 	}
 }
 
-// Room reports whether the stream may deliver another payload of need bytes. limit is the maximum
-// total payload size of the stream's unsettled deliveries, or zero for no maximum. The first result
-// is the number of bytes left under limit. If the stream has no unsettled payload bytes, even a
-// payload larger than limit may be delivered. After [Watch.KeepDeliveries], Room returns 0, false
-// while the watch holds too many claims.
+// Room returns the number of bytes left under limit, and reports whether the stream may deliver
+// another payload of need bytes. limit is the maximum total payload size of the stream's unsettled
+// deliveries, or zero for no maximum. If the stream has no unsettled payload bytes, even a payload
+// larger than limit may be delivered.
+//
+// If [Watch.KeepDeliveries] was called, Room returns 0, false while the watch has too many claims.
 func (w *Watch) Room(limit, need int64) (int64, bool) {
 	w.table.mu.Lock()
 	defer w.table.mu.Unlock()

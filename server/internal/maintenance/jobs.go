@@ -154,9 +154,9 @@ func (r *Runner) sweep(ctx context.Context, p storage.SweepParams) (next storage
 	return res.Next, err
 }
 
-// sweepKeys returns a function that scans all ordering keys, one batch per call. If a key's next
-// message is still blocked although its predecessor has finished, the function unblocks it (O9). It
-// also deletes unused keys.
+// sweepKeys returns a function that scans all ordering keys, one batch per call. The function
+// unblocks any message that is still blocked although its predecessor has finished (O9). It also
+// deletes unused keys.
 func (r *Runner) sweepKeys() pageFunc {
 	var cursor int64
 	return func(ctx context.Context) (bool, error) {

@@ -4,10 +4,10 @@ import (
 	"sync"
 )
 
-// KeyedQueues tracks which queues use ordering keys. When a claim request finds no message, the
-// broker may query whether an ordering key is blocking messages. It skips that query for queues
-// without ordering keys (W4). The periodic sweepKeys job discovers ordering keys created through
-// other replicas. The zero value is ready to use.
+// KeyedQueues tracks which queues use ordering keys, so that the broker can skip a query for the
+// other queues (W4). That query runs after a claim request finds no message, and checks whether an
+// ordering key is blocking messages. The periodic sweepKeys job adds the queues whose ordering keys
+// were created through other replicas. The zero value is ready to use.
 type KeyedQueues struct {
 	mu                sync.Mutex
 	current, previous map[int64]bool

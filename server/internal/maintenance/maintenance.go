@@ -159,9 +159,8 @@ type job struct {
 	step    step
 	// wake, if set, interrupts the pause between steps.
 	wake <-chan struct{}
-	// more, if set, points to a flag that is true if the last step left rows to process. The job
-	// then continues even on an idle replica, where it would otherwise wait for IdleStore's next
-	// poll.
+	// more, if set, points to a flag that reports whether the last step left rows to process. While
+	// the flag is true, the job keeps its normal schedule even if the replica is idle.
 	more *bool
 	// runWhenIdle keeps the job on its normal schedule while the replica is idle.
 	runWhenIdle bool

@@ -97,8 +97,8 @@ func requested(rows []storage.Report) bool {
 }
 
 // encode returns this replica's report as JSON, with the list of workers truncated to
-// maxReportBytes. It first orders the list so that the principals take turns, as do the queues of
-// each principal. A client with many worker ids therefore cannot crowd out other clients.
+// maxReportBytes. To keep a client with many worker ids from crowding out other clients, encode
+// first orders the list round-robin by principal and, within each principal, by queue.
 func (x *Exchange) encode() ([]byte, error) {
 	r := report{Replica: x.replica}
 	r.Workers, r.Incomplete = x.list("")

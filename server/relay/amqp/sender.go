@@ -96,9 +96,9 @@ func (s *sender) Address(d *relay.Delivery) (string, error) {
 	return r.String(), err
 }
 
-// publishing converts a delivery. It also returns an upper bound on the size of the header frame.
-// The caller must check that size, because the AMQP library does not, and an oversized frame breaks
-// the connection.
+// publishing converts d to an AMQP message. It also returns an upper bound on the size of the
+// message's header frame. The caller must check that size against the connection's limit, because
+// the AMQP library does not, and an oversized frame breaks the connection.
 func publishing(d *relay.Delivery) (_ *amqp091.Publishing, headerBytes int, _ error) {
 	if !isShortString(d.ContentType) {
 		return nil, 0, deadLetter(relay.CodeInvalidHeader, "the content type is longer than %d bytes or is not valid UTF-8", maxShortString)
@@ -164,10 +164,10 @@ func (s *sender) connect(dial link.Dialer) (*connection, error) {
 	return &connection{Connection: conn, slots: make(chan struct{}, max(1, conn.Config.ChannelMax-1))}, nil
 }
 
-// connection gives each publish in progress its own channel, because the broker reports two kinds
-// of failure without saying which message failed. When the broker returns an unroutable message, it
-// omits the delivery tag. An error such as a missing exchange closes the whole channel. On a shared
-// channel, neither could be attributed to the right publish.
+// connection gives each publish in progress its own channel, so that a failure can be attributed
+// to the right message. In two cases, the broker identifies only the channel:
+//   - A message is unroutable. The broker sends it back without its delivery tag.
+//   - A publish causes an error, such as a missing exchange. The broker closes the whole channel.
 type connection struct {
 	*amqp091.Connection
 

@@ -211,7 +211,7 @@ func (p *producer) produce(ctx context.Context, topic string, d *relay.Delivery)
 	for ctx.Err() == nil {
 		err := p.await(ctx, newRecord(topic, d))
 		// When the context of one record ends, the client also fails the records that are buffered
-		// behind it. Such an error may therefore belong to another send, so retry until ctx itself
+		// behind it. A context error may therefore come from another send, so retry until ctx itself
 		// ends.
 		if !isAny(err, context.Canceled, context.DeadlineExceeded) {
 			return err

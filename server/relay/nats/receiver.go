@@ -182,9 +182,8 @@ func (u *unacked) remove(n int) {
 	u.messages = slices.Delete(u.messages, 0, n)
 }
 
-// keepInProgress periodically tells the NATS server that the held messages are still being
-// processed, so that it does not redeliver them while the database is slow. It returns when ctx
-// ends.
+// keepInProgress prevents redelivery of the messages in u while the database is slow. Until ctx
+// ends, it periodically tells the NATS server that they are still being processed.
 func (u *unacked) keepInProgress(ctx context.Context, ackWait time.Duration) {
 	for retry.Sleep(ctx, max(ackWait/3, 10*time.Millisecond)) == nil {
 		for _, m := range u.list() {

@@ -23,11 +23,10 @@ const (
 	RequeueWindow = 1000
 )
 
-// MayRequeue reports whether a claim may requeue another batch of messages whose leases have
-// expired. Requeueing moves a message behind the ready messages of the same priority (C9). rounds
-// is the number of batches requeued so far, and requeued lists their messages. Limiting both keeps
-// the claim short. Once MayRequeue returns false, the claim leases messages without requeueing
-// them first.
+// MayRequeue reports whether a Claim call may requeue another batch of messages whose leases have
+// expired. Requeueing moves a message behind the ready messages of the same priority (C9). To keep
+// the call short, MayRequeue limits the number of batches (rounds) and of messages (requeued). Once
+// either limit is reached, the call leases such messages without requeueing them first.
 func MayRequeue(rounds int, requeued []int64) bool {
 	return rounds < 32 && len(requeued) < 2*RequeueWindow
 }

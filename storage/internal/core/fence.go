@@ -160,9 +160,9 @@ func (f *Fence) Settle(ctx context.Context, p storage.SettleParams) (storage.Set
 	return storage.SettleResult(c.out), nil
 }
 
-// settleGroups runs two concurrent transactions: one settles the items listed in unkeyed, which
-// have no ordering key, and the other those in keyed. If one commits and the other rolls back, it
-// returns nil and leaves the rolled-back items without a status.
+// settleGroups settles two groups of items in concurrent transactions: those without an ordering
+// key (unkeyed) and those with one (keyed). If one transaction commits and the other rolls back,
+// settleGroups returns nil and leaves the rolled-back items without a status.
 func (f *Fence) settleGroups(ctx context.Context, c *settleCall, unkeyed, keyed []int) error {
 	var errs [2]error
 	var wg sync.WaitGroup

@@ -70,11 +70,12 @@ func (f *Fence) WhenUnlocked(ctx context.Context, ref storage.Ref, try func() (d
 	return nil
 }
 
-// RetryLocked calls try every 20 to 100 ms while it fails with ErrLocked, for at most timeout. The
-// try function receives the remaining time, which is always positive.
+// RetryLocked waits for a lock without keeping a transaction open, so that the caller holds no
+// other locks while it waits. For example, an enqueue can wait for a locked idempotency key without
+// keeping its ordering keys locked (E6).
 //
-// RetryLocked lets a caller wait for a lock outside any transaction. For example, a transaction
-// that waited for a locked idempotency key would keep its ordering keys locked meanwhile (E6).
+// RetryLocked calls try every 20 to 100 ms while try fails with ErrLocked, for at most timeout. The
+// try function receives the remaining time, which is always positive.
 func RetryLocked(ctx context.Context, timeout time.Duration, try func(left time.Duration) error) error {
 	deadline := time.Now().Add(timeout) //nolint:forbidigo // Local timeout.
 	err := try(timeout)
@@ -92,13 +93,13 @@ func RetryLocked(ctx context.Context, timeout time.Duration, try func(left time.
 	return err
 }
 
-// RetryPromotion calls promote repeatedly, for up to about half a second, while promote returns
-// locked == true.
+// RetryPromotion tries to make a redriven message the head of its ordering key, that is, the only
+// message of the key that can be claimed (O7).
 //
-// Only one message of an ordering key, its head, can be claimed. The promote function makes a
-// redriven message the head if the current head is newer and has no lease (O7). It returns locked
-// == true if another transaction, such as a Claim, has locked a row that it must change. If promote
-// fails or the retries run out, the SweepKeys maintenance job corrects the head later.
+// The promote function replaces the current head if that head is newer and has no live lease. It
+// returns locked == true if another transaction, such as a Claim, has locked a row that promote
+// must change. RetryPromotion then retries for up to about half a second. If promote fails or the
+// retries run out, the SweepKeys maintenance job corrects the head later.
 func RetryPromotion(ctx context.Context, log *slog.Logger, promote func() (locked bool, err error)) {
 	for range (retry.Policy{Delay: 10 * time.Millisecond, MaxRetries: 50}).Retries(ctx) {
 		locked, err := promote()

@@ -36,9 +36,10 @@ func Decide(action storage.Action, a Attempt) (storage.Outcome, storage.DeadReas
 	}
 }
 
-// DecideRevoke returns the outcome of revoking a claim. The outcome is the same as for Release,
-// with one exception. If refund is false, a message that has no delivery attempts left is
-// dead-lettered instead of being requeued.
+// DecideRevoke returns the outcome of revoking a claim. If refund is true, the revoked attempt does
+// not count toward the attempt limit, and the outcome is the same as for Release. If refund is
+// false, the only difference is that a message with no attempts left is dead-lettered instead of
+// being requeued.
 func DecideRevoke(refund bool, a Attempt) (storage.Outcome, storage.DeadReason) {
 	if refund {
 		return Decide(storage.ActionRelease, a)

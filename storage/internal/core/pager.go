@@ -192,9 +192,9 @@ func (g Pager) unchanged(ctx context.Context, count int, next int64) (storage.Ba
 	return storage.BatchResult{Count: count, Next: next, Now: now}, err
 }
 
-// page returns up to limit messages with IDs greater than after that match the filter. If accept is
-// not nil, page omits the messages for which accept returns false. Except in a dry run, the result
-// is limited to the size of one transaction: g.TxRows messages and TxBytes bytes.
+// page returns up to limit messages that match the filter and whose IDs are greater than after. If
+// accept is not nil, page omits the messages for which accept returns false. Except in a dry run,
+// the result is limited to the size of one transaction: g.TxRows messages and TxBytes bytes.
 func (g Pager) page(
 	ctx context.Context, t Table, f storage.ListMessagesParams, after int64, limit int, dryRun bool, accept func(*storage.Message) bool,
 ) (Page, error) {

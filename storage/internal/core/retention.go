@@ -66,9 +66,9 @@ type retentionTask struct {
 }
 
 type retentionState struct {
-	// cursors maps a queue id to the timestamp at which its next batch starts. A restore or a clock
-	// change can add rows older than that timestamp. They are still deleted, because each search
-	// rebuilds the map.
+	// cursors maps a queue id to the timestamp at which the queue's next batch starts. A restore or
+	// a clock change can add rows older than that timestamp. Such rows are deleted after the next
+	// search, which resets each cursor to the queue's oldest expired row.
 	cursors    map[int64]time.Time
 	searchEnd  time.Time // local clock
 	searchTook time.Duration

@@ -24,9 +24,9 @@ type Database struct {
 	// Age is the format of an SQL expression for the age of a timestamp, in seconds. Its %s stands
 	// for the timestamp.
 	Age string
-	// Seconds is the format of an SQL expression that converts a duration to seconds. Its %s stands
-	// for the name of a column of the queue table, such as completed_retention. The format appends
-	// the unit suffix, such as "_us", if the backend's column names have one.
+	// Seconds is the format of an SQL expression that converts a duration column of the queue table
+	// to seconds, such as "(%s_us / 1000000)". Its %s stands for the column name without a unit
+	// suffix, such as completed_retention.
 	Seconds string
 	// CompletedFilter lets a query use the index completed_finish if that is a partial index. It is
 	// "AND" followed by the index's predicate, or empty if the index is not partial.

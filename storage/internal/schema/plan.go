@@ -44,9 +44,9 @@ func (s *Schema) Plan(ctx context.Context, q core.Query, state State) (Plan, err
 	table := s.Prefix + s.VersionTable
 	add := func(m migration) {
 		for _, statement := range m.statements {
-			// Skip objects that an interrupted upgrade has already created. The first migration
-			// skips nothing, because its tables may come from a restore that is still running.
-			// Skipping them would record a partly restored database as migrated.
+			// Skip objects that an interrupted upgrade has already created. Never skip a statement
+			// of the first migration: if its tables already exist, a restore may still be running,
+			// and the database must not be recorded as migrated.
 			if m.version <= 1 || !state.catalog[created(statement).String()] {
 				p.Statements = append(p.Statements, statement)
 			}

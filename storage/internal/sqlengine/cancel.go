@@ -49,8 +49,8 @@ func (s *Store) Cancel(ctx context.Context, p storage.CancelParams) (storage.Can
 }
 
 // cancel cancels an unclaimed message, or asks the worker holding a claimed message to stop (S14).
-// The caller must have locked the row. If a client transaction has already settled the message, out
-// is unchanged.
+// It records the outcome in out. It does nothing if a client transaction has already settled the
+// message. The caller must have locked the message's row.
 func (c *session) cancel(ctx context.Context, out *storage.CancelResult, keys lockedKeys) (txAction, error) {
 	ended, err := c.terminate(ctx, []storage.Ref{out.Ref}, true, keys)
 	if err != nil {

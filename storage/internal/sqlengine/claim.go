@@ -424,11 +424,12 @@ func (k *claimer) lock(ctx context.Context, q statement, into *[]candidate, list
 	return err
 }
 
-// moveDue moves messages whose delay has elapsed to the ready set, the index that claims scan. A
-// message that kept its old ready time could sort before the cursor at which claims start scanning,
-// and be missed. If cursors are in use, moveDue therefore raises the ready times to just before the
-// current time, one microsecond apart to preserve their order. If this claim's cursor is later
-// still, moveDue uses the cursor's time instead.
+// moveDue moves messages whose delay has elapsed to the ready set, the index that claims scan.
+//
+// If scan cursors are in use, claims would miss a message whose ready time is before a cursor.
+// moveDue then raises the ready times to just before the current time, one microsecond apart to
+// preserve their order. It never sets a ready time earlier than this claim's cursor for the
+// message's priority.
 func (k *claimer) moveDue(ctx context.Context, due []candidate) error {
 	if len(due) == 0 {
 		return nil

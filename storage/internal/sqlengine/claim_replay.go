@@ -41,9 +41,9 @@ type storedCall struct {
 }
 
 // replay answers the Claim requests whose claim ids were used before (C14) and reports whether it
-// changed any row. It locks their claim_call rows and flags them as replayed. The flag stops
-// Store.Unclaim, which undoes undelivered claims, from undoing claims that this response delivers.
-// If Store.Unclaim has already deleted a row, the request is treated as new.
+// changed any row. It locks the requests' claim_call rows and flags them as replayed, so that
+// Store.Unclaim cannot undo the claims that this response delivers. If Store.Unclaim has already
+// deleted a request's row, the request is treated as new.
 func (k *claimer) replay(ctx context.Context) (wrote bool, err error) {
 	if !k.hasReplay {
 		return false, nil

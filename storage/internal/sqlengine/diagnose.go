@@ -57,9 +57,9 @@ func (s claimDriver) ClaimFacts(ctx context.Context, claims []storage.HeldClaim,
 }
 
 // diagnosis collects the stored state of claims from the diagnose_* queries. The first column of
-// each row is an index into claims. A claim's Ref encodes both the message id and whether the
-// message has an ordering key. The queries compare the id, but the ordering key flag is compared in
-// Go.
+// each result row is an index into claims. A claim's Ref encodes both the message id and whether
+// the message has an ordering key. The queries match only the id, so readLive and readFinished
+// ignore a row that disagrees with the Ref about having an ordering key.
 type diagnosis struct {
 	claims []storage.HeldClaim
 	facts  []core.Facts

@@ -34,10 +34,11 @@
 //
 // # Locks
 //
-// Transactions lock ordering keys, then idempotency keys (both by queue and name), then messages by
-// id, using a separate statement for each kind (D12). A transaction that has locked a message never
-// waits for a key, and a claim locks no keys. Batch operations skip locked message rows. A claim's
-// token and lease are checked by a statement that runs after the message is locked (S13).
+// Transactions lock ordering keys, then idempotency keys, then messages, using a separate statement
+// for each kind (D12). Keys are locked in order of queue and name, and messages in order of id. A
+// transaction that has locked a message never waits for a key, and [Store.Claim] locks no keys.
+// Batch operations skip locked message rows. A claim's token and lease are checked by a statement
+// that runs after the message is locked (S13).
 //
 // # Reads
 //

@@ -198,9 +198,8 @@ func (b *batch) buildRows(ctx context.Context, keys map[core.Key]int64) ([]Messa
 		if m.Delay > 0 {
 			at = b.now.Add(ceilDuration(m.Delay))
 		}
-		// Compare with CreateTime as well, in case the clock was set back after a client
-		// transaction enqueued the message. A message that was ready at that time must not become
-		// delayed.
+		// A message that was ready when a client transaction enqueued it must not become delayed,
+		// even if the clock has since been set back. Therefore compare with CreateTime as well.
 		if at.After(b.now) && at.After(row.CreateTime) {
 			row.ReadyTime, row.Stage = at, stageDelayed
 		}

@@ -39,8 +39,8 @@ func (r incoming) unkeyed() bool { return r.orderingKey == "" && !r.idempotent }
 
 // Ingest implements storage.ClientTx. It scans the incoming table, without locking, for messages
 // that client transactions have enqueued. It then moves them to the message table in small
-// transactions. Rows with an ordering or idempotency key go in separate transactions, so that a
-// locked key cannot delay the other rows.
+// transactions. Rows without an ordering or idempotency key are batched separately from the rest,
+// so that a locked key cannot delay them.
 func (s *Store) Ingest(ctx context.Context, p storage.IngestParams) (storage.IngestResult, error) {
 	var (
 		out  storage.IngestResult
@@ -90,9 +90,9 @@ func (s *Store) Ingest(ctx context.Context, p storage.IngestParams) (storage.Ing
 	return out, err
 }
 
-// ingestOrSplit ingests a batch. If it fails with an error that a single row could have caused,
-// such as a row lock timeout, it retries each half of the batch separately. One row therefore
-// cannot hold up the others. A row whose queue does not exist is rejected.
+// ingestOrSplit ingests a batch without letting one row hold up the others. If the batch fails with
+// an error that a single row could have caused, such as a row lock timeout, ingestOrSplit retries
+// each half separately. It rejects any row whose queue does not exist.
 func (s *Store) ingestOrSplit(ctx context.Context, first int64, batch []incoming, out *storage.IngestResult) error {
 	err := s.ingestBatch(ctx, first, batch, out)
 	switch {

@@ -143,10 +143,10 @@ func listSources(p storage.ListMessagesParams) []listSource {
 	return all
 }
 
-// ListMessages implements storage.Inspector. It reads the messages in p.Refs, if any, by id.
-// Without p.Refs, it scans each table by descending id, one range at a time. If the queue has few
-// rows in a table, it finds them through an index on the queue id instead, except for dead letters.
-// Results are sorted by position, which never changes, so pagination is stable.
+// ListMessages implements storage.Inspector. If p.Refs is not empty, it reads those messages by id.
+// Otherwise it scans each table in descending id order, one range at a time. An index lookup by
+// queue id replaces the scan if the queue has few rows in the table. Dead letters have no such
+// lookup. Results are sorted by position, which never changes, so pagination is stable.
 func (s *Store) ListMessages(ctx context.Context, p storage.ListMessagesParams) (storage.ListMessagesResult, error) {
 	if len(p.Attributes) > 0 {
 		return core.ListByAttributes(ctx, s, p)

@@ -166,8 +166,8 @@ func (c *session) lockSorted(ctx context.Context, found map[int64]core.Key, poli
 }
 
 // ensureKeys stores the id of each named ordering key in the ids map, creating keys that do not
-// exist. If another transaction creates the same key concurrently, it returns errConflict to retry
-// this transaction.
+// exist. If another transaction creates the same key concurrently, ensureKeys returns errConflict
+// so that this transaction is retried.
 func (c *session) ensureKeys(ctx context.Context, names []core.Key, ids map[core.Key]int64) error {
 	if len(names) == 0 {
 		return nil

@@ -153,9 +153,9 @@ func (l *allowance) countLeases(ctx context.Context, fill bool) (leased int, err
 		return 0, err
 	}
 	if len(expired) > 0 {
-		// A lease may only appear expired: an uncommitted transaction may have renewed it or
-		// settled the message. That transaction would hold the message's row lock, so treat the
-		// lease as expired only if the row can be locked now.
+		// A lease that appears expired may still count toward the limit, because an uncommitted
+		// transaction may have renewed it or settled the message. Such a transaction holds the
+		// message's row lock, so treat the lease as expired only if the row can be locked now.
 		slices.Sort(expired)
 		ended, err := l.c.queryIDSet(ctx, qLimitExpired, l.c.ids(expired))
 		if err != nil {

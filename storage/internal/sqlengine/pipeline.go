@@ -53,9 +53,10 @@ func clockStep(now *time.Time) step {
 	})
 }
 
-// maxPipelineBytes limits the total argument size of a pipeline. The steps of a larger pipeline are
-// sent one at a time. If a driver finds the arguments too large to interpolate into the SQL text,
-// it falls back to a prepared statement, which cannot contain multiple statements.
+// maxPipelineBytes limits the total argument size of a pipeline sent in one round trip. The steps
+// of a larger pipeline are sent one at a time. Sending them together could fail: a driver uses a
+// prepared statement if the arguments are too large to interpolate into the SQL text, and a
+// prepared statement cannot contain multiple statements.
 const maxPipelineBytes = 4 << 20
 
 // pipeline runs steps in order, in one round trip unless the store was created by NewWithRunner or

@@ -44,9 +44,11 @@ func (k keyState) stale() bool { return k.blockedBy.Valid && !k.blocked }
 func (k keyState) idle() bool { return !k.head.Valid && !k.parked.Valid && !k.blocked }
 
 // needsPromotion reports whether the ordering key's oldest waiting message (k.parked) should become
-// its head, the only message of the key that can be claimed. That is the case if the key has no
-// head, or if the head was enqueued after k.parked (O5, O7). If the key has no head and a dead
-// letter blocks it, k.parked must also have been enqueued before the dead letter.
+// its head, the only message of the key that can be claimed. It should in these cases (O5, O7):
+//
+//   - The key has a head, and k.parked was enqueued before that head.
+//   - The key has no head and is not blocked by a dead letter.
+//   - The key has no head, and k.parked was enqueued before the dead letter that blocks the key.
 func (k keyState) needsPromotion() bool {
 	switch {
 	case !k.parked.Valid:

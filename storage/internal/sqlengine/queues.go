@@ -190,9 +190,9 @@ func (s *Store) SetPaused(ctx context.Context, name string, paused bool) (storag
 	})
 }
 
-// changeQueue locks a queue's row and calls fn, which reports whether it changed anything. It locks
-// the queue's claim_limit row first. Claims hold that lock while they read and apply the queue's
-// limits, so the limits cannot change during a claim.
+// changeQueue locks a queue's claim_limit row, then the queue's own row, and calls fn, which
+// reports whether it changed anything. A claim also locks the claim_limit row while it reads and
+// applies the queue's limits, so the limits cannot change during a claim.
 func (s *Store) changeQueue(ctx context.Context, op, name string, fn func(c *session, q storage.Queue) (bool, error)) (storage.Queue, error) {
 	var q storage.Queue
 	err := s.write(ctx, op, func(c *session) (txAction, error) {

@@ -22,9 +22,9 @@ func (c *session) exec(ctx context.Context, q statement, args ...Arg) (int64, er
 	return c.conn.Exec(ctx, string(q), args)
 }
 
-// each calls fn for every row. fn must not run statements, because the connection is busy. fn can
-// stop the iteration only by returning an error. This is deliberate: closing unread rows cancels
-// the statement, which can abort the transaction on SQL Server.
+// each calls fn for every row. fn must not run statements, because the connection is busy. fn cannot
+// stop the iteration early without returning an error. Stopping early cancels the statement, which
+// can abort the transaction on SQL Server, so the caller must treat it as a failure.
 func (c *session) each(ctx context.Context, q statement, args []Arg, fn func(rows Row) error) error {
 	return c.conn.Query(ctx, string(q), args, fn)
 }

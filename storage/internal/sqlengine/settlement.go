@@ -40,10 +40,11 @@ type decision struct {
 	available time.Time // next ready time after a retry or release
 }
 
-// settle applies the settlements at the given indexes. The caller must have locked their ordering
-// keys. It stores a result for each item that it applied or whose lease had expired. An item gets
-// no result if another transaction has locked its row, its token does not match, or an earlier item
-// settled the same message.
+// settle applies the items at the given indexes. The caller must have locked their ordering keys.
+//
+// settle stores a result in out for each item that was applied or whose lease had expired. An item
+// gets no result if another transaction has locked its row, its token does not match, or an earlier
+// item settled the same message.
 func (c *session) settle(
 	ctx context.Context, items []storage.Settlement, indexes []int, keys lockedKeys, out *storage.SettleResult,
 ) (txAction, error) {

@@ -48,8 +48,9 @@ type sweepCandidate struct {
 }
 
 // Sweep implements storage.Maintenance. It scans, without locking, for messages that can never be
-// claimed again, and rechecks each one under its row lock. Messages with ordering keys use separate
-// transactions that lock those keys first (D12). Sweep skips locked rows and keys. Batches that
+// claimed again. It then locks and rechecks them in batches, and moves those that still qualify to
+// the dead table. Messages with ordering keys go in separate batches, which lock the keys before
+// the messages (D12). Sweep skips rows and keys that another transaction has locked. Batches that
 // committed before an error remain in effect.
 func (s *Store) Sweep(ctx context.Context, p storage.SweepParams) (storage.SweepResult, error) {
 	var (

@@ -55,11 +55,12 @@ func (c *session) execExpect(ctx context.Context, q statement, rows int, args ..
 	return err
 }
 
-// terminate moves the listed messages to the dead table if they can never be claimed again (C18,
-// E7, S14), or regardless of that if cancel is set. It skips messages that have a live lease or
-// that another transaction has locked. It also skips a message with an ordering key unless the
-// caller has locked that key and listed it in keys. Afterwards, the caller must call promote to
-// choose the next message of each locked key.
+// terminate moves the listed messages to the dead table. If cancel is set, it marks them cancelled.
+// Otherwise it moves only those that can never be claimed again (C18, E7, S14).
+//
+// In both cases, terminate skips a message that has a live lease, is locked by another transaction,
+// or has an ordering key that is not in keys. The caller must hold the locks on keys, and
+// must call promote afterwards to choose each key's next message.
 func (c *session) terminate(ctx context.Context, refs []storage.Ref, cancel bool, keys lockedKeys) ([]storage.SweptMessage, error) {
 	if len(refs) == 0 {
 		return nil, nil

@@ -4,12 +4,12 @@
 // and the .sql extension. Comment lines are removed first. A file can use:
 //
 //	{{claimable}}                the fragment in queries/parts/claimable.sql
-//	{{append_attempt "2" ...}}   a fragment with arguments, which it reads as {{index . 0}} and so on
+//	{{append_attempt "2" ...}}   a fragment with arguments; it reads the first as {{index . 0}}
 //	{{now}}                      a variable passed to [Load]
-//	{{content_columns}}          the column list [column.Content]
-//	{{copied_columns "m"}}       the column list [column.Copied]; both take an optional table alias
+//	{{content_columns}}          the column list [column.Content]; takes an optional table alias
+//	{{copied_columns "m"}}       the column list [column.Copied], here with the table alias m
 //	{{copied_columns "m" "x"}}   the same list, with the expression x in place of m.metadata
-//	{{template "renew" "wait"}}  a variant of renew.sql, which tests {{if eq . "wait"}}
+//	{{template "renew" "wait"}}  renew.sql, including its {{if eq . "wait"}} sections
 //
 // Templates only assemble static text. Values are always bound as parameters.
 package sqlfile

@@ -56,17 +56,17 @@ func newMongoDB(t testing.TB, o Options, program string) *MongoDB {
 	return m
 }
 
-// bypassFaketime is the C source of a preloaded library that prevents two deadlocks when MongoDB
-// runs under libfaketime.
+// bypassFaketime is the C source of a preloaded shim that prevents two deadlocks when MongoDB runs
+// under libfaketime.
 //
 // The first occurs at startup. MongoDB's allocator calls time functions while it initializes, and
-// libfaketime calls back into the allocator on first use. The preloaded library therefore sends
-// nanosleep, poll and clock_gettime directly to the kernel. After the library's constructor has
-// run, the library forwards reads of the wall clock to libfaketime.
+// libfaketime calls back into the allocator on first use. The shim therefore sends nanosleep, poll
+// and clock_gettime directly to the kernel. Only wall-clock reads go to libfaketime, and only after
+// the shim's constructor has run.
 //
-// The second can occur later. libfaketime's read_config_file allocates memory while it holds a
-// lock, and the allocator reads the wall clock whenever it samples an allocation. While a thread
-// is in read_config_file, the library therefore sends that thread's clock reads to the kernel.
+// The second can occur later. libfaketime's read_config_file allocates memory while it holds a lock.
+// If the allocator samples that allocation, it reads the wall clock, which needs the same lock. The
+// shim therefore sends clock reads made within read_config_file to the kernel.
 const bypassFaketime = `#define _GNU_SOURCE
 #include <dlfcn.h>
 #include <poll.h>

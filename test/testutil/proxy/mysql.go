@@ -87,9 +87,10 @@ func (m *mysql) observe(response []byte) {
 	m.preparing, m.prepareResponse = "", nil
 }
 
-// responseComplete reports whether the server has executed the query. If another statement follows
-// a write in the same query, the server answers the write with an OK packet that announces more
-// results. responseComplete skips those packets and returns true once any other packet is complete.
+// responseComplete takes the next bytes of the response and reports whether the server has executed
+// the query. In a multi-statement query, the server may first send OK packets that announce more
+// results. responseComplete skips those and returns true once it has a whole packet of any other
+// kind.
 func (m *mysql) responseComplete(response []byte) bool {
 	m.tail = append(m.tail, response...)
 	for {

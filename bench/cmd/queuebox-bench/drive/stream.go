@@ -82,8 +82,9 @@ func (l *streams) burn(ctx context.Context, n int, begin func(), m *Meter) error
 }
 
 // work completes the messages delivered on one stream. It calls begin before it handles each group
-// of n deliveries, and done when the server acknowledges their completion. Responses are received
-// in a separate goroutine, because begin may block until done is called.
+// of n deliveries, and done when the server acknowledges their completion. The begin callback may
+// block until done is called for an earlier group. A separate goroutine therefore receives the
+// responses and calls done.
 func (l *streams) work(ctx context.Context, i int, m *Meter, begin func(n int) error, done func(n int)) error {
 	group, ctx := errgroup.WithContext(ctx) // a failure of either goroutine cancels the stream
 	stream, err := l.start(ctx, i, streamCredit)

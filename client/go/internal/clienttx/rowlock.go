@@ -47,10 +47,10 @@ type Worker struct {
 	aborted abortedAttempts
 }
 
-// attemptKey identifies a delivery attempt in abortedAttempts. A rollback restores the message's
-// attempt count, so the same attempt number can recur even after the message is dead-lettered and
-// redriven. Failures from before a redrive must be ignored. The key therefore includes availableMs,
-// the time at which the message became claimable, because a redrive changes that time.
+// attemptKey identifies a delivery attempt in abortedAttempts. The key includes availableMs, the
+// time at which the message became claimable, so that the worker ignores failures from before a
+// redrive. A redrive changes that time. The attempt number alone can be the same before and after a
+// redrive, because a transaction that rolls back does not advance the message's attempt count.
 type attemptKey struct {
 	id          string
 	attempt     int32
@@ -95,10 +95,11 @@ func (w *Worker) prepare(ctx context.Context) (err error) {
 	return err
 }
 
-// check verifies that the worker can run. The statement argument is the SQL with which the worker
-// takes its lock; it is empty if the server does not support that lock on this database. The
-// connection pool must also be larger than Concurrency. Each running handler holds one connection,
-// so without a spare connection, handlers that need a second one could wait forever (CF7).
+// check returns an error if the worker cannot run, for either of two reasons:
+//   - statement, the SQL that takes the worker's lock, is empty. This means that the server does
+//     not support that lock on this database.
+//   - The connection pool is no larger than Concurrency. Each running handler holds one connection,
+//     so handlers that need a second one could wait forever (CF7).
 func (w *Worker) check(statement string) error {
 	if statement == "" {
 		return fmt.Errorf("%w: the QueueBox server does not support this kind of worker on %s; use queuebox.Worker",
