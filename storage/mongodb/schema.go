@@ -122,9 +122,10 @@ func (s *Store) Ready(ctx context.Context) error {
 	return state.err()
 }
 
-// migrationCommands returns the commands that create the collection and indexes that state shows to
-// be missing. They do not insert the document that holds the schema version. A "shardCollection"
-// command must run in the admin database.
+// migrationCommands returns the commands that create the missing parts of the schema: the
+// collection and its indexes. For a new collection on a sharded cluster, the result includes a
+// "shardCollection" command, which the caller must run in the admin database. The caller must also
+// insert the schema version document if there is none.
 func (s *Store) migrationCommands(state schemaState) (commands []bson.D) {
 	if state.version == 0 {
 		// The "simple" collation compares names and keys byte by byte (E11).

@@ -37,9 +37,10 @@ func (s *Store) sweepKeysAt(ctx context.Context, p storage.SweepKeysParams, now 
 	var out storage.SweepKeysResult
 	limit := int64(max(p.Limit, 1))
 	since := s.keyUse.since(now, p.IdleFor)
+	// SweepKeys skips index ranges that were empty in an earlier scan (see [emptyRanges]), but a key
+	// can appear in such a range later. At the start of each pass over the keys, spend about
+	// recheckBudget scanning those ranges again.
 	for spent := time.Duration(0); p.After == 0 && spent < recheckBudget; {
-		// When starting from the first ordering key, rescan some of the index ranges that sweeps
-		// skip as empty.
 		chunk, ok := s.emptyKeys.nextRecheck(now)
 		if !ok {
 			break
