@@ -150,8 +150,8 @@ func New(cfg Config, opts ...grpc.ServerOption) (*Server, error) {
 	return s, nil
 }
 
-// Broker returns the broker, which is usable until Run or Serve returns. The Server manages its
-// lifecycle; do not call its Run method.
+// Broker returns the broker, which is usable until Run or Serve returns. The Server starts and
+// stops the broker, so do not call [broker.Broker.Run].
 func (s *Server) Broker() *broker.Broker { return s.broker }
 
 // Relay returns the component that runs the sources, routers, destinations and schedules in

@@ -303,8 +303,8 @@ const (
 	ItemLost
 	// ItemNotFound means that the message does not exist (S8).
 	ItemNotFound
-	// ItemUnknown means that the wait for the row lock timed out, or that this item's part of a
-	// batch failed while another part succeeded. The item was not applied and can be retried.
+	// ItemUnknown means that the wait for the row lock timed out, or that an error occurred after
+	// other items in the batch had succeeded. This item was not applied and can be retried.
 	ItemUnknown
 	// ItemKeyReused means that a message in [Settlement.FollowUps] has the idempotency key of an
 	// existing message with different content. The item was not applied and the claim is still held

@@ -201,7 +201,7 @@ type Capabilities struct {
 	// database.
 	RowLocks bool
 	// OddKeyed reports that a message's [Ref.Position] is odd if and only if the message has an
-	// ordering key. Callers use this to batch messages with and without ordering keys separately.
+	// ordering key. Callers use this to put such messages in separate batches from other messages.
 	OddKeyed bool
 	// BatchPerQueue reports that queues may be stored on different machines. Callers should not
 	// batch unrelated requests for different queues, because the batch would then depend on all of

@@ -123,8 +123,8 @@ func (s *stream) receive(context.Context) error {
 	}
 }
 
-// settle sends the pending completions and requests one new message for each. When the number of
-// unacknowledged requests reaches Load.Frames, it waits and lets completions accumulate.
+// settle sends pending completions in batches and asks for one new message per completion. While
+// Load.Frames batches are unacknowledged, settle waits and lets completions accumulate.
 func (s *stream) settle(ctx context.Context) error {
 	sequence := int64(0)
 	for {

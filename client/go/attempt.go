@@ -26,7 +26,7 @@ func (r *run) attempt(ctx context.Context, h *Handle, timer *reusableTimer) {
 		ctx, end = tracer.StartProcess(ctx, h.Message())
 		defer func() { end(d.err) }()
 		// Derive settleCtx from ctx, so that the settlement's span is a child of the handler's
-		// span. Cancel it only when r.settleCtx is cancelled, not when the handler's context is.
+		// span. Propagate cancellation from r.settleCtx only, not from the handler's context.
 		var cancel context.CancelCauseFunc
 		settleCtx, cancel = context.WithCancelCause(context.WithoutCancel(ctx))
 		defer cancel(nil)

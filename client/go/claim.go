@@ -10,8 +10,8 @@ import (
 )
 
 const (
-	// WaitForever in ClaimOptions.Wait makes Claim block until a message arrives or its context
-	// is done.
+	// WaitForever is a value for ClaimOptions.Wait. It makes Claim block until a message arrives or
+	// the caller's context is done.
 	WaitForever time.Duration = -1
 
 	// maxPollWait is the longest time that one RPC asks the server to wait for a message. It equals

@@ -53,8 +53,8 @@ var (
 	ErrUnauthenticated = errors.New("queuebox: unauthenticated")
 	// ErrPermissionDenied means that the caller lacks the required role on the queue.
 	ErrPermissionDenied = errors.New("queuebox: permission denied")
-	// ErrUnavailable means that the server or its database is unreachable. For an enqueue or a
-	// cancellation, Error.MaybeApplied reports whether it may have taken effect.
+	// ErrUnavailable means that the server or its database is unreachable. Error.MaybeApplied
+	// reports whether a failed enqueue or cancellation may have taken effect.
 	ErrUnavailable = errors.New("queuebox: unavailable")
 
 	// ErrAlreadySettled is returned when a [Handle] is settled a second time (K5). To settle a handle

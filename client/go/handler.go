@@ -47,7 +47,7 @@ func RetryAfter(err error, delay time.Duration) error {
 }
 
 // Reject wraps a handler's error so that the message is dead-lettered instead of retried.
-// reasonCode is a short code for filtering. It is truncated to 255 bytes.
+// reasonCode is a short code for filtering dead letters. It is truncated to 255 bytes.
 func Reject(reasonCode string, err error) error {
 	if err == nil {
 		err = errors.New("rejected")

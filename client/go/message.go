@@ -48,8 +48,8 @@ type Message struct {
 	LastError string
 }
 
-// LastAttempt reports whether this is the final attempt, so that a retry would dead-letter the
-// message (S4).
+// LastAttempt reports whether this is the final attempt. If it is, Handle.Retry dead-letters the
+// message instead of scheduling a redelivery (S4).
 func (m *Message) LastAttempt() bool {
 	return m.MaxAttempts > 0 && m.Attempt >= m.MaxAttempts
 }

@@ -169,7 +169,7 @@ func (s *settings) dialOptions(target string) ([]grpc.DialOption, error) {
 }
 
 // HTTP/2 flow-control window sizes. Static windows avoid the PING frames that gRPC sends to
-// estimate bandwidth. WithDialOptions can override them.
+// estimate bandwidth. WithDialOptions can override these sizes.
 const (
 	streamWindow = 1 << 20
 	connWindow   = 4 << 20

@@ -46,8 +46,8 @@ type Item[T any] struct {
 	Options []EnqueueOption
 }
 
-// EnqueueBatch atomically adds up to 1000 messages and returns the results in input order. See
-// [Client.EnqueueBatch] for retries.
+// EnqueueBatch atomically adds up to 1000 messages and returns one [Enqueued] per item, in input
+// order. See [Client.EnqueueBatch] for retries.
 func (q *Queue[T, R]) EnqueueBatch(ctx context.Context, items []Item[T]) ([]Enqueued, error) {
 	ms := make([]NewMessage, len(items))
 	for i, item := range items {

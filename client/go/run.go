@@ -102,8 +102,8 @@ func newRun(w *Worker, config WorkerConfig, handler Handler) *run {
 func (r *run) consume(ctx context.Context, stopWorker func()) error {
 	r.logger.InfoContext(ctx, "worker started", "worker_id", r.config.WorkerID, "concurrency", r.config.Concurrency)
 	defer close(r.quit)
-	// Ignore the cancellation of ctx here, because handlers and settlements may continue for up to
-	// StopTimeout after it.
+	// Handlers and settlements may continue for up to StopTimeout after ctx is cancelled, so their
+	// contexts must not inherit the cancellation.
 	detached := context.WithoutCancel(ctx)
 	r.settleCtx, r.cancelSettleCtx = context.WithCancelCause(detached)
 	defer r.cancelSettleCtx(ErrStopped)

@@ -264,8 +264,8 @@ func (l *settleLane) failExpired(at time.Time) {
 	})
 }
 
-// checkStall keeps a slow RPC from blocking the queued settlements. If they have waited for
-// settleStall since l.waitingSince, it starts an extra RPC, up to maxExtraCalls at a time.
+// checkStall keeps a slow RPC from blocking the queued settlements. If settleStall has elapsed
+// since l.waitingSince, checkStall starts an extra RPC, up to maxExtraCalls at a time.
 func (l *settleLane) checkStall() {
 	l.mu.Lock()
 	at := now()

@@ -23,8 +23,9 @@ const (
 	requestAllowance = 16 << 20
 )
 
-// violation is an invalid field that the client found without asking the server. The check
-// functions return nil for a valid value, so cmp.Or selects the first violation.
+// violation is an invalid field that the client found without asking the server. Functions such as
+// checkName return nil for a valid value, so callers can combine several checks with cmp.Or to get
+// the first violation.
 type violation struct {
 	reason             Reason
 	field, description string

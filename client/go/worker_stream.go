@@ -308,8 +308,9 @@ func (s *session) grant() *queueboxv1.WorkRequest {
 // closeTimeout returns how long the worker waits for messages in transit after it stops claiming.
 func (r *run) closeTimeout() time.Duration { return min(r.config.StopTimeout/20, 10*time.Second) }
 
-// halfClose closes the sending side of the stream. It then waits up to closeTimeout for the server
-// to send the messages that it has already claimed and end the stream.
+// halfClose closes the sending side of the stream. The server then sends any messages that it has
+// already claimed for the worker, and ends the stream. halfClose cancels the stream if the server
+// takes longer than closeTimeout.
 func (s *session) halfClose(lifetime context.Context, cancel context.CancelCauseFunc) {
 	if s.stream.CloseSend() != nil {
 		return
@@ -401,8 +402,8 @@ func notify(c chan struct{}) {
 	}
 }
 
-// applyRevocation passes the server's report of a lost claim or a cancellation request to the
-// matching handle, if any (T6).
+// applyRevocation passes v to the matching handle, if any. The server sends a Revocation when a
+// claim is lost or when cancellation of its message is requested (T6).
 func (r *run) applyRevocation(v *queueboxv1.Revocation) {
 	r.mu.Lock()
 	var found *Handle

@@ -14,8 +14,8 @@ import (
 	"github.com/queuebox/queuebox/storage/backends"
 )
 
-// explainStorage adds a remedy to a storage error and masks the password if the driver quoted the
-// URL. schemaHint is the remedy for a schema mismatch, which depends on the command.
+// explainStorage adds a remedy to a storage error and masks the URL's password in the error text.
+// The remedy for a schema mismatch differs by command, so the caller supplies it as schemaHint.
 func explainStorage(url, schemaHint string, err error) error {
 	if errors.Is(err, backends.ErrURL) {
 		return err // the error already says what to do and contains no password

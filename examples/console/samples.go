@@ -33,8 +33,8 @@ type sample struct {
 	message func(n int) item
 	sent    int
 
-	// workers lists worker ids. If workerQueue is set, the workers consume that queue instead of
-	// this one, which simulates a misspelled queue name.
+	// workers holds the IDs of this queue's workers. To simulate a misspelled queue name, set
+	// workerQueue. The workers then claim messages from that queue instead.
 	workers     []string
 	workerQueue string
 	handle      handler

@@ -109,8 +109,8 @@ func (o *Options) Check() error {
 	return nil
 }
 
-// checkSecurity rejects an incomplete combination of security options. It also rejects a
-// non-loopback API address without encryption and authentication, unless --insecure is set (A1).
+// checkSecurity rejects an incomplete combination of security options. It also requires both
+// encryption and authentication on a non-loopback API address, unless --insecure is set (A1).
 func (o *Options) checkSecurity() error {
 	set := map[string]bool{
 		"tls-cert": o.TLSCert != "", "tls-key": o.TLSKey != "", "tls-client-ca": o.TLSClientCA != "",

@@ -69,7 +69,7 @@ func (t *tuner) set() {
 }
 
 // percentFor returns the GC percentage that lets the live heap grow by headroom bytes before the
-// next collection, clamped between minPercent and maxPercent.
+// next collection. The result is clamped between minPercent and maxPercent.
 func percentFor(live, headroom uint64) int {
 	return int(min(max(headroom*100/max(live, 1), minPercent), maxPercent))
 }

@@ -76,8 +76,9 @@ func CreateToken(path, principal string, grants []auth.Grant, expires time.Time)
 	return secret, nil
 }
 
-// RevokeTokens removes tokens from the auth file and returns them. The target is a token's id or
-// secret, or a principal's name to remove all its tokens. It is an error if no token matches.
+// RevokeTokens removes the tokens that match target from the auth file and returns them. The target
+// is a token's id, a token's secret or a principal's name. A name matches all of that principal's
+// tokens. It is an error if no token matches.
 func RevokeTokens(path, target string) ([]Token, error) {
 	if _, err := os.Stat(path); err != nil {
 		return nil, fmt.Errorf("auth file: %w", err)

@@ -50,8 +50,8 @@ const (
 	actReplay
 )
 
-// rules gives each action's name in errors and audit records, and the roles that permit it (A5).
-// Any one of the roles is sufficient. The table is never modified.
+// rules lists each action's name and the roles that permit the action (A5). Any one of the roles is
+// sufficient. The name appears in errors and audit records. The table is never modified.
 var rules = [...]struct {
 	name  string
 	roles []auth.Role
@@ -254,8 +254,8 @@ func scopeClaimID(p *auth.Principal, id storage.ClaimID) storage.ClaimID {
 	return storage.ClaimID(sum[:len(id)])
 }
 
-// readAction returns the action to authorize for a request that reads messages. It is
-// actReadPayloads if the request includes payloads, and otherwise the given action.
+// readAction returns the action to authorize for a request that reads messages. The result is
+// actReadPayloads if the request asks for payloads, and otherwise the given action.
 func readAction(a action, withPayload bool) action {
 	if withPayload {
 		return actReadPayloads

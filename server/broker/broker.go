@@ -220,7 +220,7 @@ func (b *Broker) Run(ctx context.Context) {
 // prune discards the metrics and size estimates of queues that no longer exist. Another replica may
 // have deleted them, or a restore may have removed them.
 func (b *Broker) prune(ctx context.Context) error {
-	// Note which queues this replica tracks before querying the database. A queue that is created
+	// List this replica's tracked queues before querying the database. A queue that is created
 	// during the query could otherwise be mistaken for a deleted one.
 	names, unused := b.env.metrics.queueNames(), b.Producer.capacity.queueIDs()
 	if len(names)+len(unused) == 0 {

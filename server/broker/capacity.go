@@ -11,8 +11,7 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// depthTTL is the minimum time for which the message count of a queue is cached to enforce its
-// max_messages limit.
+// depthTTL is the minimum time for which the max_messages check caches a queue's message count.
 const depthTTL = 3 * time.Second
 
 // capacity enforces each queue's max_messages limit on unfinished messages (L3). It estimates a

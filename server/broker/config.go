@@ -49,8 +49,8 @@ type Config struct {
 	CreateQueues bool
 	// MaxQueues limits the number of queues, however they are created. Zero means no limit.
 	MaxQueues int
-	// QueueDefaults holds the settings of implicitly created queues and the defaults for a
-	// QueueSpec.
+	// QueueDefaults holds the default queue settings. They apply to queues that an enqueue creates
+	// and to unset fields of QueueSpec.Settings.
 	QueueDefaults storage.QueueSettings
 	// MaxPayloadBytes limits a message's payload and a completion's result.
 	MaxPayloadBytes int64

@@ -182,8 +182,8 @@ func AsError(err error) *Error {
 	return e
 }
 
-// wrapError converts a non-nil *err to an *Error. If ctx has ended and *err does not already
-// contain an *Error, it sets *err to ctx.Err() instead. The broker's request methods defer it.
+// wrapError is deferred by the broker's request methods to convert a non-nil *err to an *Error. If
+// ctx has ended and *err does not already contain an *Error, *err becomes ctx.Err() instead.
 func wrapError(ctx context.Context, err *error) {
 	if *err == nil {
 		return

@@ -20,7 +20,7 @@ type Filter struct {
 	MaxCreateTime time.Time // exclusive
 	MessageIDs    []string
 	// Attributes selects the messages that have all of these key-value pairs. Attributes are not
-	// indexed, so ListMessages has to scan for matches and may return empty pages before the last.
+	// indexed, so ListMessages scans for matches. It may return an empty page even if more follow.
 	Attributes map[string]string
 }
 

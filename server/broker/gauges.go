@@ -129,8 +129,9 @@ func (g *queueGauges) Collect(ch chan<- prometheus.Metric) {
 			if !st.OldestClaim.IsZero() {
 				oldestClaim = max(oldestClaim, st.AsOf.Sub(st.OldestClaim))
 			}
-			// The backlog alert must not fire for a paused queue. The otherQueues label has no paused
-			// gauge for the alert to check, so leave paused queues out of that label's age.
+			// The backlog alert must not fire for a paused queue. It checks the paused gauge, which
+			// is not exported for otherQueues. For otherQueues, therefore, ignore the ready messages
+			// of paused queues.
 			if !st.OldestReady.IsZero() && (label != otherQueues || !group[i].paused) {
 				oldest = max(oldest, st.AsOf.Sub(st.OldestReady))
 			}

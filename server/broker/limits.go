@@ -56,8 +56,8 @@ const (
 // remove idle ones.
 const minSweepSize = 1024
 
-// principalLimits enforces auth.Limits (A10). It tracks usage by principal name, so a new token or
-// a reload of the credentials does not reset the usage.
+// principalLimits enforces auth.Limits (A10). It tracks usage by principal name, so replacing or
+// reloading a principal's credentials does not reset its usage.
 type principalLimits struct {
 	defaults auth.Limits
 	now      func() time.Time

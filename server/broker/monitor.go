@@ -87,7 +87,8 @@ type QueuePoint struct {
 	// or are blocked by an earlier message with the same ordering key.
 	Ready, Running, Waiting int64
 	// Enqueued, Completed and Failed are rates per second since the previous point. They cover only
-	// this replica. Failed counts attempts that a worker retried or dead-lettered.
+	// this replica. An attempt is included in Failed if the worker retried or dead-lettered the
+	// message.
 	Enqueued, Completed, Failed float64
 	// HasRates reports whether Enqueued, Completed and Failed are set. It is false for the first
 	// point. It is also false if the queue shares its counters with other queues, which happens
@@ -109,8 +110,8 @@ func (m *Monitor) QueueSummary(ctx context.Context, c Caller, queue string) (_ Q
 	if err != nil {
 		return QueueSummary{}, now, err
 	}
-	// The summary of a queue that is slow to count reuses the counts stored in m.gauges (see
-	// queueGauges.recount). Refreshing m.ranking updates those counts in the background.
+	// Refresh m.ranking, which also updates the message counts in m.gauges in the background. If
+	// counting this queue is slow, its summary relies on those counts (see queueGauges.recount).
 	m.ranking.refresh(ctx, 0, 0)
 	summaries, err := m.summaries.recent(ctx, q.ID)
 	if err != nil {

@@ -182,8 +182,8 @@ type queueRanking struct {
 type rankedQueue struct {
 	queueCount
 
-	// suspect reports that the message counts suggest that the queue is stuck. Only the findings in
-	// its QueueSummary can confirm that.
+	// suspect is the result of appearsStuck. It is only an estimate; the findings in the queue's
+	// QueueSummary take precedence.
 	suspect bool
 }
 

@@ -88,8 +88,8 @@ type replay struct {
 	width int64
 }
 
-// start initializes the cursor of a new replay. The replay will stop at the newest message that is
-// completed now.
+// start initializes the cursor of a new replay. The replay will end with the newest message that
+// has already been completed.
 func (p *replay) start(ctx context.Context) error {
 	call, cancel := p.statement(ctx)
 	defer cancel()

@@ -49,8 +49,8 @@ func resolveLimit[N ~int32 | ~int64 | ~float64](requested, fallback, unlimited N
 	return cmp.Or(requested, fallback)
 }
 
-// withDefaults returns spec.Settings with unset fields filled in from d. It skips the limits for
-// which zero means no limit; resolveLimits handles those.
+// withDefaults returns spec.Settings with unset fields filled in from d. The settings that accept
+// Unlimited or Forever are left to resolveLimits.
 func (spec QueueSpec) withDefaults(d storage.QueueSettings) storage.QueueSettings {
 	s := spec.Settings
 	s.DefaultLease = cmp.Or(s.DefaultLease, d.DefaultLease)
@@ -81,8 +81,8 @@ func (v *validator) settings(s storage.QueueSettings) {
 	v.delay("completed_retention_ms", s.CompletedRetention)
 	v.delay("dead_retention_ms", s.DeadRetention)
 	if len(v.violations) > start {
-		// The checks below compare durations with each other, so one invalid duration could make
-		// them reject a valid one.
+		// Skip the remaining checks. They compare durations with each other, so an invalid duration
+		// could cause a false error for another field.
 		return
 	}
 	if s.MinLease < leaseFloor || s.MinLease > s.MaxLease {

@@ -79,8 +79,9 @@ func (t *waitTable) run(ctx context.Context, e *env) {
 	}
 }
 
-// poll wakes the calls whose messages are no longer pending or processing. It runs one statement
-// per MaxBatchItems messages. If a statement fails, the calls for its messages receive the error.
+// poll wakes the WaitMessage calls whose messages are no longer pending or processing. It reads the
+// message states in batches of MaxBatchItems. If a read fails, every call that is waiting for a
+// message in that batch receives the error.
 func (t *waitTable) poll(ctx context.Context, e *env) {
 	t.mu.Lock()
 	all := slices.Collect(maps.Keys(t.byRef))

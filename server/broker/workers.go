@@ -22,8 +22,8 @@ const (
 	// A page of ListWorkers ends when it covers workerPageQueues queues, has taken workerPageTime,
 	// or has at least maxListedWorkers workers. A queue is never split across pages.
 	workerPageQueues, workerPageTime = 100, 2 * time.Second
-	// sampleRows limits the messages that each statement of Store.SampleQueue reads, and sampleKeys
-	// limits the ordering keys that it reads; see storage.SampleParams.
+	// Store.SampleQueue reads at most sampleRows messages per query, and at most sampleKeys
+	// ordering keys; see storage.SampleParams.
 	sampleRows, sampleKeys = 5000, 5000
 )
 

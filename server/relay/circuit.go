@@ -31,8 +31,8 @@ type circuit struct {
 	// nextProbe is the earliest time of the next probe, and holdUntil is the end of the latest
 	// Retry-After period.
 	nextProbe, holdUntil time.Time
-	// probed holds the messages that have been tried as probes. skip adds and removes them, and
-	// record clears the map when the circuit closes.
+	// probed holds the messages that have been tried as probes and not skipped since (see
+	// [circuit.skip]). It is cleared when the circuit closes.
 	probed map[storage.Ref]bool
 }
 

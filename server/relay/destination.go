@@ -174,8 +174,8 @@ func (d *destination) send(ctx context.Context, delivery *Delivery) *SendError {
 	return cmp.Or(failure, &SendError{Err: err, Outage: true})
 }
 
-// pause pauses the destination's queue after the peer has reported that it is permanently gone. It
-// reports whether the queue was paused.
+// pause pauses the destination's queue and reports whether it succeeded. It is called when a
+// response shows that the peer is permanently gone.
 func (d *destination) pause(ctx context.Context) bool {
 	if _, err := d.relay.Broker.SetPaused(ctx, d.caller(), d.queue, true); err != nil {
 		d.failed(ctx, "cannot pause the queue", err)

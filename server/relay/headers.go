@@ -121,8 +121,8 @@ func isCredential(name string) bool {
 	return name == "authorization" || name == "proxy-authorization" || name == "cookie"
 }
 
-// normalName returns the form in which header names are compared. Some web frameworks treat "_" in
-// a name as "-".
+// normalName normalizes a header name for comparison. It lowercases the name and replaces "_" with
+// "-", because some web frameworks treat the two characters as the same.
 func normalName(name string) string { return strings.ReplaceAll(strings.ToLower(name), "_", "-") }
 
 // isReserved reports whether a header belongs to the relay, to authentication or to the transport.

@@ -187,8 +187,8 @@ func (p *queuePlan) newSettings(defaults *storage.QueueSettings) storage.QueueSe
 	}
 }
 
-// checkRetention fails if the queue would forget an idempotency key too early. A key lasts as long
-// as its message, whether that message is completed or dead.
+// checkRetention fails if s keeps completed or dead messages for less than p.retention. Both periods
+// matter because an idempotency key is deleted with its message.
 func (p *queuePlan) checkRetention(name string, s *storage.QueueSettings, exists bool) error {
 	flag, kept := "completed-retention", s.CompletedRetention
 	if s.DeadRetention != 0 && s.DeadRetention < kept {

@@ -27,8 +27,8 @@ const (
 	// tickTimeout limits one attempt to enqueue a scheduled message, including reading the database
 	// clock.
 	tickTimeout = time.Minute
-	// maxMissedCount caps the loop that counts missed scheduled times (ticks), which could
-	// otherwise run for long after the clock has jumped forward.
+	// maxMissedCount limits how many missed scheduled times (ticks) are counted. Without a limit,
+	// counting could take a long time if the clock jumps far forward.
 	maxMissedCount = 100_000
 
 	// Values of the "status" metric label, which tells what happened to a scheduled message.
@@ -200,8 +200,8 @@ func (s *schedule) pick(ctx context.Context, now time.Time) time.Time {
 		}
 		from, tick = tick, following
 	}
-	// Count the ticks that were skipped. In the first call, s.done is zero and none are counted.
-	// Those ticks predate this run of the schedule, and another process has usually enqueued them.
+	// Count the missed ticks. The first call (s.done is zero) counts none, because another process
+	// has usually enqueued the ticks that were due before this replica started the schedule.
 	missed := 0
 	for t := s.next(cmp.Or(s.done, from)); !t.IsZero() && !t.After(from) && missed < maxMissedCount; t = s.next(t) {
 		missed++

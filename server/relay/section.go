@@ -18,8 +18,8 @@ import (
 	"github.com/queuebox/queuebox/server/relay/expr"
 )
 
-// Section is a mapping in the configuration file. Its errors name their YAML path, such as
-// "destinations.billing.http.url" (RL1).
+// Section is a mapping in the configuration file. Errors from its methods include the YAML path of
+// the invalid value, such as "destinations.billing.http.url" (RL1).
 type Section struct {
 	// Name is the name of the source, router, destination or schedule that contains the section.
 	Name string

@@ -46,13 +46,13 @@ func cronTicks(expression string, zone *time.Location) (ticks, error) {
 	return (&zonedCron{spec, zone, spec.Hour&allHours == allHours}).next, nil
 }
 
-// zonedCron converts the local dates and times that match a cron expression, called clock readings,
-// to instants (SC4).
+// zonedCron evaluates a cron expression in a time zone (SC4). The readings field yields the local
+// dates and times that match the expression, and zonedCron converts them to instants.
 type zonedCron struct {
 	readings cron.Schedule
 	zone     *time.Location
-	// everyHour means that the expression matches all 24 hours. Such a schedule follows elapsed
-	// time, so local times that a daylight saving change skips or repeats get no special treatment.
+	// everyHour means that the expression matches all 24 hours. When daylight saving time starts or
+	// ends, such a schedule has no tick for a skipped local time and two ticks for a repeated one.
 	everyHour bool
 }
 

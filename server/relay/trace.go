@@ -19,8 +19,8 @@ import (
 // or message (RL4). Producing a Trace uses neither the database nor the network. It also skips
 // signature verification, duplicate detection and size limits.
 type Trace struct {
-	// Lines describes the processing steps in order. A step's details, and the later steps of a
-	// router's copy of the message, are indented below that step.
+	// Lines describes the processing steps in order. Details are indented below their step. When a
+	// router copies the message to a queue, the steps that process the copy are also indented.
 	Lines []string
 	// Stopped reports that a source, router or destination filtered, rejected or dead-lettered the
 	// sample or a copy of it.

@@ -204,7 +204,8 @@ func Check(storageURL string) error {
 }
 
 // parameterWithAt matches a URL parameter whose value commonly contains an @: a user name, a
-// password, an application or database name, or a file path. It matches the start of the name.
+// password, an application or database name, or a file path. The listed words are prefixes of
+// parameter names, so "pass" also matches "password".
 var parameterWithAt = regexp.MustCompile(`(?i)[?&](user|pass|pwd|app|database|dbname|host|socket|ssl|tls|ca|cert|key|client|krb)[^=&?@]*=[^&]*`)
 
 // hasMisplacedAt reports whether a URL has an @ after its host, other than in a parameter that

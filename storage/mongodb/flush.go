@@ -136,8 +136,8 @@ func (t *tx) recount(m *message) {
 	}
 }
 
-// countExpired adds n to q's count of messages that have an expired lease and await redelivery, if
-// m is such a message. The count is q.Requeued for stageReady and q.Displaced for stageParked.
+// countExpired updates q's counts of messages whose lease has expired. If m is such a message, it
+// adds n to q.Requeued when m is in stageReady, or to q.Displaced when m is in stageParked.
 func (q *queue) countExpired(m *message, n int64) {
 	switch {
 	case m.State != storage.StateProcessing:
@@ -148,8 +148,8 @@ func (q *queue) countExpired(m *message, n int64) {
 	}
 }
 
-// diff returns the update that turns old into m. The key is the same for identical updates, so that
-// the caller can group them. It is empty if nothing changed.
+// diff returns the update that turns old into m, and a key for grouping updates that differ only in
+// their claim tokens. If nothing changed, the update is nil and the key is empty.
 func diff(old, m *message) (u *update, key string, err error) {
 	before, err := fields(*old)
 	if err != nil {

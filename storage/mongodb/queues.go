@@ -45,8 +45,8 @@ func (s *Store) CreateQueue(ctx context.Context, name string, settings storage.Q
 	return out, nil
 }
 
-// GetQueue implements storage.Queues. It remembers the ids of the queues that it finds, so that it
-// normally needs only the queue's own shard.
+// GetQueue implements storage.Queues. The first lookup of a name searches all shards and caches the
+// queue's id. Later lookups use the id to query only the queue's shard.
 func (s *Store) GetQueue(ctx context.Context, name string) (storage.Queue, error) {
 	if id, ok := s.queueIDs.Load(name); ok {
 		if q, err := s.GetQueueByID(ctx, id.(int64)); !errors.Is(err, storage.ErrQueueNotFound) {

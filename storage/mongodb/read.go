@@ -107,8 +107,8 @@ func searchWithin[T any](ctx context.Context, s *Store, q query, timeout time.Du
 		all, err = find[T](ctx, s, q)
 		return all, true, err
 	}
-	// Hide ctx's deadline from the driver. It would derive maxTimeMS from the deadline, leaving no
-	// time to receive partial results.
+	// Hide ctx's deadline from the driver. Otherwise the driver would derive maxTimeMS from the
+	// deadline, leaving no time to receive partial results.
 	call, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	defer cancel()
 	defer context.AfterFunc(ctx, cancel)()

@@ -217,8 +217,8 @@ func (q *queue) counts() (counts [stageReady + 1]int64) {
 	return counts
 }
 
-// recountQueue rebuilds the counters in a queue's document from the documents that belong to the
-// queue: q.Spans, q.Enqueued, q.Requeued and q.Displaced.
+// recountQueue recomputes q.Spans, q.Enqueued, q.Requeued and q.Displaced from the documents that
+// belong to the queue.
 func (t *tx) recountQueue(q *queue) error {
 	cursor, err := t.store.collection.Aggregate(t.ctx, []bson.D{
 		doc("$match", doc("queue", q.Queue, "stage", doc("$gte", stageCompleted))),

@@ -63,11 +63,11 @@ type tx struct {
 	// lists the queues in which a message became deliverable, such as an ordering key's next message.
 	keys  map[core.Key]bool
 	ready []int64
-	// delayed lists the ordering keys whose next message to deliver should be replaced by an older
-	// one. The replacement must wait, because an application's transaction has locked the current one.
+	// delayed lists the ordering keys for which an older message cannot yet become the next to be
+	// delivered, because an application's transaction has locked the key's current next message.
 	delayed []string
-	// repairs holds the ordering keys for which SweepKeys is choosing the next message to deliver.
-	// When it succeeds for a key, it deletes the key's [repair] document.
+	// repairs holds the ordering keys whose [repair] documents tx.repair will delete. A key is
+	// removed from the map if its next message to deliver still cannot be chosen.
 	repairs map[core.Key]bool
 	// fences maps a queue id to the earliest end of the leases that the transaction relies on.
 	fences map[int64]time.Time
@@ -88,8 +88,8 @@ func (s *Store) write(ctx context.Context, op string, id int64, fn func(*tx, *qu
 	})
 }
 
-// transact locks the queues, runs fn and commits its changes, if any. It runs fn again after a
-// conflict, so fn must overwrite any results that it stores.
+// transact locks the queues, runs fn and commits any changes. After a conflict, transact runs fn
+// again, so fn must reset any results left by an earlier attempt.
 func (s *Store) transact(ctx context.Context, op string, queues []int64, fn func(*tx) error) error {
 	if err := s.awaitShards(ctx, queues); err != nil {
 		return classify(op, err)

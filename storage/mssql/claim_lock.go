@@ -114,8 +114,8 @@ func (t *claimTx) QueryContext(ctx context.Context, query string, args ...any) (
 	return rows, err
 }
 
-// run calls send with the arguments of an sp_executesql call. It prepends takeClaimLock to the call
-// unless the transaction holds the lock.
+// run passes args, the arguments of sp_executesql, to send. If the transaction does not yet hold
+// the claim lock, run first prepends takeClaimLock to the SQL in args.
 func (t *claimTx) run(ctx context.Context, args []any, send func(args []any) error) error {
 	if t.locked {
 		return send(args)

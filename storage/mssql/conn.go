@@ -40,8 +40,8 @@ func (l *watchedConn) ResetSession(ctx context.Context) error {
 	return l.Conn.ResetSession(ctx)
 }
 
-// watch closes the socket if a request is still running cancelGrace after ctx ends. The caller must
-// call done when the request finishes.
+// watch closes the socket if ctx ends and the current request does not then finish within
+// cancelGrace. The caller must call done when the request finishes.
 func (l *watchedConn) watch(ctx context.Context) (done func()) {
 	ended := make(chan struct{})
 	stop := context.AfterFunc(ctx, func() {
@@ -83,8 +83,8 @@ func (l *watchedConn) BeginTx(ctx context.Context, o driver.TxOptions) (driver.T
 	return &watchedTx{tx: tx, conn: l, ctx: ctx}, nil
 }
 
-// watchedTx wraps a transaction. It closes the socket if Commit or Rollback is still running
-// cancelGrace after the context passed to BeginTx ends.
+// watchedTx wraps a transaction. Once the context passed to BeginTx ends, Commit or Rollback must
+// finish within cancelGrace, or the socket is closed.
 type watchedTx struct {
 	tx   driver.Tx
 	conn *watchedConn
@@ -103,8 +103,8 @@ func (e *watchedTx) Rollback() error {
 	return e.tx.Rollback()
 }
 
-// watchedStmt wraps a statement. It closes the socket if an execution is still running cancelGrace
-// after its context ends.
+// watchedStmt wraps a statement. Once a call's context ends, the call must finish within
+// cancelGrace, or the socket is closed.
 type watchedStmt struct {
 	*mssqldb.Stmt
 

@@ -35,7 +35,7 @@ var (
 	minMySQL   = [3]int{8, 0, 33}
 )
 
-// minPacket is the smallest supported max_allowed_packet. It is MariaDB's default and easily fits
+// minPacket is the smallest supported max_allowed_packet. It is MariaDB's default and is well above
 // the default --max-payload-bytes.
 const minPacket = 16 << 20
 
@@ -74,7 +74,7 @@ func readServerInfo(ctx context.Context, conn *sql.Conn) (serverInfo, error) {
 	s.sysdateIsNow = !after.After(before)
 	s.mariadb = isMariaDB(s.version)
 	// Test for the EXECUTE privilege by calling a procedure that does not exist. The error code
-	// shows whether the account has the privilege, even through a role.
+	// shows whether the account has the privilege, either directly or through a role.
 	_, err = conn.ExecContext(ctx, "CALL queuebox_privilege_probe()")
 	s.proceduresHidden = errorNumber(err) == errRoutineDenied
 	s.otherEngines, err = sqlrows.Text(ctx, conn,
@@ -128,8 +128,8 @@ func (s serverInfo) checkVersion() (faults doctor.Startup) {
 	return faults
 }
 
-// parseVersion returns the major, minor and patch numbers. Older MariaDB versions add the prefix
-// "5.5.5-" for compatibility.
+// parseVersion returns the major, minor and patch numbers. It ignores the prefix "5.5.5-", which
+// older MariaDB versions add for compatibility.
 func parseVersion(version string) (out [3]int) {
 	if rest, ok := strings.CutPrefix(version, "5.5.5-"); ok {
 		version = rest
@@ -173,8 +173,8 @@ func checkServer(s serverInfo, t target, expected *schema.Schema) doctor.Startup
 	if s.maxPacket < minPacket {
 		set(doctor.Settings, "max_allowed_packet", strconv.Itoa(minPacket))
 	}
-	// Row locks protect claims only if all QueueBox replicas use the same Galera node. Galera cannot
-	// report that, so the operator must confirm it with cluster=one-writer in the URL.
+	// Row locks protect claims only if all QueueBox replicas use the same Galera node. QueueBox
+	// cannot check this condition, so the operator must confirm it with cluster=one-writer in the URL.
 	if s.on("wsrep_on") && !t.oneWriter {
 		faults.Add(doctor.Settings, "the database is a Galera node, and row locks are not shared between nodes",
 			"connect all replicas to the same node and add cluster=one-writer to the URL", "")

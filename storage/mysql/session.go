@@ -33,8 +33,8 @@ const sessionSettings = `SET NAMES utf8mb4, autocommit = 1, completion_type = 'N
  /*!50708 , max_execution_time = 0 */
  /*M!100300 , max_statement_time = 0, idle_transaction_timeout = 10 */`
 
-// isolation sets the session's isolation level. It is a separate statement from sessionSettings
-// because MySQL and MariaDB have different names for the isolation level variable.
+// isolation sets the session's isolation level. sessionSettings cannot set the level as a variable,
+// because MySQL and MariaDB have different names for that variable.
 const isolation = "SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED, READ WRITE"
 
 const (

@@ -93,8 +93,8 @@ func (c *claimRows) addTo(p storage.ClaimParams, todo []int, out *storage.ClaimR
 	out.More = (out.More || more) && c.limit == storage.LimitNone
 	out.DueEnd = c.open && c.due < maxDue && c.limit == storage.LimitNone
 	out.End = c.open && !more && c.limit == storage.LimitNone
-	// The messages of each claim call are contiguous in c.rows, so return subslices instead of
-	// copies.
+	// The messages for each Claim request are contiguous in c.rows, so give each request a subslice
+	// instead of a copy.
 	for from := 0; from < len(c.rows); {
 		to := from + 1
 		for to < len(c.rows) && c.owners[to].call == c.owners[from].call {

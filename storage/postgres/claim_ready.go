@@ -46,8 +46,8 @@ type claimGroup struct {
 	err      error
 }
 
-// claimGroups combines concurrent claims into shared statements. If no group's statement is
-// running, a claim starts at once. Claims that arrive while one is running form the next group.
+// claimGroups combines concurrent claims into shared statements. Claims that arrive while a
+// group's statement is running form the next group. Otherwise a claim starts at once.
 type claimGroups struct {
 	mu   sync.Mutex
 	open *claimGroup     // the group that accepts claims, if any

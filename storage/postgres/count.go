@@ -11,8 +11,8 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
-// countRows is the maximum number of unfinished messages that one statement counts. The limit keeps
-// the statement short, because its snapshot prevents VACUUM from removing dead rows.
+// countRows is the maximum number of rows that countLive counts in one statement. A long-running
+// statement would hold an old snapshot, which prevents VACUUM from removing deleted rows.
 const countRows = 20_000
 
 // QueueStats implements storage.Inspector.

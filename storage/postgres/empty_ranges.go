@@ -150,8 +150,8 @@ func (s *emptyRanges) toScan(last storage.Ref) []indexRange {
 	return append(out, indexRange{from, to})
 }
 
-// recordTimeout is called when a sweep query times out. It reduces the number of positions that
-// later queries scan in the last index range that toScan returns.
+// recordTimeout is called when a sweep query times out. It makes later queries scan fewer positions
+// by narrowing the last index range in toScan's result.
 func (s *emptyRanges) recordTimeout() {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -288,8 +288,8 @@ func planKeyed(messages []storage.NewMessage, reserved *reservation, now time.Ti
 	return p
 }
 
-// reassignKeys returns the step, if one is needed, that assigns existing idempotency keys to new
-// messages because the original messages are no longer retained (E5).
+// reassignKeys returns a step that assigns existing idempotency keys to new messages, or nil if there
+// are no keys to reassign. A key is reassigned if its original message is no longer retained (E5).
 func (s *Store) reassignKeys(p *keyedPlan) []step {
 	if len(p.reassign.ids) == 0 {
 		return nil

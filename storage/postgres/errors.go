@@ -55,7 +55,7 @@ func code(err error) string {
 func hasCode(err error, want string) bool { return code(err) == want }
 
 // rolledBack reports whether err proves that the transaction did not commit (D8). Most server
-// errors do, but connection and shutdown errors can occur after the commit.
+// errors prove this, but connection and shutdown errors can occur after the commit.
 func rolledBack(err error) bool {
 	// PostgreSQL panics if the WAL's disk is full. It may already have written the commit record.
 	if pg, ok := errors.AsType[*pgconn.PgError](err); ok && pg.SeverityUnlocalized == "PANIC" {

@@ -67,7 +67,7 @@ func requireWritable(ctx context.Context, conn *pgconn.PgConn) error {
 }
 
 // reportsReadOnly reports whether the session was read-only after its last statement. It needs no
-// query, because PostgreSQL 14 and later send changes of these two settings to the client.
+// query, because PostgreSQL 14 and later notify the client when either setting below changes.
 func reportsReadOnly(conn *pgconn.PgConn) bool {
 	return conn.ParameterStatus("default_transaction_read_only") == "on" || conn.ParameterStatus("in_hot_standby") == "on"
 }

@@ -86,8 +86,8 @@ type Store struct {
 
 	keyUse        keyUse
 	slowKeyLookup time.Duration // overridden in tests
-	// emptyMessages and emptyKeys hold the primary key ranges of the message and ordering_key
-	// tables in which all rows have been deleted. Sweep and SweepKeys skip these ranges.
+	// emptyMessages and emptyKeys hold the primary key ranges that contain only deleted rows, for
+	// the message and ordering_key tables respectively. Sweep and SweepKeys skip these ranges.
 	emptyMessages, emptyKeys *emptyRanges
 
 	incomingCursor, markedCursor *xidCursor

@@ -27,8 +27,8 @@ func (s *Store) redrive(ctx context.Context, p storage.RedriveParams, rows []cor
 	if err != nil {
 		return out, err
 	}
-	// Redriven messages keep their positions, which may lie in index ranges that the sweep skips as
-	// empty. Make the sweep scan those positions again.
+	// Sweep skips index ranges that it has found to be empty. A redriven message returns to its old
+	// position, which may be in such a range, so make Sweep scan that position again.
 	for _, m := range rows {
 		s.emptyMessages.markLive(storage.Ref{QueueID: p.Filter.QueueID, Position: m.ID})
 	}

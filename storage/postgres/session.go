@@ -83,8 +83,8 @@ func setLockTimeout(wait storage.LockWait) []step {
 	return []step{{sql: lockTimeout, args: []any{lockTimeoutArg(wait)}}}
 }
 
-// lockTimeoutArg formats wait for statements that set lock_timeout themselves. The empty string
-// keeps the session's value.
+// lockTimeoutArg formats wait as an argument for a statement that sets lock_timeout. If wait is
+// zero, it returns "", which tells the statement to leave lock_timeout unchanged.
 func lockTimeoutArg(wait storage.LockWait) string {
 	if wait <= 0 {
 		return ""

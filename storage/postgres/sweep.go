@@ -12,8 +12,8 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
-// The maximum rows and payload bytes that one sweep statement moves to the dead table. The rows
-// stay locked while they are copied.
+// sweepRows and sweepBytes limit the rows and payload bytes that one sweep statement moves to the
+// dead table, so that the statement does not hold its row locks for long.
 const (
 	sweepRows  = 500
 	sweepBytes = 4 << 20

@@ -142,8 +142,8 @@ func (s *Store) vacuumDue(ctx context.Context, names []string) (tables []tableSt
 	return tables, err
 }
 
-// vacuum runs VACUUM on the tables that need it and returns their names. rows is the minimum number
-// of obsolete row versions that a table must have.
+// vacuum runs VACUUM on the tables that need it and returns their names. The rows argument is the
+// minimum number of obsolete row versions at which a table is vacuumed.
 func (s *Store) vacuum(ctx context.Context, v *vacuumer, rows int64) (done []string, err error) {
 	tables, err := s.vacuumDue(ctx, vacuumedTables())
 	if err != nil {

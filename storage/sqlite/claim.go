@@ -409,7 +409,8 @@ func (k *claimTx) lease(ctx context.Context, call storage.ClaimCall, messages []
 }
 
 // endOfRun returns the index just past the run of consecutive ids that starts at messages[from].
-// Messages enqueued together are usually claimed together, so one range update can lease them.
+// One UPDATE can lease a whole run. Runs are common, because messages that are enqueued together
+// get consecutive ids and are usually claimed together.
 func endOfRun(messages []storage.Claimed, from int) int {
 	to := from + 1
 	for to < len(messages) && core.IDOf(messages[to].Message.Ref.Position) == core.IDOf(messages[to-1].Message.Ref.Position)+1 {

@@ -10,8 +10,8 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
-// claimFacts reads the rows that explain why a claim is not held. Call it in the transaction that
-// rejected the claim, so that it sees the same data.
+// claimFacts reads the rows that explain why a claim is not held. It must run in the transaction
+// whose claim check failed, so that it reads the same data as that check.
 func (c *session) claimFacts(ctx context.Context, ref storage.Ref, token storage.Token) (f core.Facts, err error) {
 	var (
 		created         int64

@@ -18,8 +18,8 @@ import (
 // errClosed is returned by calls made after Close.
 var errClosed = fmt.Errorf("%w: store is closed", storage.ErrUnavailable)
 
-// classify wraps a driver error in a storage sentinel, based on its result code. It assumes that
-// the transaction rolls back, so it must not be used for COMMIT errors.
+// classify wraps a driver error in a storage sentinel, based on the SQLite result code. These
+// sentinels imply a rollback, so do not use classify for a failed COMMIT that may have taken effect.
 func classify(err error) error {
 	if err == nil || core.IsClassified(err) {
 		return err

@@ -174,8 +174,8 @@ func stripParamNumbers(text string) (string, []int) {
 	return b.String(), order
 }
 
-// skipPast searches text[from:] for the string mark and returns the index in text just after it. It
-// returns len(text) if there is no match.
+// skipPast finds the first occurrence of mark in text[from:] and returns the index in text just
+// after that occurrence. It returns len(text) if there is no match.
 func skipPast(text string, from int, mark string) int {
 	if i := strings.Index(text[from:], mark); i >= 0 {
 		return from + i + len(mark)

@@ -147,8 +147,8 @@ func (c *session) queryText(ctx context.Context, text query, dest ...any) error 
 	return c.one(ctx, text, nil, dest...)
 }
 
-// exec runs an INSERT, UPDATE or DELETE and returns the number of affected rows. Do not rely on
-// that number for any other statement: SQLite would report the previous statement's count.
+// exec runs an INSERT, UPDATE or DELETE and returns the number of affected rows. For any other
+// kind of statement, ignore the number: SQLite reports the count from an earlier statement.
 func (c *session) exec(ctx context.Context, q query, args ...any) (int64, error) {
 	st, err := c.prepared(ctx, q)
 	if err != nil {

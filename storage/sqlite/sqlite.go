@@ -84,8 +84,8 @@ type Store struct {
 	// takes the write lock without first checking for messages on a read connection.
 	busy sync.Map
 
-	// Close uses the open lock to wait for operations in progress. Each operation holds the lock for
-	// reading, and Close acquires it for writing.
+	// open lets Close wait for operations in progress. Each operation holds this lock for reading,
+	// and Close acquires it for writing.
 	open   sync.RWMutex
 	closed bool
 

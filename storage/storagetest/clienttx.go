@@ -170,8 +170,8 @@ func (e *env) commitEnqueue(t *testing.T, ms ...storage.NewMessage) {
 	require.NoError(t, s.Commit())
 }
 
-// ingest calls Ingest until it reports no more work, and returns the totals. Ingest turns the rows
-// that client transactions enqueued into messages.
+// ingest creates messages from the rows that client transactions enqueued. It calls Ingest until no
+// work remains and returns the totals.
 func (e *env) ingest(t *testing.T) (sum storage.IngestResult) {
 	t.Helper()
 	for {

@@ -90,8 +90,8 @@ func clientTxBlocks(t *testing.T, e *env) {
 	e.commitEnqueue(t, e.message(ordered("key")), e.message(ordered("free")))
 	require.Equal(t, 2, e.ingest(t).Inserted)
 	require.Equal(t, "free", e.claimOne(t).Message.OrderingKey, "other keys are unaffected")
-	// Reuse an idempotency key with different content, so that Ingest stores the message as a dead
-	// letter. It is the first message of its ordering key, so it blocks the next one.
+	// Reuse an idempotency key with different content, so that Ingest stores a dead letter. The dead
+	// letter is the first message of ordering key "third", so it blocks that key's next message.
 	m := e.message(payload([]byte("first")), func(m *storage.NewMessage) { m.IdempotencyKey = "idem" })
 	m.ContentHash = storage.ContentHash(&m)
 	e.enqueue(t, m)

@@ -108,8 +108,8 @@ func clientTxMarkRolledBack(t *testing.T, e *env, level string) {
 	e.complete(t, c)
 }
 
-// clientTxFence checks that the client settlement statements reject a claim with the wrong message
-// id, state or token, or with an expired lease.
+// clientTxFence checks that a client transaction cannot settle a message if the message id or claim
+// token is wrong, the message is not claimed, or the lease has expired.
 func clientTxFence(t *testing.T, e *env, level string) {
 	other := e.withQueue(e.newQueue(t, settings()))
 	other.enqueueOne(t)
@@ -188,8 +188,8 @@ func malformedClaims(c storage.Claimed) [][2]string {
 	}
 }
 
-// requireSkipsLocked asserts that Claim returns no messages while a client transaction is open. It
-// does nothing on a backend without row locks, because Claim would block.
+// requireSkipsLocked asserts that Claim skips the row that a client transaction has locked and
+// returns no messages. It does nothing on a backend without row locks, where Claim would block.
 func (e *env) requireSkipsLocked(t *testing.T, why string) {
 	t.Helper()
 	if e.caps.RowLocks {

@@ -133,8 +133,8 @@ func (f *fixture) advanceTo(t *testing.T, to time.Time) {
 	f.advance(t, to.Sub(f.now))
 }
 
-// waitClock returns once the database clock has reached the given time. It advances the clock if
-// the test controls it, and polls it otherwise.
+// waitClock returns once the database clock has reached the given time. If the test controls the
+// clock, waitClock advances it. Otherwise, waitClock polls.
 func (e *env) waitClock(t *testing.T, until time.Time) {
 	t.Helper()
 	if e.settable() {

@@ -223,7 +223,7 @@ func explainBlocked(t *testing.T, e *env) {
 }
 
 // explainAhead checks that Explanation.Ahead equals the number of messages that are actually
-// claimed first.
+// claimed before the explained message.
 func explainAhead(t *testing.T, e *env) {
 	at := e.now.Add(time.Hour)
 	var ms []storage.NewMessage

@@ -12,8 +12,8 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/faults"
 )
 
-// followUpTests covers follow-ups, the messages that a completion enqueues in its own transaction
-// (S10). See fenceTests for completions with an invalid claim.
+// followUpTests covers follow-ups, the messages that are enqueued in the same transaction as a
+// completion (S10). See fenceTests for completions with an invalid claim.
 func followUpTests() []testCase {
 	return []testCase{
 		{name: "S10_enqueued_with_completion", clocks: bothClocks, run: followUps},

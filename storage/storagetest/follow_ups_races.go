@@ -58,8 +58,8 @@ func followUpRace(t *testing.T, e *env) {
 	}
 }
 
-// followUpCrossing completes messages on both replicas and enqueues follow-ups with other ordering
-// keys. Concurrent transactions therefore lock overlapping sets of keys. They must not deadlock.
+// followUpCrossing checks that concurrent completions do not deadlock when they lock overlapping
+// sets of ordering keys. Each completion locks the keys of its message and of its follow-ups.
 func followUpCrossing(t *testing.T, e *env) {
 	const keys, chains, length = 4, 6, 12
 	stores := []storage.Store{e.store, e.replica}
@@ -163,8 +163,8 @@ func followUpSameKeys(t *testing.T, e *env) {
 	}
 }
 
-// followUpDisconnects retries each completion until it succeeds while connections are repeatedly
-// terminated.
+// followUpDisconnects checks that each follow-up is enqueued exactly once when completions are
+// retried after database disconnects.
 func followUpDisconnects(t *testing.T, e *env) {
 	const n = 40
 	e.enqueueN(t, n)

@@ -143,8 +143,8 @@ type lockCase struct {
 	late bool
 }
 
-// start claims the messages, locks one of their rows and starts the settlement or renewal in a
-// goroutine. It gives that call time to block on the lock before it returns.
+// start claims a message with a lease of duration d, locks its row and runs h.write in a goroutine.
+// Before returning, start gives the write time to block on the lock.
 func (h lockCase) start(t *testing.T, e *env, d time.Duration) *blockedWrite {
 	t.Helper()
 	w := &blockedWrite{e: e, reader: e.replica, done: make(chan error, 1)}

@@ -70,8 +70,8 @@ func (o *modelOrder) head(mm *modelMessage) bool {
 	return mm.key == "" || o.heads[mm.key] == mm
 }
 
-// end updates an ordering key after mm has finished. If mm was the head and is now dead, it blocks
-// the key under OrderingBlockOnDead.
+// end removes the finished message mm as the head of its ordering key. Under OrderingBlockOnDead,
+// a head that became a dead letter then blocks the key. If mm is not the head, end does nothing.
 func (o *modelOrder) end(mm *modelMessage) {
 	if mm.key == "" || o.heads[mm.key] != mm {
 		return

@@ -11,8 +11,8 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// redriveOrderingTests covers when a redriven message is delivered relative to others with the same
-// ordering key (O5, O7).
+// redriveOrderingTests checks the delivery order of a redriven message and the other messages with
+// the same ordering key (O5, O7).
 func redriveOrderingTests() []testCase {
 	return []testCase{
 		{name: "O5_O7_displaces_unclaimed_head", clocks: bothClocks, run: redriveHead},
@@ -139,8 +139,9 @@ func redriveLockedHead(t *testing.T, e *env) {
 	}
 }
 
-// A Claim call may briefly lock an ordering key's head (its one claimable message) without leasing
-// it. Once that lock is released, Redrive must still make the redriven message the head.
+// Claim may briefly lock an ordering key's head (its one claimable message) without leasing it. If
+// Redrive encounters such a lock, it must still make the redriven message the head before it
+// returns.
 func redriveBrieflyLockedHead(t *testing.T, e *env) {
 	refs := e.seedDeadHead(t)
 	release := e.in.LockRow(t, refs[1], LockOnly)

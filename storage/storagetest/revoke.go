@@ -297,8 +297,8 @@ func revokeLockedRow(t *testing.T, e *env) {
 	e.mustRevoke(t, c, true)
 }
 
-// revokeAcrossLeaseEnd lets the lease expire while Revoke waits for the row lock, which leaves
-// nothing to revoke.
+// revokeAcrossLeaseEnd checks that Revoke revokes nothing if the lease expires while Revoke is
+// waiting for the row lock.
 func revokeAcrossLeaseEnd(t *testing.T, e *env) {
 	ref := e.enqueueOne(t)
 	c := e.claimOne(t)

@@ -26,7 +26,7 @@ func roundTripTests() []testCase {
 }
 
 // confusableStrings returns distinct strings that a collation, normalization or encoding might
-// treat as equal or alter.
+// alter or treat as equal.
 func confusableStrings() []string {
 	return []string{
 		"plain", "Plain", "PLAIN", "plain ", " plain", "plain\t", "plain\n",

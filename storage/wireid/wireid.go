@@ -104,8 +104,8 @@ func ParseToken(s string) (storage.Token, error) {
 	return storage.Token(raw[:tokenBytes]), nil
 }
 
-// Read-only lookup tables. The values table maps a byte to its index in alphabet, or to the
-// constant invalid if it is not in the alphabet.
+// Read-only lookup tables. values[b] is the index of byte b in alphabet, or the constant invalid if
+// alphabet does not contain b.
 var (
 	values     = letterValues()
 	castagnoli = crc32.MakeTable(crc32.Castagnoli)
@@ -144,8 +144,8 @@ func encode(dst []byte, kind byte, raw []byte) []byte {
 	return dst
 }
 
-// decode reverses encode. It reports false if s is not a string that encode produces for this kind
-// and for len(raw) bytes.
+// decode decodes s into raw, including the checksum. It reports whether s has the given kind, is
+// the canonical encoding of len(raw) bytes and has a correct checksum.
 func decode(kind byte, s string, raw []byte) bool {
 	if len(s) != 1+(len(raw)*8+4)/5 || s[0] != kind {
 		return false

@@ -190,8 +190,8 @@ func killEach(tb testing.TB, conn *sql.DB, sessions string) {
 	}
 }
 
-// NewDatabase creates an empty database for one test and migrates it, unless the server does so at
-// startup (see [Engine.AutoMigrates]). It skips the test if the engine is unavailable.
+// NewDatabase creates an empty database for one test. It migrates the schema unless
+// [Engine.AutoMigrates] is true. It skips the test if the engine is unavailable.
 func (e *Engine) NewDatabase(tb testing.TB) *Database {
 	tb.Helper()
 	db := e.newUnmigrated(tb)

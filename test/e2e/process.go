@@ -57,8 +57,8 @@ func Start(tb testing.TB, o Options) *Server {
 	tb.Helper()
 	if o.Binary == "" {
 		o.Binary = Binary(tb)
-		// Disable the HTTP/JSON API, whose default port is fixed. Do so only for the default
-		// binary, because one that the caller supplies may be an older release without this option.
+		// Disable the HTTP/JSON API so that servers do not compete for its default port. Do so only
+		// for the default binary, because the caller's may be an older release without this option.
 		o.Env = append([]string{"QUEUEBOX_HTTP_LISTEN=off"}, o.Env...)
 	}
 	if o.Addr == "" {
@@ -156,7 +156,7 @@ func (s *Server) Get(tb testing.TB, path string) (int, string) {
 // contain every string in labels, such as `queue="a"`. It returns false if no sample matches.
 func (s *Server) Metric(tb testing.TB, name string, labels ...string) (float64, bool) {
 	tb.Helper()
-	// Request only this metric, because tests poll and encoding every metric is slow. A histogram
+	// Request only this metric, because a full scrape is too slow for tests that poll. A histogram
 	// series such as x_count must be requested as x, so also request the name without its suffix.
 	series, _, _ := strings.Cut(name, "{")
 	histogram := series[:max(0, strings.LastIndexByte(series, '_'))]

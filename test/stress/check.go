@@ -329,8 +329,8 @@ func (ep *epoch) checkKey(claims []claim) {
 	}
 }
 
-// enqueued returns a span during which message p was enqueued, which fixed its order within its
-// ordering key. If the time is unknown, the span covers the whole run.
+// enqueued returns a span that contains the moment when message p was enqueued. If that moment is
+// unknown, the span covers the whole run.
 func (ep *epoch) enqueued(p Payload) Span {
 	for _, e := range ep.events[p] {
 		if _, restored := ep.initial[p]; e.Op == Enqueue && e.ID != "" && (restored || ep.contains(e.Span)) {

@@ -122,8 +122,8 @@ func (c *runCmd) withDefaults(m *measure) *runCmd {
 	}
 	out := *c
 	if c.Quick && m.profile != nil {
-		// Shorten the warm-up and the measurement to keep --quick fast. This offsets the extra
-		// second that the production workload spends waiting for its last retry.
+		// The production workload spends an extra second waiting for its last retry. To keep
+		// --quick fast, shorten the warm-up and the measurement.
 		out.Window, out.Warmup = c.Window/4, c.Warmup/4
 		return &out
 	}
@@ -267,7 +267,7 @@ func (s *session) skip(r *running, reason string) {
 }
 
 // fail excludes r from further measurements and saves err to be reported at the end. It returns nil
-// so that the benchmark continues, unless ctx is done.
+// so that the benchmark continues. If ctx is done, fail returns the error instead of saving it.
 func (s *session) fail(ctx context.Context, r *running, err error) error {
 	err = fmt.Errorf("%s: %w", r.title, err)
 	if ctx.Err() != nil {

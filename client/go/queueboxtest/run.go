@@ -21,8 +21,11 @@ import (
 
 // Settlement is what the worker would have sent to the server.
 type Settlement struct {
-	// Outcome is OutcomeCompleted, OutcomeRetried (an error or panic), OutcomeDead (Reject or an
-	// undecodable payload) or OutcomeReleased (Snooze).
+	// Outcome is one of:
+	//   - OutcomeCompleted, if the handler succeeded.
+	//   - OutcomeReleased, if the handler returned [queuebox.Snooze].
+	//   - OutcomeDead, if the handler returned [queuebox.Reject] or the payload was undecodable.
+	//   - OutcomeRetried, if the handler returned any other error or panicked.
 	Outcome queuebox.Outcome
 	// Error is the text of the handler's error or panic, and ReasonCode is the code from Reject.
 	Error, ReasonCode string

@@ -42,8 +42,8 @@ const (
 	// queue from its oldest message.
 	firstBatch, largestBatch = 1000, 1 << 20
 	quickBatch, slowBatch    = 500 * time.Millisecond, 4 * time.Second
-	// batchTries is how many times the command sends a batch before giving up, if the server is
-	// unavailable or other transactions have locked all remaining messages.
+	// batchTries is the maximum number of attempts for one batch. The command retries a batch after
+	// a transient error, or if other transactions have locked all remaining messages.
 	batchTries = 8
 )
 

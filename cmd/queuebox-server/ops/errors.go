@@ -74,8 +74,8 @@ func (s *session) explain(err error) error {
 	return e
 }
 
-// hintFor returns command-line advice for an error reason such as QUEUE_NOT_FOUND, or "" if it has
-// none.
+// hintFor returns command-line advice for an error reason such as QUEUE_NOT_FOUND. It returns ""
+// if there is no advice for that reason.
 func hintFor(reason string) string {
 	return map[string]string{
 		"QUEUE_NOT_FOUND":   "'queues list' shows the existing queues",
@@ -135,8 +135,8 @@ func (s *session) connectionError(what string) string {
 	return fmt.Sprintf("cannot connect to %s: %s; %s", s.server, what, hint)
 }
 
-// flagOf names a request field in an error message. It returns "--flag (field)" if a command-line
-// flag sets the field, and otherwise just the field name.
+// flagOf formats the name of a request field for an error message. It returns "--flag (field)" if a
+// command-line flag sets the field, and otherwise just the field name.
 func flagOf(field string) string {
 	name := strings.TrimPrefix(strings.TrimPrefix(field, "queue."), "filter.")
 	name, _, _ = strings.Cut(name, "[")

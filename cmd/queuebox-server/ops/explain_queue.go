@@ -72,8 +72,8 @@ func formatFindings(queue string, findings []*queueboxv1.QueueFinding) (text []b
 	return text
 }
 
-// workerSummary describes a queue's workers in one line. If the server cannot list them, it prints
-// a warning and returns "".
+// workerSummary returns a one-line description of a queue's workers. It prints a warning and
+// returns "" if the ListWorkers call fails.
 func (s *session) workerSummary(ctx context.Context, queue string) string {
 	resp, err := call(ctx, s, s.admin.ListWorkers, &queueboxv1.ListWorkersRequest{Queue: queue})
 	if err != nil {

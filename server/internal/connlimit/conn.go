@@ -115,8 +115,9 @@ type localAddr struct {
 
 func (c *conn) LocalAddr() net.Addr { return localAddr{c.raw.LocalAddr(), c} }
 
-// Read never reads past the end of an HTTP/2 frame. gRPC calls openStream right after it has read a
-// new stream's headers, so at that point lastStreamID is the id of the new stream.
+// Read never reads past the end of an HTTP/2 frame, so that openStream can use lastStreamID as the
+// id of a new stream. gRPC calls openStream after reading the stream's headers and before reading
+// the next frame, which would overwrite lastStreamID.
 func (c *conn) Read(p []byte) (int, error) {
 	n, err := c.reader.Read(p[:min(len(p), c.in.remaining())])
 	if c.firstData != nil && n >= messagePrefix {
@@ -238,8 +239,9 @@ func (c *conn) evict(cause Cause) {
 	c.limiter.cfg.Closed(c.raw.RemoteAddr(), cause)
 }
 
-// byteSeconds returns the score by which the Limiter chooses a connection to close. The score is
-// the sum of the connection's buffer sizes, each multiplied by the buffer's age in seconds.
+// byteSeconds returns the connection's score. The Limiter closes the connection with the highest
+// score first. Each stream adds its buffered bytes times their age in seconds, with the age capped
+// at stallTimeout.
 func (c *conn) byteSeconds(now time.Time) float64 {
 	// Add a millisecond to every age. New buffers would otherwise score zero regardless of size.
 	sum := float64(c.used) * time.Millisecond.Seconds()
@@ -264,8 +266,9 @@ func (c *conn) idle() bool {
 	return true
 }
 
-// stalled reports whether no data has been transferred after the given time and every open stream
-// is waiting for the client to send its first request or read a response.
+// stalled reports whether both of the following are true:
+//   - The connection has transferred no data since the given time.
+//   - Every open stream is waiting for the client to send its first request or read a response.
 func (c *conn) stalled(since time.Time) bool {
 	for _, s := range c.streams {
 		if s.started && s.unsent == 0 {

@@ -152,7 +152,8 @@ func (s *Stream) BeginUnary(ctx context.Context) {
 }
 
 // reserve reserves memory for the part of the request that exceeds the flow-control window, waiting
-// up to maxUploadWait. It returns a function that releases the reservation, if one was made.
+// up to maxUploadWait. The returned function releases the reservation, or does nothing if no
+// reservation was made.
 func (s *Stream) reserve(ctx context.Context) (release func()) {
 	l := s.conn.limiter
 	n := min(int64(s.requestSize.Load())-StreamWindow, l.cfg.MaxBytes/2)

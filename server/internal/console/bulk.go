@@ -83,8 +83,8 @@ func opsFor(state string) []bulkOp {
 	return slices.DeleteFunc(bulkOps(), func(op bulkOp) bool { return !slices.Contains(op.states, state) })
 }
 
-// oneByOne turns an operation on a single message into a bulk operation. It skips a message whose
-// state has changed since it was listed.
+// oneByOne turns an operation on a single message into a bulk operation. The bulk operation skips a
+// message if apply reports that the message no longer exists or is in the wrong state.
 func oneByOne(apply func(_ context.Context, _ *broker.Broker, _ broker.Caller, queue, id string) (changed bool, _ error),
 ) func(context.Context, *broker.Broker, broker.Caller, broker.BulkRequest) (broker.BulkResult, error) {
 	return func(ctx context.Context, b *broker.Broker, c broker.Caller, r broker.BulkRequest) (res broker.BulkResult, _ error) {

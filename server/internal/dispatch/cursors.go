@@ -375,8 +375,9 @@ func sortsAfter(m, o *storage.Message) bool {
 	return keyOf(o).before(keyOf(m))
 }
 
-// touch marks a priority's cursor as recently used. If the priority has no cursor, touch creates one
-// at the start of the index. Above maxCursors, it evicts the least recently used cursor.
+// touch marks a priority's cursor as recently used. If the priority has no cursor, touch creates
+// one at the start of the index. If the number of cursors then exceeds maxCursors, touch evicts the
+// least recently used one.
 func (c *cursors) touch(priority int32) {
 	cur := c.byPriority[priority]
 	if cur == nil {

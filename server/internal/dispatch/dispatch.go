@@ -43,8 +43,8 @@ const (
 	// maxAnnounced is the size at which Dispatcher.announced is cleared, so that the ids of deleted
 	// queues do not accumulate. Clearing the map is safe; it only causes extra wake-ups.
 	maxAnnounced = 100_000
-	// minBackoff and maxBackoff bound the delay before the next scan when a scan fails or misses a
-	// message because its row is locked (C3).
+	// minBackoff and maxBackoff bound the delay before retrying a scan that failed or that skipped
+	// a locked row (C3).
 	minBackoff = 50 * time.Millisecond
 	maxBackoff = time.Second
 	// minLimitDelay is the minimum delay before a throttled queue is scanned again. With a high rate
@@ -401,8 +401,8 @@ func (d *Dispatcher) queue(id int64) *queue {
 	return d.byID[id]
 }
 
-// Wake makes the Claim calls that wait for the queue on this replica check for messages now. Unlike
-// Announce, it neither moves scan cursors back nor notifies other replicas.
+// Wake requests an immediate scan for the queue's waiters on this replica. Unlike Announce, it
+// neither moves scan cursors back nor notifies other replicas.
 func (d *Dispatcher) Wake(queueID int64) {
 	if q := d.queue(queueID); q != nil {
 		q.wake()
@@ -441,8 +441,9 @@ func (d *Dispatcher) Freed(queueID int64) {
 	d.notifyQueue(queueID, time.Time{})
 }
 
-// ReadyAt wakes waiters when a message reaches the given ready time. If that time is in the future,
-// only this replica's waiters are woken. Both time arguments are in database time.
+// ReadyAt wakes the queue's waiters for a message with the given ready time. If the message is
+// already ready, ReadyAt wakes the waiters on all replicas immediately. Otherwise it schedules a
+// wake-up on this replica only. Both ready and now are in database time.
 func (d *Dispatcher) ReadyAt(queueID int64, ready, now time.Time) {
 	if !ready.After(now) {
 		d.Announce(queueID, ready)

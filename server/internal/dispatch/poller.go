@@ -11,7 +11,7 @@ import (
 )
 
 // run is the queue's poller goroutine. It claims messages on behalf of the waiting Claim calls and
-// returns when none remain.
+// exits when no call is waiting.
 func (q *queue) run() {
 	defer q.d.work.end()
 	for {
@@ -513,8 +513,9 @@ func (q *queue) adaptPollInterval(cause Cause, delivered int) {
 	}
 }
 
-// finishExpired sends an empty result to each waiter that has had a scan and whose wait has
-// elapsed. If the server is shutting down, all waiters get an empty result. q.mu must be held.
+// finishExpired sends an empty result to each waiter whose wait has elapsed, provided that the
+// queue has been checked at least once for that waiter. If the server is shutting down, all waiters
+// get an empty result. q.mu must be held.
 func (q *queue) finishExpired() {
 	now := q.d.cfg.Now()
 	draining := q.d.draining.Load()

@@ -308,8 +308,8 @@ func (q *queue) recoverLostNotifications() {
 	q.invalidate()
 }
 
-// scheduleDelayed schedules a scan for when a delayed message becomes ready. The arguments at and
-// ready both give that moment, on the local clock and the database clock respectively.
+// scheduleDelayed schedules a scan for when a delayed message becomes ready. Both arguments give
+// that time: the first on the local clock, and the second on the database clock.
 func (q *queue) scheduleDelayed(at, ready time.Time) {
 	q.mu.Lock()
 	defer q.mu.Unlock()

@@ -134,8 +134,8 @@ func (a authenticator) identify(ctx context.Context) (_ *auth.Principal, err err
 	case !rejected:
 		info.accepted.Store(true)
 	case e.Cause == authn.Unmapped && !info.accepted.Load():
-		// The certificate maps to no principal. Keep the connection anyway, because it may belong to
-		// a proxy whose other callers send tokens.
+		// The certificate has never mapped to a principal on this connection. Keep the connection
+		// open, because the client may be a proxy that also forwards calls with bearer tokens.
 	default:
 		// The certificate was rejected. Close the connection, because the client must reconnect to
 		// present a renewed certificate.

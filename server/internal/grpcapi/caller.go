@@ -52,7 +52,7 @@ func newPeer(ctx context.Context, addr net.Addr) *broker.Peer {
 }
 
 // addPeer replaces a connection's stored Caller with a copy that has a Peer, and returns the copy.
-// Later RPCs on the connection reuse the Peer, because reading an RPC's metadata allocates.
+// Building a Peer from an RPC's metadata allocates memory, so later RPCs reuse the stored Peer.
 func (c *connections) addPeer(ctx context.Context, addr net.Addr, stored any) any {
 	caller := stored.(broker.Caller)
 	caller.Peer = newPeer(ctx, addr)

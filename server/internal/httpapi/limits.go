@@ -27,8 +27,8 @@ const (
 	// requests, such as renewals and settlements, therefore never wait for memory behind large
 	// ones.
 	freeBytes = 16 << 10
-	// A request with up to freeItems list items does not count toward the limit on the total list
-	// items of concurrent requests (see reserveItems).
+	// Concurrent requests share a budget of list items (see reserveItems). A request with at most
+	// freeItems items does not count toward that budget.
 	freeItems = 100
 	// maxMemoryWait limits how long a request that exceeds freeBytes or freeItems waits for memory.
 	maxMemoryWait = 10 * time.Second
@@ -72,8 +72,8 @@ func newLimiter(cfg *Config) *limiter {
 	}
 }
 
-// accept registers a new connection. It runs in the accept loop, so while it waits, further
-// connections stay in the kernel's backlog.
+// accept registers a new connection. At the maxAnonymous limit, it first waits for room. Waiting
+// blocks the server's accept loop, so further connections stay in the kernel's backlog.
 func (l *limiter) accept(ctx context.Context, nc net.Conn) context.Context {
 	l.open.Add(1)
 	l.mu.Lock()

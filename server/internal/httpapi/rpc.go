@@ -23,8 +23,8 @@ type rpc struct {
 	handler http.Handler
 }
 
-// request is the undecoded request of any RPC. It is decoded in the handler rather than in the
-// codec, because a codec can neither wait for memory nor return an error with details.
+// request is the undecoded request of any RPC. The handler decodes it, because a codec cannot wait
+// to reserve memory from the limiter and cannot return an error with details.
 type request struct {
 	data  []byte
 	codec *codec

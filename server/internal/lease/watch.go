@@ -74,8 +74,8 @@ type claim struct {
 
 func (c *claim) held() storage.HeldClaim { return storage.HeldClaim{Ref: c.entry.Ref, Token: c.token} }
 
-// Watch returns an empty watch, which the caller must close. If freed is not nil, it receives a
-// non-blocking send whenever a claim leaves the watch.
+// Watch returns an empty watch, which the caller must close. If freed is not nil, the watch sends
+// on it, without blocking, whenever a claim is removed.
 func (t *Table) Watch(freed chan<- struct{}) *Watch {
 	w := &Watch{table: t, ready: make(chan struct{}, 1), freed: freed}
 	t.mu.Lock()
@@ -179,8 +179,8 @@ func (w *Watch) BeforeSend(ms []storage.Claimed) {
 	}
 }
 
-// AfterSend records that the messages were delivered or, if err is not nil, stops watching their
-// claims. dbNow and claimedAt are the database time and the local time at which they were claimed.
+// AfterSend records that the messages were delivered. If err is not nil, it stops watching their
+// claims instead. The messages were claimed at database time dbNow and local time claimedAt.
 func (w *Watch) AfterSend(ms []storage.Claimed, dbNow, claimedAt time.Time, err error) {
 	w.table.mu.Lock()
 	defer w.table.mu.Unlock()

@@ -35,7 +35,7 @@ func (k *KeyedQueues) Has(id int64) bool {
 }
 
 // endPass is called after each full scan of the ordering keys. It forgets the queues that have not
-// been passed to Add since the previous call.
+// been passed to Add since the previous scan ended.
 func (k *KeyedQueues) endPass() {
 	k.mu.Lock()
 	defer k.mu.Unlock()

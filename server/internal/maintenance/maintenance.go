@@ -64,8 +64,8 @@ type Config struct {
 	LargeQueue func(ctx context.Context, queueID int64)
 	// Prune frees the memory that the replica holds for queues that no longer exist.
 	Prune func(context.Context) error
-	// ReportWorkers writes the list of workers that use this replica to the database, if a replica
-	// has asked for the list.
+	// ReportWorkers writes a list of this replica's workers to the database, if any replica has
+	// requested the list.
 	ReportWorkers func(context.Context) error
 
 	StatementTimeout time.Duration

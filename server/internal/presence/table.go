@@ -89,8 +89,8 @@ func (e *Entry) EndClaim(slots int, cancelled bool) {
 	e.table.end(e, !cancelled)
 }
 
-// BeginStream records an open Work stream until the caller calls end. credit points to the number
-// of additional messages that the stream's worker is ready to receive.
+// BeginStream records the start of a Work stream. The caller must call end when the stream closes.
+// The credit argument holds the number of additional messages that the worker is ready to receive.
 func (t *Table) BeginStream(k Key, credit *atomic.Int64) (end func()) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -110,8 +110,8 @@ func (c *consumer) Consume(ctx context.Context, s *relay.Source) error {
 				err = fmt.Errorf("fetch from topic %s: %w", failure.Topic, err)
 			}
 			if errors.Is(err, kerr.UnknownTopicID) {
-				// The topic was recreated, and this client will never read it. After Consume returns, the
-				// relay calls it again, which creates a new client.
+				// The topic was recreated, and this client cannot read the new topic. Return, so that the
+				// relay calls Consume again and a new client is created.
 				return err
 			}
 			report(err)

@@ -16,8 +16,8 @@ import (
 )
 
 const (
-	// maxRecordBytes is the size limit of the client that sends one record at a time (sender.single).
-	// It is high enough that, in practice, only the topic's max.message.bytes rejects a record.
+	// maxRecordBytes limits the size of a record sent through sender.single. It is set high so that,
+	// in practice, the topic's max.message.bytes setting is the effective limit.
 	maxRecordBytes = 96 << 20
 	// maxMissingTopics is the number of sends to nonexistent topics after which [producer.release]
 	// replaces the Kafka client.

@@ -73,8 +73,8 @@ func (r *receiver) Consume(ctx context.Context, s *relay.Source) error {
 	return fmt.Errorf("consumer %q of stream %q: %w", r.Consumer, r.Stream, cmp.Or(context.Cause(ctx), err))
 }
 
-// open returns the consumer. It creates a missing one, and applies the configured options to an
-// existing one.
+// open returns the JetStream consumer named r.Consumer, creating it if necessary. If the consumer
+// already exists, open updates it with the configured options.
 func (r *receiver) open(ctx context.Context, conn *nats.Conn) (jetstream.Consumer, error) {
 	js, err := jetstream.New(conn)
 	if err != nil {

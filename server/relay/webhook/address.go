@@ -101,8 +101,8 @@ type guard struct {
 
 func newGuard(allowed []netip.Prefix) guard { return guard{ssrf.New(), allowed} }
 
-// control implements net.Dialer.Control. It sees the resolved address of each connection, so a name
-// cannot pass the check with one address and then connect to another (DNS rebinding).
+// control implements net.Dialer.Control. It prevents DNS rebinding by checking the IP address that
+// is about to be dialed, after the host name has been resolved.
 func (g guard) control(_, address string, _ syscall.RawConn) error {
 	resolved, err := netip.ParseAddrPort(address)
 	if err != nil {

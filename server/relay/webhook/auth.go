@@ -82,8 +82,9 @@ func (s *sender) configureAuth(section *relay.Section, a *authSpec) (err error) 
 	return nil
 }
 
-// tokenSource caches an OAuth2 access token. Unlike oauth2.ReuseTokenSource, it stops waiting when
-// the context of a send ends, and it can replace an unexpired token that the peer has rejected.
+// tokenSource caches an OAuth2 access token. Unlike oauth2.ReuseTokenSource, it stops waiting for a
+// token when the caller's context ends. It can also replace an unexpired token that the peer has
+// rejected.
 type tokenSource struct {
 	config   clientcredentials.Config
 	client   *http.Client

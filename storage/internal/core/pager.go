@@ -35,8 +35,9 @@ func (t Table) MayMatch(f storage.ListMessagesParams) bool {
 	}
 }
 
-// Match is a message that matched a filter when it was read without a lock. The transaction that
-// changes the message must compare CreateTime, because a failover may have reassigned the ID (I4).
+// Match is a message that matched a filter during a scan without locks. After a failover, its ID
+// may belong to a different message (I4). A transaction must therefore check that the stored row
+// has the same CreateTime before changing the row.
 type Match struct {
 	ID          int64 // positive sort key within the table, such as the position
 	CreateTime  time.Time

@@ -28,8 +28,8 @@ type Database struct {
 	// to seconds, such as "(%s_us / 1000000)". Its %s stands for the column name without a unit
 	// suffix, such as completed_retention.
 	Seconds string
-	// CompletedFilter lets a query use the index completed_finish if that is a partial index. It is
-	// "AND" followed by the index's predicate, or empty if the index is not partial.
+	// CompletedFilter is the condition that a query must include to use the completed_finish index:
+	// "AND" followed by the index's predicate. It is empty if the index is not partial.
 	CompletedFilter string
 }
 
@@ -69,8 +69,9 @@ func (d *Database) CheckSchema(ctx context.Context) (found []storage.Finding, er
 	return found, nil
 }
 
-// Headroom returns a check that warns if another replica could not open maxConns connections. The
-// query returns one row per connection limit: its name, its value and the connections in use.
+// Headroom returns a check that warns if fewer than maxConns connections are free for another
+// replica. The query must return one row per connection limit, with three columns: the limit's name,
+// its value and the number of connections in use.
 func (d *Database) Headroom(query string, maxConns int) Check {
 	needed := cmp.Or(maxConns, 10)
 	return Check{Name: "headroom", Run: func(ctx context.Context) (found []storage.Finding, err error) {

@@ -56,8 +56,8 @@ func Load(files fs.FS, d Dialect) (*Schema, error) {
 	return s, nil
 }
 
-// split returns the statements of a migration without comment lines. As in goose, a statement ends
-// with a semicolon at the end of a line, unless StatementBegin and StatementEnd enclose it.
+// split returns a migration's statements and omits comment lines. As in goose, a semicolon at the
+// end of a line ends a statement, except between the StatementBegin and StatementEnd annotations.
 func split(text string) []string {
 	text, _, _ = strings.Cut(text, "-- +goose Down")
 	var statements []string

@@ -200,8 +200,8 @@ func (s *Schema) rowsQuery(o Object) string {
 	return fmt.Sprintf("SELECT CASE WHEN COUNT(*) >= %d THEN '%s' ELSE '' END FROM %s%s %s", o.rows, o, s.Prefix, o.Name, s.NoLock)
 }
 
-// in reports whether catalog contains o. If the database user may not list objects of o's kind, o
-// is assumed to exist.
+// in reports whether catalog contains o. It assumes that o exists if the database user lacks the
+// privilege to list objects of that kind.
 func (o Object) in(catalog map[string]bool) bool {
 	return catalog[o.String()] || catalog["hidden "+o.Kind]
 }

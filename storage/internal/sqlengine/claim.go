@@ -31,8 +31,8 @@ const (
 // scan. The limit keeps the claim short when many delays end at once.
 const maxDue = 200
 
-// maxClaimAttempts limits how often Claim starts over because a concurrent request used the same
-// claim id.
+// maxClaimAttempts limits the attempts that one Claim call makes. Claim starts over when a
+// concurrent request has used the same claim id.
 const maxClaimAttempts = 5
 
 // Claim implements storage.Messages. It first reads the queue without locks, and returns early if
@@ -148,8 +148,8 @@ func (k *claimer) probe(ctx context.Context, c *session) error {
 	v := c.s.engine.Values
 	ids := c.namedList("claim_ids", k.claimIDs(nil))
 	parts := segments(p.ScanFrom)
-	// parts[0] covers the priorities above the first scan cursor. One statement checks it together
-	// with parts[1], so a queue that uses one priority needs only one statement.
+	// Check parts[0] and parts[1] together, so that a queue with one priority needs only one
+	// statement. parts[1] starts at the first scan cursor, and parts[0] covers all higher priorities.
 	for n := min(1, len(parts)-1); n < len(parts); n++ {
 		part, first := parts[n], parts[n].negPriority
 		if n == 1 {

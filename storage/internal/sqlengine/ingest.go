@@ -126,8 +126,8 @@ func (c *session) reject(ctx context.Context, id int64, queueID int64, reason st
 	return int(n), err
 }
 
-// ingestBatch ingests a batch. Rows with locked ordering keys are retried a few times and then left
-// for the next call.
+// ingestBatch moves the rows in batch to the message table. If a row's ordering key is locked,
+// ingestBatch retries a few times and then leaves the row for the next Ingest call.
 func (s *Store) ingestBatch(ctx context.Context, first int64, batch []incoming, out *storage.IngestResult) error {
 	for range keyRetry().Attempts(ctx) {
 		if busy, err := s.ingestOnce(ctx, first, batch, out); err != nil || !busy {

@@ -116,8 +116,9 @@ type listSource struct {
 	scan                   func(c *session, rows Row) (storage.Message, error)
 }
 
-// listSources returns the tables that can match the filter, with the table of unfinished messages
-// first. A message that finishes between the reads is then not missed.
+// listSources returns the tables that can hold messages matching p, in the order to read them. The
+// table of unfinished messages comes first, so that a message that finishes between two reads is
+// still found in the table to which it moves.
 func listSources(p storage.ListMessagesParams) []listSource {
 	has := func(states ...storage.State) bool {
 		return len(p.States) == 0 || slices.ContainsFunc(p.States, func(s storage.State) bool { return slices.Contains(states, s) })

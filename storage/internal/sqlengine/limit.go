@@ -90,8 +90,8 @@ type allowance struct {
 type slot struct {
 	number int32
 	id     int64
-	// active is set while the slot's message is leased, or has been settled by a client transaction
-	// that Finish has not yet processed.
+	// active is set while the slot's message is leased. If a client transaction settles the
+	// message, the slot stays active until Store.Finish processes the settlement.
 	active bool
 }
 

@@ -149,8 +149,8 @@ func (c *session) updateHeads(ctx context.Context, states []keyState) (ready []i
 		}
 	}
 	if len(heads) > 0 {
-		// Give all promoted messages the same ready time. Claims order messages with equal ready
-		// times by id, so these messages are then claimed in enqueue order (C9).
+		// Give all promoted messages the same ready time so that workers claim them in enqueue
+		// order (C9). The claim query breaks ties in ready time by message id.
 		err := c.execExpect(ctx, qKeyPromote, len(heads), c.ids(heads), arg("now", c.s.engine.Values.Time(now)))
 		if err != nil && c.s.runner.Duplicate(err) {
 			err = errConflict // another message of the key was promoted after readKeys ran

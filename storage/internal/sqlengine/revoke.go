@@ -15,8 +15,8 @@ const (
 	qRevokeRequeue statement = "revoke_requeue"
 )
 
-// Revoke implements storage.Operator. It locks the row before reading the claim (S13), so the claim
-// cannot change in between.
+// Revoke implements storage.Operator. It locks the message's row before reading the claim (S13), so
+// the claim cannot change between the read and the revocation.
 func (s *Store) Revoke(ctx context.Context, p storage.RevokeParams) (storage.RevokeResult, error) {
 	var out storage.RevokeResult
 	err := s.withMessageLock(ctx, "revoke", p.Ref, func(c *session, keys lockedKeys, locked bool) (txAction, error) {

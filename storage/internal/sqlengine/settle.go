@@ -66,8 +66,8 @@ func (s claimDriver) TrySettle(ctx context.Context, items []storage.Settlement, 
 	return out, err
 }
 
-// settleOnce settles items in one transaction. It reports ItemLocked for items whose ordering key
-// it skipped because of another transaction's lock.
+// settleOnce settles items in one transaction. If policy is skipLocked, it reports ItemLocked for
+// each item whose ordering key is locked by another transaction.
 func (s *Store) settleOnce(ctx context.Context, items []storage.Settlement, waitForRow bool, policy lockPolicy) (out storage.SettleResult, err error) {
 	err = s.write(ctx, "settle", func(c *session) (_ txAction, err error) {
 		out = storage.SettleResult{Items: make([]storage.Settled, len(items))}

@@ -195,8 +195,8 @@ func (c *session) sweepRefs(ctx context.Context, refs []storage.Ref, limit int, 
 		rows[i] = []any{core.IDOf(ref.Position), ref.QueueID}
 	}
 	found, err = c.querySweepCandidates(ctx, qSweepByID, args(c.list(rows), now))
-	// Drop duplicates, and rows that have a requested id but are a different message. A Ref also
-	// encodes whether its message has an ordering key, and the query does not check that.
+	// The query matches only the id and queue, but a Ref also encodes whether the message has an
+	// ordering key. Drop the rows that match no Ref in full, then remove duplicates.
 	found = slices.DeleteFunc(found, func(f sweepCandidate) bool {
 		return !slices.ContainsFunc(refs, func(r storage.Ref) bool { return core.CompareRefs(r, f.ref) == 0 })
 	})

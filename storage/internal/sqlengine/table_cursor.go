@@ -80,8 +80,8 @@ func (b *tableCursor) observe(first, last int64) {
 	b.from, b.last = min(b.from, first), last
 }
 
-// due returns the cursor's current id and reports whether it is time to advance it, which is true
-// once per cursorAdvanceInterval.
+// due returns the cursor's current id and reports whether the cursor should advance now. It reports
+// true at most once per cursorAdvanceInterval.
 func (b *tableCursor) due() (from int64, due bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -108,8 +108,8 @@ func (b *tableCursor) advance(first int64, found bool) {
 	b.previous = first
 }
 
-// advanceCursor periodically looks up the table's first remaining row with query q and moves cursor
-// b toward it. The cursor does not move if another transaction has locked that row.
+// advanceCursor moves cursor b toward the table's first remaining row, which query q finds. It does
+// nothing if b is not due to advance or another transaction has locked that row.
 func (s *Store) advanceCursor(ctx context.Context, op string, b *tableCursor, q statement) {
 	from, due := b.due()
 	if !due {

@@ -27,7 +27,7 @@ func (s *Store) Unclaim(ctx context.Context, p storage.UnclaimParams) (storage.U
 	err := s.write(ctx, "unclaim", func(c *session) (_ txAction, err error) {
 		res = storage.UnclaimResult{}
 		// Lock the ordering keys, because undoing a claim can change which message of a key is
-		// delivered next. An older message that was redriven during the claim now goes first (O7).
+		// delivered next. If an older message was redriven during the claim, it goes first (O7).
 		keys, err := c.lockKeys(ctx, refs, waitLocked)
 		if err != nil {
 			return rollback, err

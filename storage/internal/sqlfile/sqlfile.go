@@ -82,8 +82,8 @@ func Check(fsys fs.FS, name string) string {
 	return stripComments(string(data))
 }
 
-// columns returns a template function that prints list. Its optional arguments are a table alias and
-// an expression that replaces the metadata column.
+// columns returns a template function that prints the given column list. That function takes two
+// optional arguments: a table alias, and an expression to print in place of the metadata column.
 func columns(list string) func(args ...string) string {
 	return func(args ...string) string {
 		if len(args) == 0 {

@@ -81,8 +81,8 @@ func (m *MariaDB) CreateDatabase(name string) string {
 	return m.URL(name)
 }
 
-// Clone returns a stopped physical copy of m, which is removed when test t ends. The copy has its
-// own port and no clock offset. If m is running, Clone stops it while copying the files.
+// Clone returns a stopped physical copy of m. The copy has its own port and no clock offset, and is
+// removed when test t ends. If m is running, Clone stops it, copies the files and restarts it.
 func (m *MariaDB) Clone(t testing.TB) *MariaDB {
 	t.Helper()
 	c := newMariaDB(t, m.Options)

@@ -93,8 +93,8 @@ func (p *Postgres) CreateDatabase(name string) string {
 	return p.URL(name)
 }
 
-// Clone returns a stopped physical copy of p, which is removed when test t ends. The copy has its
-// own port and no clock offset. If p is running, Clone uses pg_basebackup.
+// Clone returns a stopped physical copy of p. The copy has its own port and no clock offset, and is
+// removed when test t ends. If p is running, Clone uses pg_basebackup.
 func (p *Postgres) Clone(t testing.TB) *Postgres {
 	t.Helper()
 	c := newPostgres(t, p.Options)
@@ -147,8 +147,9 @@ func (p *Postgres) StartStandby(r Replication) *Postgres {
 			WHERE application_name = '%s' AND state = 'streaming' AND sync_state = '%s'`, name, state)) != "0"
 	})
 	if r.Synchronous {
-		// Commits wait for the standby only after the checkpointer process has reloaded the
-		// configuration. That process runs CHECKPOINT, so the statement waits for the reload.
+		// Commits do not become synchronous until the checkpointer process reloads the
+		// configuration. CHECKPOINT waits for that, because the checkpointer handles a pending
+		// reload before it starts a checkpoint.
 		p.Exec("CHECKPOINT")
 	}
 	return s

@@ -15,8 +15,8 @@ type postgres struct {
 
 func newPostgres() protocol { return &postgres{prepared: map[string]string{}} }
 
-// Request codes that replace the protocol version in a startup packet. After one of these, the
-// client sends another startup packet or disconnects.
+// A startup packet can contain one of these request codes instead of the protocol version. The
+// client then sends another startup packet or disconnects.
 const (
 	codeCancel = 80877102
 	codeSSL    = 80877103

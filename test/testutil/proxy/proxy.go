@@ -68,8 +68,8 @@ func ForURL(tb testing.TB, raw string) (p *Proxy, through string) {
 	return p, u.String()
 }
 
-// New starts a proxy for target ("host:port") that closes when the test ends. Its CutAt method
-// assumes the PostgreSQL protocol.
+// New starts a proxy for target ("host:port"). The proxy closes when the test ends. Its CutAt
+// method assumes the PostgreSQL protocol.
 func New(tb testing.TB, target string) *Proxy {
 	tb.Helper()
 	p, err := Start(tb.Context(), target)
@@ -215,8 +215,8 @@ func (p *Proxy) serve(client net.Conn) {
 	}
 	l := &link{client: client, server: server}
 	p.mu.Lock()
-	// Close, Refuse or Retarget may have been called during the dial, so check again. Otherwise this
-	// connection could stay open, because a call to Cut during the dial did not find it in p.links.
+	// Reject the connection if Close, Refuse or Retarget was called during the dial. The caller may
+	// also have called Cut, which cannot reset a connection that is not yet in p.links.
 	reject, t := p.closed || p.refuse || p.target != target, newTap(p, l)
 	if !reject {
 		p.links[l] = struct{}{}

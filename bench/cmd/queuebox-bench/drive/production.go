@@ -109,8 +109,8 @@ func runProduction(ctx context.Context, s Spec, w io.Writer, m *Meter, begin fun
 	return Emit(w, Event{Event: EventDrained, Totals: Totals{Messages: p.sent.Load(), Retried: p.retried.Load()}})
 }
 
-// produce enqueues messages until ctx is done: rate per second, or as many as the backlog limit
-// allows if rate is zero.
+// produce enqueues rate messages per second until ctx is done. If rate is zero, it enqueues as fast
+// as the backlog limit allows.
 func (p *production) produce(ctx context.Context, rate int) error {
 	calls, ctx := errgroup.WithContext(ctx)
 	// Do not cancel enqueue calls when the measurement ends. A canceled call might or might not

@@ -150,8 +150,8 @@ func window(ctx context.Context, s Spec, w io.Writer, m *Meter, begin func(), wo
 	return <-ended
 }
 
-// runGroup runs n goroutines and cancels all of them when one fails. Canceling ctx is not an
-// error.
+// runGroup calls work in n goroutines and waits for them. The first error cancels the other
+// goroutines and is returned. If ctx is done, runGroup returns nil.
 func runGroup(ctx context.Context, n int, work func(ctx context.Context, i int) error) error {
 	inner, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)

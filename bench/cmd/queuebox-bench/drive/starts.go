@@ -10,7 +10,7 @@ import (
 )
 
 // starts measures the time from enqueue to handler start on the monotonic clock. Each payload
-// begins with a sequence number that identifies its enqueue.
+// begins with a sequence number, which is used to look up the message's enqueue time.
 type starts struct {
 	meter  *Meter
 	number atomic.Int64

@@ -51,8 +51,8 @@ func (p *Process) ID() int { return p.cmd.Process.Pid }
 // Exited returns a channel that is closed when the process exits.
 func (p *Process) Exited() <-chan struct{} { return p.exited }
 
-// Err returns the exit error and the last output, or nil after a successful exit. It is valid once
-// Exited is closed.
+// Err returns nil if the process exited successfully. Otherwise it returns an error that includes
+// the end of the process's output. Call Err only after the Exited channel is closed.
 func (p *Process) Err() error {
 	if p.err == nil {
 		return nil
@@ -79,8 +79,8 @@ func (p *Process) Stop(signal syscall.Signal, timeout time.Duration) {
 	}
 }
 
-// WaitUntil calls ready repeatedly until it returns true. It fails after a minute, or if the
-// process exits first.
+// WaitUntil polls until ready reports true. It returns an error if the process exits, ctx is done
+// or a minute passes first.
 func (p *Process) WaitUntil(ctx context.Context, ready func(context.Context) bool) error {
 	ctx, cancel := context.WithTimeout(ctx, 60*time.Second)
 	defer cancel()

@@ -109,8 +109,8 @@ func (w *AdvisoryWorker[W]) postpone(ctx context.Context, err error) error {
 	return queuebox.Snooze(jittered(errorDelay))
 }
 
-// handle runs the handler while it pings s, the connection that holds the advisory lock. If a ping
-// fails, the lock may be lost, so handle cancels the handler's context (CF6).
+// handle runs the handler and concurrently pings s, the connection that holds the advisory lock. If
+// a ping fails, the lock may be lost, so handle cancels the handler's context (CF6).
 func (w *AdvisoryWorker[W]) handle(ctx context.Context, s Session[W], h *queuebox.Handle) (work W, err error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -141,7 +141,7 @@ func (w *AdvisoryWorker[W]) handle(ctx context.Context, s Session[W], h *queuebo
 }
 
 // unlock releases the lock and returns the connection to the pool. If the database does not confirm
-// the unlock, it closes the connection instead, because the session may still hold the lock (CF6).
+// the release, the connection may still hold the lock, so unlock closes it instead (CF6).
 func (w *AdvisoryWorker[W]) unlock(ctx context.Context, s Session[W], key []byte) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTimeout)
 	defer cancel()

@@ -194,8 +194,8 @@ func (w *Worker) takeAndHandle(ctx context.Context, database func(*queuebox.Mess
 	if err = w.commit(ctx, tx, key, token, s); err == nil {
 		return true, nil
 	}
-	// After maxAborts failures, the worker settles the message according to the error stored here.
-	// Store only the error's text, so that queuebox.SettlementFor always chooses a retry.
+	// After maxAborts failures, the worker passes the error stored here to queuebox.SettlementFor.
+	// Store a plain error that wraps nothing, so that the outcome is always a retry.
 	text := "the transaction failed: " + err.Error()
 	if s.Error != "" {
 		text = s.Error + "; " + text
@@ -242,8 +242,8 @@ func (w *Worker) commit(ctx context.Context, tx Tx, key attemptKey, token string
 // (E12).
 const releaseSavepoint = "RELEASE SAVEPOINT queuebox_handler"
 
-// take claims a message and copies it to m. It returns the claim token, which is empty if there is no
-// message, and the granted lease.
+// take claims a message and copies it to m. It returns the claim token and the granted lease. The
+// token is empty if no message was claimed.
 func (w *Worker) take(ctx context.Context, tx Tx, m *queuebox.Message, lease time.Duration) (string, time.Duration, error) {
 	var (
 		token                string
