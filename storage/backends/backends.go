@@ -301,7 +301,7 @@ func mongodbConfig(storageURL string, o Options) mongodb.Config {
 func sqliteConfig(storageURL string, o Options) (sqlite.Config, error) {
 	rest, ok := strings.CutPrefix(storageURL[len("sqlite:"):], "//")
 	if !ok {
-		return sqlite.Config{}, fmt.Errorf("%w: write sqlite:///absolute/path or sqlite://relative/path", ErrURL)
+		return sqlite.Config{}, fmt.Errorf("%w: missing // after the scheme; use sqlite:///absolute/path or sqlite://relative/path", ErrURL)
 	}
 	rawPath, rawQuery, _ := strings.Cut(rest, "?")
 	path, err := url.PathUnescape(rawPath)

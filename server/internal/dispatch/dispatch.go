@@ -555,7 +555,8 @@ func (d *Dispatcher) Close() {
 }
 
 // Wait blocks until ctx is done or the dispatcher's background work has finished. That work
-// consists of polling queues, searching for skipped messages and undoing undelivered claims.
+// consists of polling queues, searching for claimable messages that earlier scans missed, and
+// undoing claims that could not be sent to a worker.
 func (d *Dispatcher) Wait(ctx context.Context) { d.work.wait(ctx) }
 
 // Unclaim undoes, in the background, the claims of a result that could not be sent to the worker
