@@ -217,7 +217,7 @@ func hasMisplacedAt(storageURL string) bool {
 	return hostEnd >= 0 && strings.Contains(parameterWithAt.ReplaceAllString(rest[hostEnd:], ""), "@")
 }
 
-// File returns the database path in a valid SQLite URL, or "" for any other URL.
+// File returns the path of the database file if storageURL is a valid SQLite URL, and "" otherwise.
 func File(storageURL string) string {
 	if scheme(storageURL) != "sqlite" {
 		return ""

@@ -25,7 +25,7 @@ const (
 
 // MayRequeue reports whether a Claim call may requeue another batch of messages whose leases have
 // expired. Requeueing moves a message behind the ready messages of the same priority (C9). To keep
-// the call short, MayRequeue limits the number of batches (rounds) and of messages (requeued). Once
+// the call short, MayRequeue limits the number of batches and of messages requeued so far. Once
 // either limit is reached, the call leases such messages without requeueing them first.
 func MayRequeue(rounds int, requeued []int64) bool {
 	return rounds < 32 && len(requeued) < 2*RequeueWindow
