@@ -51,10 +51,12 @@ func (s *Store) CheckClaims(ctx context.Context, claims []storage.HeldClaim) (re
 // claimDriver implements core.ClaimDriver.
 type claimDriver struct{ *Store }
 
-// fenced groups the claims by queue and runs one or more transactions for each group. It calls
-// apply for each claim whose token is current and whose lease is live. For any other claim, it
-// calls refuse with the status to report, which is zero if the reason is not known yet. Both
-// functions may be called for the same claim, and more than once, so each call must overwrite the
+// fenced groups the claims by queue and runs one or more transactions for each group. Each attempt
+// at a transaction first resets every claim's result by calling refuse with a zero status, which
+// means that the outcome is not known yet. fenced then calls apply for each claim whose token is
+// current and whose lease is live. If only the lease has expired, it calls refuse with ItemLost.
+//
+// A transaction can fail or be retried, so each call to apply or refuse must overwrite the claim's
 // earlier result.
 func (d claimDriver) fenced(
 	ctx context.Context, op string, claims []storage.HeldClaim, mode core.LockMode,
