@@ -87,7 +87,7 @@ type AddressOption struct {
 // ServerOptions holds the server's limits and timeouts.
 type ServerOptions struct {
 	MaxConnectionAge     time.Duration `default:"30m" placeholder:"DURATION" group:"Network" help:"Gracefully close connections at about this age so that clients rebalance across replicas. 0 disables it."`
-	MaxClientConnections int           `default:"2000" placeholder:"N" group:"Network" help:"Maximum number of authenticated connections, counted separately for gRPC and HTTP. At the limit, the server closes the connection that has been idle longest, or the new connection if none is idle."`
+	MaxClientConnections int           `default:"2000" placeholder:"N" group:"Network" help:"Maximum number of connections on which the server has accepted an API call, counted separately for gRPC and HTTP. At the limit, the server closes the connection that has been idle longest, or the new connection if none is idle."`
 	MaxBufferBytes       Bytes         `default:"64MiB" placeholder:"SIZE" group:"Network" help:"Memory limit for partly received requests and unsent responses, applied separately to gRPC and HTTP. At the limit, the server frees memory by closing slow connections. A value below 3 * (--max-payload-bytes + 16MiB) is raised to that size."`
 
 	DrainTimeout     time.Duration `default:"20s" placeholder:"DURATION" group:"Server" help:"How long shutdown waits for in-flight requests. On a second SIGINT or SIGTERM, the server exits immediately."`

@@ -366,10 +366,10 @@ func (x *GetTransactionSqlRequest) GetQueue() string {
 // own database transactions that also enqueue or settle messages.
 //
 // The settlement statements are "complete", "retry" and "dead_letter". Each records an outcome in
-// the message's row and returns that outcome. If the statement returns no row, the claim is lost
-// and the application must roll back. The application must also roll back after a serialization
-// failure. After the commit, the server moves each settled message to its new state and adds the
-// enqueued messages to the queue.
+// the message's row and returns that outcome. If a settlement statement returns no row, the claim
+// is lost and the application must roll back. The application must also roll back after a
+// serialization failure. After the commit, the server moves each settled message to its new state
+// and adds the enqueued messages to the queue.
 type GetTransactionSqlResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Version of the SQL interface. It changes whenever a statement or its parameters change.
@@ -2724,10 +2724,10 @@ func (x *RevokeClaimRequest) GetRefundAttempt() bool {
 	return false
 }
 
-// RevokeClaimResponse confirms a revocation.
+// RevokeClaimResponse confirms that the claim was revoked.
 type RevokeClaimResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The message after the revocation.
+	// The message after its claim was revoked.
 	Message       *Message `protobuf:"bytes,1,opt,name=message,proto3" json:"message,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2922,9 +2922,9 @@ func (x *RedriveMessagesResponse) GetMore() bool {
 // delay_ms nor available_time is set, delayed messages become claimable now.
 //
 // A message keeps its attempt count, its expire_time and its position among the messages with the
-// same ordering key. The server skips a message that already has the new available_time or would
-// expire by then. If the new time is now, the server also skips messages that are not delayed, so
-// they keep their place in the queue.
+// same ordering key. The server skips a message if its available_time already equals the new time,
+// or if it would expire by the new time. If the new time is now, the server also skips messages
+// that are not delayed, so they keep their place in the queue.
 type RescheduleMessagesRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Name of the queue that contains the messages.

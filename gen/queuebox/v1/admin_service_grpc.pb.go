@@ -73,9 +73,9 @@ type AdminServiceClient interface {
 	// ResumeQueue allows claims again and wakes waiting workers.
 	ResumeQueue(ctx context.Context, in *ResumeQueueRequest, opts ...grpc.CallOption) (*ResumeQueueResponse, error)
 	// DeleteQueue permanently deletes a queue with its settings, messages and idempotency keys. It
-	// fails with QUEUE_NOT_EMPTY if a message is unfinished or dead, unless force is set. The name
-	// can be used again at once. If the server is configured to create missing queues, the next
-	// enqueue to that name creates a new queue.
+	// fails with QUEUE_NOT_EMPTY if the queue contains unfinished or dead messages and force is not
+	// set. The name of a deleted queue can be used again at once. If the server is configured to
+	// create missing queues, the next enqueue to that name creates a new queue.
 	DeleteQueue(ctx context.Context, in *DeleteQueueRequest, opts ...grpc.CallOption) (*DeleteQueueResponse, error)
 	// GetQueueStats returns message counts by state and the age of the oldest ready message.
 	GetQueueStats(ctx context.Context, in *GetQueueStatsRequest, opts ...grpc.CallOption) (*GetQueueStatsResponse, error)
@@ -359,9 +359,9 @@ type AdminServiceServer interface {
 	// ResumeQueue allows claims again and wakes waiting workers.
 	ResumeQueue(context.Context, *ResumeQueueRequest) (*ResumeQueueResponse, error)
 	// DeleteQueue permanently deletes a queue with its settings, messages and idempotency keys. It
-	// fails with QUEUE_NOT_EMPTY if a message is unfinished or dead, unless force is set. The name
-	// can be used again at once. If the server is configured to create missing queues, the next
-	// enqueue to that name creates a new queue.
+	// fails with QUEUE_NOT_EMPTY if the queue contains unfinished or dead messages and force is not
+	// set. The name of a deleted queue can be used again at once. If the server is configured to
+	// create missing queues, the next enqueue to that name creates a new queue.
 	DeleteQueue(context.Context, *DeleteQueueRequest) (*DeleteQueueResponse, error)
 	// GetQueueStats returns message counts by state and the age of the oldest ready message.
 	GetQueueStats(context.Context, *GetQueueStatsRequest) (*GetQueueStatsResponse, error)

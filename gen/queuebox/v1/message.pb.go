@@ -166,7 +166,8 @@ const (
 	// uncommitted work. Do not retry the call. metadata.cause is LEASE_EXPIRED, ATTEMPT_TIMED_OUT,
 	// SUPERSEDED (usually, the message was claimed again), REVOKED, CANCELLED or NOT_CLAIMED.
 	ErrorReason_ERROR_REASON_CLAIM_LOST ErrorReason = 1
-	// FAILED_PRECONDITION. The claim is already settled. metadata.outcome holds the recorded outcome.
+	// FAILED_PRECONDITION. The call tried to renew a settled claim, or to settle it in a different
+	// way, such as Retry after Complete. metadata.outcome holds the recorded outcome.
 	ErrorReason_ERROR_REASON_CLAIM_SETTLED ErrorReason = 2
 	// NOT_FOUND. The message does not exist in this queue.
 	ErrorReason_ERROR_REASON_MESSAGE_NOT_FOUND ErrorReason = 3
@@ -412,8 +413,9 @@ type Message struct {
 	LeaseExpireTime *timestamppb.Timestamp `protobuf:"bytes,18,opt,name=lease_expire_time,json=leaseExpireTime,proto3" json:"lease_expire_time,omitempty"`
 	// Payload size in bytes. Set even if the payload is omitted.
 	PayloadBytes int64 `protobuf:"varint,19,opt,name=payload_bytes,json=payloadBytes,proto3" json:"payload_bytes,omitempty"`
-	// Result passed to Complete. If authentication is enabled, only a caller with the admin role
-	// receives it. ListMessages omits it unless include_payload is set.
+	// Result passed to Complete. If authentication is enabled, this field is set only for a caller
+	// with the admin role; producers read the result with WaitMessage. ListMessages omits this field
+	// unless include_payload is set.
 	Result []byte `protobuf:"bytes,20,opt,name=result,proto3" json:"result,omitempty"`
 	// Reason code from the most recent DeadLetter. A later Retry clears it.
 	ReasonCode string `protobuf:"bytes,21,opt,name=reason_code,json=reasonCode,proto3" json:"reason_code,omitempty"`

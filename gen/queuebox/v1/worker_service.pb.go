@@ -1856,8 +1856,8 @@ func (x *HeartbeatRequest) GetRenewals() []*RenewItem {
 	return nil
 }
 
-// HeartbeatResponse either answers a request or is sent unprompted to report revocations or
-// draining.
+// HeartbeatResponse answers a request. The server also sends it unprompted, to ask the worker to
+// stop processing messages or to warn that the stream is about to close.
 type HeartbeatResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Sequence number of the request being answered, or 0 in an unprompted response.
@@ -1939,7 +1939,8 @@ func (x *HeartbeatResponse) GetServerTime() *timestamppb.Timestamp {
 	return nil
 }
 
-// Revocation asks a worker to stop processing a message.
+// Revocation asks a worker to stop processing a message, because the claim is lost or cancellation
+// was requested.
 type Revocation struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// ID of the message.
@@ -2005,8 +2006,9 @@ func (x *Revocation) GetClaimLost() bool {
 }
 
 // WorkRequest is a frame (one gRPC message) sent by the worker. One frame may set several fields. A
-// frame that breaks a rule below has no effect and ends the stream with INVALID_ARGUMENT. An
-// invalid settlement or renewal fails only that item.
+// frame that breaks a rule in the field descriptions below has no effect and ends the stream with
+// INVALID_ARGUMENT. An error within one settlement or renewal fails only that item and leaves the
+// stream open.
 type WorkRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Settings for the stream. Required in the first frame and not allowed in later frames.
@@ -2114,9 +2116,10 @@ type WorkStart struct {
 	// the stream. If nothing is outstanding, one message is delivered regardless of its size.
 	MaxOutstandingBytes int64 `protobuf:"varint,4,opt,name=max_outstanding_bytes,json=maxOutstandingBytes,proto3" json:"max_outstanding_bytes,omitempty"`
 	// If true, the server ends the stream's leases when the client closes the stream or the
-	// connection breaks. The attempts still count toward max_attempts. A lease belongs to the stream
-	// if it was last granted or renewed on that stream. The leases are left to expire normally if the
-	// server closes the stream, crashes or has already reported draining.
+	// connection breaks. A lease belongs to the stream on which it was last granted or renewed.
+	// Unlike a Release, ending a lease in this way counts the attempt toward max_attempts. The option
+	// has no effect if the server closes the stream, crashes or has already set
+	// WorkResponse.draining.
 	ReleaseOnClose bool `protobuf:"varint,5,opt,name=release_on_close,json=releaseOnClose,proto3" json:"release_on_close,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
@@ -2187,8 +2190,8 @@ func (x *WorkStart) GetReleaseOnClose() bool {
 	return false
 }
 
-// WorkResponse is a frame sent by the server. It delivers messages, answers a request frame, or
-// reports revocations or draining.
+// WorkResponse is a frame sent by the server. It delivers messages, answers a request frame, asks
+// the worker to stop processing messages, or warns that the stream is about to close.
 type WorkResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Sequence number of the request frame being answered, or 0 if the server sent this frame

@@ -54,8 +54,8 @@ type WorkerServiceClient interface {
 	Retry(ctx context.Context, in *RetryRequest, opts ...grpc.CallOption) (*RetryResponse, error)
 	// DeadLetter marks a message as permanently failed.
 	DeadLetter(ctx context.Context, in *DeadLetterRequest, opts ...grpc.CallOption) (*DeadLetterResponse, error)
-	// Release returns a message to the queue without counting the attempt. Use it for messages that
-	// the worker cannot process, for example during shutdown.
+	// Release returns a message to the queue without counting the attempt. Use it when the message
+	// has not failed but the worker must give it up, for example during shutdown.
 	Release(ctx context.Context, in *ReleaseRequest, opts ...grpc.CallOption) (*ReleaseResponse, error)
 	// BatchSettle settles up to 1000 claims. Each item succeeds or fails independently.
 	BatchSettle(ctx context.Context, in *BatchSettleRequest, opts ...grpc.CallOption) (*BatchSettleResponse, error)
@@ -207,8 +207,8 @@ type WorkerServiceServer interface {
 	Retry(context.Context, *RetryRequest) (*RetryResponse, error)
 	// DeadLetter marks a message as permanently failed.
 	DeadLetter(context.Context, *DeadLetterRequest) (*DeadLetterResponse, error)
-	// Release returns a message to the queue without counting the attempt. Use it for messages that
-	// the worker cannot process, for example during shutdown.
+	// Release returns a message to the queue without counting the attempt. Use it when the message
+	// has not failed but the worker must give it up, for example during shutdown.
 	Release(context.Context, *ReleaseRequest) (*ReleaseResponse, error)
 	// BatchSettle settles up to 1000 claims. Each item succeeds or fails independently.
 	BatchSettle(context.Context, *BatchSettleRequest) (*BatchSettleResponse, error)

@@ -49,12 +49,13 @@ const howFormed = `Each figure, including each percentile, is the median over a 
 computed within each round and shown as median (minimum–maximum), so they can differ from the
 ratio of two table entries. A wide range indicates noise. A measurement with one round has no range.
 
-A ratio is QueueBox's result divided by the result named after "against". Rows compare throughput
-unless they name another quantity. CPU is the total for client, server and database, per message.
+A ratio is the result of a QueueBox contender divided by that of the contender named after "against".
+Rows compare throughput unless they name another quantity. CPU is the total CPU time per message
+of the client, server and database.
 A stretch value is a more ambitious, optional target.
 
-In some targets, the two sides use different batch sizes or caller counts. Three of these are followed
-by a "like for like" row, in which both sides enqueue in the same way.
+Some targets compare contenders that use different batch sizes or caller counts. Three of those targets
+are followed by a "like for like" row, in which both sides enqueue in the same way.
 
 `
 

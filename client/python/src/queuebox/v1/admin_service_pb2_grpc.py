@@ -199,9 +199,9 @@ class AdminServiceServicer(object):
 
     def DeleteQueue(self, request, context):
         """DeleteQueue permanently deletes a queue with its settings, messages and idempotency keys. It
-        fails with QUEUE_NOT_EMPTY if a message is unfinished or dead, unless force is set. The name
-        can be used again at once. If the server is configured to create missing queues, the next
-        enqueue to that name creates a new queue.
+        fails with QUEUE_NOT_EMPTY if the queue contains unfinished or dead messages and force is not
+        set. The name of a deleted queue can be used again at once. If the server is configured to
+        create missing queues, the next enqueue to that name creates a new queue.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

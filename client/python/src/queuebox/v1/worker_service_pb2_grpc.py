@@ -123,8 +123,8 @@ class WorkerServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def Release(self, request, context):
-        """Release returns a message to the queue without counting the attempt. Use it for messages that
-        the worker cannot process, for example during shutdown.
+        """Release returns a message to the queue without counting the attempt. Use it when the message
+        has not failed but the worker must give it up, for example during shutdown.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
