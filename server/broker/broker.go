@@ -42,7 +42,8 @@ type Caller struct {
 	// limits each group's share of write batches and stream memory, so that one group cannot starve
 	// the others. The value must be usable as a map key.
 	FairnessKey any
-	// Peer, if set, describes the caller's connection in the list of workers.
+	// Peer, if set, holds the caller's network address and user agent, which
+	// [Inspector.ListWorkers] reports.
 	Peer *Peer
 	// ReconnectAt, if set, is the time at which the broker asks the worker to replace its streams
 	// with new ones (T5).

@@ -14,7 +14,9 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/sqlengine"
 )
 
-// typed pairs a value with its declared SQL type, which is independent of the value's length.
+// typed pairs a statement parameter's value with the SQL type used to declare it, such as
+// nvarchar(2000). The type does not vary with the value's length, because SQL Server would
+// otherwise cache a separate query plan for each length.
 type typed struct {
 	declared string
 	value    any
