@@ -73,7 +73,7 @@ func Retry(ctx context.Context, db DB, h *queuebox.Handle, r queuebox.RetryOptio
 	o := optionsOf(opts)
 	mark := clienttx.Mark{
 		Statement: func(s queuebox.TransactionSQL) string { return s.Retry },
-		Args:      []any{clienttx.Milliseconds(r.Delay), r.Error},
+		Args:      []any{clienttx.Milliseconds(r.Delay), clienttx.ErrorText(r.Error)},
 	}
 	return clienttx.Settle(ctx, &database{db: db, work: work, options: o.tx}, h, mark, !o.noNotify)
 }
@@ -83,7 +83,7 @@ func DeadLetter(ctx context.Context, db DB, h *queuebox.Handle, reasonCode, errT
 	o := optionsOf(opts)
 	mark := clienttx.Mark{
 		Statement: func(s queuebox.TransactionSQL) string { return s.DeadLetter },
-		Args:      []any{reasonCode, errText},
+		Args:      []any{reasonCode, clienttx.ErrorText(errText)},
 	}
 	return clienttx.Settle(ctx, &database{db: db, work: work, options: o.tx}, h, mark, !o.noNotify)
 }

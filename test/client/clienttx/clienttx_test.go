@@ -112,7 +112,7 @@ func pgxHelper(t *testing.T, databaseURL string) helper {
 			case "job":
 				return pgxtx.Complete(ctx, pool, h, f, opts...)
 			case "dead":
-				return pgxtx.DeadLetter(ctx, pool, h, "bad", "invalid order", f, opts...)
+				return pgxtx.DeadLetter(ctx, pool, h, "bad", "invalid\x00 order\xff", f, opts...)
 			}
 			return pgxtx.Complete(ctx, pool, h, f, append(opts, pgxtx.WithResult([]byte("result")))...)
 		},
@@ -169,7 +169,7 @@ func helperOn(driver string, db *sql.DB) helper {
 			case "job":
 				return sqltx.Complete(ctx, db, h, f, opts...)
 			case "dead":
-				return sqltx.DeadLetter(ctx, db, h, "bad", "invalid order", f, opts...)
+				return sqltx.DeadLetter(ctx, db, h, "bad", "invalid\x00 order\xff", f, opts...)
 			}
 			return sqltx.Complete(ctx, db, h, f, append(opts, sqltx.WithResult([]byte("result")))...)
 		},
@@ -405,7 +405,8 @@ func everySettlement(t *testing.T, w *fixture) {
 		{action{kind: "complete"}, queuebox.OutcomeCompleted, queueboxv1.MessageState_MESSAGE_STATE_COMPLETED},
 		{action{kind: "complete", serializable: true}, queuebox.OutcomeCompleted, queueboxv1.MessageState_MESSAGE_STATE_COMPLETED},
 		{action{kind: "dead"}, queuebox.OutcomeDead, queueboxv1.MessageState_MESSAGE_STATE_DEAD},
-		{action{kind: "retry", retry: queuebox.RetryOptions{Delay: time.Hour, Error: "later"}}, queuebox.OutcomeRetried, queueboxv1.MessageState_MESSAGE_STATE_PENDING},
+		// S9: an error text may contain NUL and invalid UTF-8.
+		{action{kind: "retry", retry: queuebox.RetryOptions{Delay: time.Hour, Error: "la\x00ter\xff"}}, queuebox.OutcomeRetried, queueboxv1.MessageState_MESSAGE_STATE_PENDING},
 	} {
 		id := w.put(t)
 		h := w.claim(t, time.Minute)

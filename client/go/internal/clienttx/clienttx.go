@@ -11,6 +11,7 @@ import (
 	"math"
 	"math/rand/v2"
 	"strconv"
+	"strings"
 	"time"
 
 	queuebox "github.com/queuebox/queuebox/client/go"
@@ -237,7 +238,8 @@ func (r *run) outcome(ctx context.Context) (*Row, error) {
 	return queryRow(ctx, tx, r.sql.Outcome, r.s.MessageID(), r.s.Token())
 }
 
-// cleanupTimeout limits a statement that must run even if the caller's context is done.
+// cleanupTimeout is the timeout for statements, such as ROLLBACK, that must run even if the
+// caller's context is done.
 const cleanupTimeout = 5 * time.Second
 
 func rollback(ctx context.Context, tx Tx) {
@@ -316,6 +318,12 @@ func Milliseconds(d time.Duration) any {
 		return nil
 	}
 	return (min(max(d, 0), math.MaxInt64-time.Millisecond) + time.Millisecond - 1).Milliseconds()
+}
+
+// ErrorText converts an error text to a statement argument. It removes NUL bytes and replaces
+// invalid UTF-8, because the database would reject them (S9).
+func ErrorText(s string) string {
+	return strings.ToValidUTF8(strings.ReplaceAll(s, "\x00", ""), "\uFFFD")
 }
 
 // EnqueueArgs returns the arguments of the enqueue statement for m.
