@@ -12,7 +12,8 @@ type ConsoleMode int
 const (
 	// ConsoleOn lets each user do what the user's roles allow.
 	ConsoleOn ConsoleMode = iota
-	// ConsoleReadOnly gives every user at most the observer role, which excludes payloads.
+	// ConsoleReadOnly limits every user to what the observer role allows. Users cannot make changes
+	// or read message payloads.
 	ConsoleReadOnly
 	// ConsoleOff serves no console.
 	ConsoleOff

@@ -162,7 +162,8 @@ func (l *inboxLimiter) received(ctx context.Context, c *inboxConn, n int, last b
 	return nil
 }
 
-// countedBody calls received after each read. If received returns an error, the read fails.
+// countedBody wraps a request body and reports the size of each read to the received callback. If
+// the callback returns an error, the read fails.
 type countedBody struct {
 	io.ReadCloser
 	received func(n int, last bool) error

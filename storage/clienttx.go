@@ -22,7 +22,7 @@ type IngestResult struct {
 	// and content match an existing message (E1). Reused counts rows stored as dead letters because
 	// their idempotency key belongs to a message with different content (E3).
 	Inserted, Duplicates, Reused int
-	// ReusedQueues holds the queue id of each row that Reused counts.
+	// ReusedQueues holds one queue id for each row counted in the Reused field.
 	ReusedQueues []int64
 	// Refused counts rows that can never become messages, for example because their queue does not
 	// exist. They remain in the incoming table for an operator to inspect, and later calls skip

@@ -39,7 +39,7 @@ type EnqueueParams struct {
 // NewMessage is a message to enqueue. At most one of Delay and AvailableTime may be set. An
 // AvailableTime in the past means now (E7).
 type NewMessage struct {
-	// Queue is the queue's name, which the server resolves to QueueID. Backends ignore it.
+	// Queue is the queue's name, which the server resolves to QueueID. Backends use only QueueID.
 	Queue          string
 	QueueID        int64
 	Payload        []byte
@@ -144,7 +144,7 @@ type ProbeReadyParams struct {
 type FirstReady struct {
 	Priority int32
 	// Found reports whether a claimable message exists (before the cursor, if one was given). If
-	// so, ReadyTime and Position identify the first one.
+	// so, ReadyTime and Position describe the first one. A backend may leave Position zero.
 	Found     bool
 	ReadyTime time.Time
 	Position  int64
@@ -219,7 +219,8 @@ type Claimed struct {
 // ClaimResult has one outcome per [ClaimCall], in request order.
 type ClaimResult struct {
 	Calls []ClaimOutcome
-	// Now is the database time of the scan. The new leases may begin slightly later.
+	// Now is the database time at which the claim searched for ready messages. The new leases may
+	// begin slightly later.
 	Now time.Time
 	// More reports that further messages may be ready, because a batch limit was reached or delayed
 	// messages became due. Claim again immediately if workers are still waiting.
@@ -333,7 +334,7 @@ const (
 	LostRevoked
 	// LostCancelled means that the message was cancelled after the claim ended.
 	LostCancelled
-	// LostNotClaimed means that the message is unclaimed and has no record of this token.
+	// LostNotClaimed means that the message is pending and the database has no record of the token.
 	LostNotClaimed
 	// LostTimedOut means that the lease expired because the attempt had lasted for the queue's
 	// MaxAttemptDuration (R8). Backends report this case as LostLeaseExpired, and the server

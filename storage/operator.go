@@ -33,7 +33,7 @@ type Explanation struct {
 	Now   time.Time
 }
 
-// RevokeParams identifies the message whose current claim to revoke.
+// RevokeParams is the input to [Operator.Revoke].
 type RevokeParams struct {
 	Ref Ref
 	// Refund excludes the revoked claim from the attempt count. Without it, a message on its last

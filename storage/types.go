@@ -15,7 +15,8 @@ const MaxQueueID int64 = 1<<53 - 1
 type Ref struct {
 	QueueID  int64
 	Position int64
-	// Created is the message's CreateTime in Unix microseconds. Pagination cursors leave it zero.
+	// Created is the message's CreateTime in Unix microseconds. It may be zero in a Ref that is
+	// used only as a cursor, such as [SweepResult.Next].
 	Created int64
 }
 
@@ -161,7 +162,8 @@ type Message struct {
 	ClaimTime      time.Time // when it was most recently claimed (S15)
 	FinishTime     time.Time // when it became completed, dead or cancelled
 	Result         []byte
-	// FailedAttempts holds the last 10 failed attempts, oldest first (S16). Claim leaves it nil.
+	// FailedAttempts holds the last 10 failed attempts, oldest first (S16). It is nil in the
+	// messages that [Messages.Claim] returns.
 	FailedAttempts []FailedAttempt
 }
 
@@ -217,5 +219,6 @@ type Capabilities struct {
 	MaxPayload int64
 }
 
-// Keyed reports whether ref is known to have an ordering key. It is always false without OddKeyed.
+// Keyed reports whether the message identified by ref has an ordering key. If c.OddKeyed is false,
+// ref does not carry this information and Keyed always returns false.
 func (c Capabilities) Keyed(ref Ref) bool { return c.OddKeyed && ref.Position&1 == 1 }

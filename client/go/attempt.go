@@ -168,7 +168,8 @@ func (t *reusableTimer) start(d time.Duration, f func()) {
 	})
 }
 
-// stop reports whether it prevented the call to f. If not, it waits for f to return.
+// stop stops the timer and returns true if the timer has not yet fired. Otherwise, stop waits for
+// the function passed to start to finish, and returns false.
 func (t *reusableTimer) stop() bool {
 	stopped := t.timer.Stop()
 	if !stopped {

@@ -66,13 +66,13 @@ func WithClientCertificate(certFile, keyFile string) Option {
 	return func(s *settings) { s.tls.certFile, s.tls.keyFile = certFile, keyFile }
 }
 
-// tlsSettings combines WithTLS, WithCAFile and WithClientCertificate.
+// tlsSettings holds the values passed to the WithTLS, WithCAFile and WithClientCertificate options.
 type tlsSettings struct {
 	base                      *tls.Config
 	caFile, certFile, keyFile string
 }
 
-// load returns credentials that use the current contents of the files.
+// load builds TLS credentials from s. Each call rereads any CA, certificate and key files named in s.
 func (s tlsSettings) load() (credentials.TransportCredentials, error) {
 	config := &tls.Config{MinVersion: tls.VersionTLS12}
 	if s.base != nil {

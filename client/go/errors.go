@@ -142,7 +142,8 @@ type Error struct {
 	// Reason classifies the error. It is empty for errors that did not come from QueueBox, such as
 	// a connection failure.
 	Reason Reason
-	// Cause is one of the Cause constants if Reason is ReasonClaimLost.
+	// Cause explains why the claim was lost, if Reason is ReasonClaimLost. Its value is one of the
+	// Cause constants, such as CauseLeaseExpired.
 	Cause string
 	// Outcome is the recorded outcome if Reason is ReasonClaimSettled.
 	Outcome Outcome

@@ -83,7 +83,8 @@ func newHandle(ctx context.Context, r *renewer, m *queueboxv1.ClaimedMessage, wa
 		deadline: received.Add(remaining - latencyMargin(remaining)),
 	}
 	h.messageCopy = new(*h.message)
-	// Clone the map so that the application cannot change the trace context in h.message.
+	// Metadata carries the message's trace context. Clone the map so that the application cannot
+	// modify h.message.Metadata through messageCopy.
 	h.messageCopy.Metadata = maps.Clone(h.message.Metadata)
 	h.ctx, h.cancel = context.WithCancelCause(ctx)
 	// Schedule the first renewal from the remaining time, which can be much shorter than the lease

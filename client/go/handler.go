@@ -81,7 +81,8 @@ func (e *snoozeError) Error() string { return "snoozed for " + e.delay.String() 
 
 // Settlement is the outcome that a handler's return value selects (K11).
 type Settlement struct {
-	// Outcome is OutcomeCompleted, OutcomeRetried, OutcomeDead ([Reject]) or OutcomeReleased ([Snooze]).
+	// Outcome is OutcomeCompleted if the handler returned nil, OutcomeDead for an error from
+	// [Reject], OutcomeReleased for an error from [Snooze], and OutcomeRetried for any other error.
 	Outcome Outcome
 	// Error is the text of the handler's error, and ReasonCode is the code passed to [Reject]. Both
 	// are valid UTF-8 without NUL.

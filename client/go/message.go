@@ -75,7 +75,7 @@ func newMessage(queue string, m *queueboxv1.Message) *Message {
 	}
 }
 
-// timeOf maps a nil timestamp to the zero time. AsTime would return the Unix epoch.
+// timeOf is like t.AsTime, but returns the zero time instead of the Unix epoch if t is nil.
 func timeOf(t *timestamppb.Timestamp) time.Time {
 	if t == nil {
 		return time.Time{}

@@ -251,7 +251,7 @@ func (c *Client) acquire(key runningKey) (other <-chan struct{}, unlock func()) 
 	}
 }
 
-// release returns an unprocessed or interrupted message to the queue.
+// release puts a message back in the queue when its handler was interrupted or never started.
 func (r *run) release(h *Handle, delay time.Duration) {
 	if _, err := h.Release(r.settleCtx, delay); err != nil {
 		r.logSettleError(h, err)

@@ -328,7 +328,8 @@ func (e *Error) transient() bool {
 // that the server stores (S9).
 func wireText(s string) string { return cleanText(s, 8<<10) }
 
-// cleanText returns s as at most limit bytes of valid UTF-8 without NUL.
+// cleanText removes NUL bytes from s, replaces invalid UTF-8 with U+FFFD and truncates the result
+// to at most limit bytes.
 func cleanText(s string, limit int) string {
 	s = strings.ToValidUTF8(strings.ReplaceAll(s, "\x00", ""), "\uFFFD")
 	if len(s) > limit {

@@ -77,7 +77,8 @@ func (w *Worker) Run(ctx context.Context, untyped ...Handler) error {
 	return errors.Join(errs...)
 }
 
-// prepare validates the worker's configuration and returns one run value for each of its queues.
+// prepare validates the worker's configuration and handlers. For each queue, it returns the state
+// needed to consume that queue.
 func (w *Worker) prepare(untyped []Handler) ([]*run, *violation) {
 	subscriptions := slices.Clone(w.subscriptions)
 	for _, handler := range untyped {

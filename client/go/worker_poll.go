@@ -99,7 +99,8 @@ func (r *run) acquireSlots(ctx context.Context) int {
 	return maxClaim
 }
 
-// isPermanent reports whether retrying cannot fix a claim error.
+// isPermanent reports whether an error from a Claim RPC or a Work stream is permanent, meaning that
+// the worker should stop instead of retrying.
 func isPermanent(err error) bool {
 	var e *Error
 	if !errors.As(err, &e) {

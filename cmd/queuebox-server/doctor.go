@@ -60,7 +60,8 @@ func (c *doctorCmd) Run(a *app) error {
 	return nil
 }
 
-// formatFinding returns a table row. The remedy and its SQL are aligned below the problem.
+// formatFinding formats f as a table row. If f has a remedy, f.Remedy and f.SQL follow on separate
+// lines, aligned with f.Problem.
 func formatFinding(f storage.Finding) string {
 	label := fmt.Sprintf("%-8s %-12s ", f.Severity, f.Check)
 	text := f.Problem

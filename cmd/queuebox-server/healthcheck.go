@@ -45,7 +45,8 @@ func (c *healthcheckCmd) Run(a *app) error {
 	}
 	response, err := check(insecure.NewCredentials())
 	if status.Code(err) == codes.Unavailable {
-		// The server may use TLS. Its certificate rarely names the local address, so do not verify it.
+		// Retry with TLS in case the server requires it. Skip certificate verification, because the
+		// server's certificate rarely lists the local address.
 		response, err = check(credentials.NewTLS(&tls.Config{InsecureSkipVerify: true})) //nolint:gosec // the check sends no credential
 	}
 	if err != nil {

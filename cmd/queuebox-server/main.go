@@ -179,7 +179,8 @@ func takesValue(node *kong.Node, arg string) bool {
 	}) || slices.ContainsFunc(node.Children, func(child *kong.Node) bool { return takesValue(child, arg) })
 }
 
-// helpFor returns the arguments that print help for the command in args.
+// helpFor finds the command named in args and returns the arguments that show its help, such as
+// "queues list --help".
 func helpFor(root *kong.Node, args []string) string {
 	if len(args) == 0 || strings.HasPrefix(args[0], "-") {
 		return "serve --help"

@@ -40,7 +40,8 @@ func explainStorage(url, schemaHint string, err error) error {
 	return &startupError{text: fmt.Sprintf("storage %s: %s", shown, text), err: err}
 }
 
-// checkStorage validates the URLs without connecting. listenURL may be empty.
+// checkStorage validates the values of --storage and --listen-url without connecting to the
+// database. listenURL may be empty.
 func checkStorage(url, listenURL string) error {
 	if err := backends.Check(url); err != nil {
 		return explainStorage(url, "", err)

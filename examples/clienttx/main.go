@@ -97,7 +97,8 @@ func run(ctx context.Context, out io.Writer, server, database string, orders int
 	return s.report(ctx)
 }
 
-// open selects a database/sql driver from the URL scheme.
+// open opens the database with the driver for its URL scheme. A value without a known scheme is
+// treated as the path of a SQLite file.
 func open(database string) (*sql.DB, error) {
 	switch {
 	case database == "":

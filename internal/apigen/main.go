@@ -41,7 +41,8 @@ func run(referencePath, openAPIPath string) error {
 	return cmp.Or(os.WriteFile(referencePath, a.reference(), 0o644), os.WriteFile(openAPIPath, description, 0o644)) //nolint:gosec // documentation is world-readable
 }
 
-// api holds the top-level declarations of the proto files. The API declares no nested types.
+// api holds the services, messages and enums of the proto files. It holds only top-level
+// declarations, which is sufficient because the files declare no nested types.
 type api struct {
 	services []protoreflect.ServiceDescriptor
 	messages []protoreflect.MessageDescriptor

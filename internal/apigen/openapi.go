@@ -52,7 +52,7 @@ func (a *api) openAPI() ([]byte, error) {
 	return append(data, '\n'), err
 }
 
-// schemaGenerator converts protobuf types to the schemas of their JSON mapping.
+// schemaGenerator builds OpenAPI schemas that describe the JSON encoding of protobuf types.
 type schemaGenerator struct {
 	schemas object
 	err     error

@@ -229,7 +229,8 @@ func (o *ListenOptions) MetricsOff() bool {
 	return o.MetricsListen == "" || o.MetricsListen == "off"
 }
 
-// MetricsExposed reports whether metrics use a non-loopback address without --insecure.
+// MetricsExposed reports whether the metrics listener has a non-loopback address and --insecure is
+// not set. In that case, the server logs a warning, because metrics reveal queue names.
 func (o *ListenOptions) MetricsExposed() bool {
 	if o.MetricsOff() || o.Insecure {
 		return false

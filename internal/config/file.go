@@ -14,7 +14,7 @@ import (
 
 // file is the schema of the configuration file.
 type file struct {
-	// Package relay parses these sections.
+	// The next four sections are left as raw YAML, because package relay parses them.
 	Sources      yaml.Node `yaml:"sources"`
 	Routers      yaml.Node `yaml:"routers"`
 	Destinations yaml.Node `yaml:"destinations"`

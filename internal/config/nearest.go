@@ -22,7 +22,7 @@ func canonical(name string) string {
 	return strings.ToLower(strings.ReplaceAll(name, "_", "-"))
 }
 
-// distance returns the Levenshtein distance in bytes.
+// distance returns the Levenshtein distance between a and b. It compares bytes, not runes.
 func distance(a, b string) int {
 	row := make([]int, len(b)+1)
 	for j := range row {

@@ -39,7 +39,7 @@ type tokenEntry struct {
 	SHA256  string    `yaml:"sha256"`
 }
 
-// identity is a value that links a credential to a principal, such as a token's hash.
+// identity is a value, such as a token's hash, that links a credential to a principal.
 type identity struct{ kind, value string }
 
 // Kinds of identity.
@@ -89,7 +89,7 @@ func parse(data []byte) (authFile, index, error) {
 	decoder := yaml.NewDecoder(bytes.NewReader(data))
 	decoder.KnownFields(true)
 	if err := decoder.Decode(&f); err != nil && !errors.Is(err, io.EOF) {
-		// Reword the YAML library's error for an unknown key, because it names an internal Go type.
+		// The YAML library's error for an unknown key names an internal Go type. Reword that error.
 		if m := regexp.MustCompile(`(line \d+): field (.+) not found in type`).FindStringSubmatch(err.Error()); m != nil {
 			err = fmt.Errorf("%s: unknown key %q; compare its spelling and indentation with the example in docs/guides/secure.md", m[1], m[2])
 		}

@@ -23,7 +23,8 @@ const pollInterval = 500 * time.Millisecond
 type watchedFile struct {
 	label, description string
 	paths              []string
-	// apply receives the contents of each path. It must change nothing if it returns an error.
+	// apply parses the contents of the files in paths and puts the result into effect. If it
+	// returns an error, it must change nothing.
 	apply  func(contents [][]byte) error
 	usable prometheus.Gauge
 	// attempted is the latest snapshot that was passed to load.

@@ -126,7 +126,7 @@ func (e *env) beginBatch(ctx context.Context, c *Caller, a action, n int) error 
 	return e.begin(ctx, c, a)
 }
 
-// as returns a copy of c that performs action a.
+// as returns a copy of c with its action field set to a.
 func (c Caller) as(a action) Caller {
 	c.action = a
 	return c
@@ -141,7 +141,8 @@ func (e *env) permits(c *Caller, queue string) bool {
 	return slices.ContainsFunc(rules[c.action].roles, func(r auth.Role) bool { return c.Principal.Allows(r, queue) })
 }
 
-// authorize is like permits, but it returns an error and records a denial in the audit log.
+// authorize returns nil if c may perform its action on the named queue. Otherwise it records the
+// denial in the audit log and returns a permission error.
 func (e *env) authorize(ctx context.Context, c *Caller, queue string) error {
 	if e.permits(c, queue) {
 		return nil

@@ -276,7 +276,8 @@ func (r resolver) createTargets(ctx context.Context, ms []NewMessage, missing []
 	return 0, nil
 }
 
-// checkLimit returns an error if creating all missing queues would exceed MaxQueues.
+// checkLimit returns an error if creating the destination queues of ms would exceed MaxQueues.
+// For each queue to be created, missing holds the index in ms of a message addressed to it.
 func (c *catalog) checkLimit(ctx context.Context, ms []NewMessage, missing []int) error {
 	call, cancel := c.env.statement(ctx)
 	defer cancel()

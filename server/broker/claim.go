@@ -131,7 +131,8 @@ func (w *Worker) Claim(ctx context.Context, c Caller, r ClaimRequest) (res Claim
 	return res, err
 }
 
-// parseClaim checks the caller and the request r, and stores the dispatcher's request in req.
+// parseClaim checks the caller and validates r. It then converts r to a dispatch.Request, which it
+// stores in req.
 func (w *Worker) parseClaim(ctx context.Context, c *Caller, r *ClaimRequest, req *dispatch.Request) error {
 	if err := w.begin(ctx, c, actClaim); err != nil {
 		return err

@@ -29,7 +29,8 @@ type Config struct {
 	TracerProvider trace.TracerProvider
 	// Version is reported by Info and by the queuebox_build_info metric.
 	Version string
-	// Replica names this broker in the list of workers. The default is "hostname/pid".
+	// Replica is the name of this broker. [Inspector.ListWorkers] reports it for each worker whose
+	// latest request went to this broker. The default is "hostname/pid".
 	Replica string
 
 	// RequirePrincipal rejects every Caller that has no Principal. It must be set whenever a
@@ -52,7 +53,8 @@ type Config struct {
 	// QueueDefaults holds the default queue settings. They apply to queues that an enqueue creates
 	// and to unset fields of QueueSpec.Settings.
 	QueueDefaults storage.QueueSettings
-	// MaxPayloadBytes limits a message's payload and a completion's result.
+	// MaxPayloadBytes limits the size of a message's payload. It also limits the size of the result
+	// that a worker stores when it completes a message.
 	MaxPayloadBytes int64
 	// MaxWait caps ClaimRequest.Wait and the wait of WaitMessage.
 	MaxWait time.Duration

@@ -80,7 +80,8 @@ func (b *settleBatch) verifyClaim(ctx context.Context, claim storage.HeldClaim) 
 	if res.Items[0].Status != storage.ItemApplied {
 		return res.Items[0], nil
 	}
-	// CheckClaims ignores expiry, so compare the lease with the database clock.
+	// CheckClaims can report a claim as held after its lease has expired, so compare the end of the
+	// lease with the database time.
 	m, err := b.store.GetMessage(call, claim.Ref, false)
 	if err != nil && !errors.Is(err, storage.ErrMessageNotFound) {
 		return storage.Renewed{}, err

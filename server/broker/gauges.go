@@ -43,7 +43,8 @@ type queueGauges struct {
 
 	mu     sync.Mutex
 	queues map[int64]queueCount
-	// listed is the time of the last successful listing of the queues, or the broker's start time.
+	// listed is the time of the last successful listing of the queues. Until a listing succeeds, it
+	// is the broker's start time.
 	listed time.Time
 	// refreshed is closed when the running refresh ends. It is nil if no refresh is running.
 	refreshed   chan struct{}
@@ -68,12 +69,13 @@ type queueCount struct {
 	blockOnDead bool
 
 	stats storage.QueueStats // AsOf is zero until a count has succeeded
-	// counted is the time of the last successful count, or the time when the queue was first listed.
+	// counted is the time of the last successful count. Until a count succeeds, it is the time at
+	// which this entry was created.
 	counted time.Time
 	// tried and cost are the end time and duration of the last count, successful or not.
 	tried time.Time
 	cost  time.Duration
-	// summarized is the last time at which the Monitor counted the queue for its summary.
+	// summarized is the last time at which the Monitor counted the messages for a QueueSummary.
 	summarized time.Time
 	// failed reports that an error has prevented the count from being refreshed.
 	failed bool
@@ -230,7 +232,7 @@ func (g *queueGauges) wait() {
 	}
 }
 
-// refresh lists the queues and counts those that are due.
+// refresh lists the queues, then counts the messages of each queue that is due for a new count.
 func (g *queueGauges) refresh(ctx context.Context) (err error) {
 	defer g.catch(&err)
 	if err := g.list(ctx); err != nil {

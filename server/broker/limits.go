@@ -142,7 +142,8 @@ func (l *principalLimits) wait(ctx context.Context, p *auth.Principal, b budget)
 	if p == nil {
 		return
 	}
-	// Limiter.Wait is unsuitable: it returns at once if the token is due after ctx's deadline.
+	// Limiter.Wait is unsuitable. If the next token is due after ctx's deadline, it fails at once
+	// instead of blocking until ctx ends.
 	if bucket := l.bucket(p, b); bucket != nil {
 		token := bucket.ReserveN(l.now(), 1)
 		if delay := token.DelayFrom(l.now()); delay > 0 && retry.Sleep(ctx, delay) != nil {

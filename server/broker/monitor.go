@@ -20,7 +20,7 @@ const (
 	// monitorConcurrency limits how many queue summaries and dead-letter samples the Monitor reads
 	// from the database at once.
 	monitorConcurrency = 2
-	// summaryExamples limits the running messages and the blocked keys in a summary.
+	// summaryExamples is the maximum length of QueueSummary.Running and QueueSummary.BlockedKeys.
 	summaryExamples = 5
 	// HistoryWindow is the period that [QueueSummary.History] covers.
 	HistoryWindow = 10 * time.Minute
@@ -54,7 +54,8 @@ func newMonitor(in *Inspector, gauges *queueGauges, jobs *maintenance.Runner) *M
 
 // QueueSummary is the recent state of one queue. Callers must not modify its slices.
 type QueueSummary struct {
-	// ID is 0 if workers are waiting for a queue that does not exist.
+	// ID is 0 if the queue does not exist. [Monitor.Overview] can list such a queue if workers are
+	// waiting for its messages.
 	ID     int64
 	Name   string
 	Paused bool

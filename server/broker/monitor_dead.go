@@ -74,7 +74,8 @@ func (m *Monitor) DeadLetters(ctx context.Context, c Caller, queue string) (_ De
 	return samples[0], nil
 }
 
-// sampleDeadLetters computes the entry of m.deadLetters for one queue.
+// sampleDeadLetters reads and groups a queue's newest dead letters for the m.deadLetters cache.
+// It also returns the number of messages that it read.
 func (m *Monitor) sampleDeadLetters(ctx context.Context, id int64) (DeadLetters, int64, error) {
 	m.slots <- struct{}{}
 	defer func() { <-m.slots }()

@@ -33,7 +33,8 @@ type QueueSpec struct {
 	// HasRetry marks Settings.Retry as explicitly set. It matters only in an update in which all of
 	// Retry's fields are zero: the queue then gets no jitter instead of the default jitter.
 	HasRetry bool
-	// ETag, if set, makes an update fail with ReasonETagMismatch if the queue has changed.
+	// ETag is an optional precondition for an update. If it is set and differs from the queue's
+	// current [ETag], the update fails with ReasonETagMismatch.
 	ETag string
 }
 

@@ -16,7 +16,8 @@ import (
 // again with the label component="pull".
 const RelayWorkerPrefix = "queuebox-relay/"
 
-// ClaimsLost returns the series of queuebox_claims_lost_total for a component.
+// ClaimsLost returns the queuebox_claims_lost_total counter with the given component label, such
+// as "outbox".
 func (b *Broker) ClaimsLost(component string) prometheus.Counter {
 	return b.env.metrics.claimsLost.WithLabelValues(component)
 }
@@ -55,7 +56,8 @@ func (b *Broker) Observable(ctx context.Context, c Caller) (func(queue string) b
 	return b.observable(ctx, c, actListQueues)
 }
 
-// ObservableSchedules is like Observable, but names ListSchedules in errors and in the audit log.
+// ObservableSchedules is like Observable, but errors and the audit log report the operation as
+// ListSchedules.
 func (b *Broker) ObservableSchedules(ctx context.Context, c Caller) (func(queue string) bool, error) {
 	return b.observable(ctx, c, actListSchedules)
 }

@@ -76,7 +76,7 @@ type session struct {
 	// drainSignal carries the response that asks the worker to reconnect. It is a separate channel
 	// so that askToReconnect does not block when sendQueue is full.
 	drainSignal chan *StreamResponse
-	// stalled is closed when a Send exceeds sendTimeout, and senderDone when sendLoop returns.
+	// stalled is closed when a Send exceeds sendTimeout. senderDone is closed when sendLoop returns.
 	stalled, senderDone chan struct{}
 }
 
@@ -99,7 +99,8 @@ func (s *session) close() {
 	s.watch.Close()
 }
 
-// spawn runs f in a goroutine and delivers its result, converting a panic to an error.
+// spawn runs f in a goroutine and returns a channel that receives f's result. If f panics, the
+// channel receives an error.
 func (s *session) spawn(f func() error) <-chan error {
 	done := make(chan error, 1)
 	go func() {

@@ -139,7 +139,8 @@ func (w *workSession) deliver(ctx context.Context, got dispatch.Result) bool {
 // endLeases ends the leases that the stream still holds, as ReleaseOnClose requires (T3). If that
 // fails, the leases expire at their normal time.
 func (w *workSession) endLeases(ctx context.Context) {
-	// The claims have several queue ids if the queue was re-created while the stream was open.
+	// Group the leases by queue id, because endLeasePage handles one queue at a time. The ids differ
+	// only if the queue was deleted and re-created while the stream was open.
 	byQueue := map[int64][]lease.Held{}
 	for _, h := range w.watch.Held() {
 		byQueue[h.Claim.Ref.QueueID] = append(byQueue[h.Claim.Ref.QueueID], h)

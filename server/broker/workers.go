@@ -78,7 +78,8 @@ type WorkerInfo struct {
 // WorkerList is a page of workers, sorted by queue and id. It has at most 1,000 workers per queue.
 type WorkerList struct {
 	Workers []WorkerInfo
-	// NextToken is empty on the last page. Any page may have no workers.
+	// NextToken is the token for the next page, or "" if this page is the last. More pages may
+	// follow even if Workers is empty.
 	NextToken string
 	// Warnings lists human-readable reasons why workers may be missing.
 	Warnings []string
@@ -201,7 +202,8 @@ func mergeWorkers(queue string, activity []presence.Activity, leased []storage.S
 		w.Queue, w.ID, w.Held, w.LastSeen = queue, m.WorkerID, w.Held+1, later(w.LastSeen, lastRenewal(m))
 		holders[m.WorkerID], holderOf[m.Ref.Position] = w, m.WorkerID
 	}
-	// Process the oldest activity first, so that the most recent replica and address are reported.
+	// Sort the activity from oldest to newest. The loop below overwrites a worker's replica and
+	// address with each entry, so the newest values remain.
 	slices.SortFunc(activity, func(a, b presence.Activity) int { return cmp.Compare(b.Idle, a.Idle) })
 	active := map[[2]string]WorkerInfo{}
 	for _, a := range activity {

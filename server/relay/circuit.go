@@ -26,7 +26,7 @@ type circuit struct {
 
 	mu      sync.Mutex
 	outages int // consecutive outage errors
-	// probeDelay is zero while the circuit is closed.
+	// probeDelay is the current pause between probes. It is zero while the circuit is closed.
 	probeDelay time.Duration
 	// nextProbe is the earliest time of the next probe, and holdUntil is the end of the latest
 	// Retry-After period.
@@ -36,7 +36,8 @@ type circuit struct {
 	probed map[storage.Ref]bool
 }
 
-// state reports whether the circuit is open, and how long the replica must wait before it claims.
+// state reports whether the circuit is open, and how long the replica must wait before claiming
+// another message.
 func (c *circuit) state() (open bool, wait time.Duration) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

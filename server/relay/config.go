@@ -71,7 +71,8 @@ func Parse(data []byte, opts ParseOptions) (*Config, error) {
 	if c.schedules, err = parseEach(c, sections["schedules"], parseSchedule); err != nil {
 		return nil, err
 	}
-	// Replace longer secrets first, in case one contains another.
+	// Build the redactor, which removes secrets from error text. It must try longer secrets first,
+	// because one secret may contain another.
 	slices.SortFunc(p.secrets, func(a, b string) int { return cmp.Compare(len(b), len(a)) })
 	pairs := make([]string, 0, 2*len(p.secrets))
 	for _, secret := range p.secrets {

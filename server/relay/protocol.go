@@ -52,7 +52,8 @@ type Delivery struct {
 	// attributes. Credentials, signatures and the content type are not included. A Sender may
 	// modify the map.
 	Headers map[string]string
-	// Input is the message before any transform, for rendering templates.
+	// Input is the message as it was before the destination's transform. A Sender uses it to render
+	// templates.
 	Input *expr.Input
 	// StatusCode is set by a Sender that has received an HTTP response.
 	StatusCode int

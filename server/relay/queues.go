@@ -164,7 +164,8 @@ func (s *stage) withQueues(ctx context.Context, ms []broker.NewMessage, call fun
 	return call(c)
 }
 
-// newSettings returns the settings of a new queue. A zero field selects the server's default.
+// newSettings returns the settings with which to create the queue. The broker applies the server's
+// default for any setting that is zero in the result.
 func (p *queuePlan) newSettings(defaults *storage.QueueSettings) storage.QueueSettings {
 	var s settingsSpec
 	if p.settings != nil {

@@ -221,7 +221,8 @@ func (s *stage) attach(r *Relay, c *Config) {
 	}
 }
 
-// errorText returns the text of err without the configured secrets, which a peer may echo (RL6).
+// errorText returns the text of err with the configured secrets redacted. An error can contain a
+// secret if it quotes a response from an external system (RL6).
 func (s *stage) errorText(err error) string {
 	return strings.ToValidUTF8(strings.ReplaceAll(s.config.redactor.Replace(err.Error()), "\x00", ""), "\uFFFD")
 }

@@ -107,7 +107,8 @@ func (r *router) targets() (queues []string) {
 	return slices.Compact(queues)
 }
 
-// checkCycles fails if routers could copy a message back to a queue that it has already passed.
+// checkCycles returns an error if the routes form a cycle, in which routers could copy a message
+// from queue to queue forever.
 func checkCycles(routers []*router) error {
 	byQueue, acyclic := map[string]*router{}, map[string]bool{}
 	for _, r := range routers {

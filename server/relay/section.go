@@ -74,7 +74,8 @@ type TLS struct {
 	ServerName string `yaml:"server-name"`
 }
 
-// TLS reads the files of the section's "tls" field. It returns nil if t is nil.
+// TLS builds a tls.Config from t, the decoded value of the section's "tls" field. It reads the
+// certificate and key files that t names. It returns nil if t is nil.
 func (s *Section) TLS(t *TLS) (*tls.Config, error) {
 	if t == nil {
 		return nil, nil //nolint:nilnil // TLS is optional

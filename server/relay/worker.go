@@ -306,7 +306,8 @@ func (w *worker) renew(ctx context.Context) error {
 		case slices.Contains([]broker.Reason{broker.ReasonClaimLost, broker.ReasonMessageNotFound}, reasonOf(item.Err)):
 			w.lose(j)
 		case reasonOf(item.Err) != broker.ReasonClaimSettled:
-			// ReasonClaimSettled is not a failure: the job was settled during the renewal (S12).
+			// Report the error so that the caller retries. ReasonClaimSettled is excluded because it
+			// only means that the job was settled while the renewal was in progress (S12).
 			err = item.Err
 		}
 	}

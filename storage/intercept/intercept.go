@@ -20,7 +20,8 @@ import (
 // the zero value.
 type Hook func(ctx context.Context, method string, call func() error) error
 
-// Wrap returns a Store that forwards to next and runs hook around each of [Methods].
+// Wrap returns a Store that forwards calls to next. It runs hook around every call to a method
+// listed by [Methods].
 func Wrap(next storage.Store, hook Hook) storage.Store { return &store{next: next, hook: hook} }
 
 // Methods returns the names of the intercepted methods: those that take a context.

@@ -111,7 +111,7 @@ func (s *Store) findIncoming(ctx context.Context, limit int) (found []*incoming,
 }
 
 func (t *tx) ingest(queue int64, batch []*incoming) (res storage.IngestResult, err error) {
-	// Another replica may have ingested some of the batch.
+	// Read the batch again, because another replica may have ingested some of its messages.
 	batch, err = find[incoming](t.ctx, t.store, query{
 		index: indexID, payload: true,
 		filter: append(byIDs(queue, core.Map(batch, func(in *incoming) id[bson.ObjectID] { return in.ID })...), doc("task", taskIngest)...),

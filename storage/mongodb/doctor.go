@@ -28,7 +28,7 @@ type serverInfo struct {
 	Me           string  `bson:"me"`
 	Version      string  `bson:"version"`
 	VersionArray []int32 `bson:"versionArray"`
-	// FerretDB and Cosmos DB add these fields to buildInfo and hello.
+	// The remaining fields identify FerretDB and Cosmos DB. MongoDB itself does not send them.
 	FerretDB        any `bson:"ferretdb"`
 	FerretDBVersion any `bson:"ferretdbVersion"`
 	Internal        struct {

@@ -9,7 +9,8 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
-// Enqueue implements storage.Messages. A batch for several queues may span shards.
+// Enqueue implements storage.Messages. It inserts the whole batch in one transaction, which spans
+// several shards if the batch's queues are on different shards.
 func (s *Store) Enqueue(ctx context.Context, p storage.EnqueueParams) (res storage.EnqueueResult, err error) {
 	if len(p.Messages) == 0 {
 		res.Now, err = s.Now(ctx)

@@ -92,7 +92,8 @@ func describe(err error) error {
 	return err
 }
 
-// connectionError returns the reason that the driver could not reach a server, if err has one.
+// connectionError returns the underlying connection failure if err is a server selection error that
+// records one. Otherwise it returns err.
 func connectionError(err error) error {
 	if selection, ok := errors.AsType[topology.ServerSelectionError](err); ok {
 		for _, server := range selection.Desc.Servers {

@@ -54,7 +54,8 @@ type Store struct {
 	queueIDs       sync.Map // queue name to id
 	killed, warned core.Cooldown
 
-	// Tests replace these functions. clock maps a reading of the database clock to the time to use.
+	// Tests replace these functions. The store passes the time that the database reports through
+	// clock, so that a test can substitute a different time.
 	clock      func(time.Time) time.Time
 	newQueueID func() int64
 	// Tests raise these timeouts so that a slow machine does not change their results.

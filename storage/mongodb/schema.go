@@ -71,7 +71,8 @@ func (s *Store) inspectSchema(ctx context.Context) (state schemaState, err error
 
 func (state schemaState) tooNew() bool { return state.version/100 > schemaVersion/100 }
 
-// problem returns why this build cannot use the schema and what to do, or empty strings.
+// problem returns the reason that this build of QueueBox cannot use the schema, and a remedy.
+// Both are empty if the schema is usable.
 func (state schemaState) problem() (problem, remedy string) {
 	switch {
 	case state.version == 0:

@@ -219,7 +219,8 @@ func settlementID(ref storage.Ref, token storage.Token) id[[]byte] {
 	return id[[]byte]{ref.QueueID, kindSettlement, append(positionKey(ref.Position), token[:]...)}
 }
 
-// WaitRow polls, because a MongoDB transaction cannot wait for a lock.
+// WaitRow implements core.ClaimDriver. It polls until the message is unlocked, because a MongoDB
+// transaction cannot wait for a lock.
 func (d claimDriver) WaitRow(ctx context.Context, ref storage.Ref) error {
 	return d.whenUnlocked(ctx, func() error {
 		return ignoreDeleted(d.write(ctx, "wait for message", ref.QueueID, func(t *tx, _ *queue) error {

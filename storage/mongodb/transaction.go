@@ -46,7 +46,8 @@ type tx struct {
 	queues map[int64]*queue
 	now    time.Time
 
-	// messages holds the loaded and the new messages, and order lists them as they were added.
+	// messages holds the messages that this attempt has loaded or created. The order field lists the
+	// same messages in the order in which they were added to the map.
 	messages map[id[int64]]*message
 	order    []*message
 	// locked holds the messages that an application's transaction has locked. It is filled after a
@@ -69,7 +70,8 @@ type tx struct {
 	// repairs holds the ordering keys whose [repair] documents tx.repair will delete. A key is
 	// removed from the map if its next message to deliver still cannot be chosen.
 	repairs map[core.Key]bool
-	// fences maps a queue id to the earliest end of the leases that the transaction relies on.
+	// fences maps a queue id to the earliest expiry time among the leases that tx.fence has accepted
+	// in that queue. checkFences fails the attempt if that time has been reached.
 	fences map[int64]time.Time
 	// commit is set if the transaction must commit rather than roll back. A transaction that has
 	// written must commit. So must one whose result depends on another transaction's write, because
@@ -146,7 +148,8 @@ func (s *Store) run(ctx context.Context, t *tx, queues []int64, fn func(*tx) err
 		return err
 	}
 	defer func() {
-		// EndSession rolls back an open transaction, which would otherwise keep its locks for a minute.
+		// End the session even if ctx is canceled. EndSession rolls back an open transaction, which
+		// would otherwise keep its locks for a minute.
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), core.LockTimeout)
 		defer cancel()
 		session.EndSession(ctx)

@@ -126,7 +126,8 @@ func hasError(err error, numbers ...int32) bool {
 	return ok && (matches(e) || slices.ContainsFunc(e.All, matches))
 }
 
-// rolledBackError is returned by Commit if it rolled back without sending COMMIT.
+// rolledBackError is returned by transaction.Commit when that method rolls back the transaction
+// instead of sending COMMIT.
 type rolledBackError struct{ err error }
 
 func (u *rolledBackError) Error() string { return u.err.Error() }

@@ -52,7 +52,7 @@ func insertAndCommit(ctx context.Context, conn *sql.Conn, st sqlengine.Statement
 	return 0, err
 }
 
-// These statements enclose a transaction that is contained in one batch.
+// insertAndCommit puts these statements at the start and end of its batch.
 const (
 	beginTransaction  = "BEGIN TRANSACTION;"
 	commitTransaction = "COMMIT TRANSACTION;"

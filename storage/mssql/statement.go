@@ -123,7 +123,8 @@ func (b *batch) add(next batch) {
 	b.text, b.declared, b.params = b.text+next.text, b.declared+next.declared, append(b.params, next.params...)
 }
 
-// args returns the driver's argument list.
+// args returns b as arguments for QueryContext or ExecContext: the SQL text, the parameter
+// declarations if there are any, and the parameter values.
 func (b *batch) args() []any {
 	if b.declared == "" {
 		return append([]any{settings + b.text}, b.params...)
@@ -145,7 +146,8 @@ func argument(name string, args []sqlengine.Arg) (typed, error) {
 	return typed{}, fmt.Errorf("@%s has no argument", name)
 }
 
-// invalidArg is a driver.Valuer that makes the statement fail with err before it is sent.
+// invalidArg is a driver.Valuer that always returns err. A statement with such an argument fails
+// without reaching the server.
 type invalidArg struct{ err error }
 
 // Value implements driver.Valuer.

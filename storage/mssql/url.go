@@ -38,7 +38,7 @@ var parameters = []string{
 	paramFedAuth, paramResourceID, paramClientCert,
 }
 
-// Parameters of the driver's azuread package.
+// URL parameters for Microsoft Entra ID logins. The driver's azuread package reads them.
 const (
 	paramFedAuth    = "fedauth"
 	paramResourceID = "resource id"

@@ -189,7 +189,8 @@ func checkServer(s serverInfo, t target, expected *schema.Schema) doctor.Startup
 				"convert it to InnoDB, because QueueBox needs transactions and row locks", "ALTER TABLE "+table+" ENGINE = InnoDB;")
 		}
 	}
-	// MariaDB also accepts the value 3, which is as durable as 1.
+	// The value 1 flushes the redo log at every commit. The value 3, which only MariaDB supports,
+	// is equally durable.
 	if v := s.settings["innodb_flush_log_at_trx_commit"]; v != "1" && v != "3" {
 		set(doctor.Durability, "innodb_flush_log_at_trx_commit", "1")
 	}

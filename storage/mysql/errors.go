@@ -241,7 +241,8 @@ func redact(number int, message string) string {
 	case errNoSuchTable, errUnknownColumn:
 		return message // the message quotes only table and column names
 	case errSyntax:
-		// Keep the statement excerpt up to its first string literal.
+		// A syntax error quotes part of the statement after the word "near". Truncate that part at
+		// its first string literal, which could contain row values.
 		if before, rest, ok := strings.Cut(message, "near '"); ok {
 			rest, _, _ = strings.Cut(rest, "'")
 			return before + "near '" + strings.TrimSuffix(rest, "_binary") + "…"

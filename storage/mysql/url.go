@@ -22,7 +22,7 @@ type target struct {
 	// oneWriter is true if the URL has cluster=one-writer, by which the operator confirms that all
 	// QueueBox replicas connect to the same database node.
 	oneWriter bool
-	// logins, if not nil, counts the connections that pools open.
+	// logins, if not nil, counts the connections opened by the pools that target.pool creates.
 	logins *atomic.Int64
 }
 

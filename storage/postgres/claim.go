@@ -344,12 +344,13 @@ func (s *Store) claimUnlimited(ctx context.Context, p storage.ClaimParams, todo 
 	return out, known, nil
 }
 
-// claimRequest holds the arguments of a claim statement for a batch of claim calls.
+// claimRequest holds the arguments of a claim statement for a batch of Claim requests.
 type claimRequest struct {
 	todo            []int
 	segments        segments
 	maxPayloadBytes int64
-	// These slices have one element per claim call. idOfCall is nil for a call without a claim id.
+	// These slices have one element per Claim request. idOfCall[n] is the claim id of request n, or
+	// nil if the request has none.
 	leases   []int64
 	workers  []string
 	idOfCall []*[16]byte
@@ -436,7 +437,8 @@ func (b *claimRequest) step(p storage.ClaimParams, sql string, out *claimRows, m
 	)}
 }
 
-// sort puts the claimed messages in claim order. They usually arrive sorted.
+// sort orders the claimed messages by rank (see [rowOwner]). The database usually returns them in
+// that order already.
 func (c *claimRows) sort() {
 	byRank := func(a, b rowOwner) int { return cmp.Compare(a.rank, b.rank) }
 	if slices.IsSortedFunc(c.owners, byRank) {

@@ -23,7 +23,7 @@ const (
 	// detectPooler assumes that other clients share a connection's database session, unless
 	// isDirect proves otherwise.
 	detectPooler poolerMode = ""
-	// transactionPooler assumes that every session is shared.
+	// transactionPooler assumes that other clients share every connection's database session.
 	transactionPooler poolerMode = "transaction"
 	// sessionPooler assumes that every connection has its own session, even behind a pooler.
 	sessionPooler poolerMode = "session"
@@ -104,7 +104,8 @@ func (s *Store) configure(c *pgx.ConnConfig, mode poolerMode) {
 	}
 }
 
-// shared reports whether other clients may use a connection's session, given the result of isDirect.
+// shared reports whether other clients may use a connection's database session. The parameter
+// direct is the result of isDirect for that connection.
 func (m poolerMode) shared(direct bool) bool {
 	return m == transactionPooler || m == detectPooler && !direct
 }

@@ -57,7 +57,8 @@ func hasCode(err error, want string) bool { return code(err) == want }
 // rolledBack reports whether err proves that the transaction did not commit (D8). Most server
 // errors prove this, but connection and shutdown errors can occur after the commit.
 func rolledBack(err error) bool {
-	// PostgreSQL panics if the WAL's disk is full. It may already have written the commit record.
+	// A PANIC, such as one caused by a full WAL disk, does not prove a rollback. PostgreSQL may
+	// already have written the commit record.
 	if pg, ok := errors.AsType[*pgconn.PgError](err); ok && pg.SeverityUnlocalized == "PANIC" {
 		return false
 	}
@@ -82,7 +83,8 @@ func retryable(err error) bool {
 // role or pooler.
 func connectionLimit(err error) bool {
 	if pg, ok := errors.AsType[*pgconn.PgError](err); ok {
-		// PgBouncer uses one SQLSTATE for all of its errors, so only the text identifies a limit.
+		// PgBouncer reports all of its errors as protocol violations, so only the message text shows
+		// whether a connection limit was reached.
 		return pg.Code == codeTooManyConnections || pg.Code == codeProtocolViolation && poolerLimit.MatchString(pg.Message)
 	}
 	return errors.Is(err, errPoolerFull)

@@ -85,7 +85,8 @@ func noteWarning(conn *pgconn.PgConn, n *pgconn.Notice) {
 	}
 }
 
-// checkReplicated returns an error if noteWarning recorded a warning since the last call.
+// checkReplicated returns errNotReplicated if, since the last call, a commit on conn had its wait
+// for a synchronous standby cancelled. See noteWarning.
 func checkReplicated(conn *pgconn.PgConn) error {
 	if conn.CustomData()[notReplicated] == nil {
 		return nil

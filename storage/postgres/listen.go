@@ -43,7 +43,8 @@ func (s *Store) warnOfPolling(ctx context.Context) {
 	s.log.WarnContext(ctx, pollingProblem, "remedy", pollingRemedy)
 }
 
-// checkPooler reports a pooler or another fault that prevents notifications.
+// checkPooler opens a LISTEN connection and reports any problem that prevents notifications,
+// such as a connection pooler or an incorrect listen URL.
 func (s *Store) checkPooler(ctx context.Context) ([]storage.Finding, error) {
 	conn, err := s.connectListener(ctx)
 	switch {

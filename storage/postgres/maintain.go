@@ -33,7 +33,8 @@ func (s *Store) callCleanup() core.Step {
 	}}
 }
 
-// limitCleanup returns a step that repeats a DELETE statement whose parameter is a row limit.
+// limitCleanup returns a step that deletes obsolete rows in batches from claim_rate or claim_slot,
+// the tables that enforce queue limits. sql is a DELETE statement whose parameter is the batch size.
 func (s *Store) limitCleanup(name, sql string) core.Step {
 	return core.Step{Name: name, Batch: func(ctx context.Context) (more bool, err error) {
 		err = s.write(ctx, "maintain", step{sql: sql, args: []any{int64(maintainLimitRows)}, scan: func(rows pgx.Rows) error {

@@ -134,7 +134,8 @@ func planMigration(ctx context.Context, t target, db sqlrows.Querier) (schema.Pl
 	}
 	p, err := expected.Plan(ctx, q, state)
 	if schemas == 0 {
-		// IF NOT EXISTS would require the CREATE privilege even if the schema exists.
+		// Create the schema only if it is missing. CREATE SCHEMA IF NOT EXISTS is not used, because it
+		// requires the CREATE privilege on the database even if the schema exists.
 		p.Prepend(t.schema.Rewrite("CREATE SCHEMA queuebox"))
 	}
 	return p, err

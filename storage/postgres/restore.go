@@ -23,7 +23,8 @@ type generation struct {
 // connection saw at its last check for a restore or failover.
 const generationKey = "generation"
 
-// checkGeneration detects a restore or failover that left the connections open.
+// checkGeneration runs readGeneration on a connection from the pool. It detects a restore or
+// failover even if the store's connections stayed open throughout.
 func (s *Store) checkGeneration(ctx context.Context) error {
 	return s.withConn(ctx, "ready", false, func(conn *pgxpool.Conn, _ bool) error { return s.readGeneration(ctx, conn) })
 }

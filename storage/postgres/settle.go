@@ -10,7 +10,8 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
-// claimDriver implements core.ClaimDriver without adding its methods to the API of Store.
+// claimDriver implements core.ClaimDriver. It is a separate type so that the interface's methods do
+// not become part of Store's API.
 type claimDriver struct{ *Store }
 
 // Settle implements storage.Messages.

@@ -54,7 +54,8 @@ func parseURL(raw string) (target, error) {
 		return target{}, errURL
 	}
 	t := target{schema: sqlfile.DefaultSchema}
-	// pgx sends the parameters that it does not know to PostgreSQL as settings.
+	// pgx stores unrecognized URL parameters, including schema and pooler, in RuntimeParams. It sends
+	// every entry of that map to PostgreSQL as a session setting.
 	settings := c.ConnConfig.RuntimeParams
 	if name, ok := settings["schema"]; ok {
 		if t.schema, err = sqlfile.ParseSchema(name); err != nil {

@@ -84,7 +84,7 @@ func (v volume) walLimit() int64 { return min(v.total/32, 16*mib) }
 // the completed table before deleting the original.
 func (v volume) workspace() int64 { return min(v.total/4, 128*mib) }
 
-// usage describes the space inside and outside the database file.
+// usage describes the used and free space in the database file and on its file system.
 type usage struct {
 	volume
 	used, unused int64 // bytes in pages with and without data
@@ -152,7 +152,8 @@ func (s *Store) admit(ctx context.Context, c *session, messages []storage.NewMes
 	}
 }
 
-// resizeReserve gives the reserve file its intended size, unless that would leave too little space.
+// resizeReserve sets the size of the reserve file to u.wantReserve(). If growing the file would
+// leave too little free space for transactions, resizeReserve sets s.disk.exhausted instead.
 func (s *Store) resizeReserve(ctx context.Context, u *usage) {
 	s.disk.resizing.Lock()
 	defer s.disk.resizing.Unlock()

@@ -193,7 +193,8 @@ func (b *enqueueBatch) takeIdempotencyKey(ctx context.Context, m *storage.NewMes
 	if n, err := b.c.exec(ctx, qIdempotencyInsert, row...); err != nil || n == 1 {
 		return storage.Enqueued{}, err
 	}
-	// The key may belong to a message of this batch that is still buffered.
+	// The key already exists and may belong to a buffered message of this batch. Insert the buffered
+	// messages so that lookupIdempotencyKey can find that message.
 	if err := b.flush(ctx, 1); err != nil {
 		return storage.Enqueued{}, err
 	}

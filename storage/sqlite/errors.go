@@ -51,7 +51,7 @@ func classify(err error) error {
 	}
 }
 
-// isBusy reports whether err means that another connection holds the lock.
+// isBusy reports whether err means that another connection has locked the database.
 func isBusy(err error) bool {
 	var e *driversqlite.Error
 	return errors.As(err, &e) && e.Code()&0xff == sqlite3.SQLITE_BUSY

@@ -58,7 +58,7 @@ const (
 	// abandoned means that the caller's context was cancelled before the call started.
 	abandoned
 	running
-	// ran means that the function has returned and the call is waiting for COMMIT.
+	// ran means that the call's writeFunc has returned and the call is waiting for COMMIT.
 	ran
 )
 

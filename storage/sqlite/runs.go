@@ -26,7 +26,8 @@ func (t *claimList) part(r run) claimList {
 	return claimList{t.positions[r.from:r.to], t.tokens[tokenBytes*r.from : tokenBytes*r.to]}
 }
 
-// run describes ids[from:to], a part of a list of message ids that one statement processes.
+// run describes the range [from:to] of a slice of message ids. Each run is processed by one SQL
+// statement.
 type run struct {
 	from, to int
 	// contiguous is true if the ids are consecutive. A statement can then use a primary key range,

@@ -208,7 +208,8 @@ func (c *session) each(ctx context.Context, q query, args []any, fn func(r *row)
 	return nil
 }
 
-// eachRow checks ctx between rows, because the driver does not.
+// eachRow calls fn for every row in rows. It checks for cancellation between rows, because the
+// driver does not.
 func eachRow(ctx context.Context, rows driver.Rows, fn func(r *row) error) error {
 	r := row{values: make([]driver.Value, len(rows.Columns()))}
 	for {

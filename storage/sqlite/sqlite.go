@@ -207,7 +207,8 @@ func (c Config) dsn(readOnly bool) string {
 		pragmas = append(pragmas, "auto_vacuum(INCREMENTAL)")
 	}
 	if readOnly {
-		// Readers keep the default 2 MB page cache. Every commit invalidates their caches anyway.
+		// Read-only connections keep the default 2 MB page cache. A larger one would gain little,
+		// because every commit by the writer invalidates it.
 		pragmas = append(pragmas, "query_only(ON)")
 	} else {
 		pragmas = append(pragmas, "cache_size(-32768)") // in KiB
@@ -379,7 +380,7 @@ func (s *Store) checkPath() error {
 // Notify does nothing. Replicas that share a file discover new messages by polling.
 func (s *Store) Notify(context.Context, storage.Notice) error { return nil }
 
-// Listen implements storage.Notifier; SQLite has no notifications.
+// Listen returns [storage.ErrNotSupported], because SQLite has no notifications.
 func (s *Store) Listen(context.Context, func(storage.Notice), func(bool)) error {
 	return fmt.Errorf("listen: %w", storage.ErrNotSupported)
 }

@@ -96,7 +96,8 @@ type ClientSessions struct {
 	Exec func(t require.TestingT, sql string)
 	// Conflict reports whether err requires retrying the whole transaction.
 	Conflict func(err error) bool
-	// Refused reports whether err means that the statement rejected an invalid value.
+	// Refused reports whether err means that the database rejected an invalid argument to a SQL
+	// statement.
 	Refused func(err error) bool
 }
 

@@ -90,7 +90,7 @@ func (e *env) begin(t require.TestingT, level string) ClientSession {
 	return e.in.ClientTx.Begin(t, level)
 }
 
-// anyLevel returns the isolation level for tests that do not depend on one.
+// anyLevel returns a supported isolation level, for tests in which the level does not matter.
 func (e *env) anyLevel() string { return e.in.ClientTx.Levels[0] }
 
 // mark runs the SQL statement that settles claim c with action a inside client transaction s. It
@@ -251,7 +251,7 @@ func clientTxPlaceholders(t *testing.T, e *env) {
 			at += k + len(placeholder)
 		}
 		require.Equal(t, len(s.Parameters), strings.Count(s.SQL, sign), s.Name)
-		// Some client libraries would interpret these characters as placeholders.
+		// Statements must not contain characters that some client libraries mistake for placeholders.
 		require.NotContains(t, s.SQL, "%", s.Name)
 		require.NotContains(t, s.SQL, ":", s.Name)
 		if sign != "?" {

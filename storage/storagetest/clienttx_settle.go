@@ -50,7 +50,8 @@ func clientTxSettle(t *testing.T, e *env, level string) {
 	for _, act := range actions[:3] {
 		t.Run(act.name, func(t *testing.T) {
 			e := e.withQueue(e.newQueue(t, settings()))
-			// Settle an identical message with Store.Settle to obtain the expected result.
+			// Settle two identical messages: mine in a client transaction and control with
+			// Store.Settle. The results must match.
 			e.enqueueN(t, 2)
 			control, mine := e.claimOne(t), e.claimOne(t)
 			s := e.begin(t, level)

@@ -21,7 +21,7 @@ func deleteQueueTests() []testCase {
 	}
 }
 
-// deleteQueueClientTxTests holds the cases that involve client transactions.
+// deleteQueueClientTxTests holds the queue deletion tests that use client transactions.
 func deleteQueueClientTxTests() []testCase {
 	return []testCase{
 		{name: "I3_refuses_queue_with_messages", clocks: settable, run: deleteNotEmpty},

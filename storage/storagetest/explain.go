@@ -113,7 +113,8 @@ func explainEnding(t *testing.T, e *env) {
 	e.requireExplanation(t, last, storage.Explanation{LastAttempt: true})
 	e.requireExplanation(t, flagged, storage.Explanation{CancelRequested: true})
 	e.advanceTo(t, cs[0].Message.LeaseEnd)
-	// The two messages whose leases expired cannot be claimed again, so Ahead is 0.
+	// Both leases have expired, but one message has no attempts left and the other has a cancel
+	// request. Neither can be claimed again, so Ahead is 0 for the third message.
 	e.requireExplanation(t, behind, storage.Explanation{})
 }
 

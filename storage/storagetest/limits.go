@@ -102,7 +102,7 @@ func inFlightUnchanged(t *testing.T, e *env) {
 	done, _ := e.claimLimited(t, 1, 1, storage.LimitNone)
 	e.claimLimited(t, 1, 1, storage.LimitNone)
 	e.requireUnchanged(t, func() { e.claimLimited(t, 10, 0, storage.LimitInFlight) })
-	// Claim the three remaining messages.
+	// Free a slot and raise the limit so that the three remaining messages can be claimed.
 	e.complete(t, done[0])
 	got := e.claimOne(t)
 	e.setLimits(t, 10, 0)

@@ -29,7 +29,7 @@ func (m *model) leaseEnd(mm *modelMessage, d time.Duration) time.Time {
 	return m.now().Add(d)
 }
 
-// capped reports whether mm's lease ends at the maximum attempt duration.
+// capped reports whether mm's lease ends exactly MaxAttemptDuration after mm was claimed.
 func (m *model) capped(mm *modelMessage) bool {
 	return mm.leaseEnd.Sub(mm.claimed) == m.e.queue.MaxAttemptDuration
 }

@@ -160,7 +160,8 @@ func raceOperateOrdered(t *testing.T, e *env) {
 		*n += by
 	}
 	until := time.Now().Add(1500 * time.Millisecond)
-	// On a slow machine, the load continues until it has both completed and purged a message.
+	// Keep the load running until at least one message has been completed and one has been purged.
+	// On a slow machine, this can take longer than the minimum duration set above.
 	running := func() bool {
 		mu.Lock()
 		defer mu.Unlock()

@@ -109,7 +109,8 @@ func disconnectUnderLoad(t *testing.T, e *env) {
 					return err
 				}
 				var out storage.ClaimOutcome
-				// A claim returns nothing while a terminated session still has the row locked.
+				// Poll until the claim returns the message. A terminated database session may
+				// still hold the message's row lock, and claims skip locked rows.
 				for len(out.Messages) == 0 {
 					if err := retry(func() (err error) {
 						out, err = e.rawClaim(ctx, e.store, storage.ClaimCall{Max: 1, Lease: time.Hour, WorkerID: "A", ClaimID: claimID(i)})

@@ -50,7 +50,8 @@ func RunInspector(t *testing.T, b Backend) {
 	stageInspector.run(t, b)
 }
 
-// RunMaintenance tests [storage.Maintenance]. It also needs Cancel, to set up cancelled messages.
+// RunMaintenance tests [storage.Maintenance]. The backend must also implement Cancel, which the
+// tests use to set up cancelled messages.
 func RunMaintenance(t *testing.T, b Backend) {
 	t.Helper()
 	stageMaintenance.run(t, b)

@@ -90,7 +90,7 @@ func SQLite(tb testing.TB) *Database {
 	return sqliteEngine.NewDatabase(tb)
 }
 
-// Postgres creates a migrated PostgreSQL database, or skips the test if no server is available.
+// Postgres creates a migrated PostgreSQL database, or skips the test if PostgreSQL is unavailable.
 func Postgres(tb testing.TB) *Database {
 	tb.Helper()
 	return postgresEngine.NewDatabase(tb)

@@ -199,7 +199,7 @@ func (s *Server) Signal(sig os.Signal) {
 // Pid returns the process id.
 func (s *Server) Pid() int { return s.cmd.Process.Pid }
 
-// Exited returns a channel that is closed when the current process exits.
+// Exited returns a channel that is closed when the most recently started process of s exits.
 func (s *Server) Exited() <-chan struct{} { return s.exited }
 
 // ExitCode waits up to limit for the process to exit and returns its status, or -1 if a signal

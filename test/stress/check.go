@@ -388,7 +388,8 @@ func (ep *epoch) checkSnapshot(s Snapshot) {
 		}
 		stored[row.Payload] = true
 	}
-	// existed maps each message to the start of the last operation that proves it was stored.
+	// existed maps each message to the start time of the latest enqueue, delivery or rewind that
+	// shows that the message was in the database before the snapshot.
 	existed := map[Payload]time.Duration{}
 	for p := range ep.initial {
 		existed[p] = ep.rewind.Start

@@ -126,7 +126,8 @@ func (n *nodePeers) node() string {
 	return "node"
 }
 
-// nodeSystem is a Node queue library. Its load generator creates the schema.
+// nodeSystem is a Node.js queue library under test. The prepare method creates only an empty
+// database, because the library's load generator creates the schema at startup.
 type nodeSystem struct {
 	peers            *nodePeers
 	program, npmName string

@@ -157,7 +157,8 @@ func (s *schemaSystem) prepare(ctx context.Context, i *instance) error {
 func (*schemaSystem) start(context.Context, *instance) error { return nil }
 func (*schemaSystem) stop(*instance)                         {}
 
-// buildServer builds queuebox-server from source into dir and returns its path.
+// buildServer builds queuebox-server from the repository at source. It writes the binary to dir and
+// returns the binary's path.
 func buildServer(ctx context.Context, source, dir string) (string, error) {
 	path := dir + "/queuebox-server"
 	cmd := exec.CommandContext(ctx, "go", "build", "-trimpath", "-o", path, "./cmd/queuebox-server")

@@ -75,7 +75,8 @@ func between(before, after float64) float64 {
 	return after - before
 }
 
-// loadBefore returns the current load average, or the sentinel unread if it is unavailable.
+// loadBefore returns the machine's current load average. If the load average is unavailable,
+// loadBefore returns the constant unread.
 func loadBefore() float64 {
 	load, err := host.Load()
 	if err != nil {

@@ -44,7 +44,8 @@ func Enqueue(ctx context.Context, db *mongo.Database, c *queuebox.Client, queue 
 	return err
 }
 
-// incoming validates messages and returns the documents from which the server will create them.
+// incoming validates ms and returns one document per message for the caller to insert. The
+// QueueBox server later converts each document into a queued message.
 func incoming(ctx context.Context, db *mongo.Database, c *queuebox.Client, queue string, ms ...queuebox.NewMessage) ([]any, error) {
 	// Look up the queue outside the transaction. The query goes to every shard, so running it
 	// inside the transaction would make every shard a participant. Read from the primary, because

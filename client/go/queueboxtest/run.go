@@ -19,7 +19,7 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-// Settlement is what the worker would have sent to the server.
+// Settlement describes how the worker settled the message in a call to [Run] or [RunMessage].
 type Settlement struct {
 	// Outcome is one of:
 	//   - OutcomeCompleted, if the handler succeeded.

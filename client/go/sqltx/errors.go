@@ -30,7 +30,7 @@ func sqliteCode(err error) int {
 	return 0
 }
 
-// mssqlNumber returns the number of a go-mssqldb error, or 0.
+// mssqlNumber returns the SQL Server error number of a go-mssqldb error, or 0.
 func mssqlNumber(err error) int32 {
 	type numbered interface {
 		error

@@ -159,7 +159,8 @@ func replaceControls(s, keep string) string {
 	return b.String()
 }
 
-// truncate shortens s to the given number of runes, ending with an ellipsis.
+// truncate limits s to the given number of runes. If s is shortened, the last rune of the result is
+// an ellipsis.
 func truncate(s string, runes int) string {
 	if utf8.RuneCountInString(s) <= runes {
 		return s

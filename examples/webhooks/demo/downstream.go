@@ -126,7 +126,7 @@ func (d *downstream) awaitHeld(ctx context.Context, name string) error {
 	}
 }
 
-// duplicates returns how many webhooks from the queue the service accepted more than once.
+// duplicates counts the given queue's webhooks that were accepted more than once.
 func (d *downstream) duplicates(queue string) int {
 	d.mu.Lock()
 	defer d.mu.Unlock()

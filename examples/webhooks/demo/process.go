@@ -75,7 +75,7 @@ func (p *process) output() string {
 	return strings.Join(p.lines, "\n")
 }
 
-// await waits for a line that starts with the prefix and returns it.
+// await returns the first output line that starts with prefix, waiting for one if necessary.
 func (p *process) await(ctx context.Context, prefix string) (string, error) {
 	for {
 		p.mu.Lock()

@@ -150,7 +150,8 @@ func (d *demo) printTotals(states map[string]int) {
 	d.report.check(duplicates == 0 && twice == 2, "duplicates: want 0 in %s, got %d; want 2 in %s, got %d", queue, duplicates, pausedQueue, twice)
 }
 
-// finish returns an error that lists any failed checks.
+// finish returns an error that lists the failed checks. If none failed, it prints the number of
+// checks and returns nil.
 func (r *report) finish(d *demo) error {
 	if len(r.failed) > 0 {
 		return errors.New("checks failed:\n  " + strings.Join(r.failed, "\n  "))

@@ -64,7 +64,8 @@ func (o options) post(ctx context.Context, attributes map[string]string, body []
 	return d.Post(ctx, attributes[webhook.AttributeDelivery], attributes[webhook.AttributeEvent], body)
 }
 
-// runStub uses only the generated stubs and never renews the lease.
+// runStub claims and processes one message with the generated gRPC stubs. It never renews the
+// lease.
 func (o options) runStub(ctx context.Context) error {
 	conn, err := grpc.NewClient(o.server, grpc.WithTransportCredentials(insecure.NewCredentials()))
 	if err != nil {

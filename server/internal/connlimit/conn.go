@@ -134,7 +134,8 @@ func (c *conn) frameReceived(h http2.FrameHeader) {
 		c.lastEndStream = h.Flags.Has(http2.FlagHeadersEndStream)
 	}
 	if h.Type == http2.FrameRSTStream || h.Type == http2.FrameHeaders && c.backlogged {
-		// Let the handlers catch up before the client opens more streams.
+		// Yield, so that existing RPC handlers can finish before gRPC reads more frames and starts
+		// new handlers.
 		runtime.Gosched()
 	}
 	if h.Type != http2.FrameData && h.Type != http2.FrameRSTStream {

@@ -45,7 +45,8 @@ const (
 	// gRPC calls Stream.Put only for buffers larger than that. A smaller buffer would still count
 	// toward the memory budget after the response was sent.
 	minResponseBuffer = 2 << 10
-	// maxPooledBuffer keeps large buffers out of the pool, which rounds sizes up and retains memory.
+	// maxPooledBuffer is the size of the largest response that uses gRPC's buffer pool. Larger
+	// buffers are allocated directly, because the pool rounds sizes up and retains memory.
 	maxPooledBuffer = 1 << 20
 )
 
@@ -54,7 +55,8 @@ const (
 type Stream struct {
 	conn *conn
 	id   uint32
-	// requestSize is the announced size of the first request, or zero if it is unknown.
+	// requestSize is the length that the first request declares in its gRPC message prefix, or zero
+	// if the length is unknown.
 	requestSize atomic.Uint32
 	// endUpload releases the memory reservation of a large request. BeginUnary sets it after taking
 	// a slot of conn.uploads. Only the RPC's handler uses this field.
@@ -82,7 +84,8 @@ func FromContext(ctx context.Context) *Stream {
 	return s
 }
 
-// openStream runs in gRPC's reader goroutine when the headers of an RPC have arrived.
+// openStream creates the Stream of a new RPC and adds it to ctx. It runs in gRPC's reader goroutine
+// when the RPC's headers have arrived.
 func openStream(ctx context.Context, info *tap.Info) (context.Context, error) {
 	p, _ := peer.FromContext(ctx)
 	addr, ok := p.LocalAddr.(localAddr)

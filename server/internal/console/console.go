@@ -252,7 +252,8 @@ func (c *console) execute(r *request, page, name string, data any) ([]byte, erro
 	return html.Bytes(), err
 }
 
-// finish ends a successful action on a queue and redirects to a page that shows its effect.
+// finish responds to a request that has changed a queue. It refreshes the queue's cached summary
+// and redirects the browser to location.
 func (c *console) finish(r *request, queue, location string) error {
 	c.refresh(r, queue)
 	http.Redirect(r.w, r.http, location, http.StatusSeeOther)

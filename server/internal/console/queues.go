@@ -177,7 +177,7 @@ func (c *console) deadLetters(r *request) error {
 	for i := range list.Queues {
 		q := &list.Queues[i]
 		dead, err := c.Broker.DeadLetters(r.ctx, r.caller, q.Name)
-		// The list is cached, so it can include a queue that has been deleted.
+		// Ignore a missing queue. The list of queues is cached, so it can include a deleted one.
 		if err != nil && broker.AsError(err).Reason != broker.ReasonQueueNotFound {
 			return err
 		}

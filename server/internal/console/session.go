@@ -95,7 +95,8 @@ func (c *console) signOut(w http.ResponseWriter, r *http.Request) {
 	http.Redirect(w, r, "/", http.StatusSeeOther)
 }
 
-// setToken stores a token until the browser closes. An empty token deletes the cookie.
+// setToken stores token in a cookie that lasts until the browser closes. If token is empty,
+// setToken deletes the cookie.
 func setToken(w http.ResponseWriter, r *http.Request, token string) {
 	cookie := &http.Cookie{ //nolint:gosec // Secure is set whenever the browser uses HTTPS
 		Name: tokenCookie, Value: token, Path: "/", HttpOnly: true,

@@ -229,7 +229,8 @@ type Dispatcher struct {
 	closed bool
 	byName map[string]*queue
 	byID   map[int64]*queue
-	// announced holds up to maxAnnounced queue ids received in notifications.
+	// announced holds up to maxAnnounced queue ids received in notifications. An id that is not in
+	// this set may belong to a newly created queue (see notified).
 	announced map[int64]struct{}
 
 	notifyMu sync.Mutex
@@ -378,7 +379,7 @@ func (d *Dispatcher) retire(q *queue) {
 	delete(d.byID, q.indexedID)
 }
 
-// index stores q in d.byID under id and removes its previous entry. d.mu must be held.
+// index stores q in d.byID under id and removes the entry for q's previous id. d.mu must be held.
 func (d *Dispatcher) index(q *queue, id int64) {
 	if q.indexedID != id {
 		delete(d.byID, q.indexedID)

@@ -181,7 +181,8 @@ func (q *queue) known() bool {
 // context.DeadlineExceeded, because the caller's own deadline may not have passed (D3).
 var ErrStatementTimeout = fmt.Errorf("%w: statement timed out", storage.ErrUnavailable)
 
-// resolve looks up the queue by name and reports whether it exists.
+// resolve looks up the queue by name and reports whether it exists. If the lookup fails, resolve
+// sends the error to the waiters and returns false.
 func (q *queue) resolve(cause Cause) bool {
 	q.mu.Lock()
 	q.clearScanRequest()

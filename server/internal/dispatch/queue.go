@@ -151,7 +151,8 @@ func (q *queue) setInfo(info storage.Queue) {
 	}
 }
 
-// setLease resolves the waiter's lease duration. On error, it fails the waiter and returns false.
+// setLease sets w.lease to the duration that w.req.LeaseFor returns. If LeaseFor fails, setLease
+// sends the error to w and returns false.
 func (q *queue) setLease(w *waiter) bool {
 	length, err := w.req.LeaseFor(q.info)
 	if err != nil {

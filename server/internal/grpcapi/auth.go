@@ -40,7 +40,8 @@ type authenticator struct {
 	broker *broker.Broker
 }
 
-// options returns the transport credentials and, if authentication is enabled, the interceptors.
+// options returns the server options that install the transport credentials and the connection
+// limits. If authentication is enabled, the options also install the authentication interceptors.
 func (a authenticator) options(limiter *connlimit.Limiter) []grpc.ServerOption {
 	creds := insecure.NewCredentials()
 	if config := a.TLSConfig("h2"); config != nil {

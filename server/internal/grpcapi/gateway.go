@@ -134,7 +134,7 @@ func (g *Gateway) CountItems(data []byte, request proto.Message) int {
 	return s.total
 }
 
-// Unary reports whether m can be called through the Gateway.
+// Unary reports whether m is a unary RPC. Only unary RPCs can be called through the Gateway.
 func (m *Method) Unary() bool { return m.handler != nil }
 
 // NewRequest returns an empty request.

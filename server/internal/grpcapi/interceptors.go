@@ -119,7 +119,7 @@ func randomID() string {
 func requestIDUnary(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
 	ctx, id := withRequestID(ctx)
 	resp, err := handler(ctx, req)
-	// Set the header after the handler returns, so that it uses no memory while a Claim call waits.
+	// To save memory while a Claim call waits, set the header only after the handler returns.
 	_ = grpc.SetHeader(ctx, metadata.MD{requestIDHeader: {id}})
 	return resp, err
 }

@@ -148,7 +148,8 @@ func requestAttrs(req any) []slog.Attr {
 	return f
 }
 
-// errorFields returns an error's reason and main metadata, so that logs can be searched by them.
+// errorFields returns log attributes for the reason and selected metadata in err's ErrorInfo
+// detail. It returns nil if err has no such detail.
 func errorFields(err error) []slog.Attr {
 	for _, d := range status.Convert(err).Details() {
 		if info, ok := d.(*errdetails.ErrorInfo); ok {

@@ -65,7 +65,7 @@ type Config struct {
 // Server is a gRPC server with the QueueBox, health and reflection services.
 type Server struct {
 	*grpc.Server
-	// Gateway gives the HTTP transport access to the same handlers.
+	// Gateway lets the HTTP server call this Server's RPC handlers.
 	Gateway *Gateway
 	health  *healthService
 	conns   *connections

@@ -82,7 +82,8 @@ func (m *errorMapper) report(ctx context.Context, err error) *broker.Error {
 	}
 }
 
-// status converts the error of an RPC and sets the reason trailer. It returns nil if err is nil.
+// status converts an RPC handler's error to a gRPC status error, and sets reasonTrailer on the
+// response. It returns nil if err is nil.
 func (m *errorMapper) status(ctx context.Context, err error) error {
 	if err == nil {
 		return nil

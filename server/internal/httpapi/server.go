@@ -39,7 +39,7 @@ const (
 	requestTimeout = 7 * time.Minute
 	idleTimeout    = 2 * time.Minute
 
-	// Paths with these prefixes belong to the API, whether or not they exist.
+	// The API, not the console, serves every path with one of these prefixes, even an unknown path.
 	rpcPrefix, restPrefix = "/queuebox.", "/v1/"
 )
 

@@ -95,7 +95,7 @@ type Runner struct {
 	deleted            prometheus.Counter
 }
 
-// New returns a Runner. The caller registers its [Runner.Collectors].
+// New returns a Runner. The caller must register the metrics that [Runner.Collectors] returns.
 func New(cfg Config) *Runner {
 	counter := func(name, help string, labels ...string) *prometheus.CounterVec {
 		return prometheus.NewCounterVec(prometheus.CounterOpts{Name: name, Help: help}, labels)

@@ -266,7 +266,8 @@ func (ch *channel) publish(ctx context.Context, r route, p *amqp091.Publishing) 
 	return true, nil
 }
 
-// classify interprets the error that closed a channel during a publish.
+// classify converts the error that closed a channel during a publish into the result of Send. The
+// result tells the relay whether to dead-letter the message, retry it or record an outage.
 func classify(r route, err *amqp091.Error) error {
 	switch {
 	case err.Code == amqp091.PreconditionFailed && strings.Contains(err.Reason, "message size"):

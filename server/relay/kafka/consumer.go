@@ -128,7 +128,8 @@ func (c *consumer) Consume(ctx context.Context, s *relay.Source) error {
 	}
 }
 
-// commitError returns err or else the first error in res.
+// commitError returns the error of an offset commit: err if the request failed, or otherwise the
+// first partition error in res, if any.
 func commitError(res *kmsg.OffsetCommitResponse, err error) error {
 	if err != nil {
 		return err

@@ -273,7 +273,7 @@ func (s *sender) redact(text string, u *url.URL, tokens []string) string {
 // retryAfter converts a Retry-After header to a delay of at least a second. It returns 0 if the
 // header is absent or invalid.
 func retryAfter(header string, now time.Time) time.Duration {
-	// If the number is out of range, ParseUint returns the largest value.
+	// Treat a number that is too large as math.MaxUint32, which ParseUint returns with ErrRange.
 	if seconds, err := strconv.ParseUint(header, 10, 32); err == nil || errors.Is(err, strconv.ErrRange) {
 		return max(time.Duration(seconds)*time.Second, time.Second)
 	}

@@ -85,7 +85,8 @@ func (a *Acquirer[C]) Acquire(ctx context.Context) (conn C, err error) {
 	case <-ctx.Done():
 		return conn, ctx.Err()
 	}
-	// Poll, because pgxpool and database/sql would open a new connection instead of waiting.
+	// Poll until a connection is idle. If Get is called while none is idle, pgxpool and database/sql
+	// try to open a new connection instead of waiting.
 	for range (retry.Policy{Delay: time.Millisecond, JitterPercent: 10}).Attempts(ctx) {
 		idle, busy := a.pool.Size()
 		if idle == 0 && busy > 0 && a.limited.Active() {

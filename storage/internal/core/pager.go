@@ -175,7 +175,8 @@ func (g Pager) Reschedule(
 	return res, nil
 }
 
-// needsReschedule reports whether m should get the given ready time. A zero time means now.
+// needsReschedule reports whether m's ready time should be changed to ready. If ready is zero, the
+// requested change is to make m ready immediately.
 func needsReschedule(m *storage.Message, ready, now time.Time) bool {
 	if !m.ExpireTime.IsZero() && !m.ExpireTime.After(cmp.Or(ready, now)) {
 		return false

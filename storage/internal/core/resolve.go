@@ -188,7 +188,8 @@ func (settlements) try(ctx context.Context, d ClaimDriver, items []storage.Settl
 	if len(items[0].FollowUps) > 0 {
 		res, err := d.TryComplete(ctx, &items[0], mode)
 		if errors.Is(err, storage.ErrQueueNotFound) {
-			// Fail only this item, because others in the call may have committed.
+			// Report the missing queue as this item's status. An error would fail the whole Settle
+			// call, whose other items may already be committed.
 			res = storage.SettleResult{Items: []storage.Settled{{Status: storage.ItemQueueNotFound}}}
 			res.Now, err = d.Now(ctx)
 		}

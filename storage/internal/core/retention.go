@@ -27,7 +27,8 @@ func (k RowKind) String() string { return [...]string{"completed", "dead", "canc
 const (
 	// retentionTasks is the maximum number of tasks (see retentionTask) that one Retain call runs.
 	retentionTasks = 50
-	// searchInterval is how often Retain looks for more expired rows while it has a backlog.
+	// searchInterval is how often Retain searches for queues with expired rows while tasks from
+	// earlier calls remain. If no tasks remain, Retain schedules a search immediately.
 	searchInterval = 10 * time.Second
 )
 

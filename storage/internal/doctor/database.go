@@ -121,7 +121,8 @@ func (d *Database) CheckClock(ctx context.Context) (found []storage.Finding, err
 // no heartbeat, so such rows are the only evidence that they are not running.
 func (d *Database) CheckMaintenance(ctx context.Context) ([]storage.Finding, error) {
 	const remedy = `start a replica, or search the replicas' logs for "maintenance"`
-	// overdue tests whether a queue's oldest row in a table is an hour past its retention period.
+	// overdue returns an SQL condition that is true if a queue's oldest row in the given table is
+	// more than an hour past its retention period.
 	overdue := func(table, filter string) string {
 		oldest := fmt.Sprintf("(SELECT MIN(f.finish_time) FROM %s%s AS f %s WHERE f.queue_id = t.queue_id %s)",
 			d.Schema.Prefix, table, d.Schema.NoLock, filter)
@@ -150,7 +151,8 @@ type rowCheck struct {
 	finding          storage.Finding
 }
 
-// count runs the checks and appends the number of matching rows to each problem.
+// count returns the finding of each check that matches at least one row. It appends the number of
+// matching rows to the finding's Problem text.
 func (d *Database) count(ctx context.Context, checks ...rowCheck) (found []storage.Finding, err error) {
 	for _, c := range checks {
 		n, err := d.Query.Int(ctx, fmt.Sprintf("SELECT COUNT(*) FROM %s%s AS t %s WHERE %s", d.Schema.Prefix, c.table, d.Schema.NoLock, c.condition))

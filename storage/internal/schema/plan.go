@@ -37,7 +37,8 @@ func (s *Schema) Plan(ctx context.Context, q core.Query, state State) (Plan, err
 	case !state.Missing.restorable():
 		return Plan{}, state.Missing.err()
 	case newer:
-		// The wrapped error ends with "run queuebox-server migrate".
+		// The text of the wrapped error ends with "run queuebox-server migrate". The words added
+		// here complete that sentence.
 		return Plan{}, fmt.Errorf("%w with the newer build that migrated this database", state.Missing.err())
 	}
 	p := Plan{From: state.Version, To: s.Version, restores: state.Missing}

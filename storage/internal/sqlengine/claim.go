@@ -284,7 +284,8 @@ type candidate struct {
 	ready                   time.Time
 	payloadBytes, wireBytes int64
 	claimable, delayed      bool
-	// previousWorker is valid if the message has an expired lease.
+	// previousWorker is the ID of the worker whose lease on the message has expired. It is NULL if
+	// the message has no expired lease.
 	previousWorker sql.NullString
 }
 

@@ -97,7 +97,8 @@ func (s *Store) ClearDeleted(ctx context.Context, limit int) (bool, error) {
 	})
 }
 
-// clearRows removes up to limit rows of a deleted queue from the first table that has any.
+// clearRows deletes up to limit rows that belong to a deleted queue, and reports whether it found
+// any. Each call deletes from only one table.
 func (c *session) clearRows(ctx context.Context, queueID int64, limit int) (found bool, err error) {
 	params := args(arg("queue_id", queueID), arg("limit", limit))
 	// Read the ids without locking and then delete by id. A locking scan could wait for adjacent

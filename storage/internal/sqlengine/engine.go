@@ -37,7 +37,8 @@ type Engine struct {
 	// transactions on the queue until tx ends. If the wait for that lock times out, the statement
 	// MUST NOT run, and it fails with [ErrBusy]. ClaimLock is nil if row locks suffice.
 	ClaimLock func(tx Querier, queueID int64) Querier
-	// Insert runs message_insert and returns the generated ids, which MUST increase in row order.
+	// Insert adds rows to the message table by running st, the compiled message_insert statement.
+	// It returns the generated ids, which MUST increase in row order.
 	Insert func(ctx context.Context, q Querier, st Statement, rows []MessageRow) ([]int64, error)
 	// InsertAndCommit begins a transaction, runs message_insert for row, runs the call given by
 	// next, and commits, all in one round trip. It returns the generated id. If either statement

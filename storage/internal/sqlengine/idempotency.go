@@ -119,7 +119,8 @@ func (c *session) summaries(ctx context.Context, messages [][]any) (map[int64]su
 	return found, err
 }
 
-// refAt returns the message that has the given position, or the zero Ref if none does.
+// refAt returns the Ref of the message at the given position, or the zero Ref if there is no such
+// message.
 func (c *session) refAt(ctx context.Context, queueID, position int64) (storage.Ref, error) {
 	found, err := c.summaries(ctx, [][]any{{queueID, core.IDOf(position)}})
 	m, ok := found[core.IDOf(position)]

@@ -108,7 +108,8 @@ func (c *session) insertWithKey(ctx context.Context, row MessageRow, hash []byte
 	return []int64{id}, nil
 }
 
-// rowsPerInsert returns how many leading rows fit in one INSERT. The first always fits.
+// rowsPerInsert returns how many leading rows fit in one INSERT. The first row is included even if
+// it exceeds maxInsertBytes.
 func rowsPerInsert(rows []MessageRow) int {
 	return core.Fit(rows, maxInsertRows, maxInsertBytes, (*MessageRow).size)
 }

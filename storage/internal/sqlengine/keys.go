@@ -214,7 +214,8 @@ func (c *session) names(names []core.Key) Arg {
 	return c.list(rows)
 }
 
-// findKeysOf looks up the ordering keys of the unfinished messages in refs. It takes no locks.
+// findKeysOf looks up the ordering keys of the unfinished messages in refs, without locking. It
+// fills two maps: byMessage maps message ids to key ids, and found maps key ids to keys.
 func (c *session) findKeysOf(ctx context.Context, refs []storage.Ref, byMessage map[int64]int64, found map[int64]core.Key) error {
 	var rows [][]any
 	for _, ref := range refs {

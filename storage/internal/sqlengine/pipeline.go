@@ -20,7 +20,7 @@ type step struct {
 	changed func(n int64) error
 }
 
-// queryStep returns a step that calls rows for each result row.
+// queryStep returns a step that runs q and passes each result row to the rows callback.
 func queryStep(q statement, args []Arg, rows func(rows Row) error) step {
 	return step{q: q, args: args, rows: rows}
 }

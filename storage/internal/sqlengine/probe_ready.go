@@ -76,7 +76,8 @@ func (c *session) nextPriority(ctx context.Context, queueID int64, from int64) (
 	return negPriority, found, err
 }
 
-// firstReady finds a priority's first claimable message that became ready before the given time.
+// firstReady finds the claimable message with the earliest ready time at the given priority. It
+// considers only messages that became ready before the given time.
 func (c *session) firstReady(ctx context.Context, queueID int64, negPriority int64, before time.Time) (storage.FirstReady, error) {
 	f := storage.FirstReady{Priority: int32(-negPriority)}
 	list := args(arg("queue_id", queueID), arg("neg_priority", negPriority), arg("ready_time", c.s.engine.Values.Time(before)))

@@ -162,7 +162,8 @@ func (c *session) updateHeads(ctx context.Context, states []keyState) (ready []i
 	return ready, incomplete, nil
 }
 
-// tryLockMessages locks messages, skipping locked rows, and returns them with the database time.
+// tryLockMessages locks the given messages, skipping any that another transaction has locked. It
+// returns the messages that it locked and, if there are any, the current database time.
 func (c *session) tryLockMessages(ctx context.Context, ids []int64) (locked map[int64]lockedRow, now time.Time, err error) {
 	locked = make(map[int64]lockedRow, len(ids))
 	if len(ids) == 0 {

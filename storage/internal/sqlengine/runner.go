@@ -23,7 +23,8 @@ type Runner interface {
 // TxFunc is the body of a transaction. Its changes are committed only if it returns true and nil.
 type TxFunc func(Conn) (commit bool, err error)
 
-// Conn runs statements, identified by name, on one connection. Unused arguments are ignored.
+// Conn runs statements, identified by name, on one connection. It ignores any element of args that
+// the statement does not refer to.
 type Conn interface {
 	// Exec runs an INSERT, UPDATE or DELETE and returns the number of rows it matched.
 	Exec(ctx context.Context, name string, args []Arg) (int64, error)

@@ -28,7 +28,8 @@ type Store struct {
 	fence      *core.Fence
 	retention  core.Retention
 
-	// Scan cursors for the tables that client transactions write to.
+	// These cursors track where scans start in the two tables that client transactions write to:
+	// incomingCursor for enqueues and markedCursor for settlements.
 	incomingCursor, markedCursor *tableCursor
 
 	closeOnce sync.Once

@@ -21,7 +21,11 @@ const (
 	qSweepCorrect statement = "sweep_correct"
 )
 
-// The kinds of message that sweep_page.sql returns.
+// Values of the kind column of sweep_page.sql, which says why a message was selected:
+//
+//   - kindOverdue: its lease has expired, but it has not been requeued yet.
+//   - kindTerminal: it has no active lease and can never be claimed again.
+//   - kindAhead: its ready time or lease end is too far ahead because the clock was set back.
 const (
 	kindOverdue = iota
 	kindTerminal

@@ -38,7 +38,7 @@ type Broker struct {
 	TLSAddr, CAFile string
 
 	newCommand func() *exec.Cmd
-	// readyText is what the broker logs when it accepts clients.
+	// readyText is the text that the broker logs once it is ready to accept connections.
 	readyText string
 }
 

@@ -166,7 +166,7 @@ func (s *Server) Start() {
 	s.launch()()
 }
 
-// launch starts the process. The returned function waits until it accepts connections.
+// launch starts the server. The returned function waits until the server accepts connections.
 func (s *Server) launch() (wait func()) {
 	s.t.Helper()
 	require.Nil(s.t, s.cmd, "the server is already running")
@@ -273,7 +273,8 @@ func (s *Server) Log() string {
 	return string(text)
 }
 
-// Exec runs a statement as the superuser in the database named postgres or mysql.
+// Exec runs a statement as the superuser. It connects to the database "postgres" on PostgreSQL,
+// "mysql" on MySQL and MariaDB, and "pgbouncer" (the admin console) on PgBouncer.
 func (s *Server) Exec(statement string) {
 	s.t.Helper()
 	require.NoError(s.t, s.withDB(func(ctx context.Context, db *sql.DB) error {

@@ -122,7 +122,8 @@ func newMongod(t testing.TB, o Options, args ...string) *MongoDB {
 	})
 	m.Settings = merge(map[string]string{
 		"shutdownTimeoutMillisForSignaledShutdown": "0",
-		// The files of a dropped collection remain for this long. The default is five minutes.
+		// Free disk space sooner. MongoDB keeps the files of a dropped collection for this long,
+		// and the default is five minutes.
 		"minSnapshotHistoryWindowInSeconds": "30",
 		// Delete migrated data at once. A range of documents cannot move back to a shard until that
 		// shard has deleted its old copy.
@@ -214,7 +215,7 @@ func startMongoReplicaSets(sets ...*MongoReplicaSet) {
 		for i, node := range r.Nodes {
 			members = append(members, bson.M{"_id": i, "host": node.Addr()})
 		}
-		// Speed up failover. By default, an election starts only 10 s after the primary fails.
+		// Speed up failover. By default, no election starts until 10 s after the primary fails.
 		settings := bson.M{"electionTimeoutMillis": 3000, "heartbeatIntervalMillis": 500}
 		r.Nodes[0].Admin(bson.D{{Key: "replSetInitiate", Value: bson.M{"_id": r.Name, "members": members, "settings": settings}}})
 	}

@@ -41,7 +41,7 @@ func Program(tb testing.TB, name string) string {
 	return ""
 }
 
-// Slow skips the test under "go test -short". The reason says what takes the time.
+// Slow skips the test under "go test -short". The reason says why the test is slow.
 func Slow(tb testing.TB, reason string) {
 	tb.Helper()
 	if testing.Short() {

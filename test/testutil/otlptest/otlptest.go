@@ -21,7 +21,7 @@ import (
 // Receiver stores the spans that exporters send to it.
 type Receiver struct {
 	collectorpb.UnimplementedTraceServiceServer
-	// URL is the endpoint for both protocols.
+	// URL is the endpoint for both OTLP/gRPC and OTLP/HTTP.
 	URL string
 
 	mu       sync.Mutex
@@ -91,7 +91,7 @@ func (r *Receiver) Wait(tb testing.TB, name string, n int) []*tracepb.Span {
 	}
 }
 
-// String returns everything received so far in the protobuf text format.
+// String formats all trace data received so far as protobuf text.
 func (r *Receiver) String() string {
 	r.mu.Lock()
 	defer r.mu.Unlock()

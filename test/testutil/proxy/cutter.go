@@ -56,7 +56,8 @@ func (s Statement) Commits() bool {
 // begins reports whether sql starts with BEGIN or START TRANSACTION.
 func begins(sql string) bool { return slices.Contains([]string{"BEGIN", "START"}, keyword(sql)) }
 
-// isWholeTransaction reports whether sql is a multi-statement query that both begins and commits.
+// isWholeTransaction reports whether sql is a multi-statement query that both begins and commits a
+// transaction.
 func isWholeTransaction(sql string) bool { return begins(sql) && strings.Contains(sql, ";\nCOMMIT;") }
 
 // keyword returns the first word of sql in upper case, skipping leading "--" comments.
@@ -206,7 +207,7 @@ func (t *tap) request(b []byte) bool {
 	}
 }
 
-// response inspects database data and reports whether to forward it.
+// response inspects bytes sent by the database and reports whether to forward them to the client.
 func (t *tap) response(b []byte) bool {
 	t.awaiting.Store(false)
 	t.mu.Lock()

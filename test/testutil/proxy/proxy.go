@@ -80,7 +80,7 @@ func New(tb testing.TB, target string) *Proxy {
 	return p
 }
 
-// Start starts a proxy for target ("host:port"). The caller must close it.
+// Start starts a proxy for target ("host:port"). The caller must close the proxy.
 func Start(ctx context.Context, target string) (*Proxy, error) {
 	lis, err := new(net.ListenConfig).Listen(ctx, "tcp", "127.0.0.1:0")
 	if err != nil {

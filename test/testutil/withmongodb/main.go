@@ -32,7 +32,9 @@ func main() {
 	p.exit(run(p, *sharded, flag.Args()))
 }
 
-// run starts MongoDB if needed, runs the command in args and returns that command's exit status.
+// run runs the command in args and returns its exit status. If [testdb.EnvMongoDB] is not set and
+// MongoDB is installed, run first starts a temporary deployment and sets that variable for the
+// command.
 func run(p *process, sharded bool, args []string) int {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	p.Cleanup(stop)

@@ -21,7 +21,8 @@ type bodies struct {
 // so reusing payloads does not make them compressible.
 const bodyStore = 256
 
-// newBodies generates payloads of size bytes and passes each through wrap, if it is not nil.
+// newBodies generates a pool of random payloads of size bytes each. If wrap is not nil, the pool
+// stores wrap(payload) in place of each payload.
 func newBodies(size int, wrap func(string) string) *bodies {
 	b := &bodies{texts: make([]string, bodyStore), raw: make([][]byte, bodyStore)}
 	for i := range b.texts {

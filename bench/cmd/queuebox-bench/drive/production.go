@@ -43,7 +43,8 @@ type Totals struct {
 
 // application is one instance of an application that uses the queue under test.
 type application interface {
-	// enqueue adds e to the queue with the given index, unless that queue already has e.Key.
+	// enqueue adds e to the queue at the given index in Profile.Queues. It does nothing if that
+	// queue already holds a message with the idempotency key e.Key.
 	enqueue(ctx context.Context, queue int, e *event) error
 	// work consumes every queue until ctx is done. It returns only after the result of every handler
 	// call is stored in the database.

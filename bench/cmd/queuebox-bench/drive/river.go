@@ -133,7 +133,8 @@ func (r *riverShape) serve(ctx context.Context, cooldown, poll time.Duration, wo
 	for {
 		select {
 		case <-ctx.Done():
-			// Stop waits for running handlers, which return promptly because ctx is done.
+			// Stop waits for running calls of the work function. They finish promptly, because no
+			// work function blocks once ctx is done.
 			stop, cancel := context.WithTimeout(context.WithoutCancel(ctx), 10*time.Second)
 			defer cancel()
 			return client.Stop(stop)

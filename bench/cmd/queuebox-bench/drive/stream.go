@@ -150,7 +150,8 @@ func (l *streams) work(ctx context.Context, i int, m *Meter, begin func(n int) e
 	return group.Wait()
 }
 
-// produce enqueues batches continuously. It blocks on b when it gets too far ahead of the workers.
+// produce enqueues batches until ctx is done. Before each batch, it waits until b has room for the
+// batch, so that the backlog stays bounded.
 func (l *streams) produce(ctx context.Context, s stubs, b *balance, m *Meter) error {
 	for {
 		if err := b.reserve(ctx, producerBatch); err != nil {

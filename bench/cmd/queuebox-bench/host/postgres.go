@@ -146,7 +146,7 @@ func StartPostgres(ctx context.Context, parent string) (_ *Postgres, err error) 
 	return p, p.Query(ctx, "postgres", "SHOW server_version", &p.Version)
 }
 
-// addSettings appends Settings to the file at path, preserving its owner.
+// addSettings appends the lines returned by [Settings] to the configuration file at path.
 func addSettings(path string) error {
 	f, err := os.OpenFile(path, os.O_APPEND|os.O_WRONLY, 0)
 	if err != nil {

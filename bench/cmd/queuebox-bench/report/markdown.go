@@ -59,7 +59,8 @@ are followed by a "like for like" row, in which both sides enqueue in the same w
 
 `
 
-// Markdown renders the report. It links to charts in the benchmarks/ subdirectory.
+// Markdown renders the report as Markdown. The image links assume that the charts are in a
+// directory named benchmarks, next to the Markdown file.
 func (r *Report) Markdown() string {
 	var s strings.Builder
 	s.WriteString("## Targets\n\n")

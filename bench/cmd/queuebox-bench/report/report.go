@@ -58,7 +58,7 @@ type Contender struct {
 	Title    string `json:"title"`
 	Version  string `json:"version"`
 	Settings string `json:"settings"`
-	// Skipped is the reason why the contender did not run, if any.
+	// Skipped explains why the contender could not run or why it failed. It is empty otherwise.
 	Skipped string   `json:"skipped,omitempty"`
 	Windows []Window `json:"windows,omitempty"`
 }

@@ -27,7 +27,8 @@ func figure(f Figure, digits int) func(*Contender) string {
 	}
 }
 
-// steps returns a cell formatter for the p50, p95 and p99 latency of step, in milliseconds.
+// steps returns a function that formats an operation's p50, p95 and p99 latency, in milliseconds,
+// as a table cell. The step argument names the operation, such as [drive.StepEnqueue].
 func steps(step string) func(*Contender) string {
 	return func(c *Contender) string {
 		var parts []string

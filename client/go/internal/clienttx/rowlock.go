@@ -17,7 +17,9 @@ const (
 	// It is also the average time by which an AdvisoryWorker postpones a message whose advisory
 	// lock is held by another handler.
 	pollInterval = 250 * time.Millisecond
-	// errorDelay replaces pollInterval after a database error.
+	// errorDelay is the average time that RunRowLock waits to poll again after a database error.
+	// It is also the average time by which an AdvisoryWorker postpones a message if a database
+	// error prevents it from taking the advisory lock.
 	errorDelay = time.Second
 	// leaseMargin is added to the handler timeout to get the lease that RunRowLock requests. If the
 	// handler times out, the lease is then still valid, so the worker can record the failed
