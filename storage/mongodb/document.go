@@ -133,7 +133,7 @@ type message struct {
 	IdempotencyKey string    `bson:"idempotencyKey,omitempty"`
 	ContentHash    []byte    `bson:"contentHash,omitempty"`
 	ContentType    string    `bson:"contentType,omitempty"`
-	// Attributes and Metadata are JSON, because their keys may not be valid field names.
+	// Attributes and Metadata are JSON, because their keys might not be valid field names.
 	Attributes   string `bson:"attributes,omitempty"`
 	Metadata     string `bson:"metadata,omitempty"`
 	PayloadBytes int64  `bson:"payloadBytes"`

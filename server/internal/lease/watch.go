@@ -91,8 +91,9 @@ func (t *Table) Watched() int {
 	return t.watched
 }
 
-// Unwatch removes the given claims from all watches. Call it when the workers already know that
-// these claims have ended and therefore need no revocation.
+// Unwatch removes the given claims from all watches, so that the watches report no further
+// [Revocation] for them. Call it when the workers already know that the claims have ended, for
+// example from the response to a Complete call.
 func (t *Table) Unwatch(claims []storage.HeldClaim) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
