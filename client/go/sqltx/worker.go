@@ -21,7 +21,7 @@ import (
 // not commit or roll back tx.
 //
 // RunRowLock returns an error at once if the queue does not exist or has a concurrency or rate
-// limit. Once it has started, it logs database errors and retries. It uses the fields Queue,
+// limit. Once it has started, it logs any database error and tries again. It uses the fields Queue,
 // Concurrency, HandlerTimeout, StopTimeout, WorkerID and Logger of config. See
 // docs/concepts/claim-forms.md for the trade-offs.
 func RunRowLock(ctx context.Context, db *sql.DB, c *queuebox.Client, config queuebox.WorkerConfig,

@@ -64,9 +64,8 @@ func (s *Store) ProbeReady(ctx context.Context, p storage.ProbeReadyParams) (sto
 	return out, nil
 }
 
-// nextPriority returns the smallest neg_priority (negated priority) among the queue's messages that
-// is greater than or equal to from. It ignores messages that are delayed or waiting behind another
-// message with the same ordering key.
+// nextPriority returns the smallest neg_priority (negated priority) that is at least from. It
+// considers only the queue's messages that are neither delayed nor blocked by an ordering key.
 func (c *session) nextPriority(ctx context.Context, queueID int64, from int64) (negPriority int64, found bool, err error) {
 	list := args(arg("queue_id", queueID), arg("neg_priority", from))
 	err = c.each(ctx, qProbePriority, list, func(rows Row) error {
