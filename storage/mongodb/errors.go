@@ -78,7 +78,7 @@ func describe(err error) error {
 	case isAuthentication(err):
 		return &core.AdvisedError{Err: errors.New("authentication failed"), Text: "check the user name, password and authSource in --storage"}
 	case hasCode(err, codeDuplicateKey):
-		return &core.AdvisedError{Err: errors.New("duplicate key"), Text: "after restoring a backup, run queuebox-server migrate"}
+		return &core.AdvisedError{Err: errors.New("duplicate key"), Text: "if the database was restored from a backup, run queuebox-server migrate to repair the queue counters"}
 	case isCommand && command.Code != 0:
 		return fmt.Errorf("server error %d (%s)", command.Code, command.Name)
 	case isServer && !isCommand:

@@ -52,8 +52,8 @@ func productionMeasure(name, title string, rate int) measure {
 		workload: fmt.Sprintf("One process runs %d application instances. Each instance enqueues to and consumes %d queues, with up to %d messages in progress per queue. "+
 			"Every message is enqueued singly with a random idempotency key. One in %d fails once and is retried after %s. %s "+
 			"Each window starts on a new database after a checkpoint, with PostgreSQL's default checkpoint settings. "+
-			"Completed messages are counted in the database. After each window, the queues are drained and the database must hold one completed message per enqueued key. "+
-			"A proxy adds the network latency; its CPU time is shown separately.",
+			"The benchmark computes messages/s by counting the completed messages in the database. After each window, it drains the queues and checks that the database holds one completed message per enqueued key. "+
+			"A proxy in front of PostgreSQL simulates network latency. The table shows the proxy's CPU time separately.",
 			p.Instances, len(p.Queues), p.Handlers, p.FailOneIn, p.RetryDelay, load),
 		contenders: []contender{
 			{

@@ -411,7 +411,8 @@ func (l *lane[C]) queuedCalls() int {
 	return l.calls
 }
 
-// close fails queued calls and rejects new ones. Running batches continue until base is cancelled.
+// close fails queued calls and rejects new ones. It does not stop running batches;
+// Batcher.Close stops them by cancelling the context l.base.
 func (l *lane[C]) close() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
