@@ -46,8 +46,8 @@ func unmarshalJSON(data []byte, msg proto.Message) error {
 	return cmp.Or(scanJSON(data, desc, true), invalid(wholeRequest, "is not a valid %s; send a JSON object", desc.FullName()))
 }
 
-// scanner checks a JSON request before it is decoded. An empty list item takes three bytes of JSON
-// but hundreds in memory, so the lists must be limited first.
+// scanner checks a JSON request before protojson decodes it. It limits the number of list items and
+// map entries, because even an empty object in a list ("{},") takes hundreds of bytes once decoded.
 type scanner struct {
 	*json.Decoder
 	data  []byte
