@@ -110,14 +110,14 @@ func (s *schedule) parseTicks(section *Section) (err error) {
 	}
 	switch {
 	case (spec.Cron == "") == (spec.Every == 0):
-		return section.Errorf("", "set exactly one of cron, every")
+		return section.Errorf("", `set exactly one of the options "cron" and "every"`)
 	case spec.Cron != "":
 		if s.next, err = cronTicks(spec.Cron, s.zone); err != nil {
 			return section.Errorf("cron", "%q is invalid: %w", spec.Cron, err)
 		}
 		s.description = strings.Join(append(strings.Fields(spec.Cron), s.zone.String()), " ")
 	case spec.TimeZone != "":
-		return section.Errorf("time-zone", "has no effect on an interval; remove it, or use cron instead of every")
+		return section.Errorf("time-zone", `has no effect on an interval; remove it, or use "cron" instead of "every"`)
 	case spec.Every%time.Second != 0:
 		return section.Errorf("every", "is %s; use a whole number of seconds", duration.Format(spec.Every))
 	default:

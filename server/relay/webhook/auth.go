@@ -54,7 +54,7 @@ func (s *sender) configureAuth(section *relay.Section, a *authSpec) (err error) 
 	s.authHeader = "Authorization"
 	switch {
 	case methods != 1:
-		return section.Errorf("auth", "set exactly one of basic, bearer, header, oauth2")
+		return section.Errorf("auth", "set exactly one of basic, bearer, header and oauth2")
 	case a.Basic != nil:
 		if a.Basic.Username == "" || strings.Contains(a.Basic.Username, ":") || a.Basic.Password.Value() == "" {
 			return section.Errorf("auth.basic", "set a username without a colon, and a password")
