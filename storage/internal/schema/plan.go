@@ -23,9 +23,10 @@ type Plan struct {
 	restores   Missing
 }
 
-// Plan returns the pending migrations for a database in the given state. If there are none, the
-// plan creates the missing indexes, procedures, functions and triggers, and repairs the counters.
-// The error wraps storage.ErrSchema if anything else is missing.
+// Plan returns a plan that applies the pending migrations to a database in the given state. If no
+// migration is pending, the plan creates any missing indexes, procedures, functions and triggers,
+// and advances each id generator that is behind the stored ids (see [Counter]). If an object that
+// holds data, such as a table, is missing, the error wraps [storage.ErrSchema].
 //
 // If the schema is newer than this build, the plan is empty. Plan returns an error if such a schema
 // is unsupported or incomplete.
