@@ -190,9 +190,9 @@ func (m *message) settle(q *queue, it *storage.Settlement, at, now time.Time) co
 		m.finish(q, core.StateAfter(rec.Outcome), rec.DeadReason, at)
 		return rec
 	case !it.HasDelay:
-		// Derive the jitter from the claim token, so that the delay is deterministic. If an
-		// application's transaction requested this retry, each read of the message recomputes the
-		// delay until the store applies the retry, and all of those reads must agree.
+		// Derive the jitter from the claim token, so that the delay is deterministic. An
+		// application's transaction only records a retry in m.Mark; the store applies it later.
+		// Until then, each read of the message recomputes the delay and must get the same value.
 		delay = q.Settings.Retry.Backoff(m.Attempt, float64(binary.BigEndian.Uint32(m.Token))/(1<<32))
 	}
 	if rec.AvailableTime = at.Add(delay.Truncate(tick)); delay < tick {
