@@ -204,8 +204,8 @@ func (f *Fence) completeEach(ctx context.Context, c *settleCall, indexes []int) 
 		err = c.wait(ctx, slices.DeleteFunc(indexes, func(i int) bool { return !locked[i] }))
 	}
 	if err == nil && len(c.undecided()) == len(c.items) {
-		// No item has a result, so return the worst of the items' errors. If there is none, ctx
-		// ended before any item started.
+		// No item has a result, so fail the whole call with one of the items' errors. If no item
+		// returned an error, ctx ended before any item started.
 		return cmp.Or(worstError(errs), fmt.Errorf("settle: %w: %w", storage.ErrUnavailable, ctx.Err()))
 	}
 	return err
