@@ -77,8 +77,8 @@ func (s workStream) Send(r *broker.StreamResponse) error {
 }
 
 // markDisconnect wraps err with broker.ErrDisconnected if err means that the client has
-// disconnected. On that error, the broker releases the claims of a worker that set
-// release_on_close.
+// disconnected. On that error, the broker ends the stream's leases if the worker set
+// release_on_close (T3).
 func markDisconnect(err error) error {
 	if c := status.Code(err); c == codes.Canceled || c == codes.DeadlineExceeded || c == codes.Unavailable {
 		return fmt.Errorf("%w: %w", broker.ErrDisconnected, err)
