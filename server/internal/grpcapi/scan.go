@@ -45,8 +45,9 @@ type planField struct {
 // maxPlanned or more as unknown.
 const maxPlanned = 256
 
-// stackLists is the number of repeated fields per protobuf message whose item counters fit on the
-// stack. A message type with more needs a heap allocation.
+// stackLists is the number of counters that scan.message keeps on the stack. The method uses one
+// counter per repeated field to count that field's items. If a message type has more repeated
+// fields than this, the method allocates the counters on the heap.
 const stackLists = 8
 
 func newPlan(desc protoreflect.MessageDescriptor, plans map[protoreflect.FullName]*plan) *plan {
