@@ -195,7 +195,7 @@ type FailedAttempt struct {
 type Capabilities struct {
 	// Name is "sqlite", "postgres", "mssql", "mysql" or "mongodb".
 	Name string
-	// ClockTick is the resolution of stored timestamps, called a "tick" in the contract.
+	// ClockTick is the resolution of stored timestamps. The contract calls it a "clock tick" (C2).
 	ClockTick time.Duration
 	// Notifications reports that [Notifier] is supported, so one replica can wake another.
 	Notifications bool

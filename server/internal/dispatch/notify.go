@@ -16,9 +16,10 @@ const (
 	// notifyInterval is the minimum time between notifications, each of which costs a database
 	// commit. Announcements made during the interval are merged into the next notification.
 	notifyInterval = 5 * time.Millisecond
-	// singleReplicaDelay is how long a replica waits before sending each notification, as long as
-	// it receives its own notifications but has seen none from another replica. The delay merges
-	// more announcements, which saves commits when no other replica is listening (ADR 7).
+	// singleReplicaDelay is how long a replica waits before each notification if it appears to be
+	// the only replica. It appears so if it receives its own notifications, which shows that
+	// listening works, but has never received one from another replica. The delay merges more
+	// announcements into each notification, which saves commits (ADR 7).
 	singleReplicaDelay = 200 * time.Millisecond
 	maxSenders         = 10_000
 	// maxPendingClaims limits the revoked or cancelled claims queued for the next notification.
