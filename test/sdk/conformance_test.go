@@ -3,11 +3,13 @@ package sdk
 import (
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/queuebox/queuebox/test/e2e"
 	"github.com/queuebox/queuebox/test/testutil/testdb"
 )
 
@@ -67,10 +69,16 @@ var scenarios = []struct {
 	{"UntrustedServer", parallel, untrustedServer, trustsAnyServer},
 	{"PermissionDenied", parallel, permissionDenied, hidesWorkerError},
 	{"Tracing", parallel, tracing, dropsFollowUpTrace},
-	{"TransactionEnqueue", parallel, transactionEnqueue, alwaysCommits},
-	{"TransactionComplete", parallel, transactionComplete, alwaysCommits},
-	{"TransactionLostClaim", parallel, transactionLostClaim, skipsFence},
-	{"TransactionLeftOpen", parallel, transactionLeftOpen, renewsBehindRowLock},
+	{"TransactionEnqueue", parallel, onPostgres(transactionEnqueue), alwaysCommits},
+	{"TransactionEnqueueOnMySQL", parallel, onMySQL(transactionEnqueue), alwaysCommits},
+	{"TransactionWithoutServer", parallel, onPostgres(transactionWithoutServer), returnsNoReference},
+	{"TransactionWithoutServerOnMySQL", parallel, onMySQL(transactionWithoutServer), returnsNoReference},
+	{"TransactionComplete", parallel, onPostgres(transactionComplete), alwaysCommits},
+	{"TransactionCompleteOnMySQL", parallel, onMySQL(transactionComplete), alwaysCommits},
+	{"TransactionLostClaim", parallel, onPostgres(transactionLostClaim), commitsAfterLostClaim},
+	{"TransactionLostClaimOnMySQL", parallel, onMySQL(transactionLostClaim), commitsAfterLostClaim},
+	{"TransactionLeftOpen", parallel, onPostgres(transactionLeftOpen), renewsBehindRowLock},
+	{"TransactionLeftOpenOnMySQL", parallel, onMySQL(transactionLeftOpen), renewsBehindRowLock},
 }
 
 // variant is a driver executable.
@@ -129,17 +137,31 @@ const slowRetries = "--queue-retry-min=1h"
 
 // sharedServers serve all scenarios that do not restart or configure a server.
 type sharedServers struct {
-	sqlite      *serverProcess
-	postgres    *serverProcess // nil without PostgreSQL
-	postgresURL string
+	sqlite  *serverProcess
+	engines map[string]sharedDatabase // PostgreSQL and MySQL, if they are available
+}
+
+type sharedDatabase struct {
+	database *e2e.Database
+	server   *serverProcess
 }
 
 func startSharedServers(t *testing.T) sharedServers {
 	t.Helper()
-	shared := sharedServers{sqlite: startServer(t, slowRetries, "--log-level=error")}
-	if os.Getenv(testdb.EnvPostgres) != "" {
-		shared.postgresURL = testdb.Postgres(t)
-		shared.postgres = startServerOn(t, shared.postgresURL, slowRetries, "--log-level=error", "--auto-migrate")
+	shared := sharedServers{sqlite: startServer(t, slowRetries, "--log-level=error"), engines: map[string]sharedDatabase{}}
+	selected := os.Getenv("QUEUEBOX_TEST_ENGINES")
+	for engine, variable := range map[string]string{e2e.EnginePostgres: testdb.EnvPostgres, e2e.EngineMySQL: testdb.EnvMySQL} {
+		if os.Getenv(variable) != "" && (selected == "" || slices.Contains(splitList(selected), engine)) {
+			database := e2e.EngineNamed(engine).NewDatabase(t)
+			shared.engines[engine] = sharedDatabase{database, startServerFor(t, database)}
+		}
 	}
 	return shared
+}
+
+func startServerFor(t *testing.T, database *e2e.Database) *serverProcess {
+	t.Helper()
+	starting <- struct{}{}
+	defer func() { <-starting }()
+	return startServerOn(t, database.URL, slowRetries, "--log-level=error")
 }

@@ -3,6 +3,7 @@ package sdk
 import (
 	"bytes"
 	"crypto/rand"
+	"fmt"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -263,12 +264,21 @@ func alwaysCommits(*scenario) defect {
 	}
 }
 
-func skipsFence(*scenario) defect {
-	return defect{failure: "a lost claim commits nothing", wire: each(func(statement *pb.TransactionSql) {
-		if statement.GetName() == "complete" {
-			statement.Sql = "SELECT 'COMPLETED', '', now(), now() FROM (SELECT $1::text, $2::text, $3::bytea) AS unused"
+func returnsNoReference(*scenario) defect {
+	return defect{failure: "the SDK generates the reference", output: func(o *output) {
+		if o.OK != nil {
+			o.OK.Reference = ""
 		}
-	})}
+	}}
+}
+
+// commitsAfterLostClaim writes the row that an SDK would commit if it only reported the loss.
+func commitsAfterLostClaim(s *scenario) defect {
+	return defect{failure: "a lost claim commits nothing", output: func(o *output) {
+		if o.Event == "tx_closed" {
+			_, _ = s.database.Open(s.t).ExecContext(s.t.Context(), fmt.Sprint(s.transaction("lost", true)["sql"]))
+		}
+	}}
 }
 
 func renewsBehindRowLock(*scenario) defect {

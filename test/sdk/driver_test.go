@@ -49,6 +49,7 @@ const invalidLine = "invalid line"
 
 type result struct {
 	ID, Cause string
+	Reference string
 	IDs       []string
 	Duplicate bool
 	Result    any

@@ -39,9 +39,10 @@ type scenario struct {
 	shared   sharedServers
 	variants []variant
 	defect   defect
-	queue    string   // unique to this run
-	env      []string // added to each driver's environment
-	caFile   string   // the CA of a server that uses TLS
+	queue    string        // unique to this run
+	env      []string      // added to each driver's environment
+	caFile   string        // the CA of a server that uses TLS
+	database *e2e.Database // set in transaction scenarios
 	api      *e2e.Client
 	network  *proxy.Proxy
 	proxy    *grpcProxy

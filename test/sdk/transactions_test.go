@@ -1,34 +1,52 @@
 package sdk
 
 import (
-	"context"
+	"cmp"
 	"fmt"
+	"net/url"
+	"strconv"
+	"strings"
 	"time"
 
-	"github.com/jackc/pgx/v5"
-
 	pb "github.com/queuebox/queuebox/gen/queuebox/v1"
+	"github.com/queuebox/queuebox/test/e2e"
 	"github.com/queuebox/queuebox/test/testutil/need"
-	"github.com/queuebox/queuebox/test/testutil/testdb"
 )
 
-// connectPostgres moves the scenario to PostgreSQL, creates an application table and starts a
-// driver. The rows function returns the committed values of the table.
-func (s *scenario) connectPostgres() (d *driver, rows func() []string) {
-	if s.shared.postgres == nil {
-		need.Missing(s.t, "postgres", "set "+testdb.EnvPostgres+" or use scripts/with-postgres")
+// onPostgres and onMySQL choose the engine of a transaction scenario.
+func onPostgres(run func(*scenario)) func(*scenario) { return onEngine(e2e.EnginePostgres, run) }
+
+func onMySQL(run func(*scenario)) func(*scenario) { return onEngine(e2e.EngineMySQL, run) }
+
+func onEngine(engine string, run func(*scenario)) func(*scenario) {
+	return func(s *scenario) {
+		need.Engine(s.t, engine)
+		shared, ok := s.shared.engines[engine]
+		if !ok {
+			need.Missing(s.t, engine, "use scripts/test postgres,mysql")
+		}
+		s.database = shared.database
+		s.use(shared.server)
+		run(s)
+		s.Empty(find[*pb.GetTransactionSqlRequest](s.proxy.frames()...), "the SDK does not ask the server for SQL")
 	}
-	s.use(s.shared.postgres)
-	conn, err := pgx.Connect(s.t.Context(), s.shared.postgresURL)
-	s.must(conn, err)
-	s.t.Cleanup(func() { _ = conn.Close(context.Background()) })
-	s.must(conn.Exec(s.t.Context(), "CREATE TABLE "+s.queue+" (value text)"))
-	c := conn.Config()
-	d = s.connect(obj{"database": obj{"host": c.Host, "port": c.Port, "user": c.User, "password": c.Password, "name": c.Database}})
-	return d, func() (values []string) {
-		s.must(nil, conn.QueryRow(s.t.Context(), "SELECT array_agg(value) FROM "+s.queue).Scan(&values))
-		return values
-	}
+}
+
+// connectDatabase creates an application table and starts a driver that can write to it. The rows
+// function returns the committed values of the table.
+func (s *scenario) connectDatabase(options ...obj) (d *driver, rows func() []string) {
+	conn := s.database.Open(s.t)
+	s.must(conn.ExecContext(s.t.Context(), "CREATE TABLE "+s.queue+" (value text)"))
+	u, err := url.Parse(s.database.URL)
+	s.must(u, err)
+	password, _ := u.User.Password()
+	port, err := strconv.Atoi(cmp.Or(u.Port(), map[string]string{e2e.EnginePostgres: "5432", e2e.EngineMySQL: "3306"}[s.database.Name]))
+	s.must(port, err)
+	d = s.connect(merge(obj{"database": obj{
+		"engine": s.database.Name, "host": u.Hostname(), "port": port,
+		"user": u.User.Username(), "password": password, "name": strings.TrimPrefix(u.Path, "/"),
+	}}, options...))
+	return d, func() []string { return e2e.Rows(s.t, conn, "SELECT value FROM "+s.queue) }
 }
 
 // transaction returns the fields of a transaction that inserts value. Its gate is already open.
@@ -37,18 +55,45 @@ func (s *scenario) transaction(value string, commit bool) obj {
 }
 
 func transactionEnqueue(s *scenario) {
-	d, rows := s.connectPostgres()
+	const traceID = "0123456789abcdef0123456789abcdef"
+	d, rows := s.connectDatabase(obj{"tracing": true})
 	d.ok("enqueue_tx", withData(1), s.transaction("rolled back", false))
-	d.ok("enqueue_tx", obj{"message": everyOption()}, s.transaction("committed", true))
+	traced := obj{"message": everyOption(), "traceparent": "00-" + traceID + "-0123456789abcdef-01"}
+	s.Equal(everyOption()["key"], d.ok("enqueue_tx", traced, s.transaction("committed", true)).Reference, "the caller's key is the reference")
 	s.Equal([]string{"committed"}, rows(), "E12: a rollback leaves nothing behind")
 	s.until("the server to ingest the message", func() bool { return len(s.messages()) > 0 })
 	s.Len(s.messages(), 1, "E12: only a committed message is enqueued")
 	s.requireEveryOption(s.messages()[0])
-	s.Empty(find[*pb.EnqueueRequest](s.proxy.frames()...), "the message is enqueued by SQL")
+	s.Contains(s.message(s.messages()[0].GetMessageId()).GetMetadata()["traceparent"], traceID, "the message continues the trace")
+	s.Empty(s.proxy.frames(), "a transactional enqueue makes no call")
+}
+
+func transactionWithoutServer(s *scenario) {
+	// No server has used this database, and none answers the driver.
+	s.database = s.database.NewDatabase(s.t)
+	s.proxy.intercept(func(frame) error { return errUnavailable })
+	d, rows := s.connectDatabase()
+	orders := obj{"queue": s.on("new").queue}
+	order := withData([]obj{step("return", obj{"value": "shipped"})})
+	discarded := d.ok("enqueue_tx", orders, order, s.transaction("rolled back", false)).Reference
+	reference := d.ok("enqueue_tx", orders, order, s.transaction("committed", true)).Reference
+	s.Equal([]string{"committed"}, rows(), "E12: a rollback leaves nothing behind")
+	s.Regexp(`^tx-[0-9a-f]{30,}$`, reference, "the SDK generates the reference")
+	s.NotEqual(discarded, reference, "references are unique")
+	s.Empty(s.proxy.frames(), "a transactional enqueue makes no call")
+
+	s.use(startServerFor(s.t, s.database))
+	created := s.on("new")
+	s.until("the server to create the queue", func() bool { return len(created.messages()) > 0 })
+	s.connect().work(2, obj{"queues": []obj{workQueue(created.queue, 2)}})
+	result := s.connect().ok("wait", orders, obj{"key": reference, "timeout_ms": time.Hour.Milliseconds()}).Result
+	s.Equal("shipped", result, "the reference identifies the message")
+	s.Len(created.messages(), 1, "E12: only a committed message is enqueued")
+	s.Len(s.deliveries(), 1, "the message is delivered once")
 }
 
 func transactionComplete(s *scenario) {
-	d, rows := s.connectPostgres()
+	d, rows := s.connectDatabase()
 	gate, open := s.gate()
 	rollback := step("complete_tx", s.transaction("rolled back", false))
 	committed := s.enqueue(step("complete_tx", s.transaction("committed", true)))
@@ -67,7 +112,7 @@ func transactionComplete(s *scenario) {
 }
 
 func transactionLostClaim(s *scenario) {
-	d, rows := s.connectPostgres()
+	d, rows := s.connectDatabase()
 	// Hide the revocation, so that only the SQL statement can detect it.
 	s.proxy.intercept(func(f frame) error {
 		if has[*pb.Revocation](f) || has[*pb.ItemError](f) && has[*pb.RenewResult](f) {
@@ -76,7 +121,7 @@ func transactionLostClaim(s *scenario) {
 		return nil
 	})
 	gate, open := s.gate()
-	id := s.enqueue(gate, step("complete_tx", s.transaction("lost", true), firstAttempt))
+	id := s.enqueue(gate, step("complete_tx", s.transaction("lost", true), firstAttempt, obj{"ignore_error": true}))
 	d.work(1).await("started", id)
 	s.revoke(id)
 	open()
@@ -88,7 +133,7 @@ func transactionLostClaim(s *scenario) {
 }
 
 func transactionLeftOpen(s *scenario) {
-	d, rows := s.connectPostgres()
+	d, rows := s.connectDatabase()
 	gate, commit := s.gate()
 	neighborGate, open := s.gate()
 	neighbor := s.enqueue(neighborGate)
