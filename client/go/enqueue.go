@@ -21,8 +21,7 @@ type NewMessage struct {
 	Attributes map[string]string
 	// Metadata holds information about the enqueue call, such as a request ID. Unlike Attributes,
 	// Metadata may differ between enqueues with the same IdempotencyKey. It is limited to 64
-	// entries and 4 KiB, including any trace context. Packages pgxtx, sqltx and mongotx do not
-	// support Metadata.
+	// entries and 4 KiB, including any trace context.
 	Metadata map[string]string
 	// IdempotencyKey, if set, makes the enqueue safe to retry. While the queue retains a message
 	// with this key, another enqueue with the same key and content returns that message's ID and

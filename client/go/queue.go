@@ -59,8 +59,7 @@ func (q *Queue[T, R]) EnqueueBatch(ctx context.Context, items []Item[T]) ([]Enqu
 	return q.client.EnqueueBatch(ctx, q.name, ms)
 }
 
-// Encode returns the message that Enqueue would send. Pass it to the Enqueue function of package
-// pgxtx, sqltx or mongotx to enqueue it in a transaction. If the codec fails, the error matches
+// Encode returns the message that Enqueue would send. If the codec fails, the error matches
 // ErrInvalidArgument.
 func (q *Queue[T, R]) Encode(data T, opts ...EnqueueOption) (NewMessage, error) {
 	m, v := q.encode(data, opts)

@@ -35,6 +35,14 @@ func WithTracer(t Tracer) Option {
 	return func(s *settings) { s.tracer = t }
 }
 
+// Tracer returns the tracer set by [WithTracer]. It returns nil if there is none, or if c is nil.
+func (c *Client) Tracer() Tracer {
+	if c == nil {
+		return nil
+	}
+	return c.tracer
+}
+
 // traceEnqueue starts an enqueue span and stores its trace context in the requests.
 func (c *Client) traceEnqueue(ctx context.Context, queue string, requests ...*queueboxv1.EnqueueRequest) (context.Context, func(error)) {
 	if c.tracer == nil {

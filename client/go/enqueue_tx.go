@@ -1,0 +1,119 @@
+package queuebox
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"fmt"
+	"log/slog"
+	"slices"
+)
+
+// Tx is an open transaction in the database that stores the queues. The Wrap functions of packages
+// pgxtx, sqltx and mongotx return one.
+type Tx interface {
+	// Insert writes messages in the transaction. Each message is valid and has an IdempotencyKey.
+	Insert(ctx context.Context, queue string, ms []NewMessage) error
+}
+
+// EnqueueTx encodes data and adds it to the queue if tx commits. It does not contact the server.
+// The result identifies the message in calls to Wait and Cancel. See the function [EnqueueTx].
+func (q *Queue[T, R]) EnqueueTx(ctx context.Context, tx Tx, data T, opts ...EnqueueOption) (Target, error) {
+	m, err := q.Encode(data, opts...)
+	if err != nil {
+		return Target{}, err
+	}
+	targets, err := EnqueueTx(ctx, tx, q.client.Tracer(), q.name, m)
+	if err != nil {
+		return Target{}, err
+	}
+	return targets[0], nil
+}
+
+// EnqueueTx adds messages to a queue if tx commits. Most programs call it through [Queue.EnqueueTx]
+// or the Enqueue function of package pgxtx, sqltx or mongotx. If tracer is not nil, the messages
+// carry the trace context of ctx.
+//
+// No server has to be running, and the queue need not exist. After the commit, a server creates the
+// queue if necessary and checks idempotency keys. It drops a duplicate, and dead-letters a message
+// that reuses a key with different content.
+//
+// EnqueueTx returns one Target per message. It holds the message's IdempotencyKey, which is
+// generated if the message has none. If EnqueueTx fails, roll back tx.
+func EnqueueTx(ctx context.Context, tx Tx, tracer Tracer, queue string, ms ...NewMessage) (targets []Target, err error) {
+	if len(ms) == 0 {
+		return nil, nil
+	}
+	ms = slices.Clone(ms)
+	if tracer != nil {
+		tracer = safeTracer{tracer, slog.Default()}
+		var end func(error)
+		ctx, end = tracer.StartEnqueue(ctx, queue, len(ms))
+		defer func() { end(err) }()
+	}
+	for i := range ms {
+		m := &ms[i]
+		if tracer != nil {
+			m.Metadata = tracer.Inject(ctx, m.Metadata)
+		}
+		if m.IdempotencyKey == "" {
+			m.IdempotencyKey = newReference()
+		}
+		if v := checkEnqueueTx(queue, m); v != nil {
+			if len(ms) > 1 {
+				v.in("requests", i)
+			}
+			return nil, v.err("enqueue")
+		}
+		targets = append(targets, Target{IdempotencyKey: m.IdempotencyKey})
+	}
+	if err := tx.Insert(ctx, queue, ms); err != nil {
+		return nil, err
+	}
+	return targets, nil
+}
+
+// newReference returns a unique idempotency key. It starts with the time, so that consecutive keys
+// share index pages.
+func newReference() string {
+	var random [10]byte
+	_, _ = rand.Read(random[:]) // never fails
+	return fmt.Sprintf("tx-%014x%x", now().UnixMicro(), random)
+}
+
+// These limits are listed in docs/reference/errors.md.
+const (
+	maxMapEntries     = 64
+	maxAttributeBytes = 64 << 10
+	maxMetadataBytes  = 4 << 10
+)
+
+// checkEnqueueTx adds checks that an RPC leaves to the server, because MongoDB cannot make them
+// before the commit.
+func checkEnqueueTx(queue string, m *NewMessage) *violation {
+	if m.Delay > 0 && !m.AvailableTime.IsZero() {
+		return invalid("available_time", "cannot be combined with delay_ms")
+	}
+	return cmp.Or(
+		checkEnqueue(m.request(queue)),
+		checkMapSize("attributes", m.Attributes, maxAttributeBytes),
+		checkMapSize("metadata", m.Metadata, maxMetadataBytes),
+	)
+}
+
+func checkMapSize(field string, m map[string]string, maxBytes int) *violation {
+	size := 0
+	for key, value := range m {
+		size += len(key) + len(value)
+	}
+	if len(m) > maxMapEntries || size > maxBytes {
+		return invalid(field, "has %d entries and %d bytes; the limits are %d and %d", len(m), size, maxMapEntries, maxBytes)
+	}
+	return nil
+}
+
+// InvalidArgument returns an error that matches ErrInvalidArgument and names field. It exists for
+// packages that report the invalid arguments of a transaction, such as pgxtx.
+func InvalidArgument(op, field, description string) *Error {
+	return invalid(field, "%s", description).err(op)
+}
