@@ -9,11 +9,59 @@ import (
 // version, because clients ignore statements that they do not know.
 const TransactionContract = 1
 
+// Incoming describes a message that a client transaction has committed to the incoming table and
+// that has not been ingested.
+type Incoming struct {
+	// Seq increases in the order of the enqueue calls for one queue. It is positive.
+	Seq int64
+	// Queue is the name that the application gave. QueueID is 0 if no queue has that name.
+	Queue   string
+	QueueID int64
+	// IdempotencyKey is the reference that the enqueue call returned: the caller's key or a
+	// generated one.
+	IdempotencyKey string
+	OrderingKey    string
+	PayloadBytes   int64
+	CreateTime     time.Time
+	// Refusal says why Ingest refused the message. It is empty for a message that is waiting.
+	Refusal string
+	// Row is private to the backend, which may use it to locate the row.
+	Row any
+}
+
+// OrderingKey names an ordering key of a queue.
+type OrderingKey struct {
+	Queue   string
+	QueueID int64
+	Name    string
+}
+
+// IncomingFilter selects rows of the incoming table. At most one of Keys and Queue may be set. If
+// neither is, the filter selects the oldest waiting rows of all queues.
+type IncomingFilter struct {
+	// Limit is the maximum number of rows. It must be at least 1.
+	Limit int
+	// Keys selects the waiting rows of these distinct ordering keys. The cost MUST NOT depend on
+	// the rows of other keys.
+	Keys []OrderingKey
+	// Queue selects a queue's waiting rows or, if Refused is set, its refused rows. After excludes
+	// the rows up to that Seq. IdempotencyKey, if set, must match too.
+	Queue          string
+	Refused        bool
+	After          int64
+	IdempotencyKey string
+}
+
 // IngestParams is the input to [ClientTx.Ingest].
 type IngestParams struct {
-	// Limit is the maximum number of rows to read from the incoming table, where client
-	// transactions enqueue. It must be at least 1.
-	Limit int
+	// Rows selects the rows to ingest. Rows.Refused must be false.
+	Rows IncomingFilter
+	// MaxPayloadBytes is the size above which a message is refused.
+	MaxPayloadBytes int64
+	// NewQueue holds the settings with which Ingest creates a missing queue. If it is nil, or if
+	// MaxQueues is positive and that many queues exist, the queue's messages are refused.
+	NewQueue  *QueueSettings
+	MaxQueues int
 }
 
 // IngestResult is the result of [ClientTx.Ingest].
@@ -24,15 +72,35 @@ type IngestResult struct {
 	Inserted, Duplicates, Reused int
 	// ReusedQueues holds one queue id for each row counted in the Reused field.
 	ReusedQueues []int64
-	// Refused counts rows that can never become messages, for example because their queue does not
-	// exist. They remain in the incoming table for an operator to inspect, and later calls skip
-	// them.
+	// Refused counts the rows that this call refused. They stay in the incoming table until an
+	// operator retries or discards them, and do not block their ordering keys.
 	Refused int
+	// Created lists the queues that this call created.
+	Created []Queue
 	// Ready lists the queues that received messages, even if those messages are delayed.
 	Ready []QueueReady
-	// More reports that rows may remain, so the caller should call again immediately.
+	// More reports that the page was full and the call made progress, so the caller should call
+	// again immediately.
 	More bool
+	// Left reports that rows which match the filter, and were committed before the call, may still
+	// be waiting.
+	Left bool
 	Now  time.Time
+}
+
+// RefusedParams is the input to [ClientTx.ResolveRefused].
+type RefusedParams struct {
+	// Rows selects the rows. Rows.Queue and Rows.Refused must be set.
+	Rows IncomingFilter
+	// Discard deletes the rows. Otherwise they wait for Ingest again.
+	Discard bool
+}
+
+// RefusedResult is the result of [ClientTx.ResolveRefused].
+type RefusedResult struct {
+	Count int
+	// Next is the value of IncomingFilter.After for the next call, or 0 if no rows remain.
+	Next int64
 }
 
 // QueueReady reports that a queue may have messages to claim at or after ReadyTime.
@@ -68,17 +136,8 @@ type FinishedMark struct {
 	DeadReason DeadReason
 }
 
-// TransactionSQLParams identifies the queue to generate statements for.
-type TransactionSQLParams struct {
-	// QueueName is looked up each time a statement runs, so saved statements stay valid if the
-	// queue is re-created.
-	QueueName string
-	// MaxPayloadBytes is the largest payload that the statements accept.
-	MaxPayloadBytes int64
-}
-
-// TransactionSQL holds the statements that an application runs to enqueue or settle inside its own
-// transaction, at any isolation level.
+// TransactionSQL holds the statements of GetTransactionSql, which call the SQL interface for one
+// queue.
 type TransactionSQL struct {
 	Version    int
 	Statements []TransactionStatement

@@ -114,7 +114,9 @@ type Messages interface {
 // Queues stores queues and their settings.
 type Queues interface {
 	// CreateQueue creates a queue with a random id. It returns [ErrQueueExists] if the name is
-	// taken, and [ErrQueueLimit] if maxQueues is positive and that many queues already exist.
+	// taken, and [ErrQueueLimit] if maxQueues is positive and that many queues already exist. In the
+	// same transaction, it makes the oldest refused rows with that queue name wait for
+	// [ClientTx.Ingest] again, so that newer rows do not overtake them.
 	CreateQueue(ctx context.Context, name string, s QueueSettings, maxQueues int) (Queue, error)
 
 	// GetQueue returns the named queue or [ErrQueueNotFound]. Names MUST compare bytewise.
@@ -139,8 +141,10 @@ type Queues interface {
 	// reused immediately. [Maintenance.ClearDeleted] removes the queue's rows later.
 	//
 	// Unless force is set, DeleteQueue returns [ErrQueueNotEmpty] if the queue has a message that
-	// is unfinished, dead or waiting for [ClientTx.Ingest]. It MUST first wait for transactions
-	// that are adding messages to the queue. It returns [ErrLocked] if that wait times out.
+	// is unfinished, dead or in the incoming table. It MUST first wait for the store's transactions
+	// that are adding messages to the queue, but not for client transactions. It returns
+	// [ErrLocked] if that wait times out. If force is set, it also discards the queue's committed
+	// rows in the incoming table.
 	DeleteQueue(ctx context.Context, name string, force bool) (Queue, error)
 }
 
@@ -283,20 +287,37 @@ type Reports interface {
 }
 
 // ClientTx supports applications that enqueue, complete, retry or dead-letter messages inside their
-// own transactions. The application runs the statements from TransactionSQL, and the server calls
-// Ingest and Finish periodically to process what was committed. Both methods are safe to run on all
-// replicas at once: they use short transactions and skip rows that another replica is processing.
+// own transactions, through the SQL interface that the schema installs. The server calls Ingest and
+// Finish to process what was committed. Both are safe to run on all replicas at once.
 type ClientTx interface {
 	// Ingest creates messages from the rows that client transactions have committed to the staging
 	// table named incoming. It assigns each message's [Ref.Position] and ready time, and applies
-	// idempotency and ordering keys.
+	// idempotency and ordering keys. It MUST NOT ingest a row while a committed row with the same
+	// ordering key and a lower [Incoming.Seq] is waiting.
+	//
+	// To order a new message after the committed rows of its ordering key, call Ingest for the key
+	// until IngestResult.Left is false, and then enqueue the message.
 	Ingest(ctx context.Context, p IngestParams) (IngestResult, error)
+
+	// ListIncoming returns the committed rows that match f, in Seq order within each queue. It MUST
+	// NOT wait for an open client transaction.
+	ListIncoming(ctx context.Context, f IncomingFilter) ([]Incoming, error)
+
+	// CountRefused returns the number of refused rows by queue name, for at most [MaxRefusedQueues]
+	// names. Its cost MUST NOT depend on the waiting rows.
+	CountRefused(ctx context.Context) (map[string]int64, error)
+
+	// ResolveRefused retries or discards one page of refused rows.
+	ResolveRefused(ctx context.Context, p RefusedParams) (RefusedResult, error)
 
 	// Finish applies the outcomes (complete, retry or dead-letter) that committed client
 	// transactions have recorded in message rows. The effect MUST match that of [Messages.Settle].
 	Finish(ctx context.Context, p FinishParams) (FinishResult, error)
 
-	// TransactionSQL returns the statements for one queue without querying the database. It returns
-	// [ErrNotSupported] if the backend does not support client transactions.
-	TransactionSQL(p TransactionSQLParams) (TransactionSQL, error)
+	// TransactionSQL returns the statements for the named queue, which need not exist, without
+	// querying the database. It returns [ErrNotSupported] if the backend has no SQL.
+	TransactionSQL(queue string) (TransactionSQL, error)
 }
+
+// MaxRefusedQueues limits the result of [ClientTx.CountRefused].
+const MaxRefusedQueues = 1000

@@ -146,12 +146,12 @@ func New(cfg Config) (*Broker, error) {
 	b.maintenance = maintenance.New(maintenance.Config{
 		Store: store, Idle: idle, Waker: e.dispatch, Keyed: e.keyed, Leases: e.leases,
 		LargeQueue: e.counts.Prefetch, Prune: b.prune, ReportWorkers: e.workers.Publish, QueueName: e.queueName,
-		Swept: e.recordSwept, Finished: e.recordFinished, ReusedKeys: e.recordReusedKeys,
+		Swept: e.recordSwept, Finished: e.recordFinished, Ingest: e.ingest,
 		StatementTimeout: statementTimeout, Logger: e.log, Now: now, Jitter: rand.Float64,
 	})
 	batcher := batch.New(e.life, batch.Config{
 		Store: store, Disabled: !cfg.Batching, StatementTimeout: statementTimeout,
-		Enqueued: e.announceEnqueued,
+		Precede: e.ingestPreceding, Enqueued: e.announceEnqueued,
 		Settled: func(res storage.SettleResult, took time.Duration) {
 			e.clock.observe(res.Now, now())
 			for _, id := range res.Ready {

@@ -207,17 +207,26 @@ func (r resolver) target(ctx context.Context, t Target) (storage.Ref, error) {
 	if err := v.err(); err != nil {
 		return storage.Ref{}, err
 	}
-	q, found, err := r.refresh(ctx, t.Queue)
-	if err != nil {
-		return storage.Ref{}, err
-	}
-	if !found {
-		return storage.Ref{}, messageNotFound()
-	}
 	e := r.catalog.env
 	call, cancel := e.statement(ctx)
 	defer cancel()
-	return e.cfg.Store.FindByKey(call, q.ID, t.IdempotencyKey)
+	for ingested := false; ; ingested = true {
+		q, found, err := r.refresh(ctx, t.Queue)
+		if err != nil {
+			return storage.Ref{}, err
+		}
+		if found {
+			if ref, err := e.cfg.Store.FindByKey(call, q.ID, t.IdempotencyKey); !errors.Is(err, storage.ErrMessageNotFound) {
+				return ref, err
+			}
+		}
+		if ingested {
+			return storage.Ref{}, messageNotFound()
+		}
+		if err := e.ingestReference(call, t.Queue, t.IdempotencyKey); err != nil {
+			return storage.Ref{}, err
+		}
+	}
 }
 
 // contains reports whether ref identifies a message of queue q. It is false for the zero Queue.

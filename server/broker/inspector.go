@@ -192,19 +192,21 @@ func (in *Inspector) Info(ctx context.Context, c Caller) (info Info, err error) 
 }
 
 // TransactionSQL returns the SQL statements with which a client can enqueue and settle a queue's
-// messages in its own database transaction. The statements embed the queue's name and the payload
-// limit. The error has [ReasonUnimplemented] if the backend does not support client transactions.
+// messages in its own database transaction. The statements embed the queue's name. The queue
+// need not exist. The error has [ReasonUnimplemented] if the backend does not support client transactions.
 func (in *Inspector) TransactionSQL(ctx context.Context, c Caller, queue string) (res storage.TransactionSQL, dialect string, err error) {
 	defer wrapError(ctx, &err)
 	if err := in.begin(ctx, &c, actGetTransactionSQL); err != nil {
 		return res, "", err
 	}
-	q, err := in.resolver(c).queue(ctx, queue)
-	if err != nil {
+	if err := validateQueue(queue); err != nil {
+		return res, "", err
+	}
+	if err := in.authorize(ctx, &c, queue); err != nil {
 		return res, "", err
 	}
 	dialect = in.cfg.Store.Capabilities().Name
-	res, err = in.cfg.Store.TransactionSQL(storage.TransactionSQLParams{QueueName: q.Name, MaxPayloadBytes: in.cfg.MaxPayloadBytes})
+	res, err = in.cfg.Store.TransactionSQL(queue)
 	if errors.Is(err, storage.ErrNotSupported) {
 		err = errorf(ReasonUnimplemented, "the %s backend has no SQL for client transactions; use the API or, on MongoDB, the Go package mongotx", dialect)
 	}

@@ -29,7 +29,7 @@ type metrics struct {
 	cancels, revokes, redrives, purges                    *prometheus.CounterVec
 	claimStatements, claimsLimited, unclaims              *prometheus.CounterVec
 	notificationsSent, signals, deaths, reclaims          *prometheus.CounterVec
-	batchRejections, batchSplits, claimsLost              *prometheus.CounterVec
+	batchRejections, batchSplits, claimsLost, ingested    *prometheus.CounterVec
 
 	renewalsOK, renewalsLost, notificationsReceived, panics prometheus.Counter
 	workDelivered, workLeasesEnded, slowStreams             prometheus.Counter
@@ -87,6 +87,8 @@ func newMetrics(maxQueueLabels int) *metrics {
 	m.purges = m.vec("queuebox_purged_total", "Messages deleted by PurgeMessages.", "queue")
 	m.deaths = m.vec("queuebox_messages_dead_total", "Messages that became dead letters, by reason.", "queue", "reason")
 	m.reclaims = m.vec("queuebox_leases_reclaimed_total", "Expired leases ended by a new claim or by the sweep.", "queue")
+	m.ingested = m.vec("queuebox_client_tx_ingested_total", "Messages ingested from client transactions, by result.", "result")
+	m.countIngested(storage.IngestResult{})
 	seconds := []float64{.005, .025, .1, .5, 2.5, 10, 60, 300, 1800, 10800}
 	m.waitTimes = m.histogram("queuebox_message_wait_seconds", "Time from a message's ready time to its claim.", "queue", seconds)
 	m.runTimes = m.histogram("queuebox_message_run_seconds", "Time from a claim to its settlement.", "queue", seconds)
@@ -353,3 +355,10 @@ func (m *metrics) Batched(lane string, requests, items int) {
 func (m *metrics) Rejected(lane string) { m.batchRejections.WithLabelValues(lane).Inc() }
 
 func (m *metrics) Split(lane string) { m.batchSplits.WithLabelValues(lane).Inc() }
+
+func (m *metrics) countIngested(res storage.IngestResult) {
+	m.ingested.WithLabelValues("inserted").Add(float64(res.Inserted))
+	m.ingested.WithLabelValues("duplicate").Add(float64(res.Duplicates))
+	m.ingested.WithLabelValues("key_reused").Add(float64(res.Reused))
+	m.ingested.WithLabelValues("refused").Add(float64(res.Refused))
+}

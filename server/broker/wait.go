@@ -2,18 +2,11 @@ package broker
 
 import (
 	"context"
-	"errors"
 	"time"
 
-	"github.com/queuebox/queuebox/internal/retry"
 	"github.com/queuebox/queuebox/server/broker/internal/dispatch"
 	"github.com/queuebox/queuebox/storage"
 )
-
-// ingestGrace is how long WaitMessage retries the lookup of an unknown idempotency key. A message
-// that a client enqueues in its own database transaction can take a second after the commit to
-// become visible (E12).
-const ingestGrace = 2 * time.Second
 
 // WaitResult is the outcome of a message. It omits the message's payload, because a caller with
 // only the producer role may not read payloads.
@@ -80,27 +73,12 @@ func (p *Producer) WaitMessage(ctx context.Context, c Caller, t Target, wait tim
 	return res, err
 }
 
-// awaitTarget resolves t to a message. If t has an idempotency key that is not found, awaitTarget
-// retries the lookup for at most the duration left. See ingestGrace for the reason.
-func (p *Producer) awaitTarget(ctx context.Context, c Caller, t Target, left time.Duration) (storage.Ref, error) {
-	for pause := 100 * time.Millisecond; ; pause *= 2 {
-		ref, err := p.resolver(c).target(ctx, t)
-		if t.IdempotencyKey == "" || !errors.Is(err, storage.ErrMessageNotFound) || left <= 0 {
-			return ref, err
-		}
-		if err := retry.Sleep(ctx, min(pause, left)); err != nil {
-			return ref, err
-		}
-		left -= pause
-	}
-}
-
 // awaitFinish blocks until the message is finished or the wait has elapsed. It reads the message
 // once at the start and again after each wake-up from the waitTable.
 func (p *Producer) awaitFinish(ctx context.Context, c Caller, t Target, wait time.Duration) (WaitResult, error) {
 	timeout := time.NewTimer(wait)
 	defer timeout.Stop()
-	ref, err := p.awaitTarget(ctx, c, t, min(wait, ingestGrace))
+	ref, err := p.resolver(c).target(ctx, t)
 	if err != nil {
 		return WaitResult{}, err
 	}

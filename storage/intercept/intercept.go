@@ -62,8 +62,8 @@ func (s *store) Capabilities() storage.Capabilities { return s.next.Capabilities
 
 func (s *store) Close() error { return s.next.Close() }
 
-func (s *store) TransactionSQL(p storage.TransactionSQLParams) (storage.TransactionSQL, error) {
-	return s.next.TransactionSQL(p)
+func (s *store) TransactionSQL(queue string) (storage.TransactionSQL, error) {
+	return s.next.TransactionSQL(queue)
 }
 
 func (s *store) Enqueue(ctx context.Context, p storage.EnqueueParams) (storage.EnqueueResult, error) {
@@ -228,4 +228,16 @@ func (s *store) Ingest(ctx context.Context, p storage.IngestParams) (storage.Ing
 
 func (s *store) Finish(ctx context.Context, p storage.FinishParams) (storage.FinishResult, error) {
 	return forward(ctx, s, "Finish", func() (storage.FinishResult, error) { return s.next.Finish(ctx, p) })
+}
+
+func (s *store) ListIncoming(ctx context.Context, f storage.IncomingFilter) ([]storage.Incoming, error) {
+	return forward(ctx, s, "ListIncoming", func() ([]storage.Incoming, error) { return s.next.ListIncoming(ctx, f) })
+}
+
+func (s *store) CountRefused(ctx context.Context) (map[string]int64, error) {
+	return forward(ctx, s, "CountRefused", func() (map[string]int64, error) { return s.next.CountRefused(ctx) })
+}
+
+func (s *store) ResolveRefused(ctx context.Context, p storage.RefusedParams) (storage.RefusedResult, error) {
+	return forward(ctx, s, "ResolveRefused", func() (storage.RefusedResult, error) { return s.next.ResolveRefused(ctx, p) })
 }

@@ -54,7 +54,7 @@ func (in *incoming) decode() (storage.NewMessage, error) {
 
 // TransactionSQL implements storage.ClientTx. It always returns storage.ErrNotSupported. On
 // MongoDB, applications use package mongotx instead of SQL.
-func (s *Store) TransactionSQL(storage.TransactionSQLParams) (storage.TransactionSQL, error) {
+func (s *Store) TransactionSQL(string) (storage.TransactionSQL, error) {
 	return storage.TransactionSQL{}, fmt.Errorf("%w: MongoDB has no SQL; use the Go package mongotx", storage.ErrNotSupported)
 }
 
@@ -65,7 +65,7 @@ func (s *Store) Ingest(ctx context.Context, p storage.IngestParams) (res storage
 	if res.Now, err = s.Now(ctx); err != nil {
 		return res, err
 	}
-	limit := max(p.Limit, 1)
+	limit := max(p.Rows.Limit, 1)
 	found, more, err := s.findIncoming(ctx, limit)
 	errs := []error{classify("ingest", err)}
 	for id, indexes := range byQueue(found, func(in *incoming) storage.Ref { return storage.Ref{QueueID: in.Queue} }) {

@@ -11,6 +11,7 @@ import (
 
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/internal/core"
+	"github.com/queuebox/queuebox/storage/storagetest"
 )
 
 func TestFaults(t *testing.T) {
@@ -42,7 +43,7 @@ func passedIncoming(t *testing.T, db *database, q testQueue, h *hook) {
 	insert("second", 2)
 	h.before("find", func() { h.before("find", func() { insert("first", 1) }) })
 	for more := true; more; {
-		res, err := q.Ingest(t.Context(), storage.IngestParams{Limit: 10})
+		res, err := q.Ingest(t.Context(), storagetest.IngestPage(10))
 		require.NoError(t, err)
 		more = res.More
 	}

@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/storagetest"
 )
 
 // These tests cover the ways in which MongoDB's transactions differ from those of a SQL database.
@@ -204,7 +205,7 @@ func ingestedSize(t *testing.T, db *database, q testQueue, _ *hook) {
 			"queue", q.id, "task", taskIngest, "at", bson.Timestamp{}, "payload", []byte("x")))
 		require.NoError(t, err)
 	}
-	_, err := q.Ingest(t.Context(), storage.IngestParams{Limit: 10})
+	_, err := q.Ingest(t.Context(), storagetest.IngestPage(10))
 	require.NoError(t, err)
 	for range 2 {
 		res, err := q.Claim(t.Context(), storage.ClaimParams{
@@ -228,7 +229,7 @@ func incomingAfterDeletion(t *testing.T, db *database, q testQueue, _ *hook) {
 	_, err = q.DeleteQueue(t.Context(), stored.Name, false)
 	require.NoError(t, err)
 	end(true)
-	res, err := q.Ingest(t.Context(), storage.IngestParams{Limit: 10})
+	res, err := q.Ingest(t.Context(), storagetest.IngestPage(10))
 	require.NoError(t, err)
 	require.Equal(t, 1, res.Refused)
 	clearDeleted(t, db, q)

@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/storagetest"
 	"github.com/queuebox/queuebox/storage/wireid"
 	"github.com/queuebox/queuebox/test/testutil/testdb"
 )
@@ -27,7 +28,7 @@ var clientGrants = []string{
 // clientStatement returns the named client transaction statement for a queue.
 func clientStatement(t *testing.T, s storage.Store, q storage.Queue, name string) string {
 	t.Helper()
-	got, err := s.TransactionSQL(storage.TransactionSQLParams{QueueName: q.Name, MaxPayloadBytes: 1 << 20})
+	got, err := s.TransactionSQL(q.Name)
 	require.NoError(t, err)
 	for _, st := range got.Statements {
 		if st.Name == name {
@@ -105,7 +106,7 @@ func TestE12WorkerNeedsOnlyExecute(t *testing.T) {
 	done, err := d.store.Finish(t.Context(), storage.FinishParams{Limit: 10})
 	require.NoError(t, err)
 	require.Len(t, done.Finished, 1)
-	ingested, err := d.store.Ingest(t.Context(), storage.IngestParams{Limit: 10})
+	ingested, err := d.store.Ingest(t.Context(), storagetest.IngestPage(10))
 	require.NoError(t, err)
 	require.Equal(t, 1, ingested.Inserted)
 
@@ -220,11 +221,11 @@ func TestE12IngestSkipsLockedKey(t *testing.T) {
 		err = conn.QueryRowContext(ctx, "SELECT 1 FROM ordering_key FORCE INDEX (ordering_key_name) WHERE queue_id = ? AND name = 'a' FOR UPDATE", q.ID).Scan(&n)
 		return n, err
 	})
-	done, err := d.store.Ingest(t.Context(), storage.IngestParams{Limit: 10})
+	done, err := d.store.Ingest(t.Context(), storagetest.IngestPage(10))
 	require.NoError(t, err)
 	require.Equal(t, 2, done.Inserted)
 	end(true)
-	done, err = d.store.Ingest(t.Context(), storage.IngestParams{Limit: 10})
+	done, err = d.store.Ingest(t.Context(), storagetest.IngestPage(10))
 	require.NoError(t, err)
 	require.Equal(t, 2, done.Inserted)
 	require.Equal(t, []string{"2"}, d.lines(t, "SELECT COUNT(*) FROM message WHERE key_id IS NOT NULL AND stage = 2"), "behind %v", claimed.Message.Ref)

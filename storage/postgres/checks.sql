@@ -71,7 +71,7 @@ WITH counter AS MATERIALIZED (
     FROM pg_sequences WHERE schemaname = 'queuebox'
 ),
 behind AS MATERIALIZED (
-    SELECT c.qualified, c.next, CASE c.name
+    SELECT c.name, c.qualified, c.next, CASE c.name
         WHEN 'message_position' THEN (SELECT max(greatest(
             (SELECT max(position) FROM queuebox.message WHERE queue_id = q.queue_id AND position >= c.next),
             (SELECT max(position) FROM queuebox.completed WHERE queue_id = q.queue_id AND position >= c.next),
@@ -92,19 +92,14 @@ behind AS MATERIALIZED (
     WHERE has_sequence_privilege(c.qualified, 'USAGE, SELECT')
 )
 SELECT qualified, format('SELECT setval(%1$L, %2$s) FROM pg_advisory_xact_lock(74207420, 1) WHERE nextval(%1$L) <= %3$s;',
-    qualified, used / 2 * 2 + 1000000, used)
-FROM behind WHERE used >= next
-UNION ALL
--- Rows of the incoming table are ingested in the order of their xid column. A row copied from
--- another cluster can have an xid so high that newer rows would overtake it. Such a row is
--- recognized by an xid above its xmin, the id of the transaction that copied it. The repair sets
--- xid to xmin. The seq column still orders rows with equal xids.
--- The arithmetic converts the 32-bit xmin to the nearest 64-bit transaction id.
-SELECT 'queuebox.incoming.xid',
-    format('UPDATE queuebox.incoming SET xid = %1$s WHERE xid > %1$s;',
-        format('(%1$s - ((%1$s - xmin::text::bigint) & 4294967295))::text::xid8', x.top))
-FROM (SELECT pg_snapshot_xmax(pg_current_snapshot())::text::bigint + 2147483648 AS top) x
-WHERE EXISTS (SELECT 1 FROM queuebox.incoming WHERE xid::text::bigint > x.top - ((x.top - xmin::text::bigint) & 4294967295))
+    qualified, used / 2 * 2 + 1000000 + waiting, used)
+    -- Applications may have enqueued with the sequence behind, so seq no longer gives the order of
+    -- the incoming rows (O10). Their create times do.
+    || CASE WHEN waiting > 0 THEN format(' UPDATE queuebox.incoming i SET seq = %1$s + o.n FROM (SELECT ctid AS tid, '
+        'row_number() OVER (ORDER BY create_time, seq) AS n FROM queuebox.incoming WHERE seq <= %1$s) o WHERE i.ctid = o.tid;', used)
+    ELSE '' END
+FROM behind, LATERAL (SELECT count(*) AS waiting FROM queuebox.incoming WHERE name = 'incoming_seq_seq' AND used >= next) w
+WHERE used >= next
 
 -- name: autovacuum
 -- Reports settings that disable autovacuum. These include track_counts = off, because autovacuum

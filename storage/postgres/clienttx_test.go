@@ -98,7 +98,7 @@ func (s *clientSession) Kill() { _ = s.conn.PgConn().Conn().Close() }
 // statement returns the named client transaction statement for a queue.
 func statement(t *testing.T, s storage.Store, q storage.Queue, name string) string {
 	t.Helper()
-	got, err := s.TransactionSQL(storage.TransactionSQLParams{QueueName: q.Name, MaxPayloadBytes: 1 << 20})
+	got, err := s.TransactionSQL(q.Name)
 	require.NoError(t, err)
 	for _, st := range got.Statements {
 		if st.Name == name {
@@ -248,7 +248,7 @@ func TestE12LeastPrivilegeRole(t *testing.T) {
 		require.NoError(t, err)
 	}
 	enqueue(t, d.store, q.ID, 2)
-	ingested, err := d.store.Ingest(ctx, storage.IngestParams{Limit: 10})
+	ingested, err := d.store.Ingest(ctx, storagetest.IngestPage(10))
 	require.NoError(t, err)
 	require.Equal(t, [2]int{1, 2}, [2]int{ingested.Inserted, ingested.Duplicates})
 	claimed := claim(t, d.store, q.ID, 10, time.Minute)
@@ -321,12 +321,12 @@ func TestE12LockedRowKeepsKeyOrder(t *testing.T) {
 	other := d.connect(t)
 	_, err := other.Exec(t.Context(), "BEGIN; SELECT 1 FROM queuebox.incoming WHERE payload = 'first' FOR UPDATE")
 	require.NoError(t, err)
-	res, err := d.store.Ingest(t.Context(), storage.IngestParams{Limit: 10})
+	res, err := d.store.Ingest(t.Context(), storagetest.IngestPage(10))
 	require.Zero(t, res.Inserted)
 	require.ErrorIs(t, err, storage.ErrLocked)
 	_, err = other.Exec(t.Context(), "ROLLBACK")
 	require.NoError(t, err)
-	_, err = d.store.Ingest(t.Context(), storage.IngestParams{Limit: 10})
+	_, err = d.store.Ingest(t.Context(), storagetest.IngestPage(10))
 	require.NoError(t, err)
 	require.Equal(t, "first", string(claim(t, d.store, q.ID, 2, time.Minute)[0].Message.Payload))
 }
@@ -347,10 +347,10 @@ func TestE12InvalidRowDoesNotBlockIngest(t *testing.T) {
 			put(q.ID, strings.ReplaceAll(keys, "ce'", fmt.Sprintf("ce%d'", time.Now().UnixNano())))
 		}
 	}
-	res, err := d.store.Ingest(t.Context(), storage.IngestParams{Limit: 100})
+	res, err := d.store.Ingest(t.Context(), storagetest.IngestPage(100))
 	require.NoError(t, err)
 	require.Equal(t, [2]int{12, 12}, [2]int{res.Inserted, res.Refused})
-	res, err = d.store.Ingest(t.Context(), storage.IngestParams{Limit: 100})
+	res, err = d.store.Ingest(t.Context(), storagetest.IngestPage(100))
 	require.NoError(t, err)
 	require.Equal(t, [2]int{0, 0}, [2]int{res.Inserted, res.Refused})
 	require.Equal(t, []string{"12"}, d.lines(t, "SELECT count(*)::text FROM queuebox.incoming WHERE refused = '23502'"))
@@ -361,12 +361,12 @@ func TestE12InvalidRowDoesNotBlockIngest(t *testing.T) {
 	holder := d.connect(t)
 	_, err = holder.Exec(t.Context(), "BEGIN; SELECT 1 FROM queuebox.ordering_key WHERE name = 'held' FOR UPDATE")
 	require.NoError(t, err)
-	res, err = d.store.Ingest(t.Context(), storage.IngestParams{Limit: 100})
+	res, err = d.store.Ingest(t.Context(), storagetest.IngestPage(100))
 	require.ErrorIs(t, err, storage.ErrUnavailable)
 	require.Equal(t, 1, res.Inserted)
 	_, err = holder.Exec(t.Context(), "ROLLBACK")
 	require.NoError(t, err)
-	res, err = d.store.Ingest(t.Context(), storage.IngestParams{Limit: 100})
+	res, err = d.store.Ingest(t.Context(), storagetest.IngestPage(100))
 	require.NoError(t, err)
 	require.Equal(t, 1, res.Inserted)
 }
@@ -406,7 +406,7 @@ func TestE12GuideMatchesCode(t *testing.T) {
 	page := string(raw)
 	require.Contains(t, page, "```sql"+strings.ReplaceAll(clientGrants, "%", "worker")+"\n```")
 	d := newDatabase(t, false)
-	got, err := d.store.TransactionSQL(storage.TransactionSQLParams{QueueName: "q", MaxPayloadBytes: 1})
+	got, err := d.store.TransactionSQL("q")
 	require.NoError(t, err)
 	for _, s := range got.Statements {
 		names := make([]string, len(s.Parameters))

@@ -34,14 +34,17 @@ func (s *Store) blockQueueDeletion(queueIDs []int64) step {
 // DeleteQueue implements storage.Queues.
 func (s *Store) DeleteQueue(ctx context.Context, name string, force bool) (storage.Queue, error) {
 	q, err := s.GetQueue(ctx, name)
+	if err == nil && force {
+		err = core.DiscardIncoming(ctx, ingestDriver{s}, name)
+	}
 	if err != nil {
 		return storage.Queue{}, err
 	}
 	var allowed, deleted bool
 	err = s.write(
 		ctx, "delete queue",
-		step{sql: s.sql["queue_delete_lock"], args: []any{q.ID, queueLock(q.ID)}},
-		step{sql: s.sql["queue_delete"], args: []any{q.ID, force}, scan: scanOne(func(r pgx.Rows) error { return r.Scan(&allowed, &deleted) })},
+		step{sql: s.sql["queue_delete_lock"], args: []any{queueLock(q.ID)}},
+		step{sql: s.sql["queue_delete"], args: []any{q.ID, force, name}, scan: scanOne(func(r pgx.Rows) error { return r.Scan(&allowed, &deleted) })},
 	)
 	switch {
 	case err != nil:

@@ -1,6 +1,7 @@
 package postgres
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -12,217 +13,206 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
-// incoming is a message that a client transaction wrote to the "incoming" table. Ingest moves it to
-// the message table.
-type incoming struct {
-	rowID
-
-	queueID     int64
-	orderingKey string
-	idempotent  bool
-	bytes       int64
-}
-
-func (r incoming) plain() bool { return r.orderingKey == "" && !r.idempotent }
-
-// key returns the row's ordering key.
-func (r incoming) key() core.Key { return core.Key{QueueID: r.queueID, Name: r.orderingKey} }
-
-// ingester holds the state for ingesting one group of rows. Each Ingest call has two groups: rows
-// with an ordering or idempotency key, and rows with neither.
-type ingester struct {
-	store  *Store
-	out    *storage.IngestResult
-	ingest func(context.Context, []incoming, *storage.IngestResult) error
-	// deferred holds the ordering keys of rows that could not be ingested. Later rows of those keys
-	// also wait for the next Ingest call, to preserve their order (O5).
-	deferred map[core.Key]bool
-}
-
-// Ingest implements storage.ClientTx. It scans the "incoming" table without locking, then enqueues
-// the rows in small transactions. If the database rejects a row's values, Ingest marks the row as
-// refused so that it does not block other rows.
+// Ingest implements storage.ClientTx.
 func (s *Store) Ingest(ctx context.Context, p storage.IngestParams) (storage.IngestResult, error) {
-	before := s.generation.Load()
-	rows, out, err := s.scanIncoming(ctx, int64(max(p.Limit, 1)))
-	if err != nil {
-		s.incomingCursor.reset()
-		return out, err
-	}
-	// If the database was restored since the previous scan, the scan above started from a stale
-	// cursor and may have missed rows. Ingesting a row ahead of a missed row with the same ordering
-	// key would break their order. So after a restore, ingest nothing and set More, which makes the
-	// caller scan again (I6).
-	if slices.ContainsFunc(rows, func(r incoming) bool { return r.orderingKey != "" }) {
-		if err := s.checkGeneration(ctx); err != nil || before == nil || s.generation.Load() != before {
-			out.More = err == nil
-			return out, err
-		}
-	}
-	var plain, keyed []incoming
-	for _, r := range rows {
-		if r.plain() {
-			plain = append(plain, r)
-		} else {
-			keyed = append(keyed, r)
-		}
-	}
-	var first error
-	for _, lane := range []struct {
-		rows   []incoming
-		ingest func(context.Context, []incoming, *storage.IngestResult) error
-	}{{plain, s.ingestPlain}, {keyed, s.ingestKeyed}} {
-		p := ingester{store: s, out: &out, ingest: lane.ingest, deferred: map[core.Key]bool{}}
-		for batch := range core.Batches(lane.rows, clientTxRows, func(r *incoming) int64 { return r.bytes }) {
-			if err := p.ingestOrRefuse(ctx, batch); err != nil && first == nil {
-				first = err
-			}
-		}
-	}
-	out.More = first == nil && len(rows) >= max(p.Limit, 1) && out.Inserted+out.Duplicates+out.Reused+out.Refused > 0
-	return out, first
+	return core.Ingest(ctx, ingestDriver{s}, p)
 }
 
-// scanIncoming returns up to limit rows that client transactions have committed.
-func (s *Store) scanIncoming(ctx context.Context, limit int64) (rows []incoming, out storage.IngestResult, err error) {
-	var bound string
-	err = s.read(ctx, "ingest: scan", step{
-		sql: s.sql["ingest_scan"], args: []any{s.incomingCursor.scanStart(s.generation.Load()), limit},
-		scan: scanEach(func() { rows = rows[:0] }, func(r pgx.Rows) error {
-			var (
-				xid, key   *string
-				seq, bytes *int64
-				queueID    *int64
-				idempotent *bool
-			)
-			if err := r.Scan(&out.Now, &bound, &xid, &seq, &queueID, &key, &idempotent, &bytes); err != nil {
-				return err
-			}
-			if xid != nil {
-				rows = append(rows, incoming{
-					rowID: rowID{xid: *xid, seq: *seq}, queueID: *queueID, orderingKey: text(key), idempotent: isTrue(idempotent), bytes: *bytes,
-				})
-			}
-			return nil
+// ResolveRefused implements storage.ClientTx.
+func (s *Store) ResolveRefused(ctx context.Context, p storage.RefusedParams) (storage.RefusedResult, error) {
+	return core.ResolveRefused(ctx, ingestDriver{s}, p)
+}
+
+// ListIncoming implements storage.ClientTx. Each statement reads one snapshot, so it never returns
+// a row without the earlier rows of its ordering key.
+func (s *Store) ListIncoming(ctx context.Context, f storage.IncomingFilter) (rows []storage.Incoming, err error) {
+	var (
+		next  string
+		limit = int64(max(f.Limit, 1))
+		n     int // the number of columns that precede incoming_columns
+		list  step
+	)
+	switch {
+	case len(f.Keys) > 0:
+		queues := core.Map(f.Keys, func(k storage.OrderingKey) string { return k.Queue })
+		names := core.Map(f.Keys, func(k storage.OrderingKey) string { return k.Name })
+		list = step{sql: s.sql["incoming_by_key"], args: []any{queues, names, limit}}
+	case f.Refused:
+		list = step{sql: s.sql["incoming_refused"], args: []any{f.Queue, f.After, f.IdempotencyKey, limit}}
+	case f.Queue != "":
+		list = step{sql: s.sql["incoming_waiting"], args: []any{f.Queue, f.After, f.IdempotencyKey, limit, s.incomingCursor.scanStart(s.generation.Load())}}
+	default:
+		list, n = step{sql: s.sql["ingest_scan"], args: []any{s.incomingCursor.scanStart(s.generation.Load()), limit}}, 1
+	}
+	list.scan = scanEach(func() { rows = nil }, func(r pgx.Rows) error {
+		row := rawRow(r)
+		if n > 0 {
+			next = row.text(0)
+		}
+		if !row.null(n) {
+			rows = append(rows, storage.Incoming{
+				Row: row.text(n), Seq: row.int(n + 1), Queue: row.text(n + 2), QueueID: row.int(n + 3), IdempotencyKey: row.text(n + 4),
+				OrderingKey: row.text(n + 5), PayloadBytes: row.int(n + 6), CreateTime: row.time(n + 7).UTC(), Refusal: row.text(n + 8),
+			})
+		}
+		return row.err
+	})
+	if err = s.read(ctx, "list incoming", list); err != nil {
+		s.incomingCursor.reset()
+		return nil, err
+	}
+	if next != "" {
+		s.incomingCursor.set(next)
+	}
+	slices.SortFunc(rows, func(a, b storage.Incoming) int { return cmp.Compare(a.Seq, b.Seq) })
+	return rows, nil
+}
+
+// CountRefused implements storage.ClientTx.
+func (s *Store) CountRefused(ctx context.Context) (map[string]int64, error) {
+	counts := map[string]int64{}
+	return counts, s.read(ctx, "count refused", step{
+		sql: s.sql["incoming_count_refused"], args: []any{int64(storage.MaxRefusedQueues)},
+		scan: scanEach(func() { clear(counts) }, func(r pgx.Rows) error {
+			row := rawRow(r)
+			counts[row.text(0)] = row.int(1)
+			return row.err
 		}),
 	})
-	if err == nil {
-		s.incomingCursor.set(bound)
-	}
-	out.Now = out.Now.UTC()
-	return rows, out, err
 }
 
-// ingestOrRefuse ingests a batch. On failure it splits the batch to isolate locked or invalid rows.
-func (p *ingester) ingestOrRefuse(ctx context.Context, batch []incoming) error {
-	batch = slices.DeleteFunc(slices.Clone(batch), func(r incoming) bool { return p.deferred[r.key()] })
-	if len(batch) == 0 {
-		return nil
+// ingestDriver implements core.IngestDriver. The Row field of its rows is their transaction id.
+type ingestDriver struct{ *Store }
+
+// incomingIDs returns the first two arguments of the statements that take a list of rows.
+func incomingIDs(rows []storage.Incoming, rest ...any) []any {
+	xids, seqs := splitRowIDs(rows, func(r storage.Incoming) rowID {
+		xid, _ := r.Row.(string)
+		return rowID{xid, r.Seq}
+	})
+	return append([]any{xids, seqs}, rest...)
+}
+
+func scanCount(n *int) func(pgx.Rows) error {
+	return scanOne(func(r pgx.Rows) error { return r.Scan(n) })
+}
+
+func (s ingestDriver) RefuseIncoming(ctx context.Context, rows []storage.Incoming, reason string) (n int, err error) {
+	var steps []step
+	missing := rows[0].QueueID == 0
+	if missing {
+		steps = append(steps, step{sql: s.sql["queue_lock"]})
 	}
-	err := p.ingest(ctx, batch, p.out)
-	if err == nil {
-		return nil
+	steps = append(steps, step{sql: s.sql["incoming_refuse"], args: incomingIDs(rows, reason, missing), scan: scanCount(&n)})
+	if err := s.write(ctx, "ingest: refuse", steps...); err != nil {
+		return 0, err
 	}
-	if hasCode(err, codeLockNotAvailable) && len(batch) > 1 {
-		// An ordering or idempotency key is locked. Split the batch in half so that rows that do
-		// not need the key can be ingested.
-		half := len(batch) / 2
-		return errors.Join(p.ingestOrRefuse(ctx, batch[:half]), p.ingestOrRefuse(ctx, batch[half:]))
+	return n, nil
+}
+
+func (s ingestDriver) ResolveIncoming(ctx context.Context, rows []storage.Incoming, discard bool) (n int, err error) {
+	sql := s.sql["incoming_retry"]
+	if discard {
+		sql = s.sql["incoming_discard"]
 	}
-	if !invalidRow(err) {
-		if errors.Is(err, storage.ErrRefused) {
-			return p.isolateQueue(ctx, batch, err)
+	if err := s.write(ctx, "resolve incoming", step{sql: sql, args: incomingIDs(rows), scan: scanCount(&n)}); err != nil {
+		return 0, err
+	}
+	return n, nil
+}
+
+func (s ingestDriver) MoveIncoming(ctx context.Context, rows []storage.Incoming) (res storage.IngestResult, err error) {
+	err = mapMissingQueue("ingest", retryKeyed(ctx, "ingest", false, 0, func(storage.LockWait) (again bool, err error) {
+		res, again, err = s.moveOnce(ctx, rows)
+		return again, err
+	}))
+	if c := code(err); errors.Is(err, storage.ErrRefused) && c != "" && (c[:2] == classData || c[:2] == classIntegrity) {
+		err = &core.InvalidRowError{Reason: "the database rejected the message with SQLSTATE " + c + "; see the database's log"}
+	}
+	return res, err
+}
+
+// moveOnce runs one transaction of MoveIncoming. It locks the ordering keys and then the incoming
+// rows (D12), allocates message positions, locks the idempotency keys and inserts the messages. It
+// rolls back and sets again if an idempotency key was deleted concurrently.
+func (s *Store) moveOnce(ctx context.Context, batch []storage.Incoming) (res storage.IngestResult, again bool, err error) {
+	var heads []int64
+	err = s.withTx(ctx, "ingest", func(send func(...step) error) (bool, error) {
+		res, heads, again = storage.IngestResult{}, nil, false
+		rows, messages, err := s.lockIncoming(send, batch)
+		if err != nil || len(rows) == 0 {
+			return false, err
 		}
-		p.deferKeys(batch)
-		return err
-	}
-	if len(batch) > 1 {
-		for i := range batch {
-			if err := p.ingestOrRefuse(ctx, batch[i:i+1]); err != nil {
-				p.deferKeys(batch[i:])
-				return err
-			}
+		// Wait only briefly for a locked idempotency key. A long wait would delay the rest of the
+		// batch and any transaction that needs the ordering keys locked above (E6).
+		locked := s.reserve(messages, 0, false)
+		if err := send(append(setLockTimeout(briefLockTimeout), locked.steps...)...); err != nil {
+			return false, err
 		}
-		return nil
-	}
-	s, reason := p.store, code(err)
-	if err := s.write(ctx, "ingest: refuse", step{sql: s.sql["ingest_reject"], args: []any{batch[0].xid, batch[0].seq, reason}}); err != nil {
-		p.deferKeys(batch)
-		return err
-	}
-	s.log.ErrorContext(ctx, "cannot ingest a row of the incoming table; it is marked as refused, so inspect and delete it",
-		"xid", batch[0].xid, "seq", batch[0].seq, "queue_id", batch[0].queueID, "error", err)
-	p.out.Refused++
-	return nil
+		plan := planKeyed(messages, locked, time.Time{}) // the time is unused; each row has its own create time
+		if again = plan.again; again {
+			return false, nil
+		}
+		queues := core.Map(rows, func(r storage.Incoming) int64 { return r.QueueID })
+		steps := append(setLockTimeout(clientKeyTimeout), s.reassignKeys(&plan)...)
+		steps = append(steps, s.blockQueueDeletion(queues), step{
+			sql: s.sql["ingest"], args: incomingIDs(rows, locked.positions, dispositions(&plan, messages, &res), queues),
+			scan: scanEach(nil, func(r pgx.Rows) error {
+				row := rawRow(r)
+				if res.Now = row.time(0).UTC(); !row.null(2) {
+					res.Ready = append(res.Ready, storage.QueueReady{QueueID: row.int(2), ReadyTime: row.time(3).UTC()})
+				}
+				return row.err
+			}),
+		})
+		if rows[0].OrderingKey != "" {
+			steps = append(steps, s.promoteStep(&heads))
+		}
+		return true, send(steps...)
+	})
+	res.Ready = core.AddReady(res.Ready, res.Now, heads...)
+	return res, again, err
 }
 
-// isolateQueue handles a batch that the database rejected with err. It retries the rows of the
-// first queue separately from the rest, so that an error in one queue does not stop the others
-// (D19).
-func (p *ingester) isolateQueue(ctx context.Context, batch []incoming, err error) error {
-	var first, rest []incoming
-	for _, r := range batch {
-		if r.queueID == batch[0].queueID {
-			first = append(first, r)
-		} else {
-			rest = append(rest, r)
+// lockIncoming locks the ordering keys of a batch and then its rows. It returns the rows that are
+// still waiting, and for each a message that holds only its queue, keys and content hash.
+func (s *Store) lockIncoming(send func(...step) error, batch []storage.Incoming) (rows []storage.Incoming, messages []storage.NewMessage, err error) {
+	all := core.Map(batch, func(r storage.Incoming) storage.NewMessage {
+		return storage.NewMessage{QueueID: r.QueueID, OrderingKey: r.OrderingKey, IdempotencyKey: r.IdempotencyKey}
+	})
+	lock := step{sql: s.sql["ingest_lock"], args: incomingIDs(batch), scan: scanEach(nil, func(r pgx.Rows) error {
+		row := rawRow(r)
+		if i := row.int(0) - 1; row.err == nil {
+			copy(all[i].ContentHash[:], row.bytes(1))
+			rows, messages = append(rows, batch[i]), append(messages, all[i])
+		}
+		return row.err
+	})}
+	err = send(append(s.beginKeyed(orderingKeys(all), clientKeyTimeout), lock)...)
+	return rows, messages, err
+}
+
+// A disposition tells the statement "ingest" what to do with a row.
+const (
+	dispositionInsert    int16 = 1
+	dispositionDuplicate int16 = 2
+	dispositionReused    int16 = 3
+)
+
+// dispositions returns whether each incoming row is to be inserted, dropped as a duplicate or
+// dead-lettered for reusing an idempotency key. It stores the totals in res.
+func dispositions(plan *keyedPlan, messages []storage.NewMessage, res *storage.IngestResult) []int16 {
+	out := slices.Repeat([]int16{dispositionDuplicate}, len(plan.Items))
+	for _, i := range plan.New {
+		out[i] = dispositionInsert
+	}
+	for i, item := range plan.Items {
+		if item.Status == storage.EnqueueKeyReused {
+			out[i] = dispositionReused
+			res.Reused++
+			res.ReusedQueues = append(res.ReusedQueues, messages[i].QueueID)
 		}
 	}
-	if len(rest) > 0 {
-		return errors.Join(p.ingestOrRefuse(ctx, first), p.ingestOrRefuse(ctx, rest))
-	}
-	p.deferKeys(batch)
-	return &storage.StepError{Step: "ingest", QueueID: batch[0].queueID, Err: err}
-}
-
-// deferKeys records the ordering keys of rows that were not ingested, so that later rows with the
-// same keys are not ingested ahead of them.
-func (p *ingester) deferKeys(rows []incoming) {
-	for _, r := range rows {
-		if r.orderingKey != "" {
-			p.deferred[r.key()] = true
-		}
-	}
-}
-
-// invalidRow reports whether err was caused by a row's values.
-func invalidRow(err error) bool {
-	if errors.Is(err, storage.ErrUnavailable) || errors.Is(err, storage.ErrOutcomeUnknown) {
-		return false
-	}
-	c := code(err)
-	return c != "" && (c[:2] == classData || c[:2] == classIntegrity) && !keyConflict(err)
-}
-
-// ingestPlain uses one statement to ingest rows that have no ordering or idempotency key.
-func (s *Store) ingestPlain(ctx context.Context, batch []incoming, out *storage.IngestResult) error {
-	xids, seqs := splitRowIDs(batch, func(r incoming) rowID { return r.rowID })
-	var (
-		now      time.Time
-		ingested int64
-		ready    []storage.QueueReady
-	)
-	err := s.write(ctx, "ingest", step{sql: s.sql["ingest_unkeyed"], args: []any{xids, seqs}, scan: scanEach(
-		func() { ingested, ready = 0, nil },
-		func(r pgx.Rows) error {
-			var (
-				queueID *int64
-				at      *time.Time
-				n       *int64
-			)
-			if err := r.Scan(&now, &queueID, &at, &n); err != nil {
-				return err
-			}
-			if queueID != nil {
-				ingested += *n
-				ready = append(ready, storage.QueueReady{QueueID: *queueID, ReadyTime: at.UTC()})
-			}
-			return nil
-		},
-	)})
-	if err != nil {
-		return err
-	}
-	core.AddIngested(out, storage.IngestResult{Inserted: int(ingested), Ready: ready, Now: now.UTC()})
-	return nil
+	res.Inserted, res.Duplicates = len(plan.New), len(plan.Items)-len(plan.New)-res.Reused
+	return out
 }

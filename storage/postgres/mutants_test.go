@@ -15,6 +15,7 @@ func TestFenceMutants(t *testing.T) {
 			t.Helper()
 			d := newDatabase(t, clock)
 			d.store.(*postgres.Store).RewriteStatements(rewrite)
+			d.rewriteFunctions(t, rewrite)
 			return d.instance(clock)
 		}})
 	})

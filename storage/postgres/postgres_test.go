@@ -63,7 +63,26 @@ func newDatabase(t testing.TB, clock bool) *database {
 		d.config.TestClock = "queuebox_clock"
 	}
 	d.store = open(t, d.config)
+	if clock {
+		d.rewriteFunctions(t, func(_, sql string) string {
+			return strings.ReplaceAll(sql, "clock_timestamp()", "queuebox_clock.clock_timestamp()")
+		})
+	}
 	return d
+}
+
+// rewriteFunctions replaces the definition of each function of the SQL interface.
+func (d *database) rewriteFunctions(t testing.TB, rewrite func(name, sql string) string) {
+	t.Helper()
+	rows, err := d.conn.Query(t.Context(), "SELECT proname, pg_get_functiondef(oid) FROM pg_proc WHERE pronamespace = 'queuebox'::regnamespace")
+	require.NoError(t, err)
+	functions, err := pgx.CollectRows(rows, pgx.RowToStructByPos[struct{ Name, SQL string }])
+	require.NoError(t, err)
+	for _, f := range functions {
+		if changed := rewrite("queuebox."+f.Name, f.SQL); changed != f.SQL {
+			d.exec(t, changed)
+		}
+	}
 }
 
 // connect opens a session that is independent of the store.

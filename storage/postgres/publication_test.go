@@ -9,6 +9,7 @@ import (
 
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/postgres"
+	"github.com/queuebox/queuebox/storage/storagetest"
 	"github.com/queuebox/queuebox/storage/wireid"
 	"github.com/queuebox/queuebox/test/testutil/dbserver"
 )
@@ -29,7 +30,7 @@ func TestD17LogicalReplication(t *testing.T) {
 	smokeTest(t, s, "smoke")
 	q := queue(t, s, "client")
 	d.exec(t, statement(t, s, q, storage.TransactionEnqueue), []byte("x"), nil, nil, "id", "key", nil, nil, nil, nil, nil)
-	_, err := s.Ingest(ctx, storage.IngestParams{Limit: 10})
+	_, err := s.Ingest(ctx, storagetest.IngestPage(10))
 	require.NoError(t, err)
 	held := claim(t, s, q.ID, 1, time.Hour)
 	require.Len(t, held, 1)

@@ -58,11 +58,12 @@ func (s *Store) CreateQueue(ctx context.Context, name string, settings storage.Q
 		created, old       storage.Queue
 		isCreated, existed bool
 	)
-	args := append([]any{name, int64(maxQueues)}, settingsArgs(settings)...)
+	id, args := core.NewQueueID(), append([]any{name, int64(maxQueues)}, settingsArgs(settings)...)
 	err := s.write(
 		ctx, "create queue",
 		step{sql: s.sql["queue_lock"]},
-		step{sql: s.sql["queue_create"], args: append(args, core.NewQueueID()), scan: oneQueue(&created, &isCreated)},
+		step{sql: s.sql["queue_create"], args: append(args, id), scan: oneQueue(&created, &isCreated)},
+		step{sql: s.sql["incoming_retry_created"], args: []any{name, id, int64(core.RetriedOnCreate)}},
 		step{sql: s.sql["limit_set"], args: []any{name}},
 		step{sql: s.sql["queue_get"], args: []any{name}, scan: oneQueue(&old, &existed)},
 		step{sql: s.sql["await_standby"]},

@@ -9,6 +9,7 @@ import (
 
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/postgres"
+	"github.com/queuebox/queuebox/storage/storagetest"
 	"github.com/queuebox/queuebox/test/testutil/dbserver"
 	"github.com/queuebox/queuebox/test/testutil/proxy"
 )
@@ -28,7 +29,7 @@ func (d *database) commitOrdered(t *testing.T, q storage.Queue, payload string) 
 func deliverAll(t *testing.T, s storage.Store, q storage.Queue) string {
 	t.Helper()
 	for range 3 {
-		_, err := s.Ingest(t.Context(), storage.IngestParams{Limit: 100})
+		_, err := s.Ingest(t.Context(), storagetest.IngestPage(100))
 		require.NoError(t, err)
 	}
 	var payloads []byte

@@ -9,6 +9,7 @@ import (
 
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/postgres"
+	"github.com/queuebox/queuebox/storage/storagetest"
 	"github.com/queuebox/queuebox/test/testutil/testdb"
 )
 
@@ -25,11 +26,11 @@ func TestD13SchemasAreIndependent(t *testing.T) {
 
 	smokeTest(t, s, "smoke")
 	q := queue(t, s, "mail")
-	client, err := s.TransactionSQL(storage.TransactionSQLParams{QueueName: q.Name, MaxPayloadBytes: 100})
+	client, err := s.TransactionSQL(q.Name)
 	require.NoError(t, err)
 	require.NotRegexp(t, `\bqueuebox[.']`, fmt.Sprint(client))
 	d.exec(t, client.Statements[0].SQL, []byte("x"), nil, nil, nil, nil, nil, nil, nil, nil, nil)
-	must(s.Ingest(ctx, storage.IngestParams{Limit: 10}))
+	must(s.Ingest(ctx, storagetest.IngestPage(10)))
 	require.Empty(t, claim(t, staging, queue(t, staging, "mail").ID, 1, time.Hour))
 	claimed := claim(t, s, q.ID, 1, time.Hour)
 	require.Len(t, claimed, 1)

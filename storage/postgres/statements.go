@@ -45,7 +45,7 @@ func loadStatements(schema sqlfile.Schema, testClock string) (statements, error)
 }
 
 // TransactionSQL implements storage.ClientTx.
-func (s *Store) TransactionSQL(p storage.TransactionSQLParams) (storage.TransactionSQL, error) {
+func (s *Store) TransactionSQL(queue string) (storage.TransactionSQL, error) {
 	types := sqlfile.ClientTypes{Bytes: "bytea", Millis: "bigint", Time: "timestamptz"}
-	return sqlfile.ClientStatements(p, types, func(name string) string { return s.sql[name] })
+	return sqlfile.ClientStatements(queue, types, func(name string) string { return s.sql[name] })
 }

@@ -33,6 +33,9 @@ type shared interface {
 	storage.Reports
 	Now(ctx context.Context) (time.Time, error)
 	Ingest(ctx context.Context, p storage.IngestParams) (storage.IngestResult, error)
+	ListIncoming(ctx context.Context, f storage.IncomingFilter) ([]storage.Incoming, error)
+	CountRefused(ctx context.Context) (map[string]int64, error)
+	ResolveRefused(ctx context.Context, p storage.RefusedParams) (storage.RefusedResult, error)
 	Finish(ctx context.Context, p storage.FinishParams) (storage.FinishResult, error)
 }
 

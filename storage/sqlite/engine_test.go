@@ -13,6 +13,7 @@ import (
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/internal/core"
 	"github.com/queuebox/queuebox/storage/internal/sqlengine"
+	"github.com/queuebox/queuebox/storage/storagetest"
 )
 
 // pacedRunner counts write transactions. It checks that each is a bulk write and that the
@@ -135,7 +136,7 @@ func TestC11_IdleCallsTakeNoWriteLock(t *testing.T) {
 	require.Len(t, claim(1), 1)
 	writes := s.writer.arrived
 	require.Empty(t, claim(2))
-	_, err := s.Ingest(t.Context(), storage.IngestParams{Limit: 10})
+	_, err := s.Ingest(t.Context(), storagetest.IngestPage(10))
 	require.NoError(t, err)
 	_, err = s.Finish(t.Context(), storage.FinishParams{Limit: 10})
 	require.NoError(t, err)

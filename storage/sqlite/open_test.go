@@ -15,6 +15,7 @@ import (
 
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/sqlite"
+	"github.com/queuebox/queuebox/storage/storagetest"
 )
 
 // An unsupported schema version fails Open and makes a running store report not ready.
@@ -193,7 +194,7 @@ func TestE12_IngestDoesNotSplitOnLockedFile(t *testing.T) {
 	t.Cleanup(func() { require.NoError(t, s.Close()) })
 	q, err := s.CreateQueue(t.Context(), "q", settings(), 0)
 	require.NoError(t, err)
-	client, err := s.TransactionSQL(storage.TransactionSQLParams{QueueName: q.Name, MaxPayloadBytes: 1})
+	client, err := s.TransactionSQL(q.Name)
 	require.NoError(t, err)
 	enqueue := client.Statements[slices.IndexFunc(client.Statements, func(s storage.TransactionStatement) bool {
 		return s.Name == storage.TransactionEnqueue
@@ -207,12 +208,12 @@ func TestE12_IngestDoesNotSplitOnLockedFile(t *testing.T) {
 	}
 
 	release := lockFile(t, db, storage.Ref{}, 0)
-	_, err = s.Ingest(t.Context(), storage.IngestParams{Limit: 10})
+	_, err = s.Ingest(t.Context(), storagetest.IngestPage(10))
 	release()
 	require.ErrorIs(t, err, storage.ErrLocked)
 	require.Equal(t, 1, strings.Count(err.Error(), storage.ErrLocked.Error()), "lock timeouts")
 
-	res, err := s.Ingest(t.Context(), storage.IngestParams{Limit: 10})
+	res, err := s.Ingest(t.Context(), storagetest.IngestPage(10))
 	require.NoError(t, err)
 	require.Equal(t, 4, res.Inserted)
 }

@@ -54,7 +54,7 @@ func loadQueries(clock string) (map[string]sqlengine.Statement, error) {
 }
 
 // TransactionSQL implements storage.ClientTx.
-func (s *Store) TransactionSQL(p storage.TransactionSQLParams) (storage.TransactionSQL, error) {
+func (s *Store) TransactionSQL(queue string) (storage.TransactionSQL, error) {
 	types := sqlfile.ClientTypes{Bytes: "blob", Millis: "integer", Time: sqlfile.EpochMillis}
-	return sqlfile.ClientStatements(p, types, func(name string) string { return s.queries[name].Text })
+	return sqlfile.ClientStatements(queue, types, func(name string) string { return s.queries[name].Text })
 }

@@ -68,14 +68,17 @@ func clientTxIsolationTests() []testCase {
 	return tests
 }
 
-// clientTxPayload is the maximum payload size, in bytes, that tests pass to TransactionSQL.
+// clientTxPayload is the maximum payload size, in bytes, that tests pass to Ingest.
 const clientTxPayload = 1 << 20
+
+// IngestPage returns the parameters that ingest up to limit rows and create no queue.
+func IngestPage(limit int) storage.IngestParams {
+	return storage.IngestParams{Rows: storage.IncomingFilter{Limit: limit}, MaxPayloadBytes: clientTxPayload}
+}
 
 // sqlOf returns the named client transaction statement for the test queue.
 func (e *env) sqlOf(t require.TestingT, name string) string {
-	got, err := e.store.TransactionSQL(storage.TransactionSQLParams{
-		QueueName: e.queue.Name, MaxPayloadBytes: clientTxPayload,
-	})
+	got, err := e.store.TransactionSQL(e.queue.Name)
 	require.NoError(t, err)
 	for _, s := range got.Statements {
 		if s.Name == name {
@@ -175,7 +178,7 @@ func (e *env) commitEnqueue(t *testing.T, ms ...storage.NewMessage) {
 func (e *env) ingest(t *testing.T) (sum storage.IngestResult) {
 	t.Helper()
 	for {
-		res, err := e.store.Ingest(t.Context(), storage.IngestParams{Limit: 100})
+		res, err := e.store.Ingest(t.Context(), IngestPage(100))
 		require.NoError(t, err, "ingest")
 		e.checkNow(t, res.Now)
 		sum.Inserted += res.Inserted
@@ -226,7 +229,7 @@ func (e *env) readOutcome(t *testing.T, c storage.Claimed) []string {
 }
 
 func clientTxPlaceholders(t *testing.T, e *env) {
-	got, err := e.store.TransactionSQL(storage.TransactionSQLParams{QueueName: e.queue.Name, MaxPayloadBytes: 1})
+	got, err := e.store.TransactionSQL(e.queue.Name)
 	require.NoError(t, err)
 	require.Equal(t, storage.TransactionContract, got.Version)
 	names := make([]string, 0, len(got.Statements))

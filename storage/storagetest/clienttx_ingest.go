@@ -165,7 +165,7 @@ func clientTxLimits(t *testing.T, e *env) {
 			require.True(t, e.in.ClientTx.Refused(err), "%s: %v", attributes, err)
 			require.NoError(t, s.Rollback())
 		}
-		gone, err := e.store.TransactionSQL(storage.TransactionSQLParams{QueueName: "gone", MaxPayloadBytes: 10})
+		gone, err := e.store.TransactionSQL("gone")
 		require.NoError(t, err)
 		s := e.begin(t, e.anyLevel())
 		_, err = s.Query(gone.Statements[0].SQL, []byte("x"), nil, nil, nil, nil, nil, nil, nil, nil, nil)
@@ -290,7 +290,7 @@ func clientTxIngestedOnce(t *testing.T, e *env) {
 	for _, store := range []storage.Store{e.store, e.replica, e.store, e.replica} {
 		wg.Go(func() {
 			for range 30 {
-				_, _ = store.Ingest(t.Context(), storage.IngestParams{Limit: 9})
+				_, _ = store.Ingest(t.Context(), IngestPage(9))
 			}
 		})
 	}
@@ -318,7 +318,7 @@ func clientTxNoQueue(t *testing.T, e *env) {
 	e.in.ClientTx.Exec(t, "UPDATE "+e.incomingTable()+" SET queue_id = -1 WHERE priority = 77")
 	defer e.in.ClientTx.Exec(t, "DELETE FROM "+e.incomingTable()+" WHERE queue_id = -1")
 	for _, refused := range []int{1, 0} {
-		res, err := e.store.Ingest(t.Context(), storage.IngestParams{Limit: 100})
+		res, err := e.store.Ingest(t.Context(), IngestPage(100))
 		require.NoError(t, err)
 		require.Equal(t, refused, res.Refused)
 		require.Len(t, e.listAll(t), 2, "the other rows become messages")

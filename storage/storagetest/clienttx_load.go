@@ -287,7 +287,7 @@ func (l *clientTxLoad) serve(store storage.Store, stop *atomic.Bool) {
 	var after storage.Ref
 	for !stop.Load() {
 		ctx := l.t.Context()
-		_, _ = store.Ingest(ctx, storage.IngestParams{Limit: 20})
+		_, _ = store.Ingest(ctx, IngestPage(20))
 		_, _ = store.Finish(ctx, storage.FinishParams{Limit: 10})
 		res, err := store.Sweep(ctx, storage.SweepParams{After: after, Limit: 200})
 		if err == nil {
@@ -328,7 +328,7 @@ func (l *clientTxLoad) drain() {
 	deadline := time.Now().Add(60 * time.Second)
 	for time.Now().Before(deadline) {
 		ctx := l.t.Context()
-		_, _ = l.store.Ingest(ctx, storage.IngestParams{Limit: 1000})
+		_, _ = l.store.Ingest(ctx, IngestPage(1000))
 		_, _ = l.store.Finish(ctx, storage.FinishParams{Limit: 1000})
 		l.sweepAll(l.t, 1000)
 		_, _ = l.store.SweepKeys(ctx, storage.SweepKeysParams{Limit: 1000})

@@ -20,7 +20,7 @@ func clientTxLockedKeyOrder(t *testing.T, e *env) {
 	e.commitEnqueue(t, e.message(ordered("order"), idempotent("key", "content"), payload([]byte("first"))))
 	e.commitEnqueue(t, e.message(ordered("order"), payload([]byte("second"))), e.message(ordered("other"), payload([]byte("other"))))
 	for _, store := range []storage.Store{e.store, e.replica} {
-		_, err := store.Ingest(t.Context(), storage.IngestParams{Limit: 100})
+		_, err := store.Ingest(t.Context(), IngestPage(100))
 		require.ErrorIs(t, err, storage.ErrUnavailable, "one row is still blocked")
 	}
 	c := e.claimOne(t)
@@ -53,7 +53,7 @@ func clientTxLockedKey(t *testing.T, e *env) {
 			case <-stopped:
 				return
 			default:
-				_, _ = e.store.Ingest(t.Context(), storage.IngestParams{Limit: 100})
+				_, _ = e.store.Ingest(t.Context(), IngestPage(100))
 			}
 		}
 	})

@@ -29,7 +29,7 @@ func clientTxOrder(t *testing.T, e *env) {
 		require.NoError(t, s.Commit())
 		// Ingest small batches on both replicas between transactions.
 		for _, store := range []storage.Store{e.store, e.replica} {
-			_, err := store.Ingest(t.Context(), storage.IngestParams{Limit: 2})
+			_, err := store.Ingest(t.Context(), IngestPage(2))
 			require.NoError(t, err)
 		}
 	}

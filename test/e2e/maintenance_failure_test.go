@@ -38,7 +38,7 @@ func seedMaintenanceWork(t *testing.T, db *Database, s storage.Store, name strin
 	require.NoError(t, err)
 	_, err = s.Enqueue(ctx, storage.EnqueueParams{Messages: []storage.NewMessage{{QueueID: q.ID, ExpireTime: time.Unix(1, 0)}}})
 	require.NoError(t, err)
-	texts, err := s.TransactionSQL(storage.TransactionSQLParams{QueueName: name, MaxPayloadBytes: 100})
+	texts, err := s.TransactionSQL(name)
 	require.NoError(t, err)
 	args := map[string][]any{
 		storage.TransactionEnqueue:    {[]byte("x"), nil, nil, nil, nil, nil, nil, nil, nil, nil},

@@ -81,13 +81,14 @@ func (e Encoded) DecodeInto(m *storage.Message) (err error) {
 	return err
 }
 
-// DecodeIncoming decodes e into m and sets m.ContentHash. It is used for messages that a client
+// DecodeIncoming decodes e into m and sets m.ContentHash and m.WireBytes. It is used for messages that a client
 // transaction enqueued (E12). It rejects text that is not valid UTF-8, because some engines cannot
 // check that with a table constraint.
 func (e Encoded) DecodeIncoming(m *storage.NewMessage) (err error) {
 	m.ContentType = e.ContentType
 	for _, text := range []struct{ column, value string }{
-		{"content_type", m.ContentType}, {"idempotency_key", m.IdempotencyKey}, {"ordering_key", m.OrderingKey}, {"attributes", e.Attributes.String},
+		{"content_type", m.ContentType}, {"idempotency_key", m.IdempotencyKey}, {"ordering_key", m.OrderingKey},
+		{"attributes", e.Attributes.String}, {"metadata", e.Metadata.String},
 	} {
 		if !utf8.ValidString(text.value) {
 			return fmt.Errorf("%s is not valid UTF-8", text.column)
@@ -95,5 +96,9 @@ func (e Encoded) DecodeIncoming(m *storage.NewMessage) (err error) {
 	}
 	m.Attributes, m.Metadata, err = e.Decode()
 	m.ContentHash = storage.ContentHash(m)
+	// The JSON text of a map is at least as long as its keys and values.
+	const entryBytes = 16
+	m.WireBytes = int64(storage.WireOverhead + len(m.Queue) + len(m.Payload) + len(m.ContentType) + len(m.IdempotencyKey) +
+		len(m.OrderingKey) + len(e.Attributes.String) + len(e.Metadata.String) + entryBytes*(len(m.Attributes)+len(m.Metadata)))
 	return err
 }

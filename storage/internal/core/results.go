@@ -51,7 +51,6 @@ func AddIngested(sum *storage.IngestResult, res storage.IngestResult) {
 	sum.Duplicates += res.Duplicates
 	sum.Reused += res.Reused
 	sum.ReusedQueues = append(sum.ReusedQueues, res.ReusedQueues...)
-	sum.Refused += res.Refused
 	sum.Ready, sum.Now = MergeReady(sum.Ready, res.Ready), Later(sum.Now, res.Now)
 }
 

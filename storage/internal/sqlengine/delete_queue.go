@@ -16,7 +16,6 @@ const (
 	qTombstoneAdd    statement = "tombstone_add"
 	qTombstoneList   statement = "tombstone_list"
 	qTombstoneDelete statement = "tombstone_delete"
-	qIDsIncoming     statement = "ids_incoming"
 	qClearDead       statement = "clear_dead"
 	qClearCompleted  statement = "clear_completed"
 	qClearHistory    statement = "clear_history"
@@ -27,6 +26,14 @@ const (
 
 // DeleteQueue implements storage.Queues.
 func (s *Store) DeleteQueue(ctx context.Context, name string, force bool) (q storage.Queue, err error) {
+	if force {
+		if _, err = s.GetQueue(ctx, name); err == nil {
+			err = core.DiscardIncoming(ctx, ingestDriver{s}, name)
+		}
+		if err != nil {
+			return q, err
+		}
+	}
 	err = s.write(ctx, "delete queue", func(c *session) (_ txAction, err error) {
 		if q, err = c.queueByName(ctx, name); err != nil {
 			return rollback, err
@@ -35,7 +42,7 @@ func (s *Store) DeleteQueue(ctx context.Context, name string, force bool) (q sto
 			return rollback, err
 		}
 		if !force {
-			if err := c.checkEmpty(ctx, q.ID); err != nil {
+			if err := c.checkEmpty(ctx, q); err != nil {
 				return rollback, err
 			}
 		}
@@ -52,14 +59,18 @@ func (s *Store) DeleteQueue(ctx context.Context, name string, force bool) (q sto
 }
 
 // checkEmpty returns ErrQueueNotEmpty if the queue has an unfinished message, a dead letter or a
-// row in the incoming table, where client transactions enqueue messages. No message can arrive
-// during the check: adding one requires a lock on the queue's row in queue_guard, and the caller
-// has deleted that row. On SQLite, the caller holds the database's write lock instead.
-func (c *session) checkEmpty(ctx context.Context, queueID int64) error {
-	ids, err := c.queryIDs(ctx, qIDsIncoming, arg("queue_id", queueID), arg("limit", 1))
-	inUse := len(ids) > 0
-	if err == nil && !inUse {
-		err = c.one(ctx, qQueueInUse, args(arg("queue_id", queueID)), &inUse)
+// committed row in the incoming table. No message can arrive during the check: adding one requires
+// a lock on the queue's row in queue_guard, and the caller has deleted that row. On SQLite, the
+// caller holds the database's write lock instead.
+func (c *session) checkEmpty(ctx context.Context, q storage.Queue) error {
+	var inUse bool
+	err := c.one(ctx, qQueueInUse, args(arg("queue_id", q.ID)), &inUse)
+	for _, refused := range []bool{false, true} {
+		if err == nil && !inUse {
+			var rows []storage.Incoming
+			rows, err = c.listQueue(ctx, storage.IncomingFilter{Queue: q.Name, Refused: refused, Limit: 1})
+			inUse = len(rows) > 0
+		}
 	}
 	if inUse {
 		return storage.ErrQueueNotEmpty
@@ -103,15 +114,13 @@ func (c *session) clearRows(ctx context.Context, queueID int64, limit int) (foun
 	params := args(arg("queue_id", queueID), arg("limit", limit))
 	// Read the ids without locking and then delete by id. A locking scan could wait for adjacent
 	// rows of other queues that a client transaction has locked.
-	for _, table := range []struct{ listIDs, deleteIDs statement }{{qIDsIncoming, qIngestDelete}, {qIDsLive, qMessageDelete}} {
-		ids, err := c.queryIDs(ctx, table.listIDs, params...)
-		if err != nil {
-			return false, err
-		}
-		if len(ids) > 0 {
-			_, err = c.exec(ctx, table.deleteIDs, c.ids(ids))
-			return true, err
-		}
+	ids, err := c.queryIDs(ctx, qIDsLive, params...)
+	if err != nil {
+		return false, err
+	}
+	if len(ids) > 0 {
+		_, err = c.exec(ctx, qMessageDelete, c.ids(ids))
+		return true, err
 	}
 	for _, table := range []struct{ batch statement }{{qClearDead}, {qClearCompleted}, {qClearHistory}, {qClearKeys}, {qClearSlots}, {qClearLimit}} {
 		if n, err := c.exec(ctx, table.batch, params...); err != nil || n > 0 {

@@ -16,6 +16,9 @@ import (
 type Engine struct {
 	// Name is reported in storage.Capabilities and prefixes errors.
 	Name string
+	// ReadsSkipLocked is set if a read with the access mode "skip" omits locked rows, instead of
+	// returning their last committed versions.
+	ReadsSkipLocked bool
 	// Queries holds the shared [Queries], followed by the engine's dialect and its own statements.
 	Queries []fs.FS
 	// Now is the SQL expression for the current UTC time.

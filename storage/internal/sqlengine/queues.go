@@ -120,11 +120,15 @@ func (s *Store) CreateQueue(ctx context.Context, name string, settings storage.Q
 		if q, err = c.queueByName(ctx, name); err != nil {
 			return rollback, err
 		}
+		if err := c.retryCreated(ctx, name); err != nil {
+			return rollback, err
+		}
 		return commit, c.syncLimit(ctx, q)
 	})
 	if err != nil {
 		return storage.Queue{}, err
 	}
+	s.incomingCursor.rescan()
 	return q, nil
 }
 

@@ -101,9 +101,9 @@ func isNameStart(c byte) bool { return c >= 'a' && c <= 'z' }
 func isName(c byte) bool      { return isNameStart(c) || c >= '0' && c <= '9' || c == '_' }
 
 // TransactionSQL implements storage.ClientTx. Each statement calls a stored procedure.
-func (s *Store) TransactionSQL(p storage.TransactionSQLParams) (storage.TransactionSQL, error) {
+func (s *Store) TransactionSQL(queue string) (storage.TransactionSQL, error) {
 	types := sqlfile.ClientTypes{Bytes: "bytes", Millis: "integer", Time: sqlfile.EpochMillis}
-	return sqlfile.ClientStatements(p, types, func(name string) string {
+	return sqlfile.ClientStatements(queue, types, func(name string) string {
 		return strings.ReplaceAll(s.statements[statement(name)].source, "CALL queuebox_", "CALL "+s.engine.Qualifier+"queuebox_")
 	})
 }

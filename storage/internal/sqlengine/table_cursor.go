@@ -73,6 +73,13 @@ func (b *tableCursor) finish(from int64, err error) {
 	}
 }
 
+// rescan makes the next scan read the whole table.
+func (b *tableCursor) rescan() {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.interval = 0
+}
+
 // observe records the id range that a scan returned.
 func (b *tableCursor) observe(first, last int64) {
 	b.mu.Lock()

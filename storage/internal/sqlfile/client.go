@@ -2,8 +2,6 @@ package sqlfile
 
 import (
 	"encoding/hex"
-	"fmt"
-	"strconv"
 	"strings"
 
 	"github.com/queuebox/queuebox/storage"
@@ -18,20 +16,11 @@ type ClientTypes struct{ Bytes, Millis, Time string }
 
 // ClientStatements implements [storage.ClientTx.TransactionSQL]. The source function returns the
 // SQL for a statement name such as "client/enqueue", or "" if the engine has no such statement.
-func ClientStatements(p storage.TransactionSQLParams, t ClientTypes, source func(name string) string) (storage.TransactionSQL, error) {
-	if p.QueueName == "" || p.MaxPayloadBytes < 1 {
-		return storage.TransactionSQL{}, fmt.Errorf("transaction sql: need a queue name and a positive payload limit, got %q and %d", p.QueueName, p.MaxPayloadBytes)
-	}
-	// The SQL files contain example values so that they are valid on their own. Replace those with
-	// this queue's values. The queue name is written in hexadecimal, so it needs no escaping and
-	// cannot be mistaken for a placeholder.
-	name := hex.EncodeToString([]byte(p.QueueName))
-	values := strings.NewReplacer(
-		"'71' /* queue */", "'"+name+"'",
-		"0x71 /* queue */", "0x"+name,
-		"3277 /* queue_name */", strconv.Itoa(storage.WireOverhead+len(p.QueueName)),
-		"1048576 /* max_payload_bytes */", strconv.FormatInt(p.MaxPayloadBytes, 10),
-	)
+func ClientStatements(queue string, t ClientTypes, source func(name string) string) (storage.TransactionSQL, error) {
+	// The SQL files contain an example name so that they are valid on their own. The queue's name is
+	// written in hexadecimal, so it needs no escaping and cannot be mistaken for a placeholder.
+	name := hex.EncodeToString([]byte(queue))
+	values := strings.NewReplacer("'71' /* queue */", "'"+name+"'", "0x71 /* queue */", "0x"+name)
 	out := storage.TransactionSQL{Version: storage.TransactionContract}
 	add := func(name string, parameters ...string) {
 		if text := source("client/" + name); text != "" {

@@ -296,10 +296,10 @@ VALUES (2), (3);
 -- (E12).
 CREATE TABLE queuebox.incoming (
     id               bigint IDENTITY NOT NULL,
-    queue_id         bigint NOT NULL,
+    queue            varbinary(255) NOT NULL,
     priority         int NOT NULL,
     max_attempts     int NOT NULL,
-    wire_bytes       bigint NOT NULL,
+    payload_bytes    int NOT NULL,
     delay_us         bigint NULL,
     available_time   datetime2(6) NULL,
     expire_time      datetime2(6) NULL,
@@ -310,11 +310,13 @@ CREATE TABLE queuebox.incoming (
     attributes       nvarchar(max) COLLATE Latin1_General_100_BIN2 NULL,
     metadata         nvarchar(max) COLLATE Latin1_General_100_BIN2 NULL,
     payload          varbinary(max) NOT NULL,
-    -- Why a replica could not turn this row into a message, or NULL if it has not been rejected.
-    refused          nvarchar(max) COLLATE Latin1_General_100_BIN2 NULL,
+    -- 1 if a replica has refused the row (E15), with the reason in refusal.
+    refused          tinyint NOT NULL DEFAULT 0,
+    refusal          nvarchar(2000) COLLATE Latin1_General_100_BIN2 NULL,
     CONSTRAINT incoming_id PRIMARY KEY CLUSTERED (id) WITH (ALLOW_PAGE_LOCKS = OFF, OPTIMIZE_FOR_SEQUENTIAL_KEY = ON)
 );
 ALTER TABLE queuebox.incoming SET (LOCK_ESCALATION = DISABLE);
+CREATE INDEX incoming_key ON queuebox.incoming (refused, queue, ordering_key, id) WITH (ALLOW_PAGE_LOCKS = OFF);
 
 -- One row per message that a client transaction has settled (E12). A replica deletes the row once
 -- it has applied the outcome, for example by moving the message to the completed table.

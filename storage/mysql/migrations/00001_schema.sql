@@ -253,10 +253,10 @@ ON DUPLICATE KEY UPDATE id = job_lock.id;
 -- (E12).
 CREATE TABLE IF NOT EXISTS incoming (
     id               BIGINT NOT NULL AUTO_INCREMENT PRIMARY KEY,
-    queue_id         BIGINT NOT NULL,
+    queue            VARCHAR(255) NOT NULL,
     priority         INT NOT NULL,
     max_attempts     INT NOT NULL,
-    wire_bytes       BIGINT NOT NULL,
+    payload_bytes    INT NOT NULL,
     delay_us         BIGINT,
     available_time   DATETIME(6),
     expire_time      DATETIME(6),
@@ -267,8 +267,10 @@ CREATE TABLE IF NOT EXISTS incoming (
     attributes       MEDIUMTEXT,
     metadata         MEDIUMTEXT,
     payload          LONGBLOB NOT NULL,
-    -- Why a replica could not turn this row into a message, or NULL if it has not been rejected.
-    refused          TEXT
+    -- 1 if a replica has refused the row (E15), with the reason in refusal.
+    refused          TINYINT NOT NULL DEFAULT 0,
+    refusal          TEXT,
+    KEY incoming_key (refused, queue, ordering_key, id)
 ) ENGINE=InnoDB ROW_FORMAT=DYNAMIC DEFAULT CHARSET=utf8mb4 COLLATE={{bytes}};
 
 -- One row per message that a client transaction has settled (E12). A replica deletes the row once

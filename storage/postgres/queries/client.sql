@@ -1,242 +1,38 @@
--- The statements that applications run in their own transactions (E12).
+-- The statements of GetTransactionSql. Most call the SQL interface in the migration (E12). Each
+-- placeholder appears once, in order, and the text has no percent sign, colon or question mark, so
+-- clients can convert it to any placeholder style.
+
+-- part: client_name
+convert_from(decode('71' /* queue */, 'hex'), 'UTF8')
 
 -- part: client_queue
 -- Looks up the current id of the queue that a client statement names (I2).
-(SELECT q.queue_id FROM queuebox.queue q WHERE q.name = convert_from(decode('71' /* queue */, 'hex'), 'UTF8'))
+(SELECT q.queue_id FROM queuebox.queue q WHERE q.name = {{client_name}})
 
 -- name: client/enqueue
--- Enqueues a message in a client transaction by appending it to the incoming table; the server
--- ingests it after the commit (E12). Only the payload ($1) is required. A missing queue raises
--- queue_not_found, and an invalid value violates a named constraint. Each placeholder appears
--- once, in order.
--- Index: queue_name_key.
-WITH params AS MATERIALIZED (
-    SELECT CAST($1 AS bytea) AS payload, CAST($2 AS text) AS content_type, CAST(CAST($3 AS text) AS jsonb) AS attributes,
-        CAST($4 AS text) AS idempotency_key, CAST($5 AS text) AS ordering_key, CAST($6 AS integer) AS priority,
-        CAST($7 AS bigint) AS delay_ms, CAST($8 AS timestamptz) AS available_time, CAST($9 AS integer) AS max_attempts,
-        CAST($10 AS timestamptz) AS expire_time
-),
-sized AS MATERIALIZED (
-    SELECT g.*, coalesce(a.entries, 0) AS entries, coalesce(a.bytes, 0) AS bytes
-    FROM params g LEFT JOIN LATERAL (
-        SELECT count(*) AS entries, sum(octet_length(e.key) + octet_length(e.value)) AS bytes
-        FROM jsonb_each_text(g.attributes) e
-    ) a ON true
-)
-INSERT INTO queuebox.incoming (queue_id, priority, max_attempts, delay_us, available_time, expire_time, create_time,
-    content_type, ordering_key, idempotency_key, wire_bytes, payload_limit, attribute_count, attribute_bytes,
-    attributes, payload)
-SELECT queuebox.lock_queue(convert_from(decode('71' /* queue */, 'hex'), 'UTF8')),
-    coalesce(s.priority, 0), coalesce(s.max_attempts, 0), s.delay_ms * 1000,
-    s.available_time, s.expire_time, clock_timestamp(),
-    coalesce(s.content_type, ''), nullif(s.ordering_key, ''), nullif(s.idempotency_key, ''),
-    octet_length(s.payload) + 3277 /* queue_name */ + coalesce(octet_length(s.content_type), 0)
-        + coalesce(octet_length(s.idempotency_key), 0) + coalesce(octet_length(s.ordering_key), 0)
-        + s.bytes + 16 * s.entries,
-    1048576 /* max_payload_bytes */, s.entries, s.bytes, s.attributes, s.payload
-FROM sized s
-
--- part: content_hash
--- The hash of the row i that client/enqueue wrote, which must match storage.ContentHash.
--- ingest_lock supplies the encoded attributes, a.hashed.
-sha256(
-    int8send(1) || int8send(octet_length(i.payload)::bigint) || i.payload
-    || int8send(octet_length(i.content_type)::bigint) || convert_to(i.content_type, 'UTF8')
-    || a.hashed
-    || int8send(coalesce(octet_length(i.ordering_key), 0)::bigint) || convert_to(coalesce(i.ordering_key, ''), 'UTF8')
-    || int8send(i.priority::bigint) || int8send(i.max_attempts::bigint)
-)
-
--- part: decode_claim
--- Decodes the base32 message id and claim token in the params CTE. The id starts with the queue id
--- (56 bits) and the position (64 bits). Malformed input yields no row. The alphabet must be checked
--- first, because an unknown character would decode to the same bits as "z".
-claim_bits AS MATERIALIZED (
-    SELECT (SELECT string_agg(CAST(CAST(strpos('0123456789abcdefghjkmnpqrstvwxyz', c) - 1 AS bit(5)) AS text), '' ORDER BY n)
-        FROM unnest(string_to_array(substr(g.message_id, 2, 24) || substr(g.claim_token, 2), NULL))
-            WITH ORDINALITY AS u (c, n)) AS bits
-    FROM params g
-    WHERE length(g.message_id) = 45 AND left(g.message_id, 1) = 'm' AND length(g.claim_token) = 33
-      AND left(g.claim_token, 1) = 't'
-      AND translate(g.message_id || g.claim_token, '0123456789abcdefghjkmnpqrstvwxyz', '') = ''
-),
-claim AS MATERIALIZED (
-    SELECT CAST(CAST(substr(b.bits, 1, 56) AS bit(56)) AS bigint) AS queue_id,
-        CAST(CAST(substr(b.bits, 57, 64) AS bit(64)) AS bigint) AS position,
-        CAST(lpad(to_hex(CAST(CAST(substr(b.bits, 121, 64) AS bit(64)) AS bigint)), 16, '0')
-            || lpad(to_hex(CAST(CAST(substr(b.bits, 185, 64) AS bit(64)) AS bigint)), 16, '0') AS uuid) AS token
-    FROM claim_bits b
-)
+-- Enqueues a message.
+SELECT queuebox.enqueue(queue => {{client_name}}, payload => CAST($1 AS bytea), content_type => $2,
+    attributes => CAST(CAST($3 AS text) AS jsonb), idempotency_key => $4, ordering_key => $5, priority => $6,
+    delay_ms => $7, available_time => $8, max_attempts => $9, expire_time => $10) AS reference
 
 -- name: client/complete
--- Completes a claim in a client transaction (E12).
-WITH params AS MATERIALIZED (
-    SELECT CAST($1 AS text) AS message_id, CAST($2 AS text) AS claim_token, {{action.complete}} AS action,
-        CAST(NULL AS bigint) AS delay_ms, CAST(NULL AS text) AS error,
-        CAST(NULL AS text) AS reason_code, CAST($3 AS bytea) AS result
-),
-{{settlement_mark}}
+-- Completes a claim. Returns no row if the claim is lost.
+SELECT * FROM queuebox.settle({{client_name}}, 'complete', $1, $2, result => $3)
 
 -- name: client/retry
--- Retries a claim in a client transaction (E12).
-WITH params AS MATERIALIZED (
-    SELECT CAST($1 AS text) AS message_id, CAST($2 AS text) AS claim_token, {{action.retry}} AS action,
-        CAST($3 AS bigint) AS delay_ms,
-        CAST($4 AS text) AS error, CAST(NULL AS text) AS reason_code, CAST(NULL AS bytea) AS result
-),
-{{settlement_mark}}
+-- Retries a claim. Returns no row if the claim is lost.
+SELECT * FROM queuebox.settle({{client_name}}, 'retry', $1, $2, delay_ms => $3, error => $4)
 
 -- name: client/dead_letter
--- Dead-letters a claim in a client transaction (E12).
-WITH params AS MATERIALIZED (
-    SELECT CAST($1 AS text) AS message_id, CAST($2 AS text) AS claim_token, {{action.dead_letter}} AS action,
-        CAST(NULL AS bigint) AS delay_ms,
-        CAST($3 AS text) AS reason_code, CAST($4 AS text) AS error, CAST(NULL AS bytea) AS result
-),
-{{settlement_mark}}
-
--- part: settlement_mark
--- Writes a settlement mark (E12). The including statement defines the params CTE. It runs in a
--- client transaction, at any isolation level and with any settings. If it returns no row, the claim
--- is lost and the client must roll back.
---
--- It locks the message and then checks the fence (id, state, token, lease) on the row that the lock
--- returned. Checking the row version in the statement's snapshot instead could accept an expired
--- lease. The settling state makes every later write that uses the claim fail, and the infinite
--- lease end is a second safeguard. The mark stores every value that "finish" needs. The update is
--- HOT.
---
--- Each placeholder appears once, in order, and the text has no percent sign, colon or question
--- mark, so clients can convert it to any placeholder style.
---
--- Indexes: message_pkey, queue_pkey.
-{{decode_claim}},
-decoded AS MATERIALIZED (
-    SELECT b.action,
-        CASE WHEN b.delay_ms IS NOT NULL THEN least(greatest(b.delay_ms, 0), 315360000000) * 1000 END AS delay_us,
-        -- Reject an oversized value with a deliberately invalid cast, whose error message describes
-        -- the problem.
-        CASE WHEN octet_length(b.result) > 1048576 /* max_payload_bytes */
-            THEN CAST('result of ' || octet_length(b.result) || ' bytes is too large' AS integer) ELSE 0 END AS too_large,
-        CASE WHEN octet_length(b.reason_code) > 255
-            THEN CAST('reason_code of ' || octet_length(b.reason_code) || ' bytes is too long' AS integer)
-                ELSE 0 END AS too_long,
-        b.result, nullif(b.reason_code, '') AS reason_code, nullif(b.error, '') AS error, convert_to(b.error, 'UTF8') AS raw,
-        c.queue_id, c.position, c.token
-    FROM params b LEFT JOIN claim c ON true
-),
-locked AS MATERIALIZED (
-    SELECT m.queue_id, m.position, m.state, m.token, m.lease_end, m.attempt, m.max_attempts, m.expire_time,
-        m.cancel_requested
-    FROM queuebox.message m
-    WHERE m.queue_id = {{client_queue}}
-      AND m.position = (SELECT n.position + n.too_large + n.too_long FROM decoded n WHERE n.queue_id = {{client_queue}})
-    FOR UPDATE
-),
--- Read the clock once per row, after the row is locked.
-timed AS MATERIALIZED (
-    SELECT l.*, clock_timestamp() AS now FROM locked l
-),
-checked AS MATERIALIZED (
-    SELECT t.queue_id, t.position, t.now, t.attempt, n.action, n.delay_us, n.result, n.reason_code,
-        -- Truncate the error text to 2000 bytes on a character boundary (S9).
-        CASE WHEN octet_length(n.raw) <= 2000 THEN n.error
-            ELSE convert_from(substring(n.raw FROM 1 FOR CASE WHEN get_byte(n.raw, 2000) & 192 <> 128 THEN 2000
-                WHEN get_byte(n.raw, 1999) & 192 <> 128 THEN 1999 WHEN get_byte(n.raw, 1998) & 192 <> 128 THEN 1998
-                ELSE 1997 END), 'UTF8') END AS error,
-        CASE WHEN n.action = {{action.complete}} THEN {{outcome.completed}}
-            WHEN n.action = {{action.dead_letter}} THEN {{outcome.dead}}
-            WHEN t.cancel_requested THEN {{outcome.cancelled}}
-            WHEN t.expire_time <= t.now THEN {{outcome.dead}}
-            WHEN t.max_attempts > 0 AND t.attempt >= t.max_attempts THEN {{outcome.dead}}
-            ELSE {{outcome.retried}} END AS outcome,
-        CASE WHEN n.action = {{action.complete}} THEN {{reason.none}}
-            WHEN n.action = {{action.dead_letter}} THEN {{reason.rejected}}
-            WHEN t.cancel_requested THEN {{reason.none}}
-            WHEN t.expire_time <= t.now THEN {{reason.expired}}
-            WHEN t.max_attempts > 0 AND t.attempt >= t.max_attempts THEN {{reason.attempts_exhausted}}
-            ELSE {{reason.none}} END AS dead_reason
-    FROM timed t CROSS JOIN decoded n
-    WHERE t.state = {{state.processing}} AND t.token = n.token AND t.lease_end > t.now
-),
--- A retry without an explicit delay uses the queue's retry policy.
-decided AS MATERIALIZED (
-    SELECT j.*,
-        CASE WHEN j.outcome = {{outcome.retried}} THEN coalesce(j.delay_us, (
-            SELECT {{retry_delay}}
-            FROM queuebox.queue q WHERE q.queue_id = {{client_queue}}
-        )) END AS wait_us
-    FROM checked j
-),
-marked AS (
-    UPDATE queuebox.message m
-    SET state = {{state.settling}}, lease_end = 'infinity', outcome = d.outcome, mark_action = d.action,
-        mark_dead_reason = d.dead_reason, settle_time = d.now, mark_delay_us = d.wait_us, mark_error = d.error,
-        mark_reason_code = d.reason_code, mark_result = d.result
-    FROM decided d
-    WHERE m.queue_id = d.queue_id AND m.position = d.position
-    RETURNING m.queue_id, m.position, m.outcome, m.mark_dead_reason, m.settle_time, m.mark_delay_us
-),
-listed AS (
-    INSERT INTO queuebox.marked (queue_id, position) SELECT k.queue_id, k.position FROM marked k
-)
-SELECT CASE k.outcome WHEN {{outcome.completed}} THEN 'COMPLETED' WHEN {{outcome.retried}} THEN 'RETRIED'
-    WHEN {{outcome.dead}} THEN 'DEAD' ELSE 'CANCELLED' END AS outcome,
-    CASE k.mark_dead_reason WHEN {{reason.rejected}} THEN 'REJECTED'
-        WHEN {{reason.attempts_exhausted}} THEN 'ATTEMPTS_EXHAUSTED'
-        WHEN {{reason.expired}} THEN 'EXPIRED' ELSE '' END AS dead_reason,
-    k.settle_time, k.settle_time + k.mark_delay_us * interval '1 microsecond' AS available_time
-FROM marked k
+-- Dead-letters a claim. Returns no row if the claim is lost.
+SELECT * FROM queuebox.settle({{client_name}}, 'dead_letter', $1, $2, reason_code => $3, error => $4)
 
 -- name: client/outcome
--- Returns how a claim was settled, either by a committed settlement mark or through the API (E12).
--- Returns no row if the claim was not settled or its history is past retention. A revocation
--- is not a settlement. Each placeholder appears once, in order.
--- Indexes: message_pkey, settlement_pkey, completed_pkey, dead_pkey.
-WITH params AS MATERIALIZED (
-    SELECT CAST($1 AS text) AS message_id, CAST($2 AS text) AS claim_token
-),
-{{decode_claim}},
-found AS MATERIALIZED (
-    SELECT m.outcome, m.mark_dead_reason AS dead_reason, m.settle_time,
-        m.settle_time + m.mark_delay_us * interval '1 microsecond' AS available_time
-    FROM queuebox.message m
-    WHERE m.queue_id = {{client_queue}}
-      AND m.position = (SELECT n.position FROM claim n WHERE n.queue_id = {{client_queue}})
-      AND m.state = {{state.settling}} AND m.token = (SELECT n.token FROM claim n)
-    UNION ALL
-    SELECT s.outcome, s.dead_reason, s.settle_time, s.available_time
-    FROM queuebox.settlement s
-    WHERE s.queue_id = {{client_queue}}
-      AND s.position = (SELECT n.position FROM claim n WHERE n.queue_id = {{client_queue}})
-      AND s.token = (SELECT n.token FROM claim n) AND s.action <> {{action.revoke}}
-    UNION ALL
-    SELECT {{outcome.completed}}, {{reason.none}}, c.finish_time, NULL
-    FROM queuebox.completed c
-    WHERE c.queue_id = {{client_queue}}
-      AND c.position = (SELECT n.position FROM claim n WHERE n.queue_id = {{client_queue}})
-      AND c.token = (SELECT n.token FROM claim n)
-    UNION ALL
-    SELECT CASE d.state WHEN {{state.cancelled}} THEN {{outcome.cancelled}} ELSE {{outcome.dead}} END, d.dead_reason,
-        d.finish_time, NULL
-    FROM queuebox.dead d
-    WHERE d.queue_id = {{client_queue}}
-      AND d.position = (SELECT n.position FROM claim n WHERE n.queue_id = {{client_queue}})
-      AND d.token = (SELECT n.token FROM claim n) AND d.action NOT IN ({{action.none}}, {{action.revoke}})
-)
-SELECT CASE f.outcome WHEN {{outcome.completed}} THEN 'COMPLETED' WHEN {{outcome.retried}} THEN 'RETRIED'
-    WHEN {{outcome.dead}} THEN 'DEAD' WHEN {{outcome.released}} THEN 'RELEASED' ELSE 'CANCELLED' END AS outcome,
-    CASE f.dead_reason WHEN {{reason.rejected}} THEN 'REJECTED'
-        WHEN {{reason.attempts_exhausted}} THEN 'ATTEMPTS_EXHAUSTED'
-        WHEN {{reason.expired}} THEN 'EXPIRED' ELSE '' END AS dead_reason,
-    f.settle_time, f.available_time
-FROM found f
-LIMIT 1
+-- Returns how a claim was settled.
+SELECT * FROM queuebox.outcome({{client_name}}, $1, $2)
 
 -- name: client/notify
--- Wakes the replicas when a client transaction commits (E12). It is optional, because they also
--- poll every second. NOTIFY takes a database-wide lock at commit and cannot be used in a prepared
--- (two-phase) transaction.
+-- Wakes the replicas at commit. The function "wake" makes this unnecessary.
 SELECT pg_notify('queuebox', 'client_tx')
 
 -- name: client/take
@@ -249,7 +45,6 @@ SELECT pg_notify('queuebox', 'client_tx')
 -- this transaction ends. Rows that other row-lock workers hold still look pending, so the limit on
 -- candidates is also the limit on concurrent claims.
 --
--- The text follows the rules in settlement_mark.
 -- Indexes: queue_name_key, message_ready, message_delayed, message_pkey.
 WITH RECURSIVE params AS MATERIALIZED (
     SELECT CAST($1 AS text) AS worker_id, CAST($2 AS bigint) AS lease_ms

@@ -1,78 +1,145 @@
 -- Applies what client transactions have committed (E12): incoming messages and settlement marks.
 
+-- part: incoming_columns
+-- The columns of incoming row i that scanIncoming reads.
+i.xid::text, i.seq, i.queue, coalesce((SELECT q.queue_id FROM queuebox.queue q WHERE q.name = i.queue), 0),
+    i.idempotency_key, coalesce(i.ordering_key, ''), octet_length(i.payload), i.create_time, coalesce(i.refusal, '')
+
+-- part: rows_of_key limit
+-- The first waiting rows i of the ordering key k. A snapshot that contains a row also contains
+-- every row that was committed before it was enqueued, so this order is commit order (O10).
+LATERAL (
+    SELECT i.* FROM queuebox.incoming i
+    WHERE i.queue = k.queue COLLATE "C" AND i.ordering_key = k.ordering_key COLLATE "C" AND i.refusal IS NULL
+    ORDER BY i.seq LIMIT {{$limit}}
+) i
+
 -- name: ingest_scan
--- Lists up to $2 committed rows of the incoming table in ingest order: by transaction, then by
--- statement (E12). Takes no locks.
+-- Lists up to $2 waiting rows. Takes no locks.
 --
 -- The scan starts at transaction id $1, or at the oldest running transaction if that is lower, as
 -- after a failover. It also returns the start of the next scan: the lower of the first row's
 -- transaction and the oldest running one. No new row can have a lower transaction id, so later
 -- scans can skip the lower ids and the obsolete versions of rows that were already ingested.
 --
--- Index: incoming_pkey.
+-- Transaction ids are not in commit order. The scan therefore only counts the rows of each ordering
+-- key, and the result holds that many of the key's first rows.
+--
+-- Indexes: incoming_pkey, incoming_key, queue_name_key.
 WITH seen AS MATERIALIZED (
-    SELECT i.xid, i.seq, i.queue_id, i.ordering_key, i.idempotency_key, octet_length(i.payload) AS payload_bytes
+    SELECT i.xid, i.queue, i.ordering_key, i.ctid AS tid
     FROM queuebox.incoming i
-    WHERE i.xid >= least($1::text::xid8, pg_snapshot_xmin(pg_current_snapshot())) AND i.refused IS NULL
+    WHERE i.xid >= least($1::text::xid8, pg_snapshot_xmin(pg_current_snapshot())) AND i.refusal IS NULL
     ORDER BY i.xid, i.seq
     LIMIT $2::bigint
 )
-SELECT clock_timestamp(),
-    least(pg_snapshot_xmin(pg_current_snapshot()), (SELECT s.xid FROM seen s ORDER BY s.xid, s.seq LIMIT 1))::text,
-    s.xid::text, s.seq, s.queue_id, s.ordering_key, s.idempotency_key IS NOT NULL, s.payload_bytes
-FROM (SELECT 1) one LEFT JOIN seen s ON true
-ORDER BY s.xid, s.seq
-
--- name: ingest_unkeyed
--- Ingests incoming rows ($1 transaction ids, $2 sequence numbers) that have no idempotency or
--- ordering key, skipping locked ones. Positions follow the row order, and a ready time in the past
--- becomes now. A missing queue violates NOT NULL on max_attempts.
--- Indexes: incoming_pkey, queue_pkey.
-WITH clock AS MATERIALIZED (SELECT clock_timestamp() AS now),
-locked AS MATERIALIZED (
-    SELECT i.xid, i.seq
-    FROM unnest($1::text[], $2::bigint[]) AS u (xid, seq)
-    JOIN queuebox.incoming i ON i.xid = u.xid::xid8 AND i.seq = u.seq AND i.refused IS NULL
-    FOR UPDATE OF i SKIP LOCKED
-),
-deleted AS (
-    DELETE FROM queuebox.incoming i USING locked h
-    WHERE i.xid = h.xid AND i.seq = h.seq AND i.refused IS NULL
-    RETURNING i.*
-),
-inserted AS (
-    INSERT INTO queuebox.message ({{content_columns}},
-        queue_id, position, ready_time, create_time, expire_time, priority, max_attempts, payload_bytes,
-        wire_bytes, stage, payload)
-    SELECT {{content_columns "g"}},
-        g.queue_id, nextval('queuebox.message_position'), g.ready_time, g.create_time, g.expire_time,
-        g.priority,
-        (SELECT CASE WHEN g.max_attempts > 0 THEN g.max_attempts ELSE q.max_attempts END
-            FROM queuebox.queue q WHERE q.queue_id = g.queue_id),
-        octet_length(g.payload), g.wire_bytes,
-        CASE WHEN g.ready_time > g.now THEN {{stage.delayed}} ELSE {{stage.ready}} END, g.payload
-    FROM (
-        SELECT g.*, clock.now, greatest(clock.now, {{delay_end}}) AS ready_time
-        FROM deleted g CROSS JOIN clock
-        ORDER BY g.xid, g.seq
-    ) g
-    RETURNING queue_id, ready_time
-)
-SELECT clock.now, p.queue_id, p.ready_time, p.inserted
-FROM clock LEFT JOIN (
-    SELECT queue_id, min(ready_time) AS ready_time, count(*) AS inserted FROM inserted GROUP BY queue_id
+SELECT least(pg_snapshot_xmin(pg_current_snapshot()), (SELECT s.xid FROM seen s LIMIT 1))::text, p.*
+FROM (SELECT 1) one LEFT JOIN (
+    SELECT {{incoming_columns}}
+    FROM queuebox.incoming i WHERE i.ctid = ANY (ARRAY(SELECT s.tid FROM seen s WHERE s.ordering_key IS NULL))
+    UNION ALL
+    SELECT {{incoming_columns}}
+    FROM (SELECT s.queue, s.ordering_key, count(*) AS n FROM seen s WHERE s.ordering_key IS NOT NULL GROUP BY 1, 2) k
+    CROSS JOIN {{rows_of_key "k.n"}}
 ) p ON true
 
--- name: ingest_lock
--- Locks incoming rows ($1 transaction ids, $2 sequence numbers) and returns their ordering keys,
--- idempotency keys and content hashes. The caller has locked the ordering keys in an earlier
--- statement. Waits for locked rows, because a later row with the same ordering key would overtake a
--- skipped one.
+-- name: incoming_by_key
+-- Lists up to $3 waiting rows of the ordering keys ($1 queue names, $2 key names).
+-- Indexes: incoming_key, queue_name_key.
+SELECT {{incoming_columns}}
+FROM (SELECT unnest($1::text[]) AS queue, unnest($2::text[]) AS ordering_key) k
+CROSS JOIN {{rows_of_key "$3::bigint"}}
+LIMIT $3::bigint
+
+-- name: incoming_waiting
+-- Lists up to $4 waiting rows of queue $1 after sequence number $2, with idempotency key $3 unless
+-- that is empty. It reads all waiting rows, starting at transaction id $5 as ingest_scan does.
+-- Indexes: incoming_pkey, queue_name_key.
+SELECT {{incoming_columns}}
+FROM queuebox.incoming i
+WHERE i.xid >= least($5::text::xid8, pg_snapshot_xmin(pg_current_snapshot())) AND i.refusal IS NULL
+  AND i.queue = $1::text AND i.seq > $2::bigint AND $3::text IN ('', i.idempotency_key)
+ORDER BY i.seq LIMIT $4::bigint
+
+-- name: incoming_refused
+-- Like incoming_waiting, for refused rows.
+-- Indexes: incoming_refused, queue_name_key.
+SELECT {{incoming_columns}}
+FROM queuebox.incoming i
+WHERE i.queue = $1::text AND i.seq > $2::bigint AND i.refusal IS NOT NULL AND $3::text IN ('', i.idempotency_key)
+ORDER BY i.seq LIMIT $4::bigint
+
+-- name: incoming_count_refused
+-- Counts the refused rows of up to $1 queues.
+-- Index: incoming_refused.
+SELECT i.queue, count(*) FROM queuebox.incoming i WHERE i.refusal IS NOT NULL GROUP BY i.queue ORDER BY i.queue LIMIT $1::bigint
+
+-- part: listed_rows
+-- The rows ($1 transaction ids, $2 sequence numbers) that a statement changes.
+unnest($1::text[], $2::bigint[]) AS u (xid, seq) WHERE i.xid = u.xid::xid8 AND i.seq = u.seq
+
+-- name: incoming_refuse
+-- Marks waiting rows as refused with reason $3, and counts them. If $4 is true, it does so only if
+-- their queue does not exist; the caller has then run queue_lock.
+-- Indexes: incoming_pkey, queue_name_key.
+WITH changed AS (
+    UPDATE queuebox.incoming i SET refusal = $3::text
+    FROM {{listed_rows}} AND i.refusal IS NULL
+      AND NOT ($4::boolean AND (SELECT q.queue_id FROM queuebox.queue q WHERE q.name = i.queue) IS NOT NULL)
+    RETURNING 1
+)
+SELECT count(*) FROM changed
+
+-- name: incoming_retry
+-- Makes refused rows wait again, and counts them. The new transaction id puts them ahead of every
+-- replica's scan cursor. The form of the condition keeps the planner from using incoming_refused.
 -- Index: incoming_pkey.
-SELECT i.xid::text, i.seq, i.queue_id, i.ordering_key, i.idempotency_key,
-    CASE WHEN i.idempotency_key IS NOT NULL THEN {{content_hash}} END
-FROM unnest($1::text[], $2::bigint[]) AS u (xid, seq)
-JOIN queuebox.incoming i ON i.xid = u.xid::xid8 AND i.seq = u.seq AND i.refused IS NULL
+WITH changed AS (
+    UPDATE queuebox.incoming i SET refusal = NULL, xid = pg_current_xact_id()
+    FROM {{listed_rows}} AND (i.refusal IS NULL) IS FALSE
+    RETURNING 1
+)
+SELECT count(*) FROM changed
+
+-- name: incoming_retry_created
+-- Like incoming_retry, for the first $3 refused rows of queue $1, if this transaction has just
+-- created it with id $2.
+-- Indexes: incoming_refused, queue_pkey.
+UPDATE queuebox.incoming SET refusal = NULL, xid = pg_current_xact_id()
+WHERE ctid = ANY (ARRAY(
+    SELECT i.ctid FROM queuebox.incoming i
+    WHERE i.queue = $1::text AND i.refusal IS NOT NULL AND EXISTS (SELECT FROM queuebox.queue q WHERE q.queue_id = $2::bigint)
+    ORDER BY i.seq LIMIT $3::bigint))
+
+-- name: incoming_discard
+-- Deletes rows and counts them. A row that was retried after it was listed has a new transaction
+-- id and is not found.
+-- Index: incoming_pkey.
+WITH changed AS (
+    DELETE FROM queuebox.incoming i USING {{listed_rows}} RETURNING 1
+)
+SELECT count(*) FROM changed
+
+-- part: content_hash
+-- The hash of the row i of the incoming table, which must match storage.ContentHash.
+-- ingest_lock supplies the encoded attributes, a.hashed.
+sha256(
+    int8send(1) || int8send(octet_length(i.payload)::bigint) || i.payload
+    || int8send(octet_length(i.content_type)::bigint) || convert_to(i.content_type, 'UTF8')
+    || a.hashed
+    || int8send(coalesce(octet_length(i.ordering_key), 0)::bigint) || convert_to(coalesce(i.ordering_key, ''), 'UTF8')
+    || int8send(i.priority::bigint) || int8send(i.max_attempts::bigint)
+)
+
+-- name: ingest_lock
+-- Locks waiting rows ($1 transaction ids, $2 sequence numbers), and returns each one's index in the
+-- arrays and its content hash. The caller has locked the ordering keys in an earlier statement.
+-- Waits for locked rows, because a later row with the same ordering key would overtake a skipped
+-- one.
+-- Index: incoming_pkey.
+SELECT u.ord, {{content_hash}}
+FROM unnest($1::text[], $2::bigint[]) WITH ORDINALITY AS u (xid, seq, ord)
+JOIN queuebox.incoming i ON i.xid = u.xid::xid8 AND i.seq = u.seq AND i.refusal IS NULL
 CROSS JOIN LATERAL (
     SELECT int8send(count(*)) || coalesce(string_agg(
         int8send(octet_length(e.key)::bigint) || convert_to(e.key, 'UTF8')
@@ -80,11 +147,12 @@ CROSS JOIN LATERAL (
             ORDER BY e.key COLLATE "C"), ''::bytea) AS hashed
     FROM jsonb_each_text(i.attributes) e
 ) a
+ORDER BY u.ord
 FOR UPDATE OF i
 
--- name: ingest_keyed
--- Ingests locked incoming rows ($1 transaction ids, $2 sequence numbers) that have ordering or
--- idempotency keys, and gives them the positions $3. $4 says what to do with each row: 1 inserts
+-- name: ingest
+-- Ingests locked incoming rows ($1 transaction ids, $2 sequence numbers) into the queues $5,
+-- and gives them the positions $3. $4 says what to do with each row: 1 inserts
 -- the message, 2 drops it as a duplicate, and 3 dead-letters it because it reuses an idempotency
 -- key with different content (E3).
 --
@@ -105,9 +173,10 @@ locked AS MATERIALIZED (
 ),
 deleted AS (
     DELETE FROM queuebox.incoming i
-    USING unnest($1::text[], $2::bigint[], $3::bigint[], $4::smallint[]) AS u (xid, seq, position, disposition)
-    WHERE i.xid = u.xid::xid8 AND i.seq = u.seq AND i.refused IS NULL
-    RETURNING i.*, u.position, u.disposition
+    USING unnest($1::text[], $2::bigint[], $3::bigint[], $4::smallint[], $5::bigint[])
+        AS u (xid, seq, position, disposition, queue_id)
+    WHERE i.xid = u.xid::xid8 AND i.seq = u.seq
+    RETURNING i.*, u.position, u.disposition, u.queue_id
 ),
 item AS MATERIALIZED (
     SELECT g.*, clock.now, k.key_id, k.tid,
@@ -168,12 +237,6 @@ SELECT clock.now, (SELECT count(*) FROM deleted), p.queue_id, p.ready_time
 FROM clock LEFT JOIN (
     SELECT queue_id, greatest(min(ready_time), (SELECT now FROM clock)) AS ready_time FROM inserted GROUP BY queue_id
 ) p ON true
-
--- name: ingest_reject
--- Records why an incoming row cannot be ingested, so that later scans skip it.
--- Index: incoming_pkey.
-UPDATE queuebox.incoming i SET refused = $3::text
-WHERE i.xid = $1::text::xid8 AND i.seq = $2::bigint AND i.refused IS NULL
 
 -- part: delay_end
 -- The time at which the delay of incoming row g ends, or NULL if it has no delay. A message without

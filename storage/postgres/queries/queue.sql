@@ -67,17 +67,12 @@ WHERE q.name = $1::text
 RETURNING {{queue_columns}}
 
 -- name: queue_delete_lock
--- Waits for the transactions that are adding messages to queue $1, and blocks new ones (I3). The
--- first advisory lock and the row lock block client transactions (see the function lock_queue).
--- Advisory lock number $2 blocks enqueues by replicas (see enqueue_lock). It is taken last so that
--- replicas can still enqueue while this statement waits for a slow client.
--- Index: queue_pkey.
-WITH clients AS MATERIALIZED (SELECT pg_advisory_xact_lock($1::bigint)),
-locked AS MATERIALIZED (SELECT FROM clients, queuebox.queue q WHERE q.queue_id = $1 FOR UPDATE OF q)
-SELECT pg_advisory_xact_lock(74207420, $2::integer) FROM locked
+-- Waits for the replicas' transactions that are adding messages to the queues with advisory lock
+-- number $1, and blocks new ones (I3; see enqueue_lock).
+SELECT pg_advisory_xact_lock(74207420, $1::integer)
 
 -- name: queue_delete
--- Deletes queue $1 and records it in deleted_queue, if the queue is empty or $2 (force) is true.
+-- Deletes queue $1, named $3, and records it in deleted_queue, if it is empty or $2 (force) is true.
 -- Returns whether the deletion was allowed and whether it happened. The caller has run
 -- queue_delete_lock.
 -- Indexes: message_pkey, dead_finish, queue_pkey. The incoming table is small and is scanned.
@@ -85,7 +80,7 @@ WITH checked AS MATERIALIZED (
     SELECT $2::boolean OR NOT (
         EXISTS (SELECT 1 FROM queuebox.message m WHERE m.queue_id = $1::bigint)
         OR EXISTS (SELECT 1 FROM queuebox.dead d WHERE d.queue_id = $1 AND d.state = {{state.dead}})
-        OR EXISTS (SELECT 1 FROM queuebox.incoming i WHERE i.queue_id = $1)) AS allowed
+        OR EXISTS (SELECT 1 FROM queuebox.incoming i WHERE i.queue = $3::text)) AS allowed
 ),
 deleted AS (
     DELETE FROM queuebox.queue q WHERE q.queue_id = $1 AND (SELECT c.allowed FROM checked c) RETURNING q.queue_id
@@ -104,9 +99,8 @@ WHERE t.queue_id > 0 ORDER BY t.delete_time LIMIT $1::bigint
 -- name: queue_clear
 -- Removes up to $2 rows of the deleted queue $1 from each table listed below. Returns whether it
 -- found any.
--- Indexes: primary keys. The incoming table is small and is scanned.
-WITH {{clear_table "incoming"}},
-{{clear_table "message"}},
+-- Indexes: primary keys.
+WITH {{clear_table "message"}},
 {{clear_table "dead"}},
 {{clear_table "completed"}},
 {{clear_table "settlement"}},
@@ -114,7 +108,7 @@ WITH {{clear_table "incoming"}},
 {{clear_table "claim_slot"}},
 {{clear_table "claim_rate"}},
 {{clear_table "claim_limit"}}
-SELECT EXISTS (TABLE incoming) OR EXISTS (TABLE message) OR EXISTS (TABLE dead)
+SELECT EXISTS (TABLE message) OR EXISTS (TABLE dead)
     OR EXISTS (TABLE completed) OR EXISTS (TABLE settlement) OR EXISTS (TABLE idempotency_key)
     OR EXISTS (TABLE claim_slot) OR EXISTS (TABLE claim_rate) OR EXISTS (TABLE claim_limit)
 

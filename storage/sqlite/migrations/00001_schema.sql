@@ -242,7 +242,7 @@ CREATE TABLE claim_limit (
 -- validation of Enqueue, and clients see their names in errors.
 CREATE TABLE incoming (
     id              INTEGER PRIMARY KEY AUTOINCREMENT,
-    queue_id        INTEGER CONSTRAINT queue_not_found CHECK (queue_id IS NOT NULL),
+    queue           TEXT    NOT NULL,
     create_time     INTEGER NOT NULL,
     -- Clients pass milliseconds.
     delay_ms        INTEGER,
@@ -255,15 +255,15 @@ CREATE TABLE incoming (
     max_attempts    INTEGER NOT NULL,
     idempotency_key TEXT    NOT NULL,
     ordering_key    TEXT    NOT NULL,
-    wire_bytes      INTEGER NOT NULL,
-    payload_limit   INTEGER NOT NULL,
     content_type    TEXT    NOT NULL,
     attributes      TEXT,
     metadata        TEXT,
-    -- The reason that ingest rejected the row, or NULL if it has not been rejected.
-    refused         TEXT,
+    -- 1 if a replica has refused the row (E15), with the reason in refusal.
+    refused         INTEGER NOT NULL DEFAULT 0,
+    refusal         TEXT,
     payload         BLOB    NOT NULL,
-    CONSTRAINT payload_too_large CHECK (length(payload) <= payload_limit),
+    payload_bytes   ANY GENERATED ALWAYS AS (length(payload)),
+    CONSTRAINT payload_too_large CHECK (length(payload) <= 33554432),
     CONSTRAINT content_type_too_long CHECK (length(CAST(content_type AS BLOB)) <= 255),
     CONSTRAINT idempotency_key_too_long CHECK (length(CAST(idempotency_key AS BLOB)) <= 255),
     CONSTRAINT ordering_key_too_long CHECK (length(CAST(ordering_key AS BLOB)) <= 255),
@@ -277,6 +277,7 @@ CREATE TABLE incoming (
     CONSTRAINT available_time_out_of_range CHECK (available_ms BETWEEN 0 AND 7258118400000),
     CONSTRAINT expire_time_out_of_range CHECK (expire_ms BETWEEN 0 AND 7258118400000)
 ) STRICT;
+CREATE INDEX incoming_key ON incoming (refused, queue, ordering_key, id);
 
 -- Validates attributes in a trigger, because CHECK constraints cannot contain subqueries.
 -- +goose StatementBegin

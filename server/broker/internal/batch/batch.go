@@ -69,6 +69,9 @@ type Config struct {
 	Disabled bool
 	// StatementTimeout limits each statement, regardless of its callers' deadlines.
 	StatementTimeout time.Duration
+	// Precede is called before ms are stored. It stores the messages that must come before them, or
+	// fails with storage.ErrLocked if it cannot do so within the timeout.
+	Precede func(ctx context.Context, ms []storage.NewMessage, timeout time.Duration) error
 	// Enqueued, Settled and Renewed are called once per committed batch, before the calls in that
 	// batch return. They must not block.
 	Enqueued func(ms []storage.NewMessage, res storage.EnqueueResult)

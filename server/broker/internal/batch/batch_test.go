@@ -170,6 +170,7 @@ func newBatcher(t *testing.T, f *fakeStore, change ...func(*Config)) *Batcher {
 	t.Helper()
 	cfg := Config{
 		Store: f, StatementTimeout: 10 * time.Second, Now: time.Now, Metrics: &laneCounts{},
+		Precede: func(context.Context, []storage.NewMessage, time.Duration) error { return nil },
 		Enqueued: func(_ []storage.NewMessage, res storage.EnqueueResult) {
 			f.mu.Lock()
 			defer f.mu.Unlock()

@@ -1,6 +1,7 @@
 package batch
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"time"
@@ -83,6 +84,9 @@ func enqueueLockTimeout(backlog int) storage.LockWait {
 
 func (b *Batcher) runEnqueue(ctx context.Context, calls []*enqueueCall, p lockPolicy) ([]disposition, error) {
 	ms := concat(calls, func(c *enqueueCall) []storage.NewMessage { return c.messages })
+	if err := b.cfg.Precede(ctx, ms, cmp.Or(p.timeout, defaultLockTimeout)); err != nil {
+		return nil, err
+	}
 	res, err := b.cfg.Store.Enqueue(ctx, storage.EnqueueParams{Messages: ms, LockWait: p.timeout, FindLocked: p.findLocked})
 	if err != nil {
 		if len(ms) == 1 && errors.Is(err, storage.ErrLocked) {

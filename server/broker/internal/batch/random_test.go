@@ -131,6 +131,7 @@ func TestD8RandomFailuresAndCancellations(t *testing.T) {
 	s := &flakyStore{done: map[int64]int{}}
 	b := New(t.Context(), Config{
 		Store: s, StatementTimeout: 10 * time.Second, Now: time.Now, Metrics: &laneCounts{},
+		Precede:   func(context.Context, []storage.NewMessage, time.Duration) error { return nil },
 		Enqueued:  func([]storage.NewMessage, storage.EnqueueResult) {},
 		Settled:   func(storage.SettleResult, time.Duration) {},
 		Renewed:   func(storage.RenewResult) {},

@@ -1,6 +1,7 @@
 package batch
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"sync"
@@ -117,8 +118,16 @@ func (b *Batcher) settleKind(ctx context.Context, conn any, kind int, items []st
 }
 
 func (b *Batcher) runSettle(ctx context.Context, calls []*settleCall, p lockPolicy) ([]disposition, error) {
+	items := concat(calls, (*settleCall).pendingItems)
+	var followUps []storage.NewMessage
+	for i := range items {
+		followUps = append(followUps, items[i].FollowUps...)
+	}
+	if err := b.cfg.Precede(ctx, followUps, cmp.Or(p.timeout, defaultLockTimeout)); err != nil {
+		return nil, err
+	}
 	start := b.cfg.Now()
-	res, err := b.cfg.Store.Settle(ctx, storage.SettleParams{Items: concat(calls, (*settleCall).pendingItems), LockWait: p.timeout})
+	res, err := b.cfg.Store.Settle(ctx, storage.SettleParams{Items: items, LockWait: p.timeout})
 	if err != nil {
 		return nil, err
 	}

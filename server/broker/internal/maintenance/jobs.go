@@ -35,6 +35,8 @@ const (
 	// transactions. The interval grows while polls find nothing, but stays below one second, the
 	// longest delay that the contract allows for processing such a row (E12).
 	minClientTxPoll, maxClientTxPoll = 25 * time.Millisecond, 900 * time.Millisecond
+	// gatherPerRow is how long a poll delays the next one for each row that it found.
+	gatherPerRow = time.Millisecond
 )
 
 func (r *Runner) jobs() []job {
@@ -76,28 +78,34 @@ func (r *Runner) paged(name string, interval time.Duration, jitterDivisor float6
 	return job{name: name, timeout: r.cfg.StatementTimeout, step: next, more: &more}
 }
 
-// polled returns a job step that calls poll. The step repeats immediately while work remains. Each
-// time poll finds nothing, the pause before the next call doubles, up to maxClientTxPoll.
-func (r *Runner) polled(poll func(context.Context) (found, more bool, err error)) step {
+// polled returns a job step that calls poll, which returns the number of rows that it processed.
+// The step repeats immediately while work remains. Each time poll finds nothing, the pause before
+// the next call doubles, up to maxClientTxPoll.
+func (r *Runner) polled(poll func(context.Context) (found int, more bool, err error)) step {
 	pause := maxClientTxPoll
 	return func(ctx context.Context, woken bool) (time.Duration, error) {
 		if woken {
 			pause = minClientTxPoll
 		}
 		found, more, err := poll(ctx)
-		if found && r.cfg.Idle != nil {
+		if found > 0 && r.cfg.Idle != nil {
 			r.cfg.Idle.markActive()
 		}
 		switch {
-		case failedEntirely(err) && !found:
+		case failedEntirely(err) && found == 0:
 			return 0, err
 		case err != nil:
 			pause = maxClientTxPoll // keep polling, so that one failing row does not delay other rows
 		case more:
 			pause = minClientTxPoll
 			return 0, nil
-		case found:
+		case found > 0:
+			// Ignore notifications for a time that grows with the load, so that busy applications'
+			// rows are processed in large batches and a lone row at once.
 			pause = minClientTxPoll
+			gather := min(time.Duration(found-1)*gatherPerRow, pause)
+			sleep(ctx, gather, nil)
+			return pause - gather, nil
 		default:
 			pause = min(2*pause, maxClientTxPoll)
 		}
@@ -222,30 +230,18 @@ func (r *Runner) clearDeleted(ctx context.Context) (bool, error) {
 
 // ingest creates messages from the rows that applications enqueued in their own database
 // transactions (E12).
-func (r *Runner) ingest(ctx context.Context) (found, more bool, err error) {
-	res, err := r.cfg.Store.Ingest(ctx, storage.IngestParams{Limit: clientTxPageSize})
-	r.countIngested(res) // a failed call may have committed part of its work
-	for _, q := range res.Ready {
-		r.cfg.Waker.ReadyAt(q.QueueID, q.ReadyTime, res.Now)
-	}
-	r.cfg.ReusedKeys(ctx, res.ReusedQueues)
-	return res.Inserted+res.Duplicates+res.Reused+res.Refused > 0, res.More, err
+func (r *Runner) ingest(ctx context.Context) (found int, more bool, err error) {
+	res, err := r.cfg.Ingest(ctx, storage.IncomingFilter{Limit: clientTxPageSize})
+	return res.Inserted + res.Duplicates + res.Reused + res.Refused, res.More, err
 }
 
 // finish applies the settlements that applications recorded on message rows in their own database
 // transactions (E12).
-func (r *Runner) finish(ctx context.Context) (found, more bool, err error) {
+func (r *Runner) finish(ctx context.Context) (found int, more bool, err error) {
 	res, err := r.cfg.Store.Finish(ctx, storage.FinishParams{Limit: clientTxPageSize})
 	r.cfg.Finished(ctx, res.Finished)
 	for _, q := range res.Ready {
 		r.cfg.Waker.ReadyAt(q.QueueID, q.ReadyTime, res.Now)
 	}
-	return len(res.Finished) > 0, res.More, err
-}
-
-func (r *Runner) countIngested(res storage.IngestResult) {
-	r.ingested.WithLabelValues("inserted").Add(float64(res.Inserted))
-	r.ingested.WithLabelValues("duplicate").Add(float64(res.Duplicates))
-	r.ingested.WithLabelValues("key_reused").Add(float64(res.Reused))
-	r.ingested.WithLabelValues("refused").Add(float64(res.Refused))
+	return len(res.Finished), res.More, err
 }

@@ -17,6 +17,9 @@ func TestMain(m *testing.M) { leaktest.Main(m) }
 const statementTimeout = 10 * time.Second
 
 func newRunner(s Store, w Waker, jitter float64) *Runner {
+	ingest := func(ctx context.Context, f storage.IncomingFilter) (storage.IngestResult, error) {
+		return s.(storage.ClientTx).Ingest(ctx, storage.IngestParams{Rows: f})
+	}
 	return New(Config{
 		Store: s, Waker: w, Keyed: &KeyedQueues{}, Leases: lease.New(lease.Config{Now: time.Now}),
 		StatementTimeout: statementTimeout, Logger: slog.New(slog.DiscardHandler), Now: time.Now,
@@ -24,7 +27,7 @@ func newRunner(s Store, w Waker, jitter float64) *Runner {
 		ReportWorkers: func(context.Context) error { return nil },
 		Swept:         func(context.Context, []storage.SweptMessage) {},
 		Finished:      func(context.Context, []storage.FinishedMark) {},
-		ReusedKeys:    func(context.Context, []int64) {},
+		Ingest:        ingest,
 		LargeQueue:    func(context.Context, int64) {},
 		Jitter:        func() float64 { return jitter },
 	})
@@ -43,7 +46,7 @@ func (w *recordingWaker) Announce(id int64, _ time.Time) {
 }
 
 // idleStore has no work for any job.
-type idleStore struct{ Store }
+type idleStore struct{ storage.Store }
 
 func (idleStore) ClearDeleted(context.Context, int) (bool, error) { return false, nil }
 

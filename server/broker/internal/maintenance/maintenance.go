@@ -30,7 +30,7 @@ const (
 // Store is the part of a backend that the jobs use.
 type Store interface {
 	storage.Maintenance
-	storage.ClientTx
+	Finish(ctx context.Context, p storage.FinishParams) (storage.FinishResult, error)
 }
 
 // Waker wakes waiting Claim calls when a job makes messages claimable. The dispatcher implements
@@ -52,11 +52,11 @@ type Config struct {
 	// Leases reports expired leases whose messages cannot be delivered again.
 	Leases *lease.Table
 	// Swept receives the messages that Store.Sweep dead-lettered or cancelled. Finished receives
-	// the messages that Store.Finish settled. ReusedKeys receives a queue id for each message that
-	// Store.Ingest dead-lettered for reusing an idempotency key. The lists may be empty.
-	Swept      func(context.Context, []storage.SweptMessage)
-	Finished   func(context.Context, []storage.FinishedMark)
-	ReusedKeys func(ctx context.Context, queueIDs []int64)
+	// the messages that Store.Finish settled. The lists may be empty.
+	Swept    func(context.Context, []storage.SweptMessage)
+	Finished func(context.Context, []storage.FinishedMark)
+	// Ingest creates messages from the selected rows that client transactions have committed.
+	Ingest func(context.Context, storage.IncomingFilter) (storage.IngestResult, error)
 	// QueueName returns a queue's name and the label that represents it in metrics.
 	QueueName func(ctx context.Context, queueID int64) (name, label string)
 	// LargeQueue is called when the periodic scan of unfinished messages finds many in one queue.
@@ -91,8 +91,8 @@ type Runner struct {
 	clock      clockMonitor
 	clockSteps *prometheus.CounterVec
 
-	failures, ingested *prometheus.CounterVec
-	deleted            prometheus.Counter
+	failures *prometheus.CounterVec
+	deleted  prometheus.Counter
 }
 
 // New returns a Runner. The caller must register the metrics that [Runner.Collectors] returns.
@@ -103,7 +103,6 @@ func New(cfg Config) *Runner {
 	r := &Runner{
 		cfg: cfg, wakeIngest: make(chan struct{}, 1), wakeFinish: make(chan struct{}, 1), wakeDeleted: make(chan struct{}, 1),
 		failures:     counter("queuebox_maintenance_failures_total", "Failed maintenance calls, by job.", "job_name"),
-		ingested:     counter("queuebox_client_tx_ingested_total", "Messages ingested from client transactions, by result.", "result"),
 		deleted:      counter("queuebox_retention_deleted_total", "Rows deleted after their retention period.").WithLabelValues(),
 		stepFailures: counter("queuebox_maintenance_step_failures_total", "Failed maintenance steps, by step and queue.", "step", "queue"),
 	}
@@ -112,7 +111,6 @@ func New(cfg Config) *Runner {
 	r.clockSteps.WithLabelValues("forward")
 	r.clockSteps.WithLabelValues("backward")
 	r.stepFailures.WithLabelValues("claim_call", "")
-	r.countIngested(storage.IngestResult{})
 	for _, j := range r.jobs() {
 		r.failures.WithLabelValues(j.name)
 	}
@@ -121,7 +119,7 @@ func New(cfg Config) *Runner {
 
 // Collectors returns the Runner's metrics.
 func (r *Runner) Collectors() []prometheus.Collector {
-	return []prometheus.Collector{r.clockSteps, r.failures, r.stepFailures, r.ingested, r.deleted}
+	return []prometheus.Collector{r.clockSteps, r.failures, r.stepFailures, r.deleted}
 }
 
 // WakeClientTx wakes the jobs that process enqueues and settlements from client transactions (the

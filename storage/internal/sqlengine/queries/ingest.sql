@@ -1,49 +1,84 @@
 -- Messages that client transactions have enqueued (E12).
 
 -- name: ingest_first
--- Returns the lowest id at or after :from in the incoming table, ignoring rejected rows. Later
+-- Returns the lowest id at or after :from in the incoming table, ignoring refused rows. Later
 -- scans of the table can start at that id. Fails at once if that row is locked or uncommitted.
 SELECT {{top 1}} i.id FROM queuebox.incoming AS i {{scan "incoming_pk" "lock_nowait"}}
-WHERE i.id >= :from AND i.refused IS NULL
+WHERE i.id >= :from AND i.refused = 0
 ORDER BY i.id {{limit 1}}
 {{for_update "lock_nowait"}}
 
+-- part: incoming_columns
+-- The columns of incoming row i that listIncoming reads.
+i.id, i.queue, COALESCE((SELECT q.queue_id FROM queuebox.queue AS q WHERE q.name = i.queue), 0) AS queue_id,
+    i.idempotency_key, i.ordering_key, i.payload_bytes, i.create_time, i.refusal
+
+-- part: rows_of_keys
+-- The waiting rows i of the listed ordering keys.
+{{list "queue name, name name"}}
+{{join}} queuebox.incoming AS i {{seek "incoming_key" "skip"}}
+    ON i.refused = 0 AND i.queue = {{as_name "j.queue"}} AND i.ordering_key = {{as_name "j.name"}}
+
 -- name: ingest_scan
--- Lists up to :limit messages that committed client transactions have added to the incoming table
--- (E12), in id order from id :from. Never waits for locks.
-SELECT {{top ":limit"}} i.id, i.queue_id, i.ordering_key,
-    CASE WHEN i.idempotency_key <> {{no_name}} THEN 1 ELSE 0 END AS idempotent, i.wire_bytes
+-- Lists up to :limit waiting rows in id order from id :from. Never waits for locks.
+SELECT {{top ":limit"}} {{incoming_columns}}
 FROM queuebox.incoming AS i {{scan "incoming_pk" "skip"}}
-WHERE i.id >= :from AND i.refused IS NULL
+WHERE i.id >= :from AND i.refused = 0
 ORDER BY i.id {{limit ":limit"}}
 
--- name: ingest_scan_keyed
--- Lists the committed rows of the incoming table, from id :from to :last, that have an ordering key
--- or an idempotency key. The caller must first lock the ordering keys (D12), because this result
--- determines the order of each key's messages. Never waits for locks. Skipping uncommitted rows
--- cannot reorder messages: if row A was committed before row B was written and ingest_scan saw B,
--- this later scan sees A.
-SELECT i.id, i.queue_id, i.ordering_key
-FROM queuebox.incoming AS i {{scan "incoming_pk" "skip"}}
-WHERE i.id BETWEEN :from AND :last AND i.refused IS NULL AND (i.ordering_key <> {{no_name}}
-    OR i.idempotency_key <> {{no_name}})
+-- name: incoming_by_key
+-- Lists up to :limit waiting rows of the listed ordering keys. Never waits for locks.
+SELECT {{top ":limit"}} {{incoming_columns}}
+FROM {{rows_of_keys}}
+ORDER BY i.id {{limit ":limit"}}
+
+-- name: incoming_by_queue
+-- Lists up to :limit waiting or refused rows of a queue after id :after, with idempotency key :name
+-- unless that is empty. Never waits for locks.
+SELECT {{top ":limit"}} {{incoming_columns}}
+FROM queuebox.incoming AS i {{seek "incoming_key" "skip"}}
+WHERE i.refused = :refused AND i.queue = :queue AND i.id > :after AND (:name = {{no_name}} OR i.idempotency_key = :name)
+ORDER BY i.id {{limit ":limit"}}
+
+-- name: incoming_count_refused
+-- Counts the refused rows of up to :limit queues. Never waits for locks.
+SELECT {{top ":limit"}} i.queue, COUNT(*) AS refused_rows
+FROM queuebox.incoming AS i {{seek "incoming_key" "skip"}}
+WHERE i.refused = 1
+GROUP BY i.queue ORDER BY i.queue {{limit ":limit"}}
+
+-- name: ingest_key_rows
+-- Lists the waiting rows of the listed ordering keys up to id :last. The caller has locked the keys
+-- (D12), so no replica is moving these rows. Skipping uncommitted rows cannot reorder messages: if
+-- row A was committed before row B was written and an earlier statement saw B, this one sees A.
+SELECT i.id, i.queue, i.ordering_key
+FROM {{rows_of_keys}}
+WHERE i.id <= :last
 ORDER BY i.id
 
 -- name: ingest_lock
--- Locks and returns the listed rows of the incoming table, skipping those that another replica is
--- processing.
-SELECT i.id, i.queue_id, i.create_time, i.delay_us, i.available_time, i.expire_time, i.priority, i.max_attempts,
-    i.idempotency_key, i.ordering_key, i.wire_bytes, {{content_columns "i"}}, i.payload
+-- Locks and returns the listed waiting rows, skipping those that another replica is processing.
+SELECT i.id, i.delay_us, i.available_time, i.expire_time, i.priority, i.max_attempts, {{content_columns "i"}}, i.payload
 FROM {{list "id bigint"}}
 {{join}} queuebox.incoming AS i {{seek "incoming_pk" "try_lock"}} ON i.id = j.id
-WHERE i.refused IS NULL
+WHERE i.refused = 0
 {{for_update "try_lock" "i"}}
 
--- name: ingest_reject
--- Records why a row of the incoming table cannot be turned into a message, so that later scans skip
--- it.
--- Index: primary key.
-UPDATE queuebox.incoming SET refused = :reason WHERE id = :id AND refused IS NULL
+-- name: incoming_refuse
+-- Marks the listed waiting rows as refused (E15).
+UPDATE i
+SET i.refused = 1, i.refusal = :reason
+FROM {{list "id bigint"}}
+{{join}} queuebox.incoming AS i {{seek "incoming_pk" "write"}} ON i.id = j.id
+WHERE i.refused = 0
+
+-- name: incoming_retry
+-- Makes the listed refused rows wait again.
+UPDATE i
+SET i.refused = 0, i.refusal = NULL
+FROM {{list "id bigint"}}
+{{join}} queuebox.incoming AS i {{seek "incoming_pk" "write"}} ON i.id = j.id
+WHERE i.refused = 1
 
 -- name: ingest_reused
 -- Records an error on messages that a client transaction enqueued with an idempotency key that
@@ -60,8 +95,8 @@ SELECT m.id, m.key_id FROM {{list "id bigint"}}
 {{join}} queuebox.message AS m {{seek "message_pk"}} ON m.id = j.id
 WHERE m.key_id IS NOT NULL AND m.stage < {{stage.parked}}
 
--- name: ingest_delete
--- Deletes rows of the incoming table that have been copied to the message table or found to be
--- duplicates. The caller has locked the rows.
+-- name: incoming_delete
+-- Deletes the listed rows if they are still waiting or, if :refused is 1, still refused.
 DELETE i FROM {{list "id bigint"}}
 {{join}} queuebox.incoming AS i {{seek "incoming_pk" "write"}} ON i.id = j.id
+WHERE i.refused = :refused

@@ -117,12 +117,6 @@ SELECT {{top ":limit"}} t.queue_id, t.delete_time, {{now}} AS now
 -- Index: primary key.
 DELETE FROM queuebox.deleted_queue WHERE queue_id = :queue_id
 
--- name: ids_incoming
--- Returns the ids of a queue's committed rows in the incoming table. Keeps no locks. The table is
--- small, so the statement scans its primary key.
-SELECT {{top ":limit"}} i.id FROM queuebox.incoming AS i {{hint "skip"}}
-WHERE i.queue_id = :queue_id ORDER BY i.id {{limit ":limit"}}
-
 -- name: clear_completed
 -- Removes a batch of a deleted queue's rows from the completed table.
 {{delete_batch "completed" "completed_finish" "id"}}

@@ -1,0 +1,102 @@
+package broker
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/queuebox/queuebox/internal/retry"
+	"github.com/queuebox/queuebox/storage"
+)
+
+// ingestPage is the number of rows that a request ingests in one storage call.
+const ingestPage = 500
+
+// ingest creates messages from the rows that client transactions have committed (E12), under the
+// server's policy for new queues and payload sizes.
+func (e *env) ingest(ctx context.Context, rows storage.IncomingFilter) (storage.IngestResult, error) {
+	p := storage.IngestParams{Rows: rows, MaxPayloadBytes: e.cfg.MaxPayloadBytes, MaxQueues: e.cfg.MaxQueues}
+	if e.cfg.CreateQueues {
+		p.NewQueue = &e.cfg.QueueDefaults
+	}
+	res, err := e.cfg.Store.Ingest(ctx, p)
+	// A failed call may have committed part of its work.
+	e.metrics.countIngested(res)
+	e.recordReusedKeys(ctx, res.ReusedQueues)
+	for _, q := range res.Created {
+		e.audit(ctx, Caller{}.as(actCreateQueue), q.Name, nil, "implicit", true)
+		e.dispatch.WakeName(q.Name)
+	}
+	for _, q := range res.Ready {
+		e.dispatch.ReadyAt(q.QueueID, q.ReadyTime, res.Now)
+	}
+	if res.Refused > 0 {
+		e.log.ErrorContext(ctx, "refused messages that applications committed in their transactions",
+			"count", res.Refused, "remedy", "run queuebox-server refused list")
+	}
+	return res, err
+}
+
+// ingestAll ingests the committed rows that match the filter. It fails with storage.ErrLocked if
+// some are still waiting after the timeout.
+func (e *env) ingestAll(ctx context.Context, rows storage.IncomingFilter, timeout time.Duration) error {
+	rows.Limit = ingestPage
+	for deadline := e.now().Add(timeout); ; {
+		res, err := e.ingest(ctx, rows)
+		switch {
+		case err == nil && !res.Left:
+			return nil
+		case err != nil && !errors.Is(err, storage.ErrLocked):
+			return err
+		case !e.now().Before(deadline):
+			return fmt.Errorf("%w: earlier messages from client transactions are still being ingested", storage.ErrLocked)
+		case !res.More:
+			if err := retry.Sleep(ctx, 2*time.Millisecond); err != nil {
+				return fmt.Errorf("%w: %w", storage.ErrUnavailable, err)
+			}
+		}
+	}
+}
+
+// ingestPreceding ingests the committed rows that share an ordering key with ms, so that ms cannot
+// overtake them (O10).
+func (e *env) ingestPreceding(ctx context.Context, ms []NewMessage, timeout time.Duration) error {
+	var keys []storage.OrderingKey
+	seen := map[storage.OrderingKey]bool{}
+	for i := range ms {
+		if k := (storage.OrderingKey{Queue: ms[i].Queue, QueueID: ms[i].QueueID, Name: ms[i].OrderingKey}); k.Name != "" && !seen[k] {
+			keys, seen[k] = append(keys, k), true
+		}
+	}
+	if len(keys) == 0 {
+		return nil
+	}
+	return e.ingestAll(ctx, storage.IncomingFilter{Keys: keys}, timeout)
+}
+
+// referenceTimeout limits how long a lookup waits for its message to be ingested.
+const referenceTimeout = 2 * time.Second
+
+// ingestReference ingests the committed row with the given idempotency key, if there is one, so
+// that the reference from a transactional enqueue works as soon as the transaction has committed.
+// If the row was refused, the error gives the reason.
+func (e *env) ingestReference(ctx context.Context, queue, key string) error {
+	f := storage.IncomingFilter{Queue: queue, IdempotencyKey: key, Limit: 1}
+	rows, err := e.cfg.Store.ListIncoming(ctx, f)
+	if err == nil && len(rows) > 0 {
+		wanted := f
+		if r := rows[0]; r.OrderingKey != "" {
+			wanted = storage.IncomingFilter{Keys: []storage.OrderingKey{{Queue: queue, QueueID: r.QueueID, Name: r.OrderingKey}}}
+		}
+		err = e.ingestAll(ctx, wanted, referenceTimeout)
+	}
+	if err != nil {
+		return err
+	}
+	f.Refused = true
+	if rows, err = e.cfg.Store.ListIncoming(ctx, f); err == nil && len(rows) > 0 {
+		return errorf(ReasonMessageNotFound, "the message was committed but refused: %s; then run queuebox-server refused retry", rows[0].Refusal)
+	}
+	return err
+}

@@ -1,0 +1,248 @@
+package core
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"unicode/utf8"
+
+	"github.com/queuebox/queuebox/storage"
+)
+
+// IngestDriver holds the operations of a backend from which [Ingest], [ResolveRefused] and
+// [DiscardIncoming] are built. Each takes rows that ListIncoming returned, in the same order, and
+// ignores those that another replica has already processed.
+type IngestDriver interface {
+	ListIncoming(ctx context.Context, f storage.IncomingFilter) ([]storage.Incoming, error)
+	CreateQueue(ctx context.Context, name string, s storage.QueueSettings, maxQueues int) (storage.Queue, error)
+
+	// MoveIncoming turns rows into messages in one transaction, with their ordering keys locked. It
+	// may leave rows that are locked, and then sets Left. If ListIncoming can miss a committed row,
+	// MoveIncoming MUST check under the key's lock that no earlier row is waiting. It fails with
+	// [InvalidRowError] if the content of a row can never be stored.
+	MoveIncoming(ctx context.Context, rows []storage.Incoming) (storage.IngestResult, error)
+
+	// RefuseIncoming marks waiting rows of one queue as refused, and returns how many it marked. If
+	// their QueueID is 0, it MUST do so only while the queue does not exist, excluding a concurrent
+	// CreateQueue, which would otherwise miss the rows.
+	RefuseIncoming(ctx context.Context, rows []storage.Incoming, reason string) (int, error)
+
+	// ResolveIncoming deletes rows or makes refused rows wait again, and returns how many it
+	// changed. It skips a row that was refused when listed and no longer is.
+	ResolveIncoming(ctx context.Context, rows []storage.Incoming, discard bool) (int, error)
+}
+
+// InvalidRowError reports that the content of a row in a batch cannot be stored.
+type InvalidRowError struct {
+	// Reason is shown to operators. It MUST NOT contain the row's values.
+	Reason string
+}
+
+func (e *InvalidRowError) Error() string { return e.Reason }
+
+const (
+	// ingestRows limits the rows of one MoveIncoming transaction.
+	ingestRows = 500
+	// RetriedOnCreate is the number of refused rows that CreateQueue retries. The limit keeps its
+	// transaction short. An operator can retry the rest.
+	RetriedOnCreate = 10_000
+)
+
+// Ingest implements [storage.ClientTx.Ingest] (E12, E15, O10).
+func Ingest(ctx context.Context, d IngestDriver, p storage.IngestParams) (storage.IngestResult, error) {
+	p.Rows.Limit = max(p.Rows.Limit, 1)
+	in := ingester{d: d, p: p, stopped: map[Key]bool{}}
+	rows, err := d.ListIncoming(ctx, p.Rows)
+	if err == nil && in.createQueues(ctx, rows) {
+		// List again, because creating a queue retries its refused rows, which come first.
+		rows, err = d.ListIncoming(ctx, p.Rows)
+		in.out.Left = in.out.Left || slices.ContainsFunc(rows, func(r storage.Incoming) bool { return r.QueueID == 0 })
+	}
+	if err != nil {
+		in.leave(nil, err)
+		rows = nil
+	}
+	// Rows without an ordering key go first and separately, so that a locked key cannot delay them.
+	unordered, ordered := partition(in.admit(ctx, rows), func(r storage.Incoming) bool { return r.OrderingKey == "" })
+	for _, part := range [][]storage.Incoming{unordered, ordered} {
+		for batch := range Batches(part, ingestRows, func(r *storage.Incoming) int64 { return r.PayloadBytes }) {
+			in.move(ctx, batch)
+		}
+	}
+	out, full, err := in.out, len(rows) >= p.Rows.Limit, errors.Join(in.errs...)
+	out.More = full && err == nil && out.Inserted+out.Duplicates+out.Reused+out.Refused > 0
+	out.Left = out.Left || full
+	return out, err
+}
+
+// ingester holds the state of one Ingest call.
+type ingester struct {
+	d    IngestDriver
+	p    storage.IngestParams
+	out  storage.IngestResult
+	errs []error
+	// stopped holds the ordering keys of the rows that were left. Their later rows must wait too.
+	stopped map[Key]bool
+}
+
+// createQueues creates the missing queues of rows, or refuses their rows. It reports whether a
+// queue now exists that did not when the rows were listed.
+func (in *ingester) createQueues(ctx context.Context, rows []storage.Incoming) (found bool) {
+	missing := slices.DeleteFunc(slices.Clone(rows), func(r storage.Incoming) bool { return r.QueueID != 0 })
+	for len(missing) > 0 {
+		name := missing[0].Queue
+		var own []storage.Incoming
+		own, missing = partition(missing, func(r storage.Incoming) bool { return r.Queue == name })
+		if name == "" || strings.TrimSpace(name) != name || !utf8.ValidString(name) {
+			in.refuse(ctx, own, "the queue name is not valid UTF-8, is empty, or starts or ends with whitespace")
+			continue
+		}
+		if in.p.NewQueue == nil {
+			in.refuse(ctx, own, "the queue does not exist, and the server does not create queues; create it")
+			continue
+		}
+		switch q, err := in.d.CreateQueue(ctx, name, *in.p.NewQueue, in.p.MaxQueues); {
+		case err == nil:
+			in.out.Created, found = append(in.out.Created, q), true
+		case errors.Is(err, storage.ErrQueueExists):
+			found = true
+		case errors.Is(err, storage.ErrQueueLimit):
+			in.refuse(ctx, own, fmt.Sprintf("the queue does not exist, and the limit of %d queues is reached; delete a queue or raise --max-queues", in.p.MaxQueues))
+		default:
+			in.leave(own, err)
+		}
+	}
+	return found
+}
+
+// admit returns the rows that have a queue and are not too large. It refuses those that are.
+func (in *ingester) admit(ctx context.Context, rows []storage.Incoming) (admitted []storage.Incoming) {
+	for i, r := range rows {
+		switch {
+		case r.QueueID == 0:
+		case r.PayloadBytes > in.p.MaxPayloadBytes:
+			in.refuse(ctx, rows[i:i+1], fmt.Sprintf(
+				"the payload has %d bytes, and the server accepts at most %d; raise --max-payload-bytes", r.PayloadBytes, in.p.MaxPayloadBytes))
+		default:
+			admitted = append(admitted, r)
+		}
+	}
+	return admitted
+}
+
+func (in *ingester) refuse(ctx context.Context, rows []storage.Incoming, reason string) {
+	n, err := in.d.RefuseIncoming(ctx, rows, reason)
+	if in.out.Refused += n; n < len(rows) {
+		in.leave(rows, err)
+	}
+}
+
+// leave records that rows may still be waiting. err may be nil.
+func (in *ingester) leave(rows []storage.Incoming, err error) {
+	in.out.Left, in.errs = true, append(in.errs, err)
+	for _, r := range rows {
+		if r.OrderingKey != "" {
+			in.stopped[keyOf(r)] = true
+		}
+	}
+}
+
+// move ingests a batch. If that fails, it splits the batch, so that the failure stays with the
+// queue, key or row that caused it (D19).
+func (in *ingester) move(ctx context.Context, batch []storage.Incoming) {
+	batch = slices.DeleteFunc(slices.Clone(batch), func(r storage.Incoming) bool { return in.stopped[keyOf(r)] })
+	if len(batch) == 0 {
+		return
+	}
+	res, err := in.d.MoveIncoming(ctx, batch)
+	first, half := batch[0], len(batch)/2
+	invalid, isInvalid := errors.AsType[*InvalidRowError](err)
+	var a, b []storage.Incoming
+	switch {
+	case err == nil:
+		if AddIngested(&in.out, res); res.Left {
+			in.leave(batch, nil)
+		}
+		return
+	case errors.Is(err, storage.ErrQueueNotFound):
+		in.leave(batch, nil) // a queue was deleted, which the next call will see
+		return
+	case isInvalid && half == 0:
+		in.refuse(ctx, batch, invalid.Reason)
+		return
+	case isInvalid:
+		a, b = batch[:half], batch[half:]
+	case errors.Is(err, storage.ErrLocked) && ctx.Err() == nil:
+		a, b = splitByKey(batch)
+	case errors.Is(err, storage.ErrRefused):
+		a, b = partition(batch, func(r storage.Incoming) bool { return r.QueueID == first.QueueID })
+		err = &storage.StepError{Step: "ingest", QueueID: first.QueueID, Err: err}
+	}
+	if len(b) == 0 {
+		in.leave(batch, err)
+		return
+	}
+	in.move(ctx, a)
+	in.move(ctx, b)
+}
+
+// splitByKey divides rows in two without separating the rows of an ordering key. The second part
+// is empty if that is impossible. Either all rows have an ordering key or none has.
+func splitByKey(rows []storage.Incoming) (a, b []storage.Incoming) {
+	if rows[0].OrderingKey == "" {
+		half := (len(rows) + 1) / 2
+		return rows[:half], rows[half:]
+	}
+	index := map[Key]int{}
+	return partition(rows, func(r storage.Incoming) bool {
+		k := keyOf(r)
+		if _, ok := index[k]; !ok {
+			index[k] = len(index)
+		}
+		return index[k]%2 == 0
+	})
+}
+
+func keyOf(r storage.Incoming) Key { return Key{QueueID: r.QueueID, Name: r.OrderingKey} }
+
+func partition[T any](items []T, matches func(T) bool) (yes, no []T) {
+	for _, item := range items {
+		if matches(item) {
+			yes = append(yes, item)
+		} else {
+			no = append(no, item)
+		}
+	}
+	return yes, no
+}
+
+// ResolveRefused implements [storage.ClientTx.ResolveRefused].
+func ResolveRefused(ctx context.Context, d IngestDriver, p storage.RefusedParams) (out storage.RefusedResult, err error) {
+	rows, err := d.ListIncoming(ctx, p.Rows)
+	if err != nil || len(rows) == 0 {
+		return out, err
+	}
+	if len(rows) >= p.Rows.Limit {
+		out.Next = rows[len(rows)-1].Seq
+	}
+	out.Count, err = d.ResolveIncoming(ctx, rows, p.Discard)
+	return out, err
+}
+
+// DiscardIncoming deletes a queue's committed rows, waiting or refused. A forced DeleteQueue calls
+// it first, because Ingest would otherwise create the queue again for those rows.
+func DiscardIncoming(ctx context.Context, d IngestDriver, queue string) error {
+	for _, refused := range []bool{false, true} {
+		p := storage.RefusedParams{Rows: storage.IncomingFilter{Queue: queue, Refused: refused, Limit: 2000}, Discard: true}
+		for more := true; more; more = p.Rows.After != 0 {
+			res, err := ResolveRefused(ctx, d, p)
+			if err != nil {
+				return err
+			}
+			p.Rows.After = res.Next
+		}
+	}
+	return nil
+}

@@ -1,0 +1,172 @@
+package sqlengine
+
+import (
+	"context"
+	"database/sql"
+	"errors"
+	"time"
+
+	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/core"
+)
+
+const (
+	qIngestScan           statement = "ingest_scan"
+	qIncomingByKey        statement = "incoming_by_key"
+	qIncomingByQueue      statement = "incoming_by_queue"
+	qIncomingCountRefused statement = "incoming_count_refused"
+	qIncomingRefuse       statement = "incoming_refuse"
+	qIncomingRetry        statement = "incoming_retry"
+	qIncomingDelete       statement = "incoming_delete"
+)
+
+// ListIncoming implements storage.ClientTx.
+func (s *Store) ListIncoming(ctx context.Context, f storage.IncomingFilter) (rows []storage.Incoming, err error) {
+	const op = "list incoming"
+	f.Limit = max(f.Limit, 1)
+	byKey := func(c *session) (err error) {
+		rows, err = c.listIncoming(ctx, qIncomingByKey, c.keyList(f.Keys), arg("limit", f.Limit))
+		return err
+	}
+	switch {
+	case len(f.Keys) > 0 && s.engine.ReadsSkipLocked:
+		// The read would skip the rows that another replica is moving, although that replica may
+		// still roll back. Holding the keys' locks rules out such a replica (O10).
+		err = s.withKeyTimeout(ctx, 100*time.Millisecond, func(policy lockPolicy) error {
+			return s.write(ctx, op, func(c *session) (txAction, error) {
+				locked, err := c.lockNames(ctx, core.Map(f.Keys, keyName), policy)
+				if err == nil && len(locked.byName) < len(f.Keys) {
+					err = errKeyLocked
+				}
+				if err != nil {
+					return rollback, err
+				}
+				return commit, byKey(c)
+			})
+		})
+	case len(f.Keys) > 0:
+		err = s.read(ctx, op, byKey)
+	case f.Queue != "":
+		err = s.read(ctx, op, func(c *session) (err error) {
+			rows, err = c.listQueue(ctx, f)
+			return err
+		})
+	default:
+		s.advanceCursor(ctx, "ingest", s.incomingCursor, qIngestFirst)
+		from := s.incomingCursor.start()
+		err = s.read(ctx, op, func(c *session) (err error) {
+			rows, err = c.listIncoming(ctx, qIngestScan, arg("from", from), arg("limit", f.Limit))
+			return err
+		})
+		if s.incomingCursor.finish(from, err); err == nil && len(rows) > 0 {
+			s.incomingCursor.observe(rows[0].Seq, rows[len(rows)-1].Seq)
+		}
+	}
+	return rows, err
+}
+
+func (c *session) listQueue(ctx context.Context, f storage.IncomingFilter) ([]storage.Incoming, error) {
+	v := c.s.engine.Values
+	return c.listIncoming(ctx, qIncomingByQueue, refusedArg(f.Refused), arg("queue", v.Name(f.Queue)),
+		arg("after", f.After), arg("name", v.Name(f.IdempotencyKey)), arg("limit", f.Limit))
+}
+
+func (c *session) listIncoming(ctx context.Context, q statement, params ...Arg) (rows []storage.Incoming, err error) {
+	err = c.each(ctx, q, params, func(r Row) error {
+		var (
+			in      storage.Incoming
+			refusal sql.NullString
+		)
+		err := r.Scan(&in.Seq, &in.Queue, &in.QueueID, &in.IdempotencyKey, &in.OrderingKey, &in.PayloadBytes, &in.CreateTime, &refusal)
+		in.CreateTime, in.Refusal = in.CreateTime.UTC(), refusal.String
+		rows = append(rows, in)
+		return err
+	})
+	return rows, err
+}
+
+func refusedArg(refused bool) Arg {
+	var value uint8
+	if refused {
+		value = 1
+	}
+	return arg("refused", value)
+}
+
+func (c *session) incomingIDs(rows []storage.Incoming) Arg {
+	return c.ids(core.Map(rows, func(r storage.Incoming) int64 { return r.Seq }))
+}
+
+// keyList encodes the :list argument of the fragment rows_of_keys.
+func (c *session) keyList(keys []storage.OrderingKey) Arg {
+	v := c.s.engine.Values
+	return c.list(core.Map(keys, func(k storage.OrderingKey) []any { return []any{v.NameText(k.Queue), v.NameText(k.Name)} }))
+}
+
+// CountRefused implements storage.ClientTx.
+func (s *Store) CountRefused(ctx context.Context) (map[string]int64, error) {
+	counts := map[string]int64{}
+	return counts, s.read(ctx, "count refused", func(c *session) error {
+		clear(counts)
+		return c.each(ctx, qIncomingCountRefused, args(arg("limit", storage.MaxRefusedQueues)), func(r Row) error {
+			var (
+				queue string
+				n     int64
+			)
+			err := r.Scan(&queue, &n)
+			counts[queue] = n
+			return err
+		})
+	})
+}
+
+// ResolveRefused implements storage.ClientTx.
+func (s *Store) ResolveRefused(ctx context.Context, p storage.RefusedParams) (storage.RefusedResult, error) {
+	return core.ResolveRefused(ctx, ingestDriver{s}, p)
+}
+
+func (s ingestDriver) RefuseIncoming(ctx context.Context, rows []storage.Incoming, reason string) (int, error) {
+	return s.changeIncoming(ctx, "ingest: refuse", func(c *session) (int64, error) {
+		if rows[0].QueueID == 0 {
+			if err := c.one(ctx, qQueueCreateLock, nil, new(int32)); err != nil {
+				return 0, err
+			}
+			if _, err := c.queueByName(ctx, rows[0].Queue); !errors.Is(err, storage.ErrQueueNotFound) {
+				return 0, err
+			}
+		}
+		return c.exec(ctx, qIncomingRefuse, c.incomingIDs(rows), arg("reason", s.engine.Values.Text(reason)))
+	})
+}
+
+func (s ingestDriver) ResolveIncoming(ctx context.Context, rows []storage.Incoming, discard bool) (int, error) {
+	defer s.incomingCursor.rescan()
+	return s.changeIncoming(ctx, "resolve incoming", func(c *session) (int64, error) {
+		if discard {
+			return c.exec(ctx, qIncomingDelete, c.incomingIDs(rows), refusedArg(rows[0].Refusal != ""))
+		}
+		return c.exec(ctx, qIncomingRetry, c.incomingIDs(rows))
+	})
+}
+
+// changeIncoming runs change in a transaction and returns the number of rows that it changed.
+func (s *Store) changeIncoming(ctx context.Context, op string, change func(*session) (int64, error)) (int, error) {
+	var n int64
+	err := s.write(ctx, op, func(c *session) (_ txAction, err error) {
+		n, err = change(c)
+		return commit, err
+	})
+	if err != nil {
+		return 0, err
+	}
+	return int(n), nil
+}
+
+// retryCreated makes the refused rows of a queue that this transaction has created wait again.
+func (c *session) retryCreated(ctx context.Context, queue string) error {
+	rows, err := c.listQueue(ctx, storage.IncomingFilter{Queue: queue, Refused: true, Limit: core.RetriedOnCreate})
+	if err == nil && len(rows) > 0 {
+		_, err = c.exec(ctx, qIncomingRetry, c.incomingIDs(rows))
+	}
+	return err
+}
