@@ -49,8 +49,6 @@ type Client struct {
 	settler *settler
 	// batchingDisabled makes each settlement use its own RPC; see WithSeparateSettlements.
 	batchingDisabled bool
-
-	transactions transactions
 }
 
 // Dial returns a client for target, which is HOST, HOST:PORT or a gRPC target such as

@@ -40,5 +40,9 @@
 // # Client transactions
 //
 // If your tables are in the same database as the queue, the pgxtx, sqltx and mongotx subpackages
-// enqueue and settle messages inside your transaction.
+// enqueue and settle messages inside your transaction. They need only the database:
+//
+//	reference, err := orders.EnqueueTx(ctx, pgxtx.Wrap(tx), order)
+//
+// After the commit, pass the reference to [Queue.Wait] or [Queue.Cancel].
 package queuebox

@@ -28,25 +28,28 @@ type DB interface {
 // tx. It must not commit or roll back tx, but it may use savepoints.
 type Work func(ctx context.Context, tx pgx.Tx) error
 
-// Option configures a settlement transaction.
+// Option configures an enqueue or a settlement. Functions ignore the options that do not apply.
 type Option func(*options)
 
 type options struct {
-	tx       pgx.TxOptions
-	result   []byte
-	noNotify bool
+	tx     pgx.TxOptions
+	result []byte
+	schema clienttx.Schema
+	tracer queuebox.Tracer
 }
 
-// WithTxOptions sets the transaction options. All isolation levels are supported.
+// WithTxOptions configures the transaction of a settlement. All isolation levels are supported.
 func WithTxOptions(o pgx.TxOptions) Option { return func(s *options) { s.tx = o } }
 
 // WithResult stores a result with the completed message for the queue's retention period.
 func WithResult(result []byte) Option { return func(s *options) { s.result = result } }
 
-// WithoutNotify omits the NOTIFY that tells the QueueBox server about the settlement. Use it if you
-// commit thousands of transactions per second, because NOTIFY takes a global lock at commit.
-// Without NOTIFY, the server finds the settlement by polling, within a second.
-func WithoutNotify() Option { return func(s *options) { s.noNotify = true } }
+// WithSchema names the schema that contains QueueBox's tables. The default is "queuebox".
+func WithSchema(name string) Option { return func(s *options) { s.schema.Name = name } }
+
+// WithTracer makes [Enqueue] start a span and store its trace context in the message. A typed
+// queue or a settlement uses the tracer of its client instead.
+func WithTracer(t queuebox.Tracer) Option { return func(s *options) { s.tracer = t } }
 
 // Complete runs work and completes the message in one transaction.
 //
@@ -63,66 +66,48 @@ func WithoutNotify() Option { return func(s *options) { s.noNotify = true } }
 // [queuebox.ErrOutcomeUnknown] means that the COMMIT could not be confirmed.
 func Complete(ctx context.Context, db DB, h *queuebox.Handle, work Work, opts ...Option) (queuebox.Settled, error) {
 	o := optionsOf(opts)
-	mark := clienttx.Complete(o.result)
-	return clienttx.Settle(ctx, &database{db: db, work: work, options: o.tx}, h, mark, !o.noNotify)
+	return o.settle(ctx, db, h, clienttx.Complete(o.result), work)
 }
 
 // Retry is like [Complete] but schedules the message for redelivery. The outcome is DEAD if the
 // message has no delivery attempts left, and CANCELLED if its cancellation was requested.
 func Retry(ctx context.Context, db DB, h *queuebox.Handle, r queuebox.RetryOptions, work Work, opts ...Option) (queuebox.Settled, error) {
-	o := optionsOf(opts)
-	mark := clienttx.Mark{
-		Statement: func(s queuebox.TransactionSQL) string { return s.Retry },
-		Args:      []any{clienttx.Milliseconds(r.Delay), clienttx.ErrorText(r.Error)},
-	}
-	return clienttx.Settle(ctx, &database{db: db, work: work, options: o.tx}, h, mark, !o.noNotify)
+	return optionsOf(opts).settle(ctx, db, h, clienttx.Retry(r), work)
 }
 
 // DeadLetter is like [Complete] but dead-letters the message.
 func DeadLetter(ctx context.Context, db DB, h *queuebox.Handle, reasonCode, errText string, work Work, opts ...Option) (queuebox.Settled, error) {
-	o := optionsOf(opts)
-	mark := clienttx.Mark{
-		Statement: func(s queuebox.TransactionSQL) string { return s.DeadLetter },
-		Args:      []any{reasonCode, clienttx.ErrorText(errText)},
-	}
-	return clienttx.Settle(ctx, &database{db: db, work: work, options: o.tx}, h, mark, !o.noNotify)
+	return optionsOf(opts).settle(ctx, db, h, clienttx.DeadLetter(reasonCode, errText), work)
 }
 
-// Enqueue adds messages to an existing queue as part of tx. The server picks them up within a
-// second of the commit, or immediately if tx also calls [Notify].
-//
-// Idempotency keys are checked after the commit. The server drops a duplicate, and dead-letters a
-// message that reuses a key with different content.
-func Enqueue(ctx context.Context, tx pgx.Tx, c *queuebox.Client, queue string, ms ...queuebox.NewMessage) error {
-	sql, err := c.TransactionSQL(ctx, queue)
+// Enqueue adds a message to a queue if tx commits. No server has to be running, and the queue need
+// not exist. The result identifies the message in calls to Wait and Cancel. See
+// [queuebox.EnqueueTx] for details, and to enqueue several messages.
+func Enqueue(ctx context.Context, tx pgx.Tx, queue string, m queuebox.NewMessage, opts ...Option) (queuebox.Target, error) {
+	targets, err := queuebox.EnqueueTx(ctx, Wrap(tx, opts...), optionsOf(opts).tracer, queue, m)
 	if err != nil {
-		return err
+		return queuebox.Target{}, err
 	}
-	b := &pgx.Batch{}
-	for i := range ms {
-		args, err := clienttx.EnqueueArgs(sql.Dialect, queue, &ms[i])
-		if err != nil {
-			return err
-		}
-		b.Queue(sql.Enqueue, args...)
-	}
-	return tx.SendBatch(ctx, b).Close()
+	return targets[0], nil
 }
 
-// Notify makes the QueueBox servers check for new messages as soon as tx commits. Call it as the
-// last step of a transaction that calls [Enqueue]. Complete, Retry and DeadLetter notify the
-// servers automatically, unless they are given [WithoutNotify].
-func Notify(ctx context.Context, tx pgx.Tx, c *queuebox.Client, queue string) error {
-	sql, err := c.TransactionSQL(ctx, queue)
-	if err != nil || sql.Notify == "" {
-		return err
-	}
-	_, err = tx.Exec(ctx, sql.Notify)
-	return err
+// Wrap adapts tx for [queuebox.Queue.EnqueueTx] and [queuebox.EnqueueTx].
+func Wrap(tx pgx.Tx, opts ...Option) queuebox.Tx {
+	return clienttx.Outbox{Schema: optionsOf(opts).schema, Execute: func(ctx context.Context, statements []clienttx.Statement) error {
+		var b pgx.Batch
+		for _, s := range statements {
+			b.Queue(s.SQL, s.Args...)
+		}
+		return tx.SendBatch(ctx, &b).Close()
+	}}
+}
+
+func (o options) settle(ctx context.Context, db DB, h *queuebox.Handle, m clienttx.Mark, work Work) (queuebox.Settled, error) {
+	return clienttx.Settle(ctx, &database{db: db, work: work, options: o.tx}, o.schema, h, m)
 }
 
 func optionsOf(opts []Option) options {
-	var o options
+	o := options{schema: clienttx.Schema{Dialect: clienttx.Postgres}}
 	for _, f := range opts {
 		f(&o)
 	}
@@ -144,27 +129,8 @@ func (d *database) Begin(ctx context.Context) (clienttx.Tx, error) {
 	return &transaction{tx: tx, work: d.work}, nil
 }
 
-func (d *database) Retryable(err error) bool {
-	pg, ok := errors.AsType[*pgconn.PgError](err)
-	return ok && (pg.Code == "40001" || pg.Code == "40P01")
-}
-
-// RolledBack reports whether an error from COMMIT proves that the transaction was rolled back. Most
-// errors sent by PostgreSQL prove it. Connection and shutdown errors do not, because they can
-// follow a successful commit.
 func (d *database) RolledBack(err error) bool {
-	if errors.Is(err, pgx.ErrTxCommitRollback) {
-		return true
-	}
-	pg, ok := errors.AsType[*pgconn.PgError](err)
-	if !ok {
-		return pgconn.SafeToRetry(err)
-	}
-	switch pg.Code {
-	case "40003", "57P01", "57P02", "57P03":
-		return false
-	}
-	return len(pg.Code) < 2 || pg.Code[:2] != "08"
+	return errors.Is(err, pgx.ErrTxCommitRollback) || pgconn.SafeToRetry(err) || clienttx.RolledBack(err)
 }
 
 type transaction struct {

@@ -23,10 +23,12 @@ import (
 // limit. After startup, RunRowLock logs any database error and tries again. It uses the fields
 // Queue, Concurrency, HandlerTimeout, StopTimeout, WorkerID and Logger of config. See
 // docs/concepts/claim-forms.md for the trade-offs.
+//
+// The only option that applies is [WithSchema].
 func RunRowLock(ctx context.Context, pool *pgxpool.Pool, c *queuebox.Client, config queuebox.WorkerConfig,
-	handler func(ctx context.Context, tx pgx.Tx, m *queuebox.Message) error,
+	handler func(ctx context.Context, tx pgx.Tx, m *queuebox.Message) error, opts ...Option,
 ) error {
-	w := clienttx.Worker{Client: c, Config: config, PoolSize: int(pool.Stat().MaxConns())}
+	w := clienttx.Worker{Client: c, Config: config, PoolSize: int(pool.Stat().MaxConns()), SchemaName: optionsOf(opts).schema.Name}
 	return w.RunRowLock(ctx, func(m *queuebox.Message) clienttx.DB {
 		work := func(ctx context.Context, tx pgx.Tx) error { return handler(ctx, tx, m) }
 		return &database{db: pool, work: work, options: pgx.TxOptions{IsoLevel: pgx.ReadCommitted}}
@@ -47,11 +49,14 @@ func RunRowLock(ctx context.Context, pool *pgxpool.Pool, c *queuebox.Client, con
 //
 // The queue must exist. The pool must be larger than config.Concurrency and must not connect through
 // a transaction-mode pooler. See docs/concepts/claim-forms.md for the trade-offs.
+//
+// The only option that applies is [WithSchema].
 func RunAdvisoryLock(ctx context.Context, pool *pgxpool.Pool, c *queuebox.Client, config queuebox.WorkerConfig,
-	key func(*queuebox.Message) string, handler func(ctx context.Context, h *queuebox.Handle) (Work, error),
+	key func(*queuebox.Message) string, handler func(ctx context.Context, h *queuebox.Handle) (Work, error), opts ...Option,
 ) error {
 	w := clienttx.AdvisoryWorker[Work]{
-		Worker: clienttx.Worker{Client: c, Config: config, PoolSize: int(pool.Stat().MaxConns())}, Key: key, Handler: handler,
+		Worker: clienttx.Worker{Client: c, Config: config, PoolSize: int(pool.Stat().MaxConns()), SchemaName: optionsOf(opts).schema.Name},
+		Key:    key, Handler: handler,
 		Connect: func(ctx context.Context) (clienttx.Session[Work], error) {
 			conn, err := pool.Acquire(ctx)
 			return session{conn}, err
@@ -70,8 +75,8 @@ func (s session) Bool(ctx context.Context, sql string, arg []byte) (result bool,
 
 func (s session) Ping(ctx context.Context) error { return s.conn.Ping(ctx) }
 
-func (s session) Complete(ctx context.Context, h *queuebox.Handle, work Work) error {
-	_, err := Complete(ctx, s.conn, h, work)
+func (s session) Complete(ctx context.Context, schema clienttx.Schema, h *queuebox.Handle, work Work) error {
+	_, err := clienttx.Settle(ctx, &database{db: s.conn, work: work}, schema, h, clienttx.Complete(nil))
 	return err
 }
 

@@ -32,7 +32,7 @@ func ExampleComplete() {
 }
 
 // The message is enqueued only if the order commits.
-func ExampleEnqueue() {
+func ExampleWrap() {
 	orders := queuebox.NewQueue[string, any](client, "orders")
 	placeOrder := func(ctx context.Context, id string) error {
 		tx, err := db.BeginTx(ctx, nil)
@@ -43,14 +43,7 @@ func ExampleEnqueue() {
 		if _, err := tx.ExecContext(ctx, "INSERT INTO orders (id) VALUES ($1)", id); err != nil {
 			return err
 		}
-		m, err := orders.Encode(id)
-		if err != nil {
-			return err
-		}
-		if err := sqltx.Enqueue(ctx, tx, client, orders.Name(), m); err != nil {
-			return err
-		}
-		if err := sqltx.Notify(ctx, tx, client, "orders"); err != nil {
+		if _, err := orders.EnqueueTx(ctx, sqltx.Wrap(tx, sqltx.Postgres), id); err != nil {
 			return err
 		}
 		return tx.Commit()

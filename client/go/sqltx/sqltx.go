@@ -28,24 +28,33 @@ type DB interface {
 // commit or roll back tx.
 type Work func(ctx context.Context, tx *sql.Tx) error
 
-// Option configures a settlement transaction.
+// Option configures an enqueue or a settlement. Functions ignore the options that do not apply.
 type Option func(*options)
 
 type options struct {
-	tx       *sql.TxOptions
-	result   []byte
-	noNotify bool
+	tx     *sql.TxOptions
+	result []byte
+	schema clienttx.Schema
+	tracer queuebox.Tracer
 }
 
-// WithTxOptions sets the transaction options. All isolation levels are supported.
+// WithTxOptions configures the transaction of a settlement. All isolation levels are supported.
 func WithTxOptions(o sql.TxOptions) Option { return func(s *options) { s.tx = &o } }
 
 // WithResult stores a result with the completed message for the queue's retention period.
 func WithResult(result []byte) Option { return func(s *options) { s.result = result } }
 
-// WithoutNotify omits the NOTIFY that tells the server about the settlement on PostgreSQL. The
-// server then finds the settlement by polling, within a second.
-func WithoutNotify() Option { return func(s *options) { s.noNotify = true } }
+// WithSchema names the schema that contains QueueBox's tables on PostgreSQL and SQL Server. The
+// default is "queuebox". On MySQL it names their database, which by default is the connection's.
+func WithSchema(name string) Option { return func(s *options) { s.schema.Name = name } }
+
+// WithDialect sets the dialect of a settlement. It is needed only if [DialectOf] does not recognize
+// the driver, for example because a tracing library wraps it.
+func WithDialect(d Dialect) Option { return func(s *options) { s.schema.Dialect = string(d) } }
+
+// WithTracer makes [Enqueue] start a span and store its trace context in the message. A typed
+// queue or a settlement uses the tracer of its client instead.
+func WithTracer(t queuebox.Tracer) Option { return func(s *options) { s.tracer = t } }
 
 // Complete runs work and completes the message in one transaction. A database lock protects the
 // claim during the transaction, so work may outlast the lease.
@@ -60,63 +69,46 @@ func WithoutNotify() Option { return func(s *options) { s.noNotify = true } }
 // [queuebox.ErrOutcomeUnknown] means that the COMMIT could not be confirmed.
 func Complete(ctx context.Context, db DB, h *queuebox.Handle, work Work, opts ...Option) (queuebox.Settled, error) {
 	o := optionsOf(opts)
-	mark := clienttx.Complete(o.result)
-	return clienttx.Settle(ctx, &database{db: db, work: work, options: o.tx}, h, mark, !o.noNotify)
+	return o.settle(ctx, db, h, clienttx.Complete(o.result), work)
 }
 
 // Retry is like [Complete] but schedules the message for redelivery. The outcome is DEAD if the
 // message has no delivery attempts left, and CANCELLED if its cancellation was requested.
 func Retry(ctx context.Context, db DB, h *queuebox.Handle, r queuebox.RetryOptions, work Work, opts ...Option) (queuebox.Settled, error) {
-	o := optionsOf(opts)
-	mark := clienttx.Mark{
-		Statement: func(s queuebox.TransactionSQL) string { return s.Retry },
-		Args:      []any{clienttx.Milliseconds(r.Delay), clienttx.ErrorText(r.Error)},
-	}
-	return clienttx.Settle(ctx, &database{db: db, work: work, options: o.tx}, h, mark, !o.noNotify)
+	return optionsOf(opts).settle(ctx, db, h, clienttx.Retry(r), work)
 }
 
 // DeadLetter is like [Complete] but dead-letters the message.
 func DeadLetter(ctx context.Context, db DB, h *queuebox.Handle, reasonCode, errText string, work Work, opts ...Option) (queuebox.Settled, error) {
-	o := optionsOf(opts)
-	mark := clienttx.Mark{
-		Statement: func(s queuebox.TransactionSQL) string { return s.DeadLetter },
-		Args:      []any{reasonCode, clienttx.ErrorText(errText)},
-	}
-	return clienttx.Settle(ctx, &database{db: db, work: work, options: o.tx}, h, mark, !o.noNotify)
+	return optionsOf(opts).settle(ctx, db, h, clienttx.DeadLetter(reasonCode, errText), work)
 }
 
-// Enqueue adds messages to an existing queue as part of tx. The server picks them up within a
-// second of the commit; [Notify] can shorten that delay.
-//
-// Idempotency keys are checked after the commit. The server drops a duplicate, and dead-letters a
-// message that reuses a key with different content.
-func Enqueue(ctx context.Context, tx *sql.Tx, c *queuebox.Client, queue string, ms ...queuebox.NewMessage) error {
-	statements, err := c.TransactionSQL(ctx, queue)
+// Enqueue adds a message to a queue if tx commits. No server has to be running, and the queue need
+// not exist. The result identifies the message in calls to Wait and Cancel. See
+// [queuebox.EnqueueTx] for details, and to enqueue several messages.
+func Enqueue(ctx context.Context, tx *sql.Tx, d Dialect, queue string, m queuebox.NewMessage, opts ...Option) (queuebox.Target, error) {
+	targets, err := queuebox.EnqueueTx(ctx, Wrap(tx, d, opts...), optionsOf(opts).tracer, queue, m)
 	if err != nil {
-		return err
+		return queuebox.Target{}, err
 	}
-	for i := range ms {
-		args, err := clienttx.EnqueueArgs(statements.Dialect, queue, &ms[i])
-		if err != nil {
-			return err
-		}
-		if _, err := tx.ExecContext(ctx, statements.Enqueue, args...); err != nil {
-			return err
-		}
-	}
-	return nil
+	return targets[0], nil
 }
 
-// Notify makes the QueueBox servers check for new messages as soon as tx commits. It does nothing
-// if the database does not support notifications. Complete, Retry and DeadLetter notify the servers
-// automatically, unless they are given [WithoutNotify].
-func Notify(ctx context.Context, tx *sql.Tx, c *queuebox.Client, queue string) error {
-	statements, err := c.TransactionSQL(ctx, queue)
-	if err != nil || statements.Notify == "" {
-		return err
+// Wrap adapts tx for [queuebox.Queue.EnqueueTx] and [queuebox.EnqueueTx].
+func Wrap(tx *sql.Tx, d Dialect, opts ...Option) queuebox.Tx {
+	schema := clienttx.Schema{Dialect: string(d), Name: optionsOf(opts).schema.Name}
+	return clienttx.Outbox{Schema: schema, Execute: clienttx.Each((&transaction{tx: tx}).Exec)}
+}
+
+func (o options) settle(ctx context.Context, db DB, h *queuebox.Handle, m clienttx.Mark, work Work) (queuebox.Settled, error) {
+	if o.schema.Dialect == "" {
+		d, err := DialectOf(db)
+		if err != nil {
+			return queuebox.Settled{}, err
+		}
+		o.schema.Dialect = string(d)
 	}
-	_, err = tx.ExecContext(ctx, statements.Notify)
-	return err
+	return clienttx.Settle(ctx, &database{db: db, work: work, options: o.tx}, o.schema, h, m)
 }
 
 func optionsOf(opts []Option) options {
@@ -141,6 +133,8 @@ func (d *database) Begin(ctx context.Context) (clienttx.Tx, error) {
 	}
 	return &transaction{tx: tx, work: d.work}, nil
 }
+
+func (d *database) RolledBack(err error) bool { return clienttx.RolledBack(err) }
 
 type transaction struct {
 	tx   *sql.Tx

@@ -24,10 +24,12 @@ import (
 // limit. Once it has started, it logs any database error and tries again. It uses the fields Queue,
 // Concurrency, HandlerTimeout, StopTimeout, WorkerID and Logger of config. See
 // docs/concepts/claim-forms.md for the trade-offs.
+//
+// The only option that applies is [WithSchema].
 func RunRowLock(ctx context.Context, db *sql.DB, c *queuebox.Client, config queuebox.WorkerConfig,
-	handler func(ctx context.Context, tx *sql.Tx, m *queuebox.Message) error,
+	handler func(ctx context.Context, tx *sql.Tx, m *queuebox.Message) error, opts ...Option,
 ) error {
-	w := clienttx.Worker{Client: c, Config: config, PoolSize: db.Stats().MaxOpenConnections}
+	w := clienttx.Worker{Client: c, Config: config, PoolSize: db.Stats().MaxOpenConnections, SchemaName: optionsOf(opts).schema.Name}
 	return w.RunRowLock(ctx, func(m *queuebox.Message) clienttx.DB {
 		work := func(ctx context.Context, tx *sql.Tx) error { return handler(ctx, tx, m) }
 		return &database{db: db, work: work, options: &sql.TxOptions{Isolation: sql.LevelReadCommitted}}
@@ -50,11 +52,14 @@ func RunRowLock(ctx context.Context, db *sql.DB, c *queuebox.Client, config queu
 // a transaction-mode pooler. On SQLite, keys are locked within this process and a handler holds no
 // connection. On SQL Server, RunAdvisoryLock returns [queuebox.ErrUnimplemented]. See
 // docs/concepts/claim-forms.md for the trade-offs.
+//
+// The only option that applies is [WithSchema].
 func RunAdvisoryLock(ctx context.Context, db *sql.DB, c *queuebox.Client, config queuebox.WorkerConfig,
-	key func(*queuebox.Message) string, handler func(ctx context.Context, h *queuebox.Handle) (Work, error),
+	key func(*queuebox.Message) string, handler func(ctx context.Context, h *queuebox.Handle) (Work, error), opts ...Option,
 ) error {
 	w := clienttx.AdvisoryWorker[Work]{
-		Worker: clienttx.Worker{Client: c, Config: config, PoolSize: db.Stats().MaxOpenConnections}, Key: key, Handler: handler,
+		Worker: clienttx.Worker{Client: c, Config: config, PoolSize: db.Stats().MaxOpenConnections, SchemaName: optionsOf(opts).schema.Name},
+		Key:    key, Handler: handler,
 		Connect: func(ctx context.Context) (clienttx.Session[Work], error) {
 			conn, err := db.Conn(ctx)
 			return session{conn}, err
@@ -73,8 +78,8 @@ func (s session) Bool(ctx context.Context, text string, arg []byte) (result bool
 
 func (s session) Ping(ctx context.Context) error { return s.conn.PingContext(ctx) }
 
-func (s session) Complete(ctx context.Context, h *queuebox.Handle, work Work) error {
-	_, err := Complete(ctx, s.conn, h, work)
+func (s session) Complete(ctx context.Context, schema clienttx.Schema, h *queuebox.Handle, work Work) error {
+	_, err := clienttx.Settle(ctx, &database{db: s.conn, work: work}, schema, h, clienttx.Complete(nil))
 	return err
 }
 

@@ -47,7 +47,7 @@ type tx interface {
 type helper struct {
 	name    string
 	settle  func(ctx context.Context, h *queuebox.Handle, a action, work func(context.Context, tx) error) (queuebox.Settled, error)
-	enqueue func(ctx context.Context, c *queuebox.Client, commit bool, ms ...queuebox.NewMessage) error
+	enqueue func(ctx context.Context, commit bool, ms ...queuebox.NewMessage) ([]queuebox.Target, error)
 	// rowLock and advisoryLock run a worker. An advisory-lock handler returns the SQL to commit.
 	rowLock      func(ctx context.Context, c *queuebox.Client, config queuebox.WorkerConfig, handler rowLockHandler) error
 	advisoryLock func(ctx context.Context, c *queuebox.Client, config queuebox.WorkerConfig, handler advisoryHandler) error
@@ -116,19 +116,17 @@ func pgxHelper(t *testing.T, databaseURL string) helper {
 			}
 			return pgxtx.Complete(ctx, pool, h, f, append(opts, pgxtx.WithResult([]byte("result")))...)
 		},
-		enqueue: func(ctx context.Context, c *queuebox.Client, commit bool, ms ...queuebox.NewMessage) error {
+		enqueue: func(ctx context.Context, commit bool, ms ...queuebox.NewMessage) ([]queuebox.Target, error) {
 			tx, err := pool.Begin(ctx)
 			if err != nil {
-				return err
+				return nil, err
 			}
 			defer func() { _ = tx.Rollback(context.WithoutCancel(ctx)) }()
-			if err := pgxtx.Enqueue(ctx, tx, c, "q", ms...); err != nil || !commit {
-				return err
+			targets, err := queuebox.EnqueueTx(ctx, pgxtx.Wrap(tx), nil, "q", ms...)
+			if err != nil || !commit {
+				return targets, err
 			}
-			if err := pgxtx.Notify(ctx, tx, c, "q"); err != nil {
-				return err
-			}
-			return tx.Commit(ctx)
+			return targets, tx.Commit(ctx)
 		},
 	}
 }
@@ -173,19 +171,21 @@ func helperOn(driver string, db *sql.DB) helper {
 			}
 			return sqltx.Complete(ctx, db, h, f, append(opts, sqltx.WithResult([]byte("result")))...)
 		},
-		enqueue: func(ctx context.Context, c *queuebox.Client, commit bool, ms ...queuebox.NewMessage) error {
+		enqueue: func(ctx context.Context, commit bool, ms ...queuebox.NewMessage) ([]queuebox.Target, error) {
+			dialect, err := sqltx.DialectOf(db)
+			if err != nil {
+				return nil, err
+			}
 			tx, err := db.BeginTx(ctx, nil)
 			if err != nil {
-				return err
+				return nil, err
 			}
 			defer func() { _ = tx.Rollback() }()
-			if err := sqltx.Enqueue(ctx, tx, c, "q", ms...); err != nil || !commit {
-				return err
+			targets, err := queuebox.EnqueueTx(ctx, sqltx.Wrap(tx, dialect), nil, "q", ms...)
+			if err != nil || !commit {
+				return targets, err
 			}
-			if err := sqltx.Notify(ctx, tx, c, "q"); err != nil {
-				return err
-			}
-			return tx.Commit()
+			return targets, tx.Commit()
 		},
 	}
 }
@@ -595,42 +595,4 @@ func TestD8_UnconfirmedCommit(t *testing.T) {
 			onMySQL(t, check)
 		})
 	}
-}
-
-func TestE12_TransactionalEnqueue(t *testing.T) {
-	onAllEngines(t, enqueues)
-}
-
-func enqueues(t *testing.T, w *fixture) {
-	t.Helper()
-	require.ErrorIs(t, w.enqueue(t.Context(), w.client, true, queuebox.NewMessage{}), queuebox.ErrQueueNotFound, "the queue must already exist")
-	w.put(t)
-	_, err := w.claim(t, time.Minute).Complete(t.Context())
-	require.NoError(t, err)
-	at := time.Now().Add(-time.Hour)
-	full := queuebox.NewMessage{
-		Payload: []byte("full"), ContentType: "text/plain", Attributes: map[string]string{"a": "b"}, IdempotencyKey: "key",
-		Priority: 3, AvailableTime: at, MaxAttempts: 7, ExpireTime: time.Now().Add(time.Hour),
-	}
-	require.NoError(t, w.enqueue(t.Context(), w.client, false, full), "rolled back")
-	require.NoError(t, w.enqueue(t.Context(), w.client, true, full, queuebox.NewMessage{}))
-	// The server adds the two messages to the queue separately, so either may be claimed first.
-	h, other := w.claim(t, time.Minute), w.claim(t, time.Minute)
-	if len(h.Message().Payload) == 0 {
-		h, other = other, h
-	}
-	require.Empty(t, other.Message().Payload)
-	m := h.Message()
-	require.Equal(t, "full", string(m.Payload))
-	require.Equal(t, "text/plain", m.ContentType)
-	require.Equal(t, map[string]string{"a": "b"}, m.Attributes)
-	require.EqualValues(t, 7, m.MaxAttempts)
-	_, err = h.Complete(t.Context())
-	require.NoError(t, err)
-	// Enqueuing the same message over gRPC must be detected as a duplicate.
-	got, err := w.client.Enqueue(t.Context(), "q", full)
-	require.NoError(t, err)
-	require.True(t, got.Duplicate)
-	require.Equal(t, m.ID, got.MessageID)
-	require.Error(t, w.enqueue(t.Context(), w.client, true, queuebox.NewMessage{Payload: make([]byte, 2<<20)}), "too large")
 }

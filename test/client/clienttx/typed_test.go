@@ -18,9 +18,6 @@ func TestE12_TypedJobCommitsItsResultAndFollowUps(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
 		orders, next := queuebox.NewQueue[int32, int32](w.client, "orders"), queuebox.NewQueue[int32, any](w.client, "q")
-		w.put(t) // creates the follow-up's queue
-		_, err := w.claim(t, time.Minute).Complete(ctx)
-		require.NoError(t, err)
 
 		worker := queuebox.NewWorker(w.client, queuebox.WorkerConfig{})
 		orders.Handle(worker, func(ctx context.Context, job *queuebox.Job[int32]) (int32, error) {
@@ -46,6 +43,6 @@ func TestE12_TypedJobCommitsItsResultAndFollowUps(t *testing.T) {
 		require.NoError(t, err)
 		list, err := queueboxv1.NewAdminServiceClient(w.client.Conn()).ListMessages(ctx, &queueboxv1.ListMessagesRequest{Queue: "q"})
 		require.NoError(t, err)
-		require.Len(t, list.GetMessages(), 2)
+		require.Len(t, list.GetMessages(), 1)
 	})
 }

@@ -20,7 +20,7 @@ type Session[W any] interface {
 	Bool(ctx context.Context, sql string, arg []byte) (bool, error)
 	Ping(ctx context.Context) error
 	// Complete runs work and completes the message in one transaction on this connection.
-	Complete(ctx context.Context, h *queuebox.Handle, work W) error
+	Complete(ctx context.Context, schema Schema, h *queuebox.Handle, work W) error
 	// Close returns the connection to the pool, or closes it if discard is true.
 	Close(discard bool)
 }
@@ -46,7 +46,7 @@ func (w *AdvisoryWorker[W]) Run(ctx context.Context) error {
 	w.Config.ReleaseOnClose = true
 	err := w.prepare(ctx)
 	handler := w.lockInProcess
-	if err == nil && w.sql.Dialect != "sqlite" {
+	if err == nil && w.sql.Dialect != SQLite {
 		handler, err = w.lockInDatabase, w.check(w.sql.Lock)
 	}
 	if err != nil {
@@ -74,7 +74,7 @@ func (w *AdvisoryWorker[W]) lockInProcess(ctx context.Context, h *queuebox.Handl
 		return err
 	}
 	defer s.Close(false)
-	return s.Complete(ctx, h, work)
+	return s.Complete(ctx, w.schema, h, work)
 }
 
 func (w *AdvisoryWorker[W]) lockInDatabase(ctx context.Context, h *queuebox.Handle) error {
@@ -99,7 +99,7 @@ func (w *AdvisoryWorker[W]) lockInDatabase(ctx context.Context, h *queuebox.Hand
 	}
 	// Commit on the connection that holds the lock. If that session has ended and lost the lock,
 	// the commit fails too.
-	return s.Complete(completionContext(ctx, h), h, work)
+	return s.Complete(completionContext(ctx, h), w.schema, h, work)
 }
 
 // postpone logs a database error that kept the handler from starting. It returns a Snooze error, so

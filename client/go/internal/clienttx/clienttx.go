@@ -1,17 +1,14 @@
-// Package clienttx contains the driver-independent logic shared by pgxtx and sqltx. It settles a
-// claim inside an application's transaction (E12). It also implements RunRowLock and
+// Package clienttx contains the driver-independent logic shared by pgxtx and sqltx. It enqueues and
+// settles messages inside an application's transaction (E12). It also implements RunRowLock and
 // RunAdvisoryLock, the workers that hold a database lock while a handler runs.
 package clienttx
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
-	"math"
 	"math/rand/v2"
 	"strconv"
-	"strings"
 	"time"
 
 	queuebox "github.com/queuebox/queuebox/client/go"
@@ -21,8 +18,7 @@ import (
 // a conflict, or after a COMMIT whose outcome is unknown.
 const maxAttempts = 10
 
-// Row describes how a claim was settled. The SQL statements that complete, retry or dead-letter a
-// message return it, and so does the TransactionSQL.Outcome query.
+// Row describes how a claim was settled. It is the outcome row of the SQL interface.
 type Row struct {
 	Outcome, DeadReason string
 	SettleTime          time.Time
@@ -44,103 +40,43 @@ type Tx interface {
 // DB begins transactions and classifies driver errors.
 type DB interface {
 	Begin(ctx context.Context) (Tx, error)
-	// Retryable reports whether rerunning the transaction may succeed after err.
-	Retryable(err error) bool
 	// RolledBack reports whether a COMMIT error proves that nothing was committed.
 	RolledBack(err error) bool
-}
-
-// Mark describes the SQL statement that settles a claim by recording the outcome in the message's
-// row. Statement selects the SQL text. The statement's first two arguments are always the message
-// ID and claim token; Args holds the rest.
-type Mark struct {
-	Statement func(queuebox.TransactionSQL) string
-	Args      []any
-	// completes is true if the Mark was created by Complete. In that case, result is the argument
-	// of Complete.
-	completes bool
-	result    []byte
-}
-
-// Complete returns a Mark that describes the SQL statement to complete a message and store result.
-// If result is nil, Settle stores the value from queuebox.Queue.SetResult instead. When given this
-// Mark, Settle also enqueues the messages added with queuebox.Queue.FollowUp.
-func Complete(result []byte) Mark {
-	return Mark{Statement: func(s queuebox.TransactionSQL) string { return s.Complete }, completes: true, result: result}
 }
 
 // Settle stops lease renewal, then runs the settlement statement m and the application's callback
 // in one transaction. The statement runs first and locks the message row, so no other worker can
 // claim the message during the callback. If the claim is no longer valid, Settle returns
 // ErrClaimLost and commits nothing.
-func Settle(ctx context.Context, db DB, h *queuebox.Handle, m Mark, notify bool) (queuebox.Settled, error) {
+func Settle(ctx context.Context, db DB, schema Schema, h *queuebox.Handle, m Mark) (queuebox.Settled, error) {
+	if err := schema.check(m.action); err != nil {
+		return queuebox.Settled{}, err
+	}
 	s, err := h.Detach()
 	if err != nil {
 		return queuebox.Settled{}, err
 	}
-	// Resume lease renewal if the callback panics, or if Settle fails before it begins a transaction.
-	// This call does nothing if s.Settled, s.Lost, s.Unknown or s.Resume has already been called.
+	// Resume lease renewal if the callback panics. This does nothing once a result is reported.
 	defer s.Resume()
-	sql, err := s.Client().TransactionSQL(ctx, s.Queue())
-	if err != nil {
-		return queuebox.Settled{}, err
-	}
-	r := run{db: db, s: s, sql: sql, mark: m, notify: notify}
-	if m.completes {
-		if err := r.prepareCompletion(ctx); err != nil {
-			return queuebox.Settled{}, err
+	r := run{db: db, schema: schema, s: s, claim: claim{s.Queue(), s.MessageID(), s.Token()}, mark: m}
+	if m.action == actionComplete {
+		r.mark.result, r.followUps = s.Output()
+		if m.result != nil {
+			r.mark.result = m.result
 		}
 	}
 	return r.settle(ctx)
 }
 
-type statement struct {
-	sql  string
-	args []any
-}
-
 type run struct {
-	db     DB
-	s      *queuebox.DetachedClaim
-	sql    queuebox.TransactionSQL
-	mark   Mark
-	notify bool
-	// followUps holds the statements that enqueue the messages added with queuebox.Queue.FollowUp,
-	// and the statements that notify the QueueBox servers of those messages.
-	followUps []statement
+	db        DB
+	schema    Schema
+	s         *queuebox.DetachedClaim
+	claim     claim
+	mark      Mark
+	followUps []queuebox.FollowUp
 	// commitErr is set once a COMMIT has failed with an unknown outcome.
 	commitErr error
-}
-
-// prepareCompletion sets the result argument of the completion statement and builds the statements
-// that enqueue the follow-up messages. It runs before the transaction begins, so that no database
-// lock is held while it fetches SQL from the QueueBox server.
-func (r *run) prepareCompletion(ctx context.Context) error {
-	result, followUps := r.s.Output()
-	if r.mark.result != nil {
-		result = r.mark.result
-	}
-	r.mark.Args = []any{nil} // an untyped nil is NULL with every driver
-	if result != nil {
-		r.mark.Args[0] = result
-	}
-	notified := map[string]bool{r.s.Queue(): true}
-	for _, f := range followUps {
-		sql, err := r.s.Client().TransactionSQL(ctx, f.Queue)
-		if err != nil {
-			return err
-		}
-		args, err := EnqueueArgs(sql.Dialect, f.Queue, &f.NewMessage)
-		if err != nil {
-			return err
-		}
-		r.followUps = append(r.followUps, statement{sql.Enqueue, args})
-		if r.notify && sql.Notify != "" && !notified[f.Queue] {
-			notified[f.Queue] = true
-			r.followUps = append(r.followUps, statement{sql: sql.Notify})
-		}
-	}
-	return nil
 }
 
 func (r *run) settle(ctx context.Context) (queuebox.Settled, error) {
@@ -153,8 +89,8 @@ func (r *run) settle(ctx context.Context) (queuebox.Settled, error) {
 		case err == nil && r.commitErr == nil:
 			return queuebox.Settled{}, r.s.Lost()
 		case err == nil:
-			// The settlement statement matched no row, so either the earlier, unconfirmed COMMIT
-			// succeeded or the claim is lost. Read the recorded outcome to find out which.
+			// The claim is no longer valid, so either the earlier, unconfirmed COMMIT succeeded or
+			// the claim is lost. Read the recorded outcome to find out which.
 			if row, err = r.outcome(ctx); err == nil && row == nil {
 				return queuebox.Settled{}, r.s.Lost()
 			}
@@ -168,7 +104,7 @@ func (r *run) settle(ctx context.Context) (queuebox.Settled, error) {
 		if _, unknown := errors.AsType[*unknownError](err); unknown {
 			r.commitErr = err
 		}
-		retry := r.commitErr != nil || r.db.Retryable(err)
+		retry := r.commitErr != nil || retryable(err)
 		if !retry || try == maxAttempts || !pause(ctx, try) {
 			if r.commitErr != nil {
 				r.s.Unknown(err)
@@ -186,8 +122,7 @@ type unknownError struct{ err error }
 func (e *unknownError) Error() string { return "commit: " + e.err.Error() }
 func (e *unknownError) Unwrap() error { return e.err }
 
-// once runs the transaction without retrying. It returns nil, nil if the settlement statement
-// matched no row.
+// once runs the transaction without retrying. It returns nil, nil if the claim is not valid.
 func (r *run) once(ctx context.Context) (row *Row, err error) {
 	tx, err := r.db.Begin(ctx)
 	if err != nil {
@@ -199,21 +134,16 @@ func (r *run) once(ctx context.Context) (row *Row, err error) {
 			rollback(ctx, tx) // this also runs if the callback panics
 		}
 	}()
-	args := append([]any{r.s.MessageID(), r.s.Token()}, r.mark.Args...)
-	row, err = queryRow(ctx, tx, r.mark.Statement(r.sql), args...)
+	row, err = r.schema.mark(ctx, tx, r.claim, r.mark)
 	if err != nil || row == nil {
 		return nil, err
 	}
 	if err := tx.Work(ctx); err != nil {
 		return nil, err
 	}
-	for _, s := range r.followUps {
-		if err := tx.Exec(ctx, s.sql, s.args...); err != nil {
-			return nil, err
-		}
-	}
-	if r.notify && r.sql.Notify != "" {
-		if err := tx.Exec(ctx, r.sql.Notify); err != nil {
+	for i := range r.followUps {
+		f := &r.followUps[i]
+		if _, err := queuebox.EnqueueTx(ctx, Outbox{r.schema, Each(tx.Exec)}, r.s.Client().Tracer(), f.Queue, f.NewMessage); err != nil {
 			return nil, err
 		}
 	}
@@ -235,7 +165,7 @@ func (r *run) outcome(ctx context.Context) (*Row, error) {
 		return nil, err
 	}
 	defer func() { _ = tx.Rollback(context.WithoutCancel(ctx)) }()
-	return queryRow(ctx, tx, r.sql.Outcome, r.s.MessageID(), r.s.Token())
+	return queryRow(ctx, tx, r.schema.outcome(r.claim))
 }
 
 // cleanupTimeout is the timeout for statements, such as ROLLBACK, that must run even if the
@@ -248,10 +178,39 @@ func rollback(ctx context.Context, tx Tx) {
 	_ = tx.Rollback(ctx)
 }
 
+// mark settles a claim in tx. It returns nil, nil if the claim is not valid; the caller must then
+// roll back.
+func (s Schema) mark(ctx context.Context, tx Tx, c claim, m Mark) (row *Row, err error) {
+	statement := s.settle(c, m)
+	if s.Dialect == SQLite {
+		err = tx.Exec(ctx, statement.SQL, statement.Args...)
+		statement = s.outcome(c)
+	}
+	if err == nil {
+		row, err = queryRow(ctx, tx, statement)
+	}
+	if s.claimLost(err) {
+		return nil, nil //nolint:nilnil // no row means a lost claim, as on MySQL and SQL Server
+	}
+	return row, s.translate(m.action, err)
+}
+
+// Each returns an Executor that runs one statement at a time with exec.
+func Each(exec func(ctx context.Context, sql string, args ...any) error) Executor {
+	return func(ctx context.Context, statements []Statement) error {
+		for _, s := range statements {
+			if err := exec(ctx, s.SQL, s.Args...); err != nil {
+				return err
+			}
+		}
+		return nil
+	}
+}
+
 // queryRow runs a statement that returns at most one Row. It returns nil, nil if there is none.
-func queryRow(ctx context.Context, tx Tx, sql string, args ...any) (*Row, error) {
+func queryRow(ctx context.Context, tx Tx, s Statement) (*Row, error) {
 	var row Row
-	found, err := tx.Scan(ctx, sql, args, &row.Outcome, &row.DeadReason, timestamp{&row.SettleTime}, timestamp{&row.AvailableTime})
+	found, err := tx.Scan(ctx, s.SQL, s.Args, &row.Outcome, &row.DeadReason, timestamp{&row.SettleTime}, timestamp{&row.AvailableTime})
 	if !found {
 		return nil, err
 	}
@@ -308,59 +267,5 @@ func sleep(ctx context.Context, d time.Duration) bool {
 		return true
 	case <-ctx.Done():
 		return false
-	}
-}
-
-// Milliseconds converts a delay to a statement argument in milliseconds, rounding up. Zero becomes
-// NULL, which makes the statement use its default delay.
-func Milliseconds(d time.Duration) any {
-	if d == 0 {
-		return nil
-	}
-	return (min(max(d, 0), math.MaxInt64-time.Millisecond) + time.Millisecond - 1).Milliseconds()
-}
-
-// ErrorText converts an error text to a statement argument. It removes NUL bytes and replaces
-// invalid UTF-8, because the database would reject them (S9).
-func ErrorText(s string) string {
-	return strings.ToValidUTF8(strings.ReplaceAll(s, "\x00", ""), "\uFFFD")
-}
-
-// EnqueueArgs returns the arguments of the enqueue statement for m.
-func EnqueueArgs(dialect, queue string, m *queuebox.NewMessage) ([]any, error) {
-	if err := m.Validate(queue); err != nil {
-		return nil, err
-	}
-	if len(m.Metadata) > 0 {
-		return nil, errors.New("client transactions do not support Metadata; leave it unset or use Attributes")
-	}
-	var attributes any
-	if m.Attributes != nil {
-		raw, err := json.Marshal(m.Attributes)
-		if err != nil {
-			return nil, err
-		}
-		attributes = string(raw)
-	}
-	payload := m.Payload
-	if payload == nil {
-		payload = []byte{} // Drivers send a nil slice as NULL.
-	}
-	return []any{
-		payload, m.ContentType, attributes, m.IdempotencyKey, m.OrderingKey, m.Priority,
-		Milliseconds(m.Delay), timeArg(dialect, m.AvailableTime), m.MaxAttempts, timeArg(dialect, m.ExpireTime),
-	}, nil
-}
-
-// timeArg converts t to a statement argument: a timestamptz on PostgreSQL, and Unix milliseconds on
-// other engines, whose drivers handle time zones inconsistently.
-func timeArg(dialect string, t time.Time) any {
-	switch {
-	case t.IsZero():
-		return nil
-	case dialect == "postgres":
-		return t
-	default:
-		return t.UnixMilli()
 	}
 }

@@ -44,8 +44,11 @@ type Worker struct {
 	Config queuebox.WorkerConfig
 	// PoolSize is the maximum number of database connections, or 0 if there is no limit.
 	PoolSize int
+	// SchemaName is the Name of the [Schema].
+	SchemaName string
 
-	sql     queuebox.TransactionSQL
+	schema  Schema
+	sql     queuebox.LockSQL
 	aborted abortedAttempts
 }
 
@@ -88,13 +91,16 @@ func (a *abortedAttempts) failure(key attemptKey) error {
 	return nil
 }
 
-// prepare fills in the defaults of w.Config and fetches the queue's SQL statements from the server.
+// prepare fills in the defaults of w.Config and fetches the queue's lock statements from the server.
 func (w *Worker) prepare(ctx context.Context) (err error) {
 	if w.Config, err = w.Config.Resolve(w.Client); err != nil {
 		return err
 	}
-	w.sql, err = w.Client.TransactionSQL(ctx, w.Config.Queue)
-	return err
+	if w.sql, err = w.Client.LockSQL(ctx, w.Config.Queue); err != nil {
+		return err
+	}
+	w.schema = Schema{w.sql.Dialect, w.SchemaName}
+	return w.schema.check("start worker")
 }
 
 // check returns an error if the worker cannot run, for either of two reasons:
@@ -210,12 +216,12 @@ func (w *Worker) takeAndHandle(ctx context.Context, database func(*queuebox.Mess
 // back the handler's writes.
 func (w *Worker) commit(ctx context.Context, tx Tx, key attemptKey, token string, s queuebox.Settlement) error {
 	id := key.id
-	statement, args := w.sql.Complete, []any{id, token, nil}
+	mark := Complete(nil)
 	if s.Outcome != queuebox.OutcomeCompleted {
 		w.Config.Logger.WarnContext(ctx, "handler failed", "queue", w.Config.Queue, "message_id", id, "attempt", key.attempt, "error", s.Error)
-		statement, args = w.sql.Retry, []any{id, token, Milliseconds(s.Delay), s.Error}
+		mark = Retry(queuebox.RetryOptions{Delay: s.Delay, Error: s.Error})
 		if s.Outcome == queuebox.OutcomeDead {
-			statement, args = w.sql.DeadLetter, []any{id, token, s.ReasonCode, s.Error}
+			mark = DeadLetter(s.ReasonCode, s.Error)
 		}
 		if err := tx.Exec(ctx, "ROLLBACK TO SAVEPOINT queuebox_handler"); err != nil {
 			return err
@@ -224,17 +230,12 @@ func (w *Worker) commit(ctx context.Context, tx Tx, key attemptKey, token string
 			return err
 		}
 	}
-	row, err := queryRow(ctx, tx, statement, args...)
+	row, err := w.schema.mark(ctx, tx, claim{w.Config.Queue, id, token}, mark)
 	if err != nil {
 		return err
 	}
 	if row == nil {
 		return fmt.Errorf("%w: the handler outlasted its lease", queuebox.ErrClaimLost)
-	}
-	if w.sql.Notify != "" {
-		if err := tx.Exec(ctx, w.sql.Notify); err != nil {
-			return err
-		}
 	}
 	return tx.Commit(ctx)
 }

@@ -9,18 +9,16 @@ import (
 	"io"
 	"os"
 
-	"github.com/jackc/pgx/v5"
 	"go.opentelemetry.io/otel/propagation"
 	sdktrace "go.opentelemetry.io/otel/sdk/trace"
 
 	queuebox "github.com/queuebox/queuebox/client/go"
 	"github.com/queuebox/queuebox/client/go/otelqueuebox"
-	"github.com/queuebox/queuebox/client/go/pgxtx"
 )
 
 type driver struct {
 	client   *queuebox.Client
-	database string
+	database database
 	handles  map[string]*queuebox.Handle
 }
 
@@ -73,11 +71,11 @@ func (d *driver) execute(ctx context.Context, c *command) (object, error) {
 		}
 		return object{"results": results}, err
 	case "enqueue_tx":
-		return object{}, d.enqueueTx(ctx, c)
+		return d.enqueueTx(ctx, c)
 	case "wait":
 		ctx, cancel := context.WithTimeout(ctx, c.Timeout.duration())
 		defer cancel()
-		result, err := q.Wait(ctx, queuebox.Target{MessageID: c.ID})
+		result, err := q.Wait(ctx, queuebox.Target{MessageID: c.ID, IdempotencyKey: c.Key})
 		return object{"result": result}, err
 	case "cancel":
 		_, err := q.Cancel(ctx, queuebox.Target{MessageID: c.ID})
@@ -120,8 +118,7 @@ func (d *driver) connect(c *command) (err error) {
 		provider := sdktrace.NewTracerProvider(sdktrace.WithSyncer(spanExporter{}))
 		options = append(options, queuebox.WithTracer(otelqueuebox.NewTracer(provider)))
 	}
-	db := c.Database
-	d.database = fmt.Sprintf("host='%s' port=%s user='%s' password='%s' dbname='%s' sslmode=disable", db.Host, db.Port, db.User, db.Password, db.Name)
+	d.database = c.Database
 	d.client, err = queuebox.Dial(c.Address, options...)
 	return err
 }
@@ -137,22 +134,4 @@ func settle(ctx context.Context, h *queuebox.Handle, action string) (queuebox.Se
 	default:
 		return h.Release(ctx, 0)
 	}
-}
-
-func (d *driver) enqueueTx(ctx context.Context, c *command) error {
-	m, err := d.queue(c.Queue, c.Codec).Encode(c.Message.data(c.Codec), c.Message.options()...)
-	if err != nil {
-		return err
-	}
-	conn, err := pgx.Connect(ctx, d.database)
-	check(err)
-	defer func() { _ = conn.Close(ctx) }()
-	tx, err := conn.Begin(ctx)
-	check(err)
-	_, err = tx.Exec(ctx, c.SQL)
-	check(err)
-	if err := pgxtx.Enqueue(ctx, tx, d.client, c.Queue, m); err != nil || !c.Commit {
-		return errors.Join(err, tx.Rollback(ctx))
-	}
-	return tx.Commit(ctx)
 }

@@ -22,7 +22,7 @@ type milliseconds int64
 func (ms milliseconds) duration() time.Duration { return time.Duration(ms) * time.Millisecond }
 
 type command struct {
-	Op, Address, Token, Queue, Codec, ID, Action, SQL, Traceparent string
+	Op, Address, Token, Queue, Codec, ID, Key, Action, SQL, Traceparent string
 
 	CAFile      string       `json:"ca_file"`
 	CertFile    string       `json:"cert_file"`
@@ -37,15 +37,17 @@ type command struct {
 	Max                   int
 	Message               message
 	Messages              []message
-	Database              struct {
-		Host, User, Password, Name string
-		Port                       json.Number
-	}
-	Queues []struct {
+	Database              database
+	Queues                []struct {
 		Name, Codec string
 		Concurrency int
 		Echo        bool
 	}
+}
+
+type database struct {
+	Engine, Host, User, Password, Name string
+	Port                               json.Number
 }
 
 type message struct {

@@ -10,10 +10,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/jackc/pgx/v5"
-
 	queuebox "github.com/queuebox/queuebox/client/go"
-	"github.com/queuebox/queuebox/client/go/pgxtx"
 )
 
 type step struct {
@@ -113,27 +110,4 @@ func (s *step) awaitGate() {
 		}
 		time.Sleep(max(s.MS, 10).duration())
 	}
-}
-
-var errRollback = errors.New("rollback requested")
-
-func (d *driver) completeTx(ctx context.Context, job *queuebox.Job[[]step], s *step) error {
-	conn, err := pgx.Connect(ctx, d.database)
-	check(err)
-	defer func() { _ = conn.Close(ctx) }()
-	if err := d.queue(job.Queue, "json").SetResult(job.Handle, s.Value); err != nil {
-		return err
-	}
-	_, err = pgxtx.Complete(ctx, conn, job.Handle, func(ctx context.Context, tx pgx.Tx) error {
-		if _, err := tx.Exec(ctx, s.SQL); err != nil {
-			return err
-		}
-		event("tx_open", job.Message, object{})
-		s.awaitGate()
-		if !s.Commit {
-			return errRollback
-		}
-		return nil
-	})
-	return err
 }

@@ -1,9 +1,13 @@
-package sqltx
+package clienttx
 
 import (
 	"errors"
 	"reflect"
+	"regexp"
 	"slices"
+	"strings"
+
+	queuebox "github.com/queuebox/queuebox/client/go"
 )
 
 // sqlState returns the SQLSTATE of a pgx or lib/pq error, or "".
@@ -66,15 +70,17 @@ const (
 	mysqlDeadlock         = 1213
 	mysqlLockTimeout      = 1205
 	mysqlSnapshotConflict = 1020
+	mysqlInvalidArgument  = 31002
 
 	mssqlDeadlock         = 1205
 	mssqlLockTimeout      = 1222
 	mssqlSnapshotConflict = 3960
 	mssqlNoTransaction    = 3902
+	mssqlInvalidArgument  = 51002
 )
 
-// Retryable implements clienttx.DB.
-func (d *database) Retryable(err error) bool {
+// retryable reports whether rerunning the transaction may succeed after err.
+func retryable(err error) bool {
 	switch sqlState(err) {
 	case "40001", "40P01":
 		return true
@@ -89,13 +95,41 @@ func (d *database) Retryable(err error) bool {
 // PostgreSQL, every server error proves it except connection errors, shutdown errors and 40003
 // (statement_completion_unknown). On other engines, only specific error codes prove it. Returning
 // false is always safe, because the caller then checks whether the transaction committed.
-func (d *database) RolledBack(err error) bool {
+func RolledBack(err error) bool {
 	switch state := sqlState(err); state {
 	case "":
-		return d.Retryable(err) || mssqlNumber(err) == mssqlNoTransaction
+		return retryable(err) || mssqlNumber(err) == mssqlNoTransaction
 	case "40003", "57P01", "57P02", "57P03":
 		return false
 	default:
 		return len(state) < 2 || state[:2] != "08"
 	}
+}
+
+// claimLost reports whether a settlement statement raised claim_lost. MySQL and SQL Server return
+// no row instead.
+func (s Schema) claimLost(err error) bool {
+	if s.Dialect == SQLite { // its triggers can raise only text
+		return err != nil && strings.Contains(err.Error(), "queuebox: claim_lost")
+	}
+	return sqlState(err) == "QB001"
+}
+
+// argumentProblem matches the text with which the SQL interface rejects an argument. The first
+// group is the argument's name.
+var argumentProblem = regexp.MustCompile(`queuebox: (queue|payload|content_type|attributes|metadata|idempotency_key|ordering_key|` +
+	`priority|delay_ms|available_time|max_attempts|expire_time|message_id|claim_token|result|reason_code|error)_.*`)
+
+// translate converts the rejection of an argument to an error that matches
+// [queuebox.ErrInvalidArgument]. It returns other errors unchanged.
+func (s Schema) translate(op string, err error) error {
+	if err == nil {
+		return nil
+	}
+	rejected := s.Dialect == SQLite || sqlState(err) == "22023" ||
+		mysqlNumber(err) == mysqlInvalidArgument || mssqlNumber(err) == mssqlInvalidArgument
+	if match := argumentProblem.FindStringSubmatch(err.Error()); rejected && match != nil {
+		return queuebox.InvalidArgument(op, match[1], "is invalid: "+strings.TrimPrefix(match[0], "queuebox: "))
+	}
+	return err
 }

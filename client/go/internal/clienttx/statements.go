@@ -1,0 +1,257 @@
+package clienttx
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"fmt"
+	"math"
+	"regexp"
+	"strings"
+	"time"
+
+	queuebox "github.com/queuebox/queuebox/client/go"
+)
+
+// The dialects have the names that the server reports for its engines.
+const (
+	Postgres  = "postgres"
+	MySQL     = "mysql"
+	SQLServer = "mssql"
+	SQLite    = "sqlite"
+)
+
+// The actions that settle a claim.
+const (
+	actionComplete   = "complete"
+	actionRetry      = "retry"
+	actionDeadLetter = "dead_letter"
+)
+
+// Schema says where the SQL interface (docs/reference/sql.md) is installed. Its methods build the
+// calls of that interface.
+type Schema struct {
+	Dialect string
+	// Name is a schema, or a database on MySQL. It is empty for the default.
+	Name string
+}
+
+// Statement is SQL text with its arguments.
+type Statement struct {
+	SQL  string
+	Args []any
+}
+
+// identifier matches the names that need no escaping inside any dialect's quotes.
+var identifier = regexp.MustCompile(`^[A-Za-z0-9_-]{0,128}$`)
+
+func (s Schema) check(op string) error {
+	switch {
+	case s.Dialect != Postgres && s.Dialect != MySQL && s.Dialect != SQLServer && s.Dialect != SQLite:
+		return queuebox.InvalidArgument(op, "dialect", fmt.Sprintf("is %q; use a constant such as sqltx.Postgres", s.Dialect))
+	case !identifier.MatchString(s.Name):
+		return queuebox.InvalidArgument(op, "schema", fmt.Sprintf("is %q; use at most 128 letters, digits, underscores and hyphens", s.Name))
+	case s.Dialect == SQLite && s.Name != "":
+		return queuebox.InvalidArgument(op, "schema", "cannot be set on SQLite")
+	}
+	return nil
+}
+
+// call returns the start of a statement that calls a routine.
+func (s Schema) call(routine string) string {
+	switch {
+	case s.Dialect == Postgres:
+		return `SELECT * FROM "` + cmp.Or(s.Name, "queuebox") + `".` + routine
+	case s.Dialect == SQLServer:
+		return "EXEC [" + cmp.Or(s.Name, "queuebox") + "]." + routine
+	case s.Name != "":
+		return "CALL `" + s.Name + "`.queuebox_" + routine
+	default:
+		return "CALL queuebox_" + routine
+	}
+}
+
+// Executor runs statements in an open transaction, and discards their results.
+type Executor func(ctx context.Context, statements []Statement) error
+
+// Outbox implements [queuebox.Tx] with the SQL interface.
+type Outbox struct {
+	Schema  Schema
+	Execute Executor
+}
+
+// Insert implements [queuebox.Tx].
+func (o Outbox) Insert(ctx context.Context, queue string, ms []queuebox.NewMessage) error {
+	if err := o.Schema.check("enqueue"); err != nil {
+		return err
+	}
+	statements := make([]Statement, len(ms))
+	for i := range ms {
+		statements[i] = o.Schema.enqueue(queue, &ms[i])
+	}
+	return o.Schema.translate("enqueue", o.Execute(ctx, statements))
+}
+
+func (s Schema) enqueue(queue string, m *queuebox.NewMessage) Statement {
+	payload := m.Payload
+	if payload == nil {
+		payload = []byte{} // drivers send a nil slice as NULL
+	}
+	if s.Dialect == MySQL {
+		return Statement{s.call("enqueue") + "(?, ?, ?, @queuebox_reference)", []any{queue, payload, s.mysqlOptions(m)}}
+	}
+	args := []any{
+		queue, payload, m.ContentType, jsonObject(m.Attributes), jsonObject(m.Metadata), m.IdempotencyKey, m.OrderingKey,
+		int64(m.Priority), milliseconds(m.Delay), s.instant(m.AvailableTime), orNull(m.MaxAttempts), s.instant(m.ExpireTime),
+	}
+	switch s.Dialect {
+	case Postgres:
+		return Statement{s.call("enqueue") + `(queue => $1::text, payload => $2::bytea, content_type => $3::text,
+			attributes => $4::text::jsonb, metadata => $5::text::jsonb, idempotency_key => $6::text, ordering_key => $7::text,
+			priority => $8::bigint, delay_ms => $9::bigint, available_time => $10::timestamptz, max_attempts => $11::bigint,
+			expire_time => $12::timestamptz)`, args}
+	case SQLServer:
+		return Statement{s.call("enqueue") + ` @queue = @p1, @payload = @p2, @content_type = @p3, @attributes = @p4,
+			@metadata = @p5, @idempotency_key = @p6, @ordering_key = @p7, @priority = @p8, @delay_ms = @p9,
+			@available_time = @p10, @max_attempts = @p11, @expire_time = @p12`, args}
+	default:
+		return Statement{`INSERT INTO incoming (queue, payload, content_type, attributes, metadata, idempotency_key, ordering_key,
+			priority, delay_ms, available_time, max_attempts, expire_time) VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)`, args}
+	}
+}
+
+func (s Schema) mysqlOptions(m *queuebox.NewMessage) string {
+	return encode(struct {
+		ContentType    string            `json:"content_type,omitempty"`
+		Attributes     map[string]string `json:"attributes,omitempty"`
+		Metadata       map[string]string `json:"metadata,omitempty"`
+		IdempotencyKey string            `json:"idempotency_key"`
+		OrderingKey    string            `json:"ordering_key,omitempty"`
+		Priority       int32             `json:"priority,omitempty"`
+		Delay          any               `json:"delay_ms,omitempty"`
+		AvailableTime  any               `json:"available_time,omitempty"`
+		MaxAttempts    int32             `json:"max_attempts,omitempty"`
+		ExpireTime     any               `json:"expire_time,omitempty"`
+	}{
+		m.ContentType, m.Attributes, m.Metadata, m.IdempotencyKey, m.OrderingKey,
+		m.Priority, milliseconds(m.Delay), s.instant(m.AvailableTime), m.MaxAttempts, s.instant(m.ExpireTime),
+	})
+}
+
+// claim identifies a claim in the SQL interface.
+type claim struct{ queue, id, token string }
+
+// Mark describes how to settle a claim.
+type Mark struct {
+	action              string
+	result              []byte
+	delay               time.Duration
+	reasonCode, errText string
+}
+
+// Complete completes a message. If result is nil, [Settle] stores the value from
+// queuebox.Queue.SetResult.
+func Complete(result []byte) Mark { return Mark{action: actionComplete, result: result} }
+
+// Retry schedules a message for redelivery.
+func Retry(r queuebox.RetryOptions) Mark {
+	return Mark{action: actionRetry, delay: r.Delay, errText: errorText(r.Error)}
+}
+
+// DeadLetter dead-letters a message.
+func DeadLetter(reasonCode, errText string) Mark {
+	return Mark{action: actionDeadLetter, reasonCode: reasonCode, errText: errorText(errText)}
+}
+
+// settle returns the statement that settles a claim. Except on SQLite, it returns the outcome row.
+func (s Schema) settle(c claim, m Mark) Statement {
+	// A nil result stays a []byte, because SQL Server does not convert a text NULL to varbinary.
+	all := []any{c.queue, m.action, c.id, c.token, milliseconds(m.delay), m.reasonCode, m.errText, m.result}
+	switch s.Dialect {
+	case MySQL:
+		return Statement{s.call("settle") + "(?, ?, ?, ?, ?, ?, ?, ?)", all}
+	case SQLServer:
+		return Statement{s.call("settle") + ` @queue = @p1, @action = @p2, @message_id = @p3, @claim_token = @p4,
+			@delay_ms = @p5, @reason_code = @p6, @error = @p7, @result = @p8`, all}
+	}
+	var args []any
+	var postgres, sqlite string
+	switch m.action {
+	case actionComplete:
+		args, postgres, sqlite = []any{m.result}, "$4::bytea", "result) VALUES (?, ?, ?, ?)"
+	case actionRetry:
+		args, postgres, sqlite = []any{milliseconds(m.delay), m.errText}, "$4::bigint, $5::text", "delay_ms, error) VALUES (?, ?, ?, ?, ?)"
+	default:
+		args, postgres, sqlite = []any{m.reasonCode, m.errText}, "$4::text, $5::text", "reason_code, error) VALUES (?, ?, ?, ?, ?)"
+	}
+	args = append([]any{c.queue, c.id, c.token}, args...)
+	if s.Dialect == Postgres {
+		return Statement{s.call(m.action) + "($1::text, $2::text, $3::text, " + postgres + ")", args}
+	}
+	return Statement{"INSERT INTO queuebox_" + m.action + " (queue, message_id, claim_token, " + sqlite, args}
+}
+
+// outcome returns the query for a claim's recorded outcome.
+func (s Schema) outcome(c claim) Statement {
+	args := []any{c.queue, c.id, c.token}
+	switch s.Dialect {
+	case Postgres:
+		return Statement{s.call("outcome") + "($1::text, $2::text, $3::text)", args}
+	case MySQL:
+		return Statement{s.call("outcome") + "(?, ?, ?)", args}
+	case SQLServer:
+		return Statement{s.call("outcome") + " @queue = @p1, @message_id = @p2, @claim_token = @p3", args}
+	default:
+		return Statement{`SELECT outcome, dead_reason, settle_time, available_time FROM queuebox_outcome
+			WHERE queue = ? AND message_id = ? AND claim_token = ?`, args}
+	}
+}
+
+// instant converts t to an argument: a timestamptz on PostgreSQL, and Unix milliseconds on other
+// engines, whose drivers handle time zones inconsistently.
+func (s Schema) instant(t time.Time) any {
+	switch {
+	case t.IsZero():
+		return nil
+	case s.Dialect == Postgres:
+		return t
+	default:
+		return t.UnixMilli()
+	}
+}
+
+// milliseconds converts a delay to an argument, rounding up. Zero becomes NULL, which selects the
+// default delay.
+func milliseconds(d time.Duration) any {
+	if d == 0 {
+		return nil
+	}
+	return (min(max(d, 0), math.MaxInt64-time.Millisecond) + time.Millisecond - 1).Milliseconds()
+}
+
+func orNull(n int32) any {
+	if n == 0 {
+		return nil
+	}
+	return int64(n)
+}
+
+func jsonObject(m map[string]string) any {
+	if len(m) == 0 {
+		return nil
+	}
+	return encode(m)
+}
+
+func encode(v any) string {
+	var text strings.Builder
+	encoder := json.NewEncoder(&text)
+	encoder.SetEscapeHTML(false)
+	_ = encoder.Encode(v) //nolint:errchkjson // v holds only strings and integers
+	return strings.TrimSuffix(text.String(), "\n")
+}
+
+// errorText removes NUL bytes and replaces invalid UTF-8, which the database would reject (S9).
+func errorText(s string) string {
+	return strings.ToValidUTF8(strings.ReplaceAll(s, "\x00", ""), "\uFFFD")
+}
