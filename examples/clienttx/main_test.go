@@ -1,32 +1,46 @@
 package main
 
 import (
-	"bytes"
+	"context"
+	"io"
 	"os"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
+	queuebox "github.com/queuebox/queuebox/client/go"
 	"github.com/queuebox/queuebox/test/e2e"
 )
 
 func TestMain(m *testing.M) { os.Exit(e2e.Main(m)) }
 
-// If a worker loses its claim, its transaction must not insert a shipment row (E12).
-func TestEachOrderIsShippedOnce(t *testing.T) {
-	e2e.EachSQLParallel(t, func(t *testing.T, db *e2e.Database) {
-		server := db.Start(t)
-		for range 2 { // the second run starts with existing tables and an existing queue
-			var out bytes.Buffer
-			require.NoError(t, run(t.Context(), &out, server.Addr, strings.TrimPrefix(db.URL, "sqlite://"), 7), out.String())
-			text := out.String()
-			require.Contains(t, text, "order 7: payment declined; rolled back both the row and the message")
-			require.Contains(t, text, "7 orders placed")
-			require.Equal(t, 2, strings.Count(text, "attempt 1 lost its claim and left no row"), text)
-			require.Equal(t, 5, strings.Count(text, "shipped by attempt 1"), text)
-			require.Equal(t, 2, strings.Count(text, "shipped by attempt 2"), text)
-			require.Contains(t, text, "7 orders, 7 shipments, 0 orders without exactly one")
-		}
-	})
+func TestOrdersPlacedWithoutAServerShipOnce(t *testing.T) {
+	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
+	defer cancel()
+	db := e2e.Postgres(t)
+	var references []string
+	for _, item := range []string{"teapot", "kettle"} {
+		var out strings.Builder
+		require.NoError(t, run(ctx, &out, db.URL, e2e.FreeAddr(t), "order", item))
+		_, reference, found := strings.Cut(strings.TrimSpace(out.String()), " with reference ")
+		require.True(t, found, out.String())
+		references = append(references, reference)
+	}
+
+	server := db.Start(t)
+	stopped := make(chan error, 1)
+	go func() { stopped <- run(ctx, io.Discard, db.URL, server.Addr, "work") }()
+	client, err := queuebox.Dial(server.Addr)
+	require.NoError(t, err)
+	defer func() { _ = client.Close() }()
+	for _, reference := range references {
+		_, err := queuebox.NewQueue[Order, any](client, "orders").Wait(ctx, queuebox.Target{IdempotencyKey: reference})
+		require.NoError(t, err)
+	}
+	cancel()
+	require.NoError(t, <-stopped)
+	require.Equal(t, []string{"teapot", "kettle"},
+		e2e.Rows(t, db.Open(t), "SELECT item FROM shipments JOIN orders ON id = order_id ORDER BY id"))
 }
