@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/queuebox/queuebox/test/e2e"
+	"github.com/queuebox/queuebox/test/testutil/need"
 	"github.com/queuebox/queuebox/test/testutil/testdb"
 )
 
@@ -149,7 +150,7 @@ type sharedDatabase struct {
 func startSharedServers(t *testing.T) sharedServers {
 	t.Helper()
 	shared := sharedServers{sqlite: startServer(t, slowRetries, "--log-level=error"), engines: map[string]sharedDatabase{}}
-	selected := os.Getenv("QUEUEBOX_TEST_ENGINES")
+	selected := os.Getenv(need.EnvEngines)
 	for engine, variable := range map[string]string{e2e.EnginePostgres: testdb.EnvPostgres, e2e.EngineMySQL: testdb.EnvMySQL} {
 		if os.Getenv(variable) != "" && (selected == "" || slices.Contains(splitList(selected), engine)) {
 			database := e2e.EngineNamed(engine).NewDatabase(t)
