@@ -85,7 +85,8 @@ type IngestResult struct {
 	// Left reports that rows which match the filter, and were committed before the call, may still
 	// be waiting.
 	Left bool
-	Now  time.Time
+	// Now is zero if no row became a message or was dropped as a duplicate.
+	Now time.Time
 }
 
 // RefusedParams is the input to [ClientTx.ResolveRefused].
