@@ -3,7 +3,6 @@ package mongodb
 import (
 	"context"
 	"fmt"
-	"math/rand/v2"
 	"slices"
 	"strconv"
 	"strings"
@@ -15,6 +14,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/event"
 
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/storagetest"
 	"github.com/queuebox/queuebox/test/testutil/dbserver"
 	"github.com/queuebox/queuebox/test/testutil/testdb"
 )
@@ -39,6 +39,7 @@ func TestCluster(t *testing.T) {
 	t.Run("D8_only_the_commit_is_repeated", c.unknownCommit)
 	t.Run("D3_slow_response_during_an_outage_is_retried", c.slowShard)
 	t.Run("D3_stalled_shard_does_not_lock_other_queues", c.stalledShard)
+	t.Run("D3_ingest_needs_only_the_shard_of_the_queue", c.ingestDuringOutage)
 	t.Run("C5_clock_of_mongos_is_ignored", c.routerClock)
 }
 
@@ -52,9 +53,7 @@ func (c cluster) operations() (counts []int64) {
 
 func (c cluster) distribution(t *testing.T) {
 	s := c.db.open(t, nil)
-	// Placement is random, and one set of 64 ids in 60 would be less even than this test allows.
-	ids := rand.New(rand.NewPCG(1, 2))
-	s.newQueueID = func() int64 { return 1 + ids.Int64N(storage.MaxQueueID) }
+	// One set of 64 names in 60 would be placed less evenly than this test allows.
 	var queues []testQueue
 	for i := range 64 {
 		queues = append(queues, newQueue(t, s, fmt.Sprint("queue ", i)))
@@ -232,7 +231,7 @@ func (c cluster) unknownCommit(t *testing.T) {
 func (c cluster) slowShard(t *testing.T) {
 	s := c.db.open(t, nil)
 	for id := range int64(4) { // these ids hash to both shards
-		s.newQueueID = func() int64 { return 1 + id }
+		s.newQueueID = func(string) int64 { return 1 + id }
 		newQueue(t, s, fmt.Sprint(t.Name(), id))
 	}
 	defer c.failPoint("failCommand", "off")
@@ -247,6 +246,39 @@ func (c cluster) slowShard(t *testing.T) {
 		}
 		require.NoError(t, s.Ready(t.Context()), "shard %d is down", down)
 	}
+}
+
+// The second shard fails its reads. The oldest message names a missing queue, which might be there.
+func (c cluster) ingestDuringOutage(t *testing.T) {
+	s := c.db.open(t, nil)
+	var healthy []outbox
+	for i := 0; len(healthy) < 2; i++ {
+		o := outbox{Store: s, db: c.db, name: fmt.Sprint(t.Name(), i)}
+		o.insert(t.Context(), t, "k", "first")
+		if c.holds(t, 0, o.name) {
+			healthy = append(healthy, o)
+		}
+	}
+	o := healthy[1]
+	newQueue(t, s, o.name)
+	c.Shards[1].Primary().Admin(doc("configureFailPoint", "failCommand", "mode", "alwaysOn", "data", doc(
+		"failCommands", bson.A{"find"}, "namespace", s.namespace(), "failInternalCommands", true, "errorCode", codeMaxTimeExpired)))
+	defer c.failPoint("failCommand", "off")
+	require.Equal(t, 1, o.ingest(t, storagetest.IngestPage(1)).Inserted)
+	o.insert(t.Context(), t, "k", "second")
+	require.Equal(t, 1, o.ingest(t, o.keyParams("k")).Inserted)
+	o.requireDelivered(t, "first", "second")
+}
+
+// holds reports whether a shard has an incoming message for the queue.
+func (c cluster) holds(t *testing.T, shard int, queue string) bool {
+	t.Helper()
+	direct, err := connect(t.Context(), Config{URL: c.Shards[shard].URL("test") + "&" + slowConnect[1:]}, nil)
+	require.NoError(t, err)
+	defer func() { require.NoError(t, direct.Close()) }()
+	n, err := direct.count(t.Context(), incomingOf(queue, taskIngest, 1))
+	require.NoError(t, err)
+	return n > 0
 }
 
 // An enqueue to two queues stalls at its first command for the second queue, as it does if that

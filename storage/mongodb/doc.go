@@ -5,6 +5,8 @@
 //
 // One collection holds every kind of document (document.go). It is sharded on the queue id, which
 // is part of every filter on the hot path, so a queue and all of its documents live on one shard.
+// The messages that applications enqueue in their own transactions carry the queue's name instead,
+// and the id is chosen so that both hash to the same shard (placement.go).
 //
 // # Transactions
 //

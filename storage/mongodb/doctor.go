@@ -234,8 +234,7 @@ func (s *Store) checkMaintenance(ctx context.Context) (found []storage.Finding, 
 			doctor.Fault("messages from client transactions not ingested after 5 minutes", remedy),
 		},
 		{tasks(taskFinish, 0, "at", doc("$lt", late)), doctor.Fault("settlements from client transactions not finished after 5 minutes", remedy)},
-		{tasks(taskRefused, 0), doctor.Warning("messages from client transactions that were rejected",
-			`read the reasons in field "refused" of the documents that match {task: "refused"}, then delete those documents`)},
+		{tasks(taskRefused, 0), doctor.Warning("messages from client transactions that were refused", "run queuebox-server refused list")},
 		{tasks(taskEnd, 0, "at", doc("$lt", now.Add(-time.Hour)), "createTime", doc("$lt", late)), doctor.Warning("messages still unfinished an hour after they expired", remedy)},
 	} {
 		n, err := s.count(ctx, c.query)

@@ -16,14 +16,13 @@ const collectionName = "queuebox"
 // placeholder, so that queues are created one at a time.
 const catalogID int64 = 0
 
-// Kinds of document. Package mongotx depends on the layout of queues, messages and incoming
-// messages, so changing that layout is an incompatible schema change.
+// Kinds of document, apart from [incoming] messages. Package mongotx depends on the layout of those,
+// of queues and of messages, so changing it is an incompatible schema change.
 const (
 	kindQueue      = "queue"
 	kindMessage    = "message"
 	kindSettlement = "settlement"
 	kindClaim      = "claim"
-	kindIncoming   = "incoming"
 	kindRepair     = "repair"
 	kindReport     = "report"
 )
@@ -73,7 +72,7 @@ const (
 	taskEnd     = "end"     // a message; sorted by when it becomes undeliverable
 	taskFinish  = "finish"  // a message that an application's transaction has settled
 	taskIngest  = "ingest"  // an incoming message; sorted by server timestamp
-	taskRefused = "refused" // an incoming message that an operator must inspect
+	taskRefused = "refused" // an incoming message that an operator must retry or discard
 	taskRepair  = "repair"  // an ordering key whose next message must be chosen again; sorted by last attempt
 )
 

@@ -11,7 +11,6 @@ import (
 
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/internal/core"
-	"github.com/queuebox/queuebox/storage/storagetest"
 )
 
 func TestFaults(t *testing.T) {
@@ -23,31 +22,12 @@ func TestFaults(t *testing.T) {
 			test(t, db, newQueue(t, db.open(t, h.options()), name), h)
 		})
 	}
-	run("E12_ingest_waits_for_a_message_that_its_search_passed", passedIncoming)
 	run("E10_repeated_change_waits_for_a_majority", repeatedChange)
 	run("S1_large_messages_settle_in_several_transactions", largeSettlement)
 	run("I3_E12_deleted_queue_does_not_delay_marks", marksOfDeletedQueue)
 	run("O9_waiting_repairs_do_not_delay_others", waitingRepairs)
 	run("C14_maintenance_reads_few_leases", oldClaimIDs)
 	run("D7_dropped_database_can_be_migrated", droppedDatabase) // must be last
-}
-
-// The first message appears behind the search, as it does if its transaction commits meanwhile.
-func passedIncoming(t *testing.T, db *database, q testQueue, h *hook) {
-	t.Helper()
-	insert := func(payload string, at uint32) {
-		_, err := db.collection.InsertOne(t.Context(), doc("_id", id[bson.ObjectID]{q.id, kindIncoming, bson.NewObjectID()},
-			"queue", q.id, "task", taskIngest, "at", bson.Timestamp{T: at}, "payload", []byte(payload), "orderingKey", "k"))
-		require.NoError(t, err)
-	}
-	insert("second", 2)
-	h.before("find", func() { h.before("find", func() { insert("first", 1) }) })
-	for more := true; more; {
-		res, err := q.Ingest(t.Context(), storagetest.IngestPage(10))
-		require.NoError(t, err)
-		more = res.More
-	}
-	require.Equal(t, "first", string(q.claim(t, 1, time.Hour)[0].Message.Payload))
 }
 
 // A transaction can read a change that a failover would undo. Only its commit rules that out.

@@ -43,7 +43,7 @@ type Store struct {
 	// Tests replace these functions. The store passes the time that the database reports through
 	// clock, so that a test can substitute a different time.
 	clock      func(time.Time) time.Time
-	newQueueID func() int64
+	newQueueID func(name string) int64
 	// Tests raise these timeouts so that a slow machine does not change their results.
 	readyTimeout, shardTimeout, retryTimeout time.Duration
 }
@@ -91,7 +91,7 @@ func connect(ctx context.Context, cfg Config, extra *options.ClientOptions) (*St
 	s := &Store{
 		client: client, collection: client.Database(u.database).Collection(collectionName), appName: appNamePrefix(u.database), startup: u.unsafe,
 		log: cfg.Log(), turns: turns{queues: map[int64]*turn{}},
-		clock: time.Time.UTC, newQueueID: core.NewQueueID,
+		clock: time.Time.UTC, newQueueID: newQueueID,
 		readyTimeout: readyTimeout, shardTimeout: shardTimeout, retryTimeout: retryTimeout,
 	}
 	s.fence = core.NewFence(claimDriver{s}, core.FenceConfig{MaxLockWaits: 8})

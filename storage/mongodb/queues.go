@@ -14,7 +14,7 @@ import (
 // CreateQueue implements storage.Queues. All shards must be available, because a queue with the
 // same name could be on any of them.
 func (s *Store) CreateQueue(ctx context.Context, name string, settings storage.QueueSettings, maxQueues int) (out storage.Queue, err error) {
-	id := s.newQueueID()
+	id := s.newQueueID(name)
 	err = s.transact(ctx, "create queue", []int64{catalogID}, func(t *tx) error {
 		if t.queues[catalogID] == nil {
 			return storage.ErrNoSchema
@@ -37,13 +37,15 @@ func (s *Store) CreateQueue(ctx context.Context, name string, settings storage.Q
 		}
 		q := &queue{ID: queueID(id), Queue: id, Task: taskQueue, At: name, Name: name, Version: id, CreateTime: t.now, Settings: settings}
 		out, t.writes = q.public(), append(t.writes, mongo.NewInsertOneModel().SetDocument(q))
-		return nil
+		return t.retryRefused(name)
 	})
 	if err != nil {
 		return storage.Queue{}, err
 	}
 	return out, nil
 }
+
+var errShardDown = fmt.Errorf("mongodb: get queue: %w: a shard did not respond", storage.ErrUnavailable)
 
 // GetQueue implements storage.Queues. The first lookup of a name searches all shards and caches the
 // queue's id. Later lookups use the id to query only the queue's shard.
@@ -64,7 +66,7 @@ func (s *Store) GetQueue(ctx context.Context, name string) (storage.Queue, error
 	case complete:
 		return storage.Queue{}, storage.ErrQueueNotFound
 	}
-	return storage.Queue{}, fmt.Errorf("mongodb: get queue: %w: a shard did not respond", storage.ErrUnavailable)
+	return storage.Queue{}, errShardDown
 }
 
 // GetQueueByID implements storage.Queues.
@@ -126,9 +128,17 @@ func (s *Store) SetPaused(ctx context.Context, name string, paused bool) (storag
 }
 
 // DeleteQueue implements storage.Queues. The queue's document stays until ClearDeleted has removed
-// the queue's other documents. DeleteQueue cannot wait for an application's open transaction that
-// is enqueuing to the queue. If that transaction commits, Ingest marks its messages as refused.
+// the queue's other documents.
 func (s *Store) DeleteQueue(ctx context.Context, name string, force bool) (storage.Queue, error) {
+	if force {
+		_, err := s.GetQueue(ctx, name)
+		if err == nil {
+			err = core.DiscardIncoming(ctx, &ingestDriver{Store: s}, name)
+		}
+		if err != nil {
+			return storage.Queue{}, err
+		}
+	}
 	return s.changeQueue(ctx, "delete queue", name, func(t *tx, q *queue) error {
 		if !force {
 			for _, st := range []stage{stageDead, stageParked, stageDelayed, stageLeased, stageReady} {
@@ -136,7 +146,7 @@ func (s *Store) DeleteQueue(ctx context.Context, name string, force bool) (stora
 					return storage.ErrQueueNotEmpty
 				}
 			}
-			n, err := s.count(t.ctx, tasks(taskIngest, 1, "queue", q.Queue))
+			n, err := s.count(t.ctx, incomingOf(name, doc("$in", []string{taskIngest, taskRefused}), 1))
 			if err != nil {
 				return err
 			}

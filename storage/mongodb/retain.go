@@ -212,11 +212,10 @@ func (s *Store) ClearDeleted(ctx context.Context, limit int) (more bool, err err
 		return core.Tombstone{QueueID: q.Queue, DeleteTime: at.Time(), Now: now}
 	})
 	more, clearErr := core.ClearDeleted(page, func(queue int64) (bool, error) {
-		// Delete everything except the queue's own document and the messages that applications enqueued
-		// in their own transactions (kindIncoming). Ingest marks those messages as refused.
+		// Delete everything except the queue's own document.
 		found, err := find[bson.Raw](ctx, s, query{index: indexID, limit: max(limit, 1), filter: doc(
 			"queue", queue, "_id", doc("$gt", id[any]{queue, "", nil}, "$lt", id[any]{queue + 1, "", nil}),
-			"_id.kind", doc("$nin", []string{kindQueue, kindIncoming}))})
+			"_id.kind", doc("$ne", kindQueue))})
 		if err != nil || len(found) == 0 {
 			return false, err
 		}

@@ -29,6 +29,9 @@ const (
 	indexTask = "task"
 	indexSlot = "slot"
 	indexKey  = "idempotency_key"
+
+	indexIncoming    = "incoming"
+	indexIncomingKey = "incoming_ordering_key"
 )
 
 // indexes returns the index specifications by name. All but indexWork are partial indexes, so they
@@ -40,6 +43,9 @@ func indexes() map[string]bson.D {
 		indexTask: doc("key", doc("task", 1, "at", 1), "partialFilterExpression", having("task")),
 		indexSlot: doc("key", doc("queue", 1, "slot", 1, "_id.key", 1), "partialFilterExpression", having("slot")),
 		indexKey:  doc("key", doc("queue", 1, "idempotencyKey", 1, "_id.key", 1), "partialFilterExpression", having("contentHash")),
+
+		indexIncoming:    doc("key", doc("queue", 1, "task", 1, "at", 1, "reference", 1), "partialFilterExpression", having("reference")),
+		indexIncomingKey: doc("key", doc("queue", 1, "orderingKey", 1, "at", 1), "partialFilterExpression", doc("task", taskIngest)),
 	}
 }
 

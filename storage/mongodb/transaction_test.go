@@ -7,12 +7,10 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
-	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/event"
 	"golang.org/x/sync/errgroup"
 
 	"github.com/queuebox/queuebox/storage"
-	"github.com/queuebox/queuebox/storage/storagetest"
 )
 
 // These tests cover the ways in which MongoDB's transactions differ from those of a SQL database.
@@ -29,8 +27,6 @@ func TestTransactions(t *testing.T) {
 		"W1_no_change_streams_or_TTL_indexes":       noChangeStreams,
 		"C2_large_due_messages_take_several_claims": largeDueMessages,
 		"C9_many_priorities_share_one_span":         manyPriorities,
-		"C13_ingested_message_has_room_for_errors":  ingestedSize,
-		"I3_message_for_a_deleted_queue_is_kept":    incomingAfterDeletion,
 		"I3_forced_deletion_removes_all_documents":  forcedDeletion,
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -195,52 +191,6 @@ func manyPriorities(t *testing.T, _ *database, q testQueue, _ *hook) {
 		got := q.claim(t, 2, time.Hour)
 		require.Equal(t, []int32{want, want - 1}, []int32{got[0].Message.Priority, got[1].Message.Priority})
 	}
-}
-
-// A retry can add 2,000 bytes of error text to a message, so two messages may not fit in 4,000 bytes.
-func ingestedSize(t *testing.T, db *database, q testQueue, _ *hook) {
-	t.Helper()
-	for range 2 {
-		_, err := db.collection.InsertOne(t.Context(), doc("_id", id[bson.ObjectID]{q.id, kindIncoming, bson.NewObjectID()},
-			"queue", q.id, "task", taskIngest, "at", bson.Timestamp{}, "payload", []byte("x")))
-		require.NoError(t, err)
-	}
-	_, err := q.Ingest(t.Context(), storagetest.IngestPage(10))
-	require.NoError(t, err)
-	for range 2 {
-		res, err := q.Claim(t.Context(), storage.ClaimParams{
-			QueueID: q.id, MaxWireBytes: 4000, Calls: []storage.ClaimCall{{Max: 2, Lease: time.Hour, WorkerID: "worker"}},
-		})
-		require.NoError(t, err)
-		require.Len(t, res.Calls[0].Messages, 1)
-	}
-}
-
-func incomingAfterDeletion(t *testing.T, db *database, q testQueue, _ *hook) {
-	t.Helper()
-	insert := func(ctx context.Context) {
-		_, err := db.collection.InsertOne(ctx, doc("_id", id[bson.ObjectID]{q.id, kindIncoming, bson.NewObjectID()}, "queue", q.id, "task", taskIngest, "at", bson.Timestamp{}, "payload", []byte("x")))
-		require.NoError(t, err)
-	}
-	stored, err := q.GetQueueByID(t.Context(), q.id)
-	require.NoError(t, err)
-	ctx, end := db.begin(t)
-	insert(ctx)
-	_, err = q.DeleteQueue(t.Context(), stored.Name, false)
-	require.NoError(t, err)
-	end(true)
-	res, err := q.Ingest(t.Context(), storagetest.IngestPage(10))
-	require.NoError(t, err)
-	require.Equal(t, 1, res.Refused)
-	clearDeleted(t, db, q)
-	n, err := db.count(t.Context(), tasks(taskRefused, 0, "queue", q.id))
-	require.NoError(t, err)
-	require.EqualValues(t, 1, n)
-
-	q = newQueue(t, q.Store, stored.Name)
-	insert(t.Context())
-	_, err = q.DeleteQueue(t.Context(), stored.Name, false)
-	require.ErrorIs(t, err, storage.ErrQueueNotEmpty, "a committed message counts before it is ingested")
 }
 
 func forcedDeletion(t *testing.T, db *database, q testQueue, _ *hook) {

@@ -80,19 +80,19 @@ func (c *cluster) startReplica(t *testing.T, args ...string) *e2e.Server {
 	return e2e.Start(t, e2e.Options{Storage: c.URL(database), Args: args})
 }
 
-// move moves the documents of one queue to a shard.
+// move moves the documents of one queue, including its incoming messages, to a shard.
 func (c *cluster) move(t *testing.T, queue string, to *dbserver.MongoReplicaSet) {
 	t.Helper()
 	cursor, err := c.documents.Aggregate(t.Context(), bson.A{
 		bson.M{"$match": bson.M{"_id.kind": "queue", "name": queue}},
-		bson.M{"$project": bson.M{"queue": 1, "hash": bson.M{"$toHashedIndexKey": "$queue"}}},
+		bson.M{"$project": bson.M{"queue": 1, "hash": bson.M{"$toHashedIndexKey": "$queue"}, "incoming": bson.M{"$toHashedIndexKey": "$name"}}},
 	})
 	require.NoError(t, err)
-	var found []struct{ Queue, Hash int64 }
+	var found []struct{ Queue, Hash, Incoming int64 }
 	require.NoError(t, cursor.All(t.Context(), &found))
 	require.Len(t, found, 1)
-	id, hash := found[0].Queue, found[0].Hash
-	require.Less(t, hash, int64(math.MaxInt64))
+	id, hash, incoming := found[0].Queue, found[0].Hash, found[0].Incoming
+	require.Less(t, incoming, int64(math.MaxInt64))
 
 	// A migration gives up if transactions keep it from locking the collection. The balancer would
 	// retry it too.
@@ -100,7 +100,7 @@ func (c *cluster) move(t *testing.T, queue string, to *dbserver.MongoReplicaSet)
 		_, err := c.Router.TryAdmin(bson.D{
 			{Key: "moveRange", Value: database + "." + collection},
 			{Key: "min", Value: bson.M{"queue": hash}},
-			{Key: "max", Value: bson.M{"queue": hash + 1}},
+			{Key: "max", Value: bson.M{"queue": incoming + 1}},
 			{Key: "toShard", Value: to.Name},
 		})
 		if err != nil {
