@@ -1,6 +1,6 @@
 // Package mongotx settles claims and enqueues messages inside a MongoDB transaction, so that these
 // operations commit atomically with your own writes. Your collections and the queues must be in the
-// same replica set or sharded cluster.
+// same replica set or sharded cluster. No function contacts the QueueBox server.
 //
 // Each function takes the database named in the QueueBox server's --storage URL. Your collections
 // may be in any database of the same mongo.Client. By default, MongoDB aborts a transaction after
@@ -26,13 +26,13 @@ import (
 	queuebox "github.com/queuebox/queuebox/client/go"
 )
 
-// These values must match the server's definitions in storage/types.go and
-// storage/mongodb/document.go.
+// These values must match the server's definitions in storage/types.go and storage/mongodb.
 const (
 	collectionName  = "queuebox"
 	stateProcessing = 1
 	stateSettling   = 3
 	stageLeased     = 8
+	maxPayloadBytes = 7 << 20
 
 	actionComplete   = 1
 	actionRetry      = 2
@@ -81,7 +81,7 @@ func Retry(ctx context.Context, db *mongo.Database, h *queuebox.Handle, r queueb
 // DeadLetter is like [Complete] but dead-letters the message.
 func DeadLetter(ctx context.Context, db *mongo.Database, h *queuebox.Handle, reasonCode, errText string, work Work) (queuebox.Settled, error) {
 	if len(reasonCode) > maxNameBytes {
-		return queuebox.Settled{}, fmt.Errorf("mongotx: reason_code has %d bytes; the limit is %d", len(reasonCode), maxNameBytes)
+		return queuebox.Settled{}, queuebox.InvalidArgument("dead-letter", "reason_code", fmt.Sprintf("has %d bytes; the limit is %d", len(reasonCode), maxNameBytes))
 	}
 	return settle(ctx, db, h, bson.M{"mark.action": actionDeadLetter, "mark.reasonCode": reasonCode, "mark.error": truncate(errText)}, work)
 }
@@ -94,9 +94,13 @@ func settle(ctx context.Context, db *mongo.Database, h *queuebox.Handle, mark bs
 		return queuebox.Settled{}, err
 	}
 	defer claim.Resume() // does nothing after claim.Settled, claim.Lost or claim.Unknown
-	var followUps []any
+	var followUps []queuebox.FollowUp
 	if mark["mark.action"] == actionComplete {
-		if followUps, err = addOutput(ctx, db, claim, mark); err != nil {
+		var result []byte
+		if result, followUps = claim.Output(); len(result) > 0 {
+			mark["result"] = result
+		}
+		if err := checkSize("complete", "result", result); err != nil {
 			return queuebox.Settled{}, err
 		}
 	}
@@ -119,8 +123,8 @@ func settle(ctx context.Context, db *mongo.Database, h *queuebox.Handle, mark bs
 			// would report success in either case.
 			err = errors.New("mongotx: the callback committed or aborted the transaction itself; instead, return nil to commit or an error to roll back")
 		}
-		if err == nil && len(followUps) > 0 {
-			_, err = db.Collection(collectionName).InsertMany(ctx, followUps)
+		for i := 0; err == nil && i < len(followUps); i++ {
+			_, err = Enqueue(ctx, db, followUps[i].Queue, followUps[i].NewMessage, WithTracer(claim.Client().Tracer()))
 		}
 		committing = err == nil
 		return nil, err
@@ -137,27 +141,6 @@ func settle(ctx context.Context, db *mongo.Database, h *queuebox.Handle, mark bs
 		return queuebox.Settled{}, fmt.Errorf("mongotx: %w: %w", queuebox.ErrOutcomeUnknown, err)
 	}
 	return queuebox.Settled{}, err
-}
-
-// addOutput stores the result from queuebox.Queue.SetResult in the mark map, which holds the fields
-// that the settlement will set in the message's document. addOutput returns one document to insert
-// for each message added with queuebox.Queue.FollowUp.
-func addOutput(ctx context.Context, db *mongo.Database, claim *queuebox.DetachedClaim, mark bson.M) (documents []any, err error) {
-	result, followUps := claim.Output()
-	if len(result) > 0 {
-		mark["result"] = result
-	}
-	if err := checkSize(ctx, claim.Client(), "result", result); err != nil {
-		return nil, err
-	}
-	for i := range followUps {
-		more, err := incoming(ctx, db, claim.Client(), followUps[i].Queue, followUps[i].NewMessage)
-		if err != nil {
-			return nil, err
-		}
-		documents = append(documents, more...)
-	}
-	return documents, nil
 }
 
 // marked holds the fields of a message's document that determine the outcome of a settlement. Its

@@ -4,7 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"math"
+	"strings"
 	"testing"
 	"time"
 
@@ -12,7 +14,6 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
-	"go.mongodb.org/mongo-driver/v2/mongo/readpref"
 	"go.mongodb.org/mongo-driver/v2/x/mongo/driver/connstring"
 
 	queuebox "github.com/queuebox/queuebox/client/go"
@@ -35,21 +36,8 @@ type fixture struct {
 func TestE12(t *testing.T) {
 	t.Parallel()
 	url := testdb.MongoDB(t)
-	store, err := mongodb.Open(t.Context(), mongodb.Config{URL: url, Migrate: true})
-	require.NoError(t, err)
-	t.Cleanup(func() { require.NoError(t, store.Close()) })
-	config := server.DefaultConfig()
-	config.Store, config.QueueDefaults.MinLease = store, time.Millisecond
-	addr, _ := servertest.Serve(t, config, servertest.AnyPort)
-	c, err := queuebox.Dial(addr, queuebox.WithRequestTimeout(time.Minute))
-	require.NoError(t, err)
-	t.Cleanup(func() { _ = c.Close() })
-	client, err := mongo.Connect(options.Client().ApplyURI(url))
-	require.NoError(t, err)
-	t.Cleanup(func() { _ = client.Disconnect(context.WithoutCancel(t.Context())) })
-	parsed, err := connstring.Parse(url)
-	require.NoError(t, err)
-	f := &fixture{db: client.Database(parsed.Database), c: c, admin: queueboxv1.NewAdminServiceClient(c.Conn())}
+	f := &fixture{db: connect(t, url)}
+	f.serve(t, url)
 	require.NoError(t, f.db.CreateCollection(t.Context(), "orders"))
 
 	for name, test := range map[string]func(*testing.T){
@@ -61,7 +49,9 @@ func TestE12(t *testing.T) {
 		"retry_and_dead_letter":            f.fail,
 		"enqueue_keeps_order_and_keys":     f.enqueue,
 		"enqueue_rejects_invalid_messages": f.invalid,
-		"queue_lookup_uses_the_primary":    f.primary,
+		"rpc_follows_a_committed_message":  f.beforeRPC,
+		"reference_names_the_original":     f.reference,
+		"enqueue_needs_no_server_or_queue": f.offline,
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -70,6 +60,30 @@ func TestE12(t *testing.T) {
 			test(t)
 		})
 	}
+}
+
+func connect(t *testing.T, url string) *mongo.Database {
+	t.Helper()
+	client, err := mongo.Connect(options.Client().ApplyURI(url))
+	require.NoError(t, err)
+	t.Cleanup(func() { _ = client.Disconnect(context.WithoutCancel(t.Context())) })
+	parsed, err := connstring.Parse(url)
+	require.NoError(t, err)
+	return client.Database(parsed.Database)
+}
+
+func (f *fixture) serve(t *testing.T, url string) {
+	t.Helper()
+	store, err := mongodb.Open(t.Context(), mongodb.Config{URL: url, Migrate: true})
+	require.NoError(t, err)
+	t.Cleanup(func() { require.NoError(t, store.Close()) })
+	config := server.DefaultConfig()
+	config.Store, config.QueueDefaults.MinLease = store, time.Millisecond
+	addr, _ := servertest.Serve(t, config, servertest.AnyPort)
+	c, err := queuebox.Dial(addr, queuebox.WithRequestTimeout(time.Minute))
+	require.NoError(t, err)
+	t.Cleanup(func() { _ = c.Close() })
+	f.c, f.admin = c, queueboxv1.NewAdminServiceClient(c.Conn())
 }
 
 func (f *fixture) add(t *testing.T, m queuebox.NewMessage) {
@@ -222,7 +236,7 @@ func (f *fixture) enqueue(t *testing.T) {
 	}
 	enqueue := func(result error, ms ...queuebox.NewMessage) error {
 		return f.inTransaction(t, func(ctx context.Context) error {
-			if err := mongotx.Enqueue(ctx, f.db, f.c, t.Name(), ms...); err != nil {
+			if _, err := queuebox.EnqueueTx(ctx, mongotx.Wrap(f.db), nil, t.Name(), ms...); err != nil {
 				return err
 			}
 			return result
@@ -247,24 +261,97 @@ func (f *fixture) enqueue(t *testing.T) {
 	require.True(t, again.Duplicate, "the dead letter must not take over the idempotency key")
 }
 
-func (f *fixture) invalid(t *testing.T) {
+// commit enqueues m in a transaction of its own.
+func (f *fixture) commit(t *testing.T, queue string, m queuebox.NewMessage, opts ...mongotx.Option) (target queuebox.Target, err error) {
 	t.Helper()
-	enqueue := func(queue string, m queuebox.NewMessage) error {
-		return f.inTransaction(t, func(ctx context.Context) error { return mongotx.Enqueue(ctx, f.db, f.c, queue, m) })
-	}
-	require.ErrorContains(t, mongotx.Enqueue(t.Context(), f.db, f.c, t.Name(), queuebox.NewMessage{}), "no transaction")
-	require.ErrorIs(t, enqueue("missing", queuebox.NewMessage{}), queuebox.ErrQueueNotFound)
-	require.ErrorContains(t, enqueue(t.Name(), queuebox.NewMessage{Payload: make([]byte, 8<<20)}), "payload has 8388608 bytes")
-	require.ErrorContains(t, enqueue(t.Name(), queuebox.NewMessage{OrderingKey: "\xff"}), "ordering_key")
+	err = f.inTransaction(t, func(ctx context.Context) (err error) {
+		target, err = mongotx.Enqueue(ctx, f.db, queue, m, opts...)
+		return err
+	})
+	return target, err
 }
 
-// A lagging secondary could return the id of a deleted queue. No server matches this database's read
-// preference, so a lookup that used it would fail.
-func (f *fixture) primary(t *testing.T) {
+func (f *fixture) invalid(t *testing.T) {
 	t.Helper()
-	db := f.db.Client().Database(f.db.Name(), options.Database().SetReadPreference(readpref.Secondary(readpref.WithTags("no", "server"))))
-	require.NoError(t, f.inTransaction(t, func(ctx context.Context) error {
-		return mongotx.Enqueue(ctx, db, f.c, t.Name(), queuebox.NewMessage{})
-	}))
-	f.claim(t, time.Minute)
+	_, err := mongotx.Enqueue(t.Context(), f.db, t.Name(), queuebox.NewMessage{})
+	require.ErrorContains(t, err, "no transaction")
+	requireInvalid := func(field string, err error) {
+		t.Helper()
+		require.ErrorIs(t, err, queuebox.ErrInvalidArgument)
+		invalid, _ := errors.AsType[*queuebox.Error](err)
+		require.Equal(t, field, invalid.Violations[0].Field)
+	}
+	_, err = f.commit(t, t.Name(), queuebox.NewMessage{Payload: make([]byte, 7<<20+1)})
+	requireInvalid("payload", err)
+	require.ErrorIs(t, err, queuebox.ErrPayloadTooLarge)
+	_, err = f.commit(t, t.Name(), queuebox.NewMessage{OrderingKey: "\xff"})
+	requireInvalid("ordering_key", err)
+	_, err = f.commit(t, "", queuebox.NewMessage{})
+	requireInvalid("queue", err)
+	f.add(t, queuebox.NewMessage{})
+	_, err = mongotx.DeadLetter(t.Context(), f.db, f.claim(t, time.Minute), strings.Repeat("x", 256), "", nil)
+	requireInvalid("reason_code", err)
+}
+
+func (f *fixture) beforeRPC(t *testing.T) {
+	t.Helper()
+	const rounds = 3 // background ingestion could win one by chance
+	for i := range rounds {
+		_, err := f.commit(t, t.Name(), queuebox.NewMessage{OrderingKey: "k", Payload: []byte{byte(2 * i)}})
+		require.NoError(t, err)
+		f.add(t, queuebox.NewMessage{OrderingKey: "k", Payload: []byte{byte(2*i + 1)}})
+	}
+	for want := range byte(2 * rounds) {
+		h := f.claim(t, time.Minute)
+		require.Equal(t, []byte{want}, h.Message().Payload)
+		_, err := h.Complete(t.Context())
+		require.NoError(t, err)
+	}
+}
+
+func (f *fixture) reference(t *testing.T) {
+	t.Helper()
+	id := func(target queuebox.Target) string {
+		got, err := f.admin.GetMessage(t.Context(), &queueboxv1.GetMessageRequest{Queue: t.Name(), IdempotencyKey: target.IdempotencyKey})
+		require.NoError(t, err)
+		return got.GetMessage().GetMessageId()
+	}
+	generated, err := f.commit(t, t.Name(), queuebox.NewMessage{})
+	require.NoError(t, err)
+	original := id(generated)
+	require.Equal(t, f.claim(t, time.Minute).Message().ID, original)
+	duplicate, err := f.commit(t, t.Name(), queuebox.NewMessage{IdempotencyKey: generated.IdempotencyKey})
+	require.NoError(t, err)
+	require.Equal(t, original, id(duplicate))
+}
+
+// fixedTracer adds the same trace context to every message.
+type fixedTracer struct{ queuebox.Tracer }
+
+const traceparent = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"
+
+func (fixedTracer) StartEnqueue(ctx context.Context, _ string, _ int) (context.Context, func(error)) {
+	return ctx, func(error) {}
+}
+
+func (fixedTracer) Inject(_ context.Context, metadata map[string]string) map[string]string {
+	traced := map[string]string{"traceparent": traceparent}
+	maps.Copy(traced, metadata)
+	return traced
+}
+
+func (f *fixture) offline(t *testing.T) {
+	t.Helper()
+	url := testdb.MongoDB(t)
+	_, _, err := mongodb.Migrate(t.Context(), mongodb.Config{URL: url})
+	require.NoError(t, err)
+	own := &fixture{db: connect(t, url)}
+	m := queuebox.NewMessage{Payload: make([]byte, 128<<10), Metadata: map[string]string{"request": "7"}}
+	_, err = own.commit(t, t.Name(), m, mongotx.WithTracer(fixedTracer{}))
+	require.NoError(t, err)
+
+	own.serve(t, url)
+	got := own.claim(t, time.Minute).Message()
+	require.Equal(t, m.Payload, got.Payload)
+	require.Equal(t, map[string]string{"request": "7", "traceparent": traceparent}, got.Metadata)
 }
