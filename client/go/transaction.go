@@ -21,7 +21,7 @@ type LockSQL struct {
 	Take, Lock, Unlock string
 }
 
-// LockSQL fetches the lock statements of an existing queue. It returns ErrUnimplemented if the
+// LockSQL fetches the lock statements of a queue. It returns ErrUnimplemented if the
 // storage engine has no SQL.
 func (c *Client) LockSQL(ctx context.Context, queue string) (LockSQL, error) {
 	if v := checkQueue(queue); v != nil {

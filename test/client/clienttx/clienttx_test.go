@@ -1,6 +1,7 @@
 package clienttx_test
 
 import (
+	"cmp"
 	"context"
 	"database/sql"
 	"database/sql/driver"
@@ -65,6 +66,7 @@ func payloadKey(m *queuebox.Message) string { return string(m.Payload) }
 type action struct {
 	kind         string // complete, job (complete without WithResult), retry or dead
 	serializable bool
+	reasonCode   string
 	retry        queuebox.RetryOptions
 }
 
@@ -112,7 +114,7 @@ func pgxHelper(t *testing.T, databaseURL string) helper {
 			case "job":
 				return pgxtx.Complete(ctx, pool, h, f, opts...)
 			case "dead":
-				return pgxtx.DeadLetter(ctx, pool, h, "bad", "invalid\x00 order\xff", f, opts...)
+				return pgxtx.DeadLetter(ctx, pool, h, cmp.Or(a.reasonCode, "bad"), "invalid\x00 order\xff", f, opts...)
 			}
 			return pgxtx.Complete(ctx, pool, h, f, append(opts, pgxtx.WithResult([]byte("result")))...)
 		},
@@ -167,7 +169,7 @@ func helperOn(driver string, db *sql.DB) helper {
 			case "job":
 				return sqltx.Complete(ctx, db, h, f, opts...)
 			case "dead":
-				return sqltx.DeadLetter(ctx, db, h, "bad", "invalid\x00 order\xff", f, opts...)
+				return sqltx.DeadLetter(ctx, db, h, cmp.Or(a.reasonCode, "bad"), "invalid\x00 order\xff", f, opts...)
 			}
 			return sqltx.Complete(ctx, db, h, f, append(opts, sqltx.WithResult([]byte("result")))...)
 		},

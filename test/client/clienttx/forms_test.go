@@ -123,8 +123,6 @@ func unsupportedSetups(t *testing.T, q testQueue) {
 	defer cancel()
 	crowded, missing := q.config, queuebox.WorkerConfig{Queue: "missing"}
 	crowded.Concurrency = 10_000
-	require.ErrorIs(t, q.rowLock(ctx, q.client, missing, nil), queuebox.ErrQueueNotFound)
-	require.ErrorIs(t, q.advisoryLock(ctx, q.client, missing, nil), queuebox.ErrQueueNotFound)
 	switch q.name {
 	case "sqltx/mssql":
 		require.ErrorIs(t, q.advisoryLock(ctx, q.client, q.config, nil), queuebox.ErrUnimplemented)
@@ -132,6 +130,7 @@ func unsupportedSetups(t *testing.T, q testQueue) {
 	case "sqltx/sqlite":
 		require.ErrorIs(t, q.rowLock(ctx, q.client, q.config, nil), queuebox.ErrUnimplemented)
 	default:
+		require.ErrorIs(t, q.rowLock(ctx, q.client, missing, nil), queuebox.ErrQueueNotFound)
 		require.ErrorContains(t, q.rowLock(ctx, q.client, crowded, nil), "must be below the pool size")
 		require.ErrorContains(t, q.advisoryLock(ctx, q.client, crowded, nil), "must be below the pool size")
 		for _, limited := range []*queueboxv1.Queue{{Queue: "L1", MaxInFlight: 1}, {Queue: "L2", MaxClaimsPerSecond: 1}} {

@@ -116,9 +116,9 @@ func (s Schema) claimLost(err error) bool {
 }
 
 // argumentProblem matches the text with which the SQL interface rejects an argument. The first
-// group is the argument's name.
+// group is the argument's name, except that delay_ms is shortened.
 var argumentProblem = regexp.MustCompile(`queuebox: (queue|payload|content_type|attributes|metadata|idempotency_key|ordering_key|` +
-	`priority|delay_ms|available_time|max_attempts|expire_time|message_id|claim_token|result|reason_code|error)_.*`)
+	`priority|delay|available_time|max_attempts|expire_time|message_id|claim_token|result|reason_code|error)_.*`)
 
 // translate converts the rejection of an argument to an error that matches
 // [queuebox.ErrInvalidArgument]. It returns other errors unchanged.
@@ -129,7 +129,8 @@ func (s Schema) translate(op string, err error) error {
 	rejected := s.Dialect == SQLite || sqlState(err) == "22023" ||
 		mysqlNumber(err) == mysqlInvalidArgument || mssqlNumber(err) == mssqlInvalidArgument
 	if match := argumentProblem.FindStringSubmatch(err.Error()); rejected && match != nil {
-		return queuebox.InvalidArgument(op, match[1], "is invalid: "+strings.TrimPrefix(match[0], "queuebox: "))
+		field := strings.Replace(match[1], "delay", "delay_ms", 1)
+		return queuebox.InvalidArgument(op, field, "is invalid: "+strings.TrimPrefix(match[0], "queuebox: "))
 	}
 	return err
 }

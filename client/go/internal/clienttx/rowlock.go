@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"runtime/debug"
+	"strings"
 	"sync"
 	"time"
 
@@ -133,6 +134,9 @@ func (w *Worker) RunRowLock(ctx context.Context, database func(m *queuebox.Messa
 		// user lacks a privilege. With a lease of 0, the claim statement makes these checks but
 		// claims nothing.
 		_, err = w.takeAndHandle(ctx, database, 0)
+		if err != nil && strings.Contains(err.Error(), "queue_not_found") { // take has no code for it
+			err = fmt.Errorf("%w: %q", queuebox.ErrQueueNotFound, w.Config.Queue)
+		}
 	}
 	if err != nil {
 		return fmt.Errorf("queuebox: start row-lock worker: %w", err)

@@ -202,8 +202,13 @@ func (s Schema) outcome(c claim) Statement {
 	case SQLServer:
 		return Statement{s.call("outcome") + " @queue = @p1, @message_id = @p2, @claim_token = @p3", args}
 	default:
-		return Statement{`SELECT outcome, dead_reason, settle_time, available_time FROM queuebox_outcome
-			WHERE queue = ? AND message_id = ? AND claim_token = ?`, args}
+		// A view has no parameters, so the query decodes the message ID to use the primary keys.
+		return Statement{`WITH claim AS (SELECT ? AS name, ? AS message_id, ? AS token)
+			SELECT outcome, dead_reason, settle_time, available_time FROM queuebox_outcome
+			WHERE queue = (SELECT name FROM claim) AND token_prefix = (SELECT substr(token, 1, 26) FROM claim) AND id = (
+				SELECT sum((instr('0123456789abcdefghjkmnpqrstvwxyz', substr(message_id, 25 - value, 1)) - 1) << 5 * value) / 2
+				FROM claim, json_each('[0,1,2,3,4,5,6,7,8,9,10,11]'))
+			LIMIT 1`, args}
 	}
 }
 

@@ -1,0 +1,160 @@
+package clienttx_test
+
+import (
+	"context"
+	"database/sql"
+	"fmt"
+	"net/url"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/stretchr/testify/require"
+	sdktrace "go.opentelemetry.io/otel/sdk/trace"
+
+	queuebox "github.com/queuebox/queuebox/client/go"
+	"github.com/queuebox/queuebox/client/go/otelqueuebox"
+	"github.com/queuebox/queuebox/client/go/pgxtx"
+	"github.com/queuebox/queuebox/client/go/sqltx"
+	"github.com/queuebox/queuebox/server"
+	"github.com/queuebox/queuebox/storage/mysql"
+	"github.com/queuebox/queuebox/storage/postgres"
+	"github.com/queuebox/queuebox/test/testutil/testdb"
+)
+
+func TestEnqueueStoresEveryFieldInANewQueue(t *testing.T) {
+	onAllEngines(t, func(t *testing.T, w *fixture) {
+		full := queuebox.NewMessage{
+			Payload: []byte("full\x00\xff"), ContentType: "text/plain", Attributes: map[string]string{"a": `"<東京>"\`},
+			Metadata: map[string]string{"request": "7"}, IdempotencyKey: "clé", OrderingKey: "customer", Priority: 3,
+			AvailableTime: time.Now().Add(-time.Hour), MaxAttempts: 7, ExpireTime: time.Now().Add(time.Hour).Truncate(time.Second),
+		}
+		_, err := w.enqueue(t.Context(), false, queuebox.NewMessage{Payload: []byte("rolled back")})
+		require.NoError(t, err)
+		targets, err := w.enqueue(t.Context(), true, full, queuebox.NewMessage{})
+		require.NoError(t, err)
+		require.Equal(t, queuebox.Target{IdempotencyKey: "clé"}, targets[0])
+		require.Regexp(t, `^tx-[0-9a-f]{30,}$`, targets[1].IdempotencyKey)
+
+		state, err := w.client.Cancel(t.Context(), "q", targets[1])
+		require.NoError(t, err)
+		require.Equal(t, queuebox.StateCancelled, state)
+
+		h := w.claim(t, time.Minute)
+		m := h.Message()
+		require.WithinDuration(t, full.ExpireTime, m.ExpireTime, 0)
+		require.Equal(t, full, queuebox.NewMessage{
+			Payload: m.Payload, ContentType: m.ContentType, Attributes: m.Attributes, Metadata: m.Metadata,
+			IdempotencyKey: m.IdempotencyKey, OrderingKey: m.OrderingKey, Priority: m.Priority, MaxAttempts: m.MaxAttempts,
+			AvailableTime: full.AvailableTime, ExpireTime: full.ExpireTime,
+		})
+		_, err = h.Complete(t.Context())
+		require.NoError(t, err)
+		got, err := w.client.Enqueue(t.Context(), "q", full)
+		require.NoError(t, err)
+		require.Equal(t, queuebox.Enqueued{MessageID: m.ID, Duplicate: true}, got, "an RPC with the same content is a duplicate")
+	})
+}
+
+func TestTheDatabaseNamesAnInvalidArgument(t *testing.T) {
+	onAllEngines(t, func(t *testing.T, w *fixture) {
+		requireInvalid := func(field string, err error) {
+			t.Helper()
+			var e *queuebox.Error
+			require.ErrorIs(t, err, queuebox.ErrInvalidArgument)
+			require.ErrorAs(t, err, &e)
+			require.Equal(t, field, e.Field())
+		}
+		// The client does not check the limits that these values exceed.
+		_, err := w.enqueue(t.Context(), true, queuebox.NewMessage{Delay: 200 * 365 * 24 * time.Hour})
+		requireInvalid("delay_ms", err)
+
+		w.put(t)
+		h := w.claim(t, time.Minute)
+		_, err = w.settle(t.Context(), h, action{kind: "dead", reasonCode: strings.Repeat("x", 256)}, insert(1))
+		requireInvalid("reason_code", err)
+		_, err = w.settle(t.Context(), h, action{kind: "complete"}, insert(2))
+		require.NoError(t, err, "the claim is still held")
+		require.Equal(t, 1, w.count(t, "invoice"))
+	})
+}
+
+func TestPgxUsesANamedSchemaAndTracer(t *testing.T) {
+	databaseURL := testdb.Postgres(t)
+	store, err := postgres.Open(t.Context(), postgres.Config{URL: databaseURL + "&schema=jobs", Migrate: true})
+	require.NoError(t, err)
+	t.Cleanup(func() { require.NoError(t, store.Close()) })
+	conn, err := pgx.Connect(t.Context(), databaseURL)
+	require.NoError(t, err)
+	t.Cleanup(func() { _ = conn.Close(context.Background()) })
+	provider := sdktrace.NewTracerProvider()
+	ctx, span := provider.Tracer("test").Start(t.Context(), "request")
+	defer span.End()
+
+	require.NoError(t, pgx.BeginFunc(ctx, conn, func(tx pgx.Tx) error {
+		_, err := pgxtx.Enqueue(ctx, tx, "q", queuebox.NewMessage{}, pgxtx.WithSchema(`jobs"; --`))
+		require.ErrorIs(t, err, queuebox.ErrInvalidArgument)
+		_, err = pgxtx.Enqueue(ctx, tx, "q", queuebox.NewMessage{}, pgxtx.WithSchema("jobs"), pgxtx.WithTracer(otelqueuebox.NewTracer(provider)))
+		return err
+	}))
+	config := server.DefaultConfig()
+	config.Store = store
+	w := &fixture{client: serve(t, config)}
+	h := w.claim(t, time.Minute)
+	require.Contains(t, h.Message().Metadata["traceparent"], span.SpanContext().TraceID().String())
+	_, err = pgxtx.Complete(t.Context(), conn, h, nil, pgxtx.WithSchema("jobs"))
+	require.NoError(t, err)
+}
+
+func TestMySQLUsesANamedDatabase(t *testing.T) {
+	databaseURL := testdb.MySQL(t)
+	store, err := mysql.Open(t.Context(), mysql.Config{URL: databaseURL, Migrate: true})
+	require.NoError(t, err)
+	t.Cleanup(func() { require.NoError(t, store.Close()) })
+	u, err := url.Parse(databaseURL)
+	require.NoError(t, err)
+	connection := testdb.MySQLConfig(u)
+	named := sqltx.WithSchema(connection.DBName)
+	connection.DBName = ""
+	db, err := sql.Open("mysql", connection.FormatDSN())
+	require.NoError(t, err)
+	t.Cleanup(func() { require.NoError(t, db.Close()) })
+
+	tx, err := db.BeginTx(t.Context(), nil)
+	require.NoError(t, err)
+	defer func() { _ = tx.Rollback() }()
+	_, err = sqltx.Enqueue(t.Context(), tx, sqltx.MySQL, "q", queuebox.NewMessage{}, named)
+	require.NoError(t, err)
+	require.NoError(t, tx.Commit())
+
+	config := server.DefaultConfig()
+	config.Store = store
+	w := &fixture{client: serve(t, config)}
+	h := w.claim(t, time.Minute)
+	wrapped := struct{ sqltx.DB }{db}
+	_, err = sqltx.Complete(t.Context(), wrapped, h, nil, named)
+	require.ErrorContains(t, err, "pass sqltx.WithDialect")
+	_, err = sqltx.Complete(t.Context(), wrapped, h, nil, named, sqltx.WithDialect(sqltx.MySQL))
+	require.NoError(t, err)
+}
+
+func TestDialectOfRecognizesTheDrivers(t *testing.T) {
+	for driver, want := range map[string]sqltx.Dialect{"pgx": sqltx.Postgres, "mysql": sqltx.MySQL, "sqlserver": sqltx.SQLServer, "sqlite": sqltx.SQLite} {
+		db, err := sql.Open(driver, "") // does not connect
+		require.NoError(t, err)
+		got, err := sqltx.DialectOf(db)
+		require.NoError(t, err)
+		require.Equal(t, want, got)
+		require.NoError(t, db.Close())
+	}
+	db, err := sql.Open("sqlite", fmt.Sprintf("file:%s/db", t.TempDir()))
+	require.NoError(t, err)
+	defer func() { _ = db.Close() }()
+	conn, err := db.Conn(t.Context())
+	require.NoError(t, err)
+	defer func() { _ = conn.Close() }()
+	got, err := sqltx.DialectOf(conn)
+	require.NoError(t, err)
+	require.Equal(t, sqltx.SQLite, got)
+}
