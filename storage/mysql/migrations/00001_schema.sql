@@ -292,9 +292,75 @@ CREATE TABLE IF NOT EXISTS replica_report (
     body        MEDIUMBLOB NOT NULL
 ) ENGINE=InnoDB ROW_FORMAT=DYNAMIC DEFAULT CHARSET=utf8mb4 COLLATE={{bytes}};
 
--- Procedures for client transactions (E12); see docs/guides/client-transactions.md. They run with
--- the definer's privileges, so a client needs only EXECUTE and cannot read other workers' tokens.
--- The procedures work in an open transaction at any isolation level and in any session time zone.
+-- The SQL interface (E12); see docs/reference/sql.md. The procedures run with the definer's
+-- privileges, so a client needs only EXECUTE and cannot read other workers' tokens. They work at
+-- any isolation level and in any session time zone. A trigger cannot call a procedure that contains
+-- a statement with a result set, so only queuebox_settle, queuebox_outcome and queuebox_take do.
+
+-- Raises the error for an invalid argument, unless the problem is NULL.
+DROP PROCEDURE IF EXISTS queuebox_reject;
+-- +goose StatementBegin
+CREATE PROCEDURE queuebox_reject(
+    IN p_problem VARCHAR(118) CHARACTER SET utf8mb4)
+    NO SQL SQL SECURITY DEFINER
+BEGIN
+    DECLARE v_text VARCHAR(128) CHARACTER SET utf8mb4 DEFAULT CONCAT('queuebox: ', p_problem);
+    IF p_problem IS NOT NULL THEN
+        SIGNAL SQLSTATE '22023' SET MYSQL_ERRNO = 31002, MESSAGE_TEXT = v_text;
+    END IF;
+END
+-- +goose StatementEnd
+
+-- Checks a text argument that has the limits of a name.
+DROP PROCEDURE IF EXISTS queuebox_check_name;
+-- +goose StatementBegin
+CREATE PROCEDURE queuebox_check_name(
+    IN p_argument VARCHAR(32) CHARACTER SET utf8mb4,
+    IN p_value LONGTEXT CHARACTER SET utf8mb4 COLLATE {{bytes}})
+    NO SQL SQL SECURITY DEFINER
+BEGIN
+    IF OCTET_LENGTH(p_value) > 255 THEN
+        CALL queuebox_reject(CONCAT(p_argument, '_too_long: at most 255 bytes are allowed'));
+    ELSEIF LOCATE(CHAR(0), CAST(p_value AS BINARY)) > 0 THEN
+        CALL queuebox_reject(CONCAT(p_argument, '_contains_nul: NUL characters are not allowed'));
+    END IF;
+END
+-- +goose StatementEnd
+
+-- Checks the attributes or the metadata of a message.
+DROP PROCEDURE IF EXISTS queuebox_check_map;
+-- +goose StatementBegin
+CREATE PROCEDURE queuebox_check_map(
+    IN p_argument VARCHAR(32) CHARACTER SET utf8mb4,
+    IN p_json LONGTEXT CHARACTER SET utf8mb4 COLLATE {{bytes}},
+    IN p_max_bytes INT)
+    NO SQL SQL SECURITY DEFINER
+BEGIN
+    DECLARE v_keys, v_values, v_value LONGTEXT CHARACTER SET utf8mb4 COLLATE {{bytes}};
+    DECLARE v_n, v_bytes BIGINT DEFAULT 0;
+    CALL queuebox_reject(CONCAT(p_argument, CASE
+        -- MariaDB accepts invalid escape sequences. Remove escaped backslashes, then check the
+        -- remaining escapes.
+        WHEN NOT JSON_VALID(p_json) OR REPLACE(p_json, '\\\\', '') REGEXP '\\\\[^"/bfnrtu]' THEN '_not_json: pass a JSON object of strings'
+        WHEN JSON_TYPE(p_json) <> 'OBJECT' THEN '_not_string_map: pass a JSON object of strings'
+        WHEN JSON_LENGTH(p_json) > 64 THEN '_too_many: at most 64 entries are allowed'
+        WHEN LOCATE('\\u0000', REPLACE(p_json, '\\\\', '')) > 0 THEN '_contain_nul: NUL characters are not allowed'
+    END));
+    SET v_keys = JSON_KEYS(p_json), v_values = JSON_EXTRACT(p_json, '$.*');
+    WHILE v_n < JSON_LENGTH(p_json) DO
+        SET v_value = JSON_EXTRACT(v_values, CONCAT('$[', v_n, ']'));
+        IF JSON_TYPE(v_value) <> 'STRING' THEN
+            CALL queuebox_reject(CONCAT(p_argument, '_not_string_map: pass a JSON object of strings'));
+        END IF;
+        -- JSON_KEYS lists a repeated name once, so there may be fewer keys than values.
+        SET v_bytes = v_bytes + OCTET_LENGTH(JSON_UNQUOTE(v_value))
+            + COALESCE(OCTET_LENGTH(JSON_UNQUOTE(JSON_EXTRACT(v_keys, CONCAT('$[', v_n, ']')))), 0), v_n = v_n + 1;
+    END WHILE;
+    IF v_bytes > p_max_bytes THEN
+        CALL queuebox_reject(CONCAT(p_argument, '_too_large: at most ', p_max_bytes, ' bytes are allowed'));
+    END IF;
+END
+-- +goose StatementEnd
 
 -- Decodes a base32 message id and claim token. The outputs are NULL if either is malformed.
 DROP PROCEDURE IF EXISTS queuebox_decode_claim;
@@ -332,8 +398,9 @@ END
 -- +goose StatementEnd
 
 -- Records the outcome of a claim in the message's row (a settlement mark). The action is 1
--- (complete), 2 (retry) or 3 (dead-letter). If no row is returned, the claim is lost and the client
--- must roll back.
+-- (complete), 2 (retry) or 3 (dead-letter). If the claim is lost, the procedure raises an error if
+-- p_raise is set, and otherwise leaves the outputs NULL. Without p_raise, a malformed claim counts as
+-- lost and the delay is clamped, as version 1 of GetTransactionSql requires.
 --
 -- The procedure locks the message, reads the clock and then checks the fence: id, state, token and
 -- lease (S13). A locking read sees the latest committed row, regardless of the transaction's
@@ -349,14 +416,16 @@ END
 DROP PROCEDURE IF EXISTS queuebox_mark;
 -- +goose StatementBegin
 CREATE PROCEDURE queuebox_mark(
-    IN p_queue VARCHAR(255) CHARACTER SET utf8mb4 COLLATE {{bytes}},
-    IN p_action INT, IN p_max_result BIGINT,
+    IN p_queue LONGTEXT CHARACTER SET utf8mb4 COLLATE {{bytes}},
+    IN p_action INT,
     IN p_message_id LONGTEXT CHARACTER SET utf8mb4 COLLATE {{bytes}},
     IN p_claim_token LONGTEXT CHARACTER SET utf8mb4 COLLATE {{bytes}},
     IN p_delay_ms BIGINT,
     IN p_reason_code LONGTEXT CHARACTER SET utf8mb4 COLLATE {{bytes}},
     IN p_error LONGTEXT CHARACTER SET utf8mb4 COLLATE {{bytes}},
-    IN p_result LONGBLOB)
+    IN p_result LONGBLOB,
+    IN p_raise BOOLEAN,
+    OUT o_outcome INT, OUT o_dead_reason INT, OUT o_settle_time DATETIME(6), OUT o_delay_us BIGINT)
     MODIFIES SQL DATA SQL SECURITY DEFINER
 BEGIN
     -- The INSERT below changes the caller's LAST_INSERT_ID(), so save the value and restore it.
@@ -378,20 +447,22 @@ BEGIN
     DECLARE v_dead_reason INT DEFAULT 0;
     DECLARE v_delay_us BIGINT;
     DECLARE v_cut INT DEFAULT 2000;
-    DECLARE v_marked INT DEFAULT 0;
     DECLARE CONTINUE HANDLER FOR NOT FOUND SET v_state = NULL;
 
-    IF OCTET_LENGTH(p_result) > p_max_result THEN
-        SIGNAL SQLSTATE '45000' SET MESSAGE_TEXT = 'queuebox: result_too_large';
-    END IF;
-    IF OCTET_LENGTH(p_reason_code) > 255 THEN
-        SIGNAL SQLSTATE '45000' SET MESSAGE_TEXT = 'queuebox: reason_code_too_long';
-    END IF;
-    IF LOCATE(CHAR(0), CAST(p_reason_code AS BINARY)) > 0 THEN
-        SIGNAL SQLSTATE '45000' SET MESSAGE_TEXT = 'queuebox: reason_code_contains_nul';
+    CALL queuebox_reject(CASE
+        WHEN p_raise AND COALESCE(p_queue, '') = '' THEN 'queue_is_empty: pass the name of a queue'
+        WHEN p_raise AND p_delay_ms NOT BETWEEN 0 AND 315360000000 THEN 'delay_out_of_range: delay_ms must be between 0 and 10 years'
+        WHEN p_action IS NULL THEN 'action_is_unknown: pass complete, retry or dead_letter'
+        WHEN OCTET_LENGTH(p_result) > 33554432 THEN 'result_too_large: at most 32 MiB are allowed'
+    END);
+    CALL queuebox_check_name('reason_code', p_reason_code);
+    CALL queuebox_decode_claim(p_message_id, p_claim_token, v_decoded_queue, v_position, v_token);
+    IF p_raise AND v_token IS NULL THEN
+        CALL queuebox_reject(CONCAT(
+            IF(CHAR_LENGTH(p_message_id) = 45 AND p_message_id REGEXP '^m[0-9a-hjkmnp-tv-z]{44}$', 'claim_token', 'message_id'),
+            '_malformed: pass the value exactly as the server returned it'));
     END IF;
     SELECT MAX(g.queue_id) INTO v_queue_id FROM queue_guard AS g FORCE INDEX (PRIMARY) WHERE g.name = p_queue LOCK IN SHARE MODE;
-    CALL queuebox_decode_claim(p_message_id, p_claim_token, v_decoded_queue, v_position, v_token);
     IF v_decoded_queue = v_queue_id THEN
         SELECT m.state, m.token, m.lease_end, m.attempt, m.max_attempts, m.expire_time, m.cancel_requested, m.key_id
             INTO v_state, v_row_token, v_lease_end, v_attempt, v_max_attempts, v_expire_time, v_cancel, v_key_id
@@ -431,13 +502,94 @@ BEGIN
                 m.mark_dead_reason = v_dead_reason, m.settle_time = v_now, m.mark_delay_us = v_delay_us,
                 m.mark_error = p_error, m.mark_reason_code = p_reason_code, m.mark_result = p_result
             WHERE m.id = v_position DIV 2 AND m.queue_id = v_queue_id AND m.state = 1 AND m.token = v_token AND m.lease_end > v_now;
-        SET v_marked = ROW_COUNT();
+        IF ROW_COUNT() = 1 THEN
+            SET o_outcome = v_outcome, o_dead_reason = v_dead_reason, o_settle_time = v_now, o_delay_us = v_delay_us;
+        END IF;
     END IF;
+    IF p_raise AND o_outcome IS NULL THEN
+        SIGNAL SQLSTATE 'QB001' SET MYSQL_ERRNO = 31001, MESSAGE_TEXT = 'queuebox: claim_lost: roll back the transaction';
+    END IF;
+END
+-- +goose StatementEnd
+
+-- Completes a claimed message, or raises an error if the claim is lost.
+DROP PROCEDURE IF EXISTS queuebox_complete;
+-- +goose StatementBegin
+CREATE PROCEDURE queuebox_complete(
+    IN p_queue LONGTEXT CHARACTER SET utf8mb4 COLLATE {{bytes}},
+    IN p_message_id LONGTEXT CHARACTER SET utf8mb4 COLLATE {{bytes}},
+    IN p_claim_token LONGTEXT CHARACTER SET utf8mb4 COLLATE {{bytes}},
+    IN p_result LONGBLOB)
+    MODIFIES SQL DATA SQL SECURITY DEFINER
+BEGIN
+    DECLARE v_outcome, v_dead_reason, v_delay_us BIGINT;
+    DECLARE v_time DATETIME(6);
+    CALL queuebox_mark(p_queue, 1, p_message_id, p_claim_token, NULL, NULL, NULL, p_result, TRUE,
+        v_outcome, v_dead_reason, v_time, v_delay_us);
+END
+-- +goose StatementEnd
+
+-- Schedules a retry of a claimed message, or raises an error if the claim is lost.
+DROP PROCEDURE IF EXISTS queuebox_retry;
+-- +goose StatementBegin
+CREATE PROCEDURE queuebox_retry(
+    IN p_queue LONGTEXT CHARACTER SET utf8mb4 COLLATE {{bytes}},
+    IN p_message_id LONGTEXT CHARACTER SET utf8mb4 COLLATE {{bytes}},
+    IN p_claim_token LONGTEXT CHARACTER SET utf8mb4 COLLATE {{bytes}},
+    IN p_delay_ms BIGINT,
+    IN p_error LONGTEXT CHARACTER SET utf8mb4 COLLATE {{bytes}})
+    MODIFIES SQL DATA SQL SECURITY DEFINER
+BEGIN
+    DECLARE v_outcome, v_dead_reason, v_delay_us BIGINT;
+    DECLARE v_time DATETIME(6);
+    CALL queuebox_mark(p_queue, 2, p_message_id, p_claim_token, p_delay_ms, NULL, p_error, NULL, TRUE,
+        v_outcome, v_dead_reason, v_time, v_delay_us);
+END
+-- +goose StatementEnd
+
+-- Dead-letters a claimed message, or raises an error if the claim is lost.
+DROP PROCEDURE IF EXISTS queuebox_dead_letter;
+-- +goose StatementBegin
+CREATE PROCEDURE queuebox_dead_letter(
+    IN p_queue LONGTEXT CHARACTER SET utf8mb4 COLLATE {{bytes}},
+    IN p_message_id LONGTEXT CHARACTER SET utf8mb4 COLLATE {{bytes}},
+    IN p_claim_token LONGTEXT CHARACTER SET utf8mb4 COLLATE {{bytes}},
+    IN p_reason_code LONGTEXT CHARACTER SET utf8mb4 COLLATE {{bytes}},
+    IN p_error LONGTEXT CHARACTER SET utf8mb4 COLLATE {{bytes}})
+    MODIFIES SQL DATA SQL SECURITY DEFINER
+BEGIN
+    DECLARE v_outcome, v_dead_reason, v_delay_us BIGINT;
+    DECLARE v_time DATETIME(6);
+    CALL queuebox_mark(p_queue, 3, p_message_id, p_claim_token, NULL, p_reason_code, p_error, NULL, TRUE,
+        v_outcome, v_dead_reason, v_time, v_delay_us);
+END
+-- +goose StatementEnd
+
+-- Settles a claimed message and returns the outcome, or no row if the claim is lost. It ignores the
+-- arguments that do not belong to the action.
+DROP PROCEDURE IF EXISTS queuebox_settle;
+-- +goose StatementBegin
+CREATE PROCEDURE queuebox_settle(
+    IN p_queue LONGTEXT CHARACTER SET utf8mb4 COLLATE {{bytes}},
+    IN p_action LONGTEXT CHARACTER SET utf8mb4 COLLATE {{bytes}},
+    IN p_message_id LONGTEXT CHARACTER SET utf8mb4 COLLATE {{bytes}},
+    IN p_claim_token LONGTEXT CHARACTER SET utf8mb4 COLLATE {{bytes}},
+    IN p_delay_ms BIGINT,
+    IN p_reason_code LONGTEXT CHARACTER SET utf8mb4 COLLATE {{bytes}},
+    IN p_error LONGTEXT CHARACTER SET utf8mb4 COLLATE {{bytes}},
+    IN p_result LONGBLOB)
+    MODIFIES SQL DATA SQL SECURITY DEFINER
+BEGIN
+    DECLARE v_action INT DEFAULT CASE p_action WHEN 'complete' THEN 1 WHEN 'retry' THEN 2 WHEN 'dead_letter' THEN 3 END;
+    DECLARE v_outcome, v_dead_reason, v_delay_us BIGINT;
+    DECLARE v_time DATETIME(6);
+    CALL queuebox_mark(p_queue, v_action, p_message_id, p_claim_token, p_delay_ms, IF(v_action = 3, p_reason_code, NULL),
+        IF(v_action = 1, NULL, p_error), IF(v_action = 1, p_result, NULL), FALSE, v_outcome, v_dead_reason, v_time, v_delay_us);
     SELECT CASE v_outcome WHEN 1 THEN 'COMPLETED' WHEN 2 THEN 'RETRIED' WHEN 3 THEN 'DEAD' ELSE 'CANCELLED' END AS outcome,
         CASE v_dead_reason WHEN 1 THEN 'REJECTED' WHEN 2 THEN 'ATTEMPTS_EXHAUSTED' WHEN 4 THEN 'EXPIRED' ELSE '' END AS dead_reason,
-        TIMESTAMPDIFF(MICROSECOND, '1970-01-01', v_now) DIV 1000 AS settle_time,
-        (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', v_now) + v_delay_us) DIV 1000 AS available_time
-    FROM (SELECT 1 AS one) AS one WHERE v_marked = 1;
+        TIMESTAMPDIFF(MICROSECOND, '1970-01-01', v_time) DIV 1000 AS settle_time,
+        (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', v_time) + v_delay_us) DIV 1000 AS available_time
+    FROM (SELECT 1 AS one) AS one WHERE v_outcome IS NOT NULL;
 END
 -- +goose StatementEnd
 
@@ -447,7 +599,7 @@ END
 DROP PROCEDURE IF EXISTS queuebox_outcome;
 -- +goose StatementBegin
 CREATE PROCEDURE queuebox_outcome(
-    IN p_queue VARCHAR(255) CHARACTER SET utf8mb4 COLLATE {{bytes}},
+    IN p_queue LONGTEXT CHARACTER SET utf8mb4 COLLATE {{bytes}},
     IN p_message_id LONGTEXT CHARACTER SET utf8mb4 COLLATE {{bytes}},
     IN p_claim_token LONGTEXT CHARACTER SET utf8mb4 COLLATE {{bytes}})
     READS SQL DATA SQL SECURITY DEFINER
@@ -485,100 +637,108 @@ BEGIN
 END
 -- +goose StatementEnd
 
--- Appends a message to the incoming table. A replica moves it to the message table after the
--- commit. Only the payload is required, and the available and expire times are in Unix
--- milliseconds. An invalid argument raises an error that names the violated rule.
--- Indexes: primary keys.
+-- Appends a message to the incoming table and returns its reference, the idempotency key. A replica
+-- moves the message to the message table after the commit. The procedure does not look at the
+-- queue, so it takes no lock.
 DROP PROCEDURE IF EXISTS queuebox_enqueue;
 -- +goose StatementBegin
 CREATE PROCEDURE queuebox_enqueue(
-    IN p_queue VARCHAR(255) CHARACTER SET utf8mb4 COLLATE {{bytes}},
-    IN p_overhead BIGINT, IN p_max_payload BIGINT,
+    IN p_queue LONGTEXT CHARACTER SET utf8mb4 COLLATE {{bytes}},
     IN p_payload LONGBLOB,
-    IN p_content_type LONGTEXT CHARACTER SET utf8mb4 COLLATE {{bytes}},
-    IN p_attributes LONGTEXT CHARACTER SET utf8mb4 COLLATE {{bytes}},
-    IN p_idempotency_key LONGTEXT CHARACTER SET utf8mb4 COLLATE {{bytes}},
-    IN p_ordering_key LONGTEXT CHARACTER SET utf8mb4 COLLATE {{bytes}},
-    IN p_priority BIGINT, IN p_delay_ms BIGINT, IN p_available_time BIGINT, IN p_max_attempts BIGINT, IN p_expire_time BIGINT)
+    IN p_options LONGTEXT CHARACTER SET utf8mb4 COLLATE {{bytes}},
+    OUT o_reference VARCHAR(255) CHARACTER SET utf8mb4 COLLATE {{bytes}})
     MODIFIES SQL DATA SQL SECURITY DEFINER
 BEGIN
     -- The INSERT below changes the caller's LAST_INSERT_ID(), so save the value and restore it.
     DECLARE v_last_insert_id BIGINT UNSIGNED DEFAULT LAST_INSERT_ID();
-    DECLARE v_queue_id BIGINT;
-    DECLARE v_violation VARCHAR(64) CHARACTER SET utf8mb4;
-    DECLARE v_keys LONGTEXT CHARACTER SET utf8mb4 COLLATE {{bytes}};
-    DECLARE v_values LONGTEXT CHARACTER SET utf8mb4 COLLATE {{bytes}};
-    DECLARE v_text LONGTEXT CHARACTER SET utf8mb4 COLLATE {{bytes}};
-    DECLARE v_n INT DEFAULT 0;
-    DECLARE v_count INT DEFAULT 0;
-    DECLARE v_bytes BIGINT DEFAULT 0;
+    DECLARE v_now DATETIME(6) DEFAULT {{utc}};
+    DECLARE v_names, v_name, v_value, v_type LONGTEXT CHARACTER SET utf8mb4 COLLATE {{bytes}};
+    DECLARE v_content_type, v_ordering_key, v_key LONGTEXT CHARACTER SET utf8mb4 COLLATE {{bytes}} DEFAULT '';
+    DECLARE v_attributes, v_metadata LONGTEXT CHARACTER SET utf8mb4 COLLATE {{bytes}};
+    DECLARE v_n, v_priority, v_max_attempts BIGINT DEFAULT 0;
+    DECLARE v_number, v_delay_ms, v_available_time, v_expire_time BIGINT;
 
-    SET p_content_type = COALESCE(p_content_type, ''), p_idempotency_key = COALESCE(p_idempotency_key, ''),
-        p_ordering_key = COALESCE(p_ordering_key, ''), p_priority = COALESCE(p_priority, 0), p_max_attempts = COALESCE(p_max_attempts, 0);
-    SELECT MAX(g.queue_id) INTO v_queue_id FROM queue_guard AS g FORCE INDEX (PRIMARY) WHERE g.name = p_queue LOCK IN SHARE MODE;
-    SET v_violation = CASE
-        WHEN v_queue_id IS NULL THEN 'queue_not_found'
-        WHEN p_payload IS NULL THEN 'payload_is_null'
-        WHEN OCTET_LENGTH(p_payload) > p_max_payload THEN 'payload_too_large'
-        WHEN OCTET_LENGTH(p_content_type) > 255 THEN 'content_type_too_long'
-        WHEN OCTET_LENGTH(p_idempotency_key) > 255 THEN 'idempotency_key_too_long'
-        WHEN OCTET_LENGTH(p_ordering_key) > 255 THEN 'ordering_key_too_long'
-        WHEN LOCATE(CHAR(0), CAST(p_content_type AS BINARY)) > 0 THEN 'content_type_contains_nul'
-        WHEN LOCATE(CHAR(0), CAST(p_idempotency_key AS BINARY)) > 0 THEN 'idempotency_key_contains_nul'
-        WHEN LOCATE(CHAR(0), CAST(p_ordering_key AS BINARY)) > 0 THEN 'ordering_key_contains_nul'
-        WHEN p_priority NOT BETWEEN -2147483648 AND 2147483647 THEN 'priority_out_of_range'
-        WHEN p_max_attempts NOT BETWEEN 0 AND 2147483647 THEN 'max_attempts_out_of_range'
-        WHEN p_delay_ms NOT BETWEEN 0 AND 315360000000 THEN 'delay_out_of_range'
-        WHEN p_delay_ms IS NOT NULL AND p_available_time IS NOT NULL THEN 'delay_and_available_time'
-        WHEN p_available_time NOT BETWEEN 0 AND 7258118400000 THEN 'available_time_out_of_range'
-        WHEN p_expire_time NOT BETWEEN 0 AND 7258118400000 THEN 'expire_time_out_of_range'
-        WHEN p_attributes IS NULL THEN NULL
-        WHEN NOT JSON_VALID(p_attributes) THEN 'attributes_not_json'
-        -- MariaDB accepts invalid escape sequences. Remove escaped backslashes, then check the
-        -- remaining escapes.
-        WHEN REPLACE(p_attributes, '\\\\', '') REGEXP '\\\\[^"/bfnrtu]' THEN 'attributes_not_json'
-        WHEN JSON_TYPE(p_attributes) <> 'OBJECT' THEN 'attributes_not_string_map'
-        WHEN JSON_LENGTH(p_attributes) > 64 THEN 'attributes_too_many'
-    END;
-    IF v_violation IS NULL AND p_attributes IS NOT NULL THEN
-        SET v_count = JSON_LENGTH(p_attributes), v_keys = JSON_KEYS(p_attributes), v_values = JSON_EXTRACT(p_attributes, '$.*');
-        WHILE v_n < v_count DO
-            SET v_text = JSON_UNQUOTE(JSON_EXTRACT(v_keys, CONCAT('$[', v_n, ']')));
-            -- JSON_KEYS lists a repeated attribute name once, and its last value wins.
-            SET v_bytes = v_bytes + COALESCE(OCTET_LENGTH(v_text), 0);
-            IF LOCATE(CHAR(0), CAST(v_text AS BINARY)) > 0 THEN
-                SET v_violation = 'attributes_contain_nul';
-            END IF;
-            SET v_text = JSON_EXTRACT(v_values, CONCAT('$[', v_n, ']'));
-            IF JSON_TYPE(v_text) <> 'STRING' THEN
-                SET v_violation = 'attributes_not_string_map';
-            END IF;
-            SET v_text = JSON_UNQUOTE(v_text);
-            SET v_bytes = v_bytes + OCTET_LENGTH(v_text);
-            IF LOCATE(CHAR(0), CAST(v_text AS BINARY)) > 0 THEN
-                SET v_violation = 'attributes_contain_nul';
-            END IF;
-            SET v_n = v_n + 1;
-        END WHILE;
-        IF v_bytes > 65536 THEN
-            SET v_violation = COALESCE(v_violation, 'attributes_too_large');
+    CALL queuebox_check_name('queue', p_queue);
+    CALL queuebox_reject(CASE
+        WHEN COALESCE(p_queue, '') = '' THEN 'queue_is_empty: pass the name of a queue'
+        WHEN p_queue REGEXP '^[[:space:]]|[[:space:]]$' THEN 'queue_has_whitespace: the name must not start or end with whitespace'
+        WHEN p_payload IS NULL THEN 'payload_is_null: pass an empty value for a message without a payload'
+        WHEN OCTET_LENGTH(p_payload) > 33554432 THEN 'payload_too_large: at most 32 MiB are allowed'
+        WHEN COALESCE(p_options, '') = '' THEN NULL
+        WHEN NOT JSON_VALID(p_options) OR REPLACE(p_options, '\\\\', '') REGEXP '\\\\[^"/bfnrtu]' THEN 'options_not_json: pass a JSON object'
+        WHEN JSON_TYPE(p_options) <> 'OBJECT' THEN 'options_not_object: pass a JSON object'
+    END);
+    SET v_names = JSON_KEYS(NULLIF(p_options, ''));
+    WHILE v_n < JSON_LENGTH(v_names) DO
+        SET v_name = JSON_UNQUOTE(JSON_EXTRACT(v_names, CONCAT('$[', v_n, ']'))), v_n = v_n + 1;
+        IF v_name NOT IN ('content_type', 'attributes', 'metadata', 'idempotency_key', 'ordering_key', 'priority', 'delay_ms',
+            'available_time', 'max_attempts', 'expire_time') THEN
+            CALL queuebox_reject(CONCAT('options_unknown_name: there is no option ', LEFT(v_name, 64)));
         END IF;
+        SET v_value = JSON_EXTRACT(p_options, CONCAT('$.', v_name));
+        SET v_type = JSON_TYPE(v_value);
+        IF v_type = 'STRING' THEN
+            -- MySQL's JSON_VALUE is NULL for more than 512 characters. Older releases of MariaDB
+            -- lose characters outside the Basic Multilingual Plane in JSON_UNQUOTE.
+            SET v_value = COALESCE(JSON_VALUE(v_value, '$'), JSON_UNQUOTE(v_value));
+        END IF;
+        -- Drivers and JSON_OBJECT differ in the types that they give to values, so a number or an
+        -- object may also be passed as a string, and a text as a number.
+        IF v_type = 'NULL' OR v_value = '' THEN
+            BEGIN END;
+        ELSEIF v_name = 'attributes' THEN
+            CALL queuebox_check_map(v_name, v_value, 65536);
+            SET v_attributes = v_value;
+        ELSEIF v_name = 'metadata' THEN
+            CALL queuebox_check_map(v_name, v_value, 4096);
+            SET v_metadata = v_value;
+        ELSEIF v_name IN ('content_type', 'idempotency_key', 'ordering_key') THEN
+            IF v_type IN ('OBJECT', 'ARRAY', 'BOOLEAN') THEN
+                CALL queuebox_reject(CONCAT(v_name, '_not_text: pass a string'));
+            END IF;
+            CALL queuebox_check_name(v_name, v_value);
+            CASE v_name
+                WHEN 'content_type' THEN SET v_content_type = v_value;
+                WHEN 'idempotency_key' THEN SET v_key = v_value;
+                ELSE SET v_ordering_key = v_value;
+            END CASE;
+        ELSE
+            IF v_value NOT REGEXP '^-?[0-9]{1,20}([.]0+)?$' THEN
+                CALL queuebox_reject(CONCAT(v_name, '_not_integer: pass an integer'));
+            END IF;
+            -- The limits fit a BIGINT and are out of range for every option.
+            SET v_number = LEAST(GREATEST(CAST(v_value AS DECIMAL(20)), -99999999999999), 99999999999999);
+            CASE v_name
+                WHEN 'priority' THEN SET v_priority = v_number;
+                WHEN 'max_attempts' THEN SET v_max_attempts = v_number;
+                WHEN 'delay_ms' THEN SET v_delay_ms = v_number;
+                WHEN 'available_time' THEN SET v_available_time = v_number;
+                ELSE SET v_expire_time = v_number;
+            END CASE;
+        END IF;
+    END WHILE;
+    CALL queuebox_reject(CASE
+        WHEN v_priority NOT BETWEEN -2147483648 AND 2147483647 THEN 'priority_out_of_range: pass a 32-bit integer'
+        WHEN v_max_attempts NOT BETWEEN 0 AND 2147483647 THEN 'max_attempts_out_of_range: pass 0 to 2147483647'
+        WHEN v_delay_ms NOT BETWEEN 0 AND 315360000000 THEN 'delay_out_of_range: delay_ms must be between 0 and 10 years'
+        WHEN v_delay_ms IS NOT NULL AND v_available_time IS NOT NULL THEN 'delay_and_available_time: set only one of delay_ms and available_time'
+        WHEN v_available_time NOT BETWEEN 0 AND 7258118400000 THEN 'available_time_out_of_range: pass a time between 1970 and 2200'
+        WHEN v_expire_time NOT BETWEEN 0 AND 7258118400000 THEN 'expire_time_out_of_range: pass a time between 1970 and 2200'
+    END);
+    IF v_key = '' THEN
+        -- UUID() also makes the server log a triggering statement by row, so that a standby does not
+        -- generate a different key.
+        SET v_key = CONCAT('tx-', LOWER(LPAD(HEX(TIMESTAMPDIFF(MICROSECOND, '1970-01-01', v_now)), 14, '0')),
+            LEFT(SHA2(CONCAT(UUID(), RAND()), 256), 20));
     END IF;
-    IF v_violation IS NOT NULL THEN
-        SET v_violation = CONCAT('queuebox: ', v_violation);
-        SIGNAL SQLSTATE '45000' SET MESSAGE_TEXT = v_violation;
-    END IF;
-    -- Lock the guard row again, because autocommit mode has released the first lock.
-    INSERT INTO incoming (queue_id, priority, max_attempts, wire_bytes, delay_us, available_time, expire_time, create_time,
-        content_type, ordering_key, idempotency_key, attributes, payload)
-    VALUES ((SELECT g.queue_id FROM queue_guard AS g FORCE INDEX (PRIMARY) WHERE g.name = p_queue LOCK IN SHARE MODE),
-        p_priority, p_max_attempts,
-        OCTET_LENGTH(p_payload) + p_overhead + OCTET_LENGTH(p_content_type) + OCTET_LENGTH(p_idempotency_key)
-            + OCTET_LENGTH(p_ordering_key) + v_bytes + 16 * v_count,
-        p_delay_ms * 1000, TIMESTAMP('1970-01-01') + INTERVAL p_available_time * 1000 MICROSECOND,
-        TIMESTAMP('1970-01-01') + INTERVAL p_expire_time * 1000 MICROSECOND, {{utc}},
-        p_content_type, p_ordering_key, p_idempotency_key, p_attributes, p_payload);
+    INSERT INTO incoming (queue, priority, max_attempts, payload_bytes, delay_us, available_time, expire_time, create_time,
+        content_type, ordering_key, idempotency_key, attributes, metadata, payload)
+    VALUES (p_queue, v_priority, v_max_attempts, OCTET_LENGTH(p_payload), v_delay_ms * 1000,
+        TIMESTAMP('1970-01-01') + INTERVAL v_available_time * 1000 MICROSECOND,
+        TIMESTAMP('1970-01-01') + INTERVAL v_expire_time * 1000 MICROSECOND, v_now,
+        v_content_type, v_ordering_key, v_key, v_attributes, v_metadata, p_payload);
     DO LAST_INSERT_ID(v_last_insert_id);
+    SET o_reference = v_key;
 END
 -- +goose StatementEnd
 

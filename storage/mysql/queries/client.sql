@@ -2,19 +2,20 @@
 
 -- name: client/enqueue
 -- Enqueues a message in a client transaction (E12).
-CALL queuebox_enqueue(0x71 /* queue */, 3277 /* queue_name */, 1048576 /* max_payload_bytes */, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)
+CALL queuebox_enqueue(0x71 /* queue */, ?, JSON_OBJECT('content_type', ?, 'attributes', ?, 'idempotency_key', ?, 'ordering_key', ?,
+    'priority', ?, 'delay_ms', ?, 'available_time', ?, 'max_attempts', ?, 'expire_time', ?), @queuebox_reference)
 
 -- name: client/complete
 -- Completes a claimed message in a client transaction (E12).
-CALL queuebox_mark(0x71 /* queue */, {{action.complete}}, 1048576 /* max_payload_bytes */, ?, ?, NULL, NULL, NULL, ?)
+CALL queuebox_settle(0x71 /* queue */, 'complete', ?, ?, NULL, NULL, NULL, ?)
 
 -- name: client/retry
 -- Schedules a retry of a claimed message in a client transaction (E12).
-CALL queuebox_mark(0x71 /* queue */, {{action.retry}}, 1048576 /* max_payload_bytes */, ?, ?, ?, NULL, ?, NULL)
+CALL queuebox_settle(0x71 /* queue */, 'retry', ?, ?, ?, NULL, ?, NULL)
 
 -- name: client/dead_letter
 -- Dead-letters a claimed message in a client transaction (E12).
-CALL queuebox_mark(0x71 /* queue */, {{action.dead_letter}}, 1048576 /* max_payload_bytes */, ?, ?, NULL, ?, ?, NULL)
+CALL queuebox_settle(0x71 /* queue */, 'dead_letter', ?, ?, NULL, ?, ?, NULL)
 
 -- name: client/outcome
 -- Returns how a claim was settled (E12).
