@@ -26,7 +26,7 @@ func Diagnose(ctx context.Context, c Config) ([]storage.Finding, error) {
 		return nil, err
 	}
 	defer func() { _ = db.Close() }()
-	expected, err := loadSchema()
+	expected, err := loadSchema(c)
 	if err != nil {
 		return nil, err
 	}

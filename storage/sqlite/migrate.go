@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
+	"strings"
 	"time"
 
 	"github.com/queuebox/queuebox/internal/retry"
@@ -25,10 +26,15 @@ var schemaFiles embed.FS
 func checkSQL(name string) string { return sqlfile.Check(schemaFiles, name) }
 
 // loadSchema returns the schema that this build requires (D7).
-func loadSchema() (*schema.Schema, error) {
+func loadSchema(cfg Config) (*schema.Schema, error) {
+	clock := cfg.ClockExpr
+	if clock == clockExpr {
+		clock = clientClockExpr
+	}
 	return schema.Load(schemaFiles, schema.Dialect{
 		Catalog: checkSQL("catalog"), Columns: checkSQL("columns"),
 		Counters: schema.CounterQuery(checkSQL("counters")),
+		Rewrite:  strings.NewReplacer("{{now}}", clock).Replace,
 	})
 }
 
@@ -68,12 +74,12 @@ func Migrate(ctx context.Context, cfg Config) (MigrateResult, error) {
 	policy := retry.Policy{Delay: migratePause, MaxRetries: migrateTries - 1}
 	var p schema.Plan
 	for range policy.Attempts(ctx) {
-		if p, err = migrateOnce(ctx, db, cfg.OnRestore); !isBusy(err) {
+		if p, err = migrateOnce(ctx, db, cfg); !isBusy(err) {
 			break
 		}
 	}
 	if err == nil && p.Upgrades() {
-		_, err = migrateOnce(ctx, db, cfg.OnRestore)
+		_, err = migrateOnce(ctx, db, cfg)
 	}
 	if err != nil {
 		return MigrateResult{}, fmt.Errorf("migrate %s: %w", cfg.Path, classify(err))
@@ -83,8 +89,8 @@ func Migrate(ctx context.Context, cfg Config) (MigrateResult, error) {
 
 // migrateOnce plans and applies the pending migrations. It takes the write lock only if the plan
 // has statements to run.
-func migrateOnce(ctx context.Context, db *sql.DB, onRestore func(string)) (schema.Plan, error) {
-	p, err := planMigration(ctx, db)
+func migrateOnce(ctx context.Context, db *sql.DB, cfg Config) (schema.Plan, error) {
+	p, err := planMigration(ctx, db, cfg)
 	if err != nil || len(p.Statements) == 0 {
 		return p, err
 	}
@@ -94,10 +100,10 @@ func migrateOnce(ctx context.Context, db *sql.DB, onRestore func(string)) (schem
 	}
 	defer func() { _ = tx.Rollback() }()
 	// Another process may have migrated the file before this one got the lock.
-	if p, err = planMigration(ctx, tx); err != nil {
+	if p, err = planMigration(ctx, tx, cfg); err != nil {
 		return p, err
 	}
-	return p, p.Run(ctx, tx, onRestore)
+	return p, p.Run(ctx, tx, cfg.OnRestore)
 }
 
 // MigrationSQL returns the statements that Migrate would run, as a script for sqlite3. It changes
@@ -116,15 +122,15 @@ func MigrationSQL(ctx context.Context, cfg Config) (string, error) {
 		return "", err
 	}
 	defer func() { _ = db.Close() }()
-	p, err := planMigration(ctx, db)
+	p, err := planMigration(ctx, db, cfg)
 	return p.Script("PRAGMA auto_vacuum = INCREMENTAL;\nPRAGMA journal_mode = WAL;\nBEGIN IMMEDIATE;", ";", "COMMIT;"), err
 }
 
-func planMigration(ctx context.Context, db sqlrows.Querier) (schema.Plan, error) {
+func planMigration(ctx context.Context, db sqlrows.Querier, cfg Config) (schema.Plan, error) {
 	if err := checkFormat(ctx, sqlrows.Query(db, classify)); err != nil {
 		return schema.Plan{}, err
 	}
-	expected, err := loadSchema()
+	expected, err := loadSchema(cfg)
 	if err != nil {
 		return schema.Plan{}, err
 	}

@@ -19,25 +19,18 @@ var queryFiles embed.FS
 // is rounded before the cast because fractional seconds are inexact in floating point.
 const clockExpr = "(1000 * CAST(round(unixepoch('subsec') * 1000) AS INTEGER))"
 
-// clientClockExpr replaces clockExpr in the statements that applications run in their own
-// transactions, because an application's SQLite library may be too old to support the subsec
-// modifier.
+// clientClockExpr replaces clockExpr in the schema's defaults and triggers, because they run in an
+// application's SQLite library, which may be too old to support the subsec modifier.
 const clientClockExpr = "(1000 * CAST(round((julianday('now') - 2440587.5) * 86400000) AS INTEGER))"
 
-// render renders the shared statements and SQLite's own, leaving the clocks as placeholders. That
+// render renders the shared statements and SQLite's own, leaving the clock as a placeholder. That
 // takes longer than the rest of Open, so a process does it once.
 var render = sync.OnceValues(func() (map[string]string, error) {
-	clocks := map[string]any{"now": sqlfile.Text("<now>"), "client_now": sqlfile.Text("<client_now>")}
-	return sqlfile.Load(clocks, sqlengine.Queries, queryFiles)
+	return sqlfile.Load(map[string]any{"now": sqlfile.Text("<now>")}, sqlengine.Queries, queryFiles)
 })
 
 // loadQueries compiles the statements with the given clock expression.
 func loadQueries(clock string) (map[string]sqlengine.Statement, error) {
-	clientClock := clock
-	if clock == clockExpr {
-		clientClock = clientClockExpr
-	}
-	clocks := strings.NewReplacer("<now>", clock, "<client_now>", clientClock)
 	rendered, err := render()
 	if err != nil {
 		return nil, err
@@ -45,7 +38,7 @@ func loadQueries(clock string) (map[string]sqlengine.Statement, error) {
 	queries := make(map[string]sqlengine.Statement, len(rendered))
 	for name, text := range rendered {
 		var st sqlengine.Statement
-		if st.Text, st.Bind, err = sqlengine.Positional(clocks.Replace(text)); err != nil {
+		if st.Text, st.Bind, err = sqlengine.Positional(strings.ReplaceAll(text, "<now>", clock)); err != nil {
 			return nil, fmt.Errorf("compile %s: %w", name, err)
 		}
 		queries[name] = st

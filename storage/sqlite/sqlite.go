@@ -122,7 +122,7 @@ func Open(ctx context.Context, cfg Config) (*Store, error) {
 	s.disk.exhausted.Store(v.free < v.workspace()/2)
 	s.writer = newWriter(s)
 	s.shared = newShared(runner{s}, cfg)
-	if s.expected, err = loadSchema(); err != nil {
+	if s.expected, err = loadSchema(cfg); err != nil {
 		return nil, err
 	}
 	if s.writeConnector, err = driversqlite.NewConnector(cfg.dsn(false)); err != nil {

@@ -15,7 +15,7 @@ import (
 const name = `(?:\S+\.)?(\w+)`
 
 var (
-	createOrDrop = regexp.MustCompile(`^(CREATE|DROP) (?:[A-Z]+ )*?(TABLE|INDEX|SEQUENCE|PROCEDURE|FUNCTION|TRIGGER) (?:IF (?:NOT )?EXISTS )?` +
+	createOrDrop = regexp.MustCompile(`^(CREATE|DROP) (?:[A-Z]+ )*?(TABLE|INDEX|SEQUENCE|PROCEDURE|FUNCTION|TRIGGER|VIEW) (?:IF (?:NOT )?EXISTS )?` +
 		name + `(?:[^(;]*?\sON ` + name + `)?`)
 	alterTable = regexp.MustCompile(`^ALTER TABLE ` + name + `\s+(ADD|DROP) (?:COLUMN )?(?:IF (?:NOT )?EXISTS )?(.*)`)
 	insert     = regexp.MustCompile(`^INSERT INTO ` + name + ` \([^)]*\)\s+VALUES`)
@@ -105,6 +105,9 @@ func split(text string) []string {
 func (s *Schema) parse(statement string) {
 	if m := createOrDrop.FindStringSubmatch(statement); m != nil {
 		o := Object{Kind: strings.ToLower(m[2]), Name: m[3], Table: m[4]}
+		if strings.Contains(m[0], " INSTEAD OF ") {
+			o.Table = "" // the trigger belongs to a view, and can be restored together with it
+		}
 		if o.Kind != "table" && o.Kind != "sequence" {
 			o.sql = statement
 		}

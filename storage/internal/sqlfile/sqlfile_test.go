@@ -35,7 +35,7 @@ func engineFiles(engine string) []fs.FS {
 func TestGolden(t *testing.T) {
 	for _, engine := range engines {
 		t.Run(engine, func(t *testing.T) {
-			statements, err := sqlfile.Load(map[string]any{"now": sqlfile.Text("<now>"), "client_now": sqlfile.Text("<client_now>")}, engineFiles(engine)...)
+			statements, err := sqlfile.Load(map[string]any{"now": sqlfile.Text("<now>")}, engineFiles(engine)...)
 			require.NoError(t, err)
 			var got strings.Builder
 			for _, name := range slices.Sorted(maps.Keys(statements)) {

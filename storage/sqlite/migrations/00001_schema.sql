@@ -1,7 +1,7 @@
 -- The QueueBox schema for SQLite. See docs/internals/adr/0003-sqlite.md for the design. Tables and
 -- columns have the names that the statements of package sqlengine use. Times are Unix microseconds,
 -- and text is compared by bytes. A message's position is twice its id, plus one if it has an
--- ordering key.
+-- ordering key. Migrate replaces the placeholder "now" with the clock.
 
 -- +goose Up
 CREATE TABLE queue (
@@ -238,62 +238,115 @@ CREATE TABLE claim_limit (
     fill_time INTEGER
 ) STRICT;
 
--- Messages enqueued by client transactions and not yet ingested (E12). The constraints repeat the
--- validation of Enqueue, and clients see their names in errors.
+-- Messages enqueued by client transactions and not yet ingested (E12). Applications insert into this
+-- table, so the columns from queue to payload are part of the SQL interface and take milliseconds;
+-- see docs/reference/sql.md. ON CONFLICT REPLACE turns an explicit NULL into the default.
+--
+-- The defaults, views and triggers in this file run in the application's SQLite library, which may
+-- be as old as 3.38.
 CREATE TABLE incoming (
     id              INTEGER PRIMARY KEY AUTOINCREMENT,
-    queue           TEXT    NOT NULL,
-    create_time     INTEGER NOT NULL,
-    -- Clients pass milliseconds.
-    delay_ms        INTEGER,
-    available_ms    INTEGER,
-    expire_ms       INTEGER,
-    delay_us        ANY GENERATED ALWAYS AS (1000 * delay_ms),
-    available_time  ANY GENERATED ALWAYS AS (1000 * available_ms),
-    expire_time     ANY GENERATED ALWAYS AS (1000 * expire_ms),
-    priority        INTEGER NOT NULL,
-    max_attempts    INTEGER NOT NULL,
-    idempotency_key TEXT    NOT NULL,
-    ordering_key    TEXT    NOT NULL,
-    content_type    TEXT    NOT NULL,
-    attributes      TEXT,
-    metadata        TEXT,
-    -- 1 if a replica has refused the row (E15), with the reason in refusal.
+    create_time     INTEGER NOT NULL DEFAULT ({{now}}),
+    -- Whether a replica refused the row (E15), and why.
     refused         INTEGER NOT NULL DEFAULT 0,
     refusal         TEXT,
-    payload         BLOB    NOT NULL,
-    payload_bytes   ANY GENERATED ALWAYS AS (length(payload)),
-    CONSTRAINT payload_too_large CHECK (length(payload) <= 33554432),
-    CONSTRAINT content_type_too_long CHECK (length(CAST(content_type AS BLOB)) <= 255),
-    CONSTRAINT idempotency_key_too_long CHECK (length(CAST(idempotency_key AS BLOB)) <= 255),
-    CONSTRAINT ordering_key_too_long CHECK (length(CAST(ordering_key AS BLOB)) <= 255),
-    CONSTRAINT content_type_contains_nul CHECK (instr(CAST(content_type AS BLOB), x'00') = 0),
-    CONSTRAINT idempotency_key_contains_nul CHECK (instr(CAST(idempotency_key AS BLOB), x'00') = 0),
-    CONSTRAINT ordering_key_contains_nul CHECK (instr(CAST(ordering_key AS BLOB), x'00') = 0),
-    CONSTRAINT priority_out_of_range CHECK (priority BETWEEN -2147483648 AND 2147483647),
-    CONSTRAINT max_attempts_out_of_range CHECK (max_attempts BETWEEN 0 AND 2147483647),
-    CONSTRAINT delay_out_of_range CHECK (delay_ms BETWEEN 0 AND 315360000000),
-    CONSTRAINT delay_and_available_time CHECK (delay_ms IS NULL OR available_ms IS NULL),
-    CONSTRAINT available_time_out_of_range CHECK (available_ms BETWEEN 0 AND 7258118400000),
-    CONSTRAINT expire_time_out_of_range CHECK (expire_ms BETWEEN 0 AND 7258118400000)
+    payload_bytes   INTEGER GENERATED ALWAYS AS (length(CAST(payload AS BLOB))) STORED,
+    queue           TEXT    NOT NULL,
+    priority        INTEGER NOT NULL ON CONFLICT REPLACE DEFAULT 0,
+    max_attempts    INTEGER NOT NULL ON CONFLICT REPLACE DEFAULT 0,
+    delay_ms        INTEGER,
+    available_time  INTEGER,
+    expire_time     INTEGER,
+    idempotency_key TEXT    NOT NULL ON CONFLICT REPLACE DEFAULT (printf('tx-%014x', {{now}}) || lower(hex(randomblob(10)))),
+    ordering_key    TEXT    NOT NULL ON CONFLICT REPLACE DEFAULT '',
+    content_type    TEXT    NOT NULL ON CONFLICT REPLACE DEFAULT '',
+    attributes      TEXT,
+    metadata        TEXT,
+    payload         ANY     NOT NULL
 ) STRICT;
+
 CREATE INDEX incoming_key ON incoming (refused, queue, ordering_key, id);
 
--- Validates attributes in a trigger, because CHECK constraints cannot contain subqueries.
+-- Repeats the validation of Enqueue. Unlike a CHECK constraint, a trigger can contain subqueries
+-- and cannot be bypassed with INSERT OR IGNORE. json_valid comes first because the other JSON
+-- functions also accept JSON5, which the server cannot decode.
 -- +goose StatementBegin
-CREATE TRIGGER incoming_attributes BEFORE INSERT ON incoming WHEN new.attributes IS NOT NULL
+CREATE TRIGGER incoming_check BEFORE INSERT ON incoming
 BEGIN
-    -- The other JSON functions also accept JSON5, which the server cannot decode.
-    SELECT RAISE(ABORT, 'CHECK constraint failed: attributes_not_json') WHERE NOT json_valid(new.attributes);
-    SELECT RAISE(ABORT, 'CHECK constraint failed: attributes_not_string_map')
-        WHERE json_type(new.attributes) <> 'object' OR EXISTS (SELECT 1 FROM json_each(new.attributes) WHERE type <> 'text');
-    SELECT RAISE(ABORT, 'CHECK constraint failed: attributes_too_many')
-        WHERE (SELECT count(*) FROM json_each(new.attributes)) > 64;
-    SELECT RAISE(ABORT, 'CHECK constraint failed: attributes_contain_nul')
-        WHERE EXISTS (SELECT 1 FROM json_each(new.attributes)
-            WHERE instr(CAST(key AS BLOB), x'00') > 0 OR instr(CAST(value AS BLOB), x'00') > 0);
-    SELECT RAISE(ABORT, 'CHECK constraint failed: attributes_too_large')
-        WHERE (SELECT sum(length(CAST(key AS BLOB)) + length(CAST(value AS BLOB))) FROM json_each(new.attributes)) > 65536;
+    SELECT CASE
+        WHEN coalesce(new.queue, '') = ''
+            THEN RAISE(ABORT, 'queuebox: queue_is_empty: pass the name of a queue')
+        WHEN length(CAST(new.queue AS BLOB)) > 255
+            THEN RAISE(ABORT, 'queuebox: queue_too_long: at most 255 bytes are allowed')
+        WHEN instr(CAST(new.queue AS BLOB), x'00')
+            THEN RAISE(ABORT, 'queuebox: queue_contains_nul: NUL characters are not allowed')
+        WHEN trim(new.queue, char(9, 10, 11, 12, 13, 32)) <> new.queue
+            THEN RAISE(ABORT, 'queuebox: queue_has_whitespace: the name must not start or end with whitespace')
+        WHEN new.payload IS NULL
+            THEN RAISE(ABORT, 'queuebox: payload_is_null: pass an empty value for a message without a payload')
+        WHEN length(CAST(new.payload AS BLOB)) > 33554432
+            THEN RAISE(ABORT, 'queuebox: payload_too_large: at most 32 MiB are allowed')
+        WHEN length(CAST(new.content_type AS BLOB)) > 255
+            THEN RAISE(ABORT, 'queuebox: content_type_too_long: at most 255 bytes are allowed')
+        WHEN instr(CAST(new.content_type AS BLOB), x'00')
+            THEN RAISE(ABORT, 'queuebox: content_type_contains_nul: NUL characters are not allowed')
+        WHEN length(CAST(new.idempotency_key AS BLOB)) > 255
+            THEN RAISE(ABORT, 'queuebox: idempotency_key_too_long: at most 255 bytes are allowed')
+        WHEN instr(CAST(new.idempotency_key AS BLOB), x'00')
+            THEN RAISE(ABORT, 'queuebox: idempotency_key_contains_nul: NUL characters are not allowed')
+        WHEN length(CAST(new.ordering_key AS BLOB)) > 255
+            THEN RAISE(ABORT, 'queuebox: ordering_key_too_long: at most 255 bytes are allowed')
+        WHEN instr(CAST(new.ordering_key AS BLOB), x'00')
+            THEN RAISE(ABORT, 'queuebox: ordering_key_contains_nul: NUL characters are not allowed')
+        WHEN new.priority NOT BETWEEN -2147483648 AND 2147483647
+            THEN RAISE(ABORT, 'queuebox: priority_out_of_range: pass a 32-bit integer')
+        WHEN new.max_attempts NOT BETWEEN 0 AND 2147483647
+            THEN RAISE(ABORT, 'queuebox: max_attempts_out_of_range: pass 0 to 2147483647')
+        WHEN new.delay_ms NOT BETWEEN 0 AND 315360000000
+            THEN RAISE(ABORT, 'queuebox: delay_out_of_range: delay_ms must be between 0 and 10 years')
+        WHEN new.delay_ms IS NOT NULL AND new.available_time IS NOT NULL
+            THEN RAISE(ABORT, 'queuebox: delay_and_available_time: set only one of delay_ms and available_time')
+        WHEN new.available_time NOT BETWEEN 0 AND 7258118400000
+            THEN RAISE(ABORT, 'queuebox: available_time_out_of_range: pass a time between 1970 and 2200')
+        WHEN new.expire_time NOT BETWEEN 0 AND 7258118400000
+            THEN RAISE(ABORT, 'queuebox: expire_time_out_of_range: pass a time between 1970 and 2200')
+    END;
+    SELECT CASE
+        WHEN NOT json_valid(new.attributes)
+            THEN RAISE(ABORT, 'queuebox: attributes_not_json: pass a JSON object of strings')
+        WHEN json_type(new.attributes) <> 'object' OR EXISTS (SELECT 1 FROM json_each(new.attributes) WHERE type <> 'text')
+            THEN RAISE(ABORT, 'queuebox: attributes_not_string_map: pass a JSON object of strings')
+        WHEN (SELECT count(*) FROM json_each(new.attributes)) > 64
+            THEN RAISE(ABORT, 'queuebox: attributes_too_many: at most 64 entries are allowed')
+        WHEN instr(replace(new.attributes, '\\', ''), '\u0000') OR instr(CAST(new.attributes AS BLOB), x'00')
+            THEN RAISE(ABORT, 'queuebox: attributes_contain_nul: NUL characters are not allowed')
+        WHEN (SELECT sum(length(CAST(key AS BLOB)) + length(CAST(value AS BLOB))) FROM json_each(new.attributes)) > 65536
+            THEN RAISE(ABORT, 'queuebox: attributes_too_large: at most 65536 bytes are allowed')
+    END WHERE new.attributes <> '';
+    SELECT CASE
+        WHEN NOT json_valid(new.metadata)
+            THEN RAISE(ABORT, 'queuebox: metadata_not_json: pass a JSON object of strings')
+        WHEN json_type(new.metadata) <> 'object' OR EXISTS (SELECT 1 FROM json_each(new.metadata) WHERE type <> 'text')
+            THEN RAISE(ABORT, 'queuebox: metadata_not_string_map: pass a JSON object of strings')
+        WHEN (SELECT count(*) FROM json_each(new.metadata)) > 64
+            THEN RAISE(ABORT, 'queuebox: metadata_too_many: at most 64 entries are allowed')
+        WHEN instr(replace(new.metadata, '\\', ''), '\u0000') OR instr(CAST(new.metadata AS BLOB), x'00')
+            THEN RAISE(ABORT, 'queuebox: metadata_contain_nul: NUL characters are not allowed')
+        WHEN (SELECT sum(length(CAST(key AS BLOB)) + length(CAST(value AS BLOB))) FROM json_each(new.metadata)) > 4096
+            THEN RAISE(ABORT, 'queuebox: metadata_too_large: at most 4096 bytes are allowed')
+    END WHERE new.metadata <> '';
+END;
+-- +goose StatementEnd
+
+-- Stores a text payload as bytes, and treats an empty string as an omitted argument.
+-- +goose StatementBegin
+CREATE TRIGGER incoming_normalize AFTER INSERT ON incoming
+WHEN typeof(new.payload) <> 'blob' OR '' IN (new.idempotency_key, new.attributes, new.metadata)
+BEGIN
+    UPDATE incoming
+    SET payload = CAST(payload AS BLOB), attributes = nullif(attributes, ''), metadata = nullif(metadata, ''),
+        idempotency_key = coalesce(nullif(idempotency_key, ''), printf('tx-%014x', create_time) || lower(hex(randomblob(10))))
+    WHERE id = new.id;
 END;
 -- +goose StatementEnd
 
@@ -305,17 +358,167 @@ CREATE TABLE marked (
     key_id   INTEGER
 ) STRICT;
 
--- Lists a message in the marked table when a client transaction writes its settlement mark. The
--- client's statement cannot write both tables, because SQLite does not allow UPDATE in a CTE.
+-- Lists a message in the marked table when a client transaction writes its settlement mark.
 -- +goose StatementBegin
 CREATE TRIGGER message_marked AFTER UPDATE OF outcome ON message WHEN new.state = 3 AND old.state = 1
 BEGIN
-    SELECT RAISE(ABORT, 'CHECK constraint failed: reason_code_too_long') WHERE length(CAST(new.mark_reason_code AS BLOB)) > 255;
-    SELECT RAISE(ABORT, 'CHECK constraint failed: reason_code_contains_nul') WHERE instr(CAST(new.mark_reason_code AS BLOB), x'00') > 0;
-    SELECT RAISE(ABORT, 'CHECK constraint failed: result_too_large') WHERE length(new.mark_result) > 33554432;
     INSERT INTO marked (queue_id, id, key_id) VALUES (new.queue_id, new.id, new.key_id);
 END;
 -- +goose StatementEnd
+
+-- SQLite has no procedures. Instead, an application inserts its arguments into an empty view, whose
+-- trigger does the work.
+CREATE VIEW queuebox_mark (raises, action, queue, message_id, claim_token, delay_ms, reason_code, error, result) AS
+SELECT NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL WHERE 0;
+
+-- Records the outcome of a claim in the message's row (a settlement mark). The statement holds the
+-- write lock from its start, so the row cannot change after the fence is checked (S13).
+--
+-- If raises is set, a lost claim rolls back the transaction. Otherwise the inserted row is skipped,
+-- so that RETURNING yields nothing; a malformed claim then counts as lost and the delay is clamped,
+-- as version 1 of GetTransactionSql requires.
+--
+-- Characters 13 to 25 of a message id hold the position in base32. The token is decoded to
+-- hexadecimal. The checksums are not verified.
+--
+-- Actions: 1 complete, 2 retry, 3 dead-letter. Outcomes: 1 completed, 2 retried, 3 dead,
+-- 5 cancelled. Dead reasons: 1 rejected, 2 attempts exhausted, 4 expired.
+-- Indexes: queue_name, primary keys.
+-- +goose StatementBegin
+CREATE TRIGGER queuebox_mark_insert INSTEAD OF INSERT ON queuebox_mark
+BEGIN
+    SELECT CASE
+        WHEN length(CAST(new.result AS BLOB)) > 33554432
+            THEN RAISE(ABORT, 'queuebox: result_too_large: at most 32 MiB are allowed')
+        WHEN length(CAST(new.reason_code AS BLOB)) > 255
+            THEN RAISE(ABORT, 'queuebox: reason_code_too_long: at most 255 bytes are allowed')
+        WHEN instr(CAST(new.reason_code AS BLOB), x'00')
+            THEN RAISE(ABORT, 'queuebox: reason_code_contains_nul: NUL characters are not allowed')
+        WHEN new.raises AND coalesce(new.queue, '') = ''
+            THEN RAISE(ABORT, 'queuebox: queue_is_empty: pass the name of a queue')
+        WHEN new.raises AND CAST(new.delay_ms AS INTEGER) NOT BETWEEN 0 AND 315360000000
+            THEN RAISE(ABORT, 'queuebox: delay_out_of_range: delay_ms must be between 0 and 10 years')
+        WHEN (length(CAST(new.message_id AS BLOB)) = 45 AND new.message_id GLOB 'm*' AND new.message_id NOT GLOB '*[^0-9a-hjkmnp-tv-z]*') IS NOT 1
+            THEN iif(new.raises, RAISE(ABORT, 'queuebox: message_id_malformed: pass the value exactly as the server returned it'), RAISE(IGNORE))
+        WHEN (length(CAST(new.claim_token AS BLOB)) = 33 AND new.claim_token GLOB 't*' AND new.claim_token NOT GLOB '*[^0-9a-hjkmnp-tv-z]*') IS NOT 1
+            THEN iif(new.raises, RAISE(ABORT, 'queuebox: claim_token_malformed: pass the value exactly as the server returned it'), RAISE(IGNORE))
+    END;
+    UPDATE message
+    SET state = 3, lease_end = 9223372036854775807, mark_action = new.action, settle_time = {{now}},
+        mark_reason_code = CAST(new.reason_code AS TEXT), mark_result = CAST(new.result AS BLOB),
+        (outcome, mark_dead_reason, mark_delay_us) = (
+            WITH RECURSIVE decided (outcome) AS (
+                SELECT CASE
+                    WHEN new.action <> 2 THEN new.action
+                    WHEN message.cancel_requested THEN 5
+                    WHEN message.expire_time <= {{now}} OR message.max_attempts BETWEEN 1 AND message.attempt THEN 3
+                    ELSE 2 END
+            ),
+            -- The queue's retry policy: min * multiplier ^ (attempt - 1), capped at max.
+            backoff (n, us, multiplier, max_us, jitter) AS (
+                SELECT 1, 1.0 * retry_min_us, retry_multiplier, retry_max_us, retry_jitter FROM queue WHERE name = new.queue
+                UNION ALL
+                SELECT n + 1, us * multiplier, multiplier, max_us, jitter FROM backoff WHERE n < min(message.attempt, 1000) AND us < max_us
+            )
+            SELECT d.outcome,
+                CASE WHEN new.action = 3 THEN 1 WHEN d.outcome <> 3 THEN 0 WHEN message.expire_time <= {{now}} THEN 4 ELSE 2 END,
+                CASE WHEN d.outcome = 2 THEN 1000 * min(315360000000, max(0, CAST(coalesce(new.delay_ms, (
+                    SELECT min(us, max_us) / 1000.0 * (1 - jitter * (random() & 9007199254740991) / 9007199254740992.0)
+                    FROM backoff ORDER BY n DESC LIMIT 1)) AS INTEGER))) END
+            FROM decided AS d),
+        -- Truncate to 2000 bytes on a character boundary (S9).
+        mark_error = CASE WHEN length(CAST(new.error AS BLOB)) <= 2000 THEN CAST(new.error AS TEXT)
+            ELSE CAST(substr(CAST(new.error AS BLOB), 1, CASE
+                WHEN hex(substr(CAST(new.error AS BLOB), 2001, 1)) NOT BETWEEN '80' AND 'BF' THEN 2000
+                WHEN hex(substr(CAST(new.error AS BLOB), 2000, 1)) NOT BETWEEN '80' AND 'BF' THEN 1999
+                WHEN hex(substr(CAST(new.error AS BLOB), 1999, 1)) NOT BETWEEN '80' AND 'BF' THEN 1998
+                ELSE 1997 END) AS TEXT) END
+    WHERE id = (
+            WITH RECURSIVE position (n, v) AS (
+                SELECT 13, (instr('0123456789abcdefghjkmnpqrstvwxyz', substr(new.message_id, 13, 1)) - 1) & 15
+                UNION ALL
+                SELECT n + 1, (v << 5) | (instr('0123456789abcdefghjkmnpqrstvwxyz', substr(new.message_id, n + 1, 1)) - 1) FROM position WHERE n < 25
+            )
+            SELECT v >> 1 FROM position WHERE n = 25)
+        AND (key_id IS NULL) = instr('0123456789abcdefghjkmnpqrstvwxyz', substr(new.message_id, 25, 1)) & 1
+        AND queue_id = (SELECT q.queue_id FROM queue AS q WHERE q.name = new.queue)
+        AND state = 1
+        AND hex(token) = (
+            WITH RECURSIVE digits (n, v) AS (
+                SELECT 0, ''
+                UNION ALL
+                SELECT n + 1, v || printf('%X', 15 & ((
+                    ((instr('0123456789abcdefghjkmnpqrstvwxyz', substr(new.claim_token, 2 + n * 4 / 5, 1)) - 1) << 5)
+                    | (instr('0123456789abcdefghjkmnpqrstvwxyz', substr(new.claim_token, 3 + n * 4 / 5, 1)) - 1)) >> (6 - n * 4 % 5)))
+                FROM digits WHERE n < 32
+            )
+            SELECT v FROM digits WHERE n = 32)
+        AND lease_end > {{now}};
+    SELECT iif(new.raises, RAISE(ROLLBACK, 'queuebox: claim_lost: the transaction was rolled back'), RAISE(IGNORE)) WHERE changes() = 0;
+END;
+-- +goose StatementEnd
+
+CREATE VIEW queuebox_complete (queue, message_id, claim_token, result) AS SELECT NULL, NULL, NULL, NULL WHERE 0;
+
+-- +goose StatementBegin
+CREATE TRIGGER queuebox_complete_insert INSTEAD OF INSERT ON queuebox_complete
+BEGIN
+    INSERT INTO queuebox_mark (raises, action, queue, message_id, claim_token, result)
+    VALUES (1, 1, new.queue, new.message_id, new.claim_token, new.result);
+END;
+-- +goose StatementEnd
+
+CREATE VIEW queuebox_retry (queue, message_id, claim_token, delay_ms, error) AS SELECT NULL, NULL, NULL, NULL, NULL WHERE 0;
+
+-- +goose StatementBegin
+CREATE TRIGGER queuebox_retry_insert INSTEAD OF INSERT ON queuebox_retry
+BEGIN
+    INSERT INTO queuebox_mark (raises, action, queue, message_id, claim_token, delay_ms, error)
+    VALUES (1, 2, new.queue, new.message_id, new.claim_token, new.delay_ms, new.error);
+END;
+-- +goose StatementEnd
+
+CREATE VIEW queuebox_dead_letter (queue, message_id, claim_token, reason_code, error) AS SELECT NULL, NULL, NULL, NULL, NULL WHERE 0;
+
+-- +goose StatementBegin
+CREATE TRIGGER queuebox_dead_letter_insert INSTEAD OF INSERT ON queuebox_dead_letter
+BEGIN
+    INSERT INTO queuebox_mark (raises, action, queue, message_id, claim_token, reason_code, error)
+    VALUES (1, 3, new.queue, new.message_id, new.claim_token, new.reason_code, new.error);
+END;
+-- +goose StatementEnd
+
+-- How claims were settled, by a settlement mark or through the API. A revocation (action 5) is not a
+-- settlement. A view has no parameters, so the query in docs/reference/sql.md decodes the message id
+-- itself, which lets it use the primary keys. token_prefix is the part of a claim token that does not
+-- depend on its checksum.
+CREATE VIEW queuebox_outcome (queue, id, token_prefix, outcome, dead_reason, settle_time, available_time) AS
+SELECT (SELECT q.name FROM queue AS q WHERE q.queue_id = f.queue_id), f.id,
+    (WITH RECURSIVE letters (n, v) AS (
+        SELECT 0, 't'
+        UNION ALL
+        SELECT n + 1, v || substr('0123456789abcdefghjkmnpqrstvwxyz', 1 + (31 & ((
+            ((instr('0123456789ABCDEF', substr(hex(f.token), 1 + n * 5 / 4, 1)) - 1) << 4)
+            | (instr('0123456789ABCDEF', substr(hex(f.token), 2 + n * 5 / 4, 1)) - 1)) >> (3 - n % 4))), 1)
+        FROM letters WHERE n < 25
+    ) SELECT v FROM letters WHERE n = 25),
+    CASE f.outcome WHEN 1 THEN 'COMPLETED' WHEN 2 THEN 'RETRIED' WHEN 3 THEN 'DEAD' WHEN 4 THEN 'RELEASED' ELSE 'CANCELLED' END,
+    CASE f.dead_reason WHEN 1 THEN 'REJECTED' WHEN 2 THEN 'ATTEMPTS_EXHAUSTED' WHEN 4 THEN 'EXPIRED' ELSE '' END,
+    f.settle_time / 1000, f.available_time / 1000
+FROM (
+    -- The casts give a column the same affinity in every branch. Without that, SQLite reads whole
+    -- tables instead of moving the query's conditions into the branches.
+    SELECT queue_id, id, token, outcome, mark_dead_reason AS dead_reason, settle_time,
+        CAST(settle_time + mark_delay_us AS INTEGER) AS available_time
+    FROM message WHERE state = 3
+    UNION ALL
+    SELECT queue_id, id, token, outcome, dead_reason, settle_time, available_time FROM settlement WHERE action <> 5
+    UNION ALL
+    SELECT queue_id, id, token, CAST(1 AS INTEGER), CAST(0 AS INTEGER), finish_time, CAST(NULL AS INTEGER) FROM completed
+    UNION ALL
+    SELECT queue_id, id, token, CAST(iif(state = 5, 5, 3) AS INTEGER), dead_reason, finish_time, CAST(NULL AS INTEGER)
+    FROM dead WHERE action NOT IN (0, 5)
+) AS f;
 
 -- One row per replica, with the list of its workers. Row 0 asks the replicas to write their rows.
 -- See docs/internals/adr/0015-worker-list.md.

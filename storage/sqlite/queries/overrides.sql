@@ -48,3 +48,7 @@ WHERE queue_id = :queue_id AND claim_id IN (SELECT unhex(j.claim_id) FROM {{list
 -- Index: primary key.
 REPLACE INTO claim_slot (queue_id, slot, id)
 SELECT :queue_id, j.slot, j.id FROM {{list "slot int, id bigint"}}
+
+-- part: incoming_times
+-- Applications write these columns themselves, in milliseconds.
+1000 * i.delay_ms, 1000 * i.available_time, 1000 * i.expire_time

@@ -56,9 +56,13 @@ FROM {{rows_of_keys}}
 WHERE i.id <= :last
 ORDER BY i.id
 
+-- part: incoming_times
+-- The delay, available time and expire time of incoming row i.
+i.delay_us, i.available_time, i.expire_time
+
 -- name: ingest_lock
 -- Locks and returns the listed waiting rows, skipping those that another replica is processing.
-SELECT i.id, i.delay_us, i.available_time, i.expire_time, i.priority, i.max_attempts, {{content_columns "i"}}, i.payload
+SELECT i.id, {{incoming_times}}, i.priority, i.max_attempts, {{content_columns "i"}}, i.payload
 FROM {{list "id bigint"}}
 {{join}} queuebox.incoming AS i {{seek "incoming_pk" "try_lock"}} ON i.id = j.id
 WHERE i.refused = 0
