@@ -1,8 +1,10 @@
 package sqlfile
 
 import (
+	"encoding/binary"
 	"encoding/hex"
 	"strings"
+	"unicode/utf16"
 
 	"github.com/queuebox/queuebox/storage"
 )
@@ -20,7 +22,13 @@ func ClientStatements(queue string, t ClientTypes, source func(name string) stri
 	// The SQL files contain an example name so that they are valid on their own. The queue's name is
 	// written in hexadecimal, so it needs no escaping and cannot be mistaken for a placeholder.
 	name := hex.EncodeToString([]byte(queue))
-	values := strings.NewReplacer("'71' /* queue */", "'"+name+"'", "0x71 /* queue */", "0x"+name)
+	var wide []byte // UTF-16, for SQL Server
+	for _, unit := range utf16.Encode([]rune(queue)) {
+		wide = binary.LittleEndian.AppendUint16(wide, unit)
+	}
+	values := strings.NewReplacer(
+		"'71' /* queue */", "'"+name+"'", "0x71 /* queue */", "0x"+name, "0x7100 /* queue */", "0x"+hex.EncodeToString(wide),
+	)
 	out := storage.TransactionSQL{Version: storage.TransactionContract}
 	add := func(name string, parameters ...string) {
 		if text := source("client/" + name); text != "" {

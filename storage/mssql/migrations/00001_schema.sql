@@ -341,10 +341,74 @@ CREATE TABLE queuebox.replica_report (
 );
 ALTER TABLE queuebox.replica_report SET (LOCK_ESCALATION = DISABLE);
 
--- Procedures for client transactions (E12); see docs/guides/client-transactions.md. Through
--- ownership chaining a client needs only EXECUTE and cannot read other workers' tokens. The
--- procedures work in an open transaction at any isolation level. Table hints make every read lock
--- as in READ COMMITTED, so SERIALIZABLE takes no range locks on other messages.
+-- The SQL interface (E12); see docs/reference/sql.md. Through ownership chaining a client needs only
+-- EXECUTE and cannot read other workers' tokens. The procedures work in an open transaction at any
+-- isolation level. Table hints make every read lock as in READ COMMITTED, so SERIALIZABLE takes no
+-- range locks on other messages. Only settle and outcome return a result set, so that a trigger can
+-- call the others.
+
+-- Raises the error for an invalid argument, unless the problem is NULL.
+-- +goose StatementBegin
+CREATE PROCEDURE queuebox.reject
+    @problem nvarchar(200)
+AS
+BEGIN
+    SET NOCOUNT ON;
+    IF @problem IS NOT NULL
+    BEGIN;
+        SET @problem = N'queuebox: ' + @problem;
+        THROW 51002, @problem, 1;
+    END;
+END;
+-- +goose StatementEnd
+
+-- Checks a text argument that has the limits of a name, and converts it to UTF-8.
+-- +goose StatementBegin
+CREATE PROCEDURE queuebox.encode_name
+    @argument nvarchar(32), @value nvarchar(max), @name varbinary(255) = NULL OUTPUT
+AS
+BEGIN
+    SET NOCOUNT ON;
+    DECLARE @problem nvarchar(200), @bytes varbinary(max), @nul bigint;
+    SELECT @bytes = CAST(CAST(v.utf8 AS varchar(max)) AS varbinary(max)), @nul = CHARINDEX(NCHAR(0), v.units)
+    FROM (SELECT g.value COLLATE Latin1_General_100_BIN2_UTF8 AS utf8, g.value COLLATE Latin1_General_100_BIN2 AS units
+        FROM (SELECT COALESCE(@value, N'') AS value) AS g) AS v;
+    SET @problem = @argument + CASE
+        WHEN DATALENGTH(@bytes) > 255 THEN N'_too_long: at most 255 bytes are allowed'
+        WHEN @nul > 0 THEN N'_contains_nul: NUL characters are not allowed' END;
+    EXEC queuebox.reject @problem;
+    SET @name = CAST(@bytes AS varbinary(255));
+END;
+-- +goose StatementEnd
+
+-- Checks the attributes or the metadata of a message.
+-- +goose StatementBegin
+CREATE PROCEDURE queuebox.check_map
+    @argument nvarchar(32), @json nvarchar(max), @max_bytes int
+AS
+BEGIN
+    SET NOCOUNT ON;
+    DECLARE @problem nvarchar(200), @type int, @count int, @texts int, @nul int, @bytes bigint;
+    SET @problem = CASE WHEN ISJSON(@json) = 0 THEN @argument + N'_not_json: pass a JSON object of strings' END;
+    EXEC queuebox.reject @problem;
+    -- OPENJSON reports only the types of nested values, so wrap the argument in another object and
+    -- read its type (1 string, 4 array, 5 object).
+    SELECT @type = w.[type] FROM OPENJSON(N'{"a":' + @json + N'}') AS w;
+    SELECT @count = COUNT(*), @texts = COUNT(CASE WHEN a.[type] = 1 THEN 1 END),
+        @bytes = COALESCE(SUM(CAST(DATALENGTH(CAST(a.key_utf8 AS varchar(max))) AS bigint)
+            + COALESCE(DATALENGTH(CAST(a.value_utf8 AS varchar(max))), 0)), 0),
+        @nul = COUNT(CASE WHEN CHARINDEX(NCHAR(0), a.key_units) > 0 OR CHARINDEX(NCHAR(0), a.value_units) > 0 THEN 1 END)
+    FROM (SELECT o.[type], o.[key] COLLATE Latin1_General_100_BIN2_UTF8 AS key_utf8, o.[value] COLLATE Latin1_General_100_BIN2_UTF8 AS value_utf8,
+            o.[key] COLLATE Latin1_General_100_BIN2 AS key_units, o.[value] COLLATE Latin1_General_100_BIN2 AS value_units
+        FROM OPENJSON(@json) AS o) AS a;
+    SET @problem = @argument + CASE
+        WHEN @type <> 5 OR @texts <> @count THEN N'_not_string_map: pass a JSON object of strings'
+        WHEN @count > 64 THEN N'_too_many: at most 64 entries are allowed'
+        WHEN @nul > 0 THEN N'_contain_nul: NUL characters are not allowed'
+        WHEN @bytes > @max_bytes THEN N'_too_large: at most ' + CAST(@max_bytes AS nvarchar(10)) + N' bytes are allowed' END;
+    EXEC queuebox.reject @problem;
+END;
+-- +goose StatementEnd
 
 -- Decodes a base32 message id and claim token. The outputs are NULL if either is malformed.
 -- +goose StatementBegin
@@ -389,8 +453,9 @@ END;
 -- +goose StatementEnd
 
 -- Records the outcome of a claim in the message's row (a settlement mark). The action is 1
--- (complete), 2 (retry) or 3 (dead-letter). If no row is returned, the claim is lost and the client
--- must roll back.
+-- (complete), 2 (retry) or 3 (dead-letter). If @raise is set, a lost claim raises an error. Otherwise
+-- the procedure returns the outcome, or no row if the claim is lost; a malformed claim then counts
+-- as lost and the delay is clamped, as version 1 of GetTransactionSql requires.
 --
 -- The procedure locks the message, reads the clock and then checks the fence: id, state, token and
 -- lease (S13). At SNAPSHOT isolation a concurrent change raises error 3960, and the client must
@@ -405,29 +470,34 @@ END;
 -- Indexes: primary keys.
 -- +goose StatementBegin
 CREATE PROCEDURE queuebox.mark_settlement
-    @queue varbinary(255), @action int, @max_result bigint, @message_id nvarchar(max), @claim_token nvarchar(max),
+    @raise bit, @action int, @queue nvarchar(max), @message_id nvarchar(max), @claim_token nvarchar(max),
     @delay_ms bigint, @reason_code nvarchar(max), @error nvarchar(max), @result varbinary(max)
 AS
 BEGIN
     SET NOCOUNT ON;
     SET XACT_ABORT ON;
-    DECLARE @violation nvarchar(200), @queue_id bigint, @decoded_queue bigint, @position bigint, @id bigint, @token uniqueidentifier, @now datetime2(6),
+    DECLARE @problem nvarchar(200), @name varbinary(255), @queue_id bigint, @decoded_queue bigint, @position bigint, @id bigint,
+        @token uniqueidentifier, @now datetime2(6),
         @state int, @row_token uniqueidentifier, @lease_end datetime2(6), @expire_time datetime2(6), @attempt int,
         @max_attempts int, @cancel bit, @key_id bigint, @outcome int, @dead_reason int, @delay_us bigint, @available datetime2(6),
         @retry_min float, @retry_max float, @multiplier float, @jitter float, @power float, @over int, @cut int, @marked int;
     SELECT @dead_reason = 0, @marked = 0, @cut = 2000;
-    SELECT @violation = CASE
-        WHEN DATALENGTH(@result) > @max_result THEN N'queuebox: result_too_large'
-        WHEN DATALENGTH(CAST(v.utf8 AS varchar(max))) > 255 THEN N'queuebox: reason_code_too_long'
-        WHEN CHARINDEX(NCHAR(0), v.units) > 0 THEN N'queuebox: reason_code_contains_nul' END
-    FROM (SELECT g.reason_code COLLATE Latin1_General_100_BIN2_UTF8 AS utf8, g.reason_code COLLATE Latin1_General_100_BIN2 AS units
-        FROM (SELECT @reason_code AS reason_code) AS g) AS v;
-    IF @violation IS NOT NULL
-    BEGIN;
-        THROW 50000, @violation, 1;
-    END;
-    SELECT @queue_id = g.queue_id FROM queuebox.queue_guard AS g WITH (READCOMMITTEDLOCK) WHERE g.name = @queue;
+    EXEC queuebox.encode_name N'queue', @queue, @name OUTPUT;
+    EXEC queuebox.encode_name N'reason_code', @reason_code;
+    -- Decode the id with a well-formed token first, to tell which of the two is malformed.
+    IF @raise = 1
+        EXEC queuebox.decode_claim @message_id, N't00000000000000000000000000000000', @decoded_queue OUTPUT, @id OUTPUT, @token OUTPUT;
     EXEC queuebox.decode_claim @message_id, @claim_token, @decoded_queue OUTPUT, @position OUTPUT, @token OUTPUT;
+    SET @problem = CASE
+        WHEN @action IS NULL THEN N'action_is_unknown: pass complete, retry or dead_letter'
+        WHEN DATALENGTH(@result) > 33554432 THEN N'result_too_large: at most 32 MiB are allowed'
+        WHEN @raise = 0 THEN NULL
+        WHEN DATALENGTH(@name) = 0 THEN N'queue_is_empty: pass the name of a queue'
+        WHEN @delay_ms NOT BETWEEN 0 AND 315360000000 THEN N'delay_out_of_range: delay_ms must be between 0 and 10 years'
+        WHEN @id IS NULL THEN N'message_id_malformed: pass the value exactly as the server returned it'
+        WHEN @token IS NULL THEN N'claim_token_malformed: pass the value exactly as the server returned it' END;
+    EXEC queuebox.reject @problem;
+    SELECT @queue_id = g.queue_id FROM queuebox.queue_guard AS g WITH (READCOMMITTEDLOCK) WHERE g.name = @name;
     SET @id = @position / 2;
     IF @decoded_queue = @queue_id
         SELECT @state = m.state, @row_token = m.token, @lease_end = m.lease_end, @attempt = m.attempt, @max_attempts = m.max_attempts,
@@ -497,11 +567,69 @@ BEGIN
         WHERE id = @id AND queue_id = @queue_id AND state = 1 AND token = @token AND lease_end > @now;
         SET @marked = @@ROWCOUNT;
     END;
-    SELECT CASE @outcome WHEN 1 THEN 'COMPLETED' WHEN 2 THEN 'RETRIED' WHEN 3 THEN 'DEAD' ELSE 'CANCELLED' END AS outcome,
-        CASE @dead_reason WHEN 1 THEN 'REJECTED' WHEN 2 THEN 'ATTEMPTS_EXHAUSTED' WHEN 4 THEN 'EXPIRED' ELSE '' END AS dead_reason,
-        DATEDIFF_BIG(millisecond, CAST('1970-01-01' AS datetime2(6)), @now) AS settle_time,
-        DATEDIFF_BIG(millisecond, CAST('1970-01-01' AS datetime2(6)), @available) AS available_time
-    WHERE @marked = 1;
+    IF @raise = 1 AND @marked = 0
+    BEGIN;
+        THROW 51001, N'queuebox: claim_lost: roll back the transaction', 1;
+    END;
+    IF @raise = 0
+        SELECT CASE @outcome WHEN 1 THEN 'COMPLETED' WHEN 2 THEN 'RETRIED' WHEN 3 THEN 'DEAD' ELSE 'CANCELLED' END AS outcome,
+            CASE @dead_reason WHEN 1 THEN 'REJECTED' WHEN 2 THEN 'ATTEMPTS_EXHAUSTED' WHEN 4 THEN 'EXPIRED' ELSE '' END AS dead_reason,
+            DATEDIFF_BIG(millisecond, CAST('1970-01-01' AS datetime2(6)), @now) AS settle_time,
+            DATEDIFF_BIG(millisecond, CAST('1970-01-01' AS datetime2(6)), @available) AS available_time
+        WHERE @marked = 1;
+END;
+-- +goose StatementEnd
+
+-- Completes a claimed message, or raises an error if the claim is lost.
+-- +goose StatementBegin
+CREATE PROCEDURE queuebox.complete
+    @queue nvarchar(max), @message_id nvarchar(max), @claim_token nvarchar(max),
+    @result varbinary(max) = NULL
+AS
+BEGIN
+    SET NOCOUNT ON;
+    EXEC queuebox.mark_settlement 1, 1, @queue, @message_id, @claim_token, NULL, NULL, NULL, @result;
+END;
+-- +goose StatementEnd
+
+-- Schedules a retry of a claimed message, or raises an error if the claim is lost.
+-- +goose StatementBegin
+CREATE PROCEDURE queuebox.retry
+    @queue nvarchar(max), @message_id nvarchar(max), @claim_token nvarchar(max),
+    @delay_ms bigint = NULL, @error nvarchar(max) = NULL
+AS
+BEGIN
+    SET NOCOUNT ON;
+    EXEC queuebox.mark_settlement 1, 2, @queue, @message_id, @claim_token, @delay_ms, NULL, @error, NULL;
+END;
+-- +goose StatementEnd
+
+-- Dead-letters a claimed message, or raises an error if the claim is lost.
+-- +goose StatementBegin
+CREATE PROCEDURE queuebox.dead_letter
+    @queue nvarchar(max), @message_id nvarchar(max), @claim_token nvarchar(max),
+    @reason_code nvarchar(max) = NULL, @error nvarchar(max) = NULL
+AS
+BEGIN
+    SET NOCOUNT ON;
+    EXEC queuebox.mark_settlement 1, 3, @queue, @message_id, @claim_token, NULL, @reason_code, @error, NULL;
+END;
+-- +goose StatementEnd
+
+-- Settles a claimed message and returns the outcome, or no row if the claim is lost. It ignores the
+-- arguments that do not belong to the action.
+-- +goose StatementBegin
+CREATE PROCEDURE queuebox.settle
+    @queue nvarchar(max), @action nvarchar(max), @message_id nvarchar(max), @claim_token nvarchar(max),
+    @delay_ms bigint = NULL, @reason_code nvarchar(max) = NULL, @error nvarchar(max) = NULL, @result varbinary(max) = NULL
+AS
+BEGIN
+    SET NOCOUNT ON;
+    DECLARE @number int;
+    SET @number = CASE @action WHEN N'complete' THEN 1 WHEN N'retry' THEN 2 WHEN N'dead_letter' THEN 3 END;
+    SELECT @reason_code = CASE WHEN @number = 3 THEN @reason_code END, @error = CASE WHEN @number <> 1 THEN @error END,
+        @result = CASE WHEN @number = 1 THEN @result END;
+    EXEC queuebox.mark_settlement 0, @number, @queue, @message_id, @claim_token, @delay_ms, @reason_code, @error, @result;
 END;
 -- +goose StatementEnd
 
@@ -509,13 +637,14 @@ END;
 -- Returns no row if the claim was not settled or the retention period of the settlement has ended.
 -- Indexes: primary keys.
 -- +goose StatementBegin
-CREATE PROCEDURE queuebox.read_outcome
-    @queue varbinary(255), @message_id nvarchar(max), @claim_token nvarchar(max)
+CREATE PROCEDURE queuebox.outcome
+    @queue nvarchar(max), @message_id nvarchar(max), @claim_token nvarchar(max)
 AS
 BEGIN
     SET NOCOUNT ON;
-    DECLARE @queue_id bigint, @decoded_queue bigint, @position bigint, @id bigint, @token uniqueidentifier;
-    SELECT @queue_id = g.queue_id FROM queuebox.queue_guard AS g WITH (READCOMMITTEDLOCK) WHERE g.name = @queue;
+    DECLARE @name varbinary(255), @queue_id bigint, @decoded_queue bigint, @position bigint, @id bigint, @token uniqueidentifier;
+    EXEC queuebox.encode_name N'queue', @queue, @name OUTPUT;
+    SELECT @queue_id = g.queue_id FROM queuebox.queue_guard AS g WITH (READCOMMITTEDLOCK) WHERE g.name = @name;
     EXEC queuebox.decode_claim @message_id, @claim_token, @decoded_queue OUTPUT, @position OUTPUT, @token OUTPUT;
     SET @id = CASE WHEN @decoded_queue = @queue_id THEN @position / 2 END;
     SELECT TOP (1) CASE f.outcome WHEN 1 THEN 'COMPLETED' WHEN 2 THEN 'RETRIED' WHEN 3 THEN 'DEAD' WHEN 4 THEN 'RELEASED' ELSE 'CANCELLED' END AS outcome,
@@ -543,83 +672,67 @@ BEGIN
 END;
 -- +goose StatementEnd
 
--- Appends a message to the incoming table. A replica moves it to the message table after the
--- commit. Only the payload is required, and the available and expire times are in Unix
--- milliseconds. An invalid argument raises an error that names the violated rule.
--- Indexes: primary keys.
+-- Appends a message to the incoming table and returns its reference, the idempotency key. A replica
+-- moves the message to the message table after the commit. The procedure does not look at the
+-- queue, so it takes no lock. Times are in Unix milliseconds.
 -- +goose StatementBegin
-CREATE PROCEDURE queuebox.enqueue_message
-    @queue varbinary(255), @overhead bigint, @max_payload bigint, @payload varbinary(max), @content_type nvarchar(max),
-    @attributes nvarchar(max), @idempotency_key nvarchar(max), @ordering_key nvarchar(max), @priority bigint, @delay_ms bigint,
-    @available_time bigint, @max_attempts bigint, @expire_time bigint
+CREATE PROCEDURE queuebox.enqueue
+    @queue nvarchar(max), @payload varbinary(max) = NULL, @content_type nvarchar(max) = NULL, @attributes nvarchar(max) = NULL,
+    @metadata nvarchar(max) = NULL, @idempotency_key nvarchar(max) = NULL, @ordering_key nvarchar(max) = NULL,
+    @priority bigint = NULL, @delay_ms bigint = NULL, @available_time bigint = NULL, @max_attempts bigint = NULL,
+    @expire_time bigint = NULL, @json nvarchar(max) = NULL, @reference nvarchar(255) = NULL OUTPUT
 AS
 BEGIN
     SET NOCOUNT ON;
     SET XACT_ABORT ON;
-    DECLARE @violation nvarchar(200), @type_bytes bigint, @idempotency varbinary(max), @ordering varbinary(max),
-        @count int, @bytes bigint, @texts int, @nul int;
-    SELECT @content_type = COALESCE(@content_type, N''), @idempotency_key = COALESCE(@idempotency_key, N''),
-        @ordering_key = COALESCE(@ordering_key, N''), @priority = COALESCE(@priority, 0), @max_attempts = COALESCE(@max_attempts, 0),
-        @count = 0, @bytes = 0;
-    SELECT @type_bytes = DATALENGTH(CAST(v.content_type AS varchar(max))),
-        @idempotency = CAST(CAST(v.idempotency_key AS varchar(max)) AS varbinary(max)),
-        @ordering = CAST(CAST(v.ordering_key AS varchar(max)) AS varbinary(max))
-    FROM (SELECT g.content_type COLLATE Latin1_General_100_BIN2_UTF8 AS content_type, g.idempotency_key COLLATE Latin1_General_100_BIN2_UTF8 AS idempotency_key, g.ordering_key COLLATE Latin1_General_100_BIN2_UTF8 AS ordering_key
-        FROM (SELECT @content_type AS content_type, @idempotency_key AS idempotency_key, @ordering_key AS ordering_key) AS g) AS v;
-    SELECT @violation = CASE
-        WHEN NOT EXISTS (SELECT 1 FROM queuebox.queue_guard AS g WITH (READCOMMITTEDLOCK) WHERE g.name = @queue) THEN N'queue_not_found'
-        WHEN @payload IS NULL THEN N'payload_is_null'
-        WHEN DATALENGTH(@payload) > @max_payload THEN N'payload_too_large'
-        WHEN @type_bytes > 255 THEN N'content_type_too_long'
-        WHEN DATALENGTH(@idempotency) > 255 THEN N'idempotency_key_too_long'
-        WHEN DATALENGTH(@ordering) > 255 THEN N'ordering_key_too_long'
-        WHEN CHARINDEX(NCHAR(0), v.content_type) > 0 THEN N'content_type_contains_nul'
-        WHEN CHARINDEX(NCHAR(0), v.idempotency_key) > 0 THEN N'idempotency_key_contains_nul'
-        WHEN CHARINDEX(NCHAR(0), v.ordering_key) > 0 THEN N'ordering_key_contains_nul'
-        WHEN @priority NOT BETWEEN -2147483648 AND 2147483647 THEN N'priority_out_of_range'
-        WHEN @max_attempts NOT BETWEEN 0 AND 2147483647 THEN N'max_attempts_out_of_range'
-        WHEN @delay_ms NOT BETWEEN 0 AND 315360000000 THEN N'delay_out_of_range'
-        WHEN @delay_ms IS NOT NULL AND @available_time IS NOT NULL THEN N'delay_and_available_time'
-        WHEN @available_time NOT BETWEEN 0 AND 7258118400000 THEN N'available_time_out_of_range'
-        WHEN @expire_time NOT BETWEEN 0 AND 7258118400000 THEN N'expire_time_out_of_range'
-        WHEN ISJSON(@attributes) = 0 THEN N'attributes_not_json' END
-    FROM (SELECT g.content_type COLLATE Latin1_General_100_BIN2 AS content_type, g.idempotency_key COLLATE Latin1_General_100_BIN2 AS idempotency_key, g.ordering_key COLLATE Latin1_General_100_BIN2 AS ordering_key
-        FROM (SELECT @content_type AS content_type, @idempotency_key AS idempotency_key, @ordering_key AS ordering_key) AS g) AS v;
-    IF @violation IS NULL AND @attributes IS NOT NULL
+    DECLARE @problem nvarchar(200), @now datetime2(6), @name varbinary(255), @idempotency varbinary(255), @ordering varbinary(255);
+    SET @now = SYSUTCDATETIME();
+    -- DATALENGTH tells an empty string from spaces, which the = operator does not.
+    SELECT @attributes = CASE WHEN DATALENGTH(@attributes) > 0 THEN @attributes END,
+        @metadata = CASE WHEN DATALENGTH(@metadata) > 0 THEN @metadata END, @json = CASE WHEN DATALENGTH(@json) > 0 THEN @json END;
+    IF @json IS NOT NULL
     BEGIN
-        -- Check that the attributes are a JSON object. OPENJSON reports only the types of nested
-        -- values, so wrap the attributes in another object and read their type (1 string, 4 array,
-        -- 5 object).
-        SET @violation = CASE WHEN 5 <> (SELECT w.[type] FROM OPENJSON(N'{"a":' + @attributes + N'}') AS w) THEN N'attributes_not_string_map' END;
-        SELECT @count = COUNT(*), @texts = COUNT(CASE WHEN a.[type] = 1 THEN 1 END),
-            @bytes = COALESCE(SUM(CAST(DATALENGTH(CAST(a.key_utf8 AS varchar(max))) AS bigint)
-                + COALESCE(DATALENGTH(CAST(a.value_utf8 AS varchar(max))), 0)), 0),
-            @nul = COUNT(CASE WHEN CHARINDEX(NCHAR(0), a.key_units) > 0 OR CHARINDEX(NCHAR(0), a.value_units) > 0 THEN 1 END)
-        FROM (SELECT o.[type], o.[key] COLLATE Latin1_General_100_BIN2_UTF8 AS key_utf8, o.[value] COLLATE Latin1_General_100_BIN2_UTF8 AS value_utf8,
-                o.[key] COLLATE Latin1_General_100_BIN2 AS key_units, o.[value] COLLATE Latin1_General_100_BIN2 AS value_units
-            FROM OPENJSON(@attributes) AS o) AS a;
-        SET @violation = CASE
-            WHEN @violation IS NOT NULL THEN @violation
-            WHEN @texts <> @count THEN N'attributes_not_string_map'
-            WHEN @count > 64 THEN N'attributes_too_many'
-            WHEN @nul > 0 THEN N'attributes_contain_nul'
-            WHEN @bytes > 65536 THEN N'attributes_too_large' END;
+        SET @problem = CASE
+            WHEN @payload IS NOT NULL THEN N'payload_and_json: set only one of payload and json'
+            WHEN ISJSON(@json) = 0 THEN N'json_not_valid: pass a JSON object or array' END;
+        EXEC queuebox.reject @problem;
+        SELECT @payload = CAST(CAST(v.utf8 AS varchar(max)) AS varbinary(max))
+        FROM (SELECT g.value COLLATE Latin1_General_100_BIN2_UTF8 AS utf8 FROM (SELECT @json AS value) AS g) AS v;
+        IF COALESCE(DATALENGTH(@content_type), 0) = 0
+            SET @content_type = N'application/json';
     END;
-    IF @violation IS NOT NULL
-    BEGIN;
-        SET @violation = N'queuebox: ' + @violation;
-        THROW 50000, @violation, 1;
-    END;
-    INSERT INTO queuebox.incoming (queue_id, priority, max_attempts, wire_bytes, delay_us, available_time, expire_time, create_time,
-        content_type, ordering_key, idempotency_key, attributes, payload)
-    VALUES ((SELECT g.queue_id FROM queuebox.queue_guard AS g WITH (REPEATABLEREAD, ROWLOCK, INDEX (queue_guard_name)) WHERE g.name = @queue),
-        @priority, @max_attempts,
-        DATALENGTH(@payload) + @overhead + @type_bytes + DATALENGTH(@idempotency) + DATALENGTH(@ordering) + @bytes + 16 * @count,
-        @delay_ms * 1000,
+    IF COALESCE(DATALENGTH(@idempotency_key), 0) = 0
+        SET @idempotency_key = N'tx-' + LOWER(CONVERT(nvarchar(34),
+            SUBSTRING(CAST(DATEDIFF_BIG(microsecond, CAST('1970-01-01' AS datetime2(6)), @now) AS binary(8)), 2, 7) + CRYPT_GEN_RANDOM(10), 2));
+    EXEC queuebox.encode_name N'queue', @queue, @name OUTPUT;
+    EXEC queuebox.encode_name N'content_type', @content_type;
+    EXEC queuebox.encode_name N'idempotency_key', @idempotency_key, @idempotency OUTPUT;
+    EXEC queuebox.encode_name N'ordering_key', @ordering_key, @ordering OUTPUT;
+    SET @problem = CASE
+        WHEN DATALENGTH(@name) = 0 THEN N'queue_is_empty: pass the name of a queue'
+        WHEN UNICODE(@queue) IN (9, 10, 11, 12, 13, 32) OR UNICODE(RIGHT(@queue, 1)) IN (9, 10, 11, 12, 13, 32)
+            THEN N'queue_has_whitespace: the name must not start or end with whitespace'
+        WHEN @payload IS NULL THEN N'payload_is_null: pass an empty value for a message without a payload'
+        WHEN DATALENGTH(@payload) > 33554432 THEN N'payload_too_large: at most 32 MiB are allowed'
+        WHEN @priority NOT BETWEEN -2147483648 AND 2147483647 THEN N'priority_out_of_range: pass a 32-bit integer'
+        WHEN @max_attempts NOT BETWEEN 0 AND 2147483647 THEN N'max_attempts_out_of_range: pass 0 to 2147483647'
+        WHEN @delay_ms NOT BETWEEN 0 AND 315360000000 THEN N'delay_out_of_range: delay_ms must be between 0 and 10 years'
+        WHEN @delay_ms IS NOT NULL AND @available_time IS NOT NULL THEN N'delay_and_available_time: set only one of delay_ms and available_time'
+        WHEN @available_time NOT BETWEEN 0 AND 7258118400000 THEN N'available_time_out_of_range: pass a time between 1970 and 2200'
+        WHEN @expire_time NOT BETWEEN 0 AND 7258118400000 THEN N'expire_time_out_of_range: pass a time between 1970 and 2200' END;
+    EXEC queuebox.reject @problem;
+    IF @attributes IS NOT NULL
+        EXEC queuebox.check_map N'attributes', @attributes, 65536;
+    IF @metadata IS NOT NULL
+        EXEC queuebox.check_map N'metadata', @metadata, 4096;
+    INSERT INTO queuebox.incoming (queue, priority, max_attempts, payload_bytes, delay_us, available_time, expire_time, create_time,
+        content_type, ordering_key, idempotency_key, attributes, metadata, payload)
+    VALUES (@name, COALESCE(@priority, 0), COALESCE(@max_attempts, 0), DATALENGTH(@payload), @delay_ms * 1000,
         DATEADD(millisecond, CAST(@available_time % 1000 AS int), DATEADD(second, CAST(@available_time / 1000 % 86400 AS int),
             DATEADD(day, CAST(@available_time / 86400000 AS int), CAST('1970-01-01' AS datetime2(6))))),
         DATEADD(millisecond, CAST(@expire_time % 1000 AS int), DATEADD(second, CAST(@expire_time / 1000 % 86400 AS int),
             DATEADD(day, CAST(@expire_time / 86400000 AS int), CAST('1970-01-01' AS datetime2(6))))),
-        SYSUTCDATETIME(), @content_type, CAST(@ordering AS varbinary(255)), CAST(@idempotency AS varbinary(255)), @attributes, @payload);
+        @now, COALESCE(@content_type, N''), @ordering, @idempotency, @attributes, @metadata, @payload);
+    SET @reference = @idempotency_key;
 END;
 -- +goose StatementEnd

@@ -1,28 +1,27 @@
--- The statements that applications run in their own transactions.
+-- The statements of GetTransactionSql, which call the SQL interface in the migration (E12). The
+-- queue's name is written as UTF-16 bytes, which convert implicitly to nvarchar.
 
 -- name: client/enqueue
--- Enqueues a message in a client transaction (E12).
+-- Enqueues a message. CONVERT is needed because drivers send NULL as text, which does not convert
+-- implicitly to varbinary.
 DECLARE @bytes varbinary(max) = CONVERT(varbinary(max), @p1);
-EXEC queuebox.enqueue_message 0x71 /* queue */, 3277 /* queue_name */, 1048576 /* max_payload_bytes */, @bytes, @p2, @p3,
-    @p4, @p5, @p6, @p7, @p8, @p9, @p10
+EXEC queuebox.enqueue @queue = 0x7100 /* queue */, @payload = @bytes, @content_type = @p2, @attributes = @p3,
+    @idempotency_key = @p4, @ordering_key = @p5, @priority = @p6, @delay_ms = @p7, @available_time = @p8,
+    @max_attempts = @p9, @expire_time = @p10
 
 -- name: client/complete
--- Completes a claimed message in a client transaction (E12). CONVERT is needed because drivers send
--- NULL as text, which does not convert implicitly to varbinary.
+-- Completes a claim. Returns no row if the claim is lost.
 DECLARE @message nvarchar(max) = @p1, @token nvarchar(max) = @p2, @bytes varbinary(max) = CONVERT(varbinary(max), @p3);
-EXEC queuebox.mark_settlement 0x71 /* queue */, {{action.complete}}, 1048576 /* max_payload_bytes */, @message, @token,
-    NULL, NULL, NULL, @bytes
+EXEC queuebox.settle 0x7100 /* queue */, N'complete', @message, @token, @result = @bytes
 
 -- name: client/retry
--- Schedules a retry of a claimed message in a client transaction (E12).
-EXEC queuebox.mark_settlement 0x71 /* queue */, {{action.retry}}, 1048576 /* max_payload_bytes */, @p1, @p2, @p3, NULL,
-    @p4, NULL
+-- Retries a claim. Returns no row if the claim is lost.
+EXEC queuebox.settle 0x7100 /* queue */, N'retry', @p1, @p2, @delay_ms = @p3, @error = @p4
 
 -- name: client/dead_letter
--- Dead-letters a claimed message in a client transaction (E12).
-EXEC queuebox.mark_settlement 0x71 /* queue */, {{action.dead_letter}}, 1048576 /* max_payload_bytes */, @p1, @p2, NULL,
-    @p3, @p4, NULL
+-- Dead-letters a claim. Returns no row if the claim is lost.
+EXEC queuebox.settle 0x7100 /* queue */, N'dead_letter', @p1, @p2, @reason_code = @p3, @error = @p4
 
 -- name: client/outcome
--- Returns how a claim was settled (E12).
-EXEC queuebox.read_outcome 0x71 /* queue */, @p1, @p2
+-- Returns how a claim was settled.
+EXEC queuebox.outcome 0x7100 /* queue */, @p1, @p2
