@@ -45,8 +45,9 @@ func (d *database) clientSessions() *storagetest.ClientSessions {
 		// Constraint violations, truncation, failed conversions, invalid JSON and errors raised by
 		// the procedures.
 		Refused: func(err error) bool {
-			return is(err, 547, 515, 2628, 8152, 8114, 8115, 8169, 245, 241, 242, 13608, 13609, 13614, 50000)
+			return is(err, 547, 515, 2628, 8152, 8114, 8115, 8169, 245, 241, 242, 13608, 13609, 13614, 51002)
 		},
+		ClaimLost: func(err error) bool { return is(err, 51001) },
 	}
 }
 

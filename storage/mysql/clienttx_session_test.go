@@ -82,8 +82,9 @@ func (d *database) clientSessions(t testing.TB) *storagetest.ClientSessions {
 			require.NoError(t, err)
 		},
 		// Deadlock, lock timeout or MariaDB snapshot conflict.
-		Conflict: func(err error) bool { return number(err, 1213, 1205, 1020) },
-		Refused:  func(err error) bool { return number(err, 1644) },
+		Conflict:  func(err error) bool { return number(err, 1213, 1205, 1020) },
+		Refused:   func(err error) bool { return number(err, 31002) },
+		ClaimLost: func(err error) bool { return number(err, 31001) },
 	}
 }
 

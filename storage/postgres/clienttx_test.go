@@ -45,7 +45,8 @@ func (d *database) clientSessions() *storagetest.ClientSessions {
 			_, err := d.conn.Exec(context.Background(), sql)
 			require.NoError(t, err)
 		},
-		Conflict: func(err error) bool { return sqlstate(err, "40001", "40P01") },
+		Conflict:  func(err error) bool { return sqlstate(err, "40001", "40P01") },
+		ClaimLost: func(err error) bool { return sqlstate(err, "QB001") },
 		Refused: func(err error) bool {
 			return sqlstate(err, "23514", "23502", "22P02", "22P05", "22021", "22023", "22001")
 		},

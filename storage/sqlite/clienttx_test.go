@@ -43,10 +43,9 @@ func clientSessions(path string) *storagetest.ClientSessions {
 			require.NoError(t, db.Close())
 		},
 		Conflict: func(err error) bool { return code(err) == 5 || code(err) == 6 },
-		Refused: func(err error) bool {
-			const sqliteError, sqliteConstraint = 1, 19 // malformed JSON yields SQLITE_ERROR
-			return code(err) == sqliteConstraint || code(err) == sqliteError && strings.Contains(err.Error(), "JSON")
-		},
+		// Both are SQLITE_CONSTRAINT, so only the text tells them apart.
+		Refused:   func(err error) bool { return code(err) == 19 && !strings.Contains(err.Error(), "claim_lost") },
+		ClaimLost: func(err error) bool { return code(err) == 19 && strings.Contains(err.Error(), "claim_lost") },
 	}
 }
 

@@ -62,6 +62,8 @@ type Instance struct {
 	// ClientTx opens transactions in which an application enqueues or settles messages with SQL.
 	// Optional.
 	ClientTx *ClientSessions
+	// BeginEnqueue starts a client transaction on a backend that has no SQL. Optional.
+	BeginEnqueue func(t *testing.T) EnqueueTx
 	// Leased counts the queue's messages that have an unexpired lease or are in StateSettling,
 	// using a single consistent read. Only tests on the real clock call it.
 	Leased func(ctx context.Context, queueID int64) (int, error)
@@ -99,6 +101,16 @@ type ClientSessions struct {
 	// Refused reports whether err means that the database rejected an invalid argument to a SQL
 	// statement.
 	Refused func(err error) bool
+	// ClaimLost reports whether err has the code with which the SQL interface reports a lost claim.
+	ClaimLost func(err error) bool
+}
+
+// EnqueueTx is a client transaction that enqueues messages.
+type EnqueueTx interface {
+	// Enqueue adds a message to the queue named m.Queue and returns its reference. It needs to
+	// store only the payload, the two keys and the metadata.
+	Enqueue(m storage.NewMessage) (reference string, err error)
+	Commit() error
 }
 
 // ClientSession is one client transaction. End it with Commit, Rollback or Kill.

@@ -18,6 +18,8 @@ var (
 	capClientTx      = &capability{"Instance.ClientTx", func(f *fixture) bool { return f.in.ClientTx != nil }}
 	capKeyRows       = &capability{"rows for ordering keys (Instance.Indexed)", func(f *fixture) bool { return !f.in.Indexed }}
 	capDisconnect    = &capability{"Instance.Disconnect", func(f *fixture) bool { return f.in.Disconnect != nil }}
+	capEnqueueTx     = &capability{"Instance.ClientTx or BeginEnqueue", func(f *fixture) bool { return f.in.ClientTx != nil || f.in.BeginEnqueue != nil }}
+	capOverlap       = &capability{"concurrent client transactions", func(f *fixture) bool { return f.caps.RowLocks || f.in.BeginEnqueue != nil }}
 )
 
 func capIsolation(level string) *capability {

@@ -20,7 +20,6 @@ func clientTxTests() []testCase {
 		{name: "E12_enqueue/delay_starts_at_statement", clocks: settable, run: clientTxDelays},
 		{name: "E12_enqueue/limits_are_checked_by_the_statement", clocks: settable, run: clientTxLimits},
 		{name: "E12_enqueue/rolled_back_transaction_leaves_nothing", clocks: settable, run: clientTxEnqueueRolledBack},
-		{name: "E12_enqueue/row_without_queue_is_refused_once", clocks: settable, run: clientTxNoQueue},
 		{name: "E12_E1_enqueue/duplicate_is_dropped", clocks: settable, run: clientTxDuplicate},
 		{name: "E12_E3_enqueue/reused_key_becomes_dead_message", clocks: settable, run: clientTxReused},
 		{name: "E12_enqueue/concurrent_replicas_ingest_once", clocks: bothClocks, run: clientTxIngestedOnce},
@@ -180,7 +179,9 @@ func (e *env) ingest(t *testing.T) (sum storage.IngestResult) {
 	for {
 		res, err := e.store.Ingest(t.Context(), IngestPage(100))
 		require.NoError(t, err, "ingest")
-		e.checkNow(t, res.Now)
+		if res.Inserted+res.Duplicates+res.Reused > 0 {
+			e.checkNow(t, res.Now)
+		}
 		sum.Inserted += res.Inserted
 		sum.Duplicates += res.Duplicates
 		sum.Reused += res.Reused

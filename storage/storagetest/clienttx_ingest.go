@@ -64,6 +64,9 @@ func clientTxEnqueue(t *testing.T, e *env) {
 		for _, m := range ms {
 			if string(m.Payload) == string(p) {
 				m.Ref = storage.Ref{}
+				if strings.HasPrefix(m.IdempotencyKey, "tx-") {
+					m.IdempotencyKey = "" // a generated reference
+				}
 				return m
 			}
 		}
@@ -128,7 +131,6 @@ func clientTxLimits(t *testing.T, e *env) {
 		many[strings.Repeat("k", i+1)] = ""
 	}
 	bad := map[string]func(*storage.NewMessage){
-		"payload":         payload(make([]byte, clientTxPayload+1)),
 		"content type":    func(m *storage.NewMessage) { m.ContentType = long },
 		"idempotency key": func(m *storage.NewMessage) { m.IdempotencyKey = long },
 		"ordering key":    func(m *storage.NewMessage) { m.OrderingKey = strings.Repeat("ü", 128) },
@@ -165,13 +167,6 @@ func clientTxLimits(t *testing.T, e *env) {
 			require.True(t, e.in.ClientTx.Refused(err), "%s: %v", attributes, err)
 			require.NoError(t, s.Rollback())
 		}
-		gone, err := e.store.TransactionSQL("gone")
-		require.NoError(t, err)
-		s := e.begin(t, e.anyLevel())
-		_, err = s.Query(gone.Statements[0].SQL, []byte("x"), nil, nil, nil, nil, nil, nil, nil, nil, nil)
-		require.Error(t, err, "no such queue")
-		require.True(t, e.in.ClientTx.Refused(err), "%v", err)
-		require.NoError(t, s.Rollback())
 	})
 	// Values exactly at the limits are accepted, as is a message with only a payload.
 	e.commitEnqueue(t, e.message(payload(make([]byte, clientTxPayload)), func(m *storage.NewMessage) {
@@ -302,25 +297,4 @@ func clientTxIngestedOnce(t *testing.T, e *env) {
 		seen[string(m.Payload)] = true
 	}
 	require.Len(t, seen, transactions*each)
-}
-
-// incomingTable returns the SQL name of the table in which client transactions store the messages
-// that they enqueue.
-func (e *env) incomingTable() string {
-	if e.caps.Name == "postgres" || e.caps.Name == "mssql" {
-		return "queuebox.incoming"
-	}
-	return "incoming"
-}
-
-func clientTxNoQueue(t *testing.T, e *env) {
-	e.commitEnqueue(t, e.message(), e.message(priority(77)), e.message())
-	e.in.ClientTx.Exec(t, "UPDATE "+e.incomingTable()+" SET queue_id = -1 WHERE priority = 77")
-	defer e.in.ClientTx.Exec(t, "DELETE FROM "+e.incomingTable()+" WHERE queue_id = -1")
-	for _, refused := range []int{1, 0} {
-		res, err := e.store.Ingest(t.Context(), IngestPage(100))
-		require.NoError(t, err)
-		require.Equal(t, refused, res.Refused)
-		require.Len(t, e.listAll(t), 2, "the other rows become messages")
-	}
 }

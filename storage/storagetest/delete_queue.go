@@ -26,8 +26,6 @@ func deleteQueueClientTxTests() []testCase {
 	return []testCase{
 		{name: "I3_refuses_queue_with_messages", clocks: settable, run: deleteNotEmpty},
 		{name: "I3_force_removes_all_rows_in_batches", clocks: settable, run: deleteForced},
-		{name: "I3_waits_for_client_transaction", clocks: settable, run: deleteDuringClientTx, needs: capRowLocks},
-		{name: "I3_old_snapshot_cannot_enqueue", clocks: settable, run: deleteAfterSnapshot, needs: capRowLocks},
 		{name: "I2_saved_SQL_follows_the_name", clocks: settable, run: deleteSavedSQL},
 	}
 }
@@ -151,31 +149,6 @@ func deleteDuringEnqueue(t *testing.T, e *env) {
 	})
 }
 
-func deleteDuringClientTx(t *testing.T, e *env) {
-	s := e.begin(t, e.anyLevel())
-	require.NoError(t, e.enqueueInTx(s, t, e.message()))
-	require.ErrorIs(t, e.deleteQueue(t, false), storage.ErrLocked)
-	_, err := e.store.UpdateQueue(t.Context(), e.queue.Name, settings(), 0)
-	require.NoError(t, err, "the transaction must not block a change of settings")
-	require.NoError(t, e.withQueue(e.newQueue(t, settings())).deleteQueue(t, false), "it must not block other queues")
-	require.NoError(t, s.Commit())
-	e.ingest(t)
-	e.claimOne(t)
-}
-
-func deleteAfterSnapshot(t *testing.T, e *env) {
-	for _, level := range e.in.ClientTx.Levels {
-		deleted := e.withQueue(e.newQueue(t, settings()))
-		s := e.begin(t, level)
-		require.NoError(t, e.enqueueInTx(s, t, e.message())) // the transaction's snapshot predates the deletion
-		require.NoError(t, deleted.deleteQueue(t, false), level)
-		err := deleted.enqueueInTx(s, t, deleted.message())
-		require.Error(t, err, level)
-		require.True(t, e.in.ClientTx.Refused(err) || e.in.ClientTx.Conflict(err), "%s: %v", level, err)
-		require.NoError(t, s.Rollback())
-	}
-}
-
 func deleteOldID(t *testing.T, e *env) {
 	for _, old := range []*env{e, e.withLimits(t, 10, 0)} {
 		old.enqueueN(t, 2)
@@ -212,14 +185,10 @@ func deleteOldVersion(t *testing.T, e *env) {
 }
 
 func deleteSavedSQL(t *testing.T, e *env) {
-	old := e.withNewQueue(t, `it's 100% \ ? :a $1 é`)
+	old := e.withNewQueue(t, `it's 100% \ ? :a $1 é 😀`)
 	require.NoError(t, old.deleteQueue(t, false))
-	s := e.begin(t, e.anyLevel())
-	require.ErrorContains(t, old.enqueueInTx(s, t, old.message()), "queue_not_found")
-	require.NoError(t, s.Rollback())
-
-	current := e.withNewQueue(t, old.queue.Name)
 	old.commitEnqueue(t, old.message())
+	current := e.withNewQueue(t, old.queue.Name)
 	e.ingest(t)
 	c := current.claimOne(t)
 	old.commitMark(t, settlement(c, storage.ActionComplete))

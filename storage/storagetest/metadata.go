@@ -18,7 +18,6 @@ func metadataTests() []testCase {
 		{name: "survives_every_transition", clocks: settable, stage: stageOperator, run: metadataTransitions},
 		{name: "E14_is_not_compared_and_the_first_value_is_kept", clocks: settable, run: metadataDuplicate},
 		{name: "E12_survives_settlement_marks", clocks: settable, run: metadataMarks, needs: capClientTx, stage: stageClientTx},
-		{name: "E12_is_copied_by_ingest", clocks: settable, run: metadataIngest, needs: capClientTx, stage: stageClientTx},
 	}
 }
 
@@ -154,18 +153,5 @@ func metadataMarks(t *testing.T, e *env) {
 		e.requireMetadata(t, ref, state, sampleMetadata(0))
 		e.finishMarks(t)
 		e.requireMetadata(t, ref, state, sampleMetadata(0))
-	}
-}
-
-func metadataIngest(t *testing.T, e *env) {
-	e.commitEnqueue(t, e.message(), e.message(ordered("key")), e.message(idempotent("key", "a")), e.message(idempotent("key", "b"), priority(1)))
-	// The SQL statement that applications use to enqueue has no metadata parameter, so set the
-	// column directly.
-	e.in.ClientTx.Exec(t, "UPDATE "+e.incomingTable()+` SET metadata = '{"traceparent":"p"}'`)
-	require.Equal(t, 1, e.ingest(t).Reused)
-	ms := e.listAll(t)
-	require.Len(t, ms, 4)
-	for _, m := range ms {
-		require.Equal(t, storage.Metadata{"traceparent": "p"}, m.Metadata)
 	}
 }

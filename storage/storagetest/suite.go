@@ -160,6 +160,10 @@ func suite() []section {
 		{stageClientTx, "transactions", []group{
 			{name: "client_tx", tests: clientTxTests(), needs: capClientTx},
 		}},
+		{stageClientTx, "incoming", []group{
+			{name: "sql_interface", tests: sqlInterfaceTests(), needs: capClientTx},
+			{name: "incoming", tests: incomingTests(), needs: capEnqueueTx},
+		}},
 		{stageClientTx, "isolation", []group{
 			{name: "client_tx", tests: clientTxIsolationTests(), needs: capClientTx},
 		}},

@@ -1,0 +1,294 @@
+package storagetest
+
+import (
+	"encoding/json"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/wireid"
+)
+
+// sqlInterfaceTests covers the routines of docs/reference/sql.md.
+func sqlInterfaceTests() []testCase {
+	return []testCase{
+		{name: "E12_enqueue_stores_every_argument", clocks: settable, run: interfaceArguments},
+		{name: "E12_enqueue_treats_null_and_empty_as_unset", clocks: settable, run: interfaceUnset},
+		{name: "E12_enqueue_names_the_invalid_argument", clocks: settable, run: interfaceInvalid},
+		{name: "E12_settling_records_the_outcome", clocks: settable, run: interfaceSettles},
+		{name: "E12_S1_S2_lost_claim_raises_an_error", clocks: settable, run: interfaceClaimLost},
+		{name: "E12_settling_names_the_invalid_argument", clocks: settable, run: interfaceSettleInvalid},
+	}
+}
+
+// arguments holds the arguments of a routine by name. Times are Unix milliseconds.
+type arguments map[string]any
+
+// callRoutine calls enqueue, complete, retry or dead_letter as an application would. For enqueue, it
+// returns the reference.
+func (e *env) callRoutine(s ClientSession, routine string, a arguments) (reference string, err error) {
+	names := slices.Sorted(maps.Keys(a))
+	var (
+		rows   [][]string
+		list   []string
+		values []any
+	)
+	switch e.caps.Name {
+	case "postgres":
+		for i, name := range names {
+			value := a[name]
+			if ms, ok := value.(int64); ok && strings.HasSuffix(name, "_time") {
+				value = time.UnixMilli(ms)
+			}
+			cast := map[string]string{"payload": "::bytea", "attributes": "::text::jsonb", "metadata": "::text::jsonb"}[name]
+			list, values = append(list, fmt.Sprintf("%s => $%d%s", name, i+1, cast)), append(values, value)
+		}
+		rows, err = s.Query("SELECT * FROM queuebox."+routine+"("+strings.Join(list, ", ")+")", values...)
+	case "mssql":
+		for _, name := range names {
+			if a[name] != nil { // a NULL would be sent as text
+				values = append(values, a[name])
+				list = append(list, fmt.Sprintf("@%s = @p%d", name, len(values)))
+			}
+		}
+		if routine == "enqueue" {
+			list = append(list, "@reference = @r OUTPUT")
+		}
+		rows, err = s.Query("DECLARE @r nvarchar(255); EXEC queuebox."+routine+" "+strings.Join(list, ", ")+"; SELECT @r", values...)
+	case "sqlite":
+		for _, name := range names {
+			values = append(values, a[name])
+		}
+		columns := " (" + strings.Join(names, ", ") + ") VALUES (?" + strings.Repeat(", ?", len(names)-1) + ")"
+		text := "INSERT INTO queuebox_" + routine + columns
+		if routine == "enqueue" {
+			text = "INSERT INTO incoming" + columns + " RETURNING idempotency_key"
+		}
+		rows, err = s.Query(text, values...)
+	default:
+		rows, err = callMySQL(s, routine, a)
+	}
+	if err != nil || routine != "enqueue" {
+		return "", err
+	}
+	return rows[0][0], nil
+}
+
+func callMySQL(s ClientSession, routine string, a arguments) ([][]string, error) {
+	if routine != "enqueue" {
+		values := []any{a["queue"], a["message_id"], a["claim_token"]}
+		for _, name := range map[string][]string{
+			"complete": {"result"}, "retry": {"delay_ms", "error"}, "dead_letter": {"reason_code", "error"},
+		}[routine] {
+			values = append(values, a[name])
+		}
+		return s.Query("CALL queuebox_"+routine+"(?"+strings.Repeat(", ?", len(values)-1)+")", values...)
+	}
+	options := maps.Clone(a)
+	delete(options, "queue")
+	delete(options, "payload")
+	for _, name := range []string{"attributes", "metadata"} {
+		if text, _ := a[name].(string); text != "" {
+			options[name] = json.RawMessage(text)
+		}
+	}
+	text, err := json.Marshal(options)
+	if err == nil {
+		_, err = s.Query("CALL queuebox_enqueue(?, ?, ?, @reference)", a["queue"], a["payload"], string(text))
+	}
+	if err != nil {
+		return nil, err
+	}
+	return s.Query("SELECT @reference")
+}
+
+// commitCall calls a routine in a new transaction and commits.
+func (e *env) commitCall(t *testing.T, routine string, a arguments) (reference string) {
+	t.Helper()
+	s := e.begin(t, e.anyLevel())
+	reference, err := e.callRoutine(s, routine, a)
+	if err != nil {
+		s.Kill()
+	}
+	require.NoError(t, err, routine)
+	require.NoError(t, s.Commit())
+	return reference
+}
+
+// failCall calls a routine in a new transaction, rolls back and returns the routine's error.
+func (e *env) failCall(t *testing.T, routine string, a arguments) error {
+	t.Helper()
+	s := e.begin(t, e.anyLevel())
+	_, err := e.callRoutine(s, routine, a)
+	_ = s.Rollback() // some engines have already rolled back
+	return err
+}
+
+// requireInvalid asserts that a routine rejects its arguments with the named problem.
+func (e *env) requireInvalid(t *testing.T, problem, routine string, a arguments) {
+	t.Helper()
+	err := e.failCall(t, routine, a)
+	require.ErrorContains(t, err, "queuebox: "+problem+":")
+	require.True(t, e.in.ClientTx.Refused(err), "%s: %v", problem, err)
+}
+
+func (a arguments) with(other arguments) arguments {
+	merged := maps.Clone(a)
+	maps.Copy(merged, other)
+	return merged
+}
+
+func (e *env) claimArguments(c storage.Claimed) arguments {
+	return arguments{"queue": e.queue.Name, "message_id": wireid.Message(c.Message.Ref), "claim_token": wireid.Token(c.Token)}
+}
+
+func interfaceArguments(t *testing.T, e *env) {
+	const text = "ü \"\\u0000 😀 "
+	attributes, metadata := map[string]string{text: text + "\n"}, map[string]string{"m": strings.Repeat("x", 4095)}
+	base := arguments{"queue": e.queue.Name, "payload": []byte("\x00\xff")}
+	require.Equal(t, "i"+text, e.commitCall(t, "enqueue", base.with(arguments{
+		"content_type": "c" + text, "attributes": jsonOf(attributes), "metadata": jsonOf(metadata),
+		"idempotency_key": "i" + text, "ordering_key": "o" + text, "priority": int64(-1 << 31), "max_attempts": int64(1<<31 - 1),
+		"available_time": e.now.Add(time.Minute).UnixMilli(), "expire_time": e.now.Add(time.Hour).UnixMilli(),
+	})))
+	delayed := e.commitCall(t, "enqueue", base.with(arguments{"delay_ms": int64(1500)}))
+	require.Equal(t, 2, e.ingest(t).Inserted)
+
+	m := e.byReference(t, "i"+text)
+	require.Equal(t, []byte("\x00\xff"), m.Payload)
+	require.Equal(t, []string{"c" + text, "o" + text}, []string{m.ContentType, m.OrderingKey})
+	require.Equal(t, attributes, m.Attributes)
+	require.Equal(t, storage.Metadata(metadata), m.Metadata)
+	require.Equal(t, []int32{-1 << 31, 1<<31 - 1}, []int32{m.Priority, m.MaxAttempts})
+	sameTime(t, e.now.Add(time.Minute), m.ReadyTime, "available_time")
+	sameTime(t, e.now.Add(time.Hour), m.ExpireTime, "expire_time")
+	sameTime(t, e.now.Add(1500*time.Millisecond), e.byReference(t, delayed).ReadyTime, "delay_ms")
+}
+
+func interfaceUnset(t *testing.T, e *env) {
+	omitted := arguments{"queue": e.queue.Name, "payload": []byte{}}
+	null := omitted.with(arguments{
+		"content_type": nil, "attributes": nil, "metadata": nil, "idempotency_key": nil, "ordering_key": nil,
+		"priority": nil, "delay_ms": nil, "available_time": nil, "max_attempts": nil, "expire_time": nil,
+	})
+	require.Regexp(t, generatedReference, e.commitCall(t, "enqueue", omitted))
+	require.Regexp(t, generatedReference, e.commitCall(t, "enqueue", null))
+	// SQLite replaces an empty idempotency key only after RETURNING has read it.
+	e.commitCall(t, "enqueue", omitted.with(arguments{"content_type": "", "idempotency_key": "", "ordering_key": ""}))
+	require.Equal(t, 3, e.ingest(t).Inserted)
+	ms := e.listAll(t)
+	for i := range ms {
+		require.Regexp(t, generatedReference, ms[i].IdempotencyKey)
+		ms[i].Ref, ms[i].IdempotencyKey = storage.Ref{}, ""
+		require.Equal(t, ms[0], ms[i])
+	}
+	require.Len(t, e.claimN(t, 10), 3)
+}
+
+func interfaceInvalid(t *testing.T, e *env) {
+	long, many := strings.Repeat("ü", 128), map[string]string{}
+	for i := range 65 {
+		many[fmt.Sprint(i)] = ""
+	}
+	year2201 := time.Date(2201, 1, 1, 0, 0, 0, 0, time.UTC).UnixMilli()
+	cases := map[string][]arguments{
+		"queue_is_empty":              {{"queue": ""}},
+		"queue_too_long":              {{"queue": long}},
+		"queue_has_whitespace":        {{"queue": " q"}, {"queue": "q "}, {"queue": "q\n"}},
+		"payload_is_null":             {{"payload": nil}},
+		"payload_too_large":           {{"payload": make([]byte, 32<<20+1)}},
+		"content_type_too_long":       {{"content_type": long}},
+		"idempotency_key_too_long":    {{"idempotency_key": long}},
+		"ordering_key_too_long":       {{"ordering_key": long}, {"ordering_key": strings.Repeat("x", 70000)}},
+		"attributes_not_string_map":   {{"attributes": `["a"]`}, {"attributes": `{"a": 1}`}, {"attributes": `{"a": null}`}},
+		"attributes_too_many":         {{"attributes": jsonOf(many)}},
+		"attributes_too_large":        {{"attributes": jsonOf(map[string]string{"a": strings.Repeat("x", 64<<10)})}},
+		"metadata_not_string_map":     {{"metadata": `["a"]`}, {"metadata": `{"a": {}}`}},
+		"metadata_too_many":           {{"metadata": jsonOf(many)}},
+		"metadata_too_large":          {{"metadata": jsonOf(map[string]string{"a": strings.Repeat("x", 4<<10)})}},
+		"priority_out_of_range":       {{"priority": int64(1 << 31)}, {"priority": int64(-1 << 63)}},
+		"max_attempts_out_of_range":   {{"max_attempts": int64(-1)}, {"max_attempts": int64(1 << 31)}},
+		"delay_out_of_range":          {{"delay_ms": int64(-1)}, {"delay_ms": int64(1<<63 - 1)}},
+		"delay_and_available_time":    {{"delay_ms": int64(1), "available_time": e.now.UnixMilli()}},
+		"available_time_out_of_range": {{"available_time": int64(-1)}, {"available_time": year2201}},
+		"expire_time_out_of_range":    {{"expire_time": int64(-1)}, {"expire_time": year2201}},
+	}
+	if e.caps.Name != "postgres" { // whose text types cannot hold NUL
+		for _, name := range []string{"queue", "content_type", "idempotency_key", "ordering_key"} {
+			cases[name+"_contains_nul"] = []arguments{{name: "a\x00b"}}
+		}
+		for _, name := range []string{"attributes", "metadata"} {
+			cases[name+"_contain_nul"] = []arguments{{name: `{"a": "\u0000"}`}, {name: `{"\\\u0000": "a"}`}}
+		}
+	}
+	for problem, list := range cases {
+		for _, a := range list {
+			e.requireInvalid(t, problem, "enqueue", arguments{"queue": e.queue.Name, "payload": []byte("x")}.with(a))
+		}
+	}
+}
+
+func interfaceSettles(t *testing.T, e *env) {
+	e.enqueueN(t, 3)
+	cs := e.claimN(t, 3)
+	e.commitCall(t, "complete", e.claimArguments(cs[0]).with(arguments{"result": []byte("\x00result")}))
+	e.commitCall(t, "retry", e.claimArguments(cs[1]).with(arguments{"delay_ms": int64(1500), "error": "try later"}))
+	e.commitCall(t, "dead_letter", e.claimArguments(cs[2]).with(arguments{"reason_code": "BAD", "error": "give up"}))
+	for i, want := range []string{"COMPLETED", "RETRIED", "DEAD"} {
+		require.Equal(t, want, e.readOutcome(t, cs[i])[0])
+	}
+	require.Len(t, e.finishMarks(t).Finished, 3)
+	require.Equal(t, []byte("\x00result"), e.get(t, cs[0].Message.Ref).Result)
+	retried, dead := e.get(t, cs[1].Message.Ref), e.get(t, cs[2].Message.Ref)
+	sameTime(t, e.now.Add(1500*time.Millisecond), retried.ReadyTime, "delay_ms")
+	require.Equal(t, []string{"try later", "BAD", "give up"}, []string{retried.LastError, dead.ReasonCode, dead.LastError})
+}
+
+func interfaceClaimLost(t *testing.T, e *env) {
+	e.enqueueN(t, 3)
+	held, settled, expired := e.claimOne(t), e.claimOne(t), e.claimOneAs(t, "w", time.Second)
+	e.commitCall(t, "complete", e.claimArguments(settled))
+	defer e.finishMarks(t)
+	wrong := held
+	wrong.Token[len(wrong.Token)-1] ^= 1
+	other := e.newQueue(t, settings())
+	e.advance(t, time.Second)
+	e.requireUnchanged(t, func() {
+		for name, a := range map[string]arguments{
+			"wrong token": e.claimArguments(wrong), "settled": e.claimArguments(settled), "lease expired": e.claimArguments(expired),
+			"another queue": e.claimArguments(held).with(arguments{"queue": other.Name}),
+			"no such queue": e.claimArguments(held).with(arguments{"queue": "missing"}),
+		} {
+			for _, routine := range []string{"complete", "retry", "dead_letter"} {
+				err := e.failCall(t, routine, a)
+				require.ErrorContains(t, err, "queuebox: claim_lost", "%s: %s", routine, name)
+				require.True(t, e.in.ClientTx.ClaimLost(err), "%s: %s: %v", routine, name, err)
+				require.NotContains(t, err.Error(), a["claim_token"])
+			}
+		}
+	})
+}
+
+func interfaceSettleInvalid(t *testing.T, e *env) {
+	e.enqueueOne(t)
+	c := e.claimOne(t)
+	valid := e.claimArguments(c)
+	for _, bad := range malformedClaims(c) {
+		problem := "message_id_malformed"
+		if bad[0] == valid["message_id"] {
+			problem = "claim_token_malformed"
+		}
+		e.requireInvalid(t, problem, "complete", valid.with(arguments{"message_id": bad[0], "claim_token": bad[1]}))
+	}
+	e.requireInvalid(t, "queue_is_empty", "complete", valid.with(arguments{"queue": ""}))
+	e.requireInvalid(t, "result_too_large", "complete", valid.with(arguments{"result": make([]byte, 32<<20+1)}))
+	e.requireInvalid(t, "delay_out_of_range", "retry", valid.with(arguments{"delay_ms": int64(-1)}))
+	e.requireInvalid(t, "reason_code_too_long", "dead_letter", valid.with(arguments{"reason_code": strings.Repeat("ü", 128)}))
+	e.complete(t, c)
+}
