@@ -34,10 +34,10 @@ ORDER BY i.id {{limit ":limit"}}
 
 -- name: incoming_by_queue
 -- Lists up to :limit waiting or refused rows of a queue after id :after, with idempotency key :name
--- unless that is empty. Never waits for locks.
+-- unless that is NULL. Never waits for locks.
 SELECT {{top ":limit"}} {{incoming_columns}}
 FROM queuebox.incoming AS i {{seek "incoming_key" "skip"}}
-WHERE i.refused = :refused AND i.queue = :queue AND i.id > :after AND (:name = {{no_name}} OR i.idempotency_key = :name)
+WHERE i.refused = :refused AND i.queue = :queue AND i.id > :after AND (:name IS NULL OR i.idempotency_key = :name)
 ORDER BY i.id {{limit ":limit"}}
 
 -- name: incoming_count_refused
