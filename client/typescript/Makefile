@@ -1,5 +1,5 @@
 # `make test` needs QUEUEBOX_TEST_SERVER_BIN, the path of a server executable. The transaction tests
-# also need QUEUEBOX_TEST_POSTGRES, a database URL.
+# also need the database URLs QUEUEBOX_TEST_POSTGRES and QUEUEBOX_TEST_MYSQL.
 
 BIN := node_modules/.bin
 TOOLS := node_modules/.package-lock.json

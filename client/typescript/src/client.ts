@@ -40,6 +40,11 @@ export interface ClientOptions {
   logger?: Logger;
   /** See `@queuebox/client/otel`. */
   tracer?: Tracer;
+  /**
+   * Where `@queuebox/client/sql` finds QueueBox: a schema on PostgreSQL and SQL Server (by default
+   * `queuebox`), or a database on MySQL (by default the connection's).
+   */
+  sqlSchema?: string;
 }
 
 /**
@@ -55,6 +60,8 @@ export class Client {
   readonly tracer: Tracer;
   /** @internal */
   readonly log: Log;
+  /** @internal */
+  readonly sqlSchema: string | undefined;
   /** @internal True for a TestClient. */
   readonly offline: boolean = false;
   /** The server addresses, with ports and separated by commas. */
@@ -78,12 +85,14 @@ export class Client {
       workerId: v.name,
       logger: v.having("a Logger", "info", "warn", "error"),
       tracer: v.having("a Tracer from @queuebox/client/otel", ...Object.keys(noTracer)),
+      sqlSchema: v.identifier,
     });
     const config = resolveConfig(options);
     this.address = config.servers.map((server) => server.address).join(",");
     this.timeoutMs = config.timeoutMs;
     this.workerId = options.workerId ?? `${hostname()}-${process.pid}-${randomUUID().slice(0, 8)}`;
     this.tracer = options.tracer ?? noTracer;
+    this.sqlSchema = options.sqlSchema;
     this.log = logTo(options.logger);
     this.connection = new Connection(
       config,

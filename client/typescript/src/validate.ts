@@ -63,6 +63,10 @@ export const signal = having("an AbortSignal", "aborted", "addEventListener");
 export const queue = having("a queue from client.queue()", "name", "enqueue");
 export const text = rule("a string of valid Unicode without NUL", isText);
 export const name = rule("a non-empty string of valid Unicode", (v) => isText(v) && v !== "");
+export const identifier = rule(
+  "a name of up to 64 letters, digits and underscores",
+  (v) => typeof v === "string" && /^\w{1,64}$/.test(v),
+);
 export const textMap = rule(
   "an object whose keys and values are strings of valid Unicode without NUL",
   (v) =>

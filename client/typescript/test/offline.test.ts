@@ -11,14 +11,18 @@ import {
   type Job,
   type Middleware,
 } from "@queuebox/client";
-import { completeInTransaction, enqueueInTransaction } from "@queuebox/client/pg";
+import { completeInTransaction, enqueueInTransaction } from "@queuebox/client/sql";
 import { runHandler, TestClient } from "@queuebox/client/testing";
+import mssql from "mssql";
+import mysql from "mysql2/promise";
 import pg from "pg";
 import * as v from "valibot";
 import { Progress } from "../src/progress.js";
 
 const client = new TestClient();
 const queue = client.queue("q");
+const fail = () => Promise.reject(new Error("there is no database"));
+const noDatabase = { dialect: "postgres", run: fail, rollback: fail } as const;
 const runThrowing = (error: unknown) =>
   runHandler(
     queue,
@@ -42,6 +46,7 @@ test("invalid arguments and unknown options name the field", async () => {
     ["address", () => new Client({ address: "http://localhost" })],
     ["token", () => new Client({ token: "a\nb" })],
     ["ca_file", () => new Client({ caFile: "package.json" })],
+    ["sql_schema", () => new Client({ sqlSchema: 'a"; DROP TABLE b' })],
     ["insecure", () => new Client({ tls: true, insecure: true })],
     ["payload", () => queue.enqueue(undefined)],
     ["payload", () => client.queue("q", { codec: bytes }).enqueue("text" as never)],
@@ -52,6 +57,11 @@ test("invalid arguments and unknown options name the field", async () => {
     ["handler", () => new Worker(client).start()],
     // @ts-expect-error A Pool is also a type error.
     ["db", () => enqueueInTransaction(new pg.Pool(), queue, 1)],
+    // @ts-expect-error A Pool is also a type error.
+    ["db", () => enqueueInTransaction(mysql.createPool({}), queue, 1)],
+    // @ts-expect-error A ConnectionPool is also a type error.
+    ["db", () => enqueueInTransaction(new mssql.ConnectionPool({ server: "db" }), queue, 1)],
+    ["dialect", () => enqueueInTransaction({ ...noDatabase, dialect: "db2" as never }, queue, 1)],
     ["db", () => completeInTransaction(new pg.Pool() as never, {} as never)],
   ];
   for (const [field, call] of cases) {
@@ -102,12 +112,11 @@ test("an outcome is recognized as a cause and across module formats", async () =
 });
 
 test("the test helpers record transactional calls", async () => {
-  const db = { query: () => Promise.reject(new Error("there is no database")) };
   const fake = new TestClient();
   const handler = (result: unknown) => async (job: Job) => {
     job.followUp(queue, "next");
-    await completeInTransaction(db, job, { result }).catch(() => {});
-    await enqueueInTransaction(db, fake.queue("other"), 2);
+    await completeInTransaction(noDatabase, job, { result }).catch(() => {});
+    await enqueueInTransaction(noDatabase, fake.queue("other"), 2);
     return "ignored";
   };
   assert.deepEqual(await runHandler(queue, handler(7), 1), {

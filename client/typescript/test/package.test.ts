@@ -3,7 +3,7 @@ import { mkdirSync, readFileSync, writeFileSync } from "node:fs";
 import { test } from "node:test";
 import { rootCertificates } from "node:tls";
 import { build } from "esbuild";
-import { createDatabase, directory, needsPostgres, node, startServer } from "./support.js";
+import { createDatabase, directory, needs, node, startServer } from "./support.js";
 
 const env = { QUEUEBOX_SERVER: await startServer() };
 const evaluate = (source: string) => node(["--input-type=module", "--eval", source], env);
@@ -70,8 +70,8 @@ test("a script exits after failed and successful requests", async () => {
   assert.equal(output, "UNAVAILABLE false\nPAYLOAD_TOO_LARGE false\nCOMPLETED\n");
 });
 
-test("the README examples print what their comments say", needsPostgres, async () => {
-  const DATABASE_URL = await createDatabase();
+test("the README examples print what their comments say", needs("postgres"), async () => {
+  const DATABASE_URL = await createDatabase("postgres");
   const QUEUEBOX_SERVER = await startServer(DATABASE_URL);
   writeFileSync(`${programs}/ca.crt`, rootCertificates[0]!);
   await build({ entryPoints: [`${programs}/readme.mts`], outdir: programs });

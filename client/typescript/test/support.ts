@@ -8,15 +8,19 @@ import { join } from "node:path";
 import { after } from "node:test";
 import { promisify } from "node:util";
 import { Client, type ClientOptions, type Job } from "@queuebox/client";
+import mysql from "mysql2/promise";
 import pg from "pg";
 
 /** Limits waits that end only if the code under test works. */
 export const hang = { timeoutMs: 60_000 };
 export const serverBinary = process.env.QUEUEBOX_TEST_SERVER_BIN ?? "";
 export const directory = mkdtempSync(join(tmpdir(), "queuebox-"));
-export const needsPostgres = {
-  skip: !process.env.QUEUEBOX_TEST_POSTGRES && "set QUEUEBOX_TEST_POSTGRES",
-};
+
+type Engine = "postgres" | "mysql";
+const variableOf = (engine: Engine) => `QUEUEBOX_TEST_${engine.toUpperCase()}`;
+export const needs = (engine: Engine) => ({
+  skip: !process.env[variableOf(engine)] && `set ${variableOf(engine)}`,
+});
 
 /** Functions that run in reverse order after the last test of the file. */
 export const cleanups: (() => unknown)[] = [() => rmSync(directory, { recursive: true })];
@@ -51,6 +55,11 @@ export function startServer(
   });
 }
 
+/** Creates QueueBox's tables and routines without starting a server. */
+export async function migrate(storage: string): Promise<void> {
+  await promisify(execFile)(serverBinary, ["migrate", `--storage=${storage}`], { env: {} });
+}
+
 export function connect(address: string, options: ClientOptions = {}) {
   const logs: string[] = [];
   const log = (line: string) => logs.push(line);
@@ -64,20 +73,34 @@ export function connect(address: string, options: ClientOptions = {}) {
   return { client, logs, queue: client.queue(randomUUID()) };
 }
 
-export async function connectPostgres(url: string): Promise<pg.Client> {
-  const db = new pg.Client(url);
-  await db.connect();
+/** Connects to the PostgreSQL or MySQL database at a storage URL. */
+export async function connectDatabase(url: string) {
+  let db: pg.Client | mysql.Connection;
+  if (url.startsWith("mysql:")) {
+    db = await mysql.createConnection({ uri: url.split("?")[0], multipleStatements: true });
+  } else {
+    db = new pg.Client(url);
+    await db.connect();
+  }
   cleanups.push(() => db.end());
-  return db;
+  const session: { query(sql: string): Promise<unknown> } = db;
+  return {
+    db,
+    /** Runs statements, and returns the rows if there is only one. */
+    sql: async (text: string) => {
+      const result = await session.query(text);
+      return (Array.isArray(result) ? result[0] : (result as pg.QueryResult).rows) as unknown;
+    },
+  };
 }
 
 /** Creates an empty database and returns its URL. */
-export async function createDatabase(): Promise<string> {
-  const url = new URL(process.env.QUEUEBOX_TEST_POSTGRES!);
-  const admin = await connectPostgres(url.href);
+export async function createDatabase(engine: Engine): Promise<string> {
+  const url = new URL(process.env[variableOf(engine)]!);
+  const { sql } = await connectDatabase(url.href);
   const name = `typescript_${randomUUID().slice(0, 8)}`;
-  await admin.query(`CREATE DATABASE ${name}`);
-  cleanups.push(() => admin.query(`DROP DATABASE ${name} WITH (FORCE)`));
+  await sql(`CREATE DATABASE ${name}`);
+  cleanups.push(() => sql(`DROP DATABASE ${name} ${engine === "postgres" ? "WITH (FORCE)" : ""}`));
   url.pathname = name;
   return url.href;
 }

@@ -5,7 +5,11 @@ import { existsSync, writeSync } from "node:fs";
 import { createInterface } from "node:readline";
 import { setTimeout as sleep } from "node:timers/promises";
 import * as qb from "@queuebox/client";
-import { completeInTransaction, enqueueInTransaction, type PgClient } from "@queuebox/client/pg";
+import {
+  completeInTransaction,
+  enqueueInTransaction,
+  type Transaction,
+} from "@queuebox/client/sql";
 
 type Fields<Strings extends string, Numbers extends string> = Record<Strings, string> &
   Record<Numbers, number>;
@@ -21,6 +25,7 @@ interface Step extends Fields<"do" | "path" | "queue" | "sql" | "text" | "code",
   message: Message;
   value: unknown;
   commit: boolean;
+  ignore_error?: boolean;
 }
 
 type Command = Fields<"op" | "queue" | "codec" | "id" | "sql" | "action" | "traceparent", "max"> &
@@ -29,7 +34,8 @@ type Command = Fields<"op" | "queue" | "codec" | "id" | "sql" | "action" | "trac
     `${"deadline" | "timeout" | "lease" | "wait" | "stop_timeout"}_ms`
   > & {
     tracing?: boolean;
-    database: Fields<"host" | "user" | "password" | "name", "port">;
+    key?: string;
+    database: Fields<"engine" | "host" | "user" | "password" | "name", "port">;
     message: Message;
     messages: Message[];
     commit: boolean;
@@ -92,11 +98,32 @@ async function gate(path: string, ms = 10): Promise<void> {
   while (!existsSync(path)) await sleep(ms);
 }
 
-async function withDatabase(run: (db: PgClient) => Promise<unknown>): Promise<void> {
-  const { Client } = await import("pg");
-  const db = new Client({ ...database, database: database.name });
+type Connection = Transaction & { query(sql: string): Promise<unknown>; end(): Promise<void> };
+
+async function connectDatabase(): Promise<Connection> {
+  const { engine, name, ...server } = database;
+  const config = { ...server, database: name };
+  if (engine === "mysql") return (await import("mysql2/promise")).createConnection(config);
+  const db = new (await import("pg")).Client(config);
   await db.connect();
-  await run(db).finally(() => db.end());
+  return db;
+}
+
+/** Begins a transaction. Closing the connection rolls it back, unless `run` has committed it. */
+async function withTransaction<T>(run: (db: Connection) => Promise<T>): Promise<T> {
+  const db = await connectDatabase();
+  try {
+    await db.query("BEGIN");
+    return await run(db);
+  } finally {
+    await db.end();
+  }
+}
+
+async function withTrace<T>(traceparent: string, run: () => Promise<T>): Promise<T> {
+  if (!traceparent) return run();
+  const { context, propagation } = await import("@opentelemetry/api");
+  return context.with(propagation.extract(context.active(), { traceparent }), run);
 }
 
 async function startTracing(): Promise<qb.Tracer> {
@@ -136,10 +163,13 @@ async function runSteps(job: qb.Job, emit: (event: string, fields?: object) => v
         job.followUp(queueOf(step.queue), step.message.data, optionsOf(step.message));
         break;
       case "complete_tx": {
-        const error = await withDatabase(async (db) => {
-          await db.query("BEGIN");
-          await completeInTransaction(db, job, { result: step.value });
-          await db.query(step.sql);
+        const error = await withTransaction(async (db) => {
+          if (step.ignore_error) await db.query(step.sql);
+          await completeInTransaction(db, job, { result: step.value }).catch(async (error) => {
+            if (step.ignore_error) await db.query("COMMIT");
+            throw error;
+          });
+          if (!step.ignore_error) await db.query(step.sql);
           emit("tx_open");
           await gate(step.path);
           await db.query(step.commit ? "COMMIT" : "ROLLBACK");
@@ -184,31 +214,27 @@ const operations: Record<string, (c: Command) => Promise<object | void>> = {
       tracer: c.tracing ? await startTracing() : undefined,
     });
   },
-  async enqueue({ queue, codec, message, traceparent }) {
-    const send = () => queueOf(queue, codec).enqueue(dataOf(message, codec), optionsOf(message));
-    if (!traceparent) return send();
-    const { context, propagation } = await import("@opentelemetry/api");
-    return context.with(propagation.extract(context.active(), { traceparent }), send);
-  },
+  enqueue: ({ queue, codec, message, traceparent }) =>
+    withTrace(traceparent, () =>
+      queueOf(queue, codec).enqueue(dataOf(message, codec), optionsOf(message)),
+    ),
   async enqueue_batch({ queue, codec, messages }) {
     const batch = messages.map((m) => ({ data: dataOf(m, codec), ...optionsOf(m) }));
     return { results: await queueOf(queue, codec).enqueueBatch(batch) };
   },
-  enqueue_tx: ({ queue, codec, message, sql, commit }) =>
-    withDatabase(async (db) => {
-      await db.query("BEGIN");
+  enqueue_tx: ({ queue, codec, message, sql, commit, traceparent }) =>
+    withTransaction(async (db) => {
       await db.query(sql);
-      await enqueueInTransaction(
-        db,
-        queueOf(queue, codec),
-        dataOf(message, codec),
-        optionsOf(message),
+      const { idempotencyKey } = await withTrace(traceparent, () =>
+        enqueueInTransaction(db, queueOf(queue, codec), dataOf(message, codec), optionsOf(message)),
       );
       await db.query(commit ? "COMMIT" : "ROLLBACK");
+      return { reference: idempotencyKey };
     }),
   async wait(c) {
+    const target = c.key ? { idempotencyKey: c.key } : c.id;
     const result =
-      (await queueOf(c.queue, c.codec).result(c.id, { timeoutMs: c.timeout_ms })) ?? null;
+      (await queueOf(c.queue, c.codec).result(target, { timeoutMs: c.timeout_ms })) ?? null;
     return {
       result: result instanceof Uint8Array ? Buffer.from(result).toString("base64") : result,
     };

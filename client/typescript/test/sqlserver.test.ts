@@ -1,0 +1,87 @@
+// These tests use the real mssql objects, but replace the two methods that need SQL Server.
+
+import assert from "node:assert/strict";
+import { mock, test } from "node:test";
+import { bytes } from "@queuebox/client";
+import { completeInTransaction, enqueueInTransaction } from "@queuebox/client/sql";
+import mssql from "mssql";
+import { connect, hang, startServer } from "./support.js";
+
+const address = await startServer();
+
+function begin(respond: () => object) {
+  const tx = new mssql.Transaction(new mssql.ConnectionPool({ server: "unused" }));
+  const calls: { sql: string; argument: (name: string) => unknown }[] = [];
+  mock.method(tx, "request", () => {
+    const request = new mssql.Request(tx);
+    mock.method(request, "query", (sql: string) => {
+      const argument = (name: string) => {
+        const placeholder = new RegExp(`@${name} [^@]*@(p\\d+)`).exec(sql)![1]!;
+        return request.parameters[placeholder]!.value as unknown;
+      };
+      calls.push({ sql, argument });
+      return Promise.resolve().then(respond);
+    });
+    return request;
+  });
+  return { tx, calls, rollback: mock.method(tx, "rollback", () => Promise.resolve()).mock };
+}
+
+test("enqueue binds each value to its parameter", async () => {
+  const queue = connect(address, { sqlSchema: "other" }).client.queue("q", { codec: bytes });
+  const { tx, calls } = begin(() => ({}));
+  const { idempotencyKey } = await enqueueInTransaction(tx, queue, new Uint8Array([0xff]), {
+    contentType: "image/png",
+    attributes: { a: "1" },
+    metadata: { m: "2" },
+    orderingKey: "k",
+    priority: 3,
+    maxAttempts: 4,
+    availableTime: new Date(5),
+    expireTime: new Date(6),
+  });
+  const expected = {
+    queue: "q",
+    bytes: Buffer.from([0xff]),
+    content_type: "image/png",
+    attributes: '{"a":"1"}',
+    metadata: '{"m":"2"}',
+    idempotency_key: idempotencyKey,
+    ordering_key: "k",
+    priority: 3,
+    delay_ms: null,
+    max_attempts: 4,
+    available_time: 5,
+    expire_time: 6,
+  };
+  const { sql, argument } = calls[0]!;
+  assert.match(sql, /EXEC \[other\]\.enqueue /);
+  for (const [name, value] of Object.entries(expected)) assert.deepEqual(argument(name), value);
+});
+
+test("an argument error names the field", async () => {
+  const { tx } = begin(() => {
+    const cause = new Error("queuebox: ordering_key_too_long: at most 255 bytes are allowed");
+    throw new mssql.RequestError(Object.assign(cause, { info: { number: 51002 } }), "EREQUEST");
+  });
+  await assert.rejects(enqueueInTransaction(tx, connect(address).queue, 1), {
+    code: "INVALID_ARGUMENT",
+    field: "ordering_key",
+  });
+});
+
+test("only a lost claim rolls the transaction back", async () => {
+  const { queue } = connect(address);
+  await queue.enqueue(1);
+  const [job] = await queue.claim({ waitMs: hang.timeoutMs });
+
+  const held = begin(() => ({ recordset: [{ outcome: "completed" }] }));
+  await completeInTransaction(held.tx, job!, { result: 7 });
+  assert.equal(held.calls[0]!.argument("message_id"), job!.id);
+  assert.deepEqual(held.calls[0]!.argument("bytes"), Buffer.from("7"));
+  assert.equal(held.rollback.callCount(), 0);
+
+  const lost = begin(() => ({ recordset: [] }));
+  await assert.rejects(completeInTransaction(lost.tx, job!), { reason: "CLAIM_LOST" });
+  assert.equal(lost.rollback.callCount(), 1);
+});
