@@ -91,13 +91,14 @@ behind AS MATERIALIZED (
     FROM counter c
     WHERE has_sequence_privilege(c.qualified, 'USAGE, SELECT')
 )
-SELECT qualified, format('SELECT setval(%1$L, %2$s) FROM pg_advisory_xact_lock(74207420, 1) WHERE nextval(%1$L) <= %3$s;',
-    qualified, used / 2 * 2 + 1000000 + waiting, used)
-    -- Applications may have enqueued with the sequence behind, so seq no longer gives the order of
-    -- the incoming rows (O10). Their create times do.
-    || CASE WHEN waiting > 0 THEN format(' UPDATE queuebox.incoming i SET seq = %1$s + o.n FROM (SELECT ctid AS tid, '
-        'row_number() OVER (ORDER BY create_time, seq) AS n FROM queuebox.incoming WHERE seq <= %1$s) o WHERE i.ctid = o.tid;', used)
-    ELSE '' END
+-- Applications may have enqueued while the sequence was behind, so that seq no longer gives the order
+-- of the incoming rows (O10). The repair then renumbers them by create time.
+SELECT qualified, format(
+    CASE WHEN waiting = 0 THEN '%1$s;' ELSE 'WITH raised AS MATERIALIZED (%1$s) UPDATE queuebox.incoming i SET seq = %2$s + o.n '
+        'FROM raised, (SELECT ctid AS tid, row_number() OVER (ORDER BY create_time, seq) AS n FROM queuebox.incoming) o '
+        'WHERE i.ctid = o.tid;' END,
+    format('SELECT setval(%1$L, %2$s) FROM pg_advisory_xact_lock(74207420, 1) WHERE nextval(%1$L) <= %3$s',
+        qualified, used / 2 * 2 + 1000000 + waiting * 2, used), used)
 FROM behind, LATERAL (SELECT count(*) AS waiting FROM queuebox.incoming WHERE name = 'incoming_seq_seq' AND used >= next) w
 WHERE used >= next
 

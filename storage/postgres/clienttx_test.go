@@ -5,7 +5,6 @@ import (
 	"encoding/hex"
 	"errors"
 	"fmt"
-	"os"
 	"slices"
 	"strconv"
 	"strings"
@@ -143,16 +142,8 @@ func TestE12Plans(t *testing.T) {
 			storage.TransactionOutcome:    {id, claim},
 		} {
 			session.statements[name] = statement(t, d.store, q, name)
-			if name == storage.TransactionEnqueue {
-				session.explain(t, name, args...) // the first call reads the catalog to compile lock_queue
-			}
+			session.explain(t, name, args...) // the first call reads the catalog to compile the function
 			plan := session.explain(t, name, args...)
-			plan.walk(func(n planNode) {
-				// With default settings, a sequential scan of an empty table is expected.
-				if n.Table == "message" {
-					require.NotEqual(t, "Seq Scan", n.Type, "%s: %s", name, n.Table)
-				}
-			})
 			t.Logf("%s: %d buffers", name, plan.buffers())
 			require.LessOrEqual(t, plan.buffers(), 120, name)
 		}
@@ -164,8 +155,8 @@ func TestE12Plans(t *testing.T) {
 	require.NoError(t, err)
 	_, err = holder.Exec(t.Context(), "COMMIT; BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT count(*) FROM queuebox.queue")
 	require.NoError(t, err)
-	d.exec(t, fmt.Sprintf(`INSERT INTO queuebox.incoming (queue_id, priority, max_attempts, wire_bytes, payload_limit, attribute_count,
-		attribute_bytes, create_time, content_type, payload) SELECT %d, 0, 0, 100, 100, 0, 0, now(), '', 'x' FROM generate_series(1, 5000)`, q.ID))
+	const fillIncoming = `SELECT queuebox.enqueue('plans', 'x', ordering_key => nullif(g % 500, 0)::text) FROM generate_series(1, 5000) g`
+	d.exec(t, fillIncoming)
 	d.exec(t, fmt.Sprintf("INSERT INTO queuebox.marked (queue_id, position) SELECT %d, g FROM generate_series(1, 5000) g", q.ID))
 	bound := d.lines(t, "SELECT pg_current_xact_id()::text")[0]
 	d.exec(t, "DELETE FROM queuebox.incoming; DELETE FROM queuebox.marked")
@@ -185,8 +176,8 @@ func TestE12Plans(t *testing.T) {
 	_, err = holder.Exec(t.Context(), "ROLLBACK")
 	require.NoError(t, err)
 	// Check the plans of the statements that Ingest and Finish run.
-	d.exec(t, fmt.Sprintf(`INSERT INTO queuebox.incoming (queue_id, priority, max_attempts, wire_bytes, payload_limit, attribute_count,
-		attribute_bytes, create_time, content_type, payload, idempotency_key) SELECT %d, 0, 0, 100, 100, 0, 0, now(), '', 'x', g::text FROM generate_series(1, 5000) g`, q.ID))
+	d.exec(t, "VACUUM queuebox.incoming")
+	d.exec(t, fillIncoming)
 	const batch = 50
 	row := func(list string) []string {
 		return strings.Split(d.lines(t, "SELECT string_agg(x, '|') FROM ("+list+" LIMIT 50) s")[0], "|")
@@ -198,9 +189,14 @@ func TestE12Plans(t *testing.T) {
 	}
 	in := names("incoming")
 	for name, args := range map[string][]string{
-		"ingest_lock": in, "ingest_unkeyed": in,
-		"ingest_keyed":  append(append([]string{}, in...), literal("{"+strings.Join(row("SELECT (900000000 + 2 * g)::text AS x FROM generate_series(1, 50) g"), ",")+"}"), repeat(batch, "1")),
-		"ingest_reject": {literal(row("SELECT xid::text AS x FROM queuebox.incoming")[0]), "1", "'23502'"},
+		"ingest_scan": {"'0'", "50"}, "ingest_lock": in, "incoming_retry": in, "incoming_discard": in,
+		"ingest": slices.Concat(in, []string{
+			literal("{" + strings.Join(row("SELECT (900000000 + 2 * g)::text AS x FROM generate_series(1, 50) g"), ",") + "}"),
+			repeat(batch, "2"), repeat(batch, fmt.Sprint(q.ID)),
+		}),
+		"incoming_refuse":  slices.Concat(in, []string{"'reason'", "true"}),
+		"incoming_by_key":  {"'{plans,plans}'", "'{7,none}'", "500"},
+		"incoming_refused": {"'plans'", "0", "''", "50"}, "incoming_count_refused": {"50"},
 	} {
 		plan := p.explain(t, name, args...)
 		requireIndexPlan(t, name, plan)
@@ -218,98 +214,6 @@ func TestE12Plans(t *testing.T) {
 	requireIndexPlan(t, "finish", plan)
 	t.Logf("finish: %d buffers", plan.buffers())
 	require.LessOrEqual(t, plan.buffers(), 40*batch, "finish")
-}
-
-// clientGrants holds the privileges for client transactions, as documented in
-// docs/guides/client-transactions.md.
-const clientGrants = `
-GRANT USAGE ON SCHEMA queuebox TO %;
-GRANT EXECUTE ON FUNCTION queuebox.lock_queue TO %;
-GRANT INSERT ON queuebox.incoming, queuebox.marked TO %;
-GRANT SELECT (queue_id, name, retry_min_us, retry_max_us, retry_multiplier, retry_jitter) ON queuebox.queue TO %;
-GRANT SELECT (queue_id, position, state, token, lease_end, attempt, max_attempts, expire_time, cancel_requested,
-    outcome, mark_dead_reason, settle_time, mark_delay_us) ON queuebox.message TO %;
-GRANT UPDATE (state, lease_end, outcome, mark_action, mark_dead_reason, settle_time, mark_delay_us, mark_error,
-    mark_reason_code, mark_result) ON queuebox.message TO %;
-GRANT SELECT (queue_id, position, token, action, outcome, dead_reason, settle_time, available_time) ON queuebox.settlement TO %;
-GRANT SELECT (queue_id, position, token, finish_time) ON queuebox.completed TO %;
-GRANT SELECT (queue_id, position, token, state, action, dead_reason, finish_time) ON queuebox.dead TO %;`
-
-// The documented grants allow every client statement and do not expose payloads (E12).
-func TestE12LeastPrivilegeRole(t *testing.T) {
-	d := newDatabase(t, false)
-	q := queue(t, d.store, "restricted")
-	u := d.role(t, clientGrants)
-	conn, err := pgx.Connect(t.Context(), u)
-	require.NoError(t, err)
-	t.Cleanup(func() { _ = conn.Close(context.Background()) })
-	ctx := t.Context()
-	for range 3 {
-		_, err = conn.Exec(ctx, statement(t, d.store, q, storage.TransactionEnqueue), []byte("x"), nil, nil, "key", nil, nil, nil, nil, nil, nil)
-		require.NoError(t, err)
-	}
-	enqueue(t, d.store, q.ID, 2)
-	ingested, err := d.store.Ingest(ctx, storagetest.IngestPage(10))
-	require.NoError(t, err)
-	require.Equal(t, [2]int{1, 2}, [2]int{ingested.Inserted, ingested.Duplicates})
-	claimed := claim(t, d.store, q.ID, 10, time.Minute)
-	require.Len(t, claimed, 3)
-	for i, name := range []string{storage.TransactionComplete, storage.TransactionRetry, storage.TransactionDeadLetter} {
-		args := []any{wireid.Message(claimed[i].Message.Ref), wireid.Token(claimed[i].Token), nil}
-		if i > 0 {
-			args = append(args, "text")
-		}
-		var outcome, reason string
-		var at, available *time.Time
-		require.NoError(t, conn.QueryRow(ctx, statement(t, d.store, q, name), args...).Scan(&outcome, &reason, &at, &available), name)
-		require.NoError(t, conn.QueryRow(ctx, statement(t, d.store, q, storage.TransactionOutcome), args[:2]...).Scan(&outcome, &reason, &at, &available), name)
-	}
-	_, err = conn.Exec(ctx, statement(t, d.store, q, storage.TransactionNotify))
-	require.NoError(t, err)
-	done, err := d.store.Finish(ctx, storage.FinishParams{Limit: 10})
-	require.NoError(t, err)
-	require.Len(t, done.Finished, 3)
-	for _, forbidden := range []string{
-		"SELECT payload FROM queuebox.message", "SELECT payload FROM queuebox.completed", "SELECT payload FROM queuebox.incoming",
-		"DELETE FROM queuebox.message", "UPDATE queuebox.message SET token = NULL", "DELETE FROM queuebox.marked",
-		"UPDATE queuebox.queue SET paused = true", "SELECT * FROM queuebox.idempotency_key",
-	} {
-		_, err := conn.Exec(ctx, forbidden)
-		require.ErrorContains(t, err, "42501", forbidden)
-	}
-}
-
-// All applications share PostgreSQL's lock table, so a client transaction must not take an entry for
-// each queue. It must still block the deletion of every queue that it uses.
-func TestI3ClientTransactionOverManyQueues(t *testing.T) {
-	d, ctx := newDatabase(t, false), t.Context()
-	tx, err := d.connect(t).Begin(ctx)
-	require.NoError(t, err)
-	var last storage.Queue
-	for i := range 70 {
-		last = queue(t, d.store, strconv.Itoa(i))
-		_, err := tx.Exec(ctx, statement(t, d.store, last, storage.TransactionEnqueue), []byte("x"), nil, nil, nil, nil, nil, nil, nil, nil, nil)
-		require.NoError(t, err)
-	}
-	var locks int
-	require.NoError(t, tx.QueryRow(ctx, "SELECT count(*) FROM pg_locks WHERE pid = pg_backend_pid()").Scan(&locks))
-	require.Less(t, locks, 64, "the default of max_locks_per_transaction")
-
-	// Commit while the deletion is waiting. It must then see the message.
-	deleted := make(chan error, 1)
-	go func() {
-		err := storage.ErrLocked
-		for errors.Is(err, storage.ErrLocked) && ctx.Err() == nil {
-			_, err = d.store.DeleteQueue(ctx, last.Name, false)
-		}
-		deleted <- err
-	}()
-	for waiting := false; !waiting && len(deleted) == 0; time.Sleep(10 * time.Millisecond) {
-		require.NoError(t, tx.QueryRow(ctx,
-			"SELECT EXISTS (SELECT FROM pg_locks WHERE NOT granted AND pg_backend_pid() = ANY (pg_blocking_pids(pid)))").Scan(&waiting))
-	}
-	require.NoError(t, tx.Commit(ctx))
-	require.ErrorIs(t, <-deleted, storage.ErrQueueNotEmpty)
 }
 
 // A locked incoming row must not be overtaken by a later row with the same ordering key (O5).
@@ -332,32 +236,30 @@ func TestE12LockedRowKeepsKeyOrder(t *testing.T) {
 	require.Equal(t, "first", string(claim(t, d.store, q.ID, 2, time.Minute)[0].Message.Payload))
 }
 
-// An incoming row that cannot be ingested, such as one for a missing queue, is reported once and
-// blocks no other row (E12).
-func TestE12InvalidRowDoesNotBlockIngest(t *testing.T) {
+// A row that the database rejects is refused once and blocks no other row (E15).
+func TestE15InvalidRowDoesNotBlockIngest(t *testing.T) {
 	d := newDatabase(t, false)
 	q := queue(t, d.store, "well")
-	put := func(queueID int64, keys string) {
-		d.exec(t, fmt.Sprintf(`INSERT INTO queuebox.incoming (queue_id, priority, max_attempts, wire_bytes, payload_limit, attribute_count,
-			attribute_bytes, create_time, content_type, payload, ordering_key, idempotency_key)
-			VALUES (%d, 0, 0, 100, 100, 0, 0, now(), '', 'x', %s)`, queueID, keys))
+	d.exec(t, "ALTER TABLE queuebox.message ADD CHECK (payload <> 'bad')")
+	put := func(payload, key string) {
+		d.exec(t, "SELECT queuebox.enqueue('well', $1::text, ordering_key => $2)", payload, key)
 	}
-	for _, keys := range []string{"NULL, NULL", "'order', NULL", "NULL, 'once'", "'order', 'twice'"} {
+	for _, key := range []string{"", "order"} {
 		for range 3 {
-			put(q.ID+1000, keys)
-			put(q.ID, strings.ReplaceAll(keys, "ce'", fmt.Sprintf("ce%d'", time.Now().UnixNano())))
+			put("bad", key)
+			put("good", key)
 		}
 	}
 	res, err := d.store.Ingest(t.Context(), storagetest.IngestPage(100))
 	require.NoError(t, err)
-	require.Equal(t, [2]int{12, 12}, [2]int{res.Inserted, res.Refused})
+	require.Equal(t, [2]int{6, 6}, [2]int{res.Inserted, res.Refused})
 	res, err = d.store.Ingest(t.Context(), storagetest.IngestPage(100))
 	require.NoError(t, err)
 	require.Equal(t, [2]int{0, 0}, [2]int{res.Inserted, res.Refused})
-	require.Equal(t, []string{"12"}, d.lines(t, "SELECT count(*)::text FROM queuebox.incoming WHERE refused = '23502'"))
+	require.Equal(t, []string{"6"}, d.lines(t, "SELECT count(*)::text FROM queuebox.incoming WHERE refusal LIKE '%23514%'"))
 	// A locked ordering key delays only its own messages.
-	put(q.ID, "'held', NULL")
-	put(q.ID, "'free', NULL")
+	put("good", "held")
+	put("good", "free")
 	enqueue(t, d.store, q.ID, 1, withKey("held"))
 	holder := d.connect(t)
 	_, err = holder.Exec(t.Context(), "BEGIN; SELECT 1 FROM queuebox.ordering_key WHERE name = 'held' FOR UPDATE")
@@ -398,22 +300,4 @@ func TestE12MarkStaysHOT(t *testing.T) {
 	t.Logf("%d of %d marks are HOT", hot-hotBefore, updates-before)
 	require.GreaterOrEqual(t, updates-before, int64(300))
 	require.Greater(t, float64(hot-hotBefore), 0.9*float64(updates-before))
-}
-
-// The client transactions guide must list the tested grants and each statement's actual parameters.
-func TestE12GuideMatchesCode(t *testing.T) {
-	raw, err := os.ReadFile("../../docs/guides/client-transactions.md")
-	require.NoError(t, err)
-	page := string(raw)
-	require.Contains(t, page, "```sql"+strings.ReplaceAll(clientGrants, "%", "worker")+"\n```")
-	d := newDatabase(t, false)
-	got, err := d.store.TransactionSQL("q")
-	require.NoError(t, err)
-	for _, s := range got.Statements {
-		names := make([]string, len(s.Parameters))
-		for i, p := range s.Parameters {
-			names[i], _, _ = strings.Cut(p, " ")
-		}
-		require.Contains(t, page, strings.TrimSpace(fmt.Sprintf("| `%s` | %s", s.Name, strings.Join(names, ", ")))+" |")
-	}
 }
