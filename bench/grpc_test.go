@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"math/rand/v2"
+	"strconv"
 	"testing"
 
 	"github.com/google/uuid"
@@ -43,6 +45,8 @@ type grpcCycler struct {
 	payload []byte
 	// keys adds a random idempotency key to each message and a claim id to each claim.
 	keys bool
+	// ordered gives each message a random one of 10,000 ordering keys.
+	ordered bool
 }
 
 func (g grpcCycler) message() *queueboxv1.EnqueueRequest {
@@ -52,6 +56,9 @@ func (g grpcCycler) message() *queueboxv1.EnqueueRequest {
 	}
 	if g.keys {
 		m.IdempotencyKey = uuid.NewString()
+	}
+	if g.ordered {
+		m.OrderingKey = strconv.Itoa(rand.IntN(10_000))
 	}
 	return m
 }

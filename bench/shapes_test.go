@@ -39,6 +39,8 @@ type workload struct {
 	payloadBytes int
 	// keys adds idempotency keys and claim ids.
 	keys bool
+	// ordered makes the callers only enqueue, with ordering keys.
+	ordered bool
 	// maxInFlight, if nonzero, is the in-flight limit of every queue.
 	maxInFlight int32
 	// engine and binary, if set, override the benchmark's engine and server executable.
@@ -86,7 +88,7 @@ func BenchmarkShapes(b *testing.B) {
 }
 
 // BenchmarkBaseline compares this commit with the server in QUEUEBOX_BENCH_BASELINE, on the
-// workloads of BenchmarkCycle and BenchmarkShapes.
+// workloads of BenchmarkCycle and BenchmarkShapes, and on enqueues with ordering keys.
 func BenchmarkBaseline(b *testing.B) {
 	binary := os.Getenv(envBaseline)
 	if binary == "" {
@@ -102,6 +104,9 @@ func BenchmarkBaseline(b *testing.B) {
 	for _, s := range shapes {
 		run(fmt.Sprintf("%dx%d", s.batch, s.callers), workload{batch: s.batch, callers: s.callers},
 			e2e.EngineSQLite, e2e.EnginePostgres, e2e.EngineMySQL)
+	}
+	for _, callers := range []int{1, 64} {
+		run(fmt.Sprintf("ordered-enqueue-1x%d", callers), workload{batch: 1, callers: callers, ordered: true}, e2e.EnginePostgres, e2e.EngineMySQL)
 	}
 	for _, c := range comparisons() {
 		run(c.name, c.measured, c.engines...)
@@ -187,7 +192,7 @@ func (w workload) start(b *testing.B, db *e2e.Database) []cycler {
 	}
 	callers := make([]cycler, w.callers)
 	for i := range callers {
-		callers[i] = grpcCycler{c: conns[i%len(conns)], queue: fmt.Sprint(queueName, i%max(w.queues, 1)), payload: body, keys: w.keys}
+		callers[i] = grpcCycler{c: conns[i%len(conns)], queue: fmt.Sprint(queueName, i%max(w.queues, 1)), payload: body, keys: w.keys, ordered: w.ordered}
 	}
 	return callers
 }
@@ -220,6 +225,9 @@ func runWindow(b *testing.B, callers []cycler, size int, length time.Duration) w
 
 func cycleBatch(ctx context.Context, c cycler, size int) error {
 	err := c.enqueue(ctx, size)
+	if g, ok := c.(grpcCycler); ok && g.ordered {
+		return err
+	}
 	for left := size; left > 0 && err == nil; {
 		var got batch
 		if got, err = c.claim(ctx, left); err == nil && got.size() > 0 {

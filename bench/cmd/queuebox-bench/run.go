@@ -18,7 +18,7 @@ import (
 
 // runCmd holds the flags of the run command.
 type runCmd struct {
-	Measures   []string      `help:"Measures to run (default all): production, production-latency, throughput, payload-4k, ordering." placeholder:"NAME"`
+	Measures   []string      `help:"Measures to run (default all): production, production-latency, outbox, outbox-latency, throughput, payload-4k, ordering." placeholder:"NAME"`
 	Contenders []string      `help:"Run only the contenders whose names start with one of these prefixes." placeholder:"PREFIX"`
 	Window     time.Duration `help:"Length of each measurement window (default 3s; 60s in the production profile)." placeholder:"DURATION"`
 	Warmup     time.Duration `help:"Unmeasured warm-up before each window (default 1s; 2s in the production profile)." placeholder:"DURATION"`
@@ -260,6 +260,9 @@ func (c *runCmd) prepare(ctx context.Context, s *session, m *measure, r *running
 		return err
 	}
 	backlog := c.backlogFor(m)
+	if backlog == 0 {
+		return nil
+	}
 	s.logf("  %s: filling %d messages", r.title, backlog)
 	spec := c.spec(s, m, r)
 	spec.Do, spec.Count = drive.Fill, backlog
@@ -269,7 +272,7 @@ func (c *runCmd) prepare(ctx context.Context, s *session, m *measure, r *running
 
 // backlogFor returns the number of messages to enqueue before scenario m starts.
 func (c *runCmd) backlogFor(m *measure) int {
-	if m.profile != nil {
+	if m.profile != nil || m.backlog == noBacklog {
 		return 0
 	}
 	if m.backlog > 0 {
