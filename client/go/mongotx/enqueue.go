@@ -5,6 +5,8 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"strings"
+	"time"
 
 	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo"
@@ -54,7 +56,7 @@ func (o outbox) Insert(ctx context.Context, queue string, ms []queuebox.NewMessa
 	documents := make([]any, len(ms))
 	for i := range ms {
 		m := &ms[i]
-		if err := checkSize("enqueue", "payload", m.Payload); err != nil {
+		if err := check(queue, m); err != nil {
 			return err
 		}
 		documents[i] = bson.M{
@@ -77,6 +79,24 @@ func encode(m map[string]string) string {
 	}
 	text, _ := json.Marshal(m) // cannot fail for a map of strings
 	return string(text)
+}
+
+// check makes the checks that queuebox.EnqueueTx leaves to a SQL database.
+func check(queue string, m *queuebox.NewMessage) error {
+	outOfRange := func(t time.Time) bool {
+		return !t.IsZero() && (t.Before(time.Unix(0, 0)) || t.After(time.Date(2200, 1, 1, 0, 0, 0, 0, time.UTC)))
+	}
+	switch {
+	case strings.TrimSpace(queue) != queue:
+		return queuebox.InvalidArgument("enqueue", "queue", "must not start or end with whitespace")
+	case m.Delay > maxDelay:
+		return queuebox.InvalidArgument("enqueue", "delay_ms", "must be at most 10 years")
+	case outOfRange(m.AvailableTime):
+		return queuebox.InvalidArgument("enqueue", "available_time", "must be between 1970 and 2200")
+	case outOfRange(m.ExpireTime):
+		return queuebox.InvalidArgument("enqueue", "expire_time", "must be between 1970 and 2200")
+	}
+	return checkSize("enqueue", "payload", m.Payload)
 }
 
 func checkSize(op, field string, data []byte) error {

@@ -284,9 +284,14 @@ func (f *fixture) invalid(t *testing.T) {
 	_, err = f.commit(t, t.Name(), queuebox.NewMessage{Payload: make([]byte, 7<<20+1)})
 	requireInvalid("payload", err)
 	require.ErrorIs(t, err, queuebox.ErrPayloadTooLarge)
-	_, err = f.commit(t, t.Name(), queuebox.NewMessage{OrderingKey: "\xff"})
-	requireInvalid("ordering_key", err)
-	_, err = f.commit(t, "", queuebox.NewMessage{})
+	for field, m := range map[string]queuebox.NewMessage{
+		"ordering_key": {OrderingKey: "\xff"}, "delay_ms": {Delay: math.MaxInt64},
+		"available_time": {AvailableTime: time.Unix(-1, 0)}, "expire_time": {ExpireTime: time.Unix(1<<40, 0)},
+	} {
+		_, err = f.commit(t, t.Name(), m)
+		requireInvalid(field, err)
+	}
+	_, err = f.commit(t, "mail ", queuebox.NewMessage{})
 	requireInvalid("queue", err)
 	f.add(t, queuebox.NewMessage{})
 	_, err = mongotx.DeadLetter(t.Context(), f.db, f.claim(t, time.Minute), strings.Repeat("x", 256), "", nil)
