@@ -15,6 +15,7 @@ check:
 format:
 	$(MVN) spotless:apply
 
-# Requires QUEUEBOX_TEST_SERVER_BIN. The JDBC tests also require QUEUEBOX_TEST_POSTGRES.
+# Requires QUEUEBOX_TEST_SERVER_BIN. The JDBC tests also require QUEUEBOX_TEST_POSTGRES and
+# QUEUEBOX_TEST_MYSQL.
 test:
 	$(MVN) -DargLine="$(JVM)" verify

@@ -38,6 +38,7 @@ import java.util.ArrayList;
 import java.util.HashMap;
 import java.util.Locale;
 import java.util.Map;
+import java.util.concurrent.Callable;
 import java.util.function.Consumer;
 
 /** Runs the commands in docs/internals/sdk-conformance.md with the SDK's public API. */
@@ -80,10 +81,7 @@ public final class Driver {
       case "connect" -> connect(c);
       case "enqueue" -> {
         var message = message(c, c.get("message"));
-        return Context.root()
-            .with(parentSpan(c))
-            .wrap(() -> enqueued(queue(c, "queue").enqueue(message)))
-            .call();
+        return traced(c, () -> enqueued(queue(c, "queue").enqueue(message)));
       }
       case "enqueue_batch" -> {
         var messages = new ArrayList<NewMessage<Object>>();
@@ -98,14 +96,20 @@ public final class Driver {
         try (var connection = begin();
             var statement = connection.createStatement()) {
           statement.execute(text(c, "sql"));
-          queue(c, "queue").enqueueIn(connection, message(c, c.get("message")));
+          var message = message(c, c.get("message"));
+          String reference = traced(c, () -> queue(c, "queue").enqueueIn(connection, message));
           end(connection, c);
+          return Map.of("reference", reference);
         }
       }
       case "wait" -> {
-        return JSON.createObjectNode()
-            .putPOJO(
-                "result", queue(c, "queue").result(text(c, "id"), millis(c.path("timeout_ms"))));
+        var queue = queue(c, "queue");
+        var timeout = millis(c.path("timeout_ms"));
+        Object result =
+            c.has("key")
+                ? queue.resultByKey(text(c, "key"), timeout)
+                : queue.result(text(c, "id"), timeout);
+        return JSON.createObjectNode().putPOJO("result", result);
       }
       case "cancel" -> queue(c, "queue").cancel(text(c, "id"));
       case "claim" -> {
@@ -215,8 +219,18 @@ public final class Driver {
       JobQueue<Object, Object> queue, Job<Object> job, JsonNode step) {
     try (var connection = begin();
         var statement = connection.createStatement()) {
-      queue.completeIn(connection, job, value(step));
-      statement.execute(text(step, "sql"));
+      if (step.path("ignore_error").asBoolean()) {
+        statement.execute(text(step, "sql"));
+        try {
+          queue.completeIn(connection, job, value(step));
+        } catch (QueueBoxException e) {
+          connection.commit();
+          throw e;
+        }
+      } else {
+        queue.completeIn(connection, job, value(step));
+        statement.execute(text(step, "sql"));
+      }
       event("tx_open", job, Map.of());
       awaitGate(step);
       end(connection, step);
@@ -227,9 +241,12 @@ public final class Driver {
   }
 
   private Connection begin() throws SQLException {
+    String format =
+        text(database, "engine").equals("mysql")
+            ? "jdbc:mariadb://%s:%s/%s?allowPublicKeyRetrieval=true"
+            : "jdbc:postgresql://%s:%s/%s?sslmode=disable";
     String url =
-        "jdbc:postgresql://%s:%s/%s?sslmode=disable"
-            .formatted(text(database, "host"), text(database, "port"), text(database, "name"));
+        format.formatted(text(database, "host"), text(database, "port"), text(database, "name"));
     var connection =
         DriverManager.getConnection(url, text(database, "user"), text(database, "password"));
     connection.setAutoCommit(false);
@@ -269,6 +286,10 @@ public final class Driver {
         .properties()
         .forEach(e -> message.attribute(e.getKey(), e.getValue().asText()));
     return m.path("invalid_key").asBoolean() ? message.idempotencyKey(INVALID_TEXT) : message;
+  }
+
+  private static <T> T traced(JsonNode c, Callable<T> call) throws Exception {
+    return Context.root().with(parentSpan(c)).wrap(call).call();
   }
 
   private static Span parentSpan(JsonNode c) {

@@ -12,6 +12,8 @@ final class Arguments {
 
   static final int MAX_BATCH = 1000;
   static final Duration MAX_DURATION = Duration.ofDays(3650);
+  private static final Instant MIN_TIME = Instant.parse("0001-01-01T00:00:00Z");
+  private static final Instant MAX_TIME = Instant.parse("9999-12-31T23:59:59.999999999Z");
 
   private Arguments() {}
 
@@ -39,6 +41,14 @@ final class Arguments {
     return value;
   }
 
+  /** Accepts a name that is safe to put between the identifier quotes of every dialect. */
+  static String identifier(String field, String value) {
+    if (!required(field, value).matches("[A-Za-z0-9_]{1,64}")) {
+      throw Errors.invalid(field, "must be 1 to 64 letters, digits or underscores");
+    }
+    return value;
+  }
+
   static int positive(String field, int value) {
     if (value < 1) {
       throw Errors.invalid(field, "must be at least 1, but is " + value);
@@ -61,7 +71,9 @@ final class Arguments {
   }
 
   static Timestamp timestamp(String field, Instant time) {
-    required(field, time);
+    if (required(field, time).isBefore(MIN_TIME) || time.isAfter(MAX_TIME)) {
+      throw Errors.invalid(field, "must be in the years 1 to 9999, but is " + time);
+    }
     return Timestamp.newBuilder()
         .setSeconds(time.getEpochSecond())
         .setNanos(time.getNano())

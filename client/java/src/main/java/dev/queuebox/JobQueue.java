@@ -74,20 +74,24 @@ public final class JobQueue<T, R> {
   }
 
   /** Enqueues in a transaction. See {@link #enqueueIn(Connection, NewMessage)}. */
-  public void enqueueIn(Connection transaction, T data) throws SQLException {
-    enqueueIn(transaction, NewMessage.<T>of(data));
+  public String enqueueIn(Connection transaction, T data) throws SQLException {
+    return enqueueIn(transaction, NewMessage.<T>of(data));
   }
 
   /**
-   * Enqueues a message in the caller's transaction. The queue must exist, and the message must have
-   * no metadata. Its ID is assigned after the commit, so use an idempotency key to refer to it.
+   * Enqueues a message in the caller's transaction. It needs no running server. After the commit, a
+   * server assigns the message's ID and creates the queue if it is missing and its policy allows.
    *
-   * @param transaction a connection to the server's PostgreSQL database, with auto-commit off
-   * @throws SQLException if a statement fails; the caller must roll back
+   * @param transaction a connection to the server's database, with auto-commit off
+   * @return the reference for {@link #resultByKey} and {@link #cancelByKey}: the message's
+   *     idempotency key, which is generated if the message has none
+   * @throws QueueBoxException with the code {@code INVALID_ARGUMENT} if the message is invalid; the
+   *     caller must roll back
+   * @throws SQLException if the statement fails; the caller must roll back
    */
-  public void enqueueIn(Connection transaction, NewMessage<? extends T> message)
+  public String enqueueIn(Connection transaction, NewMessage<? extends T> message)
       throws SQLException {
-    client.transactions.enqueue(transaction, encode(message, ""));
+    return client.transactions.enqueue(transaction, encode(message, ""));
   }
 
   /**
@@ -98,11 +102,11 @@ public final class JobQueue<T, R> {
    * <p>Commit before the handler returns. The worker ignores the handler's return value, and
    * retries the message if the transaction was not committed.
    *
-   * @param transaction a connection to the server's PostgreSQL database, with auto-commit off
+   * @param transaction a connection to the server's database, with auto-commit off
    * @param result the result to store, or null for none
    * @throws QueueBoxException with the reason {@code CLAIM_LOST} if the claim is no longer held;
    *     this method has then rolled the transaction back
-   * @throws SQLException if a statement fails; the caller must roll back
+   * @throws SQLException if a statement fails; this method has then rolled the transaction back
    */
   public void completeIn(Connection transaction, Job<T> job, R result) throws SQLException {
     if (!Arguments.required("job", job).queue().equals(name)) {

@@ -44,7 +44,7 @@ public final class QueueBox implements AutoCloseable {
     workerId = options.workerId == null ? defaultWorkerId() : options.workerId;
     renewer = new Renewer(transport, workerId);
     settler = new Settler(transport);
-    transactions = new Transactions(transport);
+    transactions = new Transactions(tracing, options.dialect, options.schema);
   }
 
   /** Returns a client for the address in {@code QUEUEBOX_SERVER}, or else 127.0.0.1:7420. */
@@ -124,6 +124,8 @@ public final class QueueBox implements AutoCloseable {
     long deadlineMs = 10_000;
     List<ClientInterceptor> interceptors = List.of();
     private String workerId;
+    private Dialect dialect;
+    private String schema;
     private Tracing tracing = new Tracing() {};
 
     private Builder() {}
@@ -203,6 +205,22 @@ public final class QueueBox implements AutoCloseable {
     /** Records spans and propagates W3C trace context. Requires {@code opentelemetry-api}. */
     public Builder openTelemetry(OpenTelemetry openTelemetry) {
       tracing = new OpenTelemetryTracing(Arguments.required("open_telemetry", openTelemetry));
+      return this;
+    }
+
+    /**
+     * Sets where {@link JobQueue#enqueueIn} and {@link JobQueue#completeIn} find QueueBox's
+     * routines. On PostgreSQL and SQL Server it is a schema, and the default is {@code queuebox}.
+     * On MySQL and MariaDB it is a database, and the default is the connection's.
+     */
+    public Builder schema(String schema) {
+      this.schema = Arguments.identifier("schema", schema);
+      return this;
+    }
+
+    /** Sets the engine of JDBC transactions. By default, each connection's driver reports it. */
+    public Builder dialect(Dialect dialect) {
+      this.dialect = Arguments.required("dialect", dialect);
       return this;
     }
 

@@ -9,6 +9,7 @@ import io.grpc.Status;
 import io.grpc.TlsChannelCredentials;
 import java.nio.file.Path;
 import java.time.Duration;
+import java.time.Instant;
 import java.util.List;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.function.Executable;
@@ -25,6 +26,8 @@ class ArgumentsTest {
     assertInvalid("address", () -> QueueBox.connect("http://host:1"));
     assertInvalid("ca_file", () -> QueueBox.builder().caFile(Path.of("missing")));
     assertInvalid("delay_ms", () -> NewMessage.of("a").delay(Duration.ofDays(3651)));
+    assertInvalid("expire_time", () -> NewMessage.of("a").expireTime(Instant.MAX));
+    assertInvalid("schema", () -> QueueBox.builder().schema("a\".b"));
     assertInvalid("insecure", () -> QueueBox.builder().tls().insecure().connect());
     try (var client = QueueBox.connect("[::1]:1")) {
       var queue = client.queue("q", Codec.bytes(), Codec.bytes());

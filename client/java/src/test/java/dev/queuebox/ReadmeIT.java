@@ -43,10 +43,11 @@ class ReadmeIT {
 
   @Test
   void everySnippetRuns() throws Exception {
-    try (var server = TestServer.postgres(directory)) {
+    try (var database = new TestDatabase(TestDatabase.Driver.POSTGRESQL);
+        var server = new TestServer(directory, database.storage())) {
       String setup =
           "var dataSource = new org.postgresql.ds.PGSimpleDataSource(); dataSource.setUrl(\"%s\");"
-              .formatted(server.jdbcUrl());
+              .formatted(database.jdbcUrl());
       run(
           server,
           "import io.opentelemetry.api.GlobalOpenTelemetry;",

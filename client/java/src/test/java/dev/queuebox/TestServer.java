@@ -1,66 +1,61 @@
 package dev.queuebox;
 
 import static java.util.concurrent.TimeUnit.MILLISECONDS;
+import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertNotNull;
-import static org.junit.jupiter.api.Assumptions.assumeTrue;
 
-import java.net.URI;
 import java.nio.file.Files;
 import java.nio.file.Path;
-import java.sql.DriverManager;
-import java.sql.SQLException;
 import java.time.Duration;
-import java.util.Objects;
 import java.util.UUID;
 import java.util.regex.Pattern;
 
-/** A server process for one test class, on SQLite or in a new PostgreSQL database. */
+/** A server process for one test class. */
 final class TestServer implements AutoCloseable {
   static final Duration WAIT = Duration.ofSeconds(60);
 
   final String address;
   final QueueBox client;
   private final Process process;
-  private final String database;
 
   static TestServer sqlite(Path directory) throws Exception {
-    return new TestServer(directory, "sqlite://queuebox.db", null);
+    return new TestServer(directory, "sqlite://queuebox.db");
   }
 
-  static TestServer postgres(Path directory) throws Exception {
-    URI uri = postgresUri();
-    String name = "java_" + UUID.randomUUID().toString().replace("-", "");
-    administer("CREATE DATABASE " + name);
-    return new TestServer(
-        directory,
-        uri.resolve("/" + name + "?" + Objects.toString(uri.getRawQuery(), "")).toString(),
-        name);
+  /** Installs the schema without starting a server. */
+  static void migrate(Path directory, String storage) throws Exception {
+    Path log = directory.resolve("migrate.log");
+    assertEquals(0, start(log, storage, "migrate").waitFor(), Files.readString(log));
   }
 
-  private TestServer(Path directory, String storage, String database) throws Exception {
-    this.database = database;
+  private static Process start(Path log, String storage, String... arguments) throws Exception {
     String executable = System.getenv("QUEUEBOX_TEST_SERVER_BIN");
     assertNotNull(
         executable, "set QUEUEBOX_TEST_SERVER_BIN, or skip the tests with -Dmaven.test.skip");
+    var builder = new ProcessBuilder(arguments);
+    builder.command().add(0, executable);
+    builder.environment().keySet().removeIf(name -> name.startsWith("QUEUEBOX_"));
+    builder.environment().put("QUEUEBOX_STORAGE", storage);
+    builder.environment().put("QUEUEBOX_ALLOW_UNSAFE_DURABILITY", "true");
+    return builder
+        .directory(log.getParent().toFile())
+        .redirectErrorStream(true)
+        .redirectOutput(log.toFile())
+        .start();
+  }
+
+  TestServer(Path directory, String storage) throws Exception {
     Path log = directory.resolve("server.log");
-    var builder =
-        new ProcessBuilder(
-            executable,
+    process =
+        start(
+            log,
+            storage,
             "serve",
             "--listen=127.0.0.1:0",
             "--http-listen=off",
             "--metrics-listen=off",
-            "--auto-migrate",
-            "--allow-unsafe-durability");
-    builder.environment().keySet().removeIf(name -> name.startsWith("QUEUEBOX_"));
-    builder.environment().put("QUEUEBOX_STORAGE", storage);
-    process =
-        builder
-            .directory(directory.toFile())
-            .redirectErrorStream(true)
-            .redirectOutput(log.toFile())
-            .start();
+            "--auto-migrate");
     Runtime.getRuntime().addShutdownHook(new Thread(process::destroyForcibly));
     var listening = Pattern.compile("(?i)grpc\\W+(127\\.0\\.0\\.1:\\d+)\\D").matcher("");
     while (!listening.reset(Files.readString(log)).find()) {
@@ -78,39 +73,9 @@ final class TestServer implements AutoCloseable {
     return client.queue(UUID.randomUUID().toString(), String.class, String.class);
   }
 
-  String jdbcUrl() {
-    return jdbcUrl("/" + database);
-  }
-
-  private static String jdbcUrl(String path) {
-    URI uri = postgresUri();
-    return "jdbc:postgresql://%s:%d%s?user=%s"
-        .formatted(
-            uri.getHost(),
-            uri.getPort() < 0 ? 5432 : uri.getPort(),
-            path,
-            uri.getRawUserInfo().replaceFirst(":", "&password="));
-  }
-
-  private static URI postgresUri() {
-    String url = System.getenv().getOrDefault("QUEUEBOX_TEST_POSTGRES", "");
-    assumeTrue(!url.isEmpty(), "QUEUEBOX_TEST_POSTGRES is not set");
-    return URI.create(url);
-  }
-
-  private static void administer(String sql) throws SQLException {
-    try (var connection = DriverManager.getConnection(jdbcUrl(postgresUri().getPath()));
-        var statement = connection.createStatement()) {
-      statement.execute(sql);
-    }
-  }
-
   @Override
-  public void close() throws SQLException {
+  public void close() {
     client.close();
     process.destroyForcibly().onExit().join();
-    if (database != null) {
-      administer("DROP DATABASE " + database + " WITH (FORCE)");
-    }
   }
 }
