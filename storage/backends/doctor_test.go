@@ -152,10 +152,10 @@ func TestD21_Postgres(t *testing.T) {
 	in.plant("SELECT pg_create_physical_replication_slot('forgotten', true)", "warning snapshots: replication slot forgotten", "")
 	in.plant("ALTER SYSTEM SET autovacuum = off"+reload, "fault autovacuum", "")
 	in.plant("ALTER TABLE queuebox.message SET (autovacuum_enabled = off)", "fault autovacuum: .*message", "")
-	in.plant(`INSERT INTO queuebox.incoming (queue_id, priority, max_attempts, wire_bytes, payload_limit, attribute_count,
-		attribute_bytes, create_time, content_type, payload) SELECT queue_id, 0, 0, 0, 0, 0, 0, now() - interval '1 hour', '', '' FROM queuebox.queue`,
-		"fault maintenance: .*not ingested", "UPDATE queuebox.incoming SET refused = 'test'")
-	in.plant("", "warning maintenance: .*rejected", "DELETE FROM queuebox.incoming")
+	in.plant(`INSERT INTO queuebox.incoming (queue, idempotency_key, priority, max_attempts, wire_bytes, create_time, content_type, payload)
+		VALUES ('q', 'k', 0, 0, 0, now() - interval '1 hour', '', '')`,
+		"fault maintenance: .*not ingested", "UPDATE queuebox.incoming SET refusal = 'test'")
+	in.plant("", "warning maintenance: .*refused", "DELETE FROM queuebox.incoming")
 	in.plantShared("queuebox.", "interval '7 days'")
 	in.plant("ALTER SYSTEM SET synchronous_standby_names = gone"+reload, "fault replication", "ALTER SYSTEM RESET synchronous_standby_names"+reload)
 	in.requireHealthy()

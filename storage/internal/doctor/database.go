@@ -131,12 +131,12 @@ func (d *Database) CheckMaintenance(ctx context.Context) ([]storage.Finding, err
 		return fmt.Sprintf("(%s > 0 AND %s > %[1]s + 3600)", fmt.Sprintf(d.Seconds, table+"_retention"), d.age(oldest))
 	}
 	return d.count(ctx,
-		rowCheck{"incoming", "refused IS NULL AND " + d.age("create_time") + " > 300", Fault(
+		rowCheck{"incoming", "refusal IS NULL AND " + d.age("create_time") + " > 300", Fault(
 			"messages from client transactions not ingested after 5 minutes", remedy)},
 		rowCheck{"message", "state = 3 AND " + d.age("settle_time") + " > 300", Fault(
 			"settlements from client transactions not finished after 5 minutes", remedy)},
-		rowCheck{"incoming", "refused IS NOT NULL", Warning(
-			"messages from client transactions that were rejected", `read the reasons in column "refused" of table "incoming", then delete the rows that have one`)},
+		rowCheck{"incoming", "refusal IS NOT NULL", Warning(
+			"messages from client transactions that were refused", `run "queuebox-server refused list", then "refused retry" or "refused discard"`)},
 		rowCheck{"message", "state = 0 AND " + d.age("expire_time") + " > 3600 AND " + d.age("create_time") + " > 3600", Warning(
 			"messages still pending an hour after they expired", remedy)},
 		rowCheck{"queue", overdue("completed", d.CompletedFilter) + " OR " + overdue("dead", "AND f.state = 4"), Warning(
