@@ -37,6 +37,7 @@ const (
 	actExplainQueue
 	actListWorkers
 	actListSchedules
+	actListRefused
 	actReadPayloads
 	actCreateQueue
 	actUpdateQueue
@@ -48,6 +49,7 @@ const (
 	actPurge
 	actReschedule
 	actReplay
+	actResolveRefused
 )
 
 // rules lists each action's name and the roles that permit the action (A5). Any one of the roles is
@@ -76,6 +78,7 @@ var rules = [...]struct {
 	actExplainQueue:      {"ExplainQueue", []auth.Role{auth.Observer}},
 	actListWorkers:       {"ListWorkers", []auth.Role{auth.Observer}},
 	actListSchedules:     {"ListSchedules", []auth.Role{auth.Observer}},
+	actListRefused:       {"ListRefusedMessages", []auth.Role{auth.Observer}},
 	actReadPayloads:      {"ReadPayloads", []auth.Role{auth.Admin}},
 	actCreateQueue:       {"CreateQueue", []auth.Role{auth.Admin}},
 	actUpdateQueue:       {"UpdateQueue", []auth.Role{auth.Admin}},
@@ -87,6 +90,7 @@ var rules = [...]struct {
 	actPurge:             {"PurgeMessages", []auth.Role{auth.Admin}},
 	actReplay:            {"ReplayMessages", []auth.Role{auth.Admin}},
 	actReschedule:        {"RescheduleMessages", []auth.Role{auth.Admin}},
+	actResolveRefused:    {"ResolveRefusedMessages", []auth.Role{auth.Admin}},
 }
 
 // begin checks the caller's credential and call rate at the start of an operation. It also stores

@@ -89,6 +89,7 @@ type env struct {
 	tracer   *tracer
 	catalog  *catalog
 	counts   *counts.Cache
+	refused  *refusedCache
 	limits   *principalLimits
 	auditLog *auditLog
 	keyed    *maintenance.KeyedQueues
@@ -143,6 +144,7 @@ func New(cfg Config) (*Broker, error) {
 		counting.NextPoll = idle.NextPoll
 	}
 	e.counts = counts.New(e.life, counting)
+	e.refused = newRefusedCache(e)
 	b.maintenance = maintenance.New(maintenance.Config{
 		Store: store, Idle: idle, Waker: e.dispatch, Keyed: e.keyed, Leases: e.leases,
 		LargeQueue: e.counts.Prefetch, Prune: b.prune, ReportWorkers: e.workers.Publish, QueueName: e.queueName,
@@ -171,12 +173,12 @@ func New(cfg Config) (*Broker, error) {
 		env: e, worker: b.Worker, memory: newStreamMemory(cfg.MaxStreamBytes, e.metrics.streamBytes),
 		sendTimeout: sendTimeout, claimRetryTimeout: claimRetryTimeout,
 	}
-	b.Queues = &Queues{env: e, wakeCleanup: b.maintenance.WakeDeleted}
+	b.Queues = &Queues{env: e, wakeCleanup: b.maintenance.WakeDeleted, wakeIngest: b.maintenance.WakeClientTx}
 	b.Inspector = &Inspector{
 		env: e, store: store, jobs: b.maintenance,
 		remoteWorkers: newCache(now, remoteWorkersTTL, statementTimeout, e.collectWorkers),
 	}
-	b.Operator = &Operator{env: e, store: store, producer: b.Producer}
+	b.Operator = &Operator{env: e, store: store, producer: b.Producer, wakeIngest: b.maintenance.WakeClientTx}
 
 	e.metrics.collectors = append(e.metrics.collectors, newQueueGauges(e))
 	e.metrics.observeState(e, batcher)

@@ -38,6 +38,7 @@ const (
 	CauseRateLimit
 	CauseQueueFull
 	CauseDestinationFailing
+	CauseRefusedMessages
 )
 
 // QueueFinding is one observation about a queue, usually a reason why its messages are waiting.
@@ -63,14 +64,18 @@ type QueueExplanation struct {
 	Now      time.Time
 }
 
-// ExplainQueue reports why a queue's messages are waiting, or fails with [ReasonQueueNotFound]. If
-// messages are ready, it may wait about 2 seconds for the other replicas to report their workers.
+// ExplainQueue reports why a queue's messages are waiting. If messages are ready, it may wait about
+// 2 seconds for the other replicas to report their workers. It fails with [ReasonQueueNotFound] if
+// the queue does not exist and has no refused messages.
 func (in *Inspector) ExplainQueue(ctx context.Context, c Caller, queue string) (_ QueueExplanation, err error) {
 	defer wrapError(ctx, &err)
 	if err := in.begin(ctx, &c, actExplainQueue); err != nil {
 		return QueueExplanation{}, err
 	}
 	q, err := in.resolver(c).queue(ctx, queue)
+	if err != nil && AsError(err).Reason == ReasonQueueNotFound {
+		return in.explainMissing(ctx, queue)
+	}
 	if err != nil {
 		return QueueExplanation{}, err
 	}
@@ -98,6 +103,9 @@ func (in *Inspector) diagnose(ctx context.Context, q storage.Queue, sample *stor
 	}
 	if err == nil && q.MaxMessages > 0 {
 		d.size, err = in.counts.Size(ctx, q.ID)
+	}
+	if err == nil {
+		err = in.findRefused(ctx, d)
 	}
 	return d, err
 }
@@ -134,8 +142,9 @@ type diagnosis struct {
 	queue                    storage.Queue
 	workers                  []WorkerInfo
 	inFlightLimit, rateLimit bool
-	size                     int64  // unfinished messages; set only if the queue has MaxMessages
-	outage                   string // why delivery to an external system is failing; see Broker.ReportOutages
+	size                     int64        // unfinished messages; set only if the queue has MaxMessages
+	outage                   string       // why delivery to an external system is failing; see Broker.ReportOutages
+	refused                  QueueFinding // set if the queue has refused messages
 
 	problems, notes []QueueFinding
 	warnings        []string
@@ -159,6 +168,9 @@ func (d *diagnosis) explain() QueueExplanation {
 	if limit := d.queue.MaxMessages; limit > 0 && d.size >= limit {
 		d.add(QueueFinding{Cause: CauseQueueFull, Problem: true, Command: d.raise("max-messages", 2*d.size)},
 			"The queue has reached max_messages (%d), so enqueues fail. Process the backlog or raise the limit.", limit)
+	}
+	if d.refused.Problem {
+		d.problems = append(d.problems, d.refused)
 	}
 	if len(d.problems)+len(d.notes) == 0 {
 		d.explainNormal()

@@ -2,7 +2,10 @@ package broker
 
 import (
 	"context"
+	"maps"
+	"slices"
 	"time"
+	"unicode/utf8"
 
 	"github.com/prometheus/client_golang/prometheus"
 
@@ -13,7 +16,7 @@ import (
 type queueGauges struct {
 	*env
 
-	messages, oldest, oldestClaim, paused, countAge *prometheus.Desc
+	messages, oldest, oldestClaim, paused, countAge, refusedMessages *prometheus.Desc
 }
 
 func newQueueGauges(e *env) *queueGauges {
@@ -21,18 +24,19 @@ func newQueueGauges(e *env) *queueGauges {
 		return prometheus.NewDesc(name, help, labels, nil)
 	}
 	return &queueGauges{
-		env:         e,
-		messages:    desc("queuebox_queue_messages", "Messages in the database, by state. Every replica reports every queue.", "queue", "state"),
-		oldest:      desc("queuebox_queue_oldest_ready_age_seconds", "Time for which the oldest ready message has been ready.", "queue"),
-		oldestClaim: desc("queuebox_queue_oldest_claim_age_seconds", "Duration so far of the longest running attempt.", "queue"),
-		paused:      desc("queuebox_queue_paused", "1 if the queue is paused.", "queue"),
-		countAge:    desc("queuebox_queue_counts_age_seconds", "Age of the oldest count in this replica's queue gauges."),
+		env:             e,
+		messages:        desc("queuebox_queue_messages", "Messages in the database, by state. Every replica reports every queue.", "queue", "state"),
+		oldest:          desc("queuebox_queue_oldest_ready_age_seconds", "Time for which the oldest ready message has been ready.", "queue"),
+		oldestClaim:     desc("queuebox_queue_oldest_claim_age_seconds", "Duration so far of the longest running attempt.", "queue"),
+		paused:          desc("queuebox_queue_paused", "1 if the queue is paused.", "queue"),
+		countAge:        desc("queuebox_queue_counts_age_seconds", "Age of the oldest count in this replica's queue gauges."),
+		refusedMessages: desc("queuebox_queue_refused_messages", "Messages from client transactions that could not be added to the queue.", "queue"),
 	}
 }
 
 // Describe implements prometheus.Collector.
 func (g *queueGauges) Describe(ch chan<- *prometheus.Desc) {
-	for _, d := range []*prometheus.Desc{g.messages, g.oldest, g.oldestClaim, g.paused, g.countAge} {
+	for _, d := range []*prometheus.Desc{g.messages, g.oldest, g.oldestClaim, g.paused, g.countAge, g.refusedMessages} {
 		ch <- d
 	}
 }
@@ -73,6 +77,9 @@ func (g *queueGauges) Collect(ch chan<- prometheus.Metric) {
 	}
 	queues, age := g.counts.Scrape()
 	send(g.countAge, age.Seconds())
+	for label, n := range g.refusedByLabel(queues) {
+		send(g.refusedMessages, float64(n), label)
+	}
 	for i := range queues {
 		if i == g.cfg.QueueLabels {
 			report(otherQueues, queues[i:])
@@ -87,12 +94,35 @@ func (g *queueGauges) Collect(ch chan<- prometheus.Metric) {
 	}
 }
 
+// refusedByLabel returns the last count of refused messages, and 0 for the other labelled queues.
+// Applications choose the names, so those beyond Config.QueueLabels, and those that are not valid
+// labels, are combined.
+func (g *queueGauges) refusedByLabel(queues []CountedQueue) map[string]int64 {
+	last, byLabel := g.refused.Peek(struct{}{}), map[string]int64{}
+	if last.Failed && g.now().Sub(last.Loaded) > time.Minute {
+		return nil // a stale count would hide the current counts of other replicas
+	}
+	for i := range min(len(queues), g.cfg.QueueLabels) {
+		byLabel[queues[i].Name] = 0
+	}
+	for i, name := range slices.Sorted(maps.Keys(last.Value)) {
+		label := name
+		if i >= g.cfg.QueueLabels || !utf8.ValidString(name) {
+			label = otherQueues
+		}
+		byLabel[label] += last.Value[name]
+	}
+	return byLabel
+}
+
 // listForGauges returns all queues. If each of them can have its own label, it also exports their
-// counters at zero, so that Prometheus sees the first increment.
+// counters at zero, so that Prometheus sees the first increment. It recounts the refused messages
+// too, so that their gauge queries the database no more often than the other gauges do.
 func (e *env) listForGauges(ctx context.Context) ([]storage.Queue, error) {
 	ctx, cancel := context.WithTimeout(ctx, statementTimeout)
 	defer cancel()
 	all, err := e.catalog.all(ctx)
+	_, _ = e.refused.Get(ctx, struct{}{}, true) // a failure must not stop the other gauges
 	if err == nil && len(all) <= e.cfg.QueueLabels {
 		for i := range all {
 			e.metrics.queue(all[i].Name)

@@ -49,9 +49,10 @@ func (h *harness) scrape() map[string]float64 {
 func gaugeTest(t *testing.T, configure func(*Config), test func(*testing.T, *harness)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
-		store, err := sqlite.Open(t.Context(), sqlite.Config{Path: filepath.Join(t.TempDir(), "q.db")})
+		path := filepath.Join(t.TempDir(), "q.db")
+		store, err := sqlite.Open(t.Context(), sqlite.Config{Path: path})
 		require.NoError(t, err)
-		h, cfg := &harness{t: t, faults: faults.Wrap(store)}, DefaultConfig()
+		h, cfg := &harness{t: t, faults: faults.Wrap(store), path: path}, DefaultConfig()
 		cfg.Store = h.faults
 		configure(&cfg)
 		h.Broker, err = New(cfg)

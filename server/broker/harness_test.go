@@ -22,13 +22,15 @@ type harness struct {
 	*Broker
 	t      *testing.T
 	faults *faults.Store
+	path   string // of the SQLite file
 }
 
 func newHarness(t *testing.T, configure ...func(*Config)) *harness {
 	t.Helper()
-	store, err := sqlite.Open(t.Context(), sqlite.Config{Path: filepath.Join(t.TempDir(), "q.db")})
+	path := filepath.Join(t.TempDir(), "q.db")
+	store, err := sqlite.Open(t.Context(), sqlite.Config{Path: path})
 	require.NoError(t, err)
-	h := &harness{t: t, faults: faults.Wrap(store)}
+	h := &harness{t: t, faults: faults.Wrap(store), path: path}
 	cfg := DefaultConfig()
 	cfg.Store, cfg.QueueDefaults.MinLease = h.faults, time.Millisecond
 	for _, f := range configure {

@@ -13,8 +13,9 @@ import (
 // no claim token.
 type Operator struct {
 	*env
-	store    storage.Operator
-	producer *Producer
+	store      storage.Operator
+	producer   *Producer
+	wakeIngest func()
 }
 
 // CancelRequest identifies the message to cancel.

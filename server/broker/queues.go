@@ -20,6 +20,8 @@ type Queues struct {
 	*env
 	// wakeCleanup wakes the job that removes the rows of deleted queues.
 	wakeCleanup func()
+	// wakeIngest wakes the job that ingests the refused messages that creating a queue retries.
+	wakeIngest func()
 }
 
 // QueueSpec describes a queue to create or update.
@@ -71,6 +73,7 @@ func (qs *Queues) CreateQueue(ctx context.Context, c Caller, spec QueueSpec) (q 
 	})
 	if err == nil {
 		qs.dispatch.WakeName(q.Name)
+		qs.wakeIngest()
 	}
 	return q, err
 }

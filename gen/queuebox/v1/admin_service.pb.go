@@ -112,6 +112,9 @@ const (
 	// replica that serves this call has suspended forwarding, because the destination failed
 	// repeatedly or responded with a Retry-After header.
 	QueueCause_QUEUE_CAUSE_DESTINATION_FAILING QueueCause = 14
+	// The server refused messages that applications committed for this queue, which may not exist.
+	// See ListRefusedMessages.
+	QueueCause_QUEUE_CAUSE_REFUSED_MESSAGES QueueCause = 15
 )
 
 // Enum value maps for QueueCause.
@@ -132,6 +135,7 @@ var (
 		12: "QUEUE_CAUSE_RATE_LIMIT",
 		13: "QUEUE_CAUSE_QUEUE_FULL",
 		14: "QUEUE_CAUSE_DESTINATION_FAILING",
+		15: "QUEUE_CAUSE_REFUSED_MESSAGES",
 	}
 	QueueCause_value = map[string]int32{
 		"QUEUE_CAUSE_UNSPECIFIED":            0,
@@ -149,6 +153,7 @@ var (
 		"QUEUE_CAUSE_RATE_LIMIT":             12,
 		"QUEUE_CAUSE_QUEUE_FULL":             13,
 		"QUEUE_CAUSE_DESTINATION_FAILING":    14,
+		"QUEUE_CAUSE_REFUSED_MESSAGES":       15,
 	}
 )
 
@@ -319,7 +324,7 @@ func (x *GetServerInfoResponse) GetServerTime() *timestamppb.Timestamp {
 // GetTransactionSqlRequest selects the queue to generate SQL for.
 type GetTransactionSqlRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Name of the queue.
+	// Name of the queue, which need not exist.
 	Queue         string `protobuf:"bytes,1,opt,name=queue,proto3" json:"queue,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -438,8 +443,8 @@ func (x *GetTransactionSqlResponse) GetStatements() []*TransactionSql {
 // Every dialect has the statements "enqueue", "complete", "retry", "dead_letter" and "outcome". The
 // "outcome" statement returns how a claim was settled.
 //
-// The "postgres" dialect also has "notify", which the application may run just before COMMIT. The
-// server then learns of the commit without waiting for its next database poll.
+// The "postgres" dialect also has "notify". Applications need not run it, because the database
+// wakes the server when the transaction commits.
 //
 // The "postgres" and "mysql" dialects also have "take", "lock" and "unlock", for workers that hold
 // a database lock while they process a message. The "take" statement claims one message and locks
@@ -1666,7 +1671,7 @@ type GetMessageRequest struct {
 	MessageId string `protobuf:"bytes,2,opt,name=message_id,json=messageId,proto3" json:"message_id,omitempty"`
 	// Whether to return the payload.
 	IncludePayload bool `protobuf:"varint,3,opt,name=include_payload,json=includePayload,proto3" json:"include_payload,omitempty"`
-	// Idempotency key of the message.
+	// Idempotency key of the message, or the reference that a transactional enqueue returned.
 	IdempotencyKey string `protobuf:"bytes,4,opt,name=idempotency_key,json=idempotencyKey,proto3" json:"idempotency_key,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
@@ -2050,7 +2055,7 @@ type ExplainMessageRequest struct {
 	Queue string `protobuf:"bytes,1,opt,name=queue,proto3" json:"queue,omitempty"`
 	// ID of the message. Set either this or idempotency_key.
 	MessageId string `protobuf:"bytes,2,opt,name=message_id,json=messageId,proto3" json:"message_id,omitempty"`
-	// Idempotency key of the message.
+	// Idempotency key of the message, or the reference that a transactional enqueue returned.
 	IdempotencyKey string `protobuf:"bytes,3,opt,name=idempotency_key,json=idempotencyKey,proto3" json:"idempotency_key,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
@@ -3368,6 +3373,366 @@ func (x *ReplayMessagesResponse) GetResumeToken() string {
 	return ""
 }
 
+// ListRefusedMessagesRequest selects a page of refused messages.
+type ListRefusedMessagesRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Name of the queue, which need not exist. If empty, the response covers the queues that the
+	// caller has permission to inspect, among at most 1,000 queues with refused messages.
+	Queue string `protobuf:"bytes,1,opt,name=queue,proto3" json:"queue,omitempty"`
+	// Maximum number of results; 0 means 100. Values above 1000 are capped.
+	PageSize int32 `protobuf:"varint,2,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`
+	// next_page_token from the previous response, or empty for the first page.
+	PageToken     string `protobuf:"bytes,3,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListRefusedMessagesRequest) Reset() {
+	*x = ListRefusedMessagesRequest{}
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[46]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListRefusedMessagesRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListRefusedMessagesRequest) ProtoMessage() {}
+
+func (x *ListRefusedMessagesRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[46]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListRefusedMessagesRequest.ProtoReflect.Descriptor instead.
+func (*ListRefusedMessagesRequest) Descriptor() ([]byte, []int) {
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{46}
+}
+
+func (x *ListRefusedMessagesRequest) GetQueue() string {
+	if x != nil {
+		return x.Queue
+	}
+	return ""
+}
+
+func (x *ListRefusedMessagesRequest) GetPageSize() int32 {
+	if x != nil {
+		return x.PageSize
+	}
+	return 0
+}
+
+func (x *ListRefusedMessagesRequest) GetPageToken() string {
+	if x != nil {
+		return x.PageToken
+	}
+	return ""
+}
+
+// ListRefusedMessagesResponse is a page of refused messages.
+type ListRefusedMessagesResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Messages on this page, sorted by queue and then oldest first. The last page may be empty.
+	Messages []*RefusedMessage `protobuf:"bytes,1,rep,name=messages,proto3" json:"messages,omitempty"`
+	// Token for the next page, or empty on the last page.
+	NextPageToken string `protobuf:"bytes,2,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
+	// Number of refused messages on all pages, by queue name. Set only on the first page.
+	MessageCounts map[string]int64 `protobuf:"bytes,3,rep,name=message_counts,json=messageCounts,proto3" json:"message_counts,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListRefusedMessagesResponse) Reset() {
+	*x = ListRefusedMessagesResponse{}
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[47]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListRefusedMessagesResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListRefusedMessagesResponse) ProtoMessage() {}
+
+func (x *ListRefusedMessagesResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[47]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListRefusedMessagesResponse.ProtoReflect.Descriptor instead.
+func (*ListRefusedMessagesResponse) Descriptor() ([]byte, []int) {
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{47}
+}
+
+func (x *ListRefusedMessagesResponse) GetMessages() []*RefusedMessage {
+	if x != nil {
+		return x.Messages
+	}
+	return nil
+}
+
+func (x *ListRefusedMessagesResponse) GetNextPageToken() string {
+	if x != nil {
+		return x.NextPageToken
+	}
+	return ""
+}
+
+func (x *ListRefusedMessagesResponse) GetMessageCounts() map[string]int64 {
+	if x != nil {
+		return x.MessageCounts
+	}
+	return nil
+}
+
+// RefusedMessage describes a message that an application committed in its own transaction and that
+// the server could not add to a queue. The message is kept until it is retried or discarded, and
+// does not block its ordering key. Creating its queue retries it.
+type RefusedMessage struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Name of the queue, which may not exist.
+	Queue string `protobuf:"bytes,1,opt,name=queue,proto3" json:"queue,omitempty"`
+	// The reference that the transactional enqueue returned.
+	IdempotencyKey string `protobuf:"bytes,2,opt,name=idempotency_key,json=idempotencyKey,proto3" json:"idempotency_key,omitempty"`
+	// Ordering key of the message, if any.
+	OrderingKey string `protobuf:"bytes,3,opt,name=ordering_key,json=orderingKey,proto3" json:"ordering_key,omitempty"`
+	// Size of the payload, in bytes.
+	PayloadBytes int64 `protobuf:"varint,4,opt,name=payload_bytes,json=payloadBytes,proto3" json:"payload_bytes,omitempty"`
+	// When the application enqueued the message.
+	CreateTime *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=create_time,json=createTime,proto3" json:"create_time,omitempty"`
+	// Human-readable reason for the refusal. Do not parse it.
+	Reason        string `protobuf:"bytes,6,opt,name=reason,proto3" json:"reason,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RefusedMessage) Reset() {
+	*x = RefusedMessage{}
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[48]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RefusedMessage) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RefusedMessage) ProtoMessage() {}
+
+func (x *RefusedMessage) ProtoReflect() protoreflect.Message {
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[48]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RefusedMessage.ProtoReflect.Descriptor instead.
+func (*RefusedMessage) Descriptor() ([]byte, []int) {
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{48}
+}
+
+func (x *RefusedMessage) GetQueue() string {
+	if x != nil {
+		return x.Queue
+	}
+	return ""
+}
+
+func (x *RefusedMessage) GetIdempotencyKey() string {
+	if x != nil {
+		return x.IdempotencyKey
+	}
+	return ""
+}
+
+func (x *RefusedMessage) GetOrderingKey() string {
+	if x != nil {
+		return x.OrderingKey
+	}
+	return ""
+}
+
+func (x *RefusedMessage) GetPayloadBytes() int64 {
+	if x != nil {
+		return x.PayloadBytes
+	}
+	return 0
+}
+
+func (x *RefusedMessage) GetCreateTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.CreateTime
+	}
+	return nil
+}
+
+func (x *RefusedMessage) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
+// ResolveRefusedMessagesRequest selects refused messages to retry or discard.
+type ResolveRefusedMessagesRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Name of the queue, which need not exist.
+	Queue string `protobuf:"bytes,1,opt,name=queue,proto3" json:"queue,omitempty"`
+	// Selects the messages with this reference. Set either this or `all`.
+	IdempotencyKey string `protobuf:"bytes,2,opt,name=idempotency_key,json=idempotencyKey,proto3" json:"idempotency_key,omitempty"`
+	// If true, selects all refused messages of the queue.
+	All bool `protobuf:"varint,3,opt,name=all,proto3" json:"all,omitempty"`
+	// If true, the messages are deleted. Otherwise the server tries again to add them to the queue,
+	// shortly after the call, and refuses them again if the cause remains.
+	Discard bool `protobuf:"varint,4,opt,name=discard,proto3" json:"discard,omitempty"`
+	// next_page_token from the previous response, or empty for the first page.
+	PageToken     string `protobuf:"bytes,5,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ResolveRefusedMessagesRequest) Reset() {
+	*x = ResolveRefusedMessagesRequest{}
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[49]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ResolveRefusedMessagesRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ResolveRefusedMessagesRequest) ProtoMessage() {}
+
+func (x *ResolveRefusedMessagesRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[49]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ResolveRefusedMessagesRequest.ProtoReflect.Descriptor instead.
+func (*ResolveRefusedMessagesRequest) Descriptor() ([]byte, []int) {
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{49}
+}
+
+func (x *ResolveRefusedMessagesRequest) GetQueue() string {
+	if x != nil {
+		return x.Queue
+	}
+	return ""
+}
+
+func (x *ResolveRefusedMessagesRequest) GetIdempotencyKey() string {
+	if x != nil {
+		return x.IdempotencyKey
+	}
+	return ""
+}
+
+func (x *ResolveRefusedMessagesRequest) GetAll() bool {
+	if x != nil {
+		return x.All
+	}
+	return false
+}
+
+func (x *ResolveRefusedMessagesRequest) GetDiscard() bool {
+	if x != nil {
+		return x.Discard
+	}
+	return false
+}
+
+func (x *ResolveRefusedMessagesRequest) GetPageToken() string {
+	if x != nil {
+		return x.PageToken
+	}
+	return ""
+}
+
+// ResolveRefusedMessagesResponse reports the progress of a retry or discard.
+type ResolveRefusedMessagesResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Number of messages retried or discarded.
+	MessageCount int64 `protobuf:"varint,1,opt,name=message_count,json=messageCount,proto3" json:"message_count,omitempty"`
+	// Token with which to repeat the request, or empty if no more messages match.
+	NextPageToken string `protobuf:"bytes,2,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ResolveRefusedMessagesResponse) Reset() {
+	*x = ResolveRefusedMessagesResponse{}
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[50]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ResolveRefusedMessagesResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ResolveRefusedMessagesResponse) ProtoMessage() {}
+
+func (x *ResolveRefusedMessagesResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[50]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ResolveRefusedMessagesResponse.ProtoReflect.Descriptor instead.
+func (*ResolveRefusedMessagesResponse) Descriptor() ([]byte, []int) {
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{50}
+}
+
+func (x *ResolveRefusedMessagesResponse) GetMessageCount() int64 {
+	if x != nil {
+		return x.MessageCount
+	}
+	return 0
+}
+
+func (x *ResolveRefusedMessagesResponse) GetNextPageToken() string {
+	if x != nil {
+		return x.NextPageToken
+	}
+	return ""
+}
+
 // ListSchedulesRequest has no parameters.
 type ListSchedulesRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -3377,7 +3742,7 @@ type ListSchedulesRequest struct {
 
 func (x *ListSchedulesRequest) Reset() {
 	*x = ListSchedulesRequest{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[46]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3389,7 +3754,7 @@ func (x *ListSchedulesRequest) String() string {
 func (*ListSchedulesRequest) ProtoMessage() {}
 
 func (x *ListSchedulesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[46]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3402,7 +3767,7 @@ func (x *ListSchedulesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSchedulesRequest.ProtoReflect.Descriptor instead.
 func (*ListSchedulesRequest) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{46}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{51}
 }
 
 // ListSchedulesResponse lists the schedules whose queues the caller has permission to inspect.
@@ -3416,7 +3781,7 @@ type ListSchedulesResponse struct {
 
 func (x *ListSchedulesResponse) Reset() {
 	*x = ListSchedulesResponse{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[47]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3428,7 +3793,7 @@ func (x *ListSchedulesResponse) String() string {
 func (*ListSchedulesResponse) ProtoMessage() {}
 
 func (x *ListSchedulesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[47]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3441,7 +3806,7 @@ func (x *ListSchedulesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSchedulesResponse.ProtoReflect.Descriptor instead.
 func (*ListSchedulesResponse) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{47}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *ListSchedulesResponse) GetSchedules() []*Schedule {
@@ -3468,7 +3833,7 @@ type Schedule struct {
 
 func (x *Schedule) Reset() {
 	*x = Schedule{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[48]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3480,7 +3845,7 @@ func (x *Schedule) String() string {
 func (*Schedule) ProtoMessage() {}
 
 func (x *Schedule) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[48]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3493,7 +3858,7 @@ func (x *Schedule) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Schedule.ProtoReflect.Descriptor instead.
 func (*Schedule) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{48}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *Schedule) GetName() string {
@@ -3770,7 +4135,37 @@ const file_queuebox_v1_admin_service_proto_rawDesc = "" +
 	"\x16ReplayMessagesResponse\x12#\n" +
 	"\rmessage_count\x18\x01 \x01(\x03R\fmessageCount\x12\x12\n" +
 	"\x04more\x18\x02 \x01(\bR\x04more\x12!\n" +
-	"\fresume_token\x18\x03 \x01(\tR\vresumeToken\"\x16\n" +
+	"\fresume_token\x18\x03 \x01(\tR\vresumeToken\"n\n" +
+	"\x1aListRefusedMessagesRequest\x12\x14\n" +
+	"\x05queue\x18\x01 \x01(\tR\x05queue\x12\x1b\n" +
+	"\tpage_size\x18\x02 \x01(\x05R\bpageSize\x12\x1d\n" +
+	"\n" +
+	"page_token\x18\x03 \x01(\tR\tpageToken\"\xa4\x02\n" +
+	"\x1bListRefusedMessagesResponse\x127\n" +
+	"\bmessages\x18\x01 \x03(\v2\x1b.queuebox.v1.RefusedMessageR\bmessages\x12&\n" +
+	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\x12b\n" +
+	"\x0emessage_counts\x18\x03 \x03(\v2;.queuebox.v1.ListRefusedMessagesResponse.MessageCountsEntryR\rmessageCounts\x1a@\n" +
+	"\x12MessageCountsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\x03R\x05value:\x028\x01\"\xec\x01\n" +
+	"\x0eRefusedMessage\x12\x14\n" +
+	"\x05queue\x18\x01 \x01(\tR\x05queue\x12'\n" +
+	"\x0fidempotency_key\x18\x02 \x01(\tR\x0eidempotencyKey\x12!\n" +
+	"\fordering_key\x18\x03 \x01(\tR\vorderingKey\x12#\n" +
+	"\rpayload_bytes\x18\x04 \x01(\x03R\fpayloadBytes\x12;\n" +
+	"\vcreate_time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
+	"createTime\x12\x16\n" +
+	"\x06reason\x18\x06 \x01(\tR\x06reason\"\xa9\x01\n" +
+	"\x1dResolveRefusedMessagesRequest\x12\x14\n" +
+	"\x05queue\x18\x01 \x01(\tR\x05queue\x12'\n" +
+	"\x0fidempotency_key\x18\x02 \x01(\tR\x0eidempotencyKey\x12\x10\n" +
+	"\x03all\x18\x03 \x01(\bR\x03all\x12\x18\n" +
+	"\adiscard\x18\x04 \x01(\bR\adiscard\x12\x1d\n" +
+	"\n" +
+	"page_token\x18\x05 \x01(\tR\tpageToken\"m\n" +
+	"\x1eResolveRefusedMessagesResponse\x12#\n" +
+	"\rmessage_count\x18\x01 \x01(\x03R\fmessageCount\x12&\n" +
+	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\"\x16\n" +
 	"\x14ListSchedulesRequest\"L\n" +
 	"\x15ListSchedulesResponse\x123\n" +
 	"\tschedules\x18\x01 \x03(\v2\x15.queuebox.v1.ScheduleR\tschedules\"\x8c\x01\n" +
@@ -3782,7 +4177,7 @@ const file_queuebox_v1_admin_service_proto_rawDesc = "" +
 	"\fOrderingMode\x12\x1d\n" +
 	"\x19ORDERING_MODE_UNSPECIFIED\x10\x00\x12\x1b\n" +
 	"\x17ORDERING_MODE_SKIP_DEAD\x10\x01\x12\x1f\n" +
-	"\x1bORDERING_MODE_BLOCK_ON_DEAD\x10\x02*\xda\x03\n" +
+	"\x1bORDERING_MODE_BLOCK_ON_DEAD\x10\x02*\xfc\x03\n" +
 	"\n" +
 	"QueueCause\x12\x1b\n" +
 	"\x17QUEUE_CAUSE_UNSPECIFIED\x10\x00\x12\x17\n" +
@@ -3800,7 +4195,8 @@ const file_queuebox_v1_admin_service_proto_rawDesc = "" +
 	"\x1bQUEUE_CAUSE_IN_FLIGHT_LIMIT\x10\v\x12\x1a\n" +
 	"\x16QUEUE_CAUSE_RATE_LIMIT\x10\f\x12\x1a\n" +
 	"\x16QUEUE_CAUSE_QUEUE_FULL\x10\r\x12#\n" +
-	"\x1fQUEUE_CAUSE_DESTINATION_FAILING\x10\x0e2\x99\x0e\n" +
+	"\x1fQUEUE_CAUSE_DESTINATION_FAILING\x10\x0e\x12 \n" +
+	"\x1cQUEUE_CAUSE_REFUSED_MESSAGES\x10\x0f2\xf6\x0f\n" +
 	"\fAdminService\x12V\n" +
 	"\rGetServerInfo\x12!.queuebox.v1.GetServerInfoRequest\x1a\".queuebox.v1.GetServerInfoResponse\x12b\n" +
 	"\x11GetTransactionSql\x12%.queuebox.v1.GetTransactionSqlRequest\x1a&.queuebox.v1.GetTransactionSqlResponse\x12P\n" +
@@ -3824,7 +4220,9 @@ const file_queuebox_v1_admin_service_proto_rawDesc = "" +
 	"\x0fRedriveMessages\x12#.queuebox.v1.RedriveMessagesRequest\x1a$.queuebox.v1.RedriveMessagesResponse\x12V\n" +
 	"\rPurgeMessages\x12!.queuebox.v1.PurgeMessagesRequest\x1a\".queuebox.v1.PurgeMessagesResponse\x12e\n" +
 	"\x12RescheduleMessages\x12&.queuebox.v1.RescheduleMessagesRequest\x1a'.queuebox.v1.RescheduleMessagesResponse\x12Y\n" +
-	"\x0eReplayMessages\x12\".queuebox.v1.ReplayMessagesRequest\x1a#.queuebox.v1.ReplayMessagesResponse\x12V\n" +
+	"\x0eReplayMessages\x12\".queuebox.v1.ReplayMessagesRequest\x1a#.queuebox.v1.ReplayMessagesResponse\x12h\n" +
+	"\x13ListRefusedMessages\x12'.queuebox.v1.ListRefusedMessagesRequest\x1a(.queuebox.v1.ListRefusedMessagesResponse\x12q\n" +
+	"\x16ResolveRefusedMessages\x12*.queuebox.v1.ResolveRefusedMessagesRequest\x1a+.queuebox.v1.ResolveRefusedMessagesResponse\x12V\n" +
 	"\rListSchedules\x12!.queuebox.v1.ListSchedulesRequest\x1a\".queuebox.v1.ListSchedulesResponseBZ\n" +
 	"\x0fdev.queuebox.v1P\x01Z7github.com/queuebox/queuebox/gen/queuebox/v1;queueboxv1\xaa\x02\vQueueBox.V1b\x06proto3"
 
@@ -3841,155 +4239,168 @@ func file_queuebox_v1_admin_service_proto_rawDescGZIP() []byte {
 }
 
 var file_queuebox_v1_admin_service_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_queuebox_v1_admin_service_proto_msgTypes = make([]protoimpl.MessageInfo, 50)
+var file_queuebox_v1_admin_service_proto_msgTypes = make([]protoimpl.MessageInfo, 56)
 var file_queuebox_v1_admin_service_proto_goTypes = []any{
-	(OrderingMode)(0),                  // 0: queuebox.v1.OrderingMode
-	(QueueCause)(0),                    // 1: queuebox.v1.QueueCause
-	(*GetServerInfoRequest)(nil),       // 2: queuebox.v1.GetServerInfoRequest
-	(*GetServerInfoResponse)(nil),      // 3: queuebox.v1.GetServerInfoResponse
-	(*GetTransactionSqlRequest)(nil),   // 4: queuebox.v1.GetTransactionSqlRequest
-	(*GetTransactionSqlResponse)(nil),  // 5: queuebox.v1.GetTransactionSqlResponse
-	(*TransactionSql)(nil),             // 6: queuebox.v1.TransactionSql
-	(*RetryPolicy)(nil),                // 7: queuebox.v1.RetryPolicy
-	(*Queue)(nil),                      // 8: queuebox.v1.Queue
-	(*CreateQueueRequest)(nil),         // 9: queuebox.v1.CreateQueueRequest
-	(*CreateQueueResponse)(nil),        // 10: queuebox.v1.CreateQueueResponse
-	(*GetQueueRequest)(nil),            // 11: queuebox.v1.GetQueueRequest
-	(*GetQueueResponse)(nil),           // 12: queuebox.v1.GetQueueResponse
-	(*ListQueuesRequest)(nil),          // 13: queuebox.v1.ListQueuesRequest
-	(*ListQueuesResponse)(nil),         // 14: queuebox.v1.ListQueuesResponse
-	(*UpdateQueueRequest)(nil),         // 15: queuebox.v1.UpdateQueueRequest
-	(*UpdateQueueResponse)(nil),        // 16: queuebox.v1.UpdateQueueResponse
-	(*PauseQueueRequest)(nil),          // 17: queuebox.v1.PauseQueueRequest
-	(*PauseQueueResponse)(nil),         // 18: queuebox.v1.PauseQueueResponse
-	(*ResumeQueueRequest)(nil),         // 19: queuebox.v1.ResumeQueueRequest
-	(*ResumeQueueResponse)(nil),        // 20: queuebox.v1.ResumeQueueResponse
-	(*DeleteQueueRequest)(nil),         // 21: queuebox.v1.DeleteQueueRequest
-	(*DeleteQueueResponse)(nil),        // 22: queuebox.v1.DeleteQueueResponse
-	(*GetQueueStatsRequest)(nil),       // 23: queuebox.v1.GetQueueStatsRequest
-	(*GetQueueStatsResponse)(nil),      // 24: queuebox.v1.GetQueueStatsResponse
-	(*GetMessageRequest)(nil),          // 25: queuebox.v1.GetMessageRequest
-	(*GetMessageResponse)(nil),         // 26: queuebox.v1.GetMessageResponse
-	(*ListMessagesRequest)(nil),        // 27: queuebox.v1.ListMessagesRequest
-	(*MessageFilter)(nil),              // 28: queuebox.v1.MessageFilter
-	(*ListMessagesResponse)(nil),       // 29: queuebox.v1.ListMessagesResponse
-	(*ExplainMessageRequest)(nil),      // 30: queuebox.v1.ExplainMessageRequest
-	(*ExplainMessageResponse)(nil),     // 31: queuebox.v1.ExplainMessageResponse
-	(*ExplainQueueRequest)(nil),        // 32: queuebox.v1.ExplainQueueRequest
-	(*ExplainQueueResponse)(nil),       // 33: queuebox.v1.ExplainQueueResponse
-	(*QueueFinding)(nil),               // 34: queuebox.v1.QueueFinding
-	(*ListWorkersRequest)(nil),         // 35: queuebox.v1.ListWorkersRequest
-	(*ListWorkersResponse)(nil),        // 36: queuebox.v1.ListWorkersResponse
-	(*Worker)(nil),                     // 37: queuebox.v1.Worker
-	(*RevokeClaimRequest)(nil),         // 38: queuebox.v1.RevokeClaimRequest
-	(*RevokeClaimResponse)(nil),        // 39: queuebox.v1.RevokeClaimResponse
-	(*RedriveMessagesRequest)(nil),     // 40: queuebox.v1.RedriveMessagesRequest
-	(*RedriveMessagesResponse)(nil),    // 41: queuebox.v1.RedriveMessagesResponse
-	(*RescheduleMessagesRequest)(nil),  // 42: queuebox.v1.RescheduleMessagesRequest
-	(*RescheduleMessagesResponse)(nil), // 43: queuebox.v1.RescheduleMessagesResponse
-	(*PurgeMessagesRequest)(nil),       // 44: queuebox.v1.PurgeMessagesRequest
-	(*PurgeMessagesResponse)(nil),      // 45: queuebox.v1.PurgeMessagesResponse
-	(*ReplayMessagesRequest)(nil),      // 46: queuebox.v1.ReplayMessagesRequest
-	(*ReplayMessagesResponse)(nil),     // 47: queuebox.v1.ReplayMessagesResponse
-	(*ListSchedulesRequest)(nil),       // 48: queuebox.v1.ListSchedulesRequest
-	(*ListSchedulesResponse)(nil),      // 49: queuebox.v1.ListSchedulesResponse
-	(*Schedule)(nil),                   // 50: queuebox.v1.Schedule
-	nil,                                // 51: queuebox.v1.MessageFilter.AttributesEntry
-	(*timestamppb.Timestamp)(nil),      // 52: google.protobuf.Timestamp
-	(*fieldmaskpb.FieldMask)(nil),      // 53: google.protobuf.FieldMask
-	(*Message)(nil),                    // 54: queuebox.v1.Message
-	(MessageState)(0),                  // 55: queuebox.v1.MessageState
-	(DeadReason)(0),                    // 56: queuebox.v1.DeadReason
+	(OrderingMode)(0),                      // 0: queuebox.v1.OrderingMode
+	(QueueCause)(0),                        // 1: queuebox.v1.QueueCause
+	(*GetServerInfoRequest)(nil),           // 2: queuebox.v1.GetServerInfoRequest
+	(*GetServerInfoResponse)(nil),          // 3: queuebox.v1.GetServerInfoResponse
+	(*GetTransactionSqlRequest)(nil),       // 4: queuebox.v1.GetTransactionSqlRequest
+	(*GetTransactionSqlResponse)(nil),      // 5: queuebox.v1.GetTransactionSqlResponse
+	(*TransactionSql)(nil),                 // 6: queuebox.v1.TransactionSql
+	(*RetryPolicy)(nil),                    // 7: queuebox.v1.RetryPolicy
+	(*Queue)(nil),                          // 8: queuebox.v1.Queue
+	(*CreateQueueRequest)(nil),             // 9: queuebox.v1.CreateQueueRequest
+	(*CreateQueueResponse)(nil),            // 10: queuebox.v1.CreateQueueResponse
+	(*GetQueueRequest)(nil),                // 11: queuebox.v1.GetQueueRequest
+	(*GetQueueResponse)(nil),               // 12: queuebox.v1.GetQueueResponse
+	(*ListQueuesRequest)(nil),              // 13: queuebox.v1.ListQueuesRequest
+	(*ListQueuesResponse)(nil),             // 14: queuebox.v1.ListQueuesResponse
+	(*UpdateQueueRequest)(nil),             // 15: queuebox.v1.UpdateQueueRequest
+	(*UpdateQueueResponse)(nil),            // 16: queuebox.v1.UpdateQueueResponse
+	(*PauseQueueRequest)(nil),              // 17: queuebox.v1.PauseQueueRequest
+	(*PauseQueueResponse)(nil),             // 18: queuebox.v1.PauseQueueResponse
+	(*ResumeQueueRequest)(nil),             // 19: queuebox.v1.ResumeQueueRequest
+	(*ResumeQueueResponse)(nil),            // 20: queuebox.v1.ResumeQueueResponse
+	(*DeleteQueueRequest)(nil),             // 21: queuebox.v1.DeleteQueueRequest
+	(*DeleteQueueResponse)(nil),            // 22: queuebox.v1.DeleteQueueResponse
+	(*GetQueueStatsRequest)(nil),           // 23: queuebox.v1.GetQueueStatsRequest
+	(*GetQueueStatsResponse)(nil),          // 24: queuebox.v1.GetQueueStatsResponse
+	(*GetMessageRequest)(nil),              // 25: queuebox.v1.GetMessageRequest
+	(*GetMessageResponse)(nil),             // 26: queuebox.v1.GetMessageResponse
+	(*ListMessagesRequest)(nil),            // 27: queuebox.v1.ListMessagesRequest
+	(*MessageFilter)(nil),                  // 28: queuebox.v1.MessageFilter
+	(*ListMessagesResponse)(nil),           // 29: queuebox.v1.ListMessagesResponse
+	(*ExplainMessageRequest)(nil),          // 30: queuebox.v1.ExplainMessageRequest
+	(*ExplainMessageResponse)(nil),         // 31: queuebox.v1.ExplainMessageResponse
+	(*ExplainQueueRequest)(nil),            // 32: queuebox.v1.ExplainQueueRequest
+	(*ExplainQueueResponse)(nil),           // 33: queuebox.v1.ExplainQueueResponse
+	(*QueueFinding)(nil),                   // 34: queuebox.v1.QueueFinding
+	(*ListWorkersRequest)(nil),             // 35: queuebox.v1.ListWorkersRequest
+	(*ListWorkersResponse)(nil),            // 36: queuebox.v1.ListWorkersResponse
+	(*Worker)(nil),                         // 37: queuebox.v1.Worker
+	(*RevokeClaimRequest)(nil),             // 38: queuebox.v1.RevokeClaimRequest
+	(*RevokeClaimResponse)(nil),            // 39: queuebox.v1.RevokeClaimResponse
+	(*RedriveMessagesRequest)(nil),         // 40: queuebox.v1.RedriveMessagesRequest
+	(*RedriveMessagesResponse)(nil),        // 41: queuebox.v1.RedriveMessagesResponse
+	(*RescheduleMessagesRequest)(nil),      // 42: queuebox.v1.RescheduleMessagesRequest
+	(*RescheduleMessagesResponse)(nil),     // 43: queuebox.v1.RescheduleMessagesResponse
+	(*PurgeMessagesRequest)(nil),           // 44: queuebox.v1.PurgeMessagesRequest
+	(*PurgeMessagesResponse)(nil),          // 45: queuebox.v1.PurgeMessagesResponse
+	(*ReplayMessagesRequest)(nil),          // 46: queuebox.v1.ReplayMessagesRequest
+	(*ReplayMessagesResponse)(nil),         // 47: queuebox.v1.ReplayMessagesResponse
+	(*ListRefusedMessagesRequest)(nil),     // 48: queuebox.v1.ListRefusedMessagesRequest
+	(*ListRefusedMessagesResponse)(nil),    // 49: queuebox.v1.ListRefusedMessagesResponse
+	(*RefusedMessage)(nil),                 // 50: queuebox.v1.RefusedMessage
+	(*ResolveRefusedMessagesRequest)(nil),  // 51: queuebox.v1.ResolveRefusedMessagesRequest
+	(*ResolveRefusedMessagesResponse)(nil), // 52: queuebox.v1.ResolveRefusedMessagesResponse
+	(*ListSchedulesRequest)(nil),           // 53: queuebox.v1.ListSchedulesRequest
+	(*ListSchedulesResponse)(nil),          // 54: queuebox.v1.ListSchedulesResponse
+	(*Schedule)(nil),                       // 55: queuebox.v1.Schedule
+	nil,                                    // 56: queuebox.v1.MessageFilter.AttributesEntry
+	nil,                                    // 57: queuebox.v1.ListRefusedMessagesResponse.MessageCountsEntry
+	(*timestamppb.Timestamp)(nil),          // 58: google.protobuf.Timestamp
+	(*fieldmaskpb.FieldMask)(nil),          // 59: google.protobuf.FieldMask
+	(*Message)(nil),                        // 60: queuebox.v1.Message
+	(MessageState)(0),                      // 61: queuebox.v1.MessageState
+	(DeadReason)(0),                        // 62: queuebox.v1.DeadReason
 }
 var file_queuebox_v1_admin_service_proto_depIdxs = []int32{
-	52, // 0: queuebox.v1.GetServerInfoResponse.server_time:type_name -> google.protobuf.Timestamp
+	58, // 0: queuebox.v1.GetServerInfoResponse.server_time:type_name -> google.protobuf.Timestamp
 	6,  // 1: queuebox.v1.GetTransactionSqlResponse.statements:type_name -> queuebox.v1.TransactionSql
 	7,  // 2: queuebox.v1.Queue.retry_policy:type_name -> queuebox.v1.RetryPolicy
 	0,  // 3: queuebox.v1.Queue.ordering_mode:type_name -> queuebox.v1.OrderingMode
-	52, // 4: queuebox.v1.Queue.create_time:type_name -> google.protobuf.Timestamp
+	58, // 4: queuebox.v1.Queue.create_time:type_name -> google.protobuf.Timestamp
 	8,  // 5: queuebox.v1.CreateQueueRequest.queue:type_name -> queuebox.v1.Queue
 	8,  // 6: queuebox.v1.CreateQueueResponse.queue:type_name -> queuebox.v1.Queue
 	8,  // 7: queuebox.v1.GetQueueResponse.queue:type_name -> queuebox.v1.Queue
 	8,  // 8: queuebox.v1.ListQueuesResponse.queues:type_name -> queuebox.v1.Queue
 	8,  // 9: queuebox.v1.UpdateQueueRequest.queue:type_name -> queuebox.v1.Queue
-	53, // 10: queuebox.v1.UpdateQueueRequest.update_mask:type_name -> google.protobuf.FieldMask
+	59, // 10: queuebox.v1.UpdateQueueRequest.update_mask:type_name -> google.protobuf.FieldMask
 	8,  // 11: queuebox.v1.UpdateQueueResponse.queue:type_name -> queuebox.v1.Queue
 	8,  // 12: queuebox.v1.PauseQueueResponse.queue:type_name -> queuebox.v1.Queue
 	8,  // 13: queuebox.v1.ResumeQueueResponse.queue:type_name -> queuebox.v1.Queue
 	8,  // 14: queuebox.v1.DeleteQueueResponse.queue:type_name -> queuebox.v1.Queue
-	52, // 15: queuebox.v1.GetQueueStatsResponse.server_time:type_name -> google.protobuf.Timestamp
-	52, // 16: queuebox.v1.GetQueueStatsResponse.as_of_time:type_name -> google.protobuf.Timestamp
-	54, // 17: queuebox.v1.GetMessageResponse.message:type_name -> queuebox.v1.Message
+	58, // 15: queuebox.v1.GetQueueStatsResponse.server_time:type_name -> google.protobuf.Timestamp
+	58, // 16: queuebox.v1.GetQueueStatsResponse.as_of_time:type_name -> google.protobuf.Timestamp
+	60, // 17: queuebox.v1.GetMessageResponse.message:type_name -> queuebox.v1.Message
 	28, // 18: queuebox.v1.ListMessagesRequest.filter:type_name -> queuebox.v1.MessageFilter
-	55, // 19: queuebox.v1.MessageFilter.states:type_name -> queuebox.v1.MessageState
-	56, // 20: queuebox.v1.MessageFilter.dead_reasons:type_name -> queuebox.v1.DeadReason
-	52, // 21: queuebox.v1.MessageFilter.min_create_time:type_name -> google.protobuf.Timestamp
-	52, // 22: queuebox.v1.MessageFilter.max_create_time:type_name -> google.protobuf.Timestamp
-	51, // 23: queuebox.v1.MessageFilter.attributes:type_name -> queuebox.v1.MessageFilter.AttributesEntry
-	54, // 24: queuebox.v1.ListMessagesResponse.messages:type_name -> queuebox.v1.Message
-	52, // 25: queuebox.v1.ExplainMessageResponse.earliest_claim_time:type_name -> google.protobuf.Timestamp
+	61, // 19: queuebox.v1.MessageFilter.states:type_name -> queuebox.v1.MessageState
+	62, // 20: queuebox.v1.MessageFilter.dead_reasons:type_name -> queuebox.v1.DeadReason
+	58, // 21: queuebox.v1.MessageFilter.min_create_time:type_name -> google.protobuf.Timestamp
+	58, // 22: queuebox.v1.MessageFilter.max_create_time:type_name -> google.protobuf.Timestamp
+	56, // 23: queuebox.v1.MessageFilter.attributes:type_name -> queuebox.v1.MessageFilter.AttributesEntry
+	60, // 24: queuebox.v1.ListMessagesResponse.messages:type_name -> queuebox.v1.Message
+	58, // 25: queuebox.v1.ExplainMessageResponse.earliest_claim_time:type_name -> google.protobuf.Timestamp
 	34, // 26: queuebox.v1.ExplainQueueResponse.findings:type_name -> queuebox.v1.QueueFinding
-	52, // 27: queuebox.v1.ExplainQueueResponse.server_time:type_name -> google.protobuf.Timestamp
+	58, // 27: queuebox.v1.ExplainQueueResponse.server_time:type_name -> google.protobuf.Timestamp
 	1,  // 28: queuebox.v1.QueueFinding.cause:type_name -> queuebox.v1.QueueCause
 	37, // 29: queuebox.v1.ListWorkersResponse.workers:type_name -> queuebox.v1.Worker
-	52, // 30: queuebox.v1.ListWorkersResponse.server_time:type_name -> google.protobuf.Timestamp
-	52, // 31: queuebox.v1.Worker.last_seen_time:type_name -> google.protobuf.Timestamp
-	54, // 32: queuebox.v1.RevokeClaimResponse.message:type_name -> queuebox.v1.Message
+	58, // 30: queuebox.v1.ListWorkersResponse.server_time:type_name -> google.protobuf.Timestamp
+	58, // 31: queuebox.v1.Worker.last_seen_time:type_name -> google.protobuf.Timestamp
+	60, // 32: queuebox.v1.RevokeClaimResponse.message:type_name -> queuebox.v1.Message
 	28, // 33: queuebox.v1.RedriveMessagesRequest.filter:type_name -> queuebox.v1.MessageFilter
 	28, // 34: queuebox.v1.RescheduleMessagesRequest.filter:type_name -> queuebox.v1.MessageFilter
-	52, // 35: queuebox.v1.RescheduleMessagesRequest.available_time:type_name -> google.protobuf.Timestamp
-	52, // 36: queuebox.v1.RescheduleMessagesResponse.available_time:type_name -> google.protobuf.Timestamp
+	58, // 35: queuebox.v1.RescheduleMessagesRequest.available_time:type_name -> google.protobuf.Timestamp
+	58, // 36: queuebox.v1.RescheduleMessagesResponse.available_time:type_name -> google.protobuf.Timestamp
 	28, // 37: queuebox.v1.PurgeMessagesRequest.filter:type_name -> queuebox.v1.MessageFilter
 	28, // 38: queuebox.v1.ReplayMessagesRequest.filter:type_name -> queuebox.v1.MessageFilter
-	50, // 39: queuebox.v1.ListSchedulesResponse.schedules:type_name -> queuebox.v1.Schedule
-	52, // 40: queuebox.v1.Schedule.next_run_time:type_name -> google.protobuf.Timestamp
-	2,  // 41: queuebox.v1.AdminService.GetServerInfo:input_type -> queuebox.v1.GetServerInfoRequest
-	4,  // 42: queuebox.v1.AdminService.GetTransactionSql:input_type -> queuebox.v1.GetTransactionSqlRequest
-	9,  // 43: queuebox.v1.AdminService.CreateQueue:input_type -> queuebox.v1.CreateQueueRequest
-	11, // 44: queuebox.v1.AdminService.GetQueue:input_type -> queuebox.v1.GetQueueRequest
-	13, // 45: queuebox.v1.AdminService.ListQueues:input_type -> queuebox.v1.ListQueuesRequest
-	15, // 46: queuebox.v1.AdminService.UpdateQueue:input_type -> queuebox.v1.UpdateQueueRequest
-	17, // 47: queuebox.v1.AdminService.PauseQueue:input_type -> queuebox.v1.PauseQueueRequest
-	19, // 48: queuebox.v1.AdminService.ResumeQueue:input_type -> queuebox.v1.ResumeQueueRequest
-	21, // 49: queuebox.v1.AdminService.DeleteQueue:input_type -> queuebox.v1.DeleteQueueRequest
-	23, // 50: queuebox.v1.AdminService.GetQueueStats:input_type -> queuebox.v1.GetQueueStatsRequest
-	25, // 51: queuebox.v1.AdminService.GetMessage:input_type -> queuebox.v1.GetMessageRequest
-	27, // 52: queuebox.v1.AdminService.ListMessages:input_type -> queuebox.v1.ListMessagesRequest
-	30, // 53: queuebox.v1.AdminService.ExplainMessage:input_type -> queuebox.v1.ExplainMessageRequest
-	32, // 54: queuebox.v1.AdminService.ExplainQueue:input_type -> queuebox.v1.ExplainQueueRequest
-	35, // 55: queuebox.v1.AdminService.ListWorkers:input_type -> queuebox.v1.ListWorkersRequest
-	38, // 56: queuebox.v1.AdminService.RevokeClaim:input_type -> queuebox.v1.RevokeClaimRequest
-	40, // 57: queuebox.v1.AdminService.RedriveMessages:input_type -> queuebox.v1.RedriveMessagesRequest
-	44, // 58: queuebox.v1.AdminService.PurgeMessages:input_type -> queuebox.v1.PurgeMessagesRequest
-	42, // 59: queuebox.v1.AdminService.RescheduleMessages:input_type -> queuebox.v1.RescheduleMessagesRequest
-	46, // 60: queuebox.v1.AdminService.ReplayMessages:input_type -> queuebox.v1.ReplayMessagesRequest
-	48, // 61: queuebox.v1.AdminService.ListSchedules:input_type -> queuebox.v1.ListSchedulesRequest
-	3,  // 62: queuebox.v1.AdminService.GetServerInfo:output_type -> queuebox.v1.GetServerInfoResponse
-	5,  // 63: queuebox.v1.AdminService.GetTransactionSql:output_type -> queuebox.v1.GetTransactionSqlResponse
-	10, // 64: queuebox.v1.AdminService.CreateQueue:output_type -> queuebox.v1.CreateQueueResponse
-	12, // 65: queuebox.v1.AdminService.GetQueue:output_type -> queuebox.v1.GetQueueResponse
-	14, // 66: queuebox.v1.AdminService.ListQueues:output_type -> queuebox.v1.ListQueuesResponse
-	16, // 67: queuebox.v1.AdminService.UpdateQueue:output_type -> queuebox.v1.UpdateQueueResponse
-	18, // 68: queuebox.v1.AdminService.PauseQueue:output_type -> queuebox.v1.PauseQueueResponse
-	20, // 69: queuebox.v1.AdminService.ResumeQueue:output_type -> queuebox.v1.ResumeQueueResponse
-	22, // 70: queuebox.v1.AdminService.DeleteQueue:output_type -> queuebox.v1.DeleteQueueResponse
-	24, // 71: queuebox.v1.AdminService.GetQueueStats:output_type -> queuebox.v1.GetQueueStatsResponse
-	26, // 72: queuebox.v1.AdminService.GetMessage:output_type -> queuebox.v1.GetMessageResponse
-	29, // 73: queuebox.v1.AdminService.ListMessages:output_type -> queuebox.v1.ListMessagesResponse
-	31, // 74: queuebox.v1.AdminService.ExplainMessage:output_type -> queuebox.v1.ExplainMessageResponse
-	33, // 75: queuebox.v1.AdminService.ExplainQueue:output_type -> queuebox.v1.ExplainQueueResponse
-	36, // 76: queuebox.v1.AdminService.ListWorkers:output_type -> queuebox.v1.ListWorkersResponse
-	39, // 77: queuebox.v1.AdminService.RevokeClaim:output_type -> queuebox.v1.RevokeClaimResponse
-	41, // 78: queuebox.v1.AdminService.RedriveMessages:output_type -> queuebox.v1.RedriveMessagesResponse
-	45, // 79: queuebox.v1.AdminService.PurgeMessages:output_type -> queuebox.v1.PurgeMessagesResponse
-	43, // 80: queuebox.v1.AdminService.RescheduleMessages:output_type -> queuebox.v1.RescheduleMessagesResponse
-	47, // 81: queuebox.v1.AdminService.ReplayMessages:output_type -> queuebox.v1.ReplayMessagesResponse
-	49, // 82: queuebox.v1.AdminService.ListSchedules:output_type -> queuebox.v1.ListSchedulesResponse
-	62, // [62:83] is the sub-list for method output_type
-	41, // [41:62] is the sub-list for method input_type
-	41, // [41:41] is the sub-list for extension type_name
-	41, // [41:41] is the sub-list for extension extendee
-	0,  // [0:41] is the sub-list for field type_name
+	50, // 39: queuebox.v1.ListRefusedMessagesResponse.messages:type_name -> queuebox.v1.RefusedMessage
+	57, // 40: queuebox.v1.ListRefusedMessagesResponse.message_counts:type_name -> queuebox.v1.ListRefusedMessagesResponse.MessageCountsEntry
+	58, // 41: queuebox.v1.RefusedMessage.create_time:type_name -> google.protobuf.Timestamp
+	55, // 42: queuebox.v1.ListSchedulesResponse.schedules:type_name -> queuebox.v1.Schedule
+	58, // 43: queuebox.v1.Schedule.next_run_time:type_name -> google.protobuf.Timestamp
+	2,  // 44: queuebox.v1.AdminService.GetServerInfo:input_type -> queuebox.v1.GetServerInfoRequest
+	4,  // 45: queuebox.v1.AdminService.GetTransactionSql:input_type -> queuebox.v1.GetTransactionSqlRequest
+	9,  // 46: queuebox.v1.AdminService.CreateQueue:input_type -> queuebox.v1.CreateQueueRequest
+	11, // 47: queuebox.v1.AdminService.GetQueue:input_type -> queuebox.v1.GetQueueRequest
+	13, // 48: queuebox.v1.AdminService.ListQueues:input_type -> queuebox.v1.ListQueuesRequest
+	15, // 49: queuebox.v1.AdminService.UpdateQueue:input_type -> queuebox.v1.UpdateQueueRequest
+	17, // 50: queuebox.v1.AdminService.PauseQueue:input_type -> queuebox.v1.PauseQueueRequest
+	19, // 51: queuebox.v1.AdminService.ResumeQueue:input_type -> queuebox.v1.ResumeQueueRequest
+	21, // 52: queuebox.v1.AdminService.DeleteQueue:input_type -> queuebox.v1.DeleteQueueRequest
+	23, // 53: queuebox.v1.AdminService.GetQueueStats:input_type -> queuebox.v1.GetQueueStatsRequest
+	25, // 54: queuebox.v1.AdminService.GetMessage:input_type -> queuebox.v1.GetMessageRequest
+	27, // 55: queuebox.v1.AdminService.ListMessages:input_type -> queuebox.v1.ListMessagesRequest
+	30, // 56: queuebox.v1.AdminService.ExplainMessage:input_type -> queuebox.v1.ExplainMessageRequest
+	32, // 57: queuebox.v1.AdminService.ExplainQueue:input_type -> queuebox.v1.ExplainQueueRequest
+	35, // 58: queuebox.v1.AdminService.ListWorkers:input_type -> queuebox.v1.ListWorkersRequest
+	38, // 59: queuebox.v1.AdminService.RevokeClaim:input_type -> queuebox.v1.RevokeClaimRequest
+	40, // 60: queuebox.v1.AdminService.RedriveMessages:input_type -> queuebox.v1.RedriveMessagesRequest
+	44, // 61: queuebox.v1.AdminService.PurgeMessages:input_type -> queuebox.v1.PurgeMessagesRequest
+	42, // 62: queuebox.v1.AdminService.RescheduleMessages:input_type -> queuebox.v1.RescheduleMessagesRequest
+	46, // 63: queuebox.v1.AdminService.ReplayMessages:input_type -> queuebox.v1.ReplayMessagesRequest
+	48, // 64: queuebox.v1.AdminService.ListRefusedMessages:input_type -> queuebox.v1.ListRefusedMessagesRequest
+	51, // 65: queuebox.v1.AdminService.ResolveRefusedMessages:input_type -> queuebox.v1.ResolveRefusedMessagesRequest
+	53, // 66: queuebox.v1.AdminService.ListSchedules:input_type -> queuebox.v1.ListSchedulesRequest
+	3,  // 67: queuebox.v1.AdminService.GetServerInfo:output_type -> queuebox.v1.GetServerInfoResponse
+	5,  // 68: queuebox.v1.AdminService.GetTransactionSql:output_type -> queuebox.v1.GetTransactionSqlResponse
+	10, // 69: queuebox.v1.AdminService.CreateQueue:output_type -> queuebox.v1.CreateQueueResponse
+	12, // 70: queuebox.v1.AdminService.GetQueue:output_type -> queuebox.v1.GetQueueResponse
+	14, // 71: queuebox.v1.AdminService.ListQueues:output_type -> queuebox.v1.ListQueuesResponse
+	16, // 72: queuebox.v1.AdminService.UpdateQueue:output_type -> queuebox.v1.UpdateQueueResponse
+	18, // 73: queuebox.v1.AdminService.PauseQueue:output_type -> queuebox.v1.PauseQueueResponse
+	20, // 74: queuebox.v1.AdminService.ResumeQueue:output_type -> queuebox.v1.ResumeQueueResponse
+	22, // 75: queuebox.v1.AdminService.DeleteQueue:output_type -> queuebox.v1.DeleteQueueResponse
+	24, // 76: queuebox.v1.AdminService.GetQueueStats:output_type -> queuebox.v1.GetQueueStatsResponse
+	26, // 77: queuebox.v1.AdminService.GetMessage:output_type -> queuebox.v1.GetMessageResponse
+	29, // 78: queuebox.v1.AdminService.ListMessages:output_type -> queuebox.v1.ListMessagesResponse
+	31, // 79: queuebox.v1.AdminService.ExplainMessage:output_type -> queuebox.v1.ExplainMessageResponse
+	33, // 80: queuebox.v1.AdminService.ExplainQueue:output_type -> queuebox.v1.ExplainQueueResponse
+	36, // 81: queuebox.v1.AdminService.ListWorkers:output_type -> queuebox.v1.ListWorkersResponse
+	39, // 82: queuebox.v1.AdminService.RevokeClaim:output_type -> queuebox.v1.RevokeClaimResponse
+	41, // 83: queuebox.v1.AdminService.RedriveMessages:output_type -> queuebox.v1.RedriveMessagesResponse
+	45, // 84: queuebox.v1.AdminService.PurgeMessages:output_type -> queuebox.v1.PurgeMessagesResponse
+	43, // 85: queuebox.v1.AdminService.RescheduleMessages:output_type -> queuebox.v1.RescheduleMessagesResponse
+	47, // 86: queuebox.v1.AdminService.ReplayMessages:output_type -> queuebox.v1.ReplayMessagesResponse
+	49, // 87: queuebox.v1.AdminService.ListRefusedMessages:output_type -> queuebox.v1.ListRefusedMessagesResponse
+	52, // 88: queuebox.v1.AdminService.ResolveRefusedMessages:output_type -> queuebox.v1.ResolveRefusedMessagesResponse
+	54, // 89: queuebox.v1.AdminService.ListSchedules:output_type -> queuebox.v1.ListSchedulesResponse
+	67, // [67:90] is the sub-list for method output_type
+	44, // [44:67] is the sub-list for method input_type
+	44, // [44:44] is the sub-list for extension type_name
+	44, // [44:44] is the sub-list for extension extendee
+	0,  // [0:44] is the sub-list for field type_name
 }
 
 func init() { file_queuebox_v1_admin_service_proto_init() }
@@ -4004,7 +4415,7 @@ func file_queuebox_v1_admin_service_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_queuebox_v1_admin_service_proto_rawDesc), len(file_queuebox_v1_admin_service_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   50,
+			NumMessages:   56,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

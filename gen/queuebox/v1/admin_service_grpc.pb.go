@@ -19,27 +19,29 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	AdminService_GetServerInfo_FullMethodName      = "/queuebox.v1.AdminService/GetServerInfo"
-	AdminService_GetTransactionSql_FullMethodName  = "/queuebox.v1.AdminService/GetTransactionSql"
-	AdminService_CreateQueue_FullMethodName        = "/queuebox.v1.AdminService/CreateQueue"
-	AdminService_GetQueue_FullMethodName           = "/queuebox.v1.AdminService/GetQueue"
-	AdminService_ListQueues_FullMethodName         = "/queuebox.v1.AdminService/ListQueues"
-	AdminService_UpdateQueue_FullMethodName        = "/queuebox.v1.AdminService/UpdateQueue"
-	AdminService_PauseQueue_FullMethodName         = "/queuebox.v1.AdminService/PauseQueue"
-	AdminService_ResumeQueue_FullMethodName        = "/queuebox.v1.AdminService/ResumeQueue"
-	AdminService_DeleteQueue_FullMethodName        = "/queuebox.v1.AdminService/DeleteQueue"
-	AdminService_GetQueueStats_FullMethodName      = "/queuebox.v1.AdminService/GetQueueStats"
-	AdminService_GetMessage_FullMethodName         = "/queuebox.v1.AdminService/GetMessage"
-	AdminService_ListMessages_FullMethodName       = "/queuebox.v1.AdminService/ListMessages"
-	AdminService_ExplainMessage_FullMethodName     = "/queuebox.v1.AdminService/ExplainMessage"
-	AdminService_ExplainQueue_FullMethodName       = "/queuebox.v1.AdminService/ExplainQueue"
-	AdminService_ListWorkers_FullMethodName        = "/queuebox.v1.AdminService/ListWorkers"
-	AdminService_RevokeClaim_FullMethodName        = "/queuebox.v1.AdminService/RevokeClaim"
-	AdminService_RedriveMessages_FullMethodName    = "/queuebox.v1.AdminService/RedriveMessages"
-	AdminService_PurgeMessages_FullMethodName      = "/queuebox.v1.AdminService/PurgeMessages"
-	AdminService_RescheduleMessages_FullMethodName = "/queuebox.v1.AdminService/RescheduleMessages"
-	AdminService_ReplayMessages_FullMethodName     = "/queuebox.v1.AdminService/ReplayMessages"
-	AdminService_ListSchedules_FullMethodName      = "/queuebox.v1.AdminService/ListSchedules"
+	AdminService_GetServerInfo_FullMethodName          = "/queuebox.v1.AdminService/GetServerInfo"
+	AdminService_GetTransactionSql_FullMethodName      = "/queuebox.v1.AdminService/GetTransactionSql"
+	AdminService_CreateQueue_FullMethodName            = "/queuebox.v1.AdminService/CreateQueue"
+	AdminService_GetQueue_FullMethodName               = "/queuebox.v1.AdminService/GetQueue"
+	AdminService_ListQueues_FullMethodName             = "/queuebox.v1.AdminService/ListQueues"
+	AdminService_UpdateQueue_FullMethodName            = "/queuebox.v1.AdminService/UpdateQueue"
+	AdminService_PauseQueue_FullMethodName             = "/queuebox.v1.AdminService/PauseQueue"
+	AdminService_ResumeQueue_FullMethodName            = "/queuebox.v1.AdminService/ResumeQueue"
+	AdminService_DeleteQueue_FullMethodName            = "/queuebox.v1.AdminService/DeleteQueue"
+	AdminService_GetQueueStats_FullMethodName          = "/queuebox.v1.AdminService/GetQueueStats"
+	AdminService_GetMessage_FullMethodName             = "/queuebox.v1.AdminService/GetMessage"
+	AdminService_ListMessages_FullMethodName           = "/queuebox.v1.AdminService/ListMessages"
+	AdminService_ExplainMessage_FullMethodName         = "/queuebox.v1.AdminService/ExplainMessage"
+	AdminService_ExplainQueue_FullMethodName           = "/queuebox.v1.AdminService/ExplainQueue"
+	AdminService_ListWorkers_FullMethodName            = "/queuebox.v1.AdminService/ListWorkers"
+	AdminService_RevokeClaim_FullMethodName            = "/queuebox.v1.AdminService/RevokeClaim"
+	AdminService_RedriveMessages_FullMethodName        = "/queuebox.v1.AdminService/RedriveMessages"
+	AdminService_PurgeMessages_FullMethodName          = "/queuebox.v1.AdminService/PurgeMessages"
+	AdminService_RescheduleMessages_FullMethodName     = "/queuebox.v1.AdminService/RescheduleMessages"
+	AdminService_ReplayMessages_FullMethodName         = "/queuebox.v1.AdminService/ReplayMessages"
+	AdminService_ListRefusedMessages_FullMethodName    = "/queuebox.v1.AdminService/ListRefusedMessages"
+	AdminService_ResolveRefusedMessages_FullMethodName = "/queuebox.v1.AdminService/ResolveRefusedMessages"
+	AdminService_ListSchedules_FullMethodName          = "/queuebox.v1.AdminService/ListSchedules"
 )
 
 // AdminServiceClient is the client API for AdminService service.
@@ -58,7 +60,9 @@ type AdminServiceClient interface {
 	// GetServerInfo returns the server's version, storage backend and limits.
 	GetServerInfo(ctx context.Context, in *GetServerInfoRequest, opts ...grpc.CallOption) (*GetServerInfoResponse, error)
 	// GetTransactionSql returns SQL with which an application that shares the database can enqueue
-	// and settle messages inside its own transactions. It is not available on MongoDB.
+	// and settle messages inside its own transactions. The statements call the SQL interface that
+	// docs/reference/sql.md describes, which an application can also call directly. It is not
+	// available on MongoDB.
 	GetTransactionSql(ctx context.Context, in *GetTransactionSqlRequest, opts ...grpc.CallOption) (*GetTransactionSqlResponse, error)
 	// CreateQueue creates a queue. It fails with QUEUE_EXISTS if the name is taken.
 	CreateQueue(ctx context.Context, in *CreateQueueRequest, opts ...grpc.CallOption) (*CreateQueueResponse, error)
@@ -86,7 +90,8 @@ type AdminServiceClient interface {
 	// ExplainMessage reports whether a message is claimable and, if not, why.
 	ExplainMessage(ctx context.Context, in *ExplainMessageRequest, opts ...grpc.CallOption) (*ExplainMessageResponse, error)
 	// ExplainQueue reports why a queue's messages are waiting and what to do about it. Like
-	// ListWorkers, it may wait about 2 seconds for other replicas to report their workers.
+	// ListWorkers, it may wait about 2 seconds for other replicas to report their workers. It fails
+	// with QUEUE_NOT_FOUND if the queue does not exist and has no refused messages.
 	ExplainQueue(ctx context.Context, in *ExplainQueueRequest, opts ...grpc.CallOption) (*ExplainQueueResponse, error)
 	// ListWorkers returns a page of the workers of all replicas. Replicas report their workers only
 	// on demand, so a call may wait about 2 seconds for the reports. The replicas then keep
@@ -106,6 +111,11 @@ type AdminServiceClient interface {
 	// ReplayMessages enqueues copies of matching completed messages, oldest first. It commits in
 	// batches and is not atomic.
 	ReplayMessages(ctx context.Context, in *ReplayMessagesRequest, opts ...grpc.CallOption) (*ReplayMessagesResponse, error)
+	// ListRefusedMessages returns a page of the messages that applications committed in their own
+	// transactions and that the server could not add to a queue.
+	ListRefusedMessages(ctx context.Context, in *ListRefusedMessagesRequest, opts ...grpc.CallOption) (*ListRefusedMessagesResponse, error)
+	// ResolveRefusedMessages retries or permanently deletes up to 500 refused messages, oldest first.
+	ResolveRefusedMessages(ctx context.Context, in *ResolveRefusedMessagesRequest, opts ...grpc.CallOption) (*ResolveRefusedMessagesResponse, error)
 	// ListSchedules returns the schedules in the configuration of the replica that serves the call.
 	ListSchedules(ctx context.Context, in *ListSchedulesRequest, opts ...grpc.CallOption) (*ListSchedulesResponse, error)
 }
@@ -318,6 +328,26 @@ func (c *adminServiceClient) ReplayMessages(ctx context.Context, in *ReplayMessa
 	return out, nil
 }
 
+func (c *adminServiceClient) ListRefusedMessages(ctx context.Context, in *ListRefusedMessagesRequest, opts ...grpc.CallOption) (*ListRefusedMessagesResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ListRefusedMessagesResponse)
+	err := c.cc.Invoke(ctx, AdminService_ListRefusedMessages_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminServiceClient) ResolveRefusedMessages(ctx context.Context, in *ResolveRefusedMessagesRequest, opts ...grpc.CallOption) (*ResolveRefusedMessagesResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ResolveRefusedMessagesResponse)
+	err := c.cc.Invoke(ctx, AdminService_ResolveRefusedMessages_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *adminServiceClient) ListSchedules(ctx context.Context, in *ListSchedulesRequest, opts ...grpc.CallOption) (*ListSchedulesResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(ListSchedulesResponse)
@@ -344,7 +374,9 @@ type AdminServiceServer interface {
 	// GetServerInfo returns the server's version, storage backend and limits.
 	GetServerInfo(context.Context, *GetServerInfoRequest) (*GetServerInfoResponse, error)
 	// GetTransactionSql returns SQL with which an application that shares the database can enqueue
-	// and settle messages inside its own transactions. It is not available on MongoDB.
+	// and settle messages inside its own transactions. The statements call the SQL interface that
+	// docs/reference/sql.md describes, which an application can also call directly. It is not
+	// available on MongoDB.
 	GetTransactionSql(context.Context, *GetTransactionSqlRequest) (*GetTransactionSqlResponse, error)
 	// CreateQueue creates a queue. It fails with QUEUE_EXISTS if the name is taken.
 	CreateQueue(context.Context, *CreateQueueRequest) (*CreateQueueResponse, error)
@@ -372,7 +404,8 @@ type AdminServiceServer interface {
 	// ExplainMessage reports whether a message is claimable and, if not, why.
 	ExplainMessage(context.Context, *ExplainMessageRequest) (*ExplainMessageResponse, error)
 	// ExplainQueue reports why a queue's messages are waiting and what to do about it. Like
-	// ListWorkers, it may wait about 2 seconds for other replicas to report their workers.
+	// ListWorkers, it may wait about 2 seconds for other replicas to report their workers. It fails
+	// with QUEUE_NOT_FOUND if the queue does not exist and has no refused messages.
 	ExplainQueue(context.Context, *ExplainQueueRequest) (*ExplainQueueResponse, error)
 	// ListWorkers returns a page of the workers of all replicas. Replicas report their workers only
 	// on demand, so a call may wait about 2 seconds for the reports. The replicas then keep
@@ -392,6 +425,11 @@ type AdminServiceServer interface {
 	// ReplayMessages enqueues copies of matching completed messages, oldest first. It commits in
 	// batches and is not atomic.
 	ReplayMessages(context.Context, *ReplayMessagesRequest) (*ReplayMessagesResponse, error)
+	// ListRefusedMessages returns a page of the messages that applications committed in their own
+	// transactions and that the server could not add to a queue.
+	ListRefusedMessages(context.Context, *ListRefusedMessagesRequest) (*ListRefusedMessagesResponse, error)
+	// ResolveRefusedMessages retries or permanently deletes up to 500 refused messages, oldest first.
+	ResolveRefusedMessages(context.Context, *ResolveRefusedMessagesRequest) (*ResolveRefusedMessagesResponse, error)
 	// ListSchedules returns the schedules in the configuration of the replica that serves the call.
 	ListSchedules(context.Context, *ListSchedulesRequest) (*ListSchedulesResponse, error)
 	mustEmbedUnimplementedAdminServiceServer()
@@ -463,6 +501,12 @@ func (UnimplementedAdminServiceServer) RescheduleMessages(context.Context, *Resc
 }
 func (UnimplementedAdminServiceServer) ReplayMessages(context.Context, *ReplayMessagesRequest) (*ReplayMessagesResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ReplayMessages not implemented")
+}
+func (UnimplementedAdminServiceServer) ListRefusedMessages(context.Context, *ListRefusedMessagesRequest) (*ListRefusedMessagesResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ListRefusedMessages not implemented")
+}
+func (UnimplementedAdminServiceServer) ResolveRefusedMessages(context.Context, *ResolveRefusedMessagesRequest) (*ResolveRefusedMessagesResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ResolveRefusedMessages not implemented")
 }
 func (UnimplementedAdminServiceServer) ListSchedules(context.Context, *ListSchedulesRequest) (*ListSchedulesResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ListSchedules not implemented")
@@ -848,6 +892,42 @@ func _AdminService_ReplayMessages_Handler(srv interface{}, ctx context.Context, 
 	return interceptor(ctx, in, info, handler)
 }
 
+func _AdminService_ListRefusedMessages_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ListRefusedMessagesRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServiceServer).ListRefusedMessages(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: AdminService_ListRefusedMessages_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServiceServer).ListRefusedMessages(ctx, req.(*ListRefusedMessagesRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _AdminService_ResolveRefusedMessages_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ResolveRefusedMessagesRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServiceServer).ResolveRefusedMessages(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: AdminService_ResolveRefusedMessages_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServiceServer).ResolveRefusedMessages(ctx, req.(*ResolveRefusedMessagesRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _AdminService_ListSchedules_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(ListSchedulesRequest)
 	if err := dec(in); err != nil {
@@ -952,6 +1032,14 @@ var AdminService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "ReplayMessages",
 			Handler:    _AdminService_ReplayMessages_Handler,
+		},
+		{
+			MethodName: "ListRefusedMessages",
+			Handler:    _AdminService_ListRefusedMessages_Handler,
+		},
+		{
+			MethodName: "ResolveRefusedMessages",
+			Handler:    _AdminService_ResolveRefusedMessages_Handler,
 		},
 		{
 			MethodName: "ListSchedules",

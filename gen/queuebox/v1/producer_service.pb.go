@@ -439,7 +439,7 @@ type CancelRequest_MessageId struct {
 }
 
 type CancelRequest_IdempotencyKey struct {
-	// Idempotency key of the message.
+	// Idempotency key of the message, or the reference that a transactional enqueue returned.
 	IdempotencyKey string `protobuf:"bytes,3,opt,name=idempotency_key,json=idempotencyKey,proto3,oneof"`
 }
 
@@ -510,7 +510,7 @@ type WaitMessageRequest struct {
 	Queue string `protobuf:"bytes,1,opt,name=queue,proto3" json:"queue,omitempty"`
 	// ID of the message. Set either this or idempotency_key.
 	MessageId string `protobuf:"bytes,2,opt,name=message_id,json=messageId,proto3" json:"message_id,omitempty"`
-	// Idempotency key of the message.
+	// Idempotency key of the message, or the reference that a transactional enqueue returned.
 	IdempotencyKey string `protobuf:"bytes,3,opt,name=idempotency_key,json=idempotencyKey,proto3" json:"idempotency_key,omitempty"`
 	// Maximum time to wait, in milliseconds; 0 returns the current state. Values above the server's
 	// max_wait_ms are capped. The wait also ends shortly before the call's deadline.

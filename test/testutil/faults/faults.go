@@ -64,6 +64,7 @@ const (
 	FindByKey    Method = "FindByKey"
 	Unfinished   Method = "Unfinished"
 	Ingest       Method = "Ingest"
+	CountRefused Method = "CountRefused"
 	Finish       Method = "Finish"
 )
 

@@ -35,7 +35,8 @@ func NewIdleStore(next storage.Store, interval time.Duration, now func() time.Ti
 // Called makes the replica active if the named Store method serves a client.
 func (s *IdleStore) Called(method string) {
 	switch method {
-	case "Enqueue", "Claim", "Renew", "Settle", "CheckClaims", "Cancel", "Revoke", "Redrive", "Purge", "Reschedule", "FindByKey", "Unfinished", "DeleteQueue":
+	case "Enqueue", "Claim", "Renew", "Settle", "CheckClaims", "Cancel", "Revoke", "Redrive", "Purge", "Reschedule", "FindByKey", "Unfinished", "DeleteQueue",
+		"ResolveRefused":
 		s.markActive()
 	}
 }

@@ -32,6 +32,7 @@ class QueueCause(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     QUEUE_CAUSE_RATE_LIMIT: _ClassVar[QueueCause]
     QUEUE_CAUSE_QUEUE_FULL: _ClassVar[QueueCause]
     QUEUE_CAUSE_DESTINATION_FAILING: _ClassVar[QueueCause]
+    QUEUE_CAUSE_REFUSED_MESSAGES: _ClassVar[QueueCause]
 ORDERING_MODE_UNSPECIFIED: OrderingMode
 ORDERING_MODE_SKIP_DEAD: OrderingMode
 ORDERING_MODE_BLOCK_ON_DEAD: OrderingMode
@@ -50,6 +51,7 @@ QUEUE_CAUSE_IN_FLIGHT_LIMIT: QueueCause
 QUEUE_CAUSE_RATE_LIMIT: QueueCause
 QUEUE_CAUSE_QUEUE_FULL: QueueCause
 QUEUE_CAUSE_DESTINATION_FAILING: QueueCause
+QUEUE_CAUSE_REFUSED_MESSAGES: QueueCause
 
 class GetServerInfoRequest(_message.Message):
     __slots__ = ()
@@ -557,6 +559,71 @@ class ReplayMessagesResponse(_message.Message):
     more: bool
     resume_token: str
     def __init__(self, message_count: _Optional[int] = ..., more: bool = ..., resume_token: _Optional[str] = ...) -> None: ...
+
+class ListRefusedMessagesRequest(_message.Message):
+    __slots__ = ("queue", "page_size", "page_token")
+    QUEUE_FIELD_NUMBER: _ClassVar[int]
+    PAGE_SIZE_FIELD_NUMBER: _ClassVar[int]
+    PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    queue: str
+    page_size: int
+    page_token: str
+    def __init__(self, queue: _Optional[str] = ..., page_size: _Optional[int] = ..., page_token: _Optional[str] = ...) -> None: ...
+
+class ListRefusedMessagesResponse(_message.Message):
+    __slots__ = ("messages", "next_page_token", "message_counts")
+    class MessageCountsEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: int
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[int] = ...) -> None: ...
+    MESSAGES_FIELD_NUMBER: _ClassVar[int]
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    MESSAGE_COUNTS_FIELD_NUMBER: _ClassVar[int]
+    messages: _containers.RepeatedCompositeFieldContainer[RefusedMessage]
+    next_page_token: str
+    message_counts: _containers.ScalarMap[str, int]
+    def __init__(self, messages: _Optional[_Iterable[_Union[RefusedMessage, _Mapping]]] = ..., next_page_token: _Optional[str] = ..., message_counts: _Optional[_Mapping[str, int]] = ...) -> None: ...
+
+class RefusedMessage(_message.Message):
+    __slots__ = ("queue", "idempotency_key", "ordering_key", "payload_bytes", "create_time", "reason")
+    QUEUE_FIELD_NUMBER: _ClassVar[int]
+    IDEMPOTENCY_KEY_FIELD_NUMBER: _ClassVar[int]
+    ORDERING_KEY_FIELD_NUMBER: _ClassVar[int]
+    PAYLOAD_BYTES_FIELD_NUMBER: _ClassVar[int]
+    CREATE_TIME_FIELD_NUMBER: _ClassVar[int]
+    REASON_FIELD_NUMBER: _ClassVar[int]
+    queue: str
+    idempotency_key: str
+    ordering_key: str
+    payload_bytes: int
+    create_time: _timestamp_pb2.Timestamp
+    reason: str
+    def __init__(self, queue: _Optional[str] = ..., idempotency_key: _Optional[str] = ..., ordering_key: _Optional[str] = ..., payload_bytes: _Optional[int] = ..., create_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., reason: _Optional[str] = ...) -> None: ...
+
+class ResolveRefusedMessagesRequest(_message.Message):
+    __slots__ = ("queue", "idempotency_key", "all", "discard", "page_token")
+    QUEUE_FIELD_NUMBER: _ClassVar[int]
+    IDEMPOTENCY_KEY_FIELD_NUMBER: _ClassVar[int]
+    ALL_FIELD_NUMBER: _ClassVar[int]
+    DISCARD_FIELD_NUMBER: _ClassVar[int]
+    PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    queue: str
+    idempotency_key: str
+    all: bool
+    discard: bool
+    page_token: str
+    def __init__(self, queue: _Optional[str] = ..., idempotency_key: _Optional[str] = ..., all: bool = ..., discard: bool = ..., page_token: _Optional[str] = ...) -> None: ...
+
+class ResolveRefusedMessagesResponse(_message.Message):
+    __slots__ = ("message_count", "next_page_token")
+    MESSAGE_COUNT_FIELD_NUMBER: _ClassVar[int]
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    message_count: int
+    next_page_token: str
+    def __init__(self, message_count: _Optional[int] = ..., next_page_token: _Optional[str] = ...) -> None: ...
 
 class ListSchedulesRequest(_message.Message):
     __slots__ = ()

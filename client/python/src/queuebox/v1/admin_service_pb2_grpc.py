@@ -122,6 +122,16 @@ class AdminServiceStub(object):
                 request_serializer=queuebox_dot_v1_dot_admin__service__pb2.ReplayMessagesRequest.SerializeToString,
                 response_deserializer=queuebox_dot_v1_dot_admin__service__pb2.ReplayMessagesResponse.FromString,
                 )
+        self.ListRefusedMessages = channel.unary_unary(
+                '/queuebox.v1.AdminService/ListRefusedMessages',
+                request_serializer=queuebox_dot_v1_dot_admin__service__pb2.ListRefusedMessagesRequest.SerializeToString,
+                response_deserializer=queuebox_dot_v1_dot_admin__service__pb2.ListRefusedMessagesResponse.FromString,
+                )
+        self.ResolveRefusedMessages = channel.unary_unary(
+                '/queuebox.v1.AdminService/ResolveRefusedMessages',
+                request_serializer=queuebox_dot_v1_dot_admin__service__pb2.ResolveRefusedMessagesRequest.SerializeToString,
+                response_deserializer=queuebox_dot_v1_dot_admin__service__pb2.ResolveRefusedMessagesResponse.FromString,
+                )
         self.ListSchedules = channel.unary_unary(
                 '/queuebox.v1.AdminService/ListSchedules',
                 request_serializer=queuebox_dot_v1_dot_admin__service__pb2.ListSchedulesRequest.SerializeToString,
@@ -149,7 +159,9 @@ class AdminServiceServicer(object):
 
     def GetTransactionSql(self, request, context):
         """GetTransactionSql returns SQL with which an application that shares the database can enqueue
-        and settle messages inside its own transactions. It is not available on MongoDB.
+        and settle messages inside its own transactions. The statements call the SQL interface that
+        docs/reference/sql.md describes, which an application can also call directly. It is not
+        available on MongoDB.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -237,7 +249,8 @@ class AdminServiceServicer(object):
 
     def ExplainQueue(self, request, context):
         """ExplainQueue reports why a queue's messages are waiting and what to do about it. Like
-        ListWorkers, it may wait about 2 seconds for other replicas to report their workers.
+        ListWorkers, it may wait about 2 seconds for other replicas to report their workers. It fails
+        with QUEUE_NOT_FOUND if the queue does not exist and has no refused messages.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -286,6 +299,21 @@ class AdminServiceServicer(object):
     def ReplayMessages(self, request, context):
         """ReplayMessages enqueues copies of matching completed messages, oldest first. It commits in
         batches and is not atomic.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListRefusedMessages(self, request, context):
+        """ListRefusedMessages returns a page of the messages that applications committed in their own
+        transactions and that the server could not add to a queue.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ResolveRefusedMessages(self, request, context):
+        """ResolveRefusedMessages retries or permanently deletes up to 500 refused messages, oldest first.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -400,6 +428,16 @@ def add_AdminServiceServicer_to_server(servicer, server):
                     servicer.ReplayMessages,
                     request_deserializer=queuebox_dot_v1_dot_admin__service__pb2.ReplayMessagesRequest.FromString,
                     response_serializer=queuebox_dot_v1_dot_admin__service__pb2.ReplayMessagesResponse.SerializeToString,
+            ),
+            'ListRefusedMessages': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListRefusedMessages,
+                    request_deserializer=queuebox_dot_v1_dot_admin__service__pb2.ListRefusedMessagesRequest.FromString,
+                    response_serializer=queuebox_dot_v1_dot_admin__service__pb2.ListRefusedMessagesResponse.SerializeToString,
+            ),
+            'ResolveRefusedMessages': grpc.unary_unary_rpc_method_handler(
+                    servicer.ResolveRefusedMessages,
+                    request_deserializer=queuebox_dot_v1_dot_admin__service__pb2.ResolveRefusedMessagesRequest.FromString,
+                    response_serializer=queuebox_dot_v1_dot_admin__service__pb2.ResolveRefusedMessagesResponse.SerializeToString,
             ),
             'ListSchedules': grpc.unary_unary_rpc_method_handler(
                     servicer.ListSchedules,
@@ -761,6 +799,40 @@ class AdminService(object):
         return grpc.experimental.unary_unary(request, target, '/queuebox.v1.AdminService/ReplayMessages',
             queuebox_dot_v1_dot_admin__service__pb2.ReplayMessagesRequest.SerializeToString,
             queuebox_dot_v1_dot_admin__service__pb2.ReplayMessagesResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def ListRefusedMessages(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/queuebox.v1.AdminService/ListRefusedMessages',
+            queuebox_dot_v1_dot_admin__service__pb2.ListRefusedMessagesRequest.SerializeToString,
+            queuebox_dot_v1_dot_admin__service__pb2.ListRefusedMessagesResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def ResolveRefusedMessages(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/queuebox.v1.AdminService/ResolveRefusedMessages',
+            queuebox_dot_v1_dot_admin__service__pb2.ResolveRefusedMessagesRequest.SerializeToString,
+            queuebox_dot_v1_dot_admin__service__pb2.ResolveRefusedMessagesResponse.FromString,
             options, channel_credentials,
             insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
 

@@ -1,0 +1,40 @@
+package grpcapi
+
+import (
+	"context"
+	"strings"
+
+	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
+	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/storage"
+)
+
+func (s *adminService) ListRefusedMessages(ctx context.Context, req *queueboxv1.ListRefusedMessagesRequest) (*queueboxv1.ListRefusedMessagesResponse, error) {
+	list, err := s.broker.ListRefused(ctx, s.caller(ctx), req.GetQueue(), broker.Page{Size: int(req.GetPageSize()), Token: req.GetPageToken()})
+	if err != nil {
+		return nil, err
+	}
+	// Applications write these strings to the database, and protobuf cannot encode invalid UTF-8.
+	text := func(s string) string { return strings.ToValidUTF8(s, "\uFFFD") }
+	resp := &queueboxv1.ListRefusedMessagesResponse{NextPageToken: list.NextToken, MessageCounts: map[string]int64{}}
+	for queue, n := range list.Counts {
+		resp.MessageCounts[text(queue)] += n
+	}
+	resp.Messages = convertAll(list.Messages, func(m storage.Incoming) *queueboxv1.RefusedMessage {
+		return &queueboxv1.RefusedMessage{
+			Queue: text(m.Queue), IdempotencyKey: text(m.IdempotencyKey), OrderingKey: text(m.OrderingKey),
+			PayloadBytes: m.PayloadBytes, CreateTime: toTime(m.CreateTime), Reason: text(m.Refusal),
+		}
+	})
+	return resp, nil
+}
+
+func (s *adminService) ResolveRefusedMessages(ctx context.Context, req *queueboxv1.ResolveRefusedMessagesRequest) (*queueboxv1.ResolveRefusedMessagesResponse, error) {
+	n, next, err := s.broker.ResolveRefused(ctx, s.caller(ctx), broker.ResolveRequest{
+		Queue: req.GetQueue(), IdempotencyKey: req.GetIdempotencyKey(), All: req.GetAll(), Discard: req.GetDiscard(), PageToken: req.GetPageToken(),
+	})
+	if err != nil {
+		return nil, err
+	}
+	return &queueboxv1.ResolveRefusedMessagesResponse{MessageCount: int64(n), NextPageToken: next}, nil
+}
