@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"regexp"
 	"slices"
 	"strings"
@@ -40,14 +41,24 @@ func (s *session) explainQueues(ctx context.Context, queue string) error {
 	if queue != "" {
 		return explain(queue)
 	}
-	err := s.eachQueuePage(ctx, func(page []*queueboxv1.Queue) error {
+	missing, err := s.refusedCounts(ctx, "") // messages can be refused for queues that do not exist
+	if err != nil {
+		return err
+	}
+	err = s.eachQueuePage(ctx, func(page []*queueboxv1.Queue) error {
 		for _, q := range page {
+			delete(missing, q.GetQueue())
 			if err := explain(q.GetQueue()); err != nil {
 				return err
 			}
 		}
 		return nil
 	})
+	for _, name := range slices.Sorted(maps.Keys(missing)) {
+		if err == nil {
+			err = explain(name)
+		}
+	}
 	if err != nil || s.json {
 		return err
 	}

@@ -37,6 +37,7 @@ type fixture struct {
 
 	t     *testing.T
 	addr  string
+	path  string // of the SQLite file, if serve started the server
 	admin queueboxv1.AdminServiceClient
 	// env is the environment in which commands run. By default it is non-interactive and standard
 	// input is empty.
@@ -44,9 +45,10 @@ type fixture struct {
 }
 
 // serve starts a server on a temporary SQLite file.
-func serve(t *testing.T) *fixture {
+func serve(t *testing.T, configure ...func(*server.Config)) *fixture {
 	t.Helper()
-	store, err := sqlite.Open(t.Context(), sqlite.Config{Path: filepath.Join(t.TempDir(), "queuebox.db")})
+	path := filepath.Join(t.TempDir(), "queuebox.db")
+	store, err := sqlite.Open(t.Context(), sqlite.Config{Path: path})
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, store.Close()) })
 	cfg := server.DefaultConfig()
@@ -54,8 +56,13 @@ func serve(t *testing.T) *fixture {
 	cfg.Registry = prometheus.NewRegistry()
 	cfg.DrainTimeout = 10 * time.Millisecond
 	cfg.Logger = slog.New(slog.DiscardHandler)
+	for _, f := range configure {
+		f(&cfg)
+	}
 	addr, _ := servertest.Serve(t, cfg, servertest.AnyPort)
-	return newFixture(t, addr)
+	b := newFixture(t, addr)
+	b.path = path
+	return b
 }
 
 func listen(t *testing.T) net.Listener {
