@@ -94,6 +94,10 @@ func describe(queue string, f *broker.QueueFinding) (string, []action) {
 		return "Queue full", []action{setting("Raise the limit", "max_messages")}
 	case broker.CauseDestinationFailing:
 		return "Destination is failing", []action{{Label: "View destination", URL: "/relay"}}
+	case broker.CauseRefusedMessages:
+		return "Refused messages", []action{
+			{Label: "View refused messages", URL: link("/refused", "queue", queue)}, {"Retry all", link("/refused/retry", "queue", queue), true, true},
+		}
 	case broker.CauseOnlyDelayed:
 		return "Waiting for a delay", []action{message, bulk("Run now", "run-now")}
 	case broker.CauseEmpty:

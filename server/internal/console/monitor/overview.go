@@ -49,6 +49,8 @@ type Overview struct {
 	Total, Problems, Uncounted int
 	// Stats sums the counts of the matching queues. Its AsOf is the time of the oldest count.
 	Stats storage.QueueStats
+	// Refused holds the number of refused messages of up to 25 matching queues, which need not exist.
+	Refused map[string]int64
 	// Loading reports that the result is incomplete, because the Monitor is still reading the list
 	// of queues from the database.
 	Loading bool
@@ -97,6 +99,12 @@ func (m *Monitor) Overview(ctx context.Context, c broker.Caller, r OverviewReque
 		slices.SortFunc(out.Queues, func(a, b QueueSummary) int {
 			return cmp.Or(trueFirst(a.HasProblem(), b.HasProblem()), cmp.Compare(a.Name, b.Name))
 		})
+	}
+	out.Refused = map[string]int64{}
+	for _, name := range slices.Sorted(maps.Keys(rankings[0].refused)) {
+		if strings.Contains(name, r.Search) && permitted(name) && len(out.Refused) < maxOverviewPage {
+			out.Refused[name] = rankings[0].refused[name]
+		}
 	}
 	out.Loading = rankings[0].byName == nil
 	info, err := m.broker.Info(ctx, m.self)
@@ -158,15 +166,16 @@ func (m *Monitor) summarizePage(ctx context.Context, page []*rankedQueue) ([]Que
 
 // ranking holds the counts of all queues, sorted for each OverviewOrder. It is immutable.
 type ranking struct {
-	sorted map[OverviewOrder][]*rankedQueue
-	byName map[string]*rankedQueue
+	sorted  map[OverviewOrder][]*rankedQueue
+	byName  map[string]*rankedQueue
+	refused map[string]int64
 }
 
 type rankedQueue struct {
 	broker.CountedQueue
 
-	// suspect is the result of appearsStuck. It is only an estimate; the findings in the queue's
-	// QueueSummary take precedence.
+	// suspect is set if the queue appears stuck or has refused messages. It is only an estimate;
+	// the findings in the queue's QueueSummary take precedence.
 	suspect bool
 }
 
@@ -176,10 +185,13 @@ func (m *Monitor) rank(ctx context.Context, _ struct{}) (r ranking, _ int64, _ e
 	if err != nil {
 		return r, 0, err
 	}
+	if r.refused, err = m.broker.RefusedCounts(ctx, m.self); err != nil {
+		return r, 0, err
+	}
 	all := make([]*rankedQueue, len(counts))
 	r.byName = make(map[string]*rankedQueue, len(counts))
 	for i := range counts {
-		all[i] = &rankedQueue{counts[i], appearsStuck(&counts[i])}
+		all[i] = &rankedQueue{counts[i], appearsStuck(&counts[i]) || r.refused[counts[i].Name] > 0}
 		r.byName[all[i].Name] = all[i]
 	}
 	slices.SortFunc(all, func(a, b *rankedQueue) int { return cmp.Compare(a.Name, b.Name) })
