@@ -75,6 +75,14 @@ groups:
           summary: Queue {{ $labels.queue }} has new dead letters ({{ $labels.reason }}).
           runbook: docs/guides/runbooks.md#queueboxdeadletters
 
+      - alert: QueueBoxMessagesRefused
+        expr: max by (job, queue) (queuebox_queue_refused_messages) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: Committed messages could not be added to queue {{ $labels.queue }}.
+          runbook: docs/guides/runbooks.md#queueboxmessagesrefused
+
       - alert: QueueBoxLeasesExpiring
         expr: |
           sum by (job, queue) (rate(queuebox_leases_reclaimed_total[10m]))

@@ -20,6 +20,7 @@ tests:
       - {series: 'queuebox_queue_oldest_claim_age_seconds{instance="a",queue="q"}', values: 2000x90}
       - {series: 'queuebox_queue_oldest_claim_age_seconds{instance="b",queue="q"}', values: 2000x90}
       - {series: 'queuebox_messages_dead_total{instance="a",queue="q",reason="rejected"}', values: 0+0x90}
+      - {series: 'queuebox_queue_refused_messages{instance="a",queue="q"}', values: _x20 3x2 stale}
       - {series: 'queuebox_messages_claimed_total{instance="a",queue="q"}', values: 0+1000x90}
       - {series: 'queuebox_leases_reclaimed_total{instance="a",queue="q"}', values: 0+1x20 500+1x70}
       - {series: 'queuebox_tls_certificate_expiry_timestamp_seconds{instance="a"}', values: 2592000x90}
@@ -48,6 +49,8 @@ tests:
       - {series: 'queuebox_messages_dead_total{instance="a",queue="q",reason="rejected"}', values: 0+0x85 1x5}
       - {series: 'queuebox_messages_dead_total{instance="a",queue="new",reason="rejected"}', values: _x85 1x5}
       - {series: 'queuebox_messages_dead_total{instance="a",queue="recovered",reason="rejected"}', values: 7x90}
+      - {series: 'queuebox_queue_refused_messages{instance="a",queue="q"}', values: 3x90}
+      - {series: 'queuebox_queue_refused_messages{instance="b",queue="q"}', values: 3x90}
       - {series: 'queuebox_messages_claimed_total{instance="a",queue="q"}', values: 0+100x90}
       - {series: 'queuebox_leases_reclaimed_total{instance="a",queue="q"}', values: 0+2x90}
       - {series: 'queuebox_tls_certificate_expiry_timestamp_seconds{instance="a"}', values: 86400x90}
@@ -67,6 +70,7 @@ tests:
           - {labels: '{alertname="QueueBoxQueuePaused",queue="paused"}', value: 1}
           - {labels: '{alertname="QueueBoxDeadLetters",queue="q"}', value: 1}
           - {labels: '{alertname="QueueBoxDeadLetters",queue="new"}', value: 1}
+          - {labels: '{alertname="QueueBoxMessagesRefused",queue="q"}', value: 1}
           - {labels: '{alertname="QueueBoxLeasesExpiring",queue="q"}', value: 1}
           - {labels: '{alertname="QueueBoxCertificateExpiring"}', value: 1}
           - {labels: '{alertname="QueueBoxReloadFailed"}', value: 1}
