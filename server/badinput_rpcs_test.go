@@ -84,7 +84,7 @@ func badInputsOfManyRPCs() (all []badInput) {
 		add(withID, `"queue": "`+queue+`", "message_id": "$id"`, codes.NotFound, "MESSAGE_NOT_FOUND", "")
 	}
 	add("Cancel", `"queue": "q", "idempotency_key": "none"`, codes.NotFound, "MESSAGE_NOT_FOUND", "")
-	add("GetQueue ResumeQueue GetTransactionSql", `"queue": "none"`, codes.NotFound, "QUEUE_NOT_FOUND", "")
+	add("GetQueue ResumeQueue", `"queue": "none"`, codes.NotFound, "QUEUE_NOT_FOUND", "")
 	add(bulk, `"queue": "none", "filter": {"worker_id": "w"}`, codes.NotFound, "QUEUE_NOT_FOUND", "")
 
 	for field, values := range map[string][]string{
