@@ -2,7 +2,9 @@
 
 import asyncio
 import os
+import re
 import sqlite3
+import traceback
 import uuid
 from contextlib import ExitStack, closing, contextmanager
 from datetime import datetime, timedelta, timezone
@@ -17,12 +19,15 @@ import pymysql
 import pytest
 import sqlalchemy.orm
 from conftest import serve
+from opentelemetry.sdk.trace import TracerProvider
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 
 from queuebox import AsyncClient, ClaimLostError, Client, MessageFailedError, QueueBoxError, Worker
 
 django.conf.settings.configure()
 django.setup()
+
+ENGINES = ["sqlite", "postgres", "mysql"]
 
 
 def parameters(url):
@@ -50,23 +55,32 @@ def query(url, sql):
         return [row[0] for row in cursor.fetchall()] if cursor.description else None
 
 
+@contextmanager
+def new_database(engine, directory):
+    """Yields the URL of an empty database."""
+    if engine == "sqlite":
+        yield f"sqlite://{directory}/db"
+        return
+    variable = f"QUEUEBOX_TEST_{engine.upper()}"
+    if not (admin := os.getenv(variable)):
+        listed = os.getenv("QUEUEBOX_TEST_REQUIRE", "").split(",")
+        required = engine in listed or ("all" in listed and f"-{engine}" not in listed)
+        (pytest.fail if required else pytest.skip)(f"needs {engine}: set {variable}")
+    name = f"python_{uuid.uuid4().hex}"
+    query(admin, f"CREATE DATABASE {name}")
+    try:
+        yield urlsplit(admin)._replace(path=name).geturl()
+    finally:
+        query(admin, f"DROP DATABASE {name}" + " (FORCE)" * (engine == "postgres"))
+
+
 @pytest.fixture(scope="module")
-def engines(server):
+def engines(tmp_path_factory):
     """Yields a function that returns an engine's database URL and server address."""
 
     @cache
     def start(engine):
-        if engine == "sqlite":
-            return f"sqlite://{os.environ['DATABASE']}", server
-        variable = f"QUEUEBOX_TEST_{engine.upper()}"
-        if not (admin := os.getenv(variable)):
-            listed = os.getenv("QUEUEBOX_TEST_REQUIRE", "").split(",")
-            required = engine in listed or ("all" in listed and f"-{engine}" not in listed)
-            (pytest.fail if required else pytest.skip)(f"needs {engine}: set {variable}")
-        name = f"python_{uuid.uuid4().hex}"
-        query(admin, f"CREATE DATABASE {name}")
-        stack.callback(query, admin, f"DROP DATABASE {name}" + " (FORCE)" * (engine == "postgres"))
-        url = urlsplit(admin)._replace(path=name).geturl()
+        url = stack.enter_context(new_database(engine, tmp_path_factory.mktemp(engine)))
         return url, stack.enter_context(serve(url))
 
     with ExitStack() as stack:
@@ -84,6 +98,12 @@ def client(engines, engine):
         yield client
 
 
+@pytest.fixture
+def table(url, queue):
+    query(url, f"CREATE TABLE t{queue.name} (v TEXT)")
+    return f"t{queue.name}"
+
+
 # Each of these runs one transaction. It yields the object for the SDK and a function that runs SQL.
 @contextmanager
 def dbapi(url, connect=connect):
@@ -96,9 +116,16 @@ def dbapi_psycopg2(url):
     return dbapi(url, psycopg2.connect)
 
 
+def dbapi_mysqlclient(url):
+    # It has no wheel for Linux, so it is not in the requirements.
+    driver, name = pytest.importorskip("MySQLdb"), urlsplit(url).path[1:]
+    return dbapi(url, lambda url: driver.connect(**parameters(url), database=name))
+
+
 @contextmanager
 def alchemy_connection(url, begin=sqlalchemy.Engine.connect):
-    dialect = "sqlite://" if url.startswith("sqlite") else "postgresql+psycopg://"
+    dialects = {"sqlite": "sqlite://", "mysql": "mysql+pymysql://"}
+    dialect = dialects.get(urlsplit(url).scheme, "postgresql+psycopg://")
     engine = sqlalchemy.create_engine(
         dialect, creator=lambda: connect(url), poolclass=sqlalchemy.NullPool
     )
@@ -128,21 +155,20 @@ def django_atomic(url):
         yield db, lambda sql: db.cursor().execute(sql)
 
 
-@pytest.mark.parametrize(
-    ("engine", "transaction"),
-    [
-        ("mysql", dbapi),
-        ("postgres", dbapi_psycopg2),
-        *[
-            (e, t)
-            for e in ("sqlite", "postgres")
-            for t in (dbapi, alchemy_connection, alchemy_session, django_atomic)
-        ],
-    ],
-)
-def test_commit_and_rollback(url, queue, transaction):
-    table = f"t{queue.name}"
-    query(url, f"CREATE TABLE {table} (v TEXT)")
+DRIVERS = [
+    *[(engine, dbapi) for engine in ENGINES],
+    ("postgres", dbapi_psycopg2),
+    ("mysql", dbapi_mysqlclient),
+]
+FRAMEWORKS = [
+    *[(engine, t) for engine in ENGINES for t in (alchemy_connection, alchemy_session)],
+    ("sqlite", django_atomic),
+    ("postgres", django_atomic),
+]
+
+
+@pytest.mark.parametrize(("engine", "transaction"), DRIVERS + FRAMEWORKS)
+def test_commit_and_rollback(url, queue, table, transaction):
     sent = queue.enqueue("first")
     [handle] = queue.claim(lease=600)
     handle.follow_up(queue, "follow-up")
@@ -174,7 +200,161 @@ def test_commit_and_rollback(url, queue, transaction):
     assert sorted(seen) == [("100% last?", {"é": "$1"}), ("committed", {}), ("follow-up", {})]
 
 
-@pytest.mark.parametrize("engine", ["sqlite", "postgres", "mysql"])
+@pytest.mark.parametrize(("engine", "transaction"), DRIVERS)
+def test_delivers_what_the_rpc_would(engines, engine, url, queue, transaction):
+    provider = TracerProvider()
+    options = {
+        "content_type": "x/y",
+        "attributes": {"a": "'\\\"\U0001f600", "b": ""},
+        "metadata": {"tenant": "é"},
+        "ordering_key": "k\U0001f600",
+        "priority": -(2**31),
+        "max_attempts": 7,
+    }
+    payloads = [b"", b"plain", bytes(range(256))]
+    with Client(engines(engine)[1], timeout=60, tracer_provider=provider) as client:
+        raw = client.queue(queue.name, bytes)
+        request = provider.get_tracer("test").start_as_current_span("request")
+        with request as span, transaction(url) as (db, _):
+            keys = [raw.enqueue_in(db, p, **options) for p in payloads]
+        for key, payload in zip(keys, payloads, strict=True):
+            [h] = raw.claim(lease=600, wait=60)
+            assert (h.data, h.idempotency_key) == (payload, key)
+            delivered = {name: getattr(h, name) for name in options}
+            trace_id = delivered["metadata"].pop("traceparent").split("-")[1]
+            assert (delivered, int(trace_id, 16)) == (options, span.context.trace_id)
+            with transaction(url) as (db, _):
+                h.complete_in(db, payload)
+            assert raw.result(idempotency_key=key, timeout=60) == payload
+
+
+@pytest.mark.parametrize("engine", ENGINES)
+def test_reference_cancels_the_message(url, queue):
+    with dbapi(url) as (db, _):
+        generated = queue.enqueue_in(db, 1)
+        assert queue.enqueue_in(db, 2, idempotency_key="mine") == "mine"
+    assert re.fullmatch("tx-[0-9a-f]{30}", generated)
+    assert [queue.cancel(idempotency_key=key) for key in (generated, "mine")] == ["CANCELLED"] * 2
+
+
+@pytest.mark.parametrize("engine", ENGINES)
+def test_enqueue_needs_no_server_and_no_queue(engine, tmp_path):
+    with new_database(engine, tmp_path) as url:
+        with serve(url):
+            pass  # Creates the schema.
+        client = Client("127.0.0.1:1")
+        with dbapi(url) as (db, _):
+            client.queue("new").enqueue_in(db, "rolled back")
+            db.rollback()
+            reference = client.queue("new").enqueue_in(db, "committed")
+        # A client that has not started its thread has made no call, and survives a fork.
+        assert client._core.runtime._thread is None
+        with serve(url) as address, Client(address, timeout=60) as client:
+            handles = client.queue("new").claim(10, wait=60)
+            assert [(h.data, h.idempotency_key) for h in handles] == [("committed", reference)]
+
+
+@pytest.mark.parametrize("engine", ["postgres", "mysql"])
+def test_other_schema(engine, tmp_path):
+    with new_database(engine, tmp_path) as url, new_database(engine, tmp_path) as other:
+        schema, storage = urlsplit(other).path[1:], other
+        if engine == "postgres":
+            schema, storage = "staging", url + "&?"["?" not in url] + "schema=staging"
+        with serve(storage) as address, Client(address, timeout=60, sql_schema=schema) as client:
+            queue = client.queue("q")
+            with dbapi(url) as (db, _):
+                reference = queue.enqueue_in(db, 1)
+            [handle] = queue.claim(lease=600, wait=60)
+            with dbapi(url) as (db, _):
+                handle.complete_in(db, 2)
+            assert queue.result(idempotency_key=reference, timeout=60) == 2
+
+
+@pytest.mark.parametrize("options", [{"sql_schema": 'a"b'}, {"sql_dialect": "oracle"}])
+def test_invalid_client_option(options):
+    with pytest.raises(QueueBoxError) as raised:
+        Client(**options)
+    assert [raised.value.field] == list(options)
+
+
+@pytest.mark.parametrize("engine", ["postgres"])
+def test_unknown_driver_needs_a_dialect(engines, engine, url, queue):
+    class Unknown:
+        def __init__(self, db):
+            self.cursor = db.cursor
+
+    with dbapi(url) as (db, _):
+        with pytest.raises(QueueBoxError, match="sql_dialect"):
+            queue.enqueue_in(Unknown(db), 1)
+        Client(sql_dialect="postgres").queue(queue.name).enqueue_in(Unknown(db), 2)
+    assert [handle.data for handle in queue.claim(10, wait=60)] == [2]
+
+
+@pytest.mark.parametrize("known", [False, True], ids=["found by the database", "already known"])
+@pytest.mark.parametrize(("engine", "transaction"), DRIVERS + FRAMEWORKS)
+def test_lost_claim_commits_nothing_even_if_ignored(url, queue, table, transaction, known):
+    queue.enqueue(1)
+    [handle] = queue.claim(lease=600)
+    with dbapi(url) as (db, _):
+        handle.complete_in(db)
+    if known:
+        handle._claim.state = "lost"
+    with transaction(url) as (db, execute):
+        execute(f"INSERT INTO {table} VALUES ('lost')")
+        with pytest.raises(ClaimLostError) as raised:
+            handle.complete_in(db)
+    assert query(url, f"SELECT v FROM {table}") == []
+    assert handle._claim.token not in "".join(traceback.format_exception(raised.value))
+
+
+@pytest.mark.parametrize("engine", ["sqlite", "mysql"])
+def test_lost_claim_discards_the_pending_objects_of_a_session(url, queue, table):
+    class Row(sqlalchemy.orm.declarative_base()):
+        __tablename__ = table
+        v = sqlalchemy.Column(sqlalchemy.Text, primary_key=True)
+
+    queue.enqueue(1)
+    [handle] = queue.claim(lease=600)
+    with dbapi(url) as (db, _):
+        handle.complete_in(db)
+    with alchemy_session(url) as (session, _), pytest.raises(ClaimLostError):
+        session.add(Row(v="lost"))
+        handle.complete_in(session)
+    assert query(url, f"SELECT v FROM {table}") == []
+
+
+@pytest.mark.parametrize(("engine", "transaction"), DRIVERS)
+@pytest.mark.parametrize(
+    "options",
+    [
+        {"ordering_key": "k" * 256},
+        {"idempotency_key": "k" * 256},
+        {"content_type": "a\0"},
+        {"attributes": {"a": "\0"}},
+        {"metadata": {"a": "x" * 5000}},
+    ],
+    ids=lambda options: next(iter(options)),
+)
+def test_invalid_input_names_the_field(url, queue, transaction, options):
+    payload = uuid.uuid4().hex
+    with pytest.raises(QueueBoxError) as raised, transaction(url) as (db, _):
+        queue.enqueue_in(db, payload, **options)
+    assert (raised.value.code, raised.value.field) == ("INVALID_ARGUMENT", *options)
+    assert payload not in "".join(traceback.format_exception(raised.value))
+
+
+@pytest.mark.parametrize("engine", ENGINES)
+def test_invalid_follow_up_undoes_the_completion(url, queue):
+    queue.enqueue(1)
+    [handle] = queue.claim(lease=600)
+    handle.follow_up(queue, 2, ordering_key="k" * 256)
+    with dbapi(url) as (db, _), pytest.raises(QueueBoxError, match="ordering_key"):
+        handle.complete_in(db)
+    handle.release()
+    assert [h.data for h in queue.claim(10, wait=60)] == [1]
+
+
+@pytest.mark.parametrize("engine", ENGINES)
 def test_autocommit_needs_an_explicit_transaction(url, queue):
     sent = queue.enqueue(1)
     [handle] = queue.claim(lease=600)
@@ -200,11 +380,36 @@ def test_returning_without_a_commit_fails_the_attempt(url, client, queue):
         queue.enqueue(1, max_attempts=1).result()
 
 
-def test_sqlalchemy_async_session(engines):
-    url, address = engines("postgres")
-    engine = create_async_engine(
-        "postgresql+psycopg:" + url.partition(":")[2], poolclass=sqlalchemy.NullPool
-    )
+@pytest.mark.parametrize("engine", ["postgres"])
+def test_async_psycopg(engines, engine, url, table):
+    async def main():
+        db = await psycopg.AsyncConnection.connect(url)
+        async with db, AsyncClient(engines(engine)[1], timeout=60) as client:
+            queue = client.queue(table)
+            async with db.transaction():
+                reference = await queue.enqueue_in(db, 1)
+            [handle] = await queue.claim(lease=600, wait=60)
+            async with db.transaction():
+                await handle.complete_in_async(db, 2)
+            assert await queue.result(idempotency_key=reference, timeout=60) == 2
+            for state in ("held", "lost"):
+                handle._claim.state = state
+                await db.execute(f"INSERT INTO {table} VALUES ('lost')")
+                with pytest.raises(ClaimLostError):
+                    await handle.complete_in_async(db)
+                await db.commit()
+
+    asyncio.run(main())
+    assert query(url, f"SELECT v FROM {table}") == []
+
+
+@pytest.mark.parametrize(
+    ("name", "driver"), [("postgres", "postgresql+psycopg"), ("mysql", "mysql+asyncmy")]
+)
+def test_sqlalchemy_async_session(engines, name, driver):
+    url, address = engines(name)
+    url = urlsplit(url)._replace(scheme=driver, query="").geturl()
+    engine = create_async_engine(url, poolclass=sqlalchemy.NullPool)
 
     async def main():
         async with AsyncClient(address, timeout=60) as client, AsyncSession(engine) as session:
@@ -221,20 +426,3 @@ def test_sqlalchemy_async_session(engines):
             assert [h.data for h in await queue.claim(10, wait=60)] == ["commit"]
 
     asyncio.run(main())
-
-
-def test_expired_statements_are_used_while_the_server_is_down(tmp_path, monkeypatch):
-    monkeypatch.setattr("queuebox._core._SQL_TTL", 0)
-    url = f"sqlite://{tmp_path}/db"
-    with serve(url) as address:
-        queue = Client(address, timeout=60).queue("q")
-        queue.enqueue(1)
-        with dbapi(url) as (db, _):
-            queue.enqueue_in(db, 2)
-    with dbapi(url) as (db, _):
-        queue.enqueue_in(db, 3)
-    with serve(url) as address, Client(address, timeout=60) as client:
-        seen = []
-        while len(seen) < 3:
-            seen += [handle.data for handle in client.queue("q").claim(3, lease=600, wait=60)]
-    assert sorted(seen) == [1, 2, 3]

@@ -17,7 +17,7 @@ from queuebox import (
     RetryAfter,
     Worker,
 )
-from queuebox.testing import Recorded, run_handler, run_handler_async
+from queuebox.testing import Recorded, record_enqueues, run_handler, run_handler_async
 
 offline = Client("127.0.0.1:1").queue("offline")
 
@@ -181,6 +181,13 @@ def test_helper_cancels_an_async_handler():
 
     assert run_handler(offline, handle, 1, cause="timeout").outcome == "retry"
     assert asyncio.run(run_handler_async(offline, handle, 1, cause="shutdown")).outcome == "release"
+
+
+def test_helper_returns_a_reference():
+    with record_enqueues(offline._client) as recorded:
+        assert offline.enqueue_in(None, 1).startswith("tx-")
+        assert offline.enqueue_in(None, 2, idempotency_key="k") == "k"
+    assert recorded == [Recorded("offline", 1), Recorded("offline", 2, {"idempotency_key": "k"})]
 
 
 def test_helper_reports_a_transaction():

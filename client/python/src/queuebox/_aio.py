@@ -53,9 +53,12 @@ class AsyncQueue(BaseQueue[T, R]):
 
     async def enqueue_in(
         self, connection: object, data: T, **options: Unpack[EnqueueOptions]
-    ) -> None:
-        """Stores a message when your psycopg or SQLAlchemy transaction commits."""
-        await execute_async(connection, await wrap_future(self._enqueue_statements(data, options)))
+    ) -> str:
+        """Stores a message in a psycopg or SQLAlchemy transaction, and returns its reference."""
+        request = self._request(data, options)
+        with self._core.enqueuing(request) as work:
+            await execute_async(connection, work)
+        return request.idempotency_key
 
     async def result(
         self,

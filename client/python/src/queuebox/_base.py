@@ -27,8 +27,8 @@ from ._errors import invalid
 from ._job import Job
 from ._renewer import MAX_BATCH
 from ._runtime import Runtime
+from ._statements import Dialect, SqlOptions, Work
 from ._tracing import Tracer
-from ._transactions import Statement
 from ._transport import Token, Transport
 from .v1.producer_service_pb2 import (
     CancelRequest,
@@ -53,6 +53,8 @@ class BaseClient:
         timeout: Duration = 10,
         worker_id: str | None = None,
         tracer_provider: object = None,
+        sql_schema: str | None = None,
+        sql_dialect: Dialect | None = None,
     ) -> None:
         """Creates a client. It connects on first use.
 
@@ -68,6 +70,10 @@ class BaseClient:
             timeout: The total time for an enqueue or cancel, including retries.
             worker_id: The name that operators see. The default is unique to this client.
             tracer_provider: An OpenTelemetry TracerProvider, which enables tracing.
+            sql_schema: Where `enqueue_in` and `complete_in` find QueueBox: a PostgreSQL or SQL
+                Server schema (by default, queuebox), or a MySQL database (by default, the
+                connection's). SQLite ignores it.
+            sql_dialect: The database of those methods. By default, it follows from the driver.
         """
         runtime = Runtime()
         transport = Transport(
@@ -78,7 +84,8 @@ class BaseClient:
         )
         worker_id = worker_id or f"{socket.gethostname()}-{os.getpid()}-{uuid.uuid4().hex[:6]}"
         tracer = Tracer(tracer_provider) if tracer_provider else None
-        self._core = Core(transport, text("worker_id", worker_id), tracer)
+        sql = SqlOptions(sql_schema, sql_dialect)
+        self._core = Core(transport, text("worker_id", worker_id), tracer, sql)
         weakref.finalize(self, runtime.close, wait=False).atexit = False
 
 
@@ -115,9 +122,6 @@ class BaseQueue(Generic[T, R]):
         ]
         return self._submit(partial(self._core.enqueue_batch, requests))
 
-    def _enqueue_statements(self, data: T, options: EnqueueOptions) -> Future[list[Statement]]:
-        return self._submit(partial(self._core.enqueue_statements, self._request(data, options)))
-
     def _wait(
         self, message_id: str | None, key: str | None, timeout: Duration | None
     ) -> Future[bytes]:
@@ -148,7 +152,7 @@ class BaseQueue(Generic[T, R]):
 
         return self._submit(claim)
 
-    def _detach(self, claim: Claim, outcome: Outcome) -> Future[list[Statement]]:
+    def _detach(self, claim: Claim, outcome: Outcome) -> Future[Work | None]:
         return self._submit(partial(self._core.detach, claim, outcome))
 
 

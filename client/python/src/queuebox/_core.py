@@ -3,19 +3,18 @@
 import asyncio
 import math
 import uuid
-from collections.abc import Sequence
-from contextlib import nullcontext, suppress
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, nullcontext, suppress
 from time import monotonic
 
 from ._claim import Claim, Outcome
-from ._errors import MessageFailedError, QueueBoxError, WaitTimeoutError, enum_name, is_temporary
+from ._errors import MessageFailedError, QueueBoxError, WaitTimeoutError, enum_name
 from ._renewer import Renewer
 from ._runtime import log, resolve
 from ._settler import Settler
+from ._statements import SqlOptions, Work, set_reference
 from ._tracing import Tracer
-from ._transactions import QueueSql, Statement
 from ._transport import Transport, backoff
-from .v1.admin_service_pb2 import GetTransactionSqlRequest
 from .v1.message_pb2 import DeadReason, MessageState
 from .v1.producer_service_pb2 import (
     BatchEnqueueRequest,
@@ -27,12 +26,11 @@ from .v1.producer_service_pb2 import (
 )
 from .v1.worker_service_pb2 import EMPTY_REASON_QUEUE_UNKNOWN, ClaimRequest, ClaimResponse
 
-# Seconds for which transaction SQL is cached. A server upgrade may change the statements.
-_SQL_TTL = 60
-
 
 class Core:
-    def __init__(self, transport: Transport, worker_id: str, tracer: Tracer | None) -> None:
+    def __init__(
+        self, transport: Transport, worker_id: str, tracer: Tracer | None, sql: SqlOptions
+    ) -> None:
         self.transport = transport
         self.runtime = transport.runtime
         self.worker_id = worker_id
@@ -41,7 +39,7 @@ class Core:
         self.settler = Settler(transport, self.renewer, tracer)
         # The queue and ID of each message whose handler is running, in any worker (K8).
         self.running: set[tuple[str, str]] = set()
-        self._sql: dict[str, tuple[QueueSql, float]] = {}
+        self._sql = sql
         self._unknown_queues: set[str] = set()
 
     async def enqueue(self, request: EnqueueRequest) -> EnqueueResponse:
@@ -154,33 +152,24 @@ class Core:
         if error := await done:
             raise error
 
-    async def enqueue_statements(self, request: EnqueueRequest) -> list[Statement]:
-        sql = await self._queue_sql(request.queue)
-        return [sql.enqueue(request), *sql.notify()]
+    @contextmanager
+    def enqueuing(self, request: EnqueueRequest) -> Iterator[Work | None]:
+        """Surrounds a transactional enqueue. It runs on the caller's thread and makes no call."""
+        set_reference(request)
+        with self.tracer.sending([request]) if self.tracer else nullcontext():
+            yield Work(self._sql, [request])
 
-    async def detach(self, claim: Claim, outcome: Outcome) -> list[Statement]:
-        """Prepares a claim for a transaction, and returns the statements that complete it."""
-        sql = await self._queue_sql(claim.queue)
-        follow_ups = [(await self._queue_sql(f.queue)).enqueue(f) for f in outcome.follow_ups]
-        await self.renewer.detach(claim)
-        return [sql.complete(claim.id, claim.token, outcome.result), *follow_ups, *sql.notify()]
-
-    async def _queue_sql(self, queue: str) -> QueueSql:
-        request = GetTransactionSqlRequest(queue=queue)
-        sql, expiry = self._sql.get(queue, (None, 0))
-        if sql is None:
-            sql = QueueSql(await self.transport.call("GetTransactionSql", request))
-        elif monotonic() < expiry:
-            return sql
-        else:
-            try:
-                sql = QueueSql(await self.transport.send("GetTransactionSql", request, 1))
-            except QueueBoxError as error:
-                # The cached statements still work while only the server is down.
-                if not is_temporary(error):
-                    raise
-        self._sql[queue] = sql, monotonic() + _SQL_TTL
-        return sql
+    async def detach(self, claim: Claim, outcome: Outcome) -> Work:
+        """Prepares a claim for a transaction, and returns the work that completes it."""
+        for request in outcome.follow_ups:
+            set_reference(request)
+        completion = (claim.queue, claim.id, claim.token, outcome.result)
+        work = Work(self._sql, outcome.follow_ups, completion)
+        try:
+            await self.renewer.detach(claim)
+        except QueueBoxError as error:
+            work.error = error  # It is raised where the transaction can be aborted.
+        return work
 
 
 def _state(state: int) -> str:

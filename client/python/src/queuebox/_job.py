@@ -17,14 +17,16 @@ from ._claim import Outcome
 from ._codecs import Codec, T, decode, encode_result
 from ._errors import ClaimLostError, QueueBoxError
 from ._runtime import V, block
-from ._transactions import Statement, execute, execute_async
+from ._statements import Work
+from ._transactions import execute, execute_async
 from .v1.message_pb2 import Message
 from .v1.producer_service_pb2 import EnqueueRequest
 
 if TYPE_CHECKING:
     from ._base import BaseQueue
 
-Detach = Callable[[Outcome], Future[list[Statement]]]
+# The work is None in a test, which runs no SQL.
+Detach = Callable[[Outcome], Future[Work | None]]
 
 
 class Job(Generic[T]):
@@ -144,18 +146,19 @@ class Job(Generic[T]):
         The transaction's row lock then protects the claim, even if the lease expires.
 
         The worker ignores the handler's return value. If the transaction did not commit, the
-        message is retried. If this method raises ClaimLostError or a driver error, roll back.
+        message is retried. Roll back after any error. After ClaimLostError, what the transaction
+        has written can no longer commit.
         """
-        with self._transaction(result) as statements:
-            execute(connection, block(statements))
+        with self._transaction(result) as work:
+            execute(connection, block(work))
 
     async def complete_in_async(self, connection: object, result: object = None) -> None:
         """Like `complete_in`, for an asynchronous psycopg or SQLAlchemy connection or session."""
-        with self._transaction(result) as statements:
-            await execute_async(connection, await asyncio.wrap_future(statements))
+        with self._transaction(result) as work:
+            await execute_async(connection, await asyncio.wrap_future(work))
 
     @contextmanager
-    def _transaction(self, result: object) -> Iterator[Future[list[Statement]]]:
+    def _transaction(self, result: object) -> Iterator[Future[Work | None]]:
         self._in_transaction = True
         try:
             yield self._detach(self._completion(result))

@@ -26,8 +26,8 @@ from ._job import Job
 from ._runners import Report, ThreadRunner
 from ._runtime import log, start_thread
 from ._signals import STOP_SIGNALS
+from ._statements import Work
 from ._tracing import picklable_span
-from ._transactions import Statement
 
 PROCESS_NAME = "queuebox-handler"
 
@@ -144,8 +144,8 @@ class _Child:
                 if kind == "outcome":
                     self.busy = False
                     return outcome
-                statements = job._detach(outcome)
-                self.pipe.send(("statements", statements.exception() or statements.result()))
+                work = job._detach(outcome)
+                self.pipe.send(("work", work.exception() or work.result()))
             elif not self.process.is_alive():  # A process that it started can keep the pipe open.
                 raise EOFError
         raise TimeoutError
@@ -172,10 +172,10 @@ def _serve(pipe: Connection, pickled: bytes) -> None:
     _isolate()
     handler, codecs = pickle.loads(pickled)
     jobs: SimpleQueue[Job[Any]] = SimpleQueue()
-    requests: SimpleQueue[Future[list[Statement]]] = SimpleQueue()
+    requests: SimpleQueue[Future[Work | None]] = SimpleQueue()
 
-    def detach(outcome: Outcome) -> Future[list[Statement]]:
-        future: Future[list[Statement]] = Future()
+    def detach(outcome: Outcome) -> Future[Work | None]:
+        future: Future[Work | None] = Future()
         future.set_running_or_notify_cancel()
         requests.put(future)
         pipe.send(("detach", outcome, False))
@@ -191,10 +191,10 @@ def _serve(pipe: Connection, pickled: bytes) -> None:
                         jobs.put(Job(message, codecs, cancellation, detach, span))
                     case "cancel", cause:
                         cancellation._signal(cause)
-                    case "statements", Exception() as error:
+                    case "work", Exception() as error:
                         requests.get().set_exception(error)
-                    case "statements", statements:
-                        requests.get().set_result(statements)
+                    case "work", work:
+                        requests.get().set_result(work)
         finally:
             # The parent has exited, so the lease is no longer renewed.
             if sys.platform != "win32":

@@ -59,13 +59,19 @@ class Queue(BaseQueue[T, R]):
         responses = block(self._enqueue_batch(items))
         return [Enqueued(self, r.message_id, r.duplicate) for r in responses]
 
-    def enqueue_in(self, connection: object, data: T, **options: Unpack[EnqueueOptions]) -> None:
-        """Stores a message when your transaction commits.
+    def enqueue_in(self, connection: object, data: T, **options: Unpack[EnqueueOptions]) -> str:
+        """Stores a message when your transaction commits, without contacting the server.
 
-        `connection` is a DB-API, SQLAlchemy or Django connection, or a SQLAlchemy session. The
-        queue must exist, and `metadata` is not supported. Database errors come from the driver.
+        `connection` is a DB-API, SQLAlchemy or Django connection, or a SQLAlchemy session.
+        Invalid input raises QueueBoxError, and other database errors come from the driver.
+
+        Returns the message's reference, which is its idempotency key: yours, or a generated one.
+        After the commit, pass it as `idempotency_key` to `result` or `cancel`.
         """
-        execute(connection, block(self._enqueue_statements(data, options)))
+        request = self._request(data, options)
+        with self._core.enqueuing(request) as work:
+            execute(connection, work)
+        return request.idempotency_key
 
     def result(
         self,

@@ -51,6 +51,9 @@ class Tracer:
         except QueueBoxError as error:
             error_type = error.reason or error.code
             raise
+        except Exception as error:  # A database driver failed.
+            error_type = type(error).__name__
+            raise
         finally:
             end_span(span, error_type)
 

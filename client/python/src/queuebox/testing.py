@@ -20,7 +20,7 @@ from ._codecs import R, T, decode_result
 from ._errors import sanitize
 from ._handler import NOT_COMMITTED, Handler, Middleware
 from ._job import Job
-from ._transactions import Statement
+from ._statements import Work, set_reference
 from .v1.message_pb2 import Message
 from .v1.producer_service_pb2 import EnqueueRequest, EnqueueResponse
 
@@ -61,13 +61,13 @@ def record_enqueues(client: BaseClient) -> Iterator[list[Recorded]]:
     async def batch(requests: list[EnqueueRequest]) -> list[EnqueueResponse]:
         return [await enqueue(request) for request in requests]
 
-    async def statements(request: EnqueueRequest) -> list[Statement]:
-        await enqueue(request)
-        return []
+    @contextmanager
+    def enqueuing(request: EnqueueRequest) -> Iterator[None]:
+        recorded.append(_record(request))
+        set_reference(request)
+        yield None
 
-    with patch.multiple(
-        client._core, enqueue=enqueue, enqueue_batch=batch, enqueue_statements=statements
-    ):
+    with patch.multiple(client._core, enqueue=enqueue, enqueue_batch=batch, enqueuing=enqueuing):
         yield recorded
 
 
@@ -132,11 +132,11 @@ class _Test:
         self.handler = Handler(function, [*middleware, signal])
         self._completion: Outcome | None = None
 
-    def _detach(self, outcome: Outcome) -> Future[list[Statement]]:
+    def _detach(self, outcome: Outcome) -> Future[Work | None]:
         self._completion = outcome
-        statements: Future[list[Statement]] = Future()
-        statements.set_result([])
-        return statements
+        work: Future[Work | None] = Future()
+        work.set_result(None)
+        return work
 
     def report(self, outcome: Outcome, enqueued: list[Recorded]) -> HandlerRun[Any]:
         if self._completion and outcome.error == NOT_COMMITTED:

@@ -97,8 +97,26 @@ def traced(carrier: Object) -> Any:
 
 
 async def connect_database() -> Any:
+    options = {key: database[key] for key in ("host", "port", "user", "password")}
+    if database["engine"] == "mysql" and ASYNC:
+        from sqlalchemy import URL, NullPool
+        from sqlalchemy.ext.asyncio import create_async_engine
+
+        options["username"] = options.pop("user")
+        url = URL.create("mysql+asyncmy", **options, database=database["name"])
+        return await create_async_engine(url, poolclass=NullPool).connect()
+    if database["engine"] == "mysql":
+        return __import__("pymysql").connect(**options, database=database["name"])
     psycopg = __import__("psycopg")
-    return await done((psycopg.AsyncConnection if ASYNC else psycopg).connect(**database))
+    kind = psycopg.AsyncConnection if ASYNC else psycopg
+    return await done(kind.connect(**options, dbname=database["name"]))
+
+
+async def run_sql(connection: Any, sql: str) -> None:
+    if hasattr(connection, "exec_driver_sql"):
+        await connection.exec_driver_sql(sql)
+    else:
+        await done(connection.cursor().execute(sql))
 
 
 async def sleep(ms: int) -> None:
@@ -115,14 +133,20 @@ async def gate(step: Object) -> None:
 
 async def complete_tx(job: queuebox.Job, step: Object, event: Any) -> None:
     connection, failure = await connect_database(), None
+    careless = step.get("ignore_error", False)
     try:
+        if careless:
+            await run_sql(connection, step["sql"])
         await done((job.complete_in_async if ASYNC else job.complete_in)(connection, step["value"]))
-        await done(connection.execute(step["sql"]))
+        if not careless:
+            await run_sql(connection, step["sql"])
         event(event="tx_open")
         await gate(step)
         await done(connection.commit() if step["commit"] else connection.rollback())
     except queuebox.QueueBoxError as error:
         failure = describe(error)
+        if careless:
+            await done(connection.commit())
     await done(connection.close())
     event(event="tx_closed", error=failure)
 
@@ -200,9 +224,7 @@ async def execute(c: Object) -> Object:
     queue: Any = queue_of(c["queue"], c.get("codec")) if "queue" in c else None
     match c["op"]:
         case "connect":
-            database.update(
-                {k.replace("name", "dbname"): v for k, v in c.get("database", {}).items()}
-            )
+            database.update(c.get("database", {}))
             client = (queuebox.AsyncClient if ASYNC else queuebox.Client)(
                 **{
                     k: c[k]
@@ -222,12 +244,16 @@ async def execute(c: Object) -> Object:
             return {"results": [{"id": sent.id, "duplicate": sent.duplicate} for sent in batch]}
         case "enqueue_tx":
             connection = await connect_database()
-            await done(connection.execute(c["sql"]))
-            await done(queue.enqueue_in(connection, **arguments(c["message"], c["codec"])))
+            await run_sql(connection, c["sql"])
+            with traced(c):
+                message = arguments(c["message"], c["codec"])
+                reference = await done(queue.enqueue_in(connection, **message))
             await done(connection.commit() if c["commit"] else connection.rollback())
             await done(connection.close())
+            return {"reference": reference}
         case "wait":
-            result = await done(queue.result(c["id"], **durations(c, timeout="timeout_ms")))
+            options = durations(c, timeout="timeout_ms")
+            result = await done(queue.result(c.get("id"), idempotency_key=c.get("key"), **options))
             if c["codec"] == "bytes":
                 result = base64.b64encode(result).decode() or None
             return {"result": result}
