@@ -17,6 +17,7 @@ import (
 	"github.com/queuebox/queuebox/client/go/otelqueuebox"
 	"github.com/queuebox/queuebox/client/go/pgxtx"
 	"github.com/queuebox/queuebox/client/go/sqltx"
+	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 	"github.com/queuebox/queuebox/server"
 	"github.com/queuebox/queuebox/storage/mysql"
 	"github.com/queuebox/queuebox/storage/postgres"
@@ -54,6 +55,9 @@ func TestEnqueueStoresEveryFieldInANewQueue(t *testing.T) {
 		got, err := w.client.Enqueue(t.Context(), "q", full)
 		require.NoError(t, err)
 		require.Equal(t, queuebox.Enqueued{MessageID: m.ID, Duplicate: true}, got, "an RPC with the same content is a duplicate")
+		list, err := queueboxv1.NewAdminServiceClient(w.client.Conn()).ListMessages(t.Context(), &queueboxv1.ListMessagesRequest{Queue: "q"})
+		require.NoError(t, err)
+		require.Len(t, list.GetMessages(), 2, "a rollback enqueues nothing")
 	})
 }
 
