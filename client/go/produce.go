@@ -16,7 +16,6 @@ import (
 type retryPolicy func(e *Error) bool
 
 func retryAlways(*Error) bool { return true }
-func retryNever(*Error) bool  { return false }
 
 // enqueuePolicy returns a policy that allows a retry only if the retry cannot create a duplicate
 // message.
