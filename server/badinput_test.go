@@ -302,7 +302,7 @@ func TestBadInputsAreRefusedAndChangeNothing(t *testing.T) {
 	h := serve(t)
 	h.enqueue("q", "first")
 	h.enqueue("other", "x")
-	out, err := h.Claim(h.ctx(), &queueboxv1.ClaimRequest{Queue: "q", ClaimId: aUUID, WorkerId: "w"})
+	out, err := h.Claim(h.ctx(), &queueboxv1.ClaimRequest{Queue: "q", ClaimId: aUUID, WorkerId: "w", LeaseMs: 600_000})
 	require.NoError(t, err)
 	m := out.GetMessages()[0]
 	_, err = h.Enqueue(h.ctx(), &queueboxv1.EnqueueRequest{Queue: "q", IdempotencyKey: "taken", Payload: []byte("this")})
