@@ -49,6 +49,12 @@ func (o *Operator) Cancel(ctx context.Context, c Caller, r CancelRequest) (res s
 	if err := v.err(); err != nil {
 		return res, err
 	}
+	if r.IdempotencyKey != "" {
+		// The lookup ingests a message that a client transaction has just committed.
+		if _, err := o.resolver(c).target(ctx, Target{Queue: r.Queue, IdempotencyKey: r.IdempotencyKey}); err != nil {
+			return res, err
+		}
+	}
 	q, err := o.resolver(c).owner(ctx, r.Queue, p.Ref)
 	if err != nil {
 		return res, err
