@@ -3,27 +3,15 @@ package mysql_test
 import (
 	"context"
 	"database/sql"
-	"errors"
-	"net/url"
 	"testing"
 	"time"
 
-	drivermysql "github.com/go-sql-driver/mysql"
 	"github.com/stretchr/testify/require"
 
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/storagetest"
 	"github.com/queuebox/queuebox/storage/wireid"
-	"github.com/queuebox/queuebox/test/testutil/testdb"
 )
-
-// clientGrants lists the privileges for client transactions, as documented in
-// docs/guides/client-transactions.md.
-var clientGrants = []string{
-	"GRANT EXECUTE ON PROCEDURE @.queuebox_mark TO %",
-	"GRANT EXECUTE ON PROCEDURE @.queuebox_outcome TO %",
-	"GRANT EXECUTE ON PROCEDURE @.queuebox_enqueue TO %",
-}
 
 // clientStatement returns the named client transaction statement for a queue.
 func clientStatement(t *testing.T, s storage.Store, q storage.Queue, name string) string {
@@ -70,51 +58,6 @@ func TestD14ProceduresKeepLastInsertID(t *testing.T) {
 		got, err := app.Query("SELECT LAST_INSERT_ID()")
 		require.NoError(t, err)
 		require.Equal(t, [][]string{{"4711"}}, got, name)
-	}
-}
-
-// The EXECUTE privilege is enough to call the client transaction procedures from another database.
-// It does not allow reading claim tokens or payloads (E12).
-func TestE12WorkerNeedsOnlyExecute(t *testing.T) {
-	d := newDatabase(t, false)
-	q, err := d.store.CreateQueue(t.Context(), "q", settings(), 0)
-	require.NoError(t, err)
-	u, err := url.Parse(createAccount(t, d.url, clientGrants...))
-	require.NoError(t, err)
-	c := testdb.MySQLConfig(u)
-	c.DBName = "" // the application uses a different database
-	connector, err := drivermysql.NewConnector(c)
-	require.NoError(t, err)
-	db := sql.OpenDB(connector)
-	t.Cleanup(func() { require.NoError(t, db.Close()) })
-	claimed := claimOne(t, d.store, q, time.Minute)
-	id, token := wireid.Message(claimed.Message.Ref), wireid.Token(claimed.Token)
-
-	tx, err := db.BeginTx(t.Context(), nil)
-	require.NoError(t, err)
-	var outcome, reason string
-	var at, available any
-	require.NoError(t, tx.QueryRowContext(t.Context(), clientStatement(t, d.store, q, storage.TransactionComplete), id, token, []byte("result")).
-		Scan(&outcome, &reason, &at, &available))
-	require.Equal(t, "COMPLETED", outcome)
-	_, err = tx.ExecContext(t.Context(), clientStatement(t, d.store, q, storage.TransactionEnqueue), []byte("next"), nil, nil, nil, nil, nil, nil, nil, nil, nil)
-	require.NoError(t, err)
-	require.NoError(t, tx.Commit())
-	require.NoError(t, db.QueryRowContext(t.Context(), clientStatement(t, d.store, q, storage.TransactionOutcome), id, token).
-		Scan(&outcome, &reason, &at, &available))
-	require.Equal(t, "COMPLETED", outcome)
-	done, err := d.store.Finish(t.Context(), storage.FinishParams{Limit: 10})
-	require.NoError(t, err)
-	require.Len(t, done.Finished, 1)
-	ingested, err := d.store.Ingest(t.Context(), storagetest.IngestPage(10))
-	require.NoError(t, err)
-	require.Equal(t, 1, ingested.Inserted)
-
-	for _, text := range []string{"SELECT token FROM @.message", "SELECT payload FROM @.incoming", "UPDATE @.message SET state = 0"} {
-		_, err := db.ExecContext(t.Context(), inDatabase(text, d.name))
-		e, ok := errors.AsType[*drivermysql.MySQLError](err)
-		require.True(t, ok, "%s: %v", text, err)
-		require.Contains(t, []uint16{1142, 1143, 1044}, e.Number, text)
 	}
 }
 

@@ -116,7 +116,6 @@ var largeTables = []string{
 
 // allowedScans lists the statements that may scan a large table, with the reason.
 var allowedScans = map[string]string{
-	"ids_incoming": "rows stay in incoming for only about a second",
 	"ids_marked":   "rows stay in marked for only about a second",
 }
 
