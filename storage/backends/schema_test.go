@@ -108,7 +108,12 @@ func TestD7_DryRunAndMissingObjects(t *testing.T) {
 	}{
 		"sqlite": {
 			newSQLite,
-			[]damage{{"DROP INDEX message_head", "index message_head"}, {"DROP TRIGGER message_marked", "trigger message_marked"}},
+			[]damage{
+				{"DROP INDEX message_head", "index message_head"},
+				{"DROP TRIGGER message_marked", "trigger message_marked"},
+				{"DROP TRIGGER queuebox_complete_insert", "trigger queuebox_complete_insert"},
+				{"DROP VIEW queuebox_outcome", "view queuebox_outcome"},
+			},
 			[]damage{{"DELETE FROM message_sequence", "initial rows of message_sequence"}, {"DROP TABLE dead", "table dead"}},
 		},
 		"postgres": {

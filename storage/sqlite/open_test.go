@@ -210,8 +210,8 @@ func TestE12_IngestDoesNotSplitOnLockedFile(t *testing.T) {
 	release := lockFile(t, db, storage.Ref{}, 0)
 	_, err = s.Ingest(t.Context(), storagetest.IngestPage(10))
 	release()
-	require.ErrorIs(t, err, storage.ErrLocked)
-	require.Equal(t, 1, strings.Count(err.Error(), storage.ErrLocked.Error()), "lock timeouts")
+	require.ErrorIs(t, err, storage.ErrUnavailable)
+	require.Equal(t, 1, strings.Count(err.Error(), "holds the write lock"), "lock timeouts")
 
 	res, err := s.Ingest(t.Context(), storagetest.IngestPage(10))
 	require.NoError(t, err)

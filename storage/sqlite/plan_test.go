@@ -77,7 +77,7 @@ const fromCursor = "message_ready (queue_id=? AND stage=? AND (neg_priority,read
 // mayScan maps a statement to the small table, or the subquery with a limit, that it may scan in
 // full. Retention scans the queue table because each queue has its own retention period.
 var mayScan = map[string]string{
-	"queue_count": "queue", "ids_marked": "m", "ids_incoming": "i", "tombstone_list": "t",
+	"queue_count": "queue", "ids_marked": "m", "tombstone_list": "t",
 	"blocked": "sampled", "count_completed": "s", "count_dead": "s", "explain_ahead": "u",
 	"retain_completed_oldest": "q", "retain_dead_oldest": "q", "retain_cancelled_oldest": "q", "retain_history_oldest": "q",
 }
@@ -88,7 +88,7 @@ var (
 	// parameters matches the sources that hold only a statement's own parameters.
 	parameters = regexp.MustCompile(`^(jsonb?_each|CONSTANT)$`)
 	// clientTables matches the stored tables that the statements of client transactions read.
-	clientTables = regexp.MustCompile(`^(message|queue|m|c|s|q)$`)
+	clientTables = regexp.MustCompile(`^(message|settlement|completed|dead|queue|q)$`)
 	// wholeQueue matches a search that may read all of a queue's rows, or builds its own index.
 	wholeQueue = regexp.MustCompile(`\(queue_id=\?( AND sta(ge|te)=\?)?\)|AUTOMATIC|ANY\(`)
 )

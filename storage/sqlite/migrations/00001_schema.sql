@@ -243,7 +243,7 @@ CREATE TABLE claim_limit (
 -- see docs/reference/sql.md. ON CONFLICT REPLACE turns an explicit NULL into the default.
 --
 -- The defaults, views and triggers in this file run in the application's SQLite library, which may
--- be as old as 3.38.
+-- be as old as 3.40.
 CREATE TABLE incoming (
     id              INTEGER PRIMARY KEY AUTOINCREMENT,
     create_time     INTEGER NOT NULL DEFAULT ({{now}}),
