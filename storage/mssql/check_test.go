@@ -111,10 +111,10 @@ func TestBabelfishIsRefused(t *testing.T) {
 
 func TestD7_OpenRefusesOtherSchemas(t *testing.T) {
 	for want, d := range map[string]*database{
-		"no QueueBox schema":                {},
-		"has version 100":                   {ours: 1, version: 100},
-		"has version 0":                     {ours: 1},
-		"missing procedure enqueue_message": {ours: 1, version: schemaVersion, missing: "procedure enqueue_message"},
+		"no QueueBox schema":        {},
+		"has version 100":           {ours: 1, version: 100},
+		"has version 0":             {ours: 1},
+		"missing procedure enqueue": {ours: 1, version: schemaVersion, missing: "procedure enqueue"},
 	} {
 		_, err := Open(t.Context(), Config{URL: faketds.Start(t, d.respond).URL()})
 		require.ErrorIs(t, err, storage.ErrSchema)

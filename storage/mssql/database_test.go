@@ -68,7 +68,7 @@ func newDatabase(t testing.TB, clock bool) *database {
 		}
 		d.config.TestClock = "queuebox.test_now()"
 		// The client transaction procedures (E12) hard-code the clock, so patch them too.
-		for _, procedure := range []string{"mark_settlement", "enqueue_message"} {
+		for _, procedure := range []string{"mark_settlement", "enqueue"} {
 			text := d.rows(t, "SELECT OBJECT_DEFINITION(OBJECT_ID(N'queuebox."+procedure+"')) AS text")[0]["text"]
 			require.Contains(t, text, "SYSUTCDATETIME()")
 			text = strings.Replace(text, "CREATE PROCEDURE", "ALTER PROCEDURE", 1)

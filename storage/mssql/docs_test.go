@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/sqlc-dev/teesql/ast"
 	"github.com/stretchr/testify/require"
 )
 
@@ -13,14 +14,15 @@ import (
 func TestDocumentedTSQLParses(t *testing.T) {
 	block := regexp.MustCompile("(?s)<!-- tsql -->\n```sql\n(.*?)```")
 	var kinds []string
-	for _, page := range []string{"reference/sqlserver.md", "guides/client-transactions.md", "guides/recovery-sqlserver.md"} {
+	for _, page := range []string{"reference/sqlserver.md", "reference/sql.md", "guides/recovery-sqlserver.md"} {
 		text, err := os.ReadFile("../../docs/" + page)
 		require.NoError(t, err)
 		for _, m := range block.FindAllStringSubmatch(string(text), -1) {
 			tr := parseBatch(t, m[1])
 			require.Len(t, tr.statements, strings.Count(m[1], ";"), "%s: parsed statement count differs from the text:\n%s", page, m[1])
 			kinds = append(kinds, tr.kinds()...)
-			require.NotContains(t, tr.kinds(), "EXECUTE", page)
+			require.Len(t, all[*ast.ExecuteStatement](tr.statements), strings.Count(m[1], "EXEC "), "%s: a stray word was parsed as a call", page)
+			require.Empty(t, callProblems(tr, readSchema(t)), page)
 		}
 	}
 	for _, kind := range []string{"CREATELOGIN", "CREATEUSER", "GRANT", "DENY", "ALTERDATABASESET"} {

@@ -128,11 +128,11 @@ func TestMigrate_NothingToDo(t *testing.T) {
 }
 
 func TestD7_MigrateRestoresProcedure(t *testing.T) {
-	d := &database{schema: 1, ours: 1, others: 14, version: schemaVersion, missing: "procedure enqueue_message"}
+	d := &database{schema: 1, ours: 1, others: 14, version: schemaVersion, missing: "procedure enqueue"}
 	_, _, sent, err := d.migrate(t)
 	require.NoError(t, err)
 	sent = sent[index(sent, "CREATE "):]
-	require.Regexp(t, `^CREATE PROCEDURE queuebox.enqueue_message`, sent[0].Text)
+	require.Regexp(t, `^CREATE PROCEDURE queuebox.enqueue`, sent[0].Text)
 	require.Equal(t, faketds.Commit, sent[1].Kind)
 }
 

@@ -15,18 +15,55 @@ import (
 // (E12). The hints give READ COMMITTED locking at any isolation level of the caller.
 var procedures = map[string]struct{ parameters, locks string }{
 	"decode_claim": {parameters: "message_id claim_token queue_id position token"},
+	"reject":       {parameters: "problem"},
+	"encode_name":  {parameters: "argument value name"},
+	"check_map":    {parameters: "argument json max_bytes"},
 	"mark_settlement": {
-		parameters: "queue action max_result message_id claim_token delay_ms reason_code error result",
+		parameters: "raise action queue message_id claim_token delay_ms reason_code error result",
 		locks:      "queue_guard READCOMMITTEDLOCK, message UPDLOCK ROWLOCK READCOMMITTEDLOCK, queue READCOMMITTEDLOCK, marked, message ROWLOCK",
 	},
-	"read_outcome": {
+	"complete":    {parameters: "queue message_id claim_token result"},
+	"retry":       {parameters: "queue message_id claim_token delay_ms error"},
+	"dead_letter": {parameters: "queue message_id claim_token reason_code error"},
+	"settle":      {parameters: "queue action message_id claim_token delay_ms reason_code error result"},
+	"outcome": {
 		parameters: "queue message_id claim_token",
 		locks:      "queue_guard READCOMMITTEDLOCK, message READCOMMITTEDLOCK, settlement READCOMMITTEDLOCK, completed READCOMMITTEDLOCK, dead READCOMMITTEDLOCK",
 	},
-	"enqueue_message": {
-		parameters: "queue overhead max_payload payload content_type attributes idempotency_key ordering_key priority delay_ms available_time max_attempts expire_time",
-		locks:      "queue_guard READCOMMITTEDLOCK, queue_guard REPEATABLEREAD ROWLOCK INDEX(QUEUE_GUARD_NAME), incoming",
+	"enqueue": {
+		parameters: "queue payload content_type attributes metadata idempotency_key ordering_key priority delay_ms available_time max_attempts expire_time json reference",
+		locks:      "incoming",
 	},
+}
+
+// callProblems checks every EXEC in tr against the procedure that it calls: each argument must match
+// a parameter, OUTPUT must match too, and a parameter without a default must be given.
+func callProblems(tr tree, l dbSchema) (found []string) {
+	for _, call := range all[*ast.ExecutableProcedureReference](tr.statements) {
+		name := call.ProcedureReference.ProcedureReference.Name.BaseIdentifier.Value
+		target, ok := l.procedures[name]
+		if !ok {
+			found = append(found, "no procedure "+name)
+			continue
+		}
+		parameters := target.statements[0].(*ast.CreateProcedureStatement).Parameters //nolint:forcetypeassert // The map holds only procedures.
+		given := map[int]bool{}
+		for i, a := range call.Parameters {
+			if a.Variable != nil {
+				i = slices.IndexFunc(parameters, func(p *ast.ProcedureParameter) bool { return p.VariableName.Value == a.Variable.Name })
+			}
+			if i < 0 || i >= len(parameters) || given[i] || a.IsOutput != (parameters[i].Modifier == "Output") {
+				found = append(found, fmt.Sprintf("%s: an argument does not match parameter %d", name, i+1))
+			}
+			given[i] = true
+		}
+		for i, p := range parameters {
+			if !given[i] && p.Value == nil {
+				found = append(found, name+" needs "+p.VariableName.Value)
+			}
+		}
+	}
+	return found
 }
 
 func procedureNames(l dbSchema) []string { return slices.Sorted(maps.Keys(l.procedures)) }
@@ -48,18 +85,19 @@ func TestE12ProceduresParse(t *testing.T) {
 			f := file{name: name, text: tr.text, tree: tr, clock: "@now"}
 			require.Equal(t, sortedHints(want.locks), locksOf(tr))
 			for _, r := range rules {
-				if r.name == "order" && name == "read_outcome" {
+				if r.name == "order" && name == "outcome" {
 					continue // every row that TOP (1) could choose is equivalent
 				}
 				if slices.Contains([]string{"schema", "hints", "columns", "text", "where", "pinned", "seek", "bounded", "literals", "order", "insert"}, r.name) {
 					require.Empty(t, r.check(f, wants[name], l), r.name)
 				}
 			}
+			require.Empty(t, callProblems(tr, l))
 			require.Empty(t, all[*ast.WithCtesAndXmlNamespaces](tr.statements))
 			for _, s := range all[ast.Statement](tr.statements) {
 				switch s := s.(type) {
 				case *ast.ExecuteStatement:
-					require.Regexp(t, `^EXEC queuebox\.decode_claim `, tr.source(s), "unexpected procedure call, or a stray word parsed as one")
+					require.Regexp(t, `^EXEC queuebox\.\w+ `, tr.source(s), "a stray word was parsed as a procedure call")
 				case *ast.MergeStatement, *ast.TruncateTableStatement, *ast.BeginTransactionStatement, *ast.CommitTransactionStatement,
 					*ast.RollbackTransactionStatement:
 					t.Errorf("%s is not allowed in a client transaction", kind(s))
@@ -114,7 +152,7 @@ func TestE12ClientStatementsCallProcedures(t *testing.T) {
 		procedure string
 		given     int // number of caller-supplied arguments
 	}{
-		"complete": {"mark_settlement", 3}, "retry": {"mark_settlement", 4}, "dead_letter": {"mark_settlement", 4}, "outcome": {"read_outcome", 2}, "enqueue": {"enqueue_message", 10},
+		"complete": {"settle", 3}, "retry": {"settle", 4}, "dead_letter": {"settle", 4}, "outcome": {"outcome", 2}, "enqueue": {"enqueue", 10},
 	} {
 		tr := readFile(t, "client/"+name).tree
 		kinds := tr.kinds()
@@ -128,11 +166,10 @@ func TestE12ClientStatementsCallProcedures(t *testing.T) {
 		call := all[*ast.ExecutableProcedureReference](tr.statements)
 		require.Len(t, call, 1, name)
 		require.Contains(t, tr.text, "EXEC queuebox."+want.procedure+" ", name)
-		p := l.procedures[want.procedure].statements[0].(*ast.CreateProcedureStatement) //nolint:forcetypeassert // The map holds only procedures.
-		require.Len(t, call[0].Parameters, len(p.Parameters), name)
+		require.Empty(t, callProblems(tr, l), name)
 		var given []string
 		for _, v := range all[*ast.VariableReference](tr.statements) {
-			if slices.Contains(tr.parameters(), strings.TrimPrefix(v.Name, "@")) {
+			if strings.ContainsAny(v.Name, "0123456789") { // a placeholder
 				given = append(given, v.Name)
 			}
 		}

@@ -311,7 +311,7 @@ CREATE TABLE queuebox.incoming (
     metadata         nvarchar(max) COLLATE Latin1_General_100_BIN2 NULL,
     payload          varbinary(max) NOT NULL,
     -- 1 if a replica has refused the row (E15), with the reason in refusal.
-    refused          tinyint NOT NULL DEFAULT 0,
+    refused          tinyint NOT NULL CONSTRAINT incoming_refused_zero DEFAULT 0,
     refusal          nvarchar(2000) COLLATE Latin1_General_100_BIN2 NULL,
     CONSTRAINT incoming_id PRIMARY KEY CLUSTERED (id) WITH (ALLOW_PAGE_LOCKS = OFF, OPTIMIZE_FOR_SEQUENTIAL_KEY = ON)
 );
