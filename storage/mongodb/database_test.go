@@ -31,7 +31,7 @@ func newInstance(t *testing.T, testClock bool) *storagetest.Instance {
 	in := &storagetest.Instance{
 		Store: db.open(t, nil), OpenReplica: func(t *testing.T) storage.Store { t.Helper(); return db.open(t, nil) },
 		Row: db.row, Dump: db.dump, LockRow: db.lockRow, BeginClaim: db.beginClaim, Mark: db.mark, Leased: db.leased,
-		Indexed: true,
+		BeginEnqueue: db.beginEnqueue, Indexed: true,
 	}
 	if testClock {
 		in.SetClock = func(_ *testing.T, now time.Time) { db.clock.Store(&now) }
@@ -135,6 +135,36 @@ func (db *database) begin(t *testing.T) (ctx context.Context, end func(commit bo
 			require.NoError(t, session.AbortTransaction(ctx))
 		}
 	}
+}
+
+// enqueueTx inserts the documents that package mongotx does.
+type enqueueTx struct {
+	insert func(document bson.M) error
+	end    func(commit bool)
+}
+
+func (db *database) beginEnqueue(t *testing.T) storagetest.EnqueueTx {
+	t.Helper()
+	ctx, end := db.begin(t)
+	return enqueueTx{end: end, insert: func(document bson.M) error {
+		_, err := db.collection.InsertOne(ctx, document)
+		return err
+	}}
+}
+
+func (tx enqueueTx) Enqueue(m storage.NewMessage) (string, error) {
+	if m.IdempotencyKey == "" {
+		m.IdempotencyKey = "tx-00000000" + bson.NewObjectID().Hex()
+	}
+	return m.IdempotencyKey, tx.insert(bson.M{
+		"queue": m.Queue, "task": taskIngest, "at": bson.Timestamp{}, "reference": m.IdempotencyKey, "orderingKey": m.OrderingKey,
+		"payload": m.Payload, "payloadBytes": len(m.Payload), "metadata": string(m.Metadata.Encode()),
+	})
+}
+
+func (tx enqueueTx) Commit() error {
+	tx.end(true)
+	return nil
 }
 
 func (db *database) update(ctx context.Context, t *testing.T, ref storage.Ref, change any) {
