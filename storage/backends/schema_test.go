@@ -120,7 +120,7 @@ func TestD7_DryRunAndMissingObjects(t *testing.T) {
 			testdb.Postgres,
 			[]damage{
 				{"DROP INDEX queuebox.message_head", "index message_head"},
-				{"DROP FUNCTION queuebox.lock_queue", "function lock_queue"},
+				{"DROP FUNCTION queuebox.enqueue", "function enqueue"},
 				{"ALTER TABLE queuebox.queue DROP CONSTRAINT queue_name_key", "index queue_name_key"},
 			},
 			[]damage{
