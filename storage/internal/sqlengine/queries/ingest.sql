@@ -10,7 +10,7 @@ ORDER BY i.id {{limit 1}}
 
 -- part: incoming_columns
 -- The columns of incoming row i that listIncoming reads.
-i.id, i.queue, COALESCE((SELECT q.queue_id FROM queuebox.queue AS q WHERE q.name = i.queue), 0) AS queue_id,
+i.id, i.queue, COALESCE((SELECT q.queue_id FROM queuebox.queue AS q {{seek "queue_name"}} WHERE q.name = i.queue), 0) AS queue_id,
     i.idempotency_key, i.ordering_key, i.payload_bytes, i.create_time, i.refusal
 
 -- part: rows_of_keys
