@@ -116,7 +116,7 @@ var largeTables = []string{
 
 // allowedScans lists the statements that may scan a large table, with the reason.
 var allowedScans = map[string]string{
-	"ids_marked":   "rows stay in marked for only about a second",
+	"ids_marked": "rows stay in marked for only about a second",
 }
 
 // Every statement must be valid and avoid full scans under each data distribution. Locking
