@@ -1,6 +1,7 @@
 package stress
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -56,6 +57,7 @@ func (h *History) Check() []Violation {
 		}
 	}
 	c.checkIdentity()
+	var enqueues map[Payload]Span
 	for i := range len(h.rewinds) + 1 {
 		ep := epoch{checker: c, span: Span{0, never}, initial: map[Payload]Row{}}
 		if i > 0 {
@@ -68,6 +70,8 @@ func (h *History) Check() []Violation {
 		if i < len(h.rewinds) {
 			ep.span.End = h.rewinds[i].Start
 		}
+		enqueues = ep.findEnqueues(enqueues)
+		ep.enqueues = enqueues
 		ep.check(h.snapshots)
 	}
 	return c.violations
@@ -135,6 +139,8 @@ type epoch struct {
 	span    Span
 	rewind  Span            // the rewind that started the epoch; zero for the first epoch
 	initial map[Payload]Row // the rows that the rewind restored
+	// enqueues maps a message to a span that contains its enqueue call and the commit.
+	enqueues map[Payload]Span
 }
 
 func (ep *epoch) contains(s Span) bool {
@@ -313,6 +319,7 @@ func (ep *epoch) checkLostID(p Payload) {
 }
 
 // checkKey checks that the messages of one ordering key were leased one at a time and in order.
+// Positions must follow commit order (O10), and deliveries must follow positions (O5).
 func (ep *epoch) checkKey(claims []claim) {
 	for _, a := range claims {
 		for _, b := range claims {
@@ -321,7 +328,7 @@ func (ep *epoch) checkKey(claims []claim) {
 			case a.conflicts(b):
 				ep.fail(OverlappingLease, "an ordering key had two live leases (O1)", a.Payload, b.Payload)
 			case ep.enqueued(b.Payload).before(ep.enqueued(a.Payload)):
-				ep.fail(OutOfOrder, "a later message has a lower position (O5)", a.Payload, b.Payload)
+				ep.fail(OutOfOrder, "a message is ahead of one that had committed before its enqueue began (O10)", a.Payload, b.Payload)
 			case b.before(a.Span) && !ep.mayOvertake(b, a):
 				ep.fail(OutOfOrder, "a message was delivered before its predecessor had finished (O5)", a.Payload, b.Payload)
 			}
@@ -329,19 +336,25 @@ func (ep *epoch) checkKey(claims []claim) {
 	}
 }
 
-// enqueued returns a span that contains the moment when message p was enqueued. If that moment is
-// unknown, the span covers the whole run.
-func (ep *epoch) enqueued(p Payload) Span {
-	for _, e := range ep.events[p] {
-		if _, restored := ep.initial[p]; e.Op == Enqueue && e.ID != "" && (restored || ep.contains(e.Span)) {
-			if restored {
-				return Span{0, ep.span.Start}
-			}
-			return e.Span
+// findEnqueues computes ep.enqueues from those of the previous epoch. A restored message keeps its
+// span, because a rewind must not reorder the messages that survive it, even if they had not been
+// ingested.
+func (ep *epoch) findEnqueues(previous map[Payload]Span) map[Payload]Span {
+	spans := map[Payload]Span{}
+	for p, events := range ep.events {
+		if i := slices.IndexFunc(events, func(e *Event) bool { return e.Op == Enqueue && ep.contains(e.Span) }); i >= 0 {
+			spans[p] = events[i].Span
 		}
 	}
-	return Span{0, never}
+	for p := range ep.initial {
+		spans[p] = cmp.Or(previous[p], Span{0, ep.span.Start})
+	}
+	return spans
 }
+
+// enqueued returns a span that contains the moment when message p was enqueued. If that moment is
+// unknown, the span covers the whole run.
+func (ep *epoch) enqueued(p Payload) Span { return cmp.Or(ep.enqueues[p], Span{0, never}) }
 
 // mayOvertake reports whether a redrive explains why two messages were claimed out of order (O7).
 // The names later and earlier refer to the order in which the messages were enqueued.

@@ -17,7 +17,8 @@ import (
 //	START-END step
 //
 // Times are in milliseconds, and an END of "?" means an unknown outcome. MESSAGE is a position, or
-// "*" for the whole queue. All messages share one ordering key, and leases last one second.
+// "*" for the whole queue. The operation "commit" is an enqueue in a client transaction. All
+// messages share one ordering key, and leases last one second.
 func parseHistory(queue, text string) *History {
 	h, attempts := NewHistory(), map[string]int32{}
 	number := func(s string) int {
@@ -53,6 +54,9 @@ func parseHistory(queue, text string) *History {
 			if message != "*" {
 				e.Payload, e.ID = rows[0].Payload, cmp.Or(fields["id"], message)
 			}
+			if e.Op == "commit" {
+				e.Op, e.ID, e.Position = Enqueue, "", 0
+			}
 			if end == "?" {
 				e.End, e.Status = never, Unknown
 			}
@@ -77,6 +81,7 @@ func TestCheck(t *testing.T) {
 		dead           = claimed + "30-40 dead_letter 1 token=a;"
 		redriven       = dead + "50-60 deliver 2 token=b; 70-80 redrive 1;"
 		overtaken      = dead + "50-60 redrive 1; 3000-3010 deliver 1 token=c; 70-80 deliver 2 token=b"
+		delivered      = "100-110 deliver 1 token=a; 2000-2010 deliver 2 token=b"
 	)
 	for _, c := range []struct {
 		name    string
@@ -135,6 +140,14 @@ func TestCheck(t *testing.T) {
 		{"out of order", OutOfOrder, enqueued + "10-20 deliver 2 token=b; 2000-2010 deliver 1 token=a"},
 		{"retried head is skipped", OutOfOrder, claimed + "30-40 retry 1 token=a; 50-60 deliver 2 token=b; 2000-2010 deliver 1 token=c"},
 		{"counter behind the rows", OutOfOrder, "0-1 enqueue 2; 2-3 rewind 2; 4-5 enqueue 1; 10-20 deliver 1 token=a; 2000-2010 deliver 2 token=b"},
+		{"transactions in commit order", legal, "0-10 commit 1; 20-30 commit 2;" + delivered},
+		{"transaction overtakes a transaction", OutOfOrder, "0-10 commit 2; 20-30 commit 1;" + delivered},
+		{"request overtakes a transaction", OutOfOrder, "0-10 commit 2; 20-30 enqueue 1;" + delivered},
+		{"transaction overtakes a request", OutOfOrder, "0-10 enqueue 2; 20-30 commit 1;" + delivered},
+		{"enqueue begins before the commit is acknowledged", legal, "0-25 commit 2; 20-30 enqueue 1;" + delivered},
+		{"request overtakes a restored transaction", OutOfOrder, "0-10 commit 2; 20-30 rewind 2; 40-50 enqueue 1;" + delivered},
+		{"rewinds reorder transactions", OutOfOrder, "0-10 commit 2; 20-30 commit 1; 40-50 rewind 1 2; 60-70 rewind 1 2;" + delivered},
+		{"lost message is sent again", legal, "0-10 enqueue 2 id=lost; 20-30 rewind; 40-50 commit 1; 60-70 enqueue 2;" + delivered},
 		{"redrive behind a leased message", legal, redriven + "1100-1110 deliver 2 token=c; 3000-3010 deliver 1 token=d"},
 		{"redrive behind a locked message", legal, overtaken},
 		{"single writer: pending message overtakes a redriven message", OutOfOrder, overtaken},

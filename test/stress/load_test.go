@@ -20,6 +20,8 @@ const (
 	// skipQueue and blockQueue carry most of the load. They are never purged or deleted.
 	skipQueue = "skip"
 	keyCount  = 16
+	// producerCount is the number of actors that run produce.
+	producerCount = 3
 	// longLease usually outlasts a fault.
 	longLease   = 15 * time.Second
 	callTimeout = 15 * time.Second
@@ -62,7 +64,7 @@ func (r *run) startLoad(ctx context.Context) *sync.WaitGroup {
 		maxPause int64 // in units of r.pace
 		group    *sync.WaitGroup
 	}{
-		{r.produce, 3, 2, producers},
+		{r.produce, producerCount, 2, producers},
 		{r.interfere, 1, 3, producers},
 		{r.useTemporaryQueue, 1, 3, producers},
 		{r.work, 4, 1, &r.background},
@@ -116,6 +118,10 @@ func (r *run) produce(ctx context.Context, a *actor) {
 	select {
 	case <-r.demand:
 	default:
+		return
+	}
+	if a.oneIn(5) {
+		a.enqueueInTurn(ctx, a.mainQueue())
 		return
 	}
 	idempotent := !a.oneIn(3)

@@ -52,7 +52,7 @@ type run struct {
 	// latency is a moving average of the time that a settlement takes, in nanoseconds.
 	latency atomic.Int64
 	serial  atomic.Int64
-	// savedSQL maps "queue/statement" to the first *queueboxv1.TransactionSql that a server returned.
+	// savedSQL maps a queue to the first complete statement that a server returned for it.
 	savedSQL sync.Map
 
 	counters
@@ -76,6 +76,7 @@ const (
 	streamClaims   = "claims on streams"
 	replays        = "claim replays"
 	transactions   = "client transactions"
+	turns          = "enqueues that followed an overlapping transaction"
 	cancellations  = "cancellations"
 	redrives       = "redrives"
 	purges         = "purges"
@@ -181,6 +182,7 @@ func (r *run) awaitCoverage(ctx context.Context) {
 	a := r.driver
 	perform := map[string]func(queue string){
 		transactions: func(queue string) { a.enqueueWithSQL(ctx, r.newMessage(queue)) },
+		turns:        func(queue string) { a.enqueueInTurn(ctx, queue) },
 		purges:       func(queue string) { a.operate(ctx, Purge, Event{Queue: queue}) },
 		cancellations: func(queue string) {
 			for _, m := range a.list(ctx, queue) {
@@ -193,7 +195,7 @@ func (r *run) awaitCoverage(ctx context.Context) {
 			a.operate(ctx, Redrive, d)
 		},
 	}
-	for _, name := range []string{keyedClaims, streamClaims, replays, transactions, cancellations, redrives, purges, samples, refusals} {
+	for _, name := range []string{keyedClaims, streamClaims, replays, transactions, turns, cancellations, redrives, purges, samples, refusals} {
 		r.await(ctx, name, func() bool {
 			if do := perform[name]; do != nil && r.count(name, 0) == 0 {
 				do(r.newQueue(ctx))

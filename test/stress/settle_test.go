@@ -129,9 +129,7 @@ func (a *actor) sendWithSQL(ctx context.Context, item *queueboxv1.SettleItem) (*
 	if req == nil {
 		return a.replica().send(ctx, item)
 	}
-	found, err := a.transact(ctx, req.GetQueue(), "complete", map[string]any{
-		"message_id": req.GetMessageId(), "claim_token": req.GetClaimToken(), "result": []byte("done"),
-	})
+	found, err := a.completeWithSQL(ctx, req)
 	switch {
 	case err != nil:
 		return nil, errUnknown
@@ -141,51 +139,30 @@ func (a *actor) sendWithSQL(ctx context.Context, item *queueboxv1.SettleItem) (*
 	return &queueboxv1.SettleResult{Outcome: queueboxv1.SettleOutcome_SETTLE_OUTCOME_COMPLETED}, nil
 }
 
-// enqueueWithSQL enqueues m in a client transaction and reports whether that committed.
-func (a *actor) enqueueWithSQL(ctx context.Context, m *queueboxv1.EnqueueRequest) bool {
-	start := a.history.Now()
-	_, err := a.transact(ctx, m.GetQueue(), "enqueue", map[string]any{"payload": m.GetPayload(), "ordering_key": m.GetOrderingKey()})
-	if err == nil {
-		a.recordEnqueue(start, m, "")
-	}
-	return err == nil
-}
-
-// transact commits one of a queue's client statements and reports whether it returned a row. It
-// fetches the SQL only once, like an application that keeps it across restores.
-func (a *actor) transact(ctx context.Context, queue, name string, values map[string]any) (found bool, err error) {
-	ctx, cancel := context.WithTimeout(ctx, callTimeout)
-	defer cancel()
-	if _, ok := a.savedSQL.Load(queue + "/" + name); !ok {
-		out, err := a.replica().Admin.GetTransactionSql(ctx, &queueboxv1.GetTransactionSqlRequest{Queue: queue})
+// completeWithSQL commits the complete statement of GetTransactionSql and reports whether it
+// returned a row. It fetches a queue's SQL only once, like an application that keeps it across
+// restores.
+func (a *actor) completeWithSQL(ctx context.Context, req *queueboxv1.CompleteRequest) (found bool, err error) {
+	statement, ok := a.savedSQL.Load(req.GetQueue())
+	if !ok {
+		out, err := a.replica().Admin.GetTransactionSql(ctx, &queueboxv1.GetTransactionSqlRequest{Queue: req.GetQueue()})
 		if err != nil {
 			return false, err
 		}
 		for _, s := range out.GetStatements() {
-			a.savedSQL.LoadOrStore(queue+"/"+s.GetName(), s)
+			if s.GetName() == "complete" {
+				statement, _ = a.savedSQL.LoadOrStore(req.GetQueue(), s.GetSql())
+			}
 		}
 	}
-	saved, _ := a.savedSQL.Load(queue + "/" + name)
-	statement := saved.(*queueboxv1.TransactionSql)
-	var args []any
-	for _, parameter := range statement.GetParameters() {
-		args = append(args, values[strings.Fields(parameter)[0]]) // the name is followed by a type
-	}
-	tx, err := a.db.Load().BeginTx(ctx, nil)
-	if err != nil {
-		return false, err
-	}
-	defer func() { _ = tx.Rollback() }()
-	if found, err = returnsRow(ctx, tx, statement.GetSql(), args); err != nil {
-		return false, err
-	}
-	if err = tx.Commit(); err == nil {
-		a.count(transactions, 1)
-	}
+	err = a.transact(ctx, func(ctx context.Context, tx *sql.Tx) (err error) {
+		found, err = returnsRow(ctx, tx, statement.(string), req.GetMessageId(), req.GetClaimToken(), []byte("done"))
+		return err
+	})
 	return found, err
 }
 
-func returnsRow(ctx context.Context, tx *sql.Tx, query string, args []any) (found bool, err error) {
+func returnsRow(ctx context.Context, tx *sql.Tx, query string, args ...any) (found bool, err error) {
 	rows, err := tx.QueryContext(ctx, query, args...)
 	if err != nil {
 		return false, err

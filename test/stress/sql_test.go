@@ -24,8 +24,9 @@ var dialects = map[string]struct{ now, token string }{
 // connect opens a pool on a database, bypassing all proxies.
 func (r *run) connect(url string) *sql.DB {
 	db := (&e2e.Database{Engine: r.engine, URL: url}).Open(r.t)
-	db.SetMaxOpenConns(3)
-	db.SetMaxIdleConns(3)
+	// Each producer may hold one connection while it waits for another.
+	db.SetMaxOpenConns(producerCount + 1)
+	db.SetMaxIdleConns(producerCount + 1)
 	return db
 }
 
@@ -36,10 +37,10 @@ func (r *run) readRows(db *sql.DB) []Row {
 	defer cancel()
 	rows, err := db.QueryContext(ctx, fmt.Sprintf(`SELECT q.name, m.payload, m.state, m.token FROM (
 		SELECT queue_id, payload, state, %[2]s AS token FROM %[1]smessage
-		UNION ALL SELECT queue_id, payload, 0, NULL FROM %[1]sincoming
 		UNION ALL SELECT queue_id, payload, 2, NULL FROM %[1]scompleted
 		UNION ALL SELECT queue_id, payload, state, NULL FROM %[1]sdead
-	) m JOIN %[1]squeue q ON q.queue_id = m.queue_id`, r.engine.Schema, dialects[r.engine.Name].token))
+	) m JOIN %[1]squeue q ON q.queue_id = m.queue_id
+	UNION ALL SELECT queue, payload, 0, NULL FROM %[1]sincoming`, r.engine.Schema, dialects[r.engine.Name].token))
 	require.NoError(r.t, err)
 	defer func() { _ = rows.Close() }()
 	var all []Row
