@@ -44,7 +44,7 @@ NO_RACE := TestA11BurstOfLarge|TestMemoryOfWaiters|TestA11HostileClients|TestC13
 # These tests have no concurrency. They fill large tables or analyze source files.
 NO_RACE := $(NO_RACE)|TestC12_CostOfAClaim|TestO8_CostOfAnotherKey|TestLintDetects|TestParameters_HaveOneTypeEach
 # The end-to-end and conformance tests that call need.Size.
-SIZED := Crash$$|KillUnderAWorker|RandomWorkStreams|$(CONFORMANCE)/(Operator|ClientTx)/./(load|random|transactions)
+SIZED := Crash$$|KillUnderAWorker|RandomWorkStreams|VersionsOfLockedRows|$(CONFORMANCE)/(Operator|ClientTx)/./(load|random|transactions)
 # The directories that test-packages leaves to other suites.
 OWN_SUITE := server storage/postgres storage/mysql storage/mongodb deploy \
 	test/client/mongotx test/cluster test/console test/deps test/docs test/e2e test/hostile test/relay test/sdk test/stress

@@ -60,24 +60,30 @@ func seedMaintenanceWork(t *testing.T, db *Database, s storage.Store, name strin
 // the log and metrics must name each failure.
 func TestD19FailingQueueDoesNotStopOthers(t *testing.T) {
 	triggers := map[string]string{
-		EngineSQLite: "CREATE TRIGGER keep_%[1]s BEFORE DELETE ON %[1]s WHEN OLD.queue_id = %[2]d BEGIN SELECT RAISE(ABORT, 'kept'); END",
-		EngineMySQL:  "CREATE TRIGGER keep_%[1]s BEFORE DELETE ON %[1]s FOR EACH ROW IF OLD.queue_id = %[2]d THEN SIGNAL SQLSTATE '45000'; END IF",
+		EngineSQLite: "CREATE TRIGGER keep_%[1]s BEFORE DELETE ON %[1]s WHEN OLD.%[2]s BEGIN SELECT RAISE(ABORT, 'kept'); END",
+		EngineMySQL:  "CREATE TRIGGER keep_%[1]s BEFORE DELETE ON %[1]s FOR EACH ROW IF OLD.%[2]s THEN SIGNAL SQLSTATE '45000'; END IF",
 		EnginePostgres: `CREATE FUNCTION keep_%[1]s() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN RAISE 'kept'; END $$;
-			CREATE TRIGGER keep BEFORE DELETE ON queuebox.%[1]s FOR EACH ROW WHEN (OLD.queue_id = %[2]d) EXECUTE FUNCTION keep_%[1]s()`,
+			CREATE TRIGGER keep BEFORE DELETE ON queuebox.%[1]s FOR EACH ROW WHEN (OLD.%[2]s) EXECUTE FUNCTION keep_%[1]s()`,
 	}
 	t.Parallel()
 	runOnEngines(t, enginesWhere(func(e *Engine) bool { return triggers[e.Name] != "" }), func(t *testing.T, db *Database) {
 		store := storeOf(t, db)
 		bad, good := seedMaintenanceWork(t, db, store, "bad"), seedMaintenanceWork(t, db, store, "good")
 		conn := db.Open(t)
+		rowsOf := func(table, queue string, id int64) string {
+			if table == "incoming" {
+				return "queue = '" + queue + "'"
+			}
+			return fmt.Sprint("queue_id = ", id)
+		}
 		for _, table := range []string{"message", "completed", "incoming"} {
-			_, err := conn.ExecContext(t.Context(), fmt.Sprintf(triggers[db.Name], table, bad))
+			_, err := conn.ExecContext(t.Context(), fmt.Sprintf(triggers[db.Name], table, rowsOf(table, "bad", bad)))
 			require.NoError(t, err)
 		}
 		s := db.Start(t)
 		for table, want := range map[string]string{"completed": "0", "dead": "2", "incoming": "0", "message": "1"} {
 			eventually(t, "the good queue has "+want+" rows in "+table, func() bool {
-				return Rows(t, conn, fmt.Sprintf("SELECT count(*) FROM %s WHERE queue_id = %d", db.Table(table), good))[0] == want
+				return Rows(t, conn, fmt.Sprintf("SELECT count(*) FROM %s WHERE %s", db.Table(table), rowsOf(table, "good", good)))[0] == want
 			})
 		}
 		for _, step := range []string{"completed", "sweep", "finish", "ingest"} {
