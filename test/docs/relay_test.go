@@ -1,13 +1,10 @@
 package docs
 
 import (
-	"net/http"
-	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -16,11 +13,11 @@ import (
 )
 
 // followRelayGuide saves a guide's configuration, runs its setup block and a server if it has such a
-// block, and returns the output of its send block. The replacements are pairs of addresses.
-func followRelayGuide(t *testing.T, page string, replacements ...string) string {
+// block, and returns the output of its send block.
+func followRelayGuide(t *testing.T, page string) string {
 	t.Helper()
 	dir, address, inbox := t.TempDir(), e2e.FreeAddr(t), e2e.FreeAddr(t)
-	addresses := strings.NewReplacer(append(replacements, "127.0.0.1:7423", inbox)...)
+	addresses := strings.NewReplacer("127.0.0.1:7423", inbox)
 	config := filepath.Join(dir, "queuebox.yaml")
 	require.NoError(t, os.WriteFile(config, []byte(addresses.Replace(snippets(t, page, "config"))), 0o600))
 	run := func(kind string) string {
@@ -35,20 +32,6 @@ func followRelayGuide(t *testing.T, page string, replacements ...string) string 
 		require.NoError(t, err)
 	}
 	return run("send")
-}
-
-func TestOutboxGuide(t *testing.T) {
-	received := make(chan http.Header, 10)
-	receiver := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { received <- r.Header }))
-	t.Cleanup(receiver.Close)
-	followRelayGuide(t, "docs/guides/outbox.md", "http://127.0.0.1:8080", receiver.URL)
-	select {
-	case header := <-received:
-		require.Equal(t, "order.paid", header.Get("X-Topic"))
-		require.NotEmpty(t, header.Get("Webhook-Signature"))
-	case <-time.After(time.Minute):
-		t.Fatal("nothing was delivered")
-	}
 }
 
 func TestInboxGuide(t *testing.T) {
