@@ -49,6 +49,9 @@ var mutants = []struct {
 		{"storage/postgres/session.go", "set_config('jit', 'off', false)", "set_config('jit', 'off', false), set_config('synchronous_commit', 'off', false)"},
 		{"storage/postgres/checks.sql", "'full_page_writes', 'synchronous_commit')", "'full_page_writes')"},
 	}},
+	{"requests do not wait for committed transactions", OutOfOrder, serverKill, []edit{
+		{"server/broker/ingest.go", "e.ingestAll(ctx, storage.IncomingFilter{Keys: keys}, timeout)", "nil"},
+	}},
 	{"expired leases are not claimed again", NoProgress, serverKill, []edit{
 		{queryDir + "claim.sql", "m.lease_end <= clock_timestamp()", "false"},
 		{queryDir + "claim.sql", "m.lease_end <= statement_timestamp()", "false"},

@@ -70,8 +70,9 @@ func (a *actor) enqueueInTurn(ctx context.Context, queue string) {
 	}
 	committed := a.enqueueBetween(ctx, next(), func(tx *sql.Tx) {
 		if a.engine.Name == e2e.EnginePostgres {
-			// Take the lower transaction id. After an error, the enqueue fails too.
-			_, _ = tx.ExecContext(ctx, "SELECT pg_current_xact_id()")
+			// Take the lower transaction id, and do not wake the replicas, so that the next message
+			// finds this one waiting. After an error, the enqueue fails too.
+			_, _ = tx.ExecContext(ctx, "SELECT pg_current_xact_id(), set_config('queuebox.notify', 'off', true)")
 		}
 		send()
 	}, func() {
