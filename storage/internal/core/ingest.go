@@ -176,7 +176,7 @@ func (in *ingester) move(ctx context.Context, batch []storage.Incoming) {
 		a, b = batch[:half], batch[half:]
 	case errors.Is(err, storage.ErrLocked) && ctx.Err() == nil:
 		a, b = splitByKey(batch)
-	case errors.Is(err, storage.ErrRefused):
+	case ctx.Err() == nil && !affectsAllQueues(err):
 		a, b = partition(batch, func(r storage.Incoming) bool { return r.QueueID == first.QueueID })
 		err = &storage.StepError{Step: "ingest", QueueID: first.QueueID, Err: err}
 	}

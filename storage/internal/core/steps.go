@@ -46,8 +46,8 @@ func RunSteps(ctx context.Context, steps ...Step) error {
 // (D19).
 func IsolateQueues[T any](step string, rows []T, queueID func(T) int64, run func([]T) error) error {
 	err := run(rows)
-	if err == nil || errors.Is(err, storage.ErrUnavailable) || errors.Is(err, storage.ErrOutcomeUnknown) || errors.Is(err, storage.ErrSchema) {
-		return err // no single queue is at fault
+	if err == nil || affectsAllQueues(err) {
+		return err
 	}
 	var errs []error
 	for _, id := range Union(nil, Map(rows, queueID)...) {
@@ -55,6 +55,11 @@ func IsolateQueues[T any](step string, rows []T, queueID func(T) int64, run func
 		errs = append(errs, stepError(step, id, run(own)))
 	}
 	return errors.Join(errs...)
+}
+
+// affectsAllQueues reports whether err shows that no single queue is at fault.
+func affectsAllQueues(err error) bool {
+	return errors.Is(err, storage.ErrUnavailable) || errors.Is(err, storage.ErrOutcomeUnknown) || errors.Is(err, storage.ErrSchema)
 }
 
 func stepError(step string, queueID int64, err error) error {
