@@ -157,7 +157,7 @@ func TestE12InvalidUTF8(t *testing.T) {
 				statement = st["dead_letter"].GetSql()
 			}
 			_, err := conn.ExecContext(t.Context(), statement, row[1:]...)
-			require.Equal(t, db.Name != EngineSQLite, err != nil, "%v", err)
+			require.Equal(t, db.Name != EngineSQLite, err != nil, "%q: %v", row, err)
 		}
 		_, err := conn.ExecContext(t.Context(), st["enqueue"].GetSql(), []byte("behind"), nil, nil, nil, nil, nil, nil, nil, nil, nil)
 		require.NoError(t, err)

@@ -1,9 +1,10 @@
 -- The statements that applications run in their own transactions.
 
 -- name: client/enqueue
--- Enqueues a message in a client transaction (E12).
-CALL queuebox_enqueue(0x71 /* queue */, ?, JSON_OBJECT('content_type', ?, 'attributes', ?, 'idempotency_key', ?, 'ordering_key', ?,
-    'priority', ?, 'delay_ms', ?, 'available_time', ?, 'max_attempts', ?, 'expire_time', ?), @queuebox_reference)
+-- Enqueues a message in a client transaction (E12). On MariaDB, JSON_OBJECT is NULL if a value is
+-- not valid UTF-8, which must raise an error instead of dropping every option.
+CALL queuebox_enqueue(0x71 /* queue */, ?, COALESCE(JSON_OBJECT('content_type', ?, 'attributes', ?, 'idempotency_key', ?, 'ordering_key', ?,
+    'priority', ?, 'delay_ms', ?, 'available_time', ?, 'max_attempts', ?, 'expire_time', ?), 'invalid'), @queuebox_reference)
 
 -- name: client/complete
 -- Completes a claimed message in a client transaction (E12).
