@@ -110,6 +110,11 @@ func (in *ingester) createQueues(ctx context.Context, rows []storage.Incoming) (
 			found = true
 		case errors.Is(err, storage.ErrQueueLimit):
 			in.refuse(ctx, own, fmt.Sprintf("the queue does not exist, and the limit of %d queues is reached; delete a queue or raise --max-queues", in.p.MaxQueues))
+		case errors.Is(err, storage.ErrLocked):
+			// All creations take one lock. Waiting for it once per queue would use up the call's time
+			// before the rows of existing queues are moved.
+			in.leave(append(own, missing...), err)
+			return found
 		default:
 			in.leave(own, err)
 		}
