@@ -142,7 +142,10 @@ func (o *Operator) ResolveRefused(ctx context.Context, c Caller, r ResolveReques
 	}
 	defer func() { o.audit(ctx, c, r.Queue, err, "all", r.All, "discard", r.Discard, "count", count) }()
 	var v validator
-	v.queue("queue", r.Queue)
+	if r.Queue == "" {
+		v.invalid("queue", "is required")
+	}
+	v.name("queue", r.Queue) // a message may have been refused because of whitespace in this name
 	v.name("idempotency_key", r.IdempotencyKey)
 	if r.All == (r.IdempotencyKey != "") {
 		v.invalid("idempotency_key", "must be set, or else all, but not both")

@@ -124,6 +124,16 @@ func TestE15ResolveRefusedChangesOnlyTheSelectedMessages(t *testing.T) {
 	})
 }
 
+func TestE15MessageWithAnInvalidQueueNameCanBeDiscarded(t *testing.T) {
+	gaugeTest(t, func(*Config) {}, func(t *testing.T, h *harness) {
+		const name = "q\u00a0" // the SQL interface rejects only ASCII whitespace
+		h.refuse(name, 1)
+		n, _, err := h.ResolveRefused(t.Context(), Caller{}, ResolveRequest{Queue: name, All: true, Discard: true})
+		require.NoError(t, err)
+		require.Equal(t, 1, n)
+	})
+}
+
 func TestE15GaugeCountsRefusedMessages(t *testing.T) {
 	gaugeTest(t, func(c *Config) { c.QueueLabels = 1 }, func(t *testing.T, h *harness) {
 		h.fill("a", 0)
