@@ -131,7 +131,9 @@ func TestE12EnqueueChecksOptions(t *testing.T) {
 		_, err := app.Query("CALL queuebox_enqueue('q', '', ?, @reference)", options)
 		requireErrorCode(t, err, 31002, "22023", "queuebox: "+problem)
 	}
-	_, err := app.Query("CALL queuebox_settle('q', 'release', '', '', NULL, NULL, NULL, NULL)")
+	_, err := app.Query(`CALL queuebox_enqueue('q', '', JSON_OBJECT('metadata', CONCAT('{', SPACE(40000), '}')), @reference)`)
+	requireErrorCode(t, err, 31002, "22023", "queuebox: metadata_too_large")
+	_, err = app.Query("CALL queuebox_settle('q', 'release', '', '', NULL, NULL, NULL, NULL)")
 	requireErrorCode(t, err, 31002, "22023", "queuebox: action_is_unknown")
 	for _, options := range []any{nil, "", "{}", `{"attributes": "", "priority": ""}`} {
 		_, err := app.Query("CALL queuebox_enqueue('q', '', ?, @reference)", options)

@@ -389,7 +389,10 @@ AS
 BEGIN
     SET NOCOUNT ON;
     DECLARE @problem nvarchar(200), @type int, @count int, @texts int, @nul int, @bytes bigint;
-    SET @problem = CASE WHEN ISJSON(@json) = 0 THEN @argument + N'_not_json: pass a JSON object of strings' END;
+    -- The text is stored as it is, so limit its whitespace. An escaped byte takes up to twelve.
+    SET @problem = @argument + CASE
+        WHEN DATALENGTH(@json) > 16 * @max_bytes THEN N'_too_large: at most ' + CAST(@max_bytes AS nvarchar(10)) + N' bytes are allowed'
+        WHEN ISJSON(@json) = 0 THEN N'_not_json: pass a JSON object of strings' END;
     EXEC queuebox.reject @problem;
     -- OPENJSON reports only the types of nested values, so wrap the argument in another object and
     -- read its type (1 string, 4 array, 5 object).

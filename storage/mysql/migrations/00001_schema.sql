@@ -339,6 +339,8 @@ BEGIN
     DECLARE v_keys, v_values, v_value LONGTEXT CHARACTER SET utf8mb4 COLLATE {{bytes}};
     DECLARE v_n, v_bytes BIGINT DEFAULT 0;
     CALL queuebox_reject(CONCAT(p_argument, CASE
+        -- The text is stored as it is, so limit its whitespace. An escaped byte takes up to six.
+        WHEN OCTET_LENGTH(p_json) > 8 * p_max_bytes THEN CONCAT('_too_large: at most ', p_max_bytes, ' bytes are allowed')
         -- MariaDB accepts invalid escape sequences. Remove escaped backslashes, then check the
         -- remaining escapes.
         WHEN NOT JSON_VALID(p_json) OR REPLACE(p_json, '\\\\', '') REGEXP '\\\\[^"/bfnrtu]' THEN '_not_json: pass a JSON object of strings'
