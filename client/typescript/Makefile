@@ -8,7 +8,7 @@ BUF := ../../scripts/buf
 
 # The stubs omit comments and the RPCs that the client does not call.
 TYPES := ProducerService WorkerService.Claim WorkerService.Heartbeat WorkerService.BatchSettle \
-	WorkerService.Renew AdminService.GetTransactionSql
+	WorkerService.Renew
 GENERATE := $(BUF) build ../.. --exclude-source-info $(TYPES:%=--type queuebox.v1.%) -o - | $(BUF) generate -
 
 .PHONY: build check test format generate

@@ -42,7 +42,7 @@ func heldArgs(c storage.Claimed) []any {
 func TestE12ReferenceListsTheTestedGrants(t *testing.T) {
 	page, err := os.ReadFile("../../docs/reference/sql.md")
 	require.NoError(t, err)
-	require.Contains(t, string(page), strings.ReplaceAll(clientGrants, "%", "app"))
+	require.Contains(t, string(page), strings.ReplaceAll(clientGrants, "%", "worker"))
 }
 
 // The documented grants allow a role to enqueue and to settle its own claims, and nothing else,
