@@ -54,9 +54,9 @@ func TestE15ExplainReportsRefusedMessages(t *testing.T) {
 			require.NotZero(t, x.Now)
 		}
 		_, err := h.ExplainQueue(t.Context(), Caller{}, "unknown")
-		requireReason(t, err, ReasonQueueNotFound)
+		_ = requireReason(t, err, ReasonQueueNotFound)
 		_, err = h.ExplainQueue(t.Context(), h.principal("olga", "observer:q"), "no such")
-		requireReason(t, err, ReasonPermissionDenied)
+		_ = requireReason(t, err, ReasonPermissionDenied)
 	})
 }
 
@@ -85,9 +85,9 @@ func TestE15ListRefusedPagesThroughPermittedQueues(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, map[string]int64{"mine.a": 1, "mine.b": 3}, counts)
 		_, err = h.ListRefused(t.Context(), observer, "hidden", Page{})
-		requireReason(t, err, ReasonPermissionDenied)
+		_ = requireReason(t, err, ReasonPermissionDenied)
 		_, err = h.ListRefused(t.Context(), observer, "mine.a", Page{Token: refusedToken("hidden", 1)})
-		requireReason(t, err, ReasonInvalidArgument)
+		_ = requireReason(t, err, ReasonInvalidArgument)
 	})
 }
 

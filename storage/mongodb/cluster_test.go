@@ -161,9 +161,9 @@ func values(d bson.Raw, name string) (found []bson.RawValue) {
 }
 
 // failPoint configures a fail point on every shard.
-func (c cluster) failPoint(name string, mode any, data ...any) {
+func (c cluster) failPoint(name string, mode any) {
 	for _, shard := range c.Shards {
-		shard.Primary().Admin(doc("configureFailPoint", name, "mode", mode, "data", doc(data...)))
+		shard.Primary().Admin(doc("configureFailPoint", name, "mode", mode))
 	}
 }
 

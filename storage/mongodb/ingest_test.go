@@ -26,7 +26,6 @@ type outbox struct {
 }
 
 func TestIngest(t *testing.T) {
-	t.Parallel()
 	db, h := newDatabase(t), new(hook)
 	s := db.open(t, h.options())
 	for name, test := range map[string]func(outbox, *testing.T){
@@ -53,8 +52,8 @@ func (o outbox) insert(ctx context.Context, t *testing.T, orderingKey, payload s
 	require.NoError(t, err)
 }
 
-func (o outbox) params(limit int) storage.IngestParams {
-	return storage.IngestParams{Rows: storage.IncomingFilter{Queue: o.name, Limit: limit}, MaxPayloadBytes: 10}
+func (o outbox) params() storage.IngestParams {
+	return storage.IngestParams{Rows: storage.IncomingFilter{Queue: o.name, Limit: 10}, MaxPayloadBytes: 10}
 }
 
 func (o outbox) keyParams(key string) storage.IngestParams {
@@ -90,6 +89,7 @@ func (o outbox) requireDelivered(t *testing.T, payloads ...string) {
 }
 
 func (o outbox) pages(t *testing.T) {
+	t.Helper()
 	// The transaction that begins first enqueues and commits last.
 	ctx, end := o.db.begin(t)
 	_, err := o.db.collection.InsertOne(ctx, doc("queue", "an application's document"))
@@ -111,21 +111,23 @@ func (o outbox) pages(t *testing.T) {
 
 // The first message appears behind the scan, as it does if its transaction commits meanwhile.
 func (o outbox) missed(t *testing.T) {
+	t.Helper()
 	newQueue(t, o.Store, o.name)
 	ctx, end := o.db.begin(t)
 	o.insert(ctx, t, "k", "first")
 	o.insert(t.Context(), t, "k", "second")
 	o.insert(t.Context(), t, "other", "other")
 	o.hook.before("findAndModify", func() { end(true) })
-	res := o.ingest(t, o.params(10))
+	res := o.ingest(t, o.params())
 	require.Equal(t, 1, res.Inserted, "only the other key proceeds")
 	require.True(t, res.Left)
 	o.requireDelivered(t, "other")
-	require.False(t, o.ingest(t, o.params(10)).Left)
+	require.False(t, o.ingest(t, o.params()).Left)
 	o.requireDelivered(t, "first", "second")
 }
 
 func (o outbox) idleKey(t *testing.T) {
+	t.Helper()
 	newQueue(t, o.Store, o.name)
 	for i := range 5 {
 		o.insert(t.Context(), t, "busy", strconv.Itoa(i))
@@ -143,8 +145,9 @@ func (o outbox) idleKey(t *testing.T) {
 }
 
 func (o outbox) missingQueue(t *testing.T) {
+	t.Helper()
 	o.insert(t.Context(), t, "k", "first")
-	require.Equal(t, 1, o.ingest(t, o.params(10)).Refused)
+	require.Equal(t, 1, o.ingest(t, o.params()).Refused)
 	counts, err := o.CountRefused(t.Context())
 	require.NoError(t, err)
 	require.EqualValues(t, 1, counts[o.name])
@@ -155,20 +158,22 @@ func (o outbox) missingQueue(t *testing.T) {
 }
 
 func (o outbox) refusalAfterCreation(t *testing.T) {
+	t.Helper()
 	o.insert(t.Context(), t, "k", "first")
 	o.hook.before("findAndModify", func() { newQueue(t, o.db.Store, o.name) })
-	res := o.ingest(t, o.params(10))
+	res := o.ingest(t, o.params())
 	require.Zero(t, res.Refused)
 	require.True(t, res.Left)
-	require.Equal(t, 1, o.ingest(t, o.params(10)).Inserted)
+	require.Equal(t, 1, o.ingest(t, o.params()).Inserted)
 }
 
 func (o outbox) refused(t *testing.T) {
+	t.Helper()
 	newQueue(t, o.Store, o.name)
 	o.insert(t.Context(), t, "k", "far too large")
 	o.insert(t.Context(), t, "k", "malformed", "attributes", "[")
 	o.insert(t.Context(), t, "k", "valid")
-	require.Equal(t, 2, o.ingest(t, o.params(10)).Refused)
+	require.Equal(t, 2, o.ingest(t, o.params()).Refused)
 	o.requireDelivered(t, "valid")
 
 	rows := o.list(t, storage.IncomingFilter{Refused: true})
@@ -183,7 +188,7 @@ func (o outbox) refused(t *testing.T) {
 		require.Equal(t, storage.RefusedResult{Count: 1}, res)
 	}
 	require.Empty(t, o.list(t, storage.IncomingFilter{Refused: true}))
-	p := o.params(10)
+	p := o.params()
 	p.MaxPayloadBytes = 100
 	res := o.ingest(t, p)
 	require.Equal(t, []int{1, 0}, []int{res.Inserted, res.Refused})
@@ -191,6 +196,7 @@ func (o outbox) refused(t *testing.T) {
 }
 
 func (o outbox) afterDeletion(t *testing.T) {
+	t.Helper()
 	q := newQueue(t, o.Store, o.name)
 	ctx, end := o.db.begin(t)
 	o.insert(ctx, t, "k", "late")
@@ -204,11 +210,12 @@ func (o outbox) afterDeletion(t *testing.T) {
 }
 
 func (o outbox) deletion(t *testing.T) {
+	t.Helper()
 	newQueue(t, o.Store, o.name)
 	o.insert(t.Context(), t, "", "far too large")
 	_, err := o.DeleteQueue(t.Context(), o.name, false)
 	require.ErrorIs(t, err, storage.ErrQueueNotEmpty, "a waiting message")
-	require.Equal(t, 1, o.ingest(t, o.params(10)).Refused)
+	require.Equal(t, 1, o.ingest(t, o.params()).Refused)
 	_, err = o.DeleteQueue(t.Context(), o.name, false)
 	require.ErrorIs(t, err, storage.ErrQueueNotEmpty, "a refused message")
 	o.insert(t.Context(), t, "", "waiting")
@@ -222,10 +229,11 @@ func (o outbox) deletion(t *testing.T) {
 // A retry can add 2,000 bytes of error text to a message, so two messages may not fit in 4,000
 // bytes (C13).
 func (o outbox) wireSize(t *testing.T) {
+	t.Helper()
 	q := newQueue(t, o.Store, o.name)
 	o.insert(t.Context(), t, "", "1")
 	o.insert(t.Context(), t, "", "2")
-	o.ingest(t, o.params(10))
+	o.ingest(t, o.params())
 	for range 2 {
 		res, err := q.Claim(t.Context(), storage.ClaimParams{
 			QueueID: q.id, MaxWireBytes: 4000, Calls: []storage.ClaimCall{{Max: 2, Lease: time.Hour, WorkerID: "worker"}},
@@ -236,6 +244,7 @@ func (o outbox) wireSize(t *testing.T) {
 }
 
 func (o outbox) placement(t *testing.T) {
+	t.Helper()
 	q := newQueue(t, o.Store, o.name)
 	cursor, err := o.collection.Aggregate(t.Context(), []bson.D{
 		doc("$match", byIDs(q.id, queueID(q.id))),

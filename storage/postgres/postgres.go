@@ -270,11 +270,3 @@ func text(s *string) string {
 	}
 	return *s
 }
-
-// orZero returns the value of a nullable column, or the zero value for NULL.
-func orZero[T any](p *T) (v T) {
-	if p != nil {
-		v = *p
-	}
-	return v
-}

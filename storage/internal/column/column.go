@@ -87,8 +87,11 @@ func (e Encoded) DecodeInto(m *storage.Message) (err error) {
 func (e Encoded) DecodeIncoming(m *storage.NewMessage) (err error) {
 	m.ContentType = e.ContentType
 	for _, text := range []struct{ column, value string }{
-		{"content_type", m.ContentType}, {"idempotency_key", m.IdempotencyKey}, {"ordering_key", m.OrderingKey},
-		{"attributes", e.Attributes.String}, {"metadata", e.Metadata.String},
+		{"content_type", m.ContentType},
+		{"idempotency_key", m.IdempotencyKey},
+		{"ordering_key", m.OrderingKey},
+		{"attributes", e.Attributes.String},
+		{"metadata", e.Metadata.String},
 	} {
 		if !utf8.ValidString(text.value) {
 			return fmt.Errorf("%s is not valid UTF-8", text.column)

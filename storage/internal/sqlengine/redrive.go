@@ -39,16 +39,6 @@ func (s *Store) redrive(ctx context.Context, p storage.RedriveParams, rows []cor
 	return out, nil
 }
 
-// hasAll reports whether k contains all of the named ordering keys.
-func hasAll(k lockedKeys, names []core.Key) bool {
-	for _, n := range names {
-		if _, ok := k.byName[n]; !ok {
-			return false
-		}
-	}
-	return true
-}
-
 // redrive moves dead letters back to the message table, skipping locked rows, and returns how many
 // it moved. The caller must have locked their ordering keys, and passes them in k.
 func (c *session) redrive(ctx context.Context, p storage.RedriveParams, rows []core.Match, k lockedKeys) (int, error) {

@@ -324,14 +324,14 @@ CREATE TABLE queuebox.replica_report (
 
 -- The SQL interface for client transactions (E12); see docs/reference/sql.md. The documented
 -- functions run with their owner's privileges and a fixed search_path, so a client needs only
--- EXECUTE. The helper functions run with their caller's privileges.
+-- EXECUTE. The helper functions that they call run with their caller's privileges.
 
 -- Wakes the replicas when a transaction that enqueued or settled a message commits. Transactions
 -- that send a notification commit one at a time, so only the holder of an advisory lock sends one.
 -- The others are committing at the same moment, and a replica that wakes polls again shortly.
 -- +goose StatementBegin
 CREATE FUNCTION queuebox.wake() RETURNS trigger
-LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     IF coalesce(lower(current_setting('queuebox.notify', true)), '') NOT IN ('off', 'false', 'no', '0')
         AND pg_try_advisory_xact_lock(7420742074207425) THEN

@@ -45,11 +45,12 @@ func TestEnqueueStoresEveryFieldInANewQueue(t *testing.T) {
 		h := w.claim(t, time.Minute)
 		m := h.Message()
 		require.WithinDuration(t, full.ExpireTime, m.ExpireTime, 0)
-		require.Equal(t, full, queuebox.NewMessage{
+		delivered := queuebox.NewMessage{
 			Payload: m.Payload, ContentType: m.ContentType, Attributes: m.Attributes, Metadata: m.Metadata,
 			IdempotencyKey: m.IdempotencyKey, OrderingKey: m.OrderingKey, Priority: m.Priority, MaxAttempts: m.MaxAttempts,
 			AvailableTime: full.AvailableTime, ExpireTime: full.ExpireTime,
-		})
+		}
+		require.Equal(t, full, delivered)
 		_, err = h.Complete(t.Context())
 		require.NoError(t, err)
 		got, err := w.client.Enqueue(t.Context(), "q", full)
