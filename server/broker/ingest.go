@@ -96,7 +96,7 @@ func (e *env) ingestReference(ctx context.Context, queue, key string) error {
 	}
 	f.Refused = true
 	if rows, err = e.cfg.Store.ListIncoming(ctx, f); err == nil && len(rows) > 0 {
-		return errorf(ReasonMessageNotFound, "the message was committed but refused: %s; then run queuebox-server refused retry", rows[0].Refusal)
+		return errorf(ReasonMessageNotFound, "the message was committed but refused: %s; then run queuebox-server refused retry QUEUE --idempotency-key KEY", rows[0].Refusal)
 	}
 	return err
 }
