@@ -24,7 +24,7 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/testdb"
 )
 
-func TestEnqueueStoresEveryFieldInANewQueue(t *testing.T) {
+func TestK14EnqueueStoresEveryFieldInANewQueue(t *testing.T) {
 	onAllEngines(t, func(t *testing.T, w *fixture) {
 		full := queuebox.NewMessage{
 			Payload: []byte("full\x00\xff"), ContentType: "text/plain", Attributes: map[string]string{"a": `"<東京>"\`},
