@@ -286,7 +286,7 @@ func TestD7_DumpWithoutProcedures(t *testing.T) {
 	runSQL(t, restored, string(dump))
 
 	_, err = backends.Open(t.Context(), storage.Config{URL: restored})
-	requireMissing(t, err, "procedure queuebox_enqueue")
+	requireMissing(t, err, "procedure queuebox_complete")
 	require.Contains(t, migrate(t, restored), "procedure queuebox_enqueue")
 	mustOpen(t, restored)
 	runSQL(t, restored, "CALL queuebox_outcome(0, '', '')")
