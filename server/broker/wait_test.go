@@ -185,16 +185,14 @@ func TestM3WaiterLimits(t *testing.T) {
 	})
 }
 
-func TestM3WaitAllowsTimeForIngestion(t *testing.T) {
+// A committed message is ingested by the lookup itself, so an unknown key is not worth waiting for.
+func TestM3WaitForUnknownKeyFailsAtOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		h, target := newHarness(t), Target{Queue: "q", IdempotencyKey: "late"}
+		h, began := newHarness(t), time.Now()
 		h.add(1)
-		_ = requireReason(t, (<-h.startWait(t.Context(), Caller{}, target)).err, ReasonMessageNotFound)
-		reply := h.startWait(t.Context(), Caller{}, target)
-		time.Sleep(time.Second)
-		require.NoError(t, errorOf(h.EnqueueOne(t.Context(), Caller{}, NewMessage{Queue: "q", IdempotencyKey: "late", Priority: 1})))
-		require.NoError(t, h.apply(complete(h.take())))
-		require.Equal(t, storage.StateCompleted, (<-reply).State)
+		reply := <-h.startWait(t.Context(), Caller{}, Target{Queue: "q", IdempotencyKey: "unknown"})
+		_ = requireReason(t, reply.err, ReasonMessageNotFound)
+		require.Less(t, time.Since(began), time.Second)
 	})
 }
 
