@@ -38,6 +38,10 @@ func openQueueBoxOutbox(ctx context.Context, s Spec) (load, error) {
 	if !ok {
 		return nil, err
 	}
+	// The server listens before it has migrated the database. This call waits for it.
+	if err := w.enqueue(ctx, 1); err != nil {
+		return nil, err
+	}
 	return (&outbox{
 		queue: w,
 		enqueue: func(ctx context.Context, tx pgx.Tx, body string) error {
