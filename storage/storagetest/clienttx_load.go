@@ -237,7 +237,10 @@ func (l *clientTxLoad) work(w int) {
 
 // settleInTx settles c and inserts an application row in the same transaction.
 func (l *clientTxLoad) settleInTx(c storage.Claimed) {
-	if rand.IntN(8) == 0 {
+	// A slow machine runs few transactions, so each rare case is forced until it has occurred.
+	if l.missing("mark lost") && !l.missing("mark committed") {
+		time.Sleep(l.preDelay)
+	} else if rand.IntN(8) == 0 {
 		time.Sleep(rand.N(l.preDelay)) // sometimes outlasts the lease
 	}
 	s := l.begin(panicT{}, l.level())
@@ -264,12 +267,12 @@ func (l *clientTxLoad) settleInTx(c storage.Claimed) {
 		time.Sleep(rand.N(l.holdTime)) // may keep the transaction open past the lease end
 	}
 	switch z := rand.IntN(100); {
-	case z < 12:
-		_ = s.Rollback()
-		l.count("mark rolled back")
-	case z < 16:
+	case z < 4 || l.missing("mark killed"):
 		s.Kill()
 		l.count("mark killed")
+	case z < 16 || l.missing("mark rolled back"):
+		_ = s.Rollback()
+		l.count("mark rolled back")
 	default:
 		if err := s.Commit(); err != nil {
 			if !l.in.ClientTx.Conflict(err) {
