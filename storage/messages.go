@@ -279,8 +279,8 @@ type Notice struct {
 	// A notice never contains claim tokens.
 	Claims []Ref
 	// ClientTx reports that an application enqueued or settled a message in its own transaction, so
-	// [ClientTx.Ingest] or [ClientTx.Finish] has work to do. Only applications send such a notice,
-	// by running the [TransactionNotify] statement.
+	// [ClientTx.Ingest] or [ClientTx.Finish] has work to do. The database sends such a notice when
+	// the transaction commits, and the [TransactionNotify] statement sends one too.
 	ClientTx bool
 	// Sender, if not zero, is a random id that lets a replica recognize its own notices. A notice
 	// with a Sender is delivered even if it is otherwise empty.
