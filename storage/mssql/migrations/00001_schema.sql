@@ -705,7 +705,7 @@ BEGIN
             SET @content_type = N'application/json';
     END;
     IF COALESCE(DATALENGTH(@idempotency_key), 0) = 0
-        SET @idempotency_key = N'tx-' + LOWER(CONVERT(nvarchar(34),
+        SET @idempotency_key = N'tx-' + LOWER(CONVERT(varchar(34),
             SUBSTRING(CAST(DATEDIFF_BIG(microsecond, CAST('1970-01-01' AS datetime2(6)), @now) AS binary(8)), 2, 7) + CRYPT_GEN_RANDOM(10), 2));
     EXEC queuebox.encode_name N'queue', @queue, @name OUTPUT;
     EXEC queuebox.encode_name N'content_type', @content_type;
