@@ -122,7 +122,7 @@ func compare(b *testing.B, engine string, measured, reference workload) {
 	var dbs [2]*e2e.Database
 	var callers [2][]cycler
 	for i, w := range loads {
-		dbs[i] = open(b, cmp.Or(w.engine, engine))
+		dbs[i] = e2e.EngineNamed(cmp.Or(w.engine, engine)).NewUnmigrated(b)
 		callers[i] = w.start(b, dbs[i])
 		runWindow(b, callers[i], w.batch, windowLength) // warm up
 	}
@@ -174,9 +174,10 @@ func (w workload) start(b *testing.B, db *e2e.Database) []cycler {
 	if w.rawSQL {
 		return slices.Repeat([]cycler{newRawCycler(b, db, w.callers, body)}, w.callers)
 	}
+	// The server migrates the database itself, because a baseline may have another schema.
 	servers := make([]*e2e.Server, max(w.replicas, 1))
 	for i := range servers {
-		servers[i] = e2e.Start(b, e2e.Options{Storage: db.URL, Binary: w.binary})
+		servers[i] = e2e.Start(b, e2e.Options{Storage: db.URL, Binary: w.binary, Args: []string{"--auto-migrate"}})
 	}
 	conns := make([]*e2e.Client, 4*len(servers))
 	for i := range conns {

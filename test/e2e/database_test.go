@@ -222,7 +222,7 @@ func TestD7UnmigratedDatabase(t *testing.T) {
 	for _, e := range enginesWhere(func(e *Engine) bool { return !e.AutoMigrates }) {
 		t.Run(e.Name, func(t *testing.T) {
 			t.Parallel()
-			unmigrated(t, e.newUnmigrated(t))
+			unmigrated(t, e.NewUnmigrated(t))
 		})
 	}
 }

@@ -191,7 +191,7 @@ func killEach(tb testing.TB, conn *sql.DB, sessions string) {
 // [Engine.AutoMigrates] is true. It skips the test if the engine is unavailable.
 func (e *Engine) NewDatabase(tb testing.TB) *Database {
 	tb.Helper()
-	db := e.newUnmigrated(tb)
+	db := e.NewUnmigrated(tb)
 	if !e.AutoMigrates {
 		if _, err := backends.Migrate(tb.Context(), storage.Config{URL: db.URL}); err != nil {
 			tb.Fatalf("migrate: %v", err)
@@ -200,8 +200,8 @@ func (e *Engine) NewDatabase(tb testing.TB) *Database {
 	return db
 }
 
-// newUnmigrated returns a database without the QueueBox schema.
-func (e *Engine) newUnmigrated(tb testing.TB) *Database {
+// NewUnmigrated returns a database without the QueueBox schema.
+func (e *Engine) NewUnmigrated(tb testing.TB) *Database {
 	tb.Helper()
 	return &Database{Engine: e, URL: e.url(tb)}
 }

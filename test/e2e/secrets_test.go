@@ -186,7 +186,7 @@ func TestA12DatabasePasswordAppearsInNoOutput(t *testing.T) {
 		}
 		t.Run(e.Name, func(t *testing.T) {
 			t.Parallel()
-			u, err := url.Parse(e.newUnmigrated(t).URL)
+			u, err := url.Parse(e.NewUnmigrated(t).URL)
 			require.NoError(t, err)
 			u.User = url.UserPassword("no_such_user", canary)
 			env := []string{"QUEUEBOX_STORAGE=" + u.String(), "QUEUEBOX_LOG_LEVEL=debug", "QUEUEBOX_LISTEN=" + FreeAddr(t), "QUEUEBOX_HTTP_LISTEN=off", "QUEUEBOX_METRICS_LISTEN=off"}
