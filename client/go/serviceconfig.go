@@ -42,7 +42,8 @@ const serviceConfig = `{
         {"service": "queuebox.v1.ProducerService", "method": "Enqueue"},
         {"service": "queuebox.v1.ProducerService", "method": "BatchEnqueue"},
         {"service": "queuebox.v1.ProducerService", "method": "Cancel"},
-        {"service": "queuebox.v1.ProducerService", "method": "WaitMessage"}
+        {"service": "queuebox.v1.ProducerService", "method": "WaitMessage"},
+        {"service": "queuebox.v1.ProducerService", "method": "DeclareQueue"}
       ],
       "waitForReady": true,
       "timeout": "30s"

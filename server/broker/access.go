@@ -21,6 +21,7 @@ const (
 	actFollowUp
 	actCancel
 	actWaitMessage
+	actDeclareQueue
 	actClaim
 	actRenew
 	actSettle
@@ -62,6 +63,7 @@ var rules = [...]struct {
 	actFollowUp:          {"EnqueueFollowUp", []auth.Role{auth.Producer}},
 	actCancel:            {"Cancel", []auth.Role{auth.Producer}},
 	actWaitMessage:       {"WaitMessage", []auth.Role{auth.Producer}},
+	actDeclareQueue:      {"DeclareQueue", []auth.Role{auth.Producer, auth.Worker}},
 	actClaim:             {"Claim", []auth.Role{auth.Worker}},
 	actRenew:             {"Renew", []auth.Role{auth.Worker}},
 	actSettle:            {"Settle", []auth.Role{auth.Worker}},

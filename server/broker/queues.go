@@ -68,14 +68,27 @@ func (qs *Queues) CreateQueue(ctx context.Context, c Caller, spec QueueSpec) (q 
 	if err := v.err(); err != nil {
 		return q, err
 	}
-	q, err = qs.resolver(c).direct(ctx, spec.Name, func(ctx context.Context, store storage.Queues) (storage.Queue, error) {
-		return store.CreateQueue(ctx, spec.Name, s, qs.cfg.MaxQueues)
+	return qs.resolver(c).direct(ctx, spec.Name, func(ctx context.Context, store storage.Queues) (storage.Queue, error) {
+		return qs.create(ctx, store, spec.Name, s)
 	})
-	if err == nil {
-		qs.dispatch.WakeName(q.Name)
-		qs.wakeIngest()
+}
+
+// create creates a queue whose settings someone has chosen.
+func (qs *Queues) create(ctx context.Context, store storage.Queues, name string, s storage.QueueSettings) (storage.Queue, error) {
+	q, err := store.CreateQueue(ctx, name, s, qs.cfg.MaxQueues)
+	if err != nil {
+		return q, err
 	}
-	return q, err
+	if qs.unconfigured(q) {
+		// The chosen settings are the defaults. Advance the version, so that DeclareQueue does not
+		// take the queue for one that an enqueue created. The queue exists even if this fails.
+		if updated, err := store.UpdateQueue(ctx, name, s, q.Version); err == nil {
+			q = updated
+		}
+	}
+	qs.dispatch.WakeName(name)
+	qs.wakeIngest()
+	return q, nil
 }
 
 // GetQueue returns a queue, or fails with [ReasonQueueNotFound].

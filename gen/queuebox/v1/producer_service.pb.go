@@ -686,6 +686,253 @@ func (x *WaitMessageResponse) GetServerTime() *timestamppb.Timestamp {
 	return nil
 }
 
+// DeclareQueueRequest lists the settings that an application expects its queue to have. An unset
+// field is not compared, and has the server's default in a new queue.
+type DeclareQueueRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Name of the queue. Required; at most 255 bytes.
+	Queue string `protobuf:"bytes,1,opt,name=queue,proto3" json:"queue,omitempty"`
+	// Default maximum number of attempts per message; 0 means unlimited.
+	MaxAttempts *int32 `protobuf:"varint,2,opt,name=max_attempts,json=maxAttempts,proto3,oneof" json:"max_attempts,omitempty"`
+	// Delay after the first attempt, in milliseconds.
+	MinBackoffMs *int64 `protobuf:"varint,3,opt,name=min_backoff_ms,json=minBackoffMs,proto3,oneof" json:"min_backoff_ms,omitempty"`
+	// Maximum delay between attempts, in milliseconds.
+	MaxBackoffMs *int64 `protobuf:"varint,4,opt,name=max_backoff_ms,json=maxBackoffMs,proto3,oneof" json:"max_backoff_ms,omitempty"`
+	// Factor by which the delay grows with each attempt, from 1 to 10.
+	Multiplier *float64 `protobuf:"fixed64,5,opt,name=multiplier,proto3,oneof" json:"multiplier,omitempty"`
+	// Largest fraction by which each delay is randomly shortened, from 0 to 1.
+	Jitter *float64 `protobuf:"fixed64,6,opt,name=jitter,proto3,oneof" json:"jitter,omitempty"`
+	// Lease duration for claims that do not specify one, in milliseconds.
+	DefaultLeaseMs *int64 `protobuf:"varint,7,opt,name=default_lease_ms,json=defaultLeaseMs,proto3,oneof" json:"default_lease_ms,omitempty"`
+	// Maximum number of active leases across all replicas; 0 means unlimited.
+	MaxInFlight *int32 `protobuf:"varint,8,opt,name=max_in_flight,json=maxInFlight,proto3,oneof" json:"max_in_flight,omitempty"`
+	// Maximum number of messages claimed per second across all replicas; 0 means unlimited.
+	MaxClaimsPerSecond *float64 `protobuf:"fixed64,9,opt,name=max_claims_per_second,json=maxClaimsPerSecond,proto3,oneof" json:"max_claims_per_second,omitempty"`
+	// Whether a dead message blocks later messages with its ordering key (the queue's ordering_mode).
+	BlockOnDead   *bool `protobuf:"varint,10,opt,name=block_on_dead,json=blockOnDead,proto3,oneof" json:"block_on_dead,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DeclareQueueRequest) Reset() {
+	*x = DeclareQueueRequest{}
+	mi := &file_queuebox_v1_producer_service_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DeclareQueueRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DeclareQueueRequest) ProtoMessage() {}
+
+func (x *DeclareQueueRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_queuebox_v1_producer_service_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DeclareQueueRequest.ProtoReflect.Descriptor instead.
+func (*DeclareQueueRequest) Descriptor() ([]byte, []int) {
+	return file_queuebox_v1_producer_service_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *DeclareQueueRequest) GetQueue() string {
+	if x != nil {
+		return x.Queue
+	}
+	return ""
+}
+
+func (x *DeclareQueueRequest) GetMaxAttempts() int32 {
+	if x != nil && x.MaxAttempts != nil {
+		return *x.MaxAttempts
+	}
+	return 0
+}
+
+func (x *DeclareQueueRequest) GetMinBackoffMs() int64 {
+	if x != nil && x.MinBackoffMs != nil {
+		return *x.MinBackoffMs
+	}
+	return 0
+}
+
+func (x *DeclareQueueRequest) GetMaxBackoffMs() int64 {
+	if x != nil && x.MaxBackoffMs != nil {
+		return *x.MaxBackoffMs
+	}
+	return 0
+}
+
+func (x *DeclareQueueRequest) GetMultiplier() float64 {
+	if x != nil && x.Multiplier != nil {
+		return *x.Multiplier
+	}
+	return 0
+}
+
+func (x *DeclareQueueRequest) GetJitter() float64 {
+	if x != nil && x.Jitter != nil {
+		return *x.Jitter
+	}
+	return 0
+}
+
+func (x *DeclareQueueRequest) GetDefaultLeaseMs() int64 {
+	if x != nil && x.DefaultLeaseMs != nil {
+		return *x.DefaultLeaseMs
+	}
+	return 0
+}
+
+func (x *DeclareQueueRequest) GetMaxInFlight() int32 {
+	if x != nil && x.MaxInFlight != nil {
+		return *x.MaxInFlight
+	}
+	return 0
+}
+
+func (x *DeclareQueueRequest) GetMaxClaimsPerSecond() float64 {
+	if x != nil && x.MaxClaimsPerSecond != nil {
+		return *x.MaxClaimsPerSecond
+	}
+	return 0
+}
+
+func (x *DeclareQueueRequest) GetBlockOnDead() bool {
+	if x != nil && x.BlockOnDead != nil {
+		return *x.BlockOnDead
+	}
+	return false
+}
+
+// DeclareQueueResponse reports how the queue's settings relate to the declared ones.
+type DeclareQueueResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// True if this call created or configured the queue.
+	Applied bool `protobuf:"varint,1,opt,name=applied,proto3" json:"applied,omitempty"`
+	// The declared settings that the queue does not have. Empty if applied is true.
+	Differences   []*SettingDifference `protobuf:"bytes,2,rep,name=differences,proto3" json:"differences,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DeclareQueueResponse) Reset() {
+	*x = DeclareQueueResponse{}
+	mi := &file_queuebox_v1_producer_service_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DeclareQueueResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DeclareQueueResponse) ProtoMessage() {}
+
+func (x *DeclareQueueResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_queuebox_v1_producer_service_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DeclareQueueResponse.ProtoReflect.Descriptor instead.
+func (*DeclareQueueResponse) Descriptor() ([]byte, []int) {
+	return file_queuebox_v1_producer_service_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *DeclareQueueResponse) GetApplied() bool {
+	if x != nil {
+		return x.Applied
+	}
+	return false
+}
+
+func (x *DeclareQueueResponse) GetDifferences() []*SettingDifference {
+	if x != nil {
+		return x.Differences
+	}
+	return nil
+}
+
+// SettingDifference describes a setting whose stored value is not the declared one.
+type SettingDifference struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Name of the field in DeclareQueueRequest, such as "max_attempts".
+	Field string `protobuf:"bytes,1,opt,name=field,proto3" json:"field,omitempty"`
+	// The declared value, as text.
+	Declared string `protobuf:"bytes,2,opt,name=declared,proto3" json:"declared,omitempty"`
+	// The value in effect, as text.
+	Stored        string `protobuf:"bytes,3,opt,name=stored,proto3" json:"stored,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SettingDifference) Reset() {
+	*x = SettingDifference{}
+	mi := &file_queuebox_v1_producer_service_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SettingDifference) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SettingDifference) ProtoMessage() {}
+
+func (x *SettingDifference) ProtoReflect() protoreflect.Message {
+	mi := &file_queuebox_v1_producer_service_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SettingDifference.ProtoReflect.Descriptor instead.
+func (*SettingDifference) Descriptor() ([]byte, []int) {
+	return file_queuebox_v1_producer_service_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *SettingDifference) GetField() string {
+	if x != nil {
+		return x.Field
+	}
+	return ""
+}
+
+func (x *SettingDifference) GetDeclared() string {
+	if x != nil {
+		return x.Declared
+	}
+	return ""
+}
+
+func (x *SettingDifference) GetStored() string {
+	if x != nil {
+		return x.Stored
+	}
+	return ""
+}
+
 var File_queuebox_v1_producer_service_proto protoreflect.FileDescriptor
 
 const file_queuebox_v1_producer_service_proto_rawDesc = "" +
@@ -756,12 +1003,43 @@ const file_queuebox_v1_producer_service_proto_rawDesc = "" +
 	"\n" +
 	"last_error\x18\a \x01(\tR\tlastError\x12;\n" +
 	"\vserver_time\x18\b \x01(\v2\x1a.google.protobuf.TimestampR\n" +
-	"serverTime2\xc1\x02\n" +
+	"serverTime\"\xc8\x04\n" +
+	"\x13DeclareQueueRequest\x12\x14\n" +
+	"\x05queue\x18\x01 \x01(\tR\x05queue\x12&\n" +
+	"\fmax_attempts\x18\x02 \x01(\x05H\x00R\vmaxAttempts\x88\x01\x01\x12)\n" +
+	"\x0emin_backoff_ms\x18\x03 \x01(\x03H\x01R\fminBackoffMs\x88\x01\x01\x12)\n" +
+	"\x0emax_backoff_ms\x18\x04 \x01(\x03H\x02R\fmaxBackoffMs\x88\x01\x01\x12#\n" +
+	"\n" +
+	"multiplier\x18\x05 \x01(\x01H\x03R\n" +
+	"multiplier\x88\x01\x01\x12\x1b\n" +
+	"\x06jitter\x18\x06 \x01(\x01H\x04R\x06jitter\x88\x01\x01\x12-\n" +
+	"\x10default_lease_ms\x18\a \x01(\x03H\x05R\x0edefaultLeaseMs\x88\x01\x01\x12'\n" +
+	"\rmax_in_flight\x18\b \x01(\x05H\x06R\vmaxInFlight\x88\x01\x01\x126\n" +
+	"\x15max_claims_per_second\x18\t \x01(\x01H\aR\x12maxClaimsPerSecond\x88\x01\x01\x12'\n" +
+	"\rblock_on_dead\x18\n" +
+	" \x01(\bH\bR\vblockOnDead\x88\x01\x01B\x0f\n" +
+	"\r_max_attemptsB\x11\n" +
+	"\x0f_min_backoff_msB\x11\n" +
+	"\x0f_max_backoff_msB\r\n" +
+	"\v_multiplierB\t\n" +
+	"\a_jitterB\x13\n" +
+	"\x11_default_lease_msB\x10\n" +
+	"\x0e_max_in_flightB\x18\n" +
+	"\x16_max_claims_per_secondB\x10\n" +
+	"\x0e_block_on_dead\"r\n" +
+	"\x14DeclareQueueResponse\x12\x18\n" +
+	"\aapplied\x18\x01 \x01(\bR\aapplied\x12@\n" +
+	"\vdifferences\x18\x02 \x03(\v2\x1e.queuebox.v1.SettingDifferenceR\vdifferences\"]\n" +
+	"\x11SettingDifference\x12\x14\n" +
+	"\x05field\x18\x01 \x01(\tR\x05field\x12\x1a\n" +
+	"\bdeclared\x18\x02 \x01(\tR\bdeclared\x12\x16\n" +
+	"\x06stored\x18\x03 \x01(\tR\x06stored2\x96\x03\n" +
 	"\x0fProducerService\x12D\n" +
 	"\aEnqueue\x12\x1b.queuebox.v1.EnqueueRequest\x1a\x1c.queuebox.v1.EnqueueResponse\x12S\n" +
 	"\fBatchEnqueue\x12 .queuebox.v1.BatchEnqueueRequest\x1a!.queuebox.v1.BatchEnqueueResponse\x12A\n" +
 	"\x06Cancel\x12\x1a.queuebox.v1.CancelRequest\x1a\x1b.queuebox.v1.CancelResponse\x12P\n" +
-	"\vWaitMessage\x12\x1f.queuebox.v1.WaitMessageRequest\x1a .queuebox.v1.WaitMessageResponseBZ\n" +
+	"\vWaitMessage\x12\x1f.queuebox.v1.WaitMessageRequest\x1a .queuebox.v1.WaitMessageResponse\x12S\n" +
+	"\fDeclareQueue\x12 .queuebox.v1.DeclareQueueRequest\x1a!.queuebox.v1.DeclareQueueResponseBZ\n" +
 	"\x0fdev.queuebox.v1P\x01Z7github.com/queuebox/queuebox/gen/queuebox/v1;queueboxv1\xaa\x02\vQueueBox.V1b\x06proto3"
 
 var (
@@ -776,7 +1054,7 @@ func file_queuebox_v1_producer_service_proto_rawDescGZIP() []byte {
 	return file_queuebox_v1_producer_service_proto_rawDescData
 }
 
-var file_queuebox_v1_producer_service_proto_msgTypes = make([]protoimpl.MessageInfo, 10)
+var file_queuebox_v1_producer_service_proto_msgTypes = make([]protoimpl.MessageInfo, 13)
 var file_queuebox_v1_producer_service_proto_goTypes = []any{
 	(*EnqueueRequest)(nil),        // 0: queuebox.v1.EnqueueRequest
 	(*EnqueueResponse)(nil),       // 1: queuebox.v1.EnqueueResponse
@@ -786,40 +1064,46 @@ var file_queuebox_v1_producer_service_proto_goTypes = []any{
 	(*CancelResponse)(nil),        // 5: queuebox.v1.CancelResponse
 	(*WaitMessageRequest)(nil),    // 6: queuebox.v1.WaitMessageRequest
 	(*WaitMessageResponse)(nil),   // 7: queuebox.v1.WaitMessageResponse
-	nil,                           // 8: queuebox.v1.EnqueueRequest.AttributesEntry
-	nil,                           // 9: queuebox.v1.EnqueueRequest.MetadataEntry
-	(*timestamppb.Timestamp)(nil), // 10: google.protobuf.Timestamp
-	(MessageState)(0),             // 11: queuebox.v1.MessageState
-	(DeadReason)(0),               // 12: queuebox.v1.DeadReason
+	(*DeclareQueueRequest)(nil),   // 8: queuebox.v1.DeclareQueueRequest
+	(*DeclareQueueResponse)(nil),  // 9: queuebox.v1.DeclareQueueResponse
+	(*SettingDifference)(nil),     // 10: queuebox.v1.SettingDifference
+	nil,                           // 11: queuebox.v1.EnqueueRequest.AttributesEntry
+	nil,                           // 12: queuebox.v1.EnqueueRequest.MetadataEntry
+	(*timestamppb.Timestamp)(nil), // 13: google.protobuf.Timestamp
+	(MessageState)(0),             // 14: queuebox.v1.MessageState
+	(DeadReason)(0),               // 15: queuebox.v1.DeadReason
 }
 var file_queuebox_v1_producer_service_proto_depIdxs = []int32{
-	8,  // 0: queuebox.v1.EnqueueRequest.attributes:type_name -> queuebox.v1.EnqueueRequest.AttributesEntry
-	10, // 1: queuebox.v1.EnqueueRequest.available_time:type_name -> google.protobuf.Timestamp
-	10, // 2: queuebox.v1.EnqueueRequest.expire_time:type_name -> google.protobuf.Timestamp
-	9,  // 3: queuebox.v1.EnqueueRequest.metadata:type_name -> queuebox.v1.EnqueueRequest.MetadataEntry
-	11, // 4: queuebox.v1.EnqueueResponse.state:type_name -> queuebox.v1.MessageState
-	10, // 5: queuebox.v1.EnqueueResponse.server_time:type_name -> google.protobuf.Timestamp
+	11, // 0: queuebox.v1.EnqueueRequest.attributes:type_name -> queuebox.v1.EnqueueRequest.AttributesEntry
+	13, // 1: queuebox.v1.EnqueueRequest.available_time:type_name -> google.protobuf.Timestamp
+	13, // 2: queuebox.v1.EnqueueRequest.expire_time:type_name -> google.protobuf.Timestamp
+	12, // 3: queuebox.v1.EnqueueRequest.metadata:type_name -> queuebox.v1.EnqueueRequest.MetadataEntry
+	14, // 4: queuebox.v1.EnqueueResponse.state:type_name -> queuebox.v1.MessageState
+	13, // 5: queuebox.v1.EnqueueResponse.server_time:type_name -> google.protobuf.Timestamp
 	0,  // 6: queuebox.v1.BatchEnqueueRequest.requests:type_name -> queuebox.v1.EnqueueRequest
 	1,  // 7: queuebox.v1.BatchEnqueueResponse.responses:type_name -> queuebox.v1.EnqueueResponse
-	10, // 8: queuebox.v1.BatchEnqueueResponse.server_time:type_name -> google.protobuf.Timestamp
-	11, // 9: queuebox.v1.CancelResponse.state:type_name -> queuebox.v1.MessageState
-	10, // 10: queuebox.v1.CancelResponse.server_time:type_name -> google.protobuf.Timestamp
-	11, // 11: queuebox.v1.WaitMessageResponse.state:type_name -> queuebox.v1.MessageState
-	12, // 12: queuebox.v1.WaitMessageResponse.dead_reason:type_name -> queuebox.v1.DeadReason
-	10, // 13: queuebox.v1.WaitMessageResponse.server_time:type_name -> google.protobuf.Timestamp
-	0,  // 14: queuebox.v1.ProducerService.Enqueue:input_type -> queuebox.v1.EnqueueRequest
-	2,  // 15: queuebox.v1.ProducerService.BatchEnqueue:input_type -> queuebox.v1.BatchEnqueueRequest
-	4,  // 16: queuebox.v1.ProducerService.Cancel:input_type -> queuebox.v1.CancelRequest
-	6,  // 17: queuebox.v1.ProducerService.WaitMessage:input_type -> queuebox.v1.WaitMessageRequest
-	1,  // 18: queuebox.v1.ProducerService.Enqueue:output_type -> queuebox.v1.EnqueueResponse
-	3,  // 19: queuebox.v1.ProducerService.BatchEnqueue:output_type -> queuebox.v1.BatchEnqueueResponse
-	5,  // 20: queuebox.v1.ProducerService.Cancel:output_type -> queuebox.v1.CancelResponse
-	7,  // 21: queuebox.v1.ProducerService.WaitMessage:output_type -> queuebox.v1.WaitMessageResponse
-	18, // [18:22] is the sub-list for method output_type
-	14, // [14:18] is the sub-list for method input_type
-	14, // [14:14] is the sub-list for extension type_name
-	14, // [14:14] is the sub-list for extension extendee
-	0,  // [0:14] is the sub-list for field type_name
+	13, // 8: queuebox.v1.BatchEnqueueResponse.server_time:type_name -> google.protobuf.Timestamp
+	14, // 9: queuebox.v1.CancelResponse.state:type_name -> queuebox.v1.MessageState
+	13, // 10: queuebox.v1.CancelResponse.server_time:type_name -> google.protobuf.Timestamp
+	14, // 11: queuebox.v1.WaitMessageResponse.state:type_name -> queuebox.v1.MessageState
+	15, // 12: queuebox.v1.WaitMessageResponse.dead_reason:type_name -> queuebox.v1.DeadReason
+	13, // 13: queuebox.v1.WaitMessageResponse.server_time:type_name -> google.protobuf.Timestamp
+	10, // 14: queuebox.v1.DeclareQueueResponse.differences:type_name -> queuebox.v1.SettingDifference
+	0,  // 15: queuebox.v1.ProducerService.Enqueue:input_type -> queuebox.v1.EnqueueRequest
+	2,  // 16: queuebox.v1.ProducerService.BatchEnqueue:input_type -> queuebox.v1.BatchEnqueueRequest
+	4,  // 17: queuebox.v1.ProducerService.Cancel:input_type -> queuebox.v1.CancelRequest
+	6,  // 18: queuebox.v1.ProducerService.WaitMessage:input_type -> queuebox.v1.WaitMessageRequest
+	8,  // 19: queuebox.v1.ProducerService.DeclareQueue:input_type -> queuebox.v1.DeclareQueueRequest
+	1,  // 20: queuebox.v1.ProducerService.Enqueue:output_type -> queuebox.v1.EnqueueResponse
+	3,  // 21: queuebox.v1.ProducerService.BatchEnqueue:output_type -> queuebox.v1.BatchEnqueueResponse
+	5,  // 22: queuebox.v1.ProducerService.Cancel:output_type -> queuebox.v1.CancelResponse
+	7,  // 23: queuebox.v1.ProducerService.WaitMessage:output_type -> queuebox.v1.WaitMessageResponse
+	9,  // 24: queuebox.v1.ProducerService.DeclareQueue:output_type -> queuebox.v1.DeclareQueueResponse
+	20, // [20:25] is the sub-list for method output_type
+	15, // [15:20] is the sub-list for method input_type
+	15, // [15:15] is the sub-list for extension type_name
+	15, // [15:15] is the sub-list for extension extendee
+	0,  // [0:15] is the sub-list for field type_name
 }
 
 func init() { file_queuebox_v1_producer_service_proto_init() }
@@ -832,13 +1116,14 @@ func file_queuebox_v1_producer_service_proto_init() {
 		(*CancelRequest_MessageId)(nil),
 		(*CancelRequest_IdempotencyKey)(nil),
 	}
+	file_queuebox_v1_producer_service_proto_msgTypes[8].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_queuebox_v1_producer_service_proto_rawDesc), len(file_queuebox_v1_producer_service_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   10,
+			NumMessages:   13,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

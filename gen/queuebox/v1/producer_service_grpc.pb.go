@@ -23,13 +23,14 @@ const (
 	ProducerService_BatchEnqueue_FullMethodName = "/queuebox.v1.ProducerService/BatchEnqueue"
 	ProducerService_Cancel_FullMethodName       = "/queuebox.v1.ProducerService/Cancel"
 	ProducerService_WaitMessage_FullMethodName  = "/queuebox.v1.ProducerService/WaitMessage"
+	ProducerService_DeclareQueue_FullMethodName = "/queuebox.v1.ProducerService/DeclareQueue"
 )
 
 // ProducerServiceClient is the client API for ProducerService service.
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// ProducerService enqueues and cancels messages and waits for their results.
+// ProducerService declares queues, enqueues and cancels messages and waits for their results.
 type ProducerServiceClient interface {
 	// Enqueue stores one message. It is safe to retry if idempotency_key is set.
 	Enqueue(ctx context.Context, in *EnqueueRequest, opts ...grpc.CallOption) (*EnqueueResponse, error)
@@ -43,6 +44,11 @@ type ProducerServiceClient interface {
 	// fails with MESSAGE_NOT_FOUND if the message does not exist or is deleted during the wait. It
 	// changes nothing and is safe to retry.
 	WaitMessage(ctx context.Context, in *WaitMessageRequest, opts ...grpc.CallOption) (*WaitMessageResponse, error)
+	// DeclareQueue creates a missing queue with the given settings. It also applies them to a queue
+	// that an enqueue created and that nobody has configured since. Otherwise it changes nothing and
+	// reports the settings that differ. If the server does not create queues, the call only compares,
+	// and fails with QUEUE_NOT_FOUND for a missing queue. It is safe to retry.
+	DeclareQueue(ctx context.Context, in *DeclareQueueRequest, opts ...grpc.CallOption) (*DeclareQueueResponse, error)
 }
 
 type producerServiceClient struct {
@@ -93,11 +99,21 @@ func (c *producerServiceClient) WaitMessage(ctx context.Context, in *WaitMessage
 	return out, nil
 }
 
+func (c *producerServiceClient) DeclareQueue(ctx context.Context, in *DeclareQueueRequest, opts ...grpc.CallOption) (*DeclareQueueResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(DeclareQueueResponse)
+	err := c.cc.Invoke(ctx, ProducerService_DeclareQueue_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // ProducerServiceServer is the server API for ProducerService service.
 // All implementations must embed UnimplementedProducerServiceServer
 // for forward compatibility.
 //
-// ProducerService enqueues and cancels messages and waits for their results.
+// ProducerService declares queues, enqueues and cancels messages and waits for their results.
 type ProducerServiceServer interface {
 	// Enqueue stores one message. It is safe to retry if idempotency_key is set.
 	Enqueue(context.Context, *EnqueueRequest) (*EnqueueResponse, error)
@@ -111,6 +127,11 @@ type ProducerServiceServer interface {
 	// fails with MESSAGE_NOT_FOUND if the message does not exist or is deleted during the wait. It
 	// changes nothing and is safe to retry.
 	WaitMessage(context.Context, *WaitMessageRequest) (*WaitMessageResponse, error)
+	// DeclareQueue creates a missing queue with the given settings. It also applies them to a queue
+	// that an enqueue created and that nobody has configured since. Otherwise it changes nothing and
+	// reports the settings that differ. If the server does not create queues, the call only compares,
+	// and fails with QUEUE_NOT_FOUND for a missing queue. It is safe to retry.
+	DeclareQueue(context.Context, *DeclareQueueRequest) (*DeclareQueueResponse, error)
 	mustEmbedUnimplementedProducerServiceServer()
 }
 
@@ -132,6 +153,9 @@ func (UnimplementedProducerServiceServer) Cancel(context.Context, *CancelRequest
 }
 func (UnimplementedProducerServiceServer) WaitMessage(context.Context, *WaitMessageRequest) (*WaitMessageResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method WaitMessage not implemented")
+}
+func (UnimplementedProducerServiceServer) DeclareQueue(context.Context, *DeclareQueueRequest) (*DeclareQueueResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method DeclareQueue not implemented")
 }
 func (UnimplementedProducerServiceServer) mustEmbedUnimplementedProducerServiceServer() {}
 func (UnimplementedProducerServiceServer) testEmbeddedByValue()                         {}
@@ -226,6 +250,24 @@ func _ProducerService_WaitMessage_Handler(srv interface{}, ctx context.Context, 
 	return interceptor(ctx, in, info, handler)
 }
 
+func _ProducerService_DeclareQueue_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(DeclareQueueRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ProducerServiceServer).DeclareQueue(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: ProducerService_DeclareQueue_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ProducerServiceServer).DeclareQueue(ctx, req.(*DeclareQueueRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // ProducerService_ServiceDesc is the grpc.ServiceDesc for ProducerService service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -248,6 +290,10 @@ var ProducerService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "WaitMessage",
 			Handler:    _ProducerService_WaitMessage_Handler,
+		},
+		{
+			MethodName: "DeclareQueue",
+			Handler:    _ProducerService_DeclareQueue_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},

@@ -2,6 +2,7 @@ package grpcapi
 
 import (
 	"context"
+	"time"
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 	"github.com/queuebox/queuebox/server/broker"
@@ -65,5 +66,29 @@ func (s *producerService) WaitMessage(ctx context.Context, req *queueboxv1.WaitM
 	return &queueboxv1.WaitMessageResponse{
 		MessageId: wireid.Message(res.Ref), Finished: res.Finished(), State: toState(res.State), Result: res.Result,
 		DeadReason: queueboxv1.DeadReason(res.DeadReason), ReasonCode: res.ReasonCode, LastError: res.LastError, ServerTime: toTime(res.Now),
+	}, nil
+}
+
+func (s *producerService) DeclareQueue(ctx context.Context, req *queueboxv1.DeclareQueueRequest) (*queueboxv1.DeclareQueueResponse, error) {
+	millis := func(ms *int64) *time.Duration {
+		if ms == nil {
+			return nil
+		}
+		return new(fromMillis(*ms))
+	}
+	//nolint:protogetter // the getters cannot tell an unset field from zero
+	res, err := s.broker.DeclareQueue(ctx, s.caller(ctx), broker.Declaration{
+		Name: req.GetQueue(), MaxAttempts: req.MaxAttempts, MinBackoff: millis(req.MinBackoffMs), MaxBackoff: millis(req.MaxBackoffMs),
+		Multiplier: req.Multiplier, Jitter: req.Jitter, DefaultLease: millis(req.DefaultLeaseMs),
+		MaxInFlight: req.MaxInFlight, MaxClaimsPerSecond: req.MaxClaimsPerSecond, BlockOnDead: req.BlockOnDead,
+	})
+	if err != nil {
+		return nil, err
+	}
+	return &queueboxv1.DeclareQueueResponse{
+		Applied: res.Applied,
+		Differences: convertAll(res.Differences, func(d broker.Difference) *queueboxv1.SettingDifference {
+			return &queueboxv1.SettingDifference{Field: d.Field, Declared: d.Declared, Stored: d.Stored}
+		}),
 	}, nil
 }

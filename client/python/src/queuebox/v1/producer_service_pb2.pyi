@@ -124,3 +124,45 @@ class WaitMessageResponse(_message.Message):
     last_error: str
     server_time: _timestamp_pb2.Timestamp
     def __init__(self, message_id: _Optional[str] = ..., finished: bool = ..., state: _Optional[_Union[_message_pb2.MessageState, str]] = ..., result: _Optional[bytes] = ..., dead_reason: _Optional[_Union[_message_pb2.DeadReason, str]] = ..., reason_code: _Optional[str] = ..., last_error: _Optional[str] = ..., server_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ...) -> None: ...
+
+class DeclareQueueRequest(_message.Message):
+    __slots__ = ("queue", "max_attempts", "min_backoff_ms", "max_backoff_ms", "multiplier", "jitter", "default_lease_ms", "max_in_flight", "max_claims_per_second", "block_on_dead")
+    QUEUE_FIELD_NUMBER: _ClassVar[int]
+    MAX_ATTEMPTS_FIELD_NUMBER: _ClassVar[int]
+    MIN_BACKOFF_MS_FIELD_NUMBER: _ClassVar[int]
+    MAX_BACKOFF_MS_FIELD_NUMBER: _ClassVar[int]
+    MULTIPLIER_FIELD_NUMBER: _ClassVar[int]
+    JITTER_FIELD_NUMBER: _ClassVar[int]
+    DEFAULT_LEASE_MS_FIELD_NUMBER: _ClassVar[int]
+    MAX_IN_FLIGHT_FIELD_NUMBER: _ClassVar[int]
+    MAX_CLAIMS_PER_SECOND_FIELD_NUMBER: _ClassVar[int]
+    BLOCK_ON_DEAD_FIELD_NUMBER: _ClassVar[int]
+    queue: str
+    max_attempts: int
+    min_backoff_ms: int
+    max_backoff_ms: int
+    multiplier: float
+    jitter: float
+    default_lease_ms: int
+    max_in_flight: int
+    max_claims_per_second: float
+    block_on_dead: bool
+    def __init__(self, queue: _Optional[str] = ..., max_attempts: _Optional[int] = ..., min_backoff_ms: _Optional[int] = ..., max_backoff_ms: _Optional[int] = ..., multiplier: _Optional[float] = ..., jitter: _Optional[float] = ..., default_lease_ms: _Optional[int] = ..., max_in_flight: _Optional[int] = ..., max_claims_per_second: _Optional[float] = ..., block_on_dead: bool = ...) -> None: ...
+
+class DeclareQueueResponse(_message.Message):
+    __slots__ = ("applied", "differences")
+    APPLIED_FIELD_NUMBER: _ClassVar[int]
+    DIFFERENCES_FIELD_NUMBER: _ClassVar[int]
+    applied: bool
+    differences: _containers.RepeatedCompositeFieldContainer[SettingDifference]
+    def __init__(self, applied: bool = ..., differences: _Optional[_Iterable[_Union[SettingDifference, _Mapping]]] = ...) -> None: ...
+
+class SettingDifference(_message.Message):
+    __slots__ = ("field", "declared", "stored")
+    FIELD_FIELD_NUMBER: _ClassVar[int]
+    DECLARED_FIELD_NUMBER: _ClassVar[int]
+    STORED_FIELD_NUMBER: _ClassVar[int]
+    field: str
+    declared: str
+    stored: str
+    def __init__(self, field: _Optional[str] = ..., declared: _Optional[str] = ..., stored: _Optional[str] = ...) -> None: ...

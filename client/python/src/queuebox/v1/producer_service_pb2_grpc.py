@@ -6,7 +6,7 @@ from queuebox.v1 import producer_service_pb2 as queuebox_dot_v1_dot_producer__se
 
 
 class ProducerServiceStub(object):
-    """ProducerService enqueues and cancels messages and waits for their results.
+    """ProducerService declares queues, enqueues and cancels messages and waits for their results.
     """
 
     def __init__(self, channel):
@@ -35,10 +35,15 @@ class ProducerServiceStub(object):
                 request_serializer=queuebox_dot_v1_dot_producer__service__pb2.WaitMessageRequest.SerializeToString,
                 response_deserializer=queuebox_dot_v1_dot_producer__service__pb2.WaitMessageResponse.FromString,
                 )
+        self.DeclareQueue = channel.unary_unary(
+                '/queuebox.v1.ProducerService/DeclareQueue',
+                request_serializer=queuebox_dot_v1_dot_producer__service__pb2.DeclareQueueRequest.SerializeToString,
+                response_deserializer=queuebox_dot_v1_dot_producer__service__pb2.DeclareQueueResponse.FromString,
+                )
 
 
 class ProducerServiceServicer(object):
-    """ProducerService enqueues and cancels messages and waits for their results.
+    """ProducerService declares queues, enqueues and cancels messages and waits for their results.
     """
 
     def Enqueue(self, request, context):
@@ -73,6 +78,16 @@ class ProducerServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def DeclareQueue(self, request, context):
+        """DeclareQueue creates a missing queue with the given settings. It also applies them to a queue
+        that an enqueue created and that nobody has configured since. Otherwise it changes nothing and
+        reports the settings that differ. If the server does not create queues, the call only compares,
+        and fails with QUEUE_NOT_FOUND for a missing queue. It is safe to retry.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_ProducerServiceServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -96,6 +111,11 @@ def add_ProducerServiceServicer_to_server(servicer, server):
                     request_deserializer=queuebox_dot_v1_dot_producer__service__pb2.WaitMessageRequest.FromString,
                     response_serializer=queuebox_dot_v1_dot_producer__service__pb2.WaitMessageResponse.SerializeToString,
             ),
+            'DeclareQueue': grpc.unary_unary_rpc_method_handler(
+                    servicer.DeclareQueue,
+                    request_deserializer=queuebox_dot_v1_dot_producer__service__pb2.DeclareQueueRequest.FromString,
+                    response_serializer=queuebox_dot_v1_dot_producer__service__pb2.DeclareQueueResponse.SerializeToString,
+            ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
             'queuebox.v1.ProducerService', rpc_method_handlers)
@@ -104,7 +124,7 @@ def add_ProducerServiceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class ProducerService(object):
-    """ProducerService enqueues and cancels messages and waits for their results.
+    """ProducerService declares queues, enqueues and cancels messages and waits for their results.
     """
 
     @staticmethod
@@ -172,5 +192,22 @@ class ProducerService(object):
         return grpc.experimental.unary_unary(request, target, '/queuebox.v1.ProducerService/WaitMessage',
             queuebox_dot_v1_dot_producer__service__pb2.WaitMessageRequest.SerializeToString,
             queuebox_dot_v1_dot_producer__service__pb2.WaitMessageResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def DeclareQueue(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/queuebox.v1.ProducerService/DeclareQueue',
+            queuebox_dot_v1_dot_producer__service__pb2.DeclareQueueRequest.SerializeToString,
+            queuebox_dot_v1_dot_producer__service__pb2.DeclareQueueResponse.FromString,
             options, channel_credentials,
             insecure, call_credentials, compression, wait_for_ready, timeout, metadata)

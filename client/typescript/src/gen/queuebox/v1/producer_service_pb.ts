@@ -14,7 +14,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file queuebox/v1/producer_service.proto.
  */
 export const file_queuebox_v1_producer_service: GenFile = /*@__PURE__*/
-  fileDesc("CiJxdWV1ZWJveC92MS9wcm9kdWNlcl9zZXJ2aWNlLnByb3RvEgtxdWV1ZWJveC52MSL2AwoORW5xdWV1ZVJlcXVlc3QSDQoFcXVldWUYASABKAkSDwoHcGF5bG9hZBgCIAEoDBIUCgxjb250ZW50X3R5cGUYAyABKAkSPwoKYXR0cmlidXRlcxgEIAMoCzIrLnF1ZXVlYm94LnYxLkVucXVldWVSZXF1ZXN0LkF0dHJpYnV0ZXNFbnRyeRIXCg9pZGVtcG90ZW5jeV9rZXkYBSABKAkSFAoMb3JkZXJpbmdfa2V5GAYgASgJEhAKCHByaW9yaXR5GAcgASgFEhAKCGRlbGF5X21zGAggASgDEjIKDmF2YWlsYWJsZV90aW1lGAkgASgLMhouZ29vZ2xlLnByb3RvYnVmLlRpbWVzdGFtcBIUCgxtYXhfYXR0ZW1wdHMYCiABKAUSLwoLZXhwaXJlX3RpbWUYCyABKAsyGi5nb29nbGUucHJvdG9idWYuVGltZXN0YW1wEjsKCG1ldGFkYXRhGA8gAygLMikucXVldWVib3gudjEuRW5xdWV1ZVJlcXVlc3QuTWV0YWRhdGFFbnRyeRoxCg9BdHRyaWJ1dGVzRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgJOgI4ARovCg1NZXRhZGF0YUVudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoCToCOAEikwEKD0VucXVldWVSZXNwb25zZRISCgptZXNzYWdlX2lkGAEgASgJEhEKCWR1cGxpY2F0ZRgCIAEoCBIoCgVzdGF0ZRgDIAEoDjIZLnF1ZXVlYm94LnYxLk1lc3NhZ2VTdGF0ZRIvCgtzZXJ2ZXJfdGltZRgEIAEoCzIaLmdvb2dsZS5wcm90b2J1Zi5UaW1lc3RhbXAiRAoTQmF0Y2hFbnF1ZXVlUmVxdWVzdBItCghyZXF1ZXN0cxgBIAMoCzIbLnF1ZXVlYm94LnYxLkVucXVldWVSZXF1ZXN0IngKFEJhdGNoRW5xdWV1ZVJlc3BvbnNlEi8KCXJlc3BvbnNlcxgBIAMoCzIcLnF1ZXVlYm94LnYxLkVucXVldWVSZXNwb25zZRIvCgtzZXJ2ZXJfdGltZRgCIAEoCzIaLmdvb2dsZS5wcm90b2J1Zi5UaW1lc3RhbXAiWQoNQ2FuY2VsUmVxdWVzdBINCgVxdWV1ZRgBIAEoCRIUCgptZXNzYWdlX2lkGAIgASgJSAASGQoPaWRlbXBvdGVuY3lfa2V5GAMgASgJSABCCAoGdGFyZ2V0ImsKDkNhbmNlbFJlc3BvbnNlEigKBXN0YXRlGAEgASgOMhkucXVldWVib3gudjEuTWVzc2FnZVN0YXRlEi8KC3NlcnZlcl90aW1lGAIgASgLMhouZ29vZ2xlLnByb3RvYnVmLlRpbWVzdGFtcCJhChJXYWl0TWVzc2FnZVJlcXVlc3QSDQoFcXVldWUYASABKAkSEgoKbWVzc2FnZV9pZBgCIAEoCRIXCg9pZGVtcG90ZW5jeV9rZXkYAyABKAkSDwoHd2FpdF9tcxgEIAEoAyL9AQoTV2FpdE1lc3NhZ2VSZXNwb25zZRISCgptZXNzYWdlX2lkGAEgASgJEhAKCGZpbmlzaGVkGAIgASgIEigKBXN0YXRlGAMgASgOMhkucXVldWVib3gudjEuTWVzc2FnZVN0YXRlEg4KBnJlc3VsdBgEIAEoDBIsCgtkZWFkX3JlYXNvbhgFIAEoDjIXLnF1ZXVlYm94LnYxLkRlYWRSZWFzb24SEwoLcmVhc29uX2NvZGUYBiABKAkSEgoKbGFzdF9lcnJvchgHIAEoCRIvCgtzZXJ2ZXJfdGltZRgIIAEoCzIaLmdvb2dsZS5wcm90b2J1Zi5UaW1lc3RhbXAywQIKD1Byb2R1Y2VyU2VydmljZRJECgdFbnF1ZXVlEhsucXVldWVib3gudjEuRW5xdWV1ZVJlcXVlc3QaHC5xdWV1ZWJveC52MS5FbnF1ZXVlUmVzcG9uc2USUwoMQmF0Y2hFbnF1ZXVlEiAucXVldWVib3gudjEuQmF0Y2hFbnF1ZXVlUmVxdWVzdBohLnF1ZXVlYm94LnYxLkJhdGNoRW5xdWV1ZVJlc3BvbnNlEkEKBkNhbmNlbBIaLnF1ZXVlYm94LnYxLkNhbmNlbFJlcXVlc3QaGy5xdWV1ZWJveC52MS5DYW5jZWxSZXNwb25zZRJQCgtXYWl0TWVzc2FnZRIfLnF1ZXVlYm94LnYxLldhaXRNZXNzYWdlUmVxdWVzdBogLnF1ZXVlYm94LnYxLldhaXRNZXNzYWdlUmVzcG9uc2VCWgoPZGV2LnF1ZXVlYm94LnYxUAFaN2dpdGh1Yi5jb20vcXVldWVib3gvcXVldWVib3gvZ2VuL3F1ZXVlYm94L3YxO3F1ZXVlYm94djGqAgtRdWV1ZUJveC5WMWIGcHJvdG8z", [file_google_protobuf_timestamp, file_queuebox_v1_message]);
+  fileDesc("CiJxdWV1ZWJveC92MS9wcm9kdWNlcl9zZXJ2aWNlLnByb3RvEgtxdWV1ZWJveC52MSL2AwoORW5xdWV1ZVJlcXVlc3QSDQoFcXVldWUYASABKAkSDwoHcGF5bG9hZBgCIAEoDBIUCgxjb250ZW50X3R5cGUYAyABKAkSPwoKYXR0cmlidXRlcxgEIAMoCzIrLnF1ZXVlYm94LnYxLkVucXVldWVSZXF1ZXN0LkF0dHJpYnV0ZXNFbnRyeRIXCg9pZGVtcG90ZW5jeV9rZXkYBSABKAkSFAoMb3JkZXJpbmdfa2V5GAYgASgJEhAKCHByaW9yaXR5GAcgASgFEhAKCGRlbGF5X21zGAggASgDEjIKDmF2YWlsYWJsZV90aW1lGAkgASgLMhouZ29vZ2xlLnByb3RvYnVmLlRpbWVzdGFtcBIUCgxtYXhfYXR0ZW1wdHMYCiABKAUSLwoLZXhwaXJlX3RpbWUYCyABKAsyGi5nb29nbGUucHJvdG9idWYuVGltZXN0YW1wEjsKCG1ldGFkYXRhGA8gAygLMikucXVldWVib3gudjEuRW5xdWV1ZVJlcXVlc3QuTWV0YWRhdGFFbnRyeRoxCg9BdHRyaWJ1dGVzRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgJOgI4ARovCg1NZXRhZGF0YUVudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoCToCOAEikwEKD0VucXVldWVSZXNwb25zZRISCgptZXNzYWdlX2lkGAEgASgJEhEKCWR1cGxpY2F0ZRgCIAEoCBIoCgVzdGF0ZRgDIAEoDjIZLnF1ZXVlYm94LnYxLk1lc3NhZ2VTdGF0ZRIvCgtzZXJ2ZXJfdGltZRgEIAEoCzIaLmdvb2dsZS5wcm90b2J1Zi5UaW1lc3RhbXAiRAoTQmF0Y2hFbnF1ZXVlUmVxdWVzdBItCghyZXF1ZXN0cxgBIAMoCzIbLnF1ZXVlYm94LnYxLkVucXVldWVSZXF1ZXN0IngKFEJhdGNoRW5xdWV1ZVJlc3BvbnNlEi8KCXJlc3BvbnNlcxgBIAMoCzIcLnF1ZXVlYm94LnYxLkVucXVldWVSZXNwb25zZRIvCgtzZXJ2ZXJfdGltZRgCIAEoCzIaLmdvb2dsZS5wcm90b2J1Zi5UaW1lc3RhbXAiWQoNQ2FuY2VsUmVxdWVzdBINCgVxdWV1ZRgBIAEoCRIUCgptZXNzYWdlX2lkGAIgASgJSAASGQoPaWRlbXBvdGVuY3lfa2V5GAMgASgJSABCCAoGdGFyZ2V0ImsKDkNhbmNlbFJlc3BvbnNlEigKBXN0YXRlGAEgASgOMhkucXVldWVib3gudjEuTWVzc2FnZVN0YXRlEi8KC3NlcnZlcl90aW1lGAIgASgLMhouZ29vZ2xlLnByb3RvYnVmLlRpbWVzdGFtcCJhChJXYWl0TWVzc2FnZVJlcXVlc3QSDQoFcXVldWUYASABKAkSEgoKbWVzc2FnZV9pZBgCIAEoCRIXCg9pZGVtcG90ZW5jeV9rZXkYAyABKAkSDwoHd2FpdF9tcxgEIAEoAyL9AQoTV2FpdE1lc3NhZ2VSZXNwb25zZRISCgptZXNzYWdlX2lkGAEgASgJEhAKCGZpbmlzaGVkGAIgASgIEigKBXN0YXRlGAMgASgOMhkucXVldWVib3gudjEuTWVzc2FnZVN0YXRlEg4KBnJlc3VsdBgEIAEoDBIsCgtkZWFkX3JlYXNvbhgFIAEoDjIXLnF1ZXVlYm94LnYxLkRlYWRSZWFzb24SEwoLcmVhc29uX2NvZGUYBiABKAkSEgoKbGFzdF9lcnJvchgHIAEoCRIvCgtzZXJ2ZXJfdGltZRgIIAEoCzIaLmdvb2dsZS5wcm90b2J1Zi5UaW1lc3RhbXAixgMKE0RlY2xhcmVRdWV1ZVJlcXVlc3QSDQoFcXVldWUYASABKAkSGQoMbWF4X2F0dGVtcHRzGAIgASgFSACIAQESGwoObWluX2JhY2tvZmZfbXMYAyABKANIAYgBARIbCg5tYXhfYmFja29mZl9tcxgEIAEoA0gCiAEBEhcKCm11bHRpcGxpZXIYBSABKAFIA4gBARITCgZqaXR0ZXIYBiABKAFIBIgBARIdChBkZWZhdWx0X2xlYXNlX21zGAcgASgDSAWIAQESGgoNbWF4X2luX2ZsaWdodBgIIAEoBUgGiAEBEiIKFW1heF9jbGFpbXNfcGVyX3NlY29uZBgJIAEoAUgHiAEBEhoKDWJsb2NrX29uX2RlYWQYCiABKAhICIgBAUIPCg1fbWF4X2F0dGVtcHRzQhEKD19taW5fYmFja29mZl9tc0IRCg9fbWF4X2JhY2tvZmZfbXNCDQoLX211bHRpcGxpZXJCCQoHX2ppdHRlckITChFfZGVmYXVsdF9sZWFzZV9tc0IQCg5fbWF4X2luX2ZsaWdodEIYChZfbWF4X2NsYWltc19wZXJfc2Vjb25kQhAKDl9ibG9ja19vbl9kZWFkIlwKFERlY2xhcmVRdWV1ZVJlc3BvbnNlEg8KB2FwcGxpZWQYASABKAgSMwoLZGlmZmVyZW5jZXMYAiADKAsyHi5xdWV1ZWJveC52MS5TZXR0aW5nRGlmZmVyZW5jZSJEChFTZXR0aW5nRGlmZmVyZW5jZRINCgVmaWVsZBgBIAEoCRIQCghkZWNsYXJlZBgCIAEoCRIOCgZzdG9yZWQYAyABKAkylgMKD1Byb2R1Y2VyU2VydmljZRJECgdFbnF1ZXVlEhsucXVldWVib3gudjEuRW5xdWV1ZVJlcXVlc3QaHC5xdWV1ZWJveC52MS5FbnF1ZXVlUmVzcG9uc2USUwoMQmF0Y2hFbnF1ZXVlEiAucXVldWVib3gudjEuQmF0Y2hFbnF1ZXVlUmVxdWVzdBohLnF1ZXVlYm94LnYxLkJhdGNoRW5xdWV1ZVJlc3BvbnNlEkEKBkNhbmNlbBIaLnF1ZXVlYm94LnYxLkNhbmNlbFJlcXVlc3QaGy5xdWV1ZWJveC52MS5DYW5jZWxSZXNwb25zZRJQCgtXYWl0TWVzc2FnZRIfLnF1ZXVlYm94LnYxLldhaXRNZXNzYWdlUmVxdWVzdBogLnF1ZXVlYm94LnYxLldhaXRNZXNzYWdlUmVzcG9uc2USUwoMRGVjbGFyZVF1ZXVlEiAucXVldWVib3gudjEuRGVjbGFyZVF1ZXVlUmVxdWVzdBohLnF1ZXVlYm94LnYxLkRlY2xhcmVRdWV1ZVJlc3BvbnNlQloKD2Rldi5xdWV1ZWJveC52MVABWjdnaXRodWIuY29tL3F1ZXVlYm94L3F1ZXVlYm94L2dlbi9xdWV1ZWJveC92MTtxdWV1ZWJveHYxqgILUXVldWVCb3guVjFiBnByb3RvMw", [file_google_protobuf_timestamp, file_queuebox_v1_message]);
 
 /**
  * @generated from message queuebox.v1.EnqueueRequest
@@ -300,6 +300,117 @@ export const WaitMessageResponseSchema: GenMessage<WaitMessageResponse> = /*@__P
   messageDesc(file_queuebox_v1_producer_service, 7);
 
 /**
+ * @generated from message queuebox.v1.DeclareQueueRequest
+ */
+export type DeclareQueueRequest = Message<"queuebox.v1.DeclareQueueRequest"> & {
+  /**
+   * @generated from field: string queue = 1;
+   */
+  queue: string;
+
+  /**
+   * @generated from field: optional int32 max_attempts = 2;
+   */
+  maxAttempts?: number | undefined;
+
+  /**
+   * @generated from field: optional int64 min_backoff_ms = 3;
+   */
+  minBackoffMs?: bigint | undefined;
+
+  /**
+   * @generated from field: optional int64 max_backoff_ms = 4;
+   */
+  maxBackoffMs?: bigint | undefined;
+
+  /**
+   * @generated from field: optional double multiplier = 5;
+   */
+  multiplier?: number | undefined;
+
+  /**
+   * @generated from field: optional double jitter = 6;
+   */
+  jitter?: number | undefined;
+
+  /**
+   * @generated from field: optional int64 default_lease_ms = 7;
+   */
+  defaultLeaseMs?: bigint | undefined;
+
+  /**
+   * @generated from field: optional int32 max_in_flight = 8;
+   */
+  maxInFlight?: number | undefined;
+
+  /**
+   * @generated from field: optional double max_claims_per_second = 9;
+   */
+  maxClaimsPerSecond?: number | undefined;
+
+  /**
+   * @generated from field: optional bool block_on_dead = 10;
+   */
+  blockOnDead?: boolean | undefined;
+};
+
+/**
+ * Describes the message queuebox.v1.DeclareQueueRequest.
+ * Use `create(DeclareQueueRequestSchema)` to create a new message.
+ */
+export const DeclareQueueRequestSchema: GenMessage<DeclareQueueRequest> = /*@__PURE__*/
+  messageDesc(file_queuebox_v1_producer_service, 8);
+
+/**
+ * @generated from message queuebox.v1.DeclareQueueResponse
+ */
+export type DeclareQueueResponse = Message<"queuebox.v1.DeclareQueueResponse"> & {
+  /**
+   * @generated from field: bool applied = 1;
+   */
+  applied: boolean;
+
+  /**
+   * @generated from field: repeated queuebox.v1.SettingDifference differences = 2;
+   */
+  differences: SettingDifference[];
+};
+
+/**
+ * Describes the message queuebox.v1.DeclareQueueResponse.
+ * Use `create(DeclareQueueResponseSchema)` to create a new message.
+ */
+export const DeclareQueueResponseSchema: GenMessage<DeclareQueueResponse> = /*@__PURE__*/
+  messageDesc(file_queuebox_v1_producer_service, 9);
+
+/**
+ * @generated from message queuebox.v1.SettingDifference
+ */
+export type SettingDifference = Message<"queuebox.v1.SettingDifference"> & {
+  /**
+   * @generated from field: string field = 1;
+   */
+  field: string;
+
+  /**
+   * @generated from field: string declared = 2;
+   */
+  declared: string;
+
+  /**
+   * @generated from field: string stored = 3;
+   */
+  stored: string;
+};
+
+/**
+ * Describes the message queuebox.v1.SettingDifference.
+ * Use `create(SettingDifferenceSchema)` to create a new message.
+ */
+export const SettingDifferenceSchema: GenMessage<SettingDifference> = /*@__PURE__*/
+  messageDesc(file_queuebox_v1_producer_service, 10);
+
+/**
  * @generated from service queuebox.v1.ProducerService
  */
 export const ProducerService: GenService<{
@@ -334,6 +445,14 @@ export const ProducerService: GenService<{
     methodKind: "unary";
     input: typeof WaitMessageRequestSchema;
     output: typeof WaitMessageResponseSchema;
+  },
+  /**
+   * @generated from rpc queuebox.v1.ProducerService.DeclareQueue
+   */
+  declareQueue: {
+    methodKind: "unary";
+    input: typeof DeclareQueueRequestSchema;
+    output: typeof DeclareQueueResponseSchema;
   },
 }> = /*@__PURE__*/
   serviceDesc(file_queuebox_v1_producer_service, 0);

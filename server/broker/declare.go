@@ -1,0 +1,141 @@
+package broker
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/queuebox/queuebox/storage"
+)
+
+// Declaration lists the settings that an application expects its queue to have. A nil field is not
+// compared, and has the server's default in a new queue. Zero removes a limit. Retention and
+// MaxMessages cannot be declared, because they bound what a queue costs the operator.
+type Declaration struct {
+	Name                                 string
+	MaxAttempts, MaxInFlight             *int32
+	MinBackoff, MaxBackoff, DefaultLease *time.Duration
+	Multiplier, Jitter                   *float64
+	MaxClaimsPerSecond                   *float64
+	BlockOnDead                          *bool
+}
+
+// Declared is the result of [Queues.DeclareQueue].
+type Declared struct {
+	// Applied is true if the call created or configured the queue.
+	Applied bool
+	// Differences is empty if Applied is true.
+	Differences []Difference
+}
+
+// Difference describes a setting whose stored value is not the declared one. Field and the values
+// have the names and units of the API.
+type Difference struct{ Field, Declared, Stored string }
+
+// DeclareQueue creates a missing queue with the declared settings. It also applies them to a queue
+// that an enqueue created and that nobody has configured since, because a producer often starts
+// before the worker that declares. Otherwise it only reports the differences. Without
+// Config.CreateQueues it never changes a queue, and fails with [ReasonQueueNotFound] if there is none.
+func (qs *Queues) DeclareQueue(ctx context.Context, c Caller, d Declaration) (res Declared, err error) {
+	defer wrapError(ctx, &err)
+	if err := qs.begin(ctx, &c, actDeclareQueue); err != nil {
+		return res, err
+	}
+	// A queue's own lease bounds must not make a mere comparison fail.
+	unbounded := qs.cfg.QueueDefaults
+	unbounded.MinLease, unbounded.MaxLease = leaseFloor, leaseCeiling
+	if _, err := d.validSettings(unbounded); err != nil {
+		return res, err
+	}
+	mayApply := qs.cfg.CreateQueues && !c.ExistingQueuesOnly
+	q, err := qs.resolver(c).direct(ctx, d.Name, func(ctx context.Context, store storage.Queues) (q storage.Queue, err error) {
+		for range updateAttempts {
+			q, err = store.GetQueue(ctx, d.Name)
+			missing := errors.Is(err, storage.ErrQueueNotFound)
+			if !mayApply || !missing && (err != nil || !qs.unconfigured(q)) {
+				return q, err
+			}
+			s, invalid := d.validSettings(qs.cfg.QueueDefaults)
+			switch {
+			case invalid != nil:
+				return q, invalid
+			case missing:
+				q, err = qs.create(ctx, store, d.Name, s)
+			default:
+				q, err = store.UpdateQueue(ctx, d.Name, s, q.Version)
+			}
+			if res.Applied = err == nil; !errors.Is(err, storage.ErrQueueExists) && !errors.Is(err, storage.ErrVersionMismatch) {
+				break
+			}
+		}
+		return q, err
+	})
+	if err != nil {
+		return Declared{}, err
+	}
+	if res.Applied {
+		qs.audit(ctx, c, d.Name, nil, "settings", auditText(q.QueueSettings))
+		qs.dispatch.Announce(q.ID, time.Time{})
+	}
+	_, res.Differences = d.apply(q.QueueSettings)
+	return res, nil
+}
+
+// unconfigured reports whether q is as an enqueue would have created it (I8).
+func (qs *Queues) unconfigured(q storage.Queue) bool {
+	return q.Version == q.ID && q.QueueSettings == qs.cfg.QueueDefaults
+}
+
+// validSettings returns base with the declared settings, or an error that names an invalid field.
+func (d Declaration) validSettings(base storage.QueueSettings) (storage.QueueSettings, error) {
+	s, _ := d.apply(base)
+	// If only one backoff bound is declared, the default of the other yields to it.
+	if d.MaxBackoff == nil {
+		s.Retry.Max = max(s.Retry.Max, min(s.Retry.Min, maxDelay))
+	}
+	if d.MinBackoff == nil {
+		s.Retry.Min = min(s.Retry.Min, max(s.Retry.Max, 0))
+	}
+	var v validator
+	v.queue("queue", d.Name)
+	v.settings(s)
+	for i := range v.violations {
+		v.violations[i].Field = strings.TrimPrefix(v.violations[i].Field, "retry_policy.")
+	}
+	return s, v.err()
+}
+
+// apply returns s with the declared settings, and lists those that it changed.
+func (d Declaration) apply(s storage.QueueSettings) (_ storage.QueueSettings, changed []Difference) {
+	declare(&changed, "max_attempts", d.MaxAttempts, &s.MaxAttempts)
+	declare(&changed, "min_backoff_ms", d.MinBackoff, &s.Retry.Min)
+	declare(&changed, "max_backoff_ms", d.MaxBackoff, &s.Retry.Max)
+	declare(&changed, "multiplier", d.Multiplier, &s.Retry.Multiplier)
+	declare(&changed, "jitter", d.Jitter, &s.Retry.Jitter)
+	declare(&changed, "default_lease_ms", d.DefaultLease, &s.DefaultLease)
+	declare(&changed, "max_in_flight", d.MaxInFlight, &s.MaxInFlight)
+	declare(&changed, "max_claims_per_second", d.MaxClaimsPerSecond, &s.MaxClaimsPerSecond)
+	blocks := s.Ordering == storage.OrderingBlockOnDead
+	declare(&changed, "block_on_dead", d.BlockOnDead, &blocks)
+	if s.Ordering = storage.OrderingSkipDead; blocks {
+		s.Ordering = storage.OrderingBlockOnDead
+	}
+	return s, changed
+}
+
+func declare[T comparable](changed *[]Difference, field string, declared, stored *T) {
+	if declared == nil || *declared == *stored {
+		return
+	}
+	text := func(value any) string {
+		if d, ok := value.(time.Duration); ok {
+			return strconv.FormatInt(d.Milliseconds(), 10)
+		}
+		return fmt.Sprint(value)
+	}
+	*changed = append(*changed, Difference{Field: field, Declared: text(*declared), Stored: text(*stored)})
+	*stored = *declared
+}
