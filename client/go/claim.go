@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"slices"
 	"time"
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
@@ -84,8 +85,9 @@ func (c *Client) claim(ctx context.Context, o ClaimOptions, worker *run) ([]*Han
 	for {
 		wait := o.remaining(begin)
 		sent := now()
-		resp, err := c.claimOnce(ctx, req, o, begin)
+		resp, asked, err := c.claimOnce(ctx, req, o, begin)
 		if err != nil && ctx.Err() != nil && worker != nil {
+			asked = now()
 			resp, err = worker.recoverClaim(ctx, req)
 		}
 		if err != nil {
@@ -93,7 +95,16 @@ func (c *Client) claim(ctx context.Context, o ClaimOptions, worker *run) ([]*Han
 		}
 		received := now()
 		if len(resp.GetMessages()) > 0 {
-			return c.renewer(o.Queue).newHandles(ctx, o.Lease, resp.GetMessages(), received)
+			handles, err := c.renewer(o.Queue).newHandles(ctx, o.Lease, resp.GetMessages(), asked, received)
+			if worker == nil { // a worker confirms each claim just before its handler starts
+				handles = confirmed(ctx, handles)
+			}
+			if err != nil || len(handles) > 0 {
+				return handles, err
+			}
+			if err := c.checkActive(ctx); err != nil {
+				return nil, err
+			}
 		}
 		if worker != nil && resp.GetEmptyReason() == queueboxv1.EmptyReason_EMPTY_REASON_QUEUE_UNKNOWN {
 			worker.warnUnknownQueue(ctx)
@@ -124,13 +135,14 @@ func (o *ClaimOptions) remaining(begin time.Time) time.Duration {
 
 // claimOnce sends a Claim RPC and retries it while the error is transient or the server is busy.
 // All retries use the same claim_id. If a response was lost, the server recognizes the ID and
-// returns the same messages instead of claiming more.
-func (c *Client) claimOnce(ctx context.Context, req *queueboxv1.ClaimRequest, o ClaimOptions, begin time.Time) (*queueboxv1.ClaimResponse, error) {
+// returns the same messages instead of claiming more. The time is when the last try was sent.
+func (c *Client) claimOnce(ctx context.Context, req *queueboxv1.ClaimRequest, o ClaimOptions, begin time.Time) (*queueboxv1.ClaimResponse, time.Time, error) {
 	req.ClaimId = newUUID()
 	pause := retryBackoff{base: 50 * time.Millisecond, limit: 2 * time.Second}
 	for {
+		sent := now()
 		if err := c.checkActive(ctx); err != nil {
-			return nil, err
+			return nil, sent, err
 		}
 		wait := o.remaining(begin)
 		req.WaitMs = milliseconds(wait)
@@ -138,28 +150,39 @@ func (c *Client) claimOnce(ctx context.Context, req *queueboxv1.ClaimRequest, o 
 		resp, err := c.worker.Claim(attempt, req)
 		cancel()
 		if err == nil {
-			return resp, nil
+			return resp, sent, nil
 		}
 		e := fromRPC("claim", err)
 		if err := c.checkActive(ctx); err != nil {
-			return nil, err
+			return nil, sent, err
 		}
 		if !e.transient() && !e.busy() {
-			return nil, e
+			return nil, sent, e
 		}
 		c.logger.WarnContext(ctx, "claim failed; retrying", "queue", o.Queue, "error", e)
 		if err := c.sleep(ctx, pause.next(e.RetryDelay)); err != nil {
-			return nil, err
+			return nil, sent, err
 		}
 	}
 }
 
+// confirmed returns the handles on which work may start, and abandons the others.
+func confirmed(ctx context.Context, handles []*Handle) []*Handle {
+	return slices.DeleteFunc(handles, func(h *Handle) bool {
+		if h.confirm(ctx) {
+			return false
+		}
+		h.abandon(errAbandoned)
+		return true
+	})
+}
+
 // newHandles creates a handle for each claimed message and starts renewing the leases.
-func (r *renewer) newHandles(ctx context.Context, lease time.Duration, claimed []*queueboxv1.ClaimedMessage, received time.Time) ([]*Handle, error) {
+func (r *renewer) newHandles(ctx context.Context, lease time.Duration, claimed []*queueboxv1.ClaimedMessage, asked, received time.Time) ([]*Handle, error) {
 	handles := make([]*Handle, len(claimed))
 	detached := context.WithoutCancel(ctx)
 	for i, m := range claimed {
-		handles[i] = newHandle(detached, r, m, lease, received)
+		handles[i] = newHandle(detached, r, m, lease, asked, received)
 	}
 	if !r.add(handles...) {
 		return nil, ErrClosed

@@ -48,9 +48,14 @@ type Handle struct {
 	cancelPending   bool
 	// lease is the lease duration from which renewal intervals and RPC timeouts are computed.
 	lease time.Duration
-	// deadline is when the lease expires by the local clock. It allows for network latency, so
-	// that the client normally gives up the claim before the lease expires in the database (K2).
+	// deadline is when the lease expires by the local clock. It counts from a time before the
+	// lease was granted, so that the client gives up the claim before the database does (K2).
 	deadline time.Time
+	// confirmBy is one lease after the message was received, or zero once confirm has succeeded.
+	// Until then, a deadline that has passed makes the claim uncertain but not lost.
+	confirmBy time.Time
+	// renewed, if not nil, is notified of each successful renewal.
+	renewed chan struct{}
 	// capped reports that renewals cannot extend the lease any further, because it already ends at
 	// the queue's limit on the duration of one attempt, max_attempt_duration_ms (R8).
 	capped bool
@@ -69,18 +74,17 @@ type Handle struct {
 	onResume func()
 }
 
-// newHandle returns a handle whose lease deadline is measured from the time the message was
-// received. The deadline is shortened by a margin, because part of the lease elapsed while the
-// response was in transit (K2).
-func newHandle(ctx context.Context, r *renewer, m *queueboxv1.ClaimedMessage, wanted time.Duration, received time.Time) *Handle {
+// newHandle returns a handle for a lease that was granted between the times asked and received.
+func newHandle(ctx context.Context, r *renewer, m *queueboxv1.ClaimedMessage, wanted time.Duration, asked, received time.Time) *Handle {
 	remaining := time.Duration(m.GetLeaseRemainingMs()) * time.Millisecond
 	h := &Handle{
 		message:  newMessage(r.queue, m.GetMessage()),
 		token:    new(m.GetClaimToken()),
 		renewer:  r,
 		lease:    max(remaining, wanted),
-		deadline: received.Add(remaining - latencyMargin(remaining)),
+		deadline: asked.Add(remaining),
 	}
+	h.confirmBy = received.Add(h.lease)
 	h.messageCopy = new(*h.message)
 	// Metadata carries the message's trace context. Clone the map so that the application cannot
 	// modify h.message.Metadata through messageCopy.
@@ -89,15 +93,44 @@ func newHandle(ctx context.Context, r *renewer, m *queueboxv1.ClaimedMessage, wa
 	// Schedule the first renewal from the remaining time, which can be much shorter than the lease
 	// duration. A retried Claim RPC may return the lease granted to the original request, without
 	// extending it (C14).
-	h.renewAt = received.Add(renewInterval(min(h.lease, remaining)))
+	h.renewAt = received.Add(min(renewInterval(remaining), h.deadline.Sub(received)/2))
 	h.retries = leaseBackoff(h.lease)
 	return h
 }
 
-// latencyMargin returns how much to subtract from a new claim's remaining lease to allow for
-// network latency.
-func latencyMargin(remaining time.Duration) time.Duration {
-	return min(remaining/10, time.Second)
+// confirm reports whether work on the message may start: at least a fifth of the lease must
+// certainly be left. If less is, confirm first waits for a renewal (K2). It returns false if the
+// claim ends or ctx is done first.
+func (h *Handle) confirm(ctx context.Context) bool {
+	for {
+		h.renewer.mu.Lock()
+		left := h.deadline.Sub(now())
+		// No renewal can extend a capped lease, so any remainder has to do.
+		if ok := h.state == held; !ok || left >= h.lease/5 || h.capped && left > 0 {
+			h.confirmBy, h.renewed = time.Time{}, nil
+			h.renewer.mu.Unlock()
+			return ok
+		}
+		renewed := make(chan struct{}, 1)
+		h.renewed, h.renewAt = renewed, now()
+		h.renewer.mu.Unlock()
+		h.renewer.signal()
+		select {
+		case <-renewed:
+		case <-h.ctx.Done():
+			return false
+		case <-ctx.Done():
+			return false
+		}
+	}
+}
+
+// expiry returns when the claim counts as lost. The caller must hold renewer.mu.
+func (h *Handle) expiry() time.Time {
+	if h.confirmBy.After(h.deadline) {
+		return h.confirmBy
+	}
+	return h.deadline
 }
 
 // renewInterval returns how long to wait before renewing a lease: about a third of its duration,

@@ -118,7 +118,7 @@ func (r *renewer) step(at time.Time) []*Handle {
 	r.nextWake = at.Add(time.Hour)
 	anyDue := false
 	for h := range r.handles {
-		if !h.deadline.After(at) {
+		if !h.expiry().After(at) {
 			r.lose(h, h.deadlineError("renew"))
 			continue
 		}
@@ -130,7 +130,7 @@ func (r *renewer) step(at time.Time) []*Handle {
 			h.renewalInFlight = true
 			due = append(due, h)
 		}
-		r.nextWake = earlier(r.nextWake, h.deadline)
+		r.nextWake = earlier(r.nextWake, h.expiry())
 		if !h.renewalInFlight {
 			r.nextWake = earlier(r.nextWake, h.renewAt)
 		}
@@ -184,6 +184,7 @@ func (r *renewer) renew(batch []*Handle) {
 type streamRenewal struct {
 	items   []*queueboxv1.RenewItem
 	results chan []*queueboxv1.RenewResult
+	sent    time.Time
 }
 
 // send sends a renewal request, normally as a BatchRenew RPC. If WorkerConfig.ReleaseOnClose is set
@@ -192,7 +193,7 @@ type streamRenewal struct {
 // stream (T3).
 func (r *renewer) send(ctx context.Context, req *queueboxv1.BatchRenewRequest) (*queueboxv1.BatchRenewResponse, error) {
 	if s := r.session.Load(); s != nil {
-		renewal := streamRenewal{req.GetItems(), make(chan []*queueboxv1.RenewResult, 1)}
+		renewal := streamRenewal{items: req.GetItems(), results: make(chan []*queueboxv1.RenewResult, 1)}
 		select {
 		case s.renewals <- renewal:
 			select {
@@ -226,6 +227,7 @@ func (r *renewer) applyResult(h *Handle, result *queueboxv1.RenewResult, sent ti
 		if renewed.GetCancelRequested() {
 			h.requestCancel()
 		}
+		notify(h.renewed)
 		return
 	}
 	e := fromItem("renew", result.GetError())

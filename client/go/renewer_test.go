@@ -136,14 +136,14 @@ func TestK1_HungRenewalDoesNotDelayOthers(t *testing.T) {
 	})
 }
 
-func TestK2_FirstDeadlineStartsAtReceipt(t *testing.T) {
+func TestK2_FirstDeadlineStartsAtTheRequest(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.onRenew = func(context.Context, int, *queueboxv1.BatchRenewRequest) (*queueboxv1.BatchRenewResponse, error) {
 			return nil, errDown
 		}
 		f.put(1)
 		h := claimN(t, c, 1)[0]
-		require.Equal(t, 29*time.Second, endOf(h, f.began), "30 s lease minus 1 s margin")
+		require.Equal(t, 30*time.Second, endOf(h, f.began))
 		requireLost(t, context.Cause(h.Context()), CauseLocalDeadline)
 		require.Greater(t, len(f.seen("renew")), 5, "failed renewals must be retried")
 
@@ -179,7 +179,7 @@ func TestK2_HandleExpiresIfServerHangs(t *testing.T) {
 		}
 		f.put(1)
 		h := claimN(t, c, 1)[0]
-		require.Equal(t, 29*time.Second, endOf(h, f.began))
+		require.Equal(t, 30*time.Second, endOf(h, f.began))
 		require.GreaterOrEqual(t, len(f.seen("renew")), 3)
 	})
 }
@@ -235,7 +235,7 @@ func TestK2_ItemErrorIsRetriedUntilDeadline(t *testing.T) {
 		}
 		f.put(2)
 		hs := claimN(t, c, 2)
-		require.Equal(t, 29*time.Second, endOf(hs[1], f.began))
+		require.Equal(t, 30*time.Second, endOf(hs[1], f.began))
 		requireLost(t, context.Cause(hs[1].Context()), CauseLocalDeadline)
 		time.Sleep(time.Minute)
 		require.NoError(t, hs[0].Context().Err())
@@ -249,7 +249,7 @@ func TestK2_MismatchedResponseIsIgnored(t *testing.T) {
 		}
 		f.put(2)
 		for _, h := range claimN(t, c, 2) {
-			require.Equal(t, 29*time.Second, endOf(h, f.began))
+			require.Equal(t, 30*time.Second, endOf(h, f.began))
 		}
 	})
 }

@@ -192,6 +192,12 @@ func (r *run) processJob(j job, timer *reusableTimer) {
 		return
 	}
 	defer unlock()
+	if !h.confirm(r.handlerCtx) {
+		if !h.done() {
+			r.release(h, 0) // shutdown interrupted the wait
+		}
+		return
+	}
 	r.attempt(j.ctx, h, timer)
 }
 

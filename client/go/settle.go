@@ -242,7 +242,7 @@ func (h *Handle) beginSettle(op string) (lease time.Duration, deadline time.Time
 	if err := h.checkHeld(op); err != nil {
 		return 0, time.Time{}, err
 	}
-	if !now().Before(h.deadline) {
+	if !now().Before(h.expiry()) {
 		// The renewer may not have noticed the expiry yet, for example after the process was
 		// suspended.
 		lost := h.deadlineError(op)
@@ -252,7 +252,7 @@ func (h *Handle) beginSettle(op string) (lease time.Duration, deadline time.Time
 	h.state = settling
 	delete(h.renewer.handles, h)
 	h.renewer.stopIfIdle()
-	return h.lease, h.deadline, nil
+	return h.lease, h.expiry(), nil
 }
 
 // finish stops renewing the handle and cancels its context. Unlike h.end, it locks renewer.mu

@@ -405,11 +405,13 @@ func TestK3_ExpiredSettlementIsNotSent(t *testing.T) {
 		}
 		// The client has reached its limit of concurrent settlement RPCs, and all of them hang.
 		// Claim a message whose lease will expire while its settlement is queued behind them.
-		f.setLease(2 * time.Second)
 		f.put(1)
 		short, err := c.Claim(t.Context(), ClaimOptions{Queue: "q", Lease: 30 * time.Second})
 		require.NoError(t, err)
 		before := time.Now()
+		short[0].renewer.mu.Lock()
+		short[0].deadline = before.Add(1800 * time.Millisecond)
+		short[0].renewer.mu.Unlock()
 		_, err = short[0].Complete(t.Context())
 		requireLost(t, err, CauseLocalDeadline)
 		require.NotErrorIs(t, err, ErrOutcomeUnknown, "it was never sent")

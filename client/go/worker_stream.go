@@ -19,10 +19,10 @@ const (
 	// maxCredit limits a stream's outstanding credit, the number of messages requested but not yet
 	// delivered.
 	maxCredit = 50_000
-	// After pingAfter without a frame from the server, the worker sends a ping. After streamTimeout
-	// without a frame, it closes the stream. It also closes a new stream if the server does not
-	// respond within openTimeout, as happens behind a proxy that buffers streams.
-	pingAfter     = 20 * time.Second
+	// The worker pings the server every pingInterval. After streamTimeout without a frame, it
+	// closes the stream. It also closes a new stream if the server does not respond within
+	// openTimeout, as happens behind a proxy that buffers streams.
+	pingInterval  = 10 * time.Second
 	streamTimeout = 40 * time.Second
 	openTimeout   = 10 * time.Second
 	// minHealthyAge is how long a stream must stay open to count as working if it delivers no
@@ -124,6 +124,9 @@ type session struct {
 	began, ended time.Time
 	lastRecv     atomic.Int64
 	delivered    bool
+	// anchor is the send time of the latest request that the server has answered. The leases of
+	// later deliveries count from it (K2).
+	anchor time.Time
 	// The worker acquires one concurrency slot for each message that it will request. The reserved
 	// field counts slots whose messages have not been requested yet. The credit field counts
 	// messages that have been requested but not yet delivered.
@@ -137,7 +140,8 @@ type session struct {
 	draining chan struct{}
 	// With ReleaseOnClose, lease renewals arrive on the renewals channel, and session.send writes
 	// them to the stream. The channel named closed is closed when session.send returns. The pending
-	// map holds the streamRenewals that await a response, keyed by sequence number.
+	// map holds a streamRenewal for each request that awaits a response, keyed by sequence number.
+	// That of a ping has no items.
 	renewals chan streamRenewal
 	closed   chan struct{}
 	pending  sync.Map
@@ -165,6 +169,7 @@ func (r *run) stream(ctx context.Context) (*session, error) {
 	var err error
 	s.stream, err = r.client.worker.Work(lifetime, grpc.WaitForReady(true))
 	s.began = now()
+	s.anchor = s.began
 	if !stopOpening() && err == nil {
 		err = context.Cause(lifetime)
 	}
@@ -220,7 +225,7 @@ func (s *session) send(ctx, lifetime context.Context, cancel context.CancelCause
 	sequence := int64(1)
 	watch := time.NewTimer(openTimeout)
 	defer watch.Stop()
-	requested := true
+	pinged := false
 	stopping := ctx.Done()
 	for {
 		if req != nil {
@@ -247,6 +252,7 @@ func (s *session) send(ctx, lifetime context.Context, cancel context.CancelCause
 		case <-stopping:
 		case renewal := <-s.renewals:
 			sequence++
+			renewal.sent = now()
 			s.pending.Store(sequence, renewal)
 			req = &queueboxv1.WorkRequest{Sequence: sequence, Renewals: renewal.items}
 		case <-s.draining:
@@ -257,18 +263,16 @@ func (s *session) send(ctx, lifetime context.Context, cancel context.CancelCause
 			s.reserve()
 		case <-watch.C:
 			silence := now().Sub(s.began) - time.Duration(s.lastRecv.Load())
-			switch {
-			case s.lastRecv.Load() == 0 && silence >= openTimeout, requested && silence >= streamTimeout:
+			if s.lastRecv.Load() == 0 && silence >= openTimeout || pinged && silence >= streamTimeout {
 				cancel(errStreamTimeout)
 				return
-			case silence >= pingAfter && !requested:
-				sequence++
-				req = &queueboxv1.WorkRequest{Sequence: sequence}
-				requested = true
-			case silence < pingAfter:
-				requested = false
 			}
-			watch.Reset(pingAfter / 2)
+			// If this process was paused, the silence is its own, so give the ping time to return.
+			pinged = silence >= pingInterval
+			sequence++
+			s.pending.Store(sequence, streamRenewal{sent: now()})
+			req = &queueboxv1.WorkRequest{Sequence: sequence}
+			watch.Reset(pingInterval)
 		}
 	}
 }
@@ -340,10 +344,13 @@ func (s *session) receive(ctx context.Context) error {
 				return err
 			}
 		}
-		if results := resp.GetRenewResults(); len(results) > 0 {
-			pending, _ := s.pending.LoadAndDelete(resp.GetSequence())
-			if renewal, ok := pending.(streamRenewal); ok {
-				renewal.results <- results
+		if pending, ok := s.pending.LoadAndDelete(resp.GetSequence()); ok {
+			request := pending.(streamRenewal)
+			if request.sent.After(s.anchor) {
+				s.anchor = request.sent
+			}
+			if request.results != nil {
+				request.results <- resp.GetRenewResults()
 			}
 		}
 		for _, revoked := range resp.GetRevocations() {
@@ -362,7 +369,7 @@ func (s *session) receive(ctx context.Context) error {
 // dispatch creates a handle for each delivered message and starts processing it.
 func (s *session) dispatch(ctx context.Context, deliveries []*queueboxv1.ClaimedMessage, received time.Time) error {
 	r := s.run
-	handles, err := r.renewer.newHandles(ctx, r.config.Lease, deliveries, received)
+	handles, err := r.renewer.newHandles(ctx, r.config.Lease, deliveries, s.anchor, received)
 	if err != nil {
 		return err
 	}
