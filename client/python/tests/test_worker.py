@@ -18,6 +18,7 @@ from queuebox import (
     Worker,
 )
 from queuebox.testing import Recorded, record_enqueues, run_handler, run_handler_async
+from queuebox.v1.worker_service_pb2 import ReleaseRequest
 
 offline = Client("127.0.0.1:1").queue("offline")
 
@@ -193,3 +194,28 @@ def test_helper_returns_a_reference():
 def test_helper_reports_a_transaction():
     run = run_handler(offline, lambda job: job.complete_in(None, 7), 1)
     assert (run.outcome, run.result) == ("complete", 7)
+
+
+def test_claim_that_ended_in_transit_does_not_start(client, queue, monkeypatch):
+    poll, stale = client._core.transport.poll, []
+
+    async def delayed(name, *args, **options):
+        response, sent = await poll(name, *args, **options)
+        if name == "Claim" and response.messages and not stale:
+            stale.append(claimed := response.messages[0])
+            release = ReleaseRequest(
+                queue=queue.name,
+                message_id=claimed.message.message_id,
+                claim_token=claimed.claim_token,
+                delay_ms=600_000,
+            )
+            await client._core.transport.call("Release", release)
+        return response, sent - 600
+
+    monkeypatch.setattr(client._core.transport, "poll", delayed)
+    worker, started = Worker(client), []
+    worker.handler(queue)(lambda job: started.append(job.data))
+    _, second = queue.enqueue_batch([1, 2])
+    with worker:
+        second.result()
+    assert started == [2]

@@ -1,5 +1,6 @@
 """The parts that the sync and asyncio APIs share. Each operation returns a future."""
 
+import asyncio
 import os
 import socket
 import uuid
@@ -148,7 +149,11 @@ class BaseQueue(Generic[T, R]):
         async def claim() -> list[H]:
             max_outage = self._core.transport.timeout
             claims = await self._core.claim(self.name, count, lease_ms, wait_seconds, max_outage)
-            return [handle(self, claim) for claim in claims]
+            handles = [handle(self, claim) for claim in claims]
+            await asyncio.gather(*map(self._core.renewer.confirm, claims), return_exceptions=True)
+            for claim in claims:
+                claim.started = True
+            return [h for h in handles if h._claim.state == "held"]
 
         return self._submit(claim)
 

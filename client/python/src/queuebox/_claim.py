@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Sequence
 from dataclasses import dataclass
+from time import monotonic
 from typing import Any, Literal
 
 from ._cancellation import Cancellation
@@ -14,10 +15,10 @@ Action = Literal["complete", "retry", "dead_letter", "release"]
 
 
 class Claim:
-    """A claimed message. Times are monotonic seconds. Only the client thread changes it."""
+    """A claimed message. Times are monotonic seconds."""
 
-    def __init__(self, queue: str, claimed: ClaimedMessage, lease: float, received: float) -> None:
-        remaining = claimed.lease_remaining_ms / 1000
+    def __init__(self, queue: str, claimed: ClaimedMessage, lease: float, sent: float) -> None:
+        remaining, received = claimed.lease_remaining_ms / 1000, monotonic()
         self.queue = queue
         self.message = claimed.message
         self.id = self.message.message_id
@@ -27,12 +28,23 @@ class Claim:
         self.detached = False
         self.cancellation = Cancellation()
         self.lease = max(lease, remaining)
-        self.deadline = received + remaining - min(remaining / 10, 1)
+        # The response may have waited in a buffer, but the lease began after the request was sent.
+        self.deadline = sent + remaining
+        self.start_by = self.deadline - self.lease / 5
+        self.confirm_by = received + self.lease
+        # The only field that a handler's thread writes.
+        self.started = False
+        self.changed = asyncio.Event()
         # Renew early, because the server sends signals only for claims that were renewed.
-        self.renew_at = received + min(remaining / 3, 1)
+        self.renew_at = received + min(remaining / 3, (self.deadline - received) / 2, 1)
         self.renewal: asyncio.Task[None] | None = None
         self.renewal_failures = 0
         self.span: Any = None
+
+    @property
+    def expiry(self) -> float:
+        """When the claim counts as lost. Until it starts, a renewal can still confirm it."""
+        return self.deadline if self.started else max(self.deadline, self.confirm_by)
 
     @property
     def request_timeout(self) -> float:

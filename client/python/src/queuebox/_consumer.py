@@ -71,7 +71,10 @@ class Consumer:
         # The process runner has its own timeout, which excludes the start of the process.
         while timeout < math.inf and not self._options.processes:
             job, deadline = next(iter(self._deadlines.items()), (None, monotonic() + timeout))
-            if job and deadline <= monotonic():
+            if job and deadline <= monotonic() and not self._running[job].started:
+                del self._deadlines[job]  # A handler that has not started cannot time out.
+                self._deadlines[job] = monotonic() + timeout
+            elif job and deadline <= monotonic():
                 job.cancellation._signal("timeout")
                 self._decide(job, timed_out(job, timeout))
                 self._core.runtime.loop.call_later(1, self._warn_if_running, job)
@@ -131,7 +134,15 @@ class Consumer:
             if self._core.tracer:
                 claim.span = self._core.tracer.start_process(claim)
             detach = partial(self._queue._detach, claim)
-            job = Job(claim.message, self._queue._codecs, claim.cancellation, detach, claim.span)
+            confirm = partial(self._core.runtime.submit, partial(self._core.renewer.confirm, claim))
+            job = Job(
+                claim.message,
+                self._queue._codecs,
+                claim.cancellation,
+                detach,
+                claim.span,
+                (claim, confirm),
+            )
             self._core.running.add((claim.queue, claim.id))
             self._running[job], self._deadlines[job] = claim, deadline
             jobs.append(job)

@@ -22,7 +22,6 @@ from .v1.producer_service_pb2 import (
     EnqueueRequest,
     EnqueueResponse,
     WaitMessageRequest,
-    WaitMessageResponse,
 )
 from .v1.worker_service_pb2 import EMPTY_REASON_QUEUE_UNKNOWN, ClaimRequest, ClaimResponse
 
@@ -76,12 +75,12 @@ class Core:
         end = math.inf if timeout is None else monotonic() + timeout
         max_outage = self.transport.timeout if timeout is None else math.inf
         while True:
-            response: WaitMessageResponse = await self.transport.poll(
+            response, _ = await self.transport.poll(
                 "WaitMessage", request, end, max_outage=max_outage, retry_until=end
             )
             state = _state(response.state)
             if state == "COMPLETED":
-                return response.result
+                return bytes(response.result)
             summary = f"message {response.message_id} is {state}"
             if response.finished:
                 error = MessageFailedError(
@@ -106,9 +105,11 @@ class Core:
         )
         end, early_responses = monotonic() + wait, 0
         while True:
-            request.claim_id, sent = str(uuid.uuid4()), monotonic()
+            request.claim_id = str(uuid.uuid4())
             try:
-                response = await self.transport.poll("Claim", request, end, max_outage=max_outage)
+                response, sent = await self.transport.poll(
+                    "Claim", request, end, max_outage=max_outage
+                )
             except asyncio.CancelledError:
                 await self._undo_claim(request)
                 raise
@@ -121,22 +122,24 @@ class Core:
                     "queue %r does not exist; check the name, or enqueue to create it", queue
                 )
             if response.messages or monotonic() >= end:
-                return self._hold(request, response)
+                return self._hold(request, response, sent)
             if monotonic() - sent < 0.25:  # A draining server responds without waiting.
                 await asyncio.sleep(min(backoff(early_responses), end - monotonic()))
                 early_responses += 1
 
     async def _undo_claim(self, request: ClaimRequest) -> None:
         """Replays a cancelled Claim (C14), whose response may have been sent, and releases it."""
-        request.wait_ms = 0
+        request.wait_ms, sent = 0, monotonic()
         with suppress(QueueBoxError):
             response = await self.transport.send("Claim", request, self.transport.timeout)
-            releases = [self.settle(c, Outcome("release")) for c in self._hold(request, response)]
+            releases = [
+                self.settle(c, Outcome("release")) for c in self._hold(request, response, sent)
+            ]
             await asyncio.gather(*releases, return_exceptions=True)
 
-    def _hold(self, request: ClaimRequest, response: ClaimResponse) -> list[Claim]:
-        queue, lease, now = request.queue, request.lease_ms / 1000, monotonic()
-        claims = [Claim(queue, claimed, lease, now) for claimed in response.messages]
+    def _hold(self, request: ClaimRequest, response: ClaimResponse, sent: float) -> list[Claim]:
+        queue, lease = request.queue, request.lease_ms / 1000
+        claims = [Claim(queue, claimed, lease, sent) for claimed in response.messages]
         for claim in claims:
             self.renewer.add(claim)
         return claims

@@ -67,14 +67,14 @@ class Handler:
     def run(self, job: Job[Any]) -> Outcome:
         try:
             _prepare(job)
-            if not self._middleware and not job._span:
-                return _returned(job, self._function(job))
             result = None
             with ExitStack() as stack:
                 if job._span:
                     stack.enter_context(use_span(job._span))
                 for middleware in self._middleware:
                     stack.enter_context(middleware(job))
+                for renewal in job._confirmations():
+                    renewal.result()
                 result = self._function(job)
             return _returned(job, result)
         except BaseException as error:
@@ -104,6 +104,8 @@ class Handler:
                         await stack.enter_async_context(manager)
                     else:
                         stack.enter_context(manager)
+                for renewal in job._confirmations():
+                    await asyncio.wrap_future(renewal)
                 result = await self._function(job)
             return _returned(job, result)
         except BaseException as error:

@@ -7,13 +7,14 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import Future
 from contextlib import contextmanager
 from datetime import datetime, timezone
+from time import monotonic
 from typing import TYPE_CHECKING, Any, Generic
 
 from typing_extensions import Unpack
 
 from ._arguments import EnqueueOptions, enqueue_request
 from ._cancellation import Cancellation
-from ._claim import Outcome
+from ._claim import Claim, Outcome
 from ._codecs import Codec, T, decode, encode_result
 from ._errors import ClaimLostError, QueueBoxError
 from ._runtime import V, block
@@ -42,12 +43,14 @@ class Job(Generic[T]):
         cancellation: Cancellation,
         detach: Detach,
         span: Any = None,
+        lease: tuple[Claim, Callable[[], Future[float]]] | None = None,
     ) -> None:
         self.cancellation = cancellation
         self._message = message
         self._codec, self._result_codec = codecs
         self._detach = detach
         self._span = span
+        self._lease = lease
         self._decoded: tuple[T] | None = None
         self._follow_ups: list[EnqueueRequest] = []
         self._in_transaction = False
@@ -166,6 +169,18 @@ class Job(Generic[T]):
             self._lost = True
             self.cancellation._signal("lost")
             raise
+
+    def _confirmations(self) -> Iterator[Future[float]]:
+        """Yields the renewals that must succeed before the handler may start."""
+        if self._lease:
+            claim, confirm = self._lease
+            start_by = claim.start_by
+            while monotonic() >= start_by:
+                yield (renewal := confirm())
+                start_by = renewal.result()
+            claim.started = True
+        if self.cancellation.cause in ("lost", "timeout", "shutdown"):
+            self.cancellation.check()  # Another worker may already have the message.
 
     def _completion(self, result: object) -> Outcome:
         encoded = encode_result(self._result_codec, result)

@@ -12,6 +12,7 @@ import signal
 import sys
 from concurrent.futures import Future
 from contextlib import suppress
+from functools import partial
 from multiprocessing.connection import Connection
 from multiprocessing.util import Finalize
 from queue import SimpleQueue
@@ -19,15 +20,15 @@ from time import monotonic
 from typing import Any
 
 from ._cancellation import Cancellation
-from ._claim import Outcome
+from ._claim import Claim, Outcome
 from ._errors import describe, invalid
 from ._handler import Handler, timed_out
 from ._job import Job
 from ._runners import Report, ThreadRunner
 from ._runtime import log, start_thread
 from ._signals import STOP_SIGNALS
-from ._statements import Work
 from ._tracing import picklable_span
+from .v1.worker_service_pb2 import ClaimedMessage
 
 PROCESS_NAME = "queuebox-handler"
 
@@ -131,8 +132,10 @@ class _Child:
 
     def run(self, job: Job[Any], timeout: float) -> Outcome:
         """Runs a job. Raises TimeoutError, or EOFError if the process exits."""
-        cause = job.cancellation.cause
-        self.pipe.send(("job", (job._message, job._span and picklable_span(job._span), cause)))
+        assert job._lease
+        (claim, confirm), cause = job._lease, job.cancellation.cause
+        span, claim.started = job._span and picklable_span(job._span), monotonic() < claim.start_by
+        self.pipe.send(("job", (job._message, span, cause, claim.start_by)))
         self.busy, deadline = True, monotonic() + timeout
         while monotonic() < deadline:
             if cause != job.cancellation.cause:
@@ -144,7 +147,9 @@ class _Child:
                 if kind == "outcome":
                     self.busy = False
                     return outcome
-                work = job._detach(outcome)
+                work: Future[Any] = confirm() if kind == "confirm" else job._detach(outcome)
+                if kind == "confirm" and not work.exception():
+                    claim.started, deadline = True, monotonic() + timeout
                 self.pipe.send(("work", work.exception() or work.result()))
             elif not self.process.is_alive():  # A process that it started can keep the pipe open.
                 raise EOFError
@@ -172,23 +177,28 @@ def _serve(pipe: Connection, pickled: bytes) -> None:
     _isolate()
     handler, codecs = pickle.loads(pickled)
     jobs: SimpleQueue[Job[Any]] = SimpleQueue()
-    requests: SimpleQueue[Future[Work | None]] = SimpleQueue()
+    requests: SimpleQueue[Future[Any]] = SimpleQueue()
 
-    def detach(outcome: Outcome) -> Future[Work | None]:
-        future: Future[Work | None] = Future()
+    def call(kind: str, outcome: Outcome | None = None) -> Future[Any]:
+        future: Future[Any] = Future()
         future.set_running_or_notify_cancel()
         requests.put(future)
-        pipe.send(("detach", outcome, False))
+        pipe.send((kind, outcome, False))
         return future
 
     def receive() -> None:
         try:
             while True:
                 match pipe.recv():
-                    case "job", (message, span, cause):
+                    case "job", (message, span, cause, start_by):
                         cancellation = Cancellation()
                         cancellation.cause = cause
-                        jobs.put(Job(message, codecs, cancellation, detach, span))
+                        claim = Claim(message.queue, ClaimedMessage(), 0, 0)
+                        claim.start_by = start_by  # All processes share the monotonic clock.
+                        lease = claim, partial(call, "confirm")
+                        jobs.put(
+                            Job(message, codecs, cancellation, partial(call, "detach"), span, lease)
+                        )
                     case "cancel", cause:
                         cancellation._signal(cause)
                     case "work", Exception() as error:

@@ -40,9 +40,22 @@ class Renewer:
         self._claims[claim.token] = claim
         self._schedule(claim.renew_at)
 
+    async def confirm(self, claim: Claim) -> float:
+        """Renews until a fifth of the lease is certainly left, and returns when that ends."""
+        claim.started = False
+        while claim.token in self._claims:
+            if monotonic() < claim.start_by:
+                return claim.start_by
+            if not claim.renewal_failures:
+                claim.renew_at = 0
+                self._schedule(0)
+            claim.changed.clear()
+            await claim.changed.wait()
+        raise claim_lost("its lease could not be confirmed")
+
     def remove(self, claim: Claim) -> None:
         """Stops renewing before a settlement. Raises an error if the claim cannot be settled."""
-        if monotonic() >= claim.deadline:  # Timers fire late in a process that was paused.
+        if monotonic() >= claim.expiry:  # Timers fire late in a process that was paused.
             self.lose(claim, _EXPIRED)
         if claim.state == "lost":
             raise claim_lost("its lease expired or was revoked")
@@ -51,11 +64,13 @@ class Renewer:
                 "the claim is already settled", "FAILED_PRECONDITION", "CLAIM_SETTLED"
             )
         self._claims.pop(claim.token, None)
+        claim.changed.set()
 
     def lose(self, claim: Claim, why: str) -> None:
         """Marks a claim as lost, unless its renewal has already been stopped."""
         if self._claims.pop(claim.token, None):
             claim.state = "lost"
+            claim.changed.set()
             claim.cancellation._signal("lost")
             log.warning("lost the claim on message %s in queue %r: %s", claim.id, claim.queue, why)
 
@@ -107,7 +122,7 @@ class Renewer:
         now, self._timer_at = monotonic(), math.inf
         idle: dict[str, list[Claim]] = defaultdict(list)
         for claim in list(self._claims.values()):
-            if now >= claim.deadline:
+            if now >= claim.expiry:
                 self.lose(claim, _EXPIRED)
             elif not claim.renewal:
                 idle[claim.queue].append(claim)
@@ -121,7 +136,11 @@ class Renewer:
                     for claim in batch:
                         claim.renewal = task
         for claim in self._claims.values():
-            self._schedule(claim.deadline if claim.renewal else min(claim.deadline, claim.renew_at))
+            self._watch(claim)
+
+    def _watch(self, claim: Claim) -> None:
+        end = claim.deadline if claim.deadline > monotonic() else claim.expiry
+        self._schedule(end if claim.renewal else min(end, claim.renew_at))
 
     async def _renew(self, batch: list[Claim]) -> None:
         sent, jitter = monotonic(), random.uniform(0.9, 1)
@@ -137,6 +156,8 @@ class Renewer:
                 remaining = result.renewed.lease_remaining_ms / 1000
                 claim.deadline = sent + remaining
                 claim.lease = max(claim.lease, remaining)  # A capped lease keeps its interval.
+                usable = remaining if result.renewed.lease_capped else claim.lease
+                claim.start_by = claim.deadline - usable / 5
                 claim.renew_at = sent + claim.lease / 3 * jitter
                 claim.renewal_failures = 0
                 if result.renewed.cancel_requested and claim.token in self._claims:
@@ -146,7 +167,8 @@ class Renewer:
             else:
                 claim.renew_at = monotonic() + backoff(claim.renewal_failures, claim.lease / 10)
                 claim.renewal_failures += 1
-            self._schedule(min(claim.renew_at, claim.deadline))
+            self._watch(claim)
+            claim.changed.set()
 
     async def _send(self, batch: list[Claim]) -> Sequence[RenewResult]:
         queue, timeout = batch[0].queue, min(claim.request_timeout for claim in batch)

@@ -93,7 +93,7 @@ class Settler:
     async def _send(self, settlements: list[_Settlement]) -> None:
         now, request, batch = monotonic(), BatchSettleRequest(), []
         for s in settlements:
-            if now < s.claim.deadline:
+            if now < s.claim.expiry:
                 s.outcome.write(s.claim, request.items.add())
                 batch.append(s)
             elif s.last_error:

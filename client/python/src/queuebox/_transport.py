@@ -136,8 +136,8 @@ class Transport:
         *,
         max_outage: float = math.inf,
         retry_until: float = math.inf,
-    ) -> Any:
-        """Sends a long poll, and retries it until the server responds or a limit is reached."""
+    ) -> tuple[Any, float]:
+        """Retries a long poll up to a limit. Returns the response and when its try was sent."""
         failures, rejected_since = 0, math.inf
         while True:
             sent = monotonic()
@@ -163,7 +163,7 @@ class Transport:
                 )
                 failures += 1
             else:
-                return response
+                return response, sent
 
     async def _connect(self, deadline: float) -> None:
         """Checks an unused or failed connection with a request that is safe to retry.
