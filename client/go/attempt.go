@@ -4,8 +4,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"runtime/debug"
 	"time"
+
+	"google.golang.org/grpc/codes"
 )
 
 var (
@@ -49,7 +52,28 @@ func (r *run) attempt(ctx context.Context, h *Handle, timer *reusableTimer) {
 			d.err = ErrHandlerTimeout
 		}
 	}()
-	d = decide(r.handler(ctx, h))
+	d = decide(r.handlerFor(ctx, h)(ctx, h))
+}
+
+// handlerFor returns the handler of the message's task, or else that of the queue. If there is
+// neither, it returns a handler that leaves the message to another worker.
+func (r *run) handlerFor(ctx context.Context, h *Handle) Handler {
+	task := h.message.Attributes[taskAttribute]
+	for _, name := range []string{task, ""} {
+		if handler := r.handlers[name]; handler != nil {
+			return handler
+		}
+	}
+	r.mu.Lock()
+	warn := now().Sub(r.unknownTaskWarned) >= unreachableLogInterval
+	if warn {
+		r.unknownTaskWarned = now()
+	}
+	r.mu.Unlock()
+	if warn {
+		r.logger.WarnContext(ctx, "no handler for the task; releasing its messages", "task", task)
+	}
+	return func(context.Context, *Handle) error { return Snooze(jittered(10*time.Second, 0.5)) }
 }
 
 // timeOut cancels the context of a handler that has exceeded HandlerTimeout. It then asks the
@@ -119,7 +143,11 @@ func (r *run) settle(ctx context.Context, h *Handle, d *decision) {
 		if !settled.AvailableTime.IsZero() {
 			attributes = append(attributes, "available_time", settled.AvailableTime)
 		}
-		r.logger.WarnContext(ctx, "handler failed", attributes...)
+		level := slog.LevelWarn
+		if d.code == ReasonCodeInvalidResult {
+			level = slog.LevelError
+		}
+		r.logger.Log(ctx, level, "handler failed", attributes...)
 	}
 	if err == nil {
 		return
@@ -128,11 +156,23 @@ func (r *run) settle(ctx context.Context, h *Handle, d *decision) {
 	if h.done() || ctx.Err() != nil {
 		return
 	}
-	// The settlement was rejected, for example because the result is too large. Settle with Retry
-	// instead, so that redelivery does not have to wait for the lease to expire.
-	if _, err := h.Retry(ctx, RetryOptions{Error: err.Error()}); err != nil {
+	// The settlement was rejected. Settle differently, so that the message need not wait for its
+	// lease to expire. If the output can never be stored, a retry would only repeat side effects.
+	if result, followUps := h.output(); d.outcome == OutcomeCompleted && len(result)+len(followUps) > 0 && unstorable(err) {
+		_, err = h.DeadLetter(ctx, ReasonCodeInvalidResult, err.Error())
+	} else {
+		_, err = h.Retry(ctx, RetryOptions{Error: err.Error()})
+	}
+	if err != nil {
 		r.logSettleError(h, err)
 	}
+}
+
+// unstorable reports whether a completion was refused for a reason that a retry cannot change.
+func unstorable(err error) bool {
+	var e *Error
+	return errors.As(err, &e) && (e.rejectedContent() || e.Code() == codes.InvalidArgument ||
+		e.Reason == ReasonPermissionDenied || e.Reason == ReasonQueueNotFound)
 }
 
 // logAttributes returns the slog key-value pairs to log for a failed attempt.

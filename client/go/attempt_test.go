@@ -22,7 +22,15 @@ func runFor(t *testing.T, d time.Duration, w *Worker, untyped ...Handler) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), d)
 	defer cancel()
-	require.NoError(t, w.Run(ctx, untyped...))
+	require.NoError(t, runRaw(ctx, w, untyped...))
+}
+
+// runRaw runs w with the given handlers for queue "q".
+func runRaw(ctx context.Context, w *Worker, handlers ...Handler) error {
+	for _, handler := range handlers {
+		w.subscriptions = append(w.subscriptions, subscription{queue: "q", handler: handler})
+	}
+	return w.Run(ctx)
 }
 
 func rawQueue(c *Client) *Queue[string, any] {
@@ -266,7 +274,7 @@ func TestK7_LateRollbackDoesNotKeepTheLease(t *testing.T) {
 			f.put(1)
 			ctx, stop := context.WithCancel(t.Context())
 			defer stop()
-			_ = NewWorker(c, WorkerConfig{Queue: "q", StopTimeout: time.Second}).Run(ctx, func(_ context.Context, h *Handle) error {
+			_ = runRaw(ctx, NewWorker(c, WorkerConfig{Queue: "q", StopTimeout: time.Second}), func(_ context.Context, h *Handle) error {
 				claim, err := h.Detach()
 				time.AfterFunc(2*time.Second, claim.Resume)
 				stop()
@@ -319,7 +327,7 @@ func TestWorker_CloseDuringBackoffIsAnError(t *testing.T) {
 			return nil, failure(t, codes.Internal, ReasonInternal, nil)
 		}
 		time.AfterFunc(time.Millisecond, func() { _ = c.Close() })
-		err := NewWorker(c, WorkerConfig{Queue: "q", Delivery: DeliverPoll}).Run(t.Context(), func(context.Context, *Handle) error { return nil })
+		err := runRaw(t.Context(), NewWorker(c, WorkerConfig{Queue: "q", Delivery: DeliverPoll}), func(context.Context, *Handle) error { return nil })
 		require.ErrorIs(t, err, ErrClosed)
 	})
 }

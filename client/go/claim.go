@@ -85,7 +85,7 @@ func (c *Client) claim(ctx context.Context, o ClaimOptions, worker *run) ([]*Han
 	for {
 		wait := o.remaining(begin)
 		sent := now()
-		resp, asked, err := c.claimOnce(ctx, req, o, begin)
+		resp, asked, err := c.claimOnce(ctx, req, o, begin, worker)
 		if err != nil && ctx.Err() != nil && worker != nil {
 			asked = now()
 			resp, err = worker.recoverClaim(ctx, req)
@@ -114,7 +114,7 @@ func (c *Client) claim(ctx context.Context, o ClaimOptions, worker *run) ([]*Han
 		}
 		// A server that is shutting down or overloaded returns an empty response without waiting.
 		// Back off to avoid a busy loop.
-		if received.Sub(sent) < min(wait/2, minPollDuration) {
+		if received.Sub(sent) < min(wait/2, minPollDuration) && req.GetWaitMs() > 0 {
 			if err := c.sleep(ctx, pause.next(0)); err != nil {
 				return nil, err
 			}
@@ -136,7 +136,7 @@ func (o *ClaimOptions) remaining(begin time.Time) time.Duration {
 // claimOnce sends a Claim RPC and retries it while the error is transient or the server is busy.
 // All retries use the same claim_id. If a response was lost, the server recognizes the ID and
 // returns the same messages instead of claiming more. The time is when the last try was sent.
-func (c *Client) claimOnce(ctx context.Context, req *queueboxv1.ClaimRequest, o ClaimOptions, begin time.Time) (*queueboxv1.ClaimResponse, time.Time, error) {
+func (c *Client) claimOnce(ctx context.Context, req *queueboxv1.ClaimRequest, o ClaimOptions, begin time.Time, worker *run) (*queueboxv1.ClaimResponse, time.Time, error) {
 	req.ClaimId = newUUID()
 	pause := retryBackoff{base: 50 * time.Millisecond, limit: 2 * time.Second}
 	for {
@@ -145,10 +145,16 @@ func (c *Client) claimOnce(ctx context.Context, req *queueboxv1.ClaimRequest, o 
 			return nil, sent, err
 		}
 		wait := o.remaining(begin)
+		if worker != nil && !worker.connected() {
+			wait = 0 // the worker's status must not wait for a long poll to end
+		}
 		req.WaitMs = milliseconds(wait)
 		attempt, cancel := context.WithTimeout(ctx, wait+claimSlack)
 		resp, err := c.worker.Claim(attempt, req)
 		cancel()
+		if worker != nil {
+			worker.setConnection(err)
+		}
 		if err == nil {
 			return resp, sent, nil
 		}

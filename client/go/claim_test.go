@@ -209,7 +209,7 @@ func TestE1_EnqueueRetriesOnlyWithKey(t *testing.T) {
 		require.ErrorIs(t, err, ErrUnavailable)
 		require.Greater(t, len(f.seen("enqueue")), 10)
 		require.InDelta(t, DefaultRequestTimeout, time.Since(f.began), float64(time.Second))
-	})
+	}, WithoutGeneratedKeys())
 }
 
 func TestEnqueue_RejectionIsNotRetried(t *testing.T) {

@@ -6,6 +6,7 @@ import (
 	"crypto/rand"
 	"fmt"
 	"log/slog"
+	"net"
 	"os"
 	"sync"
 	"time"
@@ -22,6 +23,7 @@ import (
 // together, and never run two handlers for the same message at once.
 type Client struct {
 	conn     *grpc.ClientConn
+	address  string
 	worker   queueboxv1.WorkerServiceClient
 	producer queueboxv1.ProducerServiceClient
 	logger   *slog.Logger
@@ -49,6 +51,7 @@ type Client struct {
 	settler *settler
 	// batchingDisabled makes each settlement use its own RPC; see WithSeparateSettlements.
 	batchingDisabled bool
+	keysDisabled     bool
 }
 
 // Dial returns a client for target, which is HOST, HOST:PORT or a gRPC target such as
@@ -56,7 +59,9 @@ type Client struct {
 // 127.0.0.1. The default port is 7420.
 //
 // By default the client uses plaintext for a loopback address and TLS for any other. To change that,
-// pass [WithTLS], [WithCAFile], [WithClientCertificate] or [WithInsecure].
+// pass [WithTLS], [WithCAFile], [WithClientCertificate] or [WithInsecure], or set the variables
+// QUEUEBOX_SERVER_TLS, QUEUEBOX_CA_CERT, QUEUEBOX_CLIENT_CERT and QUEUEBOX_CLIENT_KEY, or
+// QUEUEBOX_SERVER_PLAINTEXT. An option overrides a variable.
 //
 // The client connects on first use. While the server is unreachable, calls wait and the client logs
 // a warning (see [WithLogger]). The caller must call Close when done.
@@ -79,6 +84,12 @@ func Dial(target string, opts ...Option) (*Client, error) {
 	if err != nil {
 		return nil, err
 	}
+	address := target
+	if host, _, _ := net.SplitHostPort(target); !namesResolver(target) && net.ParseIP(host) == nil && !loopback(target) {
+		// gRPC's DNS resolver looks a name up at most every 30 s, which is a whole lease. Without
+		// it, each connection attempt resolves the name.
+		target = "passthrough:///" + target
+	}
 	conn, err := grpc.NewClient(target, options...)
 	if err != nil {
 		return nil, fmt.Errorf("queuebox: dial %q: %w", target, err)
@@ -89,6 +100,7 @@ func Dial(target string, opts ...Option) (*Client, error) {
 	lifetime, finish := context.WithCancelCause(context.Background())
 	c := &Client{
 		conn:             conn,
+		address:          address,
 		worker:           queueboxv1.NewWorkerServiceClient(conn),
 		producer:         queueboxv1.NewProducerServiceClient(conn),
 		logger:           s.logger,
@@ -100,6 +112,7 @@ func Dial(target string, opts ...Option) (*Client, error) {
 		renewers:         make(map[string]*renewer),
 		running:          make(map[runningKey]chan struct{}),
 		batchingDisabled: s.batchingDisabled,
+		keysDisabled:     s.keysDisabled,
 	}
 	c.settler = newSettler(c)
 	c.start(c.logConnectivity)

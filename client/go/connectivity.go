@@ -28,7 +28,7 @@ func (c *Client) logConnectivity() {
 			pause := unreachableLogInterval - now().Sub(last)
 			if last.IsZero() || pause <= 0 {
 				if cause := c.connectionFailure(); cause != "" {
-					c.logger.WarnContext(c.lifetime, "server unreachable; retrying", "target", c.conn.Target(), "cause", cause)
+					c.logger.WarnContext(c.lifetime, "server unreachable; retrying", "target", c.address, "cause", cause)
 					logged, last = true, now()
 				}
 				pause = unreachableLogInterval
@@ -36,7 +36,7 @@ func (c *Client) logConnectivity() {
 			next, done = context.WithTimeout(c.lifetime, pause)
 		case connectivity.Ready:
 			if logged {
-				c.logger.InfoContext(c.lifetime, "reconnected to server", "target", c.conn.Target())
+				c.logger.InfoContext(c.lifetime, "reconnected to server", "target", c.address)
 				logged = false
 			}
 		case connectivity.Shutdown:

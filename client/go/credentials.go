@@ -119,6 +119,23 @@ func (r reloadingTLS) Clone() credentials.TransportCredentials {
 	return reloadingTLS{r.TransportCredentials.Clone(), r.settings}
 }
 
+// impliedTLS is the transport that was chosen only because the address is not loopback.
+type impliedTLS struct {
+	credentials.TransportCredentials
+}
+
+func (t impliedTLS) ClientHandshake(ctx context.Context, authority string, conn net.Conn) (net.Conn, credentials.AuthInfo, error) {
+	conn, info, err := t.TransportCredentials.ClientHandshake(ctx, authority, conn)
+	if err != nil {
+		err = fmt.Errorf("%w; if the server does not use TLS, set QUEUEBOX_SERVER_PLAINTEXT=true", err)
+	}
+	return conn, info, err
+}
+
+func (t impliedTLS) Clone() credentials.TransportCredentials {
+	return impliedTLS{t.TransportCredentials.Clone()}
+}
+
 // credentialGrace is how long workers, settlements and Wait keep retrying after the server starts
 // rejecting the client's credential. This leaves time for a token or certificate to be renewed, and
 // for the server to reload the tokens that it accepts.

@@ -64,8 +64,8 @@ func (e Enqueued) Target() Target { return Target{MessageID: e.MessageID} }
 //
 // By default the call takes at most 10 seconds, including retries; see [WithRequestTimeout]. If the
 // server is unreachable, the error matches ErrUnavailable, and Error.MaybeApplied reports whether
-// the message may have been enqueued. When a failed request may have taken effect, Enqueue sends it
-// again only if m has an IdempotencyKey.
+// the message may have been enqueued. A message without an IdempotencyKey gets a generated one, so
+// that a retry cannot store it twice; see [WithoutGeneratedKeys].
 //
 // If the caller exceeds its rate limit, Enqueue retries until the timeout, with or without an
 // IdempotencyKey. It then returns an error that matches ErrPrincipalLimit.
@@ -75,24 +75,31 @@ func (c *Client) Enqueue(ctx context.Context, queue string, m NewMessage) (Enque
 		return Enqueued{}, v.err("enqueue")
 	}
 	ctx, end := c.traceEnqueue(ctx, queue, req)
-	resp, err := produce(ctx, c, "enqueue", enqueuePolicy(m.IdempotencyKey != ""), c.producer.Enqueue, req)
+	resp, err := produce(ctx, c, "enqueue", enqueuePolicy(c.ensureKey(req)), c.producer.Enqueue, req)
 	end(err)
 	if err != nil {
 		return Enqueued{}, err
 	}
-	return enqueuedOf(resp)
+	return enqueuedOf(resp, &m)
 }
 
-func enqueuedOf(resp *queueboxv1.EnqueueResponse) (Enqueued, error) {
+// ensureKey generates an idempotency key if req needs one, and reports whether req has a key.
+func (c *Client) ensureKey(req *queueboxv1.EnqueueRequest) bool {
+	if req.GetIdempotencyKey() == "" && !c.keysDisabled {
+		req.IdempotencyKey = newKey("auto")
+	}
+	return req.GetIdempotencyKey() != ""
+}
+
+func enqueuedOf(resp *queueboxv1.EnqueueResponse, m *NewMessage) (Enqueued, error) {
 	if resp.GetMessageId() == "" {
 		return Enqueued{}, errors.New("queuebox: enqueue: the response has no message ID; check the server address")
 	}
-	return Enqueued{MessageID: resp.GetMessageId(), Duplicate: resp.GetDuplicate()}, nil
+	return Enqueued{MessageID: resp.GetMessageId(), Duplicate: resp.GetDuplicate() && m.IdempotencyKey != ""}, nil
 }
 
 // EnqueueBatch atomically adds up to 1000 messages to a queue and returns the results in input
-// order. It retries like Enqueue. When a failed request may have taken effect, EnqueueBatch sends
-// it again only if every message has an IdempotencyKey.
+// order. It retries like Enqueue.
 func (c *Client) EnqueueBatch(ctx context.Context, queue string, ms []NewMessage) ([]Enqueued, error) {
 	if len(ms) == 0 {
 		return nil, nil
@@ -101,7 +108,7 @@ func (c *Client) EnqueueBatch(ctx context.Context, queue string, ms []NewMessage
 	idempotent := true
 	for i, m := range ms {
 		req.Requests[i] = m.request(queue)
-		idempotent = idempotent && m.IdempotencyKey != ""
+		idempotent = c.ensureKey(req.GetRequests()[i]) && idempotent
 	}
 	if v := checkEnqueues("requests", req.GetRequests()); v != nil {
 		return nil, v.err("batch enqueue")
@@ -117,7 +124,7 @@ func (c *Client) EnqueueBatch(ctx context.Context, queue string, ms []NewMessage
 	}
 	out := make([]Enqueued, len(ms))
 	for i, r := range resp.GetResponses() {
-		if out[i], err = enqueuedOf(r); err != nil {
+		if out[i], err = enqueuedOf(r, &ms[i]); err != nil {
 			return nil, err
 		}
 	}

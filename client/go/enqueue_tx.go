@@ -57,7 +57,7 @@ func EnqueueTx(ctx context.Context, tx Tx, tracer Tracer, queue string, ms ...Ne
 			m.Metadata = tracer.Inject(ctx, m.Metadata)
 		}
 		if m.IdempotencyKey == "" {
-			m.IdempotencyKey = newReference()
+			m.IdempotencyKey = newKey("tx")
 		}
 		if v := checkEnqueueTx(queue, m); v != nil {
 			if len(ms) > 1 {
@@ -73,12 +73,12 @@ func EnqueueTx(ctx context.Context, tx Tx, tracer Tracer, queue string, ms ...Ne
 	return targets, nil
 }
 
-// newReference returns a unique idempotency key. It starts with the time, so that consecutive keys
+// newKey returns a unique idempotency key. It starts with the time, so that consecutive keys
 // share index pages.
-func newReference() string {
+func newKey(prefix string) string {
 	var random [10]byte
 	_, _ = rand.Read(random[:]) // never fails
-	return fmt.Sprintf("tx-%014x%x", now().UnixMicro(), random)
+	return fmt.Sprintf("%s-%014x%x", prefix, now().UnixMicro(), random)
 }
 
 // These limits are listed in docs/reference/errors.md.

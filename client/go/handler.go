@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"time"
+
+	"github.com/queuebox/queuebox/client/go/internal/errtext"
 )
 
 // Handler processes one message without decoding it. Most programs write a [JobHandler] instead,
@@ -52,7 +54,7 @@ func Reject(reasonCode string, err error) error {
 	if err == nil {
 		err = errors.New("rejected")
 	}
-	return &rejectError{err: err, code: cleanText(reasonCode, maxNameBytes)}
+	return &rejectError{err: err, code: errtext.Clean(reasonCode, maxNameBytes)}
 }
 
 // Snooze returns an error with which a handler postpones its message by delay. The delivery does not
@@ -131,7 +133,7 @@ func decide(err error) decision {
 }
 
 func retryDecision(err error) decision {
-	return decision{outcome: OutcomeRetried, text: wireText(err.Error()), err: err}
+	return decision{outcome: OutcomeRetried, text: errtext.Describe(err), err: err}
 }
 
 // panicError describes a handler's panic. Its text is sent to the server and omits the stack trace.

@@ -20,7 +20,7 @@ func TestImports_OnlyGRPCAndGeneratedCode(t *testing.T) {
 	// golang.org/x is allowed because gRPC depends on it.
 	allowed := []string{"google.golang.org/grpc", "google.golang.org/protobuf", "google.golang.org/genproto/googleapis/rpc", "golang.org/x"}
 	for _, dep := range deps {
-		if dep == "github.com/queuebox/queuebox/client/go" || dep == "github.com/queuebox/queuebox/gen/queuebox/v1" {
+		if strings.HasPrefix(dep, "github.com/queuebox/queuebox/client/go") || dep == "github.com/queuebox/queuebox/gen/queuebox/v1" {
 			continue
 		}
 		ok := false

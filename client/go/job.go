@@ -10,6 +10,10 @@ import (
 // could not be decoded.
 const ReasonCodeDecodeError = "decode_error"
 
+// ReasonCodeInvalidResult is the reason code of a message whose handler succeeded, but whose result
+// or follow-ups can never be stored.
+const ReasonCodeInvalidResult = "invalid_result"
+
 // Job is one delivery of a message to a [JobHandler].
 type Job[T any] struct {
 	*Message
@@ -25,19 +29,15 @@ type Job[T any] struct {
 // nothing is stored for a nil result. Errors, panics and ctx are treated as for a [Handler].
 //
 // If the payload cannot be decoded, the worker dead-letters the message with
-// [ReasonCodeDecodeError] and does not call the handler. If the result cannot be encoded or the
-// server rejects it, the worker retries the message.
+// [ReasonCodeDecodeError] and does not call the handler. If the result or a follow-up can never be
+// stored, the worker dead-letters the message with [ReasonCodeInvalidResult].
 type JobHandler[T, R any] func(ctx context.Context, job *Job[T]) (R, error)
 
 // Handle registers the queue's handler with w. It must be called before [Worker.Run]. If the
 // handler is nil or an option is invalid, Run returns an error. The options override the worker's
-// configuration for this queue.
+// configuration for this queue, including all of its tasks.
 func (q *Queue[T, R]) Handle(w *Worker, handler JobHandler[T, R], opts ...HandlerOption) {
-	s := subscription{config: w.config}
-	s.config.Queue = q.name
-	for _, o := range opts {
-		o(&s.config)
-	}
+	s := subscription{queue: q.name, task: q.task, settings: q.settings, options: opts}
 	if handler != nil {
 		s.handler = q.Untyped(handler)
 	}
@@ -57,7 +57,7 @@ func (q *Queue[T, R]) Untyped(handler JobHandler[T, R]) Handler {
 			return err
 		}
 		if err := q.SetResult(h, result); errors.Is(err, ErrInvalidArgument) {
-			return err
+			return Reject(ReasonCodeInvalidResult, err)
 		}
 		return nil // any other error means that the claim has ended or is already being settled
 	}

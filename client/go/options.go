@@ -6,8 +6,6 @@ import (
 	"crypto/tls"
 	"fmt"
 	"log/slog"
-	"os"
-	"strings"
 	"time"
 
 	"google.golang.org/grpc"
@@ -43,6 +41,7 @@ type settings struct {
 	workerID         string
 	maxResponseBytes int
 	batchingDisabled bool
+	keysDisabled     bool
 	requestTimeout   time.Duration
 }
 
@@ -50,6 +49,12 @@ type settings struct {
 // retrying. Zero means DefaultRequestTimeout. An earlier deadline on the call's context also applies.
 func WithRequestTimeout(d time.Duration) Option {
 	return func(s *settings) { s.requestTimeout = d }
+}
+
+// WithoutGeneratedKeys stores messages that have no idempotency key without one, which saves an
+// index entry each. An enqueue that may have taken effect is then not retried.
+func WithoutGeneratedKeys() Option {
+	return func(s *settings) { s.keysDisabled = true }
 }
 
 // WithTLS enables TLS. A nil config uses the system's root certificates and the target's host name.
@@ -124,6 +129,9 @@ func WithSeparateSettlements() Option {
 
 // dialOptions validates the credentials and returns the gRPC dial options.
 func (s *settings) dialOptions(target string) ([]grpc.DialOption, error) {
+	if v := s.readEnvironment(); v != nil {
+		return nil, v.err("dial")
+	}
 	local := loopback(target)
 	transport := s.transport
 	if s.tls != (tlsSettings{}) {
@@ -137,16 +145,10 @@ func (s *settings) dialOptions(target string) ([]grpc.DialOption, error) {
 		transport = reloadingTLS{initial, s.tls}
 	}
 	if transport == nil {
-		transport = credentials.NewTLS(&tls.Config{MinVersion: tls.VersionTLS12})
+		transport = impliedTLS{credentials.NewTLS(&tls.Config{MinVersion: tls.VersionTLS12})}
 		if local || s.insecure {
 			transport = insecure.NewCredentials()
 		}
-	}
-	if token := os.Getenv("QUEUEBOX_TOKEN"); token != "" && s.token == nil && len(s.perRPC) == 0 {
-		if v := checkToken(strings.TrimSpace(token)); v != nil {
-			return nil, v.err("dial")
-		}
-		s.token = StaticToken(token)
 	}
 	options := []grpc.DialOption{
 		grpc.WithTransportCredentials(transport),

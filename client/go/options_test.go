@@ -158,7 +158,7 @@ func TestDial_DefaultAddressAndPort(t *testing.T) {
 		c, err := Dial(tc.target)
 		require.NoError(t, err)
 		require.NoError(t, c.Close())
-		require.Equal(t, tc.want, c.conn.Target())
+		require.Equal(t, tc.want, c.address)
 	}
 }
 

@@ -82,6 +82,6 @@ func (c *Client) describeUnavailable(e *Error, sent bool) {
 	st := e.status.Proto()
 	st.Code = int32(codes.Unavailable)
 	st.Message = fmt.Sprintf("server %s is unavailable (request timeout %v); the request %s: %s",
-		c.conn.Target(), c.requestTimeout, effect, st.GetMessage())
+		c.address, c.requestTimeout, effect, st.GetMessage())
 	e.status = status.FromProto(st)
 }

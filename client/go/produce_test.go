@@ -61,7 +61,7 @@ func TestK12_UnansweredEnqueueMayHaveBeenApplied(t *testing.T) {
 			require.ErrorContains(t, err, "may have been applied")
 		}
 		require.Len(t, f.seen("enqueue"), 2)
-	}, WithRequestTimeout(time.Minute))
+	}, WithRequestTimeout(time.Minute), WithoutGeneratedKeys())
 }
 
 func TestK13_InvalidArgumentsFailLocally(t *testing.T) {
@@ -114,5 +114,22 @@ func TestK12_EnqueueWithoutAKeyIsRetriedOnlyIfNothingChanged(t *testing.T) {
 		}
 		require.True(t, requireError(t, errorOf(c.Enqueue(t.Context(), "q", NewMessage{})), ErrUnavailable).MaybeApplied)
 		require.Len(t, f.seen("enqueue"), 3)
+	}, WithoutGeneratedKeys())
+}
+
+func TestAGeneratedKeyMakesAnEnqueueSafeToRepeat(t *testing.T) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
+		var keys []string
+		f.onEnqueue = func(_ context.Context, n int, req *queueboxv1.EnqueueRequest) (*queueboxv1.EnqueueResponse, error) {
+			if keys = append(keys, req.GetIdempotencyKey()); n == 0 {
+				return nil, errDown
+			}
+			return &queueboxv1.EnqueueResponse{MessageId: "m1", Duplicate: true}, nil
+		}
+		sent, err := c.Enqueue(t.Context(), "q", NewMessage{})
+		require.NoError(t, err)
+		require.False(t, sent.Duplicate)
+		require.Regexp(t, `^auto-[0-9a-f]{34}$`, keys[0])
+		require.Equal(t, []string{keys[0], keys[0]}, keys)
 	})
 }

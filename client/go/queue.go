@@ -3,15 +3,20 @@ package queuebox
 import (
 	"context"
 	"fmt"
+	"maps"
 	"strings"
+
+	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
 // Queue is a queue whose messages have payloads of type T and results of type R. If the handler has
 // no result, use any for R and return nil. A Queue is safe for concurrent use.
 type Queue[T, R any] struct {
-	client *Client
-	name   string
-	codec  Codec
+	client   *Client
+	name     string
+	codec    Codec
+	task     string
+	settings *QueueSettings
 }
 
 // NewQueue returns a typed queue that uses [JSONCodec]. It does not contact the server. By default,
@@ -22,7 +27,22 @@ func NewQueue[T, R any](c *Client, name string) *Queue[T, R] {
 
 // WithCodec returns a copy of q that encodes payloads and results with codec, which must not be nil.
 func (q *Queue[T, R]) WithCodec(codec Codec) *Queue[T, R] {
-	return &Queue[T, R]{client: q.client, name: q.name, codec: codec}
+	c := *q
+	c.codec = codec
+	return &c
+}
+
+// taskAttribute is the attribute that holds the name of a message's task.
+const taskAttribute = "queuebox-task"
+
+// NewTask returns a named kind of message on q, with its own payload and result types. It is used
+// like a queue. The handlers of a queue's tasks share one concurrency limit.
+//
+// A handler on q itself receives the messages that match no task. If there is none, a worker
+// releases such messages for 5 to 10 seconds without using an attempt, so that a worker with newer
+// code can take them.
+func NewTask[T, R, QT, QR any](q *Queue[QT, QR], name string) *Queue[T, R] {
+	return &Queue[T, R]{client: q.client, name: q.name, codec: q.codec, task: name, settings: q.settings}
 }
 
 // Name returns the queue's name.
@@ -78,6 +98,12 @@ func (q *Queue[T, R]) encode(data T, opts []EnqueueOption) (NewMessage, *violati
 	for _, o := range opts {
 		o(&m)
 	}
+	if q.task != "" {
+		attributes := make(map[string]string, len(m.Attributes)+1)
+		maps.Copy(attributes, m.Attributes)
+		attributes[taskAttribute] = q.task
+		m.Attributes = attributes
+	}
 	return m, nil
 }
 
@@ -101,12 +127,45 @@ func (q *Queue[T, R]) Wait(ctx context.Context, target Target) (result R, err er
 		return result, err
 	case done.State != StateCompleted:
 		return result, &NotCompletedError{done}
-	case len(done.Result) > 0:
+	}
+	return q.decodeResult("wait", &done)
+}
+
+func (q *Queue[T, R]) decodeResult(op string, done *Finished) (result R, err error) {
+	if len(done.Result) > 0 {
 		if err := q.codec.Unmarshal(done.Result, &result); err != nil {
-			return result, fmt.Errorf("queuebox: wait: decode the result of message %s: %w", done.MessageID, err)
+			return result, fmt.Errorf("queuebox: %s: decode the result of message %s: %w", op, done.MessageID, err)
 		}
 	}
 	return result, nil
+}
+
+// MessageState is the result of [Queue.State].
+type MessageState[R any] struct {
+	MessageID string
+	State     State
+	// Finished reports that the message is completed, dead or cancelled.
+	Finished bool
+	// Result is the result of a completed message.
+	Result R
+	// DeadReason, ReasonCode and LastError are set only for a dead message.
+	DeadReason, ReasonCode, LastError string
+}
+
+// State returns a message's current state without waiting. The error matches ErrMessageNotFound if
+// the message does not exist.
+func (q *Queue[T, R]) State(ctx context.Context, target Target) (MessageState[R], error) {
+	if v := checkTarget(q.name, target); v != nil {
+		return MessageState[R]{}, v.err("state")
+	}
+	resp, err := produce(ctx, q.client, "state", retryAlways, q.client.producer.WaitMessage,
+		&queueboxv1.WaitMessageRequest{Queue: q.name, MessageId: target.MessageID, IdempotencyKey: target.IdempotencyKey})
+	if err != nil {
+		return MessageState[R]{}, err
+	}
+	f := finishedOf(resp)
+	result, err := q.decodeResult("state", &f)
+	return MessageState[R]{f.MessageID, f.State, resp.GetFinished(), result, f.DeadReason, f.ReasonCode, f.LastError}, err
 }
 
 // Cancel cancels a message and returns its resulting state. See [Client.Cancel].

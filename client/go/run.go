@@ -26,10 +26,12 @@ var errAbandoned = errors.New("queuebox: worker abandoned the message without se
 
 // run holds the state of one queue during a Worker.Run call.
 type run struct {
-	client  *Client
-	config  WorkerConfig
-	logger  *slog.Logger
-	handler Handler
+	client *Client
+	config WorkerConfig
+	logger *slog.Logger
+	// handlers holds the handler of each task, and that of the queue under the empty name.
+	handlers map[string]Handler
+	settings *QueueSettings
 	// renewer renews the leases of the messages that arrive on the worker's Work stream.
 	renewer *renewer
 	// slots is a semaphore that enforces WorkerConfig.Concurrency. A slot is occupied from the time
@@ -50,8 +52,11 @@ type run struct {
 	handlerCtx       context.Context //nolint:containedctx // outlives the caller's context during shutdown
 	cancelHandlerCtx context.CancelCauseFunc
 
-	mu             sync.Mutex
-	handlerCancels map[*Handle]context.CancelCauseFunc // one entry per unfinished job
+	mu                sync.Mutex
+	handlerCancels    map[*Handle]context.CancelCauseFunc // one entry per unfinished job
+	answered          bool                                // whether the server has answered a request for messages
+	connectionErr     error
+	unknownTaskWarned time.Time
 
 	// released counts the messages released by shutdown.
 	released atomic.Int64
@@ -75,7 +80,7 @@ type job struct {
 	holdsSlot, afterShutdown bool
 }
 
-func newRun(w *Worker, config WorkerConfig, handler Handler) *run {
+func newRun(w *Worker, config WorkerConfig, settings *QueueSettings, handlers map[string]Handler) *run {
 	config = config.withDefaults(w.client)
 	renewer := w.client.renewer(config.Queue)
 	if config.ReleaseOnClose {
@@ -89,7 +94,8 @@ func newRun(w *Worker, config WorkerConfig, handler Handler) *run {
 		client:         w.client,
 		config:         config,
 		logger:         w.logger.With("queue", config.Queue),
-		handler:        handler,
+		handlers:       handlers,
+		settings:       settings,
 		slots:          make(chan struct{}, config.Concurrency),
 		jobs:           make(chan job),
 		quit:           make(chan struct{}),
@@ -99,7 +105,7 @@ func newRun(w *Worker, config WorkerConfig, handler Handler) *run {
 
 // consume handles the queue's messages until ctx is done or a permanent error occurs. It then calls
 // stopWorker, so that the worker stops consuming its other queues at the same time.
-func (r *run) consume(ctx context.Context, stopWorker func()) error {
+func (r *run) consume(ctx context.Context, stopWorker func(error)) error {
 	r.logger.InfoContext(ctx, "worker started", "worker_id", r.config.WorkerID, "concurrency", r.config.Concurrency)
 	defer close(r.quit)
 	// Handlers and settlements may continue for up to StopTimeout after ctx is cancelled, so their
@@ -115,8 +121,13 @@ func (r *run) consume(ctx context.Context, stopWorker func()) error {
 	r.tasks.Add(1) // keeps the count above zero, so deliver can add jobs during tasks.Wait
 	delivering.Go(func() {
 		defer r.tasks.Done()
-		err = r.deliver(ctx)
-		stopWorker()
+		if err = r.declare(ctx); err == nil {
+			err = r.deliver(ctx)
+		}
+		if err != nil {
+			err = fmt.Errorf("queue %q: %w", r.config.Queue, err)
+		}
+		stopWorker(err)
 	})
 	<-ctx.Done()
 	at := now() // count the time spent closing the stream toward StopTimeout

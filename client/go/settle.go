@@ -10,6 +10,7 @@ import (
 
 	"google.golang.org/grpc/codes"
 
+	"github.com/queuebox/queuebox/client/go/internal/errtext"
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
@@ -322,20 +323,8 @@ func (e *Error) transient() bool {
 	}
 }
 
-// wireText converts an error text or reason code to valid UTF-8 without NUL, as requests require.
-// To save bandwidth, wireText also truncates s to 8 KiB, which is still well above the 2000 bytes
-// that the server stores (S9).
-func wireText(s string) string { return cleanText(s, 8<<10) }
-
-// cleanText removes NUL bytes from s, replaces invalid UTF-8 with U+FFFD and truncates the result
-// to at most limit bytes.
-func cleanText(s string, limit int) string {
-	s = strings.ToValidUTF8(strings.ReplaceAll(s, "\x00", ""), "\uFFFD")
-	if len(s) > limit {
-		s = strings.ToValidUTF8(s[:limit], "") // drop a split character
-	}
-	return s
-}
+// wireText converts an error text or reason code to what the server stores (S9).
+func wireText(s string) string { return errtext.Clean(s, errtext.MaxBytes) }
 
 func outcomeOf(o queueboxv1.SettleOutcome) Outcome {
 	switch o { //nolint:exhaustive // fast path that avoids the enum name lookup

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"maps"
 	"slices"
 	"sync"
 )
@@ -17,17 +18,24 @@ type Worker struct {
 	logger        *slog.Logger
 	subscriptions []subscription
 	middleware    []Middleware
+
+	mu      sync.Mutex // guards the fields below
+	state   WorkerState
+	failure error
+	runs    []*run
 }
 
-// subscription is the handler and configuration for one of a worker's queues.
+// subscription is one call of [Queue.Handle].
 type subscription struct {
-	config  WorkerConfig
-	handler Handler
+	queue, task string
+	settings    *QueueSettings
+	options     []HandlerOption
+	handler     Handler
 }
 
 // NewWorker returns a worker without handlers.
 func NewWorker(c *Client, config WorkerConfig) *Worker {
-	return &Worker{client: c, config: config, logger: cmp.Or(config.Logger, c.logger)}
+	return &Worker{client: c, config: config, state: WorkerStarting, logger: cmp.Or(config.Logger, c.logger)}
 }
 
 // Use adds middleware to all of the worker's handlers. The first middleware added is the outermost.
@@ -49,8 +57,7 @@ func (w *Worker) Use(middleware ...Middleware) {
 // the credential, Run keeps its claims and retries for 30 seconds, calling the TokenSource each
 // time. If every retry is rejected, Run returns an error that matches ErrUnauthenticated.
 //
-// If the queue does not exist, Run logs a warning and waits until it is created. With DeliverPoll,
-// the warning appears when the first poll ends, after up to 20 seconds.
+// If the queue does not exist, Run logs a warning and waits until it is created.
 //
 // If a message is redelivered while its previous handler is still running in this client, the
 // worker waits up to 30 seconds for that handler to finish. If the handler is still running then,
@@ -58,55 +65,86 @@ func (w *Worker) Use(middleware ...Middleware) {
 //
 // A message can be processed more than once. Deduplicate external side effects by Message.ID, or by
 // Message.Queue and Message.IdempotencyKey.
-//
-// As an alternative to [Queue.Handle], pass one [Handler] as the untyped argument. It receives the
-// messages of WorkerConfig.Queue.
-func (w *Worker) Run(ctx context.Context, untyped ...Handler) error {
-	runs, v := w.prepare(untyped)
+func (w *Worker) Run(ctx context.Context) error {
+	runs, v := w.prepare()
 	if v != nil {
+		w.fail(v.err("run"))
 		return v.err("run")
 	}
+	w.mu.Lock()
+	w.state, w.failure, w.runs = WorkerRunning, nil, runs
+	w.mu.Unlock()
+	defer w.setState(WorkerStopped)
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()
 	errs := make([]error, len(runs))
 	var wg sync.WaitGroup
 	for i, r := range runs {
-		wg.Go(func() { errs[i] = r.consume(ctx, stop) })
+		wg.Go(func() {
+			errs[i] = r.consume(ctx, func(err error) {
+				stop()
+				if err != nil {
+					w.fail(err)
+				}
+			})
+		})
 	}
+	<-ctx.Done()
+	w.setState(WorkerStopping)
 	wg.Wait()
 	return errors.Join(errs...)
 }
 
 // prepare validates the worker's configuration and handlers. For each queue, it returns the state
 // needed to consume that queue.
-func (w *Worker) prepare(untyped []Handler) ([]*run, *violation) {
-	subscriptions := slices.Clone(w.subscriptions)
-	for _, handler := range untyped {
-		subscriptions = append(subscriptions, subscription{w.config, handler})
-	}
-	if len(subscriptions) == 0 {
+func (w *Worker) prepare() ([]*run, *violation) {
+	if len(w.subscriptions) == 0 {
 		return nil, invalid("handler", "is missing; call Queue.Handle before Run")
 	}
-	runs := make([]*run, len(subscriptions))
-	for i, s := range subscriptions {
-		if v := s.config.check(); v != nil {
+	byQueue := map[string][]subscription{}
+	for _, s := range w.subscriptions {
+		byQueue[s.queue] = append(byQueue[s.queue], s)
+	}
+	var runs []*run
+	for _, queue := range slices.Sorted(maps.Keys(byQueue)) {
+		config, handlers := w.config, map[string]Handler{}
+		config.Queue = queue
+		var settings *QueueSettings
+		for _, s := range byQueue[queue] {
+			if handlers[s.task] != nil && s.task != "" {
+				return nil, invalid("task", "%q of queue %q has more than one handler", s.task, queue)
+			} else if handlers[s.task] != nil {
+				return nil, invalid("queue", "%q has more than one handler", queue)
+			}
+			var v *violation
+			if handlers[s.task], v = w.wrap(s); v != nil {
+				return nil, v
+			}
+			for _, o := range s.options {
+				o(&config)
+			}
+			settings = cmp.Or(s.settings, settings)
+		}
+		if v := config.check(); v != nil {
 			return nil, v
 		}
-		if s.handler == nil {
-			return nil, invalid("handler", "for queue %q is nil", s.config.Queue)
-		}
-		if slices.ContainsFunc(runs[:i], func(r *run) bool { return r.config.Queue == s.config.Queue }) {
-			return nil, invalid("queue", "%q has more than one handler", s.config.Queue)
-		}
-		for _, wrap := range slices.Backward(w.middleware) {
-			if wrap == nil {
-				return nil, invalid("middleware", "is nil")
-			}
-			if s.handler = wrap(s.handler); s.handler == nil {
-				return nil, invalid("middleware", "returned a nil handler")
-			}
-		}
-		runs[i] = newRun(w, s.config, s.handler)
+		runs = append(runs, newRun(w, config, settings, handlers))
 	}
 	return runs, nil
+}
+
+// wrap returns the handler of s inside the worker's middleware.
+func (w *Worker) wrap(s subscription) (Handler, *violation) {
+	if s.handler == nil {
+		return nil, invalid("handler", "for queue %q is nil", s.queue)
+	}
+	for _, wrap := range slices.Backward(w.middleware) {
+		if wrap == nil {
+			return nil, invalid("middleware", "is nil")
+		}
+		if s.handler = wrap(s.handler); s.handler == nil {
+			return nil, invalid("middleware", "returned a nil handler")
+		}
+	}
+	return s.handler, nil
 }

@@ -33,8 +33,8 @@ const (
 
 // WorkerConfig configures a [Worker]. The zero value is ready to use.
 type WorkerConfig struct {
-	// Queue names the queue to consume if a [Handler] is passed directly to [Worker.Run]. Handlers
-	// registered with [Queue.Handle] do not use this field.
+	// Queue names the queue of RunRowLock and RunAdvisoryLock in packages pgxtx and sqltx. A
+	// [Worker] takes its queues from [Queue.Handle] instead.
 	Queue string
 	// Concurrency is the maximum number of concurrent handlers for each queue. Zero means 1. The
 	// worker claims only as many messages as it can start.
@@ -67,6 +67,8 @@ type WorkerConfig struct {
 	// Logger receives a startup line, handler errors and settlement failures. It defaults to the
 	// client's logger.
 	Logger *slog.Logger
+	// OnFailure, if set, is called once when a permanent error stops the worker.
+	OnFailure func(error)
 }
 
 // Resolve returns a copy of c in which zero fields have their defaults, some of which come from

@@ -56,6 +56,9 @@ func (r *run) deliver(ctx context.Context) error {
 		}
 		s, err := r.stream(ctx)
 		e, _ := errors.AsType[*Error](err)
+		if err != nil {
+			r.setConnection(err)
+		}
 		accepted := s.lastRecv.Load() > 0
 		if accepted {
 			rejected = rejections{}
@@ -337,7 +340,9 @@ func (s *session) receive(ctx context.Context) error {
 			return err
 		}
 		received := now()
-		s.lastRecv.Store(max(int64(received.Sub(s.began)), 1))
+		if s.lastRecv.Swap(max(int64(received.Sub(s.began)), 1)) == 0 {
+			s.run.setConnection(nil)
+		}
 		if len(resp.GetDeliveries()) > 0 {
 			s.delivered = true
 			if err := s.dispatch(ctx, resp.GetDeliveries(), received); err != nil {

@@ -35,7 +35,7 @@ func runWorker(t *testing.T, c *Client, config WorkerConfig, handler Handler) *r
 	ctx, cancel := context.WithCancel(t.Context())
 	r := &running{stop: cancel, ended: make(chan error, 1)}
 	w := NewWorker(c, config)
-	go func() { r.ended <- w.Run(ctx, handler) }()
+	go func() { r.ended <- runRaw(ctx, w, handler) }()
 	return r
 }
 
@@ -127,7 +127,7 @@ func TestK7_HandlerResultSelectsSettlement(t *testing.T) {
 			return fmt.Errorf("wrapped: %w", RetryAfter(broken, time.Minute))
 		}, "retry", func(t *testing.T, req any) {
 			require.EqualValues(t, 60_000, req.(*queueboxv1.RetryRequest).GetDelayMs())
-			require.Equal(t, "wrapped: downstream broken", req.(*queueboxv1.RetryRequest).GetError())
+			require.Equal(t, "wrapped: downstream broken\ncaused by: downstream broken", req.(*queueboxv1.RetryRequest).GetError())
 		}},
 		{"RetryAfter with zero delay retries immediately", func(context.Context, *Handle) error { return RetryAfter(broken, 0) }, "retry", func(t *testing.T, req any) {
 			require.NotNil(t, req.(*queueboxv1.RetryRequest).DelayMs)
@@ -363,10 +363,10 @@ func TestK7_DeliveryDuringShutdownIsReleased(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		var handled atomic.Bool
 		w := NewWorker(c, WorkerConfig{Queue: "q"})
-		r := newRun(w, w.config, func(context.Context, *Handle) error {
+		r := newRun(w, w.config, nil, map[string]Handler{"": func(context.Context, *Handle) error {
 			handled.Store(true)
 			return nil
-		})
+		}})
 		defer close(r.quit)
 		r.settleCtx, r.cancelSettleCtx = context.WithCancelCause(t.Context())
 		r.handlerCtx, r.cancelHandlerCtx = context.WithCancelCause(t.Context())
@@ -609,6 +609,6 @@ func TestK13_RunRejectsInvalidConfiguration(t *testing.T) {
 			configure(w)
 			require.ErrorContains(t, requireError(t, w.Run(ctx), ErrInvalidArgument), text)
 		}
-		require.ErrorIs(t, NewWorker(c, WorkerConfig{Queue: "q"}).Run(ctx, nil), ErrInvalidArgument)
+		require.ErrorIs(t, runRaw(ctx, NewWorker(c, WorkerConfig{Queue: "q"}), nil), ErrInvalidArgument)
 	})
 }

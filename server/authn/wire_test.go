@@ -29,6 +29,7 @@ import (
 	"github.com/queuebox/queuebox/server/servertest"
 	"github.com/queuebox/queuebox/storage/sqlite"
 	"github.com/queuebox/queuebox/test/testutil/need"
+	"github.com/queuebox/queuebox/test/testutil/rawworker"
 	"github.com/queuebox/queuebox/test/testutil/testcert"
 	"github.com/queuebox/queuebox/test/testutil/worktest"
 )
@@ -213,9 +214,9 @@ func TestA3WorkerSurvivesRevocation(t *testing.T) {
 			working, stop := context.WithCancel(ctx)
 			defer stop()
 			ended := make(chan error, 1)
-			worker := queuebox.NewWorker(dial(credential), queuebox.WorkerConfig{Queue: "mail", Concurrency: 2, Lease: time.Hour})
+			worker := queuebox.NewWorker(dial(credential), queuebox.WorkerConfig{Concurrency: 2, Lease: time.Hour})
 			go func() {
-				ended <- worker.Run(working, func(context.Context, *queuebox.Handle) error {
+				ended <- rawworker.Run(working, worker, "mail", func(context.Context, *queuebox.Handle) error {
 					handled.Add(1)
 					<-working.Done()
 					return nil

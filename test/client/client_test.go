@@ -16,6 +16,7 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 	"github.com/queuebox/queuebox/server"
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/test/testutil/rawworker"
 )
 
 const hangTimeout = 30 * time.Second
@@ -40,9 +41,9 @@ func TestWorkerSettlesEveryMessage(t *testing.T) {
 	var runs atomic.Int32
 	ctx, stop := context.WithCancel(t.Context())
 	ended := make(chan error, 1)
-	worker := queuebox.NewWorker(c, queuebox.WorkerConfig{Queue: "q", Concurrency: 8})
+	worker := queuebox.NewWorker(c, queuebox.WorkerConfig{Concurrency: 8})
 	go func() {
-		ended <- worker.Run(ctx, func(ctx context.Context, h *queuebox.Handle) error {
+		ended <- rawworker.Run(ctx, worker, "q", func(ctx context.Context, h *queuebox.Handle) error {
 			runs.Add(1)
 			m := h.Message()
 			switch behavior := string(m.Payload); {
@@ -121,9 +122,9 @@ func TestS7_NoLossOrDuplicationAcrossDisconnects(t *testing.T) {
 	)
 	ctx, stop := context.WithCancel(t.Context())
 	ended := make(chan error, 1)
-	worker := queuebox.NewWorker(c, queuebox.WorkerConfig{Queue: "q", Concurrency: 4, Lease: time.Minute, Delivery: queuebox.DeliverPoll})
+	worker := queuebox.NewWorker(c, queuebox.WorkerConfig{Concurrency: 4, Lease: time.Minute, Delivery: queuebox.DeliverPoll})
 	go func() {
-		ended <- worker.Run(ctx, func(_ context.Context, h *queuebox.Handle) error {
+		ended <- rawworker.Run(ctx, worker, "q", func(_ context.Context, h *queuebox.Handle) error {
 			mu.Lock()
 			runs[h.Message().ID]++
 			mu.Unlock()

@@ -12,6 +12,7 @@ import (
 	queuebox "github.com/queuebox/queuebox/client/go"
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/test/testutil/rawworker"
 )
 
 // running controls a worker that runs in the background.
@@ -22,11 +23,10 @@ type running struct {
 
 func run(t *testing.T, c *queuebox.Client, config queuebox.WorkerConfig, handler queuebox.Handler) *running {
 	t.Helper()
-	config.Queue = "q"
 	ctx, stop := context.WithCancel(t.Context())
 	r := &running{stop: stop, ended: make(chan error, 1)}
 	w := queuebox.NewWorker(c, config)
-	go func() { r.ended <- w.Run(ctx, handler) }()
+	go func() { r.ended <- rawworker.Run(ctx, w, "q", handler) }()
 	return r
 }
 

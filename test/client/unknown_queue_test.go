@@ -10,6 +10,7 @@ import (
 
 	queuebox "github.com/queuebox/queuebox/client/go"
 	"github.com/queuebox/queuebox/server"
+	"github.com/queuebox/queuebox/test/testutil/rawworker"
 )
 
 // logChannel receives each line that a logger writes.
@@ -29,11 +30,11 @@ func TestWorkerWarnsAboutUnknownQueue(t *testing.T) {
 		c := w.dial(t, w.addr)
 		for _, exists := range []bool{false, true} {
 			lines := make(logChannel, 100)
-			worker := queuebox.NewWorker(c, queuebox.WorkerConfig{Queue: "q", Delivery: delivery, Logger: slog.New(slog.NewTextHandler(lines, nil))})
+			worker := queuebox.NewWorker(c, queuebox.WorkerConfig{Delivery: delivery, Logger: slog.New(slog.NewTextHandler(lines, nil))})
 			ctx, stop := context.WithTimeout(t.Context(), hangTimeout)
 			go func() {
 				defer close(lines)
-				_ = worker.Run(ctx, func(context.Context, *queuebox.Handle) error {
+				_ = rawworker.Run(ctx, worker, "q", func(context.Context, *queuebox.Handle) error {
 					lines <- "handled"
 					return nil
 				})

@@ -19,6 +19,7 @@ import (
 	queuebox "github.com/queuebox/queuebox/client/go"
 	"github.com/queuebox/queuebox/test/e2e"
 	"github.com/queuebox/queuebox/test/testutil/dbserver"
+	"github.com/queuebox/queuebox/test/testutil/rawworker"
 )
 
 // A webhook passes through a source and a router to a destination and to a Go worker. The router's
@@ -47,7 +48,7 @@ destinations: {out: {http: {url: %q, allow-networks: [127.0.0.0/8]}}}
 	var worker sync.WaitGroup
 	t.Cleanup(func() { worker.Wait(); _ = client.Close() })
 	worker.Go(func() {
-		assert.NoError(t, queuebox.NewWorker(client, queuebox.WorkerConfig{Queue: "jobs"}).Run(t.Context(), func(_ context.Context, h *queuebox.Handle) error {
+		assert.NoError(t, rawworker.Run(t.Context(), queuebox.NewWorker(client, queuebox.WorkerConfig{}), "jobs", func(_ context.Context, h *queuebox.Handle) error {
 			handled.Store(h.Message().ID)
 			return nil
 		}))

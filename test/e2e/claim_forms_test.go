@@ -19,6 +19,7 @@ import (
 	"github.com/queuebox/queuebox/client/go/sqltx"
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 	"github.com/queuebox/queuebox/test/testutil/need"
+	"github.com/queuebox/queuebox/test/testutil/rawworker"
 )
 
 // envFormWorker makes the test binary run the formWorker that the variable holds as JSON.
@@ -82,7 +83,7 @@ func runFormWorker(spec string) error {
 			return begin(h.Message()), nil
 		})
 	default:
-		return queuebox.NewWorker(c, config).Run(ctx, func(ctx context.Context, h *queuebox.Handle) error {
+		return rawworker.Run(ctx, queuebox.NewWorker(c, config), "q", func(ctx context.Context, h *queuebox.Handle) error {
 			_, err := sqltx.Complete(ctx, db, h, begin(h.Message()))
 			return err
 		})

@@ -21,6 +21,7 @@ import (
 	"github.com/queuebox/queuebox/client/go/otelqueuebox"
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 	"github.com/queuebox/queuebox/test/testutil/otlptest"
+	"github.com/queuebox/queuebox/test/testutil/rawworker"
 )
 
 func TestE14OneTraceFromProducerToFollowUp(t *testing.T) {
@@ -64,7 +65,7 @@ func TestE14OneTraceFromProducerToFollowUp(t *testing.T) {
 		defer wg.Wait()
 		defer stop()
 		wg.Go(func() {
-			assert.NoError(t, queuebox.NewWorker(client, queuebox.WorkerConfig{Queue: "q"}).Run(running, func(ctx context.Context, h *queuebox.Handle) error {
+			assert.NoError(t, rawworker.Run(running, queuebox.NewWorker(client, queuebox.WorkerConfig{}), "q", func(ctx context.Context, h *queuebox.Handle) error {
 				assert.Equal(t, secret, h.Message().Metadata["user"])
 				if h.Message().Attempt == 1 {
 					return queuebox.RetryAfter(errors.New(secret), time.Millisecond)

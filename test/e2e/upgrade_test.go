@@ -27,6 +27,7 @@ import (
 	"github.com/queuebox/queuebox/server/auth"
 	"github.com/queuebox/queuebox/server/authn"
 	"github.com/queuebox/queuebox/test/testutil/need"
+	"github.com/queuebox/queuebox/test/testutil/rawworker"
 	"github.com/queuebox/queuebox/test/testutil/testcert"
 )
 
@@ -168,9 +169,9 @@ func startUpgradeLoad(t *testing.T, replicas []*Server, options ...queuebox.Opti
 		var workers sync.WaitGroup
 		t.Cleanup(func() { l.stopProducers(); workers.Wait(); _ = c.Close() })
 		for _, delivery := range []queuebox.Delivery{queuebox.DeliverStream, queuebox.DeliverPoll} {
-			w := queuebox.NewWorker(c, queuebox.WorkerConfig{Queue: "q", Concurrency: 8, Lease: 5 * time.Minute, Delivery: delivery})
+			w := queuebox.NewWorker(c, queuebox.WorkerConfig{Concurrency: 8, Lease: 5 * time.Minute, Delivery: delivery})
 			workers.Go(func() {
-				assert.NoError(t, w.Run(t.Context(), func(context.Context, *queuebox.Handle) error {
+				assert.NoError(t, rawworker.Run(t.Context(), w, "q", func(context.Context, *queuebox.Handle) error {
 					time.Sleep(50 * time.Millisecond) // hold claims while replicas stop
 					l.handled.Add(1)
 					return nil

@@ -15,6 +15,7 @@ import (
 	queuebox "github.com/queuebox/queuebox/client/go"
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 	"github.com/queuebox/queuebox/test/testutil/need"
+	"github.com/queuebox/queuebox/test/testutil/rawworker"
 )
 
 // workerLog records handler activity by message id.
@@ -68,9 +69,9 @@ func killUnderWorker(t *testing.T, db *Database, method queuebox.Delivery) {
 	ctx, stop := context.WithCancel(t.Context())
 	defer stop()
 	ended := make(chan error, 1)
-	worker := queuebox.NewWorker(c, queuebox.WorkerConfig{Queue: queue, Concurrency: 200, Lease: 3 * time.Second, Delivery: method})
+	worker := queuebox.NewWorker(c, queuebox.WorkerConfig{Concurrency: 200, Lease: 3 * time.Second, Delivery: method})
 	go func() {
-		ended <- worker.Run(ctx, func(ctx context.Context, h *queuebox.Handle) error {
+		ended <- rawworker.Run(ctx, worker, queue, func(ctx context.Context, h *queuebox.Handle) error {
 			id := h.Message().ID
 			seen.begin(id)
 			time.Sleep(20 * time.Millisecond) // lets kills overlap with running handlers

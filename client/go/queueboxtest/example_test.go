@@ -32,6 +32,7 @@ func ExampleRunMessage() {
 	// Output:
 	// COMPLETED "Hello, Ada (attempt 3)"
 	// DEAD decode_error unexpected end of JSON input
+	// caused by: *json.SyntaxError: unexpected end of JSON input
 }
 
 func ExampleRecorder() {

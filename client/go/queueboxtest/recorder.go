@@ -123,7 +123,7 @@ func newClient(respond func(req any) proto.Message) *queuebox.Client {
 	stream := func(_ context.Context, _ *grpc.StreamDesc, _ *grpc.ClientConn, method string, _ grpc.Streamer, _ ...grpc.CallOption) (grpc.ClientStream, error) {
 		return nil, unsupported(method)
 	}
-	client, err := queuebox.Dial("127.0.0.1:0", queuebox.WithLogger(nil),
+	client, err := queuebox.Dial("127.0.0.1:0", queuebox.WithLogger(nil), queuebox.WithoutGeneratedKeys(), queuebox.WithInsecure(),
 		queuebox.WithDialOptions(grpc.WithUnaryInterceptor(unary), grpc.WithStreamInterceptor(stream)))
 	if err != nil {
 		panic(err) // the arguments are always valid

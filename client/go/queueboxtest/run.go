@@ -76,7 +76,7 @@ func RunMessage(ctx context.Context, handler queuebox.Handler, m queuebox.Messag
 
 	running, stop := context.WithCancel(context.WithoutCancel(ctx))
 	defer stop()
-	worker := queuebox.NewWorker(client, queuebox.WorkerConfig{Queue: m.Queue, Delivery: queuebox.DeliverPoll, HandlerTimeout: queuebox.NoTimeout})
+	worker := queuebox.NewWorker(client, queuebox.WorkerConfig{Delivery: queuebox.DeliverPoll, HandlerTimeout: queuebox.NoTimeout})
 	worker.Use(func(next queuebox.Handler) queuebox.Handler {
 		return func(_ context.Context, h *queuebox.Handle) error {
 			defer stop() // the worker settles this message but claims no other
@@ -85,7 +85,9 @@ func RunMessage(ctx context.Context, handler queuebox.Handler, m queuebox.Messag
 		}
 	})
 	worker.Use(middleware...)
-	err := worker.Run(running, handler)
+	worker.Use(func(queuebox.Handler) queuebox.Handler { return handler }) // replaces the handler below
+	queuebox.NewQueue[any, any](client, m.Queue).Handle(worker, func(context.Context, *queuebox.Job[any]) (any, error) { return nil, nil })
+	err := worker.Run(running)
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return d.settlement, err

@@ -23,6 +23,13 @@ type DB interface {
 	BeginTx(ctx context.Context, options *sql.TxOptions) (*sql.Tx, error)
 }
 
+// Tx is an open transaction, such as a *sql.Tx or a *sqlx.Tx. A *sql.DB is not one, so a message
+// cannot be committed on its own by mistake.
+type Tx interface {
+	ExecContext(ctx context.Context, query string, args ...any) (sql.Result, error)
+	Rollback() error
+}
+
 // Work performs the writes that commit with the settlement. It is rerun in a new transaction after
 // a conflict or an unconfirmed COMMIT, so it must have no side effects outside tx. It must not
 // commit or roll back tx.
@@ -86,7 +93,7 @@ func DeadLetter(ctx context.Context, db DB, h *queuebox.Handle, reasonCode, errT
 // Enqueue adds a message to a queue if tx commits. No server has to be running, and the queue need
 // not exist. The result identifies the message in calls to Wait and Cancel. See
 // [queuebox.EnqueueTx] for details, and to enqueue several messages.
-func Enqueue(ctx context.Context, tx *sql.Tx, d Dialect, queue string, m queuebox.NewMessage, opts ...Option) (queuebox.Target, error) {
+func Enqueue(ctx context.Context, tx Tx, d Dialect, queue string, m queuebox.NewMessage, opts ...Option) (queuebox.Target, error) {
 	targets, err := queuebox.EnqueueTx(ctx, Wrap(tx, d, opts...), optionsOf(opts).tracer, queue, m)
 	if err != nil {
 		return queuebox.Target{}, err
@@ -95,9 +102,12 @@ func Enqueue(ctx context.Context, tx *sql.Tx, d Dialect, queue string, m queuebo
 }
 
 // Wrap adapts tx for [queuebox.Queue.EnqueueTx] and [queuebox.EnqueueTx].
-func Wrap(tx *sql.Tx, d Dialect, opts ...Option) queuebox.Tx {
+func Wrap(tx Tx, d Dialect, opts ...Option) queuebox.Tx {
 	schema := clienttx.Schema{Dialect: string(d), Name: optionsOf(opts).schema.Name}
-	return clienttx.Outbox{Schema: schema, Execute: clienttx.Each((&transaction{tx: tx}).Exec)}
+	return clienttx.Outbox{Schema: schema, Execute: clienttx.Each(func(ctx context.Context, text string, args ...any) error {
+		_, err := tx.ExecContext(ctx, text, args...)
+		return err
+	})}
 }
 
 func (o options) settle(ctx context.Context, db DB, h *queuebox.Handle, m clienttx.Mark, work Work) (queuebox.Settled, error) {

@@ -60,14 +60,16 @@ func run(ctx context.Context, o options, out io.Writer) error {
 		completed:  map[string]int{},
 	}
 	worker := queuebox.NewWorker(client, queuebox.WorkerConfig{
-		Queue:       o.queue,
 		WorkerID:    o.workerID,
 		Concurrency: o.concurrency,
 		Lease:       o.lease,
 		StopTimeout: 5 * time.Second,
 	})
+	queuebox.NewQueue[[]byte, any](client, o.queue).WithCodec(queuebox.RawCodec{}).Handle(worker, func(ctx context.Context, job *queuebox.Job[[]byte]) (any, error) {
+		return nil, p.handle(ctx, job.Handle)
+	})
 	fmt.Fprintln(out, "ready")
-	if err := worker.Run(ctx, p.handle); err != nil && !errors.Is(err, context.Canceled) {
+	if err := worker.Run(ctx); err != nil && !errors.Is(err, context.Canceled) {
 		return fmt.Errorf("work: %w", err)
 	}
 	return p.save(o.counts)

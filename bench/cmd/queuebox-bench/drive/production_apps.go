@@ -22,7 +22,7 @@ type queueboxApp struct {
 }
 
 func openQueueBoxApp(_ context.Context, s Spec, instance int) (application, error) {
-	client, err := queuebox.Dial(s.Profile.Servers[instance], queuebox.WithLogger(nil), queuebox.WithRequestTimeout(time.Minute))
+	client, err := queuebox.Dial(s.Profile.Servers[instance], queuebox.WithLogger(nil), queuebox.WithRequestTimeout(time.Minute), queuebox.WithoutGeneratedKeys())
 	if err != nil {
 		return nil, err
 	}

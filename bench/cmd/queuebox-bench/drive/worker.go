@@ -23,7 +23,7 @@ func (w workers) open(_ context.Context, s Spec) (load, error) {
 	w.spec, w.bodies = s, newBodies(s.Payload, nil)
 	var err error
 	quiet := queuebox.WithLogger(slog.New(slog.DiscardHandler))
-	if w.producing, err = queuebox.Dial(s.Server, quiet, queuebox.WithRequestTimeout(time.Minute)); err != nil {
+	if w.producing, err = queuebox.Dial(s.Server, quiet, queuebox.WithRequestTimeout(time.Minute), queuebox.WithoutGeneratedKeys()); err != nil {
 		return nil, fmt.Errorf("producer: %w", err)
 	}
 	if w.client, err = queuebox.Dial(s.Server, quiet); err != nil {
@@ -56,8 +56,11 @@ func (w *workers) enqueue(ctx context.Context, n int) error {
 }
 
 func (w *workers) run(ctx context.Context, handler queuebox.Handler) error {
-	worker := queuebox.NewWorker(w.client, queuebox.WorkerConfig{Queue: w.spec.Queue, Concurrency: w.handlers, StopTimeout: 5 * time.Second})
-	return worker.Run(ctx, handler)
+	worker := queuebox.NewWorker(w.client, queuebox.WorkerConfig{Concurrency: w.handlers, StopTimeout: 5 * time.Second})
+	queuebox.NewQueue[[]byte, any](w.client, w.spec.Queue).WithCodec(queuebox.RawCodec{}).Handle(worker, func(ctx context.Context, job *queuebox.Job[[]byte]) (any, error) {
+		return nil, handler(ctx, job.Handle)
+	})
+	return worker.Run(ctx)
 }
 
 func (w *workers) cycle(ctx context.Context, m *Meter) error {

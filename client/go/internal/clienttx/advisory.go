@@ -55,7 +55,11 @@ func (w *AdvisoryWorker[W]) Run(ctx context.Context) error {
 	if w.Key == nil {
 		w.Key = func(m *queuebox.Message) string { return m.ID }
 	}
-	return queuebox.NewWorker(w.Client, w.Config).Run(ctx, handler)
+	worker := queuebox.NewWorker(w.Client, w.Config)
+	queuebox.NewQueue[[]byte, any](w.Client, w.Config.Queue).WithCodec(queuebox.RawCodec{}).Handle(worker, func(ctx context.Context, job *queuebox.Job[[]byte]) (any, error) {
+		return nil, handler(ctx, job.Handle)
+	})
+	return worker.Run(ctx)
 }
 
 func (w *AdvisoryWorker[W]) lockInProcess(ctx context.Context, h *queuebox.Handle) error {

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	queuebox "github.com/queuebox/queuebox/client/go"
+	"github.com/queuebox/queuebox/client/go/internal/errtext"
 )
 
 // The dialects have the names that the server reports for its engines.
@@ -155,12 +156,12 @@ func Complete(result []byte) Mark { return Mark{action: actionComplete, result: 
 
 // Retry schedules a message for redelivery.
 func Retry(r queuebox.RetryOptions) Mark {
-	return Mark{action: actionRetry, delay: r.Delay, errText: errorText(r.Error)}
+	return Mark{action: actionRetry, delay: r.Delay, errText: errtext.Clean(r.Error, errtext.MaxBytes)}
 }
 
 // DeadLetter dead-letters a message.
 func DeadLetter(reasonCode, errText string) Mark {
-	return Mark{action: actionDeadLetter, reasonCode: reasonCode, errText: errorText(errText)}
+	return Mark{action: actionDeadLetter, reasonCode: reasonCode, errText: errtext.Clean(errText, errtext.MaxBytes)}
 }
 
 // settle returns the statement that settles a claim. Except on SQLite, it returns the outcome row.
@@ -254,9 +255,4 @@ func encode(v any) string {
 	encoder.SetEscapeHTML(false)
 	_ = encoder.Encode(v) //nolint:errchkjson // v holds only strings and integers
 	return strings.TrimSuffix(text.String(), "\n")
-}
-
-// errorText removes NUL bytes and replaces invalid UTF-8, which the database would reject (S9).
-func errorText(s string) string {
-	return strings.ToValidUTF8(strings.ReplaceAll(s, "\x00", ""), "\uFFFD")
 }

@@ -1,0 +1,46 @@
+// Package errtext prepares error texts for storage.
+package errtext
+
+import (
+	"fmt"
+	"strings"
+)
+
+// MaxBytes is how much of an error text the server stores.
+const MaxBytes = 2000
+
+// Clean removes NUL bytes from s, replaces invalid UTF-8 with U+FFFD and truncates the result to at
+// most limit bytes.
+func Clean(s string, limit int) string {
+	s = strings.ToValidUTF8(strings.ReplaceAll(s, "\x00", ""), "\uFFFD")
+	if len(s) > limit {
+		s = strings.ToValidUTF8(s[:limit], "") // drop a split character
+	}
+	return s
+}
+
+// Describe returns "Type: message" for err, and a "caused by" line for each error that it wraps.
+// It omits the types of errors.New, fmt.Errorf and the SDK's own wrappers, which say nothing.
+func Describe(err error) string {
+	var lines []string
+	// The limit ends a cycle of causes.
+	for pending, n := []error{err}, 0; len(pending) > 0 && n < 16; pending, n = pending[1:], n+1 {
+		if pending[0] == nil {
+			continue
+		}
+		line, kind := Clean(pending[0].Error(), MaxBytes), fmt.Sprintf("%T", pending[0])
+		if pkg, _, _ := strings.Cut(kind, "."); pkg != "*errors" && pkg != "*fmt" && pkg != "*queuebox" {
+			line = kind + ": " + line
+		}
+		if len(lines) == 0 || line != lines[len(lines)-1] {
+			lines = append(lines, line)
+		}
+		switch e := pending[0].(type) { //nolint:errorlint // this loop unwraps the error
+		case interface{ Unwrap() error }:
+			pending = append(pending, e.Unwrap())
+		case interface{ Unwrap() []error }:
+			pending = append(pending, e.Unwrap()...)
+		}
+	}
+	return Clean(strings.Join(lines, "\ncaused by: "), MaxBytes)
+}

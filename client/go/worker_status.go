@@ -1,0 +1,92 @@
+package queuebox
+
+import (
+	"errors"
+
+	"google.golang.org/grpc/connectivity"
+)
+
+// WorkerState is a stage in the life of a [Worker].
+type WorkerState string
+
+// Worker states. A worker is running once the server has answered it for every queue, and
+// disconnected while its claims fail with transient errors.
+const (
+	WorkerStarting     WorkerState = "starting"
+	WorkerRunning      WorkerState = "running"
+	WorkerDisconnected WorkerState = "disconnected"
+	WorkerStopping     WorkerState = "stopping"
+	WorkerStopped      WorkerState = "stopped"
+	WorkerFailed       WorkerState = "failed"
+)
+
+// WorkerStatus describes a worker for health checks.
+type WorkerStatus struct {
+	State WorkerState
+	// Healthy reports that State is WorkerRunning.
+	Healthy bool
+	// Err is why the worker is disconnected or has failed.
+	Err error
+	// Running is the number of running handlers.
+	Running int
+}
+
+// Status returns the worker's status. It is safe to call from any goroutine.
+func (w *Worker) Status() WorkerStatus {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	s := WorkerStatus{State: w.state, Err: w.failure}
+	for _, r := range w.runs {
+		r.mu.Lock()
+		s.Running += len(r.handlerCancels)
+		answered, err := r.answered, r.connectionErr
+		r.mu.Unlock()
+		// Calls wait for a connection instead of failing, so ask the connection too.
+		if err == nil && w.client.conn.GetState() == connectivity.TransientFailure {
+			err = ErrUnavailable
+		}
+		switch {
+		case w.state != WorkerRunning:
+		case err != nil:
+			s.State, s.Err = WorkerDisconnected, err
+		case !answered && s.Err == nil:
+			s.State = WorkerStarting
+		}
+	}
+	s.Healthy = s.State == WorkerRunning
+	return s
+}
+
+// setState changes the state, unless the worker has failed.
+func (w *Worker) setState(state WorkerState) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.failure == nil && (state != WorkerStopping || w.state == WorkerRunning) {
+		w.state = state
+	}
+}
+
+// fail records a permanent error, and calls OnFailure if it is the first.
+func (w *Worker) fail(err error) {
+	w.mu.Lock()
+	first := w.failure == nil
+	w.state, w.failure = WorkerFailed, errors.Join(w.failure, err)
+	w.mu.Unlock()
+	if first && w.config.OnFailure != nil {
+		w.config.OnFailure(err)
+	}
+}
+
+// setConnection records the outcome of a request for messages: nil if the server answered.
+func (r *run) setConnection(err error) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.answered, r.connectionErr = r.answered || err == nil, err
+}
+
+// connected reports whether the server answered the latest request for messages.
+func (r *run) connected() bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.answered && r.connectionErr == nil
+}
