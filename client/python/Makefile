@@ -7,6 +7,7 @@ NEWEST := .venv/newest/bin
 OLDEST := .venv/oldest/bin
 PROGRAMS := ../../test/sdk/drivers/python/driver.py ../../examples/webhooks/worker.py \
 	../../examples/polyglot/price.py
+ASYNCIFY := sed -E -f asyncify.sed src/queuebox/_sync.py | $(NEWEST)/ruff format -
 export PYTHONPATH := $(CURDIR)/src
 # The tests start many interpreters, which are slow without cached bytecode.
 unexport PYTHONDONTWRITEBYTECODE
@@ -16,6 +17,7 @@ unexport PYTHONDONTWRITEBYTECODE
 check: .venv/newest/installed stubs
 	diff -ru -x __init__.py -x __pycache__ src/queuebox/v1 .venv/stubs/queuebox/v1 || \
 		{ echo "the Python stubs are out of date; run make -C client/python generate" >&2; exit 1; }
+	$(ASYNCIFY) | diff -u src/queuebox/_aio.py -
 	$(NEWEST)/ruff format --config pyproject.toml --check src tests $(PROGRAMS)
 	$(NEWEST)/ruff check --config pyproject.toml src tests $(PROGRAMS)
 	$(NEWEST)/mypy src tests/static_types.py $(PROGRAMS)
@@ -25,9 +27,10 @@ test: .venv/newest/installed .venv/oldest/installed
 	$(NEWEST)/pytest
 	$(OLDEST)/pytest tests/test_client.py tests/test_fork.py
 
-generate: stubs
+generate: .venv/newest/installed stubs
 	rm -f src/queuebox/v1/*_pb2*
 	cp .venv/stubs/queuebox/v1/* src/queuebox/v1/
+	$(ASYNCIFY) >src/queuebox/_aio.py
 
 stubs: .venv/oldest/installed
 	rm -rf .venv/stubs && mkdir .venv/stubs

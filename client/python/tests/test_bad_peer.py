@@ -20,7 +20,7 @@ def peer(service, package="queuebox.v1", timeout=60, **methods):
     port = server.add_insecure_port("127.0.0.1:0")
     server.start()
     try:
-        with Client(f"127.0.0.1:{port}", timeout=timeout) as client:
+        with Client(f"127.0.0.1:{port}", timeout=timeout, generate_keys=False) as client:
             yield client
     finally:
         server.stop(None).wait()

@@ -12,10 +12,13 @@ from queuebox import (
     AsyncWorker,
     Client,
     MessageFailedError,
+    MessageState,
     QueueBoxError,
+    QueueSettings,
     Reject,
     RetryAfter,
     Worker,
+    WorkerState,
 )
 from queuebox.testing import Recorded, record_enqueues, run_handler, run_handler_async
 from queuebox.v1.worker_service_pb2 import ReleaseRequest
@@ -219,3 +222,29 @@ def test_claim_that_ended_in_transit_does_not_start(client, queue, monkeypatch):
     with worker:
         second.result()
     assert started == [2]
+
+
+def test_tasks_share_a_declared_queue(client, queue):
+    queue = client.queue(queue.name, settings=QueueSettings(max_attempts=7))
+    worker, double, broken = Worker(client), queue.task("double", int, int), queue.task("broken")
+    worker.handler(double)(lambda job: job.data * 2)
+    worker.handler(broken)(lambda job: object())
+    unknown = queue.task("unknown").enqueue(1)
+    with worker:
+        assert double.enqueue(2).result() == 4
+        assert worker.status().state is WorkerState.RUNNING
+        with pytest.raises(MessageFailedError) as caught:
+            broken.enqueue(1).result()
+    assert caught.value.reason_code == "invalid_result"
+    assert unknown.state().state is MessageState.PENDING
+    [difference] = queue.declare(QueueSettings(max_attempts=8)).differences
+    assert difference.stored == "7"
+
+
+def test_permanent_error_fails_the_worker(client, queue):
+    failures = SimpleQueue()
+    worker = Worker(client, on_failure=failures.put)
+    worker.handler(client.queue(queue.name, settings=QueueSettings(jitter=2)))(print)
+    with pytest.raises(QueueBoxError, match=queue.name):
+        worker.run()
+    assert (worker.status().state, worker.status().error) == (WorkerState.FAILED, failures.get())

@@ -15,6 +15,7 @@ from ._handler import Middleware, Reject, RetryAfter, Snooze
 from ._job import Job
 from ._sync import Client, Enqueued, Handle, Queue
 from ._transport import VERSION
+from ._values import MessageState, MessageStatus, QueueSettings, WorkerState, WorkerStatus
 from ._worker import AsyncWorker, Worker
 
 __version__ = VERSION
@@ -36,14 +37,19 @@ __all__ = [
     "Job",
     "JsonCodec",
     "MessageFailedError",
+    "MessageState",
+    "MessageStatus",
     "Middleware",
     "NewMessage",
     "PydanticCodec",
     "Queue",
     "QueueBoxError",
+    "QueueSettings",
     "Reject",
     "RetryAfter",
     "Snooze",
     "WaitTimeoutError",
     "Worker",
+    "WorkerState",
+    "WorkerStatus",
 ]

@@ -1,4 +1,4 @@
-"""The asyncio API. The blocking API in _sync.py has the full documentation."""
+"""The asyncio API. Generated from _sync.py by make generate; do not edit."""
 
 from __future__ import annotations
 
@@ -11,21 +11,30 @@ from typing_extensions import Self, Unpack
 
 from ._arguments import Duration, EnqueueOptions, NewMessage
 from ._base import BaseClient, BaseHandle, BaseQueue
-from ._codecs import Codec, R, T, decode_result
+from ._codecs import Codec, D, R, S, T, decode_result
 from ._transactions import execute_async
+from ._values import MessageState, MessageStatus, QueueSettings
+from .v1.producer_service_pb2 import DeclareQueueResponse
 
 
 class AsyncClient(BaseClient):
-    """The asyncio version of `Client`. It is not bound to an event loop."""
+    """A connection to QueueBox. Create one per process and share it between threads."""
 
     def queue(
         self,
         name: str,
         data: type[T] | Codec[T] | None = None,
         result: type[R] | Codec[R] | None = None,
+        *,
+        settings: QueueSettings | None = None,
     ) -> AsyncQueue[T, R]:
-        """Returns a typed queue, without contacting the server."""
-        return AsyncQueue(self, name, data, result)
+        """Returns a typed queue, without contacting the server.
+
+        `data` and `result` are each a type that JsonCodec supports, a pydantic model, `bytes` or
+        a Codec. The default is any JSON value. If `data` is `bytes`, `result` defaults to `bytes`.
+        A worker declares `settings` before its first claim.
+        """
+        return AsyncQueue(self, name, data, result, settings)
 
     async def close(self) -> None:
         """Closes the connection. Stop workers first, because unsettled claims are lost."""
@@ -39,10 +48,36 @@ class AsyncClient(BaseClient):
 
 
 class AsyncQueue(BaseQueue[T, R]):
-    """The asyncio version of `Queue`."""
+    """A queue with payloads of type T and results of type R. Failures raise QueueBoxError."""
+
+    def task(
+        self,
+        name: str,
+        data: type[D] | Codec[D] | None = None,
+        result: type[S] | Codec[S] | None = None,
+    ) -> AsyncQueue[D, S]:
+        """Returns a named task: a view of this queue with its own types and handler."""
+        return AsyncQueue(self._client, self.name, data, result, self._settings, name)
+
+    async def declare(self, settings: QueueSettings | None = None) -> DeclareQueueResponse:
+        """Applies settings to a missing or unconfigured queue, or else logs how they differ.
+
+        The default is the queue's own `settings`. The response has `applied` and `differences`.
+        """
+        return await wrap_future(self._declare(settings))
+
+    async def state(
+        self, message_id: str | None = None, *, idempotency_key: str | None = None
+    ) -> MessageStatus[R]:
+        """Returns a message's state without waiting for it to finish."""
+        return self._status(await wrap_future(self._state(message_id, idempotency_key)))
 
     async def enqueue(self, data: T, **options: Unpack[EnqueueOptions]) -> AsyncEnqueued[R]:
-        """Stores a message."""
+        """Stores a message.
+
+        Without an idempotency key, it gets a generated one, so that the request can be retried.
+        If the server stays unavailable, `outcome_unknown` says whether it may have been stored.
+        """
         response = await wrap_future(self._enqueue(data, options))
         return AsyncEnqueued(self, response.message_id, response.duplicate)
 
@@ -54,7 +89,14 @@ class AsyncQueue(BaseQueue[T, R]):
     async def enqueue_in(
         self, connection: object, data: T, **options: Unpack[EnqueueOptions]
     ) -> str:
-        """Stores a message in a psycopg or SQLAlchemy transaction, and returns its reference."""
+        """Stores a message when your transaction commits, without contacting the server.
+
+        `connection` is an asynchronous database connection, or a SQLAlchemy session.
+        Invalid input raises QueueBoxError, and other database errors come from the driver.
+
+        Returns the message's reference, which is its idempotency key: yours, or a generated one.
+        After the commit, pass it as `idempotency_key` to `result` or `cancel`.
+        """
         request = self._request(data, options)
         with self._core.enqueuing(request) as work:
             await execute_async(connection, work)
@@ -67,21 +109,33 @@ class AsyncQueue(BaseQueue[T, R]):
         idempotency_key: str | None = None,
         timeout: Duration | None = None,
     ) -> R:
-        """Waits for a message to complete and returns its result."""
+        """Waits for a message to complete and returns its result.
+
+        If the handler stored no result, the value is None, or empty for `bytes`. Raises
+        MessageFailedError if the message is dead or cancelled, and WaitTimeoutError after
+        `timeout`. Without a timeout, an outage that exceeds the client's timeout ends the wait.
+        """
         encoded = await wrap_future(self._wait(message_id, idempotency_key, timeout))
         result: R = decode_result(self._codecs[1], encoded)
         return result
 
     async def cancel(
         self, message_id: str | None = None, *, idempotency_key: str | None = None
-    ) -> str:
-        """Cancels a message and returns its state."""
+    ) -> MessageState:
+        """Cancels a message and returns its state.
+
+        The state is "CANCELLED", or "PROCESSING" if a handler has been asked to stop. A message
+        that is "COMPLETED" or "DEAD" keeps its state.
+        """
         return await wrap_future(self._cancel(message_id, idempotency_key))
 
     async def claim(
         self, max_messages: int = 1, *, lease: Duration = 0, wait: Duration = 0
     ) -> list[AsyncHandle[T]]:
-        """Claims up to 1,000 messages, waiting up to `wait` for the first."""
+        """Claims up to 1,000 messages, waiting up to `wait` for the first.
+
+        A `lease` of 0 uses the queue's default. Most programs use a AsyncWorker instead.
+        """
         return await wrap_future(self._claim(AsyncHandle, max_messages, lease, wait))
 
 
@@ -94,16 +148,24 @@ class AsyncEnqueued(Generic[R]):
     duplicate: bool
 
     async def result(self, timeout: Duration | None = None) -> R:
-        """Waits for the result. See `Queue.result`."""
+        """Waits for the result. See `AsyncQueue.result`."""
         return await self.queue.result(self.id, timeout=timeout)
 
-    async def cancel(self) -> str:
-        """Cancels the message. See `Queue.cancel`."""
+    async def state(self) -> MessageStatus[R]:
+        """Returns the current state. See `AsyncQueue.state`."""
+        return await self.queue.state(self.id)
+
+    async def cancel(self) -> MessageState:
+        """Cancels the message. See `AsyncQueue.cancel`."""
         return await self.queue.cancel(self.id)
 
 
 class AsyncHandle(BaseHandle[T]):
-    """The asyncio version of `Handle`."""
+    """A claim whose lease is renewed until it is settled, lost or garbage collected.
+
+    Settle it once. A settlement is retried until the lease expires, and raises ClaimLostError if
+    the claim is lost. If the server rejects a settlement as invalid, the claim is still held.
+    """
 
     async def complete(self, result: object = None) -> None:
         """Completes the message, stores the result and enqueues the follow-ups."""

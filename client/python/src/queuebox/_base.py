@@ -21,21 +21,25 @@ from ._arguments import (
     text,
 )
 from ._claim import Claim, Outcome
-from ._codecs import Codec, R, T, codec_for
-from ._core import Core
+from ._codecs import Codec, R, T, codec_for, decode_result
+from ._core import Core, message_state
 from ._endpoint import Endpoint, File
-from ._errors import invalid
+from ._errors import enum_name, invalid
 from ._job import Job
 from ._renewer import MAX_BATCH
 from ._runtime import Runtime
 from ._statements import Dialect, SqlOptions, Work
 from ._tracing import Tracer
 from ._transport import Token, Transport
+from ._values import TASK_ATTRIBUTE, MessageState, MessageStatus, QueueSettings
+from .v1.message_pb2 import DeadReason
 from .v1.producer_service_pb2 import (
     CancelRequest,
+    DeclareQueueResponse,
     EnqueueRequest,
     EnqueueResponse,
     WaitMessageRequest,
+    WaitMessageResponse,
 )
 
 H = TypeVar("H", bound="BaseHandle[Any]")
@@ -53,6 +57,7 @@ class BaseClient:
         key_file: File = None,
         timeout: Duration = 10,
         worker_id: str | None = None,
+        generate_keys: bool = True,
         tracer_provider: object = None,
         sql_schema: str | None = None,
         sql_dialect: Dialect | None = None,
@@ -70,6 +75,8 @@ class BaseClient:
             key_file: The PEM key of that certificate.
             timeout: The total time for an enqueue or cancel, including retries.
             worker_id: The name that operators see. The default is unique to this client.
+            generate_keys: Give each enqueue without an idempotency key a generated one. If
+                false, such an enqueue is not retried once it may have reached the server.
             tracer_provider: An OpenTelemetry TracerProvider, which enables tracing.
             sql_schema: Where `enqueue_in` and `complete_in` find QueueBox: a PostgreSQL or SQL
                 Server schema (by default, queuebox), or a MySQL database (by default, the
@@ -86,17 +93,29 @@ class BaseClient:
         worker_id = worker_id or f"{socket.gethostname()}-{os.getpid()}-{uuid.uuid4().hex[:6]}"
         tracer = Tracer(tracer_provider) if tracer_provider else None
         sql = SqlOptions(sql_schema, sql_dialect)
-        self._core = Core(transport, text("worker_id", worker_id), tracer, sql)
+        self._core = Core(transport, text("worker_id", worker_id), tracer, sql, generate_keys)
         weakref.finalize(self, runtime.close, wait=False).atexit = False
 
 
 class BaseQueue(Generic[T, R]):
-    def __init__(self, client: BaseClient, name: str, data: object, result: object) -> None:
+    def __init__(
+        self,
+        client: BaseClient,
+        name: str,
+        data: object,
+        result: object,
+        settings: QueueSettings | None = None,
+        task: str | None = None,
+    ) -> None:
         if not text("queue", name) or name != name.strip():
             raise invalid("queue", f"must be a name without surrounding whitespace, not {name!r}")
         if result is None and data is bytes:
             result = bytes
+        if task is not None and not text("task", task):
+            raise invalid("task", "must have a name")
         self.name = name
+        self._task = task
+        self._settings = settings
         self._client = client  # A client closes when it is no longer referenced.
         self._core = client._core
         self._submit = self._core.runtime.submit
@@ -109,7 +128,28 @@ class BaseQueue(Generic[T, R]):
         return f"{type(self).__name__}({self.name!r})"
 
     def _request(self, data: T, options: EnqueueOptions, path: str = "") -> EnqueueRequest:
-        return enqueue_request(self.name, self._codecs[0], data, options, path)
+        request = enqueue_request(self.name, self._codecs[0], data, options, path)
+        if self._task:
+            request.attributes[TASK_ATTRIBUTE] = self._task
+        return request
+
+    def _declare(self, settings: QueueSettings | None) -> Future[DeclareQueueResponse]:
+        request = (settings or self._settings or QueueSettings())._request(self.name)
+        return self._submit(partial(self._core.declare, request))
+
+    def _state(self, message_id: str | None, key: str | None) -> Future[WaitMessageResponse]:
+        request = WaitMessageRequest(**self._target(message_id, key))
+        return self._submit(partial(self._core.transport.call, "WaitMessage", request))
+
+    def _status(self, r: WaitMessageResponse) -> MessageStatus[R]:
+        state = message_state(r.state)
+        result = (
+            decode_result(self._codecs[1], r.result) if state is MessageState.COMPLETED else None
+        )
+        reason = enum_name(DeadReason, r.dead_reason, "DEAD_REASON_")
+        return MessageStatus(
+            r.message_id, state, r.finished, result, reason, r.reason_code, r.last_error
+        )
 
     def _enqueue(self, data: T, options: EnqueueOptions) -> Future[EnqueueResponse]:
         return self._submit(partial(self._core.enqueue, self._request(data, options)))
@@ -130,7 +170,7 @@ class BaseQueue(Generic[T, R]):
         limit = None if timeout is None else seconds("timeout", timeout)
         return self._submit(partial(self._core.wait, request, limit))
 
-    def _cancel(self, message_id: str | None, key: str | None) -> Future[str]:
+    def _cancel(self, message_id: str | None, key: str | None) -> Future[MessageState]:
         request = CancelRequest(**self._target(message_id, key))
         return self._submit(partial(self._core.cancel, request))
 
@@ -143,6 +183,8 @@ class BaseQueue(Generic[T, R]):
     def _claim(
         self, handle: type[H], count: int, lease: Duration, wait: Duration
     ) -> Future[list[H]]:
+        if self._task:
+            raise invalid("queue", "must not be a task, because a claim returns any message")
         count = integer("max_messages", count, 1, MAX_BATCH)
         lease_ms, wait_seconds = milliseconds("lease", lease), seconds("wait", wait)
 

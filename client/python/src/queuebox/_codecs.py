@@ -10,6 +10,8 @@ from ._schema import build_parser, to_json
 
 T = TypeVar("T", default=Any)
 R = TypeVar("R", default=Any)
+D = TypeVar("D", default=Any)
+S = TypeVar("S", default=Any)
 
 
 @runtime_checkable

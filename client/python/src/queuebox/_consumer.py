@@ -2,8 +2,9 @@
 
 import asyncio
 import math
+import random
 from collections import deque
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from time import monotonic
 from typing import Any
@@ -11,7 +12,7 @@ from typing import Any
 from ._base import BaseQueue
 from ._claim import Claim, Outcome
 from ._errors import QueueBoxError
-from ._handler import NOT_COMMITTED, Handler, timed_out
+from ._handler import NOT_COMMITTED, Handler, invalid_result, timed_out
 from ._job import Job
 from ._processes import ProcessRunner, pickle_handler
 from ._renewer import MAX_BATCH
@@ -19,67 +20,79 @@ from ._runners import TaskRunner, ThreadRunner
 from ._runtime import log
 from ._tracing import end_span
 from ._transport import MAX_WAIT
+from ._values import TASK_ATTRIBUTE
+
+_PERMANENT_CODES = {"INVALID_ARGUMENT", "ALREADY_EXISTS", "PERMISSION_DENIED", "NOT_FOUND"}
 
 
 @dataclass
 class Registration:
     queue: BaseQueue[Any, Any]
-    handler: Handler
-    concurrency: int
-    lease_ms: int
-    timeout: float
-    processes: bool
+    handlers: dict[str | None, Handler] = field(default_factory=dict)  # by task name
+    # The options that the handlers share.
+    shared: dict[str, Any] = field(default_factory=dict)
 
 
 class Consumer:
     """Except for the constructor and `_report`, every method runs on the client thread."""
 
     def __init__(self, registration: Registration, loop: asyncio.AbstractEventLoop | None) -> None:
-        self._options = registration
+        self.answered = False
+        self.error: QueueBoxError | None = None
+        self._handlers, self._shared = registration.handlers, registration.shared
+        self._concurrency: int = self._shared.get("concurrency", 1)
+        self._warn_after = 0.0
         self._queue = registration.queue
         self._core = self._queue._core
         # A job occupies a slot until its handler returns, even after a timeout.
         self._running: dict[Job[Any], Claim] = {}
-        # The deadlines of the jobs that have no outcome yet, earliest first.
-        self._deadlines: dict[Job[Any], float] = {}
+        # The timeouts of the jobs that have no outcome yet.
+        self._deadlines: dict[Job[Any], asyncio.TimerHandle] = {}
         self._settling = 0
         self._changed = asyncio.Event()
         self._finished: deque[tuple[Job[Any], Outcome]] = deque()
         self._collecting = False
-        self._runner: ThreadRunner | TaskRunner
-        handler = registration.handler
-        if registration.processes:
-            pickled = pickle_handler(handler, self._queue._codecs)
-            self._runner = ProcessRunner(handler, self._report, pickled, registration.timeout)
-        elif handler.is_async and loop:
-            self._runner = TaskRunner(handler, self._report, loop)
-        else:
-            self._runner = ThreadRunner(handler, self._report)
+        pickled = pickle_handler([h for h in self._handlers.values() if h.processes])
+        threads = ThreadRunner(self._report)
+        tasks = TaskRunner(self._report, loop) if loop else threads
+        processes = ProcessRunner(self._report, pickled, self._shared.get("max_jobs", math.inf))
+        self._runners = {
+            h: processes if h.processes else tasks if h.is_async else threads
+            for h in self._handlers.values()
+        }
+
+    def _observe(self, error: QueueBoxError | None) -> None:
+        self.answered |= not error
+        self.error = error
 
     async def claim(self) -> None:
         """Claims messages until the task is cancelled or a permanent error occurs."""
+        if settings := self._shared.get("settings"):
+            await self._core.declare(settings._request(self._queue.name), self._observe)
         wait = 0  # The first response reports an unknown queue without delay.
         while True:
             while self._free_slots() <= 0:
                 await self._change()
-            count, lease_ms = min(self._free_slots(), MAX_BATCH), self._options.lease_ms
-            self._start(await self._core.claim(self._queue.name, count, lease_ms, wait, math.inf))
+            count, lease_ms = min(self._free_slots(), MAX_BATCH), self._shared.get("lease", 0)
+            self._start(
+                await self._core.claim(
+                    self._queue.name, count, lease_ms, wait, math.inf, self._observe
+                )
+            )
             wait = MAX_WAIT
 
-    async def enforce_timeouts(self) -> None:
-        timeout = self._options.timeout
+    def _check_timeout(self, job: Job[Any]) -> None:
         # The process runner has its own timeout, which excludes the start of the process.
-        while timeout < math.inf and not self._options.processes:
-            job, deadline = next(iter(self._deadlines.items()), (None, monotonic() + timeout))
-            if job and deadline <= monotonic() and not self._running[job].started:
-                del self._deadlines[job]  # A handler that has not started cannot time out.
-                self._deadlines[job] = monotonic() + timeout
-            elif job and deadline <= monotonic():
-                job.cancellation._signal("timeout")
-                self._decide(job, timed_out(job, timeout))
-                self._core.runtime.loop.call_later(1, self._warn_if_running, job)
-            else:
-                await asyncio.sleep(deadline - monotonic())
+        if not self._running[job].started or job._handler.processes:
+            self._start_timer(job)
+            return
+        job.cancellation._signal("timeout")
+        self._decide(job, timed_out(job, job._handler.timeout))
+        self._core.runtime.loop.call_later(1, self._warn_if_running, job)
+
+    def _start_timer(self, job: Job[Any]) -> None:
+        call_later = self._core.runtime.loop.call_later
+        self._deadlines[job] = call_later(job._handler.timeout, self._check_timeout, job)
 
     async def drain(self, timeout: float) -> None:
         """Waits for handlers and settlements. It signals at 80% and releases at 90%."""
@@ -97,7 +110,8 @@ class Consumer:
         """Stops the runner and releases the messages of unfinished handlers."""
         self._collect()
         self._signal_shutdown()
-        self._runner.close()
+        for runner in set(self._runners.values()):
+            runner.close()
         for job in list(self._deadlines):
             if self._running[job].state == "held":
                 log.warning("releasing %r, because its handler did not stop in time", job)
@@ -118,7 +132,7 @@ class Consumer:
 
     def _free_slots(self) -> int:
         # Claims overlap with settlements, but stop if the settlements fall behind.
-        concurrency = self._options.concurrency
+        concurrency = self._concurrency
         return concurrency - len(self._running) - max(self._settling - concurrency, 0)
 
     async def _change(self) -> None:
@@ -126,10 +140,17 @@ class Consumer:
         await self._changed.wait()
 
     def _start(self, claims: list[Claim]) -> None:
-        jobs, deadline = [], monotonic() + self._options.timeout
+        jobs: dict[ThreadRunner | TaskRunner, list[Job[Any]]] = {}
         for claim in claims:
             if (claim.queue, claim.id) in self._core.running:
                 self._settle(claim, Outcome("release", delay_ms=1000))
+                continue
+            task = claim.message.attributes.get(TASK_ATTRIBUTE)
+            if not (handler := self._handlers.get(task) or self._handlers.get(None)):
+                if monotonic() >= self._warn_after:
+                    self._warn_after = monotonic() + 30
+                    log.warning("releasing task %r of queue %r: no handler", task, claim.queue)
+                self._settle(claim, Outcome("release", delay_ms=random.randint(5000, 10_000)))
                 continue
             if self._core.tracer:
                 claim.span = self._core.tracer.start_process(claim)
@@ -137,16 +158,18 @@ class Consumer:
             confirm = partial(self._core.runtime.submit, partial(self._core.renewer.confirm, claim))
             job = Job(
                 claim.message,
-                self._queue._codecs,
+                handler.codecs,
                 claim.cancellation,
                 detach,
                 claim.span,
                 (claim, confirm),
             )
             self._core.running.add((claim.queue, claim.id))
-            self._running[job], self._deadlines[job] = claim, deadline
-            jobs.append(job)
-        self._runner.start(jobs, len(self._running))
+            self._running[job], job._handler = claim, handler
+            self._start_timer(job)
+            jobs.setdefault(self._runners[handler], []).append(job)
+        for runner, batch in jobs.items():
+            runner.start(batch, len(self._running))
 
     def _report(self, job: Job[Any], outcome: Outcome) -> None:
         """Passes an outcome to the client thread, which is woken once for many outcomes."""
@@ -166,7 +189,7 @@ class Consumer:
         self._changed.set()
 
     def _decide(self, job: Job[Any], outcome: Outcome) -> None:
-        del self._deadlines[job]
+        self._deadlines.pop(job).cancel()
         claim = self._running[job]
         if job._lost:
             claim.state = "lost"
@@ -184,7 +207,10 @@ class Consumer:
             error_type = error.reason or error.code
             log.warning("cannot settle message %s in queue %r: %s", claim.id, claim.queue, error)
             if claim.state == "held" and outcome.action == "complete":
-                self._settle(claim, Outcome("retry", str(error), error_type=error_type))
+                outcome = Outcome("retry", str(error), error_type=error_type)
+                if error.code in _PERMANENT_CODES:
+                    outcome = invalid_result(claim.id, claim.queue, error)
+                self._settle(claim, outcome)
                 return
             self._core.renewer.abandon(claim, "the server rejected the settlement")
         elif not error and outcome.error == NOT_COMMITTED:

@@ -5,7 +5,9 @@ import math
 import uuid
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, nullcontext, suppress
-from time import monotonic
+from functools import partial
+from secrets import token_hex
+from time import monotonic, time_ns
 
 from ._claim import Claim, Outcome
 from ._errors import MessageFailedError, QueueBoxError, WaitTimeoutError, enum_name
@@ -14,11 +16,15 @@ from ._runtime import log, resolve
 from ._settler import Settler
 from ._statements import SqlOptions, Work, set_reference
 from ._tracing import Tracer
-from ._transport import Transport, backoff
-from .v1.message_pb2 import DeadReason, MessageState
+from ._transport import Observer, Transport, backoff
+from ._values import MessageState
+from .v1 import message_pb2
+from .v1.message_pb2 import DeadReason
 from .v1.producer_service_pb2 import (
     BatchEnqueueRequest,
     CancelRequest,
+    DeclareQueueRequest,
+    DeclareQueueResponse,
     EnqueueRequest,
     EnqueueResponse,
     WaitMessageRequest,
@@ -28,7 +34,12 @@ from .v1.worker_service_pb2 import EMPTY_REASON_QUEUE_UNKNOWN, ClaimRequest, Cla
 
 class Core:
     def __init__(
-        self, transport: Transport, worker_id: str, tracer: Tracer | None, sql: SqlOptions
+        self,
+        transport: Transport,
+        worker_id: str,
+        tracer: Tracer | None,
+        sql: SqlOptions,
+        generate_keys: bool,
     ) -> None:
         self.transport = transport
         self.runtime = transport.runtime
@@ -39,25 +50,48 @@ class Core:
         # The queue and ID of each message whose handler is running, in any worker (K8).
         self.running: set[tuple[str, str]] = set()
         self._sql = sql
+        self._generate_keys = generate_keys
         self._unknown_queues: set[str] = set()
 
     async def enqueue(self, request: EnqueueRequest) -> EnqueueResponse:
-        with self.tracer.sending([request]) if self.tracer else nullcontext():
-            response: EnqueueResponse = await self.transport.call(
-                "Enqueue", request, idempotent=bool(request.idempotency_key)
-            )
-            self._check_enqueued([response], 1)
-        return response
+        return (await self._enqueue([request], batch=False))[0]
 
     async def enqueue_batch(self, requests: list[EnqueueRequest]) -> list[EnqueueResponse]:
-        if not requests:
-            return []
-        idempotent = all(request.idempotency_key for request in requests)
+        return await self._enqueue(requests, batch=True) if requests else []
+
+    async def _enqueue(self, requests: list[EnqueueRequest], batch: bool) -> list[EnqueueResponse]:
+        keyless = [i for i, request in enumerate(requests) if not request.idempotency_key]
+        for i in keyless if self._generate_keys else ():
+            # The time prefix keeps index inserts together.
+            requests[i].idempotency_key = f"auto-{time_ns() // 1000:014x}{token_hex(8)}"
+        call = partial(self.transport.call, idempotent=self._generate_keys or not keyless)
         with self.tracer.sending(requests) if self.tracer else nullcontext():
-            batch = BatchEnqueueRequest(requests=requests)
-            response = await self.transport.call("BatchEnqueue", batch, idempotent=idempotent)
-            self._check_enqueued(response.responses, len(requests))
-        return list(response.responses)
+            if batch:
+                response = await call("BatchEnqueue", BatchEnqueueRequest(requests=requests))
+            responses = list(response.responses) if batch else [await call("Enqueue", requests[0])]
+            self._check_enqueued(responses, len(requests))
+        for i in keyless:
+            responses[i].duplicate = False
+        return responses
+
+    async def declare(
+        self, request: DeclareQueueRequest, observe: Observer | None = None
+    ) -> DeclareQueueResponse:
+        """Declares a queue. A worker passes `observe`, and outlasts an outage."""
+        response: DeclareQueueResponse
+        if observe:
+            response, _ = await self.transport.poll("DeclareQueue", request, 0, observe=observe)
+        else:
+            response = await self.transport.call("DeclareQueue", request)
+        for d in response.differences:
+            log.warning(
+                "queue %r has %s %s, not the declared %s",
+                request.queue,
+                d.field,
+                d.stored,
+                d.declared,
+            )
+        return response
 
     def _check_enqueued(self, responses: Sequence[EnqueueResponse], count: int) -> None:
         if len(responses) != count or not all(response.message_id for response in responses):
@@ -68,8 +102,8 @@ class Core:
                 metadata={"outcome": "unknown"},
             )
 
-    async def cancel(self, request: CancelRequest) -> str:
-        return _state((await self.transport.call("Cancel", request)).state)
+    async def cancel(self, request: CancelRequest) -> MessageState:
+        return message_state((await self.transport.call("Cancel", request)).state)
 
     async def wait(self, request: WaitMessageRequest, timeout: float | None) -> bytes:
         end = math.inf if timeout is None else monotonic() + timeout
@@ -78,10 +112,10 @@ class Core:
             response, _ = await self.transport.poll(
                 "WaitMessage", request, end, max_outage=max_outage, retry_until=end
             )
-            state = _state(response.state)
+            state = message_state(response.state)
             if state == "COMPLETED":
                 return bytes(response.result)
-            summary = f"message {response.message_id} is {state}"
+            summary = f"message {response.message_id} is {state.value}"
             if response.finished:
                 error = MessageFailedError(
                     f"{summary}: {response.last_error}".removesuffix(": "), "FAILED_PRECONDITION"
@@ -97,7 +131,13 @@ class Core:
             await asyncio.sleep(backoff(1))
 
     async def claim(
-        self, queue: str, count: int, lease_ms: int, wait: float, max_outage: float
+        self,
+        queue: str,
+        count: int,
+        lease_ms: int,
+        wait: float,
+        max_outage: float,
+        observe: Observer = lambda _: None,
     ) -> list[Claim]:
         """Claims up to `count` messages and starts renewing them."""
         request = ClaimRequest(
@@ -108,7 +148,7 @@ class Core:
             request.claim_id = str(uuid.uuid4())
             try:
                 response, sent = await self.transport.poll(
-                    "Claim", request, end, max_outage=max_outage
+                    "Claim", request, end, max_outage=max_outage, observe=observe
                 )
             except asyncio.CancelledError:
                 await self._undo_claim(request)
@@ -175,5 +215,5 @@ class Core:
         return work
 
 
-def _state(state: int) -> str:
-    return enum_name(MessageState, state, "MESSAGE_STATE_")
+def message_state(state: int) -> MessageState:
+    return MessageState(enum_name(message_pb2.MessageState, state, "MESSAGE_STATE_"))

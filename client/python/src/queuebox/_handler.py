@@ -2,6 +2,7 @@
 
 import asyncio
 import inspect
+import math
 from collections.abc import Callable, Sequence
 from contextlib import (
     AbstractAsyncContextManager,
@@ -12,6 +13,7 @@ from contextlib import (
 from typing import Any
 
 from ._arguments import Duration, milliseconds
+from ._base import BaseQueue
 from ._claim import Outcome
 from ._errors import QueueBoxError, describe
 from ._job import Job
@@ -57,8 +59,15 @@ class Handler:
     """A function with its middleware. Neither `run` nor `run_async` raises an exception."""
 
     def __init__(
-        self, function: Callable[[Job[Any]], Any], middleware: Sequence[Middleware]
+        self,
+        function: Callable[[Job[Any]], Any],
+        middleware: Sequence[Middleware],
+        queue: BaseQueue[Any, Any],
+        timeout: float = math.inf,
+        processes: bool = False,
     ) -> None:
+        self.task, self.codecs = queue._task, queue._codecs
+        self.timeout, self.processes = timeout, processes
         self._function = function
         self._middleware: Sequence[Callable[[Job[Any]], Any]] = middleware
         candidates = (function, inspect.unwrap(function), type(function).__call__)
@@ -117,6 +126,11 @@ def timed_out(job: Job[Any], timeout: float) -> Outcome:
     return Outcome("retry", f"handler timed out after {timeout:g} s", error_type="timeout")
 
 
+def invalid_result(message_id: str, queue: str, error: BaseException) -> Outcome:
+    log.error("dead-lettering message %s in queue %r: %s", message_id, queue, error)
+    return Outcome("dead_letter", str(error), "invalid_result", error_type="invalid_result")
+
+
 def _prepare(job: Job[Any]) -> None:
     if job.cancellation.cause in ("lost", "timeout", "shutdown"):
         job.cancellation.check()  # Another worker may already have the message.
@@ -138,6 +152,8 @@ def _returned(job: Job[Any], result: object) -> Outcome:
 def _raised(job: Job[Any], error: BaseException) -> Outcome:
     if isinstance(error, _Settle) and hasattr(error, "_outcome"):
         return error._outcome
+    if error is job._invalid_result:
+        return invalid_result(job.id, job.queue, error)
     if job.cancellation.cause == "shutdown":
         return Outcome("release")
     if job.cancellation.cause is None:

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Generic
 
 from typing_extensions import Unpack
 
-from ._arguments import EnqueueOptions, enqueue_request
+from ._arguments import EnqueueOptions
 from ._cancellation import Cancellation
 from ._claim import Claim, Outcome
 from ._codecs import Codec, T, decode, encode_result
@@ -25,6 +25,7 @@ from .v1.producer_service_pb2 import EnqueueRequest
 
 if TYPE_CHECKING:
     from ._base import BaseQueue
+    from ._handler import Handler
 
 # The work is None in a test, which runs no SQL.
 Detach = Callable[[Outcome], Future[Work | None]]
@@ -35,6 +36,8 @@ class Job(Generic[T]):
 
     cancellation: Cancellation
     """Tells the handler to stop. The task of an `async def` handler is also cancelled."""
+
+    _handler: Handler
 
     def __init__(
         self,
@@ -55,6 +58,7 @@ class Job(Generic[T]):
         self._follow_ups: list[EnqueueRequest] = []
         self._in_transaction = False
         self._lost = False
+        self._invalid_result: QueueBoxError | None = None
 
     def __repr__(self) -> str:
         return (
@@ -136,7 +140,7 @@ class Job(Generic[T]):
             raise QueueBoxError(
                 "call follow_up before complete_in, or use enqueue_in", "FAILED_PRECONDITION"
             )
-        request = enqueue_request(queue.name, queue._codecs[0], data, options)
+        request = self._storable(queue._request, data, options)
         if tracer := queue._core.tracer:
             tracer.inject(request)
         self._follow_ups.append(request)
@@ -182,6 +186,13 @@ class Job(Generic[T]):
         if self.cancellation.cause in ("lost", "timeout", "shutdown"):
             self.cancellation.check()  # Another worker may already have the message.
 
+    def _storable(self, encode: Callable[..., V], *args: object) -> V:
+        try:
+            return encode(*args)
+        except QueueBoxError as error:
+            self._invalid_result = error
+            raise
+
     def _completion(self, result: object) -> Outcome:
-        encoded = encode_result(self._result_codec, result)
+        encoded = self._storable(encode_result, self._result_codec, result)
         return Outcome("complete", result=encoded, follow_ups=tuple(self._follow_ups))

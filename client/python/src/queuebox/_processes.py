@@ -5,6 +5,7 @@ dies. Leases are renewed in the parent, so a child can hold its GIL for any leng
 """
 
 import asyncio
+import logging
 import multiprocessing
 import os
 import pickle
@@ -12,6 +13,7 @@ import signal
 import sys
 from concurrent.futures import Future
 from contextlib import suppress
+from contextvars import copy_context
 from functools import partial
 from multiprocessing.connection import Connection
 from multiprocessing.util import Finalize
@@ -31,15 +33,16 @@ from ._tracing import picklable_span
 from .v1.worker_service_pb2 import ClaimedMessage
 
 PROCESS_NAME = "queuebox-handler"
+LOG_FORMAT = "%(asctime)s %(levelname)s %(message)s"
 
 # Durations in seconds.
 _START_TIMEOUT = 120
 _POLL_INTERVAL = 0.05
 
 
-def pickle_handler(handler: Handler, codecs: object) -> bytes:
+def pickle_handler(handlers: list[Handler]) -> bytes:
     try:
-        return pickle.dumps((handler, codecs))
+        return pickle.dumps({handler.task: handler for handler in handlers})
     except Exception as error:
         raise invalid(
             "handler",
@@ -49,10 +52,10 @@ def pickle_handler(handler: Handler, codecs: object) -> bytes:
 
 
 class ProcessRunner(ThreadRunner):
-    def __init__(self, handler: Handler, report: Report, pickled: bytes, timeout: float) -> None:
-        super().__init__(handler, report)
+    def __init__(self, report: Report, pickled: bytes, max_jobs: float) -> None:
+        super().__init__(report)
         self._pickled = pickled
-        self._timeout = timeout
+        self._max_jobs = max_jobs
         self._children: set[_Child] = set()
         self._closed = False
 
@@ -66,14 +69,16 @@ class ProcessRunner(ThreadRunner):
         child = None
         while job := self._jobs.get():
             try:
-                if child and not child.process.is_alive():
+                if child and (child.jobs >= self._max_jobs or not child.process.is_alive()):
                     self._discard(child)
                     child = None
                 if not child:
                     child = _Child(self._pickled)
                     self._children.add(child)
                     child.wait_until_ready()
-                outcome = Outcome("release") if self._closed else child.run(job, self._timeout)
+                outcome = (
+                    Outcome("release") if self._closed else child.run(job, job._handler.timeout)
+                )
             except Exception as error:
                 if child:
                     self._discard(child)
@@ -90,7 +95,7 @@ class ProcessRunner(ThreadRunner):
             log.error("releasing %r, because its process failed to start: %s", job, error)
             return Outcome("release", delay_ms=1000)
         if isinstance(error, TimeoutError):
-            return timed_out(job, self._timeout)
+            return timed_out(job, job._handler.timeout)
         exited, status = isinstance(error, EOFError | ConnectionError), child.process.exitcode
         text = f"the handler's process exited with status {status}" if exited else describe(error)
         log.warning("handler failed for %r: %s", job, text)
@@ -107,10 +112,12 @@ class _Child:
     """The parent's side of a child process."""
 
     def __init__(self, pickled: bytes) -> None:
-        self.busy = False
+        self.busy, self.jobs = False, 0
         context = multiprocessing.get_context("spawn")
         self.pipe, remote = context.Pipe()
-        self.process = context.Process(target=_serve, args=(remote, pickled), name=PROCESS_NAME)
+        self.process = context.Process(
+            target=_serve, args=(remote, pickled, logging.root.level), name=PROCESS_NAME
+        )
         with remote:
             self.process.start()
         # multiprocessing waits for its children at exit, even if the worker was never stopped.
@@ -135,7 +142,8 @@ class _Child:
         assert job._lease
         (claim, confirm), cause = job._lease, job.cancellation.cause
         span, claim.started = job._span and picklable_span(job._span), monotonic() < claim.start_by
-        self.pipe.send(("job", (job._message, span, cause, claim.start_by)))
+        self.pipe.send(("job", (job._handler.task, job._message, span, cause, claim.start_by)))
+        self.jobs += 1
         self.busy, deadline = True, monotonic() + timeout
         while monotonic() < deadline:
             if cause != job.cancellation.cause:
@@ -172,10 +180,12 @@ def _isolate() -> None:
         fcntl.fcntl(parent.sentinel, fcntl.F_SETFL, os.O_ASYNC)
 
 
-def _serve(pipe: Connection, pickled: bytes) -> None:
+def _serve(pipe: Connection, pickled: bytes, log_level: int) -> None:
     """The main function of a child process."""
     _isolate()
-    handler, codecs = pickle.loads(pickled)
+    handlers = pickle.loads(pickled)
+    logging.basicConfig(level=log_level, format=LOG_FORMAT)  # Unless an import has set up logging.
+    handler: Handler = next(iter(handlers.values()))
     jobs: SimpleQueue[Job[Any]] = SimpleQueue()
     requests: SimpleQueue[Future[Any]] = SimpleQueue()
 
@@ -187,17 +197,25 @@ def _serve(pipe: Connection, pickled: bytes) -> None:
         return future
 
     def receive() -> None:
+        nonlocal handler
         try:
             while True:
                 match pipe.recv():
-                    case "job", (message, span, cause, start_by):
-                        cancellation = Cancellation()
+                    case "job", (task, message, span, cause, start_by):
+                        handler, cancellation = handlers[task], Cancellation()
                         cancellation.cause = cause
                         claim = Claim(message.queue, ClaimedMessage(), 0, 0)
                         claim.start_by = start_by  # All processes share the monotonic clock.
                         lease = claim, partial(call, "confirm")
                         jobs.put(
-                            Job(message, codecs, cancellation, partial(call, "detach"), span, lease)
+                            Job(
+                                message,
+                                handler.codecs,
+                                cancellation,
+                                partial(call, "detach"),
+                                span,
+                                lease,
+                            )
                         )
                     case "cancel", cause:
                         cancellation._signal(cause)
@@ -212,10 +230,14 @@ def _serve(pipe: Connection, pickled: bytes) -> None:
             os._exit(1)
 
     start_thread("parent", receive)
-    loop = asyncio.new_event_loop() if handler.is_async else None
+    loop = asyncio.new_event_loop()
     pipe.send("ready")
     while job := jobs.get():
-        outcome = loop.run_until_complete(handler.run_async(job)) if loop else handler.run(job)
+        outcome = (
+            loop.run_until_complete(handler.run_async(job))
+            if handler.is_async
+            else copy_context().run(handler.run, job)
+        )
         with suppress(Exception):
             sys.stdout.flush()  # The process is killed when the worker stops.
         pipe.send(("outcome", outcome, job._lost))

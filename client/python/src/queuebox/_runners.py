@@ -3,13 +3,12 @@
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress
-from contextvars import ContextVar
+from contextvars import ContextVar, copy_context
 from functools import partial
 from queue import SimpleQueue
 from typing import Any
 
 from ._claim import Outcome
-from ._handler import Handler
 from ._job import Job
 from ._runtime import start_thread
 
@@ -22,8 +21,7 @@ current_worker: ContextVar[object] = ContextVar("queuebox.worker", default=None)
 class ThreadRunner:
     """Runs handlers on threads that it starts on demand."""
 
-    def __init__(self, handler: Handler, report: Report) -> None:
-        self._handler = handler
+    def __init__(self, report: Report) -> None:
         self._report = report
         self._jobs: SimpleQueue[Job[Any] | None] = SimpleQueue()
         self._threads = 0
@@ -48,15 +46,14 @@ class ThreadRunner:
 
     def _work(self) -> None:
         while job := self._jobs.get():
-            self._report(job, self._handler.run(job))
+            self._report(job, copy_context().run(job._handler.run, job))
             del job  # An idle thread must not keep a Claim response in memory.
 
 
 class TaskRunner:
     """Runs `async def` handlers as tasks on an event loop."""
 
-    def __init__(self, handler: Handler, report: Report, loop: asyncio.AbstractEventLoop) -> None:
-        self._handler = handler
+    def __init__(self, report: Report, loop: asyncio.AbstractEventLoop) -> None:
         self._report = report
         self._loop = loop
         self._tasks: dict[Job[Any], asyncio.Task[None]] = {}
@@ -74,7 +71,7 @@ class TaskRunner:
 
     async def _run(self, job: Job[Any]) -> None:
         # Report from the task, because asyncio discards its result if a cancellation is pending.
-        self._report(job, await self._handler.run_async(job))
+        self._report(job, await job._handler.run_async(job))
         del self._tasks[job]
 
     def _done(self, job: Job[Any], _: object) -> None:

@@ -10,9 +10,11 @@ from typing_extensions import Self, Unpack
 
 from ._arguments import Duration, EnqueueOptions, NewMessage
 from ._base import BaseClient, BaseHandle, BaseQueue
-from ._codecs import Codec, R, T, decode_result
+from ._codecs import Codec, D, R, S, T, decode_result
 from ._runtime import block
 from ._transactions import execute
+from ._values import MessageState, MessageStatus, QueueSettings
+from .v1.producer_service_pb2 import DeclareQueueResponse
 
 
 class Client(BaseClient):
@@ -23,13 +25,16 @@ class Client(BaseClient):
         name: str,
         data: type[T] | Codec[T] | None = None,
         result: type[R] | Codec[R] | None = None,
+        *,
+        settings: QueueSettings | None = None,
     ) -> Queue[T, R]:
         """Returns a typed queue, without contacting the server.
 
         `data` and `result` are each a type that JsonCodec supports, a pydantic model, `bytes` or
         a Codec. The default is any JSON value. If `data` is `bytes`, `result` defaults to `bytes`.
+        A worker declares `settings` before its first claim.
         """
-        return Queue(self, name, data, result)
+        return Queue(self, name, data, result, settings)
 
     def close(self) -> None:
         """Closes the connection. Stop workers first, because unsettled claims are lost."""
@@ -45,11 +50,33 @@ class Client(BaseClient):
 class Queue(BaseQueue[T, R]):
     """A queue with payloads of type T and results of type R. Failures raise QueueBoxError."""
 
+    def task(
+        self,
+        name: str,
+        data: type[D] | Codec[D] | None = None,
+        result: type[S] | Codec[S] | None = None,
+    ) -> Queue[D, S]:
+        """Returns a named task: a view of this queue with its own types and handler."""
+        return Queue(self._client, self.name, data, result, self._settings, name)
+
+    def declare(self, settings: QueueSettings | None = None) -> DeclareQueueResponse:
+        """Applies settings to a missing or unconfigured queue, or else logs how they differ.
+
+        The default is the queue's own `settings`. The response has `applied` and `differences`.
+        """
+        return block(self._declare(settings))
+
+    def state(
+        self, message_id: str | None = None, *, idempotency_key: str | None = None
+    ) -> MessageStatus[R]:
+        """Returns a message's state without waiting for it to finish."""
+        return self._status(block(self._state(message_id, idempotency_key)))
+
     def enqueue(self, data: T, **options: Unpack[EnqueueOptions]) -> Enqueued[R]:
         """Stores a message.
 
-        A request that may have reached the server is retried only if it has an idempotency key.
-        Otherwise the error has the code UNAVAILABLE, and `outcome_unknown` is true.
+        Without an idempotency key, it gets a generated one, so that the request can be retried.
+        If the server stays unavailable, `outcome_unknown` says whether it may have been stored.
         """
         response = block(self._enqueue(data, options))
         return Enqueued(self, response.message_id, response.duplicate)
@@ -90,7 +117,9 @@ class Queue(BaseQueue[T, R]):
         result: R = decode_result(self._codecs[1], encoded)
         return result
 
-    def cancel(self, message_id: str | None = None, *, idempotency_key: str | None = None) -> str:
+    def cancel(
+        self, message_id: str | None = None, *, idempotency_key: str | None = None
+    ) -> MessageState:
         """Cancels a message and returns its state.
 
         The state is "CANCELLED", or "PROCESSING" if a handler has been asked to stop. A message
@@ -120,7 +149,11 @@ class Enqueued(Generic[R]):
         """Waits for the result. See `Queue.result`."""
         return self.queue.result(self.id, timeout=timeout)
 
-    def cancel(self) -> str:
+    def state(self) -> MessageStatus[R]:
+        """Returns the current state. See `Queue.state`."""
+        return self.queue.state(self.id)
+
+    def cancel(self) -> MessageState:
         """Cancels the message. See `Queue.cancel`."""
         return self.queue.cancel(self.id)
 

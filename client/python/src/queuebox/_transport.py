@@ -19,6 +19,8 @@ from .v1.worker_service_pb2_grpc import WorkerServiceStub
 
 VERSION = "0.1.0"
 Token = str | Callable[[], str] | None
+# Receives the transient error of each try, or None once the server has answered.
+Observer = Callable[[QueueBoxError | None], None]
 Headers = tuple[tuple[str, str], ...]
 
 # Durations in seconds.
@@ -136,13 +138,16 @@ class Transport:
         *,
         max_outage: float = math.inf,
         retry_until: float = math.inf,
+        observe: Observer = lambda _: None,
     ) -> tuple[Any, float]:
         """Retries a long poll up to a limit. Returns the response and when its try was sent."""
         failures, rejected_since = 0, math.inf
         while True:
             sent = monotonic()
-            wait = min(max(wait_until - sent, 0), MAX_WAIT)
-            request.wait_ms = math.ceil(wait * 1000)
+            # A retry does not wait, so that the end of an outage shows at once.
+            wait = 0 if failures else min(max(wait_until - sent, 0), MAX_WAIT)
+            if hasattr(request, "wait_ms"):
+                request.wait_ms = math.ceil(wait * 1000)
             try:
                 response = await self.send(name, request, wait + max(self.timeout, 1))
             except QueueBoxError as error:
@@ -158,11 +163,13 @@ class Transport:
                 if now >= retry_until:
                     raise self.unavailable(name, error, name == "Claim") from None
                 self.warn(name, error)
+                observe(error)
                 await asyncio.sleep(
                     min(max(backoff(failures), error.retry_delay), retry_until - now)
                 )
                 failures += 1
             else:
+                observe(None)
                 return response, sent
 
     async def _connect(self, deadline: float) -> None:

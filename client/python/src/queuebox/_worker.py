@@ -6,6 +6,8 @@ import multiprocessing
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from concurrent.futures import Future, wait
 from contextlib import contextmanager
+from contextvars import copy_context
+from functools import partial
 from typing import Any, Protocol, overload
 
 from typing_extensions import Self
@@ -19,8 +21,9 @@ from ._handler import Handler, Middleware
 from ._job import Job
 from ._processes import PROCESS_NAME
 from ._runners import HandlerLoop, current_worker
-from ._runtime import log
+from ._runtime import log, start_thread
 from ._signals import stop_on_signal
+from ._values import WorkerState, WorkerStatus
 
 
 class _Decorator(Protocol[T, R]):
@@ -44,6 +47,7 @@ class BaseWorker:
         *,
         middleware: Sequence[Middleware] = (),
         stop_timeout: Duration = 30,
+        on_failure: Callable[[QueueBoxError], object] | None = None,
     ) -> None:
         """Creates a worker.
 
@@ -53,6 +57,7 @@ class BaseWorker:
             stop_timeout: The maximum duration of a shutdown. Handlers are signalled at 80% of it,
                 and their messages are released at 90%. Keep it below the time that your process
                 manager allows, which is 10 s for `docker stop`.
+            on_failure: Called once, on its own thread, if a permanent error stops the worker.
         """
         if not isinstance(client, BaseClient):
             raise invalid("client", f"must be a Client or AsyncClient, not {type(client).__name__}")
@@ -65,43 +70,74 @@ class BaseWorker:
         self._done: Future[None] | None = None
         # True if a stop was requested before `run` could start the worker.
         self._stop_pending = False
+        self._on_failure = on_failure
+        self._failure: QueueBoxError | None = None
+        self._consumers: list[Consumer] = []
+
+    def status(self) -> WorkerStatus:
+        """Returns the state for a health check, without blocking. Only RUNNING is healthy."""
+        consumers, error = self._consumers, self._failure
+        if error:
+            state = WorkerState.FAILED
+        elif not self._done or self._done.done():
+            state = WorkerState.STOPPED
+        elif self._stopping.is_set():
+            state = WorkerState.STOPPING
+        elif error := next(filter(None, (c.error for c in consumers)), None):
+            state = WorkerState.DISCONNECTED
+        else:
+            answered = all(c.answered for c in consumers)
+            state = WorkerState.RUNNING if answered else WorkerState.STARTING
+        running = sum(len(c._running) for c in consumers)
+        return WorkerStatus(state, state is WorkerState.RUNNING, error, running)
 
     def handler(
         self,
         queue: BaseQueue[T, R],
         *,
-        concurrency: int = 1,
-        lease: Duration = 0,
+        concurrency: int | None = None,
+        lease: Duration | None = None,
         timeout: Duration | None = 30 * 60,
         processes: bool = False,
+        max_jobs: int | None = None,
     ) -> _Decorator[T, R]:
         """Returns a decorator that registers a `def` or `async def` handler for a queue.
 
         Returning completes the message and stores the value as its result. Raising an exception
-        retries the message, except for Reject and Snooze.
+        retries the message, except for Reject and Snooze. The handlers of a queue and its tasks
+        share `concurrency`, `lease` and `max_jobs`, so set each on any one of them.
 
         Args:
-            queue: A queue of the worker's client.
-            concurrency: The maximum number of this queue's handlers that run at once.
+            queue: A queue or task of the worker's client.
+            concurrency: The maximum number of the queue's handlers that run at once (default 1).
             lease: How soon a message is redelivered if the worker dies. 0 uses the queue's default.
             timeout: The time after which an attempt fails. None disables the timeout.
             processes: Run each concurrent handler in its own process. Use it for code that holds
                 the GIL, can crash, or must be killed at the timeout.
+            max_jobs: Replace a process after this many jobs. By default, it is kept.
         """
         if not isinstance(queue, BaseQueue) or queue._core is not self._core:
             raise invalid("queue", "must come from the queue method of the worker's client")
-        concurrency, lease_ms = integer("concurrency", concurrency, 1), milliseconds("lease", lease)
+        shared = {
+            "concurrency": None if concurrency is None else integer("concurrency", concurrency, 1),
+            "lease": None if lease is None else milliseconds("lease", lease),
+            "max_jobs": None if max_jobs is None else integer("max_jobs", max_jobs, 1),
+            "settings": queue._settings,
+        }
         limit = math.inf if timeout is None else seconds("timeout", timeout, positive=True)
 
         def register(function: Any) -> Any:
             self._check_stopped()
             if not callable(function):
                 raise invalid("handler", f"must be a function, not {type(function).__name__}")
-            if queue.name in self._registrations:
-                raise invalid("queue", f"{queue.name!r} already has a handler")
-            handler = Handler(function, self._middleware)
-            self._registrations[queue.name] = Registration(
-                queue, handler, concurrency, lease_ms, limit, processes
+            entry = self._registrations.setdefault(queue.name, Registration(queue))
+            if queue._task in entry.handlers:
+                raise invalid("queue", f"{queue._task or queue.name!r} already has a handler")
+            for name, value in shared.items():
+                if value is not None and entry.shared.setdefault(name, value) != value:
+                    raise invalid(name, f"differs between the handlers of queue {queue.name!r}")
+            entry.handlers[queue._task] = Handler(
+                function, self._middleware, queue, limit, processes
             )
             return function
 
@@ -122,7 +158,7 @@ class BaseWorker:
                 "FAILED_PRECONDITION",
             )
         consumers = [Consumer(r, loop) for r in self._registrations.values()]
-        self._stopping = asyncio.Event()
+        self._consumers, self._failure, self._stopping = consumers, None, asyncio.Event()
         self._done = self._core.runtime.submit(lambda: self._serve(consumers))
         return self._done
 
@@ -136,7 +172,8 @@ class BaseWorker:
     async def _serve(self, consumers: list[Consumer]) -> None:
         current_worker.set(self)
         queues = ", ".join(
-            f"{name} (concurrency {r.concurrency})" for name, r in self._registrations.items()
+            f"{name} (concurrency {r.shared.get('concurrency', 1)})"
+            for name, r in self._registrations.items()
         )
         address, spawn = self._core.transport.endpoint.address, self._core.runtime.spawn
         log.info(
@@ -146,19 +183,26 @@ class BaseWorker:
         stopping = spawn(self._stopping.wait())
         tasks: list[asyncio.Task[Any]] = [*claiming, stopping]
         try:
-            tasks += [spawn(consumer.enforce_timeouts()) for consumer in consumers]
             await asyncio.wait([*claiming, stopping], return_when=asyncio.FIRST_COMPLETED)
-            errors = [error for task in claiming if task.done() and (error := task.exception())]
-            for error in errors:
-                log.error("worker failed: %s", error)
+            for name, task in zip(self._registrations, claiming, strict=True):
+                if task.done() and (error := task.exception()) and not self._failure:
+                    if not isinstance(error, QueueBoxError):
+                        error = QueueBoxError(repr(error), "INTERNAL")
+                    error.args = (f"queue {name!r}: {error}",)
+                    self._failure = error
+                    log.error("worker failed: %s", error)
+                    if self._on_failure:
+                        start_thread(
+                            "failure", partial(copy_context().run, self._on_failure, error)
+                        )
             log.info("worker stopping; waiting up to %g s for handlers", self._stop_timeout)
             for task in claiming:
                 task.cancel()
             draining = [spawn(consumer.drain(self._stop_timeout)) for consumer in consumers]
             tasks += draining
             await asyncio.wait(claiming + draining, timeout=self._stop_timeout)
-            if errors:
-                raise errors[0]
+            if self._failure:
+                raise self._failure
         except asyncio.CancelledError:
             self._core.renewer.close()  # The client is closing and cannot release any message.
             raise
@@ -228,7 +272,7 @@ class Worker(BaseWorker):
         self.stop()
 
     def _start_with_loop(self) -> Future[None]:
-        if not any(r.handler.is_async for r in self._registrations.values()):
+        if not any(h.is_async for r in self._registrations.values() for h in r.handlers.values()):
             return self._start(None)
         handlers = HandlerLoop()
         try:

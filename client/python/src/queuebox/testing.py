@@ -129,7 +129,7 @@ class _Test:
         message = Message(message_id="test", attempt=attempt, **fields)
         message.create_time.GetCurrentTime()
         self.job = Job(message, queue._codecs, Cancellation(), self._detach)
-        self.handler = Handler(function, [*middleware, signal])
+        self.handler = Handler(function, [*middleware, signal], queue)
         self._completion: Outcome | None = None
 
     def _detach(self, outcome: Outcome) -> Future[Work | None]:

@@ -1,0 +1,79 @@
+"""Settings and reports of the public API."""
+
+from dataclasses import dataclass
+from enum import Enum
+from typing import Generic
+
+from ._arguments import Duration, milliseconds
+from ._codecs import R
+from ._errors import QueueBoxError, invalid
+from .v1.producer_service_pb2 import DeclareQueueRequest
+
+TASK_ATTRIBUTE = "queuebox-task"
+
+
+@dataclass(frozen=True, kw_only=True)
+class QueueSettings:
+    """What a queue should have. None leaves a setting alone, and a limit of 0 is unlimited."""
+
+    max_attempts: int | None = None
+    min_backoff: Duration | None = None
+    max_backoff: Duration | None = None
+    multiplier: float | None = None
+    jitter: float | None = None
+    default_lease: Duration | None = None
+    max_in_flight: int | None = None
+    max_claims_per_second: float | None = None
+    block_on_dead: bool | None = None
+
+    def _request(self, queue: str) -> DeclareQueueRequest:
+        request = DeclareQueueRequest(queue=queue)
+        for name, value in vars(self).items():
+            if value is not None:
+                if not hasattr(request, name):
+                    name, value = f"{name}_ms", milliseconds(name, value)
+                try:
+                    setattr(request, name, value)
+                except (TypeError, ValueError) as error:
+                    raise invalid(name, f"is invalid: {error}") from None
+        return request
+
+
+class MessageState(str, Enum):
+    PENDING = "PENDING"
+    PROCESSING = "PROCESSING"
+    COMPLETED = "COMPLETED"
+    DEAD = "DEAD"
+    CANCELLED = "CANCELLED"
+
+
+@dataclass(frozen=True)
+class MessageStatus(Generic[R]):
+    """A message's current state. The last three fields are set only for a dead message."""
+
+    id: str
+    state: MessageState
+    finished: bool
+    result: R | None
+    dead_reason: str
+    reason_code: str
+    last_error: str
+
+
+class WorkerState(str, Enum):
+    STARTING = "starting"
+    RUNNING = "running"
+    DISCONNECTED = "disconnected"
+    STOPPING = "stopping"
+    STOPPED = "stopped"
+    FAILED = "failed"
+
+
+@dataclass(frozen=True)
+class WorkerStatus:
+    """`error` is why the worker is disconnected or has failed. `running` counts its handlers."""
+
+    state: WorkerState
+    healthy: bool
+    error: QueueBoxError | None
+    running: int
