@@ -404,7 +404,12 @@ def test_async_psycopg(engines, engine, url, table):
 
 
 @pytest.mark.parametrize(
-    ("name", "driver"), [("postgres", "postgresql+psycopg"), ("mysql", "mysql+asyncmy")]
+    ("name", "driver"),
+    [
+        ("postgres", "postgresql+psycopg"),
+        ("postgres", "postgresql+asyncpg"),
+        ("mysql", "mysql+asyncmy"),
+    ],
 )
 def test_sqlalchemy_async_session(engines, name, driver):
     url, address = engines(name)
@@ -413,7 +418,7 @@ def test_sqlalchemy_async_session(engines, name, driver):
 
     async def main():
         async with AsyncClient(address, timeout=60) as client, AsyncSession(engine) as session:
-            queue = client.queue("async")
+            queue = client.queue(driver)
             sent = await queue.enqueue(1)
             [handle] = await queue.claim(lease=600)
             with pytest.raises(QueueBoxError, match="asynchronous"):
@@ -424,5 +429,12 @@ def test_sqlalchemy_async_session(engines, name, driver):
                 await end()
             assert await sent.result() == "commit"
             assert [h.data for h in await queue.claim(10, wait=60)] == ["commit"]
+            with pytest.raises(ClaimLostError):
+                await handle.complete_in_async(session)
+            await session.rollback()
+            await session.connection(execution_options={"isolation_level": "AUTOCOMMIT"})
+            if name == "postgres":
+                with pytest.raises(QueueBoxError, match="autocommit"):
+                    await queue.enqueue_in(session, "alone")
 
     asyncio.run(main())

@@ -7,6 +7,7 @@ import time
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import timezone
+from itertools import count
 from typing import Any, Literal, get_args
 
 from ._errors import QueueBoxError, claim_lost, invalid
@@ -111,7 +112,10 @@ class Work:
         schema = _qualifier(dialect, self.options.schema)
 
         def sql(templates: dict[Dialect, str]) -> str:
-            return templates[dialect].format(schema=schema).replace("?", placeholder)
+            text, numbers = templates[dialect].format(schema=schema), count(1)
+            if placeholder == "$":
+                return re.sub(r"\?", lambda _: f"${next(numbers)}", text)
+            return text.replace("?", placeholder)
 
         statements = [Statement(sql(_ENQUEUE), _parameters(dialect, m)) for m in self.messages]
         if self.completion:

@@ -23,6 +23,8 @@ _DRIVERS: dict[str, tuple[Dialect, str]] = {
     "sqlite3": ("sqlite", "?"),
 }
 
+_SQLALCHEMY_DIALECTS: dict[str, Dialect] = {"postgresql": "postgres"}
+
 # Unlike a rollback, an error also makes PostgreSQL refuse the transaction's later statements.
 _FAIL = "DO $$ BEGIN RAISE 'queuebox: the message cannot be completed'; END $$"
 
@@ -134,7 +136,12 @@ class _SqlAlchemyExecutor(_Executor):
         connection = owner.connection() if hasattr(owner, "get_bind") else owner
         if not connection.in_transaction():
             connection.begin()
-        super().__init__(connection.connection.dbapi_connection, dialect)
+        adapter, name = connection.connection.dbapi_connection, connection.dialect.name
+        super().__init__(adapter, dialect or _SQLALCHEMY_DIALECTS.get(name))
+        if connection.dialect.paramstyle == "numeric_dollar":
+            self.placeholder = "$"
+        if connection.dialect.driver == "asyncpg":
+            _require_transaction(adapter)  # SQLAlchemy's adapter implements its autocommit mode.
 
     def abort(self) -> None:
         super().abort()
