@@ -11,6 +11,11 @@ export function deferred<T = void>(): Deferred<T> {
   return { promise, resolve };
 }
 
+/** Returns monotonic milliseconds that, unlike performance.now(), all threads agree on. */
+export function sharedNow(): number {
+  return Number(process.hrtime.bigint()) / 1e6;
+}
+
 /** Returns an exponential delay with jitter, from about 50 ms to `maxMs`. */
 export function backoff(failures: number, maxMs = 2000): number {
   return Math.min(50 * 2 ** failures, maxMs) * (0.5 + Math.random() / 2);

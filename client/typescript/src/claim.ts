@@ -52,17 +52,22 @@ export async function claim<Data, Result>(
     { queue: queue.name, maxMessages, leaseMs, waitMs, timeoutMs: Infinity },
     signal,
   );
-  const claims: Claim<Data, Result>[] = [];
+  const claims = new Map<Handle, Claim<Data, Result>>();
   for (const handle of handles) {
     try {
       const data = await queue.payloads.decode("payload", handle.payload);
-      claims.push(toClaim(handle, data, new JobState(queue.results, handle, handle)));
+      claims.set(handle, toClaim(handle, data, new JobState(queue.results, handle, handle)));
     } catch (error) {
       handle.warn("the payload cannot be decoded; dead-lettering the message");
       await handle.finish(deadLetter("decode_error", error));
     }
   }
-  return claims;
+  for (let uncertain; (uncertain = handles.filter((handle) => handle.uncertain)).length > 0;) {
+    await Promise.all(uncertain.map((handle) => handle.confirm()));
+  }
+  const held = handles.filter((handle) => handle.held);
+  for (const handle of held) handle.post({ type: "started" });
+  return held.map((handle) => claims.get(handle)!);
 }
 
 function toClaim<Data>(handle: Handle, data: Data, state: JobState): Claim<Data> {

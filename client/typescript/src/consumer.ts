@@ -70,6 +70,7 @@ export class Consumer {
   async #occupySlot(handle: Handle, stopping: AbortSignal): Promise<void> {
     const key = `${handle.info.id} ${handle.info.queue}`;
     this.client.thread.poll();
+    while (handle.uncertain) await handle.confirm();
     if (!handle.held || stopping.aborted) {
       await handle.finish({ type: "release" });
     } else if (running.has(key)) {

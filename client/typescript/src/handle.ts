@@ -1,4 +1,4 @@
-import { deferred } from "./async.js";
+import { deferred, sharedNow } from "./async.js";
 import type { Client } from "./client.js";
 import {
   Cancellation,
@@ -29,6 +29,8 @@ export class Handle {
   readonly #token: string;
   readonly #ended = deferred();
   #posted = false;
+  #startBy: number;
+  #onEvent = () => {};
   #transactional = false;
   /** True if the server has confirmed the commit of a client transaction. */
   #committed = false;
@@ -41,7 +43,9 @@ export class Handle {
     readonly client: Client,
     readonly key: number,
     delivery: Delivery,
+    startBy: number,
   ) {
+    this.#startBy = startBy;
     this.info = delivery.info;
     this.payload = delivery.payload;
     this.#token = delivery.token;
@@ -69,6 +73,17 @@ export class Handle {
 
   get held(): boolean {
     return !this.#closed && !this.#onSettled;
+  }
+
+  /** True if the claim is held, but too little of its lease is certainly left to start work. */
+  get uncertain(): boolean {
+    return this.held && sharedNow() > this.#startBy;
+  }
+
+  /** Requests a renewal and waits for the next event. Check `uncertain` again afterwards. */
+  confirm(): Promise<void> {
+    this.post({ type: "confirm" });
+    return new Promise((resolve) => (this.#onEvent = resolve));
   }
 
   checkHeld(): void {
@@ -134,6 +149,11 @@ export class Handle {
   }
 
   receive(event: LeaseEvent): void {
+    this.#onEvent();
+    if (event.type === "confirmed") {
+      this.#startBy = event.startBy;
+      return;
+    }
     if (event.type === "signal") {
       this.#closed ??= event.status;
       this.cancel(event.cause);

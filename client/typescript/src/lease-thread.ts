@@ -151,9 +151,9 @@ export class LeaseThread {
     if (!this.#active) this.#thread?.unref();
   }
 
-  #track({ messages, keys }: ClaimedBatch): Handle[] {
+  #track({ messages, keys, startBy }: ClaimedBatch): Handle[] {
     return decodeDeliveries(messages).map((delivery, i) => {
-      const handle = new Handle(this.#client, keys[i]!, delivery);
+      const handle = new Handle(this.#client, keys[i]!, delivery, startBy[i]!);
       this.#handles.set(keys[i]!, handle);
       return handle;
     });

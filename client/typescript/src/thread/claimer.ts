@@ -26,12 +26,12 @@ export class Claimer {
   ) {}
 
   /** Polls until a message arrives, the wait ends or the signal is aborted. */
-  async claim(params: ClaimParams, signal: AbortSignal): Promise<Uint8Array> {
+  async claim(params: ClaimParams, signal: AbortSignal, onSend: () => void): Promise<Uint8Array> {
     const deadline = performance.now() + params.waitMs;
     const remaining = () => Math.max(deadline - performance.now(), 0);
     for (let early = 0; !signal.aborted;) {
       const start = performance.now();
-      const response = await this.#poll(params, remaining, signal);
+      const response = await this.#poll(params, remaining, signal, onSend);
       const { messages, emptyReason } = splitClaimResponse(response);
       this.#polledQueues.add(params.queue);
       if (emptyReason === EmptyReason.DRAINING) this.connection.rotate();
@@ -53,6 +53,7 @@ export class Claimer {
     { queue, maxMessages, leaseMs }: ClaimParams,
     remaining: () => number,
     signal: AbortSignal,
+    onSend: () => void,
   ): Promise<Empty> {
     const method = undecoded(WorkerService.method.claim);
     const request = {
@@ -66,7 +67,10 @@ export class Claimer {
     try {
       return await this.connection.call(
         method,
-        () => ({ ...request, waitMs: toInt64(Math.min(remaining(), pollMs)) }),
+        () => {
+          onSend();
+          return { ...request, waitMs: toInt64(Math.min(remaining(), pollMs)) };
+        },
         {
           idempotent: true,
           timeoutMs: remaining() + this.timeoutMs,

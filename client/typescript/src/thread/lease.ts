@@ -1,3 +1,4 @@
+import { sharedNow } from "../async.js";
 import type { RenewResponse } from "../gen/queuebox/v1/worker_service_pb.js";
 import type { Delivery } from "../wire.js";
 import type { ClaimParams, Settlement } from "./protocol.js";
@@ -24,6 +25,10 @@ export class Lease {
   durationMs: number;
   /** The local deadline, at which the claim counts as lost (K2). */
   deadline: number;
+  /** Until this time the lease is certainly valid. Before the start, `deadline` can be later. */
+  validUntil: number;
+  /** True while a handler waits for a renewal. */
+  confirming = false;
   /** When the next renewal is due, or Infinity while one is in flight. */
   renewAt = Infinity;
   /** From this time, the lease joins the renewals of other leases. */
@@ -36,6 +41,7 @@ export class Lease {
     readonly key: number,
     claimed: Delivery,
     params: ClaimParams,
+    sentAt: number,
   ) {
     const now = performance.now();
     const remainingMs = claimed.leaseRemainingMs;
@@ -45,9 +51,15 @@ export class Lease {
     this.timeoutMs = params.timeoutMs;
     this.timeoutAt = now + params.timeoutMs;
     this.durationMs = params.leaseMs || remainingMs;
-    this.deadline = now + remainingMs - Math.min(remainingMs / 10, 1000);
+    this.deadline = now + this.durationMs;
+    this.validUntil = sentAt + remainingMs;
     // The first renewal is early, because the server signals only the claims renewed on a stream.
-    this.#renewAfter(now, Math.min(remainingMs / 3, 1000));
+    this.#renewAfter(now, Math.min(remainingMs / 3, 1000, (this.validUntil - now) / 2));
+  }
+
+  /** The last sharedNow() at which a fifth of the lease is certainly left. */
+  get startBy(): number {
+    return sharedNow() - performance.now() + this.validUntil - this.durationMs / 5;
   }
 
   /** The earliest time at which the lease needs attention. */
@@ -61,7 +73,7 @@ export class Lease {
 
   renewed(sentAt: number, response: RenewResponse): void {
     const remainingMs = Number(response.leaseRemainingMs);
-    this.deadline = sentAt + remainingMs;
+    this.deadline = this.validUntil = sentAt + remainingMs;
     if (!response.leaseCapped) this.durationMs = remainingMs;
     this.#renewAfter(sentAt, this.durationMs / 3);
   }

@@ -1,3 +1,4 @@
+import { sharedNow } from "../async.js";
 import type { Connection } from "../connection.js";
 import { claimLost, notCommitted, type CancellationCause, type Status } from "../errors.js";
 import type {
@@ -44,12 +45,12 @@ export class Leases implements HeartbeatListener {
     );
   }
 
-  /** Starts renewing a claim and returns its key. */
-  add(claimed: Delivery, params: ClaimParams): number {
-    const lease = new Lease(this.#nextKey++, claimed, params);
+  /** Starts renewing a claim. `sentAt` is when its request was sent. */
+  add(claimed: Delivery, params: ClaimParams, sentAt: number): Lease {
+    const lease = new Lease(this.#nextKey++, claimed, params, sentAt);
     this.#leases.set(lease.key, lease);
     this.#schedule(lease.dueAt);
-    return lease.key;
+    return lease;
   }
 
   readProgress(): void {
@@ -65,7 +66,12 @@ export class Leases implements HeartbeatListener {
       case "started":
         lease.started = true;
         lease.timeoutAt = performance.now() + lease.timeoutMs;
-        return;
+        lease.deadline = lease.validUntil;
+        return this.#schedule(lease.dueAt);
+      case "confirm":
+        lease.confirming = true;
+        if (lease.renewAt !== Infinity) lease.renewAt = lease.batchFrom = performance.now();
+        return this.#schedule(lease.dueAt);
       case "shutdown":
         lease.shutdownSignalAt = performance.now() + command.timeoutMs * 0.8;
         lease.shutdownReleaseAt = performance.now() + command.timeoutMs * 0.9;
@@ -93,6 +99,10 @@ export class Leases implements HeartbeatListener {
   #onRenewed(lease: Lease, sentAt: number, result: RenewResponse | Status): void {
     if (!("code" in result)) {
       lease.renewed(sentAt, result);
+      if (lease.confirming && lease.startBy > sharedNow()) {
+        lease.confirming = false;
+        this.outbox.emit({ type: "confirmed", key: lease.key, startBy: lease.startBy });
+      }
       if (result.cancelRequested && lease.state === "held") this.#signal(lease, "cancelled");
     } else if (lease.state === "held") {
       if (committed(lease, result)) return this.#end(lease, "COMPLETED");

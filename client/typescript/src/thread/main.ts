@@ -25,9 +25,16 @@ async function claim(request: number, params: ClaimParams): Promise<void> {
   const controller = new AbortController();
   requests.set(request, controller);
   try {
-    const messages = await claimer.claim(params, controller.signal);
-    const keys = decodeDeliveries(messages).map((claimed) => leases.add(claimed, params));
-    outbox.emit({ type: "claimed", request, result: { messages, keys } });
+    let sentAt = 0;
+    const messages = await claimer.claim(
+      params,
+      controller.signal,
+      () => (sentAt = performance.now()),
+    );
+    const added = decodeDeliveries(messages).map((claimed) => leases.add(claimed, params, sentAt));
+    const keys = added.map((lease) => lease.key);
+    const startBy = added.map((lease) => lease.startBy);
+    outbox.emit({ type: "claimed", request, result: { messages, keys, startBy } });
   } catch (error) {
     outbox.emit({ type: "claimed", request, result: statusOf(error) });
   }

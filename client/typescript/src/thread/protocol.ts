@@ -29,6 +29,8 @@ export interface ClaimedBatch {
   messages: Uint8Array;
   /** One key per message, which identifies its claim in later commands and events. */
   keys: number[];
+  /** For each message, the sharedNow() after which its handler must wait for a renewal. */
+  startBy: number[];
 }
 
 export type Settlement =
@@ -38,6 +40,8 @@ export type LeaseCommand =
   | Settlement
   // The handler has started, so its timeout begins.
   | { type: "started" }
+  // The handler cannot start until the lease is renewed.
+  | { type: "confirm" }
   // The worker must stop within timeoutMs.
   | { type: "shutdown"; timeoutMs: number }
   // A client transaction is about to complete the message.
@@ -55,6 +59,8 @@ export type Command =
 export type LeaseEvent =
   // The handler should stop. If status is set, the application can no longer settle the claim.
   | { type: "signal"; cause: CancellationCause; status?: Status }
+  // The renewal that "confirm" requested has succeeded.
+  | { type: "confirmed"; startBy: number }
   // The server rejected a settlement, and the claim is still held.
   | { type: "rejected"; result: Status }
   // The last event of every claim.
