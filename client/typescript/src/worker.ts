@@ -91,12 +91,18 @@ export class Worker {
   }
 
   /**
-   * Runs until SIGTERM, SIGINT or `stop`, and then stops gracefully. A second SIGINT ends the
-   * process. It rejects after a permanent error, such as `PERMISSION_DENIED`.
+   * Runs until SIGTERM, SIGINT or `stop`, and then stops gracefully. A SIGINT more than a second
+   * after the first signal ends the process. It rejects after a permanent error, such as `PERMISSION_DENIED`.
    */
   async run(): Promise<void> {
-    const stop = () => this.#stopping.abort();
-    process.on("SIGTERM", stop).once("SIGINT", stop);
+    let firstAt: number | undefined;
+    const stop = (signal: NodeJS.Signals) => {
+      firstAt ??= performance.now();
+      this.#stopping.abort();
+      // Launchers such as npm and tsx forward a signal that the process has already received.
+      if (signal === "SIGINT" && performance.now() - firstAt > 1000) process.exit(130);
+    };
+    process.on("SIGTERM", stop).on("SIGINT", stop);
     try {
       await this.start();
       await this.#result();
