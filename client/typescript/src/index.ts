@@ -11,7 +11,13 @@ export {
 export { Reject, RetryAfter, Snooze, type Handler, type Middleware } from "./handler.js";
 export type { Job } from "./job.js";
 export type { Logger } from "./logger.js";
-export type { EnqueueOptions, MessageInfo, MessageState, SettleOutcome } from "./message.js";
+export type {
+  EnqueueOptions,
+  MessageInfo,
+  MessageState,
+  MessageStatus,
+  SettleOutcome,
+} from "./message.js";
 export type { CallOptions, Enqueued, Queue, QueueOptions, Target, WaitOptions } from "./queue.js";
 export type { Tracer } from "./tracer.js";
 export { Worker, type HandlerOptions, type WorkerOptions } from "./worker.js";

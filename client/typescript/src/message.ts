@@ -9,6 +9,18 @@ import * as v from "./validate.js";
 
 export type MessageState = "PENDING" | "PROCESSING" | "COMPLETED" | "DEAD" | "CANCELLED";
 
+/** A snapshot of a message. The last three strings are empty unless the message is dead. */
+export interface MessageStatus<Result> {
+  id: string;
+  state: MessageState;
+  finished: boolean;
+  /** Undefined unless the message was completed with a result. */
+  result: Result | undefined;
+  deadReason: string;
+  reasonCode: string;
+  lastError: string;
+}
+
 /** The effect of a settlement on its message. */
 export type SettleOutcome = "COMPLETED" | "RETRIED" | "DEAD" | "RELEASED" | "CANCELLED";
 

@@ -5,7 +5,13 @@ import { json, type Codec } from "./codec.js";
 import { Encoding } from "./encoding.js";
 import * as pb from "./gen/queuebox/v1/message_pb.js";
 import { ProducerService } from "./gen/queuebox/v1/producer_service_pb.js";
-import { enqueueRules, type EnqueueOptions, type MessageState, type Outgoing } from "./message.js";
+import {
+  enqueueRules,
+  type EnqueueOptions,
+  type MessageState,
+  type MessageStatus,
+  type Outgoing,
+} from "./message.js";
 import * as v from "./validate.js";
 import { waitForResult } from "./wait.js";
 
@@ -43,6 +49,8 @@ export interface Enqueued<Result> {
   readonly duplicate: boolean;
   /** See {@link Queue.result}. */
   result(options?: WaitOptions): Promise<Result>;
+  /** See {@link Queue.state}. */
+  state(options?: CallOptions): Promise<MessageStatus<Result>>;
   /** See {@link Queue.cancel}. */
   cancel(options?: CallOptions): Promise<MessageState>;
 }
@@ -111,6 +119,27 @@ export class Queue<Data = unknown, Result = unknown, Input = Data> {
     return data.length > 0 ? this.results.decode("result", data) : (undefined as Result);
   }
 
+  /** Returns a message's current state without waiting. It rejects if the message is not found. */
+  async state(target: Target, options: CallOptions = {}): Promise<MessageStatus<Result>> {
+    v.checkOptions(options, callRules);
+    const { case: field, value } = parseTarget(target);
+    const { messageId, state, finished, result, deadReason, reasonCode, lastError } =
+      await this.client.connection.call(
+        ProducerService.method.waitMessage,
+        () => ({ queue: this.name, [field]: value }),
+        { ...options, idempotent: true },
+      );
+    return {
+      id: messageId,
+      state: pb.MessageState[state] as MessageState,
+      finished,
+      result: result.length > 0 ? await this.results.decode("result", result) : undefined,
+      deadReason: deadReason ? pb.DeadReason[deadReason] : "",
+      reasonCode,
+      lastError,
+    };
+  }
+
   /**
    * Cancels a message and returns its state. `PROCESSING` means that the worker was asked to stop,
    * but can still complete the message. A finished message keeps its state.
@@ -162,6 +191,7 @@ export class Queue<Data = unknown, Result = unknown, Input = Data> {
       id,
       duplicate,
       result: (options) => this.result(id, options),
+      state: (options) => this.state(id, options),
       cancel: (options) => this.cancel(id, options),
     }));
   }
