@@ -39,7 +39,7 @@ def test_address_defaults(given, address, tls):
         ("token", lambda q: Client(token="secret\nsecret")),
         ("ca_file", lambda q: Client(ca_file=__file__)),
         ("key_file", lambda q: Client(cert_file=__file__)),
-        ("data", lambda q: Client().queue("q", set[int])),
+        ("data", lambda q: Client().queue("q", threading.Thread)),
         ("dealy", lambda q: q.enqueue(1, dealy=1)),
         ("delay", lambda q: q.enqueue(1, delay=float("nan"))),
         ("delay", lambda q: q.enqueue(1, delay=timedelta(days=3651))),

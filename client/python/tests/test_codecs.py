@@ -44,8 +44,7 @@ class User(pydantic.BaseModel):
     ("schema", "value"),
     [
         (Tree, Tree(1, [Tree(2)])),
-        (Leaf | Tree, Tree(1, [Tree(2)])),
-        (Tree | Leaf, Leaf(1)),
+        (list[bytes], [b"\xfb\xff"]),
         (Point, {"x": 1.5}),
         (dict[str, Color | None], {"é": Color.RED, "b": None}),
         (tuple[UUID, ...], (UUID(int=1),)),
@@ -72,13 +71,15 @@ def test_times_from_other_languages(fraction):
 @pytest.mark.parametrize(
     ("codec", "payload", "problem"),
     [
-        (JsonCodec(Tree), b'{"size":1,"children":[{"size":"secret"}]}', "$.children[0].size:"),
-        (JsonCodec(Tree), b"{}", "$.size: field is required"),
-        (JsonCodec(int), b"true", "expected int, got bool"),
-        (JsonCodec(Literal[1]), b"true", "expected one of"),
-        (JsonCodec(Color), b'"secret"', "expected Color"),
-        (JsonCodec(datetime | None), b'"secret"', "expected datetime"),
-        (JsonCodec(), b"NaN", "not valid JSON"),
+        (JsonCodec(Tree), b'{"size":1,"children":[{"size":"secret"}]}', "$.children[0].size"),
+        (JsonCodec(Tree), b"{}", "missing required field `size`"),
+        (JsonCodec(Point), b'{"x":1,"Y":2}', "$.y is missing, but the payload has Y"),
+        (PydanticCodec(User), b'{"age":1}', "$.Age is missing, but the payload has age"),
+        (JsonCodec(int), b"true", "Expected `int`, got `bool`"),
+        (JsonCodec(Literal[1]), b"true", "got `bool`"),
+        (JsonCodec(Color), b'"secret"', "Invalid enum value"),
+        (JsonCodec(datetime | None), b'"secret"', "Invalid RFC3339"),
+        (JsonCodec(), b"NaN", "malformed"),
         (PydanticCodec(list[User]), b'[{"Age":"secret"}]', "$.0.Age:"),
     ],
 )
@@ -91,7 +92,15 @@ def test_errors_name_the_path_but_not_the_value(codec, payload, problem):
 
 @pytest.mark.parametrize(
     ("schema", "value"),
-    [(Leaf, Leaf("1")), (User, {"Age": 0}), (bytes, "a"), (bytes, 3), (None, float("nan"))],
+    [
+        (Leaf, Leaf("1")),
+        (User, {"Age": 0}),
+        (bytes, "a"),
+        (bytes, 3),
+        (None, float("nan")),
+        (None, [datetime(2030, 1, 1)]),
+        (None, pydantic.SecretStr("a")),
+    ],
 )
 def test_enqueue_validates(client, schema, value):
     with pytest.raises(QueueBoxError) as caught:

@@ -42,3 +42,10 @@ with stop_on_signal(lambda: None):
     print(os.waitstatus_to_exitcode(os.wait()[1]))
 """
     assert int(python("-c", program).stdout) == -signal.SIGTERM
+
+
+@pytest.mark.skipif(sys.version_info[:2] == (3, 12), reason="Python 3.12 starts no thread at exit")
+def test_enqueue_at_exit(queue, monkeypatch):
+    monkeypatch.setenv("QUEUE", queue.name)
+    python("-c", "import app, atexit; atexit.register(app.queue.enqueue, 2); app.queue.enqueue(1)")
+    assert [handle.data for handle in queue.claim(2)] == [1, 2]

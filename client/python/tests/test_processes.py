@@ -2,6 +2,7 @@ import multiprocessing
 import os
 import signal
 import sys
+import time
 from contextlib import ExitStack
 from subprocess import PIPE
 
@@ -74,7 +75,7 @@ def test_signal_to_the_process_group_lets_handlers_finish(queue, start):
 
 
 @pytest.mark.parametrize(
-    ("name", "number"), [("async_worker", signal.SIGINT), ("worker", signal.SIGTERM)]
+    ("name", "number"), [("async_worker", signal.SIGINT), ("worker", signal.SIGINT)]
 )
 def test_second_signal_ends_the_worker_and_its_processes(queue, start, name, number):
     queue.enqueue("hold the GIL" if sys.platform == "linux" else "hang")
@@ -82,6 +83,8 @@ def test_second_signal_ends_the_worker_and_its_processes(queue, start, name, num
     assert worker.stdout.readline() == "started\n"
     worker.send_signal(number)
     assert any("worker stopping" in line for line in worker.stderr)
+    worker.terminate()
+    time.sleep(1.1)  # An earlier SIGINT counts as a copy of the first.
     worker.send_signal(number)
     assert "releasing" not in worker.communicate(timeout=60)[1]
     assert worker.returncode == -number
@@ -117,3 +120,11 @@ def test_command_usage(target, text):
     run = python("-m", "queuebox", target)
     assert run.returncode == 2
     assert text in run.stderr
+
+
+def test_process_is_replaced_after_max_jobs(client, queue):
+    worker = Worker(client)
+    worker.handler(queue, processes=True, max_jobs=2)(app.handle)
+    with worker:
+        first, second, third = (queue.enqueue("pid").result() for _ in range(3))
+    assert first == second != third

@@ -175,7 +175,12 @@ def test_helper_reports_a_failure(error, text, delay):
         raise error
 
     run = run_handler(offline, handle, 1, attempt=3, attributes={"a": "b"})
-    assert (run.outcome, run.error, run.delay, run.follow_ups) == ("retry", text, delay, [])
+    assert (run.outcome, run.error.splitlines()[0], run.delay, run.follow_ups) == (
+        "retry",
+        text,
+        delay,
+        [],
+    )
     assert run.enqueued == [Recorded("offline", 3), Recorded("offline", {"a": "b"})]
 
 

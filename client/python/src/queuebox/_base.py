@@ -30,7 +30,7 @@ from ._renewer import MAX_BATCH
 from ._runtime import Runtime
 from ._statements import Dialect, SqlOptions, Work
 from ._tracing import Tracer
-from ._transport import Token, Transport
+from ._transport import Token, Transport, default_token
 from ._values import TASK_ATTRIBUTE, MessageState, MessageStatus, QueueSettings
 from .v1.message_pb2 import DeadReason
 from .v1.producer_service_pb2 import (
@@ -67,7 +67,7 @@ class BaseClient:
         Args:
             address: HOST or HOST:PORT. The default is QUEUEBOX_SERVER, or else 127.0.0.1:7420.
             token: A bearer token, or a function that returns one for each request. The function
-                runs on a separate thread. The default is QUEUEBOX_TOKEN.
+                runs on a separate thread. The default is QUEUEBOX_TOKEN_FILE or QUEUEBOX_TOKEN.
             tls: Whether to use TLS. By default, only a loopback address without `ca_file` and
                 `cert_file` uses plaintext. False is insecure on an untrusted network.
             ca_file: A PEM file of CAs to trust instead of the system's.
@@ -87,7 +87,7 @@ class BaseClient:
         transport = Transport(
             runtime,
             Endpoint(address, tls, ca_file, cert_file, key_file),
-            os.getenv("QUEUEBOX_TOKEN") if token is None else token,
+            default_token() if token is None else token,
             seconds("timeout", timeout, positive=True),
         )
         worker_id = worker_id or f"{socket.gethostname()}-{os.getpid()}-{uuid.uuid4().hex[:6]}"

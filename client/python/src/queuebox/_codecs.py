@@ -1,12 +1,16 @@
 """Conversion of payloads and results to and from bytes."""
 
-import json
-from typing import Any, Generic, NoReturn, Protocol, runtime_checkable
+import dataclasses
+import math
+import re
+from datetime import datetime
+from decimal import Decimal
+from typing import Any, Generic, Protocol, runtime_checkable
 
+import msgspec
 from typing_extensions import TypeVar
 
 from ._errors import describe, invalid
-from ._schema import build_parser, to_json
 
 T = TypeVar("T", default=Any)
 R = TypeVar("R", default=Any)
@@ -25,39 +29,83 @@ class Codec(Protocol[T]):
     def decode(self, payload: bytes, /) -> T: ...
 
 
-def _reject_constant(name: str) -> NoReturn:
-    raise ValueError(f"{name} is not valid JSON")
+def _check_lossless(value: Any, path: str = "$") -> None:
+    """Rejects the values that the JSON libraries would change without an error."""
+    if dataclasses.is_dataclass(type(value)):
+        value = {f.name: getattr(value, f.name) for f in dataclasses.fields(value)}
+    elif isinstance(value, msgspec.Struct):
+        value = msgspec.structs.asdict(value)
+    elif hasattr(value, "model_dump"):
+        value = value.model_dump(by_alias=True, warnings=False)
+    if isinstance(value, dict | list | tuple | set | frozenset):
+        for key, item in value.items() if isinstance(value, dict) else enumerate(value):
+            _check_lossless(item, f"{path}.{key}")
+    elif isinstance(value, float | Decimal) and not math.isfinite(value):
+        raise ValueError(f"{path}: JSON has no NaN or infinity")
+    elif isinstance(value, datetime) and value.utcoffset() is None:
+        raise ValueError(f"{path}: a datetime needs a time zone")
+    elif hasattr(value, "get_secret_value"):
+        raise ValueError(f"{path}: a secret would be sent as asterisks; use a str")
 
 
-_ENCODER = json.JSONEncoder(
-    ensure_ascii=False, allow_nan=False, separators=(",", ":"), default=to_json
-)
-_DECODER = json.JSONDecoder(parse_constant=_reject_constant)
+def _check_names(value: Any, schemas: list[Any], definitions: Any, path: str = "$") -> None:
+    """Rejects a key that is another spelling of an absent field, such as UnitPrice."""
+    schemas = [s for s in schemas if isinstance(s, dict)]
+    for s in schemas:  # The loop also visits the schemas that it appends.
+        schemas += [*s.get("anyOf", ()), *s.get("oneOf", ()), *s.get("allOf", ())]
+        schemas += [definitions[s["$ref"].rpartition("/")[2]]] if "$ref" in s else []
+    if isinstance(value, list):
+        items = [i for s in schemas for i in (s.get("items"), *s.get("prefixItems", ()))]
+        for index, item in enumerate(value):
+            _check_names(item, items, definitions, f"{path}[{index}]")
+    elif isinstance(value, dict) and schemas:
+        fields = {name for s in schemas for name in s.get("properties", ())}
+        absent = {re.sub("[-_]", "", name).lower(): name for name in fields - value.keys()}
+        for key, item in value.items():
+            if key not in fields and (name := absent.get(re.sub("[-_]", "", key).lower())):
+                raise ValueError(f"{path}.{name} is missing, but the payload has {key}")
+            inner = [
+                s.get("properties", {}).get(key, s.get("additionalProperties")) for s in schemas
+            ]
+            _check_names(item, inner, definitions, f"{path}.{key}")
+
+
+def _to_builtin(value: Any) -> object:
+    if hasattr(value, "model_dump"):
+        return value.model_dump(mode="json", by_alias=True)
+    if isinstance(value, str):  # A subclass, such as Django's SafeString.
+        return "".join(value)
+    raise TypeError(f"{type(value).__name__} is not JSON serializable")
 
 
 class JsonCodec(Generic[T]):
-    """UTF-8 JSON that is validated against a type, both when encoding and when decoding.
+    """JSON that is validated against a type that msgspec supports, when encoding and decoding.
 
-    The type can combine dataclasses, TypedDict, list, tuple[X, ...], dict with str keys, unions,
-    Literal, Enum, str, int, float, bool, None, datetime, date, UUID, Decimal and Any. Unknown
-    object keys are ignored, so that producers can add fields before workers use them.
+    Unknown keys are ignored, unless they are another spelling of an absent field.
     """
 
     content_type = "application/json"
 
     def __init__(self, schema: type[T] | Any = Any) -> None:
         self._schema = schema
-        self._parse = build_parser(schema, {})
+        self._decoder: msgspec.json.Decoder[T] = msgspec.json.Decoder(schema)
+        self._shape = msgspec.json.schema(schema)
 
     def encode(self, value: T) -> bytes:
-        payload = _ENCODER.encode(value).encode()
+        _check_lossless(value)
+        payload = msgspec.json.encode(value, enc_hook=_to_builtin)
         if self._schema is not Any:
             self.decode(payload)
         return payload
 
     def decode(self, payload: bytes) -> T:
-        value: T = self._parse(_DECODER.decode(payload.decode()), "$")
-        return value
+        if definitions := self._shape.get("$defs"):
+            _check_names(msgspec.json.decode(payload), [self._shape], definitions)
+        try:
+            return self._decoder.decode(payload)
+        except msgspec.ValidationError as error:
+            # The payload must not be logged.
+            raise ValueError(re.sub(r"(?<=value) .*?( - at `.*`)?$", r"\1", str(error))) from None
 
     def __reduce__(self) -> tuple[Any, ...]:
         return type(self), (self._schema,)
@@ -73,8 +121,12 @@ class PydanticCodec(Generic[T]):
 
         self._schema = schema
         self._adapter: TypeAdapter[T] = TypeAdapter(schema)
+        self._shape = self._adapter.json_schema()
+        if re.search("'format': '(binary|base64url)'", str(self._shape)):
+            raise invalid("data", "must declare bytes as pydantic.Base64Bytes to be portable")
 
     def encode(self, value: T) -> bytes:
+        _check_lossless(self._adapter.dump_python(value, warnings=False))
         payload = self._adapter.dump_json(value, by_alias=True, round_trip=True, warnings=False)
         self.decode(payload)
         return payload
@@ -82,6 +134,7 @@ class PydanticCodec(Generic[T]):
     def decode(self, payload: bytes) -> T:
         from pydantic import ValidationError
 
+        _check_names(msgspec.json.decode(payload), [self._shape], self._shape.get("$defs"))
         try:
             return self._adapter.validate_json(payload)
         except ValidationError as error:

@@ -18,12 +18,29 @@ class Endpoint:
     def __init__(
         self, address: str | None, tls: bool | None, ca_file: File, cert_file: File, key_file: File
     ) -> None:
-        host, port = _parse(text("address", address or os.getenv("QUEUEBOX_SERVER") or "127.0.0.1"))
+        source = "address" if address else "QUEUEBOX_SERVER"
+        host, port = _parse(source, text(source, address or os.getenv(source) or "127.0.0.1"))
+        files = {"ca_file": ca_file, "key_file": key_file, "cert_file": cert_file}
+        variables = ("QUEUEBOX_CA_CERT", "QUEUEBOX_CLIENT_KEY", "QUEUEBOX_CLIENT_CERT")
+        # The name and path of each file. An explicit tls=False overrides the environment.
+        ca, key, cert = (
+            (v, os.getenv(v)) if not path and tls is not False and os.getenv(v) else (name, path)
+            for (name, path), v in zip(files.items(), variables, strict=True)
+        )
+        if tls is None and not (ca_file or cert_file):
+            tls = True if _flag("QUEUEBOX_SERVER_TLS") or ca[1] or cert[1] else None
+            if _flag("QUEUEBOX_SERVER_PLAINTEXT"):
+                if tls:
+                    raise invalid("QUEUEBOX_SERVER_PLAINTEXT", "conflicts with the TLS variables")
+                tls = False
+        ca_file, key_file, cert_file = ca[1], key[1], cert[1]
+        self.guessed_tls = tls is None and not (ca_file or cert_file or _is_loopback(host))
         self.address = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
         self._loopback = _is_loopback(host)
         if bool(cert_file) != bool(key_file):
             raise invalid(
-                "key_file" if cert_file else "cert_file", "is required for a client certificate"
+                "key_file" if cert_file else "cert_file",
+                f"is required with {(cert if cert_file else key)[0]}",
             )
         if tls is False and (ca_file or cert_file):
             raise invalid("tls", "must not be False if ca_file or cert_file is set")
@@ -31,11 +48,7 @@ class Endpoint:
         if self.tls and not ca_file:
             # Prefer the system's CAs to the list that is bundled with grpcio.
             ca_file = ssl.get_default_verify_paths().cafile
-        self._pem = (
-            _read("ca_file", ca_file),
-            _read("key_file", key_file),
-            _read("cert_file", cert_file),
-        )
+        self._pem = _read(ca[0], ca_file), _read(*key), _read(*cert)
 
     def open(self, user_agent: str) -> grpc.Channel:
         # See "Configure the channel" in docs/guides/write-a-client.md.
@@ -43,6 +56,7 @@ class Endpoint:
             ("grpc.primary_user_agent", user_agent),
             ("grpc.max_receive_message_length", 36 << 20),
             ("grpc.initial_reconnect_backoff_ms", 100),
+            ("grpc.min_reconnect_backoff_ms", 4000),  # This is the timeout of a connection.
             ("grpc.max_reconnect_backoff_ms", 1000),
             ("grpc.dns_min_time_between_resolutions_ms", 1000),
             ("grpc.keepalive_time_ms", 30_000),
@@ -59,14 +73,21 @@ class Endpoint:
         return grpc.insecure_channel(self.address, options)
 
 
-def _parse(address: str) -> tuple[str, int]:
+def _flag(variable: str) -> bool:
+    value = os.getenv(variable, "").lower()
+    if value not in ("", "0", "false", "no", "1", "true", "yes"):
+        raise invalid(variable, f"must be true or false, not {value!r}")
+    return value in ("1", "true", "yes")
+
+
+def _parse(field: str, address: str) -> tuple[str, int]:
     try:
         parts = urlsplit(f"//{address}")
         if parts.hostname and parts.netloc == address and "@" not in address:
             return parts.hostname, parts.port or 7420
     except ValueError:
         pass
-    raise invalid("address", f"must be HOST, HOST:PORT or [IPV6]:PORT, not {address!r}")
+    raise invalid(field, f"must be HOST, HOST:PORT or [IPV6]:PORT, not {address!r}")
 
 
 def _is_loopback(host: str) -> bool:

@@ -1,5 +1,6 @@
 """Exceptions, and their conversion from gRPC statuses."""
 
+import traceback
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any
@@ -117,6 +118,21 @@ def describe(error: BaseException) -> str:
         return f"{type(error).__name__}: {error}".removesuffix(": ")
     except BaseException:  # __str__ is application code.
         return type(error).__name__
+
+
+def explain(error: BaseException, text: str | None = None) -> str:
+    """Returns an exception with its causes and innermost frames. `text` replaces its own line."""
+    chain = [error]
+    for e in chain:  # The loop also visits the exceptions that it appends.
+        members = e.exceptions if hasattr(type(e), "subgroup") else ()  # type: ignore[attr-defined]
+        for cause in (e.__cause__ if e.__suppress_context__ else e.__context__, *members):
+            if cause is not None and len(chain) < 10 and all(cause is not c for c in chain):
+                chain.append(cause)
+    lines = [describe(error) if text is None else text]
+    lines += [f"caused by: {describe(cause)}" for cause in chain[1:]]
+    frames = traceback.extract_tb(error.__traceback__, -5)[::-1] if text is None else []
+    lines = [sanitize(line, (1500 if frames else 2000) // len(lines)) for line in lines]
+    return "\n".join(lines + [f"  at {f.name} ({f.filename}:{f.lineno})" for f in frames]).strip()
 
 
 def sanitize(text: str, max_bytes: int = 2000) -> str:

@@ -10,12 +10,13 @@ from contextlib import (
     AsyncExitStack,
     ExitStack,
 )
+from dataclasses import replace
 from typing import Any
 
 from ._arguments import Duration, milliseconds
 from ._base import BaseQueue
 from ._claim import Outcome
-from ._errors import QueueBoxError, describe
+from ._errors import QueueBoxError, explain
 from ._job import Job
 from ._runtime import log
 from ._tracing import use_span
@@ -151,11 +152,13 @@ def _returned(job: Job[Any], result: object) -> Outcome:
 
 def _raised(job: Job[Any], error: BaseException) -> Outcome:
     if isinstance(error, _Settle) and hasattr(error, "_outcome"):
-        return error._outcome
+        if error._outcome.action == "release":
+            return error._outcome
+        return replace(error._outcome, error=explain(error, error._outcome.error))
     if error is job._invalid_result:
         return invalid_result(job.id, job.queue, error)
     if job.cancellation.cause == "shutdown":
         return Outcome("release")
     if job.cancellation.cause is None:
         log.warning("handler failed for %r", job, exc_info=error)
-    return Outcome("retry", describe(error), error_type=type(error).__name__)
+    return Outcome("retry", explain(error), error_type=type(error).__name__)

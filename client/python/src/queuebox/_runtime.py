@@ -9,6 +9,7 @@ import asyncio
 import atexit
 import logging
 import os
+import sys
 import threading
 from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
@@ -41,6 +42,22 @@ def resolve(future: asyncio.Future[V], value: V) -> None:
         future.set_result(value)
 
 
+def _refuse_green_threads() -> None:
+    gevent, eventlet = map(sys.modules.get, ("gevent.monkey", "eventlet.patcher"))
+    if (gevent and gevent.is_module_patched("threading")) or (
+        eventlet and eventlet.is_monkey_patched("thread")
+    ):
+        raise QueueBoxError(
+            "gRPC needs real threads, which gevent or eventlet has replaced; do not patch them",
+            "FAILED_PRECONDITION",
+        )
+
+
+_started: set["Runtime"] = set()
+# Registered on import, so that it runs after the application's own exit functions.
+atexit.register(lambda: [runtime.close() for runtime in _started.copy()])
+
+
 class Runtime:
     # gRPC's threads and sockets belong to the process, so a fork affects new clients too.
     _grpc_pid: ClassVar[int | None] = None
@@ -63,6 +80,10 @@ class Runtime:
                 "FAILED_PRECONDITION",
             )
 
+        if not threading.main_thread().is_alive():
+            # Python 3.12 starts no thread at exit. Raise its error before gRPC sends the request.
+            start_thread("probe", int)
+
         async def run() -> V:
             try:
                 return await operation()
@@ -73,10 +94,11 @@ class Runtime:
         with self._lock:
             self.check_open()
             if self._thread is None:
+                _refuse_green_threads()
                 Runtime._grpc_pid = os.getpid()
                 self.loop = asyncio.new_event_loop()
                 self._thread = start_thread("client", self._run)
-                atexit.register(self.close)
+                _started.add(self)
             return asyncio.run_coroutine_threadsafe(run(), self.loop)
 
     def post(self, callback: Callable[..., object], *args: object) -> None:
@@ -118,4 +140,4 @@ class Runtime:
         for callback in reversed(self.on_close):
             callback()
         self.loop.close()
-        atexit.unregister(self.close)
+        _started.discard(self)

@@ -2,8 +2,11 @@
 
 import asyncio
 import math
+import os
 import random
+import re
 from collections.abc import Callable
+from pathlib import Path
 from time import monotonic
 from typing import Any
 
@@ -97,6 +100,12 @@ class Transport:
             self._last_response = monotonic()
             return call.result()
         error = from_rpc(call)
+        if (
+            self.endpoint.guessed_tls
+            and re.search("(?i)ssl|tls|handshake", str(error))
+            and not error.reason
+        ):
+            error.args = (f"{error}; if the server has no TLS, set QUEUEBOX_SERVER_PLAINTEXT=true",)
         self._last_response = -math.inf if error.outcome_unknown else monotonic()
         if error.code == "RESOURCE_EXHAUSTED" and not error.reason and request.ByteSize() > 1 << 20:
             # gRPC rejects a very large request before the server can validate it.
@@ -206,6 +215,18 @@ class Transport:
         if monotonic() - self._last_warning.get(name, -math.inf) >= _WARNING_INTERVAL:
             self._last_warning[name] = monotonic()
             log.warning("%s to %s failed; retrying: %s", name, self.endpoint.address, error)
+
+
+def default_token() -> Token:
+    if not (path := os.getenv("QUEUEBOX_TOKEN_FILE")):
+        return os.getenv("QUEUEBOX_TOKEN")
+    if (
+        not os.path.isfile(path)
+        or not os.access(path, os.R_OK)
+        or not Path(path).read_bytes().strip()
+    ):
+        raise invalid("QUEUEBOX_TOKEN_FILE", f"must name a readable file with a token, not {path}")
+    return Path(path).read_text
 
 
 def _authorization(token: object) -> Headers:

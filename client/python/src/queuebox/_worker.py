@@ -241,7 +241,7 @@ class Worker(BaseWorker):
         """Runs until `stop` is called or, on the main thread, until SIGTERM or SIGINT.
 
         The worker outlasts a server outage. A permanent error, such as a denied permission, stops
-        it and is raised as QueueBoxError. A second signal ends the process at once.
+        it and is raised as QueueBoxError. Another SIGINT, over 1 s later, ends the process.
         """
         with self._running(self._start_with_loop) as done:
             # A signal that another thread receives does not interrupt the wait.
