@@ -11,7 +11,7 @@ TYPES := ProducerService WorkerService.Claim WorkerService.Heartbeat WorkerServi
 	WorkerService.Renew
 GENERATE := $(BUF) build ../.. --exclude-source-info $(TYPES:%=--type queuebox.v1.%) -o - | $(BUF) generate -
 
-.PHONY: build check test format generate
+.PHONY: build check test test-orm format generate
 
 build: $(TOOLS)
 	node build.js
@@ -25,11 +25,27 @@ check: build
 	$(BIN)/tsc --noEmit
 	$(BIN)/eslint src test .build/driver.ts
 
-test: build
+test: build test-orm
 	rm -rf .build/test
 	$(BIN)/esbuild test/*.test.ts --bundle --packages=external --format=esm \
 		--outdir=.build/test --target=node20 --sourcemap --log-level=warning
 	node --enable-source-maps --test --test-concurrency=2 --test-reporter=spec --test-timeout=300000 .build/test/*.test.js
+
+# The ORMs are installed apart from the tools, which every `npm pack` installs.
+test-orm: test-orm-oldest test-orm-newest
+
+test-orm-%: build .build/orm-%/node_modules/.package-lock.json
+	cp test/orm/orm.test.ts test/support.ts .build/orm-$*
+	$(BIN)/tsc --strict --skipLibCheck --module nodenext --target es2022 --types node \
+		.build/orm-$*/orm.test.ts
+	node --test --test-reporter=spec --test-timeout=300000 .build/orm-$*/orm.test.js
+
+# Without a package.json of their own, the tests can import this package by name.
+.PRECIOUS: .build/orm-%/node_modules/.package-lock.json
+.build/orm-%/node_modules/.package-lock.json: test/orm/%/package-lock.json
+	mkdir -p .build/orm-$*
+	cp test/orm/$*/package*.json .build/orm-$*
+	cd .build/orm-$* && npm ci --ignore-scripts --no-audit --no-fund && rm package.json
 
 format: $(TOOLS)
 	$(BIN)/prettier --config package.json --log-level=warn --write . '!src/gen' $(DRIVER)

@@ -1,6 +1,25 @@
 // The statements that call each engine's SQL interface. See docs/reference/sql.md.
 
-import type { Dialect, SqlValue } from "./drivers.js";
+/** `mysql` includes MariaDB. */
+export type Dialect = "postgres" | "mysql" | "sqlserver";
+
+export type SqlValue = string | number | Buffer | null;
+
+/** An open transaction. Use an adapter such as `fromPg`, or implement this for another library. */
+export interface Transaction {
+  readonly dialect: Dialect;
+  /**
+   * Runs a statement in the transaction and returns the rows of its first result set, if any. The
+   * placeholders are `$1` on PostgreSQL, `?` on MySQL and `@p1` on SQL Server. An error or one of
+   * its causes must carry the database's code: the SQLSTATE in `code` on PostgreSQL, `errno` on
+   * MySQL and `number` on SQL Server.
+   */
+  run(sql: string, values: SqlValue[]): Promise<readonly unknown[]>;
+  /** Reports whether the transaction is open. PostgreSQL does not need it. */
+  isOpen?(): boolean | Promise<boolean>;
+  /** Replaces the statements that keep the transaction from committing after a failure. */
+  rollback?(): Promise<unknown>;
+}
 
 type Statement = [sql: string, values: SqlValue[]];
 
@@ -24,24 +43,33 @@ interface Statements {
   enqueue(schema: string | undefined, queue: string, payload: Buffer, options: Options): Statement;
   /** For a lost claim, the statement returns no row or raises the error `claimLost`. */
   complete(schema: string | undefined, claim: Claim, result: Buffer | null): Statement;
+  /**
+   * Undoes the whole transaction, including the writes before any savepoint. Where possible, it
+   * leaves one open that cannot write, or the caller's next statements would commit one by one.
+   */
+  abort: string[];
   /** The property of a driver's error that holds the code, and the codes of the interface. */
   errors: { property: string; claimLost: string | number; invalid: string | number };
 }
 
 export const dialects: Record<Dialect, Statements> = {
+  // JSON is bound as text and times as numbers, because libraries convert those types differently.
   postgres: {
     enqueue: (schema = "queuebox", queue, payload, options) => [
       `SELECT "${schema}".enqueue(queue => $1::text, payload => $2::bytea,
         content_type => $3::text, attributes => $4::text::jsonb, metadata => $5::text::jsonb,
         idempotency_key => $6::text, ordering_key => $7::text, priority => $8::bigint,
-        delay_ms => $9::bigint, available_time => $10::timestamptz, max_attempts => $11::bigint,
-        expire_time => $12::timestamptz)`,
-      [queue, payload, ...positional(options, (time) => time)],
+        delay_ms => $9::bigint,
+        available_time => timestamptz 'epoch' + $10::bigint * interval '1 millisecond',
+        max_attempts => $11::bigint,
+        expire_time => timestamptz 'epoch' + $12::bigint * interval '1 millisecond')`,
+      [queue, payload, ...positional(options)],
     ],
     complete: (schema = "queuebox", claim, result) => [
       `SELECT outcome FROM "${schema}".complete($1::text, $2::text, $3::text, $4::bytea)`,
       [...claim, result],
     ],
+    abort: ["ROLLBACK AND CHAIN", "SELECT 'completeInTransaction failed'::integer"],
     errors: { property: "code", claimLost: "QB001", invalid: "22023" },
   },
 
@@ -62,6 +90,7 @@ export const dialects: Record<Dialect, Statements> = {
       `CALL ${qualifier(database)}queuebox_settle(?, 'complete', ?, ?, NULL, NULL, NULL, ?)`,
       [...claim, result],
     ],
+    abort: ["ROLLBACK", "START TRANSACTION READ ONLY"],
     errors: { property: "errno", claimLost: 31001, invalid: 31002 },
   },
 
@@ -74,7 +103,7 @@ export const dialects: Record<Dialect, Statements> = {
         @attributes = @p4, @metadata = @p5, @idempotency_key = @p6, @ordering_key = @p7,
         @priority = @p8, @delay_ms = @p9, @available_time = @p10, @max_attempts = @p11,
         @expire_time = @p12`,
-      [queue, payload.length > 0 ? payload : null, ...positional(options, Number)],
+      [queue, payload.length > 0 ? payload : null, ...positional(options)],
     ],
     complete: (schema = "queuebox", claim, result) => [
       `DECLARE @bytes varbinary(max) = CONVERT(varbinary(max), @p4);
@@ -82,11 +111,12 @@ export const dialects: Record<Dialect, Statements> = {
         @claim_token = @p3, @result = @bytes`,
       [...claim, result],
     ],
+    abort: ["IF @@TRANCOUNT > 0 ROLLBACK"],
     errors: { property: "number", claimLost: 51001, invalid: 51002 },
   },
 };
 
-function positional(options: Options, encodeTime: (time: Date) => SqlValue): SqlValue[] {
+function positional(options: Options): SqlValue[] {
   return [
     options.content_type,
     options.attributes && JSON.stringify(options.attributes),
@@ -95,9 +125,9 @@ function positional(options: Options, encodeTime: (time: Date) => SqlValue): Sql
     options.ordering_key,
     options.priority,
     options.delay_ms,
-    options.available_time && encodeTime(options.available_time),
+    options.available_time?.getTime(),
     options.max_attempts,
-    options.expire_time && encodeTime(options.expire_time),
+    options.expire_time?.getTime(),
   ].map((value) => value ?? null);
 }
 

@@ -2,8 +2,7 @@
 
 import { randomBytes } from "node:crypto";
 import type { Client } from "./client.js";
-import { dialects } from "./dialects.js";
-import { adapt, type Transaction, type TransactionAdapter } from "./drivers.js";
+import { dialects, type SqlValue, type Transaction } from "./dialects.js";
 import { claimLost, QueueBoxError, tooLarge } from "./errors.js";
 import type { Handle } from "./handle.js";
 import type { ActiveJob, Completion, Job } from "./job.js";
@@ -11,15 +10,8 @@ import type { EnqueueOptions, Outgoing } from "./message.js";
 import type { Queue } from "./queue.js";
 import * as v from "./validate.js";
 
-export type {
-  Dialect,
-  MssqlTransaction,
-  MysqlConnection,
-  PgClient,
-  SqlValue,
-  Transaction,
-  TransactionAdapter,
-} from "./drivers.js";
+export * from "./adapters.js";
+export type { Dialect, SqlValue, Transaction } from "./dialects.js";
 
 /** Identifies a message after the commit. Pass it to `queue.result` or `queue.cancel`. */
 export interface Reference {
@@ -33,16 +25,16 @@ export interface CompleteOptions {
 }
 
 /**
- * Enqueues a message in the transaction that you have begun on `db`. It does not contact the
+ * Enqueues a message in the transaction `tx`. It does not contact the
  * server, and the queue need not exist yet. Roll back after an error.
  */
 export async function enqueueInTransaction<Input>(
-  db: Transaction,
+  tx: Transaction,
   queue: Queue<unknown, unknown, Input>,
   data: NoInfer<Input>,
   options: EnqueueOptions = {},
 ): Promise<Reference> {
-  const tx = open(db);
+  checkAdapter(tx);
   v.check("queue", queue, v.queue);
   const { client } = queue;
   const message = queue.prepare(data, options);
@@ -56,49 +48,51 @@ export async function enqueueInTransaction<Input>(
 }
 
 /**
- * Completes a job and enqueues its follow-ups in the transaction that you have begun on `db`. Await
+ * Completes a job and enqueues its follow-ups in the transaction `tx`. Await
  * it before your own statements, and never call it inside a savepoint that you might roll back.
  *
  * After this call, only a commit can complete the message. If the handler returns without one, the
  * message is retried. The handler's return value is ignored. After a rollback, the lease is still
  * renewed, and you can call this function again in a new transaction.
  *
- * An error aborts the transaction, so that your rows cannot commit without the completion. With pg
- * and mysql2, you must still roll back. The reason `CLAIM_LOST` means that another worker may have
- * the message.
+ * An error aborts the whole transaction, even from a savepoint, so that your rows cannot commit
+ * without the completion. Except with mssql, you must still roll back. The reason `CLAIM_LOST`
+ * means that another worker may have the message.
  */
 export async function completeInTransaction(
-  db: Transaction,
+  tx: Transaction,
   job: Job,
   options: CompleteOptions = {},
 ): Promise<void> {
   const state = (job as Partial<ActiveJob<unknown>> | undefined)?.state;
   state?.beginTransaction();
-  const tx = open(db);
+  checkAdapter(tx);
+  let wasOpen = false;
   try {
     if (!state) throw v.invalid("job", "must be the object from a Worker or from queue.claim()");
     v.checkOptions(options, { result: v.anything });
     const completion = await state.encode(options.result);
     const { handle } = state;
     if (!handle) return void (state.simulated = completion);
+    await checkOpen(tx);
+    wasOpen = true;
     await handle.client.tracer.settle("complete", handle.info, () =>
       complete(tx, handle, completion),
     );
   } catch (error) {
-    // A rollback fails if the transaction or its connection has already ended.
-    await tx.rollback().catch(() => {});
+    // After a deadlock, MySQL has ended the transaction, but the caller may continue to write.
+    if (wasOpen || (await isOpen(tx).catch(() => true))) await abort(tx);
     throw error;
   }
 }
 
 async function complete(
-  tx: TransactionAdapter,
+  tx: Transaction,
   handle: Handle,
   { result, followUps }: Completion,
 ): Promise<void> {
   const { client, info } = handle;
   const dialect = dialects[tx.dialect];
-  await checkOpen(tx);
   client.thread.poll();
   handle.checkHeld();
   const statement = dialect.complete(
@@ -106,7 +100,7 @@ async function complete(
     [info.queue, info.id, handle.token],
     result?.length ? toBuffer(result) : null,
   );
-  const rows = await tx.run(...statement).catch((error: unknown) => {
+  const rows = await run(tx, ...statement).catch((error: unknown) => {
     if (raised(tx, error, "claimLost")) return [];
     throw translate(tx, error);
   });
@@ -118,11 +112,7 @@ async function complete(
   for (const followUp of followUps) await insert(tx, client, followUp);
 }
 
-async function insert(
-  tx: TransactionAdapter,
-  client: Client,
-  message: Outgoing,
-): Promise<Reference> {
+async function insert(tx: Transaction, client: Client, message: Outgoing): Promise<Reference> {
   const { queue, payload, contentType, options } = message;
   const idempotencyKey = keyOf(message);
   const statement = dialects[tx.dialect].enqueue(client.sqlSchema, queue, toBuffer(payload), {
@@ -137,7 +127,7 @@ async function insert(
     max_attempts: options.maxAttempts,
     expire_time: options.expireTime,
   });
-  await tx.run(...statement).catch((error: unknown) => {
+  await run(tx, ...statement).catch((error: unknown) => {
     throw translate(tx, error);
   });
   return { idempotencyKey };
@@ -155,19 +145,63 @@ function toBuffer(data: Uint8Array): Buffer {
   return Buffer.from(data.buffer, data.byteOffset, data.byteLength);
 }
 
-function open(db: Transaction): TransactionAdapter {
-  const tx = adapt(db);
-  if (Object.hasOwn(dialects, tx.dialect)) return tx;
-  throw v.invalid("dialect", `must be one of ${Object.keys(dialects).join(", ")}`);
-}
-
-async function checkOpen(tx: TransactionAdapter): Promise<void> {
-  if ((await tx.isOpen?.()) === false) {
-    throw v.invalid("db", "is not in a transaction; run BEGIN first");
+function checkAdapter(tx: Transaction): void {
+  if (typeof tx?.run !== "function") {
+    throw v.invalid(
+      "db",
+      "must come from an adapter, such as fromPg(client) or fromKnex(trx, ...)",
+    );
+  }
+  if (!Object.hasOwn(dialects, tx.dialect)) {
+    throw v.invalid("dialect", `must be one of ${Object.keys(dialects).join(", ")}`);
   }
 }
 
-function raised(tx: TransactionAdapter, error: unknown, kind: "claimLost" | "invalid"): boolean {
+async function checkOpen(tx: Transaction): Promise<void> {
+  if (!(await isOpen(tx))) throw v.invalid("db", "is not in a transaction; begin one first");
+}
+
+async function isOpen(tx: Transaction): Promise<boolean> {
+  if ((await tx.isOpen?.()) === false) return false;
+  if (tx.dialect !== "postgres") return true;
+  try {
+    // This statement fails outside a transaction. It takes only the lock that a SELECT would.
+    await run(tx, "LOCK TABLE pg_catalog.pg_am IN ACCESS SHARE MODE", []);
+    return true;
+  } catch (error) {
+    if ((error as { code?: string }).code !== "25P01") throw error; // no_active_sql_transaction
+    return false;
+  }
+}
+
+async function abort(tx: Transaction): Promise<void> {
+  // PostgreSQL's last statement fails on purpose. Others fail if the connection has ended.
+  if (tx.rollback) await tx.rollback().catch(() => {});
+  else for (const sql of dialects[tx.dialect].abort) await run(tx, sql, []).catch(() => {});
+}
+
+/**
+ * Runs a statement. An error keeps only the driver's message and codes, because drivers and ORMs
+ * attach the values, which include the payload and the claim token.
+ */
+async function run(tx: Transaction, sql: string, values: SqlValue[]): Promise<readonly unknown[]> {
+  try {
+    return await tx.run(sql, values);
+  } catch (thrown) {
+    const { property } = dialects[tx.dialect].errors;
+    let error = Object(thrown) as Record<string, unknown>;
+    for (let depth = 0; depth < 8 && error[property] === undefined && error.cause; depth++) {
+      error = Object(error.cause) as Record<string, unknown>;
+    }
+    const codes = ["code", "errno", "sqlState", "number"].filter((name) => name in error);
+    throw Object.assign(
+      new Error(typeof error.message === "string" ? error.message : "the statement failed"),
+      Object.fromEntries(codes.map((name) => [name, error[name]])),
+    );
+  }
+}
+
+function raised(tx: Transaction, error: unknown, kind: "claimLost" | "invalid"): boolean {
   const { errors } = dialects[tx.dialect];
   return (error as Record<string, unknown> | undefined)?.[errors.property] === errors[kind];
 }
@@ -175,8 +209,8 @@ function raised(tx: TransactionAdapter, error: unknown, kind: "claimLost" | "inv
 /** The name of a problem starts with its argument, as in ordering_key_too_long. */
 const problemPattern = /queuebox: ((\w+?)_(?:too|out|is|not|and|malformed).*)/;
 
-/** Converts an argument error. It drops the driver's error, whose details can quote values. */
-function translate(tx: TransactionAdapter, error: unknown): unknown {
+/** Converts an argument error. */
+function translate(tx: Transaction, error: unknown): unknown {
   if (!raised(tx, error, "invalid")) return error;
   const [, problem, argument] = problemPattern.exec((error as Error).message) ?? [];
   if (!problem || !argument) return error;

@@ -11,7 +11,13 @@ import {
   type Job,
   type Middleware,
 } from "@queuebox/client";
-import { completeInTransaction, enqueueInTransaction } from "@queuebox/client/sql";
+import {
+  completeInTransaction,
+  enqueueInTransaction,
+  fromMssql,
+  fromMysql2,
+  fromPg,
+} from "@queuebox/client/sql";
 import { runHandler, TestClient } from "@queuebox/client/testing";
 import mssql from "mssql";
 import mysql from "mysql2/promise";
@@ -22,7 +28,7 @@ import { Progress } from "../src/progress.js";
 const client = new TestClient();
 const queue = client.queue("q");
 const fail = () => Promise.reject(new Error("there is no database"));
-const noDatabase = { dialect: "postgres", run: fail, rollback: fail } as const;
+const noDatabase = { dialect: "postgres", run: fail } as const;
 const runThrowing = (error: unknown) =>
   runHandler(
     queue,
@@ -56,11 +62,11 @@ test("invalid arguments and unknown options name the field", async () => {
     ["delay_ms", () => new Snooze(NaN)],
     ["handler", () => new Worker(client).start()],
     // @ts-expect-error A Pool is also a type error.
-    ["db", () => enqueueInTransaction(new pg.Pool(), queue, 1)],
+    ["db", () => fromPg(new pg.Pool())],
     // @ts-expect-error A Pool is also a type error.
-    ["db", () => enqueueInTransaction(mysql.createPool({}), queue, 1)],
+    ["db", () => fromMysql2(mysql.createPool({}))],
     // @ts-expect-error A ConnectionPool is also a type error.
-    ["db", () => enqueueInTransaction(new mssql.ConnectionPool({ server: "db" }), queue, 1)],
+    ["db", () => fromMssql(new mssql.ConnectionPool({ server: "db" }))],
     ["dialect", () => enqueueInTransaction({ ...noDatabase, dialect: "db2" as never }, queue, 1)],
     ["db", () => completeInTransaction(new pg.Pool() as never, {} as never)],
   ];

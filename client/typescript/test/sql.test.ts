@@ -203,7 +203,7 @@ for (const engine of ["postgres", "mysql"] as const) {
     await t.test("a script exits after a commit, without an abort or a settlement", async () => {
       const script = `
         import { Client } from "@queuebox/client";
-        import { completeInTransaction } from "@queuebox/client/sql";
+        import { completeInTransaction, fromMysql2, fromPg } from "@queuebox/client/sql";
         import mysql from "mysql2/promise";
         import pg from "pg";
         const url = "${url.split("?")[0]}";
@@ -213,7 +213,7 @@ for (const engine of ["postgres", "mysql"] as const) {
         await queue.enqueue(1);
         const [job] = await queue.claim({ waitMs: Infinity });
         await db.query("BEGIN");
-        await completeInTransaction(db, job);
+        await completeInTransaction(${engine === "mysql" ? "fromMysql2" : "fromPg"}(db), job);
         await db.query("COMMIT");
         await db.end();
         process.on("exit", () => console.log(job.signal.aborted));`;

@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { mock, test } from "node:test";
 import { bytes } from "@queuebox/client";
-import { completeInTransaction, enqueueInTransaction } from "@queuebox/client/sql";
+import { completeInTransaction, enqueueInTransaction, fromMssql } from "@queuebox/client/sql";
 import mssql from "mssql";
 import { connect, hang, startServer } from "./support.js";
 
@@ -24,7 +24,11 @@ function begin(respond: () => object) {
     });
     return request;
   });
-  return { tx, calls, rollback: mock.method(tx, "rollback", () => Promise.resolve()).mock };
+  return {
+    tx: fromMssql(tx),
+    calls,
+    rollback: mock.method(tx, "rollback", () => Promise.resolve()).mock,
+  };
 }
 
 test("enqueue binds each value to its parameter", async () => {

@@ -8,6 +8,7 @@ import { join } from "node:path";
 import { after } from "node:test";
 import { promisify } from "node:util";
 import { Client, type ClientOptions, type Job } from "@queuebox/client";
+import { fromMysql2, fromPg } from "@queuebox/client/sql";
 import mysql from "mysql2/promise";
 import pg from "pg";
 
@@ -85,7 +86,7 @@ export async function connectDatabase(url: string) {
   cleanups.push(() => db.end());
   const session: { query(sql: string): Promise<unknown> } = db;
   return {
-    db,
+    db: db instanceof pg.Client ? fromPg(db) : fromMysql2(db),
     /** Runs statements, and returns the rows if there is only one. */
     sql: async (text: string) => {
       const result = await session.query(text);

@@ -8,6 +8,8 @@ import * as qb from "@queuebox/client";
 import {
   completeInTransaction,
   enqueueInTransaction,
+  fromMysql2,
+  fromPg,
   type Transaction,
 } from "@queuebox/client/sql";
 
@@ -103,10 +105,13 @@ type Connection = Transaction & { query(sql: string): Promise<unknown>; end(): P
 async function connectDatabase(): Promise<Connection> {
   const { engine, name, ...server } = database;
   const config = { ...server, database: name };
-  if (engine === "mysql") return (await import("mysql2/promise")).createConnection(config);
+  if (engine === "mysql") {
+    const db = await (await import("mysql2/promise")).createConnection(config);
+    return { ...fromMysql2(db), query: (sql) => db.query(sql), end: () => db.end() };
+  }
   const db = new (await import("pg")).Client(config);
   await db.connect();
-  return db;
+  return { ...fromPg(db), query: (sql) => db.query(sql), end: () => db.end() };
 }
 
 /** Begins a transaction. Closing the connection rolls it back, unless `run` has committed it. */
