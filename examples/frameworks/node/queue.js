@@ -1,0 +1,4 @@
+import { Client } from "@queuebox/client";
+
+export const client = new Client();
+export const orders = client.queue("orders");
