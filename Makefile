@@ -55,7 +55,7 @@ BENCHSTAT := .tools/bin/benchstat
 
 .DEFAULT_GOAL := help
 .PHONY: help build install release demo demo-console demo-polyglot demo-relay fuzz check generate lint fmt tools clean
-.PHONY: test test-all $(SUITES) test-sdks test-sqlserver smoke-demo smoke-mongodb smoke-relay smoke-console smoke-sdks
+.PHONY: test test-all $(SUITES) test-sdks test-sqlserver smoke-demo smoke-mongodb smoke-relay smoke-console smoke-sdks smoke-frameworks
 .PHONY: torture $(TORTURE_SUITES) torture-recovery torture-sdks
 .PHONY: bench bench-peers bench-shapes
 
@@ -161,6 +161,9 @@ smoke-console: ## Run a few of the browser tests.
 
 smoke-sdks: ## Install each SDK and run a few of its conformance scenarios.
 	scripts/test sqlite,postgres -run 'TestConformance/./^(Enqueue|Outcomes|Payloads|FollowUps|Token|TransactionComplete)$$' ./test/sdk -sdk='$(SDKS)' $(TESTFLAGS)
+
+smoke-frameworks: ## Follow one framework page per language.
+	scripts/test sqlite,postgres -run 'TestFrameworks/^(django|node|spring|go)$$/^(drizzle|boot4|gorm)$$' ./test/sdk -sdk='$(SDKS)' $(TESTFLAGS)
 
 # torture-recovery checks a documented time and torture-sdks renews short leases, so each runs alone.
 torture: ## Run every torture-* suite below, and print a table of the results.

@@ -98,6 +98,13 @@ func (s *scenario) connectVariant(v variant, options ...obj) *driver {
 	return d
 }
 
+// cleanEnvironment returns the environment without the variables that configure an SDK.
+func cleanEnvironment() []string {
+	return slices.DeleteFunc(os.Environ(), func(v string) bool {
+		return strings.HasPrefix(v, "QUEUEBOX_") || strings.HasPrefix(v, "OTEL_")
+	})
+}
+
 // start starts the process and returns its standard output.
 func (d *driver) start() io.Reader {
 	t := d.s.t
@@ -106,9 +113,7 @@ func (d *driver) start() io.Reader {
 	defer func() { _ = log.Close() }()
 	stdout, writer := io.Pipe()
 	d.cmd.Dir, d.cmd.Stdout, d.cmd.Stderr = filepath.Dir(d.logFile), writer, log
-	d.cmd.Env = append(slices.DeleteFunc(os.Environ(), func(v string) bool {
-		return strings.HasPrefix(v, "QUEUEBOX_") || strings.HasPrefix(v, "OTEL_")
-	}), d.s.env...)
+	d.cmd.Env = append(cleanEnvironment(), d.s.env...)
 	d.cmd.SysProcAttr, d.cmd.WaitDelay = newProcessGroup(), 5*time.Second
 	d.stdin, err = d.cmd.StdinPipe()
 	require.NoError(t, err)

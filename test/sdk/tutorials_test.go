@@ -4,11 +4,9 @@ package sdk
 
 import (
 	"context"
-	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
-	"regexp"
 	"strings"
 	"syscall"
 	"testing"
@@ -52,15 +50,15 @@ func TestTutorials(t *testing.T) {
 func parseTutorial(page string) (string, []string) {
 	var script strings.Builder
 	var expected []string
-	for _, block := range regexp.MustCompile("(?ms)^```(\\w+)(?: title=\"(.*?)\")?\n(.*?)^```$").FindAllStringSubmatch(page, -1) {
-		switch lang, title, body := block[1], block[2], block[3]; {
-		case title == "server": // The test starts its own server.
-		case title != "":
-			fmt.Fprintf(&script, "mkdir -p %q\ncat >%q <<'END_OF_FILE'\n%sEND_OF_FILE\n", filepath.Dir(title), title, body)
-		case lang == "sh":
-			script.WriteString(body)
-		case lang == "text":
-			expected = append(expected, strings.TrimSpace(body))
+	for _, b := range codeBlocks(page) {
+		switch {
+		case b.title == "server": // The test starts its own server.
+		case b.title != "":
+			script.WriteString(b.saveCommand())
+		case b.lang == "sh":
+			script.WriteString(b.body)
+		case b.lang == "text":
+			expected = append(expected, strings.TrimSpace(b.body))
 		}
 	}
 	return script.String(), expected
