@@ -1,7 +1,12 @@
 package sdk
 
 import (
+	"encoding/json"
 	"strings"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 
 	pb "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
@@ -34,8 +39,6 @@ func handlerErrors(s *scenario) {
 		long := step("throw", obj{"text": "x" + strings.Repeat("😀", 5000)})
 		s.Contains(s.retried("long error text is truncated", s.enqueue(long)), "x😀")
 		s.NotEmpty(s.retried("K7: a panic retries", s.enqueue(step("panic"))))
-		s.NotEmpty(s.retried("an unencodable result retries", s.enqueue(step("return_invalid"))))
-		s.NotEmpty(s.retried("an unencodable follow-up retries", s.enqueue(followUp(s.queue, obj{"data": 1, "invalid_key": true}))))
 	})
 }
 
@@ -62,7 +65,7 @@ func rejectedSettlement(s *scenario) {
 		resume()
 		s.completes("a rejected item does not fail its batch", good...)
 		for _, id := range bad {
-			s.NotEmpty(s.retried("a rejected completion retries", id))
+			s.invalidResult(id)
 		}
 	})
 }
@@ -87,4 +90,85 @@ func invalidArguments(s *scenario) {
 	s.Empty(s.messages())
 	d.ok("enqueue", withData([]obj{}))
 	rejects("LEASE_OUT_OF_RANGE", "lease", "work", obj{"queues": []obj{workQueue(s.queue, 1)}, "lease_ms": 24 * 3600_000})
+}
+
+func errorCauses(s *scenario) {
+	s.connect().work(1)
+	text := s.retried("throwing retries", s.enqueue(step("throw", obj{"text": "request failed", "cause": "connection refused"})))
+	// The type is optional, because most Go errors have none that means anything.
+	s.Regexp(`^(\S+: )?request failed\ncaused by: (\S+: )?connection refused(\n|$)`, text, "the error text lists the causes")
+	text = s.retried("throwing retries", s.enqueue(step("throw", obj{"text": "request failed", "cause": strings.Repeat("é", 3000)})))
+	s.Contains(text, "éé", "a long cause is truncated")
+	s.LessOrEqual(len(text), 2000, "the error text has at most 2,000 bytes")
+}
+
+// invalidResult checks that a handler that succeeded runs once, and returns the error text.
+func (s *scenario) invalidResult(id string) string {
+	m := s.ends("K11: a result that can never be stored is dead-lettered", "DEAD after REJECTED", id)
+	s.Equal("invalid_result", m.GetReasonCode())
+	s.NotEmpty(m.GetLastError(), "the cause is stored")
+	return m.GetLastError()
+}
+
+func invalidResults(s *scenario) {
+	full := s.on("full")
+	s.must(s.api.Admin.CreateQueue(s.t.Context(), &pb.CreateQueueRequest{Queue: &pb.Queue{Queue: full.queue, MaxMessages: 1}}))
+	s.until("the queue to be full", func() bool {
+		_, err := s.api.Enqueue(s.t.Context(), &pb.EnqueueRequest{Queue: full.queue})
+		return status.Code(err) == codes.ResourceExhausted
+	})
+	s.besideNeighbor(func(*driver) {
+		s.invalidResult(s.enqueue(step("return_invalid")))
+		s.Contains(s.invalidResult(s.enqueue(step("return_nan"))), "price", "the error names the value's path")
+		s.NotEmpty(s.retried("K11: a follow-up for a full queue retries", s.enqueue(followUp(full.queue, obj{"data": 1}))))
+
+		// The SDK may refuse this follow-up at once. The handler then fails, and has not succeeded.
+		id := s.enqueue(followUp(s.queue, obj{"data": 1, "invalid_key": true}))
+		s.until("a settlement", func() bool { return s.message(id).GetLastError() != "" })
+		if state(s.message(id)) != "PENDING after RETRIED" {
+			s.invalidResult(id)
+		}
+	})
+}
+
+func typedPayloads(s *scenario) {
+	type order struct {
+		UnitPrice int       `json:"unit_price"`
+		GiftNote  string    `json:"gift_note"`
+		Total     string    `json:"total"`
+		PaidAt    time.Time `json:"paid_at"`
+		Receipt   string    `json:"receipt"`
+	}
+	s.connect().work(0, obj{"queues": []obj{workQueue(s.queue, 1, obj{"codec": "typed", "echo": true})}})
+	handle := func(payload string) (m *pb.Message, echoed order) {
+		id := s.enqueuePayloads(payload)[0]
+		s.until("the end of an attempt", func() bool {
+			m = s.message(id)
+			return m.GetClaimTime() != nil && state(m) != "PROCESSING"
+		})
+		if state(m) == "COMPLETED" {
+			s.NoErrorf(json.Unmarshal(m.GetResult(), &echoed), "the result has the portable forms: %s", m.GetResult())
+			echoed.PaidAt = echoed.PaidAt.UTC()
+		}
+		return m, echoed
+	}
+	m, got := handle(`{"unit_price":5,"gift_note":"hi","total":"12345678901234567.80","paid_at":"2030-01-02T05:04:05+02:00","receipt":"+/8=","added":1}`)
+	s.Equal(order{5, "hi", "12345678901234567.80", time.Date(2030, 1, 2, 3, 4, 5, 0, time.UTC), "+/8="}, got, "portable values are intact: %s", m.GetLastError())
+
+	for _, c := range []struct{ payload, sent, declared string }{
+		{`{"UnitPrice":5,"gift_note":"hi"}`, "UnitPrice", "unit_price"},
+		{`{"unit_price":5,"giftNote":"hi"}`, "giftNote", "gift_note"},
+		{`{"unit_price":5,"gift-note":"hi"}`, "gift-note", "gift_note"},
+		{`{"unit_price":5,"Gift_Note":"hi"}`, "Gift_Note", "gift_note"},
+	} {
+		if m, got = handle(c.payload); state(m) == "COMPLETED" {
+			s.Equal([]any{5, "hi"}, []any{got.UnitPrice, got.GiftNote}, "a misspelled field is not silently lost: %s", c.payload)
+			continue
+		}
+		s.Equal("decode_error", m.GetReasonCode(), m.GetLastError())
+		s.Contains(m.GetLastError(), c.sent, "the error names both spellings")
+		s.Contains(m.GetLastError(), c.declared, "the error names both spellings")
+	}
+	m, _ = handle(`{"gift_note":"hi"}`)
+	s.Equal("decode_error", m.GetReasonCode(), "a missing required field is an error")
 }

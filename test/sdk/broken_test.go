@@ -17,6 +17,8 @@ type defect struct {
 	command func(obj)
 	output  func(*output)
 	wire    hook
+	signals func([]string)
+	env     []string
 }
 
 // wrap returns the address that a driver with this defect connects to.
@@ -106,6 +108,15 @@ func completeOnReturn(s *scenario) func(*output) {
 	return func(o *output) {
 		if o.Event == "finished" {
 			_, _ = stubs.Complete(s.t.Context(), &pb.CompleteRequest{Queue: s.queue, MessageId: o.ID, ClaimToken: s.firstToken(o.ID)})
+		}
+	}
+}
+
+// onSuccess returns an output hook that changes each successful response.
+func onSuccess(change func(*result)) func(*output) {
+	return func(o *output) {
+		if o.OK != nil {
+			change(o.OK)
 		}
 	}
 }

@@ -39,10 +39,10 @@ func pausedProcess(s *scenario) {
 	waiting, returning := s.enqueue(awaitCancel), s.enqueue(gate)
 	d := s.connect().work(2, withLease(leases(1)))
 	d.await("started", waiting, returning)
-	s.must(d.shell(`kill -s STOP -- "-$0"`).Output())
+	d.signal("STOP")
 	time.Sleep(leases(1) + quietPeriod)
 	open() // this handler can return before the SDK's overdue timers fire
-	s.must(d.shell(`kill -s CONT -- "-$0"`).Output())
+	d.signal("CONT")
 	d.requireCause("lost", waiting)
 	d.requireAbandoned(waiting, returning)
 }

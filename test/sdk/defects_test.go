@@ -2,11 +2,11 @@ package sdk
 
 import (
 	"bytes"
-	"crypto/rand"
 	"fmt"
 	"strings"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/google/uuid"
 	"google.golang.org/grpc/codes"
@@ -166,7 +166,7 @@ func crashesOnErrorText(s *scenario) defect {
 }
 
 func hidesRejection(*scenario) defect {
-	return defect{failure: "a rejected completion retries", wire: each(func(r *pb.CompleteRequest) { r.Result = nil })}
+	return defect{failure: "can never be stored is dead-lettered", wire: each(func(r *pb.CompleteRequest) { r.Result = nil })}
 }
 
 func ignoresNegativeDelay(*scenario) defect {
@@ -180,18 +180,12 @@ func dropsOrderingKey(*scenario) defect {
 	return defect{failure: "every option is stored", wire: each(func(r *pb.EnqueueRequest) { r.OrderingKey = "" })}
 }
 
-// retriesWithoutKey gives the SDK a key that the server never receives.
 func retriesWithoutKey(*scenario) defect {
-	key := rand.Text()
-	return defect{
-		failure: "a lost response creates no duplicate",
-		command: func(c obj) {
-			if message, ok := c["message"].(obj); ok && message["key"] == nil {
-				message["key"] = key
-			}
-		},
-		wire: each(func(r *pb.EnqueueRequest) { r.IdempotencyKey = strings.TrimPrefix(r.GetIdempotencyKey(), key) }),
-	}
+	return defect{failure: "a lost response creates no duplicate", wire: each(func(r *pb.EnqueueRequest) {
+		if strings.HasPrefix(r.GetIdempotencyKey(), "auto-") {
+			r.IdempotencyKey = ""
+		}
+	})}
 }
 
 func ignoresErrorDetails(*scenario) defect {
@@ -265,11 +259,7 @@ func alwaysCommits(*scenario) defect {
 }
 
 func returnsNoReference(*scenario) defect {
-	return defect{failure: "the SDK generates the reference", output: func(o *output) {
-		if o.OK != nil {
-			o.OK.Reference = ""
-		}
-	}}
+	return defect{failure: "the SDK generates the reference", output: onSuccess(func(r *result) { r.Reference = "" })}
 }
 
 // commitsAfterLostClaim writes the row that an SDK would commit if it only reported the loss.
@@ -288,4 +278,98 @@ func renewsBehindRowLock(*scenario) defect {
 		output:  func(o *output) { locked.CompareAndSwap(false, o.Event == "tx_open") },
 		wire:    dropRenewals(locked.Load),
 	}
+}
+
+// countsFromReceipt hides the time that a delivery spent in transit.
+func countsFromReceipt(*scenario) defect {
+	return defect{failure: "an expired delivery does not start", wire: each(func(m *pb.ClaimedMessage) { m.LeaseRemainingMs += 100_000 })}
+}
+
+func renewsBeforeEveryHandler(*scenario) defect {
+	return defect{failure: "no renewal precedes a handler", wire: each(func(m *pb.ClaimedMessage) { m.LeaseRemainingMs = 5000 })}
+}
+
+func exitsOnSecondSignal(*scenario) defect {
+	return defect{failure: "causes one graceful stop", signals: func(names []string) {
+		if len(names) == 1 {
+			names[0] = "KILL"
+		}
+	}}
+}
+
+func ignoresLateInterrupt(*scenario) defect {
+	return defect{
+		failure: "a late second SIGINT ends the process",
+		output:  onSuccess(func(r *result) { r.IgnoresSecondSigint = false }),
+		signals: func(names []string) { names[0] = "TERM" },
+	}
+}
+
+func isAlwaysHealthy(*scenario) defect {
+	return defect{failure: "only a running worker is healthy", output: onSuccess(func(r *result) { r.Healthy = true })}
+}
+
+func hidesBackgroundError(*scenario) defect {
+	return defect{failure: "a failed worker reports its error", output: onSuccess(func(r *result) { r.Error = nil })}
+}
+
+func dropsCauses(*scenario) defect {
+	return defect{failure: "the error text lists the causes", wire: each(func(r *pb.RetryRequest) { r.Error, _, _ = strings.Cut(r.GetError(), "\n") })}
+}
+
+func retriesInvalidResult(s *scenario) defect {
+	return defect{failure: "can never be stored is dead-lettered", wire: retryInstead[*pb.DeadLetterRequest](s)}
+}
+
+func ignoresMisspelledField(*scenario) defect {
+	return defect{failure: "a misspelled field is not silently lost", wire: each(func(m *pb.Message) {
+		m.Payload = bytes.ReplaceAll(m.GetPayload(), []byte("giftNote"), []byte("unrelated"))
+	})}
+}
+
+func ignoresTokenFile(*scenario) defect {
+	return defect{failure: "the SDK reads the token's file", env: []string{"QUEUEBOX_TOKEN_FILE="}}
+}
+
+func reportsRawTLSError(*scenario) defect {
+	return defect{failure: "the error names the remedy", output: func(o *output) {
+		if o.Error != nil {
+			o.Error.Message = "TLS handshake failed"
+		}
+	}}
+}
+
+func cutsHostAtUnderscore(*scenario) defect {
+	return defect{failure: "a host name may contain an underscore", command: func(c obj) {
+		if address, ok := c["address"].(string); ok {
+			_, c["address"], _ = strings.Cut(address, "_")
+			c["deadline_ms"] = 1000
+		}
+	}}
+}
+
+// cachesAddress reaches the server only 30 s after its first call.
+func cachesAddress(*scenario) defect {
+	resolved := sync.OnceValue(time.Now)
+	return defect{failure: "renewals follow the server's name", wire: dropRenewals(func() bool { return time.Since(resolved()) < 30*time.Second })}
+}
+
+func omitsZeroSetting(*scenario) defect {
+	return defect{failure: "every setting is declared", wire: each(func(r *pb.DeclareQueueRequest) { r.Jitter = nil })}
+}
+
+func limitsEachTask(*scenario) defect {
+	return defect{failure: "tasks share their queue's concurrency limit", command: func(c obj) {
+		if queues, ok := c["queues"].([]obj); ok {
+			queues[0]["concurrency"] = 4
+		}
+	}}
+}
+
+func retriesUnknownTask(s *scenario) defect {
+	return defect{failure: "an unknown task is released", wire: retryInstead[*pb.ReleaseRequest](s)}
+}
+
+func omitsReasonCode(*scenario) defect {
+	return defect{failure: "the state is reported", wire: each(func(r *pb.WaitMessageResponse) { r.ReasonCode = "" })}
 }

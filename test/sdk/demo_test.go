@@ -6,7 +6,6 @@ import (
 	"bufio"
 	"io"
 	"os"
-	"os/signal"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -30,9 +29,6 @@ func TestPolyglotDemo(t *testing.T) {
 }
 
 func TestPolyglotDemoStopsOnInterrupt(t *testing.T) {
-	// A background job ignores SIGINT. The demo inherits that unless this process handles the signal.
-	_, stop := signal.NotifyContext(t.Context(), os.Interrupt)
-	defer stop()
 	out, code := runDemo(t, "== order-1")
 	require.NotZero(t, code, out)
 	require.Contains(t, out, "== order-1")

@@ -38,7 +38,7 @@ type output struct {
 	OK               *result
 	Error            *sdkError
 	Event, ID, Cause string
-	Name             string
+	Name, Task       string
 	TraceID          string `json:"trace_id"`
 	SpanID           string `json:"span_id"`
 	ParentID         string `json:"parent_id"`
@@ -54,7 +54,22 @@ type result struct {
 	Duplicate bool
 	Result    any
 	Results   []result
+
+	IgnoresSecondSigint bool `json:"ignores_second_sigint"`
+
+	Applied     bool
+	Differences []difference
+
+	State             string // of a message or a worker
+	Finished, Healthy bool
+	Running           int
+	Error             *sdkError
+	DeadReason        string `json:"dead_reason"`
+	ReasonCode        string `json:"reason_code"`
+	LastError         string `json:"last_error"`
 }
+
+type difference struct{ Field, Declared, Stored string }
 
 type sdkError struct{ Code, Reason, Field, Message string }
 
@@ -82,19 +97,24 @@ func (s *scenario) connect(options ...obj) *driver {
 }
 
 func (s *scenario) connectVariant(v variant, options ...obj) *driver {
+	d := s.launch(v)
+	command := obj{"address": s.defect.wrap(s), "deadline_ms": (hangTimeout / 2).Milliseconds()}
+	maps.DeleteFunc(merge(command, options...), func(_ string, v any) bool { return v == nil })
+	d.ok("connect", command)
+	return d
+}
+
+// launch starts a driver and sends it no command.
+func (s *scenario) launch(v variant) *driver {
 	starting <- struct{}{}
 	started := sync.OnceFunc(func() { <-starting })
 	// SDKs connect lazily, so start-up lasts until the driver's second line of output. In some
 	// scenarios that line comes much later.
 	defer time.AfterFunc(*shortLease, started)
 
-	d := &driver{s: s, cmd: exec.Command(v.path), logFile: filepath.Join(s.t.TempDir(), "stderr")}
+	d := &driver{s: s, cmd: s.command(v.path), logFile: filepath.Join(s.t.TempDir(), "stderr")}
 	go d.read(d.start(), started)
 	s.drivers = append(s.drivers, d)
-
-	command := obj{"address": s.defect.wrap(s), "deadline_ms": (hangTimeout / 2).Milliseconds()}
-	maps.DeleteFunc(merge(command, options...), func(_ string, v any) bool { return v == nil })
-	d.ok("connect", command)
 	return d
 }
 
@@ -113,7 +133,7 @@ func (d *driver) start() io.Reader {
 	defer func() { _ = log.Close() }()
 	stdout, writer := io.Pipe()
 	d.cmd.Dir, d.cmd.Stdout, d.cmd.Stderr = filepath.Dir(d.logFile), writer, log
-	d.cmd.Env = append(cleanEnvironment(), d.s.env...)
+	d.cmd.Env = slices.Concat(cleanEnvironment(), d.s.env, d.s.defect.env)
 	d.cmd.SysProcAttr, d.cmd.WaitDelay = newProcessGroup(), 5*time.Second
 	d.stdin, err = d.cmd.StdinPipe()
 	require.NoError(t, err)
@@ -241,6 +261,15 @@ func workQueue(name string, concurrency int, options ...obj) obj {
 func (d *driver) work(concurrency int, options ...obj) *driver {
 	d.send("work", merge(obj{"queues": []obj{workQueue(d.s.queue, concurrency)}, "lease_ms": 90_000}, options...))
 	return d
+}
+
+// signal sends signals to the driver's process group. The pauses keep the kernel from merging them.
+func (d *driver) signal(names ...string) {
+	if d.s.defect.signals != nil {
+		d.s.defect.signals(names)
+	}
+	// kill fails if the driver has exited, which the scenario's assertions report better.
+	_ = d.shell("for name in " + strings.Join(names, " ") + `; do kill -s "$name" -- "-$0"; sleep 0.05; done`).Run()
 }
 
 func (d *driver) terminate() {

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
+	"os/signal"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -37,6 +38,10 @@ var toolchains = map[string][]string{
 func TestMain(m *testing.M) {
 	// Scenarios spend most of their time waiting. The command line overrides this default.
 	_ = flag.Set("test.parallel", "32")
+	// A background job ignores SIGINT. The drivers inherit that unless this process handles the signal.
+	if signal.Ignored(os.Interrupt) {
+		signal.Notify(make(chan os.Signal, 1), os.Interrupt)
+	}
 	os.Exit(e2e.Main(m))
 }
 

@@ -68,28 +68,36 @@ func enqueueOptions(s *scenario) {
 }
 
 func enqueueResponseLost(s *scenario) {
-	d := s.connect()
+	d, bulk := s.connect(), s.connect(obj{"generate_keys": false})
 	keyed := func(key string) obj { return obj{"data": 1, "key": key} }
-	for _, c := range []struct {
-		op      string
-		fields  obj
-		retried bool
-		total   int
-	}{
-		{"enqueue", obj{"message": keyed("a")}, true, 1},
-		{"enqueue", withData(1), false, 2},
-		{"enqueue_batch", obj{"messages": []obj{keyed("b"), keyed("c")}}, true, 4},
-		{"enqueue_batch", obj{"messages": []obj{keyed("d"), {"data": 1}}}, false, 6},
-	} {
+	total := 0
+	lose := func(d *driver, messages ...obj) output {
 		s.loseResponse(has[*pb.EnqueueResponse])
-		o := d.call(c.op, c.fields)
-		s.Len(s.messages(), c.total, "a lost response creates no duplicate")
-		if c.retried {
-			s.Nil(o.Error, "an enqueue with a key is retried")
-		} else {
-			s.NotNil(o.Error, "an enqueue without a key reports the unknown outcome")
-			s.Equal("UNAVAILABLE", o.Error.Code, o.Error.Message)
+		op := "enqueue"
+		if len(messages) > 1 {
+			op = "enqueue_batch"
 		}
+		o := d.call(op, obj{"message": messages[0], "messages": messages})
+		total += len(messages)
+		s.Len(s.messages(), total, "a lost response creates no duplicate")
+		return o
+	}
+	keyless := obj{"data": 1}
+	o := lose(d, keyless)
+	s.Nil(o.Error, "K12: an enqueue without a key is retried with a generated one")
+	s.False(o.OK.Duplicate, "a generated key reports no duplicate")
+	s.Regexp(`^auto-[0-9a-f]{30,}$`, s.message(o.OK.ID).GetIdempotencyKey())
+	o = lose(d, keyed("a"), keyless, keyless)
+	s.Nil(o.Error, "K12: a batch is retried with generated keys")
+	s.Equal([]bool{true, false, false}, []bool{o.OK.Results[0].Duplicate, o.OK.Results[1].Duplicate, o.OK.Results[2].Duplicate},
+		"a generated key reports no duplicate")
+
+	s.Nil(lose(bulk, keyed("b")).Error, "an enqueue with a key is retried")
+	s.Nil(lose(bulk, keyed("c"), keyed("d")).Error, "a batch with keys is retried")
+	for _, messages := range [][]obj{{keyless}, {keyed("e"), keyless}} {
+		e := lose(bulk, messages...).Error
+		s.NotNil(e, "an enqueue without a key reports the unknown outcome")
+		s.Equal("UNAVAILABLE", e.Code, e.Message)
 	}
 }
 
@@ -98,7 +106,7 @@ func rateLimit(s *scenario) {
 	limited, err := status.New(codes.ResourceExhausted, "rate limit reached").WithDetails(
 		&errdetails.ErrorInfo{Domain: "queuebox.dev", Reason: "PRINCIPAL_LIMIT"}, &errdetails.RetryInfo{RetryDelay: durationpb.New(delay)})
 	s.must(limited, err)
-	d := s.connect()
+	d := s.connect(obj{"generate_keys": false})
 	d.ok("enqueue", withData(1)) // connects, so that start-up does not count as the delay
 	var rejected atomic.Bool
 	s.proxy.intercept(func(f frame) error {

@@ -53,6 +53,7 @@ type hook func(frame) error
 type grpcProxy struct {
 	address  string
 	upstream *grpc.ClientConn
+	stop     func()
 
 	mu       sync.Mutex
 	hook     hook
@@ -66,14 +67,20 @@ func dial(t *testing.T, address string, options ...grpc.DialOption) *e2e.Client 
 
 func startProxy(t *testing.T, upstream *grpc.ClientConn) *grpcProxy {
 	t.Helper()
-	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	return startProxyAt(t, "127.0.0.1:0", upstream)
+}
+
+func startProxyAt(t *testing.T, address string, upstream *grpc.ClientConn) *grpcProxy {
+	t.Helper()
+	listener, err := net.Listen("tcp", address)
 	require.NoError(t, err)
 	p := &grpcProxy{address: listener.Addr().String(), upstream: upstream}
 	server := grpc.NewServer(grpc.UnknownServiceHandler(p.forward), grpc.MaxRecvMsgSize(maxFrameBytes),
 		// The same ping policy as the QueueBox server's.
 		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: 5 * time.Second, PermitWithoutStream: true}))
 	go func() { _ = server.Serve(listener) }()
-	t.Cleanup(server.Stop)
+	p.stop = server.Stop
+	t.Cleanup(p.stop)
 	return p
 }
 

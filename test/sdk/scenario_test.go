@@ -41,6 +41,7 @@ type scenario struct {
 	defect   defect
 	queue    string        // unique to this run
 	env      []string      // added to each driver's environment
+	etc      string        // holds the drivers' own hosts file, if they have one
 	caFile   string        // the CA of a server that uses TLS
 	database *e2e.Database // set in transaction scenarios
 	api      *e2e.Client

@@ -1,7 +1,6 @@
 package sdk
 
 import (
-	"slices"
 	"strings"
 	"time"
 
@@ -52,6 +51,7 @@ func followUps(s *scenario) {
 	s.Len(next.messages(), 1, "only a completion enqueues its follow-ups")
 	s.requireEveryOption(next.messages()[0])
 	s.Len(s.on("other").messages(), 1, "follow-ups can go to several queues")
+	s.Empty(s.on("other").messages()[0].GetIdempotencyKey(), "a follow-up gets no generated key")
 	s.Len(find[*pb.CompleteRequest](s.proxy.frames()...)[0].GetFollowUps(), 2, "follow-ups are part of the completion")
 }
 
@@ -62,11 +62,7 @@ func severalQueues(s *scenario) {
 	echo := s.on("echo") // does not exist yet
 	d.work(0, obj{"queues": []obj{workQueue(s.queue, 2), workQueue(echo.queue, 1, obj{"echo": true})}})
 	d.await("started", busy[:2]...)
-	s.until(`a log line with the queue's name and "does not exist"`, func() bool {
-		return slices.ContainsFunc(strings.Split(d.log(), "\n"), func(line string) bool {
-			return strings.Contains(line, echo.queue) && strings.Contains(line, "does not exist")
-		})
-	})
+	d.awaitLog(echo.queue, "does not exist")
 	m := echo.ends("a busy queue does not delay another", "COMPLETED", echo.enqueue())
 	s.Equal("[]", string(m.GetResult()), "each queue has its own handler")
 	s.Equal("PENDING", state(s.message(busy[2])), "each queue has its own concurrency")
