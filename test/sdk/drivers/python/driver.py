@@ -15,6 +15,9 @@ import threading
 import time
 from collections.abc import Coroutine
 from contextlib import nullcontext, suppress
+from dataclasses import dataclass
+from datetime import datetime
+from decimal import Decimal
 from functools import partial
 from typing import Any
 
@@ -26,8 +29,21 @@ INVALID_TEXT = "bad\0\udce9"
 stdout_lock = threading.Lock()
 handles: Object = {}
 # A handler process keeps this unconnected client, which is enough to build follow-ups.
-client: Any = queuebox.Client("localhost")
+client: Any = queuebox.Client("localhost", tls=False, token="")
+worker: Any = None
 database: Object = {}
+
+
+@dataclass
+class Typed:
+    unit_price: int
+    gift_note: str | None = None
+    total: Decimal | None = None
+    paid_at: datetime | None = None
+    receipt: bytes | None = None
+
+
+TYPES: dict[str | None, Any] = {"bytes": bytes, "typed": Typed}
 
 
 def emit(**line: object) -> None:
@@ -57,8 +73,20 @@ def durations(source: Object, **names: str) -> Object:
     return {name: source[key] / 1000 for name, key in names.items() if key in source}
 
 
-def queue_of(name: str, codec: str | None) -> Any:
-    return client.queue(name, bytes if codec == "bytes" else None)
+def queue_of(name: str, spec: Object, task: str | None = None) -> Any:
+    kind, settings = TYPES.get(spec.get("codec")), None
+    if "settings" in spec:
+        fields: Object = {
+            key.removesuffix("_ms"): value / 1000 if key.endswith("_ms") else value
+            for key, value in spec["settings"].items()
+        }
+        settings = queuebox.QueueSettings(**fields)
+    queue = client.queue(name, kind, kind, settings=settings)
+    return queue.task(task, kind, kind) if task else queue
+
+
+def printable(result: object) -> object:
+    return base64.b64encode(result).decode() or None if isinstance(result, bytes) else result
 
 
 def arguments(message: Object, codec: str = "json") -> Object:
@@ -151,9 +179,9 @@ async def complete_tx(job: queuebox.Job, step: Object, event: Any) -> None:
     event(event="tx_closed", error=failure)
 
 
-async def handle(echo: bool, isolated: bool, job: queuebox.Job) -> object:
+async def handle(echo: bool, isolated: bool, task: str | None, job: queuebox.Job) -> object:
     event = partial(emit, id=job.id, attempt=job.attempt)
-    event(event="started")
+    event(event="started", task=task)
     try:
         if echo:
             return job.data
@@ -175,7 +203,8 @@ async def handle(echo: bool, isolated: bool, job: queuebox.Job) -> object:
                             await asyncio.Future()
                     event(event="cancelled", cause=job.cancellation.cause)
                 case "follow_up":
-                    job.follow_up(client.queue(step["queue"]), **arguments(step["message"]))
+                    target = queue_of(step["queue"], {}, step["message"].get("task"))
+                    job.follow_up(target, **arguments(step["message"]))
                 case "complete_tx":
                     await complete_tx(job, step, event)
                 case "return":
@@ -184,6 +213,10 @@ async def handle(echo: bool, isolated: bool, job: queuebox.Job) -> object:
                     return "x" * step["size"]
                 case "return_invalid":
                     return object()
+                case "return_nan":
+                    return {"price": float("nan")}
+                case "throw" if "cause" in step:
+                    raise RuntimeError(step["text"]) from OSError(step["cause"])
                 case "throw":
                     raise RuntimeError(step["text"])
                 case "throw_invalid":
@@ -201,36 +234,39 @@ async def handle(echo: bool, isolated: bool, job: queuebox.Job) -> object:
         event(event="finished")
 
 
-def handle_sync(echo: bool, isolated: bool, job: queuebox.Job) -> object:
-    return run_sync(handle(echo, isolated, job))
+def handle_sync(echo: bool, isolated: bool, task: str | None, job: queuebox.Job) -> object:
+    return run_sync(handle(echo, isolated, task, job))
 
 
 async def work(c: Object) -> None:
-    kind: Any = queuebox.AsyncWorker if ASYNC else queuebox.Worker
-    worker = kind(client, **durations(c, stop_timeout="stop_timeout_ms"))
-    isolated = c.get("isolated", False)
+    global worker
+    background, isolated = c.get("background"), c.get("isolated", False)
+    worker = (queuebox.AsyncWorker if ASYNC else queuebox.Worker)(
+        client,
+        on_failure=(lambda e: emit(event="failed", error=describe(e))) if background else None,
+        **durations(c, stop_timeout="stop_timeout_ms"),
+    )
     for q in c["queues"]:
-        worker.handler(
-            queue_of(q["name"], q["codec"]),
-            concurrency=q["concurrency"],
-            processes=isolated,
-            **durations(c, lease="lease_ms", timeout="timeout_ms"),
-        )(partial(handle if ASYNC else handle_sync, q.get("echo", False), isolated))
-    await done(worker.run())
+        for task in [*q.get("tasks", ()), *([] if q.get("tasks_only") else [None])]:
+            worker.handler(
+                queue_of(q["name"], q, task),
+                concurrency=q["concurrency"],
+                processes=isolated,
+                **durations(c, lease="lease_ms", timeout="timeout_ms"),
+            )(partial(handle if ASYNC else handle_sync, q.get("echo", False), isolated, task))
+    await done(worker.start() if background else worker.run())
 
 
 async def execute(c: Object) -> Object:
     global client
-    queue: Any = queue_of(c["queue"], c.get("codec")) if "queue" in c else None
+    task = (c.get("messages") or [c.get("message", {})])[0].get("task")
+    queue: Any = queue_of(c["queue"], c, task) if "queue" in c else None
     match c["op"]:
         case "connect":
             database.update(c.get("database", {}))
+            names = ("address", "token", "ca_file", "cert_file", "key_file", "generate_keys")
             client = (queuebox.AsyncClient if ASYNC else queuebox.Client)(
-                **{
-                    k: c[k]
-                    for k in ("address", "token", "ca_file", "cert_file", "key_file")
-                    if k in c
-                },
+                **{name: c[name] for name in names if name in c},
                 **durations(c, timeout="deadline_ms"),
                 tracer_provider=tracer_provider() if c.get("tracing") else None,
             )
@@ -254,9 +290,17 @@ async def execute(c: Object) -> Object:
         case "wait":
             options = durations(c, timeout="timeout_ms")
             result = await done(queue.result(c.get("id"), idempotency_key=c.get("key"), **options))
-            if c["codec"] == "bytes":
-                result = base64.b64encode(result).decode() or None
-            return {"result": result}
+            return {"result": printable(result)}
+        case "state":
+            state = await done(queue.state(c.get("id"), idempotency_key=c.get("key")))
+            return {**vars(state), "result": printable(state.result)}
+        case "declare":
+            declared = await done(queue.declare())
+            differences = [
+                {"field": d.field, "declared": d.declared, "stored": d.stored}
+                for d in declared.differences
+            ]
+            return {"applied": declared.applied, "differences": differences}
         case "cancel":
             await done(queue.cancel(c["id"]))
         case "claim":
@@ -272,17 +316,24 @@ async def execute(c: Object) -> Object:
             return {"cause": await signal.wait_async() if ASYNC else signal.wait()}
         case "work":
             await work(c)
+        case "status":
+            status = worker.status()
+            return {**vars(status), "error": status.error and describe(status.error)}
+        case "stop":
+            with suppress(queuebox.QueueBoxError):  # The failure callback has reported it.
+                await done(worker.stop())
     return {}
 
 
 async def main() -> None:
-    for line in sys.stdin.buffer:
+    read = sys.stdin.buffer.readline
+    while line := await asyncio.to_thread(read) if ASYNC else read():
         command = json.loads(line)
         try:
             emit(ok=await execute(command))
         except Exception as error:
             emit(error=describe(error))
-        if command["op"] == "work":
+        if command["op"] == "work" and not command.get("background"):
             return
 
 
