@@ -5,10 +5,11 @@ import pickle
 from dataclasses import dataclass, field
 from datetime import datetime, timezone
 from decimal import Decimal
-from typing import Literal, TypedDict
+from typing import Any, Literal, TypedDict
 from uuid import UUID
 
 import pydantic
+import pydantic.alias_generators
 import pytest
 from typing_extensions import NotRequired
 
@@ -111,3 +112,39 @@ def test_enqueue_validates(client, schema, value):
 def test_pydantic_model_selects_its_codec():
     users = Client().queue("users", User, result=User)
     assert run_handler(users, lambda job: job.data, User(Age=3)).result == User(Age=3)
+
+
+class Invoice(pydantic.BaseModel):
+    model_config = pydantic.ConfigDict(
+        alias_generator=pydantic.alias_generators.to_camel, populate_by_name=True
+    )
+    net_total: Decimal | None = pydantic.Field(None, gt=0)
+    rates: tuple[float | str, Decimal] | None = None
+    extra: Any = None
+    password: pydantic.SecretStr | None = None
+
+
+@pytest.mark.parametrize("name", ["netTotal", "net_total"])
+def test_pydantic_reads_every_digit_under_each_accepted_name(name):
+    number = "12345678901234567890.1234567890"
+    payload = f'{{"{name}":{number},"rates":[0.5,1.10],"extra":[0.25]}}'.encode()
+    [invoice] = PydanticCodec(list[Invoice]).decode(b"[%s]" % payload)
+    assert (str(invoice.net_total), str(invoice.rates[1])) == (number, "1.10")
+    assert (invoice.rates[0], invoice.extra) == (0.5, [0.25])
+    with pytest.raises(ValueError, match="the payload has NetTotal"):
+        PydanticCodec(Invoice).decode(b'{"NetTotal":1}')
+
+
+@pytest.mark.parametrize("codec", [JsonCodec(), PydanticCodec(Invoice)])
+@pytest.mark.parametrize(
+    ("fields", "path"),
+    [
+        ({"extra": [1, object()]}, "$.extra[1]: this object"),
+        ({"extra": {"a": Leaf(float("inf"))}}, "$.extra.a.size: JSON has no"),
+        ({"password": "secret"}, "$.password: "),
+    ],
+)
+def test_encoding_errors_name_the_path(codec, fields, path):
+    with pytest.raises((TypeError, ValueError)) as caught:
+        codec.encode(Invoice(**fields))
+    assert str(caught.value).startswith(path)

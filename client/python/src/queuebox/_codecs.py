@@ -1,10 +1,11 @@
 """Conversion of payloads and results to and from bytes."""
 
 import dataclasses
-import math
 import re
+from collections.abc import Callable, Iterator
 from datetime import datetime
 from decimal import Decimal
+from functools import partial
 from typing import Any, Generic, Protocol, runtime_checkable
 
 import msgspec
@@ -29,35 +30,59 @@ class Codec(Protocol[T]):
     def decode(self, payload: bytes, /) -> T: ...
 
 
-def _check_lossless(value: Any, path: str = "$") -> None:
-    """Rejects the values that the JSON libraries would change without an error."""
+def _leaves(value: Any, path: str = "$") -> Iterator[tuple[str, Any]]:
     if dataclasses.is_dataclass(type(value)):
         value = {f.name: getattr(value, f.name) for f in dataclasses.fields(value)}
     elif isinstance(value, msgspec.Struct):
         value = msgspec.structs.asdict(value)
-    elif hasattr(value, "model_dump"):
+    elif hasattr(value, "__attrs_attrs__"):
+        value = {a.name: getattr(value, a.name) for a in value.__attrs_attrs__}
+    elif hasattr(type(value), "model_dump"):
         value = value.model_dump(by_alias=True, warnings=False)
-    if isinstance(value, dict | list | tuple | set | frozenset):
-        for key, item in value.items() if isinstance(value, dict) else enumerate(value):
-            _check_lossless(item, f"{path}.{key}")
-    elif isinstance(value, float | Decimal) and not math.isfinite(value):
-        raise ValueError(f"{path}: JSON has no NaN or infinity")
-    elif isinstance(value, datetime) and value.utcoffset() is None:
-        raise ValueError(f"{path}: a datetime needs a time zone")
-    elif hasattr(value, "get_secret_value"):
-        raise ValueError(f"{path}: a secret would be sent as asterisks; use a str")
+    if isinstance(value, dict):
+        for key, item in value.items():
+            yield from _leaves(item, f"{path}.{key}")
+    elif isinstance(value, list | tuple | set | frozenset):
+        for index, item in enumerate(value):
+            yield from _leaves(item, f"{path}[{index}]")
+    else:
+        yield path, value
 
 
-def _check_names(value: Any, schemas: list[Any], definitions: Any, path: str = "$") -> None:
-    """Rejects a key that is another spelling of an absent field, such as UnitPrice."""
+def _encode(value: Any, encoder: Callable[[Any], bytes], leaf: Callable[[Any], bytes]) -> bytes:
+    """Encodes a value. It names the path of a part that cannot be encoded, or would be changed."""
+    try:
+        payload = encoder(value)
+    except (TypeError, ValueError):
+        for path, item in _leaves(value):
+            try:
+                leaf(item)
+            except (TypeError, ValueError):
+                raise TypeError(f"{path}: this {type(item).__name__} has no JSON form") from None
+        raise
+    for path, item in _leaves(value):
+        if isinstance(item, float | Decimal) and not Decimal(item).is_finite():
+            raise ValueError(f"{path}: JSON has no NaN or infinity")
+        if isinstance(item, datetime) and item.utcoffset() is None:
+            raise ValueError(f"{path}: a datetime needs a time zone")
+        if hasattr(item, "get_secret_value") and b'"*****' in payload:
+            raise ValueError(f"{path}: a secret would be sent as asterisks; use a str")
+    return payload
+
+
+def _conform(value: Any, schemas: list[Any], definitions: Any, path: str = "$") -> Any:
+    """Rejects a key that is another spelling of an absent field, such as UnitPrice.
+
+    Returns the value with a string for each number whose only type is a pydantic decimal.
+    """
     schemas = [s for s in schemas if isinstance(s, dict)]
     for s in schemas:  # The loop also visits the schemas that it appends.
         schemas += [*s.get("anyOf", ()), *s.get("oneOf", ()), *s.get("allOf", ())]
         schemas += [definitions[s["$ref"].rpartition("/")[2]]] if "$ref" in s else []
     if isinstance(value, list):
-        items = [i for s in schemas for i in (s.get("items"), *s.get("prefixItems", ()))]
         for index, item in enumerate(value):
-            _check_names(item, items, definitions, f"{path}[{index}]")
+            inner = [(s.get("prefixItems", [])[index:] or [s.get("items")])[0] for s in schemas]
+            value[index] = _conform(item, inner, definitions, f"{path}[{index}]")
     elif isinstance(value, dict) and schemas:
         fields = {name for s in schemas for name in s.get("properties", ())}
         absent = {re.sub("[-_]", "", name).lower(): name for name in fields - value.keys()}
@@ -67,7 +92,37 @@ def _check_names(value: Any, schemas: list[Any], definitions: Any, path: str = "
             inner = [
                 s.get("properties", {}).get(key, s.get("additionalProperties")) for s in schemas
             ]
-            _check_names(item, inner, definitions, f"{path}.{key}")
+            value[key] = _conform(item, inner, definitions, f"{path}.{key}")
+    elif isinstance(value, msgspec.Raw):
+        types = [s.get("type") for s in schemas]
+        return bytes(value).decode() if "decimal" in types and "number" not in types else value
+    return value
+
+
+def _pydantic_shape(adapter: Any) -> Any:
+    """Returns a JSON schema that marks decimals, and has every name that a field accepts."""
+    from pydantic.json_schema import GenerateJsonSchema
+
+    class Generator(GenerateJsonSchema):
+        def decimal_schema(self, schema: Any) -> Any:
+            return {"type": "decimal"}
+
+        def handle_invalid_for_json_schema(self, schema: Any, error_info: str) -> Any:
+            return {}
+
+        def model_schema(self, schema: Any) -> Any:
+            shape, config = super().model_schema(schema), schema["cls"].model_config
+            properties = shape.get("properties", {})
+            for name, field in schema["cls"].model_fields.items():
+                names = [*getattr(field.validation_alias, "choices", [field.validation_alias])]
+                if config.get("populate_by_name") or config.get("validate_by_name"):
+                    names.append(name)
+                names = [n for n in names if isinstance(n, str)]
+                if known := [properties[n] for n in names if n in properties]:
+                    properties.update(dict.fromkeys(names, known[0]))
+            return shape
+
+    return adapter.json_schema(schema_generator=Generator)
 
 
 def _to_builtin(value: Any) -> object:
@@ -76,6 +131,11 @@ def _to_builtin(value: Any) -> object:
     if isinstance(value, str):  # A subclass, such as Django's SafeString.
         return "".join(value)
     raise TypeError(f"{type(value).__name__} is not JSON serializable")
+
+
+_to_json = msgspec.json.Encoder(enc_hook=_to_builtin).encode
+# Keeps the text of each number that has a fraction or an exponent.
+_parse = msgspec.json.Decoder(float_hook=msgspec.Raw).decode
 
 
 class JsonCodec(Generic[T]):
@@ -92,15 +152,14 @@ class JsonCodec(Generic[T]):
         self._shape = msgspec.json.schema(schema)
 
     def encode(self, value: T) -> bytes:
-        _check_lossless(value)
-        payload = msgspec.json.encode(value, enc_hook=_to_builtin)
+        payload = _encode(value, _to_json, _to_json)
         if self._schema is not Any:
             self.decode(payload)
         return payload
 
     def decode(self, payload: bytes) -> T:
         if definitions := self._shape.get("$defs"):
-            _check_names(msgspec.json.decode(payload), [self._shape], definitions)
+            _conform(_parse(payload), [self._shape], definitions)
         try:
             return self._decoder.decode(payload)
         except msgspec.ValidationError as error:
@@ -121,20 +180,23 @@ class PydanticCodec(Generic[T]):
 
         self._schema = schema
         self._adapter: TypeAdapter[T] = TypeAdapter(schema)
-        self._shape = self._adapter.json_schema()
+        self._shape = _pydantic_shape(self._adapter)
         if re.search("'format': '(binary|base64url)'", str(self._shape)):
             raise invalid("data", "must declare bytes as pydantic.Base64Bytes to be portable")
 
     def encode(self, value: T) -> bytes:
-        _check_lossless(self._adapter.dump_python(value, warnings=False))
-        payload = self._adapter.dump_json(value, by_alias=True, round_trip=True, warnings=False)
+        from pydantic_core import to_json
+
+        dump = partial(self._adapter.dump_json, by_alias=True, round_trip=True, warnings=False)
+        payload = _encode(value, dump, to_json)
         self.decode(payload)
         return payload
 
     def decode(self, payload: bytes) -> T:
         from pydantic import ValidationError
 
-        _check_names(msgspec.json.decode(payload), [self._shape], self._shape.get("$defs"))
+        # pydantic reads a JSON number as a float, even for a decimal.
+        payload = _to_json(_conform(_parse(payload), [self._shape], self._shape.get("$defs")))
         try:
             return self._adapter.validate_json(payload)
         except ValidationError as error:
