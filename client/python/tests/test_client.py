@@ -1,5 +1,3 @@
-"""These tests also run on the oldest supported grpcio and protobuf."""
-
 import asyncio
 import hashlib
 import json
@@ -23,6 +21,7 @@ WEST = timezone(timedelta(hours=-8))
     [
         ("localhost", "localhost:7420", False),
         ("[::1]:9", "[::1]:9", False),
+        ("queue_box", "queue_box:7420", True),
         ("10.0.0.1", "10.0.0.1:7420", True),
         ("127.0.0.1.example.com:443", "127.0.0.1.example.com:443", True),
     ],

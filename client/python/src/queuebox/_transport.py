@@ -25,11 +25,13 @@ Token = str | Callable[[], str] | None
 # Receives the transient error of each try, or None once the server has answered.
 Observer = Callable[[QueueBoxError | None], None]
 Headers = tuple[tuple[str, str], ...]
+_TLS_FAILURE = re.compile(r"(?i)\b(ssl|tls) handshake|SSL routines|handshake (read )?failed")
 
 # Durations in seconds.
 MAX_WAIT = 20
 _CREDENTIAL_GRACE = 30
 _PROBE_AFTER_IDLE = 5
+_REOPEN_AFTER = 4
 _WARNING_INTERVAL = 30
 
 
@@ -44,17 +46,24 @@ class Transport:
         self.timeout = timeout
         self._token = token
         self._headers = _authorization(token) if token and not callable(token) else ()
+        self._channel: grpc.Channel
         self._methods: dict[str, Any] = {}
         self._last_response = -math.inf
+        self._reopen_at = math.inf
         self._last_warning: dict[str, float] = {}
+        runtime.on_close.append(self._disconnect)
+
+    def _disconnect(self) -> None:
+        if self._methods:
+            self._methods, self._reopen_at = {}, math.inf
+            self._channel.close()
 
     def method(self, name: str) -> Any:
         """Returns an RPC's stub, and opens the channel on first use."""
         self.runtime.check_open()
         if not self._methods:
             # grpc.aio is not used, because its event loops share one poller with the application's.
-            channel = self.endpoint.open(f"queuebox-python/{VERSION}")
-            self.runtime.on_close.append(channel.close)
+            channel = self._channel = self.endpoint.open(f"queuebox-python/{VERSION}")
             for stub in (AdminServiceStub, ProducerServiceStub, WorkerServiceStub):
                 self._methods.update(vars(stub(channel)))
             self._methods["Check"] = channel.unary_unary(
@@ -97,14 +106,19 @@ class Transport:
         finally:
             call.cancel()
         if call.code() is grpc.StatusCode.OK:
-            self._last_response = monotonic()
+            self._last_response, self._reopen_at = monotonic(), math.inf
             return call.result()
         error = from_rpc(call)
-        if (
-            self.endpoint.guessed_tls
-            and re.search("(?i)ssl|tls|handshake", str(error))
-            and not error.reason
-        ):
+        unreachable = error.code == "UNAVAILABLE" and not error.reason
+        if error.reason:
+            self._reopen_at = math.inf
+        elif unreachable:
+            self._reopen_at = min(self._reopen_at, monotonic() + _REOPEN_AFTER)
+            if monotonic() >= self._reopen_at:
+                # While a name does not resolve, a channel retries it less and less often, up to
+                # every two minutes. No option changes that, but a new channel resolves at once.
+                self._disconnect()
+        if unreachable and self.endpoint.guessed_tls and _TLS_FAILURE.search(str(error)):
             error.args = (f"{error}; if the server has no TLS, set QUEUEBOX_SERVER_PLAINTEXT=true",)
         self._last_response = -math.inf if error.outcome_unknown else monotonic()
         if error.code == "RESOURCE_EXHAUSTED" and not error.reason and request.ByteSize() > 1 << 20:
@@ -192,7 +206,7 @@ class Transport:
         try:
             await self.send("Check", Empty(), deadline - monotonic())
         except QueueBoxError as error:
-            if error.code in ("UNAVAILABLE", "DEADLINE_EXCEEDED"):
+            if error.code in ("UNAVAILABLE", "DEADLINE_EXCEEDED", "CANCELLED"):
                 error.outcome_unknown = False
                 raise
 
