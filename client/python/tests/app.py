@@ -1,6 +1,7 @@
 """An application that the tests run in other processes."""
 
 import ctypes
+import logging
 import multiprocessing
 import os
 import signal
@@ -8,6 +9,7 @@ import sqlite3
 import subprocess
 import time
 from contextlib import closing
+from contextvars import ContextVar
 
 from queuebox import AsyncWorker, Client, QueueBoxError, Worker
 
@@ -15,6 +17,7 @@ client = Client(timeout=60)
 queue = client.queue(os.getenv("QUEUE", "app"))
 worker = Worker(client)
 async_worker = AsyncWorker(client)
+tenant = ContextVar("tenant", default="nobody")
 
 if os.getenv("HANG_ON_IMPORT") and multiprocessing.current_process().name != "MainProcess":
     print(os.getpid(), flush=True)
@@ -36,6 +39,8 @@ def handle(job):
             subprocess.run("kill -9 $PPID; sleep 100", shell=True)
         case "read a line":
             subprocess.run("echo started; read line", shell=True, check=True)
+        case "log":
+            logging.getLogger("app").info("from the handler")
         case "wait":
             return job.cancellation.wait()
         case "transaction":
@@ -44,6 +49,16 @@ def handle(job):
         case "follow up":
             job.follow_up(client.queue(job.queue), "transaction", idempotency_key="next")
     return os.getpid()
+
+
+def swap(job):
+    previous = tenant.get()
+    tenant.set(job.data)
+    return previous
+
+
+async def swap_async(job):
+    return swap(job)
 
 
 def web(call_before_fork):

@@ -45,6 +45,15 @@ def test_follow_up_and_transaction(client, queue):
         assert queue.result(idempotency_key="next") == "committed"
 
 
+@pytest.mark.parametrize("processes", [False, True])
+@pytest.mark.parametrize("handler", [app.swap, app.swap_async])
+def test_context_variables_do_not_outlive_a_job(client, queue, handler, processes):
+    worker = Worker(client)
+    worker.handler(queue, processes=processes)(handler)
+    with worker:
+        assert [queue.enqueue(tenant).result() for tenant in "ab"] == ["nobody"] * 2
+
+
 def test_local_function_is_rejected_at_start(client, queue):
     worker = Worker(client)
     worker.handler(queue, processes=True)(lambda job: None)
@@ -72,6 +81,31 @@ def test_signal_to_the_process_group_lets_handlers_finish(queue, start):
     assert "worker started" in worker.communicate("\n", timeout=60)[1]
     assert worker.returncode == 0
     assert sent.result()
+
+
+def test_signal_to_the_process_group_spares_a_starting_process(queue, start, tmp_path):
+    # A child runs the main module before any code of the SDK.
+    (tmp_path / "main.py").write_text("""
+import os, sys
+sys.path.append(os.getcwd())
+if __name__ == "__main__":
+    import app
+    app.worker.run()
+else:
+    os.killpg(0, 15)
+""")
+    sent = queue.enqueue("pid", max_attempts=1)
+    worker = start(tmp_path / "main.py")
+    assert "failed to start" not in worker.communicate(timeout=60)[1]
+    assert sent.result(timeout=0)
+
+
+def test_process_logs_at_the_level_of_its_parent(queue, start):
+    sent = queue.enqueue("log")
+    worker = start("-m", "queuebox", "app:worker")
+    sent.result()
+    worker.terminate()
+    assert "INFO from the handler" in worker.communicate(timeout=60)[1]
 
 
 @pytest.mark.parametrize(

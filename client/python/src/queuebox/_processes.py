@@ -15,6 +15,7 @@ from concurrent.futures import Future
 from contextlib import suppress
 from contextvars import copy_context
 from functools import partial
+from multiprocessing import resource_tracker
 from multiprocessing.connection import Connection
 from multiprocessing.util import Finalize
 from queue import SimpleQueue
@@ -118,6 +119,10 @@ class _Child:
         self.process = context.Process(
             target=_serve, args=(remote, pickled, logging.root.level), name=PROCESS_NAME
         )
+        if sys.platform != "win32":
+            # The child inherits this thread's mask, which protects it until `_isolate` has run.
+            resource_tracker.ensure_running()  # Its start would reset the mask.
+            signal.pthread_sigmask(signal.SIG_BLOCK, STOP_SIGNALS)
         with remote:
             self.process.start()
         # multiprocessing waits for its children at exit, even if the worker was never stopped.
@@ -170,6 +175,7 @@ def _isolate() -> None:
         signal.signal(number, lambda *_: None)
     if sys.platform != "win32":
         os.setsid()  # Ctrl-C does not reach the new process group.
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, STOP_SIGNALS)
     if sys.platform == "linux" and (parent := multiprocessing.parent_process()):
         import fcntl
 
