@@ -44,8 +44,36 @@ with stop_on_signal(lambda: None):
     assert int(python("-c", program).stdout) == -signal.SIGTERM
 
 
-@pytest.mark.skipif(sys.version_info[:2] == (3, 12), reason="Python 3.12 starts no thread at exit")
-def test_enqueue_at_exit(queue, monkeypatch):
+@pytest.mark.parametrize("used", [True, False])
+def test_enqueue_at_exit(queue, monkeypatch, used):
     monkeypatch.setenv("QUEUE", queue.name)
-    python("-c", "import app, atexit; atexit.register(app.queue.enqueue, 2); app.queue.enqueue(1)")
-    assert [handle.data for handle in queue.claim(2)] == [1, 2]
+    register = "import app, atexit; atexit.register(app.queue.enqueue, 1)"
+    run = python("-c", f"{register}; {used} and app.queue.declare()")
+    refused = "Python 3.12 cannot start" in run.stderr and sys.version_info[:2] == (3, 12)
+    assert [handle.data for handle in queue.claim()] == ([] if refused else [1])
+
+
+def test_exit_function_that_runs_after_the_client_closes(queue):
+    register = "import atexit; atexit.register(lambda: app.queue.declare())"
+    run = python("-c", f"{register}; import app; app.queue.declare()")
+    assert "atexit" in run.stderr.splitlines()[-1]
+
+
+@pytest.mark.parametrize("call", ["queue.enqueue(1)", "worker.run()"])
+@pytest.mark.parametrize(
+    "patch",
+    ["import gevent.monkey; gevent.monkey.patch_all()", "import eventlet; eventlet.monkey_patch()"],
+)
+def test_green_threads_are_refused(patch, call):
+    program = f"""
+{patch}
+from app import client, queue, worker
+
+@worker.handler(client.queue("async"))
+async def handle(job): ...
+
+{call}
+"""
+    run = python("-c", program)
+    assert run.returncode == 1
+    assert "QueueBoxError: gRPC needs real threads" in run.stderr

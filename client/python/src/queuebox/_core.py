@@ -8,9 +8,10 @@ from contextlib import contextmanager, nullcontext, suppress
 from functools import partial
 from secrets import token_hex
 from time import monotonic, time_ns
+from typing import cast
 
 from ._claim import Claim, Outcome
-from ._errors import MessageFailedError, QueueBoxError, WaitTimeoutError, enum_name
+from ._errors import MessageFailedError, QueueBoxError, WaitTimeoutError, enum_name, unusable
 from ._renewer import Renewer
 from ._runtime import log, resolve
 from ._settler import Settler
@@ -78,20 +79,14 @@ class Core:
         self, request: DeclareQueueRequest, observe: Observer | None = None
     ) -> DeclareQueueResponse:
         """Declares a queue. A worker passes `observe`, and outlasts an outage."""
-        response: DeclareQueueResponse
         if observe:
             response, _ = await self.transport.poll("DeclareQueue", request, 0, observe=observe)
         else:
             response = await self.transport.call("DeclareQueue", request)
         for d in response.differences:
-            log.warning(
-                "queue %r has %s %s, not the declared %s",
-                request.queue,
-                d.field,
-                d.stored,
-                d.declared,
-            )
-        return response
+            difference = f"{d.field} {d.stored}, not the declared {d.declared}"
+            log.warning("queue %r has %s", request.queue, difference)
+        return cast(DeclareQueueResponse, response)
 
     def _check_enqueued(self, responses: Sequence[EnqueueResponse], count: int) -> None:
         if len(responses) != count or not all(response.message_id for response in responses):
@@ -186,9 +181,8 @@ class Core:
 
     async def settle(self, claim: Claim, outcome: Outcome) -> None:
         if claim.detached and outcome.action == "complete":
-            raise QueueBoxError(
-                "complete cannot follow complete_in; repeat the transaction or call retry",
-                "FAILED_PRECONDITION",
+            raise unusable(
+                "complete cannot follow complete_in; repeat the transaction or call retry"
             )
         done: asyncio.Future[QueueBoxError | None] = asyncio.Future()
         self.settler.settle(claim, outcome, lambda _claim, _outcome, error: resolve(done, error))

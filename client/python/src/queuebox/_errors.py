@@ -71,6 +71,10 @@ def invalid(field: str, problem: str, reason: str = "INVALID_ARGUMENT") -> Queue
     return QueueBoxError(f"{field} {problem}", "INVALID_ARGUMENT", reason, {"field": field})
 
 
+def unusable(problem: str) -> QueueBoxError:
+    return QueueBoxError(problem, "FAILED_PRECONDITION")
+
+
 def claim_lost(why: str) -> ClaimLostError:
     return ClaimLostError(f"the claim is lost: {why}", "FAILED_PRECONDITION", "CLAIM_LOST")
 

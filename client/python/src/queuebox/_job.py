@@ -16,7 +16,7 @@ from ._arguments import EnqueueOptions
 from ._cancellation import Cancellation
 from ._claim import Claim, Outcome
 from ._codecs import Codec, T, decode, encode_result
-from ._errors import ClaimLostError, QueueBoxError
+from ._errors import ClaimLostError, QueueBoxError, unusable
 from ._runtime import V, block
 from ._statements import Work
 from ._transactions import execute, execute_async
@@ -137,9 +137,7 @@ class Job(Generic[T]):
     ) -> None:
         """Adds a message that is enqueued atomically with the completion. The limit is 1,000."""
         if self._in_transaction:
-            raise QueueBoxError(
-                "call follow_up before complete_in, or use enqueue_in", "FAILED_PRECONDITION"
-            )
+            raise unusable("call follow_up before complete_in, or use enqueue_in")
         request = self._storable(queue._request, data, options)
         if tracer := queue._core.tracer:
             tracer.inject(request)

@@ -16,7 +16,7 @@ from concurrent.futures import Future
 from contextlib import suppress
 from typing import Any, ClassVar, TypeVar
 
-from ._errors import QueueBoxError
+from ._errors import unusable
 
 V = TypeVar("V")
 log = logging.getLogger("queuebox")
@@ -24,8 +24,21 @@ log = logging.getLogger("queuebox")
 
 def start_thread(name: str, target: Callable[[], object]) -> threading.Thread:
     """Starts a daemon thread, so that a hung handler cannot keep the process alive."""
+    gevent, eventlet = map(sys.modules.get, ("gevent.monkey", "eventlet.patcher"))
+    if (gevent and gevent.is_module_patched("threading")) or (
+        eventlet and eventlet.is_monkey_patched("thread")
+    ):
+        raise unusable("gRPC needs real threads, which gevent or eventlet has replaced")
     thread = threading.Thread(target=target, name=f"queuebox-{name}", daemon=True)
-    thread.start()
+    try:
+        thread.start()
+    except RuntimeError as error:
+        if threading.main_thread().is_alive():
+            raise
+        raise unusable(
+            "gRPC needs threads, which Python 3.12 cannot start in an atexit function; "
+            "make the call before the program ends, or use Python 3.13"
+        ) from error
     return thread
 
 
@@ -42,20 +55,13 @@ def resolve(future: asyncio.Future[V], value: V) -> None:
         future.set_result(value)
 
 
-def _refuse_green_threads() -> None:
-    gevent, eventlet = map(sys.modules.get, ("gevent.monkey", "eventlet.patcher"))
-    if (gevent and gevent.is_module_patched("threading")) or (
-        eventlet and eventlet.is_monkey_patched("thread")
-    ):
-        raise QueueBoxError(
-            "gRPC needs real threads, which gevent or eventlet has replaced; do not patch them",
-            "FAILED_PRECONDITION",
-        )
-
-
 _started: set["Runtime"] = set()
-# Registered on import, so that it runs after the application's own exit functions.
-atexit.register(lambda: [runtime.close() for runtime in _started.copy()])
+
+
+@atexit.register  # On import, so that it runs after the application's own exit functions.
+def _close_all() -> None:
+    for runtime in _started.copy():
+        runtime.close(why="the client was closed at exit; import queuebox before atexit.register")
 
 
 class Runtime:
@@ -64,7 +70,7 @@ class Runtime:
 
     def __init__(self) -> None:
         self.on_close: list[Callable[[], None]] = []
-        self._closed = False
+        self._closed = ""  # The error text of later calls.
         self._lock = threading.Lock()
         self._thread: threading.Thread | None = None
         self._stop = asyncio.Event()
@@ -73,16 +79,13 @@ class Runtime:
     def submit(self, operation: Callable[[], Coroutine[Any, Any, V]]) -> Future[V]:
         """Runs an operation on the client thread, with the caller's context variables."""
         if self._forked():
-            raise QueueBoxError(
+            raise unusable(
                 f"process {Runtime._grpc_pid} used a QueueBox client and then forked, but gRPC "
                 "cannot be used after a fork; make the first call after the fork (in Gunicorn, "
-                'move it out of import time or remove --preload), or use the "spawn" start method',
-                "FAILED_PRECONDITION",
+                'move it out of import time or remove --preload), or use the "spawn" start method'
             )
-
         if not threading.main_thread().is_alive():
-            # Python 3.12 starts no thread at exit. Raise its error before gRPC sends the request.
-            start_thread("probe", int)
+            start_thread("probe", int)  # If it fails, it does so before gRPC sends the request.
 
         async def run() -> V:
             try:
@@ -94,10 +97,9 @@ class Runtime:
         with self._lock:
             self.check_open()
             if self._thread is None:
-                _refuse_green_threads()
-                Runtime._grpc_pid = os.getpid()
                 self.loop = asyncio.new_event_loop()
                 self._thread = start_thread("client", self._run)
+                Runtime._grpc_pid = os.getpid()
                 _started.add(self)
             return asyncio.run_coroutine_threadsafe(run(), self.loop)
 
@@ -115,13 +117,13 @@ class Runtime:
 
     def check_open(self) -> None:
         if self._closed:
-            raise QueueBoxError("the client is closed; create a new one", "FAILED_PRECONDITION")
+            raise unusable(self._closed)
 
-    def close(self, *, wait: bool = True) -> None:
+    def close(self, *, wait: bool = True, why: str = "the client is closed") -> None:
         if self._forked():
             return
         with self._lock:
-            self._closed = True
+            self._closed = self._closed or why
         if self._thread:
             self.post(self._stop.set)
             if wait:

@@ -16,7 +16,7 @@ from ._arguments import Duration, integer, milliseconds, seconds
 from ._base import BaseClient, BaseQueue
 from ._codecs import R, T
 from ._consumer import Consumer, Registration
-from ._errors import QueueBoxError, invalid
+from ._errors import QueueBoxError, invalid, unusable
 from ._handler import Handler, Middleware
 from ._job import Job
 from ._processes import PROCESS_NAME
@@ -145,17 +145,16 @@ class BaseWorker:
 
     def _check_stopped(self) -> None:
         if self._done and not self._done.done():
-            raise QueueBoxError("the worker is running; stop it first", "FAILED_PRECONDITION")
+            raise unusable("the worker is running; stop it first")
 
     def _start(self, loop: asyncio.AbstractEventLoop | None) -> Future[None]:
         self._check_stopped()
         if not self._registrations:
             raise invalid("handler", "is missing; register one with @worker.handler(queue)")
         if multiprocessing.current_process().name == PROCESS_NAME:
-            raise QueueBoxError(
+            raise unusable(
                 "a handler process imported a module that starts the worker; "
-                'start it under `if __name__ == "__main__":`',
-                "FAILED_PRECONDITION",
+                'start it under `if __name__ == "__main__":`'
             )
         consumers = [Consumer(r, loop) for r in self._registrations.values()]
         self._consumers, self._failure, self._stopping = consumers, None, asyncio.Event()
