@@ -25,7 +25,7 @@ check: .venv/newest/installed stubs
 # Set QUEUEBOX_TEST_SERVER_BIN, or run make build in the repository root first.
 test: .venv/newest/installed .venv/oldest/installed
 	$(NEWEST)/pytest
-	$(OLDEST)/pytest tests/test_client.py tests/test_fork.py
+	$(OLDEST)/pytest
 
 generate: .venv/newest/installed stubs
 	rm -f src/queuebox/v1/*_pb2*
