@@ -20,6 +20,8 @@ final class Claimer {
   /** Whether the most recent response said that the queue does not exist. */
   boolean queueUnknown;
 
+  private long sent;
+
   Claimer(QueueBox client, String queue, long leaseMs) {
     this.client = client;
     request =
@@ -42,7 +44,7 @@ final class Claimer {
         response =
             client.transport.longPoll(
                 WorkerServiceGrpc.getClaimMethod(),
-                wait -> request.setWaitMs(wait).build(),
+                this::nextRequest,
                 end,
                 retryEnd);
       } catch (QueueBoxException e) {
@@ -67,11 +69,15 @@ final class Claimer {
     }
   }
 
+  private ClaimRequest nextRequest(long waitMs) {
+    sent = Threads.now();
+    return request.setWaitMs(waitMs).build();
+  }
+
   private List<Lease> hold(ClaimResponse response) {
-    long now = Threads.now();
     var leases =
         response.getMessagesList().stream()
-            .map(claimed -> new Lease(client, claimed, now))
+            .map(claimed -> new Lease(client, claimed, sent))
             .toList();
     client.renewer.add(leases);
     return leases;
@@ -83,7 +89,7 @@ final class Claimer {
       var response =
           client.transport.call(
               WorkerServiceGrpc.getClaimMethod(),
-              request.setWaitMs(0).build(),
+              nextRequest(0),
               client.transport.deadlineMs);
       var releases =
           hold(response).stream()

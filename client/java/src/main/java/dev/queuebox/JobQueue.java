@@ -178,6 +178,7 @@ public final class JobQueue<T, R> {
         held.settleOrLog(Settlement.forFailure(e)).join();
       }
     }
+    claims.removeIf(claim -> !claim.lease.confirm());
     return claims;
   }
 

@@ -1,5 +1,8 @@
 package dev.queuebox;
 
+import static java.util.concurrent.TimeUnit.MILLISECONDS;
+
+import com.google.common.util.concurrent.Uninterruptibles;
 import dev.queuebox.v1.ClaimedMessage;
 import dev.queuebox.v1.Message;
 import io.grpc.Status;
@@ -20,8 +23,11 @@ final class Lease {
 
   volatile long durationMs;
 
-  /** The local time at which the claim counts as lost (K2). */
+  /** The local time until which the lease certainly lasts (K2). */
   volatile long deadline;
+
+  /** Until work starts, a renewal can confirm the claim up to this time, despite the deadline. */
+  private volatile long confirmBy;
 
   /**
    * True once a client transaction has tried to complete the message. The transaction may hold the
@@ -37,14 +43,17 @@ final class Lease {
   private boolean settled;
   private QueueBoxException loss;
 
-  Lease(QueueBox client, ClaimedMessage claimed, long received) {
+  /** {@code sent} is when the claim was requested, because the response may have been delayed. */
+  Lease(QueueBox client, ClaimedMessage claimed, long sent) {
     this.client = client;
     message = claimed.getMessage();
     token = claimed.getClaimToken();
     signal = new Signal(client.transport.callbacks);
     durationMs = claimed.getLeaseRemainingMs();
-    deadline = received + durationMs - Math.min(durationMs / 10, 1000);
-    nextRenewal = received + firstRenewalMs();
+    deadline = sent + durationMs;
+    long now = Threads.now();
+    confirmBy = now + durationMs;
+    nextRenewal = certain() ? now + Math.min(firstRenewalMs(), (deadline - now) / 2) : now;
   }
 
   String id() {
@@ -69,9 +78,31 @@ final class Lease {
         error.retryDelayMs, Threads.backoff(failures, Threads.clamp(durationMs / 10, 10, 1000)));
   }
 
-  /** Returns whether the claim can be renewed or settled. It is lost once its deadline passes. */
+  /** Returns the local time at which the claim counts as lost. */
+  long expiry() {
+    return Math.max(deadline, confirmBy);
+  }
+
+  private boolean certain() {
+    return deadline - Threads.now() >= durationMs / 5;
+  }
+
+  /** Waits until enough of the lease is certainly left to start work. False means it has ended. */
+  boolean confirm() {
+    while (held()) {
+      if (certain()) {
+        confirmBy = 0;
+        return true;
+      }
+      // With so little time left, a renewal is already due or in flight.
+      Uninterruptibles.sleepUninterruptibly(10, MILLISECONDS);
+    }
+    return false;
+  }
+
+  /** Returns whether the claim can be renewed or settled. */
   synchronized boolean held() {
-    if (!transactional && Threads.now() >= deadline) {
+    if (!transactional && Threads.now() >= expiry()) {
       lose(
           Errors.lost(
               "no renewal succeeded in time, or the attempt reached the queue's time limit"));

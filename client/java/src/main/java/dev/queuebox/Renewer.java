@@ -42,12 +42,12 @@ final class Renewer {
   }
 
   void add(List<Lease> leases) {
-    long delay = 1000;
+    long first = NEVER;
     for (Lease lease : leases) {
+      first = Math.min(first, lease.nextRenewal);
       byToken.put(lease.token, lease);
-      delay = Math.min(delay, lease.firstRenewalMs());
     }
-    wakeBy(Threads.now() + delay);
+    wakeBy(first);
   }
 
   /** Restarts the renewal of a lease, which may be overdue. */
@@ -100,7 +100,7 @@ final class Renewer {
         }
       }
       next =
-          Math.min(next, Math.min(lease.nextRenewal, lease.transactional ? NEVER : lease.deadline));
+          Math.min(next, Math.min(lease.nextRenewal, lease.transactional ? NEVER : lease.expiry()));
     }
     wakeBy(next);
     byQueue.values().forEach(due -> Lists.partition(due, Arguments.MAX_BATCH).forEach(this::send));
@@ -168,7 +168,7 @@ final class Renewer {
           streamed || lease.transactional ? lease.durationMs / 3 : lease.firstRenewalMs();
       schedule(lease, sent + interval * percent / 100);
       if (lease.held()) {
-        wakeBy(lease.deadline);
+        wakeBy(lease.expiry());
         if (renewed.getCancelRequested()) {
           lease.signal.raise(CancelCause.CANCELLED);
         }

@@ -44,7 +44,7 @@ final class Settler {
 
   CompletableFuture<Outcome> submit(Lease lease, SettleItem item) {
     var future = new CompletableFuture<Outcome>();
-    long deadline = lease.transactional ? Threads.now() + lease.durationMs : lease.deadline;
+    long deadline = lease.transactional ? Threads.now() + lease.durationMs : lease.expiry();
     add(new Pending(lease, item, future, deadline, 0, false));
     return future;
   }

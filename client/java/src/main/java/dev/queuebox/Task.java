@@ -32,8 +32,8 @@ final class Task implements Runnable {
 
   @Override
   public void run() {
-    if (!lease.held() || lease.signal.cause() != null) {
-      skip(0); // The job was cancelled while it waited in the executor.
+    if (!lease.confirm() || lease.signal.cause() != null) {
+      skip(0); // The job was lost or cancelled while it waited. A lost one is not settled.
     } else if (!client.running.add(lease.id())) {
       log.debug("releasing {}: its previous handler is still running", lease);
       skip(REDELIVERY_DELAY_MS);

@@ -6,6 +6,7 @@ import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
+import dev.queuebox.v1.ClaimedMessage;
 import io.grpc.Context;
 import io.grpc.Status;
 import io.opentelemetry.sdk.OpenTelemetrySdk;
@@ -345,5 +346,25 @@ class WorkerTest {
       client.worker().handle(traced, Job::data).start();
       assertEquals("a", traced.enqueue("a").result(WAIT));
     }
+  }
+
+  @ParameterizedTest
+  @ValueSource(booleans = {true, false})
+  void delayedClaimStartsOnlyIfTheServerRenewsIt(boolean stillHeld) {
+    queue.enqueue("a");
+    var claim = queue.claim(1, WAIT).get(0);
+    server.client.renewer.remove(claim.lease);
+    if (!stillHeld) {
+      claim.complete();
+    }
+    var claimed =
+        ClaimedMessage.newBuilder()
+            .setMessage(claim.lease.message)
+            .setClaimToken(claim.lease.token)
+            .setLeaseRemainingMs(30_000);
+    var delayed = new Lease(server.client, claimed.build(), Threads.now() - 60_000);
+    server.client.renewer.add(List.of(delayed));
+    assertEquals(stillHeld, delayed.confirm());
+    assertEquals(stillHeld, delayed.held());
   }
 }
