@@ -16,6 +16,8 @@ format:
 	$(MVN) spotless:apply
 
 # Requires QUEUEBOX_TEST_SERVER_BIN. The JDBC tests also require QUEUEBOX_TEST_POSTGRES and
-# QUEUEBOX_TEST_MYSQL.
+# QUEUEBOX_TEST_MYSQL. The second run compiles nothing: like an application, it uses the classes
+# that were built against the oldest dependencies with the newest ones.
 test:
 	$(MVN) -DargLine="$(JVM)" verify
+	$(MVN) -DargLine="$(JVM)" -Pnewest surefire:test

@@ -11,12 +11,12 @@
   <properties>
     <maven.compiler.release>17</maven.compiler.release>
     <project.build.sourceEncoding>UTF-8</project.build.sourceEncoding>
-    <grpc.version>1.85.1</grpc.version>
-    <!-- Must not be newer than the protobuf-java version that grpc-protobuf depends on. -->
-    <protoc.version>3.25.8</protoc.version>
-    <jackson.version>2.23.0</jackson.version>
-    <opentelemetry.version>1.68.0</opentelemetry.version>
-    <slf4j.version>2.0.20</slf4j.version>
+    <!-- The oldest supported versions. The profile "newest" tests the same classes with others. -->
+    <grpc.version>1.68.1</grpc.version>
+    <protobuf.version>3.25.5</protobuf.version>
+    <jackson.version>2.15.4</jackson.version>
+    <opentelemetry.version>1.31.0</opentelemetry.version>
+    <slf4j.version>2.0.16</slf4j.version>
   </properties>
 
   <dependencyManagement>
@@ -27,6 +27,11 @@
         <version>${grpc.version}</version>
         <type>pom</type>
         <scope>import</scope>
+      </dependency>
+      <dependency>
+        <groupId>com.google.protobuf</groupId>
+        <artifactId>protobuf-java</artifactId>
+        <version>${protobuf.version}</version>
       </dependency>
     </dependencies>
   </dependencyManagement>
@@ -123,7 +128,7 @@
         <artifactId>protobuf-maven-plugin</artifactId>
         <version>3.10.3</version>
         <configuration>
-          <protocVersion>${protoc.version}</protocVersion>
+          <protocVersion>${protobuf.version}</protocVersion>
           <sourceDirectories>
             <sourceDirectory>${project.basedir}/../../proto</sourceDirectory>
           </sourceDirectories>
@@ -132,6 +137,7 @@
               <groupId>io.grpc</groupId>
               <artifactId>protoc-gen-grpc-java</artifactId>
               <version>${grpc.version}</version>
+              <options>@generated=omit</options>
             </binaryMavenPlugin>
           </binaryMavenPlugins>
         </configuration>
@@ -198,6 +204,16 @@
   </build>
 
   <profiles>
+    <profile>
+      <id>newest</id>
+      <properties>
+        <grpc.version>1.85.1</grpc.version>
+        <protobuf.version>4.36.2</protobuf.version>
+        <jackson.version>2.23.0</jackson.version>
+        <opentelemetry.version>1.68.0</opentelemetry.version>
+        <slf4j.version>2.0.20</slf4j.version>
+      </properties>
+    </profile>
     <!-- Used by the Makefile. An ordinary build must not fail on a new JDK's warnings. -->
     <profile>
       <id>dev</id>

@@ -3,9 +3,11 @@ package dev.queuebox;
 import com.fasterxml.jackson.core.JsonFactory;
 import com.fasterxml.jackson.core.JsonGenerator;
 import com.fasterxml.jackson.core.StreamReadConstraints;
+import com.fasterxml.jackson.core.json.PackageVersion;
 import com.fasterxml.jackson.core.util.JsonGeneratorDelegate;
 import com.fasterxml.jackson.databind.DeserializationFeature;
 import com.fasterxml.jackson.databind.JavaType;
+import com.fasterxml.jackson.databind.JsonMappingException;
 import com.fasterxml.jackson.databind.ObjectMapper;
 import com.fasterxml.jackson.databind.ObjectReader;
 import com.fasterxml.jackson.databind.ObjectWriter;
@@ -15,6 +17,8 @@ import com.fasterxml.jackson.databind.cfg.CoercionInputShape;
 import com.fasterxml.jackson.databind.type.LogicalType;
 import com.fasterxml.jackson.datatype.jdk8.Jdk8Module;
 import com.fasterxml.jackson.datatype.jsr310.JavaTimeModule;
+import com.google.common.base.Enums;
+import java.io.ByteArrayOutputStream;
 import java.io.IOException;
 import java.lang.reflect.Type;
 
@@ -39,14 +43,17 @@ final class JsonCodec<T> implements Codec<T> {
   }
 
   private static ObjectMapper defaultMapper() {
+    if (PackageVersion.VERSION.getMinorVersion() < 15) {
+      throw new IllegalStateException(
+          "QueueBox requires Jackson 2.15 or later, but found " + PackageVersion.VERSION);
+    }
     var limits =
         StreamReadConstraints.builder().maxStringLength(Arguments.MAX_PAYLOAD_BYTES).build();
-    var mapper =
-        new ObjectMapper(
-            JsonFactory.builder()
-                .streamReadConstraints(limits)
-                .addDecorator((factory, generator) -> new FiniteNumbers(generator))
-                .build());
+    var mapper = new ObjectMapper(JsonFactory.builder().streamReadConstraints(limits).build());
+    // This feature exists since Jackson 2.19.
+    Enums.getIfPresent(SerializationFeature.class, "FAIL_ON_ORDER_MAP_BY_INCOMPARABLE_KEY")
+        .asSet()
+        .forEach(mapper::disable);
     reject(
         mapper,
         LogicalType.Textual,
@@ -63,7 +70,6 @@ final class JsonCodec<T> implements Codec<T> {
         .disable(DeserializationFeature.FAIL_ON_UNKNOWN_PROPERTIES)
         // The order of Map.of differs between processes, and idempotency compares bytes.
         .enable(SerializationFeature.ORDER_MAP_ENTRIES_BY_KEYS)
-        .disable(SerializationFeature.FAIL_ON_ORDER_MAP_BY_INCOMPARABLE_KEY)
         .disable(DeserializationFeature.ADJUST_DATES_TO_CONTEXT_TIME_ZONE)
         .disable(SerializationFeature.WRITE_DATES_AS_TIMESTAMPS)
         .disable(SerializationFeature.WRITE_DURATIONS_AS_TIMESTAMPS);
@@ -71,7 +77,11 @@ final class JsonCodec<T> implements Codec<T> {
 
   @Override
   public byte[] encode(T value) throws IOException {
-    return writer.writeValueAsBytes(rawType.isPrimitive() ? value : rawType.cast(value));
+    var bytes = new ByteArrayOutputStream();
+    try (var generator = new FiniteNumbers(writer.createGenerator(bytes))) {
+      writer.writeValue(generator, rawType.isPrimitive() ? value : rawType.cast(value));
+    }
+    return bytes.toByteArray();
   }
 
   @Override
@@ -120,9 +130,9 @@ final class JsonCodec<T> implements Codec<T> {
       super.writeArray(values, offset, length);
     }
 
-    private static void requireFinite(double value) throws IOException {
+    private void requireFinite(double value) throws IOException {
       if (!Double.isFinite(value)) {
-        throw new IOException("JSON cannot represent " + value);
+        throw JsonMappingException.from(this, "JSON cannot represent " + value);
       }
     }
   }
