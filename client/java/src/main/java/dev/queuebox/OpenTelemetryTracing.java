@@ -1,5 +1,6 @@
 package dev.queuebox;
 
+import com.google.common.util.concurrent.RateLimiter;
 import dev.queuebox.v1.EnqueueRequest;
 import dev.queuebox.v1.Message;
 import io.opentelemetry.api.OpenTelemetry;
@@ -26,7 +27,7 @@ final class OpenTelemetryTracing implements Tracing, TextMapGetter<Message> {
   private static final Logger log = LoggerFactory.getLogger(QueueBox.class);
 
   private final Tracer tracer;
-  private final Throttle warnings = new Throttle(10_000);
+  private final RateLimiter warnings = RateLimiter.create(0.1);
 
   OpenTelemetryTracing(OpenTelemetry openTelemetry) {
     tracer = openTelemetry.getTracer("dev.queuebox");
@@ -137,7 +138,7 @@ final class OpenTelemetryTracing implements Tracing, TextMapGetter<Message> {
 
   /** Reports a failure of the application's sampler or span processor. */
   private void warn(Throwable failure) {
-    if (warnings.allow()) {
+    if (warnings.tryAcquire()) {
       log.warn("cannot record a span", failure);
     }
   }

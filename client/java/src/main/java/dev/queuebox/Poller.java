@@ -2,11 +2,13 @@ package dev.queuebox;
 
 import static java.util.concurrent.TimeUnit.MILLISECONDS;
 
+import com.google.common.util.concurrent.RateLimiter;
 import java.util.List;
 import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.Executor;
 import java.util.concurrent.Semaphore;
+import java.util.concurrent.ThreadPoolExecutor;
 import java.util.function.Consumer;
 import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
@@ -20,11 +22,11 @@ final class Poller {
   private final Route<?, ?> route;
   private final Claimer claimer;
   private final Executor executor;
-  private final HandlerPool defaultPool = new HandlerPool();
+  private final ThreadPoolExecutor defaultPool = Threads.cachedPool("handler");
   private final Consumer<Throwable> onFailure;
   private final Semaphore slots;
   private final Thread thread = Threads.daemons("poller").newThread(this::run);
-  private final Throttle warnings = new Throttle(10_000);
+  private final RateLimiter warnings = RateLimiter.create(0.1);
 
   /** Interrupts a claim, but not a handler that the executor runs on the poller's thread. */
   private final Signal stop = new Signal(Runnable::run);
@@ -72,7 +74,7 @@ final class Poller {
         onFailure.accept(e);
       }
     } finally {
-      defaultPool.close();
+      Threads.exitWhenIdle(defaultPool);
     }
   }
 
@@ -106,7 +108,7 @@ final class Poller {
     try {
       executor.execute(task);
     } catch (RuntimeException | OutOfMemoryError e) {
-      if (warnings.allow()) {
+      if (warnings.tryAcquire()) {
         log.warn("the executor rejected {}; releasing it: {}", task.lease, Errors.describe(e));
       }
       task.skip(Task.REDELIVERY_DELAY_MS);

@@ -3,6 +3,9 @@ package dev.queuebox;
 import static java.util.concurrent.TimeUnit.MILLISECONDS;
 
 import com.google.common.net.HostAndPort;
+import com.google.common.util.concurrent.FutureCallback;
+import com.google.common.util.concurrent.Futures;
+import com.google.common.util.concurrent.RateLimiter;
 import com.google.protobuf.MessageLite;
 import io.grpc.Attributes;
 import io.grpc.CallOptions;
@@ -15,7 +18,6 @@ import io.grpc.MethodDescriptor;
 import io.grpc.Status;
 import io.grpc.StatusRuntimeException;
 import io.grpc.stub.ClientCalls;
-import io.grpc.stub.StreamObserver;
 import java.util.concurrent.Executor;
 import java.util.concurrent.ThreadPoolExecutor;
 import java.util.concurrent.atomic.AtomicBoolean;
@@ -37,8 +39,8 @@ final class Transport {
   private final HostAndPort address;
   private final ManagedChannel channel;
   private final CallOptions defaults;
-  private final Throttle reconnects = new Throttle(250);
-  private final Throttle warnings = new Throttle(10_000);
+  private final RateLimiter reconnects = RateLimiter.create(4);
+  private final RateLimiter warnings = RateLimiter.create(0.1);
   private final AtomicBoolean warned = new AtomicBoolean();
 
   /** False while a fixed credential has never been accepted. Retrying it would only hide a typo. */
@@ -78,31 +80,20 @@ final class Transport {
       Consumer<QueueBoxException> onFailure) {
     var attempt = new Attempt();
     var call = channel.newCall(method, attempt.options(timeoutMs).withExecutor(Runnable::run));
-    ClientCalls.asyncUnaryCall(
-        call,
-        request,
-        new StreamObserver<A>() {
-          private A response;
-
+    Futures.addCallback(
+        ClientCalls.futureUnaryCall(call, request),
+        new FutureCallback<A>() {
           @Override
-          public void onNext(A value) {
-            response = value;
+          public void onSuccess(A response) {
+            onResponse.accept(response);
           }
 
           @Override
-          public void onCompleted() {
-            if (response == null) {
-              executor.execute(() -> onFailure.accept(Errors.badResponse("no response")));
-            } else {
-              executor.execute(() -> onResponse.accept(response));
-            }
+          public void onFailure(Throwable e) {
+            onFailure.accept(attempt.failed(e, request));
           }
-
-          @Override
-          public void onError(Throwable e) {
-            executor.execute(() -> onFailure.accept(attempt.failed(e, request)));
-          }
-        });
+        },
+        executor);
   }
 
   <Q, A> ClientCall<Q, A> newStream(MethodDescriptor<Q, A> method, Executor executor) {
@@ -203,7 +194,7 @@ final class Transport {
   }
 
   void warnRetrying(String operation, QueueBoxException error) {
-    if (!closed() && warnings.allow()) {
+    if (!closed() && warnings.tryAcquire()) {
       warned.set(true);
       log.warn(
           "{} failed on server {}; retrying: {}: {}",
@@ -252,7 +243,7 @@ final class Transport {
         return error;
       }
       // gRPC's reconnect delay grows to two minutes, which outlasts most leases.
-      if (!sent && reconnects.allow()) {
+      if (!sent && reconnects.tryAcquire()) {
         channel.resetConnectBackoff();
       }
       return Errors.fromCall(failure, (MessageLite) request, sent);
