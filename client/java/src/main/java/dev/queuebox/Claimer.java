@@ -20,25 +20,30 @@ final class Claimer {
   /** Whether the most recent response said that the queue does not exist. */
   boolean queueUnknown;
 
+  volatile boolean answered;
+
+  /** The transient error of the most recent request, or null if it succeeded. */
+  volatile QueueBoxException outage;
+
   private long sent;
 
-  Claimer(QueueBox client, String queue, long leaseMs) {
+  Claimer(QueueBox client, String queue) {
     this.client = client;
     request =
-        ClaimRequest.newBuilder().setQueue(queue).setLeaseMs(leaseMs).setWorkerId(client.workerId);
+        ClaimRequest.newBuilder().setQueue(queue).setWorkerId(client.workerId);
   }
 
   /** Waits for a message. Failures are retried during the wait, or until the client's deadline. */
-  List<Lease> claim(int max, long waitMs) {
-    return claim(max, waitMs, Threads.now() + Math.max(waitMs, client.transport.deadlineMs));
+  List<Lease> claim(int max, long leaseMs, long waitMs) {
+    return claim(max, leaseMs, waitMs, Threads.now() + Math.max(waitMs, client.transport.deadlineMs));
   }
 
-  List<Lease> claim(int max, long waitMs, long retryEnd) {
+  List<Lease> claim(int max, long leaseMs, long waitMs, long retryEnd) {
     long end = Threads.now() + waitMs;
     for (int empty = 0; ; empty++) {
       long start = Threads.now();
       // Retries share the claim ID, so the server repeats a lost response (K6).
-      request.setMaxMessages(max).setClaimId(UUID.randomUUID().toString());
+      request.setMaxMessages(max).setLeaseMs(leaseMs).setClaimId(UUID.randomUUID().toString());
       ClaimResponse response;
       try {
         response =
@@ -46,7 +51,8 @@ final class Claimer {
                 WorkerServiceGrpc.getClaimMethod(),
                 this::nextRequest,
                 end,
-                retryEnd);
+                retryEnd,
+                error -> outage = error);
       } catch (QueueBoxException e) {
         if (Thread.interrupted()) {
           releaseUndelivered();
@@ -57,6 +63,8 @@ final class Claimer {
       if (response.getMessagesCount() > max) {
         throw Errors.badResponse("more messages than requested");
       }
+      answered = true;
+      outage = null;
       queueUnknown = response.getEmptyReason() == EmptyReason.EMPTY_REASON_QUEUE_UNKNOWN;
       long now = Threads.now();
       if (response.getMessagesCount() > 0 || now >= end) {
@@ -71,7 +79,8 @@ final class Claimer {
 
   private ClaimRequest nextRequest(long waitMs) {
     sent = Threads.now();
-    return request.setWaitMs(waitMs).build();
+    // After a failure, do not wait, so that the worker's status shows the recovery at once.
+    return request.setWaitMs(outage == null ? waitMs : 0).build();
   }
 
   private List<Lease> hold(ClaimResponse response) {

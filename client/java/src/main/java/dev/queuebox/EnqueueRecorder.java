@@ -2,6 +2,8 @@ package dev.queuebox;
 
 import dev.queuebox.v1.BatchEnqueueRequest;
 import dev.queuebox.v1.BatchEnqueueResponse;
+import dev.queuebox.v1.DeclareQueueRequest;
+import dev.queuebox.v1.DeclareQueueResponse;
 import dev.queuebox.v1.EnqueueRequest;
 import dev.queuebox.v1.EnqueueResponse;
 import io.grpc.CallOptions;
@@ -48,6 +50,8 @@ final class EnqueueRecorder implements ClientInterceptor {
           var response = BatchEnqueueResponse.newBuilder();
           batch.getRequestsList().forEach(message -> response.addResponses(add(message)));
           listener.onMessage((A) response.build());
+        } else if (request instanceof DeclareQueueRequest) {
+          listener.onMessage((A) DeclareQueueResponse.newBuilder().setApplied(true).build());
         } else {
           status =
               Status.UNIMPLEMENTED.withDescription(

@@ -35,6 +35,11 @@ public final class Enqueued<R> {
     return queue.result(id(), timeout);
   }
 
+  /** Returns the current state without waiting. See {@link JobQueue#state}. */
+  public MessageStatus<R> state() {
+    return queue.state(id());
+  }
+
   /** Cancels the message. See {@link JobQueue#cancel}. */
   public MessageState cancel() {
     return queue.cancel(id());

@@ -38,6 +38,11 @@ public sealed class Job<T> permits Claim {
     return lease.queue();
   }
 
+  /** Returns the name of the message's task. See {@link JobQueue#task(String, Codec, Codec)}. */
+  public String task() {
+    return lease.task();
+  }
+
   /** Returns the attempt number, starting at 1. */
   public int attempt() {
     return lease.message.getAttempt();

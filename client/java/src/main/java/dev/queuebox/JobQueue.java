@@ -2,18 +2,21 @@ package dev.queuebox;
 
 import com.google.protobuf.ByteString;
 import dev.queuebox.v1.CancelRequest;
+import dev.queuebox.v1.DeclareQueueRequest;
 import dev.queuebox.v1.EnqueueRequest;
+import dev.queuebox.v1.ProducerServiceGrpc;
 import dev.queuebox.v1.WaitMessageRequest;
 import java.sql.Connection;
 import java.sql.SQLException;
 import java.time.Duration;
 import java.util.ArrayList;
 import java.util.List;
+import java.util.Map;
 import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
 
 /**
- * A named queue with a payload type and a result type. It is thread-safe.
+ * A queue, or a named task in one, with a payload type and a result type. It is thread-safe.
  *
  * <p>If the thread is interrupted during a call to the server, the method throws {@link
  * QueueBoxException} with the code {@code CANCELLED}, and the interrupt status stays set.
@@ -22,15 +25,25 @@ import org.slf4j.LoggerFactory;
  * @param <R> the result type
  */
 public final class JobQueue<T, R> {
+  static final String TASK_ATTRIBUTE = "queuebox-task";
+
   private static final Logger log = LoggerFactory.getLogger(JobQueue.class);
 
   private final QueueBox client;
   private final String name;
   private final Codec<T> payloads;
   private final Codec<R> results;
-  private final Producer producer;
+  final Producer producer;
 
-  JobQueue(QueueBox client, String name, Codec<T> payloads, Codec<R> results) {
+  /** Empty unless this object is a task. */
+  final String task;
+
+  /** What a worker declares, or null. */
+  final DeclareQueueRequest settings;
+
+  JobQueue(QueueBox client, String name, String task, DeclareQueueRequest settings, Codec<T> payloads, Codec<R> results) {
+    this.task = task;
+    this.settings = settings;
     this.client = client;
     this.name = Arguments.name("queue", name);
     this.payloads = Arguments.required("codec", payloads);
@@ -41,6 +54,41 @@ public final class JobQueue<T, R> {
   /** Returns the queue's name. */
   public String name() {
     return name;
+  }
+
+  /** Returns a task with JSON payloads and untyped JSON results. */
+  public <P> JobQueue<P, Object> task(String name, Class<P> payload) {
+    return task(name, payload, Object.class);
+  }
+
+  /** Returns a task with JSON payloads and results. */
+  public <P, V> JobQueue<P, V> task(String name, Class<P> payload, Class<V> result) {
+    return task(name, Codec.json(payload), Codec.json(result));
+  }
+
+  /**
+   * Returns a named kind of message in this queue, which is enqueued and handled like a queue. Its
+   * messages have the name in the attribute {@code queuebox-task}. In a worker, the tasks of a
+   * queue share its concurrency limit.
+   */
+  public <P, V> JobQueue<P, V> task(String name, Codec<P> payload, Codec<V> result) {
+    return new JobQueue<>(client, this.name, Arguments.name("task", name), settings, payload, result);
+  }
+
+  /**
+   * Creates the queue with these settings, or applies them to a queue that an enqueue created and
+   * nobody has configured. Otherwise it changes nothing, and logs a warning for each difference.
+   */
+  public Declaration declare(QueueSettings settings) {
+    return producer.declared(
+        client.transport.callWithRetries(
+            ProducerServiceGrpc.getDeclareQueueMethod(), withSettings(settings).settings, true));
+  }
+
+  /** Returns a copy that a worker {@link #declare declares} before its first claim. */
+  public JobQueue<T, R> withSettings(QueueSettings settings) {
+    var request = Arguments.required("settings", settings).request.clone().setQueue(name).build();
+    return new JobQueue<>(client, name, task, request, payloads, results);
   }
 
   /** Enqueues a message with the default options. See {@link #enqueue(NewMessage)}. */
@@ -115,6 +163,43 @@ public final class JobQueue<T, R> {
     client.transactions.complete(transaction, job.lease, encodeResult(result), job.followUps);
   }
 
+  /** Enqueues with the default options. See {@link #enqueueInTransaction(NewMessage)}. */
+  public String enqueueInTransaction(T data) throws SQLException {
+    return enqueueIn(currentTransaction(), data);
+  }
+
+  /**
+   * Calls {@link #enqueueIn(Connection, NewMessage)} in the {@link
+   * QueueBox.Builder#currentTransaction current transaction}, and fails if there is none.
+   */
+  public String enqueueInTransaction(NewMessage<? extends T> message) throws SQLException {
+    return enqueueIn(currentTransaction(), message);
+  }
+
+  /** Calls {@link #completeIn} in the current transaction, and fails if there is none. */
+  public void completeInTransaction(Job<T> job, R result) throws SQLException {
+    completeIn(currentTransaction(), job, result);
+  }
+
+  private Connection currentTransaction() {
+    Connection connection = client.currentTransaction.get();
+    if (connection == null) {
+      throw Errors.invalid(
+          "transaction", "is not active on this thread, or the client has no currentTransaction");
+    }
+    return connection;
+  }
+
+  /** Returns a message's state without waiting, or fails with {@code MESSAGE_NOT_FOUND}. */
+  public MessageStatus<R> state(String id) {
+    return producer.state(byId(id), this::decodeResult);
+  }
+
+  /** Like {@link #state}, but finds the message by its idempotency key or reference. */
+  public MessageStatus<R> stateByKey(String key) {
+    return producer.state(byKey(key), this::decodeResult);
+  }
+
   /**
    * Waits until a message is completed and returns its result, or null if it has none.
    *
@@ -123,19 +208,12 @@ public final class JobQueue<T, R> {
    *     unfinished after the timeout
    */
   public R result(String id, Duration timeout) {
-    return decodeResult(
-        producer.await(
-            WaitMessageRequest.newBuilder().setMessageId(Arguments.text("message_id", id)),
-            timeout));
+    return decodeResult(producer.await(byId(id), timeout));
   }
 
   /** Like {@link #result}, but finds the message by its idempotency key. */
   public R resultByKey(String key, Duration timeout) {
-    return decodeResult(
-        producer.await(
-            WaitMessageRequest.newBuilder()
-                .setIdempotencyKey(Arguments.text("idempotency_key", key)),
-            timeout));
+    return decodeResult(producer.await(byKey(key), timeout));
   }
 
   /**
@@ -167,10 +245,13 @@ public final class JobQueue<T, R> {
    * @param lease how long a claim lasts without renewal; zero uses the queue's default
    */
   public List<Claim<T, R>> claim(int max, Duration wait, Duration lease) {
-    var claimer = new Claimer(client, name, Arguments.millis("lease_ms", lease));
+    if (!task.isEmpty()) {
+      throw Errors.invalid("task", "cannot be claimed separately; use a worker or its queue");
+    }
+    var claimer = new Claimer(client, name);
     var claims = new ArrayList<Claim<T, R>>();
     for (Lease held :
-        claimer.claim(Arguments.positive("max_messages", max), Arguments.millis("wait_ms", wait))) {
+        claimer.claim(Arguments.positive("max_messages", max), Arguments.millis("lease_ms", lease), Arguments.millis("wait_ms", wait))) {
       try {
         claims.add(new Claim<>(this, held, decode(held.message.getPayload())));
       } catch (RejectException | Error e) {
@@ -182,11 +263,20 @@ public final class JobQueue<T, R> {
     return claims;
   }
 
+  private static WaitMessageRequest.Builder byId(String id) {
+    return WaitMessageRequest.newBuilder().setMessageId(Arguments.text("message_id", id));
+  }
+
+  private static WaitMessageRequest.Builder byKey(String key) {
+    return WaitMessageRequest.newBuilder().setIdempotencyKey(Arguments.text("idempotency_key", key));
+  }
+
   EnqueueRequest encode(NewMessage<? extends T> message, String fieldPrefix) {
     return Arguments.required(fieldPrefix + "message", message)
         .options
         .clone()
         .setQueue(name)
+        .putAllAttributes(task.isEmpty() ? Map.of() : Map.of(TASK_ATTRIBUTE, task))
         .setContentType(
             message.options.getContentType().isEmpty()
                 ? payloads.contentType()

@@ -64,6 +64,10 @@ final class Lease {
     return message.getQueue();
   }
 
+  String task() {
+    return message.getAttributesOrDefault(JobQueue.TASK_ATTRIBUTE, "");
+  }
+
   /** The first renewal is early, because a stream reports only on claims that it has renewed. */
   long firstRenewalMs() {
     return Math.min(1000, durationMs / 3);

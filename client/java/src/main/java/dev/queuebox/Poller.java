@@ -3,13 +3,17 @@ package dev.queuebox;
 import static java.util.concurrent.TimeUnit.MILLISECONDS;
 
 import com.google.common.util.concurrent.RateLimiter;
+import dev.queuebox.v1.DeclareQueueRequest;
+import dev.queuebox.v1.ProducerServiceGrpc;
+import java.util.HashSet;
+import java.util.LinkedHashMap;
 import java.util.List;
+import java.util.Map;
 import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
-import java.util.concurrent.Executor;
 import java.util.concurrent.Semaphore;
+import java.util.concurrent.ThreadLocalRandom;
 import java.util.concurrent.ThreadPoolExecutor;
-import java.util.function.Consumer;
 import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
 
@@ -17,35 +21,36 @@ import org.slf4j.LoggerFactory;
 final class Poller {
   private static final Logger log = LoggerFactory.getLogger(Worker.class);
 
-  final Set<Task> tasks = ConcurrentHashMap.newKeySet();
+  final Set<Delivery> deliveries = ConcurrentHashMap.newKeySet();
+  final String queue;
+
+  /** The handlers by task name. The queue's own handler has the empty name. */
+  final Map<String, Route<?, ?>> routes = new LinkedHashMap<>();
+
+  final Claimer claimer;
+
+  /** Zero until it is configured, which means 1. */
+  int concurrency;
+
   private final QueueBox client;
-  private final Route<?, ?> route;
-  private final Claimer claimer;
-  private final Executor executor;
+  private final Worker worker;
   private final ThreadPoolExecutor defaultPool = Threads.cachedPool("handler");
-  private final Consumer<Throwable> onFailure;
-  private final Semaphore slots;
+  private final Semaphore slots = new Semaphore(0);
   private final Thread thread = Threads.daemons("poller").newThread(this::run);
   private final RateLimiter warnings = RateLimiter.create(0.1);
 
   /** Interrupts a claim, but not a handler that the executor runs on the poller's thread. */
   private final Signal stop = new Signal(Runnable::run);
 
-  Poller(
-      QueueBox client,
-      Route<?, ?> route,
-      long leaseMs,
-      Executor executor,
-      Consumer<Throwable> onFailure) {
+  Poller(QueueBox client, Worker worker, String queue) {
     this.client = client;
-    this.route = route;
-    this.onFailure = onFailure;
-    slots = new Semaphore(route.concurrency());
-    claimer = new Claimer(client, route.queue().name(), leaseMs);
-    this.executor = executor == null ? defaultPool : executor;
+    this.worker = worker;
+    this.queue = queue;
+    claimer = new Claimer(client, queue);
   }
 
   void start() {
+    slots.release(Math.max(concurrency, 1));
     thread.start();
   }
 
@@ -59,22 +64,40 @@ final class Poller {
 
   private void run() {
     try {
+      declare();
       // The first claim does not wait, so that a misspelled name is reported at once.
       dispatch(claim(0));
       if (claimer.queueUnknown) {
         log.warn(
             "queue {} does not exist; waiting until it is created; check the queue name",
-            route.queue().name());
+            queue);
       }
       while (stop.cause() == null) {
         dispatch(claim(Arguments.MAX_DURATION.toMillis()));
       }
     } catch (Throwable e) {
       if (stop.cause() == null) {
-        onFailure.accept(e);
+        worker.fail("queue " + queue, e);
       }
     } finally {
       Threads.exitWhenIdle(defaultPool);
+    }
+  }
+
+  private void declare() {
+    var declared = new HashSet<DeclareQueueRequest>();
+    stop.attach();
+    try {
+      for (var route : routes.values()) {
+        var settings = route.queue().settings;
+        if (settings != null && declared.add(settings)) {
+          var response = client.transport.longPoll(
+              ProducerServiceGrpc.getDeclareQueueMethod(), waitMs -> settings, 0, Long.MAX_VALUE, error -> claimer.outage = error);
+          route.queue().producer.declared(response);
+        }
+      }
+    } finally {
+      stop.detach();
     }
   }
 
@@ -83,9 +106,9 @@ final class Poller {
     try {
       // Slots become free in bursts. Wait briefly for half of them, to avoid many small claims.
       slots.acquire();
-      int half = Math.min(route.concurrency(), Arguments.MAX_BATCH) / 2;
+      int half = Math.min(concurrency, Arguments.MAX_BATCH) / 2;
       int free = 1 + (slots.tryAcquire(half, 1, MILLISECONDS) ? half : 0) + slots.drainPermits();
-      var leases = claimer.claim(Math.min(free, Arguments.MAX_BATCH), waitMs, Long.MAX_VALUE);
+      var leases = claimer.claim(Math.min(free, Arguments.MAX_BATCH), worker.leaseMs, waitMs, Long.MAX_VALUE);
       slots.release(free - leases.size());
       return leases;
     } finally {
@@ -94,30 +117,43 @@ final class Poller {
   }
 
   private void dispatch(List<Lease> leases) {
-    // Register every task first, so that a stop releases them even if the executor blocks.
-    var batch = leases.stream().map(lease -> new Task(client, route, lease, this::finish)).toList();
-    tasks.addAll(batch);
+    // Register every delivery first, so that a stop releases them even if the executor blocks.
+    var batch = leases.stream().map(lease -> new Delivery(client, routes.getOrDefault(lease.task(), routes.get("")), lease, this::finish)).toList();
+    deliveries.addAll(batch);
     batch.forEach(this::execute);
   }
 
-  private void execute(Task task) {
+  private void execute(Delivery delivery) {
     if (stop.cause() != null) {
-      task.skip(0);
+      delivery.skip(0);
+      return;
+    }
+    if (delivery.route == null) {
+      // During a rolling deployment, a newer worker may know the task.
+      if (warnings.tryAcquire()) {
+        log.warn("releasing {}: no handler for task \"{}\"", delivery.lease, delivery.lease.task());
+      }
+      delivery.skip(ThreadLocalRandom.current().nextLong(5000, 10_000));
       return;
     }
     try {
-      executor.execute(task);
+      (worker.executor == null ? defaultPool : worker.executor).execute(delivery);
     } catch (RuntimeException | OutOfMemoryError e) {
       if (warnings.tryAcquire()) {
-        log.warn("the executor rejected {}; releasing it: {}", task.lease, Errors.describe(e));
+        log.warn("the executor rejected {}; releasing it: {}", delivery.lease, Errors.describe(e));
       }
-      task.skip(Task.REDELIVERY_DELAY_MS);
+      delivery.skip(Delivery.REDELIVERY_DELAY_MS);
     }
   }
 
-  private void finish(Task task) {
-    if (tasks.remove(task)) {
+  private void finish(Delivery delivery) {
+    if (deliveries.remove(delivery)) {
       slots.release();
     }
+  }
+
+  @Override
+  public String toString() {
+    return "queue " + queue + " (concurrency " + Math.max(concurrency, 1) + ")";
   }
 }

@@ -3,6 +3,7 @@ package dev.queuebox;
 import com.google.protobuf.ByteString;
 import dev.queuebox.v1.BatchEnqueueRequest;
 import dev.queuebox.v1.CancelRequest;
+import dev.queuebox.v1.DeclareQueueResponse;
 import dev.queuebox.v1.EnqueueRequest;
 import dev.queuebox.v1.EnqueueResponse;
 import dev.queuebox.v1.ProducerServiceGrpc;
@@ -11,12 +12,17 @@ import dev.queuebox.v1.WaitMessageResponse;
 import io.grpc.MethodDescriptor;
 import io.grpc.Status;
 import java.time.Duration;
+import java.util.ArrayList;
 import java.util.List;
 import java.util.Map;
 import java.util.function.Function;
+import org.slf4j.Logger;
+import org.slf4j.LoggerFactory;
 
 /** The ProducerService calls for one queue, on encoded messages. */
 record Producer(Transport transport, Tracing tracing, String queue) {
+  private static final Logger log = LoggerFactory.getLogger(JobQueue.class);
+
   EnqueueResponse enqueue(EnqueueRequest request) {
     return send(ProducerServiceGrpc.getEnqueueMethod(), List.of(request), traced -> traced.get(0));
   }
@@ -56,11 +62,39 @@ record Producer(Transport transport, Tracing tracing, String queue) {
     var response =
         transport.callWithRetries(
             ProducerServiceGrpc.getCancelMethod(), request.setQueue(queue).build(), true);
-    try {
-      return MessageState.valueOf(response.getState().name().replace("MESSAGE_STATE_", ""));
-    } catch (IllegalArgumentException e) {
-      throw Errors.badResponse("the unknown state " + response.getStateValue());
+    return stateOf(response.getState());
+  }
+
+  Declaration declared(DeclareQueueResponse response) {
+    var differences = new ArrayList<Declaration.Difference>();
+    for (var d : response.getDifferencesList()) {
+      log.warn(
+          "queue {} keeps its stored {} of {}, not the declared {}; update the queue or the code",
+          queue, d.getField(), d.getStored(), d.getDeclared());
+      differences.add(new Declaration.Difference(d.getField(), d.getDeclared(), d.getStored()));
     }
+    return new Declaration(response.getApplied(), List.copyOf(differences));
+  }
+
+  <R> MessageStatus<R> state(WaitMessageRequest.Builder request, Function<ByteString, R> decode) {
+    var response =
+        transport.callWithRetries(
+            ProducerServiceGrpc.getWaitMessageMethod(), request.setQueue(queue).build(), true);
+    return new MessageStatus<>(
+        response.getMessageId(), stateOf(response.getState()), response.getFinished(),
+        decode.apply(response.getResult()), deadReason(response), response.getReasonCode(), response.getLastError());
+  }
+
+  private static MessageState stateOf(dev.queuebox.v1.MessageState state) {
+    try {
+      return MessageState.valueOf(state.name().replace("MESSAGE_STATE_", ""));
+    } catch (IllegalArgumentException e) {
+      throw Errors.badResponse("an unknown state");
+    }
+  }
+
+  private static String deadReason(WaitMessageResponse response) {
+    return response.getDeadReason().name().replaceFirst("DEAD_REASON_(UNSPECIFIED)?", "");
   }
 
   ByteString await(WaitMessageRequest.Builder request, Duration timeout) {
@@ -72,7 +106,8 @@ record Producer(Transport transport, Tracing tracing, String queue) {
               ProducerServiceGrpc.getWaitMessageMethod(),
               waitMs -> request.setWaitMs(waitMs).build(),
               end,
-              end);
+              end,
+              error -> {});
       if (response.getFinished()) {
         return resultOf(response);
       }
@@ -98,7 +133,7 @@ record Producer(Transport transport, Tracing tracing, String queue) {
     return switch (response.getState()) {
       case MESSAGE_STATE_COMPLETED -> response.getResult();
       case MESSAGE_STATE_DEAD -> {
-        String reason = response.getDeadReason().name().replace("DEAD_REASON_", "");
+        String reason = deadReason(response);
         throw new QueueBoxException(
             Status.Code.ABORTED,
             "MESSAGE_DEAD",

@@ -48,7 +48,7 @@ public final class QueueBoxTester implements AutoCloseable {
   /** Runs a handler on a message with keys, attributes or other options. */
   public <T, R> Run<R> runMessage(
       JobQueue<T, R> queue, NewMessage<? extends T> message, Handler<T, ? extends R> handler) {
-    var route = new Route<>(queue, 1, handler, List.of());
+    var route = new Route<>(queue, handler, List.of());
     Lease lease = deliver(queue.encode(message, ""), attempt);
     if (cancelCause != null) {
       lease.signal.raise(cancelCause);
@@ -56,7 +56,7 @@ public final class QueueBoxTester implements AutoCloseable {
     return new Run<>(queue, route.invoke(lease));
   }
 
-  /** Returns the messages that {@link #client} enqueued to a queue, as a handler would see them. */
+  /** Returns the messages that {@link #client} enqueued to a queue or task, as jobs. */
   public <T> List<Job<T>> enqueued(JobQueue<T, ?> queue) {
     return jobs(queue, recorder.messages());
   }
@@ -69,6 +69,7 @@ public final class QueueBoxTester implements AutoCloseable {
   private <T> List<Job<T>> jobs(JobQueue<T, ?> queue, List<EnqueueRequest> messages) {
     return messages.stream()
         .filter(message -> message.getQueue().equals(queue.name()))
+        .filter(message -> message.getAttributesOrDefault(JobQueue.TASK_ATTRIBUTE, "").equals(queue.task))
         .map(message -> new Job<>(deliver(message, 1), queue.decode(message.getPayload())))
         .toList();
   }

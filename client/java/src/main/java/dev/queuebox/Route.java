@@ -3,10 +3,9 @@ package dev.queuebox;
 import java.util.List;
 import java.util.concurrent.Future;
 
-/** A queue with its handler and middleware. */
+/** A queue or task with its handler and middleware. */
 record Route<T, R>(
     JobQueue<T, R> queue,
-    int concurrency,
     Handler<T, ? extends R> handler,
     List<Middleware> middleware) {
   /** The settlement that a handler call selected, and its exception or null. */
@@ -14,7 +13,6 @@ record Route<T, R>(
 
   Route {
     Arguments.required("queue", queue);
-    Arguments.positive("concurrency", concurrency);
     Arguments.required("handler", handler);
   }
 
@@ -56,10 +54,5 @@ record Route<T, R>(
             : middleware.get(layer).handle(job, () -> call(job, layer + 1));
     // Jackson would encode a future as a bean, which would complete the message too early.
     return result instanceof Future<?> future ? future.get() : result;
-  }
-
-  @Override
-  public String toString() {
-    return "queue " + queue.name() + " (concurrency " + concurrency + ")";
   }
 }

@@ -136,7 +136,7 @@ final class Transport {
    * It is retried until {@code retryEnd}. {@code request} receives the wait in milliseconds.
    */
   <Q, A> A longPoll(
-      MethodDescriptor<Q, A> method, LongFunction<Q> request, long waitEnd, long retryEnd) {
+      MethodDescriptor<Q, A> method, LongFunction<Q> request, long waitEnd, long retryEnd, Consumer<QueueBoxException> onRetry) {
     long credentialEnd = Long.MAX_VALUE;
     for (int failures = 0; ; failures++) {
       long waitMs = Threads.clamp(waitEnd - Threads.now(), 0, MAX_WAIT_MS);
@@ -160,6 +160,7 @@ final class Transport {
         if (now >= retryEnd) {
           throw unavailable(e, e.outcomeUnknown);
         }
+        onRetry.accept(e);
         warnRetrying(method.getBareMethodName(), e);
         Threads.sleep(
             Math.min(Math.max(e.retryDelayMs, Threads.backoff(failures, 1000)), retryEnd - now));

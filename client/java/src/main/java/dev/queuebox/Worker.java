@@ -3,14 +3,16 @@ package dev.queuebox;
 import static java.util.concurrent.TimeUnit.MILLISECONDS;
 
 import com.google.common.util.concurrent.Uninterruptibles;
+import dev.queuebox.WorkerStatus.State;
+import io.grpc.Status;
 import java.time.Duration;
 import java.util.ArrayList;
-import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.Executor;
+import java.util.function.Consumer;
 import java.util.function.Predicate;
 import java.util.stream.Stream;
 import org.slf4j.Logger;
@@ -27,54 +29,100 @@ public final class Worker implements AutoCloseable {
   private static final Logger log = LoggerFactory.getLogger(Worker.class);
 
   private final QueueBox client;
-  private final Map<String, Route<?, ?>> routes = new LinkedHashMap<>();
   private final List<Middleware> middleware = new ArrayList<>();
-  private Executor executor;
-  private long leaseMs;
+  Executor executor;
+  long leaseMs;
+  private Consumer<QueueBoxException> onFailure = error -> {};
   private long timeoutMs = Duration.ofMinutes(30).toMillis();
   private long stopTimeoutMs = 30_000;
 
   private final List<Poller> pollers = new CopyOnWriteArrayList<>();
   private final CountDownLatch stopRequested = new CountDownLatch(1);
   private final CountDownLatch stopped = new CountDownLatch(1);
-  private volatile Throwable failure;
+  private volatile QueueBoxException failure;
+  private volatile Thread failureCallback;
   private boolean started;
 
   Worker(QueueBox client) {
     this.client = client;
   }
 
-  /** Handles a queue's messages one at a time. */
+  /**
+   * Sets the one handler of a queue or task. A queue's handler receives the messages that match no
+   * task. Without it, they are released for 5 to 10 s, for a worker that knows the task.
+   */
   public <T, R> Worker handle(JobQueue<T, R> queue, Handler<T, ? extends R> handler) {
-    return handle(queue, 1, handler);
-  }
-
-  /** Handles up to {@code concurrency} of a queue's messages at once. A queue has one handler. */
-  public <T, R> Worker handle(
-      JobQueue<T, R> queue, int concurrency, Handler<T, ? extends R> handler) {
-    requireNotStarted();
-    var route = new Route<>(queue, concurrency, handler, middleware);
-    if (routes.putIfAbsent(queue.name(), route) != null) {
-      throw Errors.invalid("queue", queue.name() + " already has a handler in this worker");
+    var route = new Route<>(queue, handler, middleware);
+    if (poller(queue).routes.putIfAbsent(queue.task, route) != null) {
+      boolean plain = queue.task.isEmpty();
+      throw Errors.invalid(
+          plain ? "queue" : "task", (plain ? queue.name() : queue.task) + " already has a handler in this worker");
     }
     return this;
   }
 
-  /** Like {@link #handle(JobQueue, Handler)}, for a handler without a result. */
-  public <T> Worker consume(JobQueue<T, ?> queue, Handler.NoResult<T> handler) {
-    return consume(queue, 1, handler);
+  /** Sets a handler and the queue's {@link #concurrency}. */
+  public <T, R> Worker handle(
+      JobQueue<T, R> queue, int concurrency, Handler<T, ? extends R> handler) {
+    return concurrency(queue, concurrency).handle(queue, handler);
   }
 
-  /** Like {@link #handle(JobQueue, int, Handler)}, for a handler without a result. */
-  public <T> Worker consume(JobQueue<T, ?> queue, int concurrency, Handler.NoResult<T> handler) {
+  /** Like {@link #handle(JobQueue, Handler)}, for a handler without a result. */
+  public <T> Worker consume(JobQueue<T, ?> queue, Handler.NoResult<T> handler) {
     Arguments.required("handler", handler);
     return handle(
         queue,
-        concurrency,
         job -> {
           handler.handle(job);
           return null;
         });
+  }
+
+  /** Like {@link #handle(JobQueue, int, Handler)}, for a handler without a result. */
+  public <T> Worker consume(JobQueue<T, ?> queue, int concurrency, Handler.NoResult<T> handler) {
+    return concurrency(queue, concurrency).consume(queue, handler);
+  }
+
+  /**
+   * Limits how many handlers of a queue and all its tasks run at once. The default is 1. Setting
+   * two different limits for one queue is an error.
+   */
+  public Worker concurrency(JobQueue<?, ?> queue, int limit) {
+    Poller poller = poller(queue);
+    if (poller.concurrency != 0 && poller.concurrency != limit) {
+      throw Errors.invalid("concurrency", "is shared by all tasks, and is already set for " + poller);
+    }
+    poller.concurrency = Arguments.positive("concurrency", limit);
+    return this;
+  }
+
+  /**
+   * Sets a callback for the permanent error that stops the worker. It is called at most once, on
+   * its own thread, and may stop the worker or exit the JVM.
+   */
+  public Worker onFailure(Consumer<QueueBoxException> callback) {
+    requireNotStarted();
+    onFailure = Arguments.required("on_failure", callback);
+    return this;
+  }
+
+  /** Returns the worker's state, for health checks. It does not call the server. */
+  public WorkerStatus status() {
+    int running = (int) deliveries().filter(delivery -> delivery.running).count();
+    if (failure != null) {
+      return new WorkerStatus(State.FAILED, failure, running);
+    } else if (stopRequested.getCount() == 0) {
+      return new WorkerStatus(client.workers.contains(this) ? State.STOPPING : State.STOPPED, null, running);
+    }
+    boolean answered = !pollers.isEmpty();
+    for (Poller poller : pollers) {
+      QueueBoxException outage = poller.claimer.outage;
+      if (outage != null) {
+        return new WorkerStatus(State.DISCONNECTED, outage, running);
+      }
+      answered &= poller.claimer.answered;
+    }
+    return new WorkerStatus(answered ? State.RUNNING : State.STARTING, null, running);
   }
 
   /** Adds middleware around every handler. The first one added is the outermost. */
@@ -146,6 +194,9 @@ public final class Worker implements AutoCloseable {
       } catch (InterruptedException e) {
         Thread.currentThread().interrupt();
       }
+      if (failure != null) {
+        Uninterruptibles.joinUninterruptibly(failureCallback);
+      }
       stop();
     } finally {
       try {
@@ -159,15 +210,12 @@ public final class Worker implements AutoCloseable {
   /** Starts the worker in the background, without a shutdown hook. It keeps the JVM alive. */
   public synchronized Worker start() {
     requireNotStarted();
-    if (routes.isEmpty()) {
+    if (pollers.isEmpty() || pollers.stream().anyMatch(poller -> poller.routes.isEmpty())) {
       throw Errors.invalid("handler", "is missing; call handle before starting the worker");
     }
     started = true;
     client.workers.add(this);
-    log.info("worker {} started: {}", client.workerId, routes.values());
-    routes
-        .values()
-        .forEach(route -> pollers.add(new Poller(client, route, leaseMs, executor, this::fail)));
+    log.info("worker {} started: {}", client.workerId, pollers);
     var supervisor = new Thread(this::supervise, "queuebox-worker");
     supervisor.setDaemon(false);
     supervisor.start();
@@ -184,9 +232,7 @@ public final class Worker implements AutoCloseable {
   public void stop() {
     stopAndWait();
     if (failure != null) {
-      throw failure instanceof QueueBoxException e
-          ? e.rethrown()
-          : new IllegalStateException("the worker failed", failure);
+      throw failure.rethrown();
     }
   }
 
@@ -205,7 +251,7 @@ public final class Worker implements AutoCloseable {
 
   /** Returns whether one of this worker's handlers is the caller. */
   boolean inHandler() {
-    return tasks().anyMatch(Task::runsOnCurrentThread);
+    return deliveries().anyMatch(Delivery::runsOnCurrentThread);
   }
 
   void stopAndWait() {
@@ -220,17 +266,36 @@ public final class Worker implements AutoCloseable {
     }
   }
 
-  private void fail(Throwable error) {
-    log.error(
-        "worker {} is stopping after a permanent error: {}",
-        client.workerId,
-        Errors.describe(error));
-    failure = error;
+  private Poller poller(JobQueue<?, ?> queue) {
+    requireNotStarted();
+    String name = Arguments.required("queue", queue).name();
+    for (Poller poller : pollers) {
+      if (poller.queue.equals(name)) {
+        return poller;
+      }
+    }
+    var poller = new Poller(client, this, name);
+    pollers.add(poller);
+    return poller;
+  }
+
+  synchronized void fail(String source, Throwable cause) {
+    if (failure == null) {
+      var error =
+          cause instanceof QueueBoxException e
+              ? new QueueBoxException(e.code(), e.reason(), source + ": " + e.getMessage(), e.metadata(), e)
+              : new QueueBoxException(Status.Code.INTERNAL, "", source + ": " + Errors.describe(cause), Map.of(), cause);
+      log.error("worker {} is stopping after a permanent error: {}", client.workerId, error.toString());
+      failureCallback = new Thread(() -> onFailure.accept(error), "queuebox-failure");
+      failureCallback.setDaemon(false);
+      failure = error;
+      failureCallback.start();
+    }
     requestStop();
   }
 
-  private Stream<Task> tasks() {
-    return pollers.stream().flatMap(poller -> poller.tasks.stream());
+  private Stream<Delivery> deliveries() {
+    return pollers.stream().flatMap(poller -> poller.deliveries.stream());
   }
 
   /**
@@ -243,32 +308,32 @@ public final class Worker implements AutoCloseable {
       }
       while (!Uninterruptibles.awaitUninterruptibly(
           stopRequested, Threads.clamp(timeoutMs / 20, 5, 1000), MILLISECONDS)) {
-        tasks().forEach(task -> task.checkTimeout(timeoutMs));
+        deliveries().forEach(delivery -> delivery.checkTimeout(timeoutMs));
       }
       long start = Threads.now();
       log.info(
           "worker {} stopping; waiting up to {} ms for {} jobs",
           client.workerId,
           stopTimeoutMs,
-          tasks().count());
-      awaitTasks(start + stopTimeoutMs * 8 / 10, task -> true);
-      tasks().forEach(Task::signalShutdown);
-      awaitTasks(start + stopTimeoutMs * 9 / 10, task -> true);
-      tasks().forEach(Task::releaseForShutdown);
-      awaitTasks(start + stopTimeoutMs, Task::unsettled);
+          deliveries().count());
+      awaitDeliveries(start + stopTimeoutMs * 8 / 10, delivery -> true);
+      deliveries().forEach(Delivery::signalShutdown);
+      awaitDeliveries(start + stopTimeoutMs * 9 / 10, delivery -> true);
+      deliveries().forEach(Delivery::releaseForShutdown);
+      awaitDeliveries(start + stopTimeoutMs, Delivery::unsettled);
       log.info("worker {} stopped", client.workerId);
     } catch (RuntimeException | Error e) {
-      fail(e);
+      fail("supervisor", e);
     } finally {
       client.workers.remove(this);
       stopped.countDown();
     }
   }
 
-  private void awaitTasks(long end, Predicate<Task> pending) {
+  private void awaitDeliveries(long end, Predicate<Delivery> pending) {
     while (Threads.now() < end
-        && (pollers.stream().anyMatch(Poller::alive) || tasks().anyMatch(pending))) {
-      tasks().forEach(task -> task.checkTimeout(timeoutMs));
+        && (pollers.stream().anyMatch(Poller::alive) || deliveries().anyMatch(pending))) {
+      deliveries().forEach(delivery -> delivery.checkTimeout(timeoutMs));
       Uninterruptibles.sleepUninterruptibly(Math.min(10, end - Threads.now()), MILLISECONDS);
     }
   }

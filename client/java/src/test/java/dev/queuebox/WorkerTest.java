@@ -16,6 +16,7 @@ import io.opentelemetry.sdk.trace.SdkTracerProvider;
 import io.opentelemetry.sdk.trace.SpanProcessor;
 import java.nio.file.Path;
 import java.time.Duration;
+import java.util.ArrayList;
 import java.util.List;
 import java.util.Map;
 import java.util.concurrent.CompletableFuture;
@@ -366,5 +367,66 @@ class WorkerTest {
     server.client.renewer.add(List.of(delayed));
     assertEquals(stillHeld, delayed.confirm());
     assertEquals(stillHeld, delayed.held());
+  }
+
+  @Test
+  void tasksHaveTheirOwnTypesAndTheQueueHandlesTheRest() {
+    var square = queue.task("square", Integer.class, Integer.class);
+    worker.handle(square, 2, job -> job.data() * job.data()).handle(queue, Job::task);
+    ArgumentsTest.assertInvalid("task", () -> worker.handle(square, Job::data));
+    ArgumentsTest.assertInvalid("concurrency", () -> worker.concurrency(queue, 3));
+    worker.start();
+    assertEquals(9, square.enqueue(3).result(WAIT));
+    assertEquals("other", queue.task("other", String.class).enqueue("a").result(WAIT));
+  }
+
+  @Test
+  void unknownTaskIsKeptForAnotherWorker() {
+    var unknown = queue.task("new", String.class).enqueue(NewMessage.of("a").maxAttempts(1));
+    var known = queue.task("old", Integer.class);
+    worker.handle(known, Job::data).start();
+    assertEquals(1, known.enqueue(1).result(WAIT));
+    worker.stop();
+    assertEquals(MessageState.PENDING, unknown.state().state());
+  }
+
+  @Test
+  void workerDeclaresItsQueueAndReportsItsStatus() {
+    assertEquals(WorkerStatus.State.STARTING, worker.status().state());
+    var declared = queue.withSettings(new QueueSettings().maxAttempts(3));
+    worker.handle(declared, job -> job.maxAttempts() + " " + worker.status().running()).start();
+    while (!worker.status().healthy()) {
+      Threads.sleep(10);
+    }
+    var sent = queue.enqueue("a");
+    sent.result(WAIT);
+    assertEquals(new MessageStatus<>(sent.id(), MessageState.COMPLETED, true, "3 1", "", "", ""), sent.state());
+    assertEquals(
+        new Declaration(false, List.of(new Declaration.Difference("max_attempts", "4", "3"))),
+        queue.declare(new QueueSettings().maxAttempts(4)));
+    worker.stop();
+    assertEquals(WorkerStatus.State.STOPPED, worker.status().state());
+  }
+
+  @Test
+  void invalidDeclarationFailsTheWorker() {
+    var reported = new ArrayList<QueueBoxException>();
+    var failing = server.client.worker().onFailure(reported::add);
+    failing.handle(queue.withSettings(new QueueSettings().jitter(2)), Job::data);
+    var error = assertThrows(QueueBoxException.class, failing::run);
+    assertTrue(error.getMessage().contains(queue.name()), error.getMessage());
+    assertEquals(WorkerStatus.State.FAILED, failing.status().state());
+    assertEquals(List.of(failing.status().error()), reported);
+  }
+
+  @Test
+  void workerWithoutAServerIsDisconnected() {
+    try (var client = QueueBox.connect("127.0.0.1:1")) {
+      var offline = client.worker().handle(client.queue("q", String.class), Job::data).start();
+      while (offline.status().state() == WorkerStatus.State.STARTING) {
+        Threads.sleep(10);
+      }
+      assertEquals(WorkerStatus.State.DISCONNECTED, offline.status().state());
+    }
   }
 }

@@ -10,20 +10,23 @@ import org.slf4j.LoggerFactory;
  * One job in a worker. It holds a slot until the handler has returned and the settlement has ended.
  * The handler, the timeout and shutdown compete to settle it, and the first one wins.
  */
-final class Task implements Runnable {
+final class Delivery implements Runnable {
   static final long REDELIVERY_DELAY_MS = 1000;
 
   private static final Logger log = LoggerFactory.getLogger(Worker.class);
 
   private final QueueBox client;
-  private final Route<?, ?> route;
+  final Route<?, ?> route;
   final Lease lease;
-  private final Consumer<Task> onFinish;
+  private final Consumer<Delivery> onFinish;
   private final AtomicBoolean decided = new AtomicBoolean();
   private final CompletableFuture<Void> settled = new CompletableFuture<>();
   private volatile long startTime = Long.MAX_VALUE;
 
-  Task(QueueBox client, Route<?, ?> route, Lease lease, Consumer<Task> onFinish) {
+  volatile boolean running;
+
+  /** The route is null if the worker has no handler for the message. */
+  Delivery(QueueBox client, Route<?, ?> route, Lease lease, Consumer<Delivery> onFinish) {
     this.client = client;
     this.route = route;
     this.lease = lease;
@@ -40,7 +43,9 @@ final class Task implements Runnable {
     } else {
       startTime = Threads.now();
       try (var span = client.tracing.startProcess(lease.message)) {
+        running = true;
         Route.Result result = route.invoke(lease);
+        running = false;
         client.running.remove(lease.id());
         if (decide()) {
           logFailure(result);

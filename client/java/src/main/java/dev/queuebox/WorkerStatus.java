@@ -1,0 +1,30 @@
+package dev.queuebox;
+
+/**
+ * The state of a worker at one moment.
+ *
+ * @param error why the worker is failed or disconnected, or null
+ * @param running the number of handlers that are running
+ */
+public record WorkerStatus(State state, QueueBoxException error, int running) {
+  /** The stage of a worker in its lifecycle. */
+  public enum State {
+    /** The server has not yet answered for every queue. */
+    STARTING,
+    /** The server answers the worker's claims. */
+    RUNNING,
+    /** Claims fail with a transient error. The worker keeps trying. */
+    DISCONNECTED,
+    /** The worker claims no more messages and waits for its handlers. */
+    STOPPING,
+    /** The worker has stopped on request. */
+    STOPPED,
+    /** A permanent error stopped the worker. */
+    FAILED
+  }
+
+  /** Returns whether the state is {@code RUNNING}. */
+  public boolean healthy() {
+    return state == State.RUNNING;
+  }
+}
