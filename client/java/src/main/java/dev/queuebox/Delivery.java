@@ -5,6 +5,7 @@ import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.function.Consumer;
 import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
+import org.slf4j.event.Level;
 
 /**
  * One job in a worker. It holds a slot until the handler has returned and the settlement has ended.
@@ -107,7 +108,8 @@ final class Delivery implements Runnable {
   private void logFailure(Route.Result result) {
     if (result.settlement() instanceof Settlement.DeadLetter dead) {
       // A decoder's error text can quote the payload.
-      log.warn("dead-lettering {} with reason code {}", lease, dead.reasonCode());
+      log.atLevel(Settlement.INVALID_RESULT.equals(dead.reasonCode()) ? Level.ERROR : Level.WARN)
+          .log("dead-lettering {} with reason code {}; see its last error", lease, dead.reasonCode());
     } else if (result.failure() != null
         && result.settlement() instanceof Settlement.Retry
         && lease.signal.cause() == null) {

@@ -3,6 +3,8 @@ package dev.queuebox;
 import static java.nio.charset.StandardCharsets.UTF_8;
 
 import com.google.common.base.Throwables;
+import com.google.common.collect.Iterables;
+import com.google.common.graph.Traverser;
 import com.google.protobuf.InvalidProtocolBufferException;
 import com.google.protobuf.MessageLite;
 import com.google.rpc.ErrorInfo;
@@ -18,6 +20,7 @@ import java.nio.charset.CodingErrorAction;
 import java.util.HashMap;
 import java.util.Map;
 import java.util.Objects;
+import java.util.stream.Stream;
 import javax.net.ssl.SSLException;
 
 /** Creates {@link QueueBoxException} values and error texts. */
@@ -143,6 +146,31 @@ final class Errors {
     } catch (Throwable e) {
       return failure.getClass().getName();
     }
+  }
+
+  /**
+   * Returns the text to store for a failure: the heading, a line for each cause and suppressed
+   * exception, and optionally the top frames of the root cause.
+   */
+  static String report(String heading, Throwable failure, boolean withFrames) {
+    var text = new StringBuilder(Objects.toString(heading, ""));
+    try {
+      Traverser<Throwable> related =
+          Traverser.forGraph(
+              e -> Stream.concat(Stream.ofNullable(e.getCause()), Stream.of(e.getSuppressed())).toList());
+      if (failure.getCause() != null) {
+        text.setLength(Math.min(text.length(), 800)); // Leave room for the causes.
+      }
+      Throwable root = failure;
+      for (Throwable e : Iterables.limit(Iterables.skip(related.depthFirstPreOrder(failure), 1), 20)) {
+        text.append("\ncaused by: ").append(sanitize(describe(e), 400));
+        root = e.equals(root.getCause()) ? e : root;
+      }
+      Stream.of(root.getStackTrace()).limit(withFrames ? 5 : 0).forEach(frame -> text.append("\n  at ").append(frame));
+    } catch (Throwable ignored) {
+      // One of the exception's own methods failed. The text so far is still useful.
+    }
+    return text.toString();
   }
 
   /** Removes NUL, replaces lone surrogates and truncates at a character boundary. */

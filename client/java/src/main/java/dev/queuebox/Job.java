@@ -123,9 +123,11 @@ public sealed class Job<T> permits Claim {
     if (lease.transactional) {
       throw Errors.invalid("follow_ups", "must be added before completeIn is called");
     }
-    followUps.add(
-        Arguments.required("queue", queue)
-            .encode(message, "follow_ups[" + followUps.size() + "]."));
+    try {
+      followUps.add(Arguments.required("queue", queue).encode(message, "follow_ups[" + followUps.size() + "]."));
+    } catch (QueueBoxException e) {
+      throw e.asInvalidResult();
+    }
   }
 
   /** Identifies the job without its payload or claim token. */

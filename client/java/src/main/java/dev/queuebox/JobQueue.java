@@ -294,7 +294,11 @@ public final class JobQueue<T, R> {
   }
 
   ByteString encodeResult(R result) {
-    return result == null ? ByteString.EMPTY : Arguments.encode("result", results, result);
+    try {
+      return result == null ? ByteString.EMPTY : Arguments.encode("result", results, result);
+    } catch (QueueBoxException e) {
+      throw e.asInvalidResult();
+    }
   }
 
   R decodeResult(ByteString result) {

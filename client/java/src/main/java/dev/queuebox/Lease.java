@@ -186,7 +186,7 @@ final class Lease {
 
   /**
    * Settles for a caller that cannot handle errors. If the server rejects the settlement, the
-   * message is retried with the server's error text. The future never fails.
+   * message is retried, or dead-lettered if it can never be completed. The future never fails.
    */
   CompletableFuture<?> settleOrLog(Settlement settlement) {
     return settle(settlement)
@@ -194,6 +194,10 @@ final class Lease {
             error -> {
               if (!held()) {
                 return CompletableFuture.failedFuture(error);
+              }
+              if (settlement instanceof Settlement.Complete && error instanceof QueueBoxException e && e.permanent()) {
+                log.error("dead-lettering {}: its result was refused: {}", this, e.getMessage());
+                return settle(Settlement.forFailure(e.asInvalidResult()));
               }
               log.warn(
                   "{} was rejected for {}; retrying the message: {}",

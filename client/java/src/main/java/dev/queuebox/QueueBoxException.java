@@ -20,6 +20,9 @@ public final class QueueBoxException extends RuntimeException {
   /** True if gRPC, a proxy or the token source produced the error instead of QueueBox. */
   boolean external;
 
+  /** True if a job's result or follow-up can never be stored, so another attempt is useless. */
+  boolean invalidResult;
+
   QueueBoxException(
       Status.Code code,
       String reason,
@@ -74,6 +77,19 @@ public final class QueueBoxException extends RuntimeException {
     var copy = new QueueBoxException(code, reason, getMessage(), metadata, getCause());
     copy.outcomeUnknown = outcomeUnknown;
     return copy;
+  }
+
+  QueueBoxException asInvalidResult() {
+    invalidResult = true;
+    return this;
+  }
+
+  /** Returns whether the server refused the request itself, and not because of its load. */
+  boolean permanent() {
+    return switch (code) {
+      case INVALID_ARGUMENT, ALREADY_EXISTS, PERMISSION_DENIED, NOT_FOUND -> true;
+      default -> false;
+    };
   }
 
   boolean endsClaim() {

@@ -1,7 +1,10 @@
 package dev.queuebox;
 
+import java.util.HashMap;
 import java.util.List;
+import java.util.Map;
 import java.util.concurrent.Future;
+import org.slf4j.MDC;
 
 /** A queue or task with its handler and middleware. */
 record Route<T, R>(
@@ -16,8 +19,9 @@ record Route<T, R>(
     Arguments.required("handler", handler);
   }
 
-  /** Runs the handler on this thread. It never throws, and it clears the interrupt status. */
+  /** Runs the handler on this thread. It never throws, and it resets the interrupt and the MDC. */
   Result invoke(Lease lease) {
+    Map<String, String> logContext = MDC.getCopyOfContextMap();
     try {
       // Decode before interrupts are enabled. An interrupted codec would dead-letter the message.
       var job = new Job<>(lease, queue.decode(lease.message.getPayload()));
@@ -44,6 +48,7 @@ record Route<T, R>(
       return new Result(settlement, failure);
     } finally {
       lease.signal.detach();
+      MDC.setContextMap(logContext == null ? new HashMap<>() : logContext);
     }
   }
 

@@ -14,6 +14,7 @@ import java.util.List;
 sealed interface Settlement {
   int MAX_ERROR_BYTES = 2000;
   int MAX_REASON_CODE_BYTES = 255;
+  String INVALID_RESULT = "invalid_result";
 
   /** Returns the name that logs and spans use. */
   String operation();
@@ -25,17 +26,19 @@ sealed interface Settlement {
     try {
       for (Throwable cause : Throwables.getCausalChain(failure)) {
         if (cause instanceof RejectException e) {
-          return new DeadLetter(e.reasonCode(), e.getMessage());
+          return new DeadLetter(e.reasonCode(), Errors.report(e.getMessage(), e, false));
         } else if (cause instanceof RetryAfterException e) {
-          return new Retry(e.getMessage(), e.delay().toMillis());
+          return new Retry(Errors.report(e.getMessage(), e, false), e.delay().toMillis());
         } else if (cause instanceof SnoozeException e) {
           return new Release(e.delay().toMillis());
+        } else if (cause instanceof QueueBoxException e && e.invalidResult) {
+          return new DeadLetter(INVALID_RESULT, Errors.report(e.toString(), e, false));
         }
       }
     } catch (Throwable ignored) {
       // The chain of causes has a cycle, or getCause failed. Treat this as an ordinary failure.
     }
-    return new Retry(Errors.describe(failure), null);
+    return new Retry(Errors.report(Errors.describe(failure), failure, true), null);
   }
 
   record Complete(ByteString result, List<EnqueueRequest> followUps) implements Settlement {

@@ -46,7 +46,8 @@ final class Threads {
   static ThreadFactory daemons(String name) {
     var count = new AtomicInteger();
     return task -> {
-      var thread = new Thread(task, "queuebox-" + name + "-" + count.incrementAndGet());
+      // A pooled thread must not inherit the thread-local values of whichever caller started it.
+      var thread = new Thread(null, task, "queuebox-" + name + "-" + count.incrementAndGet(), 0, false);
       thread.setDaemon(true);
       return thread;
     };

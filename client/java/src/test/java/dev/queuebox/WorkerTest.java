@@ -161,7 +161,7 @@ class WorkerTest {
             })
         .start();
     var error = assertThrows(QueueBoxException.class, () -> sent.result(WAIT));
-    assertEquals(Broken.class.getName(), error.metadata().get("last_error"));
+    assertEquals(Broken.class.getName(), error.metadata().get("last_error").lines().findFirst().orElseThrow());
   }
 
   @Test
@@ -428,5 +428,32 @@ class WorkerTest {
       }
       assertEquals(WorkerStatus.State.DISCONNECTED, offline.status().state());
     }
+  }
+
+  @ParameterizedTest
+  @ValueSource(strings = {"unencodable", "large", "follow-up"})
+  void resultThatCanNeverBeStoredIsDeadLettered(String kind) {
+    var untyped = server.client.queue(queue.name(), Object.class);
+    var sent = untyped.enqueue(kind);
+    worker.handle(untyped, job -> {
+      if (kind.equals("follow-up")) {
+        job.followUp(untyped, Double.NaN);
+      }
+      return kind.equals("large") ? "x".repeat(1 << 20) : new Object();
+    }).start();
+    assertThrows(QueueBoxException.class, () -> sent.result(WAIT));
+    assertEquals("invalid_result", sent.state().reasonCode());
+  }
+
+  @Test
+  void errorTextHasEachCauseOnceAndTheRootFrames() {
+    var root = new IllegalStateException("root");
+    var outer = new RuntimeException("outer", root);
+    root.initCause(outer);
+    outer.addSuppressed(new Error("other"));
+    var lines = ((Settlement.Retry) Settlement.forFailure(outer)).error().lines().toList();
+    assertEquals(
+        List.of(outer.toString(), "caused by: " + root, "caused by: java.lang.Error: other", "  at " + root.getStackTrace()[0]),
+        lines.subList(0, 4));
   }
 }
