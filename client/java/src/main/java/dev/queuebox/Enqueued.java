@@ -1,5 +1,6 @@
 package dev.queuebox;
 
+import dev.queuebox.v1.EnqueueRequest;
 import dev.queuebox.v1.EnqueueResponse;
 import java.time.Duration;
 
@@ -11,13 +12,15 @@ import java.time.Duration;
 public final class Enqueued<R> {
   private final JobQueue<?, R> queue;
   private final EnqueueResponse response;
+  private final boolean keyed;
 
-  Enqueued(JobQueue<?, R> queue, EnqueueResponse response) {
+  Enqueued(JobQueue<?, R> queue, EnqueueRequest request, EnqueueResponse response) {
     if (response.getMessageId().isEmpty()) {
       throw Errors.badResponse("no message ID");
     }
     this.queue = queue;
     this.response = response;
+    keyed = !request.getIdempotencyKey().isEmpty();
   }
 
   /** Returns the message ID. */
@@ -25,9 +28,9 @@ public final class Enqueued<R> {
     return response.getMessageId();
   }
 
-  /** Returns whether the idempotency key matched an existing message. */
+  /** Returns whether the caller's idempotency key matched an existing message. */
   public boolean duplicate() {
-    return response.getDuplicate();
+    return keyed && response.getDuplicate();
   }
 
   /** Waits for the result. See {@link JobQueue#result}. */

@@ -12,6 +12,7 @@ import java.time.Duration;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.Map;
+import java.util.stream.IntStream;
 import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
 
@@ -48,7 +49,7 @@ public final class JobQueue<T, R> {
     this.name = Arguments.name("queue", name);
     this.payloads = Arguments.required("codec", payloads);
     this.results = Arguments.required("codec", results);
-    producer = new Producer(client.transport, client.tracing, name);
+    producer = new Producer(client.transport, client.tracing, name, client.generateKeys);
   }
 
   /** Returns the queue's name. */
@@ -97,27 +98,28 @@ public final class JobQueue<T, R> {
   }
 
   /**
-   * Enqueues a message. A request that may have reached the server is retried only if the message
-   * has an idempotency key.
+   * Enqueues a message. It gets a {@link QueueBox.Builder#generateKeys generated} idempotency key
+   * if it has none, so that the request can be retried after a lost response.
    *
    * @throws QueueBoxException with the code {@code UNAVAILABLE} if no response arrives within the
    *     client's deadline; see {@link QueueBoxException#outcomeUnknown}
    */
   public Enqueued<R> enqueue(NewMessage<? extends T> message) {
-    return new Enqueued<>(this, producer.enqueue(encode(message, "")));
+    var request = encode(message, "");
+    return new Enqueued<>(this, request, producer.enqueue(request));
   }
 
   /**
-   * Enqueues up to 1,000 messages atomically and returns one entry for each, in order. A request
-   * that may have reached the server is retried only if every message has an idempotency key.
+   * Enqueues up to 1,000 messages atomically and returns one entry for each, in order.
    */
   public List<Enqueued<R>> enqueueBatch(List<? extends NewMessage<? extends T>> messages) {
     var requests = new ArrayList<EnqueueRequest>();
     for (var message : Arguments.required("requests", messages)) {
       requests.add(encode(message, "requests[" + requests.size() + "]."));
     }
-    return producer.enqueueBatch(requests).stream()
-        .map(response -> new Enqueued<>(this, response))
+    var responses = producer.enqueueBatch(requests);
+    return IntStream.range(0, requests.size())
+        .mapToObj(i -> new Enqueued<>(this, requests.get(i), responses.get(i)))
         .toList();
   }
 

@@ -11,8 +11,12 @@ import dev.queuebox.v1.WaitMessageRequest;
 import dev.queuebox.v1.WaitMessageResponse;
 import io.grpc.MethodDescriptor;
 import io.grpc.Status;
+import java.security.SecureRandom;
 import java.time.Duration;
+import java.time.Instant;
+import java.time.temporal.ChronoUnit;
 import java.util.ArrayList;
+import java.util.HexFormat;
 import java.util.List;
 import java.util.Map;
 import java.util.function.Function;
@@ -20,18 +24,33 @@ import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
 
 /** The ProducerService calls for one queue, on encoded messages. */
-record Producer(Transport transport, Tracing tracing, String queue) {
+record Producer(Transport transport, Tracing tracing, String queue, boolean generateKeys) {
   private static final Logger log = LoggerFactory.getLogger(JobQueue.class);
 
+  private static final SecureRandom RANDOM = new SecureRandom();
+
+  /** The time comes first, so that the database inserts new keys at the end of its index. */
+  static String newKey(String prefix) {
+    long micros = ChronoUnit.MICROS.between(Instant.EPOCH, Instant.now());
+    var hex = HexFormat.of();
+    return prefix + hex.toHexDigits(micros, 14) + hex.toHexDigits(RANDOM.nextLong());
+  }
+
+  private EnqueueRequest withKey(EnqueueRequest request) {
+    return generateKeys && request.getIdempotencyKey().isEmpty()
+        ? request.toBuilder().setIdempotencyKey(newKey("auto-")).build()
+        : request;
+  }
+
   EnqueueResponse enqueue(EnqueueRequest request) {
-    return send(ProducerServiceGrpc.getEnqueueMethod(), List.of(request), traced -> traced.get(0));
+    return send(ProducerServiceGrpc.getEnqueueMethod(), List.of(withKey(request)), traced -> traced.get(0));
   }
 
   List<EnqueueResponse> enqueueBatch(List<EnqueueRequest> requests) {
     var responses =
         send(
                 ProducerServiceGrpc.getBatchEnqueueMethod(),
-                requests,
+                requests.stream().map(this::withKey).toList(),
                 traced -> BatchEnqueueRequest.newBuilder().addAllRequests(traced).build())
             .getResponsesList();
     if (responses.size() != requests.size()) {

@@ -31,6 +31,7 @@ public final class QueueBox implements AutoCloseable {
   final Transport transport;
   final Tracing tracing;
   final String workerId;
+  final boolean generateKeys;
   final Renewer renewer;
   final Settler settler;
   final Transactions transactions;
@@ -43,6 +44,7 @@ public final class QueueBox implements AutoCloseable {
   private QueueBox(Builder options) {
     transport = new Transport(options);
     tracing = options.tracing;
+    generateKeys = options.generateKeys;
     workerId = options.workerId == null ? defaultWorkerId() : options.workerId;
     renewer = new Renewer(transport, workerId);
     settler = new Settler(transport);
@@ -127,6 +129,7 @@ public final class QueueBox implements AutoCloseable {
     long deadlineMs = 10_000;
     List<ClientInterceptor> interceptors = List.of();
     private String workerId;
+    private boolean generateKeys = true;
     private Dialect dialect;
     private String schema;
     private Supplier<Connection> currentTransaction = () -> null;
@@ -197,6 +200,15 @@ public final class QueueBox implements AutoCloseable {
     /** Limits the total time of an enqueue or cancel, including retries. The default is 10 s. */
     public Builder deadline(Duration deadline) {
       deadlineMs = Arguments.positiveMillis("deadline", deadline);
+      return this;
+    }
+
+    /**
+     * Sets whether an enqueue without an idempotency key gets a generated one. The default is true.
+     * False saves an index entry, but a request that may have reached the server is not retried.
+     */
+    public Builder generateKeys(boolean generate) {
+      generateKeys = generate;
       return this;
     }
 

@@ -18,7 +18,7 @@ public final class QueueBoxTester implements AutoCloseable {
 
   /** Creates a tester with no recorded messages. */
   public QueueBoxTester() {
-    var builder = QueueBox.builder().address("127.0.0.1").token("").workerId("test");
+    var builder = QueueBox.builder().address("127.0.0.1").token("").workerId("test").generateKeys(false);
     builder.interceptors = List.of(recorder);
     client = builder.connect();
   }

@@ -2,12 +2,8 @@ package dev.queuebox;
 
 import com.google.protobuf.ByteString;
 import dev.queuebox.v1.EnqueueRequest;
-import java.security.SecureRandom;
 import java.sql.Connection;
 import java.sql.SQLException;
-import java.time.Instant;
-import java.time.temporal.ChronoUnit;
-import java.util.HexFormat;
 import java.util.List;
 
 /** Enqueues and completes in an application's JDBC transaction, without the server (E12). */
@@ -15,7 +11,6 @@ final class Transactions {
   private final Tracing tracing;
   private final Dialect dialect;
   private final String schema;
-  private final SecureRandom random = new SecureRandom();
 
   /** A null dialect is detected from each connection. A null schema selects the default. */
   Transactions(Tracing tracing, Dialect dialect, String schema) {
@@ -40,16 +35,9 @@ final class Transactions {
   }
 
   private String enqueue(Routines routines, EnqueueRequest message) throws SQLException {
-    String key = message.getIdempotencyKey().isEmpty() ? newKey() : message.getIdempotencyKey();
+    String key = message.getIdempotencyKey().isEmpty() ? Producer.newKey("tx-") : message.getIdempotencyKey();
     routines.enqueue(message.toBuilder().setIdempotencyKey(key).build());
     return key;
-  }
-
-  /** The time comes first, so that the database inserts new keys at the end of its index. */
-  private String newKey() {
-    long micros = ChronoUnit.MICROS.between(Instant.EPOCH, Instant.now());
-    var hex = HexFormat.of();
-    return "tx-" + hex.toHexDigits(micros, 14) + hex.toHexDigits(random.nextLong());
   }
 
   void complete(

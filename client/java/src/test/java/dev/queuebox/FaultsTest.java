@@ -2,6 +2,7 @@ package dev.queuebox;
 
 import static dev.queuebox.TestServer.WAIT;
 import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
@@ -148,6 +149,15 @@ class FaultsTest implements ClientInterceptor {
           assertThrows(QueueBoxException.class, () -> target.enqueue("a")).getMessage();
       assertTrue(message.endsWith("first error"), message);
     }
+  }
+
+  @Test
+  void enqueueWithoutAKeyIsRepeatedAndStoredOnce() {
+    faults.put("Enqueue", Status.UNAVAILABLE);
+    assertFalse(queue.enqueue("a").duplicate());
+    var claims = queue.claim(10, WAIT);
+    assertEquals(1, claims.size());
+    assertTrue(claims.get(0).idempotencyKey().matches("auto-[0-9a-f]{30}"));
   }
 
   private Claim<String, String> claim() {
