@@ -1,7 +1,9 @@
 package dev.queuebox;
 
+import static java.nio.charset.StandardCharsets.ISO_8859_1;
 import static java.util.concurrent.TimeUnit.SECONDS;
 
+import com.google.common.base.Suppliers;
 import com.google.common.net.HostAndPort;
 import com.google.common.net.InetAddresses;
 import io.grpc.CallCredentials;
@@ -12,19 +14,27 @@ import io.grpc.ManagedChannel;
 import io.grpc.Metadata;
 import io.grpc.Status;
 import io.grpc.TlsChannelCredentials;
+import java.io.ByteArrayInputStream;
+import java.io.IOException;
+import java.io.InputStream;
+import java.nio.file.Files;
+import java.nio.file.Path;
+import java.util.Objects;
 import java.util.concurrent.Executor;
 import java.util.function.Supplier;
 import java.util.regex.Pattern;
 
 /** Builds the gRPC channel and credentials. See docs/guides/write-a-client.md for the settings. */
 final class Channels {
+  static final String PLAINTEXT = "QUEUEBOX_SERVER_PLAINTEXT";
+  private static final String TOKEN_FILE = "QUEUEBOX_TOKEN_FILE";
   private static final Pattern TOKEN = Pattern.compile("[!-~]*");
   private static final Metadata.Key<String> AUTHORIZATION =
       Metadata.Key.of("authorization", Metadata.ASCII_STRING_MARSHALLER);
 
   private Channels() {}
 
-  static HostAndPort parse(String address) {
+  static HostAndPort parse(String field, String address) {
     try {
       var parsed = HostAndPort.fromString(address).withDefaultPort(7420);
       if (!parsed.getHost().matches("[\\w.:%-]+")) {
@@ -32,15 +42,15 @@ final class Channels {
       }
       return parsed;
     } catch (IllegalArgumentException e) {
-      throw Errors.invalid("address", "must be HOST or HOST:PORT, but is \"" + address + "\"", e);
+      throw Errors.invalid(field, "must be HOST or HOST:PORT, but is \"" + address + "\"", e);
     }
   }
 
-  static ManagedChannel open(HostAndPort address, QueueBox.Builder options) {
+  @SuppressWarnings("deprecation") // The alternative registers the resolver for the whole process.
+  static ManagedChannel open(HostAndPort address, ChannelCredentials security, QueueBox.Builder options) {
     try {
-      return Grpc.newChannelBuilder(
-              "dns:///" + address.toString().replace("[", "%5B").replace("]", "%5D"),
-              security(address.getHost(), options))
+      return Grpc.newChannelBuilder("dns:///queuebox", security)
+          .nameResolverFactory(Resolver.factory(address))
           .userAgent("queuebox-java/0.1.0")
           .maxInboundMessageSize(36 << 20)
           .keepAliveTime(30, SECONDS)
@@ -48,8 +58,6 @@ final class Channels {
           .disableServiceConfigLookUp()
           .intercept(options.interceptors)
           .build();
-    } catch (QueueBoxException e) {
-      throw e;
     } catch (RuntimeException e) {
       throw Errors.invalid(
           "address",
@@ -60,26 +68,96 @@ final class Channels {
     }
   }
 
-  static ChannelCredentials security(String host, QueueBox.Builder options) {
-    if (options.tls != null) {
-      if (options.insecure) {
+  /** Returns the transport that an option or variable selects, or null if none does. */
+  static ChannelCredentials configuredSecurity(QueueBox.Builder options) {
+    if (options.insecure) {
+      if (options.tls) {
         throw Errors.invalid("insecure", "cannot be combined with TLS options");
       }
-      return options.tls.build();
+      return InsecureChannelCredentials.create();
     }
+    var ca = pem(options, options.caFile, "ca_file", "QUEUEBOX_CA_CERT");
+    var cert = pem(options, options.certFile, "cert_file", "QUEUEBOX_CLIENT_CERT");
+    var key = pem(options, options.keyFile, "key_file", "QUEUEBOX_CLIENT_KEY");
+    if ((cert == null) != (key == null)) {
+      throw Errors.invalid("QUEUEBOX_CLIENT_CERT", "and QUEUEBOX_CLIENT_KEY must be set together");
+    }
+    boolean tls = options.tls || flag(options, "QUEUEBOX_SERVER_TLS") || ca != null || cert != null;
+    if (!options.tls && flag(options, PLAINTEXT)) {
+      if (tls) {
+        throw Errors.invalid(PLAINTEXT, "cannot be combined with QUEUEBOX_SERVER_TLS, QUEUEBOX_CA_CERT or QUEUEBOX_CLIENT_CERT");
+      }
+      return InsecureChannelCredentials.create();
+    }
+    var builder = TlsChannelCredentials.newBuilder();
+    try {
+      if (ca != null) {
+        builder.trustManager(ca);
+      }
+      if (cert != null) {
+        builder.keyManager(cert, key);
+      }
+    } catch (IOException e) {
+      throw new AssertionError(e); // The streams are in memory.
+    }
+    return tls ? builder.build() : null;
+  }
+
+  static ChannelCredentials defaultSecurity(String host) {
     boolean loopback =
         host.equalsIgnoreCase("localhost")
             || (InetAddresses.isInetAddress(host)
                 && InetAddresses.forString(host).isLoopbackAddress());
-    return loopback || options.insecure
-        ? InsecureChannelCredentials.create()
-        : TlsChannelCredentials.create();
+    return loopback ? InsecureChannelCredentials.create() : TlsChannelCredentials.create();
+  }
+
+  private static boolean flag(QueueBox.Builder options, String variable) {
+    String value = options.variable(variable, "false");
+    if (!value.matches("(?i)true|1|yes|false|0|no")) {
+      throw Errors.invalid(variable, "must be true or false, but is \"" + value + "\"");
+    }
+    return value.matches("(?i)true|1|yes");
+  }
+
+  private static InputStream pem(QueueBox.Builder options, Path file, String field, String variable) {
+    String path = file == null ? options.variable(variable, null) : file.toString();
+    if (path == null) {
+      return null;
+    }
+    String source = file == null ? variable : field;
+    String text = read(source, path);
+    if (!text.contains("-----BEGIN ")) {
+      throw Errors.invalid(source, "must name a PEM file, but is " + path);
+    }
+    return new ByteArrayInputStream(text.getBytes(ISO_8859_1));
+  }
+
+  private static String read(String source, String path) {
+    try {
+      return Files.readString(Path.of(path), ISO_8859_1);
+    } catch (IOException e) {
+      throw Errors.invalid(source, "cannot be read: " + e, e);
+    }
+  }
+
+  /** Returns the source of a token that can change, or null if the token is fixed. */
+  static Supplier<String> tokenSource(QueueBox.Builder options) {
+    String file = options.variable(TOKEN_FILE, null);
+    if (options.tokenSource != null || options.token != null || file == null) {
+      return options.tokenSource;
+    }
+    // Platforms replace the file before its token expires.
+    Supplier<String> source = Suppliers.memoizeWithExpiration(() -> validToken(TOKEN_FILE, read(TOKEN_FILE, file)), 1, SECONDS)::get;
+    if (source.get().isEmpty()) {
+      throw Errors.invalid(TOKEN_FILE, "names the empty file " + file);
+    }
+    return source;
   }
 
   /** Returns credentials that call a token source on {@code callbacks}, because it may block. */
-  static CallCredentials credentials(QueueBox.Builder options, Executor callbacks) {
-    Supplier<String> source = options.tokenSource;
-    String fixed = source == null ? validToken(options.token) : "";
+  static CallCredentials credentials(QueueBox.Builder options, Supplier<String> source, Executor callbacks) {
+    String field = options.token == null ? "QUEUEBOX_TOKEN" : "token";
+    String fixed = source != null ? "" : validToken(field, Objects.toString(options.token, options.variable(field, "")));
     return new CallCredentials() {
       @Override
       public void applyRequestMetadata(RequestInfo info, Executor unused, MetadataApplier applier) {
@@ -90,7 +168,7 @@ final class Channels {
         callbacks.execute(
             () -> {
               try {
-                applier.apply(headers(validToken(source.get())));
+                applier.apply(headers(validToken("token", source.get())));
               } catch (Throwable e) {
                 applier.fail(
                     Status.UNAUTHENTICATED.withDescription("the token source failed").withCause(e));
@@ -101,10 +179,10 @@ final class Channels {
   }
 
   /** Rejects characters that would make gRPC log the token as an invalid header. */
-  private static String validToken(String token) {
-    String stripped = Arguments.required("token", token).strip();
+  private static String validToken(String field, String token) {
+    String stripped = Arguments.required(field, token).strip();
     if (!TOKEN.matcher(stripped).matches()) {
-      throw Errors.invalid("token", "must be printable ASCII without spaces");
+      throw Errors.invalid(field, "must be printable ASCII without spaces");
     }
     return stripped;
   }

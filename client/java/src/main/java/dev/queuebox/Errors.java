@@ -14,6 +14,9 @@ import dev.queuebox.v1.BatchSettleRequest;
 import dev.queuebox.v1.ItemError;
 import io.grpc.Status;
 import io.grpc.protobuf.StatusProto;
+import java.net.ConnectException;
+import java.net.NoRouteToHostException;
+import java.net.UnknownHostException;
 import java.nio.ByteBuffer;
 import java.nio.CharBuffer;
 import java.nio.charset.CodingErrorAction;
@@ -81,7 +84,7 @@ final class Errors {
   }
 
   /** Converts a failed call. {@code sent} is false if the request never reached a connection. */
-  static QueueBoxException fromCall(Throwable failure, MessageLite request, boolean sent) {
+  static QueueBoxException fromCall(Throwable failure, MessageLite request, boolean sent, boolean tlsByDefault) {
     Status status = Status.fromThrowable(failure);
     var info = ErrorInfo.getDefaultInstance();
     var retry = RetryInfo.getDefaultInstance();
@@ -110,6 +113,9 @@ final class Errors {
     } else if (status.getCause() != null) {
       text += ": " + describe(status.getCause());
     }
+    if (tlsByDefault && !sent && status.getCode() == Status.Code.UNAVAILABLE && Throwables.getCausalChain(failure).stream().noneMatch(Errors::unreachable)) {
+      text += "; TLS is the default for this address; if the server has none, set " + Channels.PLAINTEXT + "=true";
+    }
     boolean fromQueueBox = !info.getReason().isEmpty();
     if (!fromQueueBox
         && status.getCode() == Status.Code.RESOURCE_EXHAUSTED
@@ -127,6 +133,10 @@ final class Errors {
       error.outcomeUnknown = sent && error.temporary();
     }
     return error;
+  }
+
+  private static boolean unreachable(Throwable e) {
+    return e instanceof UnknownHostException || e instanceof ConnectException || e instanceof NoRouteToHostException;
   }
 
   private static String oversizedField(MessageLite request) {

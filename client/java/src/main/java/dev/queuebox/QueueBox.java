@@ -1,15 +1,14 @@
 package dev.queuebox;
 
 import io.grpc.ClientInterceptor;
-import io.grpc.TlsChannelCredentials;
 import io.opentelemetry.api.OpenTelemetry;
-import java.io.IOException;
 import java.net.InetAddress;
 import java.net.UnknownHostException;
 import java.nio.file.Path;
 import java.sql.Connection;
 import java.time.Duration;
 import java.util.List;
+import java.util.Map;
 import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.ThreadLocalRandom;
@@ -119,12 +118,19 @@ public final class QueueBox implements AutoCloseable {
         + Integer.toHexString(ThreadLocalRandom.current().nextInt());
   }
 
-  /** Client options. By default, a loopback address uses plaintext and any other uses TLS. */
+  /**
+   * Client options. They override the {@code QUEUEBOX_} environment variables of
+   * docs/reference/sdks.md. By default, a loopback address uses plaintext and any other uses TLS.
+   */
   public static final class Builder {
-    String address = environment("QUEUEBOX_SERVER", "127.0.0.1");
-    String token = environment("QUEUEBOX_TOKEN", "");
+    Map<String, String> environment = System.getenv();
+    String address;
+    String token;
     Supplier<String> tokenSource;
-    TlsChannelCredentials.Builder tls;
+    boolean tls;
+    Path caFile;
+    Path certFile;
+    Path keyFile;
     boolean insecure;
     long deadlineMs = 10_000;
     List<ClientInterceptor> interceptors = List.of();
@@ -137,10 +143,7 @@ public final class QueueBox implements AutoCloseable {
 
     private Builder() {}
 
-    /**
-     * Sets the server's {@code host} or {@code host:port}. The default port is 7420. gRPC for Java
-     * rejects host names that contain an underscore.
-     */
+    /** Sets the server's {@code host} or {@code host:port}. The default port is 7420. */
     public Builder address(String address) {
       this.address = Arguments.text("address", address);
       return this;
@@ -161,34 +164,21 @@ public final class QueueBox implements AutoCloseable {
 
     /** Uses TLS even for a loopback address. */
     public Builder tls() {
-      if (tls == null) {
-        tls = TlsChannelCredentials.newBuilder();
-      }
+      tls = true;
       return this;
     }
 
     /** Uses TLS and trusts the certificates in a PEM file instead of the JVM's trust store. */
     public Builder caFile(Path file) {
-      tls();
-      try {
-        tls.trustManager(Arguments.required("ca_file", file).toFile());
-      } catch (IOException e) {
-        throw Errors.invalid("ca_file", "cannot be read: " + e.getMessage(), e);
-      }
-      return this;
+      caFile = Arguments.required("ca_file", file);
+      return tls();
     }
 
     /** Uses TLS with a PEM certificate and an unencrypted PKCS #8 key. Both are read once. */
     public Builder clientCertificate(Path certificate, Path key) {
-      tls();
-      try {
-        tls.keyManager(
-            Arguments.required("cert_file", certificate).toFile(),
-            Arguments.required("key_file", key).toFile());
-      } catch (IOException e) {
-        throw Errors.invalid("cert_file", "or its key cannot be read: " + e.getMessage(), e);
-      }
-      return this;
+      certFile = Arguments.required("cert_file", certificate);
+      keyFile = Arguments.required("key_file", key);
+      return tls();
     }
 
     /** Uses plaintext for any address. Tokens and payloads are then visible on the network. */
@@ -255,8 +245,8 @@ public final class QueueBox implements AutoCloseable {
       return new QueueBox(this);
     }
 
-    private static String environment(String name, String fallback) {
-      String value = System.getenv(name);
+    String variable(String name, String fallback) {
+      String value = environment.get(name);
       return value == null || value.isBlank() ? fallback : value.strip();
     }
   }

@@ -5,6 +5,7 @@ import dev.queuebox.v1.EnqueueRequest;
 import dev.queuebox.v1.Message;
 import java.time.Instant;
 import java.util.List;
+import java.util.Map;
 
 /**
  * Runs handlers and records enqueues without a server. Payloads and results pass through the
@@ -18,7 +19,8 @@ public final class QueueBoxTester implements AutoCloseable {
 
   /** Creates a tester with no recorded messages. */
   public QueueBoxTester() {
-    var builder = QueueBox.builder().address("127.0.0.1").token("").workerId("test").generateKeys(false);
+    var builder = QueueBox.builder().workerId("test").generateKeys(false);
+    builder.environment = Map.of();
     builder.interceptors = List.of(recorder);
     client = builder.connect();
   }

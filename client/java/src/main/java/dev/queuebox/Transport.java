@@ -17,6 +17,7 @@ import io.grpc.Metadata;
 import io.grpc.MethodDescriptor;
 import io.grpc.Status;
 import io.grpc.StatusRuntimeException;
+import io.grpc.TlsChannelCredentials;
 import io.grpc.stub.ClientCalls;
 import java.util.concurrent.Executor;
 import java.util.concurrent.ThreadPoolExecutor;
@@ -37,6 +38,7 @@ final class Transport {
 
   final long deadlineMs;
   private final HostAndPort address;
+  private final boolean tlsByDefault;
   private final ManagedChannel channel;
   private final CallOptions defaults;
   private final RateLimiter reconnects = RateLimiter.create(4);
@@ -47,11 +49,17 @@ final class Transport {
   private volatile boolean retryCredential;
 
   Transport(QueueBox.Builder options) {
-    address = Channels.parse(options.address);
+    address = options.address == null
+        ? Channels.parse("QUEUEBOX_SERVER", options.variable("QUEUEBOX_SERVER", "127.0.0.1"))
+        : Channels.parse("address", options.address);
     deadlineMs = options.deadlineMs;
-    retryCredential = options.tokenSource != null;
-    defaults = CallOptions.DEFAULT.withCallCredentials(Channels.credentials(options, callbacks));
-    channel = Channels.open(address, options);
+    var tokens = Channels.tokenSource(options);
+    retryCredential = tokens != null;
+    defaults = CallOptions.DEFAULT.withCallCredentials(Channels.credentials(options, tokens, callbacks));
+    var configured = Channels.configuredSecurity(options);
+    var security = configured == null ? Channels.defaultSecurity(address.getHost()) : configured;
+    tlsByDefault = configured == null && security instanceof TlsChannelCredentials;
+    channel = Channels.open(address, security, options);
   }
 
   /** Sends one request and waits for the response. */
@@ -247,7 +255,7 @@ final class Transport {
       if (!sent && reconnects.tryAcquire()) {
         channel.resetConnectBackoff();
       }
-      return Errors.fromCall(failure, (MessageLite) request, sent);
+      return Errors.fromCall(failure, (MessageLite) request, sent, tlsByDefault);
     }
   }
 }

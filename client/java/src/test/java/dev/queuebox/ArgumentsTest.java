@@ -11,6 +11,7 @@ import java.nio.file.Path;
 import java.time.Duration;
 import java.time.Instant;
 import java.util.List;
+import java.util.Map;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.function.Executable;
 
@@ -24,7 +25,7 @@ class ArgumentsTest {
   @Test
   void invalidArgumentsNameTheField() {
     assertInvalid("address", () -> QueueBox.connect("http://host:1"));
-    assertInvalid("ca_file", () -> QueueBox.builder().caFile(Path.of("missing")));
+    assertInvalid("ca_file", () -> QueueBox.builder().caFile(Path.of("missing")).connect());
     assertInvalid("delay_ms", () -> NewMessage.of("a").delay(Duration.ofDays(3651)));
     assertInvalid("expire_time", () -> NewMessage.of("a").expireTime(Instant.MAX));
     assertInvalid("schema", () -> QueueBox.builder().schema("a\".b"));
@@ -45,17 +46,34 @@ class ArgumentsTest {
   @Test
   void onlyLoopbackDefaultsToPlaintext() {
     for (String address : List.of("localhost", "127.0.0.2", "[::1]", "::1")) {
-      var parsed = Channels.parse(address);
+      var parsed = Channels.parse("address", address);
       assertEquals(7420, parsed.getPort());
       assertTrue(
-          Channels.security(parsed.getHost(), QueueBox.builder())
+          Channels.defaultSecurity(parsed.getHost())
               instanceof InsecureChannelCredentials);
     }
     for (String host : List.of("10.0.0.1", "127.0.0.1.example.com")) {
-      assertTrue(Channels.security(host, QueueBox.builder()) instanceof TlsChannelCredentials);
+      assertTrue(Channels.defaultSecurity(host) instanceof TlsChannelCredentials);
       assertTrue(
-          Channels.security(host, QueueBox.builder().insecure())
+          Channels.configuredSecurity(QueueBox.builder().insecure())
               instanceof InsecureChannelCredentials);
     }
+  }
+
+  @Test
+  void badVariableIsNamed() {
+    for (String suffix : List.of("SERVER", "TOKEN", "TOKEN_FILE", "SERVER_PLAINTEXT", "SERVER_TLS", "CA_CERT", "CLIENT_CERT", "CLIENT_KEY")) {
+      var builder = QueueBox.builder();
+      builder.environment = Map.of("QUEUEBOX_" + suffix, "not valid");
+      assertInvalid("QUEUEBOX_" + suffix, builder::connect);
+    }
+  }
+
+  @Test
+  void optionOverridesTheEnvironment() {
+    var builder = QueueBox.builder();
+    builder.environment = Map.of("QUEUEBOX_SERVER_PLAINTEXT", "true");
+    assertTrue(Channels.configuredSecurity(builder) instanceof InsecureChannelCredentials);
+    assertTrue(Channels.configuredSecurity(builder.tls()) instanceof TlsChannelCredentials);
   }
 }
