@@ -25,7 +25,10 @@ public interface Codec<T> {
   /**
    * Returns a JSON codec. It supports records, beans, {@code Optional} and {@code java.time} (as
    * ISO 8601 text). It ignores unknown properties, so producers can add them before workers do. It
-   * sorts map keys, rejects NaN and infinity when encoding, and decodes JSON {@code null} as null.
+   * sorts map keys, writes {@code BigDecimal} as a string, and decodes JSON {@code null} as null.
+   *
+   * <p>Encoding rejects NaN, infinity and {@code LocalDateTime}. Decoding rejects an object that
+   * lacks a primitive or required field, or that has a field only in another case style.
    */
   static <T> Codec<T> json(Class<T> type) {
     return json(JsonCodec.MAPPER, type);

@@ -1,5 +1,6 @@
 package dev.queuebox;
 
+import com.fasterxml.jackson.annotation.JsonFormat;
 import com.fasterxml.jackson.core.JsonFactory;
 import com.fasterxml.jackson.core.JsonGenerator;
 import com.fasterxml.jackson.core.StreamReadConstraints;
@@ -14,6 +15,8 @@ import com.fasterxml.jackson.databind.ObjectWriter;
 import com.fasterxml.jackson.databind.SerializationFeature;
 import com.fasterxml.jackson.databind.cfg.CoercionAction;
 import com.fasterxml.jackson.databind.cfg.CoercionInputShape;
+import com.fasterxml.jackson.databind.module.SimpleModule;
+import com.fasterxml.jackson.databind.ser.impl.FailingSerializer;
 import com.fasterxml.jackson.databind.type.LogicalType;
 import com.fasterxml.jackson.datatype.jdk8.Jdk8Module;
 import com.fasterxml.jackson.datatype.jsr310.JavaTimeModule;
@@ -21,6 +24,8 @@ import com.google.common.base.Enums;
 import java.io.ByteArrayOutputStream;
 import java.io.IOException;
 import java.lang.reflect.Type;
+import java.math.BigDecimal;
+import java.time.LocalDateTime;
 
 /** The Jackson implementation of {@link Codec}. */
 final class JsonCodec<T> implements Codec<T> {
@@ -64,8 +69,13 @@ final class JsonCodec<T> implements Codec<T> {
     reject(mapper, LogicalType.Integer, CoercionInputShape.Float, CoercionInputShape.EmptyString);
     reject(mapper, LogicalType.Float, CoercionInputShape.EmptyString);
     reject(mapper, LogicalType.Enum, CoercionInputShape.Integer);
+    mapper.configOverride(BigDecimal.class).setFormat(JsonFormat.Value.forShape(JsonFormat.Shape.STRING));
+    var portable = new SimpleModule("queuebox").setDeserializerModifier(new RequiredFields.Modifier());
+    portable.addSerializer(LocalDateTime.class, new FailingSerializer("a LocalDateTime has no offset; use Instant or OffsetDateTime"));
     return mapper
-        .registerModules(new JavaTimeModule(), new Jdk8Module())
+        .registerModules(new JavaTimeModule(), new Jdk8Module(), portable)
+        .enable(JsonGenerator.Feature.WRITE_BIGDECIMAL_AS_PLAIN)
+        .enable(DeserializationFeature.FAIL_ON_NULL_FOR_PRIMITIVES)
         .enable(DeserializationFeature.FAIL_ON_TRAILING_TOKENS)
         .disable(DeserializationFeature.FAIL_ON_UNKNOWN_PROPERTIES)
         // The order of Map.of differs between processes, and idempotency compares bytes.

@@ -3,11 +3,14 @@ package dev.queuebox;
 import static java.nio.charset.StandardCharsets.UTF_8;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertThrows;
+import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import com.fasterxml.jackson.core.type.TypeReference;
 import java.io.IOException;
+import java.math.BigDecimal;
 import java.time.Duration;
 import java.time.Instant;
+import java.time.LocalDateTime;
 import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
@@ -57,5 +60,34 @@ class CodecTest {
     map.put("a", 2.5f);
     assertEquals(
         "{\"a\":2.5,\"b\":[1.5]}", new String(Codec.json(Object.class).encode(map), UTF_8));
+  }
+
+  record Line(int count, BigDecimal unitPrice) {}
+
+  @Test
+  void decimalIsWrittenAsAStringAndReadExactly() throws IOException {
+    var codec = Codec.json(Line.class);
+    String price = "0.12345678901234567890";
+    var line = codec.decode(("{\"count\":1,\"unitPrice\":" + price + "}").getBytes(UTF_8));
+    assertEquals("{\"count\":1,\"unitPrice\":\"" + price + "\"}", new String(codec.encode(line), UTF_8));
+    assertEquals(line, codec.decode(codec.encode(line)));
+  }
+
+  @ParameterizedTest
+  @CsvSource(delimiter = '|', value = {
+    "{}|required field count",
+    "{\"Count\":1}|count is missing, but the payload has Count",
+    "{\"count\":1,\"unit_price\":2}|unitPrice is missing, but the payload has unit_price"})
+  void missingOrMisspelledFieldIsNamed(String json, String text) {
+    var error = assertThrows(IOException.class, () -> Codec.json(Line.class).decode(json.getBytes(UTF_8)));
+    assertTrue(error.getMessage().contains(text), error.getMessage());
+  }
+
+  @Test
+  void lossyValueIsRejectedWithItsPath() {
+    for (Object value : List.of(Double.NaN, LocalDateTime.MIN)) {
+      var error = assertThrows(IOException.class, () -> Codec.json(Object.class).encode(Map.of("k", value)));
+      assertTrue(error.getMessage().contains("[\"k\"]"), error.getMessage());
+    }
   }
 }
