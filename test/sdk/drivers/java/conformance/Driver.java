@@ -2,6 +2,11 @@ package conformance;
 
 import static java.nio.charset.StandardCharsets.UTF_8;
 
+import com.fasterxml.jackson.annotation.JsonProperty;
+import dev.queuebox.QueueSettings;
+import dev.queuebox.Worker;
+import java.math.BigDecimal;
+import java.time.OffsetDateTime;
 import com.fasterxml.jackson.core.JsonFactory;
 import com.fasterxml.jackson.core.StreamReadConstraints;
 import com.fasterxml.jackson.databind.JsonNode;
@@ -54,6 +59,14 @@ public final class Driver {
   private final Map<String, Claim<Object, Object>> claims = new HashMap<>();
   private QueueBox client;
   private JsonNode database;
+  private Worker worker;
+
+  record Typed(
+      @JsonProperty("unit_price") long unitPrice,
+      @JsonProperty("gift_note") String giftNote,
+      BigDecimal total,
+      @JsonProperty("paid_at") OffsetDateTime paidAt,
+      byte[] receipt) {}
 
   private Driver() {}
 
@@ -67,7 +80,7 @@ public final class Driver {
       } catch (Exception e) {
         write(Map.of("error", error(e)));
       }
-      if (text(command, "op").equals("work")) {
+      if (text(command, "op").equals("work") && !command.path("background").asBoolean()) {
         break;
       }
     }
@@ -81,7 +94,7 @@ public final class Driver {
       case "connect" -> connect(c);
       case "enqueue" -> {
         var message = message(c, c.get("message"));
-        return traced(c, () -> enqueued(queue(c, "queue").enqueue(message)));
+        return traced(c, () -> enqueued(target(c, c.get("message")).enqueue(message)));
       }
       case "enqueue_batch" -> {
         var messages = new ArrayList<NewMessage<Object>>();
@@ -90,14 +103,14 @@ public final class Driver {
         }
         return Map.of(
             "results",
-            queue(c, "queue").enqueueBatch(messages).stream().map(Driver::enqueued).toList());
+            target(c, c.get("messages").path(0)).enqueueBatch(messages).stream().map(Driver::enqueued).toList());
       }
       case "enqueue_tx" -> {
         try (var connection = begin();
             var statement = connection.createStatement()) {
           statement.execute(text(c, "sql"));
           var message = message(c, c.get("message"));
-          String reference = traced(c, () -> queue(c, "queue").enqueueIn(connection, message));
+          String reference = traced(c, () -> target(c, c.get("message")).enqueueIn(connection, message));
           end(connection, c);
           return Map.of("reference", reference);
         }
@@ -111,6 +124,30 @@ public final class Driver {
                 : queue.result(text(c, "id"), timeout);
         return JSON.createObjectNode().putPOJO("result", result);
       }
+      case "state" -> {
+        var queue = queue(c, "queue");
+        var state = c.has("key") ? queue.stateByKey(text(c, "key")) : queue.state(text(c, "id"));
+        return JSON.createObjectNode()
+            .put("id", state.id())
+            .put("state", state.state().name())
+            .put("finished", state.finished())
+            .put("dead_reason", state.deadReason())
+            .put("reason_code", state.reasonCode())
+            .put("last_error", state.lastError())
+            .putPOJO("result", state.result());
+      }
+      case "declare" -> {
+        return queue(c, "queue").declare(settings(c.path("settings")));
+      }
+      case "status" -> {
+        var status = worker.status();
+        return JSON.createObjectNode()
+            .put("state", status.state().name().toLowerCase(Locale.ROOT))
+            .put("healthy", status.healthy())
+            .put("running", status.running())
+            .putPOJO("error", status.error() == null ? null : error(status.error()));
+      }
+      case "stop" -> worker.stop();
       case "cancel" -> queue(c, "queue").cancel(text(c, "id"));
       case "claim" -> {
         var claimed =
@@ -148,6 +185,7 @@ public final class Driver {
         "cert_file",
         v -> builder.clientCertificate(Path.of(v.asText()), Path.of(text(c, "key_file"))));
     option(c, "deadline_ms", v -> builder.deadline(millis(v)));
+    option(c, "generate_keys", v -> builder.generateKeys(v.asBoolean()));
     if (c.path("tracing").asBoolean()) {
       builder.openTelemetry(SpanEvents.openTelemetry());
     }
@@ -156,25 +194,41 @@ public final class Driver {
   }
 
   private void work(JsonNode c) {
-    var worker = client.worker();
+    worker = client.worker();
     option(c, "lease_ms", v -> worker.lease(millis(v)));
     option(c, "timeout_ms", v -> worker.handlerTimeout(millis(v)));
     option(c, "stop_timeout_ms", v -> worker.stopTimeout(millis(v)));
     for (JsonNode q : c.get("queues")) {
       var queue = queue(q, "name");
-      worker.handle(
-          queue,
-          q.path("concurrency").asInt(1),
-          job -> {
-            event("started", job, Map.of());
-            try {
-              return q.path("echo").asBoolean() ? job.data() : runSteps(queue, job);
-            } finally {
-              event("finished", job, Map.of());
-            }
-          });
+      if (q.hasNonNull("settings")) {
+        queue = queue.withSettings(settings(q.get("settings")));
+      }
+      worker.concurrency(queue, q.path("concurrency").asInt(1));
+      if (!q.path("tasks_only").asBoolean()) {
+        handle(queue, q, Map.of());
+      }
+      for (JsonNode task : q.path("tasks")) {
+        handle(queue.task(task.asText(), codec(q), codec(q)), q, Map.of("task", task.asText()));
+      }
     }
-    worker.run();
+    if (c.path("background").asBoolean()) {
+      worker.onFailure(e -> write(Map.of("event", "failed", "error", error(e)))).start();
+    } else {
+      worker.run();
+    }
+  }
+
+  private void handle(JobQueue<Object, Object> queue, JsonNode q, Map<String, ?> details) {
+    worker.handle(
+        queue,
+        job -> {
+          event("started", job, details);
+          try {
+            return q.path("echo").asBoolean() ? job.data() : runSteps(queue, job);
+          } finally {
+            event("finished", job, Map.of());
+          }
+        });
   }
 
   private Object runSteps(JobQueue<Object, Object> queue, Job<Object> job) throws Exception {
@@ -192,7 +246,7 @@ public final class Driver {
             event("cancelled", job, cause(job.cancelCause().orElseThrow()));
           }
         }
-        case "follow_up" -> job.followUpMessage(queue(s, "queue"), message(s, s.get("message")));
+        case "follow_up" -> job.followUpMessage(target(s, s.get("message")), message(s, s.get("message")));
         case "complete_tx" -> event("tx_closed", job, completeInTransaction(queue, job, s));
         case "return" -> {
           return value(s);
@@ -203,7 +257,10 @@ public final class Driver {
         case "return_invalid" -> {
           return new Object();
         }
-        case "throw" -> throw new IOException(text(s, "text"));
+        case "return_nan" -> {
+          return Map.of("price", Double.NaN);
+        }
+        case "throw" -> throw new IOException(text(s, "text"), s.has("cause") ? new IOException(text(s, "cause")) : null);
         case "throw_invalid" -> throw new IOException(INVALID_TEXT);
         case "panic" -> throw new StackOverflowError();
         case "reject" -> throw new RejectException(text(s, "code"), text(s, "text"));
@@ -268,9 +325,37 @@ public final class Driver {
   }
 
   @SuppressWarnings("unchecked") // The message method creates the type that the codec expects.
+  private static Codec<Object> codec(JsonNode c) {
+    Codec<?> codec =
+        switch (text(c, "codec")) {
+          case "bytes" -> Codec.bytes();
+          case "typed" -> Codec.json(Typed.class);
+          default -> Codec.json(Object.class);
+        };
+    return (Codec<Object>) codec;
+  }
+
   private JobQueue<Object, Object> queue(JsonNode c, String nameField) {
-    Codec<?> codec = text(c, "codec").equals("bytes") ? Codec.bytes() : Codec.json(Object.class);
-    return (JobQueue<Object, Object>) client.queue(text(c, nameField), codec, codec);
+    return client.queue(text(c, nameField), codec(c), codec(c));
+  }
+
+  private JobQueue<Object, Object> target(JsonNode c, JsonNode message) {
+    var queue = queue(c, "queue");
+    return message.has("task") ? queue.task(text(message, "task"), codec(c), codec(c)) : queue;
+  }
+
+  private static QueueSettings settings(JsonNode s) {
+    var settings = new QueueSettings();
+    option(s, "max_attempts", v -> settings.maxAttempts(v.asInt()));
+    option(s, "min_backoff_ms", v -> settings.minBackoff(millis(v)));
+    option(s, "max_backoff_ms", v -> settings.maxBackoff(millis(v)));
+    option(s, "multiplier", v -> settings.multiplier(v.asDouble()));
+    option(s, "jitter", v -> settings.jitter(v.asDouble()));
+    option(s, "default_lease_ms", v -> settings.defaultLease(millis(v)));
+    option(s, "max_in_flight", v -> settings.maxInFlight(v.asInt()));
+    option(s, "max_claims_per_second", v -> settings.maxClaimsPerSecond(v.asDouble()));
+    option(s, "block_on_dead", v -> settings.blockOnDead(v.asBoolean()));
+    return settings;
   }
 
   private static NewMessage<Object> message(JsonNode c, JsonNode m) throws IOException {
