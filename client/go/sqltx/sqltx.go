@@ -79,6 +79,23 @@ func Complete(ctx context.Context, db DB, h *queuebox.Handle, work Work, opts ..
 	return o.settle(ctx, db, h, clienttx.Complete(o.result), work)
 }
 
+// FullTx is a transaction with the methods of a *sql.Tx that a settlement needs.
+type FullTx interface {
+	Tx
+	QueryRowContext(ctx context.Context, query string, args ...any) *sql.Row
+	Commit() error
+}
+
+// CompleteWith is like [Complete] for a library with its own transaction type. For sqlx, pass
+// db.BeginTxx as begin.
+func CompleteWith[T FullTx](ctx context.Context, begin func(context.Context, *sql.TxOptions) (T, error), d Dialect,
+	h *queuebox.Handle, work func(ctx context.Context, tx T) error, opts ...Option,
+) (queuebox.Settled, error) {
+	o := optionsOf(opts)
+	o.schema.Dialect = string(d)
+	return clienttx.Settle(ctx, &database[T]{begin, work, o.tx}, o.schema, h, clienttx.Complete(o.result))
+}
+
 // Retry is like [Complete] but schedules the message for redelivery. The outcome is DEAD if the
 // message has no delivery attempts left, and CANCELLED if its cancellation was requested.
 func Retry(ctx context.Context, db DB, h *queuebox.Handle, r queuebox.RetryOptions, work Work, opts ...Option) (queuebox.Settled, error) {
@@ -118,7 +135,7 @@ func (o options) settle(ctx context.Context, db DB, h *queuebox.Handle, m client
 		}
 		o.schema.Dialect = string(d)
 	}
-	return clienttx.Settle(ctx, &database{db: db, work: work, options: o.tx}, o.schema, h, m)
+	return clienttx.Settle(ctx, &database[*sql.Tx]{begin: db.BeginTx, work: work, options: o.tx}, o.schema, h, m)
 }
 
 func optionsOf(opts []Option) options {
@@ -130,28 +147,28 @@ func optionsOf(opts []Option) options {
 }
 
 // database implements clienttx.DB with database/sql.
-type database struct {
-	db      DB
-	work    Work
+type database[T FullTx] struct {
+	begin   func(context.Context, *sql.TxOptions) (T, error)
+	work    func(context.Context, T) error
 	options *sql.TxOptions
 }
 
-func (d *database) Begin(ctx context.Context) (clienttx.Tx, error) {
-	tx, err := d.db.BeginTx(ctx, d.options)
+func (d *database[T]) Begin(ctx context.Context) (clienttx.Tx, error) {
+	tx, err := d.begin(ctx, d.options)
 	if err != nil {
 		return nil, err
 	}
-	return &transaction{tx: tx, work: d.work}, nil
+	return &transaction[T]{tx: tx, work: d.work}, nil
 }
 
-func (d *database) RolledBack(err error) bool { return clienttx.RolledBack(err) }
+func (d *database[T]) RolledBack(err error) bool { return clienttx.RolledBack(err) }
 
-type transaction struct {
-	tx   *sql.Tx
-	work Work
+type transaction[T FullTx] struct {
+	tx   T
+	work func(context.Context, T) error
 }
 
-func (t *transaction) Scan(ctx context.Context, text string, args []any, dest ...any) (bool, error) {
+func (t *transaction[T]) Scan(ctx context.Context, text string, args []any, dest ...any) (bool, error) {
 	err := t.tx.QueryRowContext(ctx, text, args...).Scan(dest...)
 	if errors.Is(err, sql.ErrNoRows) {
 		return false, nil
@@ -159,17 +176,17 @@ func (t *transaction) Scan(ctx context.Context, text string, args []any, dest ..
 	return err == nil, err
 }
 
-func (t *transaction) Exec(ctx context.Context, text string, args ...any) error {
+func (t *transaction[T]) Exec(ctx context.Context, text string, args ...any) error {
 	_, err := t.tx.ExecContext(ctx, text, args...)
 	return err
 }
 
-func (t *transaction) Work(ctx context.Context) error {
+func (t *transaction[T]) Work(ctx context.Context) error {
 	if t.work == nil {
 		return nil
 	}
 	return t.work(ctx, t.tx)
 }
 
-func (t *transaction) Commit(context.Context) error   { return t.tx.Commit() }
-func (t *transaction) Rollback(context.Context) error { return t.tx.Rollback() }
+func (t *transaction[T]) Commit(context.Context) error   { return t.tx.Commit() }
+func (t *transaction[T]) Rollback(context.Context) error { return t.tx.Rollback() }

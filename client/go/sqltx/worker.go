@@ -32,7 +32,7 @@ func RunRowLock(ctx context.Context, db *sql.DB, c *queuebox.Client, config queu
 	w := clienttx.Worker{Client: c, Config: config, PoolSize: db.Stats().MaxOpenConnections, SchemaName: optionsOf(opts).schema.Name}
 	return w.RunRowLock(ctx, func(m *queuebox.Message) clienttx.DB {
 		work := func(ctx context.Context, tx *sql.Tx) error { return handler(ctx, tx, m) }
-		return &database{db: db, work: work, options: &sql.TxOptions{Isolation: sql.LevelReadCommitted}}
+		return &database[*sql.Tx]{begin: db.BeginTx, work: work, options: &sql.TxOptions{Isolation: sql.LevelReadCommitted}}
 	})
 }
 
@@ -79,7 +79,7 @@ func (s session) Bool(ctx context.Context, text string, arg []byte) (result bool
 func (s session) Ping(ctx context.Context) error { return s.conn.PingContext(ctx) }
 
 func (s session) Complete(ctx context.Context, schema clienttx.Schema, h *queuebox.Handle, work Work) error {
-	_, err := clienttx.Settle(ctx, &database{db: s.conn, work: work}, schema, h, clienttx.Complete(nil))
+	_, err := clienttx.Settle(ctx, &database[*sql.Tx]{begin: s.conn.BeginTx, work: work}, schema, h, clienttx.Complete(nil))
 	return err
 }
 

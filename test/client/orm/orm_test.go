@@ -1,0 +1,104 @@
+// Package orm tests the Go client with GORM and sqlx, which the other modules do not depend on.
+package orm
+
+import (
+	"context"
+	"errors"
+	"net/url"
+	"os"
+	"testing"
+	"time"
+
+	"github.com/jmoiron/sqlx"
+	"github.com/stretchr/testify/require"
+	"gorm.io/driver/mysql"
+	"gorm.io/driver/postgres"
+	"gorm.io/gorm"
+
+	queuebox "github.com/queuebox/queuebox/client/go"
+	"github.com/queuebox/queuebox/client/go/gormtx"
+	"github.com/queuebox/queuebox/client/go/sqltx"
+	"github.com/queuebox/queuebox/test/e2e"
+	"github.com/queuebox/queuebox/test/testutil/testdb"
+)
+
+func TestPostgres(t *testing.T) {
+	storage := testdb.Postgres(t)
+	testTransactions(t, storage, postgres.Open(storage))
+}
+
+func TestMySQL(t *testing.T) {
+	storage := testdb.MySQL(t)
+	u, err := url.Parse(storage)
+	require.NoError(t, err)
+	testTransactions(t, storage, mysql.Open(testdb.MySQLConfig(u).FormatDSN()))
+}
+
+func testTransactions(t *testing.T, storage string, dialector gorm.Dialector) {
+	t.Helper()
+	binary := os.Getenv("QUEUEBOX_TEST_SERVER_BIN")
+	require.NotEmpty(t, binary, "set QUEUEBOX_TEST_SERVER_BIN")
+	server := e2e.Start(t, e2e.Options{Binary: binary, Storage: storage, Env: []string{"QUEUEBOX_HTTP_LISTEN=off"}})
+	client, err := queuebox.Dial(server.Addr)
+	require.NoError(t, err)
+	defer client.Close()
+	db, err := gorm.Open(dialector, &gorm.Config{PrepareStmt: true})
+	require.NoError(t, err)
+	pool, err := db.DB()
+	require.NoError(t, err)
+	defer pool.Close()
+	require.NoError(t, db.Exec("CREATE TABLE shipments (n int)").Error)
+	ctx, q, dialect := t.Context(), queuebox.NewQueue[int, any](client, "q"), sqltx.Dialect(db.Name())
+	declared, err := q.Declare(ctx, queuebox.QueueSettings{MinBackoff: time.Second})
+	require.NoError(t, err)
+	require.True(t, declared.Applied)
+
+	_, err = q.EnqueueTx(ctx, gormtx.Wrap(db), 0)
+	require.ErrorIs(t, err, queuebox.ErrInvalidArgument)
+
+	errUndo := errors.New("undo")
+	var undone, first queuebox.Target
+	require.NoError(t, db.Transaction(func(tx *gorm.DB) (err error) {
+		require.ErrorIs(t, tx.Transaction(func(tx *gorm.DB) error {
+			undone, err = q.EnqueueTx(ctx, gormtx.Wrap(tx), 0)
+			require.NoError(t, err)
+			return errUndo
+		}), errUndo)
+		first, err = q.EnqueueTx(ctx, gormtx.Wrap(tx), 1)
+		return err
+	}))
+	x := sqlx.NewDb(pool, db.Name())
+	tx := x.MustBegin()
+	second, err := q.EnqueueTx(ctx, sqltx.Wrap(tx, dialect), 2)
+	require.NoError(t, err)
+	require.NoError(t, tx.Commit())
+
+	claim := func() *queuebox.Handle {
+		handles, err := client.Claim(ctx, queuebox.ClaimOptions{Queue: "q", Wait: time.Minute})
+		require.NoError(t, err)
+		return handles[0]
+	}
+	const insert = "INSERT INTO shipments VALUES (1)"
+	h := claim()
+	_, err = gormtx.Complete(ctx, db, h, func(tx *gorm.DB) error { return errors.Join(tx.Exec(insert).Error, errUndo) })
+	require.ErrorIs(t, err, errUndo)
+	_, err = gormtx.Complete(ctx, db, h, func(tx *gorm.DB) error {
+		return tx.Transaction(func(tx *gorm.DB) error { return tx.Exec(insert).Error })
+	})
+	require.NoError(t, err)
+	_, err = sqltx.CompleteWith(ctx, x.BeginTxx, dialect, claim(), func(ctx context.Context, tx *sqlx.Tx) error {
+		_, err := tx.ExecContext(ctx, insert)
+		return err
+	})
+	require.NoError(t, err)
+
+	for _, target := range []queuebox.Target{first, second} {
+		_, err = q.Wait(ctx, target)
+		require.NoError(t, err)
+	}
+	_, err = q.State(ctx, undone)
+	require.ErrorIs(t, err, queuebox.ErrMessageNotFound)
+	var rows int
+	require.NoError(t, x.GetContext(ctx, &rows, "SELECT count(*) FROM shipments"))
+	require.Equal(t, 2, rows)
+}
