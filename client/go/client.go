@@ -13,6 +13,7 @@ import (
 
 	"google.golang.org/grpc"
 
+	"github.com/queuebox/queuebox/client/go/internal/compat"
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
@@ -152,7 +153,7 @@ func (c *Client) start(f func()) bool {
 	if c.closed {
 		return false
 	}
-	c.tasks.Go(f)
+	compat.Go(&c.tasks, f)
 	return true
 }
 

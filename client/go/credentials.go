@@ -4,7 +4,6 @@ import (
 	"context"
 	"crypto/tls"
 	"crypto/x509"
-	"errors"
 	"fmt"
 	"net"
 	"os"
@@ -13,6 +12,8 @@ import (
 	"time"
 
 	"google.golang.org/grpc/credentials"
+
+	"github.com/queuebox/queuebox/client/go/internal/compat"
 )
 
 // StaticToken returns a source that always returns token, without surrounding white space.
@@ -156,6 +157,6 @@ func (r *rejections) retry() bool {
 
 // credentialRejected reports whether err is an authentication failure from a QueueBox server.
 func credentialRejected(err error) bool {
-	e, ok := errors.AsType[*Error](err)
+	e, ok := compat.AsType[*Error](err)
 	return ok && e.Reason == ReasonUnauthenticated
 }

@@ -7,6 +7,7 @@ import (
 	"maps"
 	"time"
 
+	"github.com/queuebox/queuebox/client/go/internal/compat"
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
@@ -79,13 +80,13 @@ func newHandle(ctx context.Context, r *renewer, m *queueboxv1.ClaimedMessage, wa
 	remaining := time.Duration(m.GetLeaseRemainingMs()) * time.Millisecond
 	h := &Handle{
 		message:  newMessage(r.queue, m.GetMessage()),
-		token:    new(m.GetClaimToken()),
+		token:    compat.New(m.GetClaimToken()),
 		renewer:  r,
 		lease:    max(remaining, wanted),
 		deadline: asked.Add(remaining),
 	}
 	h.confirmBy = received.Add(h.lease)
-	h.messageCopy = new(*h.message)
+	h.messageCopy = compat.New(*h.message)
 	// Metadata carries the message's trace context. Clone the map so that the application cannot
 	// modify h.message.Metadata through messageCopy.
 	h.messageCopy.Metadata = maps.Clone(h.message.Metadata)

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/queuebox/queuebox/client/go/internal/compat"
 	"github.com/queuebox/queuebox/client/go/internal/errtext"
 )
 
@@ -120,11 +121,11 @@ func decide(err error) decision {
 		return decision{outcome: OutcomeCompleted}
 	}
 	d := retryDecision(err)
-	if reject, ok := errors.AsType[*rejectError](err); ok {
+	if reject, ok := compat.AsType[*rejectError](err); ok {
 		d.outcome, d.code = OutcomeDead, reject.code
-	} else if retry, ok := errors.AsType[*retryAfterError](err); ok {
+	} else if retry, ok := compat.AsType[*retryAfterError](err); ok {
 		d.delay = retry.delay
-	} else if snooze, ok := errors.AsType[*snoozeError](err); ok {
+	} else if snooze, ok := compat.AsType[*snoozeError](err); ok {
 		d = decision{outcome: OutcomeReleased, delay: snooze.delay}
 	} else {
 		d.plainError = true

@@ -8,6 +8,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/queuebox/queuebox/client/go/internal/compat"
 )
 
 const (
@@ -119,7 +121,7 @@ func (r *run) consume(ctx context.Context, stopWorker func(error)) error {
 	var err error
 	var delivering sync.WaitGroup
 	r.tasks.Add(1) // keeps the count above zero, so deliver can add jobs during tasks.Wait
-	delivering.Go(func() {
+	compat.Go(&delivering, func() {
 		defer r.tasks.Done()
 		if err = r.declare(ctx); err == nil {
 			err = r.deliver(ctx)
@@ -325,7 +327,7 @@ func (r *run) stop(at time.Time) error {
 	r.mu.Lock()
 	left := len(r.handlerCancels)
 	for h := range r.handlerCancels {
-		releases.Go(func() { r.release(h, 0) })
+		compat.Go(&releases, func() { r.release(h, 0) })
 	}
 	r.mu.Unlock()
 	releases.Wait()

@@ -10,6 +10,7 @@ import (
 
 	"google.golang.org/grpc/codes"
 
+	"github.com/queuebox/queuebox/client/go/internal/compat"
 	"github.com/queuebox/queuebox/client/go/internal/errtext"
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
@@ -182,7 +183,7 @@ func (h *Handle) settle(ctx context.Context, op string, item *queueboxv1.SettleI
 		}
 		cause := result.err
 		var d time.Duration
-		if e, ok := errors.AsType[*Error](result.err); ok && result.sent {
+		if e, ok := compat.AsType[*Error](result.err); ok && result.sent {
 			// In three cases, nothing was written and a retry may succeed:
 			//   - The server is overloaded.
 			//   - The server rejected the credential, which may be renewed within credentialGrace.
@@ -222,7 +223,7 @@ func (h *Handle) settle(ctx context.Context, op string, item *queueboxv1.SettleI
 // err. If err matches ErrClaimLost or ErrClosed, abortSettle ends the claim. Otherwise it resumes
 // lease renewal.
 func (h *Handle) abortSettle(err error) error {
-	lost, ok := errors.AsType[*Error](err)
+	lost, ok := compat.AsType[*Error](err)
 	switch {
 	case errors.Is(err, ErrClosed):
 		h.finish(ErrClosed)

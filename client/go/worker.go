@@ -8,6 +8,8 @@ import (
 	"maps"
 	"slices"
 	"sync"
+
+	"github.com/queuebox/queuebox/client/go/internal/compat"
 )
 
 // Worker claims messages from one or more queues and runs a handler for each. Register handlers with
@@ -80,7 +82,7 @@ func (w *Worker) Run(ctx context.Context) error {
 	errs := make([]error, len(runs))
 	var wg sync.WaitGroup
 	for i, r := range runs {
-		wg.Go(func() {
+		compat.Go(&wg, func() {
 			errs[i] = r.consume(ctx, func(err error) {
 				stop()
 				if err != nil {

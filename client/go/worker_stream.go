@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 
+	"github.com/queuebox/queuebox/client/go/internal/compat"
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
@@ -55,7 +56,7 @@ func (r *run) deliver(ctx context.Context) error {
 			return nil
 		}
 		s, err := r.stream(ctx)
-		e, _ := errors.AsType[*Error](err)
+		e, _ := compat.AsType[*Error](err)
 		if err != nil {
 			r.setConnection(err)
 		}

@@ -49,8 +49,12 @@ func TestMain(m *testing.M) {
 func TestPackages(t *testing.T) {
 	forEachSDK(t, func(t *testing.T, lang string) {
 		if lang == "go" {
-			// make check and make test cover the rest of client/go.
-			mustRun(t, "go", "-C", "client/go", "test", "-count=1", "-timeout=3m", "-run=ExamplesWithServer", "-server="+startServer(t).address)
+			// In its own module, the client builds with the oldest versions that it declares.
+			t.Setenv("GOWORK", "off")
+			t.Setenv("QUEUEBOX_TEST_SERVER_BIN", serverBinary(t))
+			mustRun(t, "go", "-C", "client/go", "vet", "./...")
+			mustRun(t, "go", "-C", "client/go", "test", "-count=1", "-timeout=3m", ".", "-server="+startServer(t).address)
+			mustRun(t, "go", "-C", "test/client/orm", "test", "-count=1", "-timeout=3m", ".")
 			return
 		}
 		t.Setenv("QUEUEBOX_TEST_SERVER_BIN", serverBinary(t))

@@ -24,6 +24,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/writeconcern"
 
 	queuebox "github.com/queuebox/queuebox/client/go"
+	"github.com/queuebox/queuebox/client/go/internal/compat"
 )
 
 // These values must match the server's definitions in storage/types.go and storage/mongodb.
@@ -129,7 +130,7 @@ func settle(ctx context.Context, db *mongo.Database, h *queuebox.Handle, mark bs
 		committing = err == nil
 		return nil, err
 	}, options.Transaction().SetReadConcern(readconcern.Snapshot()).SetReadPreference(readpref.Primary()).
-		SetWriteConcern(&writeconcern.WriteConcern{W: "majority", Journal: new(true)}))
+		SetWriteConcern(&writeconcern.WriteConcern{W: "majority", Journal: compat.New(true)}))
 	switch {
 	case err == nil:
 		claim.Settled()

@@ -12,17 +12,17 @@ package otelqueuebox
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"maps"
 
 	"go.opentelemetry.io/otel/attribute"
 	"go.opentelemetry.io/otel/codes"
 	"go.opentelemetry.io/otel/propagation"
-	semconv "go.opentelemetry.io/otel/semconv/v1.43.0"
+	semconv "go.opentelemetry.io/otel/semconv/v1.32.0"
 	"go.opentelemetry.io/otel/trace"
 
 	queuebox "github.com/queuebox/queuebox/client/go"
+	"github.com/queuebox/queuebox/client/go/internal/compat"
 )
 
 // maxTraceState is the number of tracestate bytes that https://www.w3.org/TR/trace-context/ asks
@@ -99,7 +99,7 @@ func (t tracer) start(ctx context.Context, operation, queue string, options ...t
 
 // errorType classifies err without using its text, which may quote a payload.
 func errorType(err error) string {
-	if e, ok := errors.AsType[*queuebox.Error](err); ok && e.Reason != "" {
+	if e, ok := compat.AsType[*queuebox.Error](err); ok && e.Reason != "" {
 		return string(e.Reason)
 	}
 	return fmt.Sprintf("%T", err)

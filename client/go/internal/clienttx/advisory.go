@@ -8,6 +8,7 @@ import (
 	"time"
 
 	queuebox "github.com/queuebox/queuebox/client/go"
+	"github.com/queuebox/queuebox/client/go/internal/compat"
 )
 
 // pingInterval is how often a worker checks the connection that holds an advisory lock (CF6).
@@ -124,7 +125,7 @@ func (w *AdvisoryWorker[W]) handle(ctx context.Context, s Session[W], h *queuebo
 	watching, stop := context.WithCancel(detached)
 	var pings sync.WaitGroup
 	var lost error
-	pings.Go(func() {
+	compat.Go(&pings, func() {
 		for lost == nil && sleep(watching, pingInterval) {
 			limited, release := context.WithTimeout(detached, cleanupTimeout)
 			if err := s.Ping(limited); err != nil {

@@ -5,13 +5,13 @@ package clienttx
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"math/rand/v2"
 	"strconv"
 	"time"
 
 	queuebox "github.com/queuebox/queuebox/client/go"
+	"github.com/queuebox/queuebox/client/go/internal/compat"
 )
 
 // maxAttempts is the maximum number of times that Settle runs a transaction. Settle reruns it after
@@ -101,7 +101,7 @@ func (r *run) settle(ctx context.Context) (queuebox.Settled, error) {
 				return out, nil
 			}
 		}
-		if _, unknown := errors.AsType[*unknownError](err); unknown {
+		if _, unknown := compat.AsType[*unknownError](err); unknown {
 			r.commitErr = err
 		}
 		retry := r.commitErr != nil || retryable(err)

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	queuebox "github.com/queuebox/queuebox/client/go"
+	"github.com/queuebox/queuebox/client/go/internal/compat"
 )
 
 const (
@@ -146,7 +147,7 @@ func (w *Worker) RunRowLock(ctx context.Context, database func(m *queuebox.Messa
 	defer interrupt(queuebox.ErrStopped)
 	var handlers sync.WaitGroup
 	for range w.Config.Concurrency {
-		handlers.Go(func() {
+		compat.Go(&handlers, func() {
 			for ctx.Err() == nil {
 				again, err := w.takeAndHandle(running, database, min(w.Config.HandlerTimeout, maxLease)+leaseMargin)
 				delay := pollInterval
