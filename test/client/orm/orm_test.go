@@ -6,6 +6,7 @@ import (
 	"errors"
 	"net/url"
 	"os"
+	"os/exec"
 	"testing"
 	"time"
 
@@ -38,6 +39,8 @@ func testTransactions(t *testing.T, storage string, dialector gorm.Dialector) {
 	t.Helper()
 	binary := os.Getenv("QUEUEBOX_TEST_SERVER_BIN")
 	require.NotEmpty(t, binary, "set QUEUEBOX_TEST_SERVER_BIN")
+	out, err := exec.CommandContext(t.Context(), binary, "migrate", "--storage", storage).CombinedOutput()
+	require.NoError(t, err, string(out))
 	server := e2e.Start(t, e2e.Options{Binary: binary, Storage: storage, Env: []string{"QUEUEBOX_HTTP_LISTEN=off"}})
 	client, err := queuebox.Dial(server.Addr)
 	require.NoError(t, err)
