@@ -5,6 +5,9 @@ go 1.26.0
 // Some npm packages contain Go files.
 ignore node_modules
 
+// These applications have their own dependencies; docs/frameworks builds them.
+ignore ./examples/frameworks
+
 require (
 	cel.dev/cel-go v0.33.4
 	code.dny.dev/ssrf v0.3.0
