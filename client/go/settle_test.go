@@ -152,9 +152,9 @@ func TestS5_OutcomeUnknownAtLocalDeadline(t *testing.T) {
 		require.NotErrorIs(t, err, ErrClaimLost, "it may have been written")
 		calls := f.settlements()
 		last := calls[len(calls)-1].at
-		// The client treats the lease as expired after 29 s and starts no request after that.
+		// The client treats the lease as expired after 30 s and starts no request after that.
 		// gRPC's automatic retries of the last request add less than a second.
-		require.LessOrEqual(t, last, 30*time.Second)
+		require.LessOrEqual(t, last, 31*time.Second)
 		require.Greater(t, last, 20*time.Second, "retries must continue until the deadline")
 		require.ErrorIs(t, context.Cause(h.Context()), ErrOutcomeUnknown)
 	})
