@@ -20,6 +20,9 @@ type driver struct {
 	client   *queuebox.Client
 	database database
 	handles  map[string]*queuebox.Handle
+	// worker and stopWorker belong to the background worker.
+	worker     *queuebox.Worker
+	stopWorker func()
 }
 
 func main() {
@@ -37,22 +40,28 @@ func main() {
 		} else {
 			emit(object{"ok": ok})
 		}
-		if c.Op == "work" {
+		if c.Op == "work" && !c.Background {
 			return
 		}
 	}
 }
 
-func (d *driver) queue(name, codec string) *queuebox.Queue[any, any] {
+func (d *driver) queue(name, codec, task string) *queuebox.Queue[any, any] {
 	q := queuebox.NewQueue[any, any](d.client, name)
 	if codec == "bytes" {
-		return q.WithCodec(queuebox.RawCodec{})
+		q = q.WithCodec(queuebox.RawCodec{})
+	}
+	if task != "" {
+		q = queuebox.NewTask[any, any](q, task)
 	}
 	return q
 }
 
 func (d *driver) execute(ctx context.Context, c *command) (object, error) {
-	q := d.queue(c.Queue, c.Codec)
+	if len(c.Messages) > 0 {
+		c.Message.Task = c.Messages[0].Task
+	}
+	q := d.queue(c.Queue, c.Codec, c.Message.Task)
 	switch c.Op {
 	case "connect":
 		return object{}, d.connect(c)
@@ -77,6 +86,24 @@ func (d *driver) execute(ctx context.Context, c *command) (object, error) {
 		defer cancel()
 		result, err := q.Wait(ctx, queuebox.Target{MessageID: c.ID, IdempotencyKey: c.Key})
 		return object{"result": result}, err
+	case "state":
+		s, err := q.State(ctx, queuebox.Target{MessageID: c.ID, IdempotencyKey: c.Key})
+		return object{
+			"id": s.MessageID, "state": s.State, "finished": s.Finished, "result": s.Result,
+			"dead_reason": s.DeadReason, "reason_code": s.ReasonCode, "last_error": s.LastError,
+		}, err
+	case "declare":
+		declared, err := q.Declare(ctx, c.Settings.convert())
+		differences := []object{}
+		for _, d := range declared.Differences {
+			differences = append(differences, object{"field": d.GetField(), "declared": d.GetDeclared(), "stored": d.GetStored()})
+		}
+		return object{"applied": declared.Applied, "differences": differences}, err
+	case "status":
+		return d.status(), nil
+	case "stop":
+		d.stopWorker()
+		return object{}, nil
 	case "cancel":
 		_, err := q.Cancel(ctx, queuebox.Target{MessageID: c.ID})
 		return object{}, err
@@ -113,6 +140,9 @@ func (d *driver) connect(c *command) (err error) {
 	}
 	if c.Token != "" {
 		options = append(options, queuebox.WithToken(queuebox.StaticToken(c.Token)))
+	}
+	if c.GenerateKeys != nil && !*c.GenerateKeys {
+		options = append(options, queuebox.WithoutGeneratedKeys())
 	}
 	if c.Tracing {
 		provider := sdktrace.NewTracerProvider(sdktrace.WithSyncer(spanExporter{}))

@@ -38,11 +38,47 @@ type command struct {
 	Message               message
 	Messages              []message
 	Database              database
-	Queues                []struct {
-		Name, Codec string
-		Concurrency int
-		Echo        bool
+	Queues                []workQueue
+	Settings              settings
+	Background            bool
+	GenerateKeys          *bool `json:"generate_keys"`
+}
+
+type workQueue struct {
+	Name, Codec string
+	Concurrency int
+	Echo        bool
+	Settings    *settings
+	Tasks       []string
+	TasksOnly   bool `json:"tasks_only"`
+}
+
+type settings struct {
+	MaxAttempts        *int32       `json:"max_attempts"`
+	MaxInFlight        *int32       `json:"max_in_flight"`
+	MinBackoff         milliseconds `json:"min_backoff_ms"`
+	MaxBackoff         milliseconds `json:"max_backoff_ms"`
+	DefaultLease       milliseconds `json:"default_lease_ms"`
+	MaxClaimsPerSecond *float64     `json:"max_claims_per_second"`
+	BlockOnDead        *bool        `json:"block_on_dead"`
+	Multiplier, Jitter *float64
+}
+
+func (s *settings) convert() queuebox.QueueSettings {
+	return queuebox.QueueSettings{
+		MaxAttempts: s.MaxAttempts, MaxInFlight: s.MaxInFlight, MinBackoff: s.MinBackoff.duration(), MaxBackoff: s.MaxBackoff.duration(),
+		Multiplier: s.Multiplier, Jitter: s.Jitter, DefaultLease: s.DefaultLease.duration(),
+		MaxClaimsPerSecond: s.MaxClaimsPerSecond, BlockOnDead: s.BlockOnDead,
 	}
+}
+
+// order is the declared type of the codec "typed".
+type order struct {
+	UnitPrice int64     `json:"unit_price"`
+	GiftNote  string    `json:"gift_note,omitempty"`
+	Total     string    `json:"total,omitempty"`
+	PaidAt    time.Time `json:"paid_at,omitzero"`
+	Receipt   []byte    `json:"receipt,omitempty"`
 }
 
 type database struct {
@@ -52,7 +88,7 @@ type database struct {
 
 type message struct {
 	Data        json.RawMessage
-	Key         string
+	Key, Task   string
 	Priority    int32
 	Attributes  map[string]string
 	OrderingKey string       `json:"ordering_key"`

@@ -55,7 +55,7 @@ func (d *driver) enqueueTx(ctx context.Context, c *command) (object, error) {
 		check(err)
 		wrapped, commit = pgxtx.Wrap(tx), func() error { return tx.Commit(ctx) }
 	}
-	target, err := d.queue(c.Queue, c.Codec).EnqueueTx(ctx, wrapped, c.Message.data(c.Codec), c.Message.options()...)
+	target, err := d.queue(c.Queue, c.Codec, c.Message.Task).EnqueueTx(ctx, wrapped, c.Message.data(c.Codec), c.Message.options()...)
 	if err == nil && c.Commit {
 		err = commit()
 	}
@@ -65,7 +65,7 @@ func (d *driver) enqueueTx(ctx context.Context, c *command) (object, error) {
 var errRollback = errors.New("rollback requested")
 
 func (d *driver) completeTx(ctx context.Context, job *queuebox.Job[[]step], s *step) error {
-	if err := d.queue(job.Queue, "json").SetResult(job.Handle, s.Value); err != nil {
+	if err := d.queue(job.Queue, "json", "").SetResult(job.Handle, s.Value); err != nil {
 		return err
 	}
 	hold := func(_ any, err error) error {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"os"
 	"os/signal"
 	"strings"
@@ -14,7 +15,7 @@ import (
 )
 
 type step struct {
-	Do, Path, Queue, SQL, Text, Code string
+	Do, Path, Queue, SQL, Text, Code, Cause string
 
 	Attempt int32
 	MS      milliseconds
@@ -25,21 +26,73 @@ type step struct {
 }
 
 func (d *driver) work(ctx context.Context, c *command) error {
-	ctx, stop := signal.NotifyContext(ctx, os.Interrupt, syscall.SIGTERM)
-	defer stop()
 	config := queuebox.WorkerConfig{Lease: c.Lease.duration(), HandlerTimeout: c.Timeout.duration(), StopTimeout: c.StopTimeout.duration()}
 	if c.Poll {
 		config.Delivery = queuebox.DeliverPoll
 	}
-	worker := queuebox.NewWorker(d.client, config)
+	if c.Background {
+		config.OnFailure = func(err error) { emit(object{"event": "failed", "error": describe(err)}) }
+	}
+	d.worker = queuebox.NewWorker(d.client, config)
 	for _, q := range c.Queues {
-		if q.Echo {
-			d.queue(q.Name, q.Codec).Handle(worker, echo, queuebox.WithConcurrency(q.Concurrency))
-		} else {
-			queuebox.NewQueue[[]step, any](d.client, q.Name).Handle(worker, d.runSteps, queuebox.WithConcurrency(q.Concurrency))
+		switch {
+		case q.Codec == "typed":
+			register(d, &q, echo[order])
+		case q.Echo:
+			register(d, &q, echo[any])
+		default:
+			register(d, &q, d.runSteps)
 		}
 	}
-	return worker.Run(ctx)
+	if !c.Background {
+		ctx, stop := signal.NotifyContext(ctx, os.Interrupt, syscall.SIGTERM)
+		defer stop()
+		return d.worker.Run(ctx)
+	}
+	ctx, stop := context.WithCancel(ctx)
+	stopped := make(chan struct{})
+	go func() {
+		defer close(stopped)
+		_ = d.worker.Run(ctx) // OnFailure reports the error
+	}()
+	d.stopWorker = func() {
+		stop()
+		<-stopped
+	}
+	return nil
+}
+
+// register registers handler for the queue and for each of its tasks.
+func register[T, R any](d *driver, spec *workQueue, handler queuebox.JobHandler[T, R]) {
+	q := queuebox.NewQueue[T, R](d.client, spec.Name)
+	if spec.Codec == "bytes" {
+		q = q.WithCodec(queuebox.RawCodec{})
+	}
+	if spec.Settings != nil {
+		q = q.WithSettings(spec.Settings.convert())
+	}
+	handle := func(q *queuebox.Queue[T, R], task string) {
+		q.Handle(d.worker, func(ctx context.Context, job *queuebox.Job[T]) (R, error) {
+			event("started", job.Message, object{"task": task})
+			defer event("finished", job.Message, object{})
+			return handler(ctx, job)
+		}, queuebox.WithConcurrency(spec.Concurrency))
+	}
+	if !spec.TasksOnly {
+		handle(q, "")
+	}
+	for _, task := range spec.Tasks {
+		handle(queuebox.NewTask[T, R](q, task), task)
+	}
+}
+
+func (d *driver) status() object {
+	s := d.worker.Status()
+	out := object{"state": s.State, "healthy": s.Healthy, "running": s.Running}
+	if s.Err != nil {
+		out["error"] = describe(s.Err)
+	}
+	return out
 }
 
 func event(name string, m *queuebox.Message, fields object) {
@@ -47,15 +100,18 @@ func event(name string, m *queuebox.Message, fields object) {
 	emit(fields)
 }
 
-func echo(_ context.Context, job *queuebox.Job[any]) (any, error) {
-	event("started", job.Message, object{})
-	event("finished", job.Message, object{})
-	return job.Data, nil
+func echo[T any](_ context.Context, job *queuebox.Job[T]) (T, error) { return job.Data, nil }
+
+// causedError has a cause that its own message does not mention.
+type causedError struct {
+	text  string
+	cause error
 }
 
+func (e *causedError) Error() string { return e.text }
+func (e *causedError) Unwrap() error { return e.cause }
+
 func (d *driver) runSteps(ctx context.Context, job *queuebox.Job[[]step]) (any, error) {
-	event("started", job.Message, object{})
-	defer event("finished", job.Message, object{})
 	for _, s := range job.Data {
 		if s.Attempt != 0 && s.Attempt != job.Attempt {
 			continue
@@ -69,7 +125,7 @@ func (d *driver) runSteps(ctx context.Context, job *queuebox.Job[[]step]) (any, 
 			<-ctx.Done()
 			event("cancelled", job.Message, object{"cause": causeOf(ctx)})
 		case "follow_up":
-			if err := d.queue(s.Queue, "json").FollowUp(job.Handle, s.Message.Data, s.Message.options()...); err != nil {
+			if err := d.queue(s.Queue, "json", s.Message.Task).FollowUp(job.Handle, s.Message.Data, s.Message.options()...); err != nil {
 				return nil, err
 			}
 		case "complete_tx":
@@ -84,7 +140,12 @@ func (d *driver) runSteps(ctx context.Context, job *queuebox.Job[[]step]) (any, 
 			return strings.Repeat("x", s.Size), nil
 		case "return_invalid":
 			return make(chan int), nil
+		case "return_nan":
+			return object{"price": math.NaN()}, nil
 		case "throw":
+			if s.Cause != "" {
+				return nil, &causedError{s.Text, errors.New(s.Cause)}
+			}
 			return nil, errors.New(s.Text)
 		case "throw_invalid":
 			return nil, errors.New(invalidText)
