@@ -3,10 +3,6 @@ package conformance;
 import static java.nio.charset.StandardCharsets.UTF_8;
 
 import com.fasterxml.jackson.annotation.JsonProperty;
-import dev.queuebox.QueueSettings;
-import dev.queuebox.Worker;
-import java.math.BigDecimal;
-import java.time.OffsetDateTime;
 import com.fasterxml.jackson.core.JsonFactory;
 import com.fasterxml.jackson.core.StreamReadConstraints;
 import com.fasterxml.jackson.databind.JsonNode;
@@ -21,9 +17,11 @@ import dev.queuebox.JobQueue;
 import dev.queuebox.NewMessage;
 import dev.queuebox.QueueBox;
 import dev.queuebox.QueueBoxException;
+import dev.queuebox.QueueSettings;
 import dev.queuebox.RejectException;
 import dev.queuebox.RetryAfterException;
 import dev.queuebox.SnoozeException;
+import dev.queuebox.Worker;
 import io.opentelemetry.api.trace.Span;
 import io.opentelemetry.api.trace.SpanContext;
 import io.opentelemetry.api.trace.TraceFlags;
@@ -33,12 +31,14 @@ import java.io.BufferedReader;
 import java.io.IOException;
 import java.io.InputStreamReader;
 import java.io.UncheckedIOException;
+import java.math.BigDecimal;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.sql.Connection;
 import java.sql.DriverManager;
 import java.sql.SQLException;
 import java.time.Duration;
+import java.time.OffsetDateTime;
 import java.util.ArrayList;
 import java.util.HashMap;
 import java.util.Locale;
@@ -103,14 +103,17 @@ public final class Driver {
         }
         return Map.of(
             "results",
-            target(c, c.get("messages").path(0)).enqueueBatch(messages).stream().map(Driver::enqueued).toList());
+            target(c, c.get("messages").path(0)).enqueueBatch(messages).stream()
+                .map(Driver::enqueued)
+                .toList());
       }
       case "enqueue_tx" -> {
         try (var connection = begin();
             var statement = connection.createStatement()) {
           statement.execute(text(c, "sql"));
           var message = message(c, c.get("message"));
-          String reference = traced(c, () -> target(c, c.get("message")).enqueueIn(connection, message));
+          String reference =
+              traced(c, () -> target(c, c.get("message")).enqueueIn(connection, message));
           end(connection, c);
           return Map.of("reference", reference);
         }
@@ -246,7 +249,8 @@ public final class Driver {
             event("cancelled", job, cause(job.cancelCause().orElseThrow()));
           }
         }
-        case "follow_up" -> job.followUpMessage(target(s, s.get("message")), message(s, s.get("message")));
+        case "follow_up" ->
+            job.followUpMessage(target(s, s.get("message")), message(s, s.get("message")));
         case "complete_tx" -> event("tx_closed", job, completeInTransaction(queue, job, s));
         case "return" -> {
           return value(s);
@@ -260,7 +264,9 @@ public final class Driver {
         case "return_nan" -> {
           return Map.of("price", Double.NaN);
         }
-        case "throw" -> throw new IOException(text(s, "text"), s.has("cause") ? new IOException(text(s, "cause")) : null);
+        case "throw" ->
+            throw new IOException(
+                text(s, "text"), s.has("cause") ? new IOException(text(s, "cause")) : null);
         case "throw_invalid" -> throw new IOException(INVALID_TEXT);
         case "panic" -> throw new StackOverflowError();
         case "reject" -> throw new RejectException(text(s, "code"), text(s, "text"));

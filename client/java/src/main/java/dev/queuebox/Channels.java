@@ -47,7 +47,8 @@ final class Channels {
   }
 
   @SuppressWarnings("deprecation") // The alternative registers the resolver for the whole process.
-  static ManagedChannel open(HostAndPort address, ChannelCredentials security, QueueBox.Builder options) {
+  static ManagedChannel open(
+      HostAndPort address, ChannelCredentials security, QueueBox.Builder options) {
     try {
       return Grpc.newChannelBuilder("dns:///queuebox", security)
           .nameResolverFactory(Resolver.factory(address))
@@ -85,7 +86,9 @@ final class Channels {
     boolean tls = options.tls || flag(options, "QUEUEBOX_SERVER_TLS") || ca != null || cert != null;
     if (!options.tls && flag(options, PLAINTEXT)) {
       if (tls) {
-        throw Errors.invalid(PLAINTEXT, "cannot be combined with QUEUEBOX_SERVER_TLS, QUEUEBOX_CA_CERT or QUEUEBOX_CLIENT_CERT");
+        throw Errors.invalid(
+            PLAINTEXT,
+            "cannot be combined with QUEUEBOX_SERVER_TLS, QUEUEBOX_CA_CERT or QUEUEBOX_CLIENT_CERT");
       }
       return InsecureChannelCredentials.create();
     }
@@ -119,7 +122,8 @@ final class Channels {
     return value.matches("(?i)true|1|yes");
   }
 
-  private static InputStream pem(QueueBox.Builder options, Path file, String field, String variable) {
+  private static InputStream pem(
+      QueueBox.Builder options, Path file, String field, String variable) {
     String path = file == null ? options.variable(variable, null) : file.toString();
     if (path == null) {
       return null;
@@ -147,7 +151,10 @@ final class Channels {
       return options.tokenSource;
     }
     // Platforms replace the file before its token expires.
-    Supplier<String> source = Suppliers.memoizeWithExpiration(() -> validToken(TOKEN_FILE, read(TOKEN_FILE, file)), 1, SECONDS)::get;
+    Supplier<String> source =
+        Suppliers.memoizeWithExpiration(
+                () -> validToken(TOKEN_FILE, read(TOKEN_FILE, file)), 1, SECONDS)
+            ::get;
     if (source.get().isEmpty()) {
       throw Errors.invalid(TOKEN_FILE, "names the empty file " + file);
     }
@@ -155,9 +162,13 @@ final class Channels {
   }
 
   /** Returns credentials that call a token source on {@code callbacks}, because it may block. */
-  static CallCredentials credentials(QueueBox.Builder options, Supplier<String> source, Executor callbacks) {
+  static CallCredentials credentials(
+      QueueBox.Builder options, Supplier<String> source, Executor callbacks) {
     String field = options.token == null ? "QUEUEBOX_TOKEN" : "token";
-    String fixed = source != null ? "" : validToken(field, Objects.toString(options.token, options.variable(field, "")));
+    String fixed =
+        source != null
+            ? ""
+            : validToken(field, Objects.toString(options.token, options.variable(field, "")));
     return new CallCredentials() {
       @Override
       public void applyRequestMetadata(RequestInfo info, Executor unused, MetadataApplier applier) {

@@ -29,13 +29,13 @@ final class Claimer {
 
   Claimer(QueueBox client, String queue) {
     this.client = client;
-    request =
-        ClaimRequest.newBuilder().setQueue(queue).setWorkerId(client.workerId);
+    request = ClaimRequest.newBuilder().setQueue(queue).setWorkerId(client.workerId);
   }
 
   /** Waits for a message. Failures are retried during the wait, or until the client's deadline. */
   List<Lease> claim(int max, long leaseMs, long waitMs) {
-    return claim(max, leaseMs, waitMs, Threads.now() + Math.max(waitMs, client.transport.deadlineMs));
+    return claim(
+        max, leaseMs, waitMs, Threads.now() + Math.max(waitMs, client.transport.deadlineMs));
   }
 
   List<Lease> claim(int max, long leaseMs, long waitMs, long retryEnd) {
@@ -97,9 +97,7 @@ final class Claimer {
     try {
       var response =
           client.transport.call(
-              WorkerServiceGrpc.getClaimMethod(),
-              nextRequest(0),
-              client.transport.deadlineMs);
+              WorkerServiceGrpc.getClaimMethod(), nextRequest(0), client.transport.deadlineMs);
       var releases =
           hold(response).stream()
               .map(lease -> lease.settleOrLog(new Settlement.Release(0)))

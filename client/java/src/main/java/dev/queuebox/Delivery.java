@@ -109,7 +109,10 @@ final class Delivery implements Runnable {
     if (result.settlement() instanceof Settlement.DeadLetter dead) {
       // A decoder's error text can quote the payload.
       log.atLevel(Settlement.INVALID_RESULT.equals(dead.reasonCode()) ? Level.ERROR : Level.WARN)
-          .log("dead-lettering {} with reason code {}; see its last error", lease, dead.reasonCode());
+          .log(
+              "dead-lettering {} with reason code {}; see its last error",
+              lease,
+              dead.reasonCode());
     } else if (result.failure() != null
         && result.settlement() instanceof Settlement.Retry
         && lease.signal.cause() == null) {

@@ -84,7 +84,8 @@ final class Errors {
   }
 
   /** Converts a failed call. {@code sent} is false if the request never reached a connection. */
-  static QueueBoxException fromCall(Throwable failure, MessageLite request, boolean sent, boolean tlsByDefault) {
+  static QueueBoxException fromCall(
+      Throwable failure, MessageLite request, boolean sent, boolean tlsByDefault) {
     Status status = Status.fromThrowable(failure);
     var info = ErrorInfo.getDefaultInstance();
     var retry = RetryInfo.getDefaultInstance();
@@ -113,8 +114,14 @@ final class Errors {
     } else if (status.getCause() != null) {
       text += ": " + describe(status.getCause());
     }
-    if (tlsByDefault && !sent && status.getCode() == Status.Code.UNAVAILABLE && Throwables.getCausalChain(failure).stream().noneMatch(Errors::unreachable)) {
-      text += "; TLS is the default for this address; if the server has none, set " + Channels.PLAINTEXT + "=true";
+    if (tlsByDefault
+        && !sent
+        && status.getCode() == Status.Code.UNAVAILABLE
+        && Throwables.getCausalChain(failure).stream().noneMatch(Errors::unreachable)) {
+      text +=
+          "; TLS is the default for this address; if the server has none, set "
+              + Channels.PLAINTEXT
+              + "=true";
     }
     boolean fromQueueBox = !info.getReason().isEmpty();
     if (!fromQueueBox
@@ -136,7 +143,9 @@ final class Errors {
   }
 
   private static boolean unreachable(Throwable e) {
-    return e instanceof UnknownHostException || e instanceof ConnectException || e instanceof NoRouteToHostException;
+    return e instanceof UnknownHostException
+        || e instanceof ConnectException
+        || e instanceof NoRouteToHostException;
   }
 
   private static String oversizedField(MessageLite request) {
@@ -167,16 +176,21 @@ final class Errors {
     try {
       Traverser<Throwable> related =
           Traverser.forGraph(
-              e -> Stream.concat(Stream.ofNullable(e.getCause()), Stream.of(e.getSuppressed())).toList());
+              e ->
+                  Stream.concat(Stream.ofNullable(e.getCause()), Stream.of(e.getSuppressed()))
+                      .toList());
       if (failure.getCause() != null) {
         text.setLength(Math.min(text.length(), 800)); // Leave room for the causes.
       }
       Throwable root = failure;
-      for (Throwable e : Iterables.limit(Iterables.skip(related.depthFirstPreOrder(failure), 1), 20)) {
+      for (Throwable e :
+          Iterables.limit(Iterables.skip(related.depthFirstPreOrder(failure), 1), 20)) {
         text.append("\ncaused by: ").append(sanitize(describe(e), 400));
         root = e.equals(root.getCause()) ? e : root;
       }
-      Stream.of(root.getStackTrace()).limit(withFrames ? 5 : 0).forEach(frame -> text.append("\n  at ").append(frame));
+      Stream.of(root.getStackTrace())
+          .limit(withFrames ? 5 : 0)
+          .forEach(frame -> text.append("\n  at ").append(frame));
     } catch (Throwable ignored) {
       // One of the exception's own methods failed. The text so far is still useful.
     }

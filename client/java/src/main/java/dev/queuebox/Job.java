@@ -124,7 +124,9 @@ public sealed class Job<T> permits Claim {
       throw Errors.invalid("follow_ups", "must be added before completeIn is called");
     }
     try {
-      followUps.add(Arguments.required("queue", queue).encode(message, "follow_ups[" + followUps.size() + "]."));
+      followUps.add(
+          Arguments.required("queue", queue)
+              .encode(message, "follow_ups[" + followUps.size() + "]."));
     } catch (QueueBoxException e) {
       throw e.asInvalidResult();
     }

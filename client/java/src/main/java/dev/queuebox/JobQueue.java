@@ -42,7 +42,13 @@ public final class JobQueue<T, R> {
   /** What a worker declares, or null. */
   final DeclareQueueRequest settings;
 
-  JobQueue(QueueBox client, String name, String task, DeclareQueueRequest settings, Codec<T> payloads, Codec<R> results) {
+  JobQueue(
+      QueueBox client,
+      String name,
+      String task,
+      DeclareQueueRequest settings,
+      Codec<T> payloads,
+      Codec<R> results) {
     this.task = task;
     this.settings = settings;
     this.client = client;
@@ -73,7 +79,8 @@ public final class JobQueue<T, R> {
    * queue share its concurrency limit.
    */
   public <P, V> JobQueue<P, V> task(String name, Codec<P> payload, Codec<V> result) {
-    return new JobQueue<>(client, this.name, Arguments.name("task", name), settings, payload, result);
+    return new JobQueue<>(
+        client, this.name, Arguments.name("task", name), settings, payload, result);
   }
 
   /**
@@ -109,9 +116,7 @@ public final class JobQueue<T, R> {
     return new Enqueued<>(this, request, producer.enqueue(request));
   }
 
-  /**
-   * Enqueues up to 1,000 messages atomically and returns one entry for each, in order.
-   */
+  /** Enqueues up to 1,000 messages atomically and returns one entry for each, in order. */
   public List<Enqueued<R>> enqueueBatch(List<? extends NewMessage<? extends T>> messages) {
     var requests = new ArrayList<EnqueueRequest>();
     for (var message : Arguments.required("requests", messages)) {
@@ -253,7 +258,10 @@ public final class JobQueue<T, R> {
     var claimer = new Claimer(client, name);
     var claims = new ArrayList<Claim<T, R>>();
     for (Lease held :
-        claimer.claim(Arguments.positive("max_messages", max), Arguments.millis("lease_ms", lease), Arguments.millis("wait_ms", wait))) {
+        claimer.claim(
+            Arguments.positive("max_messages", max),
+            Arguments.millis("lease_ms", lease),
+            Arguments.millis("wait_ms", wait))) {
       try {
         claims.add(new Claim<>(this, held, decode(held.message.getPayload())));
       } catch (RejectException | Error e) {
@@ -270,7 +278,8 @@ public final class JobQueue<T, R> {
   }
 
   private static WaitMessageRequest.Builder byKey(String key) {
-    return WaitMessageRequest.newBuilder().setIdempotencyKey(Arguments.text("idempotency_key", key));
+    return WaitMessageRequest.newBuilder()
+        .setIdempotencyKey(Arguments.text("idempotency_key", key));
   }
 
   EnqueueRequest encode(NewMessage<? extends T> message, String fieldPrefix) {

@@ -69,9 +69,14 @@ final class JsonCodec<T> implements Codec<T> {
     reject(mapper, LogicalType.Integer, CoercionInputShape.Float, CoercionInputShape.EmptyString);
     reject(mapper, LogicalType.Float, CoercionInputShape.EmptyString);
     reject(mapper, LogicalType.Enum, CoercionInputShape.Integer);
-    mapper.configOverride(BigDecimal.class).setFormat(JsonFormat.Value.forShape(JsonFormat.Shape.STRING));
-    var portable = new SimpleModule("queuebox").setDeserializerModifier(new RequiredFields.Modifier());
-    portable.addSerializer(LocalDateTime.class, new FailingSerializer("a LocalDateTime has no offset; use Instant or OffsetDateTime"));
+    mapper
+        .configOverride(BigDecimal.class)
+        .setFormat(JsonFormat.Value.forShape(JsonFormat.Shape.STRING));
+    var portable =
+        new SimpleModule("queuebox").setDeserializerModifier(new RequiredFields.Modifier());
+    portable.addSerializer(
+        LocalDateTime.class,
+        new FailingSerializer("a LocalDateTime has no offset; use Instant or OffsetDateTime"));
     return mapper
         .registerModules(new JavaTimeModule(), new Jdk8Module(), portable)
         .enable(JsonGenerator.Feature.WRITE_BIGDECIMAL_AS_PLAIN)

@@ -195,7 +195,9 @@ final class Lease {
               if (!held()) {
                 return CompletableFuture.failedFuture(error);
               }
-              if (settlement instanceof Settlement.Complete && error instanceof QueueBoxException e && e.permanent()) {
+              if (settlement instanceof Settlement.Complete
+                  && error instanceof QueueBoxException e
+                  && e.permanent()) {
                 log.error("dead-lettering {}: its result was refused: {}", this, e.getMessage());
                 return settle(Settlement.forFailure(e.asInvalidResult()));
               }

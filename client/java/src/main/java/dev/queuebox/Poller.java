@@ -69,8 +69,7 @@ final class Poller {
       dispatch(claim(0));
       if (claimer.queueUnknown) {
         log.warn(
-            "queue {} does not exist; waiting until it is created; check the queue name",
-            queue);
+            "queue {} does not exist; waiting until it is created; check the queue name", queue);
       }
       while (stop.cause() == null) {
         dispatch(claim(Arguments.MAX_DURATION.toMillis()));
@@ -91,8 +90,13 @@ final class Poller {
       for (var route : routes.values()) {
         var settings = route.queue().settings;
         if (settings != null && declared.add(settings)) {
-          var response = client.transport.longPoll(
-              ProducerServiceGrpc.getDeclareQueueMethod(), waitMs -> settings, 0, Long.MAX_VALUE, error -> claimer.outage = error);
+          var response =
+              client.transport.longPoll(
+                  ProducerServiceGrpc.getDeclareQueueMethod(),
+                  waitMs -> settings,
+                  0,
+                  Long.MAX_VALUE,
+                  error -> claimer.outage = error);
           route.queue().producer.declared(response);
         }
       }
@@ -108,7 +112,9 @@ final class Poller {
       slots.acquire();
       int half = Math.min(concurrency, Arguments.MAX_BATCH) / 2;
       int free = 1 + (slots.tryAcquire(half, 1, MILLISECONDS) ? half : 0) + slots.drainPermits();
-      var leases = claimer.claim(Math.min(free, Arguments.MAX_BATCH), worker.leaseMs, waitMs, Long.MAX_VALUE);
+      var leases =
+          claimer.claim(
+              Math.min(free, Arguments.MAX_BATCH), worker.leaseMs, waitMs, Long.MAX_VALUE);
       slots.release(free - leases.size());
       return leases;
     } finally {
@@ -118,7 +124,16 @@ final class Poller {
 
   private void dispatch(List<Lease> leases) {
     // Register every delivery first, so that a stop releases them even if the executor blocks.
-    var batch = leases.stream().map(lease -> new Delivery(client, routes.getOrDefault(lease.task(), routes.get("")), lease, this::finish)).toList();
+    var batch =
+        leases.stream()
+            .map(
+                lease ->
+                    new Delivery(
+                        client,
+                        routes.getOrDefault(lease.task(), routes.get("")),
+                        lease,
+                        this::finish))
+            .toList();
     deliveries.addAll(batch);
     batch.forEach(this::execute);
   }

@@ -43,7 +43,8 @@ record Producer(Transport transport, Tracing tracing, String queue, boolean gene
   }
 
   EnqueueResponse enqueue(EnqueueRequest request) {
-    return send(ProducerServiceGrpc.getEnqueueMethod(), List.of(withKey(request)), traced -> traced.get(0));
+    return send(
+        ProducerServiceGrpc.getEnqueueMethod(), List.of(withKey(request)), traced -> traced.get(0));
   }
 
   List<EnqueueResponse> enqueueBatch(List<EnqueueRequest> requests) {
@@ -89,7 +90,10 @@ record Producer(Transport transport, Tracing tracing, String queue, boolean gene
     for (var d : response.getDifferencesList()) {
       log.warn(
           "queue {} keeps its stored {} of {}, not the declared {}; update the queue or the code",
-          queue, d.getField(), d.getStored(), d.getDeclared());
+          queue,
+          d.getField(),
+          d.getStored(),
+          d.getDeclared());
       differences.add(new Declaration.Difference(d.getField(), d.getDeclared(), d.getStored()));
     }
     return new Declaration(response.getApplied(), List.copyOf(differences));
@@ -100,8 +104,13 @@ record Producer(Transport transport, Tracing tracing, String queue, boolean gene
         transport.callWithRetries(
             ProducerServiceGrpc.getWaitMessageMethod(), request.setQueue(queue).build(), true);
     return new MessageStatus<>(
-        response.getMessageId(), stateOf(response.getState()), response.getFinished(),
-        decode.apply(response.getResult()), deadReason(response), response.getReasonCode(), response.getLastError());
+        response.getMessageId(),
+        stateOf(response.getState()),
+        response.getFinished(),
+        decode.apply(response.getResult()),
+        deadReason(response),
+        response.getReasonCode(),
+        response.getLastError());
   }
 
   private static MessageState stateOf(dev.queuebox.v1.MessageState state) {

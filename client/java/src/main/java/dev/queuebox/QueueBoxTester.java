@@ -71,7 +71,9 @@ public final class QueueBoxTester implements AutoCloseable {
   private <T> List<Job<T>> jobs(JobQueue<T, ?> queue, List<EnqueueRequest> messages) {
     return messages.stream()
         .filter(message -> message.getQueue().equals(queue.name()))
-        .filter(message -> message.getAttributesOrDefault(JobQueue.TASK_ATTRIBUTE, "").equals(queue.task))
+        .filter(
+            message ->
+                message.getAttributesOrDefault(JobQueue.TASK_ATTRIBUTE, "").equals(queue.task))
         .map(message -> new Job<>(deliver(message, 1), queue.decode(message.getPayload())))
         .toList();
   }

@@ -24,9 +24,12 @@ final class RequiredFields extends DelegatingDeserializer {
   @SuppressWarnings("serial") // The superclass is serializable only in newer versions of Jackson.
   static final class Modifier extends BeanDeserializerModifier {
     @Override
-    public JsonDeserializer<?> modifyDeserializer(DeserializationConfig config, BeanDescription type, JsonDeserializer<?> deserializer) {
-      return deserializer instanceof BeanDeserializerBase bean && !bean.getValueInstantiator().canCreateUsingDelegate()
-          ? new RequiredFields(bean) : deserializer;
+    public JsonDeserializer<?> modifyDeserializer(
+        DeserializationConfig config, BeanDescription type, JsonDeserializer<?> deserializer) {
+      return deserializer instanceof BeanDeserializerBase bean
+              && !bean.getValueInstantiator().canCreateUsingDelegate()
+          ? new RequiredFields(bean)
+          : deserializer;
     }
   }
 
@@ -47,7 +50,9 @@ final class RequiredFields extends DelegatingDeserializer {
 
   @Override
   public Object deserialize(JsonParser parser, DeserializationContext context) throws IOException {
-    if (!(_delegatee instanceof BeanDeserializerBase bean) || parser.currentToken().isScalarValue() || parser.isExpectedStartArrayToken()) {
+    if (!(_delegatee instanceof BeanDeserializerBase bean)
+        || parser.currentToken().isScalarValue()
+        || parser.isExpectedStartArrayToken()) {
       return super.deserialize(parser, context);
     }
     var copy = context.bufferForInputBuffering(parser);
@@ -55,8 +60,10 @@ final class RequiredFields extends DelegatingDeserializer {
     var unknown = new HashMap<String, String>();
     copy.writeStartObject();
     // After reading a type ID, Jackson is already inside the object.
-    for (var token = parser.isExpectedStartObjectToken() ? parser.nextToken() : parser.currentToken();
-        token == JsonToken.FIELD_NAME; token = parser.nextToken()) {
+    for (var token =
+            parser.isExpectedStartObjectToken() ? parser.nextToken() : parser.currentToken();
+        token == JsonToken.FIELD_NAME;
+        token = parser.nextToken()) {
       var property = bean.findProperty(parser.currentName());
       if (property == null) {
         unknown.put(fold(parser.currentName()), parser.currentName());
@@ -72,7 +79,8 @@ final class RequiredFields extends DelegatingDeserializer {
         continue;
       }
       if (unknown.containsKey(fold(name))) {
-        context.reportInputMismatch(this, "field %s is missing, but the payload has %s", name, unknown.get(fold(name)));
+        context.reportInputMismatch(
+            this, "field %s is missing, but the payload has %s", name, unknown.get(fold(name)));
       } else if (property.isRequired() || property.getType().isPrimitive()) {
         context.reportInputMismatch(this, "required field %s is missing", name);
       }

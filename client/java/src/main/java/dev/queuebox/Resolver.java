@@ -74,7 +74,9 @@ final class Resolver extends NameResolver {
   private void update(Listener listener) {
     try {
       var found = new LinkedHashSet<SocketAddress>();
-      var proxy = args.getProxyDetector().proxyFor(InetSocketAddress.createUnresolved(address.getHost(), address.getPort()));
+      var proxy =
+          args.getProxyDetector()
+              .proxyFor(InetSocketAddress.createUnresolved(address.getHost(), address.getPort()));
       if (proxy != null) {
         found.add(proxy);
       } else {
@@ -83,12 +85,14 @@ final class Resolver extends NameResolver {
       if (!found.equals(current)) {
         current = found;
         var groups = found.stream().map(EquivalentAddressGroup::new).toList();
-        args.getSynchronizationContext().execute(() -> listener.onAddresses(groups, Attributes.EMPTY));
+        args.getSynchronizationContext()
+            .execute(() -> listener.onAddresses(groups, Attributes.EMPTY));
       }
     } catch (IOException | RuntimeException e) {
       // Known addresses outlast an outage of the name server.
       if (current.isEmpty()) {
-        listener.onError(Status.UNAVAILABLE.withDescription("cannot resolve " + address.getHost()).withCause(e));
+        listener.onError(
+            Status.UNAVAILABLE.withDescription("cannot resolve " + address.getHost()).withCause(e));
       }
     }
   }

@@ -8,9 +8,7 @@ import org.slf4j.MDC;
 
 /** A queue or task with its handler and middleware. */
 record Route<T, R>(
-    JobQueue<T, R> queue,
-    Handler<T, ? extends R> handler,
-    List<Middleware> middleware) {
+    JobQueue<T, R> queue, Handler<T, ? extends R> handler, List<Middleware> middleware) {
   /** The settlement that a handler call selected, and its exception or null. */
   record Result(Settlement settlement, Throwable failure) {}
 

@@ -47,7 +47,8 @@ final class Threads {
     var count = new AtomicInteger();
     return task -> {
       // A pooled thread must not inherit the thread-local values of whichever caller started it.
-      var thread = new Thread(null, task, "queuebox-" + name + "-" + count.incrementAndGet(), 0, false);
+      var thread =
+          new Thread(null, task, "queuebox-" + name + "-" + count.incrementAndGet(), 0, false);
       thread.setDaemon(true);
       return thread;
     };

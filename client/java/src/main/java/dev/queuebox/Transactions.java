@@ -35,7 +35,10 @@ final class Transactions {
   }
 
   private String enqueue(Routines routines, EnqueueRequest message) throws SQLException {
-    String key = message.getIdempotencyKey().isEmpty() ? Producer.newKey("tx-") : message.getIdempotencyKey();
+    String key =
+        message.getIdempotencyKey().isEmpty()
+            ? Producer.newKey("tx-")
+            : message.getIdempotencyKey();
     routines.enqueue(message.toBuilder().setIdempotencyKey(key).build());
     return key;
   }

@@ -49,13 +49,15 @@ final class Transport {
   private volatile boolean retryCredential;
 
   Transport(QueueBox.Builder options) {
-    address = options.address == null
-        ? Channels.parse("QUEUEBOX_SERVER", options.variable("QUEUEBOX_SERVER", "127.0.0.1"))
-        : Channels.parse("address", options.address);
+    address =
+        options.address == null
+            ? Channels.parse("QUEUEBOX_SERVER", options.variable("QUEUEBOX_SERVER", "127.0.0.1"))
+            : Channels.parse("address", options.address);
     deadlineMs = options.deadlineMs;
     var tokens = Channels.tokenSource(options);
     retryCredential = tokens != null;
-    defaults = CallOptions.DEFAULT.withCallCredentials(Channels.credentials(options, tokens, callbacks));
+    defaults =
+        CallOptions.DEFAULT.withCallCredentials(Channels.credentials(options, tokens, callbacks));
     var configured = Channels.configuredSecurity(options);
     var security = configured == null ? Channels.defaultSecurity(address.getHost()) : configured;
     tlsByDefault = configured == null && security instanceof TlsChannelCredentials;
@@ -144,7 +146,11 @@ final class Transport {
    * It is retried until {@code retryEnd}. {@code request} receives the wait in milliseconds.
    */
   <Q, A> A longPoll(
-      MethodDescriptor<Q, A> method, LongFunction<Q> request, long waitEnd, long retryEnd, Consumer<QueueBoxException> onRetry) {
+      MethodDescriptor<Q, A> method,
+      LongFunction<Q> request,
+      long waitEnd,
+      long retryEnd,
+      Consumer<QueueBoxException> onRetry) {
     long credentialEnd = Long.MAX_VALUE;
     for (int failures = 0; ; failures++) {
       long waitMs = Threads.clamp(waitEnd - Threads.now(), 0, MAX_WAIT_MS);

@@ -56,7 +56,8 @@ public final class Worker implements AutoCloseable {
     if (poller(queue).routes.putIfAbsent(queue.task, route) != null) {
       boolean plain = queue.task.isEmpty();
       throw Errors.invalid(
-          plain ? "queue" : "task", (plain ? queue.name() : queue.task) + " already has a handler in this worker");
+          plain ? "queue" : "task",
+          (plain ? queue.name() : queue.task) + " already has a handler in this worker");
     }
     return this;
   }
@@ -90,7 +91,8 @@ public final class Worker implements AutoCloseable {
   public Worker concurrency(JobQueue<?, ?> queue, int limit) {
     Poller poller = poller(queue);
     if (poller.concurrency != 0 && poller.concurrency != limit) {
-      throw Errors.invalid("concurrency", "is shared by all tasks, and is already set for " + poller);
+      throw Errors.invalid(
+          "concurrency", "is shared by all tasks, and is already set for " + poller);
     }
     poller.concurrency = Arguments.positive("concurrency", limit);
     return this;
@@ -112,7 +114,8 @@ public final class Worker implements AutoCloseable {
     if (failure != null) {
       return new WorkerStatus(State.FAILED, failure, running);
     } else if (stopRequested.getCount() == 0) {
-      return new WorkerStatus(client.workers.contains(this) ? State.STOPPING : State.STOPPED, null, running);
+      return new WorkerStatus(
+          client.workers.contains(this) ? State.STOPPING : State.STOPPED, null, running);
     }
     boolean answered = !pollers.isEmpty();
     for (Poller poller : pollers) {
@@ -283,9 +286,16 @@ public final class Worker implements AutoCloseable {
     if (failure == null) {
       var error =
           cause instanceof QueueBoxException e
-              ? new QueueBoxException(e.code(), e.reason(), source + ": " + e.getMessage(), e.metadata(), e)
-              : new QueueBoxException(Status.Code.INTERNAL, "", source + ": " + Errors.describe(cause), Map.of(), cause);
-      log.error("worker {} is stopping after a permanent error: {}", client.workerId, error.toString());
+              ? new QueueBoxException(
+                  e.code(), e.reason(), source + ": " + e.getMessage(), e.metadata(), e)
+              : new QueueBoxException(
+                  Status.Code.INTERNAL,
+                  "",
+                  source + ": " + Errors.describe(cause),
+                  Map.of(),
+                  cause);
+      log.error(
+          "worker {} is stopping after a permanent error: {}", client.workerId, error.toString());
       failureCallback = new Thread(() -> onFailure.accept(error), "queuebox-failure");
       failureCallback.setDaemon(false);
       failure = error;

@@ -48,9 +48,7 @@ class ArgumentsTest {
     for (String address : List.of("localhost", "127.0.0.2", "[::1]", "::1")) {
       var parsed = Channels.parse("address", address);
       assertEquals(7420, parsed.getPort());
-      assertTrue(
-          Channels.defaultSecurity(parsed.getHost())
-              instanceof InsecureChannelCredentials);
+      assertTrue(Channels.defaultSecurity(parsed.getHost()) instanceof InsecureChannelCredentials);
     }
     for (String host : List.of("10.0.0.1", "127.0.0.1.example.com")) {
       assertTrue(Channels.defaultSecurity(host) instanceof TlsChannelCredentials);
@@ -62,7 +60,16 @@ class ArgumentsTest {
 
   @Test
   void badVariableIsNamed() {
-    for (String suffix : List.of("SERVER", "TOKEN", "TOKEN_FILE", "SERVER_PLAINTEXT", "SERVER_TLS", "CA_CERT", "CLIENT_CERT", "CLIENT_KEY")) {
+    for (String suffix :
+        List.of(
+            "SERVER",
+            "TOKEN",
+            "TOKEN_FILE",
+            "SERVER_PLAINTEXT",
+            "SERVER_TLS",
+            "CA_CERT",
+            "CLIENT_CERT",
+            "CLIENT_KEY")) {
       var builder = QueueBox.builder();
       builder.environment = Map.of("QUEUEBOX_" + suffix, "not valid");
       assertInvalid("QUEUEBOX_" + suffix, builder::connect);

@@ -69,24 +69,31 @@ class CodecTest {
     var codec = Codec.json(Line.class);
     String price = "0.12345678901234567890";
     var line = codec.decode(("{\"count\":1,\"unitPrice\":" + price + "}").getBytes(UTF_8));
-    assertEquals("{\"count\":1,\"unitPrice\":\"" + price + "\"}", new String(codec.encode(line), UTF_8));
+    assertEquals(
+        "{\"count\":1,\"unitPrice\":\"" + price + "\"}", new String(codec.encode(line), UTF_8));
     assertEquals(line, codec.decode(codec.encode(line)));
   }
 
   @ParameterizedTest
-  @CsvSource(delimiter = '|', value = {
-    "{}|required field count",
-    "{\"Count\":1}|count is missing, but the payload has Count",
-    "{\"count\":1,\"unit_price\":2}|unitPrice is missing, but the payload has unit_price"})
+  @CsvSource(
+      delimiter = '|',
+      value = {
+        "{}|required field count",
+        "{\"Count\":1}|count is missing, but the payload has Count",
+        "{\"count\":1,\"unit_price\":2}|unitPrice is missing, but the payload has unit_price"
+      })
   void missingOrMisspelledFieldIsNamed(String json, String text) {
-    var error = assertThrows(IOException.class, () -> Codec.json(Line.class).decode(json.getBytes(UTF_8)));
+    var error =
+        assertThrows(IOException.class, () -> Codec.json(Line.class).decode(json.getBytes(UTF_8)));
     assertTrue(error.getMessage().contains(text), error.getMessage());
   }
 
   @Test
   void lossyValueIsRejectedWithItsPath() {
     for (Object value : List.of(Double.NaN, LocalDateTime.MIN)) {
-      var error = assertThrows(IOException.class, () -> Codec.json(Object.class).encode(Map.of("k", value)));
+      var error =
+          assertThrows(
+              IOException.class, () -> Codec.json(Object.class).encode(Map.of("k", value)));
       assertTrue(error.getMessage().contains("[\"k\"]"), error.getMessage());
     }
   }

@@ -161,7 +161,9 @@ class WorkerTest {
             })
         .start();
     var error = assertThrows(QueueBoxException.class, () -> sent.result(WAIT));
-    assertEquals(Broken.class.getName(), error.metadata().get("last_error").lines().findFirst().orElseThrow());
+    assertEquals(
+        Broken.class.getName(),
+        error.metadata().get("last_error").lines().findFirst().orElseThrow());
   }
 
   @Test
@@ -400,7 +402,9 @@ class WorkerTest {
     }
     var sent = queue.enqueue("a");
     sent.result(WAIT);
-    assertEquals(new MessageStatus<>(sent.id(), MessageState.COMPLETED, true, "3 1", "", "", ""), sent.state());
+    assertEquals(
+        new MessageStatus<>(sent.id(), MessageState.COMPLETED, true, "3 1", "", "", ""),
+        sent.state());
     assertEquals(
         new Declaration(false, List.of(new Declaration.Difference("max_attempts", "4", "3"))),
         queue.declare(new QueueSettings().maxAttempts(4)));
@@ -435,12 +439,16 @@ class WorkerTest {
   void resultThatCanNeverBeStoredIsDeadLettered(String kind) {
     var untyped = server.client.queue(queue.name(), Object.class);
     var sent = untyped.enqueue(kind);
-    worker.handle(untyped, job -> {
-      if (kind.equals("follow-up")) {
-        job.followUp(untyped, Double.NaN);
-      }
-      return kind.equals("large") ? "x".repeat(1 << 20) : new Object();
-    }).start();
+    worker
+        .handle(
+            untyped,
+            job -> {
+              if (kind.equals("follow-up")) {
+                job.followUp(untyped, Double.NaN);
+              }
+              return kind.equals("large") ? "x".repeat(1 << 20) : new Object();
+            })
+        .start();
     assertThrows(QueueBoxException.class, () -> sent.result(WAIT));
     assertEquals("invalid_result", sent.state().reasonCode());
   }
@@ -453,7 +461,11 @@ class WorkerTest {
     outer.addSuppressed(new Error("other"));
     var lines = ((Settlement.Retry) Settlement.forFailure(outer)).error().lines().toList();
     assertEquals(
-        List.of(outer.toString(), "caused by: " + root, "caused by: java.lang.Error: other", "  at " + root.getStackTrace()[0]),
+        List.of(
+            outer.toString(),
+            "caused by: " + root,
+            "caused by: java.lang.Error: other",
+            "  at " + root.getStackTrace()[0]),
         lines.subList(0, 4));
   }
 }
