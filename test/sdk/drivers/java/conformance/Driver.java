@@ -1,6 +1,7 @@
 package conformance;
 
 import static java.nio.charset.StandardCharsets.UTF_8;
+import static java.util.concurrent.TimeUnit.MILLISECONDS;
 
 import com.fasterxml.jackson.annotation.JsonProperty;
 import com.fasterxml.jackson.core.JsonFactory;
@@ -240,7 +241,8 @@ public final class Driver {
         continue;
       }
       switch (text(s, "do")) {
-        case "sleep", "block" -> Uninterruptibles.sleepUninterruptibly(millis(s.path("ms")));
+        case "sleep", "block" ->
+            Uninterruptibles.sleepUninterruptibly(s.path("ms").asLong(), MILLISECONDS);
         case "gate" -> awaitGate(s);
         case "await_cancel" -> {
           try {
@@ -326,7 +328,7 @@ public final class Driver {
 
   private static void awaitGate(JsonNode step) {
     while (!Files.exists(Path.of(text(step, "path")))) {
-      Uninterruptibles.sleepUninterruptibly(Duration.ofMillis(step.path("ms").asLong(20)));
+      Uninterruptibles.sleepUninterruptibly(step.path("ms").asLong(20), MILLISECONDS);
     }
   }
 
