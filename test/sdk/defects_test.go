@@ -286,7 +286,7 @@ func countsFromReceipt(*scenario) defect {
 }
 
 func renewsBeforeEveryHandler(*scenario) defect {
-	return defect{failure: "no renewal precedes a handler", wire: each(func(m *pb.ClaimedMessage) { m.LeaseRemainingMs = 5000 })}
+	return defect{failure: "no renewal precedes a handler", wire: each(func(m *pb.ClaimedMessage) { m.LeaseRemainingMs = 1 })}
 }
 
 func exitsOnSecondSignal(*scenario) defect {

@@ -64,7 +64,7 @@ func (d *driver) execute(ctx context.Context, c *command) (object, error) {
 	q := d.queue(c.Queue, c.Codec, c.Message.Task)
 	switch c.Op {
 	case "connect":
-		return object{}, d.connect(c)
+		return object{"ignores_second_sigint": true}, d.connect(c)
 	case "enqueue":
 		sent, err := q.Enqueue(ctx, c.Message.data(c.Codec), c.Message.options()...)
 		return object{"id": sent.MessageID, "duplicate": sent.Duplicate}, err

@@ -92,7 +92,10 @@ public final class Driver {
 
   private Object execute(JsonNode c) throws Exception {
     switch (text(c, "op")) {
-      case "connect" -> connect(c);
+      case "connect" -> {
+        connect(c);
+        return Map.of("ignores_second_sigint", true);
+      }
       case "enqueue" -> {
         var message = message(c, c.get("message"));
         return traced(c, () -> enqueued(target(c, c.get("message")).enqueue(message)));
