@@ -18,6 +18,7 @@ check: .venv/newest/installed stubs
 	diff -ru -x __init__.py -x __pycache__ src/queuebox/v1 .venv/stubs/queuebox/v1 || \
 		{ echo "the Python stubs are out of date; run make -C client/python generate" >&2; exit 1; }
 	$(ASYNCIFY) | diff -u src/queuebox/_aio.py -
+	$(NEWEST)/python codes.py | diff -u src/queuebox/_codes.py -
 	$(NEWEST)/ruff format --config pyproject.toml --check src tests $(PROGRAMS)
 	$(NEWEST)/ruff check --config pyproject.toml src tests $(PROGRAMS)
 	$(NEWEST)/mypy src tests/static_types.py $(PROGRAMS)
@@ -31,6 +32,7 @@ generate: .venv/newest/installed stubs
 	rm -f src/queuebox/v1/*_pb2*
 	cp .venv/stubs/queuebox/v1/* src/queuebox/v1/
 	$(ASYNCIFY) >src/queuebox/_aio.py
+	$(NEWEST)/python codes.py >src/queuebox/_codes.py
 
 stubs: .venv/oldest/installed
 	rm -rf .venv/stubs && mkdir .venv/stubs

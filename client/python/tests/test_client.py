@@ -10,7 +10,17 @@ from datetime import datetime, timedelta, timezone
 import pytest
 from conftest import SERVER, python, serve
 
-from queuebox import AsyncClient, Client, MessageFailedError, NewMessage, QueueBoxError, Worker
+from queuebox import (
+    AsyncClient,
+    Client,
+    Code,
+    DeadReason,
+    ErrorReason,
+    MessageFailedError,
+    NewMessage,
+    QueueBoxError,
+    Worker,
+)
 from queuebox._endpoint import Endpoint
 
 WEST = timezone(timedelta(hours=-8))
@@ -62,6 +72,14 @@ def test_invalid_argument(queue, field, call):
     assert "secret" not in str(error)
 
 
+@pytest.mark.parametrize("reason", ["", "QUEUE_FULL", "FROM_A_NEWER_SERVER"])
+def test_error_has_enums_that_print_as_their_names(reason):
+    error = pickle.loads(pickle.dumps(QueueBoxError("text", "NOT_FOUND", reason)))
+    assert error.code is Code.NOT_FOUND
+    assert isinstance(error.reason, ErrorReason)
+    assert (f"{error.reason}", bool(error.reason)) == (reason, bool(reason))
+
+
 def test_times_keep_their_zone(queue):
     queue.enqueue("later", available_time=datetime.now(WEST) + timedelta(hours=1))
     queue.enqueue("now", expire_time=datetime.now(WEST) + timedelta(hours=1))
@@ -83,6 +101,7 @@ def test_result_errors(queue):
     with pytest.raises(MessageFailedError) as caught:
         sent.result()
     e = caught.value
+    assert e.dead_reason is sent.state().dead_reason is DeadReason.REJECTED
     assert (e.state, e.dead_reason, e.reason_code, e.last_error) == (
         "DEAD",
         "REJECTED",

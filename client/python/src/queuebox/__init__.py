@@ -4,6 +4,7 @@ from ._aio import AsyncClient, AsyncEnqueued, AsyncHandle, AsyncQueue
 from ._arguments import EnqueueOptions, NewMessage
 from ._cancellation import Cancellation, Cause
 from ._codecs import Codec, JsonCodec, PydanticCodec
+from ._codes import Code, DeadReason, ErrorReason, MessageState
 from ._errors import (
     Cancelled,
     ClaimLostError,
@@ -15,7 +16,7 @@ from ._handler import Middleware, Reject, RetryAfter, Snooze
 from ._job import Job
 from ._sync import Client, Enqueued, Handle, Queue
 from ._transport import VERSION
-from ._values import MessageState, MessageStatus, QueueSettings, WorkerState, WorkerStatus
+from ._values import MessageStatus, QueueSettings, WorkerState, WorkerStatus
 from ._worker import AsyncWorker, Worker
 
 __version__ = VERSION
@@ -30,9 +31,12 @@ __all__ = [
     "Cause",
     "ClaimLostError",
     "Client",
+    "Code",
     "Codec",
+    "DeadReason",
     "EnqueueOptions",
     "Enqueued",
+    "ErrorReason",
     "Handle",
     "Job",
     "JsonCodec",

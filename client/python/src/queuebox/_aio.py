@@ -12,8 +12,9 @@ from typing_extensions import Self, Unpack
 from ._arguments import Duration, EnqueueOptions, NewMessage
 from ._base import BaseClient, BaseHandle, BaseQueue
 from ._codecs import Codec, D, R, S, T, decode_result
+from ._codes import MessageState
 from ._transactions import execute_async
-from ._values import MessageState, MessageStatus, QueueSettings
+from ._values import MessageStatus, QueueSettings
 from .v1.producer_service_pb2 import DeclareQueueResponse
 
 
@@ -124,8 +125,8 @@ class AsyncQueue(BaseQueue[T, R]):
     ) -> MessageState:
         """Cancels a message and returns its state.
 
-        The state is "CANCELLED", or "PROCESSING" if a handler has been asked to stop. A message
-        that is "COMPLETED" or "DEAD" keeps its state.
+        The state is CANCELLED, or PROCESSING if a handler has been asked to stop. A message
+        that is COMPLETED or DEAD keeps its state.
         """
         return await wrap_future(self._cancel(message_id, idempotency_key))
 

@@ -22,17 +22,18 @@ from ._arguments import (
 )
 from ._claim import Claim, Outcome
 from ._codecs import Codec, R, T, codec_for, decode_result
-from ._core import Core, message_state
+from ._codes import MessageState
+from ._core import Core, dead_reason, message_state
 from ._endpoint import Endpoint, File
-from ._errors import enum_name, invalid
+from ._enums import Action
+from ._errors import invalid
 from ._job import Job
 from ._renewer import MAX_BATCH
 from ._runtime import Runtime
 from ._statements import Dialect, SqlOptions, Work
 from ._tracing import Tracer
 from ._transport import Token, Transport, default_token
-from ._values import TASK_ATTRIBUTE, MessageState, MessageStatus, QueueSettings
-from .v1.message_pb2 import DeadReason
+from ._values import TASK_ATTRIBUTE, MessageStatus, QueueSettings
 from .v1.producer_service_pb2 import (
     CancelRequest,
     DeclareQueueResponse,
@@ -146,7 +147,7 @@ class BaseQueue(Generic[T, R]):
         result = (
             decode_result(self._codecs[1], r.result) if state is MessageState.COMPLETED else None
         )
-        reason = enum_name(DeadReason, r.dead_reason, "DEAD_REASON_")
+        reason = dead_reason(r.dead_reason)
         return MessageStatus(
             r.message_id, state, r.finished, result, reason, r.reason_code, r.last_error
         )
@@ -219,10 +220,10 @@ class BaseHandle(Job[T]):
 
     def _retry(self, error: object, delay: Duration | None) -> Future[None]:
         delay_ms = None if delay is None else milliseconds("delay", delay)
-        return self._settle(Outcome("retry", str(error), delay_ms=delay_ms))
+        return self._settle(Outcome(Action.RETRY, str(error), delay_ms=delay_ms))
 
     def _dead_letter(self, code: str, error: object) -> Future[None]:
-        return self._settle(Outcome("dead_letter", str(error), str(code)))
+        return self._settle(Outcome(Action.DEAD_LETTER, str(error), str(code)))
 
     def _release(self, delay: Duration) -> Future[None]:
-        return self._settle(Outcome("release", delay_ms=milliseconds("delay", delay)))
+        return self._settle(Outcome(Action.RELEASE, delay_ms=milliseconds("delay", delay)))

@@ -4,23 +4,24 @@ import asyncio
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
-from typing import Literal
 
+from ._enums import StrEnum
 from ._errors import Cancelled
 
-Cause = Literal["lost", "cancelled", "timeout", "shutdown"]
+
+class Cause(StrEnum):
+    LOST = "lost"
+    """The claim is lost, so the handler's outcome will be discarded."""
+    CANCELLED = "cancelled"
+    """The message was cancelled. Returning still completes it."""
+    TIMEOUT = "timeout"
+    """The handler ran too long, and the attempt has been reported as failed."""
+    SHUTDOWN = "shutdown"
+    """The worker is stopping. Raising an exception releases the message."""
 
 
 class Cancellation:
-    """Tells a handler to stop. It is safe to use from any thread.
-
-    `cause` is None until the first of these events:
-
-    - "lost": the claim is lost, so the handler's outcome will be discarded.
-    - "cancelled": the message was cancelled. Returning still completes it.
-    - "timeout": the handler ran too long, and the attempt has been reported as failed.
-    - "shutdown": the worker is stopping. Raising an exception releases the message.
-    """
+    """Tells a handler to stop. `cause` is the first Cause, if any. Use it from any thread."""
 
     def __init__(self) -> None:
         self.cause: Cause | None = None

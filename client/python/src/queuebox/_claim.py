@@ -7,11 +7,10 @@ from time import monotonic
 from typing import Any, Literal
 
 from ._cancellation import Cancellation
+from ._enums import Action
 from ._errors import sanitize
 from .v1.producer_service_pb2 import EnqueueRequest
 from .v1.worker_service_pb2 import ClaimedMessage, SettleItem
-
-Action = Literal["complete", "retry", "dead_letter", "release"]
 
 
 class Claim:

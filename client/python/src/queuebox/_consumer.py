@@ -10,7 +10,10 @@ from time import monotonic
 from typing import Any
 
 from ._base import BaseQueue
+from ._cancellation import Cause
 from ._claim import Claim, Outcome
+from ._codes import Code, ErrorReason
+from ._enums import Action
 from ._errors import QueueBoxError
 from ._handler import NOT_COMMITTED, Handler, invalid_result, timed_out
 from ._job import Job
@@ -22,7 +25,12 @@ from ._tracing import end_span
 from ._transport import MAX_WAIT
 from ._values import TASK_ATTRIBUTE
 
-_PERMANENT_CODES = {"INVALID_ARGUMENT", "ALREADY_EXISTS", "PERMISSION_DENIED", "NOT_FOUND"}
+_PERMANENT_CODES = {
+    Code.INVALID_ARGUMENT,
+    Code.ALREADY_EXISTS,
+    Code.PERMISSION_DENIED,
+    Code.NOT_FOUND,
+}
 
 
 @dataclass
@@ -86,7 +94,7 @@ class Consumer:
         if not self._running[job].started or job._handler.processes:
             self._start_timer(job)
             return
-        job.cancellation._signal("timeout")
+        job.cancellation._signal(Cause.TIMEOUT)
         self._decide(job, timed_out(job, job._handler.timeout))
         self._core.runtime.loop.call_later(1, self._warn_if_running, job)
 
@@ -115,12 +123,12 @@ class Consumer:
         for job in list(self._deadlines):
             if self._running[job].state == "held":
                 log.warning("releasing %r, because its handler did not stop in time", job)
-            self._decide(job, Outcome("release"))
+            self._decide(job, Outcome(Action.RELEASE))
         self._changed.set()
 
     def _signal_shutdown(self) -> None:
         for job in self._deadlines:
-            job.cancellation._signal("shutdown")
+            job.cancellation._signal(Cause.SHUTDOWN)
 
     def _warn_if_running(self, job: Job[Any]) -> None:
         if job in self._running:
@@ -143,14 +151,14 @@ class Consumer:
         jobs: dict[ThreadRunner | TaskRunner, list[Job[Any]]] = {}
         for claim in claims:
             if (claim.queue, claim.id) in self._core.running:
-                self._settle(claim, Outcome("release", delay_ms=1000))
+                self._settle(claim, Outcome(Action.RELEASE, delay_ms=1000))
                 continue
             task = claim.message.attributes.get(TASK_ATTRIBUTE)
             if not (handler := self._handlers.get(task) or self._handlers.get(None)):
                 if monotonic() >= self._warn_after:
                     self._warn_after = monotonic() + 30
                     log.warning("releasing task %r of queue %r: no handler", task, claim.queue)
-                self._settle(claim, Outcome("release", delay_ms=random.randint(5000, 10_000)))
+                self._settle(claim, Outcome(Action.RELEASE, delay_ms=random.randint(5000, 10_000)))
                 continue
             if self._core.tracer:
                 claim.span = self._core.tracer.start_process(claim)
@@ -203,11 +211,11 @@ class Consumer:
         self._settling -= 1
         self._changed.set()
         error_type = outcome.error_type
-        if error and not (claim.detached and error.reason == "CLAIM_SETTLED"):
+        if error and not (claim.detached and error.reason is ErrorReason.CLAIM_SETTLED):
             error_type = error.reason or error.code
             log.warning("cannot settle message %s in queue %r: %s", claim.id, claim.queue, error)
-            if claim.state == "held" and outcome.action == "complete":
-                outcome = Outcome("retry", str(error), error_type=error_type)
+            if claim.state == "held" and outcome.action is Action.COMPLETE:
+                outcome = Outcome(Action.RETRY, str(error), error_type=error_type)
                 if error.code in _PERMANENT_CODES:
                     outcome = invalid_result(claim.id, claim.queue, error)
                 self._settle(claim, outcome)

@@ -11,6 +11,8 @@ from time import monotonic, time_ns
 from typing import cast
 
 from ._claim import Claim, Outcome
+from ._codes import Code, DeadReason, MessageState
+from ._enums import Action
 from ._errors import MessageFailedError, QueueBoxError, WaitTimeoutError, enum_name, unusable
 from ._renewer import Renewer
 from ._runtime import log, resolve
@@ -18,9 +20,7 @@ from ._settler import Settler
 from ._statements import SqlOptions, Work, set_reference
 from ._tracing import Tracer
 from ._transport import Observer, Transport, backoff
-from ._values import MessageState
 from .v1 import message_pb2
-from .v1.message_pb2 import DeadReason
 from .v1.producer_service_pb2 import (
     BatchEnqueueRequest,
     CancelRequest,
@@ -93,7 +93,7 @@ class Core:
             raise QueueBoxError(
                 f"the response from {self.transport.endpoint.address} does not have one ID for "
                 "each message; check that it is a QueueBox server",
-                "INTERNAL",
+                Code.INTERNAL,
                 metadata={"outcome": "unknown"},
             )
 
@@ -108,19 +108,19 @@ class Core:
                 "WaitMessage", request, end, max_outage=max_outage, retry_until=end
             )
             state = message_state(response.state)
-            if state == "COMPLETED":
+            if state is MessageState.COMPLETED:
                 return bytes(response.result)
-            summary = f"message {response.message_id} is {state.value}"
+            summary = f"message {response.message_id} is {state}"
             if response.finished:
                 error = MessageFailedError(
-                    f"{summary}: {response.last_error}".removesuffix(": "), "FAILED_PRECONDITION"
+                    f"{summary}: {response.last_error}".removesuffix(": "), Code.FAILED_PRECONDITION
                 )
                 error.state = state
-                error.dead_reason = enum_name(DeadReason, response.dead_reason, "DEAD_REASON_")
+                error.dead_reason = dead_reason(response.dead_reason)
                 error.reason_code, error.last_error = response.reason_code, response.last_error
                 raise error
             if monotonic() >= end:
-                raise WaitTimeoutError(f"{summary} after {timeout:g} s", "DEADLINE_EXCEEDED")
+                raise WaitTimeoutError(f"{summary} after {timeout:g} s", Code.DEADLINE_EXCEEDED)
             # If the message is deleted, its idempotency key can refer to a new message.
             request.message_id, request.idempotency_key = response.message_id, ""
             await asyncio.sleep(backoff(1))
@@ -168,7 +168,7 @@ class Core:
         with suppress(QueueBoxError):
             response = await self.transport.send("Claim", request, self.transport.timeout)
             releases = [
-                self.settle(c, Outcome("release")) for c in self._hold(request, response, sent)
+                self.settle(c, Outcome(Action.RELEASE)) for c in self._hold(request, response, sent)
             ]
             await asyncio.gather(*releases, return_exceptions=True)
 
@@ -180,7 +180,7 @@ class Core:
         return claims
 
     async def settle(self, claim: Claim, outcome: Outcome) -> None:
-        if claim.detached and outcome.action == "complete":
+        if claim.detached and outcome.action is Action.COMPLETE:
             raise unusable(
                 "complete cannot follow complete_in; repeat the transaction or call retry"
             )
@@ -211,3 +211,7 @@ class Core:
 
 def message_state(state: int) -> MessageState:
     return MessageState(enum_name(message_pb2.MessageState, state, "MESSAGE_STATE_"))
+
+
+def dead_reason(reason: int) -> DeadReason:
+    return DeadReason(enum_name(message_pb2.DeadReason, reason, "DEAD_REASON_"))

@@ -9,21 +9,32 @@ import grpc
 from google.protobuf.message import DecodeError
 from google.rpc import code_pb2, error_details_pb2, status_pb2
 
-from .v1.message_pb2 import ErrorReason, ItemError
+from ._codes import Code, DeadReason, ErrorReason, MessageState
+from .v1 import message_pb2
 
-_TEMPORARY_CODES = {"UNAVAILABLE", "DEADLINE_EXCEEDED", "CANCELLED", "UNKNOWN", "INTERNAL"}
+_TEMPORARY_CODES = {
+    Code.UNAVAILABLE,
+    Code.DEADLINE_EXCEEDED,
+    Code.CANCELLED,
+    Code.UNKNOWN,
+    Code.INTERNAL,
+}
 # gRPC reports the HTTP statuses 404 and 403 with the first two codes.
-_PROXY_CODES = {"UNIMPLEMENTED", "PERMISSION_DENIED", "RESOURCE_EXHAUSTED"}
-_THROTTLED_REASONS = {"TOO_MANY_WAITERS", "PRINCIPAL_LIMIT"}
-CLAIM_ENDED_REASONS = {"CLAIM_LOST", "CLAIM_SETTLED", "MESSAGE_NOT_FOUND"}
+_PROXY_CODES = {Code.UNIMPLEMENTED, Code.PERMISSION_DENIED, Code.RESOURCE_EXHAUSTED}
+_THROTTLED_REASONS = {ErrorReason.TOO_MANY_WAITERS, ErrorReason.PRINCIPAL_LIMIT}
+CLAIM_ENDED_REASONS = {
+    ErrorReason.CLAIM_LOST,
+    ErrorReason.CLAIM_SETTLED,
+    ErrorReason.MESSAGE_NOT_FOUND,
+}
 
 
 class QueueBoxError(Exception):
     """A failed operation. Branch on `reason` or `code`, because the text may change.
 
     Attributes:
-        code: The name of a gRPC status code, such as "INVALID_ARGUMENT".
-        reason: A reason from docs/reference/errors.md, or "".
+        code: The gRPC status code.
+        reason: A reason from docs/reference/errors.md, or UNSPECIFIED, which is false.
         metadata: The details that belong to the reason.
         field: The name of the invalid field, or "".
         outcome_unknown: True if the request may have been applied.
@@ -33,13 +44,13 @@ class QueueBoxError(Exception):
     def __init__(
         self,
         message: str,
-        code: str = "UNKNOWN",
+        code: str = Code.UNKNOWN,
         reason: str = "",
         metadata: Mapping[str, str] | None = None,
     ) -> None:
         super().__init__(message)
-        self.code = code
-        self.reason = reason
+        self.code = Code(code)
+        self.reason = ErrorReason(reason)
         self.metadata = dict(metadata or {})
         self.field = self.metadata.get("field", "")
         self.outcome_unknown = self.metadata.get("outcome") == "unknown"
@@ -57,26 +68,30 @@ class WaitTimeoutError(QueueBoxError, TimeoutError):
 class MessageFailedError(QueueBoxError):
     """The awaited message ended without being completed.
 
-    `state` is "DEAD" or "CANCELLED". The other attributes are set only for a dead message.
+    `state` is DEAD or CANCELLED. The other attributes are set only for a dead message.
     """
 
-    state = dead_reason = reason_code = last_error = ""
+    state: MessageState
+    dead_reason: DeadReason
+    reason_code = last_error = ""
 
 
 class Cancelled(Exception):
     """Raised by `Cancellation.check` after a handler has been asked to stop."""
 
 
-def invalid(field: str, problem: str, reason: str = "INVALID_ARGUMENT") -> QueueBoxError:
-    return QueueBoxError(f"{field} {problem}", "INVALID_ARGUMENT", reason, {"field": field})
+def invalid(field: str, problem: str, reason: str = ErrorReason.INVALID_ARGUMENT) -> QueueBoxError:
+    return QueueBoxError(f"{field} {problem}", Code.INVALID_ARGUMENT, reason, {"field": field})
 
 
 def unusable(problem: str) -> QueueBoxError:
-    return QueueBoxError(problem, "FAILED_PRECONDITION")
+    return QueueBoxError(problem, Code.FAILED_PRECONDITION)
 
 
 def claim_lost(why: str) -> ClaimLostError:
-    return ClaimLostError(f"the claim is lost: {why}", "FAILED_PRECONDITION", "CLAIM_LOST")
+    return ClaimLostError(
+        f"the claim is lost: {why}", Code.FAILED_PRECONDITION, ErrorReason.CLAIM_LOST
+    )
 
 
 def is_temporary(error: QueueBoxError) -> bool:
@@ -101,13 +116,15 @@ def from_rpc(call: Any) -> QueueBoxError:
     code: grpc.StatusCode = call.code()
     error = QueueBoxError(call.details() or code.name, code.name, info.reason, info.metadata)
     error.retry_delay = retry.retry_delay.ToMilliseconds() / 1000
-    error.outcome_unknown |= error.code in _TEMPORARY_CODES and error.reason in ("", "INTERNAL")
+    if error.reason in (ErrorReason.UNSPECIFIED, ErrorReason.INTERNAL):
+        error.outcome_unknown |= error.code in _TEMPORARY_CODES
     return error
 
 
-def from_item(item: ItemError) -> QueueBoxError:
-    reason = enum_name(ErrorReason, item.reason, "ERROR_REASON_")
-    kind = ClaimLostError if reason in ("CLAIM_LOST", "MESSAGE_NOT_FOUND") else QueueBoxError
+def from_item(item: message_pb2.ItemError) -> QueueBoxError:
+    reason = enum_name(message_pb2.ErrorReason, item.reason, "ERROR_REASON_")
+    lost = reason in (ErrorReason.CLAIM_LOST, ErrorReason.MESSAGE_NOT_FOUND)
+    kind = ClaimLostError if lost else QueueBoxError
     return kind(item.message, enum_name(code_pb2.Code, item.code), reason, item.metadata)
 
 

@@ -15,7 +15,9 @@ from typing import Any
 
 from ._arguments import Duration, milliseconds
 from ._base import BaseQueue
+from ._cancellation import Cause
 from ._claim import Outcome
+from ._enums import Action
 from ._errors import QueueBoxError, explain
 from ._job import Job
 from ._runtime import log
@@ -36,7 +38,7 @@ class Reject(_Settle):
 
     def __init__(self, code: str, error: str | Exception = "") -> None:
         super().__init__(code, error)
-        self._outcome = Outcome("dead_letter", str(error), str(code), error_type="Reject")
+        self._outcome = Outcome(Action.DEAD_LETTER, str(error), str(code), error_type="Reject")
 
 
 class RetryAfter(_Settle):
@@ -45,7 +47,9 @@ class RetryAfter(_Settle):
     def __init__(self, delay: Duration, error: str | Exception = "") -> None:
         super().__init__(delay, error)
         delay_ms = milliseconds("delay", delay)
-        self._outcome = Outcome("retry", str(error), delay_ms=delay_ms, error_type="RetryAfter")
+        self._outcome = Outcome(
+            Action.RETRY, str(error), delay_ms=delay_ms, error_type="RetryAfter"
+        )
 
 
 class Snooze(_Settle):
@@ -53,7 +57,7 @@ class Snooze(_Settle):
 
     def __init__(self, delay: Duration) -> None:
         super().__init__(delay)
-        self._outcome = Outcome("release", delay_ms=milliseconds("delay", delay))
+        self._outcome = Outcome(Action.RELEASE, delay_ms=milliseconds("delay", delay))
 
 
 class Handler:
@@ -124,16 +128,16 @@ class Handler:
 
 def timed_out(job: Job[Any], timeout: float) -> Outcome:
     log.warning("%r timed out after %g s", job, timeout)
-    return Outcome("retry", f"handler timed out after {timeout:g} s", error_type="timeout")
+    return Outcome(Action.RETRY, f"handler timed out after {timeout:g} s", error_type="timeout")
 
 
 def invalid_result(message_id: str, queue: str, error: BaseException) -> Outcome:
     log.error("dead-lettering message %s in queue %r: %s", message_id, queue, error)
-    return Outcome("dead_letter", str(error), "invalid_result", error_type="invalid_result")
+    return Outcome(Action.DEAD_LETTER, str(error), "invalid_result", error_type="invalid_result")
 
 
 def _prepare(job: Job[Any]) -> None:
-    if job.cancellation.cause in ("lost", "timeout", "shutdown"):
+    if job.cancellation.cause not in (None, Cause.CANCELLED):
         job.cancellation.check()  # Another worker may already have the message.
     try:
         _ = job.data
@@ -146,19 +150,19 @@ def _returned(job: Job[Any], result: object) -> Outcome:
     if job._in_transaction:
         # Only the database knows whether the transaction committed. If it did, the server refuses
         # this Retry. Complete would be wrong, because it would also succeed after a rollback.
-        return Outcome("retry", NOT_COMMITTED)
+        return Outcome(Action.RETRY, NOT_COMMITTED)
     return job._completion(result)
 
 
 def _raised(job: Job[Any], error: BaseException) -> Outcome:
     if isinstance(error, _Settle) and hasattr(error, "_outcome"):
-        if error._outcome.action == "release":
+        if error._outcome.action is Action.RELEASE:
             return error._outcome
         return replace(error._outcome, error=explain(error, error._outcome.error))
     if error is job._invalid_result:
         return invalid_result(job.id, job.queue, error)
-    if job.cancellation.cause == "shutdown":
-        return Outcome("release")
+    if job.cancellation.cause is Cause.SHUTDOWN:
+        return Outcome(Action.RELEASE)
     if job.cancellation.cause is None:
         log.warning("handler failed for %r", job, exc_info=error)
-    return Outcome("retry", explain(error), error_type=type(error).__name__)
+    return Outcome(Action.RETRY, explain(error), error_type=type(error).__name__)

@@ -6,6 +6,7 @@ from queue import SimpleQueue
 
 import grpc
 
+from ._codes import Code
 from ._errors import QueueBoxError, from_rpc
 from ._runtime import resolve, start_thread
 from ._transport import Headers, Transport
@@ -37,7 +38,7 @@ class HeartbeatStream:
         self._requests.put(request)
         await asyncio.wait([future], timeout=timeout)
         if not future.done():
-            self._end(QueueBoxError(f"no response within {timeout:.1f} s", "DEADLINE_EXCEEDED"))
+            self._end(QueueBoxError(f"no response within {timeout:.1f} s", Code.DEADLINE_EXCEEDED))
             self._call.cancel()
         del self._waiting[request.sequence]
         response = future.result()
@@ -46,7 +47,7 @@ class HeartbeatStream:
         return response
 
     def _read(self) -> None:
-        error = QueueBoxError("the server closed the stream", "UNAVAILABLE")
+        error = QueueBoxError("the server closed the stream", Code.UNAVAILABLE)
         try:
             for response in self._call:
                 self._post(self._receive, response)

@@ -13,9 +13,10 @@ from typing import TYPE_CHECKING, Any, Generic
 from typing_extensions import Unpack
 
 from ._arguments import EnqueueOptions
-from ._cancellation import Cancellation
+from ._cancellation import Cancellation, Cause
 from ._claim import Claim, Outcome
 from ._codecs import Codec, T, decode, encode_result
+from ._enums import Action
 from ._errors import ClaimLostError, QueueBoxError, unusable
 from ._runtime import V, block
 from ._statements import Work
@@ -169,7 +170,7 @@ class Job(Generic[T]):
             yield self._detach(self._completion(result))
         except ClaimLostError:
             self._lost = True
-            self.cancellation._signal("lost")
+            self.cancellation._signal(Cause.LOST)
             raise
 
     def _confirmations(self) -> Iterator[Future[float]]:
@@ -181,7 +182,7 @@ class Job(Generic[T]):
                 yield (renewal := confirm())
                 start_by = renewal.result()
             claim.started = True
-        if self.cancellation.cause in ("lost", "timeout", "shutdown"):
+        if self.cancellation.cause not in (None, Cause.CANCELLED):
             self.cancellation.check()  # Another worker may already have the message.
 
     def _storable(self, encode: Callable[..., V], *args: object) -> V:
@@ -193,4 +194,4 @@ class Job(Generic[T]):
 
     def _completion(self, result: object) -> Outcome:
         encoded = self._storable(encode_result, self._result_codec, result)
-        return Outcome("complete", result=encoded, follow_ups=tuple(self._follow_ups))
+        return Outcome(Action.COMPLETE, result=encoded, follow_ups=tuple(self._follow_ups))

@@ -24,6 +24,7 @@ from typing import Any
 
 from ._cancellation import Cancellation
 from ._claim import Claim, Outcome
+from ._enums import Action
 from ._errors import describe, invalid
 from ._handler import Handler, timed_out
 from ._job import Job
@@ -78,7 +79,9 @@ class ProcessRunner(ThreadRunner):
                     self._children.add(child)
                     child.wait_until_ready()
                 outcome = (
-                    Outcome("release") if self._closed else child.run(job, job._handler.timeout)
+                    Outcome(Action.RELEASE)
+                    if self._closed
+                    else child.run(job, job._handler.timeout)
                 )
             except Exception as error:
                 if child:
@@ -90,17 +93,17 @@ class ProcessRunner(ThreadRunner):
 
     def _failed(self, job: Job[Any], error: Exception, child: "_Child | None") -> Outcome:
         if self._closed:
-            return Outcome("release")
+            return Outcome(Action.RELEASE)
         if not child or not child.busy:
             # The handler did not run. A broken deployment must not dead-letter the whole queue.
             log.error("releasing %r, because its process failed to start: %s", job, error)
-            return Outcome("release", delay_ms=1000)
+            return Outcome(Action.RELEASE, delay_ms=1000)
         if isinstance(error, TimeoutError):
             return timed_out(job, job._handler.timeout)
         exited, status = isinstance(error, EOFError | ConnectionError), child.process.exitcode
         text = f"the handler's process exited with status {status}" if exited else describe(error)
         log.warning("handler failed for %r: %s", job, text)
-        return Outcome("retry", text, error_type="crash")
+        return Outcome(Action.RETRY, text, error_type="crash")
 
     def _discard(self, child: "_Child") -> None:
         self._children.discard(child)

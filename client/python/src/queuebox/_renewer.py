@@ -8,7 +8,9 @@ from collections import defaultdict
 from collections.abc import Sequence
 from time import monotonic
 
+from ._cancellation import Cause
 from ._claim import Claim
+from ._codes import Code, ErrorReason
 from ._errors import CLAIM_ENDED_REASONS, QueueBoxError, claim_lost, from_item
 from ._heartbeat import HeartbeatStream
 from ._runtime import log
@@ -61,7 +63,7 @@ class Renewer:
             raise claim_lost("its lease expired or was revoked")
         if claim.state == "settled":
             raise QueueBoxError(
-                "the claim is already settled", "FAILED_PRECONDITION", "CLAIM_SETTLED"
+                "the claim is already settled", Code.FAILED_PRECONDITION, ErrorReason.CLAIM_SETTLED
             )
         self._claims.pop(claim.token, None)
         claim.changed.set()
@@ -71,7 +73,7 @@ class Renewer:
         if self._claims.pop(claim.token, None):
             claim.state = "lost"
             claim.changed.set()
-            claim.cancellation._signal("lost")
+            claim.cancellation._signal(Cause.LOST)
             log.warning("lost the claim on message %s in queue %r: %s", claim.id, claim.queue, why)
 
     def abandon(self, claim: Claim, why: str) -> None:
@@ -105,7 +107,7 @@ class Renewer:
         try:
             response = await self._transport.send("Renew", request, claim.request_timeout)
             if response.cancel_requested:
-                claim.cancellation._signal("cancelled")
+                claim.cancellation._signal(Cause.CANCELLED)
         except QueueBoxError as error:
             if error.reason in CLAIM_ENDED_REASONS:
                 return
@@ -161,7 +163,7 @@ class Renewer:
                 claim.renew_at = sent + claim.lease / 3 * jitter
                 claim.renewal_failures = 0
                 if result.renewed.cancel_requested and claim.token in self._claims:
-                    claim.cancellation._signal("cancelled")
+                    claim.cancellation._signal(Cause.CANCELLED)
             elif result and from_item(result.error).reason in CLAIM_ENDED_REASONS:
                 self.lose(claim, result.error.message)
             else:
@@ -197,7 +199,7 @@ class Renewer:
             if revocation.claim_lost:
                 self.lose(claim, "the server revoked it")
             else:
-                claim.cancellation._signal("cancelled")
+                claim.cancellation._signal(Cause.CANCELLED)
 
     def _resubscribe(self) -> None:
         """Renews every claim soon, so that the next stream carries its signals."""

@@ -9,6 +9,7 @@ from queue import SimpleQueue
 from typing import Any
 
 from ._claim import Outcome
+from ._enums import Action
 from ._job import Job
 from ._runtime import start_thread
 
@@ -76,7 +77,7 @@ class TaskRunner:
 
     def _done(self, job: Job[Any], _: object) -> None:
         if self._tasks.pop(job, None):  # The task was cancelled before it started.
-            self._report(job, Outcome("release"))
+            self._report(job, Outcome(Action.RELEASE))
 
 
 class HandlerLoop:

@@ -7,7 +7,9 @@ from dataclasses import dataclass
 from time import monotonic
 from typing import Any
 
+from ._cancellation import Cause
 from ._claim import Claim, Outcome
+from ._codes import Code
 from ._errors import (
     CLAIM_ENDED_REASONS,
     ClaimLostError,
@@ -107,7 +109,7 @@ class Settler:
         try:
             response = await self._transport.send("BatchSettle", request, timeout)
             if len(response.results) != len(batch):
-                raise QueueBoxError("the response has the wrong number of results", "INTERNAL")
+                raise QueueBoxError("the response has the wrong number of results", Code.INTERNAL)
             errors = [None if r.outcome else from_item(r.error) for r in response.results]
         except QueueBoxError as failure:
             if len(batch) > 1 and not _retryable(failure):
@@ -139,11 +141,11 @@ class Settler:
     def _finish(self, s: _Settlement, error: QueueBoxError | None) -> None:
         if isinstance(error, ClaimLostError):
             s.claim.state = "lost"
-            s.claim.cancellation._signal("lost")
+            s.claim.cancellation._signal(Cause.LOST)
         if s.span:
             end_span(s.span, (error.reason or error.code) if error else "")
         s.callback(s.claim, s.outcome, error)
 
 
 def _retryable(error: QueueBoxError) -> bool:
-    return is_outage(error) or error.code == "UNAUTHENTICATED"
+    return is_outage(error) or error.code is Code.UNAUTHENTICATED

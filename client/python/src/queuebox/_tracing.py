@@ -118,7 +118,7 @@ def end_span(span: Any, error_type: str) -> None:
 
     if error_type:
         span.set_status(trace.StatusCode.ERROR)
-        span.set_attribute("error.type", error_type)
+        span.set_attribute("error.type", str(error_type))
     try:
         span.end()
     except Exception:

@@ -13,6 +13,7 @@ from typing import Any
 import grpc
 from google.protobuf.empty_pb2 import Empty
 
+from ._codes import Code, ErrorReason
 from ._endpoint import Endpoint
 from ._errors import QueueBoxError, describe, from_rpc, invalid, is_outage, is_temporary
 from ._runtime import Runtime, log, resolve, start_thread
@@ -87,7 +88,7 @@ class Transport:
         await asyncio.wait([fetched], timeout=timeout)
         result = fetched.result() if fetched.done() else "timed out"
         if isinstance(result, str):
-            raise QueueBoxError(f"the token callback failed: {result}", "UNAVAILABLE")
+            raise QueueBoxError(f"the token callback failed: {result}", Code.UNAVAILABLE)
         return result
 
     async def send(
@@ -109,7 +110,7 @@ class Transport:
             self._last_response, self._reopen_at = monotonic(), math.inf
             return call.result()
         error = from_rpc(call)
-        unreachable = error.code == "UNAVAILABLE" and not error.reason
+        unreachable = error.code is Code.UNAVAILABLE and not error.reason
         if error.reason:
             self._reopen_at = math.inf
         elif unreachable:
@@ -121,12 +122,16 @@ class Transport:
         if unreachable and self.endpoint.guessed_tls and _TLS_FAILURE.search(str(error)):
             error.args = (f"{error}; if the server has no TLS, set QUEUEBOX_SERVER_PLAINTEXT=true",)
         self._last_response = -math.inf if error.outcome_unknown else monotonic()
-        if error.code == "RESOURCE_EXHAUSTED" and not error.reason and request.ByteSize() > 1 << 20:
+        if (
+            error.code is Code.RESOURCE_EXHAUSTED
+            and not error.reason
+            and request.ByteSize() > 1 << 20
+        ):
             # gRPC rejects a very large request before the server can validate it.
             raise invalid(
                 "payload",
                 f"is too large ({error}); send a reference to the data, or a smaller batch",
-                "PAYLOAD_TOO_LARGE",
+                ErrorReason.PAYLOAD_TOO_LARGE,
             )
         raise error
 
@@ -141,11 +146,13 @@ class Transport:
             except QueueBoxError as error:
                 maybe_applied |= error.outcome_unknown
                 error.outcome_unknown = maybe_applied
-                rotated = error.code == "UNAUTHENTICATED" and callable(self._token) and not failures
-                if error.reason == "INTERNAL" or not (is_temporary(error) or rotated):
+                rotated = (
+                    error.code is Code.UNAUTHENTICATED and callable(self._token) and not failures
+                )
+                if error.reason is ErrorReason.INTERNAL or not (is_temporary(error) or rotated):
                     raise
                 # The timeout of an unsent retry must not hide why the earlier tries failed.
-                if cause is None or maybe_applied or error.code != "DEADLINE_EXCEEDED":
+                if cause is None or maybe_applied or error.code != Code.DEADLINE_EXCEEDED:
                     cause = error
                 delay = max(backoff(failures), error.retry_delay)
                 if (maybe_applied and not idempotent) or monotonic() + delay >= deadline:
@@ -176,7 +183,7 @@ class Transport:
             except QueueBoxError as error:
                 now = monotonic()
                 retry_until = min(retry_until, now + max_outage)
-                if error.code == "UNAUTHENTICATED":
+                if error.code is Code.UNAUTHENTICATED:
                     # The credential may be in rotation. A long wait shows that it was accepted.
                     rejected_since = now if now - sent > 5 else min(rejected_since, now)
                     if now >= min(rejected_since + _CREDENTIAL_GRACE, retry_until):
@@ -206,18 +213,18 @@ class Transport:
         try:
             await self.send("Check", Empty(), deadline - monotonic())
         except QueueBoxError as error:
-            if error.code in ("UNAVAILABLE", "DEADLINE_EXCEEDED", "CANCELLED"):
+            if error.code in (Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED, Code.CANCELLED):
                 error.outcome_unknown = False
                 raise
 
     def unavailable(self, name: str, cause: QueueBoxError, maybe_applied: bool) -> QueueBoxError:
-        if cause.code == "RESOURCE_EXHAUSTED":
+        if cause.code is Code.RESOURCE_EXHAUSTED:
             return cause
         effect = "may have been applied" if maybe_applied else "was not applied"
         error = QueueBoxError(
             f"{name} failed because the server at {self.endpoint.address} is unavailable; "
             f"the request {effect}: {cause}",
-            "UNAVAILABLE",
+            Code.UNAVAILABLE,
             cause.reason,
             cause.metadata,
         )

@@ -1,11 +1,12 @@
 """Settings and reports of the public API."""
 
 from dataclasses import dataclass
-from enum import Enum
 from typing import Generic
 
 from ._arguments import Duration, milliseconds
 from ._codecs import R
+from ._codes import DeadReason, MessageState
+from ._enums import StrEnum
 from ._errors import QueueBoxError, invalid
 from .v1.producer_service_pb2 import DeclareQueueRequest
 
@@ -39,14 +40,6 @@ class QueueSettings:
         return request
 
 
-class MessageState(str, Enum):
-    PENDING = "PENDING"
-    PROCESSING = "PROCESSING"
-    COMPLETED = "COMPLETED"
-    DEAD = "DEAD"
-    CANCELLED = "CANCELLED"
-
-
 @dataclass(frozen=True)
 class MessageStatus(Generic[R]):
     """A message's current state. The last three fields are set only for a dead message."""
@@ -55,12 +48,12 @@ class MessageStatus(Generic[R]):
     state: MessageState
     finished: bool
     result: R | None
-    dead_reason: str
+    dead_reason: DeadReason
     reason_code: str
     last_error: str
 
 
-class WorkerState(str, Enum):
+class WorkerState(StrEnum):
     STARTING = "starting"
     RUNNING = "running"
     DISCONNECTED = "disconnected"

@@ -15,6 +15,7 @@ from typing_extensions import Self
 from ._arguments import Duration, integer, milliseconds, seconds
 from ._base import BaseClient, BaseQueue
 from ._codecs import R, T
+from ._codes import Code
 from ._consumer import Consumer, Registration
 from ._errors import QueueBoxError, invalid, unusable
 from ._handler import Handler, Middleware
@@ -186,7 +187,7 @@ class BaseWorker:
             for name, task in zip(self._registrations, claiming, strict=True):
                 if task.done() and (error := task.exception()) and not self._failure:
                     if not isinstance(error, QueueBoxError):
-                        error = QueueBoxError(repr(error), "INTERNAL")
+                        error = QueueBoxError(repr(error), Code.INTERNAL)
                     error.args = (f"queue {name!r}: {error}",)
                     self._failure = error
                     log.error("worker failed: %s", error)

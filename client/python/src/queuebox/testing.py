@@ -15,8 +15,9 @@ from typing_extensions import Unpack
 from ._arguments import EnqueueOptions
 from ._base import BaseClient, BaseQueue
 from ._cancellation import Cancellation, Cause
-from ._claim import Action, Outcome
+from ._claim import Outcome
 from ._codecs import R, T, decode_result
+from ._enums import Action
 from ._errors import sanitize
 from ._handler import NOT_COMMITTED, Handler, Middleware
 from ._job import Job
@@ -24,7 +25,14 @@ from ._statements import Work, set_reference
 from .v1.message_pb2 import Message
 from .v1.producer_service_pb2 import EnqueueRequest, EnqueueResponse
 
-__all__ = ["HandlerRun", "Recorded", "record_enqueues", "run_handler", "run_handler_async"]
+__all__ = [
+    "Action",
+    "HandlerRun",
+    "Recorded",
+    "record_enqueues",
+    "run_handler",
+    "run_handler_async",
+]
 
 
 @dataclass
@@ -122,7 +130,7 @@ class _Test:
         @contextmanager
         def signal(job: Job[Any]) -> Iterator[None]:
             if cause:
-                job.cancellation._signal(cause)
+                job.cancellation._signal(Cause(cause))
             yield
 
         fields = {f.name: value for f, value in request.ListFields() if f.name != "delay_ms"}
