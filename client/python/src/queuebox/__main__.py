@@ -7,6 +7,7 @@ import logging
 import sys
 
 from . import AsyncWorker, QueueBoxError, Worker
+from ._processes import LOG_FORMAT
 
 
 def main() -> None:
@@ -23,7 +24,7 @@ def main() -> None:
         parser.error(f"module {module_name!r} not found; change to its directory or set PYTHONPATH")
     worker = getattr(module, name, None)
     # This call has no effect if the application has configured logging.
-    logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)s %(message)s")
+    logging.basicConfig(level=logging.INFO, format=LOG_FORMAT)
     try:
         if isinstance(worker, Worker):
             worker.run()

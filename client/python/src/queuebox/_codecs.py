@@ -170,10 +170,8 @@ class JsonCodec(Generic[T]):
         return type(self), (self._schema,)
 
 
-class PydanticCodec(Generic[T]):
+class PydanticCodec(JsonCodec[T]):
     """JSON that pydantic 2 validates. It accepts any type that pydantic.TypeAdapter accepts."""
-
-    content_type = "application/json"
 
     def __init__(self, schema: type[T] | Any) -> None:
         from pydantic import TypeAdapter
@@ -205,9 +203,6 @@ class PydanticCodec(Generic[T]):
                 f"{'.'.join(map(str, ('$', *e['loc'])))}: {e['msg']}" for e in error.errors()
             )
             raise ValueError("; ".join(problems)) from None
-
-    def __reduce__(self) -> tuple[Any, ...]:
-        return type(self), (self._schema,)
 
 
 class BytesCodec:

@@ -37,8 +37,7 @@ _PERMANENT_CODES = {
 class Registration:
     queue: BaseQueue[Any, Any]
     handlers: dict[str | None, Handler] = field(default_factory=dict)  # by task name
-    # The options that the handlers share.
-    shared: dict[str, Any] = field(default_factory=dict)
+    shared: dict[str, Any] = field(default_factory=dict)  # the options of all handlers
 
 
 class Consumer:
@@ -82,11 +81,8 @@ class Consumer:
             while self._free_slots() <= 0:
                 await self._change()
             count, lease_ms = min(self._free_slots(), MAX_BATCH), self._shared.get("lease", 0)
-            self._start(
-                await self._core.claim(
-                    self._queue.name, count, lease_ms, wait, math.inf, self._observe
-                )
-            )
+            name, observe = self._queue.name, self._observe
+            self._start(await self._core.claim(name, count, lease_ms, wait, math.inf, observe))
             wait = MAX_WAIT
 
     def _check_timeout(self, job: Job[Any]) -> None:
@@ -95,7 +91,7 @@ class Consumer:
             self._start_timer(job)
             return
         job.cancellation._signal(Cause.TIMEOUT)
-        self._decide(job, timed_out(job, job._handler.timeout))
+        self._decide(job, timed_out(job))
         self._core.runtime.loop.call_later(1, self._warn_if_running, job)
 
     def _start_timer(self, job: Job[Any]) -> None:
@@ -164,16 +160,10 @@ class Consumer:
                 claim.span = self._core.tracer.start_process(claim)
             detach = partial(self._queue._detach, claim)
             confirm = partial(self._core.runtime.submit, partial(self._core.renewer.confirm, claim))
-            job = Job(
-                claim.message,
-                handler.codecs,
-                claim.cancellation,
-                detach,
-                claim.span,
-                (claim, confirm),
-            )
+            job = Job(claim.message, handler.codecs, claim.cancellation, detach)
+            job._handler, job._span, job._lease = handler, claim.span, (claim, confirm)
             self._core.running.add((claim.queue, claim.id))
-            self._running[job], job._handler = claim, handler
+            self._running[job] = claim
             self._start_timer(job)
             jobs.setdefault(self._runners[handler], []).append(job)
         for runner, batch in jobs.items():

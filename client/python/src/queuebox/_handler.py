@@ -126,7 +126,8 @@ class Handler:
             return _raised(job, error)
 
 
-def timed_out(job: Job[Any], timeout: float) -> Outcome:
+def timed_out(job: Job[Any]) -> Outcome:
+    timeout = job._handler.timeout
     log.warning("%r timed out after %g s", job, timeout)
     return Outcome(Action.RETRY, f"handler timed out after {timeout:g} s", error_type="timeout")
 

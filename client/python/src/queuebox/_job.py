@@ -35,10 +35,10 @@ Detach = Callable[[Outcome], Future[Work | None]]
 class Job(Generic[T]):
     """One attempt to process a message. Use `queuebox.testing` to create one in a test."""
 
-    cancellation: Cancellation
-    """Tells the handler to stop. The task of an `async def` handler is also cancelled."""
-
+    # A worker sets these.
     _handler: Handler
+    _span: Any = None
+    _lease: tuple[Claim, Callable[[], Future[float]]] | None = None
 
     def __init__(
         self,
@@ -46,15 +46,26 @@ class Job(Generic[T]):
         codecs: tuple[Codec[T], Codec[Any]],
         cancellation: Cancellation,
         detach: Detach,
-        span: Any = None,
-        lease: tuple[Claim, Callable[[], Future[float]]] | None = None,
     ) -> None:
+        self.id: str = message.message_id
+        """The message ID, which is the same in every attempt."""
+        self.queue: str = message.queue
+        self.attempt: int = message.attempt
+        """The attempt number, starting at 1."""
+        self.max_attempts: int = message.max_attempts
+        """The maximum number of attempts; 0 means unlimited."""
+        self.last_error: str = message.last_error
+        """The error text of the most recent failed attempt, if any."""
+        self.idempotency_key: str = message.idempotency_key
+        self.ordering_key: str = message.ordering_key
+        self.priority: int = message.priority
+        self.content_type: str = message.content_type
+        """The media type of the payload. It does not select the codec."""
         self.cancellation = cancellation
+        """Tells the handler to stop. The task of an `async def` handler is also cancelled."""
         self._message = message
         self._codec, self._result_codec = codecs
         self._detach = detach
-        self._span = span
-        self._lease = lease
         self._decoded: tuple[T] | None = None
         self._follow_ups: list[EnqueueRequest] = []
         self._in_transaction = False
@@ -72,51 +83,6 @@ class Job(Generic[T]):
         if self._decoded is None:
             self._decoded = (decode("payload", self._codec, self._message.payload),)
         return self._decoded[0]
-
-    @property
-    def id(self) -> str:
-        """The message ID, which is the same in every attempt."""
-        return self._message.message_id
-
-    @property
-    def queue(self) -> str:
-        """The name of the queue."""
-        return self._message.queue
-
-    @property
-    def attempt(self) -> int:
-        """The attempt number, starting at 1."""
-        return self._message.attempt
-
-    @property
-    def max_attempts(self) -> int:
-        """The maximum number of attempts; 0 means unlimited."""
-        return self._message.max_attempts
-
-    @property
-    def last_error(self) -> str:
-        """The error text of the most recent failed attempt, if any."""
-        return self._message.last_error
-
-    @property
-    def idempotency_key(self) -> str:
-        """The key that deduplicated the enqueue, or an empty string."""
-        return self._message.idempotency_key
-
-    @property
-    def ordering_key(self) -> str:
-        """The key whose messages run one at a time, or an empty string."""
-        return self._message.ordering_key
-
-    @property
-    def priority(self) -> int:
-        """Higher priorities are claimed first."""
-        return self._message.priority
-
-    @property
-    def content_type(self) -> str:
-        """The media type of the payload. It does not select the codec."""
-        return self._message.content_type
 
     @property
     def attributes(self) -> dict[str, str]:

@@ -1,7 +1,7 @@
 """The process pool. Each thread of the runner controls one child process.
 
-concurrent.futures.ProcessPoolExecutor does not fit, because it fails every job when one process
-dies. Leases are renewed in the parent, so a child can hold its GIL for any length of time.
+concurrent.futures.ProcessPoolExecutor does not fit: it cannot kill a job, report an exit status or
+exchange messages with a running job. Leases are renewed in the parent, so a child can hold its GIL.
 """
 
 import asyncio
@@ -22,7 +22,6 @@ from queue import SimpleQueue
 from time import monotonic
 from typing import Any
 
-from ._cancellation import Cancellation
 from ._claim import Claim, Outcome
 from ._enums import Action
 from ._errors import describe, invalid
@@ -78,11 +77,7 @@ class ProcessRunner(ThreadRunner):
                     child = _Child(self._pickled)
                     self._children.add(child)
                     child.wait_until_ready()
-                outcome = (
-                    Outcome(Action.RELEASE)
-                    if self._closed
-                    else child.run(job, job._handler.timeout)
-                )
+                outcome = Outcome(Action.RELEASE) if self._closed else child.run(job)
             except Exception as error:
                 if child:
                     self._discard(child)
@@ -99,7 +94,7 @@ class ProcessRunner(ThreadRunner):
             log.error("releasing %r, because its process failed to start: %s", job, error)
             return Outcome(Action.RELEASE, delay_ms=1000)
         if isinstance(error, TimeoutError):
-            return timed_out(job, job._handler.timeout)
+            return timed_out(job)
         exited, status = isinstance(error, EOFError | ConnectionError), child.process.exitcode
         text = f"the handler's process exited with status {status}" if exited else describe(error)
         log.warning("handler failed for %r: %s", job, text)
@@ -145,10 +140,10 @@ class _Child:
                 return
         raise RuntimeError("it could not import the handler; see the worker's standard error")
 
-    def run(self, job: Job[Any], timeout: float) -> Outcome:
+    def run(self, job: Job[Any]) -> Outcome:
         """Runs a job. Raises TimeoutError, or EOFError if the process exits."""
         assert job._lease
-        (claim, confirm), cause = job._lease, job.cancellation.cause
+        (claim, confirm), cause, timeout = job._lease, job.cancellation.cause, job._handler.timeout
         span, claim.started = job._span and picklable_span(job._span), monotonic() < claim.start_by
         self.pipe.send(("job", (job._handler.task, job._message, span, cause, claim.start_by)))
         self.jobs += 1
@@ -194,7 +189,6 @@ def _serve(pipe: Connection, pickled: bytes, log_level: int) -> None:
     _isolate()
     handlers = pickle.loads(pickled)
     logging.basicConfig(level=log_level, format=LOG_FORMAT)  # Unless an import has set up logging.
-    handler: Handler = next(iter(handlers.values()))
     jobs: SimpleQueue[Job[Any]] = SimpleQueue()
     requests: SimpleQueue[Future[Any]] = SimpleQueue()
 
@@ -206,28 +200,19 @@ def _serve(pipe: Connection, pickled: bytes, log_level: int) -> None:
         return future
 
     def receive() -> None:
-        nonlocal handler
+        detach, confirm = partial(call, "detach"), partial(call, "confirm")
         try:
             while True:
                 match pipe.recv():
                     case "job", (task, message, span, cause, start_by):
-                        handler, cancellation = handlers[task], Cancellation()
-                        cancellation.cause = cause
-                        claim = Claim(message.queue, ClaimedMessage(), 0, 0)
-                        claim.start_by = start_by  # All processes share the monotonic clock.
-                        lease = claim, partial(call, "confirm")
-                        jobs.put(
-                            Job(
-                                message,
-                                handler.codecs,
-                                cancellation,
-                                partial(call, "detach"),
-                                span,
-                                lease,
-                            )
-                        )
+                        handler, claim = handlers[task], Claim("", ClaimedMessage(), 0, 0)
+                        # All processes share the monotonic clock.
+                        claim.start_by, claim.cancellation.cause = start_by, cause
+                        job = Job(message, handler.codecs, claim.cancellation, detach)
+                        job._handler, job._span, job._lease = handler, span, (claim, confirm)
+                        jobs.put(job)
                     case "cancel", cause:
-                        cancellation._signal(cause)
+                        claim.cancellation._signal(cause)
                     case "work", Exception() as error:
                         requests.get().set_exception(error)
                     case "work", work:
@@ -242,11 +227,10 @@ def _serve(pipe: Connection, pickled: bytes, log_level: int) -> None:
     loop = asyncio.new_event_loop()
     pipe.send("ready")
     while job := jobs.get():
-        outcome = (
-            loop.run_until_complete(handler.run_async(job))
-            if handler.is_async
-            else copy_context().run(handler.run, job)
-        )
+        if job._handler.is_async:
+            outcome = loop.run_until_complete(job._handler.run_async(job))
+        else:
+            outcome = copy_context().run(job._handler.run, job)
         with suppress(Exception):
             sys.stdout.flush()  # The process is killed when the worker stops.
         pipe.send(("outcome", outcome, job._lost))

@@ -39,9 +39,7 @@ class Tracer:
     @contextmanager
     def sending(self, requests: Sequence[EnqueueRequest]) -> Iterator[None]:
         count = {"messaging.batch.message_count": len(requests)} if len(requests) > 1 else {}
-        span = self._start(
-            "send", "send", requests[0].queue, count, kind=self._api.SpanKind.PRODUCER
-        )
+        span = self._start("send", "PRODUCER", requests[0].queue, count)
         error_type = ""
         try:
             with use_span(span):
@@ -61,37 +59,28 @@ class Tracer:
         parent = self._extract(claim)
         producer = self._api.get_current_span(parent).get_span_context()
         links = [self._api.Link(producer)] if producer.is_valid else []
-        return self._start(
-            "process",
-            "process",
-            claim.queue,
-            _attributes(claim),
-            kind=self._api.SpanKind.CONSUMER,
-            context=parent,
-            links=links,
-        )
+        return self._start("process", "CONSUMER", claim.queue, _attributes(claim), parent, links)
 
     def start_settle(self, claim: Claim, action: str) -> Any:
         parent = self._api.set_span_in_context(claim.span) if claim.span else self._extract(claim)
-        name, kind = action.replace("_", "-"), self._api.SpanKind.CLIENT
-        return self._start(
-            name, "settle", claim.queue, _attributes(claim), kind=kind, context=parent
-        )
+        name = action.replace("_", "-")
+        return self._start(name, "CLIENT", claim.queue, _attributes(claim), parent)
 
     def _extract(self, claim: Claim) -> Any:
         return self._propagator.extract(dict(claim.message.metadata), self._empty)
 
     def _start(
-        self, name: str, operation: str, queue: str, attributes: dict[str, Any], **options: Any
+        self, name: str, kind: str, queue: str, tags: Any, parent: Any = None, links: Any = ()
     ) -> Any:
-        attributes |= {
+        span_kind = self._api.SpanKind[kind]
+        tags |= {
             "messaging.system": "queuebox",
             "messaging.destination.name": queue,
             "messaging.operation.name": name,
-            "messaging.operation.type": operation,
+            "messaging.operation.type": "settle" if kind == "CLIENT" else name,
         }
         try:
-            return self._tracer.start_span(f"{name} {queue}", attributes=attributes, **options)
+            return self._tracer.start_span(f"{name} {queue}", parent, span_kind, tags, links)
         except Exception:  # Samplers and span processors are application code.
             log.exception("cannot start a span")
             return self._api.INVALID_SPAN
