@@ -171,6 +171,7 @@ linters:
             - google.golang.org/protobuf
             - google.golang.org/genproto/googleapis/rpc
             - github.com/queuebox/queuebox/gen
+            - github.com/queuebox/queuebox/client/go/internal
         # The client transaction helpers depend on the client. Only pgxtx imports a driver.
         client-transactions:
           files:

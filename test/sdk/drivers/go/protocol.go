@@ -91,10 +91,10 @@ type message struct {
 	Key, Task   string
 	Priority    int32
 	Attributes  map[string]string
-	OrderingKey string       `json:"ordering_key"`
-	Delay       milliseconds `json:"delay_ms"`
-	MaxAttempts int32        `json:"max_attempts"`
-	InvalidKey  bool         `json:"invalid_key"`
+	OrderingKey string       `json:"ordering_key,omitempty"`
+	Delay       milliseconds `json:"delay_ms,omitempty"`
+	MaxAttempts int32        `json:"max_attempts,omitempty"`
+	InvalidKey  bool         `json:"invalid_key,omitempty"`
 }
 
 func (m message) data(codec string) any {
