@@ -1,6 +1,7 @@
 package queuebox
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -124,6 +125,16 @@ func (h *Handle) confirm(ctx context.Context) bool {
 			return false
 		}
 	}
+}
+
+// Confirm returns nil once at least a fifth of the lease is certainly left, renewing it first if
+// necessary. A Worker and Claim check this themselves. Call Confirm if a handle has waited since,
+// because the process may have been paused. The error is the cause of h.Context or of ctx.
+func (h *Handle) Confirm(ctx context.Context) error {
+	if h.confirm(ctx) {
+		return nil
+	}
+	return cmp.Or(context.Cause(h.ctx), context.Cause(ctx), ErrAlreadySettled)
 }
 
 // expiry returns when the claim counts as lost. The caller must hold renewer.mu.

@@ -98,6 +98,9 @@ func (w *AdvisoryWorker[W]) lockInDatabase(ctx context.Context, h *queuebox.Hand
 		return queuebox.Snooze(jittered(pollInterval))
 	}
 	defer w.unlock(ctx, s, key)
+	if err := h.Confirm(ctx); err != nil { // the wait for a connection may have been long
+		return err
+	}
 	work, err := w.handle(ctx, s, h)
 	if err != nil {
 		return err
