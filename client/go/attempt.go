@@ -21,7 +21,7 @@ var (
 // outcome to the server.
 //
 //nolint:contextcheck // a settlement must outlive the handler's context
-func (r *run) attempt(ctx context.Context, h *Handle, timer *reusableTimer) {
+func (r *run) attempt(ctx context.Context, h *Handle) {
 	d := decision{outcome: OutcomeRetried, text: errGoexit.Error(), err: errGoexit}
 	settleCtx := r.settleCtx
 	if tracer := r.client.tracer; tracer != nil {
@@ -36,7 +36,11 @@ func (r *run) attempt(ctx context.Context, h *Handle, timer *reusableTimer) {
 		stop := context.AfterFunc(r.settleCtx, func() { cancel(context.Cause(r.settleCtx)) })
 		defer stop()
 	}
-	timer.start(r.config.HandlerTimeout, func() { r.timeOut(settleCtx, h) })
+	timedOut := make(chan struct{})
+	timer := time.AfterFunc(r.config.HandlerTimeout, func() {
+		defer close(timedOut)
+		r.timeOut(settleCtx, h)
+	})
 	// Settle in a deferred call, so that the message is settled even if the handler panics or calls
 	// runtime.Goexit (as t.Fatal does).
 	defer func() {
@@ -46,9 +50,10 @@ func (r *run) attempt(ctx context.Context, h *Handle, timer *reusableTimer) {
 			r.logger.ErrorContext(ctx, "handler panicked", "message_id", h.message.ID, "attempt", h.message.Attempt,
 				"panic", text, "stack", string(debug.Stack()))
 		}
-		if timer.stop() {
+		if timer.Stop() {
 			r.settle(settleCtx, h, &d)
 		} else {
+			<-timedOut
 			d.err = ErrHandlerTimeout
 		}
 	}()
@@ -185,36 +190,4 @@ func (d *decision) logAttributes(h *Handle) []any {
 		attributes = append(attributes, "reason_code", d.code)
 	}
 	return attributes
-}
-
-// reusableTimer is like time.AfterFunc, but lets one goroutine use the same timer for many messages.
-// Each call to start must be followed by a call to stop.
-type reusableTimer struct {
-	timer *time.Timer
-	f     func()
-	ran   chan struct{}
-}
-
-func (t *reusableTimer) start(d time.Duration, f func()) {
-	t.f = f
-	if t.timer != nil {
-		t.timer.Reset(d)
-		return
-	}
-	t.ran = make(chan struct{}, 1)
-	t.timer = time.AfterFunc(d, func() {
-		defer notify(t.ran)
-		t.f()
-	})
-}
-
-// stop stops the timer and returns true if the timer has not yet fired. Otherwise, stop waits for
-// the function passed to start to finish, and returns false.
-func (t *reusableTimer) stop() bool {
-	stopped := t.timer.Stop()
-	if !stopped {
-		<-t.ran
-	}
-	t.f = nil // let the message be garbage collected
-	return stopped
 }

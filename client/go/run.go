@@ -39,12 +39,8 @@ type run struct {
 	// slots is a semaphore that enforces WorkerConfig.Concurrency. A slot is occupied from the time
 	// the worker requests a message until the message has been handled and settled.
 	slots chan struct{}
-	// tasks counts unfinished jobs. The jobs channel passes a new job to an idle goroutine, which
-	// avoids growing a new stack for each message. Closing the quit channel makes the idle
-	// goroutines exit.
+	// tasks counts unfinished jobs.
 	tasks sync.WaitGroup
-	jobs  chan job
-	quit  chan struct{}
 
 	// Shutdown cancels these two contexts at different times. It cancels handlerCtx after 80% of
 	// StopTimeout, when it interrupts the running handlers. It cancels settleCtx, which settlement
@@ -73,15 +69,6 @@ func (r *run) warnUnknownQueue(ctx context.Context) {
 	})
 }
 
-// job is one delivered message to handle and settle.
-type job struct {
-	handle *Handle
-	ctx    context.Context //nolint:containedctx // passes the handler's context to its goroutine
-	// holdsSlot is true if the job has acquired the run.slots semaphore and must release it.
-	// afterShutdown is true if the message arrived after shutdown began.
-	holdsSlot, afterShutdown bool
-}
-
 func newRun(w *Worker, config WorkerConfig, settings *QueueSettings, handlers map[string]Handler) *run {
 	config = config.withDefaults(w.client)
 	renewer := w.client.renewer(config.Queue)
@@ -99,8 +86,6 @@ func newRun(w *Worker, config WorkerConfig, settings *QueueSettings, handlers ma
 		handlers:       handlers,
 		settings:       settings,
 		slots:          make(chan struct{}, config.Concurrency),
-		jobs:           make(chan job),
-		quit:           make(chan struct{}),
 		handlerCancels: make(map[*Handle]context.CancelCauseFunc),
 	}
 }
@@ -109,7 +94,6 @@ func newRun(w *Worker, config WorkerConfig, settings *QueueSettings, handlers ma
 // stopWorker, so that the worker stops consuming its other queues at the same time.
 func (r *run) consume(ctx context.Context, stopWorker func(error)) error {
 	r.logger.InfoContext(ctx, "worker started", "worker_id", r.config.WorkerID, "concurrency", r.config.Concurrency)
-	defer close(r.quit)
 	// Handlers and settlements may continue for up to StopTimeout after ctx is cancelled, so their
 	// contexts must not inherit the cancellation.
 	detached := context.WithoutCancel(ctx)
@@ -146,72 +130,44 @@ func (r *run) consume(ctx context.Context, stopWorker func(error)) error {
 // runningKey identifies a message in Client.running.
 type runningKey struct{ queue, id string }
 
-// startJob processes h on an idle goroutine, or on a new goroutine if none is idle. If ctx is done,
-// the message is released without running the handler.
-func (r *run) startJob(ctx context.Context, h *Handle, slot bool) {
-	j := job{handle: h, holdsSlot: slot, afterShutdown: ctx.Err() != nil}
+// startJob handles and settles h on a new goroutine, and then frees its concurrency slot if it has
+// one. If ctx is done, the message is released without running the handler.
+func (r *run) startJob(ctx context.Context, h *Handle, holdsSlot bool) {
+	stopping := ctx.Err() != nil
 	// Give the handler its own context instead of h.Context(). The worker must be able to cancel
 	// the handler without ending the claim, and a handler that settles the message itself must be
 	// able to continue afterward.
-	var cancel context.CancelCauseFunc
-	j.ctx, cancel = context.WithCancelCause(context.WithoutCancel(ctx))
+	ctx, cancel := context.WithCancelCause(context.WithoutCancel(ctx))
 	h.attachHandler(cancel)
 	r.mu.Lock()
 	r.handlerCancels[h] = cancel
 	r.mu.Unlock()
-	r.tasks.Add(1)
-	select {
-	case r.jobs <- j:
-	default:
-		go r.work(j)
-	}
-}
-
-// work processes j and then further jobs, until Worker.Run returns or a handler calls
-// runtime.Goexit.
-func (r *run) work(j job) {
-	var timer reusableTimer
-	for {
-		r.processJob(j, &timer)
-		select {
-		case j = <-r.jobs:
-		case <-r.quit:
+	compat.Go(&r.tasks, func() {
+		defer func() {
+			h.abandon(errAbandoned)
+			r.mu.Lock()
+			delete(r.handlerCancels, h)
+			r.mu.Unlock()
+			cancel(nil)
+			if holdsSlot {
+				<-r.slots
+			}
+		}()
+		if stopping {
+			r.release(h, 0)
 			return
 		}
-	}
-}
-
-// processJob runs the handler for one message, settles the message and frees its concurrency slot.
-func (r *run) processJob(j job, timer *reusableTimer) {
-	h := j.handle
-	defer func() {
-		h.abandon(errAbandoned)
-		r.mu.Lock()
-		cancel := r.handlerCancels[h]
-		delete(r.handlerCancels, h)
-		r.mu.Unlock()
-		cancel(nil)
-		if j.holdsSlot {
-			<-r.slots
+		unlock, ok := r.acquire(h)
+		if !ok {
+			return
 		}
-		r.tasks.Done()
-	}()
-	if j.afterShutdown {
-		r.release(h, 0)
-		return
-	}
-	unlock, ok := r.acquire(h)
-	if !ok {
-		return
-	}
-	defer unlock()
-	if !h.confirm(r.handlerCtx) {
-		if !h.done() {
-			r.release(h, 0) // shutdown interrupted the wait
+		defer unlock()
+		if h.confirm(r.handlerCtx) { //nolint:contextcheck // only shutdown ends the wait
+			r.attempt(ctx, h)
+		} else if !h.done() {
+			r.release(h, 0)
 		}
-		return
-	}
-	r.attempt(j.ctx, h, timer)
+	})
 }
 
 // acquire waits until no other handler in this client is processing the message (K8). On success,

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"google.golang.org/grpc/codes"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/queuebox/queuebox/client/go/internal/compat"
 	"github.com/queuebox/queuebox/client/go/internal/errtext"
@@ -164,7 +165,7 @@ func (h *Handle) settle(ctx context.Context, op string, item *queueboxv1.SettleI
 		client.injectTrace(ctx, item.GetComplete().GetFollowUps())
 	}
 	st := &settlement{
-		op: op, item: item, queue: h.message.Queue, token: *h.token, bytes: sizeOf(item),
+		op: op, item: item, queue: h.message.Queue, token: *h.token, bytes: proto.Size(item),
 		followUps: len(item.GetComplete().GetFollowUps()), timeout: attemptTimeout(lease), deadline: deadline,
 	}
 	pause := leaseBackoff(lease)

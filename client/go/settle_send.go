@@ -6,7 +6,6 @@ import (
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
-	"google.golang.org/protobuf/proto"
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
@@ -136,23 +135,5 @@ func (e *Error) shouldSplit(batch []*settlement) bool {
 		return slices.ContainsFunc(batch, func(st *settlement) bool { return st.queue != batch[0].queue })
 	default:
 		return true
-	}
-}
-
-// sizeOf estimates an item's encoded size, avoiding proto.Size in the common cases.
-func sizeOf(item *queueboxv1.SettleItem) int {
-	const plain = 1 << 10 // allowance for the queue name, message ID and claim token
-	switch a := item.GetAction().(type) {
-	case *queueboxv1.SettleItem_Complete:
-		if len(a.Complete.GetFollowUps()) > 0 {
-			return plain + proto.Size(a.Complete)
-		}
-		return plain + len(a.Complete.GetResult())
-	case *queueboxv1.SettleItem_Retry:
-		return plain + len(a.Retry.GetError())
-	case *queueboxv1.SettleItem_DeadLetter:
-		return plain + len(a.DeadLetter.GetError()) + len(a.DeadLetter.GetReasonCode())
-	default:
-		return plain
 	}
 }

@@ -369,7 +369,6 @@ func TestK7_DeliveryDuringShutdownIsReleased(t *testing.T) {
 			handled.Store(true)
 			return nil
 		}})
-		defer close(r.quit)
 		r.settleCtx, r.cancelSettleCtx = context.WithCancelCause(t.Context())
 		r.handlerCtx, r.cancelHandlerCtx = context.WithCancelCause(t.Context())
 		defer r.cancelSettleCtx(nil)
