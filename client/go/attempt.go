@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"google.golang.org/grpc/codes"
+
+	"github.com/queuebox/queuebox/client/go/internal/errtext"
 )
 
 var (
@@ -47,6 +49,7 @@ func (r *run) attempt(ctx context.Context, h *Handle) {
 		if v := recover(); v != nil {
 			text := panicText(v)
 			d = retryDecision(&panicError{text})
+			d.text = wireText(d.text + errtext.PanicFrames())
 			r.logger.ErrorContext(ctx, "handler panicked", "message_id", h.message.ID, "attempt", h.message.Attempt,
 				"panic", text, "stack", string(debug.Stack()))
 		}

@@ -137,7 +137,7 @@ func retryDecision(err error) decision {
 	return decision{outcome: OutcomeRetried, text: errtext.Describe(err), err: err}
 }
 
-// panicError describes a handler's panic. Its text is sent to the server and omits the stack trace.
+// panicError describes a handler's panic.
 type panicError struct{ text string }
 
 func (e *panicError) Error() string { return "panic: " + e.text }

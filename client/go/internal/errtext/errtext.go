@@ -3,6 +3,8 @@ package errtext
 
 import (
 	"fmt"
+	"path"
+	"runtime"
 	"strings"
 )
 
@@ -43,4 +45,20 @@ func Describe(err error) string {
 		}
 	}
 	return Clean(strings.Join(lines, "\ncaused by: "), MaxBytes)
+}
+
+// PanicFrames returns a line for each of the five innermost frames of a panic. The deferred function
+// that recovers must call it directly.
+func PanicFrames() string {
+	var text strings.Builder
+	callers := make([]uintptr, 16)
+	frames := runtime.CallersFrames(callers[:runtime.Callers(3, callers)])
+	for n, more := 0, true; n < 5 && more; {
+		var f runtime.Frame
+		if f, more = frames.Next(); !strings.HasPrefix(f.Function, "runtime.") {
+			fmt.Fprintf(&text, "\n  at %s (%s:%d)", f.Function, path.Base(f.File), f.Line)
+			n++
+		}
+	}
+	return text.String()
 }
