@@ -208,7 +208,7 @@ func TestE1_EnqueueRetriesOnlyWithKey(t *testing.T) {
 		_, err = c.Enqueue(t.Context(), "q", NewMessage{IdempotencyKey: "k"})
 		require.ErrorIs(t, err, ErrUnavailable)
 		require.Greater(t, len(f.seen("enqueue")), 10)
-		require.InDelta(t, DefaultRequestTimeout, time.Since(f.began), float64(time.Second))
+		require.InDelta(t, defaultRequestTimeout, time.Since(f.began), float64(time.Second))
 	}, WithoutGeneratedKeys())
 }
 

@@ -49,10 +49,8 @@ type Client struct {
 	runningMu sync.Mutex
 	running   map[runningKey]chan struct{}
 
-	settler *settler
-	// batchingDisabled makes each settlement use its own RPC; see WithSeparateSettlements.
-	batchingDisabled bool
-	keysDisabled     bool
+	settler      *settler
+	keysDisabled bool
 }
 
 // Dial returns a client for target, which is HOST, HOST:PORT or a gRPC target such as
@@ -100,20 +98,19 @@ func Dial(target string, opts ...Option) (*Client, error) {
 	}
 	lifetime, finish := context.WithCancelCause(context.Background())
 	c := &Client{
-		conn:             conn,
-		address:          address,
-		worker:           queueboxv1.NewWorkerServiceClient(conn),
-		producer:         queueboxv1.NewProducerServiceClient(conn),
-		logger:           s.logger,
-		tracer:           s.tracer,
-		workerID:         s.workerID,
-		requestTimeout:   cmp.Or(s.requestTimeout, DefaultRequestTimeout),
-		lifetime:         lifetime,
-		cancel:           finish,
-		renewers:         make(map[string]*renewer),
-		running:          make(map[runningKey]chan struct{}),
-		batchingDisabled: s.batchingDisabled,
-		keysDisabled:     s.keysDisabled,
+		conn:           conn,
+		address:        address,
+		worker:         queueboxv1.NewWorkerServiceClient(conn),
+		producer:       queueboxv1.NewProducerServiceClient(conn),
+		logger:         s.logger,
+		tracer:         s.tracer,
+		workerID:       s.workerID,
+		requestTimeout: cmp.Or(s.requestTimeout, defaultRequestTimeout),
+		lifetime:       lifetime,
+		cancel:         finish,
+		renewers:       make(map[string]*renewer),
+		running:        make(map[runningKey]chan struct{}),
+		keysDisabled:   s.keysDisabled,
 	}
 	c.settler = newSettler(c)
 	c.start(c.logConnectivity)

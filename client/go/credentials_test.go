@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials/insecure"
 
@@ -35,11 +36,10 @@ func TestTokenFile(t *testing.T) {
 }
 
 func TestDial_RejectsUnusableCredentials(t *testing.T) {
-	plaintext := WithTransportCredentials(insecure.NewCredentials())
+	plaintext := WithDialOptions(grpc.WithTransportCredentials(insecure.NewCredentials()))
 	for want, options := range map[string][]Option{
 		"contains no PEM certificate":      {WithCAFile("go.mod")},
 		"client certificate: open":         {WithClientCertificate("missing", "missing")},
-		"cannot be combined":               {WithTLS(nil), plaintext},
 		"require transport level security": {WithToken(StaticToken("secret")), plaintext},
 	} {
 		_, err := Dial("queuebox.example.com:7420", options...)

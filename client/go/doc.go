@@ -34,8 +34,8 @@
 //
 // By default a Worker receives a queue's messages over one streaming RPC, called the Work stream;
 // see [Delivery]. The client batches lease renewals per queue. It sends a settlement immediately if
-// no other is in flight, and otherwise adds the settlement to the next BatchSettle RPC. Use
-// [WithSeparateSettlements] if a gRPC interceptor must see each settlement as its own RPC.
+// no other is in flight, and otherwise adds the settlement to the next BatchSettle RPC. A
+// settlement whose context has outgoing gRPC metadata is never batched.
 //
 // # Client transactions
 //

@@ -11,7 +11,7 @@ import (
 func (s *settings) readEnvironment() *violation {
 	plaintext, v1 := boolVariable("QUEUEBOX_SERVER_PLAINTEXT")
 	useTLS, v2 := boolVariable("QUEUEBOX_SERVER_TLS")
-	if v := cmp.Or(v1, v2, s.readToken()); v != nil || s.insecure || s.transport != nil {
+	if v := cmp.Or(v1, v2, s.readToken()); v != nil || s.insecure {
 		return v
 	}
 	explicit := s.tls != tlsSettings{}
@@ -45,7 +45,7 @@ func (s *settings) readEnvironment() *violation {
 func (s *settings) readToken() *violation {
 	token, file := strings.TrimSpace(os.Getenv("QUEUEBOX_TOKEN")), os.Getenv("QUEUEBOX_TOKEN_FILE")
 	switch {
-	case s.token != nil || len(s.perRPC) > 0:
+	case s.token != nil:
 	case file != "":
 		if _, err := os.ReadFile(file); err != nil { //nolint:gosec // the operator chooses the path
 			return invalid("QUEUEBOX_TOKEN_FILE", "is unusable: %v", err)

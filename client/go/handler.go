@@ -10,8 +10,7 @@ import (
 	"github.com/queuebox/queuebox/client/go/internal/errtext"
 )
 
-// Handler processes one message without decoding it. Most programs write a [JobHandler] instead,
-// and use this type only in [Middleware].
+// Handler is a [JobHandler] as [Middleware] sees it, before the payload is decoded.
 //
 // Returning nil completes the message. Returning an error or panicking retries it under the queue's
 // retry policy. [RetryAfter], [Reject] and [Snooze] select other outcomes. If the handler settles h

@@ -39,14 +39,13 @@ type JobHandler[T, R any] func(ctx context.Context, job *Job[T]) (R, error)
 func (q *Queue[T, R]) Handle(w *Worker, handler JobHandler[T, R], opts ...HandlerOption) {
 	s := subscription{queue: q.name, task: q.task, settings: q.settings, options: opts}
 	if handler != nil {
-		s.handler = q.Untyped(handler)
+		s.handler = q.decoding(handler)
 	}
 	w.subscriptions = append(w.subscriptions, s)
 }
 
-// Untyped returns a Handler that decodes the payload, calls handler and sets the result. Most
-// programs use [Queue.Handle] instead.
-func (q *Queue[T, R]) Untyped(handler JobHandler[T, R]) Handler {
+// decoding returns a Handler that decodes the payload, calls handler and sets the result.
+func (q *Queue[T, R]) decoding(handler JobHandler[T, R]) Handler {
 	return func(ctx context.Context, h *Handle) error {
 		job := &Job[T]{Message: h.Message(), Handle: h}
 		if err := q.codec.Unmarshal(job.Payload, &job.Data); err != nil {

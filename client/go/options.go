@@ -17,8 +17,7 @@ import (
 // server can be configured to accept, plus overhead.
 const DefaultMaxResponseBytes = 36 << 20
 
-// DefaultRequestTimeout is the default for [WithRequestTimeout].
-const DefaultRequestTimeout = 10 * time.Second
+const defaultRequestTimeout = 10 * time.Second
 
 const userAgent = "queuebox-go/0.1.0"
 
@@ -30,23 +29,20 @@ type TokenSource func(ctx context.Context) (string, error)
 type Option func(*settings)
 
 type settings struct {
-	transport        credentials.TransportCredentials
 	tls              tlsSettings
 	insecure         bool
 	token            TokenSource
-	perRPC           []credentials.PerRPCCredentials
 	dial             []grpc.DialOption
 	logger           *slog.Logger
 	tracer           Tracer
 	workerID         string
 	maxResponseBytes int
-	batchingDisabled bool
 	keysDisabled     bool
 	requestTimeout   time.Duration
 }
 
 // WithRequestTimeout limits the total time of an enqueue or cancellation, including connecting and
-// retrying. Zero means DefaultRequestTimeout. An earlier deadline on the call's context also applies.
+// retrying. Zero means 10 seconds. An earlier deadline on the call's context also applies.
 func WithRequestTimeout(d time.Duration) Option {
 	return func(s *settings) { s.requestTimeout = d }
 }
@@ -63,11 +59,6 @@ func WithTLS(config *tls.Config) Option {
 	return func(s *settings) { s.tls.base = cmp.Or(config.Clone(), &tls.Config{MinVersion: tls.VersionTLS12}) }
 }
 
-// WithTransportCredentials sets custom gRPC transport credentials. Most programs use [WithTLS].
-func WithTransportCredentials(c credentials.TransportCredentials) Option {
-	return func(s *settings) { s.transport = c }
-}
-
 // WithInsecure allows a plaintext connection to a non-loopback target. Anyone on the network path
 // can then read payloads and steal claim tokens and bearer tokens.
 func WithInsecure() Option {
@@ -76,19 +67,13 @@ func WithInsecure() Option {
 
 // WithToken sends "authorization: Bearer <token>" with every call. See [StaticToken] and
 // [TokenFile]. A token is sent without TLS only to a loopback target, or with [WithInsecure]. If
-// neither WithToken nor [WithPerRPCCredentials] is given, the client uses the token in the
-// environment variable QUEUEBOX_TOKEN, if any.
+// WithToken is not given, the client uses QUEUEBOX_TOKEN_FILE or QUEUEBOX_TOKEN, if set.
 func WithToken(source TokenSource) Option {
 	return func(s *settings) { s.token = source }
 }
 
-// WithPerRPCCredentials adds custom gRPC per-RPC credentials. Most programs use [WithToken].
-func WithPerRPCCredentials(c credentials.PerRPCCredentials) Option {
-	return func(s *settings) { s.perRPC = append(s.perRPC, c) }
-}
-
-// WithDialOptions adds gRPC dial options, such as interceptors. They override the client's
-// defaults.
+// WithDialOptions adds gRPC dial options, such as interceptors or custom credentials. They
+// override the client's defaults.
 func WithDialOptions(options ...grpc.DialOption) Option {
 	return func(s *settings) { s.dial = append(s.dial, options...) }
 }
@@ -119,36 +104,24 @@ func WithMaxResponseBytes(n int) Option {
 	return func(s *settings) { s.maxResponseBytes = n }
 }
 
-// WithSeparateSettlements sends each settlement as its own RPC. Use it if a gRPC interceptor needs
-// the context of each caller. By default, concurrent settlements share a BatchSettle RPC, which is
-// much cheaper. Even without this option, a settlement whose context has outgoing gRPC metadata is
-// never batched.
-func WithSeparateSettlements() Option {
-	return func(s *settings) { s.batchingDisabled = true }
-}
-
 // dialOptions validates the credentials and returns the gRPC dial options.
 func (s *settings) dialOptions(target string) ([]grpc.DialOption, error) {
 	if v := s.readEnvironment(); v != nil {
 		return nil, v.err("dial")
 	}
 	local := loopback(target)
-	transport := s.transport
-	if s.tls != (tlsSettings{}) {
-		if transport != nil {
-			return nil, fmt.Errorf("queuebox: dial %q: WithTransportCredentials cannot be combined with other TLS options", target)
-		}
+	var transport credentials.TransportCredentials
+	switch {
+	case s.tls != tlsSettings{}:
 		initial, err := s.tls.load()
 		if err != nil {
 			return nil, fmt.Errorf("queuebox: dial %q: %w", target, err)
 		}
 		transport = reloadingTLS{initial, s.tls}
-	}
-	if transport == nil {
+	case local || s.insecure:
+		transport = insecure.NewCredentials()
+	default:
 		transport = impliedTLS{credentials.NewTLS(&tls.Config{MinVersion: tls.VersionTLS12})}
-		if local || s.insecure {
-			transport = insecure.NewCredentials()
-		}
 	}
 	options := []grpc.DialOption{
 		grpc.WithTransportCredentials(transport),
@@ -163,9 +136,6 @@ func (s *settings) dialOptions(target string) ([]grpc.DialOption, error) {
 	if s.token != nil {
 		// Send tokens in plaintext only over loopback or if the caller passed WithInsecure.
 		options = append(options, grpc.WithPerRPCCredentials(bearer{source: s.token, allowPlaintext: local || s.insecure}))
-	}
-	for _, c := range s.perRPC {
-		options = append(options, grpc.WithPerRPCCredentials(c))
 	}
 	return append(options, s.dial...), nil
 }

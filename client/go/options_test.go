@@ -10,7 +10,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/metadata"
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
@@ -59,7 +58,7 @@ func TestDial_RejectsMalformedTarget(t *testing.T) {
 }
 
 func TestDial_RemoteTargetWithCredentials(t *testing.T) {
-	for _, o := range []Option{WithTLS(nil), WithInsecure(), WithTransportCredentials(credentials.NewTLS(nil))} {
+	for _, o := range []Option{WithTLS(nil), WithInsecure()} {
 		c, err := Dial("queuebox.example.com:7420", o)
 		require.NoError(t, err)
 		require.NoError(t, c.Close())

@@ -37,7 +37,7 @@ func TestK12_UnreachableServerFailsWithinOneTimeout(t *testing.T) {
 			require.False(t, requireError(t, err, ErrUnavailable).MaybeApplied)
 			require.Regexp(t, "passthrough:///fake.*was not sent.*connection refused", err.Error())
 		}
-		require.Equal(t, 5*DefaultRequestTimeout, time.Since(f.began))
+		require.Equal(t, 5*defaultRequestTimeout, time.Since(f.began))
 
 		ctx, cancel = context.WithTimeout(ctx, time.Second)
 		defer cancel()

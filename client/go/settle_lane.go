@@ -95,7 +95,7 @@ func (s *settler) lane(st *settlement) *settleLane {
 // try sends a settlement, in a batch if possible, and returns the result. Retrying is left to the
 // caller.
 func (s *settler) try(ctx context.Context, st *settlement) settleResult {
-	if _, hasMetadata := metadata.FromOutgoingContext(ctx); hasMetadata || s.client.batchingDisabled {
+	if _, hasMetadata := metadata.FromOutgoingContext(ctx); hasMetadata {
 		// Send the settlement by itself. gRPC metadata may carry credentials, which must not apply
 		// to other callers' settlements.
 		return s.client.settleUnary(ctx, st)

@@ -444,7 +444,7 @@ func TestK9_CloseFailsQueuedSettlements(t *testing.T) {
 	})
 }
 
-func TestSettle_MetadataOrOptionDisablesBatching(t *testing.T) {
+func TestSettle_MetadataDisablesBatching(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.delayFirstSettle()
 		f.put(20)
@@ -455,14 +455,6 @@ func TestSettle_MetadataOrOptionDisablesBatching(t *testing.T) {
 		}
 		require.Empty(t, f.batchSizes())
 	})
-	withFake(t, func(t *testing.T, f *fake, c *Client) {
-		f.delayFirstSettle()
-		f.put(20)
-		for _, err := range settleConcurrently(t.Context(), claimN(t, c, 20), complete)() {
-			require.NoError(t, err)
-		}
-		require.Empty(t, f.batchSizes())
-	}, WithSeparateSettlements())
 }
 
 func TestSettle_RetriesBusyServer(t *testing.T) {

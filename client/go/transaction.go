@@ -19,16 +19,18 @@ type LockSQL struct {
 	// Take claims a message inside a transaction. Lock tries to acquire an advisory lock without
 	// waiting, and Unlock releases it. All three are empty unless Dialect is "postgres" or "mysql".
 	Take, Lock, Unlock string
+	// Config is the worker's configuration with its defaults filled in.
+	Config WorkerConfig
 }
 
-// LockSQL fetches the lock statements of a queue. It returns ErrUnimplemented if the
+// LockSQL fetches the lock statements of config.Queue. It returns ErrUnimplemented if the
 // storage engine has no SQL.
-func (c *Client) LockSQL(ctx context.Context, queue string) (LockSQL, error) {
-	if v := checkQueue(queue); v != nil {
+func (c *Client) LockSQL(ctx context.Context, config WorkerConfig) (LockSQL, error) {
+	if v := config.check(); v != nil {
 		return LockSQL{}, v.err("transaction sql")
 	}
 	resp, err := produce(ctx, c, "transaction sql", retryAlways,
-		queueboxv1.NewAdminServiceClient(c.conn).GetTransactionSql, &queueboxv1.GetTransactionSqlRequest{Queue: queue})
+		queueboxv1.NewAdminServiceClient(c.conn).GetTransactionSql, &queueboxv1.GetTransactionSqlRequest{Queue: config.Queue})
 	if err != nil {
 		return LockSQL{}, err
 	}
@@ -40,7 +42,7 @@ func (c *Client) LockSQL(ctx context.Context, queue string) (LockSQL, error) {
 	for _, s := range resp.GetStatements() {
 		text[s.GetName()] = s.GetSql()
 	}
-	return LockSQL{Dialect: resp.GetDialect(), Take: text["take"], Lock: text["lock"], Unlock: text["unlock"]}, nil
+	return LockSQL{Dialect: resp.GetDialect(), Take: text["take"], Lock: text["lock"], Unlock: text["unlock"], Config: config.withDefaults(c)}, nil
 }
 
 // DetachedClaim is a claim that the application is settling in a database transaction. Report the

@@ -8,10 +8,8 @@ import (
 )
 
 const (
-	// DefaultStopTimeout is the default for WorkerConfig.StopTimeout.
-	DefaultStopTimeout = 30 * time.Second
-	// DefaultHandlerTimeout is the default for WorkerConfig.HandlerTimeout.
-	DefaultHandlerTimeout = 30 * time.Minute
+	defaultStopTimeout    = 30 * time.Second
+	defaultHandlerTimeout = 30 * time.Minute
 	// NoTimeout in WorkerConfig.HandlerTimeout lets a handler run indefinitely.
 	NoTimeout time.Duration = math.MaxInt64
 )
@@ -42,11 +40,11 @@ type WorkerConfig struct {
 	// Lease is how long a claim lasts without renewal. Zero uses the queue's default. Leases are
 	// renewed automatically, so handlers may run for longer.
 	Lease time.Duration
-	// HandlerTimeout limits how long a handler may run. Zero means DefaultHandlerTimeout; see also
+	// HandlerTimeout limits how long a handler may run. Zero means 30 minutes; see also
 	// NoTimeout. At the limit, the worker cancels the handler's context and retries the message. A
 	// handler that ignores its context counts toward Concurrency until it returns.
 	HandlerTimeout time.Duration
-	// StopTimeout limits graceful shutdown; see [Worker.Run]. Zero means DefaultStopTimeout.
+	// StopTimeout limits graceful shutdown; see [Worker.Run]. Zero means 30 seconds.
 	// Keep it below the time after which the process is killed: by default, 10 seconds for
 	// "docker stop" and 30 seconds on Kubernetes.
 	StopTimeout time.Duration
@@ -71,20 +69,10 @@ type WorkerConfig struct {
 	OnFailure func(error)
 }
 
-// Resolve returns a copy of c in which zero fields have their defaults, some of which come from
-// client. It returns an error if a field is invalid. It exists for packages pgxtx and sqltx; most
-// programs do not need it.
-func (c WorkerConfig) Resolve(client *Client) (WorkerConfig, error) {
-	if v := c.check(); v != nil {
-		return c, v.err("run")
-	}
-	return c.withDefaults(client), nil
-}
-
 func (c WorkerConfig) withDefaults(client *Client) WorkerConfig {
 	c.Concurrency = cmp.Or(c.Concurrency, 1)
-	c.HandlerTimeout = cmp.Or(c.HandlerTimeout, DefaultHandlerTimeout)
-	c.StopTimeout = cmp.Or(c.StopTimeout, DefaultStopTimeout)
+	c.HandlerTimeout = cmp.Or(c.HandlerTimeout, defaultHandlerTimeout)
+	c.StopTimeout = cmp.Or(c.StopTimeout, defaultStopTimeout)
 	c.WorkerID = cmp.Or(c.WorkerID, client.workerID)
 	c.Logger = cmp.Or(c.Logger, client.logger)
 	return c

@@ -24,10 +24,10 @@ func ExampleRun() {
 }
 
 func ExampleRunMessage() {
-	ctx, handler := context.Background(), greetings.Untyped(greet)
-	got, _ := queueboxtest.RunMessage(ctx, handler, queuebox.Message{Payload: []byte(`"Ada"`), Attempt: 3})
+	ctx := context.Background()
+	got, _ := queueboxtest.RunMessage(ctx, greetings, greet, queuebox.Message{Payload: []byte(`"Ada"`), Attempt: 3})
 	fmt.Println(got.Outcome, string(got.EncodedResult))
-	got, _ = queueboxtest.RunMessage(ctx, handler, queuebox.Message{Payload: []byte("{")})
+	got, _ = queueboxtest.RunMessage(ctx, greetings, greet, queuebox.Message{Payload: []byte("{")})
 	fmt.Println(got.Outcome, got.ReasonCode, got.Error)
 	// Output:
 	// COMPLETED "Hello, Ada (attempt 3)"

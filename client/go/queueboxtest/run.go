@@ -19,8 +19,8 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-// Settlement describes how the worker settled the message in a call to [Run] or [RunMessage].
-type Settlement struct {
+// Report describes how the worker settled the message in a call to [Run] or [RunMessage].
+type Report[R any] struct {
 	// Outcome is one of:
 	//   - OutcomeCompleted, if the handler succeeded.
 	//   - OutcomeReleased, if the handler returned [queuebox.Snooze].
@@ -36,12 +36,7 @@ type Settlement struct {
 	// FollowUps holds the messages that the handler added with [queuebox.Queue.FollowUp]. It is set
 	// only if Outcome is OutcomeCompleted. Use [Decode] to read their payloads.
 	FollowUps []Message
-}
-
-// Report is a settlement with its decoded result.
-type Report[R any] struct {
-	Settlement
-
+	// Result is the decoded result.
 	Result R
 }
 
@@ -56,21 +51,19 @@ func Run[T, R any](ctx context.Context, q *queuebox.Queue[T, R], handler queuebo
 	if err != nil {
 		return report, err
 	}
-	m := queuebox.Message{Queue: q.Name(), Payload: encoded.Payload, ContentType: encoded.ContentType}
-	report.Settlement, err = RunMessage(ctx, q.Untyped(handler), m, middleware...)
-	if err == nil && len(report.EncodedResult) > 0 {
-		err = q.Codec().Unmarshal(report.EncodedResult, &report.Result)
-	}
-	return report, err
+	m := queuebox.Message{Payload: encoded.Payload, ContentType: encoded.ContentType, Attributes: encoded.Attributes}
+	return RunMessage(ctx, q, handler, m, middleware...)
 }
 
-// RunMessage is like [Run], but lets the test set every field of the message. ID, Queue and Attempt
-// default to "1", "test" and 1. Use Queue.Untyped to convert a typed handler.
+// RunMessage is like [Run], but lets the test set the fields of the message. ID and Attempt default
+// to "1" and 1.
 //
 // The handler receives ctx, so a test can cancel it with a cause such as queuebox.ErrCancelled.
-func RunMessage(ctx context.Context, handler queuebox.Handler, m queuebox.Message, middleware ...queuebox.Middleware) (Settlement, error) {
-	m.ID, m.Queue, m.Attempt = cmp.Or(m.ID, "1"), cmp.Or(m.Queue, "test"), cmp.Or(m.Attempt, 1)
-	var d delivery
+func RunMessage[T, R any](ctx context.Context, q *queuebox.Queue[T, R], handler queuebox.JobHandler[T, R], m queuebox.Message,
+	middleware ...queuebox.Middleware,
+) (Report[R], error) {
+	m.ID, m.Queue, m.Attempt = cmp.Or(m.ID, "1"), q.Name(), cmp.Or(m.Attempt, 1)
+	var d delivery[R]
 	client := newClient(d.respond)
 	defer func() { _ = client.Close() }()
 
@@ -85,11 +78,14 @@ func RunMessage(ctx context.Context, handler queuebox.Handler, m queuebox.Messag
 		}
 	})
 	worker.Use(middleware...)
-	worker.Use(func(queuebox.Handler) queuebox.Handler { return handler }) // replaces the handler below
-	queuebox.NewQueue[any, any](client, m.Queue).Handle(worker, func(context.Context, *queuebox.Job[any]) (any, error) { return nil, nil })
+	// A plain queue has no task to match and no settings to declare.
+	queuebox.NewQueue[T, R](client, q.Name()).WithCodec(q.Codec()).Handle(worker, handler)
 	err := worker.Run(running)
 	d.mu.Lock()
 	defer d.mu.Unlock()
+	if err == nil && len(d.settlement.EncodedResult) > 0 {
+		err = q.Codec().Unmarshal(d.settlement.EncodedResult, &d.settlement.Result)
+	}
 	return d.settlement, err
 }
 
@@ -98,19 +94,19 @@ const lease = 10 * 365 * 24 * time.Hour
 
 // delivery stands in for the server. It delivers a message to the worker and records how the worker
 // settles it.
-type delivery struct {
+type delivery[R any] struct {
 	mu         sync.Mutex
-	settlement Settlement
+	settlement Report[R]
 }
 
-func (d *delivery) respond(req any) proto.Message {
+func (d *delivery[R]) respond(req any) proto.Message {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	switch req := req.(type) {
 	case *queueboxv1.ClaimRequest:
 		return &queueboxv1.ClaimResponse{Messages: []*queueboxv1.ClaimedMessage{{LeaseRemainingMs: lease.Milliseconds()}}}
 	case *queueboxv1.CompleteRequest:
-		d.settlement = Settlement{Outcome: queuebox.OutcomeCompleted, EncodedResult: req.GetResult()}
+		d.settlement = Report[R]{Outcome: queuebox.OutcomeCompleted, EncodedResult: req.GetResult()}
 		resp := &queueboxv1.CompleteResponse{}
 		for i, followUp := range req.GetFollowUps() {
 			d.settlement.FollowUps = append(d.settlement.FollowUps, messageOf(followUp))
@@ -118,13 +114,13 @@ func (d *delivery) respond(req any) proto.Message {
 		}
 		return resp
 	case *queueboxv1.RetryRequest:
-		d.settlement = Settlement{Outcome: queuebox.OutcomeRetried, Error: req.GetError(), Delay: time.Duration(req.GetDelayMs()) * time.Millisecond}
+		d.settlement = Report[R]{Outcome: queuebox.OutcomeRetried, Error: req.GetError(), Delay: time.Duration(req.GetDelayMs()) * time.Millisecond}
 		return &queueboxv1.RetryResponse{Outcome: queueboxv1.SettleOutcome_SETTLE_OUTCOME_RETRIED}
 	case *queueboxv1.DeadLetterRequest:
-		d.settlement = Settlement{Outcome: queuebox.OutcomeDead, Error: req.GetError(), ReasonCode: req.GetReasonCode()}
+		d.settlement = Report[R]{Outcome: queuebox.OutcomeDead, Error: req.GetError(), ReasonCode: req.GetReasonCode()}
 		return &queueboxv1.DeadLetterResponse{}
 	case *queueboxv1.ReleaseRequest:
-		d.settlement = Settlement{Outcome: queuebox.OutcomeReleased, Delay: time.Duration(req.GetDelayMs()) * time.Millisecond}
+		d.settlement = Report[R]{Outcome: queuebox.OutcomeReleased, Delay: time.Duration(req.GetDelayMs()) * time.Millisecond}
 		return &queueboxv1.ReleaseResponse{Outcome: queueboxv1.SettleOutcome_SETTLE_OUTCOME_RELEASED}
 	default:
 		return nil

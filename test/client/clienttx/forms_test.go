@@ -200,7 +200,7 @@ func rowLockAborts(t *testing.T, q testQueue) {
 // requireNothingToTake runs the take statement and checks that it claims no message.
 func (q testQueue) requireNothingToTake(t *testing.T) {
 	t.Helper()
-	statements, err := q.client.LockSQL(t.Context(), q.config.Queue)
+	statements, err := q.client.LockSQL(t.Context(), q.config)
 	require.NoError(t, err)
 	take := strings.NewReplacer("$1", "'direct'", "$2", "60000", "?, ?", "'direct', 60000").Replace(statements.Take)
 	q.exec(t, take) // commits any claim that it makes

@@ -95,13 +95,10 @@ func (a *abortedAttempts) failure(key attemptKey) error {
 
 // prepare fills in the defaults of w.Config and fetches the queue's lock statements from the server.
 func (w *Worker) prepare(ctx context.Context) (err error) {
-	if w.Config, err = w.Config.Resolve(w.Client); err != nil {
+	if w.sql, err = w.Client.LockSQL(ctx, w.Config); err != nil {
 		return err
 	}
-	if w.sql, err = w.Client.LockSQL(ctx, w.Config.Queue); err != nil {
-		return err
-	}
-	w.schema = Schema{w.sql.Dialect, w.SchemaName}
+	w.Config, w.schema = w.sql.Config, Schema{w.sql.Dialect, w.SchemaName}
 	return w.schema.check("start worker")
 }
 
