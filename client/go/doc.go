@@ -14,7 +14,8 @@
 //	})
 //	err = worker.Run(ctx)
 //
-// [Queue.Wait] returns the result to the producer. [Handler] describes errors, timeouts and
+// [Queue.Wait] returns the result to the producer. [NewTask] puts several kinds of message on one
+// queue, and [Worker.Status] serves health checks. [Handler] describes errors, timeouts and
 // cancellation. Package queueboxtest runs handlers in unit tests.
 //
 // The typed API is built on [Client.Enqueue], [Client.Claim] and [Handle], which work with bytes.

@@ -65,7 +65,8 @@ type WorkerConfig struct {
 	// Logger receives a startup line, handler errors and settlement failures. It defaults to the
 	// client's logger.
 	Logger *slog.Logger
-	// OnFailure, if set, is called once when a permanent error stops the worker.
+	// OnFailure, if set, is called once when a permanent error stops the worker. It must not wait
+	// for Run to return.
 	OnFailure func(error)
 }
 

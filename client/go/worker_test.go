@@ -139,8 +139,8 @@ func TestK7_HandlerResultSelectsSettlement(t *testing.T) {
 			require.Equal(t, "MALFORMED", req.(*queueboxv1.DeadLetterRequest).GetReasonCode())
 			require.Equal(t, "downstream broken", req.(*queueboxv1.DeadLetterRequest).GetError())
 		}},
-		{"a panic retries without sending the stack", func(context.Context, *Handle) error { panic("boom") }, "retry", func(t *testing.T, req any) {
-			require.Equal(t, "panic: boom", req.(*queueboxv1.RetryRequest).GetError())
+		{"a panic retries and stores its innermost frames", func(context.Context, *Handle) error { panic("boom") }, "retry", func(t *testing.T, req any) {
+			require.Regexp(t, `^panic: boom\n  at \S+ \(worker_test.go:\d+\)`, req.(*queueboxv1.RetryRequest).GetError())
 		}},
 		{"runtime.Goexit retries", func(context.Context, *Handle) error { runtime.Goexit(); return nil }, "retry", nil},
 		{"a settled handle is not settled again", func(ctx context.Context, h *Handle) error {
