@@ -5,7 +5,6 @@ import type { Handle } from "./handle.js";
 import { execute, type Handler, type Middleware } from "./handler.js";
 import { JobState } from "./job.js";
 import type { Queue } from "./queue.js";
-import { Table } from "./table.js";
 import type { HandlerOptions } from "./worker.js";
 
 export interface Registration extends Required<HandlerOptions> {
@@ -21,9 +20,9 @@ const redeliveryDelayMs = 1000;
 /** Claims the messages of one queue and runs their handlers. */
 export class Consumer {
   /** The claims whose handlers or settlements are unfinished. */
-  readonly handles = new Table<number, Handle>();
+  readonly handles = new Set<Handle>();
   /** The subset whose handlers have returned. */
-  readonly #settling = new Table<number, Handle>();
+  readonly #settling = new Set<Handle>();
   #onFree = () => {};
 
   constructor(
@@ -41,11 +40,9 @@ export class Consumer {
         await nextTurn();
         const maxMessages = Math.min(this.#freeSlots, 1000);
         const params = { queue: queue.name, maxMessages, leaseMs, waitMs: Infinity, timeoutMs };
-        for (const handle of await this.client.thread.claim(params, signal)) {
-          this.handles.set(handle.key, handle);
-          // Separate callbacks let a handler report its outcome before the next one can block.
-          setImmediate(() => void this.#occupySlot(handle, signal));
-        }
+        const handles = await this.client.thread.claim(params, signal);
+        for (const handle of handles) this.handles.add(handle);
+        this.client.thread.startEach(handles, (handle) => void this.#occupySlot(handle, signal));
       }
     } catch (error) {
       if (!signal.aborted) throw error;
@@ -83,8 +80,8 @@ export class Consumer {
         await handle.finish({ type: "retry", error: errorText(error) });
       }
     }
-    this.handles.delete(handle.key);
-    this.#settling.delete(handle.key);
+    this.handles.delete(handle);
+    this.#settling.delete(handle);
     this.#onFree();
   }
 
@@ -95,7 +92,7 @@ export class Consumer {
     running.add(key);
     const { kind, action, thrown } = await execute(this.registration, handle, state);
     running.delete(key);
-    this.#settling.set(handle.key, handle);
+    this.#settling.add(handle);
     this.#onFree();
 
     if (kind === "undecodable") {

@@ -11,8 +11,7 @@ import type { Failure } from "./handler.js";
 import type { Completion } from "./job.js";
 import { toRequest, type MessageInfo, type SettleOutcome } from "./message.js";
 import { guardedController } from "./signal.js";
-import type { LeaseCommand, LeaseEvent } from "./thread/protocol.js";
-import type { Delivery } from "./wire.js";
+import type { Command, Delivery, LeaseCommand, LeaseEvent } from "./thread/protocol.js";
 
 const alreadySettled: Status = {
   code: "FAILED_PRECONDITION",
@@ -26,9 +25,9 @@ export class Handle {
   readonly payload: Uint8Array;
   /** The first cause of cancellation. */
   cause: CancellationCause | undefined;
+  readonly key: number;
   readonly #token: string;
   readonly #ended = deferred();
-  #posted = false;
   #startBy: number;
   #onEvent = () => {};
   #transactional = false;
@@ -41,11 +40,11 @@ export class Handle {
 
   constructor(
     readonly client: Client,
-    readonly key: number,
+    readonly thread: { post(command: Command): void; poll(): void },
     delivery: Delivery,
-    startBy: number,
   ) {
-    this.#startBy = startBy;
+    this.key = delivery.key;
+    this.#startBy = delivery.startBy;
     this.info = delivery.info;
     this.payload = delivery.payload;
     this.#token = delivery.token;
@@ -136,16 +135,7 @@ export class Handle {
   }
 
   post(command: LeaseCommand): void {
-    const { thread } = this.client;
-    // A progress report could overtake an earlier command.
-    if (!this.#posted) {
-      if (command.type === "started" && thread.report(this.key, "started")) return;
-      const empty =
-        command.type === "complete" && !command.result && command.followUps.length === 0;
-      if (empty && thread.report(this.key, "completed")) return;
-    }
-    this.#posted = true;
-    thread.post({ key: this.key, ...command });
+    this.thread.post({ key: this.key, ...command });
   }
 
   receive(event: LeaseEvent): void {

@@ -1,24 +1,10 @@
-import {
-  MessageChannel,
-  receiveMessageOnPort,
-  Worker,
-  type MessagePort,
-} from "node:worker_threads";
+import { receiveMessageOnPort, Worker, MessageChannel, type MessagePort } from "node:worker_threads";
 import type { Client } from "./client.js";
 import type { Config } from "./config.js";
 import { clientClosed, errorText, QueueBoxError, type Status } from "./errors.js";
 import { Handle } from "./handle.js";
-import { Progress, type ProgressEvent } from "./progress.js";
-import { Table } from "./table.js";
-import type {
-  ClaimedBatch,
-  ClaimParams,
-  Command,
-  ThreadData,
-  ThreadEvent,
-} from "./thread/protocol.js";
+import type { ClaimParams, Command, Delivery, ThreadData, ThreadEvent } from "./thread/protocol.js";
 import { source } from "./thread/source.js";
-import { decodeDeliveries } from "./wire.js";
 
 const tokenRefreshMs = 1000;
 
@@ -30,9 +16,9 @@ export class LeaseThread {
   readonly #client: Client;
   readonly #config: Config;
   readonly #requests = new Map<number, (result: Handle[] | Status) => void>();
-  readonly #handles = new Table<number, Handle>();
-  readonly #progress = new Progress();
-  #progressPending = false;
+  readonly #handles = new Map<number, Handle>();
+  readonly #unsent: Command[] = [];
+  #batching = false;
   #nextRequest = 0;
   #thread: Worker | undefined;
   #port: MessagePort | undefined;
@@ -65,21 +51,28 @@ export class LeaseThread {
     return result;
   }
 
-  /** Sends a command at once, because the next handler could block this thread. */
+  /** Sends a command before any handler can block this thread. */
   post(command: Command): void {
-    this.#port?.postMessage(command);
+    this.#unsent.push(command);
+    if (!this.#batching || command.type === "started") this.#flush();
   }
 
-  /** Reports progress, and wakes the thread once per batch. It returns false if the buffer is full. */
-  report(key: number, event: ProgressEvent): boolean {
-    if (!this.#progressPending) {
-      this.#progressPending = true;
-      setImmediate(() => {
-        this.#progressPending = false;
-        this.post({ type: "progress" });
-      });
-    }
-    return this.#progress.write(key, event);
+  /**
+   * Calls `start` for each handle in its own callback, so that a short handler ends before the next
+   * one can block. Its settlement then travels in one message with the start of the next handler.
+   */
+  startEach(handles: Handle[], start: (handle: Handle) => void): void {
+    setImmediate(() => (this.#batching = true));
+    for (const handle of handles) setImmediate(start, handle);
+    setImmediate(() => {
+      this.#batching = false;
+      this.#flush();
+    });
+  }
+
+  #flush(): void {
+    if (this.#unsent.length > 0) this.#port?.postMessage(this.#unsent);
+    this.#unsent.length = 0;
   }
 
   /** Applies the events that arrived while this thread was busy. */
@@ -108,12 +101,7 @@ export class LeaseThread {
 
   #start(): Worker {
     const { port1, port2: port } = new MessageChannel();
-    const workerData: ThreadData = {
-      config: this.#config,
-      workerId: this.#client.workerId,
-      port,
-      progress: this.#progress.buffer,
-    };
+    const workerData: ThreadData = { config: this.#config, workerId: this.#client.workerId, port };
     // The application's flags, such as --input-type and --import, must not apply to the thread.
     const thread = new Worker(source, {
       eval: true,
@@ -141,7 +129,7 @@ export class LeaseThread {
         this.#client.log(event.level, event.message);
       } else if (event.type === "claimed") {
         const { request, result } = event;
-        this.#requests.get(request)?.("code" in result ? result : this.#track(result));
+        this.#requests.get(request)?.("code" in result ? result : result.map(this.#track));
         this.#requests.delete(request);
       } else {
         this.#handles.get(event.key)?.receive(event);
@@ -151,13 +139,11 @@ export class LeaseThread {
     if (!this.#active) this.#thread?.unref();
   }
 
-  #track({ messages, keys, startBy }: ClaimedBatch): Handle[] {
-    return decodeDeliveries(messages).map((delivery, i) => {
-      const handle = new Handle(this.#client, keys[i]!, delivery, startBy[i]!);
-      this.#handles.set(keys[i]!, handle);
-      return handle;
-    });
-  }
+  readonly #track = (delivery: Delivery): Handle => {
+    const handle = new Handle(this.#client, this, delivery);
+    this.#handles.set(delivery.key, handle);
+    return handle;
+  };
 
   /** Pushes tokens ahead of their use, so that a renewal never waits for this thread. */
   async #refreshToken(failing: boolean): Promise<void> {

@@ -149,7 +149,7 @@ export class Worker {
     clearInterval(keepAlive);
 
     const timeoutMs = this.#stopTimeoutMs;
-    const handles = () => consumers.flatMap((consumer) => consumer.handles.values());
+    const handles = () => consumers.flatMap((consumer) => [...consumer.handles]);
     for (const handle of handles()) handle.post({ type: "shutdown", timeoutMs });
     try {
       await within(drained, timeoutMs);

@@ -23,7 +23,6 @@ import mssql from "mssql";
 import mysql from "mysql2/promise";
 import pg from "pg";
 import * as v from "valibot";
-import { Progress } from "../src/progress.js";
 
 const client = new TestClient();
 const queue = client.queue("q");
@@ -151,15 +150,4 @@ test("the first middleware is the outermost", async () => {
   const middleware = ["a", "b"].map((name): Middleware => async (_, next) => [name, await next()]);
   const { result } = await runHandler(queue, (job) => job.attempt, 1, { middleware, attempt: 3 });
   assert.deepEqual(result, ["a", ["b", 3]]);
-});
-
-test("the progress buffer refuses entries when full, and its counters wrap around", () => {
-  const progress = new Progress();
-  new Uint32Array(progress.buffer, 0, 2).fill(2 ** 32 - 10);
-  const keys = Array.from({ length: 5000 }, (_, i) => 2 ** 40 + i);
-  const accepted = keys.filter((key) => progress.write(key, "completed"));
-  const drained: number[] = [];
-  progress.drain((key) => drained.push(key));
-  assert.deepEqual(drained, accepted);
-  assert.ok(progress.write(1, "started"));
 });

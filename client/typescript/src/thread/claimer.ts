@@ -1,12 +1,12 @@
 import { randomUUID } from "node:crypto";
-import type { Empty } from "@bufbuild/protobuf/wkt";
+import { timestampMs } from "@bufbuild/protobuf/wkt";
 import { backoff, sleep } from "../async.js";
 import { maxPollMs, type Connection } from "../connection.js";
-import { EmptyReason, WorkerService } from "../gen/queuebox/v1/worker_service_pb.js";
+import { EmptyReason, WorkerService, type ClaimedMessage, type ClaimResponse } from "../gen/queuebox/v1/worker_service_pb.js";
 import { toInt64 } from "../message.js";
-import { splitClaimResponse, undecoded } from "../wire.js";
+import type { Lease } from "./lease.js";
 import type { Outbox } from "./outbox.js";
-import type { ClaimParams } from "./protocol.js";
+import type { ClaimParams, Delivery } from "./protocol.js";
 
 const replayTimeoutMs = 5000;
 const minPollMs = 250;
@@ -14,7 +14,7 @@ const minPollMs = 250;
 /** The server reports an unknown queue only at the end of a poll, so the first poll is short. */
 const firstPollMs = 1000;
 
-/** Claims messages with long polls and returns them in encoded form. */
+/** Claims messages with long polls. */
 export class Claimer {
   readonly #polledQueues = new Set<string>();
 
@@ -26,13 +26,12 @@ export class Claimer {
   ) {}
 
   /** Polls until a message arrives, the wait ends or the signal is aborted. */
-  async claim(params: ClaimParams, signal: AbortSignal, onSend: () => void): Promise<Uint8Array> {
+  async claim(params: ClaimParams, signal: AbortSignal, onSend: () => void): Promise<ClaimedMessage[]> {
     const deadline = performance.now() + params.waitMs;
     const remaining = () => Math.max(deadline - performance.now(), 0);
     for (let early = 0; !signal.aborted;) {
       const start = performance.now();
-      const response = await this.#poll(params, remaining, signal, onSend);
-      const { messages, emptyReason } = splitClaimResponse(response);
+      const { messages, emptyReason } = await this.#poll(params, remaining, signal, onSend);
       this.#polledQueues.add(params.queue);
       if (emptyReason === EmptyReason.DRAINING) this.connection.rotate();
       if (emptyReason === EmptyReason.QUEUE_UNKNOWN && !signal.aborted) {
@@ -45,7 +44,7 @@ export class Claimer {
       if (performance.now() - start >= minPollMs) early = 0;
       else await sleep(Math.min(backoff(early++, 1000), remaining()), signal);
     }
-    return new Uint8Array();
+    return [];
   }
 
   /** Sends one request. Its retries have the same claim id, so they recover a lost response (K6). */
@@ -54,8 +53,8 @@ export class Claimer {
     remaining: () => number,
     signal: AbortSignal,
     onSend: () => void,
-  ): Promise<Empty> {
-    const method = undecoded(WorkerService.method.claim);
+  ): Promise<ClaimResponse> {
+    const method = WorkerService.method.claim;
     const request = {
       queue,
       maxMessages,
@@ -84,4 +83,23 @@ export class Claimer {
       return this.connection.callOnce(method, request, replayTimeoutMs);
     }
   }
+}
+
+export function toDelivery(claimed: ClaimedMessage, { key, startBy }: Lease): Delivery {
+  const message = claimed.message!;
+  const info = {
+    id: message.messageId,
+    queue: message.queue,
+    attempt: message.attempt,
+    maxAttempts: message.maxAttempts,
+    idempotencyKey: message.idempotencyKey,
+    orderingKey: message.orderingKey,
+    priority: message.priority,
+    contentType: message.contentType,
+    attributes: message.attributes,
+    metadata: message.metadata,
+    createTime: new Date(timestampMs(message.createTime!)),
+    lastError: message.lastError,
+  };
+  return { key, token: claimed.claimToken, info, payload: message.payload, startBy };
 }

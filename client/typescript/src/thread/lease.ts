@@ -1,10 +1,6 @@
 import { sharedNow } from "../async.js";
-import type { RenewResponse } from "../gen/queuebox/v1/worker_service_pb.js";
-import type { Delivery } from "../wire.js";
+import type { ClaimedMessage, RenewResponse } from "../gen/queuebox/v1/worker_service_pb.js";
 import type { ClaimParams, Settlement } from "./protocol.js";
-
-/** A handler can block before the lease thread is told of its start, so the thread also polls. */
-const startPollMs = 50;
 
 /** The state and schedule of one claim. Times are values of performance.now(). */
 export class Lease {
@@ -39,15 +35,15 @@ export class Lease {
 
   constructor(
     readonly key: number,
-    claimed: Delivery,
+    claimed: ClaimedMessage,
     params: ClaimParams,
     sentAt: number,
   ) {
     const now = performance.now();
-    const remainingMs = claimed.leaseRemainingMs;
+    const remainingMs = Number(claimed.leaseRemainingMs);
     this.queue = params.queue;
-    this.messageId = claimed.info.id;
-    this.claimToken = claimed.token;
+    this.messageId = claimed.message!.messageId;
+    this.claimToken = claimed.claimToken;
     this.timeoutMs = params.timeoutMs;
     this.timeoutAt = now + params.timeoutMs;
     this.durationMs = params.leaseMs || remainingMs;
@@ -64,10 +60,8 @@ export class Lease {
 
   /** The earliest time at which the lease needs attention. */
   get dueAt(): number {
-    if (this.state === "settling" || this.state === "ended" || this.forced) return Infinity;
-    const poll =
-      this.started || this.timeoutMs === Infinity ? Infinity : performance.now() + startPollMs;
-    const limit = Math.min(poll, this.timeoutAt, this.shutdownSignalAt, this.shutdownReleaseAt);
+    if (this.state !== "held" || this.forced) return Infinity;
+    const limit = Math.min(this.timeoutAt, this.shutdownSignalAt, this.shutdownReleaseAt);
     return Math.min(limit, this.renewAt, this.transactional ? Infinity : this.deadline);
   }
 

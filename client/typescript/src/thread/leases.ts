@@ -1,16 +1,9 @@
 import { sharedNow } from "../async.js";
 import type { Connection } from "../connection.js";
 import { claimLost, notCommitted, type CancellationCause, type Status } from "../errors.js";
-import type {
-  RenewResponse,
-  RenewResult,
-  Revocation,
-} from "../gen/queuebox/v1/worker_service_pb.js";
+import type * as pb from "../gen/queuebox/v1/worker_service_pb.js";
 import type { SettleOutcome } from "../message.js";
-import type { Progress } from "../progress.js";
 import { endsClaim, fromItem } from "../status.js";
-import { Table } from "../table.js";
-import type { Delivery } from "../wire.js";
 import { Heartbeat, type HeartbeatListener } from "./heartbeat.js";
 import { Lease } from "./lease.js";
 import type { Outbox } from "./outbox.js";
@@ -25,7 +18,7 @@ const noResult: Status = { code: "INTERNAL", message: "the response has no resul
 
 /** Tracks every claim of a client from delivery to settlement, with one shared timer. */
 export class Leases implements HeartbeatListener {
-  readonly #leases = new Table<number, Lease>();
+  readonly #leases = new Map<number, Lease>();
   readonly #settler: Settler;
   readonly #transactions: TransactionRenewer;
   #heartbeat: Heartbeat | undefined;
@@ -37,7 +30,6 @@ export class Leases implements HeartbeatListener {
     readonly connection: Connection,
     readonly outbox: Outbox,
     readonly workerId: string,
-    readonly progress: Progress,
   ) {
     this.#transactions = new TransactionRenewer(connection, this.#onRenewed.bind(this));
     this.#settler = new Settler(connection, outbox, (lease, result) =>
@@ -46,17 +38,11 @@ export class Leases implements HeartbeatListener {
   }
 
   /** Starts renewing a claim. `sentAt` is when its request was sent. */
-  add(claimed: Delivery, params: ClaimParams, sentAt: number): Lease {
+  add(claimed: pb.ClaimedMessage, params: ClaimParams, sentAt: number): Lease {
     const lease = new Lease(this.#nextKey++, claimed, params, sentAt);
     this.#leases.set(lease.key, lease);
     this.#schedule(lease.dueAt);
     return lease;
-  }
-
-  readProgress(): void {
-    this.progress.drain((key, event) =>
-      this.apply(key, event === "started" ? { type: event } : { type: "complete", followUps: [] }),
-    );
   }
 
   apply(key: number, command: LeaseCommand): void {
@@ -91,12 +77,12 @@ export class Leases implements HeartbeatListener {
     }
   }
 
-  onRenewal(lease: Lease, sentAt: number, outcome: RenewResult["outcome"] | undefined): void {
+  onRenewal(lease: Lease, sentAt: number, outcome: pb.RenewResult["outcome"] | undefined): void {
     if (outcome?.case === "renewed") this.#onRenewed(lease, sentAt, outcome.value);
     else this.#onRenewed(lease, sentAt, outcome?.value ? fromItem(outcome.value) : noResult);
   }
 
-  #onRenewed(lease: Lease, sentAt: number, result: RenewResponse | Status): void {
+  #onRenewed(lease: Lease, sentAt: number, result: pb.RenewResponse | Status): void {
     if (!("code" in result)) {
       lease.renewed(sentAt, result);
       if (lease.confirming && lease.startBy > sharedNow()) {
@@ -113,7 +99,7 @@ export class Leases implements HeartbeatListener {
     this.#schedule(lease.dueAt);
   }
 
-  onRevocations(revocations: Revocation[]): void {
+  onRevocations(revocations: pb.Revocation[]): void {
     const byToken = new Map(revocations.map((revocation) => [revocation.claimToken, revocation]));
     for (const lease of this.#leases.values()) {
       const revocation = byToken.get(lease.claimToken);
@@ -144,9 +130,8 @@ export class Leases implements HeartbeatListener {
   }
 
   #tick(): void {
-    this.readProgress();
     const now = performance.now();
-    const leases = this.#leases.values();
+    const leases = [...this.#leases.values()];
     for (const lease of leases) if (lease.dueAt <= now) this.#enforceLimits(lease, now);
 
     const batch = leases.filter(

@@ -5,20 +5,18 @@ import { workerData } from "node:worker_threads";
 import { deferred } from "../async.js";
 import { Connection } from "../connection.js";
 import { statusOf } from "../errors.js";
-import { Progress } from "../progress.js";
-import { decodeDeliveries } from "../wire.js";
-import { Claimer } from "./claimer.js";
+import { Claimer, toDelivery } from "./claimer.js";
 import { Leases } from "./leases.js";
 import { Outbox } from "./outbox.js";
 import type { ClaimParams, Command, ThreadData } from "./protocol.js";
 
-const { config, workerId, port, progress } = workerData as ThreadData;
+const { config, workerId, port } = workerData as ThreadData;
 const firstToken = deferred<string>();
 let token: string | undefined;
 const connection = new Connection(config, () => token ?? firstToken.promise);
 const outbox = new Outbox(port);
 const claimer = new Claimer(connection, outbox, workerId, config.timeoutMs);
-const leases = new Leases(connection, outbox, workerId, new Progress(progress));
+const leases = new Leases(connection, outbox, workerId);
 const requests = new Map<number, AbortController>();
 
 async function claim(request: number, params: ClaimParams): Promise<void> {
@@ -31,18 +29,15 @@ async function claim(request: number, params: ClaimParams): Promise<void> {
       controller.signal,
       () => (sentAt = performance.now()),
     );
-    const added = decodeDeliveries(messages).map((claimed) => leases.add(claimed, params, sentAt));
-    const keys = added.map((lease) => lease.key);
-    const startBy = added.map((lease) => lease.startBy);
-    outbox.emit({ type: "claimed", request, result: { messages, keys, startBy } });
+    const result = messages.map((claimed) => toDelivery(claimed, leases.add(claimed, params, sentAt)));
+    outbox.emit({ type: "claimed", request, result });
   } catch (error) {
     outbox.emit({ type: "claimed", request, result: statusOf(error) });
   }
   requests.delete(request);
 }
 
-port.on("message", (command: Command) => {
-  leases.readProgress();
+function apply(command: Command): void {
   if (command.type === "claim") {
     void claim(command.request, command.params);
   } else if (command.type === "abort") {
@@ -50,7 +45,9 @@ port.on("message", (command: Command) => {
   } else if (command.type === "token") {
     token = command.token;
     firstToken.resolve(token);
-  } else if (command.type !== "progress") {
+  } else {
     leases.apply(command.key, command);
   }
-});
+}
+
+port.on("message", (commands: Command[]) => commands.forEach(apply));

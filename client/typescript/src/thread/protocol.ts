@@ -6,13 +6,12 @@ import type { CancellationCause, Status } from "../errors.js";
 import type { EnqueueRequest } from "../gen/queuebox/v1/producer_service_pb.js";
 import type { Failure } from "../handler.js";
 import type { Logger } from "../logger.js";
-import type { SettleOutcome } from "../message.js";
+import type { MessageInfo, SettleOutcome } from "../message.js";
 
 export interface ThreadData {
   config: Config;
   workerId: string;
   port: MessagePort;
-  progress: SharedArrayBuffer;
 }
 
 export interface ClaimParams {
@@ -24,13 +23,14 @@ export interface ClaimParams {
   timeoutMs: number;
 }
 
-export interface ClaimedBatch {
-  /** The input of decodeDeliveries. */
-  messages: Uint8Array;
-  /** One key per message, which identifies its claim in later commands and events. */
-  keys: number[];
-  /** For each message, the sharedNow() after which its handler must wait for a renewal. */
-  startBy: number[];
+export interface Delivery {
+  /** Identifies the claim in later commands and events. */
+  key: number;
+  token: string;
+  info: MessageInfo;
+  payload: Uint8Array;
+  /** The sharedNow() after which the handler must wait for a renewal. */
+  startBy: number;
 }
 
 export type Settlement =
@@ -52,7 +52,6 @@ export type LeaseCommand =
 export type Command =
   | { type: "claim"; request: number; params: ClaimParams }
   | { type: "abort"; request: number }
-  | { type: "progress" }
   | { type: "token"; token: string }
   | (LeaseCommand & { key: number });
 
@@ -67,6 +66,6 @@ export type LeaseEvent =
   | { type: "ended"; result: SettleOutcome | Status };
 
 export type ThreadEvent =
-  | { type: "claimed"; request: number; result: ClaimedBatch | Status }
+  | { type: "claimed"; request: number; result: Delivery[] | Status }
   | { type: "log"; level: keyof Logger; message: string }
   | (LeaseEvent & { key: number });

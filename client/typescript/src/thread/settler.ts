@@ -1,4 +1,4 @@
-import { create, toBinary, type MessageInitShape } from "@bufbuild/protobuf";
+import { toBinary, type MessageInitShape } from "@bufbuild/protobuf";
 import { backoff } from "../async.js";
 import type { Connection } from "../connection.js";
 import { claimLost, statusOf, type Status } from "../errors.js";
@@ -6,7 +6,6 @@ import { EnqueueRequestSchema } from "../gen/queuebox/v1/producer_service_pb.js"
 import * as pb from "../gen/queuebox/v1/worker_service_pb.js";
 import { toInt64, type SettleOutcome } from "../message.js";
 import { endsClaim, fromItem, isTemporary } from "../status.js";
-import { decodeSettleResults, undecoded, type SettleReply } from "../wire.js";
 import type { Lease } from "./lease.js";
 import type { Outbox } from "./outbox.js";
 import type { Settlement } from "./protocol.js";
@@ -89,14 +88,9 @@ export class Settler {
     const shortestMs = Math.min(...batch.map(({ lease }) => lease.durationMs));
     const timeoutMs = Math.min(Math.max(shortestMs / 4, 1000), 10_000);
     try {
-      const request = create(pb.BatchSettleRequestSchema, { items: batch.map(toItem) });
-      const response = await this.connection.callOnce(
-        undecoded(pb.WorkerService.method.batchSettle),
-        request,
-        timeoutMs,
-      );
-      request.items = []; // The transport retains the request until a full garbage collection.
-      const results = decodeSettleResults(response);
+      const method = pb.WorkerService.method.batchSettle;
+      const request = { items: batch.map(toItem) };
+      const { results } = await this.connection.callOnce(method, request, timeoutMs);
       this.#resolve(batch, (i) => toResult(results[i]));
     } catch (error) {
       const status = statusOf(error);
@@ -142,7 +136,7 @@ function shouldRetry(status: Status): boolean {
   return status.outcomeUnknown || isTemporary(status) || status.code === "UNAUTHENTICATED";
 }
 
-function toResult(result: SettleReply | undefined): SettleOutcome | Status {
+function toResult(result: pb.SettleResult | undefined): SettleOutcome | Status {
   if (result?.error) return fromItem(result.error);
   return (result?.outcome && (pb.SettleOutcome[result.outcome] as SettleOutcome)) || unconfirmed;
 }
