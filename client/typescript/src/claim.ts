@@ -1,9 +1,10 @@
+import type { Encoding } from "./encoding.js";
 import { errorText } from "./errors.js";
 import type { Handle } from "./handle.js";
-import { deadLetter } from "./handler.js";
 import { ActiveJob, JobState, type Job } from "./job.js";
+import type { LeaseThread } from "./lease-thread.js";
 import type { SettleOutcome } from "./message.js";
-import type { Queue } from "./queue.js";
+import { deadLetter } from "./outcomes.js";
 import * as v from "./validate.js";
 
 export interface ClaimOptions {
@@ -38,7 +39,8 @@ export interface Claim<Data = unknown, Result = unknown> extends Job<Data> {
 
 /** @internal */
 export async function claim<Data, Result>(
-  queue: Queue<Data, Result, never>,
+  thread: LeaseThread,
+  queue: { name: string; payloads: Encoding<Data>; results: Encoding<Result> },
   options: ClaimOptions,
 ): Promise<Claim<Data, Result>[]> {
   v.checkOptions(options, {
@@ -48,7 +50,7 @@ export async function claim<Data, Result>(
     signal: v.signal,
   });
   const { maxMessages = 1, leaseMs = 0, waitMs = 0, signal } = options;
-  const handles = await queue.client.thread.claim(
+  const handles = await thread.claim(
     { queue: queue.name, maxMessages, leaseMs, waitMs, timeoutMs: Infinity },
     signal,
   );

@@ -1,51 +1,15 @@
 import { randomUUID } from "node:crypto";
 import { hostname } from "node:os";
-import { resolveConfig } from "./config.js";
+import { resolveConfig, type ClientOptions } from "./config.js";
 import { Connection } from "./connection.js";
 import { QueueBoxError } from "./errors.js";
 import { ProducerService } from "./gen/queuebox/v1/producer_service_pb.js";
 import { LeaseThread } from "./lease-thread.js";
-import { logTo, type Log, type Logger } from "./logger.js";
+import { logTo, type Log } from "./logger.js";
 import { toRequest, type Outgoing } from "./message.js";
 import { Queue, type QueueOptions } from "./queue.js";
 import { noTracer, type Tracer } from "./tracer.js";
 import * as v from "./validate.js";
-
-export interface ClientOptions {
-  /**
-   * `HOST` or `HOST:PORT`. The default is `QUEUEBOX_SERVER`, or else `127.0.0.1:7420`. Separate
-   * replicas with commas. After a failure, the client tries the next address or DNS record.
-   */
-  address?: string;
-  /**
-   * A bearer token. The default is `QUEUEBOX_TOKEN`. A callback should cache its result: it runs
-   * for each producer request, and once per second while the client claims or holds messages.
-   */
-  token?: string | (() => string | Promise<string>);
-  /** Uses TLS for loopback addresses too. Other addresses use TLS unless `insecure` is set. */
-  tls?: boolean;
-  /** Uses plaintext for every address. Tokens and payloads are then unencrypted. */
-  insecure?: boolean;
-  /** A PEM file of CAs to trust instead of the defaults of Node.js. It implies `tls`. */
-  caFile?: string;
-  /** A PEM client certificate, which is read once. It requires `keyFile` and implies `tls`. */
-  certFile?: string;
-  /** The PEM private key of `certFile`. */
-  keyFile?: string;
-  /** The time limit of an enqueue or cancel, including retries. The default is 10 seconds. */
-  timeoutMs?: number;
-  /** The name that operators see. The default is the host name, process id and a random suffix. */
-  workerId?: string;
-  /** The default logger writes to stderr. */
-  logger?: Logger;
-  /** See `@queuebox/client/otel`. */
-  tracer?: Tracer;
-  /**
-   * Where `@queuebox/client/sql` finds QueueBox: a schema on PostgreSQL and SQL Server (by default
-   * `queuebox`), or a database on MySQL (by default the connection's).
-   */
-  sqlSchema?: string;
-}
 
 /**
  * A connection to QueueBox. Create one client and share it. It connects on first use, and does not
@@ -98,7 +62,7 @@ export class Client {
       config,
       typeof options.token === "function" ? options.token : () => "",
     );
-    this.thread = new LeaseThread(this, config);
+    this.thread = new LeaseThread(this, this.connection, config);
   }
 
   /**

@@ -1,8 +1,53 @@
 import { readFileSync } from "node:fs";
 import { createSecureContext } from "node:tls";
-import type { ClientOptions } from "./client.js";
 import { errorText } from "./errors.js";
+import type { Log, Logger } from "./logger.js";
+import type { Tracer } from "./tracer.js";
 import * as v from "./validate.js";
+
+export interface ClientOptions {
+  /**
+   * `HOST` or `HOST:PORT`. The default is `QUEUEBOX_SERVER`, or else `127.0.0.1:7420`. Separate
+   * replicas with commas. After a failure, the client tries the next address or DNS record.
+   */
+  address?: string;
+  /**
+   * A bearer token. The default is `QUEUEBOX_TOKEN`. A callback should cache its result: it runs
+   * for each producer request, and once per second while the client claims or holds messages.
+   */
+  token?: string | (() => string | Promise<string>);
+  /** Uses TLS for loopback addresses too. Other addresses use TLS unless `insecure` is set. */
+  tls?: boolean;
+  /** Uses plaintext for every address. Tokens and payloads are then unencrypted. */
+  insecure?: boolean;
+  /** A PEM file of CAs to trust instead of the defaults of Node.js. It implies `tls`. */
+  caFile?: string;
+  /** A PEM client certificate, which is read once. It requires `keyFile` and implies `tls`. */
+  certFile?: string;
+  /** The PEM private key of `certFile`. */
+  keyFile?: string;
+  /** The time limit of an enqueue or cancel, including retries. The default is 10 seconds. */
+  timeoutMs?: number;
+  /** The name that operators see. The default is the host name, process id and a random suffix. */
+  workerId?: string;
+  /** The default logger writes to stderr. */
+  logger?: Logger;
+  /** See `@queuebox/client/otel`. */
+  tracer?: Tracer;
+  /**
+   * Where `@queuebox/client/sql` finds QueueBox: a schema on PostgreSQL and SQL Server (by default
+   * `queuebox`), or a database on MySQL (by default the connection's).
+   */
+  sqlSchema?: string;
+}
+
+/** The settings of a Client that its claims and transactions need. */
+export interface Context {
+  readonly workerId: string;
+  readonly tracer: Tracer;
+  readonly log: Log;
+  readonly sqlSchema: string | undefined;
+}
 
 /** Connection settings with defaults applied. They can be sent to another thread. */
 export interface Config {

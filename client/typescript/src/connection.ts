@@ -18,7 +18,7 @@ const credentialGraceMs = 30_000;
 /** The longest wait of one long poll. It equals the server's default limit. */
 export const maxPollMs = 20_000;
 
-interface RetryOptions {
+export interface RetryOptions {
   /** True if the request can be repeated after it may have been applied. */
   idempotent: boolean;
   /** The time limit for all attempts together. It defaults to the client's timeout. */

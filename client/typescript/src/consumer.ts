@@ -5,8 +5,24 @@ import type { Handle } from "./handle.js";
 import { execute, type Handler, type Middleware } from "./handler.js";
 import { JobState } from "./job.js";
 import type { Queue } from "./queue.js";
-import type { HandlerOptions } from "./worker.js";
 
+export interface HandlerOptions {
+  /** The maximum number of this queue's messages that are handled at once. The default is 1. */
+  concurrency?: number;
+  /**
+   * How soon a message is redelivered if this process dies. It defaults to the queue's setting.
+   * Leases are renewed automatically, so this option does not limit the handler.
+   */
+  leaseMs?: number;
+  /**
+   * The time limit of one attempt. The default is 30 minutes, and Infinity is allowed. At the limit,
+   * the worker aborts `job.signal` and retries the message. The handler occupies its slot until it
+   * returns, and its outcome is discarded.
+   */
+  timeoutMs?: number;
+}
+
+/** @internal */
 export interface Registration extends Required<HandlerOptions> {
   queue: Queue<unknown, unknown, never>;
   handler: Handler;
@@ -17,7 +33,7 @@ export interface Registration extends Required<HandlerOptions> {
 const running = new Set<string>();
 const redeliveryDelayMs = 1000;
 
-/** Claims the messages of one queue and runs their handlers. */
+/** @internal Claims the messages of one queue and runs their handlers. */
 export class Consumer {
   /** The claims whose handlers or settlements are unfinished. */
   readonly handles = new Set<Handle>();
@@ -90,7 +106,14 @@ export class Consumer {
     const state = new JobState(this.registration.queue.results, handle, handle);
     handle.post({ type: "started" });
     running.add(key);
-    const { kind, action, thrown } = await execute(this.registration, handle, state);
+    const { queue, handler, middleware } = this.registration;
+    const { kind, action, thrown } = await execute(
+      queue.payloads,
+      handler,
+      middleware,
+      handle,
+      state,
+    );
     running.delete(key);
     this.#settling.add(handle);
     this.#onFree();

@@ -1,5 +1,5 @@
 import { deferred, sharedNow } from "./async.js";
-import type { Client } from "./client.js";
+import type { Context } from "./config.js";
 import {
   Cancellation,
   errorText,
@@ -7,9 +7,13 @@ import {
   type CancellationCause,
   type Status,
 } from "./errors.js";
-import type { Failure } from "./handler.js";
-import type { Completion } from "./job.js";
-import { toRequest, type MessageInfo, type SettleOutcome } from "./message.js";
+import {
+  toRequest,
+  type Completion,
+  type Failure,
+  type MessageInfo,
+  type SettleOutcome,
+} from "./message.js";
 import { guardedController } from "./signal.js";
 import type { Command, Delivery, LeaseCommand, LeaseEvent } from "./thread/protocol.js";
 
@@ -39,7 +43,7 @@ export class Handle {
   #onSettled: ((result: SettleOutcome | Status) => void) | undefined;
 
   constructor(
-    readonly client: Client,
+    readonly client: Context,
     readonly thread: { post(command: Command): void; poll(): void },
     delivery: Delivery,
   ) {

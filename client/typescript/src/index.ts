@@ -1,5 +1,6 @@
 export type { Claim, ClaimOptions } from "./claim.js";
-export { Client, type ClientOptions } from "./client.js";
+export { Client } from "./client.js";
+export type { ClientOptions } from "./config.js";
 export { bytes, json, type Codec } from "./codec.js";
 export {
   Cancellation,
@@ -8,7 +9,8 @@ export {
   type CancellationCause,
   type ErrorCode,
 } from "./errors.js";
-export { Reject, RetryAfter, Snooze, type Handler, type Middleware } from "./handler.js";
+export type { Handler, Middleware } from "./handler.js";
+export { Reject, RetryAfter, Snooze } from "./outcomes.js";
 export type { Job } from "./job.js";
 export type { Logger } from "./logger.js";
 export type {
@@ -20,4 +22,5 @@ export type {
 } from "./message.js";
 export type { CallOptions, Enqueued, Queue, QueueOptions, Target, WaitOptions } from "./queue.js";
 export type { Tracer } from "./tracer.js";
-export { Worker, type HandlerOptions, type WorkerOptions } from "./worker.js";
+export type { HandlerOptions } from "./consumer.js";
+export { Worker, type WorkerOptions } from "./worker.js";

@@ -1,6 +1,5 @@
 import type { Handle } from "./handle.js";
-import type { EnqueueOptions, MessageInfo, Outgoing } from "./message.js";
-import type { Queue } from "./queue.js";
+import type { Completion, Destination, EnqueueOptions, MessageInfo, Outgoing } from "./message.js";
 import type { Encoding } from "./encoding.js";
 import * as v from "./validate.js";
 
@@ -12,17 +11,10 @@ export interface Job<Data = unknown> extends MessageInfo {
   readonly signal: AbortSignal;
   /** Adds a message that is enqueued atomically with the completion. The limit is 1,000. */
   readonly followUp: <Input>(
-    queue: Queue<unknown, unknown, Input>,
+    queue: Destination<Input>,
     data: NoInfer<Input>,
     options?: EnqueueOptions,
   ) => void;
-}
-
-/** @internal The encoded output of a successful handler. */
-export interface Completion {
-  type: "complete";
-  result?: Uint8Array;
-  followUps: Outgoing[];
 }
 
 /** @internal The part of a job that handlers cannot change. Jobs in unit tests have no handle. */

@@ -1,6 +1,11 @@
-import { receiveMessageOnPort, Worker, MessageChannel, type MessagePort } from "node:worker_threads";
-import type { Client } from "./client.js";
-import type { Config } from "./config.js";
+import {
+  receiveMessageOnPort,
+  Worker,
+  MessageChannel,
+  type MessagePort,
+} from "node:worker_threads";
+import type { Config, Context } from "./config.js";
+import type { Connection } from "./connection.js";
 import { clientClosed, errorText, QueueBoxError, type Status } from "./errors.js";
 import { Handle } from "./handle.js";
 import type { ClaimParams, Command, Delivery, ThreadData, ThreadEvent } from "./thread/protocol.js";
@@ -13,8 +18,6 @@ const tokenRefreshMs = 1000;
  * alive only while a claim is requested or held.
  */
 export class LeaseThread {
-  readonly #client: Client;
-  readonly #config: Config;
   readonly #requests = new Map<number, (result: Handle[] | Status) => void>();
   readonly #handles = new Map<number, Handle>();
   readonly #unsent: Command[] = [];
@@ -24,10 +27,11 @@ export class LeaseThread {
   #port: MessagePort | undefined;
   #failure: Status | undefined;
 
-  constructor(client: Client, config: Config) {
-    this.#client = client;
-    this.#config = config;
-  }
+  constructor(
+    readonly client: Context,
+    readonly connection: Connection,
+    readonly config: Config,
+  ) {}
 
   /** Claims messages. After an abort, it releases them and rejects with the signal's reason. */
   async claim(params: ClaimParams, signal?: AbortSignal): Promise<Handle[]> {
@@ -101,7 +105,7 @@ export class LeaseThread {
 
   #start(): Worker {
     const { port1, port2: port } = new MessageChannel();
-    const workerData: ThreadData = { config: this.#config, workerId: this.#client.workerId, port };
+    const workerData: ThreadData = { config: this.config, workerId: this.client.workerId, port };
     // The application's flags, such as --input-type and --import, must not apply to the thread.
     const thread = new Worker(source, {
       eval: true,
@@ -118,15 +122,15 @@ export class LeaseThread {
     });
     this.#port = port1.on("message", (events: ThreadEvent[]) => this.#receive(events));
     this.#port.unref();
-    if (this.#config.token === undefined) setImmediate(() => void this.#refreshToken(false));
+    if (this.config.token === undefined) setImmediate(() => void this.#refreshToken());
     return thread;
   }
 
   #receive(events: ThreadEvent[]): void {
     if (this.#failure) return;
     for (const event of events) {
-      if (event.type === "log") {
-        this.#client.log(event.level, event.message);
+      if (event.type === "warning") {
+        this.client.log("warn", event.summary, event.detail);
       } else if (event.type === "claimed") {
         const { request, result } = event;
         this.#requests.get(request)?.("code" in result ? result : result.map(this.#track));
@@ -140,24 +144,22 @@ export class LeaseThread {
   }
 
   readonly #track = (delivery: Delivery): Handle => {
-    const handle = new Handle(this.#client, this, delivery);
+    const handle = new Handle(this.client, this, delivery);
     this.#handles.set(delivery.key, handle);
     return handle;
   };
 
   /** Pushes tokens ahead of their use, so that a renewal never waits for this thread. */
-  async #refreshToken(failing: boolean): Promise<void> {
+  async #refreshToken(): Promise<void> {
     if (this.#failure) return;
     try {
       if (this.#active) {
-        const token = await this.#client.connection.fetchToken(this.#config.timeoutMs);
+        const token = await this.connection.fetchToken(this.config.timeoutMs);
         this.post({ type: "token", token });
       }
-      failing = false;
     } catch (error) {
-      if (!failing) this.#client.log("warn", `${errorText(error)}; retrying`);
-      failing = true;
+      this.client.log("warn", "refreshing the token failed; retrying", errorText(error));
     }
-    setTimeout(() => void this.#refreshToken(failing), tokenRefreshMs).unref();
+    setTimeout(() => void this.#refreshToken(), tokenRefreshMs).unref();
   }
 }

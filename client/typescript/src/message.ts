@@ -4,7 +4,6 @@ import {
   EnqueueRequestSchema,
   type EnqueueRequest,
 } from "./gen/queuebox/v1/producer_service_pb.js";
-import type { Tracer } from "./tracer.js";
 import * as v from "./validate.js";
 
 export type MessageState = "PENDING" | "PROCESSING" | "COMPLETED" | "DEAD" | "CANCELLED";
@@ -92,10 +91,30 @@ export interface Outgoing {
   validate(): Promise<void>;
 }
 
+/** A queue or a task that accepts `Input`. */
+export interface Destination<Input> {
+  enqueue(data: Input): Promise<unknown>;
+  /** @internal */
+  prepare(data: Input, options: EnqueueOptions, prefix?: string): Outgoing;
+}
+
+/** A settlement other than a completion. */
+export type Failure =
+  | { type: "retry"; error: string; delayMs?: number }
+  | { type: "dead-letter"; error: string; reasonCode: string }
+  | { type: "release"; delayMs?: number };
+
+/** The encoded output of a successful handler. */
+export interface Completion {
+  type: "complete";
+  result?: Uint8Array;
+  followUps: Outgoing[];
+}
+
 /** @internal */
 export function toRequest(
   { queue, payload, contentType, options }: Outgoing,
-  tracer: Tracer,
+  tracer: { inject(metadata: Record<string, string>): Record<string, string> },
 ): EnqueueRequest {
   return create(EnqueueRequestSchema, {
     ...options,

@@ -1,19 +1,35 @@
 import type { StandardSchemaV1 } from "@standard-schema/spec";
+import { backoff, sleep } from "./async.js";
 import { claim, type Claim, type ClaimOptions } from "./claim.js";
-import type { Client } from "./client.js";
 import { json, type Codec } from "./codec.js";
+import type { Context } from "./config.js";
+import { maxPollMs, type Connection, type RetryOptions } from "./connection.js";
 import { Encoding } from "./encoding.js";
+import { MessageFailedError, QueueBoxError, type Status } from "./errors.js";
 import * as pb from "./gen/queuebox/v1/message_pb.js";
 import { ProducerService } from "./gen/queuebox/v1/producer_service_pb.js";
+import type { LeaseThread } from "./lease-thread.js";
 import {
   enqueueRules,
+  toInt64,
   type EnqueueOptions,
   type MessageState,
   type MessageStatus,
   type Outgoing,
 } from "./message.js";
 import * as v from "./validate.js";
-import { waitForResult } from "./wait.js";
+
+/** @internal What a queue needs from its Client. */
+export interface Backend extends Context {
+  readonly connection: Connection;
+  readonly thread: LeaseThread;
+  readonly offline: boolean;
+  send(
+    messages: Outgoing[],
+    batch: boolean,
+    signal?: AbortSignal,
+  ): Promise<{ messageId: string; duplicate: boolean }[]>;
+}
 
 export interface QueueOptions<Data, Result, Input = Data> {
   /** Encodes payloads. The default is `json`. */
@@ -57,18 +73,21 @@ export interface Enqueued<Result> {
 
 const callRules = { signal: v.signal };
 
+/** The time allowed for the last response to arrive after a wait has ended. */
+const responseMarginMs = 2000;
+
 /** A queue with typed payloads and results. Its methods reject with a QueueBoxError. */
 export class Queue<Data = unknown, Result = unknown, Input = Data> {
   readonly name: string;
   /** @internal */
-  readonly client: Client;
+  readonly client: Backend;
   /** @internal */
   readonly payloads: Encoding<Data>;
   /** @internal */
   readonly results: Encoding<Result>;
 
   /** @internal */
-  constructor(client: Client, name: string, options: QueueOptions<Data, Result, Input>) {
+  constructor(client: Backend, name: string, options: QueueOptions<Data, Result, Input>) {
     const codec = v.having("a Codec", "contentType", "encode", "decode");
     const schema = v.having("a Standard Schema", "~standard");
     v.check("queue", name, v.name);
@@ -114,19 +133,55 @@ export class Queue<Data = unknown, Result = unknown, Input = Data> {
    */
   async result(target: Target, options: WaitOptions = {}): Promise<Result> {
     v.checkOptions(options, { ...callRules, timeoutMs: v.milliseconds(0, Infinity) });
-    const { case: field, value } = parseTarget(target);
-    const data = await waitForResult(this.client, this.name, { [field]: value }, options);
-    return data.length > 0 ? this.results.decode("result", data) : (undefined as Result);
+    const { timeoutMs = Infinity, signal } = options;
+    const deadline = performance.now() + timeoutMs;
+    const remaining = () => Math.max(deadline - performance.now(), 0);
+    const onRetry = ({ message }: Status) =>
+      this.client.log(
+        "warn",
+        `waiting for a result in queue "${this.name}" failed; retrying`,
+        message,
+      );
+    for (;;) {
+      const call = { timeoutMs: remaining() + responseMarginMs, signal, onRetry };
+      const { id, state, result, ...dead } = await this.#wait(target, remaining, call);
+      if (state === "COMPLETED") return result as Result;
+      if (state === "DEAD" || state === "CANCELLED") {
+        throw new MessageFailedError(id, state, dead.deadReason, dead.reasonCode, dead.lastError);
+      }
+      // If the message is deleted, its idempotency key can refer to a new message.
+      target = id;
+      // A draining server responds without waiting.
+      await sleep(Math.min(backoff(1), remaining()), signal);
+      if (remaining() === 0) {
+        throw new QueueBoxError({
+          code: "DEADLINE_EXCEEDED",
+          message: `message ${id} is still ${state} after ${timeoutMs} ms; wait longer, or check that a worker serves queue "${this.name}"`,
+        });
+      }
+    }
   }
 
   /** Returns a message's current state without waiting. It rejects if the message is not found. */
   async state(target: Target, options: CallOptions = {}): Promise<MessageStatus<Result>> {
     v.checkOptions(options, callRules);
+    return this.#wait(target, () => 0, options);
+  }
+
+  async #wait(
+    target: Target,
+    waitMs: () => number,
+    options: Partial<RetryOptions>,
+  ): Promise<MessageStatus<Result>> {
     const { case: field, value } = parseTarget(target);
     const { messageId, state, finished, result, deadReason, reasonCode, lastError } =
       await this.client.connection.call(
         ProducerService.method.waitMessage,
-        () => ({ queue: this.name, [field]: value }),
+        () => ({
+          queue: this.name,
+          [field]: value,
+          waitMs: toInt64(Math.min(waitMs(), maxPollMs)),
+        }),
         { ...options, idempotent: true },
       );
     return {
@@ -160,7 +215,7 @@ export class Queue<Data = unknown, Result = unknown, Input = Data> {
    * settle it. Undecodable messages are dead-lettered and omitted. The result can be empty.
    */
   claim(options: ClaimOptions = {}): Promise<Claim<Data, Result>[]> {
-    return claim(this, options);
+    return claim(this.client.thread, this, options);
   }
 
   /** @internal */

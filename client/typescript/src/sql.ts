@@ -1,12 +1,12 @@
 // Client transactions. They use only the database, which must be the one that the server uses.
 
 import { randomBytes } from "node:crypto";
-import type { Client } from "./client.js";
+import type { Context } from "./config.js";
 import { dialects, type SqlValue, type Transaction } from "./dialects.js";
 import { claimLost, QueueBoxError, tooLarge } from "./errors.js";
 import type { Handle } from "./handle.js";
-import type { ActiveJob, Completion, Job } from "./job.js";
-import type { EnqueueOptions, Outgoing } from "./message.js";
+import type { ActiveJob, Job } from "./job.js";
+import type { Completion, EnqueueOptions, Outgoing } from "./message.js";
 import type { Queue } from "./queue.js";
 import * as v from "./validate.js";
 
@@ -93,7 +93,7 @@ async function complete(
 ): Promise<void> {
   const { client, info } = handle;
   const dialect = dialects[tx.dialect];
-  client.thread.poll();
+  handle.thread.poll();
   handle.checkHeld();
   const statement = dialect.complete(
     client.sqlSchema,
@@ -112,7 +112,7 @@ async function complete(
   for (const followUp of followUps) await insert(tx, client, followUp);
 }
 
-async function insert(tx: Transaction, client: Client, message: Outgoing): Promise<Reference> {
+async function insert(tx: Transaction, client: Context, message: Outgoing): Promise<Reference> {
   const { queue, payload, contentType, options } = message;
   const idempotencyKey = keyOf(message);
   const statement = dialects[tx.dialect].enqueue(client.sqlSchema, queue, toBuffer(payload), {

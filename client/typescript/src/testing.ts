@@ -103,7 +103,7 @@ export async function runHandler<Data, Result, Input>(
     ...overrides,
   };
   const state = new JobState(queue.results, { signal });
-  let { action } = await execute({ queue, handler, middleware }, { info, payload }, state);
+  let { action } = await execute(queue.payloads, handler, middleware, { info, payload }, state);
   if (action.type === "complete" && state.transactional) action = state.simulated ?? notCommitted;
   if (action.type !== "complete") {
     const { type, ...details } = action;

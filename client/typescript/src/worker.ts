@@ -1,7 +1,7 @@
 import { once, setMaxListeners } from "node:events";
 import { within } from "./async.js";
 import type { Client } from "./client.js";
-import { Consumer } from "./consumer.js";
+import { Consumer, type HandlerOptions } from "./consumer.js";
 import { errorText, QueueBoxError } from "./errors.js";
 import type { Handler, Middleware } from "./handler.js";
 import type { Queue } from "./queue.js";
@@ -14,22 +14,6 @@ export interface WorkerOptions {
    * manager, which is 10 seconds for `docker stop`.
    */
   stopTimeoutMs?: number;
-}
-
-export interface HandlerOptions {
-  /** The maximum number of this queue's messages that are handled at once. The default is 1. */
-  concurrency?: number;
-  /**
-   * How soon a message is redelivered if this process dies. It defaults to the queue's setting.
-   * Leases are renewed automatically, so this option does not limit the handler.
-   */
-  leaseMs?: number;
-  /**
-   * The time limit of one attempt. The default is 30 minutes, and Infinity is allowed. At the limit,
-   * the worker aborts `job.signal` and retries the message. The handler occupies its slot until it
-   * returns, and its outcome is discarded.
-   */
-  timeoutMs?: number;
 }
 
 /** Runs handlers for one or more queues, and continues through server outages. It runs once. */

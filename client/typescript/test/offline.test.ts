@@ -1,5 +1,7 @@
 import assert from "node:assert/strict";
+import { readdirSync, readFileSync } from "node:fs";
 import { createRequire } from "node:module";
+import { join } from "node:path";
 import { test } from "node:test";
 import { setImmediate } from "node:timers/promises";
 import {
@@ -150,4 +152,20 @@ test("the first middleware is the outermost", async () => {
   const middleware = ["a", "b"].map((name): Middleware => async (_, next) => [name, await next()]);
   const { result } = await runHandler(queue, (job) => job.attempt, 1, { middleware, attempt: 3 });
   assert.deepEqual(result, ["a", ["b", 3]]);
+});
+
+test("the source has no import cycle, even among types", () => {
+  const checked = new Set<string>();
+  const visit = (file: string, importers: string[]) => {
+    assert.ok(!importers.includes(file), [...importers, file].join(" -> "));
+    if (checked.has(file) || file.endsWith("source.ts")) return;
+    for (const [, path] of readFileSync(file, "utf8").matchAll(/"(\.[\w./-]+)\.js"/g)) {
+      visit(join(file, "..", `${path}.ts`), [...importers, file]);
+    }
+    checked.add(file);
+  };
+  for (const name of readdirSync("src", { recursive: true, encoding: "utf8" })) {
+    if (name.endsWith(".ts")) visit(join("src", name), []);
+  }
+  assert.ok(checked.has(join("src", "index.ts")));
 });

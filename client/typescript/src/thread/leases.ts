@@ -218,8 +218,7 @@ export class Leases implements HeartbeatListener {
   }
 
   #warn(lease: Lease, text: string): void {
-    const message = `queue "${lease.queue}", message ${lease.messageId}: ${text}`;
-    this.outbox.emit({ type: "log", level: "warn", message });
+    this.outbox.warn(`queue "${lease.queue}", message ${lease.messageId}: ${text}`);
   }
 }
 

@@ -1,12 +1,9 @@
 import type { MessagePort } from "node:worker_threads";
 import type { ThreadEvent } from "./protocol.js";
 
-const warningIntervalMs = 30_000;
-
 /** Sends events to the application thread, in one batch per turn of the event loop. */
 export class Outbox {
   readonly #events: ThreadEvent[] = [];
-  readonly #recentWarnings = new Set<string>();
 
   constructor(readonly port: MessagePort) {}
 
@@ -15,11 +12,8 @@ export class Outbox {
       setImmediate(() => this.port.postMessage(this.#events.splice(0)));
   }
 
-  /** Logs a warning, unless one with the same summary was logged recently. */
-  warn(summary: string, detail: string): void {
-    if (this.#recentWarnings.has(summary)) return;
-    this.#recentWarnings.add(summary);
-    setTimeout(() => this.#recentWarnings.delete(summary), warningIntervalMs);
-    this.emit({ type: "log", level: "warn", message: `${summary}: ${detail}` });
+  /** Logs a warning, which is rate-limited if it has a detail. */
+  warn(summary: string, detail?: string): void {
+    this.emit({ type: "warning", summary, detail });
   }
 }

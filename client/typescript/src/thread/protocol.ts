@@ -4,9 +4,7 @@ import type { MessagePort } from "node:worker_threads";
 import type { Config } from "../config.js";
 import type { CancellationCause, Status } from "../errors.js";
 import type { EnqueueRequest } from "../gen/queuebox/v1/producer_service_pb.js";
-import type { Failure } from "../handler.js";
-import type { Logger } from "../logger.js";
-import type { MessageInfo, SettleOutcome } from "../message.js";
+import type { Failure, MessageInfo, SettleOutcome } from "../message.js";
 
 export interface ThreadData {
   config: Config;
@@ -67,5 +65,5 @@ export type LeaseEvent =
 
 export type ThreadEvent =
   | { type: "claimed"; request: number; result: Delivery[] | Status }
-  | { type: "log"; level: keyof Logger; message: string }
+  | { type: "warning"; summary: string; detail?: string }
   | (LeaseEvent & { key: number });

@@ -1,0 +1,66 @@
+import { errorText, sanitize } from "./errors.js";
+import type { Failure } from "./message.js";
+import * as v from "./validate.js";
+
+// Unlike instanceof, a registered symbol works if a program loads both the ESM and CommonJS builds.
+const settlement = Symbol.for("queuebox.settlement");
+
+function attach(error: Error, value: Failure): void {
+  Object.defineProperty(error, settlement, { value });
+}
+
+/** Dead-letters the message. Operators can filter by `code`, which is truncated to 255 bytes. */
+export class Reject extends Error {
+  override name = "Reject";
+
+  constructor(
+    readonly code: string,
+    message: string = code,
+  ) {
+    super(message);
+    attach(this, deadLetter(code, message));
+  }
+}
+
+/** Retries the message after `delayMs` instead of the queue's backoff. The attempt counts. */
+export class RetryAfter extends Error {
+  override name = "RetryAfter";
+
+  constructor(
+    readonly delayMs: number,
+    message = `retry requested after ${delayMs} ms`,
+  ) {
+    super(message);
+    v.check("delayMs", delayMs, v.milliseconds(0));
+    attach(this, { type: "retry", error: errorText(message), delayMs });
+  }
+}
+
+/** Returns the message to its queue for `delayMs`. The attempt does not count. */
+export class Snooze extends Error {
+  override name = "Snooze";
+
+  constructor(readonly delayMs: number) {
+    super(`snoozed for ${delayMs} ms`);
+    v.check("delayMs", delayMs, v.milliseconds(0));
+    attach(this, { type: "release", delayMs });
+  }
+}
+
+export function deadLetter(code: string, error: unknown): Failure {
+  return { type: "dead-letter", reasonCode: sanitize(String(code), 255), error: errorText(error) };
+}
+
+/** Returns the settlement that an error, or one of its causes, selects. */
+export function requestedBy(error: unknown): Failure | undefined {
+  try {
+    for (let depth = 0; error && depth < 16; depth++) {
+      const { [settlement]: failure, cause } = error as { [settlement]?: Failure; cause?: unknown };
+      if (failure) return failure;
+      error = cause;
+    }
+  } catch {
+    // Reading a property of a thrown value can throw too.
+  }
+  return undefined;
+}
