@@ -40,7 +40,7 @@ export interface Claim<Data = unknown, Result = unknown> extends Job<Data> {
 /** @internal */
 export async function claim<Data, Result>(
   thread: LeaseThread,
-  queue: { name: string; payloads: Encoding<Data>; results: Encoding<Result> },
+  queue: { queueName: string; payloads: Encoding<Data>; results: Encoding<Result> },
   options: ClaimOptions,
 ): Promise<Claim<Data, Result>[]> {
   v.checkOptions(options, {
@@ -51,7 +51,7 @@ export async function claim<Data, Result>(
   });
   const { maxMessages = 1, leaseMs = 0, waitMs = 0, signal } = options;
   const handles = await thread.claim(
-    { queue: queue.name, maxMessages, leaseMs, waitMs, timeoutMs: Infinity },
+    { queue: queue.queueName, maxMessages, leaseMs, waitMs, timeoutMs: Infinity },
     signal,
   );
   const claims = new Map<Handle, Claim<Data, Result>>();

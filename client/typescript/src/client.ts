@@ -73,7 +73,7 @@ export class Client {
     name: string,
     options: QueueOptions<Data, Result, Input> = {},
   ): Queue<Data, Result, Input> {
-    return new Queue(this, name, options);
+    return new Queue(this, name, undefined, options);
   }
 
   /**

@@ -19,8 +19,8 @@ const credentialGraceMs = 30_000;
 export const maxPollMs = 20_000;
 
 export interface RetryOptions {
-  /** True if the request can be repeated after it may have been applied. */
-  idempotent: boolean;
+  /** False if the request must not be repeated after it may have been applied. */
+  idempotent?: boolean;
   /** The time limit for all attempts together. It defaults to the client's timeout. */
   timeoutMs?: number;
   signal?: AbortSignal;
@@ -29,24 +29,22 @@ export interface RetryOptions {
 
 /** Sends RPCs with credentials, retries and failover. Each thread has its own Connection. */
 export class Connection {
-  readonly #config: Config;
-  readonly #token: () => string | Promise<string>;
   readonly #sessions = new Set<Session>();
   #current: Session | undefined;
   #turn = 0;
   #closed = false;
   #authenticated = false;
 
-  constructor(config: Config, token: () => string | Promise<string>) {
-    this.#config = config;
-    this.#token = token;
-  }
+  constructor(
+    readonly config: Config,
+    readonly token: () => string | Promise<string>,
+  ) {}
 
   /** Sends a unary request and retries temporary failures. A function builds it for each attempt. */
   async call<I extends DescMessage, O extends DescMessage>(
     method: DescMethodUnary<I, O>,
     request: () => MessageInitShape<I>,
-    { idempotent, timeoutMs = this.#config.timeoutMs, signal, onRetry }: RetryOptions,
+    { idempotent = true, timeoutMs = this.config.timeoutMs, signal, onRetry }: RetryOptions,
   ): Promise<MessageShape<O>> {
     const deadline = performance.now() + timeoutMs;
     const remaining = () => deadline - performance.now();
@@ -57,7 +55,7 @@ export class Connection {
       signal?.throwIfAborted();
       let status: Status;
       try {
-        const limit = Math.min(remaining(), maxPollMs + this.#config.timeoutMs);
+        const limit = Math.min(remaining(), maxPollMs + this.config.timeoutMs);
         return await this.callOnce(method, request(), limit, signal);
       } catch (error) {
         signal?.throwIfAborted();
@@ -105,11 +103,11 @@ export class Connection {
   ): Promise<T> {
     const deadline = performance.now() + timeoutMs;
     const remaining = () => Math.max(Math.ceil(deadline - performance.now()), 1);
-    const token = (this.#config.token ?? (await this.fetchToken(remaining(), signal))).trim();
+    const token = (this.config.token ?? (await this.fetchToken(remaining(), signal))).trim();
     const headers = { "user-agent": userAgent, ...(token && { authorization: `Bearer ${token}` }) };
     if (this.#closed) throw new QueueBoxError(clientClosed);
 
-    const session = (this.#current ??= new Session(this.#config, this.#turn++));
+    const session = (this.#current ??= new Session(this.config, this.#turn++));
     this.#sessions.add(session);
     session.calls++;
     let sent = false;
@@ -134,7 +132,7 @@ export class Connection {
   /** Calls the token callback and validates its result. */
   async fetchToken(timeoutMs: number, signal?: AbortSignal): Promise<string> {
     try {
-      const token = await within(Promise.resolve(this.#token()), timeoutMs, signal);
+      const token = await within(Promise.resolve(this.token()), timeoutMs, signal);
       check("token", token, tokenRule);
       return token;
     } catch (error) {
@@ -172,13 +170,13 @@ export class Connection {
   /** A fixed credential that has never worked is a configuration error, which a retry cannot fix. */
   #credentialMayRecover({ code, metadata }: Status): boolean {
     const worked = this.#authenticated || metadata?.cause === "REVOKED";
-    return code === "UNAUTHENTICATED" && (worked || this.#config.token === undefined);
+    return code === "UNAUTHENTICATED" && (worked || this.config.token === undefined);
   }
 
   #describe(method: string, status: Status): QueueBoxError {
     let message = status.message;
     if (status.code === "UNAVAILABLE") {
-      const address = this.#config.servers.map((server) => server.address).join(",");
+      const address = this.config.servers.map((server) => server.address).join(",");
       const effect = status.outcomeUnknown ? "may have been applied" : "was not applied";
       message = `the server at ${address} is unavailable (${message}); the request ${effect}`;
     }

@@ -1,11 +1,15 @@
 import { setImmediate as nextTurn } from "node:timers/promises";
 import type { Client } from "./client.js";
-import { errorText } from "./errors.js";
+import { declareQueue } from "./declare.js";
+import { errorText, type Status } from "./errors.js";
 import type { Handle } from "./handle.js";
 import { execute, type Handler, type Middleware } from "./handler.js";
 import { JobState } from "./job.js";
-import type { Queue } from "./queue.js";
+import { taskAttribute } from "./message.js";
+import type { Task } from "./queue.js";
+import * as v from "./validate.js";
 
+/** These options apply to the whole queue. Its tasks must not give them different values. */
 export interface HandlerOptions {
   /** The maximum number of this queue's messages that are handled at once. The default is 1. */
   concurrency?: number;
@@ -22,11 +26,9 @@ export interface HandlerOptions {
   timeoutMs?: number;
 }
 
-/** @internal */
-export interface Registration extends Required<HandlerOptions> {
-  queue: Queue<unknown, unknown, never>;
+interface Route {
+  task: Task<unknown, unknown, never>;
   handler: Handler;
-  middleware: readonly Middleware[];
 }
 
 /** The messages whose handlers are running. All workers share the set, as K8 requires. */
@@ -39,29 +41,69 @@ export class Consumer {
   readonly handles = new Set<Handle>();
   /** The subset whose handlers have returned. */
   readonly #settling = new Set<Handle>();
+  /** The handlers by task name. The queue's own handler has none. */
+  readonly #routes = new Map<string | undefined, Route>();
+  readonly #options: HandlerOptions = {};
   #onFree = () => {};
+  /** The number of handlers that are running. */
+  running = 0;
+  /** True once the server has answered a claim. */
+  answered = false;
+  /** Why requests are failing, if they are. */
+  problem: Status | undefined;
 
   constructor(
     readonly client: Client,
-    readonly registration: Registration,
+    readonly queue: string,
+    readonly middleware: readonly Middleware[],
   ) {}
+
+  get concurrency(): number {
+    return this.#options.concurrency ?? 1;
+  }
+
+  add(task: Route["task"], options: HandlerOptions, handler: Handler): void {
+    if (this.#routes.has(task.taskName)) {
+      const which = task.taskName ? ` for task "${task.taskName}"` : "";
+      throw v.invalid("queue", `"${this.queue}" already has a handler${which}`);
+    }
+    for (const name of ["concurrency", "leaseMs", "timeoutMs"] as const) {
+      const shared = (this.#options[name] ??= options[name]);
+      if (shared === (options[name] ?? shared)) continue;
+      throw v.invalid(name, `is already ${shared} for all tasks of queue "${this.queue}"`);
+    }
+    this.#routes.set(task.taskName, { task, handler });
+  }
+
+  /** Declares the queue if it has settings, and retries while the server is unavailable. */
+  async declare(signal: AbortSignal): Promise<void> {
+    const onRetry = (problem: Status) => {
+      this.problem = problem;
+      this.client.log("warn", `declaring queue "${this.queue}" failed; retrying`, problem.message);
+    };
+    const options = { timeoutMs: Infinity, signal, onRetry };
+    for (const settings of new Set([...this.#routes.values()].map(({ task }) => task.settings))) {
+      if (settings) await declareQueue(this.client, this.queue, settings, options);
+    }
+  }
 
   /** Claims until the signal is aborted. It rejects after a permanent error. */
   async claim(signal: AbortSignal): Promise<void> {
-    const { queue, leaseMs, timeoutMs } = this.registration;
-    try {
-      while (!signal.aborted) {
-        while (this.#freeSlots <= 0) await this.#slotFreed();
-        // Let the other handlers of a batch finish too, so that they share one large claim.
-        await nextTurn();
-        const maxMessages = Math.min(this.#freeSlots, 1000);
-        const params = { queue: queue.name, maxMessages, leaseMs, waitMs: Infinity, timeoutMs };
-        const handles = await this.client.thread.claim(params, signal);
-        for (const handle of handles) this.handles.add(handle);
-        this.client.thread.startEach(handles, (handle) => void this.#occupySlot(handle, signal));
-      }
-    } catch (error) {
-      if (!signal.aborted) throw error;
+    const { leaseMs = 0, timeoutMs = 30 * 60_000 } = this.#options;
+    const params = { queue: this.queue, leaseMs, waitMs: Infinity, timeoutMs };
+    const onHealth = (problem?: Status) => {
+      this.problem = problem;
+      this.answered ||= !problem;
+    };
+    while (!signal.aborted) {
+      while (this.#freeSlots <= 0) await this.#slotFreed();
+      // Let the other handlers of a batch finish too, so that they share one large claim.
+      await nextTurn();
+      const maxMessages = Math.min(this.#freeSlots, 1000);
+      const request = { ...params, maxMessages, probe: !this.answered };
+      const handles = await this.client.thread.claim(request, signal, onHealth);
+      for (const handle of handles) this.handles.add(handle);
+      this.client.thread.startEach(handles, (handle) => void this.#occupySlot(handle, signal));
     }
   }
 
@@ -72,7 +114,7 @@ export class Consumer {
 
   /** Claims overlap with settlements, but a backlog of settlements stops them. */
   get #freeSlots(): number {
-    const { concurrency } = this.registration;
+    const { concurrency } = this;
     return concurrency - this.handles.size + Math.min(this.#settling.size, concurrency);
   }
 
@@ -82,15 +124,22 @@ export class Consumer {
 
   async #occupySlot(handle: Handle, stopping: AbortSignal): Promise<void> {
     const key = `${handle.info.id} ${handle.info.queue}`;
+    const name = handle.info.attributes[taskAttribute];
+    const route = this.#routes.get(name) ?? this.#routes.get(undefined);
     this.client.thread.poll();
     while (handle.uncertain) await handle.confirm();
     if (!handle.held || stopping.aborted) {
       await handle.finish({ type: "release" });
+    } else if (!route) {
+      // During a deployment, another worker may know the task.
+      const which = name === undefined ? "messages without a task" : `task ${JSON.stringify(name)}`;
+      this.client.log("warn", `queue "${this.queue}" has no handler for ${which}`, "releasing");
+      await handle.finish({ type: "release", delayMs: 5000 * (1 + Math.random()) });
     } else if (running.has(key)) {
       await handle.finish({ type: "release", delayMs: redeliveryDelayMs });
     } else {
       try {
-        await this.client.tracer.process(handle.info, () => this.#process(handle, key));
+        await this.client.tracer.process(handle.info, () => this.#process(handle, key, route));
       } catch (error) {
         // The claim has already ended, unless the tracer itself failed.
         await handle.finish({ type: "retry", error: errorText(error) });
@@ -102,18 +151,19 @@ export class Consumer {
   }
 
   /** Runs the handler and ends the claim. It then rethrows the handler's error for the tracer. */
-  async #process(handle: Handle, key: string): Promise<void> {
-    const state = new JobState(this.registration.queue.results, handle, handle);
+  async #process(handle: Handle, key: string, { task, handler }: Route): Promise<void> {
+    const state = new JobState(task.results, handle, handle);
     handle.post({ type: "started" });
     running.add(key);
-    const { queue, handler, middleware } = this.registration;
+    this.running++;
     const { kind, action, thrown } = await execute(
-      queue.payloads,
+      task.payloads,
       handler,
-      middleware,
+      this.middleware,
       handle,
       state,
     );
+    this.running--;
     running.delete(key);
     this.#settling.add(handle);
     this.#onFree();

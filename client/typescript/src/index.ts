@@ -2,6 +2,7 @@ export type { Claim, ClaimOptions } from "./claim.js";
 export { Client } from "./client.js";
 export type { ClientOptions } from "./config.js";
 export { bytes, json, type Codec } from "./codec.js";
+export type { Declaration, QueueSettings } from "./declare.js";
 export {
   Cancellation,
   MessageFailedError,
@@ -20,7 +21,16 @@ export type {
   MessageStatus,
   SettleOutcome,
 } from "./message.js";
-export type { CallOptions, Enqueued, Queue, QueueOptions, Target, WaitOptions } from "./queue.js";
+export type {
+  CallOptions,
+  Enqueued,
+  Queue,
+  QueueOptions,
+  Target,
+  Task,
+  TaskOptions,
+  WaitOptions,
+} from "./queue.js";
 export type { Tracer } from "./tracer.js";
 export type { HandlerOptions } from "./consumer.js";
-export { Worker, type WorkerOptions } from "./worker.js";
+export { Worker, type WorkerOptions, type WorkerState, type WorkerStatus } from "./worker.js";

@@ -13,12 +13,18 @@ import { source } from "./thread/source.js";
 
 const tokenRefreshMs = 1000;
 
+interface Request {
+  resolve: (result: Handle[] | Status) => void;
+  /** Receives each temporary failure, and undefined when the server answers again. */
+  onHealth?: (problem?: Status) => void;
+}
+
 /**
  * Starts the lease thread on first use and exchanges messages with it. The thread keeps the process
  * alive only while a claim is requested or held.
  */
 export class LeaseThread {
-  readonly #requests = new Map<number, (result: Handle[] | Status) => void>();
+  readonly #requests = new Map<number, Request>();
   readonly #handles = new Map<number, Handle>();
   readonly #unsent: Command[] = [];
   #batching = false;
@@ -34,7 +40,11 @@ export class LeaseThread {
   ) {}
 
   /** Claims messages. After an abort, it releases them and rejects with the signal's reason. */
-  async claim(params: ClaimParams, signal?: AbortSignal): Promise<Handle[]> {
+  async claim(
+    params: ClaimParams,
+    signal?: AbortSignal,
+    onHealth?: Request["onHealth"],
+  ): Promise<Handle[]> {
     signal?.throwIfAborted();
     if (this.#failure) throw new QueueBoxError(this.#failure);
     this.#thread ??= this.#start();
@@ -44,7 +54,7 @@ export class LeaseThread {
     signal?.addEventListener("abort", abort);
     this.post({ type: "claim", request, params });
     const result = await new Promise<Handle[] | Status>((resolve) =>
-      this.#requests.set(request, resolve),
+      this.#requests.set(request, { resolve, onHealth }),
     );
     signal?.removeEventListener("abort", abort);
     if (signal?.aborted && Array.isArray(result)) {
@@ -58,7 +68,7 @@ export class LeaseThread {
   /** Sends a command before any handler can block this thread. */
   post(command: Command): void {
     this.#unsent.push(command);
-    if (!this.#batching || command.type === "started") this.#flush();
+    if (!this.#batching || command.type !== "complete") this.#flush();
   }
 
   /**
@@ -90,7 +100,7 @@ export class LeaseThread {
     this.#failure ??= failure;
     this.#port?.close();
     this.#port = undefined;
-    for (const resolve of this.#requests.values()) resolve(failure);
+    for (const { resolve } of this.#requests.values()) resolve(failure);
     for (const handle of this.#handles.values()) {
       handle.receive({ type: "ended", result: { ...failure, outcomeUnknown: !handle.held } });
     }
@@ -131,9 +141,11 @@ export class LeaseThread {
     for (const event of events) {
       if (event.type === "warning") {
         this.client.log("warn", event.summary, event.detail);
+      } else if (event.type === "health") {
+        this.#requests.get(event.request)?.onHealth?.(event.problem);
       } else if (event.type === "claimed") {
         const { request, result } = event;
-        this.#requests.get(request)?.("code" in result ? result : result.map(this.#track));
+        this.#requests.get(request)?.resolve("code" in result ? result : result.map(this.#track));
         this.#requests.delete(request);
       } else {
         this.#handles.get(event.key)?.receive(event);

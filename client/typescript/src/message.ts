@@ -6,6 +6,9 @@ import {
 } from "./gen/queuebox/v1/producer_service_pb.js";
 import * as v from "./validate.js";
 
+/** The attribute that names a message's task. */
+export const taskAttribute = "queuebox-task";
+
 export type MessageState = "PENDING" | "PROCESSING" | "COMPLETED" | "DEAD" | "CANCELLED";
 
 /** A snapshot of a message. The last three strings are empty unless the message is dead. */

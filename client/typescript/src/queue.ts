@@ -4,6 +4,7 @@ import { claim, type Claim, type ClaimOptions } from "./claim.js";
 import { json, type Codec } from "./codec.js";
 import type { Context } from "./config.js";
 import { maxPollMs, type Connection, type RetryOptions } from "./connection.js";
+import { checkSettings, declareQueue, type Declaration, type QueueSettings } from "./declare.js";
 import { Encoding } from "./encoding.js";
 import { MessageFailedError, QueueBoxError, type Status } from "./errors.js";
 import * as pb from "./gen/queuebox/v1/message_pb.js";
@@ -11,6 +12,7 @@ import { ProducerService } from "./gen/queuebox/v1/producer_service_pb.js";
 import type { LeaseThread } from "./lease-thread.js";
 import {
   enqueueRules,
+  taskAttribute,
   toInt64,
   type EnqueueOptions,
   type MessageState,
@@ -31,7 +33,7 @@ export interface Backend extends Context {
   ): Promise<{ messageId: string; duplicate: boolean }[]>;
 }
 
-export interface QueueOptions<Data, Result, Input = Data> {
+export interface TaskOptions<Data, Result, Input = Data> {
   /** Encodes payloads. The default is `json`. */
   codec?: Codec<Input>;
   /** Encodes results. The default is `json`. */
@@ -41,8 +43,13 @@ export interface QueueOptions<Data, Result, Input = Data> {
    * A worker that receives one dead-letters it with the code `decode_error`.
    */
   schema?: StandardSchemaV1<Input, Data>;
-  /** Validates results. A worker retries a message whose handler returns an invalid result. */
+  /** Validates results. A worker dead-letters an invalid one with the code `invalid_result`. */
   resultSchema?: StandardSchemaV1<Result>;
+}
+
+export interface QueueOptions<Data, Result, Input = Data> extends TaskOptions<Data, Result, Input> {
+  /** A worker declares these settings before its first claim. See {@link Queue.declare}. */
+  settings?: QueueSettings;
 }
 
 export interface CallOptions {
@@ -63,11 +70,11 @@ export interface Enqueued<Result> {
   readonly id: string;
   /** True if the idempotency key matched an existing message. `id` then identifies that message. */
   readonly duplicate: boolean;
-  /** See {@link Queue.result}. */
+  /** See {@link Task.result}. */
   result(options?: WaitOptions): Promise<Result>;
-  /** See {@link Queue.state}. */
+  /** See {@link Task.state}. */
   state(options?: CallOptions): Promise<MessageStatus<Result>>;
-  /** See {@link Queue.cancel}. */
+  /** See {@link Task.cancel}. */
   cancel(options?: CallOptions): Promise<MessageState>;
 }
 
@@ -76,23 +83,43 @@ const callRules = { signal: v.signal };
 /** The time allowed for the last response to arrive after a wait has ended. */
 const responseMarginMs = 2000;
 
-/** A queue with typed payloads and results. Its methods reject with a QueueBoxError. */
-export class Queue<Data = unknown, Result = unknown, Input = Data> {
-  readonly name: string;
+/**
+ * A kind of message with typed payloads and results. Create one with `queue.task`. A Queue is itself
+ * a task without a name. The methods reject with a QueueBoxError.
+ */
+export class Task<Data = unknown, Result = unknown, Input = Data> {
+  readonly queueName: string;
+  readonly taskName: string | undefined;
   /** @internal */
   readonly client: Backend;
   /** @internal */
+  readonly settings: QueueSettings | undefined;
+  /** The codec and schema of payloads. TypeScript infers the type of `job.data` from it. */
   readonly payloads: Encoding<Data>;
   /** @internal */
   readonly results: Encoding<Result>;
 
   /** @internal */
-  constructor(client: Backend, name: string, options: QueueOptions<Data, Result, Input>) {
+  constructor(
+    client: Backend,
+    queueName: string,
+    taskName: string | undefined,
+    options: QueueOptions<Data, Result, Input>,
+  ) {
     const codec = v.having("a Codec", "contentType", "encode", "decode");
     const schema = v.having("a Standard Schema", "~standard");
-    v.check("queue", name, v.name);
-    v.checkOptions(options, { codec, resultCodec: codec, schema, resultSchema: schema });
-    this.name = name;
+    v.check("queue", queueName, v.name);
+    v.checkOptions(options, {
+      codec,
+      resultCodec: codec,
+      schema,
+      resultSchema: schema,
+      settings: v.object,
+    });
+    checkSettings(options.settings ?? {});
+    this.queueName = queueName;
+    this.taskName = taskName;
+    this.settings = options.settings;
     this.client = client;
     this.payloads = new Encoding(options.codec ?? json, options.schema);
     this.results = new Encoding(options.resultCodec ?? json, options.resultSchema);
@@ -139,7 +166,7 @@ export class Queue<Data = unknown, Result = unknown, Input = Data> {
     const onRetry = ({ message }: Status) =>
       this.client.log(
         "warn",
-        `waiting for a result in queue "${this.name}" failed; retrying`,
+        `waiting for a result in queue "${this.queueName}" failed; retrying`,
         message,
       );
     for (;;) {
@@ -156,7 +183,7 @@ export class Queue<Data = unknown, Result = unknown, Input = Data> {
       if (remaining() === 0) {
         throw new QueueBoxError({
           code: "DEADLINE_EXCEEDED",
-          message: `message ${id} is still ${state} after ${timeoutMs} ms; wait longer, or check that a worker serves queue "${this.name}"`,
+          message: `message ${id} is still ${state} after ${timeoutMs} ms; wait longer, or check that a worker serves queue "${this.queueName}"`,
         });
       }
     }
@@ -171,18 +198,18 @@ export class Queue<Data = unknown, Result = unknown, Input = Data> {
   async #wait(
     target: Target,
     waitMs: () => number,
-    options: Partial<RetryOptions>,
+    options: RetryOptions,
   ): Promise<MessageStatus<Result>> {
     const { case: field, value } = parseTarget(target);
     const { messageId, state, finished, result, deadReason, reasonCode, lastError } =
       await this.client.connection.call(
         ProducerService.method.waitMessage,
         () => ({
-          queue: this.name,
+          queue: this.queueName,
           [field]: value,
           waitMs: toInt64(Math.min(waitMs(), maxPollMs)),
         }),
-        { ...options, idempotent: true },
+        options,
       );
     return {
       id: messageId,
@@ -201,31 +228,26 @@ export class Queue<Data = unknown, Result = unknown, Input = Data> {
    */
   async cancel(target: Target, options: CallOptions = {}): Promise<MessageState> {
     v.checkOptions(options, callRules);
-    const request = { queue: this.name, target: parseTarget(target) };
+    const request = { queue: this.queueName, target: parseTarget(target) };
     const { state } = await this.client.connection.call(
       ProducerService.method.cancel,
       () => request,
-      { ...options, idempotent: true },
+      options,
     );
     return pb.MessageState[state] as MessageState;
-  }
-
-  /**
-   * Claims messages without a Worker. Each claim is renewed, and keeps the process alive, until you
-   * settle it. Undecodable messages are dead-lettered and omitted. The result can be empty.
-   */
-  claim(options: ClaimOptions = {}): Promise<Claim<Data, Result>[]> {
-    return claim(this.client.thread, this, options);
   }
 
   /** @internal */
   prepare(data: Input, options: EnqueueOptions, prefix = ""): Outgoing {
     v.checkOptions(options, enqueueRules, prefix);
     const payload = this.payloads.encode(`${prefix}payload`, data);
+    const task = this.taskName && {
+      attributes: { ...options.attributes, [taskAttribute]: this.taskName },
+    };
     return {
-      queue: this.name,
+      queue: this.queueName,
       data,
-      options: { ...options },
+      options: { ...options, ...task },
       payload,
       contentType: options.contentType ?? this.payloads.codec.contentType,
       validate: () => this.payloads.validate(`${prefix}payload`, payload),
@@ -239,7 +261,7 @@ export class Queue<Data = unknown, Result = unknown, Input = Data> {
   ): Promise<Enqueued<Result>[]> {
     v.checkOptions(options, callRules);
     if (this.payloads.schema) for (const message of messages) await message.validate();
-    const responses = await this.client.tracer.send(this.name, messages.length, () =>
+    const responses = await this.client.tracer.send(this.queueName, messages.length, () =>
       this.client.send(messages, batch, options.signal),
     );
     return responses.map(({ messageId: id, duplicate }) => ({
@@ -249,6 +271,54 @@ export class Queue<Data = unknown, Result = unknown, Input = Data> {
       state: (options) => this.state(id, options),
       cancel: (options) => this.cancel(id, options),
     }));
+  }
+}
+
+/** A queue with typed payloads and results. Create one with `client.queue`. */
+export class Queue<Data = unknown, Result = unknown, Input = Data> extends Task<
+  Data,
+  Result,
+  Input
+> {
+  /**
+   * Returns a named task, whose messages have the attribute `queuebox-task`. It shares the queue's
+   * settings, concurrency limit and default codecs, but not its types or schemas.
+   */
+  task<D = unknown, R = unknown, I = D>(
+    name: string,
+    options: TaskOptions<D, R, I> = {},
+  ): Task<D, R, I> {
+    v.check("task", name, v.name);
+    const codecs = {
+      codec: this.payloads.codec,
+      resultCodec: this.results.codec,
+    } as typeof options;
+    return new Task(this.client, this.queueName, name, {
+      ...codecs,
+      ...options,
+      settings: this.settings,
+    });
+  }
+
+  /**
+   * Creates the queue with these settings, or applies them if nobody has configured it yet.
+   * Otherwise it changes nothing, and logs a warning for each setting that differs.
+   */
+  async declare(
+    settings: QueueSettings = this.settings ?? {},
+    options: CallOptions = {},
+  ): Promise<Declaration> {
+    checkSettings(settings);
+    v.checkOptions(options, callRules);
+    return declareQueue(this.client, this.queueName, settings, options);
+  }
+
+  /**
+   * Claims messages without a Worker. Each claim is renewed, and keeps the process alive, until you
+   * settle it. Undecodable messages are dead-lettered and omitted. The result can be empty.
+   */
+  claim(options: ClaimOptions = {}): Promise<Claim<Data, Result>[]> {
+    return claim(this.client.thread, this, options);
   }
 }
 

@@ -7,7 +7,7 @@ import { claimLost, QueueBoxError, tooLarge } from "./errors.js";
 import type { Handle } from "./handle.js";
 import type { ActiveJob, Job } from "./job.js";
 import type { Completion, EnqueueOptions, Outgoing } from "./message.js";
-import type { Queue } from "./queue.js";
+import type { Task } from "./queue.js";
 import * as v from "./validate.js";
 
 export * from "./adapters.js";
@@ -30,7 +30,7 @@ export interface CompleteOptions {
  */
 export async function enqueueInTransaction<Input>(
   tx: Transaction,
-  queue: Queue<unknown, unknown, Input>,
+  queue: Task<unknown, unknown, Input>,
   data: NoInfer<Input>,
   options: EnqueueOptions = {},
 ): Promise<Reference> {
@@ -44,7 +44,7 @@ export async function enqueueInTransaction<Input>(
     return { idempotencyKey: keyOf(message) };
   }
   await checkOpen(tx);
-  return client.tracer.send(queue.name, 1, () => insert(tx, client, message));
+  return client.tracer.send(queue.queueName, 1, () => insert(tx, client, message));
 }
 
 /**

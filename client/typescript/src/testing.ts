@@ -5,7 +5,7 @@ import { notCommitted } from "./errors.js";
 import { execute, type Handler, type Middleware } from "./handler.js";
 import { JobState } from "./job.js";
 import { enqueueRules, type EnqueueOptions, type MessageInfo, type Outgoing } from "./message.js";
-import type { Queue } from "./queue.js";
+import type { Task } from "./queue.js";
 import * as v from "./validate.js";
 
 /** A message that the code under test enqueued. */
@@ -63,7 +63,7 @@ export interface RunResult<Result> {
  * committed if the handler returns.
  */
 export async function runHandler<Data, Result, Input>(
-  queue: Queue<Data, Result, Input>,
+  queue: Task<Data, Result, Input>,
   handler: NoInfer<Handler<Data, Result>>,
   data: NoInfer<Input>,
   options: RunOptions = {},
@@ -86,17 +86,21 @@ export async function runHandler<Data, Result, Input>(
     middleware: v.array,
   });
   const { signal = new AbortController().signal, middleware = [], ...overrides } = options;
-  const { payload, contentType } = queue.prepare(data, {});
+  const {
+    payload,
+    contentType,
+    options: { attributes = {} },
+  } = queue.prepare(data, {});
   const info = {
     id: "test",
-    queue: queue.name,
+    queue: queue.queueName,
     attempt: 1,
     maxAttempts: 0,
     idempotencyKey: "",
     orderingKey: "",
     priority: 0,
     contentType,
-    attributes: {},
+    attributes,
     metadata: {},
     createTime: new Date(),
     lastError: "",

@@ -60,7 +60,7 @@ export const callable = rule("a function", (v) => typeof v === "function");
 export const object = rule("an object", (v) => isKind(v, "Object"));
 export const date = rule("a valid Date", (v) => isKind(v, "Date") && !Number.isNaN(Number(v)));
 export const signal = having("an AbortSignal", "aborted", "addEventListener");
-export const queue = having("a queue from client.queue()", "name", "enqueue");
+export const queue = having("a queue or a task", "queueName", "enqueue");
 export const text = rule("a string of valid Unicode without NUL", isText);
 export const name = rule("a non-empty string of valid Unicode", (v) => isText(v) && v !== "");
 export const identifier = rule(

@@ -2,9 +2,9 @@ import { once, setMaxListeners } from "node:events";
 import { within } from "./async.js";
 import type { Client } from "./client.js";
 import { Consumer, type HandlerOptions } from "./consumer.js";
-import { errorText, QueueBoxError } from "./errors.js";
+import { errorText, QueueBoxError, statusOf } from "./errors.js";
 import type { Handler, Middleware } from "./handler.js";
-import type { Queue } from "./queue.js";
+import type { Task } from "./queue.js";
 import * as v from "./validate.js";
 
 export interface WorkerOptions {
@@ -14,38 +14,61 @@ export interface WorkerOptions {
    * manager, which is 10 seconds for `docker stop`.
    */
   stopTimeoutMs?: number;
+  /** Called once if a permanent error, such as `PERMISSION_DENIED`, stops the worker. */
+  onFailure?: (error: QueueBoxError) => unknown;
+}
+
+/** `starting` lasts until the server answers. `disconnected` means that claims are being retried. */
+export type WorkerState =
+  "starting" | "running" | "disconnected" | "stopping" | "stopped" | "failed";
+
+export interface WorkerStatus {
+  state: WorkerState;
+  /** True if the state is `running`. */
+  healthy: boolean;
+  /** Why the worker is `failed` or `disconnected`. */
+  error: QueueBoxError | undefined;
+  /** The number of handlers that are running. */
+  running: number;
 }
 
 /** Runs handlers for one or more queues, and continues through server outages. It runs once. */
 export class Worker {
   readonly #client: Client;
-  readonly #stopTimeoutMs: number;
+  readonly #options: WorkerOptions;
   readonly #consumers = new Map<string, Consumer>();
   readonly #middleware: Middleware[] = [];
   readonly #stopping = new AbortController();
   #finished: Promise<void> | undefined;
-  #failure: Error | undefined;
+  #serving = false;
+  #failure: QueueBoxError | undefined;
 
   constructor(client: Client, options: WorkerOptions = {}) {
     v.check("client", client, v.having("a Client", "queue", "thread"));
-    v.checkOptions(options, { stopTimeoutMs: v.milliseconds(1, v.maxInt32) });
+    v.checkOptions(options, {
+      stopTimeoutMs: v.milliseconds(1, v.maxInt32),
+      onFailure: v.callable,
+    });
     this.#client = client;
-    this.#stopTimeoutMs = options.stopTimeoutMs ?? 30_000;
+    this.#options = { ...options };
     setMaxListeners(0, this.#stopping.signal); // Each queue adds a listener.
   }
 
-  /** Registers the handler of a queue. Call it before starting the worker. */
+  /**
+   * Registers the handler of a queue or a task, before the worker starts. A queue's handler receives
+   * the messages that match no task. Without one, they are released for 5 to 10 seconds.
+   */
   handle<Data, Result>(
-    queue: Queue<Data, Result, never>,
+    queue: Task<Data, Result, never>,
     handler: NoInfer<Handler<Data, Result>>,
   ): this;
   handle<Data, Result>(
-    queue: Queue<Data, Result, never>,
+    queue: Task<Data, Result, never>,
     options: HandlerOptions,
     handler: NoInfer<Handler<Data, Result>>,
   ): this;
   handle(
-    queue: Queue<unknown, unknown, never>,
+    queue: Task<unknown, unknown, never>,
     ...args: [Handler] | [HandlerOptions, Handler]
   ): this {
     const [options, handler]: [HandlerOptions, Handler] = args.length === 2 ? args : [{}, args[0]];
@@ -57,12 +80,11 @@ export class Worker {
       timeoutMs: v.milliseconds(1, Infinity),
     });
     v.check("handler", handler, v.callable);
-    if (this.#consumers.has(queue.name))
-      throw v.invalid("queue", `"${queue.name}" already has a handler`);
-    const { concurrency = 1, leaseMs = 0, timeoutMs = 30 * 60_000 } = options;
-    const middleware = this.#middleware;
-    const registration = { queue, handler, middleware, concurrency, leaseMs, timeoutMs };
-    this.#consumers.set(queue.name, new Consumer(this.#client, registration));
+    const name = queue.queueName;
+    const consumer =
+      this.#consumers.get(name) ?? new Consumer(this.#client, name, this.#middleware);
+    consumer.add(queue, options, handler);
+    this.#consumers.set(name, consumer);
     return this;
   }
 
@@ -76,7 +98,7 @@ export class Worker {
 
   /**
    * Runs until SIGTERM, SIGINT or `stop`, and then stops gracefully. A SIGINT more than a second
-   * after the first signal ends the process. It rejects after a permanent error, such as `PERMISSION_DENIED`.
+   * after the first signal ends the process. It rejects after a permanent error.
    */
   async run(): Promise<void> {
     let firstAt: number | undefined;
@@ -97,7 +119,7 @@ export class Worker {
 
   /**
    * Starts the worker in the background. It neither waits for the server nor handles signals.
-   * After a permanent error, the worker logs the error and stops, and `stop` rejects with it.
+   * After a permanent error, the worker stops and calls `onFailure`, and `stop` rejects.
    */
   // eslint-disable-next-line @typescript-eslint/require-await -- Errors must become rejections.
   async start(): Promise<void> {
@@ -115,6 +137,23 @@ export class Worker {
     await this.#result();
   }
 
+  /** Returns the current state, for health checks. It makes no request. */
+  status(): WorkerStatus {
+    const consumers = [...this.#consumers.values()];
+    const running = consumers.reduce((sum, consumer) => sum + consumer.running, 0);
+    const is = (state: WorkerState, error?: QueueBoxError) => ({
+      state,
+      healthy: state === "running",
+      error,
+      running,
+    });
+    if (this.#failure) return is("failed", this.#failure);
+    if (this.#stopping.signal.aborted) return is(this.#serving ? "stopping" : "stopped");
+    const problem = consumers.find((consumer) => consumer.problem)?.problem;
+    if (problem) return is("disconnected", new QueueBoxError(problem));
+    return is(this.#serving && consumers.every((c) => c.answered) ? "running" : "starting");
+  }
+
   async #result(): Promise<void> {
     await this.#finished;
     if (this.#failure) throw this.#failure;
@@ -122,17 +161,26 @@ export class Worker {
 
   async #serve(consumers: Consumer[]): Promise<void> {
     const { log, workerId, address } = this.#client;
-    const queues = consumers.map(
-      ({ registration: r }) => `"${r.queue.name}" (concurrency ${r.concurrency})`,
-    );
+    const queues = consumers.map((c) => `"${c.queue}" (concurrency ${c.concurrency})`);
     log("info", `worker started: id ${workerId}, server ${address}, queues ${queues.join(", ")}`);
     // Without this timer, the process would exit if every slot held a hung handler.
     const keepAlive = setInterval(() => {}, v.maxInt32);
-    const drained = Promise.all(consumers.map((consumer) => this.#consume(consumer)));
-    await once(this.#stopping.signal, "abort");
+    const { signal } = this.#stopping;
+    this.#serving = true;
+    const declared = Promise.all(
+      consumers.map((c) => c.declare(signal).catch((error) => this.#fail(c, error))),
+    );
+    const drained = Promise.all(
+      consumers.map(async (consumer) => {
+        await declared;
+        await consumer.claim(signal).catch((error) => this.#fail(consumer, error));
+        await consumer.drain();
+      }),
+    );
+    await once(signal, "abort");
     clearInterval(keepAlive);
 
-    const timeoutMs = this.#stopTimeoutMs;
+    const timeoutMs = this.#options.stopTimeoutMs ?? 30_000;
     const handles = () => consumers.flatMap((consumer) => [...consumer.handles]);
     for (const handle of handles()) handle.post({ type: "shutdown", timeoutMs });
     try {
@@ -144,18 +192,18 @@ export class Worker {
       );
       for (const handle of handles()) handle.post({ type: "abandon" });
     }
+    this.#serving = false;
   }
 
-  async #consume(consumer: Consumer): Promise<void> {
-    try {
-      await consumer.claim(this.#stopping.signal);
-    } catch (error) {
-      const { name } = consumer.registration.queue;
-      this.#client.log("error", `queue "${name}": stopping the worker: ${errorText(error)}`);
-      this.#failure ??= error as Error;
-      this.#stopping.abort();
-    }
-    await consumer.drain();
+  #fail({ queue }: Consumer, cause: unknown): void {
+    if (this.#stopping.signal.aborted) return;
+    const message = `queue "${queue}": ${errorText(cause)}`;
+    const failure = (this.#failure = new QueueBoxError({ ...statusOf(cause), message }));
+    this.#client.log("error", `stopping the worker: ${message}`);
+    this.#stopping.abort();
+    Promise.resolve(failure)
+      .then(this.#options.onFailure)
+      .catch((error) => this.#client.log("error", `onFailure failed: ${errorText(error)}`));
   }
 
   #checkNotStarted(): void {

@@ -2,7 +2,13 @@ import { randomUUID } from "node:crypto";
 import { timestampMs } from "@bufbuild/protobuf/wkt";
 import { backoff, sleep } from "../async.js";
 import { maxPollMs, type Connection } from "../connection.js";
-import { EmptyReason, WorkerService, type ClaimedMessage, type ClaimResponse } from "../gen/queuebox/v1/worker_service_pb.js";
+import type { Status } from "../errors.js";
+import {
+  EmptyReason,
+  WorkerService,
+  type ClaimedMessage,
+  type ClaimResponse,
+} from "../gen/queuebox/v1/worker_service_pb.js";
 import { toInt64 } from "../message.js";
 import type { Lease } from "./lease.js";
 import type { Outbox } from "./outbox.js";
@@ -11,76 +17,83 @@ import type { ClaimParams, Delivery } from "./protocol.js";
 const replayTimeoutMs = 5000;
 const minPollMs = 250;
 
-/** The server reports an unknown queue only at the end of a poll, so the first poll is short. */
-const firstPollMs = 1000;
-
-/** Claims messages with long polls. */
+/** One request for messages, which is served by as many long polls as it takes. */
 export class Claimer {
-  readonly #polledQueues = new Set<string>();
+  /** When the latest poll was sent. */
+  sentAt = 0;
+  readonly #controller = new AbortController();
+  readonly #deadline: number;
+  #probing: boolean;
 
   constructor(
     readonly connection: Connection,
     readonly outbox: Outbox,
     readonly workerId: string,
-    readonly timeoutMs: number,
-  ) {}
+    readonly request: number,
+    readonly params: ClaimParams,
+  ) {
+    this.#deadline = performance.now() + params.waitMs;
+    this.#probing = params.probe ?? false;
+  }
 
-  /** Polls until a message arrives, the wait ends or the signal is aborted. */
-  async claim(params: ClaimParams, signal: AbortSignal, onSend: () => void): Promise<ClaimedMessage[]> {
-    const deadline = performance.now() + params.waitMs;
-    const remaining = () => Math.max(deadline - performance.now(), 0);
+  abort(): void {
+    this.#controller.abort();
+  }
+
+  /** Polls until a message arrives, the wait ends or the request is aborted. */
+  async claim(): Promise<ClaimedMessage[]> {
+    const { signal } = this.#controller;
     for (let early = 0; !signal.aborted;) {
-      const start = performance.now();
-      const { messages, emptyReason } = await this.#poll(params, remaining, signal, onSend);
-      this.#polledQueues.add(params.queue);
+      const { messages, emptyReason } = await this.#poll();
+      if (this.#probing) this.#report(undefined);
       if (emptyReason === EmptyReason.DRAINING) this.connection.rotate();
       if (emptyReason === EmptyReason.QUEUE_UNKNOWN && !signal.aborted) {
-        this.outbox.warn(
-          `queue "${params.queue}" does not exist`,
-          "check the name, or enqueue a message to create it",
-        );
+        const advice = "check the name, or enqueue a message to create it";
+        this.outbox.warn(`queue "${this.params.queue}" does not exist`, advice);
       }
-      if (messages.length > 0 || remaining() === 0) return messages;
-      if (performance.now() - start >= minPollMs) early = 0;
-      else await sleep(Math.min(backoff(early++, 1000), remaining()), signal);
+      if (messages.length > 0 || this.#remainingMs === 0) return messages;
+      if (performance.now() - this.sentAt >= minPollMs) early = 0;
+      else await sleep(Math.min(backoff(early++, 1000), this.#remainingMs), signal);
     }
     return [];
   }
 
+  get #remainingMs(): number {
+    return Math.max(this.#deadline - performance.now(), 0);
+  }
+
+  #report(problem: Status | undefined): void {
+    this.#probing = problem !== undefined;
+    this.outbox.emit({ type: "health", request: this.request, problem });
+    if (problem) this.outbox.warn("claim failed; retrying", problem.message);
+  }
+
   /** Sends one request. Its retries have the same claim id, so they recover a lost response (K6). */
-  async #poll(
-    { queue, maxMessages, leaseMs }: ClaimParams,
-    remaining: () => number,
-    signal: AbortSignal,
-    onSend: () => void,
-  ): Promise<ClaimResponse> {
-    const method = WorkerService.method.claim;
+  async #poll(): Promise<ClaimResponse> {
+    const { connection, workerId, params } = this;
+    const { signal } = this.#controller;
+    const { claim } = WorkerService.method;
     const request = {
-      queue,
-      maxMessages,
-      leaseMs: toInt64(leaseMs),
-      workerId: this.workerId,
+      ...params,
+      leaseMs: toInt64(params.leaseMs),
+      workerId,
       claimId: randomUUID(),
     };
-    const pollMs = this.#polledQueues.has(queue) ? maxPollMs : firstPollMs;
+    const next = () => {
+      this.sentAt = performance.now();
+      const waitMs = this.#probing || signal.aborted ? 0 : Math.min(this.#remainingMs, maxPollMs);
+      return { ...request, waitMs: toInt64(waitMs) };
+    };
     try {
-      return await this.connection.call(
-        method,
-        () => {
-          onSend();
-          return { ...request, waitMs: toInt64(Math.min(remaining(), pollMs)) };
-        },
-        {
-          idempotent: true,
-          timeoutMs: remaining() + this.timeoutMs,
-          signal,
-          onRetry: ({ message }) => this.outbox.warn("claim failed; retrying", message),
-        },
-      );
+      return await connection.call(claim, next, {
+        timeoutMs: this.#remainingMs + connection.config.timeoutMs,
+        signal,
+        onRetry: (problem) => this.#report(problem),
+      });
     } catch (error) {
       if (!signal.aborted) throw error;
       // A response may have been in transit. Replay it, so that its messages can be released.
-      return this.connection.callOnce(method, request, replayTimeoutMs);
+      return connection.callOnce(claim, next(), replayTimeoutMs);
     }
   }
 }

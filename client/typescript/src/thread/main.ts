@@ -15,21 +15,15 @@ const firstToken = deferred<string>();
 let token: string | undefined;
 const connection = new Connection(config, () => token ?? firstToken.promise);
 const outbox = new Outbox(port);
-const claimer = new Claimer(connection, outbox, workerId, config.timeoutMs);
 const leases = new Leases(connection, outbox, workerId);
-const requests = new Map<number, AbortController>();
+const requests = new Map<number, Claimer>();
 
 async function claim(request: number, params: ClaimParams): Promise<void> {
-  const controller = new AbortController();
-  requests.set(request, controller);
+  const claimer = new Claimer(connection, outbox, workerId, request, params);
+  requests.set(request, claimer);
   try {
-    let sentAt = 0;
-    const messages = await claimer.claim(
-      params,
-      controller.signal,
-      () => (sentAt = performance.now()),
-    );
-    const result = messages.map((claimed) => toDelivery(claimed, leases.add(claimed, params, sentAt)));
+    const messages = await claimer.claim();
+    const result = messages.map((m) => toDelivery(m, leases.add(m, params, claimer.sentAt)));
     outbox.emit({ type: "claimed", request, result });
   } catch (error) {
     outbox.emit({ type: "claimed", request, result: statusOf(error) });

@@ -19,6 +19,8 @@ export interface ClaimParams {
   waitMs: number;
   /** The handler timeout. */
   timeoutMs: number;
+  /** Makes the first poll return at once, to show whether the server answers. */
+  probe?: boolean;
 }
 
 export interface Delivery {
@@ -65,5 +67,6 @@ export type LeaseEvent =
 
 export type ThreadEvent =
   | { type: "claimed"; request: number; result: Delivery[] | Status }
+  | { type: "health"; request: number; problem?: Status }
   | { type: "warning"; summary: string; detail?: string }
   | (LeaseEvent & { key: number });
