@@ -1,5 +1,5 @@
 import type { Encoding } from "./encoding.js";
-import { errorText } from "./errors.js";
+import { errorReport, errorText } from "./errors.js";
 import type { Handle } from "./handle.js";
 import { ActiveJob, JobState, type Job } from "./job.js";
 import type { LeaseThread } from "./lease-thread.js";
@@ -61,7 +61,7 @@ export async function claim<Data, Result>(
       claims.set(handle, toClaim(handle, data, new JobState(queue.results, handle, handle)));
     } catch (error) {
       handle.warn("the payload cannot be decoded; dead-lettering the message");
-      await handle.finish(deadLetter("decode_error", error));
+      await handle.finish(deadLetter("decode_error", errorText(error)));
     }
   }
   for (let uncertain; (uncertain = handles.filter((handle) => handle.uncertain)).length > 0;) {
@@ -80,8 +80,8 @@ function toClaim<Data>(handle: Handle, data: Data, state: JobState): Claim<Data>
   const methods: Omit<Claim, keyof Job> = {
     complete: async (result) => handle.settle(await state.completion(result)),
     retry: async (error, options) =>
-      handle.settle({ type: "retry", error: errorText(error), delayMs: delay(options) }),
-    deadLetter: async (code, error = code) => handle.settle(deadLetter(code, error)),
+      handle.settle({ type: "retry", error: errorReport(error), delayMs: delay(options) }),
+    deadLetter: async (code, error = code) => handle.settle(deadLetter(code, errorReport(error))),
     release: async (options) => handle.settle({ type: "release", delayMs: delay(options) }),
   };
   return Object.assign(ActiveJob.create(handle.info, data, state), methods);

@@ -1,7 +1,7 @@
 import { setImmediate as nextTurn } from "node:timers/promises";
 import type { Client } from "./client.js";
 import { declareQueue } from "./declare.js";
-import { errorText, type Status } from "./errors.js";
+import { errorReport, errorText, type Status } from "./errors.js";
 import type { Handle } from "./handle.js";
 import { execute, type Handler, type Middleware } from "./handler.js";
 import { JobState } from "./job.js";
@@ -172,7 +172,7 @@ export class Consumer {
       // The decoder's text is not logged, because it can quote the payload.
       handle.warn("the payload cannot be decoded; dead-lettering the message");
     } else if (kind === "failed" && !handle.cause) {
-      handle.warn(`the handler failed: ${errorText(thrown, "stack")}`);
+      handle.warn(`the handler failed: ${errorReport(thrown)}`);
     }
     const interrupted = kind === "failed" && handle.cause === "shutdown";
     await handle.finish(interrupted ? { type: "release" } : action);

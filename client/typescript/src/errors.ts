@@ -122,14 +122,59 @@ export function statusOf(error: unknown): Status {
     : { code: "INTERNAL", message: errorText(error) };
 }
 
-/** Converts any thrown value to text that the server accepts. It never throws. */
-export function errorText(error: unknown, property: "message" | "stack" = "message"): string {
+/** Returns the message of any thrown value. It never throws. */
+export function errorText(error: unknown): string {
   try {
-    const text = (error as Partial<Error> | null | undefined)?.[property];
-    return sanitize(String(text || error), 2000);
+    return sanitize(String((error as Partial<Error> | undefined)?.message || error), 2000);
   } catch {
     return "the thrown value cannot be converted to a string";
   }
+}
+
+/** Lists a thrown value, its causes and the members of aggregates, each once and at most 10. */
+function causesOf(error: unknown): unknown[] {
+  const found = new Set([error]);
+  try {
+    for (const item of found as Set<Record<string, unknown> | undefined>) {
+      const members = Array.isArray(item?.errors) ? (item.errors as unknown[]) : [];
+      for (const next of [item?.cause, ...members, item?.error, item?.suppressed]) {
+        if (next && found.size < 10) found.add(next);
+      }
+    }
+  } catch {
+    // Reading a property of a thrown value can throw too.
+  }
+  return [...found];
+}
+
+/**
+ * Describes a thrown value, its causes and the top of its stack in 2,000 bytes. It never throws.
+ * If `ownText` is set, it replaces the first line and the stack.
+ */
+export function errorReport(error: unknown, ownText?: string): string {
+  try {
+    const lines = causesOf(error).map((item, i) =>
+      i > 0 ? `caused by: ${headline(item)}` : (ownText ?? headline(item)),
+    );
+    const stack = ownText === undefined && (error as Partial<Error> | undefined)?.stack;
+    const frames =
+      String(stack)
+        .match(/^ +at .*/gm)
+        ?.slice(0, 5) ?? [];
+    // A long message must not displace its causes.
+    const short = lines.map((line) => sanitize(line, Math.floor(2001 / lines.length) - 1));
+    return sanitize([...short, ...frames].join("\n"), 2000);
+  } catch {
+    return errorText(error);
+  }
+}
+
+function headline(value: unknown): string {
+  const { name, message, constructor } = Object(value) as Partial<Error>;
+  if (typeof message !== "string") return errorText(value);
+  // Most subclasses of Error do not set a name.
+  const type = name && name !== "Error" ? name : constructor?.name || "Error";
+  return message ? `${type}: ${message}` : type;
 }
 
 /** Removes NUL, replaces lone surrogates and truncates at a character boundary. */

@@ -2,7 +2,8 @@ import { deferred, sharedNow } from "./async.js";
 import type { Context } from "./config.js";
 import {
   Cancellation,
-  errorText,
+  errorReport,
+  statusOf,
   QueueBoxError,
   type CancellationCause,
   type Status,
@@ -14,6 +15,7 @@ import {
   type MessageInfo,
   type SettleOutcome,
 } from "./message.js";
+import { deadLetter } from "./outcomes.js";
 import { guardedController } from "./signal.js";
 import type { Command, Delivery, LeaseCommand, LeaseEvent } from "./thread/protocol.js";
 
@@ -22,6 +24,10 @@ const alreadySettled: Status = {
   reason: "CLAIM_SETTLED",
   message: "the claim is already settled or being settled; settle each claim once",
 };
+
+/** The reasons for which the server would refuse a completion on every attempt. */
+const permanent =
+  /^(INVALID_ARGUMENT|PAYLOAD_TOO_LARGE|IDEMPOTENCY_KEY_REUSED|PERMISSION_DENIED|QUEUE_NOT_FOUND)$/;
 
 /** The application thread's view of a claim. The lease thread holds the matching Lease. */
 export class Handle {
@@ -67,7 +73,7 @@ export class Handle {
   get signal(): AbortSignal {
     if (!this.#controller) {
       this.#controller = guardedController((error) =>
-        this.warn(`an abort listener failed: ${errorText(error, "stack")}`),
+        this.warn(`an abort listener failed: ${errorReport(error)}`),
       );
       if (this.cause) this.#controller.abort(new Cancellation(this.cause));
     }
@@ -126,13 +132,24 @@ export class Handle {
     });
   }
 
-  /** Ends the claim and logs any failure. A rejected settlement is replaced with a retry. */
+  /** Ends the claim and logs any failure. A rejected settlement is replaced with another. */
   async finish(action: Completion | Failure, fallback = true): Promise<void> {
     try {
+      if (this.held && "reasonCode" in action && action.reasonCode === "invalid_result") {
+        this.warn(
+          "the result or a follow-up cannot be stored; dead-lettering the message",
+          "error",
+        );
+      }
       if (this.held) await this.settle(action);
-    } catch (error) {
-      this.warn(`${action.type} failed: ${errorText(error)}`);
-      if (fallback) await this.finish({ type: "retry", error: errorText(error) }, false);
+    } catch (thrown) {
+      const { message: error, reason = "" } = statusOf(thrown);
+      this.warn(`${action.type} failed: ${error}`);
+      const invalid = action.type === "complete" && permanent.test(reason);
+      const next: Failure = invalid
+        ? deadLetter("invalid_result", error)
+        : { type: "retry", error };
+      if (fallback) await this.finish(next, false);
       else this.post({ type: "abandon" });
     }
     await this.ended;
@@ -164,8 +181,8 @@ export class Handle {
     this.#ended.resolve();
   }
 
-  warn(text: string): void {
+  warn(text: string, level: "warn" | "error" = "warn"): void {
     const { queue, id, attempt } = this.info;
-    this.client.log("warn", `queue "${queue}", message ${id}, attempt ${attempt}: ${text}`);
+    this.client.log(level, `queue "${queue}", message ${id}, attempt ${attempt}: ${text}`);
   }
 }

@@ -1,5 +1,5 @@
 import type { Encoding } from "./encoding.js";
-import { errorText } from "./errors.js";
+import { errorReport, errorText } from "./errors.js";
 import { ActiveJob, type Job, type JobState } from "./job.js";
 import type { Completion, Failure, MessageInfo } from "./message.js";
 import { deadLetter, requestedBy } from "./outcomes.js";
@@ -34,7 +34,7 @@ export async function execute<Data>(
   try {
     job = ActiveJob.create(info, await payloads.decode("payload", payload), state);
   } catch (thrown) {
-    return { kind: "undecodable", action: deadLetter("decode_error", thrown), thrown };
+    return { kind: "undecodable", action: deadLetter("decode_error", errorText(thrown)), thrown };
   }
   const call = async (index: number): Promise<unknown> => {
     const layer = middleware[index];
@@ -45,7 +45,7 @@ export async function execute<Data>(
   } catch (thrown) {
     const action = requestedBy(thrown);
     if (action) return { kind: "requested", action, thrown };
-    return { kind: "failed", action: { type: "retry", error: errorText(thrown) }, thrown };
+    return { kind: "failed", action: { type: "retry", error: errorReport(thrown) }, thrown };
   }
 }
 

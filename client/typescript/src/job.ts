@@ -1,6 +1,7 @@
 import type { Handle } from "./handle.js";
 import type { Completion, Destination, EnqueueOptions, MessageInfo, Outgoing } from "./message.js";
 import type { Encoding } from "./encoding.js";
+import { invalidResult } from "./outcomes.js";
 import * as v from "./validate.js";
 
 /** A message that is being handled. */
@@ -42,11 +43,15 @@ export class JobState {
   }
 
   async encode(value: unknown): Promise<Completion> {
-    const result =
-      value === undefined || value === null ? undefined : this.results.encode("result", value);
-    if (result) await this.results.validate("result", result);
-    for (const followUp of this.followUps) await followUp.validate();
-    return { type: "complete", result, followUps: this.followUps };
+    try {
+      const result =
+        value === undefined || value === null ? undefined : this.results.encode("result", value);
+      if (result) await this.results.validate("result", result);
+      for (const followUp of this.followUps) await followUp.validate();
+      return { type: "complete", result, followUps: this.followUps };
+    } catch (error) {
+      throw invalidResult(error);
+    }
   }
 }
 
@@ -83,6 +88,10 @@ export class ActiveJob<Data> {
       );
     }
     handle?.checkUnsettled();
-    followUps.push(queue.prepare(data, options, `followUps[${followUps.length}].`));
+    try {
+      followUps.push(queue.prepare(data, options, `followUps[${followUps.length}].`));
+    } catch (error) {
+      throw invalidResult(error);
+    }
   };
 }

@@ -6,7 +6,7 @@ import {
 } from "node:worker_threads";
 import type { Config, Context } from "./config.js";
 import type { Connection } from "./connection.js";
-import { clientClosed, errorText, QueueBoxError, type Status } from "./errors.js";
+import { clientClosed, errorReport, errorText, QueueBoxError, type Status } from "./errors.js";
 import { Handle } from "./handle.js";
 import type { ClaimParams, Command, Delivery, ThreadData, ThreadEvent } from "./thread/protocol.js";
 import { source } from "./thread/source.js";
@@ -127,7 +127,7 @@ export class LeaseThread {
     thread.on("error", (error) => {
       void this.close({
         code: "INTERNAL",
-        message: `the lease thread failed: ${errorText(error, "stack")}`,
+        message: `the lease thread failed: ${errorReport(error)}`,
       });
     });
     this.#port = port1.on("message", (events: ThreadEvent[]) => this.#receive(events));

@@ -1,4 +1,4 @@
-import { errorText, sanitize } from "./errors.js";
+import { errorReport, errorText, sanitize } from "./errors.js";
 import type { Failure } from "./message.js";
 import * as v from "./validate.js";
 
@@ -16,9 +16,10 @@ export class Reject extends Error {
   constructor(
     readonly code: string,
     message: string = code,
+    options?: { cause?: unknown },
   ) {
-    super(message);
-    attach(this, deadLetter(code, message));
+    super(message, options);
+    attach(this, deadLetter(code, errorReport(this, this.message)));
   }
 }
 
@@ -29,10 +30,11 @@ export class RetryAfter extends Error {
   constructor(
     readonly delayMs: number,
     message = `retry requested after ${delayMs} ms`,
+    options?: { cause?: unknown },
   ) {
-    super(message);
+    super(message, options);
     v.check("delayMs", delayMs, v.milliseconds(0));
-    attach(this, { type: "retry", error: errorText(message), delayMs });
+    attach(this, { type: "retry", error: errorReport(this, this.message), delayMs });
   }
 }
 
@@ -47,8 +49,14 @@ export class Snooze extends Error {
   }
 }
 
-export function deadLetter(code: string, error: unknown): Failure {
-  return { type: "dead-letter", reasonCode: sanitize(String(code), 255), error: errorText(error) };
+export function deadLetter(code: string, error: string): Failure {
+  return { type: "dead-letter", reasonCode: sanitize(String(code), 255), error };
+}
+
+/** Marks an error in a result or follow-up, which another attempt would only repeat. */
+export function invalidResult(error: unknown): unknown {
+  attach(error as Error, deadLetter("invalid_result", errorText(error)));
+  return error;
 }
 
 /** Returns the settlement that an error, or one of its causes, selects. */
