@@ -12,18 +12,38 @@ const encoder = new TextEncoder();
 const decoder = new TextDecoder("utf-8", { fatal: true });
 
 /**
- * The default codec. It follows the rules of JSON.stringify and JSON.parse: a Date becomes a string,
- * NaN becomes null, and integers beyond 2^53 are rounded. Send such integers as strings.
+ * The default codec. A Date becomes an RFC 3339 string and a Uint8Array a base64 string, and both
+ * are decoded as strings. Encoding fails if JSON would lose a value, such as NaN or a Map. Decoding
+ * rounds integers beyond 2^53, so send them as strings.
  */
 export const json: Codec<unknown> = {
   contentType: "application/json",
-  encode(value) {
-    const text = JSON.stringify(value) as string | undefined;
-    if (text === undefined) throw new TypeError(`JSON cannot represent ${typeof value}`);
-    return encoder.encode(text);
+  encode(root) {
+    const paths = new Map<unknown, string>();
+    function replace(this: Record<string, unknown>, key: string, value: unknown): unknown {
+      const original = this[key]; // `value` is the result of toJSON.
+      if (isKind(original, "Uint8Array"))
+        return Buffer.from(original as Uint8Array).toString("base64");
+      const parent = paths.get(this);
+      const path = !parent ? "$" : Array.isArray(this) ? `${parent}[${key}]` : `${parent}.${key}`;
+      if (Array.isArray(value) || isKind(value, "Object")) paths.set(value, path);
+      else if (value === undefined ? !parent || Array.isArray(this) : !isScalar(value, original)) {
+        const kind = Object.prototype.toString.call(original).slice(8, -1);
+        throw new TypeError(
+          `JSON cannot represent the ${typeof value === "number" ? value : kind} at ${path}`,
+        );
+      }
+      return value;
+    }
+    return encoder.encode(JSON.stringify(root, replace));
   },
   decode: (data) => JSON.parse(decoder.decode(data)) as unknown,
 };
+
+function isScalar(value: unknown, original: unknown): boolean {
+  if (value === null) return !isKind(original, "Date"); // An invalid Date becomes null.
+  return typeof value === "string" || typeof value === "boolean" || Number.isFinite(value);
+}
 
 /** A codec for raw bytes. It accepts a Uint8Array or a Buffer, and copies it. */
 export const bytes: Codec<Uint8Array> = {

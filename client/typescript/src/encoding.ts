@@ -1,3 +1,4 @@
+import { isDeepStrictEqual } from "node:util";
 import type { StandardSchemaV1 } from "@standard-schema/spec";
 import type { Codec } from "./codec.js";
 import { errorText } from "./errors.js";
@@ -26,6 +27,8 @@ export class Encoding<T> {
       const value = this.codec.decode(data);
       if (!this.schema) return value as T;
       result = await this.schema["~standard"].validate(value);
+      if (result.issues || !isDeepStrictEqual(result.value, value))
+        await checkSpelling(this.schema, value);
     } catch (error) {
       throw invalid(field, `cannot be decoded: ${errorText(error)}`);
     }
@@ -42,4 +45,32 @@ export class Encoding<T> {
 function describe({ path, message }: StandardSchemaV1.Issue): string {
   const keys = path?.map((segment) => String(typeof segment === "object" ? segment.key : segment));
   return keys?.length ? `${keys.join(".")}: ${message}` : message;
+}
+
+/**
+ * Throws if the schema ignores a key that is another spelling of an absent field. A Standard Schema
+ * does not list its fields, so this function validates again and observes which keys it reads.
+ */
+async function checkSpelling(schema: StandardSchemaV1, root: unknown): Promise<void> {
+  const reads = new Map<object, Set<string>>();
+  const observe = (value: unknown): unknown => {
+    if (Array.isArray(value)) return value.map(observe);
+    if (!value || Object.getPrototypeOf(value) !== Object.prototype) return value;
+    const read = new Set<string>();
+    reads.set(value, read);
+    const copy = Object.fromEntries(Object.entries(value).map(([k, item]) => [k, observe(item)]));
+    return new Proxy(copy, {
+      has: (_, key) => read.add(String(key)) && key in copy,
+      get: (_, key) => read.add(String(key)) && copy[key as string],
+    });
+  };
+  await schema["~standard"].validate(observe(root));
+  const fold = (key: string) => key.replace(/[_-]/g, "").toLowerCase();
+  for (const [object, read] of reads) {
+    const absent = new Map(
+      [...read].filter((key) => !(key in object)).map((key) => [fold(key), key]),
+    );
+    const key = Object.keys(object).find((key) => !read.has(key) && absent.has(fold(key)));
+    if (key) throw new Error(`the key "${key}" must be spelled "${absent.get(fold(key))}"`);
+  }
 }
