@@ -6,7 +6,7 @@ import { QueueBoxError } from "./errors.js";
 import { ProducerService } from "./gen/queuebox/v1/producer_service_pb.js";
 import { LeaseThread } from "./lease-thread.js";
 import { logTo, type Log } from "./logger.js";
-import { toRequest, type Outgoing } from "./message.js";
+import { generateKey, toRequest, type Outgoing } from "./message.js";
 import { Queue, type QueueOptions } from "./queue.js";
 import { noTracer, type Tracer } from "./tracer.js";
 import * as v from "./validate.js";
@@ -34,6 +34,7 @@ export class Client {
   readonly timeoutMs: number;
   /** The name under which this client claims messages. */
   readonly workerId: string;
+  readonly #generateKeys: boolean;
 
   /** Throws a QueueBoxError with the code `INVALID_ARGUMENT` for an unknown or invalid option. */
   constructor(options: ClientOptions = {}) {
@@ -46,6 +47,7 @@ export class Client {
       certFile: v.name,
       keyFile: v.name,
       timeoutMs: v.milliseconds(1, 24 * 3600_000),
+      generateKeys: v.boolean,
       workerId: v.name,
       logger: v.having("a Logger", "info", "warn", "error"),
       tracer: v.having("a Tracer from @queuebox/client/otel", ...Object.keys(noTracer)),
@@ -55,6 +57,7 @@ export class Client {
     this.address = config.servers.map((server) => server.address).join(",");
     this.timeoutMs = config.timeoutMs;
     this.workerId = options.workerId ?? `${hostname()}-${process.pid}-${randomUUID().slice(0, 8)}`;
+    this.#generateKeys = options.generateKeys ?? true;
     this.tracer = options.tracer ?? noTracer;
     this.sqlSchema = options.sqlSchema;
     this.log = logTo(options.logger);
@@ -92,13 +95,20 @@ export class Client {
     signal?: AbortSignal,
   ): Promise<{ messageId: string; duplicate: boolean }[]> {
     const requests = messages.map((message) => toRequest(message, this.tracer));
+    if (this.#generateKeys)
+      for (const request of requests) request.idempotencyKey ||= generateKey("auto");
     const options = { idempotent: requests.every((request) => request.idempotencyKey), signal };
     const { enqueue, batchEnqueue } = ProducerService.method;
     const responses = batch
       ? (await this.connection.call(batchEnqueue, () => ({ requests }), options)).responses
       : [await this.connection.call(enqueue, () => requests[0]!, options)];
-    if (responses.length === requests.length && responses.every((r) => r.messageId))
-      return responses;
+    if (responses.length === requests.length && responses.every((r) => r.messageId)) {
+      // A generated key can match only an earlier try of this call.
+      return responses.map(({ messageId, duplicate }, i) => ({
+        messageId,
+        duplicate: duplicate && !!messages[i]!.options.idempotencyKey,
+      }));
+    }
     throw new QueueBoxError({
       code: "INTERNAL",
       outcomeUnknown: true,

@@ -12,22 +12,28 @@ export interface ClientOptions {
    */
   address?: string;
   /**
-   * A bearer token. The default is `QUEUEBOX_TOKEN`. A callback should cache its result: it runs
-   * for each producer request, and once per second while the client claims or holds messages.
+   * A bearer token. The default is the current content of `QUEUEBOX_TOKEN_FILE`, or else
+   * `QUEUEBOX_TOKEN`. A callback should cache its result: it runs for each producer request, and
+   * once per second while the client claims or holds messages.
    */
   token?: string | (() => string | Promise<string>);
-  /** Uses TLS for loopback addresses too. Other addresses use TLS unless `insecure` is set. */
+  /** Uses TLS for loopback addresses too. The default is `QUEUEBOX_SERVER_TLS`. */
   tls?: boolean;
-  /** Uses plaintext for every address. Tokens and payloads are then unencrypted. */
+  /** Uses no encryption, even beyond loopback. The default is `QUEUEBOX_SERVER_PLAINTEXT`. */
   insecure?: boolean;
-  /** A PEM file of CAs to trust instead of the defaults of Node.js. It implies `tls`. */
+  /** A PEM file of the only CAs to trust. It implies `tls`. The default is `QUEUEBOX_CA_CERT`. */
   caFile?: string;
-  /** A PEM client certificate, which is read once. It requires `keyFile` and implies `tls`. */
+  /** A PEM client certificate, read once. It implies `tls`. The default is `QUEUEBOX_CLIENT_CERT`. */
   certFile?: string;
-  /** The PEM private key of `certFile`. */
+  /** The PEM private key of `certFile`. The default is `QUEUEBOX_CLIENT_KEY`. */
   keyFile?: string;
   /** The time limit of an enqueue or cancel, including retries. The default is 10 seconds. */
   timeoutMs?: number;
+  /**
+   * Gives a message without an idempotency key a random one, so that its enqueue can be retried
+   * after a lost response. The default is true. Bulk producers are faster without keys.
+   */
+  generateKeys?: boolean;
   /** The name that operators see. The default is the host name, process id and a random suffix. */
   workerId?: string;
   /** The default logger writes to stderr. */
@@ -51,11 +57,12 @@ export interface Context {
 
 /** Connection settings with defaults applied. They can be sent to another thread. */
 export interface Config {
-  servers: { address: string; url: string }[];
+  servers: { address: string; url: string; implicitTls: boolean }[];
   tls: { ca?: string; cert?: string; key?: string };
   timeoutMs: number;
   /** Absent if a callback supplies the token. Empty if there is no token. */
   token?: string;
+  tokenFile?: string;
 }
 
 // The Headers class would quote an invalid token in its error message.
@@ -64,47 +71,95 @@ export const tokenRule = v.rule(
   (token) => typeof token === "string" && /^[ -~]*$/.test(token.trim()),
 );
 
-export function resolveConfig(options: ClientOptions): Config {
-  const tls = readTlsFiles(options);
-  const forceTls = options.tls || Object.keys(tls).length > 0;
-  if (forceTls && options.insecure)
-    throw v.invalid("insecure", "cannot be combined with TLS options");
-  const addresses = options.address ?? (process.env.QUEUEBOX_SERVER || "127.0.0.1");
-  const servers = addresses.split(",").map((entry) => {
-    const { address, loopback } = parseAddress(entry.trim());
-    const secure = forceTls || !(loopback || options.insecure);
-    return { address, url: `${secure ? "https" : "http"}://${address}` };
+const variables = {
+  address: "QUEUEBOX_SERVER",
+  token: "QUEUEBOX_TOKEN",
+  tls: "QUEUEBOX_SERVER_TLS",
+  insecure: "QUEUEBOX_SERVER_PLAINTEXT",
+  caFile: "QUEUEBOX_CA_CERT",
+  certFile: "QUEUEBOX_CLIENT_CERT",
+  keyFile: "QUEUEBOX_CLIENT_KEY",
+};
+
+/** Combines the options with the environment. An error names the option or variable at fault. */
+export function resolveConfig(options: ClientOptions, env = process.env): Config {
+  type Name = keyof typeof variables;
+  const source = (name: Name) => (options[name] === undefined ? variables[name] : name);
+  // An option that selects the transport also overrides the variables that select the other one.
+  const secureOptions = ["tls", "caFile", "certFile", "keyFile"] as const;
+  const ignored: readonly Name[] = options.insecure
+    ? secureOptions
+    : secureOptions.some((name) => options[name])
+      ? ["insecure"]
+      : [];
+  const get = (name: Exclude<Name, "token">) =>
+    String(options[name] ?? (ignored.includes(name) ? "" : (env[variables[name]] ?? "")));
+  const flag = (name: "tls" | "insecure") => {
+    if (/^(true|1|yes|false|0|no|)$/i.test(get(name))) return /^[t1y]/i.test(get(name));
+    throw v.invalid(source(name), `must be true or false (got "${get(name)}")`);
+  };
+
+  if (!get("certFile") !== !get("keyFile")) {
+    const [given, missing] = get("certFile")
+      ? (["certFile", "keyFile"] as const)
+      : (["keyFile", "certFile"] as const);
+    throw v.invalid(
+      options[given] ? missing : variables[missing],
+      `is required with ${source(given)}`,
+    );
+  }
+  const tls: Config["tls"] = {};
+  for (const kind of ["ca", "cert", "key"] as const) {
+    if (!get(`${kind}File`)) continue;
+    load(source(`${kind}File`), get(`${kind}File`), (text) => {
+      if (!text.includes("-----BEGIN ")) throw new Error("the file is not in PEM format");
+      createSecureContext(Object.assign(tls, { [kind]: text }));
+    });
+  }
+  const secure = secureOptions.find((name) => (name === "tls" ? flag(name) : get(name)));
+  const insecure = flag("insecure");
+  if (secure && insecure)
+    throw v.invalid(source("insecure"), `cannot be combined with ${source(secure)}`);
+  const servers = (get("address") || "127.0.0.1").split(",").map((entry) => {
+    const { address, loopback } = parseAddress(source("address"), entry.trim());
+    const implicitTls = !(secure || loopback || insecure);
+    return {
+      address,
+      url: `${secure || implicitTls ? "https" : "http"}://${address}`,
+      implicitTls,
+    };
   });
+
   const config = { servers, tls, timeoutMs: options.timeoutMs ?? 10_000 };
-  const token = options.token ?? process.env.QUEUEBOX_TOKEN ?? "";
+  const tokenFile = options.token === undefined && env.QUEUEBOX_TOKEN_FILE;
+  if (tokenFile) return { ...config, tokenFile, token: readToken(tokenFile) };
+  const token = options.token ?? env.QUEUEBOX_TOKEN ?? "";
   if (typeof token === "function") return config;
-  v.check("token", token, tokenRule);
+  v.check(source("token"), token, tokenRule);
   return { ...config, token };
 }
 
-function parseAddress(entry: string): { address: string; loopback: boolean } {
+export function readToken(path: string): string {
+  return load("QUEUEBOX_TOKEN_FILE", path, (text) => {
+    if (!text.trim() || tokenRule(text)) throw new Error("the file does not hold one token");
+  });
+}
+
+function parseAddress(source: string, entry: string): { address: string; loopback: boolean } {
   const [, host, port = "7420"] = /^([\w.-]+|\[[\da-f:.]+\])(?::(\d+))?$/i.exec(entry) ?? [];
   const address = `${host}:${port}`;
   if (!host || !URL.canParse(`http://${address}`)) {
-    throw v.invalid("address", `must be HOST, HOST:PORT or [IPV6]:PORT (got "${entry}")`);
+    throw v.invalid(source, `must be HOST, HOST:PORT or [IPV6]:PORT (got "${entry}")`);
   }
   return { address, loopback: /^(localhost|127(\.\d+){3}|\[::1\])$/i.test(host) };
 }
 
-function readTlsFiles(options: ClientOptions): Config["tls"] {
-  if (options.certFile && !options.keyFile) throw v.invalid("keyFile", "is required with certFile");
-  if (options.keyFile && !options.certFile) throw v.invalid("certFile", "is required with keyFile");
-  const tls: Config["tls"] = {};
-  for (const kind of ["ca", "cert", "key"] as const) {
-    const path = options[`${kind}File`];
-    if (!path) continue;
-    try {
-      tls[kind] = readFileSync(path, "utf8");
-      if (!tls[kind].includes("-----BEGIN ")) throw new Error("the file is not in PEM format");
-      createSecureContext(tls);
-    } catch (error) {
-      throw v.invalid(`${kind}File`, `"${path}" cannot be loaded: ${errorText(error)}`);
-    }
+function load(source: string, path: string, check: (text: string) => void): string {
+  try {
+    const text = readFileSync(path, "utf8");
+    check(text);
+    return text;
+  } catch (error) {
+    throw v.invalid(source, `"${path}" cannot be loaded: ${errorText(error)}`);
   }
-  return tls;
 }

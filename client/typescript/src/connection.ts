@@ -6,7 +6,7 @@ import type {
 } from "@bufbuild/protobuf";
 import type { Transport } from "@connectrpc/connect";
 import { backoff, sleep, within } from "./async.js";
-import { tokenRule, type Config } from "./config.js";
+import { readToken, tokenRule, type Config } from "./config.js";
 import { clientClosed, errorText, QueueBoxError, statusOf, type Status } from "./errors.js";
 import { Session } from "./session.js";
 import { fromRpc, isTemporary } from "./status.js";
@@ -103,6 +103,11 @@ export class Connection {
   ): Promise<T> {
     const deadline = performance.now() + timeoutMs;
     const remaining = () => Math.max(Math.ceil(deadline - performance.now()), 1);
+    try {
+      if (this.config.tokenFile) this.config.token = readToken(this.config.tokenFile);
+    } catch {
+      // The previous token applies while the file is being replaced.
+    }
     const token = (this.config.token ?? (await this.fetchToken(remaining(), signal))).trim();
     const headers = { "user-agent": userAgent, ...(token && { authorization: `Bearer ${token}` }) };
     if (this.#closed) throw new QueueBoxError(clientClosed);

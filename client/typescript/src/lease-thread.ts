@@ -120,6 +120,7 @@ export class LeaseThread {
     const thread = new Worker(source, {
       eval: true,
       execArgv: [],
+      env: { ...process.env, NODE_OPTIONS: "" },
       resourceLimits: { maxYoungGenerationSizeMb: 48 }, // The default of Node.js 24 is much larger.
       workerData,
       transferList: [port],

@@ -1,3 +1,4 @@
+import { randomBytes } from "node:crypto";
 import { create } from "@bufbuild/protobuf";
 import { timestampFromDate } from "@bufbuild/protobuf/wkt";
 import {
@@ -48,7 +49,7 @@ export interface MessageInfo {
 
 /** Options of one message. Keys and the content type are limited to 255 bytes. */
 export interface EnqueueOptions {
-  /** Deduplicates the message, which also lets the client retry after a lost response. */
+  /** Deduplicates the message. See also `ClientOptions.generateKeys`. */
   idempotencyKey?: string;
   /** Messages with the same key are handled one at a time, in enqueue order. */
   orderingKey?: string;
@@ -133,4 +134,10 @@ export function toRequest(
 
 export function toInt64(value: number | undefined): bigint | undefined {
   return value === undefined ? undefined : BigInt(Math.ceil(value));
+}
+
+/** A generated key starts with the time, so that inserts into the index of keys stay local. */
+export function generateKey(prefix: string): string {
+  const microseconds = (Date.now() * 1000).toString(16).padStart(14, "0");
+  return `${prefix}-${microseconds}${randomBytes(10).toString("hex")}`;
 }

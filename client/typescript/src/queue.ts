@@ -126,8 +126,8 @@ export class Task<Data = unknown, Result = unknown, Input = Data> {
   }
 
   /**
-   * Stores a message. The server's default payload limit is 1 MiB. A request that may have reached
-   * the server is retried only if it has an idempotency key; see `QueueBoxError.outcomeUnknown`.
+   * Stores a message. The server's default payload limit is 1 MiB. After an error, check
+   * `QueueBoxError.outcomeUnknown` before you enqueue the message again.
    */
   async enqueue(
     data: Input,
@@ -260,6 +260,9 @@ export class Task<Data = unknown, Result = unknown, Input = Data> {
     options: CallOptions,
   ): Promise<Enqueued<Result>[]> {
     v.checkOptions(options, callRules);
+    if ((process as { _exiting?: boolean })._exiting) {
+      this.client.log("error", 'an "exit" listener cannot enqueue; use "beforeExit" instead');
+    }
     if (this.payloads.schema) for (const message of messages) await message.validate();
     const responses = await this.client.tracer.send(this.queueName, messages.length, () =>
       this.client.send(messages, batch, options.signal),

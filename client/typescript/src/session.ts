@@ -14,11 +14,13 @@ export class Session {
   /** The number of RPCs in progress. */
   calls = 0;
   readonly #manager: Http2SessionManager;
+  readonly #implicitTls: boolean;
   readonly #options: SecureClientSessionOptions;
 
   /** Successive values of `turn` rotate through the servers, and then through their DNS records. */
   constructor({ servers, tls }: Config, turn: number) {
-    const baseUrl = servers[turn % servers.length]!.url;
+    const { url: baseUrl, implicitTls } = servers[turn % servers.length]!;
+    this.#implicitTls = implicitTls;
     this.#options = {
       ...tls,
       lookup: rotatedLookup(Math.floor(turn / servers.length)),
@@ -26,7 +28,8 @@ export class Session {
     };
     this.#manager = new SessionManager(
       baseUrl,
-      { pingIntervalMs: 30_000, pingTimeoutMs: 10_000 },
+      // Pings detect a server that has moved. It refuses more than one every 5 seconds.
+      { pingIntervalMs: 5500, pingTimeoutMs: 3000 },
       this.#options,
     );
     this.transport = createGrpcTransport({
@@ -42,7 +45,15 @@ export class Session {
       Math.min(timeoutMs, connectTimeoutMs),
       signal,
     );
-    if (state === "error") throw this.#manager.error();
+    if (state !== "error") return;
+    const error = this.#manager.error() as Error & { code?: unknown; cause?: { code?: unknown } };
+    const handshake = /^(ERR_SSL_(?!.*ALERT)|EPROTO|ECONNRESET)/.test(
+      String(error.cause?.code ?? error.code),
+    );
+    if (!handshake || !this.#implicitTls) throw error;
+    throw new Error(
+      "the TLS handshake failed; TLS is the default for an address that is not loopback, so set QUEUEBOX_SERVER_PLAINTEXT=true if the server has no TLS",
+    );
   }
 
   close(): void {

@@ -1,12 +1,11 @@
 // Client transactions. They use only the database, which must be the one that the server uses.
 
-import { randomBytes } from "node:crypto";
 import type { Context } from "./config.js";
 import { dialects, type SqlValue, type Transaction } from "./dialects.js";
 import { claimLost, QueueBoxError, tooLarge } from "./errors.js";
 import type { Handle } from "./handle.js";
 import type { ActiveJob, Job } from "./job.js";
-import type { Completion, EnqueueOptions, Outgoing } from "./message.js";
+import { generateKey, type Completion, type EnqueueOptions, type Outgoing } from "./message.js";
 import type { Task } from "./queue.js";
 import * as v from "./validate.js";
 
@@ -133,11 +132,8 @@ async function insert(tx: Transaction, client: Context, message: Outgoing): Prom
   return { idempotencyKey };
 }
 
-/** A generated key starts with the time, so that inserts into the index of keys stay local. */
 function keyOf({ options }: Outgoing): string {
-  if (options.idempotencyKey) return options.idempotencyKey;
-  const microseconds = (Date.now() * 1000).toString(16).padStart(14, "0");
-  return `tx-${microseconds}${randomBytes(10).toString("hex")}`;
+  return options.idempotencyKey || generateKey("tx");
 }
 
 /** Some drivers bind only a Buffer as binary data. */

@@ -6,7 +6,7 @@ import { QueueBoxError } from "./errors.js";
 export type Rule = (value: unknown) => string | undefined;
 
 export function invalid(name: string, problem: string): QueueBoxError {
-  const field = name.replace(/[A-Z]/g, (letter) => `_${letter.toLowerCase()}`);
+  const field = name.replace(/(?<=[a-z])[A-Z]/g, (letter) => `_${letter.toLowerCase()}`);
   return new QueueBoxError({
     code: "INVALID_ARGUMENT",
     reason: "INVALID_ARGUMENT",

@@ -1,4 +1,5 @@
 import { once, setMaxListeners } from "node:events";
+import { isMainThread } from "node:worker_threads";
 import { within } from "./async.js";
 import type { Client } from "./client.js";
 import { Consumer, type HandlerOptions } from "./consumer.js";
@@ -101,6 +102,7 @@ export class Worker {
    * after the first signal ends the process. It rejects after a permanent error.
    */
   async run(): Promise<void> {
+    if (!isMainThread) this.#client.log("warn", "a worker thread receives no signals; call stop()");
     let firstAt: number | undefined;
     const stop = (signal: NodeJS.Signals) => {
       firstAt ??= performance.now();
