@@ -12,22 +12,32 @@ import {
   fromPg,
   type Transaction,
 } from "@queuebox/client/sql";
+import * as v from "valibot";
 
 type Fields<Strings extends string, Numbers extends string> = Record<Strings, string> &
   Record<Numbers, number>;
 
 interface Message extends Fields<"key" | "ordering_key", "priority" | "delay_ms" | "max_attempts"> {
   data: unknown;
+  task?: string;
   attributes?: Record<string, string>;
   invalid_key?: boolean;
 }
 
 interface Step extends Fields<"do" | "path" | "queue" | "sql" | "text" | "code", "ms" | "size"> {
   attempt?: number;
+  cause?: string;
   message: Message;
   value: unknown;
   commit: boolean;
   ignore_error?: boolean;
+}
+
+interface WorkQueue extends Fields<"name" | "codec", "concurrency"> {
+  echo?: boolean;
+  settings?: object;
+  tasks?: string[];
+  tasks_only?: boolean;
 }
 
 type Command = Fields<"op" | "queue" | "codec" | "id" | "sql" | "action" | "traceparent", "max"> &
@@ -36,17 +46,21 @@ type Command = Fields<"op" | "queue" | "codec" | "id" | "sql" | "action" | "trac
     `${"deadline" | "timeout" | "lease" | "wait" | "stop_timeout"}_ms`
   > & {
     tracing?: boolean;
+    generate_keys?: boolean;
+    background?: boolean;
+    settings: object;
     key?: string;
     database: Fields<"engine" | "host" | "user" | "password" | "name", "port">;
     message: Message;
     messages: Message[];
     commit: boolean;
-    queues: { name: string; codec: string; concurrency: number; echo?: boolean }[];
+    queues: WorkQueue[];
   };
 
 const invalidText = "bad\0\udce9";
 const claims = new Map<string, qb.Claim>();
 let client: qb.Client;
+let worker: qb.Worker;
 let database: Command["database"];
 
 function block(ms: number): void {
@@ -69,11 +83,39 @@ function describe(error: unknown): object {
   return { code, reason, field, message };
 }
 
-function queueOf(name: string, codec = "json"): qb.Queue {
-  return client.queue<unknown>(
-    name,
-    codec === "bytes" ? { codec: qb.bytes, resultCodec: qb.bytes } : {},
-  );
+const order = v.object({
+  unit_price: v.pipe(v.number(), v.integer()),
+  gift_note: v.optional(v.string()),
+  total: v.optional(v.string()),
+  paid_at: v.optional(v.pipe(v.string(), v.isoTimestamp())),
+  receipt: v.optional(v.pipe(v.string(), v.base64())),
+});
+
+const codecs: Record<string, qb.QueueOptions<unknown, unknown>> = {
+  bytes: { codec: qb.bytes, resultCodec: qb.bytes },
+  typed: { schema: order, resultSchema: order },
+};
+
+function settingsOf(settings: object): qb.QueueSettings {
+  const camel = (name: string) => name.replace(/_(.)/g, (_, next: string) => next.toUpperCase());
+  return Object.fromEntries(Object.entries(settings).map(([name, value]) => [camel(name), value]));
+}
+
+function queueOf(name: string, codec = "json", settings?: object): qb.Queue {
+  return client.queue(name, { ...codecs[codec], settings: settings && settingsOf(settings) });
+}
+
+function taskOf(name: string, codec: string, message?: Message): qb.Task {
+  const queue = queueOf(name, codec);
+  return message?.task === undefined ? queue : queue.task(message.task);
+}
+
+function targetOf({ id, key }: Command): qb.Target {
+  return key ? { idempotencyKey: key } : id;
+}
+
+function resultOf(result: unknown): unknown {
+  return result instanceof Uint8Array ? Buffer.from(result).toString("base64") : (result ?? null);
 }
 
 function dataOf({ data }: Message, codec: string): unknown {
@@ -165,7 +207,11 @@ async function runSteps(job: qb.Job, emit: (event: string, fields?: object) => v
         emit("cancelled", { cause: await causeOf(job) });
         break;
       case "follow_up":
-        job.followUp(queueOf(step.queue), step.message.data, optionsOf(step.message));
+        job.followUp(
+          taskOf(step.queue, "json", step.message),
+          step.message.data,
+          optionsOf(step.message),
+        );
         break;
       case "complete_tx": {
         const error = await withTransaction(async (db) => {
@@ -188,8 +234,10 @@ async function runSteps(job: qb.Job, emit: (event: string, fields?: object) => v
         return "x".repeat(step.size);
       case "return_invalid":
         return 1n;
+      case "return_nan":
+        return { price: NaN };
       case "throw":
-        throw new Error(step.text);
+        throw new Error(step.text, step.cause ? { cause: new Error(step.cause) } : {});
       case "throw_invalid":
         throw new Error(invalidText);
       case "panic":
@@ -206,7 +254,7 @@ async function runSteps(job: qb.Job, emit: (event: string, fields?: object) => v
   }
 }
 
-const operations: Record<string, (c: Command) => Promise<object | void>> = {
+const operations: Record<string, (c: Command) => Promise<object | void> | object> = {
   async connect(c) {
     database = c.database;
     client = new qb.Client({
@@ -216,34 +264,49 @@ const operations: Record<string, (c: Command) => Promise<object | void>> = {
       certFile: c.cert_file,
       keyFile: c.key_file,
       timeoutMs: c.deadline_ms,
+      generateKeys: c.generate_keys,
       tracer: c.tracing ? await startTracing() : undefined,
     });
   },
   enqueue: ({ queue, codec, message, traceparent }) =>
     withTrace(traceparent, () =>
-      queueOf(queue, codec).enqueue(dataOf(message, codec), optionsOf(message)),
+      taskOf(queue, codec, message).enqueue(dataOf(message, codec), optionsOf(message)),
     ),
   async enqueue_batch({ queue, codec, messages }) {
     const batch = messages.map((m) => ({ data: dataOf(m, codec), ...optionsOf(m) }));
-    return { results: await queueOf(queue, codec).enqueueBatch(batch) };
+    return { results: await taskOf(queue, codec, messages[0]).enqueueBatch(batch) };
   },
   enqueue_tx: ({ queue, codec, message, sql, commit, traceparent }) =>
     withTransaction(async (db) => {
       await db.query(sql);
       const { idempotencyKey } = await withTrace(traceparent, () =>
-        enqueueInTransaction(db, queueOf(queue, codec), dataOf(message, codec), optionsOf(message)),
+        enqueueInTransaction(
+          db,
+          taskOf(queue, codec, message),
+          dataOf(message, codec),
+          optionsOf(message),
+        ),
       );
       await db.query(commit ? "COMMIT" : "ROLLBACK");
       return { reference: idempotencyKey };
     }),
   async wait(c) {
-    const target = c.key ? { idempotencyKey: c.key } : c.id;
-    const result =
-      (await queueOf(c.queue, c.codec).result(target, { timeoutMs: c.timeout_ms })) ?? null;
+    const options = { timeoutMs: c.timeout_ms };
+    return { result: resultOf(await queueOf(c.queue, c.codec).result(targetOf(c), options)) };
+  },
+  async state(c) {
+    const { deadReason, reasonCode, lastError, ...status } = await queueOf(c.queue, c.codec).state(
+      targetOf(c),
+    );
     return {
-      result: result instanceof Uint8Array ? Buffer.from(result).toString("base64") : result,
+      ...status,
+      result: resultOf(status.result),
+      dead_reason: deadReason,
+      reason_code: reasonCode,
+      last_error: lastError,
     };
   },
+  declare: (c) => queueOf(c.queue).declare(settingsOf(c.settings)),
   async cancel(c) {
     await queueOf(c.queue).cancel(c.id);
   },
@@ -265,22 +328,35 @@ const operations: Record<string, (c: Command) => Promise<object | void>> = {
   },
   await_cancel: async ({ id }) => ({ cause: await causeOf(claims.get(id)!) }),
   async work(c) {
-    const worker = new qb.Worker(client, { stopTimeoutMs: c.stop_timeout_ms });
-    for (const { name, codec, concurrency, echo } of c.queues) {
+    const onFailure = (error: unknown) => write({ event: "failed", error: describe(error) });
+    worker = new qb.Worker(client, {
+      stopTimeoutMs: c.stop_timeout_ms,
+      onFailure: c.background ? onFailure : undefined,
+    });
+    for (const { name, codec, concurrency, echo, settings, tasks = [], tasks_only } of c.queues) {
       const options = { concurrency, leaseMs: c.lease_ms, timeoutMs: c.timeout_ms };
-      worker.handle(queueOf(name, codec), options, async (job) => {
+      const handler = (task?: string) => async (job: qb.Job) => {
         const emit = (event: string, fields = {}) =>
           write({ event, id: job.id, attempt: job.attempt, ...fields });
-        emit("started");
+        emit("started", { task });
         try {
           return echo ? job.data : await runSteps(job, emit);
         } finally {
           emit("finished");
         }
-      });
+      };
+      const queue = queueOf(name, codec, settings);
+      if (!tasks_only) worker.handle(queue, options, handler());
+      for (const task of tasks)
+        worker.handle(queue.task(task, codecs[codec]), options, handler(task));
     }
-    await worker.run();
+    await (c.background ? worker.start() : worker.run());
   },
+  status() {
+    const { error, ...status } = worker.status();
+    return { ...status, error: error && describe(error) };
+  },
+  stop: () => worker.stop(),
 };
 
 for await (const line of createInterface({ input: process.stdin })) {
@@ -290,6 +366,6 @@ for await (const line of createInterface({ input: process.stdin })) {
   } catch (error) {
     write({ error: describe(error) });
   }
-  if (command.op === "work") break;
+  if (command.op === "work" && !command.background) break;
 }
 process.exit(0);
