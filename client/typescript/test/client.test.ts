@@ -1,10 +1,13 @@
 import assert from "node:assert/strict";
+import { AsyncLocalStorage } from "node:async_hooks";
 import { execFileSync, spawnSync } from "node:child_process";
 import { once } from "node:events";
 import { createServer, type AddressInfo } from "node:net";
 import { test } from "node:test";
 import { inspect } from "node:util";
+import { NodeTracerProvider } from "@opentelemetry/sdk-trace-node";
 import { Worker } from "@queuebox/client";
+import { createTracer } from "@queuebox/client/otel";
 import { aborted, connect, directory, hang, serverBinary, startServer } from "./support.js";
 
 const address = await startServer();
@@ -128,4 +131,27 @@ test("stop reports a permanent error of a started worker", async () => {
   await worker.start();
   assert.match(await logged, /stopping the worker/);
   await assert.rejects(worker.stop(), { reason: "LEASE_OUT_OF_RANGE", field: "lease_ms" });
+});
+
+test("a job inherits neither the context nor the trace of the previous job", async () => {
+  const provider = new NodeTracerProvider();
+  provider.register();
+  const { client, queue } = connect(address, { tracer: createTracer(provider) });
+  const storage = new AsyncLocalStorage<string>();
+  const sent = [await queue.enqueue(1), await queue.enqueue(2), await queue.enqueue(3)];
+  const next = client.queue(`${queue.queueName}-next`);
+  const traces = new Set<string>();
+  const worker = new Worker(client).handle(queue, { concurrency: 2 }, (job) => {
+    const inherited = storage.getStore();
+    storage.enterWith(job.id);
+    traces.add(job.metadata.traceparent!.split("-")[1]!);
+    job.followUp(next, 1);
+    return inherited;
+  });
+  await worker.start();
+  for (const message of sent) assert.equal(await message.result(hang), undefined);
+  await worker.stop();
+  const followUps = await next.claim({ maxMessages: 3 });
+  assert.equal(traces.size, 3);
+  assert.deepEqual(new Set(followUps.map((m) => m.metadata.traceparent!.split("-")[1])), traces);
 });

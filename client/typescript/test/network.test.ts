@@ -38,7 +38,7 @@ test("a ping detects a half-open connection before a request is sent", async (t)
     sockets.push(socket);
     socket.pipe(net.connect(port, "127.0.0.1").on("error", () => {})).pipe(socket);
   });
-  const { queue } = connect(`${await listen(proxy)},127.0.0.1:${port}`);
+  const { queue } = connect(`${await listen(proxy)},127.0.0.1:${port}`, { generateKeys: false });
   await queue.enqueue(1);
   for (const socket of sockets.splice(0)) socket.unpipe();
   const later = Date.now() + 60_000;
@@ -124,7 +124,7 @@ test("malformed error details do not hide the status", async () => {
   const address = await startPeer((router) =>
     router.rpc(ProducerService.method.enqueue, () => Promise.reject(error)),
   );
-  const { queue } = connect(address);
+  const { queue } = connect(address, { generateKeys: false });
   await assert.rejects(queue.enqueue(1), { code: "UNAVAILABLE", outcomeUnknown: true });
 });
 

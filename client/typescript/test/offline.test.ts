@@ -7,6 +7,7 @@ import { setImmediate } from "node:timers/promises";
 import {
   bytes,
   Client,
+  Reject,
   RetryAfter,
   Snooze,
   Worker,
@@ -25,6 +26,7 @@ import mssql from "mssql";
 import mysql from "mysql2/promise";
 import pg from "pg";
 import * as v from "valibot";
+import { resolveConfig } from "../src/config.js";
 
 const client = new TestClient();
 const queue = client.queue("q");
@@ -47,6 +49,16 @@ test("invalid arguments and unknown options name the field", async () => {
     ["typo", () => new Worker(client).handle(queue, typo, () => {})],
     ["typo", () => client.queue("q", typo)],
     ["typo", () => queue.enqueue(1, typo)],
+    ["typo", () => queue.declare(typo)],
+    ["typo", () => queue.task("t", typo)],
+    ["queue", () => new Worker(client).handle(queue.task("t"), fail).handle(queue.task("t"), fail)],
+    [
+      "concurrency",
+      () =>
+        new Worker(client)
+          .handle(queue, { concurrency: 1 }, fail)
+          .handle(queue.task("t"), { concurrency: 2 }, fail),
+    ],
     ["typo", () => queue.claim(typo)],
     ["typo", () => queue.result("id", typo)],
     ["typo", () => queue.cancel("id", typo)],
@@ -142,8 +154,11 @@ test("middleware that does not await next cannot complete a failed message", asy
     () => assert.fail("x"),
     () => setImmediate().then(() => assert.fail("x")),
   ]) {
-    assert.equal((await run((_, next) => void next(), handler)).error, "x");
-    assert.equal((await run((_, next) => Promise.resolve(void next()), handler)).error, "x");
+    assert.match((await run((_, next) => void next(), handler)).error!, /^AssertionError: x\n/);
+    assert.match(
+      (await run((_, next) => Promise.resolve(void next()), handler)).error!,
+      /^AssertionError: x\n/,
+    );
     assert.equal((await run((_, next) => next().catch(() => "caught"), handler)).result, "caught");
   }
 });
@@ -152,6 +167,61 @@ test("the first middleware is the outermost", async () => {
   const middleware = ["a", "b"].map((name): Middleware => async (_, next) => [name, await next()]);
   const { result } = await runHandler(queue, (job) => job.attempt, 1, { middleware, attempt: 3 });
   assert.deepEqual(result, ["a", ["b", 3]]);
+});
+
+test("the error text has the causes, the members of an aggregate and five frames", async () => {
+  class Refused extends Error {}
+  const cause = new AggregateError([new Refused("::1"), new Refused("127.0.0.1")]);
+  const lines = (await runThrowing(new TypeError("é".repeat(5000), { cause }))).error!.split("\n");
+  assert.match(lines[0]!, /^TypeError: é+$/);
+  assert.deepEqual(lines.slice(1, 4), [
+    "caused by: AggregateError",
+    "caused by: Refused: ::1",
+    "caused by: Refused: 127.0.0.1",
+  ]);
+  assert.match(lines[4]!, /^ +at .*offline\.test/);
+  assert.ok(lines.length <= 9 && Buffer.byteLength(lines.join("\n")) <= 2000);
+  const rejected = await runThrowing(new Reject("code", "text", { cause: new Refused("why") }));
+  assert.equal(rejected.error, "text\ncaused by: Refused: why");
+});
+
+test("JSON that would lose a value is refused with its path", async () => {
+  const lossy = [NaN, -Infinity, 1n, undefined, new Map(), new Set(), new Date(NaN), fail, /x/];
+  for (const value of [...lossy, Symbol(), new Error(), new Float32Array(), Promise.resolve()]) {
+    const data = { first: {}, items: [1, value] };
+    await assert.rejects(queue.enqueue(data), { field: "payload", message: /at \$\.items\[1\]$/ });
+    assert.equal((await runHandler(queue, () => data, 1)).reasonCode, "invalid_result");
+    const followUp = (job: Job) => job.followUp(queue, data);
+    assert.equal((await runHandler(queue, followUp, 1)).reasonCode, "invalid_result");
+  }
+  const data = { time: new Date(0), bytes: Buffer.of(255, 216), absent: undefined, none: null };
+  assert.deepEqual((await runHandler(queue, (job) => job.data, data)).result, {
+    time: "1970-01-01T00:00:00.000Z",
+    bytes: "/9g=",
+    none: null,
+  });
+});
+
+test("a schema refuses another spelling of an absent field, but no other unknown key", async () => {
+  const schema = v.object({ items: v.array(v.object({ gift_note: v.optional(v.string()) })) });
+  const run = (item: object) =>
+    runHandler(client.queue("q", { schema }), () => {}, { items: [item] });
+  assert.match((await run({ giftNote: "hi" })).error!, /"giftNote" must be spelled "gift_note"/);
+  assert.equal((await run({ gift_note: "hi", giftNote: "hi", added: 1 })).outcome, "complete");
+});
+
+test("an option overrides the environment, and an error names the variable", () => {
+  const url = (options: object, env: NodeJS.ProcessEnv) =>
+    resolveConfig({ address: "my_host", ...options }, env).servers[0]!.url;
+  assert.equal(url({}, { QUEUEBOX_SERVER_PLAINTEXT: "true" }), "http://my_host:7420");
+  assert.equal(url({ tls: true }, { QUEUEBOX_SERVER_PLAINTEXT: "true" }), "https://my_host:7420");
+  assert.equal(url({ insecure: true }, { QUEUEBOX_CA_CERT: "missing" }), "http://my_host:7420");
+  for (const name of "SERVER SERVER_TLS SERVER_PLAINTEXT CA_CERT CLIENT_KEY TOKEN TOKEN_FILE".split(
+    " ",
+  )) {
+    const env = { [`QUEUEBOX_${name}`]: "bad\nvalue" };
+    assert.throws(() => resolveConfig({}, env), new RegExp(`QUEUEBOX_${name}\\b`));
+  }
 });
 
 test("the source has no import cycle, even among types", () => {

@@ -70,6 +70,30 @@ test("a script exits after failed and successful requests", async () => {
   assert.equal(output, "UNAVAILABLE false\nPAYLOAD_TOO_LARGE false\nCOMPLETED\n");
 });
 
+test("a script can enqueue before its exit, and learns that it cannot during it", async () => {
+  const output = await evaluate(`
+    import { Client } from "@queuebox/client";
+    const queue = new Client({ logger: console }).queue("exit");
+    console.error = console.log;
+    process.once("beforeExit", async () => console.log((await queue.enqueue(1)).duplicate));
+    process.once("exit", () => queue.enqueue(2));`);
+  assert.match(output, /^false\n.*use "beforeExit" instead\n$/);
+});
+
+test("a worker runs in a worker thread and in a cluster", async () => {
+  writeFileSync(
+    `${programs}/hosts.mjs`,
+    `
+    import cluster from "node:cluster";
+    import { isMainThread, Worker } from "node:worker_threads";
+    if (cluster.isPrimary && isMainThread) new Worker(new URL(import.meta.url)).on("exit", () => cluster.fork());
+    else await import("./hosted.js");
+    process.channel?.unref();`,
+  );
+  await build({ entryPoints: { hosted: `${programs}/hello.mts` }, outdir: programs });
+  assert.equal(await node([`${programs}/hosts.mjs`], env), "Hello, Ada\n".repeat(2));
+});
+
 test("the README examples print what their comments say", needs("postgres"), async () => {
   const DATABASE_URL = await createDatabase("postgres");
   const QUEUEBOX_SERVER = await startServer(DATABASE_URL);
