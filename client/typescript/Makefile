@@ -5,13 +5,16 @@ BIN := node_modules/.bin
 TOOLS := node_modules/.package-lock.json
 DRIVER := ../../test/sdk/drivers/typescript/driver.ts
 BUF := ../../scripts/buf
+TEST := node --enable-source-maps --test --test-concurrency=2 --test-reporter=spec --test-timeout=300000
+OLDEST = $(shell node -p 'p = require("./package.json"); Object.entries({ ...p.dependencies, \
+	...p.peerDependencies }).map(([name, range]) => name + range.replace("^", "@")).join(" ")')
 
 # The stubs omit comments and the RPCs that the client does not call.
 TYPES := ProducerService WorkerService.Claim WorkerService.Heartbeat WorkerService.BatchSettle \
 	WorkerService.Renew
 GENERATE := $(BUF) build ../.. --exclude-source-info $(TYPES:%=--type queuebox.v1.%) -o - | $(BUF) generate -
 
-.PHONY: build check test test-orm format generate
+.PHONY: build check test test-newest test-oldest test-orm format generate
 
 build: $(TOOLS)
 	node build.js
@@ -25,11 +28,24 @@ check: build
 	$(BIN)/tsc --noEmit
 	$(BIN)/eslint src test .build/driver.ts
 
-test: build test-orm
+test: test-newest test-oldest test-orm
+
+.build/test: build
 	rm -rf .build/test
 	$(BIN)/esbuild test/*.test.ts --bundle --packages=external --format=esm \
 		--outdir=.build/test --target=node20 --sourcemap --log-level=warning
-	node --enable-source-maps --test --test-concurrency=2 --test-reporter=spec --test-timeout=300000 .build/test/*.test.js
+
+test-newest: .build/test
+	$(TEST) .build/test/*.test.js
+
+# A copy of the package gets the lower bound of each range in package.json. The tests of packaging
+# are omitted, because they use the package in the current directory.
+test-oldest: .build/test
+	rm -rf .build/oldest && mkdir .build/oldest
+	npm install --prefix .build/oldest --prefer-offline --ignore-scripts --no-audit --no-fund $(OLDEST)
+	cp -r package.json dist .build/test .build/oldest
+	rm .build/oldest/test/package.test.js
+	$(TEST) .build/oldest/test/*.test.js
 
 # The ORMs are installed apart from the tools, which every `npm pack` installs.
 test-orm: test-orm-oldest test-orm-newest
