@@ -6,11 +6,12 @@ import re
 import sqlite3
 import traceback
 import uuid
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager, nullcontext, suppress
 from datetime import datetime, timedelta, timezone
 from functools import cache
 from urllib.parse import unquote, urlsplit
 
+import asyncpg
 import django.conf
 import django.db.transaction
 import psycopg
@@ -20,7 +21,7 @@ import pytest
 import sqlalchemy.orm
 from conftest import serve
 from opentelemetry.sdk.trace import TracerProvider
-from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
+from sqlalchemy.ext.asyncio import AsyncSession, async_scoped_session, create_async_engine
 
 from queuebox import AsyncClient, ClaimLostError, Client, MessageFailedError, QueueBoxError, Worker
 
@@ -138,8 +139,16 @@ def alchemy_session(url):
     return alchemy_connection(url, sqlalchemy.orm.Session)
 
 
-@contextmanager
-def django_atomic(url):
+def alchemy_scoped_session(url):
+    @contextmanager
+    def begin(engine):
+        with closing(sqlalchemy.orm.scoped_session(sqlalchemy.orm.sessionmaker(engine))) as session:
+            yield session
+
+    return alchemy_connection(url, begin)
+
+
+def django_settings(url):
     path = urlsplit(url).path
     if url.startswith("sqlite"):
         settings = {
@@ -150,7 +159,13 @@ def django_atomic(url):
     else:
         settings = {"ENGINE": "django.db.backends.postgresql", "NAME": path[1:]}
         settings |= {key.upper(): value for key, value in parameters(url).items()}
-    django.db.connections["default"] = django.db.ConnectionHandler({"default": settings})["default"]
+    return settings
+
+
+@contextmanager
+def django_atomic(url):
+    handler = django.db.ConnectionHandler({"default": django_settings(url)})
+    django.db.connections["default"] = handler["default"]
     with closing(django.db.connection) as db, django.db.transaction.atomic():
         yield db, lambda sql: db.cursor().execute(sql)
 
@@ -162,6 +177,7 @@ DRIVERS = [
 ]
 FRAMEWORKS = [
     *[(engine, t) for engine in ENGINES for t in (alchemy_connection, alchemy_session)],
+    ("postgres", alchemy_scoped_session),
     ("sqlite", django_atomic),
     ("postgres", django_atomic),
 ]
@@ -290,6 +306,13 @@ def test_unknown_driver_needs_a_dialect(engines, engine, url, queue):
     assert [handle.data for handle in queue.claim(10, wait=60)] == [2]
 
 
+def refused_commit(transaction):
+    """SQLAlchemy reports that it cannot commit. The others roll back without an error."""
+    if "alchemy" in transaction.__name__:
+        return pytest.raises(sqlalchemy.exc.PendingRollbackError)
+    return nullcontext()
+
+
 @pytest.mark.parametrize("known", [False, True], ids=["found by the database", "already known"])
 @pytest.mark.parametrize(("engine", "transaction"), DRIVERS + FRAMEWORKS)
 def test_lost_claim_commits_nothing_even_if_ignored(url, queue, table, transaction, known):
@@ -299,12 +322,48 @@ def test_lost_claim_commits_nothing_even_if_ignored(url, queue, table, transacti
         handle.complete_in(db)
     if known:
         handle._claim.state = "lost"
-    with transaction(url) as (db, execute):
+    with refused_commit(transaction), transaction(url) as (db, execute):
         execute(f"INSERT INTO {table} VALUES ('lost')")
         with pytest.raises(ClaimLostError) as raised:
             handle.complete_in(db)
     assert query(url, f"SELECT v FROM {table}") == []
     assert handle._claim.token not in "".join(traceback.format_exception(raised.value))
+
+
+@pytest.mark.parametrize(("engine", "transaction"), [("postgres", dbapi), *FRAMEWORKS])
+def test_lost_claim_in_a_savepoint_commits_nothing(url, queue, table, transaction):
+    queue.enqueue(1)
+    [handle] = queue.claim(lease=600)
+    with dbapi(url) as (db, _):
+        handle.complete_in(db)
+    with refused_commit(transaction), transaction(url) as (db, execute):
+        execute(f"INSERT INTO {table} VALUES ('lost')")
+        if transaction is django_atomic:
+            savepoint = django.db.transaction.atomic()
+        else:
+            savepoint = db.transaction() if transaction is dbapi else db.begin_nested()
+        with pytest.raises(ClaimLostError), savepoint:
+            handle.complete_in(db)
+    assert query(url, f"SELECT v FROM {table}") == []
+
+
+@pytest.mark.parametrize("engine", ["postgres"])
+@pytest.mark.parametrize(
+    ("transaction", "error"),
+    [(alchemy_session, sqlalchemy.exc.ProgrammingError), (django_atomic, django.db.Error)],
+)
+def test_other_errors_come_from_the_framework_without_the_payload(url, transaction, error):
+    payload = uuid.uuid4().hex
+    with pytest.raises(error) as raised, transaction(url) as (db, _):
+        Client(sql_schema="missing").queue("q").enqueue_in(db, payload)
+    assert payload not in "".join(traceback.format_exception(raised.value))
+
+
+@pytest.mark.parametrize("engine", ENGINES)
+def test_invalid_input_through_sqlalchemy_names_the_field(url, queue):
+    with pytest.raises(QueueBoxError) as raised, alchemy_session(url) as (session, _):
+        queue.enqueue_in(session, 1, ordering_key="k" * 256)
+    assert raised.value.field == "ordering_key"
 
 
 @pytest.mark.parametrize("engine", ["sqlite", "mysql"])
@@ -317,9 +376,10 @@ def test_lost_claim_discards_the_pending_objects_of_a_session(url, queue, table)
     [handle] = queue.claim(lease=600)
     with dbapi(url) as (db, _):
         handle.complete_in(db)
-    with alchemy_session(url) as (session, _), pytest.raises(ClaimLostError):
+    with refused_commit(alchemy_session), alchemy_session(url) as (session, _):
         session.add(Row(v="lost"))
-        handle.complete_in(session)
+        with pytest.raises(ClaimLostError):
+            handle.complete_in(session)
     assert query(url, f"SELECT v FROM {table}") == []
 
 
@@ -403,9 +463,48 @@ def test_async_psycopg(engines, engine, url, table):
     assert query(url, f"SELECT v FROM {table}") == []
 
 
+@pytest.mark.parametrize("engine", ["postgres"])
+def test_asyncpg(engines, engine, url, table):
+    async def main():
+        async with (
+            asyncpg.create_pool(url, min_size=1) as pool,
+            pool.acquire() as db,
+            AsyncClient(engines(engine)[1], timeout=60) as client,
+        ):
+            queue = client.queue(table)
+            with pytest.raises(QueueBoxError, match="autocommit"):
+                await queue.enqueue_in(db, "alone")
+            with pytest.raises(QueueBoxError, match="not Pool"):
+                await queue.enqueue_in(pool, "alone")
+            with suppress(KeyError):
+                async with db.transaction():
+                    await queue.enqueue_in(db, "rolled back")
+                    raise KeyError
+            async with db.transaction():
+                past = datetime.now(timezone.utc) - timedelta(hours=1)
+                reference = await queue.enqueue_in(
+                    db, 1, attributes={"é": "$1"}, available_time=past
+                )
+            [handle] = await queue.claim(10, lease=600, wait=60)
+            assert (handle.data, handle.attributes) == (1, {"é": "$1"})
+            async with db.transaction():
+                await handle.complete_in_async(db, 2)
+            assert await queue.result(idempotency_key=reference, timeout=60) == 2
+            async with db.transaction():
+                await db.execute(f"INSERT INTO {table} VALUES ('lost')")
+                with pytest.raises(asyncpg.InvalidSavepointSpecificationError) as raised:
+                    async with db.transaction():
+                        await handle.complete_in_async(db)
+                assert isinstance(raised.value.__context__, ClaimLostError)
+
+    asyncio.run(main())
+    assert query(url, f"SELECT v FROM {table}") == []
+
+
 @pytest.mark.parametrize(
     ("name", "driver"),
     [
+        ("sqlite", "sqlite+aiosqlite"),
         ("postgres", "postgresql+psycopg"),
         ("postgres", "postgresql+asyncpg"),
         ("mysql", "mysql+asyncmy"),
@@ -413,7 +512,7 @@ def test_async_psycopg(engines, engine, url, table):
 )
 def test_sqlalchemy_async_session(engines, name, driver):
     url, address = engines(name)
-    url = urlsplit(url)._replace(scheme=driver, query="").geturl()
+    url = sqlalchemy.make_url(url.replace("sqlite://", "sqlite:///")).set(driver, query={})
     engine = create_async_engine(url, poolclass=sqlalchemy.NullPool)
 
     async def main():
@@ -425,7 +524,7 @@ def test_sqlalchemy_async_session(engines, name, driver):
                 handle.complete_in(session)
             for end in (session.rollback, session.commit):
                 await handle.complete_in_async(session, end.__name__)
-                await queue.enqueue_in(session, end.__name__)
+                await queue.enqueue_in(async_scoped_session(lambda: session, int), end.__name__)
                 await end()
             assert await sent.result() == "commit"
             assert [h.data for h in await queue.claim(10, wait=60)] == ["commit"]
@@ -433,8 +532,7 @@ def test_sqlalchemy_async_session(engines, name, driver):
                 await handle.complete_in_async(session)
             await session.rollback()
             await session.connection(execution_options={"isolation_level": "AUTOCOMMIT"})
-            if name == "postgres":
-                with pytest.raises(QueueBoxError, match="autocommit"):
-                    await queue.enqueue_in(session, "alone")
+            with pytest.raises(QueueBoxError, match="autocommit"):
+                await queue.enqueue_in(session, "alone")
 
     asyncio.run(main())

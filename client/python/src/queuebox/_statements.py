@@ -107,15 +107,14 @@ class Work:
     error: QueueBoxError | None = None
 
     def statements(self, dialect: Dialect, placeholder: str) -> list[Statement]:
+        """Returns the statements. In `placeholder`, {} stands for the parameter's number."""
         if self.error:
             raise self.error
         schema = _qualifier(dialect, self.options.schema)
 
         def sql(templates: dict[Dialect, str]) -> str:
             text, numbers = templates[dialect].format(schema=schema), count(1)
-            if placeholder == "$":
-                return re.sub(r"\?", lambda _: f"${next(numbers)}", text)
-            return text.replace("?", placeholder)
+            return re.sub(r"\?", lambda _: placeholder.format(next(numbers)), text)
 
         statements = [Statement(sql(_ENQUEUE), _parameters(dialect, m)) for m in self.messages]
         if self.completion:

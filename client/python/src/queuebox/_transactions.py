@@ -2,7 +2,7 @@
 
 import inspect
 import sys
-from collections.abc import Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import closing, contextmanager, suppress
 from typing import Any
 
@@ -23,24 +23,36 @@ _DRIVERS: dict[str, tuple[Dialect, str]] = {
     "sqlite3": ("sqlite", "?"),
 }
 
-_SQLALCHEMY_DIALECTS: dict[str, Dialect] = {"postgresql": "postgres"}
+_SQLALCHEMY_DIALECTS: dict[str, Dialect] = {
+    "postgresql": "postgres",
+    "mysql": "mysql",
+    "mariadb": "mysql",
+    "mssql": "mssql",
+    "sqlite": "sqlite",
+}
 
-# Unlike a rollback, an error also makes PostgreSQL refuse the transaction's later statements.
-_FAIL = "DO $$ BEGIN RAISE 'queuebox: the message cannot be completed'; END $$"
+# These discard a transaction's writes and savepoints, and begin another, because the application
+# still expects to end one. On PostgreSQL, an error then makes it refuse later statements.
+_ABORT: dict[Dialect, tuple[str, ...]] = {
+    "postgres": (
+        "ROLLBACK AND CHAIN",
+        "DO $$ BEGIN RAISE 'queuebox: the message cannot be completed'; END $$",
+    ),
+    "mysql": ("ROLLBACK AND CHAIN",),
+    "sqlite": ("ROLLBACK", "BEGIN"),
+}
+
+_AUTOCOMMIT = "is in autocommit mode; turn it off or begin a transaction"
 
 
 def execute(connection: Any, work: Work | None) -> None:
     """Does the work on a DB-API, SQLAlchemy or Django connection, or a SQLAlchemy session."""
     if not work:
         return
-    if _is_async(connection):
-        raise invalid("connection", "is asynchronous; use AsyncClient or Job.complete_in_async")
-    executor = _executor_type(connection)(connection, work.options.dialect)
+    executor = _executor(connection, work.options.dialect)
     try:
         for statement in work.statements(executor.dialect, executor.placeholder):
-            with _converting_errors(executor.dialect):
-                found = executor.run(statement)
-            if statement.fenced and not found:
+            if not executor.run(statement) and statement.fenced:
                 raise claim_lost(LOST)
     except QueueBoxError:
         # Neither the application's rows without the completion, nor the completion without its
@@ -52,33 +64,44 @@ def execute(connection: Any, work: Work | None) -> None:
 
 
 async def execute_async(connection: Any, work: Work | None) -> None:
-    """Does the work on an asynchronous psycopg or SQLAlchemy connection or session."""
+    """Does the work on an asyncpg, psycopg or SQLAlchemy connection, or a SQLAlchemy session."""
     if not work:
         return
-    if hasattr(connection, "run_sync"):  # SQLAlchemy
+    if _is(connection, "sqlalchemy.ext.asyncio", "AsyncSession", "async_scoped_session"):
+        connection = await connection.connection()
+    if _is(connection, "sqlalchemy.ext.asyncio", "AsyncConnection"):
         await connection.run_sync(execute, work)
-        return
-    if not _is_async(connection) or _package(connection) != "psycopg":
-        raise invalid("connection", "must be an asynchronous psycopg or SQLAlchemy connection")
-    _require_transaction(connection)
-    async with connection.cursor() as cursor:
-        try:
-            for statement in work.statements("postgres", "%s"):
-                with _converting_errors("postgres"):
-                    await cursor.execute(statement.sql, statement.parameters)
-        except QueueBoxError:
-            if work.completion:
-                with suppress(Exception):
-                    await cursor.execute(_FAIL)
-            raise
+    elif _is(connection, "asyncpg", "Connection"):
+        if not connection.is_in_transaction():
+            raise invalid("connection", _AUTOCOMMIT)
+        await _execute_postgres(connection.execute, "${}", work)
+    elif _is(connection, "psycopg", "AsyncConnection"):
+        _require_transaction(connection)
+        await _execute_postgres(lambda sql, *values: connection.execute(sql, values), "%s", work)
+    else:
+        raise invalid(
+            "connection",
+            "must be an asynchronous asyncpg, psycopg or SQLAlchemy connection, "
+            f"not {type(connection).__name__}",
+        )
+
+
+async def _execute_postgres(
+    run: Callable[..., Awaitable[object]], placeholder: str, work: Work
+) -> None:
+    try:
+        for statement in work.statements("postgres", placeholder):
+            with _converting_errors("postgres"):
+                await run(statement.sql, *statement.parameters)
+    except QueueBoxError:
+        for sql in _ABORT["postgres"] if work.completion else ():
+            with suppress(Exception):
+                await run(sql)
+        raise
 
 
 class _Executor:
-    """The transaction of a DB-API connection.
-
-    Each framework has a subclass. It passes on the driver's connection, because frameworks log
-    parameters and quote them in errors.
-    """
+    """The transaction of a DB-API connection."""
 
     def __init__(self, connection: Any, dialect: Dialect | None) -> None:
         if not hasattr(connection, "cursor"):
@@ -102,7 +125,7 @@ class _Executor:
 
     def run(self, statement: Statement) -> bool:
         """Runs a statement. For a procedure, it reports whether a row was returned."""
-        with closing(self._connection.cursor()) as cursor:
+        with _converting_errors(self.dialect), closing(self._connection.cursor()) as cursor:
             cursor.execute(statement.sql, statement.parameters)
             # A procedure can return several results, and any of them can be an error.
             found, more = False, self.dialect in ("mysql", "mssql")
@@ -112,59 +135,93 @@ class _Executor:
             return found
 
     def abort(self) -> None:
-        """Ensures that the transaction's writes cannot commit.
-
-        After a rollback it begins an empty transaction, because the application still expects to
-        end one, and its statements must not commit by themselves until then.
-        """
-        if self.dialect == "postgres":
-            with suppress(Exception):
-                self.run(Statement(_FAIL))
-        elif self.dialect == "mysql":
-            self.run(Statement("ROLLBACK AND CHAIN"))
-        elif self.dialect == "sqlite":
-            with suppress(Exception):  # A lost claim has already ended the transaction.
-                self.run(Statement("ROLLBACK"))
-            self.run(Statement("BEGIN"))
-        else:
+        """Ensures that the transaction's writes cannot commit."""
+        if self.dialect == "mssql":
             self._connection.rollback()
+        for sql in _ABORT.get(self.dialect, ()):
+            with suppress(Exception):  # On SQLite, a lost claim has already ended the transaction.
+                self.run(Statement(sql))
 
 
 class _SqlAlchemyExecutor(_Executor):
     def __init__(self, owner: Any, dialect: Dialect | None) -> None:
-        self._owner = owner
-        connection = owner.connection() if hasattr(owner, "get_bind") else owner
-        if not connection.in_transaction():
-            connection.begin()
-        adapter, name = connection.connection.dbapi_connection, connection.dialect.name
-        super().__init__(adapter, dialect or _SQLALCHEMY_DIALECTS.get(name))
-        if connection.dialect.paramstyle == "numeric_dollar":
-            self.placeholder = "$"
-        if connection.dialect.driver == "asyncpg":
-            _require_transaction(adapter)  # SQLAlchemy's adapter implements its autocommit mode.
+        name = owner.dialect.name
+        if not (dialect := dialect or _SQLALCHEMY_DIALECTS.get(name)):
+            raise invalid(
+                "connection", f"has the unknown dialect {name}; set the client's sql_dialect"
+            )
+        if not owner.in_transaction():
+            owner.begin()
+        self._owner, self._connection, self.dialect = owner, owner.connection, dialect
+        self.placeholder = ":p{} "  # Without the space, a cast would hide the parameter.
+        if dialect == "mssql":
+            self.placeholder = "?" if owner.dialect.paramstyle == "qmark" else "%s"
+        _require_transaction(self._connection.driver_connection)
+        if owner.dialect.driver == "asyncpg":  # Its autocommit mode is in SQLAlchemy's adapter.
+            _require_transaction(self._connection.dbapi_connection)
+
+    def run(self, statement: Statement) -> bool:
+        from sqlalchemy import exc, text
+
+        if self.dialect == "mssql":  # SQLAlchemy reads only the first result of a procedure.
+            return super().run(statement)
+        parameters = {f"p{i}": value for i, value in enumerate(statement.parameters, 1)}
+        try:
+            result = self._owner.execute(text(statement.sql), parameters)
+        except exc.StatementError as error:
+            error.hide_parameters = True  # They include the payload and the claim token.
+            if isinstance(error.orig, Exception) and (
+                converted := convert_error(self.dialect, error.orig)
+            ):
+                raise converted from None
+            raise
+        return bool(result.returns_rows and result.all())
 
     def abort(self) -> None:
-        super().abort()
-        if self.dialect != "postgres":
-            self._owner.rollback()  # A session must forget the objects that it has not flushed.
+        # SQLAlchemy now refuses every statement and commit until the outermost rollback.
+        self._owner.invalidate()
 
 
 class _DjangoExecutor(_Executor):
+    """Uses the driver's connection, because Django's query log would keep the parameters."""
+
     def __init__(self, owner: Any, dialect: Dialect | None) -> None:
         self._owner = owner
+        owner.validate_no_broken_transaction()
         owner.ensure_connection()
         super().__init__(owner.connection, dialect)
 
+    def run(self, statement: Statement) -> bool:
+        with self._owner.wrap_database_errors:  # It also tells Django to check the connection.
+            return super().run(statement)
+
     def abort(self) -> None:
         if self._owner.in_atomic_block:
-            self._owner.set_rollback(True)  # Refuses later queries and skips on_commit functions.
-        super().abort()
+            # Unlike set_rollback, this outlasts the end of a nested atomic block.
+            self._owner.close()
+        else:
+            super().abort()
 
 
-def _executor_type(connection: Any) -> type[_Executor]:
-    if hasattr(connection, "get_bind") or hasattr(connection, "exec_driver_sql"):
-        return _SqlAlchemyExecutor
-    return _DjangoExecutor if hasattr(connection, "in_atomic_block") else _Executor
+def _executor(connection: Any, dialect: Dialect | None) -> _Executor:
+    if inspect.iscoroutinefunction(getattr(connection, "commit", None)) or _is(
+        connection, "asyncpg", "Connection"
+    ):
+        raise invalid("connection", "is asynchronous; use AsyncClient or Job.complete_in_async")
+    if _is(connection, "sqlalchemy.orm", "Session", "scoped_session"):
+        connection = connection.connection()
+    if _is(connection, "sqlalchemy", "Connection"):
+        return _SqlAlchemyExecutor(connection, dialect)
+    if _is(connection, "django.db.backends.base.base", "BaseDatabaseWrapper") or _is(
+        connection, "django.utils.connection", "ConnectionProxy"
+    ):
+        return _DjangoExecutor(connection, dialect)
+    return _Executor(connection, dialect)
+
+
+def _is(value: object, module: str, *classes: str) -> bool:
+    """Like isinstance, for the classes of an optional package, which it does not import."""
+    return isinstance(value, tuple(getattr(sys.modules.get(module), c, ()) for c in classes))
 
 
 @contextmanager
@@ -183,10 +240,6 @@ def _package(connection: Any) -> str:
     return next((package for package in packages if package in _DRIVERS), packages[0])
 
 
-def _is_async(connection: Any) -> bool:
-    return inspect.iscoroutinefunction(getattr(connection, "commit", None))
-
-
 def _require_transaction(connection: Any) -> None:
     """Rejects a connection on which each statement would commit by itself."""
     autocommit = getattr(connection, "autocommit", False) is True
@@ -200,4 +253,4 @@ def _require_transaction(connection: Any) -> None:
     elif autocommit and hasattr(connection, "info"):  # psycopg and psycopg2; 0 is PQTRANS_IDLE
         autocommit = connection.info.transaction_status == 0
     if autocommit:
-        raise invalid("connection", "is in autocommit mode; turn it off or begin a transaction")
+        raise invalid("connection", _AUTOCOMMIT)
