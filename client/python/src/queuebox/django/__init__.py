@@ -1,0 +1,11 @@
+"""A Django app with a django.tasks backend and the queuebox_worker command."""
+
+import django
+
+if django.VERSION < (6,):
+    raise ImportError(f"queuebox.django needs Django 6.0 or later, not {django.get_version()}")
+
+from ._backend import QueueBoxBackend
+from ._worker import JobContext, complete
+
+__all__ = ["JobContext", "QueueBoxBackend", "complete"]

@@ -1,0 +1,223 @@
+"""Enqueues Django tasks as named tasks, and reads their results."""
+
+import builtins
+import re
+import sys
+import threading
+import time
+from dataclasses import dataclass, field
+from datetime import datetime, timezone
+from functools import cache
+from hashlib import sha256
+from itertools import product
+from secrets import token_hex
+from types import ModuleType
+from typing import Any
+
+from django.conf import settings
+from django.core.exceptions import ImproperlyConfigured
+from django.db import connections
+from django.tasks import Task, TaskResult, TaskResultStatus
+from django.tasks.backends.base import BaseTaskBackend
+from django.tasks.base import TaskError
+from django.tasks.exceptions import TaskResultDoesNotExist
+from django.tasks.signals import task_enqueued
+from django.utils.module_loading import autodiscover_modules
+from django.utils.timezone import get_default_timezone, is_naive, make_aware, make_naive
+
+from .. import Client, EnqueueOptions, MessageState, Queue, QueueBoxError, QueueSettings
+
+_OPTIONS = ("client", "database", "queues")
+_STATUSES = {
+    MessageState.PENDING: TaskResultStatus.READY,
+    MessageState.PROCESSING: TaskResultStatus.RUNNING,
+    MessageState.COMPLETED: TaskResultStatus.SUCCESSFUL,
+    MessageState.DEAD: TaskResultStatus.FAILED,
+    MessageState.CANCELLED: TaskResultStatus.FAILED,
+}
+
+# Django creates a backend for each thread and request, so what they share is kept here.
+_tasks: dict[str, Task] = {}
+_clients: list[tuple[dict[str, Any], Client]] = []
+_clients_lock = threading.Lock()
+
+
+@dataclass
+class Call:
+    """The payload of a task."""
+
+    args: list[Any] = field(default_factory=list)
+    kwargs: dict[str, Any] = field(default_factory=dict)
+
+
+class QueueBoxBackend(BaseTaskBackend):
+    """A django.tasks backend. All of its OPTIONS are optional:
+
+    - "database": the alias of the database that QueueBox shares. An enqueue in one of its
+      transactions is part of that transaction. Any other enqueue is sent after the commit.
+    - "queues": for each queue's name, the arguments of the QueueSettings that workers declare.
+    - "client": the arguments of Client.
+    """
+
+    supports_async_task = True
+    supports_defer = True
+    supports_get_result = True
+    supports_priority = True
+
+    def __init__(self, alias: str, params: dict[str, Any]) -> None:
+        super().__init__(alias, params)
+        where = f"TASKS[{alias!r}]"
+        if not self.queues:
+            raise ImproperlyConfigured(f"{where} must list its QUEUES")
+        if unknown := self.options.keys() - _OPTIONS:
+            raise ImproperlyConfigured(f"{where} has the options {unknown}; use any of {_OPTIONS}")
+        self.database: str | None = self.options.get("database")
+        if self.database is not None and self.database not in connections:
+            raise ImproperlyConfigured(f"{where} names {self.database!r}, which DATABASES lacks")
+        declared = self.options.get("queues", {})
+        if unknown := declared.keys() - self.queues:
+            raise ImproperlyConfigured(f"{where} has settings for {unknown}, which QUEUES lacks")
+        try:
+            self._settings = {name: QueueSettings(**values) for name, values in declared.items()}
+        except TypeError as error:
+            raise ImproperlyConfigured(f"{where} has invalid queue settings: {error}") from None
+
+    @property
+    def client(self) -> Client:
+        """The client, which all threads share."""
+        options = self.options.get("client", {})
+        with _clients_lock:
+            client = next((c for known, c in _clients if known == options), None)
+            if not client:
+                _clients.append((options, client := Client(**options)))
+            return client
+
+    def validate_task(self, task: Task) -> None:
+        super().validate_task(task)
+        # Every @task passes here, and so does each of its copies. Nothing else may run.
+        if getattr(_tasks.get(task.module_path), "func", None) is not task.func:
+            _tasks[task.module_path] = task
+
+    def enqueue(self, task: Task, args: Any, kwargs: Any) -> TaskResult:
+        self.validate_task(task)
+        # Django limits an ID to 63 characters. The time prefix keeps index inserts together.
+        micros, digest = time.time_ns() // 1000, _digest(task.queue_name, task.module_path)
+        result = self._result(
+            task, f"{micros:014x}{token_hex(8)}-{digest}", micros / 1e6, Call(args, kwargs)
+        )
+        queue = self._queue(task.queue_name, task.module_path)
+        call = Call(result.args, result.kwargs)
+        run_after = task.run_after
+        if run_after and is_naive(run_after):
+            run_after = make_aware(run_after, get_default_timezone())
+        options = EnqueueOptions(
+            idempotency_key=result.id, priority=int(task.priority), available_time=run_after
+        )
+
+        def announce() -> None:
+            task_enqueued.send(type(self), task_result=result)
+
+        def send() -> None:
+            queue.enqueue(call, **options)
+            announce()
+
+        shared = connections[self.database] if self.database else None
+        atomic = [c for c in connections.all(initialized_only=True) if c.in_atomic_block]
+        if shared and shared.in_atomic_block:
+            queue.enqueue_in(shared, call, **options)
+            shared.on_commit(announce)
+        elif shared and not shared.get_autocommit():  # Django has no hook for a manual commit.
+            queue.enqueue_in(shared, call, **options)
+            announce()
+        elif atomic:
+            queue._request(call, options)  # An invalid call must fail before the commit.
+            atomic[0].on_commit(send)
+        else:
+            send()
+        return result
+
+    def get_result(self, result_id: str) -> TaskResult:
+        """Reads a task's status, return value and last error. Its arguments are not returned."""
+        match = re.fullmatch("([0-9a-f]{14})[0-9a-f]{16}-(.*)", str(result_id))
+        tasks = known_tasks()
+        pair = match and next(
+            (p for p in product(self.queues, tasks) if _digest(*p) == match[2]), None
+        )
+        if not match or not pair:
+            raise TaskResultDoesNotExist(result_id)
+        try:
+            message = self._queue(*pair).state(idempotency_key=result_id)
+        except QueueBoxError as error:
+            if error.code == "NOT_FOUND":
+                raise TaskResultDoesNotExist(result_id) from error
+            raise
+        task = tasks[pair[1]].using(queue_name=pair[0], backend=self.alias)
+        result = self._result(task, result_id, int(match[1], 16) / 1e6, Call())
+        update(result, status=_STATUSES[message.state], _return_value=message.result)
+        if result.status == TaskResultStatus.FAILED:
+            text = message.last_error or message.reason_code or message.dead_reason
+            result.errors.append(task_error(_exception_class(text), text or message.state.value))
+        return result
+
+    def _queue(self, name: str, task: str) -> Queue[Call, Any]:
+        return self.client.queue(name, settings=self._settings.get(name)).task(task, Call)
+
+    def _result(self, task: Task, result_id: str, enqueued: float, call: Call) -> TaskResult:
+        enqueued_at = datetime.fromtimestamp(enqueued, timezone.utc)
+        return TaskResult(
+            task=task,
+            id=result_id,
+            status=TaskResultStatus.READY,
+            enqueued_at=enqueued_at if settings.USE_TZ else make_naive(enqueued_at),
+            started_at=None,
+            finished_at=None,
+            last_attempted_at=None,
+            args=call.args,
+            kwargs=call.kwargs,
+            backend=self.alias,
+            errors=[],
+            worker_ids=[],
+        )
+
+
+def known_tasks() -> dict[str, Task]:
+    """Returns the tasks by name, after importing the `tasks` module of each installed app."""
+    _discover()
+    return dict(_tasks)
+
+
+def update(result: TaskResult, **values: object) -> None:
+    for name, value in values.items():
+        object.__setattr__(result, name, value)  # The class is frozen, except for backends.
+
+
+def task_error(kind: type[BaseException], text: str) -> TaskError:
+    return TaskError(exception_class_path=f"{kind.__module__}.{kind.__qualname__}", traceback=text)
+
+
+@cache
+def _discover() -> None:
+    autodiscover_modules("tasks")
+    # A task of another backend can be enqueued here with using(backend=...).
+    for module in list(sys.modules.values()):
+        if issubclass(type(module), ModuleType):
+            for value in list(object.__getattribute__(module, "__dict__").values()):
+                if issubclass(type(value), Task):  # isinstance would evaluate lazy objects.
+                    _tasks.setdefault(value.module_path, value)
+
+
+@cache
+def _digest(queue: str, task: str) -> str:
+    """Identifies a queue and task in a result's ID, because the server returns neither."""
+    return sha256(f"{queue}\0{task}".encode()).hexdigest()[:16]
+
+
+def _exception_class(text: str) -> type[BaseException]:
+    """Finds the loaded class whose name starts an error text. If in doubt, it is Exception."""
+    name, classes = re.split("[:\n]", text)[0], [BaseException]
+    for kind in classes:  # The loop also visits the classes that it appends.
+        classes += type.__subclasses__(kind)
+    found = {c for c in classes if c.__name__ == name == c.__qualname__}
+    if getattr(builtins, name, None) in found:
+        found = {getattr(builtins, name)}
+    return found.pop() if len(found) == 1 else Exception

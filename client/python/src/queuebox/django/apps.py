@@ -1,0 +1,7 @@
+from django.apps import AppConfig
+
+
+class QueueBoxConfig(AppConfig):
+    name = "queuebox.django"
+    label = "queuebox"
+    verbose_name = "QueueBox"

@@ -1,0 +1,73 @@
+import asyncio
+
+from asgiref.sync import sync_to_async
+from django.db import connection, transaction
+from django.tasks import task
+
+from queuebox.django import complete
+
+
+def sql(statement):
+    with connection.cursor() as cursor:
+        cursor.execute(statement)
+        return cursor.fetchone()[0] if cursor.description else None
+
+
+@task
+def add(a, b=0):
+    return a + b
+
+
+@task(takes_context=True)
+def succeed_at(context, attempt):
+    if context.attempt < attempt:
+        raise KeyError("too early")
+    return [context.task_result.id, context.attempt, context.task_result.task.priority]
+
+
+@task
+def return_a_set():
+    return {1}
+
+
+@task
+def run_sql(statement):
+    return sql(statement)
+
+
+@task
+async def run_sql_async(statement):
+    return await sync_to_async(sql)(statement)
+
+
+@task
+def count_logged_queries():
+    return len(connection.queries_log)
+
+
+@task
+def leave_a_transaction_open():
+    transaction.atomic().__enter__()
+
+
+@task
+async def wait_forever():
+    await asyncio.Event().wait()
+
+
+@task(takes_context=True)
+def insert(context, table, fail_first=False):
+    with transaction.atomic():
+        complete(context, context.attempt)
+        sql(f"INSERT INTO {table} VALUES ('{context.attempt}')")
+        if fail_first and context.attempt == 1:
+            raise KeyError
+
+
+@task(backend="immediate")
+def from_another_backend():
+    return "ran"
+
+
+def not_a_task():
+    return "ran"
