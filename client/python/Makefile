@@ -2,9 +2,12 @@
 PYTHON ?= python3
 # The oldest supported grpcio has wheels for Python 3.10 to 3.12.
 PYTHON_OLDEST ?= $(PYTHON)
+# Django 6 needs Python 3.12 or later.
+PYTHON_DJANGO ?= python3.13
 
 NEWEST := .venv/newest/bin
 OLDEST := .venv/oldest/bin
+DJANGO := django-newest django-oldest
 PROGRAMS := ../../test/sdk/drivers/python/driver.py ../../examples/webhooks/worker.py \
 	../../examples/polyglot/price.py
 ASYNCIFY := sed -E -f asyncify.sed src/queuebox/_sync.py | $(NEWEST)/ruff format -
@@ -12,7 +15,7 @@ export PYTHONPATH := $(CURDIR)/src
 # The tests start many interpreters, which are slow without cached bytecode.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: check test generate stubs
+.PHONY: check test generate stubs $(DJANGO)
 
 check: .venv/newest/installed stubs
 	diff -ru -x __init__.py -x __pycache__ src/queuebox/v1 .venv/stubs/queuebox/v1 || \
@@ -24,9 +27,12 @@ check: .venv/newest/installed stubs
 	$(NEWEST)/mypy src tests/static_types.py $(PROGRAMS)
 
 # Set QUEUEBOX_TEST_SERVER_BIN, or run make build in the repository root first.
-test: .venv/newest/installed .venv/oldest/installed
-	$(NEWEST)/pytest
-	$(OLDEST)/pytest
+test: .venv/newest/installed .venv/oldest/installed $(DJANGO)
+	$(NEWEST)/pytest --ignore=tests/test_django.py
+	$(OLDEST)/pytest --ignore=tests/test_django.py
+
+$(DJANGO): %: .venv/%/installed
+	.venv/$@/bin/pytest tests/test_django.py tests/test_transactions.py -k django
 
 generate: .venv/newest/installed stubs
 	rm -f src/queuebox/v1/*_pb2*
@@ -40,7 +46,12 @@ stubs: .venv/oldest/installed
 		--pyi_out=.venv/stubs --grpc_python_out=.venv/stubs ../../proto/queuebox/v1/*.proto
 	rm .venv/stubs/queuebox/v1/message_pb2_grpc.py
 
+INTERPRETER = $(PYTHON)
+.venv/oldest/installed: INTERPRETER = $(PYTHON_OLDEST)
+$(DJANGO:%=.venv/%/installed): INTERPRETER = $(PYTHON_DJANGO)
+$(DJANGO:%=.venv/%/installed): requirements/django.txt
+
 .venv/%/installed: requirements/%.txt
-	$(if $(filter oldest,$*),$(PYTHON_OLDEST),$(PYTHON)) -m venv --clear --without-pip $(@D)
+	$(INTERPRETER) -m venv --clear --without-pip $(@D)
 	$(PYTHON) -m pip --python $(@D)/bin/python install -q --no-compile --only-binary :all: -r $<
 	touch $@

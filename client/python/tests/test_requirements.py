@@ -4,7 +4,9 @@ from conftest import TESTS
 
 
 def test_every_lower_bound_is_tested():
-    bounds = re.findall(r'"([\w-]+)>=([\d.]+)"', (TESTS.parent / "pyproject.toml").read_text())
-    pins = (TESTS.parent / "requirements/oldest.txt").read_text().split()
+    project = (TESTS.parent / "pyproject.toml").read_text()
+    bounds = re.findall(r'"([\w-]+)(?:\[\w+\])?>=([\d.]+)"', project)
+    files = TESTS.parent.glob("requirements/*oldest.txt")
+    pins = [pin for file in files for pin in file.read_text().split()]
     assert bounds
     assert {f"{name}=={version}" for name, version in bounds} <= set(pins)
