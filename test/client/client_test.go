@@ -83,7 +83,7 @@ func TestWorkerSettlesEveryMessage(t *testing.T) {
 			require.Equal(t, "not yet", m.GetLastError())
 		case "panic":
 			require.EqualValues(t, 2, m.GetAttempt())
-			require.Equal(t, "panic: first attempt", m.GetLastError())
+			require.Regexp(t, `^panic: first attempt\n  at `, m.GetLastError())
 		case "reject":
 			require.Equal(t, "MALFORMED", m.GetReasonCode())
 			require.Equal(t, "cannot be read", m.GetLastError())
