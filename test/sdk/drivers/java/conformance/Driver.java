@@ -62,6 +62,7 @@ public final class Driver {
   private JsonNode database;
   private Worker worker;
 
+  @SuppressWarnings("ArrayRecordComponent") // The record is never compared.
   record Typed(
       @JsonProperty("unit_price") long unitPrice,
       @JsonProperty("gift_note") String giftNote,
