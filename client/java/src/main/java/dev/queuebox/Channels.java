@@ -46,12 +46,10 @@ final class Channels {
     }
   }
 
-  @SuppressWarnings("deprecation") // The alternative registers the resolver for the whole process.
   static ManagedChannel open(
       HostAndPort address, ChannelCredentials security, QueueBox.Builder options) {
     try {
-      return Grpc.newChannelBuilder("dns:///queuebox", security)
-          .nameResolverFactory(Resolver.factory(address))
+      return Grpc.newChannelBuilder(Resolver.target(address), security)
           .userAgent("queuebox-java/0.1.0")
           .maxInboundMessageSize(36 << 20)
           .keepAliveTime(30, SECONDS)

@@ -1,17 +1,21 @@
 package dev.queuebox;
 
+import static java.nio.charset.StandardCharsets.UTF_8;
 import static java.util.concurrent.TimeUnit.MILLISECONDS;
 
 import com.google.common.net.HostAndPort;
 import io.grpc.Attributes;
 import io.grpc.EquivalentAddressGroup;
 import io.grpc.NameResolver;
+import io.grpc.NameResolverProvider;
+import io.grpc.NameResolverRegistry;
 import io.grpc.Status;
 import java.io.IOException;
 import java.net.InetAddress;
 import java.net.InetSocketAddress;
 import java.net.SocketAddress;
 import java.net.URI;
+import java.net.URLEncoder;
 import java.net.UnknownHostException;
 import java.util.LinkedHashSet;
 import java.util.Set;
@@ -24,6 +28,11 @@ import java.util.stream.Stream;
  */
 final class Resolver extends NameResolver {
   private static final long INTERVAL_MS = 2000;
+  private static final String SCHEME = "queuebox";
+
+  static {
+    NameResolverRegistry.getDefaultRegistry().register(new Provider());
+  }
 
   private final HostAndPort address;
   private final Args args;
@@ -36,18 +45,33 @@ final class Resolver extends NameResolver {
     this.args = args;
   }
 
-  static NameResolver.Factory factory(HostAndPort address) {
-    return new NameResolver.Factory() {
-      @Override
-      public NameResolver newNameResolver(URI target, Args args) {
-        return new Resolver(address, args);
-      }
+  /** Returns a channel target that selects this resolver. */
+  static String target(HostAndPort address) {
+    return SCHEME + ":///" + URLEncoder.encode(address.toString(), UTF_8);
+  }
 
-      @Override
-      public String getDefaultScheme() {
-        return "dns";
-      }
-    };
+  private static final class Provider extends NameResolverProvider {
+    @Override
+    public NameResolver newNameResolver(URI target, Args args) {
+      return SCHEME.equals(target.getScheme())
+          ? new Resolver(HostAndPort.fromString(target.getPath().substring(1)), args)
+          : null;
+    }
+
+    @Override
+    public String getDefaultScheme() {
+      return SCHEME;
+    }
+
+    @Override
+    protected boolean isAvailable() {
+      return true;
+    }
+
+    @Override
+    protected int priority() {
+      return 0; // The lowest, so that the application's other channels keep their resolver.
+    }
   }
 
   @Override
