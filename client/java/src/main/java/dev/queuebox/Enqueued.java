@@ -13,19 +13,27 @@ public final class Enqueued<R> {
   private final JobQueue<?, R> queue;
   private final EnqueueResponse response;
   private final boolean keyed;
+  private final String key;
 
-  Enqueued(JobQueue<?, R> queue, EnqueueRequest request, EnqueueResponse response) {
+  Enqueued(
+      JobQueue<?, R> queue, EnqueueRequest request, EnqueueRequest sent, EnqueueResponse response) {
     if (response.getMessageId().isEmpty()) {
       throw Errors.badResponse("no message ID");
     }
     this.queue = queue;
     this.response = response;
     keyed = !request.getIdempotencyKey().isEmpty();
+    key = sent.getIdempotencyKey();
   }
 
   /** Returns the message ID. */
   public String id() {
     return response.getMessageId();
+  }
+
+  /** Returns the caller's or the generated idempotency key, or an empty string. */
+  public String idempotencyKey() {
+    return key;
   }
 
   /** Returns whether the caller's idempotency key matched an existing message. */

@@ -113,7 +113,8 @@ public final class JobQueue<T, R> {
    */
   public Enqueued<R> enqueue(NewMessage<? extends T> message) {
     var request = encode(message, "");
-    return new Enqueued<>(this, request, producer.enqueue(request));
+    var sent = producer.withKey(request);
+    return new Enqueued<>(this, request, sent, producer.enqueue(sent));
   }
 
   /** Enqueues up to 1,000 messages atomically and returns one entry for each, in order. */
@@ -122,9 +123,10 @@ public final class JobQueue<T, R> {
     for (var message : Arguments.required("requests", messages)) {
       requests.add(encode(message, "requests[" + requests.size() + "]."));
     }
-    var responses = producer.enqueueBatch(requests);
+    var sent = requests.stream().map(producer::withKey).toList();
+    var responses = producer.enqueueBatch(sent);
     return IntStream.range(0, requests.size())
-        .mapToObj(i -> new Enqueued<>(this, requests.get(i), responses.get(i)))
+        .mapToObj(i -> new Enqueued<>(this, requests.get(i), sent.get(i), responses.get(i)))
         .toList();
   }
 

@@ -23,6 +23,11 @@ public final class NewMessage<T> {
     return new NewMessage<>(data);
   }
 
+  /** Returns the payload. */
+  public T data() {
+    return data;
+  }
+
   /**
    * Sets a deduplication key, which makes the enqueue safe to retry. Reusing it with different
    * content fails with the reason {@code IDEMPOTENCY_KEY_REUSED}. The encoded payloads are

@@ -36,22 +36,21 @@ record Producer(Transport transport, Tracing tracing, String queue, boolean gene
     return prefix + hex.toHexDigits(micros, 14) + hex.toHexDigits(RANDOM.nextLong());
   }
 
-  private EnqueueRequest withKey(EnqueueRequest request) {
+  EnqueueRequest withKey(EnqueueRequest request) {
     return generateKeys && request.getIdempotencyKey().isEmpty()
         ? request.toBuilder().setIdempotencyKey(newKey("auto-")).build()
         : request;
   }
 
   EnqueueResponse enqueue(EnqueueRequest request) {
-    return send(
-        ProducerServiceGrpc.getEnqueueMethod(), List.of(withKey(request)), traced -> traced.get(0));
+    return send(ProducerServiceGrpc.getEnqueueMethod(), List.of(request), traced -> traced.get(0));
   }
 
   List<EnqueueResponse> enqueueBatch(List<EnqueueRequest> requests) {
     var responses =
         send(
                 ProducerServiceGrpc.getBatchEnqueueMethod(),
-                requests.stream().map(this::withKey).toList(),
+                requests,
                 traced -> BatchEnqueueRequest.newBuilder().addAllRequests(traced).build())
             .getResponsesList();
     if (responses.size() != requests.size()) {

@@ -143,6 +143,12 @@ public final class QueueBox implements AutoCloseable {
 
     private Builder() {}
 
+    /** Reads the {@code QUEUEBOX_} variables from a map instead of the process's environment. */
+    public Builder environment(Map<String, String> variables) {
+      environment = Map.copyOf(Arguments.required("environment", variables));
+      return this;
+    }
+
     /** Sets the server's {@code host} or {@code host:port}. The default port is 7420. */
     public Builder address(String address) {
       this.address = Arguments.text("address", address);
