@@ -4,12 +4,14 @@ JVM := -XX:TieredStopAtLevel=1 -XX:+UseSerialGC
 OPENS := $(foreach p,api code comp file main model parser processing tree util,--add-opens=jdk.compiler/com.sun.tools.javac.$(p)=ALL-UNNAMED)
 export MAVEN_OPTS += $(JVM) $(OPENS)
 MVN := mvn --batch-mode --no-transfer-progress -Pdev
+SPRING := $(MVN) -f ../java-spring
 
 .PHONY: check format test
 
 # The linters run in the compiler, so remove classes that an ordinary build may have left.
 check:
 	rm -f target/classes/dev/queuebox/*.class
+	rm -rf ../java-spring/target/classes
 	$(MVN) spotless:check test-compile
 
 format:
@@ -17,7 +19,10 @@ format:
 
 # Requires QUEUEBOX_TEST_SERVER_BIN. The JDBC tests also require QUEUEBOX_TEST_POSTGRES and
 # QUEUEBOX_TEST_MYSQL. The second run compiles nothing: like an application, it uses the classes
-# that were built against the oldest dependencies with the newest ones.
+# that were built against the oldest dependencies with the newest ones. The Spring Boot
+# starter is linted and tested last, because it takes the SDK from the local Maven repository.
 test:
-	$(MVN) -DargLine="$(JVM)" verify
+	$(MVN) -DargLine="$(JVM)" install
 	$(MVN) -DargLine="$(JVM)" -Pnewest surefire:test
+	$(SPRING) -DargLine="$(JVM)" test
+	$(SPRING) -DargLine="$(JVM)" -Pnewest surefire:test

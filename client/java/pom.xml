@@ -264,6 +264,7 @@
               <java>
                 <includes>
                   <include>client/java/src/**/*.java</include>
+                  <include>client/java-spring/src/**/*.java</include>
                   <include>test/sdk/drivers/java/**/*.java</include>
                 </includes>
                 <googleJavaFormat>

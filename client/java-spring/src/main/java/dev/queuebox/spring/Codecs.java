@@ -1,0 +1,50 @@
+package dev.queuebox.spring;
+
+import com.fasterxml.jackson.databind.ObjectMapper;
+import dev.queuebox.Codec;
+import java.lang.reflect.Type;
+import java.util.function.Function;
+import org.springframework.beans.factory.BeanFactory;
+import org.springframework.util.ClassUtils;
+import tools.jackson.databind.json.JsonMapper;
+
+/** Selects the codec of a payload or result type. */
+record Codecs(Function<Type, Codec<Object>> json) {
+  static Codecs portable() {
+    return new Codecs(Codec::json);
+  }
+
+  /** Prefers Jackson 3, as Boot 4 does. */
+  static Codecs ofApplication(BeanFactory beans) {
+    if (ClassUtils.isPresent(
+        "tools.jackson.databind.json.JsonMapper", Codecs.class.getClassLoader())) {
+      Codecs codecs = Jackson3.find(beans);
+      if (codecs != null) {
+        return codecs;
+      }
+    }
+    var mapper = beans.getBean(ObjectMapper.class);
+    return new Codecs(type -> Codec.json(mapper, type));
+  }
+
+  @SuppressWarnings("unchecked") // The codec produces and receives only values of the type.
+  <T> Codec<T> of(Type type) {
+    return (Codec<T>) (type == byte[].class ? Codec.bytes() : json.apply(type));
+  }
+
+  /** A separate class, so that it is loaded only if Jackson 3 is present. */
+  private static final class Jackson3 {
+    static Codecs find(BeanFactory beans) {
+      JsonMapper mapper = beans.getBeanProvider(JsonMapper.class).getIfAvailable();
+      return mapper == null ? null : new Codecs(type -> codec(mapper, type));
+    }
+
+    private static Codec<Object> codec(JsonMapper mapper, Type type) {
+      var resolved = mapper.constructType(type);
+      // Only a container needs its declared type, for the type IDs of polymorphic elements.
+      var writer = resolved.isContainerType() ? mapper.writerFor(resolved) : mapper.writer();
+      return Codec.of(
+          "application/json", writer::writeValueAsBytes, mapper.readerFor(resolved)::readValue);
+    }
+  }
+}

@@ -1,0 +1,137 @@
+package dev.queuebox.spring;
+
+import dev.queuebox.QueueBox;
+import dev.queuebox.WorkerStatus;
+import java.util.LinkedHashMap;
+import java.util.Map;
+import java.util.function.BiFunction;
+import javax.sql.DataSource;
+import org.springframework.beans.factory.BeanFactory;
+import org.springframework.boot.autoconfigure.AutoConfiguration;
+import org.springframework.boot.autoconfigure.condition.ConditionalOnClass;
+import org.springframework.boot.autoconfigure.condition.ConditionalOnMissingBean;
+import org.springframework.boot.autoconfigure.condition.ConditionalOnProperty;
+import org.springframework.boot.context.properties.ConfigurationPropertiesBindHandlerAdvisor;
+import org.springframework.boot.context.properties.EnableConfigurationProperties;
+import org.springframework.boot.context.properties.bind.AbstractBindHandler;
+import org.springframework.boot.context.properties.bind.BindContext;
+import org.springframework.boot.context.properties.bind.Bindable;
+import org.springframework.boot.context.properties.source.ConfigurationPropertyName;
+import org.springframework.boot.health.contributor.Health;
+import org.springframework.boot.health.contributor.HealthIndicator;
+import org.springframework.context.ConfigurableApplicationContext;
+import org.springframework.context.annotation.Bean;
+import org.springframework.context.annotation.Configuration;
+import org.springframework.core.convert.ConverterNotFoundException;
+
+/**
+ * Provides a {@link QueueBox} client, unless the application has one, a {@link QueueBoxTemplate}, a
+ * {@link QueueBoxWorker} and a health indicator.
+ */
+@AutoConfiguration
+@EnableConfigurationProperties(QueueBoxProperties.class)
+public class QueueBoxAutoConfiguration {
+  /**
+   * A variable named just QUEUEBOX, as in the tutorials, is bound to the prefix itself. That is an
+   * error if no other property is set.
+   */
+  @Bean
+  static ConfigurationPropertiesBindHandlerAdvisor queueBoxPrefixAdvisor() {
+    return parent ->
+        new AbstractBindHandler(parent) {
+          @Override
+          public Object onFailure(
+              ConfigurationPropertyName name,
+              Bindable<?> target,
+              BindContext context,
+              Exception error)
+              throws Exception {
+            boolean prefix =
+                target.getType().toClass() == QueueBoxProperties.class
+                    && error instanceof ConverterNotFoundException;
+            return prefix ? null : super.onFailure(name, target, context, error);
+          }
+        };
+  }
+
+  @Bean
+  @ConditionalOnMissingBean
+  QueueBox queueBoxClient(QueueBoxProperties properties) {
+    var builder = QueueBox.builder().environment(properties.variables());
+    return (properties.schema() == null ? builder : builder.schema(properties.schema())).connect();
+  }
+
+  @Bean
+  Codecs queueBoxCodecs(QueueBoxProperties properties, BeanFactory beans) {
+    return properties.applicationMapper() ? Codecs.ofApplication(beans) : Codecs.portable();
+  }
+
+  @Bean
+  QueueBoxTemplate queueBoxTemplate(
+      QueueBox client, Codecs codecs, QueueBoxProperties properties, BeanFactory beans) {
+    String name = properties.dataSource();
+    DataSource source =
+        name == null
+            ? beans.getBeanProvider(DataSource.class).getIfUnique()
+            : beans.getBean(name, DataSource.class);
+    return new QueueBoxTemplate(client, codecs, new SpringTransactions(source));
+  }
+
+  @Bean
+  QueueBoxWorker queueBoxWorker(
+      ConfigurableApplicationContext context,
+      QueueBox client,
+      Codecs codecs,
+      QueueBoxProperties properties) {
+    return new QueueBoxWorker(context, client, codecs, properties);
+  }
+
+  /** Builds a health report from a status code and details, because Boot 4 moved its classes. */
+  private static <H> H health(QueueBoxWorker worker, BiFunction<String, Map<String, ?>, H> report) {
+    WorkerStatus status = worker.status().orElse(null);
+    if (status == null) {
+      return report.apply("UNKNOWN", Map.of("state", "DISABLED"));
+    }
+    var details = new LinkedHashMap<String, Object>();
+    details.put("state", status.state().name());
+    details.put("running", status.running());
+    if (status.error() != null) {
+      details.put("error", status.error().getMessage());
+    }
+    String code =
+        switch (status.state()) {
+          case RUNNING -> "UP";
+          case STARTING, STOPPING, STOPPED -> "OUT_OF_SERVICE";
+          case DISCONNECTED, FAILED -> "DOWN";
+        };
+    return report.apply(code, details);
+  }
+
+  @Configuration(proxyBeanMethods = false)
+  @ConditionalOnClass(HealthIndicator.class)
+  @ConditionalOnProperty(name = "management.health.queuebox.enabled", matchIfMissing = true)
+  static class Boot4Health {
+    @Bean
+    HealthIndicator queueboxHealthIndicator(QueueBoxWorker worker) {
+      return () ->
+          health(worker, (code, details) -> Health.status(code).withDetails(details).build());
+    }
+  }
+
+  @Configuration(proxyBeanMethods = false)
+  @ConditionalOnClass(org.springframework.boot.actuate.health.HealthIndicator.class)
+  @ConditionalOnProperty(name = "management.health.queuebox.enabled", matchIfMissing = true)
+  static class Boot3Health {
+    @Bean
+    org.springframework.boot.actuate.health.HealthIndicator queueboxHealthIndicator(
+        QueueBoxWorker worker) {
+      return () ->
+          health(
+              worker,
+              (code, details) ->
+                  org.springframework.boot.actuate.health.Health.status(code)
+                      .withDetails(details)
+                      .build());
+    }
+  }
+}

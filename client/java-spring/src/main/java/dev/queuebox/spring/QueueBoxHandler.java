@@ -1,0 +1,25 @@
+package dev.queuebox.spring;
+
+import java.lang.annotation.Documented;
+import java.lang.annotation.ElementType;
+import java.lang.annotation.Retention;
+import java.lang.annotation.RetentionPolicy;
+import java.lang.annotation.Target;
+
+/**
+ * Marks a bean's method as the {@link dev.queuebox.Handler handler} of a queue or task.
+ *
+ * <p>The method takes the payload, a {@link dev.queuebox.Job}, or both. Its return value, if any,
+ * is the message's result. Values are JSON, except that a {@code byte[]} is passed unchanged. The
+ * method is called through the bean's proxy, so {@code @Transactional} applies.
+ */
+@Documented
+@Retention(RetentionPolicy.RUNTIME)
+@Target({ElementType.METHOD, ElementType.ANNOTATION_TYPE})
+public @interface QueueBoxHandler {
+  /** The queue's name. It may contain property placeholders. */
+  String queue();
+
+  /** The task's name. Without it, the method receives the messages that match no task. */
+  String task() default "";
+}

@@ -1,0 +1,86 @@
+package dev.queuebox.spring;
+
+import dev.queuebox.Job;
+import dev.queuebox.JobQueue;
+import dev.queuebox.NewMessage;
+import dev.queuebox.QueueBox;
+import org.springframework.transaction.IllegalTransactionStateException;
+
+/**
+ * Enqueues and completes messages in the current Spring transaction. It is thread-safe.
+ *
+ * <p>The transaction must be a JDBC or JPA transaction on the server's database. If a call fails,
+ * the transaction becomes rollback-only. A method throws {@link IllegalTransactionStateException}
+ * if it cannot join the transaction, a {@code DataAccessException} if a statement fails, and
+ * otherwise {@link dev.queuebox.QueueBoxException}.
+ */
+public class QueueBoxTemplate {
+  private final QueueBox client;
+  private final Codecs codecs;
+  private final SpringTransactions transactions;
+
+  QueueBoxTemplate(QueueBox client, Codecs codecs, SpringTransactions transactions) {
+    this.client = client;
+    this.codecs = codecs;
+    this.transactions = transactions;
+  }
+
+  /**
+   * Enqueues a message in the current transaction or, without one, by calling the server.
+   *
+   * @param message the payload, or a {@link NewMessage} with options
+   * @return the reference for {@link JobQueue#stateByKey} and {@link JobQueue#resultByKey}
+   */
+  public String enqueue(String queue, Object message) {
+    return enqueue(queue, "", message);
+  }
+
+  /** Like {@link #enqueue(String, Object)}, for a named task. */
+  public String enqueue(String queue, String task, Object message) {
+    NewMessage<?> full = message instanceof NewMessage<?> given ? given : NewMessage.of(message);
+    var codec = codecs.of(typeOf(full.data()));
+    var plain = client.queue(queue, codec, codec);
+    var target = task.isEmpty() ? plain : plain.task(task, codec, codec);
+    return transactions.join(
+        connection -> target.enqueueIn(connection, full),
+        () -> target.enqueue(full).idempotencyKey());
+  }
+
+  /** Completes a job without a result. See {@link #complete(Job, Object)}. */
+  public void complete(Job<?> job) {
+    complete(job, null);
+  }
+
+  /**
+   * Completes a job and enqueues its follow-ups in the current transaction, which must exist. Call
+   * it before the transaction's other work. The handler's return value is then ignored.
+   *
+   * @throws dev.queuebox.QueueBoxException with the reason {@code CLAIM_LOST} if the claim is no
+   *     longer held
+   */
+  public <T> void complete(Job<T> job, Object result) {
+    JobQueue<T, Object> queue =
+        client.queue(job.queue(), codecs.of(Object.class), codecs.of(typeOf(result)));
+    transactions.join(
+        connection -> {
+          queue.completeIn(connection, job, result);
+          return null;
+        },
+        () -> {
+          throw new IllegalTransactionStateException(
+              "complete needs a transaction; annotate the handler with @Transactional");
+        });
+  }
+
+  /**
+   * Returns a queue with the handlers' JSON settings, for states, results and follow-ups. Its own
+   * {@code enqueue} methods call the server at once, even during a transaction.
+   */
+  public <T, R> JobQueue<T, R> queue(String name, Class<T> payload, Class<R> result) {
+    return client.queue(name, codecs.of(payload), codecs.of(result));
+  }
+
+  private static Class<?> typeOf(Object value) {
+    return value instanceof byte[] ? byte[].class : Object.class;
+  }
+}

@@ -1,0 +1,340 @@
+package dev.queuebox;
+
+import static dev.queuebox.SpringApps.assertMentions;
+import static dev.queuebox.TestServer.WAIT;
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertThrows;
+import static org.junit.jupiter.api.Assertions.assertTrue;
+
+import dev.queuebox.spring.QueueBoxHandler;
+import dev.queuebox.spring.QueueBoxTemplate;
+import java.nio.file.Path;
+import java.sql.SQLException;
+import java.time.Duration;
+import java.util.HashMap;
+import java.util.List;
+import java.util.Map;
+import java.util.Set;
+import java.util.TreeSet;
+import java.util.UUID;
+import javax.sql.DataSource;
+import org.junit.jupiter.api.AfterAll;
+import org.junit.jupiter.api.BeforeAll;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.io.TempDir;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.EnumSource;
+import org.springframework.context.ConfigurableApplicationContext;
+import org.springframework.dao.DataAccessException;
+import org.springframework.jdbc.core.JdbcTemplate;
+import org.springframework.jdbc.datasource.DriverManagerDataSource;
+import org.springframework.jdbc.support.JdbcTransactionManager;
+import org.springframework.orm.jpa.JpaTransactionManager;
+import org.springframework.transaction.IllegalTransactionStateException;
+import org.springframework.transaction.PlatformTransactionManager;
+import org.springframework.transaction.TransactionDefinition;
+import org.springframework.transaction.annotation.Transactional;
+import org.springframework.transaction.support.TransactionSynchronization;
+import org.springframework.transaction.support.TransactionSynchronizationManager;
+import org.springframework.transaction.support.TransactionTemplate;
+
+class SpringTransactionsTest {
+  private static SpringApps apps;
+
+  /** The applications, by the auto-commit setting of their pools. */
+  private static final Map<Boolean, ConfigurableApplicationContext> contexts = new HashMap<>();
+
+  private final String queue = UUID.randomUUID().toString();
+
+  enum Setup {
+    JDBC,
+    JDBC_WITHOUT_AUTO_COMMIT,
+    JPA,
+    JPA_WITHOUT_AUTO_COMMIT;
+
+    <T> T bean(Class<T> type) {
+      return contexts.get(this == JDBC || this == JPA).getBean(type);
+    }
+
+    QueueBoxTemplate template() {
+      return bean(QueueBoxTemplate.class);
+    }
+
+    TransactionTemplate transaction() {
+      return new TransactionTemplate(
+          name().startsWith("JPA")
+              ? bean(JpaTransactionManager.class)
+              : new JdbcTransactionManager(bean(DataSource.class)));
+    }
+
+    void write(String value) {
+      bean(JdbcTemplate.class).update("INSERT INTO writes VALUES (?)", value);
+    }
+  }
+
+  static class Handlers {
+    private final QueueBoxTemplate template;
+    private final JdbcTemplate jdbc;
+    private final PlatformTransactionManager manager;
+
+    Handlers(QueueBoxTemplate template, JdbcTemplate jdbc, PlatformTransactionManager manager) {
+      this.template = template;
+      this.jdbc = jdbc;
+      this.manager = manager;
+    }
+
+    @Transactional
+    @QueueBoxHandler(queue = "completing")
+    void complete(Job<String> job) {
+      template.complete(job, job.attempt());
+      jdbc.update("INSERT INTO writes VALUES (?)", job.data());
+      if (job.attempt() == 1) {
+        throw new RetryAfterException(Duration.ZERO, "roll back");
+      }
+    }
+
+    @QueueBoxHandler(queue = "leaking")
+    String leak(Job<String> job) {
+      if (job.attempt() == 1) {
+        manager.getTransaction(null);
+        jdbc.update("INSERT INTO writes VALUES (?)", job.data());
+      } else {
+        new TransactionTemplate(manager)
+            .execute(tx -> jdbc.update("INSERT INTO writes VALUES (?)", job.data()));
+      }
+      return job.lastError();
+    }
+  }
+
+  @BeforeAll
+  static void start(@TempDir Path directory) throws Exception {
+    apps = new SpringApps(directory);
+    contexts.put(true, apps.full().run());
+    contexts.put(
+        false,
+        apps.full(Handlers.class)
+            .run(
+                "--spring.datasource.hikari.auto-commit=false",
+                "--queuebox.queues.leaking.min-backoff=1ms"));
+    Setup.JDBC.bean(JdbcTemplate.class).execute("CREATE TABLE writes (value text)");
+  }
+
+  @AfterAll
+  static void stop() throws SQLException {
+    contexts.values().forEach(ConfigurableApplicationContext::close);
+    if (apps != null) {
+      apps.close();
+    }
+  }
+
+  @ParameterizedTest
+  @EnumSource
+  void commitsAndRollsBackWithTheRows(Setup setup) throws Exception {
+    for (String outcome : List.of("rollback", "commit")) {
+      setup
+          .transaction()
+          .executeWithoutResult(
+              tx -> {
+                setup.write(queue);
+                setup.template().enqueue(queue, outcome);
+                if (outcome.equals("rollback")) {
+                  tx.setRollbackOnly();
+                }
+              });
+    }
+    assertEquals(1, writes());
+    assertEquals(Set.of("commit"), delivered());
+  }
+
+  @ParameterizedTest
+  @EnumSource
+  void joinsTheInnermostTransaction(Setup setup) throws Exception {
+    var inner = setup.transaction();
+    setup
+        .transaction()
+        .executeWithoutResult(
+            outer -> {
+              setup.template().enqueue(queue, "before");
+              inner.setPropagationBehavior(TransactionDefinition.PROPAGATION_REQUIRES_NEW);
+              inner.execute(tx -> setup.template().enqueue(queue, "new"));
+              inner.setPropagationBehavior(TransactionDefinition.PROPAGATION_NOT_SUPPORTED);
+              inner.execute(tx -> setup.template().enqueue(queue, "suspended"));
+              setup.template().enqueue(queue, "after");
+              outer.setRollbackOnly();
+            });
+    assertEquals(Set.of("new", "suspended"), delivered());
+  }
+
+  @ParameterizedTest
+  @EnumSource
+  void deliversMessagesFromTransactionCallbacks(Setup setup) throws Exception {
+    var callbacks =
+        new TransactionSynchronization() {
+          @Override
+          public void beforeCommit(boolean readOnly) {
+            setup.template().enqueue(queue, "beforeCommit");
+          }
+
+          @Override
+          public void afterCommit() {
+            setup.template().enqueue(queue, "afterCommit");
+          }
+
+          @Override
+          public void afterCompletion(int status) {
+            setup.template().enqueue(queue, "afterCompletion");
+          }
+        };
+    setup
+        .transaction()
+        .executeWithoutResult(
+            tx -> TransactionSynchronizationManager.registerSynchronization(callbacks));
+    assertEquals(Set.of("beforeCommit", "afterCommit", "afterCompletion"), delivered());
+  }
+
+  @ParameterizedTest
+  @EnumSource
+  void cannotCommitAfterALostClaim(Setup setup) {
+    var jobs = apps.server.client.queue(queue, String.class);
+    jobs.enqueue("completed twice");
+    var claim = jobs.claim(1, WAIT).get(0);
+    setup.transaction().executeWithoutResult(tx -> setup.template().complete(claim));
+    assertThrows(
+        IllegalStateException.class,
+        () ->
+            setup
+                .transaction()
+                .executeWithoutResult(
+                    tx -> {
+                      var error =
+                          assertThrows(
+                              QueueBoxException.class, () -> setup.template().complete(claim));
+                      assertEquals("CLAIM_LOST", error.reason());
+                      setup.write(queue);
+                    }));
+    assertEquals(0, writes());
+    assertThrows(IllegalTransactionStateException.class, () -> setup.template().complete(claim));
+  }
+
+  @ParameterizedTest
+  @EnumSource
+  void refusesTheTransactionOfAnotherDataSource(Setup setup) throws Exception {
+    var other =
+        new TransactionTemplate(
+            new JdbcTransactionManager(new DriverManagerDataSource(apps.database.jdbcUrl())));
+    Runnable enqueue =
+        () ->
+            other.executeWithoutResult(
+                tx -> {
+                  // This binds a connection of the right data source to the thread.
+                  setup.bean(JdbcTemplate.class).execute("SELECT 1");
+                  setup.template().enqueue(queue, "refused");
+                });
+    assertThrows(IllegalTransactionStateException.class, enqueue::run);
+    assertThrows(
+        IllegalTransactionStateException.class,
+        () -> setup.transaction().executeWithoutResult(tx -> enqueue.run()));
+    assertEquals(Set.of(), delivered());
+  }
+
+  @Test
+  void needsTheNameOfOneOfSeveralDataSources() throws Exception {
+    var second = new DriverManagerDataSource(apps.database.jdbcUrl());
+    var transaction = new TransactionTemplate(new JdbcTransactionManager(second));
+    try (var context = withDataSources(second)) {
+      var error =
+          assertThrows(
+              IllegalTransactionStateException.class,
+              () ->
+                  transaction.execute(
+                      tx -> context.getBean(QueueBoxTemplate.class).enqueue(queue, "unnamed")));
+      assertMentions(error, "set queuebox.data-source");
+    }
+    try (var context = withDataSources(second, "--queuebox.data-source=second")) {
+      transaction.execute(tx -> context.getBean(QueueBoxTemplate.class).enqueue(queue, "named"));
+    }
+    assertEquals(Set.of("named"), delivered());
+  }
+
+  @Test
+  void rollsBackIfTheDatabaseHasNoRoutines() {
+    try (var context =
+        withDataSources(
+            Setup.JDBC.bean(DataSource.class),
+            "--queuebox.data-source=second",
+            "--queuebox.schema=elsewhere")) {
+      assertThrows(
+          IllegalStateException.class,
+          () ->
+              Setup.JDBC
+                  .transaction()
+                  .executeWithoutResult(
+                      tx -> {
+                        Setup.JDBC.write(queue);
+                        var error =
+                            assertThrows(
+                                DataAccessException.class,
+                                () ->
+                                    context.getBean(QueueBoxTemplate.class).enqueue(queue, "lost"));
+                        assertMentions(error, "the server uses another database");
+                      }));
+    }
+    assertEquals(0, writes());
+  }
+
+  @Test
+  void completesInTheTransactionOfTheHandler() {
+    var template = Setup.JPA.template();
+    String reference = Setup.JPA.transaction().execute(tx -> template.enqueue("completing", queue));
+    assertEquals(
+        2, template.queue("completing", String.class, Integer.class).resultByKey(reference, WAIT));
+    assertEquals(1, writes());
+  }
+
+  @Test
+  void rollsBackATransactionThatAHandlerLeftOpen() {
+    String error =
+        apps.server.client.queue("leaking", String.class, String.class).enqueue(queue).result(WAIT);
+    assertTrue(error.contains("left a transaction open"), error);
+    assertEquals(1, writes());
+  }
+
+  private static ConfigurableApplicationContext withDataSources(
+      DataSource second, String... arguments) {
+    return apps.small()
+        .initializers(
+            context -> {
+              context
+                  .getBeanFactory()
+                  .registerSingleton("first", new DriverManagerDataSource(apps.database.jdbcUrl()));
+              context.getBeanFactory().registerSingleton("second", second);
+            })
+        .run(arguments);
+  }
+
+  private int writes() {
+    return Setup.JDBC
+        .bean(JdbcTemplate.class)
+        .queryForObject("SELECT count(*) FROM writes WHERE value = ?", Integer.class, queue);
+  }
+
+  /** Returns the payloads of the test's queue, once the server has ingested every commit. */
+  private Set<String> delivered() throws Exception {
+    SpringApps.await(
+        () ->
+            Setup.JDBC
+                .bean(JdbcTemplate.class)
+                .queryForList("SELECT 1 FROM queuebox.incoming")
+                .isEmpty());
+    var jobs = apps.server.client.queue(queue, String.class);
+    jobs.enqueue("last");
+    var payloads = new TreeSet<String>();
+    while (!payloads.remove("last")) {
+      for (var claim : jobs.claim(100, WAIT)) {
+        payloads.add(claim.data());
+        claim.complete(null);
+      }
+    }
+    return payloads;
+  }
+}

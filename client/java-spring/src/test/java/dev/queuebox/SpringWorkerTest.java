@@ -1,0 +1,361 @@
+package dev.queuebox;
+
+import static dev.queuebox.SpringApps.assertMentions;
+import static dev.queuebox.SpringApps.await;
+import static dev.queuebox.TestServer.WAIT;
+import static java.util.concurrent.TimeUnit.SECONDS;
+import static org.junit.jupiter.api.Assertions.assertArrayEquals;
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertFalse;
+import static org.junit.jupiter.api.Assertions.assertThrows;
+import static org.junit.jupiter.api.Assertions.assertTrue;
+
+import dev.queuebox.WorkerStatus.State;
+import dev.queuebox.spring.QueueBoxHandler;
+import dev.queuebox.spring.QueueBoxProperties;
+import dev.queuebox.spring.QueueBoxTemplate;
+import dev.queuebox.spring.QueueBoxWorker;
+import java.nio.file.Path;
+import java.sql.SQLException;
+import java.util.List;
+import java.util.Map;
+import java.util.UUID;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CountDownLatch;
+import java.util.function.Function;
+import org.junit.jupiter.api.AfterAll;
+import org.junit.jupiter.api.BeforeAll;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.io.TempDir;
+import org.springframework.beans.BeanWrapperImpl;
+import org.springframework.boot.ApplicationRunner;
+import org.springframework.boot.availability.ApplicationAvailability;
+import org.springframework.boot.availability.ApplicationAvailabilityBean;
+import org.springframework.boot.availability.LivenessState;
+import org.springframework.context.ConfigurableApplicationContext;
+import org.springframework.context.annotation.Bean;
+import org.springframework.context.annotation.Scope;
+import org.springframework.context.annotation.ScopedProxyMode;
+import org.springframework.core.env.StandardEnvironment;
+import org.springframework.core.env.SystemEnvironmentPropertySource;
+import org.springframework.jdbc.core.JdbcTemplate;
+import org.springframework.scheduling.annotation.Async;
+
+class SpringWorkerTest {
+  private static SpringApps apps;
+
+  private final String queue = UUID.randomUUID().toString();
+
+  @BeforeAll
+  static void start(@TempDir Path directory) throws Exception {
+    apps = new SpringApps(directory);
+  }
+
+  @AfterAll
+  static void stop() throws SQLException {
+    if (apps != null) {
+      apps.close();
+    }
+  }
+
+  record Line(int unitPrice) {}
+
+  static class Echo {
+    @QueueBoxHandler(queue = "${queue}")
+    Line echo(Line line) {
+      return line;
+    }
+  }
+
+  abstract static class Base<T> {
+    @QueueBoxHandler(queue = "${queue}", task = "inherited")
+    int inherited(Job<List<T>> job) {
+      return price(job.data().get(0));
+    }
+
+    abstract int price(T value);
+  }
+
+  static class Shapes extends Base<Line> implements Function<Line, Integer> {
+    @Override
+    int price(Line line) {
+      return line.unitPrice();
+    }
+
+    @Override
+    @QueueBoxHandler(queue = "${queue}", task = "bridged")
+    public Integer apply(Line line) {
+      return line.unitPrice();
+    }
+
+    @QueueBoxHandler(queue = "${queue}", task = "future")
+    CompletableFuture<Integer> future(Job<?> job, int number) {
+      return CompletableFuture.supplyAsync(() -> number + job.attempt());
+    }
+
+    @QueueBoxHandler(queue = "${queue}", task = "bytes")
+    byte[] bytes(byte[] bytes) {
+      return new byte[] {bytes[1], bytes[0]};
+    }
+
+    @QueueBoxHandler(queue = "${queue}")
+    void other(String reason) {
+      throw new RejectException(reason, "no such task");
+    }
+  }
+
+  @Scope(value = "prototype", proxyMode = ScopedProxyMode.TARGET_CLASS)
+  static class Scoped {
+    private int calls;
+
+    @QueueBoxHandler(queue = "${queue}", task = "scoped")
+    int count(Job<?> job) {
+      return ++calls;
+    }
+  }
+
+  @Test
+  void callsHandlersOfEveryShape() {
+    try (var context =
+        apps.small(Shapes.class, Scoped.class)
+            .run("--queue=" + queue, "--spring.main.lazy-initialization=true")) {
+      var template = context.getBean(QueueBoxTemplate.class);
+      var results = template.queue(queue, Object.class, Integer.class);
+      assertEquals(
+          3, results.resultByKey(template.enqueue(queue, "inherited", List.of(new Line(3))), WAIT));
+      assertEquals(4, results.resultByKey(template.enqueue(queue, "bridged", new Line(4)), WAIT));
+      template.enqueue(queue, "future", NewMessage.of(4).idempotencyKey("mine"));
+      assertEquals(5, results.resultByKey("mine", WAIT));
+      for (int i = 0; i < 2; i++) {
+        assertEquals(1, results.resultByKey(template.enqueue(queue, "scoped", i), WAIT));
+      }
+      String swapped = template.enqueue(queue, "bytes", new byte[] {1, 2});
+      assertArrayEquals(
+          new byte[] {2, 1},
+          template.queue(queue, byte[].class, byte[].class).resultByKey(swapped, WAIT));
+      String rejected = template.enqueue(queue, "unknown", "misrouted");
+      assertThrows(QueueBoxException.class, () -> results.resultByKey(rejected, WAIT));
+      assertEquals("misrouted", results.stateByKey(rejected).reasonCode());
+    }
+  }
+
+  static class TwoPayloads {
+    @QueueBoxHandler(queue = "q")
+    void handle(String first, String second) {}
+  }
+
+  static class WrongJob {
+    @QueueBoxHandler(queue = "q")
+    void handle(String payload, Job<Line> job) {}
+  }
+
+  static class Hidden {
+    @QueueBoxHandler(queue = "q")
+    private void handle(String payload) {}
+  }
+
+  static class Detached {
+    @Async
+    @QueueBoxHandler(queue = "q")
+    void handle(String payload) {}
+  }
+
+  static class Duplicate extends Echo {
+    @QueueBoxHandler(queue = "q")
+    void again(String payload) {}
+  }
+
+  @Test
+  void refusesToStartWithAnInvalidHandler() {
+    Map.of(
+            TwoPayloads.class, "must take the payload, a Job, or both",
+            WrongJob.class, "must take a Job of its payload's type",
+            Hidden.class, "must not be private",
+            Detached.class, "must finish its work before it returns",
+            Duplicate.class, "both handle queue q")
+        .forEach(
+            (bean, text) ->
+                assertMentions(
+                    assertThrows(
+                        RuntimeException.class,
+                        () -> apps.small(bean).run("--queue=q", "--logging.level.root=off")),
+                    text));
+  }
+
+  @Test
+  void refusesToStartWithAMisspelledProperty() {
+    var error =
+        assertThrows(
+            RuntimeException.class,
+            () ->
+                apps.small().run("--queuebox.queues.q.max-atempts=3", "--logging.level.root=off"));
+    assertMentions(error, "max-atempts");
+  }
+
+  @Test
+  void bindsTheVariablesOfTheSdk() {
+    try (var context = withVariables(Map.of("QUEUEBOX", "/clone"))) {
+      assertTrue(context.getBean(QueueBoxProperties.class).worker().enabled());
+    }
+    try (var context =
+        withVariables(
+            Map.of(
+                "QUEUEBOX",
+                "/clone",
+                "QUEUEBOX_SERVER",
+                apps.server.address,
+                "QUEUEBOX_STORAGE",
+                "unused"))) {
+      String reference = context.getBean(QueueBoxTemplate.class).enqueue(queue, "sent");
+      assertEquals(
+          MessageState.PENDING,
+          apps.server.client.queue(queue, String.class).stateByKey(reference).state());
+    }
+    var error =
+        assertThrows(
+            RuntimeException.class,
+            () ->
+                withVariables(
+                    Map.of("QUEUEBOX_SERVER_PLAINTEXT", "true", "QUEUEBOX_SERVER_TLS", "true")));
+    assertMentions(error, "QUEUEBOX_SERVER_PLAINTEXT cannot be combined");
+  }
+
+  @Test
+  void declaresQueuesWithAndWithoutAHandler() throws Exception {
+    String unhandled = queue + "-elsewhere";
+    try (var context =
+        apps.small(Echo.class)
+            .run(
+                "--queue=" + queue,
+                "--queuebox.queues." + queue + ".max-attempts=3",
+                "--queuebox.queues." + unhandled + ".max-attempts=4")) {
+      await(() -> health(context).equals("UP"));
+      assertEquals(3, maxAttempts(queue));
+      await(
+          () ->
+              Thread.getAllStackTraces().keySet().stream()
+                  .noneMatch(t -> t.getName().equals("queuebox-declare")));
+      assertEquals(4, maxAttempts(unhandled));
+    }
+  }
+
+  static class Blocking {
+    final CountDownLatch started = new CountDownLatch(2);
+    final CountDownLatch proceed = new CountDownLatch(1);
+    JdbcTemplate jdbc;
+
+    @QueueBoxHandler(queue = "${queue}")
+    Line handle(Job<Line> job) throws InterruptedException {
+      started.countDown();
+      proceed.await();
+      return new Line(
+          jdbc.queryForObject("SELECT ?", Integer.class, job.data().unitPrice() + job.attempt()));
+    }
+  }
+
+  @Test
+  void finishesJobsBeforeThePoolClosesAndUsesTheMapperOfTheApplication() throws Exception {
+    var jobs = apps.server.client.queue(queue, Object.class);
+    var sent =
+        List.of(jobs.enqueue(Map.of("unit_price", 10)), jobs.enqueue(Map.of("unit_price", 10)));
+    var context =
+        apps.full(Blocking.class)
+            .run(
+                "--queue=" + queue,
+                "--queuebox.queues." + queue + ".concurrency=2",
+                "--queuebox.application-mapper=true",
+                "--spring.jackson.property-naming-strategy=SNAKE_CASE");
+    var handler = context.getBean(Blocking.class);
+    var worker = context.getBean(QueueBoxWorker.class);
+    handler.jdbc = context.getBean(JdbcTemplate.class);
+    assertTrue(handler.started.await(WAIT.toSeconds(), SECONDS));
+    var closed = CompletableFuture.runAsync(context::close);
+    await(() -> worker.status().orElseThrow().state() == State.STOPPING);
+    handler.proceed.countDown();
+    closed.join();
+    sent.forEach(message -> assertEquals(Map.of("unit_price", 11), message.state().result()));
+  }
+
+  @Test
+  void releasesAJobWithinThePhaseTimeout() throws Exception {
+    var jobs = apps.server.client.queue(queue, Line.class);
+    jobs.enqueue(new Line(1));
+    try (var context =
+        apps.small(Blocking.class)
+            .run("--queue=" + queue, "--spring.lifecycle.timeout-per-shutdown-phase=10s")) {
+      await(() -> context.getBean(Blocking.class).started.getCount() == 1);
+      context.stop();
+      assertEquals(0, context.getBean(QueueBoxWorker.class).status().orElseThrow().running());
+      assertEquals(1, jobs.claim(1, WAIT).get(0).attempt());
+    }
+  }
+
+  static class Runner {
+    @Bean
+    ApplicationRunner runner(QueueBoxWorker worker) {
+      return arguments -> assertFalse(keepsJvmAlive(), "started before the application was ready");
+    }
+  }
+
+  @Test
+  void runsFromReadyUntilStoppedAndAgainAfterARestart() throws Exception {
+    var jobs = apps.server.client.queue(queue, Line.class, Line.class);
+    await(() -> !keepsJvmAlive());
+    try (var context = apps.small(Echo.class, Runner.class).run("--queue=" + queue)) {
+      await(() -> health(context).equals("UP"));
+      assertTrue(keepsJvmAlive());
+      context.stop();
+      assertEquals("OUT_OF_SERVICE", health(context));
+      context.start();
+      assertEquals(new Line(1), jobs.enqueue(new Line(1)).result(WAIT));
+    }
+  }
+
+  @Test
+  void reportsADisabledDisconnectedOrFailedWorker() throws Exception {
+    try (var context = apps.small(Echo.class).run("--queue=q", "--queuebox.worker.enabled=false")) {
+      assertEquals("UNKNOWN", health(context));
+    }
+    try (var context = apps.small(Echo.class).run("--queue=q", "--queuebox.server=127.0.0.1:1")) {
+      await(() -> health(context).equals("DOWN"));
+    }
+    try (var context =
+        apps.small(Echo.class, ApplicationAvailabilityBean.class)
+            .run("--queue=q", "--queuebox.queues.q.jitter=7")) {
+      await(
+          () ->
+              context.getBean(ApplicationAvailability.class).getLivenessState()
+                  == LivenessState.BROKEN);
+      assertEquals("DOWN", health(context));
+    }
+  }
+
+  private static boolean keepsJvmAlive() {
+    return Thread.getAllStackTraces().keySet().stream()
+        .anyMatch(thread -> thread.getName().equals("queuebox-worker") && !thread.isDaemon());
+  }
+
+  private static int maxAttempts(String queue) {
+    var jobs = apps.server.client.queue(queue, Object.class);
+    var stored = jobs.declare(new QueueSettings().maxAttempts(99)).differences().get(0).stored();
+    return Integer.parseInt(stored);
+  }
+
+  private static ConfigurableApplicationContext withVariables(Map<String, Object> variables) {
+    var environment = new StandardEnvironment();
+    String name = StandardEnvironment.SYSTEM_ENVIRONMENT_PROPERTY_SOURCE_NAME;
+    environment
+        .getPropertySources()
+        .replace(name, new SystemEnvironmentPropertySource(name, variables));
+    return SpringApps.offline(SpringApps.StarterOnly.class)
+        .environment(environment)
+        .run("--logging.level.root=off");
+  }
+
+  /** Uses reflection, because the same classes run with the packages of Boot 3 and Boot 4. */
+  private static String health(ConfigurableApplicationContext context) throws Exception {
+    Object indicator = context.getBean("queueboxHealthIndicator");
+    Object health = indicator.getClass().getInterfaces()[0].getMethod("health").invoke(indicator);
+    return (String) new BeanWrapperImpl(health).getPropertyValue("status.code");
+  }
+}
