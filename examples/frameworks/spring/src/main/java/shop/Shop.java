@@ -1,0 +1,53 @@
+package shop;
+
+import dev.queuebox.Job;
+import dev.queuebox.spring.QueueBoxHandler;
+import dev.queuebox.spring.QueueBoxTemplate;
+import org.springframework.boot.SpringApplication;
+import org.springframework.boot.autoconfigure.SpringBootApplication;
+import org.springframework.http.HttpStatus;
+import org.springframework.jdbc.core.JdbcTemplate;
+import org.springframework.transaction.annotation.Transactional;
+import org.springframework.web.bind.annotation.PostMapping;
+import org.springframework.web.bind.annotation.RequestBody;
+import org.springframework.web.bind.annotation.RestController;
+import org.springframework.web.server.ResponseStatusException;
+
+@SpringBootApplication
+@RestController
+public class Shop {
+  public record NewOrder(String item) {}
+
+  public record Order(long id, String item) {}
+
+  private final JdbcTemplate jdbc;
+  private final QueueBoxTemplate queueBox;
+
+  Shop(JdbcTemplate jdbc, QueueBoxTemplate queueBox) {
+    this.jdbc = jdbc;
+    this.queueBox = queueBox;
+  }
+
+  @Transactional
+  @PostMapping("/orders")
+  public Order place(@RequestBody NewOrder request) {
+    String insert = "INSERT INTO orders (item) VALUES (?) RETURNING id";
+    var order = new Order(jdbc.queryForObject(insert, Long.class, request.item()), request.item());
+    queueBox.enqueue("orders", order);
+    if (order.item().equals("sold-out")) {
+      throw new ResponseStatusException(HttpStatus.CONFLICT); // rolls back the row and the message
+    }
+    return order;
+  }
+
+  @Transactional
+  @QueueBoxHandler(queue = "orders")
+  public void ship(Job<Order> job) {
+    queueBox.complete(job); // commits with the shipment, so a retry cannot ship twice
+    jdbc.update("INSERT INTO shipments (order_id) VALUES (?)", job.data().id());
+  }
+
+  public static void main(String[] args) {
+    SpringApplication.run(Shop.class, args);
+  }
+}
