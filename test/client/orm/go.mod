@@ -7,6 +7,7 @@ require (
 	github.com/queuebox/queuebox v0.0.0
 	github.com/queuebox/queuebox/client/go v0.0.0
 	github.com/queuebox/queuebox/client/go/gormtx v0.0.0
+	github.com/queuebox/queuebox/gen v0.0.0
 	github.com/stretchr/testify v1.12.1
 	gorm.io/driver/mysql v1.5.7
 	gorm.io/driver/postgres v1.6.3
@@ -37,7 +38,6 @@ require (
 	github.com/microsoft/go-mssqldb v1.11.2 // indirect
 	github.com/ncruces/go-strftime v1.1.0 // indirect
 	github.com/pkg/browser v0.0.0-20240102092130-5ac0b6a4141c // indirect
-	github.com/queuebox/queuebox/gen v0.0.0 // indirect
 	github.com/remyoudompheng/bigfft v0.0.0-20230129092748-24d4a6f8daec // indirect
 	github.com/sethvargo/go-retry v0.5.0 // indirect
 	github.com/shopspring/decimal v1.6.0 // indirect
