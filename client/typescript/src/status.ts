@@ -2,7 +2,7 @@
 
 import { fromBinary } from "@bufbuild/protobuf";
 import { BinaryReader, WireType } from "@bufbuild/protobuf/wire";
-import { durationMs, DurationSchema } from "@bufbuild/protobuf/wkt";
+import { DurationSchema } from "@bufbuild/protobuf/wkt";
 import { ConnectError } from "@connectrpc/connect";
 import { codes, QueueBoxError, statusOf, tooLarge, type ErrorCode, type Status } from "./errors.js";
 import { ErrorReason, type ItemError } from "./gen/queuebox/v1/message_pb.js";
@@ -66,7 +66,8 @@ function detailsOf(error: ConnectError): Partial<Status> {
     if (!("type" in detail)) continue;
     const [first] = readField(detail.value, 1);
     if (detail.type === "google.rpc.RetryInfo" && first) {
-      details.retryDelayMs = durationMs(fromBinary(DurationSchema, first));
+      const { seconds, nanos } = fromBinary(DurationSchema, first);
+      details.retryDelayMs = Number(seconds) * 1000 + Math.round(nanos / 1e6);
     } else if (detail.type === "google.rpc.ErrorInfo") {
       details.reason = readString(detail.value, 1);
       details.metadata = Object.fromEntries(
