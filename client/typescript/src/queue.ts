@@ -283,6 +283,10 @@ export class Queue<Data = unknown, Result = unknown, Input = Data> extends Task<
   Result,
   Input
 > {
+  get name(): string {
+    return this.queueName;
+  }
+
   /**
    * Returns a named task, whose messages have the attribute `queuebox-task`. It shares the queue's
    * settings, concurrency limit and default codecs, but not its types or schemas.
