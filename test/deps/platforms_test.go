@@ -3,6 +3,7 @@ package deps_test
 import (
 	"bytes"
 	"encoding/json"
+	"fmt"
 	"go/ast"
 	"go/parser"
 	"go/token"
@@ -29,7 +30,7 @@ func TestTypeChecksOnOtherPlatforms(t *testing.T) {
 	for goos, goarch := range map[string]string{"darwin": "arm64", "windows": "amd64"} {
 		t.Run(goos, func(t *testing.T) {
 			cmd := exec.CommandContext(t.Context(), "../../scripts/each-module",
-				"go", "list", "-deps", "-test", "-json=ImportPath,Dir,GoFiles,ImportMap", "./...")
+				"go", "list", "-deps", "-test", "-json=ImportPath,Dir,GoFiles,Imports,ImportMap", "./...")
 			cmd.Env = append(cmd.Environ(), "GOOS="+goos, "GOARCH="+goarch, "CGO_ENABLED=0")
 			cmd.Stderr = t.Output()
 			out, err := cmd.Output()
@@ -37,15 +38,24 @@ func TestTypeChecksOnOtherPlatforms(t *testing.T) {
 
 			fset := token.NewFileSet()
 			checked := map[string]*types.Package{"unsafe": types.Unsafe}
+			// Modules use different versions, so they share a package only if its imports are the same.
+			shared := map[string]*types.Package{}
 			// "go list -deps" prints each package after its dependencies.
 			for decoder := json.NewDecoder(bytes.NewReader(out)); decoder.More(); {
 				var p struct {
-					ImportPath, Dir string
-					GoFiles         []string
-					ImportMap       map[string]string
+					ImportPath, Dir  string
+					GoFiles, Imports []string
+					ImportMap        map[string]string
 				}
 				require.NoError(t, decoder.Decode(&p))
-				if checked[p.ImportPath] != nil || strings.HasSuffix(p.ImportPath, ".test") {
+				if p.ImportPath == "unsafe" || strings.HasSuffix(p.ImportPath, ".test") {
+					continue
+				}
+				key := p.ImportPath + " " + p.Dir
+				for _, path := range p.Imports {
+					key += fmt.Sprintf(" %p", checked[path])
+				}
+				if checked[p.ImportPath] = shared[key]; shared[key] != nil {
 					continue
 				}
 				files := make([]*ast.File, len(p.GoFiles))
@@ -64,6 +74,7 @@ func TestTypeChecksOnOtherPlatforms(t *testing.T) {
 					}),
 				}
 				checked[p.ImportPath], _ = config.Check(p.ImportPath, fset, files, nil)
+				shared[key] = checked[p.ImportPath]
 			}
 			require.NotNil(t, checked[module+"/cmd/queuebox-server"])
 		})
