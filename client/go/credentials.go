@@ -38,7 +38,7 @@ func TokenFile(path string) TokenSource {
 			return token, nil
 		}
 		readAt = now()
-		data, err := os.ReadFile(path)
+		data, err := os.ReadFile(path) //nolint:gosec // the application names the file
 		if text := strings.TrimSpace(string(data)); err == nil && text != "" {
 			token = text
 		}

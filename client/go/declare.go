@@ -85,5 +85,5 @@ func (r *run) declare(ctx context.Context) error {
 		r.logger.WarnContext(ctx, "queue declaration failed; retrying", "error", err)
 		_ = r.client.sleep(ctx, pause.next(0)) // the next call reports why it ended early
 	}
-	return nil
+	return nil //nolint:nilerr // a worker that is told to stop has not failed
 }

@@ -134,7 +134,7 @@ func (h *Handle) Confirm(ctx context.Context) error {
 	if h.confirm(ctx) {
 		return nil
 	}
-	return cmp.Or(context.Cause(h.ctx), context.Cause(ctx), ErrAlreadySettled)
+	return cmp.Or(context.Cause(h.ctx), context.Cause(ctx), ErrAlreadySettled) //nolint:contextcheck // only reads the causes
 }
 
 // expiry returns when the claim counts as lost. The caller must hold renewer.mu.
