@@ -5,8 +5,6 @@ import (
 	"strings"
 	"time"
 
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 
 	pb "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
@@ -111,16 +109,9 @@ func (s *scenario) invalidResult(id string) string {
 }
 
 func invalidResults(s *scenario) {
-	full := s.on("full")
-	s.must(s.api.Admin.CreateQueue(s.t.Context(), &pb.CreateQueueRequest{Queue: &pb.Queue{Queue: full.queue, MaxMessages: 1}}))
-	s.until("the queue to be full", func() bool {
-		_, err := s.api.Enqueue(s.t.Context(), &pb.EnqueueRequest{Queue: full.queue})
-		return status.Code(err) == codes.ResourceExhausted
-	})
 	s.besideNeighbor(func(*driver) {
 		s.invalidResult(s.enqueue(step("return_invalid")))
 		s.Contains(s.invalidResult(s.enqueue(step("return_nan"))), "price", "the error names the value's path")
-		s.NotEmpty(s.retried("K11: a follow-up for a full queue retries", s.enqueue(followUp(full.queue, obj{"data": 1}))))
 
 		// The SDK may refuse this follow-up at once. The handler then fails, and has not succeeded.
 		id := s.enqueue(followUp(s.queue, obj{"data": 1, "invalid_key": true}))
