@@ -172,33 +172,6 @@ public final class JobQueue<T, R> {
     client.transactions.complete(transaction, job.lease, encodeResult(result), job.followUps);
   }
 
-  /** Enqueues with the default options. See {@link #enqueueInTransaction(NewMessage)}. */
-  public String enqueueInTransaction(T data) throws SQLException {
-    return enqueueIn(currentTransaction(), data);
-  }
-
-  /**
-   * Calls {@link #enqueueIn(Connection, NewMessage)} in the {@link
-   * QueueBox.Builder#currentTransaction current transaction}, and fails if there is none.
-   */
-  public String enqueueInTransaction(NewMessage<? extends T> message) throws SQLException {
-    return enqueueIn(currentTransaction(), message);
-  }
-
-  /** Calls {@link #completeIn} in the current transaction, and fails if there is none. */
-  public void completeInTransaction(Job<T> job, R result) throws SQLException {
-    completeIn(currentTransaction(), job, result);
-  }
-
-  private Connection currentTransaction() {
-    Connection connection = client.currentTransaction.get();
-    if (connection == null) {
-      throw Errors.invalid(
-          "transaction", "is not active on this thread, or the client has no currentTransaction");
-    }
-    return connection;
-  }
-
   /** Returns a message's state without waiting, or fails with {@code MESSAGE_NOT_FOUND}. */
   public MessageStatus<R> state(String id) {
     return producer.state(byId(id), this::decodeResult);

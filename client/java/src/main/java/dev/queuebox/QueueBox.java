@@ -5,7 +5,6 @@ import io.opentelemetry.api.OpenTelemetry;
 import java.net.InetAddress;
 import java.net.UnknownHostException;
 import java.nio.file.Path;
-import java.sql.Connection;
 import java.time.Duration;
 import java.util.List;
 import java.util.Map;
@@ -34,7 +33,6 @@ public final class QueueBox implements AutoCloseable {
   final Renewer renewer;
   final Settler settler;
   final Transactions transactions;
-  final Supplier<Connection> currentTransaction;
   final Set<Worker> workers = ConcurrentHashMap.newKeySet();
 
   /** IDs of the messages whose handlers are running (K8). */
@@ -48,7 +46,6 @@ public final class QueueBox implements AutoCloseable {
     renewer = new Renewer(transport, workerId);
     settler = new Settler(transport);
     transactions = new Transactions(tracing, options.dialect, options.schema);
-    currentTransaction = options.currentTransaction;
   }
 
   /** Returns a client for the address in {@code QUEUEBOX_SERVER}, or else 127.0.0.1:7420. */
@@ -138,7 +135,6 @@ public final class QueueBox implements AutoCloseable {
     private boolean generateKeys = true;
     private Dialect dialect;
     private String schema;
-    private Supplier<Connection> currentTransaction = () -> null;
     private Tracing tracing = new Tracing() {};
 
     private Builder() {}
@@ -233,16 +229,6 @@ public final class QueueBox implements AutoCloseable {
     /** Sets the engine of JDBC transactions. By default, each connection's driver reports it. */
     public Builder dialect(Dialect dialect) {
       this.dialect = Arguments.required("dialect", dialect);
-      return this;
-    }
-
-    /**
-     * Sets where {@link JobQueue#enqueueInTransaction} and {@link JobQueue#completeInTransaction}
-     * get the connection of the calling thread's transaction. The source returns null if there is
-     * none. The SDK never commits or closes the connection.
-     */
-    public Builder currentTransaction(Supplier<Connection> source) {
-      currentTransaction = Arguments.required("current_transaction", source);
       return this;
     }
 
