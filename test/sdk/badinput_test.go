@@ -5,7 +5,6 @@ import (
 	"strings"
 	"time"
 
-
 	pb "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 

@@ -100,6 +100,7 @@ func event(name string, m *queuebox.Message, fields object) {
 	emit(fields)
 }
 
+//nolint:unparam // a handler has this signature
 func echo[T any](_ context.Context, job *queuebox.Job[T]) (T, error) { return job.Data, nil }
 
 // causedError has a cause that its own message does not mention.
