@@ -11,7 +11,7 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-func TestAnUnknownTaskIsReleased(t *testing.T) {
+func TestK15AnUnknownTaskIsReleased(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.put(2)
 		f.ready[0].Message.Attributes = map[string]string{taskAttribute: "known"}
@@ -40,7 +40,7 @@ func TestAnUnencodableResultIsDeadLettered(t *testing.T) {
 	})
 }
 
-func TestAPermanentErrorFailsTheWorker(t *testing.T) {
+func TestK16APermanentErrorFailsTheWorker(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.onWork = func(int, workServer) (bool, error) {
 			return true, failure(t, codes.PermissionDenied, ReasonPermissionDenied, nil)
