@@ -174,7 +174,8 @@ async def complete_tx(job: queuebox.Job, step: Object, event: Any) -> None:
     except queuebox.QueueBoxError as error:
         failure = describe(error)
         if careless:
-            await done(connection.commit())
+            with suppress(Exception):  # SQLAlchemy refuses the commit.
+                await done(connection.commit())
     await done(connection.close())
     event(event="tx_closed", error=failure)
 
