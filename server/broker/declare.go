@@ -67,7 +67,9 @@ func (qs *Queues) DeclareQueue(ctx context.Context, c Caller, d Declaration) (re
 			default:
 				q, err = store.UpdateQueue(ctx, d.Name, s, q.Version)
 			}
-			if res.Applied = err == nil; !errors.Is(err, storage.ErrQueueExists) && !errors.Is(err, storage.ErrVersionMismatch) {
+			raced := errors.Is(err, storage.ErrQueueExists) || errors.Is(err, storage.ErrVersionMismatch) ||
+				errors.Is(err, storage.ErrQueueNotFound)
+			if res.Applied = err == nil; !raced {
 				break
 			}
 		}

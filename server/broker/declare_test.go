@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/test/testutil/faults"
 )
 
 func (h *harness) declare(d Declaration) (Declared, storage.Queue) {
@@ -78,6 +79,47 @@ func TestI8OneOfConcurrentDeclarationsApplies(t *testing.T) {
 		wg.Wait()
 		require.EqualValues(t, 1, applied.Load())
 	}
+}
+
+// A queue with the default settings looks unconfigured until its creator's second write.
+func TestI8CreatorOfADefaultQueueLearnsThatADeclarationOvertookIt(t *testing.T) {
+	h := newHarness(t)
+	overtake := func(name string) {
+		h.faults.Inject(faults.UpdateQueue, faults.Fault{Times: 1, OnCall: func() {
+			res, _ := h.declare(Declaration{Name: name, MaxInFlight: new(int32(3))})
+			require.True(t, res.Applied)
+		}})
+	}
+	overtake("declared")
+	res, _ := h.declare(Declaration{Name: "declared", MaxInFlight: new(int32(0))})
+	require.Equal(t, Declared{Differences: []Difference{{"max_in_flight", "0", "3"}}}, res)
+
+	overtake("created")
+	_, err := h.CreateQueue(t.Context(), Caller{}, QueueSpec{Name: "created"})
+	_ = requireReason(t, err, ReasonQueueExists)
+}
+
+func TestI8DeclarationOfTheDefaultsFailsUnlessItIsRecorded(t *testing.T) {
+	h := newHarness(t)
+	h.faults.Inject(faults.UpdateQueue, faults.Fault{Times: 1, Refuse: true})
+	_, err := h.DeclareQueue(t.Context(), Caller{}, Declaration{Name: "q"})
+	_ = requireReason(t, err, ReasonStorageUnavailable)
+	res, _ := h.declare(Declaration{Name: "q"})
+	require.True(t, res.Applied)
+	res, _ = h.declare(Declaration{Name: "q", MaxInFlight: new(int32(3))})
+	require.False(t, res.Applied)
+}
+
+func TestI8DeclarationCreatesAQueueThatIsDeletedMeanwhile(t *testing.T) {
+	h := newHarness(t)
+	h.add(1)
+	h.faults.Inject(faults.UpdateQueue, faults.Fault{Times: 1, OnCall: func() {
+		_, err := h.DeleteQueue(t.Context(), Caller{}, "q", true)
+		require.NoError(t, err)
+	}})
+	res, q := h.declare(Declaration{Name: "q", MaxInFlight: new(int32(3))})
+	require.True(t, res.Applied)
+	require.EqualValues(t, 3, q.MaxInFlight)
 }
 
 func TestI8DeclarationOnlyComparesIfTheServerCreatesNoQueues(t *testing.T) {

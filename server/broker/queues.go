@@ -79,16 +79,16 @@ func (qs *Queues) create(ctx context.Context, store storage.Queues, name string,
 	if err != nil {
 		return q, err
 	}
-	if qs.unconfigured(q) {
-		// The chosen settings are the defaults. Advance the version, so that DeclareQueue does not
-		// take the queue for one that an enqueue created. The queue exists even if this fails.
-		if updated, err := store.UpdateQueue(ctx, name, s, q.Version); err == nil {
-			q = updated
-		}
-	}
 	qs.dispatch.WakeName(name)
 	qs.wakeIngest()
-	return q, nil
+	if qs.unconfigured(q) {
+		// The chosen settings are the defaults. Advance the version, so that DeclareQueue does not
+		// take the queue for one that an enqueue created.
+		if q, err = store.UpdateQueue(ctx, name, s, q.Version); errors.Is(err, storage.ErrVersionMismatch) {
+			err = storage.ErrQueueExists // someone else configured it first
+		}
+	}
+	return q, err
 }
 
 // GetQueue returns a queue, or fails with [ReasonQueueNotFound].
