@@ -93,16 +93,19 @@ func (qs *Queues) unconfigured(q storage.Queue) bool {
 
 // validSettings returns base with the declared settings, or an error that names an invalid field.
 func (d Declaration) validSettings(base storage.QueueSettings) (storage.QueueSettings, error) {
-	s, _ := d.apply(base)
-	// If only one backoff bound is declared, the default of the other yields to it.
-	if d.MaxBackoff == nil {
-		s.Retry.Max = max(s.Retry.Max, min(s.Retry.Min, maxDelay))
-	}
-	if d.MinBackoff == nil {
-		s.Retry.Min = min(s.Retry.Min, max(s.Retry.Max, 0))
-	}
+	s := base
+	s.Retry.Min, s.Retry.Max = 0, 0
+	s, _ = d.apply(s)
 	var v validator
 	v.queue("queue", d.Name)
+	// UpdateQueue reads a zero bound as the default, so a stored zero would not survive an update.
+	if d.MinBackoff != nil && *d.MinBackoff == 0 {
+		v.invalid("min_backoff_ms", "is 0; it must be at least 1")
+	}
+	if d.MaxBackoff != nil && *d.MaxBackoff == 0 {
+		v.invalid("max_backoff_ms", "is 0; it must be at least 1")
+	}
+	s.Retry = withDefaultBounds(s.Retry, base.Retry)
 	v.settings(s)
 	for i := range v.violations {
 		v.violations[i].Field = strings.TrimPrefix(v.violations[i].Field, "retry_policy.")

@@ -138,6 +138,7 @@ func TestInvalidDeclarationNamesItsFieldAndCreatesNothing(t *testing.T) {
 	for field, d := range map[string]Declaration{
 		"max_attempts":     {MaxAttempts: new(int32(-1))},
 		"min_backoff_ms":   {MinBackoff: new(time.Hour), MaxBackoff: new(time.Second)},
+		"max_backoff_ms":   {MaxBackoff: new(time.Duration(0))},
 		"jitter":           {Jitter: new(math.NaN())},
 		"default_lease_ms": {DefaultLease: new(6 * 24 * time.Hour)},
 	} {

@@ -61,12 +61,17 @@ func (spec QueueSpec) withDefaults(d storage.QueueSettings) storage.QueueSetting
 	if !spec.HasRetry && s.Retry == (storage.RetryPolicy{}) {
 		s.Retry = d.Retry
 	}
-	// If only one of the two backoff bounds was given, adjust the default of the other so that Min
-	// does not exceed Max.
-	s.Retry.Max = cmp.Or(s.Retry.Max, max(d.Retry.Max, min(s.Retry.Min, maxDelay)))
-	s.Retry.Min = cmp.Or(s.Retry.Min, min(d.Retry.Min, max(s.Retry.Max, 0)))
+	s.Retry = withDefaultBounds(s.Retry, d.Retry)
 	s.Retry.Multiplier = cmp.Or(s.Retry.Multiplier, d.Retry.Multiplier)
 	return s
+}
+
+// withDefaultBounds fills in the unset backoff bounds of p from d. If only one bound is set, it
+// adjusts the default of the other so that Min does not exceed Max.
+func withDefaultBounds(p, d storage.RetryPolicy) storage.RetryPolicy {
+	p.Max = cmp.Or(p.Max, max(d.Max, min(p.Min, maxDelay)))
+	p.Min = cmp.Or(p.Min, min(d.Min, max(p.Max, 0)))
+	return p
 }
 
 // settings validates queue settings after defaults have been applied.
