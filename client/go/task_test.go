@@ -53,3 +53,18 @@ func TestK16APermanentErrorFailsTheWorker(t *testing.T) {
 		require.ErrorIs(t, w.Status().Err, ErrPermissionDenied)
 	})
 }
+
+func TestK16ABusyWorkerIsHealthyAgainAfterReconnecting(t *testing.T) {
+	withFake(t, func(t *testing.T, f *fake, c *Client) {
+		f.put(1)
+		w := NewWorker(c, WorkerConfig{})
+		var during WorkerStatus
+		runFor(t, time.Hour, w, func(context.Context, *Handle) error {
+			f.disconnect()
+			time.Sleep(time.Minute)
+			during = w.Status()
+			return nil
+		})
+		require.Equal(t, WorkerStatus{State: WorkerRunning, Healthy: true, Running: 1}, during)
+	})
+}

@@ -52,9 +52,6 @@ func (r *run) deliver(ctx context.Context) error {
 		rejected rejections
 	)
 	for {
-		if !r.waitForSlot(ctx) {
-			return nil
-		}
 		s, err := r.stream(ctx)
 		e, _ := compat.AsType[*Error](err)
 		if err != nil {
@@ -104,18 +101,6 @@ func (r *run) deliver(ctx context.Context) error {
 		if r.client.sleep(ctx, pause.next(requested)) != nil && ctx.Err() != nil {
 			return nil //nolint:nilerr // cancellation is a normal shutdown
 		}
-	}
-}
-
-// waitForSlot blocks until a concurrency slot is free, but does not take the slot. It returns false
-// if ctx is done.
-func (r *run) waitForSlot(ctx context.Context) bool {
-	select {
-	case <-ctx.Done():
-		return false
-	case r.slots <- struct{}{}:
-		<-r.slots
-		return ctx.Err() == nil
 	}
 }
 
