@@ -287,7 +287,7 @@ func TestK7_LateRollbackDoesNotKeepTheLease(t *testing.T) {
 	}
 }
 
-func TestK11_InvalidResultRetriesEvenAfterALostResponse(t *testing.T) {
+func TestK11_InvalidResultIsDeadLetteredEvenAfterALostResponse(t *testing.T) {
 	withFake(t, func(t *testing.T, f *fake, c *Client) {
 		f.onSettle = func(ctx context.Context, n int, method string) (bool, error) {
 			if method != "complete" {
@@ -300,9 +300,33 @@ func TestK11_InvalidResultRetriesEvenAfterALostResponse(t *testing.T) {
 			return false, failure(t, codes.InvalidArgument, ReasonPayloadTooLarge, nil)
 		}
 		f.put(1)
-		runFor(t, time.Hour, NewWorker(c, WorkerConfig{Queue: "q"}), func(context.Context, *Handle) error { return nil })
-		requireRetry(t, f.settlements()[2], "PAYLOAD_TOO_LARGE")
+		w := NewWorker(c, WorkerConfig{})
+		rawQueue(c).Handle(w, func(context.Context, *Job[string]) (any, error) { return "result", nil })
+		runFor(t, time.Hour, w)
+		require.Len(t, f.settlements(), 3)
+		dead := f.seen("dead-letter")[0].req.(*queueboxv1.DeadLetterRequest)
+		require.Equal(t, ReasonCodeInvalidResult, dead.GetReasonCode())
+		require.Contains(t, dead.GetError(), "PAYLOAD_TOO_LARGE")
 	})
+}
+
+func TestK11_TransientRefusalOfAFollowUpIsRetried(t *testing.T) {
+	for _, reason := range []Reason{ReasonQueueFull, "QUEUE_LIMIT"} {
+		withFake(t, func(t *testing.T, f *fake, c *Client) {
+			f.onSettle = func(_ context.Context, _ int, method string) (bool, error) {
+				if method != "complete" {
+					return true, nil
+				}
+				return false, failure(t, codes.ResourceExhausted, reason, nil)
+			}
+			f.put(1)
+			runFor(t, time.Hour, NewWorker(c, WorkerConfig{}), func(_ context.Context, h *Handle) error {
+				return rawQueue(c).FollowUp(h, "next")
+			})
+			require.Len(t, f.settlements(), 2)
+			requireRetry(t, f.settlements()[1], string(reason))
+		})
+	}
 }
 
 func TestK7_ShutdownReleasesAClaimInTransit(t *testing.T) {
