@@ -26,9 +26,9 @@ type Codec interface {
 // and returns an error instead of losing information.
 //
 // Marshal refuses NaN, infinities, invalid UTF-8 and a struct with only unexported fields.
-// Unmarshal refuses invalid UTF-8, a key that differs from an absent field only in "_" or "-", and
-// a missing required field. A field is required if it cannot be nil and has a json tag without
-// omitempty or omitzero.
+// Unmarshal refuses invalid UTF-8, a key that differs from an absent field only in "_" or "-", a
+// missing required field, and a null for a value that cannot be nil and is not an optional field.
+// A field is required if it cannot be nil and has a json tag without omitempty or omitzero.
 type JSONCodec struct{}
 
 // ContentType returns "application/json".

@@ -2,6 +2,7 @@
 package jsoncheck
 
 import (
+	"bytes"
 	"cmp"
 	"encoding"
 	"encoding/json"
@@ -10,7 +11,9 @@ import (
 	"math"
 	"reflect"
 	"slices"
+	"strconv"
 	"strings"
+	"time"
 	"unicode/utf8"
 )
 
@@ -34,11 +37,14 @@ func fieldsOf(t reflect.Type) (fields []field) {
 		if !f.IsExported() || tag == "-" || promotes || hidden {
 			continue
 		}
-		optional := strings.Contains(options, "omit") || t.Field(f.Index[0]).Type.Kind() == reflect.Pointer ||
-			slices.Contains([]reflect.Kind{reflect.Pointer, reflect.Slice, reflect.Map, reflect.Interface}, f.Type.Kind())
+		optional := strings.Contains(options, "omit") || nilable(t.Field(f.Index[0]).Type) || nilable(f.Type)
 		fields = append(fields, field{cmp.Or(name, f.Name), f.Index, tagged && !optional})
 	}
 	return fields
+}
+
+func nilable(t reflect.Type) bool {
+	return slices.Contains([]reflect.Kind{reflect.Pointer, reflect.Slice, reflect.Map, reflect.Interface}, t.Kind())
 }
 
 func indirect(t reflect.Type) reflect.Type {
@@ -48,15 +54,18 @@ func indirect(t reflect.Type) reflect.Type {
 	return t
 }
 
-func implements[I any](t reflect.Type) bool {
-	return reflect.PointerTo(t).Implements(reflect.TypeFor[I]())
+func implements[I any](t reflect.Type) bool { return t.Implements(reflect.TypeFor[I]()) }
+
+func marshals(t reflect.Type) bool {
+	return implements[json.Marshaler](t) || implements[encoding.TextMarshaler](t)
 }
 
 // Encodable returns an error that names the first part of v that JSON cannot hold.
 func Encodable(v any) error { return encodable(reflect.ValueOf(v), "$", map[uintptr]bool{}) }
 
 func encodable(v reflect.Value, path string, open map[uintptr]bool) (err error) {
-	if !v.IsValid() || implements[json.Marshaler](v.Type()) || implements[encoding.TextMarshaler](v.Type()) {
+	// encoding/json ignores the methods of *T, such as those of big.Int, if a T is not addressable.
+	if !v.IsValid() || marshals(v.Type()) || v.CanAddr() && marshals(v.Addr().Type()) {
 		return nil
 	}
 	if k := v.Kind(); k == reflect.Pointer || k == reflect.Map || k == reflect.Slice {
@@ -85,10 +94,16 @@ func encodable(v reflect.Value, path string, open map[uintptr]bool) (err error) 
 		}
 	case reflect.Map:
 		for key, item := range v.Seq2() {
+			if key.Kind() == reflect.String && !utf8.ValidString(key.String()) {
+				return fmt.Errorf("%s is a map with a key that is not valid UTF-8", path)
+			}
 			err = cmp.Or(err, encodable(item, fmt.Sprintf("%s.%v", path, key), open))
 		}
 	case reflect.Struct:
 		if !v.IsZero() && !slices.ContainsFunc(reflect.VisibleFields(v.Type()), reflect.StructField.IsExported) {
+			if marshals(reflect.PointerTo(v.Type())) {
+				return fmt.Errorf("%s is a %v, which is encoded only through a pointer", path, v.Type())
+			}
 			return fmt.Errorf("%s is a %v, which has no exported field", path, v.Type())
 		}
 		for _, f := range fieldsOf(v.Type()) {
@@ -100,46 +115,95 @@ func encodable(v reflect.Value, path string, open map[uintptr]bool) (err error) 
 	return err
 }
 
-// Decoded returns an error if data, which was decoded into v, lacks or misspells a field.
-func Decoded(data []byte, v any) error { return decoded(data, reflect.TypeOf(v), "$") }
+// Decoded returns an error if data, which was decoded into the pointer v, lacks or misspells a
+// field, or has a null that became a zero value.
+func Decoded(data []byte, v any) error {
+	// Parse once: parsing each level again would take quadratic time for a recursive type.
+	var tree any
+	decoder := json.NewDecoder(bytes.NewReader(data))
+	decoder.UseNumber() // a number may be too large for a float64
+	if err := decoder.Decode(&tree); err != nil {
+		return err
+	}
+	w := walker{fields: map[reflect.Type][]field{}}
+	return w.check("$", tree, reflect.TypeOf(v).Elem())
+}
 
-func decoded(data []byte, t reflect.Type, path string) (err error) {
-	if t = indirect(t); implements[json.Unmarshaler](t) || implements[encoding.TextUnmarshaler](t) {
+// walker compares a JSON value with the type into which it was decoded.
+type walker struct {
+	path   []string
+	fields map[reflect.Type][]field
+}
+
+func (w *walker) errorf(format string, args ...any) error {
+	return fmt.Errorf("%s%s", strings.Join(w.path, ""), fmt.Sprintf(format, args...))
+}
+
+// check checks the value at the given step from w.path.
+func (w *walker) check(step string, value any, t reflect.Type) error {
+	w.path = append(w.path, step)
+	defer func() { w.path = w.path[:len(w.path)-1] }()
+	methods := reflect.PointerTo(indirect(t))
+	custom := implements[json.Unmarshaler](methods)
+	if value == nil {
+		// A type that decodes itself may have a meaning for null, but time.Time ignores it.
+		if nilable(t) || t.Size() == 0 || custom && t != reflect.TypeFor[time.Time]() {
+			return nil
+		}
+		return w.errorf(" is null, which a %v cannot hold; use a pointer", t)
+	}
+	if t = indirect(t); custom {
 		return nil
 	}
-	var list []json.RawMessage
-	var object map[string]json.RawMessage
+	list, _ := value.([]any)
+	object, isObject := value.(map[string]any)
 	switch t.Kind() {
 	case reflect.Slice, reflect.Array:
-		if t.Elem().Kind() != reflect.Uint8 && json.Unmarshal(data, &list) == nil {
-			for i, item := range list {
-				err = cmp.Or(err, decoded(item, t.Elem(), fmt.Sprintf("%s[%d]", path, i)))
+		for i, item := range list {
+			if err := w.check("["+strconv.Itoa(i)+"]", item, t.Elem()); err != nil {
+				return err
 			}
 		}
 	case reflect.Map:
-		_ = json.Unmarshal(data, &object) // data has been decoded before
 		for key, item := range object {
-			err = cmp.Or(err, decoded(item, t.Elem(), path+"."+key))
+			if err := w.check("."+key, item, t.Elem()); err != nil {
+				return err
+			}
 		}
 	case reflect.Struct:
-		if json.Unmarshal(data, &object) == nil && object != nil {
-			err = decodedFields(object, t, path)
+		if isObject {
+			return w.checkFields(object, t)
 		}
 	default:
 	}
-	return err
+	return nil
 }
 
-func decodedFields(object map[string]json.RawMessage, t reflect.Type, path string) (err error) {
+// reads reports whether encoding/json decodes key into the field f of t. It prefers an exact match.
+func (w *walker) reads(t reflect.Type, f field, key string) bool {
+	return key == f.name || strings.EqualFold(key, f.name) &&
+		!slices.ContainsFunc(w.fields[t], func(other field) bool { return other.name == key })
+}
+
+func (w *walker) checkFields(object map[string]any, t reflect.Type) (err error) {
+	if w.fields[t] == nil {
+		w.fields[t] = fieldsOf(t)
+	}
 	var absent []field
 	unknown := maps.Clone(object)
-	for _, f := range fieldsOf(t) {
+	for _, f := range w.fields[t] {
 		found := false
 		for key, item := range object {
-			if strings.EqualFold(key, f.name) {
-				found = true
-				delete(unknown, key)
-				err = cmp.Or(err, decoded(item, t.FieldByIndex(f.index).Type, path+"."+f.name))
+			if !w.reads(t, f, key) {
+				continue
+			}
+			found = true
+			delete(unknown, key)
+			if item == nil && !f.required {
+				continue
+			}
+			if err := w.check("."+f.name, item, t.FieldByIndex(f.index).Type); err != nil {
+				return err
 			}
 		}
 		if !found {
@@ -150,11 +214,11 @@ func decodedFields(object map[string]json.RawMessage, t reflect.Type, path strin
 	for _, f := range absent {
 		for key := range unknown {
 			if strings.EqualFold(plain(key), plain(f.name)) {
-				return fmt.Errorf("%s.%s is missing, but the JSON has the key %q; use one spelling", path, f.name, key)
+				return w.errorf(".%s is missing, but the JSON has the key %q; use one spelling", f.name, key)
 			}
 		}
 		if f.required {
-			err = cmp.Or(err, fmt.Errorf("%s.%s is missing; if it is optional, tag it omitempty", path, f.name))
+			err = cmp.Or(err, w.errorf(".%s is missing; if it is optional, tag it omitempty", f.name))
 		}
 	}
 	return err
