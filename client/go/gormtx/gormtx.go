@@ -12,20 +12,22 @@ import (
 	"github.com/queuebox/queuebox/client/go/sqltx"
 )
 
-// Wrap adapts tx, from DB.Transaction or DB.Begin, for [queuebox.Queue.EnqueueTx]. If tx is not in
-// a transaction, the enqueue fails with [queuebox.ErrInvalidArgument].
+// Wrap adapts tx, from DB.Transaction or DB.Begin, for [queuebox.Queue.EnqueueTx]. The enqueue
+// fails with tx.Error if that is set, and with [queuebox.ErrInvalidArgument] if tx is not in a
+// transaction.
 func Wrap(tx *gorm.DB, opts ...sqltx.Option) queuebox.Tx {
-	if open, ok := tx.Statement.ConnPool.(sqltx.Tx); ok && tx.Error == nil {
+	if tx.Error != nil {
+		return unusable{tx.Error}
+	}
+	if open, ok := tx.Statement.ConnPool.(sqltx.Tx); ok {
 		return sqltx.Wrap(open, dialectOf(tx), opts...)
 	}
-	return noTransaction{}
+	return unusable{queuebox.InvalidArgument("enqueue", "tx", "is not an open transaction; pass the argument of the db.Transaction callback")}
 }
 
-type noTransaction struct{}
+type unusable struct{ err error }
 
-func (noTransaction) Insert(context.Context, string, []queuebox.NewMessage) error {
-	return queuebox.InvalidArgument("enqueue", "tx", "is not an open transaction; pass the argument of the db.Transaction callback")
-}
+func (u unusable) Insert(context.Context, string, []queuebox.NewMessage) error { return u.err }
 
 // Complete runs work and completes the message in one new transaction; see [sqltx.Complete]. The
 // db argument must not be in a transaction already.

@@ -61,6 +61,10 @@ func testTransactions(t *testing.T, storage string, dialector gorm.Dialector) {
 
 	_, err = q.EnqueueTx(ctx, gormtx.Wrap(db), 0)
 	require.ErrorIs(t, err, queuebox.ErrInvalidArgument)
+	cancelled, cancel := context.WithCancel(ctx)
+	cancel()
+	_, err = q.EnqueueTx(ctx, gormtx.Wrap(db.WithContext(cancelled).Begin()), 0)
+	require.ErrorIs(t, err, context.Canceled, "a failed Begin keeps its cause")
 
 	errUndo := errors.New("undo")
 	var undone, first queuebox.Target
