@@ -3,6 +3,8 @@
 import math
 from collections.abc import Callable, Mapping
 from datetime import datetime, timedelta
+from secrets import token_hex
+from time import time_ns
 from typing import Any, Generic, TypedDict
 
 from google.protobuf.timestamp_pb2 import Timestamp
@@ -47,6 +49,11 @@ class NewMessage(Generic[T]):
     def __init__(self, data: T, **options: Unpack[EnqueueOptions]) -> None:
         self.data = data
         self.options = options
+
+
+def new_key(prefix: str) -> str:
+    """Generates an idempotency key. Its Unix microseconds keep index inserts together."""
+    return f"{prefix}{time_ns() // 1000:014x}{token_hex(8)}"
 
 
 def text(field: str, value: object) -> str:

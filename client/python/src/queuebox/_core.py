@@ -6,10 +6,10 @@ import uuid
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, nullcontext, suppress
 from functools import partial
-from secrets import token_hex
-from time import monotonic, time_ns
+from time import monotonic
 from typing import cast
 
+from ._arguments import new_key
 from ._claim import Claim, Outcome
 from ._codes import Code, DeadReason, MessageState
 from ._enums import Action
@@ -63,8 +63,7 @@ class Core:
     async def _enqueue(self, requests: list[EnqueueRequest], batch: bool) -> list[EnqueueResponse]:
         keyless = [i for i, request in enumerate(requests) if not request.idempotency_key]
         for i in keyless if self._generate_keys else ():
-            # The time prefix keeps index inserts together.
-            requests[i].idempotency_key = f"auto-{time_ns() // 1000:014x}{token_hex(8)}"
+            requests[i].idempotency_key = new_key("auto-")
         call = partial(self.transport.call, idempotent=self._generate_keys or not keyless)
         with self.tracer.sending(requests) if self.tracer else nullcontext():
             if batch:

@@ -2,14 +2,13 @@
 
 import json
 import re
-import secrets
-import time
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import timezone
 from itertools import count
 from typing import Any, Literal, get_args
 
+from ._arguments import new_key
 from ._errors import QueueBoxError, claim_lost, invalid
 from .v1.producer_service_pb2 import EnqueueRequest
 
@@ -126,9 +125,8 @@ class Work:
 
 
 def set_reference(request: EnqueueRequest) -> None:
-    """Generates a missing idempotency key. The time prefix keeps index inserts together."""
-    if not request.idempotency_key:
-        request.idempotency_key = f"tx-{time.time_ns() // 1000:014x}{secrets.token_hex(8)}"
+    """Generates a missing idempotency key."""
+    request.idempotency_key = request.idempotency_key or new_key("tx-")
 
 
 def convert_error(dialect: Dialect, error: Exception) -> QueueBoxError | None:

@@ -4,13 +4,11 @@ import builtins
 import re
 import sys
 import threading
-import time
 from dataclasses import dataclass, field
 from datetime import datetime, timezone
 from functools import cache
 from hashlib import sha256
 from itertools import product
-from secrets import token_hex
 from types import ModuleType
 from typing import Any
 
@@ -26,6 +24,7 @@ from django.utils.module_loading import autodiscover_modules
 from django.utils.timezone import get_default_timezone, is_naive, make_aware, make_naive
 
 from .. import Client, EnqueueOptions, MessageState, Queue, QueueBoxError, QueueSettings
+from .._arguments import new_key
 
 _OPTIONS = ("client", "database", "queues")
 _STATUSES = {
@@ -100,11 +99,9 @@ class QueueBoxBackend(BaseTaskBackend):
 
     def enqueue(self, task: Task, args: Any, kwargs: Any) -> TaskResult:
         self.validate_task(task)
-        # Django limits an ID to 63 characters. The time prefix keeps index inserts together.
-        micros, digest = time.time_ns() // 1000, _digest(task.queue_name, task.module_path)
-        result = self._result(
-            task, f"{micros:014x}{token_hex(8)}-{digest}", micros / 1e6, Call(args, kwargs)
-        )
+        # Django limits an ID to 63 characters.
+        result_id = f"{new_key('')}-{_digest(task.queue_name, task.module_path)}"
+        result = self._result(task, result_id, _enqueued(result_id), Call(args, kwargs))
         queue = self._queue(task.queue_name, task.module_path)
         call = Call(result.args, result.kwargs)
         run_after = task.run_after
@@ -138,10 +135,10 @@ class QueueBoxBackend(BaseTaskBackend):
 
     def get_result(self, result_id: str) -> TaskResult:
         """Reads a task's status, return value and last error. Its arguments are not returned."""
-        match = re.fullmatch("([0-9a-f]{14})[0-9a-f]{16}-(.*)", str(result_id))
+        match = re.fullmatch("[0-9a-f]{30}-(.*)", str(result_id))
         tasks = known_tasks()
         pair = match and next(
-            (p for p in product(self.queues, tasks) if _digest(*p) == match[2]), None
+            (p for p in product(self.queues, tasks) if _digest(*p) == match[1]), None
         )
         if not match or not pair:
             raise TaskResultDoesNotExist(result_id)
@@ -152,7 +149,7 @@ class QueueBoxBackend(BaseTaskBackend):
                 raise TaskResultDoesNotExist(result_id) from error
             raise
         task = tasks[pair[1]].using(queue_name=pair[0], backend=self.alias)
-        result = self._result(task, result_id, int(match[1], 16) / 1e6, Call())
+        result = self._result(task, result_id, _enqueued(result_id), Call())
         update(result, status=_STATUSES[message.state], _return_value=message.result)
         if result.status == TaskResultStatus.FAILED:
             text = message.last_error or message.reason_code or message.dead_reason
@@ -210,6 +207,11 @@ def _discover() -> None:
 def _digest(queue: str, task: str) -> str:
     """Identifies a queue and task in a result's ID, because the server returns neither."""
     return sha256(f"{queue}\0{task}".encode()).hexdigest()[:16]
+
+
+def _enqueued(result_id: str) -> float:
+    """Returns the Unix time that starts a result's ID."""
+    return int(result_id[:14], 16) / 1e6
 
 
 def _exception_class(text: str) -> type[BaseException]:
