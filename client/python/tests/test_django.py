@@ -131,6 +131,21 @@ def test_only_a_commit_enqueues(task, queue, events, backend):
     assert handle.attributes == {"queuebox-task": "shop.tasks.add"}
 
 
+@pytest.mark.parametrize(("outer", "inner"), [("default", "other"), ("other", "default")])
+def test_enqueue_waits_for_the_commit_of_every_database(task, queue, outer, inner):
+    connections.settings["other"] = connections.settings["default"]
+    add = task("add", backend="remote")
+    with closing(connections["other"]):
+        with suppress(KeyError), transaction.atomic(outer):
+            with transaction.atomic(inner):
+                add.enqueue("rolled back")
+            raise KeyError
+        with transaction.atomic(outer), transaction.atomic(inner):
+            kept = add.enqueue("committed")
+    del connections["other"]
+    assert [handle.idempotency_key for handle in queue.claim(10)] == [kept.id]
+
+
 def test_shared_database_needs_no_server(settings, task, queue):
     settings["TASKS"]["default"]["OPTIONS"]["client"] = {"address": "127.0.0.1:1"}
     with transaction.atomic():

@@ -4,9 +4,10 @@ import builtins
 import re
 import sys
 import threading
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from datetime import datetime, timezone
-from functools import cache
+from functools import cache, partial
 from hashlib import sha256
 from itertools import product
 from types import ModuleType
@@ -128,7 +129,7 @@ class QueueBoxBackend(BaseTaskBackend):
             announce()
         elif atomic:
             queue._request(call, options)  # An invalid call must fail before the commit.
-            atomic[0].on_commit(send)
+            _after_commits(atomic, send)
         else:
             send()
         return result
@@ -207,6 +208,19 @@ def _discover() -> None:
 def _digest(queue: str, task: str) -> str:
     """Identifies a queue and task in a result's ID, because the server returns neither."""
     return sha256(f"{queue}\0{task}".encode()).hexdigest()[:16]
+
+
+def _after_commits(atomic: list[Any], function: Callable[[], None]) -> None:
+    """Calls a function once every connection has committed, in whichever order they do."""
+    waiting = set(atomic)
+
+    def committed(connection: Any) -> None:
+        waiting.remove(connection)
+        if not waiting:
+            function()
+
+    for connection in atomic:
+        connection.on_commit(partial(committed, connection))
 
 
 def _enqueued(result_id: str) -> float:
