@@ -347,6 +347,20 @@ def test_lost_claim_in_a_savepoint_commits_nothing(url, queue, table, transactio
     assert query(url, f"SELECT v FROM {table}") == []
 
 
+@pytest.mark.parametrize(("engine", "transaction"), FRAMEWORKS)
+def test_framework_savepoint_can_enqueue_but_not_complete(url, queue, table, transaction):
+    sent = queue.enqueue(1)
+    [handle] = queue.claim(lease=600)
+    with refused_commit(transaction), transaction(url) as (db, execute):
+        execute(f"INSERT INTO {table} VALUES ('alone')")
+        savepoint = django.db.transaction.atomic if transaction is django_atomic else db.begin_nested
+        with savepoint():
+            queue.enqueue_in(db, 2)
+        with pytest.raises(QueueBoxError, match="in a savepoint"), savepoint():
+            handle.complete_in(db)
+    assert (query(url, f"SELECT v FROM {table}"), sent.state().state) == ([], "PROCESSING")
+
+
 @pytest.mark.parametrize("engine", ["postgres"])
 @pytest.mark.parametrize(
     ("transaction", "error"),

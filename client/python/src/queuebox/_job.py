@@ -114,8 +114,8 @@ class Job(Generic[T]):
         """Completes the message and enqueues its follow-ups when your transaction commits.
 
         `connection` is a DB-API, SQLAlchemy or Django connection, or a SQLAlchemy session. Call
-        this method first in the transaction, and not in a savepoint that may be rolled back.
-        The transaction's row lock then protects the claim, even if the lease expires.
+        this method first in the transaction, whose row lock then protects the claim even if the
+        lease expires. Do not call it in a savepoint; one of SQLAlchemy or Django is refused.
 
         The worker ignores the handler's return value. If the transaction did not commit, the
         message is retried. Roll back after any error. After ClaimLostError, what the transaction

@@ -43,6 +43,10 @@ _ABORT: dict[Dialect, tuple[str, ...]] = {
 }
 
 _AUTOCOMMIT = "is in autocommit mode; turn it off or begin a transaction"
+_SAVEPOINT = (
+    "is in a savepoint, whose rollback would let the other writes commit without the completion; "
+    "complete the message in the outermost transaction"
+)
 
 
 def execute(connection: Any, work: Work | None) -> None:
@@ -54,6 +58,8 @@ def execute(connection: Any, work: Work | None) -> None:
         for statement in work.statements(executor.dialect, executor.placeholder):
             if not executor.run(statement) and statement.fenced:
                 raise claim_lost(LOST)
+        if work.completion and executor.in_savepoint():  # A lost claim is reported first.
+            raise invalid("connection", _SAVEPOINT)
     except QueueBoxError:
         # Neither the application's rows without the completion, nor the completion without its
         # follow-ups, may commit.
@@ -134,6 +140,10 @@ class _Executor:
                 more = cursor.nextset()
             return found
 
+    def in_savepoint(self) -> bool:
+        """Reports whether a savepoint is known to be open. DB-API drivers do not tell."""
+        return False
+
     def abort(self) -> None:
         """Ensures that the transaction's writes cannot commit."""
         if self.dialect == "mssql":
@@ -177,6 +187,9 @@ class _SqlAlchemyExecutor(_Executor):
             raise
         return bool(result.returns_rows and result.all())
 
+    def in_savepoint(self) -> bool:
+        return bool(self._owner.in_nested_transaction())
+
     def abort(self) -> None:
         # SQLAlchemy now refuses every statement and commit until the outermost rollback.
         self._owner.invalidate()
@@ -194,6 +207,9 @@ class _DjangoExecutor(_Executor):
     def run(self, statement: Statement) -> bool:
         with self._owner.wrap_database_errors:  # It also tells Django to check the connection.
             return super().run(statement)
+
+    def in_savepoint(self) -> bool:
+        return any(self._owner.savepoint_ids)
 
     def abort(self) -> None:
         if self._owner.in_atomic_block:
