@@ -455,6 +455,30 @@ def test_returning_without_a_commit_fails_the_attempt(url, client, queue):
 
 
 @pytest.mark.parametrize("engine", ["postgres"])
+@pytest.mark.parametrize("first", ["fails", "is lost"])
+def test_scoped_session_carries_no_transaction_to_the_next_job(url, client, queue, table, first):
+    worker = Worker(client)
+    with alchemy_scoped_session(url) as (session, execute):
+
+        @worker.handler(queue)
+        def handle(job):
+            if job.data == "is lost":
+                with dbapi(url) as (db, _):
+                    job.complete_in(db)
+            job.complete_in(session)
+            execute(f"INSERT INTO {table} VALUES ('{job.data}')")
+            if job.data == "fails":
+                raise KeyError
+            session.commit()
+            session.remove()
+
+        _, second = (queue.enqueue(data, max_attempts=1) for data in (first, "succeeds"))
+        with worker:
+            second.result()
+    assert query(url, f"SELECT v FROM {table}") == ["succeeds"]
+
+
+@pytest.mark.parametrize("engine", ["postgres"])
 def test_async_psycopg(engines, engine, url, table):
     async def main():
         db = await psycopg.AsyncConnection.connect(url)

@@ -93,6 +93,8 @@ class Handler:
             return _returned(job, result)
         except BaseException as error:
             return _raised(job, error)
+        finally:
+            job._rollback()  # The thread's next job would inherit a scoped session's transaction.
 
     async def run_async(self, job: Job[Any]) -> Outcome:
         """Must run in its own task, which the job's cancellation signal cancels."""

@@ -20,7 +20,7 @@ from ._enums import Action
 from ._errors import ClaimLostError, QueueBoxError, unusable
 from ._runtime import V, block
 from ._statements import Work
-from ._transactions import execute, execute_async
+from ._transactions import execute, execute_async, rollback_later
 from .v1.message_pb2 import Message
 from .v1.producer_service_pb2 import EnqueueRequest
 
@@ -69,6 +69,7 @@ class Job(Generic[T]):
         self._decoded: tuple[T] | None = None
         self._follow_ups: list[EnqueueRequest] = []
         self._in_transaction = False
+        self._rollback: Callable[[], None] = lambda: None
         self._lost = False
         self._invalid_result: QueueBoxError | None = None
 
@@ -122,7 +123,10 @@ class Job(Generic[T]):
         has written can no longer commit.
         """
         with self._transaction(result) as work:
-            execute(connection, block(work))
+            try:
+                execute(connection, block(work))
+            finally:
+                self._rollback = rollback_later(connection)
 
     async def complete_in_async(self, connection: object, result: object = None) -> None:
         """Like `complete_in`, for an asynchronous psycopg or SQLAlchemy connection or session."""

@@ -69,6 +69,23 @@ def execute(connection: Any, work: Work | None) -> None:
         raise
 
 
+def rollback_later(connection: Any) -> Callable[[], None]:
+    """Returns a function that rolls back SQLAlchemy's current transaction, if it is still open."""
+    if _is(connection, "sqlalchemy.orm", "scoped_session"):
+        connection = connection()
+    known = _is(connection, "sqlalchemy.orm", "Session") or _is(
+        connection, "sqlalchemy", "Connection"
+    )
+    transaction = known and connection.get_transaction()
+
+    def rollback() -> None:
+        if transaction and connection.get_transaction() is transaction:
+            with suppress(Exception):  # A broken connection has no transaction.
+                connection.rollback()
+
+    return rollback
+
+
 async def execute_async(connection: Any, work: Work | None) -> None:
     """Does the work on an asyncpg, psycopg or SQLAlchemy connection, or a SQLAlchemy session."""
     if not work:
