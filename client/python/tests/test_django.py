@@ -190,8 +190,25 @@ def test_retries_context_and_signals(task, queue, events):
         assert statuses[-1] == last
 
 
-def test_result_that_cannot_be_stored_runs_once(task, queue, events):
-    result = task("return_a_set").enqueue()
+@pytest.mark.parametrize(
+    ("name", "statuses"),
+    [
+        ("roll_back_and_return", ["RUNNING", "READY", "RUNNING", "FAILED"]),
+        ("commit_and_raise", ["RUNNING", "SUCCESSFUL"]),
+    ],
+)
+def test_signal_reports_what_the_transaction_did(task, queue, events, name, statuses):
+    with working(queue):
+        pass  # Declares the queue.
+    result = task(name).enqueue()
+    with working(queue):
+        assert finish(result).status == statuses[-1]
+    assert [status for status, _ in events[1:]] == statuses
+
+
+@pytest.mark.parametrize("kind", ["set", "nan"])
+def test_result_that_cannot_be_stored_runs_once(task, queue, events, kind):
+    result = task("return_invalid").enqueue(kind)
     with working(queue):
         finish(result)
     assert [status for status, _ in events] == ["READY", "RUNNING", "FAILED"]

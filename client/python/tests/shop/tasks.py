@@ -26,8 +26,8 @@ def succeed_at(context, attempt):
 
 
 @task
-def return_a_set():
-    return {1}
+def return_invalid(kind):
+    return {"set": {1}, "nan": float("nan")}[kind]
 
 
 @task
@@ -62,6 +62,20 @@ def insert(context, table, fail_first=False):
         sql(f"INSERT INTO {table} VALUES ('{context.attempt}')")
         if fail_first and context.attempt == 1:
             raise KeyError
+
+
+@task(takes_context=True)
+def roll_back_and_return(context):
+    with transaction.atomic():
+        complete(context)
+        transaction.set_rollback(True)
+
+
+@task(takes_context=True)
+def commit_and_raise(context):
+    with transaction.atomic():
+        complete(context)
+    raise KeyError
 
 
 @task(backend="immediate")

@@ -12,7 +12,7 @@ from typing import Any
 from asgiref.sync import async_to_sync
 from django.core.exceptions import ImproperlyConfigured
 from django.db import Error, close_old_connections, connections, reset_queries
-from django.tasks import Task, TaskContext, TaskResultStatus
+from django.tasks import Task, TaskContext, TaskResult, TaskResultStatus
 from django.tasks.signals import task_finished, task_started
 from django.utils import timezone
 from django.utils.json import normalize_json
@@ -43,8 +43,13 @@ def complete(context: TaskContext, result: object = None) -> None:
                 f'complete needs the option "database" in TASKS[{backend.alias!r}]'
             )
         result = _storable(result)
-        context.job.complete_in(connections[backend.database], result)
-        update(context.task_result, _return_value=result)
+        connection = connections[backend.database]
+        context.job.complete_in(connection, result)
+        succeed = partial(_succeed, context.task_result, result)
+        if connection.in_atomic_block:
+            connection.on_commit(succeed)
+        else:
+            succeed()  # Django has no hook for a manual commit.
 
 
 def create_worker(
@@ -96,23 +101,33 @@ def _run(backend: QueueBoxBackend, task: Task, job: Job[Call]) -> object:
     task_started.send_robust(type(backend), task_result=result)
     context = [JobContext(task_result=result, job=job)] if task.takes_context else []
     call = partial(task.func, *context, *result.args, **result.kwargs)
+    final = 0 < job.max_attempts <= job.attempt
     try:
         # async_to_sync runs the coroutine's ORM calls on this thread, whose connections are fresh.
         value = async_to_sync(_await)(job, call) if iscoroutinefunction(task.func) else call()
         if not job._in_transaction:
-            update(result, _return_value=_storable(value))
+            job._completion(value := _storable(value))  # It refuses what Django lets pass: NaN.
+            _succeed(result, value)
     except BaseException as error:
         released = isinstance(error, Snooze) or job.cancellation.cause in ("shutdown", "lost")
-        if isinstance(error, Reject) or (not released and 0 < job.max_attempts <= job.attempt):
-            update(result, status=TaskResultStatus.FAILED, finished_at=timezone.now())
-        else:
-            update(result, status=TaskResultStatus.READY)
+        rejected = isinstance(error, Reject) or error is job._invalid_result
+        final = rejected or (final and not released)
         result.errors.append(task_error(type(error), "".join(format_exception(error))))
-        task_finished.send_robust(type(backend), task_result=result)
         raise
-    update(result, status=TaskResultStatus.SUCCESSFUL, finished_at=timezone.now())
-    task_finished.send_robust(type(backend), task_result=result)
-    return result.return_value
+    finally:
+        # With `complete`, the commit decides, whether the task then returns or raises.
+        if result.status == TaskResultStatus.RUNNING and final:
+            update(result, status=TaskResultStatus.FAILED, finished_at=timezone.now())
+        elif result.status == TaskResultStatus.RUNNING:
+            update(result, status=TaskResultStatus.READY)
+        task_finished.send_robust(type(backend), task_result=result)
+    return value
+
+
+def _succeed(result: TaskResult, value: object) -> None:
+    update(
+        result, status=TaskResultStatus.SUCCESSFUL, finished_at=timezone.now(), _return_value=value
+    )
 
 
 async def _await(job: Job[Any], call: Callable[[], Any]) -> object:
