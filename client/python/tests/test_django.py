@@ -248,6 +248,20 @@ def test_open_transaction_does_not_reach_the_next_task(task, queue, url, table):
     assert query(url, f"SELECT v FROM {table}") == ["next"]
 
 
+def test_tasks_return_their_connections_to_the_pool(task, queue, url, table):
+    connections.settings["default"]["OPTIONS"]["pool"] = {"min_size": 1, "max_size": 1}
+    try:
+        with working(queue):
+            finish(task("leave_a_transaction_open").enqueue())
+            finish(task("run_sql").enqueue("SELECT pg_terminate_backend(pg_backend_pid())"))
+            assert finish(task("insert").enqueue(table, fail_first=True)).return_value == 2
+            pid = finish(task("run_sql_async").enqueue("SELECT pg_backend_pid()")).return_value
+            query(url, f"SELECT pg_terminate_backend({pid}, 60000)")
+            assert finish(task("insert").enqueue(table)).status == "SUCCESSFUL"
+    finally:
+        connections["default"].close_pool()
+
+
 def test_timeout_cancels_an_async_task(task, queue):
     with working(queue, timeout=0.2):
         result = task("wait_forever").enqueue()
