@@ -39,6 +39,11 @@ def handle(job):
             subprocess.run("kill -9 $PPID; sleep 100", shell=True)
         case "read a line":
             subprocess.run("echo started; read line", shell=True, check=True)
+        case "terminate a fork":
+            if os.fork() == 0:
+                signal.raise_signal(signal.SIGTERM)
+                os._exit(0)
+            return os.waitstatus_to_exitcode(os.wait()[1])
         case "log":
             logging.getLogger("app").info("from the handler")
         case "wait":

@@ -54,6 +54,13 @@ def test_context_variables_do_not_outlive_a_job(client, queue, handler, processe
         assert [queue.enqueue(tenant).result() for tenant in "ab"] == ["nobody"] * 2
 
 
+def test_process_that_a_handler_forks_can_be_terminated(client, queue):
+    worker = Worker(client)
+    worker.handler(queue, processes=True)(app.handle)
+    with worker:
+        assert queue.enqueue("terminate a fork").result() == -signal.SIGTERM
+
+
 def test_local_function_is_rejected_at_start(client, queue):
     worker = Worker(client)
     worker.handler(queue, processes=True)(lambda job: None)

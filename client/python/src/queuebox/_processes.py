@@ -172,6 +172,8 @@ def _isolate() -> None:
     for number in STOP_SIGNALS:  # A service manager may signal every process.
         signal.signal(number, lambda *_: None)
     if sys.platform != "win32":
+        # A handler must be able to terminate what it forks, as multiprocessing.Pool does.
+        os.register_at_fork(after_in_child=partial(signal.signal, signal.SIGTERM, signal.SIG_DFL))
         os.setsid()  # Ctrl-C does not reach the new process group.
         signal.pthread_sigmask(signal.SIG_UNBLOCK, STOP_SIGNALS)
     if sys.platform == "linux" and (parent := multiprocessing.parent_process()):
