@@ -30,6 +30,21 @@ def test_gunicorn(queue, monkeypatch, call_before_fork, response, stored):
     assert [handle.data for handle in queue.claim(10)] == stored
 
 
+def test_forked_worker_is_named_after_its_own_process(server):
+    program = """
+import app, logging, os
+logging.basicConfig(level=logging.INFO)
+if pid := os.fork():
+    os.wait()
+    print(pid)
+else:
+    with app.worker:
+        pass
+"""
+    run = python("-c", program)
+    assert f"id {socket.gethostname()}-{int(run.stdout)}-" in run.stderr
+
+
 def test_process_forked_during_run_can_be_terminated():
     program = """
 import os, signal

@@ -1,9 +1,6 @@
 """The parts that the sync and asyncio APIs share. Each operation returns a future."""
 
 import asyncio
-import os
-import socket
-import uuid
 import weakref
 from collections.abc import Iterable
 from concurrent.futures import Future
@@ -91,10 +88,9 @@ class BaseClient:
             default_token() if token is None else token,
             seconds("timeout", timeout, positive=True),
         )
-        worker_id = worker_id or f"{socket.gethostname()}-{os.getpid()}-{uuid.uuid4().hex[:6]}"
         tracer = Tracer(tracer_provider) if tracer_provider else None
         sql = SqlOptions(sql_schema, sql_dialect)
-        self._core = Core(transport, text("worker_id", worker_id), tracer, sql, generate_keys)
+        self._core = Core(transport, text("worker_id", worker_id or ""), tracer, sql, generate_keys)
         weakref.finalize(self, runtime.close, wait=False).atexit = False
 
 

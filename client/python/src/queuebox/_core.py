@@ -2,10 +2,12 @@
 
 import asyncio
 import math
+import os
+import socket
 import uuid
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, nullcontext, suppress
-from functools import partial
+from functools import cached_property, partial
 from time import monotonic
 from typing import cast
 
@@ -44,15 +46,20 @@ class Core:
     ) -> None:
         self.transport = transport
         self.runtime = transport.runtime
-        self.worker_id = worker_id
+        self._worker_id = worker_id
         self.tracer = tracer
-        self.renewer = Renewer(transport, worker_id)
+        self.renewer = Renewer(transport, lambda: self.worker_id)
         self.settler = Settler(transport, self.renewer, tracer)
         # The queue and ID of each message whose handler is running, in any worker (K8).
         self.running: set[tuple[str, str]] = set()
         self._sql = sql
         self._generate_keys = generate_keys
         self._unknown_queues: set[str] = set()
+
+    @cached_property
+    def worker_id(self) -> str:
+        """Is chosen on first use, because a pre-fork server's processes inherit one client."""
+        return self._worker_id or f"{socket.gethostname()}-{os.getpid()}-{uuid.uuid4().hex[:6]}"
 
     async def enqueue(self, request: EnqueueRequest) -> EnqueueResponse:
         return (await self._enqueue([request], batch=False))[0]

@@ -5,7 +5,7 @@ import math
 import random
 import weakref
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from time import monotonic
 
 from ._cancellation import Cause
@@ -29,7 +29,7 @@ _EXPIRED = "the lease expired before it could be renewed"
 
 
 class Renewer:
-    def __init__(self, transport: Transport, worker_id: str) -> None:
+    def __init__(self, transport: Transport, worker_id: Callable[[], str]) -> None:
         self._transport = transport
         self._worker_id = worker_id
         self._claims: dict[str, Claim] = {}  # by token
@@ -191,7 +191,7 @@ class Renewer:
                 self._stream = HeartbeatStream(
                     self._transport, headers, self._revoke, self._resubscribe
                 )
-        request = HeartbeatRequest(queue=queue, worker_id=self._worker_id, renewals=items)
+        request = HeartbeatRequest(queue=queue, worker_id=self._worker_id(), renewals=items)
         return (await self._stream.send(request, timeout)).results
 
     def _revoke(self, revocation: Revocation) -> None:
