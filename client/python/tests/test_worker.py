@@ -54,6 +54,22 @@ def test_async_handler_and_middleware_on_a_blocking_worker(client, queue):
     assert (calls, caught.value.reason_code) == (["outer", "inner"], "converted")
 
 
+def test_options_that_would_fail_later_are_refused_at_once():
+    async def notify(error): ...
+
+    @asynccontextmanager
+    async def middleware(job):
+        yield
+
+    client = offline._client
+    with pytest.raises(QueueBoxError, match="on_failure"):
+        AsyncWorker(client, on_failure=notify)
+    with pytest.raises(QueueBoxError, match="middleware is asynchronous"):
+        AsyncWorker(client, middleware=[middleware]).handler(offline)(print)
+    with pytest.raises(QueueBoxError, match="settings"):
+        client.queue("q", settings={"max_attempts": 1})
+
+
 def test_run_on_another_thread_and_restart(client, queue):
     worker = Worker(client)
     worker.handler(queue)(lambda job: job.data)

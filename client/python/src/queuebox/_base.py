@@ -110,6 +110,8 @@ class BaseQueue(Generic[T, R]):
             result = bytes
         if task is not None and not text("task", task):
             raise invalid("task", "must have a name")
+        if not isinstance(settings, QueueSettings | None):
+            raise invalid("settings", f"must be QueueSettings, not {type(settings).__name__}")
         self.name = name
         self._task = task
         self._settings = settings

@@ -18,7 +18,7 @@ from ._base import BaseQueue
 from ._cancellation import Cause
 from ._claim import Outcome
 from ._enums import Action
-from ._errors import QueueBoxError, explain
+from ._errors import QueueBoxError, explain, invalid
 from ._job import Job
 from ._runtime import log
 from ._tracing import use_span
@@ -77,6 +77,8 @@ class Handler:
         self._middleware: Sequence[Callable[[Job[Any]], Any]] = middleware
         candidates = (function, inspect.unwrap(function), type(function).__call__)
         self.is_async = any(map(inspect.iscoroutinefunction, candidates))
+        if not self.is_async and any(inspect.isasyncgenfunction(inspect.unwrap(m)) for m in middleware):
+            raise invalid("handler", "must be `async def`, because a middleware is asynchronous")
 
     def run(self, job: Job[Any]) -> Outcome:
         try:

@@ -8,6 +8,7 @@ from concurrent.futures import Future, wait
 from contextlib import contextmanager
 from contextvars import copy_context
 from functools import partial
+from inspect import iscoroutinefunction
 from typing import Any, Protocol, overload
 
 from typing_extensions import Self
@@ -64,6 +65,8 @@ class BaseWorker:
             raise invalid("client", f"must be a Client or AsyncClient, not {type(client).__name__}")
         if not isinstance(middleware, Sequence) or not all(map(callable, middleware)):
             raise invalid("middleware", "must be a list of functions")
+        if on_failure is not None and (not callable(on_failure) or iscoroutinefunction(on_failure)):
+            raise invalid("on_failure", "must be a `def` function, because it runs on a thread")
         self._core = client._core
         self._middleware = tuple(middleware)
         self._stop_timeout = seconds("stop_timeout", stop_timeout, positive=True)
@@ -131,15 +134,14 @@ class BaseWorker:
             self._check_stopped()
             if not callable(function):
                 raise invalid("handler", f"must be a function, not {type(function).__name__}")
+            handler = Handler(function, self._middleware, queue, limit, processes)
             entry = self._registrations.setdefault(queue.name, Registration(queue))
             if queue._task in entry.handlers:
                 raise invalid("queue", f"{queue._task or queue.name!r} already has a handler")
             for name, value in shared.items():
                 if value is not None and entry.shared.setdefault(name, value) != value:
                     raise invalid(name, f"differs between the handlers of queue {queue.name!r}")
-            entry.handlers[queue._task] = Handler(
-                function, self._middleware, queue, limit, processes
-            )
+            entry.handlers[queue._task] = handler
             return function
 
         return register
