@@ -8,6 +8,7 @@ from decimal import Decimal
 from typing import Any, Literal, TypedDict
 from uuid import UUID
 
+import msgspec
 import pydantic
 import pydantic.alias_generators
 import pytest
@@ -51,12 +52,20 @@ class User(pydantic.BaseModel):
         (tuple[UUID, ...], (UUID(int=1),)),
         (datetime, datetime(2030, 1, 2, tzinfo=timezone.utc)),
         (Decimal, Decimal("0.10")),
-        (Literal["a", 1], 1),
+        (Literal["a"] | None, "a"),
     ],
 )
 def test_round_trip(schema, value):
     codec = pickle.loads(pickle.dumps(JsonCodec(schema)))
     assert codec.decode(codec.encode(value)) == value
+
+
+def test_literal_of_mixed_types_works_or_names_the_version_that_it_needs():
+    if tuple(map(int, msgspec.__version__.split(".")[:2])) < (0, 22):
+        with pytest.raises(QueueBoxError, match=r"needs msgspec 0\.22"):
+            Client().queue("q", Literal["a", 1])
+    else:
+        assert JsonCodec(Literal["a", 1]).decode(b"1") == 1
 
 
 def test_unknown_keys_are_ignored():

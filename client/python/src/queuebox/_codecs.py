@@ -225,6 +225,8 @@ def codec_for(field: str, schema: object) -> Codec[Any]:
     try:
         return JsonCodec(Any if schema is None else schema)
     except (TypeError, NameError) as error:
+        if "'<' not supported" in str(error):  # Earlier versions sort the values.
+            raise invalid(field, "needs msgspec 0.22 for a Literal of mixed types") from None
         raise invalid(field, f"needs a PydanticCodec or a custom codec: {error}") from None
 
 
