@@ -2,7 +2,7 @@ from __future__ import annotations
 
 import enum
 import pickle
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, make_dataclass
 from datetime import datetime, timezone
 from decimal import Decimal
 from typing import Any, Literal, TypedDict
@@ -58,6 +58,35 @@ class User(pydantic.BaseModel):
 def test_round_trip(schema, value):
     codec = pickle.loads(pickle.dumps(JsonCodec(schema)))
     assert codec.decode(codec.encode(value)) == value
+
+
+@pytest.mark.parametrize("use_pydantic", [False, True])
+@pytest.mark.parametrize(
+    ("kind", "text", "value"),
+    [
+        (int, "9007199254740992", 2**53),
+        (str, '"9007199254740993"', "9007199254740993"),
+        (Decimal, '"19.90"', Decimal("19.90")),
+        (datetime, '"2030-01-31T12:00:00Z"', datetime(2030, 1, 31, 12, tzinfo=timezone.utc)),
+        (bytes, '"/9g="', b"\xff\xd8"),
+    ],
+)
+def test_portable_forms(kind, text, value, use_pydantic):
+    codec = JsonCodec(make_dataclass("Row", [("unit_price", kind)]))
+    if use_pydantic:
+        kind = pydantic.Base64Bytes if kind is bytes else kind
+        codec = PydanticCodec(pydantic.create_model("Row", unit_price=(kind, ...)))
+    payload = f'{{"unit_price":{text}}}'.encode()
+    row = codec.decode(payload)
+    assert row.unit_price == value
+    assert codec.encode(row) == JsonCodec().encode(row) == payload
+
+
+def test_pydantic_never_sends_a_bytes_field_as_text():
+    model = pydantic.create_model("File", content=(bytes, ...))
+    for schema in (model, None):
+        with pytest.raises(QueueBoxError, match="Base64Bytes"):
+            run_handler(Client().queue("q", schema), print, model(content=b"abcd"))
 
 
 def test_literal_of_mixed_types_works_or_names_the_version_that_it_needs():

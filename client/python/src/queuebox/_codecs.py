@@ -5,7 +5,7 @@ import re
 from collections.abc import Callable, Iterator
 from datetime import datetime
 from decimal import Decimal
-from functools import partial
+from functools import lru_cache, partial
 from typing import Any, Generic, Protocol, runtime_checkable
 
 import msgspec
@@ -125,8 +125,15 @@ def _pydantic_shape(adapter: Any) -> Any:
     return adapter.json_schema(schema_generator=Generator)
 
 
+@lru_cache
+def _check_model(model: Any) -> None:
+    """Refuses a model whose bytes pydantic would send as text, even if no type was declared."""
+    PydanticCodec(model)
+
+
 def _to_builtin(value: Any) -> object:
     if hasattr(value, "model_dump"):
+        _check_model(value.__class__)
         return value.model_dump(mode="json", by_alias=True)
     if isinstance(value, str):  # A subclass, such as Django's SafeString.
         return "".join(value)
