@@ -353,7 +353,9 @@ def test_framework_savepoint_can_enqueue_but_not_complete(url, queue, table, tra
     [handle] = queue.claim(lease=600)
     with refused_commit(transaction), transaction(url) as (db, execute):
         execute(f"INSERT INTO {table} VALUES ('alone')")
-        savepoint = django.db.transaction.atomic if transaction is django_atomic else db.begin_nested
+        savepoint = (
+            django.db.transaction.atomic if transaction is django_atomic else db.begin_nested
+        )
         with savepoint():
             queue.enqueue_in(db, 2)
         with pytest.raises(QueueBoxError, match="in a savepoint"), savepoint():

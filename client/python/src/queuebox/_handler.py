@@ -77,7 +77,9 @@ class Handler:
         self._middleware: Sequence[Callable[[Job[Any]], Any]] = middleware
         candidates = (function, inspect.unwrap(function), type(function).__call__)
         self.is_async = any(map(inspect.iscoroutinefunction, candidates))
-        if not self.is_async and any(inspect.isasyncgenfunction(inspect.unwrap(m)) for m in middleware):
+        if not self.is_async and any(
+            inspect.isasyncgenfunction(inspect.unwrap(m)) for m in middleware
+        ):
             raise invalid("handler", "must be `async def`, because a middleware is asynchronous")
 
     def run(self, job: Job[Any]) -> Outcome:
