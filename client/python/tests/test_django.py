@@ -253,6 +253,7 @@ def test_tasks_return_their_connections_to_the_pool(task, queue, url, table):
     try:
         with working(queue):
             finish(task("leave_a_transaction_open").enqueue())
+            assert connections["default"].connection is None
             finish(task("run_sql").enqueue("SELECT pg_terminate_backend(pg_backend_pid())"))
             assert finish(task("insert").enqueue(table, fail_first=True)).return_value == 2
             pid = finish(task("run_sql_async").enqueue("SELECT pg_backend_pid()")).return_value

@@ -124,7 +124,7 @@ class QueueBoxBackend(BaseTaskBackend):
         if shared and shared.in_atomic_block:
             queue.enqueue_in(shared, call, **options)
             shared.on_commit(announce)
-        elif shared and not shared.get_autocommit():  # Django has no hook for a manual commit.
+        elif shared and not _autocommits(shared):  # Django has no hook for a manual commit.
             queue.enqueue_in(shared, call, **options)
             announce()
         elif atomic:
@@ -208,6 +208,13 @@ def _discover() -> None:
 def _digest(queue: str, task: str) -> str:
     """Identifies a queue and task in a result's ID, because the server returns neither."""
     return sha256(f"{queue}\0{task}".encode()).hexdigest()[:16]
+
+
+def _autocommits(connection: Any) -> bool:
+    """Unlike get_autocommit, it does not open a connection or take one from the pool."""
+    if connection.connection is None:
+        return bool(connection.settings_dict["AUTOCOMMIT"])
+    return bool(connection.get_autocommit())
 
 
 def _after_commits(atomic: list[Any], function: Callable[[], None]) -> None:
