@@ -169,7 +169,7 @@ class JsonCodec(Generic[T]):
             _conform(_parse(payload), [self._shape], definitions)
         try:
             return self._decoder.decode(payload)
-        except msgspec.ValidationError as error:
+        except msgspec.DecodeError as error:
             # The payload must not be logged.
             raise ValueError(re.sub(r"(?<=value) .*?( - at `.*`)?$", r"\1", str(error))) from None
 
