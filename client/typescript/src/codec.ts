@@ -13,8 +13,8 @@ const decoder = new TextDecoder("utf-8", { fatal: true });
 
 /**
  * The default codec. A Date becomes an RFC 3339 string and a Uint8Array a base64 string, and both
- * are decoded as strings. Encoding fails if JSON would lose a value, such as NaN or a Map. Decoding
- * rounds integers beyond 2^53, so send them as strings.
+ * are decoded as strings. Encoding fails if JSON would lose a value, such as NaN or a Map. An
+ * integer beyond 2^53 must be sent as a string, and is always decoded as one.
  */
 export const json: Codec<unknown> = {
   contentType: "application/json",
@@ -29,20 +29,41 @@ export const json: Codec<unknown> = {
       if (Array.isArray(value) || isKind(value, "Object")) paths.set(value, path);
       else if (value === undefined ? !parent || Array.isArray(this) : !isScalar(value, original)) {
         const kind = Object.prototype.toString.call(original).slice(8, -1);
-        throw new TypeError(
-          `JSON cannot represent the ${typeof value === "number" ? value : kind} at ${path}`,
-        );
+        const what =
+          typeof value !== "number" ? kind : isFinite(value) ? "integer beyond 2^53" : value;
+        throw new TypeError(`JSON cannot represent the ${what} at ${path}`);
       }
       return value;
     }
     return encoder.encode(JSON.stringify(root, replace));
   },
-  decode: (data) => JSON.parse(decoder.decode(data)) as unknown,
+  decode(data) {
+    const text = decoder.decode(data);
+    const value = JSON.parse(text) as unknown;
+    return /(?<![\d."])\d{16}/.test(text) ? (JSON.parse(quoteLarge(text)) as unknown) : value;
+  },
 };
 
+/** Quotes the integers that JSON.parse could round. The text must be valid JSON. */
+function quoteLarge(text: string): string {
+  let inString = false;
+  return text.replace(/\\.|"|-?\d[\d.eE+-]*/g, (token) => {
+    if (token === '"') inString = !inString;
+    return !inString && isLargeInteger(token) ? `"${token}"` : token;
+  });
+}
+
+function isLargeInteger(text: string): boolean {
+  const digits = /^-?(\d{16,})$/.exec(text)?.[1];
+  return digits !== undefined && (digits.length > 16 || digits > String(2 ** 53));
+}
+
 function isScalar(value: unknown, original: unknown): boolean {
-  if (value === null) return !isKind(original, "Date"); // An invalid Date becomes null.
-  return typeof value === "string" || typeof value === "boolean" || Number.isFinite(value);
+  // An invalid Date becomes null, and RFC 3339 has only years of four digits.
+  if (isKind(original, "Date")) return value !== null && !/^[+-]\d{6}-/.test(value as string);
+  if (typeof value === "number")
+    return Math.abs(value) <= 2 ** 53 || (Number.isFinite(value) && !isLargeInteger(String(value)));
+  return value === null || typeof value === "string" || typeof value === "boolean";
 }
 
 /** A codec for raw bytes. It accepts a Uint8Array or a Buffer, and copies it. */

@@ -7,6 +7,7 @@ import { setImmediate } from "node:timers/promises";
 import {
   bytes,
   Client,
+  json,
   Reject,
   RetryAfter,
   Snooze,
@@ -187,7 +188,15 @@ test("the error text has the causes, the members of an aggregate and five frames
 
 test("JSON that would lose a value is refused with its path", async () => {
   const lossy = [NaN, -Infinity, 1n, undefined, new Map(), new Set(), new Date(NaN), fail, /x/];
-  for (const value of [...lossy, Symbol(), new Error(), new Float32Array(), Promise.resolve()]) {
+  const unportable = [2 ** 53 + 2, -1e20, new Date("+010000-01-01")];
+  for (const value of [
+    ...lossy,
+    ...unportable,
+    Symbol(),
+    new Error(),
+    new Float32Array(),
+    Promise.resolve(),
+  ]) {
     const data = { first: {}, items: [1, value] };
     await assert.rejects(queue.enqueue(data), { field: "payload", message: /at \$\.items\[1\]$/ });
     assert.equal((await runHandler(queue, () => data, 1)).reasonCode, "invalid_result");
@@ -200,6 +209,33 @@ test("JSON that would lose a value is refused with its path", async () => {
     bytes: "/9g=",
     none: null,
   });
+});
+
+test("each portable form is encoded and decoded as documented", () => {
+  const forms: [sent: unknown, text: string, received?: unknown][] = [
+    [{ unit_price: 42 }, '{"unit_price":42}'],
+    [2 ** 53, "9007199254740992"],
+    ["9007199254740993", '"9007199254740993"'],
+    [1e21, "1e+21"],
+    ["19.90", '"19.90"'],
+    ["2030-01-31T12:00:00Z", '"2030-01-31T12:00:00Z"'],
+    [new Date("2030-01-31T12:00:00Z"), '"2030-01-31T12:00:00.000Z"', "2030-01-31T12:00:00.000Z"],
+    [Uint8Array.of(255, 216), '"/9g="', "/9g="],
+  ];
+  for (const [sent, text, received = sent] of forms) {
+    assert.equal(Buffer.from(json.encode(sent)).toString(), text);
+    assert.deepEqual(json.decode(Buffer.from(text)), received);
+  }
+});
+
+test("an integer beyond 2^53 is decoded as a string of its digits", () => {
+  const decode = (text: string) => json.decode(Buffer.from(text));
+  const n = "9007199254740993";
+  assert.equal(decode(n), n);
+  assert.deepEqual(decode(String.raw`{"\" ${n}":["\\",-${n},"${n}",0.${n},${n}e-15,7]}`), {
+    [`" ${n}`]: ["\\", `-${n}`, n, Number(`0.${n}`), Number(`${n}e-15`), 7],
+  });
+  assert.throws(() => decode(`{${n}:1}`), SyntaxError);
 });
 
 test("a schema refuses another spelling of an absent field, but no other unknown key", async () => {
