@@ -150,7 +150,10 @@ export function fromTypeOrm(
       const result = await runner.query(text, values);
       return dialect === "mysql" ? firstResultSet(result) : ((result ?? []) as unknown[]);
     },
-    isOpen: () => runner.isTransactionActive,
+    // The flag stays set while a rollback is in progress.
+    isOpen: async () =>
+      runner.isTransactionActive &&
+      (dialect !== "mysql" || inMysqlTransaction([await runner.query("DO 0", [])])),
     rollback: dialect === "sqlserver" ? undefined : () => restartReadOnly(runner, dialect),
   };
 }

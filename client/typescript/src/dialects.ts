@@ -54,6 +54,7 @@ interface Statements {
 
 export const dialects: Record<Dialect, Statements> = {
   // JSON is bound as text and times as numbers, because libraries convert those types differently.
+  // The caller appends a WHERE clause to both statements.
   postgres: {
     enqueue: (schema = "queuebox", queue, payload, options) => [
       `SELECT "${schema}".enqueue(queue => $1::text, payload => $2::bytea,

@@ -6,6 +6,7 @@ import { claimLost, QueueBoxError, tooLarge } from "./errors.js";
 import type { Handle } from "./handle.js";
 import type { ActiveJob, Job } from "./job.js";
 import { generateKey, type Completion, type EnqueueOptions, type Outgoing } from "./message.js";
+import { invalidResult } from "./outcomes.js";
 import type { Task } from "./queue.js";
 import * as v from "./validate.js";
 
@@ -42,8 +43,8 @@ export async function enqueueInTransaction<Input>(
     await client.send([message], false);
     return { idempotencyKey: keyOf(message) };
   }
-  await checkOpen(tx);
-  return client.tracer.send(queue.queueName, 1, () => insert(tx, client, message));
+  const pinned = await pin(tx);
+  return client.tracer.send(queue.queueName, 1, () => insert(pinned, client, message));
 }
 
 /**
@@ -73,20 +74,24 @@ export async function completeInTransaction(
     const completion = await state.encode(options.result);
     const { handle } = state;
     if (!handle) return void (state.simulated = completion);
-    await checkOpen(tx);
+    const pinned = await pin(tx);
     wasOpen = true;
     await handle.client.tracer.settle("complete", handle.info, () =>
-      complete(tx, handle, completion),
+      complete(pinned, handle, completion),
     );
   } catch (error) {
+    // The transaction has ended, or another statement has aborted it (25P02). An abort would race
+    // with the caller's rollback, and could reach the connection's next user.
+    const { field, code } = Object(error) as { field?: string; code?: string };
+    if (field === "db" || code === "25P02") throw error;
     // After a deadlock, MySQL has ended the transaction, but the caller may continue to write.
     if (wasOpen || (await isOpen(tx).catch(() => true))) await abort(tx);
-    throw error;
+    throw wasOpen && code === "INVALID_ARGUMENT" ? invalidResult(error) : error;
   }
 }
 
 async function complete(
-  tx: Transaction,
+  tx: Pinned,
   handle: Handle,
   { result, followUps }: Completion,
 ): Promise<void> {
@@ -99,7 +104,7 @@ async function complete(
     [info.queue, info.id, handle.token],
     result?.length ? toBuffer(result) : null,
   );
-  const rows = await run(tx, ...statement).catch((error: unknown) => {
+  const rows = await tx.run(...statement).catch((error: unknown) => {
     if (raised(tx, error, "claimLost")) return [];
     throw translate(tx, error);
   });
@@ -111,7 +116,7 @@ async function complete(
   for (const followUp of followUps) await insert(tx, client, followUp);
 }
 
-async function insert(tx: Transaction, client: Context, message: Outgoing): Promise<Reference> {
+async function insert(tx: Pinned, client: Context, message: Outgoing): Promise<Reference> {
   const { queue, payload, contentType, options } = message;
   const idempotencyKey = keyOf(message);
   const statement = dialects[tx.dialect].enqueue(client.sqlSchema, queue, toBuffer(payload), {
@@ -126,7 +131,7 @@ async function insert(tx: Transaction, client: Context, message: Outgoing): Prom
     max_attempts: options.maxAttempts,
     expire_time: options.expireTime,
   });
-  await run(tx, ...statement).catch((error: unknown) => {
+  await tx.run(...statement).catch((error: unknown) => {
     throw translate(tx, error);
   });
   return { idempotencyKey };
@@ -153,21 +158,43 @@ function checkAdapter(tx: Transaction): void {
   }
 }
 
-async function checkOpen(tx: Transaction): Promise<void> {
-  if (!(await isOpen(tx))) throw v.invalid("db", "is not in a transaction; begin one first");
+/** Runs statements only in the transaction that was open at the start of a call. */
+type Pinned = Pick<Transaction, "dialect" | "run">;
+
+/**
+ * Checks that a transaction is open. It can end during the call, such as when another member of a
+ * Promise.all fails. A later statement would then commit alone, or join the next transaction.
+ */
+async function pin(tx: Transaction): Promise<Pinned> {
+  const { dialect } = tx;
+  const closed = () =>
+    v.invalid("db", "is not in a transaction; begin one, and await this call in it");
+  if (!(await isOpen(tx))) throw closed();
+  if (dialect !== "postgres") {
+    // A statement cannot test for a transaction here. A second check follows any ROLLBACK that was
+    // queued during the first.
+    if (!(await isOpen(tx))) throw closed();
+    return { dialect, run: (...statement) => run(tx, ...statement) };
+  }
+  const current = "pg_catalog.pg_current_xact_id()::text";
+  const currentId = async () => {
+    const [row] = await run(tx, `SELECT ${current}`, []);
+    return String(Object.values(row as object)[0]); // Libraries can rename columns.
+  };
+  const id = await currentId();
+  return {
+    dialect,
+    async run(sql, values) {
+      const guard = `WHERE ${current} = $${values.length + 1}::text`;
+      const rows = await run(tx, `${sql} ${guard}`, [...values, id]);
+      if (rows.length === 0 && (await currentId()) !== id) throw closed();
+      return rows;
+    },
+  };
 }
 
 async function isOpen(tx: Transaction): Promise<boolean> {
-  if ((await tx.isOpen?.()) === false) return false;
-  if (tx.dialect !== "postgres") return true;
-  try {
-    // This statement fails outside a transaction. It takes only the lock that a SELECT would.
-    await run(tx, "LOCK TABLE pg_catalog.pg_am IN ACCESS SHARE MODE", []);
-    return true;
-  } catch (error) {
-    if ((error as { code?: string }).code !== "25P01") throw error; // no_active_sql_transaction
-    return false;
-  }
+  return (await tx.isOpen?.()) !== false;
 }
 
 async function abort(tx: Transaction): Promise<void> {

@@ -167,6 +167,34 @@ for (const engine of ["postgres", "mysql"] as const) {
       });
     }
 
+    await t.test("a follow-up that the database refuses dead-letters the message", async () => {
+      const run = handleOne(async (job) => {
+        job.followUp(connect(address).queue, 1, { orderingKey: "k".repeat(300) });
+        await sql("BEGIN");
+        await completeInTransaction(db, job).finally(() => sql("ROLLBACK"));
+      });
+      await assert.rejects(run, { reasonCode: "invalid_result", lastError: /ordering_key/ });
+    });
+
+    if (engine === "postgres") {
+      await t.test(
+        "a call neither joins nor aborts the connection's next transaction",
+        async () => {
+          const { sent, job } = await claimOne();
+          await sql("BEGIN");
+          let statements = 0;
+          const run: typeof db.run = async (...statement) => {
+            if (++statements === 2) await sql("ROLLBACK; BEGIN; INSERT INTO item VALUES (1)");
+            return db.run(...statement);
+          };
+          await assert.rejects(completeInTransaction({ ...db, run }, job), { field: "db" });
+          await sql("COMMIT");
+          assert.deepEqual(await sql("SELECT n FROM item"), [{ n: 1 }]);
+          assert.equal((await sent.state()).state, "PROCESSING");
+        },
+      );
+    }
+
     await t.test("a repeated transaction enqueues its follow-ups once", async () => {
       const { queue, job } = await claimOne();
       job.followUp(queue, "follow-up", { orderingKey: "k", metadata: { m: "1" } });

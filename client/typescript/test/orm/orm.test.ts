@@ -242,6 +242,29 @@ for (const engine of ["postgres", "mysql"] as const) {
         });
       }
 
+      await t.test(`${name}: no call outlives the rollback after a sibling fails`, async () => {
+        const { queue, job } = await claimOne();
+        const calls: Work[] = [
+          (tx) => qb.enqueueInTransaction(tx, queue, 1, { idempotencyKey: "k" }),
+          (tx) => qb.completeInTransaction(tx, job),
+        ];
+        const siblings: Work[] = [
+          () => Promise.reject(new Error("sold out")),
+          (tx) => tx.run("INSERT INTO missing VALUES (1)", []),
+        ];
+        for (const call of calls) {
+          for (const sibling of siblings) {
+            let pending: Promise<unknown> | undefined;
+            await assert.rejects(
+              begin((...tx) => Promise.all([(pending = call(...tx)), sibling(...tx)])),
+            );
+            await pending!.catch(() => {});
+          }
+        }
+        await assert.rejects(queue.state({ idempotencyKey: "k" }), { code: "NOT_FOUND" });
+        assert.equal(await job.release(), "RELEASED");
+      });
+
       await t.test(`${name}: errors have a code and quote no values`, async () => {
         const { queue } = support.connect(address);
         const orderingKey = "secret".padEnd(300);
