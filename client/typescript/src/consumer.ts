@@ -126,9 +126,7 @@ export class Consumer {
     const key = `${handle.info.id} ${handle.info.queue}`;
     const name = handle.info.attributes[taskAttribute];
     const route = this.#routes.get(name) ?? this.#routes.get(undefined);
-    this.client.thread.poll();
-    while (handle.uncertain) await handle.confirm();
-    if (!handle.held || stopping.aborted) {
+    if (!(await handle.ready()) || stopping.aborted) {
       await handle.finish({ type: "release" });
     } else if (!route) {
       // During a deployment, another worker may know the task.

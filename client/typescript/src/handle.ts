@@ -1,3 +1,4 @@
+import { setImmediate as nextTurn } from "node:timers/promises";
 import { deferred, sharedNow } from "./async.js";
 import type { Context } from "./config.js";
 import {
@@ -93,6 +94,16 @@ export class Handle {
   confirm(): Promise<void> {
     this.post({ type: "confirm" });
     return new Promise((resolve) => (this.#onEvent = resolve));
+  }
+
+  /** Waits until a handler can start. It returns false if the claim has ended. */
+  async ready(): Promise<boolean> {
+    for (this.thread.poll(); this.uncertain; this.thread.poll()) {
+      await this.confirm();
+      // One response confirms many claims, and the handler of an earlier one may block.
+      await nextTurn();
+    }
+    return this.held;
   }
 
   checkHeld(): void {

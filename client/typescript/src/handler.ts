@@ -36,6 +36,10 @@ export async function execute<Data>(
   } catch (thrown) {
     return { kind: "undecodable", action: deadLetter("decode_error", errorText(thrown)), thrown };
   }
+  // A schema can be asynchronous, and take any time.
+  if (payloads.schema && (await state.handle?.ready()) === false) {
+    return { kind: "requested", action: { type: "release" } };
+  }
   const call = async (index: number): Promise<unknown> => {
     const layer = middleware[index];
     return await (layer ? runMiddleware(layer, job, () => call(index + 1)) : handler(job));

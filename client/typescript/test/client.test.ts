@@ -104,6 +104,38 @@ test("a blocked handler times out without using the attempts of its neighbors", 
   assert.deepEqual(started, [1, 2, 3]);
 });
 
+test("a handler does not start if its claim ends while the payload is validated", async () => {
+  const { client, queue: named } = connect(address);
+  const sent = await named.enqueue(1, { maxAttempts: 1 });
+  const validate = async (value: unknown) => {
+    await sent.result(hang).catch(() => {});
+    return { value };
+  };
+  const schema = { "~standard": { version: 1, vendor: "test", validate } } as const;
+  let started = false;
+  const queue = client.queue(named.name, { schema });
+  const worker = new Worker(client).handle(queue, { timeoutMs: 1000 }, () => (started = true));
+  await worker.start();
+  await assert.rejects(sent.result(hang), { lastError: /timed out/ });
+  await worker.stop();
+  assert.equal(started, false);
+});
+
+test("handlers that wait for the same renewal start one at a time", async () => {
+  const { client, queue } = connect(address);
+  const sent = await queue.enqueueBatch([1, 2, 3].map((data) => ({ data, maxAttempts: 1 })));
+  const options = { concurrency: 3, leaseMs: 4000, timeoutMs: 8000 };
+  const worker = new Worker(client).handle(queue, options, (job) => {
+    // The first handler outlasts the lease that the others arrived with. The second times out.
+    if (job.data === 1) Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 4000);
+    if (job.data !== 2) return;
+    const args = ["messages", "wait", job.queue, job.id, `--server=${address}`];
+    spawnSync(serverBinary, args, { env: {}, timeout: hang.timeoutMs });
+  });
+  await worker.start();
+  await sent[2]!.result(hang).finally(() => worker.stop());
+});
+
 test("a token callback is refreshed, and renewals do not wait for it", async () => {
   const authFile = `--auth-file=${directory}/auth.yaml`;
   const args = ["token", "create", "test", authFile, "--grant=admin:*"];
