@@ -115,7 +115,10 @@ export class Worker {
       await this.start();
       await this.#result();
     } finally {
-      process.off("SIGTERM", stop).off("SIGINT", stop);
+      const restore = () => process.off("SIGTERM", stop).off("SIGINT", stop);
+      // An idle worker can stop before the forwarded signal arrives.
+      if (firstAt === undefined) restore();
+      else setTimeout(restore, 1000).unref();
     }
   }
 

@@ -8,7 +8,7 @@ import { inspect } from "node:util";
 import { NodeTracerProvider } from "@opentelemetry/sdk-trace-node";
 import { Worker } from "@queuebox/client";
 import { createTracer } from "@queuebox/client/otel";
-import { aborted, connect, directory, hang, serverBinary, startServer } from "./support.js";
+import { aborted, connect, directory, hang, node, serverBinary, startServer } from "./support.js";
 
 const address = await startServer();
 
@@ -134,6 +134,18 @@ test("handlers that wait for the same renewal start one at a time", async () => 
   });
   await worker.start();
   await sent[2]!.result(hang).finally(() => worker.stop());
+});
+
+test("a forwarded signal that arrives after the worker has stopped is ignored", async () => {
+  const script = `
+    import { Client, Worker } from "@queuebox/client";
+    const client = new Client({ address: "${address}" });
+    const running = new Worker(client).handle(client.queue("idle"), () => {}).run();
+    process.kill(process.pid, "SIGTERM");
+    await running;
+    process.kill(process.pid, "SIGTERM");
+    console.log("cleaned up");`;
+  assert.equal(await node(["--input-type=module", "--eval", script]), "cleaned up\n");
 });
 
 test("a token callback is refreshed, and renewals do not wait for it", async () => {
