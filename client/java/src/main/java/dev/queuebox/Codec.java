@@ -27,8 +27,9 @@ public interface Codec<T> {
    * ISO 8601 text). It ignores unknown properties, so producers can add them before workers do. It
    * sorts map keys, writes {@code BigDecimal} as a string, and decodes JSON {@code null} as null.
    *
-   * <p>Encoding rejects NaN, infinity and {@code LocalDateTime}. Decoding rejects an object that
-   * lacks a primitive or required field, or that has a field only in another case style.
+   * <p>Encoding rejects NaN, infinity, {@code LocalDateTime}, {@code Timestamp} and {@code Future}.
+   * Decoding rejects a number for a time, unless the property has a {@code JsonFormat}, and an
+   * object that lacks a primitive or required field or has a field only in another case style.
    */
   static <T> Codec<T> json(Class<T> type) {
     return json(JsonCodec.MAPPER, type);

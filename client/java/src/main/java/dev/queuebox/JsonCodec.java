@@ -25,7 +25,9 @@ import java.io.ByteArrayOutputStream;
 import java.io.IOException;
 import java.lang.reflect.Type;
 import java.math.BigDecimal;
+import java.sql.Timestamp;
 import java.time.LocalDateTime;
+import java.util.concurrent.Future;
 
 /** The Jackson implementation of {@link Codec}. */
 final class JsonCodec<T> implements Codec<T> {
@@ -68,7 +70,6 @@ final class JsonCodec<T> implements Codec<T> {
     reject(mapper, LogicalType.Boolean, CoercionInputShape.Integer, CoercionInputShape.EmptyString);
     reject(mapper, LogicalType.Integer, CoercionInputShape.Float, CoercionInputShape.EmptyString);
     reject(mapper, LogicalType.Float, CoercionInputShape.EmptyString);
-    reject(mapper, LogicalType.Enum, CoercionInputShape.Integer);
     mapper
         .configOverride(BigDecimal.class)
         .setFormat(JsonFormat.Value.forShape(JsonFormat.Shape.STRING));
@@ -77,10 +78,16 @@ final class JsonCodec<T> implements Codec<T> {
     portable.addSerializer(
         LocalDateTime.class,
         new FailingSerializer("a LocalDateTime has no offset; use Instant or OffsetDateTime"));
+    portable.addSerializer(
+        Timestamp.class,
+        new FailingSerializer("a Timestamp would be cut to milliseconds; use toInstant()"));
+    portable.addSerializer(
+        Future.class, new FailingSerializer("a Future is not a value; wait for its result"));
     return mapper
         .registerModules(new JavaTimeModule(), new Jdk8Module(), portable)
         .enable(JsonGenerator.Feature.WRITE_BIGDECIMAL_AS_PLAIN)
         .enable(DeserializationFeature.FAIL_ON_NULL_FOR_PRIMITIVES)
+        .enable(DeserializationFeature.FAIL_ON_NUMBERS_FOR_ENUMS)
         .enable(DeserializationFeature.FAIL_ON_TRAILING_TOKENS)
         .disable(DeserializationFeature.FAIL_ON_UNKNOWN_PROPERTIES)
         // The order of Map.of differs between processes, and idempotency compares bytes.

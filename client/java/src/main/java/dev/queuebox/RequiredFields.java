@@ -20,12 +20,15 @@ import java.util.Locale;
 final class RequiredFields extends DelegatingDeserializer {
   private static final long serialVersionUID = 1;
 
-  /** Applies the check to every record and bean. */
+  /** Applies the check to every record and bean, and {@link TextualTimes} to every time. */
   @SuppressWarnings("serial") // The superclass is serializable only in newer versions of Jackson.
   static final class Modifier extends BeanDeserializerModifier {
     @Override
     public JsonDeserializer<?> modifyDeserializer(
         DeserializationConfig config, BeanDescription type, JsonDeserializer<?> deserializer) {
+      if (TextualTimes.TYPES.contains(type.getBeanClass())) {
+        return new TextualTimes(deserializer);
+      }
       return deserializer instanceof BeanDeserializerBase bean
               && !bean.getValueInstantiator().canCreateUsingDelegate()
           ? new RequiredFields(bean)

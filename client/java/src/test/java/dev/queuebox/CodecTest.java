@@ -5,16 +5,22 @@ import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
+import com.fasterxml.jackson.annotation.JsonFormat;
+import com.fasterxml.jackson.annotation.JsonProperty;
 import com.fasterxml.jackson.core.type.TypeReference;
+import com.fasterxml.jackson.databind.ObjectMapper;
 import java.io.IOException;
 import java.math.BigDecimal;
+import java.sql.Timestamp;
 import java.time.Duration;
 import java.time.Instant;
 import java.time.LocalDateTime;
+import java.time.OffsetDateTime;
 import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.Optional;
+import java.util.concurrent.CompletableFuture;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.CsvSource;
@@ -39,7 +45,14 @@ class CodecTest {
     "boolean, 2",
     "java.lang.String, 1",
     "java.lang.String, true",
-    "java.time.DayOfWeek, 1"
+    "java.time.DayOfWeek, 1",
+    "java.time.DayOfWeek, \"1\"",
+    "java.time.Instant, 1896091200000",
+    "java.time.Instant, \"1896091200000\"",
+    "java.time.Instant, \"\"",
+    "java.time.Instant, \"2030-01-31T12:00:00\"",
+    "java.time.OffsetDateTime, 1896091200000",
+    "java.time.Duration, 1500"
   })
   void valueOfTheWrongTypeIsRejected(Class<?> type, String json) {
     assertThrows(IOException.class, () -> Codec.json(type).decode(json.getBytes(UTF_8)));
@@ -60,6 +73,23 @@ class CodecTest {
     map.put("a", 2.5f);
     assertEquals(
         "{\"a\":2.5,\"b\":[1.5]}", new String(Codec.json(Object.class).encode(map), UTF_8));
+  }
+
+  record Portable(
+      @JsonProperty("unit_price") long unitPrice,
+      OffsetDateTime time,
+      List<byte[]> bytes,
+      @JsonFormat(shape = JsonFormat.Shape.NUMBER) Instant seconds) {}
+
+  @Test
+  void portableFormsAndAChosenFormatRoundTrip() throws IOException {
+    var codec = Codec.json(Portable.class);
+    String json =
+        "{\"unit_price\":42,\"time\":\"2030-01-31T12:00:00+02:00\",\"bytes\":[\"/9g=\"],"
+            + "\"seconds\":1.500000000}";
+    var mapper = new ObjectMapper();
+    assertEquals(
+        mapper.readTree(json), mapper.readTree(codec.encode(codec.decode(json.getBytes(UTF_8)))));
   }
 
   record Line(int count, BigDecimal unitPrice) {}
@@ -90,7 +120,8 @@ class CodecTest {
 
   @Test
   void lossyValueIsRejectedWithItsPath() {
-    for (Object value : List.of(Double.NaN, LocalDateTime.MIN)) {
+    for (Object value :
+        List.of(Double.NaN, LocalDateTime.MIN, new Timestamp(0), new CompletableFuture<>())) {
       var error =
           assertThrows(
               IOException.class, () -> Codec.json(Object.class).encode(Map.of("k", value)));
