@@ -21,6 +21,7 @@ import java.util.List;
 import java.util.Map;
 import java.util.UUID;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CompletionStage;
 import java.util.concurrent.CountDownLatch;
 import java.util.function.Function;
 import org.junit.jupiter.api.AfterAll;
@@ -93,6 +94,11 @@ class SpringWorkerTest {
       return CompletableFuture.supplyAsync(() -> number + job.attempt());
     }
 
+    @QueueBoxHandler(queue = "${queue}", task = "stage")
+    CompletionStage<Integer> stage(int number) {
+      return CompletableFuture.completedStage(number);
+    }
+
     @QueueBoxHandler(queue = "${queue}", task = "bytes")
     byte[] bytes(byte[] bytes) {
       return new byte[] {bytes[1], bytes[0]};
@@ -126,6 +132,8 @@ class SpringWorkerTest {
       assertEquals(4, results.resultByKey(template.enqueue(queue, "bridged", new Line(4)), WAIT));
       template.enqueue(queue, "future", NewMessage.of(4).idempotencyKey("mine"));
       assertEquals(5, results.resultByKey("mine", WAIT));
+      var stage = NewMessage.of(6).maxAttempts(1);
+      assertEquals(6, results.resultByKey(template.enqueue(queue, "stage", stage), WAIT));
       for (int i = 0; i < 2; i++) {
         assertEquals(1, results.resultByKey(template.enqueue(queue, "scoped", i), WAIT));
       }

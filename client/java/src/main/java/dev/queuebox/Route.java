@@ -3,6 +3,7 @@ package dev.queuebox;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.concurrent.CompletionStage;
 import java.util.concurrent.Future;
 import org.slf4j.MDC;
 
@@ -55,7 +56,10 @@ record Route<T, R>(
         layer == middleware.size()
             ? handler.handle(job)
             : middleware.get(layer).handle(job, () -> call(job, layer + 1));
-    // Jackson would encode a future as a bean, which would complete the message too early.
+    if (result instanceof CompletionStage<?> stage) {
+      result = stage.toCompletableFuture(); // A minimal stage does not support get.
+    }
+    // The message must not be completed before the work is done.
     return result instanceof Future<?> future ? future.get() : result;
   }
 }
