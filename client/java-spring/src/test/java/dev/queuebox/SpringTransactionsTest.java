@@ -11,6 +11,7 @@ import dev.queuebox.spring.QueueBoxTemplate;
 import java.nio.file.Path;
 import java.sql.SQLException;
 import java.time.Duration;
+import java.util.ArrayList;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
@@ -52,8 +53,12 @@ class SpringTransactionsTest {
     JPA,
     JPA_WITHOUT_AUTO_COMMIT;
 
+    ConfigurableApplicationContext context() {
+      return contexts.get(this == JDBC || this == JPA);
+    }
+
     <T> T bean(Class<T> type) {
-      return contexts.get(this == JDBC || this == JPA).getBean(type);
+      return context().getBean(type);
     }
 
     QueueBoxTemplate template() {
@@ -64,7 +69,10 @@ class SpringTransactionsTest {
       return new TransactionTemplate(
           name().startsWith("JPA")
               ? bean(JpaTransactionManager.class)
-              : new JdbcTransactionManager(bean(DataSource.class)));
+              : (PlatformTransactionManager)
+                  context()
+                      .getBeanFactory()
+                      .initializeBean(new JdbcTransactionManager(bean(DataSource.class)), "jdbc"));
     }
 
     void write(String value) {
@@ -190,6 +198,82 @@ class SpringTransactionsTest {
         .executeWithoutResult(
             tx -> TransactionSynchronizationManager.registerSynchronization(callbacks));
     assertEquals(Set.of("beforeCommit", "afterCommit", "afterCompletion"), delivered());
+  }
+
+  @ParameterizedTest
+  @EnumSource
+  void refusesToJoinAFinishedTransaction(Setup setup) throws Exception {
+    var refusals = new ArrayList<Throwable>();
+    var listener =
+        new TransactionSynchronization() {
+          @Override
+          public void afterCompletion(int status) {
+            var inner = setup.transaction();
+            try {
+              inner.execute(tx -> setup.template().enqueue(queue, "joined"));
+            } catch (IllegalTransactionStateException e) {
+              refusals.add(e);
+            }
+            inner.setPropagationBehavior(TransactionDefinition.PROPAGATION_REQUIRES_NEW);
+            inner.execute(tx -> setup.template().enqueue(queue, "new"));
+          }
+        };
+    setup
+        .transaction()
+        .executeWithoutResult(
+            tx -> TransactionSynchronizationManager.registerSynchronization(listener));
+    assertEquals(Set.of("new"), delivered());
+    assertEquals(1, refusals.size());
+    assertMentions(refusals.get(0), "REQUIRES_NEW");
+  }
+
+  @ParameterizedTest
+  @EnumSource(names = {"JDBC", "JDBC_WITHOUT_AUTO_COMMIT"})
+  void followsASavepoint(Setup setup) throws Exception {
+    var nested = setup.transaction();
+    nested.setPropagationBehavior(TransactionDefinition.PROPAGATION_NESTED);
+    setup
+        .transaction()
+        .executeWithoutResult(
+            outer -> {
+              nested.execute(tx -> setup.template().enqueue(queue, "kept"));
+              nested.executeWithoutResult(
+                  tx -> {
+                    setup.template().enqueue(queue, "undone");
+                    tx.setRollbackOnly();
+                  });
+              setup.template().enqueue(queue, "after");
+            });
+    assertEquals(Set.of("kept", "after"), delivered());
+  }
+
+  @ParameterizedTest
+  @EnumSource
+  void failsInAReadOnlyTransaction(Setup setup) {
+    var transaction = setup.transaction();
+    transaction.setReadOnly(true);
+    var error =
+        assertThrows(
+            DataAccessException.class,
+            () -> transaction.execute(tx -> setup.template().enqueue(queue, "refused")));
+    assertMentions(error, "read-only");
+  }
+
+  @Test
+  void aQueueDoesNotBypassTheTransaction() throws Exception {
+    var jobs = Setup.JPA.template().queue(queue, String.class, String.class);
+    var task = jobs.withSettings(new QueueSettings()).task("task", String.class);
+    for (Runnable enqueue :
+        List.<Runnable>of(
+            () -> jobs.enqueue("single"),
+            () -> jobs.enqueueBatch(List.of(NewMessage.of("batch"))),
+            () -> task.enqueue("task"))) {
+      assertThrows(
+          IllegalTransactionStateException.class,
+          () -> Setup.JPA.transaction().executeWithoutResult(tx -> enqueue.run()));
+    }
+    jobs.enqueue("outside");
+    assertEquals(Set.of("outside"), delivered());
   }
 
   @ParameterizedTest

@@ -34,6 +34,7 @@ public final class JobQueue<T, R> {
   private final String name;
   private final Codec<T> payloads;
   private final Codec<R> results;
+  private final Runnable enqueueCheck;
   final Producer producer;
 
   /** Empty unless this object is a task. */
@@ -47,10 +48,12 @@ public final class JobQueue<T, R> {
       String name,
       String task,
       DeclareQueueRequest settings,
+      Runnable enqueueCheck,
       Codec<T> payloads,
       Codec<R> results) {
     this.task = task;
     this.settings = settings;
+    this.enqueueCheck = enqueueCheck;
     this.client = client;
     this.name = Arguments.name("queue", name);
     this.payloads = Arguments.required("codec", payloads);
@@ -80,7 +83,7 @@ public final class JobQueue<T, R> {
    */
   public <P, V> JobQueue<P, V> task(String name, Codec<P> payload, Codec<V> result) {
     return new JobQueue<>(
-        client, this.name, Arguments.name("task", name), settings, payload, result);
+        client, this.name, Arguments.name("task", name), settings, enqueueCheck, payload, result);
   }
 
   /**
@@ -96,7 +99,16 @@ public final class JobQueue<T, R> {
   /** Returns a copy that a worker {@link #declare declares} before its first claim. */
   public JobQueue<T, R> withSettings(QueueSettings settings) {
     var request = Arguments.required("settings", settings).request.clone().setQueue(name).build();
-    return new JobQueue<>(client, name, task, request, payloads, results);
+    return new JobQueue<>(client, name, task, request, enqueueCheck, payloads, results);
+  }
+
+  /**
+   * Returns a copy that, like its tasks, runs {@code check} before it sends messages to the server.
+   * A framework integration throws from it if the call would bypass the current transaction.
+   */
+  public JobQueue<T, R> withEnqueueCheck(Runnable check) {
+    Arguments.required("check", check);
+    return new JobQueue<>(client, name, task, settings, check, payloads, results);
   }
 
   /** Enqueues a message with the default options. See {@link #enqueue(NewMessage)}. */
@@ -112,6 +124,7 @@ public final class JobQueue<T, R> {
    *     client's deadline; see {@link QueueBoxException#outcomeUnknown}
    */
   public Enqueued<R> enqueue(NewMessage<? extends T> message) {
+    enqueueCheck.run();
     var request = encode(message, "");
     var sent = producer.withKey(request);
     return new Enqueued<>(this, request, sent, producer.enqueue(sent));
@@ -119,6 +132,7 @@ public final class JobQueue<T, R> {
 
   /** Enqueues up to 1,000 messages atomically and returns one entry for each, in order. */
   public List<Enqueued<R>> enqueueBatch(List<? extends NewMessage<? extends T>> messages) {
+    enqueueCheck.run();
     var requests = new ArrayList<EnqueueRequest>();
     for (var message : Arguments.required("requests", messages)) {
       requests.add(encode(message, "requests[" + requests.size() + "]."));

@@ -75,7 +75,7 @@ public final class QueueBox implements AutoCloseable {
 
   /** Returns a queue with the given codecs. This method does not call the server. */
   public <T, R> JobQueue<T, R> queue(String name, Codec<T> payload, Codec<R> result) {
-    return new JobQueue<>(this, name, "", null, payload, result);
+    return new JobQueue<>(this, name, "", null, () -> {}, payload, result);
   }
 
   /** Returns a new worker without handlers. */

@@ -67,14 +67,23 @@ public class QueueBoxAutoConfiguration {
   }
 
   @Bean
+  static FinishedTransactions queueBoxFinishedTransactions() {
+    return new FinishedTransactions();
+  }
+
+  @Bean
   QueueBoxTemplate queueBoxTemplate(
-      QueueBox client, Codecs codecs, QueueBoxProperties properties, BeanFactory beans) {
+      QueueBox client,
+      Codecs codecs,
+      QueueBoxProperties properties,
+      FinishedTransactions finished,
+      BeanFactory beans) {
     String name = properties.dataSource();
     DataSource source =
         name == null
             ? beans.getBeanProvider(DataSource.class).getIfUnique()
             : beans.getBean(name, DataSource.class);
-    return new QueueBoxTemplate(client, codecs, new SpringTransactions(source));
+    return new QueueBoxTemplate(client, codecs, new SpringTransactions(source, finished));
   }
 
   @Bean

@@ -74,10 +74,11 @@ public class QueueBoxTemplate {
 
   /**
    * Returns a queue with the handlers' JSON settings, for states, results and follow-ups. Its own
-   * {@code enqueue} methods call the server at once, even during a transaction.
+   * {@code enqueue} methods call the server, so they fail during a transaction.
    */
   public <T, R> JobQueue<T, R> queue(String name, Class<T> payload, Class<R> result) {
-    return client.queue(name, codecs.of(payload), codecs.of(result));
+    JobQueue<T, R> queue = client.queue(name, codecs.of(payload), codecs.of(result));
+    return queue.withEnqueueCheck(SpringTransactions::requireNone);
   }
 
   private static Class<?> typeOf(Object value) {

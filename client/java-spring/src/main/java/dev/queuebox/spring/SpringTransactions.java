@@ -23,9 +23,11 @@ final class SpringTransactions {
   }
 
   private final DataSource source;
+  private final FinishedTransactions finished;
 
   /** The source is null if the application does not identify one data source. */
-  SpringTransactions(DataSource source) {
+  SpringTransactions(DataSource source, FinishedTransactions finished) {
+    this.finished = finished;
     this.source =
         source instanceof TransactionAwareDataSourceProxy proxy
             ? proxy.getTargetDataSource()
@@ -36,9 +38,7 @@ final class SpringTransactions {
    * Runs {@code work} in the transaction, which cannot commit if it fails, or else {@code none}.
    */
   <T> T join(Work<T> work, Supplier<T> none) {
-    // An AFTER_COMMIT event listener still sees the finished transaction, without synchronization.
-    if (!TransactionSynchronizationManager.isActualTransactionActive()
-        || !TransactionSynchronizationManager.isSynchronizationActive()) {
+    if (!active()) {
       return none.get();
     }
     var guard = new Guard();
@@ -60,6 +60,19 @@ final class SpringTransactions {
     throw guard.failure;
   }
 
+  static void requireNone() {
+    if (active()) {
+      throw new IllegalTransactionStateException(
+          "a queue's enqueue would bypass the current transaction; use QueueBoxTemplate.enqueue");
+    }
+  }
+
+  /** An AFTER_COMMIT listener still sees the finished transaction, but without synchronization. */
+  private static boolean active() {
+    return TransactionSynchronizationManager.isActualTransactionActive()
+        && TransactionSynchronizationManager.isSynchronizationActive();
+  }
+
   private Connection boundConnection() {
     if (source == null) {
       throw refusal("the application has no data source, or several; set queuebox.data-source");
@@ -69,6 +82,11 @@ final class SpringTransactions {
       throw refusal(
           "it is not a JDBC or JPA transaction on QueueBox's data source;"
               + " check queuebox.data-source");
+    }
+    if (finished.contains(holder)) {
+      throw refusal(
+          "it has already ended; a @Transactional method that a transaction listener calls needs"
+              + " REQUIRES_NEW");
     }
     // Spring does not tell which of two open transactions is the inner one.
     for (var resource : TransactionSynchronizationManager.getResourceMap().entrySet()) {
