@@ -24,10 +24,12 @@ import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionStage;
 import java.util.concurrent.CountDownLatch;
 import java.util.function.Function;
+import java.util.function.IntUnaryOperator;
 import org.junit.jupiter.api.AfterAll;
 import org.junit.jupiter.api.BeforeAll;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
+import org.springframework.aop.framework.ProxyFactory;
 import org.springframework.beans.BeanWrapperImpl;
 import org.springframework.boot.ApplicationRunner;
 import org.springframework.boot.availability.ApplicationAvailability;
@@ -41,6 +43,8 @@ import org.springframework.core.env.StandardEnvironment;
 import org.springframework.core.env.SystemEnvironmentPropertySource;
 import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.scheduling.annotation.Async;
+import org.springframework.transaction.annotation.EnableTransactionManagement;
+import org.springframework.transaction.annotation.Transactional;
 
 class SpringWorkerTest {
   private static SpringApps apps;
@@ -120,6 +124,29 @@ class SpringWorkerTest {
     }
   }
 
+  static class Proxied {
+    @Bean
+    Object proxy() {
+      return new ProxyFactory(
+              new IntUnaryOperator() {
+                @Override
+                @QueueBoxHandler(queue = "${queue}")
+                public int applyAsInt(int number) {
+                  return -number;
+                }
+              })
+          .getProxy();
+    }
+  }
+
+  @Test
+  void findsAHandlerBehindAProxyThatTheApplicationMade() {
+    try (var context = apps.small(Proxied.class).run("--queue=" + queue)) {
+      assertTrue(context.getBean(QueueBoxWorker.class).status().isPresent());
+      assertEquals(-1, apps.server.client.queue(queue, Integer.class).enqueue(1).result(WAIT));
+    }
+  }
+
   @Test
   void callsHandlersOfEveryShape() {
     try (var context =
@@ -188,6 +215,29 @@ class SpringWorkerTest {
                         RuntimeException.class,
                         () -> apps.small(bean).run("--queue=q", "--logging.level.root=off")),
                     text));
+  }
+
+  @EnableTransactionManagement
+  static class Committing {
+    @Transactional
+    @QueueBoxHandler(queue = "q")
+    void handle(Job<String> job) throws InterruptedException {}
+  }
+
+  @EnableTransactionManagement
+  static class RollingBack {
+    @Transactional(rollbackFor = Exception.class)
+    @QueueBoxHandler(queue = "q")
+    void handle(Job<String> job) throws InterruptedException {}
+  }
+
+  @Test
+  void refusesAHandlerWhoseFailureWouldCommitItsCompletion() {
+    String[] arguments = {"--queuebox.worker.enabled=false", "--logging.level.root=off"};
+    assertMentions(
+        assertThrows(RuntimeException.class, () -> apps.small(Committing.class).run(arguments)),
+        "rollbackFor = Exception.class");
+    apps.small(RollingBack.class).run(arguments).close();
   }
 
   @Test

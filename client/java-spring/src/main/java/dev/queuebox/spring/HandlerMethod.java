@@ -14,10 +14,12 @@ import java.util.List;
 import java.util.Map;
 import java.util.concurrent.CompletionStage;
 import java.util.concurrent.Future;
+import org.springframework.aop.framework.AopProxyUtils;
 import org.springframework.aop.framework.autoproxy.AutoProxyUtils;
 import org.springframework.aop.scope.ScopedObject;
 import org.springframework.aop.scope.ScopedProxyUtils;
 import org.springframework.aop.support.AopUtils;
+import org.springframework.beans.factory.FactoryBean;
 import org.springframework.beans.factory.config.ConfigurableListableBeanFactory;
 import org.springframework.core.GenericTypeResolver;
 import org.springframework.core.MethodIntrospector;
@@ -26,6 +28,7 @@ import org.springframework.core.ResolvableType;
 import org.springframework.core.annotation.AnnotatedElementUtils;
 import org.springframework.core.annotation.AnnotationUtils;
 import org.springframework.scheduling.annotation.Async;
+import org.springframework.transaction.interceptor.TransactionAttributeSource;
 import org.springframework.util.ClassUtils;
 import org.springframework.util.ReflectionUtils;
 
@@ -64,7 +67,11 @@ final class HandlerMethod implements Handler<Object, Object> {
   }
 
   private static Class<?> targetClass(ConfigurableListableBeanFactory beans, String bean) {
-    Class<?> type = AutoProxyUtils.determineTargetClass(beans, bean);
+    Object singleton = beans.getSingleton(bean);
+    Class<?> type =
+        AopUtils.isAopProxy(singleton) && !(singleton instanceof FactoryBean)
+            ? AopProxyUtils.ultimateTargetClass(singleton)
+            : AutoProxyUtils.determineTargetClass(beans, bean);
     if (type != null && ScopedObject.class.isAssignableFrom(type)) {
       type = AutoProxyUtils.determineTargetClass(beans, ScopedProxyUtils.getTargetBeanName(bean));
     }
@@ -100,6 +107,7 @@ final class HandlerMethod implements Handler<Object, Object> {
     require(!queue.isBlank(), "must name a queue");
     payloadType = payloadType(type, method);
     resultType = resultType(type, method);
+    requireRollbackOnFailure(type, method);
 
     // A proxy cannot intercept these methods, so they would run on its own empty fields.
     Object instance = beans.getBean(bean);
@@ -149,6 +157,25 @@ final class HandlerMethod implements Handler<Object, Object> {
             && !AnnotatedElementUtils.hasAnnotation(type, Async.class),
         "must finish its work before it returns, or return a Future");
     return returned == void.class ? Object.class : resolved;
+  }
+
+  /**
+   * By default, Spring commits after a checked exception, such as the interrupt of a shutdown. That
+   * would commit the job's completion without the rest of its work.
+   */
+  private void requireRollbackOnFailure(Class<?> type, Method method) {
+    if (!List.of(method.getParameterTypes()).contains(Job.class)
+        || Arrays.stream(method.getExceptionTypes())
+            .allMatch(RuntimeException.class::isAssignableFrom)) {
+      return;
+    }
+    for (var source : beans.getBeanProvider(TransactionAttributeSource.class)) {
+      var transaction = source.getTransactionAttribute(method, type);
+      require(
+          transaction == null || transaction.rollbackOn(new Exception()),
+          "would commit after a checked exception; add rollbackFor = Exception.class to its"
+              + " @Transactional");
+    }
   }
 
   private static Type typeArgument(Type type) {
