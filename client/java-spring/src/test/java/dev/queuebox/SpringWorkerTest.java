@@ -15,6 +15,7 @@ import dev.queuebox.spring.QueueBoxHandler;
 import dev.queuebox.spring.QueueBoxProperties;
 import dev.queuebox.spring.QueueBoxTemplate;
 import dev.queuebox.spring.QueueBoxWorker;
+import java.nio.file.Files;
 import java.nio.file.Path;
 import java.sql.SQLException;
 import java.util.List;
@@ -32,6 +33,7 @@ import org.junit.jupiter.api.io.TempDir;
 import org.springframework.aop.framework.ProxyFactory;
 import org.springframework.beans.BeanWrapperImpl;
 import org.springframework.boot.ApplicationRunner;
+import org.springframework.boot.SpringApplication;
 import org.springframework.boot.availability.ApplicationAvailability;
 import org.springframework.boot.availability.ApplicationAvailabilityBean;
 import org.springframework.boot.availability.LivenessState;
@@ -385,6 +387,42 @@ class SpringWorkerTest {
               context.getBean(ApplicationAvailability.class).getLivenessState()
                   == LivenessState.BROKEN);
       assertEquals("DOWN", health(context));
+      assertEquals(1, SpringApplication.exit(context));
+    }
+  }
+
+  static class Main {
+    public static void main(String[] arguments) {
+      SpringApps.offline(Echo.class, SpringApps.StarterOnly.class)
+          .registerShutdownHook(true)
+          .run(arguments);
+    }
+  }
+
+  @Test
+  void aProcessThatEndsBecauseItsWorkerFailedExitsWithAnError(@TempDir Path directory)
+      throws Exception {
+    Path log = directory.resolve("log");
+    Process process =
+        new ProcessBuilder(
+                ProcessHandle.current().info().command().orElseThrow(),
+                "-XX:TieredStopAtLevel=1",
+                "-cp",
+                System.getProperty("java.class.path"),
+                Main.class.getName(),
+                "--queue=q",
+                "--queuebox.server=" + apps.server.address,
+                "--queuebox.queues.q.jitter=7")
+            .redirectErrorStream(true)
+            .redirectOutput(log.toFile())
+            .start();
+    try {
+      assertTrue(process.waitFor(3 * WAIT.toSeconds(), SECONDS), Files.readString(log));
+      String output = Files.readString(log);
+      assertTrue(output.contains("stopping after a permanent error"), output);
+      assertEquals(1, process.exitValue(), output);
+    } finally {
+      process.destroyForcibly();
     }
   }
 

@@ -12,9 +12,11 @@ import java.time.Duration;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.Optional;
+import java.util.Set;
 import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
 import org.springframework.beans.factory.SmartInitializingSingleton;
+import org.springframework.boot.ExitCodeGenerator;
 import org.springframework.boot.availability.AvailabilityChangeEvent;
 import org.springframework.boot.availability.LivenessState;
 import org.springframework.boot.context.event.ApplicationReadyEvent;
@@ -25,19 +27,22 @@ import org.springframework.context.SmartLifecycle;
 
 /**
  * Runs the {@link QueueBoxHandler} methods from the time the application is ready until it stops.
- * It keeps the JVM alive. A permanent error sets the application's liveness to {@code BROKEN}.
+ * It keeps the JVM alive. A permanent error sets the application's liveness to {@code BROKEN} and
+ * its exit code to 1.
  */
 public final class QueueBoxWorker
-    implements SmartInitializingSingleton,
+    implements ExitCodeGenerator,
+        SmartInitializingSingleton,
         SmartLifecycle,
         ApplicationListener<ApplicationReadyEvent> {
   private static final Logger log = LoggerFactory.getLogger(QueueBoxWorker.class);
+  private static final String EXIT_THREAD = "queuebox-exit";
 
   private final ConfigurableApplicationContext context;
   private final QueueBox client;
   private final Codecs codecs;
   private final QueueBoxProperties properties;
-  private final List<Thread> declarations = new ArrayList<>();
+  private final List<Thread> background = new ArrayList<>();
   private List<HandlerMethod> handlers = List.of();
   private volatile Worker worker;
   private boolean running;
@@ -57,6 +62,11 @@ public final class QueueBoxWorker
   /** Returns the worker's status, or nothing if it is disabled or there are no handlers. */
   public Optional<WorkerStatus> status() {
     return Optional.ofNullable(worker).map(Worker::status);
+  }
+
+  @Override
+  public int getExitCode() {
+    return status().filter(status -> status.state() == WorkerStatus.State.FAILED).isEmpty() ? 0 : 1;
   }
 
   @Override
@@ -99,8 +109,8 @@ public final class QueueBoxWorker
     Worker stopping;
     synchronized (this) {
       running = false;
-      declarations.forEach(Thread::interrupt);
-      declarations.clear();
+      background.forEach(Thread::interrupt);
+      background.clear();
       stopping = worker;
     }
     try {
@@ -138,8 +148,7 @@ public final class QueueBoxWorker
             // Spring closes the connection pool after the phase, even if the worker has not
             // stopped.
             .stopTimeout(Duration.ofMillis(Math.max(1, phase.toMillis() * 95 / 100)))
-            .onFailure(
-                error -> AvailabilityChangeEvent.publish(context, error, LivenessState.BROKEN))
+            .onFailure(this::onFailure)
             .use((job, next) -> SpringTransactions.isolate(next));
     context.getBeanProvider(Middleware.class).orderedStream().forEach(created::use);
     for (HandlerMethod handler : handlers) {
@@ -155,6 +164,41 @@ public final class QueueBoxWorker
           handler.task.isEmpty() ? queue : queue.task(handler.task, payloads, results), handler);
     }
     return created;
+  }
+
+  private void onFailure(QueueBoxException error) {
+    synchronized (this) {
+      if (running) {
+        var thread = new Thread(QueueBoxWorker::exitLast, EXIT_THREAD);
+        thread.setDaemon(false);
+        background.add(thread);
+        thread.start();
+      }
+    }
+    AvailabilityChangeEvent.publish(context, error, LivenessState.BROKEN);
+  }
+
+  /**
+   * Exits with 1 at the moment when the JVM would exit with 0, which a supervisor takes for
+   * success. A web server or a test runner has a thread that keeps the JVM alive.
+   */
+  private static void exitLast() {
+    // The launcher waits for the other threads in DestroyJavaVM.
+    var waiting = Set.of("DestroyJavaVM", EXIT_THREAD);
+    try {
+      while (true) {
+        Optional<Thread> other =
+            Thread.getAllStackTraces().keySet().stream()
+                .filter(thread -> !thread.isDaemon() && !waiting.contains(thread.getName()))
+                .findAny();
+        if (other.isEmpty()) {
+          System.exit(1);
+        }
+        other.orElseThrow().join();
+      }
+    } catch (InterruptedException stopped) {
+      // The application is being stopped, so its caller chooses the exit code.
+    }
   }
 
   private void launchIfReady() {
@@ -177,7 +221,7 @@ public final class QueueBoxWorker
                           var thread =
                               new Thread(() -> declare(queue, settings), "queuebox-declare");
                           thread.setDaemon(true);
-                          declarations.add(thread);
+                          background.add(thread);
                           thread.start();
                         });
               }
