@@ -111,14 +111,16 @@ func variantsOf(blocks []codeBlock) (variants []string) {
 }
 
 // project holds the shell scripts of a page. Without a worker script, the web process runs the worker.
-type project struct{ setup, web, worker string }
+type project struct{ setup, web, worker, try string }
 
 // parseProject collects a variant's scripts, and checks that its files equal those of the example.
 func parseProject(t *testing.T, blocks []codeBlock, example, variant string) (p project) {
 	t.Helper()
 	for _, b := range blocks {
 		switch {
-		case len(b.variants) > 0 && !slices.Contains(b.variants, variant), b.title == "server", b.title == "try":
+		case len(b.variants) > 0 && !slices.Contains(b.variants, variant), b.title == "variables", b.title == "server":
+		case b.title == "try":
+			p.try = b.body
 		case b.title == "web":
 			p.web = b.body
 		case b.title == "worker":
@@ -165,7 +167,8 @@ func newApplication(t *testing.T, clone string) *application {
 	t.Cleanup(func() { _ = a.db.Close() })
 	_, port, _ := net.SplitHostPort(a.address)
 	a.env = append(cleanEnvironment(), "QUEUEBOX="+clone, "QUEUEBOX_SERVER="+a.server.address, "PORT="+port,
-		"DATABASE_URL=postgres://postgres:unused@"+a.postgres.Addr()+"/shop", "PIP_REQUIRE_VIRTUALENV=1",
+		"DATABASE_URL=postgres://postgres@"+a.postgres.Addr()+"/shop?sslmode=disable",
+		"SPRING_DATASOURCE_URL=jdbc:postgresql://"+a.postgres.Addr()+"/shop?user=postgres", "PIP_REQUIRE_VIRTUALENV=1",
 		"PATH="+filepath.Dir(serverBinary(t))+":"+os.Getenv("PATH"))
 	return a
 }
@@ -301,7 +304,13 @@ func (a *application) exercise(p project) {
 		worker = a.start("worker", p.worker)
 	}
 	a.order()
-	a.requireShipped("a commit")
+	shipped := a.requireShipped("a commit")
+
+	try := groupCommand(t, "bash", "-ec", p.try)
+	try.Dir, try.Env = a.dir, a.env
+	out, err := try.CombinedOutput()
+	require.NoError(t, err, "%s", out)
+	require.Len(t, a.requireShipped("the page's requests"), len(shipped)+1, "%s", out)
 
 	require.GreaterOrEqual(t, a.post("sold-out"), http.StatusBadRequest)
 	require.Empty(t, a.rows("SELECT id FROM orders WHERE item = 'sold-out'"))

@@ -1,12 +1,13 @@
 import os
 from contextlib import asynccontextmanager
 
-from sqlalchemy import make_url
 from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
 from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column
 
-url = make_url(os.environ["DATABASE_URL"]).set(drivername="postgresql+asyncpg")
-engine = create_async_engine(url, pool_pre_ping=True)
+# asyncpg accepts parameters such as sslmode only if it parses the URL itself.
+engine = create_async_engine(
+    "postgresql+asyncpg://", connect_args={"dsn": os.environ["DATABASE_URL"]}, pool_pre_ping=True
+)
 Session = async_sessionmaker(engine, expire_on_commit=False)
 
 
