@@ -375,6 +375,20 @@ def test_other_errors_come_from_the_framework_without_the_payload(url, transacti
     assert payload not in "".join(traceback.format_exception(raised.value))
 
 
+@pytest.mark.parametrize(
+    ("engine", "transaction"),
+    [(e, t) for e in ("postgres", "mysql") for t in (dbapi, alchemy_session)]
+    + [("postgres", django_atomic)],
+)
+def test_an_unmigrated_database_names_the_remedy(engine, transaction, tmp_path):
+    with (
+        new_database(engine, tmp_path) as url,
+        pytest.raises(Exception, match=r"queuebox-server migrate.*does not exist"),
+        transaction(url) as (db, _),
+    ):
+        Client().queue("q").enqueue_in(db, 1)
+
+
 @pytest.mark.parametrize("engine", ENGINES)
 def test_invalid_input_through_sqlalchemy_names_the_field(url, queue):
     with pytest.raises(QueueBoxError) as raised, alchemy_session(url) as (session, _):

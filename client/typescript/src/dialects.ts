@@ -49,8 +49,10 @@ interface Statements {
    */
   abort: string[];
   /** The property of a driver's error that holds the code, and the codes of the interface. */
-  errors: { property: string; claimLost: string | number; invalid: string | number };
+  errors: { property: string } & Record<ErrorKind, string | number>;
 }
+
+export type ErrorKind = "claimLost" | "invalid" | "missing";
 
 export const dialects: Record<Dialect, Statements> = {
   // JSON is bound as text and times as numbers, because libraries convert those types differently.
@@ -71,7 +73,7 @@ export const dialects: Record<Dialect, Statements> = {
       [...claim, result],
     ],
     abort: ["ROLLBACK AND CHAIN", "SELECT 'completeInTransaction failed'::integer"],
-    errors: { property: "code", claimLost: "QB001", invalid: "22023" },
+    errors: { property: "code", claimLost: "QB001", invalid: "22023", missing: "3F000" },
   },
 
   mysql: {
@@ -92,7 +94,7 @@ export const dialects: Record<Dialect, Statements> = {
       [...claim, result],
     ],
     abort: ["ROLLBACK", "START TRANSACTION READ ONLY"],
-    errors: { property: "errno", claimLost: 31001, invalid: 31002 },
+    errors: { property: "errno", claimLost: 31001, invalid: 31002, missing: 1305 },
   },
 
   // Drivers bind null as nvarchar, which SQL Server does not convert to varbinary implicitly. An
@@ -113,7 +115,7 @@ export const dialects: Record<Dialect, Statements> = {
       [...claim, result],
     ],
     abort: ["IF @@TRANCOUNT > 0 ROLLBACK"],
-    errors: { property: "number", claimLost: 51001, invalid: 51002 },
+    errors: { property: "number", claimLost: 51001, invalid: 51002, missing: 2812 },
   },
 };
 

@@ -1,7 +1,7 @@
 // Client transactions. They use only the database, which must be the one that the server uses.
 
 import type { Context } from "./config.js";
-import { dialects, type SqlValue, type Transaction } from "./dialects.js";
+import { dialects, type ErrorKind, type SqlValue, type Transaction } from "./dialects.js";
 import { claimLost, QueueBoxError, tooLarge } from "./errors.js";
 import type { Handle } from "./handle.js";
 import type { ActiveJob, Job } from "./job.js";
@@ -224,7 +224,7 @@ async function run(tx: Transaction, sql: string, values: SqlValue[]): Promise<re
   }
 }
 
-function raised(tx: Transaction, error: unknown, kind: "claimLost" | "invalid"): boolean {
+function raised(tx: Transaction, error: unknown, kind: ErrorKind): boolean {
   const { errors } = dialects[tx.dialect];
   return (error as Record<string, unknown> | undefined)?.[errors.property] === errors[kind];
 }
@@ -232,8 +232,14 @@ function raised(tx: Transaction, error: unknown, kind: "claimLost" | "invalid"):
 /** The name of a problem starts with its argument, as in ordering_key_too_long. */
 const problemPattern = /queuebox: ((\w+?)_(?:too|out|is|not|and|malformed).*)/;
 
-/** Converts an argument error. */
+/** Converts an argument error, and explains missing routines. */
 function translate(tx: Transaction, error: unknown): unknown {
+  if (raised(tx, error, "missing")) {
+    const message =
+      "cannot find QueueBox's routines; run queuebox-server migrate, " +
+      `or set the client's sqlSchema to their location: ${(error as Error).message}`;
+    return Object.assign(new Error(message), error);
+  }
   if (!raised(tx, error, "invalid")) return error;
   const [, problem, argument] = problemPattern.exec((error as Error).message) ?? [];
   if (!problem || !argument) return error;

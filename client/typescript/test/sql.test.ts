@@ -45,6 +45,14 @@ for (const engine of ["postgres", "mysql"] as const) {
     await assert.rejects(queue.cancel(discarded!), { code: "NOT_FOUND" });
   });
 
+  test(`${engine}: an unmigrated database names the remedy`, needs(engine), async () => {
+    const { db, sql } = await connectDatabase(await createDatabase(engine));
+    await sql("BEGIN");
+    const failed = enqueueInTransaction(db, new Client().queue("orders"), 1);
+    await assert.rejects(failed, /queuebox-server migrate.*does not exist/);
+    await sql("ROLLBACK");
+  });
+
   test(`${engine}: sqlSchema selects the installation`, needs(engine), async () => {
     const url = new URL(await createDatabase(engine));
     let { db, sql } = await connectDatabase(url.href);

@@ -85,6 +85,27 @@ func TestTheDatabaseNamesAnInvalidArgument(t *testing.T) {
 	})
 }
 
+func TestAnUnmigratedDatabaseNamesTheRemedy(t *testing.T) {
+	check := func(t *testing.T, driver, source string, dialect sqltx.Dialect) {
+		t.Helper()
+		db, err := sql.Open(driver, source)
+		require.NoError(t, err)
+		t.Cleanup(func() { require.NoError(t, db.Close()) })
+		tx, err := db.BeginTx(t.Context(), nil)
+		require.NoError(t, err)
+		defer func() { _ = tx.Rollback() }()
+		_, err = sqltx.Enqueue(t.Context(), tx, dialect, "q", queuebox.NewMessage{})
+		require.ErrorContains(t, err, "queuebox-server migrate")
+		require.ErrorContains(t, err, "does not exist")
+	}
+	t.Run("postgres", func(t *testing.T) { check(t, "pgx", testdb.Postgres(t), sqltx.Postgres) })
+	t.Run("mysql", func(t *testing.T) {
+		u, err := url.Parse(testdb.MySQL(t))
+		require.NoError(t, err)
+		check(t, "mysql", testdb.MySQLConfig(u).FormatDSN(), sqltx.MySQL)
+	})
+}
+
 func TestPgxUsesANamedSchemaAndTracer(t *testing.T) {
 	databaseURL := testdb.Postgres(t)
 	store, err := postgres.Open(t.Context(), postgres.Config{URL: databaseURL + "&schema=jobs", Migrate: true})

@@ -2,6 +2,7 @@ package clienttx
 
 import (
 	"errors"
+	"fmt"
 	"reflect"
 	"regexp"
 	"slices"
@@ -71,6 +72,7 @@ const (
 	mysqlDeadlock         = 1213
 	mysqlLockTimeout      = 1205
 	mysqlSnapshotConflict = 1020
+	mysqlNoProcedure      = 1305
 	mysqlInvalidArgument  = 31002
 
 	mssqlDeadlock         = 1205
@@ -122,10 +124,14 @@ var argumentProblem = regexp.MustCompile(`queuebox: (queue|payload|content_type|
 	`priority|delay|available_time|max_attempts|expire_time|message_id|claim_token|result|reason_code|error)_.*`)
 
 // translate converts the rejection of an argument to an error that matches
-// [queuebox.ErrInvalidArgument]. It returns other errors unchanged.
+// [queuebox.ErrInvalidArgument], and explains missing routines. It returns other errors unchanged.
 func (s Schema) translate(op string, err error) error {
 	if err == nil {
 		return nil
+	}
+	if sqlState(err) == "3F000" || mysqlNumber(err) == mysqlNoProcedure {
+		return fmt.Errorf("queuebox: %s: cannot find QueueBox's routines; run queuebox-server migrate, "+
+			"or pass their location to WithSchema: %w", op, err)
 	}
 	rejected := s.Dialect == SQLite || sqlState(err) == "22023" ||
 		mysqlNumber(err) == mysqlInvalidArgument || mssqlNumber(err) == mssqlInvalidArgument

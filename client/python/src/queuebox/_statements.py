@@ -131,10 +131,9 @@ def set_reference(request: EnqueueRequest) -> None:
 
 def convert_error(dialect: Dialect, error: Exception) -> QueueBoxError | None:
     """Converts a driver's error, if a QueueBox routine raised it."""
-    code = getattr(error, "sqlstate", None) or getattr(error, "pgcode", None)
-    message = str(error)
+    code, message = _code(dialect, error), str(error)
     if dialect != "postgres" and error.args:
-        code, last = error.args[0], error.args[-1]
+        last = error.args[-1]
         message = last.decode(errors="replace") if isinstance(last, bytes) else str(last)
     if code == "QB001" or (dialect == "sqlite" and message.startswith("queuebox: claim_lost")):
         return claim_lost(LOST)
@@ -146,6 +145,22 @@ def convert_error(dialect: Dialect, error: Exception) -> QueueBoxError | None:
         reason = "PAYLOAD_TOO_LARGE" if too_large else "INVALID_ARGUMENT"
         return invalid(field, f"is invalid: {match[1]}", reason)
     return None
+
+
+def add_remedy(dialect: Dialect, error: Exception, raised: Exception) -> None:
+    """Extends the text of `raised` if the driver's `error` says that the routines are missing."""
+    if _code(dialect, error) in ("3F000", 1305):
+        remedy = (
+            "cannot find QueueBox's routines; run queuebox-server migrate, "
+            "or set the client's sql_schema to their location"
+        )
+        raised.args = (*raised.args[:-1], f"{remedy}: {raised.args[-1]}")
+
+
+def _code(dialect: Dialect, error: Exception) -> object:
+    if dialect != "postgres" and error.args:
+        return error.args[0]
+    return getattr(error, "sqlstate", None) or getattr(error, "pgcode", None)
 
 
 def _qualifier(dialect: Dialect, schema: str | None) -> str:

@@ -7,7 +7,7 @@ from contextlib import closing, contextmanager, suppress
 from typing import Any
 
 from ._errors import QueueBoxError, claim_lost, invalid
-from ._statements import LOST, Dialect, Statement, Work, convert_error
+from ._statements import LOST, Dialect, Statement, Work, add_remedy, convert_error
 
 # The dialect and placeholder of each driver, by package name.
 _DRIVERS: dict[str, tuple[Dialect, str]] = {
@@ -197,10 +197,10 @@ class _SqlAlchemyExecutor(_Executor):
             result = self._owner.execute(text(statement.sql), parameters)
         except exc.StatementError as error:
             error.hide_parameters = True  # They include the payload and the claim token.
-            if isinstance(error.orig, Exception) and (
-                converted := convert_error(self.dialect, error.orig)
-            ):
-                raise converted from None
+            if isinstance(error.orig, Exception):
+                if converted := convert_error(self.dialect, error.orig):
+                    raise converted from None
+                add_remedy(self.dialect, error.orig, error)
             raise
         return bool(result.returns_rows and result.all())
 
@@ -264,6 +264,7 @@ def _converting_errors(dialect: Dialect) -> Iterator[None]:
     except Exception as error:
         if converted := convert_error(dialect, error):
             raise converted from None  # The driver's error can quote the parameters.
+        add_remedy(dialect, error, error)
         raise
 
 

@@ -145,6 +145,12 @@ record Routines(Connection connection, Dialect dialect, String schema) {
       }
       return found;
     } catch (SQLException e) {
+      if (dialect == Dialect.MYSQL ? e.getErrorCode() == 1305 : "3F000".equals(e.getSQLState())) {
+        String remedy =
+            "cannot find QueueBox's routines; run queuebox-server migrate, or set the client's"
+                + " schema to their location: ";
+        throw new SQLException(remedy + e.getMessage(), e.getSQLState(), e.getErrorCode(), e);
+      }
       boolean invalid =
           switch (dialect) {
             case POSTGRES -> "22023".equals(e.getSQLState());

@@ -120,6 +120,15 @@ class TransactionsTest {
   }
 
   @Test
+  void anUnmigratedDatabaseNamesTheRemedy() throws Exception {
+    try (var empty = new TestDatabase(driver);
+        var other = empty.begin()) {
+      var error = assertThrows(SQLException.class, () -> queue.enqueueIn(other, "b"));
+      assertTrue(error.getMessage().contains("queuebox-server migrate"), error.getMessage());
+    }
+  }
+
+  @Test
   void referenceFindsOnlyACommittedMessage() throws SQLException {
     String rolledBack = queue.enqueueIn(connection, "rolled back");
     connection.rollback();
