@@ -99,12 +99,26 @@ export function fromKysely<Executor>(
 ): Transaction {
   expect(trx?.isTransaction, "a transaction from db.transaction() or db.startTransaction()");
   v.check("sql", sql, v.callable);
+  const run = async (text: string, values: SqlValue[]) => {
+    // Plugins that rename columns would mistake MySQL's result sets for rows.
+    const { rows } = await sql(...template(text, values)).execute(trx.withoutPlugins());
+    return dialect === "mysql" ? firstResultSet(rows) : rows;
+  };
   return {
     dialect,
-    async run(text, values) {
-      // Plugins that rename columns would mistake MySQL's result sets for rows.
-      const { rows } = await sql(...template(text, values)).execute(trx.withoutPlugins());
-      return dialect === "mysql" ? firstResultSet(rows) : rows;
+    run,
+    // Kysely hides MySQL's status flags, and older versions run statements after the transaction
+    // has ended. Only a transaction keeps a savepoint.
+    async isOpen() {
+      if (dialect !== "mysql") return true;
+      try {
+        await run("SAVEPOINT queuebox_open", []);
+        await run("RELEASE SAVEPOINT queuebox_open", []);
+        return true;
+      } catch (error) {
+        if ((error as { errno?: number }).errno !== 1305) throw error; // ER_SP_DOES_NOT_EXIST
+        return false;
+      }
     },
   };
 }
