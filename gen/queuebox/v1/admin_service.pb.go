@@ -115,6 +115,10 @@ const (
 	// The server refused messages that applications committed for this queue, which may not exist.
 	// See ListRefusedMessages.
 	QueueCause_QUEUE_CAUSE_REFUSED_MESSAGES QueueCause = 15
+	// Messages are waiting because their group has reached its limit.
+	QueueCause_QUEUE_CAUSE_GROUP_LIMIT QueueCause = 16
+	// A message with after_group is waiting for that group's members.
+	QueueCause_QUEUE_CAUSE_WAITING_FOR_GROUP QueueCause = 17
 )
 
 // Enum value maps for QueueCause.
@@ -136,6 +140,8 @@ var (
 		13: "QUEUE_CAUSE_QUEUE_FULL",
 		14: "QUEUE_CAUSE_DESTINATION_FAILING",
 		15: "QUEUE_CAUSE_REFUSED_MESSAGES",
+		16: "QUEUE_CAUSE_GROUP_LIMIT",
+		17: "QUEUE_CAUSE_WAITING_FOR_GROUP",
 	}
 	QueueCause_value = map[string]int32{
 		"QUEUE_CAUSE_UNSPECIFIED":            0,
@@ -154,6 +160,8 @@ var (
 		"QUEUE_CAUSE_QUEUE_FULL":             13,
 		"QUEUE_CAUSE_DESTINATION_FAILING":    14,
 		"QUEUE_CAUSE_REFUSED_MESSAGES":       15,
+		"QUEUE_CAUSE_GROUP_LIMIT":            16,
+		"QUEUE_CAUSE_WAITING_FOR_GROUP":      17,
 	}
 )
 
@@ -182,6 +190,116 @@ func (x QueueCause) Number() protoreflect.EnumNumber {
 // Deprecated: Use QueueCause.Descriptor instead.
 func (QueueCause) EnumDescriptor() ([]byte, []int) {
 	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{1}
+}
+
+// ScheduleMissed selects the late ticks that a schedule enqueues.
+type ScheduleMissed int32
+
+const (
+	// Same as LATEST.
+	ScheduleMissed_SCHEDULE_MISSED_UNSPECIFIED ScheduleMissed = 0
+	// Only the latest tick.
+	ScheduleMissed_SCHEDULE_MISSED_LATEST ScheduleMissed = 1
+	// Every tick within catch_up_ms, in order.
+	ScheduleMissed_SCHEDULE_MISSED_ALL ScheduleMissed = 2
+)
+
+// Enum value maps for ScheduleMissed.
+var (
+	ScheduleMissed_name = map[int32]string{
+		0: "SCHEDULE_MISSED_UNSPECIFIED",
+		1: "SCHEDULE_MISSED_LATEST",
+		2: "SCHEDULE_MISSED_ALL",
+	}
+	ScheduleMissed_value = map[string]int32{
+		"SCHEDULE_MISSED_UNSPECIFIED": 0,
+		"SCHEDULE_MISSED_LATEST":      1,
+		"SCHEDULE_MISSED_ALL":         2,
+	}
+)
+
+func (x ScheduleMissed) Enum() *ScheduleMissed {
+	p := new(ScheduleMissed)
+	*p = x
+	return p
+}
+
+func (x ScheduleMissed) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (ScheduleMissed) Descriptor() protoreflect.EnumDescriptor {
+	return file_queuebox_v1_admin_service_proto_enumTypes[2].Descriptor()
+}
+
+func (ScheduleMissed) Type() protoreflect.EnumType {
+	return &file_queuebox_v1_admin_service_proto_enumTypes[2]
+}
+
+func (x ScheduleMissed) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use ScheduleMissed.Descriptor instead.
+func (ScheduleMissed) EnumDescriptor() ([]byte, []int) {
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{2}
+}
+
+// ScheduleOverlap says whether the messages of a schedule may run at the same time.
+type ScheduleOverlap int32
+
+const (
+	// Same as ALLOW.
+	ScheduleOverlap_SCHEDULE_OVERLAP_UNSPECIFIED ScheduleOverlap = 0
+	// They may.
+	ScheduleOverlap_SCHEDULE_OVERLAP_ALLOW ScheduleOverlap = 1
+	// A message waits until the earlier ones have finished.
+	ScheduleOverlap_SCHEDULE_OVERLAP_WAIT ScheduleOverlap = 2
+	// A tick is omitted if an earlier message is unfinished.
+	ScheduleOverlap_SCHEDULE_OVERLAP_SKIP ScheduleOverlap = 3
+)
+
+// Enum value maps for ScheduleOverlap.
+var (
+	ScheduleOverlap_name = map[int32]string{
+		0: "SCHEDULE_OVERLAP_UNSPECIFIED",
+		1: "SCHEDULE_OVERLAP_ALLOW",
+		2: "SCHEDULE_OVERLAP_WAIT",
+		3: "SCHEDULE_OVERLAP_SKIP",
+	}
+	ScheduleOverlap_value = map[string]int32{
+		"SCHEDULE_OVERLAP_UNSPECIFIED": 0,
+		"SCHEDULE_OVERLAP_ALLOW":       1,
+		"SCHEDULE_OVERLAP_WAIT":        2,
+		"SCHEDULE_OVERLAP_SKIP":        3,
+	}
+)
+
+func (x ScheduleOverlap) Enum() *ScheduleOverlap {
+	p := new(ScheduleOverlap)
+	*p = x
+	return p
+}
+
+func (x ScheduleOverlap) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (ScheduleOverlap) Descriptor() protoreflect.EnumDescriptor {
+	return file_queuebox_v1_admin_service_proto_enumTypes[3].Descriptor()
+}
+
+func (ScheduleOverlap) Type() protoreflect.EnumType {
+	return &file_queuebox_v1_admin_service_proto_enumTypes[3]
+}
+
+func (x ScheduleOverlap) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use ScheduleOverlap.Descriptor instead.
+func (ScheduleOverlap) EnumDescriptor() ([]byte, []int) {
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{3}
 }
 
 // GetServerInfoRequest has no parameters.
@@ -631,8 +749,16 @@ type Queue struct {
 	// extends a lease beyond the claim time plus this duration. A change also applies to running
 	// attempts, but does not shorten a lease that was already granted.
 	MaxAttemptDurationMs int64 `protobuf:"varint,16,opt,name=max_attempt_duration_ms,json=maxAttemptDurationMs,proto3" json:"max_attempt_duration_ms,omitempty"`
-	unknownFields        protoimpl.UnknownFields
-	sizeCache            protoimpl.SizeCache
+	// Maximum number of active leases in each group, up to 10000; 0 means unlimited. Messages without
+	// a group_key or ordering_key form one group. Lowering the limit revokes no lease.
+	MaxInFlightPerGroup int32 `protobuf:"varint,17,opt,name=max_in_flight_per_group,json=maxInFlightPerGroup,proto3" json:"max_in_flight_per_group,omitempty"`
+	// Maximum number of messages claimed per second in each group; 0 means unlimited.
+	MaxClaimsPerSecondPerGroup float64 `protobuf:"fixed64,18,opt,name=max_claims_per_second_per_group,json=maxClaimsPerSecondPerGroup,proto3" json:"max_claims_per_second_per_group,omitempty"`
+	// Limits for individual groups, by group_key; at most 1000 entries. The empty key names the group
+	// of the messages that have no key. An update replaces the whole map.
+	GroupOverrides map[string]*GroupLimit `protobuf:"bytes,19,rep,name=group_overrides,json=groupOverrides,proto3" json:"group_overrides,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *Queue) Reset() {
@@ -777,6 +903,83 @@ func (x *Queue) GetMaxAttemptDurationMs() int64 {
 	return 0
 }
 
+func (x *Queue) GetMaxInFlightPerGroup() int32 {
+	if x != nil {
+		return x.MaxInFlightPerGroup
+	}
+	return 0
+}
+
+func (x *Queue) GetMaxClaimsPerSecondPerGroup() float64 {
+	if x != nil {
+		return x.MaxClaimsPerSecondPerGroup
+	}
+	return 0
+}
+
+func (x *Queue) GetGroupOverrides() map[string]*GroupLimit {
+	if x != nil {
+		return x.GroupOverrides
+	}
+	return nil
+}
+
+// GroupLimit overrides a queue's limits for one group.
+type GroupLimit struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Maximum number of active leases, up to 10000; 0 uses the queue's max_in_flight_per_group.
+	MaxInFlight int32 `protobuf:"varint,1,opt,name=max_in_flight,json=maxInFlight,proto3" json:"max_in_flight,omitempty"`
+	// Maximum number of messages claimed per second; 0 uses the queue's
+	// max_claims_per_second_per_group.
+	MaxClaimsPerSecond float64 `protobuf:"fixed64,2,opt,name=max_claims_per_second,json=maxClaimsPerSecond,proto3" json:"max_claims_per_second,omitempty"`
+	unknownFields      protoimpl.UnknownFields
+	sizeCache          protoimpl.SizeCache
+}
+
+func (x *GroupLimit) Reset() {
+	*x = GroupLimit{}
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GroupLimit) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GroupLimit) ProtoMessage() {}
+
+func (x *GroupLimit) ProtoReflect() protoreflect.Message {
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GroupLimit.ProtoReflect.Descriptor instead.
+func (*GroupLimit) Descriptor() ([]byte, []int) {
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *GroupLimit) GetMaxInFlight() int32 {
+	if x != nil {
+		return x.MaxInFlight
+	}
+	return 0
+}
+
+func (x *GroupLimit) GetMaxClaimsPerSecond() float64 {
+	if x != nil {
+		return x.MaxClaimsPerSecond
+	}
+	return 0
+}
+
 // CreateQueueRequest describes the queue to create.
 type CreateQueueRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -792,7 +995,7 @@ type CreateQueueRequest struct {
 
 func (x *CreateQueueRequest) Reset() {
 	*x = CreateQueueRequest{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[7]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -804,7 +1007,7 @@ func (x *CreateQueueRequest) String() string {
 func (*CreateQueueRequest) ProtoMessage() {}
 
 func (x *CreateQueueRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[7]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -817,7 +1020,7 @@ func (x *CreateQueueRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateQueueRequest.ProtoReflect.Descriptor instead.
 func (*CreateQueueRequest) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{7}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *CreateQueueRequest) GetQueue() *Queue {
@@ -838,7 +1041,7 @@ type CreateQueueResponse struct {
 
 func (x *CreateQueueResponse) Reset() {
 	*x = CreateQueueResponse{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[8]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -850,7 +1053,7 @@ func (x *CreateQueueResponse) String() string {
 func (*CreateQueueResponse) ProtoMessage() {}
 
 func (x *CreateQueueResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[8]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -863,7 +1066,7 @@ func (x *CreateQueueResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateQueueResponse.ProtoReflect.Descriptor instead.
 func (*CreateQueueResponse) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{8}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *CreateQueueResponse) GetQueue() *Queue {
@@ -884,7 +1087,7 @@ type GetQueueRequest struct {
 
 func (x *GetQueueRequest) Reset() {
 	*x = GetQueueRequest{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[9]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -896,7 +1099,7 @@ func (x *GetQueueRequest) String() string {
 func (*GetQueueRequest) ProtoMessage() {}
 
 func (x *GetQueueRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[9]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -909,7 +1112,7 @@ func (x *GetQueueRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetQueueRequest.ProtoReflect.Descriptor instead.
 func (*GetQueueRequest) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{9}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *GetQueueRequest) GetQueue() string {
@@ -930,7 +1133,7 @@ type GetQueueResponse struct {
 
 func (x *GetQueueResponse) Reset() {
 	*x = GetQueueResponse{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[10]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -942,7 +1145,7 @@ func (x *GetQueueResponse) String() string {
 func (*GetQueueResponse) ProtoMessage() {}
 
 func (x *GetQueueResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[10]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -955,7 +1158,7 @@ func (x *GetQueueResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetQueueResponse.ProtoReflect.Descriptor instead.
 func (*GetQueueResponse) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{10}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *GetQueueResponse) GetQueue() *Queue {
@@ -978,7 +1181,7 @@ type ListQueuesRequest struct {
 
 func (x *ListQueuesRequest) Reset() {
 	*x = ListQueuesRequest{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[11]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -990,7 +1193,7 @@ func (x *ListQueuesRequest) String() string {
 func (*ListQueuesRequest) ProtoMessage() {}
 
 func (x *ListQueuesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[11]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1003,7 +1206,7 @@ func (x *ListQueuesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListQueuesRequest.ProtoReflect.Descriptor instead.
 func (*ListQueuesRequest) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{11}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *ListQueuesRequest) GetPageSize() int32 {
@@ -1033,7 +1236,7 @@ type ListQueuesResponse struct {
 
 func (x *ListQueuesResponse) Reset() {
 	*x = ListQueuesResponse{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[12]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1045,7 +1248,7 @@ func (x *ListQueuesResponse) String() string {
 func (*ListQueuesResponse) ProtoMessage() {}
 
 func (x *ListQueuesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[12]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1058,7 +1261,7 @@ func (x *ListQueuesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListQueuesResponse.ProtoReflect.Descriptor instead.
 func (*ListQueuesResponse) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{12}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *ListQueuesResponse) GetQueues() []*Queue {
@@ -1088,7 +1291,7 @@ type UpdateQueueRequest struct {
 
 func (x *UpdateQueueRequest) Reset() {
 	*x = UpdateQueueRequest{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[13]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1100,7 +1303,7 @@ func (x *UpdateQueueRequest) String() string {
 func (*UpdateQueueRequest) ProtoMessage() {}
 
 func (x *UpdateQueueRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[13]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1113,7 +1316,7 @@ func (x *UpdateQueueRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateQueueRequest.ProtoReflect.Descriptor instead.
 func (*UpdateQueueRequest) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{13}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *UpdateQueueRequest) GetQueue() *Queue {
@@ -1141,7 +1344,7 @@ type UpdateQueueResponse struct {
 
 func (x *UpdateQueueResponse) Reset() {
 	*x = UpdateQueueResponse{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[14]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1153,7 +1356,7 @@ func (x *UpdateQueueResponse) String() string {
 func (*UpdateQueueResponse) ProtoMessage() {}
 
 func (x *UpdateQueueResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[14]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1166,7 +1369,7 @@ func (x *UpdateQueueResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateQueueResponse.ProtoReflect.Descriptor instead.
 func (*UpdateQueueResponse) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{14}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *UpdateQueueResponse) GetQueue() *Queue {
@@ -1187,7 +1390,7 @@ type PauseQueueRequest struct {
 
 func (x *PauseQueueRequest) Reset() {
 	*x = PauseQueueRequest{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[15]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1199,7 +1402,7 @@ func (x *PauseQueueRequest) String() string {
 func (*PauseQueueRequest) ProtoMessage() {}
 
 func (x *PauseQueueRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[15]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1212,7 +1415,7 @@ func (x *PauseQueueRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseQueueRequest.ProtoReflect.Descriptor instead.
 func (*PauseQueueRequest) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{15}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *PauseQueueRequest) GetQueue() string {
@@ -1233,7 +1436,7 @@ type PauseQueueResponse struct {
 
 func (x *PauseQueueResponse) Reset() {
 	*x = PauseQueueResponse{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[16]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1245,7 +1448,7 @@ func (x *PauseQueueResponse) String() string {
 func (*PauseQueueResponse) ProtoMessage() {}
 
 func (x *PauseQueueResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[16]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1258,7 +1461,7 @@ func (x *PauseQueueResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseQueueResponse.ProtoReflect.Descriptor instead.
 func (*PauseQueueResponse) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{16}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *PauseQueueResponse) GetQueue() *Queue {
@@ -1279,7 +1482,7 @@ type ResumeQueueRequest struct {
 
 func (x *ResumeQueueRequest) Reset() {
 	*x = ResumeQueueRequest{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[17]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1291,7 +1494,7 @@ func (x *ResumeQueueRequest) String() string {
 func (*ResumeQueueRequest) ProtoMessage() {}
 
 func (x *ResumeQueueRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[17]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1304,7 +1507,7 @@ func (x *ResumeQueueRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeQueueRequest.ProtoReflect.Descriptor instead.
 func (*ResumeQueueRequest) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{17}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *ResumeQueueRequest) GetQueue() string {
@@ -1325,7 +1528,7 @@ type ResumeQueueResponse struct {
 
 func (x *ResumeQueueResponse) Reset() {
 	*x = ResumeQueueResponse{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[18]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1337,7 +1540,7 @@ func (x *ResumeQueueResponse) String() string {
 func (*ResumeQueueResponse) ProtoMessage() {}
 
 func (x *ResumeQueueResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[18]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1350,7 +1553,7 @@ func (x *ResumeQueueResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeQueueResponse.ProtoReflect.Descriptor instead.
 func (*ResumeQueueResponse) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{18}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *ResumeQueueResponse) GetQueue() *Queue {
@@ -1373,7 +1576,7 @@ type DeleteQueueRequest struct {
 
 func (x *DeleteQueueRequest) Reset() {
 	*x = DeleteQueueRequest{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[19]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1385,7 +1588,7 @@ func (x *DeleteQueueRequest) String() string {
 func (*DeleteQueueRequest) ProtoMessage() {}
 
 func (x *DeleteQueueRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[19]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1398,7 +1601,7 @@ func (x *DeleteQueueRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteQueueRequest.ProtoReflect.Descriptor instead.
 func (*DeleteQueueRequest) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{19}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *DeleteQueueRequest) GetQueue() string {
@@ -1426,7 +1629,7 @@ type DeleteQueueResponse struct {
 
 func (x *DeleteQueueResponse) Reset() {
 	*x = DeleteQueueResponse{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[20]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1438,7 +1641,7 @@ func (x *DeleteQueueResponse) String() string {
 func (*DeleteQueueResponse) ProtoMessage() {}
 
 func (x *DeleteQueueResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[20]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1451,7 +1654,7 @@ func (x *DeleteQueueResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteQueueResponse.ProtoReflect.Descriptor instead.
 func (*DeleteQueueResponse) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{20}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *DeleteQueueResponse) GetQueue() *Queue {
@@ -1472,7 +1675,7 @@ type GetQueueStatsRequest struct {
 
 func (x *GetQueueStatsRequest) Reset() {
 	*x = GetQueueStatsRequest{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[21]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1484,7 +1687,7 @@ func (x *GetQueueStatsRequest) String() string {
 func (*GetQueueStatsRequest) ProtoMessage() {}
 
 func (x *GetQueueStatsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[21]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1497,7 +1700,7 @@ func (x *GetQueueStatsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetQueueStatsRequest.ProtoReflect.Descriptor instead.
 func (*GetQueueStatsRequest) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{21}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *GetQueueStatsRequest) GetQueue() string {
@@ -1543,7 +1746,7 @@ type GetQueueStatsResponse struct {
 
 func (x *GetQueueStatsResponse) Reset() {
 	*x = GetQueueStatsResponse{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[22]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1555,7 +1758,7 @@ func (x *GetQueueStatsResponse) String() string {
 func (*GetQueueStatsResponse) ProtoMessage() {}
 
 func (x *GetQueueStatsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[22]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1568,7 +1771,7 @@ func (x *GetQueueStatsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetQueueStatsResponse.ProtoReflect.Descriptor instead.
 func (*GetQueueStatsResponse) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{22}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *GetQueueStatsResponse) GetReadyCount() int64 {
@@ -1679,7 +1882,7 @@ type GetMessageRequest struct {
 
 func (x *GetMessageRequest) Reset() {
 	*x = GetMessageRequest{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[23]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1691,7 +1894,7 @@ func (x *GetMessageRequest) String() string {
 func (*GetMessageRequest) ProtoMessage() {}
 
 func (x *GetMessageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[23]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1704,7 +1907,7 @@ func (x *GetMessageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetMessageRequest.ProtoReflect.Descriptor instead.
 func (*GetMessageRequest) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{23}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *GetMessageRequest) GetQueue() string {
@@ -1746,7 +1949,7 @@ type GetMessageResponse struct {
 
 func (x *GetMessageResponse) Reset() {
 	*x = GetMessageResponse{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[24]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1758,7 +1961,7 @@ func (x *GetMessageResponse) String() string {
 func (*GetMessageResponse) ProtoMessage() {}
 
 func (x *GetMessageResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[24]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1771,7 +1974,7 @@ func (x *GetMessageResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetMessageResponse.ProtoReflect.Descriptor instead.
 func (*GetMessageResponse) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{24}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *GetMessageResponse) GetMessage() *Message {
@@ -1800,7 +2003,7 @@ type ListMessagesRequest struct {
 
 func (x *ListMessagesRequest) Reset() {
 	*x = ListMessagesRequest{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[25]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1812,7 +2015,7 @@ func (x *ListMessagesRequest) String() string {
 func (*ListMessagesRequest) ProtoMessage() {}
 
 func (x *ListMessagesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[25]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1825,7 +2028,7 @@ func (x *ListMessagesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMessagesRequest.ProtoReflect.Descriptor instead.
 func (*ListMessagesRequest) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{25}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *ListMessagesRequest) GetQueue() string {
@@ -1888,14 +2091,16 @@ type MessageFilter struct {
 	// A message must have all of these attributes, with exactly these values. At most 64 entries.
 	// Attributes are not indexed, and each ListMessages call examines a limited number of messages,
 	// so a search may return many empty pages.
-	Attributes    map[string]string `protobuf:"bytes,10,rep,name=attributes,proto3" json:"attributes,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	Attributes map[string]string `protobuf:"bytes,10,rep,name=attributes,proto3" json:"attributes,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// Group whose members to match. Cannot be combined with ordering_key.
+	GroupKey      string `protobuf:"bytes,11,opt,name=group_key,json=groupKey,proto3" json:"group_key,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *MessageFilter) Reset() {
 	*x = MessageFilter{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[26]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1907,7 +2112,7 @@ func (x *MessageFilter) String() string {
 func (*MessageFilter) ProtoMessage() {}
 
 func (x *MessageFilter) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[26]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1920,7 +2125,7 @@ func (x *MessageFilter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MessageFilter.ProtoReflect.Descriptor instead.
 func (*MessageFilter) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{26}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *MessageFilter) GetStates() []MessageState {
@@ -1993,6 +2198,13 @@ func (x *MessageFilter) GetAttributes() map[string]string {
 	return nil
 }
 
+func (x *MessageFilter) GetGroupKey() string {
+	if x != nil {
+		return x.GroupKey
+	}
+	return ""
+}
+
 // ListMessagesResponse is a page of messages.
 type ListMessagesResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2006,7 +2218,7 @@ type ListMessagesResponse struct {
 
 func (x *ListMessagesResponse) Reset() {
 	*x = ListMessagesResponse{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[27]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2018,7 +2230,7 @@ func (x *ListMessagesResponse) String() string {
 func (*ListMessagesResponse) ProtoMessage() {}
 
 func (x *ListMessagesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[27]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2031,7 +2243,7 @@ func (x *ListMessagesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMessagesResponse.ProtoReflect.Descriptor instead.
 func (*ListMessagesResponse) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{27}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *ListMessagesResponse) GetMessages() []*Message {
@@ -2063,7 +2275,7 @@ type ExplainMessageRequest struct {
 
 func (x *ExplainMessageRequest) Reset() {
 	*x = ExplainMessageRequest{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[28]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2075,7 +2287,7 @@ func (x *ExplainMessageRequest) String() string {
 func (*ExplainMessageRequest) ProtoMessage() {}
 
 func (x *ExplainMessageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[28]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2088,7 +2300,7 @@ func (x *ExplainMessageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainMessageRequest.ProtoReflect.Descriptor instead.
 func (*ExplainMessageRequest) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{28}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *ExplainMessageRequest) GetQueue() string {
@@ -2132,7 +2344,7 @@ type ExplainMessageResponse struct {
 
 func (x *ExplainMessageResponse) Reset() {
 	*x = ExplainMessageResponse{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[29]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2144,7 +2356,7 @@ func (x *ExplainMessageResponse) String() string {
 func (*ExplainMessageResponse) ProtoMessage() {}
 
 func (x *ExplainMessageResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[29]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2157,7 +2369,7 @@ func (x *ExplainMessageResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainMessageResponse.ProtoReflect.Descriptor instead.
 func (*ExplainMessageResponse) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{29}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *ExplainMessageResponse) GetClaimable() bool {
@@ -2206,7 +2418,7 @@ type ExplainQueueRequest struct {
 
 func (x *ExplainQueueRequest) Reset() {
 	*x = ExplainQueueRequest{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[30]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2218,7 +2430,7 @@ func (x *ExplainQueueRequest) String() string {
 func (*ExplainQueueRequest) ProtoMessage() {}
 
 func (x *ExplainQueueRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[30]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2231,7 +2443,7 @@ func (x *ExplainQueueRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainQueueRequest.ProtoReflect.Descriptor instead.
 func (*ExplainQueueRequest) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{30}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *ExplainQueueRequest) GetQueue() string {
@@ -2256,7 +2468,7 @@ type ExplainQueueResponse struct {
 
 func (x *ExplainQueueResponse) Reset() {
 	*x = ExplainQueueResponse{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[31]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2268,7 +2480,7 @@ func (x *ExplainQueueResponse) String() string {
 func (*ExplainQueueResponse) ProtoMessage() {}
 
 func (x *ExplainQueueResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[31]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2281,7 +2493,7 @@ func (x *ExplainQueueResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainQueueResponse.ProtoReflect.Descriptor instead.
 func (*ExplainQueueResponse) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{31}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *ExplainQueueResponse) GetFindings() []*QueueFinding {
@@ -2329,7 +2541,7 @@ type QueueFinding struct {
 
 func (x *QueueFinding) Reset() {
 	*x = QueueFinding{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[32]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2341,7 +2553,7 @@ func (x *QueueFinding) String() string {
 func (*QueueFinding) ProtoMessage() {}
 
 func (x *QueueFinding) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[32]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2354,7 +2566,7 @@ func (x *QueueFinding) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueueFinding.ProtoReflect.Descriptor instead.
 func (*QueueFinding) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{32}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *QueueFinding) GetCause() QueueCause {
@@ -2420,7 +2632,7 @@ type ListWorkersRequest struct {
 
 func (x *ListWorkersRequest) Reset() {
 	*x = ListWorkersRequest{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[33]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2432,7 +2644,7 @@ func (x *ListWorkersRequest) String() string {
 func (*ListWorkersRequest) ProtoMessage() {}
 
 func (x *ListWorkersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[33]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2445,7 +2657,7 @@ func (x *ListWorkersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListWorkersRequest.ProtoReflect.Descriptor instead.
 func (*ListWorkersRequest) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{33}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *ListWorkersRequest) GetQueue() string {
@@ -2479,7 +2691,7 @@ type ListWorkersResponse struct {
 
 func (x *ListWorkersResponse) Reset() {
 	*x = ListWorkersResponse{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[34]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2491,7 +2703,7 @@ func (x *ListWorkersResponse) String() string {
 func (*ListWorkersResponse) ProtoMessage() {}
 
 func (x *ListWorkersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[34]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2504,7 +2716,7 @@ func (x *ListWorkersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListWorkersResponse.ProtoReflect.Descriptor instead.
 func (*ListWorkersResponse) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{34}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *ListWorkersResponse) GetWorkers() []*Worker {
@@ -2567,7 +2779,7 @@ type Worker struct {
 
 func (x *Worker) Reset() {
 	*x = Worker{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[35]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2579,7 +2791,7 @@ func (x *Worker) String() string {
 func (*Worker) ProtoMessage() {}
 
 func (x *Worker) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[35]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2592,7 +2804,7 @@ func (x *Worker) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Worker.ProtoReflect.Descriptor instead.
 func (*Worker) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{35}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *Worker) GetWorkerId() string {
@@ -2680,7 +2892,7 @@ type RevokeClaimRequest struct {
 
 func (x *RevokeClaimRequest) Reset() {
 	*x = RevokeClaimRequest{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[36]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2692,7 +2904,7 @@ func (x *RevokeClaimRequest) String() string {
 func (*RevokeClaimRequest) ProtoMessage() {}
 
 func (x *RevokeClaimRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[36]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2705,7 +2917,7 @@ func (x *RevokeClaimRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeClaimRequest.ProtoReflect.Descriptor instead.
 func (*RevokeClaimRequest) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{36}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *RevokeClaimRequest) GetQueue() string {
@@ -2740,7 +2952,7 @@ type RevokeClaimResponse struct {
 
 func (x *RevokeClaimResponse) Reset() {
 	*x = RevokeClaimResponse{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[37]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2752,7 +2964,7 @@ func (x *RevokeClaimResponse) String() string {
 func (*RevokeClaimResponse) ProtoMessage() {}
 
 func (x *RevokeClaimResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[37]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2765,7 +2977,7 @@ func (x *RevokeClaimResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeClaimResponse.ProtoReflect.Descriptor instead.
 func (*RevokeClaimResponse) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{37}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *RevokeClaimResponse) GetMessage() *Message {
@@ -2797,7 +3009,7 @@ type RedriveMessagesRequest struct {
 
 func (x *RedriveMessagesRequest) Reset() {
 	*x = RedriveMessagesRequest{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[38]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2809,7 +3021,7 @@ func (x *RedriveMessagesRequest) String() string {
 func (*RedriveMessagesRequest) ProtoMessage() {}
 
 func (x *RedriveMessagesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[38]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2822,7 +3034,7 @@ func (x *RedriveMessagesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RedriveMessagesRequest.ProtoReflect.Descriptor instead.
 func (*RedriveMessagesRequest) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{38}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *RedriveMessagesRequest) GetQueue() string {
@@ -2881,7 +3093,7 @@ type RedriveMessagesResponse struct {
 
 func (x *RedriveMessagesResponse) Reset() {
 	*x = RedriveMessagesResponse{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[39]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2893,7 +3105,7 @@ func (x *RedriveMessagesResponse) String() string {
 func (*RedriveMessagesResponse) ProtoMessage() {}
 
 func (x *RedriveMessagesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[39]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2906,7 +3118,7 @@ func (x *RedriveMessagesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RedriveMessagesResponse.ProtoReflect.Descriptor instead.
 func (*RedriveMessagesResponse) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{39}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *RedriveMessagesResponse) GetMessageCount() int64 {
@@ -2950,7 +3162,7 @@ type RescheduleMessagesRequest struct {
 
 func (x *RescheduleMessagesRequest) Reset() {
 	*x = RescheduleMessagesRequest{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[40]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2962,7 +3174,7 @@ func (x *RescheduleMessagesRequest) String() string {
 func (*RescheduleMessagesRequest) ProtoMessage() {}
 
 func (x *RescheduleMessagesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[40]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2975,7 +3187,7 @@ func (x *RescheduleMessagesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RescheduleMessagesRequest.ProtoReflect.Descriptor instead.
 func (*RescheduleMessagesRequest) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{40}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *RescheduleMessagesRequest) GetQueue() string {
@@ -3039,7 +3251,7 @@ type RescheduleMessagesResponse struct {
 
 func (x *RescheduleMessagesResponse) Reset() {
 	*x = RescheduleMessagesResponse{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[41]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3051,7 +3263,7 @@ func (x *RescheduleMessagesResponse) String() string {
 func (*RescheduleMessagesResponse) ProtoMessage() {}
 
 func (x *RescheduleMessagesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[41]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3064,7 +3276,7 @@ func (x *RescheduleMessagesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RescheduleMessagesResponse.ProtoReflect.Descriptor instead.
 func (*RescheduleMessagesResponse) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{41}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *RescheduleMessagesResponse) GetMessageCount() int64 {
@@ -3105,7 +3317,7 @@ type PurgeMessagesRequest struct {
 
 func (x *PurgeMessagesRequest) Reset() {
 	*x = PurgeMessagesRequest{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[42]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3117,7 +3329,7 @@ func (x *PurgeMessagesRequest) String() string {
 func (*PurgeMessagesRequest) ProtoMessage() {}
 
 func (x *PurgeMessagesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[42]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3130,7 +3342,7 @@ func (x *PurgeMessagesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PurgeMessagesRequest.ProtoReflect.Descriptor instead.
 func (*PurgeMessagesRequest) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{42}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *PurgeMessagesRequest) GetQueue() string {
@@ -3175,7 +3387,7 @@ type PurgeMessagesResponse struct {
 
 func (x *PurgeMessagesResponse) Reset() {
 	*x = PurgeMessagesResponse{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[43]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3187,7 +3399,7 @@ func (x *PurgeMessagesResponse) String() string {
 func (*PurgeMessagesResponse) ProtoMessage() {}
 
 func (x *PurgeMessagesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[43]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3200,7 +3412,7 @@ func (x *PurgeMessagesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PurgeMessagesResponse.ProtoReflect.Descriptor instead.
 func (*PurgeMessagesResponse) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{43}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *PurgeMessagesResponse) GetMessageCount() int64 {
@@ -3243,7 +3455,7 @@ type ReplayMessagesRequest struct {
 
 func (x *ReplayMessagesRequest) Reset() {
 	*x = ReplayMessagesRequest{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[44]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3255,7 +3467,7 @@ func (x *ReplayMessagesRequest) String() string {
 func (*ReplayMessagesRequest) ProtoMessage() {}
 
 func (x *ReplayMessagesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[44]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3268,7 +3480,7 @@ func (x *ReplayMessagesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplayMessagesRequest.ProtoReflect.Descriptor instead.
 func (*ReplayMessagesRequest) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{44}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *ReplayMessagesRequest) GetQueue() string {
@@ -3324,7 +3536,7 @@ type ReplayMessagesResponse struct {
 
 func (x *ReplayMessagesResponse) Reset() {
 	*x = ReplayMessagesResponse{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[45]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3336,7 +3548,7 @@ func (x *ReplayMessagesResponse) String() string {
 func (*ReplayMessagesResponse) ProtoMessage() {}
 
 func (x *ReplayMessagesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[45]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3349,7 +3561,7 @@ func (x *ReplayMessagesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplayMessagesResponse.ProtoReflect.Descriptor instead.
 func (*ReplayMessagesResponse) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{45}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *ReplayMessagesResponse) GetMessageCount() int64 {
@@ -3389,7 +3601,7 @@ type ListRefusedMessagesRequest struct {
 
 func (x *ListRefusedMessagesRequest) Reset() {
 	*x = ListRefusedMessagesRequest{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[46]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3401,7 +3613,7 @@ func (x *ListRefusedMessagesRequest) String() string {
 func (*ListRefusedMessagesRequest) ProtoMessage() {}
 
 func (x *ListRefusedMessagesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[46]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3414,7 +3626,7 @@ func (x *ListRefusedMessagesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRefusedMessagesRequest.ProtoReflect.Descriptor instead.
 func (*ListRefusedMessagesRequest) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{46}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *ListRefusedMessagesRequest) GetQueue() string {
@@ -3453,7 +3665,7 @@ type ListRefusedMessagesResponse struct {
 
 func (x *ListRefusedMessagesResponse) Reset() {
 	*x = ListRefusedMessagesResponse{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[47]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3465,7 +3677,7 @@ func (x *ListRefusedMessagesResponse) String() string {
 func (*ListRefusedMessagesResponse) ProtoMessage() {}
 
 func (x *ListRefusedMessagesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[47]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3478,7 +3690,7 @@ func (x *ListRefusedMessagesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRefusedMessagesResponse.ProtoReflect.Descriptor instead.
 func (*ListRefusedMessagesResponse) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{47}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *ListRefusedMessagesResponse) GetMessages() []*RefusedMessage {
@@ -3518,14 +3730,16 @@ type RefusedMessage struct {
 	// When the application enqueued the message.
 	CreateTime *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=create_time,json=createTime,proto3" json:"create_time,omitempty"`
 	// Human-readable reason for the refusal. Do not parse it.
-	Reason        string `protobuf:"bytes,6,opt,name=reason,proto3" json:"reason,omitempty"`
+	Reason string `protobuf:"bytes,6,opt,name=reason,proto3" json:"reason,omitempty"`
+	// Group that the message belongs to or waits for.
+	GroupKey      string `protobuf:"bytes,7,opt,name=group_key,json=groupKey,proto3" json:"group_key,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *RefusedMessage) Reset() {
 	*x = RefusedMessage{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[48]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3537,7 +3751,7 @@ func (x *RefusedMessage) String() string {
 func (*RefusedMessage) ProtoMessage() {}
 
 func (x *RefusedMessage) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[48]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3550,7 +3764,7 @@ func (x *RefusedMessage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RefusedMessage.ProtoReflect.Descriptor instead.
 func (*RefusedMessage) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{48}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *RefusedMessage) GetQueue() string {
@@ -3595,6 +3809,13 @@ func (x *RefusedMessage) GetReason() string {
 	return ""
 }
 
+func (x *RefusedMessage) GetGroupKey() string {
+	if x != nil {
+		return x.GroupKey
+	}
+	return ""
+}
+
 // ResolveRefusedMessagesRequest selects refused messages to retry or discard.
 type ResolveRefusedMessagesRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -3615,7 +3836,7 @@ type ResolveRefusedMessagesRequest struct {
 
 func (x *ResolveRefusedMessagesRequest) Reset() {
 	*x = ResolveRefusedMessagesRequest{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[49]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3627,7 +3848,7 @@ func (x *ResolveRefusedMessagesRequest) String() string {
 func (*ResolveRefusedMessagesRequest) ProtoMessage() {}
 
 func (x *ResolveRefusedMessagesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[49]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3640,7 +3861,7 @@ func (x *ResolveRefusedMessagesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResolveRefusedMessagesRequest.ProtoReflect.Descriptor instead.
 func (*ResolveRefusedMessagesRequest) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{49}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *ResolveRefusedMessagesRequest) GetQueue() string {
@@ -3691,7 +3912,7 @@ type ResolveRefusedMessagesResponse struct {
 
 func (x *ResolveRefusedMessagesResponse) Reset() {
 	*x = ResolveRefusedMessagesResponse{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[50]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3703,7 +3924,7 @@ func (x *ResolveRefusedMessagesResponse) String() string {
 func (*ResolveRefusedMessagesResponse) ProtoMessage() {}
 
 func (x *ResolveRefusedMessagesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[50]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3716,7 +3937,7 @@ func (x *ResolveRefusedMessagesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResolveRefusedMessagesResponse.ProtoReflect.Descriptor instead.
 func (*ResolveRefusedMessagesResponse) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{50}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *ResolveRefusedMessagesResponse) GetMessageCount() int64 {
@@ -3733,16 +3954,205 @@ func (x *ResolveRefusedMessagesResponse) GetNextPageToken() string {
 	return ""
 }
 
-// ListSchedulesRequest has no parameters.
+// ListGroupsRequest identifies the queue whose groups to list.
+type ListGroupsRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Name of the queue.
+	Queue string `protobuf:"bytes,1,opt,name=queue,proto3" json:"queue,omitempty"`
+	// Maximum number of groups to return, up to 100; 0 means 20.
+	MaxGroups     int32 `protobuf:"varint,2,opt,name=max_groups,json=maxGroups,proto3" json:"max_groups,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListGroupsRequest) Reset() {
+	*x = ListGroupsRequest{}
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[52]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListGroupsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListGroupsRequest) ProtoMessage() {}
+
+func (x *ListGroupsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[52]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListGroupsRequest.ProtoReflect.Descriptor instead.
+func (*ListGroupsRequest) Descriptor() ([]byte, []int) {
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{52}
+}
+
+func (x *ListGroupsRequest) GetQueue() string {
+	if x != nil {
+		return x.Queue
+	}
+	return ""
+}
+
+func (x *ListGroupsRequest) GetMaxGroups() int32 {
+	if x != nil {
+		return x.MaxGroups
+	}
+	return 0
+}
+
+// ListGroupsResponse lists a queue's largest groups.
+type ListGroupsResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The groups that have unfinished messages, largest first.
+	Groups        []*Group `protobuf:"bytes,1,rep,name=groups,proto3" json:"groups,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListGroupsResponse) Reset() {
+	*x = ListGroupsResponse{}
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[53]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListGroupsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListGroupsResponse) ProtoMessage() {}
+
+func (x *ListGroupsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[53]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListGroupsResponse.ProtoReflect.Descriptor instead.
+func (*ListGroupsResponse) Descriptor() ([]byte, []int) {
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{53}
+}
+
+func (x *ListGroupsResponse) GetGroups() []*Group {
+	if x != nil {
+		return x.Groups
+	}
+	return nil
+}
+
+// Group counts the unfinished messages of one group.
+type Group struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Name of the group. It is empty for the group of the messages that have no key.
+	GroupKey string `protobuf:"bytes,1,opt,name=group_key,json=groupKey,proto3" json:"group_key,omitempty"`
+	// Number of members that hold one of the group's slots: ready, leased or delayed.
+	AdmittedCount int64 `protobuf:"varint,2,opt,name=admitted_count,json=admittedCount,proto3" json:"admitted_count,omitempty"`
+	// Number of members that are waiting for a slot.
+	WaitingCount int64 `protobuf:"varint,3,opt,name=waiting_count,json=waitingCount,proto3" json:"waiting_count,omitempty"`
+	// Number of messages with after_group that are waiting for the group.
+	CallbackCount int64 `protobuf:"varint,4,opt,name=callback_count,json=callbackCount,proto3" json:"callback_count,omitempty"`
+	// The limits in effect. Here, 0 means unlimited.
+	Limit         *GroupLimit `protobuf:"bytes,5,opt,name=limit,proto3" json:"limit,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Group) Reset() {
+	*x = Group{}
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[54]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Group) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Group) ProtoMessage() {}
+
+func (x *Group) ProtoReflect() protoreflect.Message {
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[54]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Group.ProtoReflect.Descriptor instead.
+func (*Group) Descriptor() ([]byte, []int) {
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{54}
+}
+
+func (x *Group) GetGroupKey() string {
+	if x != nil {
+		return x.GroupKey
+	}
+	return ""
+}
+
+func (x *Group) GetAdmittedCount() int64 {
+	if x != nil {
+		return x.AdmittedCount
+	}
+	return 0
+}
+
+func (x *Group) GetWaitingCount() int64 {
+	if x != nil {
+		return x.WaitingCount
+	}
+	return 0
+}
+
+func (x *Group) GetCallbackCount() int64 {
+	if x != nil {
+		return x.CallbackCount
+	}
+	return 0
+}
+
+func (x *Group) GetLimit() *GroupLimit {
+	if x != nil {
+		return x.Limit
+	}
+	return nil
+}
+
+// ListSchedulesRequest selects a page of schedules.
 type ListSchedulesRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Name of the queue whose schedules to list, or empty for all queues.
+	Queue string `protobuf:"bytes,1,opt,name=queue,proto3" json:"queue,omitempty"`
+	// Maximum number of schedules to return, up to 1000; 0 means 1000.
+	PageSize int32 `protobuf:"varint,2,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`
+	// next_page_token from the previous response, or empty for the first page.
+	PageToken     string `protobuf:"bytes,3,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ListSchedulesRequest) Reset() {
 	*x = ListSchedulesRequest{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[51]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3754,7 +4164,7 @@ func (x *ListSchedulesRequest) String() string {
 func (*ListSchedulesRequest) ProtoMessage() {}
 
 func (x *ListSchedulesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[51]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3767,21 +4177,44 @@ func (x *ListSchedulesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSchedulesRequest.ProtoReflect.Descriptor instead.
 func (*ListSchedulesRequest) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{51}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{55}
+}
+
+func (x *ListSchedulesRequest) GetQueue() string {
+	if x != nil {
+		return x.Queue
+	}
+	return ""
+}
+
+func (x *ListSchedulesRequest) GetPageSize() int32 {
+	if x != nil {
+		return x.PageSize
+	}
+	return 0
+}
+
+func (x *ListSchedulesRequest) GetPageToken() string {
+	if x != nil {
+		return x.PageToken
+	}
+	return ""
 }
 
 // ListSchedulesResponse lists the schedules whose queues the caller has permission to inspect.
 type ListSchedulesResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The schedules, ordered by name.
-	Schedules     []*Schedule `protobuf:"bytes,1,rep,name=schedules,proto3" json:"schedules,omitempty"`
+	// The schedules, without their payloads.
+	Schedules []*Schedule `protobuf:"bytes,1,rep,name=schedules,proto3" json:"schedules,omitempty"`
+	// Token for the next page, or empty after the last page.
+	NextPageToken string `protobuf:"bytes,2,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ListSchedulesResponse) Reset() {
 	*x = ListSchedulesResponse{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[52]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3793,7 +4226,7 @@ func (x *ListSchedulesResponse) String() string {
 func (*ListSchedulesResponse) ProtoMessage() {}
 
 func (x *ListSchedulesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[52]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3806,7 +4239,7 @@ func (x *ListSchedulesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSchedulesResponse.ProtoReflect.Descriptor instead.
 func (*ListSchedulesResponse) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{52}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *ListSchedulesResponse) GetSchedules() []*Schedule {
@@ -3816,24 +4249,60 @@ func (x *ListSchedulesResponse) GetSchedules() []*Schedule {
 	return nil
 }
 
-// Schedule enqueues a message at fixed times. The server's configuration file defines it.
+func (x *ListSchedulesResponse) GetNextPageToken() string {
+	if x != nil {
+		return x.NextPageToken
+	}
+	return ""
+}
+
+// Schedule enqueues a message at each of a series of times, called ticks. Its queue and name
+// identify it.
 type Schedule struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Name of the schedule.
+	// Name of the schedule, at most 200 bytes.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// Name of the queue that receives the messages.
 	Queue string `protobuf:"bytes,2,opt,name=queue,proto3" json:"queue,omitempty"`
 	// When the schedule runs, for display. For example, "0 3 * * * Europe/Berlin" or "every 5m".
+	// Output only.
 	Timing string `protobuf:"bytes,3,opt,name=timing,proto3" json:"timing,omitempty"`
-	// Time of the next run, on the database clock.
-	NextRunTime   *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=next_run_time,json=nextRunTime,proto3" json:"next_run_time,omitempty"`
+	// Time of the next tick, on the database clock. Unset while the schedule is paused. Output only.
+	NextRunTime *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=next_run_time,json=nextRunTime,proto3" json:"next_run_time,omitempty"`
+	// Five-field cron expression, or a descriptor such as "@daily". Set either this or every_ms.
+	Cron string `protobuf:"bytes,5,opt,name=cron,proto3" json:"cron,omitempty"`
+	// IANA name of the time zone in which cron is evaluated. The default is UTC.
+	TimeZone string `protobuf:"bytes,6,opt,name=time_zone,json=timeZone,proto3" json:"time_zone,omitempty"`
+	// Interval between ticks in milliseconds, a whole number of seconds. The ticks fall on its
+	// multiples since the Unix epoch.
+	EveryMs int64 `protobuf:"varint,7,opt,name=every_ms,json=everyMs,proto3" json:"every_ms,omitempty"`
+	// Body of each message, at most 64 KiB. Responses omit it unless include_payload is set.
+	Payload []byte `protobuf:"bytes,8,opt,name=payload,proto3" json:"payload,omitempty"`
+	// Media type of the payload.
+	ContentType string `protobuf:"bytes,9,opt,name=content_type,json=contentType,proto3" json:"content_type,omitempty"`
+	// Attributes of each message. The server adds "schedule" and "scheduled-time".
+	Attributes map[string]string `protobuf:"bytes,10,rep,name=attributes,proto3" json:"attributes,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// Group of each message. Requires overlap to be ALLOW.
+	GroupKey string `protobuf:"bytes,11,opt,name=group_key,json=groupKey,proto3" json:"group_key,omitempty"`
+	// How late a tick may be enqueued, in milliseconds: from 1 minute to 366 days; 0 means 10 minutes.
+	CatchUpMs int64 `protobuf:"varint,12,opt,name=catch_up_ms,json=catchUpMs,proto3" json:"catch_up_ms,omitempty"`
+	// Which ticks are enqueued when several are late.
+	Missed ScheduleMissed `protobuf:"varint,13,opt,name=missed,proto3,enum=queuebox.v1.ScheduleMissed" json:"missed,omitempty"`
+	// What happens at a tick if an earlier message of the schedule is unfinished.
+	Overlap ScheduleOverlap `protobuf:"varint,14,opt,name=overlap,proto3,enum=queuebox.v1.ScheduleOverlap" json:"overlap,omitempty"`
+	// True if the schedule is paused. Change it with PauseSchedule and ResumeSchedule. Output only.
+	Paused bool `protobuf:"varint,15,opt,name=paused,proto3" json:"paused,omitempty"`
+	// True if the configuration file defines the schedule. Output only.
+	ReadOnly bool `protobuf:"varint,16,opt,name=read_only,json=readOnly,proto3" json:"read_only,omitempty"`
+	// Why the latest tick could not be enqueued, or empty. Output only.
+	LastError     string `protobuf:"bytes,17,opt,name=last_error,json=lastError,proto3" json:"last_error,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Schedule) Reset() {
 	*x = Schedule{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[53]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3845,7 +4314,7 @@ func (x *Schedule) String() string {
 func (*Schedule) ProtoMessage() {}
 
 func (x *Schedule) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[53]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3858,7 +4327,7 @@ func (x *Schedule) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Schedule.ProtoReflect.Descriptor instead.
 func (*Schedule) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{53}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *Schedule) GetName() string {
@@ -3885,6 +4354,813 @@ func (x *Schedule) GetTiming() string {
 func (x *Schedule) GetNextRunTime() *timestamppb.Timestamp {
 	if x != nil {
 		return x.NextRunTime
+	}
+	return nil
+}
+
+func (x *Schedule) GetCron() string {
+	if x != nil {
+		return x.Cron
+	}
+	return ""
+}
+
+func (x *Schedule) GetTimeZone() string {
+	if x != nil {
+		return x.TimeZone
+	}
+	return ""
+}
+
+func (x *Schedule) GetEveryMs() int64 {
+	if x != nil {
+		return x.EveryMs
+	}
+	return 0
+}
+
+func (x *Schedule) GetPayload() []byte {
+	if x != nil {
+		return x.Payload
+	}
+	return nil
+}
+
+func (x *Schedule) GetContentType() string {
+	if x != nil {
+		return x.ContentType
+	}
+	return ""
+}
+
+func (x *Schedule) GetAttributes() map[string]string {
+	if x != nil {
+		return x.Attributes
+	}
+	return nil
+}
+
+func (x *Schedule) GetGroupKey() string {
+	if x != nil {
+		return x.GroupKey
+	}
+	return ""
+}
+
+func (x *Schedule) GetCatchUpMs() int64 {
+	if x != nil {
+		return x.CatchUpMs
+	}
+	return 0
+}
+
+func (x *Schedule) GetMissed() ScheduleMissed {
+	if x != nil {
+		return x.Missed
+	}
+	return ScheduleMissed_SCHEDULE_MISSED_UNSPECIFIED
+}
+
+func (x *Schedule) GetOverlap() ScheduleOverlap {
+	if x != nil {
+		return x.Overlap
+	}
+	return ScheduleOverlap_SCHEDULE_OVERLAP_UNSPECIFIED
+}
+
+func (x *Schedule) GetPaused() bool {
+	if x != nil {
+		return x.Paused
+	}
+	return false
+}
+
+func (x *Schedule) GetReadOnly() bool {
+	if x != nil {
+		return x.ReadOnly
+	}
+	return false
+}
+
+func (x *Schedule) GetLastError() string {
+	if x != nil {
+		return x.LastError
+	}
+	return ""
+}
+
+// GetScheduleRequest identifies the schedule to read.
+type GetScheduleRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Name of the schedule's queue.
+	Queue string `protobuf:"bytes,1,opt,name=queue,proto3" json:"queue,omitempty"`
+	// Name of the schedule.
+	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	// If true, the response includes the payload. Requires the admin role.
+	IncludePayload bool `protobuf:"varint,3,opt,name=include_payload,json=includePayload,proto3" json:"include_payload,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
+}
+
+func (x *GetScheduleRequest) Reset() {
+	*x = GetScheduleRequest{}
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[58]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetScheduleRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetScheduleRequest) ProtoMessage() {}
+
+func (x *GetScheduleRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[58]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetScheduleRequest.ProtoReflect.Descriptor instead.
+func (*GetScheduleRequest) Descriptor() ([]byte, []int) {
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{58}
+}
+
+func (x *GetScheduleRequest) GetQueue() string {
+	if x != nil {
+		return x.Queue
+	}
+	return ""
+}
+
+func (x *GetScheduleRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *GetScheduleRequest) GetIncludePayload() bool {
+	if x != nil {
+		return x.IncludePayload
+	}
+	return false
+}
+
+// GetScheduleResponse contains the schedule.
+type GetScheduleResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The schedule.
+	Schedule      *Schedule `protobuf:"bytes,1,opt,name=schedule,proto3" json:"schedule,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetScheduleResponse) Reset() {
+	*x = GetScheduleResponse{}
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[59]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetScheduleResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetScheduleResponse) ProtoMessage() {}
+
+func (x *GetScheduleResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[59]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetScheduleResponse.ProtoReflect.Descriptor instead.
+func (*GetScheduleResponse) Descriptor() ([]byte, []int) {
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{59}
+}
+
+func (x *GetScheduleResponse) GetSchedule() *Schedule {
+	if x != nil {
+		return x.Schedule
+	}
+	return nil
+}
+
+// PutScheduleRequest describes the schedule to store.
+type PutScheduleRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The whole definition. Output-only fields are ignored.
+	Schedule      *Schedule `protobuf:"bytes,1,opt,name=schedule,proto3" json:"schedule,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PutScheduleRequest) Reset() {
+	*x = PutScheduleRequest{}
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[60]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PutScheduleRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PutScheduleRequest) ProtoMessage() {}
+
+func (x *PutScheduleRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[60]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PutScheduleRequest.ProtoReflect.Descriptor instead.
+func (*PutScheduleRequest) Descriptor() ([]byte, []int) {
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{60}
+}
+
+func (x *PutScheduleRequest) GetSchedule() *Schedule {
+	if x != nil {
+		return x.Schedule
+	}
+	return nil
+}
+
+// PutScheduleResponse contains the stored schedule.
+type PutScheduleResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The stored schedule.
+	Schedule      *Schedule `protobuf:"bytes,1,opt,name=schedule,proto3" json:"schedule,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PutScheduleResponse) Reset() {
+	*x = PutScheduleResponse{}
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[61]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PutScheduleResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PutScheduleResponse) ProtoMessage() {}
+
+func (x *PutScheduleResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[61]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PutScheduleResponse.ProtoReflect.Descriptor instead.
+func (*PutScheduleResponse) Descriptor() ([]byte, []int) {
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{61}
+}
+
+func (x *PutScheduleResponse) GetSchedule() *Schedule {
+	if x != nil {
+		return x.Schedule
+	}
+	return nil
+}
+
+// DeleteScheduleRequest identifies the schedule to delete.
+type DeleteScheduleRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Name of the schedule's queue.
+	Queue string `protobuf:"bytes,1,opt,name=queue,proto3" json:"queue,omitempty"`
+	// Name of the schedule.
+	Name          string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DeleteScheduleRequest) Reset() {
+	*x = DeleteScheduleRequest{}
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[62]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DeleteScheduleRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DeleteScheduleRequest) ProtoMessage() {}
+
+func (x *DeleteScheduleRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[62]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DeleteScheduleRequest.ProtoReflect.Descriptor instead.
+func (*DeleteScheduleRequest) Descriptor() ([]byte, []int) {
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{62}
+}
+
+func (x *DeleteScheduleRequest) GetQueue() string {
+	if x != nil {
+		return x.Queue
+	}
+	return ""
+}
+
+func (x *DeleteScheduleRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+// DeleteScheduleResponse contains the deleted schedule.
+type DeleteScheduleResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The deleted schedule.
+	Schedule      *Schedule `protobuf:"bytes,1,opt,name=schedule,proto3" json:"schedule,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DeleteScheduleResponse) Reset() {
+	*x = DeleteScheduleResponse{}
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[63]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DeleteScheduleResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DeleteScheduleResponse) ProtoMessage() {}
+
+func (x *DeleteScheduleResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[63]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DeleteScheduleResponse.ProtoReflect.Descriptor instead.
+func (*DeleteScheduleResponse) Descriptor() ([]byte, []int) {
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{63}
+}
+
+func (x *DeleteScheduleResponse) GetSchedule() *Schedule {
+	if x != nil {
+		return x.Schedule
+	}
+	return nil
+}
+
+// PauseScheduleRequest identifies the schedule to pause.
+type PauseScheduleRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Name of the schedule's queue.
+	Queue string `protobuf:"bytes,1,opt,name=queue,proto3" json:"queue,omitempty"`
+	// Name of the schedule.
+	Name          string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PauseScheduleRequest) Reset() {
+	*x = PauseScheduleRequest{}
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[64]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PauseScheduleRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PauseScheduleRequest) ProtoMessage() {}
+
+func (x *PauseScheduleRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[64]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PauseScheduleRequest.ProtoReflect.Descriptor instead.
+func (*PauseScheduleRequest) Descriptor() ([]byte, []int) {
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{64}
+}
+
+func (x *PauseScheduleRequest) GetQueue() string {
+	if x != nil {
+		return x.Queue
+	}
+	return ""
+}
+
+func (x *PauseScheduleRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+// PauseScheduleResponse contains the paused schedule.
+type PauseScheduleResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The paused schedule.
+	Schedule      *Schedule `protobuf:"bytes,1,opt,name=schedule,proto3" json:"schedule,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PauseScheduleResponse) Reset() {
+	*x = PauseScheduleResponse{}
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[65]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PauseScheduleResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PauseScheduleResponse) ProtoMessage() {}
+
+func (x *PauseScheduleResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[65]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PauseScheduleResponse.ProtoReflect.Descriptor instead.
+func (*PauseScheduleResponse) Descriptor() ([]byte, []int) {
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{65}
+}
+
+func (x *PauseScheduleResponse) GetSchedule() *Schedule {
+	if x != nil {
+		return x.Schedule
+	}
+	return nil
+}
+
+// ResumeScheduleRequest identifies the schedule to resume.
+type ResumeScheduleRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Name of the schedule's queue.
+	Queue string `protobuf:"bytes,1,opt,name=queue,proto3" json:"queue,omitempty"`
+	// Name of the schedule.
+	Name          string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ResumeScheduleRequest) Reset() {
+	*x = ResumeScheduleRequest{}
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[66]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ResumeScheduleRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ResumeScheduleRequest) ProtoMessage() {}
+
+func (x *ResumeScheduleRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[66]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ResumeScheduleRequest.ProtoReflect.Descriptor instead.
+func (*ResumeScheduleRequest) Descriptor() ([]byte, []int) {
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{66}
+}
+
+func (x *ResumeScheduleRequest) GetQueue() string {
+	if x != nil {
+		return x.Queue
+	}
+	return ""
+}
+
+func (x *ResumeScheduleRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+// ResumeScheduleResponse contains the resumed schedule.
+type ResumeScheduleResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The resumed schedule.
+	Schedule      *Schedule `protobuf:"bytes,1,opt,name=schedule,proto3" json:"schedule,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ResumeScheduleResponse) Reset() {
+	*x = ResumeScheduleResponse{}
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[67]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ResumeScheduleResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ResumeScheduleResponse) ProtoMessage() {}
+
+func (x *ResumeScheduleResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[67]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ResumeScheduleResponse.ProtoReflect.Descriptor instead.
+func (*ResumeScheduleResponse) Descriptor() ([]byte, []int) {
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{67}
+}
+
+func (x *ResumeScheduleResponse) GetSchedule() *Schedule {
+	if x != nil {
+		return x.Schedule
+	}
+	return nil
+}
+
+// RunScheduleRequest identifies the schedule to run now.
+type RunScheduleRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Name of the schedule's queue.
+	Queue string `protobuf:"bytes,1,opt,name=queue,proto3" json:"queue,omitempty"`
+	// Name of the schedule.
+	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	// Optional idempotency key of the message. A call that repeats it enqueues nothing.
+	IdempotencyKey string `protobuf:"bytes,3,opt,name=idempotency_key,json=idempotencyKey,proto3" json:"idempotency_key,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
+}
+
+func (x *RunScheduleRequest) Reset() {
+	*x = RunScheduleRequest{}
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[68]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RunScheduleRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RunScheduleRequest) ProtoMessage() {}
+
+func (x *RunScheduleRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[68]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RunScheduleRequest.ProtoReflect.Descriptor instead.
+func (*RunScheduleRequest) Descriptor() ([]byte, []int) {
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{68}
+}
+
+func (x *RunScheduleRequest) GetQueue() string {
+	if x != nil {
+		return x.Queue
+	}
+	return ""
+}
+
+func (x *RunScheduleRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *RunScheduleRequest) GetIdempotencyKey() string {
+	if x != nil {
+		return x.IdempotencyKey
+	}
+	return ""
+}
+
+// RunScheduleResponse identifies the enqueued message.
+type RunScheduleResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// ID of the message.
+	MessageId     string `protobuf:"bytes,1,opt,name=message_id,json=messageId,proto3" json:"message_id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RunScheduleResponse) Reset() {
+	*x = RunScheduleResponse{}
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[69]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RunScheduleResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RunScheduleResponse) ProtoMessage() {}
+
+func (x *RunScheduleResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[69]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RunScheduleResponse.ProtoReflect.Descriptor instead.
+func (*RunScheduleResponse) Descriptor() ([]byte, []int) {
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{69}
+}
+
+func (x *RunScheduleResponse) GetMessageId() string {
+	if x != nil {
+		return x.MessageId
+	}
+	return ""
+}
+
+// PreviewScheduleRequest describes the timing to preview.
+type PreviewScheduleRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The schedule. If cron and every_ms are unset, queue and name identify an existing one.
+	Schedule *Schedule `protobuf:"bytes,1,opt,name=schedule,proto3" json:"schedule,omitempty"`
+	// Number of ticks to return, up to 100; 0 means 5.
+	Count         int32 `protobuf:"varint,2,opt,name=count,proto3" json:"count,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PreviewScheduleRequest) Reset() {
+	*x = PreviewScheduleRequest{}
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[70]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PreviewScheduleRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PreviewScheduleRequest) ProtoMessage() {}
+
+func (x *PreviewScheduleRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[70]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PreviewScheduleRequest.ProtoReflect.Descriptor instead.
+func (*PreviewScheduleRequest) Descriptor() ([]byte, []int) {
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{70}
+}
+
+func (x *PreviewScheduleRequest) GetSchedule() *Schedule {
+	if x != nil {
+		return x.Schedule
+	}
+	return nil
+}
+
+func (x *PreviewScheduleRequest) GetCount() int32 {
+	if x != nil {
+		return x.Count
+	}
+	return 0
+}
+
+// PreviewScheduleResponse lists upcoming ticks.
+type PreviewScheduleResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The next ticks, in order.
+	RunTimes      []*timestamppb.Timestamp `protobuf:"bytes,1,rep,name=run_times,json=runTimes,proto3" json:"run_times,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PreviewScheduleResponse) Reset() {
+	*x = PreviewScheduleResponse{}
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[71]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PreviewScheduleResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PreviewScheduleResponse) ProtoMessage() {}
+
+func (x *PreviewScheduleResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[71]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PreviewScheduleResponse.ProtoReflect.Descriptor instead.
+func (*PreviewScheduleResponse) Descriptor() ([]byte, []int) {
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{71}
+}
+
+func (x *PreviewScheduleResponse) GetRunTimes() []*timestamppb.Timestamp {
+	if x != nil {
+		return x.RunTimes
 	}
 	return nil
 }
@@ -3924,7 +5200,7 @@ const file_queuebox_v1_admin_service_proto_rawDesc = "" +
 	"\n" +
 	"multiplier\x18\x03 \x01(\x01R\n" +
 	"multiplier\x12\x16\n" +
-	"\x06jitter\x18\x04 \x01(\x01R\x06jitter\"\xa7\x05\n" +
+	"\x06jitter\x18\x04 \x01(\x01R\x06jitter\"\xcf\a\n" +
 	"\x05Queue\x12\x14\n" +
 	"\x05queue\x18\x01 \x01(\tR\x05queue\x12\x16\n" +
 	"\x06paused\x18\x02 \x01(\bR\x06paused\x12(\n" +
@@ -3945,7 +5221,17 @@ const file_queuebox_v1_admin_service_proto_rawDesc = "" +
 	"createTime\x12\x12\n" +
 	"\x04etag\x18\x0e \x01(\tR\x04etag\x12!\n" +
 	"\fmax_messages\x18\x0f \x01(\x03R\vmaxMessages\x125\n" +
-	"\x17max_attempt_duration_ms\x18\x10 \x01(\x03R\x14maxAttemptDurationMs\">\n" +
+	"\x17max_attempt_duration_ms\x18\x10 \x01(\x03R\x14maxAttemptDurationMs\x124\n" +
+	"\x17max_in_flight_per_group\x18\x11 \x01(\x05R\x13maxInFlightPerGroup\x12C\n" +
+	"\x1fmax_claims_per_second_per_group\x18\x12 \x01(\x01R\x1amaxClaimsPerSecondPerGroup\x12O\n" +
+	"\x0fgroup_overrides\x18\x13 \x03(\v2&.queuebox.v1.Queue.GroupOverridesEntryR\x0egroupOverrides\x1aZ\n" +
+	"\x13GroupOverridesEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12-\n" +
+	"\x05value\x18\x02 \x01(\v2\x17.queuebox.v1.GroupLimitR\x05value:\x028\x01\"c\n" +
+	"\n" +
+	"GroupLimit\x12\"\n" +
+	"\rmax_in_flight\x18\x01 \x01(\x05R\vmaxInFlight\x121\n" +
+	"\x15max_claims_per_second\x18\x02 \x01(\x01R\x12maxClaimsPerSecond\">\n" +
 	"\x12CreateQueueRequest\x12(\n" +
 	"\x05queue\x18\x01 \x01(\v2\x12.queuebox.v1.QueueR\x05queue\"?\n" +
 	"\x13CreateQueueResponse\x12(\n" +
@@ -4015,7 +5301,7 @@ const file_queuebox_v1_admin_service_proto_rawDesc = "" +
 	"\x0finclude_payload\x18\x03 \x01(\bR\x0eincludePayload\x12\x1b\n" +
 	"\tpage_size\x18\x04 \x01(\x05R\bpageSize\x12\x1d\n" +
 	"\n" +
-	"page_token\x18\x05 \x01(\tR\tpageToken\"\xbc\x04\n" +
+	"page_token\x18\x05 \x01(\tR\tpageToken\"\xd9\x04\n" +
 	"\rMessageFilter\x121\n" +
 	"\x06states\x18\x01 \x03(\x0e2\x19.queuebox.v1.MessageStateR\x06states\x12!\n" +
 	"\fordering_key\x18\x02 \x01(\tR\vorderingKey\x12:\n" +
@@ -4030,7 +5316,8 @@ const file_queuebox_v1_admin_service_proto_rawDesc = "" +
 	"\n" +
 	"attributes\x18\n" +
 	" \x03(\v2*.queuebox.v1.MessageFilter.AttributesEntryR\n" +
-	"attributes\x1a=\n" +
+	"attributes\x12\x1b\n" +
+	"\tgroup_key\x18\v \x01(\tR\bgroupKey\x1a=\n" +
 	"\x0fAttributesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"p\n" +
@@ -4147,7 +5434,7 @@ const file_queuebox_v1_admin_service_proto_rawDesc = "" +
 	"\x0emessage_counts\x18\x03 \x03(\v2;.queuebox.v1.ListRefusedMessagesResponse.MessageCountsEntryR\rmessageCounts\x1a@\n" +
 	"\x12MessageCountsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\x03R\x05value:\x028\x01\"\xec\x01\n" +
+	"\x05value\x18\x02 \x01(\x03R\x05value:\x028\x01\"\x89\x02\n" +
 	"\x0eRefusedMessage\x12\x14\n" +
 	"\x05queue\x18\x01 \x01(\tR\x05queue\x12'\n" +
 	"\x0fidempotency_key\x18\x02 \x01(\tR\x0eidempotencyKey\x12!\n" +
@@ -4155,7 +5442,8 @@ const file_queuebox_v1_admin_service_proto_rawDesc = "" +
 	"\rpayload_bytes\x18\x04 \x01(\x03R\fpayloadBytes\x12;\n" +
 	"\vcreate_time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
 	"createTime\x12\x16\n" +
-	"\x06reason\x18\x06 \x01(\tR\x06reason\"\xa9\x01\n" +
+	"\x06reason\x18\x06 \x01(\tR\x06reason\x12\x1b\n" +
+	"\tgroup_key\x18\a \x01(\tR\bgroupKey\"\xa9\x01\n" +
 	"\x1dResolveRefusedMessagesRequest\x12\x14\n" +
 	"\x05queue\x18\x01 \x01(\tR\x05queue\x12'\n" +
 	"\x0fidempotency_key\x18\x02 \x01(\tR\x0eidempotencyKey\x12\x10\n" +
@@ -4165,19 +5453,93 @@ const file_queuebox_v1_admin_service_proto_rawDesc = "" +
 	"page_token\x18\x05 \x01(\tR\tpageToken\"m\n" +
 	"\x1eResolveRefusedMessagesResponse\x12#\n" +
 	"\rmessage_count\x18\x01 \x01(\x03R\fmessageCount\x12&\n" +
-	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\"\x16\n" +
-	"\x14ListSchedulesRequest\"L\n" +
+	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\"H\n" +
+	"\x11ListGroupsRequest\x12\x14\n" +
+	"\x05queue\x18\x01 \x01(\tR\x05queue\x12\x1d\n" +
+	"\n" +
+	"max_groups\x18\x02 \x01(\x05R\tmaxGroups\"@\n" +
+	"\x12ListGroupsResponse\x12*\n" +
+	"\x06groups\x18\x01 \x03(\v2\x12.queuebox.v1.GroupR\x06groups\"\xc6\x01\n" +
+	"\x05Group\x12\x1b\n" +
+	"\tgroup_key\x18\x01 \x01(\tR\bgroupKey\x12%\n" +
+	"\x0eadmitted_count\x18\x02 \x01(\x03R\radmittedCount\x12#\n" +
+	"\rwaiting_count\x18\x03 \x01(\x03R\fwaitingCount\x12%\n" +
+	"\x0ecallback_count\x18\x04 \x01(\x03R\rcallbackCount\x12-\n" +
+	"\x05limit\x18\x05 \x01(\v2\x17.queuebox.v1.GroupLimitR\x05limit\"h\n" +
+	"\x14ListSchedulesRequest\x12\x14\n" +
+	"\x05queue\x18\x01 \x01(\tR\x05queue\x12\x1b\n" +
+	"\tpage_size\x18\x02 \x01(\x05R\bpageSize\x12\x1d\n" +
+	"\n" +
+	"page_token\x18\x03 \x01(\tR\tpageToken\"t\n" +
 	"\x15ListSchedulesResponse\x123\n" +
-	"\tschedules\x18\x01 \x03(\v2\x15.queuebox.v1.ScheduleR\tschedules\"\x8c\x01\n" +
+	"\tschedules\x18\x01 \x03(\v2\x15.queuebox.v1.ScheduleR\tschedules\x12&\n" +
+	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\"\x99\x05\n" +
 	"\bSchedule\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05queue\x18\x02 \x01(\tR\x05queue\x12\x16\n" +
 	"\x06timing\x18\x03 \x01(\tR\x06timing\x12>\n" +
-	"\rnext_run_time\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\vnextRunTime*k\n" +
+	"\rnext_run_time\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\vnextRunTime\x12\x12\n" +
+	"\x04cron\x18\x05 \x01(\tR\x04cron\x12\x1b\n" +
+	"\ttime_zone\x18\x06 \x01(\tR\btimeZone\x12\x19\n" +
+	"\bevery_ms\x18\a \x01(\x03R\aeveryMs\x12\x18\n" +
+	"\apayload\x18\b \x01(\fR\apayload\x12!\n" +
+	"\fcontent_type\x18\t \x01(\tR\vcontentType\x12E\n" +
+	"\n" +
+	"attributes\x18\n" +
+	" \x03(\v2%.queuebox.v1.Schedule.AttributesEntryR\n" +
+	"attributes\x12\x1b\n" +
+	"\tgroup_key\x18\v \x01(\tR\bgroupKey\x12\x1e\n" +
+	"\vcatch_up_ms\x18\f \x01(\x03R\tcatchUpMs\x123\n" +
+	"\x06missed\x18\r \x01(\x0e2\x1b.queuebox.v1.ScheduleMissedR\x06missed\x126\n" +
+	"\aoverlap\x18\x0e \x01(\x0e2\x1c.queuebox.v1.ScheduleOverlapR\aoverlap\x12\x16\n" +
+	"\x06paused\x18\x0f \x01(\bR\x06paused\x12\x1b\n" +
+	"\tread_only\x18\x10 \x01(\bR\breadOnly\x12\x1d\n" +
+	"\n" +
+	"last_error\x18\x11 \x01(\tR\tlastError\x1a=\n" +
+	"\x0fAttributesEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"g\n" +
+	"\x12GetScheduleRequest\x12\x14\n" +
+	"\x05queue\x18\x01 \x01(\tR\x05queue\x12\x12\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\x12'\n" +
+	"\x0finclude_payload\x18\x03 \x01(\bR\x0eincludePayload\"H\n" +
+	"\x13GetScheduleResponse\x121\n" +
+	"\bschedule\x18\x01 \x01(\v2\x15.queuebox.v1.ScheduleR\bschedule\"G\n" +
+	"\x12PutScheduleRequest\x121\n" +
+	"\bschedule\x18\x01 \x01(\v2\x15.queuebox.v1.ScheduleR\bschedule\"H\n" +
+	"\x13PutScheduleResponse\x121\n" +
+	"\bschedule\x18\x01 \x01(\v2\x15.queuebox.v1.ScheduleR\bschedule\"A\n" +
+	"\x15DeleteScheduleRequest\x12\x14\n" +
+	"\x05queue\x18\x01 \x01(\tR\x05queue\x12\x12\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\"K\n" +
+	"\x16DeleteScheduleResponse\x121\n" +
+	"\bschedule\x18\x01 \x01(\v2\x15.queuebox.v1.ScheduleR\bschedule\"@\n" +
+	"\x14PauseScheduleRequest\x12\x14\n" +
+	"\x05queue\x18\x01 \x01(\tR\x05queue\x12\x12\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\"J\n" +
+	"\x15PauseScheduleResponse\x121\n" +
+	"\bschedule\x18\x01 \x01(\v2\x15.queuebox.v1.ScheduleR\bschedule\"A\n" +
+	"\x15ResumeScheduleRequest\x12\x14\n" +
+	"\x05queue\x18\x01 \x01(\tR\x05queue\x12\x12\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\"K\n" +
+	"\x16ResumeScheduleResponse\x121\n" +
+	"\bschedule\x18\x01 \x01(\v2\x15.queuebox.v1.ScheduleR\bschedule\"g\n" +
+	"\x12RunScheduleRequest\x12\x14\n" +
+	"\x05queue\x18\x01 \x01(\tR\x05queue\x12\x12\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\x12'\n" +
+	"\x0fidempotency_key\x18\x03 \x01(\tR\x0eidempotencyKey\"4\n" +
+	"\x13RunScheduleResponse\x12\x1d\n" +
+	"\n" +
+	"message_id\x18\x01 \x01(\tR\tmessageId\"a\n" +
+	"\x16PreviewScheduleRequest\x121\n" +
+	"\bschedule\x18\x01 \x01(\v2\x15.queuebox.v1.ScheduleR\bschedule\x12\x14\n" +
+	"\x05count\x18\x02 \x01(\x05R\x05count\"R\n" +
+	"\x17PreviewScheduleResponse\x127\n" +
+	"\trun_times\x18\x01 \x03(\v2\x1a.google.protobuf.TimestampR\brunTimes*k\n" +
 	"\fOrderingMode\x12\x1d\n" +
 	"\x19ORDERING_MODE_UNSPECIFIED\x10\x00\x12\x1b\n" +
 	"\x17ORDERING_MODE_SKIP_DEAD\x10\x01\x12\x1f\n" +
-	"\x1bORDERING_MODE_BLOCK_ON_DEAD\x10\x02*\xfc\x03\n" +
+	"\x1bORDERING_MODE_BLOCK_ON_DEAD\x10\x02*\xbc\x04\n" +
 	"\n" +
 	"QueueCause\x12\x1b\n" +
 	"\x17QUEUE_CAUSE_UNSPECIFIED\x10\x00\x12\x17\n" +
@@ -4196,7 +5558,18 @@ const file_queuebox_v1_admin_service_proto_rawDesc = "" +
 	"\x16QUEUE_CAUSE_RATE_LIMIT\x10\f\x12\x1a\n" +
 	"\x16QUEUE_CAUSE_QUEUE_FULL\x10\r\x12#\n" +
 	"\x1fQUEUE_CAUSE_DESTINATION_FAILING\x10\x0e\x12 \n" +
-	"\x1cQUEUE_CAUSE_REFUSED_MESSAGES\x10\x0f2\xf6\x0f\n" +
+	"\x1cQUEUE_CAUSE_REFUSED_MESSAGES\x10\x0f\x12\x1b\n" +
+	"\x17QUEUE_CAUSE_GROUP_LIMIT\x10\x10\x12!\n" +
+	"\x1dQUEUE_CAUSE_WAITING_FOR_GROUP\x10\x11*f\n" +
+	"\x0eScheduleMissed\x12\x1f\n" +
+	"\x1bSCHEDULE_MISSED_UNSPECIFIED\x10\x00\x12\x1a\n" +
+	"\x16SCHEDULE_MISSED_LATEST\x10\x01\x12\x17\n" +
+	"\x13SCHEDULE_MISSED_ALL\x10\x02*\x85\x01\n" +
+	"\x0fScheduleOverlap\x12 \n" +
+	"\x1cSCHEDULE_OVERLAP_UNSPECIFIED\x10\x00\x12\x1a\n" +
+	"\x16SCHEDULE_OVERLAP_ALLOW\x10\x01\x12\x19\n" +
+	"\x15SCHEDULE_OVERLAP_WAIT\x10\x02\x12\x19\n" +
+	"\x15SCHEDULE_OVERLAP_SKIP\x10\x032\xa7\x15\n" +
 	"\fAdminService\x12V\n" +
 	"\rGetServerInfo\x12!.queuebox.v1.GetServerInfoRequest\x1a\".queuebox.v1.GetServerInfoResponse\x12b\n" +
 	"\x11GetTransactionSql\x12%.queuebox.v1.GetTransactionSqlRequest\x1a&.queuebox.v1.GetTransactionSqlResponse\x12P\n" +
@@ -4222,8 +5595,17 @@ const file_queuebox_v1_admin_service_proto_rawDesc = "" +
 	"\x12RescheduleMessages\x12&.queuebox.v1.RescheduleMessagesRequest\x1a'.queuebox.v1.RescheduleMessagesResponse\x12Y\n" +
 	"\x0eReplayMessages\x12\".queuebox.v1.ReplayMessagesRequest\x1a#.queuebox.v1.ReplayMessagesResponse\x12h\n" +
 	"\x13ListRefusedMessages\x12'.queuebox.v1.ListRefusedMessagesRequest\x1a(.queuebox.v1.ListRefusedMessagesResponse\x12q\n" +
-	"\x16ResolveRefusedMessages\x12*.queuebox.v1.ResolveRefusedMessagesRequest\x1a+.queuebox.v1.ResolveRefusedMessagesResponse\x12V\n" +
-	"\rListSchedules\x12!.queuebox.v1.ListSchedulesRequest\x1a\".queuebox.v1.ListSchedulesResponseBZ\n" +
+	"\x16ResolveRefusedMessages\x12*.queuebox.v1.ResolveRefusedMessagesRequest\x1a+.queuebox.v1.ResolveRefusedMessagesResponse\x12M\n" +
+	"\n" +
+	"ListGroups\x12\x1e.queuebox.v1.ListGroupsRequest\x1a\x1f.queuebox.v1.ListGroupsResponse\x12V\n" +
+	"\rListSchedules\x12!.queuebox.v1.ListSchedulesRequest\x1a\".queuebox.v1.ListSchedulesResponse\x12P\n" +
+	"\vGetSchedule\x12\x1f.queuebox.v1.GetScheduleRequest\x1a .queuebox.v1.GetScheduleResponse\x12P\n" +
+	"\vPutSchedule\x12\x1f.queuebox.v1.PutScheduleRequest\x1a .queuebox.v1.PutScheduleResponse\x12Y\n" +
+	"\x0eDeleteSchedule\x12\".queuebox.v1.DeleteScheduleRequest\x1a#.queuebox.v1.DeleteScheduleResponse\x12V\n" +
+	"\rPauseSchedule\x12!.queuebox.v1.PauseScheduleRequest\x1a\".queuebox.v1.PauseScheduleResponse\x12Y\n" +
+	"\x0eResumeSchedule\x12\".queuebox.v1.ResumeScheduleRequest\x1a#.queuebox.v1.ResumeScheduleResponse\x12P\n" +
+	"\vRunSchedule\x12\x1f.queuebox.v1.RunScheduleRequest\x1a .queuebox.v1.RunScheduleResponse\x12\\\n" +
+	"\x0fPreviewSchedule\x12#.queuebox.v1.PreviewScheduleRequest\x1a$.queuebox.v1.PreviewScheduleResponseBZ\n" +
 	"\x0fdev.queuebox.v1P\x01Z7github.com/queuebox/queuebox/gen/queuebox/v1;queueboxv1\xaa\x02\vQueueBox.V1b\x06proto3"
 
 var (
@@ -4238,169 +5620,222 @@ func file_queuebox_v1_admin_service_proto_rawDescGZIP() []byte {
 	return file_queuebox_v1_admin_service_proto_rawDescData
 }
 
-var file_queuebox_v1_admin_service_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_queuebox_v1_admin_service_proto_msgTypes = make([]protoimpl.MessageInfo, 56)
+var file_queuebox_v1_admin_service_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
+var file_queuebox_v1_admin_service_proto_msgTypes = make([]protoimpl.MessageInfo, 76)
 var file_queuebox_v1_admin_service_proto_goTypes = []any{
 	(OrderingMode)(0),                      // 0: queuebox.v1.OrderingMode
 	(QueueCause)(0),                        // 1: queuebox.v1.QueueCause
-	(*GetServerInfoRequest)(nil),           // 2: queuebox.v1.GetServerInfoRequest
-	(*GetServerInfoResponse)(nil),          // 3: queuebox.v1.GetServerInfoResponse
-	(*GetTransactionSqlRequest)(nil),       // 4: queuebox.v1.GetTransactionSqlRequest
-	(*GetTransactionSqlResponse)(nil),      // 5: queuebox.v1.GetTransactionSqlResponse
-	(*TransactionSql)(nil),                 // 6: queuebox.v1.TransactionSql
-	(*RetryPolicy)(nil),                    // 7: queuebox.v1.RetryPolicy
-	(*Queue)(nil),                          // 8: queuebox.v1.Queue
-	(*CreateQueueRequest)(nil),             // 9: queuebox.v1.CreateQueueRequest
-	(*CreateQueueResponse)(nil),            // 10: queuebox.v1.CreateQueueResponse
-	(*GetQueueRequest)(nil),                // 11: queuebox.v1.GetQueueRequest
-	(*GetQueueResponse)(nil),               // 12: queuebox.v1.GetQueueResponse
-	(*ListQueuesRequest)(nil),              // 13: queuebox.v1.ListQueuesRequest
-	(*ListQueuesResponse)(nil),             // 14: queuebox.v1.ListQueuesResponse
-	(*UpdateQueueRequest)(nil),             // 15: queuebox.v1.UpdateQueueRequest
-	(*UpdateQueueResponse)(nil),            // 16: queuebox.v1.UpdateQueueResponse
-	(*PauseQueueRequest)(nil),              // 17: queuebox.v1.PauseQueueRequest
-	(*PauseQueueResponse)(nil),             // 18: queuebox.v1.PauseQueueResponse
-	(*ResumeQueueRequest)(nil),             // 19: queuebox.v1.ResumeQueueRequest
-	(*ResumeQueueResponse)(nil),            // 20: queuebox.v1.ResumeQueueResponse
-	(*DeleteQueueRequest)(nil),             // 21: queuebox.v1.DeleteQueueRequest
-	(*DeleteQueueResponse)(nil),            // 22: queuebox.v1.DeleteQueueResponse
-	(*GetQueueStatsRequest)(nil),           // 23: queuebox.v1.GetQueueStatsRequest
-	(*GetQueueStatsResponse)(nil),          // 24: queuebox.v1.GetQueueStatsResponse
-	(*GetMessageRequest)(nil),              // 25: queuebox.v1.GetMessageRequest
-	(*GetMessageResponse)(nil),             // 26: queuebox.v1.GetMessageResponse
-	(*ListMessagesRequest)(nil),            // 27: queuebox.v1.ListMessagesRequest
-	(*MessageFilter)(nil),                  // 28: queuebox.v1.MessageFilter
-	(*ListMessagesResponse)(nil),           // 29: queuebox.v1.ListMessagesResponse
-	(*ExplainMessageRequest)(nil),          // 30: queuebox.v1.ExplainMessageRequest
-	(*ExplainMessageResponse)(nil),         // 31: queuebox.v1.ExplainMessageResponse
-	(*ExplainQueueRequest)(nil),            // 32: queuebox.v1.ExplainQueueRequest
-	(*ExplainQueueResponse)(nil),           // 33: queuebox.v1.ExplainQueueResponse
-	(*QueueFinding)(nil),                   // 34: queuebox.v1.QueueFinding
-	(*ListWorkersRequest)(nil),             // 35: queuebox.v1.ListWorkersRequest
-	(*ListWorkersResponse)(nil),            // 36: queuebox.v1.ListWorkersResponse
-	(*Worker)(nil),                         // 37: queuebox.v1.Worker
-	(*RevokeClaimRequest)(nil),             // 38: queuebox.v1.RevokeClaimRequest
-	(*RevokeClaimResponse)(nil),            // 39: queuebox.v1.RevokeClaimResponse
-	(*RedriveMessagesRequest)(nil),         // 40: queuebox.v1.RedriveMessagesRequest
-	(*RedriveMessagesResponse)(nil),        // 41: queuebox.v1.RedriveMessagesResponse
-	(*RescheduleMessagesRequest)(nil),      // 42: queuebox.v1.RescheduleMessagesRequest
-	(*RescheduleMessagesResponse)(nil),     // 43: queuebox.v1.RescheduleMessagesResponse
-	(*PurgeMessagesRequest)(nil),           // 44: queuebox.v1.PurgeMessagesRequest
-	(*PurgeMessagesResponse)(nil),          // 45: queuebox.v1.PurgeMessagesResponse
-	(*ReplayMessagesRequest)(nil),          // 46: queuebox.v1.ReplayMessagesRequest
-	(*ReplayMessagesResponse)(nil),         // 47: queuebox.v1.ReplayMessagesResponse
-	(*ListRefusedMessagesRequest)(nil),     // 48: queuebox.v1.ListRefusedMessagesRequest
-	(*ListRefusedMessagesResponse)(nil),    // 49: queuebox.v1.ListRefusedMessagesResponse
-	(*RefusedMessage)(nil),                 // 50: queuebox.v1.RefusedMessage
-	(*ResolveRefusedMessagesRequest)(nil),  // 51: queuebox.v1.ResolveRefusedMessagesRequest
-	(*ResolveRefusedMessagesResponse)(nil), // 52: queuebox.v1.ResolveRefusedMessagesResponse
-	(*ListSchedulesRequest)(nil),           // 53: queuebox.v1.ListSchedulesRequest
-	(*ListSchedulesResponse)(nil),          // 54: queuebox.v1.ListSchedulesResponse
-	(*Schedule)(nil),                       // 55: queuebox.v1.Schedule
-	nil,                                    // 56: queuebox.v1.MessageFilter.AttributesEntry
-	nil,                                    // 57: queuebox.v1.ListRefusedMessagesResponse.MessageCountsEntry
-	(*timestamppb.Timestamp)(nil),          // 58: google.protobuf.Timestamp
-	(*fieldmaskpb.FieldMask)(nil),          // 59: google.protobuf.FieldMask
-	(*Message)(nil),                        // 60: queuebox.v1.Message
-	(MessageState)(0),                      // 61: queuebox.v1.MessageState
-	(DeadReason)(0),                        // 62: queuebox.v1.DeadReason
+	(ScheduleMissed)(0),                    // 2: queuebox.v1.ScheduleMissed
+	(ScheduleOverlap)(0),                   // 3: queuebox.v1.ScheduleOverlap
+	(*GetServerInfoRequest)(nil),           // 4: queuebox.v1.GetServerInfoRequest
+	(*GetServerInfoResponse)(nil),          // 5: queuebox.v1.GetServerInfoResponse
+	(*GetTransactionSqlRequest)(nil),       // 6: queuebox.v1.GetTransactionSqlRequest
+	(*GetTransactionSqlResponse)(nil),      // 7: queuebox.v1.GetTransactionSqlResponse
+	(*TransactionSql)(nil),                 // 8: queuebox.v1.TransactionSql
+	(*RetryPolicy)(nil),                    // 9: queuebox.v1.RetryPolicy
+	(*Queue)(nil),                          // 10: queuebox.v1.Queue
+	(*GroupLimit)(nil),                     // 11: queuebox.v1.GroupLimit
+	(*CreateQueueRequest)(nil),             // 12: queuebox.v1.CreateQueueRequest
+	(*CreateQueueResponse)(nil),            // 13: queuebox.v1.CreateQueueResponse
+	(*GetQueueRequest)(nil),                // 14: queuebox.v1.GetQueueRequest
+	(*GetQueueResponse)(nil),               // 15: queuebox.v1.GetQueueResponse
+	(*ListQueuesRequest)(nil),              // 16: queuebox.v1.ListQueuesRequest
+	(*ListQueuesResponse)(nil),             // 17: queuebox.v1.ListQueuesResponse
+	(*UpdateQueueRequest)(nil),             // 18: queuebox.v1.UpdateQueueRequest
+	(*UpdateQueueResponse)(nil),            // 19: queuebox.v1.UpdateQueueResponse
+	(*PauseQueueRequest)(nil),              // 20: queuebox.v1.PauseQueueRequest
+	(*PauseQueueResponse)(nil),             // 21: queuebox.v1.PauseQueueResponse
+	(*ResumeQueueRequest)(nil),             // 22: queuebox.v1.ResumeQueueRequest
+	(*ResumeQueueResponse)(nil),            // 23: queuebox.v1.ResumeQueueResponse
+	(*DeleteQueueRequest)(nil),             // 24: queuebox.v1.DeleteQueueRequest
+	(*DeleteQueueResponse)(nil),            // 25: queuebox.v1.DeleteQueueResponse
+	(*GetQueueStatsRequest)(nil),           // 26: queuebox.v1.GetQueueStatsRequest
+	(*GetQueueStatsResponse)(nil),          // 27: queuebox.v1.GetQueueStatsResponse
+	(*GetMessageRequest)(nil),              // 28: queuebox.v1.GetMessageRequest
+	(*GetMessageResponse)(nil),             // 29: queuebox.v1.GetMessageResponse
+	(*ListMessagesRequest)(nil),            // 30: queuebox.v1.ListMessagesRequest
+	(*MessageFilter)(nil),                  // 31: queuebox.v1.MessageFilter
+	(*ListMessagesResponse)(nil),           // 32: queuebox.v1.ListMessagesResponse
+	(*ExplainMessageRequest)(nil),          // 33: queuebox.v1.ExplainMessageRequest
+	(*ExplainMessageResponse)(nil),         // 34: queuebox.v1.ExplainMessageResponse
+	(*ExplainQueueRequest)(nil),            // 35: queuebox.v1.ExplainQueueRequest
+	(*ExplainQueueResponse)(nil),           // 36: queuebox.v1.ExplainQueueResponse
+	(*QueueFinding)(nil),                   // 37: queuebox.v1.QueueFinding
+	(*ListWorkersRequest)(nil),             // 38: queuebox.v1.ListWorkersRequest
+	(*ListWorkersResponse)(nil),            // 39: queuebox.v1.ListWorkersResponse
+	(*Worker)(nil),                         // 40: queuebox.v1.Worker
+	(*RevokeClaimRequest)(nil),             // 41: queuebox.v1.RevokeClaimRequest
+	(*RevokeClaimResponse)(nil),            // 42: queuebox.v1.RevokeClaimResponse
+	(*RedriveMessagesRequest)(nil),         // 43: queuebox.v1.RedriveMessagesRequest
+	(*RedriveMessagesResponse)(nil),        // 44: queuebox.v1.RedriveMessagesResponse
+	(*RescheduleMessagesRequest)(nil),      // 45: queuebox.v1.RescheduleMessagesRequest
+	(*RescheduleMessagesResponse)(nil),     // 46: queuebox.v1.RescheduleMessagesResponse
+	(*PurgeMessagesRequest)(nil),           // 47: queuebox.v1.PurgeMessagesRequest
+	(*PurgeMessagesResponse)(nil),          // 48: queuebox.v1.PurgeMessagesResponse
+	(*ReplayMessagesRequest)(nil),          // 49: queuebox.v1.ReplayMessagesRequest
+	(*ReplayMessagesResponse)(nil),         // 50: queuebox.v1.ReplayMessagesResponse
+	(*ListRefusedMessagesRequest)(nil),     // 51: queuebox.v1.ListRefusedMessagesRequest
+	(*ListRefusedMessagesResponse)(nil),    // 52: queuebox.v1.ListRefusedMessagesResponse
+	(*RefusedMessage)(nil),                 // 53: queuebox.v1.RefusedMessage
+	(*ResolveRefusedMessagesRequest)(nil),  // 54: queuebox.v1.ResolveRefusedMessagesRequest
+	(*ResolveRefusedMessagesResponse)(nil), // 55: queuebox.v1.ResolveRefusedMessagesResponse
+	(*ListGroupsRequest)(nil),              // 56: queuebox.v1.ListGroupsRequest
+	(*ListGroupsResponse)(nil),             // 57: queuebox.v1.ListGroupsResponse
+	(*Group)(nil),                          // 58: queuebox.v1.Group
+	(*ListSchedulesRequest)(nil),           // 59: queuebox.v1.ListSchedulesRequest
+	(*ListSchedulesResponse)(nil),          // 60: queuebox.v1.ListSchedulesResponse
+	(*Schedule)(nil),                       // 61: queuebox.v1.Schedule
+	(*GetScheduleRequest)(nil),             // 62: queuebox.v1.GetScheduleRequest
+	(*GetScheduleResponse)(nil),            // 63: queuebox.v1.GetScheduleResponse
+	(*PutScheduleRequest)(nil),             // 64: queuebox.v1.PutScheduleRequest
+	(*PutScheduleResponse)(nil),            // 65: queuebox.v1.PutScheduleResponse
+	(*DeleteScheduleRequest)(nil),          // 66: queuebox.v1.DeleteScheduleRequest
+	(*DeleteScheduleResponse)(nil),         // 67: queuebox.v1.DeleteScheduleResponse
+	(*PauseScheduleRequest)(nil),           // 68: queuebox.v1.PauseScheduleRequest
+	(*PauseScheduleResponse)(nil),          // 69: queuebox.v1.PauseScheduleResponse
+	(*ResumeScheduleRequest)(nil),          // 70: queuebox.v1.ResumeScheduleRequest
+	(*ResumeScheduleResponse)(nil),         // 71: queuebox.v1.ResumeScheduleResponse
+	(*RunScheduleRequest)(nil),             // 72: queuebox.v1.RunScheduleRequest
+	(*RunScheduleResponse)(nil),            // 73: queuebox.v1.RunScheduleResponse
+	(*PreviewScheduleRequest)(nil),         // 74: queuebox.v1.PreviewScheduleRequest
+	(*PreviewScheduleResponse)(nil),        // 75: queuebox.v1.PreviewScheduleResponse
+	nil,                                    // 76: queuebox.v1.Queue.GroupOverridesEntry
+	nil,                                    // 77: queuebox.v1.MessageFilter.AttributesEntry
+	nil,                                    // 78: queuebox.v1.ListRefusedMessagesResponse.MessageCountsEntry
+	nil,                                    // 79: queuebox.v1.Schedule.AttributesEntry
+	(*timestamppb.Timestamp)(nil),          // 80: google.protobuf.Timestamp
+	(*fieldmaskpb.FieldMask)(nil),          // 81: google.protobuf.FieldMask
+	(*Message)(nil),                        // 82: queuebox.v1.Message
+	(MessageState)(0),                      // 83: queuebox.v1.MessageState
+	(DeadReason)(0),                        // 84: queuebox.v1.DeadReason
 }
 var file_queuebox_v1_admin_service_proto_depIdxs = []int32{
-	58, // 0: queuebox.v1.GetServerInfoResponse.server_time:type_name -> google.protobuf.Timestamp
-	6,  // 1: queuebox.v1.GetTransactionSqlResponse.statements:type_name -> queuebox.v1.TransactionSql
-	7,  // 2: queuebox.v1.Queue.retry_policy:type_name -> queuebox.v1.RetryPolicy
+	80, // 0: queuebox.v1.GetServerInfoResponse.server_time:type_name -> google.protobuf.Timestamp
+	8,  // 1: queuebox.v1.GetTransactionSqlResponse.statements:type_name -> queuebox.v1.TransactionSql
+	9,  // 2: queuebox.v1.Queue.retry_policy:type_name -> queuebox.v1.RetryPolicy
 	0,  // 3: queuebox.v1.Queue.ordering_mode:type_name -> queuebox.v1.OrderingMode
-	58, // 4: queuebox.v1.Queue.create_time:type_name -> google.protobuf.Timestamp
-	8,  // 5: queuebox.v1.CreateQueueRequest.queue:type_name -> queuebox.v1.Queue
-	8,  // 6: queuebox.v1.CreateQueueResponse.queue:type_name -> queuebox.v1.Queue
-	8,  // 7: queuebox.v1.GetQueueResponse.queue:type_name -> queuebox.v1.Queue
-	8,  // 8: queuebox.v1.ListQueuesResponse.queues:type_name -> queuebox.v1.Queue
-	8,  // 9: queuebox.v1.UpdateQueueRequest.queue:type_name -> queuebox.v1.Queue
-	59, // 10: queuebox.v1.UpdateQueueRequest.update_mask:type_name -> google.protobuf.FieldMask
-	8,  // 11: queuebox.v1.UpdateQueueResponse.queue:type_name -> queuebox.v1.Queue
-	8,  // 12: queuebox.v1.PauseQueueResponse.queue:type_name -> queuebox.v1.Queue
-	8,  // 13: queuebox.v1.ResumeQueueResponse.queue:type_name -> queuebox.v1.Queue
-	8,  // 14: queuebox.v1.DeleteQueueResponse.queue:type_name -> queuebox.v1.Queue
-	58, // 15: queuebox.v1.GetQueueStatsResponse.server_time:type_name -> google.protobuf.Timestamp
-	58, // 16: queuebox.v1.GetQueueStatsResponse.as_of_time:type_name -> google.protobuf.Timestamp
-	60, // 17: queuebox.v1.GetMessageResponse.message:type_name -> queuebox.v1.Message
-	28, // 18: queuebox.v1.ListMessagesRequest.filter:type_name -> queuebox.v1.MessageFilter
-	61, // 19: queuebox.v1.MessageFilter.states:type_name -> queuebox.v1.MessageState
-	62, // 20: queuebox.v1.MessageFilter.dead_reasons:type_name -> queuebox.v1.DeadReason
-	58, // 21: queuebox.v1.MessageFilter.min_create_time:type_name -> google.protobuf.Timestamp
-	58, // 22: queuebox.v1.MessageFilter.max_create_time:type_name -> google.protobuf.Timestamp
-	56, // 23: queuebox.v1.MessageFilter.attributes:type_name -> queuebox.v1.MessageFilter.AttributesEntry
-	60, // 24: queuebox.v1.ListMessagesResponse.messages:type_name -> queuebox.v1.Message
-	58, // 25: queuebox.v1.ExplainMessageResponse.earliest_claim_time:type_name -> google.protobuf.Timestamp
-	34, // 26: queuebox.v1.ExplainQueueResponse.findings:type_name -> queuebox.v1.QueueFinding
-	58, // 27: queuebox.v1.ExplainQueueResponse.server_time:type_name -> google.protobuf.Timestamp
-	1,  // 28: queuebox.v1.QueueFinding.cause:type_name -> queuebox.v1.QueueCause
-	37, // 29: queuebox.v1.ListWorkersResponse.workers:type_name -> queuebox.v1.Worker
-	58, // 30: queuebox.v1.ListWorkersResponse.server_time:type_name -> google.protobuf.Timestamp
-	58, // 31: queuebox.v1.Worker.last_seen_time:type_name -> google.protobuf.Timestamp
-	60, // 32: queuebox.v1.RevokeClaimResponse.message:type_name -> queuebox.v1.Message
-	28, // 33: queuebox.v1.RedriveMessagesRequest.filter:type_name -> queuebox.v1.MessageFilter
-	28, // 34: queuebox.v1.RescheduleMessagesRequest.filter:type_name -> queuebox.v1.MessageFilter
-	58, // 35: queuebox.v1.RescheduleMessagesRequest.available_time:type_name -> google.protobuf.Timestamp
-	58, // 36: queuebox.v1.RescheduleMessagesResponse.available_time:type_name -> google.protobuf.Timestamp
-	28, // 37: queuebox.v1.PurgeMessagesRequest.filter:type_name -> queuebox.v1.MessageFilter
-	28, // 38: queuebox.v1.ReplayMessagesRequest.filter:type_name -> queuebox.v1.MessageFilter
-	50, // 39: queuebox.v1.ListRefusedMessagesResponse.messages:type_name -> queuebox.v1.RefusedMessage
-	57, // 40: queuebox.v1.ListRefusedMessagesResponse.message_counts:type_name -> queuebox.v1.ListRefusedMessagesResponse.MessageCountsEntry
-	58, // 41: queuebox.v1.RefusedMessage.create_time:type_name -> google.protobuf.Timestamp
-	55, // 42: queuebox.v1.ListSchedulesResponse.schedules:type_name -> queuebox.v1.Schedule
-	58, // 43: queuebox.v1.Schedule.next_run_time:type_name -> google.protobuf.Timestamp
-	2,  // 44: queuebox.v1.AdminService.GetServerInfo:input_type -> queuebox.v1.GetServerInfoRequest
-	4,  // 45: queuebox.v1.AdminService.GetTransactionSql:input_type -> queuebox.v1.GetTransactionSqlRequest
-	9,  // 46: queuebox.v1.AdminService.CreateQueue:input_type -> queuebox.v1.CreateQueueRequest
-	11, // 47: queuebox.v1.AdminService.GetQueue:input_type -> queuebox.v1.GetQueueRequest
-	13, // 48: queuebox.v1.AdminService.ListQueues:input_type -> queuebox.v1.ListQueuesRequest
-	15, // 49: queuebox.v1.AdminService.UpdateQueue:input_type -> queuebox.v1.UpdateQueueRequest
-	17, // 50: queuebox.v1.AdminService.PauseQueue:input_type -> queuebox.v1.PauseQueueRequest
-	19, // 51: queuebox.v1.AdminService.ResumeQueue:input_type -> queuebox.v1.ResumeQueueRequest
-	21, // 52: queuebox.v1.AdminService.DeleteQueue:input_type -> queuebox.v1.DeleteQueueRequest
-	23, // 53: queuebox.v1.AdminService.GetQueueStats:input_type -> queuebox.v1.GetQueueStatsRequest
-	25, // 54: queuebox.v1.AdminService.GetMessage:input_type -> queuebox.v1.GetMessageRequest
-	27, // 55: queuebox.v1.AdminService.ListMessages:input_type -> queuebox.v1.ListMessagesRequest
-	30, // 56: queuebox.v1.AdminService.ExplainMessage:input_type -> queuebox.v1.ExplainMessageRequest
-	32, // 57: queuebox.v1.AdminService.ExplainQueue:input_type -> queuebox.v1.ExplainQueueRequest
-	35, // 58: queuebox.v1.AdminService.ListWorkers:input_type -> queuebox.v1.ListWorkersRequest
-	38, // 59: queuebox.v1.AdminService.RevokeClaim:input_type -> queuebox.v1.RevokeClaimRequest
-	40, // 60: queuebox.v1.AdminService.RedriveMessages:input_type -> queuebox.v1.RedriveMessagesRequest
-	44, // 61: queuebox.v1.AdminService.PurgeMessages:input_type -> queuebox.v1.PurgeMessagesRequest
-	42, // 62: queuebox.v1.AdminService.RescheduleMessages:input_type -> queuebox.v1.RescheduleMessagesRequest
-	46, // 63: queuebox.v1.AdminService.ReplayMessages:input_type -> queuebox.v1.ReplayMessagesRequest
-	48, // 64: queuebox.v1.AdminService.ListRefusedMessages:input_type -> queuebox.v1.ListRefusedMessagesRequest
-	51, // 65: queuebox.v1.AdminService.ResolveRefusedMessages:input_type -> queuebox.v1.ResolveRefusedMessagesRequest
-	53, // 66: queuebox.v1.AdminService.ListSchedules:input_type -> queuebox.v1.ListSchedulesRequest
-	3,  // 67: queuebox.v1.AdminService.GetServerInfo:output_type -> queuebox.v1.GetServerInfoResponse
-	5,  // 68: queuebox.v1.AdminService.GetTransactionSql:output_type -> queuebox.v1.GetTransactionSqlResponse
-	10, // 69: queuebox.v1.AdminService.CreateQueue:output_type -> queuebox.v1.CreateQueueResponse
-	12, // 70: queuebox.v1.AdminService.GetQueue:output_type -> queuebox.v1.GetQueueResponse
-	14, // 71: queuebox.v1.AdminService.ListQueues:output_type -> queuebox.v1.ListQueuesResponse
-	16, // 72: queuebox.v1.AdminService.UpdateQueue:output_type -> queuebox.v1.UpdateQueueResponse
-	18, // 73: queuebox.v1.AdminService.PauseQueue:output_type -> queuebox.v1.PauseQueueResponse
-	20, // 74: queuebox.v1.AdminService.ResumeQueue:output_type -> queuebox.v1.ResumeQueueResponse
-	22, // 75: queuebox.v1.AdminService.DeleteQueue:output_type -> queuebox.v1.DeleteQueueResponse
-	24, // 76: queuebox.v1.AdminService.GetQueueStats:output_type -> queuebox.v1.GetQueueStatsResponse
-	26, // 77: queuebox.v1.AdminService.GetMessage:output_type -> queuebox.v1.GetMessageResponse
-	29, // 78: queuebox.v1.AdminService.ListMessages:output_type -> queuebox.v1.ListMessagesResponse
-	31, // 79: queuebox.v1.AdminService.ExplainMessage:output_type -> queuebox.v1.ExplainMessageResponse
-	33, // 80: queuebox.v1.AdminService.ExplainQueue:output_type -> queuebox.v1.ExplainQueueResponse
-	36, // 81: queuebox.v1.AdminService.ListWorkers:output_type -> queuebox.v1.ListWorkersResponse
-	39, // 82: queuebox.v1.AdminService.RevokeClaim:output_type -> queuebox.v1.RevokeClaimResponse
-	41, // 83: queuebox.v1.AdminService.RedriveMessages:output_type -> queuebox.v1.RedriveMessagesResponse
-	45, // 84: queuebox.v1.AdminService.PurgeMessages:output_type -> queuebox.v1.PurgeMessagesResponse
-	43, // 85: queuebox.v1.AdminService.RescheduleMessages:output_type -> queuebox.v1.RescheduleMessagesResponse
-	47, // 86: queuebox.v1.AdminService.ReplayMessages:output_type -> queuebox.v1.ReplayMessagesResponse
-	49, // 87: queuebox.v1.AdminService.ListRefusedMessages:output_type -> queuebox.v1.ListRefusedMessagesResponse
-	52, // 88: queuebox.v1.AdminService.ResolveRefusedMessages:output_type -> queuebox.v1.ResolveRefusedMessagesResponse
-	54, // 89: queuebox.v1.AdminService.ListSchedules:output_type -> queuebox.v1.ListSchedulesResponse
-	67, // [67:90] is the sub-list for method output_type
-	44, // [44:67] is the sub-list for method input_type
-	44, // [44:44] is the sub-list for extension type_name
-	44, // [44:44] is the sub-list for extension extendee
-	0,  // [0:44] is the sub-list for field type_name
+	80, // 4: queuebox.v1.Queue.create_time:type_name -> google.protobuf.Timestamp
+	76, // 5: queuebox.v1.Queue.group_overrides:type_name -> queuebox.v1.Queue.GroupOverridesEntry
+	10, // 6: queuebox.v1.CreateQueueRequest.queue:type_name -> queuebox.v1.Queue
+	10, // 7: queuebox.v1.CreateQueueResponse.queue:type_name -> queuebox.v1.Queue
+	10, // 8: queuebox.v1.GetQueueResponse.queue:type_name -> queuebox.v1.Queue
+	10, // 9: queuebox.v1.ListQueuesResponse.queues:type_name -> queuebox.v1.Queue
+	10, // 10: queuebox.v1.UpdateQueueRequest.queue:type_name -> queuebox.v1.Queue
+	81, // 11: queuebox.v1.UpdateQueueRequest.update_mask:type_name -> google.protobuf.FieldMask
+	10, // 12: queuebox.v1.UpdateQueueResponse.queue:type_name -> queuebox.v1.Queue
+	10, // 13: queuebox.v1.PauseQueueResponse.queue:type_name -> queuebox.v1.Queue
+	10, // 14: queuebox.v1.ResumeQueueResponse.queue:type_name -> queuebox.v1.Queue
+	10, // 15: queuebox.v1.DeleteQueueResponse.queue:type_name -> queuebox.v1.Queue
+	80, // 16: queuebox.v1.GetQueueStatsResponse.server_time:type_name -> google.protobuf.Timestamp
+	80, // 17: queuebox.v1.GetQueueStatsResponse.as_of_time:type_name -> google.protobuf.Timestamp
+	82, // 18: queuebox.v1.GetMessageResponse.message:type_name -> queuebox.v1.Message
+	31, // 19: queuebox.v1.ListMessagesRequest.filter:type_name -> queuebox.v1.MessageFilter
+	83, // 20: queuebox.v1.MessageFilter.states:type_name -> queuebox.v1.MessageState
+	84, // 21: queuebox.v1.MessageFilter.dead_reasons:type_name -> queuebox.v1.DeadReason
+	80, // 22: queuebox.v1.MessageFilter.min_create_time:type_name -> google.protobuf.Timestamp
+	80, // 23: queuebox.v1.MessageFilter.max_create_time:type_name -> google.protobuf.Timestamp
+	77, // 24: queuebox.v1.MessageFilter.attributes:type_name -> queuebox.v1.MessageFilter.AttributesEntry
+	82, // 25: queuebox.v1.ListMessagesResponse.messages:type_name -> queuebox.v1.Message
+	80, // 26: queuebox.v1.ExplainMessageResponse.earliest_claim_time:type_name -> google.protobuf.Timestamp
+	37, // 27: queuebox.v1.ExplainQueueResponse.findings:type_name -> queuebox.v1.QueueFinding
+	80, // 28: queuebox.v1.ExplainQueueResponse.server_time:type_name -> google.protobuf.Timestamp
+	1,  // 29: queuebox.v1.QueueFinding.cause:type_name -> queuebox.v1.QueueCause
+	40, // 30: queuebox.v1.ListWorkersResponse.workers:type_name -> queuebox.v1.Worker
+	80, // 31: queuebox.v1.ListWorkersResponse.server_time:type_name -> google.protobuf.Timestamp
+	80, // 32: queuebox.v1.Worker.last_seen_time:type_name -> google.protobuf.Timestamp
+	82, // 33: queuebox.v1.RevokeClaimResponse.message:type_name -> queuebox.v1.Message
+	31, // 34: queuebox.v1.RedriveMessagesRequest.filter:type_name -> queuebox.v1.MessageFilter
+	31, // 35: queuebox.v1.RescheduleMessagesRequest.filter:type_name -> queuebox.v1.MessageFilter
+	80, // 36: queuebox.v1.RescheduleMessagesRequest.available_time:type_name -> google.protobuf.Timestamp
+	80, // 37: queuebox.v1.RescheduleMessagesResponse.available_time:type_name -> google.protobuf.Timestamp
+	31, // 38: queuebox.v1.PurgeMessagesRequest.filter:type_name -> queuebox.v1.MessageFilter
+	31, // 39: queuebox.v1.ReplayMessagesRequest.filter:type_name -> queuebox.v1.MessageFilter
+	53, // 40: queuebox.v1.ListRefusedMessagesResponse.messages:type_name -> queuebox.v1.RefusedMessage
+	78, // 41: queuebox.v1.ListRefusedMessagesResponse.message_counts:type_name -> queuebox.v1.ListRefusedMessagesResponse.MessageCountsEntry
+	80, // 42: queuebox.v1.RefusedMessage.create_time:type_name -> google.protobuf.Timestamp
+	58, // 43: queuebox.v1.ListGroupsResponse.groups:type_name -> queuebox.v1.Group
+	11, // 44: queuebox.v1.Group.limit:type_name -> queuebox.v1.GroupLimit
+	61, // 45: queuebox.v1.ListSchedulesResponse.schedules:type_name -> queuebox.v1.Schedule
+	80, // 46: queuebox.v1.Schedule.next_run_time:type_name -> google.protobuf.Timestamp
+	79, // 47: queuebox.v1.Schedule.attributes:type_name -> queuebox.v1.Schedule.AttributesEntry
+	2,  // 48: queuebox.v1.Schedule.missed:type_name -> queuebox.v1.ScheduleMissed
+	3,  // 49: queuebox.v1.Schedule.overlap:type_name -> queuebox.v1.ScheduleOverlap
+	61, // 50: queuebox.v1.GetScheduleResponse.schedule:type_name -> queuebox.v1.Schedule
+	61, // 51: queuebox.v1.PutScheduleRequest.schedule:type_name -> queuebox.v1.Schedule
+	61, // 52: queuebox.v1.PutScheduleResponse.schedule:type_name -> queuebox.v1.Schedule
+	61, // 53: queuebox.v1.DeleteScheduleResponse.schedule:type_name -> queuebox.v1.Schedule
+	61, // 54: queuebox.v1.PauseScheduleResponse.schedule:type_name -> queuebox.v1.Schedule
+	61, // 55: queuebox.v1.ResumeScheduleResponse.schedule:type_name -> queuebox.v1.Schedule
+	61, // 56: queuebox.v1.PreviewScheduleRequest.schedule:type_name -> queuebox.v1.Schedule
+	80, // 57: queuebox.v1.PreviewScheduleResponse.run_times:type_name -> google.protobuf.Timestamp
+	11, // 58: queuebox.v1.Queue.GroupOverridesEntry.value:type_name -> queuebox.v1.GroupLimit
+	4,  // 59: queuebox.v1.AdminService.GetServerInfo:input_type -> queuebox.v1.GetServerInfoRequest
+	6,  // 60: queuebox.v1.AdminService.GetTransactionSql:input_type -> queuebox.v1.GetTransactionSqlRequest
+	12, // 61: queuebox.v1.AdminService.CreateQueue:input_type -> queuebox.v1.CreateQueueRequest
+	14, // 62: queuebox.v1.AdminService.GetQueue:input_type -> queuebox.v1.GetQueueRequest
+	16, // 63: queuebox.v1.AdminService.ListQueues:input_type -> queuebox.v1.ListQueuesRequest
+	18, // 64: queuebox.v1.AdminService.UpdateQueue:input_type -> queuebox.v1.UpdateQueueRequest
+	20, // 65: queuebox.v1.AdminService.PauseQueue:input_type -> queuebox.v1.PauseQueueRequest
+	22, // 66: queuebox.v1.AdminService.ResumeQueue:input_type -> queuebox.v1.ResumeQueueRequest
+	24, // 67: queuebox.v1.AdminService.DeleteQueue:input_type -> queuebox.v1.DeleteQueueRequest
+	26, // 68: queuebox.v1.AdminService.GetQueueStats:input_type -> queuebox.v1.GetQueueStatsRequest
+	28, // 69: queuebox.v1.AdminService.GetMessage:input_type -> queuebox.v1.GetMessageRequest
+	30, // 70: queuebox.v1.AdminService.ListMessages:input_type -> queuebox.v1.ListMessagesRequest
+	33, // 71: queuebox.v1.AdminService.ExplainMessage:input_type -> queuebox.v1.ExplainMessageRequest
+	35, // 72: queuebox.v1.AdminService.ExplainQueue:input_type -> queuebox.v1.ExplainQueueRequest
+	38, // 73: queuebox.v1.AdminService.ListWorkers:input_type -> queuebox.v1.ListWorkersRequest
+	41, // 74: queuebox.v1.AdminService.RevokeClaim:input_type -> queuebox.v1.RevokeClaimRequest
+	43, // 75: queuebox.v1.AdminService.RedriveMessages:input_type -> queuebox.v1.RedriveMessagesRequest
+	47, // 76: queuebox.v1.AdminService.PurgeMessages:input_type -> queuebox.v1.PurgeMessagesRequest
+	45, // 77: queuebox.v1.AdminService.RescheduleMessages:input_type -> queuebox.v1.RescheduleMessagesRequest
+	49, // 78: queuebox.v1.AdminService.ReplayMessages:input_type -> queuebox.v1.ReplayMessagesRequest
+	51, // 79: queuebox.v1.AdminService.ListRefusedMessages:input_type -> queuebox.v1.ListRefusedMessagesRequest
+	54, // 80: queuebox.v1.AdminService.ResolveRefusedMessages:input_type -> queuebox.v1.ResolveRefusedMessagesRequest
+	56, // 81: queuebox.v1.AdminService.ListGroups:input_type -> queuebox.v1.ListGroupsRequest
+	59, // 82: queuebox.v1.AdminService.ListSchedules:input_type -> queuebox.v1.ListSchedulesRequest
+	62, // 83: queuebox.v1.AdminService.GetSchedule:input_type -> queuebox.v1.GetScheduleRequest
+	64, // 84: queuebox.v1.AdminService.PutSchedule:input_type -> queuebox.v1.PutScheduleRequest
+	66, // 85: queuebox.v1.AdminService.DeleteSchedule:input_type -> queuebox.v1.DeleteScheduleRequest
+	68, // 86: queuebox.v1.AdminService.PauseSchedule:input_type -> queuebox.v1.PauseScheduleRequest
+	70, // 87: queuebox.v1.AdminService.ResumeSchedule:input_type -> queuebox.v1.ResumeScheduleRequest
+	72, // 88: queuebox.v1.AdminService.RunSchedule:input_type -> queuebox.v1.RunScheduleRequest
+	74, // 89: queuebox.v1.AdminService.PreviewSchedule:input_type -> queuebox.v1.PreviewScheduleRequest
+	5,  // 90: queuebox.v1.AdminService.GetServerInfo:output_type -> queuebox.v1.GetServerInfoResponse
+	7,  // 91: queuebox.v1.AdminService.GetTransactionSql:output_type -> queuebox.v1.GetTransactionSqlResponse
+	13, // 92: queuebox.v1.AdminService.CreateQueue:output_type -> queuebox.v1.CreateQueueResponse
+	15, // 93: queuebox.v1.AdminService.GetQueue:output_type -> queuebox.v1.GetQueueResponse
+	17, // 94: queuebox.v1.AdminService.ListQueues:output_type -> queuebox.v1.ListQueuesResponse
+	19, // 95: queuebox.v1.AdminService.UpdateQueue:output_type -> queuebox.v1.UpdateQueueResponse
+	21, // 96: queuebox.v1.AdminService.PauseQueue:output_type -> queuebox.v1.PauseQueueResponse
+	23, // 97: queuebox.v1.AdminService.ResumeQueue:output_type -> queuebox.v1.ResumeQueueResponse
+	25, // 98: queuebox.v1.AdminService.DeleteQueue:output_type -> queuebox.v1.DeleteQueueResponse
+	27, // 99: queuebox.v1.AdminService.GetQueueStats:output_type -> queuebox.v1.GetQueueStatsResponse
+	29, // 100: queuebox.v1.AdminService.GetMessage:output_type -> queuebox.v1.GetMessageResponse
+	32, // 101: queuebox.v1.AdminService.ListMessages:output_type -> queuebox.v1.ListMessagesResponse
+	34, // 102: queuebox.v1.AdminService.ExplainMessage:output_type -> queuebox.v1.ExplainMessageResponse
+	36, // 103: queuebox.v1.AdminService.ExplainQueue:output_type -> queuebox.v1.ExplainQueueResponse
+	39, // 104: queuebox.v1.AdminService.ListWorkers:output_type -> queuebox.v1.ListWorkersResponse
+	42, // 105: queuebox.v1.AdminService.RevokeClaim:output_type -> queuebox.v1.RevokeClaimResponse
+	44, // 106: queuebox.v1.AdminService.RedriveMessages:output_type -> queuebox.v1.RedriveMessagesResponse
+	48, // 107: queuebox.v1.AdminService.PurgeMessages:output_type -> queuebox.v1.PurgeMessagesResponse
+	46, // 108: queuebox.v1.AdminService.RescheduleMessages:output_type -> queuebox.v1.RescheduleMessagesResponse
+	50, // 109: queuebox.v1.AdminService.ReplayMessages:output_type -> queuebox.v1.ReplayMessagesResponse
+	52, // 110: queuebox.v1.AdminService.ListRefusedMessages:output_type -> queuebox.v1.ListRefusedMessagesResponse
+	55, // 111: queuebox.v1.AdminService.ResolveRefusedMessages:output_type -> queuebox.v1.ResolveRefusedMessagesResponse
+	57, // 112: queuebox.v1.AdminService.ListGroups:output_type -> queuebox.v1.ListGroupsResponse
+	60, // 113: queuebox.v1.AdminService.ListSchedules:output_type -> queuebox.v1.ListSchedulesResponse
+	63, // 114: queuebox.v1.AdminService.GetSchedule:output_type -> queuebox.v1.GetScheduleResponse
+	65, // 115: queuebox.v1.AdminService.PutSchedule:output_type -> queuebox.v1.PutScheduleResponse
+	67, // 116: queuebox.v1.AdminService.DeleteSchedule:output_type -> queuebox.v1.DeleteScheduleResponse
+	69, // 117: queuebox.v1.AdminService.PauseSchedule:output_type -> queuebox.v1.PauseScheduleResponse
+	71, // 118: queuebox.v1.AdminService.ResumeSchedule:output_type -> queuebox.v1.ResumeScheduleResponse
+	73, // 119: queuebox.v1.AdminService.RunSchedule:output_type -> queuebox.v1.RunScheduleResponse
+	75, // 120: queuebox.v1.AdminService.PreviewSchedule:output_type -> queuebox.v1.PreviewScheduleResponse
+	90, // [90:121] is the sub-list for method output_type
+	59, // [59:90] is the sub-list for method input_type
+	59, // [59:59] is the sub-list for extension type_name
+	59, // [59:59] is the sub-list for extension extendee
+	0,  // [0:59] is the sub-list for field type_name
 }
 
 func init() { file_queuebox_v1_admin_service_proto_init() }
@@ -4414,8 +5849,8 @@ func file_queuebox_v1_admin_service_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_queuebox_v1_admin_service_proto_rawDesc), len(file_queuebox_v1_admin_service_proto_rawDesc)),
-			NumEnums:      2,
-			NumMessages:   56,
+			NumEnums:      4,
+			NumMessages:   76,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

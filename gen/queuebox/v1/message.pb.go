@@ -219,6 +219,13 @@ const (
 	ErrorReason_ERROR_REASON_PRINCIPAL_LIMIT ErrorReason = 23
 	// UNAVAILABLE. The server cannot fetch the OIDC issuer's keys. Nothing changed. Retry later.
 	ErrorReason_ERROR_REASON_ISSUER_UNAVAILABLE ErrorReason = 24
+	// NOT_FOUND. The queue has no schedule with this name.
+	ErrorReason_ERROR_REASON_SCHEDULE_NOT_FOUND ErrorReason = 25
+	// FAILED_PRECONDITION. The server's configuration file defines the schedule, so the API cannot
+	// change it.
+	ErrorReason_ERROR_REASON_SCHEDULE_READ_ONLY ErrorReason = 26
+	// RESOURCE_EXHAUSTED. The queue has reached the limit on stored schedules.
+	ErrorReason_ERROR_REASON_SCHEDULE_LIMIT ErrorReason = 27
 )
 
 // Enum value maps for ErrorReason.
@@ -249,6 +256,9 @@ var (
 		22: "ERROR_REASON_QUEUE_NOT_EMPTY",
 		23: "ERROR_REASON_PRINCIPAL_LIMIT",
 		24: "ERROR_REASON_ISSUER_UNAVAILABLE",
+		25: "ERROR_REASON_SCHEDULE_NOT_FOUND",
+		26: "ERROR_REASON_SCHEDULE_READ_ONLY",
+		27: "ERROR_REASON_SCHEDULE_LIMIT",
 	}
 	ErrorReason_value = map[string]int32{
 		"ERROR_REASON_UNSPECIFIED":            0,
@@ -276,6 +286,9 @@ var (
 		"ERROR_REASON_QUEUE_NOT_EMPTY":        22,
 		"ERROR_REASON_PRINCIPAL_LIMIT":        23,
 		"ERROR_REASON_ISSUER_UNAVAILABLE":     24,
+		"ERROR_REASON_SCHEDULE_NOT_FOUND":     25,
+		"ERROR_REASON_SCHEDULE_READ_ONLY":     26,
+		"ERROR_REASON_SCHEDULE_LIMIT":         27,
 	}
 )
 
@@ -425,10 +438,24 @@ type Message struct {
 	FinishTime *timestamppb.Timestamp `protobuf:"bytes,23,opt,name=finish_time,json=finishTime,proto3" json:"finish_time,omitempty"`
 	// The last 10 failed attempts, oldest first. Only GetMessage sets this field.
 	FailedAttempts []*FailedAttempt `protobuf:"bytes,24,rep,name=failed_attempts,json=failedAttempts,proto3" json:"failed_attempts,omitempty"`
-	// True if the message is pending behind an earlier message with the same ordering key.
+	// True if the message waits for an earlier message with the same ordering key, for a slot in its
+	// group, or for the group named by after_group.
 	Blocked bool `protobuf:"varint,25,opt,name=blocked,proto3" json:"blocked,omitempty"`
 	// Key-value pairs from EnqueueRequest.metadata, such as the W3C trace context.
-	Metadata      map[string]string `protobuf:"bytes,27,rep,name=metadata,proto3" json:"metadata,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	Metadata map[string]string `protobuf:"bytes,27,rep,name=metadata,proto3" json:"metadata,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// Group that the message belongs to.
+	GroupKey string `protobuf:"bytes,28,opt,name=group_key,json=groupKey,proto3" json:"group_key,omitempty"`
+	// Group that the message waits or waited for.
+	AfterGroup string `protobuf:"bytes,29,opt,name=after_group,json=afterGroup,proto3" json:"after_group,omitempty"`
+	// How the members of after_group ended. Set once the group has released the message.
+	GroupOutcome *GroupOutcome `protobuf:"bytes,30,opt,name=group_outcome,json=groupOutcome,proto3" json:"group_outcome,omitempty"`
+	// ID of the message that replaced this one, if an enqueue with replace_pending cancelled it.
+	ReplacedBy string `protobuf:"bytes,31,opt,name=replaced_by,json=replacedBy,proto3" json:"replaced_by,omitempty"`
+	// The latest checkpoint that a worker saved. A completed message has none. AdminService omits it
+	// unless include_payload is set.
+	Checkpoint []byte `protobuf:"bytes,32,opt,name=checkpoint,proto3" json:"checkpoint,omitempty"`
+	// The latest progress that a worker reported. Deliveries omit it.
+	Progress      string `protobuf:"bytes,33,opt,name=progress,proto3" json:"progress,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -645,6 +672,113 @@ func (x *Message) GetMetadata() map[string]string {
 	return nil
 }
 
+func (x *Message) GetGroupKey() string {
+	if x != nil {
+		return x.GroupKey
+	}
+	return ""
+}
+
+func (x *Message) GetAfterGroup() string {
+	if x != nil {
+		return x.AfterGroup
+	}
+	return ""
+}
+
+func (x *Message) GetGroupOutcome() *GroupOutcome {
+	if x != nil {
+		return x.GroupOutcome
+	}
+	return nil
+}
+
+func (x *Message) GetReplacedBy() string {
+	if x != nil {
+		return x.ReplacedBy
+	}
+	return ""
+}
+
+func (x *Message) GetCheckpoint() []byte {
+	if x != nil {
+		return x.Checkpoint
+	}
+	return nil
+}
+
+func (x *Message) GetProgress() string {
+	if x != nil {
+		return x.Progress
+	}
+	return ""
+}
+
+// GroupOutcome counts the finished members of a group. It covers the members that the queue
+// retained when the waiting message was enqueued, and all that finished later.
+type GroupOutcome struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Number of completed members.
+	CompletedCount int64 `protobuf:"varint,1,opt,name=completed_count,json=completedCount,proto3" json:"completed_count,omitempty"`
+	// Number of dead members.
+	DeadCount int64 `protobuf:"varint,2,opt,name=dead_count,json=deadCount,proto3" json:"dead_count,omitempty"`
+	// Number of cancelled members.
+	CancelledCount int64 `protobuf:"varint,3,opt,name=cancelled_count,json=cancelledCount,proto3" json:"cancelled_count,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
+}
+
+func (x *GroupOutcome) Reset() {
+	*x = GroupOutcome{}
+	mi := &file_queuebox_v1_message_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GroupOutcome) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GroupOutcome) ProtoMessage() {}
+
+func (x *GroupOutcome) ProtoReflect() protoreflect.Message {
+	mi := &file_queuebox_v1_message_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GroupOutcome.ProtoReflect.Descriptor instead.
+func (*GroupOutcome) Descriptor() ([]byte, []int) {
+	return file_queuebox_v1_message_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *GroupOutcome) GetCompletedCount() int64 {
+	if x != nil {
+		return x.CompletedCount
+	}
+	return 0
+}
+
+func (x *GroupOutcome) GetDeadCount() int64 {
+	if x != nil {
+		return x.DeadCount
+	}
+	return 0
+}
+
+func (x *GroupOutcome) GetCancelledCount() int64 {
+	if x != nil {
+		return x.CancelledCount
+	}
+	return 0
+}
+
 // FailedAttempt describes a claim that was neither completed nor released.
 type FailedAttempt struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -667,7 +801,7 @@ type FailedAttempt struct {
 
 func (x *FailedAttempt) Reset() {
 	*x = FailedAttempt{}
-	mi := &file_queuebox_v1_message_proto_msgTypes[1]
+	mi := &file_queuebox_v1_message_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -679,7 +813,7 @@ func (x *FailedAttempt) String() string {
 func (*FailedAttempt) ProtoMessage() {}
 
 func (x *FailedAttempt) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_message_proto_msgTypes[1]
+	mi := &file_queuebox_v1_message_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -692,7 +826,7 @@ func (x *FailedAttempt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FailedAttempt.ProtoReflect.Descriptor instead.
 func (*FailedAttempt) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_message_proto_rawDescGZIP(), []int{1}
+	return file_queuebox_v1_message_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *FailedAttempt) GetAttempt() int32 {
@@ -755,7 +889,7 @@ type ItemError struct {
 
 func (x *ItemError) Reset() {
 	*x = ItemError{}
-	mi := &file_queuebox_v1_message_proto_msgTypes[2]
+	mi := &file_queuebox_v1_message_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -767,7 +901,7 @@ func (x *ItemError) String() string {
 func (*ItemError) ProtoMessage() {}
 
 func (x *ItemError) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_message_proto_msgTypes[2]
+	mi := &file_queuebox_v1_message_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -780,7 +914,7 @@ func (x *ItemError) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ItemError.ProtoReflect.Descriptor instead.
 func (*ItemError) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_message_proto_rawDescGZIP(), []int{2}
+	return file_queuebox_v1_message_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *ItemError) GetCode() int32 {
@@ -815,8 +949,7 @@ var File_queuebox_v1_message_proto protoreflect.FileDescriptor
 
 const file_queuebox_v1_message_proto_rawDesc = "" +
 	"\n" +
-	"\x19queuebox/v1/message.proto\x12\vqueuebox.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"\x83\n" +
-	"\n" +
+	"\x19queuebox/v1/message.proto\x12\vqueuebox.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"\xde\v\n" +
 	"\aMessage\x12\x1d\n" +
 	"\n" +
 	"message_id\x18\x01 \x01(\tR\tmessageId\x12\x14\n" +
@@ -854,13 +987,28 @@ const file_queuebox_v1_message_proto_rawDesc = "" +
 	"finishTime\x12C\n" +
 	"\x0ffailed_attempts\x18\x18 \x03(\v2\x1a.queuebox.v1.FailedAttemptR\x0efailedAttempts\x12\x18\n" +
 	"\ablocked\x18\x19 \x01(\bR\ablocked\x12>\n" +
-	"\bmetadata\x18\x1b \x03(\v2\".queuebox.v1.Message.MetadataEntryR\bmetadata\x1a=\n" +
+	"\bmetadata\x18\x1b \x03(\v2\".queuebox.v1.Message.MetadataEntryR\bmetadata\x12\x1b\n" +
+	"\tgroup_key\x18\x1c \x01(\tR\bgroupKey\x12\x1f\n" +
+	"\vafter_group\x18\x1d \x01(\tR\n" +
+	"afterGroup\x12>\n" +
+	"\rgroup_outcome\x18\x1e \x01(\v2\x19.queuebox.v1.GroupOutcomeR\fgroupOutcome\x12\x1f\n" +
+	"\vreplaced_by\x18\x1f \x01(\tR\n" +
+	"replacedBy\x12\x1e\n" +
+	"\n" +
+	"checkpoint\x18  \x01(\fR\n" +
+	"checkpoint\x12\x1a\n" +
+	"\bprogress\x18! \x01(\tR\bprogress\x1a=\n" +
 	"\x0fAttributesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a;\n" +
 	"\rMetadataEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x85\x02\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x7f\n" +
+	"\fGroupOutcome\x12'\n" +
+	"\x0fcompleted_count\x18\x01 \x01(\x03R\x0ecompletedCount\x12\x1d\n" +
+	"\n" +
+	"dead_count\x18\x02 \x01(\x03R\tdeadCount\x12'\n" +
+	"\x0fcancelled_count\x18\x03 \x01(\x03R\x0ecancelledCount\"\x85\x02\n" +
 	"\rFailedAttempt\x12\x18\n" +
 	"\aattempt\x18\x01 \x01(\x05R\aattempt\x12\x1b\n" +
 	"\tworker_id\x18\x02 \x01(\tR\bworkerId\x129\n" +
@@ -891,7 +1039,7 @@ const file_queuebox_v1_message_proto_rawDesc = "" +
 	"\x1eDEAD_REASON_ATTEMPTS_EXHAUSTED\x10\x02\x12\x1d\n" +
 	"\x19DEAD_REASON_LEASE_EXPIRED\x10\x03\x12\x17\n" +
 	"\x13DEAD_REASON_EXPIRED\x10\x04\x12&\n" +
-	"\"DEAD_REASON_IDEMPOTENCY_KEY_REUSED\x10\x05*\xcd\x06\n" +
+	"\"DEAD_REASON_IDEMPOTENCY_KEY_REUSED\x10\x05*\xb8\a\n" +
 	"\vErrorReason\x12\x1c\n" +
 	"\x18ERROR_REASON_UNSPECIFIED\x10\x00\x12\x1b\n" +
 	"\x17ERROR_REASON_CLAIM_LOST\x10\x01\x12\x1e\n" +
@@ -918,7 +1066,10 @@ const file_queuebox_v1_message_proto_rawDesc = "" +
 	"\x18ERROR_REASON_QUEUE_LIMIT\x10\x15\x12 \n" +
 	"\x1cERROR_REASON_QUEUE_NOT_EMPTY\x10\x16\x12 \n" +
 	"\x1cERROR_REASON_PRINCIPAL_LIMIT\x10\x17\x12#\n" +
-	"\x1fERROR_REASON_ISSUER_UNAVAILABLE\x10\x18*\xcb\x01\n" +
+	"\x1fERROR_REASON_ISSUER_UNAVAILABLE\x10\x18\x12#\n" +
+	"\x1fERROR_REASON_SCHEDULE_NOT_FOUND\x10\x19\x12#\n" +
+	"\x1fERROR_REASON_SCHEDULE_READ_ONLY\x10\x1a\x12\x1f\n" +
+	"\x1bERROR_REASON_SCHEDULE_LIMIT\x10\x1b*\xcb\x01\n" +
 	"\x0eAttemptOutcome\x12\x1f\n" +
 	"\x1bATTEMPT_OUTCOME_UNSPECIFIED\x10\x00\x12!\n" +
 	"\x1dATTEMPT_OUTCOME_LEASE_EXPIRED\x10\x01\x12\x1b\n" +
@@ -941,42 +1092,44 @@ func file_queuebox_v1_message_proto_rawDescGZIP() []byte {
 }
 
 var file_queuebox_v1_message_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
-var file_queuebox_v1_message_proto_msgTypes = make([]protoimpl.MessageInfo, 6)
+var file_queuebox_v1_message_proto_msgTypes = make([]protoimpl.MessageInfo, 7)
 var file_queuebox_v1_message_proto_goTypes = []any{
 	(MessageState)(0),             // 0: queuebox.v1.MessageState
 	(DeadReason)(0),               // 1: queuebox.v1.DeadReason
 	(ErrorReason)(0),              // 2: queuebox.v1.ErrorReason
 	(AttemptOutcome)(0),           // 3: queuebox.v1.AttemptOutcome
 	(*Message)(nil),               // 4: queuebox.v1.Message
-	(*FailedAttempt)(nil),         // 5: queuebox.v1.FailedAttempt
-	(*ItemError)(nil),             // 6: queuebox.v1.ItemError
-	nil,                           // 7: queuebox.v1.Message.AttributesEntry
-	nil,                           // 8: queuebox.v1.Message.MetadataEntry
-	nil,                           // 9: queuebox.v1.ItemError.MetadataEntry
-	(*timestamppb.Timestamp)(nil), // 10: google.protobuf.Timestamp
+	(*GroupOutcome)(nil),          // 5: queuebox.v1.GroupOutcome
+	(*FailedAttempt)(nil),         // 6: queuebox.v1.FailedAttempt
+	(*ItemError)(nil),             // 7: queuebox.v1.ItemError
+	nil,                           // 8: queuebox.v1.Message.AttributesEntry
+	nil,                           // 9: queuebox.v1.Message.MetadataEntry
+	nil,                           // 10: queuebox.v1.ItemError.MetadataEntry
+	(*timestamppb.Timestamp)(nil), // 11: google.protobuf.Timestamp
 }
 var file_queuebox_v1_message_proto_depIdxs = []int32{
-	7,  // 0: queuebox.v1.Message.attributes:type_name -> queuebox.v1.Message.AttributesEntry
+	8,  // 0: queuebox.v1.Message.attributes:type_name -> queuebox.v1.Message.AttributesEntry
 	0,  // 1: queuebox.v1.Message.state:type_name -> queuebox.v1.MessageState
-	10, // 2: queuebox.v1.Message.create_time:type_name -> google.protobuf.Timestamp
-	10, // 3: queuebox.v1.Message.available_time:type_name -> google.protobuf.Timestamp
-	10, // 4: queuebox.v1.Message.expire_time:type_name -> google.protobuf.Timestamp
+	11, // 2: queuebox.v1.Message.create_time:type_name -> google.protobuf.Timestamp
+	11, // 3: queuebox.v1.Message.available_time:type_name -> google.protobuf.Timestamp
+	11, // 4: queuebox.v1.Message.expire_time:type_name -> google.protobuf.Timestamp
 	1,  // 5: queuebox.v1.Message.dead_reason:type_name -> queuebox.v1.DeadReason
-	10, // 6: queuebox.v1.Message.lease_expire_time:type_name -> google.protobuf.Timestamp
-	10, // 7: queuebox.v1.Message.claim_time:type_name -> google.protobuf.Timestamp
-	10, // 8: queuebox.v1.Message.finish_time:type_name -> google.protobuf.Timestamp
-	5,  // 9: queuebox.v1.Message.failed_attempts:type_name -> queuebox.v1.FailedAttempt
-	8,  // 10: queuebox.v1.Message.metadata:type_name -> queuebox.v1.Message.MetadataEntry
-	10, // 11: queuebox.v1.FailedAttempt.claim_time:type_name -> google.protobuf.Timestamp
-	10, // 12: queuebox.v1.FailedAttempt.end_time:type_name -> google.protobuf.Timestamp
-	3,  // 13: queuebox.v1.FailedAttempt.outcome:type_name -> queuebox.v1.AttemptOutcome
-	2,  // 14: queuebox.v1.ItemError.reason:type_name -> queuebox.v1.ErrorReason
-	9,  // 15: queuebox.v1.ItemError.metadata:type_name -> queuebox.v1.ItemError.MetadataEntry
-	16, // [16:16] is the sub-list for method output_type
-	16, // [16:16] is the sub-list for method input_type
-	16, // [16:16] is the sub-list for extension type_name
-	16, // [16:16] is the sub-list for extension extendee
-	0,  // [0:16] is the sub-list for field type_name
+	11, // 6: queuebox.v1.Message.lease_expire_time:type_name -> google.protobuf.Timestamp
+	11, // 7: queuebox.v1.Message.claim_time:type_name -> google.protobuf.Timestamp
+	11, // 8: queuebox.v1.Message.finish_time:type_name -> google.protobuf.Timestamp
+	6,  // 9: queuebox.v1.Message.failed_attempts:type_name -> queuebox.v1.FailedAttempt
+	9,  // 10: queuebox.v1.Message.metadata:type_name -> queuebox.v1.Message.MetadataEntry
+	5,  // 11: queuebox.v1.Message.group_outcome:type_name -> queuebox.v1.GroupOutcome
+	11, // 12: queuebox.v1.FailedAttempt.claim_time:type_name -> google.protobuf.Timestamp
+	11, // 13: queuebox.v1.FailedAttempt.end_time:type_name -> google.protobuf.Timestamp
+	3,  // 14: queuebox.v1.FailedAttempt.outcome:type_name -> queuebox.v1.AttemptOutcome
+	2,  // 15: queuebox.v1.ItemError.reason:type_name -> queuebox.v1.ErrorReason
+	10, // 16: queuebox.v1.ItemError.metadata:type_name -> queuebox.v1.ItemError.MetadataEntry
+	17, // [17:17] is the sub-list for method output_type
+	17, // [17:17] is the sub-list for method input_type
+	17, // [17:17] is the sub-list for extension type_name
+	17, // [17:17] is the sub-list for extension extendee
+	0,  // [0:17] is the sub-list for field type_name
 }
 
 func init() { file_queuebox_v1_message_proto_init() }
@@ -990,7 +1143,7 @@ func file_queuebox_v1_message_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_queuebox_v1_message_proto_rawDesc), len(file_queuebox_v1_message_proto_rawDesc)),
 			NumEnums:      4,
-			NumMessages:   6,
+			NumMessages:   7,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -36,7 +36,7 @@ type EnqueueRequest struct {
 	// Optional deduplication key, at most 255 bytes. While the queue retains a message with this key,
 	// another enqueue with the key returns that message if the content is the same, and otherwise
 	// fails with IDEMPOTENCY_KEY_REUSED. The content is the payload, content_type, attributes,
-	// ordering_key, priority and max_attempts.
+	// ordering_key, group_key, after_group, priority and max_attempts.
 	IdempotencyKey string `protobuf:"bytes,5,opt,name=idempotency_key,json=idempotencyKey,proto3" json:"idempotency_key,omitempty"`
 	// Optional, at most 255 bytes. Messages with the same ordering key are claimed one at a time, in
 	// enqueue order.
@@ -58,7 +58,22 @@ type EnqueueRequest struct {
 	//
 	// The keys "traceparent" and "tracestate" hold the W3C trace context. If "traceparent" is absent,
 	// the server copies both values from the request headers, provided that the call is unary.
-	Metadata      map[string]string `protobuf:"bytes,15,rep,name=metadata,proto3" json:"metadata,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	Metadata map[string]string `protobuf:"bytes,15,rep,name=metadata,proto3" json:"metadata,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// Optional group, such as a tenant or a batch; at most 255 bytes. The queue's group limits apply
+	// to each group separately, and groups take turns. Cannot be combined with ordering_key.
+	GroupKey string `protobuf:"bytes,16,opt,name=group_key,json=groupKey,proto3" json:"group_key,omitempty"`
+	// Optional group in the same queue, at most 255 bytes. The message becomes claimable when that
+	// group has no unfinished member, so enqueue it after the members or in their batch. Cannot be
+	// combined with group_key, ordering_key or expire_time.
+	AfterGroup string `protobuf:"bytes,17,opt,name=after_group,json=afterGroup,proto3" json:"after_group,omitempty"`
+	// If true, the message also waits until the dead members of after_group are redriven or purged.
+	HoldOnDead bool `protobuf:"varint,18,opt,name=hold_on_dead,json=holdOnDead,proto3" json:"hold_on_dead,omitempty"`
+	// If true, the enqueue cancels the unclaimed messages that have the same ordering_key, which is
+	// required. Together with delay_ms, this debounces the key.
+	ReplacePending bool `protobuf:"varint,19,opt,name=replace_pending,json=replacePending,proto3" json:"replace_pending,omitempty"`
+	// With replace_pending, the longest time for which replacements may postpone the work, in
+	// milliseconds from the first replaced message; 0 means unlimited. At least delay_ms.
+	MaxDelayMs    int64 `protobuf:"varint,20,opt,name=max_delay_ms,json=maxDelayMs,proto3" json:"max_delay_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -175,6 +190,41 @@ func (x *EnqueueRequest) GetMetadata() map[string]string {
 		return x.Metadata
 	}
 	return nil
+}
+
+func (x *EnqueueRequest) GetGroupKey() string {
+	if x != nil {
+		return x.GroupKey
+	}
+	return ""
+}
+
+func (x *EnqueueRequest) GetAfterGroup() string {
+	if x != nil {
+		return x.AfterGroup
+	}
+	return ""
+}
+
+func (x *EnqueueRequest) GetHoldOnDead() bool {
+	if x != nil {
+		return x.HoldOnDead
+	}
+	return false
+}
+
+func (x *EnqueueRequest) GetReplacePending() bool {
+	if x != nil {
+		return x.ReplacePending
+	}
+	return false
+}
+
+func (x *EnqueueRequest) GetMaxDelayMs() int64 {
+	if x != nil {
+		return x.MaxDelayMs
+	}
+	return 0
 }
 
 // EnqueueResponse identifies the stored message.
@@ -595,7 +645,11 @@ type WaitMessageResponse struct {
 	// Error text from the most recent Retry or DeadLetter. Set only if state is DEAD.
 	LastError string `protobuf:"bytes,7,opt,name=last_error,json=lastError,proto3" json:"last_error,omitempty"`
 	// Time on the database clock when the server produced this response.
-	ServerTime    *timestamppb.Timestamp `protobuf:"bytes,8,opt,name=server_time,json=serverTime,proto3" json:"server_time,omitempty"`
+	ServerTime *timestamppb.Timestamp `protobuf:"bytes,8,opt,name=server_time,json=serverTime,proto3" json:"server_time,omitempty"`
+	// ID of the message that replaced this one, if an enqueue with replace_pending cancelled it.
+	ReplacedBy string `protobuf:"bytes,9,opt,name=replaced_by,json=replacedBy,proto3" json:"replaced_by,omitempty"`
+	// The latest progress that a worker reported.
+	Progress      string `protobuf:"bytes,10,opt,name=progress,proto3" json:"progress,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -686,6 +740,20 @@ func (x *WaitMessageResponse) GetServerTime() *timestamppb.Timestamp {
 	return nil
 }
 
+func (x *WaitMessageResponse) GetReplacedBy() string {
+	if x != nil {
+		return x.ReplacedBy
+	}
+	return ""
+}
+
+func (x *WaitMessageResponse) GetProgress() string {
+	if x != nil {
+		return x.Progress
+	}
+	return ""
+}
+
 // DeclareQueueRequest lists the settings that an application expects its queue to have. An unset
 // field is not compared, and has the server's default in a new queue.
 type DeclareQueueRequest struct {
@@ -709,9 +777,13 @@ type DeclareQueueRequest struct {
 	// Maximum number of messages claimed per second across all replicas; 0 means unlimited.
 	MaxClaimsPerSecond *float64 `protobuf:"fixed64,9,opt,name=max_claims_per_second,json=maxClaimsPerSecond,proto3,oneof" json:"max_claims_per_second,omitempty"`
 	// Whether a dead message blocks later messages with its ordering key (the queue's ordering_mode).
-	BlockOnDead   *bool `protobuf:"varint,10,opt,name=block_on_dead,json=blockOnDead,proto3,oneof" json:"block_on_dead,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	BlockOnDead *bool `protobuf:"varint,10,opt,name=block_on_dead,json=blockOnDead,proto3,oneof" json:"block_on_dead,omitempty"`
+	// Maximum number of active leases in each group, up to 10000; 0 means unlimited.
+	MaxInFlightPerGroup *int32 `protobuf:"varint,11,opt,name=max_in_flight_per_group,json=maxInFlightPerGroup,proto3,oneof" json:"max_in_flight_per_group,omitempty"`
+	// Maximum number of messages claimed per second in each group; 0 means unlimited.
+	MaxClaimsPerSecondPerGroup *float64 `protobuf:"fixed64,12,opt,name=max_claims_per_second_per_group,json=maxClaimsPerSecondPerGroup,proto3,oneof" json:"max_claims_per_second_per_group,omitempty"`
+	unknownFields              protoimpl.UnknownFields
+	sizeCache                  protoimpl.SizeCache
 }
 
 func (x *DeclareQueueRequest) Reset() {
@@ -812,6 +884,20 @@ func (x *DeclareQueueRequest) GetBlockOnDead() bool {
 		return *x.BlockOnDead
 	}
 	return false
+}
+
+func (x *DeclareQueueRequest) GetMaxInFlightPerGroup() int32 {
+	if x != nil && x.MaxInFlightPerGroup != nil {
+		return *x.MaxInFlightPerGroup
+	}
+	return 0
+}
+
+func (x *DeclareQueueRequest) GetMaxClaimsPerSecondPerGroup() float64 {
+	if x != nil && x.MaxClaimsPerSecondPerGroup != nil {
+		return *x.MaxClaimsPerSecondPerGroup
+	}
+	return 0
 }
 
 // DeclareQueueResponse reports how the queue's settings relate to the declared ones.
@@ -937,7 +1023,7 @@ var File_queuebox_v1_producer_service_proto protoreflect.FileDescriptor
 
 const file_queuebox_v1_producer_service_proto_rawDesc = "" +
 	"\n" +
-	"\"queuebox/v1/producer_service.proto\x12\vqueuebox.v1\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x19queuebox/v1/message.proto\"\x99\x05\n" +
+	"\"queuebox/v1/producer_service.proto\x12\vqueuebox.v1\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x19queuebox/v1/message.proto\"\xc4\x06\n" +
 	"\x0eEnqueueRequest\x12\x14\n" +
 	"\x05queue\x18\x01 \x01(\tR\x05queue\x12\x18\n" +
 	"\apayload\x18\x02 \x01(\fR\apayload\x12!\n" +
@@ -954,7 +1040,15 @@ const file_queuebox_v1_producer_service_proto_rawDesc = "" +
 	" \x01(\x05R\vmaxAttempts\x12;\n" +
 	"\vexpire_time\x18\v \x01(\v2\x1a.google.protobuf.TimestampR\n" +
 	"expireTime\x12E\n" +
-	"\bmetadata\x18\x0f \x03(\v2).queuebox.v1.EnqueueRequest.MetadataEntryR\bmetadata\x1a=\n" +
+	"\bmetadata\x18\x0f \x03(\v2).queuebox.v1.EnqueueRequest.MetadataEntryR\bmetadata\x12\x1b\n" +
+	"\tgroup_key\x18\x10 \x01(\tR\bgroupKey\x12\x1f\n" +
+	"\vafter_group\x18\x11 \x01(\tR\n" +
+	"afterGroup\x12 \n" +
+	"\fhold_on_dead\x18\x12 \x01(\bR\n" +
+	"holdOnDead\x12'\n" +
+	"\x0freplace_pending\x18\x13 \x01(\bR\x0ereplacePending\x12 \n" +
+	"\fmax_delay_ms\x18\x14 \x01(\x03R\n" +
+	"maxDelayMs\x1a=\n" +
 	"\x0fAttributesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a;\n" +
@@ -989,7 +1083,7 @@ const file_queuebox_v1_producer_service_proto_rawDesc = "" +
 	"\n" +
 	"message_id\x18\x02 \x01(\tR\tmessageId\x12'\n" +
 	"\x0fidempotency_key\x18\x03 \x01(\tR\x0eidempotencyKey\x12\x17\n" +
-	"\await_ms\x18\x04 \x01(\x03R\x06waitMs\"\xd0\x02\n" +
+	"\await_ms\x18\x04 \x01(\x03R\x06waitMs\"\x8d\x03\n" +
 	"\x13WaitMessageResponse\x12\x1d\n" +
 	"\n" +
 	"message_id\x18\x01 \x01(\tR\tmessageId\x12\x1a\n" +
@@ -1003,7 +1097,11 @@ const file_queuebox_v1_producer_service_proto_rawDesc = "" +
 	"\n" +
 	"last_error\x18\a \x01(\tR\tlastError\x12;\n" +
 	"\vserver_time\x18\b \x01(\v2\x1a.google.protobuf.TimestampR\n" +
-	"serverTime\"\xc8\x04\n" +
+	"serverTime\x12\x1f\n" +
+	"\vreplaced_by\x18\t \x01(\tR\n" +
+	"replacedBy\x12\x1a\n" +
+	"\bprogress\x18\n" +
+	" \x01(\tR\bprogress\"\x8d\x06\n" +
 	"\x13DeclareQueueRequest\x12\x14\n" +
 	"\x05queue\x18\x01 \x01(\tR\x05queue\x12&\n" +
 	"\fmax_attempts\x18\x02 \x01(\x05H\x00R\vmaxAttempts\x88\x01\x01\x12)\n" +
@@ -1017,7 +1115,10 @@ const file_queuebox_v1_producer_service_proto_rawDesc = "" +
 	"\rmax_in_flight\x18\b \x01(\x05H\x06R\vmaxInFlight\x88\x01\x01\x126\n" +
 	"\x15max_claims_per_second\x18\t \x01(\x01H\aR\x12maxClaimsPerSecond\x88\x01\x01\x12'\n" +
 	"\rblock_on_dead\x18\n" +
-	" \x01(\bH\bR\vblockOnDead\x88\x01\x01B\x0f\n" +
+	" \x01(\bH\bR\vblockOnDead\x88\x01\x01\x129\n" +
+	"\x17max_in_flight_per_group\x18\v \x01(\x05H\tR\x13maxInFlightPerGroup\x88\x01\x01\x12H\n" +
+	"\x1fmax_claims_per_second_per_group\x18\f \x01(\x01H\n" +
+	"R\x1amaxClaimsPerSecondPerGroup\x88\x01\x01B\x0f\n" +
 	"\r_max_attemptsB\x11\n" +
 	"\x0f_min_backoff_msB\x11\n" +
 	"\x0f_max_backoff_msB\r\n" +
@@ -1026,7 +1127,9 @@ const file_queuebox_v1_producer_service_proto_rawDesc = "" +
 	"\x11_default_lease_msB\x10\n" +
 	"\x0e_max_in_flightB\x18\n" +
 	"\x16_max_claims_per_secondB\x10\n" +
-	"\x0e_block_on_dead\"r\n" +
+	"\x0e_block_on_deadB\x1a\n" +
+	"\x18_max_in_flight_per_groupB\"\n" +
+	" _max_claims_per_second_per_group\"r\n" +
 	"\x14DeclareQueueResponse\x12\x18\n" +
 	"\aapplied\x18\x01 \x01(\bR\aapplied\x12@\n" +
 	"\vdifferences\x18\x02 \x03(\v2\x1e.queuebox.v1.SettingDifferenceR\vdifferences\"]\n" +

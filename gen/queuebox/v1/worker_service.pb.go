@@ -45,6 +45,8 @@ const (
 	EmptyReason_EMPTY_REASON_QUEUE_UNKNOWN EmptyReason = 7
 	// Less than 250 ms remained before the call's deadline, so no claim was attempted.
 	EmptyReason_EMPTY_REASON_DEADLINE_TOO_SHORT EmptyReason = 8
+	// No message is ready, and at least one is waiting for its group.
+	EmptyReason_EMPTY_REASON_GROUP_LIMIT EmptyReason = 9
 )
 
 // Enum value maps for EmptyReason.
@@ -59,6 +61,7 @@ var (
 		6: "EMPTY_REASON_DRAINING",
 		7: "EMPTY_REASON_QUEUE_UNKNOWN",
 		8: "EMPTY_REASON_DEADLINE_TOO_SHORT",
+		9: "EMPTY_REASON_GROUP_LIMIT",
 	}
 	EmptyReason_value = map[string]int32{
 		"EMPTY_REASON_UNSPECIFIED":        0,
@@ -70,6 +73,7 @@ var (
 		"EMPTY_REASON_DRAINING":           6,
 		"EMPTY_REASON_QUEUE_UNKNOWN":      7,
 		"EMPTY_REASON_DEADLINE_TOO_SHORT": 8,
+		"EMPTY_REASON_GROUP_LIMIT":        9,
 	}
 )
 
@@ -427,7 +431,16 @@ type RenewRequest struct {
 	// Claim token that was delivered with the message.
 	ClaimToken string `protobuf:"bytes,3,opt,name=claim_token,json=claimToken,proto3" json:"claim_token,omitempty"`
 	// New lease duration in milliseconds, measured from now; 0 reuses the previous duration.
-	LeaseMs       int64 `protobuf:"varint,4,opt,name=lease_ms,json=leaseMs,proto3" json:"lease_ms,omitempty"`
+	LeaseMs int64 `protobuf:"varint,4,opt,name=lease_ms,json=leaseMs,proto3" json:"lease_ms,omitempty"`
+	// State from which a later attempt resumes, at most 16 KiB. It is delivered with the next claim.
+	// Unset keeps the stored checkpoint, and empty clears it.
+	Checkpoint []byte `protobuf:"bytes,5,opt,name=checkpoint,proto3,oneof" json:"checkpoint,omitempty"`
+	// Orders the checkpoints of one claim, because calls can arrive out of order. The checkpoint is
+	// ignored if the claim has already saved one with a higher number. Must not be negative.
+	CheckpointSequence int64 `protobuf:"varint,6,opt,name=checkpoint_sequence,json=checkpointSequence,proto3" json:"checkpoint_sequence,omitempty"`
+	// Text that tells operators and producers how far the work is, at most 256 bytes. Unset keeps
+	// the stored text, and empty clears it.
+	Progress      *string `protobuf:"bytes,7,opt,name=progress,proto3,oneof" json:"progress,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -488,6 +501,27 @@ func (x *RenewRequest) GetLeaseMs() int64 {
 		return x.LeaseMs
 	}
 	return 0
+}
+
+func (x *RenewRequest) GetCheckpoint() []byte {
+	if x != nil {
+		return x.Checkpoint
+	}
+	return nil
+}
+
+func (x *RenewRequest) GetCheckpointSequence() int64 {
+	if x != nil {
+		return x.CheckpointSequence
+	}
+	return 0
+}
+
+func (x *RenewRequest) GetProgress() string {
+	if x != nil && x.Progress != nil {
+		return *x.Progress
+	}
+	return ""
 }
 
 // RenewResponse describes the renewed lease.
@@ -583,7 +617,16 @@ type RenewItem struct {
 	// Claim token that was delivered with the message.
 	ClaimToken string `protobuf:"bytes,2,opt,name=claim_token,json=claimToken,proto3" json:"claim_token,omitempty"`
 	// New lease duration in milliseconds, measured from now; 0 reuses the previous duration.
-	LeaseMs       int64 `protobuf:"varint,3,opt,name=lease_ms,json=leaseMs,proto3" json:"lease_ms,omitempty"`
+	LeaseMs int64 `protobuf:"varint,3,opt,name=lease_ms,json=leaseMs,proto3" json:"lease_ms,omitempty"`
+	// State from which a later attempt resumes, at most 16 KiB. It is delivered with the next claim.
+	// Unset keeps the stored checkpoint, and empty clears it.
+	Checkpoint []byte `protobuf:"bytes,4,opt,name=checkpoint,proto3,oneof" json:"checkpoint,omitempty"`
+	// Orders the checkpoints of one claim, because calls can arrive out of order. The checkpoint is
+	// ignored if the claim has already saved one with a higher number. Must not be negative.
+	CheckpointSequence int64 `protobuf:"varint,5,opt,name=checkpoint_sequence,json=checkpointSequence,proto3" json:"checkpoint_sequence,omitempty"`
+	// Text that tells operators and producers how far the work is, at most 256 bytes. Unset keeps
+	// the stored text, and empty clears it.
+	Progress      *string `protobuf:"bytes,6,opt,name=progress,proto3,oneof" json:"progress,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -637,6 +680,27 @@ func (x *RenewItem) GetLeaseMs() int64 {
 		return x.LeaseMs
 	}
 	return 0
+}
+
+func (x *RenewItem) GetCheckpoint() []byte {
+	if x != nil {
+		return x.Checkpoint
+	}
+	return nil
+}
+
+func (x *RenewItem) GetCheckpointSequence() int64 {
+	if x != nil {
+		return x.CheckpointSequence
+	}
+	return 0
+}
+
+func (x *RenewItem) GetProgress() string {
+	if x != nil && x.Progress != nil {
+		return *x.Progress
+	}
+	return ""
 }
 
 // RenewResult is the result of one RenewItem.
@@ -1023,7 +1087,16 @@ type RetryRequest struct {
 	// retry policy applies.
 	DelayMs *int64 `protobuf:"varint,4,opt,name=delay_ms,json=delayMs,proto3,oneof" json:"delay_ms,omitempty"`
 	// Error text, stored as last_error. Truncated to 2000 bytes.
-	Error         string `protobuf:"bytes,5,opt,name=error,proto3" json:"error,omitempty"`
+	Error string `protobuf:"bytes,5,opt,name=error,proto3" json:"error,omitempty"`
+	// State from which a later attempt resumes, at most 16 KiB. It is delivered with the next claim.
+	// Unset keeps the stored checkpoint, and empty clears it.
+	Checkpoint []byte `protobuf:"bytes,6,opt,name=checkpoint,proto3,oneof" json:"checkpoint,omitempty"`
+	// Orders the checkpoints of one claim, because calls can arrive out of order. The checkpoint is
+	// ignored if the claim has already saved one with a higher number. Must not be negative.
+	CheckpointSequence int64 `protobuf:"varint,7,opt,name=checkpoint_sequence,json=checkpointSequence,proto3" json:"checkpoint_sequence,omitempty"`
+	// Text that tells operators and producers how far the work is, at most 256 bytes. Unset keeps
+	// the stored text, and empty clears it.
+	Progress      *string `protobuf:"bytes,8,opt,name=progress,proto3,oneof" json:"progress,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1089,6 +1162,27 @@ func (x *RetryRequest) GetDelayMs() int64 {
 func (x *RetryRequest) GetError() string {
 	if x != nil {
 		return x.Error
+	}
+	return ""
+}
+
+func (x *RetryRequest) GetCheckpoint() []byte {
+	if x != nil {
+		return x.Checkpoint
+	}
+	return nil
+}
+
+func (x *RetryRequest) GetCheckpointSequence() int64 {
+	if x != nil {
+		return x.CheckpointSequence
+	}
+	return 0
+}
+
+func (x *RetryRequest) GetProgress() string {
+	if x != nil && x.Progress != nil {
+		return *x.Progress
 	}
 	return ""
 }
@@ -1314,7 +1408,16 @@ type ReleaseRequest struct {
 	// Claim token that was delivered with the message.
 	ClaimToken string `protobuf:"bytes,3,opt,name=claim_token,json=claimToken,proto3" json:"claim_token,omitempty"`
 	// Delay before the message becomes claimable again, in milliseconds.
-	DelayMs       int64 `protobuf:"varint,4,opt,name=delay_ms,json=delayMs,proto3" json:"delay_ms,omitempty"`
+	DelayMs int64 `protobuf:"varint,4,opt,name=delay_ms,json=delayMs,proto3" json:"delay_ms,omitempty"`
+	// State from which a later attempt resumes, at most 16 KiB. It is delivered with the next claim.
+	// Unset keeps the stored checkpoint, and empty clears it.
+	Checkpoint []byte `protobuf:"bytes,5,opt,name=checkpoint,proto3,oneof" json:"checkpoint,omitempty"`
+	// Orders the checkpoints of one claim, because calls can arrive out of order. The checkpoint is
+	// ignored if the claim has already saved one with a higher number. Must not be negative.
+	CheckpointSequence int64 `protobuf:"varint,6,opt,name=checkpoint_sequence,json=checkpointSequence,proto3" json:"checkpoint_sequence,omitempty"`
+	// Text that tells operators and producers how far the work is, at most 256 bytes. Unset keeps
+	// the stored text, and empty clears it.
+	Progress      *string `protobuf:"bytes,7,opt,name=progress,proto3,oneof" json:"progress,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1375,6 +1478,27 @@ func (x *ReleaseRequest) GetDelayMs() int64 {
 		return x.DelayMs
 	}
 	return 0
+}
+
+func (x *ReleaseRequest) GetCheckpoint() []byte {
+	if x != nil {
+		return x.Checkpoint
+	}
+	return nil
+}
+
+func (x *ReleaseRequest) GetCheckpointSequence() int64 {
+	if x != nil {
+		return x.CheckpointSequence
+	}
+	return 0
+}
+
+func (x *ReleaseRequest) GetProgress() string {
+	if x != nil && x.Progress != nil {
+		return *x.Progress
+	}
+	return ""
 }
 
 // ReleaseResponse confirms a release.
@@ -2331,27 +2455,41 @@ const file_queuebox_v1_worker_service_proto_rawDesc = "" +
 	"\fempty_reason\x18\x02 \x01(\x0e2\x18.queuebox.v1.EmptyReasonR\vemptyReason\x12\x1a\n" +
 	"\breplayed\x18\x03 \x01(\bR\breplayed\x12;\n" +
 	"\vserver_time\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
-	"serverTime\"\x7f\n" +
+	"serverTime\"\x92\x02\n" +
 	"\fRenewRequest\x12\x14\n" +
 	"\x05queue\x18\x01 \x01(\tR\x05queue\x12\x1d\n" +
 	"\n" +
 	"message_id\x18\x02 \x01(\tR\tmessageId\x12\x1f\n" +
 	"\vclaim_token\x18\x03 \x01(\tR\n" +
 	"claimToken\x12\x19\n" +
-	"\blease_ms\x18\x04 \x01(\x03R\aleaseMs\"\x90\x02\n" +
+	"\blease_ms\x18\x04 \x01(\x03R\aleaseMs\x12#\n" +
+	"\n" +
+	"checkpoint\x18\x05 \x01(\fH\x00R\n" +
+	"checkpoint\x88\x01\x01\x12/\n" +
+	"\x13checkpoint_sequence\x18\x06 \x01(\x03R\x12checkpointSequence\x12\x1f\n" +
+	"\bprogress\x18\a \x01(\tH\x01R\bprogress\x88\x01\x01B\r\n" +
+	"\v_checkpointB\v\n" +
+	"\t_progress\"\x90\x02\n" +
 	"\rRenewResponse\x12F\n" +
 	"\x11lease_expire_time\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x0fleaseExpireTime\x12,\n" +
 	"\x12lease_remaining_ms\x18\x02 \x01(\x03R\x10leaseRemainingMs\x12)\n" +
 	"\x10cancel_requested\x18\x03 \x01(\bR\x0fcancelRequested\x12;\n" +
 	"\vserver_time\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
 	"serverTime\x12!\n" +
-	"\flease_capped\x18\x05 \x01(\bR\vleaseCapped\"f\n" +
+	"\flease_capped\x18\x05 \x01(\bR\vleaseCapped\"\xf9\x01\n" +
 	"\tRenewItem\x12\x1d\n" +
 	"\n" +
 	"message_id\x18\x01 \x01(\tR\tmessageId\x12\x1f\n" +
 	"\vclaim_token\x18\x02 \x01(\tR\n" +
 	"claimToken\x12\x19\n" +
-	"\blease_ms\x18\x03 \x01(\x03R\aleaseMs\"\xc0\x01\n" +
+	"\blease_ms\x18\x03 \x01(\x03R\aleaseMs\x12#\n" +
+	"\n" +
+	"checkpoint\x18\x04 \x01(\fH\x00R\n" +
+	"checkpoint\x88\x01\x01\x12/\n" +
+	"\x13checkpoint_sequence\x18\x05 \x01(\x03R\x12checkpointSequence\x12\x1f\n" +
+	"\bprogress\x18\x06 \x01(\tH\x01R\bprogress\x88\x01\x01B\r\n" +
+	"\v_checkpointB\v\n" +
+	"\t_progress\"\xc0\x01\n" +
 	"\vRenewResult\x12\x1d\n" +
 	"\n" +
 	"message_id\x18\x01 \x01(\tR\tmessageId\x12\x1f\n" +
@@ -2381,7 +2519,7 @@ const file_queuebox_v1_worker_service_proto_rawDesc = "" +
 	"\rcomplete_time\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\fcompleteTime\x121\n" +
 	"\x15follow_up_message_ids\x18\x03 \x03(\tR\x12followUpMessageIds\x12;\n" +
 	"\vserver_time\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
-	"serverTime\"\xa7\x01\n" +
+	"serverTime\"\xba\x02\n" +
 	"\fRetryRequest\x12\x14\n" +
 	"\x05queue\x18\x01 \x01(\tR\x05queue\x12\x1d\n" +
 	"\n" +
@@ -2389,8 +2527,15 @@ const file_queuebox_v1_worker_service_proto_rawDesc = "" +
 	"\vclaim_token\x18\x03 \x01(\tR\n" +
 	"claimToken\x12\x1e\n" +
 	"\bdelay_ms\x18\x04 \x01(\x03H\x00R\adelayMs\x88\x01\x01\x12\x14\n" +
-	"\x05error\x18\x05 \x01(\tR\x05errorB\v\n" +
-	"\t_delay_ms\"\xee\x01\n" +
+	"\x05error\x18\x05 \x01(\tR\x05error\x12#\n" +
+	"\n" +
+	"checkpoint\x18\x06 \x01(\fH\x01R\n" +
+	"checkpoint\x88\x01\x01\x12/\n" +
+	"\x13checkpoint_sequence\x18\a \x01(\x03R\x12checkpointSequence\x12\x1f\n" +
+	"\bprogress\x18\b \x01(\tH\x02R\bprogress\x88\x01\x01B\v\n" +
+	"\t_delay_msB\r\n" +
+	"\v_checkpointB\v\n" +
+	"\t_progress\"\xee\x01\n" +
 	"\rRetryResponse\x124\n" +
 	"\aoutcome\x18\x01 \x01(\x0e2\x1a.queuebox.v1.SettleOutcomeR\aoutcome\x12A\n" +
 	"\x0eavailable_time\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\ravailableTime\x12'\n" +
@@ -2409,14 +2554,21 @@ const file_queuebox_v1_worker_service_proto_rawDesc = "" +
 	"\x12DeadLetterResponse\x12'\n" +
 	"\x0falready_settled\x18\x01 \x01(\bR\x0ealreadySettled\x12;\n" +
 	"\vserver_time\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
-	"serverTime\"\x81\x01\n" +
+	"serverTime\"\x94\x02\n" +
 	"\x0eReleaseRequest\x12\x14\n" +
 	"\x05queue\x18\x01 \x01(\tR\x05queue\x12\x1d\n" +
 	"\n" +
 	"message_id\x18\x02 \x01(\tR\tmessageId\x12\x1f\n" +
 	"\vclaim_token\x18\x03 \x01(\tR\n" +
 	"claimToken\x12\x19\n" +
-	"\bdelay_ms\x18\x04 \x01(\x03R\adelayMs\"\xf0\x01\n" +
+	"\bdelay_ms\x18\x04 \x01(\x03R\adelayMs\x12#\n" +
+	"\n" +
+	"checkpoint\x18\x05 \x01(\fH\x00R\n" +
+	"checkpoint\x88\x01\x01\x12/\n" +
+	"\x13checkpoint_sequence\x18\x06 \x01(\x03R\x12checkpointSequence\x12\x1f\n" +
+	"\bprogress\x18\a \x01(\tH\x01R\bprogress\x88\x01\x01B\r\n" +
+	"\v_checkpointB\v\n" +
+	"\t_progress\"\xf0\x01\n" +
 	"\x0fReleaseResponse\x12'\n" +
 	"\x0falready_settled\x18\x01 \x01(\bR\x0ealreadySettled\x124\n" +
 	"\aoutcome\x18\x02 \x01(\x0e2\x1a.queuebox.v1.SettleOutcomeR\aoutcome\x12A\n" +
@@ -2491,7 +2643,7 @@ const file_queuebox_v1_worker_service_proto_rawDesc = "" +
 	"\bdraining\x18\x06 \x01(\bR\bdraining\x12;\n" +
 	"\vserver_time\x18\a \x01(\v2\x1a.google.protobuf.TimestampR\n" +
 	"serverTime\x12#\n" +
-	"\rqueue_unknown\x18\b \x01(\bR\fqueueUnknown*\xa5\x02\n" +
+	"\rqueue_unknown\x18\b \x01(\bR\fqueueUnknown*\xc3\x02\n" +
 	"\vEmptyReason\x12\x1c\n" +
 	"\x18EMPTY_REASON_UNSPECIFIED\x10\x00\x12\x1b\n" +
 	"\x17EMPTY_REASON_NONE_READY\x10\x01\x12\x17\n" +
@@ -2501,7 +2653,8 @@ const file_queuebox_v1_worker_service_proto_rawDesc = "" +
 	"\x1dEMPTY_REASON_ORDERING_BLOCKED\x10\x05\x12\x19\n" +
 	"\x15EMPTY_REASON_DRAINING\x10\x06\x12\x1e\n" +
 	"\x1aEMPTY_REASON_QUEUE_UNKNOWN\x10\a\x12#\n" +
-	"\x1fEMPTY_REASON_DEADLINE_TOO_SHORT\x10\b*\xbd\x01\n" +
+	"\x1fEMPTY_REASON_DEADLINE_TOO_SHORT\x10\b\x12\x1c\n" +
+	"\x18EMPTY_REASON_GROUP_LIMIT\x10\t*\xbd\x01\n" +
 	"\rSettleOutcome\x12\x1e\n" +
 	"\x1aSETTLE_OUTCOME_UNSPECIFIED\x10\x00\x12\x1c\n" +
 	"\x18SETTLE_OUTCOME_COMPLETED\x10\x01\x12\x1a\n" +
@@ -2653,11 +2806,14 @@ func file_queuebox_v1_worker_service_proto_init() {
 	}
 	file_queuebox_v1_message_proto_init()
 	file_queuebox_v1_producer_service_proto_init()
+	file_queuebox_v1_worker_service_proto_msgTypes[3].OneofWrappers = []any{}
+	file_queuebox_v1_worker_service_proto_msgTypes[5].OneofWrappers = []any{}
 	file_queuebox_v1_worker_service_proto_msgTypes[6].OneofWrappers = []any{
 		(*RenewResult_Renewed)(nil),
 		(*RenewResult_Error)(nil),
 	}
 	file_queuebox_v1_worker_service_proto_msgTypes[11].OneofWrappers = []any{}
+	file_queuebox_v1_worker_service_proto_msgTypes[15].OneofWrappers = []any{}
 	file_queuebox_v1_worker_service_proto_msgTypes[17].OneofWrappers = []any{
 		(*SettleItem_Complete)(nil),
 		(*SettleItem_Retry)(nil),
