@@ -20,9 +20,11 @@ type Incoming struct {
 	// IdempotencyKey is the reference that the enqueue call returned: the caller's key or a
 	// generated one.
 	IdempotencyKey string
-	OrderingKey    string
-	PayloadBytes   int64
-	CreateTime     time.Time
+	// OrderingKey is the stored key; see [NewMessage.Key]. For a waiting row without a key, it is
+	// the default group if the queue has one.
+	OrderingKey  string
+	PayloadBytes int64
+	CreateTime   time.Time
 	// Refusal says why Ingest refused the message. It is empty for a message that is waiting.
 	Refusal string
 	// Row is private to the backend, which may use it to locate the row.

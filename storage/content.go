@@ -6,7 +6,7 @@ import (
 	"slices"
 )
 
-// ContentHash hashes a message's payload, content type, attributes, ordering key, priority and
+// ContentHash hashes a message's payload, content type, attributes, key or group, priority and
 // attempt limit. If two enqueues share an idempotency key, equal hashes indicate a retry and
 // different hashes indicate a conflict. The same comparison applies to messages enqueued in a
 // client transaction. Variable-length fields are length-prefixed so that the encoding is
@@ -36,9 +36,12 @@ func ContentHash(m *NewMessage) [sha256.Size]byte {
 		text(k)
 		text(m.Attributes[k])
 	}
-	text(m.OrderingKey)
+	text(m.namedKey())
 	number(int64(m.Priority))
 	number(int64(m.MaxAttempts))
+	if m.AfterGroup != "" {
+		number(1)
+	}
 	var sum [sha256.Size]byte
 	h.Sum(sum[:0])
 	return sum

@@ -48,13 +48,26 @@ type NewMessage struct {
 	Metadata       Metadata
 	IdempotencyKey string
 	// ContentHash MUST be set, using [ContentHash], if IdempotencyKey is set.
-	ContentHash   [32]byte
-	OrderingKey   string
-	Priority      int32
-	Delay         time.Duration
-	AvailableTime time.Time
-	MaxAttempts   int32 // 0 copies the queue's current setting
-	ExpireTime    time.Time
+	ContentHash [32]byte
+	// At most one of OrderingKey, GroupKey and AfterGroup may be set. See [NewMessage.Key].
+	OrderingKey string
+	GroupKey    string
+	// AfterGroup makes the message wait until that group has no unfinished member and, if HoldOnDead
+	// is set, no dead one.
+	AfterGroup string
+	HoldOnDead bool
+	// DefaultGroup makes a message that has no key join the default group. The server sets it from
+	// [QueueSettings.HasDefaultGroup].
+	DefaultGroup bool
+	// ReplacePending cancels the pending messages of OrderingKey. A positive MaxDelay limits how
+	// long after the first replaced message this one becomes ready.
+	ReplacePending bool
+	MaxDelay       time.Duration
+	Priority       int32
+	Delay          time.Duration
+	AvailableTime  time.Time
+	MaxAttempts    int32 // 0 copies the queue's current setting
+	ExpireTime     time.Time
 	// WireBytes is an upper bound on the message's encoded size in a claim response, including the
 	// payload.
 	WireBytes int64
@@ -353,6 +366,7 @@ type Renewal struct {
 	// MaxAttemptDuration, if positive, prevents extending the lease beyond the claim time plus this
 	// duration. It never shortens the current lease.
 	MaxAttemptDuration time.Duration
+	Checkpoint         Checkpoint
 }
 
 // RenewParams is a batch of renewals, which may span queues.
@@ -392,6 +406,8 @@ type Settlement struct {
 	// NUL bytes from Error and truncate it to 2000 bytes.
 	Error      string
 	ReasonCode string
+	// Checkpoint is saved by a retry or release, even if the message dies or is cancelled.
+	Checkpoint Checkpoint
 	// Result is stored with a completed message.
 	Result []byte
 	// FollowUps are messages to enqueue atomically with a completion. The caller MUST validate them
@@ -447,7 +463,7 @@ const MaxFinishedCount = 1_000_000
 type QueueStats struct {
 	Ready        int64 // claimable now
 	Delayed      int64 // pending, not ready yet
-	Blocked      int64 // pending, waiting for another message with the same ordering key
+	Blocked      int64 // pending, waiting for its ordering key or a group
 	Leased       int64 // processing, lease live
 	LeaseExpired int64 // processing, lease expired
 	Completed    int64 // within the retention period; see MaxFinishedCount
@@ -468,6 +484,7 @@ type ListMessagesParams struct {
 	QueueID       int64
 	States        []State // empty matches all
 	OrderingKey   string
+	GroupKey      string // excludes OrderingKey
 	DeadReasons   []DeadReason
 	ReasonCodes   []string
 	ErrorContains string

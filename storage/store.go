@@ -179,10 +179,16 @@ type Inspector interface {
 	// queue, it returns an empty sample.
 	SampleQueue(ctx context.Context, p SampleParams) (QueueSample, error)
 
-	// Blocked reports whether any message in the queue is waiting for another message with the same
-	// ordering key. It scans a limited number of rows, so it may wrongly return false for a queue
-	// with very many ordering keys.
+	// Blocked reports whether any message in the queue is waiting for its ordering key or for a
+	// slot in its group. It scans a limited number of rows, so it may wrongly return false for a
+	// queue with very many keys.
 	Blocked(ctx context.Context, queueID int64) (bool, error)
+
+	// LargestGroups returns up to limit groups of the queue, ordered by their number of unfinished
+	// members, largest first, and then by name. It omits groups without members or waiting
+	// callbacks. It MUST NOT write. It may read every unfinished member, so callers should cache the
+	// result.
+	LargestGroups(ctx context.Context, queueID int64, limit int) ([]GroupStats, error)
 
 	// QueueStats counts a queue's messages, or returns [ErrQueueNotFound]. It MUST NOT write. It
 	// reads every unfinished message, so callers should cache the result. It MUST stop counting
@@ -243,7 +249,8 @@ type Maintenance interface {
 
 	// SweepKeys scans up to p.Limit ordering keys and deletes the unused ones. It also repairs any
 	// key whose head (its one claimable message) is missing or wrong. A key gets into that state if
-	// a message could not be made the head because its row was locked.
+	// a message could not be made the head because its row was locked. For a group, it
+	// applies changed limits, admits members that a rate held back, and releases callbacks.
 	SweepKeys(ctx context.Context, p SweepKeysParams) (SweepKeysResult, error)
 
 	// Retain deletes finished messages, with their idempotency keys and history, once the queue's

@@ -120,6 +120,8 @@ type QueueSettings struct {
 	DeadRetention      time.Duration // 0: keep forever
 	MaxMessages        int64         // 0: no limit
 	MaxAttemptDuration time.Duration // 0: no limit
+	PerGroup           GroupLimit
+	GroupOverrides     GroupOverrides
 }
 
 // Queue is a stored queue. ID and Name are immutable. Version increases with every settings change.
@@ -144,9 +146,11 @@ type Message struct {
 	Attributes     map[string]string
 	Metadata       Metadata
 	OrderingKey    string
+	GroupKey       string
+	Flow           Flow
 	Priority       int32
 	State          State
-	Blocked        bool // pending behind an earlier message with the same ordering key
+	Blocked        bool // pending, waiting for its ordering key or a group
 	Attempt        int32
 	MaxAttempts    int32 // 0: no limit
 	CreateTime     time.Time
@@ -160,6 +164,8 @@ type Message struct {
 	ClaimTime      time.Time // when it was most recently claimed
 	FinishTime     time.Time // when it became completed, dead or cancelled
 	Result         []byte
+	Checkpoint     []byte // nil unless the payload is requested
+	Progress       string // not set by [Messages.Claim]
 	// FailedAttempts holds the last 10 failed attempts, oldest first. It is nil in the messages
 	// that [Messages.Claim] returns.
 	FailedAttempts []FailedAttempt
@@ -201,7 +207,7 @@ type Capabilities struct {
 	// database.
 	RowLocks bool
 	// OddKeyed reports that a message's [Ref.Position] is odd if and only if the message has an
-	// ordering key. Callers use this to put such messages in separate batches from other messages.
+	// ordering key or a group. Callers use this to put such messages in separate batches from other messages.
 	OddKeyed bool
 	// BatchPerQueue reports that queues may be stored on different machines. Callers should not
 	// batch unrelated requests for different queues, because the batch would then depend on all of

@@ -162,6 +162,10 @@ func (s *store) ListReports(ctx context.Context, maxID int64) ([]storage.Report,
 	return forward(ctx, s, "ListReports", func() ([]storage.Report, error) { return s.next.ListReports(ctx, maxID) })
 }
 
+func (s *store) LargestGroups(ctx context.Context, queueID int64, limit int) ([]storage.GroupStats, error) {
+	return forward(ctx, s, "LargestGroups", func() ([]storage.GroupStats, error) { return s.next.LargestGroups(ctx, queueID, limit) })
+}
+
 func (s *store) Blocked(ctx context.Context, queueID int64) (bool, error) {
 	return forward(ctx, s, "Blocked", func() (bool, error) { return s.next.Blocked(ctx, queueID) })
 }

@@ -44,6 +44,14 @@ func (tx sqlEnqueueTx) Enqueue(m storage.NewMessage) (string, error) {
 	if m.IdempotencyKey != "" {
 		a["idempotency_key"] = m.IdempotencyKey
 	}
+	for name, value := range map[string]any{
+		"group_key": m.GroupKey, "after_group": m.AfterGroup, "hold_on_dead": m.HoldOnDead, "replace_pending": m.ReplacePending,
+		"delay_ms": m.Delay.Milliseconds(), "max_delay_ms": m.MaxDelay.Milliseconds(),
+	} {
+		if value != "" && value != false && value != int64(0) {
+			a[name] = value
+		}
+	}
 	if m.Metadata != nil {
 		a["metadata"] = jsonOf(m.Metadata)
 	}

@@ -12,7 +12,7 @@ import (
 )
 
 var (
-	ruleID       = regexp.MustCompile(`(?:CF|RL|RT|OB|IN|SC|[A-Z])\d+`)
+	ruleID       = regexp.MustCompile(`(?:CF|CP|DB|RL|RT|OB|IN|SC|[A-Z])\d+`)
 	contractRule = regexp.MustCompile(`(?m)^- \*\*([A-Z]+\d+)\*\*`)
 	testFunc     = regexp.MustCompile(`(?m)^func Test\w+`)
 )

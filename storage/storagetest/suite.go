@@ -146,6 +146,11 @@ func suite() []section {
 			{name: "reschedule", tests: rescheduleTests()},
 			{name: "lookup", tests: lookupTests()},
 		}},
+		{stageOperator, "flow", []group{
+			{name: "group", tests: groupTests()},
+			{name: "fan_in", tests: fanInTests()},
+			{name: "debounce", tests: debounceTests()},
+		}},
 		{stageOperator, "load", []group{
 			{name: "operator_race", tests: operatorRaceTests()},
 			{name: "operator_ordering_race", tests: operatorOrderingRaceTests()},

@@ -28,11 +28,11 @@ func SortKeys(keys []Key) []Key {
 	return slices.Compact(keys)
 }
 
-// OrderingKeys returns the distinct ordering keys of the messages, in lock order.
+// OrderingKeys returns the distinct stored keys of the messages, in lock order.
 func OrderingKeys(messages []storage.NewMessage) (keys []Key) {
 	for i := range messages {
-		if m := &messages[i]; m.OrderingKey != "" {
-			keys = append(slices.Grow(keys, len(messages)-i), Key{m.QueueID, m.OrderingKey})
+		if m := &messages[i]; m.Key() != "" {
+			keys = append(slices.Grow(keys, len(messages)-i), Key{m.QueueID, m.Key()})
 		}
 	}
 	return SortKeys(keys)

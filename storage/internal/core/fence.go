@@ -74,7 +74,7 @@ func NewFence(d ClaimDriver, c FenceConfig) *Fence {
 }
 
 // Renew implements [storage.Messages]. If several items refer to the same claim, only the last is
-// applied, and all of them receive its result.
+// applied, with the checkpoints of all, and all of them receive its result.
 func (f *Fence) Renew(ctx context.Context, p storage.RenewParams) (storage.RenewResult, error) {
 	if len(p.Items) == 0 {
 		now, err := f.driver.Now(ctx)
@@ -91,6 +91,7 @@ func (f *Fence) Renew(ctx context.Context, p storage.RenewParams) (storage.Renew
 			k, distinct = len(distinct), append(distinct, it)
 			seen[claim] = k
 		}
+		it.Checkpoint = distinct[k].Checkpoint.Then(it.Checkpoint)
 		distinct[k], index[i] = it, k
 	}
 	res, err := resolve(ctx, f, renewals{}, distinct, p.LockWait)
