@@ -224,13 +224,13 @@ func messageRow(id int64, key any, token faketds.GUID, payload string) []any {
 	return []any{
 		id, int64(7), key, token, int32(1), nil, int64(-5), int32(1), int32(3), int32(len(payload)),
 		[]byte{},
-		"text/plain", nil, nil,
+		"text/plain", nil, nil, nil,
 		[]byte("k "), fakeNow, fakeNow, nil, fakeNow.Add(30 * time.Second), nil, "", "me", fakeNow, []byte(payload),
 	}
 }
 
 var messageColumns = strings.Fields(`id queue_id key_id token state outcome neg_priority attempt max_attempts payload_bytes
-	idempotency_key content_type attributes metadata ordering_key create_time ready_time expire_time lease_end last_error reason_code
+	idempotency_key content_type attributes metadata flow ordering_key create_time ready_time expire_time lease_end last_error reason_code
 	worker_id claim_time payload`)
 
 func claimResponses() map[string]func(r faketds.Request) faketds.Response {
@@ -383,9 +383,9 @@ func TestEnqueue_OnTheWire(t *testing.T) {
 	}, x.drain(), "a single INSERT needs no explicit transaction")
 	insert := x.sent("message_insert")
 	require.Equal(t, [][]any{
-		{0.0, 7.0, 0.0, -5.0, "2031-02-03T04:05:06.789123", "2031-02-03T04:05:06.789123", nil, nil, 3.0, 1.0, 3.0, 3.0, "", []any{"text/plain", nil, `{"tracestate":"s"}`}},
-		{1.0, 7.0, 1.0, 0.0, "2031-02-03T04:05:07.789123", "2031-02-03T04:05:06.789123", nil, nil, 3.0, 4.0, 0.0, 0.0, "", []any{"", `{"ä":"𝄞"}`, nil}},
-		{2.0, 7.0, 0.0, 0.0, "2031-02-03T04:05:06.789123", "2031-02-03T04:05:06.789123", "2031-02-03T05:05:06.789123", nil, 3.0, 4.0, 2.0, 2.0, "", []any{"", nil, nil}},
+		{0.0, 7.0, 0.0, -5.0, "2031-02-03T04:05:06.789123", "2031-02-03T04:05:06.789123", nil, nil, 3.0, 1.0, 3.0, 3.0, "", []any{"text/plain", nil, `{"tracestate":"s"}`, nil}},
+		{1.0, 7.0, 1.0, 0.0, "2031-02-03T04:05:07.789123", "2031-02-03T04:05:06.789123", nil, nil, 3.0, 4.0, 0.0, 0.0, "", []any{"", `{"ä":"𝄞"}`, nil, nil}},
+		{2.0, 7.0, 0.0, 0.0, "2031-02-03T04:05:06.789123", "2031-02-03T04:05:06.789123", "2031-02-03T05:05:06.789123", nil, 3.0, 4.0, 2.0, 2.0, "", []any{"", nil, nil, nil}},
 	}, list(insert, "list"))
 	payloads, _ := insert.Param("payloads")
 	require.Equal(t, faketds.Param{Name: "payloads", Type: "varbinary(5)", Value: []byte("one\x00\xff")}, payloads)

@@ -21,7 +21,7 @@ type columns struct {
 	priority, maxAttempts, wireBytes []int32
 	payload                          [][]byte
 	contentType                      []string
-	attributes, metadata             []*string
+	attributes, metadata, flow       []*string
 	delay                            []*int64
 	available, expire                []*time.Time
 }
@@ -31,7 +31,7 @@ func columnsOf(messages []storage.NewMessage) columns {
 	c := columns{
 		queueID: make([]int64, 0, n), priority: make([]int32, 0, n), maxAttempts: make([]int32, 0, n),
 		wireBytes: make([]int32, 0, n), payload: make([][]byte, 0, n), contentType: make([]string, 0, n),
-		attributes: []*string{}, metadata: []*string{}, delay: make([]*int64, 0, n),
+		attributes: []*string{}, metadata: []*string{}, flow: []*string{}, delay: make([]*int64, 0, n),
 		available: make([]*time.Time, 0, n), expire: make([]*time.Time, 0, n),
 	}
 	for i := range messages {
@@ -54,6 +54,7 @@ func columnsOf(messages []storage.NewMessage) columns {
 		c.contentType = append(c.contentType, m.ContentType)
 		c.attributes = setText(c.attributes, i, n, encoded.Attributes)
 		c.metadata = setText(c.metadata, i, n, encoded.Metadata)
+		c.flow = setText(c.flow, i, n, encoded.Flow)
 		c.delay = append(c.delay, delay)
 		c.available = append(c.available, nullTime(m.AvailableTime))
 		c.expire = append(c.expire, nullTime(m.ExpireTime))
@@ -99,7 +100,7 @@ func (c columns) sparseArgs() []any {
 	}
 	return []any{
 		queues, c.payload, nonNil(which), omitZeros(c.contentType), c.attributes, omitZeros(c.priority), omitZeros(c.delay),
-		omitZeros(c.available), omitZeros(c.maxAttempts), omitZeros(c.expire), c.wireBytes, c.metadata,
+		omitZeros(c.available), omitZeros(c.maxAttempts), omitZeros(c.expire), c.wireBytes, c.metadata, c.flow,
 	}
 }
 

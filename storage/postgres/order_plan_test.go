@@ -99,7 +99,7 @@ func TestC12OrderedPlansArePinned(t *testing.T) {
 					which = repeat(batch, "0") // no keys exist yet
 				}
 				check("enqueue_ordered", batch, 40, "'{"+id+"}'", repeat(batch, "x"), none, none, none, none, none, none, none, none,
-					repeat(batch, "100"), none, which, none, none, none, "NULL")
+					repeat(batch, "100"), none, none, which, none, none, none, "NULL")
 				keys("SELECT string_agg(key_id::text, ',') FROM (SELECT key_id FROM queuebox.ordering_key ORDER BY key_id LIMIT 50) k")
 				check("promote", batch, 16)
 				check("remove_keys", batch, 16)

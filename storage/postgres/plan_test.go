@@ -257,7 +257,7 @@ func TestC12PlansArePinned(t *testing.T) {
 			plan = p.explain(t, "diagnose", ids, positions, tokens)
 			requireIndexPlan(t, "diagnose", plan)
 			plan = p.explain(t, "enqueue", "'{"+fmt.Sprint(q.ID)+"}'", repeat(batch, "x"), "'{}'", "'{}'", "'{}'", "'{}'", "'{}'", "'{}'",
-				"'{}'", "'{}'", repeat(batch, "100"), "'{}'")
+				"'{}'", "'{}'", repeat(batch, "100"), "'{}'", "'{}'")
 			requireIndexPlan(t, "enqueue", plan)
 			require.LessOrEqual(t, plan.buffers(), 15*batch, "enqueue")
 			plan = p.explain(t, "blocked", fmt.Sprint(q.ID))

@@ -144,7 +144,7 @@ func (r *row) nullText(i int) sql.NullString {
 // of previous as sharedText does.
 func (r *row) content(at int, m, previous *storage.Message) {
 	var err error
-	m.ContentType = r.sharedText(at, previous.ContentType)
+	m.ContentType, m.Flow = r.sharedText(at, previous.ContentType), storage.DecodeFlow(r.text(at+3))
 	m.Attributes, m.Metadata, err = column.Encoded{Attributes: r.nullText(at + 1), Metadata: r.nullText(at + 2)}.Decode()
 	if r.err == nil {
 		r.err = err
@@ -155,25 +155,25 @@ func (r *row) content(at int, m, previous *storage.Message) {
 // the index of the message's first column. To save allocations, claimed reuses some strings from
 // previous if their values are the same.
 func (r *row) claimed(at int, queueID int64, workerID string, previous *storage.Message) storage.Message {
-	payload, created := r.bytes(at+2), r.time(at+9)
+	payload, created := r.bytes(at+2), r.time(at+10)
 	m := storage.Message{
 		Ref:            storage.Ref{QueueID: queueID, Position: r.int(at), Created: created.UnixMicro()},
 		IdempotencyKey: r.text(at + 1),
 		Payload:        payload,
 		PayloadBytes:   int64(len(payload)),
-		Priority:       r.int32(at + 6),
+		Priority:       r.int32(at + 7),
 		State:          storage.StateProcessing,
-		Attempt:        r.int32(at + 7),
-		MaxAttempts:    r.int32(at + 8),
+		Attempt:        r.int32(at + 8),
+		MaxAttempts:    r.int32(at + 9),
 		CreateTime:     created,
-		ReadyTime:      r.time(at + 10),
-		ExpireTime:     r.time(at + 11),
-		LastError:      r.sharedText(at+12, previous.LastError),
-		ReasonCode:     r.sharedText(at+13, previous.ReasonCode),
+		ReadyTime:      r.time(at + 11),
+		ExpireTime:     r.time(at + 12),
+		LastError:      r.sharedText(at+13, previous.LastError),
+		ReasonCode:     r.sharedText(at+14, previous.ReasonCode),
 		WorkerID:       workerID,
-		LeaseEnd:       r.time(at + 14),
-		OrderingKey:    r.sharedText(at+15, previous.OrderingKey),
-		ClaimTime:      r.time(at + 16),
+		LeaseEnd:       r.time(at + 15),
+		OrderingKey:    r.sharedText(at+16, previous.OrderingKey),
+		ClaimTime:      r.time(at + 17),
 	}
 	r.content(at+3, &m, previous)
 	return m
@@ -182,30 +182,30 @@ func (r *row) claimed(at int, queueID int64, workerID string, previous *storage.
 // scanMessage reads the columns that the fragment message_columns lists.
 func scanMessage(rows pgx.Rows) (storage.Message, error) {
 	r := rawRow(rows)
-	created := r.time(13)
+	created := r.time(14)
 	m := storage.Message{
 		Ref:            storage.Ref{QueueID: r.int(0), Position: r.int(1), Created: created.UnixMicro()},
 		IdempotencyKey: r.text(2),
 		Payload:        r.bytes(3),
 		PayloadBytes:   r.int(4),
-		OrderingKey:    r.text(8),
-		Priority:       r.int32(9),
-		State:          storage.State(r.int(10)),
-		Attempt:        r.int32(11),
-		MaxAttempts:    r.int32(12),
+		OrderingKey:    r.text(9),
+		Priority:       r.int32(10),
+		State:          storage.State(r.int(11)),
+		Attempt:        r.int32(12),
+		MaxAttempts:    r.int32(13),
 		CreateTime:     created,
-		ReadyTime:      r.time(14),
-		ExpireTime:     r.time(15),
-		LastError:      r.text(16),
-		DeadReason:     storage.DeadReason(r.int(17)),
-		ReasonCode:     r.text(18),
-		WorkerID:       r.text(19),
-		LeaseEnd:       r.time(20),
-		FinishTime:     r.time(21),
-		Result:         r.bytes(22),
-		ClaimTime:      r.time(23),
-		Blocked:        r.bool(24),
-		FailedAttempts: column.DecodeAttempts(r.text(25)),
+		ReadyTime:      r.time(15),
+		ExpireTime:     r.time(16),
+		LastError:      r.text(17),
+		DeadReason:     storage.DeadReason(r.int(18)),
+		ReasonCode:     r.text(19),
+		WorkerID:       r.text(20),
+		LeaseEnd:       r.time(21),
+		FinishTime:     r.time(22),
+		Result:         r.bytes(23),
+		ClaimTime:      r.time(24),
+		Blocked:        r.bool(25),
+		FailedAttempts: column.DecodeAttempts(r.text(26)),
 	}
 	r.content(5, &m, &storage.Message{})
 	return m, r.err

@@ -15,7 +15,7 @@ import (
 const (
 	// Content lists the columns that accompany the payload from enqueue to delivery. Row scanners
 	// read them in this order.
-	Content = "content_type, attributes, metadata"
+	Content = "content_type, attributes, metadata, flow"
 	// Copied lists the columns that keep their values when a row moves between the message,
 	// completed and dead tables.
 	Copied = "queue_id, create_time, claim_time, worker_id, idempotency_key, " + Content + ", payload_bytes, payload"
@@ -23,20 +23,20 @@ const (
 
 // Encoded holds the columns of [Content] as they are stored.
 type Encoded struct {
-	ContentType          string
-	Attributes, Metadata sql.NullString
+	ContentType                string
+	Attributes, Metadata, Flow sql.NullString
 }
 
 // Columns yields the name and value of each column, in the order of [Content].
 func (e Encoded) Columns() iter.Seq2[string, sql.NullString] {
 	return func(yield func(string, sql.NullString) bool) {
 		_ = yield("content_type", sql.NullString{String: e.ContentType, Valid: true}) &&
-			yield("attributes", e.Attributes) && yield("metadata", e.Metadata)
+			yield("attributes", e.Attributes) && yield("metadata", e.Metadata) && yield("flow", e.Flow)
 	}
 }
 
 // Targets returns the destinations for scanning the columns of [Content] into e.
-func Targets(e *Encoded) []any { return []any{&e.ContentType, &e.Attributes, &e.Metadata} }
+func Targets(e *Encoded) []any { return []any{&e.ContentType, &e.Attributes, &e.Metadata, &e.Flow} }
 
 // Encode encodes the content of m. It encodes a nil attribute map as NULL and an empty one as
 // "{}" (E8).
@@ -49,7 +49,14 @@ func Encode(m *storage.NewMessage) (e Encoded) {
 	if data := m.Metadata.Encode(); data != nil {
 		e.Metadata = sql.NullString{String: string(data), Valid: true}
 	}
+	e.Flow = EncodeFlow(m.Flow())
 	return e
+}
+
+// EncodeFlow returns the value of the flow column.
+func EncodeFlow(f storage.Flow) sql.NullString {
+	text := f.Encode()
+	return sql.NullString{String: text, Valid: text != ""}
 }
 
 // EncodeAll calls [Encode] for each message.
@@ -76,14 +83,18 @@ func (e Encoded) Decode() (map[string]string, storage.Metadata, error) {
 
 // DecodeInto is the inverse of [Encode].
 func (e Encoded) DecodeInto(m *storage.Message) (err error) {
-	m.ContentType = e.ContentType
+	m.ContentType, m.Flow = e.ContentType, storage.DecodeFlow(e.Flow.String)
 	m.Attributes, m.Metadata, err = e.Decode()
 	return err
 }
 
-// DecodeIncoming decodes e into m and sets m.ContentHash and m.WireBytes. It is used for messages that a client
-// transaction enqueued (E12). It rejects text that is not valid UTF-8, because some engines cannot
-// check that with a table constraint.
+// outcomeBytes is the room that a message with a flow reserves in a claim response for the fields
+// that are set after it is inserted, such as the outcome of the awaited group.
+const outcomeBytes = 200
+
+// DecodeIncoming decodes e into m and sets m.ContentHash and m.WireBytes. It is used for messages
+// that a client transaction enqueued (E12). On entry, m.OrderingKey holds the stored key. It rejects
+// text that is not valid UTF-8, because some engines cannot check that with a table constraint.
 func (e Encoded) DecodeIncoming(m *storage.NewMessage) (err error) {
 	m.ContentType = e.ContentType
 	for _, text := range []struct{ column, value string }{
@@ -98,10 +109,14 @@ func (e Encoded) DecodeIncoming(m *storage.NewMessage) (err error) {
 		}
 	}
 	m.Attributes, m.Metadata, err = e.Decode()
-	m.ContentHash = storage.ContentHash(m)
 	// The JSON text of a map is at least as long as its keys and values.
 	const entryBytes = 16
 	m.WireBytes = int64(storage.WireOverhead + len(m.Queue) + len(m.Payload) + len(m.ContentType) + len(m.IdempotencyKey) +
 		len(m.OrderingKey) + len(e.Attributes.String) + len(e.Metadata.String) + entryBytes*(len(m.Attributes)+len(m.Metadata)))
+	if e.Flow.String != "" {
+		m.WireBytes += int64(len(e.Flow.String) + outcomeBytes)
+	}
+	m.SetKey(m.OrderingKey, storage.DecodeFlow(e.Flow.String))
+	m.ContentHash = storage.ContentHash(m)
 	return err
 }

@@ -119,6 +119,8 @@ CREATE TABLE queuebox.message (
     attributes        nvarchar(max) COLLATE Latin1_General_100_BIN2 NULL,
     -- storage.Metadata as JSON, or NULL if it is empty. SQL statements never parse it.
     metadata          nvarchar(max) COLLATE Latin1_General_100_BIN2 NULL,
+    -- storage.Flow as JSON, or NULL if it is zero.
+    flow              nvarchar(max) COLLATE Latin1_General_100_BIN2 NULL,
     -- The last 10 failed attempts as a JSON array, or NULL if none has failed.
     attempt_history   nvarchar(max) COLLATE Latin1_General_100_BIN2 NULL,
     payload           varbinary(max) NOT NULL,
@@ -166,6 +168,7 @@ CREATE TABLE queuebox.completed (
     idempotency_key  varbinary(255) NOT NULL,
     attributes       nvarchar(max) COLLATE Latin1_General_100_BIN2 NULL,
     metadata         nvarchar(max) COLLATE Latin1_General_100_BIN2 NULL,
+    flow             nvarchar(max) COLLATE Latin1_General_100_BIN2 NULL,
     attempt_history  nvarchar(max) COLLATE Latin1_General_100_BIN2 NULL,
     result           varbinary(max) NULL,
     -- The follow-ups enqueued by the completion (S10), as written by core.EncodeRefs.
@@ -204,6 +207,7 @@ CREATE TABLE queuebox.dead (
     idempotency_key  varbinary(255) NOT NULL,
     attributes       nvarchar(max) COLLATE Latin1_General_100_BIN2 NULL,
     metadata         nvarchar(max) COLLATE Latin1_General_100_BIN2 NULL,
+    flow             nvarchar(max) COLLATE Latin1_General_100_BIN2 NULL,
     attempt_history  nvarchar(max) COLLATE Latin1_General_100_BIN2 NULL,
     payload          varbinary(max) NOT NULL,
     CONSTRAINT dead_id PRIMARY KEY CLUSTERED (id) WITH (ALLOW_PAGE_LOCKS = OFF)
@@ -309,6 +313,7 @@ CREATE TABLE queuebox.incoming (
     idempotency_key  varbinary(255) NOT NULL,
     attributes       nvarchar(max) COLLATE Latin1_General_100_BIN2 NULL,
     metadata         nvarchar(max) COLLATE Latin1_General_100_BIN2 NULL,
+    flow             nvarchar(max) COLLATE Latin1_General_100_BIN2 NULL,
     payload          varbinary(max) NOT NULL,
     -- 1 if a replica has refused the row (E15), with the reason in refusal.
     refused          tinyint NOT NULL CONSTRAINT incoming_refused_zero DEFAULT 0,

@@ -99,6 +99,8 @@ CREATE TABLE IF NOT EXISTS message (
     attributes        MEDIUMTEXT,
     -- storage.Metadata as JSON, or NULL if it is empty. SQL statements never parse it.
     metadata          MEDIUMTEXT,
+    -- storage.Flow as JSON, or NULL if it is zero.
+    flow              TEXT,
     -- The last 10 failed attempts as a JSON array, or NULL if none has failed.
     attempt_history   MEDIUMTEXT,
     payload           LONGBLOB NOT NULL,
@@ -136,6 +138,7 @@ CREATE TABLE IF NOT EXISTS completed (
     idempotency_key  VARCHAR(255) NOT NULL,
     attributes       MEDIUMTEXT,
     metadata         MEDIUMTEXT,
+    flow             TEXT,
     attempt_history  MEDIUMTEXT,
     result           LONGBLOB,
     -- The follow-ups enqueued by the completion (S10), as written by core.EncodeRefs.
@@ -171,6 +174,7 @@ CREATE TABLE IF NOT EXISTS dead (
     idempotency_key  VARCHAR(255) NOT NULL,
     attributes       MEDIUMTEXT,
     metadata         MEDIUMTEXT,
+    flow             TEXT,
     attempt_history  MEDIUMTEXT,
     payload          LONGBLOB NOT NULL,
     -- Lets the retention job delete the oldest rows first.
@@ -266,6 +270,7 @@ CREATE TABLE IF NOT EXISTS incoming (
     idempotency_key  VARCHAR(255) NOT NULL,
     attributes       MEDIUMTEXT,
     metadata         MEDIUMTEXT,
+    flow             TEXT,
     payload          LONGBLOB NOT NULL,
     -- 1 if a replica has refused the row (E15), with the reason in refusal.
     refused          TINYINT NOT NULL DEFAULT 0,

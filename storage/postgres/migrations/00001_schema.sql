@@ -91,6 +91,8 @@ CREATE TABLE queuebox.message (
     attributes        jsonb,
     -- storage.Metadata as JSON, or NULL if it is empty. Statements only copy it.
     metadata          text,
+    -- storage.Flow as JSON, or NULL if it is zero.
+    flow              text,
     -- The latest failed attempts (S16), or NULL if none has failed. See column.DecodeAttempts.
     attempt_history   jsonb,
     payload           bytea NOT NULL,
@@ -139,6 +141,7 @@ CREATE TABLE queuebox.completed (
     idempotency_key  text COLLATE "C",
     attributes       jsonb,
     metadata         text,
+    flow             text,
     attempt_history  jsonb,
     result           bytea,
     -- The follow-ups enqueued by the completion (S10): the queue id, position and create time
@@ -181,6 +184,7 @@ CREATE TABLE queuebox.dead (
     idempotency_key  text COLLATE "C",
     attributes       jsonb,
     metadata         text,
+    flow             text,
     attempt_history  jsonb,
     payload          bytea NOT NULL,
     CONSTRAINT dead_pkey PRIMARY KEY (queue_id, position)
@@ -290,6 +294,7 @@ CREATE TABLE queuebox.incoming (
     idempotency_key  text COLLATE "C" NOT NULL,
     attributes       jsonb,
     metadata         text,
+    flow             text,
     -- Why a replica refused the row (E15), or NULL if the row is waiting.
     refusal          text,
     payload          bytea NOT NULL,

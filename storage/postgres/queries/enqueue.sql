@@ -20,11 +20,11 @@ unnest($2::bytea[]) AS payload, unnest($3::integer[]) AS queue, unnest($4::text[
     unnest($5::text[]) AS attributes, unnest($6::integer[]) AS priority, unnest($7::bigint[]) AS delay_us,
     unnest($8::timestamptz[]) AS available_time, unnest($9::integer[]) AS max_attempts,
     unnest($10::timestamptz[]) AS expire_time, unnest($11::integer[]) AS wire_bytes,
-    unnest($12::text[]) AS metadata
+    unnest($12::text[]) AS metadata, unnest($13::text[]) AS flow
 
 -- part: new_content
 -- The values of content_columns for row i of new_fields.
-coalesce(i.content_type, ''), i.attributes::jsonb, i.metadata
+coalesce(i.content_type, ''), i.attributes::jsonb, i.metadata, i.flow
 
 -- name: enqueue
 -- Inserts messages that have no idempotency or ordering key, assigning positions in input order. $1
@@ -54,23 +54,23 @@ FROM item i
 RETURNING position, ready_time, create_time
 
 -- name: enqueue_keyed
--- Like "enqueue", but for messages with idempotency keys ($14). This transaction has already
+-- Like "enqueue", but for messages with idempotency keys ($15). This transaction has already
 -- inserted the keys and assigned the positions.
 --
--- After enqueue_keys, $13 holds the positions and $15 the create time, which is part of the message
+-- After enqueue_keys, $14 holds the positions and $16 the create time, which is part of the message
 -- ids. After enqueue_new_keys, both are NULL and the positions come from the setting
 -- queuebox.positions. If that array is empty, the statement inserts nothing.
 --
 -- Index: queue_pkey.
 WITH shared AS MATERIALIZED (
-    SELECT coalesce($15::timestamptz, clock_timestamp()) AS now, {{default_attempts}} AS attempts
+    SELECT coalesce($16::timestamptz, clock_timestamp()) AS now, {{default_attempts}} AS attempts
 ),
 item AS (
     SELECT u.*, now.now, now.attempts[coalesce(u.queue, 1)] AS attempts,
         greatest(now.now, coalesce(u.available_time, now.now + u.delay_us * interval '1 microsecond')) AS ready_time
     FROM shared now, (
-        SELECT {{new_fields}}, unnest($14::text[]) AS idempotency_key,
-            unnest(coalesce($13::bigint[], {{new_positions}})) AS position
+        SELECT {{new_fields}}, unnest($15::text[]) AS idempotency_key,
+            unnest(coalesce($14::bigint[], {{new_positions}})) AS position
     ) u
     WHERE u.position IS NOT NULL
 )
@@ -93,14 +93,14 @@ RETURNING position, ready_time, create_time
 -- NULL violation on stage. Keys are checked with scalar subqueries, because the planner may
 -- implement EXISTS by hashing all messages.
 --
--- $13: each message's 1-based index into the locked keys, or 0 for no key.
--- $14: whether an earlier message in this batch has the same key.
--- $15, $16, $17: positions, idempotency keys and the create time, as in enqueue_keyed. Without
+-- $14: each message's 1-based index into the locked keys, or 0 for no key.
+-- $15: whether an earlier message in this batch has the same key.
+-- $16, $17, $18: positions, idempotency keys and the create time, as in enqueue_keyed. Without
 -- idempotency keys, both arrays are empty.
 --
 -- Indexes: queue_pkey, message_head, message_parked, ordering_key_pkey, dead_pkey.
 WITH shared AS MATERIALIZED (
-    SELECT coalesce($17::timestamptz, clock_timestamp()) AS now, {{default_attempts}} AS attempts,
+    SELECT coalesce($18::timestamptz, clock_timestamp()) AS now, {{default_attempts}} AS attempts,
     {{locked_key_ids}} AS keys,
     current_setting('queuebox.blocked', true) IS DISTINCT FROM 'false' AS blocked
 ),
@@ -110,11 +110,11 @@ item AS (
             ELSE greatest(now.now, coalesce(u.available_time, now.now + u.delay_us * interval '1 microsecond'))
             END AS ready_time
     FROM shared now, (
-        SELECT {{new_fields}}, unnest($13::integer[]) AS key,
-            unnest($14::boolean[]) AS behind, unnest($16::text[]) AS idempotency_key,
-            unnest(coalesce($15::bigint[], {{new_positions}})) AS position
+        SELECT {{new_fields}}, unnest($14::integer[]) AS key,
+            unnest($15::boolean[]) AS behind, unnest($17::text[]) AS idempotency_key,
+            unnest(coalesce($16::bigint[], {{new_positions}})) AS position
     ) u
-    WHERE u.position IS NOT NULL OR cardinality($16::text[]) = 0
+    WHERE u.position IS NOT NULL OR cardinality($17::text[]) = 0
 )
 INSERT INTO queuebox.message (queue_id, position, key_id, ready_time, create_time, expire_time, priority,
     max_attempts, payload_bytes, wire_bytes, stage, {{content_columns}}, payload, idempotency_key)

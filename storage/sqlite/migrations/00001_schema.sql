@@ -97,6 +97,8 @@ CREATE TABLE message (
     -- storage.Metadata as JSON, or NULL if it is empty. SQL statements copy this value but never
     -- parse it.
     metadata         TEXT,
+    -- storage.Flow as JSON, or NULL if it is zero.
+    flow             TEXT,
     -- The last 10 failed attempts as a JSON array, or NULL if none has failed.
     attempt_history  TEXT,
     payload_bytes    INTEGER NOT NULL,
@@ -135,6 +137,7 @@ CREATE TABLE completed (
     follow_ups      TEXT,
     attributes      TEXT,
     metadata        TEXT,
+    flow            TEXT,
     attempt_history TEXT,
     payload_bytes   INTEGER NOT NULL,
     payload         BLOB    NOT NULL,
@@ -169,6 +172,7 @@ CREATE TABLE dead (
     wire_bytes      INTEGER NOT NULL,
     attributes      TEXT,
     metadata        TEXT,
+    flow            TEXT,
     attempt_history TEXT,
     payload_bytes   INTEGER NOT NULL,
     payload         BLOB    NOT NULL
@@ -262,6 +266,7 @@ CREATE TABLE incoming (
     content_type    TEXT    NOT NULL ON CONFLICT REPLACE DEFAULT '',
     attributes      TEXT,
     metadata        TEXT,
+    flow            TEXT,
     payload         ANY     NOT NULL
 ) STRICT;
 
