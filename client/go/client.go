@@ -27,6 +27,7 @@ type Client struct {
 	address  string
 	worker   queueboxv1.WorkerServiceClient
 	producer queueboxv1.ProducerServiceClient
+	admin    queueboxv1.AdminServiceClient
 	logger   *slog.Logger
 	tracer   Tracer // nil if tracing is off
 	workerID string
@@ -102,6 +103,7 @@ func Dial(target string, opts ...Option) (*Client, error) {
 		address:        address,
 		worker:         queueboxv1.NewWorkerServiceClient(conn),
 		producer:       queueboxv1.NewProducerServiceClient(conn),
+		admin:          queueboxv1.NewAdminServiceClient(conn),
 		logger:         s.logger,
 		tracer:         s.tracer,
 		workerID:       s.workerID,

@@ -29,6 +29,8 @@ var (
 	ErrMessageNotFound = errors.New("queuebox: message not found")
 	// ErrQueueNotFound means that the queue does not exist.
 	ErrQueueNotFound = errors.New("queuebox: queue not found")
+	// ErrScheduleNotFound means that the queue has no schedule with the given name.
+	ErrScheduleNotFound = errors.New("queuebox: schedule not found")
 	// ErrIdempotencyKeyReused means that the idempotency key already belongs to a message with
 	// different content.
 	ErrIdempotencyKeyReused = errors.New("queuebox: idempotency key reused")
@@ -89,6 +91,7 @@ const (
 	ReasonClaimSettled         Reason = "CLAIM_SETTLED"
 	ReasonMessageNotFound      Reason = "MESSAGE_NOT_FOUND"
 	ReasonQueueNotFound        Reason = "QUEUE_NOT_FOUND"
+	ReasonScheduleNotFound     Reason = "SCHEDULE_NOT_FOUND"
 	ReasonIdempotencyKeyReused Reason = "IDEMPOTENCY_KEY_REUSED"
 	ReasonPayloadTooLarge      Reason = "PAYLOAD_TOO_LARGE"
 	ReasonLeaseOutOfRange      Reason = "LEASE_OUT_OF_RANGE"
@@ -192,6 +195,8 @@ func (e *Error) Is(target error) bool {
 		return e.Reason == ReasonMessageNotFound
 	case ErrQueueNotFound:
 		return e.Reason == ReasonQueueNotFound
+	case ErrScheduleNotFound:
+		return e.Reason == ReasonScheduleNotFound
 	case ErrIdempotencyKeyReused:
 		return e.Reason == ReasonIdempotencyKeyReused
 	case ErrPayloadTooLarge:

@@ -30,7 +30,7 @@ func (c *Client) LockSQL(ctx context.Context, config WorkerConfig) (LockSQL, err
 		return LockSQL{}, v.err("transaction sql")
 	}
 	resp, err := produce(ctx, c, "transaction sql", retryAlways,
-		queueboxv1.NewAdminServiceClient(c.conn).GetTransactionSql, &queueboxv1.GetTransactionSqlRequest{Queue: config.Queue})
+		c.admin.GetTransactionSql, &queueboxv1.GetTransactionSqlRequest{Queue: config.Queue})
 	if err != nil {
 		return LockSQL{}, err
 	}
