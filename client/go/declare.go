@@ -24,6 +24,10 @@ type QueueSettings struct {
 	MaxClaimsPerSecond *float64
 	// BlockOnDead makes a dead message block later messages with its ordering key.
 	BlockOnDead *bool
+	// MaxInFlightPerGroup limits the active leases of each group, up to 10000. Zero means no limit.
+	MaxInFlightPerGroup *int32
+	// MaxClaimsPerSecondPerGroup limits the rate of deliveries of each group. Zero means no limit.
+	MaxClaimsPerSecondPerGroup *float64
 }
 
 // Declared is the result of [Queue.Declare].
@@ -61,6 +65,7 @@ func (c *Client) declare(ctx context.Context, queue string, s *QueueSettings) (D
 		Queue: queue, MaxAttempts: s.MaxAttempts, MinBackoffMs: optional(s.MinBackoff), MaxBackoffMs: optional(s.MaxBackoff),
 		Multiplier: s.Multiplier, Jitter: s.Jitter, DefaultLeaseMs: optional(s.DefaultLease), MaxInFlight: s.MaxInFlight,
 		MaxClaimsPerSecond: s.MaxClaimsPerSecond, BlockOnDead: s.BlockOnDead,
+		MaxInFlightPerGroup: s.MaxInFlightPerGroup, MaxClaimsPerSecondPerGroup: s.MaxClaimsPerSecondPerGroup,
 	})
 	for _, d := range resp.GetDifferences() {
 		c.logger.WarnContext(ctx, "queue setting differs from its declaration; keeping the stored value",

@@ -28,7 +28,7 @@ type NewMessage struct {
 	// adds nothing. If the content differs, the enqueue fails with [ErrIdempotencyKeyReused]. The
 	// key is limited to 255 bytes.
 	IdempotencyKey string
-	// OrderingKey, if set, groups messages that must be processed in order. A message is delivered
+	// OrderingKey, if set, marks messages that must be processed in order. A message is delivered
 	// only after the previous message with the same ordering key has finished. At most 255 bytes.
 	OrderingKey string
 	// Priority determines which claimable message is delivered next. Messages with larger values
@@ -47,6 +47,22 @@ type NewMessage struct {
 	// message is dead-lettered with the reason EXPIRED instead of being delivered. A worker that is
 	// already processing the message is not interrupted.
 	ExpireTime time.Time
+	// GroupKey, if set, makes the message a member of a group, such as a tenant or a batch. The
+	// queue's group limits apply to each group separately, and groups take turns. At most 255
+	// bytes. It cannot be combined with OrderingKey.
+	GroupKey string
+	// AfterGroup, if set, holds the message until that group of the same queue has no unfinished
+	// member. Enqueue it after the members or in their batch. At most 255 bytes. It cannot be
+	// combined with GroupKey, OrderingKey or ExpireTime.
+	AfterGroup string
+	// HoldOnDead also holds the message until the dead members of AfterGroup are redriven or purged.
+	HoldOnDead bool
+	// ReplacePending cancels the unclaimed messages that have the same OrderingKey, which is
+	// required. Together with Delay, this debounces the key.
+	ReplacePending bool
+	// MaxDelay limits how long ReplacePending may postpone the work, measured from the first
+	// replaced message. Zero means no limit. Otherwise it must be at least Delay.
+	MaxDelay time.Duration
 }
 
 // Enqueued is the result of enqueuing one message.
@@ -153,6 +169,11 @@ func (m *NewMessage) request(queue string) *queueboxv1.EnqueueRequest {
 		Priority:       m.Priority,
 		DelayMs:        milliseconds(m.Delay),
 		MaxAttempts:    m.MaxAttempts,
+		GroupKey:       m.GroupKey,
+		AfterGroup:     m.AfterGroup,
+		HoldOnDead:     m.HoldOnDead,
+		ReplacePending: m.ReplacePending,
+		MaxDelayMs:     milliseconds(m.MaxDelay),
 	}
 	if !m.AvailableTime.IsZero() {
 		req.AvailableTime = timestamppb.New(m.AvailableTime)

@@ -17,6 +17,31 @@ func WithOrderingKey(key string) EnqueueOption {
 	return func(m *NewMessage) { m.OrderingKey = key }
 }
 
+// WithGroupKey makes the message a member of a group, such as a tenant or a batch.
+func WithGroupKey(key string) EnqueueOption {
+	return func(m *NewMessage) { m.GroupKey = key }
+}
+
+// WithAfterGroup holds the message until the group has no unfinished member.
+func WithAfterGroup(key string) EnqueueOption {
+	return func(m *NewMessage) { m.AfterGroup = key }
+}
+
+// WithHoldOnDead makes [WithAfterGroup] also wait until dead members are redriven or purged.
+func WithHoldOnDead() EnqueueOption {
+	return func(m *NewMessage) { m.HoldOnDead = true }
+}
+
+// WithReplacePending cancels the unclaimed messages that have the same ordering key.
+func WithReplacePending() EnqueueOption {
+	return func(m *NewMessage) { m.ReplacePending = true }
+}
+
+// WithMaxDelay limits how long [WithReplacePending] may postpone the work.
+func WithMaxDelay(d time.Duration) EnqueueOption {
+	return func(m *NewMessage) { m.MaxDelay = d }
+}
+
 // WithPriority delivers the message before those with a smaller priority. The default is 0.
 func WithPriority(priority int32) EnqueueOption {
 	return func(m *NewMessage) { m.Priority = priority }

@@ -40,10 +40,15 @@ func TestEnqueueTx_InsertsNothingIfAMessageIsInvalid(t *testing.T) {
 		many[strconv.Itoa(i)] = ""
 	}
 	for field, m := range map[string]queuebox.NewMessage{
-		"ordering_key":   {OrderingKey: strings.Repeat("k", 256)},
-		"attributes":     {Attributes: many},
-		"metadata":       {Metadata: map[string]string{"k": strings.Repeat("v", 4096)}},
-		"available_time": {Delay: time.Second, AvailableTime: time.Unix(1, 0)},
+		"ordering_key":    {OrderingKey: strings.Repeat("k", 256)},
+		"attributes":      {Attributes: many},
+		"metadata":        {Metadata: map[string]string{"k": strings.Repeat("v", 4096)}},
+		"available_time":  {Delay: time.Second, AvailableTime: time.Unix(1, 0)},
+		"group_key":       {GroupKey: "g", OrderingKey: "k"},
+		"after_group":     {AfterGroup: "g", ExpireTime: time.Unix(1, 0)},
+		"hold_on_dead":    {HoldOnDead: true},
+		"replace_pending": {ReplacePending: true},
+		"max_delay_ms":    {OrderingKey: "k", ReplacePending: true, Delay: time.Minute, MaxDelay: time.Second},
 	} {
 		var tx recordingTx
 		var e *queuebox.Error

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"sync"
 	"time"
 
 	"github.com/queuebox/queuebox/client/go/internal/compat"
@@ -42,6 +43,11 @@ type Handle struct {
 	// Client.Claim. Otherwise it is set once, under renewer.mu, before the handler starts.
 	cancelHandler context.CancelCauseFunc
 
+	// saveMu serializes checkpoints and progress reports, and guards sequence. The server ignores a
+	// save that a later one overtook, although the later one may not replace both values.
+	saveMu   sync.Mutex
+	sequence int64
+
 	// The fields below are guarded by renewer.mu.
 
 	// cancelRequested is the channel that CancelRequested returns. It is nil until the first call.
@@ -68,6 +74,8 @@ type Handle struct {
 	// result and followUps are sent to the server if the message is completed.
 	result    []byte
 	followUps []FollowUp
+	// checkpoint is the latest one that this claim saved. It is nil until then, and empty if cleared.
+	checkpoint []byte
 	// detached reports that Detach has succeeded, which means that the application began to settle
 	// the claim in a database transaction. It remains true after a rollback.
 	detached bool

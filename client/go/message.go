@@ -46,7 +46,16 @@ type Message struct {
 	ExpireTime time.Time
 	// LastError is the error text from the most recent Retry or DeadLetter of this message.
 	LastError string
+	// GroupKey is the group that the message belongs to, and AfterGroup the group that it waited for.
+	GroupKey, AfterGroup string
+	// GroupOutcome tells how the members of AfterGroup ended.
+	GroupOutcome GroupOutcome
+	// Checkpoint is the checkpoint that an earlier attempt saved, if any. See [Job.LoadCheckpoint].
+	Checkpoint []byte
 }
+
+// GroupOutcome counts the finished members of a group.
+type GroupOutcome struct{ Completed, Dead, Cancelled int64 }
 
 // LastAttempt reports whether this is the final attempt. If it is, Handle.Retry dead-letters the
 // message instead of scheduling a redelivery.
@@ -55,6 +64,7 @@ func (m *Message) LastAttempt() bool {
 }
 
 func newMessage(queue string, m *queueboxv1.Message) *Message {
+	outcome := m.GetGroupOutcome()
 	return &Message{
 		ID:             m.GetMessageId(),
 		Queue:          queue,
@@ -72,6 +82,10 @@ func newMessage(queue string, m *queueboxv1.Message) *Message {
 		ClaimTime:      timeOf(m.GetClaimTime()),
 		ExpireTime:     timeOf(m.GetExpireTime()),
 		LastError:      m.GetLastError(),
+		GroupKey:       m.GetGroupKey(),
+		AfterGroup:     m.GetAfterGroup(),
+		GroupOutcome:   GroupOutcome{outcome.GetCompletedCount(), outcome.GetDeadCount(), outcome.GetCancelledCount()},
+		Checkpoint:     m.GetCheckpoint(),
 	}
 }
 

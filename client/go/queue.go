@@ -150,6 +150,10 @@ type MessageState[R any] struct {
 	Result R
 	// DeadReason, ReasonCode and LastError are set only for a dead message.
 	DeadReason, ReasonCode, LastError string
+	// Progress is the latest text from [Job.ReportProgress] or [Job.SaveCheckpoint].
+	Progress string
+	// ReplacedBy is the ID of the message whose enqueue cancelled this one with ReplacePending.
+	ReplacedBy string
 }
 
 // State returns a message's current state without waiting. The error matches ErrMessageNotFound if
@@ -165,7 +169,9 @@ func (q *Queue[T, R]) State(ctx context.Context, target Target) (MessageState[R]
 	}
 	f := finishedOf(resp)
 	result, err := q.decodeResult("state", &f)
-	return MessageState[R]{f.MessageID, f.State, resp.GetFinished(), result, f.DeadReason, f.ReasonCode, f.LastError}, err
+	return MessageState[R]{
+		f.MessageID, f.State, resp.GetFinished(), result, f.DeadReason, f.ReasonCode, f.LastError, resp.GetProgress(), f.ReplacedBy,
+	}, err
 }
 
 // Cancel cancels a message and returns its resulting state. See [Client.Cancel].
@@ -177,13 +183,16 @@ func (q *Queue[T, R]) Cancel(ctx context.Context, target Target) (State, error) 
 // or cancelled.
 type NotCompletedError struct{ Finished }
 
-// Error returns the message's state and, if the message is dead, the reason.
+// Error returns the message's state and the reason for it, if known.
 func (e *NotCompletedError) Error() string {
 	parts := []string{fmt.Sprintf("queuebox: message %s is %s", e.MessageID, e.State)}
 	for _, detail := range []string{e.DeadReason, e.ReasonCode, e.LastError} {
 		if detail != "" {
 			parts = append(parts, detail)
 		}
+	}
+	if e.ReplacedBy != "" {
+		parts = append(parts, "replaced by message "+e.ReplacedBy)
 	}
 	return strings.Join(parts, ": ")
 }

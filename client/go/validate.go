@@ -18,6 +18,7 @@ import (
 const (
 	maxNameBytes    = 255
 	maxPayloadBytes = 32 << 20
+	maxDelayMs      = 10 * 365 * 24 * 60 * 60 * 1000
 	// requestAllowance is the number of bytes by which a request may exceed the server's payload
 	// limit. gRPC rejects a larger request before QueueBox sees it.
 	requestAllowance = 16 << 20
@@ -118,7 +119,33 @@ func checkEnqueue(r *queueboxv1.EnqueueRequest) *violation {
 		checkName("ordering_key", r.GetOrderingKey()),
 		checkNotNegative("delay_ms", r.GetDelayMs()),
 		checkNotNegative("max_attempts", r.GetMaxAttempts()),
+		checkName("group_key", r.GetGroupKey()),
+		checkName("after_group", r.GetAfterGroup()),
+		checkNotNegative("max_delay_ms", r.GetMaxDelayMs()),
+		checkFlow(r),
 	)
+}
+
+// checkFlow refuses the combinations of group, fan-in and debounce fields that the server refuses.
+func checkFlow(r *queueboxv1.EnqueueRequest) *violation {
+	ordered, member, callback := r.GetOrderingKey() != "", r.GetGroupKey() != "", r.GetAfterGroup() != ""
+	switch maxDelay := r.GetMaxDelayMs(); {
+	case strings.HasPrefix(r.GetOrderingKey(), "\x1d"):
+		return invalid("ordering_key", "must not start with U+001D")
+	case member && ordered:
+		return invalid("group_key", "cannot be combined with ordering_key")
+	case callback && (member || ordered || r.GetExpireTime() != nil):
+		return invalid("after_group", "cannot be combined with group_key, ordering_key or expire_time")
+	case r.GetHoldOnDead() && !callback:
+		return invalid("hold_on_dead", "requires after_group")
+	case r.GetReplacePending() && !ordered:
+		return invalid("replace_pending", "requires ordering_key")
+	case maxDelay > 0 && !r.GetReplacePending():
+		return invalid("max_delay_ms", "requires replace_pending")
+	case maxDelay > 0 && (maxDelay < r.GetDelayMs() || maxDelay > maxDelayMs):
+		return invalid("max_delay_ms", "is %d; it must be between delay_ms and 10 years", maxDelay)
+	}
+	return nil
 }
 
 func checkEnqueues(field string, requests []*queueboxv1.EnqueueRequest) *violation {

@@ -22,6 +22,8 @@ type Finished struct {
 	// DeadReason, ReasonCode and LastError are set only for a dead message. DeadReason is the name
 	// of a DeadReason enum value without its prefix, such as "ATTEMPTS_EXHAUSTED".
 	DeadReason, ReasonCode, LastError string
+	// ReplacedBy is the ID of the message whose enqueue cancelled this one with ReplacePending.
+	ReplacedBy string
 }
 
 // Wait blocks until a message is completed, dead or cancelled. It returns a nil error for all three
@@ -77,7 +79,7 @@ func (c *Client) Wait(ctx context.Context, queue string, target Target) (Finishe
 func finishedOf(resp *queueboxv1.WaitMessageResponse) Finished {
 	f := Finished{
 		MessageID: resp.GetMessageId(), State: stateOf(resp.GetState()), Result: resp.GetResult(),
-		ReasonCode: resp.GetReasonCode(), LastError: resp.GetLastError(),
+		ReasonCode: resp.GetReasonCode(), LastError: resp.GetLastError(), ReplacedBy: resp.GetReplacedBy(),
 	}
 	if f.State == StateDead {
 		f.DeadReason = strings.TrimPrefix(resp.GetDeadReason().String(), "DEAD_REASON_")

@@ -35,6 +35,28 @@ func ExampleRunMessage() {
 	// caused by: *json.SyntaxError: unexpected end of JSON input
 }
 
+func ExampleRunMessage_checkpoint() {
+	count := func(ctx context.Context, job *queuebox.Job[string]) (string, error) {
+		var page int
+		if _, err := job.LoadCheckpoint(&page); err != nil {
+			return "", err
+		}
+		if err := job.SaveCheckpoint(ctx, page+1, fmt.Sprintf("page %d", page+1)); err != nil {
+			return "", err
+		}
+		return "", queuebox.Snooze(0)
+	}
+	m := queuebox.Message{Payload: []byte(`"Ada"`)}
+	for range 2 {
+		got, _ := queueboxtest.RunMessage(context.Background(), greetings, count, m)
+		fmt.Println(got.Progress)
+		m.Checkpoint = got.Checkpoint
+	}
+	// Output:
+	// page 1
+	// page 2
+}
+
 func ExampleRecorder() {
 	recorder := queueboxtest.NewRecorder()
 	defer recorder.Close()

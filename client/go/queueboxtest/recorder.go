@@ -93,6 +93,8 @@ func messageOf(r *queueboxv1.EnqueueRequest) Message {
 		Attributes: maps.Clone(r.GetAttributes()), Metadata: maps.Clone(r.GetMetadata()),
 		IdempotencyKey: r.GetIdempotencyKey(), OrderingKey: r.GetOrderingKey(), Priority: r.GetPriority(),
 		Delay: time.Duration(r.GetDelayMs()) * time.Millisecond, MaxAttempts: r.GetMaxAttempts(),
+		GroupKey: r.GetGroupKey(), AfterGroup: r.GetAfterGroup(), HoldOnDead: r.GetHoldOnDead(),
+		ReplacePending: r.GetReplacePending(), MaxDelay: time.Duration(r.GetMaxDelayMs()) * time.Millisecond,
 	}
 	if t := r.GetAvailableTime(); t != nil {
 		m.AvailableTime = t.AsTime()

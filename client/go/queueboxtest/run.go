@@ -38,6 +38,10 @@ type Report[R any] struct {
 	FollowUps []Message
 	// Result is the decoded result.
 	Result R
+	// Checkpoint and Progress are the latest values that the handler saved. To test a resumed
+	// attempt, pass Checkpoint to [RunMessage].
+	Checkpoint []byte
+	Progress   string
 }
 
 // Run calls handler once, as the first delivery attempt of a message that contains data. The queue
@@ -63,7 +67,7 @@ func RunMessage[T, R any](ctx context.Context, q *queuebox.Queue[T, R], handler 
 	middleware ...queuebox.Middleware,
 ) (Report[R], error) {
 	m.ID, m.Queue, m.Attempt = cmp.Or(m.ID, "1"), q.Name(), cmp.Or(m.Attempt, 1)
-	var d delivery[R]
+	d := delivery[R]{checkpoint: m.Checkpoint}
 	client := newClient(d.respond)
 	defer func() { _ = client.Close() }()
 
@@ -83,6 +87,7 @@ func RunMessage[T, R any](ctx context.Context, q *queuebox.Queue[T, R], handler 
 	err := worker.Run(running)
 	d.mu.Lock()
 	defer d.mu.Unlock()
+	d.settlement.Checkpoint, d.settlement.Progress = d.checkpoint, d.progress
 	if err == nil && len(d.settlement.EncodedResult) > 0 {
 		err = q.Codec().Unmarshal(d.settlement.EncodedResult, &d.settlement.Result)
 	}
@@ -97,6 +102,8 @@ const lease = 10 * 365 * 24 * time.Hour
 type delivery[R any] struct {
 	mu         sync.Mutex
 	settlement Report[R]
+	checkpoint []byte
+	progress   string
 }
 
 func (d *delivery[R]) respond(req any) proto.Message {
@@ -105,6 +112,14 @@ func (d *delivery[R]) respond(req any) proto.Message {
 	switch req := req.(type) {
 	case *queueboxv1.ClaimRequest:
 		return &queueboxv1.ClaimResponse{Messages: []*queueboxv1.ClaimedMessage{{LeaseRemainingMs: lease.Milliseconds()}}}
+	case *queueboxv1.RenewRequest:
+		if req.Checkpoint != nil {
+			d.checkpoint = req.GetCheckpoint()
+		}
+		if req.Progress != nil {
+			d.progress = req.GetProgress()
+		}
+		return &queueboxv1.RenewResponse{}
 	case *queueboxv1.CompleteRequest:
 		d.settlement = Report[R]{Outcome: queuebox.OutcomeCompleted, EncodedResult: req.GetResult()}
 		resp := &queueboxv1.CompleteResponse{}
