@@ -33,6 +33,21 @@ class QueueCause(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     QUEUE_CAUSE_QUEUE_FULL: _ClassVar[QueueCause]
     QUEUE_CAUSE_DESTINATION_FAILING: _ClassVar[QueueCause]
     QUEUE_CAUSE_REFUSED_MESSAGES: _ClassVar[QueueCause]
+    QUEUE_CAUSE_GROUP_LIMIT: _ClassVar[QueueCause]
+    QUEUE_CAUSE_WAITING_FOR_GROUP: _ClassVar[QueueCause]
+
+class ScheduleMissed(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+    __slots__ = ()
+    SCHEDULE_MISSED_UNSPECIFIED: _ClassVar[ScheduleMissed]
+    SCHEDULE_MISSED_LATEST: _ClassVar[ScheduleMissed]
+    SCHEDULE_MISSED_ALL: _ClassVar[ScheduleMissed]
+
+class ScheduleOverlap(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+    __slots__ = ()
+    SCHEDULE_OVERLAP_UNSPECIFIED: _ClassVar[ScheduleOverlap]
+    SCHEDULE_OVERLAP_ALLOW: _ClassVar[ScheduleOverlap]
+    SCHEDULE_OVERLAP_WAIT: _ClassVar[ScheduleOverlap]
+    SCHEDULE_OVERLAP_SKIP: _ClassVar[ScheduleOverlap]
 ORDERING_MODE_UNSPECIFIED: OrderingMode
 ORDERING_MODE_SKIP_DEAD: OrderingMode
 ORDERING_MODE_BLOCK_ON_DEAD: OrderingMode
@@ -52,6 +67,15 @@ QUEUE_CAUSE_RATE_LIMIT: QueueCause
 QUEUE_CAUSE_QUEUE_FULL: QueueCause
 QUEUE_CAUSE_DESTINATION_FAILING: QueueCause
 QUEUE_CAUSE_REFUSED_MESSAGES: QueueCause
+QUEUE_CAUSE_GROUP_LIMIT: QueueCause
+QUEUE_CAUSE_WAITING_FOR_GROUP: QueueCause
+SCHEDULE_MISSED_UNSPECIFIED: ScheduleMissed
+SCHEDULE_MISSED_LATEST: ScheduleMissed
+SCHEDULE_MISSED_ALL: ScheduleMissed
+SCHEDULE_OVERLAP_UNSPECIFIED: ScheduleOverlap
+SCHEDULE_OVERLAP_ALLOW: ScheduleOverlap
+SCHEDULE_OVERLAP_WAIT: ScheduleOverlap
+SCHEDULE_OVERLAP_SKIP: ScheduleOverlap
 
 class GetServerInfoRequest(_message.Message):
     __slots__ = ()
@@ -114,7 +138,14 @@ class RetryPolicy(_message.Message):
     def __init__(self, min_backoff_ms: _Optional[int] = ..., max_backoff_ms: _Optional[int] = ..., multiplier: _Optional[float] = ..., jitter: _Optional[float] = ...) -> None: ...
 
 class Queue(_message.Message):
-    __slots__ = ("queue", "paused", "default_lease_ms", "min_lease_ms", "max_lease_ms", "max_attempts", "retry_policy", "max_in_flight", "max_claims_per_second", "ordering_mode", "completed_retention_ms", "dead_retention_ms", "create_time", "etag", "max_messages", "max_attempt_duration_ms")
+    __slots__ = ("queue", "paused", "default_lease_ms", "min_lease_ms", "max_lease_ms", "max_attempts", "retry_policy", "max_in_flight", "max_claims_per_second", "ordering_mode", "completed_retention_ms", "dead_retention_ms", "create_time", "etag", "max_messages", "max_attempt_duration_ms", "max_in_flight_per_group", "max_claims_per_second_per_group", "group_overrides")
+    class GroupOverridesEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: GroupLimit
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[_Union[GroupLimit, _Mapping]] = ...) -> None: ...
     QUEUE_FIELD_NUMBER: _ClassVar[int]
     PAUSED_FIELD_NUMBER: _ClassVar[int]
     DEFAULT_LEASE_MS_FIELD_NUMBER: _ClassVar[int]
@@ -131,6 +162,9 @@ class Queue(_message.Message):
     ETAG_FIELD_NUMBER: _ClassVar[int]
     MAX_MESSAGES_FIELD_NUMBER: _ClassVar[int]
     MAX_ATTEMPT_DURATION_MS_FIELD_NUMBER: _ClassVar[int]
+    MAX_IN_FLIGHT_PER_GROUP_FIELD_NUMBER: _ClassVar[int]
+    MAX_CLAIMS_PER_SECOND_PER_GROUP_FIELD_NUMBER: _ClassVar[int]
+    GROUP_OVERRIDES_FIELD_NUMBER: _ClassVar[int]
     queue: str
     paused: bool
     default_lease_ms: int
@@ -147,7 +181,18 @@ class Queue(_message.Message):
     etag: str
     max_messages: int
     max_attempt_duration_ms: int
-    def __init__(self, queue: _Optional[str] = ..., paused: bool = ..., default_lease_ms: _Optional[int] = ..., min_lease_ms: _Optional[int] = ..., max_lease_ms: _Optional[int] = ..., max_attempts: _Optional[int] = ..., retry_policy: _Optional[_Union[RetryPolicy, _Mapping]] = ..., max_in_flight: _Optional[int] = ..., max_claims_per_second: _Optional[float] = ..., ordering_mode: _Optional[_Union[OrderingMode, str]] = ..., completed_retention_ms: _Optional[int] = ..., dead_retention_ms: _Optional[int] = ..., create_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., etag: _Optional[str] = ..., max_messages: _Optional[int] = ..., max_attempt_duration_ms: _Optional[int] = ...) -> None: ...
+    max_in_flight_per_group: int
+    max_claims_per_second_per_group: float
+    group_overrides: _containers.MessageMap[str, GroupLimit]
+    def __init__(self, queue: _Optional[str] = ..., paused: bool = ..., default_lease_ms: _Optional[int] = ..., min_lease_ms: _Optional[int] = ..., max_lease_ms: _Optional[int] = ..., max_attempts: _Optional[int] = ..., retry_policy: _Optional[_Union[RetryPolicy, _Mapping]] = ..., max_in_flight: _Optional[int] = ..., max_claims_per_second: _Optional[float] = ..., ordering_mode: _Optional[_Union[OrderingMode, str]] = ..., completed_retention_ms: _Optional[int] = ..., dead_retention_ms: _Optional[int] = ..., create_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., etag: _Optional[str] = ..., max_messages: _Optional[int] = ..., max_attempt_duration_ms: _Optional[int] = ..., max_in_flight_per_group: _Optional[int] = ..., max_claims_per_second_per_group: _Optional[float] = ..., group_overrides: _Optional[_Mapping[str, GroupLimit]] = ...) -> None: ...
+
+class GroupLimit(_message.Message):
+    __slots__ = ("max_in_flight", "max_claims_per_second")
+    MAX_IN_FLIGHT_FIELD_NUMBER: _ClassVar[int]
+    MAX_CLAIMS_PER_SECOND_FIELD_NUMBER: _ClassVar[int]
+    max_in_flight: int
+    max_claims_per_second: float
+    def __init__(self, max_in_flight: _Optional[int] = ..., max_claims_per_second: _Optional[float] = ...) -> None: ...
 
 class CreateQueueRequest(_message.Message):
     __slots__ = ("queue",)
@@ -310,7 +355,7 @@ class ListMessagesRequest(_message.Message):
     def __init__(self, queue: _Optional[str] = ..., filter: _Optional[_Union[MessageFilter, _Mapping]] = ..., include_payload: bool = ..., page_size: _Optional[int] = ..., page_token: _Optional[str] = ...) -> None: ...
 
 class MessageFilter(_message.Message):
-    __slots__ = ("states", "ordering_key", "dead_reasons", "error_contains", "min_create_time", "max_create_time", "worker_id", "message_ids", "reason_codes", "attributes")
+    __slots__ = ("states", "ordering_key", "dead_reasons", "error_contains", "min_create_time", "max_create_time", "worker_id", "message_ids", "reason_codes", "attributes", "group_key")
     class AttributesEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -328,6 +373,7 @@ class MessageFilter(_message.Message):
     MESSAGE_IDS_FIELD_NUMBER: _ClassVar[int]
     REASON_CODES_FIELD_NUMBER: _ClassVar[int]
     ATTRIBUTES_FIELD_NUMBER: _ClassVar[int]
+    GROUP_KEY_FIELD_NUMBER: _ClassVar[int]
     states: _containers.RepeatedScalarFieldContainer[_message_pb2.MessageState]
     ordering_key: str
     dead_reasons: _containers.RepeatedScalarFieldContainer[_message_pb2.DeadReason]
@@ -338,7 +384,8 @@ class MessageFilter(_message.Message):
     message_ids: _containers.RepeatedScalarFieldContainer[str]
     reason_codes: _containers.RepeatedScalarFieldContainer[str]
     attributes: _containers.ScalarMap[str, str]
-    def __init__(self, states: _Optional[_Iterable[_Union[_message_pb2.MessageState, str]]] = ..., ordering_key: _Optional[str] = ..., dead_reasons: _Optional[_Iterable[_Union[_message_pb2.DeadReason, str]]] = ..., error_contains: _Optional[str] = ..., min_create_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., max_create_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., worker_id: _Optional[str] = ..., message_ids: _Optional[_Iterable[str]] = ..., reason_codes: _Optional[_Iterable[str]] = ..., attributes: _Optional[_Mapping[str, str]] = ...) -> None: ...
+    group_key: str
+    def __init__(self, states: _Optional[_Iterable[_Union[_message_pb2.MessageState, str]]] = ..., ordering_key: _Optional[str] = ..., dead_reasons: _Optional[_Iterable[_Union[_message_pb2.DeadReason, str]]] = ..., error_contains: _Optional[str] = ..., min_create_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., max_create_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., worker_id: _Optional[str] = ..., message_ids: _Optional[_Iterable[str]] = ..., reason_codes: _Optional[_Iterable[str]] = ..., attributes: _Optional[_Mapping[str, str]] = ..., group_key: _Optional[str] = ...) -> None: ...
 
 class ListMessagesResponse(_message.Message):
     __slots__ = ("messages", "next_page_token")
@@ -588,20 +635,22 @@ class ListRefusedMessagesResponse(_message.Message):
     def __init__(self, messages: _Optional[_Iterable[_Union[RefusedMessage, _Mapping]]] = ..., next_page_token: _Optional[str] = ..., message_counts: _Optional[_Mapping[str, int]] = ...) -> None: ...
 
 class RefusedMessage(_message.Message):
-    __slots__ = ("queue", "idempotency_key", "ordering_key", "payload_bytes", "create_time", "reason")
+    __slots__ = ("queue", "idempotency_key", "ordering_key", "payload_bytes", "create_time", "reason", "group_key")
     QUEUE_FIELD_NUMBER: _ClassVar[int]
     IDEMPOTENCY_KEY_FIELD_NUMBER: _ClassVar[int]
     ORDERING_KEY_FIELD_NUMBER: _ClassVar[int]
     PAYLOAD_BYTES_FIELD_NUMBER: _ClassVar[int]
     CREATE_TIME_FIELD_NUMBER: _ClassVar[int]
     REASON_FIELD_NUMBER: _ClassVar[int]
+    GROUP_KEY_FIELD_NUMBER: _ClassVar[int]
     queue: str
     idempotency_key: str
     ordering_key: str
     payload_bytes: int
     create_time: _timestamp_pb2.Timestamp
     reason: str
-    def __init__(self, queue: _Optional[str] = ..., idempotency_key: _Optional[str] = ..., ordering_key: _Optional[str] = ..., payload_bytes: _Optional[int] = ..., create_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., reason: _Optional[str] = ...) -> None: ...
+    group_key: str
+    def __init__(self, queue: _Optional[str] = ..., idempotency_key: _Optional[str] = ..., ordering_key: _Optional[str] = ..., payload_bytes: _Optional[int] = ..., create_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., reason: _Optional[str] = ..., group_key: _Optional[str] = ...) -> None: ...
 
 class ResolveRefusedMessagesRequest(_message.Message):
     __slots__ = ("queue", "idempotency_key", "all", "discard", "page_token")
@@ -625,24 +674,193 @@ class ResolveRefusedMessagesResponse(_message.Message):
     next_page_token: str
     def __init__(self, message_count: _Optional[int] = ..., next_page_token: _Optional[str] = ...) -> None: ...
 
+class ListGroupsRequest(_message.Message):
+    __slots__ = ("queue", "max_groups")
+    QUEUE_FIELD_NUMBER: _ClassVar[int]
+    MAX_GROUPS_FIELD_NUMBER: _ClassVar[int]
+    queue: str
+    max_groups: int
+    def __init__(self, queue: _Optional[str] = ..., max_groups: _Optional[int] = ...) -> None: ...
+
+class ListGroupsResponse(_message.Message):
+    __slots__ = ("groups",)
+    GROUPS_FIELD_NUMBER: _ClassVar[int]
+    groups: _containers.RepeatedCompositeFieldContainer[Group]
+    def __init__(self, groups: _Optional[_Iterable[_Union[Group, _Mapping]]] = ...) -> None: ...
+
+class Group(_message.Message):
+    __slots__ = ("group_key", "admitted_count", "waiting_count", "callback_count", "limit")
+    GROUP_KEY_FIELD_NUMBER: _ClassVar[int]
+    ADMITTED_COUNT_FIELD_NUMBER: _ClassVar[int]
+    WAITING_COUNT_FIELD_NUMBER: _ClassVar[int]
+    CALLBACK_COUNT_FIELD_NUMBER: _ClassVar[int]
+    LIMIT_FIELD_NUMBER: _ClassVar[int]
+    group_key: str
+    admitted_count: int
+    waiting_count: int
+    callback_count: int
+    limit: GroupLimit
+    def __init__(self, group_key: _Optional[str] = ..., admitted_count: _Optional[int] = ..., waiting_count: _Optional[int] = ..., callback_count: _Optional[int] = ..., limit: _Optional[_Union[GroupLimit, _Mapping]] = ...) -> None: ...
+
 class ListSchedulesRequest(_message.Message):
-    __slots__ = ()
-    def __init__(self) -> None: ...
+    __slots__ = ("queue", "page_size", "page_token")
+    QUEUE_FIELD_NUMBER: _ClassVar[int]
+    PAGE_SIZE_FIELD_NUMBER: _ClassVar[int]
+    PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    queue: str
+    page_size: int
+    page_token: str
+    def __init__(self, queue: _Optional[str] = ..., page_size: _Optional[int] = ..., page_token: _Optional[str] = ...) -> None: ...
 
 class ListSchedulesResponse(_message.Message):
-    __slots__ = ("schedules",)
+    __slots__ = ("schedules", "next_page_token")
     SCHEDULES_FIELD_NUMBER: _ClassVar[int]
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
     schedules: _containers.RepeatedCompositeFieldContainer[Schedule]
-    def __init__(self, schedules: _Optional[_Iterable[_Union[Schedule, _Mapping]]] = ...) -> None: ...
+    next_page_token: str
+    def __init__(self, schedules: _Optional[_Iterable[_Union[Schedule, _Mapping]]] = ..., next_page_token: _Optional[str] = ...) -> None: ...
 
 class Schedule(_message.Message):
-    __slots__ = ("name", "queue", "timing", "next_run_time")
+    __slots__ = ("name", "queue", "timing", "next_run_time", "cron", "time_zone", "every_ms", "payload", "content_type", "attributes", "group_key", "catch_up_ms", "missed", "overlap", "paused", "read_only", "last_error")
+    class AttributesEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: str
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
     NAME_FIELD_NUMBER: _ClassVar[int]
     QUEUE_FIELD_NUMBER: _ClassVar[int]
     TIMING_FIELD_NUMBER: _ClassVar[int]
     NEXT_RUN_TIME_FIELD_NUMBER: _ClassVar[int]
+    CRON_FIELD_NUMBER: _ClassVar[int]
+    TIME_ZONE_FIELD_NUMBER: _ClassVar[int]
+    EVERY_MS_FIELD_NUMBER: _ClassVar[int]
+    PAYLOAD_FIELD_NUMBER: _ClassVar[int]
+    CONTENT_TYPE_FIELD_NUMBER: _ClassVar[int]
+    ATTRIBUTES_FIELD_NUMBER: _ClassVar[int]
+    GROUP_KEY_FIELD_NUMBER: _ClassVar[int]
+    CATCH_UP_MS_FIELD_NUMBER: _ClassVar[int]
+    MISSED_FIELD_NUMBER: _ClassVar[int]
+    OVERLAP_FIELD_NUMBER: _ClassVar[int]
+    PAUSED_FIELD_NUMBER: _ClassVar[int]
+    READ_ONLY_FIELD_NUMBER: _ClassVar[int]
+    LAST_ERROR_FIELD_NUMBER: _ClassVar[int]
     name: str
     queue: str
     timing: str
     next_run_time: _timestamp_pb2.Timestamp
-    def __init__(self, name: _Optional[str] = ..., queue: _Optional[str] = ..., timing: _Optional[str] = ..., next_run_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ...) -> None: ...
+    cron: str
+    time_zone: str
+    every_ms: int
+    payload: bytes
+    content_type: str
+    attributes: _containers.ScalarMap[str, str]
+    group_key: str
+    catch_up_ms: int
+    missed: ScheduleMissed
+    overlap: ScheduleOverlap
+    paused: bool
+    read_only: bool
+    last_error: str
+    def __init__(self, name: _Optional[str] = ..., queue: _Optional[str] = ..., timing: _Optional[str] = ..., next_run_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., cron: _Optional[str] = ..., time_zone: _Optional[str] = ..., every_ms: _Optional[int] = ..., payload: _Optional[bytes] = ..., content_type: _Optional[str] = ..., attributes: _Optional[_Mapping[str, str]] = ..., group_key: _Optional[str] = ..., catch_up_ms: _Optional[int] = ..., missed: _Optional[_Union[ScheduleMissed, str]] = ..., overlap: _Optional[_Union[ScheduleOverlap, str]] = ..., paused: bool = ..., read_only: bool = ..., last_error: _Optional[str] = ...) -> None: ...
+
+class GetScheduleRequest(_message.Message):
+    __slots__ = ("queue", "name", "include_payload")
+    QUEUE_FIELD_NUMBER: _ClassVar[int]
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    INCLUDE_PAYLOAD_FIELD_NUMBER: _ClassVar[int]
+    queue: str
+    name: str
+    include_payload: bool
+    def __init__(self, queue: _Optional[str] = ..., name: _Optional[str] = ..., include_payload: bool = ...) -> None: ...
+
+class GetScheduleResponse(_message.Message):
+    __slots__ = ("schedule",)
+    SCHEDULE_FIELD_NUMBER: _ClassVar[int]
+    schedule: Schedule
+    def __init__(self, schedule: _Optional[_Union[Schedule, _Mapping]] = ...) -> None: ...
+
+class PutScheduleRequest(_message.Message):
+    __slots__ = ("schedule",)
+    SCHEDULE_FIELD_NUMBER: _ClassVar[int]
+    schedule: Schedule
+    def __init__(self, schedule: _Optional[_Union[Schedule, _Mapping]] = ...) -> None: ...
+
+class PutScheduleResponse(_message.Message):
+    __slots__ = ("schedule",)
+    SCHEDULE_FIELD_NUMBER: _ClassVar[int]
+    schedule: Schedule
+    def __init__(self, schedule: _Optional[_Union[Schedule, _Mapping]] = ...) -> None: ...
+
+class DeleteScheduleRequest(_message.Message):
+    __slots__ = ("queue", "name")
+    QUEUE_FIELD_NUMBER: _ClassVar[int]
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    queue: str
+    name: str
+    def __init__(self, queue: _Optional[str] = ..., name: _Optional[str] = ...) -> None: ...
+
+class DeleteScheduleResponse(_message.Message):
+    __slots__ = ("schedule",)
+    SCHEDULE_FIELD_NUMBER: _ClassVar[int]
+    schedule: Schedule
+    def __init__(self, schedule: _Optional[_Union[Schedule, _Mapping]] = ...) -> None: ...
+
+class PauseScheduleRequest(_message.Message):
+    __slots__ = ("queue", "name")
+    QUEUE_FIELD_NUMBER: _ClassVar[int]
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    queue: str
+    name: str
+    def __init__(self, queue: _Optional[str] = ..., name: _Optional[str] = ...) -> None: ...
+
+class PauseScheduleResponse(_message.Message):
+    __slots__ = ("schedule",)
+    SCHEDULE_FIELD_NUMBER: _ClassVar[int]
+    schedule: Schedule
+    def __init__(self, schedule: _Optional[_Union[Schedule, _Mapping]] = ...) -> None: ...
+
+class ResumeScheduleRequest(_message.Message):
+    __slots__ = ("queue", "name")
+    QUEUE_FIELD_NUMBER: _ClassVar[int]
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    queue: str
+    name: str
+    def __init__(self, queue: _Optional[str] = ..., name: _Optional[str] = ...) -> None: ...
+
+class ResumeScheduleResponse(_message.Message):
+    __slots__ = ("schedule",)
+    SCHEDULE_FIELD_NUMBER: _ClassVar[int]
+    schedule: Schedule
+    def __init__(self, schedule: _Optional[_Union[Schedule, _Mapping]] = ...) -> None: ...
+
+class RunScheduleRequest(_message.Message):
+    __slots__ = ("queue", "name", "idempotency_key")
+    QUEUE_FIELD_NUMBER: _ClassVar[int]
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    IDEMPOTENCY_KEY_FIELD_NUMBER: _ClassVar[int]
+    queue: str
+    name: str
+    idempotency_key: str
+    def __init__(self, queue: _Optional[str] = ..., name: _Optional[str] = ..., idempotency_key: _Optional[str] = ...) -> None: ...
+
+class RunScheduleResponse(_message.Message):
+    __slots__ = ("message_id",)
+    MESSAGE_ID_FIELD_NUMBER: _ClassVar[int]
+    message_id: str
+    def __init__(self, message_id: _Optional[str] = ...) -> None: ...
+
+class PreviewScheduleRequest(_message.Message):
+    __slots__ = ("schedule", "count")
+    SCHEDULE_FIELD_NUMBER: _ClassVar[int]
+    COUNT_FIELD_NUMBER: _ClassVar[int]
+    schedule: Schedule
+    count: int
+    def __init__(self, schedule: _Optional[_Union[Schedule, _Mapping]] = ..., count: _Optional[int] = ...) -> None: ...
+
+class PreviewScheduleResponse(_message.Message):
+    __slots__ = ("run_times",)
+    RUN_TIMES_FIELD_NUMBER: _ClassVar[int]
+    run_times: _containers.RepeatedCompositeFieldContainer[_timestamp_pb2.Timestamp]
+    def __init__(self, run_times: _Optional[_Iterable[_Union[_timestamp_pb2.Timestamp, _Mapping]]] = ...) -> None: ...

@@ -132,10 +132,50 @@ class AdminServiceStub(object):
                 request_serializer=queuebox_dot_v1_dot_admin__service__pb2.ResolveRefusedMessagesRequest.SerializeToString,
                 response_deserializer=queuebox_dot_v1_dot_admin__service__pb2.ResolveRefusedMessagesResponse.FromString,
                 )
+        self.ListGroups = channel.unary_unary(
+                '/queuebox.v1.AdminService/ListGroups',
+                request_serializer=queuebox_dot_v1_dot_admin__service__pb2.ListGroupsRequest.SerializeToString,
+                response_deserializer=queuebox_dot_v1_dot_admin__service__pb2.ListGroupsResponse.FromString,
+                )
         self.ListSchedules = channel.unary_unary(
                 '/queuebox.v1.AdminService/ListSchedules',
                 request_serializer=queuebox_dot_v1_dot_admin__service__pb2.ListSchedulesRequest.SerializeToString,
                 response_deserializer=queuebox_dot_v1_dot_admin__service__pb2.ListSchedulesResponse.FromString,
+                )
+        self.GetSchedule = channel.unary_unary(
+                '/queuebox.v1.AdminService/GetSchedule',
+                request_serializer=queuebox_dot_v1_dot_admin__service__pb2.GetScheduleRequest.SerializeToString,
+                response_deserializer=queuebox_dot_v1_dot_admin__service__pb2.GetScheduleResponse.FromString,
+                )
+        self.PutSchedule = channel.unary_unary(
+                '/queuebox.v1.AdminService/PutSchedule',
+                request_serializer=queuebox_dot_v1_dot_admin__service__pb2.PutScheduleRequest.SerializeToString,
+                response_deserializer=queuebox_dot_v1_dot_admin__service__pb2.PutScheduleResponse.FromString,
+                )
+        self.DeleteSchedule = channel.unary_unary(
+                '/queuebox.v1.AdminService/DeleteSchedule',
+                request_serializer=queuebox_dot_v1_dot_admin__service__pb2.DeleteScheduleRequest.SerializeToString,
+                response_deserializer=queuebox_dot_v1_dot_admin__service__pb2.DeleteScheduleResponse.FromString,
+                )
+        self.PauseSchedule = channel.unary_unary(
+                '/queuebox.v1.AdminService/PauseSchedule',
+                request_serializer=queuebox_dot_v1_dot_admin__service__pb2.PauseScheduleRequest.SerializeToString,
+                response_deserializer=queuebox_dot_v1_dot_admin__service__pb2.PauseScheduleResponse.FromString,
+                )
+        self.ResumeSchedule = channel.unary_unary(
+                '/queuebox.v1.AdminService/ResumeSchedule',
+                request_serializer=queuebox_dot_v1_dot_admin__service__pb2.ResumeScheduleRequest.SerializeToString,
+                response_deserializer=queuebox_dot_v1_dot_admin__service__pb2.ResumeScheduleResponse.FromString,
+                )
+        self.RunSchedule = channel.unary_unary(
+                '/queuebox.v1.AdminService/RunSchedule',
+                request_serializer=queuebox_dot_v1_dot_admin__service__pb2.RunScheduleRequest.SerializeToString,
+                response_deserializer=queuebox_dot_v1_dot_admin__service__pb2.RunScheduleResponse.FromString,
+                )
+        self.PreviewSchedule = channel.unary_unary(
+                '/queuebox.v1.AdminService/PreviewSchedule',
+                request_serializer=queuebox_dot_v1_dot_admin__service__pb2.PreviewScheduleRequest.SerializeToString,
+                response_deserializer=queuebox_dot_v1_dot_admin__service__pb2.PreviewScheduleResponse.FromString,
                 )
 
 
@@ -319,8 +359,68 @@ class AdminServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ListGroups(self, request, context):
+        """ListGroups returns the queue's largest groups, by number of unfinished messages. The counts may
+        be a few seconds old.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def ListSchedules(self, request, context):
-        """ListSchedules returns the schedules in the configuration of the replica that serves the call.
+        """ListSchedules returns stored schedules and those in the configuration file of the replica that
+        serves the call.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def GetSchedule(self, request, context):
+        """GetSchedule returns one schedule.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def PutSchedule(self, request, context):
+        """PutSchedule stores a schedule, or replaces its definition. A new or changed timing applies to
+        the ticks after the call. A paused schedule stays paused. It is safe to retry.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def DeleteSchedule(self, request, context):
+        """DeleteSchedule deletes a stored schedule. Messages that it has enqueued are kept.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def PauseSchedule(self, request, context):
+        """PauseSchedule stops a stored schedule from enqueueing messages.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ResumeSchedule(self, request, context):
+        """ResumeSchedule continues a paused schedule. The ticks during the pause are not enqueued.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def RunSchedule(self, request, context):
+        """RunSchedule enqueues a schedule's message now, even if the schedule is paused or defined in the
+        configuration file. It does not affect the ticks. It is safe to retry if idempotency_key is set.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def PreviewSchedule(self, request, context):
+        """PreviewSchedule returns the next ticks of a schedule or of a proposed timing. It changes nothing.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -439,10 +539,50 @@ def add_AdminServiceServicer_to_server(servicer, server):
                     request_deserializer=queuebox_dot_v1_dot_admin__service__pb2.ResolveRefusedMessagesRequest.FromString,
                     response_serializer=queuebox_dot_v1_dot_admin__service__pb2.ResolveRefusedMessagesResponse.SerializeToString,
             ),
+            'ListGroups': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListGroups,
+                    request_deserializer=queuebox_dot_v1_dot_admin__service__pb2.ListGroupsRequest.FromString,
+                    response_serializer=queuebox_dot_v1_dot_admin__service__pb2.ListGroupsResponse.SerializeToString,
+            ),
             'ListSchedules': grpc.unary_unary_rpc_method_handler(
                     servicer.ListSchedules,
                     request_deserializer=queuebox_dot_v1_dot_admin__service__pb2.ListSchedulesRequest.FromString,
                     response_serializer=queuebox_dot_v1_dot_admin__service__pb2.ListSchedulesResponse.SerializeToString,
+            ),
+            'GetSchedule': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetSchedule,
+                    request_deserializer=queuebox_dot_v1_dot_admin__service__pb2.GetScheduleRequest.FromString,
+                    response_serializer=queuebox_dot_v1_dot_admin__service__pb2.GetScheduleResponse.SerializeToString,
+            ),
+            'PutSchedule': grpc.unary_unary_rpc_method_handler(
+                    servicer.PutSchedule,
+                    request_deserializer=queuebox_dot_v1_dot_admin__service__pb2.PutScheduleRequest.FromString,
+                    response_serializer=queuebox_dot_v1_dot_admin__service__pb2.PutScheduleResponse.SerializeToString,
+            ),
+            'DeleteSchedule': grpc.unary_unary_rpc_method_handler(
+                    servicer.DeleteSchedule,
+                    request_deserializer=queuebox_dot_v1_dot_admin__service__pb2.DeleteScheduleRequest.FromString,
+                    response_serializer=queuebox_dot_v1_dot_admin__service__pb2.DeleteScheduleResponse.SerializeToString,
+            ),
+            'PauseSchedule': grpc.unary_unary_rpc_method_handler(
+                    servicer.PauseSchedule,
+                    request_deserializer=queuebox_dot_v1_dot_admin__service__pb2.PauseScheduleRequest.FromString,
+                    response_serializer=queuebox_dot_v1_dot_admin__service__pb2.PauseScheduleResponse.SerializeToString,
+            ),
+            'ResumeSchedule': grpc.unary_unary_rpc_method_handler(
+                    servicer.ResumeSchedule,
+                    request_deserializer=queuebox_dot_v1_dot_admin__service__pb2.ResumeScheduleRequest.FromString,
+                    response_serializer=queuebox_dot_v1_dot_admin__service__pb2.ResumeScheduleResponse.SerializeToString,
+            ),
+            'RunSchedule': grpc.unary_unary_rpc_method_handler(
+                    servicer.RunSchedule,
+                    request_deserializer=queuebox_dot_v1_dot_admin__service__pb2.RunScheduleRequest.FromString,
+                    response_serializer=queuebox_dot_v1_dot_admin__service__pb2.RunScheduleResponse.SerializeToString,
+            ),
+            'PreviewSchedule': grpc.unary_unary_rpc_method_handler(
+                    servicer.PreviewSchedule,
+                    request_deserializer=queuebox_dot_v1_dot_admin__service__pb2.PreviewScheduleRequest.FromString,
+                    response_serializer=queuebox_dot_v1_dot_admin__service__pb2.PreviewScheduleResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -837,6 +977,23 @@ class AdminService(object):
             insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
 
     @staticmethod
+    def ListGroups(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/queuebox.v1.AdminService/ListGroups',
+            queuebox_dot_v1_dot_admin__service__pb2.ListGroupsRequest.SerializeToString,
+            queuebox_dot_v1_dot_admin__service__pb2.ListGroupsResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
     def ListSchedules(request,
             target,
             options=(),
@@ -850,5 +1007,124 @@ class AdminService(object):
         return grpc.experimental.unary_unary(request, target, '/queuebox.v1.AdminService/ListSchedules',
             queuebox_dot_v1_dot_admin__service__pb2.ListSchedulesRequest.SerializeToString,
             queuebox_dot_v1_dot_admin__service__pb2.ListSchedulesResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def GetSchedule(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/queuebox.v1.AdminService/GetSchedule',
+            queuebox_dot_v1_dot_admin__service__pb2.GetScheduleRequest.SerializeToString,
+            queuebox_dot_v1_dot_admin__service__pb2.GetScheduleResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def PutSchedule(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/queuebox.v1.AdminService/PutSchedule',
+            queuebox_dot_v1_dot_admin__service__pb2.PutScheduleRequest.SerializeToString,
+            queuebox_dot_v1_dot_admin__service__pb2.PutScheduleResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def DeleteSchedule(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/queuebox.v1.AdminService/DeleteSchedule',
+            queuebox_dot_v1_dot_admin__service__pb2.DeleteScheduleRequest.SerializeToString,
+            queuebox_dot_v1_dot_admin__service__pb2.DeleteScheduleResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def PauseSchedule(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/queuebox.v1.AdminService/PauseSchedule',
+            queuebox_dot_v1_dot_admin__service__pb2.PauseScheduleRequest.SerializeToString,
+            queuebox_dot_v1_dot_admin__service__pb2.PauseScheduleResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def ResumeSchedule(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/queuebox.v1.AdminService/ResumeSchedule',
+            queuebox_dot_v1_dot_admin__service__pb2.ResumeScheduleRequest.SerializeToString,
+            queuebox_dot_v1_dot_admin__service__pb2.ResumeScheduleResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def RunSchedule(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/queuebox.v1.AdminService/RunSchedule',
+            queuebox_dot_v1_dot_admin__service__pb2.RunScheduleRequest.SerializeToString,
+            queuebox_dot_v1_dot_admin__service__pb2.RunScheduleResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def PreviewSchedule(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/queuebox.v1.AdminService/PreviewSchedule',
+            queuebox_dot_v1_dot_admin__service__pb2.PreviewScheduleRequest.SerializeToString,
+            queuebox_dot_v1_dot_admin__service__pb2.PreviewScheduleResponse.FromString,
             options, channel_credentials,
             insecure, call_credentials, compression, wait_for_ready, timeout, metadata)

@@ -52,6 +52,9 @@ class ErrorReason(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     ERROR_REASON_QUEUE_NOT_EMPTY: _ClassVar[ErrorReason]
     ERROR_REASON_PRINCIPAL_LIMIT: _ClassVar[ErrorReason]
     ERROR_REASON_ISSUER_UNAVAILABLE: _ClassVar[ErrorReason]
+    ERROR_REASON_SCHEDULE_NOT_FOUND: _ClassVar[ErrorReason]
+    ERROR_REASON_SCHEDULE_READ_ONLY: _ClassVar[ErrorReason]
+    ERROR_REASON_SCHEDULE_LIMIT: _ClassVar[ErrorReason]
 
 class AttemptOutcome(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = ()
@@ -98,6 +101,9 @@ ERROR_REASON_QUEUE_LIMIT: ErrorReason
 ERROR_REASON_QUEUE_NOT_EMPTY: ErrorReason
 ERROR_REASON_PRINCIPAL_LIMIT: ErrorReason
 ERROR_REASON_ISSUER_UNAVAILABLE: ErrorReason
+ERROR_REASON_SCHEDULE_NOT_FOUND: ErrorReason
+ERROR_REASON_SCHEDULE_READ_ONLY: ErrorReason
+ERROR_REASON_SCHEDULE_LIMIT: ErrorReason
 ATTEMPT_OUTCOME_UNSPECIFIED: AttemptOutcome
 ATTEMPT_OUTCOME_LEASE_EXPIRED: AttemptOutcome
 ATTEMPT_OUTCOME_RETRIED: AttemptOutcome
@@ -106,7 +112,7 @@ ATTEMPT_OUTCOME_TIMED_OUT: AttemptOutcome
 ATTEMPT_OUTCOME_REVOKED: AttemptOutcome
 
 class Message(_message.Message):
-    __slots__ = ("message_id", "queue", "idempotency_key", "payload", "content_type", "attributes", "ordering_key", "priority", "state", "attempt", "max_attempts", "create_time", "available_time", "expire_time", "last_error", "dead_reason", "worker_id", "lease_expire_time", "payload_bytes", "result", "reason_code", "claim_time", "finish_time", "failed_attempts", "blocked", "metadata")
+    __slots__ = ("message_id", "queue", "idempotency_key", "payload", "content_type", "attributes", "ordering_key", "priority", "state", "attempt", "max_attempts", "create_time", "available_time", "expire_time", "last_error", "dead_reason", "worker_id", "lease_expire_time", "payload_bytes", "result", "reason_code", "claim_time", "finish_time", "failed_attempts", "blocked", "metadata", "group_key", "after_group", "group_outcome", "replaced_by", "checkpoint", "progress")
     class AttributesEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -147,6 +153,12 @@ class Message(_message.Message):
     FAILED_ATTEMPTS_FIELD_NUMBER: _ClassVar[int]
     BLOCKED_FIELD_NUMBER: _ClassVar[int]
     METADATA_FIELD_NUMBER: _ClassVar[int]
+    GROUP_KEY_FIELD_NUMBER: _ClassVar[int]
+    AFTER_GROUP_FIELD_NUMBER: _ClassVar[int]
+    GROUP_OUTCOME_FIELD_NUMBER: _ClassVar[int]
+    REPLACED_BY_FIELD_NUMBER: _ClassVar[int]
+    CHECKPOINT_FIELD_NUMBER: _ClassVar[int]
+    PROGRESS_FIELD_NUMBER: _ClassVar[int]
     message_id: str
     queue: str
     idempotency_key: str
@@ -173,7 +185,23 @@ class Message(_message.Message):
     failed_attempts: _containers.RepeatedCompositeFieldContainer[FailedAttempt]
     blocked: bool
     metadata: _containers.ScalarMap[str, str]
-    def __init__(self, message_id: _Optional[str] = ..., queue: _Optional[str] = ..., idempotency_key: _Optional[str] = ..., payload: _Optional[bytes] = ..., content_type: _Optional[str] = ..., attributes: _Optional[_Mapping[str, str]] = ..., ordering_key: _Optional[str] = ..., priority: _Optional[int] = ..., state: _Optional[_Union[MessageState, str]] = ..., attempt: _Optional[int] = ..., max_attempts: _Optional[int] = ..., create_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., available_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., expire_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., last_error: _Optional[str] = ..., dead_reason: _Optional[_Union[DeadReason, str]] = ..., worker_id: _Optional[str] = ..., lease_expire_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., payload_bytes: _Optional[int] = ..., result: _Optional[bytes] = ..., reason_code: _Optional[str] = ..., claim_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., finish_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., failed_attempts: _Optional[_Iterable[_Union[FailedAttempt, _Mapping]]] = ..., blocked: bool = ..., metadata: _Optional[_Mapping[str, str]] = ...) -> None: ...
+    group_key: str
+    after_group: str
+    group_outcome: GroupOutcome
+    replaced_by: str
+    checkpoint: bytes
+    progress: str
+    def __init__(self, message_id: _Optional[str] = ..., queue: _Optional[str] = ..., idempotency_key: _Optional[str] = ..., payload: _Optional[bytes] = ..., content_type: _Optional[str] = ..., attributes: _Optional[_Mapping[str, str]] = ..., ordering_key: _Optional[str] = ..., priority: _Optional[int] = ..., state: _Optional[_Union[MessageState, str]] = ..., attempt: _Optional[int] = ..., max_attempts: _Optional[int] = ..., create_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., available_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., expire_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., last_error: _Optional[str] = ..., dead_reason: _Optional[_Union[DeadReason, str]] = ..., worker_id: _Optional[str] = ..., lease_expire_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., payload_bytes: _Optional[int] = ..., result: _Optional[bytes] = ..., reason_code: _Optional[str] = ..., claim_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., finish_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., failed_attempts: _Optional[_Iterable[_Union[FailedAttempt, _Mapping]]] = ..., blocked: bool = ..., metadata: _Optional[_Mapping[str, str]] = ..., group_key: _Optional[str] = ..., after_group: _Optional[str] = ..., group_outcome: _Optional[_Union[GroupOutcome, _Mapping]] = ..., replaced_by: _Optional[str] = ..., checkpoint: _Optional[bytes] = ..., progress: _Optional[str] = ...) -> None: ...
+
+class GroupOutcome(_message.Message):
+    __slots__ = ("completed_count", "dead_count", "cancelled_count")
+    COMPLETED_COUNT_FIELD_NUMBER: _ClassVar[int]
+    DEAD_COUNT_FIELD_NUMBER: _ClassVar[int]
+    CANCELLED_COUNT_FIELD_NUMBER: _ClassVar[int]
+    completed_count: int
+    dead_count: int
+    cancelled_count: int
+    def __init__(self, completed_count: _Optional[int] = ..., dead_count: _Optional[int] = ..., cancelled_count: _Optional[int] = ...) -> None: ...
 
 class FailedAttempt(_message.Message):
     __slots__ = ("attempt", "worker_id", "claim_time", "end_time", "outcome", "error")

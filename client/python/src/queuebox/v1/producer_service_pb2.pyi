@@ -8,7 +8,7 @@ from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Map
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class EnqueueRequest(_message.Message):
-    __slots__ = ("queue", "payload", "content_type", "attributes", "idempotency_key", "ordering_key", "priority", "delay_ms", "available_time", "max_attempts", "expire_time", "metadata")
+    __slots__ = ("queue", "payload", "content_type", "attributes", "idempotency_key", "ordering_key", "priority", "delay_ms", "available_time", "max_attempts", "expire_time", "metadata", "group_key", "after_group", "hold_on_dead", "replace_pending", "max_delay_ms")
     class AttributesEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -35,6 +35,11 @@ class EnqueueRequest(_message.Message):
     MAX_ATTEMPTS_FIELD_NUMBER: _ClassVar[int]
     EXPIRE_TIME_FIELD_NUMBER: _ClassVar[int]
     METADATA_FIELD_NUMBER: _ClassVar[int]
+    GROUP_KEY_FIELD_NUMBER: _ClassVar[int]
+    AFTER_GROUP_FIELD_NUMBER: _ClassVar[int]
+    HOLD_ON_DEAD_FIELD_NUMBER: _ClassVar[int]
+    REPLACE_PENDING_FIELD_NUMBER: _ClassVar[int]
+    MAX_DELAY_MS_FIELD_NUMBER: _ClassVar[int]
     queue: str
     payload: bytes
     content_type: str
@@ -47,7 +52,12 @@ class EnqueueRequest(_message.Message):
     max_attempts: int
     expire_time: _timestamp_pb2.Timestamp
     metadata: _containers.ScalarMap[str, str]
-    def __init__(self, queue: _Optional[str] = ..., payload: _Optional[bytes] = ..., content_type: _Optional[str] = ..., attributes: _Optional[_Mapping[str, str]] = ..., idempotency_key: _Optional[str] = ..., ordering_key: _Optional[str] = ..., priority: _Optional[int] = ..., delay_ms: _Optional[int] = ..., available_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., max_attempts: _Optional[int] = ..., expire_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., metadata: _Optional[_Mapping[str, str]] = ...) -> None: ...
+    group_key: str
+    after_group: str
+    hold_on_dead: bool
+    replace_pending: bool
+    max_delay_ms: int
+    def __init__(self, queue: _Optional[str] = ..., payload: _Optional[bytes] = ..., content_type: _Optional[str] = ..., attributes: _Optional[_Mapping[str, str]] = ..., idempotency_key: _Optional[str] = ..., ordering_key: _Optional[str] = ..., priority: _Optional[int] = ..., delay_ms: _Optional[int] = ..., available_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., max_attempts: _Optional[int] = ..., expire_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., metadata: _Optional[_Mapping[str, str]] = ..., group_key: _Optional[str] = ..., after_group: _Optional[str] = ..., hold_on_dead: bool = ..., replace_pending: bool = ..., max_delay_ms: _Optional[int] = ...) -> None: ...
 
 class EnqueueResponse(_message.Message):
     __slots__ = ("message_id", "duplicate", "state", "server_time")
@@ -106,7 +116,7 @@ class WaitMessageRequest(_message.Message):
     def __init__(self, queue: _Optional[str] = ..., message_id: _Optional[str] = ..., idempotency_key: _Optional[str] = ..., wait_ms: _Optional[int] = ...) -> None: ...
 
 class WaitMessageResponse(_message.Message):
-    __slots__ = ("message_id", "finished", "state", "result", "dead_reason", "reason_code", "last_error", "server_time")
+    __slots__ = ("message_id", "finished", "state", "result", "dead_reason", "reason_code", "last_error", "server_time", "replaced_by", "progress")
     MESSAGE_ID_FIELD_NUMBER: _ClassVar[int]
     FINISHED_FIELD_NUMBER: _ClassVar[int]
     STATE_FIELD_NUMBER: _ClassVar[int]
@@ -115,6 +125,8 @@ class WaitMessageResponse(_message.Message):
     REASON_CODE_FIELD_NUMBER: _ClassVar[int]
     LAST_ERROR_FIELD_NUMBER: _ClassVar[int]
     SERVER_TIME_FIELD_NUMBER: _ClassVar[int]
+    REPLACED_BY_FIELD_NUMBER: _ClassVar[int]
+    PROGRESS_FIELD_NUMBER: _ClassVar[int]
     message_id: str
     finished: bool
     state: _message_pb2.MessageState
@@ -123,10 +135,12 @@ class WaitMessageResponse(_message.Message):
     reason_code: str
     last_error: str
     server_time: _timestamp_pb2.Timestamp
-    def __init__(self, message_id: _Optional[str] = ..., finished: bool = ..., state: _Optional[_Union[_message_pb2.MessageState, str]] = ..., result: _Optional[bytes] = ..., dead_reason: _Optional[_Union[_message_pb2.DeadReason, str]] = ..., reason_code: _Optional[str] = ..., last_error: _Optional[str] = ..., server_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ...) -> None: ...
+    replaced_by: str
+    progress: str
+    def __init__(self, message_id: _Optional[str] = ..., finished: bool = ..., state: _Optional[_Union[_message_pb2.MessageState, str]] = ..., result: _Optional[bytes] = ..., dead_reason: _Optional[_Union[_message_pb2.DeadReason, str]] = ..., reason_code: _Optional[str] = ..., last_error: _Optional[str] = ..., server_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., replaced_by: _Optional[str] = ..., progress: _Optional[str] = ...) -> None: ...
 
 class DeclareQueueRequest(_message.Message):
-    __slots__ = ("queue", "max_attempts", "min_backoff_ms", "max_backoff_ms", "multiplier", "jitter", "default_lease_ms", "max_in_flight", "max_claims_per_second", "block_on_dead")
+    __slots__ = ("queue", "max_attempts", "min_backoff_ms", "max_backoff_ms", "multiplier", "jitter", "default_lease_ms", "max_in_flight", "max_claims_per_second", "block_on_dead", "max_in_flight_per_group", "max_claims_per_second_per_group")
     QUEUE_FIELD_NUMBER: _ClassVar[int]
     MAX_ATTEMPTS_FIELD_NUMBER: _ClassVar[int]
     MIN_BACKOFF_MS_FIELD_NUMBER: _ClassVar[int]
@@ -137,6 +151,8 @@ class DeclareQueueRequest(_message.Message):
     MAX_IN_FLIGHT_FIELD_NUMBER: _ClassVar[int]
     MAX_CLAIMS_PER_SECOND_FIELD_NUMBER: _ClassVar[int]
     BLOCK_ON_DEAD_FIELD_NUMBER: _ClassVar[int]
+    MAX_IN_FLIGHT_PER_GROUP_FIELD_NUMBER: _ClassVar[int]
+    MAX_CLAIMS_PER_SECOND_PER_GROUP_FIELD_NUMBER: _ClassVar[int]
     queue: str
     max_attempts: int
     min_backoff_ms: int
@@ -147,7 +163,9 @@ class DeclareQueueRequest(_message.Message):
     max_in_flight: int
     max_claims_per_second: float
     block_on_dead: bool
-    def __init__(self, queue: _Optional[str] = ..., max_attempts: _Optional[int] = ..., min_backoff_ms: _Optional[int] = ..., max_backoff_ms: _Optional[int] = ..., multiplier: _Optional[float] = ..., jitter: _Optional[float] = ..., default_lease_ms: _Optional[int] = ..., max_in_flight: _Optional[int] = ..., max_claims_per_second: _Optional[float] = ..., block_on_dead: bool = ...) -> None: ...
+    max_in_flight_per_group: int
+    max_claims_per_second_per_group: float
+    def __init__(self, queue: _Optional[str] = ..., max_attempts: _Optional[int] = ..., min_backoff_ms: _Optional[int] = ..., max_backoff_ms: _Optional[int] = ..., multiplier: _Optional[float] = ..., jitter: _Optional[float] = ..., default_lease_ms: _Optional[int] = ..., max_in_flight: _Optional[int] = ..., max_claims_per_second: _Optional[float] = ..., block_on_dead: bool = ..., max_in_flight_per_group: _Optional[int] = ..., max_claims_per_second_per_group: _Optional[float] = ...) -> None: ...
 
 class DeclareQueueResponse(_message.Message):
     __slots__ = ("applied", "differences")

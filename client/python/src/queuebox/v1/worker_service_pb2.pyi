@@ -20,6 +20,7 @@ class EmptyReason(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     EMPTY_REASON_DRAINING: _ClassVar[EmptyReason]
     EMPTY_REASON_QUEUE_UNKNOWN: _ClassVar[EmptyReason]
     EMPTY_REASON_DEADLINE_TOO_SHORT: _ClassVar[EmptyReason]
+    EMPTY_REASON_GROUP_LIMIT: _ClassVar[EmptyReason]
 
 class SettleOutcome(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = ()
@@ -38,6 +39,7 @@ EMPTY_REASON_ORDERING_BLOCKED: EmptyReason
 EMPTY_REASON_DRAINING: EmptyReason
 EMPTY_REASON_QUEUE_UNKNOWN: EmptyReason
 EMPTY_REASON_DEADLINE_TOO_SHORT: EmptyReason
+EMPTY_REASON_GROUP_LIMIT: EmptyReason
 SETTLE_OUTCOME_UNSPECIFIED: SettleOutcome
 SETTLE_OUTCOME_COMPLETED: SettleOutcome
 SETTLE_OUTCOME_RETRIED: SettleOutcome
@@ -88,16 +90,22 @@ class ClaimResponse(_message.Message):
     def __init__(self, messages: _Optional[_Iterable[_Union[ClaimedMessage, _Mapping]]] = ..., empty_reason: _Optional[_Union[EmptyReason, str]] = ..., replayed: bool = ..., server_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ...) -> None: ...
 
 class RenewRequest(_message.Message):
-    __slots__ = ("queue", "message_id", "claim_token", "lease_ms")
+    __slots__ = ("queue", "message_id", "claim_token", "lease_ms", "checkpoint", "checkpoint_sequence", "progress")
     QUEUE_FIELD_NUMBER: _ClassVar[int]
     MESSAGE_ID_FIELD_NUMBER: _ClassVar[int]
     CLAIM_TOKEN_FIELD_NUMBER: _ClassVar[int]
     LEASE_MS_FIELD_NUMBER: _ClassVar[int]
+    CHECKPOINT_FIELD_NUMBER: _ClassVar[int]
+    CHECKPOINT_SEQUENCE_FIELD_NUMBER: _ClassVar[int]
+    PROGRESS_FIELD_NUMBER: _ClassVar[int]
     queue: str
     message_id: str
     claim_token: str
     lease_ms: int
-    def __init__(self, queue: _Optional[str] = ..., message_id: _Optional[str] = ..., claim_token: _Optional[str] = ..., lease_ms: _Optional[int] = ...) -> None: ...
+    checkpoint: bytes
+    checkpoint_sequence: int
+    progress: str
+    def __init__(self, queue: _Optional[str] = ..., message_id: _Optional[str] = ..., claim_token: _Optional[str] = ..., lease_ms: _Optional[int] = ..., checkpoint: _Optional[bytes] = ..., checkpoint_sequence: _Optional[int] = ..., progress: _Optional[str] = ...) -> None: ...
 
 class RenewResponse(_message.Message):
     __slots__ = ("lease_expire_time", "lease_remaining_ms", "cancel_requested", "server_time", "lease_capped")
@@ -114,14 +122,20 @@ class RenewResponse(_message.Message):
     def __init__(self, lease_expire_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., lease_remaining_ms: _Optional[int] = ..., cancel_requested: bool = ..., server_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., lease_capped: bool = ...) -> None: ...
 
 class RenewItem(_message.Message):
-    __slots__ = ("message_id", "claim_token", "lease_ms")
+    __slots__ = ("message_id", "claim_token", "lease_ms", "checkpoint", "checkpoint_sequence", "progress")
     MESSAGE_ID_FIELD_NUMBER: _ClassVar[int]
     CLAIM_TOKEN_FIELD_NUMBER: _ClassVar[int]
     LEASE_MS_FIELD_NUMBER: _ClassVar[int]
+    CHECKPOINT_FIELD_NUMBER: _ClassVar[int]
+    CHECKPOINT_SEQUENCE_FIELD_NUMBER: _ClassVar[int]
+    PROGRESS_FIELD_NUMBER: _ClassVar[int]
     message_id: str
     claim_token: str
     lease_ms: int
-    def __init__(self, message_id: _Optional[str] = ..., claim_token: _Optional[str] = ..., lease_ms: _Optional[int] = ...) -> None: ...
+    checkpoint: bytes
+    checkpoint_sequence: int
+    progress: str
+    def __init__(self, message_id: _Optional[str] = ..., claim_token: _Optional[str] = ..., lease_ms: _Optional[int] = ..., checkpoint: _Optional[bytes] = ..., checkpoint_sequence: _Optional[int] = ..., progress: _Optional[str] = ...) -> None: ...
 
 class RenewResult(_message.Message):
     __slots__ = ("message_id", "claim_token", "renewed", "error")
@@ -178,18 +192,24 @@ class CompleteResponse(_message.Message):
     def __init__(self, already_settled: bool = ..., complete_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., follow_up_message_ids: _Optional[_Iterable[str]] = ..., server_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ...) -> None: ...
 
 class RetryRequest(_message.Message):
-    __slots__ = ("queue", "message_id", "claim_token", "delay_ms", "error")
+    __slots__ = ("queue", "message_id", "claim_token", "delay_ms", "error", "checkpoint", "checkpoint_sequence", "progress")
     QUEUE_FIELD_NUMBER: _ClassVar[int]
     MESSAGE_ID_FIELD_NUMBER: _ClassVar[int]
     CLAIM_TOKEN_FIELD_NUMBER: _ClassVar[int]
     DELAY_MS_FIELD_NUMBER: _ClassVar[int]
     ERROR_FIELD_NUMBER: _ClassVar[int]
+    CHECKPOINT_FIELD_NUMBER: _ClassVar[int]
+    CHECKPOINT_SEQUENCE_FIELD_NUMBER: _ClassVar[int]
+    PROGRESS_FIELD_NUMBER: _ClassVar[int]
     queue: str
     message_id: str
     claim_token: str
     delay_ms: int
     error: str
-    def __init__(self, queue: _Optional[str] = ..., message_id: _Optional[str] = ..., claim_token: _Optional[str] = ..., delay_ms: _Optional[int] = ..., error: _Optional[str] = ...) -> None: ...
+    checkpoint: bytes
+    checkpoint_sequence: int
+    progress: str
+    def __init__(self, queue: _Optional[str] = ..., message_id: _Optional[str] = ..., claim_token: _Optional[str] = ..., delay_ms: _Optional[int] = ..., error: _Optional[str] = ..., checkpoint: _Optional[bytes] = ..., checkpoint_sequence: _Optional[int] = ..., progress: _Optional[str] = ...) -> None: ...
 
 class RetryResponse(_message.Message):
     __slots__ = ("outcome", "available_time", "already_settled", "server_time")
@@ -226,16 +246,22 @@ class DeadLetterResponse(_message.Message):
     def __init__(self, already_settled: bool = ..., server_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ...) -> None: ...
 
 class ReleaseRequest(_message.Message):
-    __slots__ = ("queue", "message_id", "claim_token", "delay_ms")
+    __slots__ = ("queue", "message_id", "claim_token", "delay_ms", "checkpoint", "checkpoint_sequence", "progress")
     QUEUE_FIELD_NUMBER: _ClassVar[int]
     MESSAGE_ID_FIELD_NUMBER: _ClassVar[int]
     CLAIM_TOKEN_FIELD_NUMBER: _ClassVar[int]
     DELAY_MS_FIELD_NUMBER: _ClassVar[int]
+    CHECKPOINT_FIELD_NUMBER: _ClassVar[int]
+    CHECKPOINT_SEQUENCE_FIELD_NUMBER: _ClassVar[int]
+    PROGRESS_FIELD_NUMBER: _ClassVar[int]
     queue: str
     message_id: str
     claim_token: str
     delay_ms: int
-    def __init__(self, queue: _Optional[str] = ..., message_id: _Optional[str] = ..., claim_token: _Optional[str] = ..., delay_ms: _Optional[int] = ...) -> None: ...
+    checkpoint: bytes
+    checkpoint_sequence: int
+    progress: str
+    def __init__(self, queue: _Optional[str] = ..., message_id: _Optional[str] = ..., claim_token: _Optional[str] = ..., delay_ms: _Optional[int] = ..., checkpoint: _Optional[bytes] = ..., checkpoint_sequence: _Optional[int] = ..., progress: _Optional[str] = ...) -> None: ...
 
 class ReleaseResponse(_message.Message):
     __slots__ = ("already_settled", "outcome", "available_time", "server_time")
