@@ -13,7 +13,8 @@ import (
 
 // IngestDriver holds the operations of a backend from which [Ingest], [ResolveRefused] and
 // [DiscardIncoming] are built. Each takes rows that ListIncoming returned, in the same order, and
-// ignores those that another replica has already processed.
+// ignores those that another replica has already processed. Here, an ordering key is a stored key,
+// so the members and callbacks of a group are batched, locked and left together.
 type IngestDriver interface {
 	ListIncoming(ctx context.Context, f storage.IncomingFilter) ([]storage.Incoming, error)
 	CreateQueue(ctx context.Context, name string, s storage.QueueSettings, maxQueues int) (storage.Queue, error)

@@ -42,8 +42,8 @@ type Match struct {
 	ID          int64 // positive sort key within the table, such as the position
 	CreateTime  time.Time
 	Bytes       int64
-	OrderingKey string
-	BlocksKey   bool // the message is a dead letter that blocks its ordering key
+	OrderingKey string // the stored key; see storage.NewMessage.Key
+	BlocksKey   bool   // the message is a dead letter that blocks its ordering key
 }
 
 // MatchIDs returns the ID of each match.
