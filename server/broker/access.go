@@ -32,6 +32,7 @@ const (
 	actGetQueue
 	actListQueues
 	actGetQueueStats
+	actListGroups
 	actGetMessage
 	actListMessages
 	actExplainMessage
@@ -74,6 +75,7 @@ var rules = [...]struct {
 	actGetQueue:          {"GetQueue", []auth.Role{auth.Observer}},
 	actListQueues:        {"ListQueues", []auth.Role{auth.Observer}},
 	actGetQueueStats:     {"GetQueueStats", []auth.Role{auth.Observer}},
+	actListGroups:        {"ListGroups", []auth.Role{auth.Observer}},
 	actGetMessage:        {"GetMessage", []auth.Role{auth.Observer}},
 	actListMessages:      {"ListMessages", []auth.Role{auth.Observer}},
 	actExplainMessage:    {"ExplainMessage", []auth.Role{auth.Observer}},
@@ -270,9 +272,9 @@ func readAction(a action, withPayload bool) action {
 	return a
 }
 
-// redact clears m.Result unless c has permission to read the queue's payloads.
+// redact clears the result and checkpoint of m unless c may read the queue's payloads.
 func (e *env) redact(c Caller, queue string, m *storage.Message) {
 	if c.action = actReadPayloads; !e.permits(&c, queue) {
-		m.Result = nil
+		m.Result, m.Checkpoint = nil, nil
 	}
 }

@@ -183,6 +183,7 @@ func (f auditedFilter) LogValue() slog.Value {
 	add("min_create_time", !f.MinCreateTime.IsZero(), formatTime(f.MinCreateTime))
 	add("max_create_time", !f.MaxCreateTime.IsZero(), formatTime(f.MaxCreateTime))
 	add("ordering_key", f.OrderingKey != "", hidden)
+	add("group_key", f.GroupKey != "", hidden)
 	add("attributes", len(f.Attributes) > 0, hidden)
 	add("error_contains", f.ErrorContains != "", hidden)
 	return slog.GroupValue(attrs...)

@@ -176,7 +176,7 @@ func New(cfg Config) (*Broker, error) {
 	b.Queues = &Queues{env: e, wakeCleanup: b.maintenance.WakeDeleted, wakeIngest: b.maintenance.WakeClientTx}
 	b.Inspector = &Inspector{
 		env: e, store: store, jobs: b.maintenance,
-		remoteWorkers: newCache(now, remoteWorkersTTL, statementTimeout, e.collectWorkers),
+		remoteWorkers: newCache(now, remoteWorkersTTL, statementTimeout, e.collectWorkers), groups: newGroupCache(e),
 	}
 	b.Operator = &Operator{env: e, store: store, producer: b.Producer, wakeIngest: b.maintenance.WakeClientTx}
 

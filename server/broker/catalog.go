@@ -250,7 +250,7 @@ func (r resolver) findTargets(ctx context.Context, ms []NewMessage, found map[st
 				break
 			}
 		}
-		ms[i].QueueID = q.ID
+		ms[i].QueueID, ms[i].DefaultGroup = q.ID, q.HasDefaultGroup()
 	}
 	return missing, nil
 }
@@ -283,7 +283,8 @@ func (r resolver) createTargets(ctx context.Context, ms []NewMessage, missing []
 		found[q.Name] = q
 	}
 	for i := range ms {
-		ms[i].QueueID = found[ms[i].Queue].ID
+		q := found[ms[i].Queue]
+		ms[i].QueueID, ms[i].DefaultGroup = q.ID, q.HasDefaultGroup()
 	}
 	return 0, nil
 }

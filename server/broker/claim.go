@@ -81,6 +81,7 @@ const (
 	EmptyDraining
 	EmptyQueueUnknown
 	EmptyDeadlineTooShort
+	EmptyGroupLimit
 )
 
 // ClaimResult holds claimed messages in delivery order.
@@ -205,11 +206,11 @@ func (w *Worker) resolve(ctx context.Context, c Caller, r *dispatch.Request) err
 }
 
 // accept converts the dispatcher's result to a ClaimResult. It also updates the database clock
-// estimate and records whether the queue uses ordering keys.
+// estimate and records whether the queue uses ordering keys or groups.
 func (w *Worker) accept(queue string, got dispatch.Result) ClaimResult {
 	w.clock.observe(got.Now, got.Sent)
 	for i := range got.Messages {
-		if m := &got.Messages[i].Message; m.OrderingKey != "" {
+		if m := &got.Messages[i].Message; m.OrderingKey != "" || m.GroupKey != "" {
 			w.keyed.Add(m.Ref.QueueID)
 			break
 		}
@@ -237,8 +238,11 @@ func (w *Worker) emptyReason(ctx context.Context, c Caller, queue string, got di
 		return EmptyConcurrencyLimit
 	case got.Empty == dispatch.RateLimit:
 		return EmptyRateLimit
-	case found && !got.HasDelayed && !got.Replayed && w.keyed.Has(q.ID):
-		if blocked, _ := w.blocked.get(ctx, q.ID); blocked {
+	case found && !got.HasDelayed && !got.Replayed && w.mayHaveKeys(&q):
+		// Storage does not say which kind of key blocks, and finding out would need a count.
+		if blocked, _ := w.blocked.get(ctx, q.ID); blocked && limitsGroups(&q.QueueSettings) {
+			return EmptyGroupLimit
+		} else if blocked {
 			return EmptyOrderingBlocked
 		}
 	}

@@ -20,6 +20,8 @@ type Declaration struct {
 	MinBackoff, MaxBackoff, DefaultLease *time.Duration
 	Multiplier, Jitter                   *float64
 	MaxClaimsPerSecond                   *float64
+	MaxInFlightPerGroup                  *int32
+	MaxClaimsPerSecondPerGroup           *float64
 	BlockOnDead                          *bool
 }
 
@@ -123,6 +125,8 @@ func (d Declaration) apply(s storage.QueueSettings) (_ storage.QueueSettings, ch
 	declare(&changed, "default_lease_ms", d.DefaultLease, &s.DefaultLease)
 	declare(&changed, "max_in_flight", d.MaxInFlight, &s.MaxInFlight)
 	declare(&changed, "max_claims_per_second", d.MaxClaimsPerSecond, &s.MaxClaimsPerSecond)
+	declare(&changed, "max_in_flight_per_group", d.MaxInFlightPerGroup, &s.PerGroup.MaxInFlight)
+	declare(&changed, "max_claims_per_second_per_group", d.MaxClaimsPerSecondPerGroup, &s.PerGroup.MaxClaimsPerSecond)
 	blocks := s.Ordering == storage.OrderingBlockOnDead
 	declare(&changed, "block_on_dead", d.BlockOnDead, &blocks)
 	if s.Ordering = storage.OrderingSkipDead; blocks {

@@ -96,6 +96,12 @@ func blockers(x *storage.Explanation) []string {
 		add("key blocked by dead message %s", wireid.Message(x.Head))
 	case x.Head != (storage.Ref{}):
 		add("behind message %s of its key", wireid.Message(x.Head))
+	case x.Parked && m.Flow.AfterGroup != "" && m.Flow.HoldOnDead:
+		add("waiting for group %q to finish with no dead member", m.Flow.AfterGroup)
+	case x.Parked && m.Flow.AfterGroup != "":
+		add("waiting for group %q to finish", m.Flow.AfterGroup)
+	case x.Parked && m.OrderingKey == "":
+		add("waiting for a slot in %s", groupText(m.GroupKey))
 	case x.Parked:
 		add("waiting for its ordering key to advance")
 	}

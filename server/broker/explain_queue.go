@@ -39,6 +39,8 @@ const (
 	CauseQueueFull
 	CauseDestinationFailing
 	CauseRefusedMessages
+	CauseGroupLimit
+	CauseWaitingForGroup
 )
 
 // QueueFinding is one observation about a queue, usually a reason why its messages are waiting.
@@ -104,6 +106,9 @@ func (in *Inspector) diagnose(ctx context.Context, q storage.Queue, sample *stor
 	if err == nil && q.MaxMessages > 0 {
 		d.size, err = in.counts.Size(ctx, q.ID)
 	}
+	if err == nil && in.mayHaveKeys(&q) {
+		d.groups, err = in.largestGroups(ctx, &q, true)
+	}
 	if err == nil {
 		err = in.findRefused(ctx, d)
 	}
@@ -141,6 +146,7 @@ type diagnosis struct {
 
 	queue                    storage.Queue
 	workers                  []WorkerInfo
+	groups                   []Group
 	inFlightLimit, rateLimit bool
 	size                     int64        // unfinished messages; set only if the queue has MaxMessages
 	outage                   string       // why delivery to an external system is failing; see Broker.ReportOutages
@@ -165,6 +171,7 @@ func (d *diagnosis) explain() QueueExplanation {
 		d.explainBacklog()
 	}
 	d.explainKeys()
+	d.explainGroups()
 	if limit := d.queue.MaxMessages; limit > 0 && d.size >= limit {
 		d.add(QueueFinding{Cause: CauseQueueFull, Problem: true, Command: d.raise("max-messages", 2*d.size)},
 			"The queue has reached max_messages (%d), so enqueues fail. Process the backlog or raise the limit.", limit)
@@ -341,8 +348,12 @@ func (d *diagnosis) command(subcommand string, args ...string) string {
 	if strings.HasPrefix(name, "-") {
 		subcommand += " --"
 	}
-	if !shellSafe.MatchString(name) {
-		name = "'" + strings.ReplaceAll(name, "'", `'\''`) + "'"
+	return strings.Join(append([]string{"queuebox-server", subcommand, shellQuote(name)}, args...), " ")
+}
+
+func shellQuote(s string) string {
+	if shellSafe.MatchString(s) {
+		return s
 	}
-	return strings.Join(append([]string{"queuebox-server", subcommand, name}, args...), " ")
+	return "'" + strings.ReplaceAll(s, "'", `'\''`) + "'"
 }

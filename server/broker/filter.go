@@ -12,6 +12,7 @@ import (
 type Filter struct {
 	States        []storage.State
 	OrderingKey   string
+	GroupKey      string // cannot be combined with OrderingKey
 	DeadReasons   []storage.DeadReason
 	ReasonCodes   []string
 	ErrorContains string
@@ -26,7 +27,7 @@ type Filter struct {
 
 func (f *Filter) empty() bool {
 	return len(f.States)+len(f.DeadReasons)+len(f.ReasonCodes)+len(f.MessageIDs)+len(f.Attributes) == 0 &&
-		f.OrderingKey == "" && f.ErrorContains == "" && f.WorkerID == "" && f.MinCreateTime.IsZero() && f.MaxCreateTime.IsZero()
+		f.OrderingKey == "" && f.GroupKey == "" && f.ErrorContains == "" && f.WorkerID == "" && f.MinCreateTime.IsZero() && f.MaxCreateTime.IsZero()
 }
 
 // filter validates f and converts it to list parameters and parsed message ids. Once the queue is
@@ -39,7 +40,7 @@ func (v *validator) filter(f Filter) (storage.ListMessagesParams, []storage.Ref)
 			v.invalid(fmt.Sprintf("states[%d]", i), "is not a valid message state")
 		}
 	}
-	v.name("ordering_key", f.OrderingKey)
+	v.keys(f.OrderingKey, f.GroupKey)
 	v.count("dead_reasons", len(f.DeadReasons))
 	for i, r := range f.DeadReasons {
 		if deadReasonName(r) == "" {
@@ -59,7 +60,7 @@ func (v *validator) filter(f Filter) (storage.ListMessagesParams, []storage.Ref)
 		refs[i] = v.messageID(fmt.Sprintf("message_ids[%d]", i), id)
 	}
 	return storage.ListMessagesParams{
-		States: f.States, OrderingKey: f.OrderingKey, DeadReasons: f.DeadReasons, ReasonCodes: f.ReasonCodes,
+		States: f.States, OrderingKey: f.OrderingKey, GroupKey: f.GroupKey, DeadReasons: f.DeadReasons, ReasonCodes: f.ReasonCodes,
 		ErrorContains: f.ErrorContains, WorkerID: f.WorkerID, Attributes: f.Attributes,
 		MinCreateTime: v.time("min_create_time", f.MinCreateTime), MaxCreateTime: v.time("max_create_time", f.MaxCreateTime),
 	}, refs

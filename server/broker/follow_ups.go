@@ -110,7 +110,7 @@ func (b *settleBatch) followUpError(i, k int, field string, e *Error) error {
 func (b *settleBatch) recordFollowUps(ms []NewMessage, duplicates []bool) {
 	for i := range ms {
 		b.metrics.enqueued(ms[i].Queue, duplicates[i])
-		if ms[i].OrderingKey != "" {
+		if ms[i].Key() != "" {
 			b.keyed.Add(ms[i].QueueID)
 		}
 	}

@@ -86,7 +86,8 @@ func (e *env) ingestReference(ctx context.Context, queue, key string) error {
 	rows, err := e.cfg.Store.ListIncoming(ctx, f)
 	if err == nil && len(rows) > 0 {
 		wanted := f
-		if r := rows[0]; r.OrderingKey != "" {
+		// A row of the default group has no key in the table, so only its reference finds it.
+		if r := rows[0]; r.OrderingKey != "" && r.OrderingKey != storage.GroupPrefix {
 			wanted = storage.IncomingFilter{Keys: []storage.OrderingKey{{Queue: queue, QueueID: r.QueueID, Name: r.OrderingKey}}}
 		}
 		err = e.ingestAll(ctx, wanted, referenceTimeout)

@@ -21,6 +21,7 @@ type Inspector struct {
 	jobs  *maintenance.Runner
 	// remoteWorkers caches the list of workers that use the other replicas.
 	remoteWorkers *cache[struct{}, presence.View]
+	groups        *groupCache
 }
 
 // GetMessage is shorthand for [Inspector.FindMessage] with a message id.
@@ -53,7 +54,8 @@ type ListRequest struct {
 	Queue  string
 	Filter Filter
 	Page   Page
-	// IncludePayload returns the messages with their payloads and results. It caps the page size at 50.
+	// IncludePayload returns the messages with their payloads, results and checkpoints. It caps the
+	// page size at 50.
 	IncludePayload bool
 }
 
@@ -136,9 +138,10 @@ func (in *Inspector) readPage(ctx context.Context, queue string, p storage.ListM
 
 // messageBytes returns an upper bound on the encoded size of a stored message.
 func messageBytes(queue string, m *storage.Message) int64 {
-	return int64(envelopeBytes + len(m.Result) + len(m.LastError) + len(m.ReasonCode) + len(m.WorkerID) + contentBytes(&NewMessage{
+	state := len(m.Result) + len(m.LastError) + len(m.ReasonCode) + len(m.WorkerID) + len(m.Checkpoint) + len(m.Progress)
+	return int64(envelopeBytes + state + contentBytes(&NewMessage{
 		Queue: queue, Payload: m.Payload, ContentType: m.ContentType, Attributes: m.Attributes,
-		IdempotencyKey: m.IdempotencyKey, OrderingKey: m.OrderingKey, Metadata: m.Metadata,
+		IdempotencyKey: m.IdempotencyKey, OrderingKey: m.OrderingKey, GroupKey: m.GroupKey, AfterGroup: m.Flow.AfterGroup, Metadata: m.Metadata,
 	}))
 }
 

@@ -15,7 +15,8 @@ import (
 // NewMessage is a message to enqueue. Only Queue is required.
 //
 // To avoid copying batches, the broker updates a []NewMessage in place: it normalizes the times and
-// overwrites QueueID, ContentHash and WireBytes. Concurrent calls must not share a slice.
+// overwrites QueueID, DefaultGroup, ContentHash and WireBytes. Concurrent calls must not share a
+// slice.
 type NewMessage = storage.NewMessage
 
 // EnqueueResult has one item per message, in request order. [wireid.Message] converts an item's Ref
@@ -163,7 +164,7 @@ func (e *env) announceEnqueued(ms []NewMessage, res EnqueueResult) {
 			continue
 		}
 		id := ms[i].QueueID
-		if ms[i].OrderingKey != "" {
+		if ms[i].Key() != "" {
 			e.keyed.Add(id)
 		}
 		if t, ok := earliest[id]; !ok || item.ReadyTime.Before(t) {

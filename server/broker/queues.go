@@ -222,6 +222,12 @@ func (qs *Queues) ListQueues(ctx context.Context, c Caller, p Page) (_ []storage
 		return nil, "", err
 	}
 	list, err := qs.resolver(c).list(ctx, after, size+1) // one extra row shows whether more queues follow
+	// Only group overrides can make a page too large for a response.
+	for i, room := 0, qs.cfg.maxResponseBytes(); i < len(list); i++ {
+		if room -= int64(envelopeBytes + 2*len(list[i].GroupOverrides)); room < 0 {
+			size = min(size, max(i, 1))
+		}
+	}
 	if len(list) > size {
 		return list[:size], queuePageToken(list[size-1].Name), err
 	}

@@ -15,6 +15,8 @@ import (
 type Renewal struct {
 	Claim ClaimRef
 	Lease time.Duration
+	// Checkpoint is saved if the lease is renewed.
+	Checkpoint storage.Checkpoint
 }
 
 // Renewed is the result of one Renewal.
@@ -128,13 +130,16 @@ func parseRenewal(q storage.Queue, r Renewal) (storage.Renewal, error) {
 	var v validator
 	ref, token := v.claim(r.Claim)
 	v.lease("lease_ms", r.Lease)
+	v.checkpoint(&r.Checkpoint)
 	if err := v.err(); err != nil {
 		return storage.Renewal{}, err
 	}
 	if !contains(q, ref) {
 		return storage.Renewal{}, messageNotFound()
 	}
-	renewal := storage.Renewal{Ref: ref, Token: token, Lease: r.Lease, MaxLease: q.MaxLease, MaxAttemptDuration: q.MaxAttemptDuration}
+	renewal := storage.Renewal{
+		Ref: ref, Token: token, Lease: r.Lease, MaxLease: q.MaxLease, MaxAttemptDuration: q.MaxAttemptDuration, Checkpoint: r.Checkpoint,
+	}
 	return renewal, checkLease(q, "lease_ms", r.Lease)
 }
 

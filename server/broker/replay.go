@@ -14,8 +14,8 @@ import (
 const replayBatchBytes = 4 << 20
 
 // Replay enqueues a copy of each matching completed message to the same queue, oldest first. A copy
-// has the payload, content type, attributes, metadata, ordering key and priority of the original.
-// The filter must not be empty.
+// has the payload, content type, attributes, metadata, ordering key, group and priority of the
+// original. The filter must not be empty.
 //
 // A request without a ResumeToken starts a new replay. The result's token continues that replay. A
 // request that has a token is safe to repeat: it does not copy a message again while the queue
@@ -165,7 +165,8 @@ func (p *replay) enqueueCopies(ctx context.Context, ms []storage.Message) (cover
 		m := &found.Messages[i]
 		copies = append(copies, NewMessage{
 			Queue: p.req.Queue, Payload: m.Payload, ContentType: m.ContentType, Attributes: m.Attributes, Metadata: m.Metadata,
-			OrderingKey: m.OrderingKey, Priority: m.Priority, IdempotencyKey: fmt.Sprintf("replay/%x/%d", p.cursor.id, m.Ref.Position),
+			OrderingKey: m.OrderingKey, GroupKey: m.GroupKey, Priority: m.Priority,
+			IdempotencyKey: fmt.Sprintf("replay/%x/%d", p.cursor.id, m.Ref.Position),
 		})
 	}
 	_, err = p.producer.Enqueue(ctx, p.caller, copies)

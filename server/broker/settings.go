@@ -21,6 +21,9 @@ const (
 	maxClaimRate   = 1e6
 )
 
+// MaxGroupOverrides limits the number of groups for which a queue has limits of their own.
+const MaxGroupOverrides = 1000
+
 // Values that turn off a setting in a [QueueSpec], whatever the server's default is.
 const (
 	// Unlimited removes a numeric limit, such as MaxAttempts. For Retry.Jitter, it means no jitter.
@@ -35,6 +38,8 @@ func resolveLimits(s, d storage.QueueSettings) storage.QueueSettings {
 	s.MaxAttempts = resolveLimit(s.MaxAttempts, d.MaxAttempts, Unlimited)
 	s.MaxInFlight = resolveLimit(s.MaxInFlight, d.MaxInFlight, Unlimited)
 	s.MaxClaimsPerSecond = resolveLimit(s.MaxClaimsPerSecond, d.MaxClaimsPerSecond, Unlimited)
+	s.PerGroup.MaxInFlight = resolveLimit(s.PerGroup.MaxInFlight, d.PerGroup.MaxInFlight, Unlimited)
+	s.PerGroup.MaxClaimsPerSecond = resolveLimit(s.PerGroup.MaxClaimsPerSecond, d.PerGroup.MaxClaimsPerSecond, Unlimited)
 	s.MaxMessages = resolveLimit(s.MaxMessages, d.MaxMessages, Unlimited)
 	s.DeadRetention = resolveLimit(s.DeadRetention, d.DeadRetention, Forever)
 	s.MaxAttemptDuration = resolveLimit(s.MaxAttemptDuration, d.MaxAttemptDuration, Forever)
@@ -121,6 +126,26 @@ func (v *validator) settings(s storage.QueueSettings) {
 		v.between("max_claims_per_second", s.MaxClaimsPerSecond, minClaimRate, maxClaimRate)
 	}
 	v.nonNegative("max_messages", s.MaxMessages)
+	v.groupLimit("", "_per_group", s.PerGroup)
+	overrides := s.GroupOverrides.Map()
+	if len(overrides) > MaxGroupOverrides {
+		v.invalid("group_overrides", "has %d entries; at most %d are allowed", len(overrides), MaxGroupOverrides)
+	} else if storage.NewGroupOverrides(overrides) != s.GroupOverrides {
+		v.invalid("group_overrides", "is malformed; build it with storage.NewGroupOverrides")
+	}
+	for _, name := range slices.Sorted(maps.Keys(overrides)) {
+		if v.text("group_overrides", name, MaxNameBytes) {
+			v.groupLimit(fmt.Sprintf("group_overrides[%q].", name), "", overrides[name])
+		}
+	}
+}
+
+// groupLimit validates l, whose field names have the given prefix and suffix.
+func (v *validator) groupLimit(prefix, suffix string, l storage.GroupLimit) {
+	v.between(prefix+"max_in_flight"+suffix, float64(l.MaxInFlight), 0, storage.MaxGroupLimit)
+	if l.MaxClaimsPerSecond != 0 {
+		v.between(prefix+"max_claims_per_second"+suffix, l.MaxClaimsPerSecond, minClaimRate, maxClaimRate)
+	}
 }
 
 func (v *validator) between(field string, x, low, high float64) {
@@ -146,6 +171,10 @@ func (v *validator) mask(paths []string, src storage.QueueSettings) []func(*stor
 		"completed_retention_ms":  func(s *settings) { s.CompletedRetention = src.CompletedRetention },
 		"dead_retention_ms":       func(s *settings) { s.DeadRetention = src.DeadRetention },
 		"max_messages":            func(s *settings) { s.MaxMessages = src.MaxMessages },
+
+		"max_in_flight_per_group":         func(s *settings) { s.PerGroup.MaxInFlight = src.PerGroup.MaxInFlight },
+		"max_claims_per_second_per_group": func(s *settings) { s.PerGroup.MaxClaimsPerSecond = src.PerGroup.MaxClaimsPerSecond },
+		"group_overrides":                 func(s *settings) { s.GroupOverrides = src.GroupOverrides },
 	}
 	if slices.Equal(paths, []string{"*"}) {
 		return slices.Collect(maps.Values(all))

@@ -27,6 +27,8 @@ type Settlement struct {
 	Result []byte
 	// FollowUps are enqueued in the same transaction as a completion.
 	FollowUps []NewMessage
+	// Checkpoint is saved by a retry or release.
+	Checkpoint storage.Checkpoint
 }
 
 // Settled is the result of one Settlement.
@@ -88,7 +90,9 @@ func (v *validator) settlementCounts(list string, ss []Settlement) {
 }
 
 func (v *validator) settlement(s *Settlement, maxPayload int64) storage.Settlement {
-	out := storage.Settlement{Action: s.Action, Delay: s.Delay, ReasonCode: s.ReasonCode, Result: s.Result, FollowUps: s.FollowUps}
+	out := storage.Settlement{
+		Action: s.Action, Delay: s.Delay, ReasonCode: s.ReasonCode, Result: s.Result, FollowUps: s.FollowUps, Checkpoint: s.Checkpoint,
+	}
 	if actionName(s.Action) == "" {
 		v.invalid("action", "is required; set one of complete, retry, dead_letter or release")
 		return out
@@ -99,6 +103,7 @@ func (v *validator) settlement(s *Settlement, maxPayload int64) storage.Settleme
 	v.messages("follow_ups", s.FollowUps, maxPayload)
 	v.delay("delay_ms", s.Delay)
 	v.name("reason_code", s.ReasonCode)
+	v.checkpoint(&s.Checkpoint)
 	out.Error = v.errorText(s.Error)
 	out.HasDelay = s.HasDelay || s.Delay != 0 || s.Action == storage.ActionRelease
 
@@ -110,6 +115,8 @@ func (v *validator) settlement(s *Settlement, maxPayload int64) storage.Settleme
 	only("result", len(s.Result) > 0, storage.ActionComplete)
 	only("follow_ups", len(s.FollowUps) > 0, storage.ActionComplete)
 	only("delay_ms", out.HasDelay, storage.ActionRetry, storage.ActionRelease)
+	only("checkpoint", s.Checkpoint.HasData, storage.ActionRetry, storage.ActionRelease)
+	only("progress", s.Checkpoint.HasProgress, storage.ActionRetry, storage.ActionRelease)
 	only("error", s.Error != "", storage.ActionRetry, storage.ActionDeadLetter)
 	only("reason_code", s.ReasonCode != "", storage.ActionDeadLetter)
 	return out

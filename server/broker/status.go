@@ -47,6 +47,8 @@ type QueueStatus struct {
 	Leased []storage.SampledMessage
 	// BlockedKeys is a sample of the ordering keys in which one message waits for another.
 	BlockedKeys []storage.BlockedKey
+	// Groups lists the largest groups, largest first.
+	Groups []Group
 	// Enqueued, Completed and Failed are this replica's totals. An attempt has failed if the worker
 	// retried or dead-lettered the message. HasTotals is false if the queue shares its counters with
 	// others, because there are more than Config.QueueLabels queues.
@@ -96,6 +98,7 @@ func (in *Inspector) examine(ctx context.Context, s *QueueStatus, view presence.
 	d.warnings = view.Warnings
 	s.QueueExplanation = d.explain() // sorts d.Leased
 	s.Workers, s.Leased, s.BlockedKeys = mergeWorkers(s.Name, view.Queues[s.Name], d.Leased, d.Now), d.Leased, d.Keys
+	s.Groups = d.groups
 	s.Enqueued, s.Completed, s.Failed, s.HasTotals = in.metrics.traffic(s.Name)
 	return nil
 }

@@ -148,11 +148,12 @@ func requestBytes(rs []Renewal, ss []Settlement) int64 {
 	}
 	n := requestOverhead + (len(rs)+len(ss))*itemOverhead
 	for i := range rs {
-		n += len(rs[i].Claim.MessageID) + len(rs[i].Claim.Token)
+		n += len(rs[i].Claim.MessageID) + len(rs[i].Claim.Token) + checkpointBytes(&rs[i].Checkpoint)
 	}
 	for i := range ss {
 		s := &ss[i]
 		n += len(s.Queue) + len(s.Claim.MessageID) + len(s.Claim.Token) + len(s.Error) + len(s.ReasonCode) + len(s.Result)
+		n += checkpointBytes(&s.Checkpoint)
 		for k := range s.FollowUps {
 			n += contentBytes(&s.FollowUps[k])
 		}
@@ -164,7 +165,7 @@ func requestBytes(rs []Renewal, ss []Settlement) int64 {
 func deliveryBytes(ms []storage.Claimed) int64 {
 	n := len(ms) * itemOverhead
 	for i := range ms {
-		n += len(ms[i].Message.Payload)
+		n += len(ms[i].Message.Payload) + len(ms[i].Message.Checkpoint)
 	}
 	return int64(n)
 }

@@ -14,8 +14,8 @@ import (
 
 // Request limits. They are the same on every backend.
 const (
-	// MaxNameBytes limits the length of queue names, idempotency keys, ordering keys, worker ids,
-	// content types and reason codes.
+	// MaxNameBytes limits the length of queue names, idempotency keys, ordering keys, group keys,
+	// worker ids, content types and reason codes.
 	MaxNameBytes = 255
 	// MaxAttributes limits the number of attributes of one message. The same limit applies to its
 	// metadata entries.
@@ -233,7 +233,7 @@ func (v *validator) message(m *NewMessage, maxPayload int64) {
 	v.stringMap("attributes", m.Attributes, MaxAttributeBytes)
 	v.stringMap("metadata", m.Metadata, MaxMetadataBytes)
 	v.name("idempotency_key", m.IdempotencyKey)
-	v.name("ordering_key", m.OrderingKey)
+	v.keys(m.OrderingKey, m.GroupKey)
 	v.delay("delay_ms", m.Delay)
 	m.AvailableTime = v.time("available_time", m.AvailableTime)
 	m.ExpireTime = v.time("expire_time", m.ExpireTime)
@@ -241,6 +241,7 @@ func (v *validator) message(m *NewMessage, maxPayload int64) {
 		v.invalid("available_time", "cannot be combined with delay_ms; set only one")
 	}
 	v.nonNegative("max_attempts", int64(m.MaxAttempts))
+	v.flow(m)
 
 	m.ContentHash = [32]byte{}
 	if m.IdempotencyKey != "" {
@@ -248,6 +249,56 @@ func (v *validator) message(m *NewMessage, maxPayload int64) {
 	}
 	m.WireBytes = int64(contentBytes(m) + storage.WireOverhead)
 }
+
+// keys validates an ordering key and a group key, of which at most one may be set (G4).
+func (v *validator) keys(orderingKey, groupKey string) {
+	v.name("ordering_key", orderingKey)
+	v.name("group_key", groupKey)
+	if storage.IsGroup(orderingKey) {
+		v.invalid("ordering_key", "must not start with U+001D, which is reserved")
+	}
+	if orderingKey != "" && groupKey != "" {
+		v.invalid("group_key", "cannot be combined with ordering_key; set only one")
+	}
+}
+
+// flow validates the fan-in and debounce options of m.
+func (v *validator) flow(m *NewMessage) {
+	v.name("after_group", m.AfterGroup)
+	switch {
+	case m.AfterGroup == "":
+		if m.HoldOnDead {
+			v.invalid("hold_on_dead", "requires after_group")
+		}
+	case m.GroupKey != "":
+		v.invalid("after_group", "cannot be combined with group_key; set only one")
+	case m.OrderingKey != "":
+		v.invalid("after_group", "cannot be combined with ordering_key; set only one")
+	case !m.ExpireTime.IsZero():
+		v.invalid("after_group", "cannot be combined with expire_time; set only one")
+	}
+	if m.ReplacePending && m.OrderingKey == "" {
+		v.invalid("replace_pending", "requires ordering_key, which selects the messages to replace")
+	}
+	v.delay("max_delay_ms", m.MaxDelay)
+	switch {
+	case m.MaxDelay <= 0:
+	case !m.ReplacePending:
+		v.invalid("max_delay_ms", "requires replace_pending")
+	case m.MaxDelay < m.Delay:
+		v.invalid("max_delay_ms", "is %d; it must be at least delay_ms (%d)", m.MaxDelay.Milliseconds(), m.Delay.Milliseconds())
+	}
+}
+
+func (v *validator) checkpoint(c *storage.Checkpoint) {
+	if len(c.Data) > storage.MaxCheckpointBytes {
+		v.invalid("checkpoint", "has %d bytes; at most %d are allowed; store large state elsewhere and save a reference", len(c.Data), storage.MaxCheckpointBytes)
+	}
+	v.nonNegative("checkpoint_sequence", c.Sequence)
+	v.text("progress", c.Progress, storage.MaxProgressBytes)
+}
+
+func checkpointBytes(c *storage.Checkpoint) int { return len(c.Data) + len(c.Progress) }
 
 func (v *validator) stringMap(field string, m map[string]string, maxBytes int) {
 	if len(m) > MaxAttributes {
@@ -271,7 +322,7 @@ const envelopeBytes, entryBytes = 512, 16
 // contentBytes returns an upper bound on the encoded size of m's variable-length fields.
 func contentBytes(m *NewMessage) int {
 	return len(m.Queue) + len(m.Payload) + len(m.ContentType) + len(m.IdempotencyKey) + len(m.OrderingKey) +
-		mapBytes(m.Attributes, entryBytes) + mapBytes(m.Metadata, entryBytes)
+		len(m.GroupKey) + len(m.AfterGroup) + mapBytes(m.Attributes, entryBytes) + mapBytes(m.Metadata, entryBytes)
 }
 
 func mapBytes(m map[string]string, perEntry int) (n int) {

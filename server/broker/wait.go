@@ -19,7 +19,11 @@ type WaitResult struct {
 	// DeadReason, ReasonCode and LastError are set only for a dead message.
 	DeadReason            storage.DeadReason
 	ReasonCode, LastError string
-	Now                   time.Time
+	// ReplacedBy is set for a message that an enqueue with ReplacePending cancelled.
+	ReplacedBy storage.Ref
+	// Progress is the latest text that a worker reported.
+	Progress string
+	Now      time.Time
 }
 
 // Finished reports whether the message is completed, dead or cancelled.
@@ -74,7 +78,7 @@ func (p *Producer) WaitMessage(ctx context.Context, c Caller, t Target, wait tim
 }
 
 // awaitFinish blocks until the message is finished or the wait has elapsed. It reads the message
-// once at the start and again after each wake-up from the waitTable.
+// at the start, after each wake-up from the waitTable, and at the end if a worker is processing it.
 func (p *Producer) awaitFinish(ctx context.Context, c Caller, t Target, wait time.Duration) (WaitResult, error) {
 	timeout := time.NewTimer(wait)
 	defer timeout.Stop()
@@ -98,8 +102,10 @@ func (p *Producer) awaitFinish(ctx context.Context, c Caller, t Target, wait tim
 				return res, err
 			}
 		case <-timeout.C:
-			res.State = storage.State(w.state.Load())
-			return res, nil
+			if res.State = storage.State(w.state.Load()); res.State != storage.StateProcessing {
+				return res, nil
+			}
+			wait = 0 // read the worker's latest progress
 		case <-p.draining:
 			return res, errorf(ReasonDraining, "the server is shutting down; reconnect and wait again")
 		case <-ctx.Done():
@@ -121,7 +127,7 @@ func (p *Producer) readOutcome(ctx context.Context, c Caller, queue string, ref 
 	call, cancel := p.statement(ctx)
 	defer cancel()
 	m, err := p.cfg.Store.GetMessage(call, ref, false)
-	res := WaitResult{Ref: ref, State: m.State}
+	res := WaitResult{Ref: ref, State: m.State, ReplacedBy: m.Flow.ReplacedBy, Progress: m.Progress}
 	switch m.State {
 	case storage.StateCompleted:
 		res.Result = m.Result

@@ -188,7 +188,7 @@ func (r *router) route(m *storage.Message, countTransformFailure func()) (copies
 				// the same key and would be taken for duplicates in the target queue.
 				copies = append(copies, broker.NewMessage{
 					Queue: queue, Payload: payload, ContentType: contentType, Attributes: m.Attributes, Metadata: metadata,
-					OrderingKey: m.OrderingKey, Priority: m.Priority, ExpireTime: m.ExpireTime,
+					OrderingKey: m.OrderingKey, GroupKey: m.GroupKey, Priority: m.Priority, ExpireTime: m.ExpireTime,
 				})
 			}
 		}

@@ -219,7 +219,7 @@ func fromTarget(req targetRequest) broker.Target {
 func fromFilter(f *queueboxv1.MessageFilter) broker.Filter {
 	return broker.Filter{
 		States: convertAll(f.GetStates(), fromState), DeadReasons: convertAll(f.GetDeadReasons(), fromEnum[storage.DeadReason]),
-		OrderingKey: f.GetOrderingKey(), ReasonCodes: f.GetReasonCodes(), ErrorContains: f.GetErrorContains(),
+		OrderingKey: f.GetOrderingKey(), GroupKey: f.GetGroupKey(), ReasonCodes: f.GetReasonCodes(), ErrorContains: f.GetErrorContains(),
 		WorkerID: f.GetWorkerId(), MessageIDs: f.GetMessageIds(), Attributes: f.GetAttributes(),
 		MinCreateTime: fromTime(f.GetMinCreateTime()), MaxCreateTime: fromTime(f.GetMaxCreateTime()),
 	}
@@ -243,6 +243,8 @@ func fromQueue(q *queueboxv1.Queue) broker.QueueSpec {
 		DeadRetention:      fromMillis(q.GetDeadRetentionMs()),
 		MaxMessages:        q.GetMaxMessages(),
 		MaxAttemptDuration: fromMillis(q.GetMaxAttemptDurationMs()),
+		PerGroup:           storage.GroupLimit{MaxInFlight: q.GetMaxInFlightPerGroup(), MaxClaimsPerSecond: q.GetMaxClaimsPerSecondPerGroup()},
+		GroupOverrides:     fromOverrides(q.GetGroupOverrides()),
 	}}
 }
 
@@ -267,5 +269,9 @@ func toQueue(q storage.Queue) *queueboxv1.Queue {
 		Etag:                 broker.ETag(q),
 		MaxMessages:          q.MaxMessages,
 		MaxAttemptDurationMs: q.MaxAttemptDuration.Milliseconds(),
+
+		MaxInFlightPerGroup:        q.PerGroup.MaxInFlight,
+		MaxClaimsPerSecondPerGroup: q.PerGroup.MaxClaimsPerSecond,
+		GroupOverrides:             toOverrides(q.GroupOverrides),
 	}
 }

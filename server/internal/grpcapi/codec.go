@@ -246,10 +246,17 @@ func walkUnknown(m protoreflect.Message, path string, found func(path string, nu
 	fields := m.Descriptor().Fields()
 	for i := range fields.Len() {
 		fd := fields.Get(i)
-		if fd.Kind() != protoreflect.MessageKind || fd.IsMap() || !m.Has(fd) {
+		if fd.Kind() != protoreflect.MessageKind || isStringMap(fd) || !m.Has(fd) {
 			continue
 		}
 		if wellKnown(fd.Message()) {
+			continue
+		}
+		if fd.IsMap() {
+			m.Get(fd).Map().Range(func(_ protoreflect.MapKey, value protoreflect.Value) bool {
+				walkUnknown(value.Message(), path+string(fd.Name())+".", found)
+				return true
+			})
 			continue
 		}
 		if !fd.IsList() {

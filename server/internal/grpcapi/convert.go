@@ -109,6 +109,11 @@ func fromEnqueue(r *queueboxv1.EnqueueRequest) broker.NewMessage {
 		Metadata:       r.GetMetadata(),
 		IdempotencyKey: r.GetIdempotencyKey(),
 		OrderingKey:    r.GetOrderingKey(),
+		GroupKey:       r.GetGroupKey(),
+		AfterGroup:     r.GetAfterGroup(),
+		HoldOnDead:     r.GetHoldOnDead(),
+		ReplacePending: r.GetReplacePending(),
+		MaxDelay:       fromMillis(r.GetMaxDelayMs()),
 		Priority:       r.GetPriority(),
 		Delay:          fromMillis(r.GetDelayMs()),
 		AvailableTime:  fromTime(r.GetAvailableTime()),
@@ -170,7 +175,23 @@ func (p *messageParts) fill(queue, id string, m *storage.Message) *queueboxv1.Me
 	w.ReasonCode = m.ReasonCode
 	w.ClaimTime = toTimeIn(&p.claim, m.ClaimTime)
 	w.FinishTime = toTime(m.FinishTime)
+	w.GroupKey = m.GroupKey
+	w.AfterGroup = m.Flow.AfterGroup
+	if o := m.Flow.Outcome; o != nil {
+		w.GroupOutcome = &queueboxv1.GroupOutcome{CompletedCount: o.Completed, DeadCount: o.Dead, CancelledCount: o.Cancelled}
+	}
+	w.ReplacedBy = toOptionalID(m.Flow.ReplacedBy)
+	w.Checkpoint = m.Checkpoint
+	w.Progress = m.Progress
 	return w
+}
+
+// toOptionalID returns the message id of ref, or "" if ref is zero.
+func toOptionalID(ref storage.Ref) string {
+	if ref == (storage.Ref{}) {
+		return ""
+	}
+	return wireid.Message(ref)
 }
 
 func toMessage(queue string, m *storage.Message) *queueboxv1.Message {

@@ -66,6 +66,7 @@ func (s *producerService) WaitMessage(ctx context.Context, req *queueboxv1.WaitM
 	return &queueboxv1.WaitMessageResponse{
 		MessageId: wireid.Message(res.Ref), Finished: res.Finished(), State: toState(res.State), Result: res.Result,
 		DeadReason: queueboxv1.DeadReason(res.DeadReason), ReasonCode: res.ReasonCode, LastError: res.LastError, ServerTime: toTime(res.Now),
+		ReplacedBy: toOptionalID(res.ReplacedBy), Progress: res.Progress,
 	}, nil
 }
 
@@ -81,6 +82,7 @@ func (s *producerService) DeclareQueue(ctx context.Context, req *queueboxv1.Decl
 		Name: req.GetQueue(), MaxAttempts: req.MaxAttempts, MinBackoff: millis(req.MinBackoffMs), MaxBackoff: millis(req.MaxBackoffMs),
 		Multiplier: req.Multiplier, Jitter: req.Jitter, DefaultLease: millis(req.DefaultLeaseMs),
 		MaxInFlight: req.MaxInFlight, MaxClaimsPerSecond: req.MaxClaimsPerSecond, BlockOnDead: req.BlockOnDead,
+		MaxInFlightPerGroup: req.MaxInFlightPerGroup, MaxClaimsPerSecondPerGroup: req.MaxClaimsPerSecondPerGroup,
 	})
 	if err != nil {
 		return nil, err

@@ -21,8 +21,9 @@ func (s *adminService) ListRefusedMessages(ctx context.Context, req *queueboxv1.
 		resp.MessageCounts[text(queue)] += n
 	}
 	resp.Messages = convertAll(list.Messages, func(m storage.Incoming) *queueboxv1.RefusedMessage {
+		orderingKey, groupKey := storage.SplitKey(text(m.OrderingKey))
 		return &queueboxv1.RefusedMessage{
-			Queue: text(m.Queue), IdempotencyKey: text(m.IdempotencyKey), OrderingKey: text(m.OrderingKey),
+			Queue: text(m.Queue), IdempotencyKey: text(m.IdempotencyKey), OrderingKey: orderingKey, GroupKey: groupKey,
 			PayloadBytes: m.PayloadBytes, CreateTime: toTime(m.CreateTime), Reason: text(m.Refusal),
 		}
 	})

@@ -35,7 +35,7 @@ type planField struct {
 	// list is this field's 1-based index among the message's repeated fields, or 0 if it is not
 	// repeated. limit is the maximum number of items in a repeated field.
 	list, limit int
-	// inner describes the field's type if it is a nested message. It is nil for maps, whose entries
+	// inner describes the field's type if it is a nested message. It is nil for maps whose entries
 	// contain only strings.
 	inner *plan
 	name  protoreflect.Name
@@ -69,17 +69,22 @@ func newPlan(desc protoreflect.MessageDescriptor, plans map[protoreflect.FullNam
 		if fd.Cardinality() == protoreflect.Repeated {
 			p.lists++
 			f.list, f.limit = p.lists, broker.MaxBatchItems
-			if fd.IsMap() {
+			if isStringMap(fd) {
 				f.limit = broker.MaxAttributes
 			}
 			f.packed = f.typ == protowire.VarintType || f.typ == protowire.Fixed32Type || f.typ == protowire.Fixed64Type
 		}
-		if fd.Kind() == protoreflect.MessageKind && !fd.IsMap() {
+		if fd.Kind() == protoreflect.MessageKind && !isStringMap(fd) {
 			f.inner = newPlan(fd.Message(), plans)
 		}
 		p.fields[fd.Number()] = f
 	}
 	return p
+}
+
+// isStringMap reports whether fd is a map such as a message's attributes.
+func isStringMap(fd protoreflect.FieldDescriptor) bool {
+	return fd.IsMap() && fd.MapValue().Kind() == protoreflect.StringKind
 }
 
 func wireType(k protoreflect.Kind) protowire.Type {

@@ -31,7 +31,9 @@ func (s *workerService) Claim(ctx context.Context, req *queueboxv1.ClaimRequest)
 }
 
 func (s *workerService) Renew(ctx context.Context, req *queueboxv1.RenewRequest) (*queueboxv1.RenewResponse, error) {
-	res, err := s.broker.Renew(ctx, s.caller(ctx), req.GetQueue(), []broker.Renewal{{Claim: fromClaim(req), Lease: fromMillis(req.GetLeaseMs())}})
+	res, err := s.broker.Renew(ctx, s.caller(ctx), req.GetQueue(), []broker.Renewal{{
+		Claim: fromClaim(req), Lease: fromMillis(req.GetLeaseMs()), Checkpoint: fromCheckpoint(req, req.Progress != nil),
+	}})
 	if err != nil {
 		return nil, err
 	}
@@ -107,8 +109,23 @@ func fromClaim(r claimFields) broker.ClaimRef {
 	return broker.ClaimRef{MessageID: r.GetMessageId(), Token: r.GetClaimToken()}
 }
 
+type checkpointFields interface {
+	GetCheckpoint() []byte
+	GetCheckpointSequence() int64
+	GetProgress() string
+}
+
+// fromCheckpoint relies on protobuf to decode an optional bytes field that is set but empty as an
+// empty slice that is not nil.
+func fromCheckpoint(r checkpointFields, hasProgress bool) storage.Checkpoint {
+	return storage.Checkpoint{
+		Data: r.GetCheckpoint(), HasData: r.GetCheckpoint() != nil, Sequence: r.GetCheckpointSequence(),
+		Progress: r.GetProgress(), HasProgress: hasProgress,
+	}
+}
+
 func fromRenewal(r *queueboxv1.RenewItem) broker.Renewal {
-	return broker.Renewal{Claim: fromClaim(r), Lease: fromMillis(r.GetLeaseMs())}
+	return broker.Renewal{Claim: fromClaim(r), Lease: fromMillis(r.GetLeaseMs()), Checkpoint: fromCheckpoint(r, r.Progress != nil)}
 }
 
 func fromComplete(r *queueboxv1.CompleteRequest) broker.Settlement {
@@ -121,7 +138,7 @@ func fromComplete(r *queueboxv1.CompleteRequest) broker.Settlement {
 func fromRetry(r *queueboxv1.RetryRequest) broker.Settlement {
 	return broker.Settlement{
 		Action: storage.ActionRetry, Queue: r.GetQueue(), Claim: fromClaim(r),
-		Delay: fromMillis(r.GetDelayMs()), HasDelay: r.DelayMs != nil, Error: r.GetError(),
+		Delay: fromMillis(r.GetDelayMs()), HasDelay: r.DelayMs != nil, Error: r.GetError(), Checkpoint: fromCheckpoint(r, r.Progress != nil),
 	}
 }
 
@@ -133,7 +150,10 @@ func fromDeadLetter(r *queueboxv1.DeadLetterRequest) broker.Settlement {
 }
 
 func fromRelease(r *queueboxv1.ReleaseRequest) broker.Settlement {
-	return broker.Settlement{Action: storage.ActionRelease, Queue: r.GetQueue(), Claim: fromClaim(r), Delay: fromMillis(r.GetDelayMs())}
+	return broker.Settlement{
+		Action: storage.ActionRelease, Queue: r.GetQueue(), Claim: fromClaim(r),
+		Delay: fromMillis(r.GetDelayMs()), Checkpoint: fromCheckpoint(r, r.Progress != nil),
+	}
 }
 
 func fromSettleItem(item *queueboxv1.SettleItem) broker.Settlement {

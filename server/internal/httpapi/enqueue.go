@@ -11,6 +11,8 @@ import (
 	"strings"
 	"unicode/utf8"
 
+	"google.golang.org/protobuf/reflect/protoreflect"
+
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
@@ -73,6 +75,11 @@ func parseOptions(rawQuery string) (*queueboxv1.EnqueueRequest, error) {
 			return nil, invalid(clip(param), "is repeated; send it once")
 		case !utf8.ValidString(key) || !utf8.ValidString(value):
 			return nil, invalid(name, "is not valid UTF-8")
+		case field.Kind() == protoreflect.BoolKind:
+			if value != "true" && value != "false" {
+				return nil, invalid(name, "must be true or false")
+			}
+			object[name] = value == "true"
 		case !isEntry:
 			object[name] = value // the JSON mapping accepts numbers as strings
 		case object[name] == nil:

@@ -126,8 +126,12 @@ func (s *scanner) message(desc protoreflect.MessageDescriptor, path string) erro
 func (s *scanner) field(field protoreflect.FieldDescriptor, path string) error {
 	switch {
 	case field.IsMap():
+		limit := broker.MaxAttributes
+		if field.MapValue().Message() != nil {
+			limit = broker.MaxGroupOverrides
+		}
 		return s.container('{', path, func(i int) error {
-			if err := s.count(path, i, broker.MaxAttributes); err != nil {
+			if err := s.count(path, i, limit); err != nil {
 				return err
 			}
 			if _, err := s.Token(); err != nil {
@@ -179,6 +183,8 @@ func (*skipped) UnmarshalJSON([]byte) error { return nil }
 // expected describes the JSON form of a field's values.
 func expected(field protoreflect.FieldDescriptor) string {
 	switch {
+	case field.IsMap() && field.MapValue().Message() != nil:
+		return "an object with distinct keys, each with " + expected(field.MapValue())
 	case field.IsMap():
 		return "an object with distinct keys and string values"
 	case field.Kind() == protoreflect.BytesKind:

@@ -25,7 +25,7 @@ func (b *Batcher) Enqueue(ctx context.Context, conn any, ms []storage.NewMessage
 		switch {
 		case m.IdempotencyKey != "":
 			l = b.enqueueKeyed
-		case m.OrderingKey != "" && l == b.enqueue:
+		case l == b.enqueue && m.Key() != "":
 			l = b.enqueueOrdered
 		}
 	}

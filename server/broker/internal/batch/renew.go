@@ -15,7 +15,11 @@ func (b *Batcher) Renew(ctx context.Context, conn any, items []storage.Renewal) 
 		pending: items, results: make([]storage.Renewed, len(items)),
 		status: func(r *storage.Renewed) *storage.ItemStatus { return &r.Status },
 	}
-	err := b.renew.do(ctx, flowKey{items[0].Ref.QueueID, conn}, weight{items: len(items)}, call)
+	size := weight{items: len(items)}
+	for i := range items {
+		size.bytes += int64(len(items[i].Checkpoint.Data))
+	}
+	err := b.renew.do(ctx, flowKey{items[0].Ref.QueueID, conn}, size, call)
 	if errors.Is(err, storage.ErrLocked) && ctx.Err() == nil {
 		b.cfg.Metrics.Batched(b.lockWait.name, 1, len(call.pending))
 		err = b.renew.doAlone(call, lockPolicy{})

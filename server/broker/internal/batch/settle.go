@@ -11,8 +11,8 @@ import (
 )
 
 // Kinds of settlement. A settlement is withFollowUps if it also enqueues follow-up messages.
-// Otherwise it is ordered if its message has an ordering key, and plain if not. A batch never mixes
-// kinds.
+// Otherwise it is ordered if its message has an ordering key or a group, and plain if not. A batch
+// never mixes kinds.
 const (
 	plain = iota
 	ordered
@@ -97,7 +97,7 @@ func (b *Batcher) settleKind(ctx context.Context, conn any, kind int, items []st
 	l, key, size := b.settle[kind], flowKey{items[0].Ref.QueueID, conn}, weight{}
 	for i := range items {
 		it := &items[i]
-		size = size.plus(weight{1, int64(len(it.Result) + len(it.Error))})
+		size = size.plus(weight{1, int64(len(it.Result) + len(it.Error) + len(it.Checkpoint.Data))})
 		for k := range it.FollowUps {
 			size = size.plus(weight{1, it.FollowUps[k].WireBytes})
 		}
