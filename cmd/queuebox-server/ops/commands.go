@@ -4,6 +4,7 @@ package ops
 type Commands struct {
 	Queues     queuesCmd     `cmd:"" group:"Administration" help:"Queues: list, get, create, update, pause, resume, delete, stats."`
 	Messages   messagesCmd   `cmd:"" group:"Administration" help:"Messages: list, get, wait, cancel, revoke."`
+	Groups     groupsCmd     `cmd:"" group:"Administration" help:"List a queue's largest groups."`
 	Refused    refusedCmd    `cmd:"" group:"Administration" help:"Refused messages from client transactions: list, retry, discard."`
 	Workers    workersCmd    `cmd:"" group:"Administration" help:"Workers: list."`
 	Schedules  schedulesCmd  `cmd:"" group:"Administration" help:"Schedules: list."`

@@ -19,6 +19,11 @@ type enqueueCmd struct {
 	Attribute      map[string]string `mapsep:"none" placeholder:"NAME=VALUE" help:"Message attribute. Repeatable."`
 	Metadata       map[string]string `mapsep:"none" placeholder:"NAME=VALUE" help:"Metadata entry, such as traceparent. Deduplication ignores it. Repeatable."`
 	OrderingKey    string            `placeholder:"KEY" help:"Messages with the same key are delivered one at a time, in order."`
+	GroupKey       string            `placeholder:"GROUP" help:"Group, such as a tenant or a batch. Groups take turns, within the queue's group limits."`
+	AfterGroup     string            `placeholder:"GROUP" help:"Deliver the message once this group has no unfinished member."`
+	HoldOnDead     bool              `help:"With --after-group, also wait until the group's dead members are redriven or purged."`
+	ReplacePending bool              `help:"Cancel the unclaimed messages that have the same --ordering-key."`
+	MaxDelay       time.Duration     `placeholder:"DURATION" help:"With --replace-pending, the longest postponement, measured from the first replaced message."`
 	Priority       int32             `placeholder:"N" help:"Priority. Larger values are delivered first."`
 	Delay          time.Duration     `xor:"when" placeholder:"DURATION" help:"Delay before the message can be claimed."`
 	At             *timeFlag         `xor:"when" placeholder:"TIME" help:"Earliest delivery time, such as 2026-11-30T07:00:00Z."`
@@ -30,6 +35,10 @@ type enqueueCmd struct {
 // Run enqueues one message.
 func (c *enqueueCmd) Run(e *Env) error {
 	delay, err := milliseconds("delay", c.Delay)
+	if err != nil {
+		return err
+	}
+	maxDelay, err := milliseconds("max-delay", c.MaxDelay)
 	if err != nil {
 		return err
 	}
@@ -47,7 +56,8 @@ func (c *enqueueCmd) Run(e *Env) error {
 		resp, err := call(ctx, s, s.producer.Enqueue, &queueboxv1.EnqueueRequest{
 			Queue: c.Queue, Payload: payload, ContentType: c.ContentType, Attributes: c.Attribute, Metadata: c.Metadata, IdempotencyKey: c.IdempotencyKey,
 			OrderingKey: c.OrderingKey, Priority: c.Priority, DelayMs: delay, AvailableTime: c.At.ahead(now), ExpireTime: c.Expire.ahead(now),
-			MaxAttempts: c.MaxAttempts,
+			MaxAttempts: c.MaxAttempts, GroupKey: c.GroupKey, AfterGroup: c.AfterGroup, HoldOnDead: c.HoldOnDead,
+			ReplacePending: c.ReplacePending, MaxDelayMs: maxDelay,
 		})
 		if err != nil {
 			return queueError(c.Queue, err)

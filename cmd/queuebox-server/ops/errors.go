@@ -154,6 +154,8 @@ func flagOfField() map[string]string {
 		"max_messages": "max-messages", "spread_ms": "spread", "max_attempts": "max-attempts", "payload": "payload", "etag": "etag",
 		"content_type": "content-type", "attributes": "attribute", "metadata": "metadata", "idempotency_key": "idempotency-key", "priority": "priority",
 		"delay_ms": "delay", "available_time": "at", "expire_time": "expire",
+		"group_key": "group-key", "after_group": "after-group", "hold_on_dead": "hold-on-dead", "replace_pending": "replace-pending",
+		"max_delay_ms": "max-delay", "max_groups": "limit",
 	}
 	for _, f := range settingFlags() {
 		flags[f.field] = f.flag

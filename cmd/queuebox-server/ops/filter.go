@@ -17,6 +17,7 @@ type filterFlags struct {
 	ReasonCode    []string          `group:"Filter" placeholder:"CODE" help:"Match any of these reason codes passed to DeadLetter."`
 	ErrorContains string            `group:"Filter" placeholder:"TEXT" help:"Match a substring of the last error."`
 	OrderingKey   string            `group:"Filter" placeholder:"KEY" help:"Match an ordering key."`
+	GroupKey      string            `group:"Filter" placeholder:"GROUP" help:"Match the members of a group."`
 	Worker        string            `group:"Filter" placeholder:"NAME" help:"Match the ID of the current or most recent worker."`
 	Attribute     map[string]string `group:"Filter" mapsep:"none" placeholder:"NAME=VALUE" help:"Match an attribute exactly. Repeat the flag to require several."`
 	Since         *timeFlag         `group:"Filter" placeholder:"TIME" help:"Match messages created at or after a timestamp (2026-11-30T07:00:00Z) or a duration ago (2h)."`
@@ -42,6 +43,7 @@ func (f *filterFlags) filter(ctx context.Context, s *session, states []string) (
 	}
 	out := &queueboxv1.MessageFilter{
 		OrderingKey:   f.OrderingKey,
+		GroupKey:      f.GroupKey,
 		ErrorContains: f.ErrorContains,
 		WorkerId:      f.Worker,
 		Attributes:    f.Attribute,

@@ -2,6 +2,7 @@ package ops
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -131,8 +132,14 @@ func attempts(m *queueboxv1.Message) string {
 func formatNext(m *queueboxv1.Message, now time.Time) string {
 	switch m.GetState() {
 	case queueboxv1.MessageState_MESSAGE_STATE_PENDING:
-		if m.GetBlocked() {
+		switch {
+		case !m.GetBlocked():
+		case m.GetOrderingKey() != "":
 			return "blocked by key"
+		case m.GetAfterGroup() != "":
+			return "after group " + m.GetAfterGroup()
+		default:
+			return "waiting in group " + cmp.Or(m.GetGroupKey(), defaultGroup)
 		}
 		if d := m.GetAvailableTime().AsTime().Sub(now); d > 0 {
 			return "ready in " + duration.Format(d)
@@ -177,7 +184,7 @@ func (a *messageArgs) Validate() error {
 
 type messagesGetCmd struct {
 	messageArgs
-	Payload bool `help:"Include the payload. Binary payloads require -o json."`
+	Payload bool `help:"Include the payload and checkpoint. Binary payloads require -o json."`
 	connection
 }
 
@@ -215,6 +222,12 @@ func messageFields(m *queueboxv1.Message, now time.Time) [][2]string {
 		{"worker", m.GetWorkerId()},
 		{"idempotency key", m.GetIdempotencyKey()},
 		{"ordering key", m.GetOrderingKey()},
+		{"group", m.GetGroupKey()},
+		{"after group", m.GetAfterGroup()},
+		{"group outcome", formatOutcome(m.GetGroupOutcome())},
+		{"replaced by", m.GetReplacedBy()},
+		{"progress", m.GetProgress()},
+		{"checkpoint", formatPayload(m.GetCheckpoint())},
 		{"priority", strconv.Itoa(int(m.GetPriority()))},
 		{"content type", m.GetContentType()},
 	}

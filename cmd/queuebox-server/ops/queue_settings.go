@@ -32,6 +32,10 @@ type settingsFlags struct {
 	CompletedRetention *time.Duration `group:"Settings" placeholder:"DURATION" help:"Retention period for completed messages (at least 10m). 0 uses the server's default."`
 	DeadRetention      *time.Duration `type:"limit" group:"Settings" placeholder:"DURATION" help:"Retention period for dead messages, or 'unlimited'."`
 	MaxMessages        *int64         `type:"limit" group:"Settings" placeholder:"N" help:"Maximum number of unfinished messages, or 'unlimited'."`
+
+	MaxInFlightPerGroup        *int32   `type:"limit" group:"Settings" placeholder:"N" help:"Maximum number of concurrently claimed messages in each group, or 'unlimited'."`
+	MaxClaimsPerSecondPerGroup *float64 `type:"limit" group:"Settings" placeholder:"N" help:"Maximum messages claimed per second in each group, or 'unlimited'."`
+	GroupOverride              []string `group:"Settings" sep:"none" placeholder:"GROUP=N[,RATE]" help:"In-flight limit and claims per second of one group; 0 uses the queue's. Repeatable. Replaces all overrides; 'none' removes them."`
 }
 
 // setting connects a command-line flag to the Queue field that it sets.
@@ -62,6 +66,12 @@ func (f *settingsFlags) settings(q *queueboxv1.Queue, p *queueboxv1.RetryPolicy)
 		length("completed-retention", "completed_retention_ms", f.CompletedRetention, &q.CompletedRetentionMs),
 		length("dead-retention", "dead_retention_ms", f.DeadRetention, &q.DeadRetentionMs),
 		number("max-messages", "max_messages", f.MaxMessages, &q.MaxMessages),
+		number("max-in-flight-per-group", "max_in_flight_per_group", f.MaxInFlightPerGroup, &q.MaxInFlightPerGroup),
+		number("max-claims-per-second-per-group", "max_claims_per_second_per_group", f.MaxClaimsPerSecondPerGroup, &q.MaxClaimsPerSecondPerGroup),
+		{"group-override", "group_overrides", len(f.GroupOverride) > 0, func() (err error) {
+			q.GroupOverrides, err = parseOverrides(f.GroupOverride)
+			return err
+		}},
 	}
 }
 
@@ -111,6 +121,8 @@ func (f *settingsFlags) markUnlimited(q *queueboxv1.Queue) {
 	markIfZero(f.MaxAttempts, &q.MaxAttempts)
 	markIfZero(f.MaxInFlight, &q.MaxInFlight)
 	markIfZero(f.MaxClaimsPerSecond, &q.MaxClaimsPerSecond)
+	markIfZero(f.MaxInFlightPerGroup, &q.MaxInFlightPerGroup)
+	markIfZero(f.MaxClaimsPerSecondPerGroup, &q.MaxClaimsPerSecondPerGroup)
 	markIfZero(f.MaxMessages, &q.MaxMessages)
 	markIfZero(f.DeadRetention, &q.DeadRetentionMs)
 	markIfZero(f.MaxAttemptDuration, &q.MaxAttemptDurationMs)

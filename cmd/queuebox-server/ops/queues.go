@@ -95,6 +95,8 @@ func (s *session) show(q *queueboxv1.Queue) error {
 			strconv.FormatFloat(p.GetMultiplier(), 'f', -1, 64), strconv.FormatFloat(p.GetJitter(), 'f', -1, 64))},
 		[2]string{"max in flight", limit(q.GetMaxInFlight())},
 		[2]string{"max claims", rate(q.GetMaxClaimsPerSecond())},
+		[2]string{"per group", formatGroupLimit(q.GetMaxInFlightPerGroup(), q.GetMaxClaimsPerSecondPerGroup())},
+		[2]string{"overrides", formatOverrides(q.GetGroupOverrides())},
 		[2]string{"max messages", limit(q.GetMaxMessages())},
 		[2]string{"ordering", plainName(orderingPrefix, q.GetOrderingMode().String())},
 		[2]string{"keep completed", formatMillis(q.GetCompletedRetentionMs())},

@@ -28,7 +28,7 @@ func (c *refusedListCmd) Run(e *Env) error {
 		if err != nil {
 			return err
 		}
-		t := newTable(s.Stdout, "QUEUE", "IDEMPOTENCY KEY", "ORDERING KEY", "SIZE", "ENQUEUED", "REASON")
+		t := newTable(s.Stdout, "QUEUE", "IDEMPOTENCY KEY", "ORDERING KEY", "GROUP", "SIZE", "ENQUEUED", "REASON")
 		for req := (&queueboxv1.ListRefusedMessagesRequest{Queue: c.Queue, PageSize: 1000}); ; {
 			page, err := call(ctx, s, s.admin.ListRefusedMessages, req)
 			if err != nil {
@@ -36,7 +36,7 @@ func (c *refusedListCmd) Run(e *Env) error {
 			}
 			for _, m := range page.GetMessages() {
 				if !s.json {
-					t.add(m.GetQueue(), m.GetIdempotencyKey(), m.GetOrderingKey(), humanize.IBytes(uint64(m.GetPayloadBytes())),
+					t.add(m.GetQueue(), m.GetIdempotencyKey(), m.GetOrderingKey(), m.GetGroupKey(), humanize.IBytes(uint64(m.GetPayloadBytes())),
 						formatOffset(m.GetCreateTime().AsTime(), now), m.GetReason())
 				} else if err := s.print(m); err != nil {
 					return err

@@ -97,6 +97,8 @@ func (s *session) printOutcome(resp *queueboxv1.WaitMessageResponse) error {
 		{"dead reason", deadName(resp.GetDeadReason())},
 		{"reason code", resp.GetReasonCode()},
 		{"last error", resp.GetLastError()},
+		{"replaced by", resp.GetReplacedBy()},
+		{"progress", resp.GetProgress()},
 		{"result", formatPayload(resp.GetResult())},
 	}...)
 }
