@@ -13,7 +13,7 @@ import (
 
 // filterParams lists the URL parameters that parseFilter reads.
 func filterParams() []string {
-	return []string{"state", "id", "key", "error", "worker", "reason", "code", "attribute", "before"}
+	return []string{"state", "id", "key", "group", "error", "worker", "reason", "code", "attribute", "before"}
 }
 
 // stateNames lists the values of the "state" parameter in display order.
@@ -79,6 +79,7 @@ func parseFilter(v url.Values) (f broker.Filter, conditions []string, _ error) {
 		f.ReasonCodes = []string{code}
 	}
 	f.OrderingKey, f.ErrorContains, f.WorkerID = text("key", "ordering key is %q"), text("error", "error contains %q"), text("worker", "worker is %q")
+	f.GroupKey = text("group", "group is %q")
 	if entry := text("attribute", "has the attribute %q"); entry != "" {
 		name, value, ok := strings.Cut(entry, "=")
 		if !ok {

@@ -90,6 +90,13 @@ func describe(queue string, f *broker.QueueFinding) (string, []action) {
 		return "In-flight limit reached", []action{setting("Raise the limit", "max_in_flight")}
 	case broker.CauseRateLimit:
 		return "Rate limit reached", []action{setting("Raise the limit", "max_claims_per_second")}
+	case broker.CauseGroupLimit:
+		return "Group limit reached", []action{setting("Raise the limit", "max_in_flight_per_group")}
+	case broker.CauseWaitingForGroup:
+		if f.Problem {
+			return "Callback held by a group", []action{{Label: "View dead letters", URL: link("/dead-letters", "queue", queue)}}
+		}
+		return "Waiting for a group", nil
 	case broker.CauseQueueFull:
 		return "Queue full", []action{setting("Raise the limit", "max_messages")}
 	case broker.CauseDestinationFailing:

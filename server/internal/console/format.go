@@ -28,13 +28,14 @@ func templateFuncs() template.FuncMap {
 		"seconds": func(d time.Duration) string { return duration.Format(d.Round(time.Second)) },
 		"number":  number, "plural": plural, "rate": rate, "timestamp": timestamp, "sentence": sentence,
 		"reasonLabel": reasonLabel, "stateName": broker.StateName, "stateNames": stateNames, "messageID": wireid.Message,
-		"shortID": shortID,
-		"size":    func(n int64) string { return humanize.IBytes(uint64(n)) },
-		"ready":   func(st storage.QueueStats) int64 { return st.Ready + st.LeaseExpired },
-		"pending": func(st storage.QueueStats) int64 { return st.Ready + st.Delayed + st.Blocked },
-		"held":    func(st storage.QueueStats) int64 { return st.Leased + st.LeaseExpired },
-		"age":     age,
-		"clip":    clip,
+		"shortID":  shortID,
+		"splitKey": splitKey,
+		"size":     func(n int64) string { return humanize.IBytes(uint64(n)) },
+		"ready":    func(st storage.QueueStats) int64 { return st.Ready + st.LeaseExpired },
+		"pending":  func(st storage.QueueStats) int64 { return st.Ready + st.Delayed + st.Blocked },
+		"held":     func(st storage.QueueStats) int64 { return st.Leased + st.LeaseExpired },
+		"age":      age,
+		"clip":     clip,
 		"latest": func(history []monitor.QueuePoint) *monitor.QueuePoint {
 			if len(history) == 0 || !history[len(history)-1].HasRates {
 				return nil
@@ -42,6 +43,13 @@ func templateFuncs() template.FuncMap {
 			return &history[len(history)-1]
 		},
 	}
+}
+
+type messageKeys struct{ OrderingKey, GroupKey string }
+
+func splitKey(stored string) (k messageKeys) {
+	k.OrderingKey, k.GroupKey = storage.SplitKey(stored)
+	return k
 }
 
 // link returns path with a query string. pairs holds alternating parameter names and values. A

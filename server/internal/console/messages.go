@@ -106,6 +106,7 @@ func (c *console) message(r *request) error {
 		Timeline        []event
 		Actions         []bulkOp
 		Payload, Result *content
+		Checkpoint      *content
 	}{Message: &m, Timeline: timeline(&m, r.Now)}
 	if m.FinishTime.IsZero() {
 		x := broker.Explanation{Claimable: true}
@@ -135,6 +136,9 @@ func (c *console) message(r *request) error {
 		page.Payload = formatContent(m.Payload)
 		if len(m.Result) > 0 {
 			page.Result = formatContent(m.Result)
+		}
+		if len(m.Checkpoint) > 0 {
+			page.Checkpoint = formatContent(m.Checkpoint)
 		}
 	}
 	return c.show(r, "message", page)
@@ -189,7 +193,7 @@ func (c *console) enqueueForm(r *request) error { return c.show(r, "enqueue", ni
 func (c *console) enqueue(r *request) error {
 	m := broker.NewMessage{
 		Queue: cmp.Or(r.Queue, r.Param("name")), ContentType: r.Param("content_type"),
-		OrderingKey: r.Param("ordering_key"), IdempotencyKey: r.Param("idempotency_key"),
+		OrderingKey: r.Param("ordering_key"), GroupKey: r.Param("group_key"), IdempotencyKey: r.Param("idempotency_key"),
 		// Browsers submit every line break as CRLF.
 		Payload: []byte(strings.ReplaceAll(r.Param("payload"), "\r\n", "\n")),
 	}
@@ -242,6 +246,8 @@ func (r *request) State(m *storage.Message) badge {
 		return badge{"Lease expired", "warn"}
 	case name == "processing":
 		return badge{"Running", "active"}
+	case m.Blocked && m.OrderingKey == "":
+		return badge{"Waiting for group", "neutral"}
 	case m.Blocked:
 		return badge{"Blocked", "warn"}
 	case m.ReadyTime.After(r.Now) && m.Attempt > 0:

@@ -37,6 +37,8 @@ func settingsOf(s *storage.QueueSettings) []setting {
 		{"retry_policy.jitter", "Retry jitter", "The random part of a delay, from 0 to 1.", "", &s.Retry.Jitter},
 		{"max_in_flight", "In-flight limit", "Messages that may run at the same time.", "No limit", &s.MaxInFlight},
 		{"max_claims_per_second", "Rate limit", "Claims per second across all replicas.", "No limit", &s.MaxClaimsPerSecond},
+		{"max_in_flight_per_group", "Running per group", "Messages of one group that may run at the same time.", "No limit", &s.PerGroup.MaxInFlight},
+		{"max_claims_per_second_per_group", "Claims per group", "Claims per second in each group.", "No limit", &s.PerGroup.MaxClaimsPerSecond},
 		{"max_messages", "Backlog limit", "Enqueues fail at this many unfinished messages.", "No limit", &s.MaxMessages},
 		{"completed_retention_ms", "Keep completed messages", "Idempotency keys last equally long.", "", &s.CompletedRetention},
 		{"dead_retention_ms", "Keep dead letters", "Older dead letters are deleted.", "Forever", &s.DeadRetention},

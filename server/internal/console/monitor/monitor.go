@@ -23,7 +23,7 @@ const (
 	minTTL = 2500 * time.Millisecond
 	// maxLoads limits how many queue summaries and dead-letter samples are read at once.
 	maxLoads = 2
-	// summaryExamples is the maximum length of QueueSummary.Running and QueueSummary.BlockedKeys.
+	// summaryExamples is the maximum length of the lists of examples in a QueueSummary.
 	summaryExamples = 5
 	// HistoryWindow is the period that [QueueSummary.History] covers.
 	HistoryWindow = 10 * time.Minute
@@ -80,6 +80,8 @@ type QueueSummary struct {
 	// BlockedKeys lists up to five ordering keys in which one message waits for another. Keys
 	// blocked by a dead letter come first.
 	BlockedKeys []storage.BlockedKey
+	// Groups lists up to five groups, largest first.
+	Groups []broker.Group
 	// History has a point for each summary that this replica computed within [HistoryWindow], oldest
 	// first. It has gaps for the periods in which no caller asked for the queue.
 	History []QueuePoint
@@ -160,6 +162,7 @@ func (m *Monitor) summarize(ctx context.Context, key queueKey) (QueueSummary, in
 		ID: st.ID, Name: st.Name, Paused: st.Paused, Stats: st.Stats, Findings: st.Findings, Warnings: st.Warnings, Workers: st.Workers,
 		Running:     slices.Clone(st.Leased[:min(len(st.Leased), summaryExamples)]),
 		BlockedKeys: slices.Clone(st.BlockedKeys[:min(len(st.BlockedKeys), summaryExamples)]),
+		Groups:      slices.Clone(st.Groups[:min(len(st.Groups), summaryExamples)]),
 	}
 	if st.ID != 0 {
 		s.History = extendHistory(m.summaries.Peek(key).Value.History, &st)
