@@ -172,7 +172,7 @@ func (k *claimer) selectReady(limit int) (selected []*message, end bool, err err
 		q := ready[i].query(k.q.Queue, time.Time{}).deliverable(k.now)
 		q.limit, q.payload = limit-len(selected)+1, true
 		end, err := k.scanMessages(&ready[i], q, func(m *message) step {
-			if len(selected) == limit || !size.Add(k.p, m.WireBytes, m.PayloadBytes) {
+			if len(selected) == limit || !size.Add(k.p, m.WireBytes+int64(len(m.Checkpoint)), m.PayloadBytes) {
 				return stop
 			}
 			selected = append(selected, m)
@@ -209,7 +209,7 @@ func (k *claimer) assign(selected []*message) {
 
 func (k *claimer) deliver(m *message, c storage.Claimed) storage.Claimed {
 	c.Message = m.public(view{k.q, k.now}, true)
-	c.Message.FailedAttempts = nil
+	c.Message.FailedAttempts, c.Message.Progress = nil, ""
 	return c
 }
 

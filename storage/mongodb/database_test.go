@@ -157,7 +157,8 @@ func (tx enqueueTx) Enqueue(m storage.NewMessage) (string, error) {
 		m.IdempotencyKey = "tx-00000000" + bson.NewObjectID().Hex()
 	}
 	return m.IdempotencyKey, tx.insert(bson.M{
-		"queue": m.Queue, "task": taskIngest, "at": bson.Timestamp{}, "reference": m.IdempotencyKey, "orderingKey": m.OrderingKey,
+		"queue": m.Queue, "task": taskIngest, "at": bson.Timestamp{}, "reference": m.IdempotencyKey, "orderingKey": m.Key(),
+		"flow": m.Flow().Encode(), "delayMs": m.Delay.Milliseconds(),
 		"payload": m.Payload, "payloadBytes": len(m.Payload), "metadata": string(m.Metadata.Encode()),
 	})
 }

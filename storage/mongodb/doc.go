@@ -13,8 +13,8 @@
 // MongoDB reads take no locks, and a transaction aborts if it writes to a locked document.
 // Concurrent writers of one queue would therefore mostly abort each other. To avoid that, the store
 // changes a queue in a transaction that first locks the queue's document (transaction.go). That one
-// lock protects the queue's message sequence numbers, ordering keys, idempotency keys and limits.
-// The transaction then loads messages, changes them in memory (message.go) and writes the
+// lock protects the queue's message sequence numbers, ordering keys, groups, idempotency keys and
+// limits. The transaction then loads messages, changes them in memory (message.go) and writes the
 // differences (flush.go).
 //
 // Only an application's transaction locks a message without locking its queue. After a conflict

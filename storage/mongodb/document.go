@@ -24,6 +24,7 @@ const (
 	kindSettlement = "settlement"
 	kindClaim      = "claim"
 	kindRepair     = "repair"
+	kindGroup      = "group"
 	kindReport     = "report"
 )
 
@@ -50,7 +51,7 @@ const (
 	stageCancelled                   // due at the finish time
 	stageSettlement                  // due at the settle time
 	stageClaim                       // due at the claim time
-	stageParked                      // waits for an earlier message with the same ordering key
+	stageParked                      // waits for its ordering key or a group; due at the ready time
 	stageDelayed                     // due at the ready time
 	stageLeased                      // due at the lease end
 	stageReady                       // due at the ready time; the rank is the negated priority
@@ -74,6 +75,7 @@ const (
 	taskIngest  = "ingest"  // an incoming message; sorted by server timestamp
 	taskRefused = "refused" // an incoming message that an operator must retry or discard
 	taskRepair  = "repair"  // an ordering key whose next message must be chosen again; sorted by last attempt
+	taskGroup   = "group"   // a group; sorted at random
 )
 
 // queue is a queue's settings and bookkeeping. Writing it locks the queue.
@@ -102,6 +104,8 @@ type queue struct {
 	Requeued int64 `bson:"requeued"`
 	// Displaced counts the messages in stageParked whose lease has expired (O7).
 	Displaced int64 `bson:"displaced"`
+	// Regroup is set while SweepKeys applies changed group limits. It is the last message.Role done.
+	Regroup string `bson:"regroup,omitempty"`
 
 	// Checksums is set only in the document of catalogID. It has one element per schema version.
 	Checksums []string `bson:"checksums,omitempty"`
@@ -118,7 +122,7 @@ type message struct {
 	ID    id[int64] `bson:"_id"`
 	Queue int64     `bson:"queue"`
 
-	// These fields are indexed. The method message.index computes Rank, Due, Task and At.
+	// These fields are indexed. The method message.index computes Rank, Due, Task, At and Role.
 	Stage stage     `bson:"stage"`
 	Rank  int64     `bson:"rank"`
 	Due   time.Time `bson:"due"`
@@ -128,10 +132,12 @@ type message struct {
 	// whether the message is next to be delivered, is waiting, or is dead and blocks the key (see
 	// ordering.go).
 	Slot string `bson:"slot,omitempty"`
+	// Role is the counterpart of Slot for the members and callbacks of a group (see groups.go).
+	Role string `bson:"role,omitempty"`
 
 	CreateTime     time.Time `bson:"createTime"`
 	Priority       int32     `bson:"priority"`
-	OrderingKey    string    `bson:"orderingKey,omitempty"`
+	OrderingKey    string    `bson:"orderingKey,omitempty"` // a stored key; empty for a callback
 	IdempotencyKey string    `bson:"idempotencyKey,omitempty"`
 	ContentHash    []byte    `bson:"contentHash,omitempty"`
 	ContentType    string    `bson:"contentType,omitempty"`
@@ -160,6 +166,11 @@ type message struct {
 	DeadReason      storage.DeadReason      `bson:"deadReason,omitempty"`
 	Result          []byte                  `bson:"result,omitempty"`
 	FollowUps       []storage.Ref           `bson:"followUps,omitempty"`
+	Flow            flow                    `bson:"flow,omitempty"`
+	Progress        string                  `bson:"progress,omitempty"`
+	Checkpoint      []byte                  `bson:"checkpoint,omitempty"`
+	// Sequence belongs to the last checkpoint that the current claim saved (CP2).
+	Sequence int64 `bson:"sequence,omitempty"`
 	// Action is the settlement or revocation that finished the message, if any.
 	Action storage.Action `bson:"action,omitempty"`
 	// Settlements counts the settlement documents ever written for the message, including those
@@ -171,7 +182,14 @@ type message struct {
 	stored *message
 	// removed makes the transaction delete the message.
 	removed bool
+	// keepsPlace makes a replacement keep its ready time when it becomes its key's head (DB2).
+	keepsPlace bool
 }
+
+type flow storage.Flow
+
+// IsZero implements bson.Zeroer, which the omitempty option needs for a struct.
+func (f flow) IsZero() bool { return f == flow{} }
 
 // mark is a settlement that an application's transaction wrote into a message's document, for the
 // store to apply later (E12). The result of a completion is not part of the mark: the application

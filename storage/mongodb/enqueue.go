@@ -2,6 +2,7 @@ package mongodb
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	"github.com/queuebox/queuebox/storage"
@@ -48,12 +49,45 @@ func (t *tx) enqueue(messages []storage.NewMessage) (core.EnqueuePlan, error) {
 	if plan.Reused {
 		return plan, nil
 	}
-	for _, i := range plan.New {
-		m := t.insert(&messages[i])
-		plan.Inserted(i, m.ref(), m.ReadyTime)
+	added := core.Map(plan.New, func(i int) *message { return t.insert(&messages[i]) })
+	err = t.replace(added)
+	for n, i := range plan.New {
+		plan.Inserted(i, added[n].ref(), added[n].ReadyTime)
 	}
 	t.commit = true
-	return plan, nil
+	return plan, err
+}
+
+// replace cancels the pending messages that the new messages in added replace (DB1, DB2).
+func (t *tx) replace(added []*message) error {
+	for _, m := range slices.Backward(added) {
+		if !m.Flow.ReplacePending || !m.ordered() || m.finished() {
+			continue
+		}
+		err := each(t.ctx, t.store, query{
+			index: indexSlot, filter: doc("queue", m.Queue, "slot", slots(m.OrderingKey), "state", storage.StatePending),
+			sort: doc("_id.key", 1), limit: core.MaxReplaced,
+		}, func(p *message) bool { t.track(p); return true })
+		if err != nil {
+			return err
+		}
+		pending := slices.DeleteFunc(slices.Clone(t.order), func(p *message) bool {
+			return p.Queue != m.Queue || p.OrderingKey != m.OrderingKey || p.State != storage.StatePending || p.ID.Key >= m.ID.Key
+		})
+		slices.SortFunc(pending, func(a, b *message) int { return core.CompareRefs(a.ref(), b.ref()) })
+		var old []core.Replaced
+		q := t.queues[m.Queue]
+		for _, p := range pending {
+			if len(old) < core.MaxReplaced && t.mayChange(p) {
+				old = append(old, core.Replaced{Flow: storage.Flow(p.Flow), CreateTime: p.CreateTime, ReadyTime: p.ReadyTime, Ready: p.Stage == stageReady})
+				p.Flow.ReplacedBy = m.ref()
+				p.finish(q, storage.StateCancelled, storage.DeadReasonNone, q.Now)
+			}
+		}
+		r := core.Replace(storage.Flow(m.Flow), m.ReadyTime, q.Now, old)
+		m.Flow, m.ReadyTime, m.keepsPlace = flow(r.Flow), r.ReadyTime, r.KeepsPlace
+	}
+	return nil
 }
 
 // keyOwners looks up the idempotency keys of the given messages, and returns the newest stored
@@ -114,7 +148,7 @@ func (t *tx) insert(n *storage.NewMessage) *message {
 		// an ordering key, and settles such messages in separate batches. That is unnecessary on
 		// MongoDB, where the queue's lock covers all of its ordering keys.
 		ID: id[int64]{q.Queue, kindMessage, core.PositionOf(q.Enqueued, false)}, Queue: q.Queue,
-		CreateTime: q.Now, Priority: n.Priority, OrderingKey: n.OrderingKey, IdempotencyKey: n.IdempotencyKey,
+		CreateTime: q.Now, Priority: n.Priority, Flow: flow(n.Flow()), IdempotencyKey: n.IdempotencyKey,
 		ContentType: n.ContentType, Attributes: columns.Attributes.String, Metadata: columns.Metadata.String,
 		PayloadBytes: int64(len(n.Payload)), WireBytes: n.WireBytes, Payload: n.Payload,
 		MaxAttempts: n.MaxAttempts, ExpireTime: n.ExpireTime.Truncate(tick),
@@ -126,7 +160,10 @@ func (t *tx) insert(n *storage.NewMessage) *message {
 		m.ContentHash = n.ContentHash[:]
 	}
 	m.schedule(core.Later(q.Now.Add(ceil(n.Delay)), ceilTime(n.AvailableTime)), q.Now)
-	if n.OrderingKey != "" {
+	if n.AfterGroup == "" {
+		m.OrderingKey = n.Key()
+	}
+	if n.Key() != "" {
 		m.park()
 	}
 	t.add(m)

@@ -13,8 +13,9 @@ import (
 )
 
 // flush writes the transaction's changes, so that its later queries see them. If final is set,
-// flush also chooses the next deliverable message of each affected ordering key, writes the queue
-// documents, and checks that the leases that the transaction relies on are still live.
+// flush also chooses the next deliverable message of each affected ordering key, updates the
+// affected groups, writes the queue documents, and checks that the leases that the transaction
+// relies on are still live.
 func (t *tx) flush(final bool) error {
 	if final {
 		if err := t.updateHeads(); err != nil {
@@ -51,7 +52,7 @@ func (t *tx) flush(final bool) error {
 // as the updates of messages, so that the driver can send them all in one command.
 func (q *queue) update() mongo.WriteModel {
 	set := doc("version", q.Version, "settings", &q.Settings, "latest", q.Latest,
-		"enqueued", q.Enqueued, "bucket", &q.Bucket, "spans", q.Spans, "requeued", q.Requeued, "displaced", q.Displaced)
+		"enqueued", q.Enqueued, "bucket", &q.Bucket, "spans", q.Spans, "requeued", q.Requeued, "displaced", q.Displaced, "regroup", q.Regroup)
 	if q.Task == taskClear {
 		set = append(set, doc("task", q.Task, "at", q.At)...)
 	}

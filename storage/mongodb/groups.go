@@ -1,12 +1,373 @@
 package mongodb
 
 import (
+	"cmp"
 	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"go.mongodb.org/mongo-driver/v2/bson"
+	"go.mongodb.org/mongo-driver/v2/mongo"
+	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
-// LargestGroups implements storage.Inspector.
-func (s *Store) LargestGroups(context.Context, int64, int) ([]storage.GroupStats, error) {
-	return nil, storage.ErrNotSupported
+// The members and waiting callbacks of a group have a Role field, which holds one of these prefixes
+// followed by the group's name. It is separate from Slot because members are admitted in order of
+// ready time. Range queries depend on the order of the prefixes.
+const (
+	beforeRoles   = "a"
+	roleAdmitted  = "b"
+	roleWaiting   = "c"
+	roleCallback  = "d"
+	roleHolding   = "e" // a callback with HoldOnDead
+	roleCompleted = "f"
+	roleDead      = "g"
+	roleCancelled = "h"
+)
+
+// role returns the value of m.Role that follows from the message's state.
+func (m *message) role() string {
+	name, member := m.group()
+	switch {
+	case m.removed, !member && (name == "" || m.Stage != stageParked):
+		return ""
+	case !member && m.Flow.HoldOnDead:
+		return roleHolding + name
+	case !member:
+		return roleCallback + name
+	case m.finished():
+		return [...]string{stageCompleted: roleCompleted, stageDead: roleDead, stageCancelled: roleCancelled}[m.Stage] + name
+	case m.Stage == stageParked:
+		return roleWaiting + name
+	}
+	return roleAdmitted + name
+}
+
+// group returns the group of which m is a member, or else the one for which it is a callback.
+func (m *message) group() (name string, member bool) {
+	if storage.IsGroup(m.OrderingKey) {
+		return m.OrderingKey[len(storage.GroupPrefix):], true
+	}
+	return m.Flow.AfterGroup, false
+}
+
+func (m *message) member() core.Member {
+	return core.Member{
+		ID: m.ID.Key, ReadyTime: m.ReadyTime, Claimed: m.State != storage.StatePending,
+		Delayed: m.Stage == stageDelayed || m.Stage == stageParked && m.ReadyTime.After(m.CreateTime),
+	}
+}
+
+// groupState is what a group must remember apart from its messages.
+type groupState struct {
+	// NextTime is core.Group.NextTime in Unix microseconds, or 0 once it has passed.
+	NextTime int64 `bson:"nextTime"`
+	// Tally counts the members that Retain has deleted while a callback was waiting (F2).
+	Tally storage.GroupOutcome `bson:"tally"`
+	// Watch is set if the group may need a change that no write to its messages will prompt.
+	Watch bool `bson:"watch"`
+}
+
+// group is a document that exists while a group's state is not zero. ID.Key is the group's name.
+type group struct {
+	ID    id[string] `bson:"_id"`
+	Queue int64      `bson:"queue"`
+	Task  string     `bson:"task"`
+	At    int64      `bson:"at"` // a random number, by which SweepKeys pages
+	State groupState `bson:"state"`
+}
+
+// changedGroups returns the messages of each group that the transaction has loaded, and adds to
+// t.groups the groups that its changes affect.
+func (t *tx) changedGroups() map[core.Key][]*message {
+	known := map[core.Key][]*message{}
+	for _, m := range t.order {
+		name, _ := m.group()
+		k, old := core.Key{QueueID: m.Queue, Name: name}, m.stored
+		if m.role() == "" && (old == nil || old.Role == "") {
+			continue
+		}
+		known[k] = append(known[k], m)
+		if old == nil || old.Role != m.role() ||
+			m.State == storage.StatePending && (old.State != m.State || !old.ReadyTime.Equal(m.ReadyTime)) {
+			t.groups[k] = t.groups[k] || !m.removed || !m.finished()
+		}
+	}
+	return known
+}
+
+// updateGroups admits members and releases callbacks for the groups of q in t.groups. It changes
+// messages in memory and writes nothing, so SweepKeys can also use it as a dry run. A transaction
+// must call it at most once for a group, because it reads the group's stored state.
+func (t *tx) updateGroups(q *queue, known map[core.Key][]*message) error {
+	var (
+		ids   []id[string]
+		roles []string
+	)
+	for k := range t.groups {
+		if k.QueueID == q.Queue {
+			ids, roles = append(ids, id[string]{q.Queue, kindGroup, k.Name}), append(roles, roleCallback+k.Name, roleHolding+k.Name)
+		}
+	}
+	if len(ids) == 0 {
+		return nil
+	}
+	slices.SortFunc(ids, func(a, b id[string]) int { return cmp.Compare(a.Key, b.Key) })
+	found, err := findIDs[group](t.ctx, t.store, q.Queue, ids, false)
+	if err != nil {
+		return err
+	}
+	callbacks, err := aggregate[struct {
+		Role string `bson:"_id"`
+	}](t.ctx, t.store, indexRole, doc("$match", doc("queue", q.Queue, "role", doc("$in", roles))), doc("$group", doc("_id", "$role")))
+	if err != nil {
+		return err
+	}
+	stored, awaited, limits := map[string]group{}, map[string]bool{}, q.Settings.GroupLimits()
+	for _, g := range found {
+		stored[g.ID.Key] = *g
+	}
+	for _, c := range callbacks {
+		awaited[c.Role[1:]] = true
+	}
+	for _, key := range ids {
+		k, old := core.Key{QueueID: q.Queue, Name: key.Key}, stored[key.Key]
+		if !t.groups[k] && !awaited[k.Name] {
+			continue
+		}
+		u := groupUpdate{tx: t, q: q, name: k.Name, known: known[k], state: groupState{NextTime: old.State.NextTime}}
+		u.admit(limits(k.Name))
+		if awaited[k.Name] || slices.ContainsFunc(u.known, func(m *message) bool { return m.OrderingKey == "" }) {
+			u.release(old.State.Tally)
+		}
+		switch {
+		case u.err != nil:
+			return u.err
+		case u.state == old.State:
+		case u.state == groupState{}:
+			t.writes = append(t.writes, deleteAll(q.Queue, []id[string]{key}))
+		default:
+			g := group{ID: key, Queue: q.Queue, Task: taskGroup, At: cmp.Or(old.At, core.NewQueueID()), State: u.state}
+			t.writes = append(t.writes,
+				mongo.NewReplaceOneModel().SetFilter(doc("queue", q.Queue, "_id", key)).SetHint(indexID).SetReplacement(g).SetUpsert(true))
+		}
+	}
+	return nil
+}
+
+// groupUpdate holds the state of one group during updateGroups. Its queries combine the stored
+// messages with the transaction's unwritten changes. After an error, they do nothing.
+type groupUpdate struct {
+	*tx
+
+	q     *queue
+	name  string
+	known []*message // the group's messages that the transaction has loaded or created
+	state groupState
+	err   error
+}
+
+func (u *groupUpdate) query(role string, limit int) query {
+	return query{index: indexRole, filter: doc("queue", u.q.Queue, "role", role), sort: doc("due", 1, "_id.key", 1), limit: limit}
+}
+
+// read returns the first limit messages whose role has the given prefix.
+func (u *groupUpdate) read(prefix string, limit int) []*message {
+	if limit == 0 || u.err != nil {
+		return nil
+	}
+	role, extra := prefix+u.name, 0
+	for _, m := range u.known {
+		if m.stored != nil && m.stored.Role == role {
+			extra++
+		}
+	}
+	u.err = each(u.ctx, u.store, u.query(role, limit+extra), func(m *message) bool {
+		if u.messages[m.ID] == nil {
+			u.known = append(u.known, u.track(m))
+		}
+		return true
+	})
+	found := slices.DeleteFunc(slices.Clone(u.known), func(m *message) bool { return m.role() != role })
+	slices.SortFunc(found, func(a, b *message) int {
+		return cmp.Or(a.ReadyTime.Compare(b.ReadyTime), cmp.Compare(a.ID.Key, b.ID.Key))
+	})
+	return found[:min(limit, len(found))]
+}
+
+// count returns the number of finished members whose role has the given prefix.
+func (u *groupUpdate) count(prefix string) (n int64) {
+	role := prefix + u.name
+	if u.err == nil {
+		n, u.err = u.store.count(u.ctx, u.query(role, storage.MaxFinishedCount))
+	}
+	for _, m := range u.known {
+		if m.role() == role {
+			n++
+		}
+		if m.stored != nil && m.stored.Role == role {
+			n--
+		}
+	}
+	return min(n, storage.MaxFinishedCount)
+}
+
+// take returns the message at a position. If the transaction cannot change it, take returns nil and
+// leaves the change to SweepKeys.
+func (u *groupUpdate) take(position int64) *message {
+	if m := u.messages[id[int64]{u.q.Queue, kindMessage, position}]; u.mayChange(m) {
+		return m
+	}
+	u.state.Watch = true
+	return nil
+}
+
+func (u *groupUpdate) admit(limit storage.GroupLimit) {
+	g := core.Group{Limit: limit, Now: u.q.Now, NextTime: time.UnixMicro(u.state.NextTime).UTC()}
+	g.Admitted = core.Map(u.read(roleAdmitted, g.AdmittedWanted()), (*message).member)
+	g.Waiting = core.Map(u.read(roleWaiting, g.WaitingWanted()+1), (*message).member)
+	parked := map[int64]bool{}
+	for _, position := range g.Surplus() {
+		if m := u.take(position); m != nil {
+			m.park()
+			parked[position] = true
+		}
+	}
+	g.Parked(parked)
+	admitted := g.Admit()
+	for _, a := range admitted {
+		if m := u.take(a.ID); m != nil {
+			m.schedule(ceilTime(a.ReadyTime), g.Now)
+			u.ready = core.Union(u.ready, m.Queue)
+		}
+	}
+	if u.state.NextTime = 0; g.NextTime.After(g.Now) {
+		u.state.NextTime = g.NextTime.UnixMicro()
+	}
+	// Members that only wait for a slot are admitted by the transaction that frees it.
+	left, onlySlots := len(g.Waiting)+len(parked) > len(admitted), limit.MaxInFlight > 0 && limit.MaxClaimsPerSecond <= 0
+	u.state.Watch = u.state.Watch || len(parked) == core.MaxParked || left && !onlySlots
+}
+
+// release releases the callbacks if the group has no unfinished member (F1 to F3).
+func (u *groupUpdate) release(tally storage.GroupOutcome) {
+	for _, m := range u.known {
+		// Purge deletes only messages that are within their retention period.
+		if m.removed && m.OrderingKey != "" && !m.retained(u.q, u.q.Now) {
+			*[...]*int64{stageCompleted: &tally.Completed, stageDead: &tally.Dead, stageCancelled: &tally.Cancelled}[m.Stage]++
+		}
+	}
+	if !u.open() {
+		callbacks := u.read(roleCallback, maintenanceBatch)
+		if len(u.read(roleDead, 1)) == 0 {
+			callbacks = append(callbacks, u.read(roleHolding, maintenanceBatch)...)
+		}
+		u.state.Watch = u.state.Watch || len(callbacks) >= maintenanceBatch
+		outcome := tally
+		if len(callbacks) > 0 {
+			outcome.Completed += u.count(roleCompleted)
+			outcome.Dead += u.count(roleDead)
+			outcome.Cancelled += u.count(roleCancelled)
+		}
+		for _, m := range callbacks {
+			if u.take(m.ID.Key) != nil {
+				m.Flow.Outcome = &outcome
+				u.promote(u.q, m)
+			}
+		}
+	}
+	if tally != (storage.GroupOutcome{}) && len(u.read(roleCallback, 1))+len(u.read(roleHolding, 1)) > 0 {
+		u.state.Tally = tally
+	}
+}
+
+// open reports whether the group has an unfinished member, including one that awaits ingestion.
+func (u *groupUpdate) open() bool {
+	if len(u.read(roleAdmitted, 1)) > 0 || len(u.read(roleWaiting, 1)) > 0 || u.err != nil {
+		return true
+	}
+	var n int64
+	// Of a group's incoming messages, only callbacks have flow options.
+	n, u.err = u.store.count(u.ctx, waitingWithKeys(u.q.Name, []string{storage.GroupPrefix + u.name}, 1).where("flow", doc("$in", bson.A{"", nil})))
+	u.state.Watch = u.state.Watch || n > 0 // the row may be refused or be a duplicate
+	return n > 0
+}
+
+// sweepGroups examines a page of the groups that have a document. It locks a queue only if a dry
+// run shows that one of them needs a change.
+func (s *Store) sweepGroups(ctx context.Context, after int64, res *storage.SweepKeysResult) error {
+	found, _, err := search[group](ctx, s, tasks(taskGroup, maintenanceBatch, "at", doc("$gte", after), "$or", []bson.D{
+		doc("state.watch", true), doc("state.nextTime", doc("$gt", 0, "$lte", res.Now.UnixMicro())),
+	}))
+	if len(found) == maintenanceBatch {
+		res.Next = found[len(found)-1].At + 1
+	}
+	errs := []error{classify("find groups", err)}
+	for id, indexes := range byQueue(found, func(g *group) storage.Ref { return storage.Ref{QueueID: g.Queue} }) {
+		examine := func(t *tx, _ *queue) error {
+			for _, i := range indexes {
+				t.groups[core.Key{QueueID: id, Name: found[i].ID.Key}] = true
+			}
+			return nil
+		}
+		var dry tx
+		dry.begin(ctx, s)
+		q, err := s.readQueue(ctx, id)
+		if err == nil {
+			q.Now = res.Now
+			err = cmp.Or(examine(&dry, q), dry.updateGroups(q, nil))
+		}
+		if err = classify("examine groups", err); err == nil && (dry.changedBytes > 0 || len(dry.writes) > 0) {
+			err = s.sweepKeys(ctx, id, res, examine)
+		}
+		errs = append(errs, stepError("keys", id, err))
+	}
+	return errors.Join(errs...)
+}
+
+// regroup applies changed limits to the queue's next groups, and advances q.Regroup (G5).
+func (t *tx) regroup(q *queue) error {
+	if q.Regroup == "" {
+		return nil
+	}
+	found, err := find[message](t.ctx, t.store, query{
+		index: indexRole, filter: doc("queue", q.Queue, "role", doc("$gt", q.Regroup, "$lt", roleCallback)), sort: doc("role", 1), limit: maintenanceBatch,
+	})
+	q.Regroup, t.commit = "", true
+	for _, m := range found {
+		if t.groups[core.Key{QueueID: q.Queue, Name: m.Role[1:]}] = true; len(found) == maintenanceBatch {
+			q.Regroup = m.Role
+		}
+	}
+	return err
+}
+
+// LargestGroups implements storage.Inspector. It reads one index entry per unfinished member.
+func (s *Store) LargestGroups(ctx context.Context, queueID int64, limit int) ([]storage.GroupStats, error) {
+	if _, err := s.readQueue(ctx, queueID); err != nil {
+		return nil, classify("largest groups", ignoreDeleted(err))
+	}
+	sum := func(prefixes ...string) bson.D {
+		return doc("$sum", doc("$cond", bson.A{doc("$in", bson.A{doc("$substrBytes", bson.A{"$_id", 0, 1}), prefixes}), "$count", 0}))
+	}
+	groups, err := aggregate[storage.GroupStats](ctx, s, indexRole,
+		doc("$match", doc("queue", queueID, "role", doc("$gt", beforeRoles, "$lt", roleCompleted))),
+		doc("$group", doc("_id", "$role", "count", doc("$sum", 1))),
+		doc("$group", doc("_id", doc("$substrBytes", bson.A{"$_id", 1, -1}), "members", sum(roleAdmitted, roleWaiting),
+			"admitted", sum(roleAdmitted), "waiting", sum(roleWaiting), "callbacks", sum(roleCallback, roleHolding))),
+		doc("$sort", doc("members", -1, "_id", 1)), doc("$limit", max(limit, 1)), doc("$set", doc("name", "$_id")))
+	return groups, classify("largest groups", err)
+}
+
+// aggregate returns the result of a pipeline that reads the given index.
+func aggregate[T any](ctx context.Context, s *Store, index string, pipeline ...bson.D) (all []T, err error) {
+	cursor, err := s.collection.Aggregate(ctx, pipeline, options.Aggregate().SetHint(index))
+	if err == nil {
+		err = cursor.All(ctx, &all)
+	}
+	return all, err
 }

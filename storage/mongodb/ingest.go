@@ -26,7 +26,7 @@ type incoming struct {
 	At bson.Timestamp `bson:"at"`
 	// Reference is the idempotency key. Only incoming messages have this field.
 	Reference    string `bson:"reference"`
-	OrderingKey  string `bson:"orderingKey"`
+	OrderingKey  string `bson:"orderingKey"` // a stored key
 	PayloadBytes int64  `bson:"payloadBytes"`
 	Refusal      string `bson:"refusal"`
 
@@ -34,6 +34,7 @@ type incoming struct {
 	ContentType   string    `bson:"contentType"`
 	Attributes    string    `bson:"attributes"`
 	Metadata      string    `bson:"metadata"`
+	Flow          string    `bson:"flow"` // see storage.Flow.Encode
 	Priority      int32     `bson:"priority"`
 	MaxAttempts   int32     `bson:"maxAttempts"`
 	DelayMS       int64     `bson:"delayMs"`
@@ -67,7 +68,8 @@ func (in *incoming) decode(queue int64) (storage.NewMessage, error) {
 	if len(in.Payload) > maxPayload {
 		return n, fmt.Errorf("the payload has %d bytes, and MongoDB stores at most %d", len(in.Payload), maxPayload)
 	}
-	if encoded(in.ContentType, in.Attributes, in.Metadata).DecodeIncoming(&n) != nil {
+	columns := encoded(in.ContentType, in.Attributes, in.Metadata)
+	if columns.Flow.String = in.Flow; columns.DecodeIncoming(&n) != nil {
 		return n, errors.New("a text field is not valid UTF-8, or the attributes are not a JSON object of strings")
 	}
 	return n, nil
@@ -237,6 +239,7 @@ func (t *tx) ingest(q *queue, rows []storage.Incoming) (res storage.IngestResult
 	var (
 		messages []storage.NewMessage
 		ids      []bson.ObjectID
+		added    []*message
 	)
 	for _, in := range next {
 		n, err := in.decode(q.Queue)
@@ -245,6 +248,7 @@ func (t *tx) ingest(q *queue, rows []storage.Incoming) (res storage.IngestResult
 			t.writes = append(t.writes, mongo.NewUpdateOneModel().SetFilter(doc("queue", q.Name, "_id", in.ID)).SetUpdate(refusal(err.Error())))
 			continue
 		}
+		n.DefaultGroup = q.Settings.HasDefaultGroup()
 		messages, ids = append(messages, n), append(ids, in.ID)
 	}
 	owners, err := t.keyOwners(messages)
@@ -264,11 +268,14 @@ func (t *tx) ingest(q *queue, rows []storage.Incoming) (res storage.IngestResult
 			res.Duplicates++
 		default:
 			m := t.insert(&messages[i])
-			owners[k] = m.owner(q)
-			res.Inserted, res.Ready = res.Inserted+1, core.AddReady(res.Ready, m.ReadyTime, q.Queue)
+			owners[k], added = m.owner(q), append(added, m)
 		}
 	}
-	return res, nil
+	err = t.replace(added)
+	for _, m := range added {
+		res.Inserted, res.Ready = res.Inserted+1, core.AddReady(res.Ready, m.ReadyTime, q.Queue)
+	}
+	return res, err
 }
 
 // inOrder returns the messages of a sorted batch that would not overtake a waiting message with the

@@ -153,8 +153,8 @@ func (q *queue) candidates(f *storage.ListMessagesParams, after, before int64, d
 		}
 		out = out.where("stage", doc("$in", stages), "state", doc("$in", append(slices.Clone(f.States), storage.StateSettling)))
 	}
-	if f.OrderingKey != "" {
-		out = out.where("orderingKey", f.OrderingKey)
+	if key := storage.JoinKey(f.OrderingKey, f.GroupKey); key != "" {
+		out = out.where("orderingKey", key)
 	}
 	if f.WorkerID != "" {
 		out = out.where("workerId", f.WorkerID)
@@ -189,7 +189,7 @@ func (s *Store) Explain(ctx context.Context, ref storage.Ref) (storage.Explanati
 		x.InFlightLimit = v.Spans.count(stageLeased)-lapsed >= limit
 	}
 	switch {
-	case err != nil:
+	case err != nil, x.Parked && !m.ordered():
 	case x.Parked:
 		var keys []storage.BlockedKey
 		if keys, err = s.heads(ctx, v.queue, []string{m.OrderingKey}); err == nil {

@@ -27,6 +27,9 @@ func (m *message) place() place { return place{m.Stage, m.Rank, m.Due} }
 
 func (m *message) finished() bool { return m.Stage <= stageCancelled }
 
+// ordered reports whether the message has an ordering key that is not a group.
+func (m *message) ordered() bool { return m.OrderingKey != "" && !storage.IsGroup(m.OrderingKey) }
+
 func (m *message) hasToken(token storage.Token) bool { return bytes.Equal(m.Token, token[:]) }
 
 // claimedWith reports whether token belongs to the message's current claim, even if that claim's
@@ -68,7 +71,7 @@ func (m *message) retained(q *queue, now time.Time) bool {
 
 // index updates the indexed fields that follow from the message's state.
 func (m *message) index() {
-	m.Rank, m.Due = 0, m.ReadyTime
+	m.Rank, m.Due, m.Role = 0, m.ReadyTime, m.role()
 	switch {
 	case m.finished():
 		m.Due = m.FinishTime
@@ -107,6 +110,7 @@ func (m *message) lease(q *queue, call *storage.ClaimCall, token storage.Token, 
 	m.Lease = ceil(core.FirstLease(call.Lease, q.Settings.MaxAttemptDuration))
 	m.State, m.Stage, m.Attempt = storage.StateProcessing, stageLeased, m.Attempt+1
 	m.Token, m.WorkerID, m.ClaimTime, m.LeaseEnd = token[:], call.WorkerID, now, now.Add(m.Lease)
+	m.Sequence = 0
 	return claimed
 }
 
@@ -121,6 +125,13 @@ func (m *message) renew(r *storage.Renewal, now time.Time) {
 		end = core.Earlier(end, core.Later(m.LeaseEnd, m.ClaimTime.Add(ceil(r.MaxAttemptDuration))))
 	}
 	m.Stage, m.LeaseEnd = stageLeased, end
+	m.save(r.Checkpoint)
+}
+
+// save stores a checkpoint and progress, unless the claim has saved a later checkpoint (CP1, CP2).
+func (m *message) save(c storage.Checkpoint) {
+	stored := storage.Checkpoint{Data: m.Checkpoint, HasData: true, Sequence: m.Sequence, Progress: m.Progress}.Then(c)
+	m.Checkpoint, m.Sequence, m.Progress = stored.Data, stored.Sequence, stored.Progress
 }
 
 // release ends the claim and makes the message pending.
@@ -132,7 +143,7 @@ func (m *message) release(ready, now time.Time) {
 // finish gives the message a final state. It keeps the claim token, so that a worker that writes
 // late can be told why its claim was lost (S8).
 func (m *message) finish(q *queue, state storage.State, reason storage.DeadReason, at time.Time) {
-	if m.Slot = ""; m.OrderingKey != "" && m.Stage != stageParked && state == storage.StateDead && q.blocksOnDead() {
+	if m.Slot = ""; m.ordered() && m.Stage != stageParked && state == storage.StateDead && q.blocksOnDead() {
 		m.Slot = slotBlocker + m.OrderingKey
 	}
 	m.State, m.Stage, m.DeadReason, m.FinishTime = state, finalStage(state), reason, at
@@ -176,11 +187,14 @@ func (m *message) settle(q *queue, it *storage.Settlement, at, now time.Time) co
 	rec.Outcome, rec.DeadReason = core.Decide(it.Action, m.attempt(at))
 	switch it.Action {
 	case storage.ActionComplete:
-		m.Result = it.Result
+		m.Result, m.Checkpoint = it.Result, nil
 	case storage.ActionRetry, storage.ActionDeadLetter:
 		m.LastError, m.ReasonCode = it.Error, it.ReasonCode
 		m.recordFailure(storage.AttemptOutcome(it.Action), at, it.Error)
 	default:
+	}
+	if it.Action == storage.ActionRetry || it.Action == storage.ActionRelease {
+		m.save(it.Checkpoint)
 	}
 	delay := max(it.Delay, 0)
 	switch {
@@ -199,6 +213,9 @@ func (m *message) settle(q *queue, it *storage.Settlement, at, now time.Time) co
 		m.release(now, now)
 	} else {
 		m.release(rec.AvailableTime, now)
+	}
+	if storage.IsGroup(m.OrderingKey) {
+		m.park()
 	}
 	return rec
 }
@@ -248,7 +265,7 @@ func (m *message) public(v view, payload bool) storage.Message {
 	}
 	out := storage.Message{
 		Ref: m.ref(), IdempotencyKey: m.IdempotencyKey, Payload: m.Payload, PayloadBytes: m.PayloadBytes,
-		OrderingKey: m.OrderingKey, Priority: m.Priority, State: m.State,
+		Priority: m.Priority, State: m.State, Progress: m.Progress,
 		Blocked: m.Stage == stageParked && m.State == storage.StatePending, Attempt: m.Attempt, MaxAttempts: m.MaxAttempts,
 		CreateTime: m.CreateTime, ReadyTime: m.ReadyTime, ExpireTime: m.ExpireTime, LastError: m.LastError,
 		DeadReason: m.DeadReason, ReasonCode: m.ReasonCode, WorkerID: m.WorkerID, LeaseEnd: m.LeaseEnd,
@@ -256,6 +273,10 @@ func (m *message) public(v view, payload bool) storage.Message {
 	}
 	// Decoding cannot fail, because the attributes and metadata were validated before being stored.
 	_ = encoded(m.ContentType, m.Attributes, m.Metadata).DecodeInto(&out)
+	out.OrderingKey, out.GroupKey = storage.SplitKey(m.OrderingKey)
+	if out.Flow = storage.Flow(m.Flow); payload && len(m.Checkpoint) > 0 {
+		out.Checkpoint = m.Checkpoint
+	}
 	return core.WithPayload(out, payload)
 }
 

@@ -125,8 +125,8 @@ func (m *message) redrive(q *queue, attempts int32, ready, now time.Time) {
 	if m.Action != 0 {
 		m.Token, m.Action = nil, 0 // keep the token only if the claim ended by lease expiry (S8)
 	}
-	m.State, m.DeadReason, m.FinishTime = storage.StatePending, storage.DeadReasonNone, time.Time{}
-	if m.schedule(ready, now); m.OrderingKey != "" {
+	m.State, m.DeadReason, m.FinishTime, m.Flow.ReplacedBy = storage.StatePending, storage.DeadReasonNone, time.Time{}, storage.Ref{}
+	if m.schedule(ready, now); m.OrderingKey != "" || m.Flow.AfterGroup != "" && m.Flow.Outcome == nil {
 		m.park()
 	}
 }
@@ -157,7 +157,7 @@ func (s *Store) Reschedule(ctx context.Context, p storage.RescheduleParams) (sto
 	return s.pager().Reschedule(ctx, p, func(ctx context.Context, p storage.RescheduleParams, rows []core.Match) (storage.BatchResult, error) {
 		return s.changePage(ctx, "reschedule", core.Pending, p.Filter, rows, func(t *tx, _ *queue, page []*message) error {
 			for _, m := range page {
-				parked := m.Stage == stageParked
+				parked := m.Stage == stageParked || storage.IsGroup(m.OrderingKey)
 				if m.schedule(p.ReadyTime.UTC(), t.now); parked {
 					m.park()
 				}

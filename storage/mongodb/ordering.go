@@ -40,15 +40,30 @@ type repair struct {
 
 func (q *queue) blocksOnDead() bool { return q.Settings.Ordering == storage.OrderingBlockOnDead }
 
-// park makes a message wait for the earlier messages of its ordering key. If the message is not
-// delayed, park sets its ready time to its create time. updateHead can then recognize a delayed
-// message by comparing those two times. Comparing the ready time with the clock would give the
-// wrong answer after the clock is set back (D20).
+// park makes a message wait for its ordering key or a group. If the message is not delayed, park
+// sets its ready time to its create time. promote can then recognize a delayed message by comparing
+// those two times. Comparing the ready time with the clock would give the wrong answer after the
+// clock is set back (D20).
 func (m *message) park() {
 	if m.Stage != stageDelayed {
 		m.ReadyTime = m.CreateTime
 	}
-	m.Stage, m.Slot = stageParked, slotParked+m.OrderingKey
+	if m.Stage = stageParked; m.ordered() {
+		m.Slot = slotParked + m.OrderingKey
+	}
+}
+
+// promote makes a parked message ready or delayed.
+func (t *tx) promote(q *queue, m *message) {
+	switch {
+	case m.keepsPlace:
+		m.Stage = stageReady
+	case m.ReadyTime.After(m.CreateTime):
+		m.schedule(m.ReadyTime, q.Now)
+	default:
+		m.schedule(q.Now, q.Now)
+	}
+	t.ready = core.Union(t.ready, q.Queue)
 }
 
 type firstInSlot struct {
@@ -83,8 +98,14 @@ func slots(keys ...string) bson.D {
 }
 
 // updateHeads chooses the head of each ordering key whose messages the transaction has changed. The
-// head is the key's only message that may be delivered.
+// head is the key's only message that may be delivered. It also updates the changed groups.
 func (t *tx) updateHeads() error {
+	known := t.changedGroups()
+	for _, q := range t.queues {
+		if err := t.updateGroups(q, known); err != nil {
+			return err
+		}
+	}
 	flush := false
 	for _, m := range t.order {
 		old := m.stored
@@ -175,12 +196,8 @@ func (t *tx) updateHead(q *queue, members []*message) bool {
 	if t.locked[next.ID] {
 		return false
 	}
-	if next.Slot = slotHead + next.OrderingKey; next.ReadyTime.After(next.CreateTime) {
-		next.schedule(next.ReadyTime, q.Now)
-	} else {
-		next.schedule(q.Now, q.Now)
-	}
-	t.ready = core.Union(t.ready, q.Queue)
+	next.Slot = slotHead + next.OrderingKey
+	t.promote(q, next)
 	return done
 }
 
@@ -193,27 +210,51 @@ func (t *tx) requestRepair(k core.Key) {
 
 // SweepKeys implements storage.Maintenance. If a transaction could not choose an ordering key's
 // next message to deliver, SweepKeys tries again. It has no unused keys to delete, because ordering
-// keys have no documents on MongoDB.
+// keys have no documents on MongoDB. It also applies changed group limits and revisits the groups
+// that need it.
 func (s *Store) SweepKeys(ctx context.Context, p storage.SweepKeysParams) (res storage.SweepKeysResult, err error) {
 	if res.Now, err = s.Now(ctx); err != nil {
 		return res, err
 	}
 	found, _, err := search[repair](ctx, s, tasks(taskRepair, max(p.Limit, maintenanceBatch)))
-	queues, _, queuesErr := search[queue](ctx, s, tasks(taskQueue, maxQueues, "spans.stage", stageParked))
+	queues, _, queuesErr := search[queue](ctx, s, tasks(taskQueue, maxQueues,
+		"$or", []bson.D{doc("spans.stage", stageParked), doc("regroup", doc("$gt", ""))}))
 	res.Queues = core.Map(queues, func(q *queue) int64 { return q.Queue })
 	errs := []error{classify("find ordering keys", errors.Join(err, queuesErr))}
 	for id, indexes := range byQueue(found, func(r *repair) storage.Ref { return storage.Ref{QueueID: r.Queue} }) {
-		var ready []int64
-		err := s.write(ctx, "repair keys", id, func(t *tx, q *queue) error {
-			err := t.repair(q, core.Map(indexes, func(i int) string { return found[i].ID.Key }))
-			ready = t.ready
+		errs = append(errs, stepError("keys", id, s.sweepKeys(ctx, id, &res, func(t *tx, q *queue) error {
+			return t.repair(q, core.Map(indexes, func(i int) string { return found[i].ID.Key }))
+		})))
+	}
+	errs = append(errs, s.sweepGroups(ctx, p.After, &res))
+	for _, q := range queues {
+		if q.Regroup == "" {
+			continue
+		}
+		more := false
+		err := s.sweepKeys(ctx, q.Queue, &res, func(t *tx, q *queue) error {
+			err := t.regroup(q)
+			more = q.Regroup != ""
 			return err
 		})
-		if errs = append(errs, stepError("keys", id, err)); err == nil {
-			res.Ready = append(res.Ready, ready...)
+		if errs = append(errs, stepError("keys", q.Queue, err)); err == nil && more {
+			res.Next = max(res.Next, p.After+1)
 		}
 	}
 	return res, errors.Join(errs...)
+}
+
+// sweepKeys runs one transaction of SweepKeys, and adds its result to res.
+func (s *Store) sweepKeys(ctx context.Context, id int64, res *storage.SweepKeysResult, fn func(*tx, *queue) error) error {
+	var last *tx
+	err := s.write(ctx, "repair keys", id, func(t *tx, q *queue) error {
+		last = t
+		return fn(t, q)
+	})
+	if err == nil {
+		res.Ready = core.Union(res.Ready, last.ready...)
+	}
+	return err
 }
 
 // repair chooses the next message to deliver for each named ordering key. It deletes the repair

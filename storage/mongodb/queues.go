@@ -108,6 +108,9 @@ func (s *Store) UpdateQueue(ctx context.Context, name string, settings storage.Q
 			return storage.ErrVersionMismatch
 		}
 		blocked := q.blocksOnDead()
+		if settings.PerGroup != q.Settings.PerGroup || settings.GroupOverrides != q.Settings.GroupOverrides {
+			q.Regroup = beforeRoles
+		}
 		q.Settings, q.Version, t.commit = settings, q.Version+1, true
 		if blocked && !q.blocksOnDead() {
 			t.requestRepair(core.Key{QueueID: q.Queue})

@@ -28,6 +28,7 @@ const (
 	indexWork = "work"
 	indexTask = "task"
 	indexSlot = "slot"
+	indexRole = "role"
 	indexKey  = "idempotency_key"
 
 	indexIncoming    = "incoming"
@@ -42,6 +43,7 @@ func indexes() map[string]bson.D {
 		indexWork: doc("key", doc("queue", 1, "stage", 1, "rank", 1, "due", 1, "_id.key", 1)),
 		indexTask: doc("key", doc("task", 1, "at", 1), "partialFilterExpression", having("task")),
 		indexSlot: doc("key", doc("queue", 1, "slot", 1, "_id.key", 1), "partialFilterExpression", having("slot")),
+		indexRole: doc("key", doc("queue", 1, "role", 1, "due", 1, "_id.key", 1), "partialFilterExpression", having("role")),
 		indexKey:  doc("key", doc("queue", 1, "idempotencyKey", 1, "_id.key", 1), "partialFilterExpression", having("contentHash")),
 
 		indexIncoming:    doc("key", doc("queue", 1, "task", 1, "at", 1, "reference", 1), "partialFilterExpression", having("reference")),

@@ -64,6 +64,11 @@ type tx struct {
 	// lists the queues in which a message became deliverable, such as an ordering key's next message.
 	keys  map[core.Key]bool
 	ready []int64
+	// groups holds the groups, by name, that flush must update. The value is false if the transaction
+	// has only deleted finished members, which matters only to callbacks.
+	groups map[core.Key]bool
+	// changedBytes estimates the size of the stored messages for which mayChange returned true.
+	changedBytes int64
 	// delayed lists the ordering keys for which an older message cannot yet become the next to be
 	// delivered, because an application's transaction has locked the key's current next message.
 	delayed []string
@@ -157,8 +162,7 @@ func (s *Store) run(ctx context.Context, t *tx, queues []int64, fn func(*tx) err
 	if err := session.StartTransaction(options.Transaction().SetReadConcern(readconcern.Snapshot())); err != nil {
 		return err
 	}
-	t.ctx, t.store = mongo.NewSessionContext(ctx, session), s
-	t.queues, t.messages, t.keys, t.fences = map[int64]*queue{}, map[id[int64]]*message{}, map[core.Key]bool{}, map[int64]time.Time{}
+	t.begin(mongo.NewSessionContext(ctx, session), s)
 	for _, id := range slices.Compact(slices.Sorted(slices.Values(queues))) {
 		if err := t.lock(id); err != nil {
 			return err
@@ -179,6 +183,11 @@ func (s *Store) run(ctx context.Context, t *tx, queues []int64, fn func(*tx) err
 		return ctx.Err()
 	}
 	return commit(ctx, session)
+}
+
+func (t *tx) begin(ctx context.Context, s *Store) {
+	t.ctx, t.store, t.keys, t.groups = ctx, s, map[core.Key]bool{}, map[core.Key]bool{}
+	t.queues, t.messages, t.fences = map[int64]*queue{}, map[id[int64]]*message{}, map[int64]time.Time{}
 }
 
 // lock locks a queue and reads its document and its shard's clock.
@@ -292,6 +301,20 @@ func (t *tx) unlocked(ref storage.Ref) *message {
 		return nil
 	}
 	return t.messages[messageID(ref)]
+}
+
+// mayChange reports whether the transaction can change m as a side effect of its work. It cannot if
+// m is locked, or if such changes have reached maxUpdateBytes.
+func (t *tx) mayChange(m *message) bool {
+	const overhead = 4 << 10 // also limits the number of small messages
+	if m.stored == nil {
+		return true
+	}
+	if t.locked[m.ID] || t.changedBytes >= maxUpdateBytes {
+		return false
+	}
+	t.changedBytes += m.PayloadBytes + overhead
+	return true
 }
 
 // fence reports whether m's lease is live, and schedules one of two checks for flush:

@@ -1,0 +1,85 @@
+package mongodb
+
+import (
+	"strconv"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"go.mongodb.org/mongo-driver/v2/event"
+
+	"github.com/queuebox/queuebox/storage"
+)
+
+func (q testQueue) limitGroups(t *testing.T, limit storage.GroupLimit) {
+	t.Helper()
+	stored, err := q.GetQueueByID(t.Context(), q.id)
+	require.NoError(t, err)
+	stored.PerGroup = limit
+	_, err = q.UpdateQueue(t.Context(), stored.Name, stored.QueueSettings, 0)
+	require.NoError(t, err)
+}
+
+// blockedAfterSweep runs one pass of SweepKeys and returns the number of parked messages.
+func (q testQueue) blockedAfterSweep(t *testing.T) int {
+	t.Helper()
+	for p, more := (storage.SweepKeysParams{Limit: 100}), true; more; more = p.After != 0 {
+		res, err := q.SweepKeys(t.Context(), p)
+		require.NoError(t, err)
+		p.After = res.Next
+	}
+	stats, err := q.QueueStats(t.Context(), q.id)
+	require.NoError(t, err)
+	return int(stats.Blocked)
+}
+
+func TestG5_G6_SweepKeysReachesEveryGroupAndLocksNoIdleQueue(t *testing.T) {
+	t.Parallel()
+	const groups = maintenanceBatch + 10
+	var h hook
+	db, now := newDatabase(t), time.Now().UTC().Truncate(time.Second)
+	db.clock.Store(&now)
+	q := newQueue(t, db.open(t, h.options()), "q")
+	var p storage.EnqueueParams
+	for i := range 2 * groups {
+		p.Messages = append(p.Messages, storage.NewMessage{QueueID: q.id, GroupKey: strconv.Itoa(i % groups)})
+	}
+	_, err := q.Enqueue(t.Context(), p)
+	require.NoError(t, err)
+
+	// At this rate, a group has one unclaimed member at a time.
+	q.limitGroups(t, storage.GroupLimit{MaxClaimsPerSecond: 0.1})
+	require.Equal(t, groups, q.blockedAfterSweep(t))
+
+	var locks atomic.Int64
+	h.always(func(e *event.CommandStartedEvent) {
+		if e.CommandName == "findAndModify" {
+			locks.Add(1)
+		}
+	})
+	require.Equal(t, groups, q.blockedAfterSweep(t))
+	require.Zero(t, locks.Load())
+
+	q.claim(t, groups, time.Hour)
+	require.Zero(t, q.blockedAfterSweep(t))
+	require.Positive(t, locks.Load())
+
+	db.clock.Store(new(now.Add(time.Minute)))
+	q.blockedAfterSweep(t)
+	left, err := db.count(t.Context(), tasks(taskGroup, 0))
+	require.NoError(t, err)
+	require.Zero(t, left, "group documents")
+}
+
+func TestG5_LargeMembersAreAdmittedInSeveralTransactions(t *testing.T) {
+	t.Parallel()
+	q := newQueue(t, newDatabase(t).open(t, nil), "q")
+	q.limitGroups(t, storage.GroupLimit{MaxInFlight: 1})
+	for range 6 {
+		q.enqueue(t, 1, storage.NewMessage{GroupKey: "a", Payload: make([]byte, maxUpdateBytes/4)})
+	}
+	q.limitGroups(t, storage.GroupLimit{MaxInFlight: 6})
+	require.Equal(t, 1, q.blockedAfterSweep(t))
+	require.Zero(t, q.blockedAfterSweep(t))
+}
