@@ -1,6 +1,7 @@
 package mongotx
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -62,14 +63,33 @@ func (o outbox) Insert(ctx context.Context, queue string, ms []queuebox.NewMessa
 		documents[i] = bson.M{
 			// MongoDB replaces the empty timestamp in "at" with the current one when it inserts the
 			// document.
-			"queue": queue, "task": "ingest", "at": bson.Timestamp{}, "reference": m.IdempotencyKey, "orderingKey": m.OrderingKey,
+			"queue": queue, "task": "ingest", "at": bson.Timestamp{}, "reference": m.IdempotencyKey, "orderingKey": storedKey(m),
 			"payload": m.Payload, "payloadBytes": len(m.Payload), "contentType": m.ContentType,
 			"attributes": encode(m.Attributes), "metadata": encode(m.Metadata), "priority": m.Priority, "maxAttempts": m.MaxAttempts,
-			"delayMs": milliseconds(m.Delay), "availableTime": m.AvailableTime, "expireTime": m.ExpireTime,
+			"delayMs": milliseconds(m.Delay), "availableTime": m.AvailableTime, "expireTime": m.ExpireTime, "flow": flow(m),
 		}
 	}
 	_, err := o.collection.InsertMany(ctx, documents)
 	return err
+}
+
+// storedKey returns the ordering key of m, or the name under which the server stores its group.
+func storedKey(m *queuebox.NewMessage) string {
+	if group := cmp.Or(m.GroupKey, m.AfterGroup); group != "" {
+		return groupPrefix + group
+	}
+	return m.OrderingKey
+}
+
+// flow returns the fan-in and debounce options of m as JSON, or "" if it has none.
+func flow(m *queuebox.NewMessage) string {
+	if m.AfterGroup == "" && !m.ReplacePending {
+		return ""
+	}
+	text, _ := json.Marshal(map[string]any{ // cannot fail for these types
+		"after_group": m.AfterGroup, "hold_on_dead": m.HoldOnDead, "replace_pending": m.ReplacePending, "max_delay_ms": milliseconds(m.MaxDelay),
+	})
+	return string(text)
 }
 
 // encode returns m as JSON, because its keys might not be valid field names.

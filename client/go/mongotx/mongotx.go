@@ -27,9 +27,10 @@ import (
 	"github.com/queuebox/queuebox/client/go/internal/compat"
 )
 
-// These values must match the server's definitions in storage/types.go and storage/mongodb.
+// These values must match the server's definitions in the packages storage and storage/mongodb.
 const (
 	collectionName  = "queuebox"
+	groupPrefix     = "\x1d"
 	stateProcessing = 1
 	stateSettling   = 3
 	stageLeased     = 8

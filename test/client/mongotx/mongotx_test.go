@@ -49,6 +49,7 @@ func TestE12(t *testing.T) {
 		"retry_and_dead_letter":            f.fail,
 		"enqueue_keeps_order_and_keys":     f.enqueue,
 		"enqueue_rejects_invalid_messages": f.invalid,
+		"enqueue_passes_the_flow_options":  f.flow,
 		"rpc_follows_a_committed_message":  f.beforeRPC,
 		"reference_names_the_original":     f.reference,
 		"enqueue_needs_no_server_or_queue": f.offline,
@@ -296,6 +297,30 @@ func (f *fixture) invalid(t *testing.T) {
 	f.add(t, queuebox.NewMessage{})
 	_, err = mongotx.DeadLetter(t.Context(), f.db, f.claim(t, time.Minute), strings.Repeat("x", 256), "", nil)
 	requireInvalid("reason_code", err)
+}
+
+func (f *fixture) flow(t *testing.T) {
+	t.Helper()
+	require.NoError(t, f.inTransaction(t, func(ctx context.Context) error {
+		_, err := queuebox.EnqueueTx(ctx, mongotx.Wrap(f.db), nil, t.Name(),
+			queuebox.NewMessage{AfterGroup: "g", HoldOnDead: true, Payload: []byte("held")},
+			queuebox.NewMessage{AfterGroup: "g", Payload: []byte("callback")},
+			queuebox.NewMessage{GroupKey: "g", Payload: []byte("member")})
+		return err
+	}))
+	member := f.claim(t, time.Minute)
+	require.Equal(t, "member", string(member.Message().Payload))
+	_, err := mongotx.DeadLetter(t.Context(), f.db, member, "", "", nil)
+	require.NoError(t, err)
+	require.Equal(t, "callback", string(f.claim(t, time.Minute).Message().Payload))
+
+	// The replacement is due at once only if the maximum delay counts from the first message.
+	f.add(t, queuebox.NewMessage{OrderingKey: "k", Delay: time.Hour})
+	_, err = f.commit(t, t.Name(), queuebox.NewMessage{
+		OrderingKey: "k", ReplacePending: true, MaxDelay: time.Millisecond, AvailableTime: time.Now().Add(time.Hour), Payload: []byte("new"),
+	})
+	require.NoError(t, err)
+	require.Equal(t, "new", string(f.claim(t, time.Minute).Message().Payload))
 }
 
 func (f *fixture) beforeRPC(t *testing.T) {
