@@ -11,6 +11,7 @@ from queuebox import (
     AsyncClient,
     AsyncWorker,
     Client,
+    GroupOutcome,
     MessageFailedError,
     MessageState,
     QueueBoxError,
@@ -269,3 +270,16 @@ def test_permanent_error_fails_the_worker(client, queue):
     with pytest.raises(QueueBoxError, match=queue.name):
         worker.run()
     assert (worker.status().state, worker.status().error) == (WorkerState.FAILED, failures.get())
+
+
+def test_helpers_cover_fan_in_and_debounce():
+    offline = Client().queue("q")
+    debounce = {"ordering_key": "k", "replace_pending": True, "max_delay": 1.5}
+
+    def handle(job):
+        job.follow_up(offline, 2, **debounce)
+        return [job.after_group, job.group_outcome.dead]
+
+    outcome = GroupOutcome(dead=2)
+    run = run_handler(offline, handle, 1, after_group="g", hold_on_dead=True, group_outcome=outcome)
+    assert (run.result, run.follow_ups) == (["g", 2], [Recorded("q", 2, debounce)])

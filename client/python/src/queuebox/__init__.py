@@ -14,9 +14,10 @@ from ._errors import (
 )
 from ._handler import Middleware, Reject, RetryAfter, Snooze
 from ._job import Job
+from ._schedules import Schedule
 from ._sync import Client, Enqueued, Handle, Queue
 from ._transport import VERSION
-from ._values import MessageStatus, QueueSettings, WorkerState, WorkerStatus
+from ._values import GroupOutcome, MessageStatus, QueueSettings, WorkerState, WorkerStatus
 from ._worker import AsyncWorker, Worker
 
 __version__ = VERSION
@@ -37,6 +38,7 @@ __all__ = [
     "EnqueueOptions",
     "Enqueued",
     "ErrorReason",
+    "GroupOutcome",
     "Handle",
     "Job",
     "JsonCodec",
@@ -51,6 +53,7 @@ __all__ = [
     "QueueSettings",
     "Reject",
     "RetryAfter",
+    "Schedule",
     "Snooze",
     "WaitTimeoutError",
     "Worker",

@@ -3,16 +3,19 @@
 from __future__ import annotations
 
 from asyncio import to_thread, wrap_future
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
+from datetime import datetime
+from functools import partial
 from typing import Any, Generic
 
 from typing_extensions import Self, Unpack
 
-from ._arguments import Duration, EnqueueOptions, NewMessage
+from ._arguments import Duration, EnqueueOptions, NewMessage, integer
 from ._base import BaseClient, BaseHandle, BaseQueue
 from ._codecs import Codec, D, R, S, T, decode_result
 from ._codes import MessageState
+from ._schedules import Overlap, Schedule, set_policy, timing
 from ._transactions import execute_async
 from ._values import MessageStatus, QueueSettings
 from .v1.producer_service_pb2 import DeclareQueueResponse
@@ -138,6 +141,79 @@ class AsyncQueue(BaseQueue[T, R]):
         A `lease` of 0 uses the queue's default. Most programs use a AsyncWorker instead.
         """
         return await wrap_future(self._claim(AsyncHandle, max_messages, lease, wait))
+
+    async def put_schedule(
+        self,
+        name: str,
+        data: T,
+        *,
+        cron: str | None = None,
+        every: Duration | None = None,
+        time_zone: str | None = None,
+        attributes: Mapping[str, str] | None = None,
+        group_key: str | None = None,
+        catch_up: Duration | None = None,
+        all_missed: bool = False,
+        overlap: Overlap = "allow",
+    ) -> Schedule:
+        """Stores a schedule, or replaces its definition. A paused schedule stays paused.
+
+        Args:
+            name: Identifies the schedule within the queue. At most 200 bytes.
+            data: The payload to enqueue at each tick. At most 64 KiB.
+            cron: A five-field cron expression, or a descriptor such as "@daily".
+            every: A whole number of seconds between ticks, as an alternative to `cron`.
+            time_zone: The IANA time zone of `cron`. The default is UTC.
+            attributes: The headers of each message.
+            group_key: The group of each message. Requires `overlap` to be "allow".
+            catch_up: How late a tick may be enqueued. The default is 10 minutes.
+            all_missed: Enqueue every late tick within `catch_up`, instead of only the latest.
+            overlap: What a tick does while an earlier message is unfinished.
+        """
+        s = timing(self.name, name, cron, every, time_zone)
+        set_policy(s, catch_up, all_missed, overlap)
+        m = self._request(data, {"attributes": attributes, "group_key": group_key})
+        s.payload, s.content_type, s.group_key = m.payload, m.content_type, m.group_key
+        s.attributes.update(m.attributes)
+        return await wrap_future(self._submit(partial(self._schedules.put, s)))
+
+    async def get_schedule(self, name: str) -> Schedule:
+        """Returns a schedule. If there is none, the error's reason is SCHEDULE_NOT_FOUND."""
+        return await wrap_future(self._submit(partial(self._schedules.get, name)))
+
+    async def list_schedules(self) -> list[Schedule]:
+        """Returns all schedules of the queue, including those of its tasks."""
+        return await wrap_future(self._submit(self._schedules.all))
+
+    async def delete_schedule(self, name: str) -> None:
+        """Deletes a schedule, but not the messages that it has enqueued."""
+        await wrap_future(self._submit(partial(self._schedules.delete, name)))
+
+    async def pause_schedule(self, name: str) -> Schedule:
+        """Stops a schedule from enqueueing messages."""
+        return await wrap_future(self._submit(partial(self._schedules.pause, name)))
+
+    async def resume_schedule(self, name: str) -> Schedule:
+        """Continues a paused schedule. The ticks during the pause are not enqueued."""
+        return await wrap_future(self._submit(partial(self._schedules.resume, name)))
+
+    async def run_schedule(self, name: str) -> AsyncEnqueued[R]:
+        """Enqueues a schedule's message now, even if the schedule is paused."""
+        message_id = await wrap_future(self._submit(partial(self._schedules.run, name)))
+        return AsyncEnqueued(self, message_id, False)
+
+    async def preview_schedule(
+        self,
+        name: str = "",
+        *,
+        cron: str | None = None,
+        every: Duration | None = None,
+        time_zone: str | None = None,
+        count: int = 5,
+    ) -> list[datetime]:
+        """Returns up to 100 next ticks of `cron` or `every`, or else of the schedule `name`."""
+        s, count = timing(self.name, name, cron, every, time_zone), integer("count", count, 1, 100)
+        return await wrap_future(self._submit(partial(self._schedules.preview, s, count)))
 
 
 @dataclass(frozen=True)

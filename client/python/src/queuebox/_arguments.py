@@ -41,6 +41,18 @@ class EnqueueOptions(TypedDict, total=False):
     """Headers for the handler. At most 64 entries and 64 KiB."""
     metadata: Mapping[str, str] | None
     """Headers that do not affect deduplication. At most 64 entries and 4 KiB."""
+    group_key: str | None
+    """A tenant or batch. Groups take turns, within the queue's group limits. At most 255 bytes.
+    Cannot be combined with `ordering_key`."""
+    after_group: str | None
+    """Holds the message until this group has no unfinished member, so enqueue it after the members.
+    Cannot be combined with `group_key`, `ordering_key` or `expire_time`."""
+    hold_on_dead: bool | None
+    """Makes `after_group` also wait until the dead members are redriven or purged."""
+    replace_pending: bool | None
+    """Cancels the unclaimed messages with the same `ordering_key`. With `delay`, it debounces."""
+    max_delay: Duration | None
+    """How long `replace_pending` may postpone the work, from the first replaced message."""
 
 
 class NewMessage(Generic[T]):
@@ -71,6 +83,12 @@ def text(field: str, value: object) -> str:
 def integer(field: str, value: object, low: int = -(2**31), high: int = 2**31 - 1) -> int:
     if isinstance(value, bool) or not isinstance(value, int) or not low <= value <= high:
         raise invalid(field, f"must be an integer from {low} to {high}, not {value!r}")
+    return value
+
+
+def _boolean(field: str, value: object) -> bool:
+    if not isinstance(value, bool):
+        raise invalid(field, f"must be a bool, not {type(value).__name__}")
     return value
 
 
@@ -119,7 +137,29 @@ _OPTIONS: dict[str, Callable[[str, object], object]] = {
     "content_type": text,
     "attributes": _headers,
     "metadata": _headers,
+    "group_key": text,
+    "after_group": text,
+    "hold_on_dead": _boolean,
+    "replace_pending": _boolean,
+    "max_delay": milliseconds,
 }
+
+
+def _check_flow(r: EnqueueRequest, path: str) -> None:
+    """Refuses what the server would, so that a follow-up or a test fails where it is written."""
+    if r.group_key and r.ordering_key:
+        raise invalid(path + "group_key", "cannot be combined with ordering_key")
+    if r.after_group and (r.group_key or r.ordering_key or r.HasField("expire_time")):
+        problem = "cannot be combined with group_key, ordering_key or expire_time"
+        raise invalid(path + "after_group", problem)
+    if r.hold_on_dead and not r.after_group:
+        raise invalid(path + "hold_on_dead", "requires after_group")
+    if r.replace_pending and not r.ordering_key:
+        raise invalid(path + "replace_pending", "requires ordering_key")
+    if r.max_delay_ms and not (r.replace_pending and r.max_delay_ms >= r.delay_ms):
+        raise invalid(path + "max_delay", "requires replace_pending, and must be at least delay")
+    if r.ordering_key.startswith("\x1d"):
+        raise invalid(path + "ordering_key", "must not start with U+001D")
 
 
 def enqueue_request(
@@ -131,5 +171,8 @@ def enqueue_request(
         if name not in _OPTIONS:
             raise invalid(path + name, f"is not an option; use one of {', '.join(_OPTIONS)}")
         if value is not None:
-            fields["delay_ms" if name == "delay" else name] = _OPTIONS[name](path + name, value)
-    return EnqueueRequest(queue=queue, payload=encode(path + "payload", codec, data), **fields)
+            convert = _OPTIONS[name]
+            fields[f"{name}_ms" if convert is milliseconds else name] = convert(path + name, value)
+    request = EnqueueRequest(queue=queue, payload=encode(path + "payload", codec, data), **fields)
+    _check_flow(request, path)
+    return request

@@ -27,6 +27,7 @@ from ._errors import invalid
 from ._job import Job
 from ._renewer import MAX_BATCH
 from ._runtime import Runtime
+from ._schedules import Schedules
 from ._statements import Dialect, SqlOptions, Work
 from ._tracing import Tracer
 from ._transport import Token, Transport, default_token
@@ -39,6 +40,7 @@ from .v1.producer_service_pb2 import (
     WaitMessageRequest,
     WaitMessageResponse,
 )
+from .v1.worker_service_pb2 import RenewRequest
 
 H = TypeVar("H", bound="BaseHandle[Any]")
 
@@ -118,6 +120,7 @@ class BaseQueue(Generic[T, R]):
         self._client = client  # A client closes when it is no longer referenced.
         self._core = client._core
         self._submit = self._core.runtime.submit
+        self._schedules = Schedules(self._core.transport, name)
         self._codecs: tuple[Codec[T], Codec[R]] = (
             codec_for("data", data),
             codec_for("result", result),
@@ -147,7 +150,15 @@ class BaseQueue(Generic[T, R]):
         )
         reason = dead_reason(r.dead_reason)
         return MessageStatus(
-            r.message_id, state, r.finished, result, reason, r.reason_code, r.last_error
+            r.message_id,
+            state,
+            r.finished,
+            result,
+            reason,
+            r.reason_code,
+            r.last_error,
+            r.progress,
+            r.replaced_by,
         )
 
     def _enqueue(self, data: T, options: EnqueueOptions) -> Future[EnqueueResponse]:
@@ -201,12 +212,14 @@ class BaseQueue(Generic[T, R]):
     def _detach(self, claim: Claim, outcome: Outcome) -> Future[Work | None]:
         return self._submit(partial(self._core.detach, claim, outcome))
 
+    def _save(self, claim: Claim, request: RenewRequest) -> Future[None]:
+        return self._submit(partial(self._core.renewer.save, claim, request))
+
 
 class BaseHandle(Job[T]):
     def __init__(self, queue: BaseQueue[T, Any], claim: Claim) -> None:
-        super().__init__(
-            claim.message, queue._codecs, claim.cancellation, partial(queue._detach, claim)
-        )
+        detach, save = partial(queue._detach, claim), partial(queue._save, claim)
+        super().__init__(claim.message, queue._codecs, claim.cancellation, detach, save)
         self._core = core = queue._core
         self._claim = claim
         # Without this, an exception in the caller could leave the lease renewing forever.

@@ -158,9 +158,9 @@ class Consumer:
                 continue
             if self._core.tracer:
                 claim.span = self._core.tracer.start_process(claim)
-            detach = partial(self._queue._detach, claim)
+            detach, save = partial(self._queue._detach, claim), partial(self._queue._save, claim)
             confirm = partial(self._core.runtime.submit, partial(self._core.renewer.confirm, claim))
-            job = Job(claim.message, handler.codecs, claim.cancellation, detach)
+            job = Job(claim.message, handler.codecs, claim.cancellation, detach, save)
             job._handler, job._span, job._lease = handler, claim.span, (claim, confirm)
             self._core.running.add((claim.queue, claim.id))
             self._running[job] = claim

@@ -117,11 +117,13 @@ class Core:
             if state is MessageState.COMPLETED:
                 return bytes(response.result)
             summary = f"message {response.message_id} is {state}"
+            if response.replaced_by:
+                summary += f", replaced by message {response.replaced_by}"
             if response.finished:
                 error = MessageFailedError(
                     f"{summary}: {response.last_error}".removesuffix(": "), Code.FAILED_PRECONDITION
                 )
-                error.state = state
+                error.state, error.replaced_by = state, response.replaced_by
                 error.dead_reason = dead_reason(response.dead_reason)
                 error.reason_code, error.last_error = response.reason_code, response.last_error
                 raise error

@@ -68,12 +68,13 @@ class WaitTimeoutError(QueueBoxError, TimeoutError):
 class MessageFailedError(QueueBoxError):
     """The awaited message ended without being completed.
 
-    `state` is DEAD or CANCELLED. The other attributes are set only for a dead message.
+    `state` is DEAD or CANCELLED. `replaced_by` is the ID of the message that cancelled this one
+    with `replace_pending`, or "". The other attributes are set only for a dead message.
     """
 
     state: MessageState
     dead_reason: DeadReason
-    reason_code = last_error = ""
+    reason_code = last_error = replaced_by = ""
 
 
 class Cancelled(Exception):

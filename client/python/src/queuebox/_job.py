@@ -7,22 +7,25 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import Future
 from contextlib import contextmanager
 from datetime import datetime, timezone
+from itertools import count
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Generic
 
 from typing_extensions import Unpack
 
-from ._arguments import EnqueueOptions
+from ._arguments import EnqueueOptions, text
 from ._cancellation import Cancellation, Cause
 from ._claim import Claim, Outcome
-from ._codecs import Codec, T, decode, encode_result
+from ._codecs import Codec, D, JsonCodec, T, codec_for, decode, encode, encode_result
 from ._enums import Action
-from ._errors import ClaimLostError, QueueBoxError, unusable
+from ._errors import ClaimLostError, QueueBoxError, claim_lost, invalid, sanitize, unusable
 from ._runtime import V, block
 from ._statements import Work
 from ._transactions import execute, execute_async, rollback_later
+from ._values import GroupOutcome
 from .v1.message_pb2 import Message
 from .v1.producer_service_pb2 import EnqueueRequest
+from .v1.worker_service_pb2 import RenewRequest
 
 if TYPE_CHECKING:
     from ._base import BaseQueue
@@ -30,6 +33,11 @@ if TYPE_CHECKING:
 
 # The work is None in a test, which runs no SQL.
 Detach = Callable[[Outcome], Future[Work | None]]
+Save = Callable[[RenewRequest], Future[None]]
+
+_JSON: JsonCodec[object] = JsonCodec()
+_MAX_CHECKPOINT_BYTES = 16 << 10
+_MAX_PROGRESS_BYTES = 256
 
 
 class Job(Generic[T]):
@@ -46,6 +54,7 @@ class Job(Generic[T]):
         codecs: tuple[Codec[T], Codec[Any]],
         cancellation: Cancellation,
         detach: Detach,
+        save: Save,
     ) -> None:
         self.id: str = message.message_id
         """The message ID, which is the same in every attempt."""
@@ -58,6 +67,8 @@ class Job(Generic[T]):
         """The error text of the most recent failed attempt, if any."""
         self.idempotency_key: str = message.idempotency_key
         self.ordering_key: str = message.ordering_key
+        self.group_key: str = message.group_key
+        self.after_group: str = message.after_group
         self.priority: int = message.priority
         self.content_type: str = message.content_type
         """The media type of the payload. It does not select the codec."""
@@ -66,6 +77,10 @@ class Job(Generic[T]):
         self._message = message
         self._codec, self._result_codec = codecs
         self._detach = detach
+        self._save = save
+        self._sequence = count(1)
+        # The latest checkpoint, after its sequence number.
+        self._checkpoint = (0, message.checkpoint)
         self._decoded: tuple[T] | None = None
         self._follow_ups: list[EnqueueRequest] = []
         self._in_transaction = False
@@ -99,6 +114,72 @@ class Job(Generic[T]):
     def create_time(self) -> datetime:
         """When the message was enqueued, by the database clock."""
         return self._message.create_time.ToDatetime(timezone.utc)
+
+    @property
+    def group_outcome(self) -> GroupOutcome | None:
+        """How the members of `after_group` ended, or None if the message has no `after_group`."""
+        if not self.after_group:
+            return None
+        outcome = self._message.group_outcome
+        return GroupOutcome(outcome.completed_count, outcome.dead_count, outcome.cancelled_count)
+
+    def load_checkpoint(self, kind: type[D] | None = None) -> D | None:
+        """Returns the latest checkpoint of this or an earlier attempt, or None if there is none.
+
+        `kind` is a type that JsonCodec supports or a pydantic model. The default is any JSON
+        value. A checkpoint that does not match it raises QueueBoxError.
+        """
+        encoded = self._checkpoint[1]
+        return decode("checkpoint", codec_for("kind", kind), encoded) if encoded else None
+
+    def save_checkpoint(self, value: object, progress: str | None = None) -> None:
+        """Stores `value` as JSON, at most 16 KiB, so that a later attempt can resume from it.
+
+        None clears the checkpoint. `progress`, if given, is stored as by `report_progress`.
+
+        Returns once the server has stored it, and retries transient errors while the claim is
+        held. If the claim is lost, it stores nothing, signals the job's cancellation and raises
+        ClaimLostError.
+        """
+        with self._saving(encode_checkpoint(value), progress) as saved:
+            block(saved)
+
+    async def save_checkpoint_async(self, value: object, progress: str | None = None) -> None:
+        """Like `save_checkpoint`, for an `async def` handler."""
+        with self._saving(encode_checkpoint(value), progress) as saved:
+            await asyncio.wrap_future(saved)
+
+    def report_progress(self, progress: str) -> None:
+        """Stores a text that `Queue.state` and the console show. See `save_checkpoint` for errors.
+
+        The text is truncated to 256 bytes, and an empty one clears the progress.
+        """
+        with self._saving(None, progress) as saved:
+            block(saved)
+
+    async def report_progress_async(self, progress: str) -> None:
+        """Like `report_progress`, for an `async def` handler."""
+        with self._saving(None, progress) as saved:
+            await asyncio.wrap_future(saved)
+
+    @contextmanager
+    def _saving(self, checkpoint: bytes | None, progress: str | None) -> Iterator[Future[None]]:
+        request = RenewRequest(checkpoint=checkpoint, checkpoint_sequence=next(self._sequence))
+        if progress is not None:
+            request.progress = sanitize(text("progress", progress), _MAX_PROGRESS_BYTES)
+        try:
+            yield self._save(request)
+        except asyncio.CancelledError:
+            # A loss cancels the handler's task before the error of the save can reach it.
+            if self.cancellation.cause is Cause.LOST:
+                raise claim_lost("its lease expired or was revoked") from None
+            raise
+        except ClaimLostError:
+            self._lost = True
+            self.cancellation._signal(Cause.LOST)
+            raise
+        if checkpoint is not None:
+            self._checkpoint = max(self._checkpoint, (request.checkpoint_sequence, checkpoint))
 
     def follow_up(
         self, queue: BaseQueue[V, Any], data: V, **options: Unpack[EnqueueOptions]
@@ -165,3 +246,11 @@ class Job(Generic[T]):
     def _completion(self, result: object) -> Outcome:
         encoded = self._storable(encode_result, self._result_codec, result)
         return Outcome(Action.COMPLETE, result=encoded, follow_ups=tuple(self._follow_ups))
+
+
+def encode_checkpoint(value: object) -> bytes:
+    encoded = b"" if value is None else encode("checkpoint", _JSON, value)
+    if len(encoded) > _MAX_CHECKPOINT_BYTES:
+        limit = _MAX_CHECKPOINT_BYTES
+        raise invalid("checkpoint", f"has {len(encoded)} bytes; the limit is {limit}")
+    return encoded

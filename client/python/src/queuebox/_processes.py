@@ -11,7 +11,8 @@ import os
 import pickle
 import signal
 import sys
-from concurrent.futures import Future
+import threading
+from concurrent.futures import Future, wait
 from contextlib import suppress
 from contextvars import copy_context
 from functools import partial
@@ -20,18 +21,18 @@ from multiprocessing.connection import Connection
 from multiprocessing.util import Finalize
 from queue import SimpleQueue
 from time import monotonic
-from typing import Any
+from typing import Any, cast
 
 from ._claim import Claim, Outcome
 from ._enums import Action
-from ._errors import describe, invalid
+from ._errors import describe, invalid, unusable
 from ._handler import Handler, timed_out
 from ._job import Job
 from ._runners import Report, ThreadRunner
 from ._runtime import log, start_thread
 from ._signals import STOP_SIGNALS
 from ._tracing import picklable_span
-from .v1.worker_service_pb2 import ClaimedMessage
+from .v1.worker_service_pb2 import ClaimedMessage, RenewRequest
 
 PROCESS_NAME = "queuebox-handler"
 LOG_FORMAT = "%(asctime)s %(levelname)s %(message)s"
@@ -153,12 +154,18 @@ class _Child:
                 cause = job.cancellation.cause
                 self.pipe.send(("cancel", cause))
             if self.pipe.poll(_POLL_INTERVAL):
-                response: tuple[str, Outcome, bool] = self.pipe.recv()
-                kind, outcome, job._lost = response
+                kind, value, job._lost = self.pipe.recv()
                 if kind == "outcome":
                     self.busy = False
-                    return outcome
-                work: Future[Any] = confirm() if kind == "confirm" else job._detach(outcome)
+                    return cast(Outcome, value)
+                work: Future[Any]
+                if kind == "save":
+                    work = job._save(value)
+                    if not wait([work], deadline - monotonic()).done:
+                        work.cancel()
+                        break
+                else:
+                    work = confirm() if kind == "confirm" else job._detach(value)
                 if kind == "confirm" and not work.exception():
                     claim.started, deadline = True, monotonic() + timeout
                 self.pipe.send(("work", work.exception() or work.result()))
@@ -193,13 +200,22 @@ def _serve(pipe: Connection, pickled: bytes, log_level: int) -> None:
     logging.basicConfig(level=log_level, format=LOG_FORMAT)  # Unless an import has set up logging.
     jobs: SimpleQueue[Job[Any]] = SimpleQueue()
     requests: SimpleQueue[Future[Any]] = SimpleQueue()
+    sending = threading.RLock()  # A handler may save checkpoints from several threads.
+    running: list[Claim] = []
 
-    def call(kind: str, outcome: Outcome | None = None) -> Future[Any]:
+    def call(kind: str, value: object = None) -> Future[Any]:
         future: Future[Any] = Future()
         future.set_running_or_notify_cancel()
-        requests.put(future)
-        pipe.send((kind, outcome, False))
+        with sending:
+            requests.put(future)
+            pipe.send((kind, value, False))
         return future
+
+    def save(claim: Claim, request: RenewRequest) -> Future[None]:
+        with sending:
+            if claim not in running:  # The parent would apply the request to the next job.
+                raise unusable("the job's handler has returned")
+            return call("save", request)
 
     def receive() -> None:
         detach, confirm = partial(call, "detach"), partial(call, "confirm")
@@ -210,7 +226,8 @@ def _serve(pipe: Connection, pickled: bytes, log_level: int) -> None:
                         handler, claim = handlers[task], Claim("", ClaimedMessage(), 0, 0)
                         # All processes share the monotonic clock.
                         claim.start_by, claim.cancellation.cause = start_by, cause
-                        job = Job(message, handler.codecs, claim.cancellation, detach)
+                        running[:], saver = [claim], partial(save, claim)
+                        job = Job(message, handler.codecs, claim.cancellation, detach, saver)
                         job._handler, job._span, job._lease = handler, span, (claim, confirm)
                         jobs.put(job)
                     case "cancel", cause:
@@ -235,4 +252,6 @@ def _serve(pipe: Connection, pickled: bytes, log_level: int) -> None:
             outcome = copy_context().run(job._handler.run, job)
         with suppress(Exception):
             sys.stdout.flush()  # The process is killed when the worker stops.
-        pipe.send(("outcome", outcome, job._lost))
+        with sending:
+            running.clear()
+            pipe.send(("outcome", outcome, job._lost))

@@ -6,12 +6,13 @@ import random
 import weakref
 from collections import defaultdict
 from collections.abc import Callable, Sequence
+from itertools import count
 from time import monotonic
 
 from ._cancellation import Cause
 from ._claim import Claim
 from ._codes import Code, ErrorReason
-from ._errors import CLAIM_ENDED_REASONS, QueueBoxError, claim_lost, from_item
+from ._errors import CLAIM_ENDED_REASONS, QueueBoxError, claim_lost, from_item, is_outage, unusable
 from ._heartbeat import HeartbeatStream
 from ._runtime import log
 from ._transport import Transport, backoff
@@ -55,8 +56,36 @@ class Renewer:
             await claim.changed.wait()
         raise claim_lost("its lease could not be confirmed")
 
+    async def save(self, claim: Claim, request: RenewRequest) -> None:
+        """Stores a checkpoint or progress, and retries while the claim is held."""
+        request.queue, request.message_id, request.claim_token = claim.queue, claim.id, claim.token
+        for failures in count():
+            self._check_held(claim)
+            if claim.detached:  # The request would wait for the transaction's row lock.
+                raise unusable("save checkpoints and progress before complete_in")
+            try:
+                response = await self._transport.send("Renew", request, claim.request_timeout)
+            except QueueBoxError as error:
+                if error.reason in CLAIM_ENDED_REASONS:
+                    self.lose(claim, str(error))
+                    self._check_held(claim)
+                if not (is_outage(error) or error.code is Code.UNAUTHENTICATED):
+                    raise
+                self._transport.warn("Renew", error)
+                delay = backoff(failures, min(claim.lease / 10, 2))
+                await asyncio.sleep(max(delay, error.retry_delay))
+            else:
+                if response.cancel_requested:
+                    claim.cancellation._signal(Cause.CANCELLED)
+                return
+
     def remove(self, claim: Claim) -> None:
         """Stops renewing before a settlement. Raises an error if the claim cannot be settled."""
+        self._check_held(claim)
+        self._claims.pop(claim.token, None)
+        claim.changed.set()
+
+    def _check_held(self, claim: Claim) -> None:
         if monotonic() >= claim.expiry:  # Timers fire late in a process that was paused.
             self.lose(claim, _EXPIRED)
         if claim.state == "lost":
@@ -65,8 +94,6 @@ class Renewer:
             raise QueueBoxError(
                 "the claim is already settled", Code.FAILED_PRECONDITION, ErrorReason.CLAIM_SETTLED
             )
-        self._claims.pop(claim.token, None)
-        claim.changed.set()
 
     def lose(self, claim: Claim, why: str) -> None:
         """Marks a claim as lost, unless its renewal has already been stopped."""

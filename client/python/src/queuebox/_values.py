@@ -26,6 +26,8 @@ class QueueSettings:
     max_in_flight: int | None = None
     max_claims_per_second: float | None = None
     block_on_dead: bool | None = None
+    max_in_flight_per_group: int | None = None
+    max_claims_per_second_per_group: float | None = None
 
     def _request(self, queue: str) -> DeclareQueueRequest:
         request = DeclareQueueRequest(queue=queue)
@@ -42,7 +44,7 @@ class QueueSettings:
 
 @dataclass(frozen=True)
 class MessageStatus(Generic[R]):
-    """A message's current state. The last three fields are set only for a dead message."""
+    """A message's current state. Only a dead message has a reason, a code and an error."""
 
     id: str
     state: MessageState
@@ -51,6 +53,19 @@ class MessageStatus(Generic[R]):
     dead_reason: DeadReason
     reason_code: str
     last_error: str
+    progress: str = ""
+    """The latest text from `Job.report_progress` or `Job.save_checkpoint`."""
+    replaced_by: str = ""
+    """The ID of the message whose enqueue cancelled this one with `replace_pending`."""
+
+
+@dataclass(frozen=True)
+class GroupOutcome:
+    """The numbers of a group's finished members."""
+
+    completed: int = 0
+    dead: int = 0
+    cancelled: int = 0
 
 
 class WorkerState(StrEnum):

@@ -18,12 +18,14 @@ from ._cancellation import Cancellation, Cause
 from ._claim import Outcome
 from ._codecs import R, T, decode_result
 from ._enums import Action
-from ._errors import sanitize
+from ._errors import claim_lost, sanitize
 from ._handler import NOT_COMMITTED, Handler, Middleware
-from ._job import Job
+from ._job import Job, encode_checkpoint
 from ._statements import Work, set_reference
+from ._values import GroupOutcome
 from .v1.message_pb2 import Message
 from .v1.producer_service_pb2 import EnqueueRequest, EnqueueResponse
+from .v1.worker_service_pb2 import RenewRequest
 
 __all__ = [
     "Action",
@@ -55,6 +57,9 @@ class HandlerRun(Generic[R]):
     delay: float | None
     follow_ups: list[Recorded]
     enqueued: list[Recorded]
+    checkpoint: Any = None
+    """The latest checkpoint, as parsed JSON. Pass it to `run_handler` to resume."""
+    progress: str = ""
 
 
 @contextmanager
@@ -87,14 +92,18 @@ def run_handler(
     attempt: int = 1,
     cause: Cause | None = None,
     middleware: Sequence[Middleware] = (),
+    checkpoint: object = None,
+    group_outcome: GroupOutcome | None = None,
     **options: Unpack[EnqueueOptions],
 ) -> HandlerRun[R]:
     """Runs a `def` or `async def` handler on one message, and records the client's enqueues.
 
     The data and the result pass through the queue's codecs. `cause` signals cancellation as the
-    handler starts. `Job.complete_in` runs no SQL, and is assumed to commit.
+    handler starts. `Job.complete_in` runs no SQL, and is assumed to commit. `checkpoint` is what
+    an earlier attempt saved, and `group_outcome` goes with the option `after_group`.
     """
     test = _Test(queue, handler, queue._request(data, options), attempt, cause, middleware)
+    test.resume(checkpoint, group_outcome)
     with record_enqueues(queue._client) as enqueued:
         if test.handler.is_async:
             return test.report(asyncio.run(test.handler.run_async(test.job)), enqueued)
@@ -109,10 +118,13 @@ async def run_handler_async(
     attempt: int = 1,
     cause: Cause | None = None,
     middleware: Sequence[Middleware] = (),
+    checkpoint: object = None,
+    group_outcome: GroupOutcome | None = None,
     **options: Unpack[EnqueueOptions],
 ) -> HandlerRun[R]:
     """Like `run_handler`, but runs an `async def` handler on the current event loop."""
     test = _Test(queue, handler, queue._request(data, options), attempt, cause, middleware)
+    test.resume(checkpoint, group_outcome)
     with record_enqueues(queue._client) as enqueued:
         return test.report(await asyncio.create_task(test.handler.run_async(test.job)), enqueued)
 
@@ -133,12 +145,28 @@ class _Test:
                 job.cancellation._signal(Cause(cause))
             yield
 
-        fields = {f.name: value for f, value in request.ListFields() if f.name != "delay_ms"}
+        delivered = Message.DESCRIPTOR.fields_by_name
+        fields = {f.name: value for f, value in request.ListFields() if f.name in delivered}
         message = Message(message_id="test", attempt=attempt, **fields)
         message.create_time.GetCurrentTime()
-        self.job = Job(message, queue._codecs, Cancellation(), self._detach)
+        self.job = Job(message, queue._codecs, Cancellation(), self._detach, self._save)
         self.handler = Handler(function, [*middleware, signal], queue)
         self._completion: Outcome | None = None
+        self._progress = ""
+
+    def resume(self, checkpoint: object, group_outcome: GroupOutcome | None) -> None:
+        self.job._checkpoint = (0, encode_checkpoint(checkpoint))
+        for name, number in vars(group_outcome or GroupOutcome()).items():
+            setattr(self.job._message.group_outcome, f"{name}_count", number)
+
+    def _save(self, request: RenewRequest) -> Future[None]:
+        if self.job.cancellation.cause is Cause.LOST:
+            raise claim_lost("the test has signalled its loss")
+        if request.HasField("progress"):
+            self._progress = request.progress
+        saved: Future[None] = Future()
+        saved.set_result(None)
+        return saved
 
     def _detach(self, outcome: Outcome) -> Future[Work | None]:
         self._completion = outcome
@@ -157,6 +185,8 @@ class _Test:
             None if outcome.delay_ms is None else outcome.delay_ms / 1000,
             [_record(request) for request in outcome.follow_ups],
             enqueued,
+            self.job.load_checkpoint(),
+            self._progress,
         )
 
 
@@ -164,8 +194,8 @@ def _record(request: EnqueueRequest) -> Recorded:
     options = {}
     for descriptor, value in request.ListFields():
         name = descriptor.name
-        if name == "delay_ms":
-            options["delay"] = value / 1000
+        if name.endswith("_ms"):
+            options[name.removesuffix("_ms")] = value / 1000
         elif name in ("available_time", "expire_time"):
             options[name] = value.ToDatetime(timezone.utc)
         elif name in ("attributes", "metadata"):
