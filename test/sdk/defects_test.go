@@ -373,3 +373,30 @@ func retriesUnknownTask(s *scenario) defect {
 func omitsReasonCode(*scenario) defect {
 	return defect{failure: "the state is reported", wire: each(func(r *pb.WaitMessageResponse) { r.ReasonCode = "" })}
 }
+
+func dropsHoldOnDead(*scenario) defect {
+	return defect{failure: "a dead member holds the callback", wire: each(func(r *pb.EnqueueRequest) { r.HoldOnDead = false })}
+}
+
+func dropsMaxDelay(*scenario) defect {
+	return defect{failure: "max_delay limits the postponement", wire: each(func(r *pb.EnqueueRequest) { r.MaxDelayMs = 0 })}
+}
+
+func ignoresGroupKey(*scenario) defect {
+	return defect{failure: "the group_key is passed on", command: func(c obj) {
+		message, _ := c["message"].(obj)
+		delete(message, "group_key")
+	}}
+}
+
+func repeatsSequence(*scenario) defect {
+	return defect{failure: "each checkpoint has a higher number", wire: each(func(r *pb.RenewRequest) { r.CheckpointSequence = 0 })}
+}
+
+func hidesLostCheckpoint(*scenario) defect {
+	return defect{failure: "a lost claim cannot save", output: func(o *output) { o.Error = nil }}
+}
+
+func dropsTimeZone(*scenario) defect {
+	return defect{failure: "the schedule is stored", wire: each(func(r *pb.PutScheduleRequest) { r.Schedule.TimeZone = "" })}
+}

@@ -42,7 +42,14 @@ type output struct {
 	TraceID          string `json:"trace_id"`
 	SpanID           string `json:"span_id"`
 	ParentID         string `json:"parent_id"`
+
+	GroupKey     string       `json:"group_key"`
+	AfterGroup   string       `json:"after_group"`
+	GroupOutcome groupOutcome `json:"group_outcome"`
+	Checkpoint   any
 }
+
+type groupOutcome struct{ Completed, Dead, Cancelled int }
 
 // invalidLine is the event that the harness records for a line that it cannot parse.
 const invalidLine = "invalid line"
@@ -67,11 +74,23 @@ type result struct {
 	DeadReason        string `json:"dead_reason"`
 	ReasonCode        string `json:"reason_code"`
 	LastError         string `json:"last_error"`
+	Progress          string
+	ReplacedBy        string `json:"replaced_by"`
+
+	Name, Cron string // of a schedule
+	TimeZone   string `json:"time_zone"`
+	EveryMs    int64  `json:"every_ms"`
+	Paused     bool
+	Names      []string
+	Times      []int64
 }
 
 type difference struct{ Field, Declared, Stored string }
 
-type sdkError struct{ Code, Reason, Field, Message string }
+type sdkError struct {
+	Code, Reason, Field, Message string
+	ReplacedBy                   string `json:"replaced_by"`
+}
 
 // starting limits how many processes start at once. Start-up takes most of a scenario's CPU time,
 // and would otherwise delay the renewals of other scenarios.

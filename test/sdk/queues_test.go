@@ -19,6 +19,7 @@ func everySetting() obj {
 	return obj{
 		"max_attempts": 7, "min_backoff_ms": 1500, "max_backoff_ms": 90_000, "multiplier": 1.5, "jitter": 0,
 		"default_lease_ms": 45_000, "max_in_flight": 9, "max_claims_per_second": 250.5, "block_on_dead": true,
+		"max_in_flight_per_group": 4, "max_claims_per_second_per_group": 120.5,
 	}
 }
 

@@ -91,6 +91,7 @@ func (d *driver) execute(ctx context.Context, c *command) (object, error) {
 		return object{
 			"id": s.MessageID, "state": s.State, "finished": s.Finished, "result": s.Result,
 			"dead_reason": s.DeadReason, "reason_code": s.ReasonCode, "last_error": s.LastError,
+			"progress": s.Progress, "replaced_by": s.ReplacedBy,
 		}, err
 	case "declare":
 		declared, err := q.Declare(ctx, c.Settings.convert())
@@ -99,6 +100,8 @@ func (d *driver) execute(ctx context.Context, c *command) (object, error) {
 			differences = append(differences, object{"field": d.GetField(), "declared": d.GetDeclared(), "stored": d.GetStored()})
 		}
 		return object{"applied": declared.Applied, "differences": differences}, err
+	case "schedule":
+		return schedule(ctx, q, c)
 	case "status":
 		return d.status(), nil
 	case "stop":
@@ -151,6 +154,43 @@ func (d *driver) connect(c *command) (err error) {
 	d.database = c.Database
 	d.client, err = queuebox.Dial(c.Address, options...)
 	return err
+}
+
+func schedule(ctx context.Context, q *queuebox.Queue[any, any], c *command) (_ object, err error) {
+	s := queuebox.Schedule{
+		Name: c.Name, Cron: c.Cron, TimeZone: c.TimeZone, Every: c.Every.duration(),
+		Attributes: c.Message.Attributes, GroupKey: c.Message.GroupKey,
+	}
+	switch c.Action {
+	case "put":
+		s, err = q.PutSchedule(ctx, s, c.Message.data(c.Codec))
+	case "get":
+		s, err = q.GetSchedule(ctx, c.Name)
+	case "pause":
+		s, err = q.PauseSchedule(ctx, c.Name)
+	case "resume":
+		s, err = q.ResumeSchedule(ctx, c.Name)
+	case "list":
+		all, err := q.ListSchedules(ctx)
+		names := []string{}
+		for _, s := range all {
+			names = append(names, s.Name)
+		}
+		return object{"names": names}, err
+	case "run":
+		sent, err := q.RunSchedule(ctx, c.Name)
+		return object{"id": sent.MessageID}, err
+	case "preview":
+		ticks, err := q.PreviewSchedule(ctx, s, c.Count)
+		times := []int64{}
+		for _, t := range ticks {
+			times = append(times, t.UnixMilli())
+		}
+		return object{"times": times}, err
+	default:
+		return object{}, q.DeleteSchedule(ctx, c.Name)
+	}
+	return object{"name": s.Name, "cron": s.Cron, "time_zone": s.TimeZone, "every_ms": s.Every.Milliseconds(), "paused": s.Paused}, err
 }
 
 func settle(ctx context.Context, h *queuebox.Handle, action string) (queuebox.Settled, error) {

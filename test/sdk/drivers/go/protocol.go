@@ -42,6 +42,11 @@ type command struct {
 	Settings              settings
 	Background            bool
 	GenerateKeys          *bool `json:"generate_keys"`
+
+	Name, Cron string
+	TimeZone   string       `json:"time_zone"`
+	Every      milliseconds `json:"every_ms"`
+	Count      int32
 }
 
 type workQueue struct {
@@ -62,6 +67,9 @@ type settings struct {
 	MaxClaimsPerSecond *float64     `json:"max_claims_per_second"`
 	BlockOnDead        *bool        `json:"block_on_dead"`
 	Multiplier, Jitter *float64
+
+	MaxInFlightPerGroup        *int32   `json:"max_in_flight_per_group"`
+	MaxClaimsPerSecondPerGroup *float64 `json:"max_claims_per_second_per_group"`
 }
 
 func (s *settings) convert() queuebox.QueueSettings {
@@ -69,6 +77,7 @@ func (s *settings) convert() queuebox.QueueSettings {
 		MaxAttempts: s.MaxAttempts, MaxInFlight: s.MaxInFlight, MinBackoff: s.MinBackoff.duration(), MaxBackoff: s.MaxBackoff.duration(),
 		Multiplier: s.Multiplier, Jitter: s.Jitter, DefaultLease: s.DefaultLease.duration(),
 		MaxClaimsPerSecond: s.MaxClaimsPerSecond, BlockOnDead: s.BlockOnDead,
+		MaxInFlightPerGroup: s.MaxInFlightPerGroup, MaxClaimsPerSecondPerGroup: s.MaxClaimsPerSecondPerGroup,
 	}
 }
 
@@ -95,6 +104,12 @@ type message struct {
 	Delay       milliseconds `json:"delay_ms,omitempty"`
 	MaxAttempts int32        `json:"max_attempts,omitempty"`
 	InvalidKey  bool         `json:"invalid_key,omitempty"`
+
+	GroupKey       string       `json:"group_key,omitempty"`
+	AfterGroup     string       `json:"after_group,omitempty"`
+	HoldOnDead     bool         `json:"hold_on_dead,omitempty"`
+	ReplacePending bool         `json:"replace_pending,omitempty"`
+	MaxDelay       milliseconds `json:"max_delay_ms,omitempty"`
 }
 
 func (m message) data(codec string) any {
@@ -110,10 +125,18 @@ func (m message) options() []queuebox.EnqueueOption {
 	if m.InvalidKey {
 		m.Key = invalidText
 	}
-	return []queuebox.EnqueueOption{
+	options := []queuebox.EnqueueOption{
 		queuebox.WithIdempotencyKey(m.Key), queuebox.WithOrderingKey(m.OrderingKey), queuebox.WithPriority(m.Priority),
 		queuebox.WithDelay(m.Delay.duration()), queuebox.WithMaxAttempts(m.MaxAttempts), queuebox.WithAttributes(m.Attributes),
+		queuebox.WithGroupKey(m.GroupKey), queuebox.WithAfterGroup(m.AfterGroup), queuebox.WithMaxDelay(m.MaxDelay.duration()),
 	}
+	if m.HoldOnDead {
+		options = append(options, queuebox.WithHoldOnDead())
+	}
+	if m.ReplacePending {
+		options = append(options, queuebox.WithReplacePending())
+	}
+	return options
 }
 
 // emit writes line to standard output as JSON. Goroutines may call it concurrently, because os.File
@@ -130,6 +153,9 @@ func describe(err error) object {
 	out := object{"message": err.Error()}
 	if e, ok := errors.AsType[*queuebox.Error](err); ok {
 		out["code"], out["reason"], out["field"] = code.Code(e.Code()).String(), e.Reason, e.Field()
+	}
+	if e, ok := errors.AsType[*queuebox.NotCompletedError](err); ok {
+		out["replaced_by"] = e.ReplacedBy
 	}
 	return out
 }

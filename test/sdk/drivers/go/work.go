@@ -15,7 +15,7 @@ import (
 )
 
 type step struct {
-	Do, Path, Queue, SQL, Text, Code, Cause string
+	Do, Path, Queue, SQL, Text, Code, Cause, Progress string
 
 	Attempt int32
 	MS      milliseconds
@@ -73,7 +73,11 @@ func register[T, R any](d *driver, spec *workQueue, handler queuebox.JobHandler[
 	}
 	handle := func(q *queuebox.Queue[T, R], task string) {
 		q.Handle(d.worker, func(ctx context.Context, job *queuebox.Job[T]) (R, error) {
-			event("started", job.Message, object{"task": task})
+			outcome := job.GroupOutcome
+			event("started", job.Message, object{
+				"task": task, "group_key": job.GroupKey, "after_group": job.AfterGroup, "checkpoint": checkpointOf(job),
+				"group_outcome": object{"completed": outcome.Completed, "dead": outcome.Dead, "cancelled": outcome.Cancelled},
+			})
 			defer event("finished", job.Message, object{})
 			return handler(ctx, job)
 		}, queuebox.WithConcurrency(spec.Concurrency))
@@ -135,6 +139,12 @@ func (d *driver) runSteps(ctx context.Context, job *queuebox.Job[[]step]) (any, 
 				fields["error"] = describe(err)
 			}
 			event("tx_closed", job.Message, fields)
+		case "save_checkpoint":
+			saved(job, job.SaveCheckpoint(ctx, s.Value, s.Progress))
+		case "clear_checkpoint":
+			saved(job, job.ClearCheckpoint(ctx))
+		case "report_progress":
+			saved(job, job.ReportProgress(ctx, s.Text))
 		case "return":
 			return s.Value, nil
 		case "return_large":
@@ -163,6 +173,20 @@ func (d *driver) runSteps(ctx context.Context, job *queuebox.Job[[]step]) (any, 
 		}
 	}
 	return nil, nil
+}
+
+func checkpointOf[T any](job *queuebox.Job[T]) (value any) {
+	_, err := job.LoadCheckpoint(&value)
+	check(err)
+	return value
+}
+
+func saved(job *queuebox.Job[[]step], err error) {
+	if err != nil {
+		event("saved", job.Message, object{"error": describe(err)})
+	} else {
+		event("saved", job.Message, object{"checkpoint": checkpointOf(job)})
+	}
 }
 
 func (s *step) awaitGate() {

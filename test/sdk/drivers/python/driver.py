@@ -53,7 +53,7 @@ def emit(**line: object) -> None:
 
 
 def describe(error: Exception) -> Object:
-    parts = {name: getattr(error, name, "") for name in ("code", "reason", "field")}
+    parts = {name: getattr(error, name, "") for name in ("code", "reason", "field", "replaced_by")}
     return {"message": str(error), **parts}
 
 
@@ -94,7 +94,9 @@ def arguments(message: Object, codec: str = "json") -> Object:
         "data": base64.b64decode(message["data"]) if codec == "bytes" else message["data"],
         "idempotency_key": INVALID_TEXT if message.get("invalid_key") else message.get("key"),
         **{k: message.get(k) for k in ("ordering_key", "priority", "max_attempts", "attributes")},
-        **durations(message, delay="delay_ms"),
+        **{k: message.get(k) for k in ("group_key", "after_group", "hold_on_dead")},
+        "replace_pending": message.get("replace_pending"),
+        **durations(message, delay="delay_ms", max_delay="max_delay_ms"),
     }
 
 
@@ -180,9 +182,28 @@ async def complete_tx(job: queuebox.Job, step: Object, event: Any) -> None:
     event(event="tx_closed", error=failure)
 
 
+async def save(job: queuebox.Job, step: Object, event: Any) -> None:
+    try:
+        if step["do"] == "report_progress":
+            await done((job.report_progress_async if ASYNC else job.report_progress)(step["text"]))
+        else:
+            method = job.save_checkpoint_async if ASYNC else job.save_checkpoint
+            await done(method(step.get("value"), step.get("progress")))
+        event(event="saved", checkpoint=job.load_checkpoint())
+    except queuebox.QueueBoxError as error:
+        event(event="saved", error=describe(error))
+
+
 async def handle(echo: bool, isolated: bool, task: str | None, job: queuebox.Job) -> object:
     event = partial(emit, id=job.id, attempt=job.attempt)
-    event(event="started", task=task)
+    event(
+        event="started",
+        task=task,
+        group_key=job.group_key,
+        after_group=job.after_group,
+        group_outcome=job.group_outcome and vars(job.group_outcome),
+        checkpoint=job.load_checkpoint(),
+    )
     try:
         if echo:
             return job.data
@@ -208,6 +229,8 @@ async def handle(echo: bool, isolated: bool, task: str | None, job: queuebox.Job
                     job.follow_up(target, **arguments(step["message"]))
                 case "complete_tx":
                     await complete_tx(job, step, event)
+                case "save_checkpoint" | "clear_checkpoint" | "report_progress":
+                    await save(job, step, event)
                 case "return":
                     return step["value"]
                 case "return_large":
@@ -258,6 +281,29 @@ async def work(c: Object) -> None:
     await done(worker.start() if background else worker.run())
 
 
+async def schedule(queue: Any, c: Object) -> Object:
+    match c["action"]:
+        case "list":
+            return {"names": [s.name for s in await done(queue.list_schedules())]}
+        case "run":
+            return {"id": (await done(queue.run_schedule(c["name"]))).id}
+        case "preview":
+            times = await done(queue.preview_schedule(c["name"], count=c.get("count", 5)))
+            return {"times": [round(t.timestamp() * 1000) for t in times]}
+        case "delete":
+            await done(queue.delete_schedule(c["name"]))
+            return {}
+        case "put":
+            message = arguments(c["message"], c["codec"])
+            options = {k: message[k] for k in ("data", "attributes", "group_key")}
+            options |= {k: c.get(k) for k in ("cron", "time_zone")} | durations(c, every="every_ms")
+            s = await done(queue.put_schedule(c["name"], **options))
+        case action:
+            s = await done(getattr(queue, f"{action}_schedule")(c["name"]))
+    fields = {name: getattr(s, name) for name in ("name", "cron", "time_zone", "paused")}
+    return {**fields, "every_ms": s.every and round(s.every.total_seconds() * 1000)}
+
+
 async def execute(c: Object) -> Object:
     global client
     task = (c.get("messages") or [c.get("message", {})])[0].get("task")
@@ -302,6 +348,8 @@ async def execute(c: Object) -> Object:
                 for d in declared.differences
             ]
             return {"applied": declared.applied, "differences": differences}
+        case "schedule":
+            return await schedule(queue, c)
         case "cancel":
             await done(queue.cancel(c["id"]))
         case "claim":
