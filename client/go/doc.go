@@ -22,6 +22,13 @@
 // Use them directly if you need to control when messages are claimed and settled. To settle a
 // message is to complete, retry, dead-letter or release it.
 //
+// # Flow control
+//
+// [WithGroupKey] makes tenants take turns, [WithAfterGroup] runs a message after a group has
+// finished, and [WithReplacePending] debounces an ordering key. A long job calls
+// [Job.SaveCheckpoint], so that a later attempt can resume from [Job.LoadCheckpoint].
+// [Queue.PutSchedule] enqueues a message at fixed times.
+//
 // # Claims and leases
 //
 // A [Handle] represents a claim on one message and renews its lease automatically. If the process
