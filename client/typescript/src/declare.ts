@@ -20,6 +20,10 @@ export interface QueueSettings {
   maxInFlight?: number;
   /** The limit on the claim rate across all workers, or 0 for none. */
   maxClaimsPerSecond?: number;
+  /** The limit on claimed messages in each group, up to 10,000, or 0 for none. */
+  maxInFlightPerGroup?: number;
+  /** The limit on the claim rate of each group, or 0 for none. */
+  maxClaimsPerSecondPerGroup?: number;
   /** Whether a dead message blocks later messages with its ordering key. */
   blockOnDead?: boolean;
 }
@@ -42,6 +46,8 @@ export function checkSettings(settings: QueueSettings): void {
     defaultLeaseMs: v.milliseconds(0),
     maxInFlight: v.integer(0),
     maxClaimsPerSecond: number,
+    maxInFlightPerGroup: v.integer(0),
+    maxClaimsPerSecondPerGroup: number,
     blockOnDead: v.boolean,
   });
 }

@@ -35,6 +35,11 @@ interface Options {
   available_time?: Date;
   max_attempts?: number;
   expire_time?: Date;
+  group_key?: string;
+  after_group?: string;
+  hold_on_dead?: boolean;
+  replace_pending?: boolean;
+  max_delay_ms?: number;
 }
 
 type Claim = [queue: string, messageId: string, claimToken: string];
@@ -55,8 +60,8 @@ interface Statements {
 export type ErrorKind = "claimLost" | "invalid" | "missing";
 
 export const dialects: Record<Dialect, Statements> = {
-  // JSON is bound as text and times as numbers, because libraries convert those types differently.
-  // The caller appends a WHERE clause to both statements.
+  // JSON is bound as text, and times and booleans as numbers, because libraries convert those types
+  // differently. The caller appends a WHERE clause to both statements.
   postgres: {
     enqueue: (schema = "queuebox", queue, payload, options) => [
       `SELECT "${schema}".enqueue(queue => $1::text, payload => $2::bytea,
@@ -65,7 +70,9 @@ export const dialects: Record<Dialect, Statements> = {
         delay_ms => $9::bigint,
         available_time => timestamptz 'epoch' + $10::bigint * interval '1 millisecond',
         max_attempts => $11::bigint,
-        expire_time => timestamptz 'epoch' + $12::bigint * interval '1 millisecond')`,
+        expire_time => timestamptz 'epoch' + $12::bigint * interval '1 millisecond',
+        group_key => $13::text, after_group => $14::text, hold_on_dead => $15::integer = 1,
+        replace_pending => $16::integer = 1, max_delay_ms => $17::bigint)`,
       [queue, payload, ...positional(options)],
     ],
     complete: (schema = "queuebox", claim, result) => [
@@ -105,7 +112,8 @@ export const dialects: Record<Dialect, Statements> = {
       EXEC [${schema}].enqueue @queue = @p1, @payload = @bytes, @content_type = @p3,
         @attributes = @p4, @metadata = @p5, @idempotency_key = @p6, @ordering_key = @p7,
         @priority = @p8, @delay_ms = @p9, @available_time = @p10, @max_attempts = @p11,
-        @expire_time = @p12`,
+        @expire_time = @p12, @group_key = @p13, @after_group = @p14, @hold_on_dead = @p15,
+        @replace_pending = @p16, @max_delay_ms = @p17`,
       [queue, payload.length > 0 ? payload : null, ...positional(options)],
     ],
     complete: (schema = "queuebox", claim, result) => [
@@ -131,6 +139,11 @@ function positional(options: Options): SqlValue[] {
     options.available_time?.getTime(),
     options.max_attempts,
     options.expire_time?.getTime(),
+    options.group_key,
+    options.after_group,
+    options.hold_on_dead ? 1 : 0,
+    options.replace_pending ? 1 : 0,
+    options.max_delay_ms,
   ].map((value) => value ?? null);
 }
 

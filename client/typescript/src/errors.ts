@@ -71,8 +71,11 @@ export class MessageFailedError extends QueueBoxError {
     readonly reasonCode: string,
     /** The error text of a dead message's last attempt. */
     readonly lastError: string,
+    /** The id of the message that cancelled this one with `replacePending`, if any. */
+    readonly replacedBy = "",
   ) {
     const parts = [`message ${id} is ${state.toLowerCase()}`, deadReason, reasonCode, lastError];
+    if (replacedBy) parts.push(`replaced by message ${replacedBy}`);
     super({ code: "ABORTED", message: parts.filter(Boolean).join(": ") });
   }
 }

@@ -14,6 +14,7 @@ import {
   type Completion,
   type Failure,
   type MessageInfo,
+  type Saved,
   type SettleOutcome,
 } from "./message.js";
 import { deadLetter } from "./outcomes.js";
@@ -34,6 +35,8 @@ const permanent =
 export class Handle {
   readonly info: MessageInfo;
   readonly payload: Uint8Array;
+  /** The checkpoint that was delivered with the claim. */
+  readonly checkpoint: Uint8Array;
   /** The first cause of cancellation. */
   cause: CancellationCause | undefined;
   readonly key: number;
@@ -48,6 +51,7 @@ export class Handle {
   /** Why the application can no longer settle the claim. */
   #closed: Status | undefined;
   #onSettled: ((result: SettleOutcome | Status) => void) | undefined;
+  #onSaved: ((error?: Status) => void) | undefined;
 
   constructor(
     readonly client: Context,
@@ -58,6 +62,7 @@ export class Handle {
     this.#startBy = delivery.startBy;
     this.info = delivery.info;
     this.payload = delivery.payload;
+    this.checkpoint = delivery.checkpoint;
     this.#token = delivery.token;
   }
 
@@ -125,6 +130,15 @@ export class Handle {
     this.post({ type: "transaction" });
   }
 
+  /** Resolves when the server has stored the values. Calls must not overlap. */
+  async save(saved: Saved): Promise<void> {
+    this.thread.poll();
+    this.checkHeld();
+    this.post({ type: "save", ...saved });
+    const error = await new Promise<Status | undefined>((resolve) => (this.#onSaved = resolve));
+    if (error) throw new QueueBoxError(error);
+  }
+
   settle(action: Completion | Failure): Promise<SettleOutcome> {
     const { tracer } = this.client;
     return tracer.settle(action.type, this.info, async () => {
@@ -176,19 +190,23 @@ export class Handle {
       this.#startBy = event.startBy;
       return;
     }
+    if (event.type === "saved") return this.#onSaved?.(event.error);
     if (event.type === "signal") {
       this.#closed ??= event.status;
+      if (this.#closed) this.#onSaved?.(this.#closed);
       this.cancel(event.cause);
       return;
     }
     // A settlement that raced with a timeout was discarded, so its caller gets the timeout's error.
     this.#onSettled?.(this.#closed ?? event.result);
     this.#onSettled = undefined;
-    if (event.type === "rejected") return;
+    // The lease thread stops retrying a save when a settlement begins, even one that is rejected.
+    if (event.type === "rejected") return this.#onSaved?.(alreadySettled);
     this.#committed = this.#transactional && event.result === "COMPLETED";
     this.#closed ??= typeof event.result === "string" ? alreadySettled : event.result;
     if (typeof event.result !== "string" && event.result.reason !== "CLAIM_SETTLED")
       this.cancel("lost");
+    this.#onSaved?.(this.#closed);
     this.#ended.resolve();
   }
 

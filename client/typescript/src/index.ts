@@ -16,6 +16,7 @@ export type { Job } from "./job.js";
 export type { Logger } from "./logger.js";
 export type {
   EnqueueOptions,
+  GroupOutcome,
   MessageInfo,
   MessageState,
   MessageStatus,
@@ -31,6 +32,7 @@ export type {
   TaskOptions,
   WaitOptions,
 } from "./queue.js";
+export type { Schedule, ScheduleOptions, ScheduleTiming } from "./schedule.js";
 export type { Tracer } from "./tracer.js";
 export type { HandlerOptions } from "./consumer.js";
 export { Worker, type WorkerOptions, type WorkerState, type WorkerStatus } from "./worker.js";

@@ -1,3 +1,5 @@
+import type { StandardSchemaV1 } from "@standard-schema/spec";
+import { checkProgress, Checkpoints, encodeCheckpoint } from "./checkpoint.js";
 import type { Handle } from "./handle.js";
 import type { Completion, Destination, EnqueueOptions, MessageInfo, Outgoing } from "./message.js";
 import type { Encoding } from "./encoding.js";
@@ -16,6 +18,27 @@ export interface Job<Data = unknown> extends MessageInfo {
     data: NoInfer<Input>,
     options?: EnqueueOptions,
   ) => void;
+  /**
+   * Returns the latest checkpoint of this or an earlier attempt, or undefined if there is none. It
+   * rejects with the code `INVALID_ARGUMENT` if the value is not JSON or does not match the schema.
+   */
+  readonly loadCheckpoint: <T = unknown>(
+    schema?: StandardSchemaV1<unknown, T>,
+  ) => Promise<T | undefined>;
+  /**
+   * Saves up to 16 KiB of JSON, from which a later attempt can resume, and optionally the progress.
+   * It resolves once they are stored, and retries while the claim is held. If the claim is lost, it
+   * aborts `signal` and rejects with the reason `CLAIM_LOST`. It cannot follow
+   * `completeInTransaction`.
+   */
+  readonly saveCheckpoint: (value: unknown, progress?: string) => Promise<void>;
+  /** Removes the checkpoint. It retries and fails like `saveCheckpoint`. */
+  readonly clearCheckpoint: () => Promise<void>;
+  /**
+   * Stores up to 256 bytes of text for producers and operators. An empty string clears it. It
+   * retries and fails like `saveCheckpoint`.
+   */
+  readonly reportProgress: (text: string) => Promise<void>;
 }
 
 /** @internal The part of a job that handlers cannot change. Jobs in unit tests have no handle. */
@@ -25,12 +48,22 @@ export class JobState {
   transactional = false;
   /** What completeInTransaction would have written for a job in a unit test. */
   simulated: Completion | undefined;
+  #checkpoints: Checkpoints | undefined;
 
   constructor(
     readonly results: Encoding<unknown>,
-    readonly source: { signal: AbortSignal },
+    readonly source: { signal: AbortSignal; checkpoint: Uint8Array },
     readonly handle?: Handle,
   ) {}
+
+  get checkpoints(): Checkpoints {
+    return (this.#checkpoints ??= new Checkpoints(this.source.checkpoint, (saved) => {
+      if (!this.transactional) return this.handle?.save(saved);
+      // The request would wait for the row lock of the handler's own transaction.
+      const field = saved.checkpoint ? "checkpoint" : "progress";
+      throw v.invalid(field, "must be saved before completeInTransaction");
+    }));
+  }
 
   beginTransaction(): void {
     this.transactional = true;
@@ -77,6 +110,20 @@ export class ActiveJob<Data> {
   get signal(): AbortSignal {
     return this.#state.source.signal;
   }
+
+  readonly loadCheckpoint: Job["loadCheckpoint"] = (schema) => this.#state.checkpoints.load(schema);
+
+  readonly saveCheckpoint: Job["saveCheckpoint"] = (value, progress) =>
+    this.#state.checkpoints.save(() => ({
+      checkpoint: encodeCheckpoint(value),
+      progress: progress === undefined ? undefined : checkProgress(progress),
+    }));
+
+  readonly clearCheckpoint: Job["clearCheckpoint"] = () =>
+    this.#state.checkpoints.save(() => ({ checkpoint: new Uint8Array() }));
+
+  readonly reportProgress: Job["reportProgress"] = (text) =>
+    this.#state.checkpoints.save(() => ({ progress: checkProgress(text) }));
 
   readonly followUp: Job["followUp"] = (queue, data, options = {}) => {
     const { handle, followUps } = this.#state;

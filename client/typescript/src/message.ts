@@ -12,7 +12,7 @@ export const taskAttribute = "queuebox-task";
 
 export type MessageState = "PENDING" | "PROCESSING" | "COMPLETED" | "DEAD" | "CANCELLED";
 
-/** A snapshot of a message. The last three strings are empty unless the message is dead. */
+/** A snapshot of a message. `deadReason`, `reasonCode` and `lastError` describe a dead one. */
 export interface MessageStatus<Result> {
   id: string;
   state: MessageState;
@@ -22,10 +22,21 @@ export interface MessageStatus<Result> {
   deadReason: string;
   reasonCode: string;
   lastError: string;
+  /** The latest text that a worker reported, or an empty string. */
+  progress: string;
+  /** The id of the message that cancelled this one with `replacePending`, or an empty string. */
+  replacedBy: string;
 }
 
 /** The effect of a settlement on its message. */
 export type SettleOutcome = "COMPLETED" | "RETRIED" | "DEAD" | "RELEASED" | "CANCELLED";
+
+/** The numbers of a group's finished members. */
+export interface GroupOutcome {
+  readonly completed: number;
+  readonly dead: number;
+  readonly cancelled: number;
+}
 
 /** Describes a delivered message. A string that was not set is empty. See EnqueueOptions. */
 export interface MessageInfo {
@@ -37,6 +48,10 @@ export interface MessageInfo {
   readonly maxAttempts: number;
   readonly idempotencyKey: string;
   readonly orderingKey: string;
+  readonly groupKey: string;
+  readonly afterGroup: string;
+  /** How the members of `afterGroup` ended. It is undefined if `afterGroup` is empty. */
+  readonly groupOutcome: GroupOutcome | undefined;
   readonly priority: number;
   readonly contentType: string;
   readonly attributes: Readonly<Record<string, string>>;
@@ -53,6 +68,26 @@ export interface EnqueueOptions {
   idempotencyKey?: string;
   /** Messages with the same key are handled one at a time, in enqueue order. */
   orderingKey?: string;
+  /**
+   * A group, such as a tenant or a batch. Groups take turns, and the queue's group limits apply to
+   * each. It cannot be combined with `orderingKey`.
+   */
+  groupKey?: string;
+  /**
+   * Holds the message until this group of the same queue has no unfinished member, so enqueue it
+   * after the members or in their batch. It cannot be combined with `groupKey`, `orderingKey` or
+   * `expireTime`.
+   */
+  afterGroup?: string;
+  /** With `afterGroup`, also waits until the group's dead members are redriven or purged. */
+  holdOnDead?: boolean;
+  /** Cancels the unclaimed messages with the same `orderingKey`. Add `delayMs` to debounce. */
+  replacePending?: boolean;
+  /**
+   * With `replacePending`, how long replacements can postpone the work, from the first replaced
+   * message. It must be at least `delayMs`. By default there is no limit.
+   */
+  maxDelayMs?: number;
   /** Higher priorities are claimed first. The default is 0. */
   priority?: number;
   /** The delay before the message can be claimed, up to 10 years. */
@@ -74,6 +109,11 @@ export interface EnqueueOptions {
 export const enqueueRules: Record<keyof EnqueueOptions, v.Rule> = {
   idempotencyKey: v.text,
   orderingKey: v.text,
+  groupKey: v.text,
+  afterGroup: v.text,
+  holdOnDead: v.boolean,
+  replacePending: v.boolean,
+  maxDelayMs: v.milliseconds(0),
   priority: v.integer(-v.maxInt32 - 1),
   delayMs: v.milliseconds(0),
   availableTime: v.date,
@@ -83,6 +123,29 @@ export const enqueueRules: Record<keyof EnqueueOptions, v.Rule> = {
   attributes: v.textMap,
   metadata: v.textMap,
 };
+
+/** @internal Refuses the combinations that the server refuses, also where no server is involved. */
+export function checkCombination(options: EnqueueOptions, prefix: string): void {
+  type Name = keyof EnqueueOptions;
+  const refuse = (name: Name, problem: string) => {
+    if (options[name]) throw v.invalid(prefix + name, problem);
+  };
+  const excludes = (name: Name, ...others: Name[]) => {
+    const other = others.find((other) => options[other]);
+    if (other) refuse(name, `cannot be combined with ${other}`);
+  };
+  const requires = (name: Name, other: Name) => {
+    if (!options[other]) refuse(name, `requires ${other}`);
+  };
+  if (options.orderingKey?.startsWith("\x1d")) refuse("orderingKey", "must not start with U+001D");
+  excludes("groupKey", "orderingKey");
+  excludes("afterGroup", "groupKey", "orderingKey", "expireTime");
+  requires("holdOnDead", "afterGroup");
+  requires("replacePending", "orderingKey");
+  requires("maxDelayMs", "replacePending");
+  const { delayMs = 0, maxDelayMs = 0 } = options;
+  if (maxDelayMs < delayMs) refuse("maxDelayMs", `must be at least delayMs (${delayMs})`);
+}
 
 /** An encoded message that has not been sent yet. */
 export interface Outgoing {
@@ -108,6 +171,12 @@ export type Failure =
   | { type: "dead-letter"; error: string; reasonCode: string }
   | { type: "release"; delayMs?: number };
 
+/** What a handler saves. An absent field keeps the stored value, and an empty one clears it. */
+export interface Saved {
+  checkpoint?: Uint8Array;
+  progress?: string;
+}
+
 /** The encoded output of a successful handler. */
 export interface Completion {
   type: "complete";
@@ -126,6 +195,7 @@ export function toRequest(
     payload,
     contentType,
     delayMs: toInt64(options.delayMs),
+    maxDelayMs: toInt64(options.maxDelayMs),
     availableTime: options.availableTime && timestampFromDate(options.availableTime),
     expireTime: options.expireTime && timestampFromDate(options.expireTime),
     metadata: tracer.inject(options.metadata ?? {}),

@@ -11,6 +11,7 @@ import * as pb from "./gen/queuebox/v1/message_pb.js";
 import { ProducerService } from "./gen/queuebox/v1/producer_service_pb.js";
 import type { LeaseThread } from "./lease-thread.js";
 import {
+  checkCombination,
   enqueueRules,
   taskAttribute,
   toInt64,
@@ -19,6 +20,13 @@ import {
   type MessageStatus,
   type Outgoing,
 } from "./message.js";
+import {
+  scheduleRules,
+  Schedules,
+  type Schedule,
+  type ScheduleOptions,
+  type ScheduleTiming,
+} from "./schedule.js";
 import * as v from "./validate.js";
 
 /** @internal What a queue needs from its Client. */
@@ -171,10 +179,11 @@ export class Task<Data = unknown, Result = unknown, Input = Data> {
       );
     for (;;) {
       const call = { timeoutMs: remaining() + responseMarginMs, signal, onRetry };
-      const { id, state, result, ...dead } = await this.#wait(target, remaining, call);
+      const { id, state, result, ...status } = await this.#wait(target, remaining, call);
       if (state === "COMPLETED") return result as Result;
       if (state === "DEAD" || state === "CANCELLED") {
-        throw new MessageFailedError(id, state, dead.deadReason, dead.reasonCode, dead.lastError);
+        const { deadReason, reasonCode, lastError, replacedBy } = status;
+        throw new MessageFailedError(id, state, deadReason, reasonCode, lastError, replacedBy);
       }
       // If the message is deleted, its idempotency key can refer to a new message.
       target = id;
@@ -201,16 +210,25 @@ export class Task<Data = unknown, Result = unknown, Input = Data> {
     options: RetryOptions,
   ): Promise<MessageStatus<Result>> {
     const { case: field, value } = parseTarget(target);
-    const { messageId, state, finished, result, deadReason, reasonCode, lastError } =
-      await this.client.connection.call(
-        ProducerService.method.waitMessage,
-        () => ({
-          queue: this.queueName,
-          [field]: value,
-          waitMs: toInt64(Math.min(waitMs(), maxPollMs)),
-        }),
-        options,
-      );
+    const {
+      messageId,
+      state,
+      finished,
+      result,
+      deadReason,
+      reasonCode,
+      lastError,
+      progress,
+      replacedBy,
+    } = await this.client.connection.call(
+      ProducerService.method.waitMessage,
+      () => ({
+        queue: this.queueName,
+        [field]: value,
+        waitMs: toInt64(Math.min(waitMs(), maxPollMs)),
+      }),
+      options,
+    );
     return {
       id: messageId,
       state: pb.MessageState[state] as MessageState,
@@ -219,6 +237,8 @@ export class Task<Data = unknown, Result = unknown, Input = Data> {
       deadReason: deadReason ? pb.DeadReason[deadReason] : "",
       reasonCode,
       lastError,
+      progress,
+      replacedBy,
     };
   }
 
@@ -237,9 +257,71 @@ export class Task<Data = unknown, Result = unknown, Input = Data> {
     return pb.MessageState[state] as MessageState;
   }
 
+  /**
+   * Stores a schedule that enqueues `data`, up to 64 KiB, at each tick, or replaces its definition.
+   * It is safe to call at every start: no tick is repeated, and a paused schedule stays paused. The
+   * name has up to 200 bytes. All tasks of a queue share its schedules.
+   */
+  async putSchedule(
+    name: string,
+    data: Input,
+    options: ScheduleOptions & CallOptions,
+  ): Promise<Schedule> {
+    const schedules = this.#schedules(options, scheduleRules);
+    const { contentType, attributes } = options;
+    return schedules.put(name, this.prepare(data, { contentType, attributes }), options);
+  }
+
+  /** Returns a schedule, or rejects with the reason `SCHEDULE_NOT_FOUND`. */
+  async getSchedule(name: string, options: CallOptions = {}): Promise<Schedule> {
+    return this.#schedules(options).call("get", name);
+  }
+
+  /** Returns all schedules of the queue, including those in the server's configuration file. */
+  async listSchedules(options: CallOptions = {}): Promise<Schedule[]> {
+    return this.#schedules(options).list();
+  }
+
+  /** Deletes a schedule and keeps its messages, or rejects with the reason `SCHEDULE_NOT_FOUND`. */
+  async deleteSchedule(name: string, options: CallOptions = {}): Promise<void> {
+    await this.#schedules(options).call("delete", name);
+  }
+
+  /** Stops a schedule from enqueueing messages. */
+  async pauseSchedule(name: string, options: CallOptions = {}): Promise<Schedule> {
+    return this.#schedules(options).call("pause", name);
+  }
+
+  /** Continues a paused schedule. The ticks during the pause are not enqueued. */
+  async resumeSchedule(name: string, options: CallOptions = {}): Promise<Schedule> {
+    return this.#schedules(options).call("resume", name);
+  }
+
+  /** Enqueues a schedule's message now, even if it is paused, and returns the message's id. */
+  async runSchedule(
+    name: string,
+    options: CallOptions & { idempotencyKey?: string } = {},
+  ): Promise<string> {
+    return this.#schedules(options, { idempotencyKey: v.text }).run(name, options.idempotencyKey);
+  }
+
+  /** Returns the next ticks of a named schedule or of a timing: 5 by default, and at most 100. */
+  async previewSchedule(
+    target: string | ScheduleTiming,
+    options: CallOptions & { count?: number } = {},
+  ): Promise<Date[]> {
+    return this.#schedules(options, { count: v.integer(0, 100) }).preview(target, options.count);
+  }
+
+  #schedules(options: CallOptions, rules: Record<string, v.Rule> = {}): Schedules {
+    v.checkOptions(options, { ...rules, ...callRules });
+    return new Schedules(this.client.connection, this.queueName, options.signal);
+  }
+
   /** @internal */
   prepare(data: Input, options: EnqueueOptions, prefix = ""): Outgoing {
     v.checkOptions(options, enqueueRules, prefix);
+    checkCombination(options, prefix);
     const payload = this.payloads.encode(`${prefix}payload`, data);
     const task = this.taskName && {
       attributes: { ...options.attributes, [taskAttribute]: this.taskName },

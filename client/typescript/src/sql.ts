@@ -130,6 +130,11 @@ async function insert(tx: Pinned, client: Context, message: Outgoing): Promise<R
     available_time: options.availableTime,
     max_attempts: options.maxAttempts,
     expire_time: options.expireTime,
+    group_key: options.groupKey,
+    after_group: options.afterGroup,
+    hold_on_dead: options.holdOnDead,
+    replace_pending: options.replacePending,
+    max_delay_ms: options.maxDelayMs ? Math.ceil(options.maxDelayMs) : undefined,
   });
   await tx.run(...statement).catch((error: unknown) => {
     throw translate(tx, error);
@@ -246,5 +251,5 @@ function translate(tx: Transaction, error: unknown): unknown {
   if (/^(payload|result)_too_large/.test(problem)) {
     return new QueueBoxError(tooLarge(argument, problem));
   }
-  return v.invalid(argument === "delay" ? "delay_ms" : argument, `is invalid (${problem})`);
+  return v.invalid(argument.replace(/delay$/, "delay_ms"), `is invalid (${problem})`);
 }

@@ -1,5 +1,6 @@
 // Helpers for unit tests that run without a server.
 
+import { encodeCheckpoint } from "./checkpoint.js";
 import { Client } from "./client.js";
 import { notCommitted } from "./errors.js";
 import { execute, type Handler, type Middleware } from "./handler.js";
@@ -42,6 +43,8 @@ export interface RunOptions extends Partial<Omit<MessageInfo, "queue">> {
   /** Becomes `job.signal`, for example `AbortSignal.abort(new Cancellation("timeout"))`. */
   signal?: AbortSignal;
   middleware?: Middleware[];
+  /** The checkpoint of an earlier attempt. */
+  checkpoint?: unknown;
 }
 
 export interface RunResult<Result> {
@@ -55,6 +58,10 @@ export interface RunResult<Result> {
   error?: string;
   reasonCode?: string;
   delayMs?: number;
+  /** The checkpoint that was stored when the handler ended, if any. */
+  checkpoint?: unknown;
+  /** The last progress that the handler reported, if any. */
+  progress?: string;
 }
 
 /**
@@ -76,6 +83,10 @@ export async function runHandler<Data, Result, Input>(
     maxAttempts: v.integer(0),
     idempotencyKey: v.text,
     orderingKey: v.text,
+    groupKey: v.text,
+    afterGroup: v.text,
+    groupOutcome: v.having("a GroupOutcome", "completed", "dead", "cancelled"),
+    checkpoint: v.anything,
     priority: enqueueRules.priority,
     contentType: v.text,
     attributes: v.textMap,
@@ -85,7 +96,12 @@ export async function runHandler<Data, Result, Input>(
     signal: v.signal,
     middleware: v.array,
   });
-  const { signal = new AbortController().signal, middleware = [], ...overrides } = options;
+  const {
+    signal = new AbortController().signal,
+    middleware = [],
+    checkpoint,
+    ...overrides
+  } = options;
   const {
     payload,
     contentType,
@@ -98,6 +114,9 @@ export async function runHandler<Data, Result, Input>(
     maxAttempts: 0,
     idempotencyKey: "",
     orderingKey: "",
+    groupKey: "",
+    afterGroup: "",
+    groupOutcome: options.afterGroup ? { completed: 0, dead: 0, cancelled: 0 } : undefined,
     priority: 0,
     contentType,
     attributes,
@@ -106,17 +125,25 @@ export async function runHandler<Data, Result, Input>(
     lastError: "",
     ...overrides,
   };
-  const state = new JobState(queue.results, { signal });
+  const state = new JobState(queue.results, {
+    signal,
+    checkpoint: checkpoint === undefined ? new Uint8Array() : encodeCheckpoint(checkpoint),
+  });
   let { action } = await execute(queue.payloads, handler, middleware, { info, payload }, state);
   if (action.type === "complete" && state.transactional) action = state.simulated ?? notCommitted;
+  const { checkpoints } = state;
+  const saved = {
+    ...(checkpoints.checkpoint.length > 0 && { checkpoint: await checkpoints.load() }),
+    ...(checkpoints.progress && { progress: checkpoints.progress }),
+  };
   if (action.type !== "complete") {
     const { type, ...details } = action;
-    return { outcome: type, followUps: [], ...details };
+    return { outcome: type, followUps: [], ...details, ...saved };
   }
   const result = action.result?.length
     ? await queue.results.decode("result", action.result)
     : undefined;
-  return { outcome: "complete", result, followUps: action.followUps.map(record) };
+  return { outcome: "complete", result, followUps: action.followUps.map(record), ...saved };
 }
 
 function record({ queue, data, options }: Outgoing): RecordedMessage {

@@ -73,6 +73,18 @@ test("invalid arguments and unknown options name the field", async () => {
     ["attributes", () => queue.enqueue(1, { attributes: new Map() as never })],
     ["expire_time", () => queue.enqueue(1, { expireTime: new Date(NaN) })],
     ["requests[1].priority", () => queue.enqueueBatch([{ data: 1 }, { data: 1, priority: 0.5 }])],
+    ["ordering_key", () => queue.enqueue(1, { orderingKey: "\x1dk" })],
+    ["group_key", () => queue.enqueue(1, { groupKey: "g", orderingKey: "k" })],
+    ["after_group", () => queue.enqueue(1, { afterGroup: "g", expireTime: new Date() })],
+    ["requests[0].hold_on_dead", () => queue.enqueueBatch([{ data: 1, holdOnDead: true }])],
+    ["replace_pending", () => enqueueInTransaction(noDatabase, queue, 1, { replacePending: true })],
+    ["max_delay_ms", () => queue.enqueue(1, { maxDelayMs: 1 })],
+    [
+      "max_delay_ms",
+      () => queue.enqueue(1, { orderingKey: "k", replacePending: true, delayMs: 2, maxDelayMs: 1 }),
+    ],
+    ["overlap", () => queue.putSchedule("s", 1, { overlap: "skip" as never })],
+    ["typo", () => queue.previewSchedule(typo)],
     ["delay_ms", () => new Snooze(NaN)],
     ["handler", () => new Worker(client).start()],
     // @ts-expect-error A Pool is also a type error.
@@ -92,6 +104,31 @@ test("invalid arguments and unknown options name the field", async () => {
     );
   }
   assert.deepEqual(client.enqueued, []);
+});
+
+test("checkpoints are stored in call order, with the values at the time of the call", async () => {
+  const handler = async (job: Job) => {
+    const state = (await job.loadCheckpoint(v.object({ row: v.number() })))!;
+    void job.saveCheckpoint(0, "first");
+    state.row++;
+    const saving = job.saveCheckpoint(state);
+    state.row++;
+    await saving;
+    throw new Snooze(1);
+  };
+  const run = await runHandler(queue, handler, 1, { checkpoint: { row: 1 } });
+  assert.deepEqual([run.outcome, run.checkpoint, run.progress], ["release", { row: 2 }, "first"]);
+});
+
+test("a refused checkpoint keeps the stored one", async () => {
+  const handler = async (job: Job) => {
+    await assert.rejects(job.saveCheckpoint("x".repeat(16 << 10)), { field: "checkpoint" });
+    await assert.rejects(job.saveCheckpoint(2, "é".repeat(129)), { field: "progress" });
+    await completeInTransaction(noDatabase, job);
+    await assert.rejects(job.clearCheckpoint(), { field: "checkpoint" });
+  };
+  const run = await runHandler(queue, handler, 1, { checkpoint: 1 });
+  assert.deepEqual([run.outcome, run.checkpoint], ["complete", 1]);
 });
 
 test("the default port is 7420", () => {

@@ -63,6 +63,24 @@ test("enqueue binds each value to its parameter", async () => {
   for (const [name, value] of Object.entries(expected)) assert.deepEqual(argument(name), value);
 });
 
+test("enqueue binds the options of groups and debounce", async () => {
+  const { queue } = connect(address);
+  const { tx, calls } = begin(() => ({}));
+  const debounce = { orderingKey: "k", replacePending: true, maxDelayMs: 7 };
+  for (const options of [{ groupKey: "g" }, { afterGroup: "g", holdOnDead: true }, debounce]) {
+    await enqueueInTransaction(tx, queue, 1, options);
+  }
+  const names = ["group_key", "after_group", "hold_on_dead", "replace_pending", "max_delay_ms"];
+  assert.deepEqual(
+    calls.map(({ argument }) => names.map(argument)),
+    [
+      ["g", null, 0, 0, null],
+      [null, "g", 1, 0, null],
+      [null, null, 0, 1, 7],
+    ],
+  );
+});
+
 test("an argument error names the field", async () => {
   const { tx } = begin(() => {
     const cause = new Error("queuebox: ordering_key_too_long: at most 255 bytes are allowed");

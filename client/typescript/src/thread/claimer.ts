@@ -100,6 +100,7 @@ export class Claimer {
 
 export function toDelivery(claimed: ClaimedMessage, { key, startBy }: Lease): Delivery {
   const message = claimed.message!;
+  const { payload, checkpoint, groupOutcome } = message;
   const info = {
     id: message.messageId,
     queue: message.queue,
@@ -107,6 +108,13 @@ export function toDelivery(claimed: ClaimedMessage, { key, startBy }: Lease): De
     maxAttempts: message.maxAttempts,
     idempotencyKey: message.idempotencyKey,
     orderingKey: message.orderingKey,
+    groupKey: message.groupKey,
+    afterGroup: message.afterGroup,
+    groupOutcome: groupOutcome && {
+      completed: Number(groupOutcome.completedCount),
+      dead: Number(groupOutcome.deadCount),
+      cancelled: Number(groupOutcome.cancelledCount),
+    },
     priority: message.priority,
     contentType: message.contentType,
     attributes: message.attributes,
@@ -114,5 +122,5 @@ export function toDelivery(claimed: ClaimedMessage, { key, startBy }: Lease): De
     createTime: new Date(timestampMs(message.createTime!)),
     lastError: message.lastError,
   };
-  return { key, token: claimed.claimToken, info, payload: message.payload, startBy };
+  return { key, token: claimed.claimToken, info, payload, checkpoint, startBy };
 }

@@ -16,6 +16,8 @@ export class Lease {
    */
   transactional = false;
   started = false;
+  /** The sequence number of the latest checkpoint or progress. */
+  sequence = 0n;
   /** The settlement that a timeout or shutdown selected. It replaces the handler's outcome. */
   forced: Settlement | undefined;
   durationMs: number;

@@ -2,12 +2,13 @@ import { sharedNow } from "../async.js";
 import type { Connection } from "../connection.js";
 import { claimLost, notCommitted, type CancellationCause, type Status } from "../errors.js";
 import type * as pb from "../gen/queuebox/v1/worker_service_pb.js";
-import type { SettleOutcome } from "../message.js";
+import type { Saved, SettleOutcome } from "../message.js";
 import { endsClaim, fromItem } from "../status.js";
 import { Heartbeat, type HeartbeatListener } from "./heartbeat.js";
 import { Lease } from "./lease.js";
 import type { Outbox } from "./outbox.js";
 import type { ClaimParams, LeaseCommand, Settlement } from "./protocol.js";
+import { save } from "./save.js";
 import { Settler } from "./settler.js";
 import { TransactionRenewer } from "./transaction-renewer.js";
 
@@ -58,6 +59,8 @@ export class Leases implements HeartbeatListener {
         lease.confirming = true;
         if (lease.renewAt !== Infinity) lease.renewAt = lease.batchFrom = performance.now();
         return this.#schedule(lease.dueAt);
+      case "save":
+        return void this.#save(lease, command);
       case "shutdown":
         lease.shutdownSignalAt = performance.now() + command.timeoutMs * 0.8;
         lease.shutdownReleaseAt = performance.now() + command.timeoutMs * 0.9;
@@ -168,6 +171,22 @@ export class Leases implements HeartbeatListener {
     } else if (lease.transactional && lease.renewAt <= now) {
       lease.renewAt = Infinity;
       this.#transactions.renew(lease);
+    }
+  }
+
+  /** The renewal schedule is unchanged, because only a renewal on the stream enables signals. */
+  async #save(lease: Lease, saved: Saved): Promise<void> {
+    const sequence = ++lease.sequence;
+    const result = await save(this.connection, this.outbox, lease, sequence, saved);
+    if (sequence !== lease.sequence) return; // The handler has stopped waiting for this save.
+    const error = result && "code" in result ? result : undefined;
+    if (error && endsClaim(error)) {
+      if (lease.state === "held") this.#onRenewed(lease, 0, error);
+    } else if (result) {
+      if ("cancelRequested" in result && result.cancelRequested && lease.state === "held") {
+        this.#signal(lease, "cancelled");
+      }
+      this.outbox.emit({ type: "saved", key: lease.key, error });
     }
   }
 

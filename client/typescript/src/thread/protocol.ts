@@ -4,7 +4,7 @@ import type { MessagePort } from "node:worker_threads";
 import type { Config } from "../config.js";
 import type { CancellationCause, Status } from "../errors.js";
 import type { EnqueueRequest } from "../gen/queuebox/v1/producer_service_pb.js";
-import type { Failure, MessageInfo, SettleOutcome } from "../message.js";
+import type { Failure, MessageInfo, Saved, SettleOutcome } from "../message.js";
 
 export interface ThreadData {
   config: Config;
@@ -29,6 +29,7 @@ export interface Delivery {
   token: string;
   info: MessageInfo;
   payload: Uint8Array;
+  checkpoint: Uint8Array;
   /** The sharedNow() after which the handler must wait for a renewal. */
   startBy: number;
 }
@@ -42,6 +43,8 @@ export type LeaseCommand =
   | { type: "started" }
   // The handler cannot start until the lease is renewed.
   | { type: "confirm" }
+  // The handler saves a checkpoint or progress. A claim has one such command in progress at most.
+  | ({ type: "save" } & Saved)
   // The worker must stop within timeoutMs.
   | { type: "shutdown"; timeoutMs: number }
   // A client transaction is about to complete the message.
@@ -60,6 +63,8 @@ export type LeaseEvent =
   | { type: "signal"; cause: CancellationCause; status?: Status }
   // The renewal that "confirm" requested has succeeded.
   | { type: "confirmed"; startBy: number }
+  // The server has applied a "save", or has refused it while the claim is still held.
+  | { type: "saved"; error?: Status }
   // The server rejected a settlement, and the claim is still held.
   | { type: "rejected"; result: Status }
   // The last event of every claim.

@@ -22,11 +22,17 @@ interface Message extends Fields<"key" | "ordering_key", "priority" | "delay_ms"
   task?: string;
   attributes?: Record<string, string>;
   invalid_key?: boolean;
+  group_key?: string;
+  after_group?: string;
+  hold_on_dead?: boolean;
+  replace_pending?: boolean;
+  max_delay_ms?: number;
 }
 
 interface Step extends Fields<"do" | "path" | "queue" | "sql" | "text" | "code", "ms" | "size"> {
   attempt?: number;
   cause?: string;
+  progress?: string;
   message: Message;
   value: unknown;
   commit: boolean;
@@ -50,6 +56,11 @@ type Command = Fields<"op" | "queue" | "codec" | "id" | "sql" | "action" | "trac
     background?: boolean;
     settings: object;
     key?: string;
+    name: string;
+    cron?: string;
+    time_zone?: string;
+    every_ms?: number;
+    count?: number;
     database: Fields<"engine" | "host" | "user" | "password" | "name", "port">;
     message: Message;
     messages: Message[];
@@ -79,8 +90,8 @@ function write(value: object): void {
 }
 
 function describe(error: unknown): object {
-  const { code, reason, field, message } = error as qb.QueueBoxError;
-  return { code, reason, field, message };
+  const { code, reason, field, message, replacedBy } = error as qb.MessageFailedError;
+  return { code, reason, field, message, replaced_by: replacedBy };
 }
 
 const order = v.object({
@@ -130,6 +141,11 @@ function optionsOf(m: Message): qb.EnqueueOptions {
     delayMs: m.delay_ms,
     maxAttempts: m.max_attempts,
     attributes: m.attributes,
+    groupKey: m.group_key,
+    afterGroup: m.after_group,
+    holdOnDead: m.hold_on_dead,
+    replacePending: m.replace_pending,
+    maxDelayMs: m.max_delay_ms,
   };
 }
 
@@ -190,6 +206,17 @@ async function startTracing(): Promise<qb.Tracer> {
   return (await import("@queuebox/client/otel")).createTracer();
 }
 
+function saved(job: qb.Job, saving: Promise<void>): Promise<object> {
+  return saving.then(
+    async () => ({ checkpoint: await job.loadCheckpoint() }),
+    (error) => ({ error: describe(error) }),
+  );
+}
+
+function scheduleOf({ name, cron, timeZone, everyMs, paused }: qb.Schedule): object {
+  return { name, cron, time_zone: timeZone, every_ms: everyMs, paused };
+}
+
 async function runSteps(job: qb.Job, emit: (event: string, fields?: object) => void) {
   for (const step of job.data as Step[]) {
     if (step.attempt && step.attempt !== job.attempt) continue;
@@ -228,6 +255,15 @@ async function runSteps(job: qb.Job, emit: (event: string, fields?: object) => v
         emit("tx_closed", { error });
         break;
       }
+      case "save_checkpoint":
+        emit("saved", await saved(job, job.saveCheckpoint(step.value, step.progress)));
+        break;
+      case "clear_checkpoint":
+        emit("saved", await saved(job, job.clearCheckpoint()));
+        break;
+      case "report_progress":
+        emit("saved", await saved(job, job.reportProgress(step.text)));
+        break;
       case "return":
         return step.value;
       case "return_large":
@@ -295,20 +331,49 @@ const operations: Record<string, (c: Command) => Promise<object | void> | object
     return { result: resultOf(await queueOf(c.queue, c.codec).result(targetOf(c), options)) };
   },
   async state(c) {
-    const { deadReason, reasonCode, lastError, ...status } = await queueOf(c.queue, c.codec).state(
-      targetOf(c),
-    );
+    const { deadReason, reasonCode, lastError, replacedBy, ...status } = await queueOf(
+      c.queue,
+      c.codec,
+    ).state(targetOf(c));
     return {
       ...status,
       result: resultOf(status.result),
       dead_reason: deadReason,
       reason_code: reasonCode,
       last_error: lastError,
+      replaced_by: replacedBy,
     };
   },
   declare: (c) => queueOf(c.queue).declare(settingsOf(c.settings)),
   async cancel(c) {
     await queueOf(c.queue).cancel(c.id);
+  },
+  async schedule({ name, codec, message, ...c }) {
+    const queue = taskOf(c.queue, codec, message);
+    switch (c.action) {
+      case "put":
+        return scheduleOf(
+          await queue.putSchedule(name, dataOf(message, codec), {
+            cron: c.cron,
+            timeZone: c.time_zone,
+            everyMs: c.every_ms,
+            attributes: message.attributes,
+            groupKey: message.group_key,
+          }),
+        );
+      case "get":
+      case "pause":
+      case "resume":
+        return scheduleOf(await queue[`${c.action}Schedule`](name));
+      case "list":
+        return { names: (await queue.listSchedules()).map((schedule) => schedule.name) };
+      case "run":
+        return { id: await queue.runSchedule(name) };
+      case "preview":
+        return { times: (await queue.previewSchedule(name, { count: c.count })).map(Number) };
+      default:
+        return queue.deleteSchedule(name);
+    }
   },
   async claim(c) {
     const claimed = await queueOf(c.queue).claim({
@@ -338,7 +403,13 @@ const operations: Record<string, (c: Command) => Promise<object | void> | object
       const handler = (task?: string) => async (job: qb.Job) => {
         const emit = (event: string, fields = {}) =>
           write({ event, id: job.id, attempt: job.attempt, ...fields });
-        emit("started", { task });
+        emit("started", {
+          task,
+          group_key: job.groupKey,
+          after_group: job.afterGroup,
+          group_outcome: job.groupOutcome,
+          checkpoint: await job.loadCheckpoint(),
+        });
         try {
           return echo ? job.data : await runSteps(job, emit);
         } finally {
