@@ -21,6 +21,8 @@ import dev.queuebox.QueueBoxException;
 import dev.queuebox.QueueSettings;
 import dev.queuebox.RejectException;
 import dev.queuebox.RetryAfterException;
+import dev.queuebox.Schedule;
+import dev.queuebox.ScheduleOptions;
 import dev.queuebox.SnoozeException;
 import dev.queuebox.Worker;
 import io.opentelemetry.api.trace.Span;
@@ -39,7 +41,9 @@ import java.sql.Connection;
 import java.sql.DriverManager;
 import java.sql.SQLException;
 import java.time.Duration;
+import java.time.Instant;
 import java.time.OffsetDateTime;
+import java.time.ZoneId;
 import java.util.ArrayList;
 import java.util.HashMap;
 import java.util.Locale;
@@ -142,10 +146,15 @@ public final class Driver {
             .put("dead_reason", state.deadReason())
             .put("reason_code", state.reasonCode())
             .put("last_error", state.lastError())
+            .put("progress", state.progress())
+            .put("replaced_by", state.replacedBy())
             .putPOJO("result", state.result());
       }
       case "declare" -> {
         return queue(c, "queue").declare(settings(c.path("settings")));
+      }
+      case "schedule" -> {
+        return schedule(c);
       }
       case "status" -> {
         var status = worker.status();
@@ -201,6 +210,50 @@ public final class Driver {
     client = builder.connect();
   }
 
+  private Object schedule(JsonNode c) throws IOException {
+    JsonNode m = c.path("message");
+    var queue = target(c, m);
+    String name = text(c, "name");
+    return switch (text(c, "action")) {
+      case "put" -> summary(queue.putSchedule(name, message(c, m).data(), scheduleOptions(c, m)));
+      case "get" -> summary(queue.getSchedule(name));
+      case "pause" -> summary(queue.pauseSchedule(name));
+      case "resume" -> summary(queue.resumeSchedule(name));
+      case "list" -> Map.of("names", queue.listSchedules().stream().map(Schedule::name).toList());
+      case "run" -> Map.of("id", queue.runSchedule(name));
+      case "preview" -> {
+        var times = queue.previewSchedule(name, c.path("count").asInt());
+        yield Map.of("times", times.stream().map(Instant::toEpochMilli).toList());
+      }
+      default -> {
+        queue.deleteSchedule(name);
+        yield Map.of();
+      }
+    };
+  }
+
+  private static ScheduleOptions scheduleOptions(JsonNode c, JsonNode m) {
+    var options =
+        c.has("cron")
+            ? ScheduleOptions.cron(text(c, "cron"))
+            : ScheduleOptions.every(millis(c.path("every_ms")));
+    option(c, "time_zone", v -> options.timeZone(ZoneId.of(v.asText())));
+    option(m, "group_key", v -> options.groupKey(v.asText()));
+    m.path("attributes")
+        .properties()
+        .forEach(e -> options.attribute(e.getKey(), e.getValue().asText()));
+    return options;
+  }
+
+  private static Object summary(Schedule schedule) {
+    return JSON.createObjectNode()
+        .put("name", schedule.name())
+        .put("cron", schedule.cron())
+        .put("time_zone", schedule.timeZone())
+        .put("every_ms", schedule.every().toMillis())
+        .put("paused", schedule.paused());
+  }
+
   private void work(JsonNode c) {
     worker = client.worker();
     option(c, "lease_ms", v -> worker.lease(millis(v)));
@@ -230,7 +283,12 @@ public final class Driver {
     worker.handle(
         queue,
         job -> {
-          event("started", job, details);
+          var started = new HashMap<String, Object>(details);
+          started.put("group_key", job.groupKey());
+          started.put("after_group", job.afterGroup());
+          job.groupOutcome().ifPresent(outcome -> started.put("group_outcome", outcome));
+          job.checkpoint(Object.class).ifPresent(value -> started.put("checkpoint", value));
+          event("started", job, started);
           try {
             return q.path("echo").asBoolean() ? job.data() : runSteps(queue, job);
           } finally {
@@ -258,6 +316,8 @@ public final class Driver {
         case "follow_up" ->
             job.followUpMessage(target(s, s.get("message")), message(s, s.get("message")));
         case "complete_tx" -> event("tx_closed", job, completeInTransaction(queue, job, s));
+        case "save_checkpoint", "clear_checkpoint", "report_progress" ->
+            event("saved", job, save(job, s));
         case "return" -> {
           return value(s);
         }
@@ -282,6 +342,25 @@ public final class Driver {
       }
     }
     return null;
+  }
+
+  private static Map<String, ?> save(Job<Object> job, JsonNode step) {
+    try {
+      if (text(step, "do").equals("clear_checkpoint")) {
+        job.clearCheckpoint();
+      } else if (text(step, "do").equals("report_progress")) {
+        job.reportProgress(text(step, "text"));
+      } else if (step.has("progress")) {
+        job.saveCheckpoint(value(step), text(step, "progress"));
+      } else {
+        job.saveCheckpoint(value(step));
+      }
+      return job.checkpoint(Object.class)
+          .map(value -> Map.of("checkpoint", value))
+          .orElse(Map.of());
+    } catch (QueueBoxException e) {
+      return Map.of("error", error(e));
+    }
   }
 
   private Map<String, ?> completeInTransaction(
@@ -366,6 +445,11 @@ public final class Driver {
     option(s, "default_lease_ms", v -> settings.defaultLease(millis(v)));
     option(s, "max_in_flight", v -> settings.maxInFlight(v.asInt()));
     option(s, "max_claims_per_second", v -> settings.maxClaimsPerSecond(v.asDouble()));
+    option(s, "max_in_flight_per_group", v -> settings.maxInFlightPerGroup(v.asInt()));
+    option(
+        s,
+        "max_claims_per_second_per_group",
+        v -> settings.maxClaimsPerSecondPerGroup(v.asDouble()));
     option(s, "block_on_dead", v -> settings.blockOnDead(v.asBoolean()));
     return settings;
   }
@@ -379,6 +463,11 @@ public final class Driver {
     option(m, "priority", v -> message.priority(v.asInt()));
     option(m, "delay_ms", v -> message.delay(millis(v)));
     option(m, "max_attempts", v -> message.maxAttempts(v.asInt()));
+    option(m, "group_key", v -> message.groupKey(v.asText()));
+    option(m, "after_group", v -> message.afterGroup(v.asText()));
+    option(m, "hold_on_dead", v -> message.holdOnDead(v.asBoolean()));
+    option(m, "replace_pending", v -> message.replacePending(v.asBoolean()));
+    option(m, "max_delay_ms", v -> message.maxDelay(millis(v)));
     m.path("attributes")
         .properties()
         .forEach(e -> message.attribute(e.getKey(), e.getValue().asText()));
@@ -428,7 +517,16 @@ public final class Driver {
   private static Object error(Exception failure) {
     return failure instanceof QueueBoxException e
         ? Map.of(
-            "code", e.code(), "reason", e.reason(), "field", e.field(), "message", e.getMessage())
+            "code",
+            e.code(),
+            "reason",
+            e.reason(),
+            "field",
+            e.field(),
+            "message",
+            e.getMessage(),
+            "replaced_by",
+            e.metadata().getOrDefault("replaced_by", ""))
         : Map.of("message", failure.toString());
   }
 

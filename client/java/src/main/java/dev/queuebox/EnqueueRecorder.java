@@ -6,6 +6,8 @@ import dev.queuebox.v1.DeclareQueueRequest;
 import dev.queuebox.v1.DeclareQueueResponse;
 import dev.queuebox.v1.EnqueueRequest;
 import dev.queuebox.v1.EnqueueResponse;
+import dev.queuebox.v1.RenewRequest;
+import dev.queuebox.v1.RenewResponse;
 import io.grpc.CallOptions;
 import io.grpc.Channel;
 import io.grpc.ClientCall;
@@ -52,6 +54,8 @@ final class EnqueueRecorder implements ClientInterceptor {
           listener.onMessage((A) response.build());
         } else if (request instanceof DeclareQueueRequest) {
           listener.onMessage((A) DeclareQueueResponse.newBuilder().setApplied(true).build());
+        } else if (request instanceof RenewRequest) {
+          listener.onMessage((A) RenewResponse.getDefaultInstance());
         } else {
           status =
               Status.UNIMPLEMENTED.withDescription(

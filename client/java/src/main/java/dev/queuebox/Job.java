@@ -1,6 +1,9 @@
 package dev.queuebox;
 
+import com.fasterxml.jackson.core.type.TypeReference;
+import com.google.protobuf.ByteString;
 import dev.queuebox.v1.EnqueueRequest;
+import dev.queuebox.v1.RenewRequest;
 import java.time.Instant;
 import java.util.List;
 import java.util.Map;
@@ -68,6 +71,26 @@ public sealed class Job<T> permits Claim {
     return lease.message.getOrderingKey();
   }
 
+  /** Returns the group that the message belongs to. */
+  public String groupKey() {
+    return lease.message.getGroupKey();
+  }
+
+  /** Returns the group that the message waited for. */
+  public String afterGroup() {
+    return lease.message.getAfterGroup();
+  }
+
+  /** Returns how the members of {@link #afterGroup} ended, if the message waited for a group. */
+  public Optional<GroupOutcome> groupOutcome() {
+    var counts = lease.message.getGroupOutcome();
+    return lease.message.hasGroupOutcome()
+        ? Optional.of(
+            new GroupOutcome(
+                counts.getCompletedCount(), counts.getDeadCount(), counts.getCancelledCount()))
+        : Optional.empty();
+  }
+
   /** Returns the media type of the payload. */
   public String contentType() {
     return lease.message.getContentType();
@@ -107,6 +130,53 @@ public sealed class Job<T> permits Claim {
    */
   public CompletableFuture<CancelCause> onCancel() {
     return lease.signal.future();
+  }
+
+  /**
+   * Returns the latest checkpoint of this or an earlier attempt, if there is one.
+   *
+   * @throws QueueBoxException with the code {@code INVALID_ARGUMENT} if it cannot be decoded
+   */
+  public <C> Optional<C> checkpoint(Class<C> type) {
+    return lease.checkpoints.decode(Codec.json(type));
+  }
+
+  /** Like {@link #checkpoint(Class)}, for a generic type. */
+  public <C> Optional<C> checkpoint(TypeReference<C> type) {
+    return lease.checkpoints.decode(Codec.json(type));
+  }
+
+  /**
+   * Saves up to 16 KiB of {@link Codec#json(Class) JSON}, from which a later attempt can resume. It
+   * returns once the value is stored. It ignores interrupts and retries while the claim is held. It
+   * cannot follow {@link JobQueue#completeIn}.
+   *
+   * @throws QueueBoxException with the reason {@code CLAIM_LOST} if the claim is lost; the job is
+   *     then cancelled
+   */
+  public void saveCheckpoint(Object value) {
+    lease.checkpoints.save(RenewRequest.newBuilder().setCheckpoint(Checkpoints.encode(value)));
+  }
+
+  /** Saves a checkpoint and {@link #reportProgress progress} together. */
+  public void saveCheckpoint(Object value, String progress) {
+    lease.checkpoints.save(
+        RenewRequest.newBuilder()
+            .setCheckpoint(Checkpoints.encode(value))
+            .setProgress(Checkpoints.checkProgress(progress)));
+  }
+
+  /** Removes the checkpoint. It retries and fails like {@link #saveCheckpoint(Object)}. */
+  public void clearCheckpoint() {
+    lease.checkpoints.save(RenewRequest.newBuilder().setCheckpoint(ByteString.EMPTY));
+  }
+
+  /**
+   * Stores up to 256 bytes of text for producers and operators. An empty string clears it. It
+   * retries and fails like {@link #saveCheckpoint(Object)}.
+   */
+  public void reportProgress(String text) {
+    lease.checkpoints.save(RenewRequest.newBuilder().setProgress(Checkpoints.checkProgress(text)));
   }
 
   /** Adds a follow-up message with the default options. See {@link #followUpMessage}. */

@@ -9,6 +9,7 @@ import dev.queuebox.v1.WaitMessageRequest;
 import java.sql.Connection;
 import java.sql.SQLException;
 import java.time.Duration;
+import java.time.Instant;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.Map;
@@ -35,6 +36,7 @@ public final class JobQueue<T, R> {
   private final Codec<T> payloads;
   private final Codec<R> results;
   private final Runnable enqueueCheck;
+  private final Schedules schedules;
   final Producer producer;
 
   /** Empty unless this object is a task. */
@@ -59,6 +61,7 @@ public final class JobQueue<T, R> {
     this.payloads = Arguments.required("codec", payloads);
     this.results = Arguments.required("codec", results);
     producer = new Producer(client.transport, client.tracing, name, client.generateKeys);
+    schedules = new Schedules(client.transport, name);
   }
 
   /** Returns the queue's name. */
@@ -227,6 +230,61 @@ public final class JobQueue<T, R> {
         CancelRequest.newBuilder().setIdempotencyKey(Arguments.text("idempotency_key", key)));
   }
 
+  /**
+   * Stores a schedule that enqueues {@code data}, up to 64 KiB, at each tick, or replaces its
+   * definition. It is safe to call at every start: no tick is repeated, and a paused schedule stays
+   * paused. The name has up to 200 bytes. All tasks of a queue share its schedules.
+   */
+  public Schedule putSchedule(String name, T data, ScheduleOptions options) {
+    return schedules.put(name, options, encode(NewMessage.<T>of(data), ""));
+  }
+
+  /** Returns a schedule, or fails with {@code SCHEDULE_NOT_FOUND}. */
+  public Schedule getSchedule(String name) {
+    return schedules.get(name);
+  }
+
+  /** Returns all schedules of the queue, including those in the server's configuration file. */
+  public List<Schedule> listSchedules() {
+    return schedules.list();
+  }
+
+  /** Deletes a schedule and keeps its messages, or fails with {@code SCHEDULE_NOT_FOUND}. */
+  public void deleteSchedule(String name) {
+    schedules.delete(name);
+  }
+
+  /** Stops a schedule from enqueueing messages. */
+  public Schedule pauseSchedule(String name) {
+    return schedules.pause(name);
+  }
+
+  /** Continues a paused schedule. The ticks during the pause are not enqueued. */
+  public Schedule resumeSchedule(String name) {
+    return schedules.resume(name);
+  }
+
+  /** Enqueues a schedule's message now, even if it is paused, and returns the message's ID. */
+  public String runSchedule(String name) {
+    return runSchedule(name, Producer.newKey("auto-"));
+  }
+
+  /** Like {@link #runSchedule(String)}, but a call that repeats the key enqueues nothing. */
+  public String runSchedule(String name, String idempotencyKey) {
+    enqueueCheck.run();
+    return schedules.run(name, idempotencyKey);
+  }
+
+  /** Returns the next ticks of a schedule. The count is at most 100, and zero means 5. */
+  public List<Instant> previewSchedule(String name, int count) {
+    return schedules.preview(name, count);
+  }
+
+  /** Like {@link #previewSchedule(String, int)}, for a timing that is not stored. */
+  public List<Instant> previewSchedule(ScheduleOptions options, int count) {
+    return schedules.preview(options, count);
+  }
+
   /** Claims messages with the queue's default lease. */
   public List<Claim<T, R>> claim(int max, Duration wait) {
     return claim(max, wait, Duration.ZERO);
@@ -272,7 +330,8 @@ public final class JobQueue<T, R> {
   }
 
   EnqueueRequest encode(NewMessage<? extends T> message, String fieldPrefix) {
-    return Arguments.required(fieldPrefix + "message", message)
+    Arguments.required(fieldPrefix + "message", message).checkCombination(fieldPrefix);
+    return message
         .options
         .clone()
         .setQueue(name)

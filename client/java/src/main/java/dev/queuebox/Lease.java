@@ -19,6 +19,7 @@ final class Lease {
   final Message message;
   final String token;
   final Signal signal;
+  final Checkpoints checkpoints;
   private final QueueBox client;
 
   volatile long durationMs;
@@ -49,6 +50,7 @@ final class Lease {
     message = claimed.getMessage();
     token = claimed.getClaimToken();
     signal = new Signal(client.transport.callbacks);
+    checkpoints = new Checkpoints(client.transport, this, message.getCheckpoint());
     durationMs = claimed.getLeaseRemainingMs();
     deadline = sent + durationMs;
     long now = Threads.now();

@@ -44,6 +44,49 @@ public final class NewMessage<T> {
     return this;
   }
 
+  /**
+   * Sets the group, such as a tenant or a batch. Groups take turns, and the queue's group limits
+   * apply to each. It cannot be combined with {@link #orderingKey}.
+   */
+  public NewMessage<T> groupKey(String key) {
+    options.setGroupKey(Arguments.text("group_key", key));
+    return this;
+  }
+
+  /**
+   * Holds the message until a group of the same queue has no unfinished member, so enqueue it after
+   * the members or in their batch. It cannot be combined with {@link #groupKey}, {@link
+   * #orderingKey} or {@link #expireTime}.
+   */
+  public NewMessage<T> afterGroup(String key) {
+    options.setAfterGroup(Arguments.text("after_group", key));
+    return this;
+  }
+
+  /** Sets whether {@link #afterGroup} also waits until dead members are redriven or purged. */
+  public NewMessage<T> holdOnDead(boolean hold) {
+    options.setHoldOnDead(hold);
+    return this;
+  }
+
+  /**
+   * Sets whether the enqueue cancels the unclaimed messages with the same {@link #orderingKey}. Add
+   * a {@link #delay} to debounce.
+   */
+  public NewMessage<T> replacePending(boolean replace) {
+    options.setReplacePending(replace);
+    return this;
+  }
+
+  /**
+   * Limits how long {@link #replacePending} can postpone the work, from the first replaced message.
+   * It must be at least the {@link #delay}. The default, zero, means unlimited.
+   */
+  public NewMessage<T> maxDelay(Duration delay) {
+    options.setMaxDelayMs(Arguments.millis("max_delay_ms", delay));
+    return this;
+  }
+
   /** Sets the priority. Higher values are claimed first. The default is 0. */
   public NewMessage<T> priority(int priority) {
     options.setPriority(priority);
@@ -90,5 +133,31 @@ public final class NewMessage<T> {
   public NewMessage<T> metadata(String key, String value) {
     options.putMetadata(Arguments.text("metadata", key), Arguments.text("metadata", value));
     return this;
+  }
+
+  /** Refuses the combinations that the server refuses, also where no server is involved. */
+  void checkCombination(String fieldPrefix) {
+    boolean ordered = !options.getOrderingKey().isEmpty();
+    boolean member = !options.getGroupKey().isEmpty();
+    boolean callback = !options.getAfterGroup().isEmpty();
+    long maxDelayMs = options.getMaxDelayMs();
+    if (ordered && options.getOrderingKey().charAt(0) == 0x1D) {
+      throw Errors.invalid(fieldPrefix + "ordering_key", "must not start with U+001D");
+    } else if (member && ordered) {
+      throw Errors.invalid(fieldPrefix + "group_key", "cannot be combined with ordering_key");
+    } else if (callback && (member || ordered || options.hasExpireTime())) {
+      throw Errors.invalid(
+          fieldPrefix + "after_group",
+          "cannot be combined with group_key, ordering_key or expire_time");
+    } else if (options.getHoldOnDead() && !callback) {
+      throw Errors.invalid(fieldPrefix + "hold_on_dead", "requires after_group");
+    } else if (options.getReplacePending() && !ordered) {
+      throw Errors.invalid(fieldPrefix + "replace_pending", "requires ordering_key");
+    } else if (maxDelayMs > 0 && !options.getReplacePending()) {
+      throw Errors.invalid(fieldPrefix + "max_delay_ms", "requires replace_pending");
+    } else if (maxDelayMs > 0 && maxDelayMs < options.getDelayMs()) {
+      throw Errors.invalid(
+          fieldPrefix + "max_delay_ms", "must be at least delay_ms, but is " + maxDelayMs);
+    }
   }
 }

@@ -109,7 +109,9 @@ record Producer(Transport transport, Tracing tracing, String queue, boolean gene
         decode.apply(response.getResult()),
         deadReason(response),
         response.getReasonCode(),
-        response.getLastError());
+        response.getLastError(),
+        response.getProgress(),
+        response.getReplacedBy());
   }
 
   private static MessageState stateOf(dev.queuebox.v1.MessageState state) {
@@ -178,8 +180,15 @@ record Producer(Transport transport, Tracing tracing, String queue, boolean gene
                 response.getLastError()),
             null);
       }
-      default ->
-          throw Errors.local(Status.Code.ABORTED, "MESSAGE_CANCELLED", subject + " was cancelled");
+      default -> {
+        String next = response.getReplacedBy();
+        throw new QueueBoxException(
+            Status.Code.ABORTED,
+            "MESSAGE_CANCELLED",
+            subject + " was cancelled" + (next.isEmpty() ? "" : " and replaced by message " + next),
+            next.isEmpty() ? Map.of() : Map.of("replaced_by", next),
+            null);
+      }
     };
   }
 }

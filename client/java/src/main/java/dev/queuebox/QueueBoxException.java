@@ -55,7 +55,8 @@ public final class QueueBoxException extends RuntimeException {
 
   /**
    * Returns details that depend on the reason. {@code MESSAGE_DEAD} has {@code dead_reason}, {@code
-   * reason_code} and {@code last_error}.
+   * reason_code} and {@code last_error}. {@code MESSAGE_CANCELLED} has {@code replaced_by} if
+   * another message replaced the awaited one.
    */
   public Map<String, String> metadata() {
     return Map.copyOf(metadata);

@@ -1,11 +1,13 @@
 package dev.queuebox;
 
+import com.google.protobuf.ByteString;
 import dev.queuebox.v1.ClaimedMessage;
 import dev.queuebox.v1.EnqueueRequest;
 import dev.queuebox.v1.Message;
 import java.time.Instant;
 import java.util.List;
 import java.util.Map;
+import java.util.Optional;
 
 /**
  * Runs handlers and records enqueues without a server. Payloads and results pass through the
@@ -16,6 +18,8 @@ public final class QueueBoxTester implements AutoCloseable {
   private final QueueBox client;
   private int attempt = 1;
   private CancelCause cancelCause;
+  private ByteString checkpoint = ByteString.EMPTY;
+  private GroupOutcome groupOutcome = new GroupOutcome(0, 0, 0);
 
   /** Creates a tester with no recorded messages. */
   public QueueBoxTester() {
@@ -42,6 +46,18 @@ public final class QueueBoxTester implements AutoCloseable {
     return this;
   }
 
+  /** Gives the following jobs the checkpoint of an earlier attempt. Null turns this off. */
+  public QueueBoxTester checkpoint(Object value) {
+    checkpoint = value == null ? ByteString.EMPTY : Checkpoints.encode(value);
+    return this;
+  }
+
+  /** Sets the outcome of the following jobs that wait for a group. The default is all zeros. */
+  public QueueBoxTester groupOutcome(GroupOutcome outcome) {
+    groupOutcome = Arguments.required("group_outcome", outcome);
+    return this;
+  }
+
   /** Runs a handler on the calling thread. */
   public <T, R> Run<R> run(JobQueue<T, R> queue, T data, Handler<T, ? extends R> handler) {
     return runMessage(queue, NewMessage.of(data), handler);
@@ -51,11 +67,11 @@ public final class QueueBoxTester implements AutoCloseable {
   public <T, R> Run<R> runMessage(
       JobQueue<T, R> queue, NewMessage<? extends T> message, Handler<T, ? extends R> handler) {
     var route = new Route<>(queue, handler, List.of());
-    Lease lease = deliver(queue.encode(message, ""), attempt);
+    Lease lease = deliver(queue.encode(message, ""), attempt, checkpoint);
     if (cancelCause != null) {
       lease.signal.raise(cancelCause);
     }
-    return new Run<>(queue, route.invoke(lease));
+    return new Run<>(queue, route.invoke(lease), lease.checkpoints);
   }
 
   /** Returns the messages that {@link #client} enqueued to a queue or task, as jobs. */
@@ -74,11 +90,14 @@ public final class QueueBoxTester implements AutoCloseable {
         .filter(
             message ->
                 message.getAttributesOrDefault(JobQueue.TASK_ATTRIBUTE, "").equals(queue.task))
-        .map(message -> new Job<>(deliver(message, 1), queue.decode(message.getPayload())))
+        .map(
+            message ->
+                new Job<>(
+                    deliver(message, 1, ByteString.EMPTY), queue.decode(message.getPayload())))
         .toList();
   }
 
-  private Lease deliver(EnqueueRequest request, int attempt) {
+  private Lease deliver(EnqueueRequest request, int attempt, ByteString checkpoint) {
     var message =
         Message.newBuilder()
             .setMessageId("test")
@@ -87,12 +106,22 @@ public final class QueueBoxTester implements AutoCloseable {
             .setContentType(request.getContentType())
             .setIdempotencyKey(request.getIdempotencyKey())
             .setOrderingKey(request.getOrderingKey())
+            .setGroupKey(request.getGroupKey())
+            .setAfterGroup(request.getAfterGroup())
+            .setCheckpoint(checkpoint)
             .setPriority(request.getPriority())
             .setMaxAttempts(request.getMaxAttempts())
             .putAllAttributes(request.getAttributesMap())
             .putAllMetadata(request.getMetadataMap())
             .setCreateTime(Arguments.timestamp("create_time", Instant.now()))
             .setAttempt(attempt);
+    if (!request.getAfterGroup().isEmpty()) {
+      message
+          .getGroupOutcomeBuilder()
+          .setCompletedCount(groupOutcome.completed())
+          .setDeadCount(groupOutcome.dead())
+          .setCancelledCount(groupOutcome.cancelled());
+    }
     var claimed =
         ClaimedMessage.newBuilder()
             .setMessage(message)
@@ -108,10 +137,12 @@ public final class QueueBoxTester implements AutoCloseable {
   public final class Run<R> {
     private final JobQueue<?, R> queue;
     private final Route.Result call;
+    private final Checkpoints saved;
 
-    private Run(JobQueue<?, R> queue, Route.Result call) {
+    private Run(JobQueue<?, R> queue, Route.Result call, Checkpoints saved) {
       this.queue = queue;
       this.call = call;
+      this.saved = saved;
     }
 
     /** Returns the outcome that the handler requested. It is never {@code CANCELLED}. */
@@ -129,6 +160,16 @@ public final class QueueBoxTester implements AutoCloseable {
       return call.settlement() instanceof Settlement.Complete complete
           ? queue.decodeResult(complete.result())
           : null;
+    }
+
+    /** Returns the checkpoint that was stored when the handler ended, if any. */
+    public <C> Optional<C> checkpoint(Class<C> type) {
+      return saved.decode(Codec.json(type));
+    }
+
+    /** Returns the last progress that the handler reported, or an empty string. */
+    public String progress() {
+      return saved.progress;
     }
 
     /** Returns what the handler threw, or null if the job was completed. */

@@ -61,6 +61,18 @@ public final class QueueSettings {
     return this;
   }
 
+  /** Limits the active claims of each group, to at most 10,000. Zero means unlimited. */
+  public QueueSettings maxInFlightPerGroup(int claims) {
+    request.setMaxInFlightPerGroup(claims);
+    return this;
+  }
+
+  /** Limits the claim rate of each group. Zero means unlimited. */
+  public QueueSettings maxClaimsPerSecondPerGroup(double rate) {
+    request.setMaxClaimsPerSecondPerGroup(rate);
+    return this;
+  }
+
   /** Sets whether a dead message blocks later messages with its ordering key. */
   public QueueSettings blockOnDead(boolean block) {
     request.setBlockOnDead(block);

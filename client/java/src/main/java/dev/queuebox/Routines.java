@@ -24,7 +24,9 @@ record Routines(Connection connection, Dialect dialect, String schema) {
       SELECT %senqueue(queue => ?::text, payload => ?::bytea, content_type => ?::text,
         attributes => ?::text::jsonb, metadata => ?::text::jsonb, idempotency_key => ?::text,
         ordering_key => ?::text, priority => ?::bigint, delay_ms => ?::bigint,
-        available_time => ?::timestamptz, max_attempts => ?::bigint, expire_time => ?::timestamptz)
+        available_time => ?::timestamptz, max_attempts => ?::bigint, expire_time => ?::timestamptz,
+        group_key => ?::text, after_group => ?::text, hold_on_dead => ?::boolean,
+        replace_pending => ?::boolean, max_delay_ms => ?::bigint)
       """;
   private static final String POSTGRES_COMPLETE =
       "SELECT * FROM %scomplete(?::text, ?::text, ?::text, ?::bytea)";
@@ -39,7 +41,9 @@ record Routines(Connection connection, Dialect dialect, String schema) {
       EXEC %senqueue @queue = ?, @payload = ?, @content_type = ?,
         @attributes = ?, @metadata = ?, @idempotency_key = ?,
         @ordering_key = ?, @priority = ?, @delay_ms = ?,
-        @available_time = ?, @max_attempts = ?, @expire_time = ?
+        @available_time = ?, @max_attempts = ?, @expire_time = ?,
+        @group_key = ?, @after_group = ?, @hold_on_dead = ?,
+        @replace_pending = ?, @max_delay_ms = ?
       """;
   private static final String SQL_SERVER_COMPLETE =
       """
@@ -52,7 +56,7 @@ record Routines(Connection connection, Dialect dialect, String schema) {
       Pattern.compile(
           "queuebox: ((queue|payload|content_type|attributes|metadata|idempotency_key|ordering_key"
               + "|priority|delay|available_time|max_attempts|expire_time|message_id|claim_token"
-              + "|result)_.*)");
+              + "|result|group_key|after_group|hold_on_dead|replace_pending|max_delay)_.*)");
 
   void enqueue(EnqueueRequest message) throws SQLException {
     var arguments = new ArrayList<Object>();
@@ -105,6 +109,11 @@ record Routines(Connection connection, Dialect dialect, String schema) {
     options.put("available_time", m.hasAvailableTime() ? time(m.getAvailableTime()) : null);
     options.put("max_attempts", m.getMaxAttempts() == 0 ? null : m.getMaxAttempts());
     options.put("expire_time", m.hasExpireTime() ? time(m.getExpireTime()) : null);
+    options.put("group_key", m.getGroupKey().isEmpty() ? null : m.getGroupKey());
+    options.put("after_group", m.getAfterGroup().isEmpty() ? null : m.getAfterGroup());
+    options.put("hold_on_dead", m.getHoldOnDead() ? true : null);
+    options.put("replace_pending", m.getReplacePending() ? true : null);
+    options.put("max_delay_ms", m.getMaxDelayMs() == 0 ? null : m.getMaxDelayMs());
     return options;
   }
 
@@ -161,7 +170,7 @@ record Routines(Connection connection, Dialect dialect, String schema) {
       if (!invalid || !text.find()) {
         throw e;
       }
-      String field = text.group(2).equals("delay") ? "delay_ms" : text.group(2);
+      String field = text.group(2).replace("delay", "delay_ms");
       // The driver's exception is not the cause, because its text can quote the arguments.
       throw Errors.invalid(field, "is invalid (" + text.group(1) + ")");
     }

@@ -13,6 +13,7 @@ import java.sql.DatabaseMetaData;
 import java.sql.PreparedStatement;
 import java.sql.ResultSet;
 import java.sql.SQLException;
+import java.time.Duration;
 import java.time.Instant;
 import java.util.HashMap;
 import java.util.List;
@@ -118,6 +119,20 @@ class SqlServerTest {
             Map.entry("max_attempts", 5),
             Map.entry("expire_time", 6L)),
         arguments);
+  }
+
+  @Test
+  void enqueueBindsTheOptionsOfGroupsAndDebounce() throws SQLException {
+    queue.enqueueIn(connection, NewMessage.of("a").groupKey("g"));
+    assertEquals("N'g'", arguments.get("group_key"));
+    queue.enqueueIn(connection, NewMessage.of("a").afterGroup("h").holdOnDead(true));
+    assertEquals("N'h'", arguments.get("after_group"));
+    assertEquals(true, arguments.get("hold_on_dead"));
+    queue.enqueueIn(
+        connection,
+        NewMessage.of("a").orderingKey("k").replacePending(true).maxDelay(Duration.ofMillis(7)));
+    assertEquals(true, arguments.get("replace_pending"));
+    assertEquals(7L, arguments.get("max_delay_ms"));
   }
 
   @Test

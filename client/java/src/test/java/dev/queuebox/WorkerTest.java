@@ -403,7 +403,7 @@ class WorkerTest {
     var sent = queue.enqueue("a");
     sent.result(WAIT);
     assertEquals(
-        new MessageStatus<>(sent.id(), MessageState.COMPLETED, true, "3 1", "", "", ""),
+        new MessageStatus<>(sent.id(), MessageState.COMPLETED, true, "3 1", "", "", "", "", ""),
         sent.state());
     assertEquals(
         new Declaration(false, List.of(new Declaration.Difference("max_attempts", "4", "3"))),
