@@ -69,6 +69,8 @@ public record QueueBoxProperties(
       Duration defaultLease,
       Integer maxInFlight,
       Double maxClaimsPerSecond,
+      Integer maxInFlightPerGroup,
+      Double maxClaimsPerSecondPerGroup,
       Boolean blockOnDead) {
 
     /** Returns nothing if no setting is given, because a declaration needs a permission. */
@@ -83,6 +85,8 @@ public record QueueBoxProperties(
               | set(defaultLease, settings::defaultLease)
               | set(maxInFlight, settings::maxInFlight)
               | set(maxClaimsPerSecond, settings::maxClaimsPerSecond)
+              | set(maxInFlightPerGroup, settings::maxInFlightPerGroup)
+              | set(maxClaimsPerSecondPerGroup, settings::maxClaimsPerSecondPerGroup)
               | set(blockOnDead, settings::blockOnDead);
       return any ? Optional.of(settings) : Optional.empty();
     }
