@@ -4,14 +4,14 @@
 //
 // # Names and keys
 //
-// Queue names, ordering keys and idempotency keys are stored as UTF-8 in varbinary(255), because
+// Queue names, ordering keys and idempotency keys are stored as UTF-8 in varbinary columns, because
 // every SQL Server collation ignores trailing spaces. Binary comparison ignores trailing 0x00 bytes
 // instead, which is harmless because names cannot contain them.
 //
 //   - Bind a name with values.Name and compare it directly. An absent key is stored as the empty
 //     binary string.
 //   - To pass a name in a JSON list, encode it with values.NameText and declare its OPENJSON column as
-//     varbinary(max). Cast the column to varbinary(255) in comparisons to allow an index seek.
+//     varbinary(max). Cast the column to varbinary(256) in comparisons to allow an index seek.
 //   - Convert text to a key by casting it to varchar(255) with the collation
 //     Latin1_General_100_BIN2_UTF8, then to varbinary(255).
 //

@@ -49,7 +49,7 @@ func TestLintDetectsStatementDefects(t *testing.T) {
 		{"local time", "now", "{{now}}", "GETDATE()", "is not the clock"},
 		{"hard-coded clock", "now", "{{now}}", "SYSUTCDATETIME()", "cannot set it"},
 		{"base64 that is not decoded", "key_ids", "varbinary(max)", "varbinary(255)", "is base64 and"},
-		{"comparison prevents index seek", "key_ids", "k.name = CAST(j.name AS varbinary(255))", "k.name = j.name", "no index serves"},
+		{"comparison prevents index seek", "key_ids", "k.name = CAST(j.name AS varbinary(256))", "k.name = j.name", "no index serves"},
 		{"text comparison ignores trailing spaces", "cancel_request", "AND state = 1", "AND state = 1 AND worker_id = N'w'", "is text in"},
 		{"a common table expression", "queue_get", "SELECT", "WITH c AS (SELECT 1 AS one) SELECT", "a common table expression"},
 		{"MERGE", "queue_pause", "UPDATE queuebox.queue", "MERGE queuebox.queue AS t USING queuebox.queue AS s ON t.queue_id = s.queue_id WHEN MATCHED THEN DELETE; UPDATE queuebox.queue", "MERGE"},

@@ -85,7 +85,7 @@ func TestParameters_HaveOneTypeEach(t *testing.T) {
 
 // ambiguous lists the argument names whose type differs between statements.
 var ambiguous = map[string][]string{
-	"after": {"bigint", "datetime2(6)", "varbinary(255)"}, // a message or ordering key id, a finish time, or a queue name
+	"after": {"bigint", "datetime2(6)", "varbinary(256)"}, // a message or ordering key id, a finish time, or a queue name
 	"from":  {"bigint", "datetime2(6)"},                   // a row id in the incoming or marked table, or the start of a retention scan
 }
 

@@ -143,6 +143,19 @@ func TestO1_KeyOccupancyUsesStableIndex(t *testing.T) {
 	}
 }
 
+// Statements that count the members of a group must use an index that a claim does not change.
+func TestG1_F1_MembersAreCountedThroughStableIndex(t *testing.T) {
+	l := readSchema(t)
+	for _, name := range []string{"group_status", "group_admitted"} {
+		tables := slices.DeleteFunc(readFile(t, name).tree.tables(), func(tb table) bool { return tb.name != "message" })
+		require.NotEmpty(t, tables, name)
+		for _, tb := range tables {
+			require.Equal(t, []string{"group_id", "group_role", "id"}, l.indexes[tb.index()].columns, name)
+			require.Equal(t, []string{"group_id IS NOT NULL"}, l.indexes[tb.index()].filter, name)
+		}
+	}
+}
+
 // Every statement must compile on a real SQL Server, and no statement that takes a list may scan a
 // table. The tables are empty, which makes a scan most attractive to the optimizer.
 func TestPlans_ListsNeverScan(t *testing.T) {
@@ -182,7 +195,7 @@ func parameterType(l dbSchema, statement, name string) string {
 		name == "after" && strings.HasPrefix(statement, "count_"):
 		return "datetime2(6)"
 	case name == "payloads", name == "after" && statement == "queue_list":
-		return "varbinary(255)"
+		return "varbinary(256)"
 	case name == "payload":
 		return "bit"
 	}

@@ -82,7 +82,7 @@ func (values) Text(s string) any {
 
 // Name implements sqlengine.Values. Names are sent as UTF-8 bytes; see the package documentation.
 func (values) Name(s string) any {
-	out := typed{declared: "varbinary(255)", value: []byte(nil)}
+	out := typed{declared: "varbinary(256)", value: []byte(nil)}
 	if s != "" {
 		out.value = []byte(s)
 	}

@@ -62,7 +62,7 @@ func TestValues_OneTypeEach(t *testing.T) {
 		{"uniqueidentifier", []any{v.Token(token), v.Token([16]byte{})}, []any{mssqldb.UniqueIdentifier(token), sql.NullString{}}},
 		{"varbinary(max)", []any{v.Bytes([]byte("abc")), v.Bytes([]byte{}), v.Bytes(nil), []byte("x")}, []any{[]byte("abc"), []byte{}, []byte(nil), []byte("x")}},
 		{"nvarchar(2000)", []any{v.Text("ä"), v.Text(""), "x", ""}, []any{"ä", sql.NullString{}, "x", ""}},
-		{"varbinary(255)", []any{v.Name("ä "), v.Name("")}, []any{[]byte{0xc3, 0xa4, 0x20}, []byte(nil)}},
+		{"varbinary(256)", []any{v.Name("ä "), v.Name("")}, []any{[]byte{0xc3, 0xa4, 0x20}, []byte(nil)}},
 		{"nvarchar(max)", []any{v.List([]byte(`[[1]]`)), v.List(nil)}, []any{mssqldb.NVarCharMax(`[[1]]`), sql.NullString{}}},
 		{"bigint", []any{int64(1), 1, sql.NullInt64{}, time.Duration(5)}, []any{int64(1), int64(1), sql.NullInt64{}, int64(5)}},
 		{"int", []any{int32(1), sql.NullInt32{}}, []any{int32(1), sql.NullInt32{}}},

@@ -51,9 +51,50 @@ var wants = map[string]want{
 	},
 	"key_delete": {kinds: "DELETE SELECT", locks: "ordering_key ROWLOCK, message NOLOCK", params: "list", result: change},
 	"blocked": {
-		kinds: "SELECT", locks: "ordering_key NOLOCK INDEX(ORDERING_KEY_NAME), message NOLOCK", params: "queue_id", result: rows,
+		kinds: "SELECT", locks: "ordering_key NOLOCK INDEX(ORDERING_KEY_NAME), message NOLOCK, message NOLOCK", params: "queue_id", result: rows,
 		exemptions: map[string]string{"hints": "diagnostic output may be approximate"},
 	},
+
+	// Groups and callbacks. Members are counted through indexes that only the holder of the group's
+	// lock changes.
+	"group_status": {
+		kinds: "SELECT", params: "list", result: rows,
+		locks:      "message NOLOCK, message NOLOCK, message READCOMMITTEDLOCK ROWLOCK, ordering_key NOLOCK, queue NOLOCK",
+		exemptions: map[string]string{"hints": underGroupLock},
+	},
+	"group_admitted": {
+		kinds: "SELECT", locks: "message NOLOCK", params: "key_id limit", result: rows,
+		exemptions: map[string]string{"hints": underGroupLock, "order": "the limit is reached only if any of the members may be parked"},
+	},
+	"group_waiting": {
+		kinds: "SELECT", locks: "message NOLOCK", params: "key_id limit", result: rows,
+		exemptions: map[string]string{"hints": underGroupLock},
+	},
+	"group_admit": {kinds: "UPDATE SELECT", locks: "message ROWLOCK", params: "list", result: change},
+	"group_save":  {kinds: "UPDATE SELECT", locks: "ordering_key ROWLOCK", params: "list", result: change},
+	"group_holds": {
+		kinds: "SELECT", params: "key_id", result: rows,
+		locks: "incoming READPAST READCOMMITTEDLOCK ROWLOCK, dead READCOMMITTEDLOCK ROWLOCK, ordering_key NOLOCK, queue NOLOCK",
+	},
+	"group_callbacks": {kinds: "SELECT", locks: "message READPAST READCOMMITTEDLOCK ROWLOCK", params: "key_id", result: rows},
+	"group_outcome": {
+		kinds: "SELECT", params: "queue_id name limit", result: rows,
+		locks: "completed READCOMMITTEDLOCK ROWLOCK, dead READCOMMITTEDLOCK ROWLOCK, dead READCOMMITTEDLOCK ROWLOCK",
+	},
+	"group_release": {kinds: "UPDATE SELECT", locks: "message ROWLOCK", params: "list", result: change},
+	"groups_largest": {
+		kinds: "SELECT", locks: "ordering_key NOLOCK INDEX(ORDERING_KEY_NAME), message NOLOCK", params: "queue_id limit", result: rows,
+		exemptions: map[string]string{"hints": "diagnostic output may be approximate"},
+	},
+
+	// Replacing pending messages (DB1).
+	"replace_find": {
+		kinds: "SELECT", locks: "message NOLOCK", params: "key_id id limit", result: rows,
+		exemptions: map[string]string{"hints": lockedNext},
+	},
+	"replace_lock":  {kinds: "SELECT", locks: "message UPDLOCK READPAST ROWLOCK", params: "list", result: rows},
+	"replace_set":   {kinds: "UPDATE SELECT", locks: "message ROWLOCK", params: "list", result: change},
+	"replace_place": {kinds: "UPDATE SELECT", locks: "message ROWLOCK", params: "list", result: change},
 
 	// Statements that explain why an operation on a claim was rejected (S5, S6, S8). They skip a
 	// live message that is being written, but wait for writes to the settlement history and to
@@ -149,12 +190,12 @@ var wants = map[string]want{
 	// Queues. A row lock serializes queue creation.
 	"queue_create_lock": {kinds: "SELECT", locks: "job_lock UPDLOCK ROWLOCK", result: rows},
 	"queue_count":       {kinds: "SELECT", locks: "queue", result: rows},
-	"queue_insert":      {kinds: "INSERT SELECT", locks: "queue", params: "queue_id name paused default_lease_us min_lease_us max_lease_us max_attempts retry_min_us retry_max_us retry_multiplier retry_jitter max_in_flight max_claims_per_second ordering_mode completed_retention_us dead_retention_us max_messages max_attempt_us", result: change},
+	"queue_insert":      {kinds: "INSERT SELECT", locks: "queue", params: "queue_id name paused default_lease_us min_lease_us max_lease_us max_attempts retry_min_us retry_max_us retry_multiplier retry_jitter max_in_flight max_claims_per_second ordering_mode completed_retention_us dead_retention_us max_messages max_attempt_us group_max_in_flight group_max_claims_per_second group_overrides default_group", result: change},
 	"queue_get":         {kinds: "SELECT", locks: "queue", params: "name", result: rows},
 	"queue_get_by_id":   {kinds: "SELECT", locks: "queue", params: "queue_id", result: rows},
 	"queue_list":        {kinds: "SELECT", locks: "queue", params: "after limit", result: rows},
 	"queue_lock":        {kinds: "SELECT", locks: "queue UPDLOCK ROWLOCK", params: "name", result: rows},
-	"queue_update":      {kinds: "UPDATE SELECT", locks: "queue", params: "queue_id paused default_lease_us min_lease_us max_lease_us max_attempts retry_min_us retry_max_us retry_multiplier retry_jitter max_in_flight max_claims_per_second ordering_mode completed_retention_us dead_retention_us max_messages max_attempt_us", result: change},
+	"queue_update":      {kinds: "UPDATE SELECT", locks: "queue", params: "queue_id paused default_lease_us min_lease_us max_lease_us max_attempts retry_min_us retry_max_us retry_multiplier retry_jitter max_in_flight max_claims_per_second ordering_mode completed_retention_us dead_retention_us max_messages max_attempt_us group_max_in_flight group_max_claims_per_second group_overrides default_group", result: change},
 	"queue_pause":       {kinds: "UPDATE SELECT", locks: "queue", params: "queue_id paused", result: change},
 
 	// DeleteQueue (I3) and the removal of a deleted queue's rows.
@@ -317,9 +358,9 @@ var wants = map[string]want{
 	},
 
 	// Client transactions (E12). Uncommitted rows and rows locked by another replica are skipped.
-	"ingest_scan":            {kinds: "SELECT", locks: "queue, incoming READPAST READCOMMITTEDLOCK ROWLOCK INDEX(INCOMING_ID)", params: "from limit", result: rows},
-	"incoming_by_key":        {kinds: "SELECT", locks: "queue, incoming READPAST READCOMMITTEDLOCK ROWLOCK", params: "limit list", result: rows},
-	"incoming_by_queue":      {kinds: "SELECT", locks: "queue, incoming READPAST READCOMMITTEDLOCK ROWLOCK", params: "after limit name queue refused", result: rows},
+	"ingest_scan":            {kinds: "SELECT", locks: "queue, queue, incoming READPAST READCOMMITTEDLOCK ROWLOCK INDEX(INCOMING_ID)", params: "from limit", result: rows},
+	"incoming_by_key":        {kinds: "SELECT", locks: "queue, queue, incoming READPAST READCOMMITTEDLOCK ROWLOCK", params: "limit list", result: rows},
+	"incoming_by_queue":      {kinds: "SELECT", locks: "queue, queue, incoming READPAST READCOMMITTEDLOCK ROWLOCK", params: "after limit name queue refused", result: rows},
 	"incoming_count_refused": {kinds: "SELECT", locks: "incoming READPAST READCOMMITTEDLOCK ROWLOCK", params: "limit", result: rows},
 	"ingest_key_rows":        {kinds: "SELECT", locks: "incoming READPAST READCOMMITTEDLOCK ROWLOCK", params: "last list", result: rows},
 	"incoming_refuse":        {kinds: "UPDATE SELECT", locks: "incoming ROWLOCK", params: "list reason", result: change},
@@ -357,3 +398,5 @@ const (
 	counts         = "counts are approximate and may include uncommitted rows"
 	pageBounds     = "ids are immutable, and a dirty read only changes the page size"
 )
+
+const underGroupLock = "only the holder of the group's lock adds, removes, admits or parks its members"

@@ -31,6 +31,10 @@ var plans = map[string]string{
 	"sample_keys":         "ordering_key_name (queue_id=?)",
 	"blocked":             "message_key (key_id=?)",
 	"key_status":          "message_head (key_id=?)",
+	"group_admitted":      "message_group (group_id=? AND group_role=?)",
+	"group_waiting":       "message_waiting (group_id=?)",
+	"group_outcome":       "completed_group (queue_id=? AND ordering_key=?)",
+	"replace_find":        "message_key (key_id=? AND rowid<?)",
 	"key_page":            "INTEGER PRIMARY KEY (rowid>?)",
 	"limit_leased":        "message_ready (queue_id=? AND stage=?)",
 	"limit_slots":         "PRIMARY KEY (queue_id=?)",
@@ -78,7 +82,7 @@ const fromCursor = "message_ready (queue_id=? AND stage=? AND (neg_priority,read
 // full. Retention scans the queue table because each queue has its own retention period.
 var mayScan = map[string]string{
 	"queue_count": "queue", "ids_marked": "m", "tombstone_list": "t",
-	"blocked": "sampled", "count_completed": "s", "count_dead": "s", "explain_ahead": "u",
+	"blocked": "sampled", "count_completed": "s", "count_dead": "s", "explain_ahead": "u", "group_outcome": "s", "groups_largest": "s",
 	"retain_completed_oldest": "q", "retain_dead_oldest": "q", "retain_cancelled_oldest": "q", "retain_history_oldest": "q",
 }
 

@@ -19,6 +19,7 @@ import (
 func sqlInterfaceTests() []testCase {
 	return []testCase{
 		{name: "E12_enqueue_stores_every_argument", clocks: settable, run: interfaceArguments},
+		{name: "E12_F1_DB2_enqueue_stores_flow_arguments", clocks: settable, run: interfaceFlow},
 		{name: "E12_enqueue_treats_null_and_empty_as_unset", clocks: settable, run: interfaceUnset},
 		{name: "E12_enqueue_names_the_invalid_argument", clocks: settable, run: interfaceInvalid},
 		{name: "E12_settling_records_the_outcome", clocks: settable, run: interfaceSettles},
@@ -171,16 +172,35 @@ func interfaceArguments(t *testing.T, e *env) {
 	sameTime(t, e.now.Add(1500*time.Millisecond), e.byReference(t, delayed).ReadyTime, "delay_ms")
 }
 
+func interfaceFlow(t *testing.T, e *env) {
+	const text = "ü \"\\ 😀 "
+	name := text + strings.Repeat("x", 255-len(text))
+	base := arguments{"queue": e.queue.Name, "payload": []byte("x")}
+	member := e.commitCall(t, "enqueue", base.with(arguments{"group_key": name}))
+	callback := e.commitCall(t, "enqueue", base.with(arguments{"after_group": name, "hold_on_dead": true}))
+	replacement := e.commitCall(t, "enqueue", base.with(arguments{"ordering_key": "k", "replace_pending": true, "max_delay_ms": int64(1500)}))
+	require.Equal(t, 3, e.ingest(t).Inserted)
+
+	require.Equal(t, name, e.byReference(t, member).GroupKey)
+	require.True(t, e.byReference(t, callback).Blocked)
+	require.Equal(t, storage.Flow{AfterGroup: name, HoldOnDead: true}, e.byReference(t, callback).Flow)
+	require.Equal(t, storage.Flow{ReplacePending: true, MaxDelayMillis: 1500}, e.byReference(t, replacement).Flow)
+}
+
 func interfaceUnset(t *testing.T, e *env) {
 	omitted := arguments{"queue": e.queue.Name, "payload": []byte{}}
 	null := omitted.with(arguments{
 		"content_type": nil, "attributes": nil, "metadata": nil, "idempotency_key": nil, "ordering_key": nil,
 		"priority": nil, "delay_ms": nil, "available_time": nil, "max_attempts": nil, "expire_time": nil,
+		"group_key": nil, "after_group": nil, "hold_on_dead": nil, "replace_pending": nil, "max_delay_ms": nil,
 	})
 	require.Regexp(t, generatedReference, e.commitCall(t, "enqueue", omitted))
 	require.Regexp(t, generatedReference, e.commitCall(t, "enqueue", null))
 	// SQLite replaces an empty idempotency key only after RETURNING has read it.
-	e.commitCall(t, "enqueue", omitted.with(arguments{"content_type": "", "idempotency_key": "", "ordering_key": ""}))
+	e.commitCall(t, "enqueue", omitted.with(arguments{
+		"content_type": "", "idempotency_key": "", "ordering_key": "", "group_key": "", "after_group": "",
+		"hold_on_dead": false, "replace_pending": false, "max_delay_ms": int64(0),
+	}))
 	require.Equal(t, 3, e.ingest(t).Inserted)
 	ms := e.listAll(t)
 	for i := range ms {
@@ -197,6 +217,7 @@ func interfaceInvalid(t *testing.T, e *env) {
 		many[fmt.Sprint(i)] = ""
 	}
 	year2201 := time.Date(2201, 1, 1, 0, 0, 0, 0, time.UTC).UnixMilli()
+	replace := arguments{"ordering_key": "k", "replace_pending": true}
 	cases := map[string][]arguments{
 		"queue_is_empty":              {{"queue": ""}},
 		"queue_too_long":              {{"queue": long}},
@@ -218,9 +239,24 @@ func interfaceInvalid(t *testing.T, e *env) {
 		"delay_and_available_time":    {{"delay_ms": int64(1), "available_time": e.now.UnixMilli()}},
 		"available_time_out_of_range": {{"available_time": int64(-1)}, {"available_time": year2201}},
 		"expire_time_out_of_range":    {{"expire_time": int64(-1)}, {"expire_time": year2201}},
+
+		"group_key_too_long":                   {{"group_key": long}},
+		"after_group_too_long":                 {{"after_group": long}},
+		"ordering_key_is_reserved":             {{"ordering_key": storage.GroupPrefix + "k"}},
+		"group_key_and_ordering_key":           {{"group_key": "g", "ordering_key": "k"}},
+		"after_group_and_group_key":            {{"after_group": "a", "group_key": "g"}},
+		"after_group_and_ordering_key":         {{"after_group": "a", "ordering_key": "k"}},
+		"after_group_and_expire_time":          {{"after_group": "a", "expire_time": e.now.Add(time.Hour).UnixMilli()}},
+		"hold_on_dead_without_after_group":     {{"hold_on_dead": true}},
+		"replace_pending_without_ordering_key": {{"replace_pending": true}, {"replace_pending": true, "group_key": "g"}},
+		"max_delay_without_replace_pending":    {{"ordering_key": "k", "max_delay_ms": int64(1)}},
+		"max_delay_out_of_range": {
+			replace.with(arguments{"max_delay_ms": int64(-1)}), replace.with(arguments{"max_delay_ms": int64(1<<63 - 1)}),
+			replace.with(arguments{"max_delay_ms": int64(1), "delay_ms": int64(2)}),
+		},
 	}
 	if e.caps.Name != "postgres" { // whose text types cannot hold NUL
-		for _, name := range []string{"queue", "content_type", "idempotency_key", "ordering_key"} {
+		for _, name := range []string{"queue", "content_type", "idempotency_key", "ordering_key", "group_key", "after_group"} {
 			cases[name+"_contains_nul"] = []arguments{{name: "a\x00b"}}
 		}
 		for _, name := range []string{"attributes", "metadata"} {

@@ -57,7 +57,7 @@ func (c *session) cancel(ctx context.Context, out *storage.CancelResult, keys lo
 		return rollback, err
 	}
 	if len(ended) > 0 {
-		ready, _, err := c.promote(ctx, keys.ids)
+		ready, _, err := c.promote(ctx, keys)
 		out.State, out.Ready = storage.StateCancelled, len(ready) > 0
 		return commit, err
 	}

@@ -45,7 +45,7 @@
 //	plus, minus, plus_seconds, elapsed
 //	                         arithmetic on times; durations are in microseconds
 //	append_attempt           the attempt history of message m with one more entry
-//	id_of, bigint, has_bit, no_name, null_bytes, random_token
+//	id_of, bigint, has_bit, no_name, one_byte_name, null_bytes, random_token
 //
 // ACCESS says what a statement does with a row that another transaction is writing. The first
 // three modes matter only where readers take locks, as on SQL Server:
@@ -69,6 +69,11 @@
 //
 // Messages have increasing ids. A message's position is twice its id, plus one if it has an
 // ordering key, so a [storage.Ref] alone shows whether an operation must lock an ordering key.
+//
+// # Groups
+//
+// A group is stored as an ordering key (see [storage.GroupPrefix]), so what this package says about
+// locking ordering keys also covers groups. queries/group.sql describes the differences.
 //
 // # Locks
 //

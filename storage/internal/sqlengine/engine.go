@@ -94,7 +94,7 @@ type Values interface {
 	Bytes(b []byte) any
 	Text(s string) any // at most 2000 bytes
 	// Name converts a queue name, ordering key or idempotency key. These compare bytewise,
-	// including trailing spaces (E11). SQL Server uses varbinary(255) because its text comparisons
+	// including trailing spaces (E11). SQL Server uses varbinary(256) because its text comparisons
 	// ignore those spaces.
 	Name(s string) any
 	// List converts JSON text of any length.

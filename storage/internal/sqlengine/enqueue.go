@@ -104,7 +104,14 @@ func (b *batch) enqueue(ctx context.Context, names []core.Key, policy lockPolicy
 	if b.Reused {
 		return rollback, b.checkQueues(ctx)
 	}
-	return txAction(len(b.New) > 0), b.insertNew(ctx, keys.byName)
+	if err := b.insertNew(ctx, keys.byName); err != nil || len(b.New) == 0 {
+		return rollback, err
+	}
+	if err := b.replace(ctx, keys.byName); err != nil {
+		return rollback, err
+	}
+	_, err = b.c.advanceGroups(ctx, keys.groups)
+	return commit, err
 }
 
 // isSingleInsert reports whether one round trip can insert and commit the batch. The messages must
@@ -115,7 +122,7 @@ func (b *batch) isSingleInsert() bool {
 	for i := range b.messages {
 		m := &b.messages[i]
 		rows[i].Payload, rows[i].Encoded = m.Payload, b.encoded[i]
-		if m.OrderingKey != "" || m.IdempotencyKey != "" && (len(rows) > 1 || rows[i].size() > maxInsertBytes) {
+		if m.Key() != "" || m.IdempotencyKey != "" && (len(rows) > 1 || rows[i].size() > maxInsertBytes) {
 			return false
 		}
 	}
@@ -162,6 +169,15 @@ func (b *batch) insertNew(ctx context.Context, keys map[core.Key]int64) error {
 	if err != nil || len(rows) == 0 {
 		return err
 	}
+	var awaited []int64
+	for i := range rows {
+		if rows[i].GroupRole == roleCallback {
+			awaited = core.Union(awaited, rows[i].GroupID)
+		}
+	}
+	if err := b.c.resetTallies(ctx, awaited); err != nil {
+		return err
+	}
 	ids, err := b.c.insert(ctx, rows)
 	if err != nil {
 		return err
@@ -203,20 +219,25 @@ func (b *batch) buildRows(ctx context.Context, keys map[core.Key]int64) ([]Messa
 		if at.After(b.now) && at.After(row.CreateTime) {
 			row.ReadyTime, row.Stage = at, stageDelayed
 		}
-		if m.OrderingKey != "" {
-			row.KeyID = keys[core.Key{QueueID: m.QueueID, Name: m.OrderingKey}]
-			parked, ok := occupied[row.KeyID]
-			if !ok {
+		id, parked := keys[core.Key{QueueID: m.QueueID, Name: m.Key()}], storage.IsGroup(m.Key())
+		switch {
+		case m.AfterGroup != "":
+			row.GroupID, row.GroupRole = id, roleCallback
+		case parked:
+			row.KeyID, row.GroupID, row.GroupRole = id, id, roleWaiting
+		case m.OrderingKey != "":
+			var ok bool
+			if parked, ok = occupied[id]; !ok {
 				// SweepKeys deleted the ordering key's row before this transaction locked it.
 				return nil, ErrConflict
 			}
-			if parked {
-				if row.Stage == stageReady {
-					row.ReadyTime = row.CreateTime // tells key_promote that there is no delay
-				}
-				row.Stage = stageParked
+			row.KeyID, occupied[id] = id, true
+		}
+		if parked {
+			if row.Stage == stageReady {
+				row.ReadyTime = row.CreateTime // tells key_promote that there is no delay
 			}
-			occupied[row.KeyID] = true
+			row.Stage = stageParked
 		}
 		rows = append(rows, row)
 	}

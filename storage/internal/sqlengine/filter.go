@@ -18,7 +18,7 @@ func filterArgs(v Values, p storage.ListMessagesParams) ([]Arg, error) {
 		arg("queue_id", p.QueueID),
 		arg("states", bits(p.States)),
 		arg("dead_reasons", bits(p.DeadReasons)),
-		arg("ordering_key", v.Name(p.OrderingKey)),
+		arg("ordering_key", v.Name(storage.JoinKey(p.OrderingKey, p.GroupKey))),
 		arg("reason_codes", v.List(codes)),
 		arg("error_contains", v.Text(p.ErrorContains)),
 		arg("worker_id", v.Text(p.WorkerID)),

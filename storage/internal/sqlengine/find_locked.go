@@ -39,7 +39,7 @@ func (s *Store) findLocked(ctx context.Context, messages []storage.NewMessage) (
 	out.Items = make([]storage.Enqueued, len(messages))
 	for i := range messages {
 		m := &messages[i]
-		if locked[core.Key{QueueID: m.QueueID, Name: m.IdempotencyKey}] || ordering[core.Key{QueueID: m.QueueID, Name: m.OrderingKey}] {
+		if locked[core.Key{QueueID: m.QueueID, Name: m.IdempotencyKey}] || ordering[core.Key{QueueID: m.QueueID, Name: m.Key()}] {
 			out.Items[i].Status, found = storage.EnqueueLocked, true
 		}
 	}

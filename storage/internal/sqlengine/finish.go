@@ -139,7 +139,7 @@ func (s *Store) finishOnce(ctx context.Context, marks []mark, out *storage.Finis
 		if err := c.execExpect(ctx, qMarkDelete, len(cleared), c.ids(cleared)); err != nil {
 			return rollback, err
 		}
-		heads, _, err := c.promote(ctx, keys.ids)
+		heads, _, err := c.promote(ctx, keys)
 		res.Ready = core.AddReady(res.Ready, res.Now, heads...)
 		return commit, err
 	})
@@ -179,9 +179,9 @@ func (c *session) finish(
 		return nil, nil, err
 	}
 	var (
-		completed, dead, requeued, history, finished []int64
-		heads                                        []deadHead
-		seen                                         = make(map[int64]bool, len(marks))
+		completed, dead, requeued, history, finished, members []int64
+		heads                                                 []deadHead
+		seen                                                  = make(map[int64]bool, len(marks))
 	)
 	for _, k := range marks {
 		m, ok := locked[k.id]
@@ -202,6 +202,9 @@ func (c *session) finish(
 			completed, finished = append(completed, m.id), append(finished, m.id)
 		case storage.OutcomeRetried:
 			requeued, history = append(requeued, m.id), append(history, m.id)
+			if keys.isGroup(m.key) {
+				members = append(members, m.id)
+			}
 			ready := res.Now
 			if m.delay > 0 {
 				ready = core.Later(m.settled.Add(m.delay), ready)
@@ -231,6 +234,9 @@ func (c *session) finish(
 		if err := c.execExpect(ctx, qFinishRetry, len(requeued), c.ids(requeued), now); err != nil {
 			return nil, nil, err
 		}
+	}
+	if err := c.park(ctx, members); err != nil {
+		return nil, nil, err
 	}
 	return cleared, busy, c.blockKeys(ctx, heads)
 }

@@ -42,8 +42,8 @@ func (s *Store) completeOnce(ctx context.Context, it *storage.Settlement, noWait
 		}
 		if b.Reused {
 			err = b.checkQueues(ctx) // fails if a follow-up's queue has been deleted
-		} else {
-			err = b.insertNew(ctx, keys.byName)
+		} else if err = b.insertNew(ctx, keys.byName); err == nil {
+			err = b.replace(ctx, keys.byName)
 		}
 		if out.Ready = core.AddFollowUps(&out.Items[0], b.Items); err != nil || b.Reused {
 			return rollback, err
@@ -53,7 +53,7 @@ func (s *Store) completeOnce(ctx context.Context, it *storage.Settlement, noWait
 		if err := c.execExpect(ctx, qCompleteFollowUps, 1, arg("queue_id", it.Ref.QueueID), arg("id", core.IDOf(it.Ref.Position)), refs); err != nil {
 			return rollback, err
 		}
-		ready, _, err := c.promote(ctx, keys.ids)
+		ready, _, err := c.promote(ctx, keys)
 		out.Ready = core.Union(out.Ready, ready...)
 		return commit, err
 	})

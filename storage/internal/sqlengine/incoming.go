@@ -4,6 +4,7 @@ import (
 	"context"
 	"database/sql"
 	"errors"
+	"slices"
 	"time"
 
 	"github.com/queuebox/queuebox/storage"
@@ -132,6 +133,13 @@ func (s ingestDriver) RefuseIncoming(ctx context.Context, rows []storage.Incomin
 				return 0, err
 			}
 			if _, err := c.queueByName(ctx, rows[0].Queue); !errors.Is(err, storage.ErrQueueNotFound) {
+				return 0, err
+			}
+		}
+		if s.engine.ReadsSkipLocked {
+			// group_holds would skip a member whose refusal may still roll back (F1).
+			groups := slices.DeleteFunc(orderingKeys(rows), func(k storage.OrderingKey) bool { return k.QueueID == 0 || !storage.IsGroup(k.Name) })
+			if _, err := c.lockNames(ctx, core.Map(groups, keyName), waitLocked); err != nil {
 				return 0, err
 			}
 		}

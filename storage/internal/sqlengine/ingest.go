@@ -79,7 +79,7 @@ func (s *Store) moveOnce(ctx context.Context, batch []storage.Incoming) (res sto
 		if err := c.ingestRows(ctx, rows, keys, &res); err != nil {
 			return rollback, err
 		}
-		heads, _, err := c.promote(ctx, keys.ids)
+		heads, _, err := c.promote(ctx, keys)
 		res.Ready = core.AddReady(res.Ready, res.Now, heads...)
 		return commit, err
 	})
@@ -125,7 +125,9 @@ func (c *session) lockIncoming(ctx context.Context, batch []storage.Incoming) (r
 		locked[m.id] = m
 		return err
 	})
-	if keys := orderingKeys(batch); err == nil && len(keys) > 0 {
+	// The rows of a group need no order.
+	keys := slices.DeleteFunc(orderingKeys(batch), func(k storage.OrderingKey) bool { return storage.IsGroup(k.Name) })
+	if err == nil && len(keys) > 0 {
 		stopped := map[storage.OrderingKey]bool{}
 		err = c.each(ctx, qIngestKeyRows, args(c.keyList(keys), arg("last", batch[len(batch)-1].Seq)), func(r Row) error {
 			var (
@@ -145,6 +147,8 @@ func (c *session) lockIncoming(ctx context.Context, batch []storage.Incoming) (r
 	for _, r := range batch {
 		if m, ok := locked[r.Seq]; ok {
 			rows = append(rows, m)
+		} else if storage.IsGroup(r.OrderingKey) {
+			left = true
 		}
 	}
 	return rows, left, err
@@ -206,16 +210,22 @@ func (c *session) ingestRows(ctx context.Context, rows []incomingMessage, keys l
 		return err
 	}
 	res.Now = b.now
-	var moves []deadMove
-	for _, i := range b.New {
-		if slices.Contains(reused, i) {
-			moves = append(moves, deadMove{ref: b.Items[i].Ref, state: storage.StateDead, reason: storage.DeadReasonKeyReused})
-			continue
-		}
-		res.Ready = core.AddReady(res.Ready, core.Later(b.Items[i].ReadyTime, b.now), b.Items[i].Ref.QueueID)
-	}
+	moves := core.Map(reused, func(i int) deadMove {
+		return deadMove{ref: b.Items[i].Ref, state: storage.StateDead, reason: storage.DeadReasonKeyReused}
+	})
 	if err := c.deadLetterReused(ctx, b.now, moves); err != nil {
 		return err
+	}
+	b.New = slices.DeleteFunc(b.New, func(i int) bool { return slices.Contains(reused, i) })
+	if err := b.replace(ctx, keys.byName); err != nil {
+		return err
+	}
+	for _, i := range b.New {
+		at := b.Items[i].ReadyTime
+		if !b.messages[i].ReplacePending { // a replacement may take an earlier place (DB2)
+			at = core.Later(at, b.now)
+		}
+		res.Ready = core.AddReady(res.Ready, at, b.Items[i].Ref.QueueID)
 	}
 	return c.execExpect(ctx, qIncomingDelete, len(ingested), c.ids(ingested), refusedArg(false))
 }

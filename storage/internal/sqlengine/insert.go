@@ -17,7 +17,7 @@ const (
 )
 
 // Values of the stage column, which says whether an unfinished message is ready, delayed or parked.
-// A parked message cannot be claimed because another message with the same ordering key blocks it.
+// A parked message cannot be claimed because it waits for its ordering key or for a group.
 const (
 	stageReady   = 0
 	stageDelayed = 1
@@ -34,7 +34,9 @@ type MessageRow struct {
 	ReadyTime      time.Time
 	CreateTime     time.Time
 	ExpireTime     time.Time // zero if the message never expires
-	KeyID          int64     // zero without an ordering key
+	KeyID          int64     // zero unless the message has an ordering key or is a member
+	GroupID        int64     // zero unless the message is a member or a callback
+	GroupRole      int8
 	MaxAttempts    int32
 	WireBytes      int64
 	IdempotencyKey string
@@ -63,6 +65,7 @@ func (r *MessageRow) AppendArgs(list []Arg, v Values) []Arg {
 		arg("queue_id", r.QueueID), arg("stage", r.Stage), arg("neg_priority", -int64(r.Priority)),
 		arg("ready_time", v.Time(r.ReadyTime)), arg("create_time", v.Time(r.CreateTime)), arg("expire_time", v.Time(r.ExpireTime)),
 		arg("key_id", sql.NullInt64{Int64: r.KeyID, Valid: r.KeyID != 0}), arg("max_attempts", r.MaxAttempts),
+		arg("group_id", sql.NullInt64{Int64: r.GroupID, Valid: r.GroupID != 0}), arg("group_role", r.GroupRole),
 		arg("payload_bytes", len(r.Payload)), arg("wire_bytes", r.WireBytes),
 		arg("idempotency_key", r.IdempotencyKey), arg("payload", payload),
 	)

@@ -41,6 +41,8 @@ const (
 type lockedKeys struct {
 	// ids lists the ids of all locked ordering keys, in lock order.
 	ids []int64
+	// ordering and groups divide ids by the kind of stored key.
+	ordering, groups []int64
 	// byName holds the ids of the ordering keys that were requested by name and successfully
 	// locked.
 	byName map[core.Key]int64
@@ -55,6 +57,11 @@ type lockedKeys struct {
 // which means that the message has no ordering key.
 func (k lockedKeys) has(key sql.NullInt64) bool {
 	return !key.Valid || slices.Contains(k.ids, key.Int64)
+}
+
+// isGroup reports whether key is a group that this transaction has locked.
+func (k lockedKeys) isGroup(key sql.NullInt64) bool {
+	return key.Valid && slices.Contains(k.groups, key.Int64)
 }
 
 // lockKeys locks the ordering keys of the unfinished messages in refs (D12). Call it before reading
@@ -162,6 +169,13 @@ func (c *session) lockSorted(ctx context.Context, found map[int64]core.Key, poli
 		q = qKeyTryLock
 	}
 	k.ids, err = c.queryIDs(ctx, q, c.ids(sorted))
+	for _, id := range k.ids {
+		if storage.IsGroup(found[id].Name) {
+			k.groups = append(k.groups, id)
+		} else {
+			k.ordering = append(k.ordering, id)
+		}
+	}
 	return err
 }
 
@@ -173,16 +187,7 @@ func (c *session) ensureKeys(ctx context.Context, names []core.Key, ids map[core
 		return nil
 	}
 	names = core.SortKeys(slices.Clone(names))
-	find := func(names []core.Key) error {
-		return c.each(ctx, qKeyIDs, args(c.names(names)), func(rows Row) error {
-			var id int64
-			var n core.Key
-			err := rows.Scan(&id, &n.QueueID, &n.Name)
-			ids[n] = id
-			return err
-		})
-	}
-	if err := find(names); err != nil {
+	if err := c.findKeys(ctx, names, ids); err != nil {
 		return err
 	}
 	missing := slices.DeleteFunc(names, func(n core.Key) bool { _, ok := ids[n]; return ok })
@@ -197,13 +202,24 @@ func (c *session) ensureKeys(ctx context.Context, names []core.Key, ids map[core
 	case err != nil:
 		return err
 	}
-	if err := find(missing); err != nil {
+	if err := c.findKeys(ctx, missing, ids); err != nil {
 		return err
 	}
 	if len(ids) != want {
 		return ErrConflict
 	}
 	return nil
+}
+
+// findKeys stores the id of each named ordering key that exists in the ids map, without locking.
+func (c *session) findKeys(ctx context.Context, names []core.Key, ids map[core.Key]int64) error {
+	return c.each(ctx, qKeyIDs, args(c.names(names)), func(rows Row) error {
+		var id int64
+		var n core.Key
+		err := rows.Scan(&id, &n.QueueID, &n.Name)
+		ids[n] = id
+		return err
+	})
 }
 
 func (c *session) names(names []core.Key) Arg {

@@ -41,7 +41,8 @@ func scanLive(v Values, rows Row, more ...any) (out storage.Claimed, state stora
 	}
 	m.Ref.Position, m.Ref.Created = core.PositionOf(id, key.Valid), m.CreateTime.UnixMicro()
 	m.Priority = int32(-negPriority)
-	m.OrderingKey, m.LastError, m.ReasonCode = orderingKey.String, core.SanitizeText(lastError.String), core.SanitizeText(m.ReasonCode)
+	m.OrderingKey, m.GroupKey = storage.SplitKey(orderingKey.String)
+	m.LastError, m.ReasonCode = core.SanitizeText(lastError.String), core.SanitizeText(m.ReasonCode)
 	m.State = core.VisibleState(state, storage.Outcome(outcome.Int16))
 	m.CreateTime, m.ReadyTime, m.ExpireTime = m.CreateTime.UTC(), m.ReadyTime.UTC(), utc(expire)
 	m.ClaimTime = utc(claimed)
@@ -104,6 +105,7 @@ func scanFinished(rows Row) (storage.Message, error) {
 		return m, err
 	}
 	m.Ref.Position, m.Ref.Created = core.PositionOf(id, m.OrderingKey != ""), m.CreateTime.UnixMicro()
+	m.OrderingKey, m.GroupKey = storage.SplitKey(m.OrderingKey)
 	m.LastError, m.ReasonCode = core.SanitizeText(lastError.String), core.SanitizeText(m.ReasonCode)
 	m.CreateTime, m.ReadyTime, m.FinishTime, m.ExpireTime = m.CreateTime.UTC(), m.ReadyTime.UTC(), m.FinishTime.UTC(), utc(expire)
 	m.ClaimTime, m.FailedAttempts = utc(claimed), column.DecodeAttempts(history.String)

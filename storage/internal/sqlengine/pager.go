@@ -130,7 +130,7 @@ func (s *Store) changePage(
 			if out.Now, err = c.now(ctx); err != nil || out.Count == 0 {
 				return rollback, err
 			}
-			ready, headLocked, err := c.promote(ctx, keys.ids)
+			ready, headLocked, err := c.promote(ctx, keys)
 			if out.Ready = len(ready) > 0; headLocked {
 				unpromoted = keys.ids
 			}

@@ -6,6 +6,7 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 )
 
@@ -103,6 +104,17 @@ func (c *session) pipeline(ctx context.Context, steps ...step) error {
 		return fmt.Errorf("%s: more result sets than statements", steps[len(steps)-1].q)
 	}
 	return rows.Err()
+}
+
+// pipelineAll is like pipeline, for any number of steps. SQL Server accepts at most 2,100
+// parameters in one round trip.
+func (c *session) pipelineAll(ctx context.Context, steps []step) error {
+	for chunk := range slices.Chunk(steps, 200) {
+		if err := c.pipeline(ctx, chunk...); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // discardResults reads all remaining rows. Closing them unread would cost a round trip on SQL

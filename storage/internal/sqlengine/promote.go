@@ -75,16 +75,28 @@ func (c *session) readKeys(ctx context.Context, ids []int64) ([]keyState, error)
 	return states, err
 }
 
-// promote updates the head (the only claimable message) of each given ordering key and returns the
-// queues in which a message became a head. Call it with the keys locked, after all other changes to
-// their messages. The incomplete result is true if a row lock prevented the replacement of an
-// unclaimed head; the caller may then commit and use core.RetryPromotion to try again.
-func (c *session) promote(ctx context.Context, keys []int64) (ready []int64, incomplete bool, err error) {
-	states, err := c.readKeys(ctx, keys)
+// promote updates the head (the only claimable message) of each locked ordering key, advances each
+// locked group, and returns the queues in which a message left the parked stage. Call it after all
+// other changes to the keys' messages. The incomplete result is true if a row lock prevented the
+// replacement of an unclaimed head; the caller may then commit and use core.RetryPromotion.
+func (c *session) promote(ctx context.Context, keys lockedKeys) (ready []int64, incomplete bool, err error) {
+	states, err := c.readKeys(ctx, keys.ordering)
 	if err != nil {
 		return nil, false, err
 	}
-	return c.updateHeads(ctx, states)
+	if ready, incomplete, err = c.updateHeads(ctx, states); err != nil {
+		return nil, false, err
+	}
+	admitted, err := c.advanceGroups(ctx, keys.groups)
+	return core.Union(ready, admitted...), incomplete, err
+}
+
+// park moves locked messages to the parked stage.
+func (c *session) park(ctx context.Context, ids []int64) error {
+	if len(ids) == 0 {
+		return nil
+	}
+	return c.execExpect(ctx, qKeyPark, len(ids), c.ids(ids))
 }
 
 // lockedRow is a message that this transaction has locked.
@@ -143,10 +155,8 @@ func (c *session) updateHeads(ctx context.Context, states []keyState) (ready []i
 			return nil, false, err
 		}
 	}
-	if len(park) > 0 {
-		if err := c.execExpect(ctx, qKeyPark, len(park), c.ids(park)); err != nil {
-			return nil, false, err
-		}
+	if err := c.park(ctx, park); err != nil {
+		return nil, false, err
 	}
 	if len(heads) > 0 {
 		// Give all promoted messages the same ready time so that workers claim them in enqueue

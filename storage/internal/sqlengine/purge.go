@@ -29,9 +29,10 @@ func (s *Store) Purge(ctx context.Context, p storage.PurgeParams) (storage.Batch
 
 func (s *Store) purge(ctx context.Context, t core.Table, f storage.ListMessagesParams, rows []core.Match) (storage.BatchResult, error) {
 	// Deleting a pending message, or a dead letter that blocks its ordering key, can make the key's
-	// next message claimable. Both cases therefore require the lock on the ordering key.
+	// next message claimable. Deleting a dead member can release a callback (F3). These cases
+	// therefore require the lock on the key.
 	needsKey := func(m core.Match) bool {
-		return m.OrderingKey != "" && (t == core.Pending || t == core.Dead && m.BlocksKey)
+		return m.OrderingKey != "" && (t == core.Pending || t == core.Dead && (m.BlocksKey || storage.IsGroup(m.OrderingKey)))
 	}
 	out, _, err := s.changePage(ctx, "purge", f.QueueID, rows, needsKey, func(c *session, rows []core.Match, _ lockedKeys) (int, error) {
 		return c.purge(ctx, t, f, rows)

@@ -2,6 +2,7 @@ package sqlengine
 
 import (
 	"context"
+	"database/sql"
 	"errors"
 	"time"
 
@@ -26,10 +27,13 @@ func scanQueue(rows Row) (storage.Queue, error) {
 	var (
 		q                                                          storage.Queue
 		lease, lower, upper, first, last, completed, dead, attempt int64
+		overrides                                                  sql.NullString
 	)
 	err := rows.Scan(&q.ID, &q.Name, &q.Version, &q.CreateTime, &q.Paused, &lease, &lower, &upper, &q.MaxAttempts,
 		&first, &last, &q.Retry.Multiplier, &q.Retry.Jitter, &q.MaxInFlight, &q.MaxClaimsPerSecond,
-		&q.Ordering, &completed, &dead, &q.MaxMessages, &attempt)
+		&q.Ordering, &completed, &dead, &q.MaxMessages, &attempt,
+		&q.PerGroup.MaxInFlight, &q.PerGroup.MaxClaimsPerSecond, &overrides)
+	q.GroupOverrides = storage.GroupOverrides(overrides.String)
 	q.CreateTime = q.CreateTime.UTC()
 	q.DefaultLease, q.MinLease, q.MaxLease = microseconds(lease), microseconds(lower), microseconds(upper)
 	q.Retry.Min, q.Retry.Max = microseconds(first), microseconds(last)
@@ -39,8 +43,12 @@ func scanQueue(rows Row) (storage.Queue, error) {
 }
 
 // settingsArgs returns the settings as arguments for queue_insert and queue_update.
-func settingsArgs(s storage.QueueSettings) []Arg {
+func settingsArgs(v Values, s storage.QueueSettings) []Arg {
 	us := func(d time.Duration) int64 { return d.Microseconds() }
+	var overrides []byte
+	if s.GroupOverrides != "" {
+		overrides = []byte(s.GroupOverrides)
+	}
 	return args(
 		arg("paused", s.Paused),
 		arg("default_lease_us", us(s.DefaultLease)), arg("min_lease_us", us(s.MinLease)), arg("max_lease_us", us(s.MaxLease)),
@@ -51,6 +59,8 @@ func settingsArgs(s storage.QueueSettings) []Arg {
 		arg("ordering_mode", int16(s.Ordering)),
 		arg("completed_retention_us", us(s.CompletedRetention)), arg("dead_retention_us", us(s.DeadRetention)),
 		arg("max_messages", s.MaxMessages), arg("max_attempt_us", us(s.MaxAttemptDuration)),
+		arg("group_max_in_flight", s.PerGroup.MaxInFlight), arg("group_max_claims_per_second", s.PerGroup.MaxClaimsPerSecond),
+		arg("group_overrides", v.List(overrides)), arg("default_group", s.HasDefaultGroup()),
 	)
 }
 
@@ -107,7 +117,7 @@ func (s *Store) CreateQueue(ctx context.Context, name string, settings storage.Q
 			}
 		}
 		id := arg("queue_id", core.NewQueueID())
-		_, err = c.exec(ctx, qQueueInsert, append(settingsArgs(settings), id, arg("name", s.engine.Values.Name(name)))...)
+		_, err = c.exec(ctx, qQueueInsert, append(settingsArgs(s.engine.Values, settings), id, arg("name", s.engine.Values.Name(name)))...)
 		if s.runner.Duplicate(err) {
 			return rollback, storage.ErrQueueExists
 		}
@@ -178,7 +188,7 @@ func (s *Store) UpdateQueue(ctx context.Context, name string, settings storage.Q
 		if version != 0 && version != q.Version {
 			return false, storage.ErrVersionMismatch
 		}
-		n, err := c.exec(ctx, qQueueUpdate, append(args(arg("queue_id", q.ID)), settingsArgs(settings)...)...)
+		n, err := c.exec(ctx, qQueueUpdate, append(args(arg("queue_id", q.ID)), settingsArgs(s.engine.Values, settings)...)...)
 		return n > 0, err
 	})
 }

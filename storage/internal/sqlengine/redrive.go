@@ -30,7 +30,7 @@ func (s *Store) redrive(ctx context.Context, p storage.RedriveParams, rows []cor
 		err = s.write(ctx, "redrive: promote", func(c *session) (txAction, error) {
 			keys, err := c.lockKeyIDs(ctx, unpromoted, waitLocked)
 			if err == nil {
-				_, locked, err = c.promote(ctx, keys.ids)
+				_, locked, err = c.promote(ctx, keys)
 			}
 			return commit, err
 		})
@@ -63,7 +63,11 @@ func (c *session) redrive(ctx context.Context, p storage.RedriveParams, rows []c
 			continue
 		}
 		after := (p.Delay + time.Duration(len(moved))*p.Step).Microseconds()
-		moved, deleted = append(moved, []any{id, after, keyID}), append(deleted, id)
+		var groupID any
+		if storage.IsGroup(m.OrderingKey) {
+			groupID = keyID
+		}
+		moved, deleted = append(moved, []any{id, after, keyID, groupID}), append(deleted, id)
 	}
 	v := c.s.engine.Values
 	copied, err := c.exec(ctx, qRedriveCopy, c.list(moved), arg("now", v.Time(now)), arg("max_attempts", p.MaxAttempts))

@@ -111,6 +111,7 @@ type expiredRow struct {
 	token [16]byte
 	time  time.Time
 	bytes int64
+	key   string // the stored key
 }
 
 // deleteExpired implements core.Retention.Delete.
@@ -139,6 +140,9 @@ func (s *Store) deleteExpired(ctx context.Context, kind core.RowKind, queueID in
 		if rows = rows[:n]; k.keys != "" {
 			rows, err = c.freeKeys(ctx, k, rows)
 		}
+		if err == nil {
+			rows, err = c.tallyExpired(ctx, kind, queueID, rows)
+		}
 		if err != nil || len(rows) == 0 {
 			return rollback, err
 		}
@@ -160,7 +164,7 @@ func (c *session) lockExpired(ctx context.Context, queueID int64, k retentionRul
 	params := args(arg("queue_id", queueID), arg("from", v.Time(from)), arg("until", v.Time(until)), arg("limit", int64(limit)))
 	err := c.each(ctx, k.find, params, func(r Row) error {
 		var o expiredRow
-		err := r.Scan(&o.id, v.ScanToken(&o.token), &o.time, &o.bytes)
+		err := r.Scan(&o.id, v.ScanToken(&o.token), &o.time, &o.bytes, &o.key)
 		o.time = o.time.UTC()
 		rows = append(rows, o)
 		return err

@@ -93,7 +93,7 @@ func (c *session) revoke(ctx context.Context, p storage.RevokeParams, out *stora
 	if err := c.execExpect(ctx, qSettleHistory, 1, c.list(history), clock); err != nil {
 		return rollback, err
 	}
-	ready, _, err := c.promote(ctx, keys.ids)
+	ready, _, err := c.promote(ctx, keys)
 	out.Ready = outcome == storage.OutcomeReleased || len(ready) > 0
 	return commit, err
 }

@@ -95,7 +95,7 @@ func (s *Store) settleOnce(ctx context.Context, items []storage.Settlement, wait
 		if action, err := c.settle(ctx, items, free, keys, &out); err != nil || action == rollback {
 			return rollback, err
 		}
-		out.Ready, _, err = c.promote(ctx, keys.ids)
+		out.Ready, _, err = c.promote(ctx, keys)
 		return commit, err
 	})
 	return out, err

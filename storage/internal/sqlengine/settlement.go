@@ -83,12 +83,16 @@ func (c *session) settle(
 	if err := c.apply(ctx, items, all, now); err != nil {
 		return rollback, err
 	}
+	var members []int64 // requeued members wait for a slot again (G3, G6)
 	for _, d := range all {
+		if !d.available.IsZero() && keys.isGroup(d.key) {
+			members = append(members, core.IDOf(items[d.item].Ref.Position))
+		}
 		out.Items[d.item] = storage.Settled{
 			Status: storage.ItemApplied, Outcome: d.outcome, DeadReason: d.reason, SettleTime: now, AvailableTime: d.available,
 		}
 	}
-	return commit, nil
+	return commit, c.park(ctx, members)
 }
 
 // lockSettleRows locks the messages whose tokens match, skipping locked rows. It returns them in

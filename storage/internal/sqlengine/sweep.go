@@ -136,7 +136,7 @@ func (s *Store) sweep(ctx context.Context, refs []storage.Ref, withKeys bool, re
 			return rollback, err
 		}
 		if withKeys {
-			ready, _, err = c.promote(ctx, keys.ids)
+			ready, _, err = c.promote(ctx, keys)
 		}
 		return commit, err
 	})

@@ -16,7 +16,8 @@ const (
 
 // SweepKeys implements storage.Maintenance. It deletes unused ordering keys and repairs outdated
 // ones. A key is outdated if one of its waiting messages should have been made claimable, or if the
-// key still refers to a dead letter that no longer blocks it.
+// key still refers to a dead letter that no longer blocks it. A group is outdated if it should
+// admit or park a member, or release a callback.
 //
 // SweepKeys scans a batch of keys without locking, and writes nothing if none needs a change (C11).
 // Otherwise it locks and rechecks the affected keys, skipping any that another transaction has
@@ -32,13 +33,18 @@ func (s *Store) SweepKeys(ctx context.Context, p storage.SweepKeysParams) (stora
 		if out.Now, err = c.now(ctx); err != nil {
 			return err
 		}
-		var page []int64
+		var page, keys, groupIDs []int64
 		err = c.each(ctx, qKeyPage, args(arg("after", p.After), arg("limit", limit)), func(rows Row) error {
 			var id int64
-			var queueID int64
-			err := rows.Scan(&id, &queueID)
+			var n core.Key
+			err := rows.Scan(&id, &n.QueueID, &n.Name)
 			page = append(page, id)
-			out.Queues = core.Union(out.Queues, queueID)
+			if storage.IsGroup(n.Name) {
+				groupIDs = append(groupIDs, id)
+			} else {
+				keys = append(keys, id)
+			}
+			out.Queues = core.Union(out.Queues, n.QueueID)
 			return err
 		})
 		if err != nil {
@@ -47,7 +53,19 @@ func (s *Store) SweepKeys(ctx context.Context, p storage.SweepKeysParams) (stora
 		if len(page) == limit {
 			out.Next = page[limit-1]
 		}
-		states, err := c.readKeys(ctx, page)
+		groups, err := c.planGroups(ctx, groupIDs)
+		if err != nil {
+			return err
+		}
+		for _, g := range groups {
+			switch {
+			case g.idle():
+				idle = append(idle, g.id)
+			case g.needsChange():
+				outdated = append(outdated, g.id)
+			}
+		}
+		states, err := c.readKeys(ctx, keys)
 		for _, k := range states {
 			switch {
 			case k.idle():
@@ -84,18 +102,27 @@ func (s *Store) SweepKeys(ctx context.Context, p storage.SweepKeysParams) (stora
 }
 
 // repairKeys locks the given ordering keys, skipping any that are already locked. It deletes the
-// unused keys and calls updateHeads for the others. Deleting is safe even if another transaction
+// unused keys and repairs the others. Deleting is safe even if another transaction
 // has already looked up a key, because that transaction detects the deletion when it locks the key.
 func (c *session) repairKeys(ctx context.Context, keys []int64) (removed int, ready []int64, err error) {
 	locked, err := c.lockKeyIDs(ctx, keys, skipLocked)
 	if err != nil {
 		return 0, nil, err
 	}
-	states, err := c.readKeys(ctx, locked.ids)
+	states, err := c.readKeys(ctx, locked.ordering)
+	if err != nil {
+		return 0, nil, err
+	}
+	groups, err := c.planGroups(ctx, locked.groups)
 	if err != nil {
 		return 0, nil, err
 	}
 	var idle []int64
+	for _, g := range groups {
+		if g.idle() {
+			idle = append(idle, g.id)
+		}
+	}
 	for _, k := range states {
 		if k.idle() {
 			idle = append(idle, k.id)
@@ -106,8 +133,11 @@ func (c *session) repairKeys(ctx context.Context, keys []int64) (removed int, re
 			return 0, nil, err
 		}
 	}
-	ready, _, err = c.updateHeads(ctx, slices.DeleteFunc(states, keyState.idle))
-	return len(idle), ready, err
+	if ready, _, err = c.updateHeads(ctx, slices.DeleteFunc(states, keyState.idle)); err != nil {
+		return 0, nil, err
+	}
+	admitted, err := c.changeGroups(ctx, groups)
+	return len(idle), core.Union(ready, admitted...), err
 }
 
 // Blocked implements storage.Inspector.

@@ -60,7 +60,7 @@ func (s *Store) Unclaim(ctx context.Context, p storage.UnclaimParams) (storage.U
 			return rollback, err
 		}
 		res.Unclaimed = int(n)
-		_, _, err = c.promote(ctx, keys.ids)
+		_, _, err = c.promote(ctx, keys)
 		return commit, err
 	})
 	if err != nil {

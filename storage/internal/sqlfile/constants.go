@@ -15,8 +15,10 @@ func constants() template.FuncMap {
 			"pending": storage.StatePending, "processing": storage.StateProcessing, "completed": storage.StateCompleted,
 			"settling": storage.StateSettling, "dead": storage.StateDead, "cancelled": storage.StateCancelled,
 		}),
-		// A parked message waits behind the head of its ordering key.
+		// A parked message waits behind the head of its ordering key, or for a group.
 		"stage": names(map[string]int16{"ready": 0, "delayed": 1, "parked": 2}),
+		// The relation of a message to the group in its group_id column.
+		"role": names(map[string]int16{"none": 0, "admitted": 1, "waiting": 2, "callback": 3}),
 		"action": names(map[string]storage.Action{
 			"none":     0, // the message ended without a settlement
 			"complete": storage.ActionComplete, "retry": storage.ActionRetry, "dead_letter": storage.ActionDeadLetter,

@@ -1,9 +1,9 @@
 -- The QueueBox schema for SQL Server. Migrate creates the queuebox schema beforehand. Durations are
 -- in microseconds, and times are UTC.
 --
--- Queue names, ordering keys and idempotency keys are stored as UTF-8 in varbinary(255), because
+-- Queue names, ordering keys and idempotency keys are stored as UTF-8 in varbinary columns, because
 -- text comparison ignores trailing spaces under every collation (E11). To read one, use CAST(name
--- AS varchar(255)).
+-- AS varchar(256)).
 --
 -- READPAST skips only row locks, so page locks and lock escalation are disabled everywhere. An
 -- index without page locks cannot be reorganized; rebuild it instead. There are no foreign keys or
@@ -36,6 +36,12 @@ CREATE TABLE queuebox.queue (
     completed_retention_us  bigint NOT NULL,
     dead_retention_us       bigint NOT NULL,
     max_messages            bigint NOT NULL,
+    group_max_in_flight     int NOT NULL,
+    group_max_claims_per_second float NOT NULL,
+    -- storage.GroupOverrides, or NULL if there are none.
+    group_overrides         nvarchar(max) COLLATE Latin1_General_100_BIN2 NULL,
+    -- Derived from the three settings above: whether messages without a key form a group (G4).
+    default_group           bit NOT NULL,
     CONSTRAINT queue_key PRIMARY KEY CLUSTERED (queue_id) WITH (ALLOW_PAGE_LOCKS = OFF),
     CONSTRAINT queue_name UNIQUE NONCLUSTERED (name) WITH (ALLOW_PAGE_LOCKS = OFF)
 );
@@ -62,11 +68,17 @@ ALTER TABLE queuebox.deleted_queue SET (LOCK_ESCALATION = DISABLE);
 -- One row per ordering key in use. A transaction locks an ordering key by locking its row.
 -- blocked_by is the position of a dead message that prevents delivery of the key's later messages
 -- (O7). It has no effect once that message has been redriven or deleted.
+-- A name that starts with U+001D is a group. next_time is the earliest ready time that the group's
+-- rate allows (G6). The tally counts members that retention deleted while a callback waited (F2).
 CREATE TABLE queuebox.ordering_key (
-    key_id      bigint IDENTITY NOT NULL,
-    queue_id    bigint NOT NULL,
-    blocked_by  bigint NULL,
-    name        varbinary(255) NOT NULL,
+    key_id           bigint IDENTITY NOT NULL,
+    queue_id         bigint NOT NULL,
+    blocked_by       bigint NULL,
+    next_time        datetime2(6) NULL,
+    tally_completed  bigint NOT NULL CONSTRAINT ordering_key_completed_zero DEFAULT 0,
+    tally_dead       bigint NOT NULL CONSTRAINT ordering_key_dead_zero DEFAULT 0,
+    tally_cancelled  bigint NOT NULL CONSTRAINT ordering_key_cancelled_zero DEFAULT 0,
+    name             varbinary(256) NOT NULL,
     CONSTRAINT ordering_key_key PRIMARY KEY CLUSTERED (key_id) WITH (ALLOW_PAGE_LOCKS = OFF, OPTIMIZE_FOR_SEQUENTIAL_KEY = ON),
     CONSTRAINT ordering_key_name UNIQUE NONCLUSTERED (queue_id, name) WITH (ALLOW_PAGE_LOCKS = OFF)
 );
@@ -76,7 +88,7 @@ ALTER TABLE queuebox.ordering_key SET (LOCK_ESCALATION = DISABLE);
 -- key. No index includes the lease columns that claims and renewals change. neg_priority is the
 -- negated priority.
 -- state: 0 pending, 1 processing, 3 settling (has a settlement mark).
--- stage: 0 ready, 1 delayed, 2 parked behind the head of its ordering key.
+-- stage: 0 ready, 1 delayed, 2 parked behind the head of its ordering key or by a group.
 --
 -- Except for worker_id, the columns that a claim writes have a fixed length, so rows barely grow.
 -- Payloads of up to about 8,000 bytes are stored in the row. If payloads are large, or row
@@ -95,6 +107,10 @@ CREATE TABLE queuebox.message (
     claim_time        datetime2(6) NULL,
     expire_time       datetime2(6) NULL,
     key_id            bigint NULL,
+    -- The group of a member or of a waiting callback. group_role: 0 none, 1 admitted member,
+    -- 2 waiting member, 3 callback.
+    group_id          bigint NULL,
+    group_role        tinyint NOT NULL CONSTRAINT message_role_none DEFAULT 0,
     token             uniqueidentifier NULL,
     lease_us          bigint NULL,
     attempt           int NOT NULL CONSTRAINT message_attempt_zero DEFAULT 0,
@@ -138,11 +154,17 @@ CREATE INDEX message_parked ON queuebox.message (queue_id, id)
     WHERE stage = 2 WITH (ALLOW_PAGE_LOCKS = OFF);
 -- Enforces at most one head per ordering key (O1).
 CREATE UNIQUE INDEX message_head ON queuebox.message (key_id)
-    WHERE key_id IS NOT NULL AND stage < 2 WITH (ALLOW_PAGE_LOCKS = OFF);
+    WHERE key_id IS NOT NULL AND stage < 2 AND group_role = 0 WITH (ALLOW_PAGE_LOCKS = OFF);
 -- The messages of each ordering key, in order. The index omits stage so that a claim never moves an
 -- entry: a NOLOCK read could miss an entry while it moves.
 CREATE INDEX message_key ON queuebox.message (key_id, id)
     WHERE key_id IS NOT NULL WITH (ALLOW_PAGE_LOCKS = OFF);
+-- The members and callbacks of each group. For the same reason, it omits stage and ready_time.
+CREATE INDEX message_group ON queuebox.message (group_id, group_role, id)
+    WHERE group_id IS NOT NULL WITH (ALLOW_PAGE_LOCKS = OFF);
+-- The waiting members of each group, in order of admission.
+CREATE INDEX message_waiting ON queuebox.message (group_id, ready_time, id)
+    WHERE group_role = 2 WITH (ALLOW_PAGE_LOCKS = OFF);
 
 -- Completed messages. Each row keeps the claim token, so a repeated Complete can be recognized
 -- without a row in the settlement table.
@@ -164,7 +186,7 @@ CREATE TABLE queuebox.completed (
     reason_code      nvarchar(255) COLLATE Latin1_General_100_BIN2 NOT NULL,
     content_type     nvarchar(255) COLLATE Latin1_General_100_BIN2 NOT NULL,
     -- Empty if the message has no ordering key.
-    ordering_key     varbinary(255) NOT NULL,
+    ordering_key     varbinary(256) NOT NULL,
     idempotency_key  varbinary(255) NOT NULL,
     attributes       nvarchar(max) COLLATE Latin1_General_100_BIN2 NULL,
     metadata         nvarchar(max) COLLATE Latin1_General_100_BIN2 NULL,
@@ -179,6 +201,9 @@ CREATE TABLE queuebox.completed (
 ALTER TABLE queuebox.completed SET (LOCK_ESCALATION = DISABLE);
 -- Lets the retention job delete the oldest rows first.
 CREATE INDEX completed_finish ON queuebox.completed (queue_id, finish_time, id) WITH (ALLOW_PAGE_LOCKS = OFF);
+-- The finished members of each group, which a callback counts (F2).
+CREATE INDEX completed_group ON queuebox.completed (queue_id, ordering_key, id)
+    WHERE ordering_key >= 0x1d AND ordering_key < 0x1e WITH (ALLOW_PAGE_LOCKS = OFF);
 
 -- Dead (state 4) and cancelled (state 5) messages. The action column is 0 if the message finished
 -- without a settlement.
@@ -203,7 +228,7 @@ CREATE TABLE queuebox.dead (
     last_error       nvarchar(2000) COLLATE Latin1_General_100_BIN2 NULL,
     reason_code      nvarchar(255) COLLATE Latin1_General_100_BIN2 NOT NULL,
     content_type     nvarchar(255) COLLATE Latin1_General_100_BIN2 NOT NULL,
-    ordering_key     varbinary(255) NOT NULL,
+    ordering_key     varbinary(256) NOT NULL,
     idempotency_key  varbinary(255) NOT NULL,
     attributes       nvarchar(max) COLLATE Latin1_General_100_BIN2 NULL,
     metadata         nvarchar(max) COLLATE Latin1_General_100_BIN2 NULL,
@@ -216,6 +241,8 @@ ALTER TABLE queuebox.dead SET (LOCK_ESCALATION = DISABLE);
 -- Lets the retention job delete the oldest rows first.
 CREATE INDEX dead_finish ON queuebox.dead (queue_id, state, finish_time, id) WITH (ALLOW_PAGE_LOCKS = OFF);
 CREATE INDEX dead_queue ON queuebox.dead (queue_id, id) WITH (ALLOW_PAGE_LOCKS = OFF);
+CREATE INDEX dead_group ON queuebox.dead (queue_id, ordering_key, state, id)
+    WHERE ordering_key >= 0x1d AND ordering_key < 0x1e WITH (ALLOW_PAGE_LOCKS = OFF);
 
 -- History of all settlements except completions (S5).
 CREATE TABLE queuebox.settlement (
@@ -309,7 +336,7 @@ CREATE TABLE queuebox.incoming (
     expire_time      datetime2(6) NULL,
     create_time      datetime2(6) NOT NULL,
     content_type     nvarchar(255) COLLATE Latin1_General_100_BIN2 NOT NULL,
-    ordering_key     varbinary(255) NOT NULL,
+    ordering_key     varbinary(256) NOT NULL,
     idempotency_key  varbinary(255) NOT NULL,
     attributes       nvarchar(max) COLLATE Latin1_General_100_BIN2 NULL,
     metadata         nvarchar(max) COLLATE Latin1_General_100_BIN2 NULL,
@@ -688,12 +715,15 @@ CREATE PROCEDURE queuebox.enqueue
     @queue nvarchar(max), @payload varbinary(max) = NULL, @content_type nvarchar(max) = NULL, @attributes nvarchar(max) = NULL,
     @metadata nvarchar(max) = NULL, @idempotency_key nvarchar(max) = NULL, @ordering_key nvarchar(max) = NULL,
     @priority bigint = NULL, @delay_ms bigint = NULL, @available_time bigint = NULL, @max_attempts bigint = NULL,
-    @expire_time bigint = NULL, @json nvarchar(max) = NULL, @reference nvarchar(255) = NULL OUTPUT
+    @expire_time bigint = NULL, @json nvarchar(max) = NULL, @reference nvarchar(255) = NULL OUTPUT,
+    @group_key nvarchar(max) = NULL, @after_group nvarchar(max) = NULL, @hold_on_dead bit = NULL, @replace_pending bit = NULL,
+    @max_delay_ms bigint = NULL
 AS
 BEGIN
     SET NOCOUNT ON;
     SET XACT_ABORT ON;
-    DECLARE @problem nvarchar(200), @now datetime2(6), @name varbinary(255), @idempotency varbinary(255), @ordering varbinary(255);
+    DECLARE @problem nvarchar(200), @now datetime2(6), @name varbinary(255), @idempotency varbinary(255), @ordering varbinary(255),
+        @member varbinary(255), @awaited varbinary(255), @stored varbinary(256), @flow nvarchar(max);
     SET @now = SYSUTCDATETIME();
     -- DATALENGTH tells an empty string from spaces, which the = operator does not.
     SELECT @attributes = CASE WHEN DATALENGTH(@attributes) > 0 THEN @attributes END,
@@ -716,6 +746,8 @@ BEGIN
     EXEC queuebox.encode_name N'content_type', @content_type;
     EXEC queuebox.encode_name N'idempotency_key', @idempotency_key, @idempotency OUTPUT;
     EXEC queuebox.encode_name N'ordering_key', @ordering_key, @ordering OUTPUT;
+    EXEC queuebox.encode_name N'group_key', @group_key, @member OUTPUT;
+    EXEC queuebox.encode_name N'after_group', @after_group, @awaited OUTPUT;
     SET @problem = CASE
         WHEN DATALENGTH(@name) = 0 THEN N'queue_is_empty: pass the name of a queue'
         WHEN UNICODE(@queue) IN (9, 10, 11, 12, 13, 32) OR UNICODE(RIGHT(@queue, 1)) IN (9, 10, 11, 12, 13, 32)
@@ -727,20 +759,45 @@ BEGIN
         WHEN @delay_ms NOT BETWEEN 0 AND 315360000000 THEN N'delay_out_of_range: delay_ms must be between 0 and 10 years'
         WHEN @delay_ms IS NOT NULL AND @available_time IS NOT NULL THEN N'delay_and_available_time: set only one of delay_ms and available_time'
         WHEN @available_time NOT BETWEEN 0 AND 7258118400000 THEN N'available_time_out_of_range: pass a time between 1970 and 2200'
-        WHEN @expire_time NOT BETWEEN 0 AND 7258118400000 THEN N'expire_time_out_of_range: pass a time between 1970 and 2200' END;
+        WHEN @expire_time NOT BETWEEN 0 AND 7258118400000 THEN N'expire_time_out_of_range: pass a time between 1970 and 2200'
+        WHEN SUBSTRING(@ordering, 1, 1) = 0x1d
+            THEN N'ordering_key_is_reserved: it must not start with U+001D'
+        WHEN DATALENGTH(@member) > 0 AND DATALENGTH(@ordering) > 0
+            THEN N'group_key_and_ordering_key: set only one of group_key and ordering_key'
+        WHEN DATALENGTH(@awaited) > 0 AND DATALENGTH(@member) > 0
+            THEN N'after_group_and_group_key: set only one of after_group and group_key'
+        WHEN DATALENGTH(@awaited) > 0 AND DATALENGTH(@ordering) > 0
+            THEN N'after_group_and_ordering_key: set only one of after_group and ordering_key'
+        WHEN DATALENGTH(@awaited) > 0 AND @expire_time IS NOT NULL
+            THEN N'after_group_and_expire_time: set only one of after_group and expire_time'
+        WHEN @hold_on_dead = 1 AND DATALENGTH(@awaited) = 0
+            THEN N'hold_on_dead_without_after_group: set after_group too'
+        WHEN @replace_pending = 1 AND DATALENGTH(@ordering) = 0
+            THEN N'replace_pending_without_ordering_key: set ordering_key too'
+        WHEN @max_delay_ms NOT BETWEEN 0 AND 315360000000 OR (@max_delay_ms > 0 AND @max_delay_ms < @delay_ms)
+            THEN N'max_delay_out_of_range: max_delay_ms must be between delay_ms and 10 years'
+        WHEN @max_delay_ms > 0 AND COALESCE(@replace_pending, 0) = 0
+            THEN N'max_delay_without_replace_pending: set replace_pending too' END;
     EXEC queuebox.reject @problem;
+    -- A group is stored as a key (storage.GroupPrefix), and the other flow arguments as storage.Flow.
+    SET @stored = CASE WHEN DATALENGTH(@member) > 0 THEN 0x1d + @member WHEN DATALENGTH(@awaited) > 0 THEN 0x1d + @awaited ELSE @ordering END;
+    IF DATALENGTH(@awaited) > 0
+        SET @flow = CONCAT(N'{"after_group":"', STRING_ESCAPE(@after_group, 'json'), N'","hold_on_dead":',
+            CASE WHEN @hold_on_dead = 1 THEN N'true' ELSE N'false' END, N'}');
+    IF @replace_pending = 1
+        SET @flow = CONCAT(N'{"replace_pending":true,"max_delay_ms":', COALESCE(@max_delay_ms, 0), N'}');
     IF @attributes IS NOT NULL
         EXEC queuebox.check_map N'attributes', @attributes, 65536;
     IF @metadata IS NOT NULL
         EXEC queuebox.check_map N'metadata', @metadata, 4096;
     INSERT INTO queuebox.incoming (queue, priority, max_attempts, payload_bytes, delay_us, available_time, expire_time, create_time,
-        content_type, ordering_key, idempotency_key, attributes, metadata, payload)
+        content_type, ordering_key, idempotency_key, attributes, metadata, flow, payload)
     VALUES (@name, COALESCE(@priority, 0), COALESCE(@max_attempts, 0), DATALENGTH(@payload), @delay_ms * 1000,
         DATEADD(millisecond, CAST(@available_time % 1000 AS int), DATEADD(second, CAST(@available_time / 1000 % 86400 AS int),
             DATEADD(day, CAST(@available_time / 86400000 AS int), CAST('1970-01-01' AS datetime2(6))))),
         DATEADD(millisecond, CAST(@expire_time % 1000 AS int), DATEADD(second, CAST(@expire_time / 1000 % 86400 AS int),
             DATEADD(day, CAST(@expire_time / 86400000 AS int), CAST('1970-01-01' AS datetime2(6))))),
-        @now, COALESCE(@content_type, N''), @ordering, @idempotency, @attributes, @metadata, @payload);
+        @now, COALESCE(@content_type, N''), @stored, @idempotency, @attributes, @metadata, @flow, @payload);
     SET @reference = @idempotency_key;
 END;
 -- +goose StatementEnd

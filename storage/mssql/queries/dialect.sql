@@ -41,7 +41,7 @@ OPENJSON(:list) WITH ({{range $i, $c := fields $columns}}{{if $i}}, {{end -}}
 
 -- part: as_name value
 -- A varbinary(max) value cannot be used in an index seek.
-CAST({{$value}} AS varbinary(255))
+CAST({{$value}} AS varbinary(256))
 
 -- part: as_text value
 CAST({{$value}} AS nvarchar(2000)) COLLATE Latin1_General_100_BIN2
@@ -143,6 +143,9 @@ CAST({{$value}} AS bigint)
 
 -- part: no_name
 0x
+
+-- part: one_byte_name hex
+0x{{$hex}}
 
 -- part: null_bytes
 CAST(NULL AS varbinary(max))

@@ -8,17 +8,17 @@
 -- The subquery blocks the deletion of the queue until the transaction ends (I3). If the queue is
 -- already deleted, the insert violates NOT NULL on queue_id.
 INSERT INTO queuebox.message (queue_id, stage, neg_priority, ready_time, create_time, expire_time, key_id, max_attempts,
-    payload_bytes, wire_bytes, idempotency_key, {{content_columns}}, payload)
+    payload_bytes, wire_bytes, idempotency_key, {{content_columns}}, payload, group_id, group_role)
 OUTPUT inserted.id
 SELECT (SELECT g.queue_id FROM queuebox.queue_guard AS g WITH (REPEATABLEREAD, ROWLOCK, FORCESEEK, INDEX (queue_guard_id))
     WHERE g.queue_id = j.queue_id),
     j.stage, j.neg_priority, j.ready_time, j.create_time, j.expire_time, j.key_id, j.max_attempts,
     j.payload_bytes, j.wire_bytes, CAST(j.idempotency_key AS varbinary(255)), {{content_columns "j"}},
-    SUBSTRING(@payloads, j.payload_start, j.payload_bytes)
+    SUBSTRING(@payloads, j.payload_start, j.payload_bytes), j.group_id, j.group_role
 FROM OPENJSON(@list) WITH (i int '$[0]', queue_id bigint '$[1]', stage tinyint '$[2]', neg_priority bigint '$[3]',
     ready_time datetime2(6) '$[4]', create_time datetime2(6) '$[5]', expire_time datetime2(6) '$[6]',
     key_id bigint '$[7]', max_attempts int '$[8]', payload_start bigint '$[9]', payload_bytes int '$[10]',
-    wire_bytes bigint '$[11]', idempotency_key varbinary(max) '$[12]'
+    wire_bytes bigint '$[11]', idempotency_key varbinary(max) '$[12]', group_id bigint '$[14]', group_role tinyint '$[15]'
     {{- range $i, $c := fields content_columns}},
     {{index $c 0}} nvarchar(max) '$[13][{{$i}}]'{{end}}) AS j
 ORDER BY j.i;
@@ -131,7 +131,7 @@ SELECT k.key_id, k.queue_id, k.blocked_by,
 FROM OPENJSON(@list) WITH (key_id bigint '$[0]') AS j
 INNER LOOP JOIN queuebox.ordering_key AS k WITH (NOLOCK, FORCESEEK, INDEX (ordering_key_key)) ON k.key_id = j.key_id
 OUTER APPLY (SELECT TOP (1) m.id FROM queuebox.message AS m WITH (NOLOCK, FORCESEEK, INDEX (message_head))
-    WHERE m.key_id = k.key_id AND m.key_id IS NOT NULL AND m.stage < {{stage.parked}} ORDER BY m.id) AS h
+    WHERE m.key_id = k.key_id AND m.key_id IS NOT NULL AND m.stage < {{stage.parked}} AND m.group_role = {{role.none}} ORDER BY m.id) AS h
 OUTER APPLY (SELECT TOP (1) m.id FROM queuebox.message AS m WITH (NOLOCK, FORCESEEK, INDEX (message_key))
     WHERE m.key_id = k.key_id AND m.key_id IS NOT NULL AND m.stage = {{stage.parked}} ORDER BY m.id) AS p;
 
@@ -163,7 +163,7 @@ FROM queuebox.message AS m WITH (NOLOCK)
 INNER JOIN queuebox.queue AS q WITH (NOLOCK, FORCESEEK, INDEX (queue_key)) ON q.queue_id = m.queue_id
 OUTER APPLY (SELECT TOP (1) o.id, o.state FROM queuebox.message AS o WITH (NOLOCK, FORCESEEK, INDEX (message_head))
     WHERE m.stage = {{stage.parked}} AND o.key_id = m.key_id AND o.key_id IS NOT NULL
-        AND o.stage < {{stage.parked}} ORDER BY o.id) AS h
+        AND o.stage < {{stage.parked}} AND o.group_role = {{role.none}} ORDER BY o.id) AS h
 WHERE m.id = @id AND m.queue_id = @queue_id;
 
 -- name: sample_keys
@@ -178,10 +178,10 @@ SELECT sampled.name,
     COALESCE(h.state, d.state) AS state, h.ready_time
 FROM (SELECT TOP (@limit) k.key_id, k.name, k.blocked_by
     FROM queuebox.ordering_key AS k WITH (NOLOCK, INDEX (ordering_key_name))
-    WHERE k.queue_id = @queue_id ORDER BY k.name) AS sampled
+    WHERE k.queue_id = @queue_id AND NOT ({{is_group "k.name"}}) ORDER BY k.name) AS sampled
 OUTER APPLY (SELECT TOP (1) o.id, o.create_time, o.state, o.ready_time
     FROM queuebox.message AS o WITH (NOLOCK, FORCESEEK, INDEX (message_head))
-    WHERE o.key_id = sampled.key_id AND o.key_id IS NOT NULL AND o.stage < {{stage.parked}} ORDER BY o.id) AS h
+    WHERE o.key_id = sampled.key_id AND o.key_id IS NOT NULL AND o.stage < {{stage.parked}} AND o.group_role = {{role.none}} ORDER BY o.id) AS h
 LEFT JOIN queuebox.dead AS d WITH (NOLOCK, FORCESEEK, INDEX (dead_id)) ON d.id = sampled.blocked_by / 2
     AND d.state = {{state.dead}};
 

@@ -28,6 +28,12 @@ CREATE TABLE IF NOT EXISTS queue (
     completed_retention_us  BIGINT NOT NULL,
     dead_retention_us       BIGINT NOT NULL,
     max_messages            BIGINT NOT NULL,
+    group_max_in_flight     INT NOT NULL DEFAULT 0,
+    group_max_claims_per_second DOUBLE NOT NULL DEFAULT 0,
+    -- storage.GroupOverrides, or NULL if there are none.
+    group_overrides         MEDIUMTEXT,
+    -- Derived from the three settings above: whether messages without a key form a group (G4).
+    default_group           BOOLEAN NOT NULL DEFAULT FALSE,
     UNIQUE KEY queue_name (name)
 ) ENGINE=InnoDB ROW_FORMAT=DYNAMIC DEFAULT CHARSET=utf8mb4 COLLATE={{bytes}};
 
@@ -48,11 +54,17 @@ CREATE TABLE IF NOT EXISTS deleted_queue (
 -- One row per ordering key in use. A transaction locks an ordering key by locking its row.
 -- blocked_by is the position of a dead message that prevents delivery of the key's later messages
 -- (O7). It has no effect once that message has been redriven or deleted.
+-- A name that starts with U+001D is a group. next_time is the earliest ready time that the group's
+-- rate allows (G6). The tally counts members that retention deleted while a callback waited (F2).
 CREATE TABLE IF NOT EXISTS ordering_key (
-    key_id      BIGINT NOT NULL AUTO_INCREMENT PRIMARY KEY,
-    queue_id    BIGINT NOT NULL,
-    blocked_by  BIGINT,
-    name        VARCHAR(255) COLLATE {{bytes}} NOT NULL,
+    key_id           BIGINT NOT NULL AUTO_INCREMENT PRIMARY KEY,
+    queue_id         BIGINT NOT NULL,
+    blocked_by       BIGINT,
+    next_time        DATETIME(6),
+    tally_completed  BIGINT NOT NULL DEFAULT 0,
+    tally_dead       BIGINT NOT NULL DEFAULT 0,
+    tally_cancelled  BIGINT NOT NULL DEFAULT 0,
+    name             VARCHAR(256) COLLATE {{bytes}} NOT NULL,
     UNIQUE KEY ordering_key_name (queue_id, name)
 ) ENGINE=InnoDB ROW_FORMAT=DYNAMIC DEFAULT CHARSET=utf8mb4 COLLATE={{bytes}};
 
@@ -60,7 +72,7 @@ CREATE TABLE IF NOT EXISTS ordering_key (
 -- key. No index includes the lease columns that claims and renewals change. neg_priority is the
 -- negated priority, because MariaDB before 10.8 has no descending indexes.
 -- state: 0 pending, 1 processing, 3 settling (has a settlement mark).
--- stage: 0 ready, 1 delayed, 2 parked behind the head of its ordering key.
+-- stage: 0 ready, 1 delayed, 2 parked behind the head of its ordering key or by a group.
 CREATE TABLE IF NOT EXISTS message (
     id                BIGINT NOT NULL AUTO_INCREMENT PRIMARY KEY,
     queue_id          BIGINT NOT NULL,
@@ -73,8 +85,12 @@ CREATE TABLE IF NOT EXISTS message (
     claim_time        DATETIME(6),
     expire_time       DATETIME(6),
     key_id            BIGINT,
+    -- The group of a member or of a waiting callback. group_role: 0 none, 1 admitted member,
+    -- 2 waiting member, 3 callback.
+    group_id          BIGINT,
+    group_role        TINYINT NOT NULL DEFAULT 0,
     -- key_id if this message is the head of its ordering key, otherwise NULL.
-    head_of           BIGINT GENERATED ALWAYS AS (CASE WHEN stage < 2 THEN key_id END) VIRTUAL,
+    head_of           BIGINT GENERATED ALWAYS AS (CASE WHEN stage < 2 AND group_role = 0 THEN key_id END) VIRTUAL,
     token             BINARY(16),
     lease_us          BIGINT,
     attempt           INT NOT NULL DEFAULT 0,
@@ -111,7 +127,9 @@ CREATE TABLE IF NOT EXISTS message (
     -- Enforces at most one head per ordering key (O1).
     UNIQUE KEY message_head (head_of),
     -- The messages of each ordering key, in order.
-    KEY message_key (key_id, stage, id)
+    KEY message_key (key_id, stage, id),
+    -- The members and callbacks of each group, with the waiting members in order of admission.
+    KEY message_group (group_id, group_role, ready_time, id)
 ) ENGINE=InnoDB ROW_FORMAT=DYNAMIC DEFAULT CHARSET=utf8mb4 COLLATE={{bytes}};
 
 -- Completed messages. Each row keeps the claim token, so a repeated Complete can be recognized
@@ -134,7 +152,7 @@ CREATE TABLE IF NOT EXISTS completed (
     reason_code      VARCHAR(255) NOT NULL,
     content_type     VARCHAR(255) NOT NULL,
     -- Empty if the message has no ordering key.
-    ordering_key     VARCHAR(255) NOT NULL,
+    ordering_key     VARCHAR(256) NOT NULL,
     idempotency_key  VARCHAR(255) NOT NULL,
     attributes       MEDIUMTEXT,
     metadata         MEDIUMTEXT,
@@ -144,7 +162,9 @@ CREATE TABLE IF NOT EXISTS completed (
     -- The follow-ups enqueued by the completion (S10), as written by core.EncodeRefs.
     follow_ups       MEDIUMTEXT,
     payload          LONGBLOB NOT NULL,
-    KEY completed_finish (queue_id, finish_time, id)
+    KEY completed_finish (queue_id, finish_time, id),
+    -- Lets a callback count the finished members of its group (F2).
+    KEY completed_group (queue_id, ordering_key, id)
 ) ENGINE=InnoDB ROW_FORMAT=DYNAMIC DEFAULT CHARSET=utf8mb4 COLLATE={{bytes}};
 
 -- Dead (state 4) and cancelled (state 5) messages. The action column is 0 if the message finished
@@ -170,7 +190,7 @@ CREATE TABLE IF NOT EXISTS dead (
     last_error       TEXT,
     reason_code      VARCHAR(255) NOT NULL,
     content_type     VARCHAR(255) NOT NULL,
-    ordering_key     VARCHAR(255) NOT NULL,
+    ordering_key     VARCHAR(256) NOT NULL,
     idempotency_key  VARCHAR(255) NOT NULL,
     attributes       MEDIUMTEXT,
     metadata         MEDIUMTEXT,
@@ -179,7 +199,8 @@ CREATE TABLE IF NOT EXISTS dead (
     payload          LONGBLOB NOT NULL,
     -- Lets the retention job delete the oldest rows first.
     KEY dead_finish (queue_id, state, finish_time, id),
-    KEY dead_queue (queue_id, id)
+    KEY dead_queue (queue_id, id),
+    KEY dead_group (queue_id, ordering_key, state, id)
 ) ENGINE=InnoDB ROW_FORMAT=DYNAMIC DEFAULT CHARSET=utf8mb4 COLLATE={{bytes}};
 
 -- History of all settlements except completions (S5).
@@ -266,7 +287,7 @@ CREATE TABLE IF NOT EXISTS incoming (
     expire_time      DATETIME(6),
     create_time      DATETIME(6) NOT NULL,
     content_type     VARCHAR(255) NOT NULL,
-    ordering_key     VARCHAR(255) NOT NULL,
+    ordering_key     VARCHAR(256) NOT NULL,
     idempotency_key  VARCHAR(255) NOT NULL,
     attributes       MEDIUMTEXT,
     metadata         MEDIUMTEXT,
@@ -660,9 +681,10 @@ BEGIN
     DECLARE v_last_insert_id BIGINT UNSIGNED DEFAULT LAST_INSERT_ID();
     DECLARE v_now DATETIME(6) DEFAULT {{utc}};
     DECLARE v_names, v_name, v_value, v_type LONGTEXT CHARACTER SET utf8mb4 COLLATE {{bytes}};
-    DECLARE v_content_type, v_ordering_key, v_key LONGTEXT CHARACTER SET utf8mb4 COLLATE {{bytes}} DEFAULT '';
-    DECLARE v_attributes, v_metadata LONGTEXT CHARACTER SET utf8mb4 COLLATE {{bytes}};
-    DECLARE v_n, v_priority, v_max_attempts BIGINT DEFAULT 0;
+    DECLARE v_content_type, v_ordering_key, v_group_key, v_after_group, v_key LONGTEXT CHARACTER SET utf8mb4 COLLATE {{bytes}} DEFAULT '';
+    DECLARE v_attributes, v_metadata, v_flow LONGTEXT CHARACTER SET utf8mb4 COLLATE {{bytes}};
+    DECLARE v_n, v_priority, v_max_attempts, v_max_delay_ms BIGINT DEFAULT 0;
+    DECLARE v_hold_on_dead, v_replace_pending BOOLEAN DEFAULT FALSE;
     DECLARE v_number, v_delay_ms, v_available_time, v_expire_time BIGINT;
 
     CALL queuebox_check_name('queue', p_queue);
@@ -679,7 +701,8 @@ BEGIN
     WHILE v_n < JSON_LENGTH(v_names) DO
         SET v_name = JSON_UNQUOTE(JSON_EXTRACT(v_names, CONCAT('$[', v_n, ']'))), v_n = v_n + 1;
         IF v_name NOT IN ('content_type', 'attributes', 'metadata', 'idempotency_key', 'ordering_key', 'priority', 'delay_ms',
-            'available_time', 'max_attempts', 'expire_time') THEN
+            'available_time', 'max_attempts', 'expire_time', 'group_key', 'after_group', 'hold_on_dead', 'replace_pending',
+            'max_delay_ms') THEN
             CALL queuebox_reject(CONCAT('options_unknown_name: there is no option ', LEFT(v_name, 64)));
         END IF;
         SET v_value = JSON_EXTRACT(p_options, CONCAT('$.', v_name));
@@ -699,7 +722,15 @@ BEGIN
         ELSEIF v_name = 'metadata' THEN
             CALL queuebox_check_map(v_name, v_value, 4096);
             SET v_metadata = v_value;
-        ELSEIF v_name IN ('content_type', 'idempotency_key', 'ordering_key') THEN
+        ELSEIF v_name IN ('hold_on_dead', 'replace_pending') THEN
+            IF v_value NOT IN ('true', 'false', '1', '0') THEN
+                CALL queuebox_reject(CONCAT(v_name, '_not_boolean: pass true, false, 1 or 0'));
+            ELSEIF v_name = 'hold_on_dead' THEN
+                SET v_hold_on_dead = v_value IN ('true', '1');
+            ELSE
+                SET v_replace_pending = v_value IN ('true', '1');
+            END IF;
+        ELSEIF v_name IN ('content_type', 'idempotency_key', 'ordering_key', 'group_key', 'after_group') THEN
             IF v_type IN ('OBJECT', 'ARRAY', 'BOOLEAN') THEN
                 CALL queuebox_reject(CONCAT(v_name, '_not_text: pass a string'));
             END IF;
@@ -707,6 +738,8 @@ BEGIN
             CASE v_name
                 WHEN 'content_type' THEN SET v_content_type = v_value;
                 WHEN 'idempotency_key' THEN SET v_key = v_value;
+                WHEN 'group_key' THEN SET v_group_key = v_value;
+                WHEN 'after_group' THEN SET v_after_group = v_value;
                 ELSE SET v_ordering_key = v_value;
             END CASE;
         ELSE
@@ -720,6 +753,7 @@ BEGIN
                 WHEN 'max_attempts' THEN SET v_max_attempts = v_number;
                 WHEN 'delay_ms' THEN SET v_delay_ms = v_number;
                 WHEN 'available_time' THEN SET v_available_time = v_number;
+                WHEN 'max_delay_ms' THEN SET v_max_delay_ms = v_number;
                 ELSE SET v_expire_time = v_number;
             END CASE;
         END IF;
@@ -731,7 +765,34 @@ BEGIN
         WHEN v_delay_ms IS NOT NULL AND v_available_time IS NOT NULL THEN 'delay_and_available_time: set only one of delay_ms and available_time'
         WHEN v_available_time NOT BETWEEN 0 AND 7258118400000 THEN 'available_time_out_of_range: pass a time between 1970 and 2200'
         WHEN v_expire_time NOT BETWEEN 0 AND 7258118400000 THEN 'expire_time_out_of_range: pass a time between 1970 and 2200'
+        WHEN ASCII(v_ordering_key) = 29
+            THEN 'ordering_key_is_reserved: it must not start with U+001D'
+        WHEN v_group_key <> '' AND v_ordering_key <> ''
+            THEN 'group_key_and_ordering_key: set only one of group_key and ordering_key'
+        WHEN v_after_group <> '' AND v_group_key <> ''
+            THEN 'after_group_and_group_key: set only one of after_group and group_key'
+        WHEN v_after_group <> '' AND v_ordering_key <> ''
+            THEN 'after_group_and_ordering_key: set only one of after_group and ordering_key'
+        WHEN v_after_group <> '' AND v_expire_time IS NOT NULL
+            THEN 'after_group_and_expire_time: set only one of after_group and expire_time'
+        WHEN v_hold_on_dead AND v_after_group = ''
+            THEN 'hold_on_dead_without_after_group: set after_group too'
+        WHEN v_replace_pending AND v_ordering_key = ''
+            THEN 'replace_pending_without_ordering_key: set ordering_key too'
+        WHEN v_max_delay_ms NOT BETWEEN 0 AND 315360000000 OR (v_max_delay_ms > 0 AND v_max_delay_ms < v_delay_ms)
+            THEN 'max_delay_out_of_range: max_delay_ms must be between delay_ms and 10 years'
+        WHEN v_max_delay_ms > 0 AND NOT v_replace_pending
+            THEN 'max_delay_without_replace_pending: set replace_pending too'
     END);
+    -- A group is stored as a key (storage.GroupPrefix), and the other flow options as storage.Flow.
+    IF v_group_key <> '' OR v_after_group <> '' THEN
+        SET v_ordering_key = CONCAT(_utf8mb4 X'1d', v_group_key, v_after_group);
+    END IF;
+    IF v_after_group <> '' THEN
+        SET v_flow = CONCAT('{"after_group":', JSON_QUOTE(v_after_group), ',"hold_on_dead":', IF(v_hold_on_dead, 'true', 'false'), '}');
+    ELSEIF v_replace_pending THEN
+        SET v_flow = CONCAT('{"replace_pending":true,"max_delay_ms":', v_max_delay_ms, '}');
+    END IF;
     IF v_key = '' THEN
         -- UUID() also makes the server log a triggering statement by row, so that a standby does not
         -- generate a different key.
@@ -739,11 +800,11 @@ BEGIN
             LEFT(SHA2(CONCAT(UUID(), RAND()), 256), 20));
     END IF;
     INSERT INTO incoming (queue, priority, max_attempts, payload_bytes, delay_us, available_time, expire_time, create_time,
-        content_type, ordering_key, idempotency_key, attributes, metadata, payload)
+        content_type, ordering_key, idempotency_key, attributes, metadata, flow, payload)
     VALUES (p_queue, v_priority, v_max_attempts, OCTET_LENGTH(p_payload), v_delay_ms * 1000,
         TIMESTAMP('1970-01-01') + INTERVAL v_available_time * 1000 MICROSECOND,
         TIMESTAMP('1970-01-01') + INTERVAL v_expire_time * 1000 MICROSECOND, v_now,
-        v_content_type, v_ordering_key, v_key, v_attributes, v_metadata, p_payload);
+        v_content_type, v_ordering_key, v_key, v_attributes, v_metadata, v_flow, p_payload);
     DO LAST_INSERT_ID(v_last_insert_id);
     SET o_reference = v_key;
 END
@@ -867,7 +928,7 @@ BEGIN
         v_created DIV 1000 AS create_time, TIMESTAMPDIFF(MICROSECOND, '1970-01-01', m.ready_time) DIV 1000 AS available_time,
         TIMESTAMPDIFF(MICROSECOND, '1970-01-01', m.claim_time) DIV 1000 AS claim_time,
         TIMESTAMPDIFF(MICROSECOND, '1970-01-01', m.expire_time) DIV 1000 AS expire_time, COALESCE(m.last_error, '') AS last_error
-    FROM message AS m LEFT JOIN ordering_key AS k ON k.key_id = m.key_id
+    FROM message AS m LEFT JOIN ordering_key AS k ON k.key_id = m.key_id AND m.group_role = 0
     WHERE m.id = v_id AND v_taken;
 END
 -- +goose StatementEnd

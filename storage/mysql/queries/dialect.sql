@@ -17,7 +17,7 @@ JSON_TABLE(:list, '$[*]' COLUMNS ({{range $i, $c := fields $columns}}{{if $i}}, 
     "bigint" "BIGINT"
     "time" "DATETIME(6)"
     "token" "CHAR(32)"
-    "name" "VARCHAR(255) CHARACTER SET utf8mb4"
+    "name" "VARCHAR(256) CHARACTER SET utf8mb4"
     "text" "VARCHAR(255) CHARACTER SET utf8mb4"
     "long_text" "TEXT CHARACTER SET utf8mb4"
     "hex" "LONGTEXT"
@@ -49,7 +49,8 @@ LEFT JOIN
 
 -- part: scan index access
 -- Without the hint, the optimizer scans a nearly empty table and locks unrelated rows.
-FORCE INDEX ({{replace `.*_pk$` "PRIMARY" $index}})
+-- One index serves as both message_group and message_waiting.
+FORCE INDEX ({{$index | replace `.*_pk$` "PRIMARY" | replace `message_waiting` "message_group"}})
 
 -- part: seek index access
 {{scan $index}}
@@ -101,6 +102,9 @@ TIMESTAMPDIFF(MICROSECOND, {{$start}}, {{$end}})
 
 -- part: no_name
 ''
+
+-- part: one_byte_name hex
+_utf8mb4 X'{{$hex}}'
 
 -- part: null_bytes
 NULL

@@ -8,10 +8,10 @@
 -- already deleted, the insert violates NOT NULL on queue_id.
 -- Index: queue_guard_id.
 INSERT INTO message (queue_id, stage, neg_priority, ready_time, create_time, expire_time, key_id, max_attempts, payload_bytes,
-    wire_bytes, idempotency_key, {{content_columns}}, payload)
+    wire_bytes, idempotency_key, {{content_columns}}, payload, group_id, group_role)
 VALUES ((SELECT g.queue_id FROM queue_guard AS g WHERE g.queue_id = :queue_id LOCK IN SHARE MODE),
     :stage, :neg_priority, :ready_time, :create_time, :expire_time, :key_id, :max_attempts, :payload_bytes,
-    :wire_bytes, :idempotency_key, {{content_parameters}}, :payload)
+    :wire_bytes, :idempotency_key, {{content_parameters}}, :payload, :group_id, :group_role)
 
 -- name: idempotency_add_last
 -- Inserts the idempotency key of the message that the preceding statement inserted. That message
@@ -134,7 +134,7 @@ SELECT sampled.name,
     COALESCE(h.id, d.id) * 2 + 1 AS head, COALESCE(h.create_time, d.create_time) AS create_time,
     COALESCE(h.state, d.state) AS state, h.ready_time
 FROM (SELECT k.key_id, k.name, k.blocked_by FROM ordering_key AS k FORCE INDEX (ordering_key_name)
-    WHERE k.queue_id = :queue_id ORDER BY k.name LIMIT :limit) AS sampled
+    WHERE k.queue_id = :queue_id AND NOT ({{is_group "k.name"}}) ORDER BY k.name LIMIT :limit) AS sampled
 LEFT JOIN message AS h FORCE INDEX (message_head) ON h.head_of = sampled.key_id
 LEFT JOIN dead AS d FORCE INDEX (PRIMARY) ON d.id = sampled.blocked_by DIV 2 AND d.state = {{state.dead}}
 

@@ -25,7 +25,13 @@ CREATE TABLE queue (
     ordering_mode          INTEGER NOT NULL,
     completed_retention_us INTEGER NOT NULL,
     dead_retention_us      INTEGER NOT NULL,
-    max_messages           INTEGER NOT NULL
+    max_messages           INTEGER NOT NULL,
+    group_max_in_flight    INTEGER NOT NULL DEFAULT 0,
+    group_max_claims_per_second REAL NOT NULL DEFAULT 0,
+    -- storage.GroupOverrides, or NULL if there are none.
+    group_overrides        TEXT,
+    -- Derived from the three settings above: whether messages without a key form a group (G4).
+    default_group          INTEGER NOT NULL DEFAULT 0
 ) STRICT;
 
 CREATE UNIQUE INDEX queue_name ON queue (name);
@@ -47,11 +53,17 @@ CREATE TABLE deleted_queue (
 
 -- One row per ordering key in use. blocked_by is the position of a dead message that blocks the key
 -- (O7). It has an effect only while that message is dead and the queue uses BLOCK_ON_DEAD.
+-- A name that starts with U+001D is a group. next_time is the earliest ready time that the group's
+-- rate allows (G6). The tally counts members that retention deleted while a callback waited (F2).
 CREATE TABLE ordering_key (
-    key_id     INTEGER PRIMARY KEY AUTOINCREMENT,
-    queue_id   INTEGER NOT NULL,
-    name       TEXT    NOT NULL,
-    blocked_by INTEGER
+    key_id          INTEGER PRIMARY KEY AUTOINCREMENT,
+    queue_id        INTEGER NOT NULL,
+    name            TEXT    NOT NULL,
+    blocked_by      INTEGER,
+    next_time       INTEGER,
+    tally_completed INTEGER NOT NULL DEFAULT 0,
+    tally_dead      INTEGER NOT NULL DEFAULT 0,
+    tally_cancelled INTEGER NOT NULL DEFAULT 0
 ) STRICT;
 
 CREATE UNIQUE INDEX ordering_key_name ON ordering_key (queue_id, name);
@@ -60,7 +72,7 @@ CREATE UNIQUE INDEX ordering_key_name ON ordering_key (queue_id, name);
 -- columns needed to claim, renew and settle onto a SQLite overflow page. neg_priority is the
 -- negated priority, so that claim order is ascending in every column.
 -- state: 0 pending, 1 processing, 3 settling.
--- stage: 0 ready, 1 delayed, 2 parked behind the head of its ordering key.
+-- stage: 0 ready, 1 delayed, 2 parked behind the head of its ordering key or by a group.
 CREATE TABLE message (
     id               INTEGER PRIMARY KEY,
     queue_id         INTEGER NOT NULL,
@@ -77,6 +89,10 @@ CREATE TABLE message (
     worker_id        TEXT    NOT NULL DEFAULT '',
     cancel_requested INTEGER NOT NULL DEFAULT 0,
     key_id           INTEGER,
+    -- The group of a member or of a waiting callback. group_role: 0 none, 1 admitted member,
+    -- 2 waiting member, 3 callback.
+    group_id         INTEGER,
+    group_role       INTEGER NOT NULL DEFAULT 0,
     create_time      INTEGER NOT NULL,
     expire_time      INTEGER,
     wire_bytes       INTEGER NOT NULL,
@@ -111,7 +127,9 @@ CREATE INDEX message_ready ON message (queue_id, stage, neg_priority, ready_time
 CREATE INDEX message_delayed ON message (queue_id, ready_time) WHERE stage = 1;
 CREATE INDEX message_key ON message (key_id) WHERE key_id IS NOT NULL;
 -- Enforces at most one head per ordering key (O1).
-CREATE UNIQUE INDEX message_head ON message (key_id) WHERE stage < 2 AND key_id IS NOT NULL;
+CREATE UNIQUE INDEX message_head ON message (key_id) WHERE stage < 2 AND key_id IS NOT NULL AND group_role = 0;
+CREATE INDEX message_group ON message (group_id, group_role) WHERE group_id IS NOT NULL;
+CREATE INDEX message_waiting ON message (group_id, ready_time) WHERE group_role = 2;
 
 -- Completed messages. Each row keeps its claim token, so that a retried Complete request can be
 -- recognized without a row in the settlement table.
@@ -145,6 +163,8 @@ CREATE TABLE completed (
 ) STRICT;
 
 CREATE INDEX completed_finish ON completed (queue_id, finish_time);
+-- The finished members of each group, which a callback counts (F2).
+CREATE INDEX completed_group ON completed (queue_id, ordering_key) WHERE ordering_key >= char(0x1d) AND ordering_key < char(0x1e);
 
 -- Dead (state 4) and cancelled (state 5) messages, with the token of their last claim. The action
 -- column is 0 unless a settlement or revocation finished the message.
@@ -180,6 +200,7 @@ CREATE TABLE dead (
 
 CREATE INDEX dead_finish ON dead (queue_id, state, finish_time);
 CREATE INDEX dead_queue ON dead (queue_id);
+CREATE INDEX dead_group ON dead (queue_id, ordering_key, state) WHERE ordering_key >= char(0x1d) AND ordering_key < char(0x1e);
 
 -- History of all settlements except completions (S5).
 CREATE TABLE settlement (
@@ -263,6 +284,12 @@ CREATE TABLE incoming (
     expire_time     INTEGER,
     idempotency_key TEXT    NOT NULL ON CONFLICT REPLACE DEFAULT (printf('tx-%014x', {{now}}) || lower(hex(randomblob(10)))),
     ordering_key    TEXT    NOT NULL ON CONFLICT REPLACE DEFAULT '',
+    -- incoming_flow derives ordering_key and flow from these five arguments. Replicas ignore them.
+    group_key       TEXT    NOT NULL ON CONFLICT REPLACE DEFAULT '',
+    after_group     TEXT    NOT NULL ON CONFLICT REPLACE DEFAULT '',
+    hold_on_dead    INTEGER NOT NULL ON CONFLICT REPLACE DEFAULT 0,
+    replace_pending INTEGER NOT NULL ON CONFLICT REPLACE DEFAULT 0,
+    max_delay_ms    INTEGER NOT NULL ON CONFLICT REPLACE DEFAULT 0,
     content_type    TEXT    NOT NULL ON CONFLICT REPLACE DEFAULT '',
     attributes      TEXT,
     metadata        TEXT,
@@ -303,6 +330,14 @@ BEGIN
             THEN RAISE(ABORT, 'queuebox: ordering_key_too_long: at most 255 bytes are allowed')
         WHEN instr(CAST(new.ordering_key AS BLOB), x'00')
             THEN RAISE(ABORT, 'queuebox: ordering_key_contains_nul: NUL characters are not allowed')
+        WHEN length(CAST(new.group_key AS BLOB)) > 255
+            THEN RAISE(ABORT, 'queuebox: group_key_too_long: at most 255 bytes are allowed')
+        WHEN instr(CAST(new.group_key AS BLOB), x'00')
+            THEN RAISE(ABORT, 'queuebox: group_key_contains_nul: NUL characters are not allowed')
+        WHEN length(CAST(new.after_group AS BLOB)) > 255
+            THEN RAISE(ABORT, 'queuebox: after_group_too_long: at most 255 bytes are allowed')
+        WHEN instr(CAST(new.after_group AS BLOB), x'00')
+            THEN RAISE(ABORT, 'queuebox: after_group_contains_nul: NUL characters are not allowed')
         WHEN new.priority NOT BETWEEN -2147483648 AND 2147483647
             THEN RAISE(ABORT, 'queuebox: priority_out_of_range: pass a 32-bit integer')
         WHEN new.max_attempts NOT BETWEEN 0 AND 2147483647
@@ -315,6 +350,24 @@ BEGIN
             THEN RAISE(ABORT, 'queuebox: available_time_out_of_range: pass a time between 1970 and 2200')
         WHEN new.expire_time NOT BETWEEN 0 AND 7258118400000
             THEN RAISE(ABORT, 'queuebox: expire_time_out_of_range: pass a time between 1970 and 2200')
+        WHEN unicode(new.ordering_key) = 29
+            THEN RAISE(ABORT, 'queuebox: ordering_key_is_reserved: it must not start with U+001D')
+        WHEN new.group_key <> '' AND new.ordering_key <> ''
+            THEN RAISE(ABORT, 'queuebox: group_key_and_ordering_key: set only one of group_key and ordering_key')
+        WHEN new.after_group <> '' AND new.group_key <> ''
+            THEN RAISE(ABORT, 'queuebox: after_group_and_group_key: set only one of after_group and group_key')
+        WHEN new.after_group <> '' AND new.ordering_key <> ''
+            THEN RAISE(ABORT, 'queuebox: after_group_and_ordering_key: set only one of after_group and ordering_key')
+        WHEN new.after_group <> '' AND new.expire_time IS NOT NULL
+            THEN RAISE(ABORT, 'queuebox: after_group_and_expire_time: set only one of after_group and expire_time')
+        WHEN new.hold_on_dead AND coalesce(new.after_group, '') = ''
+            THEN RAISE(ABORT, 'queuebox: hold_on_dead_without_after_group: set after_group too')
+        WHEN new.replace_pending AND coalesce(new.ordering_key, '') = ''
+            THEN RAISE(ABORT, 'queuebox: replace_pending_without_ordering_key: set ordering_key too')
+        WHEN new.max_delay_ms NOT BETWEEN 0 AND 315360000000 OR (new.max_delay_ms > 0 AND new.max_delay_ms < new.delay_ms)
+            THEN RAISE(ABORT, 'queuebox: max_delay_out_of_range: max_delay_ms must be between delay_ms and 10 years')
+        WHEN new.max_delay_ms > 0 AND NOT coalesce(new.replace_pending, 0)
+            THEN RAISE(ABORT, 'queuebox: max_delay_without_replace_pending: set replace_pending too')
     END;
     SELECT CASE
         WHEN NOT json_valid(new.attributes)
@@ -351,6 +404,20 @@ BEGIN
     UPDATE incoming
     SET payload = CAST(payload AS BLOB), attributes = nullif(attributes, ''), metadata = nullif(metadata, ''),
         idempotency_key = coalesce(nullif(idempotency_key, ''), printf('tx-%014x', create_time) || lower(hex(randomblob(10))))
+    WHERE id = new.id;
+END;
+-- +goose StatementEnd
+
+-- Stores a group as a key (storage.GroupPrefix), and the other flow arguments as storage.Flow.
+-- +goose StatementBegin
+CREATE TRIGGER incoming_flow AFTER INSERT ON incoming
+WHEN new.group_key <> '' OR new.after_group <> '' OR new.replace_pending
+BEGIN
+    UPDATE incoming
+    SET ordering_key = iif(replace_pending, ordering_key, char(29) || group_key || after_group),
+        flow = CASE
+            WHEN after_group <> '' THEN json_object('after_group', after_group, 'hold_on_dead', json(iif(hold_on_dead, 'true', 'false')))
+            WHEN replace_pending THEN json_object('replace_pending', json('true'), 'max_delay_ms', max_delay_ms) END
     WHERE id = new.id;
 END;
 -- +goose StatementEnd

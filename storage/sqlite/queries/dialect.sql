@@ -115,6 +115,9 @@ WHERE ({{$key}}) IN (SELECT {{$key}} FROM {{$table}} {{scan $index}} WHERE queue
 -- part: no_name
 ''
 
+-- part: one_byte_name hex
+char(0x{{$hex}})
+
 -- part: null_bytes
 NULL
 

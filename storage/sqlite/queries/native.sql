@@ -7,9 +7,9 @@ UPDATE message_sequence SET last = last + :count WHERE id = 1 RETURNING last
 -- name: message_insert
 -- Inserts a message with an id from message_ids.
 INSERT INTO message (id, queue_id, stage, neg_priority, ready_time, create_time, expire_time, key_id, max_attempts,
-    payload_bytes, wire_bytes, idempotency_key, {{content_columns}}, payload)
+    payload_bytes, wire_bytes, idempotency_key, {{content_columns}}, payload, group_id, group_role)
 VALUES (:id, :queue_id, :stage, :neg_priority, :ready_time, :create_time, :expire_time, :key_id, :max_attempts,
-    :payload_bytes, :wire_bytes, :idempotency_key, {{content_parameters}}, :payload)
+    :payload_bytes, :wire_bytes, :idempotency_key, {{content_parameters}}, :payload, :group_id, :group_role)
 
 -- name: claim_poll
 -- Checks for claimable messages before a claim takes the write lock (C11). Returns:
@@ -81,7 +81,7 @@ SELECT k.key_id, k.queue_id, k.blocked_by,
 FROM {{list "key_id bigint"}}
 CROSS JOIN ordering_key AS k ON k.key_id = j.key_id
 LEFT JOIN queue AS q ON q.queue_id = k.queue_id
-LEFT JOIN message AS m INDEXED BY message_head ON m.key_id = k.key_id AND m.stage < {{stage.parked}}
+LEFT JOIN message AS m INDEXED BY message_head ON m.key_id = k.key_id AND m.stage < {{stage.parked}} AND m.group_role = {{role.none}}
 
 -- name: limit_add
 -- Creates the row that holds the state of a queue's concurrency and rate limits, if it does not
@@ -104,7 +104,7 @@ SELECT m.stage, m.state, m.cancel_requested, m.neg_priority, m.ready_time,
 FROM message AS m
 CROSS JOIN queue AS q ON q.queue_id = m.queue_id
 LEFT JOIN message AS h INDEXED BY message_head
-    ON m.stage = {{stage.parked}} AND h.key_id = m.key_id AND h.stage < {{stage.parked}}
+    ON m.stage = {{stage.parked}} AND h.key_id = m.key_id AND h.stage < {{stage.parked}} AND h.group_role = {{role.none}}
 WHERE m.id = :id AND m.queue_id = :queue_id
 
 -- name: sample_keys
@@ -115,9 +115,9 @@ SELECT k.name,
     EXISTS (SELECT 1 FROM message AS m INDEXED BY message_key WHERE m.key_id = k.key_id AND m.stage = {{stage.parked}}),
     coalesce(h.id, d.id) * 2 + 1, coalesce(h.create_time, d.create_time), coalesce(h.state, d.state), h.ready_time
 FROM ordering_key AS k INDEXED BY ordering_key_name
-LEFT JOIN message AS h INDEXED BY message_head ON h.key_id = k.key_id AND h.stage < {{stage.parked}}
+LEFT JOIN message AS h INDEXED BY message_head ON h.key_id = k.key_id AND h.stage < {{stage.parked}} AND h.group_role = {{role.none}}
 LEFT JOIN dead AS d ON d.id = k.blocked_by / 2 AND d.state = {{state.dead}}
-WHERE k.queue_id = :queue_id
+WHERE k.queue_id = :queue_id AND NOT ({{is_group "k.name"}})
 ORDER BY k.name LIMIT :limit
 
 -- name: retain_completed_oldest

@@ -55,14 +55,15 @@ FROM (
 ) AS s
 
 -- name: blocked
--- Reports whether the queue has a message parked behind the head of its ordering key. The result is
--- only diagnostic, so the scan stops after 1,000 ordering keys.
+-- Reports whether the queue has a message that waits for the head of its ordering key or for a slot
+-- in its group. The result is only diagnostic, so the scan stops after 1,000 keys.
 SELECT CASE WHEN EXISTS (
     SELECT 1
-    FROM (SELECT {{top 1000}} k.key_id FROM queuebox.ordering_key AS k {{scan "ordering_key_name" "dirty"}}
+    FROM (SELECT {{top 1000}} k.key_id, k.name FROM queuebox.ordering_key AS k {{scan "ordering_key_name" "dirty"}}
         WHERE k.queue_id = :queue_id ORDER BY k.name {{limit 1000}}) AS sampled
-    {{join}} queuebox.message AS m {{seek "message_key" "dirty"}}
-        ON m.key_id = sampled.key_id AND m.key_id IS NOT NULL AND m.stage = {{stage.parked}}
+    WHERE {{has_role role.waiting "sampled.key_id" "dirty"}}
+        OR (NOT ({{is_group "sampled.name"}}) AND EXISTS (SELECT 1 FROM queuebox.message AS m {{seek "message_key" "dirty"}}
+            WHERE m.key_id = sampled.key_id AND m.key_id IS NOT NULL AND m.stage = {{stage.parked}}))
 ) THEN 1 ELSE 0 END AS blocked
 
 -- name: explain_ahead

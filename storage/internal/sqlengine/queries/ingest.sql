@@ -9,9 +9,14 @@ ORDER BY i.id {{limit 1}}
 {{for_update "lock_nowait"}}
 
 -- part: incoming_columns
--- The columns of incoming row i that listIncoming reads.
+-- The columns of incoming row i that listIncoming reads. A waiting row without a key joins the
+-- default group if its queue has one (G4).
 i.id, i.queue, COALESCE((SELECT q.queue_id FROM queuebox.queue AS q {{seek "queue_name"}} WHERE q.name = i.queue), 0) AS queue_id,
-    i.idempotency_key, i.ordering_key, i.payload_bytes, i.create_time, i.refusal
+    i.idempotency_key,
+    CASE WHEN i.ordering_key = {{no_name}} AND i.refused = 0
+        AND (SELECT q.default_group FROM queuebox.queue AS q {{seek "queue_name"}} WHERE q.name = i.queue) = 1
+        THEN {{one_byte_name "1d"}} ELSE i.ordering_key END AS ordering_key,
+    i.payload_bytes, i.create_time, i.refusal
 
 -- part: rows_of_keys
 -- The waiting rows i of the listed ordering keys.

@@ -110,7 +110,7 @@ ORDER BY m.id
 -- part: redrive_insert
 INSERT INTO queuebox.message ({{copied_columns}}, attempt_history,
     id, stage, neg_priority, ready_time, expire_time, key_id, token, attempt, max_attempts, wire_bytes, last_error,
-    reason_code)
+    reason_code, group_id, group_role)
 SELECT {{copied_columns "d"}}, d.attempt_history, d.id,
     CASE WHEN j.key_id > 0 THEN {{stage.parked}} WHEN j.delay_us > 0 THEN {{stage.delayed}} ELSE {{stage.ready}} END,
     -{{bigint "d.priority"}},
@@ -119,8 +119,9 @@ SELECT {{copied_columns "d"}}, d.attempt_history, d.id,
     CASE WHEN d.action = {{action.none}} THEN d.token END, d.attempt,
     CASE WHEN :max_attempts > 0 THEN {{more_attempts ":max_attempts"}}
         WHEN q.max_attempts > 0 THEN {{more_attempts "q.max_attempts"}} ELSE 0 END,
-    d.wire_bytes, d.last_error, d.reason_code
-FROM {{list "id bigint, delay_us bigint, key_id bigint"}}
+    d.wire_bytes, d.last_error, d.reason_code,
+    j.group_id, CASE WHEN j.group_id IS NULL THEN {{role.none}} ELSE {{role.waiting}} END
+FROM {{list "id bigint, delay_us bigint, key_id bigint, group_id bigint"}}
 {{join}} queuebox.dead AS d {{seek "dead_pk"}} ON d.id = j.id
 {{join}} queuebox.queue AS q {{seek "queue_pk" "dirty"}} ON q.queue_id = d.queue_id
 

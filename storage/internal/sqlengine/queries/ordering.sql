@@ -64,10 +64,11 @@ FROM {{list "id bigint"}}
 -- claimed. Must run before key_promote, because an ordering key can have only one head. The caller
 -- has locked the rows. A parked message with no delay is stored with ready_time = create_time (see
 -- key_promote). An expired claim's token is replaced, so that the claim stays lost if the clock is
--- set back (D20).
+-- set back (D20). A member of a group gives up its slot.
 UPDATE m
 SET m.ready_time = CASE WHEN m.stage = {{stage.ready}} THEN m.create_time ELSE m.ready_time END, m.stage = {{stage.parked}},
-    m.token = CASE WHEN m.state = {{state.processing}} THEN {{random_token}} ELSE m.token END
+    m.token = CASE WHEN m.state = {{state.processing}} THEN {{random_token}} ELSE m.token END,
+    m.group_role = CASE WHEN m.group_id IS NULL THEN {{role.none}} ELSE {{role.waiting}} END
 FROM {{list "id bigint"}}
 {{join}} queuebox.message AS m {{seek "message_pk" "write"}} ON m.id = j.id
 
@@ -85,12 +86,12 @@ FROM {{list "id bigint"}}
 
 -- name: key_blocking
 -- Takes a list of dead messages, as (ordering key id, position) pairs. Returns those that block
--- their ordering key because the queue uses BLOCK_ON_DEAD (O7).
+-- their ordering key because the queue uses BLOCK_ON_DEAD (O7). Nothing blocks a group (G3).
 SELECT j.key_id, j.position
 FROM {{list "key_id bigint, position bigint"}}
 {{join}} queuebox.ordering_key AS k {{seek "ordering_key_pk" "dirty"}} ON k.key_id = j.key_id
 {{join}} queuebox.queue AS q {{seek "queue_pk" "dirty"}} ON q.queue_id = k.queue_id
-WHERE q.ordering_mode = {{ordering.block_on_dead}}
+WHERE q.ordering_mode = {{ordering.block_on_dead}} AND NOT ({{is_group "k.name"}})
 
 -- name: key_block
 -- Records the dead message that blocks each ordering key. If a key is already blocked, blocked_by
@@ -111,7 +112,7 @@ FROM {{list "key_id bigint"}}
 -- name: key_page
 -- Returns up to :limit ordering keys after id :after.
 -- Index: primary key.
-SELECT {{top ":limit"}} k.key_id, k.queue_id
+SELECT {{top ":limit"}} k.key_id, k.queue_id, k.name
 FROM queuebox.ordering_key AS k {{hint "dirty"}}
 WHERE k.key_id > :after
 ORDER BY k.key_id {{limit ":limit"}}
