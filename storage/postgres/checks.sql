@@ -98,7 +98,7 @@ SELECT qualified, format(
         'FROM raised, (SELECT ctid AS tid, row_number() OVER (ORDER BY create_time, seq) AS n FROM queuebox.incoming) o '
         'WHERE i.ctid = o.tid;' END,
     format('SELECT setval(%1$L, %2$s) FROM pg_advisory_xact_lock(74207420, 1) WHERE nextval(%1$L) <= %3$s',
-        qualified, used / 2 * 2 + 1000000 + waiting * 2, used), used)
+        qualified, used / 4 * 4 + 1000000 + waiting * 2, used), used)
 FROM behind, LATERAL (SELECT count(*) AS waiting FROM queuebox.incoming WHERE name = 'incoming_seq_seq' AND used >= next) w
 WHERE used >= next
 

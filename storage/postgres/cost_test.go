@@ -212,7 +212,7 @@ func TestBatchedStatementsAreLinear(t *testing.T) {
 	for i := range keys {
 		keys[i] = "key-" + strconv.Itoa(i)
 	}
-	check("enqueue_keys", ids, "'{"+strings.Join(keys, ",")+"}'", repeat(n, "x"), repeat(n, "f"))
+	check("enqueue_keys", ids, "'{"+strings.Join(keys, ",")+"}'", repeat(n, "x"), repeat(n, "0"))
 	check("enqueue_new_keys", ids, "'{"+strings.Join(keys, ",")+"}'", repeat(n, "x"), "'{}'", strconv.Itoa(n))
 	check("enqueue_keys_read", ids, "'{"+strings.Join(keys, ",")+"}'")
 	check("key_create_and_lock", ids, "'{"+strings.Join(keys, ",")+"}'", "''")

@@ -152,7 +152,8 @@ func (s *Store) Enqueue(ctx context.Context, p storage.EnqueueParams) (storage.E
 		}
 	}
 	for i := range p.Messages {
-		if p.Messages[i].IdempotencyKey != "" {
+		// A replacement needs its position before the insert has returned, as an idempotency key does.
+		if m := &p.Messages[i]; m.IdempotencyKey != "" || m.ReplacePending {
 			return s.enqueueKeyed(ctx, p)
 		}
 	}
@@ -160,12 +161,14 @@ func (s *Store) Enqueue(ctx context.Context, p storage.EnqueueParams) (storage.E
 	rows := make([]inserted, 0, len(p.Messages))
 	insert := step{sql: s.sql["enqueue"], args: c.sparseArgs(), scan: scanInserted(&rows)}
 	var steps []step
-	if keys := orderingKeys(p.Messages); len(keys) > 0 {
+	keys := orderingKeys(p.Messages)
+	if len(keys) > 0 {
 		steps = s.lockOrCreateKeys(keys, p.LockWait)
-		which, behind := keys.indexes(p.Messages)
-		insert.sql, insert.args = s.sql["enqueue_ordered"], append(insert.args, which, omitZeros(behind), []int64{}, []string{}, (*time.Time)(nil))
+		which, parked := keys.indexes(p.Messages)
+		insert.sql, insert.args = s.sql["enqueue_ordered"], append(insert.args, which, omitZeros(parked), []int64{}, []string{}, (*time.Time)(nil))
 	}
-	if err := s.write(ctx, "enqueue", append(steps, s.blockQueueDeletion(c.queueID), insert)...); err != nil {
+	steps = append(steps, s.blockQueueDeletion(c.queueID), insert)
+	if err := s.write(ctx, "enqueue", append(steps, s.admitIf(keys.hasGroup(), nil)...)...); err != nil {
 		return storage.EnqueueResult{}, mapMissingQueue("enqueue", err)
 	}
 	return insertedResult(p.Messages, rows)
@@ -191,7 +194,7 @@ func insertedResult(messages []storage.NewMessage, rows []inserted) (storage.Enq
 	return out, nil
 }
 
-// orderingKeys returns the distinct ordering keys of messages, in lock order.
+// orderingKeys returns the distinct stored keys of messages, in lock order.
 func orderingKeys(messages []storage.NewMessage) namedKeys { return core.OrderingKeys(messages) }
 
 // mapMissingQueue converts a NOT NULL violation on max_attempts to ErrQueueNotFound. The insert

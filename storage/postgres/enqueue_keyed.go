@@ -83,7 +83,7 @@ func (s *Store) insertIfKeysNew(ctx context.Context, messages []storage.NewMessa
 	}
 	rows := make([]inserted, 0, len(messages))
 	insert := s.insertReserved(messages, ordering, nil, k.keys, nil, &rows)
-	err := s.write(ctx, "enqueue", slices.Concat(s.beginKeyed(ordering, wait), reserve, insert)...)
+	err := s.write(ctx, "enqueue", slices.Concat(s.beginKeyed(ordering, wait), reserve, insert, s.admitIf(ordering.hasGroup(), nil))...)
 	return rows, err
 }
 
@@ -127,7 +127,7 @@ func (s *Store) deduplicate(ctx context.Context, messages []storage.NewMessage, 
 			// starts the next transaction on the same server, even behind a pooler.
 			return []step{{sql: "ROLLBACK AND CHAIN"}, {sql: s.sql["await_standby"]}}, true
 		}
-		return s.insertKeyed(messages, &plan, reserved, ordering, &rows), true
+		return append(s.insertKeyed(messages, &plan, reserved, ordering, &rows), s.admitIf(ordering.hasGroup(), nil)...), true
 	})
 	if err != nil || again {
 		return storage.EnqueueResult{}, again, err
@@ -156,21 +156,21 @@ type keyColumns struct {
 	queueIDs []int64
 	keys     []string
 	hashes   [][]byte
-	ordered  []bool // whether the message has an ordering key
+	offsets  []int16 // see positionOffset
 }
 
 func keyColumnsOf(messages []storage.NewMessage) keyColumns {
 	n := len(messages)
-	k := keyColumns{make([]int64, n), make([]string, n), make([][]byte, n), make([]bool, n)}
+	k := keyColumns{make([]int64, n), make([]string, n), make([][]byte, n), make([]int16, n)}
 	for i := range messages {
 		m := &messages[i]
-		k.queueIDs[i], k.keys[i], k.hashes[i], k.ordered[i] = m.QueueID, m.IdempotencyKey, m.ContentHash[:], m.OrderingKey != ""
+		k.queueIDs[i], k.keys[i], k.hashes[i], k.offsets[i] = m.QueueID, m.IdempotencyKey, m.ContentHash[:], positionOffset(m)
 	}
 	return k
 }
 
 // args returns the arguments of enqueue_keys.
-func (k keyColumns) args() []any { return []any{k.queueIDs, k.keys, k.hashes, omitZeros(k.ordered)} }
+func (k keyColumns) args() []any { return []any{k.queueIDs, k.keys, k.hashes, omitZeros(k.offsets)} }
 
 // reservation holds the positions allocated for a batch and the idempotency keys locked for it.
 type reservation struct {
@@ -244,11 +244,13 @@ func (s *Store) insertReserved(messages []storage.NewMessage, ordering namedKeys
 	c := columnsOf(messages)
 	insert := step{sql: s.sql["enqueue_keyed"], args: c.sparseArgs(), scan: scanInserted(rows)}
 	if len(ordering) > 0 {
-		which, behind := ordering.indexes(messages)
-		insert.sql, insert.args = s.sql["enqueue_ordered"], append(insert.args, which, omitZeros(behind))
+		which, parked := ordering.indexes(messages)
+		insert.sql, insert.args = s.sql["enqueue_ordered"], append(insert.args, which, omitZeros(parked))
 	}
 	insert.args = append(insert.args, positions, keys, now)
-	return []step{s.blockQueueDeletion(c.queueID), insert}
+	return append([]step{s.blockQueueDeletion(c.queueID), insert}, s.replaceSteps(messages, positions, func(ref storage.Ref, ready time.Time) {
+		(*rows)[slices.IndexFunc(*rows, func(r inserted) bool { return r.position == ref.Position })].ready = ready
+	})...)
 }
 
 // keyedPlan classifies each message of a batch as new, a duplicate, or a reuse of an idempotency

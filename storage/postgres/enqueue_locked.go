@@ -48,8 +48,8 @@ func (s *Store) findLocked(ctx context.Context, messages []storage.NewMessage) (
 		if m.IdempotencyKey != "" {
 			add(i, name{QueueID: m.QueueID, Name: m.IdempotencyKey})
 		}
-		if m.OrderingKey != "" {
-			add(i, name{QueueID: m.QueueID, Name: m.OrderingKey, Ordering: true})
+		if key := m.Key(); key != "" {
+			add(i, name{QueueID: m.QueueID, Name: key, Ordering: true})
 		}
 	}
 	if len(names) == 0 {

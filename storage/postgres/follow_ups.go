@@ -59,7 +59,7 @@ func (s *Store) completeOnce(ctx context.Context, it *storage.Settlement, wait s
 		if promotes {
 			steps = append(steps, s.promoteStep(&out.Ready))
 		}
-		return steps, true
+		return append(steps, s.admitIf(hasMember(it.Ref) || ordering.hasGroup(), &out.Ready)...), true
 	})
 	if err != nil || again || settled.Status != storage.ItemApplied {
 		return out, again, mapMissingQueue("settle", err)

@@ -166,7 +166,12 @@ func (s *Store) moveOnce(ctx context.Context, batch []storage.Incoming) (res sto
 			}),
 		})
 		if rows[0].OrderingKey != "" {
-			steps = append(steps, s.promoteStep(&heads))
+			inserted := core.Map(plan.New, func(i int) storage.NewMessage { return messages[i] })
+			positions := core.Map(plan.New, func(i int) int64 { return locked.positions[i] })
+			replace := s.replaceSteps(inserted, positions, func(ref storage.Ref, ready time.Time) {
+				res.Ready = core.AddReady(res.Ready, ready, ref.QueueID)
+			})
+			steps = slices.Concat(steps, replace, []step{s.promoteStep(&heads)}, s.admitIf(orderingKeys(messages).hasGroup(), &heads))
 		}
 		return true, send(steps...)
 	})
@@ -175,7 +180,7 @@ func (s *Store) moveOnce(ctx context.Context, batch []storage.Incoming) (res sto
 }
 
 // lockIncoming locks the ordering keys of a batch and then its rows. It returns the rows that are
-// still waiting, and for each a message that holds only its queue, keys and content hash.
+// still waiting, and for each a message that holds only its queue, keys, flow and content hash.
 func (s *Store) lockIncoming(send func(...step) error, batch []storage.Incoming) (rows []storage.Incoming, messages []storage.NewMessage, err error) {
 	all := core.Map(batch, func(r storage.Incoming) storage.NewMessage {
 		return storage.NewMessage{QueueID: r.QueueID, OrderingKey: r.OrderingKey, IdempotencyKey: r.IdempotencyKey}
@@ -184,6 +189,7 @@ func (s *Store) lockIncoming(send func(...step) error, batch []storage.Incoming)
 		row := rawRow(r)
 		if i := row.int(0) - 1; row.err == nil {
 			copy(all[i].ContentHash[:], row.bytes(1))
+			all[i].SetKey(batch[i].OrderingKey, storage.DecodeFlow(row.text(2)))
 			rows, messages = append(rows, batch[i]), append(messages, all[i])
 		}
 		return row.err

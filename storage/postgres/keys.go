@@ -23,29 +23,45 @@ func (k namedKeys) columns() (ids []int64, names []string) {
 	return ids, names
 }
 
-// indexes returns, for each message, the 1-based index in k of its ordering key (0 if it has none)
-// and whether an earlier message in the batch has the same key.
-func (k namedKeys) indexes(messages []storage.NewMessage) (which []int32, behind []bool) {
+// The reasons for which enqueue_ordered parks a message without looking at its key.
+const (
+	parkedBehind int16 = iota + 1 // an earlier message in the batch has the same ordering key
+	parkedCallback
+	parkedMember
+)
+
+// indexes returns, for each message, the 1-based index in k of its stored key (0 if it has none)
+// and the reason to park it, if any.
+func (k namedKeys) indexes(messages []storage.NewMessage) (which []int32, parked []int16) {
 	at := make(map[core.Key]int32, len(k))
 	for i, key := range k {
 		at[key] = int32(i + 1)
 	}
-	which, behind = make([]int32, len(messages)), make([]bool, len(messages))
+	which, parked = make([]int32, len(messages)), make([]int16, len(messages))
 	seen := make([]bool, len(k)+1)
 	for i := range messages {
 		m := &messages[i]
-		if m.OrderingKey == "" {
+		key := m.Key()
+		if key == "" {
 			continue
 		}
-		n := at[core.Key{QueueID: m.QueueID, Name: m.OrderingKey}]
-		which[i], behind[i], seen[n] = n, seen[n], true
+		n := at[core.Key{QueueID: m.QueueID, Name: key}]
+		switch {
+		case m.AfterGroup != "":
+			parked[i] = parkedCallback
+		case storage.IsGroup(key):
+			parked[i] = parkedMember
+		case seen[n]:
+			parked[i] = parkedBehind
+		}
+		which[i], seen[n] = n, true
 	}
-	return which, behind
+	return which, parked
 }
 
-// withKeys adds two steps around the given ones. The first locks the ordering keys of the messages
-// in refs (D12), and the last updates the head (the one claimable message) of each of those keys. If
-// ready is not nil, it receives the queues in which a key gained a new head.
+// withKeys adds steps around the given ones. The first locks the keys of the messages in refs (D12).
+// The last ones update the head (the one claimable message) of each ordering key and the admitted
+// members of each group. If ready is not nil, it receives the queues that gained such a message.
 func (s *Store) withKeys(refs []storage.Ref, wait storage.LockWait, ready *[]int64, steps ...step) []step {
 	return s.lockAndPromote(s.sql["lock_keys"], refs, wait, ready, steps)
 }
@@ -61,7 +77,8 @@ func (s *Store) lockAndPromote(lock string, refs []storage.Ref, wait storage.Loc
 	all := make([]step, 0, len(steps)+2)
 	all = append(all, lockRefs(lock, refs, wait))
 	all = append(all, steps...)
-	return append(all, s.promoteStep(ready))
+	all = append(all, s.promoteStep(ready))
+	return append(all, s.admitIf(hasMember(refs...), ready)...)
 }
 
 // lockRefs returns a step that locks the ordering keys of refs with the given statement.

@@ -104,7 +104,7 @@ func filterArgs(p storage.ListMessagesParams) []any {
 		codes = []string{}
 	}
 	return []any{
-		p.QueueID, states, p.OrderingKey, reasons, codes, p.ErrorContains, p.WorkerID,
+		p.QueueID, states, storage.JoinKey(p.OrderingKey, p.GroupKey), reasons, codes, p.ErrorContains, p.WorkerID,
 		nullTime(p.MinCreateTime), nullTime(p.MaxCreateTime), nonNil(core.Positions(p.Refs)),
 	}
 }

@@ -90,16 +90,17 @@ func (s *Store) lockNamesSQL(skipLocked bool) string {
 // already locked.
 const operatorKeyTimeout = "SELECT set_config('lock_timeout', '100ms', true)"
 
-// runWithKeyLocks locks ordering keys, runs st and then chooses each key's next claimable message,
+// runWithKeyLocks locks the keys of refs, runs st and then chooses each key's claimable messages,
 // all in one transaction. After a lock timeout, it retries once without the keys that other
 // transactions have locked.
 //
 // ready receives the queues in which a message became claimable. *skipped is set if a locked
 // message row prevented a change of a key's claimable message. Either pointer may be nil.
-func (s *Store) runWithKeyLocks(ctx context.Context, op string, lock func(skipLocked bool) []step, ready *[]int64, skipped *bool, st step) error {
+func (s *Store) runWithKeyLocks(ctx context.Context, op string, refs []storage.Ref, lock func(skipLocked bool) []step, ready *[]int64, skipped *bool, st step) error {
 	steps := func(skipLocked bool) []step {
 		all := append([]step{{sql: operatorKeyTimeout}}, lock(skipLocked)...)
-		return append(all, st, s.headsStep(ready, skipped))
+		all = append(all, st, s.headsStep(ready, skipped))
+		return append(all, s.admitIf(hasMember(refs...), ready)...)
 	}
 	err := s.write(ctx, op, steps(false)...)
 	if hasCode(err, codeLockNotAvailable) {

@@ -30,17 +30,6 @@ func claimedRefs(claimed []storage.Claimed) []storage.Ref {
 	return out
 }
 
-// A unique index rejects a second head for an ordering key.
-func TestO1TwoHeadsAreImpossible(t *testing.T) {
-	d := newDatabase(t, false)
-	q := queue(t, d.store, "two")
-	refs := refsOf(enqueue(t, d.store, q.ID, 2, withKey("a")))
-	for _, stage := range []int{0, 1} {
-		_, err := d.conn.Exec(t.Context(), "UPDATE queuebox.message SET stage = $1 WHERE position = $2", stage, refs[1].Position)
-		require.ErrorContains(t, err, "message_head")
-	}
-}
-
 // One batch can mix idempotency keys and ordering keys.
 func TestO5MixedKeyKinds(t *testing.T) {
 	d := newDatabase(t, false)

@@ -29,7 +29,7 @@ func (s *Store) purge(ctx context.Context, t core.Table, f storage.ListMessagesP
 	if refs, keys := keyedMatches(f.QueueID, rows, t != core.Pending); len(refs) == 0 {
 		err = s.write(ctx, "purge", st)
 	} else {
-		err = s.runWithKeyLocks(ctx, "purge", func(skipLocked bool) []step {
+		err = s.runWithKeyLocks(ctx, "purge", refs, func(skipLocked bool) []step {
 			switch {
 			case t == core.Dead:
 				return []step{{sql: s.lockNamesSQL(skipLocked), args: keys}}

@@ -23,8 +23,9 @@ func scanQueue(r pgx.Rows) (storage.Queue, error) {
 	err := r.Scan(
 		&q.ID, &q.Name, &q.Version, &q.CreateTime, &q.Paused, &lease, &minLease, &maxLease, &q.MaxAttempts,
 		&first, &last, &q.Retry.Multiplier, &q.Retry.Jitter, &q.MaxInFlight, &q.MaxClaimsPerSecond,
-		&mode, &completed, &dead, &q.MaxMessages, &attempt,
+		&mode, &completed, &dead, &q.MaxMessages, &attempt, &q.PerGroup.MaxInFlight, &q.PerGroup.MaxClaimsPerSecond, (*string)(&q.GroupOverrides),
 	)
+	q.GroupOverrides = storage.NewGroupOverrides(q.GroupOverrides.Map()) // jsonb has its own text form
 	q.CreateTime = q.CreateTime.UTC()
 	q.Ordering = storage.OrderingMode(mode)
 	q.DefaultLease, q.MinLease, q.MaxLease = us(lease), us(minLease), us(maxLease)
@@ -40,6 +41,7 @@ func settingsArgs(s storage.QueueSettings) []any {
 		s.Retry.Min.Microseconds(), s.Retry.Max.Microseconds(), s.Retry.Multiplier, s.Retry.Jitter,
 		s.MaxInFlight, s.MaxClaimsPerSecond, int16(s.Ordering),
 		s.CompletedRetention.Microseconds(), s.DeadRetention.Microseconds(), s.MaxMessages, s.MaxAttemptDuration.Microseconds(),
+		s.PerGroup.MaxInFlight, s.PerGroup.MaxClaimsPerSecond, string(s.GroupOverrides),
 	}
 }
 

@@ -20,7 +20,7 @@ func (s *Store) redrive(ctx context.Context, p storage.RedriveParams, rows []cor
 	if len(refs) == 0 {
 		err = s.write(ctx, "redrive", st)
 	} else {
-		err = s.runWithKeyLocks(ctx, "redrive", func(skipLocked bool) []step {
+		err = s.runWithKeyLocks(ctx, "redrive", refs, func(skipLocked bool) []step {
 			return []step{{sql: s.sql["key_create"], args: keys}, {sql: s.lockNamesSQL(skipLocked), args: keys}}
 		}, nil, &headLocked, st)
 	}

@@ -20,7 +20,7 @@ func (s *Store) reschedule(ctx context.Context, p storage.RescheduleParams, rows
 	if refs, _ := keyedMatches(p.Filter.QueueID, rows, false); len(refs) == 0 {
 		err = s.write(ctx, "reschedule", st)
 	} else {
-		err = s.runWithKeyLocks(ctx, "reschedule", func(skipLocked bool) []step {
+		err = s.runWithKeyLocks(ctx, "reschedule", refs, func(skipLocked bool) []step {
 			if skipLocked {
 				return []step{lockRefs(s.sql["try_lock_keys"], refs, 0)}
 			}

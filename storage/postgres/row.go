@@ -175,6 +175,7 @@ func (r *row) claimed(at int, queueID int64, workerID string, previous *storage.
 		OrderingKey:    r.sharedText(at+16, previous.OrderingKey),
 		ClaimTime:      r.time(at + 17),
 	}
+	m.OrderingKey, m.GroupKey = storage.SplitKey(m.OrderingKey)
 	r.content(at+3, &m, previous)
 	return m
 }
@@ -207,6 +208,7 @@ func scanMessage(rows pgx.Rows) (storage.Message, error) {
 		Blocked:        r.bool(25),
 		FailedAttempts: column.DecodeAttempts(r.text(26)),
 	}
+	m.OrderingKey, m.GroupKey = storage.SplitKey(m.OrderingKey)
 	r.content(5, &m, &storage.Message{})
 	return m, r.err
 }

@@ -61,6 +61,9 @@ type step struct {
 	scan func(pgx.Rows) error
 	// retryOnly marks a step that runs only when the transaction is retried.
 	retryOnly bool
+	// then, if set, ends the round trip. It is called after scan, and returns the steps to run before
+	// those that follow this one.
+	then func() []step
 }
 
 // registerTypes configures the encoding of parameters on a new connection.
@@ -96,7 +99,7 @@ func (s *Store) read(ctx context.Context, op string, steps ...step) error {
 	return s.run(ctx, op, false, steps)
 }
 
-// write runs steps in one transaction, in one round trip.
+// write runs steps in one transaction, in one round trip unless a step has a continuation.
 func (s *Store) write(ctx context.Context, op string, steps ...step) error {
 	return s.run(ctx, op, true, steps)
 }
@@ -107,9 +110,10 @@ func (s *Store) run(ctx context.Context, op string, write bool, steps []step) er
 	})
 }
 
-// sendTransaction runs steps as one transaction, which is implicit unless a pooler is in use.
+// sendTransaction runs steps as one transaction, which is implicit unless a pooler is in use or the
+// steps need several round trips.
 func (s *Store) sendTransaction(ctx context.Context, conn *pgxpool.Conn, rerun bool, steps []step) error {
-	if s.pooled.Load() {
+	if s.pooled.Load() || slices.ContainsFunc(steps, continues) {
 		steps = s.inTransaction(begin, steps)
 	}
 	return s.send(ctx, conn, rerun, steps)
@@ -219,9 +223,25 @@ func (s *Store) acquire(ctx context.Context) (*pgxpool.Conn, error) {
 	return conn, nil
 }
 
-// send pipelines steps in one round trip. Without BEGIN they form an implicit transaction. rerun is
-// true on retries.
+func continues(st step) bool { return st.then != nil }
+
+// send runs steps and their continuations. rerun is true on retries.
 func (s *Store) send(ctx context.Context, conn *pgxpool.Conn, rerun bool, steps []step) error {
+	for len(steps) > 0 {
+		i := slices.IndexFunc(steps, continues)
+		if i < 0 {
+			return s.sendBatch(ctx, conn, rerun, steps)
+		}
+		if err := s.sendBatch(ctx, conn, rerun, steps[:i+1]); err != nil {
+			return err
+		}
+		steps = slices.Concat(steps[i].then(), steps[i+1:])
+	}
+	return nil
+}
+
+// sendBatch pipelines steps in one round trip. Without BEGIN they form an implicit transaction.
+func (s *Store) sendBatch(ctx context.Context, conn *pgxpool.Conn, rerun bool, steps []step) error {
 	b := &pgx.Batch{}
 	for _, st := range steps {
 		if st.retryOnly && !rerun {

@@ -28,7 +28,7 @@ const (
 // SweepKeys implements storage.Maintenance. It scans a batch of ordering keys without locking, then
 // locks the keys that it must delete or repair. A key needs repair if its head (the one claimable
 // message) is missing or wrong, or if the key is still marked as blocked by a dead message that no
-// longer blocks it.
+// longer blocks it. A group needs repair if it has members to admit or park, or a callback to release.
 func (s *Store) SweepKeys(ctx context.Context, p storage.SweepKeysParams) (storage.SweepKeysResult, error) {
 	return s.sweepKeysAt(ctx, p, time.Now()) //nolint:forbidigo // Only schedules local work; never compared with database time.
 }
@@ -79,6 +79,7 @@ type keysPage struct {
 	queues       []int64
 	next         int64
 	idle, repair []int64 // ids of the unused keys to delete, and of the keys to pass to "promote"
+	groups       []int64 // ids of the groups in use
 	transaction  int64   // the database's next transaction id at the time of the scan
 
 	took   time.Duration
@@ -93,11 +94,11 @@ func (s *Store) scanKeys(ctx context.Context, parts []indexRange, limit, since i
 		scan: scanEach(func() { out = keysPage{} }, func(r pgx.Rows) error {
 			var (
 				next, key, newest *int64
-				isIdle            *bool
+				isIdle, isGroup   *bool
 				us                int64
 				rows              []int64
 			)
-			if err := r.Scan(&out.now, &out.queues, &next, &key, &isIdle, &out.transaction, &newest, &us, &rows); err != nil {
+			if err := r.Scan(&out.now, &out.queues, &next, &key, &isIdle, &out.transaction, &newest, &us, &rows, &isGroup); err != nil {
 				return err
 			}
 			if next != nil {
@@ -116,6 +117,8 @@ func (s *Store) scanKeys(ctx context.Context, parts []indexRange, limit, since i
 			case key == nil:
 			case isTrue(isIdle):
 				out.idle = append(out.idle, *key)
+			case isTrue(isGroup):
+				out.groups = append(out.groups, *key)
 			default:
 				out.repair = append(out.repair, *key)
 			}
@@ -131,18 +134,21 @@ func (s *Store) scanKeys(ctx context.Context, parts []indexRange, limit, since i
 func (s *Store) repairKeys(ctx context.Context, page keysPage, out *storage.SweepKeysResult) error {
 	out.Now = page.now.UTC()
 	out.Queues = core.Union(out.Queues, page.queues...)
-	for batch := range slices.Chunk(append(page.repair, page.idle...), maxKeysPerTx) {
+	groups, err := s.outdatedGroups(ctx, page.groups)
+	if err != nil {
+		return &storage.StepError{Step: "keys", Err: err}
+	}
+	for batch := range slices.Chunk(slices.Concat(page.repair, groups, page.idle), maxKeysPerTx) {
 		var (
 			removed int64
 			ready   []int64
 		)
-		err := s.write(
-			ctx, "sweep keys",
-			step{sql: s.sql["try_lock_keys_by_id"], args: []any{batch}},
-			step{sql: s.sql["remove_keys"], scan: scanOne(func(r pgx.Rows) error { return r.Scan(&removed) })},
+		steps := []step{
+			{sql: s.sql["try_lock_keys_by_id"], args: []any{batch}},
+			{sql: s.sql["remove_keys"], scan: scanOne(func(r pgx.Rows) error { return r.Scan(&removed) })},
 			s.promoteStep(&ready),
-		)
-		if err != nil {
+		}
+		if err := s.write(ctx, "sweep keys", append(steps, s.admitIf(len(groups) > 0, &ready)...)...); err != nil {
 			return &storage.StepError{Step: "keys", Err: err}
 		}
 		out.Removed += int(removed)

@@ -13,9 +13,9 @@ const (
 	// MaxParked is the number of members of a group that one transaction takes back from the ready
 	// set. After a limit is lowered, later transactions and SweepKeys continue the work.
 	MaxParked = 1000
-	// rateWindow is how far ahead a group with a rate admits members. It exceeds the interval of
+	// RateWindow is how far ahead a group with a rate admits members. It exceeds the interval of
 	// SweepKeys, which admits more if no member finishes.
-	rateWindow = 5 * time.Second
+	RateWindow = 5 * time.Second
 )
 
 // Member is an unfinished member of a group.
@@ -94,7 +94,7 @@ func (g *Group) free() int {
 }
 
 func (g *Group) window() int {
-	return int(min(math.Ceil(g.Limit.MaxClaimsPerSecond*rateWindow.Seconds()), storage.MaxGroupLimit))
+	return int(min(math.Ceil(g.Limit.MaxClaimsPerSecond*RateWindow.Seconds()), storage.MaxGroupLimit))
 }
 
 // interval returns the time between two members of a group with a rate.

@@ -26,13 +26,17 @@ CREATE TABLE queuebox.queue (
     completed_retention_us  bigint NOT NULL,
     dead_retention_us       bigint NOT NULL,
     max_messages            bigint NOT NULL,
+    -- The limits of each group (G1, G6), and storage.GroupOverrides or NULL.
+    group_in_flight         integer NOT NULL,
+    group_rate              double precision NOT NULL,
+    group_overrides         jsonb,
     CONSTRAINT queue_name_key UNIQUE (name)
 );
 
 -- Generates message positions for all queues. Positions increase and may have gaps. The sequence
--- yields even numbers, and a message with an ordering key adds one, so the position alone shows
--- whether an ordering key must be locked.
-CREATE SEQUENCE queuebox.message_position AS bigint INCREMENT BY 2 START WITH 2;
+-- yields multiples of four. A message with an ordering key adds one and a member of a group adds
+-- three, so the position alone shows whether there is a key to lock, and of which kind.
+CREATE SEQUENCE queuebox.message_position AS bigint INCREMENT BY 4 START WITH 4;
 
 -- Deleted queues whose rows maintenance has yet to remove from the other tables.
 CREATE TABLE queuebox.deleted_queue (
@@ -40,13 +44,22 @@ CREATE TABLE queuebox.deleted_queue (
     delete_time  timestamptz NOT NULL
 );
 
--- One row per ordering key in use. Locking the row locks the key. blocked_by is the position of a
--- dead message that blocks the key (O7); it has no effect once that message is gone.
+-- One row per ordering key or group in use. A group's name starts with storage.GroupPrefix. Locking
+-- the row locks the key. blocked_by is the position of a dead message that blocks the key (O7); it
+-- has no effect once that message is gone.
 CREATE TABLE queuebox.ordering_key (
-    key_id      bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY,
-    queue_id    bigint NOT NULL,
-    blocked_by  bigint,
-    name        text COLLATE "C" NOT NULL,
+    key_id           bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY,
+    queue_id         bigint NOT NULL,
+    blocked_by       bigint,
+    -- The earliest ready time that a group's rate allows for its next member (G6).
+    next_time        timestamptz,
+    -- The members that retention deleted while a callback was waiting (F2). The numbers apply to
+    -- the callbacks up to position tally_until, so they lapse when those have gone.
+    tally_until      bigint NOT NULL DEFAULT 0,
+    tally_completed  bigint NOT NULL DEFAULT 0,
+    tally_dead       bigint NOT NULL DEFAULT 0,
+    tally_cancelled  bigint NOT NULL DEFAULT 0,
+    name             text COLLATE "C" NOT NULL,
     CONSTRAINT ordering_key_name_key UNIQUE (queue_id, name)
 );
 
@@ -54,7 +67,7 @@ CREATE TABLE queuebox.ordering_key (
 -- or settlement mark changes, so those updates are heap-only tuple (HOT) updates and use the space
 -- left by the fillfactor.
 -- state: 0 pending, 1 processing, 3 settling.
--- stage: 0 ready, 1 delayed, 2 parked behind the head of its ordering key.
+-- stage: 0 ready, 1 delayed, 2 parked behind the head of its ordering key or waiting for a group.
 CREATE TABLE queuebox.message (
     queue_id          bigint NOT NULL,
     position          bigint NOT NULL,
@@ -64,6 +77,8 @@ CREATE TABLE queuebox.message (
     claim_time        timestamptz,
     expire_time       timestamptz,
     key_id            bigint,
+    -- The key of the group that a callback is waiting for (F1).
+    awaited_key       bigint,
     token             uuid,
     lease_ms          integer,
     priority          integer NOT NULL,
@@ -112,11 +127,16 @@ CREATE TABLE queuebox.message (
 CREATE INDEX message_ready ON queuebox.message (queue_id, priority DESC, ready_time, position) WHERE stage = 0;
 -- Delayed messages have a separate index so that claims do not scan them.
 CREATE INDEX message_delayed ON queuebox.message (queue_id, ready_time, position) WHERE stage = 1;
--- Enforces at most one head per ordering key (O1).
-CREATE UNIQUE INDEX message_head ON queuebox.message (key_id) WHERE stage < 2 AND key_id IS NOT NULL;
--- The parked messages of each ordering key, in delivery order. This index and message_head are
--- disjoint, so the planner cannot choose the wrong one.
-CREATE INDEX message_parked ON queuebox.message (key_id, position) WHERE stage = 2;
+-- The head of each ordering key, and the admitted members of each group. The key's lock limits
+-- their number (O1, G1).
+CREATE INDEX message_head ON queuebox.message (key_id) WHERE stage < 2 AND key_id IS NOT NULL;
+-- The parked messages of each key in delivery order, except for members with a delay, which are in
+-- message_deferred. The three indexes are disjoint, so the planner cannot choose the wrong one.
+CREATE INDEX message_parked ON queuebox.message (key_id, position)
+    WHERE stage = 2 AND (position & 3 <> 3 OR ready_time <= create_time);
+CREATE INDEX message_deferred ON queuebox.message (key_id, ready_time, position)
+    WHERE stage = 2 AND position & 3 = 3 AND ready_time > create_time;
+CREATE INDEX message_callback ON queuebox.message (awaited_key, position) WHERE awaited_key IS NOT NULL;
 
 -- Completed messages. Each row keeps its claim token, so a repeated Complete request can be
 -- recognized without a row in the settlement table.
@@ -156,6 +176,8 @@ CREATE TABLE queuebox.completed (
 -- Used by retention and statistics. The predicate is always true, but only queries that repeat it
 -- can use the index. This keeps the planner from choosing the index for lookups by position.
 CREATE INDEX completed_finish ON queuebox.completed (queue_id, finish_time) WHERE finish_time > '-infinity';
+-- Counts the members of a group for its callbacks (F2).
+CREATE INDEX completed_member ON queuebox.completed (queue_id, ordering_key) WHERE position & 3 = 3;
 
 -- Dead (state 4) and canceled (state 5) messages. action is 0 if the message ended without a
 -- settlement.
@@ -191,6 +213,7 @@ CREATE TABLE queuebox.dead (
 );
 -- Lets retention delete the oldest rows first.
 CREATE INDEX dead_finish ON queuebox.dead (queue_id, state, finish_time);
+CREATE INDEX dead_member ON queuebox.dead (queue_id, state, ordering_key) WHERE position & 3 = 3;
 
 -- History of all settlements except completions (S5).
 CREATE TABLE queuebox.settlement (
@@ -388,7 +411,9 @@ CREATE FUNCTION queuebox.enqueue(
     queue text, payload anycompatible, content_type text DEFAULT NULL, attributes jsonb DEFAULT NULL,
     metadata jsonb DEFAULT NULL, idempotency_key text DEFAULT NULL, ordering_key text DEFAULT NULL,
     priority bigint DEFAULT NULL, delay_ms bigint DEFAULT NULL, available_time timestamptz DEFAULT NULL,
-    max_attempts bigint DEFAULT NULL, expire_time timestamptz DEFAULT NULL
+    max_attempts bigint DEFAULT NULL, expire_time timestamptz DEFAULT NULL, group_key text DEFAULT NULL,
+    after_group text DEFAULT NULL, hold_on_dead boolean DEFAULT NULL, replace_pending boolean DEFAULT NULL,
+    max_delay_ms bigint DEFAULT NULL
 ) RETURNS text
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -396,6 +421,7 @@ DECLARE
     created timestamptz := clock_timestamp();
     body bytea;
     problem text;
+    flow text;
     -- Starts at storage.WireOverhead.
     wire integer := 3022;
 BEGIN
@@ -426,6 +452,18 @@ BEGIN
             THEN 'available_time_out_of_range: pass a time between 1970 and 2200'
         WHEN expire_time NOT BETWEEN '1970-01-01 00:00:00+00' AND '2200-01-01 00:00:00+00'
             THEN 'expire_time_out_of_range: pass a time between 1970 and 2200'
+        WHEN octet_length(group_key) > 255 THEN 'group_key_too_long: at most 255 bytes are allowed'
+        WHEN octet_length(after_group) > 255 THEN 'after_group_too_long: at most 255 bytes are allowed'
+        WHEN ascii(ordering_key) = 29 THEN 'ordering_key_is_reserved: the key must not start with U+001D'
+        WHEN group_key <> '' AND ordering_key <> '' THEN 'group_key_and_ordering_key: set only one of group_key and ordering_key'
+        WHEN after_group <> '' AND group_key <> '' THEN 'after_group_and_group_key: set only one of after_group and group_key'
+        WHEN after_group <> '' AND ordering_key <> '' THEN 'after_group_and_ordering_key: set only one of after_group and ordering_key'
+        WHEN after_group <> '' AND expire_time IS NOT NULL THEN 'after_group_and_expire_time: set only one of after_group and expire_time'
+        WHEN hold_on_dead AND coalesce(after_group, '') = '' THEN 'hold_on_dead_without_after_group: set after_group too'
+        WHEN replace_pending AND coalesce(ordering_key, '') = '' THEN 'replace_pending_without_ordering_key: set ordering_key too'
+        WHEN max_delay_ms <> 0 AND replace_pending IS NOT TRUE THEN 'max_delay_without_replace_pending: set replace_pending too'
+        WHEN max_delay_ms <> 0 AND max_delay_ms NOT BETWEEN coalesce(delay_ms, 0) AND 315360000000
+            THEN 'max_delay_out_of_range: max_delay_ms must be between delay_ms and 10 years'
     END);
     IF problem IS NOT NULL THEN
         RAISE invalid_parameter_value USING MESSAGE = 'queuebox: ' || problem;
@@ -436,14 +474,21 @@ BEGIN
     IF metadata IS NOT NULL THEN
         wire := wire + queuebox.map_bytes('metadata', metadata, 4096);
     END IF;
+    IF after_group <> '' OR replace_pending THEN
+        flow := jsonb_strip_nulls(jsonb_build_object('after_group', nullif(after_group, ''), 'hold_on_dead', nullif(hold_on_dead, false),
+            'replace_pending', nullif(replace_pending, false), 'max_delay_ms', nullif(max_delay_ms, 0)));
+        -- Leave room for the fields that are set later, as column.DecodeIncoming does.
+        wire := wire + octet_length(flow) + 200;
+    END IF;
+    ordering_key := coalesce(chr(29) || coalesce(nullif(group_key, ''), nullif(after_group, '')), ordering_key);
     IF coalesce(idempotency_key, '') = '' THEN
         idempotency_key := 'tx-' || lpad(to_hex((extract(epoch FROM created) * 1000000)::bigint), 14, '0')
             || encode(substr(uuid_send(gen_random_uuid()), 8), 'hex');
     END IF;
     INSERT INTO queuebox.incoming (queue, priority, max_attempts, delay_us, available_time, expire_time, create_time,
-        content_type, ordering_key, idempotency_key, attributes, metadata, payload, wire_bytes)
+        content_type, ordering_key, idempotency_key, attributes, metadata, flow, payload, wire_bytes)
     VALUES (queue, coalesce(priority, 0), coalesce(max_attempts, 0), delay_ms * 1000, available_time, expire_time, created,
-        coalesce(content_type, ''), nullif(ordering_key, ''), idempotency_key, attributes, nullif(metadata, '{}')::text, body,
+        coalesce(content_type, ''), nullif(ordering_key, ''), idempotency_key, attributes, nullif(metadata, '{}')::text, flow, body,
         wire + octet_length(body) + octet_length(concat(queue, content_type, ordering_key, idempotency_key)));
     RETURN idempotency_key;
 END

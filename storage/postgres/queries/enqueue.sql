@@ -94,7 +94,8 @@ RETURNING position, ready_time, create_time
 -- implement EXISTS by hashing all messages.
 --
 -- $14: each message's 1-based index into the locked keys, or 0 for no key.
--- $15: whether an earlier message in this batch has the same key.
+-- $15: 1 if an earlier message in this batch has the same ordering key, 2 for a callback and 3 for
+--      a member of a group. All three are parked.
 -- $16, $17, $18: positions, idempotency keys and the create time, as in enqueue_keyed. Without
 -- idempotency keys, both arrays are empty.
 --
@@ -111,24 +112,25 @@ item AS (
             END AS ready_time
     FROM shared now, (
         SELECT {{new_fields}}, unnest($14::integer[]) AS key,
-            unnest($15::boolean[]) AS behind, unnest($17::text[]) AS idempotency_key,
+            unnest($15::smallint[]) AS kind, unnest($17::text[]) AS idempotency_key,
             unnest(coalesce($16::bigint[], {{new_positions}})) AS position
     ) u
     WHERE u.position IS NOT NULL OR cardinality($17::text[]) = 0
 )
-INSERT INTO queuebox.message (queue_id, position, key_id, ready_time, create_time, expire_time, priority,
+INSERT INTO queuebox.message (queue_id, position, key_id, awaited_key, ready_time, create_time, expire_time, priority,
     max_attempts, payload_bytes, wire_bytes, stage, {{content_columns}}, payload, idempotency_key)
 SELECT ($1::bigint[])[coalesce(i.queue, 1)],
-    coalesce(i.position, nextval('queuebox.message_position') + CASE WHEN i.key > 0 THEN 1 ELSE 0 END),
-    i.key_id, i.ready_time, i.now, i.expire_time, coalesce(i.priority, 0),
+    coalesce(i.position, nextval('queuebox.message_position') + CASE WHEN i.kind = 3 THEN 3 WHEN i.kind = 2 THEN 0 WHEN i.key > 0 THEN 1 ELSE 0 END),
+    CASE WHEN i.kind IS DISTINCT FROM 2 THEN i.key_id END, CASE WHEN i.kind = 2 THEN i.key_id END,
+    i.ready_time, i.now, i.expire_time, coalesce(i.priority, 0),
     CASE WHEN i.max_attempts > 0 AND i.attempts IS NOT NULL THEN i.max_attempts ELSE i.attempts END,
     length(i.payload), i.wire_bytes,
     CASE WHEN i.key > 0 AND i.key_id IS NULL THEN NULL
-        WHEN i.key > 0 AND (coalesce(i.behind, false)
+        WHEN i.key > 0 AND (coalesce(i.kind > 0, false)
             OR (SELECT m.stage FROM queuebox.message m
                 WHERE m.key_id = i.key_id AND m.stage < {{stage.parked}} LIMIT 1) IS NOT NULL
             OR (SELECT m.stage FROM queuebox.message m
-                WHERE m.key_id = i.key_id AND m.stage = {{stage.parked}} LIMIT 1) IS NOT NULL
+                WHERE m.key_id = i.key_id AND {{in_line}} LIMIT 1) IS NOT NULL
             OR (CASE WHEN i.blocked THEN (
                 SELECT (SELECT q.ordering_mode = {{ordering.block_on_dead}} FROM queuebox.queue q
                     WHERE q.queue_id = k.queue_id)

@@ -13,10 +13,10 @@
 --
 -- Index: idempotency_key_pkey.
 WITH item AS MATERIALIZED (
-    SELECT u.*, nextval('queuebox.message_position') + CASE WHEN u.ordered THEN 1 ELSE 0 END AS position
+    SELECT u.*, nextval('queuebox.message_position') + coalesce(u.position_offset, 0) AS position
     FROM (
         SELECT unnest($1::bigint[]) AS queue_id, unnest($2::text[]) AS key, unnest($3::bytea[]) AS content_hash,
-            unnest($4::boolean[]) AS ordered
+            unnest($4::smallint[]) AS position_offset
     ) u
     WHERE NOT EXISTS (
         SELECT FROM (SELECT unnest($1::bigint[]) AS queue_id, unnest($2::text[]) AS key) w
@@ -53,15 +53,15 @@ nullif(current_setting('queuebox.positions', true), '')::bigint[]
 
 -- name: enqueue_keys
 -- Assigns message positions in input order and inserts the idempotency keys that do not exist yet.
--- A message with an ordering key, which the caller has locked, gets an odd position. Waits up to
+-- $4 holds each position's offset (see message_position); the caller has locked the keys. Waits up to
 -- lock_timeout for an idempotency key inserted by an open transaction (E6). Keys are inserted in
 -- sorted order so that batches cannot deadlock.
 -- Index: idempotency_key_pkey.
 WITH item AS MATERIALIZED (
-    SELECT s.*, nextval('queuebox.message_position') + CASE WHEN s.ordered THEN 1 ELSE 0 END AS position
+    SELECT s.*, nextval('queuebox.message_position') + coalesce(s.position_offset, 0) AS position
     FROM (
-        SELECT u.* FROM unnest($1::bigint[], $2::text[], $3::bytea[], $4::boolean[])
-            WITH ORDINALITY AS u (queue_id, key, content_hash, ordered, ord)
+        SELECT u.* FROM unnest($1::bigint[], $2::text[], $3::bytea[], $4::smallint[])
+            WITH ORDINALITY AS u (queue_id, key, content_hash, position_offset, ord)
         ORDER BY u.ord
     ) s
 ),

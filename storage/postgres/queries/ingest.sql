@@ -1,9 +1,13 @@
 -- Applies what client transactions have committed (E12): incoming messages and settlement marks.
 
 -- part: incoming_columns
--- The columns of incoming row i that scanIncoming reads.
+-- The columns of incoming row i that ListIncoming reads. A waiting row without a key joins the
+-- queue's default group, if it has one (G4).
 i.xid::text, i.seq, i.queue, coalesce((SELECT q.queue_id FROM queuebox.queue q WHERE q.name = i.queue), 0),
-    i.idempotency_key, coalesce(i.ordering_key, ''), octet_length(i.payload), i.create_time, coalesce(i.refusal, '')
+    i.idempotency_key, coalesce(i.ordering_key, (
+        SELECT chr(29) FROM queuebox.queue q WHERE q.name = i.queue AND i.refusal IS NULL
+          AND (q.group_in_flight > 0 OR q.group_rate > 0 OR q.group_overrides -> '' IS NOT NULL)), ''),
+    octet_length(i.payload), i.create_time, coalesce(i.refusal, '')
 
 -- part: rows_of_key limit
 -- The first waiting rows i of the ordering key k. A snapshot that contains a row also contains
@@ -129,15 +133,16 @@ sha256(
     || a.hashed
     || int8send(coalesce(octet_length(i.ordering_key), 0)::bigint) || convert_to(coalesce(i.ordering_key, ''), 'UTF8')
     || int8send(i.priority::bigint) || int8send(i.max_attempts::bigint)
+    || CASE WHEN i.flow::jsonb -> 'after_group' IS NULL THEN ''::bytea ELSE int8send(1) END
 )
 
 -- name: ingest_lock
 -- Locks waiting rows ($1 transaction ids, $2 sequence numbers), and returns each one's index in the
--- arrays and its content hash. The caller has locked the ordering keys in an earlier statement.
+-- arrays, its content hash and its flow. The caller has locked the keys in an earlier statement.
 -- Waits for locked rows, because a later row with the same ordering key would overtake a skipped
 -- one.
 -- Index: incoming_pkey.
-SELECT u.ord, {{content_hash}}
+SELECT u.ord, {{content_hash}}, i.flow
 FROM unnest($1::text[], $2::bigint[]) WITH ORDINALITY AS u (xid, seq, ord)
 JOIN queuebox.incoming i ON i.xid = u.xid::xid8 AND i.seq = u.seq AND i.refusal IS NULL
 CROSS JOIN LATERAL (
@@ -176,7 +181,9 @@ deleted AS (
     USING unnest($1::text[], $2::bigint[], $3::bigint[], $4::smallint[], $5::bigint[])
         AS u (xid, seq, position, disposition, queue_id)
     WHERE i.xid = u.xid::xid8 AND i.seq = u.seq
-    RETURNING i.*, u.position, u.disposition, u.queue_id
+    -- The position shows whether a row joins the default group, and whether it is a callback.
+    RETURNING i.*, u.position, u.disposition, u.queue_id,
+        coalesce(i.ordering_key, CASE WHEN {{is_member "u"}} THEN chr(29) END) AS key, u.position & 1 = 1 AS keyed
 ),
 item AS MATERIALIZED (
     SELECT g.*, clock.now, k.key_id, k.tid,
@@ -187,26 +194,26 @@ item AS MATERIALIZED (
     FROM deleted g CROSS JOIN clock
     LEFT JOIN LATERAL (
         SELECT k.ctid AS tid, k.key_id,
-            {{key_is_used}} AS taken
+            {{is_group "k"}} OR {{key_is_used}} AS taken
         FROM queuebox.ordering_key k
-        WHERE k.queue_id = g.queue_id AND k.name = g.ordering_key COLLATE "C"
+        WHERE k.queue_id = g.queue_id AND k.name = g.key COLLATE "C"
           AND k.key_id = ANY ((SELECT l.ids FROM locked l)::bigint[])
         LIMIT 1
-    ) k ON g.ordering_key IS NOT NULL
+    ) k ON g.key IS NOT NULL
     WHERE g.disposition <> 2
     ORDER BY g.position
 ),
 inserted AS (
     INSERT INTO queuebox.message ({{content_columns}},
-        queue_id, position, key_id, ready_time, create_time, expire_time, priority, max_attempts,
+        queue_id, position, key_id, awaited_key, ready_time, create_time, expire_time, priority, max_attempts,
         payload_bytes, wire_bytes, stage, payload, idempotency_key)
     SELECT {{content_columns "i"}},
-        i.queue_id, i.position, i.key_id,
+        i.queue_id, i.position, CASE WHEN i.keyed THEN i.key_id END, CASE WHEN NOT i.keyed THEN i.key_id END,
         CASE WHEN i.key_id IS NOT NULL AND i.parked AND i.ready_time = i.now THEN i.create_time ELSE i.ready_time END,
         i.create_time, i.expire_time, i.priority, i.attempts,
         octet_length(i.payload), i.wire_bytes,
-        CASE WHEN i.ordering_key IS NOT NULL AND i.key_id IS NULL THEN NULL
-            WHEN i.ordering_key IS NOT NULL AND i.parked THEN {{stage.parked}}
+        CASE WHEN i.key IS NOT NULL AND i.key_id IS NULL THEN NULL
+            WHEN i.key IS NOT NULL AND i.parked THEN {{stage.parked}}
             WHEN i.ready_time > i.now THEN {{stage.delayed}} ELSE {{stage.ready}} END,
         i.payload, i.idempotency_key
     FROM item i
@@ -222,7 +229,7 @@ dead AS (
         i.queue_id, i.position, i.now, i.create_time, i.ready_time, i.expire_time, NULL, i.priority, 0,
         i.attempts, octet_length(i.payload), i.wire_bytes, {{state.dead}}, {{action.none}}, {{reason.key_reused}}, NULL,
         'the idempotency key is already used by a message with different content', 'IDEMPOTENCY_KEY_REUSED',
-        i.ordering_key, i.idempotency_key, i.payload
+        CASE WHEN i.keyed THEN i.key END, i.idempotency_key, i.payload
     FROM item i
     WHERE i.disposition = 3
 ),
@@ -305,15 +312,17 @@ timed AS MATERIALIZED (
 returned AS (
     UPDATE queuebox.message m
     SET state = {{state.pending}},
-        stage = CASE WHEN d.available_time > greatest(d.settled, d.now) THEN {{stage.delayed}} ELSE {{stage.ready}} END,
-        ready_time = greatest(nullif(d.available_time, d.settled), d.now),
+        stage = CASE WHEN {{is_member "m"}} THEN {{stage.parked}}
+            WHEN d.available_time > greatest(d.settled, d.now) THEN {{stage.delayed}} ELSE {{stage.ready}} END,
+        ready_time = CASE WHEN d.available_time > greatest(d.settled, d.now) THEN d.available_time
+            WHEN {{is_member "m"}} THEN m.create_time ELSE d.now END,
         last_error = d.new_error, reason_code = d.new_code, attempt_history = {{append_marked}},
         token = NULL, lease_end = NULL, lease_ms = NULL,
         outcome = NULL, mark_action = NULL, mark_dead_reason = NULL, settle_time = NULL, mark_delay_us = NULL,
         mark_error = NULL, mark_reason_code = NULL, mark_result = NULL
     FROM timed d
     WHERE {{join_message "d"}} AND d.decided = {{outcome.retried}}
-    RETURNING m.queue_id, m.position, m.ready_time
+    RETURNING m.queue_id, m.position, greatest(m.ready_time, d.now) AS ready_time
 ),
 removed AS (
     DELETE FROM queuebox.message m

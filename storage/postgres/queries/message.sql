@@ -193,7 +193,7 @@ LEFT JOIN LATERAL (
     SELECT h.position, h.create_time,
         (CASE h.state WHEN {{state.settling}} THEN {{state.processing}} ELSE h.state END)::smallint AS state
     FROM queuebox.message h
-    WHERE l.stage = {{stage.parked}} AND h.key_id = l.key_id AND h.stage < {{stage.parked}}
+    WHERE l.stage = {{stage.parked}} AND NOT {{is_member "l"}} AND h.key_id = l.key_id AND h.stage < {{stage.parked}}
     LIMIT 1
 ) head ON true
 LEFT JOIN LATERAL (

@@ -13,10 +13,11 @@ CASE WHEN {{$key}}.blocked_by IS NULL THEN false ELSE coalesce(
     false) END
 
 -- part: key_is_used
--- True if ordering key k has a live message or is blocked.
+-- True if key k has a live message, is blocked, or is a group with a callback or a future next_time.
 EXISTS (SELECT 1 FROM queuebox.message m WHERE m.key_id = k.key_id AND m.stage < {{stage.parked}})
-    OR EXISTS (SELECT 1 FROM queuebox.message m WHERE m.key_id = k.key_id AND m.stage = {{stage.parked}})
+    OR EXISTS (SELECT 1 FROM queuebox.message m WHERE m.key_id = k.key_id AND {{in_line}})
     OR {{key_is_blocked "k"}}
+    OR ({{is_group "k"}} AND {{group_is_pending "k"}})
 
 -- part: block_keys is_dead
 -- In a BLOCK_ON_DEAD queue, dead-lettering the head of an ordering key blocks the key's later
@@ -27,7 +28,7 @@ blocking AS MATERIALIZED (
     FROM removed r CROSS JOIN LATERAL (
         SELECT k.ctid AS tid FROM queuebox.ordering_key k WHERE k.key_id = r.key_id LIMIT 1
     ) k
-    WHERE {{$is_dead}} AND r.key_id IS NOT NULL AND r.stage < {{stage.parked}}
+    WHERE {{$is_dead}} AND r.key_id IS NOT NULL AND NOT {{is_member "r"}} AND r.stage < {{stage.parked}}
       AND (SELECT q.ordering_mode = {{ordering.block_on_dead}} FROM queuebox.queue q WHERE q.queue_id = r.queue_id)
 ),
 blocked AS (
@@ -40,7 +41,7 @@ blocked AS (
 -- name: promote
 -- Gives each ordering key that this transaction has locked (see lock_keys) its correct head, which
 -- is the one message of the key that can be claimed. Returns the queues in which a head changed.
--- Runs as a separate statement after all other changes to those keys.
+-- Runs as a separate statement after all other changes to those keys. It ignores groups.
 --
 -- The first parked message becomes the head if the key has none or if it precedes the current head
 -- (O5, O7). A head that is leased, settling or locked is never replaced (O1, O2). No message behind
@@ -59,14 +60,14 @@ WITH clock AS MATERIALIZED (SELECT clock_timestamp() AS now),
 keys AS MATERIALIZED (
     SELECT k.tid, k.queue_id, k.blocked_by, k.blocked,
         (SELECT m.position FROM queuebox.message m WHERE m.key_id = k.key_id AND m.stage < {{stage.parked}} LIMIT 1) AS head,
-        (SELECT m.position FROM queuebox.message m WHERE m.key_id = k.key_id AND m.stage = {{stage.parked}}
+        (SELECT m.position FROM queuebox.message m WHERE m.key_id = k.key_id AND {{in_line}}
             ORDER BY m.position LIMIT 1) AS next
     FROM unnest({{locked_key_ids}}) AS u (key_id)
     CROSS JOIN LATERAL (
         SELECT k.ctid AS tid, k.key_id, k.queue_id, k.blocked_by,
             {{key_is_blocked "k"}} AS blocked
         FROM queuebox.ordering_key k
-        WHERE k.key_id = u.key_id
+        WHERE k.key_id = u.key_id AND NOT {{is_group "k"}}
         LIMIT 1
     ) k
 ),
@@ -142,6 +143,8 @@ WHERE EXISTS (SELECT 1 FROM heads h WHERE h.next IS NULL)
 --   - its blocking message is gone, or the queue no longer blocks on dead messages;
 --   - it has no head, or its head is unleased and an earlier message is parked.
 --
+-- Every group in use is returned too, for the caller to check with group_read.
+--
 -- An unused key is kept if xmin or xmax shows that transaction $3 or a later one created or locked
 -- it. Frozen and invalid transaction ids count as old. However, an unused key is always returned if
 -- checking it took $5 microseconds or more. A long-running transaction has then preserved many
@@ -152,14 +155,14 @@ WHERE EXISTS (SELECT 1 FROM heads h WHERE h.next IS NULL)
 --
 -- Indexes: ordering_key_pkey, message_head, message_parked, message_pkey, queue_pkey, dead_pkey.
 WITH page AS MATERIALIZED (
-    SELECT k.key_id, k.queue_id, k.blocked_by,
+    SELECT k.key_id, k.queue_id, k.blocked_by, k.next_time, {{is_group "k"}} AS is_group,
         age(k.xmin) BETWEEN 0 AND n.since OR age(k.xmax) BETWEEN 0 AND n.since AS used
     FROM (
         SELECT pg_snapshot_xmax(pg_current_snapshot())::text::bigint - $3::bigint AS since
     ) n
     CROSS JOIN unnest($1::bigint[], $4::bigint[]) AS s (from_key, to_key)
     CROSS JOIN LATERAL (
-        SELECT k.key_id, k.queue_id, k.blocked_by, k.xmin, k.xmax
+        SELECT k.key_id, k.queue_id, k.blocked_by, k.next_time, k.name, k.xmin, k.xmax
         FROM queuebox.ordering_key k
         WHERE k.key_id >= s.from_key AND k.key_id < s.to_key
         ORDER BY k.key_id
@@ -168,18 +171,20 @@ WITH page AS MATERIALIZED (
     LIMIT $2::bigint
 ),
 seen AS MATERIALIZED (
-    SELECT p.key_id, p.queue_id, p.blocked_by, p.used, clock_timestamp() AS began,
+    SELECT p.key_id, p.queue_id, p.blocked_by, p.used, p.is_group, clock_timestamp() AS began,
         (SELECT m.position FROM queuebox.message m WHERE m.key_id = p.key_id AND m.stage < {{stage.parked}} LIMIT 1) AS head,
-        (SELECT m.position FROM queuebox.message m WHERE m.key_id = p.key_id AND m.stage = {{stage.parked}}
+        (SELECT m.position FROM queuebox.message m WHERE m.key_id = p.key_id AND {{in_line}}
             ORDER BY m.position LIMIT 1) AS next,
         {{key_is_blocked "p"}} AS blocked,
+        p.is_group AND {{group_is_pending "p"}} AS pending,
         clock_timestamp() AS ended
     FROM page p
 ),
 work AS MATERIALIZED (
-    SELECT s.key_id, s.head IS NULL AND s.next IS NULL AND NOT s.blocked AS idle
+    SELECT s.key_id, s.head IS NULL AND s.next IS NULL AND NOT s.blocked AND NOT s.pending AS idle, s.is_group
     FROM seen s
-    WHERE (s.blocked_by IS NOT NULL AND NOT s.blocked)
+    WHERE s.pending OR (s.is_group AND coalesce(s.head, s.next) IS NOT NULL)
+       OR (s.blocked_by IS NOT NULL AND NOT s.blocked)
        OR (s.head IS NULL AND s.next IS NULL AND NOT s.blocked
             AND (NOT s.used OR s.ended - s.began >= $5::bigint * interval '1 microsecond'))
        OR (s.next IS NOT NULL AND (NOT s.blocked OR s.next < s.blocked_by) AND CASE
@@ -190,7 +195,7 @@ work AS MATERIALIZED (
 )
 SELECT clock_timestamp(), (SELECT array_agg(DISTINCT p.queue_id) FROM page p), resume.key_id, work.key_id, work.idle,
     pg_snapshot_xmax(pg_current_snapshot())::text::bigint, scanned.newest, scanned.us,
-    CASE WHEN scanned.us >= $6::bigint THEN (SELECT array_agg(p.key_id ORDER BY p.key_id) FROM page p) END
+    CASE WHEN scanned.us >= $6::bigint THEN (SELECT array_agg(p.key_id ORDER BY p.key_id) FROM page p) END, work.is_group
 FROM (
     -- The highest key id scanned, and the duration of the scan in microseconds.
     SELECT max(p.key_id) AS newest, (extract(epoch FROM clock_timestamp() - statement_timestamp()) * 1000000)::bigint AS us
@@ -203,8 +208,8 @@ LEFT JOIN work ON true
 ORDER BY work.key_id
 
 -- name: remove_keys
--- Deletes the locked ordering keys (queuebox.keys) that have no live message and are not blocked by
--- a dead message. Deletes nothing unless it gets the advisory lock below. A transaction that
+-- Deletes the locked ordering keys (queuebox.keys) that are not in use (see key_is_used).
+-- Deletes nothing unless it gets the advisory lock below. A transaction that
 -- retries because its ordering key was deleted holds that lock in shared mode, so that the key
 -- cannot be deleted again.
 -- Indexes: ordering_key_pkey, message_head, message_parked, queue_pkey, dead_pkey.

@@ -5,7 +5,7 @@
 q.queue_id, q.name, q.version, q.create_time, q.paused, q.default_lease_us, q.min_lease_us, q.max_lease_us,
     q.max_attempts, q.retry_min_us, q.retry_max_us, q.retry_multiplier, q.retry_jitter, q.max_in_flight,
     q.max_claims_per_second, q.ordering_mode, q.completed_retention_us, q.dead_retention_us, q.max_messages,
-    coalesce(q.max_attempt_us, 0)
+    coalesce(q.max_attempt_us, 0), q.group_in_flight, q.group_rate, coalesce(q.group_overrides::text, '')
 
 -- name: queue_get
 -- Returns a queue by name.
@@ -37,10 +37,12 @@ SELECT pg_advisory_xact_lock(7420742074207421)
 -- Index: queue_name_key.
 INSERT INTO queuebox.queue AS q (name, create_time, paused, default_lease_us, min_lease_us, max_lease_us, max_attempts,
     retry_min_us, retry_max_us, retry_multiplier, retry_jitter, max_in_flight, max_claims_per_second,
-    ordering_mode, completed_retention_us, dead_retention_us, max_messages, max_attempt_us, queue_id, version)
+    ordering_mode, completed_retention_us, dead_retention_us, max_messages, max_attempt_us,
+    group_in_flight, group_rate, group_overrides, queue_id, version)
 SELECT $1::text, clock_timestamp(), $3::boolean, $4::bigint, $5::bigint, $6::bigint, $7::integer,
     $8::bigint, $9::bigint, $10::double precision, $11::double precision, $12::integer, $13::double precision,
-    $14::smallint, $15::bigint, $16::bigint, $17::bigint, nullif($18::bigint, 0), $19::bigint, $19
+    $14::smallint, $15::bigint, $16::bigint, $17::bigint, nullif($18::bigint, 0),
+    $19::integer, $20::double precision, nullif($21::text, '')::jsonb, $22::bigint, $22
 WHERE $2::bigint = 0 OR (SELECT count(*) FROM queuebox.queue) < $2::bigint
 ON CONFLICT (name) DO NOTHING
 RETURNING {{queue_columns}}
@@ -54,7 +56,8 @@ SET version = q.version + 1, paused = $3::boolean, default_lease_us = $4::bigint
     retry_multiplier = $10::double precision, retry_jitter = $11::double precision, max_in_flight = $12::integer,
     max_claims_per_second = $13::double precision, ordering_mode = $14::smallint,
     completed_retention_us = $15::bigint, dead_retention_us = $16::bigint, max_messages = $17::bigint,
-    max_attempt_us = nullif($18::bigint, 0)
+    max_attempt_us = nullif($18::bigint, 0), group_in_flight = $19::integer, group_rate = $20::double precision,
+    group_overrides = nullif($21::text, '')::jsonb
 WHERE q.name = $1::text AND ($2::bigint = 0 OR q.version = $2::bigint)
 RETURNING {{queue_columns}}
 

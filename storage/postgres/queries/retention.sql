@@ -71,17 +71,37 @@ WHERE $1::text = 'history'
 -- E5). It starts at finish time $2 and deletes the oldest first, up to $3 rows and about $4 payload
 -- bytes. Skips locked rows.
 -- Returns the number deleted, whether a limit was reached, and the last finish time.
--- Indexes: completed_finish, idempotency_key_pkey.
-WITH locked AS MATERIALIZED (
+--
+-- Deleted members of a group with a waiting callback are added to the group's tally (F2). If the
+-- group is locked, they are left for a later run.
+--
+-- Indexes: completed_finish, idempotency_key_pkey, ordering_key_name_key, message_callback.
+WITH page AS MATERIALIZED (
     SELECT o.*, sum(o.payload_bytes) OVER (ROWS UNBOUNDED PRECEDING) - o.payload_bytes < $4::bigint AS fits
     FROM queuebox.queue q CROSS JOIN LATERAL (
-        SELECT m.ctid AS tid, m.position, m.finish_time, m.idempotency_key, m.payload_bytes
+        SELECT m.ctid AS tid, m.position, m.finish_time, m.idempotency_key, m.payload_bytes,
+            CASE WHEN {{is_member "m"}} THEN m.ordering_key END AS group_name
         {{expired .}}
           AND m.finish_time >= $2::timestamptz
         ORDER BY m.finish_time LIMIT $3::bigint
         FOR UPDATE SKIP LOCKED
     ) o
     WHERE q.queue_id = $1::bigint
+),
+awaited AS MATERIALIZED (
+    SELECT g.name, k.key_id, c.first, c.last,
+        (SELECT true FROM queuebox.ordering_key l WHERE l.key_id = k.key_id FOR UPDATE SKIP LOCKED) IS NULL AS busy
+    FROM (SELECT DISTINCT p.group_name AS name FROM page p WHERE p.group_name IS NOT NULL) g
+    CROSS JOIN LATERAL (
+        SELECT k.key_id FROM queuebox.ordering_key k WHERE k.queue_id = $1::bigint AND k.name = g.name LIMIT 1
+    ) k
+    CROSS JOIN LATERAL (
+        SELECT min(m.position) AS first, max(m.position) AS last FROM queuebox.message m WHERE m.awaited_key = k.key_id
+    ) c
+    WHERE c.first IS NOT NULL
+),
+locked AS MATERIALIZED (
+    SELECT p.* FROM page p WHERE (p.group_name = ANY (ARRAY(SELECT a.name FROM awaited a WHERE a.busy))) IS NOT TRUE
 ),
 freed AS (
     DELETE FROM queuebox.idempotency_key d
@@ -105,11 +125,25 @@ deleted AS (
             OR (SELECT k.position FROM queuebox.idempotency_key k
                 WHERE k.queue_id = $1::bigint AND k.key = l.idempotency_key) IS DISTINCT FROM l.position)
     ))
-    RETURNING 1
+    RETURNING d.ordering_key
+),
+-- The tally starts again if all the callbacks that it applied to have gone.
+tallied AS (
+    UPDATE queuebox.ordering_key k
+    SET (tally_until, tally_completed, tally_dead, tally_cancelled) = (
+        SELECT a.last,
+            s.kept * k.tally_completed{{if eq . ""}} + s.deleted{{end}},
+            s.kept * k.tally_dead{{if eq . "dead"}} + s.deleted{{end}},
+            s.kept * k.tally_cancelled{{if eq . "cancelled"}} + s.deleted{{end}}
+        FROM awaited a CROSS JOIN LATERAL (
+            SELECT (a.first <= k.tally_until)::integer AS kept, count(*) AS deleted FROM deleted d WHERE d.ordering_key = a.name
+        ) s
+        WHERE a.key_id = k.key_id)
+    WHERE k.key_id = ANY (ARRAY(SELECT a.key_id FROM awaited a WHERE NOT a.busy))
 )
-SELECT (SELECT count(*) FROM deleted), count(*) >= $3::bigint OR bool_and(l.fits) IS FALSE,
-    max(l.finish_time) FILTER (WHERE l.fits)
-FROM locked l
+SELECT (SELECT count(*) FROM deleted), count(*) >= $3::bigint OR bool_and(p.fits) IS FALSE,
+    max(p.finish_time) FILTER (WHERE p.fits)
+FROM page p
 
 -- name: retain_dead
 -- The variant of retain_completed for dead messages.

@@ -53,8 +53,10 @@ decided AS MATERIALIZED (
 returned AS (
     UPDATE queuebox.message m
     SET state = {{state.pending}},
-        stage = CASE WHEN d.available_time > d.now THEN {{stage.delayed}} ELSE {{stage.ready}} END,
-        ready_time = d.available_time,
+        -- A member waits for a slot again (G3). See "promote" for its ready time.
+        stage = CASE WHEN {{is_member "m"}} THEN {{stage.parked}}
+            WHEN d.available_time > d.now THEN {{stage.delayed}} ELSE {{stage.ready}} END,
+        ready_time = CASE WHEN {{is_member "m"}} AND d.available_time <= d.now THEN m.create_time ELSE d.available_time END,
         attempt = m.attempt - CASE WHEN d.outcome = {{outcome.released}} THEN 1 ELSE 0 END,
         last_error = CASE WHEN d.action = {{action.retry}} THEN d.error ELSE m.last_error END,
         reason_code = CASE WHEN d.action = {{action.retry}} THEN d.reason_code ELSE m.reason_code END,
@@ -204,11 +206,11 @@ successors AS MATERIALIZED (
     SELECT p.tid
     FROM removed r CROSS JOIN LATERAL (
         SELECT m.ctid AS tid, m.position FROM queuebox.message m
-        WHERE m.key_id = r.key_id AND m.stage = {{stage.parked}}
+        WHERE m.key_id = r.key_id AND {{in_line}}
         ORDER BY m.position
         LIMIT 1
     ) p
-    WHERE r.stage < {{stage.parked}}
+    WHERE r.stage < {{stage.parked}} AND NOT {{is_member "r"}}
       AND CASE WHEN (SELECT current_setting('queuebox.blocked', true) = 'false') THEN true ELSE (
         SELECT k.blocked_by IS NULL OR p.position < k.blocked_by
             OR (SELECT q.ordering_mode = {{ordering.block_on_dead}} FROM queuebox.queue q

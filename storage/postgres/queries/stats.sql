@@ -53,14 +53,17 @@ FROM queuebox.queue q
 WHERE q.queue_id = $1::bigint
 
 -- name: blocked
--- Reports whether the queue has a message parked behind the head of its ordering key. The result is
+-- Reports whether the queue has a message parked behind its ordering key or group. The result is
 -- only diagnostic, so the scan stops after 1,000 keys.
--- Indexes: ordering_key_name_key, message_parked.
+-- Indexes: ordering_key_name_key, message_parked, message_deferred.
 SELECT EXISTS (
     SELECT 1
     FROM (SELECT k.key_id FROM queuebox.ordering_key k WHERE k.queue_id = $1::bigint LIMIT 1000) k
     CROSS JOIN LATERAL (
-        SELECT 1 FROM queuebox.message m WHERE m.key_id = k.key_id AND m.stage = {{stage.parked}} LIMIT 1
+        SELECT 1 FROM queuebox.message m WHERE m.key_id = k.key_id AND {{in_line}}
+        UNION ALL
+        SELECT 1 FROM queuebox.message m WHERE m.key_id = k.key_id AND {{is_deferred}}
+        LIMIT 1
     ) m
 )
 
@@ -91,11 +94,16 @@ ORDER BY m.ready_time, m.position LIMIT $2::bigint
 -- message. It also describes the key's head, or else the dead message that blocks it. Takes no locks.
 -- Indexes: ordering_key_name_key, message_parked, message_head, dead_pkey.
 SELECT k.name,
-    (SELECT 1 FROM queuebox.message m WHERE m.key_id = k.key_id AND m.stage = {{stage.parked}} LIMIT 1) IS NOT NULL,
+    (SELECT 1 FROM queuebox.message m WHERE m.key_id = k.key_id AND {{in_line}} LIMIT 1) IS NOT NULL,
     coalesce(h.position, d.position), coalesce(h.create_time, d.create_time), coalesce(h.state, d.state), h.ready_time
 FROM (
-    SELECT o.key_id, o.name, o.blocked_by FROM queuebox.ordering_key o WHERE o.queue_id = $1::bigint
-    ORDER BY o.name LIMIT $2::bigint
+    -- The two ranges omit the names of groups.
+    (SELECT o.key_id, o.name, o.blocked_by FROM queuebox.ordering_key o WHERE o.queue_id = $1::bigint AND o.name < chr(29)
+        ORDER BY o.name LIMIT $2::bigint)
+    UNION ALL
+    (SELECT o.key_id, o.name, o.blocked_by FROM queuebox.ordering_key o WHERE o.queue_id = $1::bigint AND o.name >= chr(30)
+        ORDER BY o.name LIMIT $2::bigint)
+    LIMIT $2::bigint
 ) k
 LEFT JOIN LATERAL (
     SELECT m.position, m.create_time, m.state, m.ready_time FROM queuebox.message m
