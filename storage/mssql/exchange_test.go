@@ -225,13 +225,13 @@ func messageRow(id int64, key any, token faketds.GUID, payload string) []any {
 		id, int64(7), key, token, int32(1), nil, int64(-5), int32(1), int32(3), int32(len(payload)),
 		[]byte{},
 		"text/plain", nil, nil, nil,
-		[]byte("k "), fakeNow, fakeNow, nil, fakeNow.Add(30 * time.Second), nil, "", "me", fakeNow, []byte(payload),
+		[]byte("k "), fakeNow, fakeNow, nil, fakeNow.Add(30 * time.Second), nil, "", "me", fakeNow, nil, nil, []byte(payload),
 	}
 }
 
 var messageColumns = strings.Fields(`id queue_id key_id token state outcome neg_priority attempt max_attempts payload_bytes
 	idempotency_key content_type attributes metadata flow ordering_key create_time ready_time expire_time lease_end last_error reason_code
-	worker_id claim_time payload`)
+	worker_id claim_time progress checkpoint_data payload`)
 
 func claimResponses() map[string]func(r faketds.Request) faketds.Response {
 	var mu sync.Mutex

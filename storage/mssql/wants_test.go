@@ -179,13 +179,14 @@ var wants = map[string]want{
 
 	// Unclaim and Renew first lock the message rows. A later statement checks that the claims are
 	// still held (S13).
-	"unclaim_lock":   {kinds: "SELECT", locks: "message UPDLOCK ROWLOCK NOWAIT", params: "list", result: rows},
-	"lease_try_lock": {kinds: "SELECT", locks: "message UPDLOCK READPAST ROWLOCK", params: "list", result: rows},
-	"lease_lock":     {kinds: "SELECT", locks: "message UPDLOCK ROWLOCK", params: "list", result: rows},
-	"unclaim":        {kinds: "UPDATE SELECT", locks: "message ROWLOCK", params: "list", result: change, fenced: true},
-	"renew":          {kinds: "UPDATE SELECT", locks: "message ROWLOCK", params: "list", result: change, fenced: true},
-	"renewed":        {kinds: "SELECT", locks: "message", params: "list", result: rows},
-	"check_claims":   {kinds: "SELECT", locks: "message READPAST READCOMMITTEDLOCK ROWLOCK", params: "list", result: rows},
+	"unclaim_lock":     {kinds: "SELECT", locks: "message UPDLOCK ROWLOCK NOWAIT", params: "list", result: rows},
+	"lease_try_lock":   {kinds: "SELECT", locks: "message UPDLOCK READPAST ROWLOCK", params: "list", result: rows},
+	"lease_lock":       {kinds: "SELECT", locks: "message UPDLOCK ROWLOCK", params: "list", result: rows},
+	"unclaim":          {kinds: "UPDATE SELECT", locks: "message ROWLOCK", params: "list", result: change, fenced: true},
+	"renew":            {kinds: "UPDATE SELECT", locks: "message ROWLOCK", params: "list", result: change, fenced: true},
+	"renew_checkpoint": {kinds: "UPDATE SELECT", locks: "message ROWLOCK", params: "list", result: change, fenced: true},
+	"renewed":          {kinds: "SELECT", locks: "message", params: "list", result: rows},
+	"check_claims":     {kinds: "SELECT", locks: "message READPAST READCOMMITTEDLOCK ROWLOCK", params: "list", result: rows},
 
 	// Queues. A row lock serializes queue creation.
 	"queue_create_lock": {kinds: "SELECT", locks: "job_lock UPDLOCK ROWLOCK", result: rows},

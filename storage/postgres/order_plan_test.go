@@ -106,7 +106,7 @@ func TestC12OrderedPlansArePinned(t *testing.T) {
 				check("key_scan", batch, 16, "'{1}'", "50", "0", "'{1000000}'", "150", "0")
 				check("complete_ordered", batch, 40, ids, positions, tokens)
 				for _, action := range []string{"1", "3"} {
-					check("settle", batch, 40, ids, positions, tokens, repeat(batch, action), null, null, null, null)
+					check("settle", batch, 40, ids, positions, tokens, repeat(batch, action), null, null, null, null, none, none, none)
 				}
 				check("sweep", batch, 40, ids, positions, "NULL", "NULL", "0", "500", "4194304", "true", "NULL", "NULL", "0")
 				keys("SELECT ''")

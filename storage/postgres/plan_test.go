@@ -235,12 +235,12 @@ func TestC12PlansArePinned(t *testing.T) {
 					require.Contains(t, []string{"", "message_ready", "message_delayed"}, n.Index, "probe_ready")
 				})
 			}
-			check("renew", batch, ids, positions, tokens, repeat(batch, "30000000"), repeat(batch, "0"), repeat(batch, "0"))
-			check("renew_wait", batch, ids, positions, tokens, repeat(batch, "30000000"), repeat(batch, "0"), repeat(batch, "0"))
+			check("renew", batch, ids, positions, tokens, repeat(batch, "30000000"), repeat(batch, "0"), repeat(batch, "0"), "'{}'", "'{}'", "'{}'")
+			check("renew_wait", batch, ids, positions, tokens, repeat(batch, "30000000"), repeat(batch, "0"), repeat(batch, "0"), "'{}'", "'{}'", "'{}'")
 			for _, name := range []string{"settle", "settle_wait"} {
 				for _, action := range []string{"1", "2", "3", "4"} {
 					plan := p.explain(t, name, ids, positions, tokens, repeat(batch, action), repeat(batch, "NULL"),
-						repeat(batch, "NULL"), repeat(batch, "NULL"), repeat(batch, "NULL"))
+						repeat(batch, "NULL"), repeat(batch, "NULL"), repeat(batch, "NULL"), "'{}'", "'{}'", "'{}'")
 					requireIndexPlan(t, name, plan)
 					// The buffer limit allows for inserting a history row and its index entries.
 					t.Logf("%s %s: %d buffers", name, action, plan.buffers())

@@ -24,13 +24,14 @@ func (s claimDriver) TryRenew(ctx context.Context, items []storage.Renewal, mode
 		leases[i], maxLeases[i] = it.Lease.Microseconds(), it.MaxLease.Microseconds()
 		maxDurations[i] = it.MaxAttemptDuration.Microseconds()
 	}
+	checkpoints := checkpointArgs(items, func(it *storage.Renewal) storage.Checkpoint { return it.Checkpoint })
 	sql := s.sql["renew"]
 	if mode.WaitForRow {
 		sql = s.sql["renew_wait"]
 	}
 	out := storage.RenewResult{Items: make([]storage.Renewed, n)}
 	err := s.write(ctx, "renew", step{
-		sql: sql, args: []any{ids, positions, tokens, leases, maxLeases, maxDurations},
+		sql: sql, args: append([]any{ids, positions, tokens, leases, maxLeases, maxDurations}, checkpoints...),
 		scan: scanEach(func() { clear(out.Items) }, func(r pgx.Rows) error {
 			row := rawRow(r)
 			out.Now = row.time(0)

@@ -174,6 +174,7 @@ func (r *row) claimed(at int, queueID int64, workerID string, previous *storage.
 		LeaseEnd:       r.time(at + 15),
 		OrderingKey:    r.sharedText(at+16, previous.OrderingKey),
 		ClaimTime:      r.time(at + 17),
+		Checkpoint:     r.bytes(at + 18),
 	}
 	m.OrderingKey, m.GroupKey = storage.SplitKey(m.OrderingKey)
 	r.content(at+3, &m, previous)
@@ -207,6 +208,8 @@ func scanMessage(rows pgx.Rows) (storage.Message, error) {
 		ClaimTime:      r.time(24),
 		Blocked:        r.bool(25),
 		FailedAttempts: column.DecodeAttempts(r.text(26)),
+		Progress:       r.text(27),
+		Checkpoint:     r.bytes(28),
 	}
 	m.OrderingKey, m.GroupKey = storage.SplitKey(m.OrderingKey)
 	r.content(5, &m, &storage.Message{})

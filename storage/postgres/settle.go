@@ -67,7 +67,7 @@ func settleStep(sql string, items []storage.Settlement, out *storage.SettleResul
 		errs[i], reasons[i], results[i] = nullText(it.Error), nullText(it.ReasonCode), it.Result
 	}
 	return step{
-		sql: sql, args: []any{ids, positions, tokens, actions, delays, errs, reasons, results},
+		sql: sql, args: append([]any{ids, positions, tokens, actions, delays, errs, reasons, results}, checkpointArgs(items, core.SettledCheckpoint)...),
 		scan: scanEach(func() { clear(out.Items) }, func(r pgx.Rows) error {
 			row := rawRow(r)
 			out.Now = row.time(0)

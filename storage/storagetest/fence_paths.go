@@ -37,7 +37,7 @@ type fencePath struct {
 }
 
 func fencePaths() (paths []fencePath) {
-	for _, w := range batchWrites() {
+	for _, w := range append(batchWrites(), checkpointWrites()...) {
 		paths = append(paths, fencePath{name: "S1_S2_R2_R3_" + w.name, do: w.count})
 	}
 	for _, withID := range []bool{false, true} {
@@ -111,7 +111,7 @@ func fencePathTests() (tests []testCase) {
 			}
 		}
 	}
-	for _, w := range batchWrites() {
+	for _, w := range append(batchWrites(), checkpointWrites()...) {
 		tests = append(tests, testCase{name: w.rules + "_" + w.name + "/reclaimed_during_lock_wait", clocks: settable, run: w.reclaimedDuringWait})
 	}
 	return tests
@@ -197,4 +197,6 @@ func (w batchWrite) reclaimedDuringWait(t *testing.T, e *env) {
 	m := e.get(t, ref)
 	require.Equal(t, storage.StateProcessing, m.State)
 	sameTime(t, leaseEnd, m.LeaseEnd, "the new claim's lease")
+	require.Empty(t, m.Checkpoint)
+	require.Empty(t, m.Progress)
 }

@@ -52,7 +52,7 @@ func (e *env) revoke(t *testing.T, ref storage.Ref, refund bool) storage.RevokeR
 	e.checkNow(t, res.Now)
 	require.Equal(t, ref, res.Message.Ref, "Revoke must return the message")
 	got := e.get(t, ref)
-	got.Payload = nil
+	got.Payload, got.Checkpoint = nil, nil
 	require.Equal(t, got, res.Message, "Revoke must return the updated message")
 	return res
 }

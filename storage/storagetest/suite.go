@@ -150,6 +150,7 @@ func suite() []section {
 			{name: "group", tests: groupTests()},
 			{name: "fan_in", tests: fanInTests()},
 			{name: "debounce", tests: debounceTests()},
+			{name: "checkpoint", tests: checkpointTests()},
 		}},
 		{stageOperator, "load", []group{
 			{name: "operator_race", tests: operatorRaceTests()},

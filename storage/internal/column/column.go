@@ -16,9 +16,11 @@ const (
 	// Content lists the columns that accompany the payload from enqueue to delivery. Row scanners
 	// read them in this order.
 	Content = "content_type, attributes, metadata, flow"
-	// Copied lists the columns that keep their values when a row moves between the message,
+	// Fixed lists the columns that keep their values whenever a row moves between the message,
 	// completed and dead tables.
-	Copied = "queue_id, create_time, claim_time, worker_id, idempotency_key, " + Content + ", payload_bytes, payload"
+	Fixed = "queue_id, create_time, claim_time, worker_id, idempotency_key, " + Content + ", payload_bytes, payload"
+	// Copied adds the columns that a settlement can change. The completed table has no checkpoint.
+	Copied = Fixed + ", progress, checkpoint_data"
 )
 
 // Encoded holds the columns of [Content] as they are stored.

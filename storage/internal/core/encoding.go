@@ -89,7 +89,7 @@ func SanitizeText(s string) string {
 // otherwise. This is needed because some drivers read an empty payload as nil.
 func WithPayload(m storage.Message, requested bool) storage.Message {
 	if !requested {
-		m.Payload = nil
+		m.Payload, m.Checkpoint = nil, nil
 	} else if m.Payload == nil {
 		m.Payload = []byte{}
 	}

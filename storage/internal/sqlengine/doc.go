@@ -45,7 +45,7 @@
 //	plus, minus, plus_seconds, elapsed
 //	                         arithmetic on times; durations are in microseconds
 //	append_attempt           the attempt history of message m with one more entry
-//	id_of, bigint, has_bit, no_name, one_byte_name, null_bytes, random_token
+//	id_of, bigint, byte_length, has_bit, no_name, one_byte_name, null_bytes, random_token
 //
 // ACCESS says what a statement does with a row that another transaction is writing. The first
 // three modes matter only where readers take locks, as on SQL Server:

@@ -15,6 +15,7 @@ import (
 func scanClaimed(v Values, rows Row, more ...any) (storage.Claimed, error) {
 	out, _, err := scanLive(v, rows, more...)
 	out.Message = core.WithPayload(out.Message, true)
+	out.Message.Progress = ""
 	return out, err
 }
 
@@ -28,13 +29,15 @@ func scanLive(v Values, rows Row, more ...any) (out storage.Claimed, state stora
 		expire, leaseEnd, claimed sql.NullTime
 		encoded                   column.Encoded
 		orderingKey, lastError    sql.NullString
+		progress                  sql.NullString
 		m                         = &out.Message
 	)
 	into := slices.Concat([]any{
 		&id, &m.Ref.QueueID, &key, v.ScanToken((*[16]byte)(&out.Token)), &state, &outcome, &negPriority,
 		&m.Attempt, &m.MaxAttempts, &m.PayloadBytes, &m.IdempotencyKey,
 	}, column.Targets(&encoded), []any{
-		&orderingKey, &m.CreateTime, &m.ReadyTime, &expire, &leaseEnd, &lastError, &m.ReasonCode, &m.WorkerID, &claimed, &m.Payload,
+		&orderingKey, &m.CreateTime, &m.ReadyTime, &expire, &leaseEnd, &lastError, &m.ReasonCode, &m.WorkerID, &claimed,
+		&progress, &m.Checkpoint, &m.Payload,
 	}, more)
 	if err := rows.Scan(into...); err != nil {
 		return out, state, err
@@ -45,7 +48,7 @@ func scanLive(v Values, rows Row, more ...any) (out storage.Claimed, state stora
 	m.LastError, m.ReasonCode = core.SanitizeText(lastError.String), core.SanitizeText(m.ReasonCode)
 	m.State = core.VisibleState(state, storage.Outcome(outcome.Int16))
 	m.CreateTime, m.ReadyTime, m.ExpireTime = m.CreateTime.UTC(), m.ReadyTime.UTC(), utc(expire)
-	m.ClaimTime = utc(claimed)
+	m.ClaimTime, m.Progress = utc(claimed), progress.String
 	if state == storage.StateProcessing {
 		m.LeaseEnd = utc(leaseEnd)
 	}
@@ -79,7 +82,9 @@ func (c *session) scanVisible(rows Row) (storage.Message, error) {
 	} else {
 		m.FinishTime = utc(settled)
 	}
-	if m.State != storage.StateCompleted {
+	if m.State == storage.StateCompleted {
+		m.Checkpoint = nil
+	} else {
 		m.LastError, m.ReasonCode = core.SanitizeText(failure.String), core.SanitizeText(reasonCode.String)
 	}
 	return m, nil
@@ -94,12 +99,13 @@ func scanFinished(rows Row) (storage.Message, error) {
 		expire, claimed    sql.NullTime
 		encoded            column.Encoded
 		lastError, history sql.NullString
+		progress           sql.NullString
 	)
 	err := rows.Scan(slices.Concat([]any{
 		&id, &m.Ref.QueueID, &m.Priority, &m.Attempt, &m.MaxAttempts, &m.PayloadBytes, &m.IdempotencyKey,
 	}, column.Targets(&encoded), []any{
 		&m.OrderingKey, &m.CreateTime, &m.ReadyTime, &expire, &m.FinishTime, &lastError,
-		&m.ReasonCode, &m.WorkerID, &claimed, &history, &m.State, &m.DeadReason, &m.Result, &m.Payload,
+		&m.ReasonCode, &m.WorkerID, &claimed, &history, &progress, &m.Checkpoint, &m.State, &m.DeadReason, &m.Result, &m.Payload,
 	})...)
 	if err != nil {
 		return m, err
@@ -108,7 +114,7 @@ func scanFinished(rows Row) (storage.Message, error) {
 	m.OrderingKey, m.GroupKey = storage.SplitKey(m.OrderingKey)
 	m.LastError, m.ReasonCode = core.SanitizeText(lastError.String), core.SanitizeText(m.ReasonCode)
 	m.CreateTime, m.ReadyTime, m.FinishTime, m.ExpireTime = m.CreateTime.UTC(), m.ReadyTime.UTC(), m.FinishTime.UTC(), utc(expire)
-	m.ClaimTime, m.FailedAttempts = utc(claimed), column.DecodeAttempts(history.String)
+	m.ClaimTime, m.FailedAttempts, m.Progress = utc(claimed), column.DecodeAttempts(history.String), progress.String
 	err = encoded.DecodeInto(&m)
 	return m, err
 }

@@ -10,8 +10,9 @@ import (
 )
 
 const (
-	qRenew   statement = "renew"
-	qRenewed statement = "renewed"
+	qRenew           statement = "renew"
+	qRenewCheckpoint statement = "renew_checkpoint"
+	qRenewed         statement = "renewed"
 )
 
 // Renew implements storage.Messages.
@@ -41,14 +42,27 @@ func (s claimDriver) TryRenew(ctx context.Context, items []storage.Renewal, mode
 		}
 		renewals, leases := make([][]any, len(locked)), make([][]any, len(locked))
 		before := make(map[int]time.Time, len(locked))
+		renew := qRenew
 		for n, l := range locked {
 			it := &items[l.item]
 			before[l.item] = l.leaseEnd
 			renewals[n] = append(c.claimRow(claims[l.item]), ceilDuration(it.Lease).Microseconds(), it.MaxLease.Microseconds(), it.MaxAttemptDuration.Microseconds())
+			if it.Checkpoint.HasData || it.Checkpoint.HasProgress {
+				renew, renewals[n] = qRenewCheckpoint, withCheckpoint(c.s.engine.Values, renewals[n], it.Checkpoint)
+			}
 			leases[n] = []any{l.item, core.IDOf(it.Ref.Position)}
 		}
 		var n int64
-		err = c.pipeline(ctx, execStep(qRenew, &n, c.list(renewals)), queryStep(qRenewed, args(c.list(leases)), func(rows Row) error {
+		// Checkpoints can make the list too long for one statement.
+		for fit := rowsPerList(renewals); fit < len(renewals); fit = rowsPerList(renewals) {
+			var part int64
+			if err := c.pipeline(ctx, execStep(renew, &part, c.list(renewals[:fit]))); err != nil {
+				return rollback, err
+			}
+			n, renewals = n+part, renewals[fit:]
+		}
+		var last int64
+		err = c.pipeline(ctx, execStep(renew, &last, c.list(renewals)), queryStep(qRenewed, args(c.list(leases)), func(rows Row) error {
 			var (
 				k               int
 				end             time.Time
@@ -60,14 +74,14 @@ func (s claimDriver) TryRenew(ctx context.Context, items []storage.Renewal, mode
 			}
 			now, end = now.UTC(), end.UTC()
 			results[k] = core.Renewed(&items[k], claimed.Time, end, cancelRequested)
-			if int(n) < len(locked) && end.Equal(before[k]) && !end.After(now) {
+			if int(n+last) < len(locked) && end.Equal(before[k]) && !end.After(now) {
 				// The lease has expired and this transaction has locked the row, so no concurrent
 				// renewal can extend it. The claim is lost.
 				results[k] = storage.Renewed{Status: storage.ItemLost, Cause: storage.LostLeaseExpired}
 			}
 			return nil
 		}))
-		return txAction(n > 0), err
+		return txAction(n+last > 0), err
 	})
 	return storage.RenewResult{Items: results, Now: now}, err
 }

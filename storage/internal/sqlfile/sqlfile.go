@@ -14,6 +14,7 @@
 //	{{content_columns}}          the column list [column.Content]; takes an optional table alias
 //	{{content_parameters}}       a :name parameter for each of those columns
 //	{{copied_columns "m"}}       the column list [column.Copied], here with the table alias m
+//	{{fixed_columns "m"}}        the same for [column.Fixed]
 //	{{template "renew" "wait"}}  the statement renew, including its {{if eq . "wait"}} sections
 //
 // If there is a fragment named statement, it receives the text of each statement and returns the
@@ -90,7 +91,7 @@ func Load(funcs template.FuncMap, layers ...fs.FS) (map[string]string, error) {
 func Render(funcs template.FuncMap, sections map[string]Section) (map[string]string, error) {
 	root := template.New("").Option("missingkey=error").Funcs(constants()).Funcs(textFuncs()).Funcs(funcs)
 	root.Funcs(template.FuncMap{
-		"content_columns": columns(column.Content), "copied_columns": columns(column.Copied),
+		"content_columns": columns(column.Content), "copied_columns": columns(column.Copied), "fixed_columns": columns(column.Fixed),
 		"content_parameters": Text(prefixed(":", column.Content)),
 	})
 	render := func(name string, data any) (string, error) {

@@ -139,6 +139,11 @@ CREATE TABLE queuebox.message (
     flow              nvarchar(max) COLLATE Latin1_General_100_BIN2 NULL,
     -- The last 10 failed attempts as a JSON array, or NULL if none has failed.
     attempt_history   nvarchar(max) COLLATE Latin1_General_100_BIN2 NULL,
+    progress          nvarchar(256) COLLATE Latin1_General_100_BIN2 NULL,
+    -- checkpoint_sequence orders the saves of the claim whose token is checkpoint_claim (CP2).
+    checkpoint_claim  uniqueidentifier NULL,
+    checkpoint_sequence bigint NULL,
+    checkpoint_data   varbinary(max) NULL,
     payload           varbinary(max) NOT NULL,
     CONSTRAINT message_id PRIMARY KEY CLUSTERED (id) WITH (ALLOW_PAGE_LOCKS = OFF, OPTIMIZE_FOR_SEQUENTIAL_KEY = ON)
 );
@@ -192,6 +197,7 @@ CREATE TABLE queuebox.completed (
     metadata         nvarchar(max) COLLATE Latin1_General_100_BIN2 NULL,
     flow             nvarchar(max) COLLATE Latin1_General_100_BIN2 NULL,
     attempt_history  nvarchar(max) COLLATE Latin1_General_100_BIN2 NULL,
+    progress         nvarchar(256) COLLATE Latin1_General_100_BIN2 NULL,
     result           varbinary(max) NULL,
     -- The follow-ups enqueued by the completion (S10), as written by core.EncodeRefs.
     follow_ups       nvarchar(max) COLLATE Latin1_General_100_BIN2 NULL,
@@ -234,6 +240,8 @@ CREATE TABLE queuebox.dead (
     metadata         nvarchar(max) COLLATE Latin1_General_100_BIN2 NULL,
     flow             nvarchar(max) COLLATE Latin1_General_100_BIN2 NULL,
     attempt_history  nvarchar(max) COLLATE Latin1_General_100_BIN2 NULL,
+    progress         nvarchar(256) COLLATE Latin1_General_100_BIN2 NULL,
+    checkpoint_data  varbinary(max) NULL,
     payload          varbinary(max) NOT NULL,
     CONSTRAINT dead_id PRIMARY KEY CLUSTERED (id) WITH (ALLOW_PAGE_LOCKS = OFF)
 );

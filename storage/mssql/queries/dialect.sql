@@ -138,6 +138,9 @@ DATEDIFF_BIG(microsecond, {{$start}}, {{$end}})
 -- part: bigint value
 CAST({{$value}} AS bigint)
 
+-- part: byte_length value
+DATALENGTH({{$value}})
+
 -- part: has_bit mask bit
 {{$mask}} & POWER(2, {{$bit}}) <> 0
 

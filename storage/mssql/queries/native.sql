@@ -87,9 +87,10 @@ SELECT @@ROWCOUNT AS changed;
 UPDATE m
 SET lease_end = CASE WHEN j.max_attempt_us = 0 OR e.wanted <= e.deadline OR e.wanted <= m.lease_end THEN e.wanted
         WHEN e.deadline > m.lease_end THEN e.deadline ELSE m.lease_end END,
-    lease_us = l.lease_us
-FROM OPENJSON(@list) WITH (queue_id bigint '$[0]', id bigint '$[1]', token uniqueidentifier '$[2]',
-    lease_us bigint '$[3]', max_us bigint '$[4]', max_attempt_us bigint '$[5]') AS j
+    lease_us = l.lease_us{{if eq . "checkpoint"}},
+    {{save_checkpoint}},
+    {{save_sequence}}{{end}}
+FROM {{renewal_list (print .)}}
 INNER LOOP JOIN queuebox.message AS m WITH (ROWLOCK, FORCESEEK, INDEX (message_id)) ON m.id = j.id
 CROSS APPLY (SELECT CASE WHEN j.lease_us > 0 THEN j.lease_us
     WHEN j.max_us > 0 AND j.max_us < m.lease_us THEN j.max_us

@@ -119,6 +119,11 @@ CREATE TABLE IF NOT EXISTS message (
     flow              TEXT,
     -- The last 10 failed attempts as a JSON array, or NULL if none has failed.
     attempt_history   MEDIUMTEXT,
+    progress          VARCHAR(256),
+    -- checkpoint_sequence orders the saves of the claim whose token is checkpoint_claim (CP2).
+    checkpoint_claim  BINARY(16),
+    checkpoint_sequence BIGINT,
+    checkpoint_data   BLOB,
     payload           LONGBLOB NOT NULL,
     -- Ready messages in claim order.
     KEY message_ready (queue_id, stage, neg_priority, ready_time, id),
@@ -158,6 +163,7 @@ CREATE TABLE IF NOT EXISTS completed (
     metadata         MEDIUMTEXT,
     flow             TEXT,
     attempt_history  MEDIUMTEXT,
+    progress         VARCHAR(256),
     result           LONGBLOB,
     -- The follow-ups enqueued by the completion (S10), as written by core.EncodeRefs.
     follow_ups       MEDIUMTEXT,
@@ -196,6 +202,8 @@ CREATE TABLE IF NOT EXISTS dead (
     metadata         MEDIUMTEXT,
     flow             TEXT,
     attempt_history  MEDIUMTEXT,
+    progress         VARCHAR(256),
+    checkpoint_data  BLOB,
     payload          LONGBLOB NOT NULL,
     -- Lets the retention job delete the oldest rows first.
     KEY dead_finish (queue_id, state, finish_time, id),

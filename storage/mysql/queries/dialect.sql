@@ -97,6 +97,9 @@ TIMESTAMPDIFF(MICROSECOND, {{$start}}, {{$end}})
 -- part: bigint value
 {{$value}}
 
+-- part: byte_length value
+LENGTH({{$value}})
+
 -- part: has_bit mask bit
 ({{$mask}} >> {{$bit}}) & 1 = 1
 

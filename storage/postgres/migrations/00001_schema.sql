@@ -110,6 +110,11 @@ CREATE TABLE queuebox.message (
     flow              text,
     -- The latest failed attempts (S16), or NULL if none has failed. See column.DecodeAttempts.
     attempt_history   jsonb,
+    progress          text,
+    -- checkpoint_sequence orders the saves of the claim whose token is checkpoint_claim (CP2).
+    checkpoint_claim  uuid,
+    checkpoint_sequence bigint,
+    checkpoint_data   bytea,
     payload           bytea NOT NULL,
     CONSTRAINT message_pkey PRIMARY KEY (queue_id, position)
 ) WITH (
@@ -163,6 +168,7 @@ CREATE TABLE queuebox.completed (
     metadata         text,
     flow             text,
     attempt_history  jsonb,
+    progress         text,
     result           bytea,
     -- The follow-ups enqueued by the completion (S10): the queue id, position and create time
     -- (Unix microseconds) of each.
@@ -208,6 +214,8 @@ CREATE TABLE queuebox.dead (
     metadata         text,
     flow             text,
     attempt_history  jsonb,
+    progress         text,
+    checkpoint_data  bytea,
     payload          bytea NOT NULL,
     CONSTRAINT dead_pkey PRIMARY KEY (queue_id, position)
 );

@@ -137,7 +137,7 @@ written AS (
     WHERE m.ctid = t.tid AND (t.due OR t.call IS NOT NULL)
     RETURNING t.call, t.rank, m.position, m.token, m.claim_time, m.idempotency_key, m.payload, {{content_columns "m"}},
         m.priority, m.attempt, m.max_attempts, m.create_time, m.ready_time, m.expire_time, m.last_error, m.reason_code,
-        m.lease_end, m.key_id, t.previous_worker
+        m.lease_end, m.key_id, m.checkpoint_data, t.previous_worker
 ),
 leased AS NOT MATERIALIZED (
     SELECT * FROM written w WHERE w.call IS NOT NULL
@@ -161,7 +161,7 @@ SELECT gate.now, gate.open, gate.limited, (SELECT count(*) FROM picked), (SELECT
     l.rank, l.position, l.idempotency_key, l.payload, {{content_columns "l"}}, l.priority, l.attempt, l.max_attempts,
     l.create_time, l.ready_time, l.expire_time, l.last_error, l.reason_code, l.lease_end,
     CASE WHEN l.key_id IS NULL THEN NULL ELSE {{key_name "l"}} END,
-    l.claim_time, l.previous_worker
+    l.claim_time, l.checkpoint_data, l.previous_worker
 FROM gate LEFT JOIN leased l ON true
 
 -- name: claim_ready
@@ -265,7 +265,7 @@ leased AS (
     RETURNING m.queue_id, t.rank, m.position, m.idempotency_key, m.payload, {{content_columns "m"}}, m.priority, m.attempt,
         m.max_attempts, m.create_time, m.ready_time, m.expire_time, m.last_error, m.reason_code, m.lease_end,
         CASE WHEN m.key_id IS NULL THEN NULL ELSE {{key_name "m"}} END,
-        m.claim_time, NULL::text AS previous_worker
+        m.claim_time, m.checkpoint_data, NULL::text AS previous_worker
 )
 {{- if eq . "ids"}},
 -- Record the claim calls that have a claim id, as in "claim".

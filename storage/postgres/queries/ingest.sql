@@ -332,10 +332,10 @@ removed AS (
         CASE WHEN d.decided <> {{outcome.completed}} THEN {{append_marked}} END AS new_history
 ),
 completed AS (
-    INSERT INTO queuebox.completed ({{copied_columns}}, attempt_history,
+    INSERT INTO queuebox.completed ({{fixed_columns}}, progress, attempt_history,
         position, finish_time, ready_time, expire_time, token, priority, attempt, max_attempts, last_error,
         reason_code, ordering_key, result)
-    SELECT {{copied_columns "r"}}, r.attempt_history,
+    SELECT {{fixed_columns "r"}}, r.progress, r.attempt_history,
         r.position, r.settled, r.ready_time, r.expire_time, r.token, r.priority, r.attempt, r.max_attempts,
         r.last_error, r.reason_code, {{key_name "r"}},
         r.new_result

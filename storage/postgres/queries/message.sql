@@ -32,7 +32,9 @@ m.queue_id, m.position, m.idempotency_key, m.payload, m.payload_bytes, {{content
     CASE WHEN m.state = {{state.settling}} AND m.outcome IN ({{outcome.completed}}, {{outcome.dead}}, {{outcome.cancelled}})
         THEN m.settle_time END AS finish_time,
     m.mark_result AS result, m.claim_time, m.state = {{state.pending}} AND m.stage = {{stage.parked}} AS blocked,
-    {{visible_history}} AS attempt_history
+    {{visible_history}} AS attempt_history, m.progress,
+    CASE WHEN m.state = {{state.settling}} AND m.outcome = {{outcome.completed}} THEN NULL
+        ELSE m.checkpoint_data END AS checkpoint_data
 
 -- part: visible_state
 -- The state of live message m once its settlement mark, if any, has been applied.
@@ -46,14 +48,14 @@ CASE WHEN m.state = {{state.settling}} THEN
 c.queue_id, c.position, c.idempotency_key, c.payload, c.payload_bytes, {{content_columns "c"}},
     c.ordering_key, c.priority, {{state.completed}}::smallint AS state, c.attempt, c.max_attempts, c.create_time,
     c.ready_time, c.expire_time, c.last_error, {{reason.none}}::smallint AS dead_reason, c.reason_code, c.worker_id,
-    NULL::timestamptz, c.finish_time, c.result, c.claim_time, false, c.attempt_history
+    NULL::timestamptz, c.finish_time, c.result, c.claim_time, false, c.attempt_history, c.progress, NULL::bytea
 
 -- part: dead_columns
 -- The counterpart of live_columns for dead or canceled message d.
 d.queue_id, d.position, d.idempotency_key, d.payload, d.payload_bytes, {{content_columns "d"}},
     d.ordering_key, d.priority, d.state, d.attempt, d.max_attempts, d.create_time,
     d.ready_time, d.expire_time, d.last_error, d.dead_reason, d.reason_code, d.worker_id,
-    NULL::timestamptz, d.finish_time, NULL::bytea, d.claim_time, false, d.attempt_history
+    NULL::timestamptz, d.finish_time, NULL::bytea, d.claim_time, false, d.attempt_history, d.progress, d.checkpoint_data
 
 -- part: message_columns payload result
 -- The columns of message s that scanMessage reads. The arguments say whether to include its payload
@@ -61,7 +63,8 @@ d.queue_id, d.position, d.idempotency_key, d.payload, d.payload_bytes, {{content
 s.queue_id, s.position, s.idempotency_key, CASE WHEN {{$payload}} THEN s.payload END, s.payload_bytes,
     {{content_columns "s"}}, s.ordering_key, s.priority, s.state, s.attempt, s.max_attempts, s.create_time,
     s.ready_time, s.expire_time, s.last_error, s.dead_reason, s.reason_code, s.worker_id, s.lease_end, s.finish_time,
-    CASE WHEN {{$result}} THEN s.result END, s.claim_time, s.blocked, s.attempt_history
+    CASE WHEN {{$result}} THEN s.result END, s.claim_time, s.blocked, s.attempt_history, s.progress,
+    CASE WHEN {{$payload}} THEN s.checkpoint_data END
 
 -- name: message_get
 -- Returns the live or retained message ($1 queue id, $2 position), with its payload if $3 is true.

@@ -22,7 +22,7 @@ RETURNING clock_timestamp()
 SELECT m.token, m.worker_id, m.position, m.idempotency_key, m.payload, {{content_columns "m"}},
     m.priority, m.attempt, m.max_attempts, m.create_time, m.ready_time, m.expire_time, m.last_error,
     m.reason_code, m.lease_end,
-    {{key_name "m"}}, m.claim_time
+    {{key_name "m"}}, m.claim_time, m.checkpoint_data
 FROM queuebox.claim_call c
 CROSS JOIN LATERAL unnest(c.positions, c.tokens) WITH ORDINALITY AS held (position, token, ord)
 JOIN queuebox.message m ON m.queue_id = c.queue_id AND m.position = held.position

@@ -10,9 +10,12 @@
 -- Indexes: message_pkey, queue_pkey, ordering_key_pkey.
 WITH locked AS MATERIALIZED (
     SELECT u.ord, u.token, u.action, u.delay_us, u.error, u.reason_code, u.result,
-        m.queue_id, m.position, m.lease_end, m.attempt, m.max_attempts, m.expire_time, m.cancel_requested
-    FROM unnest($1::bigint[], $2::bigint[], $3::uuid[], $4::smallint[], $5::bigint[], $6::text[], $7::text[], $8::bytea[])
-        WITH ORDINALITY AS u (queue_id, position, token, action, delay_us, error, reason_code, result, ord)
+        m.queue_id, m.position, m.lease_end, m.attempt, m.max_attempts, m.expire_time, m.cancel_requested,
+        {{accepted_checkpoint}}
+    FROM unnest($1::bigint[], $2::bigint[], $3::uuid[], $4::smallint[], $5::bigint[], $6::text[], $7::text[], $8::bytea[],
+            $9::bytea[], $10::bigint[], $11::text[])
+        WITH ORDINALITY AS u (queue_id, position, token, action, delay_us, error, reason_code, result,
+            checkpoint_data, checkpoint_sequence, progress, ord)
     JOIN queuebox.message m ON {{join_message "u"}}
         AND CASE WHEN m.token = u.token THEN m.state = {{state.processing}} ELSE false END
     FOR UPDATE OF m{{if ne . "wait"}} SKIP LOCKED{{end}}
@@ -62,6 +65,7 @@ returned AS (
         reason_code = CASE WHEN d.action = {{action.retry}} THEN d.reason_code ELSE m.reason_code END,
         attempt_history = CASE WHEN d.action = {{action.retry}}
             THEN {{append_attempt (print failure.retried) "d.now" "d.error"}} ELSE m.attempt_history END,
+        {{save_checkpoint "d"}},
         token = NULL, lease_end = NULL, lease_ms = NULL
     FROM decided d
     WHERE {{join_message "d"}} AND d.outcome IN ({{outcome.retried}}, {{outcome.released}})
@@ -71,14 +75,15 @@ removed AS (
     USING decided d
     WHERE {{join_message "d"}} AND d.outcome IN ({{outcome.completed}}, {{outcome.dead}}, {{outcome.cancelled}})
     RETURNING d.action, d.outcome AS decided, d.dead_reason, d.now, d.error, d.reason_code AS code, d.result, m.*,
+        d.new_checkpoint, d.new_progress, {{new_wire_bytes "d"}} AS new_wire_bytes,
         CASE WHEN d.action IN ({{action.retry}}, {{action.dead_letter}})
             THEN {{append_attempt "d.action" "d.now" "d.error"}} ELSE m.attempt_history END AS new_history
 ),
 completed AS (
-    INSERT INTO queuebox.completed ({{copied_columns}}, attempt_history,
+    INSERT INTO queuebox.completed ({{fixed_columns}}, progress, attempt_history,
         position, finish_time, ready_time, expire_time, token, priority, attempt, max_attempts, last_error,
         reason_code, ordering_key, result)
-    SELECT {{copied_columns "r"}}, r.attempt_history,
+    SELECT {{fixed_columns "r"}}, r.progress, r.attempt_history,
         r.position, r.now, r.ready_time, r.expire_time, r.token, r.priority, r.attempt, r.max_attempts,
         r.last_error, r.reason_code, {{key_name "r"}},
         r.result
@@ -86,12 +91,13 @@ completed AS (
     WHERE r.decided = {{outcome.completed}}
 ),
 dead AS (
-    INSERT INTO queuebox.dead ({{copied_columns}}, attempt_history,
+    INSERT INTO queuebox.dead ({{fixed_columns}}, progress, checkpoint_data, attempt_history,
         position, finish_time, ready_time, expire_time, token, priority, attempt, max_attempts, wire_bytes,
         state, action, dead_reason, last_error, reason_code, ordering_key)
-    SELECT {{copied_columns "r"}}, r.new_history,
+    SELECT {{fixed_columns "r"}},
+        coalesce(r.new_progress, r.progress), coalesce(r.new_checkpoint, r.checkpoint_data), r.new_history,
         r.position, r.now, r.ready_time, r.expire_time, r.token, r.priority, r.attempt, r.max_attempts,
-        r.wire_bytes, CASE r.decided WHEN {{outcome.cancelled}} THEN {{state.cancelled}} ELSE {{state.dead}} END,
+        r.new_wire_bytes, CASE r.decided WHEN {{outcome.cancelled}} THEN {{state.cancelled}} ELSE {{state.dead}} END,
         r.action, r.dead_reason,
         CASE WHEN r.action = {{action.release}} THEN r.last_error ELSE r.error END,
         CASE WHEN r.action = {{action.release}} THEN r.reason_code ELSE r.code END,
@@ -166,10 +172,10 @@ removed AS (
     RETURNING m.position{{if eq . "ordered"}}, m.key_id, m.stage{{end}}
 ),
 completed AS (
-    INSERT INTO queuebox.completed ({{copied_columns}}, attempt_history,
+    INSERT INTO queuebox.completed ({{fixed_columns}}, progress, attempt_history,
         position, finish_time, ready_time, expire_time, token, priority, attempt, max_attempts, last_error,
         reason_code, ordering_key)
-    SELECT {{copied_columns "m"}}, m.attempt_history,
+    SELECT {{fixed_columns "m"}}, m.progress, m.attempt_history,
         m.position, (SELECT j.now FROM checked j), m.ready_time, m.expire_time, m.token, m.priority, m.attempt,
         m.max_attempts, m.last_error, m.reason_code,
         CASE WHEN m.key_id IS NULL THEN NULL ELSE {{key_name "m"}} END

@@ -117,6 +117,11 @@ CREATE TABLE message (
     flow             TEXT,
     -- The last 10 failed attempts as a JSON array, or NULL if none has failed.
     attempt_history  TEXT,
+    progress         TEXT,
+    -- checkpoint_sequence orders the saves of the claim whose token is checkpoint_claim (CP2).
+    checkpoint_claim BLOB,
+    checkpoint_sequence INTEGER,
+    checkpoint_data  BLOB,
     payload_bytes    INTEGER NOT NULL,
     payload          BLOB    NOT NULL
 ) STRICT;
@@ -157,6 +162,7 @@ CREATE TABLE completed (
     metadata        TEXT,
     flow            TEXT,
     attempt_history TEXT,
+    progress        TEXT,
     payload_bytes   INTEGER NOT NULL,
     payload         BLOB    NOT NULL,
     result          BLOB
@@ -194,6 +200,8 @@ CREATE TABLE dead (
     metadata        TEXT,
     flow            TEXT,
     attempt_history TEXT,
+    progress        TEXT,
+    checkpoint_data BLOB,
     payload_bytes   INTEGER NOT NULL,
     payload         BLOB    NOT NULL
 ) STRICT;

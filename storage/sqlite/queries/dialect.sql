@@ -109,6 +109,9 @@ WHERE ({{$key}}) IN (SELECT {{$key}} FROM {{$table}} {{scan $index}} WHERE queue
 -- part: bigint value
 {{$value}}
 
+-- part: byte_length value
+length({{$value}})
+
 -- part: has_bit mask bit
 ({{$mask}} >> {{$bit}}) & 1 = 1
 

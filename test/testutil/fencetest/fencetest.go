@@ -48,7 +48,7 @@ func SQLEngineGuards(day string) []Guard {
 	return []Guard{
 		{settlements + "/token_1", "settle_lock", token, anyToken},
 		{settlements + "/lease_.*", "settle_lock", leaseEnd, longLease},
-		{"renew/token_1", "lease_try_lock", token, anyToken},
+		{"renew(_checkpoint)?/token_1", "lease_try_lock", token, anyToken},
 		{"unclaim/token_1", "unclaim_lock", token, anyToken},
 		{"unclaim_lock/token_1", "unclaim", token, anyToken},
 		{"revoke_requeue/lease_.*", "revoke_read", leaseEnd, longLease},

@@ -58,10 +58,10 @@ WHERE m.state = {{state.settling}} AND m.outcome <> {{outcome.completed}}
 -- Copies messages to the completed table if a client transaction settled them with the outcome
 -- COMPLETED. The caller has locked the rows. message_delete deletes the original rows in the same
 -- transaction.
-INSERT INTO queuebox.completed ({{copied_columns}}, attempt_history,
+INSERT INTO queuebox.completed ({{fixed_columns}}, progress, attempt_history,
     id, finish_time, ready_time, expire_time, token, priority, attempt, max_attempts, last_error, reason_code,
     ordering_key, result)
-SELECT {{copied_columns "m"}}, m.attempt_history,
+SELECT {{fixed_columns "m"}}, m.progress, m.attempt_history,
     m.id, m.settle_time, m.ready_time, m.expire_time, m.token, -m.neg_priority, m.attempt, m.max_attempts,
     m.last_error, m.reason_code,
     {{key_name}},

@@ -4,7 +4,7 @@
 -- Returns a live message and its settlement mark.
 -- Index: primary key.
 {{snapshot_read}}
-SELECT {{message_columns}},
+SELECT {{message_columns requested_checkpoint}},
     CASE WHEN :payload = 1 THEN m.payload END AS payload, {{mark_columns}}, m.stage
 FROM queuebox.message AS m
 WHERE m.id = :id AND m.queue_id = :queue_id
@@ -12,7 +12,7 @@ WHERE m.id = :id AND m.queue_id = :queue_id
 -- name: message_completed
 -- Returns a completed message if it is still retained.
 {{snapshot_read}}
-SELECT {{finished_columns}},
+SELECT {{finished_columns null_bytes}},
     {{state.completed}} AS state, {{reason.none}} AS dead_reason, m.result, CASE
         WHEN :payload = 1 THEN m.payload END AS payload
 FROM queuebox.completed AS m
@@ -23,7 +23,7 @@ WHERE m.id = :id AND m.queue_id = :queue_id
 -- name: message_dead
 -- Returns a dead or cancelled message if it is still retained.
 {{snapshot_read}}
-SELECT {{finished_columns}},
+SELECT {{finished_columns requested_checkpoint}},
     m.state, m.dead_reason, {{null_bytes}} AS result, CASE WHEN :payload = 1 THEN m.payload END AS payload
 FROM queuebox.dead AS m
 INNER JOIN queuebox.queue AS q {{seek "queue_pk"}} ON q.queue_id = m.queue_id
@@ -74,7 +74,7 @@ WHERE m.state IN ({{state.pending}}, {{state.processing}})
 -- Returns up to :limit live messages with ids from :first to :last that match the filter, newest
 -- first.
 {{snapshot_read}}
-SELECT {{top ":limit"}} {{message_columns}},
+SELECT {{top ":limit"}} {{message_columns requested_checkpoint}},
     CASE WHEN :payload = 1 THEN m.payload END AS payload, {{mark_columns}}, m.stage
 FROM queuebox.message AS m {{scan "message_pk"}}
 WHERE m.queue_id = :queue_id AND m.id >= :first AND m.id <= :last
@@ -84,7 +84,7 @@ ORDER BY m.id DESC {{limit ":limit"}}
 -- name: list_live_by_id
 -- Returns the listed live messages that match the filter.
 {{snapshot_read}}
-SELECT {{message_columns}},
+SELECT {{message_columns requested_checkpoint}},
     CASE WHEN :payload = 1 THEN m.payload END AS payload, {{mark_columns}}, m.stage
 FROM {{list "id bigint"}}
 {{join}} queuebox.message AS m {{seek "message_pk"}} ON m.id = j.id
@@ -95,7 +95,7 @@ WHERE m.queue_id = :queue_id
 -- Returns up to :limit completed messages that are still retained and match the filter, newest
 -- first. Scans the ids from :first to :last.
 {{snapshot_read}}
-SELECT {{top ":limit"}} {{finished_columns}},
+SELECT {{top ":limit"}} {{finished_columns null_bytes}},
     {{state.completed}} AS state, {{reason.none}} AS dead_reason, CASE WHEN :payload = 1 THEN m.result END AS result,
     CASE WHEN :payload = 1 THEN m.payload END AS payload
 FROM queuebox.completed AS m {{scan "completed_pk"}}
@@ -108,7 +108,7 @@ ORDER BY m.id DESC {{limit ":limit"}}
 -- name: list_completed_by_id
 -- Returns the listed completed messages that are still retained and match the filter.
 {{snapshot_read}}
-SELECT {{finished_columns}},
+SELECT {{finished_columns null_bytes}},
     {{state.completed}} AS state, {{reason.none}} AS dead_reason, CASE WHEN :payload = 1 THEN m.result END AS result,
     CASE WHEN :payload = 1 THEN m.payload END AS payload
 FROM {{list "id bigint"}}
@@ -122,7 +122,7 @@ WHERE m.queue_id = :queue_id
 -- Returns up to :limit dead and cancelled messages that are still retained and match the filter,
 -- newest first. Scans the ids from :first to :last.
 {{snapshot_read}}
-SELECT {{top ":limit"}} {{finished_columns}},
+SELECT {{top ":limit"}} {{finished_columns requested_checkpoint}},
     m.state, m.dead_reason, {{null_bytes}} AS result, CASE WHEN :payload = 1 THEN m.payload END AS payload
 FROM queuebox.dead AS m {{scan "dead_queue"}}
 {{join}} queuebox.queue AS q {{seek "queue_pk"}} ON q.queue_id = m.queue_id
@@ -134,7 +134,7 @@ ORDER BY m.id DESC {{limit ":limit"}}
 -- name: list_dead_by_id
 -- Returns the listed dead and cancelled messages that are still retained and match the filter.
 {{snapshot_read}}
-SELECT {{finished_columns}},
+SELECT {{finished_columns requested_checkpoint}},
     m.state, m.dead_reason, {{null_bytes}} AS result, CASE WHEN :payload = 1 THEN m.payload END AS payload
 FROM {{list "id bigint"}}
 {{join}} queuebox.dead AS m {{seek "dead_pk"}} ON m.id = j.id

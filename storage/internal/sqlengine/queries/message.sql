@@ -4,15 +4,17 @@
 -- Returns the current database time in UTC.
 SELECT {{now}} AS now
 
--- part: message_columns
+-- part: message_columns checkpoint
 -- The columns of live message m, in the order that sqlengine scans them. A statement that includes
 -- this fragment must select the payload next. The ordering key is read without a lock, because its
--- name never changes and its row is not deleted while it has live messages.
+-- name never changes and its row is not deleted while it has live messages. The optional
+-- argument replaces the checkpoint.
 m.id, m.queue_id, m.key_id, m.token, m.state, m.outcome, m.neg_priority, m.attempt, m.max_attempts, m.payload_bytes,
     m.idempotency_key, {{content_columns "m"}},
     (SELECT k.name FROM queuebox.ordering_key AS k {{seek "ordering_key_pk" "dirty"}}
         WHERE k.key_id = m.key_id) AS ordering_key,
-    m.create_time, m.ready_time, m.expire_time, m.lease_end, m.last_error, m.reason_code, m.worker_id, m.claim_time
+    m.create_time, m.ready_time, m.expire_time, m.lease_end, m.last_error, m.reason_code, m.worker_id, m.claim_time,
+    m.progress, {{or $checkpoint "m.checkpoint_data"}} AS checkpoint_data
 
 -- part: mark_columns
 -- The columns of live message m in which a client transaction records its settlement (E12), and
@@ -20,13 +22,13 @@ m.id, m.queue_id, m.key_id, m.token, m.state, m.outcome, m.neg_priority, m.attem
 m.mark_dead_reason, m.settle_time, m.mark_delay_us, m.mark_error, m.mark_reason_code, m.mark_result,
     {{visible_history}}
 
--- part: finished_columns
+-- part: finished_columns checkpoint
 -- The leading columns of finished message m, in the order that sqlengine scans them. A statement
 -- that includes this fragment must select the state, dead reason, result and payload next.
 m.id, m.queue_id, m.priority, m.attempt, m.max_attempts, m.payload_bytes,
     m.idempotency_key, {{content_columns "m"}}, m.ordering_key,
     m.create_time, m.ready_time, m.expire_time, m.finish_time, m.last_error, m.reason_code, m.worker_id, m.claim_time,
-    m.attempt_history
+    m.attempt_history, m.progress, {{$checkpoint}} AS checkpoint_data
 
 -- part: key_name
 -- The ordering key of live message m. A key's name never changes, and its row is not deleted while
