@@ -20,6 +20,11 @@ const (
 	LostWrite        Kind = "lost write"
 	Duplicate        Kind = "duplicate message"
 	OutOfOrder       Kind = "out of order"
+	GroupExceeded    Kind = "group exceeded"
+	EarlyCallback    Kind = "early callback"
+	RepeatedRelease  Kind = "repeated release"
+	LostUpdate       Kind = "lost update"
+	StaleCheckpoint  Kind = "stale checkpoint"
 	BadResponse      Kind = "bad response"
 	NoProgress       Kind = "no progress"
 )
@@ -49,7 +54,11 @@ func (h *History) Check() []Violation {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	c := &checker{singleWriter: h.SingleWriter, clockSteps: h.clockSteps, events: map[Payload][]*Event{}, violations: slices.Clone(h.violations)}
+	c.members = map[string][]Payload{}
 	for _, e := range h.events {
+		if e.Op == Enqueue && e.Group != "" {
+			c.members[e.Group] = append(c.members[e.Group], e.Payload)
+		}
 		if e.Op == Purge && e.Payload == "" {
 			c.queuePurges = append(c.queuePurges, e)
 		} else {
@@ -80,6 +89,7 @@ func (h *History) Check() []Violation {
 type checker struct {
 	singleWriter bool
 	events       map[Payload][]*Event
+	members      map[string][]Payload // by group
 	queuePurges  []*Event
 	clockSteps   []Span
 	violations   []Violation
@@ -158,13 +168,18 @@ type claim struct {
 func (c claim) conflicts(o claim) bool { return c.heldUntil > o.End && o.heldUntil > c.End }
 
 func (ep *epoch) check(snapshots []Snapshot) {
-	byKey := map[[2]string][]claim{}
+	byKey, byGroup := map[[2]string][]claim{}, map[string][]claim{}
 	for p := range ep.events {
 		claims := ep.claims(p)
 		ep.checkClaims(p, claims)
 		ep.checkSettlements(p, claims)
 		ep.checkLostID(p)
+		ep.checkCallback(p, claims)
+		ep.checkCheckpoints(p, claims)
 		for _, c := range claims {
+			if c.Group != "" {
+				byGroup[c.Group] = append(byGroup[c.Group], c)
+			}
 			if key := [2]string{c.Queue, c.Key}; c.Key != "" {
 				byKey[key] = append(byKey[key], c)
 			}
@@ -172,6 +187,9 @@ func (ep *epoch) check(snapshots []Snapshot) {
 	}
 	for _, claims := range byKey {
 		ep.checkKey(claims)
+	}
+	for _, claims := range byGroup {
+		ep.checkGroup(claims)
 	}
 	for _, s := range snapshots {
 		if ep.contains(s.Span) {
@@ -267,11 +285,11 @@ func (ep *epoch) checkSettlements(p Payload, claims []claim) {
 	}
 }
 
-// whyStale returns the reason why the server should have rejected settlement s of delivery d, or ""
-// if there is none.
+// whyStale returns the reason why the server should have rejected settlement or renewal s of
+// delivery d, or "" if there is none.
 func (ep *epoch) whyStale(d, s *Event, claims []claim) string {
 	start := s.Start
-	if s.Status != Applied {
+	if s.Status != Applied && s.Op != Renew {
 		// This response may describe the effect of an earlier request with the same token, so use
 		// the start time of the earliest such request.
 		for _, e := range ep.events[d.Payload] {
@@ -280,10 +298,16 @@ func (ep *epoch) whyStale(d, s *Event, claims []claim) string {
 			}
 		}
 	}
+	leased := d.End
+	for _, e := range ep.events[d.Payload] {
+		if e.Op == Renew && e != s && e.Token == d.Token && e.Status != Refused && !s.before(e.Span) {
+			leased = max(leased, e.End)
+		}
+	}
 	switch {
 	case d.before(ep.rewind) && start >= ep.span.Start && !ep.restored(d):
 		return "the restored database did not contain its claim"
-	case start > d.End+d.Lease+clockSlack && !slices.ContainsFunc(ep.clockSteps, Span{d.Start, s.End}.overlaps):
+	case start > leased+d.Lease+clockSlack && !slices.ContainsFunc(ep.clockSteps, Span{d.Start, s.End}.overlaps):
 		return "its lease had expired (S2)"
 	case slices.ContainsFunc(claims, func(c claim) bool { return d.before(c.Span) && c.End < start }):
 		return "the message had been claimed again (S7)"
@@ -393,7 +417,11 @@ func (ep *epoch) checkSnapshot(s Snapshot) {
 		case row.Queue != p.Queue():
 			ep.fail(WrongQueue, "a message is stored in queue "+row.Queue, p)
 		case row.State == Cancelled && !ep.mayHave(Cancel, p, sofar):
-			ep.fail(WrongMessage, "a message was cancelled without a request", p)
+			if p.debounceKey() != "" {
+				ep.checkReplaced(p, s)
+			} else {
+				ep.fail(WrongMessage, "a message was cancelled without a request", p)
+			}
 		case row.State == Completed && !ep.mayHave(Complete, p, sofar):
 			ep.fail(WrongMessage, "a message was completed without an accepted request", p)
 		case row.State != Completed && row.State != Settling && ep.completedBefore(p, s.Span):

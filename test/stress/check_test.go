@@ -17,8 +17,8 @@ import (
 //	START-END step
 //
 // Times are in milliseconds, and an END of "?" means an unknown outcome. MESSAGE is a position, or
-// "*" for the whole queue. The operation "commit" is an enqueue in a client transaction. All
-// messages share one ordering key, and leases last one second.
+// "*" for the whole queue. The operation "commit" is an enqueue in a client transaction. Leases
+// last one second. Messages share one ordering key unless they have the field "group" or "after".
 func parseHistory(queue, text string) *History {
 	h, attempts := NewHistory(), map[string]int32{}
 	number := func(s string) int {
@@ -26,7 +26,7 @@ func parseHistory(queue, text string) *History {
 		return n
 	}
 	states := map[string]State{"processing": Processing, "completed": Completed, "cancelled": Cancelled}
-	for statement := range strings.SplitSeq(text, ";") {
+	for statement := range strings.SplitSeq(strings.TrimSuffix(text, ";"), ";") {
 		words := strings.Fields(statement)
 		start, end, _ := strings.Cut(words[0], "-")
 		span := Span{time.Duration(number(start)) * time.Millisecond, time.Duration(number(end)) * time.Millisecond}
@@ -50,6 +50,10 @@ func parseHistory(queue, text string) *History {
 			e := Event{
 				Span: span, Op: Op(words[1]), Status: Status(fields["status"]), Queue: fields["queue"], Token: fields["token"],
 				Key: "k", Position: int64(number(message)), Lease: time.Second, Outcome: fields["outcome"], Result: fields["result"],
+			}
+			e.Checkpoint, e.Group, e.AfterGroup, e.GroupOutcome = fields["checkpoint"], fields["group"], fields["after"], fields["counts"]
+			if e.Group != "" || e.AfterGroup != "" {
+				e.Key = ""
 			}
 			if message != "*" {
 				e.Payload, e.ID = rows[0].Payload, cmp.Or(fields["id"], message)
@@ -82,6 +86,13 @@ func TestCheck(t *testing.T) {
 		redriven       = dead + "50-60 deliver 2 token=b; 70-80 redrive 1;"
 		overtaken      = dead + "50-60 redrive 1; 3000-3010 deliver 1 token=c; 70-80 deliver 2 token=b"
 		delivered      = "100-110 deliver 1 token=a; 2000-2010 deliver 2 token=b"
+
+		full     = "10-20 deliver 1 token=a group=g; 10-20 deliver 2 token=b group=g;"
+		awaited  = "1-2 enqueue 1 group=g; 3-4 enqueue 2 after=g; 10-20 deliver 1 token=a group=g;"
+		finished = awaited + "30-40 complete 1 token=a;"
+		callback = "100-110 deliver 2 token=b after=g counts=1;"
+		updated  = "1-2 enqueue latest-0/1; 3-4 enqueue latest-0/2;"
+		saved    = claimed + "30-40 renew 1 token=a checkpoint=x;"
 	)
 	for _, c := range []struct {
 		name    string
@@ -156,6 +167,45 @@ func TestCheck(t *testing.T) {
 		{"retry overtakes a redriven message", OutOfOrder, redriven + "90-95 retry 2 token=b; 100-110 deliver 2 token=c; 3000-3010 deliver 1 token=d"},
 		{"new message overtakes a redriven message", OutOfOrder, dead + "50-60 redrive 1; 70-80 enqueue 3; 90-95 deliver 3 token=b; 3000-3010 deliver 1 token=c"},
 		{"blocking dead head is skipped", OutOfOrder, redriven + "3000-3010 deliver 1 token=c"},
+
+		{"group above its limit", GroupExceeded, full + "30-40 deliver 3 token=c group=g"},
+		{"member of another group", legal, full + "30-40 deliver 3 token=c group=h"},
+		{"slot freed by a completion", legal, full + "25-50 complete 1 token=a; 30-40 deliver 3 token=c group=g"},
+		{"slot that the standby has", GroupExceeded, full + "22-25 rewind 1:processing:a 2:processing:b 3; 30-40 deliver 3 token=c group=g"},
+		{"slot that the standby lacks", legal, full + "22-25 rewind 1:processing:a 2 3; 30-40 deliver 3 token=c group=g"},
+
+		{"callback after its member", legal, finished + callback},
+		{"callback before its member", EarlyCallback, awaited + callback},
+		{"callback after a retry", EarlyCallback, awaited + "30-40 retry 1 token=a;" + callback},
+		{"callback before a member of its batch", EarlyCallback, "1-2 enqueue 1 group=g; 1-2 enqueue 2 after=g;" + callback},
+		{"callback before a later member", legal, "1-2 enqueue 2 after=g; 3-4 enqueue 1 group=g;" + callback},
+		{"callback without an outcome", EarlyCallback, finished + "100-110 deliver 2 token=b after=g"},
+		{"callback after a discarded completion", EarlyCallback, finished + "50-60 rewind 1 2;" + callback},
+		{"callback after a restored completion", legal, finished + "50-60 rewind 1:completed 2;" + callback},
+		{"callback of a discarded member", legal, awaited + "50-60 rewind; 70-80 enqueue 3; 100-110 deliver 3 token=b after=g counts=0"},
+		{"callback released twice", RepeatedRelease, finished + callback + "2000-2010 deliver 2 token=c after=g counts=2"},
+		{"callback released again after a rewind", legal, finished + callback + "200-210 rewind 1:completed 2; 300-310 deliver 2 token=c after=g counts=2"},
+
+		{"last update survives", legal, updated + "10-20 snapshot latest-0/1:cancelled latest-0/2"},
+		{"first update survives", LostUpdate, updated + "10-20 snapshot latest-0/1 latest-0/2:cancelled"},
+		{"only another key survives", LostUpdate, updated + "10-20 snapshot latest-0/1:cancelled latest-0/2:cancelled latest-1/3"},
+		{"last update is cancelled", legal, updated + "5-6 cancel latest-0/2; 10-20 snapshot latest-0/1:cancelled latest-0/2:cancelled"},
+		{"unacknowledged update survives", legal, updated + "10-20 snapshot latest-0/1:cancelled latest-0/2:cancelled latest-0/3"},
+		{"update that the backup lacks", legal, updated + "5-6 rewind latest-0/1; 10-20 snapshot latest-0/1"},
+		{"backup has only the cancellation", LostUpdate, updated + "5-6 rewind latest-0/1:cancelled; 10-20 snapshot latest-0/1:cancelled"},
+
+		{"checkpoint delivered", legal, saved + "2000-2010 deliver 1 token=b checkpoint=x"},
+		{"checkpoint extends the lease", legal, claimed + "900-910 renew 1 token=a checkpoint=x; 1500-1510 complete 1 token=a"},
+		{"settlement after the extended lease", StaleSettlement, saved + "1500-1510 complete 1 token=a"},
+		{"checkpoint after lease expiry", StaleCheckpoint, claimed + "1100-1110 renew 1 token=a checkpoint=x"},
+		{"checkpoint after a settlement", StaleCheckpoint, dead + "50-60 renew 1 token=a checkpoint=x"},
+		{"checkpoint of a claim that the backup lacks", StaleCheckpoint, claimed + "30-40 rewind 1 2; 50-60 renew 1 token=a checkpoint=x"},
+		{"refused checkpoint delivered", StaleCheckpoint, claimed + "1100-1110 renew 1 token=a checkpoint=x status=refused; 2000-2010 deliver 1 token=b checkpoint=x"},
+		{"refused retry saves", StaleCheckpoint, claimed + "1100-1110 retry 1 token=a checkpoint=x status=refused; 2000-2010 deliver 1 token=b checkpoint=x"},
+		{"checkpoint missing", LostWrite, saved + "2000-2010 deliver 1 token=b"},
+		{"older checkpoint delivered", LostWrite, saved + "50-60 retry 1 token=a checkpoint=y; 70-80 deliver 1 token=b checkpoint=x"},
+		{"checkpoint that the backup lacks", legal, saved + "50-60 rewind 1 2; 70-80 deliver 1 token=b"},
+		{"checkpoint that the backup has", legal, saved + "50-60 rewind 1 2; 70-80 deliver 1 token=b checkpoint=x"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()

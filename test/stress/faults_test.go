@@ -227,6 +227,7 @@ func (r *run) rewind(ctx context.Context, save func(), restore func() []Row) {
 	a.operate(ctx, Purge, Event{Queue: lostQueue})
 	r.fill(ctx, lostQueue, 1)
 	newClaim := r.claimOne(ctx, unclaimed, longLease)
+	a.saveCheckpoint(ctx, lostClaim)
 	r.settle(ctx, lostClaim, Complete, a.sendWithSQL)
 	r.complete(ctx, lostClaim)
 	r.complete(ctx, newClaim)

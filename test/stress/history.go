@@ -39,6 +39,7 @@ const (
 	Enqueue    Op = "enqueue"
 	Deliver    Op = "deliver" // one message in a claim response
 	Read       Op = "read"    // one message in a GetMessage or ListMessages response
+	Renew      Op = "renew"   // always saves a checkpoint
 	Complete   Op = "complete"
 	Retry      Op = "retry"
 	DeadLetter Op = "dead_letter"
@@ -77,7 +78,14 @@ type Event struct {
 	Position int64
 	Token    string
 
+	// Checkpoint is the checkpoint that a request saves or that a delivery carries.
+	Checkpoint string
+	// Group is the group of an enqueued or delivered member.
+	Group string
+
 	// These fields describe a delivery.
+	AfterGroup, GroupOutcome string
+
 	Key     string
 	Attempt int32
 	Lease   time.Duration
@@ -98,6 +106,12 @@ func (e *Event) String() string {
 	text += fmt.Sprintf(" %s %s %.7s %s", e.Op, e.Status, e.Token, e.Outcome)
 	if e.Op == Deliver {
 		text += fmt.Sprintf("attempt %d, lease %v, key %q, position %d", e.Attempt, e.Lease, e.Key, e.Position)
+	}
+	if e.Checkpoint != "" {
+		text += fmt.Sprintf(", checkpoint %.15q", e.Checkpoint)
+	}
+	if e.GroupOutcome != "" {
+		text += ", group outcome " + e.GroupOutcome
 	}
 	return text
 }

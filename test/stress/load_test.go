@@ -41,6 +41,14 @@ func (a *actor) replica() *replica { return pick(a.Rand, a.replicas...) }
 
 func (a *actor) mainQueue() string { return pick(a.Rand, skipQueue, skipQueue, blockQueue) }
 
+// servedQueue returns one of the queues that have workers.
+func (a *actor) servedQueue() string {
+	if a.oneIn(3) {
+		return flowQueue
+	}
+	return a.mainQueue()
+}
+
 // lease returns a short lease. It is longer on a slow machine, so that most settlements succeed.
 func (a *actor) lease() time.Duration {
 	return pick(a.Rand, 300*time.Millisecond, time.Second) + 5*time.Duration(a.latency.Load())
@@ -121,6 +129,10 @@ func (r *run) produce(ctx context.Context, a *actor) {
 		return
 	}
 	if a.oneIn(5) {
+		a.produceFlow(ctx)
+		return
+	}
+	if a.oneIn(5) {
 		a.enqueueInTurn(ctx, a.mainQueue())
 		return
 	}
@@ -166,14 +178,14 @@ func (r *run) recordEnqueue(start time.Duration, m *queueboxv1.EnqueueRequest, i
 	ref, _ := wireid.ParseMessage(id) // a client transaction returns no id
 	r.history.Add(Event{
 		Span: Span{start, r.history.Now()}, Op: Enqueue, Status: Applied,
-		Queue: m.GetQueue(), Payload: Payload(m.GetPayload()), ID: id, Position: ref.Position,
+		Queue: m.GetQueue(), Payload: Payload(m.GetPayload()), ID: id, Position: ref.Position, Group: m.GetGroupKey(),
 	})
 	r.count(enqueues, 1)
 }
 
 // work claims and handles one batch with unary calls.
 func (r *run) work(ctx context.Context, a *actor) {
-	req := &queueboxv1.ClaimRequest{Queue: a.mainQueue(), LeaseMs: a.lease().Milliseconds(), MaxMessages: 1 + a.Int32N(8), WaitMs: 200, WorkerId: "worker"}
+	req := &queueboxv1.ClaimRequest{Queue: a.servedQueue(), LeaseMs: a.lease().Milliseconds(), MaxMessages: 1 + a.Int32N(8), WaitMs: 200, WorkerId: "worker"}
 	if a.oneIn(3) {
 		req.ClaimId = uuid.NewString()
 	}
@@ -242,9 +254,15 @@ func (r *run) recordDelivery(d Event, m *queueboxv1.ClaimedMessage) Event {
 		r.history.Fail(BadResponse, "message id %q: %v", d.ID, err)
 	}
 	d.Position = ref.Position
+	d.Group, d.AfterGroup, d.Checkpoint = m.GetMessage().GetGroupKey(), m.GetMessage().GetAfterGroup(), string(m.GetMessage().GetCheckpoint())
+	if o := m.GetMessage().GetGroupOutcome(); o != nil {
+		d.GroupOutcome = fmt.Sprint(o.GetCompletedCount(), o.GetDeadCount(), o.GetCancelledCount())
+	}
 	r.history.Add(d)
-	if d.Key != "" {
-		r.count(keyedClaims, 1)
+	for counter, field := range map[string]string{keyedClaims: d.Key, groupClaims: d.Group, callbacks: d.AfterGroup, resumptions: d.Checkpoint} {
+		if field != "" {
+			r.count(counter, 1)
+		}
 	}
 	return d
 }
@@ -265,10 +283,16 @@ func (a *actor) handle(ctx context.Context, d Event, send sender) {
 	if a.oneIn(6) {
 		op = pick(a.Rand, Retry, Retry, DeadLetter, Release)
 	}
+	if a.oneIn(8) {
+		a.saveCheckpoint(ctx, d)
+	}
 	switch other := a.fork(); a.IntN(20) {
 	case 0: // The worker stalls for 0.5 to 2 times its lease.
 		a.background.Go(func() {
 			sleep(ctx, d.Lease/2+time.Duration(other.Int64N(int64(d.Lease*3/2))))
+			if other.oneIn(2) {
+				other.saveCheckpoint(ctx, d)
+			}
 			settle(other, op, send)
 		})
 	case 1, 2: // Two settlements race (S7).
@@ -277,6 +301,9 @@ func (a *actor) handle(ctx context.Context, d Event, send sender) {
 	case 3, 4: // The worker repeats its settlement (S5).
 		settle(a, op, send)
 		settle(a, op, a.replica().send)
+	case 5: // A checkpoint races with the settlement (CP1).
+		a.background.Go(func() { other.saveCheckpoint(ctx, d) })
+		settle(a, op, send)
 	default:
 		settle(a, op, send)
 	}

@@ -10,9 +10,9 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 )
 
-// interfere reads, cancels or revokes a recent message of the main queues.
+// interfere reads, cancels or revokes a recent message of a queue that has workers.
 func (r *run) interfere(ctx context.Context, a *actor) {
-	queue, since := a.mainQueue(), r.history.Now()-pick(a.Rand, 100*time.Millisecond, 5*time.Second)
+	queue, since := a.servedQueue(), r.history.Now()-pick(a.Rand, 100*time.Millisecond, 5*time.Second)
 	recent := r.history.Find(func(e *Event) bool {
 		return (e.Op == Enqueue || e.Op == Deliver) && e.End > since && e.ID != "" && e.Queue == queue
 	})
@@ -25,7 +25,7 @@ func (r *run) interfere(ctx context.Context, a *actor) {
 func (r *run) redrive(ctx context.Context, a *actor) {
 	queue := blockQueue
 	if a.oneIn(3) && !r.draining.Load() {
-		queue = skipQueue
+		queue = pick(a.Rand, skipQueue, flowQueue)
 	}
 	for _, m := range a.list(ctx, queue, queueboxv1.MessageState_MESSAGE_STATE_DEAD) {
 		a.operate(ctx, Redrive, m)

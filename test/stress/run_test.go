@@ -70,20 +70,25 @@ type replica struct {
 
 // Names of counters.
 const (
-	enqueues       = "enqueues"
-	completions    = "completions"
-	keyedClaims    = "claims with ordering keys"
-	streamClaims   = "claims on streams"
-	replays        = "claim replays"
-	transactions   = "client transactions"
-	turns          = "enqueues that followed an overlapping transaction"
-	cancellations  = "cancellations"
-	redrives       = "redrives"
-	purges         = "purges"
-	samples        = "database samples"
-	refusals       = "refused settlements"
-	absentFromCopy = "messages that a standby or backup lacked"
-	lostIDRequests = "requests with lost ids"
+	enqueues           = "enqueues"
+	completions        = "completions"
+	keyedClaims        = "claims with ordering keys"
+	groupClaims        = "claims of group members"
+	callbacks          = "claims of callbacks"
+	resumptions        = "claims with checkpoints"
+	updates            = "replacing enqueues"
+	refusedCheckpoints = "refused checkpoints"
+	streamClaims       = "claims on streams"
+	replays            = "claim replays"
+	transactions       = "client transactions"
+	turns              = "enqueues that followed an overlapping transaction"
+	cancellations      = "cancellations"
+	redrives           = "redrives"
+	purges             = "purges"
+	samples            = "database samples"
+	refusals           = "refused settlements"
+	absentFromCopy     = "messages that a standby or backup lacked"
+	lostIDRequests     = "requests with lost ids"
 )
 
 // counters is a set of named counts that is safe for concurrent use.
@@ -195,7 +200,10 @@ func (r *run) awaitCoverage(ctx context.Context) {
 			a.operate(ctx, Redrive, d)
 		},
 	}
-	for _, name := range []string{keyedClaims, streamClaims, replays, transactions, turns, cancellations, redrives, purges, samples, refusals} {
+	for _, name := range []string{
+		keyedClaims, streamClaims, replays, transactions, turns, cancellations, redrives, purges, samples, refusals,
+		groupClaims, callbacks, resumptions, updates, refusedCheckpoints,
+	} {
 		r.await(ctx, name, func() bool {
 			if do := perform[name]; do != nil && r.count(name, 0) == 0 {
 				do(r.newQueue(ctx))
@@ -209,10 +217,15 @@ func (r *run) createQueues(ctx context.Context) {
 	for name, mode := range map[string]queueboxv1.OrderingMode{
 		skipQueue:  queueboxv1.OrderingMode_ORDERING_MODE_SKIP_DEAD,
 		blockQueue: queueboxv1.OrderingMode_ORDERING_MODE_BLOCK_ON_DEAD,
+		flowQueue:  queueboxv1.OrderingMode_ORDERING_MODE_SKIP_DEAD,
 	} {
+		var perGroup int32
+		if name == flowQueue {
+			perGroup = groupLimit
+		}
 		r.await(ctx, "queue "+name, func() bool {
 			_, err := r.replicas[0].Admin.CreateQueue(ctx, &queueboxv1.CreateQueueRequest{Queue: &queueboxv1.Queue{
-				Queue: name, OrderingMode: mode, MaxAttempts: 4,
+				Queue: name, OrderingMode: mode, MaxAttempts: 4, MaxInFlightPerGroup: perGroup,
 				RetryPolicy: &queueboxv1.RetryPolicy{MinBackoffMs: 10, MaxBackoffMs: 200, Multiplier: 2, Jitter: 0.5},
 			}})
 			return !retryable(err)
@@ -236,6 +249,7 @@ func (r *run) inject(ctx context.Context, s step) {
 		r.driver.finishQueue(ctx, rep, live.Queue) // must not receive the leased message
 	}
 	r.complete(ctx, live)
+	r.driver.saveCheckpoint(ctx, expired)
 	r.complete(ctx, expired)
 	r.observe()
 	r.count("faults: "+s.name, 1)
@@ -323,7 +337,7 @@ func (r *run) drain(ctx context.Context) {
 		left = slices.DeleteFunc(r.readRows(r.db.Load()), func(row Row) bool {
 			return row.State == Completed || row.State == Dead || row.State == Cancelled
 		})
-		served := map[string]bool{skipQueue: true, blockQueue: true}
+		served := map[string]bool{skipQueue: true, blockQueue: true, flowQueue: true}
 		for _, row := range left {
 			if !served[row.Queue] {
 				served[row.Queue] = true

@@ -64,20 +64,42 @@ func (r *run) observe() {
 	r.history.Observe(Snapshot{Span{start, r.history.Now()}, rows})
 }
 
-// sample checks in the database that no ordering key has two heads or two live leases (O1). This
-// also covers claims whose response was lost.
+// sample checks in the database that no ordering key has two heads or two live leases (O1), and that
+// no group exceeds its limit (G1). This also covers claims whose response was lost.
 func (r *run) sample(ctx context.Context, _ *actor) {
 	start := r.history.Now()
-	var keys int
-	err := r.db.Load().QueryRowContext(ctx, fmt.Sprintf(`SELECT count(*) FROM (
-		SELECT key_id FROM %smessage WHERE key_id IS NOT NULL GROUP BY key_id
-		HAVING sum(CASE WHEN stage < 2 THEN 1 ELSE 0 END) > 1 OR sum(CASE WHEN state = 1 AND lease_end > %s THEN 1 ELSE 0 END) > 1
-	) conflicts`, r.engine.Schema, dialects[r.engine.Name].now)).Scan(&keys)
+	admitted, err := r.countAdmitted(ctx)
 	if err != nil || r.history.RewoundSince(start) {
 		return
 	}
 	r.count(samples, 1)
-	if keys > 0 {
-		r.history.Fail(OverlappingLease, "at %v, %d ordering keys had two heads or two live leases (O1)", start, keys)
+	for key, n := range admitted {
+		if !storage.IsGroup(key) {
+			r.history.Fail(OverlappingLease, "at %v, ordering key %q had %d heads or live leases (O1)", start, key, n)
+		} else if n > groupLimit {
+			r.history.Fail(GroupExceeded, "at %v, group %q had %d admitted members or live leases (G1)", start, key, n)
+		}
 	}
+}
+
+// countAdmitted counts the messages that are leased or not parked, for each stored key with several.
+func (r *run) countAdmitted(ctx context.Context) (map[string]int, error) {
+	rows, err := r.db.Load().QueryContext(ctx, fmt.Sprintf(`SELECT k.name, count(*)
+		FROM %[1]smessage m JOIN %[1]sordering_key k ON k.key_id = m.key_id
+		WHERE m.stage < 2 OR m.state = 1 AND m.lease_end > %[2]s
+		GROUP BY k.key_id, k.name HAVING count(*) > 1`, r.engine.Schema, dialects[r.engine.Name].now))
+	if err != nil {
+		return nil, err
+	}
+	defer func() { _ = rows.Close() }()
+	counts := map[string]int{}
+	for rows.Next() {
+		var key string
+		var n int
+		if err := rows.Scan(&key, &n); err != nil {
+			return nil, err
+		}
+		counts[key] = n
+	}
+	return counts, rows.Err()
 }
