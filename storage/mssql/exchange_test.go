@@ -383,9 +383,9 @@ func TestEnqueue_OnTheWire(t *testing.T) {
 	}, x.drain(), "a single INSERT needs no explicit transaction")
 	insert := x.sent("message_insert")
 	require.Equal(t, [][]any{
-		{0.0, 7.0, 0.0, -5.0, "2031-02-03T04:05:06.789123", "2031-02-03T04:05:06.789123", nil, nil, 3.0, 1.0, 3.0, 3.0, "", []any{"text/plain", nil, `{"tracestate":"s"}`, nil}},
-		{1.0, 7.0, 1.0, 0.0, "2031-02-03T04:05:07.789123", "2031-02-03T04:05:06.789123", nil, nil, 3.0, 4.0, 0.0, 0.0, "", []any{"", `{"ä":"𝄞"}`, nil, nil}},
-		{2.0, 7.0, 0.0, 0.0, "2031-02-03T04:05:06.789123", "2031-02-03T04:05:06.789123", "2031-02-03T05:05:06.789123", nil, 3.0, 4.0, 2.0, 2.0, "", []any{"", nil, nil, nil}},
+		{0.0, 7.0, 0.0, -5.0, "2031-02-03T04:05:06.789123", "2031-02-03T04:05:06.789123", nil, nil, 3.0, 1.0, 3.0, 3.0, "", []any{"text/plain", nil, `{"tracestate":"s"}`, nil}, nil, 0.0},
+		{1.0, 7.0, 1.0, 0.0, "2031-02-03T04:05:07.789123", "2031-02-03T04:05:06.789123", nil, nil, 3.0, 4.0, 0.0, 0.0, "", []any{"", `{"ä":"𝄞"}`, nil, nil}, nil, 0.0},
+		{2.0, 7.0, 0.0, 0.0, "2031-02-03T04:05:06.789123", "2031-02-03T04:05:06.789123", "2031-02-03T05:05:06.789123", nil, 3.0, 4.0, 2.0, 2.0, "", []any{"", nil, nil, nil}, nil, 0.0},
 	}, list(insert, "list"))
 	payloads, _ := insert.Param("payloads")
 	require.Equal(t, faketds.Param{Name: "payloads", Type: "varbinary(5)", Value: []byte("one\x00\xff")}, payloads)

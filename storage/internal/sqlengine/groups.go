@@ -141,7 +141,7 @@ func (c *session) advanceGroups(ctx context.Context, ids []int64) ([]int64, erro
 // skips locked messages, and SweepKeys makes up for that (O9).
 func (c *session) changeGroups(ctx context.Context, groups []*group) (ready []int64, err error) {
 	groups = slices.DeleteFunc(slices.Clone(groups), func(g *group) bool { return !g.needsChange() })
-	var ids []int64
+	ids := make([]int64, 0, len(groups))
 	for _, g := range groups {
 		ids = append(ids, g.Surplus()...)
 		ids = append(ids, core.Map(g.Waiting, func(m core.Member) int64 { return m.ID })...)

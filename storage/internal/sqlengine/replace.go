@@ -27,10 +27,8 @@ func (b *batch) replace(ctx context.Context, keys map[core.Key]int64) error {
 		}
 	}
 	keyIDs := slices.Sorted(maps.Keys(last))
-	var (
-		steps []step
-		found []int64
-	)
+	steps := make([]step, 0, len(keyIDs))
+	var found []int64
 	for _, key := range keyIDs {
 		params := args(arg("key_id", key), arg("id", core.IDOf(b.Items[last[key]].Ref.Position)), arg("limit", core.MaxReplaced))
 		steps = append(steps, queryStep(qReplaceFind, params, func(rows Row) error {

@@ -1,0 +1,50 @@
+package mysql_test
+
+import (
+	"database/sql"
+	"strconv"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/sqlrows"
+	"github.com/queuebox/queuebox/storage/mysql"
+)
+
+// The optimizer may materialize an EXISTS subquery or sort for an ORDER BY. Either would make every
+// completion read the group's whole backlog.
+func TestG1_C12_AdmissionDoesNotReadTheBacklog(t *testing.T) {
+	d := newDatabase(t, false)
+	s := settings()
+	s.PerGroup.MaxInFlight = 8
+	q, err := d.store.CreateQueue(t.Context(), "groups", s, 0)
+	require.NoError(t, err)
+	enqueue(t, d.store, q.ID, 5000, func(_ int, m *storage.NewMessage) { m.GroupKey = "flood" })
+	d.rows(t, "ANALYZE TABLE message")
+	key := d.rows(t, "SELECT key_id FROM ordering_key")[0]["key_id"]
+
+	d.withConn(t, func(conn *sql.Conn) {
+		reads := func() (sum int) {
+			status, err := sqlrows.Text(t.Context(), conn, "SHOW SESSION STATUS LIKE 'Handler_read%'")
+			require.NoError(t, err)
+			for _, row := range status {
+				n, err := strconv.Atoi(row[1])
+				require.NoError(t, err)
+				sum += n
+			}
+			return sum
+		}
+		values := strings.NewReplacer(":list", "'[["+key+"]]'", ":key_id", key, ":limit", "10", ":queue_id", strconv.FormatInt(q.ID, 10))
+		for _, name := range []string{"group_status", "group_admitted", "group_waiting", "blocked"} {
+			text, err := mysql.Statement(name)
+			require.NoError(t, err)
+			before := reads()
+			rows, err := sqlrows.Text(t.Context(), conn, values.Replace(text))
+			require.NoError(t, err)
+			require.NotEmpty(t, rows, name)
+			require.Less(t, reads()-before, 100, name)
+		}
+	})
+}
