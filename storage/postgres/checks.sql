@@ -64,7 +64,7 @@ WHERE c.relnamespace = to_regnamespace('queuebox') AND c.relkind IN ('r', 'p') A
 -- cross between that check and setval.
 --
 -- Indexes: primary keys, with a few lookups per queue. The short-lived rows of incoming and marked
--- are read in full.
+-- are read in full, and so is ordering_key.
 WITH counter AS MATERIALIZED (
     SELECT sequencename::text AS name, format('%I.%I', schemaname, sequencename) AS qualified,
         coalesce(last_value, 0) + increment_by AS next
@@ -73,6 +73,7 @@ WITH counter AS MATERIALIZED (
 behind AS MATERIALIZED (
     SELECT c.name, c.qualified, c.next, CASE c.name
         WHEN 'message_position' THEN (SELECT max(greatest(
+            (SELECT max(first_position) FROM queuebox.ordering_key WHERE first_position >= c.next),
             (SELECT max(position) FROM queuebox.message WHERE queue_id = q.queue_id AND position >= c.next),
             (SELECT max(position) FROM queuebox.completed WHERE queue_id = q.queue_id AND position >= c.next),
             (SELECT max(position) FROM queuebox.dead WHERE queue_id = q.queue_id AND position >= c.next)

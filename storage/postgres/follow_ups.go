@@ -3,6 +3,7 @@ package postgres
 import (
 	"context"
 	"fmt"
+	"slices"
 
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/internal/core"
@@ -59,7 +60,7 @@ func (s *Store) completeOnce(ctx context.Context, it *storage.Settlement, wait s
 		if promotes {
 			steps = append(steps, s.promoteStep(&out.Ready))
 		}
-		return append(steps, s.admitIf(hasMember(it.Ref) || ordering.hasGroup(), &out.Ready)...), true
+		return slices.Concat(steps, s.advanceKeys(it.Ref), s.admitIf(hasMember(it.Ref) || ordering.hasGroup(), &out.Ready)), true
 	})
 	if err != nil || again || settled.Status != storage.ItemApplied {
 		return out, again, mapMissingQueue("settle", err)

@@ -3,6 +3,7 @@ package postgres
 import (
 	"context"
 	"errors"
+	"slices"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
@@ -78,7 +79,26 @@ func (s *Store) lockAndPromote(lock string, refs []storage.Ref, wait storage.Loc
 	all = append(all, lockRefs(lock, refs, wait))
 	all = append(all, steps...)
 	all = append(all, s.promoteStep(ready))
-	return append(all, s.admitIf(hasMember(refs...), ready)...)
+	return slices.Concat(all, s.advanceKeys(refs...), s.admitIf(hasMember(refs...), ready))
+}
+
+// advanceKeys returns the step, if any, that raises first_position for the locked keys of the
+// completed messages among refs. Every update of a key leaves a row version that an old snapshot
+// preserves too, so only one message in 32 causes one. A hash chooses them, because the positions
+// of a key can have any stride.
+func (s *Store) advanceKeys(refs ...storage.Ref) []step {
+	var chosen []storage.Ref
+	for _, r := range refs {
+		h := uint64(r.Position) * 0x9e3779b97f4a7c15
+		if core.Keyed(r) && ((h^h>>32)*0x9e3779b97f4a7c15)>>59 == 0 {
+			chosen = append(chosen, r)
+		}
+	}
+	if len(chosen) == 0 {
+		return nil
+	}
+	ids, positions := splitRefs(chosen)
+	return []step{{sql: s.sql["key_advance"], args: []any{ids, positions}}}
 }
 
 // lockRefs returns a step that locks the ordering keys of refs with the given statement.

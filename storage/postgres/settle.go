@@ -40,7 +40,7 @@ func (s claimDriver) TrySettle(ctx context.Context, items []storage.Settlement, 
 		steps = []step{settleStep(s.sql["settle_wait"], items, &out)}
 	case simple && keyedRefs != nil:
 		steps = []step{lockRefs(s.sql["lock_keys"], keyedRefs, mode.KeyTimeout), s.completeStep(items, true, &out)}
-		steps = append(steps, s.admitIf(hasMember(keyedRefs...), &out.Ready)...)
+		steps = slices.Concat(steps, s.advanceKeys(keyedRefs...), s.admitIf(hasMember(keyedRefs...), &out.Ready))
 	case simple:
 		steps = []step{s.completeStep(items, false, &out)}
 	case keyedRefs != nil:

@@ -51,6 +51,10 @@ CREATE TABLE queuebox.ordering_key (
     key_id           bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY,
     queue_id         bigint NOT NULL,
     blocked_by       bigint,
+    -- No live message of the key has a lower position. Index scans start here to skip the entries of
+    -- finished messages, which an old snapshot preserves (C12). key_advance raises it, and "redrive"
+    -- lowers it. A key is never deleted on its evidence.
+    first_position   bigint NOT NULL DEFAULT 0,
     -- The earliest ready time that a group's rate allows for its next member (G6).
     next_time        timestamptz,
     -- The members that retention deleted while a callback was waiting (F2). The numbers apply to
@@ -134,7 +138,7 @@ CREATE INDEX message_ready ON queuebox.message (queue_id, priority DESC, ready_t
 CREATE INDEX message_delayed ON queuebox.message (queue_id, ready_time, position) WHERE stage = 1;
 -- The head of each ordering key, and the admitted members of each group. The key's lock limits
 -- their number (O1, G1).
-CREATE INDEX message_head ON queuebox.message (key_id) WHERE stage < 2 AND key_id IS NOT NULL;
+CREATE INDEX message_head ON queuebox.message (key_id, position) WHERE stage < 2 AND key_id IS NOT NULL;
 -- The parked messages of each key in delivery order, except for members with a delay, which are in
 -- message_deferred. The three indexes are disjoint, so the planner cannot choose the wrong one.
 CREATE INDEX message_parked ON queuebox.message (key_id, position)

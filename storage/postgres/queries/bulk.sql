@@ -194,7 +194,13 @@ moved AS (
             WHEN r.due > r.now THEN {{stage.delayed}} ELSE {{stage.ready}} END,
         r.last_error, r.reason_code
     FROM removed r JOIN queuebox.queue q ON q.queue_id = r.queue_id
-    RETURNING 1
+    RETURNING key_id, position
+),
+lowered AS (
+    UPDATE queuebox.ordering_key k
+    SET first_position = (SELECT min(m.position) FROM moved m WHERE m.key_id = k.key_id)
+    WHERE k.key_id = ANY (ARRAY(SELECT m.key_id FROM moved m WHERE m.key_id IS NOT NULL))
+      AND k.first_position > (SELECT min(m.position) FROM moved m WHERE m.key_id = k.key_id)
 )
 SELECT clock_timestamp(), (SELECT count(*) FROM moved)
 

@@ -91,7 +91,8 @@ RETURNING position, ready_time, create_time
 -- A message is parked if its key has another message or is blocked by a dead message (O7);
 -- otherwise it becomes the head. If a key was deleted concurrently, the insert fails with a NOT
 -- NULL violation on stage. Keys are checked with scalar subqueries, because the planner may
--- implement EXISTS by hashing all messages.
+-- implement EXISTS by hashing all messages. The search for the head starts at the highest position,
+-- because the entries of earlier heads may still be in the index.
 --
 -- $14: each message's 1-based index into the locked keys, or 0 for no key.
 -- $15: 1 if an earlier message in this batch has the same ordering key, 2 for a callback and 3 for
@@ -128,7 +129,7 @@ SELECT ($1::bigint[])[coalesce(i.queue, 1)],
     CASE WHEN i.key > 0 AND i.key_id IS NULL THEN NULL
         WHEN i.key > 0 AND (coalesce(i.kind > 0, false)
             OR (SELECT m.stage FROM queuebox.message m
-                WHERE m.key_id = i.key_id AND m.stage < {{stage.parked}} LIMIT 1) IS NOT NULL
+                WHERE m.key_id = i.key_id AND m.stage < {{stage.parked}} ORDER BY m.position DESC LIMIT 1) IS NOT NULL
             OR (SELECT m.stage FROM queuebox.message m
                 WHERE m.key_id = i.key_id AND {{in_line}} LIMIT 1) IS NOT NULL
             OR (CASE WHEN i.blocked THEN (

@@ -49,11 +49,11 @@ m.awaited_key = k.key_id AND (m.flow::jsonb -> 'hold_on_dead' IS DISTINCT FROM '
 -- message_callback, incoming_key, dead_member.
 WITH clock AS MATERIALIZED (SELECT clock_timestamp() AS now),
 groups AS MATERIALIZED (
-    SELECT k.key_id, k.queue_id, k.next_time, q.in_flight, q.rate,
+    SELECT k.key_id, k.queue_id, k.next_time, k.first_position, q.in_flight, q.rate,
         CASE WHEN NOT {{has_callback "k"}} THEN false
             WHEN (SELECT true FROM queuebox.message m
-                WHERE m.key_id = k.key_id AND m.stage < {{stage.parked}} LIMIT 1) THEN false
-            WHEN (SELECT true FROM queuebox.message m WHERE m.key_id = k.key_id AND {{in_line}} LIMIT 1) THEN false
+                WHERE {{of_key "k"}} AND m.stage < {{stage.parked}} LIMIT 1) THEN false
+            WHEN (SELECT true FROM queuebox.message m WHERE {{of_key "k"}} AND {{in_line}} LIMIT 1) THEN false
             WHEN {{has_deferred "k"}} THEN false
             WHEN (SELECT true FROM queuebox.incoming i
                 WHERE i.queue = q.name AND i.ordering_key = k.name AND i.refusal IS NULL
@@ -75,7 +75,7 @@ FROM groups g LEFT JOIN LATERAL (
     WITH admitted AS MATERIALIZED (
         SELECT m.position, m.ready_time, m.stage = {{stage.delayed}} AS delayed, m.state <> {{state.pending}} AS claimed
         FROM queuebox.message m
-        WHERE m.key_id = g.key_id AND m.stage < {{stage.parked}}
+        WHERE {{of_key "g"}} AND m.stage < {{stage.parked}}
         LIMIT CASE WHEN g.in_flight = 0 AND g.rate = 0 THEN 0 ELSE coalesce(nullif(g.in_flight, 0), $2::integer) + $3::integer END
     )
     SELECT a.*, false AS waiting FROM admitted a
@@ -91,7 +91,7 @@ FROM groups g LEFT JOIN LATERAL (
     ) n
     CROSS JOIN LATERAL (
         (SELECT m.position, m.ready_time, false, false, true FROM queuebox.message m
-            WHERE m.key_id = g.key_id AND {{in_line}}
+            WHERE {{of_key "g"}} AND {{in_line}}
             ORDER BY m.position LIMIT n.wanted)
         UNION ALL
         (SELECT m.position, m.ready_time, true, false, true FROM queuebox.message m

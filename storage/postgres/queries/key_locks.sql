@@ -4,10 +4,10 @@
 -- Locks the ordering keys of the live messages ($1 queue ids, $2 positions) in the global lock
 -- order (D12). $3 is the lock timeout in milliseconds, or empty to keep the session's timeout.
 --
--- Two transaction-local settings pass the result to later statements without a round trip:
--- queuebox.keys lists the key ids, and queuebox.blocked is true if a dead message may block any of
--- them. The messages of these keys must be read in a later statement, because this one's snapshot
--- predates any lock wait.
+-- Transaction-local settings pass the result to later statements without a round trip:
+-- queuebox.keys lists the key ids, queuebox.firsts lists their first_position, and queuebox.blocked
+-- is true if a dead message may block any of them. The messages of these keys must be read in a
+-- later statement, because this one's snapshot predates any lock wait.
 --
 -- Indexes: message_pkey, ordering_key_pkey.
 WITH bound AS MATERIALIZED (
@@ -31,14 +31,16 @@ found AS MATERIALIZED (
     ORDER BY k.queue_id, k.name
 ),
 locked AS MATERIALIZED (
-    SELECT k.key_id, k.blocked_by
+    SELECT k.key_id, k.blocked_by, k.first_position
     FROM found f CROSS JOIN LATERAL (
-        SELECT k.key_id, k.blocked_by FROM queuebox.ordering_key k
+        SELECT k.key_id, k.blocked_by, k.first_position FROM queuebox.ordering_key k
         WHERE k.key_id = f.key_id FOR UPDATE{{if eq . "try"}} SKIP LOCKED{{end}}
     ) k
 )
-SELECT set_config('queuebox.keys', coalesce((SELECT string_agg(l.key_id::text, ',') FROM locked l), ''), true),
-    set_config('queuebox.blocked', coalesce((SELECT bool_or(l.blocked_by IS NOT NULL) FROM locked l), false)::text, true)
+SELECT set_config('queuebox.keys', coalesce(string_agg(l.key_id::text, ','), ''), true),
+    set_config('queuebox.firsts', coalesce(string_agg(l.first_position::text, ','), ''), true),
+    set_config('queuebox.blocked', coalesce(bool_or(l.blocked_by IS NOT NULL), false)::text, true)
+FROM locked l
 
 -- part: locked_key_ids
 -- The ids of the ordering keys that this transaction has locked.

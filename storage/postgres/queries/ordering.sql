@@ -4,6 +4,10 @@
 -- The name of the ordering key of a live message, or NULL if it has none.
 (SELECT k.name FROM queuebox.ordering_key k WHERE k.key_id = {{$row}}.key_id)
 
+-- part: of_key key
+-- True if message m has the given key. The bound skips the index entries of finished messages.
+m.key_id = {{$key}}.key_id AND m.position >= {{$key}}.first_position
+
 -- part: key_is_blocked key
 -- True if a dead message blocks the ordering key (O7).
 CASE WHEN {{$key}}.blocked_by IS NULL THEN false ELSE coalesce(
@@ -59,12 +63,12 @@ blocked AS (
 WITH clock AS MATERIALIZED (SELECT clock_timestamp() AS now),
 keys AS MATERIALIZED (
     SELECT k.tid, k.queue_id, k.blocked_by, k.blocked,
-        (SELECT m.position FROM queuebox.message m WHERE m.key_id = k.key_id AND m.stage < {{stage.parked}} LIMIT 1) AS head,
-        (SELECT m.position FROM queuebox.message m WHERE m.key_id = k.key_id AND {{in_line}}
+        (SELECT m.position FROM queuebox.message m WHERE {{of_key "k"}} AND m.stage < {{stage.parked}} LIMIT 1) AS head,
+        (SELECT m.position FROM queuebox.message m WHERE {{of_key "k"}} AND {{in_line}}
             ORDER BY m.position LIMIT 1) AS next
     FROM unnest({{locked_key_ids}}) AS u (key_id)
     CROSS JOIN LATERAL (
-        SELECT k.ctid AS tid, k.key_id, k.queue_id, k.blocked_by,
+        SELECT k.ctid AS tid, k.key_id, k.queue_id, k.blocked_by, k.first_position,
             {{key_is_blocked "k"}} AS blocked
         FROM queuebox.ordering_key k
         WHERE k.key_id = u.key_id AND NOT {{is_group "k"}}
@@ -135,6 +139,34 @@ WHERE EXISTS (SELECT 1 FROM heads h WHERE h.next IS NULL)
     WHERE n.head IS NOT NULL AND NOT EXISTS (SELECT 1 FROM heads h WHERE h.head = n.head)
       AND (SELECT m.state = {{state.pending}} FROM queuebox.message m WHERE m.queue_id = n.queue_id AND m.position = n.head)
 )
+
+-- name: key_advance
+-- Raises first_position for the keys of the messages ($1 queue ids, $2 positions) that are completed,
+-- if this transaction has locked those keys. message_deferred is not in order of position, so a
+-- group with more than 100 members in it is left unchanged.
+-- Indexes: completed_pkey, ordering_key_name_key, message_head, message_parked, message_deferred.
+WITH firsts AS MATERIALIZED (
+    SELECT k.tid, coalesce(least(
+        (SELECT min(m.position) FROM queuebox.message m WHERE {{of_key "k"}} AND m.stage < {{stage.parked}}),
+        (SELECT min(m.position) FROM queuebox.message m WHERE {{of_key "k"}} AND {{in_line}}),
+        (SELECT CASE WHEN count(*) > 100 THEN 0 ELSE min(d.position) END FROM (
+            SELECT m.position FROM queuebox.message m WHERE m.key_id = k.key_id AND {{is_deferred}} LIMIT 101) d)
+    ), u.position) AS position
+    FROM (SELECT unnest($1::bigint[]) AS queue_id, unnest($2::bigint[]) AS position) u
+    CROSS JOIN LATERAL (
+        SELECT c.ordering_key FROM queuebox.completed c WHERE c.queue_id = u.queue_id AND c.position = u.position LIMIT 1
+    ) c
+    CROSS JOIN LATERAL (
+        SELECT k.ctid AS tid, k.key_id, k.first_position FROM queuebox.ordering_key k
+        WHERE k.queue_id = u.queue_id AND k.name = c.ordering_key
+        LIMIT 1
+    ) k
+    WHERE k.key_id = ANY ((SELECT {{locked_key_ids}})::bigint[])
+)
+UPDATE queuebox.ordering_key k
+SET first_position = f.position
+FROM firsts f
+WHERE k.ctid = f.tid AND f.position > k.first_position
 
 -- name: key_scan
 -- Scans up to $2 ordering keys in the id ranges [$1, $4) without locks and returns those that need

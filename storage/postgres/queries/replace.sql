@@ -5,7 +5,7 @@
 -- replace_pending, skipping locked rows. $1 lists the queue ids of the new messages, and $2 their
 -- 1-based indexes into the positions $3. If $3 is NULL, the positions come from enqueue_new_keys.
 -- The caller has locked the ordering keys.
--- Indexes: message_pkey, message_head, message_parked.
+-- Indexes: message_pkey, ordering_key_pkey, message_head, message_parked.
 SELECT n.queue_id, n.position, n.create_time, n.ready_time, n.flow, clock_timestamp(), o.*
 FROM (SELECT unnest($1::bigint[]) AS queue_id, unnest($2::integer[]) AS ord) u
 CROSS JOIN LATERAL (
@@ -13,12 +13,13 @@ CROSS JOIN LATERAL (
     WHERE m.queue_id = u.queue_id AND m.position = (coalesce($3::bigint[], {{new_positions}}))[u.ord]
     LIMIT 1
 ) n
+CROSS JOIN LATERAL (SELECT k.key_id, k.first_position FROM queuebox.ordering_key k WHERE k.key_id = n.key_id LIMIT 1) k
 CROSS JOIN LATERAL (
     SELECT m.*
     FROM (
-        SELECT m.position FROM queuebox.message m WHERE m.key_id = n.key_id AND m.stage < {{stage.parked}}
+        SELECT m.position FROM queuebox.message m WHERE {{of_key "k"}} AND m.stage < {{stage.parked}}
         UNION ALL
-        (SELECT m.position FROM queuebox.message m WHERE m.key_id = n.key_id AND {{in_line}}
+        (SELECT m.position FROM queuebox.message m WHERE {{of_key "k"}} AND {{in_line}}
             ORDER BY m.position LIMIT $4::bigint)
         ORDER BY 1
     ) c

@@ -212,7 +212,9 @@ successors AS MATERIALIZED (
     SELECT p.tid
     FROM removed r CROSS JOIN LATERAL (
         SELECT m.ctid AS tid, m.position FROM queuebox.message m
-        WHERE m.key_id = r.key_id AND {{in_line}}
+        WHERE m.key_id = r.key_id AND {{in_line}} AND m.position >= coalesce(
+            (SELECT string_to_array(current_setting('queuebox.firsts', true), ',')::bigint[])
+                [array_position((SELECT {{locked_key_ids}}), r.key_id)], 0)
         ORDER BY m.position
         LIMIT 1
     ) p
