@@ -15,6 +15,13 @@ import (
 // the store directly, without gRPC or request batching.
 func overStorage(b *testing.B, db *e2e.Database) func(int) cycler {
 	b.Helper()
+	c := openStore(b, db, storage.GroupLimit{})
+	return func(int) cycler { return c }
+}
+
+// openStore opens a store and creates the benchmark's queue.
+func openStore(b *testing.B, db *e2e.Database, perGroup storage.GroupLimit) storeCycler {
+	b.Helper()
 	store, err := backends.Open(b.Context(), storage.Config{URL: db.URL, Migrate: true, MaxConns: 16})
 	if err != nil {
 		b.Fatal(err)
@@ -23,23 +30,27 @@ func overStorage(b *testing.B, db *e2e.Database) func(int) cycler {
 	q, err := store.CreateQueue(b.Context(), queueName, storage.QueueSettings{
 		DefaultLease: 30 * time.Second, MinLease: time.Second, MaxLease: 12 * time.Hour, MaxAttempts: 20,
 		Retry:    storage.RetryPolicy{Min: time.Second, Max: time.Hour, Multiplier: 2, Jitter: 0.2},
-		Ordering: storage.OrderingSkipDead, CompletedRetention: time.Hour,
+		Ordering: storage.OrderingSkipDead, CompletedRetention: time.Hour, PerGroup: perGroup,
 	}, 0)
 	if err != nil {
 		b.Fatal(err)
 	}
-	return func(int) cycler { return storeCycler{store: store, queue: q.ID} }
+	return storeCycler{store: store, queue: q.ID}
 }
 
 type storeCycler struct {
 	store storage.Store
 	queue int64
+	group func() string // if set, returns the group of the next message
 }
 
 func (s storeCycler) enqueue(ctx context.Context, n int) error {
 	p := storage.EnqueueParams{Messages: make([]storage.NewMessage, n)}
 	for i := range p.Messages {
 		p.Messages[i] = storage.NewMessage{QueueID: s.queue, Payload: payload, WireBytes: 300}
+		if s.group != nil {
+			p.Messages[i].GroupKey = s.group()
+		}
 	}
 	_, err := s.store.Enqueue(ctx, p)
 	return err
