@@ -160,3 +160,10 @@ destinations: {out: {mem: {}}, idle: {mem: {}}}`
 		}
 	})
 }
+
+func TestRT2CopyKeepsItsGroup(t *testing.T) {
+	withRelay(t, `routers: {in: {routes: [{to: [a]}]}}`, func(t *testing.T, r *replica) {
+		r.add("in", broker.NewMessage{GroupKey: "tenant"})
+		require.Equal(t, "tenant", r.messages("a")[0].GroupKey)
+	})
+}

@@ -109,6 +109,7 @@ func TestEveryPageRendersAndEscapesItsData(t *testing.T) {
 		require.NotContains(t, w.Body.String(), token, c.path)
 	}
 	t.Run("OB12 a replay that is confirmed twice copies once", func(t *testing.T) { testReplay(t, b, h) })
+	t.Run("groups, replacements and checkpoints", func(t *testing.T) { testGroups(t, b, h) })
 }
 
 func TestSignInRedirectsOnlyToConsolePages(t *testing.T) {

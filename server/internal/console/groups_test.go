@@ -1,0 +1,54 @@
+package console
+
+import (
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/wireid"
+)
+
+func testGroups(t *testing.T, b *broker.Broker, h http.Handler) {
+	t.Helper()
+	const queue = "grouped"
+	ctx, anyone := t.Context(), broker.Caller{}
+	_, err := b.CreateQueue(ctx, anyone, broker.QueueSpec{Name: queue, Settings: storage.QueueSettings{PerGroup: storage.GroupLimit{MaxInFlight: 1}}})
+	require.NoError(t, err)
+	member, debounced := broker.NewMessage{Queue: queue, GroupKey: hostile}, broker.NewMessage{Queue: queue, OrderingKey: "k", ReplacePending: true, Delay: time.Hour}
+	sent, err := b.Enqueue(ctx, anyone, []broker.NewMessage{member, member, {Queue: queue, AfterGroup: hostile}, debounced, debounced})
+	require.NoError(t, err)
+	claimed, err := b.Claim(ctx, anyone, broker.ClaimRequest{Queue: queue, Lease: time.Hour})
+	require.NoError(t, err)
+	saved := storage.Checkpoint{Data: []byte("page 7"), HasData: true, Progress: "70% " + hostile, HasProgress: true}
+	_, err = b.Renew(ctx, anyone, queue, []broker.Renewal{{Claim: broker.RefOf(claimed.Messages[0]), Checkpoint: saved}})
+	require.NoError(t, err)
+
+	get := func(path string, params ...any) string {
+		w := httptest.NewRecorder()
+		h.ServeHTTP(w, httptest.NewRequestWithContext(ctx, http.MethodGet, link(path, append(params, "queue", queue)...), nil))
+		return w.Body.String()
+	}
+	message := func(i int, params ...any) string {
+		return get("/message", append(params, "id", wireid.Message(sent.Items[i].Ref))...)
+	}
+	require.Eventually(t, func() bool { return strings.Contains(get("/queue"), "Largest groups") }, time.Minute, time.Millisecond)
+	for want, page := range map[string]string{
+		"Group limit reached": get("/queue"),
+		"70% &lt;img":         get("/messages", "group", hostile),
+		"Progress":            message(0),
+		"page 7":              message(0, "payload", "1"),
+		"Waiting for a slot":  message(1),
+		"After group":         message(2),
+		"Replaced by":         message(3),
+	} {
+		require.Contains(t, page, want)
+		require.NotContains(t, page, "<img src=x", want)
+	}
+	require.NotContains(t, message(0), "page 7")
+}
