@@ -54,7 +54,7 @@ LINT := .tools/bin/golangci-lint
 BENCHSTAT := .tools/bin/benchstat
 
 .DEFAULT_GOAL := help
-.PHONY: help build install release demo demo-console demo-polyglot demo-relay fuzz check generate lint fmt tools clean
+.PHONY: help build install release demo demo-console demo-polyglot demo-relay demo-tenants fuzz check generate lint fmt tools clean
 .PHONY: test test-all $(SUITES) test-sdks test-sqlserver smoke-demo smoke-mongodb smoke-relay smoke-console smoke-sdks smoke-frameworks
 .PHONY: torture $(TORTURE_SUITES) torture-recovery torture-sdks
 .PHONY: bench bench-peers bench-shapes
@@ -82,6 +82,9 @@ demo-polyglot: ## Pass messages through TypeScript, Python, Java and Go workers.
 
 demo-relay: ## Pass signed webhooks through a source and a router to an unreliable endpoint. Needs only Go.
 	$(GO) run ./examples/relay
+
+demo-tenants: ## Show a flood with and without groups, a fan-in, and a killed job that resumes. Needs only Go.
+	$(GO) run ./examples/tenants
 
 test: ## Run the quick tests on SQLite and list what was skipped. Needs only Go.
 	@echo 'Running the quick tests on SQLite. This takes a few minutes.'
