@@ -42,7 +42,7 @@ var mutants = []struct {
 		{queryDir + "operator.sql", "m.create_time = $3::timestamptz", "$3::timestamptz IS NOT NULL"},
 	}},
 	{"queue ids are cached counters", WrongQueue, physicalRestore, []edit{
-		{queryDir + "queue.sql", "$19::bigint", "0 * $19::bigint + (SELECT coalesce(max(queue_id), 0) + 1 FROM queuebox.queue)"},
+		{queryDir + "queue.sql", "$22::bigint", "0 * $22::bigint + (SELECT coalesce(max(queue_id), 0) + 1 FROM queuebox.queue)"},
 		{"server/broker/catalog.go", "catalogTTL = time.Second", "catalogTTL = time.Hour"},
 	}},
 	{"commits are not flushed", LostWrite, databaseKill, []edit{
