@@ -53,7 +53,8 @@ def test_pymssql_sends_a_text_payload_as_binary():
         "EXEC [jobs].enqueue @queue = N'é', @payload = 0x6162, "
         "@content_type = N'application/octet-stream', @attributes = NULL, @metadata = NULL, "
         "@idempotency_key = N'k', @ordering_key = NULL, @priority = NULL, @delay_ms = 1000, "
-        "@available_time = NULL, @max_attempts = NULL, @expire_time = NULL"
+        "@available_time = NULL, @max_attempts = NULL, @expire_time = NULL, @group_key = NULL, "
+        "@after_group = NULL, @hold_on_dead = NULL, @replace_pending = NULL, @max_delay_ms = NULL"
     )
 
 

@@ -104,20 +104,24 @@ func (s Schema) enqueue(queue string, m *queuebox.NewMessage) Statement {
 	args := []any{
 		queue, payload, m.ContentType, jsonObject(m.Attributes), jsonObject(m.Metadata), m.IdempotencyKey, m.OrderingKey,
 		int64(m.Priority), milliseconds(m.Delay), s.instant(m.AvailableTime), orNull(m.MaxAttempts), s.instant(m.ExpireTime),
+		m.GroupKey, m.AfterGroup, m.HoldOnDead, m.ReplacePending, milliseconds(m.MaxDelay),
 	}
 	switch s.Dialect {
 	case Postgres:
 		return Statement{s.call("enqueue") + `(queue => $1::text, payload => $2::bytea, content_type => $3::text,
 			attributes => $4::text::jsonb, metadata => $5::text::jsonb, idempotency_key => $6::text, ordering_key => $7::text,
 			priority => $8::bigint, delay_ms => $9::bigint, available_time => $10::timestamptz, max_attempts => $11::bigint,
-			expire_time => $12::timestamptz)`, args}
+			expire_time => $12::timestamptz, group_key => $13::text, after_group => $14::text, hold_on_dead => $15::boolean,
+			replace_pending => $16::boolean, max_delay_ms => $17::bigint)`, args}
 	case SQLServer:
 		return Statement{s.call("enqueue") + ` @queue = @p1, @payload = @p2, @content_type = @p3, @attributes = @p4,
 			@metadata = @p5, @idempotency_key = @p6, @ordering_key = @p7, @priority = @p8, @delay_ms = @p9,
-			@available_time = @p10, @max_attempts = @p11, @expire_time = @p12`, args}
+			@available_time = @p10, @max_attempts = @p11, @expire_time = @p12, @group_key = @p13, @after_group = @p14,
+			@hold_on_dead = @p15, @replace_pending = @p16, @max_delay_ms = @p17`, args}
 	default:
 		return Statement{`INSERT INTO incoming (queue, payload, content_type, attributes, metadata, idempotency_key, ordering_key,
-			priority, delay_ms, available_time, max_attempts, expire_time) VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)`, args}
+			priority, delay_ms, available_time, max_attempts, expire_time, group_key, after_group, hold_on_dead, replace_pending,
+			max_delay_ms) VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)`, args}
 	}
 }
 
@@ -133,9 +137,15 @@ func (s Schema) mysqlOptions(m *queuebox.NewMessage) string {
 		AvailableTime  any               `json:"available_time,omitempty"`
 		MaxAttempts    int32             `json:"max_attempts,omitempty"`
 		ExpireTime     any               `json:"expire_time,omitempty"`
+		GroupKey       string            `json:"group_key,omitempty"`
+		AfterGroup     string            `json:"after_group,omitempty"`
+		HoldOnDead     bool              `json:"hold_on_dead,omitempty"`
+		ReplacePending bool              `json:"replace_pending,omitempty"`
+		MaxDelay       any               `json:"max_delay_ms,omitempty"`
 	}{
 		m.ContentType, m.Attributes, m.Metadata, m.IdempotencyKey, m.OrderingKey,
 		m.Priority, milliseconds(m.Delay), s.instant(m.AvailableTime), m.MaxAttempts, s.instant(m.ExpireTime),
+		m.GroupKey, m.AfterGroup, m.HoldOnDead, m.ReplacePending, milliseconds(m.MaxDelay),
 	})
 }
 
@@ -253,6 +263,6 @@ func encode(v any) string {
 	var text strings.Builder
 	encoder := json.NewEncoder(&text)
 	encoder.SetEscapeHTML(false)
-	_ = encoder.Encode(v) //nolint:errchkjson // v holds only strings and integers
+	_ = encoder.Encode(v) //nolint:errchkjson // v holds only strings, integers and booleans
 	return strings.TrimSuffix(text.String(), "\n")
 }

@@ -27,6 +27,11 @@ _ENQUEUE_ARGUMENTS = (
     "available_time",
     "max_attempts",
     "expire_time",
+    "group_key",
+    "after_group",
+    "hold_on_dead",
+    "replace_pending",
+    "max_delay_ms",
 )
 
 # On PostgreSQL, arguments start on the second line, because psycopg2 interpolates them and an
@@ -37,16 +42,19 @@ _ENQUEUE: dict[Dialect, str] = {
         attributes => ?::text::jsonb, metadata => ?::text::jsonb, idempotency_key => ?::text,
         ordering_key => ?::text, priority => ?::bigint, delay_ms => ?::bigint,
         available_time => ?::timestamptz, max_attempts => ?::bigint,
-        expire_time => ?::timestamptz)""",
+        expire_time => ?::timestamptz, group_key => ?::text, after_group => ?::text,
+        hold_on_dead => ?::boolean, replace_pending => ?::boolean, max_delay_ms => ?::bigint)""",
     "mysql": "CALL {schema}queuebox_enqueue(?, ?, ?, @queuebox_reference)",
     "mssql": """EXEC {schema}enqueue
         @queue = ?, @payload = ?, @content_type = ?, @attributes = ?, @metadata = ?,
         @idempotency_key = ?, @ordering_key = ?, @priority = ?, @delay_ms = ?,
-        @available_time = ?, @max_attempts = ?, @expire_time = ?""",
+        @available_time = ?, @max_attempts = ?, @expire_time = ?, @group_key = ?,
+        @after_group = ?, @hold_on_dead = ?, @replace_pending = ?, @max_delay_ms = ?""",
     "sqlite": """INSERT INTO incoming (
         queue, payload, content_type, attributes, metadata, idempotency_key, ordering_key,
-        priority, delay_ms, available_time, max_attempts, expire_time)
-        VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)""",
+        priority, delay_ms, available_time, max_attempts, expire_time,
+        group_key, after_group, hold_on_dead, replace_pending, max_delay_ms)
+        VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)""",
 }
 _COMPLETE: dict[Dialect, str] = {
     "postgres": """SELECT * FROM {schema}complete(
@@ -58,8 +66,10 @@ _COMPLETE: dict[Dialect, str] = {
         VALUES (?, ?, ?, ?)""",
 }
 
-# The text of an error starts with the argument's name, or with "delay" for delay_ms.
-_FIELDS = "|".join([*_ENQUEUE_ARGUMENTS, "delay", "message_id", "claim_token", "result"])
+# The text of an error starts with the argument's name, without the suffix "_ms".
+_FIELDS = "|".join(
+    [*_ENQUEUE_ARGUMENTS, "delay", "max_delay", "message_id", "claim_token", "result"]
+)
 _PROBLEM = re.compile(rf"queuebox: (({_FIELDS})_\w+.*)")
 
 LOST = "its lease expired, or it was revoked or already settled"
@@ -140,7 +150,7 @@ def convert_error(dialect: Dialect, error: Exception) -> QueueBoxError | None:
     # SQLite has no code for these errors, and pyodbc and mssql-python do not expose the number.
     text_only = dialect in ("sqlite", "mssql") and not isinstance(code, int)
     if (code in ("22023", 31002, 51002) or text_only) and (match := _PROBLEM.search(message)):
-        field = "delay_ms" if match[2] == "delay" else match[2]
+        field = f"{match[2]}_ms" if match[2].endswith("delay") else match[2]
         too_large = match[1].startswith(("payload_too_large", "result_too_large"))
         reason = "PAYLOAD_TOO_LARGE" if too_large else "INVALID_ARGUMENT"
         return invalid(field, f"is invalid: {match[1]}", reason)
