@@ -40,8 +40,9 @@ var (
 	ErrQueueNotEmpty = errors.New("storage: queue not empty")
 	// ErrQueueLimit is returned by CreateQueue if the maximum number of queues already exists.
 	ErrQueueLimit = errors.New("storage: queue limit reached")
-	// ErrVersionMismatch is returned by UpdateQueue if the given version is not current.
-	ErrVersionMismatch = errors.New("storage: queue version mismatch")
+	// ErrVersionMismatch is returned by UpdateQueue and PutRecord if the given version is not
+	// current.
+	ErrVersionMismatch = errors.New("storage: version mismatch")
 	// ErrMessageNotFound means that the message never existed or has been deleted.
 	ErrMessageNotFound = errors.New("storage: message not found")
 	// ErrSchema means that the database's schema is incomplete, has an unsupported version or was

@@ -2,14 +2,6 @@ package storage
 
 import "time"
 
-// Report is a row through which a replica shares its list of workers. See [Reports].
-type Report struct {
-	ID   int64
-	Body []byte
-	// Age is the time since the row was written, on the database clock.
-	Age time.Duration
-}
-
 // SampleParams is the input to [Inspector.SampleQueue].
 type SampleParams struct {
 	QueueID int64

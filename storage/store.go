@@ -21,7 +21,7 @@ type Store interface {
 	Operator
 	Maintenance
 	Notifier
-	Reports
+	Records
 	ClientTx
 }
 
@@ -280,17 +280,6 @@ type Notifier interface {
 	// notifications sent in between are missed. Without Capabilities.Notifications, Listen returns
 	// [ErrNotSupported] immediately.
 	Listen(ctx context.Context, onNotice func(Notice), onConnected func(bool)) error
-}
-
-// Reports stores the rows through which replicas share their lists of workers. Each row is called a
-// report.
-type Reports interface {
-	// PutReport creates or replaces a report. The body is opaque and at most 1 MiB. An empty body
-	// deletes the report.
-	PutReport(ctx context.Context, id int64, body []byte) error
-
-	// ListReports returns the reports whose id is at most maxID, in id order. It MUST NOT write.
-	ListReports(ctx context.Context, maxID int64) ([]Report, error)
 }
 
 // ClientTx supports applications that enqueue, complete, retry or dead-letter messages inside their

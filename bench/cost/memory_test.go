@@ -193,7 +193,13 @@ func (m *memory) Finish(context.Context, storage.FinishParams) (storage.FinishRe
 
 func (m *memory) ClearDeleted(context.Context, int) (bool, error) { return false, nil }
 
-func (m *memory) ListReports(context.Context, int64) ([]storage.Report, error) { return nil, nil }
+func (m *memory) GetRecords(context.Context, string, []string) ([]storage.Record, error) {
+	return nil, nil
+}
+
+func (m *memory) RecordVersions(context.Context, string, time.Time) (map[string]int64, error) {
+	return map[string]int64{}, nil
+}
 
 func (m *memory) ListQueues(context.Context, string, int) ([]storage.Queue, error) {
 	return nil, storage.ErrNotSupported

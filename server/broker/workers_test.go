@@ -4,7 +4,6 @@ import (
 	"context"
 	"database/sql/driver"
 	"fmt"
-	"math"
 	"path/filepath"
 	"strings"
 	"sync"
@@ -127,8 +126,8 @@ func TestM5D18ReplicasReportOnlyOnRequest(t *testing.T) {
 	withReplicas(t, func(t *testing.T, a, b *harness) {
 		b.subscribe("w", 1)
 		time.Sleep(3 * time.Second)
-		require.Zero(t, b.faults.Calls(faults.PutReport), "a waiting worker causes no writes")
-		require.Zero(t, a.faults.Calls(faults.ListReports), "a replica without workers does not poll")
+		require.Zero(t, b.faults.Calls(faults.PutRecord), "a waiting worker causes no writes")
+		require.Zero(t, a.faults.Calls(faults.GetRecords), "a replica without workers does not poll")
 		for _, wait := range []time.Duration{2 * time.Second, 0, 0} {
 			began := time.Now()
 			require.Equal(t, []string{"q w@b free=1 held=0"}, a.workerLines(Caller{}, ""))
@@ -136,9 +135,9 @@ func TestM5D18ReplicasReportOnlyOnRequest(t *testing.T) {
 			time.Sleep(35 * time.Second)
 		}
 		time.Sleep(26 * time.Second)
-		writes := b.faults.Calls(faults.PutReport)
+		writes := b.faults.Calls(faults.PutRecord)
 		time.Sleep(3 * time.Second)
-		require.Equal(t, writes, b.faults.Calls(faults.PutReport), "the request has expired")
+		require.Equal(t, writes, b.faults.Calls(faults.PutRecord), "the request has expired")
 	})
 }
 
@@ -148,7 +147,7 @@ func TestM5WarnsAboutMissingReports(t *testing.T) {
 		a.subscribe("local", 1)
 		b.subscribe("remote", 1)
 		const local = "q local@a free=1 held=0"
-		a.faults.Inject(faults.PutReport, faults.Fault{Err: storage.ErrReadOnly, Times: 1})
+		a.faults.Inject(faults.PutRecord, faults.Fault{Err: storage.ErrReadOnly, Times: 1})
 		require.Equal(t, []string{local, "the workers of other replicas may be missing, because the database is read-only"}, a.workerLines(Caller{}, ""))
 		time.Sleep(time.Second)
 		require.Equal(t, []string{local, "q remote@b free=1 held=0"}, a.workerLines(Caller{}, ""))
@@ -158,7 +157,7 @@ func TestM5WarnsAboutMissingReports(t *testing.T) {
 		require.Equal(t, []string{local, "replica b stopped reporting; if it is still running, its workers are missing"}, a.workerLines(Caller{}, ""))
 		time.Sleep(time.Minute)
 		require.Equal(t, []string{local}, a.workerLines(Caller{}, ""))
-		rows, err := a.faults.ListReports(t.Context(), math.MaxInt64)
+		rows, err := a.faults.ListRecords(t.Context(), storage.RecordRange{Kind: "workers"}, 10)
 		require.NoError(t, err)
 		require.Len(t, rows, 2, "only the request and the report of replica a remain")
 	})
@@ -199,7 +198,7 @@ func TestM5HostileWorkerIDs(t *testing.T) {
 		const full = "replica b has too many workers to list them all"
 		require.Equal(t, []string{full}, a.workerLines(Caller{}, "q")[10:], "the other principal's workers are all listed")
 		require.Equal(t, []string{full, `queue "flood" has 5000 workers; only the first 1000 are listed`}, b.workerLines(Caller{}, "flood")[1000:])
-		rows, err := a.faults.ListReports(t.Context(), math.MaxInt64)
+		rows, err := a.faults.ListRecords(t.Context(), storage.RecordRange{Kind: "workers"}, 10)
 		require.NoError(t, err)
 		require.Less(t, len(rows[1].Body), 1<<20)
 	})

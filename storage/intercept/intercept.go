@@ -154,12 +154,24 @@ func (s *store) SampleQueue(ctx context.Context, p storage.SampleParams) (storag
 	return forward(ctx, s, "SampleQueue", func() (storage.QueueSample, error) { return s.next.SampleQueue(ctx, p) })
 }
 
-func (s *store) PutReport(ctx context.Context, id int64, body []byte) error {
-	return s.hook(ctx, "PutReport", func() error { return s.next.PutReport(ctx, id, body) })
+func (s *store) PutRecord(ctx context.Context, p storage.PutRecordParams) error {
+	return s.hook(ctx, "PutRecord", func() error { return s.next.PutRecord(ctx, p) })
 }
 
-func (s *store) ListReports(ctx context.Context, maxID int64) ([]storage.Report, error) {
-	return forward(ctx, s, "ListReports", func() ([]storage.Report, error) { return s.next.ListReports(ctx, maxID) })
+func (s *store) GetRecords(ctx context.Context, kind string, names []string) ([]storage.Record, error) {
+	return forward(ctx, s, "GetRecords", func() ([]storage.Record, error) { return s.next.GetRecords(ctx, kind, names) })
+}
+
+func (s *store) ListRecords(ctx context.Context, r storage.RecordRange, limit int) ([]storage.Record, error) {
+	return forward(ctx, s, "ListRecords", func() ([]storage.Record, error) { return s.next.ListRecords(ctx, r, limit) })
+}
+
+func (s *store) CountRecords(ctx context.Context, r storage.RecordRange) (int64, error) {
+	return forward(ctx, s, "CountRecords", func() (int64, error) { return s.next.CountRecords(ctx, r) })
+}
+
+func (s *store) RecordVersions(ctx context.Context, kind string, since time.Time) (map[string]int64, error) {
+	return forward(ctx, s, "RecordVersions", func() (map[string]int64, error) { return s.next.RecordVersions(ctx, kind, since) })
 }
 
 func (s *store) LargestGroups(ctx context.Context, queueID int64, limit int) ([]storage.GroupStats, error) {

@@ -11,7 +11,7 @@ import (
 // collectionName is the only collection that QueueBox uses in its database.
 const collectionName = "queuebox"
 
-// catalogID is the queue id of the documents that belong to no queue: the replicas' worker reports,
+// catalogID is the queue id of the documents that belong to no queue: the shared records,
 // and a placeholder queue document that holds the schema version. CreateQueue locks the
 // placeholder, so that queues are created one at a time.
 const catalogID int64 = 0
@@ -25,7 +25,7 @@ const (
 	kindClaim      = "claim"
 	kindRepair     = "repair"
 	kindGroup      = "group"
-	kindReport     = "report"
+	kindRecord     = "record/" // followed by the kind of a storage.Record
 )
 
 // id is a document's _id. MongoDB compares its fields in this order.

@@ -173,7 +173,7 @@ func droppedDatabase(t *testing.T, db *database, q testQueue, _ *hook) {
 	t.Helper()
 	require.NoError(t, db.collection.Database().Drop(t.Context()))
 	require.ErrorIs(t, q.Ready(t.Context()), storage.ErrNoSchema)
-	require.ErrorIs(t, q.PutReport(t.Context(), 1, []byte("workers")), storage.ErrNoSchema)
+	require.ErrorIs(t, q.PutRecord(t.Context(), storage.PutRecordParams{Kind: "k", Name: "a", Body: []byte("x")}), storage.ErrNoSchema)
 	_, _, err := Migrate(t.Context(), Config{URL: db.url})
 	require.NoError(t, err)
 	require.NoError(t, q.Ready(t.Context()))

@@ -1,7 +1,6 @@
 package mongodb
 
 import (
-	"cmp"
 	"context"
 	"slices"
 	"time"
@@ -212,48 +211,4 @@ func (s *Store) sample(ctx context.Context, q *queue, p storage.SampleParams, ou
 	out.MoreKeys = len(first) == p.Keys
 	out.Keys, err = s.heads(ctx, q, core.Map(first, func(f firstInSlot) string { return f.Slot[len(slotParked):] }))
 	return messages, err
-}
-
-// report is a replica's list of workers (M5).
-type report struct {
-	ID      id[int64] `bson:"_id"`
-	Body    []byte    `bson:"body"`
-	Written time.Time `bson:"written"`
-}
-
-// PutReport implements storage.Reports.
-func (s *Store) PutReport(ctx context.Context, reportID int64, body []byte) error {
-	filter := doc("queue", catalogID, "_id", id[int64]{catalogID, kindReport, reportID})
-	now, err := s.Now(ctx)
-	switch {
-	case err != nil:
-	case len(body) == 0:
-		_, err = s.collection.DeleteOne(ctx, filter)
-	default:
-		// Check that the schema exists. If the database has been dropped, the upsert below would
-		// recreate the collection without sharding, and a later migration could not shard it.
-		if n, err := s.count(ctx, query{index: indexID, filter: byIDs(catalogID, queueID(catalogID))}); n == 0 {
-			return classify("put report", cmp.Or(err, storage.ErrNoSchema))
-		}
-		for range 2 { // another replica may insert the same report first
-			_, err = s.collection.UpdateOne(ctx, filter, doc("$set", doc("body", body, "written", now)), options.UpdateOne().SetUpsert(true))
-			if !hasCode(err, codeDuplicateKey) {
-				break
-			}
-		}
-	}
-	return classify("put report", err)
-}
-
-// ListReports implements storage.Reports.
-func (s *Store) ListReports(ctx context.Context, maxID int64) ([]storage.Report, error) {
-	found, err := find[report](ctx, s, query{index: indexID, sort: doc("_id", 1), filter: doc("queue", catalogID,
-		"_id", doc("$gt", id[any]{catalogID, kindReport, bson.MinKey{}}, "$lte", id[int64]{catalogID, kindReport, maxID}))})
-	if err != nil {
-		return nil, classify("list reports", err)
-	}
-	now, err := s.Now(ctx)
-	return core.Map(found, func(r *report) storage.Report {
-		return storage.Report{ID: r.ID.Key, Body: r.Body, Age: now.Sub(r.Written)}
-	}), err
 }

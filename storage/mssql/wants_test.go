@@ -10,9 +10,14 @@ var wants = map[string]want{
 	"now": {kinds: "SELECT", result: rows},
 
 	// Queue diagnosis (M5, M6).
-	"report_put":    {kinds: "DELETE INSERT SELECT", locks: "replica_report UPDLOCK HOLDLOCK ROWLOCK, replica_report", params: "id body", result: change},
-	"report_delete": {kinds: "DELETE SELECT", locks: "replica_report", params: "id", result: change},
-	"report_list":   {kinds: "SELECT", locks: "replica_report", params: "last", result: rows},
+	"record_put":      {kinds: "DELETE INSERT SELECT", locks: "shared_record UPDLOCK HOLDLOCK ROWLOCK, shared_record", params: "body kind name version", result: change},
+	"record_insert":   {kinds: "INSERT SELECT", locks: "shared_record", params: "body kind name version", result: change},
+	"record_update":   {kinds: "UPDATE SELECT", locks: "shared_record", params: "body expected kind name version", result: change},
+	"record_delete":   {kinds: "DELETE SELECT", locks: "shared_record", params: "expected kind name", result: change},
+	"record_get":      {kinds: "SELECT", locks: "shared_record", params: "kind list", result: rows},
+	"record_list":     {kinds: "SELECT", locks: "shared_record", params: "after before kind limit", result: rows},
+	"record_count":    {kinds: "SELECT", locks: "shared_record", params: "after before kind", result: rows},
+	"record_versions": {kinds: "SELECT", locks: "shared_record", params: "kind since", result: rows},
 	"sample_ready": {
 		kinds: "SELECT", locks: "message NOLOCK INDEX(MESSAGE_READY)", params: "queue_id neg_priority limit", result: rows,
 		exemptions: map[string]string{"hints": "diagnostic output may be approximate"},

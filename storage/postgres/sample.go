@@ -46,29 +46,3 @@ func (s *Store) SampleQueue(ctx context.Context, p storage.SampleParams) (out st
 	})
 	return out, err
 }
-
-// PutReport implements storage.Reports.
-func (s *Store) PutReport(ctx context.Context, id int64, body []byte) error {
-	if len(body) == 0 {
-		return s.write(ctx, "put report", step{sql: s.sql["report_delete"], args: []any{id}})
-	}
-	return s.write(ctx, "put report", step{sql: s.sql["report_put"], args: []any{id, body}})
-}
-
-// ListReports implements storage.Reports.
-func (s *Store) ListReports(ctx context.Context, maxID int64) (reports []storage.Report, err error) {
-	err = s.read(ctx, "list reports", step{
-		sql: s.sql["report_list"], args: []any{maxID},
-		scan: scanEach(func() { reports = nil }, func(r pgx.Rows) error {
-			var (
-				report       storage.Report
-				written, now time.Time
-			)
-			err := r.Scan(&report.ID, &report.Body, &written, &now)
-			report.Age = now.Sub(written)
-			reports = append(reports, report)
-			return err
-		}),
-	})
-	return reports, err
-}

@@ -30,7 +30,7 @@ type shared interface {
 	storage.Operator
 	storage.Maintenance
 	storage.Notifier
-	storage.Reports
+	storage.Records
 	Now(ctx context.Context) (time.Time, error)
 	Ingest(ctx context.Context, p storage.IngestParams) (storage.IngestResult, error)
 	ListIncoming(ctx context.Context, f storage.IncomingFilter) ([]storage.Incoming, error)

@@ -1,50 +1,22 @@
 package storagetest
 
 import (
-	"bytes"
 	"math"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
-	"golang.org/x/sync/errgroup"
 
 	"github.com/queuebox/queuebox/storage"
 )
 
-// sampleTests covers PutReport, ListReports and SampleQueue, which the server uses for the
-// ListWorkers and ExplainQueue RPCs (M5, M6).
+// sampleTests covers SampleQueue, which the server uses for the ExplainQueue RPC (M6).
 func sampleTests() []testCase {
 	return []testCase{
-		{name: "M5_reports", clocks: settable, run: reports},
 		{name: "M6_messages", clocks: settable, run: sampleMessages},
 		{name: "M6_limits", clocks: settable, run: sampleLimits},
 		{name: "M6_keys", clocks: settable, run: sampleKeys},
 	}
-}
-
-func reports(t *testing.T, e *env) {
-	list := func(maxID int64) []storage.Report {
-		got, err := e.replica.ListReports(t.Context(), maxID)
-		require.NoError(t, err)
-		return got
-	}
-	var g errgroup.Group
-	for _, s := range []storage.Store{e.store, e.replica} {
-		g.Go(func() error { return s.PutReport(t.Context(), 0, []byte("a")) })
-	}
-	require.NoError(t, g.Wait(), "replicas may create the same report concurrently")
-	require.NoError(t, e.store.PutReport(t.Context(), math.MaxInt64, []byte("old")))
-	e.advance(t, time.Second)
-	large := bytes.Repeat([]byte{0xff, 'x'}, 1<<19)
-	require.NoError(t, e.store.PutReport(t.Context(), math.MaxInt64, large))
-	want := []storage.Report{{Body: []byte("a"), Age: time.Second}, {ID: math.MaxInt64, Body: large}}
-	require.Equal(t, want, list(math.MaxInt64))
-	require.Equal(t, want[:1], list(0))
-	for _, id := range []int64{0, 1, math.MaxInt64} {
-		require.NoError(t, e.store.PutReport(t.Context(), id, nil))
-	}
-	require.Empty(t, list(math.MaxInt64))
 }
 
 func (e *env) sample(t *testing.T, limit int) (s storage.QueueSample) {

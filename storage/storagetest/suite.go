@@ -110,6 +110,7 @@ func suite() []section {
 		{stageInspector, "reads", []group{
 			{name: "inspect", tests: inspectTests()},
 			{name: "sample", tests: sampleTests()},
+			{name: "records", tests: recordTests()},
 			{name: "blocked", tests: blockedTests()},
 			{name: "explain", tests: explainTests()},
 			{name: "retention", tests: retentionTests()},

@@ -12,9 +12,6 @@ const (
 	qSampleReady   statement = "sample_ready"
 	qSampleDelayed statement = "sample_delayed"
 	qSampleKeys    statement = "sample_keys"
-	qReportPut     statement = "report_put"
-	qReportDelete  statement = "report_delete"
-	qReportList    statement = "report_list"
 )
 
 // SampleQueue implements storage.Inspector.
@@ -37,34 +34,4 @@ func (s *Store) SampleQueue(ctx context.Context, p storage.SampleParams) (out st
 		return err
 	})
 	return out, err
-}
-
-// PutReport implements storage.Reports.
-func (s *Store) PutReport(ctx context.Context, id int64, body []byte) error {
-	return s.write(ctx, "put report", func(c *session) (_ txAction, err error) {
-		if len(body) == 0 {
-			_, err = c.exec(ctx, qReportDelete, arg("id", id))
-		} else {
-			_, err = c.exec(ctx, qReportPut, arg("id", id), arg("body", s.engine.Values.Bytes(body)))
-		}
-		return commit, err
-	})
-}
-
-// ListReports implements storage.Reports.
-func (s *Store) ListReports(ctx context.Context, maxID int64) (reports []storage.Report, err error) {
-	err = s.read(ctx, "list reports", func(c *session) error {
-		reports = nil
-		return c.each(ctx, qReportList, args(arg("last", maxID)), func(r Row) error {
-			var (
-				report       storage.Report
-				written, now time.Time
-			)
-			err := r.Scan(&report.ID, &report.Body, &written, &now)
-			report.Age = now.Sub(written)
-			reports = append(reports, report)
-			return err
-		})
-	})
-	return reports, err
 }

@@ -371,15 +371,19 @@ CREATE TABLE queuebox.marked (
 );
 ALTER TABLE queuebox.marked SET (LOCK_ESCALATION = DISABLE);
 
--- One row per replica, with the list of its workers. Row 0 asks the replicas to write their rows.
--- See docs/internals/adr/0015-worker-list.md.
-CREATE TABLE queuebox.replica_report (
-    id          bigint NOT NULL,
+-- Small values that replicas share, such as stored schedules and lists of workers. Every write sets
+-- a new random version.
+CREATE TABLE queuebox.shared_record (
+    kind        varbinary(255) NOT NULL,
+    name        varbinary(255) NOT NULL,
+    version     bigint NOT NULL,
     write_time  datetime2(6) NOT NULL,
     body        varbinary(max) NOT NULL,
-    CONSTRAINT replica_report_key PRIMARY KEY CLUSTERED (id) WITH (ALLOW_PAGE_LOCKS = OFF)
+    CONSTRAINT shared_record_name PRIMARY KEY CLUSTERED (kind, name) WITH (ALLOW_PAGE_LOCKS = OFF)
 );
-ALTER TABLE queuebox.replica_report SET (LOCK_ESCALATION = DISABLE);
+ALTER TABLE queuebox.shared_record SET (LOCK_ESCALATION = DISABLE);
+CREATE INDEX shared_record_written ON queuebox.shared_record (kind, write_time) INCLUDE (version)
+    WITH (ALLOW_PAGE_LOCKS = OFF);
 
 -- The SQL interface (E12); see docs/reference/sql.md. Through ownership chaining a client needs only
 -- EXECUTE and cannot read other workers' tokens. The procedures work in an open transaction at any

@@ -96,6 +96,7 @@ WITH ({{hints $access}})
     "message_pk" "message_id"
     "ordering_key_pk" "ordering_key_key"
     "queue_pk" "queue_key"
+    "shared_record_pk" "shared_record_name"
     "settlement_pk" "settlement_key"}}{{else}}{{$index}}{{end}}
 
 -- part: snapshot_read

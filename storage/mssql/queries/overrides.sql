@@ -129,9 +129,9 @@ OPTION (FORCE ORDER);
 SELECT @@ROWCOUNT AS changed;
 SET IDENTITY_INSERT queuebox.message OFF;
 
--- name: report_put
--- Creates or replaces a report. HOLDLOCK prevents a concurrent insert until the transaction ends.
+-- name: record_put
+-- Creates or replaces a record. HOLDLOCK prevents a concurrent insert until the transaction ends.
 -- Index: primary key.
-DELETE FROM queuebox.replica_report WITH (UPDLOCK, HOLDLOCK, ROWLOCK) WHERE id = @id;
-INSERT INTO queuebox.replica_report (id, write_time, body) VALUES (@id, {{now}}, @body);
+DELETE FROM queuebox.shared_record WITH (UPDLOCK, HOLDLOCK, ROWLOCK) WHERE kind = @kind AND name = @name;
+INSERT INTO queuebox.shared_record (kind, name, version, write_time, body) VALUES (@kind, @name, @version, {{now}}, @body);
 SELECT @@ROWCOUNT AS changed;

@@ -318,12 +318,16 @@ CREATE TABLE IF NOT EXISTS marked (
     key_id    BIGINT
 ) ENGINE=InnoDB ROW_FORMAT=DYNAMIC DEFAULT CHARSET=utf8mb4 COLLATE={{bytes}};
 
--- One row per replica, with the list of its workers. Row 0 asks the replicas to write their rows.
--- See docs/internals/adr/0015-worker-list.md.
-CREATE TABLE IF NOT EXISTS replica_report (
-    id          BIGINT NOT NULL PRIMARY KEY,
+-- Small values that replicas share, such as stored schedules and lists of workers. Every write sets
+-- a new random version.
+CREATE TABLE IF NOT EXISTS shared_record (
+    kind        VARCHAR(255) COLLATE {{bytes}} NOT NULL,
+    name        VARCHAR(255) COLLATE {{bytes}} NOT NULL,
+    version     BIGINT NOT NULL,
     write_time  DATETIME(6) NOT NULL,
-    body        MEDIUMBLOB NOT NULL
+    body        MEDIUMBLOB NOT NULL,
+    PRIMARY KEY (kind, name),
+    KEY shared_record_written (kind, write_time)
 ) ENGINE=InnoDB ROW_FORMAT=DYNAMIC DEFAULT CHARSET=utf8mb4 COLLATE={{bytes}};
 
 -- The SQL interface (E12); see docs/reference/sql.md. The procedures run with the definer's

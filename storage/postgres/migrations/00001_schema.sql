@@ -354,13 +354,17 @@ CREATE TABLE queuebox.marked (
     autovacuum_vacuum_cost_delay = 0
 );
 
--- One row per replica, with the list of its workers. Row 0 asks the replicas to write their rows.
--- See docs/internals/adr/0015-worker-list.md.
-CREATE TABLE queuebox.replica_report (
-    id          bigint PRIMARY KEY,
+-- Small values that replicas share, such as stored schedules and lists of workers. Every write sets
+-- a new random version.
+CREATE TABLE queuebox.shared_record (
+    kind        text COLLATE "C" NOT NULL,
+    name        text COLLATE "C" NOT NULL,
+    version     bigint NOT NULL,
     write_time  timestamptz NOT NULL,
-    body        bytea NOT NULL
+    body        bytea NOT NULL,
+    PRIMARY KEY (kind, name)
 );
+CREATE INDEX shared_record_written ON queuebox.shared_record (kind, write_time);
 
 -- The SQL interface for client transactions (E12); see docs/reference/sql.md. The documented
 -- functions run with their owner's privileges and a fixed search_path, so a client needs only

@@ -113,19 +113,3 @@ LEFT JOIN LATERAL (
     SELECT x.position, x.create_time, x.state FROM queuebox.dead x
     WHERE x.queue_id = $1 AND x.position = k.blocked_by LIMIT 1
 ) d ON d.state = {{state.dead}}
-
--- name: report_put
--- Creates or replaces a report.
--- Index: primary key.
-INSERT INTO queuebox.replica_report (id, write_time, body) VALUES ($1::bigint, clock_timestamp(), $2::bytea)
-ON CONFLICT (id) DO UPDATE SET write_time = excluded.write_time, body = excluded.body
-
--- name: report_delete
--- Deletes a report.
--- Index: primary key.
-DELETE FROM queuebox.replica_report r WHERE r.id = $1::bigint
-
--- name: report_list
--- Lists the reports up to the given id, with the database time.
--- Index: primary key.
-SELECT r.id, r.body, r.write_time, clock_timestamp() FROM queuebox.replica_report r WHERE r.id <= $1::bigint ORDER BY r.id

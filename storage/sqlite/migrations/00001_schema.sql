@@ -600,10 +600,14 @@ FROM (
     FROM dead WHERE action NOT IN (0, 5)
 ) AS f;
 
--- One row per replica, with the list of its workers. Row 0 asks the replicas to write their rows.
--- See docs/internals/adr/0015-worker-list.md.
-CREATE TABLE replica_report (
-    id         INTEGER PRIMARY KEY,
+-- Small values that replicas share, such as stored schedules and lists of workers. Every write sets
+-- a new random version.
+CREATE TABLE shared_record (
+    kind       TEXT    NOT NULL,
+    name       TEXT    NOT NULL,
+    version    INTEGER NOT NULL,
     write_time INTEGER NOT NULL,
     body       BLOB    NOT NULL
 ) STRICT;
+CREATE UNIQUE INDEX shared_record_name ON shared_record (kind, name);
+CREATE INDEX shared_record_written ON shared_record (kind, write_time);

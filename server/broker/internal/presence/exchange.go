@@ -2,11 +2,10 @@ package presence
 
 import (
 	"context"
+	"crypto/rand"
 	"encoding/json"
 	"errors"
 	"fmt"
-	"math"
-	"math/rand/v2"
 	"slices"
 	"time"
 
@@ -29,13 +28,17 @@ const (
 	requestTimeout = 5 * time.Second
 	// maxReportBytes limits the encoded size of the list of workers in one report.
 	maxReportBytes = 1_000_000
+	// maxReports limits the number of reports that Collect reads.
+	maxReports = 10_000
+	// recordKind is the kind of the shared records that hold the reports.
+	recordKind = "workers"
 )
 
-// A replica asks the others for reports by writing the row with id requestID. The row's body is
+// A replica asks the others for reports by writing the row named requestID. The row's body is
 // requestNew if reporting has just started, so readers must wait for the first reports. It is
 // requestExtended if the replicas were already reporting.
 const (
-	requestID                   = 0
+	requestID                   = "ask" // sorts before the names of the reports
 	requestNew, requestExtended = "new", "extended"
 )
 
@@ -52,16 +55,15 @@ type report struct {
 type Exchange struct {
 	*Table
 
-	store     storage.Reports
-	id        int64
+	store     storage.Records
+	id        string
 	replica   string
 	published bool // reports were requested at the last Publish, so this replica may have a row
 }
 
 // NewExchange returns an Exchange with an empty Table. The replica name need not be unique.
-func NewExchange(store storage.Reports, replica string, now func() time.Time) *Exchange {
-	id := 1 + rand.Int64N(math.MaxInt64) //nolint:gosec // the id is not a secret
-	return &Exchange{Table: NewTable(now), store: store, id: id, replica: replica}
+func NewExchange(store storage.Records, replica string, now func() time.Time) *Exchange {
+	return &Exchange{Table: NewTable(now), store: store, id: "replica/" + rand.Text(), replica: replica}
 }
 
 // Publish removes idle workers from the table. It then writes this replica's report if any replica
@@ -73,9 +75,9 @@ func (x *Exchange) Publish(ctx context.Context) error {
 			return nil
 		}
 		x.published = false
-		return x.store.PutReport(ctx, x.id, nil)
+		return x.put(ctx, x.id, nil)
 	}
-	rows, err := x.store.ListReports(ctx, requestID)
+	rows, err := x.store.GetRecords(ctx, recordKind, []string{requestID})
 	if err != nil {
 		return err
 	}
@@ -86,14 +88,18 @@ func (x *Exchange) Publish(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	return x.store.PutReport(ctx, x.id, body)
+	return x.put(ctx, x.id, body)
+}
+
+func (x *Exchange) put(ctx context.Context, name string, body []byte) error {
+	return x.store.PutRecord(ctx, storage.PutRecordParams{Kind: recordKind, Name: name, Body: body, IfVersion: storage.AnyVersion})
 }
 
 // requested returns true if the first of rows is an unexpired request for worker reports. It uses
 // the absolute value of the row's age, because the age can be negative after the database clock has
 // been set back.
-func requested(rows []storage.Report) bool {
-	return len(rows) > 0 && rows[0].ID == requestID && rows[0].Age.Abs() < requestTTL
+func requested(rows []storage.Record) bool {
+	return len(rows) > 0 && rows[0].Name == requestID && rows[0].Age.Abs() < requestTTL
 }
 
 // encode returns this replica's report as JSON, with the list of workers truncated to
@@ -157,7 +163,7 @@ func (v *View) add(r report, age time.Duration) {
 // Collect requests reports and waits up to firstWait before reading them.
 func (x *Exchange) Collect(ctx context.Context) (View, error) {
 	v := View{Queues: map[string][]Activity{}}
-	rows, err := x.store.ListReports(ctx, math.MaxInt64)
+	rows, err := x.store.ListRecords(ctx, storage.RecordRange{Kind: recordKind}, maxReports)
 	if err != nil {
 		return v, err
 	}
@@ -170,14 +176,14 @@ func (x *Exchange) Collect(ctx context.Context) (View, error) {
 		if err := retry.Sleep(ctx, wait); err != nil {
 			return v, err
 		}
-		if rows, err = x.store.ListReports(ctx, math.MaxInt64); err != nil {
+		if rows, err = x.store.ListRecords(ctx, storage.RecordRange{Kind: recordKind}, maxReports); err != nil {
 			return v, err
 		}
 	}
 	for _, row := range rows {
 		var r report
 		switch age := row.Age.Abs(); {
-		case row.ID == requestID || row.ID == x.id || age > Linger:
+		case row.Name == requestID || row.Name == x.id || age > Linger:
 		case json.Unmarshal(row.Body, &r) != nil:
 			v.warn("the report of a replica is unreadable, so its workers are missing")
 		case age > staleAfter:
@@ -191,7 +197,7 @@ func (x *Exchange) Collect(ctx context.Context) (View, error) {
 
 // request asks the replicas to start or continue reporting, and returns how long to wait for their
 // reports. Whenever it writes the request row, it also deletes outdated reports.
-func (x *Exchange) request(ctx context.Context, rows []storage.Report) (wait time.Duration, err error) {
+func (x *Exchange) request(ctx context.Context, rows []storage.Record) (wait time.Duration, err error) {
 	body, wait := requestNew, firstWait
 	switch {
 	case !requested(rows):
@@ -205,13 +211,13 @@ func (x *Exchange) request(ctx context.Context, rows []storage.Report) (wait tim
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	for _, row := range rows {
-		if row.ID != requestID && row.Age.Abs() > requestTTL {
-			if err := x.store.PutReport(ctx, row.ID, nil); err != nil {
+		if row.Name != requestID && row.Age.Abs() > requestTTL {
+			if err := x.put(ctx, row.Name, nil); err != nil {
 				return 0, err
 			}
 		}
 	}
-	return wait, x.store.PutReport(ctx, requestID, []byte(body))
+	return wait, x.put(ctx, requestID, []byte(body))
 }
 
 // WithLocal returns a copy of remote with this replica's workers added. If queue is not empty, the

@@ -123,18 +123,3 @@ SELECT {{top ":limit"}} {{sample_columns}}
 FROM queuebox.message AS m {{scan "message_delayed" "dirty"}}
 WHERE m.queue_id = :queue_id AND m.stage = {{stage.delayed}}
 ORDER BY m.ready_time, m.id {{limit ":limit"}}
-
--- name: report_put
--- Creates or replaces a report.
--- Index: primary key.
-REPLACE INTO queuebox.replica_report (id, write_time, body) VALUES (:id, {{now}}, :body)
-
--- name: report_list
--- Lists the reports up to the given id, with the database time.
--- Index: primary key.
-SELECT r.id, r.body, r.write_time, {{now}} AS now FROM queuebox.replica_report AS r WHERE r.id <= :last ORDER BY r.id
-
--- name: report_delete
--- Deletes a report.
--- Index: primary key.
-DELETE FROM queuebox.replica_report WHERE id = :id
