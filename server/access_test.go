@@ -73,7 +73,7 @@ func testRoleMatrix(t *testing.T, transport string) {
 				if role == "observer" {
 					require.NotContains(t, got, `"payload"`)
 				}
-				if roles[0] == "admin" {
+				if roles[0] == "admin" || role == "admin" && len(roles) == 1 && strings.HasSuffix(name, "Schedule") {
 					require.Regexp(t, "msg=audit action="+name+" outcome=ok principal=admin queue="+allowed.queue+` peer=127\S+ request_id=\w`, h.log.String())
 				}
 				allowed.queue += ".missing"
@@ -168,7 +168,7 @@ type target struct {
 	claim broker.ClaimRef
 }
 
-// newTarget creates a queue with one claimed, one dead and one pending message.
+// newTarget creates a queue with a schedule and one claimed, one dead and one pending message.
 func (h *roleHarness) newTarget(queue string) target {
 	b, ctx := h.server.Broker(), h.ctx()
 	_, err := b.Enqueue(ctx, h.root, slices.Repeat([]broker.NewMessage{{Queue: queue, Payload: []byte("x")}}, 3))
@@ -177,6 +177,8 @@ func (h *roleHarness) newTarget(queue string) target {
 	require.NoError(h.t, err)
 	require.Len(h.t, res.Messages, 2)
 	_, _, err = b.SettleOne(ctx, h.root, broker.Settlement{Queue: queue, Claim: broker.RefOf(res.Messages[1]), Action: storage.ActionDeadLetter})
+	require.NoError(h.t, err)
+	_, err = b.PutSchedule(ctx, h.root, broker.ScheduleSpec{Queue: queue, Name: "s", Cron: "0 0 29 2 *", Payload: []byte("x")})
 	require.NoError(h.t, err)
 	return target{queue, broker.RefOf(res.Messages[0])}
 }
@@ -193,7 +195,9 @@ func (h *roleHarness) requireDenied(t *testing.T, role string, rpc protoreflect.
 		require.NoError(t, err)
 		_, err = b.GetQueue(t.Context(), h.root, missing.queue)
 		require.ErrorContains(t, err, "QUEUE_NOT_FOUND")
-		return []any{q, ms}
+		schedule, err := b.GetSchedule(t.Context(), h.root, existing.queue, "s", true)
+		require.NoError(t, err)
+		return []any{q, ms, schedule}
 	}
 	before, got := state(), h.invoke(t, role, rpc, existing)
 	require.Contains(t, got, "PERMISSION_DENIED", "%s on %s", role, existing.queue)
@@ -243,9 +247,10 @@ func requestJSON(d protoreflect.MessageDescriptor, to target) string {
 	values := map[protoreflect.Name]string{
 		"queue": `"` + to.queue + `"`, "message_id": `"` + to.claim.MessageID + `"`, "claim_token": `"` + to.claim.Token + `"`,
 		"sequence": "1", "credit": "1", "wait_ms": "1", "force": "true", "all": "true", "paused": "true", "update_mask": `"paused"`,
+		"name": `"s"`, "cron": `"@yearly"`,
 		"filter": `{"min_create_time": "2000-01-01T00:00:00Z"}`,
 	}
-	nested := []protoreflect.Name{"queue", "requests", "items", "renewals", "complete", "start"}
+	nested := []protoreflect.Name{"queue", "requests", "items", "renewals", "complete", "start", "schedule"}
 	var fields []string
 	for i := range d.Fields().Len() {
 		f := d.Fields().Get(i)

@@ -137,7 +137,7 @@ func New(cfg Config, opts ...grpc.ServerOption) (*Server, error) {
 	if err != nil {
 		return nil, err
 	}
-	s.grpc, err = grpcapi.New(b, grpcapi.Config{Config: cfg.Config, MaxConnectionAge: cfg.MaxConnectionAge, Authenticator: s.authn, Limiter: limiter, Relay: s.relay, Options: opts})
+	s.grpc, err = grpcapi.New(b, grpcapi.Config{Config: cfg.Config, MaxConnectionAge: cfg.MaxConnectionAge, Authenticator: s.authn, Limiter: limiter, Options: opts})
 	if err != nil {
 		return nil, err
 	}

@@ -39,6 +39,13 @@ const (
 	actExplainQueue
 	actListWorkers
 	actListSchedules
+	actGetSchedule
+	actPreviewSchedule
+	actPutSchedule
+	actDeleteSchedule
+	actPauseSchedule
+	actResumeSchedule
+	actRunSchedule
 	actListRefused
 	actReadPayloads
 	actCreateQueue
@@ -81,7 +88,14 @@ var rules = [...]struct {
 	actExplainMessage:    {"ExplainMessage", []auth.Role{auth.Observer}},
 	actExplainQueue:      {"ExplainQueue", []auth.Role{auth.Observer}},
 	actListWorkers:       {"ListWorkers", []auth.Role{auth.Observer}},
-	actListSchedules:     {"ListSchedules", []auth.Role{auth.Observer}},
+	actListSchedules:     {"ListSchedules", []auth.Role{auth.Producer, auth.Observer}},
+	actGetSchedule:       {"GetSchedule", []auth.Role{auth.Producer, auth.Observer}},
+	actPreviewSchedule:   {"PreviewSchedule", []auth.Role{auth.Producer, auth.Observer}},
+	actPutSchedule:       {"PutSchedule", []auth.Role{auth.Producer}},
+	actDeleteSchedule:    {"DeleteSchedule", []auth.Role{auth.Producer}},
+	actPauseSchedule:     {"PauseSchedule", []auth.Role{auth.Producer}},
+	actResumeSchedule:    {"ResumeSchedule", []auth.Role{auth.Producer}},
+	actRunSchedule:       {"RunSchedule", []auth.Role{auth.Producer}},
 	actListRefused:       {"ListRefusedMessages", []auth.Role{auth.Observer}},
 	actReadPayloads:      {"ReadPayloads", []auth.Role{auth.Admin}},
 	actCreateQueue:       {"CreateQueue", []auth.Role{auth.Admin}},

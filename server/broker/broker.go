@@ -73,6 +73,7 @@ type Broker struct {
 	*Queues
 	*Inspector
 	*Operator
+	*Schedules
 
 	env         *env
 	maintenance *maintenance.Runner
@@ -145,10 +146,11 @@ func New(cfg Config) (*Broker, error) {
 	}
 	e.counts = counts.New(e.life, counting)
 	e.refused = newRefusedCache(e)
+	b.Schedules = newSchedules(b)
 	b.maintenance = maintenance.New(maintenance.Config{
 		Store: store, Idle: idle, Waker: e.dispatch, Keyed: e.keyed, Leases: e.leases,
 		LargeQueue: e.counts.Prefetch, Prune: b.prune, ReportWorkers: e.workers.Publish, QueueName: e.queueName,
-		Swept: e.recordSwept, Finished: e.recordFinished, Ingest: e.ingest,
+		Swept: e.recordSwept, Finished: e.recordFinished, Ingest: e.ingest, SyncSchedules: b.sync,
 		StatementTimeout: statementTimeout, Logger: e.log, Now: now, Jitter: rand.Float64,
 	})
 	batcher := batch.New(e.life, batch.Config{
@@ -191,8 +193,10 @@ func New(cfg Config) (*Broker, error) {
 	return b, nil
 }
 
-// Run exchanges notifications with other replicas and runs the maintenance jobs until ctx ends. It
-// then aborts running storage calls and waits for the broker's goroutines. It must be called
+// Run exchanges notifications with other replicas, and runs the maintenance jobs and the stored
+// schedules, until ctx ends.
+//
+// It then aborts running storage calls and waits for the broker's goroutines. It must be called
 // exactly once and does not close the store. For a graceful stop, call [Broker.Drain] and
 // [Broker.Flush] before ending ctx.
 func (b *Broker) Run(ctx context.Context) {
@@ -202,6 +206,7 @@ func (b *Broker) Run(ctx context.Context) {
 	wg.Go(func() { b.env.leases.Run(ctx) })
 	wg.Go(func() { b.env.finishes.run(ctx, b.env) })
 	wg.Go(func() { b.maintenance.Run(ctx) })
+	wg.Go(func() { b.runner.Run(ctx, ctx) })
 	<-ctx.Done()
 	b.Drain()
 	b.stop()

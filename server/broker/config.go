@@ -53,6 +53,9 @@ type Config struct {
 	CreateQueues bool
 	// MaxQueues limits the number of queues, however they are created. Zero means no limit.
 	MaxQueues int
+	// MaxSchedules limits the stored schedules of each queue. Concurrent requests can exceed it
+	// slightly. Zero means no limit.
+	MaxSchedules int
 	// QueueDefaults holds the default queue settings. They apply to queues that an enqueue creates
 	// and to unset fields of QueueSpec.Settings.
 	QueueDefaults storage.QueueSettings
@@ -90,6 +93,7 @@ func DefaultConfig() Config {
 		Replica:      fmt.Sprintf("%s/%d", host, os.Getpid()),
 		CreateQueues: true,
 		MaxQueues:    10_000,
+		MaxSchedules: 10_000,
 		QueueDefaults: storage.QueueSettings{
 			DefaultLease:       30 * time.Second,
 			MinLease:           time.Second,

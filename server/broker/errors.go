@@ -42,6 +42,9 @@ const (
 	ReasonPermissionDenied     Reason = "PERMISSION_DENIED"
 	ReasonUnimplemented        Reason = "UNIMPLEMENTED"
 	ReasonETagMismatch         Reason = "ETAG_MISMATCH"
+	ReasonScheduleNotFound     Reason = "SCHEDULE_NOT_FOUND"
+	ReasonScheduleReadOnly     Reason = "SCHEDULE_READ_ONLY"
+	ReasonScheduleLimit        Reason = "SCHEDULE_LIMIT"
 	ReasonInternal             Reason = "INTERNAL"
 )
 

@@ -127,18 +127,20 @@ func newMetrics(maxQueueLabels int) *metrics {
 	return m
 }
 
+// observe adds a gauge whose value is computed at scrape time.
+func (m *metrics) observe(name, help string, labels prometheus.Labels, value func() int) {
+	opts := prometheus.GaugeOpts{Name: name, Help: help, ConstLabels: labels}
+	m.collectors = append(m.collectors, prometheus.NewGaugeFunc(opts, func() float64 { return float64(value()) }))
+}
+
 // observeState adds the gauges that are computed at scrape time.
 func (m *metrics) observeState(e *env, b *batch.Batcher) {
-	add := func(name, help string, labels prometheus.Labels, value func() int) {
-		opts := prometheus.GaugeOpts{Name: name, Help: help, ConstLabels: labels}
-		m.collectors = append(m.collectors, prometheus.NewGaugeFunc(opts, func() float64 { return float64(value()) }))
-	}
-	add("queuebox_build_info", "Always 1, labeled with the version and storage backend.",
+	m.observe("queuebox_build_info", "Always 1, labeled with the version and storage backend.",
 		prometheus.Labels{"version": e.cfg.Version, "storage": e.cfg.Store.Capabilities().Name}, func() int { return 1 })
-	add("queuebox_waiting_claims", "Claims waiting on this replica.", nil, e.dispatch.Waiters)
-	add("queuebox_watched_claims", "Claims that streams watch for revocation or cancellation.", nil, e.leases.Watched)
+	m.observe("queuebox_waiting_claims", "Claims waiting on this replica.", nil, e.dispatch.Waiters)
+	m.observe("queuebox_watched_claims", "Claims that streams watch for revocation or cancellation.", nil, e.leases.Watched)
 	for lane := range m.lanes {
-		add("queuebox_batch_waiting", "Messages waiting for the next batch.", prometheus.Labels{"lane": lane}, func() (n int) {
+		m.observe("queuebox_batch_waiting", "Messages waiting for the next batch.", prometheus.Labels{"lane": lane}, func() (n int) {
 			b.Waiting(func(name string, items int) {
 				if name == lane {
 					n += items

@@ -52,17 +52,7 @@ func (b *Broker) GaugeCounts() map[string]storage.QueueStats {
 // Observable returns a function that reports whether the caller has the observer role on a queue.
 // Observable returns an error if the caller has that role on no queue.
 func (b *Broker) Observable(ctx context.Context, c Caller) (func(queue string) bool, error) {
-	return b.observable(ctx, c, actListQueues)
-}
-
-// ObservableSchedules is like Observable, but errors and the audit log report the operation as
-// ListSchedules.
-func (b *Broker) ObservableSchedules(ctx context.Context, c Caller) (func(queue string) bool, error) {
-	return b.observable(ctx, c, actListSchedules)
-}
-
-func (b *Broker) observable(ctx context.Context, c Caller, a action) (func(queue string) bool, error) {
-	if err := b.env.beginUnscoped(ctx, &c, a); err != nil {
+	if err := b.env.beginUnscoped(ctx, &c, actListQueues); err != nil {
 		return nil, err
 	}
 	return func(queue string) bool { return b.env.permits(&c, queue) }, nil

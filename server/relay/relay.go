@@ -64,7 +64,7 @@ type Relay struct {
 func New(c *Config, opts Options) (*Relay, error) {
 	r := &Relay{
 		Options: opts, caller: broker.Caller{Principal: auth.Unrestricted("relay")},
-		now: time.Now, //nolint:forbidigo // measures intervals and the offset from the database clock
+		now: time.Now, //nolint:forbidigo // measures intervals only
 	}
 	if c == nil {
 		c = &Config{}
@@ -84,6 +84,11 @@ func (r *Relay) adopt(c *Config) {
 		s.base().attach(r, c)
 		s.initMetrics()
 	}
+	files := make([]*broker.FileSchedule, len(c.schedules))
+	for i, s := range c.schedules {
+		files[i] = s.file
+	}
+	r.Broker.SetFileSchedules(files)
 	r.config.Store(c)
 }
 

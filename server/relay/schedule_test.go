@@ -108,7 +108,7 @@ func (c *scheduleCluster) requirePending(want string) {
 	c.t.Helper()
 	var got []string
 	for _, m := range c.messages(storage.StatePending) {
-		got = append(got, m.Attributes[tickAttribute][11:16])
+		got = append(got, m.Attributes["scheduled-time"][11:16])
 	}
 	require.Equal(c.t, want, strings.Join(got, " "))
 }

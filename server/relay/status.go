@@ -64,15 +64,6 @@ func (r *Relay) Status(ctx context.Context, c broker.Caller) ([]StageStatus, err
 	return r.status(observable), nil
 }
 
-// Schedules is like Status, but describes only the schedules.
-func (r *Relay) Schedules(ctx context.Context, c broker.Caller) ([]StageStatus, error) {
-	observable, err := r.Broker.ObservableSchedules(ctx, c)
-	if err != nil {
-		return nil, err
-	}
-	return slices.DeleteFunc(r.status(observable), func(s StageStatus) bool { return s.Kind != KindSchedule }), nil
-}
-
 // describeOutage describes why this replica has stopped sending a queue's messages to their
 // destination. It returns "" if sending is not suspended.
 func (r *Relay) describeOutage(queue string) string {

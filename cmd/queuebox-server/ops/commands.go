@@ -7,7 +7,7 @@ type Commands struct {
 	Groups     groupsCmd     `cmd:"" group:"Administration" help:"List a queue's largest groups."`
 	Refused    refusedCmd    `cmd:"" group:"Administration" help:"Refused messages from client transactions: list, retry, discard."`
 	Workers    workersCmd    `cmd:"" group:"Administration" help:"Workers: list."`
-	Schedules  schedulesCmd  `cmd:"" group:"Administration" help:"Schedules: list."`
+	Schedules  schedulesCmd  `cmd:"" group:"Administration" help:"Schedules: list, get, put, delete, pause, resume, run, preview."`
 	Enqueue    enqueueCmd    `cmd:"" group:"Administration" help:"Enqueue one message, from a flag, a file or standard input."`
 	Explain    explainCmd    `cmd:"" group:"Administration" help:"Explain why a queue is stuck or a message is not being delivered."`
 	Redrive    redriveCmd    `cmd:"" group:"Administration" help:"Requeue dead messages that match a filter."`

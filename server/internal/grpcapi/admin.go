@@ -5,7 +5,6 @@ import (
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 	"github.com/queuebox/queuebox/server/broker"
-	"github.com/queuebox/queuebox/server/relay"
 	"github.com/queuebox/queuebox/storage"
 )
 
@@ -13,7 +12,6 @@ type adminService struct {
 	queueboxv1.UnimplementedAdminServiceServer
 	*connections
 	broker *broker.Broker
-	relay  *relay.Relay
 }
 
 func (s *adminService) CreateQueue(ctx context.Context, req *queueboxv1.CreateQueueRequest) (*queueboxv1.CreateQueueResponse, error) {

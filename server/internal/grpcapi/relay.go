@@ -7,19 +7,6 @@ import (
 	"github.com/queuebox/queuebox/server/broker"
 )
 
-func (s *adminService) ListSchedules(ctx context.Context, _ *queueboxv1.ListSchedulesRequest) (*queueboxv1.ListSchedulesResponse, error) {
-	stages, err := s.relay.Schedules(ctx, s.caller(ctx))
-	if err != nil {
-		return nil, err
-	}
-	schedules := make([]*queueboxv1.Schedule, len(stages))
-	for i := range stages {
-		st := &stages[i]
-		schedules[i] = &queueboxv1.Schedule{Name: st.Name, Queue: st.Queue, Timing: st.Schedule, NextRunTime: toTime(st.NextRun)}
-	}
-	return &queueboxv1.ListSchedulesResponse{Schedules: schedules}, nil
-}
-
 func (s *adminService) ReplayMessages(ctx context.Context, req *queueboxv1.ReplayMessagesRequest) (*queueboxv1.ReplayMessagesResponse, error) {
 	res, err := s.broker.Replay(ctx, s.caller(ctx), broker.BulkRequest{
 		Queue: req.GetQueue(), Filter: fromFilter(req.GetFilter()), MaxMessages: int64(req.GetMaxMessages()), DryRun: req.GetDryRun(),

@@ -22,7 +22,6 @@ import (
 	"github.com/queuebox/queuebox/server/authn"
 	"github.com/queuebox/queuebox/server/broker"
 	"github.com/queuebox/queuebox/server/internal/connlimit"
-	"github.com/queuebox/queuebox/server/relay"
 	"github.com/queuebox/queuebox/storage/observe"
 )
 
@@ -56,8 +55,6 @@ type Config struct {
 	Authenticator *authn.Authenticator
 	// Limiter limits the connections and their buffers.
 	Limiter *connlimit.Limiter
-	// Relay provides the schedules that the ListSchedules RPC returns. It must not be nil.
-	Relay *relay.Relay
 	// Options are applied after the built-in options.
 	Options []grpc.ServerOption
 }
@@ -117,7 +114,7 @@ func New(b *broker.Broker, cfg Config) (*Server, error) {
 	}{
 		{&queueboxv1.ProducerService_ServiceDesc, &producerService{connections: s.conns, broker: b}},
 		{&queueboxv1.WorkerService_ServiceDesc, &workerService{connections: s.conns, broker: b, errors: mapper}},
-		{&queueboxv1.AdminService_ServiceDesc, &adminService{connections: s.conns, broker: b, relay: cfg.Relay}},
+		{&queueboxv1.AdminService_ServiceDesc, &adminService{connections: s.conns, broker: b}},
 	} {
 		s.RegisterService(wrapHandlers(service.desc, guard.admit), service.impl)
 		if err := s.Gateway.register(service.desc, service.impl); err != nil {

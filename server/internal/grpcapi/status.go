@@ -28,15 +28,16 @@ const (
 // codeOf maps a reason to its gRPC code. A test compares it with docs/reference/errors.md.
 func codeOf(r broker.Reason) codes.Code {
 	switch r {
-	case broker.ReasonClaimLost, broker.ReasonClaimSettled, broker.ReasonClaimIDReused, broker.ReasonMessageState, broker.ReasonQueueNotEmpty:
+	case broker.ReasonClaimLost, broker.ReasonClaimSettled, broker.ReasonClaimIDReused, broker.ReasonMessageState, broker.ReasonQueueNotEmpty,
+		broker.ReasonScheduleReadOnly:
 		return codes.FailedPrecondition
-	case broker.ReasonMessageNotFound, broker.ReasonQueueNotFound:
+	case broker.ReasonMessageNotFound, broker.ReasonQueueNotFound, broker.ReasonScheduleNotFound:
 		return codes.NotFound
 	case broker.ReasonIdempotencyKeyReused, broker.ReasonQueueExists:
 		return codes.AlreadyExists
 	case broker.ReasonInvalidArgument, broker.ReasonPayloadTooLarge, broker.ReasonLeaseOutOfRange:
 		return codes.InvalidArgument
-	case broker.ReasonTooManyWaiters, broker.ReasonQueueFull, broker.ReasonQueueLimit, broker.ReasonPrincipalLimit:
+	case broker.ReasonTooManyWaiters, broker.ReasonQueueFull, broker.ReasonQueueLimit, broker.ReasonScheduleLimit, broker.ReasonPrincipalLimit:
 		return codes.ResourceExhausted
 	case broker.ReasonStorageUnavailable, broker.ReasonDraining, broker.ReasonIssuerUnavailable:
 		return codes.Unavailable

@@ -18,6 +18,7 @@ const (
 	// How long each job pauses after it has processed all of its rows.
 	sweepInterval     = time.Second
 	retentionInterval = 10 * time.Second
+	schedulesInterval = 5 * time.Second
 	backendInterval   = time.Minute
 
 	// backendTimeout limits one Maintain call, which runs many small statements.
@@ -51,6 +52,7 @@ func (r *Runner) jobs() []job {
 		{name: "ingest", timeout: timeout, step: r.polled(r.ingest), wake: r.wakeIngest},
 		{name: "finish", timeout: timeout, step: r.polled(r.finish), wake: r.wakeFinish},
 		{name: "workers", timeout: timeout, step: r.reportWorkers, runWhenIdle: true},
+		{name: "schedules", timeout: timeout, step: r.syncSchedules},
 		deleted,
 	}
 }
@@ -217,6 +219,13 @@ func (r *Runner) maintainBackend(ctx context.Context, _ bool) (time.Duration, er
 
 func (r *Runner) reportWorkers(ctx context.Context, _ bool) (time.Duration, error) {
 	return presence.Interval, r.cfg.ReportWorkers(ctx)
+}
+
+func (r *Runner) syncSchedules(ctx context.Context, _ bool) (time.Duration, error) {
+	if r.cfg.SyncSchedules == nil {
+		return 0, storage.ErrNotSupported
+	}
+	return r.jitter(schedulesInterval, 5), r.cfg.SyncSchedules(ctx)
 }
 
 // clearDeleted removes one batch of the rows of deleted queues. After the last batch, it frees the

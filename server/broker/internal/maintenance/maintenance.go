@@ -41,7 +41,7 @@ type Waker interface {
 	Overdue(queueID int64, ready time.Time)
 }
 
-// Config configures a Runner. All fields except Idle are required.
+// Config configures a Runner. All fields except Idle and SyncSchedules are required.
 type Config struct {
 	Store Store
 	Waker Waker
@@ -67,6 +67,8 @@ type Config struct {
 	// ReportWorkers writes a list of this replica's workers to the database, if any replica has
 	// requested the list.
 	ReportWorkers func(context.Context) error
+	// SyncSchedules reads the stored schedules that other replicas have changed.
+	SyncSchedules func(context.Context) error
 
 	StatementTimeout time.Duration
 	Logger           *slog.Logger
