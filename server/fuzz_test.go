@@ -117,6 +117,9 @@ func fillRequest(m protoreflect.Message, number int64) {
 		field := m.Descriptor().Fields().Get(i)
 		var value protoreflect.Value
 		switch inner := field.Message(); {
+		case field.IsMap() && field.MapValue().Message() != nil:
+			fillRequest(m.Mutable(field).Map().Mutable(protoreflect.ValueOf("k").MapKey()).Message(), number)
+			continue
 		case field.IsMap():
 			m.Mutable(field).Map().Set(protoreflect.ValueOf("k").MapKey(), protoreflect.ValueOf("v"))
 			continue
