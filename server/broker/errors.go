@@ -60,7 +60,7 @@ func (r Reason) RetryDelay() time.Duration {
 		return time.Second
 	case ReasonQueueFull:
 		return 5 * time.Second
-	case ReasonQueueLimit:
+	case ReasonQueueLimit, ReasonScheduleLimit:
 		return time.Minute
 	default:
 		return 0

@@ -43,8 +43,14 @@ func (h *harness) pauseSchedule(paused bool) {
 // ticks lists the messages of a queue as the second of their tick followed by their payload.
 func (h *harness) ticks(queue string) string {
 	h.t.Helper()
-	ms, _, err := h.ListMessages(h.t.Context(), Caller{}, ListRequest{Queue: queue, IncludePayload: true, Page: Page{Size: 1000}})
-	require.NoError(h.t, err)
+	var ms []storage.Message
+	for r := (ListRequest{Queue: queue, IncludePayload: true}); ; {
+		page, token, err := h.ListMessages(h.t.Context(), Caller{}, r)
+		require.NoError(h.t, err)
+		if ms, r.Page.Token = append(ms, page...), token; token == "" {
+			break
+		}
+	}
 	var got []string
 	for _, m := range slices.Backward(ms) {
 		got = append(got, m.Attributes["scheduled-time"][17:19]+string(m.Payload))
