@@ -117,7 +117,7 @@ func TestEverySettingHasAFlag(t *testing.T) {
 		}
 	}
 
-	values := map[string]string{"ordering": "block-on-dead", "retry-multiplier": "3", "retry-jitter": "0.3", "max-claims-per-second": "2.5"}
+	values := map[string]string{"ordering": "block-on-dead", "retry-multiplier": "3", "retry-jitter": "0.3", "max-claims-per-second": "2.5", "group-override": "a=7"}
 	for _, s := range settingFlags() {
 		value := "7"
 		if given, ok := values[s.flag]; ok {
