@@ -191,10 +191,11 @@ func parameterType(l dbSchema, statement, name string) string {
 	switch {
 	case slices.Contains([]string{"list", "claim_ids", "reason_codes", "error_contains", "reason"}, name):
 		return "nvarchar(max)"
-	case name == "now", name == "until", strings.HasSuffix(name, "_time"), name == "from" && strings.HasPrefix(statement, "retain_"),
-		name == "after" && strings.HasPrefix(statement, "count_"):
+	case name == "now", name == "since", name == "until", strings.HasSuffix(name, "_time"),
+		name == "from" && strings.HasPrefix(statement, "retain_"), name == "after" && strings.HasPrefix(statement, "count_"):
 		return "datetime2(6)"
-	case name == "payloads", name == "after" && statement == "queue_list":
+	case name == "payloads", name == "after" && statement == "queue_list",
+		(name == "after" || name == "before") && strings.HasPrefix(statement, "record_"):
 		return "varbinary(256)"
 	case name == "payload":
 		return "bit"
