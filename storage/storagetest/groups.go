@@ -32,6 +32,7 @@ func groupTests() []testCase {
 		{name: "G6_rate_spaces_members", clocks: settable, run: groupRate},
 		{name: "G6_rate_covers_retries_and_idle_groups", clocks: settable, run: groupRateRemembers},
 		{name: "G6_distant_member_delays_no_other", clocks: settable, run: groupRateDelayed},
+		{name: "G6_cancelled_members_do_not_reset_the_rate", clocks: settable, run: groupRateCancelled},
 		{name: "G1_M6_groups_are_inspected", clocks: settable, run: groupInspect},
 		{name: "G1_G4_E12_transactional_members", clocks: settable, run: groupIngest, stage: stageClientTx, needs: capEnqueueTx},
 		{name: "G3_E12_transactional_settlement_frees_the_slot", clocks: settable, run: groupMarks, stage: stageClientTx, needs: capClientTx},
@@ -308,6 +309,21 @@ func groupRateRemembers(t *testing.T, e *env) {
 	ref = e.enqueueOne(t, grouped("a"))
 	e.requireEmptyClaim(t)
 	e.advance(t, time.Second)
+	e.claimExactly(t, ref)
+}
+
+func groupRateCancelled(t *testing.T, e *env) {
+	e.limitGroups(t, 0, 0.2)
+	e.complete(t, e.claimExactly(t, e.enqueueOne(t, grouped("a")))[0])
+	for range 10 {
+		ref := e.enqueueOne(t, grouped("a"))
+		e.requireEmptyClaim(t)
+		e.cancel(t, ref)
+	}
+	// Only the first of those members was admitted and used up an interval.
+	ref := e.enqueueOne(t, grouped("a"))
+	e.advance(t, 10*time.Second)
+	e.sweepKeys(t, 100)
 	e.claimExactly(t, ref)
 }
 

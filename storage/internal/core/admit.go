@@ -143,6 +143,11 @@ func (g *Group) Admit() (admit []Member) {
 	for _, m := range g.Waiting[:min(max(g.free(), 0), len(g.Waiting))] {
 		at := Later(m.due(g.Now), next)
 		if g.Limit.MaxClaimsPerSecond > 0 {
+			// Members that are cancelled or expire before their time leave the window but have
+			// advanced NextTime. It must stay within the range that g.next trusts.
+			if next.Sub(g.Now) > time.Duration(g.window())*g.interval() {
+				break
+			}
 			// A distant member would make all that arrive after it wait. It is admitted once due.
 			if at.Sub(next) > min(g.interval(), time.Second) {
 				break
