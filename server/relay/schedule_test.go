@@ -306,6 +306,7 @@ func TestRL1InvalidSchedules(t *testing.T) {
 			`every: 500ms`:                                          "schedules.s.every:",
 			`every: 1d, time-zone: Asia/Tokyo`:                      "schedules.s.time-zone: has no effect",
 			`cron: "@daily", time-zone: Local`:                      "schedules.s.time-zone:",
+			`cron: "@daily", time-zone: localtime`:                  "schedules.s.time-zone:",
 			`cron: "@daily", time-zone: Berlin`:                     "schedules.s.time-zone:",
 			`cron: 0 0 0 * * *`:                                     "schedules.s.cron:",
 			`cron: 0 0 30 2 *`:                                      "no date matches",

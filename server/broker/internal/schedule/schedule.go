@@ -95,14 +95,14 @@ func problem(option, format string, args ...any) *Problem {
 // Zones lets schedules share time zones, which take kilobytes each. The zero value is ready to use.
 type Zones struct{ loaded sync.Map }
 
-// load returns nil for an unknown zone, and for "Local", which could differ between replicas.
+// load returns nil for an unknown zone, and for the host's own, which can differ between replicas.
 func (z *Zones) load(name string) *time.Location {
 	if zone, ok := z.loaded.Load(name); ok {
 		return zone.(*time.Location)
 	}
 	zone, err := time.LoadLocation(name)
 	// A zone file has any number of unclean paths, which would fill the cache.
-	if err != nil || name == "Local" || name != "" && name != path.Clean(name) {
+	if err != nil || name == "Local" || name == "localtime" || name != "" && name != path.Clean(name) {
 		return nil
 	}
 	z.loaded.Store(name, zone)
