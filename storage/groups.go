@@ -7,9 +7,9 @@ import (
 	"time"
 )
 
-// A group is stored as an ordering key whose name is GroupPrefix followed by the group's name, so
-// that both share their locking, promotion and repair. Such a name is called a stored key. An
-// ordering key must not start with GroupPrefix, which is the ASCII group separator.
+// GroupPrefix is the ASCII group separator. A group is stored as an ordering key whose name is this
+// prefix followed by the group's name, so that both share their locking, promotion and repair. Such
+// a name is called a stored key. An ordering key must not start with the prefix.
 const GroupPrefix = "\x1d"
 
 // MaxGroupLimit is the largest [GroupLimit.MaxInFlight].

@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"reflect"
 	"runtime"
 	"testing"
 	"time"
@@ -248,7 +249,7 @@ func TestHandle_HidesItsTokenAndKeepsItsOwnMessage(t *testing.T) {
 		require.NoError(t, errorOf(h.Complete(t.Context())))
 		req := f.seen("complete")[0].req.(*queueboxv1.CompleteRequest)
 		require.Equal(t, []string{"q", "m1"}, []string{req.GetQueue(), req.GetMessageId()})
-		require.NotContains(t, fmt.Sprintf("%+v %#v %+v", h, h, *h), req.GetClaimToken())
+		require.NotContains(t, fmt.Sprintf("%+v %#v %+v", h, h, reflect.ValueOf(h).Elem()), req.GetClaimToken())
 	})
 }
 

@@ -17,12 +17,12 @@ import (
 
 // The fake clock of these tests starts at a whole minute.
 
-func everySeconds(n time.Duration) ScheduleSpec {
-	return ScheduleSpec{Queue: "q", Name: "s", Every: n * time.Second, Missed: "all"}
+func everySeconds(n int) ScheduleSpec {
+	return ScheduleSpec{Queue: "q", Name: "s", Every: time.Duration(n) * time.Second, Missed: "all"}
 }
 
-func pass(seconds time.Duration) {
-	time.Sleep(seconds * time.Second)
+func pass(seconds int) {
+	time.Sleep(time.Duration(seconds) * time.Second)
 	synctest.Wait()
 }
 
@@ -40,11 +40,11 @@ func (h *harness) pauseSchedule(paused bool) {
 	require.Equal(h.t, []bool{paused, paused}, []bool{s.Paused, s.NextRun.IsZero()})
 }
 
-// ticks lists the messages of a queue as the second of their tick followed by their payload.
-func (h *harness) ticks(queue string) string {
+// ticks lists the messages of queue q as the second of their tick followed by their payload.
+func (h *harness) ticks() string {
 	h.t.Helper()
 	var ms []storage.Message
-	for r := (ListRequest{Queue: queue, IncludePayload: true}); ; {
+	for r := (ListRequest{Queue: "q", IncludePayload: true}); ; {
 		page, token, err := h.ListMessages(h.t.Context(), Caller{}, r)
 		require.NoError(h.t, err)
 		if ms, r.Page.Token = append(ms, page...), token; token == "" {
@@ -68,14 +68,14 @@ func TestSC6EveryReplicaRunsStoredSchedules(t *testing.T) {
 			a.putSchedule(spec)
 		}
 		pass(8)
-		require.Empty(t, a.ticks("q"), "a new schedule does not catch up")
+		require.Empty(t, a.ticks(), "a new schedule does not catch up")
 		reads := b.faults.Calls(faults.GetRecords)
 		pass(2)
-		require.Equal(t, strings.Repeat("10 ", n), a.ticks("q")+" ")
+		require.Equal(t, strings.Repeat("10 ", n), a.ticks()+" ")
 		require.Less(t, b.faults.Calls(faults.GetRecords)-reads, n/2, "schedules that are due together share reads")
 		a.faults.Inject(faults.Any, faults.Fault{Refuse: true})
 		pass(10)
-		require.Equal(t, strings.Repeat("10 ", n)+strings.Repeat("20 ", n), b.ticks("q")+" ")
+		require.Equal(t, strings.Repeat("10 ", n)+strings.Repeat("20 ", n), b.ticks()+" ")
 	})
 }
 
@@ -114,7 +114,7 @@ func TestSC7ChangesNeitherRepeatNorInventTicks(t *testing.T) {
 				require.Equal(t, 1, known)
 				b.faults.Inject(faults.RecordVersions, faults.Fault{Refuse: true}) // keeps b stale
 				c.change(a)
-				require.Equal(t, c.want, a.ticks("q"))
+				require.Equal(t, c.want, a.ticks())
 			})
 		})
 	}
@@ -135,7 +135,7 @@ func TestSC7UnchangedTimingKeepsDueTicks(t *testing.T) {
 		b.putSchedule(spec)
 		b.faults.Clear()
 		pass(5)
-		require.Equal(t, "20x", b.ticks("q"))
+		require.Equal(t, "20x", b.ticks())
 	})
 }
 
@@ -153,7 +153,7 @@ func TestSC8DeletingAQueueDeletesItsSchedules(t *testing.T) {
 		_, err = a.GetSchedule(t.Context(), Caller{}, "q", "s", false)
 		_ = requireReason(t, err, ReasonScheduleNotFound)
 		pass(12)
-		require.Empty(t, a.ticks("q"))
+		require.Empty(t, a.ticks())
 		n, err := a.faults.CountRecords(t.Context(), storage.RecordRange{Kind: scheduleKind})
 		require.NoError(t, err)
 		require.Zero(t, n)
@@ -176,13 +176,13 @@ func TestSC9AFailingScheduleIsReportedAndDelaysNoOther(t *testing.T) {
 		a.putSchedule(ScheduleSpec{Queue: "q", Name: "short", Every: 10 * time.Second, CatchUp: time.Minute, Payload: []byte("x")})
 		retain(35 * time.Minute)
 		pass(11)
-		require.Equal(t, "10x", a.ticks("q"))
+		require.Equal(t, "10x", a.ticks())
 		require.Contains(t, lastError(), "raise the retention")
 		_, failing := b.runner.Len()
 		require.Equal(t, 1, failing)
 		retain(time.Hour)
 		pass(5)
-		require.Equal(t, "10x 10", a.ticks("q"))
+		require.Equal(t, "10x 10", a.ticks())
 		require.Empty(t, lastError())
 	})
 }
@@ -199,7 +199,7 @@ func TestSC10RunAndPreview(t *testing.T) {
 			ids = append(ids, id)
 		}
 		require.Equal(t, ids[0], ids[1])
-		require.Equal(t, "01 03", a.ticks("q"))
+		require.Equal(t, "01 03", a.ticks())
 
 		for want, spec := range map[string]ScheduleSpec{
 			"00:00:10 00:00:20": {Queue: "q", Name: "s"}, "18:00:00 18:30:00": {Cron: "0,30 3 * * *", TimeZone: "Asia/Tokyo"},

@@ -306,7 +306,7 @@ func (s *Store) sweepGroups(ctx context.Context, after int64, res *storage.Sweep
 	if len(found) == maintenanceBatch {
 		res.Next = found[len(found)-1].At + 1
 	}
-	errs := []error{classify("find groups", err)}
+	errs := append(make([]error, 0, 1+len(found)), classify("find groups", err))
 	for id, indexes := range byQueue(found, func(g *group) storage.Ref { return storage.Ref{QueueID: g.Queue} }) {
 		examine := func(t *tx, _ *queue) error {
 			for _, i := range indexes {

@@ -143,12 +143,12 @@ func (s *Store) repairKeys(ctx context.Context, page keysPage, out *storage.Swee
 			removed int64
 			ready   []int64
 		)
-		steps := []step{
+		steps := append([]step{
 			{sql: s.sql["try_lock_keys_by_id"], args: []any{batch}},
 			{sql: s.sql["remove_keys"], scan: scanOne(func(r pgx.Rows) error { return r.Scan(&removed) })},
 			s.promoteStep(&ready),
-		}
-		if err := s.write(ctx, "sweep keys", append(steps, s.admitIf(len(groups) > 0, &ready)...)...); err != nil {
+		}, s.admitIf(len(groups) > 0, &ready)...)
+		if err := s.write(ctx, "sweep keys", steps...); err != nil {
 			return &storage.StepError{Step: "keys", Err: err}
 		}
 		out.Removed += int(removed)

@@ -35,8 +35,8 @@ func fanIn(s *scenario) {
 }
 
 // debounced returns options that replace the pending messages of one ordering key.
-func debounced(delay time.Duration) obj {
-	return obj{"ordering_key": "doc", "replace_pending": true, "delay_ms": delay.Milliseconds(), "max_delay_ms": time.Hour.Milliseconds()}
+func debounced() obj {
+	return obj{"ordering_key": "doc", "replace_pending": true, "delay_ms": time.Hour.Milliseconds(), "max_delay_ms": time.Hour.Milliseconds()}
 }
 
 // requireCapped checks that a replacement with a delay of an hour is due an hour after the first message.
@@ -47,9 +47,9 @@ func (s *scenario) requireCapped(first, second string) {
 
 func debounce(s *scenario) {
 	d := s.connect()
-	first := d.ok("enqueue", withData(1, debounced(time.Hour))).ID
+	first := d.ok("enqueue", withData(1, debounced())).ID
 	time.Sleep(10 * time.Millisecond) // gives the messages different creation times
-	second := d.ok("enqueue", withData(2, debounced(time.Hour))).ID
+	second := d.ok("enqueue", withData(2, debounced())).ID
 	s.Equal(&result{ID: first, State: "CANCELLED", Finished: true, ReplacedBy: second}, d.ok("state", obj{"id": first}),
 		"DB1: a replaced message names its replacement")
 	e := d.fails("a replaced message has no result", "wait", obj{"id": first, "timeout_ms": hangTimeout.Milliseconds()})
@@ -96,7 +96,7 @@ func transactionFlow(s *scenario) {
 	s.until("the callback's release", func() bool { return !s.message(callback).GetBlocked() })
 	s.True(s.message(held).GetBlocked(), "F3: a dead member holds the callback")
 
-	first, second := enqueue(debounced(time.Hour)), enqueue(debounced(time.Hour))
+	first, second := enqueue(debounced()), enqueue(debounced())
 	s.Equal(second, s.message(first).GetReplacedBy(), "DB1: a transaction replaces a pending message")
 	s.requireCapped(first, second)
 }

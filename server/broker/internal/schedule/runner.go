@@ -26,10 +26,15 @@ const (
 )
 
 // What can happen to a tick. These are the values of the "status" metric label.
-const Enqueued, Duplicate, Skipped, Missed = "enqueued", "duplicate", "skipped", "missed"
+const (
+	Enqueued  = "enqueued"
+	Duplicate = "duplicate"
+	Skipped   = "skipped"
+	Missed    = "missed"
+)
 
 var (
-	// ErrGone, returned by Config.Enqueue, removes the schedule from the Runner.
+	// ErrGone removes the schedule from the Runner if Config.Enqueue returns it.
 	ErrGone = errors.New("the schedule's queue was deleted")
 	// ErrClock is the failure of a schedule that waits for the clock to reach its last tick again.
 	ErrClock = errors.New("the database clock moved backward")
