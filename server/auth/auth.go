@@ -112,6 +112,9 @@ type Principal struct {
 	// limits. They also share claim ids, which are the idempotency keys of claim requests. If one
 	// such principal reuses another's claim id, it receives the messages claimed with that id.
 	Name string
+	// Credential identifies, in the audit log, the token, certificate or session with which the
+	// principal authenticated. It must not be a secret.
+	Credential string
 	// Grants lists everything that the principal may do.
 	Grants []Grant
 	Limits Limits
@@ -127,6 +130,15 @@ type Principal struct {
 // intended for in-process callers.
 func Unrestricted(name string) *Principal {
 	return &Principal{Name: name, Grants: []Grant{{Admin, "*"}}, Limits: Limits{Unlimited, Unlimited, Unlimited}}
+}
+
+// Owner returns the name under which p's use of shared resources is accounted. It is empty for a
+// nil principal, which stands for every caller of a server without authentication.
+func (p *Principal) Owner() string {
+	if p == nil {
+		return ""
+	}
+	return p.Name
 }
 
 // Allows reports whether one of p's grants gives it the role on the named queue.

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -23,6 +24,8 @@ const (
 	auditSummaryInterval  = 10 * time.Second
 	// maxAuditText limits the length, in characters, of a value that auditText formats.
 	maxAuditText = 1000
+	// maxPrincipalLabels limits the principals that metrics name. The rest share one series.
+	maxPrincipalLabels = 200
 )
 
 // auditLog records admin actions and rejected requests (A9).
@@ -34,6 +37,10 @@ type auditLog struct {
 	// requests cannot crowd out the records of denied permissions. Admin actions are never
 	// suppressed.
 	rejections map[Reason]*rejectionLog
+
+	refusals *prometheus.CounterVec
+	mu       sync.Mutex
+	labelled map[string]bool // the principals that have their own series in refusals
 }
 
 // rejectionLog rate-limits the audit records for one kind of rejected request.
@@ -48,6 +55,8 @@ func newAuditLog(cfg *Config, m *metrics) *auditLog {
 		log: cmp.Or(cfg.AuditLogger, cfg.Logger), origin: cfg.Origin,
 		events: m.enum("queuebox_audit_events_total", "Admin actions and rejected requests, including those suppressed in the audit log.",
 			"outcome", "ok", "failed", "unauthenticated", "denied", "limited"),
+		refusals: m.vec("queuebox_principal_refusals_total", "Requests refused and connections closed because a principal reached a limit.", "principal", "limit"),
+		labelled: map[string]bool{},
 		rejections: map[Reason]*rejectionLog{
 			ReasonUnauthenticated: {outcome: "unauthenticated"}, ReasonPermissionDenied: {outcome: "denied"}, ReasonPrincipalLimit: {outcome: "limited"},
 		},
@@ -117,8 +126,32 @@ func (b *Broker) AuthenticationFailed(ctx context.Context, action, cause string)
 	b.env.auditLog.rejected(ctx, nil, action, "", ReasonUnauthenticated, cause)
 }
 
+// countRefusal counts a refusal under the principal's name and the limit that it reached (A16).
+func (a *auditLog) countRefusal(p *auth.Principal, limit string) {
+	name := auditText(p.Owner())
+	a.mu.Lock()
+	if len(a.labelled) < maxPrincipalLabels {
+		a.labelled[name] = true
+	} else if !a.labelled[name] {
+		name = otherQueues
+	}
+	a.mu.Unlock()
+	a.refusals.WithLabelValues(name, limit).Inc()
+}
+
+// Refused records, in the audit log and a metric, that a transport refused a request or closed a
+// connection because p holds its share of a resource. The limit argument names the resource, such
+// as "connections", and must come from a fixed set. A nil p means that callers are not authenticated.
+func (b *Broker) Refused(ctx context.Context, p *auth.Principal, action, limit string) {
+	b.env.auditLog.countRefusal(p, limit)
+	b.env.auditLog.rejected(ctx, p, action, "", ReasonPrincipalLimit, "the principal holds its share of "+limit)
+}
+
 // reject records an authentication, permission or limit error in the audit log and returns it.
 func (e *env) reject(ctx context.Context, c *Caller, queue string, err *Error) error {
+	if err.Reason == ReasonPrincipalLimit {
+		e.auditLog.countRefusal(c.Principal, err.Metadata["limit"])
+	}
 	e.auditLog.rejected(ctx, c.Principal, rules[c.action].name, queue, err.Reason, err.Message)
 	return err
 }
