@@ -35,7 +35,7 @@ func (o *tokenOptions) check() error {
 type tokenCreateCmd struct {
 	tokenOptions
 	Name    string         `arg:"" help:"Principal that owns the token. It is created if necessary."`
-	Grant   []auth.Grant   `sep:"none" placeholder:"ROLE:PATTERN" help:"Role (producer, worker, observer or admin) and queue pattern, such as 'worker:mail.*'. Repeatable. Required for a new principal."`
+	Grant   []auth.Grant   `sep:"none" placeholder:"ROLE:PATTERN" help:"Role (producer, worker, observer, operator or admin) and queue pattern, such as 'worker:mail.*'. Repeatable. Required for a new principal."`
 	Expires *time.Duration `placeholder:"DURATION" help:"Lifetime, such as 12h or 90d. By default the token does not expire."`
 }
 

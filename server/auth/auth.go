@@ -21,9 +21,17 @@ const (
 	Worker Role = "worker"
 	// Observer reads queues, statistics and messages, but not payloads or results.
 	Observer Role = "observer"
-	// Admin manages queues and messages. It includes the other three roles.
+	// Operator includes Observer and adds repairs, such as pausing a queue or redriving messages.
+	// It cannot read payloads or results, enqueue messages or delete anything.
+	Operator Role = "operator"
+	// Admin manages queues and messages. It includes all other roles.
 	Admin Role = "admin"
 )
+
+// Includes reports whether r permits everything that other does.
+func (r Role) Includes(other Role) bool {
+	return r == other || r == Admin || r == Operator && other == Observer
+}
 
 // Grant gives a role on the queues whose names match a pattern. Its text form is "role:pattern",
 // such as "worker:emails.*".
@@ -38,9 +46,9 @@ type Grant struct {
 func ParseGrant(s string) (Grant, error) {
 	role, pattern, _ := strings.Cut(s, ":")
 	switch Role(role) {
-	case Producer, Worker, Observer, Admin:
+	case Producer, Worker, Observer, Operator, Admin:
 	default:
-		return Grant{}, fmt.Errorf("grant %q has an unknown role; use producer, worker, observer or admin, as in worker:emails", s)
+		return Grant{}, fmt.Errorf("grant %q has an unknown role; use producer, worker, observer, operator or admin, as in worker:emails", s)
 	}
 	if pattern == "" {
 		return Grant{}, fmt.Errorf("grant %q has no queue pattern; use %s:NAME for one queue or %[2]s:* for all queues", s, role)
@@ -144,7 +152,7 @@ func (p *Principal) Owner() string {
 // Allows reports whether one of p's grants gives it the role on the named queue.
 func (p *Principal) Allows(role Role, queue string) bool {
 	for _, g := range p.Grants {
-		if (g.Role == role || g.Role == Admin) && g.matches(queue) {
+		if g.Role.Includes(role) && g.matches(queue) {
 			return true
 		}
 	}

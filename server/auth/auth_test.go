@@ -3,6 +3,7 @@ package auth
 import (
 	"math"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 
@@ -40,5 +41,20 @@ func TestValidateLimits(t *testing.T) {
 	require.NoError(t, Limits{Rate: 0.5, Waiters: Unlimited}.Validate())
 	for _, l := range []Limits{{Rate: -0.5}, {Rate: math.NaN()}, {Rate: math.Inf(1)}, {Waiters: -2}, {Streams: -2}} {
 		require.Error(t, l.Validate(), "%+v", l)
+	}
+}
+
+func TestRolesIncludeOtherRoles(t *testing.T) {
+	all := []Role{Producer, Worker, Observer, Operator, Admin}
+	for role, want := range map[Role][]Role{
+		Producer: {Producer}, Worker: {Worker}, Observer: {Observer}, Operator: {Observer, Operator}, Admin: all,
+	} {
+		g, err := ParseGrant(string(role) + ":q")
+		require.NoError(t, err)
+		p := Principal{Grants: []Grant{g}}
+		for _, other := range all {
+			require.Equal(t, slices.Contains(want, other), p.Allows(other, "q"), "%s as %s", role, other)
+			require.False(t, p.Allows(other, "another"))
+		}
 	}
 }

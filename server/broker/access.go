@@ -132,7 +132,7 @@ func (e *env) beginUnscoped(ctx context.Context, c *Caller, a action) error {
 		return err
 	}
 	for _, g := range c.Principal.Grants {
-		if g.Role == auth.Admin || slices.Contains(rules[a].roles, g.Role) {
+		if slices.ContainsFunc(rules[a].roles, g.Role.Includes) {
 			return nil
 		}
 	}
