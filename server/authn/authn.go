@@ -64,18 +64,18 @@ type Authenticator struct {
 	cfg         Config
 	log         *slog.Logger
 	files       []*watchedFile
-	issuer      *issuer // nil without OIDC
+	reloaded    chan struct{} // tells runIssuers that the issuers may have changed
 	certificate atomic.Pointer[tls.Certificate]
 	clientCAs   atomic.Pointer[x509.CertPool]
 	failures    *prometheus.CounterVec
 
 	// mu guards the fields below. The cache can be read without it.
-	mu    sync.Mutex
-	cache *lru.Cache[cacheKey, *auth.Principal]
-	index index
-	// trustedCAs and trustedKeys hold the fingerprints of the client CAs and the issuer's keys.
-	trustedCAs, trustedKeys []digest
-	bindings                map[string]*binding
+	mu         sync.Mutex
+	cache      *lru.Cache[cacheKey, *auth.Principal]
+	index      index
+	issuers    []*issuer // replaced, never modified
+	trustedCAs []digest  // fingerprints of the client CAs
+	bindings   map[string]*binding
 }
 
 type digest = [sha256.Size]byte
@@ -88,9 +88,11 @@ type cacheKey struct {
 // credential holds the verified contents of a token or certificate.
 type credential struct {
 	identities []identity
-	// signer is the fingerprint of the client CA or OIDC issuer key that signed the credential. It
-	// is zero for a token in the auth file.
+	// signer is the fingerprint of the client CA or OIDC issuer key that signed the credential, or
+	// the origin of an [Identity]. It is zero for a token in the auth file.
 	signer digest
+	// id, if set, becomes the principal's Credential.
+	id string
 	// name and expires, if set, override the principal's name and expiry time in the auth file.
 	name    string
 	expires time.Time
@@ -108,7 +110,7 @@ type binding struct {
 }
 
 // New reads the files named by cfg and registers the package's metrics. It returns an error if a
-// file is unusable. It does not contact the OIDC issuer. The caller must also call Run.
+// file is unusable. It does not contact any OIDC issuer. The caller must also call Run.
 func New(cfg Config, log *slog.Logger, registry prometheus.Registerer) (*Authenticator, error) {
 	if err := cfg.validate(); err != nil {
 		return nil, fmt.Errorf("invalid configuration: %w", err)
@@ -117,12 +119,7 @@ func New(cfg Config, log *slog.Logger, registry prometheus.Registerer) (*Authent
 	if err != nil {
 		return nil, err
 	}
-	a := &Authenticator{cfg: cfg, log: log, cache: cache, bindings: map[string]*binding{}}
-	if cfg.OIDCIssuer != "" {
-		if a.issuer, err = newIssuer(cfg); err != nil {
-			return nil, err
-		}
-	}
+	a := &Authenticator{cfg: cfg, log: log, cache: cache, bindings: map[string]*binding{}, reloaded: make(chan struct{}, 1)}
 	if err := a.loadFiles(); err != nil {
 		return nil, err
 	}
@@ -156,15 +153,13 @@ func (a *Authenticator) registerMetrics(registry prometheus.Registerer) error {
 	}, func() float64 { return float64(a.certificate.Load().Leaf.NotAfter.Unix()) }))
 }
 
-// Run reloads changed files and fetches the OIDC issuer's keys until ctx ends.
+// Run reloads changed files and fetches the OIDC issuers' keys until ctx ends.
 func (a *Authenticator) Run(ctx context.Context) {
 	var wg sync.WaitGroup
 	for _, f := range a.files {
 		wg.Go(func() { f.watch(ctx, a.log) })
 	}
-	if a.issuer != nil {
-		a.issuer.run(ctx, a.log, func(keys []digest) { a.update(func() { a.trustedKeys = keys }) })
-	}
+	a.runIssuers(ctx)
 	wg.Wait()
 }
 
@@ -205,20 +200,20 @@ func (a *Authenticator) authenticate(ctx context.Context, token string, chain []
 	switch {
 	case key.isCertificate:
 		c, err = a.verifyCertificate(chain)
-	case a.issuer != nil && strings.Count(token, ".") == 2:
-		c, err = a.issuer.verify(ctx, token)
+	case strings.Count(token, ".") == 2 && len(a.currentIssuers()) > 0:
+		c, err = a.verifyJWT(ctx, token)
 	default:
 		c.identities = []identity{{tokenHash, hex.EncodeToString(key.hash[:])}}
 	}
 	if err != nil {
 		return nil, err
 	}
-	return a.bind(key, c)
+	return a.bind(&key, c)
 }
 
-// bind looks up a verified credential's identities in the auth file, and caches and returns the
-// resulting principal.
-func (a *Authenticator) bind(key cacheKey, c credential) (*auth.Principal, error) {
+// bind looks up a verified credential's identities in the auth file, and returns the resulting
+// principal. It caches the principal under key, unless key is nil.
+func (a *Authenticator) bind(key *cacheKey, c credential) (*auth.Principal, error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	matched := slices.DeleteFunc(slices.Clone(c.identities), func(id identity) bool { return a.index[id] == nil })
@@ -241,13 +236,18 @@ func (a *Authenticator) bind(key cacheKey, c credential) (*auth.Principal, error
 	if c.name != "" {
 		p.Name = c.name
 	}
+	if c.id != "" {
+		p.Credential = c.id
+	}
 	if !c.expires.IsZero() {
 		p.Expires = c.expires
 	}
 	if expired(p.Expires) {
 		return nil, expiredError(p.Expires)
 	}
-	a.cache.Add(key, &p)
+	if key != nil {
+		a.cache.Add(*key, &p)
+	}
 	return &p, nil
 }
 
@@ -267,10 +267,11 @@ func (a *Authenticator) update(change func()) {
 	}
 }
 
-// trusts reports whether signer is a current client CA or issuer key. A token in the auth file has
-// a zero signer, which is always trusted. a.mu must be held.
+// trusts reports whether signer is a current client CA, issuer or issuer key. A token in the auth
+// file has a zero signer, which is always trusted. a.mu must be held.
 func (a *Authenticator) trusts(signer digest) bool {
-	return signer == digest{} || slices.Contains(a.trustedCAs, signer) || slices.Contains(a.trustedKeys, signer)
+	return signer == digest{} || slices.Contains(a.trustedCAs, signer) ||
+		slices.ContainsFunc(a.issuers, func(i *issuer) bool { return signer == i.origin || slices.Contains(i.signers, signer) })
 }
 
 // expired reports whether a nonzero expiry time has passed. It uses the replica's clock, so that

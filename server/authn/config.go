@@ -18,13 +18,16 @@ type Config struct {
 	ClientCAFile string
 
 	// OIDCIssuer is the URL of an OpenID Connect issuer whose JWTs are accepted as tokens. It
-	// requires OIDCAudience and AuthFile. The URL must use HTTPS unless its host is loopback.
+	// requires OIDCAudience and AuthFile. The URL must use HTTPS unless its host is loopback. This
+	// issuer is named "oidc". The auth file can define others.
 	OIDCIssuer string
 	// OIDCAudience must appear in the "aud" claim of every JWT.
 	OIDCAudience string
-	// OIDCGroupsClaim is the top-level claim that lists a JWT's groups. The default is "groups".
+	// OIDCGroupsClaim is the claim that lists a JWT's groups: a name, or a JSON Pointer to a nested
+	// claim. The default is "groups".
 	OIDCGroupsClaim string
-	// OIDCTransport sends requests to the issuer. The default is http.DefaultTransport.
+	// OIDCTransport sends requests to each issuer that has no CA file. The default is
+	// http.DefaultTransport.
 	OIDCTransport http.RoundTripper
 
 	// BehindTLSProxy allows a non-loopback listener without CertFile. AuthFile is still required.
@@ -44,8 +47,16 @@ func (c *Config) validate() error {
 		return errors.New("OIDCIssuer and OIDCAudience must be set together")
 	case (c.OIDCIssuer != "" || c.BehindTLSProxy) && c.AuthFile == "":
 		return errors.New("OIDCIssuer and BehindTLSProxy require AuthFile")
+	case c.OIDCIssuer != "":
+		if err := c.issuer().validate(); err != nil {
+			return fmt.Errorf("OIDC issuer: %w", err)
+		}
 	}
 	return nil
+}
+
+func (c *Config) issuer() issuerEntry {
+	return issuerEntry{URL: c.OIDCIssuer, Audiences: []string{c.OIDCAudience}, GroupsClaim: c.OIDCGroupsClaim}
 }
 
 // CheckListener returns an error if addr is a non-loopback TCP address and c lacks encryption or

@@ -20,6 +20,7 @@ import (
 
 // authFile is the schema of the auth file.
 type authFile struct {
+	Issuers    map[string]issuerEntry    `yaml:"issuers"`
 	Principals map[string]principalEntry `yaml:"principals"`
 }
 
@@ -28,8 +29,12 @@ type principalEntry struct {
 	Limits       auth.Limits  `yaml:"limits,omitempty"`
 	Tokens       []tokenEntry `yaml:"tokens,omitempty"`
 	Certificates []string     `yaml:"certificates,omitempty"`
-	OIDCSubjects []string     `yaml:"oidc-subjects,omitempty"`
-	OIDCGroups   []string     `yaml:"oidc-groups,omitempty"`
+	// Subjects and Groups are keyed by issuer name.
+	Subjects map[string][]string `yaml:"subjects,omitempty"`
+	Groups   map[string][]string `yaml:"groups,omitempty"`
+	// OIDCSubjects and OIDCGroups belong to the issuer named flagIssuer.
+	OIDCSubjects []string `yaml:"oidc-subjects,omitempty"`
+	OIDCGroups   []string `yaml:"oidc-groups,omitempty"`
 }
 
 type tokenEntry struct {
@@ -50,6 +55,9 @@ const (
 	oidcSubject    = "OIDC subject"
 	oidcGroup      = "OIDC group"
 )
+
+// issued returns a kind of identity that is distinct for each issuer.
+func issued(kind, issuer string) string { return fmt.Sprintf("issuer %q: %s", issuer, kind) }
 
 func (id identity) String() string { return fmt.Sprintf("%s %q", id.kind, id.value) }
 
@@ -101,22 +109,30 @@ func parse(data []byte) (authFile, index, error) {
 	if err := decoder.Decode(&yaml.Node{}); !errors.Is(err, io.EOF) {
 		return f, nil, errors.New("want a single YAML document; merge the documents and remove the --- line between them")
 	}
-	// A name in the file must not contain a colon, so that it cannot collide with "oidc:SUBJECT",
+	// A name in the file must not contain a colon, so that it cannot collide with "ISSUER:SUBJECT",
 	// the name given to a caller with a JWT.
 	validName := regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9_.@/-]{0,127}$`)
+	for name, e := range f.Issuers {
+		if !validName.MatchString(name) {
+			return f, nil, fmt.Errorf("issuer %q: want a name of up to 128 letters, digits and _.@/- that starts with a letter or digit", name)
+		}
+		if err := e.validate(); err != nil {
+			return f, nil, fmt.Errorf("issuer %q: %w", name, err)
+		}
+	}
 	x := index{}
 	for _, name := range slices.Sorted(maps.Keys(f.Principals)) {
 		if !validName.MatchString(name) {
 			return f, nil, fmt.Errorf("principal %q: want a name of up to 128 letters, digits and _.@/- that starts with a letter or digit", name)
 		}
-		if err := x.add(name, f.Principals[name]); err != nil {
+		if err := x.add(name, f.Principals[name], f.Issuers); err != nil {
 			return f, nil, fmt.Errorf("principal %q: %w", name, err)
 		}
 	}
 	return f, x, nil
 }
 
-func (x index) add(name string, e principalEntry) error {
+func (x index) add(name string, e principalEntry, issuers map[string]issuerEntry) error {
 	err := e.Limits.Validate()
 	put := func(kind, value string, expires time.Time) {
 		id := identity{kind, value}
@@ -141,11 +157,19 @@ func (x index) add(name string, e principalEntry) error {
 			put(certificateDNS, strings.ToLower(san), time.Time{})
 		}
 	}
-	for _, subject := range e.OIDCSubjects {
-		put(oidcSubject, subject, time.Time{})
+	putIssued := func(kind string, byIssuer map[string][]string) {
+		for issuer, values := range byIssuer {
+			if _, ok := issuers[issuer]; !ok && issuer != flagIssuer {
+				err = fmt.Errorf("issuer %q is not defined; add it under 'issuers'", issuer)
+			}
+			for _, value := range values {
+				put(issued(kind, issuer), value, time.Time{})
+			}
+		}
 	}
-	for _, group := range e.OIDCGroups {
-		put(oidcGroup, group, time.Time{})
-	}
+	putIssued(oidcSubject, e.Subjects)
+	putIssued(oidcGroup, e.Groups)
+	putIssued(oidcSubject, map[string][]string{flagIssuer: e.OIDCSubjects})
+	putIssued(oidcGroup, map[string][]string{flagIssuer: e.OIDCGroups})
 	return err
 }

@@ -55,11 +55,20 @@ func (a *Authenticator) loadFiles() error {
 }
 
 func (a *Authenticator) setPrincipals(contents [][]byte) error {
-	_, index, err := parse(contents[0])
-	if err == nil {
-		a.update(func() { a.index = index })
+	f, index, err := parse(contents[0])
+	if err != nil {
+		return err
 	}
-	return err
+	issuers, err := a.loadIssuers(f.Issuers)
+	if err != nil {
+		return err
+	}
+	a.update(func() { a.index, a.issuers = index, issuers })
+	select {
+	case a.reloaded <- struct{}{}:
+	default:
+	}
+	return nil
 }
 
 func (f *watchedFile) read() snapshot {
