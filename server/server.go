@@ -130,6 +130,7 @@ func New(cfg Config, opts ...grpc.ServerOption) (*Server, error) {
 	if s.authn, err = authn.New(cfg.Security, cfg.Logger, cfg.Registry); err != nil {
 		return nil, err
 	}
+	s.authn.Audit = func(params ...any) { b.Audit(context.Background(), nil, "ChangeAccess", "", nil, params...) }
 	s.relay, err = relay.New(cfg.Relay, relay.Options{
 		Broker: b, Logger: cfg.Logger, Registry: cfg.Registry,
 		QueueDefaults: cfg.QueueDefaults, MaxPayloadBytes: cfg.MaxPayloadBytes, StopTimeout: cfg.DrainTimeout,

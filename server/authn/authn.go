@@ -61,6 +61,12 @@ func expiredError(at time.Time) error {
 
 // Authenticator verifies credentials. It is safe for concurrent use.
 type Authenticator struct {
+	// Audit, if set before Run, is called for each change that a reload makes to the auth file or
+	// the client CAs. Its arguments are slog key-value pairs, which contain no secret.
+	Audit func(params ...any)
+	// authFacts and caFacts hold the contents of the two files, for comparison at the next reload.
+	authFacts, caFacts map[fact]bool
+
 	cfg         Config
 	log         *slog.Logger
 	files       []*watchedFile
@@ -207,6 +213,9 @@ func (a *Authenticator) authenticate(ctx context.Context, token string, chain []
 	}
 	if err != nil {
 		return nil, err
+	}
+	if c.id == "" {
+		c.id = key.id()
 	}
 	return a.bind(&key, c)
 }

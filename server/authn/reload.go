@@ -64,6 +64,7 @@ func (a *Authenticator) setPrincipals(contents [][]byte) error {
 		return err
 	}
 	a.update(func() { a.index, a.issuers = index, issuers })
+	a.auditChanges(&a.authFacts, f.facts(index))
 	select {
 	case a.reloaded <- struct{}{}:
 	default:

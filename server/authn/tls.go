@@ -7,6 +7,7 @@ import (
 	"crypto/x509"
 	"encoding/pem"
 	"errors"
+	"fmt"
 	"strings"
 )
 
@@ -56,15 +57,17 @@ func (a *Authenticator) setClientCAs(contents [][]byte) error {
 	if err != nil {
 		return err
 	}
-	pool, fingerprints := x509.NewCertPool(), make([]digest, len(cas))
+	pool, fingerprints, facts := x509.NewCertPool(), make([]digest, len(cas)), map[fact]bool{}
 	for i, ca := range cas {
 		pool.AddCert(ca)
 		fingerprints[i] = sha256.Sum256(ca.Raw)
+		facts[fact{text: fmt.Sprintf("client CA %x (%s)", fingerprints[i], ca.Subject)}] = true
 	}
 	a.update(func() {
 		a.clientCAs.Store(pool)
 		a.trustedCAs = fingerprints
 	})
+	a.auditChanges(&a.caFacts, facts)
 	return nil
 }
 

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"log/slog"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -17,13 +16,15 @@ import (
 )
 
 const (
-	// For each kind of rejection, the audit log writes a burst of auditBurst records and then
-	// auditRate records per second. It logs the number of suppressed records every
+	// For each principal and kind of rejection, the audit log writes a burst of auditBurst records
+	// and then auditRate records per second. It logs the number of suppressed records every
 	// auditSummaryInterval.
 	auditBurst, auditRate = 100, 10
 	auditSummaryInterval  = 10 * time.Second
 	// maxAuditText limits the length, in characters, of a value that auditText formats.
 	maxAuditText = 1000
+	// maxRejectionLogs limits the rate limiters of the audit log. Further principals share one.
+	maxRejectionLogs = 200
 	// maxPrincipalLabels limits the principals that metrics name. The rest share one series.
 	maxPrincipalLabels = 200
 )
@@ -33,38 +34,36 @@ type auditLog struct {
 	log    *slog.Logger
 	origin func(context.Context) (peer, requestID string)
 	events *prometheus.CounterVec
-	// Each reason for a rejection has its own rate limit, so that a flood of unauthenticated
-	// requests cannot crowd out the records of denied permissions. Admin actions are never
-	// suppressed.
-	rejections map[Reason]*rejectionLog
 
 	refusals *prometheus.CounterVec
 	mu       sync.Mutex
 	labelled map[string]bool // the principals that have their own series in refusals
+	// Each principal and outcome has its own rate limit, so that one caller's flood cannot crowd out
+	// the records of another. Admin actions are never suppressed.
+	rejections map[rejectionKey]*rejectionLog
 }
 
-// rejectionLog rate-limits the audit records for one kind of rejected request.
+type rejectionKey struct{ outcome, principal string }
+
+// rejectionLog rate-limits the audit records for one rejectionKey.
 type rejectionLog struct {
-	outcome    string
 	limiter    *rate.Limiter
-	suppressed atomic.Int64
+	suppressed int64
+}
+
+// rejectionOutcome returns the outcome to log for a rejection, or "" for any other reason.
+func rejectionOutcome(r Reason) string {
+	return map[Reason]string{ReasonUnauthenticated: "unauthenticated", ReasonPermissionDenied: "denied", ReasonPrincipalLimit: "limited"}[r]
 }
 
 func newAuditLog(cfg *Config, m *metrics) *auditLog {
-	a := &auditLog{
+	return &auditLog{
 		log: cmp.Or(cfg.AuditLogger, cfg.Logger), origin: cfg.Origin,
 		events: m.enum("queuebox_audit_events_total", "Admin actions and rejected requests, including those suppressed in the audit log.",
 			"outcome", "ok", "failed", "unauthenticated", "denied", "limited"),
 		refusals: m.vec("queuebox_principal_refusals_total", "Requests refused and connections closed because a principal reached a limit.", "principal", "limit"),
-		labelled: map[string]bool{},
-		rejections: map[Reason]*rejectionLog{
-			ReasonUnauthenticated: {outcome: "unauthenticated"}, ReasonPermissionDenied: {outcome: "denied"}, ReasonPrincipalLimit: {outcome: "limited"},
-		},
+		labelled: map[string]bool{}, rejections: map[rejectionKey]*rejectionLog{},
 	}
-	for _, r := range a.rejections {
-		r.limiter = rate.NewLimiter(auditRate, auditBurst)
-	}
-	return a
 }
 
 // run logs the number of records that the rate limits have suppressed. It does so periodically, and
@@ -76,19 +75,52 @@ func (a *auditLog) run(ctx context.Context) {
 		case <-ctx.Done():
 			done = true
 		}
-		for _, r := range a.rejections {
-			if n := r.suppressed.Swap(0); n > 0 {
-				a.log.WarnContext(ctx, "audit", "outcome", r.outcome, "suppressed", n)
-			}
+		for key, n := range a.takeSuppressed() {
+			a.write(ctx, &auth.Principal{Name: key.principal}, "", "", key.outcome, "suppressed", n)
 		}
 	}
 }
 
+// takeSuppressed returns and resets the nonzero numbers of suppressed records. It also discards idle
+// rate limiters.
+func (a *auditLog) takeSuppressed() map[rejectionKey]int64 {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	counts := map[rejectionKey]int64{}
+	for key, r := range a.rejections {
+		if r.suppressed > 0 {
+			counts[key], r.suppressed = r.suppressed, 0
+		} else if r.limiter.Tokens() >= auditBurst {
+			delete(a.rejections, key)
+		}
+	}
+	return counts
+}
+
+// admit reports whether a rejection may be logged. If not, it counts the record as suppressed.
+func (a *auditLog) admit(key rejectionKey) bool {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.rejections[key] == nil && len(a.rejections) >= maxRejectionLogs {
+		key.principal = ""
+	}
+	r := a.rejections[key]
+	if r == nil {
+		r = &rejectionLog{limiter: rate.NewLimiter(auditRate, auditBurst)}
+		a.rejections[key] = r
+	}
+	if r.limiter.Allow() {
+		return true
+	}
+	r.suppressed++
+	return false
+}
+
 // write logs one record and omits its empty fields. details holds slog key-value pairs.
 func (a *auditLog) write(ctx context.Context, p *auth.Principal, action, queue, outcome string, details ...any) {
-	var principal, peer, requestID string
+	var principal, credential, peer, requestID string
 	if p != nil {
-		principal = p.Name
+		principal, credential = p.Name, p.Credential
 	}
 	if a.origin != nil {
 		peer, requestID = a.origin(ctx)
@@ -96,6 +128,7 @@ func (a *auditLog) write(ctx context.Context, p *auth.Principal, action, queue, 
 	var args []any
 	for _, field := range [][2]string{
 		{"action", action}, {"outcome", outcome}, {"principal", principal}, {"queue", queue}, {"peer", peer}, {"request_id", requestID},
+		{"credential", credential},
 	} {
 		if field[1] != "" {
 			args = append(args, field[0], auditText(field[1]))
@@ -110,13 +143,11 @@ func (a *auditLog) write(ctx context.Context, p *auth.Principal, action, queue, 
 
 // rejected counts a rejected request and logs it if the rate limit allows.
 func (a *auditLog) rejected(ctx context.Context, p *auth.Principal, action, queue string, reason Reason, cause string) {
-	r := a.rejections[reason]
-	a.events.WithLabelValues(r.outcome).Inc()
-	if !r.limiter.Allow() {
-		r.suppressed.Add(1)
-		return
+	outcome := rejectionOutcome(reason)
+	a.events.WithLabelValues(outcome).Inc()
+	if a.admit(rejectionKey{outcome, p.Owner()}) {
+		a.write(ctx, p, action, queue, outcome, "cause", auditText(cause))
 	}
-	a.write(ctx, p, action, queue, r.outcome, "cause", auditText(cause))
 }
 
 // AuthenticationFailed records a failed authentication in the audit log. A transport calls it with
@@ -156,16 +187,25 @@ func (e *env) reject(ctx context.Context, c *Caller, queue string, err *Error) e
 	return err
 }
 
-// audit records an admin action and its result; err is nil for a success. params holds slog
-// key-value pairs, which must not include message content. Invalid requests are not recorded.
-// Authentication, permission and limit errors are skipped too, because env.reject has already
-// recorded them.
+// audit records the action of c; see [Broker.Audit].
 func (e *env) audit(ctx context.Context, c Caller, queue string, err error, params ...any) {
+	e.auditLog.record(ctx, c.Principal, rules[c.action].name, queue, err, params)
+}
+
+// Audit records an action that the broker does not record itself, such as a change to the auth file.
+// err is nil for a success, and p and queue may be empty. params holds slog key-value pairs, which
+// must not include secrets or message content. Invalid requests are not recorded. Authentication,
+// permission and limit errors are skipped too, because the broker records them when they occur.
+func (b *Broker) Audit(ctx context.Context, p *auth.Principal, action, queue string, err error, params ...any) {
+	b.env.auditLog.record(ctx, p, action, queue, err, params)
+}
+
+func (a *auditLog) record(ctx context.Context, p *auth.Principal, action, queue string, err error, params []any) {
 	outcome, details := "ok", []any{slog.Group("params", params...)}
 	if err != nil {
 		failure := AsError(err)
 		reason := failure.Reason
-		if len(failure.Violations) > 0 || e.auditLog.rejections[reason] != nil {
+		if len(failure.Violations) > 0 || rejectionOutcome(reason) != "" {
 			return
 		}
 		if errors.Is(err, ctx.Err()) {
@@ -173,8 +213,8 @@ func (e *env) audit(ctx context.Context, c Caller, queue string, err error, para
 		}
 		outcome, details = "failed", append(details, "cause", string(reason))
 	}
-	e.auditLog.events.WithLabelValues(outcome).Inc()
-	e.auditLog.write(ctx, c.Principal, rules[c.action].name, queue, outcome, details...)
+	a.events.WithLabelValues(outcome).Inc()
+	a.write(ctx, p, action, queue, outcome, details...)
 }
 
 // auditRead records a request in which a principal asked for payloads. It ignores other reads.

@@ -3,6 +3,7 @@ package broker
 import (
 	"context"
 	"log/slog"
+	"strconv"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -24,10 +25,14 @@ func TestA9AuditRecords(t *testing.T) {
 	expect := func(head, details string) {
 		t.Helper()
 		require.Equal(t, 1, strings.Count(log.String(), "\n"), log.String())
+		if _, name, ok := strings.Cut(head, "principal="); ok {
+			details = "credential=token:" + name[:1] + " " + details
+		}
 		require.Contains(t, log.String(), "msg=audit "+head+" peer=host:1 request_id=r "+details)
 		require.NotContains(t, log.String(), "secret")
 		log.Reset()
 	}
+	admin.Principal.Credential, producer.Principal.Credential = "token:a", "token:p"
 	_, _ = h.EnqueueOne(ctx, producer, NewMessage{Queue: "q", IdempotencyKey: "secret"})
 	expect("action=CreateQueue outcome=ok principal=pat queue=q", "params.implicit=true")
 	_, _ = h.DeleteQueue(ctx, producer, "q", true)
@@ -78,5 +83,31 @@ func TestA9FloodIsSummarized(t *testing.T) {
 			require.Equal(t, want, strings.Count(log.String(), text), text)
 		}
 		require.Equal(t, 650, count(e.auditLog.events.WithLabelValues("unauthenticated")))
+	})
+}
+
+func TestA9OnePrincipalsFloodDoesNotHideAnother(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var log strings.Builder
+		e := &env{auditLog: newAuditLog(&Config{Logger: slog.New(slog.NewTextHandler(&log, nil))}, newMetrics(0))}
+		deny := func(name string, n int) {
+			for range n {
+				require.Error(t, e.deny(t.Context(), &Caller{Principal: &auth.Principal{Name: name}, action: actPauseQueue}, "q"))
+			}
+		}
+		deny("mallory", auditBurst+7)
+		deny("alice", 1)
+		require.Equal(t, auditBurst, strings.Count(log.String(), "principal=mallory"))
+		require.Contains(t, log.String(), "outcome=denied principal=alice")
+
+		for i := range 2 * maxRejectionLogs {
+			deny(strconv.Itoa(i), 1)
+		}
+		require.Len(t, e.auditLog.rejections, maxRejectionLogs+1, "further principals share one limiter")
+		go e.auditLog.run(t.Context())
+		time.Sleep(2 * auditSummaryInterval)
+		synctest.Wait()
+		require.Contains(t, log.String(), "outcome=denied principal=mallory suppressed=7\n")
+		require.Empty(t, e.auditLog.rejections, "idle limiters are discarded")
 	})
 }
