@@ -56,11 +56,11 @@ func testRoleMatrix(t *testing.T, transport string) {
 		t.Run(name, func(t *testing.T) {
 			require.NotEmpty(t, roles, "add the RPC to the table in docs/reference/access.md")
 			require.Regexp(t, "code = (?i:Unauthenticated).*UNAUTHENTICATED", h.invoke(t, "", rpc, mine))
-			for _, role := range []string{"none", "producer", "worker", "observer", "admin"} {
+			for _, role := range []string{"none", "producer", "worker", "observer", "operator", "admin"} {
 				if strings.Contains(requestJSON(rpc.Input(), other), other.queue) {
 					h.requireDenied(t, role, rpc, other)
 				}
-				if role != "admin" && !slices.Contains(roles, role) {
+				if role != "admin" && !slices.Contains(roles, role) && (role != "operator" || !slices.Contains(roles, "observer")) {
 					h.requireDenied(t, role, rpc, mine)
 					continue
 				}
@@ -70,11 +70,12 @@ func testRoleMatrix(t *testing.T, transport string) {
 				}
 				got := h.invoke(t, role, rpc, allowed)
 				require.NotRegexp(t, `rpc error|ERROR_REASON|other\.existing`, got, role)
-				if role == "observer" {
-					require.NotContains(t, got, `"payload"`)
+				if role == "observer" || role == "operator" {
+					require.NotRegexp(t, `"(payload|result|checkpoint)"`, got)
 				}
-				if roles[0] == "admin" || role == "admin" && len(roles) == 1 && strings.HasSuffix(name, "Schedule") {
-					require.Regexp(t, "msg=audit action="+name+" outcome=ok principal=admin queue="+allowed.queue+` peer=127\S+ request_id=\w`, h.log.String())
+				if roles[0] == "admin" || slices.Contains(roles, "operator") || role == "admin" && len(roles) == 1 && strings.HasSuffix(name, "Schedule") {
+					require.Regexp(t, "msg=audit action="+name+" outcome=ok principal="+role+" queue="+allowed.queue+
+						` peer=127\S+ request_id=\S+ credential=token:`+authn.TokenID(h.tokens[role]), h.log.String())
 				}
 				allowed.queue += ".missing"
 				require.NotRegexp(t, "PERMISSION_DENIED|INTERNAL", h.invoke(t, role, rpc, allowed), role)
@@ -83,6 +84,18 @@ func testRoleMatrix(t *testing.T, transport string) {
 	}
 	require.Empty(t, documented, "the table lists RPCs that do not exist")
 	require.NotRegexp(t, `level=(INFO|WARN) msg="finished call".*(PermissionDenied|Unauthenticated)`, h.log.String(), "only the audit log is rate limited")
+}
+
+func TestA9AuthFileChangeIsAudited(t *testing.T) {
+	t.Parallel()
+	h := serveRoles(t)
+	require.NotContains(t, h.log.String(), "ChangeAccess")
+	token, err := authn.CreateToken(h.server.cfg.Security.AuthFile, "eve", []auth.Grant{{Role: auth.Admin, Pattern: "*"}}, time.Time{})
+	require.NoError(t, err)
+	require.Eventually(t, func() bool { return strings.Contains(h.log.String(), "reloaded credentials") }, time.Minute, 10*time.Millisecond)
+	for _, added := range []string{"principal", `"grant admin:*"`, "token:" + authn.TokenID(token)} {
+		require.Contains(t, h.log.String(), "msg=audit action=ChangeAccess outcome=ok params.principal=eve params.added="+added)
+	}
 }
 
 func TestA10RateLimitErrorHasRetryInfo(t *testing.T) {
@@ -112,7 +125,7 @@ func serveRoles(t *testing.T, change ...func(*Config)) *roleHarness {
 	none, err := authn.CreateToken(path, "none", nil, time.Time{})
 	require.NoError(t, err)
 	tokens := map[string]string{"none": none}
-	for _, role := range []auth.Role{auth.Producer, auth.Worker, auth.Observer, auth.Admin} {
+	for _, role := range []auth.Role{auth.Producer, auth.Worker, auth.Observer, auth.Operator, auth.Admin} {
 		token, err := authn.CreateToken(path, string(role), []auth.Grant{{Role: role, Pattern: "mine.*"}}, time.Time{})
 		require.NoError(t, err)
 		tokens[string(role)] = token
@@ -169,6 +182,7 @@ type target struct {
 }
 
 // newTarget creates a queue with a schedule and one claimed, one dead and one pending message.
+// The claimed message has a checkpoint.
 func (h *roleHarness) newTarget(queue string) target {
 	b, ctx := h.server.Broker(), h.ctx()
 	_, err := b.Enqueue(ctx, h.root, slices.Repeat([]broker.NewMessage{{Queue: queue, Payload: []byte("x")}}, 3))
@@ -177,6 +191,8 @@ func (h *roleHarness) newTarget(queue string) target {
 	require.NoError(h.t, err)
 	require.Len(h.t, res.Messages, 2)
 	_, _, err = b.SettleOne(ctx, h.root, broker.Settlement{Queue: queue, Claim: broker.RefOf(res.Messages[1]), Action: storage.ActionDeadLetter})
+	require.NoError(h.t, err)
+	_, err = b.Renew(ctx, h.root, queue, []broker.Renewal{{Claim: broker.RefOf(res.Messages[0]), Lease: time.Hour, Checkpoint: storage.Checkpoint{Data: []byte("x"), HasData: true}}})
 	require.NoError(h.t, err)
 	_, err = b.PutSchedule(ctx, h.root, broker.ScheduleSpec{Queue: queue, Name: "s", Cron: "0 0 29 2 *", Payload: []byte("x")})
 	require.NoError(h.t, err)

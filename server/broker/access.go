@@ -59,6 +59,7 @@ const (
 	actReschedule
 	actReplay
 	actResolveRefused
+	actDiscardRefused
 )
 
 // rules lists each action's name and the roles that permit the action (A5). Any one of the roles is
@@ -93,22 +94,23 @@ var rules = [...]struct {
 	actPreviewSchedule:   {"PreviewSchedule", []auth.Role{auth.Producer, auth.Observer}},
 	actPutSchedule:       {"PutSchedule", []auth.Role{auth.Producer}},
 	actDeleteSchedule:    {"DeleteSchedule", []auth.Role{auth.Producer}},
-	actPauseSchedule:     {"PauseSchedule", []auth.Role{auth.Producer}},
-	actResumeSchedule:    {"ResumeSchedule", []auth.Role{auth.Producer}},
+	actPauseSchedule:     {"PauseSchedule", []auth.Role{auth.Producer, auth.Operator}},
+	actResumeSchedule:    {"ResumeSchedule", []auth.Role{auth.Producer, auth.Operator}},
 	actRunSchedule:       {"RunSchedule", []auth.Role{auth.Producer}},
 	actListRefused:       {"ListRefusedMessages", []auth.Role{auth.Observer}},
 	actReadPayloads:      {"ReadPayloads", []auth.Role{auth.Admin}},
 	actCreateQueue:       {"CreateQueue", []auth.Role{auth.Admin}},
 	actUpdateQueue:       {"UpdateQueue", []auth.Role{auth.Admin}},
-	actPauseQueue:        {"PauseQueue", []auth.Role{auth.Admin}},
-	actResumeQueue:       {"ResumeQueue", []auth.Role{auth.Admin}},
+	actPauseQueue:        {"PauseQueue", []auth.Role{auth.Operator}},
+	actResumeQueue:       {"ResumeQueue", []auth.Role{auth.Operator}},
 	actDeleteQueue:       {"DeleteQueue", []auth.Role{auth.Admin}},
-	actRevokeClaim:       {"RevokeClaim", []auth.Role{auth.Admin}},
-	actRedrive:           {"RedriveMessages", []auth.Role{auth.Admin}},
+	actRevokeClaim:       {"RevokeClaim", []auth.Role{auth.Operator}},
+	actRedrive:           {"RedriveMessages", []auth.Role{auth.Operator}},
 	actPurge:             {"PurgeMessages", []auth.Role{auth.Admin}},
 	actReplay:            {"ReplayMessages", []auth.Role{auth.Admin}},
-	actReschedule:        {"RescheduleMessages", []auth.Role{auth.Admin}},
-	actResolveRefused:    {"ResolveRefusedMessages", []auth.Role{auth.Admin}},
+	actReschedule:        {"RescheduleMessages", []auth.Role{auth.Operator}},
+	actResolveRefused:    {"ResolveRefusedMessages", []auth.Role{auth.Operator}},
+	actDiscardRefused:    {"DiscardRefusedMessages", []auth.Role{auth.Admin}},
 }
 
 // begin checks the caller's credential and call rate at the start of an operation. It also stores
@@ -286,9 +288,11 @@ func readAction(a action, withPayload bool) action {
 	return a
 }
 
-// redact clears the result and checkpoint of m unless c may read the queue's payloads.
+// redact clears the payload, result and checkpoint of m unless c may read them and wants them. An
+// operation that returns m must also call [env.auditRead].
 func (e *env) redact(c Caller, queue string, m *storage.Message) {
-	if c.action = actReadPayloads; !e.permits(&c, queue) {
-		m.Result, m.Checkpoint = nil, nil
+	unwanted := c.OmitResults && c.action != actReadPayloads
+	if c.action = actReadPayloads; unwanted || !e.permits(&c, queue) {
+		m.Payload, m.Result, m.Checkpoint = nil, nil, nil
 	}
 }

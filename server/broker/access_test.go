@@ -267,3 +267,15 @@ func TestA8RevocationStopsPurge(t *testing.T) {
 	require.True(t, res.More)
 	require.Equal(t, 1, h.faults.Calls(faults.Purge))
 }
+
+func TestA5OperatorRetriesRefusedMessagesButCannotDiscardThem(t *testing.T) {
+	gaugeTest(t, func(*Config) {}, func(t *testing.T, h *harness) {
+		h.refuse("q", 2)
+		c := h.principal("p", "operator:q", "admin:other")
+		_, _, err := h.ResolveRefused(t.Context(), c, ResolveRequest{Queue: "q", All: true, Discard: true})
+		require.Contains(t, requireReason(t, err, ReasonPermissionDenied).Message, "requires the admin role")
+		n, _, err := h.ResolveRefused(t.Context(), c, ResolveRequest{Queue: "q", All: true})
+		require.NoError(t, err)
+		require.Equal(t, 2, n)
+	})
+}

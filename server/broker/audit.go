@@ -13,6 +13,7 @@ import (
 	"golang.org/x/time/rate"
 
 	"github.com/queuebox/queuebox/server/auth"
+	"github.com/queuebox/queuebox/storage"
 )
 
 const (
@@ -217,11 +218,23 @@ func (a *auditLog) record(ctx context.Context, p *auth.Principal, action, queue 
 	a.write(ctx, p, action, queue, outcome, details...)
 }
 
-// auditRead records a request in which a principal asked for payloads. It ignores other reads.
-func (e *env) auditRead(ctx context.Context, c Caller, queue string, err error, params ...any) {
-	if c.action == actReadPayloads && c.Principal != nil {
-		e.audit(ctx, c, queue, err, params...)
+// auditRead records a request that asked for payloads or, if returned is set, one that returned a
+// payload, result or checkpoint without asking. It ignores other reads, and callers without a
+// principal.
+func (e *env) auditRead(ctx context.Context, c Caller, queue string, returned bool, err error, params ...any) {
+	if (returned || c.action == actReadPayloads) && c.Principal != nil {
+		e.audit(ctx, c.as(actReadPayloads), queue, err, params...)
 	}
+}
+
+// hasContent reports whether any of ms includes data that only an admin may inspect.
+func hasContent(ms ...storage.Message) bool {
+	for i := range ms {
+		if len(ms[i].Payload)+len(ms[i].Result)+len(ms[i].Checkpoint) > 0 {
+			return true
+		}
+	}
+	return false
 }
 
 // auditText formats v for the audit log. It truncates the text, because the client controls the

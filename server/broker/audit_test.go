@@ -3,6 +3,7 @@ package broker
 import (
 	"context"
 	"log/slog"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -110,4 +111,63 @@ func TestA9OnePrincipalsFloodDoesNotHideAnother(t *testing.T) {
 		require.Contains(t, log.String(), "outcome=denied principal=mallory suppressed=7\n")
 		require.Empty(t, e.auditLog.rejections, "idle limiters are discarded")
 	})
+}
+
+func TestA9AuditFollowsTheDataReturned(t *testing.T) {
+	var log strings.Builder
+	h, ctx := newHarness(t, longWaits, func(c *Config) { c.AuditLogger = slog.New(slog.NewTextHandler(&log, nil)) }), t.Context()
+	h.add(2)
+	with, without := complete(h.take()), complete(h.take())
+	with.Result = []byte("secret")
+	require.NoError(t, h.apply(with))
+	require.NoError(t, h.apply(without))
+	_, err := h.PutSchedule(ctx, Caller{}, ScheduleSpec{Queue: "q", Name: "s", Cron: "0 0 29 2 *", Payload: []byte("secret")})
+	require.NoError(t, err)
+
+	// Each read returns the content that it obtained. A denied read returns none.
+	reads := map[string]func(c Caller, id string, payload bool) []byte{
+		"GetMessage": func(c Caller, id string, payload bool) []byte {
+			m, _ := h.GetMessage(ctx, c, "q", id, payload)
+			return slices.Concat(m.Payload, m.Result, m.Checkpoint)
+		},
+		"ListMessages": func(c Caller, id string, payload bool) (content []byte) {
+			ms, _, _ := h.ListMessages(ctx, c, ListRequest{Queue: "q", IncludePayload: payload, Filter: Filter{MessageIDs: []string{id}}})
+			for _, m := range ms {
+				content = slices.Concat(content, m.Payload, m.Result, m.Checkpoint)
+			}
+			return content
+		},
+		"WaitMessage": func(c Caller, id string, _ bool) []byte {
+			res, _ := h.WaitMessage(ctx, c, Target{Queue: "q", MessageID: id}, 0)
+			return res.Result
+		},
+		"GetSchedule": func(c Caller, _ string, payload bool) []byte {
+			s, _ := h.GetSchedule(ctx, c, "q", "s", payload)
+			return s.Payload
+		},
+	}
+	check := func(name string, c Caller, id string, payload, want bool) {
+		t.Helper()
+		log.Reset()
+		require.Equal(t, want, len(reads[name](c, id, payload)) > 0, name)
+		require.Equal(t, want, strings.Contains(log.String(), "action=ReadPayloads outcome=ok principal=p queue=q"), "%s: %s", name, &log)
+		require.NotContains(t, log.String(), "secret")
+	}
+	admin := h.principal("p", "admin:q")
+	for name := range reads {
+		check(name, admin, with.Claim.MessageID, true, true)
+		check(name, admin, with.Claim.MessageID, false, name == "GetMessage" || name == "WaitMessage")
+		check(name, admin, without.Claim.MessageID, false, false)
+		for _, grant := range []string{"observer:q", "operator:q"} {
+			check(name, h.principal("p", grant), with.Claim.MessageID, true, false)
+			check(name, h.principal("p", grant), with.Claim.MessageID, false, false)
+		}
+	}
+	admin.OmitResults = true
+	check("GetMessage", admin, with.Claim.MessageID, false, false)
+	check("GetMessage", admin, with.Claim.MessageID, true, true)
+
+	log.Reset()
+	require.NotEmpty(t, reads["WaitMessage"](h.principal("p", "producer:q"), with.Claim.MessageID, false))
+	require.Empty(t, log.String(), "a producer's wait is routine")
 }

@@ -51,6 +51,9 @@ type Caller struct {
 	// Config.CreateQueues is set. It also applies to the follow-up messages that a worker enqueues
 	// when it reports a message's outcome.
 	ExistingQueuesOnly bool
+	// OmitResults makes [Inspector.FindMessage] return a result only together with the payload. A
+	// caller that would not use the result sets it, because the audit log records each one returned.
+	OmitResults bool
 
 	action action // the operation in progress; set by env.begin
 	// onlyQueueID, if set, makes an enqueue fail instead of reaching a later queue with the same name (SC8).

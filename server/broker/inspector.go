@@ -36,7 +36,7 @@ func (in *Inspector) FindMessage(ctx context.Context, c Caller, t Target, withPa
 	if err := in.begin(ctx, &c, readAction(actGetMessage, withPayload)); err != nil {
 		return m, err
 	}
-	defer func() { in.auditRead(ctx, c, t.Queue, err, "message_id", t.MessageID) }()
+	defer func() { in.auditRead(ctx, c, t.Queue, hasContent(m), err, "message_id", t.MessageID) }()
 	ref, err := in.resolver(c).target(ctx, t)
 	if err != nil {
 		return m, err
@@ -61,12 +61,14 @@ type ListRequest struct {
 
 // ListMessages returns a page of messages, newest first. Any page may have fewer messages than
 // requested. The last page is the one whose nextToken is empty.
-func (in *Inspector) ListMessages(ctx context.Context, c Caller, r ListRequest) (_ []storage.Message, nextToken string, err error) {
+func (in *Inspector) ListMessages(ctx context.Context, c Caller, r ListRequest) (ms []storage.Message, nextToken string, err error) {
 	defer wrapError(ctx, &err)
 	if err := in.begin(ctx, &c, readAction(actListMessages, r.IncludePayload)); err != nil {
 		return nil, "", err
 	}
-	defer func() { in.auditRead(ctx, c, r.Queue, err, "filter", auditedFilter(r.Filter)) }()
+	defer func() {
+		in.auditRead(ctx, c, r.Queue, hasContent(ms...), err, "filter", auditedFilter(r.Filter), "count", len(ms))
+	}()
 	var v validator
 	v.queue("queue", r.Queue)
 	size := v.pageSize(r.Page.Size)

@@ -129,6 +129,8 @@ func (o *Operator) RevokeClaim(ctx context.Context, c Caller, queue, messageID s
 	// Wake waiting claim requests even if the message is now finished: the revocation may have
 	// unblocked its ordering key or freed a max_in_flight slot.
 	o.announce(ref.QueueID, began, res.Now)
+	c.OmitResults = true
+	o.redact(c, queue, &res.Message)
 	return res.Message, nil
 }
 

@@ -126,7 +126,7 @@ type ResolveRequest struct {
 	// Exactly one of IdempotencyKey and All must be set.
 	IdempotencyKey string
 	All            bool
-	// Discard deletes the messages instead of retrying them.
+	// Discard deletes the messages instead of retrying them. It requires the admin role.
 	Discard bool
 	// PageToken is the token that the previous call returned, or empty for the first call.
 	PageToken string
@@ -154,7 +154,11 @@ func (o *Operator) ResolveRefused(ctx context.Context, c Caller, r ResolveReques
 	if err := v.err(); err != nil {
 		return 0, "", err
 	}
-	if err := o.authorize(ctx, &c, r.Queue); err != nil {
+	needed := c
+	if r.Discard {
+		needed.action = actDiscardRefused
+	}
+	if err := o.authorize(ctx, &needed, r.Queue); err != nil {
 		return 0, "", err
 	}
 	call, cancel := o.statement(ctx)

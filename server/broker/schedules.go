@@ -361,7 +361,7 @@ func (s *Schedules) GetSchedule(ctx context.Context, c Caller, queue, name strin
 	if err := s.begin(ctx, &c, readAction(actGetSchedule, includePayload)); err != nil {
 		return out, err
 	}
-	defer func() { s.auditRead(ctx, c, queue, err, "schedule", auditText(name)) }()
+	defer func() { s.auditRead(ctx, c, queue, len(out.Payload) > 0, err, "schedule", auditText(name)) }()
 	f, err := s.existing(ctx, c, queue, name)
 	if err != nil {
 		return out, err

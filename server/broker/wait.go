@@ -4,8 +4,10 @@ import (
 	"context"
 	"time"
 
+	"github.com/queuebox/queuebox/server/auth"
 	"github.com/queuebox/queuebox/server/broker/internal/dispatch"
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/wireid"
 )
 
 // WaitResult is the outcome of a message. It omits the message's payload, because a caller with
@@ -73,7 +75,10 @@ func (p *Producer) WaitMessage(ctx context.Context, c Caller, t Target, wait tim
 	if err := p.interrupted(ctx, &c); err != nil {
 		return WaitResult{}, err
 	}
-	err = p.clock.fill(ctx, &res.Now)
+	// Reading a result is routine for a producer, so only an admin's request is audited.
+	if err = p.clock.fill(ctx, &res.Now); c.Principal != nil && c.Principal.Allows(auth.Admin, t.Queue) {
+		p.auditRead(ctx, c, t.Queue, len(res.Result) > 0, err, "message_id", wireid.Message(res.Ref))
+	}
 	return res, err
 }
 

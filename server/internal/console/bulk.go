@@ -9,6 +9,7 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/queuebox/queuebox/server/auth"
 	"github.com/queuebox/queuebox/server/broker"
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/wireid"
@@ -30,6 +31,8 @@ type bulkOp struct {
 	Question, Result string
 	Effect           string
 	Destructive      bool
+	// role is the role that a user needs to be offered the operation.
+	role auth.Role
 	// states lists the states that the operation accepts. The first is the default.
 	states []string
 	run    func(context.Context, *broker.Broker, broker.Caller, broker.BulkRequest) (broker.BulkResult, error)
@@ -37,40 +40,40 @@ type bulkOp struct {
 
 func bulkOps() []bulkOp {
 	return []bulkOp{{
-		Name: "run-now", Verb: "Run now", Question: "Run %s now", Result: "Made %s ready", states: []string{"pending"},
+		Name: "run-now", Verb: "Run now", role: auth.Operator, Question: "Run %s now", Result: "Made %s ready", states: []string{"pending"},
 		Effect: "Delayed messages become ready immediately.",
 		run: func(ctx context.Context, b *broker.Broker, c broker.Caller, r broker.BulkRequest) (broker.BulkResult, error) {
 			res, err := b.Reschedule(ctx, c, broker.RescheduleRequest{BulkRequest: r})
 			return res.BulkResult, err
 		},
 	}, {
-		Name: "redrive", Verb: "Redrive", Question: "Redrive %s", Result: "Returned %s to the queue", states: []string{"dead"},
+		Name: "redrive", Verb: "Redrive", role: auth.Operator, Question: "Redrive %s", Result: "Returned %s to the queue", states: []string{"dead"},
 		Effect: "The messages return to the queue with a new set of attempts.",
 		run: func(ctx context.Context, b *broker.Broker, c broker.Caller, r broker.BulkRequest) (broker.BulkResult, error) {
 			return b.Redrive(ctx, c, broker.RedriveRequest{BulkRequest: r})
 		},
 	}, {
-		Name: "replay", Verb: "Replay", Question: "Replay %s", Result: "Replayed %s", states: []string{"completed"},
+		Name: "replay", Verb: "Replay", role: auth.Admin, Question: "Replay %s", Result: "Replayed %s", states: []string{"completed"},
 		Effect: "A copy of each message joins the end of the queue with a new id, and is processed again. Starting another replay creates more copies.",
 		run: func(ctx context.Context, b *broker.Broker, c broker.Caller, r broker.BulkRequest) (broker.BulkResult, error) {
 			return b.Replay(ctx, c, r)
 		},
 	}, {
-		Name: "revoke", Verb: "Revoke", Question: "Revoke the claim on %s", Result: "Revoked the claim on %s", states: []string{"processing"},
+		Name: "revoke", Verb: "Revoke", role: auth.Operator, Question: "Revoke the claim on %s", Result: "Revoked the claim on %s", states: []string{"processing"},
 		Effect: "The worker loses its claim and the attempt counts as failed. Its handler may still be running when another worker starts.",
 		run: oneByOne(func(ctx context.Context, b *broker.Broker, c broker.Caller, queue, id string) (bool, error) {
 			_, err := b.RevokeClaim(ctx, c, queue, id, false)
 			return err == nil, err
 		}),
 	}, {
-		Name: "cancel", Verb: "Cancel", Question: "Cancel %s", Result: "Cancelled %s", states: []string{"pending", "processing"}, Destructive: true,
+		Name: "cancel", Verb: "Cancel", role: auth.Admin, Question: "Cancel %s", Result: "Cancelled %s", states: []string{"pending", "processing"}, Destructive: true,
 		Effect: "A pending message is never delivered. A running message's worker is asked to stop, but can still complete it. This cannot be undone.",
 		run: oneByOne(func(ctx context.Context, b *broker.Broker, c broker.Caller, queue, id string) (bool, error) {
 			res, err := b.Cancel(ctx, c, broker.CancelRequest{Queue: queue, MessageID: id})
 			return err == nil && res.State != storage.StateCompleted && res.State != storage.StateDead, err
 		}),
 	}, {
-		Name: "purge", Verb: "Purge", Question: "Purge %s", Result: "Purged %s", states: []string{"dead", "pending", "completed", "cancelled"}, Destructive: true,
+		Name: "purge", Verb: "Purge", role: auth.Admin, Question: "Purge %s", Result: "Purged %s", states: []string{"dead", "pending", "completed", "cancelled"}, Destructive: true,
 		Effect: "The messages and their payloads are deleted. This cannot be undone.",
 		run: func(ctx context.Context, b *broker.Broker, c broker.Caller, r broker.BulkRequest) (broker.BulkResult, error) {
 			return b.Purge(ctx, c, r)
@@ -78,9 +81,21 @@ func bulkOps() []bulkOp {
 	}}
 }
 
-// opsFor returns the operations that accept messages in the named state.
-func opsFor(state string) []bulkOp {
-	return slices.DeleteFunc(bulkOps(), func(op bulkOp) bool { return !slices.Contains(op.states, state) })
+// findOp returns the named operation, or the zero bulkOp if there is none.
+func findOp(name string) bulkOp {
+	for _, op := range bulkOps() {
+		if op.Name == name {
+			return op
+		}
+	}
+	return bulkOp{}
+}
+
+// opsFor returns the operations that the user may apply to the queue's messages in the named state.
+func (r *request) opsFor(state string) []bulkOp {
+	return slices.DeleteFunc(bulkOps(), func(op bulkOp) bool {
+		return !slices.Contains(op.states, state) || !r.caller.Principal.Allows(op.role, r.Queue)
+	})
 }
 
 // oneByOne turns an operation on a single message into a bulk operation. The bulk operation skips a
@@ -134,12 +149,10 @@ type bulkPage struct {
 }
 
 func parseBulk(r *request) (page bulkPage, req broker.BulkRequest, err error) {
-	ops := bulkOps()
-	i := slices.IndexFunc(ops, func(op bulkOp) bool { return op.Name == r.Param("op") })
-	if i < 0 {
+	if page.Op = findOp(r.Param("op")); page.Op.Name == "" {
 		return page, req, broker.InvalidField(broker.ReasonInvalidArgument, "op", "is %q, which is not a bulk operation", r.Param("op"))
 	}
-	page.Op, page.State = ops[i], cmp.Or(r.Param("state"), ops[i].states[0])
+	page.State = cmp.Or(r.Param("state"), page.Op.states[0])
 	if !slices.Contains(page.Op.states, page.State) {
 		return page, req, broker.InvalidField(broker.ReasonInvalidArgument, "state", "is %q; %s applies only to these states: %v", page.State, page.Op.Name, page.Op.states)
 	}

@@ -12,6 +12,7 @@ import (
 	"io/fs"
 	"net/http"
 	"path"
+	"slices"
 	"strings"
 	"time"
 
@@ -151,14 +152,14 @@ func (r *request) IsGet() bool { return r.http.Method == http.MethodGet }
 // CanManage reports whether the user may change the named queue and read its payloads.
 func (r *request) CanManage(queue string) bool { return r.caller.Principal.Allows(auth.Admin, queue) }
 
-// CanManageAny reports whether the user has the admin role on any queue.
-func (r *request) CanManageAny() bool {
-	for _, g := range r.caller.Principal.Grants {
-		if g.Role == auth.Admin {
-			return true
-		}
-	}
-	return false
+// CanOperate reports whether the user may pause the named queue and repair its messages.
+func (r *request) CanOperate(queue string) bool {
+	return r.caller.Principal.Allows(auth.Operator, queue)
+}
+
+// HasRole reports whether the user has a role on any queue.
+func (r *request) HasRole(role auth.Role) bool {
+	return slices.ContainsFunc(r.caller.Principal.Grants, func(g auth.Grant) bool { return g.Role.Includes(role) })
 }
 
 // With returns the current URL with some query parameters replaced. pairs holds alternating

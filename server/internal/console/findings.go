@@ -1,6 +1,7 @@
 package console
 
 import (
+	"github.com/queuebox/queuebox/server/auth"
 	"github.com/queuebox/queuebox/server/broker"
 	"github.com/queuebox/queuebox/server/internal/console/monitor"
 )
@@ -20,8 +21,8 @@ type finding struct {
 type action struct {
 	Label, URL string
 	Post       bool
-	// admin hides the action from a user who cannot manage the queue.
-	admin bool
+	// role, if set, hides the action from a user who lacks that role on the queue.
+	role auth.Role
 }
 
 // Findings returns the diagnosis of a queue, problems first. The result is never empty.
@@ -35,7 +36,7 @@ func (r *request) Findings(s *monitor.QueueSummary) []finding {
 		f.Description = abbreviate(f.Description, f.MessageID)
 		list[i] = finding{QueueFinding: f, Queue: s.Name, Title: title, Tone: toneOf(&f)}
 		for _, a := range actions {
-			if !a.admin || r.CanManage(s.Name) {
+			if a.role == "" || r.caller.Principal.Allows(a.role, s.Name) {
 				list[i].Actions = append(list[i].Actions, a)
 			}
 		}
@@ -59,10 +60,10 @@ func toneOf(f *broker.QueueFinding) string {
 // describe returns the title of a finding and the actions that address it.
 func describe(queue string, f *broker.QueueFinding) (string, []action) {
 	bulk := func(label, op string, pairs ...any) action {
-		return action{label, link("/bulk/preview", append(pairs, "queue", queue, "op", op, "id", f.MessageID)...), true, true}
+		return action{label, link("/bulk/preview", append(pairs, "queue", queue, "op", op, "id", f.MessageID)...), true, findOp(op).role}
 	}
 	setting := func(label, name string) action {
-		return action{label, link("/settings", "queue", queue) + "#" + name, false, true}
+		return action{label, link("/settings", "queue", queue) + "#" + name, false, auth.Admin}
 	}
 	message := action{Label: "View message", URL: link("/message", "queue", queue, "id", f.MessageID)}
 	// Revoke the claim only if the worker named in the finding still holds it. Another worker may
@@ -70,7 +71,7 @@ func describe(queue string, f *broker.QueueFinding) (string, []action) {
 	revoke := bulk("Revoke claim", "revoke", "worker", f.WorkerID)
 	switch f.Cause {
 	case broker.CausePaused:
-		return "Paused", []action{{"Resume queue", link("/queue/resume", "queue", queue), true, true}}
+		return "Paused", []action{{"Resume queue", link("/queue/resume", "queue", queue), true, auth.Operator}}
 	case broker.CauseNoWorkers:
 		return "No workers", []action{{Label: "See which queues have workers", URL: "/workers"}}
 	case broker.CauseWorkersBusy:
@@ -103,7 +104,7 @@ func describe(queue string, f *broker.QueueFinding) (string, []action) {
 		return "Destination is failing", []action{{Label: "View destination", URL: "/relay"}}
 	case broker.CauseRefusedMessages:
 		return "Refused messages", []action{
-			{Label: "View refused messages", URL: link("/refused", "queue", queue)}, {"Retry all", link("/refused/retry", "queue", queue), true, true},
+			{Label: "View refused messages", URL: link("/refused", "queue", queue)}, {"Retry all", link("/refused/retry", "queue", queue), true, auth.Operator},
 		}
 	case broker.CauseOnlyDelayed:
 		return "Waiting for a delay", []action{message, bulk("Run now", "run-now")}

@@ -50,9 +50,7 @@ func (c *console) messages(r *request) error {
 	if err != nil {
 		return c.reject(r, err, "messages", page)
 	}
-	if r.CanManage(r.Queue) {
-		page.Actions = opsFor(r.Param("state"))
-	}
+	page.Actions = r.opsFor(r.Param("state"))
 	return c.show(r, "messages", page)
 }
 
@@ -78,6 +76,7 @@ func (c *console) searchMessages(r *request) error {
 	if _, err := wireid.ParseMessage(strings.TrimSpace(find)); err == nil {
 		target = broker.Target{Queue: r.Queue, MessageID: strings.TrimSpace(find)}
 	}
+	r.caller.OmitResults = true
 	m, err := c.Broker.FindMessage(r.ctx, r.caller, target, false)
 	if err != nil {
 		return err
@@ -88,6 +87,7 @@ func (c *console) searchMessages(r *request) error {
 
 func (c *console) message(r *request) error {
 	id, withPayload := r.Param("id"), r.Param("payload") != ""
+	r.caller.OmitResults = true // the page shows the result only together with the payload
 	m, err := c.Broker.GetMessage(r.ctx, r.caller, r.Queue, id, withPayload)
 	if err != nil {
 		return err
@@ -125,13 +125,7 @@ func (c *console) message(r *request) error {
 		// same remedy. Show only one.
 		page.Causes = slices.CompactFunc(page.Causes, func(a, b finding) bool { return a.MessageID != "" && a.MessageID == b.MessageID })
 	}
-	if r.CanManage(r.Queue) {
-		for _, op := range opsFor(broker.StateName(m.State)) {
-			if op.Name != "run-now" || m.ReadyTime.After(r.Now) {
-				page.Actions = append(page.Actions, op)
-			}
-		}
-	}
+	page.Actions = slices.DeleteFunc(r.opsFor(broker.StateName(m.State)), func(op bulkOp) bool { return op.Name == "run-now" && !m.ReadyTime.After(r.Now) })
 	if withPayload {
 		page.Payload = formatContent(m.Payload)
 		if len(m.Result) > 0 {
@@ -214,13 +208,15 @@ func (c *console) enqueue(r *request) error {
 	}
 	res, err := c.Broker.EnqueueOne(r.ctx, r.caller, m)
 	if err != nil {
+		c.Broker.Audit(r.ctx, r.caller.Principal, "Enqueue", m.Queue, err)
 		return c.reject(r, err, "enqueue", nil)
 	}
-	done := "enqueued"
+	id, done := wireid.Message(res.Items[0].Ref), "enqueued"
 	if res.Items[0].Status == storage.EnqueueDuplicate {
 		done = "duplicate"
 	}
-	return c.finish(r, m.Queue, link("/message", "queue", m.Queue, "id", wireid.Message(res.Items[0].Ref), "done", done))
+	c.Broker.Audit(r.ctx, r.caller.Principal, "Enqueue", m.Queue, nil, "message_id", id, "status", done)
+	return c.finish(r, m.Queue, link("/message", "queue", m.Queue, "id", id, "done", done))
 }
 
 // badge is a short label with a CSS class.

@@ -84,6 +84,9 @@ func TestE15RefusedMessagesAreShownToPermittedUsers(t *testing.T) {
 	require.NotContains(t, await("observer", "/refused", missing, "the queue does not exist"), "Retry all")
 	require.Contains(t, send("observer", "POST", "/refused/retry", missing), "PERMISSION_DENIED")
 
+	await("operator", "/queue", "mine.existing", "Retry all")
+	await("operator", "/refused", missing, "Retry all")
+
 	// This server creates queues, so the retry succeeds.
 	await("admin", "/refused", missing, "Retry all")
 	send("admin", "POST", "/refused/retry", missing)

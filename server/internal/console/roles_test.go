@@ -1,0 +1,177 @@
+package console
+
+import (
+	"context"
+	"html"
+	"log/slog"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/queuebox/queuebox/server/auth"
+	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/server/internal/console/monitor"
+	"github.com/queuebox/queuebox/server/relay"
+	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/sqlite"
+	"github.com/queuebox/queuebox/storage/wireid"
+)
+
+// roleConsole is a console whose queue "q" has a dead, a completed, a running and a delayed message.
+type roleConsole struct {
+	t       *testing.T
+	cfg     Config
+	handler http.Handler
+	ids     map[string]string // by state
+	logFile string
+}
+
+func newRoleConsole(t *testing.T) *roleConsole {
+	t.Helper()
+	ctx, cfg, anyone := t.Context(), broker.DefaultConfig(), broker.Caller{}
+	c := &roleConsole{t: t, ids: map[string]string{}, logFile: filepath.Join(t.TempDir(), "audit")}
+	log, err := os.Create(c.logFile)
+	require.NoError(t, err)
+	store, err := sqlite.Open(ctx, sqlite.Config{Path: filepath.Join(t.TempDir(), "q.db")})
+	require.NoError(t, err)
+	cfg.Store, cfg.AuditLogger = store, slog.New(slog.NewTextHandler(log, nil))
+	b, err := broker.New(cfg)
+	require.NoError(t, err)
+	var wg sync.WaitGroup
+	wg.Go(func() { b.Run(ctx) })
+	t.Cleanup(func() {
+		wg.Wait()
+		require.NoError(t, store.Close())
+		require.NoError(t, log.Close())
+	})
+	rl, err := relay.New(&relay.Config{}, relay.Options{Broker: b, Logger: cfg.Logger, Registry: cfg.Registry})
+	require.NoError(t, err)
+	c.cfg = Config{
+		Broker: b, Monitor: monitor.New(b), Relay: rl, NotReady: func() string { return "" },
+		Authenticate: func(r *http.Request) (broker.Caller, error) {
+			grant := auth.Grant{Role: auth.Role(r.Header.Get("Role")), Pattern: "q"}
+			return broker.Caller{Principal: &auth.Principal{Name: "user", Credential: "token:1", Grants: []auth.Grant{grant}}}, nil
+		},
+		Report: func(_ context.Context, err error) (int, *broker.Error) {
+			return http.StatusBadRequest, broker.AsError(err)
+		},
+	}
+
+	c.handler = New(c.cfg)
+
+	m := broker.NewMessage{Queue: "q", Payload: []byte("secret")}
+	delayed := m
+	delayed.Delay = time.Hour
+	sent, err := b.Enqueue(ctx, anyone, []broker.NewMessage{m, m, m, delayed})
+	require.NoError(t, err)
+	for i, state := range []string{"dead", "completed", "processing", "pending"} {
+		c.ids[state] = wireid.Message(sent.Items[i].Ref)
+	}
+	claimed, err := b.Claim(ctx, anyone, broker.ClaimRequest{Queue: "q", MaxMessages: 3, Lease: time.Hour})
+	require.NoError(t, err)
+	for i, s := range []broker.Settlement{{Action: storage.ActionDeadLetter}, {Action: storage.ActionComplete, Result: []byte("secret")}} {
+		s.Queue, s.Claim = "q", broker.RefOf(claimed.Messages[i])
+		_, _, err = b.SettleOne(ctx, anyone, s)
+		require.NoError(t, err)
+	}
+	// A page waits only a second for a summary that is not cached yet, so fill the caches first.
+	require.Eventually(t, func() bool {
+		s, _, _ := c.cfg.Monitor.QueueSummary(ctx, anyone, "q")
+		dead, _ := c.cfg.Monitor.DeadLetters(ctx, anyone, "q")
+		all, _ := c.cfg.Monitor.Overview(ctx, anyone, monitor.OverviewRequest{})
+		return len(s.Findings) > 0 && dead.Sampled > 0 && len(all.Queues) > 0
+	}, time.Minute, time.Millisecond)
+	return c
+}
+
+// send returns the response to a request about the queue, and the audit records that it caused.
+func (c *roleConsole) send(role auth.Role, method, path string, params ...any) (page, audit string) {
+	c.t.Helper()
+	before, err := os.ReadFile(c.logFile)
+	require.NoError(c.t, err)
+	w, r := httptest.NewRecorder(), httptest.NewRequestWithContext(c.t.Context(), method, link(path, append(params, "queue", "q")...), nil)
+	r.Header.Set("Role", string(role))
+	c.handler.ServeHTTP(w, r)
+	after, err := os.ReadFile(c.logFile)
+	require.NoError(c.t, err)
+	return html.UnescapeString(w.Body.String()), string(after[len(before):])
+}
+
+func TestA5OperatorIsOfferedExactlyTheActionsThatWork(t *testing.T) {
+	c := newRoleConsole(t)
+	offered := func(role auth.Role) map[string]bool {
+		var all strings.Builder
+		get := func(path string, params ...any) {
+			page, _ := c.send(role, "GET", path, params...)
+			all.WriteString(page)
+		}
+		for _, path := range []string{"/", "/queue", "/dead-letters", "/settings"} {
+			get(path)
+		}
+		for state, id := range c.ids {
+			get("/messages", "state", state)
+			get("/message", "id", id)
+		}
+		require.NotContains(t, all.String(), "secret")
+		found := map[string]bool{}
+		pattern := regexp.MustCompile(`[?&]op=([\w-]+)|name="op" value="([\w-]+)"|"/(?:queue/)?(pause|delete|enqueue)\b|(Save settings|Show payload|Read-only)`)
+		for _, m := range pattern.FindAllStringSubmatch(all.String(), -1) {
+			found[strings.Join(m[1:], "")] = true
+		}
+		return found
+	}
+	require.Equal(t, map[string]bool{"Read-only": true}, offered(auth.Observer))
+	c.cfg.ReadOnly = true
+	c.handler = New(c.cfg)
+	require.Equal(t, map[string]bool{"Read-only": true}, offered(auth.Operator))
+	c.cfg.ReadOnly = false
+	c.handler = New(c.cfg)
+
+	operator, admin := offered(auth.Operator), offered(auth.Admin)
+	require.Equal(t, map[string]bool{"pause": true, "run-now": true, "redrive": true, "revoke": true}, operator)
+	requests := map[string][]any{
+		"pause": {"POST", "/queue/pause"}, "delete": {"POST", "/queue/delete", "confirm", 1}, "enqueue": {"POST", "/enqueue"},
+		"Save settings": {"POST", "/settings", "max_in_flight", 1}, "Show payload": {"GET", "/message/data", "id", c.ids["dead"]},
+	}
+	for _, op := range bulkOps() {
+		requests[op.Name] = []any{"POST", "/bulk/run", "op", op.Name, "count", 1}
+	}
+	require.Len(t, admin, len(requests))
+	for name := range admin {
+		r := requests[name]
+		_, audit := c.send(auth.Operator, r[0].(string), r[1].(string), r[2:]...)
+		require.Contains(t, audit, map[bool]string{true: "outcome=ok", false: "outcome=denied"}[operator[name]], name)
+	}
+}
+
+func TestA9ConsoleAuditsContentAndEnqueues(t *testing.T) {
+	c := newRoleConsole(t)
+	id := c.ids["completed"]
+	for _, r := range []struct {
+		method, path string
+		params       []any
+		read         bool
+	}{
+		{"GET", "/message", []any{"id", id}, false},
+		{"GET", "/messages", []any{"state", "completed"}, false},
+		{"POST", "/messages", []any{"find", id}, false},
+		{"GET", "/message", []any{"id", id, "payload", 1}, true},
+		{"GET", "/message/data", []any{"id", id}, true},
+		{"GET", "/message/data", []any{"id", id, "part", "result"}, true},
+	} {
+		page, audit := c.send(auth.Admin, r.method, r.path, r.params...)
+		require.Equal(t, r.read, strings.Contains(page, "secret"), r)
+		require.Equal(t, r.read, strings.Contains(audit, "action=ReadPayloads outcome=ok principal=user queue=q credential=token:1 params.message_id="+id), r)
+	}
+	_, audit := c.send(auth.Admin, "POST", "/enqueue", "payload", "secret")
+	require.Regexp(t, `action=Enqueue outcome=ok principal=user queue=q credential=token:1 params.message_id=m\S+ params.status=enqueued\n$`, audit)
+	require.NotContains(t, audit, "secret")
+}
