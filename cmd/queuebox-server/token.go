@@ -8,6 +8,7 @@ import (
 	"text/tabwriter"
 	"time"
 
+	"github.com/queuebox/queuebox/cmd/queuebox-server/ops"
 	"github.com/queuebox/queuebox/internal/config"
 	"github.com/queuebox/queuebox/server/auth"
 	"github.com/queuebox/queuebox/server/authn"
@@ -116,12 +117,19 @@ func expiryText(at time.Time) string {
 
 type tokenRevokeCmd struct {
 	tokenOptions
-	Target string `arg:"" help:"A token's id or secret, or a principal's name to revoke all its tokens."`
+	Target string `arg:"" help:"A token's id, a principal's name to revoke all its tokens, or - to read a token from standard input. Also accepts a token, which other users of the machine could then see."`
 }
 
-func (c *tokenRevokeCmd) Run(a *app) error {
+func (c *tokenRevokeCmd) Run(a *app, env *ops.Env) error {
 	if err := c.check(); err != nil {
 		return err
+	}
+	if c.Target == "-" {
+		var secret string
+		if _, err := fmt.Fscan(env.Stdin, &secret); err != nil {
+			return usageError{fmt.Errorf("standard input has no token (%w); redirect it from the token's file", err)}
+		}
+		c.Target = authn.TokenID(secret)
 	}
 	revoked, err := authn.RevokeTokens(c.AuthFile, c.Target)
 	for _, t := range revoked {

@@ -1,14 +1,18 @@
 package main
 
 import (
+	"io"
 	"path/filepath"
 	"strings"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/alecthomas/kong"
 	"github.com/stretchr/testify/require"
 
+	"github.com/queuebox/queuebox/cmd/queuebox-server/ops"
+	"github.com/queuebox/queuebox/server/auth"
 	"github.com/queuebox/queuebox/server/authn"
 )
 
@@ -33,6 +37,31 @@ func TestTokenCommands(t *testing.T) {
 		require.NotContains(t, token(0, "list"), id)
 		token(exitFailure, "revoke "+secret)
 	})
+}
+
+func TestTokenIsRevokedWithoutItsSecretAsAnArgument(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "auth.yaml")
+	create := func() string {
+		secret, err := authn.CreateToken(path, "mailer", []auth.Grant{{Role: auth.Worker, Pattern: "*"}}, time.Time{})
+		require.NoError(t, err)
+		return secret
+	}
+	revoke := func(target, stdin string) error {
+		c := tokenRevokeCmd{Target: target}
+		c.AuthFile = path
+		return c.Run(&app{stdout: io.Discard}, &ops.Env{Stdin: strings.NewReader(stdin)})
+	}
+	byID, piped, kept := create(), create(), create()
+	require.NoError(t, revoke(authn.TokenID(byID), ""))
+	require.NoError(t, revoke("-", piped+"\n"))
+	require.ErrorContains(t, revoke("-", "\n"), "standard input has no token")
+	err := revoke("-", "another-secret")
+	require.Error(t, err)
+	require.NotContains(t, err.Error(), "another-secret")
+	left, err := authn.ListTokens(path)
+	require.NoError(t, err)
+	require.Len(t, left, 1)
+	require.Equal(t, authn.TokenID(kept), left[0].ID)
 }
 
 func TestSecurityOptionsReachTheServer(t *testing.T) {

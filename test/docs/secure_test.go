@@ -57,6 +57,8 @@ func TestSecureGuide(t *testing.T) {
 	await("received again", 2)
 
 	in := func(name string) string { return filepath.Join(dir, name) }
+	require.Contains(t, command(t, dir, "openssl", "x509", "-in", "tls.crt", "-noout", "-ext", "basicConstraints"), "CA:FALSE",
+		"clients that trust a CA would let its key impersonate any server")
 	old, err := os.ReadFile(in("old.token"))
 	require.NoError(t, err)
 	out, _ := e2e.Run(t, []string{"QUEUEBOX_TOKEN=" + string(old)}, "queues", "list", "--server", address, "--ca-cert", in("tls.crt"))
