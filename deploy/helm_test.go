@@ -24,6 +24,7 @@ type manifest struct {
 
 type pod struct {
 	ServiceLinks *bool   `yaml:"enableServiceLinks"`
+	MountToken   *bool   `yaml:"automountServiceAccountToken"`
 	GraceSeconds float64 `yaml:"terminationGracePeriodSeconds"`
 	Containers   [1]struct {
 		Args   []string
@@ -118,6 +119,14 @@ func TestHelmExposesHTTP(t *testing.T) {
 	o := parseServe(t, p.env(t), p.Containers[0].Args)
 	require.Equal(t, "0.0.0.0:7422", o.HTTPListen)
 	require.Regexp(t, `,\w+\.ns\.svc,.*,queue\.example$`, o.HTTPHosts)
+}
+
+func TestHelmMountsServiceAccountTokenOnRequest(t *testing.T) {
+	for flags, want := range map[string]bool{"": false, "--set mountServiceAccountToken=true": true} {
+		manifests := render(t, flags)
+		require.Equal(t, &want, manifests["Deployment"].Spec.Template.Spec.MountToken)
+		require.Equal(t, new(false), manifests["Job"].Spec.Template.Spec.MountToken)
+	}
 }
 
 func TestHelmMountsRelayConfig(t *testing.T) {

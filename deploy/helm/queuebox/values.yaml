@@ -18,6 +18,9 @@ secrets:
   # names as files. If set, the Service has port 7423 for webhook sources. Restart the pods after a change.
   config: ""
 
+# Give the server its pod's token, which an issuer with "kubernetes: true" in the auth file needs.
+mountServiceAccountToken: false
+
 http:
   # Serve the HTTP/JSON API and the console on port 7422 of the Service, with the same TLS and
   # authentication as gRPC. Otherwise they are reachable only with "kubectl port-forward".

@@ -8,7 +8,6 @@ app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{- define "queuebox.pod" -}}
 # Service links define variables such as QUEUEBOX_PORT, which the server rejects as unknown options.
 enableServiceLinks: false
-automountServiceAccountToken: false
 securityContext:
   runAsNonRoot: true
   runAsUser: 65532

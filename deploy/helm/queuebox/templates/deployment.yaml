@@ -29,6 +29,7 @@ spec:
       annotations: {{ toJson .Values.podAnnotations }}
     spec:
       {{- include "queuebox.pod" . | nindent 6 }}
+      automountServiceAccountToken: {{ .Values.mountServiceAccountToken }}
       terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds }}
       containers:
         - name: server

@@ -13,6 +13,7 @@ spec:
   template:
     spec:
       {{- include "queuebox.pod" . | nindent 6 }}
+      automountServiceAccountToken: false
       restartPolicy: Never
       containers:
         - name: migrate
