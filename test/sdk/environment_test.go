@@ -29,6 +29,17 @@ func environment(s *scenario) {
 		"the SDK reads the client certificate")
 	s.Nil(enqueue(obj{"ca_file": s.caFile, "token": token}, plaintext, "QUEUEBOX_TOKEN_FILE=/missing"), "an option overrides the environment")
 
+	// Kubernetes replaces a projected token by pointing a symbolic link at a new file.
+	projected := tokenFile + ".link"
+	require.NoError(s.t, os.WriteFile(tokenFile+".old", []byte("stale"), 0o600))
+	require.NoError(s.t, os.Symlink(tokenFile+".old", projected))
+	s.env = []string{ca, "QUEUEBOX_TOKEN_FILE=" + projected}
+	rotating := s.connect(nil)
+	rotating.fails("the server rejects the first token", "enqueue", withData(1))
+	require.NoError(s.t, os.Symlink(tokenFile, projected+".new"))
+	require.NoError(s.t, os.Rename(projected+".new", projected))
+	s.until("the SDK to read the replaced token", func() bool { return rotating.call("enqueue", withData(1)).Error == nil })
+
 	s.env = []string{"QUEUEBOX_SERVER_PLAINTEXT=perhaps"}
 	d := s.launch(s.variants[0])
 	d.mayExit = true
