@@ -65,7 +65,7 @@ func TestSecureGuide(t *testing.T) {
 	require.Contains(t, out, "unknown or was revoked")
 
 	run("certificates")
-	require.NoError(t, os.WriteFile(in("edited.yaml"), []byte(snippets(t, guide, "file")), 0o600))
+	require.NoError(t, os.WriteFile(in("edited.yaml"), []byte(strings.ReplaceAll(snippets(t, guide, "file"), "login.example.com", "127.0.0.1:1")), 0o600))
 	address = e2e.SQLite(t).Start(t, "--tls-cert", in("tls.crt"), "--tls-key", in("tls.key"), "--auth-file", in("edited.yaml"), "--tls-client-ca", in("ca.crt")).Addr
 	run("mtls")
 	require.Equal(t, "SERVING\n", command(t, dir, e2e.Binary(t), "healthcheck", "--listen", address, "--timeout=1m"))
