@@ -32,7 +32,7 @@ ARGS ?=
 
 # The suites of `make test-all` and `make torture` that can share the machine, longest first.
 SUITES := test-conformance-race test-e2e test-mongodb-sharded test-packages test-e2e-race test-mongodb \
-	test-conformance test-postgres test-mysql test-stress test-relay test-docs test-server test-console test-norace
+	test-conformance test-postgres test-mysql test-stress test-relay test-docs test-server test-console test-kubernetes test-norace
 TORTURE_SUITES := torture-schedules torture-fences torture-mongos torture-load torture-cluster torture-relay torture-bench
 
 CONFORMANCE := ^Test(Conformance|Suite)$$
@@ -47,7 +47,7 @@ NO_RACE := $(NO_RACE)|TestC12_CostOfAClaim|TestO8_CostOfAnotherKey|TestLintDetec
 SIZED := Crash$$|KillUnderAWorker|RandomWorkStreams|VersionsOfLockedRows|$(CONFORMANCE)/(Operator|ClientTx)/./(load|random|transactions)
 # The directories that test-packages leaves to other suites.
 OWN_SUITE := server storage/postgres storage/mysql storage/mongodb deploy \
-	test/client/mongotx test/cluster test/console test/deps test/docs test/e2e test/hostile test/relay test/sdk test/stress
+	test/client/mongotx test/cluster test/console test/deps test/docs test/e2e test/hostile test/kubernetes test/relay test/sdk test/stress
 
 EACH := scripts/each-module
 LINT := .tools/bin/golangci-lint
@@ -141,6 +141,9 @@ test-relay: ## Test sources and destinations with Kafka, RabbitMQ and NATS.
 
 test-console: ## Test the web console in Chromium.
 	scripts/test sqlite,postgres ./test/console -console $(TESTFLAGS)
+
+test-kubernetes: ## Test service-account tokens with a Kubernetes API server.
+	scripts/test sqlite ./test/kubernetes -kubernetes $(TESTFLAGS)
 
 test-sdks: ## Build, lint and test each SDK whose toolchain is installed. SDKS=python selects one.
 	scripts/test sqlite,postgres,mysql ./test/sdk -sdk='$(SDKS)' $(TESTFLAGS)

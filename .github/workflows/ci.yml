@@ -31,6 +31,7 @@ jobs:
           - test-docs
           - test-e2e
           - test-e2e-race
+          - test-kubernetes
           - test-mongodb
           - test-mongodb-sharded
           - test-mysql
