@@ -6,6 +6,7 @@
 package share
 
 import (
+	"cmp"
 	"container/list"
 	"context"
 	"sync"
@@ -101,6 +102,15 @@ func (p *Pool) Held(owner string) (held, used int64) {
 	return p.held[owner], p.used
 }
 
+// Cap limits the weight of one request to half the pool. Acquiring that much instead of n lets a
+// request of any size run without locking other owners out, but undercounts it.
+func (p *Pool) Cap(owner string, n int64) int64 {
+	if owner == Everyone {
+		return n
+	}
+	return min(n, p.capacity/2)
+}
+
 func (p *Pool) fits(owner string, n int64) bool {
 	return p.used == 0 || Fits(owner, p.held[owner], p.capacity-p.used, n)
 }
@@ -127,13 +137,15 @@ func (p *Pool) dequeue(owner string, elem *list.Element) {
 	}
 }
 
-// grant serves waiters until none fits. The random order of map iteration breaks ties.
+// grant serves waiters until none fits. Of owners that hold the same, the smaller request goes
+// first. The random order of map iteration breaks the remaining ties.
 func (p *Pool) grant() {
 	for len(p.waiting) > 0 {
 		var next *list.Element
 		var nextOwner string
 		for owner, queue := range p.waiting {
-			if first := queue.Front(); p.fits(owner, first.Value.(*waiter).n) && (next == nil || p.held[owner] < p.held[nextOwner]) {
+			first := queue.Front()
+			if n := first.Value.(*waiter).n; p.fits(owner, n) && (next == nil || cmp.Or(cmp.Compare(p.held[owner], p.held[nextOwner]), cmp.Compare(n, next.Value.(*waiter).n)) < 0) {
 				next, nextOwner = first, owner
 			}
 		}

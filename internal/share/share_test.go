@@ -90,3 +90,36 @@ func TestCancelledWaiterTakesNothingAndUnblocksTheNext(t *testing.T) {
 		}
 	})
 }
+
+func TestA15SmallerRequestGoesFirst(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		for range 20 { // ties are otherwise broken at random
+			p := share.NewPool(4)
+			p.TryAcquire("holder", 4)
+			for owner, n := range map[string]int64{"large": 4, "small": 1} {
+				go func() { _ = p.Acquire(t.Context(), owner, n) }()
+			}
+			synctest.Wait()
+			p.Release("holder", 4)
+			if held, _ := p.Held("small"); held != 1 {
+				t.Fatal("the large request went first")
+			}
+		}
+	})
+}
+
+func TestA15VictimBelongsToTheOwnerThatHoldsMost(t *testing.T) {
+	type h = share.Holding[string]
+	idle, busy := share.ConnectionRank(true, 0), share.ConnectionRank(false, 1e6)
+	for want, holdings := range map[string][]h{
+		"a2":    {{Item: "b", Owner: "b", Size: 3, Rank: 9}, {Item: "a1", Owner: "a", Size: 2, Rank: 1}, {Item: "a2", Owner: "a", Size: 2, Rank: 2}},
+		"a3":    {{Item: "b", Owner: "b", Size: 3, Rank: 9}, {Item: "pinned", Owner: "a", Size: 3, Rank: 9, Pinned: true}, {Item: "a3", Owner: "a", Size: 1, Rank: 1}},
+		"idle":  {{Item: "new", Owner: "a", Size: 1, Rank: 0}, {Item: "idle", Owner: "b", Size: 1, Rank: idle}, {Item: "busy", Owner: "c", Size: 1, Rank: busy}},
+		"new":   {{Item: "busy", Owner: "b", Size: 1, Rank: busy}, {Item: "new", Owner: "a", Size: 1, Rank: 0}},
+		"older": {{Item: "newer", Owner: "a", Size: 1, Rank: share.ConnectionRank(false, 1)}, {Item: "older", Owner: "a", Size: 1, Rank: busy}},
+	} {
+		if got := share.Victim(holdings).Item; got != want {
+			t.Errorf("the victim is %s, want %s", got, want)
+		}
+	}
+}
