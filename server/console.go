@@ -26,7 +26,7 @@ func (s *Server) mountConsole() {
 	}
 	s.http.MountConsole(console.New(console.Config{
 		Broker: s.broker, Monitor: monitor.New(s.broker), Relay: s.relay,
-		Authenticate: s.http.Authenticate, Report: s.http.Report, ReadOnly: s.cfg.Console != ConsoleOn,
+		Authenticate: s.http.Authenticate, Admit: s.http.Admit, Report: s.http.Report, ReadOnly: s.cfg.Console != ConsoleOn,
 		NotReady: func() string { return strings.TrimPrefix(s.unreadyCause(), "not ready: ") },
 	}))
 }

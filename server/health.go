@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"net"
 	"net/http"
 	"time"
 
@@ -50,6 +51,13 @@ func (s *Server) HTTP() http.Handler {
 		}
 	})
 	return mux
+}
+
+// GuardHost protects a handler that is served on addr, such as that of [Server.HTTP], from DNS
+// rebinding. If addr is a loopback address, the result accepts only the host names that
+// Config.HTTPHosts describes. Otherwise GuardHost returns h.
+func (s *Server) GuardHost(addr net.Addr, h http.Handler) http.Handler {
+	return s.http.GuardHost(addr, h)
 }
 
 // unreadyCause returns the reason why the server is not ready, or "" if it is ready.

@@ -18,6 +18,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"google.golang.org/grpc"
 
+	"github.com/queuebox/queuebox/server/auth"
 	"github.com/queuebox/queuebox/server/authn"
 	"github.com/queuebox/queuebox/server/broker"
 	"github.com/queuebox/queuebox/server/internal/connlimit"
@@ -49,16 +50,16 @@ type Config struct {
 	MaxConnectionAge time.Duration
 	// MaxClientConnections limits the number of authenticated connections. A connection counts as
 	// authenticated once the server has accepted an API call on it. At the limit, the server closes
-	// the connection that has been idle longest, or the new connection if none is idle.
+	// a connection of the principal that has most: an idle one, or else the new one, or else a busy one.
 	MaxClientConnections int
 	// MaxBufferBytes limits the memory that authenticated connections use for partly received
-	// requests and unsent responses. Above the limit, the server closes connections, starting with
-	// those whose buffers are largest and oldest. A value below 3 * (MaxPayloadBytes + 16 MiB) is
-	// raised to that size.
+	// requests and unsent responses. Above the limit, the server closes connections of the principal
+	// that holds most, starting with those whose buffers are largest and oldest. A value below
+	// 3 * (MaxPayloadBytes + 16 MiB) is raised to that size.
 	MaxBufferBytes int64
-	// HTTPHosts lists the host names, without ports, that clients may use to reach Listeners.HTTP.
-	// IP addresses, "localhost" and the names in the server's certificate are always allowed. Other
-	// names are refused to prevent DNS rebinding.
+	// HTTPHosts lists the host names, without ports, that clients may use to reach Listeners.HTTP,
+	// and Listeners.Inbox if it has a loopback address. IP addresses, "localhost" and the names in the
+	// server's certificate are always allowed. Other names are refused to prevent DNS rebinding.
 	HTTPHosts []string
 	// Console selects what the web console on Listeners.HTTP allows. It does not restrict the API.
 	Console ConsoleMode
@@ -108,14 +109,15 @@ func New(cfg Config, opts ...grpc.ServerOption) (*Server, error) {
 		cfg.Origin = grpcapi.Origin
 	}
 	cfg.RequirePrincipal = cfg.RequirePrincipal || cfg.Security.AuthFile != ""
-	limiter, collectors, err := newLimiter(&cfg)
+	var b *broker.Broker
+	limiter, collectors, err := newLimiter(&cfg, func(p *auth.Principal, limit string) { b.Refused(context.Background(), p, grpcapi.ActionClose, limit) })
 	if err != nil {
 		return nil, err
 	}
-	// Delay claims while unsent responses fill more than half of the buffer limit. The server could
-	// otherwise claim messages faster than it can send them, and disconnect healthy workers.
+	// Delay a principal's claims while its unsent responses pile up. The server could otherwise claim
+	// messages faster than it can send them, and disconnect healthy workers.
 	cfg.BeforeClaim = limiter.WaitForReaders
-	b, err := broker.New(cfg.Config)
+	b, err = broker.New(cfg.Config)
 	if err != nil {
 		return nil, err
 	}
@@ -143,7 +145,7 @@ func New(cfg Config, opts ...grpc.ServerOption) (*Server, error) {
 		return nil, err
 	}
 	httpConfig := httpapi.Config{
-		Logger: cfg.Logger, Authenticator: s.authn, Hosts: cfg.HTTPHosts, MaxPayloadBytes: cfg.MaxPayloadBytes,
+		Logger: cfg.Logger, Policy: b, Authenticator: s.authn, Hosts: cfg.HTTPHosts, MaxPayloadBytes: cfg.MaxPayloadBytes,
 		MaxBufferBytes: cfg.bufferLimit(), MaxConnections: cfg.MaxClientConnections, MaxConnectionAge: cfg.MaxConnectionAge,
 	}
 	s.http, s.inbox = httpapi.New(s.grpc.Gateway, httpConfig), httpapi.NewInbox(s.relay, httpConfig)
@@ -209,6 +211,7 @@ func (s *Server) run(ctx context.Context, lis Listeners) error {
 	defer stop()
 	wg.Go(func() { s.authn.Run(background) })
 	wg.Go(func() { s.broker.Run(background) })
+	wg.Go(func() { s.closeEnded(background) })
 
 	if err := s.relay.Start(ctx); err != nil && ctx.Err() == nil {
 		return fmt.Errorf("start the relay: %w", err)

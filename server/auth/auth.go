@@ -149,6 +149,12 @@ func (p *Principal) Owner() string {
 	return p.Name
 }
 
+// Ended reports whether p's credential has been revoked, or has expired at the given time. It is
+// false for a nil principal.
+func (p *Principal) Ended(now time.Time) bool {
+	return p != nil && (p.Revoked != nil && p.Revoked.Err() != nil || !p.Expires.IsZero() && !now.Before(p.Expires))
+}
+
 // Allows reports whether one of p's grants gives it the role on the named queue.
 func (p *Principal) Allows(role Role, queue string) bool {
 	for _, g := range p.Grants {

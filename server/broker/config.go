@@ -44,9 +44,9 @@ type Config struct {
 	// Origin, if set, returns the client address and the request id for an audit record, given the
 	// request's context. Package server provides a default for gRPC.
 	Origin func(ctx context.Context) (peer, requestID string)
-	// BeforeClaim, if set, runs before each storage call that claims messages, and may delay it.
-	// Package server sets it.
-	BeforeClaim func(context.Context)
+	// BeforeClaim, if set, runs before each storage call that claims messages for the principal with
+	// the given [auth.Principal.Owner]. It may delay the claims on that queue. Package server sets it.
+	BeforeClaim func(ctx context.Context, owner string)
 
 	// CreateQueues makes the broker create a missing queue when a message is enqueued to it,
 	// including a message in Settlement.FollowUps. The new queue has the settings in QueueDefaults.

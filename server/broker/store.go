@@ -18,11 +18,10 @@ const schemaRecheck = 250 * time.Millisecond
 
 // storeGuard runs around every storage call of the broker.
 type storeGuard struct {
-	store       storage.Lifecycle // the guarded store
-	now         func() time.Time
-	measure     intercept.Hook
-	beforeClaim func(context.Context)
-	idle        *maintenance.IdleStore // nil unless Config.IdlePollInterval is set
+	store   storage.Lifecycle // the guarded store
+	now     func() time.Time
+	measure intercept.Hook
+	idle    *maintenance.IdleStore // nil unless Config.IdlePollInterval is set
 
 	// While schemaFault is set, the schema is known to be unsupported or incomplete, and calls are
 	// rejected (D7). During a restore, a write could otherwise succeed before the unique indexes
@@ -46,7 +45,7 @@ func guardStore(cfg *Config, now func() time.Time) (*storeGuard, error) {
 	if err != nil {
 		return nil, err
 	}
-	g := &storeGuard{now: now, measure: measure, beforeClaim: cfg.BeforeClaim}
+	g := &storeGuard{now: now, measure: measure}
 	cfg.Store = intercept.Wrap(cfg.Store, g.hook)
 	g.store = cfg.Store
 	if cfg.IdlePollInterval > 0 {
@@ -67,9 +66,6 @@ func (g *storeGuard) hook(ctx context.Context, method string, call func() error)
 		if !due || g.store.Ready(ctx) != nil {
 			return fmt.Errorf("%w: %w", storage.ErrUnavailable, fault.err)
 		}
-	}
-	if method == "Claim" && g.beforeClaim != nil {
-		g.beforeClaim(ctx)
 	}
 	err := g.measure(ctx, method, call)
 	g.watchDisk(method, err)

@@ -34,7 +34,7 @@ func (lc limitedCredentials) ServerHandshake(raw net.Conn) (net.Conn, credential
 	l := lc.limiter
 	c := &conn{
 		Conn: raw, raw: raw, limiter: l, budget: &l.anonymous, accepted: l.cfg.Now(), lastData: l.cfg.Now(),
-		streams: map[uint32]*Stream{}, uploads: make(chan struct{}, maxUploads), in: frameScanner{skip: len(http2.ClientPreface)},
+		streams: map[uint32]*Stream{}, uploads: map[string]chan struct{}{}, in: frameScanner{skip: len(http2.ClientPreface)},
 	}
 	c.beginHandshake()
 	secured, info, err := lc.TransportCredentials.ServerHandshake(raw)
@@ -82,7 +82,6 @@ type conn struct {
 	raw      net.Conn // the underlying connection; unlike a TLS connection, it closes without blocking
 	limiter  *Limiter
 	accepted time.Time
-	uploads  chan struct{} // semaphore for large unary requests
 	// endHandshake releases the handshake slot, or ends the wait for one.
 	endHandshake context.CancelFunc
 
@@ -102,6 +101,10 @@ type conn struct {
 	lastData     time.Time // time of the last DATA frame in either direction
 	out          frameScanner
 	writing      bool
+	owner        string // of the first authenticated RPC; a proxy may later send the RPCs of others
+	ended        bool   // the last Limiter.CloseEnded found an endedStream
+	// uploads has a semaphore for each owner's large unary requests.
+	uploads map[string]chan struct{}
 	// canceled lists the streams that the client reset during the current Write. gRPC cannot free
 	// their buffers until that Write returns.
 	canceled []*Stream
@@ -210,9 +213,11 @@ func (c *conn) add(used, unsent int64) {
 	if used > 0 {
 		l.enforce(b)
 	}
-	if l.responsesSent != nil && !l.congested() {
-		close(l.responsesSent)
-		l.responsesSent = nil
+	for owner, sent := range l.responsesSent {
+		if !l.congested(owner) {
+			close(sent)
+			delete(l.responsesSent, owner)
+		}
 	}
 }
 
@@ -234,10 +239,10 @@ func (c *conn) release() {
 }
 
 // evict closes the connection and reports the cause to Config.Closed.
-func (c *conn) evict(cause Cause) {
+func (c *conn) evict(owner string, cause Cause) {
 	c.release()
 	_ = c.raw.Close()
-	c.limiter.cfg.Closed(c.raw.RemoteAddr(), cause)
+	c.limiter.cfg.Closed(c.raw.RemoteAddr(), owner, cause)
 }
 
 // byteSeconds returns the connection's score. The Limiter closes the connection with the highest
@@ -260,11 +265,26 @@ func (c *conn) byteSeconds(now time.Time) float64 {
 // Health checks and reflection never call that method, so they do not keep a connection busy.
 func (c *conn) idle() bool {
 	for _, s := range c.streams {
-		if s.authenticated {
+		if s.caller != nil {
 			return false
 		}
 	}
 	return true
+}
+
+// endedStream returns an RPC that waits for its client although its credential has ended. It
+// returns nil if there is none, or if another RPC on the connection has a valid credential.
+func (c *conn) endedStream(now time.Time) (found *Stream) {
+	for _, s := range c.streams {
+		switch {
+		case s.caller == nil:
+		case !s.caller.Ended(now):
+			return nil
+		case !s.started || s.unsent > 0:
+			found = s
+		}
+	}
+	return found
 }
 
 // stalled reports whether both of the following are true:

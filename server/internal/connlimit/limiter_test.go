@@ -19,7 +19,7 @@ import (
 const mib = 1 << 20
 
 func newLimiter() *Limiter {
-	return New(Config{MaxBytes: 10 * mib, MaxConnections: 10, Now: time.Now, Closed: func(net.Addr, Cause) {}})
+	return New(Config{MaxBytes: 10 * mib, MaxConnections: 10, Now: time.Now, Closed: func(net.Addr, string, Cause) {}})
 }
 
 // connect returns the only stream of a new connection.
@@ -32,9 +32,22 @@ func connect(t *testing.T, l *Limiter, authenticated bool) *Stream {
 	require.NoError(t, err)
 	s := FromContext(ctx)
 	if authenticated {
-		s.Authenticated()
+		s.Authenticated(tenant(""))
 		s.Decoded(0)
 	}
+	return s
+}
+
+// tenant is an Owner. The credential of the tenant "revoked" has ended.
+type tenant string
+
+func (o tenant) Owner() string        { return string(o) }
+func (o tenant) Ended(time.Time) bool { return o == "revoked" }
+
+func connectAs(t *testing.T, l *Limiter, owner tenant) *Stream {
+	t.Helper()
+	s := connect(t, l, false)
+	s.Authenticated(owner)
 	return s
 }
 
@@ -75,7 +88,7 @@ func TestA11WaitForReadersEndsWhenResponsesAreSent(t *testing.T) {
 		s := connect(t, l, true)
 		buf, began := s.Get(6*mib), time.Now()
 		time.AfterFunc(time.Second, func() { s.Put(buf) })
-		l.WaitForReaders(t.Context())
+		l.WaitForReaders(t.Context(), "")
 		require.Equal(t, time.Second, time.Since(began))
 		require.True(t, isOpen(s))
 	})
@@ -104,7 +117,7 @@ func TestA11SlowReaderIsNotClosed(t *testing.T) {
 			slow.conn.frameSent(http2.FrameHeader{Type: http2.FrameData, Length: mib})
 			trickling.conn.frameSent(http2.FrameHeader{Type: http2.FrameData, Length: 100})
 		})
-		l.WaitForReaders(t.Context())
+		l.WaitForReaders(t.Context(), "")
 		require.True(t, isOpen(slow))
 		require.False(t, isOpen(trickling))
 	})
@@ -114,8 +127,12 @@ func TestA11SlowReaderIsNotClosed(t *testing.T) {
 // the server is ready to read the rest.
 func beginUpload(t *testing.T, l *Limiter, size uint32) *Stream {
 	t.Helper()
-	s, data := connect(t, l, false), make([]byte, StreamWindow)
-	s.Authenticated()
+	return beginUploadAs(t, l, "", size)
+}
+
+func beginUploadAs(t *testing.T, l *Limiter, owner tenant, size uint32) *Stream {
+	t.Helper()
+	s, data := connectAs(t, l, owner), make([]byte, StreamWindow)
 	binary.BigEndian.PutUint32(data[1:], size)
 	wire := bytes.NewBufferString(http2.ClientPreface)
 	framer := http2.NewFramer(wire, nil)
@@ -124,7 +141,7 @@ func beginUpload(t *testing.T, l *Limiter, size uint32) *Stream {
 	s.conn.reader = wire
 	_, err := io.Copy(io.Discard, s.conn)
 	require.NoError(t, err)
-	s.BeginUnary(t.Context())
+	require.NoError(t, s.BeginUnary(t.Context(), func() error { return nil }))
 	return s
 }
 
@@ -151,7 +168,7 @@ func TestA11HealthWatchDoesNotReserveAConnection(t *testing.T) {
 	l.cfg.MaxConnections = 1
 	watch := connect(t, l, false)
 	l.mu.Lock()
-	l.promote(watch.conn) // as by an earlier call
+	l.promote(watch.conn, "") // as by an earlier call
 	l.mu.Unlock()
 	require.True(t, isOpen(connect(t, l, true)))
 	require.False(t, isOpen(watch))
@@ -169,11 +186,65 @@ func TestA11BurstOfConnectionsIsQueued(t *testing.T) {
 				raw, _ := net.Pipe()
 				c, _, _ := limitedCredentials{insecure.NewCredentials(), l}.ServerHandshake(raw)
 				time.Sleep(100 * time.Millisecond)
-				(&Stream{conn: c.(*conn)}).Authenticated()
+				(&Stream{conn: c.(*conn)}).Authenticated(tenant(""))
 			}()
 		}
 		time.Sleep(2 * time.Second)
 		connections, _ := l.Usage()
 		require.Equal(t, burst, connections)
 	})
+}
+
+func TestA15StalledUploadsDelayOnlyTheirOwner(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l, began := newLimiter(), time.Now()
+		beginUploadAs(t, l, "hostile", 9*mib)
+		beginUploadAs(t, l, "other", 9*mib).EndUnary()
+		require.Zero(t, time.Since(began))
+		beginUploadAs(t, l, "hostile", mib).EndUnary()
+		require.Equal(t, maxReservation, time.Since(began))
+	})
+}
+
+func TestA15BuffersCloseTheOwnerThatHoldsMost(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := newLimiter()
+		var closed []string
+		l.cfg.Closed = func(_ net.Addr, owner string, _ Cause) { closed = append(closed, owner) }
+		other := connectAs(t, l, "other")
+		other.Get(3 * mib) // the oldest and largest buffer
+		time.Sleep(time.Second)
+		for range 7 {
+			connectAs(t, l, "hostile").Get(mib)
+		}
+		require.True(t, isOpen(other))
+		require.Equal(t, []string{"hostile"}, closed)
+	})
+}
+
+func TestA15SlowReaderDelaysOnlyItsOwner(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l, began := newLimiter(), time.Now()
+		hostile, other := connectAs(t, l, "hostile"), connectAs(t, l, "other")
+		hostile.Get(7 * mib)
+		other.Get(2 * mib)
+		l.WaitForReaders(t.Context(), "other")
+		require.Zero(t, time.Since(began))
+		l.WaitForReaders(t.Context(), "hostile")
+		require.Equal(t, []bool{false, true}, []bool{isOpen(hostile), isOpen(other)})
+		require.Equal(t, map[string]int64{"other": 2 * mib}, l.unsent)
+	})
+}
+
+func TestA8EndedCredentialClosesOnlyItsStalledConnections(t *testing.T) {
+	l := newLimiter()
+	silent, unread, running, proxied := connectAs(t, l, "revoked"), connectAs(t, l, "revoked"), connectAs(t, l, "revoked"), connectAs(t, l, "revoked")
+	unread.Decoded(0)
+	unread.Get(mib)
+	running.Decoded(0)
+	proxied.conn.streams[3] = &Stream{conn: proxied.conn, caller: tenant("other")}
+	l.CloseEnded()
+	require.True(t, isOpen(silent), "the client has time to finish")
+	l.CloseEnded()
+	require.Equal(t, []bool{false, false, true, true}, []bool{isOpen(silent), isOpen(unread), isOpen(running), isOpen(proxied)})
 }

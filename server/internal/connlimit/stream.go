@@ -33,7 +33,7 @@ const (
 	// it waits for messages.
 	freeHeaderBytes = 4 << 10
 	// A unary request of largeRequest bytes or more is large. The server reads at most maxUploads
-	// large requests at a time from each connection. HTTP/2 flow control holds back the others.
+	// large requests of an owner at a time from each connection. Flow control holds back the others.
 	maxUploads, largeRequest = 3, StreamWindow * 3 / 4
 	// Before the server reads a large request, it reserves memory for it; see Stream.reserve. It
 	// waits up to maxUploadWait for the reservation and keeps it for up to maxReservation. These
@@ -58,8 +58,8 @@ type Stream struct {
 	// requestSize is the length that the first request declares in its gRPC message prefix, or zero
 	// if the length is unknown.
 	requestSize atomic.Uint32
-	// endUpload releases the memory reservation of a large request. BeginUnary sets it after taking
-	// a slot of conn.uploads. Only the RPC's handler uses this field.
+	// endUpload releases the memory reservation of a large request and its slot of conn.uploads.
+	// Only the RPC's handler uses this field.
 	endUpload func()
 
 	// conn.limiter.mu guards these fields.
@@ -70,10 +70,11 @@ type Stream struct {
 	since    time.Time // approximate creation time of the oldest buffer
 	arrived  sync.Cond // signaled when BeginUnary may continue
 
-	authenticated bool
-	started       bool // a request has been decoded; never set for an unauthenticated RPC
-	complete      bool // no more request data will arrive
-	canceled      bool // the stream is in conn.canceled
+	caller   Owner  // nil until the RPC is authenticated
+	owner    string // the caller's name, or until then the connection's owner
+	started  bool   // a request has been decoded; never set for an unauthenticated RPC
+	complete bool   // no more request data will arrive
+	canceled bool   // the stream is in conn.canceled
 }
 
 type streamKey struct{}
@@ -109,66 +110,82 @@ func openStream(ctx context.Context, info *tap.Info) (context.Context, error) {
 	if c.budget == nil {
 		return ctx, status.Error(codes.Unavailable, "the connection is closed")
 	}
-	c.streams[s.id] = s
+	c.streams[s.id], s.owner = s, c.owner
 	c.add(s.bytes(), 0)
 	c.backlogged = c.used > backlogBytes
 	return context.WithValue(ctx, streamKey{}, s), nil
 }
 
 // Authenticated records that the server has accepted the RPC's credentials.
-func (s *Stream) Authenticated() {
+func (s *Stream) Authenticated(caller Owner) {
 	if s == nil {
 		return
 	}
 	l := s.conn.limiter
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	s.authenticated = true
+	s.caller = caller
+	s.setOwner(caller.Owner())
 	if s.conn.budget == &l.anonymous {
-		l.promote(s.conn)
+		l.promote(s.conn, s.owner)
 	}
 }
 
 // BeginUnary waits until the handler may read its unary request, or the RPC ends. The handler must
-// call EndUnary after reading.
+// call EndUnary after reading. If the request is large, BeginUnary first calls check, and returns
+// its error.
 //
 // When a handler starts reading, gRPC extends the flow-control window to the whole request. Without
 // this wait, concurrent large requests would all be buffered at once.
-func (s *Stream) BeginUnary(ctx context.Context) {
+func (s *Stream) BeginUnary(ctx context.Context, check func() error) error {
 	if s == nil {
-		return
+		return nil
 	}
-	s.conn.limiter.mu.Lock()
+	c := s.conn
+	c.limiter.mu.Lock()
 	for !s.complete && s.received < largeRequest {
 		s.arrived.Wait()
 	}
-	complete := s.complete
-	s.conn.limiter.mu.Unlock()
-	if complete {
-		return
+	if s.complete {
+		c.limiter.mu.Unlock()
+		return nil
+	}
+	owner := s.owner
+	if c.uploads[owner] == nil {
+		c.uploads[owner] = make(chan struct{}, maxUploads)
+	}
+	uploads := c.uploads[owner]
+	c.limiter.mu.Unlock()
+	if err := check(); err != nil {
+		return err
 	}
 	select {
-	case s.conn.uploads <- struct{}{}:
-		s.endUpload = s.reserve(ctx)
+	case uploads <- struct{}{}:
+		release := s.reserve(ctx, owner)
+		s.endUpload = func() {
+			release()
+			<-uploads
+		}
 	case <-ctx.Done():
 	}
+	return nil
 }
 
 // reserve reserves memory for the part of the request that exceeds the flow-control window, waiting
 // up to maxUploadWait. The returned function releases the reservation, or does nothing if no
 // reservation was made.
-func (s *Stream) reserve(ctx context.Context) (release func()) {
+func (s *Stream) reserve(ctx context.Context, owner string) (release func()) {
 	l := s.conn.limiter
-	n := min(int64(s.requestSize.Load())-StreamWindow, l.cfg.MaxBytes/2)
+	n := l.uploadBytes.Cap(owner, min(int64(s.requestSize.Load())-StreamWindow, l.cfg.MaxBytes/2))
 	ctx, cancel := context.WithTimeout(ctx, maxUploadWait)
 	defer cancel()
-	if n <= 0 || l.uploadBytes.Acquire(ctx, n) != nil {
+	if n <= 0 || l.uploadBytes.Acquire(ctx, owner, n) != nil {
 		return func() {} // proceed without a reservation; Config.MaxBytes still applies
 	}
-	expiry := time.AfterFunc(maxReservation, func() { l.uploadBytes.Release(n) })
+	expiry := time.AfterFunc(maxReservation, func() { l.uploadBytes.Release(owner, n) })
 	return func() {
 		if expiry.Stop() {
-			l.uploadBytes.Release(n)
+			l.uploadBytes.Release(owner, n)
 		}
 	}
 }
@@ -177,27 +194,7 @@ func (s *Stream) reserve(ctx context.Context) (release func()) {
 func (s *Stream) EndUnary() {
 	if s != nil && s.endUpload != nil {
 		s.endUpload()
-		<-s.conn.uploads
 	}
-}
-
-// WaitToRead waits until a unary RPC may read payloads from the database, and returns ctx.Err().
-// Only a few RPCs may read at a time, because the payloads do not count toward Config.MaxBytes
-// until the response is encoded.
-func (s *Stream) WaitToRead(ctx context.Context) error {
-	if s == nil {
-		return nil
-	}
-	l := s.conn.limiter
-	select {
-	case l.reads <- struct{}{}:
-		// Release the semaphore when ctx ends. gRPC cancels ctx as soon as it has queued the
-		// response, so a client that does not read cannot delay the release.
-		context.AfterFunc(ctx, func() { <-l.reads })
-		l.WaitForReaders(ctx)
-	case <-ctx.Done():
-	}
-	return ctx.Err()
 }
 
 // Decoded subtracts a decoded request from the stream's usage. size is its encoded length in bytes.
@@ -207,7 +204,7 @@ func (s *Stream) Decoded(size int) {
 	}
 	s.conn.limiter.mu.Lock()
 	defer s.conn.limiter.mu.Unlock()
-	if !s.authenticated {
+	if s.caller == nil {
 		return // keep counting an unauthenticated RPC, such as a health watch; nothing else limits it
 	}
 	n := min(int64(size+messagePrefix), s.received)
@@ -251,12 +248,30 @@ func (s *Stream) addUnsent(n int64) {
 		s.since = l.cfg.Now()
 	}
 	s.unsent += n
+	s.charge(n)
 	s.conn.add(n, n)
 }
 
 // The remaining methods require conn.limiter.mu.
 
 func (s *Stream) bytes() int64 { return s.headers + s.received + s.overhead + s.unsent }
+
+// charge adds n to the unsent bytes of the stream's owner.
+func (s *Stream) charge(n int64) {
+	if n == 0 {
+		return
+	}
+	unsent := s.conn.limiter.unsent
+	if unsent[s.owner] += n; unsent[s.owner] == 0 {
+		delete(unsent, s.owner)
+	}
+}
+
+func (s *Stream) setOwner(owner string) {
+	s.charge(-s.unsent)
+	s.owner = owner
+	s.charge(s.unsent)
+}
 
 func (s *Stream) dataReceived(n int64, last bool) {
 	if s.received+s.unsent == 0 {
@@ -273,6 +288,7 @@ func (s *Stream) dataReceived(n int64, last bool) {
 // unsent responses, because gRPC does not always call Put after a stream is reset.
 func (s *Stream) close() {
 	delete(s.conn.streams, s.id)
+	s.charge(-s.unsent)
 	s.conn.add(-s.bytes(), -s.unsent)
 	s.headers, s.received, s.overhead, s.unsent, s.complete = 0, 0, 0, 0, true
 	s.arrived.Signal()

@@ -8,6 +8,7 @@ import (
 	"bytes"
 	"context"
 	"embed"
+	"errors"
 	"html/template"
 	"io/fs"
 	"net/http"
@@ -33,7 +34,7 @@ const contentSecurityPolicy = "default-src 'none'; script-src 'self'; style-src 
 // maxFormBytes limits the body of a form submission.
 const maxFormBytes = 256 << 10
 
-// Config configures the console. All fields except ReadOnly are required.
+// Config configures the console. All fields except Admit and ReadOnly are required.
 type Config struct {
 	Broker  *broker.Broker
 	Monitor *monitor.Monitor
@@ -41,6 +42,9 @@ type Config struct {
 	// Authenticate verifies a request's Authorization header or client certificate. It returns a
 	// Caller without a principal if authentication is disabled.
 	Authenticate func(*http.Request) (broker.Caller, error)
+	// Admit, if set, accounts a request to its signed-in user before its form is read, and may delay or
+	// refuse it.
+	Admit func(r *http.Request, user *auth.Principal, readsPayloads bool) error
 	// Report logs an error and returns its HTTP status and the details that a client may see.
 	Report func(context.Context, error) (int, *broker.Error)
 	// NotReady returns the reason why the server is not ready, or "" if it is ready.
@@ -193,16 +197,14 @@ func (c *console) signedIn(h func(*request) error) http.Handler {
 			c.askToSignIn(r, err)
 			return
 		}
-		err := hr.ParseForm()
 		r.Queue = hr.URL.Query().Get("queue")
-		if err != nil {
-			err = broker.InvalidField(broker.ReasonInvalidArgument, "form", "is malformed or larger than %d KiB", maxFormBytes>>10)
-		} else if cause := c.NotReady(); cause != "" && hr.URL.Path != "/system" {
+		err := c.admit(r)
+		if cause := c.NotReady(); err == nil && cause != "" && hr.URL.Path != "/system" {
 			// Report the outage at once. The normal page would wait for database timeouts or
 			// present cached counts as current.
 			c.render(r, http.StatusServiceUnavailable, "unavailable", cause)
 			return
-		} else {
+		} else if err == nil {
 			err = h(r)
 		}
 		if err != nil && r.ctx.Err() == nil {
@@ -210,6 +212,21 @@ func (c *console) signedIn(h func(*request) error) http.Handler {
 			c.render(r, status, "error", errorPage{http.StatusText(status), e, r.IsGet() && e.RetryDelay() > 0})
 		}
 	})
+}
+
+// admit applies the server's limits to a request and reads its form.
+func (c *console) admit(r *request) error {
+	if u := r.http.URL; c.Admit != nil {
+		readsPayload := u.Path == "/message/data" || u.Path == "/message" && u.Query().Get("payload") != ""
+		if err := c.Admit(r.http, r.caller.Principal, readsPayload && (r.IsGet() || r.http.Method == http.MethodHead)); err != nil {
+			return err
+		}
+	}
+	err := r.http.ParseForm()
+	if _, refused := errors.AsType[*broker.Error](err); err == nil || refused {
+		return err
+	}
+	return broker.InvalidField(broker.ReasonInvalidArgument, "form", "is malformed or larger than %d KiB", maxFormBytes>>10)
 }
 
 type errorPage struct {

@@ -12,6 +12,7 @@ type adminService struct {
 	queueboxv1.UnimplementedAdminServiceServer
 	*connections
 	broker *broker.Broker
+	shares *shares
 }
 
 func (s *adminService) CreateQueue(ctx context.Context, req *queueboxv1.CreateQueueRequest) (*queueboxv1.CreateQueueResponse, error) {
@@ -94,7 +95,7 @@ func (s *adminService) GetQueueStats(ctx context.Context, req *queueboxv1.GetQue
 
 func (s *adminService) GetMessage(ctx context.Context, req *queueboxv1.GetMessageRequest) (*queueboxv1.GetMessageResponse, error) {
 	if req.GetIncludePayload() {
-		if err := waitToRead(ctx); err != nil {
+		if err := s.shares.WaitToRead(ctx, principalOf(ctx), "GetMessage"); err != nil {
 			return nil, err
 		}
 	}
@@ -109,7 +110,7 @@ func (s *adminService) GetMessage(ctx context.Context, req *queueboxv1.GetMessag
 
 func (s *adminService) ListMessages(ctx context.Context, req *queueboxv1.ListMessagesRequest) (*queueboxv1.ListMessagesResponse, error) {
 	if req.GetIncludePayload() {
-		if err := waitToRead(ctx); err != nil {
+		if err := s.shares.WaitToRead(ctx, principalOf(ctx), "ListMessages"); err != nil {
 			return nil, err
 		}
 	}

@@ -69,7 +69,7 @@ func (a authenticator) admit(ctx context.Context) (context.Context, bool) {
 			return ctx, false
 		}
 	}
-	connlimit.FromContext(ctx).Authenticated()
+	connlimit.FromContext(ctx).Authenticated(principalOf(ctx))
 	return ctx, true
 }
 

@@ -24,6 +24,8 @@ type decodeTarget struct {
 	msg  proto.Message
 	err  error
 	size int // bytes of the encoded request
+	// reserve, if set, is called before decoding a request with more than freeItems list items.
+	reserve func(items int) error
 }
 
 // requestCodec wraps the standard protobuf codec. It checks a request's list sizes before decoding
@@ -50,12 +52,12 @@ func (c requestCodec) Unmarshal(data mem.BufferSlice, v any) error {
 	if !ok {
 		return c.CodecV2.Unmarshal(data, v)
 	}
-	f.err = c.decode(data, f.msg)
+	f.err = c.decode(data, f.msg, f.reserve)
 	f.size = data.Len()
 	return nil
 }
 
-func (c requestCodec) decode(data mem.BufferSlice, msg proto.Message) error {
+func (c requestCodec) decode(data mem.BufferSlice, msg proto.Message, reserve func(items int) error) error {
 	layout := c.plans[msg.ProtoReflect().Descriptor().FullName()]
 	if layout == nil { // a health or reflection request
 		if data.Len() > maxHeaderBytes || c.CodecV2.Unmarshal(data, msg) != nil {
@@ -71,6 +73,11 @@ func (c requestCodec) decode(data mem.BufferSlice, msg proto.Message) error {
 	s.message(raw, layout)
 	if err := s.err(); err != nil {
 		return err
+	}
+	if s.total > freeItems && reserve != nil {
+		if err := reserve(s.total); err != nil {
+			return err
+		}
 	}
 	// Unmarshal copies the bytes it keeps, so buf can be freed.
 	if err := proto.Unmarshal(raw, msg); err != nil {
@@ -91,11 +98,11 @@ type admitFunc func(context.Context) (context.Context, bool)
 // wrapHandlers returns a copy of desc whose handlers decode requests into a decodeTarget. The
 // handlers also call admit to authenticate the RPC, and report their memory use to package
 // connlimit.
-func wrapHandlers(desc *grpc.ServiceDesc, admit admitFunc) *grpc.ServiceDesc {
+func wrapHandlers(desc *grpc.ServiceDesc, admit admitFunc, shared *shares) *grpc.ServiceDesc {
 	out := *desc
 	out.Methods = make([]grpc.MethodDesc, len(desc.Methods))
 	for i, m := range desc.Methods {
-		out.Methods[i] = grpc.MethodDesc{MethodName: m.MethodName, Handler: decodeUnary(m.Handler, admit)}
+		out.Methods[i] = grpc.MethodDesc{MethodName: m.MethodName, Handler: decodeUnary(m.MethodName, m.Handler, admit, shared)}
 	}
 	out.Streams = make([]grpc.StreamDesc, len(desc.Streams))
 	for i, s := range desc.Streams {
@@ -113,17 +120,28 @@ func wrapHandlers(desc *grpc.ServiceDesc, admit admitFunc) *grpc.ServiceDesc {
 	return &out
 }
 
-func decodeUnary(next grpc.MethodHandler, admit admitFunc) grpc.MethodHandler {
+func decodeUnary(rpc string, next grpc.MethodHandler, admit admitFunc, shared *shares) grpc.MethodHandler {
 	return func(srv any, ctx context.Context, dec func(any) error, intercept grpc.UnaryServerInterceptor) (any, error) {
 		ctx, admitted := admit(ctx)
-		var f decodeTarget
+		var releaseItems func()
+		f := decodeTarget{reserve: func(items int) (err error) {
+			releaseItems, err = shared.Items.Acquire(ctx, principalOf(ctx), rpc, int64(items))
+			return err
+		}}
+		defer func() {
+			if releaseItems != nil {
+				releaseItems()
+			}
+		}()
 		limits := connlimit.FromContext(ctx)
 		decode := func(v any) error {
 			f.msg = v.(proto.Message)
 			if f.err = refuseCompression(ctx); f.err != nil || !admitted {
 				return nil // the authentication interceptor or the handler below fails the RPC
 			}
-			limits.BeginUnary(ctx)
+			if f.err = limits.BeginUnary(ctx, func() error { return shared.policy.Precheck(ctx, principalOf(ctx), rpc) }); f.err != nil {
+				return nil //nolint:nilerr // the handler below fails the RPC
+			}
 			defer limits.EndUnary()
 			if err := dec(&f); err != nil {
 				return err

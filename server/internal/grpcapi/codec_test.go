@@ -64,7 +64,7 @@ func requireSameResult(t *testing.T, codec requestCodec, data []byte, msg proto.
 	t.Helper()
 	fast, slow := msg.ProtoReflect().New().Interface(), msg.ProtoReflect().New().Interface()
 	want := slowDecode(data, slow)
-	got := codec.decode(mem.BufferSlice{mem.SliceBuffer(data)}, fast)
+	got := codec.decode(mem.BufferSlice{mem.SliceBuffer(data)}, fast, nil)
 	if want == nil {
 		require.NoError(t, got)
 		require.True(t, proto.Equal(slow, fast))

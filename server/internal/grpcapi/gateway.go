@@ -16,16 +16,15 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/reflect/protoregistry"
 
+	"github.com/queuebox/queuebox/server/auth"
 	"github.com/queuebox/queuebox/server/broker"
-	"github.com/queuebox/queuebox/server/internal/connlimit"
 )
-
-// maxGatewayReads is the number of Gateway calls that may read stored payloads concurrently.
-const maxGatewayReads = 2
 
 // Gateway lets the HTTP transport call the unary RPCs in process. Its calls use the same handlers,
 // credentials and built-in interceptors as gRPC calls. Config.Options does not apply to them.
 type Gateway struct {
+	*shares
+
 	// Methods lists every RPC of the QueueBox services, including the streaming ones.
 	Methods []*Method
 
@@ -33,7 +32,6 @@ type Gateway struct {
 	mapper *errorMapper
 	codec  requestCodec
 	chain  []interceptor
-	reads  chan struct{} // semaphore for waitToRead
 }
 
 // Method is one RPC of a Gateway.
@@ -75,7 +73,7 @@ type gatewayKey struct{}
 // if the connection does not use TLS.
 //
 // Cancel ctx once the response is encoded. Until then, a call that reads payloads counts toward the
-// limit on concurrent reads (see waitToRead).
+// limit on concurrent reads (see WaitToRead).
 func (g *Gateway) Begin(ctx context.Context, client net.Addr, state *tls.ConnectionState, headers func(string) []string) (_ context.Context, id string) {
 	md := metadata.MD{}
 	for _, name := range []string{"authorization", "user-agent", "traceparent", "tracestate", requestIDHeader} {
@@ -98,6 +96,9 @@ func (g *Gateway) Authenticate(ctx context.Context, action string) (context.Cont
 	ctx = g.guard.withResult(ctx)
 	return ctx, g.guard.rejection(ctx, action)
 }
+
+// Principal returns the principal that Authenticate has accepted, or nil if there is none.
+func (*Gateway) Principal(ctx context.Context) *auth.Principal { return principalOf(ctx) }
 
 // Caller describes the client of a request that Authenticate has accepted.
 func (*Gateway) Caller(ctx context.Context) broker.Caller { return gatewayCaller(ctx) }
@@ -124,7 +125,7 @@ func (g *Gateway) Status(ctx context.Context, err error) error { return g.mapper
 
 // Unmarshal decodes a binary request. It rejects unknown fields and oversized lists.
 func (g *Gateway) Unmarshal(data []byte, request proto.Message) error {
-	return g.codec.decode(mem.BufferSlice{mem.SliceBuffer(data)}, request)
+	return g.codec.decode(mem.BufferSlice{mem.SliceBuffer(data)}, request, nil)
 }
 
 // CountItems returns the number of list items and map entries that Unmarshal would decode.
@@ -176,20 +177,4 @@ func runChain(ctx context.Context, chain []interceptor, request any, info *grpc.
 	return chain[0].unary(ctx, request, info, func(ctx context.Context, request any) (any, error) {
 		return runChain(ctx, chain[1:], request, info, handler)
 	})
-}
-
-// waitToRead waits until a call may read payloads from the database, and returns ctx.Err(). Only a
-// few calls may read at a time, because the server's memory limits do not cover the payloads until
-// the response is encoded.
-func waitToRead(ctx context.Context) error {
-	g, ok := ctx.Value(gatewayKey{}).(*Gateway)
-	if !ok {
-		return connlimit.FromContext(ctx).WaitToRead(ctx)
-	}
-	select {
-	case g.reads <- struct{}{}:
-		context.AfterFunc(ctx, func() { <-g.reads })
-	case <-ctx.Done():
-	}
-	return ctx.Err()
 }

@@ -69,8 +69,11 @@ func refuseCompression(ctx context.Context) error {
 // limitedRegistrar registers the health and reflection services so that their requests and
 // responses count toward the memory limits of package connlimit. A call to these services does not
 // mark its connection as authenticated.
-type limitedRegistrar struct{ *grpc.Server }
+type limitedRegistrar struct {
+	*grpc.Server
+	shares *shares
+}
 
 func (r limitedRegistrar) RegisterService(desc *grpc.ServiceDesc, impl any) {
-	r.Server.RegisterService(wrapHandlers(desc, func(ctx context.Context) (context.Context, bool) { return ctx, true }), impl)
+	r.Server.RegisterService(wrapHandlers(desc, func(ctx context.Context) (context.Context, bool) { return ctx, true }, r.shares), impl)
 }

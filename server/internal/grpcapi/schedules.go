@@ -47,6 +47,11 @@ func (s *adminService) ListSchedules(ctx context.Context, req *queueboxv1.ListSc
 }
 
 func (s *adminService) GetSchedule(ctx context.Context, req *queueboxv1.GetScheduleRequest) (*queueboxv1.GetScheduleResponse, error) {
+	if req.GetIncludePayload() {
+		if err := s.shares.WaitToRead(ctx, principalOf(ctx), "GetSchedule"); err != nil {
+			return nil, err
+		}
+	}
 	out, err := s.broker.GetSchedule(ctx, s.caller(ctx), req.GetQueue(), req.GetName(), req.GetIncludePayload())
 	if err != nil {
 		return nil, err

@@ -107,22 +107,23 @@ func New(b *broker.Broker, cfg Config) (*Server, error) {
 	opts = append(opts, guard.options(cfg.Limiter)...)
 	s := &Server{Server: grpc.NewServer(append(opts, cfg.Options...)...), health: &healthService{Server: health.NewServer()}}
 	s.conns = &connections{now: now, reconnectAfter: cfg.MaxConnectionAge * 9 / 10}
-	s.Gateway = &Gateway{guard: guard, mapper: mapper, codec: codec, chain: chain, reads: make(chan struct{}, maxGatewayReads)}
+	shared := newShares(b, cfg.Limiter)
+	s.Gateway = &Gateway{shares: shared, guard: guard, mapper: mapper, codec: codec, chain: chain}
 	for _, service := range []struct {
 		desc *grpc.ServiceDesc
 		impl any
 	}{
 		{&queueboxv1.ProducerService_ServiceDesc, &producerService{connections: s.conns, broker: b}},
 		{&queueboxv1.WorkerService_ServiceDesc, &workerService{connections: s.conns, broker: b, errors: mapper}},
-		{&queueboxv1.AdminService_ServiceDesc, &adminService{connections: s.conns, broker: b}},
+		{&queueboxv1.AdminService_ServiceDesc, &adminService{shares: shared, connections: s.conns, broker: b}},
 	} {
-		s.RegisterService(wrapHandlers(service.desc, guard.admit), service.impl)
+		s.RegisterService(wrapHandlers(service.desc, guard.admit, shared), service.impl)
 		if err := s.Gateway.register(service.desc, service.impl); err != nil {
 			return nil, fmt.Errorf("register %s: %w", service.desc.ServiceName, err)
 		}
 	}
-	healthpb.RegisterHealthServer(limitedRegistrar{s.Server}, s.health)
-	reflection.Register(reauthenticatingRegistrar{limitedRegistrar{s.Server}, guard})
+	healthpb.RegisterHealthServer(limitedRegistrar{s.Server, shared}, s.health)
+	reflection.Register(reauthenticatingRegistrar{limitedRegistrar{s.Server, shared}, guard})
 	calls.InitializeMetrics(s.Server)
 	s.SetHealth("starting")
 	return s, nil

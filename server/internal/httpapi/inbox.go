@@ -8,6 +8,10 @@ import (
 	"net"
 	"net/http"
 	"time"
+
+	"github.com/queuebox/queuebox/internal/share"
+	"github.com/queuebox/queuebox/server/auth"
+	"github.com/queuebox/queuebox/server/internal/grpcapi"
 )
 
 // maxInboxConnections caps Config.MaxConnections on the inbox listener, to bound the memory that
@@ -21,19 +25,20 @@ const maxInboxConnections = 1024
 // A webhook's signature can be verified only after the whole body has arrived, so an
 // unauthenticated client can hold a connection and buffer space. If new requests waited for those
 // resources, slow clients could block valid ones. The inbox instead closes the connections that
-// have been idle or receiving for longest. It never closes a connection whose request is complete
-// and being handled.
+// have been idle or receiving for longest, at the source that holds most. It never closes a
+// connection whose request is complete and being handled.
 func NewInbox(sources http.Handler, cfg Config) *Listener {
 	cfg.MaxConnections = min(cfg.MaxConnections, maxInboxConnections)
 	// Log at debug level, because any client could otherwise flood the log.
 	s := newListener(cfg, slog.LevelDebug)
+	s.guarded = true
 	s.http.ErrorLog = slog.NewLogLogger(cfg.Logger.Handler(), slog.LevelDebug)
 	s.http.ConnContext, s.http.ReadTimeout, s.http.WriteTimeout = s.limits.acceptWebhook, 30*time.Second, time.Minute
 	s.http.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		c := connOf(r.Context())
-		defer s.limits.release(c)
+		defer s.limits.endWebhook(c)
 		counted := *r // copy r, because net/http inspects r.Body after the handler returns
-		counted.Body = webhookBody{r.Body, s.limits, c}
+		counted.Body = webhookBody{r.Body, s.limits, c, &auth.Principal{Name: r.URL.Path}}
 		sources.ServeHTTP(w, &counted)
 	})
 	return s
@@ -46,9 +51,16 @@ func (l *limiter) acceptWebhook(ctx context.Context, nc net.Conn) context.Contex
 	defer l.mu.Unlock()
 	ctx = l.add(ctx, l.admitted, nc)
 	if len(l.admitted) > l.cfg.MaxConnections {
-		l.shed(oldest(l.admitted, func(c *conn) bool { return !c.handling }), "max_client_connections")
+		l.shed(share.Victim(l.holdings(func(c *conn) (int64, bool) { return 1, c.handling })).Item, grpcapi.LimitConnections) //nolint:contextcheck // ctx belongs to another client
 	}
 	return ctx
+}
+
+func (l *limiter) endWebhook(c *conn) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	c.principal, c.handling = nil, false
+	l.setBuffered(c, 0)
 }
 
 // webhookBody counts the bytes of a request body toward MaxBufferBytes as they arrive.
@@ -56,16 +68,22 @@ type webhookBody struct {
 	io.ReadCloser
 	limits *limiter
 	conn   *conn
+	// source is named after the request's path. Only a configured source reads a body, so a sender
+	// cannot invent names.
+	source *auth.Principal
 }
 
 func (b webhookBody) Read(p []byte) (int, error) {
-	n, err := b.ReadCloser.Read(p)
 	l, c := b.limits, b.conn
+	l.mu.Lock()
+	c.principal = b.source
+	l.mu.Unlock()
+	n, err := b.ReadCloser.Read(p)
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.admitted[c.Conn] != nil {
 		l.setBuffered(c, c.buffered+int64(n))
-		l.makeRoom(0) // may close c
+		l.makeRoom() // may close c
 	}
 	if l.admitted[c.Conn] == nil {
 		return 0, net.ErrClosed

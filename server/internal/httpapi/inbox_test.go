@@ -14,6 +14,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/queuebox/queuebox/server/authn"
 )
 
 // limitedInbox serves a handler that reads the first 60 bytes of a body, signals progress and reads
@@ -22,11 +24,12 @@ type limitedInbox struct {
 	t                 *testing.T
 	addr              string
 	progress, release chan struct{}
+	refused           refusals
 }
 
 func newLimitedInbox(t *testing.T, maxConns int, maxBytes int64) *limitedInbox {
 	t.Helper()
-	in := &limitedInbox{t: t, progress: make(chan struct{}, 100), release: make(chan struct{})}
+	in := &limitedInbox{t: t, progress: make(chan struct{}, 100), release: make(chan struct{}), refused: make(refusals, 10)}
 	inbox := NewInbox(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
 		_, _ = io.CopyN(io.Discard, r.Body, 60)
 		in.progress <- struct{}{}
@@ -37,7 +40,7 @@ func newLimitedInbox(t *testing.T, maxConns int, maxBytes int64) *limitedInbox {
 			case <-t.Context().Done():
 			}
 		}
-	}), Config{MaxConnections: maxConns, MaxBufferBytes: maxBytes, Logger: slog.New(slog.DiscardHandler)})
+	}), Config{Policy: in.refused, MaxConnections: maxConns, MaxBufferBytes: maxBytes, Logger: slog.New(slog.DiscardHandler)})
 	s := httptest.NewUnstartedServer(nil)
 	s.Config = inbox.http
 	s.Start()
@@ -101,4 +104,39 @@ func TestIN1LimitsSpareCompleteRequests(t *testing.T) {
 		close(in.release)
 		in.requireResponse(held)
 	}
+}
+
+func TestIN1FloodedSourceDoesNotDisplaceAnother(t *testing.T) {
+	for limit, in := range map[string]*limitedInbox{"connections": newLimitedInbox(t, 3, 1000), "buffer_bytes": newLimitedInbox(t, 100, 200)} {
+		oldest := in.send(in.dial(), "/other", 61)
+		for range 3 {
+			in.send(in.dial(), "/flooded", 61)
+		}
+		require.Equal(t, "/flooded "+limit, <-in.refused)
+		_, err := io.WriteString(oldest, "x")
+		require.NoError(t, err)
+		in.requireResponse(oldest)
+	}
+}
+
+func TestA14OnlyLoopbackListenersCheckTheHost(t *testing.T) {
+	var log strings.Builder
+	inbox := NewInbox(nil, Config{Hosts: []string{"hooks.example"}, Authenticator: &authn.Authenticator{}, Logger: slog.New(slog.NewTextHandler(&log, nil))})
+	for _, tt := range []struct {
+		listen, host string
+		want         int
+	}{
+		{"127.0.0.1", "evil.example", 403},
+		{"::1", "localhost.evil.example:7423", 403},
+		{"127.0.0.1", "localhost:7423", 404},
+		{"127.0.0.1", "10.0.0.1:7423", 404},
+		{"127.0.0.1", "hooks.example", 404},
+		{"127.0.0.1", "", 404},
+		{"0.0.0.0", "queuebox.default.svc:7421", 404},
+	} {
+		w := httptest.NewRecorder()
+		inbox.GuardHost(&net.TCPAddr{IP: net.ParseIP(tt.listen)}, http.NotFoundHandler()).ServeHTTP(w, &http.Request{Host: tt.host})
+		require.Equal(t, tt.want, w.Code, tt)
+	}
+	require.Regexp(t, "evil.example.*--http-hosts", log.String())
 }

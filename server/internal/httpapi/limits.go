@@ -4,16 +4,16 @@ import (
 	"context"
 	"crypto/tls"
 	"errors"
-	"fmt"
 	"io"
 	"log/slog"
+	"math"
 	"net"
 	"net/http"
 	"sync"
 	"time"
 
-	"golang.org/x/sync/semaphore"
-
+	"github.com/queuebox/queuebox/internal/share"
+	"github.com/queuebox/queuebox/server/auth"
 	"github.com/queuebox/queuebox/server/broker"
 	"github.com/queuebox/queuebox/server/internal/grpcapi"
 )
@@ -28,23 +28,24 @@ const (
 	// requests, such as renewals and settlements, therefore never wait for memory behind large
 	// ones.
 	freeBytes = 16 << 10
-	// Concurrent requests share a budget of list items (see reserveItems). A request with at most
-	// freeItems items does not count toward that budget.
+	// A request with at most freeItems list items does not reserve them.
 	freeItems = 100
-	// maxMemoryWait limits how long a request that exceeds freeBytes or freeItems waits for memory.
-	maxMemoryWait = 10 * time.Second
+	// stallTimeout is how long a body may take to arrive before it can lose its memory to another
+	// principal's request.
+	stallTimeout = 2 * time.Second
+	// limitBodies names limiter.bodies in the log and metrics.
+	limitBodies = "request_bytes"
 )
 
 // limiter bounds the connections of a listener and the memory of their requests and responses
-// (A11, IN1).
+// (A11, IN1). A limit closes a connection of the principal that holds most (A15).
 type limiter struct {
 	cfg *Config
 	// level is the level at which to log a connection that is closed to stay within a limit.
 	level  slog.Level
 	now    func() time.Time
-	bodies *semaphore.Weighted // bytes reserved for the bodies of API requests
-	items  *semaphore.Weighted
-	open   sync.WaitGroup // connections whose goroutine is running
+	bodies *grpcapi.Resource // bytes reserved for the bodies of API and console requests
+	open   sync.WaitGroup    // connections whose goroutine is running
 
 	// mu guards the fields below and the mutable fields of every conn.
 	mu sync.Mutex
@@ -61,13 +62,23 @@ type conn struct {
 	state  http.ConnState
 	// since orders connections for eviction: the earliest is closed first. It equals opened until
 	// the connection is admitted. After that, it is reset at every state change and at the start of
-	// every API response larger than freeBytes.
+	// every response or body larger than freeBytes.
 	since time.Time
 	// buffered is the size of the API response being sent, or of the webhook received so far.
 	buffered int64
 	// handling is set while a completely received webhook is being handled. No limit closes the
 	// connection during that time.
 	handling bool
+	// principal made the latest authenticated request. In the inbox, it stands for the source whose
+	// request is in progress.
+	principal *auth.Principal
+	// These fields describe the API or console request in progress.
+	authenticated bool
+	receiving     bool  // its body is incomplete
+	reserved      int64 // its part of limiter.bodies
+	ended         bool  // the last closeEnded found it waiting for the client with an ended credential
+	// endRead, if set, ends a console request's turn to read payloads. Only the handler uses it.
+	endRead context.CancelFunc
 }
 
 type connKey struct{}
@@ -76,7 +87,7 @@ func connOf(ctx context.Context) *conn { return ctx.Value(connKey{}).(*conn) }
 
 func newLimiter(cfg *Config, level slog.Level) *limiter {
 	return &limiter{
-		cfg: cfg, level: level, bodies: semaphore.NewWeighted(cfg.MaxBufferBytes / 2), items: semaphore.NewWeighted(grpcapi.MaxElements),
+		cfg: cfg, level: level, bodies: grpcapi.NewResource(limitBodies, cfg.MaxBufferBytes/2, cfg.Policy),
 		anonymous: map[net.Conn]*conn{}, admitted: map[net.Conn]*conn{},
 		now: time.Now, //nolint:forbidigo // measures intervals only; never compared with a stored time
 	}
@@ -88,7 +99,7 @@ func (l *limiter) accept(ctx context.Context, nc net.Conn) context.Context {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for len(l.anonymous) >= maxAnonymous {
-		if c := oldest(l.anonymous, func(*conn) bool { return true }); l.now().Sub(c.since) >= anonymousGrace {
+		if c := oldest(l.anonymous); l.now().Sub(c.since) >= anonymousGrace {
 			l.evict(c)
 			break
 		}
@@ -115,31 +126,52 @@ func (l *limiter) changed(nc net.Conn, state http.ConnState) {
 		delete(l.admitted, nc)
 		l.open.Done()
 	} else if c := l.admitted[nc]; c != nil {
-		c.state, c.since = state, l.now()
+		c.state, c.since, c.authenticated, c.receiving, c.ended = state, l.now(), false, false, false
 	} else if c := l.anonymous[nc]; c != nil {
 		c.state = state
 	}
 }
 
-// admit records that a request on c has been authenticated. If MaxConnections is reached, it closes
-// the connection that has been idle longest, or returns an error if none is idle.
-func (l *limiter) admit(c *conn) error {
+// admit records that p has authenticated r. If that exceeds MaxConnections, admit closes a
+// connection of the principal that has most, or returns an error if it should be r's.
+func (l *limiter) admit(ctx context.Context, r *http.Request, p *auth.Principal, action string) error {
+	c := connOf(ctx)
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	c.principal, c.authenticated, c.receiving = p, true, r.ContentLength != 0
 	if l.anonymous[c.Conn] == nil {
 		return nil // already admitted, or closed
 	}
 	if len(l.admitted) >= l.cfg.MaxConnections {
-		idle := oldest(l.admitted, func(c *conn) bool { return c.state == http.StateIdle })
-		if idle == nil {
-			return &broker.Error{Reason: broker.ReasonTooManyWaiters, Message: fmt.Sprintf(
-				"%d HTTP requests are in progress; nothing changed; retry later, raise --max-client-connections or add a replica", l.cfg.MaxConnections)}
+		holdings := []holding{{Item: c, Owner: p.Owner(), Size: 1}}
+		for _, other := range l.admitted {
+			rank := share.ConnectionRank(other.state == http.StateIdle, l.now().Sub(other.since).Seconds())
+			holdings = append(holdings, holding{Item: other, Owner: other.principal.Owner(), Size: 1, Rank: rank})
 		}
-		l.evict(idle)
+		victim := share.Victim(holdings).Item
+		if victim == c {
+			l.cfg.Policy.Refused(ctx, p, action, grpcapi.LimitConnections)
+			return grpcapi.LimitError(p, grpcapi.LimitConnections, "raise --max-client-connections")
+		}
+		l.shed(victim, grpcapi.LimitConnections) //nolint:contextcheck // ctx belongs to another client
 	}
 	delete(l.anonymous, c.Conn)
 	l.admitted[c.Conn] = c
 	return nil
+}
+
+type holding = share.Holding[*conn]
+
+// holdings lists the admitted connections that hold some of a resource, ranking the oldest highest.
+// It requires l.mu.
+func (l *limiter) holdings(held func(*conn) (size int64, pinned bool)) (out []holding) {
+	now := l.now()
+	for _, c := range l.admitted {
+		if size, pinned := held(c); size > 0 {
+			out = append(out, holding{Item: c, Owner: c.principal.Owner(), Size: size, Rank: now.Sub(c.since).Seconds(), Pinned: pinned})
+		}
+	}
+	return out
 }
 
 func (l *limiter) expired(c *conn) bool {
@@ -147,42 +179,72 @@ func (l *limiter) expired(c *conn) bool {
 }
 
 // sending counts a response of n bytes toward MaxBufferBytes until the caller calls done. If the
-// response does not fit, sending makes room by closing other connections, starting with the one
-// whose response has been in progress longest.
+// response does not fit, sending closes connections, possibly including c.
 func (l *limiter) sending(c *conn, n int64) (done func()) {
 	if n <= freeBytes {
 		return func() {}
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.makeRoom(n)
-	c.since = l.now()
-	l.setBuffered(c, n)
-	return func() { l.release(c) }
+	if l.admitted[c.Conn] != nil {
+		c.since = l.now()
+		l.setBuffered(c, n)
+		l.makeRoom()
+	}
+	return func() {
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		l.setBuffered(c, 0)
+	}
 }
 
-// makeRoom closes connections that hold buffered bytes, oldest first, until n more bytes fit in
-// MaxBufferBytes. It requires l.mu.
-func (l *limiter) makeRoom(n int64) {
-	for l.buffered+n > l.cfg.MaxBufferBytes {
-		slow := oldest(l.admitted, func(c *conn) bool { return c.buffered > 0 && !c.handling })
-		if slow == nil {
+// makeRoom closes connections until the buffered bytes fit in MaxBufferBytes, starting with the
+// oldest transfer of the principal that holds most. One transfer may exceed the limit on its own.
+// It requires l.mu.
+func (l *limiter) makeRoom() {
+	for l.buffered > l.cfg.MaxBufferBytes {
+		holdings := l.holdings(func(c *conn) (int64, bool) { return c.buffered, c.handling })
+		slow := share.Victim(holdings)
+		if slow == nil || len(holdings) == 1 {
 			return
 		}
-		l.shed(slow, "max_buffer_bytes")
+		l.shed(slow.Item, grpcapi.LimitBuffers)
+	}
+}
+
+// displaceUploads frees n bytes for the body of c, by closing the stalled uploads of principals that
+// hold more than c's would.
+func (l *limiter) displaceUploads(c *conn, n int64) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for freed := int64(0); freed < n && c.reserved == 0; {
+		holdings := l.holdings(func(c *conn) (int64, bool) { return c.reserved, !c.receiving || l.now().Sub(c.since) < stallTimeout })
+		victim := share.Victim(append(holdings, holding{Item: c, Owner: c.principal.Owner(), Size: n, Rank: math.Inf(1)}))
+		if victim.Item == c {
+			return
+		}
+		freed += victim.Size
+		l.shed(victim.Item, limitBodies)
+	}
+}
+
+// closeEnded closes the connections whose request waits for the client although its credential has
+// ended. It does so when it finds a request in that state for the second time, which lets a working
+// client finish.
+func (l *limiter) closeEnded() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for _, c := range l.admitted {
+		ended := (c.receiving || c.buffered > 0) && c.principal.Ended(l.now())
+		if ended && c.ended {
+			l.shed(c, grpcapi.LimitCredential)
+		}
+		c.ended = ended
 	}
 }
 
 // setBuffered requires l.mu.
 func (l *limiter) setBuffered(c *conn, n int64) { c.buffered, l.buffered = n, l.buffered+n-c.buffered }
-
-// release stops counting the bytes of c's finished request or response.
-func (l *limiter) release(c *conn) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	c.handling = false
-	l.setBuffered(c, 0)
-}
 
 // closeUnused closes the connections that have sent no request. Browsers open such connections in
 // advance, and http.Server.Shutdown would wait five seconds for them.
@@ -209,6 +271,9 @@ func (l *limiter) closeAll() {
 // shed closes c to stay within the named limit. It requires l.mu.
 func (l *limiter) shed(c *conn, limit string) {
 	l.cfg.Logger.Log(context.Background(), l.level, "closed a client connection to stay within a limit", "peer", c.RemoteAddr().String(), "limit", limit)
+	if c.principal != nil {
+		l.cfg.Policy.Refused(context.Background(), c.principal, grpcapi.ActionClose, limit)
+	}
 	l.evict(c)
 }
 
@@ -224,39 +289,13 @@ func (l *limiter) evict(c *conn) {
 	_ = raw.Close()
 }
 
-func oldest(conns map[net.Conn]*conn, eligible func(*conn) bool) (found *conn) {
+func oldest(conns map[net.Conn]*conn) (found *conn) {
 	for _, c := range conns {
-		if eligible(c) && (found == nil || c.since.Before(found.since)) {
+		if found == nil || c.since.Before(found.since) {
 			found = c
 		}
 	}
 	return found
-}
-
-// reserveItems waits until it can reserve n list items from a budget that all requests share.
-// Limiting the size of request bodies is not enough, because an empty item takes two or three bytes
-// in a body but hundreds in memory.
-func (l *limiter) reserveItems(ctx context.Context, n int) (release func(), err error) {
-	if n <= freeItems {
-		return func() {}, nil
-	}
-	weight := int64(min(n, grpcapi.MaxElements))
-	if err := acquire(ctx, l.items, weight); err != nil {
-		return nil, err
-	}
-	return func() { l.items.Release(weight) }, nil
-}
-
-func acquire(ctx context.Context, s *semaphore.Weighted, n int64) error {
-	ctx, cancel := context.WithTimeout(ctx, maxMemoryWait)
-	defer cancel()
-	if s.Acquire(ctx, n) != nil {
-		return &broker.Error{
-			Reason:  broker.ReasonTooManyWaiters,
-			Message: "too many large HTTP requests are in progress; nothing changed; retry later, send smaller requests or add a replica",
-		}
-	}
-	return nil
 }
 
 // body limits the size of a request body, and reserves memory for it once it exceeds freeBytes.
@@ -264,21 +303,26 @@ type body struct {
 	io.ReadCloser
 	ctx    context.Context //nolint:containedctx // Read has no context parameter
 	limits *limiter
+	rpc    string
 	// announced is the Content-Length, or -1 if it is unknown.
 	announced, limit int64
 	// reject logs and counts the call as failed, and returns the Connect error to send to the client.
 	reject func(error) error
 
-	read, reserved int64
+	read int64
+	free func() // set while memory is reserved
 }
 
 func (b *body) Read(p []byte) (int, error) {
-	if b.read > freeBytes && b.reserved == 0 {
+	if b.read > freeBytes && b.free == nil {
 		if err := b.reserve(); err != nil {
 			return 0, b.reject(err)
 		}
 	}
 	n, err := b.ReadCloser.Read(p)
+	if err != nil {
+		b.update(func(c *conn) { c.receiving = false })
+	}
 	switch b.read += int64(n); {
 	case b.read > b.limit:
 		return 0, b.reject(tooLarge(b.limit))
@@ -290,21 +334,37 @@ func (b *body) Read(p []byte) (int, error) {
 
 // reserve waits for memory for the whole body. If concurrent requests reserved memory as their
 // bytes arrived, they could use it all up with partial bodies and deadlock.
-func (b *body) reserve() error {
+func (b *body) reserve() (err error) {
 	n := b.announced
 	if n < 0 {
 		n = b.limit
 	}
-	if err := acquire(b.ctx, b.limits.bodies, n); err != nil {
-		return err
+	c := connOf(b.ctx)
+	var p *auth.Principal
+	var authenticated bool
+	if b.update(func(c *conn) { p, authenticated = c.principal, c.authenticated }); !authenticated {
+		return tooLarge(freeBytes)
 	}
-	b.reserved = n
-	return nil
+	defer time.AfterFunc(stallTimeout, func() { b.limits.displaceUploads(c, n) }).Stop()
+	if b.free, err = b.limits.bodies.Acquire(b.ctx, p, b.rpc, n); err == nil {
+		b.update(func(c *conn) { c.reserved, c.since = n, b.limits.now() })
+	}
+	return err
 }
 
 func (b *body) release() {
-	b.limits.bodies.Release(b.reserved)
-	b.reserved = 0
+	if b.free != nil {
+		b.update(func(c *conn) { c.reserved = 0 })
+		b.free()
+		b.free = nil
+	}
+}
+
+// update calls f with the request's connection, holding the limiter's lock.
+func (b *body) update(f func(*conn)) {
+	b.limits.mu.Lock()
+	defer b.limits.mu.Unlock()
+	f(connOf(b.ctx))
 }
 
 func tooLarge(limit int64) error {

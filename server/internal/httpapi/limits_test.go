@@ -1,25 +1,54 @@
 package httpapi
 
 import (
+	"context"
 	"io"
 	"log/slog"
 	"net"
+	"net/http"
 	"strings"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/queuebox/queuebox/server/auth"
 	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/server/internal/grpcapi"
 )
+
+// refusals is a grpcapi.Policy that admits everyone. It receives the principal and limit of each
+// refusal.
+type refusals chan string
+
+func (refusals) Precheck(context.Context, *auth.Principal, string) error { return nil }
+
+func (r refusals) Refused(_ context.Context, p *auth.Principal, _, limit string) {
+	r <- p.Owner() + " " + limit
+}
+
+func testLimiter(maxBytes int64) (*limiter, refusals) {
+	refused := make(refusals, 10)
+	return newLimiter(&Config{MaxBufferBytes: maxBytes, MaxConnections: 10, Logger: slog.New(slog.DiscardHandler), Policy: refused}, slog.LevelWarn), refused
+}
+
+// begin returns the context of a request with a body on a new connection.
+func begin(t *testing.T, l *limiter, p *auth.Principal) context.Context {
+	t.Helper()
+	nc, _ := net.Pipe()
+	ctx := l.accept(t.Context(), nc)
+	require.NoError(t, l.admit(ctx, &http.Request{ContentLength: -1}, p, ""))
+	return ctx
+}
 
 func TestA11LargeBodiesWaitForMemory(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const size = 1 << 20
-		l := newLimiter(&Config{MaxBufferBytes: 2 * size}, slog.LevelWarn)
+		l, _ := testLimiter(2 * size)
 		read := func(n int, announced int64) (*body, error) {
 			b := &body{
-				ReadCloser: io.NopCloser(strings.NewReader(strings.Repeat("x", n))), ctx: t.Context(), limits: l,
+				ReadCloser: io.NopCloser(strings.NewReader(strings.Repeat("x", n))), ctx: begin(t, l, nil), limits: l,
 				announced: announced, limit: size, reject: func(err error) error { return err },
 			}
 			_, err := io.ReadAll(b)
@@ -43,28 +72,46 @@ func TestA11LargeBodiesWaitForMemory(t *testing.T) {
 	})
 }
 
+func TestA15StalledBodiesHoldOnlyTheirShare(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const largest = 3 << 20
+		l, refused := testLimiter(8 << 20)
+		reserve := func(name string, n int64) (*body, error) {
+			b := &body{ctx: begin(t, l, &auth.Principal{Name: name}), limits: l, announced: n}
+			return b, b.reserve()
+		}
+		_, err := reserve("hostile", largest)
+		require.NoError(t, err)
+		_, err = reserve("hostile", freeBytes+1)
+		require.Equal(t, broker.ReasonPrincipalLimit, broker.AsError(err).Reason)
+		require.Equal(t, "hostile request_bytes", <-refused)
+
+		began := time.Now()
+		_, err = reserve("other", largest)
+		require.NoError(t, err)
+		require.Zero(t, time.Since(began))
+		require.Empty(t, refused)
+	})
+}
+
 func TestA11LongListsWaitForMemory(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		l := newLimiter(&Config{}, slog.LevelWarn)
-		release, err := l.reserveItems(t.Context(), 1e9)
+		items := grpcapi.NewResource("items", grpcapi.MaxElements, make(refusals, 1))
+		release, err := items.Acquire(t.Context(), nil, "", 1e9)
 		require.NoError(t, err)
-		_, err = l.reserveItems(t.Context(), freeItems)
-		require.NoError(t, err)
-		_, err = l.reserveItems(t.Context(), freeItems+1)
+		_, err = items.Acquire(t.Context(), nil, "", freeItems+1)
 		require.Equal(t, broker.ReasonTooManyWaiters, broker.AsError(err).Reason)
 		release()
-		_, err = l.reserveItems(t.Context(), freeItems+1)
+		_, err = items.Acquire(t.Context(), nil, "", freeItems+1)
 		require.NoError(t, err)
 	})
 }
 
 func TestA11UnsentResponsesCloseTheSlowestConnection(t *testing.T) {
 	const size = 1 << 20
-	l := newLimiter(&Config{MaxBufferBytes: 2 * size, MaxConnections: 10, Logger: slog.New(slog.DiscardHandler)}, slog.LevelWarn)
+	l, _ := testLimiter(2 * size)
 	send := func() (c *conn, done func()) {
-		nc, _ := net.Pipe()
-		c = connOf(l.accept(t.Context(), nc))
-		require.NoError(t, l.admit(c))
+		c = connOf(begin(t, l, nil))
 		return c, l.sending(c, size)
 	}
 	closed := func(c *conn) bool { return c.SetDeadline(l.now()) != nil }

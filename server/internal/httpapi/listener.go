@@ -14,6 +14,8 @@ type Listener struct {
 	cfg    Config
 	http   *http.Server
 	limits *limiter
+	// guarded makes Serve apply GuardHost to the handler.
+	guarded bool
 	// abort cancels the context of every request.
 	abort context.CancelFunc
 }
@@ -35,6 +37,9 @@ func newListener(cfg Config, level slog.Level) *Listener {
 
 // Serve accepts connections until the server is stopped or the listener fails.
 func (s *Listener) Serve(lis net.Listener) error {
+	if s.guarded {
+		s.http.Handler = s.GuardHost(lis.Addr(), s.http.Handler)
+	}
 	if config := s.cfg.Authenticator.TLSConfig("http/1.1"); config != nil {
 		lis = tls.NewListener(lis, config)
 	}

@@ -52,7 +52,7 @@ func (c *codec) Unmarshal(data []byte, v any) error {
 	return nil
 }
 
-func newRPCs(gateway *grpcapi.Gateway, limits *limiter) map[string]rpc {
+func newRPCs(gateway *grpcapi.Gateway) map[string]rpc {
 	// Estimate the list items of a JSON request by counting its objects. Strings and numbers need
 	// not be counted, because they are not much larger in memory than in JSON.
 	objects := func(data []byte, _ proto.Message) int { return bytes.Count(data, []byte("{")) }
@@ -65,11 +65,14 @@ func newRPCs(gateway *grpcapi.Gateway, limits *limiter) map[string]rpc {
 	for _, m := range gateway.Methods {
 		call := func(ctx context.Context, r *request) (*result, error) {
 			msg := m.NewRequest()
-			release, err := limits.reserveItems(ctx, r.codec.items(r.data, msg))
-			if err == nil {
+			if items := r.codec.items(r.data, msg); items > freeItems {
+				release, err := gateway.Items.Acquire(ctx, gateway.Principal(ctx), string(m.Name()), int64(items))
+				if err != nil {
+					return nil, toConnect(m.Reject(ctx, err))
+				}
 				defer release()
-				err = r.codec.unmarshal(r.data, msg)
 			}
+			err := r.codec.unmarshal(r.data, msg)
 			if err != nil {
 				return nil, toConnect(m.Reject(ctx, err))
 			}
@@ -120,14 +123,14 @@ func (s *Server) serveRPC(w http.ResponseWriter, r *http.Request) {
 func (s *Server) serveCall(rw http.ResponseWriter, r *http.Request, m *grpcapi.Method, maxBytes int64, serve func(*response, *http.Request) error) {
 	ctx, cancel := context.WithCancel(r.Context())
 	defer cancel()
-	ctx, err := s.authenticate(ctx, string(m.Name()))
+	ctx, err := s.authenticate(ctx, r, string(m.Name()))
 	r = r.WithContext(ctx)
 	w := s.newResponse(rw, r)
 	reject := func(err error) error {
 		w.refused(err)
 		return toConnect(m.Reject(ctx, err))
 	}
-	body := &body{ReadCloser: r.Body, ctx: ctx, limits: s.limits, announced: r.ContentLength, limit: maxBytes, reject: reject}
+	body := &body{ReadCloser: r.Body, ctx: ctx, limits: s.limits, rpc: string(m.Name()), announced: r.ContentLength, limit: maxBytes, reject: reject}
 	defer body.release()
 	r.Body = body
 	// Release the call's context and request memory before sending the response. Otherwise, a client

@@ -8,13 +8,9 @@ package httpapi
 import (
 	"context"
 	_ "embed"
-	"fmt"
 	"log"
 	"log/slog"
 	"net/http"
-	"net/netip"
-	"net/url"
-	"slices"
 	"strings"
 	"time"
 
@@ -50,6 +46,7 @@ var openAPI []byte
 // Config configures a Server.
 type Config struct {
 	Logger *slog.Logger
+	Policy grpcapi.Policy
 	// Authenticator provides the listener's TLS configuration and the host names in the server's
 	// certificate.
 	Authenticator *authn.Authenticator
@@ -80,7 +77,7 @@ type Server struct {
 // New returns a Server that is not serving yet.
 func New(gateway *grpcapi.Gateway, cfg Config) *Server {
 	s := &Server{Listener: newListener(cfg, slog.LevelWarn), gateway: gateway}
-	s.rpcs, s.console = newRPCs(gateway, s.limits), http.HandlerFunc(s.serveUnknown)
+	s.rpcs, s.console = newRPCs(gateway), http.HandlerFunc(s.serveUnknown)
 	s.http.Handler, s.http.ConnContext = http.HandlerFunc(s.route), s.limits.accept
 	s.http.ReadTimeout, s.http.WriteTimeout = transferTimeout, requestTimeout
 	s.http.ErrorLog = log.New(errorLog{cfg.Logger}, "", 0)
@@ -91,8 +88,9 @@ func New(gateway *grpcapi.Gateway, cfg Config) *Server {
 // MountConsole serves h at every path that does not belong to the API. Call it before Serve.
 //
 // h receives only requests that passed the Host and cross-origin checks. It may write a response
-// for up to seven minutes, and it must limit the size of the bodies that it reads. Each request's
-// context carries the peer address and request id that the broker writes to the audit log.
+// for up to seven minutes, and must pass a large one to a single Write call. It must call Admit
+// once it knows the user. Each request's context carries the peer address and request id that the
+// broker writes to the audit log.
 func (s *Server) MountConsole(h http.Handler) { s.console = h }
 
 // Authenticate verifies r's Authorization header or, if there is none, r's client certificate. The
@@ -103,20 +101,24 @@ func (s *Server) MountConsole(h http.Handler) { s.console = h }
 // with ReasonUnauthenticated. Use Report to convert this or any other error for the client.
 func (s *Server) Authenticate(r *http.Request) (broker.Caller, error) {
 	ctx, _ := s.begin(r.Context(), r) // read the headers again, because the console may have changed them
-	ctx, err := s.authenticate(ctx, "Console")
+	ctx, err := s.authenticate(ctx, r, consoleAction)
 	if err != nil {
 		return broker.Caller{}, err
 	}
 	return s.gateway.Caller(ctx), nil
 }
 
-func (s *Server) authenticate(ctx context.Context, action string) (context.Context, error) {
+func (s *Server) authenticate(ctx context.Context, r *http.Request, action string) (context.Context, error) {
 	ctx, err := s.gateway.Authenticate(ctx, action)
 	if err != nil {
 		return ctx, err
 	}
-	return ctx, s.limits.admit(connOf(ctx))
+	return ctx, s.limits.admit(ctx, r, s.gateway.Principal(ctx), action)
 }
+
+// CloseEnded closes the connections that clients with ended credentials keep busy by not sending a
+// body or not reading a response. Call it periodically.
+func (s *Server) CloseEnded() { s.limits.closeEnded() }
 
 // Report converts a non-nil error to the HTTP status and broker error that the API would return. It
 // logs any cause that the client must not see. The exported fields of e are safe to show to the
@@ -155,7 +157,7 @@ func (s *Server) route(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Cache-Control", "no-store")
 		_, _ = w.Write(openAPI)
 	default:
-		s.console.ServeHTTP(w, r)
+		s.serveConsole(w, r)
 	}
 }
 
@@ -171,20 +173,13 @@ func countFields(header http.Header) (n int) {
 // but its Host header contains the attacker's domain. checkOrigin therefore checks the Host header
 // too.
 func (s *Server) checkOrigin(r *http.Request) error {
-	if host := strings.TrimSuffix((&url.URL{Host: r.Host}).Hostname(), "."); !s.allowsHost(host) {
-		return &broker.Error{Reason: broker.ReasonPermissionDenied, Message: fmt.Sprintf(
-			"host name %.255q is not allowed; use the server's IP address, or add the name to --http-hosts", host)}
+	if err := s.cfg.checkHost(r); err != nil {
+		return err
 	}
 	if s.origins.Check(r) != nil {
 		return &broker.Error{Reason: broker.ReasonPermissionDenied, Message: "cross-origin browser requests are not allowed; send the request from a server"}
 	}
 	return nil
-}
-
-func (s *Server) allowsHost(host string) bool {
-	_, err := netip.ParseAddr(host)
-	matches := func(name string) bool { return strings.EqualFold(host, strings.TrimSuffix(name, ".")) }
-	return err == nil || matches("localhost") || slices.ContainsFunc(s.cfg.Hosts, matches) || s.cfg.Authenticator.HasHostname(host)
 }
 
 func (s *Server) serveUnknown(w http.ResponseWriter, r *http.Request) {

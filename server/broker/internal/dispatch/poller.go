@@ -132,6 +132,15 @@ func (q *queue) scanOnce(cause Cause) {
 	}
 	ctx, cancel := context.WithTimeout(q.d.base, q.d.cfg.StatementTimeout)
 	defer cancel()
+	if before := q.d.cfg.BeforeClaim; before != nil {
+		seen := map[string]bool{}
+		for _, w := range s.calls {
+			if owner := w.req.Owner; !seen[owner] {
+				seen[owner] = true
+				before(ctx, owner)
+			}
+		}
+	}
 	q.d.cfg.Metrics.Statement(s.cause)
 	s.sent = q.d.cfg.Now()
 	res, err := q.d.store.Claim(ctx, s.params)

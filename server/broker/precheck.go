@@ -1,0 +1,37 @@
+package broker
+
+import (
+	"context"
+
+	"github.com/queuebox/queuebox/server/auth"
+)
+
+// Precheck returns an error if the broker would reject a call of the named RPC whatever its request
+// says: p's credential has ended, p has no grants, or p is over its rate limit. A transport calls
+// it before it sets memory aside for the call. A nil p passes.
+func (b *Broker) Precheck(ctx context.Context, p *auth.Principal, rpc string) error {
+	if p == nil {
+		return nil
+	}
+	e, kind := b.env, callBudget
+	switch rpc {
+	case "Renew", "BatchRenew":
+		kind = renewBudget
+	case "Complete", "Retry", "DeadLetter", "Release", "BatchSettle":
+		kind = settleBudget
+	}
+	err := e.checkCredential(ctx, &Caller{Principal: p})
+	if err == nil && len(p.Grants) == 0 {
+		err = errorf(ReasonPermissionDenied, "principal %q has no grants; ask the server's operator for a role", p.Name)
+	}
+	if bucket := e.limits.bucket(p, kind); err == nil && bucket != nil && bucket.TokensAt(e.limits.now()) < 1 {
+		if err = e.limits.allow(p, kind); err != nil {
+			e.auditLog.countRefusal(p, err.Metadata["limit"])
+		}
+	}
+	if err == nil {
+		return nil
+	}
+	e.auditLog.rejected(ctx, p, rpc, "", err.Reason, err.Message)
+	return err
+}

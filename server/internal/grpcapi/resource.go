@@ -1,0 +1,115 @@
+package grpcapi
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/queuebox/queuebox/internal/share"
+	"github.com/queuebox/queuebox/server/auth"
+	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/server/internal/connlimit"
+)
+
+const (
+	// maxResourceWait limits how long a call waits for its part of a Resource.
+	maxResourceWait = 10 * time.Second
+	// maxReads is how many calls may read stored payloads at the same time.
+	maxReads = 4
+	// freeItems is how many list items a gRPC request may have without reserving them. A full batch
+	// of renewals or settlements therefore never waits.
+	freeItems = 2 * broker.MaxBatchItems
+)
+
+// ActionClose is the action under which the audit log records a closed connection.
+const ActionClose = "CloseConnection"
+
+// The limits that close connections, as the log and metrics name them.
+const (
+	LimitConnections = "connections"
+	LimitBuffers     = "buffer_bytes"
+	LimitCredential  = "credential_ended"
+)
+
+// Policy is the part of [broker.Broker] that decides who may hold memory and records refusals.
+type Policy interface {
+	Precheck(ctx context.Context, p *auth.Principal, rpc string) error
+	Refused(ctx context.Context, p *auth.Principal, action, limit string)
+}
+
+// Resource is memory that calls reserve, and that principals share (A15).
+type Resource struct {
+	limit  string
+	policy Policy
+	pool   *share.Pool
+}
+
+// NewResource returns an unused Resource. limit is its name in errors, the log and metrics.
+func NewResource(limit string, capacity int64, policy Policy) *Resource {
+	return &Resource{limit, policy, share.NewPool(capacity)}
+}
+
+// Acquire reserves n units for p's call of the named RPC, waiting up to ten seconds for them.
+func (r *Resource) Acquire(ctx context.Context, p *auth.Principal, rpc string, n int64) (release func(), _ error) {
+	if err := r.policy.Precheck(ctx, p, rpc); err != nil {
+		return nil, err
+	}
+	owner := p.Owner()
+	n = r.pool.Cap(owner, n)
+	wait, cancel := context.WithTimeout(ctx, maxResourceWait)
+	defer cancel()
+	if r.pool.Acquire(wait, owner, n) == nil {
+		return func() { r.pool.Release(owner, n) }, nil
+	}
+	// A client that gives up first is recorded only if it waited behind its own calls.
+	if held, _ := r.pool.Held(owner); ctx.Err() == nil || held > 0 {
+		r.policy.Refused(ctx, p, rpc, r.limit)
+	}
+	if ctx.Err() != nil {
+		return nil, ctx.Err()
+	}
+	return nil, LimitError(p, r.limit, "send fewer large requests at a time")
+}
+
+// LimitError returns the error for a call that found no room in the named shared resource.
+func LimitError(p *auth.Principal, limit, advice string) error {
+	e := &broker.Error{Reason: broker.ReasonTooManyWaiters, Message: "the server reached its limit", Metadata: map[string]string{"limit": limit}}
+	if p != nil {
+		e.Reason, e.Message = broker.ReasonPrincipalLimit, fmt.Sprintf("principal %q reached its share", p.Name)
+	}
+	e.Message += fmt.Sprintf(" of %s; nothing changed; retry later, %s, or add a replica", limit, advice)
+	return e
+}
+
+// shares holds what gRPC, the HTTP API and the console have in common.
+type shares struct {
+	// Items counts the list items of decoded requests. Limiting the size of requests is not enough,
+	// because an empty item takes two or three bytes in a request but hundreds in memory.
+	Items *Resource
+
+	reads   *Resource
+	policy  Policy
+	limiter *connlimit.Limiter
+}
+
+func newShares(policy Policy, limiter *connlimit.Limiter) *shares {
+	return &shares{NewResource("request_items", MaxElements, policy), NewResource("payload_reads", maxReads, policy), policy, limiter}
+}
+
+// WaitToRead waits until p's call may read payloads from the database. Only a few calls may read at
+// a time, because the payloads count toward no other limit until the response is encoded.
+//
+// The call keeps its turn until ctx ends, which must be before the response is sent. A client that
+// does not read can then not delay others. gRPC ends an RPC's context once it has queued the
+// response.
+func (s *shares) WaitToRead(ctx context.Context, p *auth.Principal, rpc string) error {
+	release, err := s.reads.Acquire(ctx, p, rpc, 1)
+	if err != nil {
+		return err
+	}
+	context.AfterFunc(ctx, release)
+	if connlimit.FromContext(ctx) != nil {
+		s.limiter.WaitForReaders(ctx, p.Owner())
+	}
+	return ctx.Err()
+}
