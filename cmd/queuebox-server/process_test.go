@@ -260,6 +260,28 @@ func TestProfilesOnlyOnDebugListener(t *testing.T) {
 	require.Zero(t, p.wait(t), p.stderr)
 }
 
+func TestA14EveryLoopbackListenerChecksTheHost(t *testing.T) {
+	dir, metrics, debug, inbox := t.TempDir(), e2e.FreeAddr(t), e2e.FreeAddr(t), e2e.FreeAddr(t)
+	config := filepath.Join(dir, "queuebox.yaml")
+	require.NoError(t, os.WriteFile(config, []byte("sources: {hook: {queue: q, http: {verify: {scheme: none}}}}"), 0o600))
+	p := start(t, dir, e2e.Binary(t), []string{
+		"serve", "--config", config, "--http-hosts=proxy.example", "--listen=127.0.0.1:0", "--http-listen=off",
+		"--metrics-listen", metrics, "--debug-listen", debug, "--inbox-listen", inbox,
+	})
+	p.line(t) // the listeners are bound before the banner is written
+	for _, url := range []string{metrics + "/metrics", debug + "/debug/pprof/", inbox + "/inbox/hook"} {
+		for host, refused := range map[string]bool{"evil.example": true, "proxy.example": false, "localhost": false} {
+			req, err := http.NewRequestWithContext(t.Context(), http.MethodGet, "http://"+url, nil)
+			require.NoError(t, err)
+			req.Host, req.Close = host, true
+			resp, err := http.DefaultClient.Do(req)
+			require.NoError(t, err)
+			require.NoError(t, resp.Body.Close())
+			require.Equal(t, refused, resp.StatusCode == http.StatusForbidden, "%s as %s", url, host)
+		}
+	}
+}
+
 func TestInterruptDrainsServer(t *testing.T) {
 	p := start(t, t.TempDir(), e2e.Binary(t), []string{"serve"}, anyPort)
 	p.readBanner(t)

@@ -204,7 +204,7 @@ func serve(ctx context.Context, srv *server.Server, lis server.Listeners, ports 
 	defer cancel()
 	failed := make(chan error, len(ports))
 	for _, port := range ports {
-		web := newHTTPServer(port.handler, logger)
+		web := newHTTPServer(srv.GuardHost(port.lis.Addr(), port.handler), logger)
 		defer func() { _ = web.Close() }()
 		go func() {
 			if err := web.Serve(port.lis); !errors.Is(err, http.ErrServerClosed) {

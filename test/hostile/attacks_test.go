@@ -159,8 +159,8 @@ var attacks = map[string]func(*attacker){
 	"metrics listener": func(a *attacker) {
 		requests := []string{
 			"GET /metrics HTTP/1.1\r\nX: " + strings.Repeat("x", 900<<10),
-			"GET /metrics HTTP/1.1\r\nHost: h\r\nAccept-Encoding: gzip\r\n\r\n",
-			"POST /livez HTTP/1.1\r\nHost: h\r\nContent-Length: 1000\r\n\r\n",
+			"GET /metrics HTTP/1.1\r\nHost: localhost\r\nAccept-Encoding: gzip\r\n\r\n",
+			"POST /livez HTTP/1.1\r\nHost: localhost\r\nContent-Length: 1000\r\n\r\n",
 		}
 		for i := range 600 {
 			_, _ = io.WriteString(a.dial(a.server.HTTPAddr), requests[i%3])
