@@ -60,7 +60,7 @@ func testRoleMatrix(t *testing.T, transport string) {
 				if strings.Contains(requestJSON(rpc.Input(), other), other.queue) {
 					h.requireDenied(t, role, rpc, other)
 				}
-				if role != "admin" && !slices.Contains(roles, role) && (role != "operator" || !slices.Contains(roles, "observer")) {
+				if role != "admin" && roles[0] != "None" && !slices.Contains(roles, role) && (role != "operator" || !slices.Contains(roles, "observer")) {
 					h.requireDenied(t, role, rpc, mine)
 					continue
 				}
@@ -84,6 +84,22 @@ func testRoleMatrix(t *testing.T, transport string) {
 	}
 	require.Empty(t, documented, "the table lists RPCs that do not exist")
 	require.NotRegexp(t, `level=(INFO|WARN) msg="finished call".*(PermissionDenied|Unauthenticated)`, h.log.String(), "only the audit log is rate limited")
+}
+
+func TestA20WhoAmIDescribesTheCaller(t *testing.T) {
+	t.Parallel()
+	h := serveRoles(t, func(c *Config) { c.PrincipalLimits = auth.Limits{Rate: 1000, Waiters: 7} })
+	for role, grants := range map[string]string{"none": "", "operator": `"grants": ["operator:mine.*"],`} {
+		var want, overHTTP queueboxv1.WhoAmIResponse
+		require.NoError(t, protojson.Unmarshal(fmt.Appendf(nil, `{"principal": %q, "credential_id": "token:%s", %s "limits": {"rate": 1000, "waiters": 7}}`,
+			role, authn.TokenID(h.tokens[role]), grants), &want))
+		got, err := h.WhoAmI(h.as(role), &queueboxv1.WhoAmIRequest{})
+		require.NoError(t, err)
+		require.Equal(t, protojson.Format(&want), protojson.Format(got))
+		body := h.post("/queuebox.v1.AdminService/WhoAmI", "{}", "Authorization", "Bearer "+h.tokens[role]).body
+		require.NoError(t, protojson.Unmarshal([]byte(body), &overHTTP))
+		require.Equal(t, protojson.Format(&want), protojson.Format(&overHTTP))
+	}
 }
 
 func TestA9AuthFileChangeIsAudited(t *testing.T) {

@@ -27,6 +27,7 @@ const (
 	actSettle
 	actWork
 	actHeartbeat
+	actWhoAmI
 	actGetServerInfo
 	actGetTransactionSQL
 	actGetQueue
@@ -78,6 +79,7 @@ var rules = [...]struct {
 	actSettle:            {"Settle", []auth.Role{auth.Worker}},
 	actWork:              {"Work", []auth.Role{auth.Worker}},
 	actHeartbeat:         {"Heartbeat", []auth.Role{auth.Worker}},
+	actWhoAmI:            {"WhoAmI", nil}, // needs no role
 	actGetServerInfo:     {"GetServerInfo", []auth.Role{auth.Producer, auth.Worker, auth.Observer}},
 	actGetTransactionSQL: {"GetTransactionSql", []auth.Role{auth.Producer, auth.Worker}},
 	actGetQueue:          {"GetQueue", []auth.Role{auth.Observer}},

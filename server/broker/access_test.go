@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/hex"
 	"fmt"
+	"reflect"
 	"testing"
 	"time"
 
@@ -278,4 +279,26 @@ func TestA5OperatorRetriesRefusedMessagesButCannotDiscardThem(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, 2, n)
 	})
+}
+
+// The test covers every field of auth.Limits, so that WhoAmI cannot omit a new one.
+func TestA20WhoAmIReportsTheLimitsInEffect(t *testing.T) {
+	all := func(n int) (l auth.Limits) {
+		v := reflect.ValueOf(&l).Elem()
+		for i := range v.NumField() {
+			v.Field(i).Set(reflect.ValueOf(n).Convert(v.Field(i).Type()))
+		}
+		return l
+	}
+	h := newHarness(t, func(c *Config) { c.PrincipalLimits = all(70) })
+	for own, want := range map[int]int{0: 70, 90: 90, auth.Unlimited: 0} {
+		c := Caller{Principal: &auth.Principal{Name: "p", Limits: all(own)}}
+		got, err := h.WhoAmI(t.Context(), c)
+		require.NoError(t, err)
+		require.Equal(t, auth.Principal{Name: "p", Limits: all(want)}, got)
+		require.Equal(t, all(own), c.Principal.Limits)
+	}
+	got, err := h.WhoAmI(t.Context(), Caller{})
+	require.NoError(t, err)
+	require.Equal(t, auth.Principal{Grants: []auth.Grant{{Role: auth.Admin, Pattern: "*"}}}, got)
 }

@@ -15,6 +15,7 @@ type Commands struct {
 	Replay     replayCmd     `cmd:"" group:"Administration" help:"Enqueue copies of completed messages that match a filter."`
 	Purge      purgeCmd      `cmd:"" group:"Administration" help:"Permanently delete unclaimed messages that match a filter."`
 	Watch      watchCmd      `cmd:"" group:"Administration" help:"Print queue statistics periodically."`
+	Whoami     whoamiCmd     `cmd:"" group:"Administration" help:"Show the name, grants and limits that the server gives your credential."`
 	Completion completionCmd `cmd:"" group:"Administration" help:"Print a shell completion script."`
 }
 

@@ -439,6 +439,209 @@ func (x *GetServerInfoResponse) GetServerTime() *timestamppb.Timestamp {
 	return nil
 }
 
+// WhoAmIRequest has no parameters.
+type WhoAmIRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *WhoAmIRequest) Reset() {
+	*x = WhoAmIRequest{}
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *WhoAmIRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*WhoAmIRequest) ProtoMessage() {}
+
+func (x *WhoAmIRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use WhoAmIRequest.ProtoReflect.Descriptor instead.
+func (*WhoAmIRequest) Descriptor() ([]byte, []int) {
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{2}
+}
+
+// WhoAmIResponse describes the caller.
+type WhoAmIResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Name of the principal, as in the audit log. Empty if the server does not authenticate callers.
+	Principal string `protobuf:"bytes,1,opt,name=principal,proto3" json:"principal,omitempty"`
+	// Id of the caller's credential, as in the audit log. It is not a secret.
+	CredentialId string `protobuf:"bytes,2,opt,name=credential_id,json=credentialId,proto3" json:"credential_id,omitempty"`
+	// What the caller may do, each in the form "role:pattern". If the server does not authenticate
+	// callers, the only grant is "admin:*".
+	Grants []string `protobuf:"bytes,3,rep,name=grants,proto3" json:"grants,omitempty"`
+	// The limits that apply to the caller, including the server's defaults.
+	Limits *PrincipalLimits `protobuf:"bytes,4,opt,name=limits,proto3" json:"limits,omitempty"`
+	// Time at which the credential expires. Unset if it never does.
+	ExpireTime    *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=expire_time,json=expireTime,proto3" json:"expire_time,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *WhoAmIResponse) Reset() {
+	*x = WhoAmIResponse{}
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *WhoAmIResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*WhoAmIResponse) ProtoMessage() {}
+
+func (x *WhoAmIResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use WhoAmIResponse.ProtoReflect.Descriptor instead.
+func (*WhoAmIResponse) Descriptor() ([]byte, []int) {
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *WhoAmIResponse) GetPrincipal() string {
+	if x != nil {
+		return x.Principal
+	}
+	return ""
+}
+
+func (x *WhoAmIResponse) GetCredentialId() string {
+	if x != nil {
+		return x.CredentialId
+	}
+	return ""
+}
+
+func (x *WhoAmIResponse) GetGrants() []string {
+	if x != nil {
+		return x.Grants
+	}
+	return nil
+}
+
+func (x *WhoAmIResponse) GetLimits() *PrincipalLimits {
+	if x != nil {
+		return x.Limits
+	}
+	return nil
+}
+
+func (x *WhoAmIResponse) GetExpireTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.ExpireTime
+	}
+	return nil
+}
+
+// PrincipalLimits restricts one principal. In each field, 0 means that no limit is configured. The
+// principal's share of a resource applies in any case; see docs/reference/access.md.
+type PrincipalLimits struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Maximum number of calls per second to one replica.
+	Rate float64 `protobuf:"fixed64,1,opt,name=rate,proto3" json:"rate,omitempty"`
+	// Maximum number of waiting calls on one replica.
+	Waiters int64 `protobuf:"varint,2,opt,name=waiters,proto3" json:"waiters,omitempty"`
+	// Maximum number of open streams on one replica.
+	Streams int64 `protobuf:"varint,3,opt,name=streams,proto3" json:"streams,omitempty"`
+	// Maximum number of existing queues that the principal has created.
+	Queues int64 `protobuf:"varint,4,opt,name=queues,proto3" json:"queues,omitempty"`
+	// Maximum number of unfinished messages in the queues to which the principal may add messages.
+	Messages      int64 `protobuf:"varint,5,opt,name=messages,proto3" json:"messages,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PrincipalLimits) Reset() {
+	*x = PrincipalLimits{}
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PrincipalLimits) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PrincipalLimits) ProtoMessage() {}
+
+func (x *PrincipalLimits) ProtoReflect() protoreflect.Message {
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PrincipalLimits.ProtoReflect.Descriptor instead.
+func (*PrincipalLimits) Descriptor() ([]byte, []int) {
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *PrincipalLimits) GetRate() float64 {
+	if x != nil {
+		return x.Rate
+	}
+	return 0
+}
+
+func (x *PrincipalLimits) GetWaiters() int64 {
+	if x != nil {
+		return x.Waiters
+	}
+	return 0
+}
+
+func (x *PrincipalLimits) GetStreams() int64 {
+	if x != nil {
+		return x.Streams
+	}
+	return 0
+}
+
+func (x *PrincipalLimits) GetQueues() int64 {
+	if x != nil {
+		return x.Queues
+	}
+	return 0
+}
+
+func (x *PrincipalLimits) GetMessages() int64 {
+	if x != nil {
+		return x.Messages
+	}
+	return 0
+}
+
 // GetTransactionSqlRequest selects the queue to generate SQL for.
 type GetTransactionSqlRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -450,7 +653,7 @@ type GetTransactionSqlRequest struct {
 
 func (x *GetTransactionSqlRequest) Reset() {
 	*x = GetTransactionSqlRequest{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[2]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -462,7 +665,7 @@ func (x *GetTransactionSqlRequest) String() string {
 func (*GetTransactionSqlRequest) ProtoMessage() {}
 
 func (x *GetTransactionSqlRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[2]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -475,7 +678,7 @@ func (x *GetTransactionSqlRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetTransactionSqlRequest.ProtoReflect.Descriptor instead.
 func (*GetTransactionSqlRequest) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{2}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *GetTransactionSqlRequest) GetQueue() string {
@@ -507,7 +710,7 @@ type GetTransactionSqlResponse struct {
 
 func (x *GetTransactionSqlResponse) Reset() {
 	*x = GetTransactionSqlResponse{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[3]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -519,7 +722,7 @@ func (x *GetTransactionSqlResponse) String() string {
 func (*GetTransactionSqlResponse) ProtoMessage() {}
 
 func (x *GetTransactionSqlResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[3]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -532,7 +735,7 @@ func (x *GetTransactionSqlResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetTransactionSqlResponse.ProtoReflect.Descriptor instead.
 func (*GetTransactionSqlResponse) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{3}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *GetTransactionSqlResponse) GetContractVersion() int32 {
@@ -584,7 +787,7 @@ type TransactionSql struct {
 
 func (x *TransactionSql) Reset() {
 	*x = TransactionSql{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[4]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -596,7 +799,7 @@ func (x *TransactionSql) String() string {
 func (*TransactionSql) ProtoMessage() {}
 
 func (x *TransactionSql) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[4]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -609,7 +812,7 @@ func (x *TransactionSql) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransactionSql.ProtoReflect.Descriptor instead.
 func (*TransactionSql) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{4}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *TransactionSql) GetName() string {
@@ -651,7 +854,7 @@ type RetryPolicy struct {
 
 func (x *RetryPolicy) Reset() {
 	*x = RetryPolicy{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[5]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -663,7 +866,7 @@ func (x *RetryPolicy) String() string {
 func (*RetryPolicy) ProtoMessage() {}
 
 func (x *RetryPolicy) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[5]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -676,7 +879,7 @@ func (x *RetryPolicy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetryPolicy.ProtoReflect.Descriptor instead.
 func (*RetryPolicy) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{5}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *RetryPolicy) GetMinBackoffMs() int64 {
@@ -763,7 +966,7 @@ type Queue struct {
 
 func (x *Queue) Reset() {
 	*x = Queue{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[6]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -775,7 +978,7 @@ func (x *Queue) String() string {
 func (*Queue) ProtoMessage() {}
 
 func (x *Queue) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[6]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -788,7 +991,7 @@ func (x *Queue) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Queue.ProtoReflect.Descriptor instead.
 func (*Queue) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{6}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Queue) GetQueue() string {
@@ -938,7 +1141,7 @@ type GroupLimit struct {
 
 func (x *GroupLimit) Reset() {
 	*x = GroupLimit{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[7]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -950,7 +1153,7 @@ func (x *GroupLimit) String() string {
 func (*GroupLimit) ProtoMessage() {}
 
 func (x *GroupLimit) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[7]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -963,7 +1166,7 @@ func (x *GroupLimit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupLimit.ProtoReflect.Descriptor instead.
 func (*GroupLimit) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{7}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *GroupLimit) GetMaxInFlight() int32 {
@@ -995,7 +1198,7 @@ type CreateQueueRequest struct {
 
 func (x *CreateQueueRequest) Reset() {
 	*x = CreateQueueRequest{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[8]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1007,7 +1210,7 @@ func (x *CreateQueueRequest) String() string {
 func (*CreateQueueRequest) ProtoMessage() {}
 
 func (x *CreateQueueRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[8]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1020,7 +1223,7 @@ func (x *CreateQueueRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateQueueRequest.ProtoReflect.Descriptor instead.
 func (*CreateQueueRequest) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{8}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *CreateQueueRequest) GetQueue() *Queue {
@@ -1041,7 +1244,7 @@ type CreateQueueResponse struct {
 
 func (x *CreateQueueResponse) Reset() {
 	*x = CreateQueueResponse{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[9]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1053,7 +1256,7 @@ func (x *CreateQueueResponse) String() string {
 func (*CreateQueueResponse) ProtoMessage() {}
 
 func (x *CreateQueueResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[9]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1066,7 +1269,7 @@ func (x *CreateQueueResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateQueueResponse.ProtoReflect.Descriptor instead.
 func (*CreateQueueResponse) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{9}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *CreateQueueResponse) GetQueue() *Queue {
@@ -1087,7 +1290,7 @@ type GetQueueRequest struct {
 
 func (x *GetQueueRequest) Reset() {
 	*x = GetQueueRequest{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[10]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1099,7 +1302,7 @@ func (x *GetQueueRequest) String() string {
 func (*GetQueueRequest) ProtoMessage() {}
 
 func (x *GetQueueRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[10]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1112,7 +1315,7 @@ func (x *GetQueueRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetQueueRequest.ProtoReflect.Descriptor instead.
 func (*GetQueueRequest) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{10}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *GetQueueRequest) GetQueue() string {
@@ -1133,7 +1336,7 @@ type GetQueueResponse struct {
 
 func (x *GetQueueResponse) Reset() {
 	*x = GetQueueResponse{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[11]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1145,7 +1348,7 @@ func (x *GetQueueResponse) String() string {
 func (*GetQueueResponse) ProtoMessage() {}
 
 func (x *GetQueueResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[11]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1158,7 +1361,7 @@ func (x *GetQueueResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetQueueResponse.ProtoReflect.Descriptor instead.
 func (*GetQueueResponse) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{11}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *GetQueueResponse) GetQueue() *Queue {
@@ -1181,7 +1384,7 @@ type ListQueuesRequest struct {
 
 func (x *ListQueuesRequest) Reset() {
 	*x = ListQueuesRequest{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[12]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1193,7 +1396,7 @@ func (x *ListQueuesRequest) String() string {
 func (*ListQueuesRequest) ProtoMessage() {}
 
 func (x *ListQueuesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[12]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1206,7 +1409,7 @@ func (x *ListQueuesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListQueuesRequest.ProtoReflect.Descriptor instead.
 func (*ListQueuesRequest) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{12}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *ListQueuesRequest) GetPageSize() int32 {
@@ -1236,7 +1439,7 @@ type ListQueuesResponse struct {
 
 func (x *ListQueuesResponse) Reset() {
 	*x = ListQueuesResponse{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[13]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1248,7 +1451,7 @@ func (x *ListQueuesResponse) String() string {
 func (*ListQueuesResponse) ProtoMessage() {}
 
 func (x *ListQueuesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[13]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1261,7 +1464,7 @@ func (x *ListQueuesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListQueuesResponse.ProtoReflect.Descriptor instead.
 func (*ListQueuesResponse) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{13}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *ListQueuesResponse) GetQueues() []*Queue {
@@ -1291,7 +1494,7 @@ type UpdateQueueRequest struct {
 
 func (x *UpdateQueueRequest) Reset() {
 	*x = UpdateQueueRequest{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[14]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1303,7 +1506,7 @@ func (x *UpdateQueueRequest) String() string {
 func (*UpdateQueueRequest) ProtoMessage() {}
 
 func (x *UpdateQueueRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[14]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1316,7 +1519,7 @@ func (x *UpdateQueueRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateQueueRequest.ProtoReflect.Descriptor instead.
 func (*UpdateQueueRequest) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{14}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *UpdateQueueRequest) GetQueue() *Queue {
@@ -1344,7 +1547,7 @@ type UpdateQueueResponse struct {
 
 func (x *UpdateQueueResponse) Reset() {
 	*x = UpdateQueueResponse{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[15]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1356,7 +1559,7 @@ func (x *UpdateQueueResponse) String() string {
 func (*UpdateQueueResponse) ProtoMessage() {}
 
 func (x *UpdateQueueResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[15]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1369,7 +1572,7 @@ func (x *UpdateQueueResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateQueueResponse.ProtoReflect.Descriptor instead.
 func (*UpdateQueueResponse) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{15}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *UpdateQueueResponse) GetQueue() *Queue {
@@ -1390,7 +1593,7 @@ type PauseQueueRequest struct {
 
 func (x *PauseQueueRequest) Reset() {
 	*x = PauseQueueRequest{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[16]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1402,7 +1605,7 @@ func (x *PauseQueueRequest) String() string {
 func (*PauseQueueRequest) ProtoMessage() {}
 
 func (x *PauseQueueRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[16]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1415,7 +1618,7 @@ func (x *PauseQueueRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseQueueRequest.ProtoReflect.Descriptor instead.
 func (*PauseQueueRequest) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{16}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *PauseQueueRequest) GetQueue() string {
@@ -1436,7 +1639,7 @@ type PauseQueueResponse struct {
 
 func (x *PauseQueueResponse) Reset() {
 	*x = PauseQueueResponse{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[17]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1448,7 +1651,7 @@ func (x *PauseQueueResponse) String() string {
 func (*PauseQueueResponse) ProtoMessage() {}
 
 func (x *PauseQueueResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[17]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1461,7 +1664,7 @@ func (x *PauseQueueResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseQueueResponse.ProtoReflect.Descriptor instead.
 func (*PauseQueueResponse) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{17}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *PauseQueueResponse) GetQueue() *Queue {
@@ -1482,7 +1685,7 @@ type ResumeQueueRequest struct {
 
 func (x *ResumeQueueRequest) Reset() {
 	*x = ResumeQueueRequest{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[18]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1494,7 +1697,7 @@ func (x *ResumeQueueRequest) String() string {
 func (*ResumeQueueRequest) ProtoMessage() {}
 
 func (x *ResumeQueueRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[18]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1507,7 +1710,7 @@ func (x *ResumeQueueRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeQueueRequest.ProtoReflect.Descriptor instead.
 func (*ResumeQueueRequest) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{18}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *ResumeQueueRequest) GetQueue() string {
@@ -1528,7 +1731,7 @@ type ResumeQueueResponse struct {
 
 func (x *ResumeQueueResponse) Reset() {
 	*x = ResumeQueueResponse{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[19]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1540,7 +1743,7 @@ func (x *ResumeQueueResponse) String() string {
 func (*ResumeQueueResponse) ProtoMessage() {}
 
 func (x *ResumeQueueResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[19]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1553,7 +1756,7 @@ func (x *ResumeQueueResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeQueueResponse.ProtoReflect.Descriptor instead.
 func (*ResumeQueueResponse) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{19}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *ResumeQueueResponse) GetQueue() *Queue {
@@ -1576,7 +1779,7 @@ type DeleteQueueRequest struct {
 
 func (x *DeleteQueueRequest) Reset() {
 	*x = DeleteQueueRequest{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[20]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1588,7 +1791,7 @@ func (x *DeleteQueueRequest) String() string {
 func (*DeleteQueueRequest) ProtoMessage() {}
 
 func (x *DeleteQueueRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[20]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1601,7 +1804,7 @@ func (x *DeleteQueueRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteQueueRequest.ProtoReflect.Descriptor instead.
 func (*DeleteQueueRequest) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{20}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *DeleteQueueRequest) GetQueue() string {
@@ -1629,7 +1832,7 @@ type DeleteQueueResponse struct {
 
 func (x *DeleteQueueResponse) Reset() {
 	*x = DeleteQueueResponse{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[21]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1641,7 +1844,7 @@ func (x *DeleteQueueResponse) String() string {
 func (*DeleteQueueResponse) ProtoMessage() {}
 
 func (x *DeleteQueueResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[21]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1654,7 +1857,7 @@ func (x *DeleteQueueResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteQueueResponse.ProtoReflect.Descriptor instead.
 func (*DeleteQueueResponse) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{21}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *DeleteQueueResponse) GetQueue() *Queue {
@@ -1675,7 +1878,7 @@ type GetQueueStatsRequest struct {
 
 func (x *GetQueueStatsRequest) Reset() {
 	*x = GetQueueStatsRequest{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[22]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1687,7 +1890,7 @@ func (x *GetQueueStatsRequest) String() string {
 func (*GetQueueStatsRequest) ProtoMessage() {}
 
 func (x *GetQueueStatsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[22]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1700,7 +1903,7 @@ func (x *GetQueueStatsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetQueueStatsRequest.ProtoReflect.Descriptor instead.
 func (*GetQueueStatsRequest) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{22}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *GetQueueStatsRequest) GetQueue() string {
@@ -1746,7 +1949,7 @@ type GetQueueStatsResponse struct {
 
 func (x *GetQueueStatsResponse) Reset() {
 	*x = GetQueueStatsResponse{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[23]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1758,7 +1961,7 @@ func (x *GetQueueStatsResponse) String() string {
 func (*GetQueueStatsResponse) ProtoMessage() {}
 
 func (x *GetQueueStatsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[23]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1771,7 +1974,7 @@ func (x *GetQueueStatsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetQueueStatsResponse.ProtoReflect.Descriptor instead.
 func (*GetQueueStatsResponse) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{23}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *GetQueueStatsResponse) GetReadyCount() int64 {
@@ -1882,7 +2085,7 @@ type GetMessageRequest struct {
 
 func (x *GetMessageRequest) Reset() {
 	*x = GetMessageRequest{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[24]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1894,7 +2097,7 @@ func (x *GetMessageRequest) String() string {
 func (*GetMessageRequest) ProtoMessage() {}
 
 func (x *GetMessageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[24]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1907,7 +2110,7 @@ func (x *GetMessageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetMessageRequest.ProtoReflect.Descriptor instead.
 func (*GetMessageRequest) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{24}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *GetMessageRequest) GetQueue() string {
@@ -1949,7 +2152,7 @@ type GetMessageResponse struct {
 
 func (x *GetMessageResponse) Reset() {
 	*x = GetMessageResponse{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[25]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1961,7 +2164,7 @@ func (x *GetMessageResponse) String() string {
 func (*GetMessageResponse) ProtoMessage() {}
 
 func (x *GetMessageResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[25]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1974,7 +2177,7 @@ func (x *GetMessageResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetMessageResponse.ProtoReflect.Descriptor instead.
 func (*GetMessageResponse) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{25}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *GetMessageResponse) GetMessage() *Message {
@@ -2003,7 +2206,7 @@ type ListMessagesRequest struct {
 
 func (x *ListMessagesRequest) Reset() {
 	*x = ListMessagesRequest{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[26]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2015,7 +2218,7 @@ func (x *ListMessagesRequest) String() string {
 func (*ListMessagesRequest) ProtoMessage() {}
 
 func (x *ListMessagesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[26]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2028,7 +2231,7 @@ func (x *ListMessagesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMessagesRequest.ProtoReflect.Descriptor instead.
 func (*ListMessagesRequest) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{26}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *ListMessagesRequest) GetQueue() string {
@@ -2100,7 +2303,7 @@ type MessageFilter struct {
 
 func (x *MessageFilter) Reset() {
 	*x = MessageFilter{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[27]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2112,7 +2315,7 @@ func (x *MessageFilter) String() string {
 func (*MessageFilter) ProtoMessage() {}
 
 func (x *MessageFilter) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[27]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2125,7 +2328,7 @@ func (x *MessageFilter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MessageFilter.ProtoReflect.Descriptor instead.
 func (*MessageFilter) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{27}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *MessageFilter) GetStates() []MessageState {
@@ -2218,7 +2421,7 @@ type ListMessagesResponse struct {
 
 func (x *ListMessagesResponse) Reset() {
 	*x = ListMessagesResponse{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[28]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2230,7 +2433,7 @@ func (x *ListMessagesResponse) String() string {
 func (*ListMessagesResponse) ProtoMessage() {}
 
 func (x *ListMessagesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[28]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2243,7 +2446,7 @@ func (x *ListMessagesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMessagesResponse.ProtoReflect.Descriptor instead.
 func (*ListMessagesResponse) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{28}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *ListMessagesResponse) GetMessages() []*Message {
@@ -2275,7 +2478,7 @@ type ExplainMessageRequest struct {
 
 func (x *ExplainMessageRequest) Reset() {
 	*x = ExplainMessageRequest{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[29]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2287,7 +2490,7 @@ func (x *ExplainMessageRequest) String() string {
 func (*ExplainMessageRequest) ProtoMessage() {}
 
 func (x *ExplainMessageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[29]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2300,7 +2503,7 @@ func (x *ExplainMessageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainMessageRequest.ProtoReflect.Descriptor instead.
 func (*ExplainMessageRequest) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{29}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *ExplainMessageRequest) GetQueue() string {
@@ -2344,7 +2547,7 @@ type ExplainMessageResponse struct {
 
 func (x *ExplainMessageResponse) Reset() {
 	*x = ExplainMessageResponse{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[30]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2356,7 +2559,7 @@ func (x *ExplainMessageResponse) String() string {
 func (*ExplainMessageResponse) ProtoMessage() {}
 
 func (x *ExplainMessageResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[30]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2369,7 +2572,7 @@ func (x *ExplainMessageResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainMessageResponse.ProtoReflect.Descriptor instead.
 func (*ExplainMessageResponse) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{30}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *ExplainMessageResponse) GetClaimable() bool {
@@ -2418,7 +2621,7 @@ type ExplainQueueRequest struct {
 
 func (x *ExplainQueueRequest) Reset() {
 	*x = ExplainQueueRequest{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[31]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2430,7 +2633,7 @@ func (x *ExplainQueueRequest) String() string {
 func (*ExplainQueueRequest) ProtoMessage() {}
 
 func (x *ExplainQueueRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[31]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2443,7 +2646,7 @@ func (x *ExplainQueueRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainQueueRequest.ProtoReflect.Descriptor instead.
 func (*ExplainQueueRequest) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{31}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *ExplainQueueRequest) GetQueue() string {
@@ -2468,7 +2671,7 @@ type ExplainQueueResponse struct {
 
 func (x *ExplainQueueResponse) Reset() {
 	*x = ExplainQueueResponse{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[32]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2480,7 +2683,7 @@ func (x *ExplainQueueResponse) String() string {
 func (*ExplainQueueResponse) ProtoMessage() {}
 
 func (x *ExplainQueueResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[32]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2493,7 +2696,7 @@ func (x *ExplainQueueResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainQueueResponse.ProtoReflect.Descriptor instead.
 func (*ExplainQueueResponse) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{32}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *ExplainQueueResponse) GetFindings() []*QueueFinding {
@@ -2541,7 +2744,7 @@ type QueueFinding struct {
 
 func (x *QueueFinding) Reset() {
 	*x = QueueFinding{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[33]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2553,7 +2756,7 @@ func (x *QueueFinding) String() string {
 func (*QueueFinding) ProtoMessage() {}
 
 func (x *QueueFinding) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[33]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2566,7 +2769,7 @@ func (x *QueueFinding) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueueFinding.ProtoReflect.Descriptor instead.
 func (*QueueFinding) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{33}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *QueueFinding) GetCause() QueueCause {
@@ -2632,7 +2835,7 @@ type ListWorkersRequest struct {
 
 func (x *ListWorkersRequest) Reset() {
 	*x = ListWorkersRequest{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[34]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2644,7 +2847,7 @@ func (x *ListWorkersRequest) String() string {
 func (*ListWorkersRequest) ProtoMessage() {}
 
 func (x *ListWorkersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[34]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2657,7 +2860,7 @@ func (x *ListWorkersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListWorkersRequest.ProtoReflect.Descriptor instead.
 func (*ListWorkersRequest) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{34}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *ListWorkersRequest) GetQueue() string {
@@ -2691,7 +2894,7 @@ type ListWorkersResponse struct {
 
 func (x *ListWorkersResponse) Reset() {
 	*x = ListWorkersResponse{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[35]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2703,7 +2906,7 @@ func (x *ListWorkersResponse) String() string {
 func (*ListWorkersResponse) ProtoMessage() {}
 
 func (x *ListWorkersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[35]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2716,7 +2919,7 @@ func (x *ListWorkersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListWorkersResponse.ProtoReflect.Descriptor instead.
 func (*ListWorkersResponse) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{35}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *ListWorkersResponse) GetWorkers() []*Worker {
@@ -2779,7 +2982,7 @@ type Worker struct {
 
 func (x *Worker) Reset() {
 	*x = Worker{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[36]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2791,7 +2994,7 @@ func (x *Worker) String() string {
 func (*Worker) ProtoMessage() {}
 
 func (x *Worker) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[36]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2804,7 +3007,7 @@ func (x *Worker) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Worker.ProtoReflect.Descriptor instead.
 func (*Worker) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{36}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *Worker) GetWorkerId() string {
@@ -2892,7 +3095,7 @@ type RevokeClaimRequest struct {
 
 func (x *RevokeClaimRequest) Reset() {
 	*x = RevokeClaimRequest{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[37]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2904,7 +3107,7 @@ func (x *RevokeClaimRequest) String() string {
 func (*RevokeClaimRequest) ProtoMessage() {}
 
 func (x *RevokeClaimRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[37]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2917,7 +3120,7 @@ func (x *RevokeClaimRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeClaimRequest.ProtoReflect.Descriptor instead.
 func (*RevokeClaimRequest) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{37}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *RevokeClaimRequest) GetQueue() string {
@@ -2952,7 +3155,7 @@ type RevokeClaimResponse struct {
 
 func (x *RevokeClaimResponse) Reset() {
 	*x = RevokeClaimResponse{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[38]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2964,7 +3167,7 @@ func (x *RevokeClaimResponse) String() string {
 func (*RevokeClaimResponse) ProtoMessage() {}
 
 func (x *RevokeClaimResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[38]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2977,7 +3180,7 @@ func (x *RevokeClaimResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeClaimResponse.ProtoReflect.Descriptor instead.
 func (*RevokeClaimResponse) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{38}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *RevokeClaimResponse) GetMessage() *Message {
@@ -3009,7 +3212,7 @@ type RedriveMessagesRequest struct {
 
 func (x *RedriveMessagesRequest) Reset() {
 	*x = RedriveMessagesRequest{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[39]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3021,7 +3224,7 @@ func (x *RedriveMessagesRequest) String() string {
 func (*RedriveMessagesRequest) ProtoMessage() {}
 
 func (x *RedriveMessagesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[39]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3034,7 +3237,7 @@ func (x *RedriveMessagesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RedriveMessagesRequest.ProtoReflect.Descriptor instead.
 func (*RedriveMessagesRequest) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{39}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *RedriveMessagesRequest) GetQueue() string {
@@ -3093,7 +3296,7 @@ type RedriveMessagesResponse struct {
 
 func (x *RedriveMessagesResponse) Reset() {
 	*x = RedriveMessagesResponse{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[40]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3105,7 +3308,7 @@ func (x *RedriveMessagesResponse) String() string {
 func (*RedriveMessagesResponse) ProtoMessage() {}
 
 func (x *RedriveMessagesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[40]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3118,7 +3321,7 @@ func (x *RedriveMessagesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RedriveMessagesResponse.ProtoReflect.Descriptor instead.
 func (*RedriveMessagesResponse) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{40}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *RedriveMessagesResponse) GetMessageCount() int64 {
@@ -3162,7 +3365,7 @@ type RescheduleMessagesRequest struct {
 
 func (x *RescheduleMessagesRequest) Reset() {
 	*x = RescheduleMessagesRequest{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[41]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3174,7 +3377,7 @@ func (x *RescheduleMessagesRequest) String() string {
 func (*RescheduleMessagesRequest) ProtoMessage() {}
 
 func (x *RescheduleMessagesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[41]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3187,7 +3390,7 @@ func (x *RescheduleMessagesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RescheduleMessagesRequest.ProtoReflect.Descriptor instead.
 func (*RescheduleMessagesRequest) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{41}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *RescheduleMessagesRequest) GetQueue() string {
@@ -3251,7 +3454,7 @@ type RescheduleMessagesResponse struct {
 
 func (x *RescheduleMessagesResponse) Reset() {
 	*x = RescheduleMessagesResponse{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[42]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3263,7 +3466,7 @@ func (x *RescheduleMessagesResponse) String() string {
 func (*RescheduleMessagesResponse) ProtoMessage() {}
 
 func (x *RescheduleMessagesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[42]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3276,7 +3479,7 @@ func (x *RescheduleMessagesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RescheduleMessagesResponse.ProtoReflect.Descriptor instead.
 func (*RescheduleMessagesResponse) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{42}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *RescheduleMessagesResponse) GetMessageCount() int64 {
@@ -3317,7 +3520,7 @@ type PurgeMessagesRequest struct {
 
 func (x *PurgeMessagesRequest) Reset() {
 	*x = PurgeMessagesRequest{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[43]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3329,7 +3532,7 @@ func (x *PurgeMessagesRequest) String() string {
 func (*PurgeMessagesRequest) ProtoMessage() {}
 
 func (x *PurgeMessagesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[43]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3342,7 +3545,7 @@ func (x *PurgeMessagesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PurgeMessagesRequest.ProtoReflect.Descriptor instead.
 func (*PurgeMessagesRequest) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{43}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *PurgeMessagesRequest) GetQueue() string {
@@ -3387,7 +3590,7 @@ type PurgeMessagesResponse struct {
 
 func (x *PurgeMessagesResponse) Reset() {
 	*x = PurgeMessagesResponse{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[44]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3399,7 +3602,7 @@ func (x *PurgeMessagesResponse) String() string {
 func (*PurgeMessagesResponse) ProtoMessage() {}
 
 func (x *PurgeMessagesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[44]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3412,7 +3615,7 @@ func (x *PurgeMessagesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PurgeMessagesResponse.ProtoReflect.Descriptor instead.
 func (*PurgeMessagesResponse) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{44}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *PurgeMessagesResponse) GetMessageCount() int64 {
@@ -3455,7 +3658,7 @@ type ReplayMessagesRequest struct {
 
 func (x *ReplayMessagesRequest) Reset() {
 	*x = ReplayMessagesRequest{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[45]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3467,7 +3670,7 @@ func (x *ReplayMessagesRequest) String() string {
 func (*ReplayMessagesRequest) ProtoMessage() {}
 
 func (x *ReplayMessagesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[45]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3480,7 +3683,7 @@ func (x *ReplayMessagesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplayMessagesRequest.ProtoReflect.Descriptor instead.
 func (*ReplayMessagesRequest) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{45}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *ReplayMessagesRequest) GetQueue() string {
@@ -3536,7 +3739,7 @@ type ReplayMessagesResponse struct {
 
 func (x *ReplayMessagesResponse) Reset() {
 	*x = ReplayMessagesResponse{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[46]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3548,7 +3751,7 @@ func (x *ReplayMessagesResponse) String() string {
 func (*ReplayMessagesResponse) ProtoMessage() {}
 
 func (x *ReplayMessagesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[46]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3561,7 +3764,7 @@ func (x *ReplayMessagesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplayMessagesResponse.ProtoReflect.Descriptor instead.
 func (*ReplayMessagesResponse) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{46}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *ReplayMessagesResponse) GetMessageCount() int64 {
@@ -3601,7 +3804,7 @@ type ListRefusedMessagesRequest struct {
 
 func (x *ListRefusedMessagesRequest) Reset() {
 	*x = ListRefusedMessagesRequest{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[47]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3613,7 +3816,7 @@ func (x *ListRefusedMessagesRequest) String() string {
 func (*ListRefusedMessagesRequest) ProtoMessage() {}
 
 func (x *ListRefusedMessagesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[47]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3626,7 +3829,7 @@ func (x *ListRefusedMessagesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRefusedMessagesRequest.ProtoReflect.Descriptor instead.
 func (*ListRefusedMessagesRequest) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{47}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *ListRefusedMessagesRequest) GetQueue() string {
@@ -3665,7 +3868,7 @@ type ListRefusedMessagesResponse struct {
 
 func (x *ListRefusedMessagesResponse) Reset() {
 	*x = ListRefusedMessagesResponse{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[48]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3677,7 +3880,7 @@ func (x *ListRefusedMessagesResponse) String() string {
 func (*ListRefusedMessagesResponse) ProtoMessage() {}
 
 func (x *ListRefusedMessagesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[48]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3690,7 +3893,7 @@ func (x *ListRefusedMessagesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRefusedMessagesResponse.ProtoReflect.Descriptor instead.
 func (*ListRefusedMessagesResponse) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{48}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *ListRefusedMessagesResponse) GetMessages() []*RefusedMessage {
@@ -3739,7 +3942,7 @@ type RefusedMessage struct {
 
 func (x *RefusedMessage) Reset() {
 	*x = RefusedMessage{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[49]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3751,7 +3954,7 @@ func (x *RefusedMessage) String() string {
 func (*RefusedMessage) ProtoMessage() {}
 
 func (x *RefusedMessage) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[49]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3764,7 +3967,7 @@ func (x *RefusedMessage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RefusedMessage.ProtoReflect.Descriptor instead.
 func (*RefusedMessage) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{49}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *RefusedMessage) GetQueue() string {
@@ -3836,7 +4039,7 @@ type ResolveRefusedMessagesRequest struct {
 
 func (x *ResolveRefusedMessagesRequest) Reset() {
 	*x = ResolveRefusedMessagesRequest{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[50]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3848,7 +4051,7 @@ func (x *ResolveRefusedMessagesRequest) String() string {
 func (*ResolveRefusedMessagesRequest) ProtoMessage() {}
 
 func (x *ResolveRefusedMessagesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[50]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3861,7 +4064,7 @@ func (x *ResolveRefusedMessagesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResolveRefusedMessagesRequest.ProtoReflect.Descriptor instead.
 func (*ResolveRefusedMessagesRequest) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{50}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *ResolveRefusedMessagesRequest) GetQueue() string {
@@ -3912,7 +4115,7 @@ type ResolveRefusedMessagesResponse struct {
 
 func (x *ResolveRefusedMessagesResponse) Reset() {
 	*x = ResolveRefusedMessagesResponse{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[51]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3924,7 +4127,7 @@ func (x *ResolveRefusedMessagesResponse) String() string {
 func (*ResolveRefusedMessagesResponse) ProtoMessage() {}
 
 func (x *ResolveRefusedMessagesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[51]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3937,7 +4140,7 @@ func (x *ResolveRefusedMessagesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResolveRefusedMessagesResponse.ProtoReflect.Descriptor instead.
 func (*ResolveRefusedMessagesResponse) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{51}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *ResolveRefusedMessagesResponse) GetMessageCount() int64 {
@@ -3967,7 +4170,7 @@ type ListGroupsRequest struct {
 
 func (x *ListGroupsRequest) Reset() {
 	*x = ListGroupsRequest{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[52]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3979,7 +4182,7 @@ func (x *ListGroupsRequest) String() string {
 func (*ListGroupsRequest) ProtoMessage() {}
 
 func (x *ListGroupsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[52]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3992,7 +4195,7 @@ func (x *ListGroupsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListGroupsRequest.ProtoReflect.Descriptor instead.
 func (*ListGroupsRequest) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{52}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *ListGroupsRequest) GetQueue() string {
@@ -4020,7 +4223,7 @@ type ListGroupsResponse struct {
 
 func (x *ListGroupsResponse) Reset() {
 	*x = ListGroupsResponse{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[53]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4032,7 +4235,7 @@ func (x *ListGroupsResponse) String() string {
 func (*ListGroupsResponse) ProtoMessage() {}
 
 func (x *ListGroupsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[53]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4045,7 +4248,7 @@ func (x *ListGroupsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListGroupsResponse.ProtoReflect.Descriptor instead.
 func (*ListGroupsResponse) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{53}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *ListGroupsResponse) GetGroups() []*Group {
@@ -4074,7 +4277,7 @@ type Group struct {
 
 func (x *Group) Reset() {
 	*x = Group{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[54]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4086,7 +4289,7 @@ func (x *Group) String() string {
 func (*Group) ProtoMessage() {}
 
 func (x *Group) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[54]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4099,7 +4302,7 @@ func (x *Group) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Group.ProtoReflect.Descriptor instead.
 func (*Group) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{54}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *Group) GetGroupKey() string {
@@ -4152,7 +4355,7 @@ type ListSchedulesRequest struct {
 
 func (x *ListSchedulesRequest) Reset() {
 	*x = ListSchedulesRequest{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[55]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4164,7 +4367,7 @@ func (x *ListSchedulesRequest) String() string {
 func (*ListSchedulesRequest) ProtoMessage() {}
 
 func (x *ListSchedulesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[55]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4177,7 +4380,7 @@ func (x *ListSchedulesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSchedulesRequest.ProtoReflect.Descriptor instead.
 func (*ListSchedulesRequest) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{55}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *ListSchedulesRequest) GetQueue() string {
@@ -4214,7 +4417,7 @@ type ListSchedulesResponse struct {
 
 func (x *ListSchedulesResponse) Reset() {
 	*x = ListSchedulesResponse{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[56]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4226,7 +4429,7 @@ func (x *ListSchedulesResponse) String() string {
 func (*ListSchedulesResponse) ProtoMessage() {}
 
 func (x *ListSchedulesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[56]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4239,7 +4442,7 @@ func (x *ListSchedulesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSchedulesResponse.ProtoReflect.Descriptor instead.
 func (*ListSchedulesResponse) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{56}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *ListSchedulesResponse) GetSchedules() []*Schedule {
@@ -4302,7 +4505,7 @@ type Schedule struct {
 
 func (x *Schedule) Reset() {
 	*x = Schedule{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[57]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4314,7 +4517,7 @@ func (x *Schedule) String() string {
 func (*Schedule) ProtoMessage() {}
 
 func (x *Schedule) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[57]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4327,7 +4530,7 @@ func (x *Schedule) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Schedule.ProtoReflect.Descriptor instead.
 func (*Schedule) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{57}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *Schedule) GetName() string {
@@ -4464,7 +4667,7 @@ type GetScheduleRequest struct {
 
 func (x *GetScheduleRequest) Reset() {
 	*x = GetScheduleRequest{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[58]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4476,7 +4679,7 @@ func (x *GetScheduleRequest) String() string {
 func (*GetScheduleRequest) ProtoMessage() {}
 
 func (x *GetScheduleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[58]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4489,7 +4692,7 @@ func (x *GetScheduleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetScheduleRequest.ProtoReflect.Descriptor instead.
 func (*GetScheduleRequest) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{58}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *GetScheduleRequest) GetQueue() string {
@@ -4524,7 +4727,7 @@ type GetScheduleResponse struct {
 
 func (x *GetScheduleResponse) Reset() {
 	*x = GetScheduleResponse{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[59]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4536,7 +4739,7 @@ func (x *GetScheduleResponse) String() string {
 func (*GetScheduleResponse) ProtoMessage() {}
 
 func (x *GetScheduleResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[59]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4549,7 +4752,7 @@ func (x *GetScheduleResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetScheduleResponse.ProtoReflect.Descriptor instead.
 func (*GetScheduleResponse) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{59}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *GetScheduleResponse) GetSchedule() *Schedule {
@@ -4570,7 +4773,7 @@ type PutScheduleRequest struct {
 
 func (x *PutScheduleRequest) Reset() {
 	*x = PutScheduleRequest{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[60]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4582,7 +4785,7 @@ func (x *PutScheduleRequest) String() string {
 func (*PutScheduleRequest) ProtoMessage() {}
 
 func (x *PutScheduleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[60]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4595,7 +4798,7 @@ func (x *PutScheduleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutScheduleRequest.ProtoReflect.Descriptor instead.
 func (*PutScheduleRequest) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{60}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *PutScheduleRequest) GetSchedule() *Schedule {
@@ -4616,7 +4819,7 @@ type PutScheduleResponse struct {
 
 func (x *PutScheduleResponse) Reset() {
 	*x = PutScheduleResponse{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[61]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4628,7 +4831,7 @@ func (x *PutScheduleResponse) String() string {
 func (*PutScheduleResponse) ProtoMessage() {}
 
 func (x *PutScheduleResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[61]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4641,7 +4844,7 @@ func (x *PutScheduleResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutScheduleResponse.ProtoReflect.Descriptor instead.
 func (*PutScheduleResponse) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{61}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *PutScheduleResponse) GetSchedule() *Schedule {
@@ -4664,7 +4867,7 @@ type DeleteScheduleRequest struct {
 
 func (x *DeleteScheduleRequest) Reset() {
 	*x = DeleteScheduleRequest{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[62]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4676,7 +4879,7 @@ func (x *DeleteScheduleRequest) String() string {
 func (*DeleteScheduleRequest) ProtoMessage() {}
 
 func (x *DeleteScheduleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[62]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4689,7 +4892,7 @@ func (x *DeleteScheduleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteScheduleRequest.ProtoReflect.Descriptor instead.
 func (*DeleteScheduleRequest) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{62}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *DeleteScheduleRequest) GetQueue() string {
@@ -4717,7 +4920,7 @@ type DeleteScheduleResponse struct {
 
 func (x *DeleteScheduleResponse) Reset() {
 	*x = DeleteScheduleResponse{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[63]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4729,7 +4932,7 @@ func (x *DeleteScheduleResponse) String() string {
 func (*DeleteScheduleResponse) ProtoMessage() {}
 
 func (x *DeleteScheduleResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[63]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4742,7 +4945,7 @@ func (x *DeleteScheduleResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteScheduleResponse.ProtoReflect.Descriptor instead.
 func (*DeleteScheduleResponse) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{63}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *DeleteScheduleResponse) GetSchedule() *Schedule {
@@ -4765,7 +4968,7 @@ type PauseScheduleRequest struct {
 
 func (x *PauseScheduleRequest) Reset() {
 	*x = PauseScheduleRequest{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[64]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4777,7 +4980,7 @@ func (x *PauseScheduleRequest) String() string {
 func (*PauseScheduleRequest) ProtoMessage() {}
 
 func (x *PauseScheduleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[64]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4790,7 +4993,7 @@ func (x *PauseScheduleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseScheduleRequest.ProtoReflect.Descriptor instead.
 func (*PauseScheduleRequest) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{64}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *PauseScheduleRequest) GetQueue() string {
@@ -4818,7 +5021,7 @@ type PauseScheduleResponse struct {
 
 func (x *PauseScheduleResponse) Reset() {
 	*x = PauseScheduleResponse{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[65]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4830,7 +5033,7 @@ func (x *PauseScheduleResponse) String() string {
 func (*PauseScheduleResponse) ProtoMessage() {}
 
 func (x *PauseScheduleResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[65]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4843,7 +5046,7 @@ func (x *PauseScheduleResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseScheduleResponse.ProtoReflect.Descriptor instead.
 func (*PauseScheduleResponse) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{65}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *PauseScheduleResponse) GetSchedule() *Schedule {
@@ -4866,7 +5069,7 @@ type ResumeScheduleRequest struct {
 
 func (x *ResumeScheduleRequest) Reset() {
 	*x = ResumeScheduleRequest{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[66]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4878,7 +5081,7 @@ func (x *ResumeScheduleRequest) String() string {
 func (*ResumeScheduleRequest) ProtoMessage() {}
 
 func (x *ResumeScheduleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[66]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4891,7 +5094,7 @@ func (x *ResumeScheduleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeScheduleRequest.ProtoReflect.Descriptor instead.
 func (*ResumeScheduleRequest) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{66}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *ResumeScheduleRequest) GetQueue() string {
@@ -4919,7 +5122,7 @@ type ResumeScheduleResponse struct {
 
 func (x *ResumeScheduleResponse) Reset() {
 	*x = ResumeScheduleResponse{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[67]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4931,7 +5134,7 @@ func (x *ResumeScheduleResponse) String() string {
 func (*ResumeScheduleResponse) ProtoMessage() {}
 
 func (x *ResumeScheduleResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[67]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4944,7 +5147,7 @@ func (x *ResumeScheduleResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeScheduleResponse.ProtoReflect.Descriptor instead.
 func (*ResumeScheduleResponse) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{67}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *ResumeScheduleResponse) GetSchedule() *Schedule {
@@ -4969,7 +5172,7 @@ type RunScheduleRequest struct {
 
 func (x *RunScheduleRequest) Reset() {
 	*x = RunScheduleRequest{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[68]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4981,7 +5184,7 @@ func (x *RunScheduleRequest) String() string {
 func (*RunScheduleRequest) ProtoMessage() {}
 
 func (x *RunScheduleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[68]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4994,7 +5197,7 @@ func (x *RunScheduleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RunScheduleRequest.ProtoReflect.Descriptor instead.
 func (*RunScheduleRequest) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{68}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *RunScheduleRequest) GetQueue() string {
@@ -5029,7 +5232,7 @@ type RunScheduleResponse struct {
 
 func (x *RunScheduleResponse) Reset() {
 	*x = RunScheduleResponse{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[69]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5041,7 +5244,7 @@ func (x *RunScheduleResponse) String() string {
 func (*RunScheduleResponse) ProtoMessage() {}
 
 func (x *RunScheduleResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[69]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5054,7 +5257,7 @@ func (x *RunScheduleResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RunScheduleResponse.ProtoReflect.Descriptor instead.
 func (*RunScheduleResponse) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{69}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *RunScheduleResponse) GetMessageId() string {
@@ -5077,7 +5280,7 @@ type PreviewScheduleRequest struct {
 
 func (x *PreviewScheduleRequest) Reset() {
 	*x = PreviewScheduleRequest{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[70]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5089,7 +5292,7 @@ func (x *PreviewScheduleRequest) String() string {
 func (*PreviewScheduleRequest) ProtoMessage() {}
 
 func (x *PreviewScheduleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[70]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5102,7 +5305,7 @@ func (x *PreviewScheduleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PreviewScheduleRequest.ProtoReflect.Descriptor instead.
 func (*PreviewScheduleRequest) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{70}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *PreviewScheduleRequest) GetSchedule() *Schedule {
@@ -5130,7 +5333,7 @@ type PreviewScheduleResponse struct {
 
 func (x *PreviewScheduleResponse) Reset() {
 	*x = PreviewScheduleResponse{}
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[71]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5142,7 +5345,7 @@ func (x *PreviewScheduleResponse) String() string {
 func (*PreviewScheduleResponse) ProtoMessage() {}
 
 func (x *PreviewScheduleResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_queuebox_v1_admin_service_proto_msgTypes[71]
+	mi := &file_queuebox_v1_admin_service_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5155,7 +5358,7 @@ func (x *PreviewScheduleResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PreviewScheduleResponse.ProtoReflect.Descriptor instead.
 func (*PreviewScheduleResponse) Descriptor() ([]byte, []int) {
-	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{71}
+	return file_queuebox_v1_admin_service_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *PreviewScheduleResponse) GetRunTimes() []*timestamppb.Timestamp {
@@ -5179,7 +5382,21 @@ const file_queuebox_v1_admin_service_proto_rawDesc = "" +
 	"\x0fmax_batch_items\x18\x05 \x01(\x05R\rmaxBatchItems\x12\x1e\n" +
 	"\vmax_wait_ms\x18\x06 \x01(\x03R\tmaxWaitMs\x12;\n" +
 	"\vserver_time\x18\a \x01(\v2\x1a.google.protobuf.TimestampR\n" +
-	"serverTime\"0\n" +
+	"serverTime\"\x0f\n" +
+	"\rWhoAmIRequest\"\xde\x01\n" +
+	"\x0eWhoAmIResponse\x12\x1c\n" +
+	"\tprincipal\x18\x01 \x01(\tR\tprincipal\x12#\n" +
+	"\rcredential_id\x18\x02 \x01(\tR\fcredentialId\x12\x16\n" +
+	"\x06grants\x18\x03 \x03(\tR\x06grants\x124\n" +
+	"\x06limits\x18\x04 \x01(\v2\x1c.queuebox.v1.PrincipalLimitsR\x06limits\x12;\n" +
+	"\vexpire_time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
+	"expireTime\"\x8d\x01\n" +
+	"\x0fPrincipalLimits\x12\x12\n" +
+	"\x04rate\x18\x01 \x01(\x01R\x04rate\x12\x18\n" +
+	"\awaiters\x18\x02 \x01(\x03R\awaiters\x12\x18\n" +
+	"\astreams\x18\x03 \x01(\x03R\astreams\x12\x16\n" +
+	"\x06queues\x18\x04 \x01(\x03R\x06queues\x12\x1a\n" +
+	"\bmessages\x18\x05 \x01(\x03R\bmessages\"0\n" +
 	"\x18GetTransactionSqlRequest\x12\x14\n" +
 	"\x05queue\x18\x01 \x01(\tR\x05queue\"\x9d\x01\n" +
 	"\x19GetTransactionSqlResponse\x12)\n" +
@@ -5569,9 +5786,10 @@ const file_queuebox_v1_admin_service_proto_rawDesc = "" +
 	"\x1cSCHEDULE_OVERLAP_UNSPECIFIED\x10\x00\x12\x1a\n" +
 	"\x16SCHEDULE_OVERLAP_ALLOW\x10\x01\x12\x19\n" +
 	"\x15SCHEDULE_OVERLAP_WAIT\x10\x02\x12\x19\n" +
-	"\x15SCHEDULE_OVERLAP_SKIP\x10\x032\xa7\x15\n" +
+	"\x15SCHEDULE_OVERLAP_SKIP\x10\x032\xea\x15\n" +
 	"\fAdminService\x12V\n" +
-	"\rGetServerInfo\x12!.queuebox.v1.GetServerInfoRequest\x1a\".queuebox.v1.GetServerInfoResponse\x12b\n" +
+	"\rGetServerInfo\x12!.queuebox.v1.GetServerInfoRequest\x1a\".queuebox.v1.GetServerInfoResponse\x12A\n" +
+	"\x06WhoAmI\x12\x1a.queuebox.v1.WhoAmIRequest\x1a\x1b.queuebox.v1.WhoAmIResponse\x12b\n" +
 	"\x11GetTransactionSql\x12%.queuebox.v1.GetTransactionSqlRequest\x1a&.queuebox.v1.GetTransactionSqlResponse\x12P\n" +
 	"\vCreateQueue\x12\x1f.queuebox.v1.CreateQueueRequest\x1a .queuebox.v1.CreateQueueResponse\x12G\n" +
 	"\bGetQueue\x12\x1c.queuebox.v1.GetQueueRequest\x1a\x1d.queuebox.v1.GetQueueResponse\x12M\n" +
@@ -5621,7 +5839,7 @@ func file_queuebox_v1_admin_service_proto_rawDescGZIP() []byte {
 }
 
 var file_queuebox_v1_admin_service_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
-var file_queuebox_v1_admin_service_proto_msgTypes = make([]protoimpl.MessageInfo, 76)
+var file_queuebox_v1_admin_service_proto_msgTypes = make([]protoimpl.MessageInfo, 79)
 var file_queuebox_v1_admin_service_proto_goTypes = []any{
 	(OrderingMode)(0),                      // 0: queuebox.v1.OrderingMode
 	(QueueCause)(0),                        // 1: queuebox.v1.QueueCause
@@ -5629,213 +5847,220 @@ var file_queuebox_v1_admin_service_proto_goTypes = []any{
 	(ScheduleOverlap)(0),                   // 3: queuebox.v1.ScheduleOverlap
 	(*GetServerInfoRequest)(nil),           // 4: queuebox.v1.GetServerInfoRequest
 	(*GetServerInfoResponse)(nil),          // 5: queuebox.v1.GetServerInfoResponse
-	(*GetTransactionSqlRequest)(nil),       // 6: queuebox.v1.GetTransactionSqlRequest
-	(*GetTransactionSqlResponse)(nil),      // 7: queuebox.v1.GetTransactionSqlResponse
-	(*TransactionSql)(nil),                 // 8: queuebox.v1.TransactionSql
-	(*RetryPolicy)(nil),                    // 9: queuebox.v1.RetryPolicy
-	(*Queue)(nil),                          // 10: queuebox.v1.Queue
-	(*GroupLimit)(nil),                     // 11: queuebox.v1.GroupLimit
-	(*CreateQueueRequest)(nil),             // 12: queuebox.v1.CreateQueueRequest
-	(*CreateQueueResponse)(nil),            // 13: queuebox.v1.CreateQueueResponse
-	(*GetQueueRequest)(nil),                // 14: queuebox.v1.GetQueueRequest
-	(*GetQueueResponse)(nil),               // 15: queuebox.v1.GetQueueResponse
-	(*ListQueuesRequest)(nil),              // 16: queuebox.v1.ListQueuesRequest
-	(*ListQueuesResponse)(nil),             // 17: queuebox.v1.ListQueuesResponse
-	(*UpdateQueueRequest)(nil),             // 18: queuebox.v1.UpdateQueueRequest
-	(*UpdateQueueResponse)(nil),            // 19: queuebox.v1.UpdateQueueResponse
-	(*PauseQueueRequest)(nil),              // 20: queuebox.v1.PauseQueueRequest
-	(*PauseQueueResponse)(nil),             // 21: queuebox.v1.PauseQueueResponse
-	(*ResumeQueueRequest)(nil),             // 22: queuebox.v1.ResumeQueueRequest
-	(*ResumeQueueResponse)(nil),            // 23: queuebox.v1.ResumeQueueResponse
-	(*DeleteQueueRequest)(nil),             // 24: queuebox.v1.DeleteQueueRequest
-	(*DeleteQueueResponse)(nil),            // 25: queuebox.v1.DeleteQueueResponse
-	(*GetQueueStatsRequest)(nil),           // 26: queuebox.v1.GetQueueStatsRequest
-	(*GetQueueStatsResponse)(nil),          // 27: queuebox.v1.GetQueueStatsResponse
-	(*GetMessageRequest)(nil),              // 28: queuebox.v1.GetMessageRequest
-	(*GetMessageResponse)(nil),             // 29: queuebox.v1.GetMessageResponse
-	(*ListMessagesRequest)(nil),            // 30: queuebox.v1.ListMessagesRequest
-	(*MessageFilter)(nil),                  // 31: queuebox.v1.MessageFilter
-	(*ListMessagesResponse)(nil),           // 32: queuebox.v1.ListMessagesResponse
-	(*ExplainMessageRequest)(nil),          // 33: queuebox.v1.ExplainMessageRequest
-	(*ExplainMessageResponse)(nil),         // 34: queuebox.v1.ExplainMessageResponse
-	(*ExplainQueueRequest)(nil),            // 35: queuebox.v1.ExplainQueueRequest
-	(*ExplainQueueResponse)(nil),           // 36: queuebox.v1.ExplainQueueResponse
-	(*QueueFinding)(nil),                   // 37: queuebox.v1.QueueFinding
-	(*ListWorkersRequest)(nil),             // 38: queuebox.v1.ListWorkersRequest
-	(*ListWorkersResponse)(nil),            // 39: queuebox.v1.ListWorkersResponse
-	(*Worker)(nil),                         // 40: queuebox.v1.Worker
-	(*RevokeClaimRequest)(nil),             // 41: queuebox.v1.RevokeClaimRequest
-	(*RevokeClaimResponse)(nil),            // 42: queuebox.v1.RevokeClaimResponse
-	(*RedriveMessagesRequest)(nil),         // 43: queuebox.v1.RedriveMessagesRequest
-	(*RedriveMessagesResponse)(nil),        // 44: queuebox.v1.RedriveMessagesResponse
-	(*RescheduleMessagesRequest)(nil),      // 45: queuebox.v1.RescheduleMessagesRequest
-	(*RescheduleMessagesResponse)(nil),     // 46: queuebox.v1.RescheduleMessagesResponse
-	(*PurgeMessagesRequest)(nil),           // 47: queuebox.v1.PurgeMessagesRequest
-	(*PurgeMessagesResponse)(nil),          // 48: queuebox.v1.PurgeMessagesResponse
-	(*ReplayMessagesRequest)(nil),          // 49: queuebox.v1.ReplayMessagesRequest
-	(*ReplayMessagesResponse)(nil),         // 50: queuebox.v1.ReplayMessagesResponse
-	(*ListRefusedMessagesRequest)(nil),     // 51: queuebox.v1.ListRefusedMessagesRequest
-	(*ListRefusedMessagesResponse)(nil),    // 52: queuebox.v1.ListRefusedMessagesResponse
-	(*RefusedMessage)(nil),                 // 53: queuebox.v1.RefusedMessage
-	(*ResolveRefusedMessagesRequest)(nil),  // 54: queuebox.v1.ResolveRefusedMessagesRequest
-	(*ResolveRefusedMessagesResponse)(nil), // 55: queuebox.v1.ResolveRefusedMessagesResponse
-	(*ListGroupsRequest)(nil),              // 56: queuebox.v1.ListGroupsRequest
-	(*ListGroupsResponse)(nil),             // 57: queuebox.v1.ListGroupsResponse
-	(*Group)(nil),                          // 58: queuebox.v1.Group
-	(*ListSchedulesRequest)(nil),           // 59: queuebox.v1.ListSchedulesRequest
-	(*ListSchedulesResponse)(nil),          // 60: queuebox.v1.ListSchedulesResponse
-	(*Schedule)(nil),                       // 61: queuebox.v1.Schedule
-	(*GetScheduleRequest)(nil),             // 62: queuebox.v1.GetScheduleRequest
-	(*GetScheduleResponse)(nil),            // 63: queuebox.v1.GetScheduleResponse
-	(*PutScheduleRequest)(nil),             // 64: queuebox.v1.PutScheduleRequest
-	(*PutScheduleResponse)(nil),            // 65: queuebox.v1.PutScheduleResponse
-	(*DeleteScheduleRequest)(nil),          // 66: queuebox.v1.DeleteScheduleRequest
-	(*DeleteScheduleResponse)(nil),         // 67: queuebox.v1.DeleteScheduleResponse
-	(*PauseScheduleRequest)(nil),           // 68: queuebox.v1.PauseScheduleRequest
-	(*PauseScheduleResponse)(nil),          // 69: queuebox.v1.PauseScheduleResponse
-	(*ResumeScheduleRequest)(nil),          // 70: queuebox.v1.ResumeScheduleRequest
-	(*ResumeScheduleResponse)(nil),         // 71: queuebox.v1.ResumeScheduleResponse
-	(*RunScheduleRequest)(nil),             // 72: queuebox.v1.RunScheduleRequest
-	(*RunScheduleResponse)(nil),            // 73: queuebox.v1.RunScheduleResponse
-	(*PreviewScheduleRequest)(nil),         // 74: queuebox.v1.PreviewScheduleRequest
-	(*PreviewScheduleResponse)(nil),        // 75: queuebox.v1.PreviewScheduleResponse
-	nil,                                    // 76: queuebox.v1.Queue.GroupOverridesEntry
-	nil,                                    // 77: queuebox.v1.MessageFilter.AttributesEntry
-	nil,                                    // 78: queuebox.v1.ListRefusedMessagesResponse.MessageCountsEntry
-	nil,                                    // 79: queuebox.v1.Schedule.AttributesEntry
-	(*timestamppb.Timestamp)(nil),          // 80: google.protobuf.Timestamp
-	(*fieldmaskpb.FieldMask)(nil),          // 81: google.protobuf.FieldMask
-	(*Message)(nil),                        // 82: queuebox.v1.Message
-	(MessageState)(0),                      // 83: queuebox.v1.MessageState
-	(DeadReason)(0),                        // 84: queuebox.v1.DeadReason
+	(*WhoAmIRequest)(nil),                  // 6: queuebox.v1.WhoAmIRequest
+	(*WhoAmIResponse)(nil),                 // 7: queuebox.v1.WhoAmIResponse
+	(*PrincipalLimits)(nil),                // 8: queuebox.v1.PrincipalLimits
+	(*GetTransactionSqlRequest)(nil),       // 9: queuebox.v1.GetTransactionSqlRequest
+	(*GetTransactionSqlResponse)(nil),      // 10: queuebox.v1.GetTransactionSqlResponse
+	(*TransactionSql)(nil),                 // 11: queuebox.v1.TransactionSql
+	(*RetryPolicy)(nil),                    // 12: queuebox.v1.RetryPolicy
+	(*Queue)(nil),                          // 13: queuebox.v1.Queue
+	(*GroupLimit)(nil),                     // 14: queuebox.v1.GroupLimit
+	(*CreateQueueRequest)(nil),             // 15: queuebox.v1.CreateQueueRequest
+	(*CreateQueueResponse)(nil),            // 16: queuebox.v1.CreateQueueResponse
+	(*GetQueueRequest)(nil),                // 17: queuebox.v1.GetQueueRequest
+	(*GetQueueResponse)(nil),               // 18: queuebox.v1.GetQueueResponse
+	(*ListQueuesRequest)(nil),              // 19: queuebox.v1.ListQueuesRequest
+	(*ListQueuesResponse)(nil),             // 20: queuebox.v1.ListQueuesResponse
+	(*UpdateQueueRequest)(nil),             // 21: queuebox.v1.UpdateQueueRequest
+	(*UpdateQueueResponse)(nil),            // 22: queuebox.v1.UpdateQueueResponse
+	(*PauseQueueRequest)(nil),              // 23: queuebox.v1.PauseQueueRequest
+	(*PauseQueueResponse)(nil),             // 24: queuebox.v1.PauseQueueResponse
+	(*ResumeQueueRequest)(nil),             // 25: queuebox.v1.ResumeQueueRequest
+	(*ResumeQueueResponse)(nil),            // 26: queuebox.v1.ResumeQueueResponse
+	(*DeleteQueueRequest)(nil),             // 27: queuebox.v1.DeleteQueueRequest
+	(*DeleteQueueResponse)(nil),            // 28: queuebox.v1.DeleteQueueResponse
+	(*GetQueueStatsRequest)(nil),           // 29: queuebox.v1.GetQueueStatsRequest
+	(*GetQueueStatsResponse)(nil),          // 30: queuebox.v1.GetQueueStatsResponse
+	(*GetMessageRequest)(nil),              // 31: queuebox.v1.GetMessageRequest
+	(*GetMessageResponse)(nil),             // 32: queuebox.v1.GetMessageResponse
+	(*ListMessagesRequest)(nil),            // 33: queuebox.v1.ListMessagesRequest
+	(*MessageFilter)(nil),                  // 34: queuebox.v1.MessageFilter
+	(*ListMessagesResponse)(nil),           // 35: queuebox.v1.ListMessagesResponse
+	(*ExplainMessageRequest)(nil),          // 36: queuebox.v1.ExplainMessageRequest
+	(*ExplainMessageResponse)(nil),         // 37: queuebox.v1.ExplainMessageResponse
+	(*ExplainQueueRequest)(nil),            // 38: queuebox.v1.ExplainQueueRequest
+	(*ExplainQueueResponse)(nil),           // 39: queuebox.v1.ExplainQueueResponse
+	(*QueueFinding)(nil),                   // 40: queuebox.v1.QueueFinding
+	(*ListWorkersRequest)(nil),             // 41: queuebox.v1.ListWorkersRequest
+	(*ListWorkersResponse)(nil),            // 42: queuebox.v1.ListWorkersResponse
+	(*Worker)(nil),                         // 43: queuebox.v1.Worker
+	(*RevokeClaimRequest)(nil),             // 44: queuebox.v1.RevokeClaimRequest
+	(*RevokeClaimResponse)(nil),            // 45: queuebox.v1.RevokeClaimResponse
+	(*RedriveMessagesRequest)(nil),         // 46: queuebox.v1.RedriveMessagesRequest
+	(*RedriveMessagesResponse)(nil),        // 47: queuebox.v1.RedriveMessagesResponse
+	(*RescheduleMessagesRequest)(nil),      // 48: queuebox.v1.RescheduleMessagesRequest
+	(*RescheduleMessagesResponse)(nil),     // 49: queuebox.v1.RescheduleMessagesResponse
+	(*PurgeMessagesRequest)(nil),           // 50: queuebox.v1.PurgeMessagesRequest
+	(*PurgeMessagesResponse)(nil),          // 51: queuebox.v1.PurgeMessagesResponse
+	(*ReplayMessagesRequest)(nil),          // 52: queuebox.v1.ReplayMessagesRequest
+	(*ReplayMessagesResponse)(nil),         // 53: queuebox.v1.ReplayMessagesResponse
+	(*ListRefusedMessagesRequest)(nil),     // 54: queuebox.v1.ListRefusedMessagesRequest
+	(*ListRefusedMessagesResponse)(nil),    // 55: queuebox.v1.ListRefusedMessagesResponse
+	(*RefusedMessage)(nil),                 // 56: queuebox.v1.RefusedMessage
+	(*ResolveRefusedMessagesRequest)(nil),  // 57: queuebox.v1.ResolveRefusedMessagesRequest
+	(*ResolveRefusedMessagesResponse)(nil), // 58: queuebox.v1.ResolveRefusedMessagesResponse
+	(*ListGroupsRequest)(nil),              // 59: queuebox.v1.ListGroupsRequest
+	(*ListGroupsResponse)(nil),             // 60: queuebox.v1.ListGroupsResponse
+	(*Group)(nil),                          // 61: queuebox.v1.Group
+	(*ListSchedulesRequest)(nil),           // 62: queuebox.v1.ListSchedulesRequest
+	(*ListSchedulesResponse)(nil),          // 63: queuebox.v1.ListSchedulesResponse
+	(*Schedule)(nil),                       // 64: queuebox.v1.Schedule
+	(*GetScheduleRequest)(nil),             // 65: queuebox.v1.GetScheduleRequest
+	(*GetScheduleResponse)(nil),            // 66: queuebox.v1.GetScheduleResponse
+	(*PutScheduleRequest)(nil),             // 67: queuebox.v1.PutScheduleRequest
+	(*PutScheduleResponse)(nil),            // 68: queuebox.v1.PutScheduleResponse
+	(*DeleteScheduleRequest)(nil),          // 69: queuebox.v1.DeleteScheduleRequest
+	(*DeleteScheduleResponse)(nil),         // 70: queuebox.v1.DeleteScheduleResponse
+	(*PauseScheduleRequest)(nil),           // 71: queuebox.v1.PauseScheduleRequest
+	(*PauseScheduleResponse)(nil),          // 72: queuebox.v1.PauseScheduleResponse
+	(*ResumeScheduleRequest)(nil),          // 73: queuebox.v1.ResumeScheduleRequest
+	(*ResumeScheduleResponse)(nil),         // 74: queuebox.v1.ResumeScheduleResponse
+	(*RunScheduleRequest)(nil),             // 75: queuebox.v1.RunScheduleRequest
+	(*RunScheduleResponse)(nil),            // 76: queuebox.v1.RunScheduleResponse
+	(*PreviewScheduleRequest)(nil),         // 77: queuebox.v1.PreviewScheduleRequest
+	(*PreviewScheduleResponse)(nil),        // 78: queuebox.v1.PreviewScheduleResponse
+	nil,                                    // 79: queuebox.v1.Queue.GroupOverridesEntry
+	nil,                                    // 80: queuebox.v1.MessageFilter.AttributesEntry
+	nil,                                    // 81: queuebox.v1.ListRefusedMessagesResponse.MessageCountsEntry
+	nil,                                    // 82: queuebox.v1.Schedule.AttributesEntry
+	(*timestamppb.Timestamp)(nil),          // 83: google.protobuf.Timestamp
+	(*fieldmaskpb.FieldMask)(nil),          // 84: google.protobuf.FieldMask
+	(*Message)(nil),                        // 85: queuebox.v1.Message
+	(MessageState)(0),                      // 86: queuebox.v1.MessageState
+	(DeadReason)(0),                        // 87: queuebox.v1.DeadReason
 }
 var file_queuebox_v1_admin_service_proto_depIdxs = []int32{
-	80, // 0: queuebox.v1.GetServerInfoResponse.server_time:type_name -> google.protobuf.Timestamp
-	8,  // 1: queuebox.v1.GetTransactionSqlResponse.statements:type_name -> queuebox.v1.TransactionSql
-	9,  // 2: queuebox.v1.Queue.retry_policy:type_name -> queuebox.v1.RetryPolicy
-	0,  // 3: queuebox.v1.Queue.ordering_mode:type_name -> queuebox.v1.OrderingMode
-	80, // 4: queuebox.v1.Queue.create_time:type_name -> google.protobuf.Timestamp
-	76, // 5: queuebox.v1.Queue.group_overrides:type_name -> queuebox.v1.Queue.GroupOverridesEntry
-	10, // 6: queuebox.v1.CreateQueueRequest.queue:type_name -> queuebox.v1.Queue
-	10, // 7: queuebox.v1.CreateQueueResponse.queue:type_name -> queuebox.v1.Queue
-	10, // 8: queuebox.v1.GetQueueResponse.queue:type_name -> queuebox.v1.Queue
-	10, // 9: queuebox.v1.ListQueuesResponse.queues:type_name -> queuebox.v1.Queue
-	10, // 10: queuebox.v1.UpdateQueueRequest.queue:type_name -> queuebox.v1.Queue
-	81, // 11: queuebox.v1.UpdateQueueRequest.update_mask:type_name -> google.protobuf.FieldMask
-	10, // 12: queuebox.v1.UpdateQueueResponse.queue:type_name -> queuebox.v1.Queue
-	10, // 13: queuebox.v1.PauseQueueResponse.queue:type_name -> queuebox.v1.Queue
-	10, // 14: queuebox.v1.ResumeQueueResponse.queue:type_name -> queuebox.v1.Queue
-	10, // 15: queuebox.v1.DeleteQueueResponse.queue:type_name -> queuebox.v1.Queue
-	80, // 16: queuebox.v1.GetQueueStatsResponse.server_time:type_name -> google.protobuf.Timestamp
-	80, // 17: queuebox.v1.GetQueueStatsResponse.as_of_time:type_name -> google.protobuf.Timestamp
-	82, // 18: queuebox.v1.GetMessageResponse.message:type_name -> queuebox.v1.Message
-	31, // 19: queuebox.v1.ListMessagesRequest.filter:type_name -> queuebox.v1.MessageFilter
-	83, // 20: queuebox.v1.MessageFilter.states:type_name -> queuebox.v1.MessageState
-	84, // 21: queuebox.v1.MessageFilter.dead_reasons:type_name -> queuebox.v1.DeadReason
-	80, // 22: queuebox.v1.MessageFilter.min_create_time:type_name -> google.protobuf.Timestamp
-	80, // 23: queuebox.v1.MessageFilter.max_create_time:type_name -> google.protobuf.Timestamp
-	77, // 24: queuebox.v1.MessageFilter.attributes:type_name -> queuebox.v1.MessageFilter.AttributesEntry
-	82, // 25: queuebox.v1.ListMessagesResponse.messages:type_name -> queuebox.v1.Message
-	80, // 26: queuebox.v1.ExplainMessageResponse.earliest_claim_time:type_name -> google.protobuf.Timestamp
-	37, // 27: queuebox.v1.ExplainQueueResponse.findings:type_name -> queuebox.v1.QueueFinding
-	80, // 28: queuebox.v1.ExplainQueueResponse.server_time:type_name -> google.protobuf.Timestamp
-	1,  // 29: queuebox.v1.QueueFinding.cause:type_name -> queuebox.v1.QueueCause
-	40, // 30: queuebox.v1.ListWorkersResponse.workers:type_name -> queuebox.v1.Worker
-	80, // 31: queuebox.v1.ListWorkersResponse.server_time:type_name -> google.protobuf.Timestamp
-	80, // 32: queuebox.v1.Worker.last_seen_time:type_name -> google.protobuf.Timestamp
-	82, // 33: queuebox.v1.RevokeClaimResponse.message:type_name -> queuebox.v1.Message
-	31, // 34: queuebox.v1.RedriveMessagesRequest.filter:type_name -> queuebox.v1.MessageFilter
-	31, // 35: queuebox.v1.RescheduleMessagesRequest.filter:type_name -> queuebox.v1.MessageFilter
-	80, // 36: queuebox.v1.RescheduleMessagesRequest.available_time:type_name -> google.protobuf.Timestamp
-	80, // 37: queuebox.v1.RescheduleMessagesResponse.available_time:type_name -> google.protobuf.Timestamp
-	31, // 38: queuebox.v1.PurgeMessagesRequest.filter:type_name -> queuebox.v1.MessageFilter
-	31, // 39: queuebox.v1.ReplayMessagesRequest.filter:type_name -> queuebox.v1.MessageFilter
-	53, // 40: queuebox.v1.ListRefusedMessagesResponse.messages:type_name -> queuebox.v1.RefusedMessage
-	78, // 41: queuebox.v1.ListRefusedMessagesResponse.message_counts:type_name -> queuebox.v1.ListRefusedMessagesResponse.MessageCountsEntry
-	80, // 42: queuebox.v1.RefusedMessage.create_time:type_name -> google.protobuf.Timestamp
-	58, // 43: queuebox.v1.ListGroupsResponse.groups:type_name -> queuebox.v1.Group
-	11, // 44: queuebox.v1.Group.limit:type_name -> queuebox.v1.GroupLimit
-	61, // 45: queuebox.v1.ListSchedulesResponse.schedules:type_name -> queuebox.v1.Schedule
-	80, // 46: queuebox.v1.Schedule.next_run_time:type_name -> google.protobuf.Timestamp
-	79, // 47: queuebox.v1.Schedule.attributes:type_name -> queuebox.v1.Schedule.AttributesEntry
-	2,  // 48: queuebox.v1.Schedule.missed:type_name -> queuebox.v1.ScheduleMissed
-	3,  // 49: queuebox.v1.Schedule.overlap:type_name -> queuebox.v1.ScheduleOverlap
-	61, // 50: queuebox.v1.GetScheduleResponse.schedule:type_name -> queuebox.v1.Schedule
-	61, // 51: queuebox.v1.PutScheduleRequest.schedule:type_name -> queuebox.v1.Schedule
-	61, // 52: queuebox.v1.PutScheduleResponse.schedule:type_name -> queuebox.v1.Schedule
-	61, // 53: queuebox.v1.DeleteScheduleResponse.schedule:type_name -> queuebox.v1.Schedule
-	61, // 54: queuebox.v1.PauseScheduleResponse.schedule:type_name -> queuebox.v1.Schedule
-	61, // 55: queuebox.v1.ResumeScheduleResponse.schedule:type_name -> queuebox.v1.Schedule
-	61, // 56: queuebox.v1.PreviewScheduleRequest.schedule:type_name -> queuebox.v1.Schedule
-	80, // 57: queuebox.v1.PreviewScheduleResponse.run_times:type_name -> google.protobuf.Timestamp
-	11, // 58: queuebox.v1.Queue.GroupOverridesEntry.value:type_name -> queuebox.v1.GroupLimit
-	4,  // 59: queuebox.v1.AdminService.GetServerInfo:input_type -> queuebox.v1.GetServerInfoRequest
-	6,  // 60: queuebox.v1.AdminService.GetTransactionSql:input_type -> queuebox.v1.GetTransactionSqlRequest
-	12, // 61: queuebox.v1.AdminService.CreateQueue:input_type -> queuebox.v1.CreateQueueRequest
-	14, // 62: queuebox.v1.AdminService.GetQueue:input_type -> queuebox.v1.GetQueueRequest
-	16, // 63: queuebox.v1.AdminService.ListQueues:input_type -> queuebox.v1.ListQueuesRequest
-	18, // 64: queuebox.v1.AdminService.UpdateQueue:input_type -> queuebox.v1.UpdateQueueRequest
-	20, // 65: queuebox.v1.AdminService.PauseQueue:input_type -> queuebox.v1.PauseQueueRequest
-	22, // 66: queuebox.v1.AdminService.ResumeQueue:input_type -> queuebox.v1.ResumeQueueRequest
-	24, // 67: queuebox.v1.AdminService.DeleteQueue:input_type -> queuebox.v1.DeleteQueueRequest
-	26, // 68: queuebox.v1.AdminService.GetQueueStats:input_type -> queuebox.v1.GetQueueStatsRequest
-	28, // 69: queuebox.v1.AdminService.GetMessage:input_type -> queuebox.v1.GetMessageRequest
-	30, // 70: queuebox.v1.AdminService.ListMessages:input_type -> queuebox.v1.ListMessagesRequest
-	33, // 71: queuebox.v1.AdminService.ExplainMessage:input_type -> queuebox.v1.ExplainMessageRequest
-	35, // 72: queuebox.v1.AdminService.ExplainQueue:input_type -> queuebox.v1.ExplainQueueRequest
-	38, // 73: queuebox.v1.AdminService.ListWorkers:input_type -> queuebox.v1.ListWorkersRequest
-	41, // 74: queuebox.v1.AdminService.RevokeClaim:input_type -> queuebox.v1.RevokeClaimRequest
-	43, // 75: queuebox.v1.AdminService.RedriveMessages:input_type -> queuebox.v1.RedriveMessagesRequest
-	47, // 76: queuebox.v1.AdminService.PurgeMessages:input_type -> queuebox.v1.PurgeMessagesRequest
-	45, // 77: queuebox.v1.AdminService.RescheduleMessages:input_type -> queuebox.v1.RescheduleMessagesRequest
-	49, // 78: queuebox.v1.AdminService.ReplayMessages:input_type -> queuebox.v1.ReplayMessagesRequest
-	51, // 79: queuebox.v1.AdminService.ListRefusedMessages:input_type -> queuebox.v1.ListRefusedMessagesRequest
-	54, // 80: queuebox.v1.AdminService.ResolveRefusedMessages:input_type -> queuebox.v1.ResolveRefusedMessagesRequest
-	56, // 81: queuebox.v1.AdminService.ListGroups:input_type -> queuebox.v1.ListGroupsRequest
-	59, // 82: queuebox.v1.AdminService.ListSchedules:input_type -> queuebox.v1.ListSchedulesRequest
-	62, // 83: queuebox.v1.AdminService.GetSchedule:input_type -> queuebox.v1.GetScheduleRequest
-	64, // 84: queuebox.v1.AdminService.PutSchedule:input_type -> queuebox.v1.PutScheduleRequest
-	66, // 85: queuebox.v1.AdminService.DeleteSchedule:input_type -> queuebox.v1.DeleteScheduleRequest
-	68, // 86: queuebox.v1.AdminService.PauseSchedule:input_type -> queuebox.v1.PauseScheduleRequest
-	70, // 87: queuebox.v1.AdminService.ResumeSchedule:input_type -> queuebox.v1.ResumeScheduleRequest
-	72, // 88: queuebox.v1.AdminService.RunSchedule:input_type -> queuebox.v1.RunScheduleRequest
-	74, // 89: queuebox.v1.AdminService.PreviewSchedule:input_type -> queuebox.v1.PreviewScheduleRequest
-	5,  // 90: queuebox.v1.AdminService.GetServerInfo:output_type -> queuebox.v1.GetServerInfoResponse
-	7,  // 91: queuebox.v1.AdminService.GetTransactionSql:output_type -> queuebox.v1.GetTransactionSqlResponse
-	13, // 92: queuebox.v1.AdminService.CreateQueue:output_type -> queuebox.v1.CreateQueueResponse
-	15, // 93: queuebox.v1.AdminService.GetQueue:output_type -> queuebox.v1.GetQueueResponse
-	17, // 94: queuebox.v1.AdminService.ListQueues:output_type -> queuebox.v1.ListQueuesResponse
-	19, // 95: queuebox.v1.AdminService.UpdateQueue:output_type -> queuebox.v1.UpdateQueueResponse
-	21, // 96: queuebox.v1.AdminService.PauseQueue:output_type -> queuebox.v1.PauseQueueResponse
-	23, // 97: queuebox.v1.AdminService.ResumeQueue:output_type -> queuebox.v1.ResumeQueueResponse
-	25, // 98: queuebox.v1.AdminService.DeleteQueue:output_type -> queuebox.v1.DeleteQueueResponse
-	27, // 99: queuebox.v1.AdminService.GetQueueStats:output_type -> queuebox.v1.GetQueueStatsResponse
-	29, // 100: queuebox.v1.AdminService.GetMessage:output_type -> queuebox.v1.GetMessageResponse
-	32, // 101: queuebox.v1.AdminService.ListMessages:output_type -> queuebox.v1.ListMessagesResponse
-	34, // 102: queuebox.v1.AdminService.ExplainMessage:output_type -> queuebox.v1.ExplainMessageResponse
-	36, // 103: queuebox.v1.AdminService.ExplainQueue:output_type -> queuebox.v1.ExplainQueueResponse
-	39, // 104: queuebox.v1.AdminService.ListWorkers:output_type -> queuebox.v1.ListWorkersResponse
-	42, // 105: queuebox.v1.AdminService.RevokeClaim:output_type -> queuebox.v1.RevokeClaimResponse
-	44, // 106: queuebox.v1.AdminService.RedriveMessages:output_type -> queuebox.v1.RedriveMessagesResponse
-	48, // 107: queuebox.v1.AdminService.PurgeMessages:output_type -> queuebox.v1.PurgeMessagesResponse
-	46, // 108: queuebox.v1.AdminService.RescheduleMessages:output_type -> queuebox.v1.RescheduleMessagesResponse
-	50, // 109: queuebox.v1.AdminService.ReplayMessages:output_type -> queuebox.v1.ReplayMessagesResponse
-	52, // 110: queuebox.v1.AdminService.ListRefusedMessages:output_type -> queuebox.v1.ListRefusedMessagesResponse
-	55, // 111: queuebox.v1.AdminService.ResolveRefusedMessages:output_type -> queuebox.v1.ResolveRefusedMessagesResponse
-	57, // 112: queuebox.v1.AdminService.ListGroups:output_type -> queuebox.v1.ListGroupsResponse
-	60, // 113: queuebox.v1.AdminService.ListSchedules:output_type -> queuebox.v1.ListSchedulesResponse
-	63, // 114: queuebox.v1.AdminService.GetSchedule:output_type -> queuebox.v1.GetScheduleResponse
-	65, // 115: queuebox.v1.AdminService.PutSchedule:output_type -> queuebox.v1.PutScheduleResponse
-	67, // 116: queuebox.v1.AdminService.DeleteSchedule:output_type -> queuebox.v1.DeleteScheduleResponse
-	69, // 117: queuebox.v1.AdminService.PauseSchedule:output_type -> queuebox.v1.PauseScheduleResponse
-	71, // 118: queuebox.v1.AdminService.ResumeSchedule:output_type -> queuebox.v1.ResumeScheduleResponse
-	73, // 119: queuebox.v1.AdminService.RunSchedule:output_type -> queuebox.v1.RunScheduleResponse
-	75, // 120: queuebox.v1.AdminService.PreviewSchedule:output_type -> queuebox.v1.PreviewScheduleResponse
-	90, // [90:121] is the sub-list for method output_type
-	59, // [59:90] is the sub-list for method input_type
-	59, // [59:59] is the sub-list for extension type_name
-	59, // [59:59] is the sub-list for extension extendee
-	0,  // [0:59] is the sub-list for field type_name
+	83, // 0: queuebox.v1.GetServerInfoResponse.server_time:type_name -> google.protobuf.Timestamp
+	8,  // 1: queuebox.v1.WhoAmIResponse.limits:type_name -> queuebox.v1.PrincipalLimits
+	83, // 2: queuebox.v1.WhoAmIResponse.expire_time:type_name -> google.protobuf.Timestamp
+	11, // 3: queuebox.v1.GetTransactionSqlResponse.statements:type_name -> queuebox.v1.TransactionSql
+	12, // 4: queuebox.v1.Queue.retry_policy:type_name -> queuebox.v1.RetryPolicy
+	0,  // 5: queuebox.v1.Queue.ordering_mode:type_name -> queuebox.v1.OrderingMode
+	83, // 6: queuebox.v1.Queue.create_time:type_name -> google.protobuf.Timestamp
+	79, // 7: queuebox.v1.Queue.group_overrides:type_name -> queuebox.v1.Queue.GroupOverridesEntry
+	13, // 8: queuebox.v1.CreateQueueRequest.queue:type_name -> queuebox.v1.Queue
+	13, // 9: queuebox.v1.CreateQueueResponse.queue:type_name -> queuebox.v1.Queue
+	13, // 10: queuebox.v1.GetQueueResponse.queue:type_name -> queuebox.v1.Queue
+	13, // 11: queuebox.v1.ListQueuesResponse.queues:type_name -> queuebox.v1.Queue
+	13, // 12: queuebox.v1.UpdateQueueRequest.queue:type_name -> queuebox.v1.Queue
+	84, // 13: queuebox.v1.UpdateQueueRequest.update_mask:type_name -> google.protobuf.FieldMask
+	13, // 14: queuebox.v1.UpdateQueueResponse.queue:type_name -> queuebox.v1.Queue
+	13, // 15: queuebox.v1.PauseQueueResponse.queue:type_name -> queuebox.v1.Queue
+	13, // 16: queuebox.v1.ResumeQueueResponse.queue:type_name -> queuebox.v1.Queue
+	13, // 17: queuebox.v1.DeleteQueueResponse.queue:type_name -> queuebox.v1.Queue
+	83, // 18: queuebox.v1.GetQueueStatsResponse.server_time:type_name -> google.protobuf.Timestamp
+	83, // 19: queuebox.v1.GetQueueStatsResponse.as_of_time:type_name -> google.protobuf.Timestamp
+	85, // 20: queuebox.v1.GetMessageResponse.message:type_name -> queuebox.v1.Message
+	34, // 21: queuebox.v1.ListMessagesRequest.filter:type_name -> queuebox.v1.MessageFilter
+	86, // 22: queuebox.v1.MessageFilter.states:type_name -> queuebox.v1.MessageState
+	87, // 23: queuebox.v1.MessageFilter.dead_reasons:type_name -> queuebox.v1.DeadReason
+	83, // 24: queuebox.v1.MessageFilter.min_create_time:type_name -> google.protobuf.Timestamp
+	83, // 25: queuebox.v1.MessageFilter.max_create_time:type_name -> google.protobuf.Timestamp
+	80, // 26: queuebox.v1.MessageFilter.attributes:type_name -> queuebox.v1.MessageFilter.AttributesEntry
+	85, // 27: queuebox.v1.ListMessagesResponse.messages:type_name -> queuebox.v1.Message
+	83, // 28: queuebox.v1.ExplainMessageResponse.earliest_claim_time:type_name -> google.protobuf.Timestamp
+	40, // 29: queuebox.v1.ExplainQueueResponse.findings:type_name -> queuebox.v1.QueueFinding
+	83, // 30: queuebox.v1.ExplainQueueResponse.server_time:type_name -> google.protobuf.Timestamp
+	1,  // 31: queuebox.v1.QueueFinding.cause:type_name -> queuebox.v1.QueueCause
+	43, // 32: queuebox.v1.ListWorkersResponse.workers:type_name -> queuebox.v1.Worker
+	83, // 33: queuebox.v1.ListWorkersResponse.server_time:type_name -> google.protobuf.Timestamp
+	83, // 34: queuebox.v1.Worker.last_seen_time:type_name -> google.protobuf.Timestamp
+	85, // 35: queuebox.v1.RevokeClaimResponse.message:type_name -> queuebox.v1.Message
+	34, // 36: queuebox.v1.RedriveMessagesRequest.filter:type_name -> queuebox.v1.MessageFilter
+	34, // 37: queuebox.v1.RescheduleMessagesRequest.filter:type_name -> queuebox.v1.MessageFilter
+	83, // 38: queuebox.v1.RescheduleMessagesRequest.available_time:type_name -> google.protobuf.Timestamp
+	83, // 39: queuebox.v1.RescheduleMessagesResponse.available_time:type_name -> google.protobuf.Timestamp
+	34, // 40: queuebox.v1.PurgeMessagesRequest.filter:type_name -> queuebox.v1.MessageFilter
+	34, // 41: queuebox.v1.ReplayMessagesRequest.filter:type_name -> queuebox.v1.MessageFilter
+	56, // 42: queuebox.v1.ListRefusedMessagesResponse.messages:type_name -> queuebox.v1.RefusedMessage
+	81, // 43: queuebox.v1.ListRefusedMessagesResponse.message_counts:type_name -> queuebox.v1.ListRefusedMessagesResponse.MessageCountsEntry
+	83, // 44: queuebox.v1.RefusedMessage.create_time:type_name -> google.protobuf.Timestamp
+	61, // 45: queuebox.v1.ListGroupsResponse.groups:type_name -> queuebox.v1.Group
+	14, // 46: queuebox.v1.Group.limit:type_name -> queuebox.v1.GroupLimit
+	64, // 47: queuebox.v1.ListSchedulesResponse.schedules:type_name -> queuebox.v1.Schedule
+	83, // 48: queuebox.v1.Schedule.next_run_time:type_name -> google.protobuf.Timestamp
+	82, // 49: queuebox.v1.Schedule.attributes:type_name -> queuebox.v1.Schedule.AttributesEntry
+	2,  // 50: queuebox.v1.Schedule.missed:type_name -> queuebox.v1.ScheduleMissed
+	3,  // 51: queuebox.v1.Schedule.overlap:type_name -> queuebox.v1.ScheduleOverlap
+	64, // 52: queuebox.v1.GetScheduleResponse.schedule:type_name -> queuebox.v1.Schedule
+	64, // 53: queuebox.v1.PutScheduleRequest.schedule:type_name -> queuebox.v1.Schedule
+	64, // 54: queuebox.v1.PutScheduleResponse.schedule:type_name -> queuebox.v1.Schedule
+	64, // 55: queuebox.v1.DeleteScheduleResponse.schedule:type_name -> queuebox.v1.Schedule
+	64, // 56: queuebox.v1.PauseScheduleResponse.schedule:type_name -> queuebox.v1.Schedule
+	64, // 57: queuebox.v1.ResumeScheduleResponse.schedule:type_name -> queuebox.v1.Schedule
+	64, // 58: queuebox.v1.PreviewScheduleRequest.schedule:type_name -> queuebox.v1.Schedule
+	83, // 59: queuebox.v1.PreviewScheduleResponse.run_times:type_name -> google.protobuf.Timestamp
+	14, // 60: queuebox.v1.Queue.GroupOverridesEntry.value:type_name -> queuebox.v1.GroupLimit
+	4,  // 61: queuebox.v1.AdminService.GetServerInfo:input_type -> queuebox.v1.GetServerInfoRequest
+	6,  // 62: queuebox.v1.AdminService.WhoAmI:input_type -> queuebox.v1.WhoAmIRequest
+	9,  // 63: queuebox.v1.AdminService.GetTransactionSql:input_type -> queuebox.v1.GetTransactionSqlRequest
+	15, // 64: queuebox.v1.AdminService.CreateQueue:input_type -> queuebox.v1.CreateQueueRequest
+	17, // 65: queuebox.v1.AdminService.GetQueue:input_type -> queuebox.v1.GetQueueRequest
+	19, // 66: queuebox.v1.AdminService.ListQueues:input_type -> queuebox.v1.ListQueuesRequest
+	21, // 67: queuebox.v1.AdminService.UpdateQueue:input_type -> queuebox.v1.UpdateQueueRequest
+	23, // 68: queuebox.v1.AdminService.PauseQueue:input_type -> queuebox.v1.PauseQueueRequest
+	25, // 69: queuebox.v1.AdminService.ResumeQueue:input_type -> queuebox.v1.ResumeQueueRequest
+	27, // 70: queuebox.v1.AdminService.DeleteQueue:input_type -> queuebox.v1.DeleteQueueRequest
+	29, // 71: queuebox.v1.AdminService.GetQueueStats:input_type -> queuebox.v1.GetQueueStatsRequest
+	31, // 72: queuebox.v1.AdminService.GetMessage:input_type -> queuebox.v1.GetMessageRequest
+	33, // 73: queuebox.v1.AdminService.ListMessages:input_type -> queuebox.v1.ListMessagesRequest
+	36, // 74: queuebox.v1.AdminService.ExplainMessage:input_type -> queuebox.v1.ExplainMessageRequest
+	38, // 75: queuebox.v1.AdminService.ExplainQueue:input_type -> queuebox.v1.ExplainQueueRequest
+	41, // 76: queuebox.v1.AdminService.ListWorkers:input_type -> queuebox.v1.ListWorkersRequest
+	44, // 77: queuebox.v1.AdminService.RevokeClaim:input_type -> queuebox.v1.RevokeClaimRequest
+	46, // 78: queuebox.v1.AdminService.RedriveMessages:input_type -> queuebox.v1.RedriveMessagesRequest
+	50, // 79: queuebox.v1.AdminService.PurgeMessages:input_type -> queuebox.v1.PurgeMessagesRequest
+	48, // 80: queuebox.v1.AdminService.RescheduleMessages:input_type -> queuebox.v1.RescheduleMessagesRequest
+	52, // 81: queuebox.v1.AdminService.ReplayMessages:input_type -> queuebox.v1.ReplayMessagesRequest
+	54, // 82: queuebox.v1.AdminService.ListRefusedMessages:input_type -> queuebox.v1.ListRefusedMessagesRequest
+	57, // 83: queuebox.v1.AdminService.ResolveRefusedMessages:input_type -> queuebox.v1.ResolveRefusedMessagesRequest
+	59, // 84: queuebox.v1.AdminService.ListGroups:input_type -> queuebox.v1.ListGroupsRequest
+	62, // 85: queuebox.v1.AdminService.ListSchedules:input_type -> queuebox.v1.ListSchedulesRequest
+	65, // 86: queuebox.v1.AdminService.GetSchedule:input_type -> queuebox.v1.GetScheduleRequest
+	67, // 87: queuebox.v1.AdminService.PutSchedule:input_type -> queuebox.v1.PutScheduleRequest
+	69, // 88: queuebox.v1.AdminService.DeleteSchedule:input_type -> queuebox.v1.DeleteScheduleRequest
+	71, // 89: queuebox.v1.AdminService.PauseSchedule:input_type -> queuebox.v1.PauseScheduleRequest
+	73, // 90: queuebox.v1.AdminService.ResumeSchedule:input_type -> queuebox.v1.ResumeScheduleRequest
+	75, // 91: queuebox.v1.AdminService.RunSchedule:input_type -> queuebox.v1.RunScheduleRequest
+	77, // 92: queuebox.v1.AdminService.PreviewSchedule:input_type -> queuebox.v1.PreviewScheduleRequest
+	5,  // 93: queuebox.v1.AdminService.GetServerInfo:output_type -> queuebox.v1.GetServerInfoResponse
+	7,  // 94: queuebox.v1.AdminService.WhoAmI:output_type -> queuebox.v1.WhoAmIResponse
+	10, // 95: queuebox.v1.AdminService.GetTransactionSql:output_type -> queuebox.v1.GetTransactionSqlResponse
+	16, // 96: queuebox.v1.AdminService.CreateQueue:output_type -> queuebox.v1.CreateQueueResponse
+	18, // 97: queuebox.v1.AdminService.GetQueue:output_type -> queuebox.v1.GetQueueResponse
+	20, // 98: queuebox.v1.AdminService.ListQueues:output_type -> queuebox.v1.ListQueuesResponse
+	22, // 99: queuebox.v1.AdminService.UpdateQueue:output_type -> queuebox.v1.UpdateQueueResponse
+	24, // 100: queuebox.v1.AdminService.PauseQueue:output_type -> queuebox.v1.PauseQueueResponse
+	26, // 101: queuebox.v1.AdminService.ResumeQueue:output_type -> queuebox.v1.ResumeQueueResponse
+	28, // 102: queuebox.v1.AdminService.DeleteQueue:output_type -> queuebox.v1.DeleteQueueResponse
+	30, // 103: queuebox.v1.AdminService.GetQueueStats:output_type -> queuebox.v1.GetQueueStatsResponse
+	32, // 104: queuebox.v1.AdminService.GetMessage:output_type -> queuebox.v1.GetMessageResponse
+	35, // 105: queuebox.v1.AdminService.ListMessages:output_type -> queuebox.v1.ListMessagesResponse
+	37, // 106: queuebox.v1.AdminService.ExplainMessage:output_type -> queuebox.v1.ExplainMessageResponse
+	39, // 107: queuebox.v1.AdminService.ExplainQueue:output_type -> queuebox.v1.ExplainQueueResponse
+	42, // 108: queuebox.v1.AdminService.ListWorkers:output_type -> queuebox.v1.ListWorkersResponse
+	45, // 109: queuebox.v1.AdminService.RevokeClaim:output_type -> queuebox.v1.RevokeClaimResponse
+	47, // 110: queuebox.v1.AdminService.RedriveMessages:output_type -> queuebox.v1.RedriveMessagesResponse
+	51, // 111: queuebox.v1.AdminService.PurgeMessages:output_type -> queuebox.v1.PurgeMessagesResponse
+	49, // 112: queuebox.v1.AdminService.RescheduleMessages:output_type -> queuebox.v1.RescheduleMessagesResponse
+	53, // 113: queuebox.v1.AdminService.ReplayMessages:output_type -> queuebox.v1.ReplayMessagesResponse
+	55, // 114: queuebox.v1.AdminService.ListRefusedMessages:output_type -> queuebox.v1.ListRefusedMessagesResponse
+	58, // 115: queuebox.v1.AdminService.ResolveRefusedMessages:output_type -> queuebox.v1.ResolveRefusedMessagesResponse
+	60, // 116: queuebox.v1.AdminService.ListGroups:output_type -> queuebox.v1.ListGroupsResponse
+	63, // 117: queuebox.v1.AdminService.ListSchedules:output_type -> queuebox.v1.ListSchedulesResponse
+	66, // 118: queuebox.v1.AdminService.GetSchedule:output_type -> queuebox.v1.GetScheduleResponse
+	68, // 119: queuebox.v1.AdminService.PutSchedule:output_type -> queuebox.v1.PutScheduleResponse
+	70, // 120: queuebox.v1.AdminService.DeleteSchedule:output_type -> queuebox.v1.DeleteScheduleResponse
+	72, // 121: queuebox.v1.AdminService.PauseSchedule:output_type -> queuebox.v1.PauseScheduleResponse
+	74, // 122: queuebox.v1.AdminService.ResumeSchedule:output_type -> queuebox.v1.ResumeScheduleResponse
+	76, // 123: queuebox.v1.AdminService.RunSchedule:output_type -> queuebox.v1.RunScheduleResponse
+	78, // 124: queuebox.v1.AdminService.PreviewSchedule:output_type -> queuebox.v1.PreviewScheduleResponse
+	93, // [93:125] is the sub-list for method output_type
+	61, // [61:93] is the sub-list for method input_type
+	61, // [61:61] is the sub-list for extension type_name
+	61, // [61:61] is the sub-list for extension extendee
+	0,  // [0:61] is the sub-list for field type_name
 }
 
 func init() { file_queuebox_v1_admin_service_proto_init() }
@@ -5850,7 +6075,7 @@ func file_queuebox_v1_admin_service_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_queuebox_v1_admin_service_proto_rawDesc), len(file_queuebox_v1_admin_service_proto_rawDesc)),
 			NumEnums:      4,
-			NumMessages:   76,
+			NumMessages:   79,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

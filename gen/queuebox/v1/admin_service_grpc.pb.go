@@ -20,6 +20,7 @@ const _ = grpc.SupportPackageIsVersion9
 
 const (
 	AdminService_GetServerInfo_FullMethodName          = "/queuebox.v1.AdminService/GetServerInfo"
+	AdminService_WhoAmI_FullMethodName                 = "/queuebox.v1.AdminService/WhoAmI"
 	AdminService_GetTransactionSql_FullMethodName      = "/queuebox.v1.AdminService/GetTransactionSql"
 	AdminService_CreateQueue_FullMethodName            = "/queuebox.v1.AdminService/CreateQueue"
 	AdminService_GetQueue_FullMethodName               = "/queuebox.v1.AdminService/GetQueue"
@@ -67,6 +68,8 @@ const (
 type AdminServiceClient interface {
 	// GetServerInfo returns the server's version, storage backend and limits.
 	GetServerInfo(ctx context.Context, in *GetServerInfoRequest, opts ...grpc.CallOption) (*GetServerInfoResponse, error)
+	// WhoAmI describes the caller as the server sees it. It needs a valid credential, but no role.
+	WhoAmI(ctx context.Context, in *WhoAmIRequest, opts ...grpc.CallOption) (*WhoAmIResponse, error)
 	// GetTransactionSql returns SQL with which an application that shares the database can enqueue
 	// and settle messages inside its own transactions. The statements call the SQL interface that
 	// docs/reference/sql.md describes, which an application can also call directly. It is not
@@ -160,6 +163,16 @@ func (c *adminServiceClient) GetServerInfo(ctx context.Context, in *GetServerInf
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(GetServerInfoResponse)
 	err := c.cc.Invoke(ctx, AdminService_GetServerInfo_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminServiceClient) WhoAmI(ctx context.Context, in *WhoAmIRequest, opts ...grpc.CallOption) (*WhoAmIResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(WhoAmIResponse)
+	err := c.cc.Invoke(ctx, AdminService_WhoAmI_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -481,6 +494,8 @@ func (c *adminServiceClient) PreviewSchedule(ctx context.Context, in *PreviewSch
 type AdminServiceServer interface {
 	// GetServerInfo returns the server's version, storage backend and limits.
 	GetServerInfo(context.Context, *GetServerInfoRequest) (*GetServerInfoResponse, error)
+	// WhoAmI describes the caller as the server sees it. It needs a valid credential, but no role.
+	WhoAmI(context.Context, *WhoAmIRequest) (*WhoAmIResponse, error)
 	// GetTransactionSql returns SQL with which an application that shares the database can enqueue
 	// and settle messages inside its own transactions. The statements call the SQL interface that
 	// docs/reference/sql.md describes, which an application can also call directly. It is not
@@ -572,6 +587,9 @@ type UnimplementedAdminServiceServer struct{}
 
 func (UnimplementedAdminServiceServer) GetServerInfo(context.Context, *GetServerInfoRequest) (*GetServerInfoResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method GetServerInfo not implemented")
+}
+func (UnimplementedAdminServiceServer) WhoAmI(context.Context, *WhoAmIRequest) (*WhoAmIResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method WhoAmI not implemented")
 }
 func (UnimplementedAdminServiceServer) GetTransactionSql(context.Context, *GetTransactionSqlRequest) (*GetTransactionSqlResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method GetTransactionSql not implemented")
@@ -698,6 +716,24 @@ func _AdminService_GetServerInfo_Handler(srv interface{}, ctx context.Context, d
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(AdminServiceServer).GetServerInfo(ctx, req.(*GetServerInfoRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _AdminService_WhoAmI_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(WhoAmIRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServiceServer).WhoAmI(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: AdminService_WhoAmI_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServiceServer).WhoAmI(ctx, req.(*WhoAmIRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -1252,6 +1288,10 @@ var AdminService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "GetServerInfo",
 			Handler:    _AdminService_GetServerInfo_Handler,
+		},
+		{
+			MethodName: "WhoAmI",
+			Handler:    _AdminService_WhoAmI_Handler,
 		},
 		{
 			MethodName: "GetTransactionSql",

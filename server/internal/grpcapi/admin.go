@@ -4,6 +4,7 @@ import (
 	"context"
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
+	"github.com/queuebox/queuebox/server/auth"
 	"github.com/queuebox/queuebox/server/broker"
 	"github.com/queuebox/queuebox/storage"
 )
@@ -188,6 +189,17 @@ func (s *adminService) GetServerInfo(ctx context.Context, _ *queueboxv1.GetServe
 	return &queueboxv1.GetServerInfoResponse{
 		Version: info.Version, Storage: info.Storage, MaxPayloadBytes: info.MaxPayloadBytes, MaxWaitMs: info.MaxWait.Milliseconds(),
 		MaxClaimMessages: broker.MaxClaimMessages, MaxBatchItems: broker.MaxBatchItems, ServerTime: toTime(info.Now),
+	}, nil
+}
+
+func (s *adminService) WhoAmI(ctx context.Context, _ *queueboxv1.WhoAmIRequest) (*queueboxv1.WhoAmIResponse, error) {
+	p, err := s.broker.WhoAmI(ctx, s.caller(ctx))
+	if err != nil {
+		return nil, err
+	}
+	return &queueboxv1.WhoAmIResponse{
+		Principal: p.Name, CredentialId: p.Credential, Grants: convertAll(p.Grants, auth.Grant.String), ExpireTime: toTime(p.Expires),
+		Limits: &queueboxv1.PrincipalLimits{Rate: p.Limits.Rate, Waiters: int64(p.Limits.Waiters), Streams: int64(p.Limits.Streams)},
 	}, nil
 }
 

@@ -99,6 +99,38 @@ class GetServerInfoResponse(_message.Message):
     server_time: _timestamp_pb2.Timestamp
     def __init__(self, version: _Optional[str] = ..., storage: _Optional[str] = ..., max_payload_bytes: _Optional[int] = ..., max_claim_messages: _Optional[int] = ..., max_batch_items: _Optional[int] = ..., max_wait_ms: _Optional[int] = ..., server_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ...) -> None: ...
 
+class WhoAmIRequest(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class WhoAmIResponse(_message.Message):
+    __slots__ = ("principal", "credential_id", "grants", "limits", "expire_time")
+    PRINCIPAL_FIELD_NUMBER: _ClassVar[int]
+    CREDENTIAL_ID_FIELD_NUMBER: _ClassVar[int]
+    GRANTS_FIELD_NUMBER: _ClassVar[int]
+    LIMITS_FIELD_NUMBER: _ClassVar[int]
+    EXPIRE_TIME_FIELD_NUMBER: _ClassVar[int]
+    principal: str
+    credential_id: str
+    grants: _containers.RepeatedScalarFieldContainer[str]
+    limits: PrincipalLimits
+    expire_time: _timestamp_pb2.Timestamp
+    def __init__(self, principal: _Optional[str] = ..., credential_id: _Optional[str] = ..., grants: _Optional[_Iterable[str]] = ..., limits: _Optional[_Union[PrincipalLimits, _Mapping]] = ..., expire_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ...) -> None: ...
+
+class PrincipalLimits(_message.Message):
+    __slots__ = ("rate", "waiters", "streams", "queues", "messages")
+    RATE_FIELD_NUMBER: _ClassVar[int]
+    WAITERS_FIELD_NUMBER: _ClassVar[int]
+    STREAMS_FIELD_NUMBER: _ClassVar[int]
+    QUEUES_FIELD_NUMBER: _ClassVar[int]
+    MESSAGES_FIELD_NUMBER: _ClassVar[int]
+    rate: float
+    waiters: int
+    streams: int
+    queues: int
+    messages: int
+    def __init__(self, rate: _Optional[float] = ..., waiters: _Optional[int] = ..., streams: _Optional[int] = ..., queues: _Optional[int] = ..., messages: _Optional[int] = ...) -> None: ...
+
 class GetTransactionSqlRequest(_message.Message):
     __slots__ = ("queue",)
     QUEUE_FIELD_NUMBER: _ClassVar[int]

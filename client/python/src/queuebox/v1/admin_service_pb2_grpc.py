@@ -27,6 +27,11 @@ class AdminServiceStub(object):
                 request_serializer=queuebox_dot_v1_dot_admin__service__pb2.GetServerInfoRequest.SerializeToString,
                 response_deserializer=queuebox_dot_v1_dot_admin__service__pb2.GetServerInfoResponse.FromString,
                 )
+        self.WhoAmI = channel.unary_unary(
+                '/queuebox.v1.AdminService/WhoAmI',
+                request_serializer=queuebox_dot_v1_dot_admin__service__pb2.WhoAmIRequest.SerializeToString,
+                response_deserializer=queuebox_dot_v1_dot_admin__service__pb2.WhoAmIResponse.FromString,
+                )
         self.GetTransactionSql = channel.unary_unary(
                 '/queuebox.v1.AdminService/GetTransactionSql',
                 request_serializer=queuebox_dot_v1_dot_admin__service__pb2.GetTransactionSqlRequest.SerializeToString,
@@ -192,6 +197,13 @@ class AdminServiceServicer(object):
 
     def GetServerInfo(self, request, context):
         """GetServerInfo returns the server's version, storage backend and limits.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def WhoAmI(self, request, context):
+        """WhoAmI describes the caller as the server sees it. It needs a valid credential, but no role.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -434,6 +446,11 @@ def add_AdminServiceServicer_to_server(servicer, server):
                     request_deserializer=queuebox_dot_v1_dot_admin__service__pb2.GetServerInfoRequest.FromString,
                     response_serializer=queuebox_dot_v1_dot_admin__service__pb2.GetServerInfoResponse.SerializeToString,
             ),
+            'WhoAmI': grpc.unary_unary_rpc_method_handler(
+                    servicer.WhoAmI,
+                    request_deserializer=queuebox_dot_v1_dot_admin__service__pb2.WhoAmIRequest.FromString,
+                    response_serializer=queuebox_dot_v1_dot_admin__service__pb2.WhoAmIResponse.SerializeToString,
+            ),
             'GetTransactionSql': grpc.unary_unary_rpc_method_handler(
                     servicer.GetTransactionSql,
                     request_deserializer=queuebox_dot_v1_dot_admin__service__pb2.GetTransactionSqlRequest.FromString,
@@ -616,6 +633,23 @@ class AdminService(object):
         return grpc.experimental.unary_unary(request, target, '/queuebox.v1.AdminService/GetServerInfo',
             queuebox_dot_v1_dot_admin__service__pb2.GetServerInfoRequest.SerializeToString,
             queuebox_dot_v1_dot_admin__service__pb2.GetServerInfoResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def WhoAmI(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/queuebox.v1.AdminService/WhoAmI',
+            queuebox_dot_v1_dot_admin__service__pb2.WhoAmIRequest.SerializeToString,
+            queuebox_dot_v1_dot_admin__service__pb2.WhoAmIResponse.FromString,
             options, channel_credentials,
             insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
 

@@ -1,0 +1,29 @@
+package ops
+
+import (
+	"os"
+	"path/filepath"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/queuebox/queuebox/server"
+	"github.com/queuebox/queuebox/server/auth"
+	"github.com/queuebox/queuebox/server/authn"
+)
+
+func TestA20WhoamiCommand(t *testing.T) {
+	require.Regexp(t, `^principal +none; .*\ngrants +admin:\*\nlimits +none\n$`, serve(t).ok("whoami"))
+
+	authFile, tokenFile := filepath.Join(t.TempDir(), "auth.yaml"), filepath.Join(t.TempDir(), "token")
+	token, err := authn.CreateToken(authFile, "ann", []auth.Grant{{Role: auth.Operator, Pattern: "a.*"}}, time.Date(2100, 1, 1, 0, 0, 0, 0, time.UTC))
+	require.NoError(t, err)
+	require.NoError(t, os.WriteFile(tokenFile, []byte(token), 0o600))
+	b := serve(t, func(c *server.Config) {
+		c.Security.AuthFile, c.PrincipalLimits = authFile, auth.Limits{Rate: 2.5, Streams: 4000}
+	})
+	require.Regexp(t, `^principal +ann\ncredential +token:`+authn.TokenID(token)+`\nexpires +2100-01-01T.*\ngrants +operator:a\.\*\n`+
+		`limits +2.5 calls per second, 4,000 streams\n$`, b.ok("whoami", "--token-file", tokenFile))
+	require.Equal(t, "ann", b.objects("whoami", "--token-file", tokenFile)[0]["principal"])
+}

@@ -1,0 +1,30 @@
+package broker
+
+import (
+	"cmp"
+	"context"
+	"slices"
+
+	"github.com/queuebox/queuebox/server/auth"
+)
+
+// WhoAmI returns a copy of the caller's principal with the limits that are in effect. A zero limit
+// means that none is configured. A caller without a principal has no name and the admin role on all
+// queues. WhoAmI needs no role and does not use the database.
+func (in *Inspector) WhoAmI(ctx context.Context, c Caller) (p auth.Principal, err error) {
+	defer wrapError(ctx, &err)
+	if err := in.begin(ctx, &c, actWhoAmI); err != nil {
+		return p, err
+	}
+	if c.Principal == nil {
+		return auth.Principal{Grants: auth.Unrestricted("").Grants}, nil
+	}
+	p = *c.Principal
+	p.Grants = slices.Clone(p.Grants)
+	own, defaults := p.Limits, in.cfg.PrincipalLimits
+	p.Limits = auth.Limits{
+		Rate: max(0, cmp.Or(own.Rate, defaults.Rate)), Waiters: max(0, cmp.Or(own.Waiters, defaults.Waiters)),
+		Streams: max(0, cmp.Or(own.Streams, defaults.Streams)),
+	}
+	return p, nil
+}
