@@ -102,8 +102,11 @@ func (i *issuer) useCluster() error {
 	}
 	i.DiscoveryURL = cmp.Or(i.DiscoveryURL, "https://"+net.JoinHostPort(host, cmp.Or(port, "443")))
 	token, err := i.token()
-	if err != nil || i.URL != "" {
-		return err
+	if err != nil {
+		return fmt.Errorf("%w; mount the pod's token, as the Helm value mountServiceAccountToken does", err)
+	}
+	if i.URL != "" {
+		return nil
 	}
 	// The cluster that issued this server's token also issues its callers' tokens.
 	var own jwt.Claims

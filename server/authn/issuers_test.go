@@ -430,3 +430,16 @@ func TestStoredIdentityFollowsTheAuthFile(t *testing.T) {
 		require.ErrorContains(t, err, "changed or removed")
 	})
 }
+
+func TestA4ReloadSucceedsOnceAnIssuersFileAppears(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f, i := newFiles(t), newIssuer(t, "a")
+		r := f.run()
+		f.oneIssuer("url: 'https://a', key-file: keys")
+		advance(time.Minute)
+		r.rejects(authn.Invalid, i.sign(nil))
+		f.beside("keys", publicPEM(t, i.key.Load()))
+		advance(time.Second)
+		r.accepts(i.sign(nil))
+	})
+}

@@ -97,17 +97,22 @@ func (f *watchedFile) load(s snapshot) error {
 
 // watch polls the file and loads each change until ctx ends.
 func (f *watchedFile) watch(ctx context.Context, log *slog.Logger) {
-	current := f.attempted
+	current, failed := f.attempted, false
 	for retry.Sleep(ctx, pollInterval) == nil {
 		previous := current
 		current = f.read()
 		// A partly written file might parse without error, so load the file only after two
-		// consecutive reads return the same contents.
-		if !reflect.DeepEqual(current, previous) || reflect.DeepEqual(current, f.attempted) {
+		// consecutive reads return the same contents. Repeat a failed load, because the cause may be
+		// another file that this one names.
+		repeated := reflect.DeepEqual(current, f.attempted)
+		if !reflect.DeepEqual(current, previous) || repeated && !failed {
 			continue
 		}
-		if err := f.load(current); err != nil {
-			log.ErrorContext(ctx, "reload failed; keeping the previous credentials", "file", f.label, "error", err)
+		err := f.load(current)
+		if failed = err != nil; failed {
+			if !repeated {
+				log.ErrorContext(ctx, "reload failed; keeping the previous credentials", "file", f.label, "error", err)
+			}
 			f.usable.Set(0)
 			continue
 		}
