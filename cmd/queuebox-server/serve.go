@@ -253,6 +253,8 @@ func (c *serveCmd) serverConfig(store storage.Store, logger *slog.Logger) server
 	cfg.PrincipalLimits.Rate = c.PrincipalRate
 	cfg.PrincipalLimits.Waiters = c.PrincipalWaiters
 	cfg.PrincipalLimits.Streams = c.PrincipalStreams
+	cfg.PrincipalLimits.Queues = c.PrincipalQueues
+	cfg.PrincipalLimits.Messages = c.PrincipalMessages
 	cfg.AuditLogger = slog.New(allLevels{logger.Handler()})
 	cfg.MaxConnectionAge = c.MaxConnectionAge
 	cfg.QueueLabels = c.QueueLabels

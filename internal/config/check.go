@@ -85,6 +85,8 @@ func (o *Options) Check() error {
 		{"principal-rate", o.PrincipalRate >= 0 && o.PrincipalRate <= 1e9, "0 to 1000000000"},
 		{"principal-waiters", o.PrincipalWaiters >= 0, "0 or more"},
 		{"principal-streams", o.PrincipalStreams >= 0, "0 or more"},
+		{"principal-queues", o.PrincipalQueues >= 0, "0 or more"},
+		{"principal-messages", o.PrincipalMessages >= 0, "0 or more"},
 		{"max-client-connections", o.MaxClientConnections > 0, "more than 0"},
 		{"max-buffer-bytes", o.MaxBufferBytes > 0, "more than 0"},
 		{"max-stream-bytes", o.MaxStreamBytes > 0, "more than 0"},

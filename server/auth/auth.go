@@ -68,9 +68,9 @@ func (g *Grant) UnmarshalText(text []byte) (err error) {
 	return err
 }
 
-// matches reports whether g.Pattern matches a queue name. Unlike path.Match, it gives no special
+// Matches reports whether g.Pattern matches a queue name. Unlike path.Match, it gives no special
 // meaning to "/", "?", "[" or a backslash, all of which are valid in queue names.
-func (g Grant) matches(name string) bool {
+func (g Grant) Matches(name string) bool {
 	literal, pattern, wildcard := strings.Cut(g.Pattern, "*")
 	if !wildcard {
 		return name == literal
@@ -100,14 +100,22 @@ type Limits struct {
 	Waiters int `json:"waiters,omitempty" yaml:"waiters,omitempty"`
 	// Streams is the maximum number of open Work and Heartbeat streams.
 	Streams int `json:"streams,omitempty" yaml:"streams,omitempty"`
+	// Queues is the maximum number of existing queues that the principal has created, on any
+	// replica. If it is zero in the server's defaults too, the principal may have as many as it
+	// leaves free for others.
+	Queues int `json:"queues,omitempty" yaml:"queues,omitempty"`
+	// Messages is the maximum number of unfinished messages in all queues to which the principal
+	// may add messages.
+	Messages int `json:"messages,omitempty" yaml:"messages,omitempty"`
 }
 
 // Validate returns an error unless every field is zero, a finite positive number or [Unlimited].
 func (l Limits) Validate() error {
-	for _, n := range []float64{l.Rate, float64(l.Waiters), float64(l.Streams)} {
+	for _, n := range []float64{l.Rate, float64(l.Waiters), float64(l.Streams), float64(l.Queues), float64(l.Messages)} {
 		if math.IsNaN(n) || math.IsInf(n, 0) || n < 0 && n != Unlimited {
-			return fmt.Errorf("limits are rate %v, waiters %d and streams %d; each must be a positive number, 0 for the default or -1 for no limit",
-				l.Rate, l.Waiters, l.Streams)
+			return fmt.Errorf("limits are rate %v, waiters %d, streams %d, queues %d and messages %d; "+
+				"each must be a positive number, 0 for the default or -1 for no limit",
+				l.Rate, l.Waiters, l.Streams, l.Queues, l.Messages)
 		}
 	}
 	return nil
@@ -137,7 +145,7 @@ type Principal struct {
 // Unrestricted returns a principal that has the admin role on all queues and no limits. It is
 // intended for in-process callers.
 func Unrestricted(name string) *Principal {
-	return &Principal{Name: name, Grants: []Grant{{Admin, "*"}}, Limits: Limits{Unlimited, Unlimited, Unlimited}}
+	return &Principal{Name: name, Grants: []Grant{{Admin, "*"}}, Limits: Limits{Unlimited, Unlimited, Unlimited, Unlimited, Unlimited}}
 }
 
 // Owner returns the name under which p's use of shared resources is accounted. It is empty for a
@@ -158,7 +166,7 @@ func (p *Principal) Ended(now time.Time) bool {
 // Allows reports whether one of p's grants gives it the role on the named queue.
 func (p *Principal) Allows(role Role, queue string) bool {
 	for _, g := range p.Grants {
-		if g.Role.Includes(role) && g.matches(queue) {
+		if g.Role.Includes(role) && g.Matches(queue) {
 			return true
 		}
 	}

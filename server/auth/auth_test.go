@@ -19,7 +19,7 @@ func TestPatterns(t *testing.T) {
 	for _, pattern := range words {
 		want := regexp.MustCompile("^" + strings.ReplaceAll(pattern, "*", ".*") + "$")
 		for _, name := range words {
-			if got := (Grant{Pattern: pattern}).matches(name); got != want.MatchString(name) {
+			if got := (Grant{Pattern: pattern}).Matches(name); got != want.MatchString(name) {
 				t.Fatalf("pattern %q, name %q: got %t", pattern, name, got)
 			}
 		}

@@ -206,7 +206,7 @@ func (a *auditLog) record(ctx context.Context, p *auth.Principal, action, queue 
 	if err != nil {
 		failure := AsError(err)
 		reason := failure.Reason
-		if len(failure.Violations) > 0 || rejectionOutcome(reason) != "" {
+		if len(failure.Violations) > 0 || rejectionOutcome(reason) != "" || failure.Metadata["limit"] != "" {
 			return
 		}
 		if errors.Is(err, ctx.Err()) {

@@ -54,10 +54,15 @@ type Caller struct {
 	// OmitResults makes [Inspector.FindMessage] return a result only together with the payload. A
 	// caller that would not use the result sets it, because the audit log records each one returned.
 	OmitResults bool
+	// UnlimitedFollowUps exempts the caller's follow-up messages from max_messages and from the
+	// principal's limits. The relay's routers set it.
+	UnlimitedFollowUps bool
 
 	action action // the operation in progress; set by env.begin
 	// onlyQueueID, if set, makes an enqueue fail instead of reaching a later queue with the same name (SC8).
 	onlyQueueID int64
+	// onBehalfOf, if set, is the principal whose quota a schedule's message uses.
+	onBehalfOf *auth.Principal
 }
 
 // validate rejects a FairnessKey that is not comparable. The broker would otherwise panic on using
@@ -87,23 +92,24 @@ type Broker struct {
 
 // env holds the dependencies shared by the types that Broker embeds.
 type env struct {
-	cfg      Config
-	log      *slog.Logger
-	now      func() time.Time
-	metrics  *metrics
-	clock    *dbClock
-	tracer   *tracer
-	catalog  *catalog
-	counts   *counts.Cache
-	refused  *refusedCache
-	limits   *principalLimits
-	auditLog *auditLog
-	keyed    *maintenance.KeyedQueues
-	dispatch *dispatch.Dispatcher
-	leases   *lease.Table
-	workers  *presence.Exchange
-	finishes waitTable
-	guard    *storeGuard
+	cfg       Config
+	log       *slog.Logger
+	now       func() time.Time
+	metrics   *metrics
+	clock     *dbClock
+	tracer    *tracer
+	catalog   *catalog
+	counts    *counts.Cache
+	refused   *refusedCache
+	limits    *principalLimits
+	auditLog  *auditLog
+	keyed     *maintenance.KeyedQueues
+	dispatch  *dispatch.Dispatcher
+	leases    *lease.Table
+	workers   *presence.Exchange
+	finishes  waitTable
+	creations creations
+	guard     *storeGuard
 	// destinationOutage describes why a queue's messages cannot be delivered to an external system,
 	// such as a webhook. It is nil until [Broker.ReportOutages] sets it.
 	destinationOutage func(queue string) string
@@ -133,6 +139,7 @@ func New(cfg Config) (*Broker, error) {
 	e.life, b.stop = context.WithCancel(context.Background())
 	e.workers = presence.NewExchange(store, cfg.Replica, now)
 	e.catalog = newCatalog(e, store)
+	e.creations.usage = newCache(now, catalogTTL, statementTimeout, e.countCreated)
 	e.limits = &principalLimits{defaults: cfg.PrincipalLimits, now: now, byName: map[string]*usage{}}
 	e.auditLog = newAuditLog(&cfg, e.metrics)
 	e.leases = lease.New(lease.Config{Now: now, CheckClaims: store.CheckClaims, StatementTimeout: statementTimeout, Logger: e.log})

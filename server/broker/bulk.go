@@ -69,7 +69,8 @@ type BulkResult struct {
 	ResumeToken string
 }
 
-// Redrive returns dead messages to the pending state, oldest first.
+// Redrive returns dead messages to the pending state, oldest first. It stops when the queue or the
+// principal has no room, and fails with [ReasonQueueFull] if it redrove nothing.
 func (o *Operator) Redrive(ctx context.Context, c Caller, r RedriveRequest) (res BulkResult, err error) {
 	defer wrapError(ctx, &err)
 	if err := o.begin(ctx, &c, actRedrive); err != nil {
@@ -90,7 +91,14 @@ func (o *Operator) Redrive(ctx context.Context, c Caller, r RedriveRequest) (res
 
 	var step time.Duration
 	job.counter = o.metrics.queue(r.Queue).redriven
-	job.page = func(ctx context.Context, after int64, limit int, done int64, dryRun bool) (storage.BatchResult, error) {
+	job.page = func(ctx context.Context, after int64, limit int, done int64, dryRun bool) (page storage.BatchResult, err error) {
+		if !dryRun {
+			var held reservation
+			defer o.releaseCounts(&held, func(int64) int64 { return int64(page.Count) })
+			if limit, err = job.reserveRedrive(ctx, &held, limit); err != nil {
+				return page, err
+			}
+		}
 		return o.store.Redrive(ctx, storage.RedriveParams{
 			Filter: job.filter, After: after, Limit: limit, DryRun: dryRun,
 			Delay: time.Duration(done) * step, Step: step, MaxAttempts: r.MaxAttempts,
@@ -109,6 +117,24 @@ func (o *Operator) Redrive(ctx context.Context, c Caller, r RedriveRequest) (res
 		job.req.MaxMessages, step = counted.Count, r.Spread/time.Duration(counted.Count)
 	}
 	return job.run(ctx, r.DryRun)
+}
+
+// reserveRedrive reserves room for at least one and at most n messages, and returns their number.
+func (j *bulkJob) reserveRedrive(ctx context.Context, held *reservation, n int) (int, error) {
+	q := j.queue
+	if q.Ordering == storage.OrderingBlockOnDead {
+		q.MaxMessages = 0 // the messages that fill the queue may be waiting for this redrive
+	}
+	for ; ; n /= 2 {
+		err := j.reserveQuota(ctx, &j.caller, held, int64(n), "")
+		if err == nil {
+			err = j.reserveIn(ctx, held, &q, int64(n))
+		}
+		if err == nil || n == 1 || AsError(err).Reason != ReasonQueueFull {
+			return n, j.overQuota(ctx, &j.caller, q.Name, err)
+		}
+		j.release(held, nil, nil)
+	}
 }
 
 // Purge permanently deletes messages. It never deletes a message in the processing state.
@@ -218,6 +244,7 @@ type bulkJob struct {
 	*env
 	caller  Caller
 	req     BulkRequest
+	queue   storage.Queue
 	filter  storage.ListMessagesParams
 	noMatch bool // nothing can match: every message id in the filter belongs to another queue
 	// page processes up to limit messages in one storage call. The after argument is the cursor
@@ -243,7 +270,7 @@ func (o *Operator) newBulkJob(ctx context.Context, c Caller, v *validator, r Bul
 	if err != nil {
 		return nil, err
 	}
-	j := &bulkJob{env: o.env, caller: c, req: r, filter: filter, began: o.now()}
+	j := &bulkJob{env: o.env, caller: c, req: r, queue: q, filter: filter, began: o.now()}
 	j.noMatch = !restrict(&j.filter, q, refs)
 	timeout := bulkTimeout
 	if deadline, ok := ctx.Deadline(); ok {

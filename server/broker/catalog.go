@@ -257,12 +257,17 @@ func (r resolver) findTargets(ctx context.Context, ms []NewMessage, found map[st
 
 // createTargets creates the queues that findTargets reported missing and sets the QueueID of every
 // message. *budget is the number of queues that the request may still create. Queue creation cannot
-// be rolled back, so createTargets checks *budget and MaxQueues first. On failure it returns the
+// be rolled back, so createTargets checks *budget and the limits first. On failure it returns the
 // index of a message whose queue was not created.
 func (r resolver) createTargets(ctx context.Context, ms []NewMessage, missing []int, found map[string]storage.Queue, budget *int) (int, error) {
 	cfg := &r.catalog.env.cfg
 	if !cfg.CreateQueues || r.caller.ExistingQueuesOnly {
 		return missing[0], queueNotFound(ms[missing[0]].Queue)
+	}
+	for _, i := range missing {
+		if limit := cfg.QueueDefaults.MaxMessages; limit > 0 && countFor(ms, ms[i].Queue) > limit {
+			return i, queueFull(ms[i].Queue, 0, limit)
+		}
 	}
 	if len(missing) > *budget {
 		i := missing[*budget]
@@ -272,6 +277,11 @@ func (r resolver) createTargets(ctx context.Context, ms []NewMessage, missing []
 	if len(missing) > 1 && cfg.MaxQueues > 0 {
 		if err := r.catalog.checkLimit(ctx, ms, missing); err != nil {
 			return missing[0], err
+		}
+	}
+	if len(missing) > 1 {
+		if _, err := r.catalog.env.checkQueueQuota(ctx, &r.caller, ms[missing[0]].Queue, len(missing)); err != nil {
+			return missing[0], r.catalog.env.overQuota(ctx, &r.caller, ms[missing[0]].Queue, err)
 		}
 	}
 	for _, i := range missing {
@@ -332,8 +342,8 @@ func (c *catalog) all(ctx context.Context) (all []storage.Queue, _ error) {
 // first, ensure returns that queue.
 func (r resolver) ensure(ctx context.Context, name string) (storage.Queue, error) {
 	e, created := r.catalog.env, false
-	q, err := r.direct(ctx, name, func(ctx context.Context, store storage.Queues) (storage.Queue, error) {
-		q, err := store.CreateQueue(ctx, name, e.cfg.QueueDefaults, e.cfg.MaxQueues)
+	q, err := r.direct(ctx, name, func(ctx context.Context, _ storage.Queues) (storage.Queue, error) {
+		q, err := e.createQueue(ctx, &r.caller, name, e.cfg.QueueDefaults)
 		if errors.Is(err, storage.ErrQueueExists) {
 			existing, err := r.catalog.byName.reload(ctx, name)
 			if err != nil {

@@ -53,8 +53,8 @@ type Config struct {
 	CreateQueues bool
 	// MaxQueues limits the number of queues, however they are created. Zero means no limit.
 	MaxQueues int
-	// MaxSchedules limits the stored schedules of each queue. Concurrent requests can exceed it
-	// slightly. Zero means no limit.
+	// MaxSchedules limits the stored schedules of each queue and of each principal. Concurrent
+	// requests can exceed it slightly. Zero means no limit.
 	MaxSchedules int
 	// QueueDefaults holds the default queue settings. They apply to queues that an enqueue creates
 	// and to unset fields of QueueSpec.Settings.

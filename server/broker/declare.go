@@ -65,7 +65,7 @@ func (qs *Queues) DeclareQueue(ctx context.Context, c Caller, d Declaration) (re
 			case invalid != nil:
 				return q, invalid
 			case missing:
-				q, err = qs.create(ctx, store, d.Name, s)
+				q, err = qs.create(ctx, &c, store, d.Name, s)
 			default:
 				q, err = store.UpdateQueue(ctx, d.Name, s, q.Version)
 			}

@@ -10,16 +10,21 @@ import (
 
 // resolveFollowUps looks up or creates the destination queues of s.FollowUps, the messages to
 // enqueue when s completes its message. i is the index of s in the request. resolveFollowUps
-// reports whether s should be sent to storage.
+// reserves room for them in held, and reports whether s should be sent to storage.
 //
 // Before it creates a queue, resolveFollowUps verifies the claim, because a failed settlement does
 // not undo the creation. Without this check, a caller with stale or forged claim tokens could create
-// queues until MaxQueues is reached.
-func (b *settleBatch) resolveFollowUps(ctx context.Context, i int, s *storage.Settlement) (bool, error) {
+// queues until MaxQueues is reached. It also verifies the claim before it refuses s for a limit,
+// because a repeated completion needs no room (S5).
+func (b *settleBatch) resolveFollowUps(ctx context.Context, i int, s *storage.Settlement, held *reservation) (bool, error) {
 	r, queues := b.resolver(b.caller.as(actFollowUp)), make(map[string]storage.Queue, 1)
 	missing, err := r.findTargets(ctx, s.FollowUps, queues)
-	if err != nil || len(missing) == 0 {
-		return err == nil, err
+	if err != nil {
+		return false, err
+	}
+	refusal := b.admitFollowUps(ctx, i, s.FollowUps, queues, held)
+	if refusal == nil && len(missing) == 0 {
+		return true, nil
 	}
 	if slices.ContainsFunc(b.pending, func(p storage.Settlement) bool { return p.Ref == s.Ref && p.Token == s.Token }) {
 		b.postponed = append(b.postponed, i)
@@ -48,25 +53,61 @@ func (b *settleBatch) resolveFollowUps(ctx context.Context, i int, s *storage.Se
 		return false, nil
 	}
 
+	if refusal != nil {
+		item.Err = b.noRoom(ctx, i, refusal)
+		return false, nil
+	}
 	if k := conflictingKey(s.FollowUps); k >= 0 {
 		item.Err = b.followUpError(i, k, "idempotency_key", keyReused())
 		b.metrics.settled(b.queue.Name, storage.ItemKeyReused, storage.OutcomeNone, 1)
 		return false, nil
 	}
 	if b.rejectedQueueCount > 0 && len(missing) >= b.rejectedQueueCount {
-		item.Err = b.followUpError(i, missing[0], "queue", queueLimit(s.FollowUps[missing[0]].Queue, b.cfg.MaxQueues))
+		item.Err = b.followUpError(i, missing[0], "queue", b.queueRejection)
 		return false, nil
 	}
 	k, err := r.createTargets(ctx, s.FollowUps, missing, queues, &b.queueBudget)
 	if e, ok := errors.AsType[*Error](err); ok {
 		if e.Reason == ReasonQueueLimit {
-			b.rejectedQueueCount = len(missing)
+			b.rejectedQueueCount, b.queueRejection = len(missing), e
 		}
 		item.Err = b.followUpError(i, k, "queue", e)
 		return false, nil
 	}
-	return err == nil, err
+	if err == nil && !b.caller.UnlimitedFollowUps {
+		if refusal := b.reserve(ctx, held, queues, s.FollowUps, b.in[i].Queue); refusal != nil {
+			item.Err = b.noRoom(ctx, i, refusal)
+		}
+	}
+	return err == nil && item.Err == nil, err
 }
+
+// admitFollowUps applies the limits of an enqueue to the follow-ups ms of item i (A17). All
+// follow-ups of a request count as one call, like a batch.
+func (b *settleBatch) admitFollowUps(ctx context.Context, i int, ms []NewMessage, queues map[string]storage.Queue, held *reservation) error {
+	if b.caller.UnlimitedFollowUps {
+		return nil
+	}
+	if p := b.caller.Principal; p != nil && !b.rateChecked {
+		b.rateChecked, b.rateRefusal = true, b.limits.allow(p, callBudget)
+	}
+	if b.rateRefusal != nil {
+		return b.rateRefusal
+	}
+	if err := b.reserveQuota(ctx, &b.caller, held, int64(len(ms)), b.in[i].Queue); err != nil {
+		return err
+	}
+	return b.reserve(ctx, held, queues, ms, b.in[i].Queue)
+}
+
+// noRoom returns the error for item i, whose follow-ups a limit has refused.
+func (b *settleBatch) noRoom(ctx context.Context, i int, refusal error) error {
+	e := AsError(b.overQuota(ctx, new(b.caller.as(actFollowUp)), b.in[i].Queue, refusal)).at(b.path(i) + "follow_ups")
+	e.Message += stillHeld
+	return e
+}
+
+const stillHeld = "; the message was not completed and the claim is still held"
 
 // verifyClaim checks a claim in the database. The result has Status ItemApplied if the claim is
 // held and its lease has not expired.
@@ -103,7 +144,7 @@ func (b *settleBatch) verifyClaim(ctx context.Context, claim storage.HeldClaim) 
 // of the settlement and k the index of the follow-up.
 func (b *settleBatch) followUpError(i, k int, field string, e *Error) error {
 	e = e.at(b.path(i) + itemPrefix("follow_ups", k) + field)
-	e.Message += "; the message was not completed and the claim is still held"
+	e.Message += stillHeld
 	return e
 }
 

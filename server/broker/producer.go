@@ -87,15 +87,18 @@ func (p *Producer) insert(ctx context.Context, c Caller, list string, ms []NewMe
 	// Reserve capacity first, so that no queue is created for a request that fails because an
 	// existing queue is full.
 	var held reservation
-	defer func() { p.release(held, ms, res) }()
-	if err := p.reserve(ctx, &held, queues, ms); err != nil {
+	defer p.release(&held, ms, func(i int) bool { return i < len(res.Items) && res.Items[i].Status == storage.EnqueueInserted })
+	if err := p.reserveQuota(ctx, &c, &held, int64(len(ms)), ""); err != nil {
+		return res, p.overQuota(ctx, &c, ms[0].Queue, err)
+	}
+	if err := p.reserve(ctx, &held, queues, ms, ""); err != nil {
 		return res, err
 	}
 	if len(missing) > 0 {
 		if err := p.createQueues(ctx, c, list, ms, missing, queues); err != nil {
 			return res, err
 		}
-		if err := p.reserve(ctx, &held, queues, ms); err != nil {
+		if err := p.reserve(ctx, &held, queues, ms, ""); err != nil {
 			return res, err
 		}
 	}
@@ -119,13 +122,6 @@ func (p *Producer) insert(ctx context.Context, c Caller, list string, ms []NewMe
 func (p *Producer) createQueues(ctx context.Context, c Caller, list string, ms []NewMessage, missing []int, queues map[string]storage.Queue) error {
 	if i := conflictingKey(ms); i >= 0 {
 		return batchKeyReused(i, len(ms))
-	}
-	if limit := p.cfg.QueueDefaults.MaxMessages; limit > 0 && p.cfg.CreateQueues {
-		for _, i := range missing {
-			if countFor(ms, ms[i].Queue) > limit {
-				return queueFull(ms[i].Queue, 0, limit)
-			}
-		}
 	}
 	i, err := p.resolver(c).createTargets(ctx, ms, missing, queues, new(MaxNewQueues))
 	if e, ok := errors.AsType[*Error](err); ok && e.Field != "" {

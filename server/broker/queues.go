@@ -50,7 +50,7 @@ func ETag(q storage.Queue) string {
 func formatETag(n uint64) string { return "v" + strconv.FormatUint(n, 10) }
 
 // CreateQueue creates a queue. It fails with [ReasonQueueExists] if the name is in use, or with
-// [ReasonQueueLimit] if there are already Config.MaxQueues queues.
+// [ReasonQueueLimit] at Config.MaxQueues or the principal's quota.
 func (qs *Queues) CreateQueue(ctx context.Context, c Caller, spec QueueSpec) (q storage.Queue, err error) {
 	defer wrapError(ctx, &err)
 	if err := qs.begin(ctx, &c, actCreateQueue); err != nil {
@@ -69,13 +69,13 @@ func (qs *Queues) CreateQueue(ctx context.Context, c Caller, spec QueueSpec) (q 
 		return q, err
 	}
 	return qs.resolver(c).direct(ctx, spec.Name, func(ctx context.Context, store storage.Queues) (storage.Queue, error) {
-		return qs.create(ctx, store, spec.Name, s)
+		return qs.create(ctx, &c, store, spec.Name, s)
 	})
 }
 
 // create creates a queue whose settings someone has chosen.
-func (qs *Queues) create(ctx context.Context, store storage.Queues, name string, s storage.QueueSettings) (storage.Queue, error) {
-	q, err := store.CreateQueue(ctx, name, s, qs.cfg.MaxQueues)
+func (qs *Queues) create(ctx context.Context, c *Caller, store storage.Queues, name string, s storage.QueueSettings) (storage.Queue, error) {
+	q, err := qs.createQueue(ctx, c, name, s)
 	if err != nil {
 		return q, err
 	}
@@ -138,6 +138,7 @@ func (qs *Queues) DeleteQueue(ctx context.Context, c Caller, name string, force 
 	if err == nil {
 		qs.dispatch.Announce(q.ID, time.Time{}) // wake waiting claim requests so that they notice the deletion
 		qs.counts.Forget(q.ID)
+		qs.creations.deleted.Add(1)
 		qs.wakeCleanup()
 	}
 	return q, err

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/queuebox/queuebox/server/auth"
 	"github.com/queuebox/queuebox/server/broker/internal/schedule"
 	"github.com/queuebox/queuebox/storage"
 )
@@ -176,7 +177,11 @@ func (s *Schedules) enqueueTick(ctx context.Context, d *schedule.Definition, fil
 			return schedule.Skipped, nil
 		}
 	}
-	res, err := s.enqueueScheduled(ctx, d, file, m)
+	var owner *auth.Principal
+	if o := d.Owner; o.Name != "" {
+		owner = &auth.Principal{Name: o.Name, Grants: o.Grants, Limits: auth.Limits{Messages: o.Messages}}
+	}
+	res, err := s.enqueueScheduled(ctx, owner, d, file, m)
 	switch {
 	case err != nil && AsError(err).Reason == ReasonIdempotencyKeyReused:
 		return schedule.Duplicate, nil // enqueued with another definition
@@ -195,12 +200,14 @@ func (s *Schedules) enqueueTick(ctx context.Context, d *schedule.Definition, fil
 	return schedule.Enqueued, nil
 }
 
-func (s *Schedules) enqueueScheduled(ctx context.Context, d *schedule.Definition, file *FileSchedule, m NewMessage) (res EnqueueResult, err error) {
+// enqueueScheduled enqueues m within the quota of payer, which may be nil.
+func (s *Schedules) enqueueScheduled(ctx context.Context, payer *auth.Principal, d *schedule.Definition, file *FileSchedule, m NewMessage) (res EnqueueResult, err error) {
 	if file == nil {
 		id := scheduleQueueID(d.ID)
-		return s.broker.EnqueueOne(ctx, Caller{Principal: s.caller.Principal, FairnessKey: id, onlyQueueID: id}, m)
+		return s.broker.EnqueueOne(ctx, Caller{Principal: s.caller.Principal, FairnessKey: id, onlyQueueID: id, onBehalfOf: payer}, m)
 	}
 	err = file.Enqueue(ctx, m, func(c Caller) (err error) {
+		c.onBehalfOf = payer
 		res, err = s.broker.EnqueueOne(ctx, c, m)
 		return err
 	})

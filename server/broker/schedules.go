@@ -288,6 +288,9 @@ func (s *Schedules) PutSchedule(ctx context.Context, c Caller, spec ScheduleSpec
 	if err := v.err(); err != nil {
 		return Schedule{}, err
 	}
+	if p := c.Principal; p != nil {
+		d.Owner = schedule.Owner{Name: p.Name, Grants: p.Grants, Messages: p.Limits.Messages}
+	}
 	return s.change(ctx, c, spec.Queue, spec.Name, func(f *foundSchedule) (*schedule.Definition, error) {
 		d.Paused, d.Since = f.def != nil && f.def.Paused, time.Time{}
 		if f.def != nil && f.def.SameTicks(d) {
@@ -299,6 +302,11 @@ func (s *Schedules) PutSchedule(ctx context.Context, c Caller, spec ScheduleSpec
 
 // admit checks that f.queue can take the schedule. It creates the queue if necessary.
 func (s *Schedules) admit(ctx context.Context, c Caller, f *foundSchedule, spec *ScheduleSpec) (err error) {
+	name, limit := c.Principal.Owner(), s.cfg.MaxSchedules
+	if _, tenant := s.quotas(c.Principal); tenant && limit > 0 && (f.def == nil || f.def.Owner.Name != name) && s.runner.Owned(name) >= limit {
+		return s.overQuota(ctx, &c, spec.Queue,
+			errorf(ReasonScheduleLimit, "principal %q has reached the limit of %d stored schedules; delete one", name, limit).with("limit", "schedules"))
+	}
 	if f.queue.ID == 0 {
 		if !s.cfg.CreateQueues || c.ExistingQueuesOnly {
 			return queueNotFound(spec.Queue)
@@ -390,7 +398,7 @@ func (s *Schedules) RunSchedule(ctx context.Context, c Caller, queue, name, idem
 	}
 	m := f.def.Message(now)
 	m.IdempotencyKey, m.AvailableTime = idempotencyKey, time.Time{}
-	res, err := s.enqueueScheduled(ctx, f.def, f.file, m)
+	res, err := s.enqueueScheduled(ctx, c.Principal, f.def, f.file, m)
 	if err == nil {
 		return wireid.Message(res.Items[0].Ref), nil
 	} else if AsError(err).Reason != ReasonIdempotencyKeyReused { // a retry has another scheduled-time

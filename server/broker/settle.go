@@ -171,6 +171,12 @@ type settleBatch struct {
 	// check, this field records how many new queues the item needed. Later items that need at least
 	// as many are rejected immediately.
 	rejectedQueueCount int
+	queueRejection     *Error
+	// rateRefusal is the result of counting the request's follow-ups toward the call rate.
+	rateChecked bool
+	rateRefusal *Error
+	// held maps an index in pending to the room reserved for that settlement's follow-ups.
+	held map[int]*reservation
 }
 
 // settle validates and applies ss. The result has an item for every settlement even if the whole
@@ -180,6 +186,7 @@ func (w *Worker) settle(ctx context.Context, c Caller, list string, ss []Settlem
 		Worker: w, caller: c, list: list, in: ss, out: SettleResult{Items: make([]Settled, len(ss))},
 		pending: make([]storage.Settlement, 0, len(ss)), index: make([]int, 0, len(ss)), queueBudget: MaxNewQueues,
 	}
+	defer b.releaseHeld(nil, nil)
 	for i := range ss {
 		b.out.Items[i].Claim = ss[i].Claim
 	}
@@ -241,9 +248,15 @@ func (b *settleBatch) add(ctx context.Context, i int) (err error) {
 	}
 	if len(s.FollowUps) > 0 {
 		s.FollowUps = inheritTrace(ctx, s.FollowUps)
-		if ok, err := b.resolveFollowUps(ctx, i, &s); !ok {
+		held := new(reservation)
+		if ok, err := b.resolveFollowUps(ctx, i, &s, held); !ok {
+			b.release(held, nil, nil)
 			return err
 		}
+		if b.held == nil {
+			b.held = map[int]*reservation{}
+		}
+		b.held[len(b.pending)] = held
 	}
 	b.pending, b.index = append(b.pending, s), append(b.index, i)
 	return nil
@@ -269,8 +282,10 @@ func (b *settleBatch) flush(ctx context.Context) error {
 	b.pending, b.index = nil, nil
 	results, now, err := b.batcher.Settle(ctx, b.caller.FairnessKey, sent)
 	if err != nil {
+		b.releaseHeld(nil, nil)
 		return err
 	}
+	b.releaseHeld(sent, results)
 	for _, id := range b.timeLimited {
 		b.markTimedOut(ctx, id, len(sent), func(k int) (storage.Ref, *storage.LostCause) { return sent[k].Ref, &results[k].Cause })
 	}
@@ -307,6 +322,18 @@ func (b *settleBatch) flush(ctx context.Context) error {
 	b.recordAttempts(sent, results, index)
 	b.announceSettled(sent, results, now)
 	return nil
+}
+
+// releaseHeld ends the reservations for follow-ups. Its arguments are nil if nothing was applied.
+func (b *settleBatch) releaseHeld(sent []storage.Settlement, results []storage.Settled) {
+	for k, held := range b.held {
+		var ms []NewMessage
+		if results != nil && results[k].Status == storage.ItemApplied {
+			ms = sent[k].FollowUps
+		}
+		b.release(held, ms, func(i int) bool { return !results[k].Duplicates[i] })
+	}
+	b.held = nil
 }
 
 // announceSettled stops tracking the settled leases. It wakes waiting claim requests if a message

@@ -53,10 +53,12 @@ type Cache struct {
 	cfg    Config
 	life   context.Context //nolint:containedctx // a count is shared, so it ends with the broker and not with its caller
 	scopes [scopeCount]costcache.Cache[int64, count]
+	totals costcache.Cache[Patterns, offsets]
 	survey survey
 
-	mu      sync.Mutex
-	changes map[int64]*changes // only for queues in which Reserve was called
+	mu       sync.Mutex
+	changes  map[int64]*changes // only for queues that a limit covers
+	reserved map[Patterns]int64
 }
 
 type count struct {
@@ -67,7 +69,8 @@ type count struct {
 
 // New returns an empty Cache. Its running counts are aborted when life ends.
 func New(life context.Context, cfg Config) *Cache {
-	c := &Cache{cfg: cfg, life: life, changes: map[int64]*changes{}}
+	c := &Cache{cfg: cfg, life: life, changes: map[int64]*changes{}, reserved: map[Patterns]int64{}}
+	c.totals.Load, c.totals.MinTTL, c.totals.Now, c.totals.Recovered = c.countAll, sizeTTL, cfg.Now, cfg.Recovered
 	c.survey.queues, c.survey.listed = map[int64]listedQueue{}, cfg.Now()
 	for s := range scopeCount {
 		c.scopes[s].Now, c.scopes[s].Recovered = cfg.Now, cfg.Recovered

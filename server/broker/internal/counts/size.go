@@ -22,6 +22,14 @@ func (c *Cache) net(queueID int64) int64 {
 	return 0
 }
 
+// track returns a queue's changes, and starts to record them if necessary. c.mu must be held.
+func (c *Cache) track(queueID int64) *changes {
+	if c.changes[queueID] == nil {
+		c.changes[queueID] = &changes{}
+	}
+	return c.changes[queueID]
+}
+
 // Size returns the estimated number of unfinished messages in a queue. It takes the count to be
 // zero while the queue's first count is still running after a second.
 func (c *Cache) Size(ctx context.Context, queueID int64) (int64, error) {
@@ -38,11 +46,7 @@ func (c *Cache) Reserve(ctx context.Context, queueID, n, limit int64) (have int6
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	d := c.changes[queueID]
-	if d == nil {
-		d = &changes{}
-		c.changes[queueID] = d
-	}
+	d := c.track(queueID)
 	have = max(0, counted.Live()+d.net-counted.net) + d.reserved
 	if ok = have+n <= limit; ok {
 		d.reserved += n
@@ -54,7 +58,8 @@ func (c *Cache) Reserve(ctx context.Context, queueID, n, limit int64) (have int6
 func (c *Cache) Release(queueID, reserved, inserted int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if d := c.changes[queueID]; d != nil {
+	if inserted > 0 || c.changes[queueID] != nil {
+		d := c.track(queueID)
 		d.reserved, d.net = d.reserved-reserved, d.net+inserted
 	}
 }

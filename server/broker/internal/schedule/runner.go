@@ -113,7 +113,7 @@ func (r *Runner) Set(id string, d *Definition) {
 		e.err = nil // the tick that failed is no longer due
 	}
 	e.def, e.tick, e.retry = *d, time.Time{}, time.Time{}
-	e.def.Payload, e.def.Attributes = nil, nil
+	e.def.Payload, e.def.Attributes, e.def.Owner.Grants = nil, nil, nil
 	r.signal()
 }
 
@@ -145,6 +145,18 @@ func (r *Runner) Len() (all, failing int) {
 		}
 	}
 	return len(r.entries), failing
+}
+
+// Owned returns the number of schedules whose owner has the given name.
+func (r *Runner) Owned(name string) (n int) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, e := range r.entries {
+		if e.def.Owner.Name == name {
+			n++
+		}
+	}
+	return n
 }
 
 // Err returns the failure of a schedule's latest attempt to enqueue a tick, if any.

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/queuebox/queuebox/internal/duration"
+	"github.com/queuebox/queuebox/server/auth"
 	"github.com/queuebox/queuebox/storage"
 )
 
@@ -70,6 +71,9 @@ type Definition struct {
 	Paused bool `json:"paused,omitempty"`
 	// Since is the time after which a stored schedule has ticks (SC7).
 	Since time.Time `json:"since,omitzero"`
+	// Owner is the principal that last stored the schedule, as it was then. The schedule and its
+	// messages count toward its quotas (A17).
+	Owner Owner `json:"owner,omitzero"`
 
 	// ID identifies the schedule in a Runner, and Version changes whenever the definition does.
 	ID      string `json:"-"`
@@ -78,6 +82,13 @@ type Definition struct {
 	timing string
 	zone   *time.Location
 	next   ticks // nil unless Compile has succeeded
+}
+
+// Owner holds the parts of a principal that determine its quotas.
+type Owner struct {
+	Name     string       `json:"name"`
+	Grants   []auth.Grant `json:"grants"`
+	Messages int          `json:"messages,omitempty"`
 }
 
 // Problem describes an invalid Spec.

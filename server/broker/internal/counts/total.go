@@ -1,0 +1,83 @@
+package counts
+
+import (
+	"context"
+	"strings"
+
+	"github.com/queuebox/queuebox/server/auth"
+)
+
+// queueRows is the cost of counting an empty queue, as a number of rows.
+const queueRows = 500
+
+// Patterns selects queues. It holds patterns of grants, each followed by a NUL.
+type Patterns string
+
+// With returns p with one more pattern.
+func (p Patterns) With(pattern string) Patterns { return p + Patterns(pattern) + "\x00" }
+
+// Match reports whether p selects the named queue.
+func (p Patterns) Match(queue string) bool {
+	for pattern := range strings.SplitSeq(string(p), "\x00") {
+		if (auth.Grant{Pattern: pattern}).Matches(queue) {
+			return true
+		}
+	}
+	return false
+}
+
+// offsets maps a queue's id to its size minus its changes.net. Cache.mu guards it.
+type offsets map[int64]int64
+
+// countAll counts the selected queues one at a time, so that it uses one database connection.
+func (c *Cache) countAll(ctx context.Context, p Patterns) (_ offsets, rows int64, _ error) {
+	queues, err := c.cfg.List(ctx)
+	if err != nil {
+		return nil, 0, err
+	}
+	all := offsets{}
+	for i := range queues {
+		if q := &queues[i]; p.Match(q.Name) {
+			n, read, err := c.count(ctx, unfinished, q.ID)
+			if err != nil {
+				return nil, 0, err
+			}
+			all[q.ID], rows = n.Live()-n.net, rows+read+queueRows
+		}
+	}
+	return all, rows, nil
+}
+
+// ReserveTotal is like Reserve, for a limit on the sum of the selected queues (A17). If it reserved
+// the room, the caller must call ReleaseTotal.
+func (c *Cache) ReserveTotal(ctx context.Context, p Patterns, n, limit int64) (have int64, ok bool, err error) {
+	counted, err := c.totals.Get(ctx, p, false)
+	if err != nil {
+		return 0, false, err
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	have = c.reserved[p]
+	for id, offset := range counted {
+		have += max(0, offset+c.track(id).net)
+	}
+	if ok = n == 0 || have+n <= limit; ok {
+		c.reserved[p] += n
+	}
+	return have, ok, nil
+}
+
+// ReleaseTotal ends a reservation. The caller must first call Release for each queue in used.
+func (c *Cache) ReleaseTotal(p Patterns, n int64, used map[int64]int64) {
+	counted := c.totals.Peek(p).Value
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for id := range used {
+		if _, known := counted[id]; !known && counted != nil {
+			counted[id] = 0 // the queue is newer than the count
+		}
+	}
+	if c.reserved[p] -= n; c.reserved[p] == 0 {
+		delete(c.reserved, p)
+	}
+}
