@@ -17,6 +17,7 @@ import (
 	"reflect"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/queuebox/queuebox/server/auth"
@@ -113,6 +114,7 @@ type env struct {
 	// destinationOutage describes why a queue's messages cannot be delivered to an external system,
 	// such as a webhook. It is nil until [Broker.ReportOutages] sets it.
 	destinationOutage func(queue string) string
+	retention         atomic.Pointer[map[string]RetentionNeed]
 	// draining is closed by Drain.
 	draining  chan struct{}
 	drainOnce sync.Once
@@ -187,7 +189,7 @@ func New(cfg Config) (*Broker, error) {
 		env: e, worker: b.Worker, memory: newStreamMemory(cfg.MaxStreamBytes, e.metrics.streamBytes),
 		sendTimeout: sendTimeout, claimRetryTimeout: claimRetryTimeout,
 	}
-	b.Queues = &Queues{env: e, wakeCleanup: b.maintenance.WakeDeleted, wakeIngest: b.maintenance.WakeClientTx}
+	b.Queues = &Queues{env: e, schedules: b.Schedules, wakeCleanup: b.maintenance.WakeDeleted, wakeIngest: b.maintenance.WakeClientTx}
 	b.Inspector = &Inspector{
 		env: e, store: store, jobs: b.maintenance,
 		remoteWorkers: newCache(now, remoteWorkersTTL, statementTimeout, e.collectWorkers), groups: newGroupCache(e),

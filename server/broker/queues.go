@@ -1,6 +1,7 @@
 package broker
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"encoding/base64"
@@ -18,6 +19,7 @@ import (
 // not from the broker's cache.
 type Queues struct {
 	*env
+	schedules *Schedules
 	// wakeCleanup wakes the job that removes the rows of deleted queues.
 	wakeCleanup func()
 	// wakeIngest wakes the job that ingests the refused messages that creating a queue retries.
@@ -57,20 +59,33 @@ func (qs *Queues) CreateQueue(ctx context.Context, c Caller, spec QueueSpec) (q 
 		return q, err
 	}
 	defer func() { qs.audit(ctx, c, spec.Name, err, "settings", auditText(spec.Settings)) }()
+	s, err := qs.newSettings(spec)
+	if err != nil {
+		return q, err
+	}
+	return qs.resolver(c).direct(ctx, spec.Name, func(ctx context.Context, store storage.Queues) (storage.Queue, error) {
+		if short := qs.relayNeed(spec.Name).check(&s); short != nil {
+			_, err := store.GetQueue(ctx, spec.Name)
+			if errors.Is(err, storage.ErrQueueNotFound) {
+				return storage.Queue{}, short
+			}
+			return storage.Queue{}, cmp.Or(err, storage.ErrQueueExists)
+		}
+		return qs.create(ctx, &c, store, spec.Name, s)
+	})
+}
+
+// newSettings validates spec and returns the settings of the queue to create.
+func (e *env) newSettings(spec QueueSpec) (storage.QueueSettings, error) {
 	var v validator
 	v.queue("queue", spec.Name)
 	if spec.ETag != "" {
 		v.invalid("etag", "is set by the server; leave it unset when creating a queue")
 	}
-	s := resolveLimits(spec.withDefaults(qs.cfg.QueueDefaults), qs.cfg.QueueDefaults)
+	s := resolveLimits(spec.withDefaults(e.cfg.QueueDefaults), e.cfg.QueueDefaults)
 	v.settings(s)
 	v.qualify(0, "queue.")
-	if err := v.err(); err != nil {
-		return q, err
-	}
-	return qs.resolver(c).direct(ctx, spec.Name, func(ctx context.Context, store storage.Queues) (storage.Queue, error) {
-		return qs.create(ctx, &c, store, spec.Name, s)
-	})
+	return s, v.err()
 }
 
 // create creates a queue whose settings someone has chosen.
@@ -149,7 +164,8 @@ func (qs *Queues) DeleteQueue(ctx context.Context, c Caller, name string, force 
 const updateAttempts = 5
 
 // UpdateQueue copies selected settings from spec to the queue. Each entry of mask is the API name
-// of a setting, such as "default_lease_ms". The single entry "*" selects all settings.
+// of a setting, such as "default_lease_ms". The single entry "*" selects all settings. It refuses a
+// retention that is too short for one of the queue's schedules or relay sources.
 func (qs *Queues) UpdateQueue(ctx context.Context, c Caller, spec QueueSpec, mask []string) (q storage.Queue, err error) {
 	defer wrapError(ctx, &err)
 	if err := qs.begin(ctx, &c, actUpdateQueue); err != nil {
@@ -187,6 +203,9 @@ func (qs *Queues) UpdateQueue(ctx context.Context, c Caller, spec QueueSpec, mas
 			v.settings(s)
 			v.qualify(0, "queue.")
 			if err := v.err(); err != nil {
+				return q, err
+			}
+			if err := qs.checkRetentionUpdate(ctx, c, &old, &s); err != nil {
 				return q, err
 			}
 			if q, err = store.UpdateQueue(ctx, spec.Name, s, old.Version); !errors.Is(err, storage.ErrVersionMismatch) {

@@ -161,12 +161,13 @@ func (e *env) createQueue(ctx context.Context, c *Caller, name string, s storage
 	}
 	u, err := e.checkQueueQuota(ctx, c, name, 1)
 	if err != nil {
-		if _, lookup := e.cfg.Store.GetQueue(ctx, name); lookup == nil {
+		if _, lookup := e.catalog.store.GetQueue(ctx, name); lookup == nil {
 			return q, storage.ErrQueueExists
 		}
 		return q, e.overQuota(ctx, c, name, err)
 	}
-	if q, err = e.cfg.Store.CreateQueue(ctx, name, s, e.cfg.MaxQueues); err != nil {
+	e.relayNeed(name).raise(&s)
+	if q, err = e.catalog.store.CreateQueue(ctx, name, s, e.cfg.MaxQueues); err != nil {
 		return q, err
 	}
 	if e.creations.created.Add(1); u == nil {

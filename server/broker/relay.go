@@ -64,3 +64,9 @@ func (b *Broker) ValidateMessage(m NewMessage) error {
 	v.messages("", []NewMessage{m}, b.env.cfg.MaxPayloadBytes)
 	return v.err()
 }
+
+// ValidateQueue returns the error with which CreateQueue would reject the fields of spec, or nil.
+func (b *Broker) ValidateQueue(spec QueueSpec) error {
+	_, err := b.env.newSettings(spec)
+	return err
+}

@@ -72,6 +72,9 @@ func (s *Schedules) SetFileSchedules(files []*FileSchedule) {
 // Run enqueues the schedule's ticks until intake ends. Ending work interrupts an enqueue.
 func (f *FileSchedule) Run(intake, work context.Context) { f.runner.Run(intake, work) }
 
+// SetError sets the error that the status of a schedule that is not running reports. It may be nil.
+func (f *FileSchedule) SetError(err error) { f.runner.SetErr(f.def.ID, err) }
+
 // Status describes the schedule without querying the database.
 func (f *FileSchedule) Status() Schedule { return describeSchedule(&f.def, f.runner, f.runner.Now()) }
 

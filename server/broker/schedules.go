@@ -205,7 +205,7 @@ func (s *Schedules) compile(v *validator, spec ScheduleSpec) *schedule.Definitio
 // checkScheduleRetention fails if a queue could forget a tick's idempotency key while a replica may
 // still enqueue the tick (SC2).
 func checkScheduleRetention(spec *ScheduleSpec, q *storage.QueueSettings) error {
-	kept, needed := min(q.CompletedRetention, cmp.Or(q.DeadRetention, q.CompletedRetention)), spec.CatchUp+schedule.KeyMargin
+	kept, needed := keyRetention(q), spec.CatchUp+schedule.KeyMargin
 	if kept >= needed {
 		return nil
 	}

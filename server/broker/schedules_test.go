@@ -163,9 +163,11 @@ func TestSC8DeletingAQueueDeletesItsSchedules(t *testing.T) {
 func TestSC9AFailingScheduleIsReportedAndDelaysNoOther(t *testing.T) {
 	withReplicas(t, func(t *testing.T, a, b *harness) {
 		retain := func(d time.Duration) {
-			spec := QueueSpec{Name: "q", Settings: storage.QueueSettings{CompletedRetention: d}}
-			_, err := a.UpdateQueue(t.Context(), Caller{}, spec, []string{"completed_retention_ms"})
+			// UpdateQueue would refuse, unless it raced with PutSchedule.
+			q, err := a.faults.GetQueue(t.Context(), "q")
 			require.NoError(t, err)
+			q.CompletedRetention = d
+			require.NoError(t, errorOf(a.faults.UpdateQueue(t.Context(), "q", q.QueueSettings, q.Version)))
 		}
 		lastError := func() string {
 			s, err := b.GetSchedule(t.Context(), Caller{}, "q", "s", false)

@@ -193,11 +193,14 @@ func withRelay(t *testing.T, config string, test func(t *testing.T, r *replica))
 	})
 }
 
-func startReplica(t *testing.T, store storage.Store, config string) *replica {
+func startReplica(t *testing.T, store storage.Store, config string, configure ...func(*broker.Config)) *replica {
 	t.Helper()
 	r := &replica{t: t, memPeer: &memPeer{}, faults: faults.Wrap(store), registry: prometheus.NewRegistry()}
 	cfg := broker.DefaultConfig()
 	cfg.Store, cfg.Registry, cfg.MaxPayloadBytes, cfg.Logger = r.faults, r.registry, 1000, slog.New(slog.NewTextHandler(r.memPeer, nil))
+	for _, f := range configure {
+		f(&cfg)
+	}
 	b, err := broker.New(cfg)
 	require.NoError(t, err)
 	r.Relay, err = New(r.mustParse(config), Options{

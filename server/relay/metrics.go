@@ -17,7 +17,7 @@ type metrics struct {
 	routerMessages, inboxMessages, inboxRejections *prometheus.CounterVec
 	transformFailures, scheduleTicks               *prometheus.CounterVec
 	publishDuration                                *prometheus.HistogramVec
-	circuitOpen, oldestPending                     *prometheus.Desc
+	circuitOpen, oldestPending, disabled           *prometheus.Desc
 }
 
 func newMetrics(r *Relay) *metrics {
@@ -42,6 +42,7 @@ func newMetrics(r *Relay) *metrics {
 	m.collectors = append(m.collectors, m.publishDuration)
 	m.circuitOpen = prometheus.NewDesc("queuebox_outbox_circuit_open", "1 while this replica sends only probes to the destination.", []string{"destination"}, nil)
 	m.oldestPending = prometheus.NewDesc("queuebox_outbox_oldest_pending_age_seconds", "Time for which the destination's oldest ready message has been ready.", []string{"destination"}, nil)
+	m.disabled = prometheus.NewDesc("queuebox_relay_stage_disabled", "1 while a stage waits for the repair of a queue.", []string{"stage", "name"}, nil)
 	return m
 }
 
@@ -52,12 +53,20 @@ func (m *metrics) Describe(ch chan<- *prometheus.Desc) {
 	}
 	ch <- m.circuitOpen
 	ch <- m.oldestPending
+	ch <- m.disabled
 }
 
 // Collect implements prometheus.Collector.
 func (m *metrics) Collect(ch chan<- prometheus.Metric) {
 	for _, c := range m.collectors {
 		c.Collect(ch)
+	}
+	for _, runner := range m.relay.config.Load().stages() {
+		s, disabled := runner.base(), 0.0
+		if s.disabled.Load() != nil {
+			disabled = 1
+		}
+		ch <- prometheus.MustNewConstMetric(m.disabled, prometheus.GaugeValue, disabled, string(s.kind), s.name)
 	}
 	destinations := m.relay.config.Load().destinations
 	if len(destinations) == 0 {

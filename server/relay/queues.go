@@ -2,12 +2,14 @@ package relay
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
 	"time"
 
 	"github.com/queuebox/queuebox/internal/duration"
+	"github.com/queuebox/queuebox/internal/retry"
 	"github.com/queuebox/queuebox/server/broker"
 	"github.com/queuebox/queuebox/storage"
 )
@@ -47,11 +49,9 @@ type queuePlan struct {
 	attempts int32
 	// consumer is the YAML path of the router or destination that claims from the queue.
 	consumer string
-	// retention is how long the queue must keep idempotency keys. retentionPath is the YAML path of
-	// the option that requires this period.
-	retention     time.Duration
-	retentionPath string
-	// samples has one example message for each schedule that uses the queue. prepare validates them,
+	// retention is the longest need of the stages. Its Source is the YAML path of an option.
+	retention broker.RetentionNeed
+	// samples has one example message for each schedule that uses the queue. validate checks them,
 	// so that an invalid payload or attribute prevents startup.
 	samples []sampleMessage
 }
@@ -102,53 +102,104 @@ func (plans queuePlans) consume(s *Section, spec queueSpec) (*queuePlan, error) 
 
 // deduplicate records that the queue must keep idempotency keys for at least period. The arguments
 // s and field identify the option that requires this, for use in error messages.
-func (p *queuePlan) deduplicate(s *Section, field string, period time.Duration) {
-	if period > p.retention {
-		p.retention, p.retentionPath = period, joinPath(s.path, field)
+func (p *queuePlan) deduplicate(s *Section, field string, period time.Duration) broker.RetentionNeed {
+	need := broker.RetentionNeed{Period: period, Source: joinPath(s.path, field)}
+	if period > p.retention.Period {
+		p.retention = need
 	}
+	return need
 }
 
 func orderingMode(name string) storage.OrderingMode {
 	return map[string]storage.OrderingMode{"skip-dead": storage.OrderingSkipDead, "block-on-dead": storage.OrderingBlockOnDead}[name]
 }
 
-// prepare creates the missing queues and checks that every queue keeps idempotency keys for as long
-// as the stages require (IN4). It changes no existing queue.
-func (plans queuePlans) prepare(ctx context.Context, r *Relay) error {
+// validate finds the mistakes in the configuration. It does not read the database, because a tenant
+// must not be able to prevent a start or reload (A18).
+func (plans queuePlans) validate(r *Relay) error {
 	for _, name := range slices.Sorted(maps.Keys(plans)) {
-		if err := plans[name].prepare(ctx, r, name); err != nil {
+		p := plans[name]
+		for i := range p.samples {
+			if err := r.Broker.ValidateMessage(p.samples[i].message); err != nil {
+				return fmt.Errorf("%s: %w", p.samples[i].path, err)
+			}
+		}
+		s := p.newSettings(&r.QueueDefaults)
+		if err := r.Broker.ValidateQueue(broker.QueueSpec{Name: name, Settings: s}); err != nil {
+			return fmt.Errorf("%s: cannot prepare queue %q: %w", p.path, name, err)
+		}
+		if err := checkRetention(p.retention, name, &s, false); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func (p *queuePlan) prepare(ctx context.Context, r *Relay, name string) error {
-	for i := range p.samples {
-		if err := r.Broker.ValidateMessage(p.samples[i].message); err != nil {
-			return fmt.Errorf("%s: %w", p.samples[i].path, err)
-		}
-	}
+// prepare returns the named queue, and creates it if it is missing. It changes no existing queue.
+func (plans queuePlans) prepare(ctx context.Context, r *Relay, name string) (storage.Queue, error) {
 	q, err := r.Broker.GetQueue(ctx, r.caller, name)
 	if reasonOf(err) == broker.ReasonQueueNotFound {
-		q.QueueSettings = p.newSettings(&r.QueueDefaults)
-		if err := p.checkRetention(name, &q.QueueSettings, false); err != nil {
-			return err // do not create a queue that the operator would then have to repair
-		}
-		if q, err = r.Broker.CreateQueue(ctx, r.caller, broker.QueueSpec{Name: name, Settings: q.QueueSettings}); reasonOf(err) == broker.ReasonQueueExists {
+		spec := broker.QueueSpec{Name: name, Settings: plans[name].newSettings(&r.QueueDefaults)}
+		if q, err = r.Broker.CreateQueue(ctx, r.caller, spec); reasonOf(err) == broker.ReasonQueueExists {
 			q, err = r.Broker.GetQueue(ctx, r.caller, name) // another replica has just created it
 		}
 	}
 	if err != nil {
-		return fmt.Errorf("%s: cannot prepare queue %q: %w", p.path, name, err)
+		return q, fmt.Errorf("%s: cannot prepare queue %q: %w", plans[name].path, name, err)
 	}
-	return p.checkRetention(name, &q.QueueSettings, true)
+	return q, nil
+}
+
+// repairInterval is how often a disabled stage checks its queues.
+const repairInterval = 5 * time.Second
+
+// check creates the missing queues of a stage. It disables the stage if that fails or if the stage's
+// queue forgets idempotency keys too early (IN4, SC2), and otherwise enables it.
+func (s *stage) check(ctx context.Context) {
+	q, err := s.config.queues.prepare(ctx, s.relay, s.queue)
+	if err == nil {
+		err = checkRetention(s.retention, s.queue, &q.QueueSettings, true)
+	}
+	for i := 0; i < len(s.otherQueues) && err == nil; i++ {
+		_, err = s.config.queues.prepare(ctx, s.relay, s.otherQueues[i])
+	}
+	var problem *broker.Error
+	if err != nil {
+		problem = &broker.Error{Reason: broker.ReasonStorageUnavailable, Message: err.Error()}
+		if cause, ok := errors.AsType[*broker.Error](err); ok {
+			problem.Message = "cannot prepare a queue: " + cause.Message // observers see this text
+		}
+	}
+	switch previous := s.disabled.Swap(problem); {
+	case ctx.Err() != nil: // the relay is stopping
+	case problem != nil && (previous == nil || previous.Message != problem.Message):
+		s.log.ErrorContext(ctx, "relay stage disabled until its queue is repaired", "error", s.errorText(err))
+	case problem == nil && previous != nil:
+		s.log.InfoContext(ctx, "relay stage enabled")
+	}
+	if s.file != nil {
+		s.file.SetError(s.disabledError())
+	}
+}
+
+// disabledError returns the reason why the stage is disabled, or nil.
+func (s *stage) disabledError() error {
+	if problem := s.disabled.Load(); problem != nil {
+		return problem
+	}
+	return nil
+}
+
+// awaitRepair returns when the stage is enabled or ctx has ended.
+func (s *stage) awaitRepair(ctx context.Context) {
+	for s.disabled.Load() != nil && retry.Sleep(ctx, repairInterval) == nil {
+		s.check(ctx)
+	}
 }
 
 // withQueues runs a broker call that enqueues ms. If one of their queues has been deleted,
 // withQueues creates that queue with the configured settings and repeats the call. Letting the
-// broker create the queue implicitly would apply the server's defaults, whose retention may be too
-// short for deduplication (IN4).
+// broker create the queue implicitly would apply the server's defaults.
 func (s *stage) withQueues(ctx context.Context, ms []broker.NewMessage, call func(broker.Caller) error) error {
 	c := s.caller()
 	c.ExistingQueuesOnly = true
@@ -156,13 +207,15 @@ func (s *stage) withQueues(ctx context.Context, ms []broker.NewMessage, call fun
 	if reasonOf(missing) != broker.ReasonQueueNotFound {
 		return missing
 	}
-	plans := queuePlans{}
+	prepared := map[string]bool{}
 	for i := range ms {
-		plans[ms[i].Queue] = s.config.queues[ms[i].Queue]
-	}
-	if err := plans.prepare(ctx, s.relay); err != nil {
-		s.failed(ctx, "cannot re-create a deleted queue", err)
-		return missing
+		if name := ms[i].Queue; !prepared[name] {
+			if _, err := s.config.queues.prepare(ctx, s.relay, name); err != nil {
+				s.failed(ctx, "cannot re-create a deleted queue", err)
+				return missing
+			}
+			prepared[name] = true
+		}
 	}
 	return call(c)
 }
@@ -178,10 +231,10 @@ func (p *queuePlan) newSettings(defaults *storage.QueueSettings) storage.QueueSe
 		s.MaxAttempts = p.attempts
 	}
 	if s.CompletedRetention == 0 {
-		s.CompletedRetention = max(defaults.CompletedRetention, p.retention)
+		s.CompletedRetention = max(defaults.CompletedRetention, p.retention.Period)
 	}
 	if s.DeadRetention == 0 && defaults.DeadRetention != 0 {
-		s.DeadRetention = max(defaults.DeadRetention, p.retention)
+		s.DeadRetention = max(defaults.DeadRetention, p.retention.Period)
 	}
 	return storage.QueueSettings{
 		DefaultLease: s.Lease, MaxAttempts: s.MaxAttempts, MaxAttemptDuration: s.MaxAttemptDuration,
@@ -192,26 +245,26 @@ func (p *queuePlan) newSettings(defaults *storage.QueueSettings) storage.QueueSe
 	}
 }
 
-// checkRetention fails if s keeps completed or dead messages for less than p.retention. Both periods
+// checkRetention fails if s keeps completed or dead messages for less than needed. Both periods
 // matter because an idempotency key is deleted with its message.
-func (p *queuePlan) checkRetention(name string, s *storage.QueueSettings, exists bool) error {
+func checkRetention(need broker.RetentionNeed, name string, s *storage.QueueSettings, exists bool) error {
 	flag, kept := "completed-retention", s.CompletedRetention
 	if s.DeadRetention != 0 && s.DeadRetention < kept {
 		flag, kept = "dead-retention", s.DeadRetention
 	}
-	if kept >= p.retention {
+	if kept >= need.Period {
 		return nil
 	}
-	needed := duration.Format(p.retention)
-	if parsed, err := duration.Parse(needed); err != nil || parsed != p.retention {
-		needed = p.retention.String() // duration.Format lost precision, so suggest the exact value
+	needed := duration.Format(need.Period)
+	if parsed, err := duration.Parse(needed); err != nil || parsed != need.Period {
+		needed = need.Period.String() // duration.Format lost precision, so suggest the exact value
 	}
 	remedy := fmt.Sprintf("set queue-settings.%s to %s", flag, needed)
 	if exists {
-		remedy = fmt.Sprintf("start the server without this source or schedule, run 'queuebox-server queues update %s --%s=%s', and then add it back", name, flag, needed)
+		remedy = fmt.Sprintf("run 'queuebox-server queues update %s --%s=%s'", name, flag, needed)
 	}
 	return fmt.Errorf("%s: is %s, but queue %q has a %s of %s, after which it forgets idempotency keys; lower %s, or %s",
-		p.retentionPath, needed, name, flag, duration.Format(kept), p.retentionPath, remedy)
+		need.Source, needed, name, flag, duration.Format(kept), need.Source, remedy)
 }
 
 // reasonOf returns the reason of a broker error, or "" if err is nil.

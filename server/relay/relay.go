@@ -70,7 +70,8 @@ func New(c *Config, opts Options) (*Relay, error) {
 		c = &Config{}
 	}
 	r.metrics = newMetrics(r)
-	r.adopt(c)
+	r.attach(c)
+	r.config.Store(c)
 	if err := opts.Registry.Register(r.metrics); err != nil {
 		return nil, fmt.Errorf("register metrics: %w", err)
 	}
@@ -78,8 +79,8 @@ func New(c *Config, opts Options) (*Relay, error) {
 	return r, nil
 }
 
-// adopt attaches the stages of c to the relay and makes c the configuration in effect.
-func (r *Relay) adopt(c *Config) {
+// attach connects the stages of c to the relay and the broker.
+func (r *Relay) attach(c *Config) {
 	for _, s := range c.stages() {
 		s.base().attach(r, c)
 		s.initMetrics()
@@ -89,19 +90,25 @@ func (r *Relay) adopt(c *Config) {
 		files[i] = s.file
 	}
 	r.Broker.SetFileSchedules(files)
-	r.config.Store(c)
+	needs := map[string]broker.RetentionNeed{}
+	for name, plan := range c.queues {
+		needs[name] = plan.retention
+	}
+	r.Broker.RequireRetention(needs)
 }
 
-// Start creates the missing queues and starts the stages. It fails if the database is unavailable
-// or a queue does not meet the configuration's requirements. After a success, the caller must call
-// Stop; ending ctx does not stop the stages.
+// Start creates the missing queues and starts the stages. It fails only for a mistake in the
+// configuration. A stage whose queue cannot be created or has too short a retention is disabled
+// until that is repaired. After a success, the caller must call Stop; ending ctx does not stop the
+// stages.
 func (r *Relay) Start(ctx context.Context) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	c := r.config.Load()
-	if err := c.queues.prepare(ctx, r); err != nil {
+	if err := c.queues.validate(r); err != nil {
 		return err
 	}
+	c.check(ctx)
 	r.stop = r.run(ctx, c)
 	return nil
 }
@@ -114,16 +121,25 @@ func (r *Relay) Reload(ctx context.Context, c *Config) error {
 	if r.stop == nil {
 		return errors.New("the relay is not running")
 	}
-	if err := c.queues.prepare(ctx, r); err != nil {
+	if err := c.queues.validate(r); err != nil {
 		return err
 	}
-	// After adopt, webhook requests go to the new configuration's sources. Stop the old stages
+	r.attach(c)
+	c.check(ctx)
+	// From here on, webhook requests go to the new configuration's sources. Stop the old stages
 	// before running the new ones. If an old and a new stage ran together, they could exceed the
 	// configured concurrency limit.
-	r.adopt(c)
+	r.config.Store(c)
 	r.stop()
 	r.stop = r.run(ctx, c)
 	return nil
+}
+
+// check enables or disables every stage.
+func (c *Config) check(ctx context.Context) {
+	for _, s := range c.stages() {
+		s.base().check(ctx)
+	}
 }
 
 // Stop stops the stages from taking new messages and waits for the messages in progress. After 80%
@@ -156,7 +172,10 @@ func (r *Relay) run(ctx context.Context, c *Config) (stop func()) {
 	intake, endIntake := context.WithCancel(work)
 	var wg sync.WaitGroup
 	for _, s := range c.stages() {
-		wg.Go(func() { s.run(phases{intake, work, settle}) })
+		wg.Go(func() {
+			s.base().awaitRepair(intake)
+			s.run(phases{intake, work, settle}) // if intake has ended, this only frees the stage's resources
+		})
 	}
 	return func() {
 		endIntake()
@@ -201,12 +220,18 @@ type runner interface {
 type stage struct {
 	kind        Kind
 	name, queue string
+	// otherQueues lists the queues besides queue to which the stage enqueues.
+	otherQueues []string
+	retention   broker.RetentionNeed
+	file        *broker.FileSchedule // set only for a schedule
 
 	// The following fields are set by attach.
 	relay  *Relay
 	config *Config
 	log    *slog.Logger
 
+	// disabled says why the stage cannot start, or is nil.
+	disabled atomic.Pointer[broker.Error]
 	// lastFailure is the most recent error, for StageStatus. Its logged field is the time of the
 	// last log entry, which stage.failed uses to limit the logging rate.
 	lastFailure atomic.Pointer[failure]

@@ -72,6 +72,9 @@ func parseRouter(c *Config, s *Section) (*router, error) {
 			if d := slices.IndexFunc(c.destinations, func(d *destination) bool { return d.name == target }); d >= 0 {
 				target = c.destinations[d].queue
 			}
+			if !slices.Contains(r.otherQueues, target) {
+				r.otherQueues = append(r.otherQueues, target)
+			}
 			if _, err := c.queues.use(s, fmt.Sprintf("%s.to[%d]", path, k), queueSpec{Queue: target}); err != nil {
 				return nil, err
 			}

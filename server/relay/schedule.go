@@ -30,8 +30,6 @@ type scheduleSpec struct {
 // and the stage adds its queue settings, metrics and status.
 type schedule struct {
 	stage
-
-	file *broker.FileSchedule
 }
 
 func parseSchedule(c *Config, s *Section) (*schedule, error) {
@@ -51,10 +49,11 @@ func parseSchedule(c *Config, s *Section) (*schedule, error) {
 	if err != nil {
 		return nil, err
 	}
-	plan.deduplicate(s, "catch-up plus "+duration.Format(broker.ScheduleKeyMargin), spec.CatchUp+broker.ScheduleKeyMargin)
+	need := plan.deduplicate(s, "catch-up plus "+duration.Format(broker.ScheduleKeyMargin), spec.CatchUp+broker.ScheduleKeyMargin)
 	plan.samples = append(plan.samples, sampleMessage{s.path, spec.Message(time.Unix(0, 0))})
 
-	sc := &schedule{file: file}
+	sc := &schedule{}
+	sc.file, sc.retention = file, need
 	sc.kind, sc.name, sc.queue = KindSchedule, s.Name, spec.Queue
 	file.Count, file.Failed = sc.count, sc.failed
 	file.Enqueue = func(ctx context.Context, m broker.NewMessage, call func(broker.Caller) error) error {

@@ -82,13 +82,13 @@ func parseSource(c *Config, s *Section) (*Source, error) {
 	if err != nil {
 		return nil, err
 	}
-	plan.deduplicate(s, "dedup-window", spec.DedupWindow)
+	src.retention = plan.deduplicate(s, "dedup-window", spec.DedupWindow)
 	receiver, err := protocol.NewReceiver(section)
 	if err != nil {
 		return nil, err
 	}
 	if src.webhook, _ = receiver.(Webhook); src.webhook == nil {
-		src.consumer = receiver.(Consumer)
+		src.consumer, src.otherQueues = receiver.(Consumer), []string{src.rejectedQueue()}
 		_, err = c.queues.use(s, "queue", queueSpec{Queue: src.rejectedQueue()})
 	}
 	return src, err
@@ -183,6 +183,10 @@ func (s *Source) consume(ctx context.Context) (err error) {
 // [*Rejection] means that the event can never be stored. Any other error is a [*broker.Error], and
 // the webhook's sender should retry.
 func (s *Source) Accept(ctx context.Context, e *Event) (Status, error) {
+	if err := s.disabledError(); err != nil {
+		s.CountRejection("disabled")
+		return StatusRejected, err
+	}
 	m, rejection := s.convert(e, true, s.countTransformFailure) //nolint:contextcheck // the trace context comes from the event
 	status, err := StatusFiltered, error(nil)
 	if m != nil {

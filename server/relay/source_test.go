@@ -97,12 +97,17 @@ func TestIN4RetentionCoversTheDedupWindow(t *testing.T) {
 	withRelay(t, `{sources: {in: {mem: {}}}, destinations: {out: {mem: {}}}}`, func(t *testing.T, r *replica) {
 		require.Equal(t, 7*24*time.Hour, r.settings("in").CompletedRetention)
 		for config, want := range map[string]string{
-			`sources: {out: {mem: {}}}`:                                       `sources.out.dedup-window: is 7d, but queue "out" has a completed-retention of 1h`,
 			`sources: {new: {mem: {}, queue-settings: {dead-retention: 1d}}}`: `queue "new" has a dead-retention of 1d`,
 			`sources: {new: {mem: {}, queue-settings: {dead-retention: 2d}}}`: `set queue-settings.dead-retention to 7d`,
-			`sources: {out: {mem: {}, dedup-window: 72h30m}}`:                 `queues update out --completed-retention=72h30m0s`,
 		} {
 			require.ErrorContains(t, r.Reload(t.Context(), r.mustParse(config)), want)
+		}
+		for config, want := range map[string]string{
+			`sources: {out: {mem: {}}}`:                       `sources.out.dedup-window: is 7d, but queue "out" has a completed-retention of 1h`,
+			`sources: {out: {mem: {}, dedup-window: 72h30m}}`: `queues update out --completed-retention=72h30m0s`,
+		} {
+			require.NoError(t, r.Reload(t.Context(), r.mustParse(config)))
+			require.Contains(t, r.disabledStages()["source out"], want)
 		}
 		require.NoError(t, r.Reload(t.Context(), r.mustParse(`sources: {out: {mem: {}, dedup-window: 1h, queue-settings: {lease: 1m}}, new: {mem: {}}}`)))
 		require.Equal(t, 30*time.Second, r.settings("out").DefaultLease, "an existing queue is not changed")

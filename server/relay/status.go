@@ -40,6 +40,8 @@ type StageStatus struct {
 	// Retry-After period, whichever is later.
 	CircuitOpen bool
 	Wait        time.Duration
+	// Disabled, if not empty, says why the stage has not started. It starts by itself after a repair.
+	Disabled string
 	// LastError is the stage's most recent failure, if any, which happened LastErrorAge ago.
 	LastError    string
 	LastErrorAge time.Duration
@@ -86,6 +88,9 @@ func (r *Relay) status(observable func(queue string) bool) (all []StageStatus) {
 		status := StageStatus{Kind: s.kind, Name: s.name, Queue: s.queue}
 		if f := s.lastFailure.Load(); f != nil {
 			status.LastError, status.LastErrorAge = f.text, r.now().Sub(f.at)
+		}
+		if problem := s.disabled.Load(); problem != nil {
+			status.Disabled = problem.Message
 		}
 		runner.describe(&status)
 		status.Targets = slices.DeleteFunc(status.Targets, func(queue string) bool { return !observable(queue) })

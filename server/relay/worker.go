@@ -125,7 +125,8 @@ func (w *worker) claim(ctx context.Context) error {
 	case err != nil:
 		return err
 	case res.Empty == broker.EmptyQueueUnknown: // the queue was deleted, or lost in a database restore
-		return w.config.queues[w.queue].prepare(ctx, w.relay, w.queue)
+		_, err = w.config.queues.prepare(ctx, w.relay, w.queue)
+		return err
 	case res.Empty == broker.EmptyDraining:
 		// While the server is shutting down, Claim returns at once. Sleep to avoid a busy loop.
 		_ = retry.Sleep(ctx, time.Second)

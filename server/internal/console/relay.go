@@ -42,6 +42,8 @@ func (c *console) relay(r *request) error {
 // stageState summarizes the health of a stage.
 func stageState(s *relay.StageStatus) badge {
 	switch {
+	case s.Disabled != "":
+		return badge{"Disabled", "bad"}
 	case s.CircuitOpen:
 		return badge{"Circuit open", "bad"}
 	case s.Wait > 0:

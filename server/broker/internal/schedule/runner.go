@@ -169,6 +169,13 @@ func (r *Runner) Err(id string) error {
 	return nil
 }
 
+// SetErr sets the result of Err for a schedule that exists.
+func (r *Runner) SetErr(id string, err error) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.entries[id].err = err
+}
+
 // Now estimates the database time without a query.
 func (r *Runner) Now() time.Time {
 	r.mu.Lock()
