@@ -125,7 +125,7 @@ func (r *run) settle(ctx context.Context, h *Handle, d *decision) {
 	)
 	switch {
 	case d.outcome == OutcomeCompleted:
-		settled, err = h.Complete(ctx)
+		settled, err = r.complete(ctx, h)
 	case d.outcome == OutcomeDead:
 		settled, err = h.DeadLetter(ctx, d.code, d.text)
 	case d.outcome == OutcomeReleased:
@@ -173,6 +173,28 @@ func (r *run) settle(ctx context.Context, h *Handle, d *decision) {
 	}
 	if err != nil {
 		r.logSettleError(h, err)
+	}
+}
+
+// A worker repeats a completion whose follow-ups have no room up to roomRetries times (K11).
+const roomRetries, roomPause = 30, time.Second
+
+// complete completes h. While it waits for room for the follow-ups, the lease is renewed.
+func (r *run) complete(ctx context.Context, h *Handle) (Settled, error) {
+	for retries := 0; ; retries++ {
+		settled, err := h.Complete(ctx)
+		var e *Error
+		if !errors.As(err, &e) || !e.noRoom() || retries == roomRetries || h.done() {
+			return settled, err
+		}
+		if retries == 0 {
+			r.logger.WarnContext(ctx, "waiting for room for follow-ups", "message_id", h.message.ID, "error", err)
+		}
+		select {
+		case <-time.After(roomPause):
+		case <-r.handlerCtx.Done():
+			return settled, err
+		}
 	}
 }
 

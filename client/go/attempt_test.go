@@ -326,8 +326,8 @@ func TestK11_TransientRefusalOfAFollowUpIsRetried(t *testing.T) {
 			runFor(t, time.Hour, NewWorker(c, WorkerConfig{}), func(_ context.Context, h *Handle) error {
 				return rawQueue(c).FollowUp(h, "next")
 			})
-			require.Len(t, f.settlements(), 2)
-			requireRetry(t, f.settlements()[1], string(reason))
+			require.Len(t, f.settlements(), 1+roomRetries+1)
+			requireRetry(t, f.settlements()[1+roomRetries], string(reason))
 		})
 	}
 }

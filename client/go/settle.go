@@ -100,8 +100,8 @@ type RetryOptions struct {
 // committed, it returns ErrOutcomeUnknown. It returns ErrClaimLost if the claim is lost, and
 // ErrAlreadySettled if the handle was settled before. Test for these errors with errors.Is.
 //
-// If the server rejects the request itself, for example because a field is too long, renewal
-// resumes and the handle can be settled again.
+// If the server rejects the request itself, for example because a field is too long or a follow-up's
+// queue is full, renewal resumes and the handle can be settled again.
 func (h *Handle) Complete(ctx context.Context, opts ...CompleteOption) (Settled, error) {
 	result, followUps := h.output()
 	req := &queueboxv1.CompleteRequest{Queue: h.message.Queue, MessageId: h.message.ID, ClaimToken: *h.token, Result: result}
@@ -306,10 +306,16 @@ func (e *Error) rejectedContent() bool {
 	return e.Reason == ReasonInvalidArgument || e.Reason == ReasonPayloadTooLarge || e.Reason == ReasonIdempotencyKeyReused
 }
 
-// busy reports whether the server rejected the request because of load and asked for a retry.
+// busy reports whether the server rejected the request because of load and asked for a retry. The
+// error of a batch item has no RetryDelay.
 func (e *Error) busy() bool {
-	return e.Code() == codes.ResourceExhausted && (e.RetryDelay > 0 || e.Reason == ReasonTooManyWaiters)
+	return e.Code() == codes.ResourceExhausted && !e.noRoom() &&
+		(e.RetryDelay > 0 || e.Reason == ReasonTooManyWaiters || e.Reason == ReasonPrincipalLimit)
 }
+
+// noRoom reports whether a limit on messages or queues refused the request. That can last longer
+// than a lease.
+func (e *Error) noRoom() bool { return e.Reason == ReasonQueueFull || e.Reason == "QUEUE_LIMIT" }
 
 // transient reports whether the server was unavailable, or the RPC timed out or was cancelled. The
 // expiry or cancellation of the caller's own context produces the same status codes, so the caller

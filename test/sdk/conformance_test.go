@@ -63,6 +63,7 @@ var scenarios = []struct {
 	{"TimeoutOfIsolatedHandler", parallel, isolatedTimeout, omitsErrorText},
 	{"Outcomes", parallel, outcomes, retriesOnSnooze},
 	{"FollowUps", parallel, followUps, dropsFollowUps},
+	{"FollowUpWaitsForRoom", parallel, followUpWaitsForRoom, retriesRefusedCompletion},
 	{"SeveralQueues", parallel, severalQueues, sharesOneHandler},
 	{"Backlog", parallel, backlog, prefetches},
 	{"Declare", parallel, declare, omitsZeroSetting},

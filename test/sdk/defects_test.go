@@ -127,6 +127,10 @@ func dropsFollowUps(*scenario) defect {
 	return defect{failure: "enqueues its follow-ups", wire: each(func(r *pb.CompleteRequest) { r.FollowUps = nil })}
 }
 
+func retriesRefusedCompletion(s *scenario) defect {
+	return defect{failure: "a refused completion keeps its claim", wire: retryInstead[*pb.CompleteRequest](s)}
+}
+
 func sharesOneHandler(*scenario) defect {
 	return defect{failure: "each queue has its own handler", command: func(c obj) {
 		if queues, ok := c["queues"].([]obj); ok {

@@ -55,6 +55,21 @@ func followUps(s *scenario) {
 	s.Len(find[*pb.CompleteRequest](s.proxy.frames()...)[0].GetFollowUps(), 2, "follow-ups are part of the completion")
 }
 
+func followUpWaitsForRoom(s *scenario) {
+	const rule = "K11: a refused completion keeps its claim"
+	next := s.on("next")
+	s.must(s.api.Admin.CreateQueue(s.t.Context(), &pb.CreateQueueRequest{Queue: &pb.Queue{Queue: next.queue, MaxMessages: 1}}))
+	filler := next.enqueue()
+	id := s.enqueue(followUp(next.queue, obj{"data": 1}))
+	s.connect().work(1, withLease(leases(2)))
+	s.until("a completion", func() bool { return len(find[*pb.CompleteRequest](s.proxy.frames()...)) > 0 })
+	s.renews(rule, id)
+	s.renews(rule, id)
+	next.cancel(filler)
+	s.completes("the completion succeeds when there is room", id)
+	s.Len(next.messages(), 2, "the follow-up is enqueued once")
+}
+
 func severalQueues(s *scenario) {
 	gate, open := s.gate()
 	busy := s.enqueueMany(3, gate)

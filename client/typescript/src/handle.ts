@@ -1,4 +1,4 @@
-import { setImmediate as nextTurn } from "node:timers/promises";
+import { setImmediate as nextTurn, setTimeout as sleep } from "node:timers/promises";
 import { deferred, sharedNow } from "./async.js";
 import type { Context } from "./config.js";
 import {
@@ -30,6 +30,9 @@ const alreadySettled: Status = {
 /** The reasons for which the server would refuse a completion on every attempt. */
 const permanent =
   /^(INVALID_ARGUMENT|PAYLOAD_TOO_LARGE|IDEMPOTENCY_KEY_REUSED|PERMISSION_DENIED|QUEUE_NOT_FOUND)$/;
+
+/** A completion whose follow-ups have no room is repeated once a second, this many times (K11). */
+const roomRetries = 30;
 
 /** The application thread's view of a claim. The lease thread holds the matching Lease. */
 export class Handle {
@@ -166,7 +169,7 @@ export class Handle {
           "error",
         );
       }
-      if (this.held) await this.settle(action);
+      if (this.held) await this.#settleWhenRoom(action);
     } catch (thrown) {
       const { message: error, reason = "" } = statusOf(thrown);
       this.warn(`${action.type} failed: ${error}`);
@@ -178,6 +181,22 @@ export class Handle {
       else this.post({ type: "abandon" });
     }
     await this.ended;
+  }
+
+  /** Repeats a refused completion. The lease is renewed between the tries. */
+  async #settleWhenRoom(action: Completion | Failure): Promise<void> {
+    for (let retries = 0; this.held; retries++) {
+      try {
+        await this.settle(action);
+        return;
+      } catch (thrown) {
+        const { message, reason } = statusOf(thrown);
+        const noRoom = reason === "QUEUE_FULL" || reason === "QUEUE_LIMIT";
+        if (!noRoom || retries === roomRetries) throw thrown;
+        if (retries === 0) this.warn(`waiting for room for follow-ups: ${message}`);
+        await sleep(1000);
+      }
+    }
   }
 
   post(command: LeaseCommand): void {

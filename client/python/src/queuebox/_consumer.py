@@ -25,6 +25,9 @@ from ._tracing import end_span
 from ._transport import MAX_WAIT
 from ._values import TASK_ATTRIBUTE
 
+# A completion whose follow-ups have no room is repeated once a second, this many times (K11).
+_ROOM_RETRIES = 30
+_NO_ROOM_REASONS = {ErrorReason.QUEUE_FULL, ErrorReason.QUEUE_LIMIT}
 _PERMANENT_CODES = {
     Code.INVALID_ARGUMENT,
     Code.ALREADY_EXISTS,
@@ -56,6 +59,7 @@ class Consumer:
         # The timeouts of the jobs that have no outcome yet.
         self._deadlines: dict[Job[Any], asyncio.TimerHandle] = {}
         self._settling = 0
+        self._waits_for_room = True
         self._changed = asyncio.Event()
         self._finished: deque[tuple[Job[Any], Outcome]] = deque()
         self._collecting = False
@@ -123,6 +127,7 @@ class Consumer:
         self._changed.set()
 
     def _signal_shutdown(self) -> None:
+        self._waits_for_room = False
         for job in self._deadlines:
             job.cancellation._signal(Cause.SHUTDOWN)
 
@@ -195,9 +200,20 @@ class Consumer:
 
     def _settle(self, claim: Claim, outcome: Outcome) -> None:
         self._settling += 1
-        self._core.settler.settle(claim, outcome, self._settled)
+        self._submit(claim, outcome, 0)
 
-    def _settled(self, claim: Claim, outcome: Outcome, error: QueueBoxError | None) -> None:
+    def _submit(self, claim: Claim, outcome: Outcome, retries: int) -> None:
+        self._core.settler.settle(claim, outcome, partial(self._settled, retries))
+
+    def _settled(
+        self, retries: int, claim: Claim, outcome: Outcome, error: QueueBoxError | None
+    ) -> None:
+        no_room = error is not None and error.reason in _NO_ROOM_REASONS and claim.state == "held"
+        if no_room and retries < _ROOM_RETRIES and self._waits_for_room:
+            if not retries:
+                log.warning("message %s waits for room for its follow-ups: %s", claim.id, error)
+            self._core.runtime.loop.call_later(1, self._submit, claim, outcome, retries + 1)
+            return
         self._settling -= 1
         self._changed.set()
         error_type = outcome.error_type

@@ -75,8 +75,8 @@ export class Lease {
   }
 
   /** Schedules a renewal after a failure or an interruption. */
-  renewSoon(): void {
-    this.#renewAfter(performance.now(), Math.min(this.durationMs / 20, 1000));
+  renewSoon(withinMs = 1000): void {
+    this.#renewAfter(performance.now(), Math.min(this.durationMs / 20, withinMs));
   }
 
   #renewAfter(start: number, delayMs: number): void {

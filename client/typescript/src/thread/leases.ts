@@ -216,7 +216,7 @@ export class Leases implements HeartbeatListener {
     }
     this.outbox.emit({ type: "rejected", key: lease.key, result });
     lease.state = "held";
-    lease.renewSoon();
+    lease.renewSoon(100); // well before a refused completion is repeated
     this.#schedule(lease.dueAt);
   }
 

@@ -7,6 +7,7 @@ import dev.queuebox.v1.ClaimedMessage;
 import dev.queuebox.v1.Message;
 import io.grpc.Status;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CompletionException;
 import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
 
@@ -14,6 +15,7 @@ import org.slf4j.LoggerFactory;
  * The state of one claim. It is shared by the handler, the {@link Renewer} and the {@link Settler}.
  */
 final class Lease {
+  private static final int ROOM_RETRIES = 30;
   private static final Logger log = LoggerFactory.getLogger(Worker.class);
 
   final Message message;
@@ -191,9 +193,10 @@ final class Lease {
    * message is retried, or dead-lettered if it can never be completed. The future never fails.
    */
   CompletableFuture<?> settleOrLog(Settlement settlement) {
-    return settle(settlement)
+    return settleWhenRoom(settlement, 0)
         .exceptionallyCompose(
-            error -> {
+            thrown -> {
+              Throwable error = thrown instanceof CompletionException ? thrown.getCause() : thrown;
               if (!held()) {
                 return CompletableFuture.failedFuture(error);
               }
@@ -218,6 +221,24 @@ final class Lease {
               }
               lose(error);
               return null;
+            });
+  }
+
+  /** Repeats a completion whose follow-ups have no room (K11). The lease is renewed meanwhile. */
+  private CompletableFuture<Outcome> settleWhenRoom(Settlement settlement, int retries) {
+    return settle(settlement)
+        .exceptionallyCompose(
+            error -> {
+              if (!(error instanceof QueueBoxException e && e.noRoom())
+                  || retries == ROOM_RETRIES
+                  || !held()) {
+                return CompletableFuture.failedFuture(error);
+              }
+              if (retries == 0) {
+                log.warn("{} waits for room for its follow-ups: {}", this, error.getMessage());
+              }
+              int next = retries + 1;
+              return client.settler.pause().thenCompose(v -> settleWhenRoom(settlement, next));
             });
   }
 

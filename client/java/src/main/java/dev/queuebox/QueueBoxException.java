@@ -93,6 +93,10 @@ public final class QueueBoxException extends RuntimeException {
     };
   }
 
+  boolean noRoom() {
+    return reason.equals("QUEUE_FULL") || reason.equals("QUEUE_LIMIT");
+  }
+
   boolean endsClaim() {
     return reason.equals("CLAIM_LOST")
         || reason.equals("CLAIM_SETTLED")

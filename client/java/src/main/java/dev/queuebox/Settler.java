@@ -49,6 +49,13 @@ final class Settler {
     return future;
   }
 
+  /** Returns a future that completes after one second. */
+  CompletableFuture<Void> pause() {
+    var elapsed = new CompletableFuture<Void>();
+    loop.schedule(() -> elapsed.complete(null), 1000, MILLISECONDS);
+    return elapsed;
+  }
+
   void close() {
     Threads.exitWhenIdle(loop);
   }
