@@ -102,5 +102,7 @@ func (hungStore) CreateQueue(context.Context, string, storage.QueueSettings, int
 
 func testResolver(t *testing.T, store storage.Queues) resolver {
 	t.Helper()
-	return resolver{catalog: newCatalog(&env{now: time.Now, life: t.Context()}, store)}
+	e := &env{now: time.Now, life: t.Context()}
+	e.catalog = newCatalog(e, store)
+	return resolver{catalog: e.catalog}
 }
