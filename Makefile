@@ -40,7 +40,7 @@ CONFORMANCE := ^Test(Conformance|Suite)$$
 SLOW_ON_MONGOS := TestSuite/(Messages|Inspector|Operator)
 # The race detector distorts memory use, and makes very large statements slow enough to reach
 # MariaDB's idle transaction timeout.
-NO_RACE := TestA11BurstOfLarge|TestMemoryOfWaiters|TestA11HostileClients|TestC13LargeStatements|TestD1LargeFirst|TestE8LargestPayload|TestMaxAllowedPacket
+NO_RACE := TestA11BurstOfLarge|TestA15StalledHTTPUploads|TestA15UnreadHTTPDownloads|TestMemoryOfWaiters|TestA11HostileClients|TestC13LargeStatements|TestD1LargeFirst|TestE8LargestPayload|TestMaxAllowedPacket
 # These tests have no concurrency. They fill large tables or analyze source files.
 NO_RACE := $(NO_RACE)|TestC12_CostOfAClaim|TestO8_CostOfAnotherKey|TestLintDetects|TestParameters_HaveOneTypeEach
 # The end-to-end and conformance tests that call need.Size.

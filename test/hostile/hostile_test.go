@@ -133,9 +133,11 @@ type attacker struct {
 	connect func() *e2e.Client // connects as a different principal
 	healthy *e2e.Client
 	largeID string // a message in queue "victim"
+
+	authFile, healthyToken string
 }
 
-func newAttacker(t *testing.T) (a *attacker, token string) {
+func newAttacker(t *testing.T, args ...string) (a *attacker, token string) {
 	t.Helper()
 	ca, authFile := testcert.NewCA(t), filepath.Join(t.TempDir(), "auth.yaml")
 	cert := ca.Issue(t, "127.0.0.1")
@@ -145,8 +147,8 @@ func newAttacker(t *testing.T) (a *attacker, token string) {
 		return secret
 	}
 	token, healthyToken := newToken("hostile"), newToken("healthy")
-	a = &attacker{t: t, tls: ca.ClientConfig()}
-	a.server = e2e.SQLite(t).Start(t, "--tls-cert", cert.CertFile, "--tls-key", cert.KeyFile, "--auth-file", authFile)
+	a = &attacker{t: t, tls: ca.ClientConfig(), authFile: authFile, healthyToken: healthyToken}
+	a.server = e2e.SQLite(t).Start(t, append(args, "--tls-cert", cert.CertFile, "--tls-key", cert.KeyFile, "--auth-file", authFile)...)
 	a.tls.ServerName, a.tls.NextProtos = "127.0.0.1", []string{"h2"}
 	a.tls.CurvePreferences = []tls.CurveID{tls.CurveP256} // the fastest handshake
 	a.connect = func() *e2e.Client {
