@@ -274,8 +274,8 @@ func TestA15PayloadReadsLeaveRoomForOthers(t *testing.T) {
 	t.Parallel()
 	h := serveNeighbors(t)
 	id := h.store("hostile", 1)
-	for range 2 {
-		require.NoError(t, h.server.grpc.Gateway.WaitToRead(t.Context(), auth.Unrestricted("hostile"), "GetMessage"))
+	for _, name := range []string{"hostile", "accomplice"} {
+		require.NoError(t, h.server.grpc.Gateway.WaitToRead(t.Context(), auth.Unrestricted(name), "GetMessage"))
 	}
 	for _, call := range []func(context.Context){
 		h.callGRPC(getMessagePath, &queueboxv1.GetMessageRequest{Queue: "hostile", MessageId: id, IncludePayload: true}),

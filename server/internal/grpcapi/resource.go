@@ -14,8 +14,9 @@ import (
 const (
 	// maxResourceWait limits how long a call waits for its part of a Resource.
 	maxResourceWait = 10 * time.Second
-	// maxReads is how many calls may read stored payloads at the same time.
-	maxReads = 4
+	// maxReads is how many calls may read stored payloads at the same time, which is one for
+	// each principal. Loading and encoding a payload takes several times its size in memory.
+	maxReads = 3
 	// freeItems is how many list items a gRPC request may have without reserving them. A full batch
 	// of renewals or settlements therefore never waits.
 	freeItems = 2 * broker.MaxBatchItems
