@@ -181,6 +181,9 @@ func TestA15StalledUploadsLeaveRoomForOthers(t *testing.T) {
 	h.stallUpload("hostile")
 	h.request("hostile", "POST "+enqueuePath, 16<<20, strings.Repeat(" ", 40_000))
 	h.requireOtherServed()
+	form := "payload=" + strings.Repeat("x", 100_000)
+	status, _ := h.respond(h.request("other", "POST /enqueue?queue=other", len(form), form))
+	require.Equal(t, http.StatusSeeOther, status, "a large console form")
 	require.NotContains(t, h.log.String(), "closed a client connection")
 
 	h.stallUpload("accomplice") // now the memory is full, so the older upload must go
