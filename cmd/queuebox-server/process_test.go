@@ -267,7 +267,7 @@ func TestA14EveryLoopbackListenerChecksTheHost(t *testing.T) {
 	p := start(t, dir, e2e.Binary(t), []string{
 		"serve", "--config", config, "--http-hosts=proxy.example", "--listen=127.0.0.1:0", "--http-listen=off",
 		"--metrics-listen", metrics, "--debug-listen", debug, "--inbox-listen", inbox,
-	})
+	}, nil)
 	p.line(t) // the listeners are bound before the banner is written
 	for _, url := range []string{metrics + "/metrics", debug + "/debug/pprof/", inbox + "/inbox/hook"} {
 		for host, refused := range map[string]bool{"evil.example": true, "proxy.example": false, "localhost": false} {
