@@ -130,6 +130,18 @@ type ClaimParams struct {
 	// statement. That statement runs with the context.Context of the claim that arrived first, so
 	// set Combine only if all callers use the same timeout and are cancelled together.
 	Combine bool
+	// Gate, if set, runs work when the caller may use a connection, or returns an error instead.
+	// Backends use it through [ClaimParams.Alone].
+	Gate func(work func() error) error
+}
+
+// Alone runs work through p.Gate. A backend with a connection pool MUST use it for the statements
+// that serve only this claim, and MUST NOT nest calls to it.
+func (p ClaimParams) Alone(work func() error) error {
+	if p.Gate == nil {
+		return work()
+	}
+	return p.Gate(work)
 }
 
 // ScanCursor is the point, inclusive, at which a claim starts scanning the ready messages of one

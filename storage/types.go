@@ -221,6 +221,9 @@ type Capabilities struct {
 	// MaxPayload is the largest payload or result, in bytes, that the database accepts. It is 0 if
 	// the database accepts every size that QueueBox can be configured to allow.
 	MaxPayload int64
+	// Connections is the size of the connection pool. If RowLocks is false, it counts only the
+	// connections that read.
+	Connections int
 }
 
 // Keyed reports whether the message identified by ref has an ordering key. If c.OddKeyed is false,

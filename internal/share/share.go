@@ -19,10 +19,16 @@ const Everyone = ""
 // Fits reports whether an owner that holds held units may take n more while free units are unused.
 // An owner that holds nothing may take whatever is free, so that one large request can always run.
 func Fits(owner string, held, free, n int64) bool {
+	return n <= Room(owner, held, free)
+}
+
+// Room returns the most units that fit (see [Fits]). It is negative if the owner holds more than its
+// share.
+func Room(owner string, held, free int64) int64 {
 	if owner == Everyone || held == 0 {
-		return n <= free
+		return free
 	}
-	return held+n <= free-n
+	return (free - held) >> 1
 }
 
 // Pool is a weighted semaphore that applies [Fits]. It is safe for concurrent use. A request for

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/queuebox/queuebox/server/auth"
+	"github.com/queuebox/queuebox/server/broker/internal/gate"
 	"github.com/queuebox/queuebox/storage"
 )
 
@@ -63,89 +64,93 @@ const (
 	actDiscardRefused
 )
 
-// rules lists each action's name and the roles that permit the action (A5). Any one of the roles is
-// sufficient. The name appears in errors and audit records. The table is never modified.
+// rules lists each action's name, its resource class (A15) and the roles that permit it (A5). Any
+// one of the roles is sufficient. The name appears in errors and audit records. The table is never
+// modified.
 var rules = [...]struct {
 	name  string
+	class gate.Class
 	roles []auth.Role
 }{
-	actEnqueue:           {"Enqueue", []auth.Role{auth.Producer}},
-	actFollowUp:          {"EnqueueFollowUp", []auth.Role{auth.Producer}},
-	actCancel:            {"Cancel", []auth.Role{auth.Producer}},
-	actWaitMessage:       {"WaitMessage", []auth.Role{auth.Producer}},
-	actDeclareQueue:      {"DeclareQueue", []auth.Role{auth.Producer, auth.Worker}},
-	actClaim:             {"Claim", []auth.Role{auth.Worker}},
-	actRenew:             {"Renew", []auth.Role{auth.Worker}},
-	actSettle:            {"Settle", []auth.Role{auth.Worker}},
-	actWork:              {"Work", []auth.Role{auth.Worker}},
-	actHeartbeat:         {"Heartbeat", []auth.Role{auth.Worker}},
-	actWhoAmI:            {"WhoAmI", nil}, // needs no role
-	actGetServerInfo:     {"GetServerInfo", []auth.Role{auth.Producer, auth.Worker, auth.Observer}},
-	actGetTransactionSQL: {"GetTransactionSql", []auth.Role{auth.Producer, auth.Worker}},
-	actGetQueue:          {"GetQueue", []auth.Role{auth.Observer}},
-	actListQueues:        {"ListQueues", []auth.Role{auth.Observer}},
-	actGetQueueStats:     {"GetQueueStats", []auth.Role{auth.Observer}},
-	actListGroups:        {"ListGroups", []auth.Role{auth.Observer}},
-	actGetMessage:        {"GetMessage", []auth.Role{auth.Observer}},
-	actListMessages:      {"ListMessages", []auth.Role{auth.Observer}},
-	actExplainMessage:    {"ExplainMessage", []auth.Role{auth.Observer}},
-	actExplainQueue:      {"ExplainQueue", []auth.Role{auth.Observer}},
-	actListWorkers:       {"ListWorkers", []auth.Role{auth.Observer}},
-	actListSchedules:     {"ListSchedules", []auth.Role{auth.Producer, auth.Observer}},
-	actGetSchedule:       {"GetSchedule", []auth.Role{auth.Producer, auth.Observer}},
-	actPreviewSchedule:   {"PreviewSchedule", []auth.Role{auth.Producer, auth.Observer}},
-	actPutSchedule:       {"PutSchedule", []auth.Role{auth.Producer}},
-	actDeleteSchedule:    {"DeleteSchedule", []auth.Role{auth.Producer}},
-	actPauseSchedule:     {"PauseSchedule", []auth.Role{auth.Producer, auth.Operator}},
-	actResumeSchedule:    {"ResumeSchedule", []auth.Role{auth.Producer, auth.Operator}},
-	actRunSchedule:       {"RunSchedule", []auth.Role{auth.Producer}},
-	actListRefused:       {"ListRefusedMessages", []auth.Role{auth.Observer}},
-	actReadPayloads:      {"ReadPayloads", []auth.Role{auth.Admin}},
-	actCreateQueue:       {"CreateQueue", []auth.Role{auth.Admin}},
-	actUpdateQueue:       {"UpdateQueue", []auth.Role{auth.Admin}},
-	actPauseQueue:        {"PauseQueue", []auth.Role{auth.Operator}},
-	actResumeQueue:       {"ResumeQueue", []auth.Role{auth.Operator}},
-	actDeleteQueue:       {"DeleteQueue", []auth.Role{auth.Admin}},
-	actRevokeClaim:       {"RevokeClaim", []auth.Role{auth.Operator}},
-	actRedrive:           {"RedriveMessages", []auth.Role{auth.Operator}},
-	actPurge:             {"PurgeMessages", []auth.Role{auth.Admin}},
-	actReplay:            {"ReplayMessages", []auth.Role{auth.Admin}},
-	actReschedule:        {"RescheduleMessages", []auth.Role{auth.Operator}},
-	actResolveRefused:    {"ResolveRefusedMessages", []auth.Role{auth.Operator}},
-	actDiscardRefused:    {"DiscardRefusedMessages", []auth.Role{auth.Admin}},
+	actEnqueue:           {"Enqueue", gate.General, []auth.Role{auth.Producer}},
+	actFollowUp:          {"EnqueueFollowUp", gate.General, []auth.Role{auth.Producer}},
+	actCancel:            {"Cancel", gate.General, []auth.Role{auth.Producer}},
+	actWaitMessage:       {"WaitMessage", gate.General, []auth.Role{auth.Producer}},
+	actDeclareQueue:      {"DeclareQueue", gate.General, []auth.Role{auth.Producer, auth.Worker}},
+	actClaim:             {"Claim", gate.General, []auth.Role{auth.Worker}},
+	actRenew:             {"Renew", gate.Lease, []auth.Role{auth.Worker}},
+	actSettle:            {"Settle", gate.Lease, []auth.Role{auth.Worker}},
+	actWork:              {"Work", gate.Lease, []auth.Role{auth.Worker}},
+	actHeartbeat:         {"Heartbeat", gate.Lease, []auth.Role{auth.Worker}},
+	actWhoAmI:            {"WhoAmI", gate.General, nil}, // needs no role
+	actGetServerInfo:     {"GetServerInfo", gate.General, []auth.Role{auth.Producer, auth.Worker, auth.Observer}},
+	actGetTransactionSQL: {"GetTransactionSql", gate.General, []auth.Role{auth.Producer, auth.Worker}},
+	actGetQueue:          {"GetQueue", gate.General, []auth.Role{auth.Observer}},
+	actListQueues:        {"ListQueues", gate.Scan, []auth.Role{auth.Observer}},
+	actGetQueueStats:     {"GetQueueStats", gate.Scan, []auth.Role{auth.Observer}},
+	actListGroups:        {"ListGroups", gate.Scan, []auth.Role{auth.Observer}},
+	actGetMessage:        {"GetMessage", gate.General, []auth.Role{auth.Observer}},
+	actListMessages:      {"ListMessages", gate.Scan, []auth.Role{auth.Observer}},
+	actExplainMessage:    {"ExplainMessage", gate.Scan, []auth.Role{auth.Observer}},
+	actExplainQueue:      {"ExplainQueue", gate.Scan, []auth.Role{auth.Observer}},
+	actListWorkers:       {"ListWorkers", gate.Scan, []auth.Role{auth.Observer}},
+	actListSchedules:     {"ListSchedules", gate.Scan, []auth.Role{auth.Producer, auth.Observer}},
+	actGetSchedule:       {"GetSchedule", gate.General, []auth.Role{auth.Producer, auth.Observer}},
+	actPreviewSchedule:   {"PreviewSchedule", gate.General, []auth.Role{auth.Producer, auth.Observer}},
+	actPutSchedule:       {"PutSchedule", gate.General, []auth.Role{auth.Producer}},
+	actDeleteSchedule:    {"DeleteSchedule", gate.General, []auth.Role{auth.Producer}},
+	actPauseSchedule:     {"PauseSchedule", gate.General, []auth.Role{auth.Producer, auth.Operator}},
+	actResumeSchedule:    {"ResumeSchedule", gate.General, []auth.Role{auth.Producer, auth.Operator}},
+	actRunSchedule:       {"RunSchedule", gate.General, []auth.Role{auth.Producer}},
+	actListRefused:       {"ListRefusedMessages", gate.Scan, []auth.Role{auth.Observer}},
+	actReadPayloads:      {"ReadPayloads", gate.Scan, []auth.Role{auth.Admin}},
+	actCreateQueue:       {"CreateQueue", gate.General, []auth.Role{auth.Admin}},
+	actUpdateQueue:       {"UpdateQueue", gate.General, []auth.Role{auth.Admin}},
+	actPauseQueue:        {"PauseQueue", gate.General, []auth.Role{auth.Operator}},
+	actResumeQueue:       {"ResumeQueue", gate.General, []auth.Role{auth.Operator}},
+	actDeleteQueue:       {"DeleteQueue", gate.General, []auth.Role{auth.Admin}},
+	actRevokeClaim:       {"RevokeClaim", gate.General, []auth.Role{auth.Operator}},
+	actRedrive:           {"RedriveMessages", gate.Scan, []auth.Role{auth.Operator}},
+	actPurge:             {"PurgeMessages", gate.Scan, []auth.Role{auth.Admin}},
+	actReplay:            {"ReplayMessages", gate.Scan, []auth.Role{auth.Admin}},
+	actReschedule:        {"RescheduleMessages", gate.Scan, []auth.Role{auth.Operator}},
+	actResolveRefused:    {"ResolveRefusedMessages", gate.Scan, []auth.Role{auth.Operator}},
+	actDiscardRefused:    {"DiscardRefusedMessages", gate.Scan, []auth.Role{auth.Admin}},
 }
 
 // begin checks the caller's credential and call rate at the start of an operation. It also stores
-// the action in c, where [env.authorize] reads it to check access to each queue.
-func (e *env) begin(ctx context.Context, c *Caller, a action) error {
+// the action in c, where [env.authorize] reads it to check access to each queue. The operation
+// must use the returned context, which charges shared resources to the caller.
+func (e *env) begin(ctx context.Context, c *Caller, a action) (context.Context, error) {
 	c.action = a
 	err := e.checkCredential(ctx, c)
 	if err == nil && c.Principal != nil {
 		err = e.limits.allow(c.Principal, budgetOf(a))
 	}
 	if err != nil {
-		return e.reject(ctx, c, "", err)
+		return ctx, e.reject(ctx, c, "", err)
 	}
-	return nil
+	return gate.With(ctx, gate.User{Principal: c.Principal, Action: rules[a].name, Class: rules[a].class}), nil
 }
 
 // beginUnscoped is like begin, for a request that names no queue. It also requires that at least
 // one of the principal's grants permits the action, whichever queues that grant covers.
-func (e *env) beginUnscoped(ctx context.Context, c *Caller, a action) error {
-	if err := e.begin(ctx, c, a); err != nil || c.Principal == nil {
-		return err
+func (e *env) beginUnscoped(ctx context.Context, c *Caller, a action) (context.Context, error) {
+	ctx, err := e.begin(ctx, c, a)
+	if err != nil || c.Principal == nil {
+		return ctx, err
 	}
 	for _, g := range c.Principal.Grants {
 		if slices.ContainsFunc(rules[a].roles, g.Role.Includes) {
-			return nil
+			return ctx, nil
 		}
 	}
-	return e.deny(ctx, c, "")
+	return ctx, e.deny(ctx, c, "")
 }
 
 // beginBatch is like begin, for a batch of n items. An empty batch has no queue to authorize, so it
 // is checked with beginUnscoped.
-func (e *env) beginBatch(ctx context.Context, c *Caller, a action, n int) error {
+func (e *env) beginBatch(ctx context.Context, c *Caller, a action, n int) (context.Context, error) {
 	if n == 0 {
 		return e.beginUnscoped(ctx, c, a)
 	}

@@ -39,8 +39,8 @@ type Caller struct {
 	// everything, unless Config.RequirePrincipal is set.
 	Principal *auth.Principal
 	// FairnessKey identifies a group of requests, such as those of one connection. The broker
-	// limits each group's share of write batches and stream memory, so that one group cannot starve
-	// the others. The value must be usable as a map key.
+	// divides a principal's share of write batches and stream memory among its groups, so that one
+	// group cannot starve the others. The value must be usable as a map key.
 	FairnessKey any
 	// Peer, if set, holds the caller's network address and user agent, which
 	// [Inspector.ListWorkers] reports.
@@ -138,6 +138,7 @@ func New(cfg Config) (*Broker, error) {
 	}
 	e.tracer = newTracer(&cfg)
 	b := &Broker{env: e}
+	guard.gate.Refuse = b.refuseConnection
 	e.life, b.stop = context.WithCancel(context.Background())
 	e.workers = presence.NewExchange(store, cfg.Replica, now)
 	e.catalog = newCatalog(e, store)
@@ -152,7 +153,7 @@ func New(cfg Config) (*Broker, error) {
 		Logger:   e.log, Metrics: e.metrics, OnClaimed: e.recordClaims, BeforeClaim: cfg.BeforeClaim,
 		PollInterval: cfg.PollInterval, MaxWait: cfg.MaxWait, MaxWaiters: cfg.MaxWaiters,
 		NoBatching: !cfg.Batching, StatementTimeout: statementTimeout, MaxWireBytes: cfg.maxResponseBytes(),
-		Now: now, Jitter: rand.Float64,
+		Gate: guard.gate.Do, Refused: b.overShare, Now: now, Jitter: rand.Float64,
 	})
 	counting := counts.Config{Store: store, List: e.listForGauges, Logger: e.log, Now: now, Recovered: e.recovered}
 	if idle != nil {
@@ -176,8 +177,8 @@ func New(cfg Config) (*Broker, error) {
 				e.dispatch.Announce(id, maintenance.EarliestStart(res.Now, took))
 			}
 		},
-		Renewed:   func(res storage.RenewResult) { e.clock.observe(res.Now, now()) },
-		Recovered: e.recovered, Metrics: e.metrics, Now: now,
+		Renewed: func(res storage.RenewResult) { e.clock.observe(res.Now, now()) },
+		Refused: b.overShare, Recovered: e.recovered, Metrics: e.metrics, Now: now,
 	})
 
 	b.Producer = &Producer{env: e, batcher: batcher}
@@ -186,7 +187,7 @@ func New(cfg Config) (*Broker, error) {
 		blocked: newCache(now, blockedTTL, blockedTimeout, store.Blocked),
 	}
 	b.Streams = &Streams{
-		env: e, worker: b.Worker, memory: newStreamMemory(cfg.MaxStreamBytes, e.metrics.streamBytes),
+		env: e, worker: b.Worker, overShare: b.overShare, memory: newStreamMemory(cfg.MaxStreamBytes, e.metrics.streamBytes),
 		sendTimeout: sendTimeout, claimRetryTimeout: claimRetryTimeout,
 	}
 	b.Queues = &Queues{env: e, schedules: b.Schedules, wakeCleanup: b.maintenance.WakeDeleted, wakeIngest: b.maintenance.WakeClientTx}

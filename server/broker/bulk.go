@@ -73,7 +73,7 @@ type BulkResult struct {
 // principal has no room, and fails with [ReasonQueueFull] if it redrove nothing.
 func (o *Operator) Redrive(ctx context.Context, c Caller, r RedriveRequest) (res BulkResult, err error) {
 	defer wrapError(ctx, &err)
-	if err := o.begin(ctx, &c, actRedrive); err != nil {
+	if ctx, err = o.begin(ctx, &c, actRedrive); err != nil {
 		return res, err
 	}
 	var v validator
@@ -140,7 +140,7 @@ func (j *bulkJob) reserveRedrive(ctx context.Context, held *reservation, n int) 
 // Purge permanently deletes messages. It never deletes a message in the processing state.
 func (o *Operator) Purge(ctx context.Context, c Caller, r BulkRequest) (res BulkResult, err error) {
 	defer wrapError(ctx, &err)
-	if err := o.begin(ctx, &c, actPurge); err != nil {
+	if ctx, err = o.begin(ctx, &c, actPurge); err != nil {
 		return res, err
 	}
 	var v validator
@@ -187,7 +187,7 @@ type RescheduleResult struct {
 // not be empty. Reschedule fails with [ReasonQueueNotFound] if the queue does not exist.
 func (o *Operator) Reschedule(ctx context.Context, c Caller, r RescheduleRequest) (res RescheduleResult, err error) {
 	defer wrapError(ctx, &err)
-	if err := o.begin(ctx, &c, actReschedule); err != nil {
+	if ctx, err = o.begin(ctx, &c, actReschedule); err != nil {
 		return res, err
 	}
 	var v validator

@@ -9,21 +9,24 @@ import (
 	"time"
 
 	"golang.org/x/sync/singleflight"
+
+	"github.com/queuebox/queuebox/server/broker/internal/gate"
 )
 
 // cache is a read-through cache whose entries expire after ttl. Concurrent misses for a key share
-// one load, and errors are not cached. Expired entries are evicted at most once a minute.
+// one load if they have the same principal and resource class, so that nobody waits for another's
+// share of connections. Errors are not cached. Expired entries are evicted at most once a minute.
 type cache[K comparable, V any] struct {
 	now          func() time.Time
 	ttl, timeout time.Duration
 	load         func(context.Context, K) (V, error)
 	// newer, if set, reports whether a is more recent than b. The cache uses it to decide whether
 	// to replace an entry. If newer is nil, the cache compares the entries' sequence fields.
-	newer   func(a, b V) bool
-	flights singleflight.Group
+	newer func(a, b V) bool
 
 	mu      sync.RWMutex
 	entries map[K]cacheEntry[V]
+	flights map[K]*singleflight.Group
 	evicted time.Time
 	// sequence is incremented by each put and at the start of each load. Each entry records the
 	// sequence number of the put or load that produced it, so that a slow load cannot overwrite a
@@ -38,7 +41,7 @@ type cacheEntry[V any] struct {
 }
 
 func newCache[K comparable, V any](now func() time.Time, ttl, timeout time.Duration, load func(context.Context, K) (V, error)) *cache[K, V] {
-	return &cache[K, V]{now: now, ttl: ttl, timeout: timeout, load: load, entries: map[K]cacheEntry[V]{}}
+	return &cache[K, V]{now: now, ttl: ttl, timeout: timeout, load: load, entries: map[K]cacheEntry[V]{}, flights: map[K]*singleflight.Group{}}
 }
 
 func (c *cache[K, V]) get(ctx context.Context, key K) (V, error) {
@@ -53,13 +56,28 @@ func (c *cache[K, V]) get(ctx context.Context, key K) (V, error) {
 
 // reload returns a value from a load that started after reload was called.
 func (c *cache[K, V]) reload(ctx context.Context, key K) (V, error) {
-	c.flights.Forget(fmt.Sprint(key))
+	c.mu.Lock()
+	delete(c.flights, key)
+	c.mu.Unlock()
 	return c.fetch(ctx, key)
 }
 
 func (c *cache[K, V]) fetch(ctx context.Context, key K) (V, error) {
-	done := c.flights.DoChan(fmt.Sprint(key), func() (_ any, err error) {
+	c.mu.Lock()
+	flights := c.flights[key]
+	if flights == nil {
+		flights = &singleflight.Group{}
+		c.flights[key] = flights
+	}
+	c.mu.Unlock()
+	u := gate.From(ctx)
+	done := flights.DoChan(fmt.Sprintf("%d %s", u.Class, u.Owner()), func() (_ any, err error) {
 		defer func() {
+			c.mu.Lock()
+			defer c.mu.Unlock()
+			if c.flights[key] == flights {
+				delete(c.flights, key)
+			}
 			if p := recover(); p != nil {
 				err = panicError(p)
 			}
@@ -107,9 +125,9 @@ func (c *cache[K, V]) store(key K, v V, sequence uint64) {
 
 // forget makes the next get start a new load.
 func (c *cache[K, V]) forget(key K) {
-	c.flights.Forget(fmt.Sprint(key))
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	delete(c.flights, key)
 	if _, ok := c.entries[key]; ok {
 		c.entries[key] = cacheEntry[V]{sequence: c.sequence.Add(1)} // an expired entry that a running load cannot overwrite
 	}

@@ -108,7 +108,10 @@ func (w *Worker) Claim(ctx context.Context, c Caller, r ClaimRequest) (res Claim
 	// The steps before and after the wait are separate functions that take pointers. This keeps the
 	// goroutine stack of a waiting request within 8 KiB; see TestMemoryOfWaitersAndStreams.
 	var req dispatch.Request
-	if err := w.parseClaim(ctx, &c, &r, &req); err != nil {
+	if ctx, err = w.begin(ctx, &c, actClaim); err != nil {
+		return res, err
+	}
+	if err := w.parseClaim(&c, &r, &req); err != nil {
 		return res, err
 	}
 	if err := w.resolve(ctx, c, &req); err != nil {
@@ -131,12 +134,8 @@ func (w *Worker) Claim(ctx context.Context, c Caller, r ClaimRequest) (res Claim
 	return res, err
 }
 
-// parseClaim checks the caller and validates r. It then converts r to a dispatch.Request, which it
-// stores in req.
-func (w *Worker) parseClaim(ctx context.Context, c *Caller, r *ClaimRequest, req *dispatch.Request) error {
-	if err := w.begin(ctx, c, actClaim); err != nil {
-		return err
-	}
+// parseClaim validates r and converts it to a dispatch.Request, which it stores in req.
+func (w *Worker) parseClaim(c *Caller, r *ClaimRequest, req *dispatch.Request) error {
 	var v validator
 	v.queue("queue", r.Queue)
 	v.lease("lease_ms", r.Lease)

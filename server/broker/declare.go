@@ -43,7 +43,7 @@ type Difference struct{ Field, Declared, Stored string }
 // Config.CreateQueues it never changes a queue, and fails with [ReasonQueueNotFound] if there is none.
 func (qs *Queues) DeclareQueue(ctx context.Context, c Caller, d Declaration) (res Declared, err error) {
 	defer wrapError(ctx, &err)
-	if err := qs.begin(ctx, &c, actDeclareQueue); err != nil {
+	if ctx, err = qs.begin(ctx, &c, actDeclareQueue); err != nil {
 		return res, err
 	}
 	// A queue's own lease bounds must not make a mere comparison fail.

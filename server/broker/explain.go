@@ -34,7 +34,7 @@ func (in *Inspector) Explain(ctx context.Context, c Caller, queue, messageID str
 // ExplainMessage reports what prevents a message from being claimed.
 func (in *Inspector) ExplainMessage(ctx context.Context, c Caller, t Target) (_ Explanation, err error) {
 	defer wrapError(ctx, &err)
-	if err := in.begin(ctx, &c, actExplainMessage); err != nil {
+	if ctx, err = in.begin(ctx, &c, actExplainMessage); err != nil {
 		return Explanation{}, err
 	}
 	ref, err := in.resolver(c).target(ctx, t)

@@ -71,7 +71,7 @@ type QueueExplanation struct {
 // the queue does not exist and has no refused messages.
 func (in *Inspector) ExplainQueue(ctx context.Context, c Caller, queue string) (_ QueueExplanation, err error) {
 	defer wrapError(ctx, &err)
-	if err := in.begin(ctx, &c, actExplainQueue); err != nil {
+	if ctx, err = in.begin(ctx, &c, actExplainQueue); err != nil {
 		return QueueExplanation{}, err
 	}
 	q, err := in.resolver(c).queue(ctx, queue)

@@ -51,7 +51,7 @@ func newGroupCache(e *env) *groupCache {
 // large queue.
 func (in *Inspector) ListGroups(ctx context.Context, c Caller, queue string, limit int) (_ []Group, err error) {
 	defer wrapError(ctx, &err)
-	if err := in.begin(ctx, &c, actListGroups); err != nil {
+	if ctx, err = in.begin(ctx, &c, actListGroups); err != nil {
 		return nil, err
 	}
 	if limit < 0 || limit > maxListedGroups {

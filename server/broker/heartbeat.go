@@ -27,7 +27,8 @@ type HeartbeatRequest struct {
 // It returns an error if a request is invalid, the worker stops reading, or the caller's credential
 // expires or is revoked. Errors from the stream are returned unchanged.
 func (s *Streams) Heartbeat(ctx context.Context, c Caller, stream Stream[HeartbeatRequest]) (err error) {
-	if err := cmp.Or(c.validate(), s.beginUnscoped(ctx, &c, actHeartbeat)); err != nil {
+	ctx, err = s.beginUnscoped(ctx, &c, actHeartbeat)
+	if err = cmp.Or(c.validate(), err); err != nil {
 		return err
 	}
 	ctx, release, err := s.hold(ctx, &c, streamSlot)
@@ -76,7 +77,7 @@ func (s *session) readHeartbeats(ctx context.Context, stream Stream[HeartbeatReq
 			return err
 		}
 		size := requestBytes(req.Renewals, nil)
-		if err := s.account.admit(size); err != nil {
+		if err := s.admit(ctx, size); err != nil {
 			return err
 		}
 		resp, err := s.process(ctx, req.Sequence, req.Queue, req.Renewals, nil)

@@ -33,7 +33,7 @@ func (in *Inspector) GetMessage(ctx context.Context, c Caller, queue, messageID 
 // with [ReasonMessageNotFound].
 func (in *Inspector) FindMessage(ctx context.Context, c Caller, t Target, withPayload bool) (m storage.Message, err error) {
 	defer wrapError(ctx, &err)
-	if err := in.begin(ctx, &c, readAction(actGetMessage, withPayload)); err != nil {
+	if ctx, err = in.begin(ctx, &c, readAction(actGetMessage, withPayload)); err != nil {
 		return m, err
 	}
 	defer func() { in.auditRead(ctx, c, t.Queue, hasContent(m), err, "message_id", t.MessageID) }()
@@ -63,7 +63,7 @@ type ListRequest struct {
 // requested. The last page is the one whose nextToken is empty.
 func (in *Inspector) ListMessages(ctx context.Context, c Caller, r ListRequest) (ms []storage.Message, nextToken string, err error) {
 	defer wrapError(ctx, &err)
-	if err := in.begin(ctx, &c, readAction(actListMessages, r.IncludePayload)); err != nil {
+	if ctx, err = in.begin(ctx, &c, readAction(actListMessages, r.IncludePayload)); err != nil {
 		return nil, "", err
 	}
 	defer func() {
@@ -160,7 +160,7 @@ type Stats struct {
 // half a second, or longer for a large queue. AsOf is the time of the count.
 func (in *Inspector) QueueStats(ctx context.Context, c Caller, queue string) (st Stats, err error) {
 	defer wrapError(ctx, &err)
-	if err := in.begin(ctx, &c, actGetQueueStats); err != nil {
+	if ctx, err = in.begin(ctx, &c, actGetQueueStats); err != nil {
 		return st, err
 	}
 	q, err := in.resolver(c).queue(ctx, queue)
@@ -188,7 +188,7 @@ type Info struct {
 // Info returns the broker's version and limits.
 func (in *Inspector) Info(ctx context.Context, c Caller) (info Info, err error) {
 	defer wrapError(ctx, &err)
-	if err := in.beginUnscoped(ctx, &c, actGetServerInfo); err != nil {
+	if ctx, err = in.beginUnscoped(ctx, &c, actGetServerInfo); err != nil {
 		return info, err
 	}
 	info = Info{Version: in.cfg.Version, Storage: in.cfg.Store.Capabilities().Name, MaxPayloadBytes: in.cfg.MaxPayloadBytes, MaxWait: in.cfg.MaxWait}
@@ -201,7 +201,7 @@ func (in *Inspector) Info(ctx context.Context, c Caller) (info Info, err error) 
 // need not exist. The error has [ReasonUnimplemented] if the backend does not support client transactions.
 func (in *Inspector) TransactionSQL(ctx context.Context, c Caller, queue string) (res storage.TransactionSQL, dialect string, err error) {
 	defer wrapError(ctx, &err)
-	if err := in.begin(ctx, &c, actGetTransactionSQL); err != nil {
+	if ctx, err = in.begin(ctx, &c, actGetTransactionSQL); err != nil {
 		return res, "", err
 	}
 	if err := validateQueue(queue); err != nil {

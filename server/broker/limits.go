@@ -12,6 +12,8 @@ import (
 
 	"github.com/queuebox/queuebox/internal/retry"
 	"github.com/queuebox/queuebox/server/auth"
+	"github.com/queuebox/queuebox/server/broker/internal/gate"
+	"github.com/queuebox/queuebox/storage"
 )
 
 // budget identifies one of a principal's token buckets. The buckets are separate so that a worker
@@ -175,4 +177,29 @@ func (l *principalLimits) release(p *auth.Principal, kind slot) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.byName[p.Name].open[kind]--
+}
+
+// overShare records that the operation of ctx was refused because its principal holds its share of
+// the named resource (A16).
+func (b *Broker) overShare(ctx context.Context, limit string) {
+	if u := gate.From(ctx); u.Principal != nil {
+		b.Refused(ctx, u.Principal, u.Action, limit)
+	}
+}
+
+// refuseConnection records and returns the error for a storage call that exceeded its principal's
+// share. The message omits the name, because principals that share a queue also share its counts
+// and claim statements, and so their errors.
+func (b *Broker) refuseConnection(ctx context.Context) error {
+	const limit = "database_connections"
+	b.overShare(ctx, limit)
+	err := errorf(ReasonPrincipalLimit, "waited %v for a database connection because the principal's other calls hold its share; "+
+		"nothing changed; retry later, make fewer calls at once or raise --max-conns", b.env.guard.gate.Wait).with("limit", limit)
+	switch gate.From(ctx).Action {
+	case rules[actSettle].name, rules[actRenew].name, rules[actWork].name, rules[actHeartbeat].name:
+		// Workers retry this error even for one item of a batch, and it does not end a stream.
+		return &storage.CauseError{Err: storage.ErrUnavailable, Cause: err.Message}
+	default:
+		return err
+	}
 }

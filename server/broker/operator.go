@@ -25,7 +25,7 @@ type CancelRequest = Target
 // to stop. A finished message is left unchanged. The result has the message's state after the call.
 func (o *Operator) Cancel(ctx context.Context, c Caller, r CancelRequest) (res storage.CancelResult, err error) {
 	defer wrapError(ctx, &err)
-	if err := o.begin(ctx, &c, actCancel); err != nil {
+	if ctx, err = o.begin(ctx, &c, actCancel); err != nil {
 		return res, err
 	}
 	defer func() {
@@ -93,7 +93,7 @@ func (o *Operator) Cancel(ctx context.Context, c Caller, r CancelRequest) (res s
 // [ReasonMessageState] if no worker holds the message.
 func (o *Operator) RevokeClaim(ctx context.Context, c Caller, queue, messageID string, refund bool) (m storage.Message, err error) {
 	defer wrapError(ctx, &err)
-	if err := o.begin(ctx, &c, actRevokeClaim); err != nil {
+	if ctx, err = o.begin(ctx, &c, actRevokeClaim); err != nil {
 		return m, err
 	}
 	var res storage.RevokeResult

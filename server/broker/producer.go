@@ -44,7 +44,7 @@ func (p *Producer) EnqueueOne(ctx context.Context, c Caller, m NewMessage) (Enqu
 
 func (p *Producer) enqueue(ctx context.Context, c Caller, list string, ms []NewMessage) (res EnqueueResult, err error) {
 	defer wrapError(ctx, &err)
-	if err := p.beginBatch(ctx, &c, actEnqueue, len(ms)); err != nil {
+	if ctx, err = p.beginBatch(ctx, &c, actEnqueue, len(ms)); err != nil {
 		return res, err
 	}
 	var v validator

@@ -55,7 +55,7 @@ func formatETag(n uint64) string { return "v" + strconv.FormatUint(n, 10) }
 // [ReasonQueueLimit] at Config.MaxQueues or the principal's quota.
 func (qs *Queues) CreateQueue(ctx context.Context, c Caller, spec QueueSpec) (q storage.Queue, err error) {
 	defer wrapError(ctx, &err)
-	if err := qs.begin(ctx, &c, actCreateQueue); err != nil {
+	if ctx, err = qs.begin(ctx, &c, actCreateQueue); err != nil {
 		return q, err
 	}
 	defer func() { qs.audit(ctx, c, spec.Name, err, "settings", auditText(spec.Settings)) }()
@@ -109,7 +109,7 @@ func (qs *Queues) create(ctx context.Context, c *Caller, store storage.Queues, n
 // GetQueue returns a queue, or fails with [ReasonQueueNotFound].
 func (qs *Queues) GetQueue(ctx context.Context, c Caller, name string) (q storage.Queue, err error) {
 	defer wrapError(ctx, &err)
-	if err := qs.begin(ctx, &c, actGetQueue); err != nil {
+	if ctx, err = qs.begin(ctx, &c, actGetQueue); err != nil {
 		return q, err
 	}
 	return qs.resolver(c).get(ctx, name)
@@ -122,7 +122,7 @@ func (qs *Queues) SetPaused(ctx context.Context, c Caller, name string, paused b
 	if paused {
 		act = actPauseQueue
 	}
-	if err := qs.begin(ctx, &c, act); err != nil {
+	if ctx, err = qs.begin(ctx, &c, act); err != nil {
 		return q, err
 	}
 	defer func() { qs.audit(ctx, c, name, err) }()
@@ -140,7 +140,7 @@ func (qs *Queues) SetPaused(ctx context.Context, c Caller, name string, paused b
 // used again at once. A background job frees the queue's storage.
 func (qs *Queues) DeleteQueue(ctx context.Context, c Caller, name string, force bool) (q storage.Queue, err error) {
 	defer wrapError(ctx, &err)
-	if err := qs.begin(ctx, &c, actDeleteQueue); err != nil {
+	if ctx, err = qs.begin(ctx, &c, actDeleteQueue); err != nil {
 		return q, err
 	}
 	defer func() { qs.audit(ctx, c, name, err, "force", force) }()
@@ -168,7 +168,7 @@ const updateAttempts = 5
 // retention that is too short for one of the queue's schedules or relay sources.
 func (qs *Queues) UpdateQueue(ctx context.Context, c Caller, spec QueueSpec, mask []string) (q storage.Queue, err error) {
 	defer wrapError(ctx, &err)
-	if err := qs.begin(ctx, &c, actUpdateQueue); err != nil {
+	if ctx, err = qs.begin(ctx, &c, actUpdateQueue); err != nil {
 		return q, err
 	}
 	defer func() {
@@ -232,7 +232,7 @@ type Page struct {
 // The list has only the queues on which the caller has the observer role.
 func (qs *Queues) ListQueues(ctx context.Context, c Caller, p Page) (_ []storage.Queue, nextToken string, err error) {
 	defer wrapError(ctx, &err)
-	if err := qs.beginUnscoped(ctx, &c, actListQueues); err != nil {
+	if ctx, err = qs.beginUnscoped(ctx, &c, actListQueues); err != nil {
 		return nil, "", err
 	}
 	var v validator

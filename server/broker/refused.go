@@ -13,6 +13,7 @@ import (
 	"github.com/dustin/go-humanize/english"
 
 	"github.com/queuebox/queuebox/internal/costcache"
+	"github.com/queuebox/queuebox/server/broker/internal/gate"
 	"github.com/queuebox/queuebox/storage"
 )
 
@@ -22,7 +23,7 @@ type refusedCache = costcache.Cache[struct{}, map[string]int64]
 
 func newRefusedCache(e *env) *refusedCache {
 	load := func(ctx context.Context, _ struct{}) (counts map[string]int64, rows int64, err error) {
-		call, cancel := e.statement(ctx)
+		call, cancel := e.statement(gate.With(ctx, gate.User{})) // all principals wait for this count
 		defer cancel()
 		counts, err = e.cfg.Store.CountRefused(call)
 		for _, n := range counts {
@@ -37,7 +38,7 @@ func newRefusedCache(e *env) *refusedCache {
 // the caller may observe. The queues need not exist.
 func (in *Inspector) RefusedCounts(ctx context.Context, c Caller) (_ map[string]int64, err error) {
 	defer wrapError(ctx, &err)
-	if err := in.beginUnscoped(ctx, &c, actListRefused); err != nil {
+	if ctx, err = in.beginUnscoped(ctx, &c, actListRefused); err != nil {
 		return nil, err
 	}
 	counts, err := in.refused.Get(ctx, struct{}{}, true)
@@ -69,7 +70,7 @@ func (in *Inspector) ListRefused(ctx context.Context, c Caller, queue string, pa
 	if queue == "" {
 		begin = in.beginUnscoped
 	}
-	if err := begin(ctx, &c, actListRefused); err != nil {
+	if ctx, err = begin(ctx, &c, actListRefused); err != nil {
 		return list, err
 	}
 	var v validator
@@ -137,7 +138,7 @@ type ResolveRequest struct {
 // if the cause remains.
 func (o *Operator) ResolveRefused(ctx context.Context, c Caller, r ResolveRequest) (count int, nextToken string, err error) {
 	defer wrapError(ctx, &err)
-	if err := o.begin(ctx, &c, actResolveRefused); err != nil {
+	if ctx, err = o.begin(ctx, &c, actResolveRefused); err != nil {
 		return 0, "", err
 	}
 	defer func() { o.audit(ctx, c, r.Queue, err, "all", r.All, "discard", r.Discard, "count", count) }()

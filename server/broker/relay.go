@@ -52,7 +52,7 @@ func (b *Broker) GaugeCounts() map[string]storage.QueueStats {
 // Observable returns a function that reports whether the caller has the observer role on a queue.
 // Observable returns an error if the caller has that role on no queue.
 func (b *Broker) Observable(ctx context.Context, c Caller) (func(queue string) bool, error) {
-	if err := b.env.beginUnscoped(ctx, &c, actListQueues); err != nil {
+	if _, err := b.env.beginUnscoped(ctx, &c, actListQueues); err != nil {
 		return nil, err
 	}
 	return func(queue string) bool { return b.env.permits(&c, queue) }, nil

@@ -43,7 +43,7 @@ type RenewResult struct {
 // check each item's Err.
 func (w *Worker) Renew(ctx context.Context, c Caller, queue string, rs []Renewal) (res RenewResult, err error) {
 	defer wrapError(ctx, &err)
-	if err := w.beginBatch(ctx, &c, actRenew, len(rs)); err != nil {
+	if ctx, err = w.beginBatch(ctx, &c, actRenew, len(rs)); err != nil {
 		return res, err
 	}
 	var v validator

@@ -23,7 +23,7 @@ const replayBatchBytes = 4 << 20
 // token from a dry run.
 func (o *Operator) Replay(ctx context.Context, c Caller, r BulkRequest) (res BulkResult, err error) {
 	defer wrapError(ctx, &err)
-	if err := o.begin(ctx, &c, actReplay); err != nil {
+	if ctx, err = o.begin(ctx, &c, actReplay); err != nil {
 		return res, err
 	}
 	var v validator

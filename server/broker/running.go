@@ -22,7 +22,7 @@ import (
 // the result can omit a message that is far from the front or whose lease has just expired.
 func (in *Inspector) RunningMessages(ctx context.Context, c Caller, queue string, size int) (_ []storage.Message, nextToken string, err error) {
 	defer wrapError(ctx, &err)
-	if err := in.begin(ctx, &c, actListMessages); err != nil {
+	if ctx, err = in.begin(ctx, &c, actListMessages); err != nil {
 		return nil, "", err
 	}
 	q, err := in.resolver(c).queue(ctx, queue)

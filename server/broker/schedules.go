@@ -274,7 +274,7 @@ func (s *Schedules) write(ctx context.Context, f *foundSchedule, name string, d 
 // fails with [ReasonScheduleLimit] if it would exceed Config.MaxSchedules.
 func (s *Schedules) PutSchedule(ctx context.Context, c Caller, spec ScheduleSpec) (_ Schedule, err error) {
 	defer wrapError(ctx, &err)
-	if err := s.begin(ctx, &c, actPutSchedule); err != nil {
+	if ctx, err = s.begin(ctx, &c, actPutSchedule); err != nil {
 		return Schedule{}, err
 	}
 	var v validator
@@ -351,7 +351,7 @@ func (s *Schedules) SetSchedulePaused(ctx context.Context, c Caller, queue, name
 
 func (s *Schedules) edit(ctx context.Context, c Caller, a action, queue, name string, edit func(schedule.Definition) *schedule.Definition) (_ Schedule, err error) {
 	defer wrapError(ctx, &err)
-	if err := s.begin(ctx, &c, a); err != nil {
+	if ctx, err = s.begin(ctx, &c, a); err != nil {
 		return Schedule{}, err
 	}
 	defer func() { s.audit(ctx, c, queue, err, "schedule", auditText(name)) }()
@@ -366,7 +366,7 @@ func (s *Schedules) edit(ctx context.Context, c Caller, a action, queue, name st
 // GetSchedule returns a schedule. Asking for the payload requires the admin role.
 func (s *Schedules) GetSchedule(ctx context.Context, c Caller, queue, name string, includePayload bool) (out Schedule, err error) {
 	defer wrapError(ctx, &err)
-	if err := s.begin(ctx, &c, readAction(actGetSchedule, includePayload)); err != nil {
+	if ctx, err = s.begin(ctx, &c, readAction(actGetSchedule, includePayload)); err != nil {
 		return out, err
 	}
 	defer func() { s.auditRead(ctx, c, queue, len(out.Payload) > 0, err, "schedule", auditText(name)) }()
@@ -384,7 +384,7 @@ func (s *Schedules) GetSchedule(ctx context.Context, c Caller, queue, name strin
 // If a message already has the optional idempotency key, it returns that message's id instead.
 func (s *Schedules) RunSchedule(ctx context.Context, c Caller, queue, name, idempotencyKey string) (messageID string, err error) {
 	defer wrapError(ctx, &err)
-	if err := s.begin(ctx, &c, actRunSchedule); err != nil {
+	if ctx, err = s.begin(ctx, &c, actRunSchedule); err != nil {
 		return "", err
 	}
 	defer func() { s.audit(ctx, c, queue, err, "schedule", auditText(name)) }()
@@ -412,7 +412,7 @@ func (s *Schedules) RunSchedule(ctx context.Context, c Caller, queue, name, idem
 // If spec has no timing, it uses the schedule that spec names.
 func (s *Schedules) PreviewSchedule(ctx context.Context, c Caller, spec ScheduleSpec, count int) (ticks []time.Time, err error) {
 	defer wrapError(ctx, &err)
-	if err := s.beginScheduleRead(ctx, &c, actPreviewSchedule, spec.Queue); err != nil {
+	if ctx, err = s.beginScheduleRead(ctx, &c, actPreviewSchedule, spec.Queue); err != nil {
 		return nil, err
 	}
 	var (
@@ -438,14 +438,15 @@ func (s *Schedules) PreviewSchedule(ctx context.Context, c Caller, spec Schedule
 }
 
 // beginScheduleRead begins a request whose queue is optional.
-func (s *Schedules) beginScheduleRead(ctx context.Context, c *Caller, a action, queue string) error {
+func (s *Schedules) beginScheduleRead(ctx context.Context, c *Caller, a action, queue string) (context.Context, error) {
 	if queue == "" {
 		return s.beginUnscoped(ctx, c, a)
 	}
-	if err := cmp.Or(s.begin(ctx, c, a), validateQueue(queue)); err != nil {
-		return err
+	ctx, err := s.begin(ctx, c, a)
+	if err = cmp.Or(err, validateQueue(queue)); err != nil {
+		return ctx, err
 	}
-	return s.authorize(ctx, c, queue)
+	return ctx, s.authorize(ctx, c, queue)
 }
 
 // ListSchedules returns a page of the schedules of one queue or, if queue is empty, of all queues
@@ -453,7 +454,7 @@ func (s *Schedules) beginScheduleRead(ctx context.Context, c *Caller, a action, 
 // each queue, by name. The default page size is 1000.
 func (s *Schedules) ListSchedules(ctx context.Context, c Caller, queue string, p Page) (page []Schedule, nextToken string, err error) {
 	defer wrapError(ctx, &err)
-	if err := s.beginScheduleRead(ctx, &c, actListSchedules, queue); err != nil {
+	if ctx, err = s.beginScheduleRead(ctx, &c, actListSchedules, queue); err != nil {
 		return nil, "", err
 	}
 	var v validator

@@ -50,7 +50,7 @@ type SettleResult struct {
 // each item's Err.
 func (w *Worker) Settle(ctx context.Context, c Caller, ss []Settlement) (res SettleResult, err error) {
 	defer wrapError(ctx, &err)
-	if err := w.beginBatch(ctx, &c, actSettle, len(ss)); err != nil {
+	if ctx, err = w.beginBatch(ctx, &c, actSettle, len(ss)); err != nil {
 		return res, err
 	}
 	var v validator
@@ -68,7 +68,7 @@ func (w *Worker) Settle(ctx context.Context, c Caller, ss []Settlement) (res Set
 // rejection, such as [ReasonClaimLost], as its error.
 func (w *Worker) SettleOne(ctx context.Context, c Caller, s Settlement) (_ storage.Settled, now time.Time, err error) {
 	defer wrapError(ctx, &err)
-	if err := w.begin(ctx, &c, actSettle); err != nil {
+	if ctx, err = w.begin(ctx, &c, actSettle); err != nil {
 		return storage.Settled{}, now, err
 	}
 	if err := c.validate(); err != nil {

@@ -17,7 +17,7 @@ type CountedQueue = counts.Queue
 // are those of the Prometheus gauges. With 10,000 queues, refreshing them all takes minutes.
 func (in *Inspector) CountedQueues(ctx context.Context, c Caller) (_ []CountedQueue, err error) {
 	defer wrapError(ctx, &err)
-	if err := in.beginUnscoped(ctx, &c, actListQueues); err != nil {
+	if ctx, err = in.beginUnscoped(ctx, &c, actListQueues); err != nil {
 		return nil, err
 	}
 	queues, err := in.counts.Poll(ctx)
@@ -29,7 +29,7 @@ func (in *Inspector) CountedQueues(ctx context.Context, c Caller) (_ []CountedQu
 // other replicas.
 func (in *Inspector) QueuesInUse(ctx context.Context, c Caller) (_ []string, err error) {
 	defer wrapError(ctx, &err)
-	if err := in.beginUnscoped(ctx, &c, actListWorkers); err != nil {
+	if ctx, err = in.beginUnscoped(ctx, &c, actListWorkers); err != nil {
 		return nil, err
 	}
 	view, err := in.workerView(ctx, "")
@@ -61,7 +61,7 @@ type QueueStatus struct {
 // queue does not exist, the result has ID 0 and lists the workers that are waiting for the queue.
 func (in *Inspector) QueueStatus(ctx context.Context, c Caller, queue string) (s QueueStatus, err error) {
 	defer wrapError(ctx, &err)
-	if err := in.begin(ctx, &c, actExplainQueue); err != nil {
+	if ctx, err = in.begin(ctx, &c, actExplainQueue); err != nil {
 		return s, err
 	}
 	q, err := in.resolver(c).get(ctx, queue)

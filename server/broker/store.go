@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/queuebox/queuebox/server/broker/internal/gate"
 	"github.com/queuebox/queuebox/server/broker/internal/maintenance"
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/intercept"
@@ -21,6 +22,7 @@ type storeGuard struct {
 	store   storage.Lifecycle // the guarded store
 	now     func() time.Time
 	measure intercept.Hook
+	gate    *gate.Gate
 	idle    *maintenance.IdleStore // nil unless Config.IdlePollInterval is set
 
 	// While schemaFault is set, the schema is known to be unsupported or incomplete, and calls are
@@ -45,7 +47,7 @@ func guardStore(cfg *Config, now func() time.Time) (*storeGuard, error) {
 	if err != nil {
 		return nil, err
 	}
-	g := &storeGuard{now: now, measure: measure}
+	g := &storeGuard{now: now, measure: measure, gate: gate.New(cfg.Store.Capabilities())}
 	cfg.Store = intercept.Wrap(cfg.Store, g.hook)
 	g.store = cfg.Store
 	if cfg.IdlePollInterval > 0 {
@@ -67,7 +69,7 @@ func (g *storeGuard) hook(ctx context.Context, method string, call func() error)
 			return fmt.Errorf("%w: %w", storage.ErrUnavailable, fault.err)
 		}
 	}
-	err := g.measure(ctx, method, call)
+	err := g.gate.Do(ctx, method, func() error { return g.measure(ctx, method, call) })
 	g.watchDisk(method, err)
 	switch {
 	case errors.Is(err, storage.ErrSchema) && method != "Listen":

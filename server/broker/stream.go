@@ -59,8 +59,9 @@ type Revocation = lease.Revocation
 // Streams runs Work and Heartbeat sessions. See docs/reference/work-stream.md for the protocol.
 type Streams struct {
 	*env
-	worker *Worker
-	memory *streamMemory
+	worker    *Worker
+	memory    *streamMemory
+	overShare func(ctx context.Context, limit string)
 
 	sendTimeout, claimRetryTimeout time.Duration
 }
@@ -88,7 +89,7 @@ type outgoing struct {
 
 func (s *Streams) newSession(c Caller, queueLen int, claimEnded chan<- struct{}) *session {
 	return &session{
-		Streams: s, caller: c, watch: s.leases.Watch(claimEnded), account: s.memory.open(c.FairnessKey),
+		Streams: s, caller: c, watch: s.leases.Watch(claimEnded), account: s.memory.open(c.Principal.Owner(), c.FairnessKey),
 		sendQueue: make(chan outgoing, queueLen), drainSignal: make(chan *StreamResponse, 1),
 		stalled: make(chan struct{}), senderDone: make(chan struct{}),
 	}
@@ -97,6 +98,15 @@ func (s *Streams) newSession(c Caller, queueLen int, claimEnded chan<- struct{})
 func (s *session) close() {
 	s.account.close()
 	s.watch.Close()
+}
+
+// admit reserves stream memory for a request of n bytes, or records the refusal.
+func (s *session) admit(ctx context.Context, n int64) error {
+	err := s.account.admit(n)
+	if err != nil {
+		s.overShare(ctx, "stream_memory")
+	}
+	return err
 }
 
 // spawn runs f in a goroutine and returns a channel that receives f's result. If f panics, the

@@ -2,11 +2,11 @@ package broker
 
 import (
 	"context"
-	"math"
 	"sync"
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/queuebox/queuebox/internal/share"
 	"github.com/queuebox/queuebox/storage"
 )
 
@@ -29,45 +29,63 @@ const (
 //
 // Lower thresholds apply to the combined usage of the streams with the same Caller.FairnessKey:
 // backpressure starts at a quarter of the limit, and large requests are rejected at half.
+//
+// All of this applies to each principal separately, with its share of the memory as the limit.
 type streamMemory struct {
 	limit int64
 	gauge prometheus.Gauge
 
-	mu    sync.Mutex
-	used  int64
-	byKey map[any]int64
-	freed chan struct{} // closed when memory is released; nil if no session is waiting
+	mu      sync.Mutex
+	used    int64
+	byKey   map[streamKey]int64
+	byOwner map[string]int64
+	freed   chan struct{} // closed when memory is released; nil if no session is waiting
+}
+
+type streamKey struct {
+	owner string
+	group any // Caller.FairnessKey
 }
 
 func newStreamMemory(limit int64, gauge prometheus.Gauge) *streamMemory {
-	return &streamMemory{limit: limit, gauge: gauge, byKey: map[any]int64{}}
+	return &streamMemory{limit: limit, gauge: gauge, byKey: map[streamKey]int64{}, byOwner: map[string]int64{}}
 }
 
 // streamAccount tracks how many bytes of the shared memory limit one stream uses. It is guarded by
 // pool.mu.
 type streamAccount struct {
 	pool   *streamMemory
-	key    any
+	key    streamKey
 	used   int64
 	closed bool
 }
 
-func (m *streamMemory) open(key any) *streamAccount { return &streamAccount{pool: m, key: key} }
+func (m *streamMemory) open(owner string, group any) *streamAccount {
+	return &streamAccount{pool: m, key: streamKey{owner, group}}
+}
+
+// shareLocked returns the bytes that the account's principal holds and may hold. Small requests
+// can overdraw a share, so the result has a minimum that other principals cannot take away.
+func (a *streamAccount) shareLocked() (used, limit int64) {
+	m := a.pool
+	used = m.byOwner[a.key.owner]
+	return used, max(used+share.Room(a.key.owner, used, m.limit-m.used), m.limit/16)
+}
 
 // wait blocks until usage is below the backpressure thresholds (see [streamMemory]) or ctx ends. If
 // the streams with this account's FairnessKey hold no memory, it blocks only while usage is at the
 // full limit. This exception keeps stalled clients from pausing healthy ones.
-func (a *streamAccount) wait(ctx context.Context) error { return a.waitBelow(ctx, a.pool.limit) }
+func (a *streamAccount) wait(ctx context.Context) error { return a.waitForRoom(ctx, false) }
 
 // waitToRead is like wait, but never blocks if the streams with this account's FairnessKey hold no
 // memory. The stream's next request may renew leases, so other clients must not be able to delay
 // it.
-func (a *streamAccount) waitToRead(ctx context.Context) error { return a.waitBelow(ctx, math.MaxInt64) }
+func (a *streamAccount) waitToRead(ctx context.Context) error { return a.waitForRoom(ctx, true) }
 
-func (a *streamAccount) waitBelow(ctx context.Context, limit int64) error {
+func (a *streamAccount) waitForRoom(ctx context.Context, overdraw bool) error {
 	for m := a.pool; ; {
 		m.mu.Lock()
-		if a.hasRoomLocked() || m.byKey[a.key] == 0 && m.used < limit {
+		if used, limit := a.shareLocked(); a.hasRoomLocked() || m.byKey[a.key] == 0 && (overdraw || used < limit) {
 			m.mu.Unlock()
 			return nil
 		}
@@ -85,7 +103,8 @@ func (a *streamAccount) waitBelow(ctx context.Context, limit int64) error {
 }
 
 func (a *streamAccount) hasRoomLocked() bool {
-	return a.pool.used < max(1, a.pool.limit/2) && a.pool.byKey[a.key] < max(1, a.pool.limit/4)
+	used, limit := a.shareLocked()
+	return used < max(1, limit/2) && a.pool.byKey[a.key] < max(1, limit/4)
 }
 
 // admit reserves n bytes for a received request. It always succeeds if n is at most smallRequest or
@@ -96,7 +115,8 @@ func (a *streamAccount) admit(n int64) error {
 	m := a.pool
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if n > smallRequest && !a.hasRoomLocked() && (m.used+n > m.limit || m.byKey[a.key]+n > m.limit/2) {
+	used, limit := a.shareLocked()
+	if n > smallRequest && (!a.hasRoomLocked() || m.used >= m.limit) && (used+n > limit || m.byKey[a.key]+n > limit/2) {
 		return errorf(ReasonTooManyWaiters, "stream memory limit reached; this request (about %d bytes) was not applied; "+
 			"resend it on a new stream, send smaller requests or raise --max-stream-bytes", n)
 	}
@@ -133,6 +153,9 @@ func (a *streamAccount) addLocked(n int64) {
 	m.used += n
 	if m.byKey[a.key] += n; m.byKey[a.key] == 0 {
 		delete(m.byKey, a.key)
+	}
+	if m.byOwner[a.key.owner] += n; m.byOwner[a.key.owner] == 0 {
+		delete(m.byOwner, a.key.owner)
 	}
 	m.gauge.Set(float64(m.used))
 	if n < 0 && m.freed != nil {

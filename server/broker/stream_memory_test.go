@@ -17,7 +17,7 @@ func (b *streamMemory) usage() (used int64, conns int) {
 
 func TestT4MemoryBackpressure(t *testing.T) {
 	b := newStreamMemory(200, prometheus.NewGauge(prometheus.GaugeOpts{Name: "queuebox_x", Help: "Test gauge."}))
-	one, two, other := b.open("a"), b.open("a"), b.open("b")
+	one, two, other := b.open("", "a"), b.open("", "a"), b.open("", "b")
 	require.NoError(t, one.wait(t.Context()))
 	require.NoError(t, one.admit(60))
 	require.NoError(t, other.wait(t.Context()), "another key has its own share")
@@ -28,9 +28,9 @@ func TestT4MemoryBackpressure(t *testing.T) {
 	go func() { waited <- two.wait(t.Context()) }()
 	other.acquire(50)
 	require.ErrorIs(t, other.wait(ended), context.Canceled, "half of the total is in use")
-	require.NoError(t, b.open("c").wait(ended), "a key that holds no memory may continue")
+	require.NoError(t, b.open("", "c").wait(ended), "a key that holds no memory may continue")
 	other.acquire(200)
-	require.NoError(t, b.open("c").waitToRead(ended), "it may read requests even at the full limit")
+	require.NoError(t, b.open("", "c").waitToRead(ended), "it may read requests even at the full limit")
 	require.ErrorIs(t, other.waitToRead(ended), context.Canceled)
 	other.close()
 	one.release(20)
@@ -48,7 +48,7 @@ func TestT4MemoryBackpressure(t *testing.T) {
 func TestT4MemoryAdmission(t *testing.T) {
 	const mib = 1 << 20
 	b := newStreamMemory(16*mib, prometheus.NewGauge(prometheus.GaugeOpts{Name: "queuebox_x", Help: "Test gauge."}))
-	one, two, other := b.open("a"), b.open("a"), b.open("b")
+	one, two, other := b.open("", "a"), b.open("", "a"), b.open("", "b")
 	require.NoError(t, one.admit(3*mib))
 	require.NoError(t, two.admit(3*mib))
 	require.NoError(t, two.admit(2*mib), "the request fits into the upper half")
@@ -56,11 +56,11 @@ func TestT4MemoryAdmission(t *testing.T) {
 	require.NoError(t, two.admit(smallRequest), "small requests are always admitted")
 	two.release(smallRequest)
 	require.NoError(t, other.admit(8*mib))
-	require.Error(t, b.open("c").admit(smallRequest+1))
+	require.Error(t, b.open("", "c").admit(smallRequest+1))
 	used, _ := b.usage()
 	require.EqualValues(t, 16*mib, used, "rejected requests hold no memory")
 	one.close()
 	two.close()
 	other.close()
-	require.NoError(t, b.open("d").admit(20*mib), "any size is admitted below the threshold")
+	require.NoError(t, b.open("", "d").admit(20*mib), "any size is admitted below the threshold")
 }

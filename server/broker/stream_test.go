@@ -77,7 +77,7 @@ func TestT4LargeRequestsAreRejectedAtMemoryLimit(t *testing.T) {
 	large.Result = make([]byte, smallRequest)
 	work, small, heartbeat := h.work(), h.work(), openPipe(t, h.Heartbeat)
 	h.eventually("the session is reading", func() bool { return heartbeat.recvs.Load() == 1 })
-	other := h.memory.open("other")
+	other := h.memory.open("", "other")
 	other.acquire(limit)
 	before := h.snapshot()
 
@@ -100,7 +100,7 @@ func TestT4LargeRequestsAreRejectedAtMemoryLimit(t *testing.T) {
 func TestT4WorkClaimsNothingAtMemoryLimit(t *testing.T) {
 	h := newHarness(t, func(c *Config) { c.MaxStreamBytes = 10 })
 	h.add(3)
-	p, other, before := h.work(), h.memory.open("other"), h.snapshot()
+	p, other, before := h.work(), h.memory.open("", "other"), h.snapshot()
 	other.acquire(10)
 	p.requests <- &WorkRequest{Credit: 3}
 	require.Never(t, func() bool { return h.faults.Calls(faults.Claim) > 0 }, 100*time.Millisecond, time.Millisecond)

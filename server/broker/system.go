@@ -34,7 +34,7 @@ type ReplicaInfo struct {
 // about 2 seconds for the other replicas to report their workers.
 func (in *Inspector) System(ctx context.Context, c Caller) (s System, err error) {
 	defer wrapError(ctx, &err)
-	if err := in.beginUnscoped(ctx, &c, actListWorkers); err != nil {
+	if ctx, err = in.beginUnscoped(ctx, &c, actListWorkers); err != nil {
 		return s, err
 	}
 	s.Version, s.Database = in.cfg.Version, in.cfg.Store.Capabilities()

@@ -42,7 +42,7 @@ func (r WaitResult) Finished() bool {
 // [ReasonTooManyWaiters] or [ReasonPrincipalLimit] if too many calls are already waiting.
 func (p *Producer) WaitMessage(ctx context.Context, c Caller, t Target, wait time.Duration) (res WaitResult, err error) {
 	defer wrapError(ctx, &err)
-	if err := p.begin(ctx, &c, actWaitMessage); err != nil {
+	if ctx, err = p.begin(ctx, &c, actWaitMessage); err != nil {
 		return res, err
 	}
 	var v validator
@@ -64,10 +64,10 @@ func (p *Producer) WaitMessage(ctx context.Context, c Caller, t Target, wait tim
 			return res, err
 		}
 		defer release(&err)
-		if !p.dispatch.Reserve() {
+		if !p.dispatch.Reserve(ctx) {
 			return res, errorf(ReasonTooManyWaiters, "too many calls are waiting on this server; retry later, raise --max-waiters or add a replica")
 		}
-		defer p.dispatch.Unreserve()
+		defer p.dispatch.Unreserve(ctx)
 	}
 	if res, err = p.awaitFinish(ctx, c, t, wait); err != nil {
 		return WaitResult{}, err

@@ -13,7 +13,7 @@ import (
 // queues. WhoAmI needs no role and does not use the database.
 func (in *Inspector) WhoAmI(ctx context.Context, c Caller) (p auth.Principal, err error) {
 	defer wrapError(ctx, &err)
-	if err := in.begin(ctx, &c, actWhoAmI); err != nil {
+	if _, err := in.begin(ctx, &c, actWhoAmI); err != nil {
 		return p, err
 	}
 	if c.Principal == nil {

@@ -55,7 +55,8 @@ type WorkRequest struct {
 // the same conditions as Heartbeat. It also returns an error if claiming messages keeps failing for
 // 30 seconds.
 func (s *Streams) Work(ctx context.Context, c Caller, stream Stream[WorkRequest]) (err error) {
-	if err := cmp.Or(c.validate(), s.beginUnscoped(ctx, &c, actWork)); err != nil {
+	ctx, err = s.beginUnscoped(ctx, &c, actWork)
+	if err = cmp.Or(c.validate(), err); err != nil {
 		return err
 	}
 	ctx, release, err := s.hold(ctx, &c, streamSlot)
@@ -193,7 +194,7 @@ func (w *workSession) readLoop(ctx context.Context, stream Stream[WorkRequest], 
 			return err
 		}
 		size := requestBytes(req.Renewals, req.Settlements)
-		if err := w.account.admit(size); err != nil {
+		if err := w.admit(ctx, size); err != nil {
 			return err
 		}
 		if start := req.Start; start != nil {

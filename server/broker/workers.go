@@ -98,7 +98,7 @@ func (in *Inspector) ListWorkers(ctx context.Context, c Caller, queue, pageToken
 	if queue == "" {
 		begin = in.beginUnscoped
 	}
-	if err := begin(ctx, &c, actListWorkers); err != nil {
+	if ctx, err = begin(ctx, &c, actListWorkers); err != nil {
 		return out, err
 	}
 	var v validator

@@ -21,9 +21,11 @@ func (s *Store) Claim(ctx context.Context, p storage.ClaimParams) (res storage.C
 	if len(p.Calls) == 0 {
 		return res, nil
 	}
-	err = s.write(ctx, "claim", p.QueueID, func(t *tx, q *queue) error {
-		res = storage.ClaimResult{Calls: core.ServedCalls(len(p.Calls)), Now: t.now}
-		return (&claimer{tx: t, q: q, p: &p, res: &res}).run()
+	err = p.Alone(func() error {
+		return s.write(ctx, "claim", p.QueueID, func(t *tx, q *queue) error {
+			res = storage.ClaimResult{Calls: core.ServedCalls(len(p.Calls)), Now: t.now}
+			return (&claimer{tx: t, q: q, p: &p, res: &res}).run()
+		})
 	})
 	if err != nil {
 		return storage.ClaimResult{}, err

@@ -31,6 +31,7 @@ type Store struct {
 	appName    string
 	sharded    bool
 	version    string
+	poolSize   int
 	startup    doctor.Startup
 	log        *slog.Logger
 
@@ -94,6 +95,9 @@ func connect(ctx context.Context, cfg Config, extra *options.ClientOptions) (*St
 		clock: time.Time.UTC, newQueueID: newQueueID,
 		readyTimeout: readyTimeout, shardTimeout: shardTimeout, retryTimeout: retryTimeout,
 	}
+	if s.poolSize = 100; o.MaxPoolSize != nil && *o.MaxPoolSize > 0 { // 100 is the driver's default
+		s.poolSize = int(*o.MaxPoolSize)
+	}
 	s.fence = core.NewFence(claimDriver{s}, core.FenceConfig{MaxLockWaits: 8})
 	s.retention.Now, s.retention.Search, s.retention.Delete = s.Now, s.searchExpired, s.deleteExpired
 	if err := s.checkServer(ctx); err != nil {
@@ -106,7 +110,7 @@ func connect(ctx context.Context, cfg Config, extra *options.ClientOptions) (*St
 func (s *Store) Capabilities() storage.Capabilities {
 	return storage.Capabilities{
 		Name: "mongodb", Version: s.version, ClockTick: tick, RowLocks: true, BatchPerQueue: true, MaxPayload: maxPayload,
-		Durability: s.startup.Durability("w=majority, journal=true"),
+		Durability: s.startup.Durability("w=majority, journal=true"), Connections: s.poolSize,
 	}
 }
 

@@ -302,7 +302,12 @@ func (s *Store) tryClaim(ctx context.Context, p storage.ClaimParams, todo []int,
 			return out, known, nil
 		}
 	}
-	out, more, err := s.claimLimited(ctx, p, todo, mayRequeue)
+	var more []int
+	out = claimRows{}
+	err = p.Alone(func() (err error) {
+		out, more, err = s.claimLimited(ctx, p, todo, mayRequeue)
+		return err
+	})
 	if err == nil && !out.limited {
 		// The queue no longer has an in-flight or rate limit, so switch back to claimUnlimited.
 		s.limited.set(p.QueueID, false)
@@ -332,8 +337,8 @@ func (s *Store) claimUnlimited(ctx context.Context, p storage.ClaimParams, todo 
 			s.skipFastPath.set(p.QueueID, false)
 		}
 	}()
-	steps := s.findCalls(p, b, &known)
-	if err := s.write(ctx, "claim", append(steps, b.step(p, s.sql["claim"], &out, mayRequeue))...); err != nil {
+	steps := append(s.findCalls(p, b, &known), b.step(p, s.sql["claim"], &out, mayRequeue))
+	if err := p.Alone(func() error { return s.write(ctx, "claim", steps...) }); err != nil {
 		return claimRows{}, known, err
 	}
 	if out.missing {

@@ -68,7 +68,7 @@ func (gs *claimGroups) do(c *readyClaim, run func(...*readyClaim) error) error {
 	first, wanted := len(g.claims) == 0, len(c.request.callOf)
 	if !first && (g.messages+wanted > maxGroupMessages || slices.ContainsFunc(g.claims, sameQueue)) {
 		gs.mu.Unlock()
-		return run(c)
+		return c.params.Alone(func() error { return run(c) })
 	}
 	g.claims, g.messages = append(g.claims, c), g.messages+wanted
 	gs.mu.Unlock()
@@ -100,7 +100,7 @@ func (s *Store) claimReady(ctx context.Context, p storage.ClaimParams, b *claimR
 	if p.Combine {
 		err = s.claimGroups.do(c, run)
 	} else {
-		err = run(c)
+		err = p.Alone(func() error { return run(c) })
 	}
 	c.rows.sort()
 	return c.rows, c.served, err

@@ -180,6 +180,7 @@ func (s *Store) preflight(ctx context.Context, allowUnsafe bool) error {
 		OddKeyed:      true,
 		Durability:    faults.Durability("fsync on, synchronous_commit " + commit),
 		Version:       version,
+		Connections:   int(s.pool.Stat().MaxConns()),
 	}
 	return nil
 }

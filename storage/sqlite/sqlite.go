@@ -246,10 +246,11 @@ func (s *Store) verifySettings(ctx context.Context) error {
 	// Leave the OddKeyed capability unset. It would make the server put messages with ordering keys
 	// in separate batches, which gains nothing because SQLite runs one write at a time.
 	s.caps = storage.Capabilities{
-		Name:       "sqlite",
-		ClockTick:  time.Microsecond,
-		Durability: durability,
-		Version:    version,
+		Name:        "sqlite",
+		ClockTick:   time.Microsecond,
+		Durability:  durability,
+		Version:     version,
+		Connections: cap(s.readers),
 	}
 	return nil
 }

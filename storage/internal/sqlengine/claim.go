@@ -43,8 +43,15 @@ func (s *Store) Claim(ctx context.Context, p storage.ClaimParams) (storage.Claim
 	if len(p.Calls) == 0 {
 		return storage.ClaimResult{}, nil
 	}
+	if s.db == nil {
+		p.Gate = nil // concurrent claims share the transaction of a single writer
+	}
 	for range maxClaimAttempts {
-		k, err := s.claimOnce(ctx, p)
+		var k *claimer
+		err := p.Alone(func() (err error) {
+			k, err = s.claimOnce(ctx, p)
+			return err
+		})
 		if err == nil && !k.idConflict {
 			return k.res, nil
 		}

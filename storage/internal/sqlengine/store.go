@@ -46,6 +46,7 @@ func New(db *sql.DB, e *Engine, o Options, log *slog.Logger) (*Store, error) {
 	}
 	o.Capabilities.Name, o.Capabilities.ClockTick = e.Name, time.Microsecond
 	o.Capabilities.RowLocks, o.Capabilities.OddKeyed = true, true
+	o.Capabilities.Connections = db.Stats().MaxOpenConnections
 	s := newStore(e, Limits{SweepRows: 200, FetchRows: 500, MessageWait: core.MaxRowWait}, log)
 	s.db, s.runner, s.options, s.statements = db, pool{s}, o, statements
 	s.conns = core.NewAcquirer(core.Pool[*sql.Conn]{Get: db.Conn, Refused: e.Errors.ConnectionLimit, Size: func() (idle, busy int) {

@@ -35,8 +35,8 @@ const (
 	// maxLockWaits limits the database connections that wait for a locked ordering key or
 	// idempotency key. If the backend sets Capabilities.BatchPerQueue, each queue has its own limit.
 	maxLockWaits = 4
-	// followUpConcurrency limits concurrent settle calls that also enqueue follow-up messages. These
-	// calls are not batched, because each completion needs its own transaction.
+	// followUpConcurrency limits a principal's concurrent settle calls that also enqueue follow-up
+	// messages. These calls are not batched, because each completion needs its own transaction.
 	followUpConcurrency = 4
 	// unbatchedConcurrency limits the concurrent statements for each kind of call if batching is
 	// disabled. The connection pool is usually the tighter limit.
@@ -62,7 +62,7 @@ type Metrics interface {
 	Split(lane string)
 }
 
-// Config configures a Batcher. All fields except Disabled are required.
+// Config configures a Batcher. All fields except Disabled and Refused are required.
 type Config struct {
 	Store Store
 	// Disabled limits each batch to one call.
@@ -77,6 +77,8 @@ type Config struct {
 	Enqueued func(ms []storage.NewMessage, res storage.EnqueueResult)
 	Settled  func(res storage.SettleResult, took time.Duration)
 	Renewed  func(res storage.RenewResult)
+	// Refused, if set, is called with the context of a call that fails with ErrLaneFull.
+	Refused func(ctx context.Context, limit string)
 	// Recovered converts a panic in the store or a callback to an error.
 	Recovered func(p any) error
 	Metrics   Metrics
@@ -85,7 +87,8 @@ type Config struct {
 }
 
 // Batcher batches storage writes. The conn argument of its methods is a comparable value that
-// identifies the client connection. It is used to divide each batch fairly among connections.
+// identifies the client connection. Each batch is divided among the principals of the calls'
+// contexts (see [gate.From]), and then among each principal's connections.
 type Batcher struct {
 	cfg    Config
 	caps   storage.Capabilities
@@ -141,12 +144,13 @@ func New(ctx context.Context, cfg Config) *Batcher {
 		func(_ context.Context, calls []func() error, _ lockPolicy) ([]disposition, error) {
 			return nil, calls[0]()
 		})
+	b.lockWait.ownerConcurrency = maxLockWaits / 2 // leaves the principal a connection for other work
 	return b
 }
 
 func addLane[C any](ctx context.Context, b *Batcher, name string, concurrency, items int, run runFunc[C]) *lane[C] {
 	l := newLane(ctx, laneConfig[C]{
-		name: name, concurrency: concurrency, perQueue: b.caps.BatchPerQueue, run: run,
+		name: name, concurrency: concurrency, refused: b.cfg.Refused, perQueue: b.caps.BatchPerQueue, run: run,
 		maxBatch: weight{items, maxBatchBytes}, maxQueued: weight{maxQueuedItems, maxQueuedBytes},
 		timeout: b.cfg.StatementTimeout, now: b.cfg.Now, recovered: b.cfg.Recovered, metrics: b.cfg.Metrics,
 	})

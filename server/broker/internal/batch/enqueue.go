@@ -6,6 +6,7 @@ import (
 	"errors"
 	"time"
 
+	"github.com/queuebox/queuebox/server/broker/internal/gate"
 	"github.com/queuebox/queuebox/storage"
 )
 
@@ -61,7 +62,7 @@ func (b *Batcher) retryEnqueue(ctx context.Context, l *lane[*enqueueCall], key f
 			}
 			timeout := enqueueLockTimeout(b.lockWait.queuedCalls())
 			last = timeout == 0 || !now.Add(timeout).Before(deadline)
-			return l.doAlone(call, lockPolicy{timeout: timeout})
+			return l.doAlone(gate.From(ctx), call, lockPolicy{timeout: timeout})
 		})
 		if released {
 			deadline = b.cfg.Now().Add(defaultLockTimeout)

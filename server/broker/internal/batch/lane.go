@@ -1,6 +1,7 @@
 package batch
 
 import (
+	"cmp"
 	"container/list"
 	"context"
 	"errors"
@@ -10,6 +11,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/queuebox/queuebox/internal/share"
+	"github.com/queuebox/queuebox/server/broker/internal/gate"
 	"github.com/queuebox/queuebox/storage"
 )
 
@@ -23,8 +26,9 @@ var (
 )
 
 // flowKey identifies a flow: the calls from one client connection to one queue. A lane takes calls
-// from its flows in round-robin order, so that no flow can monopolize a batch.
+// from its principals in round-robin order, and likewise from each principal's flows.
 type flowKey struct {
+	owner string // set by lane.do
 	queue int64
 	conn  any
 }
@@ -61,7 +65,10 @@ type runFunc[C any] func(ctx context.Context, calls []C, p lockPolicy) ([]dispos
 type laneConfig[C any] struct {
 	name string
 	// concurrency limits the batches that run at once. A limit of 1 produces the largest batches.
+	// If a batch holds only one call, the limit applies to each principal.
 	concurrency int
+	// ownerConcurrency, if set, replaces concurrency for an authenticated principal.
+	ownerConcurrency int
 	// perQueue gives each queue its own batches, and applies the concurrency limit to each queue.
 	perQueue bool
 	// maxBatch limits the size of a batch, and maxQueued the total size of the queued calls. A call
@@ -72,6 +79,7 @@ type laneConfig[C any] struct {
 	now       func() time.Time
 	run       runFunc[C]
 	recovered func(p any) error
+	refused   func(ctx context.Context, limit string)
 	metrics   Metrics
 }
 
@@ -87,20 +95,29 @@ type lane[C any] struct {
 
 	mu     sync.Mutex
 	closed bool
-	groups map[int64]*group
+	groups map[flowKey]*group
 	flows  map[flowKey]*flow
 	queued weight
-	calls  int            // number of queued calls
-	conns  map[any]weight // total size of each connection's queued calls
+	calls  int // number of queued calls
+	// conns and owners hold the total size of each connection's and principal's queued calls.
+	conns  map[flowKey]weight
+	owners map[string]weight
 }
 
 // group holds the waiting calls that may share a batch, divided into flows (one per connection and
-// queue). A lane has a single group or, if perQueue is set, one group per queue. The lane deletes a
-// group when the group's last batch ends.
+// queue). A lane has one group per queue if perQueue is set, and one per principal if it does not
+// combine calls. The lane deletes a group when the group's last batch ends.
 type group struct {
-	id      int64
+	id      flowKey
 	running int
-	order   list.List // *flow values; the front one is served next
+	order   list.List // *turn values; the front one is served next
+	turns   map[string]*turn
+}
+
+// turn holds one principal's flows in a group. The lane deletes it when it becomes empty.
+type turn struct {
+	flows list.List     // *flow values; the front one is served next
+	elem  *list.Element // this turn's element in group.order
 }
 
 // flow holds the waiting calls from one client connection to one queue, in arrival order. The lane
@@ -108,12 +125,13 @@ type group struct {
 type flow struct {
 	tickets list.List
 	group   *group
-	elem    *list.Element // this flow's element in group.order
+	elem    *list.Element // this flow's element in turn.flows
 }
 
 // ticket holds a call submitted to a lane and the channel on which its caller awaits the result.
 type ticket[C any] struct {
 	call     C
+	user     gate.User
 	key      flowKey
 	size     weight
 	queuedAt time.Time
@@ -122,19 +140,26 @@ type ticket[C any] struct {
 }
 
 func newLane[C any](base context.Context, cfg laneConfig[C]) *lane[C] {
-	return &lane[C]{laneConfig: cfg, base: base, groups: map[int64]*group{}, flows: map[flowKey]*flow{}, conns: map[any]weight{}}
+	return &lane[C]{
+		laneConfig: cfg, base: base, groups: map[flowKey]*group{}, flows: map[flowKey]*flow{},
+		conns: map[flowKey]weight{}, owners: map[string]weight{},
+	}
 }
 
 // do runs call in a batch. If ctx ends while the call is still queued, the call is withdrawn. Once
 // its batch has started, do waits for the batch regardless, so that the caller learns the outcome.
 func (l *lane[C]) do(ctx context.Context, key flowKey, size weight, call C) error {
-	t := &ticket[C]{call: call, key: key, size: size, result: make(chan error, 1)}
+	user, concurrency := gate.From(ctx), l.concurrency
+	if key.owner = user.Owner(); key.owner != share.Everyone {
+		concurrency = cmp.Or(l.ownerConcurrency, concurrency)
+	}
+	t := &ticket[C]{call: call, user: user, key: key, size: size, result: make(chan error, 1)}
 	l.mu.Lock()
 	switch g := l.groupOf(key); {
 	case l.closed:
 		l.mu.Unlock()
 		return errClosed
-	case g.running < l.concurrency && g.order.Len() == 0:
+	case g.running < concurrency && g.order.Len() == 0:
 		l.groups[g.id] = g
 		g.running++
 		l.work.Add(1)
@@ -144,6 +169,9 @@ func (l *lane[C]) do(ctx context.Context, key flowKey, size weight, call C) erro
 	case !l.admits(key, size):
 		l.mu.Unlock()
 		l.metrics.Rejected(l.name)
+		if l.refused != nil {
+			l.refused(ctx, "batches")
+		}
 		return ErrLaneFull
 	default:
 		l.push(g, t)
@@ -164,7 +192,7 @@ func (l *lane[C]) do(ctx context.Context, key flowKey, size weight, call C) erro
 }
 
 // doAlone runs call immediately, bypassing the lane's queue and concurrency limit.
-func (l *lane[C]) doAlone(call C, p lockPolicy) error {
+func (l *lane[C]) doAlone(u gate.User, call C, p lockPolicy) error {
 	l.mu.Lock()
 	if l.closed {
 		l.mu.Unlock()
@@ -173,35 +201,40 @@ func (l *lane[C]) doAlone(call C, p lockPolicy) error {
 	l.work.Add(1)
 	l.mu.Unlock()
 	defer l.work.Done()
-	dispositions, err := l.runStatement([]C{call}, p)
+	dispositions, err := l.runStatement(u, []C{call}, p)
 	if dispositions != nil && dispositions[0] != done {
 		return storage.ErrLocked
 	}
 	return err
 }
 
-// admits reports whether the lane has room to queue a call. One connection may use at most half of
-// the lane's capacity, but a connection with nothing queued may add a call of any size unless the
-// lane is full. l.mu must be held.
+// admits reports whether the lane has room to queue a call. Principals share the lane's capacity,
+// and a principal's connections share its room by the same rule. A connection with nothing queued
+// may add a call of any size if there is any room. l.mu must be held.
 func (l *lane[C]) admits(key flowKey, size weight) bool {
-	conn := l.conns[key.conn]
-	if conn.items == 0 && l.queued.items < l.maxQueued.items && l.queued.bytes < l.maxQueued.bytes {
-		return true
+	owner, conn := l.owners[key.owner], l.conns[flowKey{owner: key.owner, conn: key.conn}]
+	items := share.Room(key.owner, int64(owner.items), int64(l.maxQueued.items-l.queued.items))
+	bytes := share.Room(key.owner, owner.bytes, l.maxQueued.bytes-l.queued.bytes)
+	if conn.items == 0 {
+		return items > 0 && bytes > 0
 	}
-	half := weight{l.maxQueued.items / 2, l.maxQueued.bytes / 2}
-	return l.queued.plus(size).within(l.maxQueued) && conn.plus(size).within(half)
+	return share.Fits("connection", int64(conn.items), items, int64(size.items)) && share.Fits("connection", conn.bytes, bytes, size.bytes)
 }
 
 // groupOf returns the group to which key belongs. If l.groups has no such group, it returns a new
 // one without adding it to the map. l.mu must be held.
 func (l *lane[C]) groupOf(key flowKey) *group {
-	if !l.perQueue {
-		key.queue = 0
+	var id flowKey
+	if l.perQueue {
+		id.queue = key.queue
 	}
-	if g := l.groups[key.queue]; g != nil {
+	if l.maxBatch.items == 1 {
+		id.owner = key.owner
+	}
+	if g := l.groups[id]; g != nil {
 		return g
 	}
-	return &group{id: key.queue}
+	return &group{id: id, turns: map[string]*turn{}}
 }
 
 // stop records that one of the goroutines running g's batches has finished, and deletes g if that
@@ -216,8 +249,13 @@ func (l *lane[C]) stop(g *group) {
 func (l *lane[C]) push(g *group, t *ticket[C]) {
 	f := l.flows[t.key]
 	if f == nil {
+		u := g.turns[t.key.owner]
+		if u == nil {
+			u = &turn{}
+			u.elem, g.turns[t.key.owner] = g.order.PushBack(u), u
+		}
 		f = &flow{group: g}
-		f.elem = g.order.PushBack(f)
+		f.elem = u.flows.PushBack(f)
 		l.flows[t.key] = f
 	}
 	t.queuedAt, t.elem = l.now(), f.tickets.PushBack(t)
@@ -231,7 +269,11 @@ func (l *lane[C]) remove(t *ticket[C]) {
 	t.elem = nil
 	l.account(t, -1)
 	if f.tickets.Len() == 0 {
-		f.group.order.Remove(f.elem)
+		u := f.group.turns[t.key.owner]
+		if u.flows.Remove(f.elem); u.flows.Len() == 0 {
+			f.group.order.Remove(u.elem)
+			delete(f.group.turns, t.key.owner)
+		}
 		delete(l.flows, t.key)
 	}
 }
@@ -240,16 +282,21 @@ func (l *lane[C]) account(t *ticket[C], sign int) {
 	delta := weight{sign * t.size.items, int64(sign) * t.size.bytes}
 	l.queued = l.queued.plus(delta)
 	l.calls += sign
-	if conn := l.conns[t.key.conn].plus(delta); conn == (weight{}) {
-		delete(l.conns, t.key.conn)
+	addWeight(l.conns, flowKey{owner: t.key.owner, conn: t.key.conn}, delta)
+	addWeight(l.owners, t.key.owner, delta)
+}
+
+func addWeight[K comparable](m map[K]weight, key K, delta weight) {
+	if sum := m[key].plus(delta); sum == (weight{}) {
+		delete(m, key)
 	} else {
-		l.conns[t.key.conn] = conn
+		m[key] = sum
 	}
 }
 
-// next dequeues the calls for g's next batch. For fairness, it visits the flows (pairs of
-// connection and queue) in turn and takes about maxBatch.items/10 items per visit. If no calls are
-// waiting, it decrements g.running and returns nil.
+// next dequeues the calls for g's next batch. For fairness, it visits the principals in turn and
+// takes about maxBatch.items/10 items from each one's next flow. If no calls are waiting, it
+// decrements g.running and returns nil.
 func (l *lane[C]) next(g *group) []*ticket[C] {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -257,7 +304,8 @@ func (l *lane[C]) next(g *group) []*ticket[C] {
 	var size weight
 	quantum, now := max(1, l.maxBatch.items/10), l.now()
 	for g.order.Len() > 0 {
-		f := g.order.Front().Value.(*flow)
+		u := g.order.Front().Value.(*turn)
+		f := u.flows.Front().Value.(*flow)
 		for limit := size.items + quantum; f.tickets.Len() > 0 && size.items < limit; {
 			t := f.tickets.Front().Value.(*ticket[C])
 			switch {
@@ -268,9 +316,12 @@ func (l *lane[C]) next(g *group) []*ticket[C] {
 			default:
 				batch, size = append(batch, t), size.plus(t.size)
 			}
+			// The turn is used even if the next call does not fit, or a flow of large calls would
+			// start every batch.
+			u.flows.MoveToBack(f.elem)
+			g.order.MoveToBack(u.elem)
 			l.remove(t)
 		}
-		g.order.MoveToBack(f.elem) // a no-op if the flow was emptied
 	}
 	if len(batch) == 0 {
 		l.stop(g)
@@ -319,7 +370,13 @@ func (l *lane[C]) execute(batch []*ticket[C], isolateBy time.Time) {
 	if !isolateBy.IsZero() {
 		policy = lockPolicy{timeout: shortLockTimeout, findLocked: true}
 	}
-	dispositions, err := l.runStatement(calls, policy)
+	// A lane with a single group needs few connections and serves everyone. Other lanes run as many
+	// statements as a principal has queues or calls.
+	var user gate.User
+	if l.perQueue || l.maxBatch.items == 1 {
+		user = batch[0].user
+	}
+	dispositions, err := l.runStatement(user, calls, policy)
 	timedOut := errors.Is(err, storage.ErrLocked)
 	switch {
 	case dispositions != nil:
@@ -388,8 +445,8 @@ func complete[C any](batch []*ticket[C], err error) {
 }
 
 // runStatement calls l.run with the lane's timeout and converts a panic to an error.
-func (l *lane[C]) runStatement(calls []C, p lockPolicy) (_ []disposition, err error) {
-	ctx, cancel := context.WithTimeout(l.base, l.timeout)
+func (l *lane[C]) runStatement(u gate.User, calls []C, p lockPolicy) (_ []disposition, err error) {
+	ctx, cancel := context.WithTimeout(gate.With(l.base, u), l.timeout)
 	defer cancel()
 	defer func() {
 		if v := recover(); v != nil {

@@ -13,6 +13,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/queuebox/queuebox/server/auth"
+	"github.com/queuebox/queuebox/server/broker/internal/gate"
 	"github.com/queuebox/queuebox/storage"
 )
 
@@ -549,5 +551,53 @@ func TestLane_PerQueueIsolatesAStuckQueue(t *testing.T) {
 		l.wait()
 		require.Equal(t, [][]int{{10}, {20}, {11, 12}}, l.statements)
 		require.Empty(t, l.groups)
+	})
+}
+
+func asPrincipal(ctx context.Context, name string) context.Context {
+	return gate.With(ctx, gate.User{Principal: &auth.Principal{Name: name}, Class: gate.General})
+}
+
+func TestA15PrincipalWithManyConnectionsGetsHalfOfALane(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := newTestLane(t)
+		free := l.busy(t)
+		for i := range 100 {
+			l.call(asPrincipal(t.Context(), "a"), flowKey{conn: i}, weight{items: 10}, 1+i)
+		}
+		require.Equal(t, 500, l.queuedItems())
+		other := l.call(asPrincipal(t.Context(), "b"), flowKey{conn: 0}, one(1), 1000)
+		free()
+		require.NoError(t, <-other)
+		require.Equal(t, []int{1, 1000, 2}, l.statements[1][:3], "principals take turns, not connections")
+		require.Empty(t, l.owners)
+	})
+}
+
+func TestA15ConnectionCannotFillItsPrincipalsShare(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l, ctx := newTestLane(t), asPrincipal(t.Context(), "relay")
+		free := l.busy(t)
+		for i := range 100 {
+			l.call(ctx, flowKey{conn: "busy"}, weight{items: 10}, 1+i)
+		}
+		require.Equal(t, 250, l.queuedItems())
+		other := l.call(ctx, flowKey{conn: "quiet"}, one(1), 1000)
+		free()
+		require.NoError(t, <-other)
+		require.Equal(t, []int{1, 1000, 2}, l.statements[1][:3])
+	})
+}
+
+func TestA15LargeCallsDoNotKeepTheirTurn(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := newTestLane(t)
+		free := l.busy(t)
+		for i := range 3 {
+			l.call(asPrincipal(t.Context(), "a"), flowKey{}, one(600), 1+i)
+		}
+		l.call(asPrincipal(t.Context(), "b"), flowKey{}, one(1), 1000)
+		free()
+		require.Equal(t, [][]int{{0}, {1}, {1000, 2}, {3}}, l.statements)
 	})
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 
+	"github.com/queuebox/queuebox/server/broker/internal/gate"
 	"github.com/queuebox/queuebox/storage"
 )
 
@@ -19,10 +20,10 @@ func (b *Batcher) Renew(ctx context.Context, conn any, items []storage.Renewal) 
 	for i := range items {
 		size.bytes += int64(len(items[i].Checkpoint.Data))
 	}
-	err := b.renew.do(ctx, flowKey{items[0].Ref.QueueID, conn}, size, call)
+	err := b.renew.do(ctx, flowKey{queue: items[0].Ref.QueueID, conn: conn}, size, call)
 	if errors.Is(err, storage.ErrLocked) && ctx.Err() == nil {
 		b.cfg.Metrics.Batched(b.lockWait.name, 1, len(call.pending))
-		err = b.renew.doAlone(call, lockPolicy{})
+		err = b.renew.doAlone(gate.User{}, call, lockPolicy{})
 	}
 	if err := call.finish(err); err != nil {
 		return storage.RenewResult{}, err

@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/queuebox/queuebox/server/broker/internal/gate"
 	"github.com/queuebox/queuebox/storage"
 )
 
@@ -94,7 +95,7 @@ func (b *Batcher) settleKind(ctx context.Context, conn any, kind int, items []st
 		pending: items, results: make([]storage.Settled, len(items)),
 		status: func(s *storage.Settled) *storage.ItemStatus { return &s.Status },
 	}
-	l, key, size := b.settle[kind], flowKey{items[0].Ref.QueueID, conn}, weight{}
+	l, key, size := b.settle[kind], flowKey{queue: items[0].Ref.QueueID, conn: conn}, weight{}
 	for i := range items {
 		it := &items[i]
 		size = size.plus(weight{1, int64(len(it.Result) + len(it.Error) + len(it.Checkpoint.Data))})
@@ -102,14 +103,17 @@ func (b *Batcher) settleKind(ctx context.Context, conn any, kind int, items []st
 			size = size.plus(weight{1, it.FollowUps[k].WireBytes})
 		}
 	}
+	if kind == withFollowUps {
+		ctx = gate.With(ctx, gate.From(ctx).Unreserved()) // an enqueue must not take a reserved connection
+	}
 	err := l.do(ctx, key, size, call)
 	switch {
 	case !errors.Is(err, storage.ErrLocked) || ctx.Err() != nil:
 	case kind == plain: // only row locks can block the call; the backend limits those waits
 		b.cfg.Metrics.Batched(b.lockWait.name, 1, len(call.pending))
-		err = l.doAlone(call, lockPolicy{})
+		err = l.doAlone(gate.User{}, call, lockPolicy{})
 	default:
-		err = b.lockWait.do(ctx, key, size, func() error { return l.doAlone(call, lockPolicy{}) })
+		err = b.lockWait.do(ctx, key, size, func() error { return l.doAlone(gate.From(ctx).Unreserved(), call, lockPolicy{}) })
 	}
 	if err := call.finish(err); err != nil {
 		return nil, time.Time{}, err

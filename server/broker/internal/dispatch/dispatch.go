@@ -20,13 +20,15 @@ import (
 	"time"
 
 	"github.com/queuebox/queuebox/internal/retry"
+	"github.com/queuebox/queuebox/internal/share"
+	"github.com/queuebox/queuebox/server/broker/internal/gate"
 	"github.com/queuebox/queuebox/server/broker/internal/lease"
 	"github.com/queuebox/queuebox/storage"
 )
 
 // Errors that Claim returns in addition to storage errors.
 var (
-	// ErrTooManyWaiters reports that Config.MaxWaiters calls are already waiting.
+	// ErrTooManyWaiters reports that the caller's share of Config.MaxWaiters is in use.
 	ErrTooManyWaiters = errors.New("dispatch: too many waiting claims")
 	// ErrClaimIDReused reports that the claim id belongs to another worker (C14).
 	ErrClaimIDReused = errors.New("dispatch: claim id belongs to another worker")
@@ -116,6 +118,10 @@ type Config struct {
 	// MaxWireBytes, if set, limits the encoded size of the messages that one claim query returns
 	// (C13). The first message is returned even if it alone exceeds the limit.
 	MaxWireBytes int64
+	// Gate, if set, is [gate.Gate.Do].
+	Gate func(ctx context.Context, method string, call func() error) error
+	// Refused, if set, is called with the context of a call that exceeded its share of MaxWaiters.
+	Refused func(ctx context.Context, limit string)
 	// Now is the local clock. It is never compared with database time.
 	Now func() time.Time
 	// Jitter returns a number in [0, 1).
@@ -215,9 +221,10 @@ type Dispatcher struct {
 	work   taskGroup // goroutines started for queue.run, queue.runProbe and Unclaim
 
 	waiters   atomic.Int64
-	reserved  atomic.Int64 // see Reserve
-	notifies  bool         // the engine supports notifications
-	listening atomic.Bool  // notifications are known to arrive
+	notifies  bool        // the engine supports notifications
+	listening atomic.Bool // notifications are known to arrive
+	// slots divides MaxWaiters among principals. A WaitMessage RPC also takes a unit of reserved.
+	slots, reserved *share.Pool
 	// This replica's id in notifications is the sum of sender and connects, so it changes each time
 	// the notification connection is reopened. Other replicas reply to every id that is new to them
 	// (see noteSender). This replica therefore learns that other replicas exist even if it missed
@@ -252,6 +259,7 @@ func New(cfg Config) *Dispatcher {
 	d := &Dispatcher{
 		cfg: cfg, store: cfg.Store, log: cfg.Logger,
 		base: base, cancel: cancel,
+		slots: share.NewPool(int64(cfg.MaxWaiters)), reserved: share.NewPool(int64(cfg.MaxWaiters / 2)),
 		notifies:  cfg.Store.Capabilities().Notifications,
 		sender:    rand.Uint64() | 1, //nolint:gosec // not a secret
 		byName:    map[string]*queue{},
@@ -283,14 +291,15 @@ func (d *Dispatcher) Claim(ctx context.Context, req Request) (Result, error) {
 			until = last
 		}
 	}
-	w := &waiter{req: req, since: now, until: until, result: make(chan reply, 1)}
+	w := &waiter{req: req, user: gate.From(ctx).Unreserved(), since: now, until: until, result: make(chan reply, 1)}
 	if hasDeadline {
 		w.deadline = deadline
 	}
-	q, entered, err := d.enter(w, until.After(now)) //nolint:contextcheck // the poller outlives the caller
-	if err != nil {
-		return Result{}, err
+	if !d.take(ctx, d.slots) {
+		return Result{}, ErrTooManyWaiters
 	}
+	defer d.slots.Release(w.user.Owner(), 1)
+	q, entered := d.enter(w, until.After(now)) //nolint:contextcheck // the poller outlives the caller
 	if !entered {
 		return Result{Empty: Draining}, nil
 	}
@@ -319,18 +328,13 @@ func (d *Dispatcher) Claim(ctx context.Context, req Request) (Result, error) {
 
 // enter adds w to its queue's list of waiters. This happens before the database is queried for w,
 // so that no wake-up is missed (W1). enter returns false if the dispatcher is draining or closed.
-// It returns false and ErrTooManyWaiters if Config.MaxWaiters has been reached.
-func (d *Dispatcher) enter(w *waiter, waits bool) (*queue, bool, error) {
-	if int(d.waiters.Add(1)+d.reserved.Load()) > d.cfg.MaxWaiters {
-		d.waiters.Add(-1)
-		return nil, false, ErrTooManyWaiters
-	}
+func (d *Dispatcher) enter(w *waiter, waits bool) (*queue, bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.draining.Load() || d.closed {
-		d.waiters.Add(-1)
-		return nil, false, nil
+		return nil, false
 	}
+	d.waiters.Add(1)
 	q := d.byName[w.req.Name]
 	if q == nil {
 		q = newQueue(d, w.req.Name)
@@ -340,22 +344,37 @@ func (d *Dispatcher) enter(w *waiter, waits bool) (*queue, bool, error) {
 		d.index(q, id)
 	}
 	q.register(w, waits)
-	return q, true, nil
+	return q, true
+}
+
+// take takes a unit of pool for the principal of ctx, and reports whether its share had room.
+func (d *Dispatcher) take(ctx context.Context, pool *share.Pool) bool {
+	ok := pool.TryAcquire(gate.From(ctx).Owner(), 1)
+	if !ok && d.cfg.Refused != nil {
+		d.cfg.Refused(ctx, "waiters")
+	}
+	return ok
 }
 
 // Reserve counts one WaitMessage RPC toward Config.MaxWaiters and reports whether there was room.
 // After a true result, the caller must call Unreserve when the RPC ends. WaitMessage RPCs may use
 // at most half of MaxWaiters, so that workers can still claim messages.
-func (d *Dispatcher) Reserve() bool {
-	if n := int(d.reserved.Add(1)); n > d.cfg.MaxWaiters/2 || n+d.Waiters() > d.cfg.MaxWaiters {
-		d.Unreserve()
+func (d *Dispatcher) Reserve(ctx context.Context) bool {
+	if d.cfg.MaxWaiters < 2 || !d.take(ctx, d.reserved) {
+		return false
+	}
+	if !d.take(ctx, d.slots) {
+		d.reserved.Release(gate.From(ctx).Owner(), 1)
 		return false
 	}
 	return true
 }
 
 // Unreserve undoes a successful Reserve.
-func (d *Dispatcher) Unreserve() { d.reserved.Add(-1) }
+func (d *Dispatcher) Unreserve(ctx context.Context) {
+	d.slots.Release(gate.From(ctx).Owner(), 1)
+	d.reserved.Release(gate.From(ctx).Owner(), 1)
+}
 
 // retire discards an idle queue's state once its error backoff and scan cursors have expired.
 func (d *Dispatcher) retire(q *queue) {

@@ -7,6 +7,7 @@ import (
 	"runtime/debug"
 	"time"
 
+	"github.com/queuebox/queuebox/server/broker/internal/gate"
 	"github.com/queuebox/queuebox/storage"
 )
 
@@ -130,7 +131,7 @@ func (q *queue) scanOnce(cause Cause) {
 	if len(s.calls) == 0 {
 		return
 	}
-	ctx, cancel := context.WithTimeout(q.d.base, q.d.cfg.StatementTimeout)
+	ctx, cancel := context.WithTimeout(gate.With(q.d.base, s.calls[0].user), q.d.cfg.StatementTimeout)
 	defer cancel()
 	if before := q.d.cfg.BeforeClaim; before != nil {
 		seen := map[string]bool{}
@@ -140,6 +141,9 @@ func (q *queue) scanOnce(cause Cause) {
 				before(ctx, owner)
 			}
 		}
+	}
+	if q.d.cfg.Gate != nil {
+		s.params.Gate = func(work func() error) error { return q.d.cfg.Gate(ctx, gate.ClaimAlone, work) }
 	}
 	q.d.cfg.Metrics.Statement(s.cause)
 	s.sent = q.d.cfg.Now()
@@ -196,9 +200,9 @@ var ErrStatementTimeout = fmt.Errorf("%w: statement timed out", storage.ErrUnava
 func (q *queue) resolve(cause Cause) bool {
 	q.mu.Lock()
 	q.clearScanRequest()
-	present := q.all()
+	present, user := q.all(), q.user()
 	q.mu.Unlock()
-	ctx, cancel := context.WithTimeoutCause(q.d.base, q.d.cfg.StatementTimeout, ErrStatementTimeout)
+	ctx, cancel := context.WithTimeoutCause(gate.With(q.d.base, user), q.d.cfg.StatementTimeout, ErrStatementTimeout)
 	defer cancel()
 	info, ok, err := q.d.cfg.Resolve(ctx, q.name)
 
@@ -235,6 +239,15 @@ func (q *queue) clearScanRequest() {
 	now := q.d.cfg.Now()
 	q.scanWanted, q.unscannedOnly = false, false
 	q.pollAt = now.Add(q.pollDelay())
+}
+
+// user returns the first waiter's User, to which the poller charges its statements. q.mu must be
+// held.
+func (q *queue) user() gate.User {
+	if first := q.waiting.Front(); first != nil {
+		return first.Value.(*waiter).user
+	}
+	return gate.User{}
 }
 
 // all returns the waiters in arrival order. q.mu must be held.

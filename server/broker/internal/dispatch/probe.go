@@ -6,6 +6,7 @@ import (
 	"runtime/debug"
 	"time"
 
+	"github.com/queuebox/queuebox/server/broker/internal/gate"
 	"github.com/queuebox/queuebox/storage"
 )
 
@@ -39,12 +40,12 @@ func (q *queue) maybeProbe(now time.Time) {
 	p := storage.ProbeReadyParams{QueueID: q.info.ID, Below: q.cursors.snapshot(now), DueBelow: q.cursors.due}
 	q.cursors.beginProbe()
 	q.d.work.begin()
-	go q.runProbe(p, scheduled)
+	go q.runProbe(q.user(), p, scheduled)
 }
 
-func (q *queue) runProbe(p storage.ProbeReadyParams, scheduled time.Time) {
+func (q *queue) runProbe(u gate.User, p storage.ProbeReadyParams, scheduled time.Time) {
 	defer q.d.work.end()
-	ctx, cancel := context.WithTimeout(q.d.base, q.d.cfg.StatementTimeout)
+	ctx, cancel := context.WithTimeout(gate.With(q.d.base, u), q.d.cfg.StatementTimeout)
 	defer cancel()
 	began := q.d.cfg.Now()
 	res, err := q.probeWithRecover(ctx, p)

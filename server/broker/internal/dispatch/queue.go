@@ -5,6 +5,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/queuebox/queuebox/server/broker/internal/gate"
 	"github.com/queuebox/queuebox/server/broker/internal/lease"
 	"github.com/queuebox/queuebox/storage"
 )
@@ -22,6 +23,7 @@ const (
 // waiter is a pending Claim call.
 type waiter struct {
 	req      Request
+	user     gate.User
 	since    time.Time // arrival time
 	until    time.Time // end of the wait
 	deadline time.Time // the caller's deadline, or zero
