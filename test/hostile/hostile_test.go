@@ -208,13 +208,16 @@ func (a *attacker) victims() proto.Message {
 	return out.GetMessages()[0]
 }
 
+func (a *attacker) peakRSS() int { return peakRSS(a.t, a.server) }
+
 // peakRSS returns the server's highest resident memory so far, in bytes.
-func (a *attacker) peakRSS() int {
-	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", a.server.Pid()))
-	require.NoError(a.t, err)
+func peakRSS(t testing.TB, server *e2e.Server) int {
+	t.Helper()
+	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", server.Pid()))
+	require.NoError(t, err)
 	_, value, _ := strings.Cut(string(status), "VmHWM:")
 	var kib int
 	_, err = fmt.Sscan(value, &kib)
-	require.NoError(a.t, err)
+	require.NoError(t, err)
 	return kib << 10
 }
