@@ -194,7 +194,6 @@ func leaseFor(field string, d time.Duration) func(storage.Queue) (time.Duration,
 // resolve looks up the queue, stores it in r.Queue and checks the requested lease against the
 // queue's limits. r.Queue is zero if the queue does not exist.
 func (w *Worker) resolve(ctx context.Context, c Caller, r *dispatch.Request) error {
-	r.Owner = c.Principal.Owner()
 	found, err := w.resolver(c).findInto(ctx, r.Name, &r.Queue)
 	if found {
 		_, err = r.LeaseFor(r.Queue)

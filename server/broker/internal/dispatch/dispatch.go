@@ -93,7 +93,7 @@ type Config struct {
 	// not block.
 	OnClaimsChanged func(refs []storage.Ref)
 	OnListening     func(up bool)
-	// BeforeClaim, if set, is called with the Owner of each request that a scan serves, and may delay
+	// BeforeClaim, if set, is called with the owner of each request that a scan serves, and may delay
 	// the scan.
 	BeforeClaim func(ctx context.Context, owner string)
 	// OnClaimed, if set, receives the new claims of each request and the database time of the scan.
@@ -161,8 +161,6 @@ func Causes() []Cause { return []Cause{CauseCall, CauseWake, CauseTimer, CauseMo
 // Request holds the parameters of a Claim.
 type Request struct {
 	Name string
-	// Owner is the name of the caller's principal.
-	Owner string
 	// Queue is the caller's cached copy of the named queue. Queue.ID is 0 if the queue does not
 	// exist yet.
 	Queue storage.Queue

@@ -136,7 +136,7 @@ func (q *queue) scanOnce(cause Cause) {
 	if before := q.d.cfg.BeforeClaim; before != nil {
 		seen := map[string]bool{}
 		for _, w := range s.calls {
-			if owner := w.req.Owner; !seen[owner] {
+			if owner := w.user.Owner(); !seen[owner] {
 				seen[owner] = true
 				before(ctx, owner)
 			}
