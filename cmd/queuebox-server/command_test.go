@@ -65,7 +65,7 @@ func TestUsageErrors(t *testing.T) {
 		{name: "remote server without TLS", args: []string{"queues", "list"}, environ: []string{"QUEUEBOX_SERVER=db.example.com:7420"}, want: "pass --server-tls"},
 		{name: "purge without a filter", args: []string{"purge", "jobs", "--yes"}, want: "specify a filter"},
 		{name: "non-UTF-8 payload", args: []string{"enqueue", "jobs", "--payload=\xff"}, want: "is not valid UTF-8; for a binary payload, use --payload-file"},
-		{name: "non-UTF-8 queue name", args: []string{"purge", "jobs\xff", "--state=dead", "--yes"}, want: `the argument "jobs\xff" is not valid UTF-8`},
+		{name: "non-UTF-8 queue name", args: []string{"purge", "jobs\xff", "--state=dead", "--yes"}, want: "argument 2 is not valid UTF-8"},
 		{name: "unknown format", args: []string{"queues", "list", "-o", "yaml"}, want: `must be one of "table","json"`},
 		{name: "unknown shell", args: []string{"completion", "tcsh"}, want: `must be one of "bash","zsh","fish"`},
 		{name: "invalid healthcheck address", args: []string{"healthcheck", "--listen=7420"}, want: "want HOST:PORT"},
@@ -153,7 +153,7 @@ func TestStorageErrorsHaveRemedyAndHidePassword(t *testing.T) {
 		err := explainStorage(tt.url, serveSchemaHint(tt.url, tt.err), tt.err)
 		require.ErrorIs(t, err, tt.err)
 		require.ErrorContains(t, err, tt.want)
-		require.NotContains(t, err.Error(), "hunter2")
+		require.NotContains(t, printed(tt.url, err.Error()), "hunter2")
 		if errors.As(tt.err, new(denied)) {
 			require.True(t, strings.HasSuffix(err.Error(), tt.want), "no other advice follows: %v", err)
 		}

@@ -56,7 +56,7 @@ func (c *doctorCmd) Run(a *app) error {
 		}
 	}
 	if faults > 0 {
-		return fmt.Errorf("doctor found %s in %s", english.Plural(faults, "fault", ""), config.MaskURL(c.Storage))
+		return fmt.Errorf("doctor found %s in %s", english.Plural(faults, "fault", ""), c.Storage)
 	}
 	return nil
 }

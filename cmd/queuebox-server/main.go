@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"log"
 	"os"
 	"slices"
 	"strings"
@@ -41,12 +42,17 @@ type commands struct {
 // app holds the dependencies that kong passes to each command.
 type app struct {
 	loader *config.Loader
+	// stdout and stderr mask secrets (A12).
 	stdout io.Writer
 	stderr io.Writer
+	// data is standard output without masking, for what the user asked to see, such as a new token.
+	data io.Writer
 }
 
 func main() {
 	gctune.SetGRPCBufferPool()
+	// Only libraries use the standard logger, and net/http quotes a peer's response in it (A12).
+	log.SetOutput(io.Discard)
 	os.Exit(run(os.Args[1:], os.Environ(), os.Stdout, os.Stderr))
 }
 
@@ -56,8 +62,12 @@ func run(args, environ []string, stdout, stderr io.Writer) int {
 		helped   bool
 		helpCode int
 	)
-	a := &app{loader: config.NewLoader(environ), stdout: stdout, stderr: stderr}
+	loader := config.NewLoader(environ)
+	loader.LearnArguments(args)
 	env := ops.NewEnv(os.Stdin, stdout, stderr)
+	stderr = loader.Secrets.Writer(stderr)
+	env.Stderr = stderr
+	a := &app{loader: loader, stdout: loader.Secrets.Writer(stdout), stderr: stderr, data: stdout}
 	parser, err := kong.New(&c,
 		kong.Name("queuebox-server"),
 		kong.Description("A message queue with fenced claims, backed by your database.\n\n"+
@@ -118,9 +128,9 @@ func run(args, environ []string, stdout, stderr io.Writer) int {
 // checkUTF8 rejects invalid UTF-8. Kong would otherwise substitute U+FFFD, silently changing a
 // payload or queue name.
 func checkUTF8(args []string) error {
-	for _, arg := range args {
+	for i, arg := range args {
 		if !utf8.ValidString(arg) {
-			return fmt.Errorf("the argument %+q is not valid UTF-8; for a binary payload, use --payload-file=PATH", arg)
+			return fmt.Errorf("argument %d is not valid UTF-8; for a binary payload, use --payload-file=PATH", i+1)
 		}
 	}
 	return nil
@@ -139,9 +149,13 @@ func checkCommand(root *kong.Node, args []string) error {
 	return fmt.Errorf("unknown command %q; the closest match is %q (see queuebox-server --help)", args[0], config.Nearest(args[0], slices.Values(names)))
 }
 
-// parseErrorText simplifies kong's messages for a missing flag value.
+// parseErrorText simplifies kong's messages for a missing flag value. It omits a surplus argument,
+// which may be a payload or a password, unless kong recognizes it as a misspelled command.
 func parseErrorText(err error) string {
 	text := err.Error()
+	if strings.HasPrefix(text, "unexpected argument ") && !strings.HasSuffix(text, `"?`) {
+		return "unexpected argument; check the command's name and whether a value needs a flag"
+	}
 	flag, rest, _ := strings.Cut(text, ": ")
 	if strings.HasPrefix(rest, "missing value") || strings.HasSuffix(rest, "(<EOL>)") || strings.Contains(rest, "(long flag)") {
 		return flag + " needs a value"

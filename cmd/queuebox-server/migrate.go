@@ -55,7 +55,7 @@ func (c *migrateCmd) Run(a *app) error {
 	} else if len(restored) > 0 {
 		change = ", restored " + strings.Join(restored, ", ")
 	}
-	_, err = fmt.Fprintf(a.stdout, "%s: schema version %d%s\n", config.MaskURL(c.Storage), result.From, change)
+	_, err = fmt.Fprintf(a.stdout, "%s: schema version %d%s\n", c.Storage, result.From, change)
 	return err
 }
 
@@ -69,6 +69,6 @@ func (c *migrateCmd) printSQL(ctx context.Context, a *app) error {
 	if strings.HasPrefix(c.Storage, "mongodb") {
 		comment = "//"
 	}
-	_, err = fmt.Fprint(a.stdout, cmp.Or(script, comment+" The schema is up to date.\n"))
+	_, err = fmt.Fprint(a.data, cmp.Or(script, comment+" The schema is up to date.\n"))
 	return err
 }

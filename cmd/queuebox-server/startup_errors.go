@@ -6,19 +6,17 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"strings"
 	"syscall"
 
-	"github.com/queuebox/queuebox/internal/config"
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/backends"
 )
 
-// explainStorage adds a remedy to a storage error and masks the URL's password in the error text.
-// The remedy for a schema mismatch differs by command, so the caller supplies it as schemaHint.
+// explainStorage adds a remedy to a storage error. The remedy for a schema mismatch differs by
+// command, so the caller supplies it as schemaHint.
 func explainStorage(url, schemaHint string, err error) error {
 	if errors.Is(err, backends.ErrURL) {
-		return err // the error already says what to do and contains no password
+		return err // the error already says what to do
 	}
 	hint := ""
 	switch {
@@ -32,12 +30,10 @@ func explainStorage(url, schemaHint string, err error) error {
 	case errors.Is(err, storage.ErrUnavailable):
 		hint = "check that the database is running and that --storage is correct"
 	}
-	shown := config.MaskURL(url)
-	text := strings.ReplaceAll(err.Error(), url, shown)
 	if hint != "" {
-		text += "; " + hint
+		hint = "; " + hint
 	}
-	return &startupError{text: fmt.Sprintf("storage %s: %s", shown, text), err: err}
+	return fmt.Errorf("storage %s: %w%s", url, err, hint)
 }
 
 // checkStorage validates the values of --storage and --listen-url without connecting to the
@@ -50,7 +46,7 @@ func checkStorage(url, listenURL string) error {
 		return nil
 	}
 	if err := backends.Check(listenURL); err != nil {
-		return fmt.Errorf("listen-url: %w", err) // omit the URL, whose password cannot be masked reliably
+		return fmt.Errorf("listen-url: %w", err)
 	}
 	return nil
 }
@@ -59,16 +55,15 @@ func checkStorage(url, listenURL string) error {
 // exist yet as "new", to help operators notice a mistyped path. Call it before opening the store,
 // which creates the file.
 func describeStorage(url string) string {
-	shown := config.MaskURL(url)
 	file := backends.File(url)
 	if file == "" {
-		return shown
+		return url
 	}
 	state := ""
 	if _, err := os.Stat(file); errors.Is(err, fs.ErrNotExist) {
 		state = ", new"
 	}
-	return fmt.Sprintf("%s  (%s%s)", shown, absolute(file), state)
+	return fmt.Sprintf("%s  (%s%s)", url, absolute(file), state)
 }
 
 // absolute returns the absolute form of path, or path itself on error.
@@ -78,15 +73,6 @@ func absolute(path string) string {
 	}
 	return path
 }
-
-// startupError replaces an error's text but keeps the cause for errors.Is.
-type startupError struct {
-	text string
-	err  error
-}
-
-func (e *startupError) Error() string { return e.text }
-func (e *startupError) Unwrap() error { return e.err }
 
 // explainListen adds a remedy to a net.Listen error.
 func explainListen(option, address string, err error) error {

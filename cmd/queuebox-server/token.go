@@ -67,7 +67,7 @@ func (c *tokenCreateCmd) Run(a *app) error {
 		return err
 	}
 	_, _ = fmt.Fprintf(a.stderr, "Created token %s for %s (expires: %s). It cannot be shown again.\n", authn.TokenID(secret), c.Name, expiryText(expires))
-	_, err = fmt.Fprintln(a.stdout, secret)
+	_, err = fmt.Fprintln(a.data, secret)
 	return err
 }
 

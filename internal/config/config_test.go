@@ -200,9 +200,7 @@ func TestSecretFromFile(t *testing.T) {
 	o, loader, err := load(t, nil, []string{"QUEUEBOX_STORAGE_FILE=" + file})
 	require.NoError(t, err)
 	require.Equal(t, url, o.Storage)
-	for _, s := range loader.Settings(o) {
-		require.NotContains(t, s.Value, "hunter2")
-	}
+	require.Equal(t, "u:***@db/queuebox", loader.Secrets.Text("u:hunter2@db/queuebox"))
 
 	o, _, err = load(t, []string{"--storage-file", file}, []string{"QUEUEBOX_STORAGE=sqlite://x.db"})
 	require.NoError(t, err)
@@ -220,35 +218,6 @@ func TestSecretFromFile(t *testing.T) {
 
 	_, _, err = load(t, []string{"--listen-url-file", "/nowhere/url"}, nil)
 	require.ErrorContains(t, err, "listen-url-file: open /nowhere/url")
-}
-
-func TestMaskURL(t *testing.T) {
-	for raw, want := range map[string]string{
-		"":                                                           "",
-		"sqlite://queuebox.db":                                       "sqlite://queuebox.db",
-		"sqlite:///var/lib/queuebox/q.db":                            "sqlite:///var/lib/queuebox/q.db",
-		"postgres://db/queuebox":                                     "postgres://db/queuebox",
-		"postgres://u@db:5432/queuebox":                              "postgres://u@db:5432/queuebox",
-		"postgres://u:hunter2@db:5432/q?a=b":                         "postgres://u:***@db:5432/q?a=b",
-		"postgres://u:@db/q":                                         "postgres://u:***@db/q",
-		"postgres://u:p%40ss@db/q":                                   "postgres://u:***@db/q",
-		"postgres://db/q?user=u&password=x&a":                        "postgres://db/q?user=u&password=***&a",
-		"postgres://db/q?sslpassword=x&a=b":                          "postgres://db/q?sslpassword=***&a=b",
-		"postgres://db/q?pass%77ord=x":                               "postgres://db/q?pass%77ord=***",
-		"postgres:u:hunter2@db/q":                                    "***",
-		"mysql://u:hunter2@db:3306/q?tls=true":                       "mysql://u:***@db:3306/q?tls=true",
-		"mysql://u:hunter2@tcp(db:3306)/q":                           "***",
-		"u:hunter2@tcp(db:3306)/q":                                   "***",
-		"mariadb://u:p@/q?socket=/run/s":                             "mariadb://u:***@/q?socket=/run/s",
-		"sqlserver://u:p@db/sql?database=q":                          "sqlserver://u:***@db/sql?database=q",
-		"sqlserver://db?password=x&database=q":                       "sqlserver://db?password=***&database=q",
-		"mongodb://db/q?authMechanismProperties=AWS_SESSION_TOKEN:x": "mongodb://db/q?authMechanismProperties=***",
-		"server=db;user id=u;password=hunter2":                       "***",
-		"host=db password=hunter2":                                   "***",
-		"postgres://u:hunter2@db:port/queubox":                       "***",
-	} {
-		require.Equal(t, want, config.MaskURL(raw), raw)
-	}
 }
 
 func TestA1LoopbackRule(t *testing.T) {

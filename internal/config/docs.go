@@ -30,11 +30,7 @@ func writeTables(b *strings.Builder, table []Option) {
 		if o.Default != "" {
 			value = "`" + o.Default + "`"
 		}
-		help := o.Help
-		if o.Secret {
-			help += " Passwords are masked in output."
-		}
-		fmt.Fprintf(b, "| `%s` | `%s` | %s | %s |\n", flag, o.Env, value, help)
+		fmt.Fprintf(b, "| `%s` | `%s` | %s | %s |\n", flag, o.Env, value, o.Help)
 	}
 }
 

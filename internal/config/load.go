@@ -1,7 +1,6 @@
 package config
 
 import (
-	"errors"
 	"fmt"
 	"maps"
 	"os"
@@ -10,6 +9,8 @@ import (
 	"strings"
 
 	"github.com/alecthomas/kong"
+
+	"github.com/queuebox/queuebox/internal/redact"
 )
 
 // Source is the origin of an option's value.
@@ -38,8 +39,11 @@ func (s Source) String() string {
 }
 
 // Loader is a [kong.Resolver] that reads options from the environment and the configuration file.
-// It replaces kong's own environment support, whose errors quote values that may be secret.
+// It replaces kong's own environment support, whose errors would name a flag instead of a variable.
 type Loader struct {
+	// Secrets learns every value that the Loader reads.
+	Secrets redact.Secrets
+
 	table   map[string]Option
 	environ []string
 
@@ -57,6 +61,27 @@ func NewLoader(environ []string) *Loader {
 		table[o.Flag] = o
 	}
 	return &Loader{table: table, environ: environ, origin: map[string]Source{}}
+}
+
+// LearnArguments passes the command line to l.Secrets. It does not parse args, because a secret
+// must also be masked in the error for a mistyped command.
+func (l *Loader) LearnArguments(args []string) {
+	for _, entry := range l.environ {
+		if token, ok := strings.CutPrefix(entry, EnvName("token")+"="); ok {
+			l.Secrets.Add(token)
+		}
+	}
+	flag := ""
+	for _, value := range args {
+		next := value
+		if name, rest, ok := strings.Cut(value, "="); ok && strings.HasPrefix(name, "-") {
+			flag, value = name, rest
+		}
+		if l.Secrets.Learn(value); flag == "--token" || flag == "--payload" {
+			l.Secrets.Add(value)
+		}
+		flag = next
+	}
 }
 
 // Known reports whether flag names a server or client option.
@@ -104,9 +129,6 @@ func (l *Loader) Resolve(ctx *kong.Context, _ *kong.Path, flag *kong.Flag) (any,
 func (l *Loader) checkValue(flag *kong.Flag, value string) error {
 	scratch := reflect.New(flag.Target.Type()).Elem()
 	if err := flag.Parse(kong.Scan().PushTyped(value, kong.FlagValueToken), scratch); err != nil {
-		if l.table[flag.Name].Secret {
-			return errors.New("invalid value")
-		}
 		return err
 	}
 	if flag.Enum != "" && !slices.Contains(strings.Split(flag.Enum, ","), value) {
@@ -144,6 +166,9 @@ func (l *Loader) load(ctx *kong.Context) {
 	if path != "" {
 		l.err = l.file.read(path)
 	}
+	for key := range l.file.Options {
+		l.Secrets.Learn(l.file.Options[key].Value)
+	}
 }
 
 // Client parses [ClientOptions] from args and the environment, so that shell completion can connect
@@ -176,6 +201,7 @@ func (l *Loader) readEnv() (map[string]string, error) {
 				name, Nearest(name, maps.Keys(known)))
 		}
 		values[name] = value
+		l.Secrets.Learn(value)
 	}
 	return values, nil
 }
@@ -206,14 +232,14 @@ func (l *Loader) readSecretFile(name string, value *string, path string) error {
 	}
 	// Remove the trailing newline that editors and echo add.
 	*value = strings.TrimRight(string(content), "\r\n")
-	if *value == "" {
+	if l.Secrets.Learn(*value); *value == "" {
 		return fmt.Errorf("%s: %s is empty", file, path)
 	}
 	l.origin[name] = l.origin[file]
 	return nil
 }
 
-// Setting is an explicitly set option, with any secret masked.
+// Setting is an explicitly set option. Its value may be secret.
 type Setting struct {
 	Name   string
 	Value  string
@@ -229,11 +255,7 @@ func (l *Loader) Settings(o *Options) []Setting {
 		if source == FromDefault {
 			continue
 		}
-		value := values[option.Flag]
-		if option.Secret {
-			value = MaskURL(value)
-		}
-		settings = append(settings, Setting{Name: option.Flag, Value: value, Source: source})
+		settings = append(settings, Setting{Name: option.Flag, Value: values[option.Flag], Source: source})
 	}
 	return settings
 }

@@ -15,9 +15,7 @@ const EnvPrefix = "QUEUEBOX_"
 // them instead of rejecting them as unknown.
 const testEnvPrefix = EnvPrefix + "TEST_"
 
-// Options holds all server options. A field tagged "secret" holds a URL whose password is masked in
-// output. Each such field has a companion option that reads the URL from a file, such as
-// --storage-file for --storage.
+// Options holds all server options.
 type Options struct {
 	ConfigOption
 	StorageOptions
@@ -37,14 +35,14 @@ type ConfigOption struct {
 
 // StorageOptions selects the database for the serve, migrate and doctor commands.
 type StorageOptions struct {
-	Storage               string `default:"sqlite://queuebox.db" placeholder:"URL" group:"Storage" secret:"" help:"Database URL: sqlite://relative/path, sqlite:///absolute/path, postgres://user:password@host/database, mysql://user:password@host/database (also MariaDB), sqlserver://user:password@host?database=name or mongodb://user:password@host/database. Flags are visible in the process list, so use the environment variable or --storage-file for passwords."`
+	Storage               string `default:"sqlite://queuebox.db" placeholder:"URL" group:"Storage" help:"Database URL: sqlite://relative/path, sqlite:///absolute/path, postgres://user:password@host/database, mysql://user:password@host/database (also MariaDB), sqlserver://user:password@host?database=name or mongodb://user:password@host/database. Flags are visible in the process list, so use the environment variable or --storage-file for passwords."`
 	StorageFile           string `placeholder:"PATH" predictor:"file" group:"Storage" help:"Read --storage from a file."`
 	AllowUnsafeDurability bool   `negatable:"" group:"Storage" help:"Start even if the database can lose acknowledged writes, for example with fsync=off or innodb_flush_log_at_trx_commit=2."`
 }
 
 // ConnectionOptions holds the database options that the migrate command does not use.
 type ConnectionOptions struct {
-	ListenURL     string `name:"listen-url" placeholder:"URL" group:"Storage" secret:"" help:"PostgreSQL URL on which the server listens for notifications from other replicas. Set it to a direct connection if --storage points to a connection pooler. Defaults to --storage."`
+	ListenURL     string `name:"listen-url" placeholder:"URL" group:"Storage" help:"PostgreSQL URL on which the server listens for notifications from other replicas. Set it to a direct connection if --storage points to a connection pooler. Defaults to --storage."`
 	ListenURLFile string `name:"listen-url-file" placeholder:"PATH" predictor:"file" group:"Storage" help:"Read --listen-url from a file."`
 	MaxConns      int    `default:"0" placeholder:"N" group:"Storage" help:"Maximum size of each replica's database connection pool. 0 selects the default: 10 for PostgreSQL, MySQL, MariaDB and SQL Server, and 100 for each MongoDB server."`
 	AutoMigrate   bool   `negatable:"" group:"Storage" help:"Migrate the schema at startup instead of requiring 'queuebox-server migrate'. SQLite always migrates automatically."`

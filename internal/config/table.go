@@ -20,8 +20,6 @@ type Option struct {
 	Group   string
 	// Placeholder represents the value in help text. It is empty for boolean options.
 	Placeholder string
-	// Secret is set if the value must be masked in output.
-	Secret bool
 	// InFile reports whether the configuration file can set the option. It is false for --config
 	// and for ClientOptions.
 	InFile bool
@@ -52,7 +50,6 @@ func tableOf(options any) []Option {
 			Env:     EnvName(flag.Name),
 			Default: flag.Default,
 			Help:    flag.Help,
-			Secret:  flag.Tag.Has("secret"),
 		}
 		if flag.Group != nil {
 			o.Group = flag.Group.Title

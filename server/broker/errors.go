@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/queuebox/queuebox/internal/redact"
 	"github.com/queuebox/queuebox/server/broker/internal/batch"
 	"github.com/queuebox/queuebox/server/broker/internal/dispatch"
 	"github.com/queuebox/queuebox/storage"
@@ -107,7 +108,7 @@ func (e *Error) Error() string {
 func (e *Error) Unwrap() error { return e.cause }
 
 func errorf(reason Reason, format string, args ...any) *Error {
-	return &Error{Reason: reason, Message: fmt.Sprintf(format, args...)}
+	return &Error{Reason: reason, Message: redact.Text(fmt.Sprintf(format, args...))}
 }
 
 func (e *Error) with(key, value string) *Error {
@@ -135,6 +136,9 @@ func InvalidField(reason Reason, field, format string, args ...any) *Error {
 }
 
 func violationError(vs []Violation) *Error {
+	for i := range vs {
+		vs[i].Field, vs[i].Description = redact.Text(vs[i].Field), redact.Text(vs[i].Description)
+	}
 	return &Error{Reason: vs[0].Reason, Message: vs[0].Field + ": " + vs[0].Description, Field: vs[0].Field, Violations: vs}
 }
 

@@ -8,6 +8,7 @@ import (
 	"time"
 	"unicode/utf8"
 
+	"github.com/queuebox/queuebox/internal/redact"
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/wireid"
 )
@@ -100,9 +101,13 @@ func (v *validator) text(field, s string, limit int) (ok bool) {
 }
 
 func (v *validator) queue(field, name string) {
-	if name == "" {
+	switch {
+	case name == "":
 		v.invalid(field, "is required")
-	} else if v.text(field, name, MaxNameBytes) && strings.TrimSpace(name) != name {
+	case !v.text(field, name, MaxNameBytes):
+	case redact.HasCredential(name): // the name would appear in metrics and traces (A12)
+		v.invalid(field, "contains a token or a URL with a password; check the order of the arguments")
+	case strings.TrimSpace(name) != name:
 		v.invalid(field, "is %q, which starts or ends with whitespace; remove the whitespace", name)
 	}
 }

@@ -126,33 +126,30 @@ func MigrationSQL(ctx context.Context, c storage.Config) (string, error) {
 
 // Check validates storageURL without connecting. Any error wraps [ErrURL].
 func Check(storageURL string) error {
-	if scheme(storageURL) != "sqlite" && hasMisplacedAt(storageURL) {
-		return fmt.Errorf("%w: found @ after the host; special characters in the user name, password, database name and parameters "+
-			"must be percent-encoded (%%2F is /, %%3F is ?, %%23 is #, %%40 is @)", ErrURL)
-	}
 	b, err := backendOf(storageURL)
 	if err != nil {
 		return err
 	}
-	if err = b.checkURL(storageURL); err != nil && !errors.Is(err, ErrURL) {
+	err = b.checkURL(storageURL)
+	// An @ after the host is valid in a parameter's value. Anywhere else, or in an invalid URL, the
+	// usual cause is an unescaped /, ? or # in the password, parts of which err may quote.
+	afterHost := hostPrefix.ReplaceAllString(storageURL, "")
+	path, query, _ := strings.Cut(afterHost, "?")
+	misplaced := strings.Contains(path+parameterValue.ReplaceAllString(query, ""), "@")
+	switch {
+	case scheme(storageURL) != "sqlite" && (misplaced || err != nil && strings.Contains(afterHost, "@")):
+		return fmt.Errorf("%w: the URL is invalid and has an @ after the host; special characters in the user name, password, "+
+			"database name and parameters must be percent-encoded (%%2F is /, %%3F is ?, %%23 is #, %%40 is @)", ErrURL)
+	case err != nil && !errors.Is(err, ErrURL):
 		return fmt.Errorf("%w: %w", ErrURL, err)
 	}
 	return err
 }
 
-// parameterWithAt matches a URL parameter whose value commonly contains an @: a user name, a
-// password, an application or database name, or a file path. The listed words are prefixes of
-// parameter names, so "pass" also matches "password".
-var parameterWithAt = regexp.MustCompile(`(?i)[?&](user|pass|pwd|app|database|dbname|host|socket|ssl|tls|ca|cert|key|client|krb)[^=&?@]*=[^&]*`)
-
-// hasMisplacedAt reports whether a URL has an @ after its host, other than in a parameter that
-// [parameterWithAt] matches. The usual cause is an unescaped /, ? or # in the password. Part of the
-// password would then be parsed as the host, the path or a parameter, and appear in logs.
-func hasMisplacedAt(storageURL string) bool {
-	_, rest, _ := strings.Cut(storageURL, "://")
-	hostEnd := strings.IndexAny(rest, "/?#")
-	return hostEnd >= 0 && strings.Contains(parameterWithAt.ReplaceAllString(rest[hostEnd:], ""), "@")
-}
+var (
+	hostPrefix     = regexp.MustCompile(`^[^/]*(//[^/?#]*)?`)
+	parameterValue = regexp.MustCompile(`=[^&#]*`)
+)
 
 // File returns the path of the database file if storageURL is a valid SQLite URL, and "" otherwise.
 func File(storageURL string) string {

@@ -181,12 +181,23 @@ func TestCheck_PasswordThatResemblesAParameter(t *testing.T) {
 			for _, rest := range []string{"db", "db/q", "db:5432?database=q"} {
 				bad := scheme + "://someone:" + password + "@" + rest
 				err := backends.Check(bad)
+				if scheme == "postgres" && err == nil {
+					continue // a valid URL, because any parameter can be a PostgreSQL setting
+				}
 				require.ErrorContains(t, err, "must be percent-encoded", bad)
 				require.NotContains(t, err.Error(), "secret", bad)
 			}
 		}
 	}
+	for _, bad := range []string{"postgres://someone:1/secret@db/q", "postgres://someone:1?secret@db/q", "postgres://someone:1?a=b#secret@db/q"} {
+		require.ErrorContains(t, backends.Check(bad), "must be percent-encoded", bad)
+	}
 	for _, good := range []string{
+		"postgres://someone:secret@db/q?options=-c%20role%3Dsomeone@example",
+		"postgres://db/q?fallback_application_name=someone@example",
+		"mysql://someone:secret@db/q?server-name=a@b",
+		"sqlserver://someone:secret@db?database=q&workstation+id=someone@example",
+		"mongodb://someone:secret@db/q?appName=someone@example",
 		"postgres://db:5432?user=someone@example&application_name=a/b",
 		"postgres://db:5432?user=someone&password=p@ss/word",
 		"postgres://db:5432?passfile=/home/someone@example/pgpass",

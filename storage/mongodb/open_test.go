@@ -21,7 +21,7 @@ func TestD13_URL(t *testing.T) {
 		"mongodb://a:1,b:2/jobs?replicaSet=rs0&w=majority&tls=true": "",
 		"mongodb+srv://user:secret@cluster.example/jobs":            "",
 		"mongodb://user:secret@host":                                "a database name must follow",
-		"mongodb://user:a/b?secret@host/jobs":                       "percent-encode",
+		"mongodb://user:a/secret@host/jobs":                         "percent-encode",
 		"mongodb://user:secret@host/admin":                          "not be admin",
 		"mongodb://user:secret@host/jobs?readPreference=nearest":    "reads only from the primary",
 		"mongodb://user:secret@host/jobs?appName=x":                 "",

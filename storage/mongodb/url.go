@@ -50,10 +50,8 @@ func parseURL(text string) (a address, err error) {
 	_, rest, _ := strings.Cut(text, "://")
 	rest, rawQuery, _ := strings.Cut(rest, "?")
 	hosts, path, _ := strings.Cut(rest, "/")
-	if strings.Contains(path+rawQuery, "@") {
-		// An unescaped / or ? in the password would put part of the password in path or rawQuery.
-		// Stop here, because the errors below can quote parameters.
-		return a, errors.New("the URL has an @ in its path or parameters; percent-encode the characters @ / and ? in the password and the parameters")
+	if strings.Contains(path, "@") {
+		return a, errors.New("the URL has an @ in its path; percent-encode the characters @ / and ? in the password")
 	}
 	if a.database, err = url.PathUnescape(path); err != nil || hosts == "" || a.database == "" {
 		return a, errors.New("a database name must follow the hosts, as in mongodb://user:password@host:27017/queuebox?authSource=admin")
