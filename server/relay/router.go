@@ -200,7 +200,7 @@ func (r *router) route(m *storage.Message, countTransformFailure func()) (copies
 		}
 	}
 	if !matched {
-		return nil, CodeNoRoute, fmt.Errorf("no route of router %s matches this message with topic %q", r.name, in.Topic)
+		return nil, CodeNoRoute, fmt.Errorf("no route of router %s matches this message; check its attribute topic", r.name)
 	}
 	return copies, "", nil
 }

@@ -192,7 +192,11 @@ func connectCause(err error) error {
 type databaseError struct{ pg *pgconn.PgError }
 
 func (e *databaseError) Error() string {
-	text := fmt.Sprintf("%s (SQLSTATE %s)", e.pg.Message, e.pg.Code)
+	message := e.pg.Message
+	if at := strings.IndexAny(message, `:"`); at >= 0 && strings.HasPrefix(e.pg.Code, "22") {
+		message = message[:at] + "…" // a data exception quotes the value
+	}
+	text := fmt.Sprintf("%s (SQLSTATE %s)", message, e.pg.Code)
 	if advice := e.Advice(); advice != "" {
 		text += "; " + advice
 	}

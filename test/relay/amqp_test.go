@@ -123,8 +123,8 @@ func TestOB10FailuresDoNotAffectConcurrentSends(t *testing.T) {
 	for i := range rounds {
 		name := uniqueName()
 		send(deliveryTo(f.topic(), strconv.Itoa(i)), "sent", "")
-		send(deliveryTo("amq.direct "+name, ""), "retry", name+`": the broker returned the message (NO_ROUTE)`)
-		send(deliveryTo(name+" key", ""), "retry", "no exchange '"+name)
+		send(deliveryTo("amq.direct "+name, ""), "retry", `}}": the broker returned the message (NO_ROUTE)`)
+		send(deliveryTo(name+" key", ""), "retry", `NOT_FOUND - no exchange"`)
 		send(deliveryTo(full.topic(), ""), "retry", "refused")
 	}
 	wg.Wait()

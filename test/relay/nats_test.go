@@ -121,14 +121,14 @@ authorization: {users: [{user: a, permissions: {publish: {deny: "denied.>"}}}], 
 		send(deliveryTo(f.name, strconv.Itoa(i)), "sent", "")
 		send(deliveryTo(f.name, strings.Repeat("x", 4097)), relay.CodeTooLarge, "exceeds maximum")
 		send(deliveryTo("unknown", ""), "retry", "create a stream")
-		send(deliveryTo("denied."+strconv.Itoa(i), ""), "retry", "Permissions Violation")
+		send(deliveryTo("denied."+strconv.Itoa(i), ""), "retry", `subject "{{ topic }}": nats: permissions violation`)
 	}
 	wg.Wait()
 	assert.Equal(t, rounds, f.length(t))
 	assert.Equal(t, 1, p.Accepted(), "no failure closed the connection")
 
 	core := natsTopicSender(t, f.broker.Addr(), "core: true")
-	core.expect(t, deliveryTo("denied.core", ""), "retry", "Permissions Violation")
+	core.expect(t, deliveryTo("denied.core", ""), "retry", `subject "{{ topic }}": nats: permissions violation`)
 	core.expect(t, deliveryTo("allowed", ""), "sent", "")
 }
 

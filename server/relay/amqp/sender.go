@@ -69,11 +69,18 @@ func deadLetter(code, format string, args ...any) error {
 func isShortString(s string) bool { return len(s) <= maxShortString && utf8.ValidString(s) }
 
 // route is the address of a message.
-type route struct{ exchange, key string }
+type route struct {
+	exchange, key string
+	sender        *sender
+}
 
-func (r route) String() string { return fmt.Sprintf("exchange %q, routing key %q", r.exchange, r.key) }
+// String describes the route by its templates, because their results may quote the payload (A12).
+func (r route) String() string {
+	return fmt.Sprintf("exchange %q, routing key %q", r.sender.exchange, r.sender.routingKey)
+}
 
 func (s *sender) route(d *relay.Delivery) (r route, err error) {
+	r.sender = s
 	if r.exchange, err = s.exchange.Render(d.Input, nil); err != nil {
 		return r, deadLetter(relay.CodeExpressionFailed, "exchange: %w", err)
 	}
@@ -81,7 +88,7 @@ func (s *sender) route(d *relay.Delivery) (r route, err error) {
 		return r, deadLetter(relay.CodeExpressionFailed, "routing-key: %w", err)
 	}
 	if !isShortString(r.exchange) || !isShortString(r.key) {
-		return r, deadLetter(relay.CodeInvalidAddress, "exchange %.300q or routing key %.300q is longer than %d bytes or is not valid UTF-8", r.exchange, r.key, maxShortString)
+		return r, deadLetter(relay.CodeInvalidAddress, "%v: a name is longer than %d bytes or is not valid UTF-8", r, maxShortString)
 	}
 	// Reject an empty exchange name if an expression produced it. The empty name selects the default
 	// exchange, through which a message could reach any queue.
@@ -93,7 +100,7 @@ func (s *sender) route(d *relay.Delivery) (r route, err error) {
 
 func (s *sender) Address(d *relay.Delivery) (string, error) {
 	r, err := s.route(d)
-	return r.String(), err
+	return fmt.Sprintf("exchange %q, routing key %q", r.exchange, r.key), err
 }
 
 // publishing converts d to an AMQP message. It also returns an upper bound on the size of the
@@ -117,7 +124,7 @@ func publishing(d *relay.Delivery) (_ *amqp091.Publishing, headerBytes int, _ er
 		case !isShortString(name):
 			return nil, 0, deadLetter(relay.CodeInvalidHeader, "header name %.300q is longer than %d bytes or is not valid UTF-8", name, maxShortString)
 		case name == "CC" || name == "BCC":
-			return nil, 0, deadLetter(relay.CodeInvalidHeader, "RabbitMQ reserves header %q for routing; rename the attribute", name)
+			return nil, 0, deadLetter(relay.CodeInvalidHeader, "RabbitMQ reserves header %q for routing; remove it from the destination", name)
 		}
 		p.Headers[name] = value
 		headerBytes += fieldOverhead + len(name) + len(value)
@@ -268,7 +275,9 @@ func (ch *channel) publish(ctx context.Context, r route, p *amqp091.Publishing) 
 
 // classify converts the error that closed a channel during a publish into the result of Send. The
 // result tells the relay whether to dead-letter the message, retry it or record an outage.
-func classify(r route, err *amqp091.Error) error {
+func classify(r route, closed *amqp091.Error) error {
+	err := new(*closed)
+	err.Reason, _, _ = strings.Cut(err.Reason, " '") // the broker quotes the rendered names (A12)
 	switch {
 	case err.Code == amqp091.PreconditionFailed && strings.Contains(err.Reason, "message size"):
 		return deadLetter(relay.CodeTooLarge, "%v: %w", r, err)

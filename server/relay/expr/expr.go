@@ -91,7 +91,10 @@ const (
 )
 
 // Expr is a compiled expression. It is safe for concurrent use.
-type Expr struct{ program cel.Program }
+type Expr struct {
+	program cel.Program
+	ast     *cel.Ast
+}
 
 // Compile parses an expression and checks its type, as far as that is known without a message. It
 // returns nil if source is empty.
@@ -123,15 +126,43 @@ func (e Env) Compile(source string, kind Kind) (*Expr, error) {
 	if err != nil {
 		return nil, fmt.Errorf("invalid expression: %w", err)
 	}
-	return &Expr{program}, nil
+	return &Expr{program, ast}, nil
 }
 
 func (e *Expr) eval(in *Input) (ref.Val, error) {
 	v, _, err := e.program.Eval(activation{in})
-	if err != nil && strings.HasPrefix(err.Error(), "no such overload") {
-		err = fmt.Errorf("%w; an operand has the wrong type, so convert it with int(), double() or string()", err)
+	if err == nil {
+		return v, nil
 	}
-	return v, err
+	text := e.describe(err.Error())
+	if failed, ok := errors.AsType[*types.Err](err); ok {
+		if at := e.ast.NativeRep().SourceInfo().GetStartLocation(failed.NodeID()); at.Line() > 0 {
+			text += fmt.Sprintf(" (line %d, column %d)", at.Line(), at.Column()+1)
+		}
+	}
+	return nil, errors.New(text)
+}
+
+// describe returns the kind of an evaluation error. The text of the error can quote the payload, so
+// the result contains only fixed text and parts of the expression (A12). CEL has no error codes.
+func (e *Expr) describe(text string) string {
+	if key, ok := strings.CutPrefix(text, "no such key: "); ok && strings.Contains(e.ast.Source().Content(), "."+key) {
+		return text
+	}
+	if strings.HasPrefix(text, "no such overload") {
+		return "no such overload; an operand has the wrong type, so convert it with int(), double() or string()"
+	}
+	for _, kind := range []string{
+		notJSON, "no such key", "index out of bounds", "index out of range", "invalid RFC 3339 timestamp", "type conversion error",
+		"division by zero", "modulus by zero", "integer overflow", "unsigned integer overflow", "timestamp overflow", "invalid UTF-8",
+		"invalid substring range", "illegal base64 data", "error parsing regexp", "unknown time zone", "optional.none() dereference",
+		"operation cancelled: actual cost limit exceeded",
+	} {
+		if strings.HasPrefix(text, kind) {
+			return kind
+		}
+	}
+	return "an operation does not accept its value"
 }
 
 // Bool evaluates a condition. If e is nil, it returns true.
@@ -187,13 +218,14 @@ func (e *Expr) Payload(in *Input) (data []byte, isJSON bool, _ error) {
 
 // Template is text with expressions between "{{" and "}}". It is safe for concurrent use.
 type Template struct {
+	source   string
 	literals []string // the text before each expression, followed by the text after the last
 	exprs    []*Expr
 }
 
 // Template compiles a template.
 func (e Env) Template(text string) (*Template, error) {
-	var t Template
+	t := Template{source: text}
 	for {
 		literal, rest, found := strings.Cut(text, "{{")
 		if t.literals = append(t.literals, literal); !found {
@@ -210,6 +242,10 @@ func (e Env) Template(text string) (*Template, error) {
 		t.exprs, text = append(t.exprs, x), rest
 	}
 }
+
+// String returns the source of the template. Errors show it in place of the rendered text, which
+// may come from the payload (A12).
+func (t *Template) String() string { return t.source }
 
 // Prefix returns the text before the first expression, and whether that is the whole template.
 func (t *Template) Prefix() (text string, constant bool) { return t.literals[0], len(t.exprs) == 0 }

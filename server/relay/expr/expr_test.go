@@ -81,3 +81,28 @@ func TestUnquotedTextHasAHint(t *testing.T) {
 	_, err := NewEnv(false).Compile("order.paid", Text)
 	require.ErrorContains(t, err, `write constant text as '"TEXT"'`)
 }
+
+func TestA12EvaluationErrorsQuoteNoValue(t *testing.T) {
+	for source, want := range map[string]string{
+		`timestamp(body.v)`:                        "invalid RFC 3339 timestamp (line 1, column 10)",
+		`body.total`:                               "no such key: total",
+		`body[body.v]`:                             "no such key",
+		`attributes[topic]`:                        "no such key",
+		`int(body.v)`:                              "type conversion error",
+		`duration(body.v)`:                         "",
+		`[1][body.n]`:                              "index out of",
+		`"a".substring(body.n)`:                    "index out of",
+		`"a".matches("(" + body.v)`:                "error parsing regexp",
+		`timestamp(0).getHours(body.v)`:            "unknown time zone",
+		`timestamp(0).getHours(body.v + ":" + "")`: "does not accept its value",
+		`("%" + body.v).format([body.v])`:          "",
+		`[body.v, body].join()`:                    "",
+		`{?"a": body.v}`:                           "",
+	} {
+		x, err := NewEnv(false).Compile(source, Any)
+		require.NoError(t, err, source)
+		_, _, err = x.Payload(&Input{Raw: []byte(`{"v": "canary", "n": 424242}`), Topic: "canary"})
+		require.ErrorContains(t, err, want, source)
+		require.NotRegexp(t, "canary|424242", err.Error(), source)
+	}
+}

@@ -14,12 +14,14 @@ import (
 // The usual conversions between JSON and CEL represent every number as a float64, which rounds
 // integers above 2^53. The functions in this file keep all 64-bit integers exact (RL3).
 
+const notJSON = "the payload is not valid JSON; use the variable raw instead of body"
+
 func parseBody(raw []byte) ref.Val {
 	decoder := json.NewDecoder(bytes.NewReader(raw))
 	decoder.UseNumber()
 	var v any
 	if decoder.Decode(&v) != nil || len(bytes.TrimSpace(raw[decoder.InputOffset():])) > 0 {
-		return types.NewErr("the payload is not valid JSON; use the variable raw instead of body")
+		return types.NewErrFromString(notJSON)
 	}
 	return types.DefaultTypeAdapter.NativeToValue(convertNumbers(v))
 }

@@ -3,6 +3,7 @@
 package kafka
 
 import (
+	"errors"
 	"fmt"
 	"net"
 	"strconv"
@@ -96,7 +97,7 @@ func (h connectHook) OnBrokerConnect(broker kgo.BrokerMetadata, _ time.Duration,
 func checkTopic(name string) error {
 	const allowed = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789._-"
 	if name == "" || name == "." || name == ".." || len(name) > 249 || strings.Trim(name, allowed) != "" {
-		return fmt.Errorf(`%.300q is not a valid topic; use 1 to 249 letters, digits, ".", "_" or "-"`, name)
+		return errors.New(`is not a valid topic; use 1 to 249 letters, digits, ".", "_" or "-"`)
 	}
 	return nil
 }

@@ -50,7 +50,7 @@ func newSender(s *relay.Section) (relay.Sender, error) {
 	}
 	if name, constant := topic.Prefix(); constant {
 		if err := checkTopic(name); err != nil {
-			return nil, s.Errorf("topic", "%w", err)
+			return nil, s.Errorf("topic", "%q %w", name, err)
 		}
 	}
 	// The client enables Kafka's idempotent producer by default, so its own retries do not
@@ -79,7 +79,7 @@ func (s *sender) Address(d *relay.Delivery) (string, error) {
 		return "", &relay.SendError{Err: fmt.Errorf("topic: %w", err), DeadCode: relay.CodeExpressionFailed}
 	}
 	if err := checkTopic(topic); err != nil {
-		return "", &relay.SendError{Err: err, DeadCode: relay.CodeInvalidAddress}
+		return "", &relay.SendError{Err: fmt.Errorf("the result of %q %w", s.topic, err), DeadCode: relay.CodeInvalidAddress}
 	}
 	return topic, nil
 }
@@ -95,7 +95,10 @@ func (s *sender) Send(ctx context.Context, d *relay.Delivery) error {
 	if err == nil {
 		return nil
 	}
-	err = fmt.Errorf("produce to topic %s: %w", topic, err)
+	if refusal, ok := errors.AsType[*kerr.Error](err); ok && ctx.Err() == nil {
+		err = refusal // without the broker's own message, which can quote the record (A12)
+	}
+	err = fmt.Errorf("produce to topic %s: %w", s.topic, err)
 	if code := deadCode(err); code != "" || isAny(err, kerr.UnknownTopicOrPartition, kerr.UnknownTopicID, kerr.TopicAuthorizationFailed) {
 		return &relay.SendError{Err: err, DeadCode: code} // the cluster is available for other messages
 	}

@@ -87,7 +87,7 @@ func (s *sender) Address(d *relay.Delivery) (string, error) {
 		return "", &relay.SendError{Err: fmt.Errorf("subject: %w", err), DeadCode: relay.CodeExpressionFailed}
 	}
 	if err := checkSubject(subject); err != nil {
-		return "", &relay.SendError{Err: fmt.Errorf("subject %.300q %w", subject, err), DeadCode: relay.CodeInvalidAddress}
+		return "", &relay.SendError{Err: fmt.Errorf("subject %q %w", s.subject, err), DeadCode: relay.CodeInvalidAddress}
 	}
 	return subject, nil
 }
@@ -111,19 +111,22 @@ func (s *sender) Send(ctx context.Context, d *relay.Delivery) error {
 	}
 	return s.shared.Do(ctx, func(c *connection) error {
 		if s.Core {
-			return classify(subject, c.publishCore(ctx, m))
+			return classify(s.Subject, c.publishCore(ctx, m))
 		}
-		return classify(subject, c.publish(ctx, m))
+		return classify(s.Subject, c.publish(ctx, m))
 	})
 }
 
 func (s *sender) Close() { s.shared.Close() }
 
-// classify adds the subject to a publish error and wraps each known error in a [relay.SendError].
-// The relay treats any other error as an outage of the NATS server.
+// classify adds the configured subject to a publish error and wraps each known error in a
+// [relay.SendError]. The relay treats any other error as an outage of the NATS server.
 func classify(subject string, err error) error {
 	if err == nil {
 		return nil
+	}
+	if errors.Is(err, nats.ErrPermissionViolation) {
+		err = nats.ErrPermissionViolation // without the rendered subject (A12)
 	}
 	err = fmt.Errorf("subject %q: %w", subject, err)
 	switch api, refused := errors.AsType[*jetstream.APIError](err); {

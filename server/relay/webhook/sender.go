@@ -10,11 +10,13 @@ import (
 	"math"
 	"net"
 	"net/http"
+	"net/http/httptrace"
 	"net/netip"
 	"net/url"
 	"slices"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	standardwebhooks "github.com/standard-webhooks/standard-webhooks/libraries/go"
@@ -38,6 +40,7 @@ type senderSpec struct {
 	TLS           *relay.TLS     `yaml:"tls"`
 	AllowNetworks []string       `yaml:"allow-networks"`
 	Proxy         string         `yaml:"proxy"`
+	QuoteResponse bool           `yaml:"quote-response"`
 }
 
 // sender posts each message to a URL.
@@ -48,6 +51,8 @@ type sender struct {
 	keys      []*standardwebhooks.Webhook
 	deadOn    []int
 	now       func() time.Time
+	// quoteResponse lets errors quote the peer, whose response may repeat the payload (A12).
+	quoteResponse bool
 
 	// authHeader is the name of the authentication header, or "" if there is none. The header holds
 	// an OAuth2 access token if tokens is set, and authValue otherwise.
@@ -63,7 +68,7 @@ func newSender(section *relay.Section) (relay.Sender, error) {
 	if err != nil {
 		return nil, err
 	}
-	s := &sender{deadOn: spec.DeadOn, now: time.Now} //nolint:forbidigo // compared only with the peer's clock
+	s := &sender{deadOn: spec.DeadOn, quoteResponse: spec.QuoteResponse, now: time.Now} //nolint:forbidigo // compared only with the peer's clock
 	if s.target, err = parseTarget(section, spec.URL); err != nil {
 		return nil, err
 	}
@@ -163,6 +168,8 @@ func (s *sender) Send(ctx context.Context, d *relay.Delivery) error {
 // post sends one request and classifies the result (OB5). The tokens argument lists the OAuth2
 // access tokens to redact from the error.
 func (s *sender) post(ctx context.Context, d *relay.Delivery, u *url.URL, credential string, tokens ...string) error {
+	var responded atomic.Bool
+	ctx = httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{GotFirstResponseByte: func() { responded.Store(true) }})
 	req, err := http.NewRequestWithContext(ctx, http.MethodPost, "", bytes.NewReader(d.Body))
 	if err != nil {
 		return err
@@ -173,7 +180,10 @@ func (s *sender) post(ctx context.Context, d *relay.Delivery, u *url.URL, creden
 	}
 	resp, err := s.transport.RoundTrip(req)
 	if err != nil {
-		// Redact and truncate the error, because it can quote a malformed response from the peer.
+		// The error can quote a malformed response from the peer.
+		if responded.Load() && !s.quoteResponse {
+			err = cmp.Or(ctx.Err(), errors.New("the response is incomplete or is not valid HTTP"))
+		}
 		return fmt.Errorf("POST to %s: %.*s", u.Host, maxExcerpt, s.redact(err.Error(), u, tokens))
 	}
 	defer func() { _ = resp.Body.Close() }()
@@ -189,7 +199,7 @@ func (s *sender) post(ctx context.Context, d *relay.Delivery, u *url.URL, creden
 		text += " (redirects are not followed; set url to the final address)"
 	}
 	// Redact before truncating. Otherwise, the excerpt could end with part of a secret.
-	if excerpt := strings.TrimSpace(s.redact(string(body), u, tokens)); excerpt != "" {
+	if excerpt := strings.TrimSpace(s.redact(string(body), u, tokens)); s.quoteResponse && excerpt != "" {
 		text += fmt.Sprintf(": %.*s", maxExcerpt, excerpt)
 	}
 	failure := &relay.SendError{Err: errors.New(text)}

@@ -34,6 +34,8 @@ const oldSecret, newSecret = "b2xkIHNlY3JldCA/Pz8/", "bmV3IHNlY3JldCA/Pz8/"
 
 const loopback = ", allow-networks: [127.0.0.0/8]"
 
+const quoted = ", quote-response: true"
+
 func getenv(name string) string {
 	return map[string]string{"OLD": oldSecret, "NEW": newSecret, "TEXT": "not base64!", "TOKEN": "Token " + newSecret}[name]
 }
@@ -160,7 +162,7 @@ func TestOB5Statuses(t *testing.T) {
 				w.Header().Set("Retry-After", c.retryAfter)
 				w.Header().Set("Location", "/elsewhere")
 				http.Error(w, "details", c.status)
-			}), loopback+", dead-on: [422]")
+			}), loopback+", dead-on: [422]"+quoted)
 			s.now = func() time.Time { return now }
 			d := delivery()
 			err := s.Send(t.Context(), d)
@@ -178,13 +180,36 @@ func TestOB5Statuses(t *testing.T) {
 	}
 }
 
+func TestA12OB5ErrorsDoNotQuoteThePeer(t *testing.T) {
+	for response, want := range map[string]string{
+		"HTTP/1.1 422 canary\r\nContent-Length: 6\r\n\r\ncanary": "^HTTP 422 Unprocessable Entity$",
+		"canary\r\n\r\n":                    "is not valid HTTP$",
+		"HTTP/1.1 200 OK\r\ncanary\r\n\r\n": "is not valid HTTP$",
+		"":                                  "EOF|closed|reset",
+	} {
+		url := serve(t, func(w http.ResponseWriter, r *http.Request) {
+			_, _ = io.Copy(io.Discard, r.Body)
+			if conn, _, err := http.NewResponseController(w).Hijack(); assert.NoError(t, err) {
+				_, _ = io.WriteString(conn, response)
+				_ = conn.Close()
+			}
+		})
+		d := delivery()
+		d.Input.Key = "canary"
+		err := senderFor(t, url+"/{{ key }}?k={{ key }}", loopback).Send(t.Context(), d)
+		require.Error(t, err)
+		require.Regexp(t, want, err.Error())
+		require.NotContains(t, err.Error(), "canary")
+	}
+}
+
 func TestOB5ResponsesAreBounded(t *testing.T) {
 	endless := senderFor(t, serve(t, func(w http.ResponseWriter, _ *http.Request) {
 		w.WriteHeader(http.StatusInternalServerError)
 		for err := error(nil); err == nil; {
 			_, err = io.WriteString(w, strings.Repeat("x", 4096))
 		}
-	}), loopback)
+	}), loopback+quoted)
 	require.EqualError(t, endless.Send(t.Context(), delivery()), "HTTP 500 Internal Server Error: "+strings.Repeat("x", maxExcerpt))
 
 	ctx, cancel := context.WithCancel(t.Context())
@@ -306,7 +331,7 @@ func TestRL6ErrorsHaveNoSecrets(t *testing.T) {
 		", auth: {header: {name: Authorization, value: {env: TOKEN}}}": "Token: (secret)",
 		oauth2Option(serveTokens(t, &issued)):                          "Bearer: (secret)",
 	} {
-		require.EqualError(t, senderFor(t, echo+query, loopback+options).Send(t.Context(), delivery()), "HTTP 401 Unauthorized: /?(secret) (secret) "+want)
+		require.EqualError(t, senderFor(t, echo+query, loopback+quoted+options).Send(t.Context(), delivery()), "HTTP 401 Unauthorized: /?(secret) (secret) "+want)
 	}
 	require.EqualError(t, senderFor(t, echo, loopback+oauth2Option(echo+query)).Send(t.Context(), delivery()),
 		"get an OAuth2 token: the token endpoint responded with HTTP 401; check http.auth.oauth2")
@@ -321,7 +346,7 @@ func TestRL6ErrorsHaveNoSecrets(t *testing.T) {
 
 	padding := strings.Repeat("x", maxExcerpt-4)
 	cut := serve(t, func(w http.ResponseWriter, _ *http.Request) { http.Error(w, padding+newSecret, http.StatusBadRequest) })
-	require.ErrorContains(t, senderFor(t, cut, loopback+", auth: {bearer: {env: NEW}}").Send(t.Context(), delivery()), padding+"(sec")
+	require.ErrorContains(t, senderFor(t, cut, loopback+quoted+", auth: {bearer: {env: NEW}}").Send(t.Context(), delivery()), padding+"(sec")
 }
 
 func TestOB8Templates(t *testing.T) {
@@ -411,7 +436,7 @@ func TestOB8ProxyTakesOverTheCheck(t *testing.T) {
 	proxy := serve(t, func(w http.ResponseWriter, r *http.Request) {
 		http.Error(w, r.RequestURI+" "+r.Header.Get("Proxy-Authorization"), http.StatusForbidden)
 	})
-	s := senderFor(t, "http://10.0.0.1/hooks", fmt.Sprintf(", proxy: %q", strings.Replace(proxy, "//", "//u:hunter2@", 1)))
+	s := senderFor(t, "http://10.0.0.1/hooks", quoted+fmt.Sprintf(", proxy: %q", strings.Replace(proxy, "//", "//u:hunter2@", 1)))
 	require.EqualError(t, s.Send(t.Context(), delivery()), "HTTP 403 Forbidden: http://10.0.0.1/hooks Basic (secret)")
 }
 
