@@ -35,7 +35,7 @@ sources:
 routers:
   events: {routes: [{topic: paid, to: [billing, audit]}, {topic: noise, to: []}]}
 destinations:
-  billing: {http: {url: "https://billing.example/{{ key }}"}, transform: body.total, on-error: original}`)}
+  billing: {http: {url: "https://billing.example/{{ key }}"}, send-attributes: [a], transform: body.total, on-error: original}`)}
 	for _, tt := range []struct {
 		args string
 		code int
@@ -50,7 +50,7 @@ destinations:
 		{`--queue=events --topic=other --payload=`, 1, "dead-lettered with no_route"},
 		{`--queue=billing --ordering-key=k --attribute=a=b --payload-file=` + payload, 0, `(?s)transform .* failed.*a: b\n.*"\\xff"`},
 		{`--queue=billing --ordering-key=.. --payload=`, 1, "no valid address"},
-		{`--queue=billing --attribute=a:b=c --payload=`, 1, "dead-lettered with invalid_header"},
+		{"--queue=billing --attribute=a=\x7f --payload=", 1, "dead-lettered with invalid_header"},
 		{`--queue=audit --payload=`, 2, `consumes queue "audit"`},
 		{`--source=shpo --payload=`, 2, `no source "shpo"`},
 		{`--payload=x`, 2, "pass --source or --queue"},

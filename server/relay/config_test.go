@@ -50,6 +50,10 @@ func invalidConfigs() map[string]string {
 		`destinations: {a: {mem: {}, headers: {X-Topic: c}}}`:  "destinations.a.headers.X-Topic: is reserved",
 		`destinations: {a: {mem: {}}, b: {queue: a, mem: {}}}`: "destinations.b.queue: destinations.a already consumes",
 
+		`destinations: {a: {mem: {}, send-attributes: [a, "a b"]}}`:               "destinations.a.send-attributes[1]: is not a valid header",
+		`destinations: {a: {mem: {}, send-attributes: [Authorization]}}`:          "destinations.a.send-attributes[0]: is reserved",
+		`destinations: {a: {mem: {}, send-attributes: [x_a], headers: {X-A: b}}}`: "destinations.a.send-attributes[0]: names a header",
+
 		`routers: {a: {routes: [{to: [b]}]}, b: {routes: [{to: [c, a]}]}}`:                                 "routers.b.routes: the queues a -> b -> a",
 		`destinations: {a: {mem: {}, queue-settings: {ordering: fifo}}}`:                                   "destinations.a.queue-settings.ordering: is",
 		`sources: {a: {mem: {}, queue-settings: {}}, b: {mem: {}, queue: a, queue-settings: {lease: 1m}}}`: "sources.b.queue-settings: sources.a.queue-settings already",

@@ -24,13 +24,14 @@ const (
 )
 
 type destinationSpec struct {
-	Queue       queueSpec            `yaml:",inline"`
-	Transform   transformSpec        `yaml:",inline"`
-	Concurrency int                  `yaml:"concurrency"`
-	Timeout     time.Duration        `yaml:"timeout"`
-	Headers     map[string]string    `yaml:"headers"`
-	Format      string               `yaml:"format"`
-	Protocol    map[string]yaml.Node `yaml:",inline"`
+	Queue          queueSpec            `yaml:",inline"`
+	Transform      transformSpec        `yaml:",inline"`
+	Concurrency    int                  `yaml:"concurrency"`
+	Timeout        time.Duration        `yaml:"timeout"`
+	Headers        map[string]string    `yaml:"headers"`
+	SendAttributes []string             `yaml:"send-attributes"`
+	Format         string               `yaml:"format"`
+	Protocol       map[string]yaml.Node `yaml:",inline"`
 }
 
 // destination sends each message of a queue to an external system, called the peer. Most of its
@@ -39,13 +40,14 @@ type destination struct {
 	stage
 	circuit
 
-	protocol    *Protocol
-	sender      Sender
-	concurrency int
-	timeout     time.Duration
-	headers     map[string]string
-	cloudEvents bool
-	transform   transform
+	protocol       *Protocol
+	sender         Sender
+	concurrency    int
+	timeout        time.Duration
+	headers        map[string]string
+	sendAttributes []string
+	cloudEvents    bool
+	transform      transform
 
 	outcomes map[storage.Outcome]prometheus.Counter
 	duration prometheus.Observer
@@ -61,7 +63,7 @@ func parseDestination(c *Config, s *Section) (*destination, error) {
 		return nil, err
 	}
 	d := &destination{protocol: protocol, timeout: spec.Timeout, headers: spec.Headers, cloudEvents: spec.Format == "cloudevents"}
-	d.kind, d.name, d.queue = KindDestination, s.Name, spec.Queue.Queue
+	d.kind, d.name, d.queue, d.sendAttributes = KindDestination, s.Name, spec.Queue.Queue, spec.SendAttributes
 	if d.timeout == 0 {
 		return nil, s.Errorf("timeout", "must be positive")
 	}

@@ -148,7 +148,7 @@ func TestRL5StopReturnsWithoutADatabase(t *testing.T) {
 }
 
 func TestOB2OB3Headers(t *testing.T) {
-	const config = `destinations: {out: {mem: {}, headers: {X-Tenant: ours}, format: cloudevents, queue-settings: {max-attempts: 2}}}`
+	const config = `destinations: {out: {mem: {}, headers: {X-Tenant: ours}, send-attributes: [color, absent], format: cloudevents, queue-settings: {max-attempts: 2}}}`
 	ids := map[string]bool{}
 	for range 2 { // two new databases with the same clock
 		withRelay(t, config, func(t *testing.T, r *replica) {
@@ -157,6 +157,7 @@ func TestOB2OB3Headers(t *testing.T) {
 				"topic": "order.paid", "correlation_id": "c", "color": "red",
 				"x-tenant": "x", "X_Tenant": "x", "x_message_id": "x", "Authorization": "x", "Host": "x", "webhook-signature": "x",
 				"Transfer-Encoding": "x", "X-Source": "x", "CE-id": "x", "Nats-Msg-Id": "x",
+				"X-HTTP-Method-Override": "x", "X-Forwarded-User": "x", "Color": "x", "a b": "x",
 			}})
 			position := r.only("out").Ref.Position
 			advance(time.Minute)
@@ -184,12 +185,12 @@ func TestOB2OB3Headers(t *testing.T) {
 }
 
 func TestRL2OB3UnsendableMessagesAreDeadLettered(t *testing.T) {
-	withRelay(t, `destinations: {out: {mem: {}, transform: '{"n": body.n}'}}`, func(t *testing.T, r *replica) {
+	withRelay(t, `destinations: {out: {mem: {}, send-attributes: [a], transform: '{"n": body.n}'}}`, func(t *testing.T, r *replica) {
 		valid := []byte(`{"n": 1, "other": 2}`)
 		r.add("out",
 			broker.NewMessage{Payload: []byte("{}")},
 			broker.NewMessage{Payload: valid, Attributes: map[string]string{"a": "b\r\nHost: c"}},
-			broker.NewMessage{Payload: valid, Attributes: map[string]string{"a b": "c"}},
+			broker.NewMessage{Payload: valid, Attributes: map[string]string{"a": "\x7f"}},
 			broker.NewMessage{Payload: valid, OrderingKey: "a\nb"},
 			broker.NewMessage{Payload: valid, ContentType: "text/plain"})
 		for i, code := range []string{CodeExpressionFailed, CodeInvalidHeader, CodeInvalidHeader, CodeInvalidHeader, ""} {

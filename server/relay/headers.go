@@ -70,8 +70,8 @@ func (d *destination) prepare(m *storage.Message, countTransformFailure func()) 
 		return out, nil
 	}
 	for name, value := range out.Headers {
-		if !httpguts.ValidHeaderFieldName(name) || !httpguts.ValidHeaderFieldValue(value) {
-			return nil, &SendError{Err: fmt.Errorf("header %q has an invalid name or a control character in its value", name), DeadCode: CodeInvalidHeader}
+		if !httpguts.ValidHeaderFieldValue(value) {
+			return nil, &SendError{Err: fmt.Errorf("header %q has a control character in its value", name), DeadCode: CodeInvalidHeader}
 		}
 	}
 	if !httpguts.ValidHeaderFieldValue(out.ContentType) {
@@ -80,11 +80,11 @@ func (d *destination) prepare(m *storage.Message, countTransformFailure func()) 
 	return out, nil
 }
 
-// headersOf combines the message's attributes, the configured headers and the relay's headers (OB2).
+// headersOf combines the allowed attributes, the configured headers and the relay's headers (OB2).
 func (d *destination) headersOf(m *storage.Message, id string) map[string]string {
-	h := make(map[string]string, 8+len(m.Attributes)+len(d.headers))
-	for name, value := range m.Attributes {
-		if name != topicAttribute && name != correlationAttribute && !d.isReserved(name) && !d.isConfigured(name) {
+	h := make(map[string]string, 8+len(d.sendAttributes)+len(d.headers))
+	for _, name := range d.sendAttributes {
+		if value, ok := m.Attributes[name]; ok {
 			h[name] = value
 		}
 	}
@@ -126,7 +126,7 @@ func isCredential(name string) bool {
 func normalName(name string) string { return strings.ReplaceAll(strings.ToLower(name), "_", "-") }
 
 // isReserved reports whether a header belongs to the relay, to authentication or to the transport.
-// An attribute with such a name is not sent (OB3).
+// The configuration cannot add such a header (OB3).
 func (d *destination) isReserved(name string) bool {
 	switch name = normalName(name); name {
 	case "x-message-id", "x-topic", "x-attempt", "x-message-key", "x-sequence", "x-source", "x-inbox-id", "x-idempotency-key",
@@ -139,23 +139,23 @@ func (d *destination) isReserved(name string) bool {
 		strings.HasPrefix(name, "proxy-") || strings.HasPrefix(name, "webhook-") || strings.HasPrefix(name, "nats-")
 }
 
-func (d *destination) isConfigured(name string) bool {
-	for configured := range d.headers {
-		if normalName(configured) == normalName(name) {
-			return true
-		}
-	}
-	return false
-}
-
+// checkHeaders validates the options headers and send-attributes.
 func (d *destination) checkHeaders(s *Section) error {
-	for _, name := range slices.Sorted(maps.Keys(d.headers)) {
+	seen := map[string]bool{}
+	for i, name := range append(slices.Sorted(maps.Keys(d.headers)), d.sendAttributes...) {
+		path := "headers." + name
+		if i >= len(d.headers) {
+			path = fmt.Sprintf("send-attributes[%d]", i-len(d.headers))
+		}
 		switch {
 		case !httpguts.ValidHeaderFieldName(name) || !httpguts.ValidHeaderFieldValue(d.headers[name]):
-			return s.Errorf("headers."+name, "is not a valid header")
+			return s.Errorf(path, "is not a valid header")
 		case d.isReserved(name):
-			return s.Errorf("headers."+name, "is reserved for QueueBox, the transport or authentication; remove it, and set any credentials in the protocol's options")
+			return s.Errorf(path, "is reserved for QueueBox, the transport or authentication; remove it, and set any credentials in the protocol's options")
+		case seen[normalName(name)]:
+			return s.Errorf(path, "names a header that the destination already sends; remove it")
 		}
+		seen[normalName(name)] = true
 	}
 	return nil
 }

@@ -47,7 +47,7 @@ type Delivery struct {
 	Key         string
 	Body        []byte
 	ContentType string
-	// Headers combines the relay's own headers, the configured headers and the message's
+	// Headers combines the relay's own headers, the configured headers and the allowed
 	// attributes. Credentials, signatures and the content type are not included. A Sender may
 	// modify the map.
 	Headers map[string]string

@@ -132,7 +132,7 @@ func TestIN6RL6OriginAndTraceReachTheDestination(t *testing.T) {
 	const config = `
 sources: {in: {mem: {}, keep-headers: [X-Kept, X-Source, queuebox.source], topic: headers.kind, filter: '!("cookie" in headers)'}}
 routers: {in: {routes: [{to: [middle]}]}, middle: {routes: [{to: [out]}]}}
-destinations: {out: {mem: {}}}`
+destinations: {out: {mem: {}, send-attributes: [x-kept, x-other]}}`
 	withRelay(t, config, func(t *testing.T, r *replica) {
 		const trace = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01"
 		require.NoError(t, r.source("in").Store(t.Context(), []Event{{BrokerID: "7", ContentType: "text/csv", Headers: map[string]string{

@@ -123,7 +123,7 @@ func TestRL6OB2TraceContextAndOriginPassThroughEveryStage(t *testing.T) {
 		f, s := p.newFeed(t), p.newSink(t)
 		r := startReplica(t, e2e.Postgres(t).URL, sourceConfig(p, f)+fmt.Sprintf(`
 routers: {events: {routes: [{to: [out]}]}}
-destinations: {out: {%s}}`, s.config))
+destinations: {out: {send-attributes: [x-private], %s}}`, s.config))
 		e := numbered{"a", 0}.event()
 		e.headers = map[string]string{"traceparent": "00-" + traceID + "-00f067aa0ba902b7-01", "tracestate": "vendor=1", "x-private": "1"}
 		require.NoError(t, f.publish(t.Context(), r.inbox, e))

@@ -93,15 +93,15 @@ func TestOB2OB3BodyAndHeadersArrive(t *testing.T) {
 		raw, cloud := p.newSink(t), p.newSink(t)
 		r := startReplica(t, e2e.Postgres(t).URL, fmt.Sprintf(`
 destinations:
-  raw: {headers: {X-Region: configured}, %s}
-  cloud: {format: cloudevents, %s}`, raw.config, cloud.config))
+  raw: {headers: {X-Region: configured}, send-attributes: [tenant], %s}
+  cloud: {format: cloudevents, send-attributes: [tenant], %s}`, raw.config, cloud.config))
 		body := []byte("\x00\xff not JSON\r\n")
 		for _, queue := range []string{"raw", "cloud"} {
 			r.enqueue(t, &queueboxv1.EnqueueRequest{
 				Queue: queue, Payload: body, ContentType: "application/x-test", OrderingKey: "customer-1", IdempotencyKey: "order-7",
 				Attributes: map[string]string{
 					"topic": "order.paid", "correlation_id": "c-1", "tenant": "acme",
-					"x-region": "forged", "x-attempt": "forged", "x-message-id": "forged", "authorization": "forged",
+					"x-region": "forged", "x-attempt": "forged", "x-message-id": "forged", "authorization": "forged", "x-forwarded-user": "forged",
 				},
 			})
 		}
@@ -116,6 +116,7 @@ destinations:
 			require.Regexp(t, `^\d+$`, got.headers["x-sequence"])
 			require.Regexp(t, `^[1-9]\d*$`, got.headers["x-attempt"]) // a new Kafka topic can cause a retry
 			require.NotContains(t, got.headers, "authorization")
+			require.NotContains(t, got.headers, "x-forwarded-user")
 		}
 
 		headers, ce := raw.received()[0].headers, p.cloudEventsPrefix

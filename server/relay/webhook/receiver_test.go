@@ -205,7 +205,7 @@ sources:
     topic: '"order.paid"'
     keep-headers: [X-Tenant, X-Token, X-Hub-Signature, X-Source]
 destinations:
-  d: {format: cloudevents, http: {url: %q%s}}`, url, loopback))
+  d: {format: cloudevents, send-attributes: [x-tenant, x-token, x-hub-signature, x-other], http: {url: %q%s}}`, url, loopback))
 	in.expect(t, 202, "s", "{}", "Idempotency-Key: k", "Content-Type: application/json",
 		"X-Token: "+newSecret, "X-Hub-Signature: sha1=00", "X-Tenant: a", "X-Other: b", "X-Source: forged")
 	h := <-headers
