@@ -4,6 +4,9 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"os"
+	"runtime"
+	"slices"
 	"strings"
 
 	"github.com/dustin/go-humanize/english"
@@ -17,6 +20,7 @@ type doctorCmd struct {
 	config.ConfigOption
 	config.StorageOptions
 	config.ConnectionOptions
+	config.SecurityOptions
 	Output string `short:"o" default:"table" enum:"table,json" placeholder:"FORMAT" help:"Output format: table, or json for one object per line."`
 }
 
@@ -38,6 +42,7 @@ func (c *doctorCmd) Run(a *app) error {
 	if err != nil {
 		return explainStorage(c.Storage, "", err)
 	}
+	findings = append(findings, c.checkFiles(a)...)
 	faults := 0
 	for i, f := range findings {
 		if f.Severity == storage.SeverityFault {
@@ -59,6 +64,37 @@ func (c *doctorCmd) Run(a *app) error {
 		return fmt.Errorf("doctor found %s in %s", english.Plural(faults, "fault", ""), c.Storage)
 	}
 	return nil
+}
+
+// checkFiles warns about each file with messages or secrets that every user can read or write.
+func (c *doctorCmd) checkFiles(a *app) (found []storage.Finding) {
+	if runtime.GOOS == "windows" {
+		return nil // file modes do not describe its permissions
+	}
+	paths := []string{c.StorageFile, c.ListenURLFile, c.AuthFile, c.TLSKey}
+	if file := backends.File(c.Storage); file != "" {
+		paths = append(paths, file, file+"-wal", file+"-shm")
+	}
+	if text, err := os.ReadFile(c.Config); err == nil && a.loader.Secrets.Text(string(text)) != string(text) {
+		paths = append(paths, c.Config)
+	}
+	// The serve command reports an invalid relay configuration.
+	if stages, _ := loadRelay(c.Config); stages != nil {
+		paths = append(paths, stages.SecretFiles()...)
+	}
+	slices.Sort(paths)
+	for _, path := range slices.Compact(paths) {
+		if info, err := os.Stat(path); err == nil && info.Mode().IsRegular() && info.Mode()&0o006 != 0 {
+			found = append(found, storage.Finding{
+				Check: "files", Severity: storage.SeverityWarning, Remedy: "run: chmod o= " + path,
+				Problem: fmt.Sprintf("%s has mode %04o, so other users of this host have access to it", path, info.Mode().Perm()),
+			})
+		}
+	}
+	if found == nil {
+		return []storage.Finding{{Check: "files", Severity: storage.SeverityOK}}
+	}
+	return found
 }
 
 // formatFinding formats f as a table row. If f has a remedy, f.Remedy and f.SQL follow on separate

@@ -2,6 +2,7 @@ package main
 
 import (
 	"bytes"
+	"os"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -33,4 +34,24 @@ func TestD21DoctorSuggestsMigrateForANewDatabase(t *testing.T) {
 	require.Equal(t, exitFailure, run([]string{"doctor", "--storage=sqlite://" + filepath.Join(t.TempDir(), "q.db")}, nil, &out, &out))
 	assert.Contains(t, out.String(), "queuebox-server migrate")
 	assert.Equal(t, 1, strings.Count(out.String(), "run doctor again"), "the skipped checks share one remedy")
+}
+
+func TestA12DoctorWarnsAboutReadableFiles(t *testing.T) {
+	t.Chdir(t.TempDir())
+	writeConfig(t, "url", "sqlite://q.db")
+	writeConfig(t, "key.pem", "key")
+	writeConfig(t, "bearer", "secret")
+	writeConfig(t, "config.yaml", `{storage-file: url, tls-key: key.pem,
+  destinations: {d: {http: {url: "https://h/", proxy: "http://u:hunter2@p", auth: {bearer: {file: bearer}}}}}}`)
+	command := func(name string) string {
+		code, output := runCommand(nil, name, "--config=config.yaml")
+		require.Zero(t, code, output)
+		return output
+	}
+	command("migrate")
+	require.Regexp(t, `ok +files`, command("doctor"))
+	for _, file := range []string{"q.db", "url", "key.pem", "bearer", "config.yaml"} {
+		require.NoError(t, os.Chmod(file, 0o644))
+		require.Regexp(t, `warning +files +`+file+` has mode 0644.*\n.*chmod o= `+file, command("doctor"))
+	}
 }

@@ -27,6 +27,7 @@ type Config struct {
 	schedules    []*schedule
 	queues       queuePlans
 	redactor     *strings.Replacer
+	secretFiles  []string
 }
 
 // ParseOptions supplies the protocols, files and environment variables that a configuration can
@@ -78,9 +79,12 @@ func Parse(data []byte, opts ParseOptions) (*Config, error) {
 	for _, secret := range p.secrets {
 		pairs = append(pairs, secret, "(secret)")
 	}
-	c.redactor = strings.NewReplacer(pairs...)
+	c.redactor, c.secretFiles = strings.NewReplacer(pairs...), p.secretFiles
 	return c, checkCycles(c.routers)
 }
+
+// SecretFiles returns the paths of the secrets and private keys that the configuration names.
+func (c *Config) SecretFiles() []string { return c.secretFiles }
 
 // HasWebhooks reports whether any source receives webhooks, in which case the server must listen
 // for them on its inbox address.

@@ -99,6 +99,7 @@ func (s *Section) TLS(t *TLS) (*tls.Config, error) {
 			return nil, s.Errorf("tls.cert", "%w", err)
 		}
 		config.Certificates = []tls.Certificate{pair}
+		s.parser.secretFiles = append(s.parser.secretFiles, s.parser.resolve(t.Key))
 	}
 	return config, nil
 }
@@ -110,6 +111,8 @@ type parser struct {
 	messageEnv, sourceEnv expr.Env
 	// secrets lists the value of every Secret that has been read.
 	secrets []string
+	// secretFiles lists the files that secrets and private keys were read from.
+	secretFiles []string
 }
 
 func (p *parser) resolve(path string) string {
@@ -233,6 +236,7 @@ func (p *parser) decodeSecret(node *yaml.Node, path string, s *Secret) error {
 			return fmt.Errorf("%s: environment variable %s is empty or not set", path, from.Env)
 		}
 	} else {
+		p.secretFiles = append(p.secretFiles, p.resolve(from.File))
 		data, err := os.ReadFile(p.resolve(from.File))
 		if err != nil {
 			return fmt.Errorf("%s: %w", path, err)

@@ -52,8 +52,9 @@ type MigrateResult struct {
 	To   int64
 }
 
-// Migrate creates the file if needed and applies pending migrations. It returns [storage.ErrSchema]
-// if the schema is too new for this build or the file is not a QueueBox database.
+// Migrate creates the file if needed, with mode 0600, and applies pending migrations. It returns
+// [storage.ErrSchema] if the schema is too new for this build or the file is not a QueueBox
+// database.
 func Migrate(ctx context.Context, cfg Config) (MigrateResult, error) {
 	cfg, err := cfg.withDefaults()
 	if err != nil {
@@ -62,6 +63,13 @@ func Migrate(ctx context.Context, cfg Config) (MigrateResult, error) {
 	// The connection below switches the file to WAL mode, so refuse an unusable file before that.
 	if _, err := MigrationSQL(ctx, cfg); errors.Is(err, storage.ErrSchema) {
 		return MigrateResult{}, fmt.Errorf("migrate %s: %w", cfg.Path, err)
+	}
+	// SQLite would create the file with mode 0644. It gives the -wal and -shm files the mode of the
+	// database. Never open an existing file here: closing it would release SQLite's locks.
+	if _, err := os.Stat(cfg.Path); errors.Is(err, fs.ErrNotExist) {
+		if f, err := os.OpenFile(cfg.Path, os.O_WRONLY|os.O_CREATE, 0o600); err == nil { // SQLite reports a failure
+			_ = f.Close()
+		}
 	}
 	db, err := sql.Open("sqlite", cfg.dsn(false)+"&_txlock=immediate")
 	if err != nil {
