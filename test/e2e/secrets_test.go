@@ -9,6 +9,7 @@ import (
 	"encoding/hex"
 	"encoding/json"
 	"fmt"
+	"io"
 	"net/http"
 	"net/http/httptest"
 	"net/url"
@@ -197,4 +198,117 @@ func TestA12DatabasePasswordAppearsInNoOutput(t *testing.T) {
 			}
 		})
 	}
+}
+
+// The router and the destinations fail with errors whose original text quotes the message.
+func TestA12FailingRelayAndMistypedCommandsRevealNothing(t *testing.T) {
+	need.Slow(t, "runs many commands")
+	t.Parallel()
+	const payload, password, attribute = "payload5ecret", "password5ecret", "attribute5ecret"
+	peer := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		w.WriteHeader(http.StatusUnprocessableEntity)
+		_, secret, _ := r.BasicAuth()
+		_, _ = fmt.Fprintln(w, r.URL, r.Header, secret)
+		_, _ = io.Copy(w, r.Body)
+	}))
+	t.Cleanup(peer.Close)
+	dir := t.TempDir()
+	authFile, configFile := filepath.Join(dir, "auth.yaml"), filepath.Join(dir, "config.yaml")
+	require.NoError(t, os.WriteFile(authFile, []byte("principals: {admin: {grants: ['admin:*']}, observer: {grants: ['observer:*']}}"), 0o600))
+	admin, err := authn.CreateToken(authFile, "admin", nil, time.Time{})
+	require.NoError(t, err)
+	observer, err := authn.CreateToken(authFile, "observer", nil, time.Time{})
+	require.NoError(t, err)
+	require.NoError(t, os.WriteFile(configFile, fmt.Appendf(nil, `
+routers:
+  date: {routes: [{when: 'timestamp(body.v) > timestamp(0)', to: []}]}
+  key: {routes: [{when: 'body[attributes.topic] == 1', to: []}]}
+  unrouted: {routes: [{topic: other, to: []}]}
+destinations:
+  http:
+    send-attributes: [a]
+    http: {url: "%s/{{ body.v }}", dead-on: [422], allow-networks: [127.0.0.0/8], auth: {basic: {username: u, password: {env: PASSWORD}}}}
+  kafka: {kafka: {brokers: ["127.0.0.1:1"], topic: "{{ body.v }} {{ topic }}"}}
+  nats: {nats: {url: "nats://127.0.0.1:1", subject: "{{ body.v }} {{ topic }}"}}
+  amqp: {amqp: {url: "amqp://127.0.0.1:1", routing-key: "{{ body.v }}{{ topic }}%s"}}
+`, peer.URL, strings.Repeat("x", 250)), 0o600))
+	traces, web := otlptest.Start(t), FreeAddr(t)
+	s := Start(t, Options{Storage: "sqlite://" + filepath.Join(dir, "q.db"), Env: append(traces.Env(), "PASSWORD="+password), Args: []string{
+		"--log-level=debug", "--auth-file", authFile, "--config", configFile, "--http-listen", web,
+	}})
+	c := s.Client(t)
+	as := func(token string) context.Context {
+		return metadata.AppendToOutgoingContext(t.Context(), "authorization", "Bearer "+token)
+	}
+
+	// Observers may see attributes, so their responses are kept apart from other output.
+	var output, observed strings.Builder
+	observe := func(method, path, body string) {
+		req, err := http.NewRequestWithContext(t.Context(), method, "http://"+web+path, strings.NewReader(body))
+		require.NoError(t, err)
+		req.Header = http.Header{"Authorization": {"Bearer " + observer}, "Content-Type": {"application/json"}}
+		resp, err := http.DefaultClient.Do(req)
+		require.NoError(t, err)
+		defer func() { _ = resp.Body.Close() }()
+		require.Equal(t, http.StatusOK, resp.StatusCode, path)
+		_, err = io.Copy(&observed, resp.Body)
+		require.NoError(t, err)
+	}
+	const body = `{"v":"` + payload + `"}`
+	for queue, want := range map[string]string{
+		"date": "invalid RFC 3339 timestamp", "key": "no such key", "unrouted": "no route", "http": "HTTP 422",
+		"kafka": "not a valid topic", "nats": "whitespace", "amqp": "255 bytes",
+	} {
+		sent, err := c.Enqueue(as(admin), &queueboxv1.EnqueueRequest{
+			Queue: queue, Payload: []byte(body), Attributes: map[string]string{"a": attribute, "topic": attribute},
+		})
+		require.NoError(t, err)
+		var got *queueboxv1.GetMessageResponse
+		require.Eventually(t, func() bool {
+			got, err = c.Admin.GetMessage(as(observer), &queueboxv1.GetMessageRequest{Queue: queue, MessageId: sent.GetMessageId()})
+			return err == nil && got.GetMessage().GetLastError() != ""
+		}, hangTimeout, 10*time.Millisecond, queue)
+		require.Contains(t, got.GetMessage().GetLastError(), want)
+		fmt.Fprintln(&output, got.GetMessage().GetLastError())
+		fmt.Fprintln(&observed, got)
+		observe(http.MethodPost, queueboxv1.AdminService_ListMessages_FullMethodName, fmt.Sprintf(`{"queue": %q}`, queue))
+		observe(http.MethodPost, queueboxv1.AdminService_ExplainQueue_FullMethodName, fmt.Sprintf(`{"queue": %q}`, queue))
+		for _, page := range []string{"/queue?", "/dead-letters?", "/message?id=" + url.QueryEscape(sent.GetMessageId()) + "&"} {
+			observe(http.MethodGet, page+"queue="+queue, "")
+		}
+	}
+
+	storageURL := "postgres://u:" + password + "@db/q"
+	for _, args := range [][]string{
+		{"migrate", storageURL},
+		{"migrate", "--storage-file", storageURL},
+		{"enqueue", "q", body},
+		{"enqueue", admin, "--payload", body},
+		{"enqueue", storageURL, "--payload", body},
+		{"messages", "get", "http", admin},
+		{"enqueue", "q", "--atribute", "a=" + attribute},
+	} {
+		out, code := Run(t, []string{"QUEUEBOX_SERVER=" + s.Addr, "QUEUEBOX_TOKEN=" + admin}, args...)
+		require.NotZero(t, code, out)
+		output.WriteString(out)
+	}
+	for _, token := range []string{admin, observer} {
+		for _, queue := range []string{admin, storageURL} {
+			_, err := c.Enqueue(as(token), &queueboxv1.EnqueueRequest{Queue: queue})
+			require.Error(t, err)
+			fmt.Fprintln(&output, err, status.Convert(err).Details())
+		}
+	}
+	observe(http.MethodGet, "/", "")
+	observe(http.MethodGet, "/relay", "")
+	require.Contains(t, observed.String(), "send failed: HTTP 422")
+
+	_, metrics := s.Get(t, "/metrics")
+	s.Signal(syscall.SIGTERM) // flushes the spans
+	_, err = s.ExitCode(hangTimeout)
+	require.NoError(t, err)
+	traces.Wait(t, "enqueue http", 1)
+	require.Contains(t, s.Log(), "relay error")
+	requireNoSecret(t, output.String()+s.Log()+metrics+traces.String(), payload, password, attribute, admin, observer)
+	requireNoSecret(t, observed.String(), payload, password, admin, observer)
 }
