@@ -53,7 +53,7 @@ func newConsumer(s *relay.Section) (relay.Receiver, error) {
 	}
 	for i, topic := range spec.Topics {
 		if err := checkTopic(topic); err != nil {
-			return nil, s.Errorf(fmt.Sprintf("topics[%d]", i), "%w", err)
+			return nil, s.Errorf(fmt.Sprintf("topics[%d]", i), "%q %w", topic, err)
 		}
 	}
 	return &consumer{opts: append(opts,
