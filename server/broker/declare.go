@@ -99,7 +99,7 @@ func (d Declaration) validSettings(base storage.QueueSettings) (storage.QueueSet
 	s.Retry.Min, s.Retry.Max = 0, 0
 	s, _ = d.apply(s)
 	var v validator
-	v.queue("queue", d.Name)
+	v.newQueue("queue", d.Name)
 	// UpdateQueue reads a zero bound as the default, so a stored zero would not survive an update.
 	if d.MinBackoff != nil && *d.MinBackoff == 0 {
 		v.invalid("min_backoff_ms", "is 0; it must be at least 1")

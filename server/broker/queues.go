@@ -78,7 +78,7 @@ func (qs *Queues) CreateQueue(ctx context.Context, c Caller, spec QueueSpec) (q 
 // newSettings validates spec and returns the settings of the queue to create.
 func (e *env) newSettings(spec QueueSpec) (storage.QueueSettings, error) {
 	var v validator
-	v.queue("queue", spec.Name)
+	v.newQueue("queue", spec.Name)
 	if spec.ETag != "" {
 		v.invalid("etag", "is set by the server; leave it unset when creating a queue")
 	}

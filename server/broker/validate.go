@@ -101,14 +101,18 @@ func (v *validator) text(field, s string, limit int) (ok bool) {
 }
 
 func (v *validator) queue(field, name string) {
-	switch {
-	case name == "":
+	if name == "" {
 		v.invalid(field, "is required")
-	case !v.text(field, name, MaxNameBytes):
-	case redact.HasCredential(name): // the name would appear in metrics and traces (A12)
-		v.invalid(field, "contains a token or a URL with a password; check the order of the arguments")
-	case strings.TrimSpace(name) != name:
+	} else if v.text(field, name, MaxNameBytes) && strings.TrimSpace(name) != name {
 		v.invalid(field, "is %q, which starts or ends with whitespace; remove the whitespace", name)
+	}
+}
+
+// newQueue validates the name of a queue that the request may create. The name would appear in
+// metrics and traces, so it must not be a credential that was passed by mistake (A12).
+func (v *validator) newQueue(field, name string) {
+	if v.queue(field, name); len(name) <= MaxNameBytes && redact.HasCredential(name) {
+		v.invalid(field, "contains a token or a URL with a password; check the order of the arguments")
 	}
 }
 
@@ -232,7 +236,7 @@ func (v *validator) messages(list string, ms []NewMessage, maxPayload int64) {
 }
 
 func (v *validator) message(m *NewMessage, maxPayload int64) {
-	v.queue("queue", m.Queue)
+	v.newQueue("queue", m.Queue)
 	v.payload("payload", m.Payload, maxPayload)
 	v.name("content_type", m.ContentType)
 	v.stringMap("attributes", m.Attributes, MaxAttributeBytes)
