@@ -22,9 +22,10 @@ func (in *Inspector) WhoAmI(ctx context.Context, c Caller) (p auth.Principal, er
 	p = *c.Principal
 	p.Grants = slices.Clone(p.Grants)
 	own, defaults := p.Limits, in.cfg.PrincipalLimits
+	quotas, _ := in.quotas(c.Principal)
 	p.Limits = auth.Limits{
 		Rate: max(0, cmp.Or(own.Rate, defaults.Rate)), Waiters: max(0, cmp.Or(own.Waiters, defaults.Waiters)),
-		Streams: max(0, cmp.Or(own.Streams, defaults.Streams)),
+		Streams: max(0, cmp.Or(own.Streams, defaults.Streams)), Queues: max(0, quotas.Queues), Messages: max(0, quotas.Messages),
 	}
 	return p, nil
 }

@@ -21,9 +21,9 @@ func TestA20WhoamiCommand(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, os.WriteFile(tokenFile, []byte(token), 0o600))
 	b := serve(t, func(c *server.Config) {
-		c.Security.AuthFile, c.PrincipalLimits = authFile, auth.Limits{Rate: 2.5, Streams: 4000}
+		c.Security.AuthFile, c.PrincipalLimits = authFile, auth.Limits{Rate: 2.5, Streams: 4000, Queues: 5, Messages: 6}
 	})
 	require.Regexp(t, `^principal +ann\ncredential +token:`+authn.TokenID(token)+`\nexpires +2100-01-01T.*\ngrants +operator:a\.\*\n`+
-		`limits +2.5 calls per second, 4,000 streams\n$`, b.ok("whoami", "--token-file", tokenFile))
+		`limits +2.5 calls per second, 4,000 streams, 5 queues, 6 messages\n$`, b.ok("whoami", "--token-file", tokenFile))
 	require.Equal(t, "ann", b.objects("whoami", "--token-file", tokenFile)[0]["principal"])
 }

@@ -199,7 +199,10 @@ func (s *adminService) WhoAmI(ctx context.Context, _ *queueboxv1.WhoAmIRequest) 
 	}
 	return &queueboxv1.WhoAmIResponse{
 		Principal: p.Name, CredentialId: p.Credential, Grants: convertAll(p.Grants, auth.Grant.String), ExpireTime: toTime(p.Expires),
-		Limits: &queueboxv1.PrincipalLimits{Rate: p.Limits.Rate, Waiters: int64(p.Limits.Waiters), Streams: int64(p.Limits.Streams)},
+		Limits: &queueboxv1.PrincipalLimits{
+			Rate: p.Limits.Rate, Waiters: int64(p.Limits.Waiters), Streams: int64(p.Limits.Streams),
+			Queues: int64(p.Limits.Queues), Messages: int64(p.Limits.Messages),
+		},
 	}, nil
 }
 
