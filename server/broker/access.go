@@ -62,6 +62,10 @@ const (
 	actReplay
 	actResolveRefused
 	actDiscardRefused
+
+	actSignIn
+	actResumeSession
+	actSignOut
 )
 
 // rules lists each action's name, its resource class (A15) and the roles that permit it (A5). Any
@@ -116,6 +120,11 @@ var rules = [...]struct {
 	actReschedule:        {"RescheduleMessages", gate.Scan, []auth.Role{auth.Operator}},
 	actResolveRefused:    {"ResolveRefusedMessages", gate.Scan, []auth.Role{auth.Operator}},
 	actDiscardRefused:    {"DiscardRefusedMessages", gate.Scan, []auth.Role{auth.Admin}},
+
+	// Sessions concern no queue, so they need no role.
+	actSignIn:        {"SignIn", gate.General, nil},
+	actResumeSession: {"Console", gate.General, nil},
+	actSignOut:       {"SignOut", gate.General, nil},
 }
 
 // begin checks the caller's credential and call rate at the start of an operation. It also stores

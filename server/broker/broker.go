@@ -85,6 +85,7 @@ type Broker struct {
 	*Inspector
 	*Operator
 	*Schedules
+	*Sessions
 
 	env         *env
 	maintenance *maintenance.Runner
@@ -162,10 +163,11 @@ func New(cfg Config) (*Broker, error) {
 	e.counts = counts.New(e.life, counting)
 	e.refused = newRefusedCache(e)
 	b.Schedules = newSchedules(b)
+	b.Sessions = &Sessions{env: e, lookups: make(chan struct{}, maxSessionLookups)}
 	b.maintenance = maintenance.New(maintenance.Config{
 		Store: store, Idle: idle, Waker: e.dispatch, Keyed: e.keyed, Leases: e.leases,
 		LargeQueue: e.counts.Prefetch, Prune: b.prune, ReportWorkers: e.workers.Publish, QueueName: e.queueName,
-		Swept: e.recordSwept, Finished: e.recordFinished, Ingest: e.ingest, SyncSchedules: b.sync,
+		Swept: e.recordSwept, Finished: e.recordFinished, Ingest: e.ingest, SyncSchedules: b.sync, SweepSessions: b.sweepSessions,
 		StatementTimeout: statementTimeout, Logger: e.log, Now: now, Jitter: rand.Float64,
 	})
 	batcher := batch.New(e.life, batch.Config{

@@ -20,6 +20,7 @@ const (
 	retentionInterval = 10 * time.Second
 	schedulesInterval = 5 * time.Second
 	backendInterval   = time.Minute
+	sessionsInterval  = 10 * time.Minute
 
 	// backendTimeout limits one Maintain call, which runs many small statements.
 	backendTimeout = time.Hour
@@ -53,6 +54,7 @@ func (r *Runner) jobs() []job {
 		{name: "finish", timeout: timeout, step: r.polled(r.finish), wake: r.wakeFinish},
 		{name: "workers", timeout: timeout, step: r.reportWorkers, runWhenIdle: true},
 		{name: "schedules", timeout: timeout, step: r.syncSchedules},
+		r.paged("sessions", sessionsInterval, 5, r.cfg.SweepSessions),
 		deleted,
 	}
 }

@@ -25,6 +25,7 @@ func newRunner(s Store, w Waker, jitter float64) *Runner {
 		StatementTimeout: statementTimeout, Logger: slog.New(slog.DiscardHandler), Now: time.Now,
 		Prune:         func(context.Context) error { return nil },
 		ReportWorkers: func(context.Context) error { return nil },
+		SweepSessions: func(context.Context) (bool, error) { return false, nil },
 		Swept:         func(context.Context, []storage.SweptMessage) {},
 		Finished:      func(context.Context, []storage.FinishedMark) {},
 		Ingest:        ingest,

@@ -69,6 +69,8 @@ type Config struct {
 	ReportWorkers func(context.Context) error
 	// SyncSchedules reads the stored schedules that other replicas have changed.
 	SyncSchedules func(context.Context) error
+	// SweepSessions deletes a batch of expired console sessions and reports whether more may remain.
+	SweepSessions func(context.Context) (more bool, err error)
 
 	StatementTimeout time.Duration
 	Logger           *slog.Logger
