@@ -25,7 +25,7 @@ func (s *Server) mountConsole() {
 		return
 	}
 	s.http.MountConsole(console.New(console.Config{
-		Broker: s.broker, Monitor: monitor.New(s.broker), Relay: s.relay,
+		Broker: s.broker, Monitor: monitor.New(s.broker), Relay: s.relay, Authenticator: s.authn,
 		Authenticate: s.http.Authenticate, Admit: s.http.Admit, Report: s.http.Report, ReadOnly: s.cfg.Console != ConsoleOn,
 		NotReady: func() string { return strings.TrimPrefix(s.unreadyCause(), "not ready: ") },
 	}))

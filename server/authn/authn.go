@@ -95,7 +95,7 @@ type cacheKey struct {
 type credential struct {
 	identities []identity
 	// signer is the fingerprint of the client CA or OIDC issuer key that signed the credential, or
-	// the origin of an [Identity]. It is zero for a token in the auth file.
+	// the issuer's origin after a single sign-on. It is zero for a token in the auth file.
 	signer digest
 	// id, if set, becomes the principal's Credential.
 	id string
@@ -201,23 +201,27 @@ func (a *Authenticator) authenticate(ctx context.Context, token string, chain []
 	if p, ok := a.cache.Get(key); ok && !expired(p.Expires) {
 		return p, nil
 	}
-	var c credential
-	var err error
+	c, err := a.verify(ctx, key, token, chain)
+	if err != nil {
+		return nil, err
+	}
+	return a.bind(&key, c)
+}
+
+// verify checks the token or certificate that key stands for.
+func (a *Authenticator) verify(ctx context.Context, key cacheKey, token string, chain []*x509.Certificate) (c credential, err error) {
 	switch {
 	case key.isCertificate:
 		c, err = a.verifyCertificate(chain)
 	case strings.Count(token, ".") == 2 && len(a.currentIssuers()) > 0:
-		c, err = a.verifyJWT(ctx, token)
+		c, err = a.verifyJWT(ctx, token, (*issuer).checkAudience)
 	default:
 		c.identities = []identity{{tokenHash, hex.EncodeToString(key.hash[:])}}
-	}
-	if err != nil {
-		return nil, err
 	}
 	if c.id == "" {
 		c.id = key.id()
 	}
-	return a.bind(&key, c)
+	return c, err
 }
 
 // bind looks up a verified credential's identities in the auth file, and returns the resulting

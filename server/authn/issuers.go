@@ -14,6 +14,7 @@ import (
 	"path/filepath"
 	"reflect"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 
@@ -38,13 +39,18 @@ type issuerEntry struct {
 	TokenFile    string   `yaml:"token-file"`
 	SubjectClaim string   `yaml:"subject-claim"`
 	GroupsClaim  string   `yaml:"groups-claim"`
+
+	Console consoleClient `yaml:"console"`
 }
 
 func (e issuerEntry) validate() error {
 	address := cmp.Or(e.DiscoveryURL, e.URL)
 	u, err := url.Parse(address)
+	if err := e.Console.validate(e.Audiences); err != nil {
+		return err
+	}
 	switch {
-	case len(e.Audiences) == 0 || slices.Contains(e.Audiences, ""):
+	case len(e.Audiences) == 0 && e.Console.ClientID == "" || slices.Contains(e.Audiences, ""):
 		return errors.New("want one or more audiences, such as 'audiences: [queuebox]'")
 	case err != nil || u.User != nil || e.URL == "" && !e.Kubernetes:
 		return errors.New("want a URL without credentials, such as https://login.example.com")
@@ -60,9 +66,10 @@ type issuer struct {
 	name        string
 	written     issuerEntry
 	client      *http.Client
-	// origin is a hash of the settings that give a subject or group its meaning.
-	origin digest
-	state  atomic.Pointer[issuerState]
+	// origin is a hash of the settings that give a single sign-on its meaning.
+	origin    digest
+	state     atomic.Pointer[issuerState]
+	discovery discoveryCache
 	// signers holds the fingerprints of the trusted keys. Authenticator.mu guards it.
 	signers []digest
 }
@@ -70,7 +77,7 @@ type issuer struct {
 // newIssuer applies the entry's defaults and checks its files. It does not contact the issuer.
 func newIssuer(cfg *Config, name string, e issuerEntry) (*issuer, error) {
 	i := &issuer{issuerEntry: e, name: name, written: e}
-	for _, path := range []*string{&i.KeyFile, &i.CAFile, &i.TokenFile} {
+	for _, path := range []*string{&i.KeyFile, &i.CAFile, &i.TokenFile, &i.Console.SecretFile} {
 		if *path != "" && !filepath.IsAbs(*path) {
 			*path = filepath.Join(filepath.Dir(cfg.AuthFile), *path)
 		}
@@ -80,17 +87,18 @@ func newIssuer(cfg *Config, name string, e issuerEntry) (*issuer, error) {
 			return nil, err
 		}
 	}
-	i.DiscoveryURL = cmp.Or(i.DiscoveryURL, i.URL)
+	i.DiscoveryURL, i.Console.URL = cmp.Or(i.DiscoveryURL, i.URL), strings.TrimSuffix(i.Console.URL, "/")
 	i.SubjectClaim, i.GroupsClaim = cmp.Or(i.SubjectClaim, "sub"), cmp.Or(i.GroupsClaim, "groups")
-	i.origin = sha256.Sum256(fmt.Appendf(nil, "%q", []string{name, i.URL, i.SubjectClaim, i.GroupsClaim}))
+	i.origin = sha256.Sum256(fmt.Appendf(nil, "%q", []string{name, i.URL, i.SubjectClaim, i.GroupsClaim, i.Console.ClientID}))
 	transport := issuerTransport{cmp.Or(cfg.OIDCTransport, http.DefaultTransport), i.CAFile}
 	i.client = &http.Client{Transport: transport, Timeout: fetchTimeout}
 	_, caErr := transport.current()
 	_, tokenErr := i.token()
+	_, secretErr := i.Console.secret()
 	keys, keyErr := i.readKeyFile()
 	i.signers = fingerprints(keys)
 	i.allowFetch(keys)
-	return i, cmp.Or(caErr, tokenErr, keyErr)
+	return i, cmp.Or(caErr, tokenErr, secretErr, keyErr)
 }
 
 // useCluster fills in the settings that a pod can find by itself.

@@ -376,7 +376,12 @@ func TestA4InvalidIssuers(t *testing.T) {
 	f := newFiles(t)
 	f.addIssuer()
 	for text, want := range map[string]string{
-		"a: {url: 'https://a'}":                                      "want one or more audiences",
+		"a: {url: 'https://a'}":                                                                   "want one or more audiences",
+		"a: {url: 'https://a', console: {url: 'https://q'}}":                                      "console.client-id is missing",
+		"a: {url: 'https://a', console: {client-id: c, url: 'http://q'}}":                         "console.url: want",
+		"a: {url: 'https://a', console: {client-id: c, url: 'https://q/x'}}":                      "console.url: want",
+		"a: {url: 'https://a', audiences: [c], console: {client-id: c}}":                          "register a separate client",
+		"a: {url: 'https://a', console: {client-id: c, url: 'https://q', client-secret-file: x}}": "client-secret-file: open",
 		"a: {audiences: [q]}":                                        "want a URL",
 		"a: {audiences: [q], url: 'https://u:p@a'}":                  "without credentials",
 		"a: {audiences: [q], url: 'http://a'}":                       "want an https:// URL",
@@ -399,35 +404,29 @@ func TestA4InvalidIssuers(t *testing.T) {
 	}
 }
 
-func TestStoredIdentityFollowsTheAuthFile(t *testing.T) {
+func TestA19ReferenceExpiresWithItsToken(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f := newFiles(t)
-		f.OIDCTransport = hosts{}
+		f, i := newFiles(t), newIssuer(t, "a")
+		f.OIDCTransport = hosts{"a": i}
 		f.oneIssuer("url: 'https://a'")
-		r := f.run()
-		_, err := r.Identify("a", []byte(`{"iss":"https://b","sub":"alice"}`))
-		require.ErrorContains(t, err, "not from the issuer")
-		id, err := r.Identify("a", []byte(`{"iss":"https://a","sub":"alice","groups":["sre"]}`))
-		require.NoError(t, err)
-		principal := func() *auth.Principal {
-			p, err := r.Principal(id, "session", time.Now().Add(time.Hour))
+		tokens := []string{i.sign(nil), f.token("alice", time.Now().Add(time.Hour))}
+		r, other := f.run(), f.run()
+		var references [][]byte
+		for _, token := range tokens {
+			reference, err := r.Reference(t.Context(), token)
 			require.NoError(t, err)
-			return p
+			require.NotContains(t, string(reference), token)
+			want := other.accepts(token)
+			got, err := other.Resolve(reference)
+			require.NoError(t, err)
+			require.Equal(t, []any{want.Name, want.Credential, want.Grants}, []any{got.Name, got.Credential, got.Grants})
+			references = append(references, reference)
 		}
-		first := principal()
-		require.Equal(t, "a:alice session [admin:* worker:mail]", fmt.Sprint(first.Name, " ", first.Credential, " ", first.Grants))
-
-		f.write(f.AuthFile, strings.Replace(f.authText(), "[sre]", "[]", 1))
-		advance(time.Second)
-		require.Error(t, first.Revoked.Err())
-		second := principal()
-		require.Len(t, second.Grants, 1)
-
-		f.oneIssuer("url: 'https://b'")
-		advance(time.Second)
-		require.Error(t, second.Revoked.Err())
-		_, err = r.Principal(id, "session", time.Time{})
-		require.ErrorContains(t, err, "changed or removed")
+		advance(time.Hour)
+		for _, reference := range references {
+			_, err := other.Resolve(reference)
+			require.ErrorContains(t, err, "expired")
+		}
 	})
 }
 

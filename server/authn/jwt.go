@@ -3,7 +3,6 @@ package authn
 import (
 	"cmp"
 	"context"
-	"encoding/hex"
 	"fmt"
 	"slices"
 	"strings"
@@ -27,9 +26,9 @@ func invalidJWT(format string, args ...any) error {
 	return &Error{Invalid, "the JWT " + fmt.Sprintf(format, args...)}
 }
 
-// verifyJWT checks a JWT's type, issuer, signature, audience and validity period. Its errors omit
-// those of the parsers, which may quote the token.
-func (a *Authenticator) verifyJWT(ctx context.Context, token string) (credential, error) {
+// verifyJWT checks a JWT's type, issuer, signature and validity period, and calls checkUse to check
+// its audience. Its errors omit those of the parsers, which may quote the token.
+func (a *Authenticator) verifyJWT(ctx context.Context, token string, checkUse func(*issuer, claims) error) (credential, error) {
 	jws, err := jose.ParseSignedCompact(token, algorithms())
 	if err != nil {
 		return credential{}, invalidJWT("is malformed or is not signed with RSA, ECDSA or EdDSA")
@@ -49,11 +48,9 @@ func (a *Authenticator) verifyJWT(ctx context.Context, token string) (credential
 	}
 	i := issuers[at]
 	signer, err := i.signerOf(ctx, jws)
-	switch {
+	switch err := cmp.Or(err, checkUse(i, c)); {
 	case err != nil:
 		return credential{}, err
-	case !slices.ContainsFunc(i.Audiences, c.Audience.Contains):
-		return credential{}, invalidJWT("has the audience %.100q; obtain one for %q", c.Audience, i.Audiences[0])
 	case c.Expiry == nil:
 		return credential{}, &Error{Expired, `the JWT has no "exp" claim; obtain one that expires`}
 	case time.Until(c.Expiry.Time()) <= 0:
@@ -61,8 +58,25 @@ func (a *Authenticator) verifyJWT(ctx context.Context, token string) (credential
 	case time.Until(c.NotBefore.Time()) > clockSkew || time.Until(c.IssuedAt.Time()) > clockSkew:
 		return credential{}, invalidJWT("is not valid yet; check the clocks of the server and the issuer")
 	}
-	id, err := i.identify(c)
-	return id.credential(signer, fmt.Sprintf("%s:%.64s", i.name, cmp.Or(c.ID, TokenID(token))), c.Expiry.Time()), err
+	identities, err := i.identify(c)
+	if err != nil {
+		return credential{}, err
+	}
+	return credential{
+		identities: identities, signer: signer, name: i.name + ":" + identities[0].value, expires: c.Expiry.Time(),
+		id: fmt.Sprintf("%s:%.64s", i.name, cmp.Or(c.ID, TokenID(token))),
+	}, nil
+}
+
+// checkAudience returns an error unless a JWT is meant as a bearer token for this server.
+func (i *issuer) checkAudience(c claims) error {
+	switch {
+	case i.Console.ClientID != "" && c.Audience.Contains(i.Console.ClientID):
+		return invalidJWT("is meant for the console's client %q; obtain an access token for the API", i.Console.ClientID)
+	case !slices.ContainsFunc(i.Audiences, c.Audience.Contains):
+		return invalidJWT("has the audience %.100q; obtain one for any of %q", c.Audience, i.Audiences)
+	}
+	return nil
 }
 
 // identifiesBearer reports whether a token's declared type, if any, is that of an access token or
@@ -137,26 +151,33 @@ func (i *issuer) issued(c claims) bool {
 	return c.Issuer == i.URL || c.Issuer == "accounts.google.com" && i.URL == "https://"+c.Issuer
 }
 
-func (i *issuer) identify(c claims) (Identity, error) {
-	subject, subjectErr := c.find(i.SubjectClaim)
-	groups, groupsErr := c.find(i.GroupsClaim)
+// identify returns the subject in c, followed by the groups.
+func (i *issuer) identify(c claims) ([]identity, error) {
+	claim, subjectErr := c.find(i.SubjectClaim)
+	groups, groupsErr := i.groups(c)
 	if err := cmp.Or(subjectErr, groupsErr); err != nil {
-		return Identity{}, err
+		return nil, err
 	}
-	id := Identity{Issuer: i.name, Origin: hex.EncodeToString(i.origin[:])}
-	if id.Subject, _ = subject.(string); id.Subject == "" {
-		return Identity{}, invalidJWT("has no %q claim", i.SubjectClaim)
+	subject, _ := claim.(string)
+	if subject == "" {
+		return nil, invalidJWT("has no %q claim", i.SubjectClaim)
 	}
-	list, ok := groups.([]any)
+	return append([]identity{{issued(oidcSubject, i.name), subject}}, groups...), nil
+}
+
+// groups returns the groups in c, in alphabetical order.
+func (i *issuer) groups(c claims) (groups []identity, err error) {
+	claim, err := c.find(i.GroupsClaim)
+	list, ok := claim.([]any)
 	if !ok {
-		list = []any{groups}
+		list = []any{claim}
 	}
+	kind := issued(oidcGroup, i.name)
 	for _, group := range list {
 		if name, ok := group.(string); ok {
-			id.Groups = append(id.Groups, name)
+			groups = append(groups, identity{kind, name})
 		}
 	}
-	slices.Sort(id.Groups)
-	id.Groups = slices.Compact(id.Groups)
-	return id, nil
+	slices.SortFunc(groups, func(a, b identity) int { return strings.Compare(a.value, b.value) })
+	return slices.Compact(groups), err
 }

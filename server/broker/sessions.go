@@ -146,7 +146,7 @@ func (s *Sessions) find(ctx context.Context, id string) (_ storage.Record, body 
 	case s.lookups <- struct{}{}:
 		defer func() { <-s.lookups }()
 	case <-ctx.Done():
-		return storage.Record{}, body, ctx.Err()
+		return storage.Record{}, body, errors.Join(storage.ErrUnavailable, ctx.Err())
 	}
 	records, err := s.env.cfg.Store.GetRecords(ctx, sessionKind, []string{name})
 	if len(records) == 1 && json.Unmarshal(records[0].Body, &body) == nil {

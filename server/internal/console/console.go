@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"github.com/queuebox/queuebox/server/auth"
+	"github.com/queuebox/queuebox/server/authn"
 	"github.com/queuebox/queuebox/server/broker"
 	"github.com/queuebox/queuebox/server/internal/console/monitor"
 	"github.com/queuebox/queuebox/server/relay"
@@ -34,11 +35,13 @@ const contentSecurityPolicy = "default-src 'none'; script-src 'self'; style-src 
 // maxFormBytes limits the body of a form submission.
 const maxFormBytes = 256 << 10
 
-// Config configures the console. All fields except Admit and ReadOnly are required.
+// Config configures the console. All fields except Authenticator, Admit and ReadOnly are required.
 type Config struct {
 	Broker  *broker.Broker
 	Monitor *monitor.Monitor
 	Relay   *relay.Relay
+	// Authenticator signs users in. It may be nil if authentication is disabled.
+	Authenticator *authn.Authenticator
 	// Authenticate verifies a request's Authorization header or client certificate. It returns a
 	// Caller without a principal if authentication is disabled.
 	Authenticate func(*http.Request) (broker.Caller, error)
@@ -93,8 +96,10 @@ func New(cfg Config) http.Handler {
 	} {
 		mux.Handle(pattern, c.signedIn(h))
 	}
-	mux.HandleFunc("POST /sign-in", c.signIn)
-	mux.HandleFunc("POST /sign-out", c.signOut)
+	mux.Handle("POST /sign-in", c.signInStep(c.signInWithToken))
+	mux.Handle("GET /sign-in/start/{provider...}", c.signInStep(c.goToProvider))
+	mux.Handle("GET "+authn.CallbackPath+"{provider...}", c.signInStep(c.returnFromProvider))
+	mux.Handle("POST /sign-out", c.signInStep(c.signOut))
 	mux.HandleFunc("GET /static/{file}", func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Cache-Control", "max-age=60")
 		http.ServeFileFS(w, r, files, "static/"+path.Base(r.PathValue("file")))
@@ -129,6 +134,8 @@ type request struct {
 	http   *http.Request
 	ctx    context.Context //nolint:containedctx // the context of this request
 	caller broker.Caller
+	// origin is the console's configured address during a single sign-on.
+	origin string
 
 	// Queue is the "queue" parameter. It is passed in the URL and never in a form field, because a
 	// queue name may contain line breaks, and browsers change those in form fields.

@@ -1,38 +1,56 @@
 package console
 
 import (
+	"cmp"
+	"errors"
 	"net/http"
 	"net/url"
 	"slices"
 	"strings"
 
 	"github.com/queuebox/queuebox/server/auth"
+	"github.com/queuebox/queuebox/server/authn"
 	"github.com/queuebox/queuebox/server/broker"
 )
 
 const (
-	// tokenCookie holds the user's bearer token. The server keeps no sessions, so every replica
-	// accepts the cookie, and revoking the token signs the user out.
-	tokenCookie = "queuebox_token"
-	// maxTokenBytes keeps the cookie within the 4,096 bytes that browsers must support (RFC 6265,
-	// section 6.1).
-	maxTokenBytes = 4000
+	// sessionCookie holds the id of a session in broker.Sessions until the browser closes.
+	sessionCookie = "queuebox_session"
+	// attemptCookie holds the secret of a single sign-on in progress, and the page to show afterwards.
+	attemptCookie, attemptSeconds = "queuebox_sign_in", 600
+	// maxNextBytes keeps attemptCookie within the 4,096 bytes that browsers must support.
+	maxNextBytes = 3500
 	// anonymousUser is the principal in the audit log if authentication is disabled.
 	anonymousUser = "console"
 )
 
+// errSignedOut means that a request has no credential. That is normal, so it is not logged.
+var errSignedOut = errors.New("not signed in")
+
+func (c *console) requiresSignIn() bool { return c.Authenticator != nil && c.Authenticator.Required() }
+
 // authenticate identifies the user by an Authorization header, which a proxy may add, or else by
-// the cookie or a client certificate.
+// a session or a client certificate.
 func (c *console) authenticate(r *request) (err error) {
-	credentials := r.http
-	if cookie, err := r.http.Cookie(tokenCookie); err == nil && r.http.Header.Get("Authorization") == "" {
-		credentials, r.CanSignOut = withToken(r.http, cookie.Value), true
+	session, tls := cookieValue(r.http, sessionCookie), r.http.TLS
+	switch {
+	case !c.requiresSignIn() || r.http.Header.Get("Authorization") != "", session == "" && tls != nil && len(tls.PeerCertificates) > 0:
+		r.caller, err = c.Authenticate(r.http)
+	case session == "":
+		err = errSignedOut
+	case c.NotReady() != "" && r.http.URL.Path != "/system":
+		err = &broker.Error{Reason: broker.ReasonStorageUnavailable} // do not wait for a timeout
+	default:
+		// console.js marks the requests that it makes by itself.
+		active := r.http.URL.Query().Get("done") != "refresh"
+		r.CanSignOut, r.caller.FairnessKey = true, r.http.RemoteAddr
+		r.caller.Principal, err = c.Broker.ResumeSession(r.ctx, session, active, c.Authenticator.Resolve)
 	}
-	if r.caller, err = c.Authenticate(credentials); err != nil {
+	if err != nil {
 		return err
 	}
 	if r.caller.Principal == nil {
-		r.caller.Principal, r.CanSignOut = auth.Unrestricted(anonymousUser), false
+		r.caller.Principal = auth.Unrestricted(anonymousUser)
 	} else {
 		r.User = r.caller.Principal.Name
 	}
@@ -40,12 +58,6 @@ func (c *console) authenticate(r *request) (err error) {
 		r.caller.Principal = asObserver(*r.caller.Principal)
 	}
 	return nil
-}
-
-func withToken(r *http.Request, token string) *http.Request {
-	r = r.Clone(r.Context())
-	r.Header.Set("Authorization", "Bearer "+token)
-	return r
 }
 
 // asObserver returns a principal that can observe the queues that p can observe, and nothing else.
@@ -57,59 +69,159 @@ func asObserver(p auth.Principal) *auth.Principal {
 	return &p
 }
 
-// askToSignIn renders the sign-in page for a request whose authentication failed with err.
+type signInPage struct {
+	Next      string
+	Providers []authn.Provider
+}
+
+// askToSignIn responds to a request whose authentication failed with err.
 func (c *console) askToSignIn(r *request, err error) {
-	status, e := c.Report(r.ctx, err)
-	if r.CanSignOut || e.Reason != broker.ReasonUnauthenticated {
-		r.Error = e
+	if e, ok := errors.AsType[*broker.Error](err); ok && e.Reason == broker.ReasonStorageUnavailable {
+		r.caller.Principal = &auth.Principal{}
+		c.render(r, http.StatusServiceUnavailable, "unavailable", "the server cannot verify your session until it is ready and can read the database")
+		return
 	}
 	// Delete a rejected cookie, unless the request is a background refresh by the page's script
 	// (Sec-Fetch-Dest: empty). When a refresh is rejected, the script reloads the page. The reload
-	// must still send the cookie, so that the sign-in page can show why the token was rejected.
-	if r.CanSignOut && e.Reason == broker.ReasonUnauthenticated && r.http.Header.Get("Sec-Fetch-Dest") != "empty" {
-		setToken(r.w, r.http, "")
+	// must still send the cookie, so that the sign-in page can show why the session has ended.
+	err = c.audited(r, "Console", err)
+	if r.CanSignOut && broker.AsError(err).Reason == broker.ReasonUnauthenticated && r.http.Header.Get("Sec-Fetch-Dest") != "empty" {
+		setCookie(r, sessionCookie, "", -1)
 	}
 	next := "/"
 	if r.IsGet() {
-		next = r.http.URL.RequestURI()
+		next = r.With()
 	}
-	c.render(r, status, "sign-in", localURL(next))
+	c.showSignIn(r, next, err)
 }
 
-func (c *console) signIn(w http.ResponseWriter, hr *http.Request) {
-	token, next := strings.TrimSpace(hr.PostFormValue("token")), localURL(hr.PostFormValue("next"))
-	_, err := c.Authenticate(withToken(hr, token))
-	if err == nil && len(token) > maxTokenBytes {
-		err = broker.InvalidField(broker.ReasonInvalidArgument, "token", "has %d bytes, but a browser cookie can hold only %d; use a shorter token", len(token), maxTokenBytes)
+func (c *console) showSignIn(r *request, next string, err error) {
+	page := signInPage{localURL(next), c.Authenticator.Providers()}
+	if errors.Is(err, errSignedOut) {
+		c.render(r, http.StatusUnauthorized, "sign-in", page)
+	} else {
+		_ = c.reject(r, err, "sign-in", page)
 	}
+}
+
+// audited records an *authn.Error in the audit log and converts it. It returns other errors as is.
+func (c *console) audited(r *request, action string, err error) error {
+	e, ok := errors.AsType[*authn.Error](err)
+	switch {
+	case !ok:
+		return err
+	case e.Cause == authn.Unavailable:
+		return &broker.Error{Reason: broker.ReasonIssuerUnavailable, Message: e.Message}
+	}
+	c.Broker.AuthenticationFailed(r.ctx, action, e.Message)
+	return &broker.Error{Reason: broker.ReasonUnauthenticated, Message: e.Message}
+}
+
+// signInStep runs h, which returns the page that the user wants, and sends the browser to that page
+// unless h has set another Location. If h fails, signInStep shows the sign-in page with the error.
+func (c *console) signInStep(h func(*request) (next string, err error)) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, hr *http.Request) {
+		r, next := &request{w: w, http: hr, ctx: hr.Context()}, "/"
+		if c.requiresSignIn() {
+			var err error
+			if next, err = h(r); err != nil {
+				c.showSignIn(r, next, c.audited(r, "SignIn", err))
+				return
+			}
+		}
+		if w.Header().Get("Location") == "" {
+			w.Header().Set("Location", localURL(next))
+		}
+		w.WriteHeader(http.StatusSeeOther)
+	})
+}
+
+func (c *console) signInWithToken(r *request) (next string, err error) {
+	token, next := strings.TrimSpace(r.http.PostFormValue("token")), r.http.PostFormValue("next")
+	credentials := r.http.Clone(r.ctx)
+	credentials.Header.Set("Authorization", "Bearer "+token)
+	if _, err := c.Authenticate(credentials); err != nil {
+		return next, err
+	}
+	identity, err := c.Authenticator.Reference(r.ctx, token)
 	if err != nil {
-		_ = c.reject(&request{w: w, http: hr, ctx: hr.Context()}, err, "sign-in", next)
-		return
+		return next, err
 	}
-	setToken(w, hr, token)
-	http.Redirect(w, hr, next, http.StatusSeeOther) //nolint:gosec // localURL has checked the address
+	return next, c.startSession(r, identity)
 }
 
-func (c *console) signOut(w http.ResponseWriter, r *http.Request) {
-	setToken(w, r, "")
-	http.Redirect(w, r, "/", http.StatusSeeOther)
+// goToProvider starts a single sign-on. It is the target of a link rather than a form, because the
+// Content Security Policy keeps a form from redirecting to another site.
+func (c *console) goToProvider(r *request) (next string, err error) {
+	next = localURL(r.http.URL.Query().Get("next"))
+	address, secret, err := c.Authenticator.StartSignIn(r.ctx, c.provider(r))
+	if err != nil {
+		return next, err
+	}
+	attempt := url.Values{"secret": {secret}, "next": {next}}
+	if len(attempt.Encode()) > maxNextBytes {
+		attempt.Del("next")
+	}
+	setCookie(r, attemptCookie, attempt.Encode(), attemptSeconds)
+	r.w.Header().Set("Location", address)
+	return next, nil
 }
 
-// setToken stores token in a cookie that lasts until the browser closes. If token is empty,
-// setToken deletes the cookie.
-func setToken(w http.ResponseWriter, r *http.Request, token string) {
-	cookie := &http.Cookie{ //nolint:gosec // Secure is set whenever the browser uses HTTPS
-		Name: tokenCookie, Value: token, Path: "/", HttpOnly: true,
-		// Lax mode keeps the user signed in when following a link from another site, such as in an
-		// alert. That is safe, because GET requests change nothing.
+func (c *console) returnFromProvider(r *request) (next string, err error) {
+	attempt, _ := url.ParseQuery(cookieValue(r.http, attemptCookie))
+	identity, err := c.Authenticator.FinishSignIn(r.ctx, c.provider(r), attempt.Get("secret"), r.http.URL.Query())
+	setCookie(r, attemptCookie, "", -1)
+	if err == nil {
+		err = c.startSession(r, identity)
+	}
+	return attempt.Get("next"), err
+}
+
+// provider returns the name of the provider in the request's path, and sets r.origin.
+func (c *console) provider(r *request) string {
+	name := r.http.PathValue("provider")
+	for _, p := range c.Authenticator.Providers() {
+		if p.Name == name {
+			r.origin = p.Origin
+		}
+	}
+	return name
+}
+
+func (c *console) startSession(r *request, identity []byte) error {
+	p, err := c.Authenticator.Resolve(identity)
+	if err != nil {
+		return err
+	}
+	id, err := c.Broker.StartSession(r.ctx, broker.Caller{Principal: p}, identity)
+	if err == nil {
+		setCookie(r, sessionCookie, id, 0)
+	}
+	return err
+}
+
+func (c *console) signOut(r *request) (next string, err error) {
+	setCookie(r, sessionCookie, "", -1)
+	return "/", c.Broker.EndSession(r.ctx, cookieValue(r.http, sessionCookie), c.Authenticator.Resolve)
+}
+
+func cookieValue(r *http.Request, name string) string {
+	if cookie, err := r.Cookie(name); err == nil {
+		return cookie.Value
+	}
+	return ""
+}
+
+// setCookie sets a cookie that scripts cannot read. maxAge is that of http.Cookie.
+func setCookie(r *request, name, value string, maxAge int) {
+	http.SetCookie(r.w, &http.Cookie{ //nolint:gosec // Secure is set whenever the browser uses HTTPS
+		Name: name, Value: value, Path: "/", MaxAge: maxAge, HttpOnly: true,
+		// Lax mode sends the cookie when the user arrives from another site, such as the identity
+		// provider or an alert. That is safe, because GET requests change no queue.
 		SameSite: http.SameSiteLaxMode,
-		// Behind a proxy that terminates TLS, only the Origin header shows the browser's scheme.
-		Secure: r.TLS != nil || strings.HasPrefix(r.Header.Get("Origin"), "https://"),
-	}
-	if token == "" {
-		cookie.MaxAge = -1
-	}
-	http.SetCookie(w, cookie)
+		// Behind a proxy that terminates TLS, only the origin shows the browser's scheme.
+		Secure: r.http.TLS != nil || strings.HasPrefix(cmp.Or(r.origin, r.http.Header.Get("Origin")), "https://"),
+	})
 }
 
 // localURL returns s if it has the form of a console page's address, such as "/queue?queue=mail",

@@ -23,12 +23,19 @@ function inUse(element) {
   );
 }
 
+// Marks a request that the user did not make, so that it does not keep the session alive.
+function automatic(href) {
+  const address = new URL(href, location.href);
+  address.searchParams.set("done", "refresh");
+  return address;
+}
+
 function update(page) {
   const next = page?.querySelector("main");
   if (!next) {
     showStatus("Disconnected", "bad");
   } else if (next.dataset.page !== main.dataset.page) {
-    location.reload(); // an outage has begun or ended, or the token is no longer valid
+    location.replace(automatic(location.href)); // an outage has begun or ended, or the session has ended
   } else {
     let skipped = false;
     for (const element of main.querySelectorAll("[data-live]")) {
@@ -46,7 +53,7 @@ function poll() {
   loading = true;
   // Unlike fetch, XMLHttpRequest can parse HTML without a Trusted Types policy.
   const request = new XMLHttpRequest();
-  request.open("GET", main.dataset.poll);
+  request.open("GET", automatic(main.dataset.poll));
   request.responseType = "document";
   request.timeout = 20000;
   request.onloadend = () => {
