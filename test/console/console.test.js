@@ -5,6 +5,7 @@ import http from "node:http";
 import net from "node:net";
 import { after, describe, test } from "node:test";
 import { assertNoOverflow, button, eventually, field, follow, link, listen, open, poll, region, review, row, Server, shows, shutDown } from "./support.js";
+import { singleSignOn } from "./single-sign-on.js";
 
 const HOUR_MS = 3_600_000;
 const main = (page) => page.getByRole("main");
@@ -463,6 +464,43 @@ describe("console", { concurrency: 3 }, () => {
       assert.equal(await heading(page).innerText(), "Sign in");
     });
     await page.getByRole("alert").waitFor();
+  });
+
+  test("sign-in with an identity provider, as the guide describes", async (t) => {
+    const { origin, provider, replicas } = await singleSignOn(t, { ann: ["sre"], bob: ["engineering"], eve: ["sales"] });
+    const q = await replicas[0].queue("sso & more");
+    const signIn = async (user) => {
+      const page = await open(t, { origin }, q.url("/queue"), { provider, ignoreHTTPSErrors: true, clock: true });
+      if (user === "ann") await review(page, "single-sign-on");
+      await follow(link(page, "Sign in with company"));
+      await field(page, "User").fill(user);
+      await follow(button(page, "Continue"));
+      return page;
+    };
+
+    const page = await signIn("ann");
+    assert.equal(await heading(page).innerText(), q.name);
+    await shows(page.getByRole("banner"), "company:ann");
+    const cookies = await page.context().cookies(origin);
+    assert.deepEqual(cookies.map((c) => [c.name, c.secure, c.httpOnly]), [["queuebox_session", true, true]]);
+    const [refresh] = await poll(page);
+    assert.equal(new URL(refresh.url()).searchParams.get("done"), "refresh");
+    await follow(button(page, "Pause"));
+    assert.equal((await q.settings()).paused, true);
+    assert.equal(await page.evaluate(async (address) => (await fetch(address, { method: "POST" })).status, q.url("/queue/delete", { confirm: 1 })), 403);
+
+    const statuses = () => Promise.all(replicas.map(async (s) => (await fetch(`${s.origin}/system`, { headers: { cookie: `queuebox_session=${cookies[0].value}` } })).status));
+    assert.deepEqual(await statuses(), [200, 200]);
+    await replicas[1].audited({ action: "SignIn", outcome: "ok", principal: "company:ann" });
+    await follow(button(page, "Sign out"));
+    assert.equal(await heading(page).innerText(), "Sign in");
+    assert.deepEqual(await statuses(), [401, 401]);
+
+    await shows((await signIn("bob")).getByRole("banner"), "Read-only");
+    await shows((await signIn("mallory")).getByRole("alert"), "denied access");
+    const unlisted = await signIn("eve");
+    await shows(unlisted.getByRole("alert"), 'subjects: {company: ["eve"]}');
+    await review(unlisted, "no-grants");
   });
 
   for (const [name, start] of [

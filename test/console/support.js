@@ -57,10 +57,11 @@ const base64 = (data) => Buffer.from(data).toString("base64");
 export class Server {
   log = [];
 
-  /** Starts a server. With auth, the client uses an admin's token. */
-  static async start({ auth = false, storage, config, args = [] } = {}) {
+  /** Starts a server in a directory that has the given files. With auth, the client uses an admin's token. */
+  static async start({ auth = false, storage, config, files = {}, args = [] } = {}) {
     const s = new Server();
     s.options = { cwd: mkdtempSync(join(directory, "server-")), env: {} };
+    for (const [name, text] of Object.entries(files)) writeFileSync(join(s.options.cwd, name), text);
     if (auth) s.token = s.createToken("root", "admin:*");
     if (config) {
       writeFileSync(join(s.options.cwd, "queuebox.yaml"), JSON.stringify(config));
@@ -173,20 +174,21 @@ class Queue {
 
 /**
  * Opens a page in a new browser context, signed in with token. The test fails if the page logs an
- * error (as it does for a CSP violation), contacts another origin or receives a claim token. The
- * other options are those of Browser.newContext; hostile disables these checks.
+ * error (as it does for a CSP violation), contacts an origin other than the server's and provider,
+ * or receives a claim token. The other options are those of Browser.newContext; hostile disables
+ * these checks.
  */
-export async function open(t, server, path, { token = server.token, clock = false, hostile = false, ...options } = {}) {
+export async function open(t, server, path, { token = server.token, clock = false, hostile = false, provider, ...options } = {}) {
   const context = await browser.newContext({ baseURL: server.origin, ...options });
   context.setDefaultTimeout(TIMEOUT_MS);
-  if (token) await context.addCookies([{ name: "queuebox_token", value: token, url: server.origin }]);
+  if (token) assert.equal((await context.request.post("/sign-in", { form: { token }, maxRedirects: 0 })).status(), 303);
   if (clock) await context.clock.install();
   const page = await context.newPage();
   const problems = [];
   page.on("pageerror", (error) => problems.push(error.message));
   page.on("dialog", (dialog) => problems.push(`dialog: ${dialog.message()}`) && dialog.dismiss());
   page.on("console", (m) => m.type() === "error" && !m.text().startsWith("Failed to load resource") && problems.push(m.text()));
-  page.on("request", (r) => new URL(r.url()).origin !== server.origin && problems.push(`request to ${r.url()}`));
+  page.on("request", (r) => ![server.origin, provider].includes(new URL(r.url()).origin) && problems.push(`request to ${r.url()}`));
   page.on("response", async (r) => {
     if (r.status() === 500) problems.push(`status 500 from ${r.url()}`);
     if (!["document", "xhr"].includes(r.request().resourceType())) return;
