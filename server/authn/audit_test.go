@@ -38,7 +38,7 @@ func TestA9ReloadAuditsWhatChanged(t *testing.T) {
 		a, err := authn.New(f.Config, slog.New(slog.DiscardHandler), prometheus.NewRegistry())
 		require.NoError(t, err)
 		records := make(chan string, 100)
-		a.Audit = func(params ...any) { records <- fmt.Sprint(params) }
+		a.Audit = func(params ...any) { records <- fmt.Sprint(any(params)) }
 		go a.Run(t.Context())
 		reload := func() (got []string) {
 			for advance(2 * time.Second); len(records) > 0; {
