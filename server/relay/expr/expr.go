@@ -244,7 +244,7 @@ func (e Env) Template(text string) (*Template, error) {
 }
 
 // String returns the source of the template. Errors show it in place of the rendered text, which
-// may come from the payload (A12).
+// may come from the payload.
 func (t *Template) String() string { return t.source }
 
 // Prefix returns the text before the first expression, and whether that is the whole template.
