@@ -52,8 +52,8 @@ type Config struct {
 	Report func(context.Context, error) (int, *broker.Error)
 	// NotReady returns the reason why the server is not ready, or "" if it is ready.
 	NotReady func() string
-	// ReadOnly prevents all changes through the console. The admin role is treated as the observer
-	// role, and any role other than these two is ignored.
+	// ReadOnly prevents all changes through the console. The admin and operator roles are treated as the
+	// observer role, and the producer and worker roles are ignored.
 	ReadOnly bool
 }
 

@@ -132,6 +132,8 @@ func TestA5OperatorIsOfferedExactlyTheActionsThatWork(t *testing.T) {
 	c.cfg.ReadOnly = true
 	c.handler = New(c.cfg)
 	require.Equal(t, map[string]bool{"Read-only": true}, offered(auth.Operator))
+	page, _ := c.send(auth.Operator, "GET", "/messages", "state", "dead")
+	require.Contains(t, page, c.ids["dead"], "a read-only console still lets an operator observe")
 	c.cfg.ReadOnly = false
 	c.handler = New(c.cfg)
 

@@ -62,7 +62,7 @@ func (c *console) authenticate(r *request) (err error) {
 
 // asObserver returns a principal that can observe the queues that p can observe, and nothing else.
 func asObserver(p auth.Principal) *auth.Principal {
-	p.Grants = slices.DeleteFunc(slices.Clone(p.Grants), func(g auth.Grant) bool { return g.Role != auth.Admin && g.Role != auth.Observer })
+	p.Grants = slices.DeleteFunc(slices.Clone(p.Grants), func(g auth.Grant) bool { return !g.Role.Includes(auth.Observer) })
 	for i := range p.Grants {
 		p.Grants[i].Role = auth.Observer
 	}
