@@ -34,7 +34,7 @@ const floodCallers = 20
 // BenchmarkFlood measures the renewals of tenant "b" while tenant "a" repeats one expensive call from
 // 20 connections. -benchtime sets the length of each flood:
 //
-//	scripts/test postgres ./test/hostile -run '^$' -bench Flood -benchtime 5s
+//	scripts/with-postgres go test ./test/hostile -run '^$' -bench Flood -benchtime 5s
 func BenchmarkFlood(b *testing.B) {
 	if runtime.GOOS != "linux" {
 		need.Missing(b, "linux", "resident memory is read from /proc")
