@@ -139,7 +139,11 @@ func (e *env) begin(ctx context.Context, c *Caller, a action) (context.Context, 
 	if err != nil {
 		return ctx, e.reject(ctx, c, "", err)
 	}
-	return gate.With(ctx, gate.User{Principal: c.Principal, Action: rules[a].name, Class: rules[a].class}), nil
+	u := gate.User{Principal: c.Principal, Action: rules[a].name, Class: rules[a].class}
+	if u.Class == gate.Scan {
+		u.Abandoned = ctx.Done()
+	}
+	return gate.With(ctx, u), nil
 }
 
 // beginUnscoped is like begin, for a request that names no queue. It also requires that at least

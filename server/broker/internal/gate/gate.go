@@ -7,6 +7,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/queuebox/queuebox/internal/share"
@@ -36,6 +37,8 @@ type User struct {
 	Principal *auth.Principal
 	Action    string
 	Class     Class
+	// Abandoned, if not nil, is closed when the caller no longer waits for the result.
+	Abandoned <-chan struct{}
 }
 
 type userKey struct{}
@@ -101,7 +104,12 @@ func (g *Gate) Do(ctx context.Context, method string, call func() error) error {
 			owner = "(server)" // must not take every unit, as share.Everyone could
 		}
 		// A principal's scan must not use up the share that its enqueues and claims need.
-		return g.hold(ctx, g.scans, owner, func() error { return g.hold(ctx, g.shared, share.Everyone, call) })
+		return g.hold(ctx, g.scans, owner, func() error {
+			if abandoned(u, method) {
+				return fmt.Errorf("%w: the caller left while the call waited for a connection", storage.ErrUnavailable)
+			}
+			return g.hold(ctx, g.shared, share.Everyone, call)
+		})
 	case reserved && owner != share.Everyone:
 		return g.hold(ctx, g.leases, owner, call)
 	case reserved, background && g.singleWriter: // a job that waits for the writer holds no connection
@@ -117,6 +125,16 @@ func mayUseReserve(class Class, method string) bool {
 		return class == Lease || class == 0
 	case "GetQueue", "GetMessage":
 		return class == Lease
+	default:
+		return false
+	}
+}
+
+// abandoned reports whether nobody needs the result of a scan. Counts can have other callers.
+func abandoned(u User, method string) bool {
+	select {
+	case <-u.Abandoned:
+		return u.Class == Scan && slices.Contains([]string{"ListMessages", "SampleQueue", "Purge", "Redrive", "Reschedule"}, method)
 	default:
 		return false
 	}

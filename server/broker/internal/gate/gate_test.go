@@ -97,3 +97,11 @@ func TestPrincipalThatHoldsNothingIsNotBlamed(t *testing.T) {
 		require.ErrorIs(t, g.Do(as(t.Context(), "a", General), "Cancel", succeed), storage.ErrUnavailable)
 	})
 }
+
+func TestAbandonedScanDoesNotRun(t *testing.T) {
+	left := make(chan struct{})
+	close(left)
+	g, ctx := newGate(10), With(t.Context(), User{Class: Scan, Abandoned: left})
+	require.ErrorIs(t, g.Do(ctx, "ListMessages", succeed), storage.ErrUnavailable)
+	require.NoError(t, g.Do(ctx, "QueueStats", succeed), "other callers may wait for the count")
+}
