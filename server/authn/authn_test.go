@@ -184,6 +184,25 @@ func TestInvalidConfiguration(t *testing.T) {
 	}
 }
 
+func TestYAMLErrorsSayWhatToWrite(t *testing.T) {
+	for file, want := range map[string]string{
+		"issuer: {}": `line 1: unknown key "issuer"; check its indentation, or use one of issuers, principals`,
+		"issuers: {a: {console: {client_id: x}}}": "use one of url, client-id, client-secret-file, scopes",
+		"issuers: {a: {audience: x}}":             "use one of url, audiences, ",
+		"principals: {a: {grant: []}}":            "use one of grants, limits, ",
+		"principals: {a: {limits: {queue: 1}}}":   "use one of rate, waiters, ",
+		"principals: {a: {tokens: [hash: x]}}":    "use one of expires, sha256",
+		"issuers: {a: {audiences: queuebox}}":     "line 1: want a list, such as [a, b]",
+		"principals: {a: {grants: 'admin:*'}}":    "line 1: want a list, such as [a, b]",
+		"principals: {a: {groups: [sre]}}":        "line 1: want a list for each issuer, such as {company: [a, b]}",
+		"principals: [a]":                         "line 1: want keys with values",
+		"issuers: {a: x}":                         "line 1: want keys with values",
+		"issuers:\n  a:\n    url: x\n   console:": "check the indentation and quotes from that line on",
+	} {
+		require.ErrorContains(t, authn.Check([]byte(file)), want, file)
+	}
+}
+
 func TestMissingCredentialNamesClientCAOption(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "auth.yaml")
 	require.NoError(t, os.WriteFile(path, []byte("principals: {}"), 0o600))

@@ -2,12 +2,14 @@ package authn
 
 import (
 	"bytes"
+	"cmp"
 	"crypto/sha256"
 	"encoding/hex"
 	"errors"
 	"fmt"
 	"io"
 	"maps"
+	"reflect"
 	"regexp"
 	"slices"
 	"strings"
@@ -97,11 +99,7 @@ func parse(data []byte) (authFile, index, error) {
 	decoder := yaml.NewDecoder(bytes.NewReader(data))
 	decoder.KnownFields(true)
 	if err := decoder.Decode(&f); err != nil && !errors.Is(err, io.EOF) {
-		// The YAML library's error for an unknown key names an internal Go type. Reword that error.
-		if m := regexp.MustCompile(`(line \d+): field (.+) not found in type`).FindStringSubmatch(err.Error()); m != nil {
-			err = fmt.Errorf("%s: unknown key %q; compare its spelling and indentation with the example in docs/guides/secure.md", m[1], m[2])
-		}
-		return f, nil, err
+		return f, nil, explainYAML(err)
 	}
 	if f.Principals == nil {
 		return f, nil, errors.New("no principals are listed; run 'queuebox-server token create', or write 'principals: {}' to reject every caller")
@@ -130,6 +128,35 @@ func parse(data []byte) (authFile, index, error) {
 		}
 	}
 	return f, x, nil
+}
+
+// explainYAML rewords an error of the YAML library, which names Go types, to say what to write.
+func explainYAML(err error) error {
+	if m := regexp.MustCompile(`(line \d+): field (.+) not found in type (\S+)`).FindStringSubmatch(err.Error()); m != nil {
+		return fmt.Errorf("%s: unknown key %q; check its indentation, or use one of %s", m[1], m[2], strings.Join(keysOf(m[3]), ", "))
+	}
+	if m := regexp.MustCompile(`(line \d+): cannot unmarshal .* into (\[\]|map\[string\]\[\]|map|authn\.|auth\.Limits)`).FindStringSubmatch(err.Error()); m != nil {
+		shapes := map[string]string{"[]": "a list, such as [a, b]", "map[string][]": "a list for each issuer, such as {company: [a, b]}"}
+		return fmt.Errorf("%s: want %s", m[1], cmp.Or(shapes[m[2]], "keys with values, as in docs/guides/secure.md"))
+	}
+	if strings.HasPrefix(err.Error(), "yaml: line ") {
+		// The library may name the line on which the enclosing block starts.
+		return fmt.Errorf("%w; check the indentation and quotes from that line on", err)
+	}
+	return err
+}
+
+// keysOf returns the keys of the section of the auth file that has the named Go type.
+func keysOf(typeName string) (keys []string) {
+	for _, section := range []any{authFile{}, issuerEntry{}, consoleClient{}, principalEntry{}, tokenEntry{}, auth.Limits{}} {
+		if t := reflect.TypeOf(section); t.String() == typeName {
+			for field := range t.Fields() {
+				key, _, _ := strings.Cut(field.Tag.Get("yaml"), ",")
+				keys = append(keys, key)
+			}
+		}
+	}
+	return keys
 }
 
 func (x index) add(name string, e principalEntry, issuers map[string]issuerEntry) error {
