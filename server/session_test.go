@@ -319,6 +319,14 @@ func TestA19SingleSignOn(t *testing.T) {
 	require.NotContains(t, s.a.log.String()+s.b.log.String(), "hunter2")
 }
 
+func TestConsoleExampleUsesHTTPSBehindAProxy(t *testing.T) {
+	s := newSite(t)
+	cookie := s.paste(s.token)
+	require.Contains(t, s.a.browse("/", cookie, nil).text, "curl http://")
+	proxied := serve(t, func(c *Config) { c.Store, c.Security.AuthFile, c.Security.BehindTLSProxy = s.store, s.authFile, true })
+	require.Contains(t, proxied.browse("/", cookie, nil).text, "curl https://")
+}
+
 func TestA19ConsoleIDTokenIsNoBearerToken(t *testing.T) {
 	s := newSite(t)
 	status := func(audience ...string) int {

@@ -208,6 +208,9 @@ func (a *Authenticator) authenticate(ctx context.Context, token string, chain []
 	return a.bind(&key, c)
 }
 
+// BehindTLSProxy reports whether clients use TLS even though their requests arrive in plaintext.
+func (a *Authenticator) BehindTLSProxy() bool { return a.cfg.BehindTLSProxy }
+
 // verify checks the token or certificate that key stands for.
 func (a *Authenticator) verify(ctx context.Context, key cacheKey, token string, chain []*x509.Certificate) (c credential, err error) {
 	switch {

@@ -61,7 +61,7 @@ func (c *console) overview(r *request) error {
 	}
 	// The origin appears only in the example command that the page shows when there are no queues.
 	origin := "http://" + r.http.Host
-	if r.http.TLS != nil {
+	if r.http.TLS != nil || c.Authenticator != nil && c.Authenticator.BehindTLSProxy() {
 		origin = "https://" + r.http.Host
 	}
 	return c.show(r, "overview", struct {
