@@ -310,8 +310,13 @@ func TestA19SingleSignOn(t *testing.T) {
 	})
 	t.Run("explains a failure", func(*testing.T) {
 		s.requireRefused(s.singleSignOn("/", jwtClaims{"groups": "dev"}), http.StatusUnauthorized, `subjects: {corp: ["ann"]}, or one of your groups ["dev"]`)
+		s.requireRefused(s.singleSignOn("/", jwtClaims{"groups": nil}), http.StatusUnauthorized, `sent no "groups" claim, so check console.scopes`)
 		callback, attempt := s.authorize("/", nil)
-		s.requireRefused(s.b.browse(callback+"&error=access_denied", attempt, nil), http.StatusUnauthorized, "denied access")
+		for code, advice := range map[string]string{
+			"access_denied": "denied access", "invalid_client": "console.client-secret-file", "invalid_scope": "console.scopes",
+		} {
+			s.requireRefused(s.b.browse(callback+"&error="+code, attempt, nil), http.StatusUnauthorized, advice)
+		}
 		s.requireRefused(s.a.browse("/sign-in/start/down", nil, nil), http.StatusServiceUnavailable, `cannot reach the identity provider "down"`)
 		s.requireRefused(s.a.browse("/sign-in/start/nobody", nil, nil), http.StatusUnauthorized, "no such identity provider")
 	})

@@ -237,7 +237,11 @@ func (a *Authenticator) bind(key *cacheKey, c credential) (*auth.Principal, erro
 	case len(matched) == 0 && c.signer == digest{}:
 		return nil, &Error{Invalid, "the token is unknown or was revoked; ask the server's operator for a new one"}
 	case len(matched) == 0:
-		return nil, &Error{Unmapped, fmt.Sprintf("no principal matches %v; add one to the server's auth file", c.identities[:min(len(c.identities), 5)])}
+		var names []string
+		for _, id := range c.identities[:min(len(c.identities), 5)] {
+			names = append(names, id.String())
+		}
+		return nil, &Error{Unmapped, fmt.Sprintf("no principal matches [%s]; add one to the server's auth file", strings.Join(names, ", "))}
 	case !a.trusts(c.signer): // the signer was removed during verification
 		return nil, &Error{Invalid, "the credential's signer is no longer trusted; obtain a new credential"}
 	}

@@ -44,7 +44,7 @@ func (a *Authenticator) verifyJWT(ctx context.Context, token string, checkUse fu
 	issuers := a.currentIssuers()
 	at := slices.IndexFunc(issuers, func(i *issuer) bool { return i.issued(c) })
 	if at < 0 {
-		return credential{}, invalidJWT("has the unknown issuer %.200q; add it to the server's auth file", c.Issuer)
+		return credential{}, invalidJWT("has the unknown issuer %.200q; add it to the server's auth file, or correct the url there", c.Issuer)
 	}
 	i := issuers[at]
 	signer, err := i.signerOf(ctx, jws)

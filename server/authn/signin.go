@@ -165,15 +165,26 @@ func (a *Authenticator) FinishSignIn(ctx context.Context, provider, secret strin
 		for _, id := range c.identities[1:min(len(c.identities), 21)] {
 			groups = append(groups, id.value)
 		}
-		return nil, &Error{Unmapped, fmt.Sprintf("you signed in, but have no grants; ask the server's operator to add subjects: {%s: [%q]}, "+
-			"or one of your groups %q, to a principal in the auth file", s.name, c.identities[0].value, groups)}
+		advice := fmt.Sprintf(", or one of your groups %q, to a principal in the auth file", groups)
+		if groups == nil {
+			advice = fmt.Sprintf(" to a principal in the auth file; the provider sent no %q claim, so check console.scopes and groups-claim too", s.GroupsClaim)
+		}
+		return nil, &Error{Unmapped, fmt.Sprintf("you signed in, but have no grants; ask the server's operator to add subjects: {%s: [%q]}%s",
+			s.name, c.identities[0].value, advice)}
 	}
 	return c.reference()
 }
 
 // refused reports an OAuth error code. It omits the description, which may quote the request.
 func (s *signIn) refused(code string) error {
-	return &Error{Invalid, fmt.Sprintf("the identity provider %q answered %.40q; sign in again, or ask the server's operator to check the console's client settings", s.name, code)}
+	advice := "sign in again, or ask the server's operator to check the console's client settings"
+	switch code {
+	case "invalid_client":
+		advice = "ask the server's operator to check console.client-id and console.client-secret-file in the auth file"
+	case "invalid_scope":
+		advice = "ask the server's operator to check console.scopes in the auth file"
+	}
+	return &Error{Invalid, fmt.Sprintf("the identity provider %q answered %.40q; %s", s.name, code, advice)}
 }
 
 // redeem exchanges an authorization code for an ID token, and verifies the token.
