@@ -324,6 +324,27 @@ func TestA19SingleSignOn(t *testing.T) {
 	require.NotContains(t, s.a.log.String()+s.b.log.String(), "hunter2")
 }
 
+func TestA19SingleSignOnTakesAMissingSubjectClaimFromUserInfo(t *testing.T) {
+	s := newSite(t)
+	s.editAuthFile("audiences: [api]", "audiences: [api]\n    subject-claim: email")
+	for _, h := range []*harness{s.a, s.b} {
+		h.eventually("the reload", func() bool {
+			return h.post(infoPath, `{}`, "Authorization", "Bearer "+s.sign(jwtClaims{"aud": "api"})).status == http.StatusUnauthorized
+		})
+	}
+	s.userInfo.Store(jwtClaims{"sub": "ann", "email": "ann@q.example", "email_verified": true})
+	require.Contains(t, s.a.browse("/system", s.singleSignOn("/", nil).session(), nil).text, ">corp:ann@q.example<")
+	own := s.singleSignOn("/", jwtClaims{"email": "own@q.example", "email_verified": true}).session()
+	require.Contains(t, s.a.browse("/system", own, nil).text, ">corp:own@q.example<")
+	s.requireRefused(s.singleSignOn("/", jwtClaims{"email": "own@q.example"}), http.StatusUnauthorized, "unverified")
+	s.requireRefused(s.singleSignOn("/", jwtClaims{"sub": "bob"}), http.StatusUnauthorized, `no "email" claim; request a scope`)
+
+	s.userInfo.Store(jwtClaims{"sub": "ann", "email": "ann@q.example"})
+	s.requireRefused(s.singleSignOn("/", jwtClaims{"email_verified": true}), http.StatusUnauthorized, "unverified")
+	s.userInfo.Store(jwtClaims{"email": "ann@q.example", "email_verified": true})
+	s.requireRefused(s.singleSignOn("/", jwtClaims{"sub": nil}), http.StatusUnauthorized, `no "email" claim`)
+}
+
 func TestConsoleExampleUsesHTTPSBehindAProxy(t *testing.T) {
 	s := newSite(t)
 	cookie := s.paste(s.token)

@@ -217,7 +217,7 @@ func (a *Authenticator) verify(ctx context.Context, key cacheKey, token string, 
 	case key.isCertificate:
 		c, err = a.verifyCertificate(chain)
 	case strings.Count(token, ".") == 2 && len(a.currentIssuers()) > 0:
-		c, err = a.verifyJWT(ctx, token, (*issuer).checkAudience)
+		c, err = a.verifyJWT(ctx, token, (*issuer).checkAudience, nil)
 	default:
 		c.identities = []identity{{tokenHash, hex.EncodeToString(key.hash[:])}}
 	}

@@ -27,8 +27,9 @@ func invalidJWT(format string, args ...any) error {
 }
 
 // verifyJWT checks a JWT's type, issuer, signature and validity period, and calls checkUse to check
-// its audience. Its errors omit those of the parsers, which may quote the token.
-func (a *Authenticator) verifyJWT(ctx context.Context, token string, checkUse func(*issuer, claims) error) (credential, error) {
+// its audience. Its errors omit those of the parsers, which may quote the token. more is passed to
+// [issuer.identify].
+func (a *Authenticator) verifyJWT(ctx context.Context, token string, checkUse func(*issuer, claims) error, more func(subject string) claims) (credential, error) {
 	jws, err := jose.ParseSignedCompact(token, algorithms())
 	if err != nil {
 		return credential{}, invalidJWT("is malformed or is not signed with RSA, ECDSA or EdDSA")
@@ -58,7 +59,7 @@ func (a *Authenticator) verifyJWT(ctx context.Context, token string, checkUse fu
 	case time.Until(c.NotBefore.Time()) > clockSkew || time.Until(c.IssuedAt.Time()) > clockSkew:
 		return credential{}, invalidJWT("is not valid yet; check the clocks of the server and the issuer")
 	}
-	identities, err := i.identify(c)
+	identities, err := i.identify(c, more)
 	if err != nil {
 		return credential{}, err
 	}
@@ -151,16 +152,26 @@ func (i *issuer) issued(c claims) bool {
 	return c.Issuer == i.URL || c.Issuer == "accounts.google.com" && i.URL == "https://"+c.Issuer
 }
 
-// identify returns the subject in c, followed by the groups.
-func (i *issuer) identify(c claims) ([]identity, error) {
+// identify returns the subject in c, followed by the groups. If c lacks either, it is taken from
+// the result of more, unless more is nil.
+func (i *issuer) identify(c claims, more func(subject string) claims) ([]identity, error) {
 	claim, subjectErr := c.find(i.SubjectClaim)
 	groups, groupsErr := i.groups(c)
+	if more != nil && cmp.Or(subjectErr, groupsErr) == nil && (claim == nil || len(groups) == 0) {
+		c = more(c.Subject)
+		if claim == nil {
+			claim, subjectErr = c.find(i.SubjectClaim)
+		}
+		if len(groups) == 0 {
+			groups, groupsErr = i.groups(c)
+		}
+	}
 	if err := cmp.Or(subjectErr, groupsErr); err != nil {
 		return nil, err
 	}
 	subject, _ := claim.(string)
 	if subject == "" {
-		return nil, invalidJWT("has no %q claim", i.SubjectClaim)
+		return nil, invalidJWT("has no %q claim; request a scope that adds it, or change the issuer's subject-claim", i.SubjectClaim)
 	}
 	return append([]identity{{issued(oidcSubject, i.name), subject}}, groups...), nil
 }

@@ -196,24 +196,20 @@ func (a *Authenticator) redeem(ctx context.Context, s *signIn, code, verifier st
 		return credential{}, s.unreachable()
 	}
 	idToken, _ := tokens.Extra("id_token").(string)
-	var subject string
-	c, err := a.verifyJWT(ctx, idToken, func(i *issuer, c claims) error {
-		subject = c.Subject
+	return a.verifyJWT(ctx, idToken, func(i *issuer, c claims) error {
 		party, _ := c.all["azp"].(string)
 		if client := s.config.ClientID; i != s.issuer || !c.Audience.Contains(client) || cmp.Or(party, client) != client || c.all["nonce"] != s.nonce {
 			return invalidJWT("was issued for another client or sign-in; sign in again")
 		}
 		return nil
+	}, func(subject string) (more claims) {
+		// Some issuers send groups and email addresses only from their UserInfo endpoint.
+		if subject == "" || s.provider.UserInfoEndpoint() == "" {
+			return more
+		}
+		if info, err := s.provider.UserInfo(ctx, oauth2.StaticTokenSource(tokens)); err != nil || info.Subject != subject || info.Claims(&more.all) != nil {
+			a.log.WarnContext(ctx, "the OIDC issuer's UserInfo endpoint did not describe the user; continuing with the ID token alone", "issuer", s.name)
+		}
+		return more
 	})
-	if err != nil || len(c.identities) > 1 || s.provider.UserInfoEndpoint() == "" {
-		return c, err
-	}
-	// Some issuers list groups only at their UserInfo endpoint.
-	var more claims
-	if info, err := s.provider.UserInfo(ctx, oauth2.StaticTokenSource(tokens)); err != nil || info.Subject != subject || info.Claims(&more.all) != nil {
-		a.log.WarnContext(ctx, "the OIDC issuer's UserInfo endpoint did not describe the user; continuing without groups", "issuer", s.name)
-	}
-	groups, err := s.groups(more)
-	c.identities = append(c.identities, groups...)
-	return c, err
 }
