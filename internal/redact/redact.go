@@ -21,7 +21,9 @@ const (
 )
 
 var (
-	token      = regexp.MustCompile(`qbx_[0-9a-f]{16,}|eyJ[\w-]{8,}\.[\w-]{8,}\.[\w-]*`)
+	// The first two parts of a JWT encode JSON objects. The group matches an escape sequence whose last
+	// digit looks like the start of a JWT. It is kept, so that a log record stays valid.
+	token      = regexp.MustCompile(`qbx_[0-9a-f]{16,}|(?:(\\[xuU][0-9a-f]+e)|e)yJ[\w-]{8,}\.e[wy][\w-]{6,}\.[\w-]*`)
 	userinfo   = regexp.MustCompile(`://[^/]*:.*@`)
 	urlInText  = regexp.MustCompile(`\w://[^\s"\\]*[?@][^\s"\\]*[^\s"\\:;,.)]`)
 	scheme     = regexp.MustCompile(`^[\w+.-]+://`)
@@ -42,7 +44,7 @@ func hasToken(text string) bool {
 // user information and query of a URL.
 func Text(text string) string {
 	if hasToken(text) {
-		text = token.ReplaceAllString(text, mask)
+		text = token.ReplaceAllString(text, "${1}"+mask)
 	}
 	if !strings.Contains(text, "://") {
 		return text

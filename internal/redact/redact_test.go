@@ -76,3 +76,20 @@ func TestA12WriterMasksQuotedInputAndKeepsJSONValid(t *testing.T) {
 	require.Equal(t, `postgres://"u":***@db/q`, record["url"])
 	require.Equal(t, `open "postgres://\"u\":***@db/q"`, record["error"])
 }
+
+// A caller could otherwise make a log collector discard the audit records of its own actions.
+func TestA9MaskingKeepsEscapeSequencesWhole(t *testing.T) {
+	var s redact.Secrets
+	var out strings.Builder
+	const name = "\x1eyJhbGciOiJFUzI1NiJ9.eyJzdWIiOiJhIn0.c2ln" // a control character, whose escape ends with "e"
+	slog.New(slog.NewJSONHandler(s.Writer(&out), nil)).Info("audit", "queue", name)
+	assert.True(t, json.Valid([]byte(out.String())), out.String())
+	assert.Equal(t, `"\x1e***"`, redact.Text(fmt.Sprintf("%q", name)))
+}
+
+func TestDottedNamesAreNotMistakenForJWTs(t *testing.T) {
+	for _, name := range []string{"surveyJobResults.production.high", "journeyJobScheduler.europe-west1.dead"} {
+		assert.False(t, redact.HasCredential(name), name)
+		assert.Equal(t, name, redact.Text(name))
+	}
+}
