@@ -128,8 +128,12 @@ func classify(subject string, err error) error {
 	if errors.Is(err, nats.ErrPermissionViolation) {
 		err = nats.ErrPermissionViolation // without the rendered subject (A12)
 	}
+	api, refused := errors.AsType[*jetstream.APIError](err)
+	if refused {
+		err = withoutQuotes(*api)
+	}
 	err = fmt.Errorf("subject %q: %w", subject, err)
-	switch api, refused := errors.AsType[*jetstream.APIError](err); {
+	switch {
 	case errors.Is(err, nats.ErrMaxPayload), refused && (api.ErrorCode == codeMessageTooLarge || api.ErrorCode == codeHeadersTooLarge):
 		return &relay.SendError{Err: err, DeadCode: relay.CodeTooLarge}
 	case errors.Is(err, nats.ErrBadHeaderMsg):
@@ -141,6 +145,18 @@ func classify(subject string, err error) error {
 	default:
 		return err
 	}
+}
+
+// withoutQuotes keeps the description of e only if it is a known fixed text. Any subscriber of the
+// subject can reply with an error, and may quote the message in it (A12).
+func withoutQuotes(e jetstream.APIError) error {
+	switch e.Description {
+	case "maximum messages exceeded", "maximum messages per subject exceeded", "maximum bytes exceeded", "insufficient resources",
+		"resource limits exceeded for account", "message size exceeds maximum allowed", "header size exceeds maximum allowed of 64k":
+	default:
+		e.Description = "(hidden; look up err_code in the JetStream documentation)"
+	}
+	return &e
 }
 
 // connection is a NATS connection shared by a sender's concurrent Send calls.
