@@ -12,6 +12,7 @@ import (
 	"github.com/dustin/go-humanize/english"
 
 	"github.com/queuebox/queuebox/internal/config"
+	"github.com/queuebox/queuebox/server/authn"
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/backends"
 )
@@ -71,7 +72,7 @@ func (c *doctorCmd) checkFiles(a *app) (found []storage.Finding) {
 	if runtime.GOOS == "windows" {
 		return nil // file modes do not describe its permissions
 	}
-	paths := []string{c.StorageFile, c.ListenURLFile, c.AuthFile, c.TLSKey}
+	paths := append(authn.SecretFiles(c.AuthFile), c.StorageFile, c.ListenURLFile, c.AuthFile, c.TLSKey)
 	if file := backends.File(c.Storage); file != "" {
 		paths = append(paths, file, file+"-wal", file+"-shm")
 	}

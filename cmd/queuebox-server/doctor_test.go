@@ -41,7 +41,12 @@ func TestA12DoctorWarnsAboutReadableFiles(t *testing.T) {
 	writeConfig(t, "url", "sqlite://q.db")
 	writeConfig(t, "key.pem", "key")
 	writeConfig(t, "bearer", "secret")
-	writeConfig(t, "config.yaml", `{storage-file: url, tls-key: key.pem,
+	require.NoError(t, os.Mkdir("auth", 0o700))
+	writeConfig(t, "auth/token", "secret")
+	writeConfig(t, "auth/client", "secret")
+	writeConfig(t, "auth/auth.yaml", `{principals: {}, issuers: {i: {url: "https://i", token-file: token,
+  console: {url: "https://c", client-id: c, client-secret-file: client}}}}`)
+	writeConfig(t, "config.yaml", `{storage-file: url, tls-key: key.pem, auth-file: auth/auth.yaml,
   destinations: {d: {http: {url: "https://h/", proxy: "http://u:hunter2@p", auth: {bearer: {file: bearer}}}}}}`)
 	command := func(name string) string {
 		code, output := runCommand(nil, name, "--config=config.yaml")
@@ -50,7 +55,7 @@ func TestA12DoctorWarnsAboutReadableFiles(t *testing.T) {
 	}
 	command("migrate")
 	require.Regexp(t, `ok +files`, command("doctor"))
-	for _, file := range []string{"q.db", "url", "key.pem", "bearer", "config.yaml"} {
+	for _, file := range []string{"q.db", "url", "key.pem", "bearer", "config.yaml", "auth/token", "auth/client"} {
 		require.NoError(t, os.Chmod(file, 0o644))
 		require.Regexp(t, `warning +files +`+file+` has mode 0644.*\n.*chmod o= `+file, command("doctor"))
 	}

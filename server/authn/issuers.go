@@ -78,9 +78,7 @@ type issuer struct {
 func newIssuer(cfg *Config, name string, e issuerEntry) (*issuer, error) {
 	i := &issuer{issuerEntry: e, name: name, written: e}
 	for _, path := range []*string{&i.KeyFile, &i.CAFile, &i.TokenFile, &i.Console.SecretFile} {
-		if *path != "" && !filepath.IsAbs(*path) {
-			*path = filepath.Join(filepath.Dir(cfg.AuthFile), *path)
-		}
+		*path = resolvePath(cfg.AuthFile, *path)
 	}
 	if i.Kubernetes {
 		if err := i.useCluster(); err != nil {
@@ -99,6 +97,25 @@ func newIssuer(cfg *Config, name string, e issuerEntry) (*issuer, error) {
 	i.signers = fingerprints(keys)
 	i.allowFetch(keys)
 	return i, cmp.Or(caErr, tokenErr, secretErr, keyErr)
+}
+
+// resolvePath makes a relative path in the auth file start in that file's directory.
+func resolvePath(authFile, path string) string {
+	if path == "" || filepath.IsAbs(path) {
+		return path
+	}
+	return filepath.Join(filepath.Dir(authFile), path)
+}
+
+// SecretFiles returns the paths of the secrets that an auth file names, or nil if it is unusable.
+func SecretFiles(authFile string) (paths []string) {
+	data, readErr := os.ReadFile(authFile)
+	if f, _, err := parse(data); readErr == nil && err == nil {
+		for _, e := range f.Issuers {
+			paths = append(paths, resolvePath(authFile, e.TokenFile), resolvePath(authFile, e.Console.SecretFile))
+		}
+	}
+	return slices.DeleteFunc(paths, func(path string) bool { return path == "" })
 }
 
 // useCluster fills in the settings that a pod can find by itself.
