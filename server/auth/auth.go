@@ -143,7 +143,8 @@ type Principal struct {
 }
 
 // Unrestricted returns a principal that has the admin role on all queues and no limits. It is
-// intended for in-process callers.
+// intended for in-process callers. Put the name in parentheses, as in "(relay)", so that no
+// authenticated caller can have the same name and share its resources.
 func Unrestricted(name string) *Principal {
 	return &Principal{Name: name, Grants: []Grant{{Admin, "*"}}, Limits: Limits{Unlimited, Unlimited, Unlimited, Unlimited, Unlimited}}
 }

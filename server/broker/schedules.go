@@ -66,7 +66,7 @@ type Schedules struct {
 }
 
 func newSchedules(b *Broker) *Schedules {
-	s := &Schedules{env: b.env, broker: b, caller: Caller{Principal: auth.Unrestricted("schedules")}, failureLog: rate.Sometimes{Interval: 10 * time.Second}}
+	s := &Schedules{env: b.env, broker: b, caller: Caller{Principal: auth.Unrestricted("(schedules)")}, failureLog: rate.Sometimes{Interval: 10 * time.Second}}
 	s.runner = s.newRunner()
 	s.SetFileSchedules(nil)
 	s.metrics.observe("queuebox_stored_schedules_failing", "Stored schedules whose latest tick this replica could not enqueue.", nil, func() int {

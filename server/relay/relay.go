@@ -63,7 +63,7 @@ type Relay struct {
 // New returns a Relay without querying the database. A nil Config has no stages.
 func New(c *Config, opts Options) (*Relay, error) {
 	r := &Relay{
-		Options: opts, caller: broker.Caller{Principal: auth.Unrestricted("relay"), UnlimitedFollowUps: true},
+		Options: opts, caller: broker.Caller{Principal: auth.Unrestricted("(relay)"), UnlimitedFollowUps: true},
 		now: time.Now, //nolint:forbidigo // measures intervals only
 	}
 	if c == nil {

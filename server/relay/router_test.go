@@ -10,6 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/queuebox/queuebox/server/auth"
 	"github.com/queuebox/queuebox/server/broker"
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/test/testutil/faults"
@@ -165,5 +166,13 @@ func TestRT2CopyKeepsItsGroup(t *testing.T) {
 	withRelay(t, `routers: {in: {routes: [{to: [a]}]}}`, func(t *testing.T, r *replica) {
 		r.add("in", broker.NewMessage{GroupKey: "tenant"})
 		require.Equal(t, "tenant", r.messages("a")[0].GroupKey)
+	})
+}
+
+func TestA15RelaySharesNoLimitWithAPrincipalNamedRelay(t *testing.T) {
+	withRelay(t, fanOut, func(t *testing.T, r *replica) {
+		tenant := &auth.Principal{Name: "relay", Grants: []auth.Grant{{Role: auth.Worker, Pattern: "a"}}, Limits: auth.Limits{Waiters: 1}}
+		_, err := r.Broker.Claim(t.Context(), broker.Caller{Principal: tenant}, broker.ClaimRequest{Queue: "a", MaxMessages: 1, Wait: time.Second})
+		require.NoError(t, err, "the router's waiting claim counted toward the tenant's limit")
 	})
 }

@@ -48,7 +48,7 @@ type queueKey struct {
 
 // New returns a Monitor with empty caches.
 func New(b *broker.Broker) *Monitor {
-	p := auth.Unrestricted("console")
+	p := auth.Unrestricted("(console)")
 	p.Grants[0].Role = auth.Observer
 	m := &Monitor{broker: b, self: broker.Caller{Principal: p}, loads: make(chan struct{}, maxLoads)}
 	now := time.Now //nolint:forbidigo // measures intervals only; never compared with a stored time
