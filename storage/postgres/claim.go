@@ -239,7 +239,15 @@ func (s *Store) claimSingly(ctx context.Context, p storage.ClaimParams, todo []i
 func (s *Store) replayOrClaim(ctx context.Context, p storage.ClaimParams, i int, out *storage.ClaimResult) error {
 	call := p.Calls[i]
 	for range 3 {
-		outcome, now, found, err := s.replay(ctx, p.QueueID, call)
+		var (
+			outcome storage.ClaimOutcome
+			now     time.Time
+			found   bool
+		)
+		err := p.Alone(func() (err error) {
+			outcome, now, found, err = s.replay(ctx, p.QueueID, call)
+			return err
+		})
 		if err != nil {
 			return err
 		}
@@ -274,14 +282,14 @@ func (s *Store) claimOnce(ctx context.Context, p storage.ClaimParams, todo []int
 			return out, known, err
 		}
 		g := segmentsOf(p.ScanFrom)
-		err = s.write(ctx, "claim: requeue", step{
+		requeue := step{
 			sql: s.sql["claim_requeue"], args: []any{p.QueueID, int64(core.RequeueWindow), g.highest, g.lowest, g.from, g.position},
 			scan: scanEach(func() { requeued = out.requeued }, func(r pgx.Rows) error {
 				requeued = append(requeued, 0)
 				return r.Scan(&requeued[len(requeued)-1])
 			}),
-		})
-		if err != nil {
+		}
+		if err := p.Alone(func() error { return s.write(ctx, "claim: requeue", requeue) }); err != nil {
 			return out, known, err
 		}
 	}

@@ -47,3 +47,21 @@ func TestC10PartialFailureLeavesNothingLeased(t *testing.T) {
 	require.Equal(t, storage.ClaimServed, r.Calls[1].Status)
 	require.Len(t, r.Calls[1].Messages, 2)
 }
+
+// A worker can repeat a claim id at will, so a replay must not take a reserved connection.
+func TestA15ReplayPassesTheGate(t *testing.T) {
+	s := newDatabase(t, false).store
+	q := queue(t, s, "replayed")
+	enqueue(t, s, q.ID, 1)
+	p := storage.ClaimParams{QueueID: q.ID, Calls: []storage.ClaimCall{{Max: 1, Lease: time.Hour, WorkerID: "w", ClaimID: storage.ClaimID{1}}}}
+	_, err := s.Claim(t.Context(), p)
+	require.NoError(t, err)
+	gated := 0
+	p.Gate = func(work func() error) error {
+		gated++
+		return work()
+	}
+	_, err = s.Claim(t.Context(), p)
+	require.NoError(t, err)
+	require.Equal(t, 3, gated, "the fast statement, the general one and the replay")
+}
