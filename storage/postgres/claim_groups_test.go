@@ -58,3 +58,34 @@ func TestClaimGroups(t *testing.T) {
 		require.Zero(t, time.Since(began))
 	})
 }
+
+// Shared statements bypass the broker's gate, so slow ones must not be able to fill the pool.
+func TestA15SlowClaimGroupsUseFewConnections(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var (
+			groups claimGroups
+			wg     sync.WaitGroup
+			finish = make(chan struct{})
+			errs   = make(chan error, 10)
+		)
+		full := func(func() error) error { return storage.ErrUnavailable }
+		for id := range int64(cap(errs)) {
+			c := &readyClaim{params: storage.ClaimParams{QueueID: id, Gate: full}, request: &claimRequest{}}
+			wg.Go(func() {
+				errs <- groups.do(c, func(...*readyClaim) error {
+					<-finish
+					return nil
+				})
+			})
+			<-time.After(3 * maxGroupWait)
+		}
+		<-time.After(time.Second)
+		gated := len(errs)
+		close(finish)
+		wg.Wait()
+		require.Equal(t, cap(errs)-2, gated)
+		for range gated {
+			require.ErrorIs(t, <-errs, storage.ErrUnavailable)
+		}
+	})
+}

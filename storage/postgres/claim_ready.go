@@ -20,6 +20,9 @@ const (
 	// batch's statement to finish, so that a slow scan of one queue does not hold up later claims
 	// on other queues.
 	maxGroupWait = 10 * time.Millisecond
+	// Shared statements pass no gate (A15), so at most maxRunningGroups run at once. If a group has
+	// waited maxSlotWait for one of them to end, its claims run alone.
+	maxRunningGroups, maxSlotWait = 2, 100 * time.Millisecond
 	// maxGroupBytes limits the total encoded size of the messages that one shared claim statement
 	// leases, because all of them stay in memory until the statement ends. Each claim in the group
 	// gets an equal share.
@@ -44,6 +47,8 @@ type claimGroup struct {
 	messages int
 	done     chan struct{} // closed when the statement has finished and err is set
 	err      error
+	// dissolved is set instead of err if the statement did not run.
+	dissolved bool
 }
 
 // claimGroups combines concurrent claims into shared statements. Claims that arrive while a
@@ -52,13 +57,19 @@ type claimGroups struct {
 	mu   sync.Mutex
 	open *claimGroup     // the group that accepts claims, if any
 	last <-chan struct{} // the done channel of the group that started most recently
+	// running is a semaphore for maxRunningGroups.
+	running chan struct{}
 }
 
 // do adds c to a group of claims and waits for the group's statement. The goroutine that adds the
 // first claim calls run for the whole group. If the group is full or already has a claim on the
-// same queue, do calls run for c alone.
+// same queue, or too many statements are running, do calls run for c alone.
 func (gs *claimGroups) do(c *readyClaim, run func(...*readyClaim) error) error {
+	alone := func() error { return c.params.Alone(func() error { return run(c) }) }
 	gs.mu.Lock()
+	if gs.running == nil {
+		gs.running = make(chan struct{}, maxRunningGroups)
+	}
 	g, previous := gs.open, gs.last
 	if g == nil {
 		g = &claimGroup{done: make(chan struct{})}
@@ -68,15 +79,21 @@ func (gs *claimGroups) do(c *readyClaim, run func(...*readyClaim) error) error {
 	first, wanted := len(g.claims) == 0, len(c.request.callOf)
 	if !first && (g.messages+wanted > maxGroupMessages || slices.ContainsFunc(g.claims, sameQueue)) {
 		gs.mu.Unlock()
-		return c.params.Alone(func() error { return run(c) })
+		return alone()
 	}
 	g.claims, g.messages = append(g.claims, c), g.messages+wanted
 	gs.mu.Unlock()
-	if !first {
-		<-g.done
-		return g.err
+	if first {
+		gs.lead(g, previous, run)
 	}
+	if <-g.done; g.dissolved {
+		return alone()
+	}
+	return g.err
+}
 
+// lead waits for g's turn, and then runs its statement or dissolves it.
+func (gs *claimGroups) lead(g *claimGroup, previous <-chan struct{}, run func(...*readyClaim) error) {
 	defer close(g.done)
 	if previous != nil {
 		select {
@@ -84,12 +101,19 @@ func (gs *claimGroups) do(c *readyClaim, run func(...*readyClaim) error) error {
 		case <-time.After(maxGroupWait):
 		}
 	}
+	select {
+	case gs.running <- struct{}{}:
+		defer func() { <-gs.running }()
+	case <-time.After(maxSlotWait):
+		g.dissolved = true
+	}
 	gs.mu.Lock()
 	gs.open, gs.last = nil, g.done
 	gs.mu.Unlock()
-	g.err = storage.ErrOutcomeUnknown // if run panics, the group's other claims get this error
-	g.err = run(g.claims...)
-	return g.err
+	if !g.dissolved {
+		g.err = storage.ErrOutcomeUnknown // if run panics, the group's other claims get this error
+		g.err = run(g.claims...)
+	}
 }
 
 // claimReady tries the fast claim statement, claim_ready. If served is false and err is nil,
