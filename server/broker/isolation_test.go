@@ -17,6 +17,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoregistry"
 
 	_ "github.com/queuebox/queuebox/gen/queuebox/v1" // registers the services
+	"github.com/queuebox/queuebox/server/broker/internal/gate"
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/intercept"
 	"github.com/queuebox/queuebox/storage/postgres"
@@ -321,4 +322,23 @@ func TestA15SmallPostgresPool(t *testing.T) {
 	h.eventually("a scan holds a connection", func() bool { return blocked() > 0 })
 	h.requireOtherWorks(NewMessage{Queue: "b"})
 	require.Equal(t, 1, blocked())
+}
+
+// A principal could otherwise fill its share of connections to keep a new queue from being counted.
+func TestA17RecordingACreatorNeedsNoneOfItsShare(t *testing.T) {
+	charged := make(chan string, 1)
+	h := newHarness(t, func(c *Config) {
+		c.MaxQueues = 10
+		c.Store = intercept.Wrap(c.Store, func(ctx context.Context, method string, call func() error) error {
+			if method == "PutRecord" {
+				select {
+				case charged <- gate.From(ctx).Owner():
+				default:
+				}
+			}
+			return call()
+		})
+	})
+	require.NoError(t, h.send(h.principal("a", "producer:a"), "a", 1))
+	require.Empty(t, <-charged)
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/queuebox/queuebox/internal/share"
 	"github.com/queuebox/queuebox/server/auth"
 	"github.com/queuebox/queuebox/server/broker/internal/counts"
+	"github.com/queuebox/queuebox/server/broker/internal/gate"
 	"github.com/queuebox/queuebox/storage"
 )
 
@@ -175,7 +176,8 @@ func (e *env) createQueue(ctx context.Context, c *Caller, name string, s storage
 	}
 	u.held.Add(1)
 	// The queue exists, so the record gets its own time limit, and its failure is not the request's.
-	call, cancel := e.statement(ctx)
+	// It uses none of the principal's connections, or the principal could make it fail.
+	call, cancel := e.statement(gate.With(ctx, gate.User{}))
 	defer cancel()
 	record := storage.PutRecordParams{Kind: creatorKind, Name: creatorRecord(c.Principal.Name, q.ID), Body: []byte(c.Principal.Name), IfVersion: storage.AnyVersion}
 	if err := e.cfg.Store.PutRecord(call, record); err != nil {
