@@ -143,6 +143,15 @@ func (p *Pool) dequeue(owner string, elem *list.Element) {
 	}
 }
 
+// rank orders waiting owners. Beside other owners, Everyone stands for work that serves them all,
+// which must not go last because some of it is still running.
+func (p *Pool) rank(owner string) int64 {
+	if owner == Everyone {
+		return 0
+	}
+	return p.held[owner]
+}
+
 // grant serves waiters until none fits. Of owners that hold the same, the smaller request goes
 // first. The random order of map iteration breaks the remaining ties.
 func (p *Pool) grant() {
@@ -151,7 +160,7 @@ func (p *Pool) grant() {
 		var nextOwner string
 		for owner, queue := range p.waiting {
 			first := queue.Front()
-			if n := first.Value.(*waiter).n; p.fits(owner, n) && (next == nil || cmp.Or(cmp.Compare(p.held[owner], p.held[nextOwner]), cmp.Compare(n, next.Value.(*waiter).n)) < 0) {
+			if n := first.Value.(*waiter).n; p.fits(owner, n) && (next == nil || cmp.Or(cmp.Compare(p.rank(owner), p.rank(nextOwner)), cmp.Compare(n, next.Value.(*waiter).n)) < 0) {
 				next, nextOwner = first, owner
 			}
 		}

@@ -90,6 +90,8 @@ func (g *Gate) Do(ctx context.Context, method string, call func() error) error {
 	switch method {
 	case "Ready", "Now", "Listen", "Notify", "Claim": // Claim passes ClaimAlone if it needs its own connection
 		return call()
+	case "Maintain": // runs short statements and sleeps between them
+		return call()
 	case "Enqueue", "Renew", "Settle", "Cancel", "Revoke", "PutRecord", "Ingest":
 		if g.singleWriter { // concurrent writes share one connection and one commit
 			return call()

@@ -105,3 +105,36 @@ func TestAbandonedScanDoesNotRun(t *testing.T) {
 	require.ErrorIs(t, g.Do(ctx, "ListMessages", succeed), storage.ErrUnavailable)
 	require.NoError(t, g.Do(ctx, "QueueStats", succeed), "other callers may wait for the count")
 }
+
+// Maintain can run for an hour, and sleeps between its statements.
+func TestMaintainLeavesASmallPoolToEnqueues(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g := newGate(2)
+		fill(t.Context(), g, "Maintain")
+		require.NoError(t, g.Do(as(t.Context(), "a", General), "Enqueue", succeed))
+	})
+}
+
+func TestA15LongScanDoesNotPutSharedBatchesLast(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g, ctx := newGate(10), t.Context()
+		fill(as(ctx, "a", Scan), g, "ListMessages")
+		var claims atomic.Int64
+		for i := range 20 {
+			go func() {
+				for range 1000 {
+					_ = g.Do(as(ctx, fmt.Sprint(i), General), ClaimAlone, func() error {
+						claims.Add(1)
+						<-time.After(time.Millisecond)
+						return nil
+					})
+				}
+			}()
+		}
+		synctest.Wait()
+		require.NoError(t, g.Do(ctx, "Enqueue", succeed))
+		waitedFor := claims.Load()
+		<-time.After(time.Minute) // lets the claims end
+		require.Less(t, waitedFor, int64(1000))
+	})
+}
