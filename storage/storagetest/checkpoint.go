@@ -117,7 +117,8 @@ func (e *env) claimCheckpoint(t *testing.T, data string) storage.Claimed {
 }
 
 func checkpointDelivered(t *testing.T, e *env) {
-	ref := e.enqueueOne(t, maxAttempts(10))
+	attributes := map[string]string{"kind": "import"}
+	ref := e.enqueueOne(t, maxAttempts(10), func(m *storage.NewMessage) { m.Attributes = attributes })
 	data := bytes.Repeat([]byte{0, 0xff, '\\', '"'}, storage.MaxCheckpointBytes/4)
 	progress := "𝄞'\"\\" + strings.Repeat("p", storage.MaxProgressBytes-7)
 	e.saveCheckpoint(t, e.claimCheckpoint(t, ""), storage.Checkpoint{Data: data, HasData: true, Progress: progress, HasProgress: true})
@@ -126,6 +127,7 @@ func checkpointDelivered(t *testing.T, e *env) {
 	e.settleWith(t, e.claimCheckpoint(t, string(data)), storage.ActionRetry, saved("retried", 0))
 	e.settleWith(t, e.claimCheckpoint(t, "retried"), storage.ActionRelease, saved("1234", 0))
 	e.requireCheckpoint(t, ref, "1234", "1234")
+	require.Equal(t, "1234", string(e.list(t, storage.ListMessagesParams{Attributes: attributes, Limit: 1, Payload: true})[0].Checkpoint))
 	for range 2 { // the second call is a replay
 		claimed := e.claimWithID(t, "worker", claimID(1), 1).Messages
 		require.Len(t, claimed, 1)

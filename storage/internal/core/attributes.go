@@ -51,7 +51,7 @@ func ListByAttributes(ctx context.Context, s storage.Inspector, p storage.ListMe
 			if err != nil {
 				return storage.ListMessagesResult{}, err
 			}
-			m.Payload, m.Result = full.Payload, full.Result
+			m.Payload, m.Result, m.Checkpoint = full.Payload, full.Result, full.Checkpoint
 		}
 		out.Messages = append(out.Messages, m)
 	}
