@@ -27,7 +27,7 @@ const endedInterval = time.Second
 func (s *Server) closeEnded(ctx context.Context) {
 	for retry.Sleep(ctx, endedInterval) == nil {
 		s.limiter.CloseEnded()
-		s.http.CloseEnded()
+		s.http.CloseEnded() //nolint:contextcheck // concerns clients' requests, not ctx
 	}
 }
 

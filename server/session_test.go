@@ -195,9 +195,9 @@ func (s *site) authorize(next string, changes jwtClaims) (string, *http.Cookie) 
 }
 
 // singleSignOn returns replica b's response to the callback.
-func (s *site) singleSignOn(next string, changes jwtClaims) consolePage {
+func (s *site) singleSignOn(changes jwtClaims) consolePage {
 	s.t.Helper()
-	callback, cookie := s.authorize(next, changes)
+	callback, cookie := s.authorize("/", changes)
 	return s.b.browse(callback, cookie, nil)
 }
 
@@ -240,7 +240,7 @@ func TestA19SessionWorksOnEveryReplicaUntilSignOut(t *testing.T) {
 
 func TestA19AutomaticRefreshDoesNotKeepASessionAlive(t *testing.T) {
 	s := newSite(t)
-	watched, used := s.paste(s.token), s.singleSignOn("/", nil).session()
+	watched, used := s.paste(s.token), s.singleSignOn(nil).session()
 	for _, want := range []int{http.StatusOK, http.StatusUnauthorized} {
 		sessionClockShift.Add(int64(40 * time.Minute))
 		require.Equal(t, want, s.b.browse("/system?done=refresh", watched, nil).status)
@@ -250,7 +250,7 @@ func TestA19AutomaticRefreshDoesNotKeepASessionAlive(t *testing.T) {
 
 func TestA19SessionsFollowTheAuthFile(t *testing.T) {
 	s := newSite(t)
-	byToken, byJWT, bySSO := s.paste(s.token), s.paste(s.sign(jwtClaims{"aud": "api"})), s.singleSignOn("/", nil).session()
+	byToken, byJWT, bySSO := s.paste(s.token), s.paste(s.sign(jwtClaims{"aud": "api"})), s.singleSignOn(nil).session()
 	shows := func(cookie *http.Cookie, text string) {
 		t.Helper()
 		s.b.eventually(text, func() bool { return strings.Contains(s.b.browse("/system", cookie, nil).text, text) })
@@ -286,8 +286,8 @@ func TestA19SingleSignOn(t *testing.T) {
 	})
 	t.Run("takes missing groups from the UserInfo endpoint", func(t *testing.T) {
 		s.userInfo.Store(jwtClaims{"sub": "bob", "groups": []string{"sre"}})
-		require.NotNil(t, s.singleSignOn("/", jwtClaims{"sub": "bob", "groups": nil}).session())
-		s.requireRefused(s.singleSignOn("/", jwtClaims{"groups": nil}), http.StatusUnauthorized, "no grants")
+		require.NotNil(t, s.singleSignOn(jwtClaims{"sub": "bob", "groups": nil}).session())
+		s.requireRefused(s.singleSignOn(jwtClaims{"groups": nil}), http.StatusUnauthorized, "no grants")
 	})
 
 	writes := s.store.Calls(faults.PutRecord)
@@ -303,14 +303,14 @@ func TestA19SingleSignOn(t *testing.T) {
 	})
 	t.Run("refuses an unsuitable ID token", func(*testing.T) {
 		for _, changes := range []jwtClaims{{"nonce": "x"}, {"nonce": nil}, {"aud": "api"}, {"azp": "other"}} {
-			s.requireRefused(s.singleSignOn("/", changes), http.StatusUnauthorized, "another client or sign-in")
+			s.requireRefused(s.singleSignOn(changes), http.StatusUnauthorized, "another client or sign-in")
 		}
-		s.requireRefused(s.singleSignOn("/", jwtClaims{"exp": 1}), http.StatusUnauthorized, "expired")
-		s.requireRefused(s.singleSignOn("/", jwtClaims{"iss": "https://evil.example"}), http.StatusUnauthorized, "unknown issuer")
+		s.requireRefused(s.singleSignOn(jwtClaims{"exp": 1}), http.StatusUnauthorized, "expired")
+		s.requireRefused(s.singleSignOn(jwtClaims{"iss": "https://evil.example"}), http.StatusUnauthorized, "unknown issuer")
 	})
 	t.Run("explains a failure", func(*testing.T) {
-		s.requireRefused(s.singleSignOn("/", jwtClaims{"groups": "dev"}), http.StatusUnauthorized, `subjects: {corp: ["ann"]}, or one of your groups ["dev"]`)
-		s.requireRefused(s.singleSignOn("/", jwtClaims{"groups": nil}), http.StatusUnauthorized, `sent no "groups" claim, so check console.scopes`)
+		s.requireRefused(s.singleSignOn(jwtClaims{"groups": "dev"}), http.StatusUnauthorized, `subjects: {corp: ["ann"]}, or one of your groups ["dev"]`)
+		s.requireRefused(s.singleSignOn(jwtClaims{"groups": nil}), http.StatusUnauthorized, `sent no "groups" claim, so check console.scopes`)
 		callback, attempt := s.authorize("/", nil)
 		for code, advice := range map[string]string{
 			"access_denied": "denied access", "invalid_client": "console.client-secret-file", "invalid_scope": "console.scopes",
@@ -333,16 +333,16 @@ func TestA19SingleSignOnTakesAMissingSubjectClaimFromUserInfo(t *testing.T) {
 		})
 	}
 	s.userInfo.Store(jwtClaims{"sub": "ann", "email": "ann@q.example", "email_verified": true})
-	require.Contains(t, s.a.browse("/system", s.singleSignOn("/", nil).session(), nil).text, ">corp:ann@q.example<")
-	own := s.singleSignOn("/", jwtClaims{"email": "own@q.example", "email_verified": true}).session()
+	require.Contains(t, s.a.browse("/system", s.singleSignOn(nil).session(), nil).text, ">corp:ann@q.example<")
+	own := s.singleSignOn(jwtClaims{"email": "own@q.example", "email_verified": true}).session()
 	require.Contains(t, s.a.browse("/system", own, nil).text, ">corp:own@q.example<")
-	s.requireRefused(s.singleSignOn("/", jwtClaims{"email": "own@q.example"}), http.StatusUnauthorized, "unverified")
-	s.requireRefused(s.singleSignOn("/", jwtClaims{"sub": "bob"}), http.StatusUnauthorized, `no "email" claim; request a scope`)
+	s.requireRefused(s.singleSignOn(jwtClaims{"email": "own@q.example"}), http.StatusUnauthorized, "unverified")
+	s.requireRefused(s.singleSignOn(jwtClaims{"sub": "bob"}), http.StatusUnauthorized, `no "email" claim; request a scope`)
 
 	s.userInfo.Store(jwtClaims{"sub": "ann", "email": "ann@q.example"})
-	s.requireRefused(s.singleSignOn("/", jwtClaims{"email_verified": true}), http.StatusUnauthorized, "unverified")
+	s.requireRefused(s.singleSignOn(jwtClaims{"email_verified": true}), http.StatusUnauthorized, "unverified")
 	s.userInfo.Store(jwtClaims{"email": "ann@q.example", "email_verified": true})
-	s.requireRefused(s.singleSignOn("/", jwtClaims{"sub": nil}), http.StatusUnauthorized, `no "email" claim`)
+	s.requireRefused(s.singleSignOn(jwtClaims{"sub": nil}), http.StatusUnauthorized, `no "email" claim`)
 }
 
 func TestConsoleExampleUsesHTTPSBehindAProxy(t *testing.T) {

@@ -120,8 +120,9 @@ func (h neighbors) refusals(name, limit string) int {
 	return h.value(series)
 }
 
-func (h neighbors) requireNamed(name, limit string) {
+func (h neighbors) requireNamed(limit string) {
 	h.t.Helper()
+	const name = "hostile"
 	h.eventually(name+" is named for "+limit, func() bool {
 		return h.refusals(name, limit) > 0 && slices.ContainsFunc(strings.Split(h.log.String(), "\n"), func(line string) bool {
 			return strings.Contains(line, "outcome=limited principal="+name) && strings.Contains(line, limit)
@@ -138,7 +139,7 @@ func (h neighbors) requireWaits(limit string, call func(context.Context)) {
 		require.Error(h.t, ctx.Err(), "the call did not wait")
 		cancel()
 	}
-	h.requireNamed("hostile", limit)
+	h.requireNamed(limit)
 }
 
 func (h neighbors) callHTTP(method, path, body string) func(context.Context) {
@@ -188,7 +189,7 @@ func TestA15StalledUploadsLeaveRoomForOthers(t *testing.T) {
 
 	h.stallUpload("accomplice") // now the memory is full, so the older upload must go
 	h.requireOtherServed()
-	h.requireNamed("hostile", "request_bytes")
+	h.requireNamed("request_bytes")
 }
 
 func TestA15LargeRequestsNeedGrantsAndRate(t *testing.T) {
@@ -228,7 +229,7 @@ func TestA15BusyConnectionsLeaveRoomForOthers(t *testing.T) {
 	}
 	h.eventually("the claims wait", func() bool { return h.server.Broker().WaitingClaims() == 2*limit })
 	h.requireOtherServed()
-	h.requireNamed("hostile", "connections")
+	h.requireNamed("connections")
 	require.Equal(t, 2, h.refusals("hostile", "connections"))
 
 	// The other principal's idle connections are not closed for the one that has most.
@@ -255,7 +256,7 @@ func TestA15UnreadDownloadsCloseOnlyTheirOwner(t *testing.T) {
 	for range 7 {
 		download("hostile", id)
 	}
-	h.requireNamed("hostile", "buffer_bytes")
+	h.requireNamed("buffer_bytes")
 	n, err := io.Copy(io.Discard, oldest)
 	require.NoError(t, err)
 	require.EqualValues(t, size, n)
@@ -270,7 +271,7 @@ func TestA15SlowReaderDelaysOnlyItsOwnClaims(t *testing.T) {
 	require.Zero(t, h.refusals("hostile", "buffer_bytes"), "a claim that waited would have closed the reader")
 	_, err := h.Claim(h.as("hostile"), &queueboxv1.ClaimRequest{Queue: "hostile"})
 	require.NoError(t, err)
-	h.requireNamed("hostile", "buffer_bytes")
+	h.requireNamed("buffer_bytes")
 }
 
 func TestA15PayloadReadsLeaveRoomForOthers(t *testing.T) {

@@ -57,7 +57,7 @@ func (c *Codec) Marshal(v any) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	return c.keys[c.current].Seal([]byte(c.current+":"), nil, plain, []byte(c.current)), nil
+	return c.keys[c.current].Seal([]byte(c.current+":"), nil, plain, []byte(c.current)), nil //nolint:gosec // NewGCMWithRandomNonce generates the nonce
 }
 
 // Unmarshal implements [queuebox.Codec]. The server stores its errors, so they quote no plaintext.

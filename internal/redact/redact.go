@@ -127,7 +127,7 @@ func (s *Secrets) replace(text, masked string) {
 func (s *Secrets) Text(text string) string {
 	s.mu.Lock()
 	if s.replacer == nil {
-		var pairs []string
+		pairs := make([]string, 0, 2*len(s.masks))
 		// Try longer texts first, because one may start with another.
 		for _, from := range slices.SortedFunc(maps.Keys(s.masks), func(a, b string) int { return cmp.Compare(len(b), len(a)) }) {
 			pairs = append(pairs, from, s.masks[from])

@@ -200,7 +200,7 @@ func (a *Authenticator) runIssuers(ctx context.Context) {
 		}
 		for _, i := range issuers {
 			if running[i] == nil {
-				issuerCtx, stop := context.WithCancel(ctx) //nolint:gosec // stop is called above
+				issuerCtx, stop := context.WithCancel(ctx)
 				running[i] = stop
 				wg.Go(func() { i.run(issuerCtx, a.log, func(signers []digest) { a.update(func() { i.signers = signers }) }) })
 			}

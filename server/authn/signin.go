@@ -71,7 +71,7 @@ type Provider struct {
 	Origin string
 }
 
-// CallbackPath, followed by the name of a [Provider], is the path of the console's redirect URI.
+// CallbackPath is the path of the console's redirect URI, up to the name of a [Provider].
 // Each issuer has its own, so that one cannot obtain another's authorization code (RFC 9700, 4.4).
 const CallbackPath = "/sign-in/callback/"
 

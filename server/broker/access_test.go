@@ -284,9 +284,8 @@ func TestA5OperatorRetriesRefusedMessagesButCannotDiscardThem(t *testing.T) {
 // The test covers every field of auth.Limits, so that WhoAmI cannot omit a new one.
 func TestA20WhoAmIReportsTheLimitsInEffect(t *testing.T) {
 	all := func(n int) (l auth.Limits) {
-		v := reflect.ValueOf(&l).Elem()
-		for i := range v.NumField() {
-			v.Field(i).Set(reflect.ValueOf(n).Convert(v.Field(i).Type()))
+		for _, field := range reflect.ValueOf(&l).Elem().Fields() {
+			field.Set(reflect.ValueOf(n).Convert(field.Type()))
 		}
 		return l
 	}

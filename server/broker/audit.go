@@ -128,8 +128,7 @@ func (a *auditLog) write(ctx context.Context, p *auth.Principal, action, queue, 
 	}
 	var args []any
 	for _, field := range [][2]string{
-		{"action", action}, {"outcome", outcome}, {"principal", principal}, {"queue", queue}, {"peer", peer}, {"request_id", requestID},
-		{"credential", credential},
+		{"action", action}, {"outcome", outcome}, {"principal", principal}, {"queue", queue}, {"peer", peer}, {"request_id", requestID}, {"credential", credential},
 	} {
 		if field[1] != "" {
 			args = append(args, field[0], auditText(field[1]))

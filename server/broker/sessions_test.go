@@ -60,7 +60,7 @@ func (h *harness) resumes(id string, active bool) bool {
 	h.t.Helper()
 	_, err := h.ResumeSession(h.t.Context(), id, active, resolveName)
 	if err != nil {
-		requireReason(h.t, err, ReasonUnauthenticated)
+		_ = requireReason(h.t, err, ReasonUnauthenticated)
 	}
 	return err == nil
 }

@@ -286,7 +286,7 @@ destinations:
 		{"enqueue", admin, "--payload", body},
 		{"enqueue", storageURL, "--payload", body},
 		{"messages", "get", "http", admin},
-		{"enqueue", "q", "--atribute", "a=" + attribute},
+		{"enqueue", "q", "--attribuet", "a=" + attribute},
 	} {
 		out, code := Run(t, []string{"QUEUEBOX_SERVER=" + s.Addr, "QUEUEBOX_TOKEN=" + admin}, args...)
 		require.NotZero(t, code, out)

@@ -45,7 +45,7 @@ const (
 	CauseBufferBytes     Cause = "max_buffer_bytes"
 	CauseConnections     Cause = "max_client_connections"
 	CauseShutdown        Cause = "shutdown"
-	CauseCredential      Cause = "credential_ended"
+	CauseCredential      Cause = "credential_ended" //nolint:gosec // a label
 )
 
 // Owner is the authenticated caller of an RPC.
@@ -239,7 +239,7 @@ func (l *Limiter) enforce(b *budget) {
 // MaxConnections, it closes a connection of the owner that has most, which may be c.
 func (l *Limiter) promote(c *conn, owner string) {
 	if now := l.cfg.Now(); len(l.authenticated.conns) >= l.cfg.MaxConnections {
-		holdings := []share.Holding[*conn]{{Item: c, Owner: owner, Size: 1}}
+		holdings := append(make([]share.Holding[*conn], 0, 1+len(l.authenticated.conns)), share.Holding[*conn]{Item: c, Owner: owner, Size: 1})
 		for other := range l.authenticated.conns {
 			rank := share.ConnectionRank(other.idle(), now.Sub(other.lastData).Seconds())
 			holdings = append(holdings, share.Holding[*conn]{Item: other, Owner: other.owner, Size: 1, Rank: rank})

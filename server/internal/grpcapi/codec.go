@@ -140,7 +140,7 @@ func decodeUnary(rpc string, next grpc.MethodHandler, admit admitFunc, shared *s
 				return nil // the authentication interceptor or the handler below fails the RPC
 			}
 			if f.err = limits.BeginUnary(ctx, func() error { return shared.policy.Precheck(ctx, principalOf(ctx), rpc) }); f.err != nil {
-				return nil //nolint:nilerr // the handler below fails the RPC
+				return nil // the handler below fails the RPC
 			}
 			defer limits.EndUnary()
 			if err := dec(&f); err != nil {

@@ -29,7 +29,7 @@ const ActionClose = "CloseConnection"
 const (
 	LimitConnections = "connections"
 	LimitBuffers     = "buffer_bytes"
-	LimitCredential  = "credential_ended"
+	LimitCredential  = "credential_ended" //nolint:gosec // a label
 )
 
 // Policy is the part of [broker.Broker] that decides who may hold memory and records refusals.

@@ -41,7 +41,7 @@ func (s *Listener) GuardHost(addr net.Addr, h http.Handler) http.Handler {
 			h.ServeHTTP(w, r)
 			return
 		}
-		warn.Do(func() {
+		warn.Do(func() { //nolint:contextcheck // runs at once, with the request's context
 			s.cfg.Logger.WarnContext(r.Context(), "refused a request", "listen", addr.String(), "error", err.Message)
 		})
 		http.Error(w, err.Message, http.StatusForbidden)

@@ -51,7 +51,7 @@ func (l *limiter) acceptWebhook(ctx context.Context, nc net.Conn) context.Contex
 	defer l.mu.Unlock()
 	ctx = l.add(ctx, l.admitted, nc)
 	if len(l.admitted) > l.cfg.MaxConnections {
-		l.shed(share.Victim(l.holdings(func(c *conn) (int64, bool) { return 1, c.handling })).Item, grpcapi.LimitConnections) //nolint:contextcheck // ctx belongs to another client
+		l.shed(share.Victim(l.holdings(func(c *conn) (int64, bool) { return 1, c.handling })).Item, grpcapi.LimitConnections)
 	}
 	return ctx
 }

@@ -76,18 +76,18 @@ func TestA15StalledBodiesHoldOnlyTheirShare(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const largest = 3 << 20
 		l, refused := testLimiter(8 << 20)
-		reserve := func(name string, n int64) (*body, error) {
+		reserve := func(name string, n int64) error {
 			b := &body{ctx: begin(t, l, &auth.Principal{Name: name}), limits: l, announced: n}
-			return b, b.reserve()
+			return b.reserve()
 		}
-		_, err := reserve("hostile", largest)
+		err := reserve("hostile", largest)
 		require.NoError(t, err)
-		_, err = reserve("hostile", freeBytes+1)
+		err = reserve("hostile", freeBytes+1)
 		require.Equal(t, broker.ReasonPrincipalLimit, broker.AsError(err).Reason)
 		require.Equal(t, "hostile request_bytes", <-refused)
 
 		began := time.Now()
-		_, err = reserve("other", largest)
+		err = reserve("other", largest)
 		require.NoError(t, err)
 		require.Zero(t, time.Since(began))
 		require.Empty(t, refused)
