@@ -176,7 +176,7 @@ func (h neighbors) leaveUnreadAs(name string, n int64) {
 	}
 }
 
-func TestA15StalledUploadsLeaveRoomForOthers(t *testing.T) {
+func TestA15A16StalledUploadsLeaveRoomForOthers(t *testing.T) {
 	t.Parallel()
 	h := serveNeighbors(t)
 	h.stallUpload("hostile")

@@ -147,7 +147,7 @@ func (h *tenants) list(ctx context.Context, c Caller, _ int) error {
 	return err
 }
 
-func TestA15ScansLeaveConnectionsForOthers(t *testing.T) {
+func TestA15A16ScansLeaveConnectionsForOthers(t *testing.T) {
 	h := newTenants(t)
 	require.NoError(t, errorOf(h.EnqueueOne(t.Context(), h.a, NewMessage{Queue: "a"})))
 	await := h.block(faults.ListMessages, 1)
