@@ -612,7 +612,7 @@ describe("console", { concurrency: 3 }, () => {
     const port = await listen(t, http.createServer((_, response) => response.writeHead(502).end("<img src=x onerror=alert(1)>")));
     const s = await Server.start({ config: {
       routers: { events: { routes: [{ to: ["billing"] }] } },
-      destinations: { billing: { http: { url: `http://127.0.0.1:${port}/`, "allow-networks": ["127.0.0.0/8"] } } },
+      destinations: { billing: { http: { url: `http://127.0.0.1:${port}/`, "allow-networks": ["127.0.0.0/8"], "quote-response": true } } },
       schedules: { nightly: { queue: "reports", cron: "0 3 * * *", "time-zone": "Europe/Berlin" } },
     } });
     await s.call("Producer/BatchEnqueue", { requests: Array(20).fill({ queue: "events" }) });
