@@ -2,8 +2,8 @@ package broker
 
 import (
 	"context"
-	"fmt"
 	"maps"
+	"strconv"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -71,7 +71,8 @@ func (c *cache[K, V]) fetch(ctx context.Context, key K) (V, error) {
 	}
 	c.mu.Unlock()
 	u := gate.From(ctx)
-	done := flights.DoChan(fmt.Sprintf("%d %s", u.Class, u.Owner()), func() (_ any, err error) {
+	// Package fmt would double the goroutine stack size of a waiting claim request.
+	done := flights.DoChan(strconv.Itoa(int(u.Class))+" "+u.Owner(), func() (_ any, err error) {
 		defer func() {
 			c.mu.Lock()
 			defer c.mu.Unlock()

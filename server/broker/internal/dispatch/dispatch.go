@@ -277,33 +277,22 @@ func New(cfg Config) *Dispatcher {
 // unchanged. If ctx is done before the result is ready, Claim returns context.Cause(ctx) and undoes
 // any claims that it made (C15).
 func (d *Dispatcher) Claim(ctx context.Context, req Request) (Result, error) {
-	now := d.cfg.Now()
-	until := now.Add(min(req.Wait, d.cfg.MaxWait))
-	deadline, hasDeadline := ctx.Deadline()
-	if hasDeadline {
-		last := deadline.Add(-MinDeadline)
-		if last.Before(now) {
-			return Result{Empty: DeadlineTooShort}, nil
-		}
-		if last.Before(until) {
-			until = last
-		}
+	w := d.newWaiter(ctx, &req)
+	if w == nil {
+		return Result{Empty: DeadlineTooShort}, nil
 	}
-	w := &waiter{req: req, user: gate.From(ctx).Unreserved(), since: now, until: until, result: make(chan reply, 1)}
-	if hasDeadline {
-		w.deadline = deadline
-	}
+	wait := w.until.Sub(w.since)
 	if !d.take(ctx, d.slots) {
 		return Result{}, ErrTooManyWaiters
 	}
 	defer d.slots.Release(w.user.Owner(), 1)
-	q, entered := d.enter(w, until.After(now)) //nolint:contextcheck // the poller outlives the caller
+	q, entered := d.enter(w, wait > 0) //nolint:contextcheck // the poller outlives the caller
 	if !entered {
 		return Result{Empty: Draining}, nil
 	}
 	defer d.waiters.Add(-1)
 
-	timer := time.NewTimer(until.Sub(now))
+	timer := time.NewTimer(wait)
 	defer timer.Stop()
 	for {
 		select {
@@ -322,6 +311,23 @@ func (d *Dispatcher) Claim(ctx context.Context, req Request) (Result, error) {
 			return Result{}, context.Cause(ctx)
 		}
 	}
+}
+
+// newWaiter returns nil if ctx's deadline leaves no time for a claim. It is separate from Claim to
+// keep the goroutine stack of a waiting request small; see TestMemoryOfWaitersAndStreams.
+func (d *Dispatcher) newWaiter(ctx context.Context, req *Request) *waiter {
+	now := d.cfg.Now()
+	w := &waiter{req: *req, user: gate.From(ctx).Unreserved(), since: now, until: now.Add(min(req.Wait, d.cfg.MaxWait)), result: make(chan reply, 1)}
+	if deadline, ok := ctx.Deadline(); ok {
+		last := deadline.Add(-MinDeadline)
+		if last.Before(now) {
+			return nil
+		}
+		if w.deadline = deadline; last.Before(w.until) {
+			w.until = last
+		}
+	}
+	return w
 }
 
 // enter adds w to its queue's list of waiters. This happens before the database is queried for w,
