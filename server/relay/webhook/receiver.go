@@ -142,6 +142,9 @@ func (r *receiver) event(h http.Header, body []byte) *relay.Event {
 	}
 	delete(e.Headers, strings.ToLower(r.scheme.header))
 
+	if r.scheme.topic != nil {
+		e.Topic = r.scheme.topic(h, body)
+	}
 	if r.scheme.deliveryID != nil {
 		e.DeliveryID = r.scheme.deliveryID(h, body)
 	}

@@ -44,6 +44,8 @@ type scheme struct {
 	// deliveryID, if set, extracts the id that the sender assigned to a verified request. The relay
 	// uses that id to detect duplicates (IN5).
 	deliveryID func(h http.Header, body []byte) string
+	// topic, if set, extracts the event's type.
+	topic func(h http.Header, body []byte) string
 }
 
 func parseScheme(s *relay.Section, v *verifySpec) (scheme, error) {
@@ -69,7 +71,7 @@ func parseScheme(s *relay.Section, v *verifySpec) (scheme, error) {
 		}}, err
 	case "github":
 		github, err := hmacScheme(s, &verifySpec{Secrets: v.Secrets, Header: "X-Hub-Signature-256", Prefix: "sha256="})
-		github.deliveryID = fromHeader("X-GitHub-Delivery")
+		github.deliveryID, github.topic = fromHeader("X-GitHub-Delivery"), fromHeader("X-GitHub-Event")
 		return github, err
 	case "stripe":
 		return stripeScheme(v.Secrets, time.Now), nil //nolint:forbidigo // compared only with the sender's clock
