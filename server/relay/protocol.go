@@ -43,13 +43,17 @@ type Sender interface {
 type Delivery struct {
 	// ID is the same for every attempt of a message, including after a redrive.
 	ID string
-	// Key is the message's ordering key, if any.
-	Key         string
-	Body        []byte
-	ContentType string
+	// Key is the key with which the message arrived from Kafka, which need not be text, or else its
+	// ordering key.
+	Key  string
+	Body []byte
+	// ContentEncoding names the compression of Body, such as "gzip".
+	ContentType, ContentEncoding string
+	// EmptyKey and Tombstone are as in [Event].
+	EmptyKey, Tombstone bool
 	// Headers combines the relay's own headers, the configured headers and the allowed
-	// attributes. Credentials, signatures and the content type are not included. A Sender may
-	// modify the map.
+	// attributes. Credentials, signatures and the content's type and encoding are not included. A
+	// Sender may modify the map.
 	Headers map[string]string
 	// Input is the message as it was before the destination's transform. A Sender uses it to render
 	// templates.
@@ -124,11 +128,15 @@ type Event struct {
 	ContentType string
 	// Headers has lowercase names. A Receiver MUST omit the header, if any, with which it
 	// authenticated the event. The relay itself removes Authorization, Proxy-Authorization and
-	// Cookie.
+	// Cookie. "content-encoding" names the compression of Body. Values need not be text.
 	Headers map[string]string
 	// Topic and Key become the message's topic and ordering key, unless the source configures
 	// expressions for them. If Headers has the CloudEvents attribute "type", it overrides Topic.
+	// Key need not be text.
 	Topic, Key string
+	// EmptyKey reports that Key is empty rather than absent. Tombstone reports that Body is absent
+	// rather than empty. Only Kafka makes these distinctions.
+	EmptyKey, Tombstone bool
 	// DeliveryID and BrokerID identify the event for deduplication. The relay takes the idempotency
 	// key from the first of these that is present: DeliveryID, the pair of CloudEvents attributes
 	// "source" and "id", or BrokerID. The source's idempotency-key option overrides all three.
