@@ -108,9 +108,8 @@ const (
 	QueueCause_QUEUE_CAUSE_RATE_LIMIT QueueCause = 12
 	// The queue has reached max_messages, so enqueues fail.
 	QueueCause_QUEUE_CAUSE_QUEUE_FULL QueueCause = 13
-	// The server is configured to forward the queue's messages to a webhook or message broker. The
-	// replica that serves this call has suspended forwarding, because the destination failed
-	// repeatedly or responded with a Retry-After header.
+	// The server forwards the queue's messages to a webhook or message broker, and that destination
+	// keeps failing or has asked the server to wait.
 	QueueCause_QUEUE_CAUSE_DESTINATION_FAILING QueueCause = 14
 	// The server refused messages that applications committed for this queue, which may not exist.
 	// See ListRefusedMessages.
@@ -119,6 +118,30 @@ const (
 	QueueCause_QUEUE_CAUSE_GROUP_LIMIT QueueCause = 16
 	// A message with after_group is waiting for that group's members.
 	QueueCause_QUEUE_CAUSE_WAITING_FOR_GROUP QueueCause = 17
+	// A large share of the recent attempts failed.
+	QueueCause_QUEUE_CAUSE_HIGH_FAILURE_RATE QueueCause = 18
+	// Messages keep being dead-lettered.
+	QueueCause_QUEUE_CAUSE_DEAD_LETTERS_GROWING QueueCause = 19
+	// Messages have arrived faster than they finished for several minutes.
+	QueueCause_QUEUE_CAUSE_BACKLOG_GROWING QueueCause = 20
+	// Workers keep losing their claims, because leases expire or streams break.
+	QueueCause_QUEUE_CAUSE_WORKER_CRASH_LOOPING QueueCause = 21
+	// A source that feeds the queue cannot read from its message broker.
+	QueueCause_QUEUE_CAUSE_SOURCE_DISCONNECTED QueueCause = 22
+	// A message broker deleted events before the queue's source had read them.
+	QueueCause_QUEUE_CAUSE_SOURCE_SKIPPED_DATA QueueCause = 23
+	// A source that feeds the queue keeps rejecting events.
+	QueueCause_QUEUE_CAUSE_SOURCE_REJECTING QueueCause = 24
+	// A replica could not reload a file, and still uses the previous version.
+	QueueCause_QUEUE_CAUSE_RELOAD_FAILED QueueCause = 25
+	// A schedule did not enqueue a message that was due.
+	QueueCause_QUEUE_CAUSE_SCHEDULE_MISSED QueueCause = 26
+	// A source, router or destination is configured but is not running.
+	QueueCause_QUEUE_CAUSE_STAGE_DISABLED QueueCause = 27
+	// A replica's configuration differs from the queue's settings or from another replica's.
+	QueueCause_QUEUE_CAUSE_CONFIG_MISMATCH QueueCause = 28
+	// The server could not read all that a diagnosis needs, so it may have missed a problem.
+	QueueCause_QUEUE_CAUSE_DIAGNOSIS_INCOMPLETE QueueCause = 29
 )
 
 // Enum value maps for QueueCause.
@@ -142,6 +165,18 @@ var (
 		15: "QUEUE_CAUSE_REFUSED_MESSAGES",
 		16: "QUEUE_CAUSE_GROUP_LIMIT",
 		17: "QUEUE_CAUSE_WAITING_FOR_GROUP",
+		18: "QUEUE_CAUSE_HIGH_FAILURE_RATE",
+		19: "QUEUE_CAUSE_DEAD_LETTERS_GROWING",
+		20: "QUEUE_CAUSE_BACKLOG_GROWING",
+		21: "QUEUE_CAUSE_WORKER_CRASH_LOOPING",
+		22: "QUEUE_CAUSE_SOURCE_DISCONNECTED",
+		23: "QUEUE_CAUSE_SOURCE_SKIPPED_DATA",
+		24: "QUEUE_CAUSE_SOURCE_REJECTING",
+		25: "QUEUE_CAUSE_RELOAD_FAILED",
+		26: "QUEUE_CAUSE_SCHEDULE_MISSED",
+		27: "QUEUE_CAUSE_STAGE_DISABLED",
+		28: "QUEUE_CAUSE_CONFIG_MISMATCH",
+		29: "QUEUE_CAUSE_DIAGNOSIS_INCOMPLETE",
 	}
 	QueueCause_value = map[string]int32{
 		"QUEUE_CAUSE_UNSPECIFIED":            0,
@@ -162,6 +197,18 @@ var (
 		"QUEUE_CAUSE_REFUSED_MESSAGES":       15,
 		"QUEUE_CAUSE_GROUP_LIMIT":            16,
 		"QUEUE_CAUSE_WAITING_FOR_GROUP":      17,
+		"QUEUE_CAUSE_HIGH_FAILURE_RATE":      18,
+		"QUEUE_CAUSE_DEAD_LETTERS_GROWING":   19,
+		"QUEUE_CAUSE_BACKLOG_GROWING":        20,
+		"QUEUE_CAUSE_WORKER_CRASH_LOOPING":   21,
+		"QUEUE_CAUSE_SOURCE_DISCONNECTED":    22,
+		"QUEUE_CAUSE_SOURCE_SKIPPED_DATA":    23,
+		"QUEUE_CAUSE_SOURCE_REJECTING":       24,
+		"QUEUE_CAUSE_RELOAD_FAILED":          25,
+		"QUEUE_CAUSE_SCHEDULE_MISSED":        26,
+		"QUEUE_CAUSE_STAGE_DISABLED":         27,
+		"QUEUE_CAUSE_CONFIG_MISMATCH":        28,
+		"QUEUE_CAUSE_DIAGNOSIS_INCOMPLETE":   29,
 	}
 )
 
@@ -5756,7 +5803,7 @@ const file_queuebox_v1_admin_service_proto_rawDesc = "" +
 	"\fOrderingMode\x12\x1d\n" +
 	"\x19ORDERING_MODE_UNSPECIFIED\x10\x00\x12\x1b\n" +
 	"\x17ORDERING_MODE_SKIP_DEAD\x10\x01\x12\x1f\n" +
-	"\x1bORDERING_MODE_BLOCK_ON_DEAD\x10\x02*\xbc\x04\n" +
+	"\x1bORDERING_MODE_BLOCK_ON_DEAD\x10\x02*\xdf\a\n" +
 	"\n" +
 	"QueueCause\x12\x1b\n" +
 	"\x17QUEUE_CAUSE_UNSPECIFIED\x10\x00\x12\x17\n" +
@@ -5777,7 +5824,19 @@ const file_queuebox_v1_admin_service_proto_rawDesc = "" +
 	"\x1fQUEUE_CAUSE_DESTINATION_FAILING\x10\x0e\x12 \n" +
 	"\x1cQUEUE_CAUSE_REFUSED_MESSAGES\x10\x0f\x12\x1b\n" +
 	"\x17QUEUE_CAUSE_GROUP_LIMIT\x10\x10\x12!\n" +
-	"\x1dQUEUE_CAUSE_WAITING_FOR_GROUP\x10\x11*f\n" +
+	"\x1dQUEUE_CAUSE_WAITING_FOR_GROUP\x10\x11\x12!\n" +
+	"\x1dQUEUE_CAUSE_HIGH_FAILURE_RATE\x10\x12\x12$\n" +
+	" QUEUE_CAUSE_DEAD_LETTERS_GROWING\x10\x13\x12\x1f\n" +
+	"\x1bQUEUE_CAUSE_BACKLOG_GROWING\x10\x14\x12$\n" +
+	" QUEUE_CAUSE_WORKER_CRASH_LOOPING\x10\x15\x12#\n" +
+	"\x1fQUEUE_CAUSE_SOURCE_DISCONNECTED\x10\x16\x12#\n" +
+	"\x1fQUEUE_CAUSE_SOURCE_SKIPPED_DATA\x10\x17\x12 \n" +
+	"\x1cQUEUE_CAUSE_SOURCE_REJECTING\x10\x18\x12\x1d\n" +
+	"\x19QUEUE_CAUSE_RELOAD_FAILED\x10\x19\x12\x1f\n" +
+	"\x1bQUEUE_CAUSE_SCHEDULE_MISSED\x10\x1a\x12\x1e\n" +
+	"\x1aQUEUE_CAUSE_STAGE_DISABLED\x10\x1b\x12\x1f\n" +
+	"\x1bQUEUE_CAUSE_CONFIG_MISMATCH\x10\x1c\x12$\n" +
+	" QUEUE_CAUSE_DIAGNOSIS_INCOMPLETE\x10\x1d*f\n" +
 	"\x0eScheduleMissed\x12\x1f\n" +
 	"\x1bSCHEDULE_MISSED_UNSPECIFIED\x10\x00\x12\x1a\n" +
 	"\x16SCHEDULE_MISSED_LATEST\x10\x01\x12\x17\n" +

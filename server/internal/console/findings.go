@@ -69,13 +69,40 @@ func describe(queue string, f *broker.QueueFinding) (string, []action) {
 	// Revoke the claim only if the worker named in the finding still holds it. Another worker may
 	// have claimed the message by the time the user confirms.
 	revoke := bulk("Revoke claim", "revoke", "worker", f.WorkerID)
+	relay := []action{{Label: "View relay", URL: "/relay"}}
+	dead := action{Label: "View dead letters", URL: link("/dead-letters", "queue", queue)}
+	workers := action{Label: "View workers", URL: link("/workers", "queue", queue)}
 	switch f.Cause {
+	case broker.CauseHighFailureRate:
+		return "Failing", []action{{Label: "View messages", URL: link("/messages", "queue", queue)}, dead}
+	case broker.CauseDeadLettersGrowing:
+		return "Dead letters growing", []action{dead}
+	case broker.CauseBacklogGrowing:
+		return "Backlog growing", []action{workers}
+	case broker.CauseWorkerCrashLooping:
+		return "Worker keeps crashing", []action{workers}
+	case broker.CauseSourceDisconnected:
+		return "Source disconnected", relay
+	case broker.CauseSourceSkippedData:
+		return "Source skipped data", relay
+	case broker.CauseSourceRejecting:
+		return "Source rejects events", relay
+	case broker.CauseStageDisabled:
+		return "Stage disabled", relay
+	case broker.CauseConfigMismatch:
+		return "Configuration differs", relay
+	case broker.CauseReloadFailed:
+		return "Reload failed", nil
+	case broker.CauseScheduleMissed:
+		return "Schedule missed", []action{{Label: "View schedules", URL: "/schedules"}}
+	case broker.CauseDiagnosisIncomplete:
+		return "Health unknown", nil
 	case broker.CausePaused:
 		return "Paused", []action{{"Resume queue", link("/queue/resume", "queue", queue), true, auth.Operator}}
 	case broker.CauseNoWorkers:
 		return "No workers", []action{{Label: "See which queues have workers", URL: "/workers"}}
 	case broker.CauseWorkersBusy:
-		return "Workers busy", []action{{Label: "View workers", URL: link("/workers", "queue", queue)}}
+		return "Workers busy", []action{workers}
 	case broker.CauseLongRunning:
 		return "Long-running message", []action{revoke, message, setting("Limit attempt duration", "max_attempt_duration_ms")}
 	case broker.CauseKeyBlockedByRunning:
@@ -95,7 +122,7 @@ func describe(queue string, f *broker.QueueFinding) (string, []action) {
 		return "Group limit reached", []action{setting("Raise the limit", "max_in_flight_per_group")}
 	case broker.CauseWaitingForGroup:
 		if f.Problem {
-			return "Callback held by a group", []action{{Label: "View dead letters", URL: link("/dead-letters", "queue", queue)}}
+			return "Callback held by a group", []action{dead}
 		}
 		return "Waiting for a group", nil
 	case broker.CauseQueueFull:
