@@ -54,7 +54,7 @@ func inboxID(m *storage.Message) string {
 func originalKey(m *storage.Message) string { return cmp.Or(m.Metadata[keyMetadata], m.IdempotencyKey) }
 
 func inputOf(m *storage.Message) *expr.Input {
-	return &expr.Input{Raw: m.Payload, Attributes: m.Attributes, Topic: m.Attributes[topicAttribute], Key: m.OrderingKey}
+	return &expr.Input{Raw: m.Payload, ContentType: m.ContentType, Attributes: m.Attributes, Topic: m.Attributes[topicAttribute], Key: m.OrderingKey}
 }
 
 // prepare builds the delivery of a message. On failure, the DeadCode of the error is the reason

@@ -344,7 +344,7 @@ func (s *Source) convert(e *Event, needsKey bool, countTransformFailure func()) 
 	headers := maps.Clone(e.Headers)
 	maps.DeleteFunc(headers, func(name, _ string) bool { return isCredential(name) })
 	cloudEvent := func(attribute string) string { return headers[strings.ToLower(s.protocol.CloudEventsPrefix)+attribute] }
-	in := &expr.Input{Raw: e.Body, Attributes: map[string]string{}, Headers: headers, Topic: cmp.Or(cloudEvent("type"), e.Topic), Key: e.Key}
+	in := &expr.Input{Raw: e.Body, ContentType: e.ContentType, Attributes: map[string]string{}, Headers: headers, Topic: cmp.Or(cloudEvent("type"), e.Topic), Key: e.Key}
 	for _, name := range s.keepHeaders {
 		if value, ok := headers[name]; ok {
 			in.Attributes[name] = value

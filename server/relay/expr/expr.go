@@ -22,10 +22,12 @@ const costLimit = 1_000_000
 
 // Input holds the variables of an expression. It is not safe for concurrent use.
 type Input struct {
-	// Raw is the payload. The variable "body" is its JSON value, which is parsed on first use.
-	Raw        []byte
-	Attributes map[string]string
-	Topic, Key string
+	// Raw is the payload. The variable "body" is its JSON value or its form fields, which are parsed
+	// on first use.
+	Raw         []byte
+	ContentType string
+	Attributes  map[string]string
+	Topic, Key  string
 	// Headers holds an incoming event's headers, with lowercase names. Only the expressions that are
 	// configured on a source can read it.
 	Headers map[string]string
@@ -42,7 +44,7 @@ func (a activation) ResolveName(name string) (any, bool) {
 	switch name {
 	case "body":
 		if a.body == nil {
-			a.body = parseBody(a.Raw)
+			a.body = parsePayload(a.Raw, a.ContentType)
 		}
 		return a.body, true
 	case "raw":
