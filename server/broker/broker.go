@@ -24,6 +24,7 @@ import (
 	"github.com/queuebox/queuebox/server/broker/internal/batch"
 	"github.com/queuebox/queuebox/server/broker/internal/counts"
 	"github.com/queuebox/queuebox/server/broker/internal/dispatch"
+	"github.com/queuebox/queuebox/server/broker/internal/fault"
 	"github.com/queuebox/queuebox/server/broker/internal/lease"
 	"github.com/queuebox/queuebox/server/broker/internal/maintenance"
 	"github.com/queuebox/queuebox/server/broker/internal/presence"
@@ -109,13 +110,11 @@ type env struct {
 	dispatch  *dispatch.Dispatcher
 	leases    *lease.Table
 	workers   *presence.Exchange
+	faults    *fault.Table[QueueCause]
 	finishes  waitTable
 	creations creations
 	guard     *storeGuard
-	// destinationOutage describes why a queue's messages cannot be delivered to an external system,
-	// such as a webhook. It is nil until [Broker.ReportOutages] sets it.
-	destinationOutage func(queue string) string
-	retention         atomic.Pointer[map[string]RetentionNeed]
+	retention atomic.Pointer[map[string]RetentionNeed]
 	// draining is closed by Drain.
 	draining  chan struct{}
 	drainOnce sync.Once
@@ -142,6 +141,7 @@ func New(cfg Config) (*Broker, error) {
 	guard.gate.Refuse = b.refuseConnection
 	e.life, b.stop = context.WithCancel(context.Background())
 	e.workers = presence.NewExchange(store, cfg.Replica, now)
+	e.faults = fault.NewTable[QueueCause](store, cfg.Replica, now)
 	e.catalog = newCatalog(e, store)
 	e.creations.usage = newCache(now, catalogTTL, statementTimeout, e.countCreated)
 	e.limits = &principalLimits{defaults: cfg.PrincipalLimits, now: now, byName: map[string]*usage{}}
@@ -196,6 +196,7 @@ func New(cfg Config) (*Broker, error) {
 	b.Inspector = &Inspector{
 		env: e, store: store, jobs: b.maintenance,
 		remoteWorkers: newCache(now, remoteWorkersTTL, statementTimeout, e.collectWorkers), groups: newGroupCache(e),
+		remoteFaults: newCache(now, time.Second, statementTimeout, e.faults.Read),
 	}
 	b.Operator = &Operator{env: e, store: store, producer: b.Producer, wakeIngest: b.maintenance.WakeClientTx}
 
@@ -221,6 +222,7 @@ func (b *Broker) Run(ctx context.Context) {
 	wg.Go(func() { b.env.dispatch.Run(ctx) })
 	wg.Go(func() { b.env.auditLog.run(ctx) })
 	wg.Go(func() { b.env.leases.Run(ctx) })
+	wg.Go(func() { b.env.faults.Run(ctx) })
 	wg.Go(func() { b.env.finishes.run(ctx, b.env) })
 	wg.Go(func() { b.maintenance.Run(ctx) })
 	wg.Go(func() { b.runner.Run(ctx, ctx) })

@@ -114,17 +114,14 @@ func (in *Inspector) ExplainQueue(ctx context.Context, c Caller, queue string) (
 	if err != nil {
 		return QueueExplanation{}, err
 	}
+	d.details = in.observesAll(&c)
 	return d.explain(), nil
 }
 
 // diagnose gathers the facts that explain why the messages of q are waiting, starting from the
-// given sample of messages. Where relevant, it adds the queue's workers, limits and size. If
-// QueueBox delivers the queue's messages to an external system, it also records any outage there.
+// given sample of messages. Where relevant, it adds the queue's workers, limits and size.
 func (in *Inspector) diagnose(ctx context.Context, q storage.Queue, sample *storage.QueueSample) (d *diagnosis, err error) {
 	d = &diagnosis{QueueSample: *sample, queue: q}
-	if in.destinationOutage != nil {
-		d.outage = in.destinationOutage(q.Name)
-	}
 	if d.Ready > 0 && !q.Paused {
 		err = in.readWorkersAndLimits(ctx, d)
 	}
@@ -136,6 +133,9 @@ func (in *Inspector) diagnose(ctx context.Context, q storage.Queue, sample *stor
 	}
 	if err == nil {
 		err = in.findRefused(ctx, d)
+	}
+	if err == nil {
+		err = in.findFaults(ctx, d)
 	}
 	return d, err
 }
@@ -173,8 +173,9 @@ type diagnosis struct {
 	workers                  []WorkerInfo
 	groups                   []Group
 	inFlightLimit, rateLimit bool
-	size                     int64        // unfinished messages; set only if the queue has MaxMessages
-	outage                   string       // why delivery to an external system is failing; see Broker.ReportOutages
+	size                     int64 // unfinished messages; set only if the queue has MaxMessages
+	faults                   []FaultReport
+	details                  bool         // the findings may include Fault.Detail
 	refused                  QueueFinding // set if the queue has refused messages
 
 	problems, notes []QueueFinding
@@ -186,13 +187,11 @@ func (d *diagnosis) explain() QueueExplanation {
 	if d.queue.Paused {
 		d.add(QueueFinding{Cause: CausePaused, Problem: true, Command: d.command("queues resume")}, "The queue is paused.")
 	}
-	if d.outage != "" {
-		d.add(QueueFinding{Cause: CauseDestinationFailing, Problem: true}, "%s", d.outage)
-	}
+	d.explainFaults(d.queue.Name)
 	d.explainAttempts()
 	// While an external destination such as a webhook is down, QueueBox stops claiming the messages
 	// bound for it. Skip explainBacklog then, because it would blame the workers.
-	if d.Ready > 0 && !d.queue.Paused && d.outage == "" {
+	if d.Ready > 0 && !d.queue.Paused && !d.hasFault(CauseDestinationFailing) {
 		d.explainBacklog()
 	}
 	d.explainKeys()
@@ -204,6 +203,7 @@ func (d *diagnosis) explain() QueueExplanation {
 	if d.refused.Problem {
 		d.problems = append(d.problems, d.refused)
 	}
+	d.explainFaults("")
 	if len(d.problems)+len(d.notes) == 0 {
 		d.explainNormal()
 	}

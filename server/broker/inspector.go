@@ -5,6 +5,7 @@ import (
 	"errors"
 	"time"
 
+	"github.com/queuebox/queuebox/server/broker/internal/fault"
 	"github.com/queuebox/queuebox/server/broker/internal/maintenance"
 	"github.com/queuebox/queuebox/server/broker/internal/presence"
 	"github.com/queuebox/queuebox/storage"
@@ -21,6 +22,7 @@ type Inspector struct {
 	jobs  *maintenance.Runner
 	// remoteWorkers caches the list of workers that use the other replicas.
 	remoteWorkers *cache[struct{}, presence.View]
+	remoteFaults  *cache[struct{}, []fault.Record[QueueCause]]
 	groups        *groupCache
 }
 

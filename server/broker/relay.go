@@ -30,14 +30,6 @@ func (m *metrics) claimLost(workerID string) {
 	}
 }
 
-// ReportOutages registers a function that ExplainQueue calls to learn whether the relay is failing
-// to deliver a queue's messages to an external system. describe returns the text of the
-// [CauseDestinationFailing] finding, or "" if there is no such failure. It must be safe for
-// concurrent use. Call ReportOutages before the broker serves requests.
-func (b *Broker) ReportOutages(describe func(queue string) string) {
-	b.env.destinationOutage = describe
-}
-
 // GaugeCounts returns the message counts that a Prometheus scrape would report, keyed by queue
 // name. It performs no authorization.
 func (b *Broker) GaugeCounts() map[string]storage.QueueStats {

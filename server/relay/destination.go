@@ -126,6 +126,7 @@ func (d *destination) handle(ctx context.Context, m *storage.Claimed, probe bool
 		return d.deadLetter(err.DeadCode, err)
 	}
 	failure := d.send(ctx, delivery)
+	defer d.reportOutage()
 	if failure == nil {
 		d.record(false, probe, 0)
 		return broker.Settlement{Action: storage.ActionComplete}

@@ -75,7 +75,6 @@ func New(c *Config, opts Options) (*Relay, error) {
 	if err := opts.Registry.Register(r.metrics); err != nil {
 		return nil, fmt.Errorf("register metrics: %w", err)
 	}
-	r.Broker.ReportOutages(r.describeOutage)
 	return r, nil
 }
 

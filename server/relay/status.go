@@ -2,7 +2,6 @@ package relay
 
 import (
 	"context"
-	"fmt"
 	"slices"
 	"time"
 
@@ -64,19 +63,6 @@ func (r *Relay) Status(ctx context.Context, c broker.Caller) ([]StageStatus, err
 		return nil, err
 	}
 	return r.status(observable), nil
-}
-
-// describeOutage describes why this replica has stopped sending a queue's messages to their
-// destination. It returns "" if sending is not suspended.
-func (r *Relay) describeOutage(queue string) string {
-	for _, s := range r.status(func(name string) bool { return name == queue }) {
-		if s.CircuitOpen || s.Wait > 0 {
-			// The error can contain a response body, so quote it and limit its length.
-			return fmt.Sprintf("This replica has suspended deliveries to %q and tries again in %v. Last error: %.200q",
-				s.Name, s.Wait.Round(time.Second), s.LastError)
-		}
-	}
-	return ""
 }
 
 func (r *Relay) status(observable func(queue string) bool) (all []StageStatus) {

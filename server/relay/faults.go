@@ -1,0 +1,32 @@
+package relay
+
+import (
+	"cmp"
+	"fmt"
+
+	"github.com/queuebox/queuebox/server/broker"
+)
+
+// subject identifies the stage in its faults.
+func (s *stage) subject() string { return string(s.kind) + " " + s.name }
+
+// raise reports a fault of the stage, by default for the stage's queue. The description must name
+// the stage, and may quote only errors that have passed through errorText.
+func (s *stage) raise(f broker.Fault) {
+	f.Subject, f.Queue = s.subject(), cmp.Or(f.Queue, s.queue)
+	s.relay.Broker.RaiseFault(f)
+}
+
+// clear ends the stage's fault with the given cause, if there is one.
+func (s *stage) clear(cause broker.QueueCause) { s.relay.Broker.ClearFault(cause, s.subject()) }
+
+// reportOutage keeps a fault raised while the destination's circuit is open.
+func (d *destination) reportOutage() {
+	f := d.lastFailure.Load()
+	if open, _ := d.state(); !open || f == nil {
+		d.clear(broker.CauseDestinationFailing)
+		return
+	}
+	// The error can contain a response body, so quote it and limit its length.
+	d.raise(broker.Fault{Cause: broker.CauseDestinationFailing, Description: fmt.Sprintf("Deliveries to %q are suspended. Last error: %.200q.", d.name, f.text)})
+}
