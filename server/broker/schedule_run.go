@@ -52,6 +52,9 @@ func NewFileSchedule(spec ScheduleSpec) (*FileSchedule, *ScheduleProblem) {
 // must be in name order.
 func (s *Schedules) SetFileSchedules(files []*FileSchedule) {
 	for _, f := range files {
+		if f.runner != nil {
+			continue // it keeps running
+		}
 		f.runner = schedule.NewRunner(schedule.Config{
 			Clock: s.readClock, Now: s.now, Count: f.Count,
 			Load: func(context.Context, []string) (map[string]*schedule.Definition, error) {
@@ -74,6 +77,11 @@ func (f *FileSchedule) Run(intake, work context.Context) { f.runner.Run(intake, 
 
 // SetError sets the error that the status of a schedule that is not running reports. It may be nil.
 func (f *FileSchedule) SetError(err error) { f.runner.SetErr(f.def.ID, err) }
+
+// WaitsForClock reports whether the schedule is suspended because the database clock moved backward.
+func (f *FileSchedule) WaitsForClock() bool {
+	return errors.Is(f.runner.Err(f.def.ID), schedule.ErrClock)
+}
 
 // Status describes the schedule without querying the database.
 func (f *FileSchedule) Status() Schedule { return describeSchedule(&f.def, f.runner, f.runner.Now()) }

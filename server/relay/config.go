@@ -3,6 +3,7 @@ package relay
 import (
 	"bytes"
 	"cmp"
+	"crypto/sha256"
 	"errors"
 	"fmt"
 	"io"
@@ -149,12 +150,15 @@ func (p *parser) sections(data []byte) (map[string][]*Section, error) {
 	return sections, nil
 }
 
-func parseEach[T any](c *Config, sections []*Section, parse func(*Config, *Section) (T, error)) (all []T, err error) {
+func parseEach[T runner](c *Config, sections []*Section, parse func(*Config, *Section) (T, error)) (all []T, err error) {
 	all = make([]T, len(sections))
 	for i, s := range sections {
+		s.parser.inputs = nil
 		if all[i], err = parse(c, s); err != nil {
 			return nil, err
 		}
+		slices.Sort(s.parser.inputs)
+		all[i].base().fingerprint = fmt.Sprintf("%x", sha256.Sum256(fmt.Append(nil, s.parser.inputs)))
 	}
 	return all, nil
 }

@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -99,13 +98,9 @@ func TestRL1Reload(t *testing.T) {
 		r.add("out", withPayloads("a")...)
 		require.Equal(t, []string{"old"}, r.bodies())
 
-		r.onSend(hang)
-		r.add("out", withPayloads("b")...)
-		r.onSend(nil)
 		require.NoError(t, r.Reload(t.Context(), r.mustParse(`destinations: {out: {mem: {}}}`)))
-		advance(time.Second)
-		require.Equal(t, []string{"old", "old", "b"}, r.bodies())
-		require.Equal(t, "1", r.deliveries()[2].Headers["X-Attempt"])
+		r.add("out", withPayloads("b")...)
+		require.Equal(t, []string{"old", "b"}, r.bodies())
 		require.Equal(t, 2, r.metric("outbox_messages_total", "out", "sent"))
 		require.Equal(t, 1, r.closed)
 	})

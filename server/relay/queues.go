@@ -150,18 +150,26 @@ func (plans queuePlans) prepare(ctx context.Context, r *Relay, name string) (sto
 	return q, nil
 }
 
+// prepareQueue is prepare with the latest settings, which a reload changes without a restart.
+func (s *stage) prepareQueue(ctx context.Context, name string) (storage.Queue, error) {
+	if latest := *s.relay.plans.Load(); latest[name] != nil {
+		return latest.prepare(ctx, s.relay, name)
+	}
+	return s.config.queues.prepare(ctx, s.relay, name) // a reload has removed the stage
+}
+
 // repairInterval is how often a disabled stage checks its queues.
 const repairInterval = 5 * time.Second
 
 // check creates the missing queues of a stage. It disables the stage if that fails or if the stage's
 // queue forgets idempotency keys too early (IN4, SC2), and otherwise enables it.
 func (s *stage) check(ctx context.Context) {
-	q, err := s.config.queues.prepare(ctx, s.relay, s.queue)
+	q, err := s.prepareQueue(ctx, s.queue)
 	if err == nil {
 		err = checkRetention(s.retention, s.queue, &q.QueueSettings, true)
 	}
 	for i := 0; i < len(s.otherQueues) && err == nil; i++ {
-		_, err = s.config.queues.prepare(ctx, s.relay, s.otherQueues[i])
+		_, err = s.prepareQueue(ctx, s.otherQueues[i])
 	}
 	var problem *broker.Error
 	if err != nil {
@@ -210,7 +218,7 @@ func (s *stage) withQueues(ctx context.Context, ms []broker.NewMessage, call fun
 	prepared := map[string]bool{}
 	for i := range ms {
 		if name := ms[i].Queue; !prepared[name] {
-			if _, err := s.config.queues.prepare(ctx, s.relay, name); err != nil {
+			if _, err := s.prepareQueue(ctx, name); err != nil {
 				s.failed(ctx, "cannot re-create a deleted queue", err)
 				return missing
 			}

@@ -40,7 +40,7 @@ type Options struct {
 	// QueueDefaults and MaxPayloadBytes must match the broker's configuration.
 	QueueDefaults   storage.QueueSettings
 	MaxPayloadBytes int64
-	// StopTimeout limits how long stages take to stop, on shutdown or reload.
+	// StopTimeout limits how long stages take to stop on shutdown.
 	StopTimeout time.Duration
 }
 
@@ -54,10 +54,13 @@ type Relay struct {
 
 	// config is the configuration in effect. It is never nil.
 	config atomic.Pointer[Config]
-	// mu serializes Start, Reload and Stop. stop ends the running stages; it is nil before Start and
-	// after Stop.
-	mu   sync.Mutex
-	stop func()
+	// plans holds the queues of config. A reload sets it first, to prepare the new stages.
+	plans atomic.Pointer[queuePlans]
+	// mu serializes Start, Reload and Stop. running holds the stages that have started and may not
+	// have finished, including those that a reload has retired.
+	mu      sync.Mutex
+	running []*stage
+	started bool
 }
 
 // New returns a Relay without querying the database. A nil Config has no stages.
@@ -78,11 +81,16 @@ func New(c *Config, opts Options) (*Relay, error) {
 	return r, nil
 }
 
-// attach connects the stages of c to the relay and the broker.
+// attach connects the new stages of c to the relay and the broker.
 func (r *Relay) attach(c *Config) {
+	// A stage can outlive c, so it must not keep the other stages of c in memory.
+	shared := &Config{queues: c.queues, redactor: c.redactor}
+	r.plans.Store(&shared.queues)
 	for _, s := range c.stages() {
-		s.base().attach(r, c)
-		s.initMetrics()
+		if s.base().relay == nil {
+			s.base().attach(r, shared)
+			s.initMetrics()
+		}
 	}
 	files := make([]*broker.FileSchedule, len(c.schedules))
 	for i, s := range c.schedules {
@@ -107,38 +115,31 @@ func (r *Relay) Start(ctx context.Context) error {
 	if err := c.queues.validate(r); err != nil {
 		return err
 	}
-	c.check(ctx)
-	r.stop = r.run(ctx, c)
+	r.started = true
+	r.apply(ctx, c)
 	return nil
 }
 
-// Reload stops the running stages as Stop does, and starts those of c. If it returns an error, the
-// previous configuration remains in effect.
+// Reload replaces the stages whose configuration has changed, and leaves the others running. A
+// replaced or removed stage finishes its messages in the background. If Reload returns an error,
+// nothing has changed.
 func (r *Relay) Reload(ctx context.Context, c *Config) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.stop == nil {
+	if !r.started {
 		return errors.New("the relay is not running")
 	}
 	if err := c.queues.validate(r); err != nil {
 		return err
 	}
+	old := r.config.Load()
+	keepUnchanged(c.sources, old.sources)
+	keepUnchanged(c.routers, old.routers)
+	keepUnchanged(c.destinations, old.destinations)
+	keepUnchanged(c.schedules, old.schedules)
 	r.attach(c)
-	c.check(ctx)
-	// From here on, webhook requests go to the new configuration's sources. Stop the old stages
-	// before running the new ones. If an old and a new stage ran together, they could exceed the
-	// configured concurrency limit.
-	r.config.Store(c)
-	r.stop()
-	r.stop = r.run(ctx, c)
+	r.apply(ctx, c)
 	return nil
-}
-
-// check enables or disables every stage.
-func (c *Config) check(ctx context.Context) {
-	for _, s := range c.stages() {
-		s.base().check(ctx)
-	}
 }
 
 // Stop stops the stages from taking new messages and waits for the messages in progress. After 80%
@@ -147,42 +148,15 @@ func (c *Config) check(ctx context.Context) {
 func (r *Relay) Stop() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.stop != nil {
-		r.stop()
-		r.stop = nil
+	for _, s := range r.running {
+		s.endIntake()
+		defer time.AfterFunc(r.StopTimeout*8/10, s.endWork).Stop()
+		defer time.AfterFunc(r.StopTimeout, s.endSettle).Stop()
 	}
-}
-
-// phases holds three contexts that end one after another, in field order, when the stages stop.
-//
-//nolint:containedctx // a group of contexts that are passed together
-type phases struct {
-	// intake ends when stages must take no new message.
-	intake context.Context
-	// work ends when stages must interrupt the messages in progress.
-	work context.Context
-	// settle ends when stages must no longer call the broker.
-	settle context.Context
-}
-
-func (r *Relay) run(ctx context.Context, c *Config) (stop func()) {
-	settle, endSettle := context.WithCancel(context.WithoutCancel(ctx))
-	work, endWork := context.WithCancel(settle)
-	intake, endIntake := context.WithCancel(work)
-	var wg sync.WaitGroup
-	for _, s := range c.stages() {
-		wg.Go(func() {
-			s.base().awaitRepair(intake)
-			s.run(phases{intake, work, settle}) // if intake has ended, this only frees the stage's resources
-		})
+	for _, s := range r.running {
+		<-s.done
 	}
-	return func() {
-		endIntake()
-		defer time.AfterFunc(r.StopTimeout*8/10, endWork).Stop()
-		defer time.AfterFunc(r.StopTimeout, endSettle).Stop()
-		defer endSettle()
-		wg.Wait()
-	}
+	r.running, r.started = nil, false
 }
 
 // ServeHTTP passes a request for POST /inbox/NAME to the webhook source with that name.
@@ -217,6 +191,8 @@ type runner interface {
 
 // stage holds the fields that sources, routers, destinations and schedules have in common.
 type stage struct {
+	lifecycle
+
 	kind        Kind
 	name, queue string
 	// otherQueues lists the queues besides queue to which the stage enqueues.

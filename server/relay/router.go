@@ -79,6 +79,7 @@ func parseRouter(c *Config, s *Section) (*router, error) {
 				return nil, err
 			}
 			rt.queues = append(rt.queues, target)
+			s.parser.depend(path, target)
 		}
 		if rt.when, err = s.compile(s.parser.messageEnv, path+".when", rs.When, expr.Condition); err != nil {
 			return nil, err

@@ -86,6 +86,7 @@ func (s *Section) TLS(t *TLS) (*tls.Config, error) {
 		if err != nil {
 			return nil, s.Errorf("tls.ca", "%w", err)
 		}
+		s.parser.depend(s.path, string(data))
 		if config.RootCAs = x509.NewCertPool(); !config.RootCAs.AppendCertsFromPEM(data) {
 			return nil, s.Errorf("tls.ca", "%s contains no PEM certificate", t.CA)
 		}
@@ -98,6 +99,7 @@ func (s *Section) TLS(t *TLS) (*tls.Config, error) {
 		if err != nil {
 			return nil, s.Errorf("tls.cert", "%w", err)
 		}
+		s.parser.depend(s.path, fmt.Sprint(pair.Certificate)) // the certificate determines the key
 		config.Certificates = []tls.Certificate{pair}
 		s.parser.secretFiles = append(s.parser.secretFiles, s.parser.resolve(t.Key))
 	}
@@ -113,6 +115,16 @@ type parser struct {
 	secrets []string
 	// secretFiles lists the files that secrets and private keys were read from.
 	secretFiles []string
+	// inputs lists everything that the stage being parsed depends on. A reload restarts the stage if
+	// the list changes.
+	inputs []string
+}
+
+// depend adds a value to p.inputs. No running stage depends on queue-settings.
+func (p *parser) depend(path, value string) {
+	if !strings.Contains(path+".", ".queue-settings.") {
+		p.inputs = append(p.inputs, fmt.Sprintf("%q=%q", path, value))
+	}
 }
 
 func (p *parser) resolve(path string) string {
@@ -128,6 +140,7 @@ func (p *parser) decode(node *yaml.Node, path string, v reflect.Value) error {
 	for node.Kind == yaml.AliasNode {
 		node = node.Alias
 	}
+	p.depend(path, node.Value)
 	invalid := func(want string) error { return fmt.Errorf("%s: want %s (line %d)", path, want, node.Line) }
 	switch target := v.Addr().Interface().(type) {
 	case *yaml.Node:
@@ -246,6 +259,7 @@ func (p *parser) decodeSecret(node *yaml.Node, path string, s *Secret) error {
 		}
 	}
 	p.secrets = append(p.secrets, value)
+	p.depend(path, value)
 	s.value = func() string { return value }
 	return nil
 }

@@ -151,7 +151,9 @@ func (s *Source) CountRejection(reason string) {
 // ReportError records a failure that a Consumer retries by itself, such as an unreachable peer.
 func (s *Source) ReportError(ctx context.Context, err error) { s.failed(ctx, "consuming failed", err) }
 
-func (s *Source) run(p phases) {
+func (s *Source) run(p phases) { s.lineage.takeTurn(func() { s.keepConsuming(p) }) }
+
+func (s *Source) keepConsuming(p phases) {
 	// If a connection lasted this long before it failed, reset the reconnection delay to its
 	// minimum.
 	const healthy = 30 * time.Second

@@ -52,8 +52,7 @@ type worker struct {
 	concurrency int
 	lostClaims  prometheus.Counter
 
-	// slots is a semaphore that holds one element for each unfinished job.
-	slots chan struct{}
+	unfinished sync.WaitGroup
 	// ticker triggers a renewal every interval, which is about a third of the shortest lease that the
 	// worker has received.
 	ticker   *time.Ticker
@@ -81,7 +80,7 @@ type job struct {
 func runWorker(s *stage, p phases, h handler, concurrency int, lostClaims prometheus.Counter) {
 	w := &worker{
 		stage: s, phases: p, handler: h, concurrency: concurrency, lostClaims: lostClaims,
-		slots: make(chan struct{}, concurrency), interval: time.Hour, ticker: time.NewTicker(time.Hour), jobs: map[storage.Ref]*job{},
+		interval: time.Hour, ticker: time.NewTicker(time.Hour), jobs: map[storage.Ref]*job{},
 	}
 	defer w.ticker.Stop()
 	var renewer sync.WaitGroup
@@ -90,31 +89,35 @@ func runWorker(s *stage, p phases, h handler, concurrency int, lostClaims promet
 	defer stopRenewing()
 	renewer.Go(func() { w.renewUntil(renewing) })
 
-	for p.intake.Err() == nil {
-		for range backoff().Attempts(p.intake) {
-			err := w.claim(p.intake)
-			if err == nil || p.intake.Err() != nil {
-				break
+	s.lineage.takeTurn(func() {
+		for p.intake.Err() == nil {
+			for range backoff().Attempts(p.intake) {
+				err := w.claim(p.intake)
+				if err == nil || p.intake.Err() != nil {
+					break
+				}
+				w.failed(p.intake, "claim failed", err)
 			}
-			w.failed(p.intake, "claim failed", err)
 		}
-	}
-	for range concurrency {
-		w.slots <- struct{}{}
-	}
+	})
+	w.unfinished.Wait()
 }
+
+// free returns the number of jobs that the worker may start. Only the claiming goroutine lowers it.
+func (w *worker) free() int { return w.concurrency - int(w.lineage.busy.Load()) }
 
 // claim waits until the worker can run another job, claims messages and starts a job for each. It
 // asks for enough messages to reach w.concurrency, or for one if w.handler.ready requests a probe.
 func (w *worker) claim(ctx context.Context) error {
-	select {
-	case w.slots <- struct{}{}:
-		<-w.slots // only this goroutine takes slots, so at least one stays free
-	case <-ctx.Done():
-		return nil
+	for w.free() <= 0 {
+		select {
+		case <-w.lineage.freed:
+		case <-ctx.Done():
+			return nil
+		}
 	}
 	probe := w.handler.ready(ctx)
-	free := w.concurrency - len(w.slots)
+	free := w.free()
 	if probe {
 		free = 1
 	}
@@ -125,7 +128,7 @@ func (w *worker) claim(ctx context.Context) error {
 	case err != nil:
 		return err
 	case res.Empty == broker.EmptyQueueUnknown: // the queue was deleted, or lost in a database restore
-		_, err = w.config.queues.prepare(ctx, w.relay, w.queue)
+		_, err = w.prepareQueue(ctx, w.queue)
 		return err
 	case res.Empty == broker.EmptyDraining:
 		// While the server is shutting down, Claim returns at once. Sleep to avoid a busy loop.
@@ -140,7 +143,10 @@ func (w *worker) claim(ctx context.Context) error {
 		}
 		j := w.start(m, m.Message.LeaseEnd.Sub(now), probe) //nolint:contextcheck // a job outlives the intake phase
 		if probe {
-			<-j.done
+			select {
+			case <-j.done:
+			case <-ctx.Done():
+			}
 		}
 	}
 	return nil
@@ -149,7 +155,7 @@ func (w *worker) claim(ctx context.Context) error {
 // start runs a job in its own goroutine. remaining is a lower bound on the time until the message's
 // lease expires.
 func (w *worker) start(m *storage.Claimed, remaining time.Duration, probe bool) *job {
-	w.slots <- struct{}{}
+	w.lineage.busy.Add(1)
 	ctx, cancel := context.WithCancelCause(w.work)
 	j := &job{claim: broker.RefOf(*m), cancel: cancel, done: make(chan struct{})}
 	j.expiry = time.AfterFunc(remaining, func() { w.lose(j) })
@@ -157,7 +163,7 @@ func (w *worker) start(m *storage.Claimed, remaining time.Duration, probe bool) 
 	previous := w.jobs[m.Message.Ref]
 	w.jobs[m.Message.Ref] = j
 	w.mu.Unlock()
-	go func() {
+	w.unfinished.Go(func() {
 		if previous != nil {
 			// The message is being redelivered, so its previous claim has ended (K8).
 			w.lose(previous)
@@ -172,8 +178,12 @@ func (w *worker) start(m *storage.Claimed, remaining time.Duration, probe bool) 
 		}
 		w.mu.Unlock()
 		close(j.done)
-		<-w.slots
-	}()
+		w.lineage.busy.Add(-1)
+		select {
+		case w.lineage.freed <- struct{}{}:
+		default:
+		}
+	})
 	return j
 }
 
