@@ -25,6 +25,7 @@ import (
 	"github.com/queuebox/queuebox/server/broker/internal/counts"
 	"github.com/queuebox/queuebox/server/broker/internal/dispatch"
 	"github.com/queuebox/queuebox/server/broker/internal/fault"
+	"github.com/queuebox/queuebox/server/broker/internal/history"
 	"github.com/queuebox/queuebox/server/broker/internal/lease"
 	"github.com/queuebox/queuebox/server/broker/internal/maintenance"
 	"github.com/queuebox/queuebox/server/broker/internal/presence"
@@ -114,7 +115,10 @@ type env struct {
 	finishes  waitTable
 	creations creations
 	guard     *storeGuard
-	retention atomic.Pointer[map[string]RetentionNeed]
+	history   *history.Recorder
+	// recentHistory holds the last 15 minutes of all queues. A load runs up to three statements.
+	recentHistory *cache[struct{}, *history.Snapshot]
+	retention     atomic.Pointer[map[string]RetentionNeed]
 	// draining is closed by Drain.
 	draining  chan struct{}
 	drainOnce sync.Once
@@ -142,6 +146,7 @@ func New(cfg Config) (*Broker, error) {
 	e.life, b.stop = context.WithCancel(context.Background())
 	e.workers = presence.NewExchange(store, cfg.Replica, now)
 	e.faults = fault.NewTable[QueueCause](store, cfg.Replica, now)
+	e.newHistory()
 	e.catalog = newCatalog(e, store)
 	e.creations.usage = newCache(now, catalogTTL, statementTimeout, e.countCreated)
 	e.limits = &principalLimits{defaults: cfg.PrincipalLimits, now: now, byName: map[string]*usage{}}
@@ -222,6 +227,7 @@ func (b *Broker) Run(ctx context.Context) {
 	wg.Go(func() { b.env.dispatch.Run(ctx) })
 	wg.Go(func() { b.env.auditLog.run(ctx) })
 	wg.Go(func() { b.env.leases.Run(ctx) })
+	wg.Go(func() { b.env.history.Run(ctx) })
 	wg.Go(func() { b.env.faults.Run(ctx) })
 	wg.Go(func() { b.env.finishes.run(ctx, b.env) })
 	wg.Go(func() { b.maintenance.Run(ctx) })
@@ -269,8 +275,15 @@ func (b *Broker) Drain() {
 }
 
 // Flush waits until messages that were claimed but never delivered are back in their queues, or
-// until ctx ends. Call it after Drain.
-func (b *Broker) Flush(ctx context.Context) { b.env.dispatch.Wait(ctx) }
+// until ctx ends. It then writes the rest of the queues' history. Call it after Drain.
+func (b *Broker) Flush(ctx context.Context) {
+	b.env.dispatch.Wait(ctx)
+	ctx, cancel := context.WithTimeout(ctx, historyFlushTimeout)
+	defer cancel()
+	if err := b.env.history.Flush(ctx); err != nil {
+		b.env.log.WarnContext(ctx, "cannot write the latest history of the queues; the console's charts will lack it", slog.Any("error", err))
+	}
+}
 
 // WaitingClaims returns the number of claim requests in progress on this replica.
 func (b *Broker) WaitingClaims() int { return b.env.dispatch.Waiters() }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"slices"
 
+	"github.com/queuebox/queuebox/server/broker/internal/history"
 	"github.com/queuebox/queuebox/storage"
 )
 
@@ -151,6 +152,9 @@ func (b *settleBatch) followUpError(i, k int, field string, e *Error) error {
 func (b *settleBatch) recordFollowUps(ms []NewMessage, duplicates []bool) {
 	for i := range ms {
 		b.metrics.enqueued(ms[i].Queue, duplicates[i])
+		if !duplicates[i] {
+			b.history.Add(ms[i].QueueID, history.Point{Enqueued: 1})
+		}
 		if ms[i].Key() != "" {
 			b.keyed.Add(ms[i].QueueID)
 		}

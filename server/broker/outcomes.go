@@ -1,10 +1,12 @@
 package broker
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
 	"time"
 
+	"github.com/queuebox/queuebox/server/broker/internal/history"
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/wireid"
 )
@@ -20,13 +22,18 @@ const (
 // recordClaims records in the metrics how long each newly claimed message had been ready. If a
 // message was claimable because an earlier lease had expired, it also records that expiry.
 func (e *env) recordClaims(queue string, ms []storage.Claimed, now time.Time) {
-	s := e.metrics.queue(queue)
+	s, p := e.metrics.queue(queue), history.Point{Claimed: int64(len(ms))}
 	for i := range ms {
 		m := &ms[i]
-		s.waitTime.Observe(max(0, now.Sub(m.Message.ReadyTime)).Seconds())
+		wait := max(0, now.Sub(m.Message.ReadyTime))
+		s.waitTime.Observe(wait.Seconds())
+		p.WaitSeconds, p.MaxWait = p.WaitSeconds+wait.Seconds(), max(p.MaxWait, wait)
 		if m.Reclaimed {
 			e.recordExpiredLease(e.life, s, queue, m.Message.Ref, m.PreviousWorkerID, "redelivered")
 		}
+	}
+	if len(ms) > 0 {
+		e.history.Add(ms[0].Message.Ref.QueueID, p)
 	}
 }
 
@@ -36,12 +43,13 @@ func (e *env) recordSwept(ctx context.Context, swept []storage.SweptMessage) {
 	lookUp := e.seriesByID(ctx)
 	for _, m := range swept {
 		queue, s := lookUp(m.Ref.QueueID)
-		outcome := "dead"
+		outcome := storage.OutcomeDead
 		if m.DeadReason == storage.DeadReasonNone {
-			outcome = "cancelled"
+			outcome = storage.OutcomeCancelled
 		}
+		e.recordOutcomes(m.Ref.QueueID, outcome, 1)
 		if m.LeaseExpired {
-			e.recordExpiredLease(ctx, s, queue, m.Ref, m.WorkerID, outcome)
+			e.recordExpiredLease(ctx, s, queue, m.Ref, m.WorkerID, outcomeLabel(outcome))
 		}
 		s.countDead(m.DeadReason)
 	}
@@ -55,6 +63,10 @@ func (e *env) recordFinished(ctx context.Context, marks []storage.FinishedMark) 
 		e.forgetLeases(m.Ref)
 		_, s := lookUp(m.Ref.QueueID)
 		s.settled[m.Outcome].Inc()
+		e.recordOutcomes(m.Ref.QueueID, m.Outcome, 1)
+		if m.Outcome == storage.OutcomeRetried || m.Outcome == storage.OutcomeDead {
+			e.history.Add(m.Ref.QueueID, history.Failure(""))
+		}
 		s.countDead(m.DeadReason)
 	}
 }
@@ -67,6 +79,7 @@ func (e *env) recordReusedKeys(ctx context.Context, queueIDs []int64) {
 	for _, id := range queueIDs {
 		_, s := lookUp(id)
 		s.countDead(storage.DeadReasonKeyReused)
+		e.history.Add(id, history.Point{Enqueued: 1, Dead: 1})
 	}
 }
 
@@ -93,6 +106,7 @@ func (e *env) seriesByID(ctx context.Context) func(queueID int64) (string, *queu
 // whose statement ended the claim calls it, so each lost claim is counted once.
 func (e *env) recordExpiredLease(ctx context.Context, s *queueSeries, queue string, ref storage.Ref, worker, outcome string) {
 	s.reclaimed.Inc()
+	e.history.Add(ref.QueueID, history.Loss(worker))
 	e.metrics.claimLost(worker)
 	if s.leaseLog.AllowN(e.now(), 1) {
 		e.log.WarnContext(ctx, "lease expired before the worker settled the message", slog.String("queue", queue),
@@ -117,6 +131,9 @@ func (b *settleBatch) recordAttempts(sent []storage.Settlement, results []storag
 			queueID, s = sent[k].Ref.QueueID, b.metrics.queue(b.in[index[k]].Queue)
 		}
 		s.countDead(r.DeadReason)
+		if sent[k].Action != storage.ActionRelease && (r.Outcome == storage.OutcomeRetried || r.Outcome == storage.OutcomeDead) {
+			b.history.Add(queueID, history.Failure(cmp.Or(sent[k].Error, sent[k].ReasonCode)))
+		}
 		// A release means that the worker did not process the message, so record no run time for
 		// it.
 		if claimed, ok := b.leases.ClaimTime(sent[k].Ref, sent[k].Token); ok && sent[k].Action != storage.ActionRelease {

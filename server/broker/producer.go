@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/queuebox/queuebox/server/broker/internal/batch"
+	"github.com/queuebox/queuebox/server/broker/internal/history"
 	"github.com/queuebox/queuebox/storage"
 )
 
@@ -157,12 +158,16 @@ func batchKeyReused(index, size int) error {
 // schedules one wake-up per queue, at the earliest ready time of the queue's new messages.
 func (e *env) announceEnqueued(ms []NewMessage, res EnqueueResult) {
 	e.clock.observe(res.Now, e.now())
-	earliest := map[int64]time.Time{}
+	earliest, run := map[int64]time.Time{}, int64(0)
 	for i, item := range res.Items {
 		if item.Status != storage.EnqueueInserted {
 			continue
 		}
 		id := ms[i].QueueID
+		if run++; i+1 == len(ms) || ms[i+1].QueueID != id || res.Items[i+1].Status != item.Status {
+			e.history.Add(id, history.Point{Enqueued: run})
+			run = 0
+		}
 		if ms[i].Key() != "" {
 			e.keyed.Add(id)
 		}

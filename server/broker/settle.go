@@ -315,6 +315,7 @@ func (b *settleBatch) flush(ctx context.Context) error {
 		}
 		b.metrics.settled(b.in[i].Queue, r.Status, r.Outcome, run)
 		if r.Status == storage.ItemApplied && !redelivers(r.Outcome) {
+			b.recordOutcomes(id, r.Outcome, int64(run))
 			b.counts.Finished(id, int64(run))
 		}
 		run = 0

@@ -49,6 +49,8 @@ type QueueStatus struct {
 	BlockedKeys []storage.BlockedKey
 	// Groups lists the largest groups, largest first.
 	Groups []Group
+	// Recent covers the last 15 minutes. It has no points if it could not be read.
+	Recent History
 	// Enqueued, Completed and Failed are this replica's totals. An attempt has failed if the worker
 	// retried or dead-lettered the message. HasTotals is false if the queue shares its counters with
 	// others, because there are more than Config.QueueLabels queues.
@@ -99,6 +101,9 @@ func (in *Inspector) examine(ctx context.Context, s *QueueStatus, view presence.
 	s.QueueExplanation = d.explain() // sorts d.Leased
 	s.Workers, s.Leased, s.BlockedKeys = mergeWorkers(s.Name, view.Queues[s.Name], d.Leased, d.Now), d.Leased, d.Keys
 	s.Groups = d.groups
+	if recent, err := in.recentHistory.get(ctx, struct{}{}); err == nil { // the status is useful without it
+		s.Recent = recent.Queue(s.ID, s.Stats.Live())
+	}
 	s.Enqueued, s.Completed, s.Failed, s.HasTotals = in.metrics.traffic(s.Name)
 	return nil
 }

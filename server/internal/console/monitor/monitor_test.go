@@ -96,6 +96,7 @@ func TestM7MonitorShowsOnlyPermittedQueues(t *testing.T) {
 func TestM7CallersShareTheMonitorsStatements(t *testing.T) {
 	withMonitor(t, func(t *testing.T, h *harness) {
 		h.fill("q", 1)
+		time.Sleep(20 * time.Second) // the history counts a queue once after it has changed
 		reads := func() int { return h.faults.Calls(faults.LiveStats) + h.faults.Calls("SampleQueue") }
 		readsOf := func(callers int) int {
 			before := reads()

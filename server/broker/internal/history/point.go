@@ -1,0 +1,171 @@
+// Package history records what happened in each queue during the last 24 hours, summed over all
+// replicas (M8). See docs/internals/adr/0022-history.md.
+package history
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+	"time"
+)
+
+const (
+	// maxErrorBytes and maxWorkerBytes limit the texts in a Point.
+	maxErrorBytes, maxWorkerBytes = 120, 64
+	// tallySize is the number of texts that a Tally has in memory. Records keep only the first.
+	tallySize = 8
+)
+
+// Point describes one queue during one interval. Replicas of different versions exchange it in gob
+// encoding, so do not rename its fields.
+type Point struct {
+	Enqueued, Claimed, Completed int64
+	// Failed counts the attempts that a worker retried or dead-lettered, and Lost those whose lease
+	// expired. Dead counts new dead letters, whatever their reason.
+	Failed, Lost, Dead int64
+	// Adjusted is the number of messages that were redriven, minus the unfinished messages that were
+	// cancelled or purged.
+	Adjusted int64
+	// WaitSeconds is the total time for which the claimed messages had been ready.
+	WaitSeconds float64
+	MaxWait     time.Duration
+	// Errors has the errors of the failed attempts, and Workers the workers of the lost ones.
+	Errors, Workers Tally
+	// Backlog is the number of unfinished messages at the end of the interval, and Peak the largest
+	// number that was seen in it.
+	Backlog, Peak int64
+	// CountedAt is the Unix time of the Step in which Backlog was last counted, or 0 if Backlog is
+	// derived from other points.
+	CountedAt int64
+}
+
+// Failure returns the Point of one failed attempt. It keeps the start of the error's first line.
+func Failure(text string) Point { return Point{Failed: 1, Errors: tallyOf(text, maxErrorBytes)} }
+
+// Loss returns the Point of one lease that expired.
+func Loss(worker string) Point { return Point{Lost: 1, Workers: tallyOf(worker, maxWorkerBytes)} }
+
+// Growth returns the change of the backlog that follows from p's counters.
+func (p Point) Growth() int64 { return p.Enqueued + p.Adjusted - p.Completed - p.Dead }
+
+// MeanWait returns the mean time for which a claimed message had been ready.
+func (p Point) MeanWait() time.Duration {
+	return time.Duration(p.WaitSeconds / float64(max(p.Claimed, 1)) * float64(time.Second))
+}
+
+// plus adds q, which happened in the Step that begins at the given Unix time.
+func (p Point) plus(q Point, at int64) Point {
+	switch {
+	case q.CountedAt != 0 && q.CountedAt >= p.CountedAt:
+		p.Backlog, p.CountedAt = q.Backlog, q.CountedAt
+	case p.CountedAt != 0 && at > p.CountedAt: // a count covers all replicas up to the end of its Step
+		p.Backlog += q.Growth()
+	}
+	p.Enqueued, p.Claimed, p.Completed = p.Enqueued+q.Enqueued, p.Claimed+q.Claimed, p.Completed+q.Completed
+	p.Failed, p.Lost, p.Dead, p.Adjusted = p.Failed+q.Failed, p.Lost+q.Lost, p.Dead+q.Dead, p.Adjusted+q.Adjusted
+	p.WaitSeconds, p.MaxWait, p.Peak = p.WaitSeconds+q.WaitSeconds, max(p.MaxWait, q.MaxWait), max(p.Peak, q.Peak)
+	p.Errors, p.Workers = p.Errors.plus(q.Errors), p.Workers.plus(q.Workers)
+	return p
+}
+
+// Tally lists the most frequent texts, most frequent first. It is immutable.
+type Tally []Entry
+
+// Entry is a text and a lower bound on its frequency.
+type Entry struct {
+	Text  string
+	Count int64
+}
+
+func tallyOf(text string, limit int) Tally {
+	text, _, _ = strings.Cut(strings.TrimSpace(text), "\n")
+	if text == "" {
+		return nil
+	}
+	if len(text) > limit {
+		text = text[:limit-len("…")] + "…"
+	}
+	return Tally{{strings.Clone(strings.ToValidUTF8(text, "")), 1}}
+}
+
+// Top returns the most frequent text, or "" if there is none.
+func (t Tally) Top() string {
+	if len(t) == 0 {
+		return ""
+	}
+	return t[0].Text
+}
+
+func (t Tally) plus(more Tally) Tally {
+	for _, e := range more {
+		t = slices.Clone(t)
+		if i := slices.IndexFunc(t, func(old Entry) bool { return old.Text == e.Text }); i >= 0 {
+			t[i].Count += e.Count
+		} else {
+			t = slices.Insert(t, 0, e) // wins a tie, so that a full tally still admits new texts
+		}
+		slices.SortStableFunc(t, func(a, b Entry) int { return cmp.Compare(b.Count, a.Count) })
+		t = t.trim(tallySize)
+	}
+	return t
+}
+
+// trim keeps n entries. As in the Misra-Gries summary, it charges them for the largest entry that
+// it drops, so that a new text can overtake one that has stopped occurring.
+func (t Tally) trim(n int) Tally {
+	if len(t) <= n {
+		return t
+	}
+	kept := slices.Clone(t[:n])
+	for i := range kept {
+		kept[i].Count = max(1, kept[i].Count-t[n].Count)
+	}
+	return kept
+}
+
+// Series is the history of one queue. Points[i] begins at Start plus i times Step. The last point
+// ends at End, so it may be shorter than the others.
+type Series struct {
+	Start, End time.Time
+	Step       time.Duration
+	Points     []Point
+}
+
+// Last returns the points that overlap the last d of s.
+func (s Series) Last(d time.Duration) Series {
+	if len(s.Points) > 0 {
+		skip := max(0, s.End.Add(-d).Sub(s.Start)/s.Step)
+		s.Start, s.Points = s.Start.Add(skip*s.Step), s.Points[skip:]
+	}
+	return s
+}
+
+// Total returns the sum of the points, with the Backlog of the last.
+func (s Series) Total() (sum Point) {
+	for _, p := range s.Points {
+		sum = sum.plus(p, 0)
+		sum.Backlog = p.Backlog
+	}
+	return sum
+}
+
+// fillBacklog derives the backlog of the points without a count from the previous count, or else
+// from the next one. If no point has a count, it works backward from current.
+func (s Series) fillBacklog(current int64) {
+	first := slices.IndexFunc(s.Points, func(p Point) bool { return p.CountedAt != 0 })
+	if first < 0 {
+		first = len(s.Points) - 1
+		s.Points[first].Backlog = current
+	}
+	for i := first; i > 0; i-- {
+		s.Points[i-1].Backlog = max(0, s.Points[i].Backlog-s.Points[i].Growth())
+	}
+	for i := range s.Points {
+		p := &s.Points[i]
+		if i > first && p.CountedAt == 0 {
+			p.Backlog = s.Points[i-1].Backlog + p.Growth()
+		}
+		p.Backlog = max(0, p.Backlog)
+		p.Peak = max(p.Peak, p.Backlog)
+	}
+}

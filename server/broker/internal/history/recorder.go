@@ -1,0 +1,228 @@
+package history
+
+import (
+	"bytes"
+	"context"
+	"encoding/gob"
+	"errors"
+	"log/slog"
+	"maps"
+	"math/rand/v2"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/queuebox/queuebox/internal/retry"
+	"github.com/queuebox/queuebox/storage"
+)
+
+const (
+	// maxWriteDelay spreads the writes of the replicas, which would otherwise conflict.
+	maxWriteDelay = 2 * time.Second
+	// callTimeout limits the counts of one Step, and the writes.
+	callTimeout = 10 * time.Second
+	// A Step counts at most maxCounts queues, and counting takes 1/countFactor of the time.
+	maxCounts, countFactor = 50, 200
+	// maxPending limits the points that wait for the database to accept writes again.
+	maxPending = 100_000
+)
+
+// Store is the part of a backend that a Recorder uses.
+type Store interface {
+	storage.Records
+	LiveStats(ctx context.Context, queueID int64, withDead bool) (storage.QueueStats, error)
+}
+
+// Config configures a Recorder. All fields are required.
+type Config struct {
+	Store Store
+	// Now returns the local time, and DatabaseTime the time by which points are dated.
+	Now          func() time.Time
+	DatabaseTime func(context.Context) (time.Time, error)
+	Logger       *slog.Logger
+}
+
+// Recorder collects the events of one replica and adds them to the shared records. It is safe for
+// concurrent use.
+type Recorder struct {
+	cfg    Config
+	offset atomic.Int64 // database time minus local time
+	recent atomic.Pointer[Snapshot]
+
+	mu      sync.Mutex
+	current batch
+	began   time.Time // the local time at which current began
+	pending []batch   // ended, but not known to be written; oldest first
+}
+
+// batch holds one replica's events during one Step.
+type batch struct {
+	id     uint64
+	start  time.Time // database time
+	queues map[int64]Point
+}
+
+func newBatch() batch {
+	return batch{id: rand.Uint64(), queues: map[int64]Point{}} //nolint:gosec // not a secret
+}
+
+// New returns a Recorder. The caller must call [Recorder.Run].
+func New(cfg Config) *Recorder { return &Recorder{cfg: cfg, current: newBatch(), began: cfg.Now()} }
+
+// Add records events of a queue. It never waits for the database.
+func (r *Recorder) Add(queueID int64, p Point) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.current.queues[queueID] = r.current.queues[queueID].plus(p, 0)
+}
+
+// Run writes the events after every Step, until ctx ends. Without events, it runs no statement.
+func (r *Recorder) Run(ctx context.Context) {
+	var nextCount time.Time
+	for failing := false; retry.Sleep(ctx, r.now().Truncate(Step).Add(Step).Sub(r.now())) == nil; {
+		b := r.endBatch(ctx)
+		if began := r.cfg.Now(); !began.Before(nextCount) {
+			r.count(ctx, b)
+			nextCount = began.Add(min(countFactor*r.cfg.Now().Sub(began), time.Hour))
+		}
+		_ = retry.Sleep(ctx, rand.N(maxWriteDelay)) //nolint:gosec // jitter
+		err := r.write(ctx)
+		if err != nil && !failing && ctx.Err() == nil {
+			r.cfg.Logger.WarnContext(ctx, "cannot write the history of the queues; retrying for up to an hour", slog.Any("error", err))
+		}
+		failing = err != nil
+	}
+}
+
+// Flush writes the events so far. It may overlap Run, because a record accepts a batch only once.
+func (r *Recorder) Flush(ctx context.Context) error {
+	r.endBatch(ctx)
+	return r.write(ctx)
+}
+
+// now estimates the database time without a statement.
+func (r *Recorder) now() time.Time { return r.cfg.Now().Round(0).Add(time.Duration(r.offset.Load())) }
+
+func (r *Recorder) syncClock(ctx context.Context) (time.Time, error) {
+	now, err := r.cfg.DatabaseTime(ctx)
+	if err == nil {
+		r.offset.Store(int64(now.Sub(r.cfg.Now().Round(0))))
+	}
+	return now, err
+}
+
+// dated returns the current batch, dated by its middle. r.mu must be held.
+func (r *Recorder) dated() batch {
+	b := r.current
+	b.start = r.now().Add(-r.cfg.Now().Sub(r.began) / 2).Truncate(Step)
+	return b
+}
+
+// endBatch moves the current batch to r.pending and returns it.
+func (r *Recorder) endBatch(ctx context.Context) batch {
+	r.mu.Lock()
+	idle := len(r.current.queues) == 0
+	r.mu.Unlock()
+	if !idle {
+		call, cancel := context.WithTimeout(ctx, time.Second)
+		defer cancel()
+		_, _ = r.syncClock(call) // the previous offset serves during an outage
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	b := r.dated()
+	r.current, r.began = newBatch(), r.cfg.Now()
+	if len(b.queues) > 0 {
+		r.pending = append(r.pending, b)
+	}
+	for i, points := len(r.pending)-1, 0; i >= 0; i-- {
+		// An older batch would overwrite the record of a newer interval.
+		if points > maxPending || b.start.Sub(r.pending[i].start).Abs() > hourRing().span-time.Minute {
+			r.pending = slices.Delete(r.pending, i, i+1)
+		} else {
+			points += len(r.pending[i].queues)
+		}
+	}
+	return b
+}
+
+// unwritten returns the pending batches and a copy of the current one.
+func (r *Recorder) unwritten() []batch {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	b := r.dated()
+	b.queues = maps.Clone(b.queues)
+	return append(slices.Clone(r.pending), b)
+}
+
+// count adds the backlog of some of b's queues, chosen at random, to the pending batch b. Readers
+// derive the backlog of the others from their events, so counts only have to correct the drift.
+func (r *Recorder) count(ctx context.Context, b batch) {
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+	counted, began, n := maps.Clone(b.queues), r.cfg.Now(), 0
+	for id, p := range b.queues {
+		if n++; n > maxCounts || r.cfg.Now().Sub(began) > Step/countFactor/2 {
+			break
+		}
+		if st, err := r.cfg.Store.LiveStats(ctx, id, false); err == nil {
+			p.Backlog, p.Peak, p.CountedAt = st.Live(), st.Live(), b.start.Unix()
+			counted[id] = p
+		}
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if i := slices.IndexFunc(r.pending, func(p batch) bool { return p.id == b.id }); i >= 0 {
+		r.pending[i].queues = counted
+	}
+}
+
+// write adds the pending batches to both rings, one statement at a time.
+func (r *Recorder) write(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+	r.mu.Lock()
+	pending := slices.Clone(r.pending)
+	r.mu.Unlock()
+	for _, b := range pending {
+		for _, g := range []ring{hourRing(), dayRing()} {
+			if err := r.merge(ctx, g, &b); err != nil {
+				return err
+			}
+		}
+		r.mu.Lock()
+		r.pending = slices.DeleteFunc(r.pending, func(p batch) bool { return p.id == b.id })
+		r.mu.Unlock()
+	}
+	return nil
+}
+
+// merge adds b to the records of g. It rereads those that another replica has changed meanwhile.
+func (r *Recorder) merge(ctx context.Context, g ring, b *batch) error {
+	todo := map[string][]int64{}
+	for id := range b.queues {
+		name := g.name(id, b.start)
+		todo[name] = append(todo[name], id)
+	}
+	for len(todo) > 0 {
+		records := map[string]record{}
+		if err := r.get(ctx, g, slices.Collect(maps.Keys(todo)), records); err != nil {
+			return err
+		}
+		for name, ids := range todo {
+			if rec := records[name]; rec.add(g, b, ids) {
+				var body bytes.Buffer
+				_ = gob.NewEncoder(&body).Encode(rec) // never fails for this type
+				err := r.cfg.Store.PutRecord(ctx, storage.PutRecordParams{Kind: g.kind(), Name: name, Body: body.Bytes(), IfVersion: rec.version})
+				if errors.Is(err, storage.ErrVersionMismatch) {
+					continue
+				} else if err != nil {
+					return err
+				}
+			}
+			delete(todo, name)
+		}
+	}
+	return nil
+}
