@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"maps"
@@ -74,7 +75,8 @@ func (c *relayTestCmd) trace(stages *relay.Config, payload []byte) (*relay.Trace
 		// A real event gets its BrokerID from the webhook request or the message broker. Use a
 		// placeholder for the sample.
 		return stages.TraceEvent(c.Source, &relay.Event{
-			Body: payload, ContentType: c.ContentType, Headers: values, Topic: c.Topic, Key: c.OrderingKey, BrokerID: "sample",
+			Body: payload, ContentType: cmp.Or(c.ContentType, values["content-type"]), Headers: values,
+			Topic: c.Topic, Key: c.OrderingKey, BrokerID: "sample",
 		})
 	}
 	if maps.Copy(values, c.Attribute); c.Topic != "" {

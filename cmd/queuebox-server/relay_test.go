@@ -46,6 +46,8 @@ destinations:
 			`  destination billing -> http https://billing.example/a%2Fb\n.*X-Source: shop\n.*json\): 5\n.*queue audit: waits.*"total":5`},
 		{`--source=shop --payload={"live":false}`, 1, "filtered by sources.shop.filter"},
 		{`--source=shop --payload=text`, 1, "rejected with expression_failed: sources.shop.filter"},
+		{`--queue=billing --ordering-key=k --content-type=application/x-www-form-urlencoded --payload=total=5`, 0, `json\): "5"`},
+		{`--source=shop --header=X-Kind=noise --header=Content-Type=application/x-www-form-urlencoded --payload=payload={"live":true}`, 0, "discarded"},
 		{`--queue=events --topic=noise --payload=`, 0, "discarded"},
 		{`--queue=events --topic=other --payload=`, 1, "dead-lettered with no_route"},
 		{`--queue=billing --ordering-key=k --attribute=a=b --payload-file=` + payload, 0, `(?s)transform .* failed.*a: b\n.*"\\xff"`},
