@@ -122,6 +122,12 @@ type Webhook interface {
 	ServeWebhook(w http.ResponseWriter, r *http.Request, s *Source)
 }
 
+// Identifier is a [Webhook] that knows where its sender puts the id and type of an event.
+type Identifier interface {
+	// Identify returns the DeliveryID and Topic that ServeWebhook would give a sample event.
+	Identify(e *Event) (id, topic string)
+}
+
 // Event is an incoming message.
 type Event struct {
 	Body        []byte

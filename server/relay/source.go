@@ -148,6 +148,15 @@ func (s *Source) CountRejection(reason string) {
 	s.relay.metrics.inboxRejections.WithLabelValues(s.name, reason).Inc()
 }
 
+// CodeUnauthenticated means that a webhook request failed verification.
+const CodeUnauthenticated = "unauthenticated"
+
+// ReportUnverified counts a request that failed verification, and logs err at a limited rate.
+func (s *Source) ReportUnverified(ctx context.Context, err error) {
+	s.CountRejection(CodeUnauthenticated)
+	s.failed(ctx, "cannot verify a request", err)
+}
+
 // ReportError records a failure that a Consumer retries by itself, such as an unreachable peer.
 func (s *Source) ReportError(ctx context.Context, err error) { s.failed(ctx, "consuming failed", err) }
 

@@ -38,6 +38,10 @@ func (c *Config) TraceEvent(source string, e *Event) (*Trace, error) {
 	}
 	t, s := &Trace{config: c}, c.sources[i]
 	s.config = c
+	if preset, ok := s.webhook.(Identifier); ok {
+		id, topic := preset.Identify(e)
+		e.DeliveryID, e.Topic = cmp.Or(e.DeliveryID, id), cmp.Or(e.Topic, topic)
+	}
 	switch m, rejection := s.convert(e, s.webhook != nil, t.transformFailed(0)); {
 	case rejection != nil:
 		t.stop(0, "source %s: rejected with %v", s.name, rejection)

@@ -55,6 +55,8 @@ type response struct {
 
 	code       int
 	retryAfter time.Duration
+	// unverified says why verification failed. Only the operator may see it.
+	unverified error
 }
 
 func rejected(code int, reason, message string, retryAfter time.Duration) response {
@@ -62,32 +64,45 @@ func rejected(code int, reason, message string, retryAfter time.Duration) respon
 }
 
 func (r *receiver) ServeWebhook(w http.ResponseWriter, req *http.Request, s *relay.Source) {
+	w.Header().Set("X-Content-Type-Options", "nosniff")
 	body, resp := r.admit(w, req, s.MaxBodyBytes())
-	if resp.Status == relay.StatusRejected {
+	switch admitted := resp.Status != relay.StatusRejected; {
+	case r.scheme.handshake != nil && r.scheme.handshake(w, body, admitted):
+		return
+	case admitted:
+		resp = responseTo(s.Accept(req.Context(), r.event(req, body)))
+	case resp.unverified != nil:
+		s.ReportUnverified(req.Context(), resp.unverified)
+	default:
 		s.CountRejection(resp.Reason)
-	} else {
-		resp = responseTo(s.Accept(req.Context(), r.event(req.Header, body)))
+	}
+	if resp.code < http.StatusMultipleChoices && r.scheme.acknowledge != nil {
+		r.scheme.acknowledge(w)
+		return
 	}
 	if resp.retryAfter > 0 {
 		w.Header().Set("Retry-After", strconv.Itoa(int(math.Ceil(resp.retryAfter.Seconds()))))
 	}
 	w.Header().Set("Content-Type", "application/json")
-	w.Header().Set("X-Content-Type-Options", "nosniff")
 	w.WriteHeader(resp.code)
 	_ = json.NewEncoder(w).Encode(resp) // if the write fails, the sender retries
 }
 
-// admit reads and verifies a request. It returns either the body or a rejection. Only verified
-// requests count toward the rate limit, so forged ones cannot exhaust it (IN2).
+// admit reads and verifies a request. The response is empty unless it is a rejection. Only
+// verified requests count toward the rate limit, so forged ones cannot exhaust it (IN2).
 func (r *receiver) admit(w http.ResponseWriter, req *http.Request, limit int64) ([]byte, response) {
-	unauthenticated := func() response {
-		return rejected(http.StatusUnauthorized, "unauthenticated", "the "+r.scheme.header+" header is missing, wrong or expired", 0)
+	unauthenticated := func(err error) response {
+		resp := rejected(http.StatusUnauthorized, relay.CodeUnauthenticated, "the "+r.scheme.header+" header is missing, wrong or expired", 0)
+		resp.unverified = err
+		return resp
 	}
 	tooLarge := func() response {
 		return rejected(http.StatusRequestEntityTooLarge, relay.CodeTooLarge, fmt.Sprintf("the body is larger than %d bytes", limit), 0)
 	}
-	if !r.scheme.signsBody && !r.scheme.verify(req.Header, nil) {
-		return nil, unauthenticated()
+	if !r.scheme.signsBody {
+		if err := r.scheme.verify(req, nil); err != nil {
+			return nil, unauthenticated(err)
+		}
 	}
 	if req.ContentLength > limit {
 		return nil, tooLarge()
@@ -99,8 +114,10 @@ func (r *receiver) admit(w http.ResponseWriter, req *http.Request, limit int64) 
 	} else if err != nil {
 		return nil, rejected(http.StatusServiceUnavailable, "incomplete_body", "the server could not read the whole body; send the request again", time.Second)
 	}
-	if r.scheme.signsBody && !r.scheme.verify(req.Header, body) {
-		return nil, unauthenticated()
+	if r.scheme.signsBody {
+		if err := r.scheme.verify(req, body); err != nil {
+			return body, unauthenticated(err)
+		}
 	}
 	if r.limiter != nil && !r.limiter.Allow() {
 		interval := time.Duration(float64(time.Second) / float64(r.limiter.Limit()))
@@ -131,22 +148,28 @@ func responseTo(status relay.Status, err error) response {
 	return rejected(http.StatusServiceUnavailable, "unavailable", "the server cannot store the event now; retry later", delay)
 }
 
-func (r *receiver) event(h http.Header, body []byte) *relay.Event {
+// Identify implements [relay.Identifier].
+func (r *receiver) Identify(e *relay.Event) (id, topic string) {
+	if r.scheme.identify == nil {
+		return "", ""
+	}
+	return r.scheme.identify(content{fieldsOf(e.Body), func(name string) string { return e.Headers[name] }, ""})
+}
+
+func (r *receiver) event(req *http.Request, body []byte) *relay.Event {
+	h := req.Header
 	e := &relay.Event{Body: body, ContentType: h.Get("Content-Type"), Headers: make(map[string]string, len(h))}
 	for name, values := range h {
 		switch name = strings.ToLower(name); name {
-		case "webhook-signature", "stripe-signature", "x-hub-signature", "x-hub-signature-256", "x-api-key": // omit credentials (IN6)
+		case "webhook-signature", "svix-signature", "stripe-signature", "x-hub-signature", "x-hub-signature-256", "x-api-key": // omit credentials (IN6)
 		default:
 			e.Headers[name] = strings.Join(values, ", ")
 		}
 	}
 	delete(e.Headers, strings.ToLower(r.scheme.header))
 
-	if r.scheme.topic != nil {
-		e.Topic = r.scheme.topic(h, body)
-	}
-	if r.scheme.deliveryID != nil {
-		e.DeliveryID = r.scheme.deliveryID(h, body)
+	if r.scheme.identify != nil {
+		e.DeliveryID, e.Topic = r.scheme.identify(content{fieldsOf(body), h.Get, req.URL.RawQuery})
 	}
 	e.DeliveryID, e.BrokerID = cmp.Or(e.DeliveryID, h.Get("Idempotency-Key")), h.Get("X-Message-Id")
 	// A CloudEvent in binary mode has its source and id in headers, which package relay reads. In
@@ -159,7 +182,7 @@ func (r *receiver) event(h http.Header, body []byte) *relay.Event {
 	return e
 }
 
-// envelope has the fields that identify a Stripe event or a CloudEvent.
+// envelope has the fields that identify a CloudEvent.
 type envelope struct {
 	ID     string `json:"id"`
 	Source string `json:"source"`

@@ -31,7 +31,7 @@ type inbox struct {
 	store storage.Store
 }
 
-func startInbox(t *testing.T, yaml string) inbox {
+func startInbox(t *testing.T, yaml string, changes ...func(*server.Config)) inbox {
 	t.Helper()
 	store, err := sqlite.Open(t.Context(), sqlite.Config{Path: filepath.Join(t.TempDir(), "queuebox.db")})
 	require.NoError(t, err)
@@ -39,6 +39,9 @@ func startInbox(t *testing.T, yaml string) inbox {
 	config.Store, config.MaxPayloadBytes, config.DrainTimeout = store, maxPayload, time.Second
 	config.Relay, err = parse(yaml, Protocol())
 	require.NoError(t, err)
+	for _, change := range changes {
+		change(&config)
+	}
 	s, err := server.New(config)
 	require.NoError(t, err)
 	lis, err := net.Listen("tcp", "127.0.0.1:0")
@@ -55,8 +58,8 @@ func startInbox(t *testing.T, yaml string) inbox {
 }
 
 // expect posts a body with headers of the form "Name: value" and checks the status code. Only the
-// codes that ask for a retry may have a Retry-After header.
-func (in inbox) expect(t *testing.T, want int, source, body string, headers ...string) {
+// codes that ask for a retry may have a Retry-After header. It returns the response body.
+func (in inbox) expect(t *testing.T, want int, source, body string, headers ...string) string {
 	t.Helper()
 	req, err := http.NewRequest(http.MethodPost, in.url+source, strings.NewReader(body))
 	require.NoError(t, err)
@@ -74,6 +77,7 @@ func (in inbox) expect(t *testing.T, want int, source, body string, headers ...s
 	require.NoError(t, err)
 	require.Equal(t, want, resp.StatusCode, "%v: %s", headers, text)
 	require.Equal(t, want == 429 || want == 503, resp.Header.Get("Retry-After") != "")
+	return string(text)
 }
 
 func mac(algorithm func() hash.Hash, key, text string) []byte {
@@ -97,6 +101,11 @@ func TestIN2Schemes(t *testing.T) {
 		}},
 		"stripe": {"", true, true, func(secret, _, body string, at int64) []string {
 			return []string{fmt.Sprintf("Stripe-Signature: t=%d,v1=00,v1=%x,v0=00", at, mac(sha256.New, secret, fmt.Sprintf("%d.%s", at, body)))}
+		}},
+		"svix": {"", true, true, func(secret, id, body string, at int64) []string {
+			key, _ := base64.StdEncoding.DecodeString(secret)
+			signature := b64(mac(sha256.New, string(key), fmt.Sprintf("%s.%d.%s", id, at, body)))
+			return []string{"Svix-Id: " + id, fmt.Sprint("Svix-Timestamp: ", at), "Svix-Signature: v1,AAAA v1," + signature}
 		}},
 		"github": {"", true, false, func(secret, id, body string, _ int64) []string {
 			return []string{"X-GitHub-Delivery: " + id, fmt.Sprintf("X-Hub-Signature-256: sha256=%x", mac(sha256.New, secret, body))}

@@ -120,11 +120,18 @@ func TestRL1InvalidOptionsNameTheirPath(t *testing.T) {
 		"":                                 "verify.scheme:",
 		"verify: {scheme: github}":         "verify.secrets:",
 		"verify: {scheme: none}, rate: -1": "rate:",
-		"verify: {scheme: none, secrets: [{env: OLD}]}":                            "verify.secrets:",
-		"verify: {scheme: hmac, secrets: [{env: OLD}]}":                            "verify.header:",
-		"verify: {scheme: hmac, secrets: [{env: OLD}], header: S, algorithm: md5}": "verify.algorithm:",
-		"verify: {scheme: github, secrets: [{env: OLD}], prefix: x}":               "verify:",
-		"verify: {scheme: standard-webhooks, secrets: [{env: TEXT}]}":              "verify.secrets[0]:",
+		"verify: {scheme: none, secrets: [{env: OLD}]}":                                         "verify.secrets:",
+		"verify: {scheme: hmac, secrets: [{env: OLD}]}":                                         "verify.header:",
+		"verify: {scheme: hmac, secrets: [{env: OLD}], header: S, algorithm: md5}":              "verify.algorithm:",
+		"verify: {scheme: github, secrets: [{env: OLD}], prefix: x}":                            "verify:",
+		"verify: {scheme: slack, secrets: [{env: OLD}], url: 'https://h'}":                      "verify.url:",
+		"verify: {scheme: twilio, secrets: [{env: OLD}], url: h/sms}":                           "verify.url:",
+		"verify: {scheme: twilio, secrets: [{env: OLD}], url: 'https://u:hunter2@h'}":           "verify.url:",
+		"verify: {scheme: hmac, secrets: [{env: OLD}], header: S, timestamp-header: T}":         "verify.signed:",
+		"verify: {scheme: hmac, secrets: [{env: OLD}], header: S, signed: '{timestamp}{body}'}": "verify.signed:",
+		"verify: {scheme: hmac, secrets: [{env: OLD}], header: S, signed: '{id}{body}'}":        "verify.signed:",
+		"verify: {scheme: hmac, secrets: [{env: OLD}], header: S, signed: text}":                "verify.signed:",
+		"verify: {scheme: standard-webhooks, secrets: [{env: TEXT}]}":                           "verify.secrets[0]:",
 	} {
 		check("sources", options, want)
 	}

@@ -3,10 +3,13 @@ package webhook
 import (
 	"cmp"
 	"crypto/hmac"
+	"crypto/sha1" //nolint:gosec // the attacks on SHA-1 do not apply to an HMAC
 	"crypto/sha256"
 	"crypto/sha512"
 	"encoding/base64"
 	"encoding/hex"
+	"errors"
+	"fmt"
 	"hash"
 	"net/http"
 	"slices"
@@ -14,80 +17,93 @@ import (
 	"strings"
 	"time"
 
-	standardwebhooks "github.com/standard-webhooks/standard-webhooks/libraries/go"
 	"golang.org/x/net/http/httpguts"
 
 	"github.com/queuebox/queuebox/server/relay"
 )
 
 // timestampTolerance is the largest accepted difference between a signed timestamp and the clock
-// (IN2). The Standard Webhooks library uses the same value.
+// (IN2). The libraries of Stripe, Svix and Slack use the same value.
 const timestampTolerance = 5 * time.Minute
 
 type verifySpec struct {
-	Scheme    string         `yaml:"scheme"`
-	Secrets   []relay.Secret `yaml:"secrets"`
-	Header    string         `yaml:"header"`
-	Algorithm string         `yaml:"algorithm"`
-	Encoding  string         `yaml:"encoding"`
-	Prefix    string         `yaml:"prefix"`
+	Scheme          string         `yaml:"scheme"`
+	Secrets         []relay.Secret `yaml:"secrets"`
+	Header          string         `yaml:"header"`
+	Algorithm       string         `yaml:"algorithm"`
+	Encoding        string         `yaml:"encoding"`
+	Prefix          string         `yaml:"prefix"`
+	Signed          string         `yaml:"signed"`
+	TimestampHeader string         `yaml:"timestamp-header"`
+	TimestampPrefix string         `yaml:"timestamp-prefix"`
+	URL             string         `yaml:"url"`
 }
 
-// scheme authenticates requests (IN2).
+// scheme authenticates requests (IN2). The scheme of a preset also sets the optional functions.
 type scheme struct {
 	// header carries the signature or credential.
 	header string
-	// verify reports whether a request is authentic. It compares secret values in constant time. It
-	// ignores body unless signsBody is set.
-	verify    func(h http.Header, body []byte) bool
+	// verify returns nil if a request is authentic. Its error is for the operator and quotes nothing
+	// from the request. It compares secret values in constant time, and ignores body unless signsBody
+	// is set.
+	verify    func(r *http.Request, body []byte) error
 	signsBody bool
-	// deliveryID, if set, extracts the id that the sender assigned to a verified request. The relay
-	// uses that id to detect duplicates (IN5).
-	deliveryID func(h http.Header, body []byte) string
-	// topic, if set, extracts the event's type.
-	topic func(h http.Header, body []byte) string
+	// identify returns the id by which the relay detects duplicates (IN5), and the event's type.
+	identify func(content) (id, topic string)
+	// handshake answers a request that tests the endpoint, and reports whether it was one.
+	handshake func(w http.ResponseWriter, body []byte, verified bool) bool
+	// acknowledge replaces the response to an accepted event.
+	acknowledge func(http.ResponseWriter)
 }
 
 func parseScheme(s *relay.Section, v *verifySpec) (scheme, error) {
+	build := map[string]func(*relay.Section, *verifySpec) (scheme, error){
+		"github": githubScheme, "stripe": stripeScheme, "svix": svixScheme, "standard-webhooks": svixScheme,
+		"slack": slackScheme, "twilio": twilioScheme, "hmac": hmacScheme,
+	}[v.Scheme]
 	switch {
-	case !slices.Contains([]string{"standard-webhooks", "github", "stripe", "hmac", "bearer", "api-key", "none"}, v.Scheme):
-		return scheme{}, s.Errorf("verify.scheme", "is %q; use standard-webhooks, github, stripe, hmac, bearer, api-key or none", v.Scheme)
+	case build == nil && !slices.Contains([]string{"bearer", "api-key", "none"}, v.Scheme):
+		return scheme{}, s.Errorf("verify.scheme", "is %q; use github, stripe, svix, standard-webhooks, slack, twilio, hmac, bearer, api-key or none", v.Scheme)
 	case v.Scheme == "none" && len(v.Secrets) > 0:
 		return scheme{}, s.Errorf("verify.secrets", `must be empty when verify.scheme is "none"; remove the secrets or choose another scheme`)
 	case v.Scheme != "none" && len(v.Secrets) == 0:
 		return scheme{}, s.Errorf("verify.secrets", "list at least one secret, such as [{env: WEBHOOK_SECRET}]")
-	case v.Scheme != "hmac" && v.Algorithm+v.Encoding+v.Prefix != "":
-		return scheme{}, s.Errorf("verify", "algorithm, encoding and prefix apply only to the scheme hmac")
+	case v.Scheme != "hmac" && v.Algorithm+v.Encoding+v.Prefix+v.Signed+v.TimestampHeader+v.TimestampPrefix != "":
+		return scheme{}, s.Errorf("verify", "algorithm, encoding, prefix, signed, timestamp-header and timestamp-prefix apply only to the scheme hmac")
+	case v.Scheme != "twilio" && v.URL != "":
+		return scheme{}, s.Errorf("verify.url", "applies only to the scheme twilio")
 	case v.Scheme != "hmac" && v.Scheme != "api-key" && v.Header != "":
 		return scheme{}, s.Errorf("verify.header", "applies only to the schemes hmac and api-key")
 	case (v.Scheme == "hmac" || v.Header != "") && !httpguts.ValidHeaderFieldName(v.Header):
 		return scheme{}, s.Errorf("verify.header", "is %q; use the name of a header, such as X-Signature", v.Header)
-	}
-	switch v.Scheme {
-	case "standard-webhooks":
-		keys, err := standardKeys(s, "verify.secrets", v.Secrets)
-		return scheme{header: "Webhook-Signature", signsBody: true, deliveryID: fromHeader("Webhook-Id"), verify: func(h http.Header, body []byte) bool {
-			return slices.ContainsFunc(keys, func(key *standardwebhooks.Webhook) bool { return key.Verify(body, h) == nil })
-		}}, err
-	case "github":
-		github, err := hmacScheme(s, &verifySpec{Secrets: v.Secrets, Header: "X-Hub-Signature-256", Prefix: "sha256="})
-		github.deliveryID, github.topic = fromHeader("X-GitHub-Delivery"), fromHeader("X-GitHub-Event")
-		return github, err
-	case "stripe":
-		return stripeScheme(v.Secrets, time.Now), nil //nolint:forbidigo // compared only with the sender's clock
-	case "hmac":
-		return hmacScheme(s, v)
-	case "bearer":
+	case v.Scheme == "bearer":
 		return tokenScheme("Authorization", "Bearer ", v.Secrets), nil
-	case "api-key":
+	case v.Scheme == "api-key":
 		return tokenScheme(cmp.Or(v.Header, "X-API-Key"), "", v.Secrets), nil
-	default:
-		return scheme{verify: func(http.Header, []byte) bool { return true }}, nil
+	case v.Scheme == "none":
+		return scheme{verify: func(*http.Request, []byte) error { return nil }}, nil
 	}
+	return build(s, v)
 }
 
-func fromHeader(name string) func(http.Header, []byte) string {
-	return func(h http.Header, _ []byte) string { return h.Get(name) }
+var errMismatch = errors.New("the signature or credential matches no secret; check that verify.secrets has the sender's secret")
+
+func malformed(header string) error {
+	return fmt.Errorf("the %s header is missing or malformed; check the option verify, and that the sender has a secret", header)
+}
+
+// checkTimestamp checks a time in Unix seconds. Call it after verifying the signature, so that only
+// the real sender or a replay can make the log blame the clock.
+func checkTimestamp(text string) error {
+	seconds, err := strconv.ParseInt(text, 10, 64)
+	if err != nil {
+		return errors.New("the signed timestamp is not a number of seconds")
+	}
+	if offset := time.Since(time.Unix(seconds, 0)).Abs(); offset > timestampTolerance {
+		return fmt.Errorf("the signature is right, but its timestamp is %v from this server's clock, and the limit is %v; check the clock",
+			offset.Round(time.Second), timestampTolerance)
+	}
+	return nil
 }
 
 // signedByAny reports whether any signature is the HMAC of prefix and body under any secret.
@@ -101,45 +117,53 @@ func signedByAny(secrets []relay.Secret, algorithm func() hash.Hash, signatures 
 	})
 }
 
-// hmacScheme verifies a header that holds an HMAC of the body.
+// hmacScheme verifies a header that holds HMACs of the body, or of a timestamp and the body.
 func hmacScheme(s *relay.Section, v *verifySpec) (scheme, error) {
-	algorithm := map[string]func() hash.Hash{"": sha256.New, "sha256": sha256.New, "sha512": sha512.New}[v.Algorithm]
-	if algorithm == nil {
-		return scheme{}, s.Errorf("verify.algorithm", "is %q; use sha256 or sha512", v.Algorithm)
-	}
+	algorithm := map[string]func() hash.Hash{"": sha256.New, "sha1": sha1.New, "sha256": sha256.New, "sha512": sha512.New}[v.Algorithm]
 	decode := map[string]func(string) ([]byte, error){"": hex.DecodeString, "hex": hex.DecodeString, "base64": base64.StdEncoding.DecodeString}[v.Encoding]
-	if decode == nil {
+	signed, endsWithBody := strings.CutSuffix(cmp.Or(v.Signed, "{body}"), "{body}")
+	timed, timestampHeader := v.TimestampHeader+v.TimestampPrefix != "", cmp.Or(v.TimestampHeader, v.Header)
+	switch {
+	case algorithm == nil:
+		return scheme{}, s.Errorf("verify.algorithm", "is %q; use sha1, sha256 or sha512", v.Algorithm)
+	case decode == nil:
 		return scheme{}, s.Errorf("verify.encoding", "is %q; use hex or base64", v.Encoding)
+	case !endsWithBody || timed != strings.Contains(signed, "{timestamp}") || strings.Contains(strings.ReplaceAll(signed, "{timestamp}", ""), "{"):
+		return scheme{}, s.Errorf("verify.signed", `is %q; use "{body}", or text such as "{timestamp}.{body}" with timestamp-header or timestamp-prefix`, v.Signed)
+	case !httpguts.ValidHeaderFieldName(timestampHeader):
+		return scheme{}, s.Errorf("verify.timestamp-header", "is %q; use the name of a header, such as X-Timestamp", timestampHeader)
 	}
-	return scheme{header: v.Header, signsBody: true, verify: func(h http.Header, body []byte) bool {
-		text, ok := strings.CutPrefix(h.Get(v.Header), v.Prefix)
-		signature, err := decode(text)
-		return ok && err == nil && signedByAny(v.Secrets, algorithm, [][]byte{signature}, "", body)
+	return scheme{header: v.Header, signsBody: true, verify: func(r *http.Request, body []byte) error {
+		var signatures [][]byte
+		for _, text := range itemsOf(r.Header.Get(v.Header), v.Prefix) {
+			if signature, err := decode(text); err == nil {
+				signatures = append(signatures, signature)
+			}
+		}
+		timestamp := cmp.Or(itemsOf(r.Header.Get(timestampHeader), v.TimestampPrefix)...)
+		switch {
+		case len(signatures) == 0:
+			return malformed(v.Header)
+		case timed && timestamp == "":
+			return malformed(timestampHeader)
+		case !signedByAny(v.Secrets, algorithm, signatures, strings.ReplaceAll(signed, "{timestamp}", timestamp), body):
+			return errMismatch
+		case timed:
+			return checkTimestamp(timestamp)
+		}
+		return nil
 	}}, nil
 }
 
-// stripeScheme verifies a header of the form "t=SECONDS,v1=HEX,v1=HEX". See
-// https://docs.stripe.com/webhooks#verify-manually.
-func stripeScheme(secrets []relay.Secret, now func() time.Time) scheme {
-	const header = "Stripe-Signature"
-	verify := func(h http.Header, body []byte) bool {
-		var timestamp string
-		var signatures [][]byte
-		for item := range strings.SplitSeq(h.Get(header), ",") {
-			switch name, value, _ := strings.Cut(strings.TrimSpace(item), "="); name {
-			case "t":
-				timestamp = value
-			case "v1":
-				if signature, err := hex.DecodeString(value); err == nil {
-					signatures = append(signatures, signature)
-				}
-			}
+// itemsOf returns the values that follow prefix in a header such as "t=1,v1=a,v1=b" or "ts=1;h1=a".
+func itemsOf(header, prefix string) (values []string) {
+	// The whole header is also an item, because prefix may contain a separator.
+	for _, item := range append(strings.FieldsFunc(header, func(r rune) bool { return r == ',' || r == ';' }), header) {
+		if value, ok := strings.CutPrefix(strings.TrimSpace(item), prefix); ok && value != "" {
+			values = append(values, value)
 		}
-		seconds, err := strconv.ParseInt(timestamp, 10, 64)
-		return err == nil && now().Sub(time.Unix(seconds, 0)).Abs() <= timestampTolerance &&
-			signedByAny(secrets, sha256.New, signatures, timestamp+".", body)
 	}
-	return scheme{header: header, signsBody: true, verify: verify, deliveryID: func(_ http.Header, body []byte) string { return envelopeOf(body).ID }}
+	return values
 }
 
 // tokenScheme verifies a header that holds a secret after a case-insensitive prefix.
@@ -150,12 +174,15 @@ func tokenScheme(header, prefix string, secrets []relay.Secret) scheme {
 	for i, secret := range secrets {
 		hashes[i] = sha256.Sum256([]byte(secret.Value()))
 	}
-	return scheme{header: header, verify: func(h http.Header, _ []byte) bool {
-		value := h.Get(header)
-		if len(value) < len(prefix) || !strings.EqualFold(value[:len(prefix)], prefix) {
-			return false
+	return scheme{header: header, verify: func(r *http.Request, _ []byte) error {
+		value := r.Header.Get(header)
+		if len(value) <= len(prefix) || !strings.EqualFold(value[:len(prefix)], prefix) {
+			return malformed(header)
 		}
 		got := sha256.Sum256([]byte(value[len(prefix):]))
-		return slices.ContainsFunc(hashes, func(want [sha256.Size]byte) bool { return hmac.Equal(got[:], want[:]) })
+		if !slices.ContainsFunc(hashes, func(want [sha256.Size]byte) bool { return hmac.Equal(got[:], want[:]) }) {
+			return errMismatch
+		}
+		return nil
 	}}
 }
