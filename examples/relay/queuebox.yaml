@@ -8,9 +8,8 @@ sources:
   github: # POST http://127.0.0.1:7423/inbox/github
     queue: events
     http:
-      # Requests with the same X-GitHub-Delivery header are stored once.
+      # Stores each X-GitHub-Delivery once, with the event's type as the topic.
       verify: {scheme: github, secrets: [{env: GITHUB_WEBHOOK_SECRET}]}
-    topic: headers["x-github-event"]
     ordering-key: body.repository.full_name # each destination gets a repository's events in order
 
 routers:
