@@ -8,17 +8,28 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"unicode/utf8"
 
 	"cel.dev/cel-go/cel"
 	"cel.dev/cel-go/common/types"
 	"cel.dev/cel-go/common/types/ref"
 	"cel.dev/cel-go/ext"
 	"cel.dev/cel-go/interpreter"
+
+	"github.com/queuebox/queuebox/server/internal/compression"
 )
 
 // costLimit ends an evaluation after about this many basic operations, so that a large message
 // cannot occupy a CPU for long (RL2).
 const costLimit = 1_000_000
+
+// maxDecodedBytes limits the size of a payload after decompression.
+const maxDecodedBytes = 16 << 20
+
+const notDecoded = "the payload cannot be decompressed; it must be valid gzip or deflate data of at most 16 MiB"
+
+// TombstoneAttribute is "true" on a message that stands for a Kafka record without a value.
+const TombstoneAttribute = "kafka-tombstone"
 
 // Input holds the variables of an expression. It is not safe for concurrent use.
 type Input struct {
@@ -32,7 +43,22 @@ type Input struct {
 	// configured on a source can read it.
 	Headers map[string]string
 
-	body ref.Val
+	body, decoded ref.Val
+}
+
+// Tombstone reports whether the message is marked with [TombstoneAttribute].
+func (in *Input) Tombstone() bool { return in.Attributes[TombstoneAttribute] == "true" }
+
+// Decoded returns the payload after decompression, and whether it can be decompressed.
+func (in *Input) Decoded() ([]byte, bool) {
+	if in.decoded == nil {
+		data, err := compression.Decode(in.Attributes[compression.Attribute], in.Raw, maxDecodedBytes)
+		if in.decoded = types.Bytes(data); err != nil {
+			in.decoded = types.NewErrFromString(notDecoded)
+		}
+	}
+	data, ok := in.decoded.(types.Bytes)
+	return data, ok
 }
 
 // activation exposes an Input to CEL.
@@ -43,12 +69,18 @@ func (a activation) Parent() interpreter.Activation { return nil }
 func (a activation) ResolveName(name string) (any, bool) {
 	switch name {
 	case "body":
-		if a.body == nil {
-			a.body = parsePayload(a.Raw, a.ContentType)
+		switch data, ok := a.Decoded(); {
+		case !ok:
+			return a.decoded, true
+		case len(data) == 0 && a.Tombstone():
+			return types.NullValue, true
+		case a.body == nil:
+			a.body = parsePayload(data, a.ContentType)
 		}
 		return a.body, true
 	case "raw":
-		return types.Bytes(a.Raw), true
+		a.Decoded()
+		return a.decoded, true
 	case "attributes":
 		return a.Attributes, true
 	case "headers":
@@ -76,7 +108,7 @@ func NewEnv(headers bool) Env {
 		if headers {
 			options = append(options, cel.Variable("headers", textMap))
 		}
-		return cel.NewEnv(options...)
+		return cel.NewEnv(append(options, unwrappers()...)...)
 	})}
 }
 
@@ -124,6 +156,7 @@ func (e Env) Compile(source string, kind Kind) (*Expr, error) {
 	case kind == Text && got != types.StringKind && got != types.IntKind && got != types.UintKind:
 		return nil, fmt.Errorf("the expression has type %s; want a string or an integer", ast.OutputType())
 	}
+	unwrapOperands(ast.NativeRep())
 	program, err := env.Program(ast, cel.CostLimit(costLimit))
 	if err != nil {
 		return nil, fmt.Errorf("invalid expression: %w", err)
@@ -155,7 +188,7 @@ func (e *Expr) describe(text string) string {
 		return "no such overload; an operand has the wrong type, so convert it with int(), double() or string()"
 	}
 	for _, kind := range []string{
-		notJSON, "no such key", "index out of bounds", "index out of range", "invalid RFC 3339 timestamp", "type conversion error",
+		notJSON, notDecoded, "no such key", "index out of bounds", "index out of range", "invalid RFC 3339 timestamp", "type conversion error",
 		"division by zero", "modulus by zero", "integer overflow", "unsigned integer overflow", "timestamp overflow", "invalid UTF-8",
 		"invalid substring range", "illegal base64 data", "error parsing regexp", "unknown time zone", "optional.none() dereference",
 		"operation cancelled: actual cost limit exceeded",
@@ -179,8 +212,8 @@ func (e *Expr) Bool(in *Input) (bool, error) {
 	return false, fmt.Errorf("the result has type %s; want a boolean", v.Type().TypeName())
 }
 
-// Text evaluates an expression whose result is a string or an integer. It returns "" if the result
-// is null, and fallback if e is nil.
+// Text evaluates an expression whose result is a string, an integer or a number from the payload,
+// which keeps its digits. It returns "" if the result is null, and fallback if e is nil.
 func (e *Expr) Text(in *Input, fallback string) (string, error) {
 	if e == nil {
 		return fallback, nil
@@ -189,7 +222,10 @@ func (e *Expr) Text(in *Input, fallback string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	switch v := v.(type) {
+	if s, ok := v.(sentScalar); ok && strings.ContainsRune(fmt.Sprint(s.Val), utf8.RuneError) {
+		return string(s.text[1 : len(s.text)-1]), nil // decoding may have made distinct strings equal
+	}
+	switch v := spell(v).(type) {
 	case types.String:
 		return string(v), nil
 	case types.Int:
@@ -199,13 +235,13 @@ func (e *Expr) Text(in *Input, fallback string) (string, error) {
 	case types.Null:
 		return "", nil
 	}
-	// Reject other types, including floating-point numbers. The result may be used as a key, and
-	// rounding could make two distinct keys equal.
+	// Reject other types, including computed floating-point numbers. The result may be used as a key,
+	// and rounding could make two distinct keys equal.
 	return "", fmt.Errorf("the result has type %s; want a string or an integer", v.Type().TypeName())
 }
 
 // Payload evaluates a transform. A result of type bytes is returned unchanged. Any other result is
-// encoded as JSON, with object keys in sorted order.
+// encoded as JSON. Values from the payload keep their text, and new objects have sorted keys.
 func (e *Expr) Payload(in *Input) (data []byte, isJSON bool, _ error) {
 	v, err := e.eval(in)
 	if err != nil {

@@ -22,7 +22,7 @@ func TestRL2RL3Payload(t *testing.T) {
 		{source: `body`, payload: "{} {}", wantErr: "not valid JSON"},
 		{source: `has(body.a)`, payload: "text", wantErr: "not valid JSON"},
 		{source: `body.?a.orValue(1)`, payload: "", wantErr: "not valid JSON"},
-		{source: `body`, payload: "1e999", wantErr: "unsupported value"},
+		{source: `body * 1.0`, payload: "1e999", wantErr: "unsupported value"},
 		{source: `body * 1.2`, payload: "5", wantErr: "convert it with int(), double()"},
 		{source: `double(body) * 1.5`, payload: "5", want: "7.5"},
 		{source: `{1: 2}`, wantErr: "JSON keys must be strings"},
@@ -58,7 +58,7 @@ func TestRL3Template(t *testing.T) {
 	// An empty result means an error.
 	for payload, want := range map[string]string{
 		`12345678`: "a/12345678/T.", `18446744073709551615`: "a/18446744073709551615/T.", `"x"`: "a/X/T.", `null`: "a//T.",
-		`1.5`: "", `18446744073709551616`: "", `[]`: "", `".."`: "",
+		`1.50`: "a/1.50/T.", `18446744073709551617`: "a/18446744073709551617/T.", `-0`: "a/-0/T.", `"\ud800"`: `a/\UD800/T.`, `true`: "", `[]`: "", `".."`: "",
 	} {
 		got, err := template.Render(&Input{Raw: []byte(payload), Topic: "t"}, escape)
 		require.Equal(t, want, got, payload)

@@ -58,6 +58,6 @@ func (in *Input) Field(path ...any) string {
 		}
 		v = container.Get(types.DefaultTypeAdapter.NativeToValue(step))
 	}
-	text, _ := v.(types.String)
+	text, _ := unwrapScalar(v.(ref.Val)).(types.String)
 	return string(text)
 }

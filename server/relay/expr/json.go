@@ -17,12 +17,18 @@ import (
 const notJSON = "the payload is not valid JSON or a form; use the variable raw instead of body"
 
 func parseBody(raw []byte) ref.Val {
-	decoder := json.NewDecoder(bytes.NewReader(raw))
-	decoder.UseNumber()
-	var v any
-	if decoder.Decode(&v) != nil || len(bytes.TrimSpace(raw[decoder.InputOffset():])) > 0 {
+	if raw = bytes.TrimSpace(raw); !json.Valid(raw) {
 		return types.NewErrFromString(notJSON)
 	}
+	return (&sent{text: raw}).wrap()
+}
+
+// decodeJSON converts valid JSON.
+func decodeJSON(text []byte) ref.Val {
+	decoder := json.NewDecoder(bytes.NewReader(text))
+	decoder.UseNumber()
+	var v any
+	_ = decoder.Decode(&v)
 	return types.DefaultTypeAdapter.NativeToValue(convertNumbers(v))
 }
 
@@ -35,7 +41,7 @@ func convertNumbers(v any) any {
 		if n, err := strconv.ParseUint(string(v), 10, 64); err == nil {
 			return n
 		}
-		f, _ := v.Float64() // an out-of-range number becomes infinity, which encodeJSON rejects
+		f, _ := v.Float64() // an out-of-range number becomes infinity
 		return f
 	case []any:
 		for i := range v {
@@ -74,6 +80,9 @@ func toNative(v ref.Val, budget *int) (_ any, err error) {
 		return nil, fmt.Errorf("the result is larger than %d MiB", maxResultBytes>>20)
 	}
 	switch v := v.(type) {
+	case sentValue:
+		*budget -= len(v.origin().text)
+		return v.origin().text, nil
 	case types.Null:
 		return nil, nil //nolint:nilnil // JSON null
 	case types.String:
