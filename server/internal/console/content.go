@@ -12,6 +12,8 @@ import (
 const (
 	// Limits on the part of a payload that a page shows. The rest can be downloaded.
 	maxTextBytes, maxBinaryBytes = 64 << 10, 1 << 10
+	// maxDecodedBytes limits the decompression of a payload. A larger one is shown as binary.
+	maxDecodedBytes = 4 << 20
 	// maxJSONDepth is the deepest nesting of JSON that is pretty-printed. The total size of the
 	// indentation grows with the square of the depth.
 	maxJSONDepth = 32

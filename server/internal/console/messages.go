@@ -1,6 +1,7 @@
 package console
 
 import (
+	"bytes"
 	"cmp"
 	"net/http"
 	"regexp"
@@ -11,6 +12,7 @@ import (
 
 	"github.com/queuebox/queuebox/internal/duration"
 	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/server/internal/compression"
 	"github.com/queuebox/queuebox/server/internal/console/monitor"
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/wireid"
@@ -128,6 +130,10 @@ func (c *console) message(r *request) error {
 	page.Actions = slices.DeleteFunc(r.opsFor(broker.StateName(m.State)), func(op bulkOp) bool { return op.Name == "run-now" && !m.ReadyTime.After(r.Now) })
 	if withPayload {
 		page.Payload = formatContent(m.Payload)
+		if data, err := compression.Decode(m.Attributes[compression.Attribute], m.Payload, maxDecodedBytes); err == nil && !bytes.Equal(data, m.Payload) {
+			page.Payload = formatContent(data)
+			page.Payload.Format += " (decompressed)"
+		}
 		if len(m.Result) > 0 {
 			page.Result = formatContent(m.Result)
 		}
