@@ -16,6 +16,7 @@ import (
 
 	"go.yaml.in/yaml/v3"
 
+	"github.com/queuebox/queuebox/server/internal/compression"
 	"github.com/queuebox/queuebox/server/relay/expr"
 )
 
@@ -226,21 +227,26 @@ func (s *Section) transform(env expr.Env, prefix string, spec transformSpec) (t 
 	return t, err
 }
 
-// apply returns the payload and content type to forward. Without a transform, they are unchanged
-// (RL2). It calls countFailure if the transform fails, even if the original payload is forwarded.
-func (t *transform) apply(in *expr.Input, contentType string, countFailure func()) ([]byte, string, error) {
-	if t.Expr == nil {
-		return in.Raw, contentType, nil
+// apply returns the payload, content type and attributes to forward. Without a transform, and for a
+// tombstone, they are unchanged (RL2). It calls countFailure if the transform fails, even if the
+// original payload is forwarded.
+func (t *transform) apply(in *expr.Input, countFailure func()) (_ []byte, contentType string, attributes map[string]string, _ error) {
+	if t.Expr == nil || in.Tombstone() {
+		return in.Raw, in.ContentType, in.Attributes, nil
 	}
 	data, isJSON, err := t.Payload(in)
-	switch {
-	case err == nil && isJSON:
-		return data, "application/json", nil
-	case err == nil:
-		return data, contentType, nil
+	if err != nil {
+		if countFailure(); t.keepOriginal {
+			return in.Raw, in.ContentType, in.Attributes, nil
+		}
+		return nil, "", nil, t.failed(err)
 	}
-	if countFailure(); t.keepOriginal {
-		return in.Raw, contentType, nil
+	contentType, attributes = in.ContentType, maps.Clone(in.Attributes)
+	delete(attributes, compression.Attribute)
+	// A structured CloudEvent keeps its type only if the result is still an event.
+	if structured := hasType(contentType, StructuredType); structured && !IsCloudEvent(data) || !structured && isJSON {
+		contentType = map[bool]string{true: "application/json"}[isJSON]
+		delete(attributes, eventPrefix+"datacontenttype")
 	}
-	return nil, "", t.failed(err)
+	return data, contentType, attributes, nil
 }

@@ -3,9 +3,12 @@ package relay
 import (
 	"cmp"
 	"crypto/sha256"
+	"encoding/base64"
 	"encoding/hex"
+	"errors"
 	"fmt"
 	"maps"
+	"net/url"
 	"slices"
 	"strconv"
 	"strings"
@@ -13,6 +16,7 @@ import (
 
 	"golang.org/x/net/http/httpguts"
 
+	"github.com/queuebox/queuebox/server/internal/compression"
 	"github.com/queuebox/queuebox/server/relay/expr"
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/wireid"
@@ -32,6 +36,9 @@ const (
 	inboxIDMetadata = "queuebox.inbox_id"
 	keyMetadata     = "queuebox.idempotency_key"
 )
+
+// maxKeyHeaderBytes is the size of the longest key that is sent as a header. Peers limit headers.
+const maxKeyHeaderBytes = 1024
 
 // deliveryID returns the X-Message-Id header of a message, which is a hash of its message id (OB2).
 // A message id includes the queue's random id and the message's creation time. Different messages
@@ -61,11 +68,28 @@ func inputOf(m *storage.Message) *expr.Input {
 // code with which to dead-letter the message.
 func (d *destination) prepare(m *storage.Message, countTransformFailure func()) (*Delivery, *SendError) {
 	out := &Delivery{ID: deliveryID(m.Ref), Key: m.OrderingKey, Input: inputOf(m)}
-	var err error
-	if out.Body, out.ContentType, err = d.transform.apply(out.Input, m.ContentType, countTransformFailure); err != nil {
+	body, contentType, attributes, err := d.transform.apply(out.Input, countTransformFailure)
+	if err != nil {
 		return nil, &SendError{Err: err, DeadCode: CodeExpressionFailed}
 	}
+	out.Body, out.ContentType, out.ContentEncoding, out.Tombstone = body, contentType, attributes[compression.Attribute], out.Input.Tombstone()
+	if out.Tombstone && len(body) > 0 {
+		return nil, &SendError{Err: errors.New("a tombstone cannot have a payload; remove the payload or the attribute " + expr.TombstoneAttribute), DeadCode: CodeInvalidMessage}
+	}
 	out.Headers = d.headersOf(m, out.ID)
+	if out.Tombstone {
+		out.Headers["X-Tombstone"] = "true"
+	}
+	if key, ok := attribute(attributes, keyAttribute); ok {
+		if out.Key, out.EmptyKey = key, key == ""; key != "" && len(key) <= maxKeyHeaderBytes {
+			out.Headers["X-Message-Key-Base64"] = base64.StdEncoding.EncodeToString([]byte(key))
+		}
+	} else if _, ok := attributes[keyAttribute+binarySuffix]; ok {
+		return nil, &SendError{Err: errors.New("attribute " + keyAttribute + binarySuffix + " is not valid base64"), DeadCode: CodeInvalidMessage}
+	}
+	if !hasType(contentType, StructuredType) && !hasType(contentType, batchType) { // those hold their own attributes
+		d.addEventHeaders(out, m, attributes)
+	}
 	if !d.protocol.TextHeaders {
 		return out, nil
 	}
@@ -74,8 +98,8 @@ func (d *destination) prepare(m *storage.Message, countTransformFailure func()) 
 			return nil, &SendError{Err: fmt.Errorf("header %q has a control character in its value", name), DeadCode: CodeInvalidHeader}
 		}
 	}
-	if !httpguts.ValidHeaderFieldValue(out.ContentType) {
-		return nil, &SendError{Err: fmt.Errorf("content type %q has a control character", out.ContentType), DeadCode: CodeInvalidHeader}
+	if !httpguts.ValidHeaderFieldValue(out.ContentType + out.ContentEncoding) {
+		return nil, &SendError{Err: errors.New("the content type or encoding has a control character"), DeadCode: CodeInvalidHeader}
 	}
 	return out, nil
 }
@@ -84,7 +108,10 @@ func (d *destination) prepare(m *storage.Message, countTransformFailure func()) 
 func (d *destination) headersOf(m *storage.Message, id string) map[string]string {
 	h := make(map[string]string, 8+len(d.sendAttributes)+len(d.headers))
 	for _, name := range d.sendAttributes {
-		if value, ok := m.Attributes[name]; ok {
+		value, ok := attribute(m.Attributes, name)
+		if encoded, binary := m.Attributes[name+binarySuffix]; binary && d.protocol.TextHeaders && !httpguts.ValidHeaderFieldValue(value) {
+			h[name+binarySuffix] = encoded
+		} else if ok {
 			h[name] = value
 		}
 	}
@@ -105,15 +132,38 @@ func (d *destination) headersOf(m *storage.Message, id string) map[string]string
 	set("X-Correlation-Id", cmp.Or(m.Attributes[correlationAttribute], m.Attributes["x-correlation-id"]))
 	set("traceparent", m.Metadata["traceparent"])
 	set("tracestate", m.Metadata["tracestate"])
-	if prefix := d.protocol.CloudEventsPrefix; d.cloudEvents {
-		// See https://github.com/cloudevents/spec/blob/v1.0.2/cloudevents/spec.md#required-attributes.
-		set(prefix+"specversion", "1.0")
-		set(prefix+"id", id)
-		set(prefix+"source", "/queuebox/"+cmp.Or(m.Metadata[sourceMetadata], d.name))
-		set(prefix+"type", cmp.Or(m.Attributes[topicAttribute], "queuebox.message"))
-		set(prefix+"time", m.CreateTime.UTC().Format(time.RFC3339Nano))
-	}
 	return h
+}
+
+// addEventHeaders adds the headers of a CloudEvent in binary mode: the attributes that the message
+// has and, with the format cloudevents, the required ones that it lacks (RL10).
+func (d *destination) addEventHeaders(out *Delivery, m *storage.Message, attributes map[string]string) {
+	event := map[string]string{}
+	if d.cloudEvents {
+		// See https://github.com/cloudevents/spec/blob/v1.0.2/cloudevents/spec.md#required-attributes.
+		event["specversion"], event["id"] = "1.0", out.ID
+		event["source"] = "/queuebox/" + cmp.Or(m.Metadata[sourceMetadata], d.name)
+		if event["type"] = cmp.Or(attributes[topicAttribute], "queuebox.message"); attributes[eventPrefix+"id"] == "" {
+			event["time"] = m.CreateTime.UTC().Format(time.RFC3339Nano)
+		}
+	}
+	for stored := range attributes {
+		if name, ok := strings.CutPrefix(strings.TrimSuffix(stored, binarySuffix), eventPrefix); ok && isEventAttribute(name) {
+			value, _ := attribute(attributes, eventPrefix+name)
+			if d.protocol.TextHeaders && !httpguts.ValidHeaderFieldValue(value) {
+				value = url.PathEscape(value) // as the HTTP and NATS bindings specify
+			}
+			event[name] = value
+		}
+	}
+	for name := range out.Headers { // the destination's options take precedence
+		if name, ok := strings.CutPrefix(strings.ToLower(name), strings.ToLower(d.protocol.CloudEventsPrefix)); ok {
+			delete(event, name)
+		}
+	}
+	for name, value := range event {
+		out.Headers[d.protocol.CloudEventsPrefix+name] = value
+	}
 }
 
 // isCredential reports whether a header with the given lowercase name carries a credential.
@@ -130,7 +180,7 @@ func normalName(name string) string { return strings.ReplaceAll(strings.ToLower(
 func (d *destination) isReserved(name string) bool {
 	switch name = normalName(name); name {
 	case "x-message-id", "x-topic", "x-attempt", "x-message-key", "x-sequence", "x-source", "x-inbox-id", "x-idempotency-key",
-		"x-correlation-id", "traceparent", "tracestate",
+		"x-correlation-id", "x-tombstone", "x-message-key-base64", "traceparent", "tracestate",
 		"host", "content-length", "content-type", "content-encoding", "accept-encoding", "transfer-encoding", "expect",
 		"connection", "keep-alive", "te", "trailer", "upgrade":
 		return true

@@ -182,7 +182,7 @@ func (r *router) route(m *storage.Message, countTransformFailure func()) (copies
 		} else if !ok {
 			continue
 		}
-		payload, contentType, err := rt.transform.apply(in, m.ContentType, countTransformFailure)
+		payload, contentType, attributes, err := rt.transform.apply(in, countTransformFailure)
 		if err != nil {
 			return nil, CodeExpressionFailed, err
 		}
@@ -191,7 +191,7 @@ func (r *router) route(m *storage.Message, countTransformFailure func()) (copies
 				// A copy has no idempotency key, because unrelated messages from different queues can have
 				// the same key and would be taken for duplicates in the target queue.
 				copies = append(copies, broker.NewMessage{
-					Queue: queue, Payload: payload, ContentType: contentType, Attributes: m.Attributes, Metadata: metadata,
+					Queue: queue, Payload: payload, ContentType: contentType, Attributes: attributes, Metadata: metadata,
 					OrderingKey: m.OrderingKey, GroupKey: m.GroupKey, Priority: m.Priority, ExpireTime: m.ExpireTime,
 				})
 			}

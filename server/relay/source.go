@@ -6,7 +6,6 @@ import (
 	"crypto/sha256"
 	"errors"
 	"fmt"
-	"maps"
 	"slices"
 	"strconv"
 	"strings"
@@ -63,7 +62,7 @@ func parseSource(c *Config, s *Section) (*Source, error) {
 	src := &Source{protocol: protocol, delay: spec.Delay}
 	src.kind, src.name, src.queue = KindSource, s.Name, spec.Queue.Queue
 	for i, name := range spec.KeepHeaders {
-		if name = strings.ToLower(name); isCredential(name) || name == topicAttribute {
+		if name = strings.ToLower(name); isCredential(name) || name == topicAttribute || name == expr.TombstoneAttribute || strings.HasPrefix(name, keyAttribute) {
 			return nil, s.Errorf(fmt.Sprintf("keep-headers[%d]", i), "header %q cannot be stored as an attribute", name)
 		}
 		src.keepHeaders = append(src.keepHeaders, name)
@@ -198,6 +197,9 @@ func (s *Source) Accept(ctx context.Context, e *Event) (Status, error) {
 		s.CountRejection("disabled")
 		return StatusRejected, err
 	}
+	if events, ok := split(e); ok {
+		return s.acceptBatch(ctx, events)
+	}
 	m, rejection := s.convert(e, true, s.countTransformFailure) //nolint:contextcheck // the trace context comes from the event
 	status, err := StatusFiltered, error(nil)
 	if m != nil {
@@ -262,6 +264,7 @@ type pending struct {
 // is unavailable or a queue is full, so it fails only if ctx ends. After a failure, some of the
 // events may have been stored.
 func (s *Source) Store(ctx context.Context, events []Event) error {
+	events = unbatched(events...)
 	batch := make([]pending, 0, len(events))
 	for i := range events {
 		switch m, rejection := s.convert(&events[i], false, s.countTransformFailure); { //nolint:contextcheck // as in Accept
@@ -352,26 +355,21 @@ func (s *Source) rejected(e *Event, r *Rejection) pending {
 // convert applies the source's expressions to an event. Both results are nil if the filter excludes
 // the event.
 func (s *Source) convert(e *Event, needsKey bool, countTransformFailure func()) (*broker.NewMessage, *Rejection) {
-	headers := maps.Clone(e.Headers)
-	maps.DeleteFunc(headers, func(name, _ string) bool { return isCredential(name) })
-	cloudEvent := func(attribute string) string { return headers[strings.ToLower(s.protocol.CloudEventsPrefix)+attribute] }
-	in := &expr.Input{Raw: e.Body, ContentType: e.ContentType, Attributes: map[string]string{}, Headers: headers, Topic: cmp.Or(cloudEvent("type"), e.Topic), Key: e.Key}
-	for _, name := range s.keepHeaders {
-		if value, ok := headers[name]; ok {
-			in.Attributes[name] = value
-		}
-	}
+	in := s.input(e)
 	reject := func(code string, err error) (*broker.NewMessage, *Rejection) {
 		return nil, &Rejection{code, s.errorText(err)}
 	}
 
+	if hasType(e.ContentType, batchType) {
+		return reject(CodeInvalidMessage, fmt.Errorf("a CloudEvents batch must be a JSON array of at most %d events", broker.MaxBatchItems))
+	}
 	if ok, err := s.filter.Bool(in); err != nil {
 		return reject(CodeExpressionFailed, s.filter.failed(err))
 	} else if !ok {
 		return nil, nil
 	}
 	key := cmp.Or(e.DeliveryID, e.BrokerID)
-	if source, id := cloudEvent("source"), cloudEvent("id"); e.DeliveryID == "" && source != "" && id != "" {
+	if source, id := in.Attributes[eventPrefix+"source"], in.Attributes[eventPrefix+"id"]; e.DeliveryID == "" && source != "" && id != "" {
 		// The space is an unambiguous separator, because a CloudEvents source is a URI reference
 		// and cannot contain one.
 		key = source + " " + id
@@ -385,19 +383,23 @@ func (s *Source) convert(e *Event, needsKey bool, countTransformFailure func()) 
 	case key == "" && needsKey:
 		return reject(CodeMissingKey, errors.New("the request has no delivery id; send an Idempotency-Key header, or set idempotency-key on the source"))
 	}
-	m := &broker.NewMessage{Queue: s.queue, Delay: s.delay, Metadata: traceOf(headers)}
+	m := &broker.NewMessage{Queue: s.queue, Delay: s.delay, Metadata: traceOf(in.Headers)}
 	topic, err := s.topic.Text(in, in.Topic)
 	if err != nil {
 		return reject(CodeExpressionFailed, s.topic.failed(err))
 	}
-	if m.OrderingKey, err = s.orderingKey.Text(in, e.Key); err != nil {
+	orderingKey, err := s.orderingKey.Text(in, e.Key)
+	if err != nil {
 		return reject(CodeExpressionFailed, s.orderingKey.failed(err))
 	}
-	if m.Payload, m.ContentType, err = s.transform.apply(in, e.ContentType, countTransformFailure); err != nil {
+	if m.Payload, m.ContentType, m.Attributes, err = s.transform.apply(in, countTransformFailure); err != nil {
 		return reject(CodeExpressionFailed, err)
 	}
-	if m.Attributes, m.OrderingKey = in.Attributes, fit(m.OrderingKey, broker.MaxNameBytes); topic != "" {
+	if m.OrderingKey = fit(orderingKey, broker.MaxNameBytes); topic != "" {
 		m.Attributes[topicAttribute] = topic
+	}
+	if recordKey := cmp.Or(orderingKey, e.Key); e.Key != "" && recordKey != m.OrderingKey || e.EmptyKey && recordKey == "" {
+		setAttribute(m.Attributes, keyAttribute, recordKey)
 	}
 	if m.Metadata[sourceMetadata] = s.name; key != "" {
 		m.IdempotencyKey, m.Metadata[keyMetadata] = s.scopedKey(key), fit(key, broker.MaxNameBytes)

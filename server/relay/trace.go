@@ -42,6 +42,13 @@ func (c *Config) TraceEvent(source string, e *Event) (*Trace, error) {
 		id, topic := preset.Identify(e)
 		e.DeliveryID, e.Topic = cmp.Or(e.DeliveryID, id), cmp.Or(e.Topic, topic)
 	}
+	for _, e := range unbatched(*e) {
+		t.receive(s, &e)
+	}
+	return t, nil
+}
+
+func (t *Trace) receive(s *Source, e *Event) {
 	switch m, rejection := s.convert(e, s.webhook != nil, t.transformFailed(0)); {
 	case rejection != nil:
 		t.stop(0, "source %s: rejected with %v", s.name, rejection)
@@ -51,7 +58,6 @@ func (c *Config) TraceEvent(source string, e *Event) (*Trace, error) {
 		t.printf(0, "source %s -> queue %s (idempotency key %q)", s.name, m.Queue, m.IdempotencyKey)
 		t.follow(0, m)
 	}
-	return t, nil
 }
 
 // TraceMessage describes what would happen to m after it is enqueued in m.Queue.
@@ -112,6 +118,9 @@ func (t *Trace) deliver(depth int, d *destination, m *storage.Message) {
 		return
 	}
 	t.printf(depth, "destination %s -> %s %s", d.name, d.protocol.Name, address)
+	if delivery.ContentEncoding != "" {
+		delivery.Headers["Content-Encoding"] = delivery.ContentEncoding
+	}
 	t.content(depth+1, delivery.Headers, delivery.ContentType, delivery.Body)
 }
 

@@ -167,7 +167,8 @@ func TestBinariesExcludeTestCode(t *testing.T) {
 	require.NotEmpty(t, binaries)
 	requireNone(t, binaries, "test code must not be linked into a binary",
 		ours("storage/storagetest"), ours("test/testutil/faults"), ours("test/testutil/testdb"), ours("test/e2e"),
-		ours("test/testutil/proxy"), ours("server/servertest"), "github.com/stretchr/testify", "pgregory.net/rapid", "go.uber.org/goleak")
+		ours("test/testutil/proxy"), ours("server/servertest"), "github.com/stretchr/testify", "pgregory.net/rapid", "go.uber.org/goleak",
+		"github.com/cloudevents")
 }
 
 // The comparison benchmark depends on other queues, so it must remain a separate module.

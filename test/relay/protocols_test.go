@@ -339,7 +339,7 @@ func amqpSink(t *testing.T) *sink {
 		require.NoError(t, err)
 		go func() {
 			for d := range deliveries {
-				a := arrival{d.Body, map[string]string{"content-type": d.ContentType}}
+				a := arrival{d.Body, map[string]string{"content-type": d.ContentType, "content-encoding": d.ContentEncoding}}
 				for name, value := range d.Headers {
 					a.headers[strings.ToLower(name)] = fmt.Sprint(value)
 				}
@@ -357,7 +357,14 @@ func amqpFeed(t *testing.T) *feed {
 	f.publish = func(ctx context.Context, _ string, e feedEvent) error {
 		m := amqp.Publishing{MessageId: e.id, Body: e.body, DeliveryMode: amqp.Persistent, Headers: amqp.Table{}}
 		for name, value := range e.headers {
-			m.Headers[name] = value
+			switch name {
+			case "Content-Type":
+				m.ContentType = value
+			case "Content-Encoding":
+				m.ContentEncoding = value
+			default:
+				m.Headers[name] = value
+			}
 		}
 		ch, err := q.channel()
 		if err != nil {

@@ -1,6 +1,7 @@
 package amqp
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -132,5 +133,8 @@ func eventOf(d *amqp091.Delivery) relay.Event {
 			headers[name] = fmt.Sprint(value)
 		}
 	}
-	return relay.Event{Body: d.Body, ContentType: d.ContentType, Headers: headers, Topic: d.RoutingKey, BrokerID: d.MessageId}
+	if d.ContentEncoding != "" {
+		headers["content-encoding"] = d.ContentEncoding
+	}
+	return relay.Event{Body: d.Body, ContentType: cmp.Or(d.ContentType, headers["content-type"]), Headers: headers, Topic: d.RoutingKey, BrokerID: d.MessageId}
 }

@@ -107,18 +107,18 @@ func (s *sender) Address(d *relay.Delivery) (string, error) {
 // message's header frame. The caller must check that size against the connection's limit, because
 // the AMQP library does not, and an oversized frame breaks the connection.
 func publishing(d *relay.Delivery) (_ *amqp091.Publishing, headerBytes int, _ error) {
-	if !isShortString(d.ContentType) {
-		return nil, 0, deadLetter(relay.CodeInvalidHeader, "the content type is longer than %d bytes or is not valid UTF-8", maxShortString)
+	if !isShortString(d.ContentType) || !isShortString(d.ContentEncoding) {
+		return nil, 0, deadLetter(relay.CodeInvalidHeader, "the content type or encoding is longer than %d bytes or is not valid UTF-8", maxShortString)
 	}
 	p := &amqp091.Publishing{
-		DeliveryMode: amqp091.Persistent, MessageId: d.ID, ContentType: d.ContentType, Body: d.Body,
+		DeliveryMode: amqp091.Persistent, MessageId: d.ID, ContentType: d.ContentType, ContentEncoding: d.ContentEncoding, Body: d.Body,
 		Headers: make(amqp091.Table, len(d.Headers)),
 	}
 	if id := d.Headers["X-Correlation-Id"]; isShortString(id) {
 		p.CorrelationId = id
 	}
 	const frameOverhead, fieldOverhead = 64, 6
-	headerBytes = frameOverhead + len(p.MessageId) + len(p.ContentType) + len(p.CorrelationId)
+	headerBytes = frameOverhead + len(p.MessageId) + len(p.ContentType) + len(p.ContentEncoding) + len(p.CorrelationId)
 	for name, value := range d.Headers {
 		switch {
 		case !isShortString(name):

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -147,10 +146,11 @@ func commitError(res *kmsg.OffsetCommitResponse, err error) error {
 func eventOf(r *kgo.Record) relay.Event {
 	headers := make(map[string]string, len(r.Headers))
 	for _, h := range r.Headers {
-		headers[strings.ToLower(h.Key)] = string(h.Value)
+		relay.AddHeader(headers, h.Key, string(h.Value))
 	}
 	return relay.Event{
 		Body: r.Value, ContentType: headers[contentTypeHeader], Headers: headers, Topic: r.Topic, Key: string(r.Key),
+		EmptyKey: r.Key != nil && len(r.Key) == 0, Tombstone: r.Value == nil,
 		// Offsets restart at zero when a topic is recreated. Include the timestamp in the id, so that a
 		// new record is not discarded as a duplicate of an old one (IN5).
 		BrokerID: fmt.Sprintf("%s/%d/%d/%d", r.Topic, r.Partition, r.Offset, r.Timestamp.UnixMilli()),

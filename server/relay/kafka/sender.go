@@ -131,10 +131,12 @@ func isAny(err error, targets ...error) bool {
 
 func newRecord(topic string, d *relay.Delivery) *kgo.Record {
 	r := &kgo.Record{Topic: topic, Value: d.Body, Headers: make([]kgo.RecordHeader, 0, len(d.Headers)+1)}
-	if r.Value == nil {
+	if d.Tombstone {
+		r.Value = nil
+	} else if r.Value == nil {
 		r.Value = []byte{} // a null value would delete the key from a compacted topic
 	}
-	if d.Key != "" {
+	if d.Key != "" || d.EmptyKey {
 		r.Key = []byte(d.Key)
 	}
 	for name, value := range d.Headers {
@@ -142,6 +144,9 @@ func newRecord(topic string, d *relay.Delivery) *kgo.Record {
 	}
 	if d.ContentType != "" {
 		r.Headers = append(r.Headers, kgo.RecordHeader{Key: contentTypeHeader, Value: []byte(d.ContentType)})
+	}
+	if d.ContentEncoding != "" {
+		r.Headers = append(r.Headers, kgo.RecordHeader{Key: "content-encoding", Value: []byte(d.ContentEncoding)})
 	}
 	return r
 }

@@ -212,13 +212,19 @@ func eventOf(m jetstream.Msg) (relay.Event, error) {
 		return relay.Event{}, err
 	}
 	headers := make(map[string]string, len(m.Headers()))
-	// If two header names differ only in case, the later one overwrites the earlier. Sort the names
-	// so that a redelivery produces the same result.
+	// Two header names may differ only in case. Sort them, so that a redelivery has the same result.
 	for _, name := range slices.Sorted(maps.Keys(m.Headers())) {
-		headers[strings.ToLower(name)] = m.Headers().Get(name)
+		for _, value := range m.Headers().Values(name) {
+			relay.AddHeader(headers, name, value)
+		}
+	}
+	// In the CloudEvents binding for NATS, neither mode needs a Content-Type header.
+	contentType := cmp.Or(headers["content-type"], headers["ce-datacontenttype"])
+	if contentType == "" && headers["ce-specversion"] == "" && relay.IsCloudEvent(m.Data()) {
+		contentType = relay.StructuredType
 	}
 	return relay.Event{
-		Body: m.Data(), ContentType: headers["content-type"], Headers: headers, Topic: m.Subject(),
+		Body: m.Data(), ContentType: contentType, Headers: headers, Topic: m.Subject(),
 		// Sequence numbers restart when a stream is recreated. Include the timestamp in the id, so that
 		// a new message is not discarded as a duplicate of an old one (IN5).
 		BrokerID: fmt.Sprintf("%s/%d/%d", metadata.Stream, metadata.Sequence.Stream, metadata.Timestamp.UnixNano()),

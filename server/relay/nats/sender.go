@@ -109,6 +109,9 @@ func (s *sender) Send(ctx context.Context, d *relay.Delivery) error {
 	if m.Header.Set(jetstream.MsgIDHeader, d.ID); d.ContentType != "" {
 		m.Header.Set("Content-Type", d.ContentType)
 	}
+	if d.ContentEncoding != "" {
+		m.Header.Set("Content-Encoding", d.ContentEncoding)
+	}
 	return s.shared.Do(ctx, func(c *connection) error {
 		if s.Core {
 			return classify(s.Subject, c.publishCore(ctx, m))

@@ -32,7 +32,10 @@ type content struct {
 }
 
 // fieldsOf reads JSON or a form regardless of the Content-Type header, which no provider signs.
-func fieldsOf(body []byte) *expr.Input { return &expr.Input{Raw: body, ContentType: expr.FormType} }
+// The headers supply the body's encoding.
+func fieldsOf(body []byte, headers map[string]string) *expr.Input {
+	return &expr.Input{Raw: body, ContentType: expr.FormType, Attributes: headers}
+}
 
 // digest identifies a request by its body and another signed value.
 func (c content) digest(signed string) string {
@@ -107,7 +110,7 @@ func slackScheme(s *relay.Section, v *verifySpec) (scheme, error) {
 // certificate check of https://docs.slack.dev/interactivity/implementing-slash-commands.
 func slackHandshake(w http.ResponseWriter, body []byte, verified bool) bool {
 	const maxBytes = 1024 // limits the parsing of unverified input; both requests are much shorter
-	switch in := fieldsOf(body); {
+	switch in := fieldsOf(body, nil); {
 	case len(body) > maxBytes:
 		return false
 	case verified && in.Field("type") == "url_verification":

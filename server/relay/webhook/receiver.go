@@ -153,7 +153,7 @@ func (r *receiver) Identify(e *relay.Event) (id, topic string) {
 	if r.scheme.identify == nil {
 		return "", ""
 	}
-	return r.scheme.identify(content{fieldsOf(e.Body), func(name string) string { return e.Headers[name] }, ""})
+	return r.scheme.identify(content{fieldsOf(e.Body, e.Headers), func(name string) string { return e.Headers[name] }, ""})
 }
 
 func (r *receiver) event(req *http.Request, body []byte) *relay.Event {
@@ -169,28 +169,8 @@ func (r *receiver) event(req *http.Request, body []byte) *relay.Event {
 	delete(e.Headers, strings.ToLower(r.scheme.header))
 
 	if r.scheme.identify != nil {
-		e.DeliveryID, e.Topic = r.scheme.identify(content{fieldsOf(body), h.Get, req.URL.RawQuery})
+		e.DeliveryID, e.Topic = r.scheme.identify(content{fieldsOf(body, e.Headers), h.Get, req.URL.RawQuery})
 	}
 	e.DeliveryID, e.BrokerID = cmp.Or(e.DeliveryID, h.Get("Idempotency-Key")), h.Get("X-Message-Id")
-	// A CloudEvent in binary mode has its source and id in headers, which package relay reads. In
-	// structured mode, they are in the body and must be read here.
-	if e.DeliveryID == "" && strings.HasPrefix(strings.ToLower(e.ContentType), "application/cloudevents+json") {
-		if event := envelopeOf(body); event.Source != "" && event.ID != "" {
-			e.DeliveryID = event.Source + " " + event.ID
-		}
-	}
-	return e
-}
-
-// envelope has the fields that identify a CloudEvent.
-type envelope struct {
-	ID     string `json:"id"`
-	Source string `json:"source"`
-}
-
-// envelopeOf reads the id and source fields of a JSON object. A field that is missing or not a
-// string is left empty. Both are empty if body is not a JSON object.
-func envelopeOf(body []byte) (e envelope) {
-	_ = json.Unmarshal(body, &e)
 	return e
 }

@@ -22,6 +22,7 @@ import (
 	standardwebhooks "github.com/standard-webhooks/standard-webhooks/libraries/go"
 	"golang.org/x/oauth2"
 
+	"github.com/queuebox/queuebox/server/internal/compression"
 	"github.com/queuebox/queuebox/server/relay"
 )
 
@@ -227,7 +228,12 @@ func (s *sender) header(d *relay.Delivery, credential string) (http.Header, erro
 			h.Add(name, value)
 		}
 	}
-	h.Set("Content-Type", cmp.Or(d.ContentType, "application/octet-stream"))
+	if d.ContentType != "" {
+		h.Set("Content-Type", d.ContentType)
+	}
+	if coding := compression.Coding(d.ContentEncoding); coding != "" {
+		h.Set("Content-Encoding", coding)
+	}
 	h.Set("User-Agent", cmp.Or(h.Get("User-Agent"), "QueueBox"))
 	if s.authHeader != "" {
 		h.Set(s.authHeader, credential)

@@ -320,7 +320,7 @@ func TestOB3AttributesDoNotOverrideCredentials(t *testing.T) {
 	d.Headers = map[string]string{"x-api-key": "forged", "X_API_KEY": "forged", "tenant": "a"}
 	require.NoError(t, senderFor(t, url, loopback+", auth: {header: {name: X-API-Key, value: {env: NEW}}}").Send(t.Context(), d))
 	require.Equal(t, http.Header{
-		"X-Api-Key": {newSecret}, "Tenant": {"a"}, "Content-Type": {"application/octet-stream"}, "Content-Length": {"8"}, "User-Agent": {"QueueBox"},
+		"X-Api-Key": {newSecret}, "Tenant": {"a"}, "Content-Length": {"8"}, "User-Agent": {"QueueBox"},
 	}, <-headers)
 }
 
