@@ -35,6 +35,102 @@ groups:
           summary: The queue gauges of {{ $labels.instance }} are over 15 minutes old.
           runbook: docs/guides/runbooks.md#queueboxcountsstale
 
+      # queuebox_problem is the diagnosis that queuebox-server explain prints. It already ignores
+      # short bursts.
+      - alert: QueueBoxHighFailureRate
+        expr: max by (job, queue) (queuebox_problem{cause="high_failure_rate"}) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: Many attempts in queue {{ $labels.queue }} fail.
+          runbook: docs/guides/runbooks.md#queueboxhighfailurerate
+
+      - alert: QueueBoxDeadLettersGrowing
+        expr: max by (job, queue) (queuebox_problem{cause="dead_letters_growing"}) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: Queue {{ $labels.queue }} keeps dead-lettering messages.
+          runbook: docs/guides/runbooks.md#queueboxdeadlettersgrowing
+
+      - alert: QueueBoxBacklogGrowing
+        expr: max by (job, queue) (queuebox_problem{cause="backlog_growing"}) > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: The backlog of queue {{ $labels.queue }} keeps growing.
+          runbook: docs/guides/runbooks.md#queueboxbackloggrowing
+
+      - alert: QueueBoxWorkerCrashLooping
+        expr: max by (job, queue) (queuebox_problem{cause="worker_crash_looping"}) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: Workers of queue {{ $labels.queue }} keep losing their claims.
+          runbook: docs/guides/runbooks.md#queueboxworkercrashlooping
+
+      - alert: QueueBoxDestinationFailing
+        expr: max by (job, queue) (queuebox_problem{cause="destination_failing"}) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: The destination of queue {{ $labels.queue }} is failing.
+          runbook: docs/guides/runbooks.md#queueboxdestinationfailing
+
+      - alert: QueueBoxSourceDisconnected
+        expr: max by (job, queue) (queuebox_problem{cause="source_disconnected"}) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: A source of queue {{ $labels.queue }} cannot read from its broker.
+          runbook: docs/guides/runbooks.md#queueboxsourcedisconnected
+
+      - alert: QueueBoxSourceSkippedData
+        expr: max by (job, queue) (queuebox_problem{cause="source_skipped_data"}) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: A source of queue {{ $labels.queue }} has missed events.
+          runbook: docs/guides/runbooks.md#queueboxsourceskippeddata
+
+      - alert: QueueBoxSourceRejecting
+        expr: max by (job, queue) (queuebox_problem{cause="source_rejecting"}) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: A source of queue {{ $labels.queue }} keeps rejecting events.
+          runbook: docs/guides/runbooks.md#queueboxsourcerejecting
+
+      - alert: QueueBoxScheduleMissed
+        expr: max by (job, queue) (queuebox_problem{cause="schedule_missed"}) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: A schedule of queue {{ $labels.queue }} missed a run.
+          runbook: docs/guides/runbooks.md#queueboxschedulemissed
+
+      - alert: QueueBoxStageDisabled
+        expr: max by (job, queue) (queuebox_problem{cause="stage_disabled"}) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: A relay stage of queue {{ $labels.queue }} is not running.
+          runbook: docs/guides/runbooks.md#queueboxstagedisabled
+
+      - alert: QueueBoxConfigMismatch
+        expr: max by (job, queue) (queuebox_problem{cause="config_mismatch"}) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: The configuration of queue {{ $labels.queue }} is inconsistent.
+          runbook: docs/guides/runbooks.md#queueboxconfigmismatch
+
+      - alert: QueueBoxDiagnosisIncomplete
+        expr: queuebox_problem{cause="diagnosis_incomplete"} > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: Replica {{ $labels.instance }} cannot diagnose the queues.
+          runbook: docs/guides/runbooks.md#queueboxdiagnosisincomplete
+
       - alert: QueueBoxBacklogOld
         expr: |
           max by (job, queue) (queuebox_queue_oldest_ready_age_seconds) > 600
@@ -70,7 +166,7 @@ groups:
             (queuebox_messages_dead_total unless last_over_time(queuebox_messages_dead_total[1h] offset 15m))
             or increase(queuebox_messages_dead_total[15m])
           ) > 0
-        labels: {severity: warning}
+        labels: {severity: info}
         annotations:
           summary: Queue {{ $labels.queue }} has new dead letters ({{ $labels.reason }}).
           runbook: docs/guides/runbooks.md#queueboxdeadletters
@@ -83,16 +179,6 @@ groups:
           summary: Committed messages could not be added to queue {{ $labels.queue }}.
           runbook: docs/guides/runbooks.md#queueboxmessagesrefused
 
-      - alert: QueueBoxLeasesExpiring
-        expr: |
-          sum by (job, queue) (rate(queuebox_leases_reclaimed_total[10m]))
-          > 0.01 * sum by (job, queue) (rate(queuebox_messages_claimed_total[10m]))
-        for: 15m
-        labels: {severity: warning}
-        annotations:
-          summary: Over 1% of the leases in queue {{ $labels.queue }} expire.
-          runbook: docs/guides/runbooks.md#queueboxleasesexpiring
-
       - alert: QueueBoxCertificateExpiring
         expr: queuebox_tls_certificate_expiry_timestamp_seconds - time() < 7 * 86400
         for: 10m
@@ -102,11 +188,13 @@ groups:
           runbook: docs/guides/runbooks.md#queueboxcertificateexpiring
 
       - alert: QueueBoxReloadFailed
-        expr: queuebox_credentials_reload_successful == 0
-        for: 5m
+        expr: |
+          max by (job) (queuebox_problem{cause="reload_failed"}) > 0
+          or min by (job) (queuebox_credentials_reload_successful) == 0
+        for: 1m
         labels: {severity: warning}
         annotations:
-          summary: Replica {{ $labels.instance }} cannot reload its {{ $labels.file }} file.
+          summary: A replica cannot reload a file, and still uses the previous version.
           runbook: docs/guides/runbooks.md#queueboxreloadfailed
 
       - alert: QueueBoxRequestsDenied

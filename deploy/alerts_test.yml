@@ -21,18 +21,29 @@ tests:
       - {series: 'queuebox_queue_oldest_claim_age_seconds{instance="b",queue="q"}', values: 2000x90}
       - {series: 'queuebox_messages_dead_total{instance="a",queue="q",reason="rejected"}', values: 0+0x90}
       - {series: 'queuebox_queue_refused_messages{instance="a",queue="q"}', values: _x20 3x2 stale}
-      - {series: 'queuebox_messages_claimed_total{instance="a",queue="q"}', values: 0+1000x90}
-      - {series: 'queuebox_leases_reclaimed_total{instance="a",queue="q"}', values: 0+1x20 500+1x70}
       - {series: 'queuebox_tls_certificate_expiry_timestamp_seconds{instance="a"}', values: 2592000x90}
       - {series: 'queuebox_credentials_reload_successful{instance="a",file="auth"}', values: 1x20 0 1x70}
       - {series: 'queuebox_audit_events_total{instance="a",outcome="ok"}', values: 0+100x90}
       - {series: 'queuebox_audit_events_total{instance="a",outcome="denied"}', values: 0+0x20 5x70}
+      - {series: 'queuebox_problem{instance="a",queue="",cause="high_failure_rate"}', values: 0+0x20 1 0+0x70}
+      - {series: 'queuebox_problem{instance="a",queue="",cause="dead_letters_growing"}', values: 0+0x20 1 0+0x70}
+      - {series: 'queuebox_problem{instance="a",queue="",cause="backlog_growing"}', values: 0+0x20 1 0+0x70}
+      - {series: 'queuebox_problem{instance="a",queue="",cause="worker_crash_looping"}', values: 0+0x20 1 0+0x70}
+      - {series: 'queuebox_problem{instance="a",queue="",cause="destination_failing"}', values: 0+0x20 1 0+0x70}
+      - {series: 'queuebox_problem{instance="a",queue="",cause="source_disconnected"}', values: 0+0x20 1 0+0x70}
+      - {series: 'queuebox_problem{instance="a",queue="",cause="source_skipped_data"}', values: 0+0x90}
+      - {series: 'queuebox_problem{instance="a",queue="",cause="source_rejecting"}', values: 0+0x20 1 0+0x70}
+      - {series: 'queuebox_problem{instance="a",queue="",cause="schedule_missed"}', values: 0+0x90}
+      - {series: 'queuebox_problem{instance="a",queue="",cause="stage_disabled"}', values: 0+0x20 1 0+0x70}
+      - {series: 'queuebox_problem{instance="a",queue="",cause="config_mismatch"}', values: 0+0x20 1 0+0x70}
+      - {series: 'queuebox_problem{instance="a",queue="",cause="diagnosis_incomplete"}', values: 0+0x20 1 0+0x70}
+      - {series: 'queuebox_problem{instance="a",queue="",cause="reload_failed"}', values: 0+0x20 1 0+0x70}
     promql_expr_test:
       - expr: count_over_time(ALERTS{alertstate="firing"}[2h])
         eval_time: 90m
         exp_samples: []
 
-  - name: lasting problems fire every alert
+  - name: lasting problems fire the alerts on gauges and counters
     interval: 1m
     input_series:
       - {series: 'up{job="queuebox",instance="a"}', values: 0+0x90}
@@ -51,8 +62,6 @@ tests:
       - {series: 'queuebox_messages_dead_total{instance="a",queue="recovered",reason="rejected"}', values: 7x90}
       - {series: 'queuebox_queue_refused_messages{instance="a",queue="q"}', values: 3x90}
       - {series: 'queuebox_queue_refused_messages{instance="b",queue="q"}', values: 3x90}
-      - {series: 'queuebox_messages_claimed_total{instance="a",queue="q"}', values: 0+100x90}
-      - {series: 'queuebox_leases_reclaimed_total{instance="a",queue="q"}', values: 0+2x90}
       - {series: 'queuebox_tls_certificate_expiry_timestamp_seconds{instance="a"}', values: 86400x90}
       - {series: 'queuebox_credentials_reload_successful{instance="a",file="auth"}', values: 0+0x90}
       - {series: 'queuebox_audit_events_total{instance="a",outcome="denied"}', values: 0+5x90}
@@ -71,10 +80,48 @@ tests:
           - {labels: '{alertname="QueueBoxDeadLetters",queue="q"}', value: 1}
           - {labels: '{alertname="QueueBoxDeadLetters",queue="new"}', value: 1}
           - {labels: '{alertname="QueueBoxMessagesRefused",queue="q"}', value: 1}
-          - {labels: '{alertname="QueueBoxLeasesExpiring",queue="q"}', value: 1}
           - {labels: '{alertname="QueueBoxCertificateExpiring"}', value: 1}
           - {labels: '{alertname="QueueBoxReloadFailed"}', value: 1}
           - {labels: '{alertname="QueueBoxRequestsDenied"}', value: 1}
+
+  - name: each cause fires its own alert once, until the repair
+    interval: 1m
+    input_series:
+      - {series: 'up{job="queuebox",instance="a"}', values: 1x40}
+      - {series: 'queuebox_problem{instance="a",queue="high_failure_rate",cause="high_failure_rate"}', values: 1x30 stale}
+      - {series: 'queuebox_problem{instance="a",queue="dead_letters_growing",cause="dead_letters_growing"}', values: 1x30 stale}
+      - {series: 'queuebox_problem{instance="a",queue="backlog_growing",cause="backlog_growing"}', values: 1x30 stale}
+      - {series: 'queuebox_problem{instance="a",queue="worker_crash_looping",cause="worker_crash_looping"}', values: 1x30 stale}
+      - {series: 'queuebox_problem{instance="a",queue="destination_failing",cause="destination_failing"}', values: 1x30 stale}
+      - {series: 'queuebox_problem{instance="a",queue="source_disconnected",cause="source_disconnected"}', values: 1x30 stale}
+      - {series: 'queuebox_problem{instance="a",queue="source_skipped_data",cause="source_skipped_data"}', values: 1x30 stale}
+      - {series: 'queuebox_problem{instance="a",queue="source_rejecting",cause="source_rejecting"}', values: 1x30 stale}
+      - {series: 'queuebox_problem{instance="a",queue="schedule_missed",cause="schedule_missed"}', values: 1x30 stale}
+      - {series: 'queuebox_problem{instance="a",queue="stage_disabled",cause="stage_disabled"}', values: 1x30 stale}
+      - {series: 'queuebox_problem{instance="a",queue="config_mismatch",cause="config_mismatch"}', values: 1x30 stale}
+      - {series: 'queuebox_problem{instance="a",queue="",cause="diagnosis_incomplete"}', values: 1x30 0x10}
+      - {series: 'queuebox_problem{instance="b",queue="high_failure_rate",cause="high_failure_rate"}', values: 1x30 stale}
+      - {series: 'queuebox_problem{instance="a",queue="",cause="reload_failed"}', values: 1x30 0x10}
+    promql_expr_test:
+      - expr: count by (alertname, queue) (ALERTS{alertstate="firing"})
+        eval_time: 30m
+        exp_samples:
+          - {labels: '{alertname="QueueBoxHighFailureRate",queue="high_failure_rate"}', value: 1}
+          - {labels: '{alertname="QueueBoxDeadLettersGrowing",queue="dead_letters_growing"}', value: 1}
+          - {labels: '{alertname="QueueBoxBacklogGrowing",queue="backlog_growing"}', value: 1}
+          - {labels: '{alertname="QueueBoxWorkerCrashLooping",queue="worker_crash_looping"}', value: 1}
+          - {labels: '{alertname="QueueBoxDestinationFailing",queue="destination_failing"}', value: 1}
+          - {labels: '{alertname="QueueBoxSourceDisconnected",queue="source_disconnected"}', value: 1}
+          - {labels: '{alertname="QueueBoxSourceSkippedData",queue="source_skipped_data"}', value: 1}
+          - {labels: '{alertname="QueueBoxSourceRejecting",queue="source_rejecting"}', value: 1}
+          - {labels: '{alertname="QueueBoxScheduleMissed",queue="schedule_missed"}', value: 1}
+          - {labels: '{alertname="QueueBoxStageDisabled",queue="stage_disabled"}', value: 1}
+          - {labels: '{alertname="QueueBoxConfigMismatch",queue="config_mismatch"}', value: 1}
+          - {labels: '{alertname="QueueBoxDiagnosisIncomplete"}', value: 1}
+          - {labels: '{alertname="QueueBoxReloadFailed"}', value: 1}
+      - expr: ALERTS
+        eval_time: 32m
+        exp_samples: []
 
   - name: no replica is discovered
     interval: 1m
