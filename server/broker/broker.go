@@ -20,6 +20,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/queuebox/queuebox/internal/costcache"
 	"github.com/queuebox/queuebox/server/auth"
 	"github.com/queuebox/queuebox/server/broker/internal/batch"
 	"github.com/queuebox/queuebox/server/broker/internal/counts"
@@ -203,9 +204,10 @@ func New(cfg Config) (*Broker, error) {
 		remoteWorkers: newCache(now, remoteWorkersTTL, statementTimeout, e.collectWorkers), groups: newGroupCache(e),
 		remoteFaults: newCache(now, time.Second, statementTimeout, e.faults.Read),
 	}
+	b.problems.shared = costcache.Cache[struct{}, shared]{Load: b.loadShared, MinTTL: time.Second, Now: now, Recovered: e.recovered}
 	b.Operator = &Operator{env: e, store: store, producer: b.Producer, wakeIngest: b.maintenance.WakeClientTx}
 
-	e.metrics.collectors = append(e.metrics.collectors, newQueueGauges(e))
+	e.metrics.collectors = append(e.metrics.collectors, newQueueGauges(b.Inspector))
 	e.metrics.observeState(e, batcher)
 	for _, c := range slices.Concat(e.metrics.collectors, b.maintenance.Collectors()) {
 		if err := cfg.Registry.Register(c); err != nil {

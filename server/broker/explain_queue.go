@@ -135,7 +135,7 @@ func (in *Inspector) diagnose(ctx context.Context, q storage.Queue, sample *stor
 		err = in.findRefused(ctx, d)
 	}
 	if err == nil {
-		err = in.findFaults(ctx, d)
+		err = in.findHealth(ctx, d)
 	}
 	return d, err
 }
@@ -178,6 +178,13 @@ type diagnosis struct {
 	details                  bool         // the findings may include Fault.Detail
 	refused                  QueueFinding // set if the queue has refused messages
 
+	recent           History // has no points if the queue has no history, or it could not be read
+	incomplete       bool    // the history or the other replicas' faults could not be read
+	delayed, blocked bool    // some messages wait for a time, or for an ordering key or a group
+	// retrying reports that all messages are delayed, and that one has long been failing.
+	retrying   bool
+	retryError string
+
 	problems, notes []QueueFinding
 	warnings        []string
 }
@@ -188,6 +195,7 @@ func (d *diagnosis) explain() QueueExplanation {
 		d.add(QueueFinding{Cause: CausePaused, Problem: true, Command: d.command("queues resume")}, "The queue is paused.")
 	}
 	d.explainFaults(d.queue.Name)
+	d.explainFailures()
 	d.explainAttempts()
 	// While an external destination such as a webhook is down, QueueBox stops claiming the messages
 	// bound for it. Skip explainBacklog then, because it would blame the workers.
@@ -196,6 +204,7 @@ func (d *diagnosis) explain() QueueExplanation {
 	}
 	d.explainKeys()
 	d.explainGroups()
+	d.explainGrowth()
 	if limit := d.queue.MaxMessages; limit > 0 && d.size >= limit {
 		d.add(QueueFinding{Cause: CauseQueueFull, Problem: true, Command: d.raise("max-messages", 2*d.size)},
 			"The queue has reached max_messages (%d), so enqueues fail. Process the backlog or raise the limit.", limit)
@@ -204,6 +213,10 @@ func (d *diagnosis) explain() QueueExplanation {
 		d.problems = append(d.problems, d.refused)
 	}
 	d.explainFaults("")
+	if d.incomplete {
+		d.add(QueueFinding{Cause: CauseDiagnosisIncomplete, Problem: true, Command: "queuebox-server doctor"},
+			"The queue's history or the other replicas' faults could not be read, so a problem may be missing. Check the database.")
+	}
 	if len(d.problems)+len(d.notes) == 0 {
 		d.explainNormal()
 	}

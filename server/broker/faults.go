@@ -48,13 +48,6 @@ func (in *Inspector) Faults(ctx context.Context, c Caller) (_ []FaultReport, err
 // observesAll relies on the fact that only a pattern that matches every name matches the empty one.
 func (e *env) observesAll(c *Caller) bool { return e.permits(c, "") }
 
-// findFaults sets d.faults to the current faults of the queue and of whole replicas.
-func (in *Inspector) findFaults(ctx context.Context, d *diagnosis) error {
-	remote, err := in.remoteFaults.get(ctx, struct{}{})
-	d.faults = slices.DeleteFunc(in.faults.With(remote), func(f FaultReport) bool { return !f.Current || f.Queue != "" && f.Queue != d.queue.Name })
-	return err
-}
-
 // explainFaults adds a finding for each fault of the named queue, or of a whole replica if the name
 // is empty.
 func (d *diagnosis) explainFaults(queue string) {

@@ -9,34 +9,36 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/queuebox/queuebox/server/broker/internal/counts"
 	"github.com/queuebox/queuebox/storage"
 )
 
-// queueGauges is a Prometheus collector for the depth, age and pause state of every queue.
+// queueGauges is a Prometheus collector for the depth, age, pause state and problems of every queue.
 type queueGauges struct {
-	*env
+	*Inspector
 
-	messages, oldest, oldestClaim, paused, countAge, refusedMessages *prometheus.Desc
+	messages, oldest, oldestClaim, paused, countAge, refusedMessages, problem *prometheus.Desc
 }
 
-func newQueueGauges(e *env) *queueGauges {
+func newQueueGauges(in *Inspector) *queueGauges {
 	desc := func(name, help string, labels ...string) *prometheus.Desc {
 		return prometheus.NewDesc(name, help, labels, nil)
 	}
 	return &queueGauges{
-		env:             e,
+		Inspector:       in,
 		messages:        desc("queuebox_queue_messages", "Messages in the database, by state. Every replica reports every queue.", "queue", "state"),
 		oldest:          desc("queuebox_queue_oldest_ready_age_seconds", "Time for which the oldest ready message has been ready.", "queue"),
 		oldestClaim:     desc("queuebox_queue_oldest_claim_age_seconds", "Duration so far of the longest running attempt.", "queue"),
 		paused:          desc("queuebox_queue_paused", "1 if the queue is paused.", "queue"),
 		countAge:        desc("queuebox_queue_counts_age_seconds", "Age of the oldest count in this replica's queue gauges."),
 		refusedMessages: desc("queuebox_queue_refused_messages", "Messages from client transactions that could not be added to the queue.", "queue"),
+		problem:         desc("queuebox_problem", "1 if the queue has the problem. The queue label is empty for a problem of a whole replica.", "queue", "cause"),
 	}
 }
 
 // Describe implements prometheus.Collector.
 func (g *queueGauges) Describe(ch chan<- *prometheus.Desc) {
-	for _, d := range []*prometheus.Desc{g.messages, g.oldest, g.oldestClaim, g.paused, g.countAge, g.refusedMessages} {
+	for _, d := range []*prometheus.Desc{g.messages, g.oldest, g.oldestClaim, g.paused, g.countAge, g.refusedMessages, g.problem} {
 		ch <- d
 	}
 }
@@ -75,7 +77,17 @@ func (g *queueGauges) Collect(ch chan<- prometheus.Metric) {
 		send(g.oldest, oldest.Seconds(), label)
 		send(g.oldestClaim, oldestClaim.Seconds(), label)
 	}
+	ctx, cancel := context.WithTimeout(g.life, counts.SurveyWait)
+	defer cancel()
+	read := make(chan shared)
+	go func() { read <- g.recentShared(ctx) }()
 	queues, age := g.counts.Scrape()
+	s := <-read
+	for label, causes := range g.problemsByLabel(&s) {
+		for cause, n := range causes {
+			send(g.problem, n, label, cause.String())
+		}
+	}
 	send(g.countAge, age.Seconds())
 	for label, n := range g.refusedByLabel(queues) {
 		send(g.refusedMessages, float64(n), label)

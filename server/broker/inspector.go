@@ -24,6 +24,7 @@ type Inspector struct {
 	remoteWorkers *cache[struct{}, presence.View]
 	remoteFaults  *cache[struct{}, []fault.Record[QueueCause]]
 	groups        *groupCache
+	problems      problemState
 }
 
 // GetMessage is shorthand for [Inspector.FindMessage] with a message id.

@@ -15,13 +15,17 @@ type CountedQueue = counts.Queue
 
 // CountedQueues returns every queue that the caller may observe, in no particular order. The counts
 // are those of the Prometheus gauges. With 10,000 queues, refreshing them all takes minutes.
-func (in *Inspector) CountedQueues(ctx context.Context, c Caller) (_ []CountedQueue, err error) {
+func (in *Inspector) CountedQueues(ctx context.Context, c Caller) (_ []DiagnosedQueue, err error) {
 	defer wrapError(ctx, &err)
 	if ctx, err = in.beginUnscoped(ctx, &c, actListQueues); err != nil {
 		return nil, err
 	}
 	queues, err := in.counts.Poll(ctx)
-	return slices.DeleteFunc(queues, func(q CountedQueue) bool { return !in.permits(&c, q.Name) }), err
+	if err != nil {
+		return nil, err
+	}
+	s := in.recentShared(ctx)
+	return slices.DeleteFunc(in.diagnoseAll(queues, &s, in.currentFaults(&s)), func(q DiagnosedQueue) bool { return !in.permits(&c, q.Name) }), nil
 }
 
 // QueuesInUse returns the names of the queues that the caller may observe and to which a worker has

@@ -3,6 +3,7 @@ package grpcapi
 import (
 	"math"
 	"path/filepath"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -69,4 +70,12 @@ func TestProtoFileOptions(t *testing.T) {
 		require.Equal(t, "QueueBox.V1", options.GetCsharpNamespace(), file.Path())
 		return true
 	})
+}
+
+// The names are the labels of queuebox_problem.
+func TestCausesHaveTheNamesOfTheAPI(t *testing.T) {
+	for number, name := range queueboxv1.QueueCause_name {
+		require.Equal(t, name, "QUEUE_CAUSE_"+strings.ToUpper(broker.QueueCause(number).String()))
+	}
+	require.Len(t, queueboxv1.QueueCause_name, int(broker.CauseDiagnosisIncomplete)+1, "the metric takes this for the last cause")
 }

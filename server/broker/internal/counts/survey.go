@@ -69,8 +69,8 @@ type Queue struct {
 	failed bool
 }
 
-// queues returns every known queue, and the time of the last successful listing.
-func (c *Cache) queues() (all []Queue, listed time.Time) {
+// Queues returns every known queue, and the time of the last successful listing.
+func (c *Cache) Queues() (all []Queue, listed time.Time) {
 	s := &c.survey
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -90,7 +90,7 @@ func (c *Cache) queues() (all []Queue, listed time.Time) {
 // of the oldest count, even if that count was omitted.
 func (c *Cache) Scrape() (queues []Queue, age time.Duration) {
 	c.awaitSurvey()
-	queues, listed := c.queues()
+	queues, listed := c.Queues()
 	now := c.cfg.Now()
 	age = now.Sub(listed)
 	queues = slices.DeleteFunc(queues, func(q Queue) bool {
@@ -106,7 +106,7 @@ func (c *Cache) Scrape() (queues []Queue, age time.Duration) {
 // Poll returns every queue for a dashboard, including those that have not been counted yet. It
 // runs surveys less often than Scrape does.
 func (c *Cache) Poll(ctx context.Context) ([]Queue, error) {
-	queues, _ := c.queues()
+	queues, _ := c.Queues()
 	var cost time.Duration
 	for i := range queues {
 		cost += queues[i].cost
@@ -122,12 +122,12 @@ func (c *Cache) Poll(ctx context.Context) ([]Queue, error) {
 		return queues, nil
 	}
 	c.awaitSurvey()
-	if queues, _ = c.queues(); len(queues) > 0 {
+	if queues, _ = c.Queues(); len(queues) > 0 {
 		return queues, nil
 	}
 	// Either there are no queues, or the survey has failed or has not listed them yet.
 	err := c.list(ctx)
-	queues, _ = c.queues()
+	queues, _ = c.Queues()
 	return queues, err
 }
 
@@ -227,7 +227,7 @@ func (c *Cache) runSurvey(ctx context.Context) (err error) {
 	if err := c.list(ctx); err != nil {
 		return err
 	}
-	queues, _ := c.queues()
+	queues, _ := c.Queues()
 	for _, q := range due(queues, c.cfg.Now()) {
 		// The count aborts itself when ctx ends. Wait for that, so that it does not outlive c.Wait.
 		_, countErr := c.reload(context.WithoutCancel(ctx), q.ID)

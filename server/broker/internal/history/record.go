@@ -99,6 +99,7 @@ type Snapshot struct {
 	start, end time.Time
 	records    map[string]record
 	unwritten  []batch
+	active     map[int64]bool // the queues that have points; set only by Recent
 }
 
 // snapshot returns a Snapshot without records, and the names of those that it needs for the given
@@ -140,9 +141,24 @@ func (r *Recorder) Recent(ctx context.Context) (*Snapshot, error) {
 	if err := r.get(ctx, s.ring, changed, s.records); err != nil {
 		return nil, err
 	}
+	s.active = map[int64]bool{}
+	add := func(queues map[int64]Point) {
+		for id := range queues {
+			s.active[id] = true
+		}
+	}
+	for _, rec := range s.records {
+		add(rec.Queues)
+	}
+	for _, b := range s.unwritten {
+		add(b.queues)
+	}
 	r.recent.Store(s)
 	return s, nil
 }
+
+// Has reports whether a result of [Recorder.Recent] may have events of a queue.
+func (s *Snapshot) Has(id int64) bool { return s.active[id] }
 
 // Read returns a queue's history for a span of at most 24 hours. It ends with the latest [Step]
 // that all replicas have had time to write. st holds the queue's current message counts.

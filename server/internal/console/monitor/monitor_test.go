@@ -51,15 +51,23 @@ func TestM7OverviewFindsAStuckQueueBeyondTheFirstPage(t *testing.T) {
 	})
 }
 
-func TestM7OverviewFindsAKeyBlockedByADeadLetterInABusyQueue(t *testing.T) {
-	now := time.Now()
-	for mode, want := range map[storage.OrderingMode]bool{storage.OrderingBlockOnDead: true, storage.OrderingSkipDead: false} {
-		q := broker.CountedQueue{
-			Queue: &storage.Queue{QueueSettings: storage.QueueSettings{Ordering: mode, DefaultLease: time.Minute}},
-			Stats: storage.QueueStats{AsOf: now, Leased: 1, OldestClaim: now, Blocked: 1, Dead: 1},
+func TestM9OverviewRanksAFailingQueueFirst(t *testing.T) {
+	withMonitor(t, func(t *testing.T, h *harness) {
+		for i := range 2 * maxOverviewPage {
+			h.fill(fmt.Sprintf("a-%02d", i), 1) // has no workers
 		}
-		require.Equal(t, want, appearsStuck(&q), mode)
-	}
+		for range 20 {
+			h.add(2)
+			h.settle(broker.Settlement{Action: storage.ActionComplete})
+			h.settle(broker.Settlement{Action: storage.ActionRetry, Delay: time.Hour, Error: "HTTP 401"})
+			time.Sleep(5 * time.Second)
+		}
+		o := h.watch(broker.Caller{}, OverviewRequest{}, 5*time.Second)
+		require.Equal(t, []string{"q", "a-00"}, queueNamesOf(o)[:2])
+		require.Equal(t, broker.CauseHighFailureRate, o.Queues[0].Findings[0].Cause)
+		require.Contains(t, o.Queues[0].Findings[0].Description, `The main error is "HTTP 401".`)
+		require.Equal(t, o.Total, o.Problems)
+	})
 }
 
 func TestM7MonitorShowsOnlyPermittedQueues(t *testing.T) {

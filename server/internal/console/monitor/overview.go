@@ -19,7 +19,7 @@ const maxOverviewPage = 25
 type OverviewOrder int
 
 const (
-	// ProblemsFirst lists the queues that appear to be stuck, then the others, each group by name.
+	// ProblemsFirst sorts the queues by their [broker.Urgency], highest first, and then by name.
 	ProblemsFirst OverviewOrder = iota
 	// LargestFirst sorts the queues by their number of unfinished messages, highest first.
 	LargestFirst
@@ -44,8 +44,8 @@ type OverviewRequest struct {
 // Overview describes a page of queues and totals for all the queues that match a request.
 type Overview struct {
 	Queues []QueueSummary
-	// Total is the number of matching queues. Among these, Problems counts the queues that appear to
-	// be stuck, and Uncounted counts those that Stats does not include yet.
+	// Total is the number of matching queues. Among these, Problems counts the queues that need
+	// attention, and Uncounted counts those that Stats does not include yet.
 	Total, Problems, Uncounted int
 	// Stats sums the counts of the matching queues. Its AsOf is the time of the oldest count.
 	Stats storage.QueueStats
@@ -84,7 +84,7 @@ func (m *Monitor) Overview(ctx context.Context, c broker.Caller, r OverviewReque
 		if out.Total >= r.Offset && len(page) < r.Size {
 			page = append(page, q)
 		} else {
-			out.add(&q.Stats, q.suspect)
+			out.add(&q.Stats, q.Urgency > broker.UrgencyNone)
 		}
 		out.Total++
 	}
@@ -93,12 +93,10 @@ func (m *Monitor) Overview(ctx context.Context, c broker.Caller, r OverviewReque
 	}
 	for i, q := range page {
 		s := &out.Queues[i]
-		out.add(&s.Stats, s.HasProblem() || len(s.Findings) == 0 && q.suspect)
+		out.add(&s.Stats, s.HasProblem() || len(s.Findings) == 0 && q.Urgency > broker.UrgencyNone)
 	}
 	if r.Order == ProblemsFirst {
-		slices.SortFunc(out.Queues, func(a, b QueueSummary) int {
-			return cmp.Or(trueFirst(a.HasProblem(), b.HasProblem()), cmp.Compare(a.Name, b.Name))
-		})
+		slices.SortStableFunc(out.Queues, func(a, b QueueSummary) int { return trueFirst(a.HasProblem(), b.HasProblem()) })
 	}
 	out.Refused = map[string]int64{}
 	for _, name := range slices.Sorted(maps.Keys(rankings[0].refused)) {
@@ -171,27 +169,23 @@ type ranking struct {
 	refused map[string]int64
 }
 
-type rankedQueue struct {
-	broker.CountedQueue
-
-	// suspect is set if the queue appears stuck or has refused messages. It is only an estimate;
-	// the findings in the queue's QueueSummary take precedence.
-	suspect bool
-}
+// rankedQueue has the urgency that counts, history and faults show. The findings in the queue's
+// QueueSummary take precedence, because they also come from its messages and workers.
+type rankedQueue = broker.DiagnosedQueue
 
 // rank loads the only entry of m.ranking.
-func (m *Monitor) rank(ctx context.Context, _ struct{}) (r ranking, _ int64, _ error) {
-	counts, err := m.broker.CountedQueues(ctx, m.self)
-	if err != nil {
+func (m *Monitor) rank(ctx context.Context, _ struct{}) (r ranking, _ int64, err error) {
+	if r.refused, err = m.broker.RefusedCounts(ctx, m.self); err != nil { // also updates them for the diagnosis
 		return r, 0, err
 	}
-	if r.refused, err = m.broker.RefusedCounts(ctx, m.self); err != nil {
+	counts, err := m.broker.CountedQueues(ctx, m.self)
+	if err != nil {
 		return r, 0, err
 	}
 	all := make([]*rankedQueue, len(counts))
 	r.byName = make(map[string]*rankedQueue, len(counts))
 	for i := range counts {
-		all[i] = &rankedQueue{counts[i], appearsStuck(&counts[i]) || r.refused[counts[i].Name] > 0}
+		all[i] = &counts[i]
 		r.byName[all[i].Name] = all[i]
 	}
 	slices.SortFunc(all, func(a, b *rankedQueue) int { return cmp.Compare(a.Name, b.Name) })
@@ -205,20 +199,9 @@ func (m *Monitor) rank(ctx context.Context, _ struct{}) (r ranking, _ int64, _ e
 		LargestFirst:  descending(0, func(q *rankedQueue) int64 { return q.Stats.Live() }),
 		MostDeadFirst: descending(1, func(q *rankedQueue) int64 { return q.Stats.Dead }),
 		WithWorkers:   descending(1, func(q *rankedQueue) int64 { return q.Stats.Leased }),
-		ProblemsFirst: slices.SortedStableFunc(slices.Values(all), func(a, b *rankedQueue) int { return trueFirst(a.suspect, b.suspect) }),
+		ProblemsFirst: slices.SortedStableFunc(slices.Values(all), func(a, b *rankedQueue) int { return cmp.Compare(b.Urgency, a.Urgency) }),
 	}
 	return r, int64(len(all)), nil
-}
-
-// appearsStuck reports whether the queue's counts and settings suggest a problem. It uses the same
-// thresholds as ExplainQueue.
-func appearsStuck(q *broker.CountedQueue) bool {
-	st := &q.Stats
-	olderThan := func(t time.Time, d time.Duration) bool { return !t.IsZero() && st.AsOf.Sub(t) > d }
-	keyStuck := st.Blocked > 0 && (st.Ready+st.Leased == 0 || olderThan(st.OldestClaim, broker.NormalWait) ||
-		q.Ordering == storage.OrderingBlockOnDead && st.Dead > 0)
-	return q.Paused || keyStuck || olderThan(st.OldestReady, broker.NormalWait) || olderThan(st.OldestClaim, 2*q.DefaultLease) ||
-		q.MaxMessages > 0 && st.Live() >= q.MaxMessages
 }
 
 // trueFirst is a comparison function that sorts true before false.

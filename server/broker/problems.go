@@ -1,0 +1,234 @@
+package broker
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/queuebox/queuebox/internal/costcache"
+	"github.com/queuebox/queuebox/server/broker/internal/fault"
+	"github.com/queuebox/queuebox/server/broker/internal/gate"
+	"github.com/queuebox/queuebox/server/broker/internal/history"
+	"github.com/queuebox/queuebox/storage"
+)
+
+// This file applies ExplainQueue's rules to all queues at once, for the console's overview and for
+// queuebox_problem. It reads no messages and asks for no worker reports (M9).
+
+// Urgency ranks the queues of an overview.
+type Urgency int
+
+// The levels of Urgency, lowest first.
+const (
+	UrgencyNone Urgency = iota
+	// UrgencyReplica means that the queue's only problems are those of a whole replica.
+	UrgencyReplica
+	// UrgencyWaiting means that messages are held up, or may be.
+	UrgencyWaiting
+	// UrgencyFailing means that the queue's history shows a problem, or that it has a [Fault].
+	UrgencyFailing
+)
+
+// DiagnosedQueue is a queue, its latest counts and the urgency of its problems.
+type DiagnosedQueue struct {
+	CountedQueue
+
+	Urgency Urgency
+	causes  []QueueCause // the queue's own problems
+}
+
+// shared holds what the replicas share about all queues.
+type shared struct {
+	history *history.Snapshot // nil if it could not be read
+	faults  []fault.Record[QueueCause]
+	// complete reports that both were read.
+	complete bool
+	// idlePoll identifies the poll interval of an idle replica in which they were read.
+	idlePoll time.Time
+}
+
+// problemState is what the diagnosis of all queues keeps between calls.
+type problemState struct {
+	shared costcache.Cache[struct{}, shared]
+
+	mu sync.Mutex
+	// retryBy holds the time by which a queue's failed messages will have been retried.
+	retryBy map[int64]time.Time
+}
+
+func (in *Inspector) readShared(ctx context.Context) shared {
+	recent, historyErr := in.recentHistory.get(ctx, struct{}{})
+	faults, faultsErr := in.remoteFaults.get(ctx, struct{}{})
+	return shared{history: recent, faults: faults, complete: historyErr == nil && faultsErr == nil}
+}
+
+func (in *Inspector) loadShared(ctx context.Context, _ struct{}) (shared, int64, error) {
+	poll := in.idlePoll()
+	s := in.readShared(gate.With(ctx, gate.User{})) // all principals wait for it
+	s.idlePoll = poll
+	return s, 0, nil
+}
+
+func (e *env) idlePoll() (at time.Time) {
+	if e.guard.idle != nil {
+		at, _ = e.guard.idle.NextPoll()
+	}
+	return at
+}
+
+// recentShared returns the previous value if ctx ends before a new one is read. An idle replica
+// reads once per poll interval (D18).
+func (in *Inspector) recentShared(ctx context.Context) shared {
+	s := in.problems.shared.Peek(struct{}{}).Value
+	if !s.complete || s.idlePoll.IsZero() || !s.idlePoll.Equal(in.idlePoll()) {
+		s, _ = in.problems.shared.Get(ctx, struct{}{}, true)
+	}
+	return s
+}
+
+// currentFaults returns the faults of all replicas by queue.
+func (in *Inspector) currentFaults(s *shared) map[string][]FaultReport {
+	byQueue, all := map[string][]FaultReport{}, in.faults.With(s.faults)
+	for i := range all {
+		if all[i].Current {
+			byQueue[all[i].Queue] = append(byQueue[all[i].Queue], all[i])
+		}
+	}
+	return byQueue
+}
+
+// findHealth adds the queue's history and faults to d.
+func (in *Inspector) findHealth(ctx context.Context, d *diagnosis) error {
+	s := in.readShared(ctx)
+	faults := in.currentFaults(&s)
+	d.faults, d.incomplete = slices.Concat(faults[d.queue.Name], faults[""]), !s.complete
+	d.delayed = !d.NextDelayed.ReadyTime.IsZero()
+	d.blocked = len(d.Keys) > 0 || slices.ContainsFunc(d.groups, func(g Group) bool { return g.Waiting > 0 })
+	if s.history != nil {
+		d.recent = s.history.Queue(d.queue.ID, 0)
+	}
+	if s.history == nil || !d.delayed || d.Ready > 0 || len(d.Leased) > 0 {
+		return ctx.Err()
+	}
+	call, cancel := in.statement(ctx)
+	defer cancel()
+	m, err := in.store.GetMessage(call, d.NextDelayed.Ref, false)
+	if n := len(m.FailedAttempts) - 1; n >= 0 && !m.FailedAttempts[n].EndTime.Before(m.ClaimTime) { // not released since
+		d.retrying, d.retryError = d.since(m.FailedAttempts[0].EndTime) >= sustained, m.FailedAttempts[n].Error
+	}
+	if errors.Is(err, storage.ErrMessageNotFound) {
+		return nil
+	}
+	return err
+}
+
+// diagnoseAll diagnoses every listed queue from its counts, history and faults.
+func (in *Inspector) diagnoseAll(queues []CountedQueue, s *shared, faults map[string][]FaultReport) []DiagnosedQueue {
+	p, refused := &in.problems, in.refused.Peek(struct{}{}).Value
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	all, retryBy, now := make([]DiagnosedQueue, len(queues)), map[int64]time.Time{}, in.now()
+	for i := range queues {
+		q, st := &all[i], &queues[i].Stats
+		q.CountedQueue = queues[i]
+		d := diagnosis{queue: *q.Queue, faults: faults[q.Name], refused: QueueFinding{Cause: CauseRefusedMessages, Problem: refused[q.Name] > 0}}
+		if s.history != nil && s.history.Has(q.ID) {
+			d.recent = s.history.Queue(q.ID, 0)
+		}
+		d.estimate(st)
+		// Counts do not tell retries from other delays. Assume retries if there were enough of them,
+		// and remember that, because a backoff can outlast the history.
+		sum, remembered := d.recent.Total(), p.retryBy[q.ID]
+		retries := d.delayed && st.Delayed <= sum.Failed-sum.Dead
+		d.retrying = d.delayed && st.Ready+st.Leased == 0 && (remembered.After(now) || retries && d.recent.Last(sustained).Total().Failed == 0)
+		d.explain()
+		for _, f := range d.problems {
+			q.causes = append(q.causes, f.Cause)
+		}
+		if retries && slices.Contains(q.causes, CauseHighFailureRate) {
+			retryBy[q.ID] = now.Add(q.Retry.Max)
+		} else if d.delayed && sum.Completed == 0 && remembered.After(now) {
+			retryBy[q.ID] = remembered
+		}
+		switch {
+		case len(d.faults) > 0 || slices.ContainsFunc(q.causes, func(c QueueCause) bool { return c >= CauseHighFailureRate }):
+			q.Urgency = UrgencyFailing
+		case len(q.causes) > 0 || d.mayBlockKeys(st):
+			q.Urgency = UrgencyWaiting
+		case len(faults[""]) > 0 || !s.complete:
+			q.Urgency = UrgencyReplica
+		}
+	}
+	p.retryBy = retryBy
+	return all
+}
+
+// estimate fills in d from counts and d.recent, in place of a sample and the list of workers.
+func (d *diagnosis) estimate(st *storage.QueueStats) {
+	d.Now, d.size, d.delayed, d.blocked = st.AsOf, st.Live(), st.Delayed > 0, st.Blocked > 0
+	if !st.OldestClaim.IsZero() {
+		d.Leased = []storage.SampledMessage{{ClaimTime: st.OldestClaim}}
+	}
+	if st.OldestReady.IsZero() || d.since(st.OldestReady) <= NormalWait {
+		return // a worker may be about to claim the messages
+	}
+	d.Ready, d.OldestReady.ReadyTime = st.Ready+st.LeaseExpired, st.OldestReady
+	q, claimed := &d.queue, d.recent.Last(time.Minute).Total().Claimed
+	d.inFlightLimit = q.MaxInFlight > 0 && st.Leased >= int64(q.MaxInFlight)
+	d.rateLimit = q.MaxClaimsPerSecond > 0 && claimed >= int64(q.MaxClaimsPerSecond*time.Minute.Seconds()/2)
+	if claimed > 0 || st.Leased > 0 || d.rateLimit {
+		d.workers = []WorkerInfo{{Connected: true}}
+	}
+}
+
+// mayBlockKeys reports whether explainKeys or explainGroups could find a problem. Only a sample of
+// the messages can tell.
+func (d *diagnosis) mayBlockKeys(st *storage.QueueStats) bool {
+	slow := len(d.Leased) > 0 && d.since(d.Leased[0].ClaimTime) > NormalWait
+	return d.blocked && (st.Ready+st.Leased == 0 || slow || d.queue.Ordering == storage.OrderingBlockOnDead && st.Dead > 0)
+}
+
+// problemsByLabel returns the values of queuebox_problem. Up to Config.QueueLabels queues get their
+// own label, the most urgent first. The empty label is for the problems of a whole replica.
+func (in *Inspector) problemsByLabel(s *shared) map[string]map[QueueCause]float64 {
+	faults, replica := in.currentFaults(s), map[QueueCause]float64{}
+	for cause := CausePaused; cause <= CauseDiagnosisIncomplete; cause++ {
+		replica[cause] = 0 // so that a query can tell a healthy server from a missing metric
+	}
+	if !s.complete {
+		replica[CauseDiagnosisIncomplete] = 1
+	}
+	for i := range faults[""] {
+		replica[faults[""][i].Cause] = 1
+	}
+	queues, _ := in.counts.Queues()
+	unlisted := maps.Clone(faults) // a fault's queue need not exist
+	for i := range queues {
+		delete(unlisted, queues[i].Name)
+	}
+	for name := range unlisted {
+		if name != "" {
+			queues = append(queues, CountedQueue{Queue: &storage.Queue{Name: name}})
+		}
+	}
+	all := slices.DeleteFunc(in.diagnoseAll(queues, s, faults), func(q DiagnosedQueue) bool { return len(q.causes) == 0 })
+	slices.SortFunc(all, func(a, b DiagnosedQueue) int {
+		return cmp.Or(cmp.Compare(b.Urgency, a.Urgency), cmp.Compare(a.Name, b.Name))
+	})
+	byLabel := map[string]map[QueueCause]float64{"": replica, otherQueues: {}}
+	for i := range all {
+		label := otherQueues
+		if i < in.cfg.QueueLabels {
+			label = all[i].Name
+			byLabel[label] = map[QueueCause]float64{}
+		}
+		for _, cause := range slices.Compact(slices.Sorted(slices.Values(all[i].causes))) {
+			byLabel[label][cause]++
+		}
+	}
+	return byLabel
+}
