@@ -13,6 +13,7 @@ tests:
       - {series: 'queuebox_storage_failures_total{instance="a"}', values: 0+0x20 50x70}
       - {series: 'queuebox_queue_counts_age_seconds{instance="a"}', values: 200x90}
       - {series: 'queuebox_queue_oldest_ready_age_seconds{instance="a",queue="q"}', values: 30x20 900x40 30x30}
+      - {series: 'queuebox_queue_oldest_ready_age_seconds{instance="a",queue="q.rejected"}', values: 900x90}
       - {series: 'queuebox_queue_paused{instance="a",queue="q"}', values: 0+0x20 1x40 0+0x30}
       - {series: 'queuebox_queue_messages{instance="a",queue="q",state="ready"}', values: 3000x90}
       - {series: 'queuebox_queue_paused{instance="a",queue="empty"}', values: 1x90}

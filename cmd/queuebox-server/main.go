@@ -32,7 +32,7 @@ type commands struct {
 	Migrate     migrateCmd     `cmd:"" help:"Create, upgrade or repair the database schema."`
 	Doctor      doctorCmd      `cmd:"" help:"Check the database and print a remedy for each problem. Exits with 1 on a fault."`
 	Token       tokenCmd       `cmd:"" help:"Bearer tokens: create, list, revoke."`
-	Relay       relayCmd       `cmd:"" help:"Sources, routers and destinations: test."`
+	Relay       relayCmd       `cmd:"" help:"Sources, routers and destinations: test, replay."`
 	Version     versionCmd     `cmd:"" help:"Print the version."`
 	Healthcheck healthcheckCmd `cmd:"" help:"Check the local server's health. Exits with 0 if it is healthy."`
 

@@ -14,7 +14,8 @@ import (
 )
 
 type relayCmd struct {
-	Test relayTestCmd `cmd:"" help:"Validate the relay's configuration and show what it does with a sample, offline."`
+	Test   relayTestCmd          `cmd:"" help:"Validate the relay's configuration and show what it does with a sample, offline."`
+	Replay ops.ReplayRejectedCmd `cmd:"" help:"Pass the events that a queue's sources rejected through the server's sources again."`
 }
 
 type relayTestCmd struct {

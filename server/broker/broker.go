@@ -61,6 +61,9 @@ type Caller struct {
 	// UnlimitedFollowUps exempts the caller's follow-up messages from max_messages and from the
 	// principal's limits. The relay's routers set it.
 	UnlimitedFollowUps bool
+	// KeepsRejected lets the caller enqueue idempotency keys that start with [RejectedKey]. The relay
+	// sets it.
+	KeepsRejected bool
 
 	action action // the operation in progress; set by env.begin
 	// onlyQueueID, if set, makes an enqueue fail instead of reaching a later queue with the same name (SC8).
@@ -120,6 +123,7 @@ type env struct {
 	// recentHistory holds the last 15 minutes of all queues. A load runs up to three statements.
 	recentHistory *cache[struct{}, *history.Snapshot]
 	retention     atomic.Pointer[map[string]RetentionNeed]
+	sources       Sources // nil until [Broker.SetSources] sets it
 	// draining is closed by Drain.
 	draining  chan struct{}
 	drainOnce sync.Once

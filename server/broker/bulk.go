@@ -67,6 +67,9 @@ type BulkResult struct {
 	More bool
 	// ResumeToken is set only by Replay. To continue the replay, pass it in the next request.
 	ResumeToken string
+	// Outcomes is set only by ReplayRejected. It divides Count into "stored", "duplicate", "filtered"
+	// and "rejected".
+	Outcomes map[string]int64
 }
 
 // Redrive returns dead messages to the pending state, oldest first. It stops when the queue or the

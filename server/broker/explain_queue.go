@@ -135,6 +135,9 @@ func (in *Inspector) diagnose(ctx context.Context, q storage.Queue, sample *stor
 		err = in.findRefused(ctx, d)
 	}
 	if err == nil {
+		err = in.findRejected(ctx, d)
+	}
+	if err == nil {
 		err = in.findHealth(ctx, d)
 	}
 	return d, err
@@ -177,6 +180,8 @@ type diagnosis struct {
 	faults                   []FaultReport
 	details                  bool         // the findings may include Fault.Detail
 	refused                  QueueFinding // set if the queue has refused messages
+	rejected                 QueueFinding // set if the queue's sources have rejected events
+	keepsRejected            bool         // the queue is the one that keeps those events
 
 	recent           History // has no points if the queue has no history, or it could not be read
 	incomplete       bool    // the history or the other replicas' faults could not be read
@@ -190,6 +195,15 @@ type diagnosis struct {
 }
 
 func (d *diagnosis) explain() QueueExplanation {
+	if d.keepsRejected && d.rejected.Problem {
+		// The messages wait for a replay, not for a worker. The problem is that of the source's queue.
+		d.rejected.Problem = false
+		return QueueExplanation{Findings: []QueueFinding{d.rejected}, Now: d.Now}
+	} else if d.keepsRejected {
+		d.recent = History{} // the failures of earlier replays are over
+	} else if d.rejected.Problem {
+		d.problems = append(d.problems, d.rejected)
+	}
 	slices.SortStableFunc(d.Leased, func(a, b storage.SampledMessage) int { return a.ClaimTime.Compare(b.ClaimTime) })
 	if d.queue.Paused {
 		d.add(QueueFinding{Cause: CausePaused, Problem: true, Command: d.command("queues resume")}, "The queue is paused.")

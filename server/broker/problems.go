@@ -129,6 +129,12 @@ func (in *Inspector) findHealth(ctx context.Context, d *diagnosis) error {
 // diagnoseAll diagnoses every listed queue from its counts, history and faults.
 func (in *Inspector) diagnoseAll(queues []CountedQueue, s *shared, faults map[string][]FaultReport) []DiagnosedQueue {
 	p, refused := &in.problems, in.refused.Peek(struct{}{}).Value
+	kept := map[string]bool{} // whether each queue for rejected events has any
+	for i := range queues {
+		if q := &queues[i]; in.keepsRejected(q.Name) {
+			kept[q.Name] = q.Stats.Live()+q.Stats.Dead > 0
+		}
+	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	all, retryBy, now := make([]DiagnosedQueue, len(queues)), map[int64]time.Time{}, in.now()
@@ -139,6 +145,8 @@ func (in *Inspector) diagnoseAll(queues []CountedQueue, s *shared, faults map[st
 		if s.history != nil && s.history.Has(q.ID) {
 			d.recent = s.history.Queue(q.ID, 0)
 		}
+		d.rejected = QueueFinding{Cause: CauseSourceRejecting, Problem: kept[q.Name] || kept[q.Name+RejectedSuffix]}
+		_, d.keepsRejected = kept[q.Name]
 		d.estimate(st)
 		// Counts do not tell retries from other delays. Assume retries if there were enough of them,
 		// and remember that, because a backoff can outlast the history.
@@ -157,7 +165,7 @@ func (in *Inspector) diagnoseAll(queues []CountedQueue, s *shared, faults map[st
 		switch {
 		case len(d.faults) > 0 || slices.ContainsFunc(q.causes, func(c QueueCause) bool { return c >= CauseHighFailureRate }):
 			q.Urgency = UrgencyFailing
-		case len(q.causes) > 0 || d.mayBlockKeys(st):
+		case len(q.causes) > 0 || d.mayBlockKeys(st) && !d.keepsRejected:
 			q.Urgency = UrgencyWaiting
 		case len(faults[""]) > 0 || !s.complete:
 			q.Urgency = UrgencyReplica

@@ -48,7 +48,7 @@ func (p *Producer) enqueue(ctx context.Context, c Caller, list string, ms []NewM
 	if ctx, err = p.beginBatch(ctx, &c, actEnqueue, len(ms)); err != nil {
 		return res, err
 	}
-	var v validator
+	v := validator{keepsRejected: c.KeepsRejected}
 	v.messages(list, ms, p.cfg.MaxPayloadBytes)
 	if err := cmp.Or(c.validate(), v.err()); err != nil {
 		return res, err

@@ -48,7 +48,8 @@ const (
 
 // validator collects the invalid fields of one request or batch item.
 type validator struct {
-	violations []Violation
+	violations    []Violation
+	keepsRejected bool // see Caller.KeepsRejected
 }
 
 func (v *validator) invalid(field, format string, args ...any) {
@@ -242,6 +243,9 @@ func (v *validator) message(m *NewMessage, maxPayload int64) {
 	v.stringMap("attributes", m.Attributes, MaxAttributeBytes)
 	v.stringMap("metadata", m.Metadata, MaxMetadataBytes)
 	v.name("idempotency_key", m.IdempotencyKey)
+	if !v.keepsRejected && strings.HasPrefix(m.IdempotencyKey, RejectedKey) {
+		v.invalid("idempotency_key", "must not start with %q, which is reserved", RejectedKey)
+	}
 	v.keys(m.OrderingKey, m.GroupKey)
 	v.delay("delay_ms", m.Delay)
 	m.AvailableTime = v.time("available_time", m.AvailableTime)

@@ -257,7 +257,7 @@ func (p *queuePlan) newSettings(defaults *storage.QueueSettings) storage.QueueSe
 // matter because an idempotency key is deleted with its message.
 func checkRetention(need broker.RetentionNeed, name string, s *storage.QueueSettings, exists bool) error {
 	flag, kept := "completed-retention", s.CompletedRetention
-	if s.DeadRetention != 0 && s.DeadRetention < kept {
+	if s.DeadRetention > 0 && s.DeadRetention < kept {
 		flag, kept = "dead-retention", s.DeadRetention
 	}
 	if kept >= need.Period {

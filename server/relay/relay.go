@@ -66,7 +66,7 @@ type Relay struct {
 // New returns a Relay without querying the database. A nil Config has no stages.
 func New(c *Config, opts Options) (*Relay, error) {
 	r := &Relay{
-		Options: opts, caller: broker.Caller{Principal: auth.Unrestricted("(relay)"), UnlimitedFollowUps: true},
+		Options: opts, caller: broker.Caller{Principal: auth.Unrestricted("(relay)"), UnlimitedFollowUps: true, KeepsRejected: true},
 		now: time.Now, //nolint:forbidigo // measures intervals only
 	}
 	if c == nil {
@@ -78,6 +78,7 @@ func New(c *Config, opts Options) (*Relay, error) {
 	if err := opts.Registry.Register(r.metrics); err != nil {
 		return nil, fmt.Errorf("register metrics: %w", err)
 	}
+	r.Broker.SetSources(sources{r})
 	return r, nil
 }
 

@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 	"unicode/utf8"
@@ -88,12 +87,14 @@ func parseSource(c *Config, s *Section) (*Source, error) {
 	}
 	if src.webhook, _ = receiver.(Webhook); src.webhook == nil {
 		src.consumer, src.otherQueues = receiver.(Consumer), []string{src.rejectedQueue()}
-		_, err = c.queues.use(s, "queue", queueSpec{Queue: src.rejectedQueue()})
+	}
+	if plan, err = c.queues.use(s, "queue", queueSpec{Queue: src.rejectedQueue()}); err == nil && plan.settings == nil {
+		plan.settings = &settingsSpec{Ordering: "skip-dead", DeadRetention: broker.Forever}
 	}
 	return src, err
 }
 
-func (s *Source) rejectedQueue() string { return s.queue + ".rejected" }
+func (s *Source) rejectedQueue() string { return s.queue + broker.RejectedSuffix }
 
 // MaxBodyBytes returns the size of the largest body that can be stored.
 func (s *Source) MaxBodyBytes() int64 { return s.relay.MaxPayloadBytes }
@@ -113,7 +114,7 @@ func statusLabels() []string {
 	return []string{string(StatusStored), string(StatusDuplicate), string(StatusFiltered), string(StatusRejected)}
 }
 
-// Rejection is the error for an event that can never be stored, so resending it is pointless.
+// Rejection says why a source cannot process an event. Resending the event is pointless.
 type Rejection struct { //nolint:errname // named after StatusRejected
 	// Code is CodeMissingKey, CodeExpressionFailed, CodeTooLarge or CodeInvalidMessage.
 	Code string
@@ -190,8 +191,8 @@ func (s *Source) consume(ctx context.Context) (err error) {
 
 // Accept makes one attempt to store a webhook's event, which must have an idempotency key. A nil
 // error means that the event is committed or was filtered out, so it may be acknowledged. A
-// [*Rejection] means that the event can never be stored. Any other error is a [*broker.Error], and
-// the webhook's sender should retry.
+// [*Rejection] means that the event is committed to the queue "QUEUE.rejected", so it may be
+// acknowledged too. Any other error is a [*broker.Error], and the webhook's sender should retry.
 func (s *Source) Accept(ctx context.Context, e *Event) (Status, error) {
 	if err := s.disabledError(); err != nil {
 		s.CountRejection("disabled")
@@ -203,26 +204,34 @@ func (s *Source) Accept(ctx context.Context, e *Event) (Status, error) {
 	m, rejection := s.convert(e, true, s.countTransformFailure) //nolint:contextcheck // the trace context comes from the event
 	status, err := StatusFiltered, error(nil)
 	if m != nil {
-		var res broker.EnqueueResult
-		err = s.withQueues(ctx, []broker.NewMessage{*m}, func(c broker.Caller) (err error) {
-			res, err = s.relay.Broker.EnqueueOne(ctx, c, *m)
-			return err
-		})
-		if status, rejection = classify(err); err == nil {
-			status = statusOf(&res.Items[0])
-		}
+		status, rejection, err = s.enqueueOne(ctx, m)
 	}
-	switch {
-	case rejection != nil:
-		s.CountRejection(rejection.Code)
-		return StatusRejected, rejection
-	case status == "":
+	if rejection != nil {
+		status, _, err = s.enqueueOne(ctx, new(s.rejected(e, rejection).message))
+	}
+	if status == "" {
 		s.CountRejection(strings.ToLower(string(reasonOf(err))))
 		s.failed(ctx, "cannot store an event", err)
 		return StatusRejected, broker.AsError(err)
 	}
-	s.count(status)
+	if s.countStored(ctx, rejection, status); rejection != nil {
+		return StatusRejected, rejection
+	}
 	return status, nil
+}
+
+// enqueueOne makes one attempt to commit m. The status is empty unless m is stored or a duplicate.
+func (s *Source) enqueueOne(ctx context.Context, m *broker.NewMessage) (Status, *Rejection, error) {
+	var res broker.EnqueueResult
+	err := s.withQueues(ctx, []broker.NewMessage{*m}, func(c broker.Caller) (err error) {
+		res, err = s.relay.Broker.EnqueueOne(ctx, c, *m)
+		return err
+	})
+	if err == nil {
+		return statusOf(&res.Items[0]), nil, nil
+	}
+	status, rejection := classify(err)
+	return status, rejection, err
 }
 
 // classify interprets the error from enqueuing one message. It returns StatusDuplicate if the
@@ -308,7 +317,7 @@ func (s *Source) enqueue(ctx context.Context, batch []pending) error {
 		switch status, rejection := classify(err); {
 		case err == nil:
 			for i := range batch {
-				s.countStored(&batch[i], statusOf(&res.Items[i]))
+				s.countStored(ctx, batch[i].rejection, statusOf(&res.Items[i]))
 			}
 			return nil
 		case len(batch) > 1 && (status != "" || rejection != nil || reasonOf(err) == broker.ReasonQueueFull):
@@ -317,7 +326,7 @@ func (s *Source) enqueue(ctx context.Context, batch []pending) error {
 			}
 			return s.enqueue(ctx, batch[len(batch)/2:])
 		case status == StatusDuplicate:
-			s.countStored(&batch[0], status)
+			s.countStored(ctx, batch[0].rejection, status)
 			return nil
 		case rejection != nil && batch[0].rejection == nil:
 			return s.enqueue(ctx, []pending{s.rejected(batch[0].event, rejection)})
@@ -328,28 +337,13 @@ func (s *Source) enqueue(ctx context.Context, batch []pending) error {
 	return ctx.Err()
 }
 
-func (s *Source) countStored(p *pending, status Status) {
-	if p.rejection == nil || status == StatusDuplicate {
+func (s *Source) countStored(ctx context.Context, rejection *Rejection, status Status) {
+	if rejection == nil || status == StatusDuplicate {
 		s.count(status)
-	} else {
-		s.CountRejection(p.rejection.Code)
+		return
 	}
-}
-
-// rejected returns the message that records an unusable event in the queue "QUEUE.rejected". It
-// truncates the body and reduces the event's other fields to short, valid UTF-8 text, so that the
-// broker does not refuse this message too.
-func (s *Source) rejected(e *Event, r *Rejection) pending {
-	clean := func(text string) string { return fmt.Sprintf("%.1000s", s.errorText(errors.New(text))) }
-	body := e.Body[:min(int64(len(e.Body)), s.MaxBodyBytes())]
-	m := broker.NewMessage{Queue: s.rejectedQueue(), Payload: body, Attributes: map[string]string{
-		"source": s.name, "reason": r.Code, "error": clean(r.Message), "topic": clean(e.Topic), "key": clean(e.Key),
-		"broker_id": clean(e.BrokerID), "content_type": clean(e.ContentType), "truncated": strconv.FormatBool(len(body) < len(e.Body)),
-	}}
-	if e.BrokerID != "" {
-		m.IdempotencyKey = s.scopedKey(e.BrokerID)
-	}
-	return pending{e, m, r}
+	s.CountRejection(rejection.Code)
+	s.failed(ctx, "kept a rejected event in queue "+s.rejectedQueue(), rejection)
 }
 
 // convert applies the source's expressions to an event. Both results are nil if the filter excludes

@@ -3,6 +3,7 @@ package relay
 import (
 	"context"
 	"errors"
+	"maps"
 	"net/http"
 	"net/http/httptest"
 	"slices"
@@ -16,6 +17,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/test/testutil/faults"
 )
 
@@ -162,7 +164,7 @@ func TestIN3IN8OneEventDoesNotFailItsBatch(t *testing.T) {
 		for _, m := range r.messages("in.rejected") {
 			rejected = append(rejected, m.Attributes["reason"]+" "+m.Attributes["truncated"]+" "+strconv.Itoa(len(m.Payload)))
 		}
-		require.Equal(t, []string{"too_large true 1000", "invalid_message false 4", "expression_failed false 10"}, rejected)
+		require.Equal(t, []string{"too_large true 1000", "invalid_message false 4", "expression_failed true 10"}, rejected, "the last topic is too long to keep")
 		for status, want := range map[string]int{"stored": 4, "duplicate": 1 + 8, "filtered": 2, "rejected": 3} {
 			require.Equal(t, want, r.metric("inbox_messages_total", "in", status), status)
 		}
@@ -224,8 +226,9 @@ func FuzzEvent(f *testing.F) {
 		if rejection != nil {
 			m = new(s.rejected(e, rejection).message)
 			require.LessOrEqual(t, len(m.Payload), 10)
-			for _, value := range m.Attributes {
-				storable(value, 4000)
+			storable(strings.Join(slices.Collect(maps.Values(m.Attributes)), ""), broker.MaxAttributeBytes-100)
+			if got, truncated := restore(&storage.Message{Payload: m.Payload, Attributes: m.Attributes, IdempotencyKey: m.IdempotencyKey}); truncated == nil {
+				require.Equal(t, e, got)
 			}
 		}
 		storable(m.IdempotencyKey, broker.MaxNameBytes)

@@ -51,7 +51,7 @@ func (c *Config) TraceEvent(source string, e *Event) (*Trace, error) {
 func (t *Trace) receive(s *Source, e *Event) {
 	switch m, rejection := s.convert(e, s.webhook != nil, t.transformFailed(0)); {
 	case rejection != nil:
-		t.stop(0, "source %s: rejected with %v", s.name, rejection)
+		t.stop(0, "source %s: rejected with %v; kept in queue %s", s.name, rejection, s.rejectedQueue())
 	case m == nil:
 		t.stop(0, "source %s: filtered by %s", s.name, s.filter.path)
 	default:

@@ -102,10 +102,6 @@ func TestIN8AnUnusableEventDoesNotBlockTheNextOne(t *testing.T) {
 		r.await(t, 1, inboxMetric, `status="stored"`)
 		r.await(t, 1, "queuebox_inbox_rejections_total", `reason="expression_failed"`)
 		require.Len(t, r.messages(t, "events"), 1)
-		if p.broker == nil { // the sender of a webhook keeps the event
-			require.Equal(t, httpStatusError(http.StatusUnprocessableEntity), err)
-			return
-		}
 		require.NoError(t, err)
 		rejected := r.messages(t, "events.rejected")
 		require.Len(t, rejected, 1)

@@ -3698,7 +3698,11 @@ type ReplayMessagesRequest struct {
 	// long as the queue retains the first copy. Retrying a request without a token can create
 	// duplicates. To make the first request safe to retry, send a dry run and use the token from its
 	// response.
-	ResumeToken   string `protobuf:"bytes,5,opt,name=resume_token,json=resumeToken,proto3" json:"resume_token,omitempty"`
+	ResumeToken string `protobuf:"bytes,5,opt,name=resume_token,json=resumeToken,proto3" json:"resume_token,omitempty"`
+	// If true, replays the events that the queue's sources rejected, instead of completed messages.
+	// They pass through the sources of the replica that serves the request, oldest first. `filter`
+	// must be empty, and every request is safe to retry.
+	Rejected      bool `protobuf:"varint,6,opt,name=rejected,proto3" json:"rejected,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3768,6 +3772,13 @@ func (x *ReplayMessagesRequest) GetResumeToken() string {
 	return ""
 }
 
+func (x *ReplayMessagesRequest) GetRejected() bool {
+	if x != nil {
+		return x.Rejected
+	}
+	return false
+}
+
 // ReplayMessagesResponse reports the progress of a replay.
 type ReplayMessagesResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -3779,7 +3790,10 @@ type ReplayMessagesResponse struct {
 	More bool `protobuf:"varint,2,opt,name=more,proto3" json:"more,omitempty"`
 	// Token to pass in the next request, to continue the replay after the last message copied. A dry
 	// run does not advance it.
-	ResumeToken   string `protobuf:"bytes,3,opt,name=resume_token,json=resumeToken,proto3" json:"resume_token,omitempty"`
+	ResumeToken string `protobuf:"bytes,3,opt,name=resume_token,json=resumeToken,proto3" json:"resume_token,omitempty"`
+	// With `rejected`, the number of events by outcome: "stored", "duplicate", "filtered" or
+	// "rejected". An event that is rejected again stays stored.
+	Outcomes      map[string]int64 `protobuf:"bytes,4,rep,name=outcomes,proto3" json:"outcomes,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3833,6 +3847,13 @@ func (x *ReplayMessagesResponse) GetResumeToken() string {
 		return x.ResumeToken
 	}
 	return ""
+}
+
+func (x *ReplayMessagesResponse) GetOutcomes() map[string]int64 {
+	if x != nil {
+		return x.Outcomes
+	}
+	return nil
 }
 
 // ListRefusedMessagesRequest selects a page of refused messages.
@@ -5676,17 +5697,22 @@ const file_queuebox_v1_admin_service_proto_rawDesc = "" +
 	"\adry_run\x18\x04 \x01(\bR\x06dryRun\"P\n" +
 	"\x15PurgeMessagesResponse\x12#\n" +
 	"\rmessage_count\x18\x01 \x01(\x03R\fmessageCount\x12\x12\n" +
-	"\x04more\x18\x02 \x01(\bR\x04more\"\xc0\x01\n" +
+	"\x04more\x18\x02 \x01(\bR\x04more\"\xdc\x01\n" +
 	"\x15ReplayMessagesRequest\x12\x14\n" +
 	"\x05queue\x18\x01 \x01(\tR\x05queue\x122\n" +
 	"\x06filter\x18\x02 \x01(\v2\x1a.queuebox.v1.MessageFilterR\x06filter\x12!\n" +
 	"\fmax_messages\x18\x03 \x01(\x05R\vmaxMessages\x12\x17\n" +
 	"\adry_run\x18\x04 \x01(\bR\x06dryRun\x12!\n" +
-	"\fresume_token\x18\x05 \x01(\tR\vresumeToken\"t\n" +
+	"\fresume_token\x18\x05 \x01(\tR\vresumeToken\x12\x1a\n" +
+	"\brejected\x18\x06 \x01(\bR\brejected\"\x80\x02\n" +
 	"\x16ReplayMessagesResponse\x12#\n" +
 	"\rmessage_count\x18\x01 \x01(\x03R\fmessageCount\x12\x12\n" +
 	"\x04more\x18\x02 \x01(\bR\x04more\x12!\n" +
-	"\fresume_token\x18\x03 \x01(\tR\vresumeToken\"n\n" +
+	"\fresume_token\x18\x03 \x01(\tR\vresumeToken\x12M\n" +
+	"\boutcomes\x18\x04 \x03(\v21.queuebox.v1.ReplayMessagesResponse.OutcomesEntryR\boutcomes\x1a;\n" +
+	"\rOutcomesEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\x03R\x05value:\x028\x01\"n\n" +
 	"\x1aListRefusedMessagesRequest\x12\x14\n" +
 	"\x05queue\x18\x01 \x01(\tR\x05queue\x12\x1b\n" +
 	"\tpage_size\x18\x02 \x01(\x05R\bpageSize\x12\x1d\n" +
@@ -5898,7 +5924,7 @@ func file_queuebox_v1_admin_service_proto_rawDescGZIP() []byte {
 }
 
 var file_queuebox_v1_admin_service_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
-var file_queuebox_v1_admin_service_proto_msgTypes = make([]protoimpl.MessageInfo, 79)
+var file_queuebox_v1_admin_service_proto_msgTypes = make([]protoimpl.MessageInfo, 80)
 var file_queuebox_v1_admin_service_proto_goTypes = []any{
 	(OrderingMode)(0),                      // 0: queuebox.v1.OrderingMode
 	(QueueCause)(0),                        // 1: queuebox.v1.QueueCause
@@ -5981,145 +6007,147 @@ var file_queuebox_v1_admin_service_proto_goTypes = []any{
 	(*PreviewScheduleResponse)(nil),        // 78: queuebox.v1.PreviewScheduleResponse
 	nil,                                    // 79: queuebox.v1.Queue.GroupOverridesEntry
 	nil,                                    // 80: queuebox.v1.MessageFilter.AttributesEntry
-	nil,                                    // 81: queuebox.v1.ListRefusedMessagesResponse.MessageCountsEntry
-	nil,                                    // 82: queuebox.v1.Schedule.AttributesEntry
-	(*timestamppb.Timestamp)(nil),          // 83: google.protobuf.Timestamp
-	(*fieldmaskpb.FieldMask)(nil),          // 84: google.protobuf.FieldMask
-	(*Message)(nil),                        // 85: queuebox.v1.Message
-	(MessageState)(0),                      // 86: queuebox.v1.MessageState
-	(DeadReason)(0),                        // 87: queuebox.v1.DeadReason
+	nil,                                    // 81: queuebox.v1.ReplayMessagesResponse.OutcomesEntry
+	nil,                                    // 82: queuebox.v1.ListRefusedMessagesResponse.MessageCountsEntry
+	nil,                                    // 83: queuebox.v1.Schedule.AttributesEntry
+	(*timestamppb.Timestamp)(nil),          // 84: google.protobuf.Timestamp
+	(*fieldmaskpb.FieldMask)(nil),          // 85: google.protobuf.FieldMask
+	(*Message)(nil),                        // 86: queuebox.v1.Message
+	(MessageState)(0),                      // 87: queuebox.v1.MessageState
+	(DeadReason)(0),                        // 88: queuebox.v1.DeadReason
 }
 var file_queuebox_v1_admin_service_proto_depIdxs = []int32{
-	83, // 0: queuebox.v1.GetServerInfoResponse.server_time:type_name -> google.protobuf.Timestamp
+	84, // 0: queuebox.v1.GetServerInfoResponse.server_time:type_name -> google.protobuf.Timestamp
 	8,  // 1: queuebox.v1.WhoAmIResponse.limits:type_name -> queuebox.v1.PrincipalLimits
-	83, // 2: queuebox.v1.WhoAmIResponse.expire_time:type_name -> google.protobuf.Timestamp
+	84, // 2: queuebox.v1.WhoAmIResponse.expire_time:type_name -> google.protobuf.Timestamp
 	11, // 3: queuebox.v1.GetTransactionSqlResponse.statements:type_name -> queuebox.v1.TransactionSql
 	12, // 4: queuebox.v1.Queue.retry_policy:type_name -> queuebox.v1.RetryPolicy
 	0,  // 5: queuebox.v1.Queue.ordering_mode:type_name -> queuebox.v1.OrderingMode
-	83, // 6: queuebox.v1.Queue.create_time:type_name -> google.protobuf.Timestamp
+	84, // 6: queuebox.v1.Queue.create_time:type_name -> google.protobuf.Timestamp
 	79, // 7: queuebox.v1.Queue.group_overrides:type_name -> queuebox.v1.Queue.GroupOverridesEntry
 	13, // 8: queuebox.v1.CreateQueueRequest.queue:type_name -> queuebox.v1.Queue
 	13, // 9: queuebox.v1.CreateQueueResponse.queue:type_name -> queuebox.v1.Queue
 	13, // 10: queuebox.v1.GetQueueResponse.queue:type_name -> queuebox.v1.Queue
 	13, // 11: queuebox.v1.ListQueuesResponse.queues:type_name -> queuebox.v1.Queue
 	13, // 12: queuebox.v1.UpdateQueueRequest.queue:type_name -> queuebox.v1.Queue
-	84, // 13: queuebox.v1.UpdateQueueRequest.update_mask:type_name -> google.protobuf.FieldMask
+	85, // 13: queuebox.v1.UpdateQueueRequest.update_mask:type_name -> google.protobuf.FieldMask
 	13, // 14: queuebox.v1.UpdateQueueResponse.queue:type_name -> queuebox.v1.Queue
 	13, // 15: queuebox.v1.PauseQueueResponse.queue:type_name -> queuebox.v1.Queue
 	13, // 16: queuebox.v1.ResumeQueueResponse.queue:type_name -> queuebox.v1.Queue
 	13, // 17: queuebox.v1.DeleteQueueResponse.queue:type_name -> queuebox.v1.Queue
-	83, // 18: queuebox.v1.GetQueueStatsResponse.server_time:type_name -> google.protobuf.Timestamp
-	83, // 19: queuebox.v1.GetQueueStatsResponse.as_of_time:type_name -> google.protobuf.Timestamp
-	85, // 20: queuebox.v1.GetMessageResponse.message:type_name -> queuebox.v1.Message
+	84, // 18: queuebox.v1.GetQueueStatsResponse.server_time:type_name -> google.protobuf.Timestamp
+	84, // 19: queuebox.v1.GetQueueStatsResponse.as_of_time:type_name -> google.protobuf.Timestamp
+	86, // 20: queuebox.v1.GetMessageResponse.message:type_name -> queuebox.v1.Message
 	34, // 21: queuebox.v1.ListMessagesRequest.filter:type_name -> queuebox.v1.MessageFilter
-	86, // 22: queuebox.v1.MessageFilter.states:type_name -> queuebox.v1.MessageState
-	87, // 23: queuebox.v1.MessageFilter.dead_reasons:type_name -> queuebox.v1.DeadReason
-	83, // 24: queuebox.v1.MessageFilter.min_create_time:type_name -> google.protobuf.Timestamp
-	83, // 25: queuebox.v1.MessageFilter.max_create_time:type_name -> google.protobuf.Timestamp
+	87, // 22: queuebox.v1.MessageFilter.states:type_name -> queuebox.v1.MessageState
+	88, // 23: queuebox.v1.MessageFilter.dead_reasons:type_name -> queuebox.v1.DeadReason
+	84, // 24: queuebox.v1.MessageFilter.min_create_time:type_name -> google.protobuf.Timestamp
+	84, // 25: queuebox.v1.MessageFilter.max_create_time:type_name -> google.protobuf.Timestamp
 	80, // 26: queuebox.v1.MessageFilter.attributes:type_name -> queuebox.v1.MessageFilter.AttributesEntry
-	85, // 27: queuebox.v1.ListMessagesResponse.messages:type_name -> queuebox.v1.Message
-	83, // 28: queuebox.v1.ExplainMessageResponse.earliest_claim_time:type_name -> google.protobuf.Timestamp
+	86, // 27: queuebox.v1.ListMessagesResponse.messages:type_name -> queuebox.v1.Message
+	84, // 28: queuebox.v1.ExplainMessageResponse.earliest_claim_time:type_name -> google.protobuf.Timestamp
 	40, // 29: queuebox.v1.ExplainQueueResponse.findings:type_name -> queuebox.v1.QueueFinding
-	83, // 30: queuebox.v1.ExplainQueueResponse.server_time:type_name -> google.protobuf.Timestamp
+	84, // 30: queuebox.v1.ExplainQueueResponse.server_time:type_name -> google.protobuf.Timestamp
 	1,  // 31: queuebox.v1.QueueFinding.cause:type_name -> queuebox.v1.QueueCause
 	43, // 32: queuebox.v1.ListWorkersResponse.workers:type_name -> queuebox.v1.Worker
-	83, // 33: queuebox.v1.ListWorkersResponse.server_time:type_name -> google.protobuf.Timestamp
-	83, // 34: queuebox.v1.Worker.last_seen_time:type_name -> google.protobuf.Timestamp
-	85, // 35: queuebox.v1.RevokeClaimResponse.message:type_name -> queuebox.v1.Message
+	84, // 33: queuebox.v1.ListWorkersResponse.server_time:type_name -> google.protobuf.Timestamp
+	84, // 34: queuebox.v1.Worker.last_seen_time:type_name -> google.protobuf.Timestamp
+	86, // 35: queuebox.v1.RevokeClaimResponse.message:type_name -> queuebox.v1.Message
 	34, // 36: queuebox.v1.RedriveMessagesRequest.filter:type_name -> queuebox.v1.MessageFilter
 	34, // 37: queuebox.v1.RescheduleMessagesRequest.filter:type_name -> queuebox.v1.MessageFilter
-	83, // 38: queuebox.v1.RescheduleMessagesRequest.available_time:type_name -> google.protobuf.Timestamp
-	83, // 39: queuebox.v1.RescheduleMessagesResponse.available_time:type_name -> google.protobuf.Timestamp
+	84, // 38: queuebox.v1.RescheduleMessagesRequest.available_time:type_name -> google.protobuf.Timestamp
+	84, // 39: queuebox.v1.RescheduleMessagesResponse.available_time:type_name -> google.protobuf.Timestamp
 	34, // 40: queuebox.v1.PurgeMessagesRequest.filter:type_name -> queuebox.v1.MessageFilter
 	34, // 41: queuebox.v1.ReplayMessagesRequest.filter:type_name -> queuebox.v1.MessageFilter
-	56, // 42: queuebox.v1.ListRefusedMessagesResponse.messages:type_name -> queuebox.v1.RefusedMessage
-	81, // 43: queuebox.v1.ListRefusedMessagesResponse.message_counts:type_name -> queuebox.v1.ListRefusedMessagesResponse.MessageCountsEntry
-	83, // 44: queuebox.v1.RefusedMessage.create_time:type_name -> google.protobuf.Timestamp
-	61, // 45: queuebox.v1.ListGroupsResponse.groups:type_name -> queuebox.v1.Group
-	14, // 46: queuebox.v1.Group.limit:type_name -> queuebox.v1.GroupLimit
-	64, // 47: queuebox.v1.ListSchedulesResponse.schedules:type_name -> queuebox.v1.Schedule
-	83, // 48: queuebox.v1.Schedule.next_run_time:type_name -> google.protobuf.Timestamp
-	82, // 49: queuebox.v1.Schedule.attributes:type_name -> queuebox.v1.Schedule.AttributesEntry
-	2,  // 50: queuebox.v1.Schedule.missed:type_name -> queuebox.v1.ScheduleMissed
-	3,  // 51: queuebox.v1.Schedule.overlap:type_name -> queuebox.v1.ScheduleOverlap
-	64, // 52: queuebox.v1.GetScheduleResponse.schedule:type_name -> queuebox.v1.Schedule
-	64, // 53: queuebox.v1.PutScheduleRequest.schedule:type_name -> queuebox.v1.Schedule
-	64, // 54: queuebox.v1.PutScheduleResponse.schedule:type_name -> queuebox.v1.Schedule
-	64, // 55: queuebox.v1.DeleteScheduleResponse.schedule:type_name -> queuebox.v1.Schedule
-	64, // 56: queuebox.v1.PauseScheduleResponse.schedule:type_name -> queuebox.v1.Schedule
-	64, // 57: queuebox.v1.ResumeScheduleResponse.schedule:type_name -> queuebox.v1.Schedule
-	64, // 58: queuebox.v1.PreviewScheduleRequest.schedule:type_name -> queuebox.v1.Schedule
-	83, // 59: queuebox.v1.PreviewScheduleResponse.run_times:type_name -> google.protobuf.Timestamp
-	14, // 60: queuebox.v1.Queue.GroupOverridesEntry.value:type_name -> queuebox.v1.GroupLimit
-	4,  // 61: queuebox.v1.AdminService.GetServerInfo:input_type -> queuebox.v1.GetServerInfoRequest
-	6,  // 62: queuebox.v1.AdminService.WhoAmI:input_type -> queuebox.v1.WhoAmIRequest
-	9,  // 63: queuebox.v1.AdminService.GetTransactionSql:input_type -> queuebox.v1.GetTransactionSqlRequest
-	15, // 64: queuebox.v1.AdminService.CreateQueue:input_type -> queuebox.v1.CreateQueueRequest
-	17, // 65: queuebox.v1.AdminService.GetQueue:input_type -> queuebox.v1.GetQueueRequest
-	19, // 66: queuebox.v1.AdminService.ListQueues:input_type -> queuebox.v1.ListQueuesRequest
-	21, // 67: queuebox.v1.AdminService.UpdateQueue:input_type -> queuebox.v1.UpdateQueueRequest
-	23, // 68: queuebox.v1.AdminService.PauseQueue:input_type -> queuebox.v1.PauseQueueRequest
-	25, // 69: queuebox.v1.AdminService.ResumeQueue:input_type -> queuebox.v1.ResumeQueueRequest
-	27, // 70: queuebox.v1.AdminService.DeleteQueue:input_type -> queuebox.v1.DeleteQueueRequest
-	29, // 71: queuebox.v1.AdminService.GetQueueStats:input_type -> queuebox.v1.GetQueueStatsRequest
-	31, // 72: queuebox.v1.AdminService.GetMessage:input_type -> queuebox.v1.GetMessageRequest
-	33, // 73: queuebox.v1.AdminService.ListMessages:input_type -> queuebox.v1.ListMessagesRequest
-	36, // 74: queuebox.v1.AdminService.ExplainMessage:input_type -> queuebox.v1.ExplainMessageRequest
-	38, // 75: queuebox.v1.AdminService.ExplainQueue:input_type -> queuebox.v1.ExplainQueueRequest
-	41, // 76: queuebox.v1.AdminService.ListWorkers:input_type -> queuebox.v1.ListWorkersRequest
-	44, // 77: queuebox.v1.AdminService.RevokeClaim:input_type -> queuebox.v1.RevokeClaimRequest
-	46, // 78: queuebox.v1.AdminService.RedriveMessages:input_type -> queuebox.v1.RedriveMessagesRequest
-	50, // 79: queuebox.v1.AdminService.PurgeMessages:input_type -> queuebox.v1.PurgeMessagesRequest
-	48, // 80: queuebox.v1.AdminService.RescheduleMessages:input_type -> queuebox.v1.RescheduleMessagesRequest
-	52, // 81: queuebox.v1.AdminService.ReplayMessages:input_type -> queuebox.v1.ReplayMessagesRequest
-	54, // 82: queuebox.v1.AdminService.ListRefusedMessages:input_type -> queuebox.v1.ListRefusedMessagesRequest
-	57, // 83: queuebox.v1.AdminService.ResolveRefusedMessages:input_type -> queuebox.v1.ResolveRefusedMessagesRequest
-	59, // 84: queuebox.v1.AdminService.ListGroups:input_type -> queuebox.v1.ListGroupsRequest
-	62, // 85: queuebox.v1.AdminService.ListSchedules:input_type -> queuebox.v1.ListSchedulesRequest
-	65, // 86: queuebox.v1.AdminService.GetSchedule:input_type -> queuebox.v1.GetScheduleRequest
-	67, // 87: queuebox.v1.AdminService.PutSchedule:input_type -> queuebox.v1.PutScheduleRequest
-	69, // 88: queuebox.v1.AdminService.DeleteSchedule:input_type -> queuebox.v1.DeleteScheduleRequest
-	71, // 89: queuebox.v1.AdminService.PauseSchedule:input_type -> queuebox.v1.PauseScheduleRequest
-	73, // 90: queuebox.v1.AdminService.ResumeSchedule:input_type -> queuebox.v1.ResumeScheduleRequest
-	75, // 91: queuebox.v1.AdminService.RunSchedule:input_type -> queuebox.v1.RunScheduleRequest
-	77, // 92: queuebox.v1.AdminService.PreviewSchedule:input_type -> queuebox.v1.PreviewScheduleRequest
-	5,  // 93: queuebox.v1.AdminService.GetServerInfo:output_type -> queuebox.v1.GetServerInfoResponse
-	7,  // 94: queuebox.v1.AdminService.WhoAmI:output_type -> queuebox.v1.WhoAmIResponse
-	10, // 95: queuebox.v1.AdminService.GetTransactionSql:output_type -> queuebox.v1.GetTransactionSqlResponse
-	16, // 96: queuebox.v1.AdminService.CreateQueue:output_type -> queuebox.v1.CreateQueueResponse
-	18, // 97: queuebox.v1.AdminService.GetQueue:output_type -> queuebox.v1.GetQueueResponse
-	20, // 98: queuebox.v1.AdminService.ListQueues:output_type -> queuebox.v1.ListQueuesResponse
-	22, // 99: queuebox.v1.AdminService.UpdateQueue:output_type -> queuebox.v1.UpdateQueueResponse
-	24, // 100: queuebox.v1.AdminService.PauseQueue:output_type -> queuebox.v1.PauseQueueResponse
-	26, // 101: queuebox.v1.AdminService.ResumeQueue:output_type -> queuebox.v1.ResumeQueueResponse
-	28, // 102: queuebox.v1.AdminService.DeleteQueue:output_type -> queuebox.v1.DeleteQueueResponse
-	30, // 103: queuebox.v1.AdminService.GetQueueStats:output_type -> queuebox.v1.GetQueueStatsResponse
-	32, // 104: queuebox.v1.AdminService.GetMessage:output_type -> queuebox.v1.GetMessageResponse
-	35, // 105: queuebox.v1.AdminService.ListMessages:output_type -> queuebox.v1.ListMessagesResponse
-	37, // 106: queuebox.v1.AdminService.ExplainMessage:output_type -> queuebox.v1.ExplainMessageResponse
-	39, // 107: queuebox.v1.AdminService.ExplainQueue:output_type -> queuebox.v1.ExplainQueueResponse
-	42, // 108: queuebox.v1.AdminService.ListWorkers:output_type -> queuebox.v1.ListWorkersResponse
-	45, // 109: queuebox.v1.AdminService.RevokeClaim:output_type -> queuebox.v1.RevokeClaimResponse
-	47, // 110: queuebox.v1.AdminService.RedriveMessages:output_type -> queuebox.v1.RedriveMessagesResponse
-	51, // 111: queuebox.v1.AdminService.PurgeMessages:output_type -> queuebox.v1.PurgeMessagesResponse
-	49, // 112: queuebox.v1.AdminService.RescheduleMessages:output_type -> queuebox.v1.RescheduleMessagesResponse
-	53, // 113: queuebox.v1.AdminService.ReplayMessages:output_type -> queuebox.v1.ReplayMessagesResponse
-	55, // 114: queuebox.v1.AdminService.ListRefusedMessages:output_type -> queuebox.v1.ListRefusedMessagesResponse
-	58, // 115: queuebox.v1.AdminService.ResolveRefusedMessages:output_type -> queuebox.v1.ResolveRefusedMessagesResponse
-	60, // 116: queuebox.v1.AdminService.ListGroups:output_type -> queuebox.v1.ListGroupsResponse
-	63, // 117: queuebox.v1.AdminService.ListSchedules:output_type -> queuebox.v1.ListSchedulesResponse
-	66, // 118: queuebox.v1.AdminService.GetSchedule:output_type -> queuebox.v1.GetScheduleResponse
-	68, // 119: queuebox.v1.AdminService.PutSchedule:output_type -> queuebox.v1.PutScheduleResponse
-	70, // 120: queuebox.v1.AdminService.DeleteSchedule:output_type -> queuebox.v1.DeleteScheduleResponse
-	72, // 121: queuebox.v1.AdminService.PauseSchedule:output_type -> queuebox.v1.PauseScheduleResponse
-	74, // 122: queuebox.v1.AdminService.ResumeSchedule:output_type -> queuebox.v1.ResumeScheduleResponse
-	76, // 123: queuebox.v1.AdminService.RunSchedule:output_type -> queuebox.v1.RunScheduleResponse
-	78, // 124: queuebox.v1.AdminService.PreviewSchedule:output_type -> queuebox.v1.PreviewScheduleResponse
-	93, // [93:125] is the sub-list for method output_type
-	61, // [61:93] is the sub-list for method input_type
-	61, // [61:61] is the sub-list for extension type_name
-	61, // [61:61] is the sub-list for extension extendee
-	0,  // [0:61] is the sub-list for field type_name
+	81, // 42: queuebox.v1.ReplayMessagesResponse.outcomes:type_name -> queuebox.v1.ReplayMessagesResponse.OutcomesEntry
+	56, // 43: queuebox.v1.ListRefusedMessagesResponse.messages:type_name -> queuebox.v1.RefusedMessage
+	82, // 44: queuebox.v1.ListRefusedMessagesResponse.message_counts:type_name -> queuebox.v1.ListRefusedMessagesResponse.MessageCountsEntry
+	84, // 45: queuebox.v1.RefusedMessage.create_time:type_name -> google.protobuf.Timestamp
+	61, // 46: queuebox.v1.ListGroupsResponse.groups:type_name -> queuebox.v1.Group
+	14, // 47: queuebox.v1.Group.limit:type_name -> queuebox.v1.GroupLimit
+	64, // 48: queuebox.v1.ListSchedulesResponse.schedules:type_name -> queuebox.v1.Schedule
+	84, // 49: queuebox.v1.Schedule.next_run_time:type_name -> google.protobuf.Timestamp
+	83, // 50: queuebox.v1.Schedule.attributes:type_name -> queuebox.v1.Schedule.AttributesEntry
+	2,  // 51: queuebox.v1.Schedule.missed:type_name -> queuebox.v1.ScheduleMissed
+	3,  // 52: queuebox.v1.Schedule.overlap:type_name -> queuebox.v1.ScheduleOverlap
+	64, // 53: queuebox.v1.GetScheduleResponse.schedule:type_name -> queuebox.v1.Schedule
+	64, // 54: queuebox.v1.PutScheduleRequest.schedule:type_name -> queuebox.v1.Schedule
+	64, // 55: queuebox.v1.PutScheduleResponse.schedule:type_name -> queuebox.v1.Schedule
+	64, // 56: queuebox.v1.DeleteScheduleResponse.schedule:type_name -> queuebox.v1.Schedule
+	64, // 57: queuebox.v1.PauseScheduleResponse.schedule:type_name -> queuebox.v1.Schedule
+	64, // 58: queuebox.v1.ResumeScheduleResponse.schedule:type_name -> queuebox.v1.Schedule
+	64, // 59: queuebox.v1.PreviewScheduleRequest.schedule:type_name -> queuebox.v1.Schedule
+	84, // 60: queuebox.v1.PreviewScheduleResponse.run_times:type_name -> google.protobuf.Timestamp
+	14, // 61: queuebox.v1.Queue.GroupOverridesEntry.value:type_name -> queuebox.v1.GroupLimit
+	4,  // 62: queuebox.v1.AdminService.GetServerInfo:input_type -> queuebox.v1.GetServerInfoRequest
+	6,  // 63: queuebox.v1.AdminService.WhoAmI:input_type -> queuebox.v1.WhoAmIRequest
+	9,  // 64: queuebox.v1.AdminService.GetTransactionSql:input_type -> queuebox.v1.GetTransactionSqlRequest
+	15, // 65: queuebox.v1.AdminService.CreateQueue:input_type -> queuebox.v1.CreateQueueRequest
+	17, // 66: queuebox.v1.AdminService.GetQueue:input_type -> queuebox.v1.GetQueueRequest
+	19, // 67: queuebox.v1.AdminService.ListQueues:input_type -> queuebox.v1.ListQueuesRequest
+	21, // 68: queuebox.v1.AdminService.UpdateQueue:input_type -> queuebox.v1.UpdateQueueRequest
+	23, // 69: queuebox.v1.AdminService.PauseQueue:input_type -> queuebox.v1.PauseQueueRequest
+	25, // 70: queuebox.v1.AdminService.ResumeQueue:input_type -> queuebox.v1.ResumeQueueRequest
+	27, // 71: queuebox.v1.AdminService.DeleteQueue:input_type -> queuebox.v1.DeleteQueueRequest
+	29, // 72: queuebox.v1.AdminService.GetQueueStats:input_type -> queuebox.v1.GetQueueStatsRequest
+	31, // 73: queuebox.v1.AdminService.GetMessage:input_type -> queuebox.v1.GetMessageRequest
+	33, // 74: queuebox.v1.AdminService.ListMessages:input_type -> queuebox.v1.ListMessagesRequest
+	36, // 75: queuebox.v1.AdminService.ExplainMessage:input_type -> queuebox.v1.ExplainMessageRequest
+	38, // 76: queuebox.v1.AdminService.ExplainQueue:input_type -> queuebox.v1.ExplainQueueRequest
+	41, // 77: queuebox.v1.AdminService.ListWorkers:input_type -> queuebox.v1.ListWorkersRequest
+	44, // 78: queuebox.v1.AdminService.RevokeClaim:input_type -> queuebox.v1.RevokeClaimRequest
+	46, // 79: queuebox.v1.AdminService.RedriveMessages:input_type -> queuebox.v1.RedriveMessagesRequest
+	50, // 80: queuebox.v1.AdminService.PurgeMessages:input_type -> queuebox.v1.PurgeMessagesRequest
+	48, // 81: queuebox.v1.AdminService.RescheduleMessages:input_type -> queuebox.v1.RescheduleMessagesRequest
+	52, // 82: queuebox.v1.AdminService.ReplayMessages:input_type -> queuebox.v1.ReplayMessagesRequest
+	54, // 83: queuebox.v1.AdminService.ListRefusedMessages:input_type -> queuebox.v1.ListRefusedMessagesRequest
+	57, // 84: queuebox.v1.AdminService.ResolveRefusedMessages:input_type -> queuebox.v1.ResolveRefusedMessagesRequest
+	59, // 85: queuebox.v1.AdminService.ListGroups:input_type -> queuebox.v1.ListGroupsRequest
+	62, // 86: queuebox.v1.AdminService.ListSchedules:input_type -> queuebox.v1.ListSchedulesRequest
+	65, // 87: queuebox.v1.AdminService.GetSchedule:input_type -> queuebox.v1.GetScheduleRequest
+	67, // 88: queuebox.v1.AdminService.PutSchedule:input_type -> queuebox.v1.PutScheduleRequest
+	69, // 89: queuebox.v1.AdminService.DeleteSchedule:input_type -> queuebox.v1.DeleteScheduleRequest
+	71, // 90: queuebox.v1.AdminService.PauseSchedule:input_type -> queuebox.v1.PauseScheduleRequest
+	73, // 91: queuebox.v1.AdminService.ResumeSchedule:input_type -> queuebox.v1.ResumeScheduleRequest
+	75, // 92: queuebox.v1.AdminService.RunSchedule:input_type -> queuebox.v1.RunScheduleRequest
+	77, // 93: queuebox.v1.AdminService.PreviewSchedule:input_type -> queuebox.v1.PreviewScheduleRequest
+	5,  // 94: queuebox.v1.AdminService.GetServerInfo:output_type -> queuebox.v1.GetServerInfoResponse
+	7,  // 95: queuebox.v1.AdminService.WhoAmI:output_type -> queuebox.v1.WhoAmIResponse
+	10, // 96: queuebox.v1.AdminService.GetTransactionSql:output_type -> queuebox.v1.GetTransactionSqlResponse
+	16, // 97: queuebox.v1.AdminService.CreateQueue:output_type -> queuebox.v1.CreateQueueResponse
+	18, // 98: queuebox.v1.AdminService.GetQueue:output_type -> queuebox.v1.GetQueueResponse
+	20, // 99: queuebox.v1.AdminService.ListQueues:output_type -> queuebox.v1.ListQueuesResponse
+	22, // 100: queuebox.v1.AdminService.UpdateQueue:output_type -> queuebox.v1.UpdateQueueResponse
+	24, // 101: queuebox.v1.AdminService.PauseQueue:output_type -> queuebox.v1.PauseQueueResponse
+	26, // 102: queuebox.v1.AdminService.ResumeQueue:output_type -> queuebox.v1.ResumeQueueResponse
+	28, // 103: queuebox.v1.AdminService.DeleteQueue:output_type -> queuebox.v1.DeleteQueueResponse
+	30, // 104: queuebox.v1.AdminService.GetQueueStats:output_type -> queuebox.v1.GetQueueStatsResponse
+	32, // 105: queuebox.v1.AdminService.GetMessage:output_type -> queuebox.v1.GetMessageResponse
+	35, // 106: queuebox.v1.AdminService.ListMessages:output_type -> queuebox.v1.ListMessagesResponse
+	37, // 107: queuebox.v1.AdminService.ExplainMessage:output_type -> queuebox.v1.ExplainMessageResponse
+	39, // 108: queuebox.v1.AdminService.ExplainQueue:output_type -> queuebox.v1.ExplainQueueResponse
+	42, // 109: queuebox.v1.AdminService.ListWorkers:output_type -> queuebox.v1.ListWorkersResponse
+	45, // 110: queuebox.v1.AdminService.RevokeClaim:output_type -> queuebox.v1.RevokeClaimResponse
+	47, // 111: queuebox.v1.AdminService.RedriveMessages:output_type -> queuebox.v1.RedriveMessagesResponse
+	51, // 112: queuebox.v1.AdminService.PurgeMessages:output_type -> queuebox.v1.PurgeMessagesResponse
+	49, // 113: queuebox.v1.AdminService.RescheduleMessages:output_type -> queuebox.v1.RescheduleMessagesResponse
+	53, // 114: queuebox.v1.AdminService.ReplayMessages:output_type -> queuebox.v1.ReplayMessagesResponse
+	55, // 115: queuebox.v1.AdminService.ListRefusedMessages:output_type -> queuebox.v1.ListRefusedMessagesResponse
+	58, // 116: queuebox.v1.AdminService.ResolveRefusedMessages:output_type -> queuebox.v1.ResolveRefusedMessagesResponse
+	60, // 117: queuebox.v1.AdminService.ListGroups:output_type -> queuebox.v1.ListGroupsResponse
+	63, // 118: queuebox.v1.AdminService.ListSchedules:output_type -> queuebox.v1.ListSchedulesResponse
+	66, // 119: queuebox.v1.AdminService.GetSchedule:output_type -> queuebox.v1.GetScheduleResponse
+	68, // 120: queuebox.v1.AdminService.PutSchedule:output_type -> queuebox.v1.PutScheduleResponse
+	70, // 121: queuebox.v1.AdminService.DeleteSchedule:output_type -> queuebox.v1.DeleteScheduleResponse
+	72, // 122: queuebox.v1.AdminService.PauseSchedule:output_type -> queuebox.v1.PauseScheduleResponse
+	74, // 123: queuebox.v1.AdminService.ResumeSchedule:output_type -> queuebox.v1.ResumeScheduleResponse
+	76, // 124: queuebox.v1.AdminService.RunSchedule:output_type -> queuebox.v1.RunScheduleResponse
+	78, // 125: queuebox.v1.AdminService.PreviewSchedule:output_type -> queuebox.v1.PreviewScheduleResponse
+	94, // [94:126] is the sub-list for method output_type
+	62, // [62:94] is the sub-list for method input_type
+	62, // [62:62] is the sub-list for extension type_name
+	62, // [62:62] is the sub-list for extension extendee
+	0,  // [0:62] is the sub-list for field type_name
 }
 
 func init() { file_queuebox_v1_admin_service_proto_init() }
@@ -6134,7 +6162,7 @@ func file_queuebox_v1_admin_service_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_queuebox_v1_admin_service_proto_rawDesc), len(file_queuebox_v1_admin_service_proto_rawDesc)),
 			NumEnums:      4,
-			NumMessages:   79,
+			NumMessages:   80,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

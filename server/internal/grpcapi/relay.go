@@ -8,12 +8,17 @@ import (
 )
 
 func (s *adminService) ReplayMessages(ctx context.Context, req *queueboxv1.ReplayMessagesRequest) (*queueboxv1.ReplayMessagesResponse, error) {
-	res, err := s.broker.Replay(ctx, s.caller(ctx), broker.BulkRequest{
+	r := broker.BulkRequest{
 		Queue: req.GetQueue(), Filter: fromFilter(req.GetFilter()), MaxMessages: int64(req.GetMaxMessages()), DryRun: req.GetDryRun(),
 		ResumeToken: req.GetResumeToken(),
-	})
+	}
+	replay := s.broker.Replay
+	if req.GetRejected() {
+		replay = s.broker.ReplayRejected
+	}
+	res, err := replay(ctx, s.caller(ctx), r)
 	if err != nil {
 		return nil, err
 	}
-	return &queueboxv1.ReplayMessagesResponse{MessageCount: res.Count, More: res.More, ResumeToken: res.ResumeToken}, nil
+	return &queueboxv1.ReplayMessagesResponse{MessageCount: res.Count, More: res.More, ResumeToken: res.ResumeToken, Outcomes: res.Outcomes}, nil
 }

@@ -135,8 +135,7 @@ func responseTo(status relay.Status, err error) response {
 		return response{Status: status, code: http.StatusAccepted}
 	}
 	if rejection, ok := errors.AsType[*relay.Rejection](err); ok {
-		code := map[string]int{relay.CodeTooLarge: http.StatusRequestEntityTooLarge, relay.CodeExpressionFailed: http.StatusUnprocessableEntity}[rejection.Code]
-		return rejected(cmp.Or(code, http.StatusBadRequest), rejection.Code, rejection.Message, 0)
+		return response{Status: "kept", Reason: rejection.Code, Message: rejection.Message, code: http.StatusAccepted}
 	}
 	// Do not send the text of err to the webhook's sender, because it describes the server's
 	// internals.

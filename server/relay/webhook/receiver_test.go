@@ -156,9 +156,9 @@ sources:
 	in.expect(t, 202, "s", live, key)
 	in.expect(t, 200, "s", live, key)
 	in.expect(t, 200, "s", live+" ", key)
-	in.expect(t, 400, "s", live)
+	in.expect(t, 202, "s", live) // kept, although it has no key
 	in.expect(t, 404, "other", live, key)
-	in.expect(t, 422, "s", "not JSON", key)
+	in.expect(t, 202, "s", "not JSON", key) // kept, although the filter fails
 	largest := live + strings.Repeat(" ", maxPayload-len(live))
 	in.expect(t, 202, "s", largest, "Idempotency-Key: 2")
 	in.expect(t, 413, "s", largest+" ", key)
@@ -167,6 +167,21 @@ sources:
 	in.expect(t, 429, "full", live, "Idempotency-Key: 2")
 	require.NoError(t, in.store.Close())
 	in.expect(t, 503, "s", live, "Idempotency-Key: 3")
+	in.expect(t, 503, "s", "not JSON", key)
+}
+
+func TestIN9OnlyVerifiedRequestsAreKept(t *testing.T) {
+	in := startInbox(t, "sources: {s: {http: {verify: {scheme: api-key, header: X-Pass, secrets: [{env: NEW}]}}, topic: body.type}}")
+	in.expect(t, 401, "s", "forged", "X-Pass: wrong")
+	in.expect(t, 202, "s", "verified", "X-Pass: "+newSecret, "X-Tenant: a")
+	q, err := in.store.GetQueue(t.Context(), "s.rejected")
+	require.NoError(t, err)
+	page, err := in.store.ListMessages(t.Context(), storage.ListMessagesParams{QueueID: q.ID, Payload: true, Limit: 10})
+	require.NoError(t, err)
+	require.Len(t, page.Messages, 1)
+	require.Equal(t, "verified", string(page.Messages[0].Payload))
+	require.Contains(t, page.Messages[0].Attributes["event"], `"x-tenant":"a"`)
+	require.NotContains(t, page.Messages[0].Attributes["event"], "x-pass")
 }
 
 func TestIN2ForgedRequestsDoNotUseTheRate(t *testing.T) {

@@ -640,28 +640,39 @@ class PurgeMessagesResponse(_message.Message):
     def __init__(self, message_count: _Optional[int] = ..., more: bool = ...) -> None: ...
 
 class ReplayMessagesRequest(_message.Message):
-    __slots__ = ("queue", "filter", "max_messages", "dry_run", "resume_token")
+    __slots__ = ("queue", "filter", "max_messages", "dry_run", "resume_token", "rejected")
     QUEUE_FIELD_NUMBER: _ClassVar[int]
     FILTER_FIELD_NUMBER: _ClassVar[int]
     MAX_MESSAGES_FIELD_NUMBER: _ClassVar[int]
     DRY_RUN_FIELD_NUMBER: _ClassVar[int]
     RESUME_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    REJECTED_FIELD_NUMBER: _ClassVar[int]
     queue: str
     filter: MessageFilter
     max_messages: int
     dry_run: bool
     resume_token: str
-    def __init__(self, queue: _Optional[str] = ..., filter: _Optional[_Union[MessageFilter, _Mapping]] = ..., max_messages: _Optional[int] = ..., dry_run: bool = ..., resume_token: _Optional[str] = ...) -> None: ...
+    rejected: bool
+    def __init__(self, queue: _Optional[str] = ..., filter: _Optional[_Union[MessageFilter, _Mapping]] = ..., max_messages: _Optional[int] = ..., dry_run: bool = ..., resume_token: _Optional[str] = ..., rejected: bool = ...) -> None: ...
 
 class ReplayMessagesResponse(_message.Message):
-    __slots__ = ("message_count", "more", "resume_token")
+    __slots__ = ("message_count", "more", "resume_token", "outcomes")
+    class OutcomesEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: int
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[int] = ...) -> None: ...
     MESSAGE_COUNT_FIELD_NUMBER: _ClassVar[int]
     MORE_FIELD_NUMBER: _ClassVar[int]
     RESUME_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    OUTCOMES_FIELD_NUMBER: _ClassVar[int]
     message_count: int
     more: bool
     resume_token: str
-    def __init__(self, message_count: _Optional[int] = ..., more: bool = ..., resume_token: _Optional[str] = ...) -> None: ...
+    outcomes: _containers.ScalarMap[str, int]
+    def __init__(self, message_count: _Optional[int] = ..., more: bool = ..., resume_token: _Optional[str] = ..., outcomes: _Optional[_Mapping[str, int]] = ...) -> None: ...
 
 class ListRefusedMessagesRequest(_message.Message):
     __slots__ = ("queue", "page_size", "page_token")

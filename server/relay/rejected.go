@@ -1,0 +1,152 @@
+package relay
+
+import (
+	"bytes"
+	"context"
+	"crypto/rand"
+	"crypto/sha256"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/storage"
+)
+
+// keptEvent is the stored form of a rejected Event. The two types are converted to each other, so
+// a new field of Event does not compile until it is stored too.
+type keptEvent struct {
+	Body        []byte            `json:"-"`
+	ContentType string            `json:"content_type,omitempty"`
+	Headers     map[string]string `json:"headers,omitempty"`
+	Topic       string            `json:"topic,omitempty"`
+	Key         string            `json:"key,omitempty"`
+	EmptyKey    bool              `json:"empty_key,omitempty"`
+	Tombstone   bool              `json:"tombstone,omitempty"`
+	DeliveryID  string            `json:"delivery_id,omitempty"`
+	BrokerID    string            `json:"broker_id,omitempty"`
+}
+
+// mapText returns a copy of e with f applied to every string.
+func (e keptEvent) mapText(f func(string) string) keptEvent {
+	headers := make(map[string]string, len(e.Headers))
+	for name, value := range e.Headers {
+		headers[f(name)] = f(value)
+	}
+	e.Headers, e.ContentType, e.Topic, e.Key, e.DeliveryID, e.BrokerID = headers, f(e.ContentType), f(e.Topic), f(e.Key), f(e.DeliveryID), f(e.BrokerID)
+	return e
+}
+
+// escape lets JSON carry bytes that are not UTF-8. unescape reverses it.
+func escape(s string) string { return strings.TrimSuffix(strconv.Quote(s)[1:], `"`) }
+
+func unescape(s string) string {
+	s, _ = strconv.Unquote(`"` + s + `"`) // s is a result of escape
+	return s
+}
+
+// secretHeader matches the names under which senders and proxies commonly pass credentials.
+var secretHeader = regexp.MustCompile(`(^|[-_.])(auth|authorization|authentication|cookie|credentials?|hmac|jwt|oidc|password|secret|signature|token|(api|access|subscription)[-_]?key)($|[-_.])`)
+
+// rejected returns the message that keeps an unusable event in the queue "QUEUE.rejected" (IN9).
+// The broker must not refuse this message too, whatever the event contains.
+func (s *Source) rejected(e *Event, r *Rejection) pending {
+	kept := keptEvent(*e)
+	kept.Headers = maps.Clone(e.Headers)
+	maps.DeleteFunc(kept.Headers, func(name, value string) bool {
+		isAttribute := slices.Contains(s.keepHeaders, name) || strings.HasPrefix(name, strings.ToLower(s.protocol.CloudEventsPrefix))
+		return !isAttribute && (secretHeader.MatchString(name) || s.config.redactor.Replace(value) != value)
+	})
+	envelope, _ := json.Marshal(kept.mapText(escape)) // cannot fail
+	attributes := map[string]string{"source": s.name, "reason": r.Code, "error": fmt.Sprintf("%.1000s", s.errorText(errors.New(r.Message)))}
+	payload := e.Body[:min(int64(len(e.Body)), s.MaxBodyBytes())]
+	truncated := len(payload) < len(e.Body)
+	if len(envelope) <= broker.MaxAttributeBytes-5000 { // leaves room for the other attributes
+		attributes["event"] = string(envelope)
+	} else if truncated = int64(len(envelope)+len(e.Body)) >= s.MaxBodyBytes(); !truncated {
+		payload = slices.Concat(envelope, []byte("\n"), payload)
+	}
+	attributes["truncated"] = strconv.FormatBool(truncated)
+
+	// A retry has the same ids and body, but may differ in headers such as a timestamp. The ids alone
+	// are not enough, because the corrected source may not deduplicate by them.
+	cloudEvent := s.input(e).Attributes
+	id := e.DeliveryID + e.BrokerID + cloudEvent[eventPrefix+"id"]
+	if id == "" && s.webhook != nil {
+		id = string(envelope)
+	} else if id == "" {
+		id = rand.Text() // IN5: such events are not deduplicated
+	}
+	sum := sha256.Sum256(fmt.Appendf(nil, "%q%x", []string{s.name, id, cloudEvent[eventPrefix+"source"], e.Topic, e.Key}, sha256.Sum256(e.Body)))
+	return pending{e, broker.NewMessage{
+		Queue: s.rejectedQueue(), Payload: payload, Attributes: attributes,
+		OrderingKey: broker.RejectedKey, IdempotencyKey: fmt.Sprintf("%s%x", broker.RejectedKey, sum),
+	}, r}
+}
+
+// restore is the inverse of [Source.rejected].
+func restore(m *storage.Message) (*Event, *Rejection) {
+	envelope, body := []byte(m.Attributes["event"]), m.Payload
+	if len(envelope) == 0 {
+		envelope, body, _ = bytes.Cut(body, []byte("\n"))
+	}
+	var kept keptEvent
+	switch {
+	case m.Attributes["truncated"] == "true":
+		return nil, &Rejection{CodeTooLarge, "only a part of the event was kept; have it sent again, and purge this message"}
+	case !strings.HasPrefix(m.IdempotencyKey, broker.RejectedKey) || json.Unmarshal(envelope, &kept) != nil:
+		return nil, &Rejection{CodeInvalidMessage, "no source stored this message; purge it"}
+	}
+	kept.Body = body
+	return new(Event(kept.mapText(unescape))), nil
+}
+
+// sources implements [broker.Sources] with the relay's current configuration.
+type sources struct{ *Relay }
+
+func (r sources) Feed(queue string) bool {
+	return slices.ContainsFunc(r.config.Load().sources, func(s *Source) bool { return s.queue == queue })
+}
+
+func (r sources) Reprocess(ctx context.Context, c broker.Caller, queue string, m *storage.Claimed) (outcome string, err error) {
+	settle := func(s broker.Settlement) (storage.Settled, error) {
+		s.Queue, s.Claim = queue+broker.RejectedSuffix, broker.RefOf(*m)
+		res, _, err := r.Broker.SettleOne(ctx, c, s)
+		return res, err
+	}
+	all, name := r.config.Load().sources, m.Message.Attributes["source"]
+	i := slices.IndexFunc(all, func(s *Source) bool { return s.name == name && s.queue == queue })
+	e, rejection := restore(&m.Message)
+	var message *broker.NewMessage
+	if rejection == nil && i < 0 {
+		rejection = &Rejection{"unknown_source", fmt.Sprintf("this replica has no source %q for queue %q; configure it", name, queue)}
+	} else if rejection == nil {
+		message, rejection = all[i].convert(e, all[i].webhook != nil, all[i].countTransformFailure) //nolint:contextcheck // as in Accept
+	}
+	status := StatusFiltered
+	if message != nil {
+		var res storage.Settled
+		if res, err = settle(broker.Settlement{Action: storage.ActionComplete, FollowUps: []broker.NewMessage{*message}}); err == nil {
+			if slices.Contains(res.Duplicates, true) {
+				return string(StatusDuplicate), nil
+			}
+			return string(StatusStored), nil
+		}
+		status, rejection = classify(err)
+	}
+	switch {
+	case rejection != nil:
+		status = StatusRejected
+		_, err = settle(broker.Settlement{Action: storage.ActionDeadLetter, ReasonCode: rejection.Code, Error: rejection.Message})
+	case status != "":
+		_, err = settle(broker.Settlement{Action: storage.ActionComplete})
+	default:
+		_, _ = settle(broker.Settlement{Action: storage.ActionRelease}) // on failure, the lease expires
+	}
+	return string(status), err
+}

@@ -1,0 +1,277 @@
+package relay
+
+import (
+	"fmt"
+	"strconv"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/queuebox/queuebox/server/auth"
+	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/test/testutil/faults"
+)
+
+const (
+	brokenSource    = `sources: {in: {mem: {webhook: true}, topic: body.wrong}}`
+	correctedSource = `sources: {in: {mem: {webhook: true}}}`
+)
+
+// keep sends webhooks whose body and delivery id are the given texts, and requires that the source
+// rejects and keeps them.
+func (r *replica) keep(source string, ids ...string) {
+	r.t.Helper()
+	for _, id := range ids {
+		_, err := r.source(source).Accept(r.t.Context(), &Event{DeliveryID: id, Body: []byte(id)})
+		require.ErrorAs(r.t, err, new(*Rejection))
+	}
+}
+
+// replayAll replays the rejected events of the queue "in" as the command does.
+func (r *replica) replayAll() (map[string]int64, error) {
+	sum := map[string]int64{}
+	for res := (broker.BulkResult{More: true}); res.More; {
+		var err error
+		if res, err = r.Broker.ReplayRejected(r.t.Context(), broker.Caller{}, broker.BulkRequest{Queue: "in", ResumeToken: res.ResumeToken}); err != nil {
+			return sum, err
+		}
+		for outcome, n := range res.Outcomes {
+			sum[outcome] += n
+		}
+	}
+	return sum, nil
+}
+
+func (r *replica) replayWith(config string) map[string]int64 {
+	r.t.Helper()
+	require.NoError(r.t, r.Reload(r.t.Context(), r.mustParse(config)))
+	sum, err := r.replayAll()
+	require.NoError(r.t, err)
+	return sum
+}
+
+func (r *replica) problems(queue string) (problems []broker.QueueFinding) {
+	r.t.Helper()
+	x, err := r.Broker.ExplainQueue(r.t.Context(), broker.Caller{}, queue)
+	require.NoError(r.t, err)
+	for _, f := range x.Findings {
+		if f.Problem {
+			problems = append(problems, f)
+		}
+	}
+	return problems
+}
+
+// problemSeries returns the cause and queue of each series of queuebox_problem that is not zero.
+func (r *replica) problemSeries() (series []string) {
+	r.t.Helper()
+	for range 2 { // the first scrape starts the counts that the second reports
+		advance(time.Minute)
+		families, err := r.registry.Gather()
+		require.NoError(r.t, err)
+		series = nil
+		for _, family := range families {
+			for _, m := range family.GetMetric() {
+				if family.GetName() == "queuebox_problem" && m.GetGauge().GetValue() > 0 {
+					series = append(series, m.GetLabel()[0].GetValue()+" "+m.GetLabel()[1].GetValue())
+				}
+			}
+		}
+	}
+	return series
+}
+
+func TestIN9ReplayKeepsOrderAndIdentity(t *testing.T) {
+	withRelay(t, brokenSource, func(t *testing.T, r *replica) {
+		r.keep("in", "1", "2", "2", "3", "4", "5", "6")
+		require.Len(t, r.messages("in.rejected"), 6, "a retry is kept once")
+		require.Equal(t, 1, strings.Count(r.logged(), "kept a rejected event in queue in.rejected"))
+
+		const partly = `sources: {in: {mem: {webhook: true}, filter: body != 6, transform: 'body % 2 == 1 ? body.odd : body'}}`
+		require.NoError(t, r.Reload(t.Context(), r.mustParse(partly)))
+		for id, body := range map[string]string{"2": "2", "4": "40"} { // the sender has sent two events again
+			_, err := r.source("in").Accept(t.Context(), &Event{DeliveryID: id, Body: []byte(body)})
+			require.NoError(t, err)
+		}
+		require.Equal(t, map[string]int64{"duplicate": 2, "filtered": 1, "rejected": 3}, r.replayWith(partly))
+		first := r.messages("in.rejected")[0]
+		require.Equal(t, storage.StateDead, first.State)
+		require.Contains(t, first.LastError, "sources.in.transform")
+
+		r.keep("in", "7")
+		require.Equal(t, map[string]int64{"stored": 4}, r.replayWith(correctedSource))
+		require.Equal(t, []string{"1", "3", "5", "7"}, r.payloads("in")[2:])
+		require.Empty(t, r.replayWith(correctedSource))
+		status, err := r.source("in").Accept(t.Context(), &Event{DeliveryID: "3"})
+		require.NoError(t, err)
+		require.Equal(t, StatusDuplicate, status)
+	})
+}
+
+func TestIN9EventIsNotAcknowledgedUnlessItIsKept(t *testing.T) {
+	withRelay(t, brokenSource, func(t *testing.T, r *replica) {
+		r.faults.Inject(faults.Enqueue, faults.Fault{Refuse: true})
+		_, err := r.source("in").Accept(t.Context(), &Event{DeliveryID: "1"})
+		require.Equal(t, broker.ReasonStorageUnavailable, reasonOf(err))
+	})
+}
+
+func TestIN9OnlyRetriesAreKeptOnce(t *testing.T) {
+	const config = `sources: {a: {queue: in, mem: {webhook: true}, topic: body.x}, b: {queue: in, mem: {}, topic: body.x}}`
+	withRelay(t, config, func(t *testing.T, r *replica) {
+		want := 0
+		for i, tt := range []struct {
+			source, id, body, header string
+			kept                     int
+		}{
+			{"a", "1", "x", "1", 1}, {"a", "1", "x", "2", 0}, {"a", "1", "y", "1", 1}, {"b", "1", "x", "1", 1},
+			{"a", "", "x", "1", 1}, {"a", "", "x", "1", 0}, {"a", "", "x", "2", 1}, {"b", "", "x", "1", 1}, {"b", "", "x", "1", 1},
+		} {
+			e := Event{DeliveryID: tt.id, Body: []byte(tt.body), Headers: map[string]string{"x-n": tt.header}}
+			require.NoError(t, r.source(tt.source).Store(t.Context(), []Event{e}))
+			want += tt.kept
+			require.Len(t, r.messages("in.rejected"), want, i)
+		}
+		// Source b is missing, as on a replica that has an old configuration.
+		require.Equal(t, map[string]int64{"stored": 3, "duplicate": 1, "rejected": 3},
+			r.replayWith(`sources: {a: {queue: in, mem: {webhook: true}, idempotency-key: 'string(raw) + headers["x-n"]'}, b: {mem: {}}}`))
+		require.Empty(t, r.messages("b"))
+		require.Equal(t, map[string]int64{"stored": 3}, r.replayWith(`sources: {b: {queue: in, mem: {}}}`))
+	})
+}
+
+func TestIN9KeptEventRoundTripsWithoutCredentials(t *testing.T) {
+	withRelay(t, ``, func(t *testing.T, r *replica) {
+		const config = `sources: {in: {mem: {token: {env: SECRET}}, filter: body.wrong, keep-headers: [x-page-token]}}`
+		r = startReplica(t, r.faults, config, func(c *broker.Config) { c.MaxPayloadBytes = 200_000 })
+		const odd = "\x00\xff\"\\\n é"
+		many := map[string]string{"content-encoding": odd, "x-page-token": "kept", "x-author": "", odd: odd}
+		for i := range 100 {
+			many[strconv.Itoa(i)] = "v"
+		}
+		want := []Event{
+			{Body: []byte(odd), ContentType: odd, Headers: many, Topic: odd, Key: odd, EmptyKey: true, Tombstone: true, DeliveryID: odd, BrokerID: odd},
+			{Body: make([]byte, 200_000), Headers: many},
+			{Body: []byte("a\nb"), Headers: map[string]string{"large": strings.Repeat("\n.", 30_000)}},
+		}
+		require.NoError(t, r.source("in").Store(t.Context(), want))
+		credentials := map[string]string{"x-other": "a " + testSecret}
+		for _, name := range []string{"authorization", "cookie", "x-gitlab-token", "x-slack-signature", "cf-access-client-secret", "apikey"} {
+			credentials[name] = "private"
+		}
+		require.NoError(t, r.source("in").Store(t.Context(), []Event{{Body: []byte("x"), Headers: credentials}}))
+		want = append(want, Event{Body: []byte("x"), Headers: map[string]string{}})
+		kept := r.messages("in.rejected")
+		require.Len(t, kept, len(want))
+		for i := range kept {
+			got, rejection := restore(&kept[i])
+			require.Nil(t, rejection)
+			require.Equal(t, want[i], *got, i)
+		}
+	})
+}
+
+func TestIN9TruncatedForgedAndInvalidEventsAreNotReplayed(t *testing.T) {
+	const config = `sources: {in: {mem: {}}}`
+	withRelay(t, config, func(t *testing.T, r *replica) {
+		require.NoError(t, r.source("in").Store(t.Context(), []Event{{Body: make([]byte, 1001)}, {ContentType: "\xff"}}))
+		genuine := r.messages("in.rejected")[1]
+		forged := broker.NewMessage{Queue: "in.rejected", Attributes: map[string]string{"source": "in", "event": "{}"}, IdempotencyKey: genuine.IdempotencyKey + "0"}
+		_, err := r.Broker.EnqueueOne(t.Context(), broker.Caller{Principal: auth.Unrestricted("tenant")}, forged)
+		require.ErrorContains(t, err, "reserved")
+		forged.IdempotencyKey, forged.OrderingKey = "", genuine.OrderingKey
+		r.add("in.rejected", forged)
+
+		require.Equal(t, map[string]int64{"rejected": 3}, r.replayWith(config))
+		require.Empty(t, r.messages("in"))
+		for i, want := range []string{"only a part", "content_type", "no source stored"} {
+			require.Contains(t, r.messages("in.rejected")[i].LastError, want)
+		}
+	})
+}
+
+func TestIN9ReplaySurvivesInterruptionsAndOtherReplicas(t *testing.T) {
+	withRelay(t, brokenSource, func(t *testing.T, old *replica) {
+		var want []string
+		for i := range 20 {
+			want = append(want, fmt.Sprint("event ", i))
+		}
+		old.keep("in", want...)
+		a, b := startReplica(t, old.faults, correctedSource), startReplica(t, old.faults, correctedSource)
+		res, err := old.Broker.ReplayRejected(t.Context(), broker.Caller{}, broker.BulkRequest{Queue: "in", MaxMessages: 5})
+		require.NoError(t, err)
+		require.Equal(t, map[string]int64{"rejected": 5}, res.Outcomes)
+		require.True(t, res.More)
+		// This claim stands for a replay that crashed.
+		crashed, err := old.Broker.Claim(t.Context(), broker.Caller{}, broker.ClaimRequest{Queue: "in.rejected"})
+		require.NoError(t, err)
+		require.Len(t, crashed.Messages, 1)
+
+		for res = (broker.BulkResult{}); res.Count == 0; {
+			res, err = a.Broker.ReplayRejected(t.Context(), broker.Caller{}, broker.BulkRequest{Queue: "in", MaxMessages: 1, ResumeToken: res.ResumeToken})
+			require.NoError(t, err)
+		}
+		require.Equal(t, want[:1], a.payloads("in"))
+
+		a.faults.Inject(faults.Settle, faults.Fault{DropResponse: true, Times: 1})
+		var wg sync.WaitGroup
+		for _, r := range []*replica{a, b} {
+			wg.Go(func() { _, _ = r.replayAll() })
+		}
+		wg.Wait()
+		require.Equal(t, want, a.payloads("in"))
+	})
+}
+
+func TestIN9ReplayStopsAtAFullQueue(t *testing.T) {
+	withRelay(t, `sources: {in: {mem: {webhook: true}, topic: body.wrong, queue-settings: {max-messages: 2}}}`, func(t *testing.T, r *replica) {
+		r.keep("in", "1", "2", "3")
+		require.NoError(t, r.Reload(t.Context(), r.mustParse(correctedSource)))
+		sum, err := r.replayAll()
+		require.Equal(t, broker.ReasonQueueFull, reasonOf(err))
+		require.Equal(t, map[string]int64{"stored": 2}, sum)
+		require.Equal(t, storage.StatePending, r.messages("in.rejected")[2].State)
+	})
+}
+
+func TestIN9ReplayNeedsTheAdminRoleAndASource(t *testing.T) {
+	withRelay(t, brokenSource, func(t *testing.T, r *replica) {
+		r.keep("in", "1")
+		_, err := r.Broker.ReplayRejected(t.Context(), broker.Caller{Principal: &auth.Principal{Name: "tenant"}}, broker.BulkRequest{Queue: "in"})
+		require.Equal(t, broker.ReasonPermissionDenied, reasonOf(err))
+		_, err = r.Broker.ReplayRejected(t.Context(), broker.Caller{}, broker.BulkRequest{Queue: "in.rejected"})
+		require.ErrorContains(t, err, "no source on this replica")
+	})
+}
+
+func TestIN9KeptEventsNeverExpireAndAreExplained(t *testing.T) {
+	withRelay(t, ``, func(t *testing.T, other *replica) {
+		r := startReplica(t, other.faults, brokenSource, func(c *broker.Config) { c.QueueDefaults.DeadRetention = time.Second })
+		require.Empty(t, r.problems("in"))
+		r.keep("in", "1", "2")
+		require.Zero(t, r.settings("in.rejected").DeadRetention)
+		claims := r.faults.Calls(faults.Claim)
+		advance(time.Minute)
+		require.Equal(t, claims, r.faults.Calls(faults.Claim), "nothing polls the rejected events")
+
+		require.NoError(t, other.Reload(t.Context(), other.mustParse(brokenSource)))
+		for _, reason := range []string{"sources.in.topic", "sources.in.filter"} {
+			problems := other.problems("in")
+			require.Len(t, problems, 1)
+			require.Equal(t, broker.CauseSourceRejecting, problems[0].Cause)
+			require.Equal(t, "queuebox-server relay replay in", problems[0].Command)
+			require.Regexp(t, "2 rejected events.*"+reason, problems[0].Description)
+			require.Empty(t, other.problems("in.rejected"), "it needs no worker")
+			require.Equal(t, []string{"source_rejecting in"}, other.problemSeries())
+			r.replayWith(`sources: {in: {mem: {webhook: true}, filter: body.wrong}}`)
+		}
+		r.replayWith(`sources: {in: {mem: {webhook: true}, filter: "false"}}`)
+		require.Empty(t, other.problems("in"))
+		require.Empty(t, other.problems("in.rejected"))
+		require.Empty(t, other.problemSeries())
+	})
+}
