@@ -2,6 +2,7 @@ package schedule
 
 import (
 	"errors"
+	"regexp"
 	"strings"
 	"time"
 
@@ -20,10 +21,16 @@ func intervalTicks(every time.Duration) ticks {
 	return func(after time.Time) time.Time { return time.Unix((after.Unix()/seconds+1)*seconds, 0) }
 }
 
+var extension = regexp.MustCompile(`(?i)#|(\b|\d)(L|W|LW|H)\b`)
+
 // cronTicks parses a five-field cron expression whose times are local to zone.
 func cronTicks(expression string, zone *time.Location) (ticks, error) {
 	if strings.Contains(expression, "TZ=") {
 		return nil, errors.New("set the time zone with the time-zone option")
+	}
+	// The library's own errors for these extensions name options that QueueBox does not have.
+	if extension.MatchString(expression) {
+		return nil, errors.New("L, W, H and # are not supported; schedule every day that could match, such as 28-31 for the last of the month, and let the worker skip the others")
 	}
 	// DowOrDom selects the POSIX rule: if both day fields are restricted, either one may match.
 	parsed, err := cron.MustNewParser(cron.Minute | cron.Hour | cron.Dom | cron.Month | cron.Dow | cron.Descriptor | cron.DowOrDom).Parse(expression)

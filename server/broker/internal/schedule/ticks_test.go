@@ -22,6 +22,7 @@ func TestSC4CronTicks(t *testing.T) {
 		"skipped half hour":     {"15 2 * * *", "Australia/Lord_Howe", "2026-10-03T02:15+10:30 2026-10-04T02:30+11:00 2026-10-05T02:15+11:00"},
 		"end of a leap year":    {"0 12 * * *", "Europe/Berlin", "2040-12-30T12:00+01:00 2040-12-31T12:00+01:00 2041-01-01T12:00+01:00 2041-01-02T12:00+01:00"},
 		"leap day":              {"0 0 29 2 *", "Europe/Berlin", "2040-02-29T00:00+01:00 2044-02-29T00:00+01:00"},
+		"step in a day field":   {"0 0 */2 * 1", "UTC", "2026-01-09T00:00Z 2026-01-11T00:00Z 2026-01-12T00:00Z 2026-01-13T00:00Z"},
 		"either day field":      {"0 0 13 * FRI", "UTC", "2026-01-08T00:00Z 2026-01-09T00:00Z 2026-01-13T00:00Z 2026-01-16T00:00Z"},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -41,5 +42,16 @@ func TestSC4CronTicks(t *testing.T) {
 				require.Equal(t, want, next(tick.Add(-time.Nanosecond)).In(zone).Format(layout))
 			}
 		})
+	}
+}
+
+func TestCronExtensionsAreRefusedWithAdvice(t *testing.T) {
+	for _, expression := range []string{"0 0 L * *", "0 0 l-2 * *", "0 0 15W * *", "0 0 LW * *", "0 0 * * 5L", "0 0 * * FRI#3", "H * * * *"} {
+		_, err := cronTicks(expression, time.UTC)
+		require.ErrorContains(t, err, "let the worker skip the others", expression)
+	}
+	for _, expression := range []string{"0 0 1 JUL WED", "0 0 * * THU", "@weekly", "@hourly"} {
+		_, err := cronTicks(expression, time.UTC)
+		require.NoError(t, err, expression)
 	}
 }
