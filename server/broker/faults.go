@@ -2,6 +2,7 @@ package broker
 
 import (
 	"context"
+	"crypto/sha256"
 	"fmt"
 	"slices"
 	"time"
@@ -9,6 +10,7 @@ import (
 	"github.com/dustin/go-humanize/english"
 
 	"github.com/queuebox/queuebox/server/broker/internal/fault"
+	"github.com/queuebox/queuebox/storage"
 )
 
 // FaultGrace is the usual [Fault] grace period. It covers the restart of a peer.
@@ -27,6 +29,23 @@ func (b *Broker) RaiseFault(f Fault) { b.env.faults.Raise(f) }
 // ClearFault ends this replica's fault with the given cause and subject, if there is one. It is cheap
 // enough to call for every message.
 func (b *Broker) ClearFault(cause QueueCause, subject string) { b.env.faults.Clear(cause, subject) }
+
+// SwapMark stores a short text under a name that all replicas share, unless it is already stored. It
+// returns the previous record, which is empty at first. The name must come from the configuration,
+// because marks are never deleted.
+func (b *Broker) SwapMark(ctx context.Context, name, text string) (previous storage.Record, _ error) {
+	ctx, cancel := b.env.statement(ctx)
+	defer cancel()
+	p := storage.PutRecordParams{Kind: "marks", Name: fmt.Sprintf("%x", sha256.Sum256([]byte(name))), Body: []byte(text), IfVersion: storage.AnyVersion}
+	found, err := b.env.cfg.Store.GetRecords(ctx, p.Kind, []string{p.Name})
+	if len(found) > 0 {
+		previous = found[0]
+	}
+	if err == nil && string(previous.Body) != text {
+		err = b.env.cfg.Store.PutRecord(ctx, p)
+	}
+	return previous, err
+}
 
 // Faults returns the faults of all replicas that are current or ended in the last 24 hours, current
 // ones first. It omits those of queues that the caller may not observe.
@@ -57,7 +76,7 @@ func (d *diagnosis) explainFaults(queue string) {
 			if d.details && f.Detail != "" {
 				text += " " + f.Detail
 			}
-			d.add(QueueFinding{Cause: f.Cause, Problem: true, Command: f.Command}, "%s %s", text, reportedBy(f))
+			d.add(QueueFinding{Cause: f.Cause, Problem: !f.Notice, Command: f.Command}, "%s %s", text, reportedBy(f))
 		}
 	}
 }

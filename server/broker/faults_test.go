@@ -113,3 +113,49 @@ func TestM10TenantSeesNoFaultOrConfigurationOfOthers(t *testing.T) {
 		require.NotContains(t, status.Findings[0].Description, "theirs", "the console shares this result among its users")
 	})
 }
+
+func TestM10StoredScheduleThatCannotEnqueue(t *testing.T) {
+	withFaultQueue(t, func(t *testing.T, a, b *harness) {
+		a.putSchedule(ScheduleSpec{Queue: "q", Name: "s", Every: time.Minute})
+		outage := func(seconds int, replicas ...*harness) {
+			for _, h := range replicas {
+				h.faults.Inject(faults.Enqueue, faults.Fault{Err: storage.ErrUnavailable})
+			}
+			pass(seconds)
+		}
+		repair := func() {
+			a.faults.Clear()
+			b.faults.Clear()
+			pass(15)
+		}
+		missed := func() (texts []string) {
+			for _, f := range a.problemsOf(Caller{}) {
+				if f.Cause == CauseScheduleMissed {
+					texts = append(texts, f.Description)
+				}
+			}
+			return texts
+		}
+		outage(80, a, b)
+		require.Empty(t, missed(), "a tick that is 20 s late")
+		repair()
+
+		outage(300, b)
+		require.Regexp(t, `^Schedule "s" is overdue.* on replica b\.$`, missed()[0])
+		repair()
+		require.Empty(t, missed(), "the other replica enqueued every tick")
+
+		outage(300, a, b)
+		repair()
+		require.Len(t, missed(), 1)
+		require.Contains(t, missed()[0], `Schedule "s" missed its run at 2000-01-01T00:10:00Z`)
+		time.Sleep(missedFor)
+		require.Empty(t, missed())
+	})
+}
+
+func TestM10QueueThatAStageCannotCreateIsExplained(t *testing.T) {
+	h := newHarness(t)
+	h.RaiseFault(Fault{Cause: CauseStageDisabled, Queue: "q", Subject: "source q"})
+	require.Equal(t, CauseStageDisabled, h.problemsOf(Caller{})[0].Cause)
+}

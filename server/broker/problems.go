@@ -163,7 +163,7 @@ func (in *Inspector) diagnoseAll(queues []CountedQueue, s *shared, faults map[st
 			retryBy[q.ID] = remembered
 		}
 		switch {
-		case len(d.faults) > 0 || slices.ContainsFunc(q.causes, func(c QueueCause) bool { return c >= CauseHighFailureRate }):
+		case slices.ContainsFunc(d.faults, func(f FaultReport) bool { return !f.Notice }), slices.ContainsFunc(q.causes, func(c QueueCause) bool { return c >= CauseHighFailureRate }):
 			q.Urgency = UrgencyFailing
 		case len(q.causes) > 0 || d.mayBlockKeys(st) && !d.keepsRejected:
 			q.Urgency = UrgencyWaiting

@@ -225,16 +225,22 @@ func (in *Inspector) findRefused(ctx context.Context, d *diagnosis) error {
 	return err
 }
 
-// explainMissing explains a queue that does not exist. It fails unless messages were refused for it.
+// explainMissing explains a queue that does not exist. It fails unless the queue has refused
+// messages or a disabled stage.
 func (in *Inspector) explainMissing(ctx context.Context, queue string) (QueueExplanation, error) {
 	d := diagnosis{queue: storage.Queue{Name: queue}}
 	if err := in.findRefused(ctx, &d); err != nil {
 		return QueueExplanation{}, err
 	}
-	if !d.refused.Problem {
+	remote, _ := in.remoteFaults.get(ctx, struct{}{}) // without them, the answer is that the queue is missing
+	d.faults = in.currentFaults(&shared{faults: remote})[queue]
+	if d.explainFaults(queue); d.refused.Problem {
+		d.problems = append(d.problems, d.refused)
+	}
+	if !d.refused.Problem && !d.hasFault(CauseStageDisabled) { // a stage may be unable to create its queue
 		return QueueExplanation{}, queueNotFound(queue)
 	}
-	x := QueueExplanation{Findings: []QueueFinding{d.refused}}
+	x := QueueExplanation{Findings: d.problems}
 	err := in.clock.fill(ctx, &x.Now)
 	return x, err
 }

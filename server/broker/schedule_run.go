@@ -56,7 +56,7 @@ func (s *Schedules) SetFileSchedules(files []*FileSchedule) {
 			continue // it keeps running
 		}
 		f.runner = schedule.NewRunner(schedule.Config{
-			Clock: s.readClock, Now: s.now, Count: f.Count,
+			Clock: s.readClock, Now: s.now, Count: f.Count, Attempted: s.trackAttempt, Dropped: s.checkDropped, Grace: FaultGrace,
 			Load: func(context.Context, []string) (map[string]*schedule.Definition, error) {
 				return map[string]*schedule.Definition{f.def.ID: &f.def}, nil
 			},
@@ -92,6 +92,7 @@ func (s *Schedules) newRunner() *schedule.Runner {
 		"status", schedule.Enqueued, schedule.Duplicate, schedule.Skipped, schedule.Missed)
 	return schedule.NewRunner(schedule.Config{
 		Clock: s.readClock, Now: s.now, Load: s.load, Enqueue: s.enqueueStoredTick,
+		Attempted: s.trackAttempt, Dropped: s.checkDropped, Grace: FaultGrace,
 		Count: func(_ context.Context, status string, n int) { ticks.WithLabelValues(status).Add(float64(n)) },
 		Failed: func(ctx context.Context, d *schedule.Definition, action string, err error) {
 			s.failureLog.Do(func() {

@@ -123,12 +123,18 @@ func describeSchedule(d *schedule.Definition, r *schedule.Runner, now time.Time)
 	}
 	if out.Timing == "" {
 		out.LastError = "this replica cannot read the definition; upgrade the replica, or store the schedule again"
-	} else if err := r.Err(d.ID); errors.Is(err, schedule.ErrClock) {
-		out.LastError = err.Error()
-	} else if err != nil {
-		out.LastError = AsError(err).Message
+	} else if err := r.Err(d.ID); err != nil {
+		out.LastError = scheduleError(err)
 	}
 	return out
+}
+
+// scheduleError returns the text of a schedule's failure that its queue's observers may see.
+func scheduleError(err error) string {
+	if errors.Is(err, schedule.ErrClock) {
+		return err.Error()
+	}
+	return AsError(err).Message
 }
 
 // foundSchedule is the result of looking up a schedule by name.

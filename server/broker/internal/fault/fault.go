@@ -45,6 +45,10 @@ type Fault[C ~int32] struct {
 	Description, Detail string
 	// Command, if set, is a shell command that fixes or investigates the cause.
 	Command string
+	// Notice marks a fault that outsiders can cause. It is shown, but does not count as a problem.
+	Notice bool
+	// Age is how long the problem had lasted when it was first raised.
+	Age time.Duration `json:"-"`
 	// Grace is how long the problem must last before it is reported.
 	Grace time.Duration `json:"-"`
 	// Lasts, if positive, ends the fault that long after it was last raised, even if the replica has
@@ -116,7 +120,7 @@ func (t *Table[C]) Raise(f Fault[C]) {
 		if len(t.raised[f.Cause]) >= maxPerCause {
 			return
 		}
-		e = &episode[C]{Since: now}
+		e = &episode[C]{Since: now.Add(-f.Age)}
 		t.raised[f.Cause][f.Subject] = e
 	} else if e.reportable(now) {
 		f.Grace = 0

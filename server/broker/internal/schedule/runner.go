@@ -53,6 +53,12 @@ type Config struct {
 	// Count and Failed report ticks and failures.
 	Count  func(ctx context.Context, status string, n int)
 	Failed func(ctx context.Context, d *Definition, action string, err error)
+	// Attempted receives the result of every attempt to enqueue a tick. It must not call the Runner.
+	Attempted func(d *Definition, err error)
+	// Dropped receives the latest of a run of ticks that this replica will never enqueue, unless all
+	// are less than Grace old. beforeStart means that they precede the replica's start of the schedule.
+	Dropped func(ctx context.Context, d *Definition, tick time.Time, beforeStart bool)
+	Grace   time.Duration
 }
 
 // Runner enqueues the ticks of a set of schedules. One clock reading and one call to Config.Load
@@ -66,6 +72,24 @@ type Runner struct {
 	running map[string]int // by queue
 	total   int
 	offset  time.Duration // the database time minus the local time
+	gaps    []gap         // found by pick and not yet passed to Config.Dropped; used only by step
+}
+
+// gap is a period whose ticks this replica has dropped.
+type gap struct {
+	def          Definition
+	after, until time.Time
+	beforeStart  bool
+}
+
+// lastTick returns the zero time if the gap has no tick in its last few years.
+func (g *gap) lastTick() (last time.Time) {
+	for span := time.Second; last.IsZero() && span < 10*366*24*time.Hour; span *= 4 {
+		for t := g.def.next(later(g.after, g.until.Add(-span))); !t.IsZero() && !t.After(g.until); t = g.def.next(t) {
+			last = t
+		}
+	}
+	return last
 }
 
 // entry is this replica's state of one schedule.
@@ -222,6 +246,16 @@ func (r *Runner) step(work context.Context, wg *sync.WaitGroup) time.Duration {
 		now = r.Now() // finds the schedules that the failure affects
 	}
 	due, wait := r.take(ctx, now, err == nil)
+	if gaps := r.gaps; len(gaps) > 0 {
+		r.gaps = nil
+		wg.Go(func() {
+			for i := 0; i < len(gaps) && work.Err() == nil; i++ {
+				if tick := gaps[i].lastTick(); !tick.IsZero() {
+					r.cfg.Dropped(work, &gaps[i].def, tick, gaps[i].beforeStart)
+				}
+			}
+		})
+	}
 	ids := make([]string, len(due))
 	for i, a := range due {
 		ids[i] = a.id
@@ -270,6 +304,8 @@ func (r *Runner) take(ctx context.Context, now time.Time, exact bool) (due []att
 		if behind := e.done.Sub(now); behind > time.Minute && exact {
 			e.err = fmt.Errorf("%w and is now %s behind the schedule's last tick", ErrClock, duration.Format(behind.Round(time.Second)))
 			r.cfg.Failed(ctx, &e.def, "waiting for the database clock", e.err)
+			r.cfg.Attempted(&e.def, e.err)
+			wait = min(wait, time.Minute) // keeps the failure reported
 		}
 		if e.retry.After(local) {
 			wait = min(wait, e.retry.Sub(local))
@@ -322,6 +358,9 @@ func (r *Runner) pick(ctx context.Context, e *entry, now time.Time) {
 	for t := d.next(handled); !e.done.IsZero() && !t.IsZero() && !t.After(from) && missed < maxMissedCount; t = d.next(t) {
 		missed++
 	}
+	if missed > 0 || e.done.IsZero() {
+		r.gaps = append(r.gaps, gap{*d, handled, now.Add(-max(r.cfg.Grace, now.Sub(from))), e.done.IsZero()})
+	}
 	if e.done, e.tick = from, d.next(from); missed > 0 {
 		r.cfg.Count(ctx, Missed, missed)
 	}
@@ -347,9 +386,11 @@ func (r *Runner) finish(ctx context.Context, a attempt, status string, err error
 		e.retry = r.cfg.Now().Add(e.backoff)
 		if ctx.Err() == nil {
 			r.cfg.Failed(ctx, &e.def, "cannot enqueue a tick", err)
+			r.cfg.Attempted(&e.def, err)
 		}
 	case status != "":
 		e.done, e.tick, e.err, e.backoff = later(e.done, a.tick), time.Time{}, nil, 0
 		r.cfg.Count(ctx, status, 1)
+		r.cfg.Attempted(&e.def, nil)
 	}
 }
