@@ -300,3 +300,28 @@ func requestJSON(d protoreflect.MessageDescriptor, to target) string {
 	}
 	return "{" + strings.Join(fields, ",") + "}"
 }
+
+func TestM10FailedReloadOfTheAuthFileIsExplained(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "auth.yaml")
+	_, err := authn.CreateToken(path, "eve", []auth.Grant{{Role: auth.Admin, Pattern: "*"}}, time.Time{})
+	require.NoError(t, err)
+	valid, err := os.ReadFile(path)
+	require.NoError(t, err)
+	withFakeClock(t, func(t *testing.T, h *harness) {
+		root := broker.Caller{Principal: auth.Unrestricted("root")}
+		_, err := h.server.Broker().CreateQueue(t.Context(), root, broker.QueueSpec{Name: "q"})
+		require.NoError(t, err)
+		after := func(content []byte) broker.QueueFinding {
+			require.NoError(t, os.WriteFile(path, content, 0o600))
+			time.Sleep(broker.FaultGrace + 5*time.Second)
+			x, err := h.server.Broker().ExplainQueue(t.Context(), root, "q")
+			require.NoError(t, err)
+			return x.Findings[0]
+		}
+		f := after([]byte("other-tenant: 1"))
+		require.Equal(t, broker.CauseReloadFailed, f.Cause)
+		require.Contains(t, f.Description, "The auth file could not be reloaded")
+		require.NotContains(t, f.Description, "other-tenant")
+		require.False(t, after(valid).Problem)
+	}, func(c *Config) { c.Security.AuthFile, c.Security.Insecure = path, true })
+}

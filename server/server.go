@@ -133,6 +133,18 @@ func New(cfg Config, opts ...grpc.ServerOption) (*Server, error) {
 		return nil, err
 	}
 	s.authn.Audit = func(params ...any) { b.Audit(context.Background(), nil, "ChangeAccess", "", nil, params...) }
+	s.authn.Reloaded = func(file string, failed bool) {
+		if !failed {
+			b.ClearFault(broker.CauseReloadFailed, file)
+			return
+		}
+		// The error can name principals, so only the log has it. A certificate and its key may be
+		// replaced one after the other, which the grace period allows for.
+		b.RaiseFault(broker.Fault{
+			Cause: broker.CauseReloadFailed, Subject: file, Grace: broker.FaultGrace,
+			Description: "The " + file + " could not be reloaded, so the previous version is still in use. The replica's log says why.",
+		})
+	}
 	s.relay, err = relay.New(cfg.Relay, relay.Options{
 		Broker: b, Logger: cfg.Logger, Registry: cfg.Registry,
 		QueueDefaults: cfg.QueueDefaults, MaxPayloadBytes: cfg.MaxPayloadBytes, StopTimeout: cfg.DrainTimeout,

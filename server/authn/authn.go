@@ -64,6 +64,8 @@ type Authenticator struct {
 	// Audit, if set before Run, is called for each change that a reload makes to the auth file or
 	// the client CAs. Its arguments are slog key-value pairs, which contain no secret.
 	Audit func(params ...any)
+	// Reloaded, if set before Run, is called after each attempt to reload a file, such as "auth file".
+	Reloaded func(file string, failed bool)
 	// authFacts and caFacts hold the contents of the two files, for comparison at the next reload.
 	authFacts, caFacts map[fact]bool
 
@@ -163,7 +165,7 @@ func (a *Authenticator) registerMetrics(registry prometheus.Registerer) error {
 func (a *Authenticator) Run(ctx context.Context) {
 	var wg sync.WaitGroup
 	for _, f := range a.files {
-		wg.Go(func() { f.watch(ctx, a.log) })
+		wg.Go(func() { f.watch(ctx, a.log, a.Reloaded) })
 	}
 	a.runIssuers(ctx)
 	wg.Wait()

@@ -96,7 +96,7 @@ func (f *watchedFile) load(s snapshot) error {
 }
 
 // watch polls the file and loads each change until ctx ends.
-func (f *watchedFile) watch(ctx context.Context, log *slog.Logger) {
+func (f *watchedFile) watch(ctx context.Context, log *slog.Logger, report func(description string, failed bool)) {
 	current, failed := f.attempted, false
 	for retry.Sleep(ctx, pollInterval) == nil {
 		previous := current
@@ -109,7 +109,10 @@ func (f *watchedFile) watch(ctx context.Context, log *slog.Logger) {
 			continue
 		}
 		err := f.load(current)
-		if failed = err != nil; failed {
+		if failed = err != nil; report != nil {
+			report(f.description, failed)
+		}
+		if failed {
 			if !repeated {
 				log.ErrorContext(ctx, "reload failed; keeping the previous credentials", "file", f.label, "error", err)
 			}
