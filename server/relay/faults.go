@@ -3,6 +3,7 @@ package relay
 import (
 	"cmp"
 	"fmt"
+	"slices"
 
 	"github.com/queuebox/queuebox/server/broker"
 )
@@ -13,12 +14,40 @@ func (s *stage) subject() string { return string(s.kind) + " " + s.name }
 // raise reports a fault of the stage, by default for the stage's queue. The description must name
 // the stage, and may quote only errors that have passed through errorText.
 func (s *stage) raise(f broker.Fault) {
-	f.Subject, f.Queue = s.subject(), cmp.Or(f.Queue, s.queue)
-	s.relay.Broker.RaiseFault(f)
+	s.faultMu.RLock()
+	defer s.faultMu.RUnlock()
+	if f.Subject, f.Queue = s.subject(), cmp.Or(f.Queue, s.queue); !s.replaced {
+		s.relay.Broker.RaiseFault(f)
+	}
 }
 
 // clear ends the stage's fault with the given cause, if there is one.
-func (s *stage) clear(cause broker.QueueCause) { s.relay.Broker.ClearFault(cause, s.subject()) }
+func (s *stage) clear(cause broker.QueueCause) {
+	s.faultMu.RLock()
+	defer s.faultMu.RUnlock()
+	if !s.replaced {
+		s.relay.Broker.ClearFault(cause, s.subject())
+	}
+}
+
+// dropFaults ends the faults of the stages that c replaces or removes, which may still be finishing
+// their messages. A reload does not bring back skipped data.
+func (r *Relay) dropFaults(c *Config) {
+	kept := c.stages()
+	for _, s := range r.running {
+		if slices.ContainsFunc(kept, func(k runner) bool { return k.base() == s }) {
+			continue
+		}
+		s.faultMu.Lock()
+		for cause := range broker.CauseDiagnosisIncomplete {
+			if !s.replaced && cause != broker.CauseSourceSkippedData {
+				r.Broker.ClearFault(cause, s.subject())
+			}
+		}
+		s.replaced = true
+		s.faultMu.Unlock()
+	}
+}
 
 // reportOutage keeps a fault raised while the destination's circuit is open.
 func (d *destination) reportOutage() {

@@ -61,6 +61,7 @@ func keepUnchanged[T runner](next, running []T) {
 // apply puts c into effect. It starts the new stages of c and retires those that c lacks. A retired
 // stage is not interrupted, because an interrupted send would be repeated.
 func (r *Relay) apply(ctx context.Context, c *Config) {
+	r.dropFaults(c)
 	var added []runner
 	current := map[*stage]bool{}
 	for _, s := range c.stages() {

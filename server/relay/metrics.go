@@ -17,6 +17,7 @@ type metrics struct {
 	routerMessages, inboxMessages, inboxRejections *prometheus.CounterVec
 	transformFailures, scheduleTicks               *prometheus.CounterVec
 	publishDuration                                *prometheus.HistogramVec
+	connected                                      *prometheus.Desc
 	circuitOpen, oldestPending, disabled           *prometheus.Desc
 }
 
@@ -42,6 +43,7 @@ func newMetrics(r *Relay) *metrics {
 	m.collectors = append(m.collectors, m.publishDuration)
 	m.circuitOpen = prometheus.NewDesc("queuebox_outbox_circuit_open", "1 while this replica sends only probes to the destination.", []string{"destination"}, nil)
 	m.oldestPending = prometheus.NewDesc("queuebox_outbox_oldest_pending_age_seconds", "Time for which the destination's oldest ready message has been ready.", []string{"destination"}, nil)
+	m.connected = prometheus.NewDesc("queuebox_inbox_source_connected", "1 while this replica can read from the source's message broker.", []string{"source"}, nil)
 	m.disabled = prometheus.NewDesc("queuebox_relay_stage_disabled", "1 while a stage waits for the repair of a queue.", []string{"stage", "name"}, nil)
 	return m
 }
@@ -54,6 +56,7 @@ func (m *metrics) Describe(ch chan<- *prometheus.Desc) {
 	ch <- m.circuitOpen
 	ch <- m.oldestPending
 	ch <- m.disabled
+	ch <- m.connected
 }
 
 // Collect implements prometheus.Collector.
@@ -67,6 +70,11 @@ func (m *metrics) Collect(ch chan<- prometheus.Metric) {
 			disabled = 1
 		}
 		ch <- prometheus.MustNewConstMetric(m.disabled, prometheus.GaugeValue, disabled, string(s.kind), s.name)
+	}
+	for _, s := range m.relay.config.Load().sources {
+		if s.consumer != nil {
+			ch <- prometheus.MustNewConstMetric(m.connected, prometheus.GaugeValue, map[bool]float64{true: 1}[s.isConnected()], s.name)
+		}
 	}
 	destinations := m.relay.config.Load().destinations
 	if len(destinations) == 0 {

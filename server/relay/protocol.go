@@ -112,7 +112,7 @@ type Consumer interface {
 	// Consume connects to the peer and passes its events to [Source.Store], in order. It MUST
 	// acknowledge an event only after Store has returned nil for it. It returns when ctx ends or
 	// the connection fails, and MUST release its connections first. After a failure, the relay
-	// calls it again with backoff.
+	// calls it again with backoff. It MUST call [Source.Connected] once it can read.
 	Consume(ctx context.Context, s *Source) error
 }
 

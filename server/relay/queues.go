@@ -178,6 +178,11 @@ func (s *stage) check(ctx context.Context) {
 			problem.Message = "cannot prepare a queue: " + cause.Message // observers see this text
 		}
 	}
+	if problem == nil {
+		s.clear(broker.CauseStageDisabled)
+	} else {
+		s.raise(broker.Fault{Cause: broker.CauseStageDisabled, Grace: broker.FaultGrace, Description: fmt.Sprintf("The %s %q is disabled: %s.", s.kind, s.name, problem.Message)})
+	}
 	switch previous := s.disabled.Swap(problem); {
 	case ctx.Err() != nil: // the relay is stopping
 	case problem != nil && (previous == nil || previous.Message != problem.Message):

@@ -206,6 +206,9 @@ type stage struct {
 	config *Config
 	log    *slog.Logger
 
+	// replaced is set, under faultMu, once the stage's faults belong to its successor.
+	faultMu  sync.RWMutex
+	replaced bool
 	// disabled says why the stage cannot start, or is nil.
 	disabled atomic.Pointer[broker.Error]
 	// lastFailure is the most recent error, for StageStatus. Its logged field is the time of the

@@ -40,8 +40,9 @@ type Source struct {
 
 	protocol *Protocol
 	// Exactly one of webhook and consumer is set.
-	webhook  Webhook
-	consumer Consumer
+	webhook    Webhook
+	consumer   Consumer
+	connection connection
 
 	filter, idempotencyKey, orderingKey, topic field
 	transform                                  transform
@@ -155,9 +156,10 @@ const CodeUnauthenticated = "unauthenticated"
 func (s *Source) ReportUnverified(ctx context.Context, err error) {
 	s.CountRejection(CodeUnauthenticated)
 	s.failed(ctx, "cannot verify a request", err)
+	s.noteUnverified(err)
 }
 
-// ReportError records a failure that a Consumer retries by itself, such as an unreachable peer.
+// ReportError records a failure of a Consumer that does not keep it from reading.
 func (s *Source) ReportError(ctx context.Context, err error) { s.failed(ctx, "consuming failed", err) }
 
 func (s *Source) run(p phases) { s.lineage.takeTurn(func() { s.keepConsuming(p) }) }
@@ -171,7 +173,7 @@ func (s *Source) keepConsuming(p phases) {
 		for range reconnect.Attempts(p.intake) {
 			began := s.relay.now()
 			if err := s.consume(p.intake); err != nil && p.intake.Err() == nil {
-				s.ReportError(p.intake, err)
+				s.Disconnected(p.intake, err)
 			}
 			if s.relay.now().Sub(began) > healthy {
 				break
@@ -194,6 +196,7 @@ func (s *Source) consume(ctx context.Context) (err error) {
 // [*Rejection] means that the event is committed to the queue "QUEUE.rejected", so it may be
 // acknowledged too. Any other error is a [*broker.Error], and the webhook's sender should retry.
 func (s *Source) Accept(ctx context.Context, e *Event) (Status, error) {
+	s.relay.Broker.ClearFault(broker.CauseSourceRejecting, s.verification())
 	if err := s.disabledError(); err != nil {
 		s.CountRejection("disabled")
 		return StatusRejected, err

@@ -68,6 +68,7 @@ func (r *receiver) consume(ctx context.Context, ch *amqp091.Channel, s *relay.So
 	if err != nil {
 		return err
 	}
+	s.Connected()
 	// Copy the deliveries to a buffered channel, so that all those that have arrived can be stored in
 	// one batch. The library's own Go channel is unbuffered. The prefetch limit ensures that the
 	// copying never blocks.

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -27,7 +28,11 @@ const (
 	leaveTimeout = 2 * time.Second
 )
 
-type consumer struct{ opts []kgo.Opt }
+type consumer struct {
+	opts   []kgo.Opt
+	group  string
+	topics []string
+}
 
 func newConsumer(s *relay.Section) (relay.Receiver, error) {
 	spec := struct {
@@ -55,7 +60,7 @@ func newConsumer(s *relay.Section) (relay.Receiver, error) {
 			return nil, s.Errorf(fmt.Sprintf("topics[%d]", i), "%q %w", topic, err)
 		}
 	}
-	return &consumer{opts: append(opts,
+	return &consumer{group: spec.Group, topics: spec.Topics, opts: append(opts,
 		kgo.ConsumerGroup(spec.Group), kgo.ConsumeTopics(spec.Topics...),
 		kgo.ConsumeStartOffset(kgo.NewOffset().AtStart()), kgo.FetchIsolationLevel(kgo.ReadCommitted()),
 		kgo.SessionTimeout(spec.SessionTimeout), kgo.HeartbeatInterval(min(spec.SessionTimeout/3, 3*time.Second)),
@@ -63,6 +68,8 @@ func newConsumer(s *relay.Section) (relay.Receiver, error) {
 		// Keep fetches short, because the client does not read a newly assigned partition until the
 		// fetch in progress returns.
 		kgo.FetchMaxWait(time.Second),
+		// Commit the offsets of transaction markers too, so that their deletion does not look like a loss.
+		kgo.KeepControlRecords(),
 		kgo.KeepRetryableFetchErrors(), // makes PollRecords report a missing topic
 		// Commit only the offsets that Consume passes to MarkCommitRecords after storing the records.
 		// The client commits those offsets every second, on a rebalance and in Close (IN7).
@@ -82,10 +89,16 @@ func (c *consumer) Consume(ctx context.Context, s *relay.Source) error {
 			s.ReportError(ctx, err)
 		}
 	}
+	w := &watcher{source: s, next: map[partition]int64{}}
+	onConnect := func(err error) {
+		if report(err); err != nil {
+			w.connectErr.Store(&err)
+		}
+	}
 	// The client must outlive ctx, because client.Close commits the final offsets after ctx ends.
 	clientCtx, abort := context.WithCancel(context.WithoutCancel(ctx))
 	defer abort()
-	client, err := kgo.NewClient(append(slices.Clone(c.opts), kgo.WithContext(clientCtx), kgo.WithHooks(connectHook(report)),
+	client, err := kgo.NewClient(append(slices.Clone(c.opts), kgo.WithContext(clientCtx), kgo.WithHooks(connectHook(onConnect)), kgo.OnOffsetsFetched(w.assigned),
 		kgo.AutoCommitCallback(func(_ *kgo.Client, _ *kmsg.OffsetCommitRequest, res *kmsg.OffsetCommitResponse, err error) {
 			if err := commitError(res, err); err != nil {
 				report(fmt.Errorf("commit offsets: %w", err))
@@ -98,6 +111,11 @@ func (c *consumer) Consume(ctx context.Context, s *relay.Source) error {
 		defer time.AfterFunc(leaveTimeout, abort).Stop()
 		client.Close()
 	}()
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	watching, stop := context.WithCancel(ctx)
+	defer stop()
+	wg.Go(func() { w.run(watching, client, c.group, c.topics) })
 	for {
 		fetches := client.PollRecords(ctx, pollRecords)
 		if ctx.Err() != nil {
@@ -113,12 +131,24 @@ func (c *consumer) Consume(ctx context.Context, s *relay.Source) error {
 				// relay calls Consume again and a new client is created.
 				return err
 			}
-			report(err)
+			if loss, ok := errors.AsType[*kgo.ErrDataLoss](err); ok {
+				s.Skipped(ctx, loss.Error())
+			} else {
+				w.doubts.Store(2)
+				s.Disconnected(ctx, err)
+			}
 		}
+		fetches.EachPartition(func(p kgo.FetchTopicPartition) {
+			if n := len(p.Records); n > 0 {
+				w.advance(ctx, partition{p.Topic, p.Partition}, min(p.LogStartOffset, p.Records[0].Offset), p.Records[n-1].Offset+1)
+			}
+		})
 		records := fetches.Records()
-		events := make([]relay.Event, len(records))
-		for i, r := range records {
-			events[i] = eventOf(r)
+		events := make([]relay.Event, 0, len(records))
+		for _, r := range records {
+			if !r.Attrs.IsControl() {
+				events = append(events, eventOf(r))
+			}
 		}
 		if err := s.Store(ctx, events); err != nil {
 			return err

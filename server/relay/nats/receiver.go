@@ -59,15 +59,26 @@ func (r *receiver) Consume(ctx context.Context, s *relay.Source) error {
 	defer abort()
 	ctx, fail := context.WithCancelCause(ctx)
 	defer fail(nil)
-	conn, err := r.Endpoint.connect(dial, fail, func() { fail(nats.ErrConnectionClosed) })
+	onError := func(err error) {
+		if !errors.Is(err, nats.ErrPermissionViolation) || !strings.Contains(err.Error(), streamInfoSubject) {
+			fail(err)
+		}
+	}
+	conn, err := r.Endpoint.connect(dial, onError, func() { fail(nats.ErrConnectionClosed) })
 	if err != nil {
 		return fmt.Errorf("connect: %w", err)
 	}
 	defer conn.Close()
 	// The flush makes the server read the last acknowledgements before the socket is closed.
 	defer conn.FlushTimeout(link.Grace) //nolint:errcheck // the server redelivers what was not acknowledged
-	consumer, err := r.open(ctx, conn)
+	js, err := jetstream.New(conn)
+	if err != nil {
+		return err
+	}
+	consumer, err := r.open(ctx, js)
 	if err == nil {
+		info := *consumer.CachedInfo()
+		go watch(ctx, js, &info, s)
 		err = consume(ctx, fail, consumer, s)
 	}
 	return fmt.Errorf("consumer %q of stream %q: %w", r.Consumer, r.Stream, cmp.Or(context.Cause(ctx), err))
@@ -75,11 +86,7 @@ func (r *receiver) Consume(ctx context.Context, s *relay.Source) error {
 
 // open returns the JetStream consumer named r.Consumer, creating it if necessary. If the consumer
 // already exists, open updates it with the configured options.
-func (r *receiver) open(ctx context.Context, conn *nats.Conn) (jetstream.Consumer, error) {
-	js, err := jetstream.New(conn)
-	if err != nil {
-		return nil, err
-	}
+func (r *receiver) open(ctx context.Context, js jetstream.JetStream) (jetstream.Consumer, error) {
 	consumer, err := js.Consumer(ctx, r.Stream, r.Consumer)
 	if errors.Is(err, jetstream.ErrConsumerNotFound) {
 		// By default, allow only one unacknowledged message, so that a later message cannot overtake
@@ -124,6 +131,7 @@ func consume(ctx context.Context, fail context.CancelCauseFunc, consumer jetstre
 		return err
 	}
 	defer held.release(subscription)
+	s.Connected()
 	go held.keepInProgress(ctx, slices.Min(append([]time.Duration{config.AckWait}, config.BackOff...)))
 	for {
 		select {

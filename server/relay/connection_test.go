@@ -1,0 +1,130 @@
+package relay
+
+import (
+	"context"
+	"errors"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/storage"
+)
+
+// findingOf returns the queue's finding with the given cause, or the zero value.
+func (r *replica) findingOf(queue string, cause broker.QueueCause) broker.QueueFinding {
+	r.t.Helper()
+	x, err := r.Broker.ExplainQueue(r.t.Context(), broker.Caller{}, queue)
+	require.NoError(r.t, err)
+	for _, f := range x.Findings {
+		if f.Cause == cause {
+			return f
+		}
+	}
+	return broker.QueueFinding{}
+}
+
+func TestM10DisconnectedSource(t *testing.T) {
+	const up, refused, flapping = 0, 1, 2
+	withRelay(t, `{}`, func(t *testing.T, r *replica) {
+		var peer atomic.Int32
+		r.consume = func(ctx context.Context, s *Source) error {
+			if peer.Load() != refused {
+				s.Connected()
+			}
+			for peer.Load() == up && ctx.Err() == nil {
+				time.Sleep(time.Second)
+			}
+			return errors.New("wrong password " + testSecret)
+		}
+		require.NoError(t, r.Reload(t.Context(), r.mustParse(`sources: {in: {mem: {token: {env: SECRET}}}}`)))
+		other := startReplica(t, r.faults, `{}`)
+		after := func(state int32, d time.Duration) broker.QueueFinding {
+			peer.Store(state)
+			advance(d)
+			return other.findingOf("in", broker.CauseSourceDisconnected)
+		}
+		for range 2 {
+			require.Zero(t, after(refused, 28*time.Second))
+			require.Zero(t, r.metric("inbox_source_connected", "in"))
+			require.Zero(t, after(up, time.Minute))
+			require.Equal(t, 1, r.metric("inbox_source_connected", "in"))
+		}
+		past, err := r.Broker.Faults(t.Context(), broker.Caller{})
+		require.NoError(t, err)
+		require.Empty(t, past, "short outages")
+
+		for _, state := range []int32{refused, flapping} {
+			f := after(state, 50*time.Second)
+			require.True(t, f.Problem)
+			require.Regexp(t, `Source "in" cannot read.*wrong password`, f.Description)
+			require.NotContains(t, f.Description, testSecret)
+			require.Zero(t, after(up, time.Minute))
+		}
+
+		require.NotZero(t, after(refused, time.Minute))
+		require.NoError(t, r.Reload(t.Context(), r.mustParse(`{}`)))
+		require.Zero(t, after(refused, 5*time.Second), "the source was removed")
+	})
+}
+
+func TestM10SkippedDataIsReportedForAnHour(t *testing.T) {
+	withRelay(t, `sources: {in: {mem: {}}}`, func(t *testing.T, r *replica) {
+		r.Relay.config.Load().sources[0].Skipped(t.Context(), "3 events expired")
+		require.NoError(t, r.Reload(t.Context(), r.mustParse(`sources: {in: {mem: {address: other}}}`)))
+		advance(59 * time.Minute)
+		require.Contains(t, r.findingOf("in", broker.CauseSourceSkippedData).Description, "3 events expired")
+		advance(2 * time.Minute)
+		require.Zero(t, r.findingOf("in", broker.CauseSourceSkippedData))
+	})
+}
+
+func TestM10UnverifiedRequestsAreNotAProblem(t *testing.T) {
+	withRelay(t, `sources: {in: {mem: {webhook: true}}}`, func(t *testing.T, r *replica) {
+		s := r.Relay.config.Load().sources[0]
+		for range 2 {
+			require.Zero(t, r.findingOf("in", broker.CauseSourceRejecting))
+			s.ReportUnverified(t.Context(), errors.New("wrong signature"))
+			advance(time.Minute)
+		}
+		f := r.findingOf("in", broker.CauseSourceRejecting)
+		require.Contains(t, f.Description, "wrong signature")
+		require.False(t, f.Problem)
+		_, err := s.Accept(t.Context(), &Event{DeliveryID: "1"})
+		require.NoError(t, err)
+		require.Zero(t, r.findingOf("in", broker.CauseSourceRejecting))
+	})
+}
+
+func TestM10DisabledStage(t *testing.T) {
+	withRelay(t, `{}`, func(t *testing.T, r *replica) {
+		_, err := r.Broker.CreateQueue(t.Context(), broker.Caller{}, broker.QueueSpec{Name: "in", Settings: storage.QueueSettings{CompletedRetention: time.Hour}})
+		require.NoError(t, err)
+		require.NoError(t, r.Reload(t.Context(), r.mustParse(`sources: {in: {mem: {}}}`)))
+		advance(time.Minute)
+		require.Contains(t, r.findingOf("in", broker.CauseStageDisabled).Description, "queues update in --completed-retention=7d")
+		require.NoError(t, r.Reload(t.Context(), r.mustParse(`sources: {in: {dedup-window: 1h, mem: {}}}`)))
+		require.Zero(t, r.findingOf("in", broker.CauseStageDisabled))
+	})
+}
+
+func TestM10TickWhileNoReplicaRan(t *testing.T) {
+	const config = `schedules: {s: {every: 10m, catch-up: 1m}}`
+	withRelay(t, `{}`, func(t *testing.T, r *replica) {
+		runFor := func(config string, d time.Duration) string {
+			next := startReplica(t, r.faults, config)
+			advance(d)
+			next.Stop()
+			return r.findingOf("s", broker.CauseScheduleMissed).Description
+		}
+		_, err := r.Broker.CreateQueue(t.Context(), broker.Caller{}, broker.QueueSpec{Name: "s"})
+		require.NoError(t, err)
+		advance(12 * time.Minute)
+		require.Empty(t, runFor(config, 10*time.Minute), "the schedule is new")
+		require.Empty(t, runFor(config, time.Minute), "the tick at minute 20 was enqueued")
+		advance(9 * time.Minute)
+		require.Contains(t, runFor(config, time.Minute), "missed its run at 2000-01-01T00:30:00Z")
+	})
+}

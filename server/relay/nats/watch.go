@@ -1,0 +1,76 @@
+package nats
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/queuebox/queuebox/internal/retry"
+	"github.com/queuebox/queuebox/server/relay"
+	"github.com/queuebox/queuebox/server/relay/internal/link"
+)
+
+// streamInfoSubject is the prefix of a request that a source may lack the permission for.
+const streamInfoSubject = "$JS.API.STREAM.INFO."
+
+// mark is a reading of a consumer's counters. A delivery advances the consumer's position in the
+// stream by at most one. If the position gains on the deliveries, which it leads by lead, messages
+// were therefore removed unread. NATS keeps no other trace of that (M10).
+type mark struct{ created, deliveries, lead int64 }
+
+const markFormat = "%d %d %d"
+
+func markOf(c *jetstream.ConsumerInfo) mark {
+	return mark{c.Created.UnixMicro(), int64(c.Delivered.Consumer), int64(c.Delivered.Stream) - int64(c.Delivered.Consumer)}
+}
+
+// readsEverySequence reports whether the consumer should receive each sequence number of its stream.
+// Filters and the replacement of a subject's older messages leave gaps by design.
+func readsEverySequence(ctx context.Context, js jetstream.JetStream, c *jetstream.ConsumerInfo) bool {
+	ctx, cancel := context.WithTimeout(ctx, 2*link.Grace)
+	defer cancel()
+	var config jetstream.StreamConfig
+	if stream, err := js.Stream(ctx, c.Stream); err == nil {
+		config = stream.CachedInfo().Config
+	}
+	filters := slices.DeleteFunc(append([]string{c.Config.FilterSubject}, c.Config.FilterSubjects...), func(f string) bool { return f == "" })
+	unfiltered := len(filters) == 0 || slices.Contains(filters, ">") ||
+		len(config.Sources) == 0 && slices.Equal(slices.Sorted(slices.Values(filters)), slices.Sorted(slices.Values(config.Subjects)))
+	return unfiltered && config.MaxMsgsPerSubject <= 0 && !config.AllowRollup && config.Mirror == nil &&
+		c.Config.DeliverPolicy != jetstream.DeliverLastPerSubjectPolicy && c.Config.ReplayPolicy == jetstream.ReplayInstantPolicy
+}
+
+// watch reports removed messages until ctx ends, starting with the reading c. The replicas share the
+// last mark, so that a loss is also found after a restart. It changes only after a loss or a
+// redelivery.
+func watch(ctx context.Context, js jetstream.JetStream, c *jetstream.ConsumerInfo, s *relay.Source) {
+	if !readsEverySequence(ctx, js, c) {
+		return
+	}
+	var shared mark
+	for wait := time.Duration(0); retry.Sleep(ctx, wait) == nil; wait = relay.ProbeInterval {
+		if wait > 0 {
+			consumer, err := js.Consumer(ctx, c.Stream, c.Name)
+			if err != nil {
+				continue // the subscription notices a lasting failure
+			}
+			c = consumer.CachedInfo()
+		}
+		now := markOf(c)
+		if now.created == shared.created && now.lead == shared.lead {
+			continue
+		}
+		text, err := s.SwapMark(ctx, fmt.Sprintf(markFormat, now.created, now.deliveries, now.lead))
+		if err != nil {
+			continue
+		}
+		var old mark
+		_, _ = fmt.Sscanf(text, markFormat, &old.created, &old.deliveries, &old.lead) // empty at first
+		if shared = now; old.created == now.created && old.deliveries <= now.deliveries && old.lead < now.lead {
+			s.Skipped(ctx, fmt.Sprintf("NATS removed at least %d of the messages of stream %s up to sequence %d before they were read", now.lead-old.lead, c.Stream, c.Delivered.Stream))
+		}
+	}
+}
