@@ -46,6 +46,8 @@ func (r *request) Findings(s *monitor.QueueSummary) []finding {
 
 func toneOf(f *broker.QueueFinding) string {
 	switch {
+	case f.Cause == broker.CauseSourceRejecting && !f.Problem:
+		return "warn" // strangers can cause it
 	case f.Cause == broker.CausePaused, f.Problem && (f.Cause == broker.CauseInFlightLimit || f.Cause == broker.CauseRateLimit):
 		return "warn" // an operator chose this state
 	case f.Problem:

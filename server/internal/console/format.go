@@ -24,7 +24,7 @@ import (
 // html/template escapes every value.
 func templateFuncs() template.FuncMap {
 	return template.FuncMap{
-		"link": link, "groupLink": groupLink, "sparkline": sparkline, "stageState": stageState,
+		"link": link, "groupLink": groupLink, "sparkline": sparkline,
 		"seconds": func(d time.Duration) string { return duration.Format(d.Round(time.Second)) },
 		"number":  number, "plural": plural, "rate": rate, "timestamp": timestamp, "sentence": sentence,
 		"reasonLabel": reasonLabel, "stateName": broker.StateName, "stateNames": stateNames, "messageID": wireid.Message,

@@ -2,8 +2,11 @@ package console
 
 import (
 	"slices"
+	"strings"
 	"time"
 
+	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/server/internal/console/monitor"
 	"github.com/queuebox/queuebox/server/relay"
 )
 
@@ -11,10 +14,49 @@ import (
 // destination or schedule) after its last error.
 const recentFailure = 30 * time.Second
 
+// maxListedFaults limits the faults on the relay page. Current ones come first.
+const maxListedFaults = 50
+
+type relayPage struct {
+	Faults []faultRow
+	Groups []stageGroup
+}
+
 // stageGroup holds the stages of one kind.
 type stageGroup struct {
 	Title  string
-	Stages []relay.StageStatus
+	Stages []stageRow
+}
+
+type stageRow struct {
+	relay.StageStatus
+
+	Badges []badge
+	// Past is the stage's latest fault that has ended, if any.
+	Past *faultRow
+}
+
+// faultRow presents a current or past fault of any replica.
+type faultRow struct {
+	badge
+	*broker.FaultReport
+
+	Since, Until time.Time
+	History      string // the URL of the queue's charts
+}
+
+func newFaultRow(f *broker.FaultReport, now time.Time) faultRow {
+	row := faultRow{FaultReport: f, Since: now.Add(-f.Began), Until: now.Add(-f.Ended)}
+	found := broker.QueueFinding{Cause: f.Cause, Problem: !f.Notice}
+	if row.Title, _ = describe(f.Queue, &found); f.Current {
+		row.Tone = toneOf(&found)
+	} else {
+		row.Tone = "neutral"
+	}
+	if row.History = link("/queue", "queue", f.Queue); f.Began > time.Hour {
+		row.History = link("/queue", "queue", f.Queue, "period", "24h")
+	}
+	return row
 }
 
 func (c *console) relay(r *request) error {
@@ -27,19 +69,71 @@ func (c *console) relay(r *request) error {
 		return err
 	}
 	r.Now = info.Now
-	var groups []stageGroup
+	faults, err := c.Broker.Faults(r.ctx, r.caller)
+	if err != nil {
+		return err
+	}
+	var page relayPage
+	for i := range faults {
+		page.Faults = append(page.Faults, newFaultRow(&faults[i], r.Now))
+	}
+	used := map[string]bool{}
+	for i := range stages {
+		used[stages[i].Queue] = true
+	}
+	urgent, err := c.Monitor.Overview(r.ctx, r.caller, monitor.OverviewRequest{Only: used})
+	if err != nil {
+		return err
+	}
 	for _, g := range []struct {
 		kind  relay.Kind
 		title string
 	}{{relay.KindSource, "Sources"}, {relay.KindRouter, "Routers"}, {relay.KindDestination, "Destinations"}, {relay.KindSchedule, "Schedules"}} {
-		if list := slices.DeleteFunc(slices.Clone(stages), func(s relay.StageStatus) bool { return s.Kind != g.kind }); len(list) > 0 {
-			groups = append(groups, stageGroup{g.title, list})
+		group := stageGroup{Title: g.title}
+		for i := range stages {
+			if stages[i].Kind == g.kind {
+				group.Stages = append(group.Stages, newStageRow(&stages[i], page.Faults, urgent.Queues))
+			}
+		}
+		if len(group.Stages) > 0 {
+			page.Groups = append(page.Groups, group)
 		}
 	}
-	return c.show(r, "relay", groups)
+	page.Faults = page.Faults[:min(len(page.Faults), maxListedFaults)]
+	return c.show(r, "relay", page)
 }
 
-// stageState summarizes the health of a stage.
+// newStageRow combines a stage's faults on all replicas with the diagnosis of its queue.
+func newStageRow(s *relay.StageStatus, faults []faultRow, queues []monitor.QueueSummary) stageRow {
+	row := stageRow{StageStatus: *s}
+	shown := map[broker.QueueCause]bool{broker.CauseReloadFailed: true} // as a fault, perhaps of another stage
+	for i := range faults {
+		f := &faults[i]
+		switch own := f.Queue == s.Queue && strings.HasPrefix(f.Subject+" ", string(s.Kind)+" "+s.Name+" "); {
+		case own && f.Current:
+			row.Badges = append(row.Badges, f.badge)
+		case own && row.Past == nil:
+			row.Past = f
+		}
+		shown[f.Cause] = shown[f.Cause] || f.Current && f.Queue == s.Queue
+	}
+	if i := slices.IndexFunc(queues, func(q monitor.QueueSummary) bool { return q.Name == s.Queue }); i >= 0 {
+		consumes := s.Kind == relay.KindRouter || s.Kind == relay.KindDestination
+		for _, f := range queues[i].Findings {
+			entering := f.Cause == broker.CauseQueueFull || f.Cause == broker.CauseSourceRejecting && s.Kind == relay.KindSource
+			if f.Problem && !shown[f.Cause] && (entering || consumes && f.Cause != broker.CauseSourceRejecting) {
+				title, _ := describe(s.Queue, &f)
+				row.Badges = append(row.Badges, badge{title, toneOf(&f)})
+			}
+		}
+	}
+	if len(row.Badges) == 0 || s.CircuitOpen {
+		row.Badges = append(row.Badges, stageState(s))
+	}
+	return row
+}
+
+// stageState summarizes what this replica alone knows about a stage.
 func stageState(s *relay.StageStatus) badge {
 	switch {
 	case s.Disabled != "":

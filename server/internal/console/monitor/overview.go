@@ -37,6 +37,8 @@ type OverviewRequest struct {
 	Order OverviewOrder
 	// Search, if set, selects the queues whose names contain it. It is case-sensitive.
 	Search string
+	// Only, if not nil, selects the queues that it maps to true.
+	Only map[string]bool
 	// Offset is the number of queues to skip. Size defaults to 25, which is also its maximum.
 	Offset, Size int
 }
@@ -78,7 +80,7 @@ func (m *Monitor) Overview(ctx context.Context, c broker.Caller, r OverviewReque
 	}
 	var page []*rankedQueue
 	for _, q := range candidates {
-		if !strings.Contains(q.Name, r.Search) || !permitted(q.Name) {
+		if !strings.Contains(q.Name, r.Search) || r.Only != nil && !r.Only[q.Name] || !permitted(q.Name) {
 			continue
 		}
 		if out.Total >= r.Offset && len(page) < r.Size {
