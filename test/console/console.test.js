@@ -625,6 +625,26 @@ describe("console", { concurrency: 3 }, () => {
     await review(page, "relay");
   });
 
+  test("the relay page shows a failure that ended before it was opened", async (t) => {
+    let status = 502;
+    const port = await listen(t, http.createServer((_, response) => response.writeHead(status).end()));
+    const s = await Server.start({ args: ["--queue-retry-max=1s"], config: {
+      destinations: { billing: { http: { url: `http://127.0.0.1:${port}/`, "allow-networks": ["127.0.0.0/8"] } } },
+    } });
+    await s.call("Producer/BatchEnqueue", { requests: Array(20).fill({ queue: "billing" }) });
+    const failing = async () => JSON.stringify(await s.call("Admin/ExplainQueue", { queue: "billing" })).includes("DESTINATION_FAILING");
+    await eventually(async () => assert(await failing()));
+    status = 200;
+    await eventually(async () => assert(!await failing()));
+    const page = await open(t, s, "/relay");
+    await shows(region(page, "Faults"), "502");
+    await shows(region(page, "Faults"), "Ended");
+    await shows(row(region(page, "Destinations"), "billing"), "Destination is failing");
+    await review(page, "relay-recovered");
+    await follow(link(page, "View history"));
+    assert.match(page.url(), /queue=billing#history$/);
+  });
+
   const database = process.env.QUEUEBOX_TEST_OUTAGE_DATABASE;
   test("an open page reports a database outage and recovers", { skip: !database && "needs PostgreSQL" }, async (t) => {
     const storage = new URL(database);
