@@ -8,7 +8,6 @@ import (
 	"sync"
 
 	"github.com/prometheus/client_golang/prometheus"
-	dto "github.com/prometheus/client_model/go"
 	"golang.org/x/time/rate"
 
 	"github.com/queuebox/queuebox/server/broker/internal/batch"
@@ -198,25 +197,6 @@ func (m *metrics) queue(name string) *queueSeries {
 		s = m.queues[name]
 	}
 	return cmp.Or(s, m.other)
-}
-
-// traffic returns this replica's counts of a queue's enqueued, completed and failed messages.
-// Failed means retried or dead-lettered. ok is false if the queue shares its counters with other
-// queues.
-func (m *metrics) traffic(name string) (enqueued, completed, failed float64, ok bool) {
-	m.mu.RLock()
-	s, full := m.queues[name], len(m.queues) >= m.maxQueueLabels
-	m.mu.RUnlock()
-	if s == nil {
-		return 0, 0, 0, !full
-	}
-	value := func(c prometheus.Counter) float64 {
-		var out dto.Metric
-		_ = c.Write(&out) // never fails for a counter
-		return out.GetCounter().GetValue()
-	}
-	return value(s.enqueued), value(s.settled[storage.OutcomeCompleted]),
-		value(s.settled[storage.OutcomeRetried]) + value(s.settled[storage.OutcomeDead]), true
 }
 
 // queueNames returns the names of the queues that have their own metric label.

@@ -55,11 +55,6 @@ type QueueStatus struct {
 	Groups []Group
 	// Recent covers the last 15 minutes. It has no points if it could not be read.
 	Recent History
-	// Enqueued, Completed and Failed are this replica's totals. An attempt has failed if the worker
-	// retried or dead-lettered the message. HasTotals is false if the queue shares its counters with
-	// others, because there are more than Config.QueueLabels queues.
-	Enqueued, Completed, Failed float64
-	HasTotals                   bool
 }
 
 // QueueStatus returns a queue's counts, findings and workers from one sample of its messages. It
@@ -108,7 +103,6 @@ func (in *Inspector) examine(ctx context.Context, s *QueueStatus, view presence.
 	if recent, err := in.recentHistory.get(ctx, struct{}{}); err == nil { // the status is useful without it
 		s.Recent = recent.Queue(s.ID, s.Stats.Live())
 	}
-	s.Enqueued, s.Completed, s.Failed, s.HasTotals = in.metrics.traffic(s.Name)
 	return nil
 }
 

@@ -3,90 +3,151 @@ package console
 import (
 	"fmt"
 	"math"
+	"slices"
 	"strings"
 	"time"
 
 	"github.com/queuebox/queuebox/internal/duration"
-	"github.com/queuebox/queuebox/server/internal/console/monitor"
+	"github.com/queuebox/queuebox/server/broker"
 )
 
-const (
-	// A chart spans at least minChartSpan, and grows with the history up to monitor.HistoryWindow.
-	minChartSpan = time.Minute
-	// sparklinePoints is the number of recent points in the overview's small charts.
-	sparklinePoints = 40
-)
+// period is a span of history that the queue page offers.
+type period struct {
+	// Param is the value of the "period" parameter.
+	Param, Name string
+	span, tick  time.Duration
+}
+
+func periods() []period {
+	return []period{
+		{"15m", "15 minutes", 15 * time.Minute, 3 * time.Minute},
+		{"", "1 hour", time.Hour, 10 * time.Minute},
+		{"24h", "24 hours", 24 * time.Hour, 4 * time.Hour},
+	}
+}
+
+// charts is the history section of the queue page. List is empty if the history is not available.
+type charts struct {
+	Period period
+	Ticks  []tick
+	List   []chart
+}
+
+// tick labels the time axis, at a percentage of its length.
+type tick struct{ Percent, Label string }
 
 // chart is a line chart in an SVG viewBox of 1000 by 100 units.
 type chart struct {
 	Title, Unit string
-	// Top and Middle label the y axis, and Span is the period of the x axis.
-	Top, Middle, Span string
-	// Series is empty if there are fewer than two points.
-	Series []series
+	// Top and Middle label the y axis.
+	Top, Middle string
+	Series      []series
+	// Facts holds pairs of a label and a text.
+	Facts [][2]string
 }
 
 type series struct {
 	// Class is a CSS class. Line and Area are SVG path data.
-	Name, Class, Latest, Line, Area string
+	Name, Class, Summary, Line, Area string
 }
 
-// measure defines one line of a chart. Its value function returns the number to plot for a point.
+// measure defines one line of a chart. Its value function returns the number to plot for a point
+// of the given length.
 type measure struct {
-	name, class string
-	value       func(*monitor.QueuePoint) float64
+	name, class, summary string
+	value                func(p point, seconds float64) float64
 }
 
-func queueCharts(history []monitor.QueuePoint) []chart {
-	var withRates []monitor.QueuePoint
-	for _, p := range history {
-		if p.HasRates {
-			withRates = append(withRates, p)
+type point = *broker.HistoryPoint
+
+// unit is a unit of the y axis, and the factor that converts a value to it.
+type unit struct {
+	name   string
+	factor float64
+}
+
+func peakBacklog(p point, _ float64) float64 { return float64(p.Peak) }
+
+// queueCharts draws h. The backlog ends with the current count, which is more recent than h.
+func queueCharts(h broker.History, p period, backlog int64) charts {
+	out := charts{Period: p}
+	if len(h.Points) == 0 {
+		return out
+	}
+	for t := h.End.Truncate(p.tick); h.End.Sub(t) < p.span; t = t.Add(-p.tick) {
+		out.Ticks = append(out.Ticks, tick{fmt.Sprintf("%.1f%%", 100-100*h.End.Sub(t).Seconds()/p.span.Seconds()), t.UTC().Format("15:04")})
+	}
+	h.Points = slices.Clone(h.Points)
+	last := &h.Points[len(h.Points)-1]
+	last.Peak = max(last.Peak, backlog)
+	sum := h.Total()
+	wait := func(d time.Duration) string { return duration.Format(d.Round(time.Millisecond)) }
+	failures := newChart("Failures", h, p.span, []unit{{"per " + duration.Format(h.Step), 1}},
+		measure{"Expired leases", "active", number(sum.Lost), func(p point, _ float64) float64 { return float64(p.Lost) }},
+		measure{"Dead letters", "warn", number(sum.Dead), func(p point, _ float64) float64 { return float64(p.Dead) }},
+		measure{"Failed attempts", "bad", number(sum.Failed), func(p point, _ float64) float64 { return float64(p.Failed) }})
+	failures.Facts = [][2]string{{"Main error", sum.Errors.Top()}, {"Most leases lost by", sum.Workers.Top()}}
+	for i, p := range slices.Backward(h.Points) {
+		if start := h.Start.Add(time.Duration(i) * h.Step); p.Failed+p.Lost+p.Dead > 0 {
+			failures.Facts = append(failures.Facts, [2]string{"Last failure", start.UTC().Format("about 15:04 UTC on 2006-01-02")})
+			break
 		}
 	}
-	return []chart{
-		newChart("Backlog", "messages", history, minChartSpan,
-			measure{"Ready", "active", func(p *monitor.QueuePoint) float64 { return float64(p.Ready) }},
-			measure{"Running", "good", func(p *monitor.QueuePoint) float64 { return float64(p.Running) }},
-			measure{"Delayed or blocked", "warn", func(p *monitor.QueuePoint) float64 { return float64(p.Waiting) }}),
-		newChart("Throughput", "per second on this replica", withRates, minChartSpan,
-			measure{"Enqueued", "active", func(p *monitor.QueuePoint) float64 { return p.Enqueued }},
-			measure{"Completed", "good", func(p *monitor.QueuePoint) float64 { return p.Completed }},
-			measure{"Failed", "bad", func(p *monitor.QueuePoint) float64 { return p.Failed }}),
+	out.List = []chart{
+		newChart("Backlog", h, p.span, []unit{{"messages", 1}},
+			measure{"Unfinished", "active", number(backlog) + " now, " + number(sum.Peak) + " at most", peakBacklog}),
+		newChart("Throughput", h, p.span, []unit{{"per second", 1}, {"per minute", 60}},
+			measure{"Enqueued", "active", number(sum.Enqueued), func(p point, s float64) float64 { return float64(p.Enqueued) / s }},
+			measure{"Completed", "good", number(sum.Completed), func(p point, s float64) float64 { return float64(p.Completed) / s }}),
+		failures,
+		newChart("Wait time", h, p.span, []unit{{"hours", 1.0 / 3600}, {"minutes", 1.0 / 60}, {"seconds", 1}, {"milliseconds", 1000}},
+			measure{"Longest", "warn", wait(sum.MaxWait), func(p point, _ float64) float64 { return p.MaxWait.Seconds() }},
+			measure{"Mean", "active", wait(sum.MeanWait()), func(p point, _ float64) float64 { return p.MeanWait().Seconds() }}),
 	}
+	return out
 }
 
 // sparkline charts the recent number of unfinished messages.
-func sparkline(history []monitor.QueuePoint) []series {
-	return newChart("", "", history[max(0, len(history)-sparklinePoints):], 0,
-		measure{"", "active", func(p *monitor.QueuePoint) float64 { return float64(p.Ready + p.Running + p.Waiting) }}).Series
+func sparkline(h broker.History) []series {
+	return newChart("", h, h.End.Sub(h.Start), []unit{{"", 1}}, measure{class: "active", value: peakBacklog}).Series
 }
 
-func newChart(title, unit string, points []monitor.QueuePoint, minSpan time.Duration, measures ...measure) chart {
-	c := chart{Title: title, Unit: unit}
-	if len(points) < 2 {
-		return c
+// inOut returns the recent rates at which messages were enqueued and completed, or "".
+func inOut(h broker.History) string {
+	const window = 30 * time.Second
+	if len(h.Points) == 0 {
+		return ""
 	}
-	last := &points[len(points)-1]
-	span, top := max(minSpan, last.Time.Sub(points[0].Time)), 0.0
-	for _, m := range measures {
-		for i := range points {
-			top = max(top, m.value(&points[i]))
+	sum := h.Written().Last(window).Total()
+	return rate(float64(sum.Enqueued)/window.Seconds()) + " / " + rate(float64(sum.Completed)/window.Seconds())
+}
+
+// newChart draws every point, so that a single one stands out. It uses the first unit in which the
+// largest value is at least 2, or else the last.
+func newChart(title string, h broker.History, span time.Duration, units []unit, measures ...measure) chart {
+	xs, values, top := make([]float64, len(h.Points)), make([][]float64, len(measures)), 0.0
+	for i := range h.Points {
+		left := h.End.Sub(h.Start) - time.Duration(i)*h.Step
+		length := min(h.Step, left)
+		xs[i] = 1000 * (1 - (left-length).Seconds()/span.Seconds())
+		for k, m := range measures {
+			values[k] = append(values[k], m.value(&h.Points[i], length.Seconds()))
+			top = max(top, values[k][i])
 		}
 	}
-	top = axisTop(top)
-	c.Top, c.Middle, c.Span = rate(top), rate(top/2), duration.Format(span.Round(time.Second))
-	x := func(p *monitor.QueuePoint) float64 {
-		return 1000 * (1 - last.Time.Sub(p.Time).Seconds()/span.Seconds())
+	for len(units) > 1 && top*units[0].factor < 2 {
+		units = units[1:]
 	}
-	for _, m := range measures {
+	top = axisTop(top * units[0].factor)
+	c := chart{Title: title, Unit: units[0].name, Top: rate(top), Middle: rate(top / 2)}
+	for k := 0; k < len(measures) && len(xs) > 0; k++ {
 		var line strings.Builder
-		for i := range points {
-			fmt.Fprintf(&line, " %.0f,%.1f", x(&points[i]), 100*(1-m.value(&points[i])/top))
+		for i, v := range values[k] {
+			fmt.Fprintf(&line, " %.0f,%.1f", xs[i], 100*(1-v*units[0].factor/top))
 		}
 		c.Series = append(c.Series, series{
-			Name: m.name, Class: m.class, Latest: rate(m.value(last)),
-			Line: "M" + line.String(), Area: fmt.Sprintf("M %.0f,100%s 1000,100 Z", x(&points[0]), line.String()),
+			Name: measures[k].name, Class: measures[k].class, Summary: measures[k].summary,
+			Line: "M" + line.String(), Area: fmt.Sprintf("M %.0f,100%s 1000,100 Z", xs[0], line.String()),
 		})
 	}
 	return c

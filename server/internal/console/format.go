@@ -15,7 +15,6 @@ import (
 
 	"github.com/queuebox/queuebox/internal/duration"
 	"github.com/queuebox/queuebox/server/broker"
-	"github.com/queuebox/queuebox/server/internal/console/monitor"
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/wireid"
 )
@@ -36,12 +35,8 @@ func templateFuncs() template.FuncMap {
 		"held":     func(st storage.QueueStats) int64 { return st.Leased + st.LeaseExpired },
 		"age":      age,
 		"clip":     clip,
-		"latest": func(history []monitor.QueuePoint) *monitor.QueuePoint {
-			if len(history) == 0 || !history[len(history)-1].HasRates {
-				return nil
-			}
-			return &history[len(history)-1]
-		},
+		"inOut":    inOut,
+		"periods":  periods,
 	}
 }
 

@@ -79,12 +79,20 @@ func (c *console) queue(r *request) error {
 	if err != nil {
 		return err
 	}
+	p := periods()[1]
+	if i := slices.IndexFunc(periods(), func(p period) bool { return p.Param == r.Param("period") }); i >= 0 {
+		p = periods()[i]
+	}
+	history, err := c.Monitor.History(r.ctx, r.caller, r.Queue, p.span)
+	if err != nil {
+		return err
+	}
 	return c.show(r, "queue", struct {
 		Summary   *monitor.QueueSummary
-		Charts    []chart
+		Charts    charts
 		Settings  []settingValue
 		Overrides map[string]storage.GroupLimit
-	}{&s, queueCharts(s.History), settingValues(&q.QueueSettings), q.GroupOverrides.Map()})
+	}{&s, queueCharts(history, p, s.Stats.Live()), settingValues(&q.QueueSettings), q.GroupOverrides.Map()})
 }
 
 func (c *console) setPaused(paused bool) func(*request) error {

@@ -177,11 +177,7 @@ func (r *Recorder) Read(ctx context.Context, queueID int64, span time.Duration, 
 	if !st.OldestReady.Before(s.end) {
 		backlog -= st.Ready // they arrived after the last point
 	}
-	out := s.Queue(queueID, backlog)
-	if last := &out.Points[len(out.Points)-1]; last.Enqueued+last.Completed == 0 && last.CountedAt == 0 {
-		last.Backlog, last.Peak = backlog, backlog // a replica may have crashed with unwritten events
-	}
-	return out, err
+	return s.Queue(queueID, backlog), err
 }
 
 // written returns the end of the latest Step that all replicas have had time to write.

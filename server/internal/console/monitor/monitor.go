@@ -21,12 +21,10 @@ import (
 const (
 	// minTTL is the minimum time for which a result is cached.
 	minTTL = 2500 * time.Millisecond
-	// maxLoads limits how many queue summaries and dead-letter samples are read at once.
+	// maxLoads limits how many queue summaries, histories and dead-letter samples are read at once.
 	maxLoads = 2
 	// summaryExamples is the maximum length of the lists of examples in a QueueSummary.
 	summaryExamples = 5
-	// HistoryWindow is the period that [QueueSummary.History] covers.
-	HistoryWindow = 10 * time.Minute
 )
 
 // Monitor holds the caches of one console.
@@ -36,6 +34,7 @@ type Monitor struct {
 
 	summaries   costcache.Cache[queueKey, QueueSummary]
 	deadLetters costcache.Cache[queueKey, DeadLetters]
+	histories   costcache.Cache[historyKey, broker.History]
 	ranking     costcache.Cache[struct{}, ranking]
 	loads       chan struct{} // semaphore for maxLoads
 }
@@ -56,6 +55,7 @@ func New(b *broker.Broker) *Monitor {
 	m.deadLetters = costcache.Cache[queueKey, DeadLetters]{
 		Load: m.sampleDeadLetters, MinTTL: 2 * minTTL, RowTTL: 10 * time.Millisecond, Now: now, Recovered: b.Recovered,
 	}
+	m.histories = costcache.Cache[historyKey, broker.History]{Load: m.loadHistory, MinTTL: 2 * minTTL, Now: now, Recovered: b.Recovered}
 	m.ranking = costcache.Cache[struct{}, ranking]{Load: m.rank, MinTTL: minTTL, RowTTL: time.Millisecond, Now: now, Recovered: b.Recovered}
 	return m
 }
@@ -82,31 +82,12 @@ type QueueSummary struct {
 	BlockedKeys []storage.BlockedKey
 	// Groups lists up to five groups, largest first.
 	Groups []broker.Group
-	// History has a point for each summary that this replica computed within [HistoryWindow], oldest
-	// first. It has gaps for the periods in which no caller asked for the queue.
-	History []QueuePoint
+	// Recent is the history of the last 15 minutes. It has no points if it is not available.
+	Recent broker.History
 }
 
 // HasProblem reports whether any of s.Findings is a problem.
 func (s *QueueSummary) HasProblem() bool { return len(s.Findings) > 0 && s.Findings[0].Problem }
-
-// QueuePoint is one measurement in a queue's history.
-type QueuePoint struct {
-	Time time.Time
-	// Ready includes messages whose lease has expired. Waiting counts the messages that are delayed
-	// or are blocked by an earlier message with the same ordering key.
-	Ready, Running, Waiting int64
-	// Enqueued, Completed and Failed are rates per second since the previous point. They cover only
-	// this replica. An attempt is included in Failed if the worker retried or dead-lettered the
-	// message.
-	Enqueued, Completed, Failed float64
-	// HasRates reports whether Enqueued, Completed and Failed are set. It is false for the first
-	// point. It is also false if the queue shares its counters with other queues, which happens
-	// when there are more than Config.QueueLabels queues.
-	HasRates bool
-
-	totals [3]float64 // the counters from which the three rates are computed
-}
 
 // QueueSummary returns the recent state of an existing queue and the current database time. If no
 // recent summary is cached, it waits up to a second for one.
@@ -163,25 +144,32 @@ func (m *Monitor) summarize(ctx context.Context, key queueKey) (QueueSummary, in
 		Running:     slices.Clone(st.Leased[:min(len(st.Leased), summaryExamples)]),
 		BlockedKeys: slices.Clone(st.BlockedKeys[:min(len(st.BlockedKeys), summaryExamples)]),
 		Groups:      slices.Clone(st.Groups[:min(len(st.Groups), summaryExamples)]),
-	}
-	if st.ID != 0 {
-		s.History = extendHistory(m.summaries.Peek(key).Value.History, &st)
+		Recent:      st.Recent,
 	}
 	return s, 0, nil
 }
 
-// extendHistory returns a copy of history with a point for s.
-func extendHistory(history []QueuePoint, s *broker.QueueStatus) []QueuePoint {
-	now, st := s.Now, &s.Stats
-	history = slices.DeleteFunc(slices.Clone(history), func(p QueuePoint) bool {
-		return now.Sub(p.Time) > HistoryWindow || !p.Time.Before(now) // the clock may have been set back
-	})
-	p := QueuePoint{Time: now, Ready: st.Ready + st.LeaseExpired, Running: st.Leased, Waiting: st.Delayed + st.Blocked}
-	p.totals = [3]float64{s.Enqueued, s.Completed, s.Failed}
-	if s.HasTotals && len(history) > 0 {
-		last := &history[len(history)-1]
-		rate := func(i int) float64 { return max(0, p.totals[i]-last.totals[i]) / now.Sub(last.Time).Seconds() }
-		p.Enqueued, p.Completed, p.Failed, p.HasRates = rate(0), rate(1), rate(2), true
+type historyKey struct {
+	queueKey
+
+	span time.Duration
+}
+
+// History returns the last span of a queue's history. The result has no points if the history
+// cannot be read within a second. Callers must not modify it, and must use only a few spans.
+func (m *Monitor) History(ctx context.Context, c broker.Caller, queue string, span time.Duration) (broker.History, error) {
+	q, err := m.broker.GetQueue(ctx, c, queue)
+	if err != nil {
+		return broker.History{}, err
 	}
-	return append(history, p)
+	key := historyKey{queueKey{q.ID, q.Name}, span}
+	_, _ = m.histories.Recent(ctx, key) // the rest of a page is useful without the history
+	return m.histories.Peek(key).Value, nil
+}
+
+func (m *Monitor) loadHistory(ctx context.Context, key historyKey) (broker.History, int64, error) {
+	m.loads <- struct{}{}
+	defer func() { <-m.loads }()
+	h, err := m.broker.QueueHistory(ctx, m.self, key.name, key.span)
+	return h, 0, err
 }

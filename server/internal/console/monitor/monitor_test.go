@@ -143,21 +143,21 @@ func TestRefreshShowsAChangeAtOnce(t *testing.T) {
 	})
 }
 
-func TestQueueHistoryHasRatesAndIsBounded(t *testing.T) {
+func TestM8HistoryCoversTheTimeBeforeTheFirstCall(t *testing.T) {
 	withMonitor(t, func(t *testing.T, h *harness) {
-		var s QueueSummary
-		for range HistoryWindow/(10*time.Second) + 10 {
-			h.add(30)
-			h.settle(broker.Settlement{Action: storage.ActionComplete})
-			var err error
-			s, _, err = h.QueueSummary(t.Context(), broker.Caller{}, "q")
-			require.NoError(t, err)
-			time.Sleep(10 * time.Second)
+		h.add(30)
+		h.settle(broker.Settlement{Action: storage.ActionDeadLetter, Error: "declined"})
+		time.Sleep(time.Minute)
+		s, _, err := h.QueueSummary(t.Context(), broker.Caller{}, "q")
+		require.NoError(t, err)
+		day, err := h.History(t.Context(), broker.Caller{}, "q", 24*time.Hour)
+		require.NoError(t, err)
+		for _, sum := range []broker.HistoryPoint{s.Recent.Total(), day.Total()} {
+			require.Equal(t, []int64{30, 1, 29}, []int64{sum.Enqueued, sum.Failed, sum.Backlog})
+			require.Equal(t, "declined", sum.Errors.Top())
 		}
-		require.Len(t, s.History, 61)
-		p := s.History[60]
-		require.InDeltaSlice(t, []float64{3, 0.1, 0}, []float64{p.Enqueued, p.Completed, p.Failed}, 1e-9)
-		require.EqualValues(t, 29, p.Ready-s.History[59].Ready)
+		_, err = h.History(t.Context(), h.principal("observer:other"), "q", 24*time.Hour)
+		require.Equal(t, broker.ReasonPermissionDenied, broker.AsError(err).Reason)
 	})
 }
 
