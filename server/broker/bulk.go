@@ -11,6 +11,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/queuebox/queuebox/server/broker/internal/history"
 	"github.com/queuebox/queuebox/storage"
 )
 
@@ -93,7 +94,7 @@ func (o *Operator) Redrive(ctx context.Context, c Caller, r RedriveRequest) (res
 	}
 
 	var step time.Duration
-	job.counter = o.metrics.queue(r.Queue).redriven
+	job.counter, job.backlogChange = o.metrics.queue(r.Queue).redriven, 1
 	job.page = func(ctx context.Context, after int64, limit int, done int64, dryRun bool) (page storage.BatchResult, err error) {
 		if !dryRun {
 			var held reservation
@@ -160,6 +161,9 @@ func (o *Operator) Purge(ctx context.Context, c Caller, r BulkRequest) (res Bulk
 		return res, err
 	}
 	job.counter = o.metrics.queue(r.Queue).purged
+	if len(r.Filter.States) == 0 || slices.Contains(r.Filter.States, storage.StatePending) {
+		job.backlogChange = -1
+	}
 	job.page = func(ctx context.Context, after int64, limit int, _ int64, dryRun bool) (storage.BatchResult, error) {
 		return o.store.Purge(ctx, storage.PurgeParams{Filter: job.filter, After: after, Limit: limit, DryRun: dryRun})
 	}
@@ -255,6 +259,8 @@ type bulkJob struct {
 	// earlier calls processed.
 	page    func(ctx context.Context, after int64, limit int, done int64, dryRun bool) (storage.BatchResult, error)
 	counter prometheus.Counter // counts changed messages; may be nil
+	// backlogChange estimates how one changed message alters the number of unfinished messages.
+	backlogChange int64
 
 	began, deadline time.Time
 	slowestPage     time.Duration
@@ -354,6 +360,9 @@ func (j *bulkJob) runPage(ctx context.Context, after int64, limit int, done int6
 	j.clock.observe(res.Now, j.now())
 	if !dryRun && j.counter != nil {
 		j.counter.Add(float64(res.Count))
+	}
+	if change := j.backlogChange * int64(res.Count); !dryRun && change != 0 {
+		j.history.Add(j.queue.ID, history.Point{Adjusted: change})
 	}
 	if res.Ready {
 		j.announce(j.filter.QueueID, began, res.Now)

@@ -9,6 +9,7 @@ import (
 	"github.com/queuebox/queuebox/server/auth"
 	"github.com/queuebox/queuebox/server/broker/internal/history"
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/test/testutil/faults"
 )
 
 // recentTotal returns the sum of the recent history of queue "q".
@@ -78,4 +79,58 @@ func TestM8HistoryNeedsTheObserverRole(t *testing.T) {
 	p.Grants[0].Pattern = "other"
 	_, err := h.QueueHistory(t.Context(), Caller{Principal: p}, "q", time.Hour)
 	requireReason(t, err, ReasonPermissionDenied)
+}
+
+func TestM8D18UnchangingBacklogIsChartedWithoutWrites(t *testing.T) {
+	withReplicas(t, func(t *testing.T, a, b *harness) {
+		a.add(3)
+		time.Sleep(2 * history.Step)
+		statements := func() int {
+			return a.faults.Calls(faults.PutRecord) + a.faults.Calls(faults.GetRecords) + a.faults.Calls(faults.LiveStats)
+		}
+		before := statements()
+		time.Sleep(3 * history.Step)
+		require.Equal(t, before, statements())
+		require.Zero(t, b.faults.Calls(faults.PutRecord))
+
+		// The first span begins before the messages arrived, and the second after the last write.
+		for span, first := range map[time.Duration]int64{time.Hour: 0, 2 * history.Step: 3} {
+			h, err := b.QueueHistory(t.Context(), Caller{}, "q", span)
+			require.NoError(t, err)
+			require.Equal(t, []int64{first, 3}, []int64{h.Points[0].Backlog, h.Points[len(h.Points)-1].Backlog})
+		}
+	})
+}
+
+func TestM8NewBacklogIsNotChartedInThePast(t *testing.T) {
+	withReplicas(t, func(t *testing.T, a, b *harness) {
+		a.add(3)
+		h, err := b.QueueHistory(t.Context(), Caller{}, "q", time.Hour)
+		require.NoError(t, err)
+		require.Zero(t, h.Total().Peak)
+	})
+}
+
+func TestM8HistoryCountsClientTransactionsAndOperators(t *testing.T) {
+	gaugeTest(t, func(c *Config) { c.QueueLabels = 0 }, func(t *testing.T, h *harness) {
+		h.fill("q", 0)
+		h.commit("q", 5)
+		require.NoError(t, h.env.ingestAll(t.Context(), storage.IncomingFilter{}, time.Second))
+		growth := func() int64 { return h.recentTotal().Growth() }
+		require.NoError(t, h.apply(Settlement{Queue: "q", Claim: RefOf(h.take()), Action: storage.ActionDeadLetter, ReasonCode: "bounced"}))
+		require.EqualValues(t, 5, h.recentTotal().Enqueued)
+		require.Equal(t, "bounced", h.recentTotal().Errors.Top())
+		require.EqualValues(t, 4, growth())
+
+		in := func(s storage.State) BulkRequest {
+			return BulkRequest{Queue: "q", Filter: Filter{States: []storage.State{s}}}
+		}
+		require.NoError(t, errorOf(h.Redrive(t.Context(), Caller{}, RedriveRequest{BulkRequest: in(storage.StateDead)})))
+		require.EqualValues(t, 5, growth())
+		require.NoError(t, errorOf(h.Cancel(t.Context(), Caller{}, CancelRequest{Queue: "q", IdempotencyKey: "k3"})))
+		require.NoError(t, errorOf(h.Purge(t.Context(), Caller{}, in(storage.StateCancelled))))
+		require.EqualValues(t, 4, growth())
+		require.NoError(t, errorOf(h.Purge(t.Context(), Caller{}, in(storage.StatePending))))
+		require.Zero(t, growth())
+	})
 }

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/queuebox/queuebox/internal/retry"
+	"github.com/queuebox/queuebox/server/broker/internal/history"
 	"github.com/queuebox/queuebox/storage"
 )
 
@@ -24,6 +25,9 @@ func (e *env) ingest(ctx context.Context, rows storage.IncomingFilter) (storage.
 	// A failed call may have committed part of its work.
 	e.metrics.countIngested(res)
 	e.recordReusedKeys(ctx, res.ReusedQueues)
+	for _, id := range res.InsertedQueues {
+		e.history.Add(id, history.Point{Enqueued: 1})
+	}
 	for _, q := range res.Created {
 		e.audit(ctx, Caller{}.as(actCreateQueue), q.Name, nil, "implicit", true)
 		e.dispatch.WakeName(q.Name)

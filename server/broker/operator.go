@@ -75,6 +75,7 @@ func (o *Operator) Cancel(ctx context.Context, c Caller, r CancelRequest) (res s
 	switch res.State {
 	case storage.StateCancelled:
 		label = "cancelled"
+		o.recordOutcomes(q.ID, storage.OutcomeCancelled, 1)
 		o.forgetLeases(res.Ref)
 	case storage.StateProcessing, storage.StateSettling:
 		label = "requested"
@@ -124,6 +125,9 @@ func (o *Operator) RevokeClaim(ctx context.Context, c Caller, queue, messageID s
 	o.metrics.revokes.WithLabelValues(label, state).Inc()
 	o.metrics.claimLost(res.WorkerID)
 	o.metrics.queue(queue).countDead(res.Message.DeadReason)
+	o.recordOutcomes(ref.QueueID, map[storage.State]storage.Outcome{
+		storage.StateDead: storage.OutcomeDead, storage.StateCancelled: storage.OutcomeCancelled,
+	}[res.Message.State], 1)
 	o.forgetLeases(ref)
 	o.claimChanged(ref)
 	// Wake waiting claim requests even if the message is now finished: the revocation may have

@@ -274,6 +274,7 @@ func (t *tx) ingest(q *queue, rows []storage.Incoming) (res storage.IngestResult
 	err = t.replace(added)
 	for _, m := range added {
 		res.Inserted, res.Ready = res.Inserted+1, core.AddReady(res.Ready, m.ReadyTime, q.Queue)
+		res.InsertedQueues = append(res.InsertedQueues, q.Queue)
 	}
 	return res, err
 }

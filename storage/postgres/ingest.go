@@ -211,6 +211,7 @@ func dispositions(plan *keyedPlan, messages []storage.NewMessage, res *storage.I
 	out := slices.Repeat([]int16{dispositionDuplicate}, len(plan.Items))
 	for _, i := range plan.New {
 		out[i] = dispositionInsert
+		res.InsertedQueues = append(res.InsertedQueues, messages[i].QueueID)
 	}
 	for i, item := range plan.Items {
 		if item.Status == storage.EnqueueKeyReused {

@@ -185,6 +185,8 @@ func (e *env) ingest(t *testing.T) (sum storage.IngestResult) {
 		sum.Inserted += res.Inserted
 		sum.Duplicates += res.Duplicates
 		sum.Reused += res.Reused
+		require.Len(t, res.InsertedQueues, res.Inserted)
+		sum.InsertedQueues = append(sum.InsertedQueues, res.InsertedQueues...)
 		sum.ReusedQueues = append(sum.ReusedQueues, res.ReusedQueues...)
 		sum.Refused += res.Refused
 		sum.Ready = append(sum.Ready, res.Ready...)

@@ -254,6 +254,7 @@ func clientTxReused(t *testing.T, e *env) {
 		done := e.ingest(t)
 		require.Equal(t, [3]int{1, 0, 1}, [3]int{done.Inserted, done.Duplicates, done.Reused}, "the other row must be ingested")
 		require.Equal(t, []int64{e.queue.ID}, done.ReusedQueues)
+		require.Equal(t, []int64{e.queue.ID}, done.InsertedQueues)
 		dead := e.list(t, storage.ListMessagesParams{States: []storage.State{storage.StateDead}, Payload: true, Limit: 1})[0]
 		require.Equal(t, storage.DeadReasonKeyReused, dead.DeadReason)
 		require.Equal(t, "key", dead.IdempotencyKey)

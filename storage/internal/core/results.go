@@ -50,6 +50,7 @@ func AddIngested(sum *storage.IngestResult, res storage.IngestResult) {
 	sum.Inserted += res.Inserted
 	sum.Duplicates += res.Duplicates
 	sum.Reused += res.Reused
+	sum.InsertedQueues = append(sum.InsertedQueues, res.InsertedQueues...)
 	sum.ReusedQueues = append(sum.ReusedQueues, res.ReusedQueues...)
 	sum.Ready, sum.Now = MergeReady(sum.Ready, res.Ready), Later(sum.Now, res.Now)
 }

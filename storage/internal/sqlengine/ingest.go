@@ -221,6 +221,7 @@ func (c *session) ingestRows(ctx context.Context, rows []incomingMessage, keys l
 		return err
 	}
 	for _, i := range b.New {
+		res.InsertedQueues = append(res.InsertedQueues, b.messages[i].QueueID)
 		at := b.Items[i].ReadyTime
 		if !b.messages[i].ReplacePending { // a replacement may take an earlier place (DB2)
 			at = core.Later(at, b.now)

@@ -23,8 +23,8 @@ type Point struct {
 	// Failed counts the attempts that a worker retried or dead-lettered, and Lost those whose lease
 	// expired. Dead counts new dead letters, whatever their reason.
 	Failed, Lost, Dead int64
-	// Adjusted is the number of messages that were redriven, minus the unfinished messages that were
-	// cancelled or purged.
+	// Adjusted estimates the number of messages that were redriven, minus the unfinished messages
+	// that were cancelled or purged.
 	Adjusted int64
 	// WaitSeconds is the total time for which the claimed messages had been ready.
 	WaitSeconds float64
@@ -102,25 +102,20 @@ func (t Tally) plus(more Tally) Tally {
 		if i := slices.IndexFunc(t, func(old Entry) bool { return old.Text == e.Text }); i >= 0 {
 			t[i].Count += e.Count
 		} else {
-			t = slices.Insert(t, 0, e) // wins a tie, so that a full tally still admits new texts
+			t = slices.Insert(t[:min(len(t), tallySize-1)], 0, e) // replaces the rarest text
 		}
 		slices.SortStableFunc(t, func(a, b Entry) int { return cmp.Compare(b.Count, a.Count) })
-		t = t.trim(tallySize)
 	}
 	return t
 }
 
-// trim keeps n entries. As in the Misra-Gries summary, it charges them for the largest entry that
-// it drops, so that a new text can overtake one that has stopped occurring.
-func (t Tally) trim(n int) Tally {
-	if len(t) <= n {
-		return t
+// vote merges the first entries of t and more into one. Different texts cancel each other out, as in
+// the Boyer-Moore majority vote, so that a new text can overtake one that has stopped occurring.
+func (t Tally) vote(more Tally) Tally {
+	if t = t.plus(more[:min(1, len(more))]); len(t) > 1 {
+		return Tally{{t[0].Text, max(1, t[0].Count-t[1].Count)}}
 	}
-	kept := slices.Clone(t[:n])
-	for i := range kept {
-		kept[i].Count = max(1, kept[i].Count-t[n].Count)
-	}
-	return kept
+	return t
 }
 
 // Series is the history of one queue. Points[i] begins at Start plus i times Step. The last point

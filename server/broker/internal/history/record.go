@@ -59,8 +59,9 @@ func (rec *record) add(g ring, b *batch, queueIDs []int64) bool {
 	}
 	rec.Batches = append(rec.Batches[max(0, len(rec.Batches)+1-maxBatches):], b.id)
 	for _, id := range queueIDs {
-		p := rec.Queues[id].plus(b.queues[id], b.start.Unix())
-		p.Errors, p.Workers = p.Errors.trim(1), p.Workers.trim(1)
+		old, more := rec.Queues[id], b.queues[id]
+		p := old.plus(more, b.start.Unix())
+		p.Errors, p.Workers = old.Errors.vote(more.Errors), old.Workers.vote(more.Workers)
 		rec.Queues[id] = p
 	}
 	if extra := len(rec.Queues) - maxQueues; extra > 0 {

@@ -2,6 +2,7 @@ package history
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/gob"
 	"errors"
@@ -161,12 +162,15 @@ func (r *Recorder) unwritten() []batch {
 func (r *Recorder) count(ctx context.Context, b batch) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	counted, began, n := maps.Clone(b.queues), r.cfg.Now(), 0
-	for id, p := range b.queues {
-		if n++; n > maxCounts || r.cfg.Now().Sub(began) > Step/countFactor/2 {
+	counted, began := maps.Clone(b.queues), r.cfg.Now()
+	// Adjusted is only an estimate, so the queues with a negative one come first.
+	ids := slices.SortedStableFunc(maps.Keys(counted), func(x, y int64) int { return cmp.Compare(min(counted[x].Adjusted, 0), min(counted[y].Adjusted, 0)) })
+	for i, id := range ids {
+		if i == maxCounts || r.cfg.Now().Sub(began) > Step/countFactor/2 {
 			break
 		}
 		if st, err := r.cfg.Store.LiveStats(ctx, id, false); err == nil {
+			p := counted[id]
 			p.Backlog, p.Peak, p.CountedAt = st.Live(), st.Live(), b.start.Unix()
 			counted[id] = p
 		}
