@@ -4,7 +4,7 @@ import { readFile } from "node:fs/promises";
 import http from "node:http";
 import net from "node:net";
 import { after, describe, test } from "node:test";
-import { assertNoOverflow, button, eventually, field, follow, link, listen, open, poll, region, review, row, Server, shows, shutDown } from "./support.js";
+import { assertNoOverflow, button, eventually, field, follow, link, listen, open, poll, region, review, row, Server, shows, shutDown, url } from "./support.js";
 import { singleSignOn } from "./single-sign-on.js";
 
 const HOUR_MS = 3_600_000;
@@ -56,6 +56,22 @@ for (const [name, settings, ready, running, fields] of [
 await stuck.paused.call("Admin/PauseQueue");
 await stuck["key-delayed"].settle(stuck["key-delayed"].claims, "retry", { delayMs: HOUR_MS });
 await stuck["key-dead"].settle(stuck["key-dead"].claims, "deadLetter");
+
+// Two replicas share the traffic of a queue, including failures that nobody watches.
+const pastFailure = await (async () => {
+  const writer = await Server.start();
+  const reader = await Server.start({ storage: `sqlite://${writer.options.cwd}/queuebox.db` });
+  const [queue, error] = ["payments", "card gateway: 503 Service Unavailable"];
+  const first = await writer.queue(queue);
+  const second = new first.constructor(reader, queue);
+  await first.enqueue(60);
+  await second.enqueue(30);
+  await first.settle(await first.claim(20), "retry", { error, delayMs: HOUR_MS });
+  await second.settle(await second.claim(10), "deadLetter", { error: "card declined" });
+  await first.settle(await first.claim(25), "complete");
+  await second.settle(await second.claim(25), "complete");
+  return { reader, queue, error };
+})();
 
 /** Creates a queue with a message in every state. text replaces every value that a client controls. */
 async function populate(s, name, text) {
@@ -394,9 +410,23 @@ describe("console", { concurrency: 3 }, () => {
     await eventually(async () => {
       await poll(page);
       assert.match(await main(page).innerText(), /Ready\s+17\s+Running/);
-      assert.match(await region(page, "Backlog").innerText(), /Ready 17/);
+      assert.match(await region(page, "Backlog").innerText(), /Unfinished 17 now/);
       assert(await region(page, "Backlog").getByRole("img", { name: "from 0 to 20" }).count());
     });
+  });
+
+  test("the history shows a failure that ended before the console was opened", async (t) => {
+    const { reader, queue, error } = pastFailure;
+    const page = await open(t, reader, url("/queue", { queue }));
+    for (const period of ["15 minutes", "1 hour", "24 hours"]) {
+      await link(page, period).click();
+      await page.locator("[aria-current]", { hasText: period }).waitFor();
+      await reloadUntil(region(page, "Throughput"), /Enqueued 90\s*Completed 50/);
+      await reloadUntil(region(page, "Failures"), /Dead letters 10\s*Failed attempts 30/);
+      await shows(region(page, "Failures"), `Main error ${error}`);
+      await shows(region(page, "Backlog"), "Unfinished 30 now");
+      await review(page, `history-${period.replace(" ", "-")}`);
+    }
   });
 
   test("live updates keep the user's state and can be paused", async (t) => {

@@ -148,8 +148,7 @@ func TestM8HistoryCoversTheTimeBeforeTheFirstCall(t *testing.T) {
 		h.add(30)
 		h.settle(broker.Settlement{Action: storage.ActionDeadLetter, Error: "declined"})
 		time.Sleep(time.Minute)
-		s, _, err := h.QueueSummary(t.Context(), broker.Caller{}, "q")
-		require.NoError(t, err)
+		s := h.watch(broker.Caller{}, OverviewRequest{}, 4*time.Second).Queues[0]
 		day, err := h.History(t.Context(), broker.Caller{}, "q", 24*time.Hour)
 		require.NoError(t, err)
 		for _, sum := range []broker.HistoryPoint{s.Recent.Total(), day.Total()} {
