@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"strconv"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -351,5 +352,22 @@ func TestPanicInASenderRetriesTheMessage(t *testing.T) {
 		r.onSend(nil)
 		advance(5 * time.Second)
 		require.Equal(t, storage.StateCompleted, r.only("out").State)
+	})
+}
+
+func TestUnrelatedWarningsDoNotShareARateLimit(t *testing.T) {
+	withRelay(t, slowOut, func(t *testing.T, r *replica) {
+		fail := make(chan struct{})
+		r.onSend(func(context.Context, *Delivery) error {
+			<-fail
+			return &SendError{Err: errors.New("refused")}
+		})
+		r.add("out", withPayloads("a")...)
+		r.revoke("out")
+		close(fail)
+		advance(5 * time.Second)
+		require.Greater(t, len(r.bodies()), 2)
+		require.Equal(t, 1, strings.Count(r.logged(), "send failed: refused"))
+		require.Regexp(t, `message \S+: the claim was lost`, r.logged())
 	})
 }

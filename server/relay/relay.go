@@ -211,14 +211,15 @@ type stage struct {
 	replaced bool
 	// disabled says why the stage cannot start, or is nil.
 	disabled atomic.Pointer[broker.Error]
-	// lastFailure is the most recent error, for StageStatus. Its logged field is the time of the
-	// last log entry, which stage.failed uses to limit the logging rate.
+	// lastFailure is the most recent error, for StageStatus.
 	lastFailure atomic.Pointer[failure]
+	// logged maps each action of stage.failed to the time of its last log entry.
+	logged sync.Map
 }
 
 type failure struct {
-	text       string
-	at, logged time.Time
+	text string
+	at   time.Time
 }
 
 func (s *stage) base() *stage { return s }
@@ -236,16 +237,15 @@ func (s *stage) errorText(err error) string {
 	return strings.ToValidUTF8(strings.ReplaceAll(s.config.redactor.Replace(err.Error()), "\x00", ""), "\uFFFD")
 }
 
-// failureLogInterval is the minimum time between two log lines about a stage's failures.
+// failureLogInterval is the minimum time between two log lines about one action of a stage.
 const failureLogInterval = 10 * time.Second
 
-// failed records an error in the stage's status and, at a limited rate, in the log.
+// failed records an error in the stage's status and, at a limited rate for each action, in the log.
+// action must be a constant.
 func (s *stage) failed(ctx context.Context, action string, err error) {
-	now := s.relay.now()
-	f := &failure{text: action + ": " + s.errorText(err), at: now, logged: now}
-	if previous := s.lastFailure.Load(); previous != nil && now.Sub(previous.logged) < failureLogInterval {
-		f.logged = previous.logged
-	} else {
+	f := &failure{text: action + ": " + s.errorText(err), at: s.relay.now()}
+	if last, ok := s.logged.Load(action); !ok || f.at.Sub(last.(time.Time)) >= failureLogInterval {
+		s.logged.Store(action, f.at)
 		s.log.WarnContext(ctx, "relay error", "error", f.text)
 	}
 	s.lastFailure.Store(f)

@@ -3,6 +3,7 @@ package relay
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"sync"
 	"time"
@@ -217,7 +218,7 @@ func (w *worker) process(ctx context.Context, j *job, m *storage.Claimed, probe 
 	if w.kind == KindDestination && s.Action == storage.ActionComplete {
 		w.log.ErrorContext(ctx, "claim lost after the message was sent; it will be sent again", "message_id", j.claim.MessageID)
 	} else {
-		w.failed(ctx, "message "+j.claim.MessageID, errClaimLost)
+		w.failed(ctx, "cannot record an outcome", fmt.Errorf("message %s: %w", j.claim.MessageID, errClaimLost))
 	}
 }
 
