@@ -65,6 +65,12 @@ func (s Secret) Value() string {
 	return s.value()
 }
 
+// TextOrSecret is an option that is either written in the configuration or named as a [Secret].
+type TextOrSecret struct {
+	Text   string
+	Secret Secret
+}
+
 // TLS configures the client side of a TLS connection. Its files are in PEM format.
 type TLS struct {
 	// CA names a file of certificates to trust instead of the system's root certificates.
@@ -148,6 +154,11 @@ func (p *parser) decode(node *yaml.Node, path string, v reflect.Value) error {
 		return nil
 	case *Secret:
 		return p.decodeSecret(node, path, target)
+	case *TextOrSecret:
+		if node.Kind == yaml.MappingNode {
+			return p.decodeSecret(node, path, &target.Secret)
+		}
+		v = reflect.ValueOf(&target.Text).Elem()
 	case *time.Duration:
 		var err error
 		if *target, err = duration.Parse(node.Value); err != nil || *target < 0 {

@@ -40,10 +40,20 @@ type target struct {
 	template *expr.Template
 	// constant is set if the template has no expression.
 	constant *url.URL
+	// secrets lists the parts of a URL that comes from a secret. Such a URL is not a template.
+	secrets []string
 }
 
-func parseTarget(s *relay.Section, text string) (t target, err error) {
-	if t.template, err = s.Template("url", text); err != nil {
+func parseTarget(s *relay.Section, option relay.TextOrSecret) (t target, err error) {
+	if text := option.Secret.Value(); text != "" {
+		if t.constant, err = parseURL(text); err != nil || strings.Contains(text, "{{") {
+			return t, s.Errorf("url", "the secret must be a URL such as https://example.com/hooks, without expressions, spaces, a user name or a fragment")
+		}
+		parts := strings.Split(t.constant.Path+t.constant.EscapedPath(), "/")
+		t.secrets = append(slices.DeleteFunc(parts, func(p string) bool { return len(p) < minURLSecret }), t.constant.Hostname())
+		return t, nil
+	}
+	if t.template, err = s.Template("url", option.Text); err != nil {
 		return t, err
 	}
 	prefix, constant := t.template.Prefix()

@@ -31,22 +31,27 @@ const (
 	maxResponseBytes = 64 << 10
 	// maxExcerpt is the maximum number of characters that an error quotes from a response.
 	maxExcerpt = 512
+	// minURLSecret is the length from which a part of a URL is redacted. Shorter values, such as "1",
+	// would match unrelated text.
+	minURLSecret = 8
 )
 
 type senderSpec struct {
-	URL           string         `yaml:"url"`
-	Sign          []relay.Secret `yaml:"sign"`
-	Auth          *authSpec      `yaml:"auth"`
-	DeadOn        []int          `yaml:"dead-on"`
-	TLS           *relay.TLS     `yaml:"tls"`
-	AllowNetworks []string       `yaml:"allow-networks"`
-	Proxy         string         `yaml:"proxy"`
-	QuoteResponse bool           `yaml:"quote-response"`
+	URL           relay.TextOrSecret `yaml:"url"`
+	Method        string             `yaml:"method"`
+	Sign          []relay.Secret     `yaml:"sign"`
+	Auth          *authSpec          `yaml:"auth"`
+	DeadOn        []int              `yaml:"dead-on"`
+	TLS           *relay.TLS         `yaml:"tls"`
+	AllowNetworks []string           `yaml:"allow-networks"`
+	Proxy         string             `yaml:"proxy"`
+	QuoteResponse bool               `yaml:"quote-response"`
 }
 
-// sender posts each message to a URL.
+// sender sends each message to a URL.
 type sender struct {
 	target target
+	method string
 	// transport is used without an http.Client, which would follow redirects and put the URL in errors.
 	transport *http.Transport
 	keys      []*standardwebhooks.Webhook
@@ -64,14 +69,18 @@ type sender struct {
 }
 
 func newSender(section *relay.Section) (relay.Sender, error) {
-	var spec senderSpec
+	spec := senderSpec{Method: http.MethodPost}
 	err := section.Decode(&spec)
 	if err != nil {
 		return nil, err
 	}
-	s := &sender{deadOn: spec.DeadOn, quoteResponse: spec.QuoteResponse, now: time.Now} //nolint:forbidigo // compared only with the peer's clock
+	s := &sender{method: spec.Method, deadOn: spec.DeadOn, quoteResponse: spec.QuoteResponse, now: time.Now} //nolint:forbidigo // compared only with the peer's clock
 	if s.target, err = parseTarget(section, spec.URL); err != nil {
 		return nil, err
+	}
+	// net/http would resend a GET by itself (OB4).
+	if !slices.Contains([]string{http.MethodPost, http.MethodPut, http.MethodPatch, http.MethodDelete}, s.method) {
+		return nil, section.Errorf("method", "is %q; use POST, PUT, PATCH or DELETE", s.method)
 	}
 	for i, status := range spec.DeadOn {
 		if status < 300 || status > 599 {
@@ -134,6 +143,9 @@ func (s *sender) Address(d *relay.Delivery) (string, error) {
 	if err != nil {
 		return "", err
 	}
+	if s.target.secrets != nil {
+		return "(secret)", nil
+	}
 	return u.Scheme + "://" + u.Host + u.EscapedPath(), nil
 }
 
@@ -171,7 +183,7 @@ func (s *sender) Send(ctx context.Context, d *relay.Delivery) error {
 func (s *sender) post(ctx context.Context, d *relay.Delivery, u *url.URL, credential string, tokens ...string) error {
 	var responded atomic.Bool
 	ctx = httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{GotFirstResponseByte: func() { responded.Store(true) }})
-	req, err := http.NewRequestWithContext(ctx, http.MethodPost, "", bytes.NewReader(d.Body))
+	req, err := http.NewRequestWithContext(ctx, s.method, "", bytes.NewReader(d.Body))
 	if err != nil {
 		return err
 	}
@@ -185,7 +197,7 @@ func (s *sender) post(ctx context.Context, d *relay.Delivery, u *url.URL, creden
 		if responded.Load() && !s.quoteResponse {
 			err = cmp.Or(ctx.Err(), errors.New("the response is incomplete or is not valid HTTP"))
 		}
-		return fmt.Errorf("POST to %s: %.*s", u.Host, maxExcerpt, s.redact(err.Error(), u, tokens))
+		return fmt.Errorf("%s to %s: %.*s", s.method, s.redact(u.Host, u, nil), maxExcerpt, s.redact(err.Error(), u, tokens))
 	}
 	defer func() { _ = resp.Body.Close() }()
 	// The status alone decides the result. Reading the body lets the transport reuse the connection.
@@ -267,13 +279,12 @@ func (s *sender) header(d *relay.Delivery, credential string) (http.Header, erro
 
 // redact removes the credentials and the query of a request from text that the peer wrote (RL6).
 func (s *sender) redact(text string, u *url.URL, tokens []string) string {
-	const minQuerySecret = 8 // shorter values, such as "1", would match unrelated text
-	secrets := slices.Concat(s.secrets, tokens)
+	secrets := slices.Concat(s.secrets, s.target.secrets, tokens)
 	query := []string{u.RawQuery}
 	for _, values := range u.Query() {
 		query = append(query, values...)
 	}
-	secrets = append(secrets, slices.DeleteFunc(query, func(v string) bool { return len(v) < minQuerySecret })...)
+	secrets = append(secrets, slices.DeleteFunc(query, func(v string) bool { return len(v) < minURLSecret })...)
 	// Replace longer secrets first, in case one contains another.
 	slices.SortFunc(secrets, func(a, b string) int { return cmp.Compare(len(b), len(a)) })
 	var pairs []string

@@ -103,7 +103,9 @@ func TestRL1InvalidOptionsNameTheirPath(t *testing.T) {
 	} {
 		check("destinations", fmt.Sprintf("url: %q", url), "url:")
 	}
+	check("destinations", "url: {env: TEXT}", "url:")
 	for options, want := range map[string]string{
+		"method: GET":                                         "method:",
 		"dead-on: [200]":                                      "dead-on[0]:",
 		"sign: [{env: OLD}, {env: TEXT}]":                     "sign[1]:",
 		"allow-networks: [intranet]":                          "allow-networks[0]:",
@@ -354,6 +356,42 @@ func TestRL6ErrorsHaveNoSecrets(t *testing.T) {
 	padding := strings.Repeat("x", maxExcerpt-4)
 	cut := serve(t, func(w http.ResponseWriter, _ *http.Request) { http.Error(w, padding+newSecret, http.StatusBadRequest) })
 	require.ErrorContains(t, senderFor(t, cut, loopback+quoted+", auth: {bearer: {env: NEW}}").Send(t.Context(), delivery()), padding+"(sec")
+}
+
+func TestRL6URLFromASecretIsUsedButNeverShown(t *testing.T) {
+	var s relay.Sender
+	p := Protocol()
+	p.NewSender = func(section *relay.Section) (_ relay.Sender, err error) {
+		s, err = newSender(section)
+		return s, err
+	}
+	peer := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		http.Error(w, r.URL.Path, http.StatusNotFound)
+	}))
+	defer peer.Close()
+	_, err := relay.Parse([]byte("destinations: {d: {http: {url: {env: URL}"+loopback+quoted+"}}}"), relay.ParseOptions{
+		Protocols: []relay.Protocol{p}, Getenv: func(string) string { return peer.URL + "/hooks/T0123456789" },
+	})
+	require.NoError(t, err)
+	defer s.Close()
+	require.EqualError(t, s.Send(t.Context(), delivery()), "HTTP 404 Not Found: /hooks/(secret)")
+	address, err := s.Address(delivery())
+	require.NoError(t, err)
+	require.Equal(t, "(secret)", address)
+	peer.Close()
+	require.NotContains(t, s.Send(t.Context(), delivery()).Error(), "127.0.0.1")
+}
+
+func TestMethodIsConfigurable(t *testing.T) {
+	requests := make(chan string, 1)
+	url := serve(t, func(_ http.ResponseWriter, r *http.Request) {
+		body, _ := io.ReadAll(r.Body)
+		requests <- r.Method + " " + string(body)
+	})
+	for option, want := range map[string]string{"": "POST", ", method: PUT": "PUT", ", method: PATCH": "PATCH", ", method: DELETE": "DELETE"} {
+		require.NoError(t, senderFor(t, url, loopback+option).Send(t.Context(), delivery()))
+		require.Equal(t, want+` {"n": 1}`, <-requests)
+	}
 }
 
 func TestOB8Templates(t *testing.T) {
