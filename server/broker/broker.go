@@ -64,6 +64,8 @@ type Caller struct {
 	// KeepsRejected lets the caller enqueue idempotency keys that start with [RejectedKey]. The relay
 	// sets it.
 	KeepsRejected bool
+	// UncountedClaims exempts Claim from Config.MaxWaiters. The caller must limit its calls itself.
+	UncountedClaims bool
 
 	action action // the operation in progress; set by env.begin
 	// onlyQueueID, if set, makes an enqueue fail instead of reaching a later queue with the same name (SC8).

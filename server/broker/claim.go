@@ -156,6 +156,7 @@ func (w *Worker) parseClaim(c *Caller, r *ClaimRequest, req *dispatch.Request) e
 	*req = dispatch.Request{
 		Name: r.Queue, LeaseFor: leaseFor("lease_ms", r.Lease), Max: max(1, r.MaxMessages),
 		WorkerID: r.WorkerID, ClaimID: claimID, MaxPayloadBytes: r.MaxBytes, Wait: min(r.Wait, w.cfg.MaxWait),
+		Uncounted: c.UncountedClaims,
 	}
 	return nil
 }

@@ -4,16 +4,19 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"path/filepath"
 	"strconv"
 	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/queuebox/queuebox/server/broker"
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/sqlite"
 	"github.com/queuebox/queuebox/storage/wireid"
 	"github.com/queuebox/queuebox/test/testutil/faults"
 )
@@ -369,5 +372,20 @@ func TestUnrelatedWarningsDoNotShareARateLimit(t *testing.T) {
 		require.Greater(t, len(r.bodies()), 2)
 		require.Equal(t, 1, strings.Count(r.logged(), "send failed: refused"))
 		require.Regexp(t, `message \S+: the claim was lost`, r.logged())
+	})
+}
+
+func TestIdleStagesDoNotUseUpTheWaiters(t *testing.T) {
+	require.NoError(t, errFakeNow)
+	synctest.Test(t, func(t *testing.T) {
+		store, err := sqlite.Open(t.Context(), sqlite.Config{Path: filepath.Join(t.TempDir(), "q.db"), ClockExpr: "fake_now()"})
+		require.NoError(t, err)
+		t.Cleanup(func() { require.NoError(t, store.Close()) })
+		r := startReplica(t, store, `destinations: {a: {mem: {}}, b: {mem: {}}, c: {mem: {}}}`, func(c *broker.Config) { c.MaxWaiters = 2 })
+		for _, queue := range []string{"a", "b", "c"} {
+			r.add(queue, withPayloads(queue)...)
+		}
+		require.Equal(t, []string{"a", "b", "c"}, r.bodies())
+		require.NotContains(t, r.logged(), "claim failed")
 	})
 }

@@ -327,10 +327,11 @@ func (w *worker) renew(ctx context.Context) error {
 }
 
 // caller returns the identity with which s calls the broker. Each source, router and destination
-// has its own FairnessKey, so a busy one cannot starve the others.
+// has its own FairnessKey, so a busy one cannot starve the others. Each has at most one
+// waiting claim, which is not counted, because idle stages could use up the relay's share of waiters.
 func (s *stage) caller() broker.Caller {
 	c := s.relay.caller
-	c.FairnessKey = s
+	c.FairnessKey, c.UncountedClaims = s, true
 	return c
 }
 

@@ -173,6 +173,8 @@ type Request struct {
 	MaxPayloadBytes int64
 	// Wait is the maximum wait for the first message. If it is zero, Claim returns after one scan.
 	Wait time.Duration
+	// Uncounted exempts the call from Config.MaxWaiters.
+	Uncounted bool
 }
 
 // Empty is the reason that a Result has no messages.
@@ -282,10 +284,12 @@ func (d *Dispatcher) Claim(ctx context.Context, req Request) (Result, error) {
 		return Result{Empty: DeadlineTooShort}, nil
 	}
 	wait := w.until.Sub(w.since)
-	if !d.take(ctx, d.slots) {
-		return Result{}, ErrTooManyWaiters
+	if !req.Uncounted {
+		if !d.take(ctx, d.slots) {
+			return Result{}, ErrTooManyWaiters
+		}
+		defer d.slots.Release(w.user.Owner(), 1)
 	}
-	defer d.slots.Release(w.user.Owner(), 1)
 	q, entered := d.enter(w, wait > 0) //nolint:contextcheck // the poller outlives the caller
 	if !entered {
 		return Result{Empty: Draining}, nil
