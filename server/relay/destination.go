@@ -3,16 +3,22 @@ package relay
 import (
 	"cmp"
 	"context"
+	"crypto/sha256"
 	"errors"
 	"fmt"
+	"slices"
 	"strconv"
+	"sync"
 	"time"
 
+	"github.com/hashicorp/golang-lru/v2/simplelru"
 	"github.com/prometheus/client_golang/prometheus"
 	"go.yaml.in/yaml/v3"
 
+	"github.com/queuebox/queuebox/internal/retry"
 	"github.com/queuebox/queuebox/server/broker"
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/wireid"
 )
 
 const (
@@ -21,6 +27,12 @@ const (
 	destinationAttempts = 80
 	// The delay that a destination requests with Retry-After is clamped to these bounds (OB5).
 	minRetryAfter, maxRetryAfter = time.Second, time.Hour
+	// throttledPerAttempt is how long a message may be throttled for each attempt that it uses (OB5).
+	throttledPerAttempt = time.Hour
+	// unroutableGrace is how long a peer must repeat an uncertain report of an unroutable address.
+	unroutableGrace = 5 * time.Second
+	// watchInterval is how often a destination updates its fault.
+	watchInterval = 3 * time.Second
 )
 
 type destinationSpec struct {
@@ -31,6 +43,7 @@ type destinationSpec struct {
 	Headers        map[string]string    `yaml:"headers"`
 	SendAttributes []string             `yaml:"send-attributes"`
 	Format         string               `yaml:"format"`
+	Unroutable     string               `yaml:"unroutable"`
 	Protocol       map[string]yaml.Node `yaml:",inline"`
 }
 
@@ -38,18 +51,19 @@ type destinationSpec struct {
 // metrics have the prefix queuebox_outbox.
 type destination struct {
 	stage
-	circuit
+	circuits
 
 	protocol       *Protocol
 	sender         Sender
-	concurrency    int
 	timeout        time.Duration
 	headers        map[string]string
 	sendAttributes []string
 	cloudEvents    bool
+	unroutable     string
 	transform      transform
 
 	outcomes map[storage.Outcome]prometheus.Counter
+	dropped  prometheus.Counter
 	duration prometheus.Observer
 }
 
@@ -69,6 +83,12 @@ func parseDestination(c *Config, s *Section) (*destination, error) {
 	}
 	if !d.cloudEvents && spec.Format != "" && spec.Format != "raw" {
 		return nil, s.Errorf("format", "is %q; use raw or cloudevents", spec.Format)
+	}
+	if d.unroutable = spec.Unroutable; !slices.Contains([]string{"", "retry", "drop", "dead-letter"}, d.unroutable) {
+		return nil, s.Errorf("unroutable", "is %q; use retry, drop or dead-letter", d.unroutable)
+	}
+	if d.lanes, err = simplelru.NewLRU[[sha256.Size]byte, *circuit](maxLanes, nil); err != nil {
+		return nil, err
 	}
 	if err := d.checkHeaders(s); err != nil {
 		return nil, err
@@ -92,69 +112,121 @@ func (d *destination) initMetrics() {
 	m := d.relay.metrics
 	d.now = d.relay.now
 	d.outcomes, d.duration = byOutcome(m.outboxMessages, d.name, "sent"), m.publishDuration.WithLabelValues(d.name)
+	d.dropped = m.outboxMessages.WithLabelValues(d.name, "dropped")
 	m.reclaimed.WithLabelValues(d.name)
 }
 
 func (d *destination) run(p phases) {
 	defer d.sender.Close()
+	var watcher sync.WaitGroup
+	defer watcher.Wait()
+	watcher.Go(func() {
+		defer d.clear(broker.CauseDestinationFailing)
+		for retry.Sleep(p.intake, watchInterval) == nil {
+			d.reportFailures(p.intake)
+		}
+	})
 	runWorker(&d.stage, p, d, d.concurrency, d.relay.Broker.ClaimsLost("outbox"))
 }
 
 func (d *destination) describe(s *StageStatus) {
-	s.Protocol, s.Counts = d.protocol.Name, d.relay.metrics.counts(d.relay.metrics.outboxMessages, d.name, outcomeLabels("sent"))
+	s.Protocol, s.Counts = d.protocol.Name, d.relay.metrics.counts(d.relay.metrics.outboxMessages, d.name, append(outcomeLabels("sent"), "dropped"))
 	s.CircuitOpen, s.Wait = d.state()
 }
 
-func (d *destination) settled(outcome storage.Outcome) { d.outcomes[outcome].Inc() }
+func (d *destination) settled(s *broker.Settlement, outcome storage.Outcome) {
+	if s.Result != nil { // only a dropped message has a result
+		d.dropped.Inc()
+	} else {
+		d.outcomes[outcome].Inc()
+	}
+}
 
-func (d *destination) handle(ctx context.Context, m *storage.Claimed, probe bool) broker.Settlement {
+func (d *destination) handle(ctx context.Context, m *storage.Claimed) broker.Settlement {
 	if m.Reclaimed {
 		d.relay.metrics.reclaimed.WithLabelValues(d.name).Inc()
-	}
-	release := broker.Settlement{Action: storage.ActionRelease}
-	if open, wait := d.state(); !probe && (open || wait > 0) || ctx.Err() != nil {
-		// Release the message unsent. While the worker was waiting in Claim, the circuit breaker
-		// opened, the peer sent Retry-After, or ctx was cancelled.
-		return release
-	}
-	if probe && d.skip(m.Message.Ref) {
-		release.Delay = minProbeDelay
-		return release
 	}
 	delivery, err := d.prepare(&m.Message, d.countTransformFailure)
 	if err != nil {
 		return d.deadLetter(err.DeadCode, err)
 	}
+	address := d.sender.AddressKey(delivery)
+	t := d.turnFor(&m.Message, address)
+	if ok, delay := d.enter(ctx, t); !ok {
+		return broker.Settlement{Action: storage.ActionRelease, Delay: delay}
+	}
+	defer d.leave(t)
 	failure := d.send(ctx, delivery)
-	defer d.reportOutage()
+	unroutableFor := d.unroutableFor(t, failure != nil && failure.Unroutable)
 	if failure == nil {
-		d.record(false, probe, 0)
+		d.record(t, result{})
 		return broker.Settlement{Action: storage.ActionComplete}
 	}
 	if ctx.Err() != nil { // the worker interrupted the send, so the peer is not at fault
 		return broker.Settlement{Action: storage.ActionRetry, Error: context.Cause(ctx).Error()}
 	}
 	d.failed(ctx, "send failed", failure)
-	if failure.DeadCode != "" && delivery.StatusCode == 0 {
+	// A fixed address that leads nowhere fails every message, so waiting for its repair blocks nothing.
+	policy := cmp.Or(d.unroutable, map[bool]string{true: "retry", false: "dead-letter"}[address == ""])
+	var s broker.Settlement
+	switch {
+	case failure.DeadCode != "" && delivery.StatusCode == 0:
 		// Without a response status, the sender may have rejected the message without contacting the
-		// peer. The failure then says nothing about the peer's health, so do not report it to the
-		// circuit breaker.
+		// peer. The failure then says nothing about the peer's health.
 		return d.deadLetter(failure.DeadCode, failure)
-	}
-	var retryAfter time.Duration
-	if failure.RetryAfter > 0 {
-		retryAfter = min(max(failure.RetryAfter, minRetryAfter), maxRetryAfter)
-	}
-	switch redundant := d.record(failure.Outage, probe, retryAfter); {
 	case failure.DeadCode != "":
-		return d.deadLetter(failure.DeadCode, failure)
-	case failure.Gone && d.pause(ctx):
-		return release
-	case redundant:
-		release.Delay = retryAfter
-		return release
+		s = d.deadLetter(failure.DeadCode, failure)
+	case failure.Gone && t.lane == &d.all && d.unroutable == "" && d.pause(ctx):
+		s.Action = storage.ActionRelease
+	case !failure.Unroutable, policy == "retry", failure.Uncertain && unroutableFor < unroutableGrace:
+		return d.retry(t, failure)
+	case policy == "drop":
+		s = broker.Settlement{Action: storage.ActionComplete, Result: []byte(`{"dropped":"unroutable"}`)}
+	default:
+		s = d.deadLetter(CodeUnroutable, failure)
 	}
-	return broker.Settlement{Action: storage.ActionRetry, Error: d.errorText(failure), Delay: retryAfter}
+	d.record(t, result{})
+	return s
+}
+
+// retry records a failure that leaves the message in the queue, and decides whether the attempt counts.
+func (d *destination) retry(t *turn, failure *SendError) broker.Settlement {
+	r := result{failure: d.errorText(failure), outage: failure.Outage}
+	if failure.RetryAfter > 0 {
+		r.retryAfter = min(max(failure.RetryAfter, minRetryAfter), maxRetryAfter)
+	}
+	// Throttling counts rarely, and then with the queue's backoff, so it cannot shorten a message's
+	// life. It does count, so that a message that is always throttled ends as a dead letter.
+	excused := r.retryAfter > 0 && t.ClaimTime.Sub(t.CreateTime)/throttledPerAttempt < time.Duration(t.Attempt)
+	if d.record(t, r) || excused {
+		return broker.Settlement{Action: storage.ActionRelease, Delay: r.retryAfter}
+	}
+	return broker.Settlement{Action: storage.ActionRetry, Error: r.failure}
+}
+
+// reportFailures raises or clears the destination's fault.
+func (d *destination) reportFailures(ctx context.Context) {
+	found, streaks := d.failing()
+	for i, s := range streaks {
+		// Another replica may have delivered the message, and then this one has nothing left to try.
+		m, err := d.relay.Broker.GetMessage(ctx, d.caller(), d.queue, wireid.Message(s.message), false)
+		ended := !m.FinishTime.IsZero() || reasonOf(err) == broker.ReasonMessageNotFound
+		if m.State == storage.StateCompleted || ended && d.now().Sub(s.last) > broker.FaultGrace {
+			d.forget(found[i], s)
+			continue
+		}
+		what := "Deliveries to %q are failing."
+		if found[i] != &d.all {
+			what = "Deliveries to %q are failing for " + strconv.Itoa(len(found)-i) + " of its addresses or groups."
+		}
+		// The error can contain a response body, so quote it and limit its length.
+		d.raise(broker.Fault{
+			Cause:       broker.CauseDestinationFailing,
+			Description: fmt.Sprintf(what+" Last error, for message %s: %.200q.", d.name, wireid.Message(s.message), s.text),
+		})
+		return
+	}
+	d.clear(broker.CauseDestinationFailing)
 }
 
 // send makes one attempt within the timeout. It returns nil if the peer acknowledged the message.

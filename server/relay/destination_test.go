@@ -237,9 +237,9 @@ func TestOB5RL6FailuresSelectTheAction(t *testing.T) {
 	}{
 		"retry":             {failure: SendError{}, status: "retried"},
 		"dead":              {failure: SendError{DeadCode: "http_422"}, status: "dead"},
-		"gone":              {failure: SendError{Gone: true}, status: "released", paused: true},
-		"short Retry-After": {failure: SendError{RetryAfter: 1}, status: "retried", hold: time.Second},
-		"long Retry-After":  {failure: SendError{RetryAfter: 48 * time.Hour}, status: "retried", hold: time.Hour},
+		"gone":              {failure: SendError{Unroutable: true, Gone: true}, status: "released", paused: true},
+		"short Retry-After": {failure: SendError{RetryAfter: 1}, status: "released", hold: time.Second},
+		"long Retry-After":  {failure: SendError{RetryAfter: 48 * time.Hour}, status: "released", hold: time.Hour},
 	} {
 		t.Run(name, func(t *testing.T) {
 			withRelay(t, `destinations: {out: {mem: {token: {env: SECRET}}}}`, func(t *testing.T, r *replica) {
@@ -267,8 +267,10 @@ func TestOB5RL6FailuresSelectTheAction(t *testing.T) {
 					require.Len(t, r.bodies(), 1)
 					return
 				}
-				require.Contains(t, m.LastError, "refused token (secret)")
-				if tt.hold > 0 {
+				if tt.hold == 0 {
+					require.Contains(t, m.LastError, "refused token (secret)")
+				} else {
+					require.Zero(t, m.Attempt)
 					require.Equal(t, tt.hold, m.ReadyTime.Sub(m.CreateTime).Truncate(time.Second))
 					advance(tt.hold - 300*time.Millisecond)
 					require.Len(t, r.bodies(), 1)
@@ -293,7 +295,8 @@ func TestOB6OutageUsesFewAttempts(t *testing.T) {
 		r.add("out", make([]broker.NewMessage, 10_000)...)
 		advance(time.Minute)
 		require.Less(t, len(r.bodies()), 50)
-		require.Equal(t, 5+5, r.metric("outbox_messages_total", "out", "retried"), "probes follow after 1, 2, 4, 8 and 16 seconds")
+		require.InDelta(t, 5+5+20, r.metric("outbox_messages_total", "out", "retried"), 1, "probes follow after 1, 2, 4, 8 and 16 seconds, and early ones every 3")
+		require.Less(t, r.metric("outbox_messages_total", "out", "released"), 4500, "most of the backlog stays in place")
 		require.Equal(t, 1, r.metric("outbox_circuit_open", "out"))
 		require.InDelta(t, 60, r.metric("outbox_oldest_pending_age_seconds", "out"), 10)
 

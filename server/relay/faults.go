@@ -2,7 +2,6 @@ package relay
 
 import (
 	"cmp"
-	"fmt"
 	"slices"
 
 	"github.com/queuebox/queuebox/server/broker"
@@ -47,15 +46,4 @@ func (r *Relay) dropFaults(c *Config) {
 		s.replaced = true
 		s.faultMu.Unlock()
 	}
-}
-
-// reportOutage keeps a fault raised while the destination's circuit is open.
-func (d *destination) reportOutage() {
-	f := d.lastFailure.Load()
-	if open, _ := d.state(); !open || f == nil {
-		d.clear(broker.CauseDestinationFailing)
-		return
-	}
-	// The error can contain a response body, so quote it and limit its length.
-	d.raise(broker.Fault{Cause: broker.CauseDestinationFailing, Description: fmt.Sprintf("Deliveries to %q are suspended. Last error: %.200q.", d.name, f.text)})
 }

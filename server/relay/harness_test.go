@@ -97,6 +97,8 @@ func (p *memPeer) parse(text string) (*Config, error) {
 
 func (e memEndpoint) Address(d *Delivery) (string, error) { return e.address.Render(d.Input, nil) }
 
+func (e memEndpoint) AddressKey(d *Delivery) string { return e.address.Key(d.Input) }
+
 func (p *memPeer) Send(ctx context.Context, d *Delivery) error {
 	p.mu.Lock()
 	p.sent = append(p.sent, d)

@@ -31,6 +31,9 @@ type Sender interface {
 	// Address describes where Send would deliver d, such as a URL or a topic. It MUST NOT use the
 	// network or reveal a secret.
 	Address(d *Delivery) (string, error)
+	// AddressKey distinguishes the addresses that a template produces, so that one can fail without
+	// delaying the others. It returns "" for a fixed address. The relay never shows the result.
+	AddressKey(d *Delivery) string
 	// Send MUST return nil only after the peer has acknowledged the message, and MUST return
 	// promptly when ctx ends. A [*SendError] selects what happens to the message. Any other error
 	// is treated as an outage of the peer.
@@ -70,13 +73,17 @@ type SendError struct {
 	// DeadCode, if set, dead-letters the message with this reason code.
 	DeadCode string
 	// Outage reports that the peer is unreachable or overloaded. Several consecutive outages open
-	// the destination's circuit breaker, which suspends normal sending.
+	// a circuit breaker, which suspends normal sending.
 	Outage bool
-	// RetryAfter, if positive, postpones the retry. During that time, this replica also claims no
-	// other message for the destination.
+	// RetryAfter, if positive, postpones the retry. During that time, this replica also sends no
+	// other message with the same address and group.
 	RetryAfter time.Duration
-	// Gone reports that the peer no longer exists. The relay pauses the queue and releases the
-	// message, so that the attempt does not count toward the message's attempt limit.
+	// Unroutable reports that the address leads nowhere, so the destination's option of that name
+	// applies. With Uncertain, it applies only if the failure lasts a few seconds, because a peer that
+	// is starting can give the same answer.
+	Unroutable, Uncertain bool
+	// Gone reports that an unroutable address no longer exists. If all messages share the address, the
+	// relay by default pauses the queue, and the attempt does not count.
 	Gone bool
 }
 
@@ -97,6 +104,8 @@ const (
 	// CodeTooLarge means that an outgoing message exceeds a size limit of the peer, or that an
 	// incoming event exceeds a size limit of QueueBox.
 	CodeTooLarge = "too_large"
+	// CodeUnroutable means that the address of an outgoing message leads nowhere.
+	CodeUnroutable = "unroutable"
 	// CodeNoRoute means that no route of a router matches the message.
 	CodeNoRoute = "no_route"
 	// CodeInvalidMessage means that the peer will never accept an outgoing message. It is also used

@@ -155,11 +155,11 @@ func (r *router) describe(s *StageStatus) {
 	s.Targets, s.Counts = r.targets(), r.relay.metrics.counts(r.relay.metrics.routerMessages, r.name, outcomeLabels("routed"))
 }
 
-func (r *router) ready(context.Context) bool { return false }
+func (r *router) ready(context.Context) {}
 
-func (r *router) settled(outcome storage.Outcome) { r.outcomes[outcome].Inc() }
+func (r *router) settled(_ *broker.Settlement, outcome storage.Outcome) { r.outcomes[outcome].Inc() }
 
-func (r *router) handle(ctx context.Context, m *storage.Claimed, _ bool) broker.Settlement {
+func (r *router) handle(ctx context.Context, m *storage.Claimed) broker.Settlement {
 	copies, code, err := r.route(&m.Message, r.countTransformFailure)
 	if err != nil {
 		r.failed(ctx, "routing failed", err)

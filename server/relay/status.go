@@ -35,7 +35,7 @@ type StageStatus struct {
 	// Counts holds the number of messages by status since this replica started.
 	Counts []Count
 	// CircuitOpen reports that a destination's circuit breaker is open. The destination then sends
-	// only one trial message at a time. Wait is the time until the next trial or the end of a
+	// only trial messages. Wait is the time until the next trial or the end of a
 	// Retry-After period, whichever is later.
 	CircuitOpen bool
 	Wait        time.Duration

@@ -32,14 +32,13 @@ var (
 // handler holds the logic that is specific to a router or a destination. The logic that they share,
 // which claims messages, renews leases and records outcomes, is in [worker].
 type handler interface {
-	// ready blocks until the worker may claim. If probe is true, the worker claims one message and
-	// waits for its outcome before it calls ready again.
-	ready(ctx context.Context) (probe bool)
+	// ready blocks until the worker may claim.
+	ready(ctx context.Context)
 	// handle processes a message and returns what the broker should do with it, such as complete or
 	// retry it. handle must return when ctx ends.
-	handle(ctx context.Context, m *storage.Claimed, probe bool) broker.Settlement
+	handle(ctx context.Context, m *storage.Claimed) broker.Settlement
 	// settled is called after the broker has recorded the outcome of a message.
-	settled(outcome storage.Outcome)
+	settled(s *broker.Settlement, outcome storage.Outcome)
 }
 
 // worker consumes the queue of a router or destination. It claims messages, runs the handler,
@@ -108,7 +107,7 @@ func runWorker(s *stage, p phases, h handler, concurrency int, lostClaims promet
 func (w *worker) free() int { return w.concurrency - int(w.lineage.busy.Load()) }
 
 // claim waits until the worker can run another job, claims messages and starts a job for each. It
-// asks for enough messages to reach w.concurrency, or for one if w.handler.ready requests a probe.
+// asks for enough messages to reach w.concurrency.
 func (w *worker) claim(ctx context.Context) error {
 	for w.free() <= 0 {
 		select {
@@ -117,13 +116,9 @@ func (w *worker) claim(ctx context.Context) error {
 			return nil
 		}
 	}
-	probe := w.handler.ready(ctx)
-	free := w.free()
-	if probe {
-		free = 1
-	}
+	w.handler.ready(ctx)
 	res, err := w.relay.Broker.Claim(ctx, w.caller(), broker.ClaimRequest{
-		Queue: w.queue, MaxMessages: free, Wait: claimWait, WorkerID: broker.RelayWorkerPrefix + string(w.kind) + "/" + w.name,
+		Queue: w.queue, MaxMessages: w.free(), Wait: claimWait, WorkerID: broker.RelayWorkerPrefix + string(w.kind) + "/" + w.name,
 	})
 	switch {
 	case err != nil:
@@ -142,20 +137,14 @@ func (w *worker) claim(ctx context.Context) error {
 			w.interval = third
 			w.ticker.Reset(third)
 		}
-		j := w.start(m, m.Message.LeaseEnd.Sub(now), probe) //nolint:contextcheck // a job outlives the intake phase
-		if probe {
-			select {
-			case <-j.done:
-			case <-ctx.Done():
-			}
-		}
+		w.start(m, m.Message.LeaseEnd.Sub(now)) //nolint:contextcheck // a job outlives the intake phase
 	}
 	return nil
 }
 
 // start runs a job in its own goroutine. remaining is a lower bound on the time until the message's
 // lease expires.
-func (w *worker) start(m *storage.Claimed, remaining time.Duration, probe bool) *job {
+func (w *worker) start(m *storage.Claimed, remaining time.Duration) {
 	w.lineage.busy.Add(1)
 	ctx, cancel := context.WithCancelCause(w.work)
 	j := &job{claim: broker.RefOf(*m), cancel: cancel, done: make(chan struct{})}
@@ -170,7 +159,7 @@ func (w *worker) start(m *storage.Claimed, remaining time.Duration, probe bool) 
 			w.lose(previous)
 			<-previous.done
 		}
-		w.process(ctx, j, m, probe)
+		w.process(ctx, j, m)
 		j.expiry.Stop()
 		cancel(nil)
 		w.mu.Lock()
@@ -185,7 +174,6 @@ func (w *worker) start(m *storage.Claimed, remaining time.Duration, probe bool) 
 		default:
 		}
 	})
-	return j
 }
 
 // lose interrupts a job whose claim has ended. The worker will not begin to report the job's
@@ -206,8 +194,8 @@ func (w *worker) beginSettlement(j *job) bool {
 	return !j.lost
 }
 
-func (w *worker) process(ctx context.Context, j *job, m *storage.Claimed, probe bool) {
-	s := w.handle(ctx, m, probe)
+func (w *worker) process(ctx context.Context, j *job, m *storage.Claimed) {
+	s := w.handle(ctx, m)
 	if s.Action == storage.ActionRetry && w.work.Err() != nil {
 		s = broker.Settlement{Action: storage.ActionRelease} // the shutdown interrupted the handler
 	}
@@ -223,7 +211,7 @@ func (w *worker) process(ctx context.Context, j *job, m *storage.Claimed, probe 
 }
 
 // handle calls the handler and turns a panic into a retry.
-func (w *worker) handle(ctx context.Context, m *storage.Claimed, probe bool) (s broker.Settlement) {
+func (w *worker) handle(ctx context.Context, m *storage.Claimed) (s broker.Settlement) {
 	defer func() {
 		if p := recover(); p != nil {
 			err := w.relay.Broker.Recovered(p)
@@ -231,7 +219,7 @@ func (w *worker) handle(ctx context.Context, m *storage.Claimed, probe bool) (s 
 			s = broker.Settlement{Action: storage.ActionRetry, Error: "internal error in the relay; see the server's log"}
 		}
 	}()
-	return w.handler.handle(ctx, m, probe)
+	return w.handler.handle(ctx, m)
 }
 
 // settleJob reports the outcome s of a job to the broker and returns whether the broker recorded an
@@ -250,7 +238,7 @@ func (w *worker) settleJob(j *job, s broker.Settlement) bool {
 		})
 		switch reason := reasonOf(err); {
 		case err == nil:
-			w.handler.settled(res.Outcome)
+			w.handler.settled(&s, res.Outcome)
 			return true
 		case reason == broker.ReasonClaimLost, reason == broker.ReasonClaimSettled, reason == broker.ReasonMessageNotFound:
 			return false

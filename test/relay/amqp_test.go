@@ -123,8 +123,8 @@ func TestOB10FailuresDoNotAffectConcurrentSends(t *testing.T) {
 	for i := range rounds {
 		name := uniqueName()
 		send(deliveryTo(f.topic(), strconv.Itoa(i)), "sent", "")
-		send(deliveryTo("amq.direct "+name, ""), "retry", `}}": the broker returned the message (NO_ROUTE)`)
-		send(deliveryTo(name+" key", ""), "retry", `NOT_FOUND - no exchange"`)
+		send(deliveryTo("amq.direct "+name, ""), "unroutable", `}}": the broker returned the message (NO_ROUTE)`)
+		send(deliveryTo(name+" key", ""), "unroutable", `NOT_FOUND - no exchange"`)
 		send(deliveryTo(full.topic(), ""), "retry", "refused")
 	}
 	wg.Wait()
@@ -135,6 +135,23 @@ func TestOB10FailuresDoNotAffectConcurrentSends(t *testing.T) {
 	wg.Wait()
 	assert.Equal(t, 2*rounds, f.state(t).Messages)
 	assert.Equal(t, 1, p.Accepted(), "no failure closed the connection")
+}
+
+func TestOB14AMQPUnboundRoutingKeyDoesNotBlockItsOrderingKey(t *testing.T) {
+	t.Parallel()
+	f := newAMQPFixture(t, nil)
+	password := filepath.Join(t.TempDir(), "password")
+	require.NoError(t, os.WriteFile(password, []byte(dbserver.BrokerPassword), 0o600))
+	r := startReplica(t, e2e.SQLite(t).URL, fmt.Sprintf(
+		`destinations: {out: {amqp: {url: "amqp://%s", username: %s, password: {file: %q}, exchange: amq.direct, routing-key: "{{ topic }}"}}}`,
+		f.broker.Addr(), dbserver.BrokerUser, password))
+	for _, topic := range []string{uniqueName(), f.queue} {
+		r.enqueue(t, &queueboxv1.EnqueueRequest{Queue: "out", OrderingKey: "k", Attributes: map[string]string{"topic": topic}})
+	}
+	r.await(t, 1, outboxMetric, `status="sent"`)
+	dead := r.messages(t, "out", queueboxv1.MessageState_MESSAGE_STATE_DEAD)
+	require.Len(t, dead, 1)
+	require.Equal(t, relay.CodeUnroutable, dead[0].GetReasonCode())
 }
 
 func TestOB10SendEndsWithItsContextWhileTheBrokerIsSilent(t *testing.T) {

@@ -160,6 +160,19 @@ func TestOB6KafkaMissingTopicIsNotAnOutage(t *testing.T) {
 	r.await(t, 8, "queuebox_outbox_messages_total", `status="sent"`)
 }
 
+func TestOB14KafkaMissingTopicFromATemplateDoesNotBlockItsOrderingKey(t *testing.T) {
+	t.Parallel()
+	k := newTopicFixture(t, 1)
+	r := startReplica(t, e2e.SQLite(t).URL, k.destination("", "{{ topic }}"))
+	for _, topic := range []string{uniqueName(), k.name} {
+		r.enqueue(t, &queueboxv1.EnqueueRequest{Queue: "out", OrderingKey: "k", Attributes: map[string]string{"topic": topic}})
+	}
+	r.await(t, 1, outboxMetric, `status="sent"`)
+	dead := r.messages(t, "out", queueboxv1.MessageState_MESSAGE_STATE_DEAD)
+	require.Len(t, dead, 1)
+	require.Equal(t, "unroutable", dead[0].GetReasonCode())
+}
+
 // A recreated topic has a new id, and its offsets start again.
 func TestIN5KafkaTopicIsRecreated(t *testing.T) {
 	t.Parallel()

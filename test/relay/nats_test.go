@@ -120,7 +120,7 @@ authorization: {users: [{user: a, permissions: {publish: {deny: "denied.>"}}}], 
 	for i := range rounds {
 		send(deliveryTo(f.name, strconv.Itoa(i)), "sent", "")
 		send(deliveryTo(f.name, strings.Repeat("x", 4097)), relay.CodeTooLarge, "exceeds maximum")
-		send(deliveryTo("unknown", ""), "retry", "create a stream")
+		send(deliveryTo("unknown", ""), "unroutable", "create a stream")
 		send(deliveryTo("denied."+strconv.Itoa(i), ""), "retry", `subject "{{ topic }}": nats: permissions violation`)
 	}
 	wg.Wait()
@@ -130,6 +130,24 @@ authorization: {users: [{user: a, permissions: {publish: {deny: "denied.>"}}}], 
 	core := natsTopicSender(t, f.broker.Addr(), "core: true")
 	core.expect(t, deliveryTo("denied.core", ""), "retry", `subject "{{ topic }}": nats: permissions violation`)
 	core.expect(t, deliveryTo("allowed", ""), "sent", "")
+}
+
+func TestOB14NATSUserWhoMayNotListStreamsStillFindsASubjectUnroutable(t *testing.T) {
+	t.Parallel()
+	b := dbserver.StartNATSWith(t, `no_auth_user: a
+authorization: {users: [{user: a, permissions: {publish: {deny: "$JS.API.STREAM.NAMES"}}}], timeout: 30}`)
+	natsTopicSender(t, b.Addr(), "").expect(t, deliveryTo("unknown", ""), "unroutable", "create a stream")
+}
+
+// The mapping keeps the stream from answering, as if it had no leader.
+func TestOB14NATSStreamThatExistsIsNeverUnroutable(t *testing.T) {
+	t.Parallel()
+	f := newNATSFixture(t, dbserver.StartNATSWith(t, `no_auth_user: a
+mappings: {"moved.*": "nowhere.{{wildcard(1)}}"}
+authorization: {users: [{user: a}], timeout: 30}`))
+	_, err := f.js.CreateStream(t.Context(), jetstream.StreamConfig{Name: "moved", Subjects: []string{"moved.*"}})
+	require.NoError(t, err)
+	natsTopicSender(t, f.broker.Addr(), "").expect(t, deliveryTo("moved.a", ""), "outage", "the stream is unavailable")
 }
 
 func TestOB11CoreNATSNeedsNoStreamOrSubscriber(t *testing.T) {

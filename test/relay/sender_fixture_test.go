@@ -47,7 +47,7 @@ func deliveryTo(topic, body string) *relay.Delivery {
 	return &relay.Delivery{ID: uniqueName(), Body: []byte(body), Headers: map[string]string{}, Input: &expr.Input{Topic: topic}}
 }
 
-// outcome sends d and returns "sent", "retry", "outage" or a dead letter's code, and the error's text.
+// outcome sends d and returns "sent", "retry", "outage", "unroutable" or a dead letter's code, and the error's text.
 func (s directSender) outcome(ctx context.Context, d *relay.Delivery) (outcome, text string) {
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
@@ -57,6 +57,8 @@ func (s directSender) outcome(ctx context.Context, d *relay.Delivery) (outcome, 
 		return "sent", ""
 	case !classified || failure.Outage:
 		return "outage", err.Error()
+	case failure.Unroutable:
+		return "unroutable", err.Error()
 	default:
 		return cmp.Or(failure.DeadCode, "retry"), err.Error()
 	}

@@ -103,6 +103,10 @@ func (s *sender) Address(d *relay.Delivery) (string, error) {
 	return fmt.Sprintf("exchange %q, routing key %q", r.exchange, r.key), err
 }
 
+func (s *sender) AddressKey(d *relay.Delivery) string {
+	return strings.Trim(s.exchange.Key(d.Input)+"\x00"+s.routingKey.Key(d.Input), "\x00")
+}
+
 // publishing converts d to an AMQP message. It also returns an upper bound on the size of the
 // message's header frame. The caller must check that size against the connection's limit, because
 // the AMQP library does not, and an oversized frame breaks the connection.
@@ -263,7 +267,7 @@ func (ch *channel) publish(ctx context.Context, r route, p *amqp091.Publishing) 
 	select {
 	case returned, ok := <-ch.returned:
 		if ok {
-			return true, &relay.SendError{Err: fmt.Errorf("%v: the broker returned the message (%s); bind a queue to the exchange", r, returned.ReplyText)}
+			return true, &relay.SendError{Err: fmt.Errorf("%v: the broker returned the message (%s); bind a queue to the exchange", r, returned.ReplyText), Unroutable: true}
 		}
 	default:
 	}
@@ -282,7 +286,7 @@ func classify(r route, closed *amqp091.Error) error {
 	case err.Code == amqp091.PreconditionFailed && strings.Contains(err.Reason, "message size"):
 		return deadLetter(relay.CodeTooLarge, "%v: %w", r, err)
 	case err.Server && err.Recover: // only the channel was closed, so the broker is available
-		return &relay.SendError{Err: fmt.Errorf("%v: %w", r, err)}
+		return &relay.SendError{Err: fmt.Errorf("%v: %w", r, err), Unroutable: err.Code == amqp091.NotFound}
 	default:
 		return err
 	}

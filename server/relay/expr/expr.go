@@ -288,6 +288,15 @@ func (t *Template) String() string { return t.source }
 // Prefix returns the text before the first expression, and whether that is the whole template.
 func (t *Template) Prefix() (text string, constant bool) { return t.literals[0], len(t.exprs) == 0 }
 
+// Key returns the rendered text, or "" if the template has no expression or cannot be evaluated.
+func (t *Template) Key(in *Input) string {
+	if len(t.exprs) == 0 {
+		return ""
+	}
+	text, _ := t.Render(in, nil)
+	return text
+}
+
 // Render evaluates the template. If escape is not nil, Render passes the result of each expression
 // through escape before inserting it, and fails if escape returns an error.
 func (t *Template) Render(in *Input, escape func(string) (string, error)) (string, error) {

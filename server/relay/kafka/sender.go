@@ -84,6 +84,8 @@ func (s *sender) Address(d *relay.Delivery) (string, error) {
 	return topic, nil
 }
 
+func (s *sender) AddressKey(d *relay.Delivery) string { return s.topic.Key(d.Input) }
+
 func (s *sender) Send(ctx context.Context, d *relay.Delivery) error {
 	topic, err := s.Address(d)
 	if err != nil {
@@ -99,7 +101,10 @@ func (s *sender) Send(ctx context.Context, d *relay.Delivery) error {
 		err = refusal // without the broker's own message, which can quote the record (A12)
 	}
 	err = fmt.Errorf("produce to topic %s: %w", s.topic, err)
-	if code := deadCode(err); code != "" || isAny(err, kerr.UnknownTopicOrPartition, kerr.UnknownTopicID, kerr.TopicAuthorizationFailed) {
+	if errors.Is(err, kerr.UnknownTopicOrPartition) { // also the answer of a broker that has not learned of the topic yet
+		return &relay.SendError{Err: err, Unroutable: true, Uncertain: true}
+	}
+	if code := deadCode(err); code != "" || isAny(err, kerr.UnknownTopicID, kerr.TopicAuthorizationFailed) {
 		return &relay.SendError{Err: err, DeadCode: code} // the cluster is available for other messages
 	}
 	return err

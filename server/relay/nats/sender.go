@@ -92,6 +92,8 @@ func (s *sender) Address(d *relay.Delivery) (string, error) {
 	return subject, nil
 }
 
+func (s *sender) AddressKey(d *relay.Delivery) string { return s.subject.Key(d.Input) }
+
 func (s *sender) Send(ctx context.Context, d *relay.Delivery) error {
 	subject, err := s.Address(d)
 	if err != nil {
@@ -116,7 +118,14 @@ func (s *sender) Send(ctx context.Context, d *relay.Delivery) error {
 		if s.Core {
 			return classify(s.Subject, c.publishCore(ctx, m))
 		}
-		return classify(s.Subject, c.publish(ctx, m))
+		err := c.watched(ctx, m, func(ctx context.Context) error {
+			_, err := c.js.PublishMsg(ctx, m)
+			return err
+		})
+		if errors.Is(err, jetstream.ErrNoStreamResponse) {
+			return c.explainSilence(ctx, subject, fmt.Errorf("subject %q: %w", s.Subject, err))
+		}
+		return classify(s.Subject, err)
 	})
 }
 
@@ -141,8 +150,6 @@ func classify(subject string, err error) error {
 		return &relay.SendError{Err: err, DeadCode: relay.CodeTooLarge}
 	case errors.Is(err, nats.ErrBadHeaderMsg):
 		return &relay.SendError{Err: err, DeadCode: relay.CodeInvalidHeader}
-	case errors.Is(err, jetstream.ErrNoStreamResponse):
-		return &relay.SendError{Err: fmt.Errorf("%w; create a stream that has this subject", err)}
 	case refused, errors.Is(err, jetstream.ErrInvalidJSAck), errors.Is(err, nats.ErrPermissionViolation):
 		return &relay.SendError{Err: err}
 	default:
@@ -187,12 +194,27 @@ func (c *connection) IsClosed() bool { return c.closed.Load() }
 
 func (c *connection) Ping() error { return c.Flush() }
 
-func (c *connection) publish(ctx context.Context, m *nats.Msg) error {
+// explainSilence classifies err, which says that no stream answered a publish to subject. A stream
+// that is starting or electing a leader does not answer either, so it asks whether one exists.
+func (c *connection) explainSilence(ctx context.Context, subject string, err error) error {
+	lookup := c.watched(ctx, &nats.Msg{Subject: jetstream.DefaultAPIPrefix + "STREAM.NAMES"}, func(ctx context.Context) error {
+		_, err := c.js.StreamNameBySubject(ctx, subject)
+		return err
+	})
+	if errors.Is(lookup, jetstream.ErrStreamNotFound) || errors.Is(lookup, nats.ErrPermissionViolation) {
+		// Even a denial of the stream's existence may come from a server that is still loading its streams.
+		return &relay.SendError{Err: fmt.Errorf("%w; create a stream that has this subject", err), Unroutable: true, Uncertain: true}
+	}
+	return fmt.Errorf("%w; JetStream or the stream is unavailable", err)
+}
+
+// watched runs request, which publishes to the subject of m, and fails it if the server denies that.
+func (c *connection) watched(ctx context.Context, m *nats.Msg, request func(context.Context) error) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	c.waiting.Store(m, cancel)
 	defer c.waiting.Delete(m)
-	_, err := c.js.PublishMsg(ctx, m)
+	err := request(ctx)
 	if errors.Is(err, context.Canceled) {
 		return context.Cause(ctx)
 	}

@@ -149,6 +149,13 @@ func (s *sender) Address(d *relay.Delivery) (string, error) {
 	return u.Scheme + "://" + u.Host + u.EscapedPath(), nil
 }
 
+func (s *sender) AddressKey(d *relay.Delivery) string {
+	if s.target.constant != nil {
+		return ""
+	}
+	return s.target.template.Key(d.Input)
+}
+
 func (s *sender) Close() {
 	s.transport.CloseIdleConnections()
 	if s.tokens != nil {
@@ -220,7 +227,7 @@ func (s *sender) post(ctx context.Context, d *relay.Delivery, u *url.URL, creden
 	case slices.Contains(s.deadOn, status):
 		failure.DeadCode = "http_" + strconv.Itoa(status)
 	case status == http.StatusGone:
-		failure.Gone = true
+		failure.Unroutable, failure.Gone = true, true
 	case status == http.StatusTooManyRequests || status == http.StatusServiceUnavailable:
 		failure.Outage, failure.RetryAfter = true, retryAfter(resp.Header.Get("Retry-After"), s.now())
 	case status == http.StatusBadGateway || status == http.StatusGatewayTimeout:

@@ -154,7 +154,7 @@ func TestOB5Statuses(t *testing.T) {
 		{status: 401},
 		{status: 500, retryAfter: "7"},
 		{422, "", relay.SendError{DeadCode: "http_422"}},
-		{410, "", relay.SendError{Gone: true}},
+		{410, "", relay.SendError{Unroutable: true, Gone: true}},
 		{429, "7", relay.SendError{Outage: true, RetryAfter: 7 * time.Second}},
 		{429, "0", relay.SendError{Outage: true, RetryAfter: time.Second}},
 		{429, "99999999999999999999", relay.SendError{Outage: true, RetryAfter: (1<<32 - 1) * time.Second}},
@@ -405,6 +405,11 @@ func TestOB8Templates(t *testing.T) {
 	}
 	require.NoError(t, send("x/y?z#@ %", map[string]string{"t": "1&u=2+"}))
 	require.Equal(t, "/a/x%2Fy%3Fz%23%40%20%25/b?t=1%26u%3D2%2B", <-uris)
+	tenant := func(s *sender, name string) string {
+		return s.AddressKey(&relay.Delivery{Input: &expr.Input{Key: "k", Attributes: map[string]string{"t": name}}})
+	}
+	require.NotEqual(t, tenant(s, "a"), tenant(s, "b"), "the query is part of the address")
+	require.Empty(t, tenant(senderFor(t, url, loopback), "a"))
 	require.NoError(t, send("v1..2", map[string]string{"t": ""}))
 	require.Equal(t, "/a/v1..2/b?t=", <-uris)
 	for _, key := range []string{"", ".", "..", "../admin", `..\admin`} {
