@@ -42,8 +42,8 @@ func (c *ReplayRejectedCmd) Run(e *Env) error {
 			err = cmp.Or(err, s.printLine("%d stored, %d duplicate, %d filtered, %d rejected again", sum["stored"], sum["duplicate"], sum["filtered"], sum["rejected"]))
 		}
 		if err == nil && sum["rejected"] > 0 {
-			err = fmt.Errorf("queue %q still keeps %s; list its messages to see why, and check that the replica at %s has reloaded its configuration",
-				kept, plural(sum["rejected"], "event"), s.server)
+			err = fmt.Errorf("%s failed again and %s kept; check that the replica at %s has reloaded its configuration, and list the dead messages of queue %q for the reasons",
+				plural(sum["rejected"], "event"), wasOrWere(sum["rejected"]), s.server, kept)
 		}
 		return err
 	})
