@@ -195,13 +195,14 @@ type diagnosis struct {
 }
 
 func (d *diagnosis) explain() QueueExplanation {
-	if d.keepsRejected && d.rejected.Problem {
+	switch {
+	case d.keepsRejected && d.rejected.Problem:
 		// The messages wait for a replay, not for a worker. The problem is that of the source's queue.
 		d.rejected.Problem = false
 		return QueueExplanation{Findings: []QueueFinding{d.rejected}, Now: d.Now}
-	} else if d.keepsRejected {
+	case d.keepsRejected:
 		d.recent = History{} // the failures of earlier replays are over
-	} else if d.rejected.Problem {
+	case d.rejected.Problem:
 		d.problems = append(d.problems, d.rejected)
 	}
 	slices.SortStableFunc(d.Leased, func(a, b storage.SampledMessage) int { return a.ClaimTime.Compare(b.ClaimTime) })
