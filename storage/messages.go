@@ -188,6 +188,13 @@ type ProbeReadyResult struct {
 	Now time.Time
 }
 
+// QuietQueue is a queue from which only a delayed message could be claimed.
+type QuietQueue struct {
+	ID, Version int64
+	// NextReady is at or before the ready time of every delayed message. It is zero if there is none.
+	NextReady time.Time
+}
+
 // SortFirstReady sorts list by descending priority.
 func SortFirstReady(list []FirstReady) {
 	slices.SortFunc(list, func(a, b FirstReady) int { return cmp.Compare(b.Priority, a.Priority) })

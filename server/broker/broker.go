@@ -160,7 +160,7 @@ func New(cfg Config) (*Broker, error) {
 	e.auditLog = newAuditLog(&cfg, e.metrics)
 	e.leases = lease.New(lease.Config{Now: now, CheckClaims: store.CheckClaims, StatementTimeout: statementTimeout, Logger: e.log})
 	e.dispatch = dispatch.New(dispatch.Config{
-		Store: store, Resolve: e.catalog.find, Forget: e.catalog.byName.forget,
+		Store: store, Resolve: e.catalog.find, Forget: e.catalog.byName.forget, Confirm: e.catalog.confirm,
 		Leases: e.leases, OnClaimsChanged: e.leases.Changed, OnListening: e.leases.Listening,
 		ClientTx: func() { b.maintenance.WakeClientTx() },
 		Logger:   e.log, Metrics: e.metrics, OnClaimed: e.recordClaims, BeforeClaim: cfg.BeforeClaim,

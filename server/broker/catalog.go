@@ -54,6 +54,16 @@ func (c *catalog) findInto(ctx context.Context, name string, q *storage.Queue) (
 	return true, nil
 }
 
+// confirm saves the lookup that each new long poll on an idle queue would otherwise need.
+func (c *catalog) confirm(name string, q storage.QuietQueue, at time.Time) {
+	c.byName.mu.Lock()
+	defer c.byName.mu.Unlock()
+	if e := c.byName.entries[name]; e.value != nil && e.value.ID == q.ID && e.value.Version == q.Version {
+		e.stored = later(e.stored, at)
+		c.byName.entries[name] = e
+	}
+}
+
 // resolver looks up queues on behalf of one caller. Given a queue name, it checks the caller's
 // access before it reads the cache or the database (A6). Operations use it for the queues that a
 // request names, including those in batch items and stream requests.

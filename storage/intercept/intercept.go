@@ -78,6 +78,10 @@ func (s *store) Unclaim(ctx context.Context, p storage.UnclaimParams) (storage.U
 	return forward(ctx, s, "Unclaim", func() (storage.UnclaimResult, error) { return s.next.Unclaim(ctx, p) })
 }
 
+func (s *store) QuietQueues(ctx context.Context, ids []int64) ([]storage.QuietQueue, error) {
+	return forward(ctx, s, "QuietQueues", func() ([]storage.QuietQueue, error) { return s.next.QuietQueues(ctx, ids) })
+}
+
 func (s *store) ProbeReady(ctx context.Context, p storage.ProbeReadyParams) (storage.ProbeReadyResult, error) {
 	return forward(ctx, s, "ProbeReady", func() (storage.ProbeReadyResult, error) { return s.next.ProbeReady(ctx, p) })
 }

@@ -325,6 +325,22 @@ func (s *Store) ProbeReady(ctx context.Context, p storage.ProbeReadyParams) (res
 	return res, classify("probe ready", ignoreDeleted(err))
 }
 
+// QuietQueues implements storage.Messages. It omits the queues of shards that are down.
+func (s *Store) QuietQueues(ctx context.Context, ids []int64) (quiet []storage.QuietQueue, _ error) {
+	filter := doc("queue", doc("$in", ids), "_id", doc("$in", core.Map(ids, queueID)))
+	found, _, err := search[queue](ctx, s, query{index: indexID, filter: filter, limit: len(ids)})
+	for _, q := range found {
+		if q.exists() && (q.Settings.Paused || q.Spans.count(stageReady)+q.Spans.count(stageLeased) == 0) {
+			next := storage.QuietQueue{ID: q.Queue, Version: q.Version}
+			if q.Spans.count(stageDelayed) > 0 {
+				next.NextReady = q.Spans.of(stageDelayed)[0].From
+			}
+			quiet = append(quiet, next)
+		}
+	}
+	return quiet, classify("find quiet queues", err)
+}
+
 // eachClaimable calls visit for the first ready message of each priority. If the queue's spans have
 // been merged into one (see maxReadySpans), it visits the first maxDue ready messages instead.
 // It also visits up to maxDue messages whose lease has expired.

@@ -155,6 +155,11 @@ var wants = map[string]want{
 		kinds: "SELECT", locks: "message NOLOCK, queue NOLOCK", params: "list", result: rows,
 		exemptions: map[string]string{"hints": "the caller confirms a finished message with a committed read"},
 	},
+	"quiet_queues": {
+		kinds: "SELECT", params: "list", result: rows,
+		locks:      "message NOLOCK, queue NOLOCK, message NOLOCK",
+		exemptions: map[string]string{"hints": "a wrong result only moves a claim to another poll", "seek": firstEntry},
+	},
 	"message_states": {
 		kinds: "SELECT", params: "list", result: rows,
 		locks:      "message NOLOCK, completed READCOMMITTEDLOCK ROWLOCK, queue NOLOCK, dead READCOMMITTEDLOCK ROWLOCK, queue NOLOCK, message NOLOCK",

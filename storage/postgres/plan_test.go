@@ -224,6 +224,7 @@ func TestC12PlansArePinned(t *testing.T) {
 			check("claim", batch, cursorArgs(q.ID, batch, "'"+got[0]+"'")...)
 			check("claim_ready", batch, readyArgs(cursorArgs(q.ID, batch, "'"+got[0]+"'"))...)
 			check("claim_ready_ids", batch, append(readyArgs(cursorArgs(q.ID, batch, "'"+got[0]+"'")), "ARRAY[gen_random_uuid()]")...)
+			check("quiet_queues", batch, fmt.Sprintf("'{%d}'", q.ID))
 			// Check the ready probe's plan with and without a scan cursor (W7).
 			at := "ARRAY['" + got[0] + "']::timestamptz[]"
 			for _, args := range [][]string{
@@ -327,6 +328,7 @@ func TestC12PlansSurviveAnalyzeOfDrainedQueue(t *testing.T) {
 	for name, args := range map[string][]string{
 		"claim": args, "claim_ready": readyArgs(args), "claim_ready_ids": append(readyArgs(args), "'{NULL}'"),
 		"claim_requeue": {fmt.Sprint(q.ID), "1", "'{0}'", "'{0}'", "ARRAY[now()]", "'{0}'"},
+		"quiet_queues":  {fmt.Sprintf("'{%d}'", q.ID)},
 		"probe_ready":   {fmt.Sprint(q.ID), "'{5}'", "ARRAY[now()]", "'{0}'", "'{9}'", "'{6}'", "64", "now()"},
 	} {
 		p.explain(t, name, args...).walk(func(n planNode) { require.NotEqual(t, "message_pkey", n.Index, name) })

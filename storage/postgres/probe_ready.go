@@ -56,3 +56,16 @@ func (s *Store) ProbeReady(ctx context.Context, p storage.ProbeReadyParams) (sto
 	}
 	return out, nil
 }
+
+// QuietQueues implements storage.Messages.
+func (s *Store) QuietQueues(ctx context.Context, ids []int64) (quiet []storage.QuietQueue, _ error) {
+	err := s.read(ctx, "find quiet queues", step{
+		sql: s.sql["quiet_queues"], args: []any{ids},
+		scan: scanEach(func() { quiet = nil }, func(r pgx.Rows) error {
+			row := rawRow(r)
+			quiet = append(quiet, storage.QuietQueue{ID: row.int(0), Version: row.int(1), NextReady: row.time(2)})
+			return row.err
+		}),
+	})
+	return quiet, err
+}

@@ -24,6 +24,7 @@ var plans = map[string]string{
 	"claim_due":           "message_delayed (queue_id=? AND ready_time<?)",
 	"claim_next":          "message_delayed (queue_id=? AND ready_time>?)",
 	"probe_priority":      "message_ready (queue_id=? AND stage=? AND neg_priority>?)",
+	"quiet_queues":        "message_ready (queue_id=? AND stage=?)",
 	"probe_ready":         "message_ready (queue_id=? AND stage=? AND neg_priority=? AND ready_time<?)",
 	"explain_ahead":       "message_ready (queue_id=? AND stage=? AND neg_priority=? AND ready_time<?)",
 	"sample_ready":        "message_ready (queue_id=? AND stage=? AND neg_priority>?)",

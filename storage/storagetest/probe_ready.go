@@ -19,6 +19,7 @@ func probeTests() []testCase {
 		{name: "W7_C6_ignores_unclaimable_messages", clocks: settable, stage: stageMaintenance, run: probeNothing},
 		{name: "W7_does_not_wait_for_locked_row", clocks: settable, run: probeLockedRow},
 		{name: "W7_finds_skipped_delayed_messages", clocks: settable, run: dueBelow},
+		{name: "W4_quiet_queues", clocks: settable, run: quietQueues},
 		{name: "W7_claim_reports_due_end", clocks: settable, run: claimDueEnd},
 		{name: "W7_claim_resumes_from_cursor", clocks: settable, run: claimResumes},
 		{name: "W7_claim_reports_end", clocks: settable, run: claimEnd},
@@ -246,4 +247,33 @@ func claimEndLimited(t *testing.T, e *env) {
 	e.complete(t, cs[1])
 	_, res = e.claimLimited(t, 5, 1, storage.LimitNone)
 	require.True(t, res.End, "no messages remain")
+}
+
+func quietQueues(t *testing.T, e *env) {
+	queue := func() *env { return e.withQueue(e.newQueue(t, settings())) }
+	ready, leased, drained, delayed, paused, deleted := queue(), queue(), queue(), queue(), queue(), queue()
+	ids := []int64{e.queue.ID}
+	for _, q := range []*env{ready, leased, drained, paused, deleted} {
+		q.enqueueOne(t)
+		ids = append(ids, q.queue.ID)
+	}
+	leased.claimOne(t)
+	drained.complete(t, drained.claimOne(t))
+	delayed.enqueueOne(t, delay(2*time.Hour))
+	delayed.enqueueOne(t, delay(time.Hour))
+	changed, err := e.store.SetPaused(t.Context(), paused.queue.Name, true)
+	require.NoError(t, err)
+	require.NoError(t, deleted.deleteQueue(t, true))
+	queue() // not listed
+
+	e.requireUnchanged(t, func() {
+		quiet, err := e.store.QuietQueues(t.Context(), append(ids, delayed.queue.ID))
+		require.NoError(t, err)
+		require.ElementsMatch(t, []storage.QuietQueue{
+			{ID: e.queue.ID, Version: e.queue.Version},
+			{ID: drained.queue.ID, Version: drained.queue.Version},
+			{ID: delayed.queue.ID, Version: delayed.queue.Version, NextReady: e.now.Add(time.Hour)},
+			{ID: changed.ID, Version: changed.Version},
+		}, quiet)
+	})
 }

@@ -2,6 +2,7 @@ package sqlengine
 
 import (
 	"context"
+	"database/sql"
 	"math"
 	"time"
 
@@ -12,6 +13,7 @@ import (
 const (
 	qProbeReady    statement = "probe_ready"
 	qProbePriority statement = "probe_priority"
+	qQuietQueues   statement = "quiet_queues"
 )
 
 // latest is later than every ready time.
@@ -87,4 +89,20 @@ func (c *session) firstReady(ctx context.Context, queueID int64, negPriority int
 		return err
 	})
 	return f, err
+}
+
+// QuietQueues implements storage.Messages.
+func (s *Store) QuietQueues(ctx context.Context, ids []int64) (quiet []storage.QuietQueue, _ error) {
+	err := s.read(ctx, "find quiet queues", func(c *session) error {
+		quiet = nil
+		return c.each(ctx, qQuietQueues, args(c.ids(ids)), func(rows Row) error {
+			var q storage.QuietQueue
+			var next sql.NullTime
+			err := rows.Scan(&q.ID, &q.Version, &next)
+			q.NextReady = next.Time.UTC()
+			quiet = append(quiet, q)
+			return err
+		})
+	})
+	return quiet, err
 }

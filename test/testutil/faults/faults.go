@@ -29,6 +29,7 @@ const (
 	Claim          Method = "Claim"
 	Unclaim        Method = "Unclaim"
 	ProbeReady     Method = "ProbeReady"
+	QuietQueues    Method = "QuietQueues"
 	Renew          Method = "Renew"
 	Settle         Method = "Settle"
 	CheckClaims    Method = "CheckClaims"

@@ -157,6 +157,8 @@ func (s *table) Claim(_ context.Context, p storage.ClaimParams) (storage.ClaimRe
 	return res, nil
 }
 
+func (s *table) QuietQueues(context.Context, []int64) ([]storage.QuietQueue, error) { return nil, nil }
+
 func (s *table) ProbeReady(_ context.Context, p storage.ProbeReadyParams) (storage.ProbeReadyResult, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

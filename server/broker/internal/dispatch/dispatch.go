@@ -4,7 +4,7 @@
 // one poller goroutine. The poller performs scans: a scan is one Store.Claim on behalf of many
 // waiters. The poller scans when a call arrives, when [Dispatcher.Announce] reports new messages,
 // or when a known delay or lease expires. Because announcements can be lost, it also scans every
-// PollInterval.
+// PollInterval. Idle queues share one statement for that purpose (quiet.go).
 //
 // All state is in memory and affects only timing; the database decides which call gets a message.
 // See docs/internals/scan-cursors.md.
@@ -70,6 +70,7 @@ type Store interface {
 	Capabilities() storage.Capabilities
 	Claim(ctx context.Context, p storage.ClaimParams) (storage.ClaimResult, error)
 	ProbeReady(ctx context.Context, p storage.ProbeReadyParams) (storage.ProbeReadyResult, error)
+	QuietQueues(ctx context.Context, ids []int64) ([]storage.QuietQueue, error)
 	Unclaim(ctx context.Context, p storage.UnclaimParams) (storage.UnclaimResult, error)
 	Notify(ctx context.Context, n storage.Notice) error
 	Listen(ctx context.Context, heard func(storage.Notice), up func(bool)) error
@@ -88,6 +89,8 @@ type Config struct {
 	Forget  func(name string)
 	Logger  *slog.Logger
 	Metrics Metrics
+	// Confirm, if set, is called with the id and version that the named queue had at a local time.
+	Confirm func(name string, q storage.QuietQueue, at time.Time)
 	// OnClaimsChanged is called with the messages that another replica revoked or cancelled (T6).
 	// OnListening is called when notifications start or stop arriving. Both are optional and must
 	// not block.

@@ -201,6 +201,10 @@ func (f *fakeStore) ProbeReady(context.Context, storage.ProbeReadyParams) (stora
 	return storage.ProbeReadyResult{Now: time.Now()}, nil
 }
 
+func (f *fakeStore) QuietQueues(context.Context, []int64) ([]storage.QuietQueue, error) {
+	return nil, nil
+}
+
 func (f *fakeStore) Unclaim(_ context.Context, p storage.UnclaimParams) (storage.UnclaimResult, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()

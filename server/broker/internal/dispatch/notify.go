@@ -28,16 +28,15 @@ const (
 	maxPendingClaims = 10_000
 )
 
-// Run exchanges notifications with other replicas until ctx is done. If Run is not called, Claim
-// still works, but finds messages enqueued through other replicas only by polling.
+// Run exchanges notifications with other replicas and polls the idle queues, until ctx is done. If
+// Run is not called, Claim still works, but each queue polls for the messages of other replicas.
 func (d *Dispatcher) Run(ctx context.Context) {
-	if !d.notifies {
-		<-ctx.Done()
-		return
-	}
 	var wg sync.WaitGroup
-	wg.Go(func() { d.listen(ctx) })
-	d.send(ctx)
+	if d.notifies {
+		wg.Go(func() { d.listen(ctx) })
+		wg.Go(func() { d.send(ctx) })
+	}
+	d.watchIdle(ctx)
 	wg.Wait()
 }
 

@@ -237,7 +237,7 @@ func (q *queue) resolve(cause Cause) bool {
 // scan. It also schedules the next fallback poll. q.mu must be held.
 func (q *queue) clearScanRequest() {
 	now := q.d.cfg.Now()
-	q.scanWanted, q.unscannedOnly = false, false
+	q.scanWanted, q.unscannedOnly, q.watched = false, false, false
 	q.pollAt = now.Add(q.pollDelay())
 }
 
@@ -361,7 +361,7 @@ func (q *queue) distribute(s *scan, res storage.ClaimResult, err error) (cancell
 	if s.params.QueueID != q.info.ID {
 		q.cursors.reset() // the queue was replaced during the scan
 	}
-	q.now, q.sent, q.hasDelayed = res.Now, s.sent, !res.NextReady.IsZero()
+	q.now, q.sent, q.nextReady = res.Now, s.sent, res.NextReady
 	q.errorBackoff, q.notBefore = 0, time.Time{}
 	delivered, unserved := 0, 0
 	for i, w := range s.calls {
@@ -435,7 +435,7 @@ func (q *queue) rescanClaimID(id storage.ClaimID) {
 func (q *queue) scheduleNext(s *scan, res storage.ClaimResult, delivered, unserved int) {
 	now := q.d.cfg.Now()
 	if delivered > 0 {
-		q.retryBackoff = 0
+		q.retryBackoff, q.lastDelivery = 0, now
 		q.delayLongRescan(rescanInterval)
 	}
 	q.adaptPollInterval(s.cause, delivered)

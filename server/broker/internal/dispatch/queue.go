@@ -80,6 +80,7 @@ type queue struct {
 	longRescanAt time.Time // earliest time of the next long rescan
 	notBefore    time.Time // end of the error backoff
 	lastScanEnd  time.Time // end of the last successful scan
+	lastDelivery time.Time
 
 	poll, retryBackoff, errorBackoff time.Duration
 
@@ -88,12 +89,12 @@ type queue struct {
 	freed         uint64        // number of leases reported as ended
 	expiryPending bool          // a lease has expired since the last scan began
 	probing       bool
+	watched       bool // pollAt was postponed by watchIdle
 	retiring      bool // a timer will call retire
 
 	// These fields hold the last scan's values for Result.Now, Result.Sent and Result.HasDelayed.
-	// The now field is in database time.
-	now, sent  time.Time
-	hasDelayed bool
+	// The fields now and nextReady are in database time.
+	now, sent, nextReady time.Time
 }
 
 func newQueue(d *Dispatcher, name string) *queue {
@@ -210,7 +211,7 @@ func (q *queue) finishEmpty(w *waiter, why Empty) {
 	}
 	a := Result{Empty: why}
 	if w.scanned {
-		a.Now, a.Sent, a.HasDelayed = q.now, q.sent, q.hasDelayed
+		a.Now, a.Sent, a.HasDelayed = q.now, q.sent, !q.nextReady.IsZero()
 	}
 	q.finish(w, reply{result: a})
 }

@@ -36,7 +36,7 @@ func NewIdleStore(next storage.Store, interval time.Duration, now func() time.Ti
 func (s *IdleStore) Called(method string) {
 	switch method {
 	case "Enqueue", "Claim", "Renew", "Settle", "CheckClaims", "Cancel", "Revoke", "Redrive", "Purge", "Reschedule", "FindByKey", "Unfinished", "DeleteQueue",
-		"ResolveRefused":
+		"ResolveRefused", "QuietQueues":
 		s.markActive()
 	}
 }

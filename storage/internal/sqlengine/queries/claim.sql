@@ -106,3 +106,14 @@ FROM queuebox.message AS m {{scan "message_ready" "skip"}}
 WHERE m.queue_id = :queue_id AND m.stage = {{stage.ready}} AND m.neg_priority = :neg_priority AND m.ready_time < :ready_time
   AND {{claimable}}
 ORDER BY m.neg_priority, m.ready_time, m.id {{limit 1}}
+
+-- name: quiet_queues
+-- Returns those of the listed queues that are paused or have an empty ready set, each with the
+-- earliest ready time of its delayed messages (W4). The read is dirty, so that it sees locked rows.
+SELECT q.queue_id, q.version,
+    (SELECT {{top 1}} d.ready_time FROM queuebox.message AS d {{seek "message_delayed" "dirty"}}
+        WHERE d.queue_id = q.queue_id AND d.stage = {{stage.delayed}} ORDER BY d.ready_time {{limit 1}}) AS next_ready
+FROM {{list "id bigint"}}
+{{join}} queuebox.queue AS q {{seek "queue_pk" "dirty"}} ON q.queue_id = j.id
+WHERE q.paused = 1 OR COALESCE((SELECT {{top 1}} m.id FROM queuebox.message AS m {{seek "message_ready" "dirty"}}
+    WHERE m.queue_id = q.queue_id AND m.stage = {{stage.ready}} ORDER BY m.neg_priority {{limit 1}}), 0) = 0

@@ -1,0 +1,69 @@
+package relay
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/storage/intercept"
+	"github.com/queuebox/queuebox/test/testutil/faults"
+)
+
+func manyDestinations(n int) string {
+	var config strings.Builder
+	config.WriteString("destinations:\n")
+	for i := range n {
+		fmt.Fprintf(&config, "  d%d: {mem: {}}\n", i)
+	}
+	return config.String()
+}
+
+func TestW4IdleDestinationsShareOnePoll(t *testing.T) {
+	withRelay(t, ``, func(t *testing.T, other *replica) {
+		var calls atomic.Int64
+		startReplica(t, intercept.Wrap(other.faults.Store, func(_ context.Context, _ string, call func() error) error {
+			calls.Add(1)
+			return call()
+		}), manyDestinations(300))
+		for i := range 30 {
+			other.add(fmt.Sprint("d", i), broker.NewMessage{Delay: time.Hour})
+		}
+		advance(10 * time.Second)
+		calls.Store(0)
+		advance(time.Minute)
+		require.Less(t, calls.Load(), int64(10*60))
+	})
+}
+
+func TestW1W3IdleQueuesFindTheMessagesOfOtherReplicas(t *testing.T) {
+	for name, tt := range map[string]struct {
+		fault faults.Fault
+		delay time.Duration
+	}{
+		"ready":              {},
+		"delayed":            {delay: 3 * time.Second},
+		"shared poll fails":  {fault: faults.Fault{Refuse: true}},
+		"shared poll stalls": {fault: faults.Fault{Hang: true}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withRelay(t, manyDestinations(10), func(t *testing.T, r *replica) {
+				other := startReplica(t, r.faults.Store, ``)
+				other.add("d0", broker.NewMessage{Delay: time.Hour})
+				advance(time.Minute)
+				r.faults.Inject(faults.QuietQueues, tt.fault)
+				advance(2 * time.Second)
+				for i := range 5 {
+					other.add(fmt.Sprint("d", i), broker.NewMessage{Delay: tt.delay})
+					advance(max(tt.delay, time.Second) - 100*time.Millisecond)
+					require.Len(t, r.deliveries(), i+1)
+				}
+			})
+		})
+	}
+}
