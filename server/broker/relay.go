@@ -2,6 +2,7 @@ package broker
 
 import (
 	"context"
+	"slices"
 	"strings"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -28,6 +29,18 @@ func (m *metrics) claimLost(workerID string) {
 	if !strings.HasPrefix(workerID, RelayWorkerPrefix) {
 		m.claimsLost.WithLabelValues("pull").Inc()
 	}
+}
+
+// UserAgents returns the distinct user agents with which c's principal claims from a queue, on all
+// replicas. It may wait as long as [Inspector.ListWorkers] does.
+func (b *Broker) UserAgents(ctx context.Context, c Caller, queue string) (agents []string, _ error) {
+	view, err := b.workerView(ctx, queue)
+	for _, a := range view.Queues[queue] {
+		if a.Principal == c.Principal.Name && !slices.Contains(agents, a.UserAgent) {
+			agents = append(agents, a.UserAgent)
+		}
+	}
+	return agents, err
 }
 
 // GaugeCounts returns the message counts that a Prometheus scrape would report, keyed by queue

@@ -154,12 +154,16 @@ func (p *parser) sections(data []byte) (map[string][]*Section, error) {
 func parseEach[T runner](c *Config, sections []*Section, parse func(*Config, *Section) (T, error)) (all []T, err error) {
 	all = make([]T, len(sections))
 	for i, s := range sections {
-		s.parser.inputs = nil
+		p := s.parser
+		p.inputs, p.contents = nil, nil
 		if all[i], err = parse(c, s); err != nil {
 			return nil, err
 		}
-		slices.Sort(s.parser.inputs)
-		all[i].base().fingerprint = fmt.Sprintf("%x", sha256.Sum256(fmt.Append(nil, s.parser.inputs)))
+		hash := func(values []string) []byte {
+			return new(sha256.Sum256(fmt.Appendf(nil, "%q", slices.Sorted(slices.Values(values)))))[:]
+		}
+		all[i].base().fingerprint = string(hash(p.inputs)) + string(hash(p.contents))
+		all[i].base().agent = fmt.Sprintf("configuration/%.6x", hash(p.inputs))
 	}
 	return all, nil
 }

@@ -197,6 +197,7 @@ func TestRL2OB3UnsendableMessagesAreDeadLettered(t *testing.T) {
 			broker.NewMessage{Payload: valid, Attributes: map[string]string{"a": "\x7f"}},
 			broker.NewMessage{Payload: valid, OrderingKey: "a\nb"},
 			broker.NewMessage{Payload: valid, ContentType: "text/plain"})
+		advance(reportLag)
 		for i, code := range []string{CodeExpressionFailed, CodeInvalidHeader, CodeInvalidHeader, CodeInvalidHeader, ""} {
 			require.Equal(t, code, r.messages("out")[i].ReasonCode, i)
 		}

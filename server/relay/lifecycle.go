@@ -22,6 +22,8 @@ type phases struct {
 type lifecycle struct {
 	// fingerprint is a hash of the stage's options and of the secrets and files that they name.
 	fingerprint string
+	// agent identifies the options alone to other replicas.
+	agent string
 
 	// The following fields are set when the stage starts. done is closed when it has finished.
 	endIntake, endWork, endSettle context.CancelFunc

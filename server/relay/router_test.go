@@ -55,6 +55,7 @@ routers:
 				{"large", strings.Repeat("x", 600), CodeInvalidMessage},
 			} {
 				r.add("in", broker.NewMessage{Payload: []byte(tt.payload), Attributes: map[string]string{"topic": tt.topic}})
+				advance(reportLag)
 				require.Equal(t, tt.code, r.messages("in")[i].ReasonCode, i)
 			}
 			require.Equal(t, []string{`{"n": 2}`, "1"}, r.payloads("a"))

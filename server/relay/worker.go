@@ -60,6 +60,8 @@ type worker struct {
 
 	mu   sync.Mutex
 	jobs map[storage.Ref]*job
+	// firstMismatch and lastMismatch bound the latest period in which offer awaited another replica.
+	firstMismatch, lastMismatch time.Time
 }
 
 // job is the processing of one claimed message.
@@ -195,7 +197,7 @@ func (w *worker) beginSettlement(j *job) bool {
 }
 
 func (w *worker) process(ctx context.Context, j *job, m *storage.Claimed) {
-	s := w.handle(ctx, m)
+	s := w.offer(ctx, &m.Message, w.handle(ctx, m))
 	if s.Action == storage.ActionRetry && w.work.Err() != nil {
 		s = broker.Settlement{Action: storage.ActionRelease} // the shutdown interrupted the handler
 	}
@@ -319,7 +321,7 @@ func (w *worker) renew(ctx context.Context) error {
 // waiting claim, which is not counted, because idle stages could use up the relay's share of waiters.
 func (s *stage) caller() broker.Caller {
 	c := s.relay.caller
-	c.FairnessKey, c.UncountedClaims = s, true
+	c.FairnessKey, c.UncountedClaims, c.Peer = s, true, &broker.Peer{UserAgent: s.agent}
 	return c
 }
 
