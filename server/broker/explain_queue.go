@@ -397,7 +397,11 @@ var shellSafe = regexp.MustCompile(`^[\w./:@-]+$`)
 // producer can choose it. If necessary, command quotes the name for the shell and puts "--" before
 // it so that it is not parsed as a flag.
 func (d *diagnosis) command(subcommand string, args ...string) string {
-	name := d.queue.Name
+	return QueueCommand(subcommand, d.queue.Name, args...)
+}
+
+// QueueCommand returns the shell command that runs a subcommand, with its flags, on the named queue.
+func QueueCommand(subcommand, name string, args ...string) string {
 	if strings.HasPrefix(name, "-") {
 		subcommand += " --"
 	}

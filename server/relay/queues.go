@@ -1,11 +1,14 @@
 package relay
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"maps"
+	"reflect"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/queuebox/queuebox/internal/duration"
@@ -148,6 +151,56 @@ func (plans queuePlans) prepare(ctx context.Context, r *Relay, name string) (sto
 		return q, fmt.Errorf("%s: cannot prepare queue %q: %w", plans[name].path, name, err)
 	}
 	return q, nil
+}
+
+// warnOfIgnoredSettings logs the queue-settings that differ from those of an existing queue.
+func (plans queuePlans) warnOfIgnoredSettings(ctx context.Context, r *Relay) {
+	for _, name := range slices.Sorted(maps.Keys(plans)) {
+		p := plans[name]
+		if p.settings == nil {
+			continue
+		}
+		q, err := r.Broker.GetQueue(ctx, r.caller, name)
+		if reasonOf(err) == broker.ReasonQueueNotFound {
+			continue
+		} else if err != nil {
+			return // each further call could wait as long
+		}
+		want, have := p.settings.flags(), specOf(&q.QueueSettings).flags()
+		differences, update := []string{}, []string{"queues update"}
+		for _, flag := range slices.Sorted(maps.Keys(want)) {
+			if actual := cmp.Or(have[flag], "unlimited"); actual != want[flag] {
+				differences = append(differences, fmt.Sprintf("%s.%s is %s, but the queue has %s", p.path, flag, want[flag], actual))
+				update = append(update, "--"+flag+"="+want[flag])
+			}
+		}
+		if len(differences) > 0 {
+			r.Logger.WarnContext(ctx, "queue-settings do not change an existing queue; run the command to apply them", "queue", name,
+				"difference", strings.Join(differences, "; "), "command", broker.QueueCommand(strings.Join(update, " "), name))
+		}
+	}
+}
+
+func specOf(s *storage.QueueSettings) *settingsSpec {
+	return &settingsSpec{
+		s.DefaultLease, s.MaxAttempts, s.MaxAttemptDuration, s.Retry.Min, s.Retry.Max, s.MaxInFlight, s.MaxClaimsPerSecond, s.MaxMessages,
+		map[bool]string{false: "skip-dead", true: "block-on-dead"}[s.Ordering == storage.OrderingBlockOnDead],
+		s.CompletedRetention, s.DeadRetention, s.PerGroup.MaxInFlight, s.PerGroup.MaxClaimsPerSecond,
+	}
+}
+
+// flags returns the settings that are not zero, as values for the flags of "queues update".
+func (s *settingsSpec) flags() map[string]string {
+	fields, flags := map[string]reflect.Value{}, map[string]string{}
+	structFields(reflect.ValueOf(s).Elem(), fields)
+	for flag, v := range fields {
+		if text := fmt.Sprint(v); text == "-1" {
+			flags[flag] = "unlimited"
+		} else if !v.IsZero() {
+			flags[flag] = text
+		}
+	}
+	return flags
 }
 
 // prepareQueue is prepare with the latest settings, which a reload changes without a restart.

@@ -75,3 +75,19 @@ destinations: {out: {mem: {}, queue: short}}`
 		require.ErrorContains(t, err, "sources.in.dedup-window needs at least 1h")
 	})
 }
+
+func TestRL1IgnoredQueueSettingsAreLogged(t *testing.T) {
+	const created = `destinations: {my: {mem: {}, queue: my queue, queue-settings: {lease: 1m, max-attempts: 3, max-attempt-duration: 1h, retry-min: 2s,
+  retry-max: 5m, max-in-flight: -1, max-claims-per-second: 0.5, max-messages: 7, ordering: block-on-dead, completed-retention: 2d,
+  dead-retention: 3d, max-in-flight-per-group: 4, max-claims-per-second-per-group: 6}}}`
+	const changed = `destinations: {my: {mem: {}, queue: my queue, queue-settings: {lease: 60s, max-attempts: -1, max-in-flight: 5}}}`
+	const want = `difference="destinations.my.queue-settings.max-attempts is unlimited, but the queue has 3; ` +
+		`destinations.my.queue-settings.max-in-flight is 5, but the queue has unlimited" ` +
+		`command="queuebox-server queues update --max-attempts=unlimited --max-in-flight=5 'my queue'"`
+	withRelay(t, created, func(t *testing.T, r *replica) {
+		require.NotContains(t, r.logged(), "queue-settings")
+		r.reload(changed)
+		require.Contains(t, r.logged(), want)
+		require.Contains(t, startReplica(t, r.faults.Store, changed).logged(), want)
+	})
+}
