@@ -60,7 +60,8 @@ func reloadOnHangup(ctx context.Context, r *relay.Relay, path string, hasInbox b
 	signal.Notify(signals, syscall.SIGHUP)
 	go func() {
 		for range signals {
-			if err := reload(); err != nil {
+			err := reload()
+			if r.ReportReload(err); err != nil {
 				logger.ErrorContext(ctx, "cannot reload the relay; keeping its previous configuration", slog.Any("error", err))
 			} else {
 				logger.InfoContext(ctx, "reloaded the relay")

@@ -114,6 +114,8 @@ func TestRL1HangupReloadsTheRelay(t *testing.T) {
 		writeConfig(t, path, step.config)
 		require.NoError(t, p.cmd.Process.Signal(syscall.SIGHUP))
 		require.Eventually(t, func() bool { return strings.Contains(p.stderr.String(), step.logged) }, hangTimeout, 10*time.Millisecond)
+		_, explanation := runCommand([]string{"QUEUEBOX_SERVER=" + address}, "explain", "in")
+		require.Equal(t, step.target == "old", strings.Contains(explanation, "form a cycle"), explanation)
 		id := strings.TrimSpace(command("enqueue", "in", "--payload=x"))
 		command("messages", "wait", "in", id)
 		require.Contains(t, command("messages", "list", step.target), "pending")

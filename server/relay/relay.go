@@ -26,6 +26,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/queuebox/queuebox/internal/redact"
 	"github.com/queuebox/queuebox/internal/retry"
 	"github.com/queuebox/queuebox/server/auth"
 	"github.com/queuebox/queuebox/server/broker"
@@ -141,6 +142,19 @@ func (r *Relay) Reload(ctx context.Context, c *Config) error {
 	r.attach(c)
 	r.apply(ctx, c)
 	return nil
+}
+
+// ReportReload records the result of reading and reloading the configuration. A failure is part of
+// every queue's diagnosis until a reload succeeds.
+func (r *Relay) ReportReload(err error) {
+	if err == nil {
+		r.Broker.ClearFault(broker.CauseReloadFailed, "relay")
+		return
+	}
+	r.Broker.RaiseFault(broker.Fault{
+		Cause: broker.CauseReloadFailed, Subject: "relay", Detail: "Error: " + redact.Text(err.Error()) + ".",
+		Description: "The relay's configuration could not be reloaded, so the previous version is still in use. Correct the file and send SIGHUP again.",
+	})
 }
 
 // Stop stops the stages from taking new messages and waits for the messages in progress. After 80%
