@@ -43,6 +43,16 @@ func (b *Broker) UserAgents(ctx context.Context, c Caller, queue string) (agents
 	return agents, err
 }
 
+// Room estimates how many more messages the queue's max_messages allows, up to limit.
+func (b *Broker) Room(ctx context.Context, queue string, limit int) (int, error) {
+	q, _, err := b.env.catalog.find(ctx, queue)
+	if err != nil || q.MaxMessages == 0 {
+		return limit, err
+	}
+	have, _, err := b.env.counts.Reserve(ctx, q.ID, 0, q.MaxMessages)
+	return int(max(0, min(q.MaxMessages-have, int64(limit)))), err
+}
+
 // GaugeCounts returns the message counts that a Prometheus scrape would report, keyed by queue
 // name. It performs no authorization.
 func (b *Broker) GaugeCounts() map[string]storage.QueueStats {

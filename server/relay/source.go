@@ -100,6 +100,21 @@ func (s *Source) rejectedQueue() string { return s.queue + broker.RejectedSuffix
 // MaxBodyBytes returns the size of the largest body that can be stored.
 func (s *Source) MaxBodyBytes() int64 { return s.relay.MaxPayloadBytes }
 
+// AwaitRoom makes a connected Consumer wait until the database is available and the source's queue is
+// not full. It returns the number of events that fit, up to limit, or zero if ctx has ended.
+func (s *Source) AwaitRoom(ctx context.Context, limit int) int {
+	for range backoff().Attempts(ctx) {
+		room, err := s.relay.Broker.Room(ctx, s.queue, limit)
+		if err == nil && room > 0 {
+			return room
+		} else if ctx.Err() == nil {
+			s.Connected() // the peer is not the reason for the wait
+			s.failed(ctx, "cannot store events", cmp.Or(err, fmt.Errorf("queue %q has reached max_messages", s.queue)))
+		}
+	}
+	return 0
+}
+
 // Status is what a source did with an event.
 type Status string
 

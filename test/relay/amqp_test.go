@@ -9,12 +9,14 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"syscall"
 	"testing"
 	"time"
 
 	amqp091 "github.com/rabbitmq/amqp091-go"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+	"google.golang.org/protobuf/types/known/fieldmaskpb"
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 	"github.com/queuebox/queuebox/server/relay"
@@ -243,6 +245,34 @@ func TestIN7AMQPSingleActiveConsumerKeepsOrder(t *testing.T) {
 	}
 	eventually(t, "all messages", func() bool { return len(second.messages(t, "in")) >= len(want) })
 	assert.Equal(t, want, payloadTexts(second.messages(t, "in")))
+}
+
+// RabbitMQ's default limit is 20. A lower one needs fewer reloads.
+func TestIN7RL7FullQueueDoesNotUseUpTheDeliveryLimit(t *testing.T) {
+	t.Parallel()
+	const limit, total = 3, 50
+	f := newAMQPFixture(t, amqp091.Table{"x-queue-type": "quorum", "x-delivery-limit": limit})
+	config := f.source(t, "queue-settings: {max-messages: 1}, topic: '\"first\"'")
+	r := startReplica(t, e2e.Postgres(t).URL, config)
+	for i := range total {
+		f.publish(t, amqp091.Publishing{MessageId: strconv.Itoa(i)})
+	}
+	for i := range 4 * limit {
+		// A new source has no error yet, so its first one shows that it has found the queue full.
+		eventually(t, "the source to wait", func() bool { return strings.Count(r.Log(), "cannot store events") > i })
+		require.NoError(t, os.WriteFile(r.configFile, []byte(strings.Replace(config, "first", strconv.Itoa(i), 1)), 0o600))
+		r.Signal(syscall.SIGHUP)
+	}
+	eventually(t, "the last source to wait", func() bool { return strings.Count(r.Log(), "cannot store events") > 4*limit })
+	assert.Zero(t, f.state(t).Consumers)
+
+	for _, room := range []int64{4, total} { // the subscription grows with the room
+		_, err := r.client.Admin.UpdateQueue(t.Context(), &queueboxv1.UpdateQueueRequest{
+			Queue: &queueboxv1.Queue{Queue: "in", MaxMessages: room}, UpdateMask: &fieldmaskpb.FieldMask{Paths: []string{"max_messages"}},
+		})
+		require.NoError(t, err)
+		r.await(t, int(room), "queuebox_inbox_messages_total", `status="stored"`)
+	}
 }
 
 func TestAMQPSourceResumesAfterItsQueueIsRecreated(t *testing.T) {

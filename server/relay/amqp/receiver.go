@@ -46,21 +46,28 @@ func (r *receiver) Consume(ctx context.Context, s *relay.Source) error {
 		return fmt.Errorf("connect: %w", err)
 	}
 	defer conn.Close() //nolint:errcheck // the broker redelivers what was not acknowledged
+	for err == nil {
+		err = r.consume(ctx, conn, s)
+	}
+	return fmt.Errorf("consume queue %q: %w", r.Queue, err)
+}
+
+// consume stores the messages of one subscription. A quorum queue discards a message that has been
+// returned too often, so consume asks only for as many messages as it can store (IN7). It returns nil
+// when there is room for a larger subscription.
+func (r *receiver) consume(ctx context.Context, conn *amqp091.Connection, s *relay.Source) error {
+	prefetch := s.AwaitRoom(ctx, r.Prefetch)
+	if prefetch == 0 {
+		return ctx.Err()
+	}
 	ch, err := conn.Channel()
 	if err != nil {
 		return fmt.Errorf("open a channel: %w", err)
 	}
 	// Close the channel before the connection, so that the broker processes the last acknowledgement.
 	defer ch.Close() //nolint:errcheck // the broker redelivers what was not acknowledged
-	if err := r.consume(ctx, ch, s); err != nil {
-		return fmt.Errorf("consume queue %q: %w", r.Queue, err)
-	}
-	return nil
-}
-
-func (r *receiver) consume(ctx context.Context, ch *amqp091.Channel, s *relay.Source) error {
 	closed := ch.NotifyClose(make(chan *amqp091.Error, 1))
-	if err := ch.Qos(r.Prefetch, 0, false); err != nil {
+	if err := ch.Qos(prefetch, 0, false); err != nil {
 		return err
 	}
 	const autoAck, exclusive, noLocal, noWait = false, false, false, false
@@ -103,6 +110,9 @@ func (r *receiver) consume(ctx context.Context, ch *amqp091.Channel, s *relay.So
 		const multiple = true
 		if err := last.Ack(multiple); err != nil && !ch.IsClosed() {
 			return err
+		}
+		if larger := min(2*prefetch, r.Prefetch); larger > prefetch && s.AwaitRoom(ctx, larger) == larger {
+			return nil
 		}
 	}
 	return ctx.Err()
