@@ -29,6 +29,8 @@ type Settlement struct {
 	FollowUps []NewMessage
 	// Checkpoint is saved by a retry or release.
 	Checkpoint storage.Checkpoint
+	// Elsewhere makes a release wake only the waiting claims of other replicas.
+	Elsewhere bool
 }
 
 // Settled is the result of one Settlement.
@@ -321,7 +323,7 @@ func (b *settleBatch) flush(ctx context.Context) error {
 		run = 0
 	}
 	b.recordAttempts(sent, results, index)
-	b.announceSettled(sent, results, now)
+	b.announceSettled(sent, results, index, now)
 	return nil
 }
 
@@ -339,7 +341,7 @@ func (b *settleBatch) releaseHeld(sent []storage.Settlement, results []storage.S
 
 // announceSettled stops tracking the settled leases. It wakes waiting claim requests if a message
 // will be redelivered or a max_in_flight slot was freed.
-func (b *settleBatch) announceSettled(sent []storage.Settlement, results []storage.Settled, now time.Time) {
+func (b *settleBatch) announceSettled(sent []storage.Settlement, results []storage.Settled, index []int, now time.Time) {
 	ended, decided := make([]storage.Ref, 0, len(sent)), make([]storage.HeldClaim, 0, len(sent))
 	for k := range results {
 		s, status := &sent[k], results[k].Status
@@ -359,7 +361,9 @@ func (b *settleBatch) announceSettled(sent []storage.Settlement, results []stora
 		if r.Status != storage.ItemApplied {
 			continue
 		}
-		if redelivers(r.Outcome) {
+		if b.in[index[k]].Elsewhere {
+			b.dispatch.AnnounceElsewhere(id, r.AvailableTime)
+		} else if redelivers(r.Outcome) {
 			b.dispatch.ReadyAt(id, r.AvailableTime, now)
 		}
 		if slices.Contains(b.limited, id) && !slices.Contains(freed, id) {

@@ -3,6 +3,7 @@ package relay
 import (
 	"context"
 	"fmt"
+	"math/rand/v2"
 	"slices"
 	"strings"
 	"time"
@@ -48,6 +49,11 @@ func (w *worker) offer(ctx context.Context, m *storage.Message, s broker.Settlem
 		w.failed(ctx, "cannot compare the replicas' configurations", err)
 	case awaited:
 		w.reportMismatch()
+		// This replica may win every race for the end of a delay. Without any delays, the replicas that
+		// have refused the message would pass it around at full speed.
+		if len(m.Checkpoint) == 0 || rand.IntN(2) == 0 { //nolint:gosec // not a secret
+			release.Delay, release.Elsewhere = 0, true
+		}
 	case age < reportLag:
 		release.Delay = reportLag - age
 	default:

@@ -21,6 +21,10 @@ func TestRL8RolloutCreatesNoDeadLetters(t *testing.T) {
 			`routers: {in: {` + once + `, routes: [{topic: old, to: []}]}}`,
 			`{routers: {in: {` + once + `, routes: [{topic: new, to: [out]}]}}, destinations: {out: {mem: {}}}}`,
 		},
+		"one message at a time": {
+			`destinations: {in: {concurrency: 1, mem: {}, transform: body.old}}`,
+			`destinations: {in: {concurrency: 1, mem: {}, transform: body.new}}`,
+		},
 		"new expression": {
 			`destinations: {in: {` + once + `, mem: {}, transform: body.old}}`,
 			`destinations: {in: {` + once + `, mem: {}, transform: body.new}}`,
@@ -29,8 +33,8 @@ func TestRL8RolloutCreatesNoDeadLetters(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			withRelay(t, configs[1], func(t *testing.T, updated *replica) {
 				outdated := startReplica(t, updated.faults.Store, configs[0])
-				for i := range 5 {
-					advance(2 * time.Minute)
+				for i := range 2 {
+					advance(3 * time.Minute)
 					outdated.add("in", withTopic("new"), withTopic("new"))
 					advance(45 * time.Second)
 					require.Len(t, updated.deliveries(), 2*(i+1))

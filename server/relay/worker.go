@@ -202,6 +202,9 @@ func (w *worker) process(ctx context.Context, j *job, m *storage.Claimed) {
 		s = broker.Settlement{Action: storage.ActionRelease} // the shutdown interrupted the handler
 	}
 	if w.settleJob(j, s) {
+		if s.Elsewhere && len(m.Message.Checkpoint) > 0 && w.free() <= 0 {
+			_ = retry.Sleep(w.intake, offerDelay) // freeing the slot would claim the message again at once
+		}
 		return
 	}
 	w.lostClaims.Inc()

@@ -466,6 +466,16 @@ func (d *Dispatcher) Announce(queueID int64, since time.Time) {
 	d.notifyQueue(queueID, since)
 }
 
+// AnnounceElsewhere is like Announce, but leaves this replica's waiters to their next scan.
+func (d *Dispatcher) AnnounceElsewhere(queueID int64, since time.Time) {
+	if q := d.queue(queueID); q != nil {
+		q.mu.Lock()
+		q.cursors.rewindAll(since)
+		q.mu.Unlock()
+	}
+	d.notifyQueue(queueID, since)
+}
+
 // Freed notifies other replicas that a lease has ended in a queue with max_in_flight, because their
 // waiting Claim calls may now get a message. It skips the notification if this replica is polling
 // the queue and its last claim query did not reach max_in_flight, which suggests that the limit is
