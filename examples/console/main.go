@@ -32,7 +32,7 @@ Problems appear on the overview within 30 seconds. Things to try:
   ledger          has a hung handler that blocks an ordering key. Revoke its claim.
   report-exports  has no workers. Find the misspelled queue name on the Workers page.
   sms             is rate-limited. Raise the limit.
-  webhooks        has retries and dead letters. Open a message's timeline, or redrive a group.
+  webhooks        is diagnosed as failing after a minute. Open a timeline, or redrive a group.
   reminders       has delayed messages. Run one now.
 
 Press Ctrl-C to stop.
