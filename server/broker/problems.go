@@ -203,9 +203,11 @@ func (d *diagnosis) mayBlockKeys(st *storage.QueueStats) bool {
 // problemsByLabel returns the values of queuebox_problem. Up to Config.QueueLabels queues get their
 // own label, the most urgent first. The empty label is for the problems of a whole replica.
 func (in *Inspector) problemsByLabel(s *shared) map[string]map[QueueCause]float64 {
-	faults, replica := in.currentFaults(s), map[QueueCause]float64{}
-	for cause := CausePaused; cause <= CauseDiagnosisIncomplete; cause++ {
-		replica[cause] = 0 // so that a query can tell a healthy server from a missing metric
+	// The causes that have alerts are always exported, so that a query can tell a healthy server from
+	// a missing metric.
+	faults, replica := in.currentFaults(s), map[QueueCause]float64{CauseDestinationFailing: 0}
+	for cause := CauseHighFailureRate; cause <= CauseDiagnosisIncomplete; cause++ {
+		replica[cause] = 0
 	}
 	if !s.complete {
 		replica[CauseDiagnosisIncomplete] = 1
