@@ -123,8 +123,8 @@ func New(b *broker.Broker, cfg Config) (*Server, error) {
 		}
 	}
 	healthpb.RegisterHealthServer(limitedRegistrar{s.Server, shared}, s.health)
+	calls.InitializeMetrics(s.Server) // the rare reflection calls get their series on first use
 	reflection.Register(reauthenticatingRegistrar{limitedRegistrar{s.Server, shared}, guard})
-	calls.InitializeMetrics(s.Server)
 	s.SetHealth("starting")
 	return s, nil
 }
