@@ -218,7 +218,7 @@ func TestM8MainErrorSurvivesManyDistinctErrors(t *testing.T) {
 	for range 4 {
 		var events []Point
 		for i := range 30 {
-			if events = append(events, Failure(fmt.Sprint("order ", i))); i > 20 && i%3 == 0 {
+			if events = append(events, Failure("error "+strings.Repeat("x", i))); i > 20 && i%3 == 0 {
 				events = append(events, Failure("timeout"))
 			}
 		}
@@ -226,6 +226,22 @@ func TestM8MainErrorSurvivesManyDistinctErrors(t *testing.T) {
 	}
 	require.Equal(t, "timeout", w.read(1, time.Hour).Total().Errors.Top())
 	require.Equal(t, "timeout", w.read(1, 24*time.Hour).Total().Errors.Top())
+}
+
+func TestM8ErrorsThatDifferInAnIDCountAsOne(t *testing.T) {
+	w := newWorld(t)
+	events := []Point{Failure("timeout"), Failure("timeout"), Failure("timeout")}
+	for i := range 10 {
+		events = append(events, Failure(fmt.Sprintf("order %d: HTTP 503", i)))
+	}
+	w.record(events...)
+	require.Regexp(t, `^order \d: HTTP 503$`, w.read(1, time.Hour).Total().Errors.Top())
+
+	sum := Failure("got 404")
+	for range 3 {
+		sum = sum.plus(Failure("got 503"), 0)
+	}
+	require.Equal(t, "got 503", sum.Errors.Top(), "the example is the usual text")
 }
 
 func TestM8ErrorsAreShortAndValid(t *testing.T) {
@@ -239,7 +255,7 @@ func TestM8ErrorsAreShortAndValid(t *testing.T) {
 func busy() Point {
 	p := Point{Enqueued: 30_000, Claimed: 33_000, Completed: 29_000, Dead: 1000, Adjusted: -1000, WaitSeconds: 1234.567, MaxWait: time.Hour}
 	p.Backlog, p.Peak, p.CountedAt = 1_000_000, 1_000_000, 1_600_000_000
-	return p.plus(Failure(strings.Repeat("e", 2000)), 0).plus(Loss(strings.Repeat("w", 255)), 0)
+	return p.plus(Failure("1 "+strings.Repeat("e", 2000)), 0).plus(Loss(strings.Repeat("w", 255)), 0)
 }
 
 func TestM8WritesAndCountsDoNotGrowWithTheQueues(t *testing.T) {

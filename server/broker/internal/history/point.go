@@ -4,6 +4,8 @@ package history
 
 import (
 	"cmp"
+	"hash/crc32"
+	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -40,7 +42,27 @@ type Point struct {
 }
 
 // Failure returns the Point of one failed attempt. It keeps the start of the error's first line.
-func Failure(text string) Point { return Point{Failed: 1, Errors: tallyOf(text, maxErrorBytes)} }
+func Failure(text string) Point {
+	t := tallyOf(text, maxErrorBytes)
+	for i := range t {
+		if pattern := ErrorPattern(t[i].Text); pattern != t[i].Text {
+			t[i].Pattern = crc32.ChecksumIEEE([]byte(pattern[:min(len(pattern), maxErrorBytes/2)])) // the end may be cut anywhere
+		}
+	}
+	return Point{Failed: 1, Errors: t}
+}
+
+// variableText matches the parts of an error that usually differ between messages: quoted values,
+// and words that contain a digit or "@". Its first alternative captures an HTTP status such as
+// "status 503", which ErrorPattern keeps because it distinguishes causes.
+var variableText = regexp.MustCompile(`\b((?i:http|status|code) [1-5]\d\d)\b|"[^"]*"|[\w.@-]*[\d@][\w.@-]*`)
+
+// ErrorPattern returns line with "…" in place of its variable parts.
+func ErrorPattern(line string) string {
+	return variableText.ReplaceAllStringFunc(line, func(s string) string {
+		return cmp.Or(variableText.FindStringSubmatch(s)[1], "…")
+	})
+}
 
 // Loss returns the Point of one lease that expired.
 func Loss(worker string) Point { return Point{Lost: 1, Workers: tallyOf(worker, maxWorkerBytes)} }
@@ -75,6 +97,20 @@ type Tally []Entry
 type Entry struct {
 	Text  string
 	Count int64
+	// Pattern, if set, is a hash that Text shares with the errors that differ only in their variable
+	// parts. They count as one, and Text is an example.
+	Pattern uint32
+	others  int64 // how many of Count voted against Text as the example
+}
+
+// plus adds an entry with the same text or pattern. A text that most of them have becomes the example.
+func (e Entry) plus(more Entry) Entry {
+	if e.Count += more.Count; e.Text != more.Text {
+		if e.others += more.Count; 2*e.others > e.Count {
+			e.Text, e.others = more.Text, e.Count-e.others
+		}
+	}
+	return e
 }
 
 func tallyOf(text string, limit int) Tally {
@@ -85,7 +121,7 @@ func tallyOf(text string, limit int) Tally {
 	if len(text) > limit {
 		text = text[:limit-len("…")] + "…"
 	}
-	return Tally{{strings.Clone(strings.ToValidUTF8(text, "")), 1}}
+	return Tally{{Text: strings.Clone(strings.ToValidUTF8(text, "")), Count: 1}}
 }
 
 // Top returns the most frequent text, or "" if there is none.
@@ -99,8 +135,8 @@ func (t Tally) Top() string {
 func (t Tally) plus(more Tally) Tally {
 	for _, e := range more {
 		t = slices.Clone(t)
-		if i := slices.IndexFunc(t, func(old Entry) bool { return old.Text == e.Text }); i >= 0 {
-			t[i].Count += e.Count
+		if i := slices.IndexFunc(t, func(old Entry) bool { return old.Text == e.Text || e.Pattern != 0 && old.Pattern == e.Pattern }); i >= 0 {
+			t[i] = t[i].plus(e)
 		} else {
 			t = slices.Insert(t[:min(len(t), tallySize-1)], 0, e) // replaces the rarest text
 		}
@@ -113,7 +149,7 @@ func (t Tally) plus(more Tally) Tally {
 // the Boyer-Moore majority vote, so that a new text can overtake one that has stopped occurring.
 func (t Tally) vote(more Tally) Tally {
 	if t = t.plus(more[:min(1, len(more))]); len(t) > 1 {
-		return Tally{{t[0].Text, max(1, t[0].Count-t[1].Count)}}
+		return Tally{{Text: t[0].Text, Count: max(1, t[0].Count-t[1].Count), Pattern: t[0].Pattern}}
 	}
 	return t
 }

@@ -3,7 +3,6 @@ package monitor
 import (
 	"cmp"
 	"context"
-	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -83,18 +82,6 @@ func (m *Monitor) sampleDeadLetters(ctx context.Context, key queueKey) (DeadLett
 	return DeadLetters{Groups: groups, Sampled: len(ms), Partial: next != "" || len(groups) == maxDeadLetterGroups, loaded: true}, int64(len(ms)), err
 }
 
-// variableText matches the parts of an error that usually differ between messages: quoted values,
-// and words that contain a digit or "@". Its first alternative captures an HTTP status such as
-// "status 503", which errorPattern keeps because it distinguishes causes.
-var variableText = regexp.MustCompile(`\b((?i:http|status|code) [1-5]\d\d)\b|"[^"]*"|[\w.@-]*[\d@][\w.@-]*`)
-
-// errorPattern returns line with "…" in place of its variable parts.
-func errorPattern(line string) string {
-	return variableText.ReplaceAllStringFunc(line, func(s string) string {
-		return cmp.Or(variableText.FindStringSubmatch(s)[1], "…")
-	})
-}
-
 func groupDeadLetters(ms []storage.Message) []DeadLetterGroup {
 	type cause struct {
 		reason        storage.DeadReason
@@ -108,7 +95,7 @@ func groupDeadLetters(ms []storage.Message) []DeadLetterGroup {
 		if runes := []rune(line); len(runes) > maxPatternRunes {
 			line = string(runes[:maxPatternRunes]) + "…"
 		}
-		key := cause{m.DeadReason, m.ReasonCode, errorPattern(line)}
+		key := cause{m.DeadReason, m.ReasonCode, broker.ErrorPattern(line)}
 		if _, ok := index[key]; !ok {
 			index[key] = len(groups)
 			groups = append(groups, DeadLetterGroup{Reason: key.reason, Code: key.code, Error: line, Filter: causeFilter(m, key.pattern)})
@@ -136,7 +123,7 @@ func groupDeadLetters(ms []storage.Message) []DeadLetterGroup {
 }
 
 // causeFilter returns a filter for dead letters with the same reason and reason code as m. pattern
-// is a result of errorPattern. The filter also requires the error to contain the longest part of
+// is a result of broker.ErrorPattern. The filter also requires the error to contain the longest part of
 // pattern that has no "…" placeholder.
 func causeFilter(m *storage.Message, pattern string) broker.Filter {
 	f := broker.Filter{States: []storage.State{storage.StateDead}, DeadReasons: []storage.DeadReason{m.DeadReason}}
