@@ -188,9 +188,7 @@ groups:
           runbook: docs/guides/runbooks.md#queueboxcertificateexpiring
 
       - alert: QueueBoxReloadFailed
-        expr: |
-          max by (job) (queuebox_problem{cause="reload_failed"}) > 0
-          or min by (job) (queuebox_credentials_reload_successful) == 0
+        expr: max by (job) (queuebox_problem{cause="reload_failed"}) > 0
         for: 1m
         labels: {severity: warning}
         annotations:

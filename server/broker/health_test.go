@@ -62,7 +62,7 @@ func TestM9EveryDiagnosisAppearsNamesItsCauseAndClears(t *testing.T) {
 		fail, repair func(b *harness, i int)
 		within       time.Duration // until it is reported
 		replicaWide  bool
-		// A failed reload and lost data do not pass by themselves, so one occurrence is a problem.
+		// The fault does not pass by itself, so one occurrence is a problem.
 		immediate bool
 	}
 	crash := func(b *harness, worker string) {
@@ -109,7 +109,7 @@ func TestM9EveryDiagnosisAppearsNamesItsCauseAndClears(t *testing.T) {
 	}
 	for cause, grace := range map[QueueCause]time.Duration{
 		CauseDestinationFailing: FaultGrace, CauseSourceDisconnected: FaultGrace, CauseSourceRejecting: FaultGrace, CauseConfigMismatch: FaultGrace,
-		CauseSourceSkippedData: 0, CauseScheduleMissed: 0, CauseStageDisabled: 0, CauseReloadFailed: 0,
+		CauseScheduleMissed: FaultGrace, CauseStageDisabled: FaultGrace, CauseSourceSkippedData: 0, CauseReloadFailed: 0,
 	} {
 		f := Fault{Cause: cause, Subject: "part", Queue: "q", Description: "The part is broken.", Grace: grace}
 		if cause == CauseReloadFailed {
