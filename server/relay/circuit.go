@@ -49,6 +49,8 @@ type circuits struct {
 	blamed *circuit
 	// suspects counts the sends in progress to lanes whose last result was an outage.
 	suspects int
+	// responses counts the results that were not outages.
+	responses int
 	// The failures may be caused by the messages themselves, so an open circuit also tries the newest
 	// message that has not failed yet. Lanes that have failed cannot use up the turns of the others.
 	early, earlyRetry earlyProbe
@@ -82,9 +84,11 @@ type circuit struct {
 	postponing, returned, horizon time.Time
 
 	// A lane has at most window sends in progress. The window grows with responses, so that an
-	// address that hangs holds few. progress is when the lane last got a response or left idleness.
+	// address that hangs holds few. progress is when the lane last got a response or left idleness,
+	// and responsesThen was circuits.responses at that time.
 	sending, window int
 	progress        time.Time
+	responsesThen   int
 	freed           chan struct{}
 }
 
@@ -197,8 +201,11 @@ func (cs *circuits) tryEnter(t *turn) (delay, wait time.Duration) {
 		return max(hold, lane.postpone(t, now, now)), 0
 	}
 	t.suspect = lane != &cs.all && lane.outages > 0
-	if lane != &cs.all && lane.sending >= lane.window || t.suspect && cs.suspects >= max(1, cs.concurrency/2) {
-		if wait := stalledAfter - now.Sub(lane.progress); wait > 0 && !t.suspect {
+	// Under load, the other lanes show that this one is stalled long before stalledAfter.
+	overtaken := lane.sending > 0 && cs.responses-lane.responsesThen > 2*cs.concurrency
+	full := lane.sending >= lane.window || overtaken && lane.newestAnswered == 0
+	if lane != &cs.all && full || t.suspect && cs.suspects >= max(1, cs.concurrency/2) {
+		if wait := stalledAfter - now.Sub(lane.progress); wait > 0 && !t.suspect && !overtaken {
 			return 0, wait
 		}
 		return lane.postpone(t, now, lane.progress), 0
@@ -207,7 +214,7 @@ func (cs *circuits) tryEnter(t *turn) (delay, wait time.Duration) {
 		return delay, 0
 	}
 	if lane.sending++; lane.sending == 1 {
-		lane.progress = now
+		lane.progress, lane.responsesThen = now, cs.responses
 	}
 	if t.suspect {
 		cs.suspects++
@@ -301,8 +308,11 @@ func (cs *circuits) record(t *turn, r result) (redundant bool) {
 	}
 	if r.outage {
 		lane.window = max(1, lane.window/2)
-	} else if lane.progress = now; lane.sending >= lane.window {
-		lane.window = min(lane.window+1, cs.maxWindow())
+	} else {
+		cs.responses++
+		if lane.progress, lane.responsesThen = now, cs.responses; lane.sending >= lane.window {
+			lane.window = min(lane.window+1, cs.maxWindow())
+		}
 	}
 	if !r.outage && cs.all.open() {
 		cs.early = earlyProbe{}

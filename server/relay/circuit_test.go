@@ -152,6 +152,16 @@ func TestOB13AddressThatStartsToHangLeavesRoom(t *testing.T) {
 	})
 }
 
+func TestOB13HangingAddressHoldsOneSlotUnderLoad(t *testing.T) {
+	withRelay(t, `destinations: {out: {mem: {address: "{{ topic }}"}, concurrency: 4}}`, func(t *testing.T, r *replica) {
+		r.onSend(failBad(hang))
+		r.add("out", slices.Repeat(slices.Concat(forTenant("bad", 1), forTenant("good", 15)), 6)...)
+		advance(800 * time.Millisecond) // less than a full lane waits on an idle destination
+		require.Equal(t, 90, r.outcomes("sent"))
+		require.Len(t, r.bodies(), 91)
+	})
+}
+
 func TestOB6OutageOfManyAddressesUsesFewAttempts(t *testing.T) {
 	for _, addresses := range []int{3, 1 << 20} {
 		withRelay(t, perTenantOut, func(t *testing.T, r *replica) {
