@@ -283,10 +283,11 @@ func (b *Broker) Drain() {
 }
 
 // Flush waits until messages that were claimed but never delivered are back in their queues, or
-// until ctx ends. It then writes the rest of the queues' history. Call it after Drain.
+// until ctx ends. It then takes up to 2 seconds to write the rest of the queues' history, even if
+// ctx has ended. Call it after Drain.
 func (b *Broker) Flush(ctx context.Context) {
 	b.env.dispatch.Wait(ctx)
-	ctx, cancel := context.WithTimeout(ctx, historyFlushTimeout)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), historyFlushTimeout)
 	defer cancel()
 	if err := b.env.history.Flush(ctx); err != nil {
 		b.env.log.WarnContext(ctx, "cannot write the latest history of the queues; the console's charts will lack it", slog.Any("error", err))

@@ -1,6 +1,7 @@
 package broker
 
 import (
+	"context"
 	"testing"
 	"time"
 
@@ -56,7 +57,9 @@ func TestM8StoppingReplicaWritesItsHistory(t *testing.T) {
 	withReplicas(t, func(t *testing.T, a, b *harness) {
 		a.add(3)
 		a.Drain()
-		a.Flush(t.Context())
+		timedOut, cancel := context.WithCancel(t.Context())
+		cancel()
+		a.Flush(timedOut)
 		require.EqualValues(t, 3, b.recentTotal().Enqueued)
 	})
 }

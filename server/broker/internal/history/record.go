@@ -51,7 +51,7 @@ type record struct {
 
 // add includes points in rec, unless it already has their batch, and reports whether it did.
 func (rec *record) add(g ring, b *batch, queueIDs []int64) bool {
-	if start := b.start.Truncate(g.step).Unix(); rec.Start != start {
+	if start := b.start.Truncate(g.step).Unix(); rec.Start != start || rec.Queues == nil {
 		*rec = record{Start: start, Queues: map[int64]Point{}, version: rec.version}
 	}
 	if slices.Contains(rec.Batches, b.id) {
@@ -85,7 +85,7 @@ func (r *Recorder) get(ctx context.Context, g ring, names []string, into map[str
 	rows, err := r.cfg.Store.GetRecords(ctx, g.kind(), names)
 	for _, row := range rows {
 		var rec record
-		if gob.NewDecoder(bytes.NewReader(row.Body)).Decode(&rec) != nil || rec.Queues == nil {
+		if gob.NewDecoder(bytes.NewReader(row.Body)).Decode(&rec) != nil {
 			rec = record{}
 		}
 		rec.version = row.Version
