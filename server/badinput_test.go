@@ -365,7 +365,8 @@ func TestS11InvalidItemsFailIndividually(t *testing.T) {
 	require.NotNil(t, empty.GetServerTime(), "D11")
 }
 
-// dump returns the contents of all tables except the statistics, which maintenance keeps updating.
+// dump returns the contents of all tables except the statistics and the history, which are written
+// in the background.
 func (h *harness) dump() string {
 	h.t.Helper()
 	db, err := sql.Open("sqlite", "file:"+h.path+"?mode=ro")
@@ -384,7 +385,8 @@ func (h *harness) dump() string {
 }
 
 func (h *harness) dumpTable(db *sql.DB, table string, out *strings.Builder) {
-	rows, err := db.QueryContext(h.t.Context(), `SELECT * FROM "`+table+`"`)
+	where := map[string]string{"shared_record": ` WHERE kind NOT LIKE 'history-%'`}[table]
+	rows, err := db.QueryContext(h.t.Context(), `SELECT * FROM "`+table+`"`+where)
 	require.NoError(h.t, err)
 	defer func() { require.NoError(h.t, rows.Close()) }()
 	columns, err := rows.Columns()

@@ -70,7 +70,10 @@ func (i mongoInspector) run(command bson.D) bson.Raw {
 func (i mongoInspector) dump() string {
 	var out strings.Builder
 	for _, document := range findAll[bson.Raw](i, bson.M{}) {
-		out.WriteString(document.String() + "\n")
+		// The history of earlier calls is written at any time (M8).
+		if text := document.String(); !strings.Contains(text, "history-") {
+			out.WriteString(text + "\n")
+		}
 	}
 	return out.String()
 }

@@ -61,7 +61,11 @@ type sqlInspector struct {
 func (i sqlInspector) dump() string {
 	var out strings.Builder
 	for _, table := range Rows(i.t, i.conn, i.db.listTablesSQL) {
-		rows := Rows(i.t, i.conn, "SELECT * FROM "+table)
+		query := "SELECT * FROM " + table
+		if strings.HasSuffix(table, "shared_record") {
+			query += " WHERE kind NOT LIKE 'history-%'" // the history of earlier calls is written at any time (M8)
+		}
+		rows := Rows(i.t, i.conn, query)
 		slices.Sort(rows)
 		fmt.Fprintf(&out, "%s (%d)\n", table, len(rows))
 		for _, r := range rows {

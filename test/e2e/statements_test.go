@@ -2,6 +2,7 @@ package e2e
 
 import (
 	"fmt"
+	"math"
 	"strings"
 	"testing"
 	"time"
@@ -88,7 +89,8 @@ func TestStatementsPerCall(t *testing.T) {
 			}
 			t.Logf("%d statements in %.1f seconds: %v", total, took, each)
 			// Readiness checks and maintenance run up to 11 statements per second, in bursts.
-			require.LessOrEqual(t, float64(total), n*tc.limit+11*(took+2))
+			// Every 15 seconds, the history runs 3 statements, and 3 more for each of the 6 queues.
+			require.LessOrEqual(t, float64(total), n*tc.limit+11*(took+2)+21*math.Ceil(took/15))
 		})
 	}
 }
