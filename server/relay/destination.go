@@ -222,6 +222,7 @@ func (d *destination) reportFailures(ctx context.Context) {
 		// The error can contain a response body, so quote it and limit its length.
 		d.raise(broker.Fault{
 			Cause:       broker.CauseDestinationFailing,
+			Age:         d.now().Sub(s.first),
 			Description: fmt.Sprintf(what+" Last error, for message %s: %.200q.", d.name, wireid.Message(s.message), s.text),
 		})
 		return
