@@ -18,7 +18,7 @@ import (
 // the diagnosis of every queue that has a problem.
 func (s *session) explainQueues(ctx context.Context, queue string) error {
 	var checked, printed int64
-	warn := s.warner()
+	warn, reloadShown := s.warner(), false
 	explain := func(name string) error {
 		resp, err := call(ctx, s, s.admin.ExplainQueue, &queueboxv1.ExplainQueueRequest{Queue: name})
 		if e, ok := errors.AsType[*rpcError](err); ok && e.code == codes.NotFound && queue == "" {
@@ -36,6 +36,14 @@ func (s *session) explainQueues(ctx context.Context, queue string) error {
 		if s.json {
 			return s.printWithQueue(name, resp)
 		}
+		// Every queue has the findings about failed reloads, so print them only for the first.
+		isReload := func(f *queueboxv1.QueueFinding) bool {
+			return f.GetCause() == queueboxv1.QueueCause_QUEUE_CAUSE_RELOAD_FAILED
+		}
+		if reloadShown {
+			resp.Findings = slices.DeleteFunc(resp.GetFindings(), isReload)
+		}
+		reloadShown = reloadShown || slices.ContainsFunc(resp.GetFindings(), isReload)
 		return write(s.Stdout, formatFindings(name, resp.GetFindings()))
 	}
 	if queue != "" {
