@@ -2,7 +2,15 @@ package relay
 
 import (
 	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
 	"strings"
+	"sync/atomic"
+	"syscall"
 	"testing"
 
 	"github.com/nats-io/nats.go/jetstream"
@@ -13,6 +21,8 @@ import (
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 	"github.com/queuebox/queuebox/test/e2e"
 	"github.com/queuebox/queuebox/test/testutil/dbserver"
+	"github.com/queuebox/queuebox/test/testutil/need"
+	"github.com/queuebox/queuebox/test/testutil/proxy"
 )
 
 const connectedMetric = "queuebox_inbox_source_connected"
@@ -157,4 +167,85 @@ func TestM10JetStreamRemovesUnreadMessages(t *testing.T) {
 	for _, name := range []string{"intact", "filtered", "compacted"} {
 		require.Empty(t, r.skipped(t, name), name)
 	}
+}
+
+// startAlerting starts a Prometheus with the published rules, which fire without their usual delay.
+func startAlerting(t *testing.T, target string) *e2e.Server {
+	t.Helper()
+	program, dir, addr := need.Program(t, "prometheus"), t.TempDir(), e2e.FreeAddr(t)
+	rules, err := os.ReadFile("../../deploy/alerts.yml")
+	require.NoError(t, err)
+	require.NoError(t, os.WriteFile(filepath.Join(dir, "alerts.yml"), regexp.MustCompile(`(?m)^ +for: .*$`).ReplaceAll(rules, nil), 0o600))
+	require.NoError(t, os.WriteFile(filepath.Join(dir, "config.yml"), fmt.Appendf(nil, `
+global: {scrape_interval: 3s, evaluation_interval: 1s}
+rule_files: [alerts.yml]
+scrape_configs: [{job_name: queuebox, static_configs: [{targets: [%q]}]}]`, target), 0o600))
+	cmd := exec.CommandContext(t.Context(), program, "--config.file=config.yml", "--storage.tsdb.path=data", "--web.listen-address="+addr, "--log.level=warn")
+	cmd.Dir, cmd.Stderr = dir, t.Output()
+	require.NoError(t, cmd.Start())
+	t.Cleanup(func() { _ = cmd.Wait() })
+	return &e2e.Server{HTTPAddr: addr}
+}
+
+// The faults are on one replica, and the operator looks only at another.
+func TestM10FaultsReachExplainTheConsoleAndAlerts(t *testing.T) {
+	t.Parallel()
+	var repaired atomic.Bool
+	receiver := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		if !repaired.Load() {
+			w.WriteHeader(http.StatusUnauthorized)
+		}
+	}))
+	t.Cleanup(receiver.Close)
+	stream := newNATSFixture(t, natsBroker.get(t))
+	network := proxy.New(t, stream.broker.Addr())
+	network.Refuse(true)
+	config := fmt.Sprintf(`
+destinations: {billing: {queue-settings: {retry-min: 2s, retry-max: 2s}, http: {url: %q, allow-networks: [127.0.0.0/8]}}}
+sources: {orders: {nats: {url: "nats://%s", stream: %s, consumer: in}}}
+`, receiver.URL, network.Addr(), stream.name)
+	storage, console := e2e.Postgres(t).URL, &e2e.Server{HTTPAddr: e2e.FreeAddr(t)}
+	faulty, other := startReplica(t, storage, config), startReplica(t, storage, "{}", "--http-listen", console.HTTPAddr)
+	prometheus := startAlerting(t, other.HTTPAddr)
+	for range 10 {
+		other.enqueue(t, &queueboxv1.EnqueueRequest{Queue: "billing"})
+	}
+	reload := func(text string) {
+		require.NoError(t, os.WriteFile(faulty.configFile, []byte(text), 0o600))
+		faulty.Signal(syscall.SIGHUP)
+	}
+	reload(config + "routers: {typo: {rutes: []}}")
+
+	get := func(s *e2e.Server, path string) string {
+		_, body := s.Get(t, path)
+		return body
+	}
+	explain := func() string {
+		out, _ := e2e.Run(t, []string{"QUEUEBOX_SERVER=" + other.Addr}, "explain")
+		return strings.ReplaceAll(out, "\n  ", " ") // one line per finding
+	}
+	firing := func() string { return get(prometheus, `/api/v1/query?query=ALERTS{alertstate="firing"}`) }
+	r := fmt.Sprintf(`on replica \S+/%d\.`, faulty.Pid())
+	faults := []struct{ alert, explain, console string }{
+		{"QueueBoxDestinationFailing", `billing: destination failing .*401.*` + r, `(?s)Destination is failing.*401`},
+		{"QueueBoxSourceDisconnected", `orders: source disconnected .*` + r, "Source disconnected"},
+		{"QueueBoxReloadFailed", `reload failed .*routers.typo.*` + r, `(?s)Reload failed.*routers.typo`},
+	}
+	faulty.await(t, 1, "queuebox_problem", `cause="source_disconnected"`) // by now, Prometheus is listening
+	for _, f := range faults {
+		eventually(t, f.alert, func() bool { return strings.Contains(firing(), f.alert) })
+		require.Regexp(t, f.explain, explain())
+		require.Regexp(t, f.console, get(console, "/relay"))
+	}
+	require.Equal(t, 1, strings.Count(explain(), "reload failed"), "not once per queue")
+
+	repaired.Store(true)
+	network.Refuse(false)
+	reload(config)
+	for _, f := range faults {
+		eventually(t, "the end of "+f.alert, func() bool { return !strings.Contains(firing(), f.alert) })
+		require.NotRegexp(t, f.explain, explain())
+	}
+	page := get(console, "/relay")
+	require.Equal(t, len(faults), strings.Count(page, "Ended "), page)
 }
