@@ -110,9 +110,9 @@ type Messages interface {
 	// ProbeReady MUST NOT write or lock. It sees locked rows in their last committed state.
 	ProbeReady(ctx context.Context, p ProbeReadyParams) (ProbeReadyResult, error)
 
-	// QuietQueues returns those of at most 1000 distinct queues that exist and are paused or have
-	// neither a ready nor a leased message. It may omit others too. It MUST use one statement, MUST
-	// NOT write or wait for locks, and MUST NOT overlook a locked message.
+	// QuietQueues returns those of at most 1000 distinct queues that exist and are paused or have no
+	// claimable message, apart from delayed ones. It may omit a queue that has many leases. Its number
+	// of statements MUST be constant. It MUST NOT write, wait for locks or overlook a locked message.
 	QuietQueues(ctx context.Context, ids []int64) ([]QuietQueue, error)
 }
 

@@ -327,10 +327,14 @@ func (s *Store) ProbeReady(ctx context.Context, p storage.ProbeReadyParams) (res
 
 // QuietQueues implements storage.Messages. It omits the queues of shards that are down.
 func (s *Store) QuietQueues(ctx context.Context, ids []int64) (quiet []storage.QuietQueue, _ error) {
+	now, err := s.Now(ctx)
+	if err != nil {
+		return nil, err
+	}
 	filter := doc("queue", doc("$in", ids), "_id", doc("$in", core.Map(ids, queueID)))
 	found, _, err := search[queue](ctx, s, query{index: indexID, filter: filter, limit: len(ids)})
 	for _, q := range found {
-		if q.exists() && (q.Settings.Paused || q.Spans.count(stageReady)+q.Spans.count(stageLeased) == 0) {
+		if q.exists() && (q.Settings.Paused || q.Spans.count(stageReady) == 0 && !q.Spans.due(stageLeased, now)) {
 			next := storage.QuietQueue{ID: q.Queue, Version: q.Version}
 			if q.Spans.count(stageDelayed) > 0 {
 				next.NextReady = q.Spans.of(stageDelayed)[0].From

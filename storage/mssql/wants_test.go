@@ -157,7 +157,7 @@ var wants = map[string]want{
 	},
 	"quiet_queues": {
 		kinds: "SELECT", params: "list", result: rows,
-		locks:      "message NOLOCK, queue NOLOCK, message NOLOCK",
+		locks:      "message NOLOCK, queue NOLOCK, message NOLOCK, message NOLOCK",
 		exemptions: map[string]string{"hints": "a wrong result only moves a claim to another poll", "seek": firstEntry},
 	},
 	"message_states": {

@@ -224,7 +224,7 @@ func TestC12PlansArePinned(t *testing.T) {
 			check("claim", batch, cursorArgs(q.ID, batch, "'"+got[0]+"'")...)
 			check("claim_ready", batch, readyArgs(cursorArgs(q.ID, batch, "'"+got[0]+"'"))...)
 			check("claim_ready_ids", batch, append(readyArgs(cursorArgs(q.ID, batch, "'"+got[0]+"'")), "ARRAY[gen_random_uuid()]")...)
-			check("quiet_queues", batch, fmt.Sprintf("'{%d}'", q.ID))
+			check("quiet_queues", max(batch, 33), fmt.Sprintf("'{%d}'", q.ID))
 			// Check the ready probe's plan with and without a scan cursor (W7).
 			at := "ARRAY['" + got[0] + "']::timestamptz[]"
 			for _, args := range [][]string{

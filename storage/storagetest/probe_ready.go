@@ -251,13 +251,15 @@ func claimEndLimited(t *testing.T, e *env) {
 
 func quietQueues(t *testing.T, e *env) {
 	queue := func() *env { return e.withQueue(e.newQueue(t, settings())) }
-	ready, leased, drained, delayed, paused, deleted := queue(), queue(), queue(), queue(), queue(), queue()
+	ready, leased, expired, drained, delayed, paused, deleted := queue(), queue(), queue(), queue(), queue(), queue(), queue()
 	ids := []int64{e.queue.ID}
-	for _, q := range []*env{ready, leased, drained, paused, deleted} {
+	for _, q := range []*env{ready, leased, expired, drained, paused, deleted} {
 		q.enqueueOne(t)
 		ids = append(ids, q.queue.ID)
 	}
-	leased.claimOne(t)
+	leased.claimOneAs(t, "A", time.Hour)
+	expired.claimOneAs(t, "A", time.Second)
+	due := e.now.Add(time.Hour)
 	drained.complete(t, drained.claimOne(t))
 	delayed.enqueueOne(t, delay(2*time.Hour))
 	delayed.enqueueOne(t, delay(time.Hour))
@@ -265,6 +267,7 @@ func quietQueues(t *testing.T, e *env) {
 	require.NoError(t, err)
 	require.NoError(t, deleted.deleteQueue(t, true))
 	queue() // not listed
+	e.advance(t, time.Second)
 
 	e.requireUnchanged(t, func() {
 		quiet, err := e.store.QuietQueues(t.Context(), append(ids, delayed.queue.ID))
@@ -272,7 +275,8 @@ func quietQueues(t *testing.T, e *env) {
 		require.ElementsMatch(t, []storage.QuietQueue{
 			{ID: e.queue.ID, Version: e.queue.Version},
 			{ID: drained.queue.ID, Version: drained.queue.Version},
-			{ID: delayed.queue.ID, Version: delayed.queue.Version, NextReady: e.now.Add(time.Hour)},
+			{ID: delayed.queue.ID, Version: delayed.queue.Version, NextReady: due},
+			{ID: leased.queue.ID, Version: leased.queue.Version},
 			{ID: changed.ID, Version: changed.Version},
 		}, quiet)
 	})

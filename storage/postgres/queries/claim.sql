@@ -376,13 +376,15 @@ LEFT JOIN LATERAL (
 ORDER BY a.priority DESC
 
 -- name: quiet_queues
--- Returns those of the queues $1 that are paused or have an empty ready set, each with the earliest
--- ready time of its delayed messages (W4). Takes no locks.
+-- Returns those of the queues $1 that are paused or have no claimable message in the ready set, each
+-- with the earliest ready time of its delayed messages (W4). It gives up on a ready set of more than
+-- 32 messages (C12). Takes no locks.
 -- Indexes: queue_pkey, message_ready, message_delayed.
 SELECT q.queue_id, q.version,
     (SELECT d.ready_time FROM queuebox.message d
         WHERE d.queue_id = q.queue_id AND d.stage = {{stage.delayed}} ORDER BY d.ready_time, d.position LIMIT 1)
 FROM queuebox.queue q
 WHERE q.queue_id = ANY ($1::bigint[]) AND (q.paused OR (
-    SELECT m.position FROM queuebox.message m
-    WHERE m.queue_id = q.queue_id AND m.stage = {{stage.ready}} ORDER BY m.priority DESC, m.ready_time, m.position LIMIT 1) IS NULL)
+    SELECT count(*) <= 32 AND count(*) FILTER (WHERE f.claimable) = 0
+    FROM (SELECT {{deliverable}} AS claimable FROM queuebox.message m
+        WHERE m.queue_id = q.queue_id AND m.stage = {{stage.ready}} ORDER BY m.priority DESC, m.ready_time, m.position LIMIT 33) f))
