@@ -67,3 +67,14 @@ func TestW1W3IdleQueuesFindTheMessagesOfOtherReplicas(t *testing.T) {
 		})
 	}
 }
+
+func TestW3IdleQueueFindsADelayThatEndsBeforeItsOwn(t *testing.T) {
+	withRelay(t, manyDestinations(10), func(t *testing.T, r *replica) {
+		other := startReplica(t, r.faults.Store, ``)
+		advance(time.Minute + 2*time.Second)
+		r.add("d0", broker.NewMessage{Delay: time.Hour})
+		other.add("d0", broker.NewMessage{Delay: 3 * time.Second})
+		advance(3 * time.Second)
+		require.Len(t, r.deliveries(), 1)
+	})
+}
