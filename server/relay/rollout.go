@@ -26,7 +26,7 @@ const (
 // message is then released until every version of the stage that is running has refused it (RL8).
 // Workers name their version in their user agent, and the checkpoint lists those that have refused.
 func (w *worker) offer(ctx context.Context, m *storage.Message, s broker.Settlement) broker.Settlement {
-	if s.ReasonCode != CodeNoRoute && s.ReasonCode != CodeExpressionFailed {
+	if s.ReasonCode != CodeNoRoute && s.ReasonCode != CodeExpressionFailed && s.ReasonCode != CodeInvalidAddress {
 		return s
 	}
 	began := w.relay.now()

@@ -1,6 +1,7 @@
 package relay
 
 import (
+	"errors"
 	"testing"
 	"time"
 
@@ -87,5 +88,16 @@ func TestRL8UnroutableMessagesDelayTheirKeyOnlyOnce(t *testing.T) {
 		r.add("in", withTopic("old"))
 		advance(3 * time.Second)
 		require.Len(t, r.messages("out"), 1)
+	})
+}
+
+func TestRL8InvalidAddressIsOfferedToTheOtherConfiguration(t *testing.T) {
+	withRelay(t, `destinations: {in: {mem: {address: old}}}`, func(t *testing.T, outdated *replica) {
+		outdated.onSend(failWith(&SendError{Err: errors.New("empty"), DeadCode: CodeInvalidAddress}))
+		updated := startReplica(t, outdated.faults.Store, `destinations: {in: {mem: {address: new}}}`)
+		outdated.add("in", withTopic("new"))
+		advance(45 * time.Second)
+		require.NotEmpty(t, outdated.deliveries())
+		require.Len(t, updated.deliveries(), 1)
 	})
 }
