@@ -152,6 +152,14 @@ func split(e *Event) ([]Event, bool) {
 	return events, true
 }
 
+// maxInflating limits the compressed CloudEvents that a webhook source holds in decompressed form.
+const maxInflating = 4
+
+// needsInflating reports whether a source must decompress e, whatever its expressions read.
+func needsInflating(e *Event) bool {
+	return e.Headers[compression.Attribute] != "" && (hasType(e.ContentType, StructuredType) || hasType(e.ContentType, batchType))
+}
+
 // acceptBatch accepts the events of a batch in order. If it fails midway, the sender repeats the
 // batch, and the events that were stored are duplicates.
 func (s *Source) acceptBatch(ctx context.Context, events []Event) (Status, error) {
@@ -173,15 +181,10 @@ func (s *Source) acceptBatch(ctx context.Context, events []Event) (Status, error
 	return result, nil
 }
 
-// unbatched returns events with each CloudEvents batch replaced by its events.
-func unbatched(events ...Event) []Event {
-	all := make([]Event, 0, len(events))
-	for i := range events {
-		if batch, ok := split(&events[i]); ok {
-			all = append(all, batch...)
-		} else {
-			all = append(all, events[i])
-		}
+// unbatched returns the events of a CloudEvents batch, or else e alone.
+func unbatched(e *Event) []Event {
+	if batch, ok := split(e); ok {
+		return batch
 	}
-	return all
+	return []Event{*e}
 }

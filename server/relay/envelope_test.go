@@ -3,6 +3,7 @@ package relay
 import (
 	"bytes"
 	"compress/gzip"
+	"context"
 	"encoding/base64"
 	"maps"
 	"strings"
@@ -12,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/test/testutil/faults"
 )
 
 func gzipped(text string) []byte {
@@ -167,5 +169,38 @@ func TestRL10ABatchIsSplitIntoItsEvents(t *testing.T) {
 		require.Len(t, r.deliveries(), 2)
 		require.Empty(t, r.deliveries()[0].ContentEncoding)
 		require.Equal(t, []string{"{}"}, r.payloads("in.rejected"))
+	})
+}
+
+func TestRL9StoreHoldsFewDecompressedEventsAtATime(t *testing.T) {
+	withRelay(t, `sources: {in: {mem: {}, transform: body.a, on-error: original}}`, func(t *testing.T, r *replica) {
+		large := Event{Body: gzipped(`{"a": "` + strings.Repeat("x", maxBatchBytes) + `"}`), Headers: map[string]string{"content-encoding": "gzip"}}
+		r.faults.Inject(faults.Enqueue, faults.Fault{Hang: true})
+		ctx, cancel := context.WithCancel(t.Context())
+		defer cancel()
+		source := r.source("in")
+		go func() { _ = source.Store(ctx, []Event{large, {Body: []byte("counted when it is converted")}}) }()
+		advance(time.Second)
+		require.Zero(t, r.metric("transform_failures_total", "source"))
+	})
+}
+
+func TestRL9WebhooksDecompressFewCloudEventsAtATime(t *testing.T) {
+	withRelay(t, `sources: {in: {mem: {webhook: true}, transform: body.absent, on-error: original}}`, func(t *testing.T, r *replica) {
+		r.faults.Inject(faults.Enqueue, faults.Fault{Hang: true})
+		ctx, cancel := context.WithCancel(t.Context())
+		defer cancel()
+		source, zipped := r.source("in"), map[string]string{"content-encoding": "gzip"}
+		for range 20 {
+			go func() {
+				_, _ = source.Accept(ctx, &Event{Body: gzipped(structuredEvent), ContentType: StructuredType, Headers: zipped})
+			}()
+			go func() {
+				_, _ = source.Accept(ctx, &Event{Body: gzipped("[" + structuredEvent + "]"), ContentType: batchType, Headers: zipped})
+			}()
+		}
+		go func() { _, _ = source.Accept(ctx, &Event{Body: []byte(structuredEvent), ContentType: StructuredType}) }()
+		advance(time.Second)
+		require.Equal(t, 4+1, r.metric("transform_failures_total", "source"), "the number of events that are being stored")
 	})
 }

@@ -43,6 +43,7 @@ type Source struct {
 	webhook    Webhook
 	consumer   Consumer
 	connection connection
+	inflating  chan struct{} // a semaphore; see maxInflating
 
 	filter, idempotencyKey, orderingKey, topic field
 	transform                                  transform
@@ -59,7 +60,7 @@ func parseSource(c *Config, s *Section) (*Source, error) {
 	if err != nil {
 		return nil, err
 	}
-	src := &Source{protocol: protocol, delay: spec.Delay}
+	src := &Source{protocol: protocol, delay: spec.Delay, inflating: make(chan struct{}, maxInflating)}
 	src.kind, src.name, src.queue = KindSource, s.Name, spec.Queue.Queue
 	for i, name := range spec.KeepHeaders {
 		if name = strings.ToLower(name); isCredential(name) || name == topicAttribute || name == expr.TombstoneAttribute || strings.HasPrefix(name, keyAttribute) {
@@ -216,6 +217,14 @@ func (s *Source) Accept(ctx context.Context, e *Event) (Status, error) {
 		s.CountRejection("disabled")
 		return StatusRejected, err
 	}
+	if needsInflating(e) {
+		select {
+		case s.inflating <- struct{}{}:
+			defer func() { <-s.inflating }()
+		case <-ctx.Done():
+			return StatusRejected, broker.AsError(ctx.Err())
+		}
+	}
 	if events, ok := split(e); ok {
 		return s.acceptBatch(ctx, events)
 	}
@@ -291,29 +300,31 @@ type pending struct {
 // is unavailable or a queue is full, so it fails only if ctx ends. After a failure, some of the
 // events may have been stored.
 func (s *Source) Store(ctx context.Context, events []Event) error {
-	events = unbatched(events...)
-	batch := make([]pending, 0, len(events))
+	batch, size := make([]pending, 0, len(events)), 0
 	for i := range events {
-		switch m, rejection := s.convert(&events[i], false, s.countTransformFailure); { //nolint:contextcheck // as in Accept
-		case rejection != nil:
-			batch = append(batch, s.rejected(&events[i], rejection))
-		case m == nil:
-			s.count(StatusFiltered)
-		default:
-			batch = append(batch, pending{event: &events[i], message: *m})
+		for _, e := range unbatched(&events[i]) {
+			switch m, rejection := s.convert(&e, false, s.countTransformFailure); { //nolint:contextcheck // as in Accept
+			case rejection != nil:
+				batch = append(batch, s.rejected(&e, rejection))
+			case m == nil:
+				s.count(StatusFiltered)
+				continue
+			default:
+				batch = append(batch, pending{event: &e, message: *m})
+			}
+			// Commit before converting more, because a compressed event can grow a thousandfold.
+			if size += max(len(e.Body), len(batch[len(batch)-1].message.Payload)); len(batch) == broker.MaxBatchItems || size >= maxBatchBytes {
+				if err := s.enqueue(ctx, batch); err != nil {
+					return err
+				}
+				batch, size = nil, 0
+			}
 		}
 	}
-	for len(batch) > 0 {
-		n, size := 0, 0
-		for ; n < min(len(batch), broker.MaxBatchItems) && size < maxBatchBytes; n++ {
-			size += len(batch[n].message.Payload)
-		}
-		if err := s.enqueue(ctx, batch[:n]); err != nil {
-			return err
-		}
-		batch = batch[n:]
+	if len(batch) == 0 {
+		return nil
 	}
-	return nil
+	return s.enqueue(ctx, batch)
 }
 
 // maxBatchBytes is the approximate payload size at which Store starts another transaction.

@@ -42,7 +42,7 @@ func (c *Config) TraceEvent(source string, e *Event) (*Trace, error) {
 		id, topic := preset.Identify(e)
 		e.DeliveryID, e.Topic = cmp.Or(e.DeliveryID, id), cmp.Or(e.Topic, topic)
 	}
-	for _, e := range unbatched(*e) {
+	for _, e := range unbatched(e) {
 		t.receive(s, &e)
 	}
 	return t, nil

@@ -3,6 +3,7 @@
 package expr
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"strconv"
@@ -23,10 +24,13 @@ import (
 // cannot occupy a CPU for long (RL2).
 const costLimit = 1_000_000
 
-// maxDecodedBytes limits the size of a payload after decompression.
-const maxDecodedBytes = 16 << 20
+// These limit a payload after decompression. Each parsed value takes about 100 bytes of memory.
+const maxDecodedBytes, maxDecodedValues = 16 << 20, 1 << 20
 
-const notDecoded = "the payload cannot be decompressed; it must be valid gzip or deflate data of at most 16 MiB"
+// maxCachedBytes is the largest decompressed payload that an Input keeps after an evaluation.
+const maxCachedBytes = 1 << 20
+
+const notDecoded = "the payload cannot be decompressed; it must be valid gzip or deflate data of at most 16 MiB and a million values"
 
 // TombstoneAttribute is "true" on a message that stands for a Kafka record without a value.
 const TombstoneAttribute = "kafka-tombstone"
@@ -53,7 +57,8 @@ func (in *Input) Tombstone() bool { return in.Attributes[TombstoneAttribute] == 
 func (in *Input) Decoded() ([]byte, bool) {
 	if in.decoded == nil {
 		data, err := compression.Decode(in.Attributes[compression.Attribute], in.Raw, maxDecodedBytes)
-		if in.decoded = types.Bytes(data); err != nil {
+		count := func(c byte) int { return bytes.Count(data, []byte{c}) }
+		if in.decoded = types.Bytes(data); err != nil || len(data) > len(in.Raw) && count(',')+count('[')+count('{') > maxDecodedValues {
 			in.decoded = types.NewErrFromString(notDecoded)
 		}
 	}
@@ -128,6 +133,9 @@ const (
 type Expr struct {
 	program cel.Program
 	ast     *cel.Ast
+	// inflating is held while the expression reads a compressed payload. Otherwise, many small
+	// messages could each expand to hundreds of megabytes at the same time.
+	inflating sync.Mutex
 }
 
 // Compile parses an expression and checks its type, as far as that is known without a message. It
@@ -161,10 +169,19 @@ func (e Env) Compile(source string, kind Kind) (*Expr, error) {
 	if err != nil {
 		return nil, fmt.Errorf("invalid expression: %w", err)
 	}
-	return &Expr{program, ast}, nil
+	return &Expr{program: program, ast: ast}, nil
 }
 
 func (e *Expr) eval(in *Input) (ref.Val, error) {
+	if in.Attributes[compression.Attribute] != "" {
+		e.inflating.Lock()
+		defer func() {
+			if data, _ := in.decoded.(types.Bytes); len(data) > maxCachedBytes {
+				in.body, in.decoded = nil, nil
+			}
+			e.inflating.Unlock()
+		}()
+	}
 	v, _, err := e.program.Eval(activation{in})
 	if err == nil {
 		return v, nil

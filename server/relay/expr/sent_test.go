@@ -94,6 +94,8 @@ func TestRL9ExpressionsReadACompressedPayload(t *testing.T) {
 		{"br", zipped, false},
 		{"gzip", zipped[:len(zipped)-1], false},
 		{"gzip", compressed(gzip.NewWriter, "[7]"+strings.Repeat(" ", maxDecodedBytes)), false},
+		{"gzip", compressed(gzip.NewWriter, "["+strings.Repeat("0,", 1<<20)+"0]"), false},
+		{"gzip", compressed(gzip.NewWriter, "["+strings.Repeat("[[[[]]]],", 1<<18)+"0]"), false},
 	} {
 		in := &Input{Raw: []byte(tt.payload), Attributes: map[string]string{"content-encoding": tt.encoding}}
 		for _, source := range []string{"body", "raw"} {
@@ -104,5 +106,16 @@ func TestRL9ExpressionsReadACompressedPayload(t *testing.T) {
 				require.ErrorContains(t, err, "cannot be decompressed", tt.encoding)
 			}
 		}
+	}
+}
+
+func TestRL9ALargeDecompressedPayloadIsNotRetained(t *testing.T) {
+	payload := compressed(gzip.NewWriter, "[7]"+strings.Repeat(" ", 2<<20))
+	in := &Input{Raw: []byte(payload), Attributes: map[string]string{"content-encoding": "gzip"}}
+	for range 2 {
+		got, err := evaluate(t, "body[0]", in)
+		require.NoError(t, err)
+		require.Equal(t, "7", got)
+		require.True(t, in.decoded == nil && in.body == nil)
 	}
 }
