@@ -6,6 +6,7 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -113,7 +114,7 @@ func NewEnv(headers bool) Env {
 		if headers {
 			options = append(options, cel.Variable("headers", textMap))
 		}
-		return cel.NewEnv(append(options, unwrappers()...)...)
+		return cel.NewEnv(slices.Concat(options, unwrappers(), jsonFunctions())...)
 	})}
 }
 
@@ -164,8 +165,13 @@ func (e Env) Compile(source string, kind Kind) (*Expr, error) {
 	case kind == Text && got != types.StringKind && got != types.IntKind && got != types.UintKind:
 		return nil, fmt.Errorf("the expression has type %s; want a string or an integer", ast.OutputType())
 	}
+	for _, r := range ast.NativeRep().ReferenceMap() {
+		if slices.ContainsFunc(r.OverloadIDs, func(id string) bool { return strings.HasPrefix(id, "yaml_") }) {
+			return nil, errors.New("the yaml functions are not available, because their cost has no bound; use json.encode or json.parse")
+		}
+	}
 	unwrapOperands(ast.NativeRep())
-	program, err := env.Program(ast, cel.CostLimit(costLimit))
+	program, err := env.Program(ast, cel.CostLimit(costLimit), jsonCosts())
 	if err != nil {
 		return nil, fmt.Errorf("invalid expression: %w", err)
 	}

@@ -27,6 +27,12 @@ func TestRL2RL3Payload(t *testing.T) {
 		{source: `double(body) * 1.5`, payload: "5", want: "7.5"},
 		{source: `{1: 2}`, wantErr: "JSON keys must be strings"},
 		{source: `[duration("1s")]`, wantErr: "cannot be encoded"},
+		{source: `{"text": json.encode(body)}`, payload: `{"z": 10.00, "a": "<"}`, want: `{"text":"{\"z\":10.00,\"a\":\"<\"}"}`},
+		{source: `json.parse(body).value()`, payload: `"[9007199254740993, 10.00]"`, want: `[9007199254740993,10.00]`},
+		{source: `[json.parse("{").hasValue(), json.parse("7", int).value() + 1]`, want: `[false,8]`},
+		{source: `body.map(a, body.map(b, json.encode(body)).size())`, payload: list, wantErr: "cost limit"},
+		{source: `body[0].map(a, json.parse(body[1]).hasValue())`, payload: `[` + list + `,"` + strings.Repeat("x", 100_000) + `"]`, wantErr: "cost limit"},
+		{source: `json.encode(body[0].map(a, body[1]))`, payload: `[` + list + `,"` + strings.Repeat("x", 100_000) + `"]`, wantErr: "does not accept"},
 		{source: `body.map(a, body.map(b, a + b))`, payload: list, wantErr: "cost limit"},
 		{source: `body[0].map(a, body[1])`, payload: `[` + list + `,"` + strings.Repeat("x", 100_000) + `"]`, wantErr: "larger than 64 MiB"},
 	} {
@@ -104,5 +110,12 @@ func TestA12EvaluationErrorsQuoteNoValue(t *testing.T) {
 		_, _, err = x.Payload(&Input{Raw: []byte(`{"v": "canary", "n": 424242}`), Topic: "canary"})
 		require.ErrorContains(t, err, want, source)
 		require.NotRegexp(t, "canary|424242", err.Error(), source)
+	}
+}
+
+func TestRL1YAMLFunctionsAreRefusedAtStartup(t *testing.T) {
+	for _, source := range []string{`yaml.encode(body)`, `yaml.parse(topic)`} {
+		_, err := NewEnv(false).Compile(source, Any)
+		require.ErrorContains(t, err, "not available")
 	}
 }

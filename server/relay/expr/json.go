@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"strconv"
 
+	"cel.dev/cel-go/cel"
+	"cel.dev/cel-go/common/cost"
 	"cel.dev/cel-go/common/types"
 	"cel.dev/cel-go/common/types/ref"
 	"cel.dev/cel-go/common/types/traits"
@@ -21,6 +23,44 @@ func parseBody(raw []byte) ref.Val {
 		return types.NewErrFromString(notJSON)
 	}
 	return (&sent{text: raw}).wrap()
+}
+
+// jsonFunctions declares the functions by which unwrapOperands replaces json.parse and json.encode.
+// Unlike those, they keep the text of values and limit the size of the result.
+func jsonFunctions() []cel.EnvOption {
+	declare := func(name string, operand *cel.Type, f func(ref.Val) ref.Val) cel.EnvOption {
+		return cel.Function(name, cel.Overload(name, []*cel.Type{operand}, cel.DynType, cel.UnaryBinding(f)))
+	}
+	return []cel.EnvOption{
+		declare("@json.parse", cel.StringType, func(text ref.Val) ref.Val {
+			if v := parseBody([]byte(text.(types.String))); !types.IsError(v) {
+				return types.OptionalOf(v)
+			}
+			return types.OptionalNone
+		}),
+		declare("@json.encode", cel.DynType, func(v ref.Val) ref.Val {
+			text, err := encodeJSON(v)
+			if err != nil {
+				return types.WrapErr(err)
+			}
+			return types.String(text)
+		}),
+	}
+}
+
+// jsonCosts charges the JSON functions for the length of their text. The library's own cost for them
+// exceeds every limit.
+func jsonCosts() cel.ProgramOption {
+	byLength := func(args []ref.Val, result ref.Val) *uint64 {
+		if types.IsError(result) { // reaching the size limit was expensive, and CEL may ignore the error
+			return new(uint64(costLimit / 2))
+		}
+		in, _ := args[0].(types.String)
+		out, _ := result.(types.String)
+		return new(1 + (uint64(len(in))+uint64(len(out)))/4)
+	}
+	return cel.CostTrackerOptions(cost.OverloadTracker("@json.parse", byLength), cost.OverloadTracker("@json.encode", byLength),
+		cost.OverloadTracker("json_parse_string_type", byLength))
 }
 
 // decodeJSON converts valid JSON.

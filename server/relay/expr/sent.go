@@ -3,6 +3,7 @@ package expr
 import (
 	"encoding/json"
 	"slices"
+	"strings"
 
 	"cel.dev/cel-go/cel"
 	"cel.dev/cel-go/common/ast"
@@ -164,6 +165,14 @@ func unwrapOperands(a *ast.AST) {
 			e.AsMap().Entries()[i] = factory.NewMapEntry(entry.ID(), through("@unwrap", pair.Key())[0], pair.Value(), pair.IsOptional())
 		}
 		call, function := e.AsCall(), "@unwrap"
+		if name := call.FunctionName(); strings.HasPrefix(name, "json.") && len(call.Args()) == 1 {
+			if name == "json.parse" {
+				through("@scalar", call.Args()...)
+			}
+			e.SetKindCase(factory.NewCall(e.ID(), "@"+name, call.Args()...)) // see jsonFunctions
+			a.SetReference(e.ID(), ast.NewFunctionReference("@"+name))
+			return
+		}
 		switch call.FunctionName() {
 		case "", operators.Conditional, operators.OptSelect, "dyn", "first", "last", "or", "orValue", "value", "hasValue",
 			"optional.of", "optional.ofNonZeroValue", "optional.unwrap", "unwrapOpt":
