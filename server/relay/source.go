@@ -175,6 +175,12 @@ func (s *Source) ReportUnverified(ctx context.Context, err error) {
 	s.noteUnverified(err)
 }
 
+// ReportRefused counts a request that was refused for a constant reason, and logs it at a limited rate.
+func (s *Source) ReportRefused(ctx context.Context, reason, message string) {
+	s.CountRejection(reason)
+	s.failed(ctx, "refused a request with "+reason, errors.New(message))
+}
+
 // ReportError records a failure of a Consumer that does not keep it from reading.
 func (s *Source) ReportError(ctx context.Context, err error) { s.failed(ctx, "consuming failed", err) }
 

@@ -216,3 +216,19 @@ func TestIN10FailedVerificationsAreLoggedAtALimitedRate(t *testing.T) {
 	require.NotContains(t, log.String(), "canary")
 	require.NotContains(t, log.String(), newSecret)
 }
+
+func TestIN1RefusedRequestsAreLoggedAtALimitedRate(t *testing.T) {
+	var log bytes.Buffer
+	t.Run("server", func(t *testing.T) { // stops the server before the log is read
+		in := startInbox(t, `sources: {s: {http: {verify: {scheme: none}, rate: 0.001}}}`, func(c *server.Config) {
+			c.Logger = slog.New(slog.NewTextHandler(&log, nil))
+		})
+		in.expect(t, 202, "s", "", "Idempotency-Key: 1")
+		for range 2 {
+			in.expect(t, 413, "s", strings.Repeat("x", maxPayload+1))
+			in.expect(t, 429, "s", "")
+		}
+	})
+	require.Equal(t, 1, strings.Count(log.String(), "the body is larger than 1024 bytes"), log.String())
+	require.Equal(t, 1, strings.Count(log.String(), "rate limit is exceeded"), log.String())
+}

@@ -74,7 +74,7 @@ func (r *receiver) ServeWebhook(w http.ResponseWriter, req *http.Request, s *rel
 	case resp.unverified != nil:
 		s.ReportUnverified(req.Context(), resp.unverified)
 	default:
-		s.CountRejection(resp.Reason)
+		s.ReportRefused(req.Context(), resp.Reason, resp.Message)
 	}
 	if resp.code < http.StatusMultipleChoices && r.scheme.acknowledge != nil {
 		r.scheme.acknowledge(w)
