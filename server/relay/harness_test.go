@@ -53,11 +53,14 @@ type memEndpoint struct {
 	address *expr.Template
 }
 
-type memWebhook struct{}
+type memWebhook struct{ idHeader string }
 
 func (memWebhook) ServeWebhook(w http.ResponseWriter, _ *http.Request, _ *Source) {
 	w.WriteHeader(http.StatusAccepted)
 }
+
+// Identify behaves like a preset if the source has the option address, which then names a header.
+func (w memWebhook) Identify(e *Event) (id, topic string) { return e.Headers[w.idHeader], w.idHeader }
 
 func (p *memPeer) parse(text string) (*Config, error) {
 	endpoint := func(s *Section) (e memEndpoint, webhook bool, err error) {
@@ -87,7 +90,7 @@ func (p *memPeer) parse(text string) (*Config, error) {
 			NewReceiver: func(s *Section) (Receiver, error) {
 				e, webhook, err := endpoint(s)
 				if webhook {
-					return memWebhook{}, err
+					return memWebhook{e.address.String()}, err
 				}
 				return e, err
 			},

@@ -133,7 +133,7 @@ type Webhook interface {
 
 // Identifier is a [Webhook] that knows where its sender puts the id and type of an event.
 type Identifier interface {
-	// Identify returns the DeliveryID and Topic that ServeWebhook would give a sample event.
+	// Identify returns the DeliveryID and Topic that ServeWebhook would give a sample or kept event.
 	Identify(e *Event) (id, topic string)
 }
 

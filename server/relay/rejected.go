@@ -126,6 +126,7 @@ func (r sources) Reprocess(ctx context.Context, c broker.Caller, queue string, m
 	if rejection == nil && i < 0 {
 		rejection = &Rejection{"unknown_source", fmt.Sprintf("this replica has no source %q for queue %q; configure it", name, queue)}
 	} else if rejection == nil {
+		all[i].identify(e)
 		message, rejection = all[i].convert(e, all[i].webhook != nil, all[i].countTransformFailure) //nolint:contextcheck // as in Accept
 	}
 	status := StatusFiltered

@@ -275,3 +275,13 @@ func TestIN9KeptEventsNeverExpireAndAreExplained(t *testing.T) {
 		require.Empty(t, other.problemSeries())
 	})
 }
+
+func TestIN9ReplayUsesThePresetOfTheCorrectedSource(t *testing.T) {
+	withRelay(t, correctedSource, func(t *testing.T, r *replica) {
+		_, err := r.source("in").Accept(t.Context(), &Event{Headers: map[string]string{"delivery": "1"}})
+		require.ErrorContains(t, err, CodeMissingKey)
+		require.Equal(t, map[string]int64{"stored": 1}, r.replayWith(`sources: {in: {mem: {webhook: true, address: delivery}}}`))
+		m := r.only("in")
+		require.Equal(t, []string{"in:1", "delivery"}, []string{m.IdempotencyKey, m.Attributes["topic"]})
+	})
+}

@@ -253,6 +253,15 @@ func (s *Source) Accept(ctx context.Context, e *Event) (Status, error) {
 	return status, nil
 }
 
+// identify supplies the id and topic that an event lacks because it did not arrive through the
+// source's current preset.
+func (s *Source) identify(e *Event) {
+	if preset, ok := s.webhook.(Identifier); ok {
+		id, topic := preset.Identify(e)
+		e.DeliveryID, e.Topic = cmp.Or(e.DeliveryID, id), cmp.Or(e.Topic, topic)
+	}
+}
+
 // enqueueOne makes one attempt to commit m. The status is empty unless m is stored or a duplicate.
 func (s *Source) enqueueOne(ctx context.Context, m *broker.NewMessage) (Status, *Rejection, error) {
 	var res broker.EnqueueResult

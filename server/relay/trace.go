@@ -38,10 +38,7 @@ func (c *Config) TraceEvent(source string, e *Event) (*Trace, error) {
 	}
 	t, s := &Trace{config: c}, c.sources[i]
 	s.config = c
-	if preset, ok := s.webhook.(Identifier); ok {
-		id, topic := preset.Identify(e)
-		e.DeliveryID, e.Topic = cmp.Or(e.DeliveryID, id), cmp.Or(e.Topic, topic)
-	}
+	s.identify(e)
 	for _, e := range unbatched(e) {
 		t.receive(s, &e)
 	}
