@@ -80,8 +80,8 @@ func (b *Broker) ValidateMessage(m NewMessage) error {
 	return v.err()
 }
 
-// ValidateQueue returns the error with which CreateQueue would reject the fields of spec, or nil.
-func (b *Broker) ValidateQueue(spec QueueSpec) error {
-	_, err := b.env.newSettings(spec)
-	return err
+// ValidateQueue returns the settings with which CreateQueue would create the queue, or the error with
+// which it would reject the fields of spec.
+func (b *Broker) ValidateQueue(spec QueueSpec) (storage.QueueSettings, error) {
+	return b.env.newSettings(spec)
 }

@@ -155,7 +155,7 @@ func parseEach[T runner](c *Config, sections []*Section, parse func(*Config, *Se
 	all = make([]T, len(sections))
 	for i, s := range sections {
 		p := s.parser
-		p.inputs, p.contents = nil, nil
+		p.inputs, p.contents, p.settings = nil, nil, nil
 		if all[i], err = parse(c, s); err != nil {
 			return nil, err
 		}

@@ -1,7 +1,6 @@
 package relay
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -48,6 +47,8 @@ type queuePlan struct {
 	// path is the YAML path to report if the queue cannot be created.
 	path     string
 	settings *settingsSpec
+	// named lists the keys of the queue-settings in the file.
+	named []string
 	// attempts, if not zero, replaces the server's default for max-attempts.
 	attempts int32
 	// consumer is the YAML path of the router or destination that claims from the queue.
@@ -86,7 +87,7 @@ func (plans queuePlans) use(s *Section, field string, spec queueSpec) (*queuePla
 	if o := spec.Settings.Ordering; o != "" && orderingMode(o) == 0 {
 		return nil, s.Errorf("queue-settings.ordering", "is %q; use skip-dead or block-on-dead", o)
 	}
-	p.settings, p.path = spec.Settings, joinPath(s.path, "queue-settings")
+	p.settings, p.named, p.path = spec.Settings, s.parser.settings, joinPath(s.path, "queue-settings")
 	return p, nil
 }
 
@@ -128,7 +129,7 @@ func (plans queuePlans) validate(r *Relay) error {
 			}
 		}
 		s := p.newSettings(&r.QueueDefaults)
-		if err := r.Broker.ValidateQueue(broker.QueueSpec{Name: name, Settings: s}); err != nil {
+		if _, err := r.Broker.ValidateQueue(broker.QueueSpec{Name: name, Settings: s}); err != nil {
 			return fmt.Errorf("%s: cannot prepare queue %q: %w", p.path, name, err)
 		}
 		if err := checkRetention(p.retention, name, &s, false); err != nil {
@@ -157,7 +158,7 @@ func (plans queuePlans) prepare(ctx context.Context, r *Relay, name string) (sto
 func (plans queuePlans) warnOfIgnoredSettings(ctx context.Context, r *Relay) {
 	for _, name := range slices.Sorted(maps.Keys(plans)) {
 		p := plans[name]
-		if p.settings == nil {
+		if len(p.named) == 0 {
 			continue
 		}
 		q, err := r.Broker.GetQueue(ctx, r.caller, name)
@@ -166,11 +167,12 @@ func (plans queuePlans) warnOfIgnoredSettings(ctx context.Context, r *Relay) {
 		} else if err != nil {
 			return // each further call could wait as long
 		}
-		want, have := p.settings.flags(), specOf(&q.QueueSettings).flags()
+		created, _ := r.Broker.ValidateQueue(broker.QueueSpec{Name: name, Settings: p.newSettings(&r.QueueDefaults)}) // checked by validate
+		want, have := specOf(&created).flags(), specOf(&q.QueueSettings).flags()
 		differences, update := []string{}, []string{"queues update"}
-		for _, flag := range slices.Sorted(maps.Keys(want)) {
-			if actual := cmp.Or(have[flag], "unlimited"); actual != want[flag] {
-				differences = append(differences, fmt.Sprintf("%s.%s is %s, but the queue has %s", p.path, flag, want[flag], actual))
+		for _, flag := range slices.Sorted(slices.Values(p.named)) {
+			if have[flag] != want[flag] {
+				differences = append(differences, fmt.Sprintf("%s.%s is %s, but the queue has %s", p.path, flag, want[flag], have[flag]))
 				update = append(update, "--"+flag+"="+want[flag])
 			}
 		}
@@ -189,15 +191,13 @@ func specOf(s *storage.QueueSettings) *settingsSpec {
 	}
 }
 
-// flags returns the settings that are not zero, as values for the flags of "queues update".
+// flags returns the settings of a queue as values for the flags of "queues update".
 func (s *settingsSpec) flags() map[string]string {
 	fields, flags := map[string]reflect.Value{}, map[string]string{}
 	structFields(reflect.ValueOf(s).Elem(), fields)
 	for flag, v := range fields {
-		if text := fmt.Sprint(v); text == "-1" {
+		if flags[flag] = fmt.Sprint(v); v.IsZero() {
 			flags[flag] = "unlimited"
-		} else if !v.IsZero() {
-			flags[flag] = text
 		}
 	}
 	return flags

@@ -91,3 +91,18 @@ func TestRL1IgnoredQueueSettingsAreLogged(t *testing.T) {
 		require.Contains(t, startReplica(t, r.faults.Store, changed).logged(), want)
 	})
 }
+
+func TestRL1ZeroInQueueSettingsIsComparedAsTheDefault(t *testing.T) {
+	const zeros = `{mem: {}, queue-settings: {max-in-flight: 0, max-attempts: 0, lease: 0s}}`
+	withRelay(t, `destinations: {a: {mem: {}, queue-settings: {max-in-flight: 5, max-attempts: 3}}, b: `+zeros+`}`, func(t *testing.T, r *replica) {
+		require.NotContains(t, r.logged(), "queue-settings")
+		r.reload(`destinations: {a: ` + zeros + `}`)
+		require.Contains(t, r.logged(), `queues update --max-attempts=80 --max-in-flight=unlimited a"`)
+	})
+}
+
+func TestRL1QueueOfRejectedEventsCausesNoWarning(t *testing.T) {
+	withRelay(t, `sources: {in: {mem: {}}}`, func(t *testing.T, r *replica) {
+		require.NotContains(t, r.logged(), "queue-settings")
+	})
+}
