@@ -19,8 +19,9 @@ import (
 )
 
 type receiverSpec struct {
-	Verify verifySpec `yaml:"verify"`
-	Rate   float64    `yaml:"rate"`
+	Verify    verifySpec `yaml:"verify"`
+	Rate      float64    `yaml:"rate"`
+	Always200 bool       `yaml:"always-200"`
 }
 
 // receiver verifies the requests of one source and stores them.
@@ -28,6 +29,8 @@ type receiver struct {
 	scheme scheme
 	// limiter is nil if the rate is unlimited.
 	limiter *rate.Limiter
+	// always200 is for senders that count status 202 as a failure.
+	always200 bool
 }
 
 func newReceiver(s *relay.Section) (relay.Receiver, error) {
@@ -36,7 +39,7 @@ func newReceiver(s *relay.Section) (relay.Receiver, error) {
 	if err != nil {
 		return nil, err
 	}
-	r := &receiver{}
+	r := &receiver{always200: spec.Always200}
 	switch {
 	case spec.Rate >= 0.001 && spec.Rate <= 1e9:
 		r.limiter = rate.NewLimiter(rate.Limit(spec.Rate), int(math.Ceil(spec.Rate)))
@@ -79,6 +82,9 @@ func (r *receiver) ServeWebhook(w http.ResponseWriter, req *http.Request, s *rel
 	if resp.code < http.StatusMultipleChoices && r.scheme.acknowledge != nil {
 		r.scheme.acknowledge(w)
 		return
+	}
+	if r.always200 && resp.code == http.StatusAccepted {
+		resp.code = http.StatusOK
 	}
 	if resp.retryAfter > 0 {
 		w.Header().Set("Retry-After", strconv.Itoa(int(math.Ceil(resp.retryAfter.Seconds()))))

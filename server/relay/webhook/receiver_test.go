@@ -243,3 +243,14 @@ destinations:
 	_, err := time.Parse(time.RFC3339, h.Get("Ce-Time"))
 	require.NoError(t, err)
 }
+
+// Linear and Paddle count any other status than 200 as a failed delivery.
+func TestIN1AlwaysOKReplacesOnlyStatus202(t *testing.T) {
+	in := startInbox(t, "sources: {s: {http: {always-200: true, verify: {scheme: api-key, secrets: [{env: NEW}]}}, filter: body.live}}")
+	const key = "Idempotency-Key: 1"
+	secret := "X-API-Key: " + newSecret
+	require.Contains(t, in.expect(t, 200, "s", `{"live": false}`, secret, key), "filtered")
+	require.Contains(t, in.expect(t, 200, "s", `{"live": true}`, secret, key), "stored")
+	require.Contains(t, in.expect(t, 200, "s", "not JSON", secret, key), "kept")
+	in.expect(t, 401, "s", `{"live": true}`, key)
+}
