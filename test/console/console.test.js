@@ -647,7 +647,7 @@ describe("console", { concurrency: 3 }, () => {
     } });
     await s.call("Producer/BatchEnqueue", { requests: Array(20).fill({ queue: "events" }) });
     const page = await open(t, s, "/");
-    await reloadUntil(region(page, "Why queues are not moving"), "Destination is failing");
+    await reloadUntil(region(page, "What needs attention"), "Destination is failing");
     await follow(link(page, "View destination"));
     await shows(row(region(page, "Destinations"), "Circuit open"), "<img src=x onerror=alert(1)>");
     await shows(region(page, "Routers"), "20 routed");

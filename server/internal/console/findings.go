@@ -1,6 +1,8 @@
 package console
 
 import (
+	"slices"
+
 	"github.com/queuebox/queuebox/server/auth"
 	"github.com/queuebox/queuebox/server/broker"
 	"github.com/queuebox/queuebox/server/internal/console/monitor"
@@ -94,7 +96,7 @@ func describe(queue string, f *broker.QueueFinding) (string, []action) {
 	case broker.CauseConfigMismatch:
 		return "Configuration differs", relay
 	case broker.CauseReloadFailed:
-		return "Reload failed", nil
+		return "Reload failed", []action{{Label: "View faults", URL: "/relay"}}
 	case broker.CauseScheduleMissed:
 		return "Schedule missed", []action{{Label: "View schedules", URL: "/schedules"}}
 	case broker.CauseDiagnosisIncomplete:
@@ -144,12 +146,23 @@ func describe(queue string, f *broker.QueueFinding) (string, []action) {
 	return "Healthy", nil
 }
 
-// Problems returns the first problem of each queue that has one, up to a limit.
-func (r *request) Problems(queues []monitor.QueueSummary, limit int) (list []finding) {
+// Problems returns the first problem of each queue that has one, up to a limit. A problem of a whole
+// replica, which every queue reports, comes first, once and without a queue.
+func (r *request) Problems(queues []monitor.QueueSummary, limit int) []finding {
+	var replica, own []finding
 	for i := range queues {
-		if first := r.Findings(&queues[i])[0]; first.Problem && len(list) < limit {
-			list = append(list, first)
+		all, listed := r.Findings(&queues[i]), false
+		for j := range all {
+			switch f := &all[j]; {
+			case !f.Problem:
+			case f.Cause == broker.CauseReloadFailed || f.Cause == broker.CauseDiagnosisIncomplete:
+				if f.Queue = ""; !slices.ContainsFunc(replica, func(g finding) bool { return g.Cause == f.Cause }) {
+					replica = append(replica, *f)
+				}
+			case !listed:
+				own, listed = append(own, *f), true
+			}
 		}
 	}
-	return list
+	return slices.Concat(replica, own)[:min(len(replica)+len(own), limit)]
 }
