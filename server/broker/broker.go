@@ -163,7 +163,7 @@ func New(cfg Config) (*Broker, error) {
 		Store: store, Resolve: e.catalog.find, Forget: e.catalog.byName.forget, Confirm: e.catalog.confirm,
 		Leases: e.leases, OnClaimsChanged: e.leases.Changed, OnListening: e.leases.Listening,
 		ClientTx: func() { b.maintenance.WakeClientTx() },
-		Logger:   e.log, Metrics: e.metrics, OnClaimed: e.recordClaims, BeforeClaim: cfg.BeforeClaim,
+		Logger:   e.log, Metrics: e.metrics, OnClaimed: e.recordClaims, OnRequeued: e.recordRequeued, BeforeClaim: cfg.BeforeClaim,
 		PollInterval: cfg.PollInterval, MaxWait: cfg.MaxWait, MaxWaiters: cfg.MaxWaiters,
 		NoBatching: !cfg.Batching, StatementTimeout: statementTimeout, MaxWireBytes: cfg.maxResponseBytes(),
 		Gate: guard.gate.Do, Refused: b.overShare, Now: now, Jitter: rand.Float64,

@@ -189,6 +189,7 @@ type diagnosis struct {
 	// retrying reports that all messages are delayed, and that one has long been failing.
 	retrying   bool
 	retryError string
+	lostBy     string // the worker of a message that waits because its lease has expired
 
 	problems, notes []QueueFinding
 	warnings        []string

@@ -129,7 +129,7 @@ func (d *diagnosis) explainFailures() {
 		sum := h.Total()
 		d.add(QueueFinding{Cause: CauseWorkerCrashLooping, Problem: true, Command: d.command("workers list")},
 			"In the last %v, workers lost %d claims, because leases expired or streams broke.%s Look for crashes, pauses and hung handlers.",
-			length(h), sum.Lost, naming("The worker that lost most is", sum.Workers.Top()))
+			length(h), sum.Lost, cmp.Or(naming("The worker that lost most is", sum.Workers.Top()), naming("The latest was", d.lostBy)))
 	}
 	if first, _, ok := recurring(d.recent, func(p *HistoryPoint) bool { return p.Dead > 0 }); ok {
 		h = from(d.recent, first)

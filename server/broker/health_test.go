@@ -326,3 +326,46 @@ func TestM9CountsShowWhyMessagesWait(t *testing.T) {
 		require.Equal(t, tc.urgency, got.Urgency, i)
 	}
 }
+
+// requireProblem checks that ExplainQueue and the metric agree, and returns the finding's description.
+func (h *harness) requireProblem(cause QueueCause, want bool) (description string) {
+	h.t.Helper()
+	for _, f := range h.problemsOf(Caller{}) {
+		if f.Cause == cause {
+			description = f.Description
+		}
+	}
+	require.Equal(h.t, []bool{want, want}, []bool{description != "", h.exported()[cause.String()+" q"] == 1}, description)
+	return description
+}
+
+// abandon claims n messages of queue "q" as a worker that then crashes.
+func (h *harness) abandon(n int) {
+	h.t.Helper()
+	_, err := h.Claim(h.t.Context(), Caller{}, ClaimRequest{Queue: "q", WorkerID: "mailer", MaxMessages: n, Lease: 5 * time.Second})
+	require.NoError(h.t, err)
+}
+
+// An expired message goes to the end of the queue, so it is claimed again much later.
+func TestM9CrashLoopBehindABacklog(t *testing.T) {
+	withFaultQueue(t, func(t *testing.T, a, b *harness) {
+		b.add(100)
+		for range 10 {
+			b.abandon(1)
+			time.Sleep(10 * time.Second)
+		}
+		require.Contains(t, a.requireProblem(CauseWorkerCrashLooping, true), `"mailer"`)
+	})
+}
+
+func TestM9OneCrashWithManyClaimsIsNoLoop(t *testing.T) {
+	withFaultQueue(t, func(t *testing.T, a, b *harness) {
+		b.add(10)
+		b.abandon(10)
+		for range 10 {
+			time.Sleep(10 * time.Second)
+			require.NoError(t, b.apply(complete(b.poll("q", "w", 1)[0])))
+			a.requireProblem(CauseWorkerCrashLooping, false)
+		}
+	})
+}

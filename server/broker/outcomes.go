@@ -37,6 +37,12 @@ func (e *env) recordClaims(queue string, ms []storage.Claimed, now time.Time) {
 	}
 }
 
+// recordRequeued adds expired leases to the history. Behind a backlog, their messages are claimed
+// again much later, and only then is the worker known.
+func (e *env) recordRequeued(queueID int64, positions []int64) {
+	e.history.Add(queueID, history.Point{Lost: int64(len(positions)), LastLost: positions[0]})
+}
+
 // recordSwept updates the dead-letter and expired-lease metrics for messages that background
 // maintenance (Store.Sweep) has dead-lettered or cancelled.
 func (e *env) recordSwept(ctx context.Context, swept []storage.SweptMessage) {
@@ -49,6 +55,7 @@ func (e *env) recordSwept(ctx context.Context, swept []storage.SweptMessage) {
 		}
 		e.recordOutcomes(m.Ref.QueueID, outcome, 1)
 		if m.LeaseExpired {
+			e.history.Add(m.Ref.QueueID, history.Point{Lost: 1})
 			e.recordExpiredLease(ctx, s, queue, m.Ref, m.WorkerID, outcomeLabel(outcome))
 		}
 		s.countDead(m.DeadReason)
@@ -106,7 +113,7 @@ func (e *env) seriesByID(ctx context.Context) func(queueID int64) (string, *queu
 // whose statement ended the claim calls it, so each lost claim is counted once.
 func (e *env) recordExpiredLease(ctx context.Context, s *queueSeries, queue string, ref storage.Ref, worker, outcome string) {
 	s.reclaimed.Inc()
-	e.history.Add(ref.QueueID, history.Loss(worker))
+	e.history.Add(ref.QueueID, history.LostBy(worker))
 	e.metrics.claimLost(worker)
 	if s.leaseLog.AllowN(e.now(), 1) {
 		e.log.WarnContext(ctx, "lease expired before the worker settled the message", slog.String("queue", queue),

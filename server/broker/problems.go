@@ -111,11 +111,17 @@ func (in *Inspector) findHealth(ctx context.Context, d *diagnosis) error {
 	if s.history != nil {
 		d.recent = s.history.Queue(d.queue.ID, 0)
 	}
+	call, cancel := in.statement(ctx)
+	defer cancel()
+	if lost := d.recent.Last(maxGap).Total().LastLost; lost != 0 && d.Ready > 0 {
+		page, _ := in.store.ListMessages(call, storage.ListMessagesParams{QueueID: d.queue.ID, Before: lost + 1, Limit: 1}) // the name is optional
+		if ms := page.Messages; len(ms) > 0 && ms[0].State == storage.StateProcessing && ms[0].LeaseEnd.Before(d.Now) {
+			d.lostBy = ms[0].WorkerID
+		}
+	}
 	if s.history == nil || !d.delayed || d.Ready > 0 || len(d.Leased) > 0 {
 		return ctx.Err()
 	}
-	call, cancel := in.statement(ctx)
-	defer cancel()
 	m, err := in.store.GetMessage(call, d.NextDelayed.Ref, false)
 	if n := len(m.FailedAttempts) - 1; n >= 0 && !m.FailedAttempts[n].EndTime.Before(m.ClaimTime) { // not released since
 		d.retrying, d.retryError = d.since(m.FailedAttempts[0].EndTime) >= sustained, m.FailedAttempts[n].Error

@@ -103,6 +103,8 @@ type Config struct {
 	// It is called before the request returns. It is not called when a retried request receives the
 	// messages that it had already claimed.
 	OnClaimed func(queue string, ms []storage.Claimed, now time.Time)
+	// OnRequeued, if set, receives a scan's [storage.ClaimResult.Requeued], unless it is empty.
+	OnRequeued func(queueID int64, positions []int64)
 	// ClientTx, if set, is called when a notification reports that an application has enqueued or
 	// settled messages in its own database transaction (E12). It must not block.
 	ClientTx func()

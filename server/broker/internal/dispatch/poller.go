@@ -155,6 +155,9 @@ func (q *queue) scanOnce(cause Cause) {
 	if err == nil && len(res.Calls) != len(s.calls) {
 		err = fmt.Errorf("claim: storage returned %d results for %d calls", len(res.Calls), len(s.calls))
 	}
+	if len(res.Requeued) > 0 && q.d.cfg.OnRequeued != nil {
+		q.d.cfg.OnRequeued(s.params.QueueID, res.Requeued)
+	}
 	if err == nil && q.d.cfg.OnClaimed != nil {
 		for i, out := range res.Calls {
 			if out.Status == storage.ClaimServed && len(out.Messages) > 0 {

@@ -25,6 +25,8 @@ type Point struct {
 	// Failed counts the attempts that a worker retried or dead-lettered, and Lost those whose lease
 	// expired. Dead counts new dead letters, whatever their reason.
 	Failed, Lost, Dead int64
+	// LastLost is the position of a message that is among the latest to have lost its lease.
+	LastLost int64
 	// Adjusted estimates the number of messages that were redriven, minus the unfinished messages
 	// that were cancelled or purged.
 	Adjusted int64
@@ -64,8 +66,8 @@ func ErrorPattern(line string) string {
 	})
 }
 
-// Loss returns the Point of one lease that expired.
-func Loss(worker string) Point { return Point{Lost: 1, Workers: tallyOf(worker, maxWorkerBytes)} }
+// LostBy returns a Point that names the worker of one expired lease, but does not count the lease.
+func LostBy(worker string) Point { return Point{Workers: tallyOf(worker, maxWorkerBytes)} }
 
 // Growth returns the change of the backlog that follows from p's counters.
 func (p Point) Growth() int64 { return p.Enqueued + p.Adjusted - p.Completed - p.Dead }
@@ -86,7 +88,7 @@ func (p Point) plus(q Point, at int64) Point {
 	p.Enqueued, p.Claimed, p.Completed = p.Enqueued+q.Enqueued, p.Claimed+q.Claimed, p.Completed+q.Completed
 	p.Failed, p.Lost, p.Dead, p.Adjusted = p.Failed+q.Failed, p.Lost+q.Lost, p.Dead+q.Dead, p.Adjusted+q.Adjusted
 	p.WaitSeconds, p.MaxWait, p.Peak = p.WaitSeconds+q.WaitSeconds, max(p.MaxWait, q.MaxWait), max(p.Peak, q.Peak)
-	p.Errors, p.Workers = p.Errors.plus(q.Errors), p.Workers.plus(q.Workers)
+	p.Errors, p.Workers, p.LastLost = p.Errors.plus(q.Errors), p.Workers.plus(q.Workers), cmp.Or(q.LastLost, p.LastLost)
 	return p
 }
 
