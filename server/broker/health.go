@@ -66,6 +66,13 @@ func mostlyFails(p *HistoryPoint) bool {
 	return p.Failed > 0 && float64(p.Failed) >= failingShare*float64(p.Failed+p.Completed)
 }
 
+// leavesRetries reports whether some of the failures in sum have not been retried yet. If no message
+// has ended, the retries in sum may be those of earlier failures.
+func leavesRetries(sum *HistoryPoint) bool {
+	removed := sum.Dead - min(0, sum.Adjusted)
+	return sum.Failed > sum.Retried+removed || sum.Completed+removed == 0
+}
+
 // failingOften returns the part of h in which a large share of the attempts failed, if they still do.
 func failingOften(h History) (History, bool) {
 	first, last, ok := recurring(h, mostlyFails)
@@ -91,7 +98,7 @@ func failingLast(h History, delayed, retrying bool) (History, bool) {
 	first += slices.IndexFunc(h.Points[first:], func(p HistoryPoint) bool { return p.Failed > 0 })
 	sum, span := from(h, first).Total(), time.Duration(last-first)*h.Step
 	continues := sum.Failed >= fewAttempts && span >= sustained && length(from(h, last+1)) <= min(span, maxGap)
-	backedOff := retrying || delayed && sum.Failed-sum.Dead > sum.Completed
+	backedOff := retrying || delayed && sum.Failed-sum.Dead > sum.Completed && leavesRetries(&sum)
 	lasted := length(from(h, first+1)) >= sustained || retrying && h.Total().Completed == 0
 	return from(h, first), continues || backedOff && lasted
 }

@@ -369,3 +369,27 @@ func TestM9OneCrashWithManyClaimsIsNoLoop(t *testing.T) {
 		}
 	})
 }
+
+func TestM9ScheduledMessagesAreNotRetries(t *testing.T) {
+	for name, end := range map[string]func(*harness) error{
+		"completed": func(b *harness) error { return b.apply(complete(b.take())) },
+		"dead": func(b *harness) error {
+			return b.apply(Settlement{Queue: "q", Claim: RefOf(b.take()), Action: storage.ActionDeadLetter})
+		},
+		"purged": func(b *harness) error {
+			return errorOf(b.Purge(b.t.Context(), Caller{}, BulkRequest{Queue: "q", Filter: Filter{ErrorContains: "busy"}}))
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withFaultQueue(t, func(t *testing.T, a, b *harness) {
+				require.NoError(t, errorOf(b.Enqueue(t.Context(), Caller{}, []NewMessage{{Queue: "q", Delay: time.Hour}, {Queue: "q"}})))
+				for range 2 {
+					require.NoError(t, b.apply(Settlement{Queue: "q", Claim: RefOf(b.take()), Action: storage.ActionRetry, Delay: time.Second, Error: "busy"}))
+				}
+				require.NoError(t, end(b))
+				time.Sleep(2 * time.Minute)
+				a.requireProblem(CauseHighFailureRate, false)
+			})
+		})
+	}
+}

@@ -30,6 +30,8 @@ func (e *env) recordClaims(queue string, ms []storage.Claimed, now time.Time) {
 		p.WaitSeconds, p.MaxWait = p.WaitSeconds+wait.Seconds(), max(p.MaxWait, wait)
 		if m.Reclaimed {
 			e.recordExpiredLease(e.life, s, queue, m.Message.Ref, m.PreviousWorkerID, "redelivered")
+		} else if m.Message.Attempt > 1 {
+			p.Retried++
 		}
 	}
 	if len(ms) > 0 {

@@ -157,7 +157,7 @@ func (in *Inspector) diagnoseAll(queues []CountedQueue, s *shared, faults map[st
 		// Counts do not tell retries from other delays. Assume retries if there were enough of them,
 		// and remember that, because a backoff can outlast the history.
 		sum, remembered := d.recent.Total(), p.retryBy[q.ID]
-		retries := d.delayed && st.Delayed <= sum.Failed-sum.Dead
+		retries := d.delayed && st.Delayed <= sum.Failed-sum.Dead && leavesRetries(&sum)
 		d.retrying = d.delayed && st.Ready+st.Leased == 0 && (remembered.After(now) || retries && d.recent.Last(sustained).Total().Failed == 0)
 		d.explain()
 		for _, f := range d.problems {

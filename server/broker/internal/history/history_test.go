@@ -255,7 +255,7 @@ func TestM8ErrorsAreShortAndValid(t *testing.T) {
 func busy() Point {
 	p := Point{Enqueued: 30_000, Claimed: 33_000, Completed: 29_000, Dead: 1000, Adjusted: -1000, WaitSeconds: 1234.567, MaxWait: time.Hour}
 	p.Backlog, p.Peak, p.CountedAt = 1_000_000, 1_000_000, 1_600_000_000
-	p.Lost, p.LastLost = 1, 1_000_000_000
+	p.Retried, p.Lost, p.LastLost = 3000, 1, 1_000_000_000
 	return p.plus(Failure("1 "+strings.Repeat("e", 2000)), 0).plus(LostBy(strings.Repeat("w", 255)), 0)
 }
 

@@ -21,7 +21,8 @@ const (
 // Point describes one queue during one interval. Replicas of different versions exchange it in gob
 // encoding, so do not rename its fields.
 type Point struct {
-	Enqueued, Claimed, Completed int64
+	// Retried counts those of the claims that followed a failed attempt.
+	Enqueued, Claimed, Retried, Completed int64
 	// Failed counts the attempts that a worker retried or dead-lettered, and Lost those whose lease
 	// expired. Dead counts new dead letters, whatever their reason.
 	Failed, Lost, Dead int64
@@ -85,7 +86,7 @@ func (p Point) plus(q Point, at int64) Point {
 	case p.CountedAt != 0 && at > p.CountedAt: // a count covers all replicas up to the end of its Step
 		p.Backlog += q.Growth()
 	}
-	p.Enqueued, p.Claimed, p.Completed = p.Enqueued+q.Enqueued, p.Claimed+q.Claimed, p.Completed+q.Completed
+	p.Enqueued, p.Claimed, p.Retried, p.Completed = p.Enqueued+q.Enqueued, p.Claimed+q.Claimed, p.Retried+q.Retried, p.Completed+q.Completed
 	p.Failed, p.Lost, p.Dead, p.Adjusted = p.Failed+q.Failed, p.Lost+q.Lost, p.Dead+q.Dead, p.Adjusted+q.Adjusted
 	p.WaitSeconds, p.MaxWait, p.Peak = p.WaitSeconds+q.WaitSeconds, max(p.MaxWait, q.MaxWait), max(p.Peak, q.Peak)
 	p.Errors, p.Workers, p.LastLost = p.Errors.plus(q.Errors), p.Workers.plus(q.Workers), cmp.Or(q.LastLost, p.LastLost)
