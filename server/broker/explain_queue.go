@@ -186,6 +186,7 @@ type diagnosis struct {
 	recent           History // has no points if the queue has no history, or it could not be read
 	incomplete       bool    // the history or the other replicas' faults could not be read
 	delayed, blocked bool    // some messages wait for a time, or for an ordering key or a group
+	undelayed        int64   // unfinished messages that are not delayed; may be unset unless their number grows
 	// retrying reports that all messages are delayed, and that one has long been failing.
 	retrying   bool
 	retryError string

@@ -149,7 +149,7 @@ func (d *diagnosis) explainFailures() {
 // explainGrowth reports a growing backlog. Messages that are only scheduled for later are no backlog.
 func (d *diagnosis) explainGrowth() {
 	waiting := d.blocked || d.Ready > 0 && d.since(d.OldestReady.ReadyTime) > NormalWait
-	if sum, ok := growth(d.recent); ok && waiting && !d.queue.Paused {
+	if sum, ok := growth(d.recent); ok && waiting && d.undelayed >= sum.Growth()/2 && !d.queue.Paused {
 		d.add(QueueFinding{Cause: CauseBacklogGrowing, Problem: true, Command: d.command("workers list")},
 			"The backlog has grown by %d messages in the last %d minutes, in which %d arrived and %d finished.",
 			sum.Growth(), growthMinutes, sum.Enqueued, sum.Completed+sum.Dead)

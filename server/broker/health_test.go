@@ -237,7 +237,7 @@ func TestM9RulesAdaptToTheTraffic(t *testing.T) {
 		{name: "a backlog that is about steady", history: strings.Repeat("~", 14), blocked: true},
 		{name: "a burst of arrivals", history: "OOOOOO+++OOOOO", blocked: true},
 	} {
-		d := diagnosis{delayed: tc.delayed, blocked: tc.blocked, recent: History{Start: time.Unix(0, 0), Step: history.Step}}
+		d := diagnosis{delayed: tc.delayed, blocked: tc.blocked, undelayed: 1000, recent: History{Start: time.Unix(0, 0), Step: history.Step}}
 		for _, c := range tc.history {
 			d.recent.Points = append(d.recent.Points, points[c])
 		}
@@ -392,4 +392,15 @@ func TestM9ScheduledMessagesAreNotRetries(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestM9ScheduledMessagesAreNoBacklog(t *testing.T) {
+	withFaultQueue(t, func(t *testing.T, a, b *harness) {
+		b.add(1) // it waits, but it is not what grows
+		for range 8 {
+			require.NoError(t, errorOf(b.Enqueue(t.Context(), Caller{}, slices.Repeat([]NewMessage{{Queue: "q", Delay: time.Hour}}, 5))))
+			time.Sleep(30 * time.Second)
+		}
+		a.requireProblem(CauseBacklogGrowing, false)
+	})
 }

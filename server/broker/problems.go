@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"maps"
+	"math"
 	"slices"
 	"sync"
 	"time"
@@ -111,6 +112,12 @@ func (in *Inspector) findHealth(ctx context.Context, d *diagnosis) error {
 	if s.history != nil {
 		d.recent = s.history.Queue(d.queue.ID, 0)
 	}
+	if _, ok := growth(d.recent); ok {
+		st, err := in.counts.Stats(ctx, d.queue.ID)
+		if d.undelayed = st.Live() - st.Delayed; err != nil {
+			d.undelayed = math.MaxInt64 // a backlog may be too large to count
+		}
+	}
 	call, cancel := in.statement(ctx)
 	defer cancel()
 	if lost := d.recent.Last(maxGap).Total().LastLost; lost != 0 && d.Ready > 0 {
@@ -183,7 +190,7 @@ func (in *Inspector) diagnoseAll(queues []CountedQueue, s *shared, faults map[st
 
 // estimate fills in d from counts and d.recent, in place of a sample and the list of workers.
 func (d *diagnosis) estimate(st *storage.QueueStats) {
-	d.Now, d.size, d.delayed, d.blocked = st.AsOf, st.Live(), st.Delayed > 0, st.Blocked > 0
+	d.Now, d.size, d.undelayed, d.delayed, d.blocked = st.AsOf, st.Live(), st.Live()-st.Delayed, st.Delayed > 0, st.Blocked > 0
 	if !st.OldestClaim.IsZero() {
 		d.Leased = []storage.SampledMessage{{ClaimTime: st.OldestClaim}}
 	}
