@@ -48,7 +48,7 @@ func lastIndex(h History, end int, match func(*HistoryPoint) bool) int {
 // recurring reports whether matching points keep occurring: there are three of them, spread over the
 // sustained period or more, and the next is not overdue. The period adapts to the traffic, so the
 // rule holds for a thousand events a second and for one every few minutes. It returns the indexes
-// of the first and last of the three.
+// of the first and last of the three, or else the result of [sporadic].
 func recurring(h History, match func(*HistoryPoint) bool) (first, last int, ok bool) {
 	if len(h.Points) == 0 {
 		return 0, 0, false
@@ -59,7 +59,25 @@ func recurring(h History, match func(*HistoryPoint) bool) (first, last int, ok b
 	first = lastIndex(h, middle+1-apart, match)
 	short, long := min(last-middle, middle-first), max(last-middle, middle-first)
 	overdue := len(h.Points)-1-last > last-first
-	return first, last, first >= 0 && !overdue && long <= maxGapRatio*short && time.Duration(long)*h.Step <= maxGap
+	if first >= 0 && !overdue && long <= maxGapRatio*short && time.Duration(long)*h.Step <= maxGap {
+		return first, last, true
+	}
+	first, ok = sporadic(h, last, match)
+	return first, last, ok
+}
+
+// sporadic reports whether matching points have resumed after three pauses, and the current pause is
+// not much longer than those. Random events would otherwise be a problem only while their latest gaps
+// happen to be alike.
+func sporadic(h History, last int, match func(*HistoryPoint) bool) (first int, ok bool) {
+	pauses, longest, limit := 0, 0, int(maxGap/h.Step)
+	first = last
+	for i := lastIndex(h, last, match); i >= 0 && first-i <= limit; first, i = i, lastIndex(h, i, match) {
+		if time.Duration(first-i)*h.Step >= sustained {
+			pauses, longest = pauses+1, max(longest, first-i)
+		}
+	}
+	return first, pauses >= 3 && len(h.Points)-1-last <= min(2*longest, limit)
 }
 
 func mostlyFails(p *HistoryPoint) bool {
