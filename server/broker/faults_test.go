@@ -1,12 +1,15 @@
 package broker
 
 import (
+	"fmt"
+	"strings"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/queuebox/queuebox/server/auth"
+	"github.com/queuebox/queuebox/server/broker/internal/schedule"
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/test/testutil/faults"
 )
@@ -158,4 +161,30 @@ func TestM10QueueThatAStageCannotCreateIsExplained(t *testing.T) {
 	h := newHarness(t)
 	h.RaiseFault(Fault{Cause: CauseStageDisabled, Queue: "q", Subject: "source q"})
 	require.Equal(t, CauseStageDisabled, h.problemsOf(Caller{})[0].Cause)
+}
+
+func TestM10FloodOfFaultsHidesNoOthers(t *testing.T) {
+	for name, queues := range map[string]int{"one queue": 1, "many queues": 1100} {
+		t.Run(name, func(t *testing.T) {
+			withFaultQueue(t, func(t *testing.T, a, b *harness) {
+				fail := func(owner, queue string, id int) {
+					d := schedule.Definition{ID: fmt.Sprint(id), Version: 1}
+					d.Name, d.Queue, d.Owner.Name = strings.Repeat("s", 200), queue, owner
+					b.trackAttempt(&d, storage.ErrUnavailable)
+				}
+				for range 2 {
+					for i := range 1100 {
+						fail("noisy", fmt.Sprint("noisy-", i%queues), i)
+					}
+					time.Sleep(time.Second)
+					fail("quiet", "q", -1)
+					b.RaiseFault(failingPeer())
+					time.Sleep(FaultGrace + 5*time.Second)
+				}
+				found := a.problemsOf(Caller{})
+				require.Len(t, found, 2)
+				require.Equal(t, []QueueCause{CauseDestinationFailing, CauseScheduleMissed}, []QueueCause{found[0].Cause, found[1].Cause})
+			})
+		})
+	}
 }

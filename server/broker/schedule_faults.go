@@ -20,7 +20,7 @@ const (
 // scheduleFault returns a fault without its description. A file's schedule has the subject of its
 // relay stage.
 func scheduleFault(d *schedule.Definition) Fault {
-	f := Fault{Cause: CauseScheduleMissed, Queue: d.Queue, Subject: "schedule " + d.Name}
+	f := Fault{Cause: CauseScheduleMissed, Queue: d.Queue, Owner: d.Owner.Name, Subject: "schedule " + d.Name}
 	if d.Version != 0 {
 		f.Subject = "stored " + d.ID
 	}

@@ -25,7 +25,8 @@ const (
 	// remembered is how long a fault is listed after it has ended.
 	remembered = 24 * time.Hour
 	// maxPerCause limits the faults of each cause, so that one cause cannot crowd out the others.
-	maxPerCause, maxEnded = 1000, 200
+	// A queue has at most maxPerQueue of them, and an Owner at most as many as remain for others.
+	maxPerCause, maxPerQueue, maxEnded = 1000, 10, 200
 	// A replica's first write deletes all but maxQuiet of the records that have no heartbeat.
 	maxRecords, maxQuiet, maxRecordBytes = 1000, 50, 256 << 10
 	recordKind                           = "faults"
@@ -47,6 +48,8 @@ type Fault[C ~int32] struct {
 	Command string
 	// Notice marks a fault that outsiders can cause. It is shown, but does not count as a problem.
 	Notice bool
+	// Owner, if set, is the principal who created the subject.
+	Owner string `json:"-"`
 	// Age is how long the problem had lasted when it was first raised.
 	Age time.Duration `json:"-"`
 	// Grace is how long the problem must last before it is reported.
@@ -72,6 +75,7 @@ type episode[C ~int32] struct {
 
 	Since, Until time.Time
 	raised       time.Time
+	rank         int // among those with the same cause and owner; set by Table.record
 }
 
 // reportable reports whether the episode has outlasted its grace period.
@@ -117,7 +121,16 @@ func (t *Table[C]) Raise(f Fault[C]) {
 	}
 	now, e := t.now(), t.raised[f.Cause][f.Subject]
 	if e == nil {
-		if len(t.raised[f.Cause]) >= maxPerCause {
+		free, ofQueue := maxPerCause-len(t.raised[f.Cause]), 0
+		for _, other := range t.raised[f.Cause] {
+			if other.Queue == f.Queue {
+				ofQueue++
+			}
+			if other.Owner == f.Owner && f.Owner != "" {
+				free--
+			}
+		}
+		if free <= 0 || ofQueue >= maxPerQueue {
 			return
 		}
 		e = &episode[C]{Since: now.Add(-f.Age)}
@@ -166,16 +179,17 @@ func (t *Table[C]) record() Record[C] {
 	defer t.mu.RUnlock()
 	r := Record[C]{Replica: t.replica, Now: t.now()}
 	for _, bySubject := range t.raised {
-		for _, e := range bySubject {
-			if e.reportable(r.Now) {
-				r.Episodes = append(r.Episodes, *e)
+		owned := map[string]int{}
+		for _, subject := range slices.Sorted(maps.Keys(bySubject)) {
+			if e := *bySubject[subject]; e.reportable(r.Now) {
+				owned[e.Owner]++
+				e.rank = owned[e.Owner]
+				r.Episodes = append(r.Episodes, e)
 			}
 		}
 	}
-	// The oldest come first, so that a flood of new faults cannot push them out of a full record.
-	slices.SortFunc(r.Episodes, func(a, b episode[C]) int {
-		return cmp.Or(a.Since.Compare(b.Since), cmp.Compare(a.Subject, b.Subject), cmp.Compare(a.Cause, b.Cause))
-	})
+	// Causes and owners take turns, so that a flood of faults cannot push others out of a full record.
+	slices.SortStableFunc(r.Episodes, func(a, b episode[C]) int { return cmp.Or(a.rank-b.rank, cmp.Compare(a.Cause, b.Cause)) })
 	r.Episodes, r.written = append(r.Episodes, t.ended...), r.Now
 	return r
 }
