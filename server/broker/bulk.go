@@ -167,7 +167,12 @@ func (o *Operator) Purge(ctx context.Context, c Caller, r BulkRequest) (res Bulk
 	job.page = func(ctx context.Context, after int64, limit int, _ int64, dryRun bool) (storage.BatchResult, error) {
 		return o.store.Purge(ctx, storage.PurgeParams{Filter: job.filter, After: after, Limit: limit, DryRun: dryRun})
 	}
-	return job.run(ctx, r.DryRun)
+	if res, err = job.run(ctx, r.DryRun); res.Count > 0 && !r.DryRun {
+		call, cancel := o.statement(ctx)
+		defer cancel()
+		_ = o.cfg.Store.PutRecord(call, storage.PutRecordParams{Kind: markKind, Name: purgeMark, Body: []byte{1}, IfVersion: storage.AnyVersion}) // only a hint
+	}
+	return res, err
 }
 
 // RescheduleRequest selects pending messages and their new ready time. If Delay and AvailableTime

@@ -36,7 +36,7 @@ func (b *Broker) ClearFault(cause QueueCause, subject string) { b.env.faults.Cle
 func (b *Broker) SwapMark(ctx context.Context, name, text string) (previous storage.Record, _ error) {
 	ctx, cancel := b.env.statement(ctx)
 	defer cancel()
-	p := storage.PutRecordParams{Kind: "marks", Name: fmt.Sprintf("%x", sha256.Sum256([]byte(name))), Body: []byte(text), IfVersion: storage.AnyVersion}
+	p := storage.PutRecordParams{Kind: markKind, Name: fmt.Sprintf("%x", sha256.Sum256([]byte(name))), Body: []byte(text), IfVersion: storage.AnyVersion}
 	found, err := b.env.cfg.Store.GetRecords(ctx, p.Kind, []string{p.Name})
 	if len(found) > 0 {
 		previous = found[0]

@@ -15,6 +15,8 @@ const (
 	failingFor = 75 * time.Second
 	// missedFor is how long a lost tick is reported.
 	missedFor = 15 * time.Minute
+	// The record purgeMark dates the latest purge of any queue.
+	markKind, purgeMark = "marks", "purge"
 )
 
 // scheduleFault returns a fault without its description. A file's schedule has the subject of its
@@ -59,6 +61,10 @@ func (s *Schedules) checkDropped(ctx context.Context, d *schedule.Definition, ti
 		return // the absence of the message would prove nothing
 	}
 	if _, err := s.cfg.Store.FindByKey(ctx, q.ID, d.Message(tick).IdempotencyKey); errors.Is(err, storage.ErrMessageNotFound) {
+		// A purge may have deleted the message. If not, the replica that ran it has reported the tick.
+		if purges, _ := s.cfg.Store.GetRecords(ctx, markKind, []string{purgeMark}); beforeStart && len(purges) > 0 && purges[0].WriteTime.After(tick) {
+			return
+		}
 		f := scheduleFault(d)
 		f.Subject, f.Lasts = f.Subject+" missed", missedFor
 		f.Description = fmt.Sprintf("Schedule %q missed its run at %s, and perhaps earlier ones. Run it now if necessary. To make up for such runs, raise catch-up or set missed to all.",

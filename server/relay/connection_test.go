@@ -124,7 +124,11 @@ func TestM10TickWhileNoReplicaRan(t *testing.T) {
 		advance(12 * time.Minute)
 		require.Empty(t, runFor(config, 10*time.Minute), "the schedule is new")
 		require.Empty(t, runFor(config, time.Minute), "the tick at minute 20 was enqueued")
-		advance(9 * time.Minute)
+		purged, err := r.Broker.Purge(t.Context(), broker.Caller{}, broker.BulkRequest{Queue: "s", Filter: broker.Filter{States: []storage.State{storage.StatePending}}})
+		require.NoError(t, err)
+		require.EqualValues(t, 1, purged.Count)
+		require.Empty(t, runFor(config, time.Minute), "its message was purged")
+		advance(8 * time.Minute)
 		require.Contains(t, runFor(config, time.Minute), "missed its run at 2000-01-01T00:30:00Z")
 	})
 }
