@@ -138,7 +138,7 @@ const (
 	QueueCause_QUEUE_CAUSE_SCHEDULE_MISSED QueueCause = 26
 	// A source, router or destination is configured but is not running.
 	QueueCause_QUEUE_CAUSE_STAGE_DISABLED QueueCause = 27
-	// A replica's configuration differs from the queue's settings or from another replica's.
+	// The replicas have different versions of a router or destination.
 	QueueCause_QUEUE_CAUSE_CONFIG_MISMATCH QueueCause = 28
 	// The server could not read all that a diagnosis needs, so it may have missed a problem.
 	QueueCause_QUEUE_CAUSE_DIAGNOSIS_INCOMPLETE QueueCause = 29
