@@ -196,7 +196,7 @@ func (s Series) Written() Series {
 // Queue returns one queue's history, including what this replica has not written yet. An idle queue
 // has no stored points, so the caller passes its current number of unfinished messages as backlog.
 func (s *Snapshot) Queue(id, backlog int64) Series {
-	out := Series{Start: s.start, End: s.end, Step: s.ring.step}
+	out := Series{Start: s.start, End: s.end, Step: s.ring.step, Points: make([]Point, 0, s.end.Sub(s.start)/s.ring.step+1)}
 	for t := s.start; t.Before(s.end); t = t.Add(out.Step) {
 		rec := s.records[s.ring.name(id, t)]
 		if rec.Start != t.Unix() {
