@@ -18,7 +18,6 @@ import (
 	"github.com/queuebox/queuebox/internal/retry"
 	"github.com/queuebox/queuebox/server/broker"
 	"github.com/queuebox/queuebox/storage"
-	"github.com/queuebox/queuebox/storage/wireid"
 )
 
 const (
@@ -51,7 +50,7 @@ type destinationSpec struct {
 // metrics have the prefix queuebox_outbox.
 type destination struct {
 	stage
-	circuits
+	gate
 
 	protocol       *Protocol
 	sender         Sender
@@ -87,7 +86,7 @@ func parseDestination(c *Config, s *Section) (*destination, error) {
 	if d.unroutable = spec.Unroutable; !slices.Contains([]string{"", "retry", "drop", "dead-letter"}, d.unroutable) {
 		return nil, s.Errorf("unroutable", "is %q; use retry, drop or dead-letter", d.unroutable)
 	}
-	if d.lanes, err = simplelru.NewLRU[[sha256.Size]byte, *circuit](maxLanes, nil); err != nil {
+	if d.lanes, err = simplelru.NewLRU[[sha256.Size]byte, *lane](maxLanes, nil); err != nil {
 		return nil, err
 	}
 	if err := d.checkHeaders(s); err != nil {
@@ -202,32 +201,6 @@ func (d *destination) retry(t *turn, failure *SendError) broker.Settlement {
 		return broker.Settlement{Action: storage.ActionRelease, Delay: r.retryAfter}
 	}
 	return broker.Settlement{Action: storage.ActionRetry, Error: r.failure}
-}
-
-// reportFailures raises or clears the destination's fault.
-func (d *destination) reportFailures(ctx context.Context) {
-	found, streaks := d.failing()
-	for i, s := range streaks {
-		// Another replica may have delivered the message, and then this one has nothing left to try.
-		m, err := d.relay.Broker.GetMessage(ctx, d.caller(), d.queue, wireid.Message(s.message), false)
-		ended := !m.FinishTime.IsZero() || reasonOf(err) == broker.ReasonMessageNotFound
-		if m.State == storage.StateCompleted || ended && d.now().Sub(s.last) > broker.FaultGrace {
-			d.forget(found[i], s)
-			continue
-		}
-		what := "Deliveries to %q are failing."
-		if found[i] != &d.all {
-			what = "Deliveries to %q are failing for " + strconv.Itoa(len(found)-i) + " of its addresses or groups."
-		}
-		// The error can contain a response body, so quote it and limit its length.
-		d.raise(broker.Fault{
-			Cause:       broker.CauseDestinationFailing,
-			Age:         d.now().Sub(s.first),
-			Description: fmt.Sprintf(what+" Last error, for message %s: %.200q.", d.name, wireid.Message(s.message), s.text),
-		})
-		return
-	}
-	d.clear(broker.CauseDestinationFailing)
 }
 
 // send makes one attempt within the timeout. It returns nil if the peer acknowledged the message.

@@ -1,0 +1,84 @@
+package relay
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"strconv"
+	"time"
+
+	"github.com/queuebox/queuebox/server/broker"
+	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/wireid"
+)
+
+// streak describes a lane's consecutive failures of any kind that leave their messages in the
+// queue. A long streak becomes the destination's fault in the diagnosis (OB13).
+type streak struct {
+	failures    int
+	first, last time.Time
+	// message and text belong to the last failure.
+	message storage.Ref
+	text    string
+}
+
+func (s *streak) record(message storage.Ref, failure string, now time.Time) {
+	if failure == "" {
+		*s = streak{}
+	} else {
+		*s = streak{s.failures + 1, cmp.Or(s.first, now), now, message, failure}
+	}
+}
+
+// reportFailures raises or clears the destination's fault.
+func (d *destination) reportFailures(ctx context.Context) {
+	found, streaks := d.failing()
+	for i, s := range streaks {
+		// Another replica may have delivered the message, and then this one has nothing left to try.
+		m, err := d.relay.Broker.GetMessage(ctx, d.caller(), d.queue, wireid.Message(s.message), false)
+		ended := !m.FinishTime.IsZero() || reasonOf(err) == broker.ReasonMessageNotFound
+		if m.State == storage.StateCompleted || ended && d.now().Sub(s.last) > broker.FaultGrace {
+			d.forget(found[i], s)
+			continue
+		}
+		what := "Deliveries to %q are failing."
+		if found[i] != &d.all {
+			what = "Deliveries to %q are failing for " + strconv.Itoa(len(found)-i) + " of its addresses or groups."
+		}
+		// The error can contain a response body, so quote it and limit its length.
+		d.raise(broker.Fault{
+			Cause:       broker.CauseDestinationFailing,
+			Age:         d.now().Sub(s.first),
+			Description: fmt.Sprintf(what+" Last error, for message %s: %.200q.", d.name, wireid.Message(s.message), s.text),
+		})
+		return
+	}
+	d.clear(broker.CauseDestinationFailing)
+}
+
+// failing returns the lanes that have failed or throttled every send for too long to be a passing
+// problem, with their streaks. The destination's own lane comes first.
+func (g *gate) failing() (found []*lane, streaks []streak) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	now := g.now()
+	for _, l := range append([]*lane{&g.all}, g.lanes.Values()...) {
+		grace := broker.FaultGrace
+		if l.circuit.open() {
+			grace /= 2
+		}
+		if s := l.streak; (s.failures > 1 || s.failures > 0 && now.Before(l.holdUntil)) && now.Sub(s.first) >= grace {
+			found, streaks = append(found, l), append(streaks, s)
+		}
+	}
+	return found, streaks
+}
+
+// forget ends the streak of l, unless it has changed from s.
+func (g *gate) forget(l *lane, s streak) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if l.streak == s {
+		l.streak = streak{}
+	}
+}
