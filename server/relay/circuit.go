@@ -17,10 +17,11 @@ const (
 // circuit is a circuit breaker. Consecutive outages open it, and any response closes it. While it
 // is open, the messages that it stops are sent only as probes, one at a time.
 //
-// A run of bad messages looks like an outage, so there are two ways past an open circuit: an
-// [earlyProbe] finds a healthy message, and [circuit.stops] then lets newer ones through.
+// A run of bad messages looks like an outage, so an open circuit lets through the messages
+// that its failures say little about ([circuit.stops]), and looks for a healthy one ([earlyProbe]).
 type circuit struct {
-	outages int // consecutive outage errors
+	// outages counts the consecutive outage errors, and surprises counts those of fresh messages.
+	outages, surprises int
 	// probeDelay is the current pause between probes. It is zero while the circuit is closed.
 	probeDelay time.Duration
 	nextProbe  time.Time
@@ -33,23 +34,18 @@ type circuit struct {
 
 func (c *circuit) open() bool { return c.probeDelay > 0 }
 
-// stops reports whether t can be sent only as a probe. If every message that failed is older than
-// one that got a response, those messages are at fault, and newer ones pass until several
-// of them fail too.
-func (c *circuit) stops(t *turn) bool {
-	return c.open() && (min(t.Ref.Position, c.newestAnswered) <= c.newestOutage || c.advances >= 2*outagesToOpen)
-}
-
-// suspends reports whether c stops t and it is not time for a probe.
-func (c *circuit) suspends(t *turn, now time.Time) bool {
-	return c.stops(t) && (c.probe != nil || now.Before(c.nextProbe))
-}
-
-func (c *circuit) enter(t *turn) {
-	if c.stops(t) {
-		c.probe = t
+// stops reports whether t can be sent only as a probe. t is fresh if no earlier failure suggests
+// that it will fail.
+func (c *circuit) stops(t *turn, fresh bool) bool {
+	if !c.open() || fresh && c.surprises < outagesToOpen {
+		return false
 	}
+	// If every message that failed is older than one that got a response, those messages are at
+	// fault. Newer ones pass, unless the failures keep moving toward them.
+	return min(t.Ref.Position, c.newestAnswered) <= c.newestOutage || c.advances >= 2*outagesToOpen
 }
+
+func (c *circuit) probeDue(now time.Time) bool { return c.probe == nil && !now.Before(c.nextProbe) }
 
 func (c *circuit) leave(t *turn) {
 	if c.probe == t {
@@ -57,11 +53,14 @@ func (c *circuit) leave(t *turn) {
 	}
 }
 
-func (c *circuit) record(t *turn, outage bool, now time.Time) {
+func (c *circuit) record(t *turn, outage, fresh bool, now time.Time) {
 	if !outage {
-		c.outages, c.advances, c.probeDelay, c.nextProbe = 0, 0, 0, time.Time{}
+		c.outages, c.surprises, c.advances, c.probeDelay, c.nextProbe = 0, 0, 0, 0, time.Time{}
 		c.newestAnswered = max(c.newestAnswered, t.Ref.Position)
 		return
+	}
+	if fresh {
+		c.surprises++
 	}
 	if t.Ref.Position > c.newestOutage {
 		c.newestOutage = t.Ref.Position
@@ -73,7 +72,7 @@ func (c *circuit) record(t *turn, outage bool, now time.Time) {
 	}
 }
 
-// earlyProbe gives an extra probe, at a fixed interval, to the newest message on its first attempt.
+// earlyProbe gives an extra probe, at a fixed interval, to the newest untried message.
 type earlyProbe struct {
 	next   time.Time
 	newest int64 // the highest position that has asked for the next turn
@@ -81,22 +80,32 @@ type earlyProbe struct {
 
 // passCircuits makes t a probe if a circuit stops it, or returns a delay if it is not time for one.
 func (g *gate) passCircuits(t *turn, now time.Time) (delay time.Duration) {
-	t.probe = t.lane.circuit.stops(t) || g.all.circuit.stops(t)
-	blocker := t.lane
-	if !blocker.circuit.suspends(t, now) {
-		blocker = &g.all
+	own, all := &t.lane.circuit, &g.all.circuit
+	ownStops, allStops := own.stops(t, t.untried), all.stops(t, t.untried && !t.laneFailed)
+	t.probe = ownStops || allStops
+	switch {
+	case ownStops && !own.probeDue(now):
+		return g.probeEarly(t, t.lane, now)
+	case allStops && !all.probeDue(now):
+		return g.probeEarly(t, &g.all, now)
 	}
-	if !blocker.circuit.suspends(t, now) {
-		t.lane.circuit.enter(t)
-		g.all.circuit.enter(t)
-		return 0
+	if ownStops {
+		own.probe = t
 	}
+	if allStops {
+		all.probe = t
+	}
+	return 0
+}
+
+// probeEarly gives t the next early probe, or returns the delay with which blocker postpones it.
+func (g *gate) probeEarly(t *turn, blocker *lane, now time.Time) (delay time.Duration) {
 	early, interval := &g.early, earlyInterval
-	if t.suspect {
+	if t.laneFailed {
 		early, interval = &g.earlyRetry, earlyRetryInterval
 	}
 	switch {
-	case t.Attempt > 1 || t.Ref.Position < early.newest:
+	case !t.untried || t.Ref.Position < early.newest:
 		// If the probe is still in progress, expect it to take as long again.
 		return blocker.postponed.add(t, now, blocker.circuit.nextProbe.Sub(now).Abs())
 	case now.Before(early.next):

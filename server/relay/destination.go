@@ -89,6 +89,9 @@ func parseDestination(c *Config, s *Section) (*destination, error) {
 	if d.lanes, err = simplelru.NewLRU[[sha256.Size]byte, *lane](maxLanes, nil); err != nil {
 		return nil, err
 	}
+	if d.failedMessages, err = simplelru.NewLRU[storage.Ref, struct{}](maxLanes, nil); err != nil {
+		return nil, err
+	}
 	if err := d.checkHeaders(s); err != nil {
 		return nil, err
 	}

@@ -12,7 +12,7 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// maxLanes limits the lanes that a destination remembers.
+// maxLanes limits the lanes, and the failed messages, that a destination remembers.
 const maxLanes = 10_000
 
 // gate decides which messages a destination sends, and which it postpones without using up an
@@ -37,7 +37,9 @@ type gate struct {
 	// blamed is the lane whose failure began the current run of failures. Its further failures say
 	// nothing about the other lanes.
 	blamed *lane
-	// suspects counts the sends in progress to lanes whose last result was an outage.
+	// failedMessages holds the messages whose last send was an outage, even if it was refunded.
+	failedMessages *simplelru.LRU[storage.Ref, struct{}]
+	// suspects counts the suspect sends in progress.
 	suspects int
 	// responses counts the results that were not outages.
 	responses int
@@ -61,8 +63,11 @@ type lane struct {
 type turn struct {
 	*storage.Message
 
-	lane           *lane
-	probe, suspect bool
+	lane  *lane
+	probe bool
+	// laneFailed means that the lane's last send was an outage. suspect means that this is true of the
+	// lane or of the message. untried means that the message has never failed.
+	laneFailed, suspect, untried bool
 }
 
 // result is what a send has shown about the peer.
@@ -88,7 +93,7 @@ func (g *gate) ready(ctx context.Context) {
 	for {
 		g.mu.Lock()
 		wait := g.all.holdUntil.Sub(g.now())
-		if g.all.circuit.open() {
+		if g.all.circuit.surprises >= outagesToOpen {
 			wait = max(wait, g.all.postponed.backlog(g.now())-lookAhead)
 		}
 		g.mu.Unlock()
@@ -142,7 +147,9 @@ func (g *gate) tryEnter(t *turn) (delay, wait time.Duration) {
 	if hold := max(l.holdUntil.Sub(now), g.all.holdUntil.Sub(now)); hold > 0 {
 		return max(hold, l.postponed.add(t, now, 0)), 0
 	}
-	t.suspect = l != &g.all && l.circuit.outages > 0
+	failed := g.failedMessages.Contains(t.Ref)
+	t.laneFailed = l != &g.all && l.circuit.outages > 0
+	t.suspect, t.untried = t.laneFailed || failed, t.Attempt == 1 && !failed
 	if ok, wait := g.hasRoom(t, now); wait > 0 {
 		return 0, wait
 	} else if !ok {
@@ -179,8 +186,10 @@ func (g *gate) record(t *turn, r result) (redundant bool) {
 		l.holdUntil = until
 	}
 	if r.outage {
+		g.failedMessages.Add(t.Ref, struct{}{})
 		l.window.shrink()
 	} else {
+		g.failedMessages.Remove(t.Ref)
 		g.responses++
 		l.window.grow(now, g.responses)
 		if all.circuit.open() {
@@ -195,14 +204,14 @@ func (g *gate) record(t *turn, r result) (redundant bool) {
 		g.blamed = l
 	}
 	if l != all && (!repeated || all.circuit.open()) {
-		all.record(t, r, now)
+		all.record(t, r, now, t.untried && l.circuit.outages == 0)
 	}
-	l.record(t, r, now)
+	l.record(t, r, now, t.untried)
 	return redundant
 }
 
-func (l *lane) record(t *turn, r result, now time.Time) {
-	l.circuit.record(t, r.outage, now)
+func (l *lane) record(t *turn, r result, now time.Time, fresh bool) {
+	l.circuit.record(t, r.outage, fresh, now)
 	l.streak.record(t.Ref, r.failure, now)
 }
 

@@ -299,3 +299,40 @@ func TestOB13FaultEndsWithItsMessages(t *testing.T) {
 		require.Empty(t, r.destinationFault())
 	})
 }
+
+func TestOB6HealthyMessagesPassAStreamOfFailingOnes(t *testing.T) {
+	withRelay(t, fixedOut, func(t *testing.T, r *replica) {
+		r.onSend(failBad(gatewayTimeout))
+		for n := range 12 {
+			r.add("out", slices.Concat(forTenant("good", 1), forTenant("bad", 2))...)
+			require.Equal(t, n+1, r.outcomes("sent"))
+			advance(4900 * time.Millisecond)
+		}
+	})
+}
+
+func TestOB13MessagesThatHungLeaveRoom(t *testing.T) {
+	withRelay(t, `destinations: {out: {mem: {}, concurrency: 4, timeout: 5s}}`, func(t *testing.T, r *replica) {
+		r.onSend(failBad(hang))
+		r.add("out", forTenant("bad", 4)...)
+		advance(5 * time.Second)
+		for n := range 20 {
+			r.add("out", forTenant("good", 1)...)
+			advance(time.Second)
+			require.Equal(t, n+1, r.outcomes("sent"))
+		}
+	})
+}
+
+func TestOB13AddressesThatFailAgainDoNotStopTheOthers(t *testing.T) {
+	withRelay(t, perTenantOut, func(t *testing.T, r *replica) {
+		r.onSend(failBad(gatewayTimeout))
+		for range 4 {
+			r.add("out", slices.Concat(forTenant("bad1", 1), forTenant("bad2", 1))...)
+		}
+		require.Equal(t, 1, r.metric("outbox_circuit_open", "out"))
+		r.add("out", forTenant("bad3", 1)...) // would use up an early probe
+		r.add("out", forTenant("good", 1)...)
+		require.Equal(t, 1, r.outcomes("sent"))
+	})
+}

@@ -38,7 +38,7 @@ func (g *gate) hasRoom(t *turn, now time.Time) (ok bool, wait time.Duration) {
 		return w.answered && w.sending < w.size, 0
 	case w.sending < w.size:
 		return true, 0
-	case t.suspect:
+	case t.laneFailed:
 		return false, 0
 	}
 	return false, max(0, stalledAfter-now.Sub(w.progress))
