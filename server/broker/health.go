@@ -126,9 +126,9 @@ func growth(h History) (sum HistoryPoint, ok bool) {
 	if h = h.Written(); len(h.Points) == 0 {
 		return sum, false
 	}
-	for minutes := range time.Duration(growthMinutes) {
+	for minutes := range growthMinutes {
 		later := sum
-		if sum = h.Last((minutes + 1) * time.Minute).Total(); sum.Growth() <= later.Growth() {
+		if sum = h.Last(time.Duration(minutes+1) * time.Minute).Total(); sum.Growth() <= later.Growth() {
 			return sum, false
 		}
 	}

@@ -53,6 +53,7 @@ func (h *harness) drain() {
 
 // The problem happens on replica b. Replica a is asked.
 func TestM9EveryDiagnosisAppearsNamesItsCauseAndClears(t *testing.T) {
+	t.Parallel()
 	const ok, retry, reject, tick = storage.ActionComplete, storage.ActionRetry, storage.ActionDeadLetter, 10 * time.Second
 	type diagnosisCase struct {
 		name  string
@@ -103,7 +104,7 @@ func TestM9EveryDiagnosisAppearsNamesItsCauseAndClears(t *testing.T) {
 					continue
 				}
 				p.cancel()
-				<-p.result
+				_ = <-p.result
 			},
 		},
 	}

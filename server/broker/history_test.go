@@ -81,7 +81,7 @@ func TestM8HistoryNeedsTheObserverRole(t *testing.T) {
 	p := auth.Unrestricted("tenant")
 	p.Grants[0].Pattern = "other"
 	_, err := h.QueueHistory(t.Context(), Caller{Principal: p}, "q", time.Hour)
-	requireReason(t, err, ReasonPermissionDenied)
+	_ = requireReason(t, err, ReasonPermissionDenied)
 }
 
 func TestM8D18UnchangingBacklogIsChartedWithoutWrites(t *testing.T) {

@@ -61,7 +61,8 @@ func TestRL9KeysAndTombstonesPassEveryStage(t *testing.T) {
 		for _, e := range []Event{{}, {EmptyKey: true}, {Key: "k"}, {Key: "\x00\xff"}, {Key: "a\nb"}, {Key: strings.Repeat("k", 5000)}} {
 			e.Tombstone = true
 			got := r.receive(e)[0]
-			require.Equal(t, e, Event{Key: got.Key, EmptyKey: got.EmptyKey, Tombstone: got.Tombstone})
+			arrived := Event{Key: got.Key, EmptyKey: got.EmptyKey, Tombstone: got.Tombstone}
+			require.Equal(t, e, arrived)
 			require.Equal(t, "true", got.Headers["X-Tombstone"])
 		}
 		require.Equal(t, "AP8=", r.deliveries()[3].Headers["X-Message-Key-Base64"])

@@ -99,7 +99,7 @@ func (r *Relay) start(ctx context.Context, run runner) {
 		}
 	}
 	settle, endSettle := context.WithCancel(context.WithoutCancel(ctx))
-	work, endWork := context.WithCancel(settle)
+	work, endWork := context.WithCancel(settle) //nolint:gosec // ends with settle
 	intake, endIntake := context.WithCancel(work)
 	s.endIntake, s.endWork, s.endSettle = endIntake, endWork, endSettle
 	r.running = append(r.running, s)

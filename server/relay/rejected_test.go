@@ -23,10 +23,10 @@ const (
 
 // keep sends webhooks whose body and delivery id are the given texts, and requires that the source
 // rejects and keeps them.
-func (r *replica) keep(source string, ids ...string) {
+func (r *replica) keep(ids ...string) {
 	r.t.Helper()
 	for _, id := range ids {
-		_, err := r.source(source).Accept(r.t.Context(), &Event{DeliveryID: id, Body: []byte(id)})
+		_, err := r.source("in").Accept(r.t.Context(), &Event{DeliveryID: id, Body: []byte(id)})
 		require.ErrorAs(r.t, err, new(*Rejection))
 	}
 }
@@ -87,7 +87,7 @@ func (r *replica) problemSeries() (series []string) {
 
 func TestIN9ReplayKeepsOrderAndIdentity(t *testing.T) {
 	withRelay(t, brokenSource, func(t *testing.T, r *replica) {
-		r.keep("in", "1", "2", "2", "3", "4", "5", "6")
+		r.keep("1", "2", "2", "3", "4", "5", "6")
 		require.Len(t, r.messages("in.rejected"), 6, "a retry is kept once")
 		require.Equal(t, 1, strings.Count(r.logged(), "kept a rejected event in queue in.rejected"))
 
@@ -102,7 +102,7 @@ func TestIN9ReplayKeepsOrderAndIdentity(t *testing.T) {
 		require.Equal(t, storage.StateDead, first.State)
 		require.Contains(t, first.LastError, "sources.in.transform")
 
-		r.keep("in", "7")
+		r.keep("7")
 		require.Equal(t, map[string]int64{"stored": 4}, r.replayWith(correctedSource))
 		require.Equal(t, []string{"1", "3", "5", "7"}, r.payloads("in")[2:])
 		require.Empty(t, r.replayWith(correctedSource))
@@ -128,8 +128,15 @@ func TestIN9OnlyRetriesAreKeptOnce(t *testing.T) {
 			source, id, body, header string
 			kept                     int
 		}{
-			{"a", "1", "x", "1", 1}, {"a", "1", "x", "2", 0}, {"a", "1", "y", "1", 1}, {"b", "1", "x", "1", 1},
-			{"a", "", "x", "1", 1}, {"a", "", "x", "1", 0}, {"a", "", "x", "2", 1}, {"b", "", "x", "1", 1}, {"b", "", "x", "1", 1},
+			{"a", "1", "x", "1", 1},
+			{"a", "1", "x", "2", 0},
+			{"a", "1", "y", "1", 1},
+			{"b", "1", "x", "1", 1},
+			{"a", "", "x", "1", 1},
+			{"a", "", "x", "1", 0},
+			{"a", "", "x", "2", 1},
+			{"b", "", "x", "1", 1},
+			{"b", "", "x", "1", 1},
 		} {
 			e := Event{DeliveryID: tt.id, Body: []byte(tt.body), Headers: map[string]string{"x-n": tt.header}}
 			require.NoError(t, r.source(tt.source).Store(t.Context(), []Event{e}))
@@ -200,7 +207,7 @@ func TestIN9ReplaySurvivesInterruptionsAndOtherReplicas(t *testing.T) {
 		for i := range 20 {
 			want = append(want, fmt.Sprint("event ", i))
 		}
-		old.keep("in", want...)
+		old.keep(want...)
 		a, b := startReplica(t, old.faults, correctedSource), startReplica(t, old.faults, correctedSource)
 		res, err := old.Broker.ReplayRejected(t.Context(), broker.Caller{}, broker.BulkRequest{Queue: "in", MaxMessages: 5})
 		require.NoError(t, err)
@@ -229,7 +236,7 @@ func TestIN9ReplaySurvivesInterruptionsAndOtherReplicas(t *testing.T) {
 
 func TestIN9ReplayStopsAtAFullQueue(t *testing.T) {
 	withRelay(t, `sources: {in: {mem: {webhook: true}, topic: body.wrong, queue-settings: {max-messages: 2}}}`, func(t *testing.T, r *replica) {
-		r.keep("in", "1", "2", "3")
+		r.keep("1", "2", "3")
 		require.NoError(t, r.Reload(t.Context(), r.mustParse(correctedSource)))
 		sum, err := r.replayAll()
 		require.Equal(t, broker.ReasonQueueFull, reasonOf(err))
@@ -240,7 +247,7 @@ func TestIN9ReplayStopsAtAFullQueue(t *testing.T) {
 
 func TestIN9ReplayNeedsTheAdminRoleAndASource(t *testing.T) {
 	withRelay(t, brokenSource, func(t *testing.T, r *replica) {
-		r.keep("in", "1")
+		r.keep("1")
 		_, err := r.Broker.ReplayRejected(t.Context(), broker.Caller{Principal: &auth.Principal{Name: "tenant"}}, broker.BulkRequest{Queue: "in"})
 		require.Equal(t, broker.ReasonPermissionDenied, reasonOf(err))
 		_, err = r.Broker.ReplayRejected(t.Context(), broker.Caller{}, broker.BulkRequest{Queue: "in.rejected"})
@@ -252,7 +259,7 @@ func TestIN9KeptEventsNeverExpireAndAreExplained(t *testing.T) {
 	withRelay(t, ``, func(t *testing.T, other *replica) {
 		r := startReplica(t, other.faults, brokenSource, func(c *broker.Config) { c.QueueDefaults.DeadRetention = time.Second })
 		require.Empty(t, r.problems("in"))
-		r.keep("in", "1", "2")
+		r.keep("1", "2")
 		require.Zero(t, r.settings("in.rejected").DeadRetention)
 		claims := r.faults.Calls(faults.Claim)
 		advance(time.Minute)

@@ -203,7 +203,8 @@ func (w *worker) process(ctx context.Context, j *job, m *storage.Claimed) {
 	}
 	if w.settleJob(j, s) {
 		if s.Elsewhere && len(m.Message.Checkpoint) > 0 && w.free() <= 0 {
-			_ = retry.Sleep(w.intake, offerDelay) // freeing the slot would claim the message again at once
+			// Freeing the slot would claim the message again at once.
+			_ = retry.Sleep(w.intake, offerDelay) //nolint:contextcheck // no message is claimed after the intake phase
 		}
 		return
 	}

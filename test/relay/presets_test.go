@@ -73,7 +73,8 @@ func TestIN10PresetsAgreeWithTheProvidersLibraries(t *testing.T) {
 	stored := first.messages(t, "events")
 	require.Len(t, stored, len(signed[0]))
 	for _, m := range stored {
-		require.Equal(t, want[m.GetAttributes()["topic"]], [2]string{m.GetContentType(), string(m.GetPayload())})
+		got := [2]string{m.GetContentType(), string(m.GetPayload())}
+		require.Equal(t, want[m.GetAttributes()["topic"]], got)
 	}
 	eventually(t, "the router to read every event's field", func() bool { return len(first.messages(t, "decoded")) == len(stored) })
 }

@@ -54,18 +54,18 @@ func (w *world) record(events ...Point) {
 	require.NoError(w.t, r.Flush(w.t.Context()))
 }
 
-// read returns what a new replica reads after a Step.
-func (w *world) read(queueID int64, span time.Duration) Series {
+// read returns what a new replica reads of queue 1 after a Step.
+func (w *world) read(span time.Duration) Series {
 	w.t.Helper()
 	w.pass(Step)
-	s, err := w.replica().Read(w.t.Context(), queueID, span, &storage.QueueStats{})
+	s, err := w.replica().Read(w.t.Context(), 1, span, &storage.QueueStats{})
 	require.NoError(w.t, err)
 	return s
 }
 
 func (w *world) requireEnqueued(hour, day int64) {
 	w.t.Helper()
-	require.Equal(w.t, []int64{hour, day}, []int64{w.read(1, time.Hour).Total().Enqueued, w.read(1, 24*time.Hour).Total().Enqueued})
+	require.Equal(w.t, []int64{hour, day}, []int64{w.read(time.Hour).Total().Enqueued, w.read(24*time.Hour).Total().Enqueued})
 }
 
 // size returns the number of stored records and the bytes of their bodies.
@@ -204,11 +204,11 @@ func TestM8BacklogIsDerivedBetweenCounts(t *testing.T) {
 	w.record()
 	w.record(Point{Completed: 20, Dead: 1})
 	var got []int64
-	for _, p := range w.read(1, time.Hour).Last(5 * Step).Points {
+	for _, p := range w.read(time.Hour).Last(5 * Step).Points {
 		got = append(got, p.Backlog)
 	}
 	require.Equal(t, []int64{105, 115, 150, 150, 129}, got)
-	day := w.read(1, 24*time.Hour).Total()
+	day := w.read(24*time.Hour).Total()
 	require.Equal(t, []int64{129, 150}, []int64{day.Backlog, day.Peak})
 }
 
@@ -224,8 +224,8 @@ func TestM8MainErrorSurvivesManyDistinctErrors(t *testing.T) {
 		}
 		w.record(events...)
 	}
-	require.Equal(t, "timeout", w.read(1, time.Hour).Total().Errors.Top())
-	require.Equal(t, "timeout", w.read(1, 24*time.Hour).Total().Errors.Top())
+	require.Equal(t, "timeout", w.read(time.Hour).Total().Errors.Top())
+	require.Equal(t, "timeout", w.read(24*time.Hour).Total().Errors.Top())
 }
 
 func TestM8ErrorsThatDifferInAnIDCountAsOne(t *testing.T) {
@@ -235,7 +235,7 @@ func TestM8ErrorsThatDifferInAnIDCountAsOne(t *testing.T) {
 		events = append(events, Failure(fmt.Sprintf("order %d: HTTP 503", i)))
 	}
 	w.record(events...)
-	require.Regexp(t, `^order \d: HTTP 503$`, w.read(1, time.Hour).Total().Errors.Top())
+	require.Regexp(t, `^order \d: HTTP 503$`, w.read(time.Hour).Total().Errors.Top())
 
 	sum := Failure("got 404")
 	for range 3 {

@@ -168,8 +168,8 @@ type Series struct {
 // Last returns the points that overlap the last d of s.
 func (s Series) Last(d time.Duration) Series {
 	if len(s.Points) > 0 {
-		skip := max(0, s.End.Add(-d).Sub(s.Start)/s.Step)
-		s.Start, s.Points = s.Start.Add(skip*s.Step), s.Points[skip:]
+		skip := max(0, int(s.End.Add(-d).Sub(s.Start)/s.Step))
+		s.Start, s.Points = s.Start.Add(time.Duration(skip)*s.Step), s.Points[skip:]
 	}
 	return s
 }

@@ -30,7 +30,7 @@ func cronTicks(expression string, zone *time.Location) (ticks, error) {
 	}
 	// The library's own errors for these extensions name options that QueueBox does not have.
 	if extension.MatchString(expression) {
-		return nil, errors.New("L, W, H and # are not supported; schedule every day that could match, such as 28-31 for the last of the month, and let the worker skip the others")
+		return nil, errors.New("the forms L, W, H and # are not supported; schedule every day that could match, such as 28-31 for the last of the month, and let the worker skip the others")
 	}
 	// DowOrDom selects the POSIX rule: if both day fields are restricted, either one may match.
 	parsed, err := cron.MustNewParser(cron.Minute | cron.Hour | cron.Dom | cron.Month | cron.Dow | cron.Descriptor | cron.DowOrDom).Parse(expression)
