@@ -28,9 +28,9 @@ func forTenant(tenant string, n int) []broker.NewMessage {
 	return slices.Repeat([]broker.NewMessage{{Payload: []byte(tenant), Attributes: map[string]string{"topic": tenant}}}, n)
 }
 
-func inGroup(group string, ms []broker.NewMessage) []broker.NewMessage {
+func inOneGroup(ms []broker.NewMessage) []broker.NewMessage {
 	for i := range ms {
-		ms[i].GroupKey = group
+		ms[i].GroupKey = "g"
 	}
 	return ms
 }
@@ -73,10 +73,10 @@ func TestOB13HealthyMessagesPassFailingOnes(t *testing.T) {
 		"address throttles":      {perTenantOut, forTenant("bad", 40), throttle(time.Hour)},
 		"address is gone":        {perTenantOut, forTenant("bad", 40), gone},
 		"several addresses fail": {perTenantOut, tenants, gatewayTimeout},
-		"group is overloaded":    {fixedOut, inGroup("g", forTenant("bad", 40)), gatewayTimeout},
-		"group hangs":            {fixedOut, inGroup("g", forTenant("bad", 40)), hang},
-		"group throttles":        {fixedOut, inGroup("g", forTenant("bad", 40)), throttle(time.Hour)},
-		"group is gone":          {fixedOut, inGroup("g", forTenant("bad", 40)), gone},
+		"group is overloaded":    {fixedOut, inOneGroup(forTenant("bad", 40)), gatewayTimeout},
+		"group hangs":            {fixedOut, inOneGroup(forTenant("bad", 40)), hang},
+		"group throttles":        {fixedOut, inOneGroup(forTenant("bad", 40)), throttle(time.Hour)},
+		"group is gone":          {fixedOut, inOneGroup(forTenant("bad", 40)), gone},
 		"messages fail":          {fixedOut, forTenant("bad", 40), gatewayTimeout},
 	} {
 		t.Run(name, func(t *testing.T) {

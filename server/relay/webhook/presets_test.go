@@ -89,7 +89,7 @@ func TestIN10RequestsWithoutAnIDAreIdentifiedByTheirSignedContent(t *testing.T) 
 		return receiverFor(t, scheme).event(requestTo("/inbox/s"+query, body, headers...), []byte(body)).DeliveryID
 	}
 	const sent, closed = "MessageSid=SM1&MessageStatus=sent", `payload={"type":"view_closed"}`
-	require.Equal(t, id("twilio", "", sent), id("twilio", "", sent, "User-Agent", "TwilioProxy/1.1"))
+	require.Equal(t, id("twilio", "", sent), id("twilio", "", sent, "User-Agent: TwilioProxy/1.1"))
 	require.NotEqual(t, id("twilio", "", sent), id("twilio", "", "MessageSid=SM1&MessageStatus=delivered"))
 	require.NotEqual(t, id("twilio", "", sent), id("twilio", "?step=2", sent))
 	require.Equal(t, id("slack", "", closed, signSlack(newSecret, closed, 1)...), id("slack", "?a", closed, signSlack(oldSecret, closed, 1)...))
