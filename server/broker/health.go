@@ -116,7 +116,7 @@ func failingLast(h History, delayed, retrying bool) (History, bool) {
 	first += slices.IndexFunc(h.Points[first:], func(p HistoryPoint) bool { return p.Failed > 0 })
 	sum, span := from(h, first).Total(), time.Duration(last-first)*h.Step
 	continues := sum.Failed >= fewAttempts && span >= sustained && length(from(h, last+1)) <= min(span, maxGap)
-	backedOff := retrying || delayed && sum.Failed-sum.Dead > sum.Completed && leavesRetries(&sum)
+	backedOff := retrying || delayed && sum.Failed > 1 && sum.Failed-sum.Dead > sum.Completed && leavesRetries(&sum)
 	lasted := length(from(h, first+1)) >= sustained || retrying && h.Total().Completed == 0
 	return from(h, first), continues || backedOff && lasted
 }

@@ -206,6 +206,17 @@ func TestM9MessagesInALongBackoffAreFailing(t *testing.T) {
 	})
 }
 
+func TestM9OneFailedAttemptIsNotAFailureRate(t *testing.T) {
+	withFaultQueue(t, func(t *testing.T, a, b *harness) {
+		b.attempts(storage.ActionRetry)
+		for _, wait := range []time.Duration{2 * time.Minute, history.RecentSpan} {
+			time.Sleep(wait)
+			require.Empty(t, a.problemsOf(Caller{}))
+			require.Empty(t, a.exported())
+		}
+	})
+}
+
 func TestM9RulesAdaptToTheTraffic(t *testing.T) {
 	// Each character is 15 seconds of history.
 	points := map[rune]HistoryPoint{

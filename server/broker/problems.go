@@ -132,6 +132,10 @@ func (in *Inspector) findHealth(ctx context.Context, d *diagnosis) error {
 	m, err := in.store.GetMessage(call, d.NextDelayed.Ref, false)
 	if n := len(m.FailedAttempts) - 1; n >= 0 && !m.FailedAttempts[n].EndTime.Before(m.ClaimTime) { // not released since
 		d.retrying, d.retryError = d.since(m.FailedAttempts[0].EndTime) >= sustained, m.FailedAttempts[n].Error
+		if d.retrying && n == 0 { // one failed attempt of one message is not a failure rate
+			st, countErr := in.counts.Stats(ctx, d.queue.ID)
+			d.retrying = countErr != nil || st.Delayed > 1
+		}
 	}
 	if errors.Is(err, storage.ErrMessageNotFound) {
 		return nil
@@ -164,7 +168,7 @@ func (in *Inspector) diagnoseAll(queues []CountedQueue, s *shared, faults map[st
 		// Counts do not tell retries from other delays. Assume retries if there were enough of them,
 		// and remember that, because a backoff can outlast the history.
 		sum, remembered := d.recent.Total(), p.retryBy[q.ID]
-		retries := d.delayed && st.Delayed <= sum.Failed-sum.Dead && leavesRetries(&sum)
+		retries := d.delayed && sum.Failed > 1 && st.Delayed <= sum.Failed-sum.Dead && leavesRetries(&sum)
 		d.retrying = d.delayed && st.Ready+st.Leased == 0 && (remembered.After(now) || retries && d.recent.Last(sustained).Total().Failed == 0)
 		d.explain()
 		for _, f := range d.problems {
