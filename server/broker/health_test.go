@@ -104,7 +104,7 @@ func TestM9EveryDiagnosisAppearsNamesItsCauseAndClears(t *testing.T) {
 					continue
 				}
 				p.cancel()
-				_ = <-p.result
+				<-p.result //nolint:errcheck // the claim was cancelled
 			},
 		},
 	}

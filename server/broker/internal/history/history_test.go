@@ -65,7 +65,7 @@ func (w *world) read(span time.Duration) Series {
 
 func (w *world) requireEnqueued(hour, day int64) {
 	w.t.Helper()
-	require.Equal(w.t, []int64{hour, day}, []int64{w.read(time.Hour).Total().Enqueued, w.read(24*time.Hour).Total().Enqueued})
+	require.Equal(w.t, []int64{hour, day}, []int64{w.read(time.Hour).Total().Enqueued, w.read(24 * time.Hour).Total().Enqueued})
 }
 
 // size returns the number of stored records and the bytes of their bodies.
@@ -208,7 +208,7 @@ func TestM8BacklogIsDerivedBetweenCounts(t *testing.T) {
 		got = append(got, p.Backlog)
 	}
 	require.Equal(t, []int64{105, 115, 150, 150, 129}, got)
-	day := w.read(24*time.Hour).Total()
+	day := w.read(24 * time.Hour).Total()
 	require.Equal(t, []int64{129, 150}, []int64{day.Backlog, day.Peak})
 }
 
