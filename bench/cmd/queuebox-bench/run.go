@@ -29,6 +29,8 @@ type runCmd struct {
 	ServerBinary string `help:"Server to measure, instead of one built from --source." placeholder:"PATH"`
 	Source       string `help:"Clone to build the server from (default: the current one)." placeholder:"DIR"`
 
+	Profiles string `help:"Directory in which to save the CPU profiles and most expensive statements of each contender's last window." type:"existingdir" placeholder:"DIR"`
+
 	JSON string `help:"JSON report to update. Measures that are not run are kept." default:"queuebox-bench.json" placeholder:"PATH"`
 }
 
@@ -70,7 +72,7 @@ func (c *runCmd) Run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	s.node.offline = c.Quick
+	s.node.offline, s.profiles = c.Quick, c.Profiles
 	defer s.close()
 	for _, m := range plan {
 		taken, err := c.withDefaults(&m).take(ctx, s, &m)

@@ -28,6 +28,8 @@ type session struct {
 	progress io.Writer
 	begun    time.Time
 	node     *nodePeers
+	// profiles is the directory for the profiles of each window, or empty.
+	profiles string
 	// failures holds the error of each queue configuration that failed to run.
 	failures []error
 }

@@ -18,6 +18,8 @@ type instance struct {
 	database string
 	address  string
 	process  *host.Process
+	// debugAddress is where the server offers its profiles, if the run saves them.
+	debugAddress string
 
 	// The remaining fields are set only for the production workload. Clients and replicas reach the
 	// database through the proxy, which adds latency. The totals field is the query that counts
@@ -90,6 +92,12 @@ func (q *queueboxSystem) start(ctx context.Context, i *instance) error {
 	arguments := []string{
 		"serve", "--storage=" + q.session.databaseURL(i), "--auto-migrate", "--listen=" + address,
 		"--http-listen=off", "--metrics-listen=off", "--log-level=error", "--drain-timeout=1s",
+	}
+	if q.session.profiles != "" {
+		if i.debugAddress, err = host.FreeAddress(ctx); err != nil {
+			return err
+		}
+		arguments = append(arguments, "--debug-listen="+i.debugAddress)
 	}
 	i.process, err = host.Start("queuebox-server", exec.Command(q.session.server, arguments...))
 	if err != nil {

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"os/exec"
+	"path/filepath"
 	"syscall"
 	"time"
 
@@ -84,7 +85,10 @@ func loadBefore() float64 {
 // its [drive.EventBegin] and [drive.EventEnd] events. The result is nil if the process measured
 // nothing, as with [drive.Fill].
 func (s *session) window(ctx context.Context, command []string, spec drive.Spec, i *instance) (*report.Window, error) {
-	load := loadBefore()
+	load, prefix := loadBefore(), filepath.Join(s.profiles, i.database)
+	if s.profiles != "" {
+		spec.CPUProfile = prefix + ".client.pprof"
+	}
 	text, err := json.Marshal(spec)
 	if err != nil {
 		return nil, fmt.Errorf("spec: %w", err)
@@ -124,6 +128,8 @@ func (s *session) window(ctx context.Context, command []string, spec drive.Spec,
 		before costs
 		begun  float64
 		result *report.Window
+
+		finishProfile = func() error { return nil }
 	)
 	timeout := time.NewTimer(spec.Warmup + spec.Window + 3*time.Minute)
 	defer timeout.Stop()
@@ -140,7 +146,11 @@ func (s *session) window(ctx context.Context, command []string, spec drive.Spec,
 			}
 			switch e.Event {
 			case drive.EventBegin:
-				begun = e.CPU
+				if begun = e.CPU; s.profiles != "" {
+					if finishProfile, err = s.startProfile(ctx, i, prefix, spec.Window); err != nil {
+						return nil, err
+					}
+				}
 				if before, err = s.costs(ctx, i); err != nil {
 					return nil, err
 				}
@@ -149,7 +159,7 @@ func (s *session) window(ctx context.Context, command []string, spec drive.Spec,
 					return nil, errors.New("the client ended its window without a result")
 				}
 				after, err := s.costs(ctx, i)
-				if err != nil {
+				if err = errors.Join(err, finishProfile()); err != nil {
 					return nil, err
 				}
 				result = &report.Window{

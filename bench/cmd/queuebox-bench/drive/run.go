@@ -4,6 +4,8 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"os"
+	"runtime/pprof"
 	"sync"
 	"time"
 
@@ -40,6 +42,17 @@ func loads() map[string]func(context.Context, Spec) (load, error) {
 
 // Run executes s and writes its events to w.
 func Run(ctx context.Context, s Spec, w io.Writer) error {
+	if s.CPUProfile != "" {
+		f, err := os.Create(s.CPUProfile)
+		if err != nil {
+			return err
+		}
+		defer func() { _ = f.Close() }()
+		if err := pprof.StartCPUProfile(f); err != nil {
+			return err
+		}
+		defer pprof.StopCPUProfile()
+	}
 	m := &Meter{}
 	begin := func() {
 		m.Open()

@@ -35,6 +35,8 @@ type Spec struct {
 	// Warmup is how long the load runs before measurement starts.
 	Warmup time.Duration `json:"warmup"`
 	Window time.Duration `json:"window"`
+	// CPUProfile, if set, is the file for the load generator's CPU profile. The Node.js ones ignore it.
+	CPUProfile string `json:"cpuProfile,omitempty"`
 	// Profile, if set, selects the production workload. Do, Server and Queue are then ignored.
 	Profile *Profile `json:"profile,omitempty"`
 }

@@ -42,5 +42,21 @@ func (c *Counters) Read(ctx context.Context, database string) (Count, error) {
 	return n, nil
 }
 
+// Statements returns one line for each of the 30 statements on which a database has spent the most
+// time since the statistics were reset.
+func (c *Counters) Statements(ctx context.Context, database string) (text string, err error) {
+	err = c.conn.QueryRow(ctx, `
+		SELECT coalesce(string_agg(line, E'\n'), '') || E'\n' FROM (
+			SELECT format('%7s calls %7s ms %8s rows %9s buffers %7s WAL KiB  %s', calls, round(total_exec_time), rows,
+				shared_blks_hit + shared_blks_read, round(wal_bytes / 1024),
+				left(regexp_replace(query, '^WITH restored AS \([^)]*\),?|\s+', ' ', 'g'), 110)) AS line
+			FROM pg_stat_statements s JOIN pg_database d ON d.oid = s.dbid
+			WHERE d.datname = $1 ORDER BY total_exec_time DESC LIMIT 30) top`, database).Scan(&text)
+	if err != nil {
+		return "", fmt.Errorf("read pg_stat_statements: %w", err)
+	}
+	return text, nil
+}
+
 // Close closes the connection.
 func (c *Counters) Close(ctx context.Context) { _ = c.conn.Close(ctx) }
