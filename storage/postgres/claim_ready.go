@@ -10,23 +10,10 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
 const (
-	// maxGroupMessages limits the total number of messages that the claims sharing one statement may
-	// request. A claim that would exceed it runs its own statement.
-	maxGroupMessages = 4000
-	// maxGroupWait limits how long a batch of claims (a [claimGroup]) waits for the previous
-	// batch's statement to finish, so that a slow scan of one queue does not hold up later claims
-	// on other queues.
-	maxGroupWait = 10 * time.Millisecond
-	// Shared statements pass no gate (A15), so at most maxRunningGroups run at once. If a group has
-	// waited maxSlotWait for one of them to end, its claims run alone.
-	maxRunningGroups, maxSlotWait = 2, 100 * time.Millisecond
-	// maxGroupBytes limits the total encoded size of the messages that one shared claim statement
-	// leases, because all of them stay in memory until the statement ends. Each claim in the group
-	// gets an equal share.
-	maxGroupBytes = 32 << 20
 	// groupLockTimeout limits lock waits in a shared claim statement, so that one blocked claim does
 	// not hold up its whole group. A claim blocks if another open transaction has inserted the same
 	// claim id.
@@ -41,88 +28,13 @@ type readyClaim struct {
 	served  bool // false if the queue needs "claim"
 }
 
-// claimGroup is a set of claims on different queues that share one statement and one commit.
-type claimGroup struct {
-	claims   []*readyClaim
-	messages int
-	done     chan struct{} // closed when the statement has finished and err is set
-	err      error
-	// dissolved is set instead of err if the statement did not run.
-	dissolved bool
-}
-
-// claimGroups combines concurrent claims into shared statements. Claims that arrive while a
-// group's statement is running form the next group. Otherwise a claim starts at once.
-type claimGroups struct {
-	mu   sync.Mutex
-	open *claimGroup     // the group that accepts claims, if any
-	last <-chan struct{} // the done channel of the group that started most recently
-	// running is a semaphore for maxRunningGroups.
-	running chan struct{}
-}
-
-// do adds c to a group of claims and waits for the group's statement. The goroutine that adds the
-// first claim calls run for the whole group. If the group is full or already has a claim on the
-// same queue, or too many statements are running, do calls run for c alone.
-func (gs *claimGroups) do(c *readyClaim, run func(...*readyClaim) error) error {
-	alone := func() error { return c.params.Alone(func() error { return run(c) }) }
-	gs.mu.Lock()
-	if gs.running == nil {
-		gs.running = make(chan struct{}, maxRunningGroups)
-	}
-	g, previous := gs.open, gs.last
-	if g == nil {
-		g = &claimGroup{done: make(chan struct{})}
-		gs.open = g
-	}
-	sameQueue := func(o *readyClaim) bool { return o.params.QueueID == c.params.QueueID }
-	first, wanted := len(g.claims) == 0, len(c.request.callOf)
-	if !first && (g.messages+wanted > maxGroupMessages || slices.ContainsFunc(g.claims, sameQueue)) {
-		gs.mu.Unlock()
-		return alone()
-	}
-	g.claims, g.messages = append(g.claims, c), g.messages+wanted
-	gs.mu.Unlock()
-	if first {
-		gs.lead(g, previous, run)
-	}
-	if <-g.done; g.dissolved {
-		return alone()
-	}
-	return g.err
-}
-
-// lead waits for g's turn, and then runs its statement or dissolves it.
-func (gs *claimGroups) lead(g *claimGroup, previous <-chan struct{}, run func(...*readyClaim) error) {
-	defer close(g.done)
-	if previous != nil {
-		select {
-		case <-previous:
-		case <-time.After(maxGroupWait):
-		}
-	}
-	select {
-	case gs.running <- struct{}{}:
-		defer func() { <-gs.running }()
-	case <-time.After(maxSlotWait):
-		g.dissolved = true
-	}
-	gs.mu.Lock()
-	gs.open, gs.last = nil, g.done
-	gs.mu.Unlock()
-	if !g.dissolved {
-		g.err = storage.ErrOutcomeUnknown // if run panics, the group's other claims get this error
-		g.err = run(g.claims...)
-	}
-}
-
 // claimReady tries the fast claim statement, claim_ready. If served is false and err is nil,
 // nothing was leased and the caller must run the general statement, "claim".
 func (s *Store) claimReady(ctx context.Context, p storage.ClaimParams, b *claimRequest) (out claimRows, served bool, err error) {
 	c := &readyClaim{params: p, request: b}
 	run := func(claims ...*readyClaim) error { return s.runReady(ctx, claims) }
 	if p.Combine {
-		err = s.claimGroups.do(c, run)
+		err = s.claimGroups.Do(p, len(b.callOf), c, run)
 	} else {
 		err = p.Alone(func() error { return run(c) })
 	}
@@ -163,7 +75,7 @@ func (s *Store) readyStep(claims []*readyClaim) step {
 		b := c.request
 		index[c.params.QueueID] = i
 		queueIDs[i], maxBytes[i], dueFrom[i] = c.params.QueueID, b.byteLimit(c.params), c.params.DueFrom
-		if share := maxGroupBytes / int64(len(claims)); len(claims) > 1 && (maxBytes[i] == 0 || maxBytes[i] > share) {
+		if share := core.MaxGroupBytes / int64(len(claims)); len(claims) > 1 && (maxBytes[i] == 0 || maxBytes[i] > share) {
 			maxBytes[i] = share
 		}
 		wanted[i], baseRank[i] = int32(len(b.callOf)), int32(len(all.callOf))

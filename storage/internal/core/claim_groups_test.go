@@ -1,4 +1,4 @@
-package postgres
+package core
 
 import (
 	"sync"
@@ -14,19 +14,14 @@ import (
 func TestClaimGroups(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var (
-			groups     claimGroups
+			groups     ClaimGroups[int64]
 			wg         sync.WaitGroup
 			statements = make(chan []int64, 10) // the queue ids of each statement
 			finish     = make(chan struct{})
 		)
 		start := func(queueID int64, messages int) {
-			c := &readyClaim{params: storage.ClaimParams{QueueID: queueID}, request: &claimRequest{callOf: make([]int32, messages)}}
 			wg.Go(func() {
-				err := groups.do(c, func(claims ...*readyClaim) error {
-					var ids []int64
-					for _, c := range claims {
-						ids = append(ids, c.params.QueueID)
-					}
+				err := groups.Do(storage.ClaimParams{QueueID: queueID}, messages, queueID, func(ids ...int64) error {
 					statements <- ids
 					<-finish
 					return storage.ErrUnavailable
@@ -63,16 +58,15 @@ func TestClaimGroups(t *testing.T) {
 func TestA15SlowClaimGroupsUseFewConnections(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var (
-			groups claimGroups
+			groups ClaimGroups[int64]
 			wg     sync.WaitGroup
 			finish = make(chan struct{})
 			errs   = make(chan error, 10)
 		)
 		full := func(func() error) error { return storage.ErrUnavailable }
 		for id := range int64(cap(errs)) {
-			c := &readyClaim{params: storage.ClaimParams{QueueID: id, Gate: full}, request: &claimRequest{}}
 			wg.Go(func() {
-				errs <- groups.do(c, func(...*readyClaim) error {
+				errs <- groups.Do(storage.ClaimParams{QueueID: id, Gate: full}, 0, id, func(...int64) error {
 					<-finish
 					return nil
 				})
