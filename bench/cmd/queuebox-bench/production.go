@@ -80,40 +80,43 @@ func productionMeasure(name, title string, rate int) measure {
 	}
 }
 
-// runProduction runs the production workload on r for one measurement window. It uses a new
-// database and drops it afterwards, so that vacuuming its tables cannot slow down the next queue
-// under test.
-func (c *runCmd) runProduction(ctx context.Context, s *session, m *measure, r *running) (*report.Window, error) {
+// deploy gives r a new database, a proxy and its replicas, and calls use with a copy of profile that
+// names the replicas. It drops the database afterwards, so that vacuuming its tables cannot slow down
+// the next queue under test.
+func (s *session) deploy(ctx context.Context, r *running, profile drive.Profile, use func(*drive.Profile) error) error {
 	i := &r.instance
-	i.totals = r.totals
 	if err := r.system.prepare(ctx, i); err != nil {
-		return nil, err
+		return err
 	}
 	defer func() { _ = s.postgres.Exec(ctx, "postgres", "DROP DATABASE "+i.database+" WITH (FORCE)") }()
 	if err := s.startProxy(ctx, i); err != nil {
-		return nil, err
+		return err
 	}
 	defer i.proxy.Stop(syscall.SIGTERM, 5*time.Second)
-	roundTrip, err := host.RoundTrip(ctx, s.databaseURL(i))
-	if err != nil {
-		return nil, err
-	}
-	profile := *m.profile
 	i.replicas = make([]instance, profile.Instances)
 	for n := range i.replicas {
 		replica := &i.replicas[n]
 		replica.database, replica.proxyAddress = i.database, i.proxyAddress
 		defer r.system.stop(replica)
 		if err := r.system.start(ctx, replica); err != nil {
-			return nil, err
+			return err
 		}
 		profile.Servers = append(profile.Servers, replica.address)
+	}
+	return use(&profile)
+}
+
+// runProduction runs the production workload on r, which must be deployed, for one measurement window.
+func (s *session) runProduction(ctx context.Context, r *running, spec drive.Spec) (*report.Window, error) {
+	i := &r.instance
+	i.totals = r.totals
+	roundTrip, err := host.RoundTrip(ctx, s.databaseURL(i))
+	if err != nil {
+		return nil, err
 	}
 	if err := s.postgres.Exec(ctx, "postgres", "CHECKPOINT"); err != nil {
 		return nil, err
 	}
-	spec := c.spec(s, m, r)
-	spec.Profile = &profile
 	w, err := s.window(ctx, r.command, spec, i)
 	if err != nil {
 		return nil, err

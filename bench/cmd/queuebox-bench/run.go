@@ -308,7 +308,12 @@ func (c *runCmd) once(ctx context.Context, s *session, m *measure, r *running, r
 		err error
 	)
 	if m.profile != nil {
-		w, err = c.runProduction(ctx, s, m, r)
+		err = s.deploy(ctx, r, *m.profile, func(profile *drive.Profile) (err error) {
+			spec := c.spec(s, m, r)
+			spec.Profile = profile
+			w, err = s.runProduction(ctx, r, spec)
+			return err
+		})
 	} else {
 		w, err = c.runClient(ctx, s, c.spec(s, m, r), r)
 	}

@@ -89,9 +89,66 @@ func (s *session) window(ctx context.Context, command []string, spec drive.Spec,
 	if s.profiles != "" {
 		spec.CPUProfile = prefix + ".client.pprof"
 	}
+	var (
+		before costs
+		begun  float64
+		result *report.Window
+
+		finishProfile = func() error { return nil }
+	)
+	err := follow(ctx, command, spec, spec.Warmup+spec.Window+3*time.Minute, func(_ *host.Process, e drive.Event) (err error) {
+		switch e.Event {
+		case drive.EventBegin:
+			if begun = e.CPU; s.profiles != "" {
+				if finishProfile, err = s.startProfile(ctx, i, prefix, spec.Window); err != nil {
+					return err
+				}
+			}
+			if before, err = s.costs(ctx, i); err != nil {
+				return err
+			}
+		case drive.EventEnd:
+			if e.Result == nil {
+				return errors.New("the client ended its window without a result")
+			}
+			after, err := s.costs(ctx, i)
+			if err = errors.Join(err, finishProfile()); err != nil {
+				return err
+			}
+			result = &report.Window{
+				LoadBefore:  load,
+				MachineCPU:  between(before.machine, after.machine),
+				Result:      *e.Result,
+				ClientCPU:   e.CPU - begun,
+				ServerCPU:   between(before.server, after.server),
+				DatabaseCPU: between(before.database, after.database),
+				Statements:  float64(after.count.Statements - before.count.Statements),
+				WAL:         float64(after.count.WAL - before.count.WAL),
+				ProxyCPU:    between(before.proxy, after.proxy),
+			}
+			if spec.Profile != nil {
+				result.Messages = after.completed.Messages - before.completed.Messages
+			}
+		case drive.EventDrained:
+			if result == nil {
+				return errors.New("the client reported its totals before its window ended")
+			}
+			if err := s.verify(ctx, i, e.Totals); err != nil {
+				return err
+			}
+			result.Verified = e.Totals
+		}
+		return nil
+	})
+	return result, err
+}
+
+// follow runs a load generator process and calls handle for each of its events. It stops the process
+// if handle fails or the time limit passes.
+func follow(ctx context.Context, command []string, spec drive.Spec, limit time.Duration, handle func(*host.Process, drive.Event) error) error {
 	text, err := json.Marshal(spec)
 	if err != nil {
-		return nil, fmt.Errorf("spec: %w", err)
+		return fmt.Errorf("spec: %w", err)
 	}
 	reader, writer := io.Pipe()
 	defer func() { _ = reader.Close() }()
@@ -99,7 +156,7 @@ func (s *session) window(ctx context.Context, command []string, spec drive.Spec,
 	cmd.Stdout = writer
 	client, err := host.Start(spec.Load, cmd)
 	if err != nil {
-		return nil, err
+		return err
 	}
 	defer client.Stop(syscall.SIGTERM, 10*time.Second)
 	go func() {
@@ -124,66 +181,21 @@ func (s *session) window(ctx context.Context, command []string, spec drive.Spec,
 			}
 		}()
 	}()
-	var (
-		before costs
-		begun  float64
-		result *report.Window
-
-		finishProfile = func() error { return nil }
-	)
-	timeout := time.NewTimer(spec.Warmup + spec.Window + 3*time.Minute)
+	timeout := time.NewTimer(limit)
 	defer timeout.Stop()
 	for {
 		select {
 		case <-ctx.Done():
-			return nil, ctx.Err()
+			return ctx.Err()
 		case <-timeout.C:
-			return nil, fmt.Errorf("%s timed out", spec.Load)
+			return fmt.Errorf("%s timed out", spec.Load)
 		case e, ok := <-lines:
 			if !ok {
 				<-client.Exited()
-				return result, client.Err()
+				return client.Err()
 			}
-			switch e.Event {
-			case drive.EventBegin:
-				if begun = e.CPU; s.profiles != "" {
-					if finishProfile, err = s.startProfile(ctx, i, prefix, spec.Window); err != nil {
-						return nil, err
-					}
-				}
-				if before, err = s.costs(ctx, i); err != nil {
-					return nil, err
-				}
-			case drive.EventEnd:
-				if e.Result == nil {
-					return nil, errors.New("the client ended its window without a result")
-				}
-				after, err := s.costs(ctx, i)
-				if err = errors.Join(err, finishProfile()); err != nil {
-					return nil, err
-				}
-				result = &report.Window{
-					LoadBefore:  load,
-					MachineCPU:  between(before.machine, after.machine),
-					Result:      *e.Result,
-					ClientCPU:   e.CPU - begun,
-					ServerCPU:   between(before.server, after.server),
-					DatabaseCPU: between(before.database, after.database),
-					Statements:  float64(after.count.Statements - before.count.Statements),
-					WAL:         float64(after.count.WAL - before.count.WAL),
-					ProxyCPU:    between(before.proxy, after.proxy),
-				}
-				if spec.Profile != nil {
-					result.Messages = after.completed.Messages - before.completed.Messages
-				}
-			case drive.EventDrained:
-				if result == nil {
-					return nil, errors.New("the client reported its totals before its window ended")
-				}
-				if err := s.verify(ctx, i, e.Totals); err != nil {
-					return nil, err
-				}
-				result.Verified = e.Totals
+			if err := handle(client, e); err != nil {
+				return err
 			}
 		}
 	}
