@@ -57,7 +57,7 @@ BENCHSTAT := .tools/bin/benchstat
 .PHONY: help build install release demo demo-console demo-polyglot demo-relay demo-tenants fuzz check generate lint fmt tools clean
 .PHONY: test test-all $(SUITES) test-sdks test-sqlserver smoke-demo smoke-mongodb smoke-relay smoke-console smoke-sdks smoke-frameworks
 .PHONY: torture $(TORTURE_SUITES) torture-recovery torture-sdks
-.PHONY: bench bench-peers bench-shapes
+.PHONY: bench bench-peers bench-steady bench-shapes
 
 help: ## List the targets.
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-22s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -239,6 +239,10 @@ bench: ## Run the benchmarks on every installed engine. Use COUNT=6 for benchsta
 bench-peers: ## Compare QueueBox with other queues on PostgreSQL. ARGS=--help lists the options.
 	$(GO) build -C bench/cmd/queuebox-bench -o '$(CURDIR)/bin/queuebox-bench' .
 	bin/queuebox-bench --json=docs/internals/benchmarks/peers.json $(ARGS)
+
+bench-steady: ## Run QueueBox and River for 40 minutes each at 70% of their peaks. ARGS=--help lists the options.
+	$(GO) build -C bench/cmd/queuebox-bench -o '$(CURDIR)/bin/queuebox-bench' .
+	bin/queuebox-bench steady --json=docs/internals/benchmarks/steady.json $(ARGS)
 
 bench-shapes: ## Measure the cost of idempotency keys, many queues, replicas, limits, large payloads, idling and old snapshots.
 	$(WITH) sh -ec 'for run in Shapes:10x Idle:1x OldSnapshot:1x; do \

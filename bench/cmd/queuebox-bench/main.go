@@ -22,6 +22,7 @@ import (
 
 type commands struct {
 	Run    runCmd    `cmd:"" default:"withargs" help:"Run the benchmark (the default)."`
+	Steady steadyCmd `cmd:"" help:"Run the production profile for long enough to reach retention, vacuum and checkpoints."`
 	Report reportCmd `cmd:"" help:"Print a saved JSON report."`
 	Drive  driveCmd  `cmd:"" hidden:"" help:"Generate load for one window."`
 	Delay  delayCmd  `cmd:"" hidden:"" help:"Run the proxy that adds network latency."`
@@ -39,7 +40,7 @@ func main() {
 		kong.BindTo(ctx, (*context.Context)(nil)))
 	err := parsed.Run()
 	if ctx.Err() != nil && err != nil {
-		err = errors.New("interrupted; unfinished measures were discarded")
+		err = errors.New("interrupted; only finished measures and samples were saved")
 	}
 	parsed.FatalIfErrorf(err)
 }

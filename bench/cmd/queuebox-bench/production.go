@@ -96,7 +96,7 @@ func (s *session) deploy(ctx context.Context, r *running, profile drive.Profile,
 	i.replicas = make([]instance, profile.Instances)
 	for n := range i.replicas {
 		replica := &i.replicas[n]
-		replica.database, replica.proxyAddress = i.database, i.proxyAddress
+		replica.database, replica.proxyAddress, replica.retention = i.database, i.proxyAddress, profile.Retention
 		defer r.system.stop(replica)
 		if err := r.system.start(ctx, replica); err != nil {
 			return err

@@ -33,6 +33,7 @@ func TestProgram(t *testing.T) {
 	server, err := buildServer(t.Context(), filepath.Join("..", "..", ".."), dir)
 	require.NoError(t, err)
 	t.Run("quick run", func(t *testing.T) { testQuickRun(t, bench, server) })
+	t.Run("steady state", func(t *testing.T) { testSteady(t, bench, server) })
 	t.Run("interrupt leaves nothing", func(t *testing.T) { testInterrupt(t, bench, server) })
 }
 
@@ -97,6 +98,40 @@ func testQuickRun(t *testing.T, bench, server string) {
 	left, err := os.ReadDir(temp)
 	require.NoError(t, err)
 	require.Empty(t, left, "a run leaves nothing in the temporary directory")
+}
+
+// testSteady runs the steady-state benchmark for four samples, once per contender.
+func testSteady(t *testing.T, bench, server string) {
+	t.Helper()
+	need.FullSize(t, "runs the steady-state benchmark")
+	if runtime.GOOS != "linux" {
+		t.Skip("the steady-state benchmark reads /proc")
+	}
+	dir := t.TempDir()
+	for _, name := range []string{"river", "queuebox"} {
+		out, err := exec.Command(bench, "steady", "--contenders="+name, "--server-binary="+server, "--json="+filepath.Join(dir, "s.json"),
+			"--peak-window=1s", "--rate=100", "--delayed=20500", "--duration=4s", "--interval=1s", "--snapshot-at=1s", "--snapshot-for=2s").CombinedOutput()
+		require.NoError(t, err, string(out))
+		require.Contains(t, string(out), "recovery")
+	}
+	require.FileExists(t, filepath.Join(dir, "s.svg"))
+	r, err := report.LoadSteady(filepath.Join(dir, "s.json"))
+	require.NoError(t, err)
+	require.Len(t, r.Runs, 2, "the second run keeps the first")
+	for _, run := range r.Runs {
+		require.Len(t, run.Samples, 4, run.Name)
+		var handled float64
+		for _, s := range run.Samples {
+			handled += s.Rate
+			require.Zero(t, s.Failed, run.Name)
+			require.Greater(t, s.Tables, 2.0, "%s stores the delayed messages", run.Name)
+			require.Positive(t, s.Indexes, run.Name)
+			require.Positive(t, s.Client, run.Name)
+			require.Equal(t, run.Name == "queuebox", s.Server > 0, run.Name)
+			require.Equal(t, s.At == 2 || s.At == 3, s.Snapshot, "%s at %v s", run.Name, s.At)
+		}
+		require.Positive(t, handled, run.Name)
+	}
 }
 
 // An interrupted benchmark run must leave no temporary files or child processes behind.

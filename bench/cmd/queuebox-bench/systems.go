@@ -20,6 +20,8 @@ type instance struct {
 	process  *host.Process
 	// debugAddress is where the server offers its profiles, if the run saves them.
 	debugAddress string
+	// retention, if nonzero, is how long the server keeps completed messages.
+	retention time.Duration
 
 	// The remaining fields are set only for the production workload. Clients and replicas reach the
 	// database through the proxy, which adds latency. The totals field is the query that counts
@@ -92,6 +94,9 @@ func (q *queueboxSystem) start(ctx context.Context, i *instance) error {
 	arguments := []string{
 		"serve", "--storage=" + q.session.databaseURL(i), "--auto-migrate", "--listen=" + address,
 		"--http-listen=off", "--metrics-listen=off", "--log-level=error", "--drain-timeout=1s",
+	}
+	if i.retention > 0 {
+		arguments = append(arguments, "--queue-completed-retention="+i.retention.String())
 	}
 	if q.session.profiles != "" {
 		if i.debugAddress, err = host.FreeAddress(ctx); err != nil {

@@ -72,6 +72,16 @@ func (m *Meter) Result() *Result {
 	return r
 }
 
+// Lap returns the measurements since Open or the previous Lap, and discards them.
+func (m *Meter) Lap() *Result {
+	m.mu.Lock()
+	lap := &Meter{steps: m.steps, seconds: time.Since(m.begin).Seconds()}
+	lap.messages.Store(m.messages.Swap(0))
+	m.steps, m.begin = map[string][]time.Duration{}, time.Now()
+	m.mu.Unlock()
+	return lap.Result()
+}
+
 func percentiles(all []time.Duration) Percentiles {
 	all = slices.Clone(all)
 	slices.Sort(all)

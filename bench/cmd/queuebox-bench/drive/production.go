@@ -32,6 +32,8 @@ type Profile struct {
 	FailOneIn  int           `json:"failOneIn"`
 	RetryDelay time.Duration `json:"retryDelay"`
 	Orders     []Order       `json:"orders"`
+	// Retention is how long completed messages are kept. Zero selects each system's default.
+	Retention time.Duration `json:"retention,omitempty"`
 }
 
 // Totals counts the messages of a whole run, including the warm-up.
@@ -46,6 +48,8 @@ type application interface {
 	// enqueue adds e to the queue at the given index in Profile.Queues. It does nothing if that
 	// queue already holds a message with the idempotency key e.Key.
 	enqueue(ctx context.Context, queue int, e *event) error
+	// enqueueDelayed adds n reminders to a queue in one call. They are due after delay.
+	enqueueDelayed(ctx context.Context, queue, n int, delay time.Duration) error
 	// work consumes every queue until ctx is done. It returns only after the result of every handler
 	// call is stored in the database.
 	work(ctx context.Context, handle handler) error
@@ -71,7 +75,7 @@ type production struct {
 
 // runProduction runs the workload s.Profile for one measurement window and then waits until every
 // message is completed. Finally it writes the message counts to w, so that the parent process can
-// check them against the database.
+// check them against the database. [Fill] and [Steady] replace the window.
 func runProduction(ctx context.Context, s Spec, w io.Writer, m *Meter, begin func()) error {
 	open := map[string]func(context.Context, Spec, int) (application, error){"queuebox": openQueueBoxApp, "river": openRiverApp}[s.Load]
 	if open == nil {
@@ -89,11 +93,18 @@ func runProduction(ctx context.Context, s Spec, w io.Writer, m *Meter, begin fun
 		defer app.close()
 		p.instances = append(p.instances, app)
 	}
+	if s.Do == Fill {
+		return p.fillDelayed(ctx, s.Count)
+	}
 	ctx, stopWorkers := context.WithCancel(ctx)
 	defer stopWorkers()
 	group, ctx := errgroup.WithContext(ctx)
 	for _, app := range p.instances {
 		group.Go(func() error { return app.work(ctx, p.handle) })
+	}
+	if s.Do == Steady {
+		group.Go(func() error { return p.steady(ctx, s.Rate, s.Window, w) })
+		return group.Wait()
 	}
 	group.Go(func() error {
 		defer stopWorkers()
@@ -116,7 +127,7 @@ func (p *production) produce(ctx context.Context, rate int) error {
 	calls, ctx := errgroup.WithContext(ctx)
 	// Do not cancel enqueue calls when the measurement ends. A canceled call might or might not
 	// have stored its message, so p.sent could differ from the number of stored messages.
-	send := func() error { return p.enqueue(context.WithoutCancel(ctx)) }
+	send := func() error { return p.enqueue(context.WithoutCancel(ctx), time.Now()) }
 	if rate > 0 {
 		// Each call has its own goroutine, so that slow calls do not reduce the load.
 		for due := time.Now(); ctx.Err() == nil; due = due.Add(time.Second / time.Duration(rate)) {
@@ -137,11 +148,10 @@ func (p *production) produce(ctx context.Context, rate int) error {
 }
 
 // enqueue sends the next message. It spreads the messages, including those marked to fail their
-// first attempt, evenly over the queues.
-func (p *production) enqueue(ctx context.Context) error {
+// first attempt, evenly over the queues. Latencies are measured from start.
+func (p *production) enqueue(ctx context.Context, start time.Time) error {
 	n := int(p.sent.Add(1) - 1)
 	queue, lap := n%len(p.Queues), n/len(p.Queues)
-	start := time.Now()
 	e := &event{
 		Key: newUUID(), Fail: (queue+lap)%p.FailOneIn == 0,
 		Sent: start.Sub(p.began).Microseconds(), Order: p.Orders[n%len(p.Orders)],
@@ -172,5 +182,6 @@ func (p *production) handle(e *event, attempt int) error {
 		}
 	}
 	p.successful.Add(1)
+	p.meter.Done(1)
 	return nil
 }

@@ -40,6 +40,15 @@ func (a *queueboxApp) enqueue(ctx context.Context, queue int, e *event) error {
 	return err
 }
 
+func (a *queueboxApp) enqueueDelayed(ctx context.Context, queue, n int, delay time.Duration) error {
+	items := make([]queuebox.Item[reminder], n)
+	for i := range items {
+		items[i] = queuebox.Item[reminder]{Data: reminder{newUUID()}, Options: []queuebox.EnqueueOption{queuebox.WithDelay(delay)}}
+	}
+	_, err := queuebox.NewQueue[reminder, any](a.client, a.profile.Queues[queue]).EnqueueBatch(ctx, items)
+	return err
+}
+
 func (a *queueboxApp) work(ctx context.Context, handle handler) error {
 	worker := queuebox.NewWorker(a.client, queuebox.WorkerConfig{Concurrency: a.profile.Handlers})
 	for _, queue := range a.queues {
@@ -66,6 +75,9 @@ type riverApp struct {
 // Kind implements river.JobArgs.
 func (event) Kind() string { return "order" }
 
+// Kind implements river.JobArgs. River accepts only kinds that have a worker.
+func (reminder) Kind() string { return event{}.Kind() }
+
 func openRiverApp(ctx context.Context, s Spec, _ int) (application, error) {
 	app := &riverApp{profile: s.Profile}
 	pool, err := pgxpool.ParseConfig(s.Database)
@@ -77,9 +89,10 @@ func openRiverApp(ctx context.Context, s Spec, _ int) (application, error) {
 		return nil, fmt.Errorf("river: %w", err)
 	}
 	config := &river.Config{Logger: slog.New(slog.DiscardHandler), Queues: map[string]river.QueueConfig{}, Workers: river.NewWorkers()}
-	// Only the latency benchmark sets s.Rate, and it needs the shortest FetchCooldown. For
-	// throughput, River's default is better: it results in larger fetches and fewer notifications.
-	if s.Rate > 0 {
+	config.CompletedJobRetentionPeriod = s.Profile.Retention
+	// The latency benchmark needs the shortest FetchCooldown. Under heavy load, River's default is
+	// better: it results in larger fetches and fewer notifications.
+	if s.Rate > 0 && s.Do != Steady {
 		config.FetchCooldown = riverFastest
 	}
 	for _, name := range s.Profile.Queues {
@@ -96,6 +109,16 @@ func (a *riverApp) close() { a.pool.Close() }
 
 func (a *riverApp) enqueue(ctx context.Context, queue int, e *event) error {
 	_, err := a.client.Insert(ctx, *e, &river.InsertOpts{Queue: a.profile.Queues[queue], UniqueOpts: river.UniqueOpts{ByArgs: true, ByQueue: true}})
+	return err
+}
+
+func (a *riverApp) enqueueDelayed(ctx context.Context, queue, n int, delay time.Duration) error {
+	options := &river.InsertOpts{Queue: a.profile.Queues[queue], ScheduledAt: time.Now().Add(delay)}
+	params := make([]river.InsertManyParams, n)
+	for i := range params {
+		params[i] = river.InsertManyParams{Args: reminder{newUUID()}, InsertOpts: options}
+	}
+	_, err := a.client.InsertManyFast(ctx, params)
 	return err
 }
 

@@ -13,13 +13,15 @@ const (
 	Fill = "fill"
 	// Cycle enqueues, claims and completes messages until the measurement window ends.
 	Cycle = "cycle"
+	// Steady runs a Profile at Rate and reports a sample after every Window, until it is stopped.
+	Steady = "steady"
 )
 
 // Spec configures one load generator process.
 type Spec struct {
 	// Load names the load generator and its configuration.
 	Load string `json:"load"`
-	// Do is Fill or Cycle.
+	// Do is Fill, Cycle or Steady.
 	Do string `json:"do"`
 	// Database is the PostgreSQL URL. Server is the address of the queue server under test, if
 	// there is one.
@@ -37,7 +39,8 @@ type Spec struct {
 	Window time.Duration `json:"window"`
 	// CPUProfile, if set, is the file for the load generator's CPU profile. The Node.js ones ignore it.
 	CPUProfile string `json:"cpuProfile,omitempty"`
-	// Profile, if set, selects the production workload. Do, Server and Queue are then ignored.
+	// Profile, if set, selects the production workload. Server and Queue are then ignored, and Fill
+	// enqueues delayed messages.
 	Profile *Profile `json:"profile,omitempty"`
 }
 
@@ -47,6 +50,8 @@ const (
 	EventEnd   = "end"
 	// EventDrained follows EventEnd in the production profile, once every message is completed.
 	EventDrained = "drained"
+	// EventSample is the only event of Steady.
+	EventSample = "sample"
 )
 
 // Event is one line of a load generator's standard output.
@@ -56,6 +61,12 @@ type Event struct {
 	CPU    float64 `json:"cpu,omitempty"`
 	Result *Result `json:"result,omitempty"`
 	Totals Totals  `json:"totals,omitzero"`
+	// The remaining fields belong to EventSample. Backlog counts the messages that are due to have
+	// been enqueued but are not yet handled. Failed counts the enqueue calls that failed since the
+	// previous sample, and Error is the error of one of them.
+	Backlog int64  `json:"backlog,omitempty"`
+	Failed  int64  `json:"failed,omitempty"`
+	Error   string `json:"error,omitempty"`
 }
 
 // Result holds the throughput and latencies of one measurement window.

@@ -216,15 +216,17 @@ func (r *Report) Put(m Measure, order []string) {
 }
 
 // Load reads a JSON report. A missing file yields an empty report.
-func Load(path string) (*Report, error) {
+func Load(path string) (*Report, error) { return load[Report](path) }
+
+func load[T any](path string) (*T, error) {
+	r := new(T)
 	text, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
-		return &Report{}, nil
+		return r, nil
 	}
 	if err != nil {
 		return nil, fmt.Errorf("report: %w", err)
 	}
-	r := &Report{}
 	if err := json.Unmarshal(text, r); err != nil {
 		return nil, fmt.Errorf("report in %s: %w", path, err)
 	}
@@ -237,7 +239,11 @@ func (r *Report) Save(path string) error {
 	if err != nil {
 		return fmt.Errorf("report: %w", err)
 	}
-	// Rename a temporary file, so that an interrupted run leaves the old report intact.
+	return write(path, text)
+}
+
+// write renames a temporary file to path, so that an interrupted run leaves the old file intact.
+func write(path string, text []byte) error {
 	temp := path + ".new"
 	if err := os.WriteFile(temp, append(text, '\n'), 0o644); err != nil {
 		return fmt.Errorf("write %s: %w", path, err)
