@@ -2,18 +2,14 @@
 package jsoncheck
 
 import (
-	"bytes"
 	"cmp"
 	"encoding"
 	"encoding/json"
 	"fmt"
-	"maps"
 	"math"
 	"reflect"
 	"slices"
-	"strconv"
 	"strings"
-	"time"
 	"unicode/utf8"
 )
 
@@ -111,115 +107,6 @@ func encodable(v reflect.Value, path string, open map[uintptr]bool) (err error) 
 			err = cmp.Or(err, encodable(item, path+"."+f.name, open))
 		}
 	default:
-	}
-	return err
-}
-
-// Decoded returns an error if data, which was decoded into the pointer v, lacks or misspells a
-// field, or has a null that became a zero value.
-func Decoded(data []byte, v any) error {
-	// Parse once: parsing each level again would take quadratic time for a recursive type.
-	var tree any
-	decoder := json.NewDecoder(bytes.NewReader(data))
-	decoder.UseNumber() // a number may be too large for a float64
-	if err := decoder.Decode(&tree); err != nil {
-		return err
-	}
-	w := walker{fields: map[reflect.Type][]field{}}
-	return w.check("$", tree, reflect.TypeOf(v).Elem())
-}
-
-// walker compares a JSON value with the type into which it was decoded.
-type walker struct {
-	path   []string
-	fields map[reflect.Type][]field
-}
-
-func (w *walker) errorf(format string, args ...any) error {
-	return fmt.Errorf("%s%s", strings.Join(w.path, ""), fmt.Sprintf(format, args...))
-}
-
-// check checks the value at the given step from w.path.
-func (w *walker) check(step string, value any, t reflect.Type) error {
-	w.path = append(w.path, step)
-	defer func() { w.path = w.path[:len(w.path)-1] }()
-	methods := reflect.PointerTo(indirect(t))
-	custom := implements[json.Unmarshaler](methods)
-	if value == nil {
-		// A type that decodes itself may have a meaning for null, but time.Time ignores it.
-		if nilable(t) || t.Size() == 0 || custom && t != reflect.TypeFor[time.Time]() {
-			return nil
-		}
-		return w.errorf(" is null, which a %v cannot hold; use a pointer", t)
-	}
-	if t = indirect(t); custom {
-		return nil
-	}
-	list, _ := value.([]any)
-	object, isObject := value.(map[string]any)
-	switch t.Kind() {
-	case reflect.Slice, reflect.Array:
-		for i, item := range list {
-			if err := w.check("["+strconv.Itoa(i)+"]", item, t.Elem()); err != nil {
-				return err
-			}
-		}
-	case reflect.Map:
-		for key, item := range object {
-			if err := w.check("."+key, item, t.Elem()); err != nil {
-				return err
-			}
-		}
-	case reflect.Struct:
-		if isObject {
-			return w.checkFields(object, t)
-		}
-	default:
-	}
-	return nil
-}
-
-// reads reports whether encoding/json decodes key into the field f of t. It prefers an exact match.
-func (w *walker) reads(t reflect.Type, f field, key string) bool {
-	return key == f.name || strings.EqualFold(key, f.name) &&
-		!slices.ContainsFunc(w.fields[t], func(other field) bool { return other.name == key })
-}
-
-func (w *walker) checkFields(object map[string]any, t reflect.Type) (err error) {
-	if w.fields[t] == nil {
-		w.fields[t] = fieldsOf(t)
-	}
-	var absent []field
-	unknown := maps.Clone(object)
-	for _, f := range w.fields[t] {
-		found := false
-		for key, item := range object {
-			if !w.reads(t, f, key) {
-				continue
-			}
-			found = true
-			delete(unknown, key)
-			if item == nil && !f.required {
-				continue
-			}
-			if err := w.check("."+f.name, item, t.FieldByIndex(f.index).Type); err != nil {
-				return err
-			}
-		}
-		if !found {
-			absent = append(absent, f)
-		}
-	}
-	plain := func(s string) string { return strings.ReplaceAll(strings.ReplaceAll(s, "_", ""), "-", "") }
-	for _, f := range absent {
-		for key := range unknown {
-			if strings.EqualFold(plain(key), plain(f.name)) {
-				return w.errorf(".%s is missing, but the JSON has the key %q; use one spelling", f.name, key)
-			}
-		}
-		if f.required {
-			err = cmp.Or(err, w.errorf(".%s is missing; if it is optional, tag it omitempty", f.name))
-		}
 	}
 	return err
 }
