@@ -20,6 +20,6 @@ func TestPayloadCompression(t *testing.T) {
 	for want, s := range map[string]storage.Store{"lz4": d.store, "pglz": configured} {
 		q := queue(t, s, want)
 		enqueue(t, s, q.ID, 1, func(_ int, m *storage.NewMessage) { m.Payload = bytes.Repeat([]byte("payload "), 1000) })
-		require.Equal(t, []string{want}, d.lines(t, "SELECT pg_column_compression(payload) FROM queuebox.message WHERE queue_id = $1", q.ID))
+		require.Equal(t, []string{want}, d.lines(t, "SELECT pg_column_compression(payload) FROM queuebox.large_payload WHERE queue_id = $1", q.ID))
 	}
 }

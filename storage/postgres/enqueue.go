@@ -15,6 +15,10 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
+// maxInlinePayload is the size in bytes of the largest payload that stays in its message's row. See
+// queries/payload.sql.
+const maxInlinePayload = 512
+
 // columns holds a batch of messages as one array per column, for use with unnest.
 type columns struct {
 	queueID                          []int64
@@ -166,6 +170,8 @@ func (s *Store) Enqueue(ctx context.Context, p storage.EnqueueParams) (storage.E
 		steps = s.lockOrCreateKeys(keys, p.LockWait)
 		which, parked := keys.indexes(p.Messages)
 		insert.sql, insert.args = s.sql["enqueue_ordered"], append(insert.args, which, omitZeros(parked), []int64{}, []string{}, (*time.Time)(nil))
+	} else if slices.ContainsFunc(c.payload, func(p []byte) bool { return len(p) > maxInlinePayload }) {
+		insert.sql, insert.args = s.sql["enqueue_keyed"], append(insert.args, []int64{}, []string{}, (*time.Time)(nil))
 	}
 	steps = append(steps, s.blockQueueDeletion(c.queueID), insert)
 	if err := s.write(ctx, "enqueue", append(steps, s.admitIf(keys.hasGroup(), nil)...)...); err != nil {

@@ -13,7 +13,7 @@ import (
 
 // rowLockGrants are the additional privileges that docs/concepts/claim-forms.md lists.
 const rowLockGrants = `
-GRANT SELECT ON queuebox.queue, queuebox.ordering_key TO %;
+GRANT SELECT ON queuebox.queue, queuebox.ordering_key, queuebox.large_payload TO %;
 GRANT SELECT, UPDATE ON queuebox.message TO %;`
 
 // With the documented grants and default planner settings, take reads a bounded part of a backlog.

@@ -122,7 +122,8 @@ CREATE TABLE queuebox.message (
     checkpoint_claim  uuid,
     checkpoint_sequence bigint,
     checkpoint_data   bytea,
-    payload           bytea NOT NULL,
+    -- NULL, here and in completed and dead, if the payload is in large_payload.
+    payload           bytea,
     CONSTRAINT message_pkey PRIMARY KEY (queue_id, position)
 ) WITH (
     fillfactor = 40,
@@ -180,7 +181,7 @@ CREATE TABLE queuebox.completed (
     -- The follow-ups enqueued by the completion (S10): the queue id, position and create time
     -- (Unix microseconds) of each.
     follow_ups       bigint[],
-    payload          bytea NOT NULL,
+    payload          bytea,
     CONSTRAINT completed_pkey PRIMARY KEY (queue_id, position)
 ) WITH (
     autovacuum_vacuum_cost_delay = 0,
@@ -223,12 +224,24 @@ CREATE TABLE queuebox.dead (
     attempt_history  jsonb,
     progress         text,
     checkpoint_data  bytea,
-    payload          bytea NOT NULL,
+    payload          bytea,
     CONSTRAINT dead_pkey PRIMARY KEY (queue_id, position)
 );
 -- Lets retention delete the oldest rows first.
 CREATE INDEX dead_finish ON queuebox.dead (queue_id, state, finish_time);
 CREATE INDEX dead_member ON queuebox.dead (queue_id, state, ordering_key) WHERE position & 3 = 3;
+
+-- Payloads that are too large to copy each time their message is claimed or changes tables. A row
+-- is inserted and deleted with its message, and never updated. See queries/payload.sql.
+CREATE TABLE queuebox.large_payload (
+    queue_id  bigint NOT NULL,
+    position  bigint NOT NULL,
+    payload   bytea NOT NULL,
+    CONSTRAINT large_payload_pkey PRIMARY KEY (queue_id, position)
+) WITH (
+    autovacuum_vacuum_cost_delay = 0,
+    toast.autovacuum_vacuum_cost_delay = 0
+);
 
 -- History of all settlements except completions (S5).
 CREATE TABLE queuebox.settlement (

@@ -283,8 +283,9 @@ WITH {{lock_pending}},
 deleted AS (
     DELETE FROM queuebox.message m USING deletable g
     WHERE m.queue_id = g.queue_id AND m.position = g.position
-    RETURNING 1
-)
+    RETURNING m.position, m.payload IS NULL AS large
+),
+{{delete_large}}
 SELECT clock_timestamp(), (SELECT count(*) FROM deleted)
 
 -- name: purge_completed
@@ -304,8 +305,9 @@ WITH locked AS MATERIALIZED (
 {{delete_dependents}}
 deleted AS (
     DELETE FROM queuebox.completed c WHERE c.ctid = ANY (ARRAY(SELECT g.tid FROM deletable g))
-    RETURNING 1
-)
+    RETURNING c.position, c.payload IS NULL AS large
+),
+{{delete_large}}
 SELECT clock_timestamp(), (SELECT count(*) FROM deleted)
 
 -- name: purge_dead
@@ -334,6 +336,7 @@ locked AS MATERIALIZED (
 deleted AS (
     DELETE FROM queuebox.dead d USING deletable g
     WHERE d.queue_id = g.queue_id AND d.position = g.position
-    RETURNING 1
-)
+    RETURNING d.position, d.payload IS NULL AS large
+),
+{{delete_large}}
 SELECT clock_timestamp(), (SELECT count(*) FROM deleted)

@@ -135,7 +135,8 @@ written AS (
         attempt = CASE WHEN t.call IS NULL THEN m.attempt ELSE m.attempt + 1 END
     FROM taken t
     WHERE m.ctid = t.tid AND (t.due OR t.call IS NOT NULL)
-    RETURNING t.call, t.rank, m.position, m.token, m.claim_time, m.idempotency_key, m.payload, {{content_columns "m"}},
+    RETURNING t.call, t.rank, m.position, m.token, m.claim_time, m.idempotency_key, {{payload_of "m"}} AS payload,
+        {{content_columns "m"}},
         m.priority, m.attempt, m.max_attempts, m.create_time, m.ready_time, m.expire_time, m.last_error, m.reason_code,
         m.lease_end, m.key_id, m.checkpoint_data, t.previous_worker
 ),
@@ -262,7 +263,8 @@ leased AS (
         FROM picked p
     ) t
     WHERE m.ctid = t.tid
-    RETURNING m.queue_id, t.rank, m.position, m.idempotency_key, m.payload, {{content_columns "m"}}, m.priority, m.attempt,
+    RETURNING m.queue_id, t.rank, m.position, m.idempotency_key, {{payload_of "m"}} AS payload,
+        {{content_columns "m"}}, m.priority, m.attempt,
         m.max_attempts, m.create_time, m.ready_time, m.expire_time, m.last_error, m.reason_code, m.lease_end,
         CASE WHEN m.key_id IS NULL THEN NULL ELSE {{key_name "m"}} END,
         m.claim_time, m.checkpoint_data, NULL::text AS previous_worker

@@ -27,7 +27,7 @@ unnest($2::bytea[]) AS payload, unnest($3::integer[]) AS queue, unnest($4::text[
 coalesce(i.content_type, ''), i.attributes::jsonb, i.metadata, i.flow
 
 -- name: enqueue
--- Inserts messages that have no idempotency or ordering key, assigning positions in input order. $1
+-- Inserts messages that have no keys and no large payloads, assigning positions in input order. $1
 -- lists the distinct queue ids, and $3 holds each message's index into $1. If every message has
 -- the default value for a field, that field's array may be empty, because unnest pads it with NULL.
 -- A missing queue violates NOT NULL on max_attempts.
@@ -54,8 +54,9 @@ FROM item i
 RETURNING position, ready_time, create_time
 
 -- name: enqueue_keyed
--- Like "enqueue", but for messages with idempotency keys ($15). This transaction has already
--- inserted the keys and assigned the positions.
+-- Like "enqueue", but for messages with large payloads or idempotency keys ($15). If there are no
+-- keys, $14 and $15 are empty. Otherwise this transaction has already inserted the keys and assigned
+-- the positions.
 --
 -- After enqueue_keys, $14 holds the positions and $16 the create time, which is part of the message
 -- ids. After enqueue_new_keys, both are NULL and the positions come from the setting
@@ -65,26 +66,28 @@ RETURNING position, ready_time, create_time
 WITH shared AS MATERIALIZED (
     SELECT coalesce($16::timestamptz, clock_timestamp()) AS now, {{default_attempts}} AS attempts
 ),
-item AS (
-    SELECT u.*, now.now, now.attempts[coalesce(u.queue, 1)] AS attempts,
+item AS MATERIALIZED (
+    SELECT u.*, now.now, now.attempts[coalesce(u.queue, 1)] AS attempts, ($1::bigint[])[coalesce(u.queue, 1)] AS queue_id,
+        coalesce(u.reserved, nextval('queuebox.message_position')) AS position,
         greatest(now.now, coalesce(u.available_time, now.now + u.delay_us * interval '1 microsecond')) AS ready_time
     FROM shared now, (
         SELECT {{new_fields}}, unnest($15::text[]) AS idempotency_key,
-            unnest(coalesce($14::bigint[], {{new_positions}})) AS position
+            unnest(coalesce($14::bigint[], {{new_positions}})) AS reserved
     ) u
-    WHERE u.position IS NOT NULL
-)
+    WHERE u.reserved IS NOT NULL OR cardinality($15::text[]) = 0
+),
+{{store_large}}
 INSERT INTO queuebox.message (queue_id, position, ready_time, create_time, expire_time, priority,
     max_attempts, payload_bytes, wire_bytes, stage, {{content_columns}}, payload, idempotency_key)
-SELECT ($1::bigint[])[coalesce(i.queue, 1)], i.position, i.ready_time, i.now, i.expire_time,
+SELECT i.queue_id, i.position, i.ready_time, i.now, i.expire_time,
     coalesce(i.priority, 0), CASE WHEN i.max_attempts > 0 AND i.attempts IS NOT NULL THEN i.max_attempts ELSE i.attempts END,
     length(i.payload), i.wire_bytes, CASE WHEN i.ready_time > i.now THEN {{stage.delayed}} ELSE {{stage.ready}} END,
-    {{new_content}}, i.payload, nullif(i.idempotency_key, '')
+    {{new_content}}, {{inline_payload}}, nullif(i.idempotency_key, '')
 FROM item i
 RETURNING position, ready_time, create_time
 
 -- name: enqueue_ordered
--- Like "enqueue", but some messages have ordering keys. The caller has locked the ordering keys
+-- Like enqueue_keyed, but some messages have ordering keys. The caller has locked the ordering keys
 -- with key_create_and_lock or lock_completion. Positions are assigned under the key locks, so
 -- within a key they follow commit order (O5).
 --
@@ -106,22 +109,25 @@ WITH shared AS MATERIALIZED (
     {{locked_key_ids}} AS keys,
     current_setting('queuebox.blocked', true) IS DISTINCT FROM 'false' AS blocked
 ),
-item AS (
+item AS MATERIALIZED (
     SELECT u.*, now.now, now.attempts[coalesce(u.queue, 1)] AS attempts, nullif(now.keys[u.key], 0) AS key_id, now.blocked,
+        ($1::bigint[])[coalesce(u.queue, 1)] AS queue_id,
+        coalesce(u.reserved, nextval('queuebox.message_position')
+            + CASE WHEN u.kind = 3 THEN 3 WHEN u.kind = 2 THEN 0 WHEN u.key > 0 THEN 1 ELSE 0 END) AS position,
         CASE WHEN u.available_time IS NULL AND u.delay_us IS NULL THEN now.now
             ELSE greatest(now.now, coalesce(u.available_time, now.now + u.delay_us * interval '1 microsecond'))
             END AS ready_time
     FROM shared now, (
         SELECT {{new_fields}}, unnest($14::integer[]) AS key,
             unnest($15::smallint[]) AS kind, unnest($17::text[]) AS idempotency_key,
-            unnest(coalesce($16::bigint[], {{new_positions}})) AS position
+            unnest(coalesce($16::bigint[], {{new_positions}})) AS reserved
     ) u
-    WHERE u.position IS NOT NULL OR cardinality($17::text[]) = 0
-)
+    WHERE u.reserved IS NOT NULL OR cardinality($17::text[]) = 0
+),
+{{store_large}}
 INSERT INTO queuebox.message (queue_id, position, key_id, awaited_key, ready_time, create_time, expire_time, priority,
     max_attempts, payload_bytes, wire_bytes, stage, {{content_columns}}, payload, idempotency_key)
-SELECT ($1::bigint[])[coalesce(i.queue, 1)],
-    coalesce(i.position, nextval('queuebox.message_position') + CASE WHEN i.kind = 3 THEN 3 WHEN i.kind = 2 THEN 0 WHEN i.key > 0 THEN 1 ELSE 0 END),
+SELECT i.queue_id, i.position,
     CASE WHEN i.kind IS DISTINCT FROM 2 THEN i.key_id END, CASE WHEN i.kind = 2 THEN i.key_id END,
     i.ready_time, i.now, i.expire_time, coalesce(i.priority, 0),
     CASE WHEN i.max_attempts > 0 AND i.attempts IS NOT NULL THEN i.max_attempts ELSE i.attempts END,
@@ -141,7 +147,7 @@ SELECT ($1::bigint[])[coalesce(i.queue, 1)],
                 WHERE k.key_id = i.key_id AND k.blocked_by IS NOT NULL
             ) END) IS TRUE) THEN {{stage.parked}}
         WHEN i.ready_time > i.now THEN {{stage.delayed}} ELSE {{stage.ready}} END,
-    {{new_content}}, i.payload, nullif(i.idempotency_key, '')
+    {{new_content}}, {{inline_payload}}, nullif(i.idempotency_key, '')
 FROM item i
 RETURNING position, ready_time, create_time
 

@@ -203,6 +203,7 @@ item AS MATERIALIZED (
     WHERE g.disposition <> 2
     ORDER BY g.position
 ),
+{{store_large}},
 inserted AS (
     INSERT INTO queuebox.message ({{content_columns}},
         queue_id, position, key_id, awaited_key, ready_time, create_time, expire_time, priority, max_attempts,
@@ -215,7 +216,7 @@ inserted AS (
         CASE WHEN i.key IS NOT NULL AND i.key_id IS NULL THEN NULL
             WHEN i.key IS NOT NULL AND i.parked THEN {{stage.parked}}
             WHEN i.ready_time > i.now THEN {{stage.delayed}} ELSE {{stage.ready}} END,
-        i.payload, i.idempotency_key
+        {{inline_payload}}, i.idempotency_key
     FROM item i
     WHERE i.disposition = 1
     RETURNING queue_id, ready_time
@@ -229,7 +230,7 @@ dead AS (
         i.queue_id, i.position, i.now, i.create_time, i.ready_time, i.expire_time, NULL, i.priority, 0,
         i.attempts, octet_length(i.payload), i.wire_bytes, {{state.dead}}, {{action.none}}, {{reason.key_reused}}, NULL,
         'the idempotency key is already used by a message with different content', 'IDEMPOTENCY_KEY_REUSED',
-        CASE WHEN i.keyed THEN i.key END, i.idempotency_key, i.payload
+        CASE WHEN i.keyed THEN i.key END, i.idempotency_key, {{inline_payload}}
     FROM item i
     WHERE i.disposition = 3
 ),

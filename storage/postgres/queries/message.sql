@@ -60,7 +60,7 @@ d.queue_id, d.position, d.idempotency_key, d.payload, d.payload_bytes, {{content
 -- part: message_columns payload result
 -- The columns of message s that scanMessage reads. The arguments say whether to include its payload
 -- and its result.
-s.queue_id, s.position, s.idempotency_key, CASE WHEN {{$payload}} THEN s.payload END, s.payload_bytes,
+s.queue_id, s.position, s.idempotency_key, CASE WHEN {{$payload}} THEN {{payload_of "s"}} END, s.payload_bytes,
     {{content_columns "s"}}, s.ordering_key, s.priority, s.state, s.attempt, s.max_attempts, s.create_time,
     s.ready_time, s.expire_time, s.last_error, s.dead_reason, s.reason_code, s.worker_id, s.lease_end, s.finish_time,
     CASE WHEN {{$result}} THEN s.result END, s.claim_time, s.blocked, s.attempt_history, s.progress,

@@ -106,12 +106,13 @@ WHERE t.queue_id > 0 ORDER BY t.delete_time LIMIT $1::bigint
 WITH {{clear_table "message"}},
 {{clear_table "dead"}},
 {{clear_table "completed"}},
+{{clear_table "large_payload"}},
 {{clear_table "settlement"}},
 {{clear_table "idempotency_key"}},
 {{clear_table "claim_slot"}},
 {{clear_table "claim_rate"}},
 {{clear_table "claim_limit"}}
-SELECT EXISTS (TABLE message) OR EXISTS (TABLE dead)
+SELECT EXISTS (TABLE message) OR EXISTS (TABLE dead) OR EXISTS (TABLE large_payload)
     OR EXISTS (TABLE completed) OR EXISTS (TABLE settlement) OR EXISTS (TABLE idempotency_key)
     OR EXISTS (TABLE claim_slot) OR EXISTS (TABLE claim_rate) OR EXISTS (TABLE claim_limit)
 

@@ -19,7 +19,7 @@ RETURNING clock_timestamp()
 -- Returns the claims that were granted to claim id $2 on queue $1 and are still held, with their
 -- original tokens and lease ends (C14). Runs after claim_replayed in the same transaction.
 -- Indexes: claim_call_pkey, message_pkey.
-SELECT m.token, m.worker_id, m.position, m.idempotency_key, m.payload, {{content_columns "m"}},
+SELECT m.token, m.worker_id, m.position, m.idempotency_key, {{payload_of "m"}}, {{content_columns "m"}},
     m.priority, m.attempt, m.max_attempts, m.create_time, m.ready_time, m.expire_time, m.last_error,
     m.reason_code, m.lease_end,
     {{key_name "m"}}, m.claim_time, m.checkpoint_data

@@ -125,8 +125,9 @@ deleted AS (
             OR (SELECT k.position FROM queuebox.idempotency_key k
                 WHERE k.queue_id = $1::bigint AND k.key = l.idempotency_key) IS DISTINCT FROM l.position)
     ))
-    RETURNING d.ordering_key
+    RETURNING d.ordering_key, d.position, d.payload IS NULL AS large
 ),
+{{delete_large}},
 -- The tally starts again if all the callbacks that it applied to have gone.
 tallied AS (
     UPDATE queuebox.ordering_key k

@@ -1,0 +1,89 @@
+package postgres_test
+
+import (
+	"bytes"
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/storagetest"
+)
+
+// However a message arrives and ends, a large payload is stored once, can be read in every state,
+// and is deleted with its message.
+func TestLargePayloadIsStoredOnce(t *testing.T) {
+	d := newDatabase(t, false)
+	s, ctx := d.store, t.Context()
+	payloads := [][]byte{bytes.Repeat([]byte("a"), 513), bytes.Repeat([]byte("b"), 512), bytes.Repeat([]byte("c"), 20_000), {}}
+	direct := func(change func(i int, m *storage.NewMessage)) func(storage.Queue) {
+		return func(q storage.Queue) {
+			enqueue(t, s, q.ID, len(payloads), func(i int, m *storage.NewMessage) { m.Payload = payloads[i] }, change)
+		}
+	}
+	keyed := direct(func(i int, m *storage.NewMessage) { m.IdempotencyKey = fmt.Sprint(i) })
+	arrivals := map[string]func(storage.Queue){
+		"plain":   direct(func(int, *storage.NewMessage) {}),
+		"keyed":   func(q storage.Queue) { keyed(q); keyed(q) },
+		"ordered": direct(func(i int, m *storage.NewMessage) { m.OrderingKey = fmt.Sprint(i) }),
+		"client": func(q storage.Queue) {
+			for _, p := range payloads {
+				d.exec(t, "SELECT queuebox.enqueue($1, $2::bytea)", q.Name, p)
+			}
+			_, err := s.Ingest(ctx, storagetest.IngestPage(10))
+			require.NoError(t, err)
+		},
+	}
+	purge := func(q storage.Queue, state storage.State) {
+		r, err := s.Purge(ctx, storage.PurgeParams{Filter: storage.ListMessagesParams{QueueID: q.ID, States: []storage.State{state}}, Limit: 10})
+		require.NoError(t, err)
+		require.Equal(t, len(payloads), r.Count)
+	}
+	finish := func(q storage.Queue, action storage.Action) {
+		items := completions(claim(t, s, q.ID, 10, time.Minute))
+		require.Len(t, items, len(payloads))
+		for i := range items {
+			items[i].Action = action
+		}
+		settle(t, s, items...)
+		for i, it := range items {
+			m, err := s.GetMessage(ctx, it.Ref, true)
+			require.NoError(t, err)
+			require.Equal(t, string(payloads[i]), string(m.Payload))
+		}
+	}
+	ends := map[string]func(storage.Queue){
+		"purge pending":   func(q storage.Queue) { purge(q, storage.StatePending) },
+		"purge completed": func(q storage.Queue) { finish(q, storage.ActionComplete); purge(q, storage.StateCompleted) },
+		"purge dead":      func(q storage.Queue) { finish(q, storage.ActionDeadLetter); purge(q, storage.StateDead) },
+		"retention":       func(q storage.Queue) { finish(q, storage.ActionComplete); d.backdateCompleted(t); retainAll(t, s) },
+		"redrive and delete": func(q storage.Queue) {
+			finish(q, storage.ActionDeadLetter)
+			_, err := s.Redrive(ctx, storage.RedriveParams{Filter: storage.ListMessagesParams{QueueID: q.ID}, Limit: 10})
+			require.NoError(t, err)
+			var got []string
+			for _, c := range claim(t, s, q.ID, 10, time.Minute) {
+				got = append(got, string(c.Message.Payload))
+			}
+			require.ElementsMatch(t, []string{string(payloads[0]), string(payloads[1]), string(payloads[2]), ""}, got)
+			_, err = s.DeleteQueue(ctx, q.Name, true)
+			for more := true; more && err == nil; {
+				more, err = s.ClearDeleted(ctx, 1)
+			}
+			require.NoError(t, err)
+		},
+	}
+	const stored = "SELECT octet_length(payload)::text FROM queuebox.%s WHERE queue_id = $1 AND payload IS NOT NULL ORDER BY position"
+	for arrival, arrive := range arrivals {
+		for name, end := range ends {
+			q := queue(t, s, arrival+" "+name)
+			arrive(q)
+			require.Equal(t, []string{"513", "20000"}, d.lines(t, fmt.Sprintf(stored, "large_payload"), q.ID), q.Name)
+			require.Equal(t, []string{"512", "0"}, d.lines(t, fmt.Sprintf(stored, "message"), q.ID), q.Name)
+			end(q)
+			require.Empty(t, d.lines(t, fmt.Sprintf(stored, "large_payload"), q.ID), q.Name)
+		}
+	}
+}
