@@ -134,7 +134,7 @@ func (b *claimRequest) append(o *claimRequest) {
 // suitsFastPath reports whether the queue's next claim should try the fast statement, claim_ready.
 // The receiver is a result of the general statement, "claim".
 func (c *claimRows) suitsFastPath() bool {
-	return c.open && c.due == 0 && c.picked == int64(len(c.rows))
+	return c.open && c.picked+c.due == int64(len(c.rows))
 }
 
 // queueSet is a concurrency-safe set of queue ids.

@@ -69,6 +69,35 @@ func TestC9FastClaimFallsBack(t *testing.T) {
 	})
 }
 
+// claim_ready leases the delayed messages that are due, in claim order, if it can lease them all
+// (C9). Otherwise it changes nothing.
+func TestC9FastClaimLeasesDueMessages(t *testing.T) {
+	d := newDatabase(t, true)
+	now := time.Date(2030, 1, 1, 0, 0, 0, 0, time.UTC)
+	d.setClock(t, now)
+	q, expired := queue(t, d.store, "due"), queue(t, d.store, "expired")
+	refs := refsOf(enqueue(t, d.store, q.ID, 4, func(i int, m *storage.NewMessage) {
+		m.Priority, m.Delay = []int32{0, 0, 9, 0}[i], []time.Duration{time.Second, 0, 2 * time.Second, time.Hour}[i]
+	}))
+	enqueue(t, d.store, expired.ID, 1, func(_ int, m *storage.NewMessage) { m.Delay, m.ExpireTime = time.Second, now.Add(2*time.Second) })
+	d.setClock(t, now.Add(time.Minute))
+	fast := func(q storage.Queue, n int) *storage.ClaimResult {
+		out, err := d.store.(*postgres.Store).ClaimTogether(t.Context(), storage.ClaimParams{QueueID: q.ID, Calls: []storage.ClaimCall{{Max: n, Lease: time.Hour}}})
+		require.NoError(t, err)
+		return out[0]
+	}
+	before := d.dump(t)
+	require.Nil(t, fast(q, 2))
+	require.Nil(t, fast(expired, 2))
+	require.Equal(t, before, d.dump(t))
+
+	out := fast(q, 4)
+	require.Equal(t, []storage.Ref{refs[2], refs[1], refs[0]}, claimedRefs(out.Calls[0].Messages))
+	require.True(t, out.End && out.DueEnd)
+	require.Equal(t, now.Add(time.Hour), out.NextReady)
+	require.Equal(t, []string{"0", "0", "0", "1"}, d.lines(t, "SELECT stage::text FROM queuebox.message WHERE queue_id = $1 ORDER BY position", q.ID))
+}
+
 // claim_ready skips the rows that another transaction has locked, and no others (C19, C1).
 func TestC19FastClaimSkipsLockedRows(t *testing.T) {
 	d := newDatabase(t, false)

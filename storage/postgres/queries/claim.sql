@@ -24,6 +24,12 @@ ORDER BY m.priority DESC, m.ready_time, m.position
 -- yet (C9). The including statement must exclude messages with a live lease.
 (m.state = {{state.processing}} AND m.ready_time < m.lease_end)
 
+-- part: next_delayed queue
+-- The earliest future ready time of the queue's delayed messages, or NULL.
+(SELECT d.ready_time FROM queuebox.message d
+        WHERE d.queue_id = {{$queue}} AND d.stage = {{stage.delayed}} AND d.ready_time > statement_timestamp()
+        ORDER BY d.ready_time, d.position LIMIT 1)
+
 -- name: claim
 -- Leases up to $2 messages of queue $1 for a batch of claim calls, ordered by priority, ready time
 -- and position. A message's rank is its place in that order. This statement runs when the faster
@@ -155,9 +161,7 @@ calls AS (
 )
 {{- if eq . "limited"}}, {{record_limits}}{{end}}
 SELECT gate.now, gate.open, gate.limited, (SELECT count(*) FROM picked), (SELECT count(*) FROM due),
-    (SELECT d.ready_time FROM queuebox.message d
-        WHERE d.queue_id = $1 AND d.stage = {{stage.delayed}} AND d.ready_time > statement_timestamp()
-        ORDER BY d.ready_time, d.position LIMIT 1),
+    {{next_delayed "$1"}},
     EXISTS (SELECT 1 FROM picked p WHERE p.requeue) AS requeue,
     l.rank, l.position, l.idempotency_key, l.payload, {{content_columns "l"}}, l.priority, l.attempt, l.max_attempts,
     l.create_time, l.ready_time, l.expire_time, l.last_error, l.reason_code, l.lease_end,
@@ -166,12 +170,13 @@ SELECT gate.now, gate.open, gate.limited, (SELECT count(*) FROM picked), (SELECT
 FROM gate LEFT JOIN leased l ON true
 
 -- name: claim_ready
--- A faster form of "claim" that serves several queues at once and sorts nothing. It skips locked
--- rows and writes nothing if no message is ready (C11).
+-- A faster form of "claim" that serves several queues at once. It skips locked rows
+-- and writes nothing if no message is ready (C11).
 --
 -- The statement leases nothing from a queue, and the caller must run "claim", if:
 --   - the queue is missing or paused, or has an in-flight or rate limit;
---   - a delayed message is due, or a selected message has an expired lease;
+--   - delayed messages are due, and not all of them can be leased along with the ready ones;
+--   - a selected message has an expired lease;
 --   - the selected messages exceed the byte limit; or
 --   - one of the queue's claim ids is already recorded (C14).
 --
@@ -209,9 +214,8 @@ eligible AS (
         ORDER BY m.ready_time, m.position
         LIMIT 1
     ) d ON true
-    WHERE (d.ready_time > statement_timestamp()) IS NOT FALSE
     {{- if eq . "ids"}}
-      AND NOT EXISTS (
+    WHERE NOT EXISTS (
         SELECT FROM (
             SELECT unnest(($16::uuid[])[($13::integer[])[r.base_rank + 1]:($13::integer[])[r.base_rank + r.wanted]]) AS claim_id
         ) i
@@ -226,9 +230,10 @@ picked AS MATERIALIZED (
     SELECT e.queue_id, e.base_rank, e.max_attempt_us, e.next, p.tids, p.now
     FROM eligible e
     CROSS JOIN LATERAL (
-        SELECT array_agg(c.tid) AS tids, sum(c.wire_bytes) AS wire, bool_or(c.expired) AS expired, clock_timestamp() AS now
+        SELECT array_agg(c.tid ORDER BY c.priority DESC, c.ready_time, c.position) AS tids, sum(c.wire_bytes) AS wire,
+            bool_and(c.simple) AS simple, clock_timestamp() AS now
         FROM (
-            SELECT m.tid, m.wire_bytes, m.expired
+            (SELECT m.*
             FROM (
                 SELECT unnest(($8::integer[])[e.first_segment:e.last_segment]) AS highest,
                     unnest(($9::integer[])[e.first_segment:e.last_segment]) AS lowest,
@@ -236,22 +241,32 @@ picked AS MATERIALIZED (
                     unnest(($11::bigint[])[e.first_segment:e.last_segment]) AS position_from
             ) seg
             CROSS JOIN LATERAL (
-                SELECT m.ctid AS tid, m.wire_bytes, m.state = {{state.processing}} AS expired
+                SELECT m.ctid AS tid, m.priority, m.ready_time, m.position, m.wire_bytes, m.state = {{state.pending}} AS simple
                 FROM queuebox.message m
                 WHERE m.queue_id = e.queue_id AND {{claimable}}
                 LIMIT e.wanted
                 FOR UPDATE SKIP LOCKED
             ) m
-            LIMIT e.wanted
+            LIMIT e.wanted)
+            UNION ALL
+            SELECT due.* FROM (
+                SELECT m.ctid, m.priority, m.ready_time, m.position, m.wire_bytes, m.state = {{state.pending}} AND {{deliverable}}
+                FROM queuebox.message m
+                WHERE e.next <= statement_timestamp() AND m.queue_id = e.queue_id AND m.stage = {{stage.delayed}}
+                  AND m.ready_time >= e.next AND m.ready_time <= statement_timestamp()
+                ORDER BY m.ready_time, m.position
+                LIMIT e.wanted + 1
+                FOR UPDATE SKIP LOCKED
+            ) due
         ) c
     ) p
-    WHERE p.tids IS NULL OR ((e.max_bytes = 0 OR p.wire <= e.max_bytes) AND NOT p.expired)
+    WHERE p.tids IS NULL OR (p.simple AND cardinality(p.tids) <= e.wanted AND (e.max_bytes = 0 OR p.wire <= e.max_bytes))
 ),
 -- Rows are addressed by ctid, as in "claim", so a row updated after this statement began is not
 -- found.
 leased AS (
     UPDATE queuebox.message m
-    SET state = {{state.processing}},
+    SET stage = {{stage.ready}}, state = {{state.processing}},
         token = ($12::uuid[])[t.rank],
         lease_end = t.now + least(($14::bigint[])[($13::integer[])[t.rank]], t.max_attempt_us) * interval '1 microsecond',
         lease_ms = (least(($14::bigint[])[($13::integer[])[t.rank]], t.max_attempt_us) + 999) / 1000,
@@ -281,7 +296,9 @@ calls AS (
 )
 {{- end}}
 -- The join only supplies NULL message columns for the summary rows.
-SELECT p.queue_id, statement_timestamp(), cardinality(p.tids), p.next, l.* FROM picked p LEFT JOIN leased l ON false
+SELECT p.queue_id, statement_timestamp(), cardinality(p.tids),
+    CASE WHEN p.next <= statement_timestamp() THEN {{next_delayed "p.queue_id"}} ELSE p.next END, l.*
+FROM picked p LEFT JOIN leased l ON false
 UNION ALL
 SELECT l.queue_id, NULL, NULL, NULL, l.* FROM leased l
 
