@@ -279,6 +279,8 @@ type ClaimResult struct {
 	// had expired. Requeuing sets the ready time to now, which moves the message behind those
 	// already waiting.
 	Requeued []int64
+	// QueueVersion is the [Queue.Version] that the claim saw. A backend MAY leave it zero.
+	QueueVersion int64
 }
 
 // HeldClaim identifies a claim by its message and token.

@@ -55,10 +55,10 @@ func (c *catalog) findInto(ctx context.Context, name string, q *storage.Queue) (
 }
 
 // confirm saves the lookup that each new long poll on an idle queue would otherwise need.
-func (c *catalog) confirm(name string, q storage.QuietQueue, at time.Time) {
+func (c *catalog) confirm(name string, id, version int64, at time.Time) {
 	c.byName.mu.Lock()
 	defer c.byName.mu.Unlock()
-	if e := c.byName.entries[name]; e.value != nil && e.value.ID == q.ID && e.value.Version == q.Version {
+	if e := c.byName.entries[name]; e.value != nil && e.value.ID == id && e.value.Version == version {
 		e.stored = later(e.stored, at)
 		c.byName.entries[name] = e
 	}

@@ -64,6 +64,8 @@ type claimRows struct {
 	due    int64 // number of delayed messages that became ready
 	open   bool  // the statement was allowed to lease messages; false if, for example, the queue is paused
 	next   time.Time
+	// version is the queue's version, or 0 if the statement does not read it.
+	version int64
 	// missing is set if the queue does not exist.
 	missing bool
 	// rows holds the claimed messages in claim order. owners[i] identifies the Claim request that
@@ -86,7 +88,7 @@ type claimRows struct {
 // addTo merges the statement's result into out. The parameter todo lists the Claim requests that
 // the statement served, as indexes into p.Calls.
 func (c *claimRows) addTo(p storage.ClaimParams, todo []int, out *storage.ClaimResult) {
-	out.Now, out.NextReady, out.Limit, out.LimitEnd = c.now, c.next, c.limit, c.limitEnd
+	out.Now, out.NextReady, out.Limit, out.LimitEnd, out.QueueVersion = c.now, c.next, c.limit, c.limitEnd, c.version
 	out.Requeued = append(out.Requeued, c.requeued...)
 	want := int64(requestedMessages(p, todo))
 	more := c.picked >= want || c.due >= maxDue || c.picked+c.due > int64(len(c.rows))

@@ -101,10 +101,10 @@ func (s *Store) readyStep(claims []*readyClaim) step {
 		i := index[row.int(0)]
 		c := claims[i]
 		if summary := !row.null(1); summary {
-			c.served, c.rows.now, c.rows.picked, c.rows.next = true, row.time(1), row.int(2), row.time(3)
+			c.served, c.rows.now, c.rows.picked, c.rows.next, c.rows.version = true, row.time(1), row.int(2), row.time(3), row.int(4)
 			return row.err
 		}
-		return c.rows.add(c.request, c.params, row.int(5)-int64(baseRank[i]), &row, 6)
+		return c.rows.add(c.request, c.params, row.int(6)-int64(baseRank[i]), &row, 7)
 	})}
 }
 

@@ -185,6 +185,9 @@ func TestC14ClaimsOnSeveralQueuesShareAStatement(t *testing.T) {
 	require.True(t, out[1].More)
 	require.Equal(t, messages[cursor.QueueID][2:], claimedRefs(out[5].Calls[0].Messages))
 	require.True(t, out[5].End)
+	q, err := s.GetQueue(t.Context(), "cursor")
+	require.NoError(t, err)
+	require.Equal(t, q.Version, out[5].QueueVersion)
 	require.True(t, out[3].End)
 	require.Equal(t, delayed.ReadyTime, out[3].NextReady)
 

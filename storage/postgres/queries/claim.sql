@@ -200,10 +200,10 @@ WITH request AS (
 ),
 -- OFFSET 0 applies these conditions before any message is locked.
 eligible AS (
-    SELECT r.*, q.max_attempt_us, d.ready_time AS next
+    SELECT r.*, q.max_attempt_us, q.version, d.ready_time AS next
     FROM request r
     CROSS JOIN LATERAL (
-        SELECT q.max_attempt_us FROM queuebox.queue q
+        SELECT q.max_attempt_us, q.version FROM queuebox.queue q
         WHERE q.queue_id = r.queue_id AND NOT q.paused AND q.max_in_flight = 0 AND q.max_claims_per_second = 0
         LIMIT 1
     ) q
@@ -227,7 +227,7 @@ eligible AS (
 ),
 -- The clock is read after the aggregation, when all of the queue's rows are locked.
 picked AS MATERIALIZED (
-    SELECT e.queue_id, e.base_rank, e.max_attempt_us, e.next, p.tids, p.now
+    SELECT e.queue_id, e.base_rank, e.max_attempt_us, e.version, e.next, p.tids, p.now
     FROM eligible e
     CROSS JOIN LATERAL (
         SELECT array_agg(c.tid ORDER BY c.priority DESC, c.ready_time, c.position) AS tids, sum(c.wire_bytes) AS wire,
@@ -297,10 +297,10 @@ calls AS (
 {{- end}}
 -- The join only supplies NULL message columns for the summary rows.
 SELECT p.queue_id, statement_timestamp(), cardinality(p.tids),
-    CASE WHEN p.next <= statement_timestamp() THEN {{next_delayed "p.queue_id"}} ELSE p.next END, l.*
+    CASE WHEN p.next <= statement_timestamp() THEN {{next_delayed "p.queue_id"}} ELSE p.next END, p.version, l.*
 FROM picked p LEFT JOIN leased l ON false
 UNION ALL
-SELECT l.queue_id, NULL, NULL, NULL, l.* FROM leased l
+SELECT l.queue_id, NULL, NULL, NULL, NULL, l.* FROM leased l
 
 -- name: claim_ready_ids
 -- claim_ready for claim calls that have claim ids (C14).

@@ -90,7 +90,7 @@ type Config struct {
 	Logger  *slog.Logger
 	Metrics Metrics
 	// Confirm, if set, is called with the id and version that the named queue had at a local time.
-	Confirm func(name string, q storage.QuietQueue, at time.Time)
+	Confirm func(name string, id, version int64, at time.Time)
 	// OnClaimsChanged is called with the messages that another replica revoked or cancelled (T6).
 	// OnListening is called when notifications start or stop arriving. Both are optional and must
 	// not block.

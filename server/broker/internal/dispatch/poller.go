@@ -155,6 +155,9 @@ func (q *queue) scanOnce(cause Cause) {
 	if err == nil && len(res.Calls) != len(s.calls) {
 		err = fmt.Errorf("claim: storage returned %d results for %d calls", len(res.Calls), len(s.calls))
 	}
+	if res.QueueVersion != 0 && q.d.cfg.Confirm != nil {
+		q.d.cfg.Confirm(q.name, s.params.QueueID, res.QueueVersion, s.sent)
+	}
 	if len(res.Requeued) > 0 && q.d.cfg.OnRequeued != nil {
 		q.d.cfg.OnRequeued(s.params.QueueID, res.Requeued)
 	}

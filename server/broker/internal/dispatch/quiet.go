@@ -57,7 +57,7 @@ func (d *Dispatcher) findQuiet(ctx context.Context, ids []int64) map[int64]stora
 // polled applies the result of a shared poll, which is zero unless the queue was quiet.
 func (q *queue) polled(res storage.QuietQueue, began time.Time) {
 	if res.ID != 0 && q.d.cfg.Confirm != nil {
-		q.d.cfg.Confirm(q.name, res, began)
+		q.d.cfg.Confirm(q.name, res.ID, res.Version, began)
 	}
 	q.mu.Lock()
 	defer q.mu.Unlock()
