@@ -493,15 +493,17 @@ func (d *Dispatcher) Freed(queueID int64) {
 }
 
 // ReadyAt wakes the queue's waiters for a message with the given ready time. If the message is
-// already ready, ReadyAt wakes the waiters on all replicas immediately. Otherwise it schedules a
-// wake-up on this replica only. Both ready and now are in database time.
+// already ready, ReadyAt wakes this replica's waiters, and those of other replicas unless the
+// former claim all ready messages. Otherwise it schedules a wake-up on this replica only. Both
+// ready and now are in database time.
 func (d *Dispatcher) ReadyAt(queueID int64, ready, now time.Time) {
-	if !ready.After(now) {
+	switch q := d.queue(queueID); {
+	case ready.After(now):
+		if q != nil {
+			q.scheduleDelayed(d.cfg.Now().Add(ready.Sub(now)), ready)
+		}
+	case q == nil || !d.notifies || !q.offerLocally(ready):
 		d.Announce(queueID, ready)
-		return
-	}
-	if q := d.queue(queueID); q != nil {
-		q.scheduleDelayed(d.cfg.Now().Add(ready.Sub(now)), ready)
 	}
 }
 

@@ -44,6 +44,8 @@ func (q *queue) run() {
 // soon, the poller can then skip querying a queue that it knows is empty.
 func (q *queue) stop() {
 	q.running, q.scanWanted, q.unscannedOnly = false, false, false
+	q.offer.end(false)
+	q.offer = nil
 }
 
 // start marks the poller as running. It also resets the poller's timers, unless the queue is still
@@ -121,6 +123,7 @@ type scan struct {
 	calls          []*waiter
 	params         storage.ClaimParams
 	sent           time.Time
+	offer          *offer
 	expectsMessage bool   // a delay or lease has expired, so a message is expected
 	retried        bool   // an earlier scan missed an expected message
 	longRescan     bool   // see queue.delayLongRescan
@@ -137,6 +140,7 @@ func (q *queue) scanOnce(cause Cause) {
 	q.d.cfg.Leases.Expire() // let this scan see expired leases even if their timer is late (C3)
 	s := q.prepare(cause)
 	if len(s.calls) == 0 {
+		s.offer.end(false)
 		return
 	}
 	ctx, cancel := context.WithTimeout(gate.With(q.d.base, s.calls[0].user), q.d.cfg.StatementTimeout)
@@ -156,6 +160,7 @@ func (q *queue) scanOnce(cause Cause) {
 	q.d.cfg.Metrics.Statement(s.cause)
 	s.sent = q.d.cfg.Now()
 	res, err := q.d.store.Claim(ctx, s.params)
+	s.offer.end(err == nil && res.End)
 	if errors.Is(err, storage.ErrQueueNotFound) {
 		q.forgetID(s)
 		return
@@ -301,6 +306,7 @@ func (q *queue) prepare(cause Cause) *scan {
 	q.cursors.begin(&s.params, now, s.longRescan, q.d.listening.Load())
 
 	s.lastSeq, s.freed = q.seq, q.freed
+	s.offer, q.offer = q.offer, nil
 	rows, ids := 0, map[storage.ClaimID]bool{}
 	for _, w := range q.all() {
 		if !w.deadline.IsZero() && w.deadline.Sub(now) < MinDeadline {

@@ -85,6 +85,7 @@ type queue struct {
 	poll, retryBackoff, errorBackoff time.Duration
 
 	cursors       cursors
+	offer         *offer        // awaits the next scan
 	limit         storage.Limit // the limit that cut the last scan short
 	freed         uint64        // number of leases reported as ended
 	expiryPending bool          // a lease has expired since the last scan began
@@ -274,6 +275,11 @@ func (q *queue) wake() { q.wakeSince(time.Time{}) }
 func (q *queue) wakeSince(since time.Time) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
+	q.rewindAndWake(since)
+}
+
+// rewindAndWake is wakeSince with q.mu held.
+func (q *queue) rewindAndWake(since time.Time) {
 	if !since.IsZero() {
 		q.cursors.rewindAll(since)
 		q.delayLongRescan(rescanInterval)
