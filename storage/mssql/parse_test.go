@@ -138,7 +138,8 @@ func TestMigrationsParse(t *testing.T) {
 func TestStatementsMatchMySQL(t *testing.T) {
 	mysql, err := renderMySQL()
 	require.NoError(t, err)
-	assert.Equal(t, serverStatements(mysql), statementNames(t))
+	grouping := func(name string) bool { return strings.HasPrefix(name, "claim_group_") } // see Engine.GroupClaims
+	assert.Equal(t, slices.DeleteFunc(serverStatements(mysql), grouping), statementNames(t))
 	for _, name := range statementNames(t) {
 		t.Run(name, func(t *testing.T) {
 			tsql := readFile(t, name)

@@ -182,7 +182,7 @@ var wants = map[string]want{
 	"claim_next":          {kinds: "SELECT", locks: "message READPAST READCOMMITTEDLOCK ROWLOCK INDEX(MESSAGE_DELAYED)", params: "queue_id now", result: rows},
 	"claim_expired":       {kinds: "UPDATE SELECT", locks: "message ROWLOCK", params: "list max_attempt_us", result: change},
 	"claim_move":          {kinds: "UPDATE SELECT", locks: "message ROWLOCK", params: "list", result: change},
-	"claim_lease":         {kinds: "DECLAREVARIABLE UPDATE SELECT", locks: "message ROWLOCK", params: "queue_id list", result: change},
+	"claim_lease":         {kinds: "DECLAREVARIABLE UPDATE SELECT", locks: "message ROWLOCK", params: "list", result: change},
 	"claim_read":          {kinds: "SELECT", locks: "ordering_key NOLOCK, message", params: "list", result: rows},
 	"claim_replay":        {kinds: "SELECT", locks: "ordering_key NOLOCK, message READCOMMITTEDLOCK ROWLOCK", params: "queue_id list", result: rows},
 	"claim_call_lock":     {kinds: "SELECT", locks: "claim_call UPDLOCK ROWLOCK", params: "queue_id list", result: rows},

@@ -114,6 +114,7 @@ func engine(c Config, database string) *sqlengine.Engine {
 		Values:    values{},
 		Errors:    classifier{},
 
+		GroupClaims:     true,
 		CheckWritable:   checkWritable,
 		InsertAndCommit: insertAndCommit,
 	}

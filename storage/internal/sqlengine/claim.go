@@ -38,7 +38,8 @@ const maxClaimAttempts = 5
 // Claim implements storage.Messages. It first reads the queue without locks, and returns early if
 // there is nothing to claim and no request repeats an earlier claim id. Otherwise a transaction
 // locks messages, starting at the first claimable one that the read found. The transaction then
-// writes their leases and reads the messages back.
+// writes their leases and reads the messages back. Concurrent claims on different queues may share
+// the read and the transaction; see [Engine.GroupClaims].
 func (s *Store) Claim(ctx context.Context, p storage.ClaimParams) (storage.ClaimResult, error) {
 	if len(p.Calls) == 0 {
 		return storage.ClaimResult{}, nil
@@ -46,39 +47,38 @@ func (s *Store) Claim(ctx context.Context, p storage.ClaimParams) (storage.Claim
 	if s.db == nil {
 		p.Gate = nil // concurrent claims share the transaction of a single writer
 	}
-	for range maxClaimAttempts {
-		var k *claimer
-		err := p.Alone(func() (err error) {
-			k, err = s.claimOnce(ctx, p)
-			return err
-		})
-		if err == nil && !k.idConflict {
-			return k.res, nil
-		}
-		if err != nil {
-			return storage.ClaimResult{}, err
-		}
+	k := &claimer{p: p}
+	err := s.joinGroup(ctx, k)
+	for n := 0; err == nil && !k.served && n < maxClaimAttempts; n++ {
+		err = p.Alone(func() error { return s.claimOnce(ctx, k) })
 	}
-	return storage.ClaimResult{}, fmt.Errorf("%s: claim: %w: every attempt conflicted with a concurrent call using the same claim id", s.engine.Name, storage.ErrUnavailable)
+	if err == nil && !k.served {
+		err = fmt.Errorf("%s: claim: %w: every attempt conflicted with a concurrent call using the same claim id", s.engine.Name, storage.ErrUnavailable)
+	}
+	s.chooseGrouping(k)
+	if err != nil {
+		return storage.ClaimResult{}, err
+	}
+	return k.res, nil
 }
 
-func (s *Store) claimOnce(ctx context.Context, p storage.ClaimParams) (*claimer, error) {
-	k := &claimer{p: p}
+// claimOnce makes one attempt to serve k in a transaction of its own.
+func (s *Store) claimOnce(ctx context.Context, k *claimer) error {
 	if err := s.read(ctx, "claim", func(c *session) error { return k.probe(ctx, c) }); err != nil {
-		return nil, err
+		return err
 	}
 	if !k.hasReplay && (k.paused || !k.due && k.from == nil) {
-		k.res.End = !k.paused
-		return k, nil
+		k.res.End, k.served = !k.paused, true
+		return nil
 	}
 	probed := *k
 	err := s.write(ctx, "claim", func(c *session) (txAction, error) {
-		attempt := probed
-		k = &attempt
-		k.c, k.res.Calls = c, core.ServedCalls(len(p.Calls))
+		*k = probed
+		k.c, k.res.Calls = c, core.ServedCalls(len(k.p.Calls))
 		return k.run(ctx)
 	})
-	return k, err
+	k.served = !k.idConflict
+	return err
 }
 
 // claimer holds the working state of a Store.Claim call. The state is reset if the call starts
@@ -87,6 +87,9 @@ type claimer struct {
 	c   *session
 	p   storage.ClaimParams
 	res storage.ClaimResult
+	// served reports that res is final, and selected lists the messages that it leases.
+	served   bool
+	selected []candidate
 
 	// The probe method sets the following fields.
 	//
@@ -243,7 +246,7 @@ func (k *claimer) run(ctx context.Context) (txAction, error) {
 	if allowed > 0 && wrote {
 		steps = append(steps, k.recordCalls()...)
 	}
-	if err := k.lease(ctx, selected, claimed, steps); err != nil {
+	if err := k.c.lease(ctx, []*claimer{k}, steps); err != nil {
 		return rollback, err
 	}
 	if l != nil {
@@ -294,6 +297,12 @@ type candidate struct {
 	// previousWorker is the ID of the worker whose lease on the message has expired. It is NULL if
 	// the message has no expired lease.
 	previousWorker sql.NullString
+}
+
+func scanCandidate(rows Row) (m candidate, err error) {
+	err = rows.Scan(&m.id, &m.negPriority, &m.ready, &m.payloadBytes, &m.wireBytes, &m.claimable, &m.previousWorker, &m.key)
+	m.ready = m.ready.UTC()
+	return m, err
 }
 
 func compareCandidates(x, y candidate) int {
@@ -419,9 +428,7 @@ func (k *claimer) lock(ctx context.Context, q statement, into *[]candidate, list
 	reservations := k.reservations
 	k.reservations = nil
 	err := k.c.pipeline(ctx, append(reservations, queryStep(q, list, func(rows Row) error {
-		var m candidate
-		err := rows.Scan(&m.id, &m.negPriority, &m.ready, &m.payloadBytes, &m.wireBytes, &m.claimable, &m.previousWorker, &m.key)
-		m.ready = m.ready.UTC()
+		m, err := scanCandidate(rows)
 		*into = append(*into, m)
 		return err
 	}))...)
@@ -462,11 +469,13 @@ func (k *claimer) moveDue(ctx context.Context, due []candidate) error {
 }
 
 // assign distributes the selected messages among the batch's Claim requests, in request order. The
-// returned claims have only a position and a token; the lease method fills in the rest.
+// returned claims identify the message and any previous worker; the lease method fills in the rest.
 func (k *claimer) assign(selected []candidate) []storage.Claimed {
+	k.selected = selected
 	claimed := make([]storage.Claimed, len(selected))
 	for i, m := range selected {
 		claimed[i].Message.Ref.Position = core.PositionOf(m.id, m.key.Valid)
+		claimed[i].Reclaimed, claimed[i].PreviousWorkerID = m.previousWorker.Valid, m.previousWorker.String
 		_, _ = rand.Read(claimed[i].Token[:]) // never fails
 	}
 	rest := claimed
@@ -478,42 +487,44 @@ func (k *claimer) assign(selected []candidate) []storage.Claimed {
 	return claimed
 }
 
-// lease writes a lease for each selected message, and then reads the message into the corresponding
-// element of claimed, which the assign method returned. The statements in extra are sent together
-// with the lease update.
-func (k *claimer) lease(ctx context.Context, selected []candidate, claimed []storage.Claimed, extra []step) error {
-	if len(selected) == 0 {
-		return k.c.pipeline(ctx, extra...)
-	}
-	v := k.c.s.engine.Values
-	leases := make([][]any, 0, len(selected))
-	ids := make([]int64, 0, len(selected))
-	unread := make(map[storage.Token]int, len(selected)) // indexes into claimed
-	for i, call := range k.p.Calls {
-		if k.res.Calls[i].Status != storage.ClaimServed {
-			continue
+// lease writes a lease for each message that the claimers have assigned, and then reads the
+// messages into their results. The statements in extra are sent together with the lease update.
+func (c *session) lease(ctx context.Context, claimers []*claimer, extra []step) error {
+	var (
+		v      = c.s.engine.Values
+		steps  []step
+		leases [][]any
+		ids    []int64
+		unread = map[storage.Token]*storage.Claimed{}
+	)
+	for _, k := range claimers {
+		steps = append(append(steps, k.moveSelected(k.selected)...), k.recordExpired(k.selected)...)
+		for i, out := range k.res.Calls {
+			if out.Status != storage.ClaimServed {
+				continue
+			}
+			lease := ceilDuration(core.FirstLease(k.p.Calls[i].Lease, microseconds(k.maxAttemptUS)))
+			for n := range out.Messages {
+				m := &out.Messages[n]
+				id := core.IDOf(m.Message.Ref.Position)
+				ids, unread[m.Token] = append(ids, id), m
+				leases = append(leases, []any{id, v.TokenText(m.Token), lease.Microseconds(), k.p.Calls[i].WorkerID})
+			}
 		}
-		lease := ceilDuration(core.FirstLease(call.Lease, microseconds(k.maxAttemptUS)))
-		for range k.res.Calls[i].Messages {
-			at := len(ids)
-			ids, unread[claimed[at].Token] = append(ids, selected[at].id), at
-			leases = append(leases, []any{ids[at], v.TokenText(claimed[at].Token), lease.Microseconds(), call.WorkerID})
-		}
 	}
-	err := k.c.pipeline(ctx, slices.Concat(k.moveSelected(selected), k.recordExpired(selected), []step{
-		expectStep(qClaimLease, len(selected), k.c.list(leases), arg("queue_id", k.p.QueueID)),
-		queryStep(qClaimRead, args(k.c.ids(ids)), func(rows Row) error {
+	if len(ids) > 0 {
+		steps = append(steps, expectStep(qClaimLease, len(ids), c.list(leases)), queryStep(qClaimRead, args(c.ids(ids)), func(rows Row) error {
 			m, err := scanClaimed(v, rows)
-			if i, ok := unread[m.Token]; ok {
-				m.Reclaimed, m.PreviousWorkerID = selected[i].previousWorker.Valid, selected[i].previousWorker.String
-				claimed[i] = m
+			if into := unread[m.Token]; into != nil {
+				into.Message = m.Message
 				delete(unread, m.Token)
 			}
 			return err
-		}),
-	}, extra)...)
+		}))
+	}
+	err := c.pipeline(ctx, append(steps, extra...)...)
 	if err == nil && len(unread) > 0 {
-		err = fmt.Errorf("cannot read back %d of %d leased messages", len(unread), len(selected))
+		err = fmt.Errorf("cannot read back %d of %d leased messages", len(unread), len(ids))
 	}
 	return err
 }

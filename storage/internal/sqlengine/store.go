@@ -28,6 +28,10 @@ type Store struct {
 	fence      *core.Fence
 	retention  core.Retention
 
+	claimGroups core.ClaimGroups[*claimer]
+	// ungrouped holds the ids of the queues whose claims join no group; see chooseGrouping.
+	ungrouped sync.Map
+
 	// These cursors track where scans start in the two tables that client transactions write to:
 	// incomingCursor for enqueues and markedCursor for settlements.
 	incomingCursor, markedCursor *tableCursor

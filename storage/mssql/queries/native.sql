@@ -76,7 +76,7 @@ SET state = {{state.processing}}, stage = {{stage.ready}}, token = j.token,
 FROM OPENJSON(@list) WITH (id bigint '$[0]', token uniqueidentifier '$[1]', lease_us bigint '$[2]',
     worker_id nvarchar(255) '$[3]') AS j
 INNER LOOP JOIN queuebox.message AS m WITH (ROWLOCK, FORCESEEK, INDEX (message_id)) ON m.id = j.id
-WHERE m.queue_id = @queue_id AND m.stage < {{stage.parked}} AND m.state IN ({{state.pending}}, {{state.processing}});
+WHERE m.stage < {{stage.parked}} AND m.state IN ({{state.pending}}, {{state.processing}});
 SELECT @@ROWCOUNT AS changed;
 
 -- name: renew

@@ -50,9 +50,9 @@ WHERE q.queue_id = :queue_id
 
 -- name: claim_lease
 -- Leases the listed messages, each with its own token, lease length and worker id. The caller has
--- locked them with claim_lock or claim_due. The only indexed column that changes is the stage of a
--- delayed message. The clock is read once, so that a lease ends exactly its length after the claim
--- time (D11).
+-- locked them with claim_lock, claim_due or claim_group_lock. The only indexed column that changes
+-- is the stage of a delayed message. The clock is read once, so that a lease ends exactly its
+-- length after the claim time (D11).
 UPDATE (SELECT {{now}} AS now) AS clock
 STRAIGHT_JOIN JSON_TABLE(:list, '$[*]' COLUMNS (id BIGINT PATH '$[0]', token CHAR(32) PATH '$[1]', lease_us BIGINT PATH '$[2]',
     worker_id VARCHAR(255) CHARACTER SET utf8mb4 PATH '$[3]')) AS j
@@ -60,7 +60,7 @@ STRAIGHT_JOIN message AS m FORCE INDEX (PRIMARY) ON m.id = j.id
 SET m.state = {{state.processing}}, m.stage = {{stage.ready}}, m.token = UNHEX(j.token),
     m.lease_end = clock.now + INTERVAL j.lease_us MICROSECOND,
     m.lease_us = j.lease_us, m.claim_time = clock.now, m.worker_id = j.worker_id, m.attempt = m.attempt + 1
-WHERE m.queue_id = :queue_id AND m.stage < {{stage.parked}} AND m.state IN ({{state.pending}}, {{state.processing}})
+WHERE m.stage < {{stage.parked}} AND m.state IN ({{state.pending}}, {{state.processing}})
 
 -- name: renew
 -- Sets the lease of each listed claim to end lease_us microseconds from now (R1, R4). If lease_us

@@ -46,8 +46,7 @@ UPDATE message AS m NOT INDEXED
 SET state = {{state.processing}}, token = unhex(j.token), lease_end = {{now}} + j.lease_us,
     lease_us = j.lease_us, claim_time = {{now}}, worker_id = j.worker_id, attempt = m.attempt + 1
 FROM {{list "id bigint, token token, lease_us bigint, worker_id text"}}
-WHERE m.id = j.id AND m.queue_id = :queue_id
-  AND m.stage = {{stage.ready}} AND m.state IN ({{state.pending}}, {{state.processing}})
+WHERE m.id = j.id AND m.stage = {{stage.ready}} AND m.state IN ({{state.pending}}, {{state.processing}})
 
 -- name: renew
 -- Sets the lease of each listed claim to end lease_us microseconds from now (R1, R4). If lease_us

@@ -1,0 +1,213 @@
+package sqlengine
+
+import (
+	"context"
+	"database/sql"
+	"errors"
+	"slices"
+
+	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/core"
+)
+
+const (
+	qClaimGroupQueues  statement = "claim_group_queues"
+	qClaimGroupPeek    statement = "claim_group_peek"
+	qClaimGroupReplays statement = "claim_group_replays"
+	qClaimGroupRecord  statement = "claim_group_record"
+	qClaimGroupLock    statement = "claim_group_lock"
+)
+
+const (
+	// maxPeek limits the messages that a claim in a group looks for. A claim that finds more is
+	// worth a transaction of its own.
+	maxPeek = 100
+	// peekSlack is how many leased messages a claim in a group can pass over.
+	peekSlack = 16
+)
+
+// joinGroup tries to serve k together with concurrent claims on other queues.
+func (s *Store) joinGroup(ctx context.Context, k *claimer) error {
+	if _, alone := s.ungrouped.Load(k.p.QueueID); alone || !k.p.Combine || !s.engine.GroupClaims {
+		return nil
+	}
+	wanted := core.Wanted(k.p.Calls, core.ServedCalls(len(k.p.Calls)))
+	return s.claimGroups.Do(k.p, wanted, k, func(group ...*claimer) error {
+		if len(group) == 1 {
+			return s.claimOnce(ctx, group[0])
+		}
+		// One claim may have caused an error, so the unserved ones run alone unless they may hold leases.
+		if err := s.claimTogether(ctx, group); errors.Is(err, storage.ErrOutcomeUnknown) {
+			return err
+		}
+		return nil
+	})
+}
+
+// chooseGrouping keeps the next claim on k's queue out of groups if k was large or the queue has a
+// limit. Such a claim would gain nothing and delay the others.
+func (s *Store) chooseGrouping(k *claimer) {
+	if k.limited || len(k.selected) >= maxPeek {
+		s.ungrouped.Store(k.p.QueueID, true)
+	} else {
+		s.ungrouped.Delete(k.p.QueueID)
+	}
+}
+
+// claimTogether serves the claims of group that need only pending messages. It selects those
+// without locks, and then locks and leases them in one transaction. It leaves the others unserved.
+func (s *Store) claimTogether(ctx context.Context, group []*claimer) error {
+	var peeks []peek
+	err := s.read(ctx, "claim", func(c *session) (err error) {
+		peeks, err = c.peekQueues(ctx, group)
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	var takers, leased []*claimer
+	for i, k := range group {
+		switch p := &peeks[i]; {
+		case !p.exists || k.hasReplay:
+		case k.paused:
+			k.served = true
+		case k.limited || k.due || p.stuck || p.bytes > core.MaxGroupBytes/int64(len(group)):
+		case len(p.found) == 0:
+			k.res.End, k.served = true, true
+		default:
+			k.res.More, k.res.End = len(p.found) == p.want, len(p.found) < p.want
+			k.assign(p.found)
+			takers = append(takers, k)
+		}
+	}
+	if len(takers) == 0 {
+		return nil
+	}
+	err = s.write(ctx, "claim", func(c *session) (_ txAction, err error) {
+		leased, err = c.leaseSelected(ctx, takers)
+		return len(leased) > 0, err
+	})
+	for _, k := range leased {
+		k.served = err == nil
+	}
+	return err
+}
+
+// peek is what a read without locks found in one queue.
+type peek struct {
+	exists bool
+	want   int
+	found  []candidate // the first claimable messages, in claim order
+	bytes  int64
+	// stuck is set if the read could not decide which messages to claim: it reached an expired
+	// lease, its row limit or the size limit of the response.
+	stuck bool
+}
+
+// peekQueues is the probe method for a group. It resets the claimers.
+func (c *session) peekQueues(ctx context.Context, group []*claimer) ([]peek, error) {
+	var (
+		peeks       = make([]peek, len(group))
+		queues, ids [][]any
+		steps       []step
+	)
+	for i, k := range group {
+		*k = claimer{c: c, p: k.p}
+		k.res.Calls = core.ServedCalls(len(k.p.Calls))
+		queues, steps = append(queues, []any{i, k.p.QueueID}), append(steps, k.peekSteps(&peeks[i])...)
+		for _, id := range k.claimIDs(nil) {
+			ids = append(ids, []any{i, k.p.QueueID, id[0]})
+		}
+	}
+	// Read the clock first: scan cursors advance to it.
+	steps = slices.Insert(steps, 0, queryStep(qClaimGroupQueues, args(c.list(queues)), func(rows Row) error {
+		var (
+			i    int
+			q    claimer
+			next sql.NullTime
+		)
+		err := rows.Scan(&i, &q.res.Now, &q.paused, &q.limited, &q.maxAttemptUS, &next)
+		k := group[i]
+		k.res.Now, k.res.NextReady, k.due = q.res.Now.UTC(), utc(next), next.Valid && !next.Time.After(q.res.Now)
+		k.paused, k.limited, k.maxAttemptUS, peeks[i].exists = q.paused, q.limited, q.maxAttemptUS, true
+		return err
+	}))
+	// Check the claim ids last, so that a request sees either its messages or its earlier call (C14).
+	if len(ids) > 0 {
+		steps = append(steps, queryStep(qClaimGroupReplays, args(c.list(ids)), func(rows Row) error {
+			var i int
+			err := rows.Scan(&i)
+			group[i].hasReplay = true
+			return err
+		}))
+	}
+	return peeks, c.pipelineAll(ctx, steps)
+}
+
+// peekSteps returns the steps that fill in p. They scan the same ranges as the probe method.
+func (k *claimer) peekSteps(p *peek) (steps []step) {
+	p.want = core.Wanted(k.p.Calls, k.res.Calls)
+	parts, limit := segments(k.p.ScanFrom), min(p.want, maxPeek)+peekSlack
+	first := parts[0].negPriority
+	for _, part := range parts[min(1, len(parts)-1):] {
+		read := 0
+		steps = append(steps, queryStep(qClaimGroupPeek, args(
+			arg("queue_id", k.p.QueueID), arg("first_neg_priority", first), arg("last_neg_priority", part.last),
+			arg("neg_priority", part.negPriority), arg("ready_time", k.c.s.engine.Values.Time(part.ready)), arg("limit", int64(limit)),
+		), func(rows Row) error {
+			if p.stuck || len(p.found) == p.want {
+				return nil
+			}
+			m, err := scanCandidate(rows)
+			if read++; m.claimable {
+				p.found, p.bytes = append(p.found, m), p.bytes+m.wireBytes
+				p.stuck = m.previousWorker.Valid || !k.size.Add(&k.p, m.wireBytes, m.payloadBytes)
+			}
+			p.stuck = p.stuck || read == limit && len(p.found) < p.want
+			return err
+		}))
+		first = part.last + 1
+	}
+	return steps
+}
+
+// leaseSelected is the body of a group's transaction. It leases the messages of each claimer that
+// can lock all that it selected, and returns those claimers.
+func (c *session) leaseSelected(ctx context.Context, takers []*claimer) (leased []*claimer, err error) {
+	var (
+		messages, calls [][]any
+		steps, undo     []step
+		locked          = map[int64]bool{}
+	)
+	for _, k := range takers {
+		k.c = c
+		for _, m := range k.selected {
+			messages = append(messages, []any{m.id, jsonTime(m.ready)})
+		}
+		for i, call := range k.p.Calls {
+			if got := k.res.Calls[i].Messages; call.ClaimID != (storage.ClaimID{}) && len(got) > 0 {
+				calls = append(calls, []any{k.p.QueueID, k.tokenText(call.ClaimID), call.WorkerID, c.s.engine.Values.BytesText(core.EncodeClaims(got))})
+			}
+		}
+	}
+	if len(calls) > 0 { // first, for the reason given at reserveClaimIDs
+		steps = append(steps, expectStep(qClaimGroupRecord, len(calls), c.list(calls)))
+	}
+	err = c.pipeline(ctx, append(steps, queryStep(qClaimGroupLock, args(c.list(messages)), func(rows Row) error {
+		var id int64
+		err := rows.Scan(&id)
+		locked[id] = true
+		return err
+	}))...)
+	if err != nil {
+		return nil, err
+	}
+	for _, k := range takers {
+		if !slices.ContainsFunc(k.selected, func(m candidate) bool { return !locked[m.id] }) {
+			leased = append(leased, k)
+		} else if ids := k.claimIDs(func(i int) bool { return len(k.res.Calls[i].Messages) > 0 }); len(ids) > 0 {
+			undo = append(undo, expectStep(qClaimCallDrop, len(ids), arg("queue_id", k.p.QueueID), c.list(ids)))
+		}
+	}
+	return leased, c.lease(ctx, leased, undo)
+}
