@@ -225,3 +225,9 @@ func TestBatchedStatementsAreLinear(t *testing.T) {
 	check("lock_keys", ids, positions, "''")
 	check("complete_ordered", ids, positions, tokens)
 }
+
+func TestD18ReadyRunsOneStatement(t *testing.T) {
+	d := newDatabase(t, false)
+	n, _ := newCounter(t, d).measure(t, func() { require.NoError(t, d.store.Ready(t.Context())) })
+	require.Equal(t, 1, n)
+}

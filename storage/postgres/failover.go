@@ -17,13 +17,9 @@ var (
 	errNotReplicated = errors.New("the synchronous standby did not confirm the commit in time")
 )
 
-// checkWritable returns an error that wraps storage.ErrReadOnly if writes cannot commit (D15).
-func (s *Store) checkWritable(ctx context.Context) error {
-	var readOnly, noStandby bool
-	err := s.read(ctx, "ready", step{sql: s.sql["writable"], scan: scanOne(func(r pgx.Rows) error { return r.Scan(&readOnly, &noStandby) })})
-	if err != nil || !readOnly && !noStandby {
-		return err
-	}
+// unwritable replaces the connections and returns an error that wraps storage.ErrReadOnly (D15).
+// Unless the database is read-only, the cause is a missing synchronous standby.
+func (s *Store) unwritable(readOnly bool) error {
 	s.reconnect()
 	if readOnly {
 		return classify("ready", core.ReadOnly(errReadOnly), false)

@@ -8,7 +8,9 @@
 package postgres
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"sync"
@@ -198,15 +200,38 @@ func (s *Store) Now(ctx context.Context) (time.Time, error) {
 	return now.UTC(), err
 }
 
-// Ready implements storage.Lifecycle.
+// Ready implements storage.Lifecycle. It runs one statement if nothing is wrong.
 func (s *Store) Ready(ctx context.Context) error {
-	if err := s.checkWritable(ctx); err != nil {
-		return err
+	var (
+		readOnly, noStandby bool
+		id                  string
+		previous, position  int64
+		objects             map[string]bool
+	)
+	g := s.generation.Load()
+	if g != nil {
+		previous = g.position.Load()
 	}
-	if err := s.expected.Check(ctx, s.query); err != nil {
+	sql := fmt.Sprintf("SELECT w.*, g.*, (SELECT json_object_agg(name, true) FROM (%s) c (name)) FROM (%s) w, (%s) g",
+		s.expected.CheckQuery(), s.sql["writable"], s.schema.Rewrite(checkSQL("generation")))
+	err := s.read(ctx, "ready", step{sql: sql, scan: scanOne(func(r pgx.Rows) error {
+		return r.Scan(&readOnly, &noStandby, &id, &position, &objects)
+	})})
+	switch {
+	case errors.Is(err, storage.ErrUnavailable):
 		return err
+	case readOnly || noStandby:
+		return s.unwritable(readOnly)
+	case err != nil || !s.expected.Complete(objects):
+		if err := cmp.Or(s.expected.Verify(ctx, s.query), err); err != nil {
+			return err
+		}
+	case g != nil && id == g.id && position >= previous:
+		g.position.Store(position)
+		return nil
 	}
-	return s.checkGeneration(ctx)
+	// The database may have been restored or failed over, even if the connections stayed open.
+	return s.withConn(ctx, "ready", false, func(conn *pgxpool.Conn, _ bool) error { return s.readGeneration(ctx, conn) })
 }
 
 // Close implements storage.Lifecycle.

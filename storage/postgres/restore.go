@@ -23,12 +23,6 @@ type generation struct {
 // connection saw at its last check for a restore or failover.
 const generationKey = "generation"
 
-// checkGeneration runs readGeneration on a connection from the pool. It detects a restore or
-// failover even if the store's connections stayed open throughout.
-func (s *Store) checkGeneration(ctx context.Context) error {
-	return s.withConn(ctx, "ready", false, func(conn *pgxpool.Conn, _ bool) error { return s.readGeneration(ctx, conn) })
-}
-
 // beforeWrite ensures that the database's sequences have been checked since the last restore or
 // failover, so that a write cannot reuse an id. It runs a query only before the connection's first
 // write in each generation.

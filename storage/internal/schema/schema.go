@@ -245,6 +245,15 @@ func (s *Schema) Verify(ctx context.Context, q core.Query) error {
 // Check is a cheaper [Schema.Verify] for readiness probes. It ignores columns, and it runs only one
 // statement if it finds nothing wrong.
 func (s *Schema) Check(ctx context.Context, q core.Query) error {
+	have, err := list(ctx, q, s.CheckQuery())
+	if errors.Is(err, storage.ErrUnavailable) || err == nil && s.Complete(have) {
+		return err
+	}
+	return cmp.Or(s.Verify(ctx, q), err)
+}
+
+// CheckQuery returns the single-column query that [Schema.Check] runs first.
+func (s *Schema) CheckQuery() string {
 	checksums := core.Map(s.migrations, func(m migration) string { return m.checksum })
 	queries := []string{s.Catalog, fmt.Sprintf("SELECT CASE WHEN MAX(version_id) BETWEEN %d AND %d "+
 		"AND SUM(CASE WHEN version_id > 0 AND checksum IN ('%s') THEN 1 ELSE 0 END) = %d THEN 'version' ELSE '' END FROM %s%s",
@@ -254,14 +263,12 @@ func (s *Schema) Check(ctx context.Context, q core.Query) error {
 			queries = append(queries, s.rowsQuery(o))
 		}
 	}
-	have, err := list(ctx, q, queries...)
-	if errors.Is(err, storage.ErrUnavailable) {
-		return err
-	}
-	if err == nil && have["version"] && !slices.ContainsFunc(s.Objects, func(o Object) bool { return o.Kind != "column" && !o.in(have) }) {
-		return nil
-	}
-	return cmp.Or(s.Verify(ctx, q), err)
+	return strings.Join(queries, "\nUNION ALL\n")
+}
+
+// Complete reports whether the set of values that [Schema.CheckQuery] returned shows nothing wrong.
+func (s *Schema) Complete(have map[string]bool) bool {
+	return have["version"] && !slices.ContainsFunc(s.Objects, func(o Object) bool { return o.Kind != "column" && !o.in(have) })
 }
 
 // rowsQuery returns a query that yields o.String() if o's table has at least as many rows as the
