@@ -17,6 +17,9 @@ import (
 const (
 	// vacuumInterval is how often a replica checks whether any table needs VACUUM.
 	vacuumInterval = 5 * time.Second
+	// The check is put off until the store has used vacuumCalls connections since the last one, so
+	// that an idle replica rarely runs it (D18).
+	vacuumCalls = 50
 	// A table needs VACUUM when the number of obsolete row versions reaches two thresholds:
 	// vacuumRows, and vacuumShare times the number of live rows. The second makes VACUUM less
 	// frequent on large tables, where scanning every index is expensive.
@@ -92,14 +95,14 @@ func (s *Store) startVacuum() {
 			v := newVacuumer()
 			tick := time.NewTicker(vacuumInterval)
 			defer tick.Stop()
-			for acquired := int64(0); ; {
+			for acquired := int64(-vacuumCalls); ; {
 				select {
 				case <-ctx.Done():
 					return
 				case <-tick.C:
 				}
-				if s.pool.Stat().AcquireCount() == acquired {
-					continue // no queries since the last check; let the database stay idle (D18)
+				if s.pool.Stat().AcquireCount() < acquired+vacuumCalls {
+					continue
 				}
 				_, err := s.vacuum(ctx, v, vacuumRows)
 				acquired = s.pool.Stat().AcquireCount()
