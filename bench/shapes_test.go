@@ -240,10 +240,11 @@ func cycleBatch(ctx context.Context, c cycler, size int) error {
 }
 
 // BenchmarkIdle counts the PostgreSQL statements of a replica that has one empty queue and no
-// callers. An iteration takes 30 seconds.
+// callers. After a pause of 31 seconds, an iteration takes 30 seconds.
 func BenchmarkIdle(b *testing.B) {
 	db := open(b, e2e.EnginePostgres)
 	require.NoError(b, cycleBatch(b.Context(), overGRPC(b, db)(0), 1))
+	time.Sleep(31 * time.Second) // until the replica no longer lists the caller as a worker (M5)
 	total, each := e2e.CountStatements(b, db).During(b, func() {
 		for b.Loop() {
 			time.Sleep(30 * time.Second)
