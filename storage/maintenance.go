@@ -49,6 +49,10 @@ type SweepResult struct {
 	// seconds after its delay ended. Overdue messages are claimable, but claims can miss them by
 	// starting to scan at a later point.
 	Overdue []QueueReady
+	// NoKeys reports that SweepKeys would have found no ordering key, and NoClientTx that Ingest and
+	// Finish would have found no row, at some time during the call. They let the server skip those
+	// calls. A backend may always leave them false.
+	NoKeys, NoClientTx bool
 	// Next is the [SweepParams.After] value that continues the scan, or zero if the scan is done.
 	Next Ref
 	Now  time.Time

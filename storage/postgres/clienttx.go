@@ -43,6 +43,16 @@ func (b *xidCursor) scanStart(g *generation) string {
 	return b.xid
 }
 
+// peek is like scanStart, but returns nil instead of starting a full scan.
+func (b *xidCursor) peek(g *generation) *string {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if g != b.generation || !b.now().Before(b.until) || b.xid == "0" {
+		return nil
+	}
+	return new(b.xid)
+}
+
 // set stores the cursor that a scan returned. If scans run concurrently, the cursor can move
 // backward. That is harmless: the next scan only rereads some obsolete row versions.
 func (b *xidCursor) set(xid string) {

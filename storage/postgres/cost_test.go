@@ -231,3 +231,41 @@ func TestD18ReadyRunsOneStatement(t *testing.T) {
 	n, _ := newCounter(t, d).measure(t, func() { require.NoError(t, d.store.Ready(t.Context())) })
 	require.Equal(t, 1, n)
 }
+
+// The sweep's one statement tells whether SweepKeys, Ingest and Finish have anything to read.
+func TestD18SweepReportsOtherJobsWithoutWork(t *testing.T) {
+	d := newDatabase(t, false)
+	c := newCounter(t, d)
+	q := queue(t, d.store, "q")
+	requireReport := func(noKeys, noClientTx bool, when string) {
+		t.Helper()
+		n, _ := c.measure(t, func() {
+			res, err := d.store.Sweep(t.Context(), storage.SweepParams{Limit: 10})
+			require.NoError(t, err)
+			require.Equal(t, [2]bool{noKeys, noClientTx}, [2]bool{res.NoKeys, res.NoClientTx}, when)
+		})
+		require.Equal(t, 1, n, when)
+	}
+	finish := func() {
+		_, err := d.store.Finish(t.Context(), storage.FinishParams{Limit: 10})
+		require.NoError(t, err)
+	}
+	requireReport(true, false, "a full scan is due")
+	d.ingestAndClaim(t, q)
+	finish()
+	requireReport(true, true, "empty tables")
+
+	d.exec(t, "SELECT queuebox.enqueue('q', 'x')")
+	requireReport(true, false, "an incoming row")
+	held := d.ingestAndClaim(t, q)
+	requireReport(true, true, "a leased message")
+	d.exec(t, "SELECT queuebox.complete('q', $1, $2)", heldArgs(held[0])...)
+	requireReport(true, false, "a mark")
+	finish()
+	enqueue(t, d.store, q.ID, 1, withKey("key"))
+	requireReport(false, true, "an ordering key")
+
+	d.exec(t, "TRUNCATE queuebox.message") // begins a new generation, as a restore does
+	require.NoError(t, d.store.Ready(t.Context()))
+	requireReport(false, false, "a restore can add rows behind the cursors")
+}

@@ -31,7 +31,7 @@ const (
 	// an index range below that position as empty. An open transaction may have inserted a row into
 	// the range, and the delay gives it time to commit. The value is just under the interval
 	// between sweeps.
-	rangeLag = 900 * time.Millisecond
+	rangeLag = 800 * time.Millisecond
 	// sampleInterval is how often emptyRanges records the highest message position that sweeps have
 	// seen.
 	sampleInterval = rangeLag / 8

@@ -53,7 +53,7 @@ func TestC18SweepPageReadsThePrimaryKey(t *testing.T) {
 	// Scan three ranges, two of which contribute 250 messages each.
 	id := fmt.Sprint(q.ID)
 	plan := p.explain(t, "sweep", "'{}'", "'{}'", repeat(3, id), "'{0,502,2002}'", "500", "500", "4194304", "false",
-		repeat(3, id), "'{502,502,1000000}'", "0")
+		repeat(3, id), "'{502,502,1000000}'", "0", "true", "'1'", "'1'")
 	requireIndexPlan(t, "sweep", plan)
 	plan.walk(func(n planNode) {
 		if n.Table == "message" && n.Index != "" {

@@ -58,7 +58,13 @@ func (s *Store) sweepLive(ctx context.Context, after storage.Ref, limit int64, n
 		spent += max(page.took, recheckBudget/recheckChunks)
 	}
 	parts := s.emptyMessages.toScan(after)
-	page, err := s.sweepScan(ctx, sweepPage{parts: parts, limit: limit, slowPage: s.emptyMessages.slowPage})
+	p := sweepPage{parts: parts, limit: limit, slowPage: s.emptyMessages.slowPage}
+	if g := s.generation.Load(); after == (storage.Ref{}) {
+		// If SweepKeys skips ranges of deleted keys, reading them here would be slow.
+		p.keys = s.emptyKeys.toScan(after)[0] == indexRange{successor(after), maxRef}
+		p.incoming, p.marked = s.incomingCursor.peek(g), s.markedCursor.peek(g)
+	}
+	page, err := s.sweepScan(ctx, p)
 	if err != nil {
 		if errors.Is(ctx.Err(), context.DeadlineExceeded) {
 			s.emptyMessages.recordTimeout()
@@ -66,7 +72,7 @@ func (s *Store) sweepLive(ctx context.Context, after storage.Ref, limit int64, n
 		return sum, err
 	}
 	s.emptyMessages.recordPage(now, parts, page.newest, page.rows, page.Next != (storage.Ref{}), page.took)
-	sum.Next = page.Next
+	sum.Next, sum.NoKeys, sum.NoClientTx = page.Next, page.NoKeys, page.NoClientTx
 	if end := parts[len(parts)-1].to; sum.Next == (storage.Ref{}) && end != maxRef {
 		sum.Next = storage.Ref{QueueID: end.QueueID, Position: end.Position - 1}
 	}
@@ -150,6 +156,9 @@ type sweepPage struct {
 	ordered    bool          // refs have ordering keys
 	reportOnly bool          // find undeliverable messages without moving them
 	slowPage   time.Duration // return the scanned rows if the scan takes this long
+	// These fields request NoKeys and, by giving both scan cursors, NoClientTx.
+	keys             bool
+	incoming, marked *string
 }
 
 // sweptPage is the result of one sweep statement.
@@ -176,7 +185,7 @@ func (s *Store) sweepOnce(ctx context.Context, p sweepPage) (out sweptPage, err 
 		sql: s.sql["sweep"],
 		args: []any{
 			ids, positions, fromIDs, fromPositions, p.limit, maxRows, int64(sweepBytes), p.ordered,
-			toIDs, toPositions, p.slowPage.Microseconds(),
+			toIDs, toPositions, p.slowPage.Microseconds(), p.keys, p.incoming, p.marked,
 		},
 		scan: scanOne(func(r pgx.Rows) error {
 			var (
@@ -198,13 +207,14 @@ func (s *Store) sweepOnce(ctx context.Context, p sweepPage) (out sweptPage, err 
 				overdueIDs               []int64
 				overdueTimes             []time.Time
 			)
+			out = sweptPage{}
 			err := r.Scan(&now, &sweptIDs, &sweptPositions, &created, &reasons, &claimed, &workers,
 				&keyedIDs, &keyedPositions, &queueID, &position, &early,
-				&newest, &us, &rowIDs, &rowPositions, &overdueIDs, &overdueTimes)
+				&newest, &us, &rowIDs, &rowPositions, &overdueIDs, &overdueTimes, &out.NoKeys, &out.NoClientTx)
 			if err != nil {
 				return err
 			}
-			out = sweptPage{truncated: isTrue(early), took: time.Duration(us) * time.Microsecond}
+			out.truncated, out.took = isTrue(early), time.Duration(us)*time.Microsecond
 			if newest != nil {
 				out.newest = *newest
 			}

@@ -18,6 +18,10 @@ LATERAL (
     ORDER BY i.seq LIMIT {{$limit}}
 ) i
 
+-- part: scan_start cursor
+-- The transaction id at which a scan of incoming or marked starts. See ingest_scan.
+least({{$cursor}}::text::xid8, pg_snapshot_xmin(pg_current_snapshot()))
+
 -- name: ingest_scan
 -- Lists up to $2 waiting rows. Takes no locks.
 --
@@ -33,7 +37,7 @@ LATERAL (
 WITH seen AS MATERIALIZED (
     SELECT i.xid, i.queue, i.ordering_key, i.ctid AS tid
     FROM queuebox.incoming i
-    WHERE i.xid >= least($1::text::xid8, pg_snapshot_xmin(pg_current_snapshot())) AND i.refusal IS NULL
+    WHERE i.xid >= {{scan_start "$1"}} AND i.refusal IS NULL
     ORDER BY i.xid, i.seq
     LIMIT $2::bigint
 )
@@ -61,7 +65,7 @@ LIMIT $3::bigint
 -- Indexes: incoming_pkey, queue_name_key.
 SELECT {{incoming_columns}}
 FROM queuebox.incoming i
-WHERE i.xid >= least($5::text::xid8, pg_snapshot_xmin(pg_current_snapshot())) AND i.refusal IS NULL
+WHERE i.xid >= {{scan_start "$5"}} AND i.refusal IS NULL
   AND i.queue = $1::text AND i.seq > $2::bigint AND $3::text IN ('', i.idempotency_key)
 ORDER BY i.seq LIMIT $4::bigint
 
@@ -258,7 +262,7 @@ nullif(greatest(g.create_time, g.available_time, g.create_time + g.delay_us * in
 WITH seen AS MATERIALIZED (
     SELECT k.xid, k.seq, k.queue_id, k.position
     FROM queuebox.marked k
-    WHERE k.xid >= least($1::text::xid8, pg_snapshot_xmin(pg_current_snapshot()))
+    WHERE k.xid >= {{scan_start "$1"}}
     ORDER BY k.xid, k.seq
     LIMIT $2::bigint
 )

@@ -13,12 +13,15 @@
 -- $8: whether to move messages with ordering keys instead of those without.
 -- $9, $10: the queue id and position at which each range ends (exclusive).
 -- $11: if the scan takes at least this many microseconds, the scanned message ids are returned.
+-- $12: whether to report that there is no ordering key.
+-- $13, $14: where ingest_scan and mark_scan would start, to report that they would find no row. If
+-- either is NULL, the tables are not read.
 --
 -- If $8 is false, messages with ordering keys are only reported. The caller moves them in a second
 -- run, with $8 true, between try_lock_keys and "promote". If $6 is 0, all messages are only
 -- reported.
 --
--- Indexes: message_pkey, ordering_key_pkey.
+-- Indexes: message_pkey, ordering_key_pkey, incoming_pkey, marked_pkey.
 WITH page AS MATERIALIZED (
     SELECT m.queue_id, m.position, m.state, m.lease_end, m.expire_time, m.attempt, m.max_attempts, m.cancel_requested,
         m.payload_bytes, m.stage, m.ready_time, m.lease_ms
@@ -132,7 +135,12 @@ dead AS (
 {{block_keys "NOT r.cancel_requested"}}
 SELECT clock_timestamp(), swept.queue_ids, swept.positions, swept.create_times, swept.reasons, swept.claimed, swept.workers,
     deferred.queue_ids, deferred.positions, resume.queue_id, resume.position, resume.truncated,
-    scanned.newest, scanned.us, scanned.queue_ids, scanned.positions, overdue.queue_ids, overdue.ready_times
+    scanned.newest, scanned.us, scanned.queue_ids, scanned.positions, overdue.queue_ids, overdue.ready_times,
+    $12::boolean AND (SELECT k.key_id FROM queuebox.ordering_key k ORDER BY k.key_id DESC LIMIT 1) IS NULL,
+    $13::text IS NOT NULL AND $14::text IS NOT NULL
+        AND (SELECT i.seq FROM queuebox.incoming i WHERE i.xid >= {{scan_start "$13"}} AND i.refusal IS NULL
+            ORDER BY i.xid, i.seq LIMIT 1) IS NULL
+        AND (SELECT k.seq FROM queuebox.marked k WHERE k.xid >= {{scan_start "$14"}} ORDER BY k.xid, k.seq LIMIT 1) IS NULL
 FROM (
     SELECT array_agg(r.queue_id) AS queue_ids, array_agg(r.position) AS positions, array_agg(r.create_time) AS create_times,
         array_agg(r.end_reason::smallint) AS reasons,

@@ -2,6 +2,7 @@ package maintenance
 
 import (
 	"context"
+	"sync/atomic"
 	"time"
 
 	"github.com/queuebox/queuebox/server/broker/internal/presence"
@@ -16,7 +17,8 @@ const (
 	clientTxPageSize = 500
 
 	// How long each job pauses after it has processed all of its rows.
-	sweepInterval     = time.Second
+	sweepInterval     = maxClientTxPoll - 50*time.Millisecond // see Runner.postponed
+	keysInterval      = time.Second
 	retentionInterval = 10 * time.Second
 	schedulesInterval = 5 * time.Second
 	backendInterval   = time.Minute
@@ -37,6 +39,8 @@ const (
 	// transactions. The interval grows while polls find nothing, but stays below one second, the
 	// longest delay that the contract allows for processing such a row (E12).
 	minClientTxPoll, maxClientTxPoll = 25 * time.Millisecond, 900 * time.Millisecond
+	// maxRetentionInterval bounds the retention job's pause, which doubles while it deletes nothing.
+	maxRetentionInterval = 30 * time.Second
 	// gatherPerRow is how long a poll delays the next one for each row that it found.
 	gatherPerRow = time.Millisecond
 )
@@ -47,7 +51,7 @@ func (r *Runner) jobs() []job {
 	deleted.wake = r.wakeDeleted
 	return []job{
 		r.paged("sweep", sweepInterval, 20, r.sweepMessages()),
-		r.paged("keys", sweepInterval, 20, r.sweepKeys()),
+		r.paged("keys", keysInterval, 20, r.sweepKeys()),
 		r.retention(),
 		{name: "backend", timeout: backendTimeout, step: r.maintainBackend},
 		{name: "ingest", timeout: timeout, step: r.polled(r.ingest), wake: r.wakeIngest},
@@ -57,6 +61,16 @@ func (r *Runner) jobs() []job {
 		r.paged("sessions", sessionsInterval, 5, r.cfg.SweepSessions),
 		deleted,
 	}
+}
+
+// postponed returns how long a job need not poll, given the start of the last sweep that found no
+// work for it. That sweep counts as the job's poll, so one statement serves four jobs (D18). If the
+// next sweep finds work, fails or is late, ingest and finish still poll on time (E12).
+func (r *Runner) postponed(swept *atomic.Pointer[time.Time]) time.Duration {
+	if at := swept.Load(); at != nil {
+		return maxClientTxPoll - r.cfg.Now().Sub(*at)
+	}
+	return 0
 }
 
 // pageFunc processes a job's next batch of rows and reports whether more rows remain.
@@ -90,6 +104,10 @@ func (r *Runner) polled(poll func(context.Context) (found int, more bool, err er
 	return func(ctx context.Context, woken bool) (time.Duration, error) {
 		if woken {
 			pause = minClientTxPoll
+		}
+		// Shorter pauses are never extended. They find the rows whose notification was omitted.
+		if left := r.postponed(&r.noClientTx); left > 0 && pause == maxClientTxPoll {
+			return left, nil
 		}
 		found, more, err := poll(ctx)
 		if found > 0 && r.cfg.Idle != nil {
@@ -162,6 +180,12 @@ func (r *Runner) sweep(ctx context.Context, p storage.SweepParams) (next storage
 	if !failedEntirely(err) {
 		r.checkClock(ctx, res.Now, began)
 	}
+	if res.NoKeys {
+		r.noKeys.Store(&began)
+	}
+	if res.NoClientTx {
+		r.noClientTx.Store(&began)
+	}
 	r.cfg.Swept(ctx, res.Swept)
 	return res.Next, err
 }
@@ -172,6 +196,10 @@ func (r *Runner) sweep(ctx context.Context, p storage.SweepParams) (next storage
 func (r *Runner) sweepKeys() pageFunc {
 	var cursor int64
 	return func(ctx context.Context) (bool, error) {
+		if r.postponed(&r.noKeys) > 0 {
+			r.cfg.Keyed.endPass()
+			return false, nil
+		}
 		began := r.cfg.Now()
 		res, err := r.cfg.Store.SweepKeys(ctx, storage.SweepKeysParams{After: cursor, Limit: pageSize, IdleFor: keyIdleTime})
 		r.announce(res.Ready, began, res.Now)
@@ -196,16 +224,19 @@ func (r *Runner) announce(queueIDs []int64, began, now time.Time) {
 // delete messages as fast as workers finish them. Its pause between batches is therefore at most
 // the duration of the last batch, rather than pauseFactor times that duration.
 func (r *Runner) retention() job {
-	caughtUp, more := r.cfg.Now(), false
+	caughtUp, more, interval := r.cfg.Now(), false, retentionInterval
 	next := func(ctx context.Context, _ bool) (time.Duration, error) {
 		began := r.cfg.Now()
 		res, err := r.cfg.Store.Retain(ctx, storage.RetainParams{Limit: pageSize, SearchPause: pauseFactor})
 		r.deleted.Add(float64(res.Deleted))
-		more = res.More
+		if more = res.More; more || res.Deleted > 0 || err != nil {
+			interval = retentionInterval
+		}
 		switch now := r.cfg.Now(); {
 		case !more:
-			caughtUp = now
-			return r.jitter(retentionInterval, 5), err
+			pause := r.jitter(interval, 5)
+			caughtUp, interval = now, min(2*interval, maxRetentionInterval)
+			return pause, err
 		case err == nil && now.Sub(caughtUp) > retentionCatchUp:
 			return 0, nil
 		default:

@@ -8,6 +8,7 @@ import (
 	"errors"
 	"log/slog"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -84,6 +85,9 @@ type Runner struct {
 	cfg                    Config
 	wakeIngest, wakeFinish chan struct{}
 	wakeDeleted            chan struct{}
+	// noKeys and noClientTx hold the start of the last sweep that found no work for the keys job, and
+	// for the ingest and finish jobs. See [Runner.postponed].
+	noKeys, noClientTx atomic.Pointer[time.Time]
 	// failing records, by job name, whether the job's last storage call failed as a whole.
 	// [Runner.report] uses it to log only the first of consecutive failures.
 	failing sync.Map

@@ -1,0 +1,125 @@
+package maintenance
+
+import (
+	"context"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/intercept"
+)
+
+// reportingStore has no work, and its sweeps return what the test sets.
+type reportingStore struct {
+	storage.Store
+
+	mu     sync.Mutex
+	calls  map[string]int
+	result storage.SweepResult
+	err    error
+}
+
+// runReporting runs the jobs on a store whose sweeps find no work for the other jobs.
+func runReporting(t *testing.T) (*reportingStore, *Runner) {
+	t.Helper()
+	s := &reportingStore{calls: map[string]int{}, result: storage.SweepResult{NoKeys: true, NoClientTx: true}}
+	s.Store = intercept.Wrap(nil, func(_ context.Context, method string, _ func() error) error {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		s.calls[method]++
+		return nil
+	})
+	r := newRunner(s, &recordingWaker{}, 0)
+	var wg sync.WaitGroup
+	t.Cleanup(wg.Wait)
+	wg.Go(func() { r.Run(t.Context()) })
+	return s, r
+}
+
+func (s *reportingStore) Sweep(context.Context, storage.SweepParams) (storage.SweepResult, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.calls["Sweep"]++
+	return s.result, s.err
+}
+
+func (s *reportingStore) set(result storage.SweepResult, err error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.result, s.err = result, err
+}
+
+// during advances the clock and returns the storage calls since its previous use.
+func (s *reportingStore) during(d time.Duration) (calls map[string]int) {
+	time.Sleep(d)
+	synctest.Wait()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	calls, s.calls = s.calls, map[string]int{}
+	return calls
+}
+
+func TestD18SweepReplacesEmptyPolls(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, r := runReporting(t)
+		r.cfg.Keyed.Add(7)
+		s.during(time.Minute)
+		require.False(t, r.cfg.Keyed.Has(7), "the queue has no keys left")
+		require.Equal(t, map[string]int{"Sweep": 71, "Retain": 2, "Maintain": 1, "ClearDeleted": 1}, s.during(time.Minute))
+
+		r.WakeClientTx()
+		require.Subset(t, s.during(0), map[string]int{"Ingest": 1, "Finish": 1})
+		require.Subset(t, s.during(time.Second), map[string]int{"Ingest": 4, "Finish": 4}, "polls that follow a notification")
+	})
+}
+
+// A job polls on its own once sweeps stop reporting that it has no work.
+func TestE12PostponedJobsPollOnTime(t *testing.T) {
+	for name, tc := range map[string]struct {
+		result storage.SweepResult
+		err    error
+		want   map[string]int
+	}{
+		"keys":         {storage.SweepResult{NoClientTx: true}, nil, map[string]int{"Sweep": 1, "SweepKeys": 1}},
+		"rows":         {storage.SweepResult{NoKeys: true}, nil, map[string]int{"Sweep": 1, "Ingest": 1, "Finish": 1}},
+		"failed sweep": {storage.SweepResult{}, storage.ErrLocked, map[string]int{"Sweep": 1, "SweepKeys": 1, "Ingest": 1, "Finish": 1}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				s, _ := runReporting(t)
+				s.during(6 * sweepInterval)
+				s.set(tc.result, tc.err)
+				require.Equal(t, tc.want, s.during(900*time.Millisecond))
+			})
+		})
+	}
+}
+
+// deletingStore deletes a row in its fifth Retain call.
+type deletingStore struct {
+	idleStore
+
+	began time.Time
+	at    []float64 // seconds
+}
+
+func (s *deletingStore) Retain(context.Context, storage.RetainParams) (res storage.RetainResult, _ error) {
+	if s.at = append(s.at, time.Since(s.began).Seconds()); len(s.at) == 5 {
+		res.Deleted = 1
+	}
+	return res, nil
+}
+
+func TestD18RetentionBacksOffWhileItDeletesNothing(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := &deletingStore{began: time.Now()}
+		ctx, cancel := context.WithTimeout(t.Context(), 125*time.Second)
+		defer cancel()
+		newRunner(s, &recordingWaker{}, 0).Run(ctx)
+		require.Equal(t, []float64{0, 10, 30, 60, 90, 100, 120}, s.at)
+	})
+}
