@@ -79,12 +79,8 @@ behind AS MATERIALIZED (
             (SELECT max(position) FROM queuebox.dead WHERE queue_id = q.queue_id AND position >= c.next)
         )) FROM queuebox.queue q)
         WHEN 'ordering_key_key_id_seq' THEN (SELECT max(key_id) FROM queuebox.ordering_key WHERE key_id >= c.next)
-        WHEN 'claim_slot_seq_seq' THEN (SELECT max(greatest(
-            (SELECT max(seq) FROM queuebox.claim_slot WHERE queue_id = q.queue_id AND seq >= c.next),
-            (SELECT slot_from FROM queuebox.claim_rate WHERE queue_id = q.queue_id ORDER BY seq DESC LIMIT 1)
-        )) FROM queuebox.claim_limit q)
-        WHEN 'claim_rate_seq_seq' THEN (SELECT max(
-            (SELECT max(seq) FROM queuebox.claim_rate WHERE queue_id = q.queue_id)
+        WHEN 'claim_usage_seq_seq' THEN (SELECT max(
+            (SELECT max(seq) FROM queuebox.claim_usage WHERE queue_id = q.queue_id)
         ) FROM queuebox.claim_limit q)
         WHEN 'incoming_seq_seq' THEN (SELECT max(seq) FROM queuebox.incoming)
         WHEN 'marked_seq_seq' THEN (SELECT max(seq) FROM queuebox.marked)

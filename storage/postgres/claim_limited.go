@@ -12,20 +12,20 @@ import (
 )
 
 // limitState holds a queue's in-flight and rate limits and their usage, read while the queue's row
-// in the claim_limit table is locked. Under an in-flight limit, each leased message has a row in
-// the claim_slot table.
+// in the claim_limit table is locked.
 type limitState struct {
 	now          time.Time
 	paused       bool
 	maxInFlight  int32
 	maxPerSecond float64
 	bucket       storage.Bucket
-	leased       int64
-	firstEnd     time.Time // earliest end of a live lease
-	oldestSlot   *int64    // sequence number of the oldest claim_slot row to keep
-	renumbered   []int64   // positions of messages whose old claim_slot rows get new sequence numbers
-	staleSlots   []int64   // sequence numbers of the claim_slot rows to delete
+	leased       int64     // number of leases, or an upper bound that leaves room for the claim
+	firstEnd     time.Time // earliest end of a live lease, if the leases were counted
 	next         time.Time // earliest ready time of a delayed message
+	// The lease list to which the claim adds its messages. See record_limits.
+	firstSeq *int64
+	listed   int64
+	kept     []int64
 }
 
 func (l *limitState) limited() bool { return l.maxInFlight > 0 || l.maxPerSecond > 0 }
@@ -72,7 +72,7 @@ func (s *Store) tryLimited(
 			func(pgx.Rows) error { locked = true; return nil },
 		)},
 		step{sql: s.sql["limit_fill"], args: []any{p.QueueID}, scan: scanOne(func(r pgx.Rows) error { return r.Scan(&filled) })},
-		step{sql: s.sql["limit_state"], args: []any{p.QueueID}, scan: scanEach(
+		step{sql: s.sql["limit_state"], args: []any{p.QueueID, int64(requestedMessages(p, todo))}, scan: scanEach(
 			func() { l = limitState{} },
 			l.scan,
 		)},
@@ -92,7 +92,7 @@ func (s *Store) tryLimited(
 			return nil, filled > 0 // commit any rows that limit_fill inserted
 		}
 		return []step{b.step(p, s.sql["claim_limited"], out, mayRequeue,
-			l.bucket.Full, l.maxPerSecond, l.maxInFlight > 0, l.renumbered, l.oldestSlot, l.staleSlots)}, true
+			l.bucket.Full, l.maxPerSecond, l.maxInFlight > 0, l.firstSeq, l.listed, l.kept)}, true
 	})
 	if err != nil {
 		return locked, err
@@ -108,7 +108,7 @@ func (s *Store) tryLimited(
 func (l *limitState) scan(r pgx.Rows) error {
 	var end, next *time.Time
 	err := r.Scan(&l.now, &l.paused, &l.maxInFlight, &l.maxPerSecond, &l.bucket.Rate, &l.bucket.Full,
-		&l.leased, &end, &l.oldestSlot, &l.renumbered, &l.staleSlots, &next)
+		&l.leased, &end, &next, &l.firstSeq, &l.listed, &l.kept)
 	l.now, l.firstEnd, l.next = l.now.UTC(), utc(end), utc(next)
 	if l.maxPerSecond > 0 {
 		l.bucket = l.bucket.At(l.maxPerSecond, l.now)

@@ -24,7 +24,7 @@ func limitedQueue(t testing.TB, s storage.Store, name string, inFlight int32, ra
 
 // limitedArgs returns the arguments of claim_limited.
 func limitedArgs(queueID int64, n int) []string {
-	return append(claimArgs(queueID, n), "0", "1000", "true", "'{}'", "1", "'{1,2,3,4,5}'")
+	return append(claimArgs(queueID, n), "0", "1000", "true", "NULL", "5", "'{1,2,3,4,5}'")
 }
 
 // The statements for queues with an in-flight or rate limit use index lookups (C12).
@@ -39,15 +39,13 @@ func TestL1PlansArePinned(t *testing.T) {
 	for range 20 {
 		require.Len(t, claim(t, d.store, q.ID, 4, time.Minute), 4)
 	}
-	d.exec(t, fmt.Sprintf(`INSERT INTO queuebox.claim_slot (queue_id, position) SELECT queue_id, position FROM queuebox.message
-		WHERE queue_id = %d AND state = 1`, other.ID))
-	d.exec(t, fmt.Sprintf(`INSERT INTO queuebox.claim_rate (queue_id, rate, full_ns, slot_from) SELECT %d, 1, 1, 1
-		FROM generate_series(1, 20000)`, other.ID))
+	d.exec(t, fmt.Sprintf(`INSERT INTO queuebox.claim_usage (queue_id, rate, full_ns, listed, positions)
+		SELECT queue_id, 1, 1, 1, ARRAY[position] FROM queuebox.message WHERE queue_id = %d`, other.ID))
 	d.exec(t, fmt.Sprintf("UPDATE queuebox.claim_limit SET fill_time = NULL WHERE queue_id = %d", q.ID))
 	for _, at := range []string{"never", "now"} {
 		t.Run("analysed "+at, func(t *testing.T) {
 			if at == "now" {
-				d.exec(t, "VACUUM ANALYZE queuebox.message, queuebox.claim_slot, queuebox.claim_rate, queuebox.claim_limit, queuebox.queue")
+				d.exec(t, "VACUUM ANALYZE queuebox.message, queuebox.claim_usage, queuebox.claim_limit, queuebox.queue")
 			}
 			p := newPlanner(t, d)
 			check := func(name string, most int, args ...string) {
@@ -65,12 +63,11 @@ func TestL1PlansArePinned(t *testing.T) {
 			id := fmt.Sprint(q.ID)
 			check("limit_lock", 10, id)
 			check("limit_fill", 10, id)
-			// Allow enough buffers to read a claim_slot row and a message row for each of the 80
-			// leases.
-			check("limit_state", 80*8+40, id)
+			// The limit has room for 20 messages. Only a larger claim looks up the 80 leases.
+			check("limit_state", 20, id, "20")
+			check("limit_state", 80*8+40, id, "21")
 			check("claim_limited", 10*10+120, limitedArgs(q.ID, 10)...)
-			check("maintain_rates", 200000, "100")
-			check("maintain_slots", 200000, "100")
+			check("maintain_usage", 1000, "100")
 			plan := p.explain(t, "limit_fill", fmt.Sprint(other.ID))
 			requireIndexPlan(t, "limit_fill", plan)
 		})
@@ -95,6 +92,43 @@ func TestL1ClaimStatementCount(t *testing.T) {
 	require.Equal(t, 4, n, "lock, fill, state, ROLLBACK")
 }
 
+// Far below the limit, claims drop ended leases from the lease list only now and then. The leases
+// that remain must survive that, and Maintain.
+func TestL1LeaseListStaysShortAndComplete(t *testing.T) {
+	const limit, batch, rounds = 100_000, 500, 10
+	d := newDatabase(t, false)
+	q := limitedQueue(t, d.store, "list", limit, 0)
+	d.exec(t, "UPDATE queuebox.claim_limit SET fill_time = NULL")
+	for range rounds {
+		enqueue(t, d.store, q.ID, batch)
+		got := claim(t, d.store, q.ID, batch, time.Hour)
+		require.Len(t, got, batch)
+		settle(t, d.store, completions(got[1:])...)
+		require.NoError(t, d.store.Maintain(t.Context()))
+		require.Equal(t, []string{"true"}, d.lines(t, `SELECT (sum(cardinality(positions)) = max(listed) AND max(listed) < 2000)::text
+			FROM queuebox.claim_usage`))
+	}
+	d.exec(t, fmt.Sprintf("UPDATE queuebox.queue SET max_in_flight = %d", rounds+3))
+	enqueue(t, d.store, q.ID, 5)
+	require.Len(t, claim(t, d.store, q.ID, 5, time.Hour), 3, "each round left one lease")
+}
+
+// A claim at the limit does not copy the lease list to drop a few entries.
+func TestL1FullQueueExtendsItsLeaseList(t *testing.T) {
+	const limit = 100
+	d := newDatabase(t, false)
+	q := limitedQueue(t, d.store, "full", limit, 0)
+	d.exec(t, "UPDATE queuebox.claim_limit SET fill_time = NULL")
+	enqueue(t, d.store, q.ID, 2*limit)
+	held := claim(t, d.store, q.ID, limit, time.Hour)
+	for i := range 14 {
+		settle(t, d.store, completions(held[i:i+1])...)
+		require.Len(t, claim(t, d.store, q.ID, 5, time.Hour), 1)
+	}
+	require.Equal(t, []string{"100", "100"}, d.lines(t, "SELECT listed::text FROM queuebox.claim_usage WHERE first_seq IS NULL"),
+		"only the first claim and one other start a list")
+}
+
 // Obsolete row versions that a long-running transaction preserves must not slow down claims on a
 // queue with in-flight and rate limits.
 func TestL1L2OldSnapshotDoesNotSlowClaims(t *testing.T) {
@@ -103,16 +137,16 @@ func TestL1L2OldSnapshotDoesNotSlowClaims(t *testing.T) {
 	d := newDatabase(t, false)
 	q := limitedQueue(t, d.store, "held", 10, 1e6)
 	enqueue(t, d.store, q.ID, 1)
-	long := claim(t, d.store, q.ID, 1, time.Hour) // scans must not keep starting at this lease's claim_slot row
+	long := claim(t, d.store, q.ID, 1, time.Hour) // scans must not keep starting at this lease's row
 	require.Len(t, long, 1)
 	ctx := context.WithoutCancel(t.Context())
 	conn := d.connect(t)
 	tx, err := conn.BeginTx(ctx, pgx.TxOptions{IsoLevel: pgx.RepeatableRead})
 	require.NoError(t, err)
-	_, err = tx.Exec(ctx, "SELECT count(*) FROM queuebox.claim_slot")
+	_, err = tx.Exec(ctx, "SELECT count(*) FROM queuebox.claim_usage")
 	require.NoError(t, err)
 	p := newPlanner(t, d)
-	cost := func() int { return p.explain(t, "limit_state", fmt.Sprint(q.ID)).buffers() }
+	cost := func() int { return p.explain(t, "limit_state", fmt.Sprint(q.ID), "10").buffers() }
 	before := cost()
 	most := 0
 	var from []storage.ScanCursor
@@ -132,5 +166,5 @@ func TestL1L2OldSnapshotDoesNotSlowClaims(t *testing.T) {
 	}
 	require.NoError(t, tx.Rollback(ctx))
 	t.Logf("limit_state: %d buffers initially, at most %d during %d claims under an old snapshot", before, most, rounds)
-	require.LessOrEqual(t, most, before+150, "claims must not rescan deleted slots")
+	require.LessOrEqual(t, most, before+150, "claims must not rescan earlier lease lists")
 }

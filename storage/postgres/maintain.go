@@ -9,15 +9,15 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
-// maintainCallRows limits the rows that one statement deletes from claim_call. maintainLimitRows
-// does the same for claim_rate and claim_slot.
-const maintainCallRows, maintainLimitRows = 500, 2000
+// maintainCallRows limits the rows that one statement deletes from claim_call. maintainUsageRows
+// does the same for claim_usage.
+const maintainCallRows, maintainUsageRows = 500, 2000
 
-// Maintain implements storage.Maintenance. It deletes obsolete rows from claim_call, claim_rate and
-// claim_slot. The first call also starts the vacuum loop.
+// Maintain implements storage.Maintenance. It deletes obsolete rows from claim_call and
+// claim_usage. The first call also starts the vacuum loop.
 func (s *Store) Maintain(ctx context.Context) error {
 	s.startVacuum() //nolint:contextcheck // The loop runs until Close.
-	return core.RunSteps(ctx, s.callCleanup(), s.limitCleanup("claim_rate", s.sql["maintain_rates"]), s.limitCleanup("claim_slot", s.sql["maintain_slots"]))
+	return core.RunSteps(ctx, s.callCleanup(), s.usageCleanup())
 }
 
 // callCleanup returns the step that deletes old claim_call rows, which record the result of a Claim
@@ -33,13 +33,13 @@ func (s *Store) callCleanup() core.Step {
 	}}
 }
 
-// limitCleanup returns a step that deletes obsolete rows in batches from claim_rate or claim_slot,
-// the tables that enforce queue limits. sql is a DELETE statement whose parameter is the batch size.
-func (s *Store) limitCleanup(name, sql string) core.Step {
-	return core.Step{Name: name, Batch: func(ctx context.Context) (more bool, err error) {
-		err = s.write(ctx, "maintain", step{sql: sql, args: []any{int64(maintainLimitRows)}, scan: func(rows pgx.Rows) error {
+// usageCleanup returns the step that deletes obsolete rows from claim_usage, the table that enforces
+// queue limits.
+func (s *Store) usageCleanup() core.Step {
+	return core.Step{Name: "claim_usage", Batch: func(ctx context.Context) (more bool, err error) {
+		err = s.write(ctx, "maintain", step{sql: s.sql["maintain_usage"], args: []any{int64(maintainUsageRows)}, scan: func(rows pgx.Rows) error {
 			rows.Close()
-			more = rows.CommandTag().RowsAffected() == maintainLimitRows
+			more = rows.CommandTag().RowsAffected() == maintainUsageRows
 			return rows.Err()
 		}})
 		return more, err

@@ -89,7 +89,7 @@ func TestI5SequencesAreRepaired(t *testing.T) {
 			d.commitOrdered(t, q, "5")
 			require.NoError(t, d.store.Ready(t.Context()))
 			d.exec(t, restartSequences)
-			require.Equal(t, 5, d.counterFaults(t), "positions, keys, slots, rates and incoming")
+			require.Equal(t, 4, d.counterFaults(t), "positions, keys, usage and incoming")
 			repair(t)
 			require.Zero(t, d.counterFaults(t))
 			add(t, d.store, "4")

@@ -296,31 +296,24 @@ CREATE TABLE queuebox.claim_limit (
     fill_time  timestamptz
 );
 
--- Tracks leases so that claims can enforce max_in_flight (L1). Each row, called a slot, refers to a
--- message that was leased; the message row shows whether it still is. Claims delete the slots of
--- ended leases. They also reinsert the slots of long-running leases with a new sequence number
--- (seq), so that scans can start at a recent number and skip obsolete row versions.
-CREATE TABLE queuebox.claim_slot (
-    queue_id  bigint NOT NULL,
-    seq       bigint GENERATED ALWAYS AS IDENTITY,
-    position  bigint NOT NULL,
-    CONSTRAINT claim_slot_pkey PRIMARY KEY (queue_id, seq)
+-- The usage of each queue's in-flight and rate limits. Claims append a row instead of updating one.
+-- A queue's newest row holds the max_claims_per_second token bucket (L2) and describes the lease
+-- list (L1), which consists of the positions in the rows from first_seq on. The list includes every
+-- leased message. It may also include duplicates and messages whose leases have ended. Maintain
+-- deletes the rows before first_seq.
+CREATE TABLE queuebox.claim_usage (
+    queue_id   bigint NOT NULL,
+    seq        bigint GENERATED ALWAYS AS IDENTITY,
+    rate       double precision NOT NULL,
+    full_ns    bigint NOT NULL,
+    -- NULL if the list starts with this row.
+    first_seq  bigint,
+    -- The length of the list.
+    listed     bigint NOT NULL,
+    positions  bigint[],
+    CONSTRAINT claim_usage_pkey PRIMARY KEY (queue_id, seq)
 ) WITH (
-    autovacuum_vacuum_scale_factor = 0.02,
-    autovacuum_vacuum_cost_delay = 0
-);
-
--- The state of each queue's in-flight and rate limits. Claims append a row instead of updating one.
--- A queue's newest row holds the max_claims_per_second token bucket (L2) and the sequence number of
--- the oldest claim_slot row still in use. Maintain deletes the other rows.
-CREATE TABLE queuebox.claim_rate (
-    queue_id  bigint NOT NULL,
-    seq       bigint GENERATED ALWAYS AS IDENTITY,
-    rate      double precision NOT NULL,
-    full_ns   bigint NOT NULL,
-    slot_from bigint NOT NULL,
-    CONSTRAINT claim_rate_pkey PRIMARY KEY (queue_id, seq)
-) WITH (
+    toast.autovacuum_vacuum_cost_delay = 0,
     autovacuum_vacuum_scale_factor = 0.05,
     autovacuum_vacuum_cost_delay = 0
 );

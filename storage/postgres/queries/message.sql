@@ -179,7 +179,7 @@ WHERE m.state IN ({{state.pending}}, {{state.processing}})
 -- so no visible change appears to be in the future.
 --
 -- Indexes: message_pkey, message_head, message_ready, message_delayed, queue_pkey,
--- ordering_key_pkey, dead_pkey, claim_rate_pkey, claim_slot_pkey.
+-- ordering_key_pkey, dead_pkey, claim_usage_pkey.
 WITH clock AS MATERIALIZED (SELECT clock_timestamp() AS now),
 live AS MATERIALIZED (
     SELECT m.queue_id, m.position, m.stage, m.state, m.key_id, m.priority, m.ready_time, m.lease_end, m.cancel_requested
@@ -187,7 +187,7 @@ live AS MATERIALIZED (
     WHERE m.queue_id = $1::bigint AND m.position = $2::bigint
 )
 SELECT clock.now, q.paused, l.stage, l.state, l.cancel_requested, head.position, head.state, blocked.position, ahead.count,
-    q.max_in_flight, q.max_claims_per_second, slots.leased, rate_state.rate, rate_state.full_ns,
+    q.max_in_flight, q.max_claims_per_second, slots.leased, latest.rate, latest.full_ns,
     coalesce(head.create_time, blocked.create_time)
 FROM clock
 LEFT JOIN queuebox.queue q ON q.queue_id = $1
@@ -239,19 +239,18 @@ LEFT JOIN LATERAL (
     WHERE l.stage < {{stage.parked}} AND l.ready_time <= clock.now
       AND (l.state = {{state.pending}} OR (l.state = {{state.processing}} AND l.lease_end <= clock.now))
 ) ahead ON true
-LEFT JOIN LATERAL (
-    SELECT p.rate, p.full_ns, p.slot_from
-    FROM queuebox.claim_rate p WHERE p.queue_id = q.queue_id ORDER BY p.seq DESC LIMIT 1
-) rate_state ON true
+LEFT JOIN ({{latest_usage}}) latest ON true
 LEFT JOIN LATERAL (
     SELECT count(DISTINCT s.position) AS leased
-    FROM queuebox.claim_slot s
+    FROM (
+        SELECT unnest(u.positions) AS position FROM queuebox.claim_usage u
+        WHERE q.max_in_flight > 0 AND u.queue_id = $1 AND u.seq >= latest.first_seq
+    ) s
     CROSS JOIN LATERAL (
         SELECT 1 FROM queuebox.message m
-        WHERE m.queue_id = s.queue_id AND m.position = s.position
+        WHERE m.queue_id = $1 AND m.position = s.position
           AND CASE m.state WHEN {{state.settling}} THEN true WHEN {{state.processing}} THEN m.lease_end > clock.now
               ELSE false END
         LIMIT 1
     ) m
-    WHERE q.max_in_flight > 0 AND s.queue_id = q.queue_id AND s.seq >= coalesce(rate_state.slot_from, 0)
 ) slots ON true

@@ -109,12 +109,11 @@ WITH {{clear_table "message"}},
 {{clear_table "large_payload"}},
 {{clear_table "settlement"}},
 {{clear_table "idempotency_key"}},
-{{clear_table "claim_slot"}},
-{{clear_table "claim_rate"}},
+{{clear_table "claim_usage"}},
 {{clear_table "claim_limit"}}
 SELECT EXISTS (TABLE message) OR EXISTS (TABLE dead) OR EXISTS (TABLE large_payload)
     OR EXISTS (TABLE completed) OR EXISTS (TABLE settlement) OR EXISTS (TABLE idempotency_key)
-    OR EXISTS (TABLE claim_slot) OR EXISTS (TABLE claim_rate) OR EXISTS (TABLE claim_limit)
+    OR EXISTS (TABLE claim_usage) OR EXISTS (TABLE claim_limit)
 
 -- part: clear_table table
 -- A CTE, named after the table, that deletes up to $2 rows of queue $1.
