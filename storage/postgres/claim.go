@@ -440,11 +440,11 @@ func (s *Store) findCalls(p storage.ClaimParams, b *claimRequest, known *[]int) 
 
 // step returns a step that runs the claim statement sql and scans its result into out. The
 // statement receives the arguments built from b and p, followed by the values in more.
-func (b *claimRequest) step(p storage.ClaimParams, sql string, out *claimRows, more ...any) step {
+func (b *claimRequest) step(p storage.ClaimParams, sql string, out *claimRows, mayRequeue bool, more ...any) step {
 	g := b.segments
 	args := append([]any{
 		p.QueueID, int64(len(b.callOf)), p.MaxWireBytes, b.maxPayloadBytes, b.callOf, b.leases, b.workers, b.idOfCall,
-		g.position, g.highest, g.lowest, g.from, p.ScanFrom != nil, b.tokens, p.DueFrom,
+		g.position, g.highest, g.lowest, g.from, p.ScanFrom != nil, b.tokens, p.DueFrom, mayRequeue,
 	}, more...)
 	return step{sql: sql, args: args, scan: scanEach(
 		func() { *out = claimRows{} },

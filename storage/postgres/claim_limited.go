@@ -36,7 +36,7 @@ func (l *limitState) limited() bool { return l.maxInFlight > 0 || l.maxPerSecond
 // out.limited false.
 func (s *Store) claimLimited(ctx context.Context, p storage.ClaimParams, todo []int, mayRequeue bool) (out claimRows, known []int, err error) {
 	for try := 0; ; try++ {
-		locked, err := s.tryLimited(ctx, p, todo, mayRequeue, &out, &known)
+		locked, err := s.tryLimited(ctx, p, todo, mayRequeue, !s.skipFastPath.has(p.QueueID), &out, &known)
 		if err != nil {
 			return claimRows{}, known, err
 		}
@@ -55,16 +55,17 @@ func (s *Store) claimLimited(ctx context.Context, p storage.ClaimParams, todo []
 }
 
 // tryLimited runs claimLimited's transaction once. If the claim_limit row is missing, it claims
-// nothing and returns false.
+// nothing and returns false. If tryFast is set and the limits allow the whole claim, it tries the
+// fast statement, and runs the transaction again if that does not apply.
 func (s *Store) tryLimited(
-	ctx context.Context, p storage.ClaimParams, todo []int, mayRequeue bool, out *claimRows, known *[]int,
+	ctx context.Context, p storage.ClaimParams, todo []int, mayRequeue, tryFast bool, out *claimRows, known *[]int,
 ) (locked bool, err error) {
 	var (
 		l       limitState
 		filled  int64
 		allowed int
 		reason  storage.Limit
-		want    int
+		fast    *readyClaim // set if the fast statement ran
 	)
 	first := append(make([]step, 0, 4),
 		step{sql: s.sql["limit_lock"], args: []any{p.QueueID}, scan: scanEach(
@@ -79,23 +80,34 @@ func (s *Store) tryLimited(
 	)
 	first = append(first, s.findCalls(p, newClaimRequest(p, todo), known)...)
 	err = s.transact(ctx, "claim", first, func() ([]step, bool) {
-		*out = claimRows{now: l.now, next: l.next, limited: l.limited()}
+		*out, fast = claimRows{now: l.now, next: l.next, limited: l.limited()}, nil
 		fresh := without(todo, *known)
 		if !locked || !out.limited || l.paused || len(fresh) == 0 {
 			return nil, false
 		}
-		want = requestedMessages(p, fresh)
-		allowed, reason = core.Allow(want, l.maxInFlight, int(l.leased), l.bucket, l.now)
+		allowed, reason = core.Allow(requestedMessages(p, fresh), l.maxInFlight, int(l.leased), l.bucket, l.now)
 		b := newClaimRequest(p, fresh)
 		b.truncate(allowed)
 		if allowed == 0 {
 			return nil, filled > 0 // commit any rows that limit_fill inserted
 		}
-		return []step{b.step(p, s.sql["claim_limited"], out, mayRequeue,
-			l.bucket.Full, l.maxPerSecond, l.maxInFlight > 0, l.firstSeq, l.listed, l.kept)}, true
+		usage := []any{l.bucket.Full, l.maxPerSecond, l.maxInFlight > 0, l.firstSeq, l.listed, l.kept, p.QueueID}
+		if tryFast && reason == storage.LimitNone {
+			fast = &readyClaim{params: p, request: b}
+			return []step{s.readyStep([]*readyClaim{fast}, usage...)}, true
+		}
+		return []step{b.step(p, s.sql["claim_limited"], out, mayRequeue, usage...)}, true
 	})
-	if err != nil {
+	switch {
+	case err != nil:
 		return locked, err
+	case fast != nil && !fast.served:
+		s.skipFastPath.set(p.QueueID, true)
+		return s.tryLimited(ctx, p, todo, mayRequeue, false, out, known)
+	case fast != nil:
+		*out = fast.rows
+	case out.suitsFastPath():
+		s.skipFastPath.set(p.QueueID, false)
 	}
 	out.limited = l.limited()
 	out.sort()

@@ -60,8 +60,9 @@ func (s *Store) runReady(ctx context.Context, claims []*readyClaim) error {
 	return err
 }
 
-// readyStep returns a step that runs claim_ready and stores each queue's result in its claim.
-func (s *Store) readyStep(claims []*readyClaim) step {
+// readyStep returns a step that runs claim_ready and stores each queue's result in its claim. For
+// a queue with limits, usage holds the additional arguments of claim_ready_limited.
+func (s *Store) readyStep(claims []*readyClaim, usage ...any) step {
 	var (
 		n                         = len(claims)
 		queueIDs, maxBytes        = make([]int64, n), make([]int64, n)
@@ -88,7 +89,9 @@ func (s *Store) readyStep(claims []*readyClaim) step {
 		queueIDs, wanted, maxBytes, dueFrom, baseRank, firstSegment, lastSegment,
 		g.highest, g.lowest, g.from, g.position, all.tokens, all.callOf, all.leases, all.workers,
 	}
-	if len(all.claimIDs) > 0 {
+	if usage != nil {
+		sql, args = s.sql["claim_ready_limited"], append(append(args, all.idOfCall), usage...)
+	} else if len(all.claimIDs) > 0 {
 		sql, args = s.sql["claim_ready_ids"], append(args, all.idOfCall)
 	}
 	reset := func() {

@@ -3,6 +3,7 @@ package postgres_test
 import (
 	"context"
 	"fmt"
+	"slices"
 	"testing"
 	"time"
 
@@ -10,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/postgres"
 	"github.com/queuebox/queuebox/test/testutil/need"
 )
 
@@ -22,9 +24,9 @@ func limitedQueue(t testing.TB, s storage.Store, name string, inFlight int32, ra
 	return q
 }
 
-// limitedArgs returns the arguments of claim_limited.
-func limitedArgs(queueID int64, n int) []string {
-	return append(claimArgs(queueID, n), "0", "1000", "true", "NULL", "5", "'{1,2,3,4,5}'")
+// usageArgs returns the arguments of record_limits.
+func usageArgs(queueID int64) []string {
+	return []string{"0", "1000", "true", "NULL", "5", "'{1,2,3,4,5}'", fmt.Sprint(queueID)}
 }
 
 // The statements for queues with an in-flight or rate limit use index lookups (C12).
@@ -66,7 +68,8 @@ func TestL1PlansArePinned(t *testing.T) {
 			// The limit has room for 20 messages. Only a larger claim looks up the 80 leases.
 			check("limit_state", 20, id, "20")
 			check("limit_state", 80*8+40, id, "21")
-			check("claim_limited", 10*10+120, limitedArgs(q.ID, 10)...)
+			check("claim_limited", 10*10+120, append(claimArgs(q.ID, 10), usageArgs(q.ID)...)...)
+			check("claim_ready_limited", 10*10+120, slices.Concat(readyArgs(claimArgs(q.ID, 10)), []string{"'{NULL}'"}, usageArgs(q.ID))...)
 			check("maintain_usage", 1000, "100")
 			plan := p.explain(t, "limit_fill", fmt.Sprint(other.ID))
 			requireIndexPlan(t, "limit_fill", plan)
@@ -90,6 +93,35 @@ func TestL1ClaimStatementCount(t *testing.T) {
 	require.Len(t, claim(t, d.store, q.ID, 10, time.Minute), 2)
 	n, _ = c.measure(t, func() { require.Empty(t, claim(t, d.store, q.ID, 5, time.Minute)) })
 	require.Equal(t, 4, n, "lock, fill, state, ROLLBACK")
+}
+
+// Below its limits, a queue uses the fast statement unless that would lease nothing.
+func TestL1ClaimsBelowTheLimitUseTheFastStatement(t *testing.T) {
+	d := newDatabase(t, false)
+	q := limitedQueue(t, d.store, "fast", 10, 0)
+	enqueue(t, d.store, q.ID, 20)
+	claim(t, d.store, q.ID, 1, time.Hour) // the store learns that the queue has a limit
+	// Make the fast statement count its runs.
+	d.exec(t, "CREATE SEQUENCE queuebox.fast_runs")
+	d.store.(*postgres.Store).RewriteStatements(func(name, sql string) string {
+		if name != "claim_ready_limited" {
+			return sql
+		}
+		return sql + " UNION ALL SELECT NULL, NULL, NULL, NULL, NULL, l.* FROM (SELECT nextval('queuebox.fast_runs') n) r LEFT JOIN leased l ON false WHERE r.n < 0"
+	})
+	check := func(ask, want int, fastRuns, why string) {
+		t.Helper()
+		require.Len(t, claim(t, d.store, q.ID, ask, time.Hour), want, why)
+		require.Equal(t, []string{fastRuns}, d.lines(t, "SELECT last_value::text FROM queuebox.fast_runs WHERE is_called"), why)
+	}
+	check(2, 2, "1", "below the limit")
+	enqueue(t, d.store, q.ID, 1)
+	d.exec(t, "UPDATE queuebox.message SET stage = 1 WHERE position = (SELECT max(position) FROM queuebox.message)")
+	check(1, 1, "2", "a due message that does not fit needs the general statement as well")
+	check(1, 1, "2", "the general statement stays in use until a claim finds no due message")
+	d.exec(t, "UPDATE queuebox.message SET lease_end = claim_time WHERE position = (SELECT min(position) FROM queuebox.message)")
+	check(1, 1, "3", "an expired lease needs the general statement as well")
+	check(10, 5, "3", "the limit cuts the claim short")
 }
 
 // Far below the limit, claims drop ended leases from the lease list only now and then. The leases

@@ -188,7 +188,7 @@ FROM gate LEFT JOIN leased l ON true
 -- $6, $7: the first and last index of the queue's segments in $8 to $11 (see "claimable").
 -- $12, $13: for each rank, a claim token and the 1-based index of the claim call that receives it.
 -- $14, $15: the lease duration and worker id of each claim call.
--- $16: the claim id of each claim call, or NULL. Only the variant claim_ready_ids takes it.
+-- $16: the claim id of each claim call, or NULL. Only the variants of this statement take it.
 --
 -- Returns a summary row for each queue that it served, and a row for each leased message.
 --
@@ -204,7 +204,8 @@ eligible AS (
     FROM request r
     CROSS JOIN LATERAL (
         SELECT q.max_attempt_us, q.version FROM queuebox.queue q
-        WHERE q.queue_id = r.queue_id AND NOT q.paused AND q.max_in_flight = 0 AND q.max_claims_per_second = 0
+        WHERE q.queue_id = r.queue_id AND NOT q.paused
+        {{- if ne . "limited"}} AND q.max_in_flight = 0 AND q.max_claims_per_second = 0{{end}}
         LIMIT 1
     ) q
     LEFT JOIN LATERAL (
@@ -214,7 +215,7 @@ eligible AS (
         ORDER BY m.ready_time, m.position
         LIMIT 1
     ) d ON true
-    {{- if eq . "ids"}}
+    {{- if eq . "ids" "limited"}}
     WHERE NOT EXISTS (
         SELECT FROM (
             SELECT unnest(($16::uuid[])[($13::integer[])[r.base_rank + 1]:($13::integer[])[r.base_rank + r.wanted]]) AS claim_id
@@ -284,7 +285,7 @@ leased AS (
         CASE WHEN m.key_id IS NULL THEN NULL ELSE {{key_name "m"}} END,
         m.claim_time, m.checkpoint_data, NULL::text AS previous_worker
 )
-{{- if eq . "ids"}},
+{{- if eq . "ids" "limited"}},
 -- Record the claim calls that have a claim id, as in "claim".
 calls AS (
     INSERT INTO queuebox.claim_call (queue_id, claim_id, claim_time, worker_id, positions, tokens)
@@ -295,6 +296,7 @@ calls AS (
     GROUP BY l.call
 )
 {{- end}}
+{{- if eq . "limited"}}, {{record_limits}}{{end}}
 -- The join only supplies NULL message columns for the summary rows.
 SELECT p.queue_id, statement_timestamp(), cardinality(p.tids),
     CASE WHEN p.next <= statement_timestamp() THEN {{next_delayed "p.queue_id"}} ELSE p.next END, p.version, l.*

@@ -124,9 +124,13 @@ FROM counted c CROSS JOIN LATERAL (SELECT 9 * c.leased > 8 * c.listed AS extend)
 -- claim_limit lock. record_limits describes the additional parameters.
 {{template "claim" "limited"}}
 
+-- name: claim_ready_limited
+-- Variant of claim_ready_ids for one queue with an in-flight or rate limit, like claim_limited.
+{{template "claim_ready" "limited"}}
+
 -- part: record_limits
--- The CTE that claim_limited adds to "claim". If any message was leased, it appends a claim_usage
--- row (L1, L2). The caller takes the parameters from the result of limit_state:
+-- The CTE that claim_limited and claim_ready_limited add. If any message was leased, it appends a
+-- claim_usage row (L1, L2). The caller takes the parameters from the result of limit_state:
 --
 -- $17: the time at which the token bucket will be full, in Unix nanoseconds.
 -- $18: max_claims_per_second.
@@ -134,9 +138,10 @@ FROM counted c CROSS JOIN LATERAL (SELECT 9 * c.leased > 8 * c.listed AS extend)
 -- $20: the first_seq of the lease list, or NULL to start a new list.
 -- $21: the length of that list without the new leases.
 -- $22: the positions with which a new list starts.
+-- $23: the queue id.
 recorded AS (
     INSERT INTO queuebox.claim_usage (queue_id, rate, full_ns, first_seq, listed, positions)
-    SELECT $1, $18::double precision,
+    SELECT $23::bigint, $18::double precision,
         CASE WHEN $18::double precision > 0
             THEN greatest($17::bigint, (extract(epoch FROM t.last) * 1000000)::bigint * 1000)
                 + ceil(t.n * 1000000000::double precision / $18::double precision)::bigint
