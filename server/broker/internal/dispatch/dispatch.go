@@ -55,9 +55,6 @@ const (
 	// emptyTTL is how long a queue that was found empty is still assumed to be empty after its last
 	// waiter leaves. A long poll that arrives within this time needs no initial scan.
 	emptyTTL = 100 * time.Millisecond
-	// linger is how long a poller outlives its last waiter. A Work stream waits again as soon as it
-	// has sent a delivery, and a new goroutine would have to grow its stack again.
-	linger = 5 * time.Millisecond
 	// minPoll is the shortest adaptive polling interval on engines without notifications.
 	minPoll = 50 * time.Millisecond
 	// reannounceDelay is the time between the two wake-ups that [Dispatcher.LeasesShortened] sends

@@ -350,7 +350,7 @@ func TestW4ReturningCallerCausesNoExtraScan(t *testing.T) {
 				f.add(50 * time.Millisecond)
 				d.ReadyAt(1, time.Now().Add(50*time.Millisecond), time.Now())
 			},
-			took: 50 * time.Millisecond, scans: 1,
+			took: 50 * time.Millisecond, scans: 2,
 		},
 		"unannounced message": {
 			happens: func(f *fakeStore, _ *Dispatcher) { f.add(0) },

@@ -25,7 +25,7 @@ func TestW1OtherReplicasAreNotifiedOfWhatIsLeft(t *testing.T) {
 		"paused":       {localMax: 3, messages: 1, prepare: func(h *cluster) { h.paused = true }, notified: true},
 		"failing scan": {localMax: 3, messages: 1, prepare: func(h *cluster) { h.fail = storage.ErrUnavailable }, notified: true},
 		"slow scan":    {localMax: 3, messages: 1, prepare: func(h *cluster) { h.slow = time.Second }, notified: true, after: maxOffer},
-		"waiter just left": {messages: 1, notified: true, after: linger, prepare: func(h *cluster) {
+		"waiter just left": {messages: 1, notified: true, prepare: func(h *cluster) {
 			_, _ = h.a.Claim(h.a.base, h.request(0))
 		}},
 	} {

@@ -12,28 +12,21 @@ import (
 )
 
 // run is the queue's poller goroutine. It claims messages on behalf of the waiting Claim calls and
-// exits when no call has been waiting for the linger time.
+// exits when no call is waiting.
 func (q *queue) run() {
 	defer q.d.work.end()
-	for lingered := false; ; {
+	for {
 		q.mu.Lock()
-		if q.waiting.Len() == 0 && !lingered && !q.d.draining.Load() {
-			q.stopped = q.d.cfg.Now()
-			q.mu.Unlock()
-			lingered = q.sleep(q.arrived, linger)
-			continue
-		}
 		if q.waiting.Len() == 0 {
 			q.stop()
 			q.mu.Unlock()
 			q.d.retire(q)
 			return
 		}
-		lingered = false
 		cause, wait := q.next(q.d.cfg.Now())
 		q.mu.Unlock()
 		if wait > 0 {
-			q.sleep(q.signal, wait)
+			q.sleep(wait)
 			continue
 		}
 		q.scanWithRecover(cause)
@@ -41,9 +34,11 @@ func (q *queue) run() {
 }
 
 // stop marks the poller as stopped. It does not clear q.empty. If another Claim call arrives
-// soon, the poller can then skip querying a queue that it knows is empty.
+// immediately, as it does on a Work stream after each delivery, the poller can then skip querying a
+// queue that it knows is empty.
 func (q *queue) stop() {
 	q.running, q.scanWanted, q.unscannedOnly = false, false, false
+	q.stopped = q.d.cfg.Now()
 	q.offer.end(false)
 	q.offer = nil
 }
@@ -61,15 +56,12 @@ func (q *queue) start() {
 	q.retryBackoff, q.poll = 0, q.d.cfg.PollInterval
 }
 
-// sleep reports whether the wait elapsed without a signal on interrupt.
-func (*queue) sleep(interrupt <-chan struct{}, wait time.Duration) bool {
+func (q *queue) sleep(wait time.Duration) {
 	timer := time.NewTimer(wait)
 	defer timer.Stop()
 	select {
-	case <-interrupt:
-		return false
+	case <-q.signal:
 	case <-timer.C:
-		return true
 	}
 }
 

@@ -49,8 +49,8 @@ type reply struct {
 type queue struct {
 	d    *Dispatcher
 	name string
-	// signal interrupts the poller's sleep. arrived does so while the poller has no waiters.
-	signal, arrived chan struct{}
+	// signal interrupts the poller's sleep.
+	signal chan struct{}
 	// indexedID is the queue's key in Dispatcher.byID. Dispatcher.mu guards it.
 	indexedID int64
 
@@ -67,7 +67,7 @@ type queue struct {
 	cause         Cause
 	unscannedOnly bool
 	// empty means that the last scan left no ready messages and no wake-up has arrived since.
-	// stopped is when the last waiter left. A restarted poller relies on empty only if less than
+	// stopped is when the poller last stopped. A restarted poller relies on empty only if less than
 	// emptyTTL has passed since then.
 	empty   bool
 	stopped time.Time
@@ -100,7 +100,7 @@ type queue struct {
 
 func newQueue(d *Dispatcher, name string) *queue {
 	return &queue{
-		d: d, name: name, signal: make(chan struct{}, 1), arrived: make(chan struct{}, 1),
+		d: d, name: name, signal: make(chan struct{}, 1),
 		waiting: list.New(), ids: map[storage.ClaimID]int{}, poll: d.cfg.PollInterval,
 	}
 }
@@ -132,7 +132,6 @@ func (q *queue) register(w *waiter, waits bool) {
 	} else {
 		q.requestScan(CauseCall)
 	}
-	signal(q.arrived)
 	if !running {
 		q.d.work.begin()
 		go q.run()

@@ -35,7 +35,6 @@ func TestC15UnclaimIsRetried(t *testing.T) {
 				if c.draining {
 					d.Drain()
 				}
-				d.Wait(t.Context()) // for the poller
 				began := time.Now()
 				d.Unclaim(got)
 				d.Wait(t.Context())
