@@ -499,7 +499,7 @@ func (d *Dispatcher) ReadyAt(queueID int64, ready, now time.Time) {
 		if q != nil {
 			q.scheduleDelayed(d.cfg.Now().Add(ready.Sub(now)), ready)
 		}
-	case q == nil || !d.notifies || !q.offerLocally(ready):
+	case q == nil || !d.notifies || !q.offerLocally(queueID, ready):
 		d.Announce(queueID, ready)
 	}
 }

@@ -18,16 +18,16 @@ type offer struct {
 }
 
 // offerLocally wakes the poller for messages that are ready since the given database time, and
-// leaves their notification to it. It does nothing and returns false if there is no poller, or a
-// limit may keep it from claiming.
-func (q *queue) offerLocally(since time.Time) bool {
+// leaves their notification to it. It does nothing and returns false if no poller serves the queue
+// with this id, or a limit may keep it from claiming.
+func (q *queue) offerLocally(id int64, since time.Time) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if !q.running || q.limit != storage.LimitNone {
+	if !q.running || q.info.ID != id || q.limit != storage.LimitNone {
 		return false
 	}
 	if q.offer == nil {
-		o, id := &offer{}, q.info.ID
+		o := &offer{}
 		o.timer = time.AfterFunc(maxOffer, func() {
 			q.mu.Lock()
 			if q.offer == o {

@@ -63,3 +63,29 @@ func TestW1OtherReplicasAreNotifiedOfWhatIsLeft(t *testing.T) {
 		})
 	}
 }
+
+// A poller that looks up its queue is found by the queue's id before it has stored that id.
+func TestW1NotificationNamesQueueThatPollerIsResolving(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h := newCluster(t, true)
+		begin(t.Context(), h.a, h.request(20*time.Second))
+		time.Sleep(300 * time.Millisecond)
+		var notified atomic.Int64
+		h.withLock(func() {
+			h.receive = append(h.receive, func(n storage.Notice) {
+				for _, q := range n.Queues {
+					notified.Store(q.QueueID)
+				}
+			})
+		})
+		q := h.a.queue(h.id)
+		q.mu.Lock()
+		q.info = storage.Queue{}
+		q.mu.Unlock()
+		h.add(0)
+		h.add(0)
+		h.a.ReadyAt(h.id, time.Now(), time.Now())
+		time.Sleep(time.Second)
+		require.Equal(t, h.id, notified.Load())
+	})
+}
