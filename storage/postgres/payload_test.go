@@ -2,6 +2,7 @@ package postgres_test
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
 	"testing"
 	"time"
@@ -86,4 +87,28 @@ func TestLargePayloadIsStoredOnce(t *testing.T) {
 			require.Empty(t, d.lines(t, fmt.Sprintf(stored, "large_payload"), q.ID), q.Name)
 		}
 	}
+}
+
+// A replica that has not noticed a queue's deletion can still read its live messages (I3). They
+// must not lose their payloads meanwhile.
+func TestClearingQueueKeepsPayloadsOfRemainingMessages(t *testing.T) {
+	d := newDatabase(t, false)
+	q := queue(t, d.store, "cleared")
+	enqueue(t, d.store, q.ID, 1)
+	large := bytes.Repeat([]byte("a"), 513)
+	enqueue(t, d.store, q.ID, 2, func(_ int, m *storage.NewMessage) { m.Payload = large })
+	listed := claim(t, d.store, q.ID, 3, time.Hour)[1:]
+	_, err := d.store.DeleteQueue(t.Context(), q.Name, true)
+	require.NoError(t, err)
+	for more := true; more; {
+		more, err = d.store.ClearDeleted(t.Context(), 1)
+		require.NoError(t, err)
+		for _, c := range listed {
+			if m, err := d.store.GetMessage(t.Context(), c.Message.Ref, true); !errors.Is(err, storage.ErrMessageNotFound) {
+				require.NoError(t, err)
+				require.Equal(t, large, m.Payload)
+			}
+		}
+	}
+	require.Empty(t, d.lines(t, "SELECT position::text FROM queuebox.large_payload"))
 }

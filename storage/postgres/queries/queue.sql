@@ -101,7 +101,8 @@ WHERE t.queue_id > 0 ORDER BY t.delete_time LIMIT $1::bigint
 
 -- name: queue_clear
 -- Removes up to $2 rows of the deleted queue $1 from each table listed below. Returns whether it
--- found any.
+-- found any. Large payloads outlast the live messages, which a replica can read until it notices
+-- the deletion (I3).
 -- Indexes: primary keys.
 WITH {{clear_table "message"}},
 {{clear_table "dead"}},
@@ -120,7 +121,7 @@ SELECT EXISTS (TABLE message) OR EXISTS (TABLE dead) OR EXISTS (TABLE large_payl
 {{$table}} AS (
     DELETE FROM queuebox.{{$table}}
     WHERE ctid = ANY (ARRAY(SELECT t.ctid FROM queuebox.{{$table}} t
-        WHERE t.queue_id = $1::bigint LIMIT $2::bigint FOR UPDATE))
+        WHERE t.queue_id = $1::bigint{{if eq $table "large_payload"}} AND NOT EXISTS (TABLE message){{end}} LIMIT $2::bigint FOR UPDATE))
     RETURNING 1
 )
 
