@@ -79,7 +79,8 @@ func TestLargePayloadIsStoredOnce(t *testing.T) {
 	const stored = "SELECT octet_length(payload)::text FROM queuebox.%s WHERE queue_id = $1 AND payload IS NOT NULL ORDER BY position"
 	for arrival, arrive := range arrivals {
 		for name, end := range ends {
-			q := queue(t, s, arrival+" "+name)
+			q, err := s.CreateQueue(ctx, arrival+" "+name, settings(), 0) // queue would reuse the id of a deleted queue
+			require.NoError(t, err)
 			arrive(q)
 			require.Equal(t, []string{"513", "20000"}, d.lines(t, fmt.Sprintf(stored, "large_payload"), q.ID), q.Name)
 			require.Equal(t, []string{"512", "0"}, d.lines(t, fmt.Sprintf(stored, "message"), q.ID), q.Name)
