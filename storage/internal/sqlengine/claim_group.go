@@ -107,9 +107,10 @@ type peek struct {
 // peekQueues is the probe method for a group. It resets the claimers.
 func (c *session) peekQueues(ctx context.Context, group []*claimer) ([]peek, error) {
 	var (
-		peeks       = make([]peek, len(group))
-		queues, ids [][]any
-		steps       []step
+		peeks  = make([]peek, len(group))
+		queues = make([][]any, 0, len(group))
+		ids    [][]any
+		steps  []step
 	)
 	for i, k := range group {
 		*k = claimer{c: c, p: k.p}
