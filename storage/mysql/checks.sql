@@ -16,11 +16,15 @@ SELECT CONCAT('column ', CONVERT(table_name USING utf8mb4), '.', CONVERT(column_
 FROM information_schema.columns WHERE table_schema = DATABASE()
 
 -- name: writable
--- Returns the read-only settings (D15), and whether a commit has waited for a standby for seconds.
+-- Returns the read-only settings (D15), and whether a commit has waited for seconds.
 -- An account sees its own sessions without a privilege. Those may be queued behind another account's
 -- commit, in a state that does not name the standby.
 SELECT @@global.read_only, @@global.innodb_read_only, EXISTS (SELECT 1 FROM information_schema.processlist
     WHERE db = DATABASE() AND (state LIKE 'Waiting for semi-sync ACK%' AND time > 2 OR info = 'COMMIT' AND time > 10))
+
+-- name: standby_waits
+-- Returns a row if any session waits for a semisynchronous standby. It needs no privilege.
+SHOW GLOBAL STATUS WHERE Variable_name IN ('Rpl_semi_sync_master_wait_sessions', 'Rpl_semi_sync_source_wait_sessions') AND Value <> '0'
 
 -- name: snapshots
 -- Reports old transactions, which keep InnoDB from purging old row versions. It requires the

@@ -58,8 +58,10 @@ func Diagnose(ctx context.Context, c Config) ([]storage.Finding, error) {
 // checkReplication reports commits that wait for a standby. It warns if other MySQL servers
 // replicate from this one asynchronously, because a failover could then lose acknowledged writes.
 func checkReplication(ctx context.Context, d *doctor.Database) ([]storage.Finding, error) {
-	if rows, err := d.Query(ctx, checkSQL("writable")); err == nil && rows[0][2] == "1" {
-		return []storage.Finding{doctor.Fault(noAcknowledgement, startStandby)}, nil
+	if rows, err := d.Query(ctx, checkSQL("writable")); err == nil {
+		if absent, _ := standbyAbsent(ctx, d.Query, rows[0]); absent {
+			return []storage.Finding{doctor.Fault(noAcknowledgement, startStandby)}, nil
+		}
 	}
 	// Test for the PROCESS privilege with a statement that requires it. Without the privilege, the
 	// process list would silently omit the sessions of other accounts.

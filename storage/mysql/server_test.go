@@ -131,6 +131,40 @@ func TestD1S13IgnoresGlobalStatementTimeout(t *testing.T) {
 	require.NoError(t, <-released)
 }
 
+// A backup blocks commits for as long as it holds its lock, but no standby is missing.
+func TestD15SlowCommitIsNotAMissingStandby(t *testing.T) {
+	t.Parallel()
+	p := dbserver.StartMariaDB(t, dbserver.Options{Settings: map[string]string{"log_bin": "binlog"}})
+	p.Exec("SET GLOBAL rpl_semi_sync_master_enabled = ON")
+	c := mysql.Config{URL: p.URL("queuebox"), Migrate: true}
+	s, db := open(t, c), connectServer(t, c.URL)
+	p.Exec("CREATE TABLE queuebox.orders (id int PRIMARY KEY)")
+	tx, err := db.BeginTx(t.Context(), nil)
+	require.NoError(t, err)
+	for _, text := range []string{"USE queuebox", "INSERT INTO orders VALUES (1)"} {
+		_, err = tx.ExecContext(t.Context(), text)
+		require.NoError(t, err)
+	}
+	backup, err := db.Conn(t.Context())
+	require.NoError(t, err)
+	defer func() { require.NoError(t, backup.Close()) }()
+	_, err = backup.ExecContext(t.Context(), "FLUSH TABLES WITH READ LOCK")
+	require.NoError(t, err)
+	committed := make(chan error, 1)
+	go func() { committed <- tx.Commit() }()
+	require.Eventually(t, func() bool {
+		var one int
+		return backup.QueryRowContext(t.Context(),
+			"SELECT 1 FROM information_schema.processlist WHERE db = 'queuebox' AND info = 'COMMIT' AND time > 10").Scan(&one) == nil
+	}, hangTimeout, pollEvery)
+
+	ready := s.Ready(t.Context())
+	_, err = backup.ExecContext(t.Context(), "UNLOCK TABLES")
+	require.NoError(t, err)
+	require.NoError(t, <-committed)
+	require.NoError(t, ready)
+}
+
 // Messages and leases survive a database crash, and the store reconnects (D3, E10).
 func TestD3E10CrashRecovery(t *testing.T) {
 	t.Parallel()

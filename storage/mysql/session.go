@@ -15,6 +15,7 @@ import (
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/internal/core"
 	"github.com/queuebox/queuebox/storage/internal/sqlengine"
+	"github.com/queuebox/queuebox/storage/internal/sqlrows"
 )
 
 // sessionSettings overrides server defaults that could affect the store (D1). The less obvious
@@ -92,28 +93,31 @@ func (c connector) Connect(ctx context.Context) (driver.Conn, error) {
 const noAcknowledgement, startStandby = "commits wait for a semisynchronous standby that does not answer", "start the standby"
 
 // checkWritable implements sqlengine.Engine.CheckWritable. It need not read MySQL's
-// super_read_only, which implies read_only. It scans read_only as a string, because MariaDB 12
-// reports a word such as OFF instead of a number.
+// super_read_only, which implies read_only. MariaDB 12 reports read_only as a word such as OFF
+// instead of a number.
 func checkWritable(ctx context.Context, q sqlengine.Querier) error {
-	rows, err := q.QueryContext(ctx, checkSQL("writable"))
+	query := func(ctx context.Context, text string) ([][]string, error) { return sqlrows.Text(ctx, q, text) }
+	rows, err := query(ctx, checkSQL("writable"))
 	if err != nil {
 		return err
 	}
-	defer func() { _ = rows.Close() }()
-	for rows.Next() {
-		var server, innodb string
-		var stalled bool
-		if err := rows.Scan(&server, &innodb, &stalled); err != nil {
-			return err
-		}
-		if server != "0" && server != "OFF" || innodb != "0" {
-			return core.ReadOnly(fmt.Errorf("read_only is %s and innodb_read_only is %s", server, innodb))
-		}
-		if stalled {
-			return &storage.CauseError{Err: storage.ErrNotConfirming, Cause: noAcknowledgement + "; " + startStandby}
-		}
+	if server, innodb := rows[0][0], rows[0][1]; server != "0" && server != "OFF" || innodb != "0" {
+		return core.ReadOnly(fmt.Errorf("read_only is %s and innodb_read_only is %s", server, innodb))
 	}
-	return rows.Err()
+	if absent, err := standbyAbsent(ctx, query, rows[0]); !absent {
+		return err
+	}
+	return &storage.CauseError{Err: storage.ErrNotConfirming, Cause: noAcknowledgement + "; " + startStandby}
+}
+
+// standbyAbsent reports whether the row of the "writable" statement shows a slow commit, and a
+// standby is its cause. A backup's lock or a slow disk also delays commits.
+func standbyAbsent(ctx context.Context, query core.Query, writable []string) (bool, error) {
+	if writable[2] != "1" {
+		return false, nil
+	}
+	waits, err := query(ctx, checkSQL("standby_waits"))
+	return len(waits) > 0, err
 }
 
 // pool returns a connection pool. maxPacket is the server's max_allowed_packet, or 0 if the server
