@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"crypto/tls"
 	"encoding/base64"
 	"io"
 	"log/slog"
@@ -22,9 +23,13 @@ import (
 
 const waitingForDatabase = "waiting for the database"
 
+// listenerTLS maps listeners to their TLS configurations. A nil listener is ignored, and a nil
+// configuration means plaintext.
+type listenerTLS map[net.Listener]*tls.Config
+
 // awaitStore opens the store, and tries again for as long as the database is temporarily
-// unavailable (D24). Meanwhile the listeners, of which any may be nil, answer with the cause.
-func awaitStore(ctx context.Context, listeners []net.Listener, c storage.Config) (store storage.Store, err error) {
+// unavailable (D24). Meanwhile the listeners answer with the cause.
+func awaitStore(ctx context.Context, listeners listenerTLS, c storage.Config) (store storage.Store, err error) {
 	var cause atomic.Value
 	for n := range (retry.Policy{Delay: 100 * time.Millisecond, MaxDelay: 2 * time.Second, JitterPercent: 20}).Attempts(ctx) {
 		if store, err = backends.Open(ctx, c); err == nil || ctx.Err() != nil || !backends.Temporary(c.URL, err) {
@@ -40,9 +45,9 @@ func awaitStore(ctx context.Context, listeners []net.Listener, c storage.Config)
 	return store, err
 }
 
-// answerNotReady serves HTTP and gRPC without TLS until stop is called, which leaves the listeners
-// open. Every request except /livez fails with the text in cause.
-func answerNotReady(listeners []net.Listener, cause *atomic.Value, logger *slog.Logger) (stop func()) {
+// answerNotReady serves HTTP and gRPC until stop is called, which leaves the listeners open. Every
+// request except /livez fails with the text in cause.
+func answerNotReady(listeners listenerTLS, cause *atomic.Value, logger *slog.Logger) (stop func()) {
 	web := newHTTPServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch text := cause.Load().(string); {
 		case r.URL.Path == "/livez":
@@ -58,12 +63,17 @@ func answerNotReady(listeners []net.Listener, cause *atomic.Value, logger *slog.
 	}), logger)
 	web.Protocols = new(http.Protocols)
 	web.Protocols.SetHTTP1(true)
+	web.Protocols.SetHTTP2(true)
 	web.Protocols.SetUnencryptedHTTP2(true)
+	web.ErrorLog = slog.NewLogLogger(logger.Handler(), slog.LevelDebug) // any client can fail a TLS handshake
 	var wg sync.WaitGroup
-	for _, lis := range listeners {
+	for lis, config := range listeners {
 		if tcp, ok := lis.(*net.TCPListener); ok {
+			if lis = (borrowed{tcp}); config != nil {
+				lis = tls.NewListener(lis, config)
+			}
 			wg.Go(func() {
-				_ = web.Serve(borrowed{tcp})
+				_ = web.Serve(lis)
 				_ = tcp.SetDeadline(time.Time{})
 			})
 		}

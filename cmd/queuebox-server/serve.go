@@ -38,7 +38,8 @@ func (c *serveCmd) Run(a *app) error {
 	}
 	logger := newLogger(a.stderr, c.LogOptions)
 	// Report an unusable certificate or auth file before the database is modified.
-	if _, err := authn.New(c.security(), logger, prometheus.NewRegistry()); err != nil {
+	security, err := authn.New(c.security(), logger, prometheus.NewRegistry())
+	if err != nil {
 		return usageError{err}
 	}
 	stages, err := loadRelay(c.Config)
@@ -97,7 +98,8 @@ func (c *serveCmd) Run(a *app) error {
 	listeners := server.Listeners{GRPC: lis, HTTP: api, Inbox: inbox}
 
 	location := describeStorage(c.Storage)
-	store, err := awaitStore(ctx, []net.Listener{lis, metrics, api, inbox}, storage.Config{
+	https := security.TLSConfig("http/1.1")
+	store, err := awaitStore(ctx, listenerTLS{lis: security.TLSConfig("h2"), api: https, inbox: https, metrics: nil}, storage.Config{
 		URL:                   c.Storage,
 		AllowUnsafeDurability: c.AllowUnsafeDurability,
 		Migrate:               c.AutoMigrate,

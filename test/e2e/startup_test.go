@@ -8,12 +8,15 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"go.mongodb.org/mongo-driver/v2/bson"
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/status"
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
 	"github.com/queuebox/queuebox/test/testutil/dbserver"
 	"github.com/queuebox/queuebox/test/testutil/need"
+	"github.com/queuebox/queuebox/test/testutil/testcert"
 )
 
 // startWaiting starts a server and requires that it reports cause on its ports.
@@ -68,6 +71,29 @@ func TestD24SignalEndsTheWaitForTheDatabase(t *testing.T) {
 			require.NotContains(t, s.Log(), "hunter2")
 		})
 	}
+}
+
+func TestD24WaitingServerUsesTLS(t *testing.T) {
+	t.Parallel()
+	const cause = "connection refused"
+	ca := testcert.NewCA(t)
+	cert := ca.Issue(t, "127.0.0.1")
+	s := Start(t, Options{
+		Storage: "postgres://u@127.0.0.1:1/q", Args: []string{"--tls-cert=" + cert.CertFile, "--tls-key=" + cert.KeyFile}, NotReady: true,
+	})
+	eventually(t, "the metrics port names the cause without TLS", func() bool {
+		_, body, _ := s.get(callContext(t), "/readyz")
+		return strings.Contains(body, cause)
+	})
+	conn, err := grpc.NewClient(s.Addr, grpc.WithTransportCredentials(credentials.NewTLS(ca.ClientConfig())))
+	require.NoError(t, err)
+	defer func() { _ = conn.Close() }()
+	_, err = queueboxv1.NewProducerServiceClient(conn).Enqueue(callContext(t), &queueboxv1.EnqueueRequest{Queue: "q"})
+	require.Equal(t, codes.Unavailable, status.Code(err))
+	require.ErrorContains(t, err, cause)
+	text, code := Run(t, nil, "healthcheck", "--listen="+s.Addr, "--timeout=1m")
+	require.Equal(t, 1, code)
+	require.Contains(t, text, "not ready: the database is unreachable")
 }
 
 func TestD24ServerWaitsForItsDatabase(t *testing.T) {
