@@ -164,7 +164,7 @@ func (l *lane[C]) do(ctx context.Context, key flowKey, size weight, call C) erro
 		l.groups[g.id] = g
 		g.running++
 		l.work.Add(1)
-		if l.pacer != nil && l.maxBatch.items > 1 {
+		if l.paced() {
 			l.push(g, t)
 			l.mu.Unlock()
 			go l.serve(g)
@@ -354,10 +354,7 @@ func (l *lane[C]) handOff(g *group) {
 func (l *lane[C]) serve(g *group) {
 	defer l.work.Done()
 	for {
-		l.mu.Lock()
-		pace := l.pacer != nil && l.maxBatch.items > 1 && g.order.Len() > 0
-		l.mu.Unlock()
-		if pace {
+		if l.paced() && l.hasWaiting(g) {
 			l.pacer.Pace(l.base, g.id.queue)
 		}
 		runtime.Gosched() // let runnable callers queue first, which makes the batch larger
@@ -367,6 +364,15 @@ func (l *lane[C]) serve(g *group) {
 		}
 		l.execute(batch, time.Time{})
 	}
+}
+
+// paced reports whether the lane may delay a batch to let more calls join it.
+func (l *lane[C]) paced() bool { return l.pacer != nil && l.maxBatch.items > 1 }
+
+func (l *lane[C]) hasWaiting(g *group) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return g.order.Len() > 0
 }
 
 // execute runs a batch and sends each call its result. If the batch times out on a lock, execute

@@ -479,8 +479,7 @@ func TestPollAdaptsWithoutNotifications(t *testing.T) {
 	})
 }
 
-// With NoBatching, each waiter gets its own scan in arrival order. Once a scan finds the queue
-// empty, however, the remaining waiters need no scan (W4).
+// secondPacer delays each scan by a second.
 type secondPacer struct{}
 
 func (secondPacer) Pace(context.Context, int64) { time.Sleep(time.Second) }
@@ -503,6 +502,8 @@ func TestWaitersJoinAScanWhileItIsPaced(t *testing.T) {
 	})
 }
 
+// With NoBatching, each waiter gets its own scan in arrival order. Once a scan finds the queue
+// empty, however, the remaining waiters need no scan (W4).
 func TestNoBatching(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for _, noBatching := range []bool{false, true} {
