@@ -173,7 +173,7 @@ func (s *Store) checkCounters(ctx context.Context) (found []storage.Finding, err
 // checkLeases warns of leases that a failover can outlast. Replacing a frozen primary takes up to 30
 // seconds, and a third of a lease passes between renewals (K1).
 func (s *Store) checkLeases(ctx context.Context) ([]storage.Finding, error) {
-	var set struct{ Hosts []string }
+	var set struct{ Hosts []string } // the members that can become primary
 	if err := s.admin(ctx, doc("hello", 1)).Decode(&set); err != nil || len(set.Hosts) == 1 {
 		return nil, err
 	}

@@ -30,6 +30,10 @@ const (
 	commitRetries = 3
 )
 
+// These operations can leave a locked message to a later call, so transact remembers the messages
+// that they skipped.
+const opClaim, opSweep = "claim", "sweep"
+
 var (
 	errQueueLocked = fmt.Errorf("%w: another transaction is writing to the queue", storage.ErrLocked)
 	errLeaseEnded  = errors.New("a lease ended during the transaction")
@@ -108,7 +112,7 @@ func (s *Store) transact(ctx context.Context, op string, queues []int64, fn func
 	}
 	defer unlock()
 	locked := map[id[int64]]bool{}
-	if op == "claim" || op == "sweep" { // these can leave a message to a later call
+	if op == opClaim || op == opSweep {
 		if locked, err = s.stillLocked(ctx, queues); err != nil {
 			return classify(op, err)
 		}
