@@ -222,7 +222,9 @@ linters:
             - "**/server/**"
             - "**/client/go/**"
             - "**/storage/backends/**"
-            - "**/storage/observe/**"
+            - "**/internal/intercept/**"
+            - "**/internal/observe/**"
+            - "**/internal/wireid/**"
             - "!$test"
           deny:
             - pkg: github.com/stretchr/testify

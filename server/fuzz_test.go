@@ -24,11 +24,11 @@ import (
 	"google.golang.org/protobuf/types/known/emptypb"
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
+	"github.com/queuebox/queuebox/internal/wireid"
 	"github.com/queuebox/queuebox/server"
 	"github.com/queuebox/queuebox/server/servertest"
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/sqlite"
-	"github.com/queuebox/queuebox/storage/wireid"
 )
 
 // The fuzzer cannot guess ids or tokens. FuzzRequest therefore replaces these placeholders with the

@@ -7,8 +7,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
+	"github.com/queuebox/queuebox/internal/wireid"
 	"github.com/queuebox/queuebox/storage"
-	"github.com/queuebox/queuebox/storage/wireid"
 )
 
 // The broker combines consecutive settlements with the same result into one metrics update. The

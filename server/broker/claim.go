@@ -5,10 +5,10 @@ import (
 	"context"
 	"time"
 
+	"github.com/queuebox/queuebox/internal/wireid"
 	"github.com/queuebox/queuebox/server/broker/internal/batch"
 	"github.com/queuebox/queuebox/server/broker/internal/dispatch"
 	"github.com/queuebox/queuebox/storage"
-	"github.com/queuebox/queuebox/storage/wireid"
 )
 
 const (

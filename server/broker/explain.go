@@ -5,8 +5,8 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/queuebox/queuebox/internal/wireid"
 	"github.com/queuebox/queuebox/storage"
-	"github.com/queuebox/queuebox/storage/wireid"
 )
 
 // Explanation says whether a message can be claimed now and, if not, why.

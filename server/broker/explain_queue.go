@@ -11,8 +11,8 @@ import (
 
 	"github.com/dustin/go-humanize/english"
 
+	"github.com/queuebox/queuebox/internal/wireid"
 	"github.com/queuebox/queuebox/storage"
-	"github.com/queuebox/queuebox/storage/wireid"
 )
 
 // NormalWait is how long a message may wait for a worker, or for an earlier message with its

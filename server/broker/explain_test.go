@@ -6,8 +6,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/queuebox/queuebox/internal/wireid"
 	"github.com/queuebox/queuebox/storage"
-	"github.com/queuebox/queuebox/storage/wireid"
 )
 
 // The expected phrases are documented in docs/guides/troubleshoot.md.

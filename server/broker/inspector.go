@@ -5,11 +5,11 @@ import (
 	"errors"
 	"time"
 
+	"github.com/queuebox/queuebox/internal/wireid"
 	"github.com/queuebox/queuebox/server/broker/internal/fault"
 	"github.com/queuebox/queuebox/server/broker/internal/maintenance"
 	"github.com/queuebox/queuebox/server/broker/internal/presence"
 	"github.com/queuebox/queuebox/storage"
-	"github.com/queuebox/queuebox/storage/wireid"
 )
 
 // maxPayloadPage is the maximum number of messages that ListMessages returns with payloads.

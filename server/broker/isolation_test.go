@@ -17,9 +17,9 @@ import (
 	"google.golang.org/protobuf/reflect/protoregistry"
 
 	_ "github.com/queuebox/queuebox/gen/queuebox/v1" // registers the services
+	"github.com/queuebox/queuebox/internal/intercept"
 	"github.com/queuebox/queuebox/server/broker/internal/gate"
 	"github.com/queuebox/queuebox/storage"
-	"github.com/queuebox/queuebox/storage/intercept"
 	"github.com/queuebox/queuebox/storage/postgres"
 	"github.com/queuebox/queuebox/test/testutil/faults"
 	"github.com/queuebox/queuebox/test/testutil/testdb"

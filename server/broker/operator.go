@@ -4,9 +4,9 @@ import (
 	"context"
 	"strings"
 
+	"github.com/queuebox/queuebox/internal/wireid"
 	"github.com/queuebox/queuebox/server/auth"
 	"github.com/queuebox/queuebox/storage"
-	"github.com/queuebox/queuebox/storage/wireid"
 )
 
 // Operator cancels, redrives, replays and purges messages and revokes claims. These operations need

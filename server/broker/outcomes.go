@@ -6,9 +6,9 @@ import (
 	"log/slog"
 	"time"
 
+	"github.com/queuebox/queuebox/internal/wireid"
 	"github.com/queuebox/queuebox/server/broker/internal/history"
 	"github.com/queuebox/queuebox/storage"
-	"github.com/queuebox/queuebox/storage/wireid"
 )
 
 // These constants limit the rate of log lines about expired leases. A replica writes a burst of up

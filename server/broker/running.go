@@ -5,8 +5,8 @@ import (
 	"context"
 	"slices"
 
+	"github.com/queuebox/queuebox/internal/wireid"
 	"github.com/queuebox/queuebox/storage"
-	"github.com/queuebox/queuebox/storage/wireid"
 )
 
 // RunningMessages returns up to size messages that are in the processing state. To get more, pass

@@ -7,11 +7,11 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/queuebox/queuebox/internal/intercept"
+	"github.com/queuebox/queuebox/internal/observe"
 	"github.com/queuebox/queuebox/server/broker/internal/gate"
 	"github.com/queuebox/queuebox/server/broker/internal/maintenance"
 	"github.com/queuebox/queuebox/storage"
-	"github.com/queuebox/queuebox/storage/intercept"
-	"github.com/queuebox/queuebox/storage/observe"
 )
 
 // schemaRecheck is how long storeGuard rejects calls before it checks the schema again.

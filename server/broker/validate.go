@@ -9,8 +9,8 @@ import (
 	"unicode/utf8"
 
 	"github.com/queuebox/queuebox/internal/redact"
+	"github.com/queuebox/queuebox/internal/wireid"
 	"github.com/queuebox/queuebox/storage"
-	"github.com/queuebox/queuebox/storage/wireid"
 )
 
 // Request limits. They are the same on every backend.

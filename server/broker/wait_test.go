@@ -8,10 +8,10 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/queuebox/queuebox/internal/wireid"
 	"github.com/queuebox/queuebox/server/auth"
 	"github.com/queuebox/queuebox/server/broker/internal/dispatch"
 	"github.com/queuebox/queuebox/storage"
-	"github.com/queuebox/queuebox/storage/wireid"
 	"github.com/queuebox/queuebox/test/testutil/faults"
 	"github.com/queuebox/queuebox/test/testutil/need"
 )

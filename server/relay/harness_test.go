@@ -17,11 +17,11 @@ import (
 	"github.com/stretchr/testify/require"
 	driversqlite "modernc.org/sqlite"
 
+	"github.com/queuebox/queuebox/internal/wireid"
 	"github.com/queuebox/queuebox/server/broker"
 	"github.com/queuebox/queuebox/server/relay/expr"
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/sqlite"
-	"github.com/queuebox/queuebox/storage/wireid"
 	"github.com/queuebox/queuebox/test/testutil/faults"
 	"github.com/queuebox/queuebox/test/testutil/leaktest"
 )

@@ -16,10 +16,10 @@ import (
 
 	"golang.org/x/net/http/httpguts"
 
+	"github.com/queuebox/queuebox/internal/wireid"
 	"github.com/queuebox/queuebox/server/internal/compression"
 	"github.com/queuebox/queuebox/server/relay/expr"
 	"github.com/queuebox/queuebox/storage"
-	"github.com/queuebox/queuebox/storage/wireid"
 )
 
 // Attributes that have a meaning to the relay.

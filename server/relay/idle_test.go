@@ -10,8 +10,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/queuebox/queuebox/internal/intercept"
 	"github.com/queuebox/queuebox/server/broker"
-	"github.com/queuebox/queuebox/storage/intercept"
 	"github.com/queuebox/queuebox/test/testutil/faults"
 )
 

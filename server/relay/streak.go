@@ -7,9 +7,9 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/queuebox/queuebox/internal/wireid"
 	"github.com/queuebox/queuebox/server/broker"
 	"github.com/queuebox/queuebox/storage"
-	"github.com/queuebox/queuebox/storage/wireid"
 )
 
 // streak describes a lane's consecutive failures of any kind that leave their messages in the

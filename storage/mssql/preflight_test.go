@@ -18,9 +18,9 @@ import (
 
 	mssqldb "github.com/microsoft/go-mssqldb"
 
+	"github.com/queuebox/queuebox/internal/wireid"
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/mssql"
-	"github.com/queuebox/queuebox/storage/wireid"
 	"github.com/queuebox/queuebox/test/testutil/testdb"
 )
 

@@ -13,7 +13,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/queuebox/queuebox/storage/wireid"
+	"github.com/queuebox/queuebox/internal/wireid"
 )
 
 // Each engine has its own copy of the SQL interface, and the conformance suite can check SQL

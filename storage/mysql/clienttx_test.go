@@ -8,9 +8,9 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/queuebox/queuebox/internal/wireid"
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/storagetest"
-	"github.com/queuebox/queuebox/storage/wireid"
 )
 
 // clientStatement returns the named client transaction statement for a queue.

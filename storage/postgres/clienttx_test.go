@@ -15,9 +15,9 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/stretchr/testify/require"
 
+	"github.com/queuebox/queuebox/internal/wireid"
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/storagetest"
-	"github.com/queuebox/queuebox/storage/wireid"
 )
 
 // clientSessions provides the sessions in which the conformance suite runs client transactions.

@@ -10,9 +10,9 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/stretchr/testify/require"
 
+	"github.com/queuebox/queuebox/internal/wireid"
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/storagetest"
-	"github.com/queuebox/queuebox/storage/wireid"
 )
 
 // clientGrants holds the privileges that docs/reference/sql.md gives an application.

@@ -6,8 +6,8 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/queuebox/queuebox/internal/intercept"
 	"github.com/queuebox/queuebox/storage"
-	"github.com/queuebox/queuebox/storage/intercept"
 	"github.com/queuebox/queuebox/test/testutil/need"
 )
 

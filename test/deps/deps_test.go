@@ -74,6 +74,12 @@ func TestStorageUsesTheStandardLibraryOnly(t *testing.T) {
 	}
 }
 
+func TestStorageHelpersAreIndependentOfServerAndBackends(t *testing.T) {
+	requireNone(t, list(t, "./internal/intercept", "./internal/observe", "./internal/wireid"),
+		"it must use only the storage interfaces",
+		append(drivers(), ours("server"), ours("gen"), ours("storage/internal"))...)
+}
+
 // drivers returns the database driver and migration modules.
 func drivers() []string {
 	return []string{"github.com/jackc/pgx", "modernc.org/sqlite", "github.com/go-sql-driver/mysql", "github.com/microsoft/go-mssqldb", "go.mongodb.org/mongo-driver"}

@@ -8,9 +8,9 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/queuebox/queuebox/internal/wireid"
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/backends"
-	"github.com/queuebox/queuebox/storage/wireid"
 )
 
 // storeOf opens the database without a server, so that no maintenance runs.

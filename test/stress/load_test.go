@@ -13,7 +13,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
-	"github.com/queuebox/queuebox/storage/wireid"
+	"github.com/queuebox/queuebox/internal/wireid"
 )
 
 const (

@@ -217,7 +217,7 @@ type documentID struct {
 }
 
 // decode converts a message ID or claim token from text to bytes, reversing the encoding in the
-// server's package storage/wireid. It returns nil if the text is malformed.
+// server's package internal/wireid. It returns nil if the text is malformed.
 func decode(text string) []byte {
 	data, err := base32.NewEncoding("0123456789abcdefghjkmnpqrstvwxyz").WithPadding(base32.NoPadding).DecodeString(text[min(1, len(text)):])
 	if err != nil {

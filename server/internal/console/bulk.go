@@ -9,10 +9,10 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/queuebox/queuebox/internal/wireid"
 	"github.com/queuebox/queuebox/server/auth"
 	"github.com/queuebox/queuebox/server/broker"
 	"github.com/queuebox/queuebox/storage"
-	"github.com/queuebox/queuebox/storage/wireid"
 )
 
 // maxOneByOne limits how many messages one run of a oneByOne operation changes, because each

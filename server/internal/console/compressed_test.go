@@ -8,9 +8,9 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/queuebox/queuebox/internal/wireid"
 	"github.com/queuebox/queuebox/server/auth"
 	"github.com/queuebox/queuebox/server/broker"
-	"github.com/queuebox/queuebox/storage/wireid"
 )
 
 func TestACompressedPayloadIsShownDecompressed(t *testing.T) {

@@ -13,12 +13,12 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/queuebox/queuebox/internal/wireid"
 	"github.com/queuebox/queuebox/server/broker"
 	"github.com/queuebox/queuebox/server/internal/console/monitor"
 	"github.com/queuebox/queuebox/server/relay"
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/sqlite"
-	"github.com/queuebox/queuebox/storage/wireid"
 )
 
 // These tests need no browser. The tests in test/console cover the console's behavior in one.

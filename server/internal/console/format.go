@@ -14,9 +14,9 @@ import (
 	"github.com/dustin/go-humanize/english"
 
 	"github.com/queuebox/queuebox/internal/duration"
+	"github.com/queuebox/queuebox/internal/wireid"
 	"github.com/queuebox/queuebox/server/broker"
 	"github.com/queuebox/queuebox/storage"
-	"github.com/queuebox/queuebox/storage/wireid"
 )
 
 // templateFuncs returns the functions that templates can call. None returns template.HTML, so

@@ -11,11 +11,11 @@ import (
 	"time"
 
 	"github.com/queuebox/queuebox/internal/duration"
+	"github.com/queuebox/queuebox/internal/wireid"
 	"github.com/queuebox/queuebox/server/broker"
 	"github.com/queuebox/queuebox/server/internal/compression"
 	"github.com/queuebox/queuebox/server/internal/console/monitor"
 	"github.com/queuebox/queuebox/storage"
-	"github.com/queuebox/queuebox/storage/wireid"
 )
 
 const (

@@ -16,13 +16,13 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/queuebox/queuebox/internal/wireid"
 	"github.com/queuebox/queuebox/server/auth"
 	"github.com/queuebox/queuebox/server/broker"
 	"github.com/queuebox/queuebox/server/internal/console/monitor"
 	"github.com/queuebox/queuebox/server/relay"
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/sqlite"
-	"github.com/queuebox/queuebox/storage/wireid"
 )
 
 // roleConsole is a console whose queue "q" has a dead, a completed, a running and a delayed message.

@@ -14,8 +14,8 @@ import (
 	"google.golang.org/grpc/peer"
 	"google.golang.org/grpc/status"
 
+	"github.com/queuebox/queuebox/internal/wireid"
 	"github.com/queuebox/queuebox/server/broker"
-	"github.com/queuebox/queuebox/storage/wireid"
 )
 
 // callLog logs one line per finished RPC. It builds the attributes only if the level is enabled. It

@@ -19,10 +19,10 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
+	"github.com/queuebox/queuebox/internal/observe"
 	"github.com/queuebox/queuebox/server/authn"
 	"github.com/queuebox/queuebox/server/broker"
 	"github.com/queuebox/queuebox/server/internal/connlimit"
-	"github.com/queuebox/queuebox/storage/observe"
 )
 
 const (

@@ -14,8 +14,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/queuebox/queuebox/internal/intercept"
 	"github.com/queuebox/queuebox/storage"
-	"github.com/queuebox/queuebox/storage/intercept"
 )
 
 // Method is the name of a [storage.Store] method.

@@ -9,8 +9,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/queuebox/queuebox/internal/intercept"
 	"github.com/queuebox/queuebox/storage"
-	"github.com/queuebox/queuebox/storage/intercept"
 )
 
 // reportingStore has no work, and its sweeps return what the test sets.

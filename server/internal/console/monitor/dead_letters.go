@@ -7,9 +7,9 @@ import (
 	"strings"
 	"time"
 
+	"github.com/queuebox/queuebox/internal/wireid"
 	"github.com/queuebox/queuebox/server/broker"
 	"github.com/queuebox/queuebox/storage"
-	"github.com/queuebox/queuebox/storage/wireid"
 )
 
 const (

@@ -8,8 +8,8 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/queuebox/queuebox/internal/intercept"
 	"github.com/queuebox/queuebox/storage"
-	"github.com/queuebox/queuebox/storage/intercept"
 )
 
 // Values of the "result" label.

@@ -7,8 +7,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/queuebox/queuebox/internal/intercept"
 	"github.com/queuebox/queuebox/storage"
-	"github.com/queuebox/queuebox/storage/intercept"
 )
 
 // partialRetain is a Store whose Retain returns a non-zero result even if it also returns an error.
