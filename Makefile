@@ -2,8 +2,9 @@
 
 GO ?= go
 export GO
-# QueueBox has no C code. scripts/test enables cgo for the race detector.
-export CGO_ENABLED ?= 0
+# QueueBox has no C code. scripts/test enables cgo for the race detector. The build, demo and test
+# targets share compiled packages only while none of them adds a compile flag, such as -trimpath.
+export CGO_ENABLED := 0
 VERSION ?= $(shell git describe --tags --match='v[0-9]*' --always --abbrev=12 --dirty 2>/dev/null || echo dev)
 LDFLAGS := -s -w -X main.version=$(VERSION)
 # The platforms of `make release`: all or host.
@@ -63,27 +64,33 @@ help: ## List the targets.
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-22s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
 build: ## Build a static bin/queuebox-server.
-	CGO_ENABLED=0 $(GO) build -trimpath -ldflags '$(LDFLAGS)' -o bin/queuebox-server ./cmd/queuebox-server
+	@scripts/compile ./cmd/queuebox-server
+	$(GO) build -ldflags '$(LDFLAGS)' -o bin/queuebox-server ./cmd/queuebox-server
 
 install: ## Install queuebox-server in GOBIN (by default ~/go/bin).
-	CGO_ENABLED=0 $(GO) install -trimpath -ldflags '$(LDFLAGS)' ./cmd/queuebox-server
+	@scripts/compile ./cmd/queuebox-server
+	$(GO) install -ldflags '$(LDFLAGS)' ./cmd/queuebox-server
 
 release: ## Build archives, SDK packages, SBOMs and checksums in dist/. Needs GoReleaser and Syft.
 	scripts/release '$(VERSION)' '$(PLATFORMS)' '$(SDKS)'
 
 demo: ## Run the webhook demo on SQLite. Needs only Go.
+	@scripts/compile ./examples/webhooks/... ./cmd/queuebox-server
 	$(GO) run ./examples/webhooks/demo
 
 demo-console: ## Run the web console with sample traffic until Ctrl-C. Needs only Go.
+	@scripts/compile ./examples/console
 	$(GO) run ./examples/console $(ARGS)
 
 demo-polyglot: ## Pass messages through TypeScript, Python, Java and Go workers.
 	@examples/polyglot/run
 
 demo-relay: ## Pass signed webhooks through a source and a router to an unreliable endpoint. Needs only Go.
+	@scripts/compile ./examples/relay
 	$(GO) run ./examples/relay
 
 demo-tenants: ## Show a flood with and without groups, a fan-in, and a killed job that resumes. Needs only Go.
+	@scripts/compile ./examples/tenants
 	$(GO) run ./examples/tenants
 
 test: ## Run the quick tests on SQLite and list what was skipped. Needs only Go.

@@ -141,7 +141,7 @@ func (*schemaSystem) stop(*instance)                         {}
 // returns the binary's path.
 func buildServer(ctx context.Context, source, dir string) (string, error) {
 	path := dir + "/queuebox-server"
-	cmd := exec.CommandContext(ctx, "go", "build", "-trimpath", "-o", path, "./cmd/queuebox-server")
+	cmd := exec.CommandContext(ctx, "go", "build", "-o", path, "./cmd/queuebox-server")
 	cmd.Dir = source
 	cmd.Env = append(os.Environ(), "CGO_ENABLED=0")
 	if out, err := cmd.CombinedOutput(); err != nil {

@@ -141,7 +141,7 @@ func (d *demo) build(ctx context.Context) error {
 	}
 	d.root = filepath.Dir(mod)
 	d.deliveries = webhook.Samples()
-	d.logf("go build: server, producer, workers (the first build takes a while)")
+	d.logf("go build: server, producer, workers")
 	build := []string{
 		// Omitting debug symbols speeds up linking.
 		"build", "-buildvcs=false", "-ldflags=-s -w", "-o", d.tmp + string(filepath.Separator),
