@@ -71,7 +71,8 @@ func (d *demo) printMessages(ctx context.Context) error {
 				repository = "?"
 			}
 			outcome, lastError := outcomeOf(m)
-			fmt.Fprintf(table, "%.8s\t%s\t%s\t%s\t%d\t%s\t%.60s\n", delivery.ID, delivery.Event, repository, outcome, m.GetAttempt(), m.GetWorkerId(), lastError)
+			fmt.Fprintf(table, "%.8s\t%s\t%s\t%s\t%d\t%s\t%s\n",
+				delivery.ID, delivery.Event, cell(repository), outcome, m.GetAttempt(), cell(m.GetWorkerId()), cell(lastError))
 			states[outcome]++
 
 			wantOutcome, wantAttempts, wantCode := expected(delivery)
@@ -100,6 +101,18 @@ func (d *demo) printMessages(ctx context.Context) error {
 	d.printCounts(wanted)
 	d.printTotals(states)
 	return nil
+}
+
+// cell fits text into one table cell. It keeps only the first line, because an error may continue
+// with a stack trace, and replaces tabs, which would start a new column.
+func cell(text string) string {
+	const width = 60
+	line, _, _ := strings.Cut(strings.TrimSpace(text), "\n")
+	runes := []rune(strings.Join(strings.Fields(line), " "))
+	if len(runes) > width {
+		return string(runes[:width-1]) + "…"
+	}
+	return string(runes)
 }
 
 // outcomeOf formats a message's state and last error.
