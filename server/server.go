@@ -160,7 +160,8 @@ func New(cfg Config, opts ...grpc.ServerOption) (*Server, error) {
 		Logger: cfg.Logger, Policy: b, Authenticator: s.authn, Hosts: cfg.HTTPHosts, MaxPayloadBytes: cfg.MaxPayloadBytes,
 		MaxBufferBytes: cfg.bufferLimit(), MaxConnections: cfg.MaxClientConnections, MaxConnectionAge: cfg.MaxConnectionAge,
 	}
-	s.http, s.inbox = httpapi.New(s.grpc.Gateway, httpConfig), httpapi.NewInbox(s.relay, httpConfig)
+	s.http = httpapi.New(s.grpc.Gateway, httpConfig)
+	s.inbox = httpapi.NewInbox(s.relay, httpConfig)
 	return s, nil
 }
 

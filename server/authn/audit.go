@@ -43,7 +43,8 @@ func (f authFile) facts(x index) map[fact]bool {
 	for id, p := range x {
 		it := fact{principal: p.Name, text: id.String()}
 		if id.kind == tokenHash {
-			it.text, it.detail = "token:"+id.value[:idLength], id.value
+			it.text = "token:" + id.value[:idLength]
+			it.detail = id.value
 		}
 		if !p.Expires.IsZero() {
 			it.text += " until " + p.Expires.Format(time.RFC3339)

@@ -85,8 +85,10 @@ func newIssuer(cfg *Config, name string, e issuerEntry) (*issuer, error) {
 			return nil, err
 		}
 	}
-	i.DiscoveryURL, i.Console.URL = cmp.Or(i.DiscoveryURL, i.URL), strings.TrimSuffix(i.Console.URL, "/")
-	i.SubjectClaim, i.GroupsClaim = cmp.Or(i.SubjectClaim, "sub"), cmp.Or(i.GroupsClaim, "groups")
+	i.DiscoveryURL = cmp.Or(i.DiscoveryURL, i.URL)
+	i.Console.URL = strings.TrimSuffix(i.Console.URL, "/")
+	i.SubjectClaim = cmp.Or(i.SubjectClaim, "sub")
+	i.GroupsClaim = cmp.Or(i.GroupsClaim, "groups")
 	i.origin = sha256.Sum256(fmt.Appendf(nil, "%q", []string{name, i.URL, i.SubjectClaim, i.GroupsClaim, i.Console.ClientID}))
 	transport := issuerTransport{cmp.Or(cfg.OIDCTransport, http.DefaultTransport), i.CAFile}
 	i.client = &http.Client{Transport: transport, Timeout: fetchTimeout}
@@ -120,8 +122,10 @@ func SecretFiles(authFile string) (paths []string) {
 
 // useCluster fills in the settings that a pod can find by itself.
 func (i *issuer) useCluster() error {
-	i.CAFile, i.TokenFile = cmp.Or(i.CAFile, podCredentials+"ca.crt"), cmp.Or(i.TokenFile, podCredentials+"token")
-	host, port := os.Getenv("KUBERNETES_SERVICE_HOST"), os.Getenv("KUBERNETES_SERVICE_PORT")
+	i.CAFile = cmp.Or(i.CAFile, podCredentials+"ca.crt")
+	i.TokenFile = cmp.Or(i.TokenFile, podCredentials+"token")
+	host := os.Getenv("KUBERNETES_SERVICE_HOST")
+	port := os.Getenv("KUBERNETES_SERVICE_PORT")
 	if host == "" && i.DiscoveryURL == "" {
 		return errors.New("KUBERNETES_SERVICE_HOST is not set; outside a pod, set discovery-url to the API server's URL")
 	}

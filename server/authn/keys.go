@@ -171,7 +171,8 @@ func (i *issuer) fetch(ctx context.Context) ([]signingKey, error) {
 	if token != "" {
 		// The token goes only to the configured host. A Kubernetes API server advertises its keys
 		// under another of its addresses, and serves them on all.
-		keysURL.Scheme, keysURL.Host = home.Scheme, home.Host
+		keysURL.Scheme = home.Scheme
+		keysURL.Host = home.Host
 		var keys []signingKey
 		if keys, homeErr = i.getKeys(ctx, keysURL.String(), token); homeErr == nil || keysURL.String() == discovery.KeysURL {
 			return keys, homeErr

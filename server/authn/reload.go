@@ -63,7 +63,10 @@ func (a *Authenticator) setPrincipals(contents [][]byte) error {
 	if err != nil {
 		return err
 	}
-	a.update(func() { a.index, a.issuers = index, issuers })
+	a.update(func() {
+		a.index = index
+		a.issuers = issuers
+	})
 	a.auditChanges(&a.authFacts, f.facts(index))
 	select {
 	case a.reloaded <- struct{}{}:
@@ -109,7 +112,8 @@ func (f *watchedFile) watch(ctx context.Context, log *slog.Logger, report func(d
 			continue
 		}
 		err := f.load(current)
-		if failed = err != nil; report != nil {
+		failed = err != nil
+		if report != nil {
 			report(f.description, failed)
 		}
 		if failed {

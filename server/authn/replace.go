@@ -35,7 +35,8 @@ func replaceFile(path string, change func([]byte) ([]byte, error)) error {
 	}
 	// Make the rename durable. Ignore errors, because some systems cannot sync a directory.
 	if dir, err := os.Open(filepath.Dir(path)); err == nil {
-		_, _ = dir.Sync(), dir.Close()
+		_ = dir.Sync()
+		_ = dir.Close()
 	}
 	return nil
 }

@@ -159,7 +159,8 @@ func (a *Authenticator) FinishSignIn(ctx context.Context, provider, secret strin
 		return nil, err
 	}
 	// The session outlives the ID token and the key that signed it.
-	c.signer, c.expires = s.origin, time.Time{}
+	c.signer = s.origin
+	c.expires = time.Time{}
 	if _, err := a.bind(nil, c); err != nil {
 		var groups []string
 		for _, id := range c.identities[1:min(len(c.identities), 21)] {

@@ -57,7 +57,9 @@ func (a *Authenticator) setClientCAs(contents [][]byte) error {
 	if err != nil {
 		return err
 	}
-	pool, fingerprints, facts := x509.NewCertPool(), make([]digest, len(cas)), map[fact]bool{}
+	pool := x509.NewCertPool()
+	fingerprints := make([]digest, len(cas))
+	facts := map[fact]bool{}
 	for i, ca := range cas {
 		pool.AddCert(ca)
 		fingerprints[i] = sha256.Sum256(ca.Raw)
@@ -91,7 +93,8 @@ func parseCertificates(data []byte) ([]*x509.Certificate, error) {
 // verifyCertificate repeats the verification that the handshake did. The certificate may have
 // expired since then, or its CA may have been removed.
 func (a *Authenticator) verifyCertificate(presented []*x509.Certificate) (credential, error) {
-	leaf, intermediates := presented[0], x509.NewCertPool()
+	leaf := presented[0]
+	intermediates := x509.NewCertPool()
 	if expired(leaf.NotAfter) {
 		return credential{}, expiredError(leaf.NotAfter)
 	}

@@ -66,7 +66,8 @@ func CreateToken(path, principal string, grants []auth.Grant, expires time.Time)
 		case len(grants) > 0 && !slices.Equal(sortedGrants(grants), sortedGrants(entry.Grants)):
 			return 0, fmt.Errorf("principal %q already has the grants %v; omit --grant, choose another name or edit the file", principal, entry.Grants)
 		}
-		tokens, token := child(node, "tokens", yaml.SequenceNode), &yaml.Node{}
+		tokens := child(node, "tokens", yaml.SequenceNode)
+		token := &yaml.Node{}
 		tokens.Content = append(tokens.Content, token)
 		return 1, token.Encode(tokenEntry{Expires: expires.UTC(), SHA256: hashOf(secret)})
 	})
@@ -174,9 +175,13 @@ func editPrincipals(path string, edit func(f authFile, principals *yaml.Node) (a
 // sets it to an empty block-style node of the given kind.
 func child(mapping *yaml.Node, key string, kind yaml.Kind) *yaml.Node {
 	for pair := range slices.Chunk(mapping.Content, 2) {
-		if value := pair[1]; pair[0].Value == key {
+		if pair[0].Value == key {
+			value := pair[1]
 			if len(value.Content) == 0 && value.Kind != yaml.AliasNode {
-				value.Kind, value.Style, value.Tag, value.Value = kind, 0, "", ""
+				value.Kind = kind
+				value.Style = 0
+				value.Tag = ""
+				value.Value = ""
 			}
 			return value
 		}
@@ -199,6 +204,7 @@ func placeLineComments(node *yaml.Node) {
 		if len(value.Content) == 0 {
 			from, to = to, from
 		}
-		from.LineComment, to.LineComment = "", to.LineComment+from.LineComment
+		to.LineComment = to.LineComment + from.LineComment
+		from.LineComment = ""
 	}
 }

@@ -55,7 +55,11 @@ func (c *circuit) leave(t *turn) {
 
 func (c *circuit) record(t *turn, outage, fresh bool, now time.Time) {
 	if !outage {
-		c.outages, c.surprises, c.advances, c.probeDelay, c.nextProbe = 0, 0, 0, 0, time.Time{}
+		c.outages = 0
+		c.surprises = 0
+		c.advances = 0
+		c.probeDelay = 0
+		c.nextProbe = time.Time{}
 		c.newestAnswered = max(c.newestAnswered, t.Ref.Position)
 		return
 	}
@@ -66,7 +70,8 @@ func (c *circuit) record(t *turn, outage, fresh bool, now time.Time) {
 		c.newestOutage = t.Ref.Position
 		c.advances++
 	}
-	if c.outages++; c.outages >= outagesToOpen && (!c.open() || c.probe == t) {
+	c.outages++
+	if c.outages >= outagesToOpen && (!c.open() || c.probe == t) {
 		c.probeDelay = min(max(2*c.probeDelay, minProbeDelay), maxProbeDelay)
 		c.nextProbe = now.Add(c.probeDelay)
 	}
@@ -81,7 +86,8 @@ type earlyProbe struct {
 // passCircuits makes t a probe if a circuit stops it, or returns a delay if it is not time for one.
 func (g *gate) passCircuits(t *turn, now time.Time) (delay time.Duration) {
 	own, all := &t.lane.circuit, &g.all.circuit
-	ownStops, allStops := own.stops(t, t.untried), all.stops(t, t.untried && !t.laneFailed)
+	ownStops := own.stops(t, t.untried)
+	allStops := all.stops(t, t.untried && !t.laneFailed)
 	t.probe = ownStops || allStops
 	switch {
 	case ownStops && !own.probeDue(now):

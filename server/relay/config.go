@@ -81,7 +81,8 @@ func Parse(data []byte, opts ParseOptions) (*Config, error) {
 	for _, secret := range p.secrets {
 		pairs = append(pairs, secret, "(secret)")
 	}
-	c.redactor, c.secretFiles = strings.NewReplacer(pairs...), p.secretFiles
+	c.redactor = strings.NewReplacer(pairs...)
+	c.secretFiles = p.secretFiles
 	return c, checkCycles(c.routers)
 }
 
@@ -155,7 +156,9 @@ func parseEach[T runner](c *Config, sections []*Section, parse func(*Config, *Se
 	all = make([]T, len(sections))
 	for i, s := range sections {
 		p := s.parser
-		p.inputs, p.contents, p.settings = nil, nil, nil
+		p.inputs = nil
+		p.contents = nil
+		p.settings = nil
 		if all[i], err = parse(c, s); err != nil {
 			return nil, err
 		}
@@ -175,7 +178,8 @@ func (s *Section) protocol(spec any, rest map[string]yaml.Node) (*Protocol, *Sec
 	protocols, known := map[string]*Protocol{}, map[string]reflect.Value{}
 	structFields(reflect.ValueOf(spec).Elem(), known)
 	for i, p := range s.parser.Protocols {
-		protocols[p.Name], known[p.Name] = &s.parser.Protocols[i], reflect.Value{}
+		protocols[p.Name] = &s.parser.Protocols[i]
+		known[p.Name] = reflect.Value{}
 	}
 	keys := slices.Sorted(maps.Keys(rest))
 	for _, key := range keys {
@@ -240,16 +244,23 @@ func (t *transform) apply(in *expr.Input, countFailure func()) (_ []byte, conten
 	}
 	data, isJSON, err := t.Payload(in)
 	if err != nil {
-		if countFailure(); t.keepOriginal {
+		countFailure()
+		if t.keepOriginal {
 			return in.Raw, in.ContentType, in.Attributes, nil
 		}
 		return nil, "", nil, t.failed(err)
 	}
-	contentType, attributes = in.ContentType, maps.Clone(in.Attributes)
+	contentType = in.ContentType
+	attributes = maps.Clone(in.Attributes)
 	delete(attributes, compression.Attribute)
 	// A structured CloudEvent keeps its type only if the result is still an event.
-	if structured := hasType(contentType, StructuredType); structured && !IsCloudEvent(data) || !structured && isJSON {
-		contentType = map[bool]string{true: "application/json"}[isJSON]
+	structured := hasType(contentType, StructuredType)
+	noLongerEvent := structured && !IsCloudEvent(data)
+	if noLongerEvent || !structured && isJSON {
+		contentType = ""
+		if isJSON {
+			contentType = "application/json"
+		}
 		delete(attributes, eventPrefix+"datacontenttype")
 	}
 	return data, contentType, attributes, nil

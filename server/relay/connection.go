@@ -40,14 +40,16 @@ func (s *Source) Connected() {
 // relay calls it with the errors that Consume returns.
 func (s *Source) Disconnected(ctx context.Context, err error) {
 	s.ReportError(ctx, err)
-	c, now := &s.connection, s.relay.now()
+	c := &s.connection
+	now := s.relay.now()
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.down.IsZero() || !c.up.IsZero() && now.Sub(c.up) > stableAfter {
 		c.down = now
 	}
 	// Only a failure can raise the fault. A peer that is back while the source waits to retry does not.
-	if c.up = (time.Time{}); now.Sub(c.down) >= broker.FaultGrace {
+	c.up = (time.Time{})
+	if now.Sub(c.down) >= broker.FaultGrace {
 		s.raise(broker.Fault{Cause: broker.CauseSourceDisconnected, Age: now.Sub(c.down), Description: fmt.Sprintf(
 			"Source %q cannot read from its %s broker. Check the broker and the source's options. Last error: %.300q.", s.name, s.protocol.Name, s.errorText(err))})
 	}

@@ -75,8 +75,14 @@ func parseDestination(c *Config, s *Section) (*destination, error) {
 	if err != nil {
 		return nil, err
 	}
-	d := &destination{protocol: protocol, timeout: spec.Timeout, headers: spec.Headers, cloudEvents: spec.Format == "cloudevents"}
-	d.kind, d.name, d.queue, d.sendAttributes = KindDestination, s.Name, spec.Queue.Queue, spec.SendAttributes
+	d := &destination{
+		stage:          stage{kind: KindDestination, name: s.Name, queue: spec.Queue.Queue},
+		protocol:       protocol,
+		timeout:        spec.Timeout,
+		headers:        spec.Headers,
+		cloudEvents:    spec.Format == "cloudevents",
+		sendAttributes: spec.SendAttributes,
+	}
 	if d.timeout == 0 {
 		return nil, s.Errorf("timeout", "must be positive")
 	}
@@ -113,7 +119,8 @@ func parseDestination(c *Config, s *Section) (*destination, error) {
 func (d *destination) initMetrics() {
 	m := d.relay.metrics
 	d.now = d.relay.now
-	d.outcomes, d.duration = byOutcome(m.outboxMessages, d.name, "sent"), m.publishDuration.WithLabelValues(d.name)
+	d.outcomes = byOutcome(m.outboxMessages, d.name, "sent")
+	d.duration = m.publishDuration.WithLabelValues(d.name)
 	d.dropped = m.outboxMessages.WithLabelValues(d.name, "dropped")
 	m.reclaimed.WithLabelValues(d.name)
 }
@@ -132,7 +139,8 @@ func (d *destination) run(p phases) {
 }
 
 func (d *destination) describe(s *StageStatus) {
-	s.Protocol, s.Counts = d.protocol.Name, d.relay.metrics.counts(d.relay.metrics.outboxMessages, d.name, append(outcomeLabels("sent"), "dropped"))
+	s.Protocol = d.protocol.Name
+	s.Counts = d.relay.metrics.counts(d.relay.metrics.outboxMessages, d.name, append(outcomeLabels("sent"), "dropped"))
 	s.CircuitOpen, s.Wait = d.state()
 }
 
@@ -168,8 +176,12 @@ func (d *destination) handle(ctx context.Context, m *storage.Claimed) broker.Set
 		return broker.Settlement{Action: storage.ActionRetry, Error: context.Cause(ctx).Error()}
 	}
 	d.failed(ctx, "send failed", failure)
-	// A fixed address that leads nowhere fails every message, so waiting for its repair blocks nothing.
-	policy := cmp.Or(d.unroutable, map[bool]string{true: "retry", false: "dead-letter"}[address == ""])
+	policy := cmp.Or(d.unroutable, "dead-letter")
+	if d.unroutable == "" && address == "" {
+		// A fixed address that leads nowhere fails every message, so waiting for its repair blocks
+		// nothing.
+		policy = "retry"
+	}
 	var s broker.Settlement
 	switch {
 	case failure.DeadCode != "" && delivery.StatusCode == 0:

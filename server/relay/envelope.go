@@ -59,7 +59,8 @@ func AddHeader(headers map[string]string, name, value string) {
 // setAttribute stores a value that need not be text.
 func setAttribute(attributes map[string]string, name, value string) {
 	if !utf8.ValidString(value) || strings.ContainsRune(value, 0) {
-		name, value = name+binarySuffix, base64.StdEncoding.EncodeToString([]byte(value))
+		name = name + binarySuffix
+		value = base64.StdEncoding.EncodeToString([]byte(value))
 	}
 	attributes[name] = value
 }
@@ -76,7 +77,8 @@ func attribute(attributes map[string]string, name string) (string, bool) {
 
 // input returns the variables of the source's expressions. Its attributes are those of the message.
 func (s *Source) input(e *Event) *expr.Input {
-	headers, attributes := maps.Clone(e.Headers), map[string]string{}
+	headers := maps.Clone(e.Headers)
+	attributes := map[string]string{}
 	maps.DeleteFunc(headers, func(name, _ string) bool { return isCredential(name) })
 	for _, name := range s.keepHeaders {
 		if value, ok := headers[name]; ok {
@@ -90,10 +92,12 @@ func (s *Source) input(e *Event) *expr.Input {
 		attributes[expr.TombstoneAttribute] = "true"
 	}
 	in := &expr.Input{Raw: e.Body, ContentType: e.ContentType, Attributes: attributes, Headers: headers, Key: e.Key}
-	event, prefix := headers, strings.ToLower(s.protocol.CloudEventsPrefix)
+	event := headers
+	prefix := strings.ToLower(s.protocol.CloudEventsPrefix)
 	if hasType(e.ContentType, StructuredType) {
 		data, _ := in.Decoded()
-		event, prefix = eventAttributes(data), ""
+		event = eventAttributes(data)
+		prefix = ""
 	}
 	for name, value := range event {
 		if name, ok := strings.CutPrefix(name, prefix); ok && isEventAttribute(name) {
@@ -141,7 +145,8 @@ func split(e *Event) ([]Event, bool) {
 	if json.Unmarshal(data, &items) != nil || items == nil || len(items) > broker.MaxBatchItems {
 		return nil, false
 	}
-	events, headers := make([]Event, len(items)), maps.Clone(e.Headers)
+	events := make([]Event, len(items))
+	headers := maps.Clone(e.Headers)
 	delete(headers, compression.Attribute)
 	for i, item := range items {
 		events[i] = Event{Body: item, ContentType: StructuredType, Headers: headers, Topic: e.Topic, Key: e.Key, EmptyKey: e.EmptyKey}

@@ -15,7 +15,9 @@ func (s *stage) subject() string { return string(s.kind) + " " + s.name }
 func (s *stage) raise(f broker.Fault) {
 	s.faultMu.RLock()
 	defer s.faultMu.RUnlock()
-	if f.Subject, f.Queue = s.subject(), cmp.Or(f.Queue, s.queue); !s.replaced {
+	f.Subject = s.subject()
+	f.Queue = cmp.Or(f.Queue, s.queue)
+	if !s.replaced {
 		s.relay.Broker.RaiseFault(f)
 	}
 }

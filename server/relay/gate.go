@@ -143,13 +143,15 @@ func (g *gate) enter(ctx context.Context, t *turn) (ok bool, delay time.Duration
 func (g *gate) tryEnter(t *turn) (delay, wait time.Duration) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	now, l := g.now(), t.lane
+	now := g.now()
+	l := t.lane
 	if hold := max(l.holdUntil.Sub(now), g.all.holdUntil.Sub(now)); hold > 0 {
 		return max(hold, l.postponed.add(t, now, 0)), 0
 	}
 	failed := g.failedMessages.Contains(t.Ref)
 	t.laneFailed = l != &g.all && l.circuit.outages > 0
-	t.suspect, t.untried = t.laneFailed || failed, t.Attempt == 1 && !failed
+	t.suspect = t.laneFailed || failed
+	t.untried = t.Attempt == 1 && !failed
 	if ok, wait := g.hasRoom(t, now); wait > 0 {
 		return 0, wait
 	} else if !ok {
@@ -158,7 +160,8 @@ func (g *gate) tryEnter(t *turn) (delay, wait time.Duration) {
 	if delay := g.passCircuits(t, now); delay > 0 {
 		return delay, 0
 	}
-	if l.window.start(now, g.responses); t.suspect {
+	l.window.start(now, g.responses)
+	if t.suspect {
 		g.suspects++
 	}
 	return 0, 0
@@ -170,7 +173,8 @@ func (g *gate) leave(t *turn) {
 	defer g.mu.Unlock()
 	t.lane.circuit.leave(t)
 	g.all.circuit.leave(t)
-	if t.lane.window.finish(); t.suspect {
+	t.lane.window.finish()
+	if t.suspect {
 		g.suspects--
 	}
 }
@@ -180,7 +184,9 @@ func (g *gate) leave(t *turn) {
 func (g *gate) record(t *turn, r result) (redundant bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	now, l, all := g.now(), t.lane, &g.all
+	now := g.now()
+	l := t.lane
+	all := &g.all
 	redundant = r.outage && !t.probe && (l.circuit.open() || all.circuit.open())
 	if until := now.Add(r.retryAfter); r.retryAfter > 0 && until.After(l.holdUntil) {
 		l.holdUntil = until

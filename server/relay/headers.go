@@ -72,7 +72,10 @@ func (d *destination) prepare(m *storage.Message, countTransformFailure func()) 
 	if err != nil {
 		return nil, &SendError{Err: err, DeadCode: CodeExpressionFailed}
 	}
-	out.Body, out.ContentType, out.ContentEncoding, out.Tombstone = body, contentType, attributes[compression.Attribute], out.Input.Tombstone()
+	out.Body = body
+	out.ContentType = contentType
+	out.ContentEncoding = attributes[compression.Attribute]
+	out.Tombstone = out.Input.Tombstone()
 	if out.Tombstone && len(body) > 0 {
 		return nil, &SendError{Err: errors.New("a tombstone cannot have a payload; remove the payload or the attribute " + expr.TombstoneAttribute), DeadCode: CodeInvalidMessage}
 	}
@@ -81,7 +84,9 @@ func (d *destination) prepare(m *storage.Message, countTransformFailure func()) 
 		out.Headers["X-Tombstone"] = "true"
 	}
 	if key, ok := attribute(attributes, keyAttribute); ok {
-		if out.Key, out.EmptyKey = key, key == ""; key != "" && len(key) <= maxKeyHeaderBytes {
+		out.Key = key
+		out.EmptyKey = key == ""
+		if key != "" && len(key) <= maxKeyHeaderBytes {
 			out.Headers["X-Message-Key-Base64"] = base64.StdEncoding.EncodeToString([]byte(key))
 		}
 	} else if _, ok := attributes[keyAttribute+binarySuffix]; ok {
@@ -141,9 +146,11 @@ func (d *destination) addEventHeaders(out *Delivery, m *storage.Message, attribu
 	event := map[string]string{}
 	if d.cloudEvents {
 		// See https://github.com/cloudevents/spec/blob/v1.0.2/cloudevents/spec.md#required-attributes.
-		event["specversion"], event["id"] = "1.0", out.ID
+		event["specversion"] = "1.0"
+		event["id"] = out.ID
 		event["source"] = "/queuebox/" + cmp.Or(m.Metadata[sourceMetadata], d.name)
-		if event["type"] = cmp.Or(attributes[topicAttribute], "queuebox.message"); attributes[eventPrefix+"id"] == "" {
+		event["type"] = cmp.Or(attributes[topicAttribute], "queuebox.message")
+		if attributes[eventPrefix+"id"] == "" {
 			event["time"] = m.CreateTime.UTC().Format(time.RFC3339Nano)
 		}
 	}

@@ -67,7 +67,8 @@ func (r *Relay) apply(ctx context.Context, c *Config) {
 	var added []runner
 	current := map[*stage]bool{}
 	for _, s := range c.stages() {
-		if current[s.base()] = true; s.base().done == nil {
+		current[s.base()] = true
+		if s.base().done == nil {
 			s.base().check(ctx)
 			added = append(added, s)
 		}
@@ -92,7 +93,8 @@ func (r *Relay) apply(ctx context.Context, c *Config) {
 
 func (r *Relay) start(ctx context.Context, run runner) {
 	s := run.base()
-	s.done, s.lineage = make(chan struct{}), &lineage{turn: make(chan struct{}, 1), freed: make(chan struct{}, 1)}
+	s.done = make(chan struct{})
+	s.lineage = &lineage{turn: make(chan struct{}, 1), freed: make(chan struct{}, 1)}
 	for _, old := range r.running {
 		if old.kind == s.kind && old.name == s.name {
 			s.lineage = old.lineage
@@ -101,7 +103,9 @@ func (r *Relay) start(ctx context.Context, run runner) {
 	settle, endSettle := context.WithCancel(context.WithoutCancel(ctx))
 	work, endWork := context.WithCancel(settle) //nolint:gosec // ends with settle
 	intake, endIntake := context.WithCancel(work)
-	s.endIntake, s.endWork, s.endSettle = endIntake, endWork, endSettle
+	s.endIntake = endIntake
+	s.endWork = endWork
+	s.endSettle = endSettle
 	r.running = append(r.running, s)
 	go func() {
 		defer close(s.done)

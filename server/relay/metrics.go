@@ -65,7 +65,8 @@ func (m *metrics) Collect(ch chan<- prometheus.Metric) {
 		c.Collect(ch)
 	}
 	for _, runner := range m.relay.config.Load().stages() {
-		s, disabled := runner.base(), 0.0
+		s := runner.base()
+		disabled := 0.0
 		if s.disabled.Load() != nil {
 			disabled = 1
 		}
@@ -73,7 +74,11 @@ func (m *metrics) Collect(ch chan<- prometheus.Metric) {
 	}
 	for _, s := range m.relay.config.Load().sources {
 		if s.consumer != nil {
-			ch <- prometheus.MustNewConstMetric(m.connected, prometheus.GaugeValue, map[bool]float64{true: 1}[s.isConnected()], s.name)
+			connected := 0.0
+			if s.isConnected() {
+				connected = 1
+			}
+			ch <- prometheus.MustNewConstMetric(m.connected, prometheus.GaugeValue, connected, s.name)
 		}
 	}
 	destinations := m.relay.config.Load().destinations
@@ -105,7 +110,8 @@ func outcomeLabels(success string) []string {
 
 // byOutcome returns the counters of one router or destination.
 func byOutcome(vec *prometheus.CounterVec, name, success string) map[storage.Outcome]prometheus.Counter {
-	counters, labels := map[storage.Outcome]prometheus.Counter{}, outcomeLabels(success)
+	counters := map[storage.Outcome]prometheus.Counter{}
+	labels := outcomeLabels(success)
 	for i, o := range []storage.Outcome{storage.OutcomeCompleted, storage.OutcomeRetried, storage.OutcomeDead, storage.OutcomeReleased, storage.OutcomeCancelled} {
 		counters[o] = vec.WithLabelValues(name, labels[i])
 	}

@@ -23,7 +23,8 @@ func (p *postponed) backlog(now time.Time) time.Duration { return max(0, p.horiz
 // add returns the delay for t, whose next chance is expected after the given time.
 func (p *postponed) add(t *turn, now time.Time, expected time.Duration) time.Duration {
 	if now.Sub(p.until) > maxProbeDelay {
-		p.since, p.until = now, now
+		p.since = now
+		p.until = now
 	}
 	backlog := min(p.backlog(now)+returnInterval, maxRetryAfter)
 	p.horizon = now.Add(backlog)

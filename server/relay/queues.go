@@ -87,7 +87,9 @@ func (plans queuePlans) use(s *Section, field string, spec queueSpec) (*queuePla
 	if o := spec.Settings.Ordering; o != "" && orderingMode(o) == 0 {
 		return nil, s.Errorf("queue-settings.ordering", "is %q; use skip-dead or block-on-dead", o)
 	}
-	p.settings, p.named, p.path = spec.Settings, s.parser.settings, joinPath(s.path, "queue-settings")
+	p.settings = spec.Settings
+	p.named = s.parser.settings
+	p.path = joinPath(s.path, "queue-settings")
 	return p, nil
 }
 
@@ -115,7 +117,14 @@ func (p *queuePlan) deduplicate(s *Section, field string, period time.Duration) 
 }
 
 func orderingMode(name string) storage.OrderingMode {
-	return map[string]storage.OrderingMode{"skip-dead": storage.OrderingSkipDead, "block-on-dead": storage.OrderingBlockOnDead}[name]
+	switch name {
+	case "skip-dead":
+		return storage.OrderingSkipDead
+	case "block-on-dead":
+		return storage.OrderingBlockOnDead
+	default:
+		return 0
+	}
 }
 
 // validate finds the mistakes in the configuration. It does not read the database, because a tenant
@@ -168,7 +177,8 @@ func (plans queuePlans) warnOfIgnoredSettings(ctx context.Context, r *Relay) {
 			return // each further call could wait as long
 		}
 		created, _ := r.Broker.ValidateQueue(broker.QueueSpec{Name: name, Settings: p.newSettings(&r.QueueDefaults)}) // checked by validate
-		want, have := specOf(&created).flags(), specOf(&q.QueueSettings).flags()
+		want := specOf(&created).flags()
+		have := specOf(&q.QueueSettings).flags()
 		differences, update := []string{}, []string{"queues update"}
 		for _, flag := range slices.Sorted(slices.Values(p.named)) {
 			if have[flag] != want[flag] {
@@ -184,10 +194,24 @@ func (plans queuePlans) warnOfIgnoredSettings(ctx context.Context, r *Relay) {
 }
 
 func specOf(s *storage.QueueSettings) *settingsSpec {
+	ordering := "skip-dead"
+	if s.Ordering == storage.OrderingBlockOnDead {
+		ordering = "block-on-dead"
+	}
 	return &settingsSpec{
-		s.DefaultLease, s.MaxAttempts, s.MaxAttemptDuration, s.Retry.Min, s.Retry.Max, s.MaxInFlight, s.MaxClaimsPerSecond, s.MaxMessages,
-		map[bool]string{false: "skip-dead", true: "block-on-dead"}[s.Ordering == storage.OrderingBlockOnDead],
-		s.CompletedRetention, s.DeadRetention, s.PerGroup.MaxInFlight, s.PerGroup.MaxClaimsPerSecond,
+		Lease:                      s.DefaultLease,
+		MaxAttempts:                s.MaxAttempts,
+		MaxAttemptDuration:         s.MaxAttemptDuration,
+		RetryMin:                   s.Retry.Min,
+		RetryMax:                   s.Retry.Max,
+		MaxInFlight:                s.MaxInFlight,
+		MaxClaimsPerSecond:         s.MaxClaimsPerSecond,
+		MaxMessages:                s.MaxMessages,
+		Ordering:                   ordering,
+		CompletedRetention:         s.CompletedRetention,
+		DeadRetention:              s.DeadRetention,
+		MaxInFlightPerGroup:        s.PerGroup.MaxInFlight,
+		MaxClaimsPerSecondPerGroup: s.PerGroup.MaxClaimsPerSecond,
 	}
 }
 
@@ -196,7 +220,8 @@ func (s *settingsSpec) flags() map[string]string {
 	fields, flags := map[string]reflect.Value{}, map[string]string{}
 	structFields(reflect.ValueOf(s).Elem(), fields)
 	for flag, v := range fields {
-		if flags[flag] = fmt.Sprint(v); v.IsZero() {
+		flags[flag] = fmt.Sprint(v)
+		if v.IsZero() {
 			flags[flag] = "unlimited"
 		}
 	}

@@ -38,7 +38,12 @@ func (e keptEvent) mapText(f func(string) string) keptEvent {
 	for name, value := range e.Headers {
 		headers[f(name)] = f(value)
 	}
-	e.Headers, e.ContentType, e.Topic, e.Key, e.DeliveryID, e.BrokerID = headers, f(e.ContentType), f(e.Topic), f(e.Key), f(e.DeliveryID), f(e.BrokerID)
+	e.Headers = headers
+	e.ContentType = f(e.ContentType)
+	e.Topic = f(e.Topic)
+	e.Key = f(e.Key)
+	e.DeliveryID = f(e.DeliveryID)
+	e.BrokerID = f(e.BrokerID)
 	return e
 }
 
@@ -91,7 +96,8 @@ func (s *Source) rejected(e *Event, r *Rejection) pending {
 
 // restore is the inverse of [Source.rejected].
 func restore(m *storage.Message) (*Event, *Rejection) {
-	envelope, body := []byte(m.Attributes["event"]), m.Payload
+	envelope := []byte(m.Attributes["event"])
+	body := m.Payload
 	if len(envelope) == 0 {
 		envelope, body, _ = bytes.Cut(body, []byte("\n"))
 	}
@@ -115,11 +121,13 @@ func (r sources) Feed(queue string) bool {
 
 func (r sources) Reprocess(ctx context.Context, c broker.Caller, queue string, m *storage.Claimed) (outcome string, err error) {
 	settle := func(s broker.Settlement) (storage.Settled, error) {
-		s.Queue, s.Claim = queue+broker.RejectedSuffix, broker.RefOf(*m)
+		s.Queue = queue + broker.RejectedSuffix
+		s.Claim = broker.RefOf(*m)
 		res, _, err := r.Broker.SettleOne(ctx, c, s)
 		return res, err
 	}
-	all, name := r.config.Load().sources, m.Message.Attributes["source"]
+	all := r.config.Load().sources
+	name := m.Message.Attributes["source"]
 	i := slices.IndexFunc(all, func(s *Source) bool { return s.name == name && s.queue == queue })
 	e, rejection := restore(&m.Message)
 	var message *broker.NewMessage

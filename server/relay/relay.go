@@ -171,7 +171,8 @@ func (r *Relay) Stop() {
 	for _, s := range r.running {
 		<-s.done
 	}
-	r.running, r.started = nil, false
+	r.running = nil
+	r.started = false
 }
 
 // ServeHTTP passes a request for POST /inbox/NAME to the webhook source with that name.
@@ -239,7 +240,9 @@ type failure struct {
 func (s *stage) base() *stage { return s }
 
 func (s *stage) attach(r *Relay, c *Config) {
-	s.relay, s.config, s.log = r, c, r.Logger.With(string(s.kind), s.name)
+	s.relay = r
+	s.config = c
+	s.log = r.Logger.With(string(s.kind), s.name)
 	if s.kind != KindSchedule {
 		r.metrics.transformFailures.WithLabelValues(string(s.kind))
 	}

@@ -52,7 +52,8 @@ func (w *worker) offer(ctx context.Context, m *storage.Message, s broker.Settlem
 		// This replica may win every race for the end of a delay. Without any delays, the replicas that
 		// have refused the message would pass it around at full speed.
 		if len(m.Checkpoint) == 0 || rand.IntN(2) == 0 { //nolint:gosec // not a secret
-			release.Delay, release.Elsewhere = 0, true
+			release.Delay = 0
+			release.Elsewhere = true
 		}
 	case age < reportLag:
 		release.Delay = reportLag - age

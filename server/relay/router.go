@@ -51,8 +51,11 @@ func parseRouter(c *Config, s *Section) (*router, error) {
 	if err := s.Decode(&spec); err != nil {
 		return nil, err
 	}
-	r := &router{matchAll: spec.Match == "all", routes: make([]route, len(spec.Routes))}
-	r.kind, r.name, r.queue = KindRouter, s.Name, spec.Queue.Queue
+	r := &router{
+		stage:    stage{kind: KindRouter, name: s.Name, queue: spec.Queue.Queue},
+		matchAll: spec.Match == "all",
+		routes:   make([]route, len(spec.Routes)),
+	}
 	if !r.matchAll && spec.Match != "first" {
 		return nil, s.Errorf("match", "is %q; use first or all", spec.Match)
 	}
@@ -64,7 +67,8 @@ func parseRouter(c *Config, s *Section) (*router, error) {
 		return nil, err
 	}
 	for i, rs := range spec.Routes {
-		rt, path := &r.routes[i], fmt.Sprintf("routes[%d]", i)
+		rt := &r.routes[i]
+		path := fmt.Sprintf("routes[%d]", i)
 		if rs.To == nil {
 			return nil, s.Errorf(path+".to", "is required; to discard the matching messages, use []")
 		}
@@ -152,7 +156,8 @@ func (r *router) run(p phases) {
 }
 
 func (r *router) describe(s *StageStatus) {
-	s.Targets, s.Counts = r.targets(), r.relay.metrics.counts(r.relay.metrics.routerMessages, r.name, outcomeLabels("routed"))
+	s.Targets = r.targets()
+	s.Counts = r.relay.metrics.counts(r.relay.metrics.routerMessages, r.name, outcomeLabels("routed"))
 }
 
 func (r *router) ready(context.Context) {}
@@ -171,7 +176,9 @@ func (r *router) handle(ctx context.Context, m *storage.Claimed) broker.Settleme
 // route returns one copy of m for each distinct target of the matching routes. On failure, it
 // returns the code with which to dead-letter m.
 func (r *router) route(m *storage.Message, countTransformFailure func()) (copies []broker.NewMessage, code string, _ error) {
-	in, matched, metadata := inputOf(m), false, originOf(m)
+	in := inputOf(m)
+	matched := false
+	metadata := originOf(m)
 	for i := range r.routes {
 		rt := &r.routes[i]
 		if rt.topic != nil && !rt.topic.MatchString(in.Topic) {
@@ -196,7 +203,8 @@ func (r *router) route(m *storage.Message, countTransformFailure func()) (copies
 				})
 			}
 		}
-		if matched = true; !r.matchAll {
+		matched = true
+		if !r.matchAll {
 			break
 		}
 	}

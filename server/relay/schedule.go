@@ -9,7 +9,12 @@ import (
 )
 
 // Values of the "status" metric label, which tells what happened to a scheduled message.
-const tickEnqueued, tickDuplicate, tickSkipped, tickMissed = "enqueued", "duplicate", "skipped", "missed"
+const (
+	tickEnqueued  = "enqueued"
+	tickDuplicate = "duplicate"
+	tickSkipped   = "skipped"
+	tickMissed    = "missed"
+)
 
 func tickStatuses() []string { return []string{tickEnqueued, tickDuplicate, tickSkipped, tickMissed} }
 
@@ -52,10 +57,15 @@ func parseSchedule(c *Config, s *Section) (*schedule, error) {
 	need := plan.deduplicate(s, "catch-up plus "+duration.Format(broker.ScheduleKeyMargin), spec.CatchUp+broker.ScheduleKeyMargin)
 	plan.samples = append(plan.samples, sampleMessage{s.path, spec.Message(time.Unix(0, 0))})
 
-	sc := &schedule{}
-	sc.file, sc.retention = file, need
-	sc.kind, sc.name, sc.queue = KindSchedule, s.Name, spec.Queue
-	file.Count, file.Failed = sc.count, sc.failed
+	sc := &schedule{stage: stage{
+		kind:      KindSchedule,
+		name:      s.Name,
+		queue:     spec.Queue,
+		retention: need,
+		file:      file,
+	}}
+	file.Count = sc.count
+	file.Failed = sc.failed
 	file.Enqueue = func(ctx context.Context, m broker.NewMessage, call func(broker.Caller) error) error {
 		return sc.withQueues(ctx, []broker.NewMessage{m}, call)
 	}
@@ -77,7 +87,8 @@ func (s *schedule) count(ctx context.Context, status string, n int) {
 
 func (s *schedule) describe(st *StageStatus) {
 	status := s.file.Status()
-	st.Schedule, st.NextRun = status.Timing, status.NextRun
+	st.Schedule = status.Timing
+	st.NextRun = status.NextRun
 	st.Counts = s.relay.metrics.counts(s.relay.metrics.scheduleTicks, s.name, tickStatuses())
 }
 

@@ -191,10 +191,15 @@ func (p *parser) decode(node *yaml.Node, path string, v reflect.Value) error {
 		}
 		return nil
 	default:
-		if tag := node.ShortTag(); tag == "!!null" || tag == "!!binary" || v.CanInt() && tag == "!!float" || node.Decode(v.Addr().Interface()) != nil {
-			return invalid(map[bool]string{true: "text; quote a value that starts with { or [", false: "a value of type " + v.Kind().String()}[v.Kind() == reflect.String])
+		tag := node.ShortTag()
+		wrongTag := tag == "!!null" || tag == "!!binary" || v.CanInt() && tag == "!!float"
+		if !wrongTag && node.Decode(v.Addr().Interface()) == nil {
+			return nil
 		}
-		return nil
+		if v.Kind() == reflect.String {
+			return invalid("text; quote a value that starts with { or [")
+		}
+		return invalid("a value of type " + v.Kind().String())
 	}
 }
 

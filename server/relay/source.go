@@ -60,8 +60,12 @@ func parseSource(c *Config, s *Section) (*Source, error) {
 	if err != nil {
 		return nil, err
 	}
-	src := &Source{protocol: protocol, delay: spec.Delay, inflating: make(chan struct{}, maxInflating)}
-	src.kind, src.name, src.queue = KindSource, s.Name, spec.Queue.Queue
+	src := &Source{
+		stage:     stage{kind: KindSource, name: s.Name, queue: spec.Queue.Queue},
+		protocol:  protocol,
+		delay:     spec.Delay,
+		inflating: make(chan struct{}, maxInflating),
+	}
 	for i, name := range spec.KeepHeaders {
 		if name = strings.ToLower(name); isCredential(name) || name == topicAttribute || name == expr.TombstoneAttribute || strings.HasPrefix(name, keyAttribute) {
 			return nil, s.Errorf(fmt.Sprintf("keep-headers[%d]", i), "header %q cannot be stored as an attribute", name)
@@ -88,7 +92,8 @@ func parseSource(c *Config, s *Section) (*Source, error) {
 		return nil, err
 	}
 	if src.webhook, _ = receiver.(Webhook); src.webhook == nil {
-		src.consumer, src.otherQueues = receiver.(Consumer), []string{src.rejectedQueue()}
+		src.otherQueues = []string{src.rejectedQueue()}
+		src.consumer = receiver.(Consumer)
 	}
 	if plan, err = c.queues.use(s, "queue", queueSpec{Queue: src.rejectedQueue()}); err == nil && plan.settings == nil {
 		plan.settings = &settingsSpec{Ordering: "skip-dead", DeadRetention: broker.Forever}
@@ -151,7 +156,8 @@ func (s *Source) initMetrics() {
 }
 
 func (s *Source) describe(st *StageStatus) {
-	st.Protocol, st.Counts = s.protocol.Name, s.relay.metrics.counts(s.relay.metrics.inboxMessages, s.name, statusLabels())
+	st.Protocol = s.protocol.Name
+	st.Counts = s.relay.metrics.counts(s.relay.metrics.inboxMessages, s.name, statusLabels())
 }
 
 func (s *Source) count(status Status) {
@@ -247,7 +253,8 @@ func (s *Source) Accept(ctx context.Context, e *Event) (Status, error) {
 		s.failed(ctx, "cannot store an event", err)
 		return StatusRejected, broker.AsError(err)
 	}
-	if s.countStored(ctx, rejection, status); rejection != nil {
+	s.countStored(ctx, rejection, status)
+	if rejection != nil {
 		return StatusRejected, rejection
 	}
 	return status, nil
@@ -258,7 +265,8 @@ func (s *Source) Accept(ctx context.Context, e *Event) (Status, error) {
 func (s *Source) identify(e *Event) {
 	if preset, ok := s.webhook.(Identifier); ok {
 		id, topic := preset.Identify(e)
-		e.DeliveryID, e.Topic = cmp.Or(e.DeliveryID, id), cmp.Or(e.Topic, topic)
+		e.DeliveryID = cmp.Or(e.DeliveryID, id)
+		e.Topic = cmp.Or(e.Topic, topic)
 	}
 }
 
@@ -315,7 +323,8 @@ type pending struct {
 // is unavailable or a queue is full, so it fails only if ctx ends. After a failure, some of the
 // events may have been stored.
 func (s *Source) Store(ctx context.Context, events []Event) error {
-	batch, size := make([]pending, 0, len(events)), 0
+	batch := make([]pending, 0, len(events))
+	size := 0
 	for i := range events {
 		for _, e := range unbatched(&events[i]) {
 			switch m, rejection := s.convert(&e, false, s.countTransformFailure); { //nolint:contextcheck // as in Accept
@@ -327,8 +336,9 @@ func (s *Source) Store(ctx context.Context, events []Event) error {
 			default:
 				batch = append(batch, pending{event: &e, message: *m})
 			}
+			size += max(len(e.Body), len(batch[len(batch)-1].message.Payload))
 			// Commit before converting more, because a compressed event can grow a thousandfold.
-			if size += max(len(e.Body), len(batch[len(batch)-1].message.Payload)); len(batch) == broker.MaxBatchItems || size >= maxBatchBytes {
+			if len(batch) == broker.MaxBatchItems || size >= maxBatchBytes {
 				if err := s.enqueue(ctx, batch); err != nil {
 					return err
 				}
@@ -433,14 +443,17 @@ func (s *Source) convert(e *Event, needsKey bool, countTransformFailure func()) 
 	if m.Payload, m.ContentType, m.Attributes, err = s.transform.apply(in, countTransformFailure); err != nil {
 		return reject(CodeExpressionFailed, err)
 	}
-	if m.OrderingKey = fit(orderingKey, broker.MaxNameBytes); topic != "" {
+	m.OrderingKey = fit(orderingKey, broker.MaxNameBytes)
+	if topic != "" {
 		m.Attributes[topicAttribute] = topic
 	}
 	if recordKey := cmp.Or(orderingKey, e.Key); e.Key != "" && recordKey != m.OrderingKey || e.EmptyKey && recordKey == "" {
 		setAttribute(m.Attributes, keyAttribute, recordKey)
 	}
-	if m.Metadata[sourceMetadata] = s.name; key != "" {
-		m.IdempotencyKey, m.Metadata[keyMetadata] = s.scopedKey(key), fit(key, broker.MaxNameBytes)
+	m.Metadata[sourceMetadata] = s.name
+	if key != "" {
+		m.IdempotencyKey = s.scopedKey(key)
+		m.Metadata[keyMetadata] = fit(key, broker.MaxNameBytes)
 	}
 	return m, nil
 }

@@ -73,7 +73,8 @@ func (r *Relay) status(observable func(queue string) bool) (all []StageStatus) {
 		}
 		status := StageStatus{Kind: s.kind, Name: s.name, Queue: s.queue}
 		if f := s.lastFailure.Load(); f != nil {
-			status.LastError, status.LastErrorAge = f.text, r.now().Sub(f.at)
+			status.LastError = f.text
+			status.LastErrorAge = r.now().Sub(f.at)
 		}
 		if problem := s.disabled.Load(); problem != nil {
 			status.Disabled = problem.Message

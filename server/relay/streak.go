@@ -68,7 +68,8 @@ func (g *gate) failing() (found []*lane, streaks []streak) {
 			grace /= 2
 		}
 		if s := l.streak; (s.failures > 1 || s.failures > 0 && now.Before(l.holdUntil)) && now.Sub(s.first) >= grace {
-			found, streaks = append(found, l), append(streaks, s)
+			found = append(found, l)
+			streaks = append(streaks, s)
 		}
 	}
 	return found, streaks

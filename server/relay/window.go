@@ -45,8 +45,10 @@ func (g *gate) hasRoom(t *turn, now time.Time) (ok bool, wait time.Duration) {
 }
 
 func (w *window) start(now time.Time, responses int) {
-	if w.sending++; w.sending == 1 {
-		w.progress, w.responsesThen = now, responses
+	w.sending++
+	if w.sending == 1 {
+		w.progress = now
+		w.responsesThen = responses
 	}
 }
 
@@ -63,7 +65,9 @@ func (w *window) wake() {
 }
 
 func (w *window) grow(now time.Time, responses int) {
-	w.answered, w.progress, w.responsesThen = true, now, responses
+	w.answered = true
+	w.progress = now
+	w.responsesThen = responses
 	if w.sending >= w.size {
 		w.size = min(w.size+1, w.maxSize)
 	}

@@ -236,7 +236,8 @@ func (w *worker) settleJob(j *job, s broker.Settlement) bool {
 		if !w.beginSettlement(j) {
 			return false
 		}
-		s.Queue, s.Claim = w.queue, j.claim
+		s.Queue = w.queue
+		s.Claim = j.claim
 		var res storage.Settled
 		err := w.withQueues(w.settle, s.FollowUps, func(c broker.Caller) (err error) {
 			res, _, err = w.relay.Broker.SettleOne(w.settle, c, s)
@@ -298,7 +299,8 @@ func (w *worker) renew(ctx context.Context) error {
 		return err
 	}
 	for i, item := range res.Items {
-		switch j := jobs[i]; {
+		j := jobs[i]
+		switch {
 		case item.Err == nil:
 			// Stop returns false if the job has finished, or if the timer has fired and cancelled the
 			// job. The timer must not be restarted in either case.
@@ -324,7 +326,9 @@ func (w *worker) renew(ctx context.Context) error {
 // waiting claim, which is not counted, because idle stages could use up the relay's share of waiters.
 func (s *stage) caller() broker.Caller {
 	c := s.relay.caller
-	c.FairnessKey, c.UncountedClaims, c.Peer = s, true, &broker.Peer{UserAgent: s.agent}
+	c.FairnessKey = s
+	c.UncountedClaims = true
+	c.Peer = &broker.Peer{UserAgent: s.agent}
 	return c
 }
 

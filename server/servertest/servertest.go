@@ -30,7 +30,8 @@ func NewClient(tb testing.TB, opts ...queuebox.Option) *queuebox.Client {
 	tb.Helper()
 	config := server.DefaultConfig()
 	config.DrainTimeout = time.Second
-	config.QueueDefaults.Retry.Min, config.QueueDefaults.Retry.Max = 10*time.Millisecond, 10*time.Millisecond
+	config.QueueDefaults.Retry.Min = 10 * time.Millisecond
+	config.QueueDefaults.Retry.Max = 10 * time.Millisecond
 	addr, _ := Serve(tb, config, AnyPort)
 	logger := queuebox.WithLogger(slog.New(slog.NewTextHandler(tb.Output(), nil)))
 	client, err := queuebox.Dial(addr, append([]queuebox.Option{logger, queuebox.WithRequestTimeout(time.Minute)}, opts...)...)

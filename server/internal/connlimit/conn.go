@@ -42,7 +42,8 @@ func (lc limitedCredentials) ServerHandshake(raw net.Conn) (net.Conn, credential
 		_ = c.Close()
 		return nil, nil, err
 	}
-	c.Conn, c.reader = secured, secured
+	c.Conn = secured
+	c.reader = secured
 	if secured == raw {
 		c.reader = bufio.NewReaderSize(raw, plaintextReadBuffer)
 	}
@@ -175,7 +176,8 @@ func (c *conn) Write(p []byte) (int, error) {
 	for _, s := range c.canceled {
 		s.close()
 	}
-	c.writing, c.canceled = false, nil
+	c.writing = false
+	c.canceled = nil
 	return n, err
 }
 
@@ -208,8 +210,10 @@ func (c *conn) add(used, unsent int64) {
 	if b == nil {
 		return
 	}
-	c.used, c.unsent = c.used+used, c.unsent+unsent
-	b.used, b.unsent = b.used+used, b.unsent+unsent
+	c.used = c.used + used
+	c.unsent = c.unsent + unsent
+	b.used = b.used + used
+	b.unsent = b.unsent + unsent
 	if used > 0 {
 		l.enforce(b)
 	}

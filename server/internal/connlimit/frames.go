@@ -37,7 +37,8 @@ func (s *frameScanner) scan(p []byte, found func(http2.FrameHeader)) {
 				Length: binary.BigEndian.Uint32(s.header[:]) >> 8, Type: http2.FrameType(s.header[3]),
 				Flags: http2.Flags(s.header[4]), StreamID: binary.BigEndian.Uint32(s.header[5:]) &^ (1 << 31),
 			}
-			s.filled, s.skip = 0, int(h.Length)
+			s.filled = 0
+			s.skip = int(h.Length)
 			found(h)
 		}
 	}

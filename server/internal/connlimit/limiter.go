@@ -238,7 +238,8 @@ func (l *Limiter) enforce(b *budget) {
 // promote moves c to the authenticated budget as a connection of owner. If that exceeds
 // MaxConnections, it closes a connection of the owner that has most, which may be c.
 func (l *Limiter) promote(c *conn, owner string) {
-	if now := l.cfg.Now(); len(l.authenticated.conns) >= l.cfg.MaxConnections {
+	now := l.cfg.Now()
+	if len(l.authenticated.conns) >= l.cfg.MaxConnections {
 		holdings := append(make([]share.Holding[*conn], 0, 1+len(l.authenticated.conns)), share.Holding[*conn]{Item: c, Owner: owner, Size: 1})
 		for other := range l.authenticated.conns {
 			rank := share.ConnectionRank(other.idle(), now.Sub(other.lastData).Seconds())

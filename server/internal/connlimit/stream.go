@@ -110,7 +110,8 @@ func openStream(ctx context.Context, info *tap.Info) (context.Context, error) {
 	if c.budget == nil {
 		return ctx, status.Error(codes.Unavailable, "the connection is closed")
 	}
-	c.streams[s.id], s.owner = s, c.owner
+	c.streams[s.id] = s
+	s.owner = c.owner
 	c.add(s.bytes(), 0)
 	c.backlogged = c.used > backlogBytes
 	return context.WithValue(ctx, streamKey{}, s), nil
@@ -209,7 +210,9 @@ func (s *Stream) Decoded(size int) {
 	}
 	n := min(int64(size+messagePrefix), s.received)
 	overhead := s.overhead * n / max(1, s.received)
-	s.received, s.overhead, s.started = s.received-n, s.overhead-overhead, true
+	s.received = s.received - n
+	s.overhead = s.overhead - overhead
+	s.started = true
 	if s.unsent == 0 {
 		s.since = s.conn.lastData
 	}
@@ -262,7 +265,8 @@ func (s *Stream) charge(n int64) {
 		return
 	}
 	unsent := s.conn.limiter.unsent
-	if unsent[s.owner] += n; unsent[s.owner] == 0 {
+	unsent[s.owner] += n
+	if unsent[s.owner] == 0 {
 		delete(unsent, s.owner)
 	}
 }
@@ -277,7 +281,9 @@ func (s *Stream) dataReceived(n int64, last bool) {
 	if s.received+s.unsent == 0 {
 		s.since = s.conn.lastData
 	}
-	s.received, s.overhead, s.complete = s.received+n, s.overhead+itemBytes, s.complete || last
+	s.received = s.received + n
+	s.overhead = s.overhead + itemBytes
+	s.complete = s.complete || last
 	if s.complete || s.received >= largeRequest {
 		s.arrived.Signal()
 	}
@@ -290,6 +296,10 @@ func (s *Stream) close() {
 	delete(s.conn.streams, s.id)
 	s.charge(-s.unsent)
 	s.conn.add(-s.bytes(), -s.unsent)
-	s.headers, s.received, s.overhead, s.unsent, s.complete = 0, 0, 0, 0, true
+	s.headers = 0
+	s.received = 0
+	s.overhead = 0
+	s.unsent = 0
+	s.complete = true
 	s.arrived.Signal()
 }

@@ -126,7 +126,8 @@ func oneByOne(apply func(_ context.Context, _ *broker.Broker, _ broker.Caller, q
 					return res, err
 				}
 			}
-			if list.Page.Token = next; next == "" {
+			list.Page.Token = next
+			if next == "" {
 				return res, nil
 			}
 		}
@@ -157,7 +158,8 @@ func parseBulk(r *request) (page bulkPage, req broker.BulkRequest, err error) {
 		return page, req, broker.InvalidField(broker.ReasonInvalidArgument, "state", "is %q; %s applies only to these states: %v", page.State, page.Op.Name, page.Op.states)
 	}
 	r.http.Form.Set("state", page.State)
-	req.Queue, req.ResumeToken = r.Queue, r.Param("resume")
+	req.Queue = r.Queue
+	req.ResumeToken = r.Param("resume")
 	req.Filter, page.Conditions, err = parseFilter(r.http.Form)
 	return page, req, err
 }
@@ -184,7 +186,9 @@ func (c *console) previewBulk(r *request) error {
 	if err != nil {
 		return err
 	}
-	page.Total, page.More, page.ResumeToken = res.Count, res.More, res.ResumeToken
+	page.Total = res.Count
+	page.More = res.More
+	page.ResumeToken = res.ResumeToken
 	return c.show(r, "bulk-preview", page)
 }
 
@@ -222,7 +226,8 @@ func (c *console) runBulk(r *request) error {
 	req.MaxMessages = page.Total
 	req.Progress = func(done int64) {
 		advanced := !started || done*100/page.Total > page.Done*100/page.Total
-		if page.Done = done; advanced {
+		page.Done = done
+		if advanced {
 			send("step")
 		}
 	}
@@ -234,7 +239,9 @@ func (c *console) runBulk(r *request) error {
 		_, r.Error = c.Report(r.ctx, err)
 	}
 	c.refresh(r, r.Queue)
-	page.Done, page.More, page.ResumeToken = res.Count, res.More, cmp.Or(res.ResumeToken, req.ResumeToken)
+	page.Done = res.Count
+	page.More = res.More
+	page.ResumeToken = cmp.Or(res.ResumeToken, req.ResumeToken)
 	send("result")
 	_, _ = r.w.Write(tail)
 	return nil

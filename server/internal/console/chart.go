@@ -88,7 +88,8 @@ func queueCharts(h broker.History, p period, backlog int64) charts {
 		measure{"Failed attempts", "bad", number(sum.Failed), func(p point, _ float64) float64 { return float64(p.Failed) }})
 	failures.Facts = [][2]string{{"Main error", sum.Errors.Top()}, {"Most leases lost by", sum.Workers.Top()}}
 	for i, p := range slices.Backward(h.Points) {
-		if start := h.Start.Add(time.Duration(i) * h.Step); p.Failed+p.Lost+p.Dead > 0 {
+		if p.Failed+p.Lost+p.Dead > 0 {
+			start := h.Start.Add(time.Duration(i) * h.Step)
 			failures.Facts = append(failures.Facts, [2]string{"Last failure", start.UTC().Format("about 15:04 UTC on 2006-01-02")})
 			break
 		}
@@ -125,7 +126,9 @@ func inOut(h broker.History) string {
 // newChart draws every point, so that a single one stands out. It uses the first unit in which the
 // largest value is at least 2, or else the last.
 func newChart(title string, h broker.History, span time.Duration, units []unit, measures ...measure) chart {
-	xs, values, top := make([]float64, len(h.Points)), make([][]float64, len(measures)), 0.0
+	xs := make([]float64, len(h.Points))
+	values := make([][]float64, len(measures))
+	top := 0.0
 	for i := range h.Points {
 		left := h.End.Sub(h.Start) - time.Duration(i)*h.Step
 		length := min(h.Step, left)

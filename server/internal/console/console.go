@@ -185,15 +185,24 @@ func (r *request) With(pairs ...any) string {
 // parameter only selects one of a few fixed messages, so a crafted link cannot make the console
 // display arbitrary text.
 func (r *request) Notice() string {
-	return map[string]string{
-		"paused":    "The queue is paused. Running messages continue.",
-		"resumed":   "The queue is resumed.",
-		"deleted":   "The queue is deleted.",
-		"saved":     "The settings are saved.",
-		"enqueued":  "The message is enqueued.",
-		"retried":   "The server is retrying the messages. They reappear here if it refuses them again.",
-		"duplicate": "Nothing was enqueued, because the existing message below has the same idempotency key.",
-	}[r.Param("done")]
+	switch r.Param("done") {
+	case "paused":
+		return "The queue is paused. Running messages continue."
+	case "resumed":
+		return "The queue is resumed."
+	case "deleted":
+		return "The queue is deleted."
+	case "saved":
+		return "The settings are saved."
+	case "enqueued":
+		return "The message is enqueued."
+	case "retried":
+		return "The server is retrying the messages. They reappear here if it refuses them again."
+	case "duplicate":
+		return "Nothing was enqueued, because the existing message below has the same idempotency key."
+	default:
+		return ""
+	}
 }
 
 // signedIn authenticates a request, runs h and renders the error that h returns.
@@ -223,7 +232,8 @@ func (c *console) signedIn(h func(*request) error) http.Handler {
 
 // admit applies the server's limits to a request and reads its form.
 func (c *console) admit(r *request) error {
-	if u := r.http.URL; c.Admit != nil {
+	if c.Admit != nil {
+		u := r.http.URL
 		readsPayload := u.Path == "/message/data" || u.Path == "/message" && u.Query().Get("payload") != ""
 		if err := c.Admit(r.http, r.caller.Principal, readsPayload && (r.IsGet() || r.http.Method == http.MethodHead)); err != nil {
 			return err
@@ -277,7 +287,8 @@ func (c *console) render(r *request, status int, page string, data any) {
 
 // execute runs one named template of a page.
 func (c *console) execute(r *request, page, name string, data any) ([]byte, error) {
-	r.Page, r.Data = page, data
+	r.Page = page
+	r.Data = data
 	var html bytes.Buffer
 	err := c.pages[page].ExecuteTemplate(&html, name, r)
 	return html.Bytes(), err

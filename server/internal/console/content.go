@@ -40,12 +40,15 @@ func formatContent(data []byte) *content {
 	var indented bytes.Buffer
 	switch {
 	case !utf8.Valid(data) || bytes.IndexByte(data, 0) >= 0:
-		c.Format, c.Truncated = "Binary", len(data) > maxBinaryBytes
+		c.Format = "Binary"
+		c.Truncated = len(data) > maxBinaryBytes
 		c.Spans = []span{{Text: hex.Dump(data[:min(len(data), maxBinaryBytes)])}}
 	case len(data) <= maxTextBytes && isShallow(data) && json.Indent(&indented, data, "", "  ") == nil:
-		c.Format, c.Spans = "JSON", highlight(indented.String())
+		c.Format = "JSON"
+		c.Spans = highlight(indented.String())
 	default:
-		c.Format, c.Truncated = "Text", len(data) > maxTextBytes
+		c.Format = "Text"
+		c.Truncated = len(data) > maxTextBytes
 		c.Spans = []span{{Text: strings.ToValidUTF8(string(data[:min(len(data), maxTextBytes)]), "")}}
 	}
 	return c
@@ -57,7 +60,8 @@ func isShallow(data []byte) bool {
 	for _, b := range jsonToken.ReplaceAll(data, nil) {
 		switch b {
 		case '[', '{':
-			if depth++; depth > maxJSONDepth {
+			depth++
+			if depth > maxJSONDepth {
 				return false
 			}
 		case ']', '}':
@@ -77,7 +81,8 @@ func highlight(text string) (spans []span) {
 		} else if token[0] == '"' {
 			class = "string"
 		}
-		spans, end = append(spans, span{Text: text[end:at[0]]}, span{class, token}), at[1]
+		spans = append(spans, span{Text: text[end:at[0]]}, span{class, token})
+		end = at[1]
 	}
 	return append(spans, span{Text: text[end:]})
 }

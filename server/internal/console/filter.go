@@ -22,21 +22,39 @@ func stateNames() []string {
 }
 
 func parseState(name string) (storage.State, bool) {
-	s, ok := map[string]storage.State{
-		"pending": storage.StatePending, "processing": storage.StateProcessing, "completed": storage.StateCompleted,
-		"dead": storage.StateDead, "cancelled": storage.StateCancelled,
-	}[name]
-	return s, ok
+	switch name {
+	case "pending":
+		return storage.StatePending, true
+	case "processing":
+		return storage.StateProcessing, true
+	case "completed":
+		return storage.StateCompleted, true
+	case "dead":
+		return storage.StateDead, true
+	case "cancelled":
+		return storage.StateCancelled, true
+	default:
+		return 0, false
+	}
 }
 
 // reasonLabel returns the display text for the reason why a message was dead-lettered, or "" if r
 // is invalid.
 func reasonLabel(r storage.DeadReason) string {
-	return map[storage.DeadReason]string{
-		storage.DeadReasonRejected: "Rejected", storage.DeadReasonAttemptsExhausted: "Attempts exhausted",
-		storage.DeadReasonLeaseExpired: "Lease expired", storage.DeadReasonExpired: "Expired",
-		storage.DeadReasonKeyReused: "Idempotency key reused",
-	}[r]
+	switch r {
+	case storage.DeadReasonRejected:
+		return "Rejected"
+	case storage.DeadReasonAttemptsExhausted:
+		return "Attempts exhausted"
+	case storage.DeadReasonLeaseExpired:
+		return "Lease expired"
+	case storage.DeadReasonExpired:
+		return "Expired"
+	case storage.DeadReasonKeyReused:
+		return "Idempotency key reused"
+	default:
+		return ""
+	}
 }
 
 // reasonParam returns the value of the "reason" parameter, such as "lease-expired".
@@ -73,12 +91,15 @@ func parseFilter(v url.Values) (f broker.Filter, conditions []string, _ error) {
 				return invalid("reason", "a dead reason such as attempts-exhausted")
 			}
 		}
-		f.DeadReasons, conditions = []storage.DeadReason{reason}, append(conditions, "reason: "+strings.ToLower(reasonLabel(reason)))
+		f.DeadReasons = []storage.DeadReason{reason}
+		conditions = append(conditions, "reason: "+strings.ToLower(reasonLabel(reason)))
 	}
 	if code := text("code", "reason code is %q"); code != "" {
 		f.ReasonCodes = []string{code}
 	}
-	f.OrderingKey, f.ErrorContains, f.WorkerID = text("key", "ordering key is %q"), text("error", "error contains %q"), text("worker", "worker is %q")
+	f.OrderingKey = text("key", "ordering key is %q")
+	f.ErrorContains = text("error", "error contains %q")
+	f.WorkerID = text("worker", "worker is %q")
 	f.GroupKey = text("group", "group is %q")
 	if entry := text("attribute", "has the attribute %q"); entry != "" {
 		name, value, ok := strings.Cut(entry, "=")

@@ -153,16 +153,19 @@ func describe(queue string, f *broker.QueueFinding) (string, []action) {
 func (r *request) Problems(queues []monitor.QueueSummary, limit int) []finding {
 	var replica, own []finding
 	for i := range queues {
-		all, listed := r.Findings(&queues[i]), false
+		all := r.Findings(&queues[i])
+		listed := false
 		for j := range all {
 			switch f := &all[j]; {
 			case !f.Problem:
 			case f.Cause == broker.CauseReloadFailed || f.Cause == broker.CauseDiagnosisIncomplete:
-				if f.Queue = ""; !slices.ContainsFunc(replica, func(g finding) bool { return g.Cause == f.Cause }) {
+				f.Queue = ""
+				if !slices.ContainsFunc(replica, func(g finding) bool { return g.Cause == f.Cause }) {
 					replica = append(replica, *f)
 				}
 			case !listed:
-				own, listed = append(own, *f), true
+				own = append(own, *f)
+				listed = true
 			}
 		}
 	}

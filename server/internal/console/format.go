@@ -54,7 +54,8 @@ func link(path string, pairs ...any) string { return withQuery(path, url.Values{
 func withQuery(path string, query url.Values, pairs []any) string {
 	for i := 0; i < len(pairs); i += 2 {
 		name := pairs[i].(string)
-		if query.Del(name); pairs[i+1] != "" && pairs[i+1] != 0 {
+		query.Del(name)
+		if pairs[i+1] != "" && pairs[i+1] != 0 {
 			query.Set(name, fmt.Sprint(pairs[i+1]))
 		}
 	}

@@ -88,7 +88,8 @@ func (c *console) searchMessages(r *request) error {
 }
 
 func (c *console) message(r *request) error {
-	id, withPayload := r.Param("id"), r.Param("payload") != ""
+	id := r.Param("id")
+	withPayload := r.Param("payload") != ""
 	r.caller.OmitResults = true // the page shows the result only together with the payload
 	m, err := c.Broker.GetMessage(r.ctx, r.caller, r.Queue, id, withPayload)
 	if err != nil {
@@ -217,7 +218,8 @@ func (c *console) enqueue(r *request) error {
 		c.Broker.Audit(r.ctx, r.caller.Principal, "Enqueue", m.Queue, err)
 		return c.reject(r, err, "enqueue", nil)
 	}
-	id, done := wireid.Message(res.Items[0].Ref), "enqueued"
+	id := wireid.Message(res.Items[0].Ref)
+	done := "enqueued"
 	if res.Items[0].Status == storage.EnqueueDuplicate {
 		done = "duplicate"
 	}

@@ -54,7 +54,13 @@ func (c *console) summary(r *request) (s monitor.QueueSummary, err error) {
 }
 
 func (c *console) overview(r *request) error {
-	order := map[string]monitor.OverviewOrder{"backlog": monitor.LargestFirst, "dead": monitor.MostDeadFirst}[r.Param("sort")]
+	order := monitor.ProblemsFirst
+	switch r.Param("sort") {
+	case "backlog":
+		order = monitor.LargestFirst
+	case "dead":
+		order = monitor.MostDeadFirst
+	}
 	list, err := c.listQueues(r, order, queuesPerPage)
 	if err != nil {
 		return err
@@ -165,7 +171,8 @@ func (c *console) workers(r *request) error {
 		for _, w := range shown {
 			page.Workers = append(page.Workers, worker{w, q.ID != 0})
 		}
-		page.Warnings, page.Loading = append(page.Warnings, q.Warnings...), page.Loading || q.ID != 0 && len(q.Findings) == 0
+		page.Warnings = append(page.Warnings, q.Warnings...)
+		page.Loading = page.Loading || q.ID != 0 && len(q.Findings) == 0
 	}
 	slices.Sort(page.Warnings)
 	page.Warnings = slices.Compact(page.Warnings)

@@ -48,12 +48,14 @@ type faultRow struct {
 func newFaultRow(f *broker.FaultReport, now time.Time) faultRow {
 	row := faultRow{FaultReport: f, Since: now.Add(-f.Began), Until: now.Add(-f.Ended)}
 	found := broker.QueueFinding{Cause: f.Cause, Problem: !f.Notice}
-	if row.Title, _ = describe(f.Queue, &found); f.Current {
+	row.Title, _ = describe(f.Queue, &found)
+	if f.Current {
 		row.Tone = toneOf(&found)
 	} else {
 		row.Tone = "neutral"
 	}
-	if row.History = link("/queue", "queue", f.Queue); f.Began > time.Hour {
+	row.History = link("/queue", "queue", f.Queue)
+	if f.Began > time.Hour {
 		row.History = link("/queue", "queue", f.Queue, "period", "24h")
 	}
 	return row

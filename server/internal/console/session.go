@@ -32,7 +32,8 @@ func (c *console) requiresSignIn() bool { return c.Authenticator != nil && c.Aut
 // authenticate identifies the user by an Authorization header, which a proxy may add, or else by
 // a session or a client certificate.
 func (c *console) authenticate(r *request) (err error) {
-	session, tls := cookieValue(r.http, sessionCookie), r.http.TLS
+	session := cookieValue(r.http, sessionCookie)
+	tls := r.http.TLS
 	switch {
 	case !c.requiresSignIn() || r.http.Header.Get("Authorization") != "", session == "" && tls != nil && len(tls.PeerCertificates) > 0:
 		r.caller, err = c.Authenticate(r.http)
@@ -43,7 +44,8 @@ func (c *console) authenticate(r *request) (err error) {
 	default:
 		// console.js marks the requests that it makes by itself.
 		active := r.http.URL.Query().Get("done") != "refresh"
-		r.CanSignOut, r.caller.FairnessKey = true, r.http.RemoteAddr
+		r.CanSignOut = true
+		r.caller.FairnessKey = r.http.RemoteAddr
 		r.caller.Principal, err = c.Broker.ResumeSession(r.ctx, session, active, c.Authenticator.Resolve)
 	}
 	if err != nil {
@@ -121,7 +123,8 @@ func (c *console) audited(r *request, action string, err error) error {
 // unless h has set another Location. If h fails, signInStep shows the sign-in page with the error.
 func (c *console) signInStep(h func(*request) (next string, err error)) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, hr *http.Request) {
-		r, next := &request{w: w, http: hr, ctx: hr.Context()}, "/"
+		r := &request{w: w, http: hr, ctx: hr.Context()}
+		next := "/"
 		if c.requiresSignIn() {
 			var err error
 			if next, err = h(r); err != nil {
@@ -137,7 +140,8 @@ func (c *console) signInStep(h func(*request) (next string, err error)) http.Han
 }
 
 func (c *console) signInWithToken(r *request) (next string, err error) {
-	token, next := strings.TrimSpace(r.http.PostFormValue("token")), r.http.PostFormValue("next")
+	token := strings.TrimSpace(r.http.PostFormValue("token"))
+	next = r.http.PostFormValue("next")
 	credentials := r.http.Clone(r.ctx)
 	credentials.Header.Set("Authorization", "Bearer "+token)
 	if _, err := c.Authenticate(credentials); err != nil {

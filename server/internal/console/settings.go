@@ -61,7 +61,12 @@ func (s *setting) text() (text string) {
 	case *float64:
 		text = strconv.FormatFloat(*v, 'f', -1, 64)
 	case *storage.OrderingMode:
-		text = map[storage.OrderingMode]string{storage.OrderingSkipDead: "continue", storage.OrderingBlockOnDead: "block"}[*v]
+		switch *v {
+		case storage.OrderingSkipDead:
+			text = "continue"
+		case storage.OrderingBlockOnDead:
+			text = "block"
+		}
 	}
 	if s.Unlimited != "" && (text == "0" || text == "0s") {
 		return ""
@@ -86,7 +91,12 @@ func (s *setting) parse(text string) (err error) {
 	case *float64:
 		*v, err = strconv.ParseFloat(text, 64)
 	case *storage.OrderingMode:
-		if *v = map[string]storage.OrderingMode{"continue": storage.OrderingSkipDead, "block": storage.OrderingBlockOnDead}[text]; *v == 0 {
+		switch text {
+		case "continue":
+			*v = storage.OrderingSkipDead
+		case "block":
+			*v = storage.OrderingBlockOnDead
+		default:
 			err = errors.New("expected continue or block")
 		}
 	}
@@ -138,7 +148,9 @@ func (c *console) saveSettings(r *request) error {
 		f := &form.Fields[i]
 		if text := strings.TrimSpace(r.Param(f.Name)); text != f.Value && r.http.Form.Has(f.Name) {
 			path, _, _ := strings.Cut(f.Name, ".") // the retry policy is updated as a whole
-			f.Value, changed, err = text, append(changed, path), cmp.Or(err, f.parse(text))
+			f.Value = text
+			changed = append(changed, path)
+			err = cmp.Or(err, f.parse(text))
 		}
 	}
 	if err == nil && len(changed) > 0 {

@@ -27,10 +27,7 @@ func timeline(m *storage.Message, now time.Time) []event {
 		if i == 0 && a.Attempt > 1 {
 			events = append(events, event{Title: "Earlier attempts are no longer recorded", Tone: "neutral"})
 		}
-		outcome := map[storage.AttemptOutcome]string{
-			storage.AttemptLeaseExpired: "lost its lease", storage.AttemptRetried: "failed", storage.AttemptRejected: "rejected the message",
-			storage.AttemptTimedOut: "timed out", storage.AttemptRevoked: "was revoked",
-		}[a.Outcome]
+		outcome := outcomeLabel(a.Outcome)
 		events = append(events, event{fmt.Sprintf("Attempt %d %s", a.Attempt, outcome), "bad", a.ClaimTime, a.WorkerID, elapsed(a.ClaimTime, a.EndTime), a.Error})
 		lastFailure = a.ClaimTime
 	}
@@ -64,4 +61,22 @@ func elapsed(from, to time.Time) string {
 		return ""
 	}
 	return duration.Format(max(0, to.Sub(from)))
+}
+
+// outcomeLabel completes the sentence "Attempt 1 ...".
+func outcomeLabel(o storage.AttemptOutcome) string {
+	switch o {
+	case storage.AttemptLeaseExpired:
+		return "lost its lease"
+	case storage.AttemptRetried:
+		return "failed"
+	case storage.AttemptRejected:
+		return "rejected the message"
+	case storage.AttemptTimedOut:
+		return "timed out"
+	case storage.AttemptRevoked:
+		return "was revoked"
+	default:
+		return ""
+	}
 }

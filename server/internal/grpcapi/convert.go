@@ -29,7 +29,8 @@ func convertAll[A, B any](in []A, convert func(A) B) []B {
 
 // allocate returns pointers to n zero values that share one allocation.
 func allocate[T any](n int) []*T {
-	values, out := make([]T, n), make([]*T, n)
+	values := make([]T, n)
+	out := make([]*T, n)
 	for i := range out {
 		out[i] = &values[i]
 	}
@@ -74,7 +75,8 @@ func toTimeIn(dst *timestamppb.Timestamp, t time.Time) *timestamppb.Timestamp {
 	if t.IsZero() {
 		return nil
 	}
-	dst.Seconds, dst.Nanos = t.Unix(), int32(t.Nanosecond())
+	dst.Seconds = t.Unix()
+	dst.Nanos = int32(t.Nanosecond())
 	return dst
 }
 
@@ -86,7 +88,8 @@ type timeCache struct {
 
 func (c *timeCache) convert(t time.Time) *timestamppb.Timestamp {
 	if !t.Equal(c.last) {
-		c.last, c.ts = t, toTime(t)
+		c.last = t
+		c.ts = toTime(t)
 	}
 	return c.ts
 }
@@ -207,7 +210,8 @@ func toFailedAttempt(a storage.FailedAttempt) *queueboxv1.FailedAttempt {
 
 // toClaims converts claimed messages. Their ids and tokens share one string allocation.
 func toClaims(res *broker.ClaimResult) []*queueboxv1.ClaimedMessage {
-	ms, clock := res.Messages, res.LeaseClock()
+	ms := res.Messages
+	clock := res.LeaseClock()
 	out := make([]*queueboxv1.ClaimedMessage, len(ms))
 	parts := make([]messageParts, len(ms))
 	text := make([]byte, 0, len(ms)*(wireid.MessageLen+wireid.TokenLen))
@@ -220,7 +224,8 @@ func toClaims(res *broker.ClaimResult) []*queueboxv1.ClaimedMessage {
 		id, rest := names[:wireid.MessageLen], names[wireid.MessageLen:]
 		c := &p.claimed
 		c.Message = p.fill(res.Queue, id, m)
-		c.ClaimToken, names = rest[:wireid.TokenLen], rest[wireid.TokenLen:]
+		c.ClaimToken = rest[:wireid.TokenLen]
+		names = rest[wireid.TokenLen:]
 		c.LeaseExpireTime = c.GetMessage().GetLeaseExpireTime()
 		c.LeaseRemainingMs = max(0, m.LeaseEnd.Sub(clock).Milliseconds())
 		out[i] = c
@@ -241,7 +246,8 @@ func toMessageIDs(refs []storage.Ref) []string {
 	names := string(text)
 	ids := make([]string, len(refs))
 	for i := range ids {
-		ids[i], names = names[:wireid.MessageLen], names[wireid.MessageLen:]
+		ids[i] = names[:wireid.MessageLen]
+		names = names[wireid.MessageLen:]
 	}
 	return ids
 }

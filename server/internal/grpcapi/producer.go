@@ -33,10 +33,14 @@ func (s *producerService) BatchEnqueue(ctx context.Context, req *queueboxv1.Batc
 	if err != nil {
 		return nil, err
 	}
-	now, out := toTime(res.Now), allocate[queueboxv1.EnqueueResponse](len(res.Items))
+	now := toTime(res.Now)
+	out := allocate[queueboxv1.EnqueueResponse](len(res.Items))
 	for i, id := range toMessageIDs(convertAll(res.Items, func(e storage.Enqueued) storage.Ref { return e.Ref })) {
 		r, item := out[i], &res.Items[i]
-		r.MessageId, r.Duplicate, r.State, r.ServerTime = id, item.Status == storage.EnqueueDuplicate, toState(item.State), now
+		r.MessageId = id
+		r.Duplicate = item.Status == storage.EnqueueDuplicate
+		r.State = toState(item.State)
+		r.ServerTime = now
 	}
 	return &queueboxv1.BatchEnqueueResponse{Responses: out, ServerTime: now}, nil
 }

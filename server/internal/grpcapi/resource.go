@@ -76,7 +76,8 @@ func (r *Resource) Acquire(ctx context.Context, p *auth.Principal, rpc string, n
 func LimitError(p *auth.Principal, limit, advice string) error {
 	e := &broker.Error{Reason: broker.ReasonTooManyWaiters, Message: "the server reached its limit", Metadata: map[string]string{"limit": limit}}
 	if p != nil {
-		e.Reason, e.Message = broker.ReasonPrincipalLimit, fmt.Sprintf("principal %q reached its share", p.Name)
+		e.Reason = broker.ReasonPrincipalLimit
+		e.Message = fmt.Sprintf("principal %q reached its share", p.Name)
 	}
 	e.Message += fmt.Sprintf(" of %s; nothing changed; retry later, %s, or add a replica", limit, advice)
 	return e

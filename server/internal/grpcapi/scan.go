@@ -68,7 +68,8 @@ func newPlan(desc protoreflect.MessageDescriptor, plans map[protoreflect.FullNam
 		f := planField{known: true, typ: wireType(fd.Kind()), name: fd.Name()}
 		if fd.Cardinality() == protoreflect.Repeated {
 			p.lists++
-			f.list, f.limit = p.lists, broker.MaxBatchItems
+			f.list = p.lists
+			f.limit = broker.MaxBatchItems
 			if isStringMap(fd) {
 				f.limit = broker.MaxAttributes
 			}
@@ -157,7 +158,8 @@ func (s *scan) message(data []byte, p *plan) bool {
 			seen[f.list] += more
 			s.total += more
 			if seen[f.list] > f.limit {
-				s.field, s.limit = string(f.name), f.limit
+				s.field = string(f.name)
+				s.limit = f.limit
 				return false
 			}
 			if s.total > MaxElements {

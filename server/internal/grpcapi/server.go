@@ -85,7 +85,8 @@ func New(b *broker.Broker, cfg Config) (*Server, error) {
 		params.MaxConnectionAge = age * 8 / 10
 		params.MaxConnectionAgeGrace = age*2/10 + cfg.MaxWait + 5*time.Second
 	}
-	codec, chain := newRequestCodec(), interceptors(callLog{cfg.Logger, now}, calls, mapper, b.Recovered)
+	codec := newRequestCodec()
+	chain := interceptors(callLog{cfg.Logger, now}, calls, mapper, b.Recovered)
 	opts := []grpc.ServerOption{
 		grpc.ForceServerCodecV2(codec),
 		grpc.UnknownServiceHandler(unknownMethod),

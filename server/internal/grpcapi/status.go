@@ -171,7 +171,8 @@ type itemErrors struct {
 func (c *itemErrors) convert(ctx context.Context, err error) *queueboxv1.ItemError {
 	if !errors.Is(err, c.last) {
 		e := c.mapper.report(ctx, err)
-		c.last, c.converted = err, &queueboxv1.ItemError{
+		c.last = err
+		c.converted = &queueboxv1.ItemError{
 			Code: int32(codeOf(e.Reason)), Message: e.Message, Metadata: errorMetadata(e),
 			Reason: queueboxv1.ErrorReason(queueboxv1.ErrorReason_value["ERROR_REASON_"+string(e.Reason)]),
 		}

@@ -178,10 +178,13 @@ func toRenewed(r *broker.Renewed, now *timestamppb.Timestamp) *queueboxv1.RenewR
 }
 
 func (s *workerService) toRenewResults(ctx context.Context, res broker.RenewResult) []*queueboxv1.RenewResult {
-	out, now, failures := allocate[queueboxv1.RenewResult](len(res.Items)), toTime(res.Now), itemErrors{mapper: s.errors}
+	out := allocate[queueboxv1.RenewResult](len(res.Items))
+	now := toTime(res.Now)
+	failures := itemErrors{mapper: s.errors}
 	for i, r := range out {
 		item := &res.Items[i]
-		r.MessageId, r.ClaimToken = item.Claim.MessageID, item.Claim.Token
+		r.MessageId = item.Claim.MessageID
+		r.ClaimToken = item.Claim.Token
 		if item.Err != nil {
 			r.Outcome = &queueboxv1.RenewResult_Error{Error: failures.convert(ctx, item.Err)}
 		} else {
@@ -192,21 +195,25 @@ func (s *workerService) toRenewResults(ctx context.Context, res broker.RenewResu
 }
 
 func (s *workerService) toSettleResults(ctx context.Context, items []broker.Settled) []*queueboxv1.SettleResult {
-	out, failures := allocate[queueboxv1.SettleResult](len(items)), itemErrors{mapper: s.errors}
+	out := allocate[queueboxv1.SettleResult](len(items))
+	failures := itemErrors{mapper: s.errors}
 	var times timeCache
 	for i, r := range out {
 		item := &items[i]
-		r.MessageId, r.ClaimToken = item.Claim.MessageID, item.Claim.Token
+		r.MessageId = item.Claim.MessageID
+		r.ClaimToken = item.Claim.Token
 		if item.Err != nil {
 			r.Error = failures.convert(ctx, item.Err)
 			continue
 		}
-		r.Outcome, r.AlreadySettled = queueboxv1.SettleOutcome(item.Outcome), item.Status == storage.ItemAlreadySettled
+		r.Outcome = queueboxv1.SettleOutcome(item.Outcome)
+		r.AlreadySettled = item.Status == storage.ItemAlreadySettled
 		switch item.Outcome {
 		case storage.OutcomeRetried, storage.OutcomeReleased:
 			r.AvailableTime = times.convert(item.AvailableTime)
 		case storage.OutcomeCompleted:
-			r.CompleteTime, r.FollowUpMessageIds = times.convert(item.SettleTime), toMessageIDs(item.FollowUps)
+			r.CompleteTime = times.convert(item.SettleTime)
+			r.FollowUpMessageIds = toMessageIDs(item.FollowUps)
 		default:
 		}
 	}

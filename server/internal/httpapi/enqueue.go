@@ -34,7 +34,9 @@ func (s *Server) serveEnqueue(w http.ResponseWriter, r *http.Request) {
 		if len(keys) > 1 || slices.Contains(keys, "") {
 			return invalid("idempotency_key", "the Idempotency-Key header is empty or repeated; send one key, or omit the header")
 		}
-		request.Queue, request.ContentType, request.IdempotencyKey = queue, r.Header.Get("Content-Type"), strings.Join(keys, "")
+		request.Queue = queue
+		request.ContentType = r.Header.Get("Content-Type")
+		request.IdempotencyKey = strings.Join(keys, "")
 		if request.Payload, err = io.ReadAll(r.Body); err != nil {
 			// r.Body has type *body. Its Read method has already logged and counted the failure, and
 			// has converted it to a Connect error.

@@ -33,7 +33,9 @@ func NewInbox(sources http.Handler, cfg Config) *Listener {
 	s := newListener(cfg, slog.LevelDebug)
 	s.guarded = true
 	s.http.ErrorLog = slog.NewLogLogger(cfg.Logger.Handler(), slog.LevelDebug)
-	s.http.ConnContext, s.http.ReadTimeout, s.http.WriteTimeout = s.limits.acceptWebhook, 30*time.Second, time.Minute
+	s.http.ConnContext = s.limits.acceptWebhook
+	s.http.ReadTimeout = 30 * time.Second
+	s.http.WriteTimeout = time.Minute
 	s.http.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		c := connOf(r.Context())
 		defer s.limits.endWebhook(c)
@@ -59,7 +61,8 @@ func (l *limiter) acceptWebhook(ctx context.Context, nc net.Conn) context.Contex
 func (l *limiter) endWebhook(c *conn) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	c.principal, c.handling = nil, false
+	c.principal = nil
+	c.handling = false
 	l.setBuffered(c, 0)
 }
 

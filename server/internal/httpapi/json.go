@@ -77,7 +77,11 @@ func (s *scanner) container(open json.Delim, path string, item func(index int) e
 		return err
 	}
 	if token != open {
-		return invalid(cmp.Or(path, wholeRequest), "must be a JSON %s", map[json.Delim]string{'[': "array", '{': "object"}[open])
+		kind := "object"
+		if open == '[' {
+			kind = "array"
+		}
+		return invalid(cmp.Or(path, wholeRequest), "must be a JSON %s", kind)
 	}
 	for i := 0; s.More(); i++ {
 		if err := item(i); err != nil {
@@ -101,7 +105,8 @@ func (s *scanner) message(desc protoreflect.MessageDescriptor, path string) erro
 		if field == nil {
 			return invalid(join(path, clip(name)), "is not a field of %s; check the spelling or upgrade the server", desc.FullName())
 		}
-		path, start := join(path, string(field.Name())), s.InputOffset()
+		path := join(path, string(field.Name()))
+		start := s.InputOffset()
 		if seen[field] {
 			return invalid(path, "is repeated; send it once")
 		}
@@ -154,7 +159,8 @@ func (s *scanner) count(path string, index, limit int) error {
 	if index == limit {
 		return invalid(path, "has more than %d items; at most %d are allowed", limit, limit)
 	}
-	if s.items++; s.items > grpcapi.MaxElements {
+	s.items++
+	if s.items > grpcapi.MaxElements {
 		return invalid(wholeRequest, "has more than %d items in total; split it into smaller requests", grpcapi.MaxElements)
 	}
 	return nil

@@ -126,7 +126,11 @@ func (l *limiter) changed(nc net.Conn, state http.ConnState) {
 		delete(l.admitted, nc)
 		l.open.Done()
 	} else if c := l.admitted[nc]; c != nil {
-		c.state, c.since, c.authenticated, c.receiving, c.ended = state, l.now(), false, false, false
+		c.state = state
+		c.since = l.now()
+		c.authenticated = false
+		c.receiving = false
+		c.ended = false
 	} else if c := l.anonymous[nc]; c != nil {
 		c.state = state
 	}
@@ -138,7 +142,9 @@ func (l *limiter) admit(ctx context.Context, r *http.Request, p *auth.Principal,
 	c := connOf(ctx)
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	c.principal, c.authenticated, c.receiving = p, true, r.ContentLength != 0
+	c.principal = p
+	c.authenticated = true
+	c.receiving = r.ContentLength != 0
 	if l.anonymous[c.Conn] == nil {
 		return nil // already admitted, or closed
 	}
@@ -244,7 +250,10 @@ func (l *limiter) closeEnded() {
 }
 
 // setBuffered requires l.mu.
-func (l *limiter) setBuffered(c *conn, n int64) { c.buffered, l.buffered = n, l.buffered+n-c.buffered }
+func (l *limiter) setBuffered(c *conn, n int64) {
+	l.buffered = l.buffered + n - c.buffered
+	c.buffered = n
+}
 
 // closeUnused closes the connections that have sent no request. Browsers open such connections in
 // advance, and http.Server.Shutdown would wait five seconds for them.
@@ -323,7 +332,8 @@ func (b *body) Read(p []byte) (int, error) {
 	if err != nil {
 		b.update(func(c *conn) { c.receiving = false })
 	}
-	switch b.read += int64(n); {
+	b.read += int64(n)
+	switch {
 	case b.read > b.limit:
 		return 0, b.reject(tooLarge(b.limit))
 	case err != nil && !errors.Is(err, io.EOF):
@@ -342,12 +352,16 @@ func (b *body) reserve() (err error) {
 	c := connOf(b.ctx)
 	var p *auth.Principal
 	var authenticated bool
-	if b.update(func(c *conn) { p, authenticated = c.principal, c.authenticated }); !authenticated {
+	b.update(func(c *conn) { p, authenticated = c.principal, c.authenticated })
+	if !authenticated {
 		return tooLarge(freeBytes)
 	}
 	defer time.AfterFunc(stallTimeout, func() { b.limits.displaceUploads(c, n) }).Stop()
 	if b.free, err = b.limits.bodies.Acquire(b.ctx, p, b.rpc, n); err == nil {
-		b.update(func(c *conn) { c.reserved, c.since = n, b.limits.now() })
+		b.update(func(c *conn) {
+			c.reserved = n
+			c.since = b.limits.now()
+		})
 	}
 	return err
 }

@@ -187,7 +187,9 @@ func extendError(data []byte) (body []byte, httpStatus int, err error) {
 		if err := cmp.Or(err, proto.Unmarshal(value, &info)); err != nil {
 			return nil, 0, err
 		}
-		e.Reason, e.Field, e.Metadata = broker.Reason(info.GetReason()), info.GetMetadata()["field"], info.GetMetadata()
+		e.Reason = broker.Reason(info.GetReason())
+		e.Field = info.GetMetadata()["field"]
+		e.Metadata = info.GetMetadata()
 	}
 	body, err = json.Marshal(e)
 	return append(body, '\n'), statusOf(codes.Code(e.Code), e.Reason, e.Field), err

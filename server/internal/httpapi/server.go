@@ -77,9 +77,12 @@ type Server struct {
 // New returns a Server that is not serving yet.
 func New(gateway *grpcapi.Gateway, cfg Config) *Server {
 	s := &Server{Listener: newListener(cfg, slog.LevelWarn), gateway: gateway}
-	s.rpcs, s.console = newRPCs(gateway), http.HandlerFunc(s.serveUnknown)
-	s.http.Handler, s.http.ConnContext = http.HandlerFunc(s.route), s.limits.accept
-	s.http.ReadTimeout, s.http.WriteTimeout = transferTimeout, requestTimeout
+	s.rpcs = newRPCs(gateway)
+	s.console = http.HandlerFunc(s.serveUnknown)
+	s.http.Handler = http.HandlerFunc(s.route)
+	s.http.ConnContext = s.limits.accept
+	s.http.ReadTimeout = transferTimeout
+	s.http.WriteTimeout = requestTimeout
 	s.http.ErrorLog = log.New(errorLog{cfg.Logger}, "", 0)
 	s.http.RegisterOnShutdown(s.limits.closeUnused)
 	return s
@@ -191,7 +194,8 @@ func (s *Server) serveUnknown(w http.ResponseWriter, r *http.Request) {
 type errorLog struct{ *slog.Logger }
 
 func (l errorLog) Write(line []byte) (int, error) {
-	text, level := strings.TrimSpace(string(line)), slog.LevelError
+	text := strings.TrimSpace(string(line))
+	level := slog.LevelError
 	if strings.Contains(text, "TLS handshake error") {
 		level = slog.LevelDebug // any client could otherwise flood the log
 	}

@@ -70,7 +70,12 @@ func (r *receiver) consume(ctx context.Context, conn *amqp091.Connection, s *rel
 	if err := ch.Qos(prefetch, 0, false); err != nil {
 		return err
 	}
-	const autoAck, exclusive, noLocal, noWait = false, false, false, false
+	const (
+		autoAck   = false
+		exclusive = false
+		noLocal   = false
+		noWait    = false
+	)
 	deliveries, err := ch.Consume(r.Queue, "queuebox", autoAck, exclusive, noLocal, noWait, nil)
 	if err != nil {
 		return err

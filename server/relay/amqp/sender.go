@@ -225,7 +225,8 @@ func (c *connection) acquire() (*channel, error) {
 	c.mu.Lock()
 	for len(c.idle) > 0 {
 		ch := c.idle[len(c.idle)-1]
-		if c.idle = c.idle[:len(c.idle)-1]; !ch.IsClosed() {
+		c.idle = c.idle[:len(c.idle)-1]
+		if !ch.IsClosed() {
 			c.mu.Unlock()
 			return ch, nil
 		}

@@ -59,7 +59,9 @@ func (in *Input) Decoded() ([]byte, bool) {
 	if in.decoded == nil {
 		data, err := compression.Decode(in.Attributes[compression.Attribute], in.Raw, maxDecodedBytes)
 		count := func(c byte) int { return bytes.Count(data, []byte{c}) }
-		if in.decoded = types.Bytes(data); err != nil || len(data) > len(in.Raw) && count(',')+count('[')+count('{') > maxDecodedValues {
+		in.decoded = types.Bytes(data)
+		tooManyValues := len(data) > len(in.Raw) && count(',')+count('[')+count('{') > maxDecodedValues
+		if err != nil || tooManyValues {
 			in.decoded = types.NewErrFromString(notDecoded)
 		}
 	}
@@ -183,7 +185,8 @@ func (e *Expr) eval(in *Input) (ref.Val, error) {
 		e.inflating.Lock()
 		defer func() {
 			if data, _ := in.decoded.(types.Bytes); len(data) > maxCachedBytes {
-				in.body, in.decoded = nil, nil
+				in.body = nil
+				in.decoded = nil
 			}
 			e.inflating.Unlock()
 		}()
@@ -289,7 +292,8 @@ func (e Env) Template(text string) (*Template, error) {
 	t := Template{source: text}
 	for {
 		literal, rest, found := strings.Cut(text, "{{")
-		if t.literals = append(t.literals, literal); !found {
+		t.literals = append(t.literals, literal)
+		if !found {
 			return &t, nil
 		}
 		source, rest, closed := strings.Cut(rest, "}}")
@@ -300,7 +304,8 @@ func (e Env) Template(text string) (*Template, error) {
 		if err != nil {
 			return nil, err
 		}
-		t.exprs, text = append(t.exprs, x), rest
+		t.exprs = append(t.exprs, x)
+		text = rest
 	}
 }
 

@@ -40,7 +40,8 @@ func parsePayload(raw []byte, contentType string) ref.Val {
 	}
 	fields := make(map[string]any, len(form))
 	for name, values := range form {
-		if fields[name] = values[0]; len(values) > 1 {
+		fields[name] = values[0]
+		if len(values) > 1 {
 			fields[name] = values
 		}
 	}

@@ -116,7 +116,8 @@ func encodeJSON(v ref.Val) ([]byte, error) {
 // memory from *budget.
 func toNative(v ref.Val, budget *int) (_ any, err error) {
 	const valueBytes = 16
-	if *budget -= valueBytes; *budget < 0 {
+	*budget -= valueBytes
+	if *budget < 0 {
 		return nil, fmt.Errorf("the result is larger than %d MiB", maxResultBytes>>20)
 	}
 	switch v := v.(type) {

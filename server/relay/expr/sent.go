@@ -149,7 +149,8 @@ func unwrappers() (options []cel.EnvOption) {
 
 // unwrapOperands rewrites a checked expression so that functions and map keys get plain values.
 func unwrapOperands(a *ast.AST) {
-	factory, id := ast.NewExprFactory(), ast.MaxID(a)
+	factory := ast.NewExprFactory()
+	id := ast.MaxID(a)
 	through := func(function string, operands ...ast.Expr) []ast.Expr {
 		for i, e := range operands {
 			if e.Kind() != ast.LiteralKind && a.GetType(e.ID()).Kind() != types.BoolKind {
@@ -164,7 +165,8 @@ func unwrapOperands(a *ast.AST) {
 			pair := entry.AsMapEntry()
 			e.AsMap().Entries()[i] = factory.NewMapEntry(entry.ID(), through("@unwrap", pair.Key())[0], pair.Value(), pair.IsOptional())
 		}
-		call, function := e.AsCall(), "@unwrap"
+		call := e.AsCall()
+		function := "@unwrap"
 		if name := call.FunctionName(); strings.HasPrefix(name, "json.") && len(call.Args()) == 1 {
 			if name == "json.parse" {
 				through("@scalar", call.Args()...)
@@ -185,7 +187,8 @@ func unwrapOperands(a *ast.AST) {
 		case "string":
 			function = "@spell"
 		}
-		if args := through(function, slices.Clone(call.Args())...); call.IsMemberFunction() {
+		args := through(function, slices.Clone(call.Args())...)
+		if call.IsMemberFunction() {
 			e.SetKindCase(factory.NewMemberCall(e.ID(), call.FunctionName(), through(function, call.Target())[0], args...))
 		} else {
 			e.SetKindCase(factory.NewCall(e.ID(), call.FunctionName(), args...))

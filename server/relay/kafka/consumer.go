@@ -91,7 +91,8 @@ func (c *consumer) Consume(ctx context.Context, s *relay.Source) error {
 	}
 	w := &watcher{source: s, next: map[partition]int64{}}
 	onConnect := func(err error) {
-		if report(err); err != nil {
+		report(err)
+		if err != nil {
 			w.connectErr.Store(&err)
 		}
 	}

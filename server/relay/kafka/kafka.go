@@ -65,7 +65,8 @@ func (c *clusterSpec) options(s *relay.Section) ([]kgo.Opt, error) {
 	if c.SASL == nil {
 		return opts, nil
 	}
-	user, password := c.SASL.Username, c.SASL.Password.Value()
+	user := c.SASL.Username
+	password := c.SASL.Password.Value()
 	if user == "" || password == "" {
 		return nil, s.Errorf("sasl", "set both username and password")
 	}

@@ -252,7 +252,8 @@ func (p *producer) await(ctx context.Context, r *kgo.Record) (err error) {
 	}
 	result := make(chan error, 1)
 	client.Produce(ctx, r, func(_ *kgo.Record, err error) {
-		if result <- err; p.turn != nil {
+		result <- err
+		if p.turn != nil {
 			<-p.turn
 		}
 	})

@@ -93,7 +93,8 @@ func (w *watcher) probe(ctx context.Context, admin *kadm.Client, group string, t
 	if err == nil {
 		_, err = admin.FetchOffsets(ctx, group)
 	}
-	if cause := w.connectErr.Swap(nil); err != nil && ctx.Err() != nil {
+	cause := w.connectErr.Swap(nil)
+	if err != nil && ctx.Err() != nil {
 		err = *cmp.Or(cause, new(fmt.Errorf("no answer within %v: %w", relay.ProbeInterval, err)))
 	}
 	return starts, err

@@ -100,7 +100,8 @@ func (r *receiver) open(ctx context.Context, js jetstream.JetStream) (jetstream.
 	}
 	existing := consumer.CachedInfo().Config
 	want := existing
-	want.MaxAckPending, want.AckWait = cmp.Or(r.MaxAckPending, want.MaxAckPending), cmp.Or(r.AckWait, want.AckWait)
+	want.MaxAckPending = cmp.Or(r.MaxAckPending, want.MaxAckPending)
+	want.AckWait = cmp.Or(r.AckWait, want.AckWait)
 	switch {
 	case want.AckPolicy != jetstream.AckExplicitPolicy:
 		// With AckAll, an acknowledgement also covers all earlier messages. One QueueBox replica could

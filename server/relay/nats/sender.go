@@ -108,7 +108,8 @@ func (s *sender) Send(ctx context.Context, d *relay.Delivery) error {
 	for name, value := range d.Headers {
 		m.Header.Set(name, value)
 	}
-	if m.Header.Set(jetstream.MsgIDHeader, d.ID); d.ContentType != "" {
+	m.Header.Set(jetstream.MsgIDHeader, d.ID)
+	if d.ContentType != "" {
 		m.Header.Set("Content-Type", d.ContentType)
 	}
 	if d.ContentEncoding != "" {

@@ -69,7 +69,9 @@ func watch(ctx context.Context, js jetstream.JetStream, c *jetstream.ConsumerInf
 		}
 		var old mark
 		_, _ = fmt.Sscanf(text, markFormat, &old.created, &old.deliveries, &old.lead) // empty at first
-		if shared = now; old.created == now.created && old.deliveries <= now.deliveries && old.lead < now.lead {
+		shared = now
+		sameConsumer := old.created == now.created && old.deliveries <= now.deliveries
+		if sameConsumer && old.lead < now.lead {
 			s.Skipped(ctx, fmt.Sprintf("NATS removed at least %d of the messages of stream %s up to sequence %d before they were read", now.lead-old.lead, c.Stream, c.Delivered.Stream))
 		}
 	}

@@ -67,7 +67,8 @@ func (s *sender) configureAuth(section *relay.Section, a *authSpec) (err error) 
 		if !httpguts.ValidHeaderFieldName(a.Header.Name) || a.Header.Value.Value() == "" {
 			return section.Errorf("auth.header", "set a valid header name, and a value")
 		}
-		s.authHeader, s.authValue = a.Header.Name, a.Header.Value.Value()
+		s.authHeader = a.Header.Name
+		s.authValue = a.Header.Value.Value()
 	default:
 		s.tokens, err = newTokenSource(section, a.OAuth2, s.transport)
 		s.secrets = append(s.secrets, a.OAuth2.ClientSecret.Value())

@@ -186,17 +186,29 @@ func twilioFields(hash string, body []byte) (text []byte, _ error) {
 // needs a signature for this source's path.
 func twilioURLs(public *url.URL, r *http.Request) (all []string) {
 	forwarded, _, _ := strings.Cut(r.Header.Get("X-Forwarded-Host"), ",")
-	protocols, hosts, target := []string{"https", "http"}, []string{r.Host, strings.TrimSpace(forwarded)}, *r.URL
+	protocols := []string{"https", "http"}
+	hosts := []string{r.Host, strings.TrimSpace(forwarded)}
+	target := *r.URL
 	if public.Host != "" {
-		protocols, hosts, target.Path, target.RawPath = []string{public.Scheme}, []string{public.Host}, public.Path, public.RawPath
+		protocols = []string{public.Scheme}
+		hosts = []string{public.Host}
+		target.Path = public.Path
+		target.RawPath = public.RawPath
 	}
 	for _, protocol := range protocols {
+		var defaultPort string
+		switch protocol {
+		case "https":
+			defaultPort = ":443"
+		case "http":
+			defaultPort = ":80"
+		}
 		for _, host := range hosts {
 			if host == "" || !httpguts.ValidHostHeader(host) {
 				continue
 			}
 			name := strings.TrimSuffix(host, ":"+(&url.URL{Host: host}).Port())
-			for _, authority := range []string{host, name, name + map[string]string{"https": ":443", "http": ":80"}[protocol]} {
+			for _, authority := range []string{host, name, name + defaultPort} {
 				if address := protocol + "://" + authority + target.RequestURI(); !slices.Contains(all, address) {
 					all = append(all, address)
 				}

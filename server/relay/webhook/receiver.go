@@ -176,6 +176,7 @@ func (r *receiver) event(req *http.Request, body []byte) *relay.Event {
 	if r.scheme.identify != nil {
 		e.DeliveryID, e.Topic = r.scheme.identify(content{fieldsOf(body, e.Headers), h.Get, req.URL.RawQuery})
 	}
-	e.DeliveryID, e.BrokerID = cmp.Or(e.DeliveryID, h.Get("Idempotency-Key")), h.Get("X-Message-Id")
+	e.DeliveryID = cmp.Or(e.DeliveryID, h.Get("Idempotency-Key"))
+	e.BrokerID = h.Get("X-Message-Id")
 	return e
 }

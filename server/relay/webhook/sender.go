@@ -133,7 +133,8 @@ func (s *sender) configureTransport(section *relay.Section, spec *senderSpec) (e
 	if password, ok := proxy.User.Password(); ok {
 		s.secrets = append(s.secrets, password, basicCredential(proxy.User.Username(), password))
 	}
-	s.transport.Proxy, s.transport.DialContext = http.ProxyURL(proxy), (&net.Dialer{Timeout: connectTimeout}).DialContext
+	s.transport.Proxy = http.ProxyURL(proxy)
+	s.transport.DialContext = (&net.Dialer{Timeout: connectTimeout}).DialContext
 	return nil
 }
 
@@ -178,7 +179,8 @@ func (s *sender) Send(ctx context.Context, d *relay.Delivery) error {
 			return errors.New(s.redact(err.Error(), u, used))
 		}
 		used = append(used, token.AccessToken)
-		if err = s.post(ctx, d, u, "Bearer "+token.AccessToken, used...); d.StatusCode != http.StatusUnauthorized {
+		err = s.post(ctx, d, u, "Bearer "+token.AccessToken, used...)
+		if d.StatusCode != http.StatusUnauthorized {
 			break
 		}
 	}
@@ -194,7 +196,8 @@ func (s *sender) post(ctx context.Context, d *relay.Delivery, u *url.URL, creden
 	if err != nil {
 		return err
 	}
-	req.URL, req.Host = u, u.Host
+	req.URL = u
+	req.Host = u.Host
 	if req.Header, err = s.header(d, credential); err != nil {
 		return err
 	}
@@ -208,8 +211,10 @@ func (s *sender) post(ctx context.Context, d *relay.Delivery, u *url.URL, creden
 	}
 	defer func() { _ = resp.Body.Close() }()
 	// The status alone decides the result. Reading the body lets the transport reuse the connection.
-	status, limited := resp.StatusCode, io.LimitReader(resp.Body, maxResponseBytes)
-	if d.StatusCode = status; status/100 == 2 {
+	status := resp.StatusCode
+	limited := io.LimitReader(resp.Body, maxResponseBytes)
+	d.StatusCode = status
+	if status/100 == 2 {
 		_, _ = io.Copy(io.Discard, limited)
 		return nil
 	}
@@ -227,9 +232,11 @@ func (s *sender) post(ctx context.Context, d *relay.Delivery, u *url.URL, creden
 	case slices.Contains(s.deadOn, status):
 		failure.DeadCode = "http_" + strconv.Itoa(status)
 	case status == http.StatusGone:
-		failure.Unroutable, failure.Gone = true, true
+		failure.Unroutable = true
+		failure.Gone = true
 	case status == http.StatusTooManyRequests || status == http.StatusServiceUnavailable:
-		failure.Outage, failure.RetryAfter = true, retryAfter(resp.Header.Get("Retry-After"), s.now())
+		failure.Outage = true
+		failure.RetryAfter = retryAfter(resp.Header.Get("Retry-After"), s.now())
 	case status == http.StatusBadGateway || status == http.StatusGatewayTimeout:
 		failure.Outage = true
 	}
@@ -271,7 +278,8 @@ func (s *sender) header(d *relay.Delivery, credential string) (http.Header, erro
 	if len(s.keys) == 0 {
 		return h, nil
 	}
-	now, signatures := s.now(), make([]string, len(s.keys))
+	now := s.now()
+	signatures := make([]string, len(s.keys))
 	for i, key := range s.keys {
 		var err error
 		if signatures[i], err = key.Sign(d.ID, now, d.Body); err != nil {

@@ -57,10 +57,21 @@ type scheme struct {
 }
 
 func parseScheme(s *relay.Section, v *verifySpec) (scheme, error) {
-	build := map[string]func(*relay.Section, *verifySpec) (scheme, error){
-		"github": githubScheme, "stripe": stripeScheme, "svix": svixScheme, "standard-webhooks": svixScheme,
-		"slack": slackScheme, "twilio": twilioScheme, "hmac": hmacScheme,
-	}[v.Scheme]
+	var build func(*relay.Section, *verifySpec) (scheme, error)
+	switch v.Scheme {
+	case "github":
+		build = githubScheme
+	case "stripe":
+		build = stripeScheme
+	case "svix", "standard-webhooks":
+		build = svixScheme
+	case "slack":
+		build = slackScheme
+	case "twilio":
+		build = twilioScheme
+	case "hmac":
+		build = hmacScheme
+	}
 	switch {
 	case build == nil && !slices.Contains([]string{"bearer", "api-key", "none"}, v.Scheme):
 		return scheme{}, s.Errorf("verify.scheme", "is %q; use github, stripe, svix, standard-webhooks, slack, twilio, hmac, bearer, api-key or none", v.Scheme)
@@ -119,10 +130,11 @@ func signedByAny(secrets []relay.Secret, algorithm func() hash.Hash, signatures 
 
 // hmacScheme verifies a header that holds HMACs of the body, or of a timestamp and the body.
 func hmacScheme(s *relay.Section, v *verifySpec) (scheme, error) {
-	algorithm := map[string]func() hash.Hash{"": sha256.New, "sha1": sha1.New, "sha256": sha256.New, "sha512": sha512.New}[v.Algorithm]
-	decode := map[string]func(string) ([]byte, error){"": hex.DecodeString, "hex": hex.DecodeString, "base64": base64.StdEncoding.DecodeString}[v.Encoding]
+	algorithm := hashNamed(v.Algorithm)
+	decode := decoderNamed(v.Encoding)
 	signed, endsWithBody := strings.CutSuffix(cmp.Or(v.Signed, "{body}"), "{body}")
-	timed, timestampHeader := v.TimestampHeader+v.TimestampPrefix != "", cmp.Or(v.TimestampHeader, v.Header)
+	timed := v.TimestampHeader+v.TimestampPrefix != ""
+	timestampHeader := cmp.Or(v.TimestampHeader, v.Header)
 	switch {
 	case algorithm == nil:
 		return scheme{}, s.Errorf("verify.algorithm", "is %q; use sha1, sha256 or sha512", v.Algorithm)
@@ -185,4 +197,30 @@ func tokenScheme(header, prefix string, secrets []relay.Secret) scheme {
 		}
 		return nil
 	}}
+}
+
+// hashNamed returns the hash that verify.algorithm selects, or nil if there is none.
+func hashNamed(name string) func() hash.Hash {
+	switch name {
+	case "sha1":
+		return sha1.New
+	case "", "sha256":
+		return sha256.New
+	case "sha512":
+		return sha512.New
+	default:
+		return nil
+	}
+}
+
+// decoderNamed returns the decoder that verify.encoding selects, or nil if there is none.
+func decoderNamed(name string) func(string) ([]byte, error) {
+	switch name {
+	case "", "hex":
+		return hex.DecodeString
+	case "base64":
+		return base64.StdEncoding.DecodeString
+	default:
+		return nil
+	}
 }

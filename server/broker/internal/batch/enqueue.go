@@ -18,7 +18,9 @@ type enqueueCall struct {
 // Enqueue inserts all of ms or none of them (E9), in a batch with other calls.
 func (b *Batcher) Enqueue(ctx context.Context, conn any, ms []storage.NewMessage) (storage.EnqueueResult, error) {
 	call := &enqueueCall{messages: ms}
-	key, size, l := flowKey{conn: conn}, weight{items: max(1, len(ms))}, b.enqueue
+	key := flowKey{conn: conn}
+	size := weight{items: max(1, len(ms))}
+	l := b.enqueue
 	for i := range ms {
 		m := &ms[i]
 		key.queue = m.QueueID
@@ -51,10 +53,12 @@ func (b *Batcher) Enqueue(ctx context.Context, conn any, ms []storage.NewMessage
 // restart their timeouts and return to lane l, where they can share a transaction. If they kept
 // running separately, each would lock the key in turn and block the rest (E2).
 func (b *Batcher) retryEnqueue(ctx context.Context, l *lane[*enqueueCall], key flowKey, size weight, call *enqueueCall) error {
-	began, err := b.cfg.Now(), storage.ErrLocked
+	began := b.cfg.Now()
+	err := storage.ErrLocked
 	deadline := began.Add(defaultLockTimeout)
 	for last := false; !last && errors.Is(err, storage.ErrLocked) && ctx.Err() == nil; {
-		wasLocked, released := b.lockedKeys.containsAny(call.messages), false
+		wasLocked := b.lockedKeys.containsAny(call.messages)
+		released := false
 		err = b.lockWait.do(ctx, key, size, func() error {
 			now := b.cfg.Now()
 			if released = wasLocked && now.Sub(began) < b.cfg.StatementTimeout && !b.lockedKeys.containsAny(call.messages); released {
@@ -99,7 +103,8 @@ func (b *Batcher) runEnqueue(ctx context.Context, calls []*enqueueCall, p lockPo
 	reused, rest := false, res.Items
 	for i, c := range calls {
 		n := len(c.messages)
-		c.result, rest = storage.EnqueueResult{Items: rest[:n:n], Now: res.Now}, rest[n:]
+		c.result = storage.EnqueueResult{Items: rest[:n:n], Now: res.Now}
+		rest = rest[n:]
 		for k := range n {
 			status := c.result.Items[k].Status
 			reused = reused || status == storage.EnqueueKeyReused

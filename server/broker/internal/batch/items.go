@@ -40,7 +40,8 @@ func distribute[I, R any](calls []*itemsCall[I, R], results []R, now time.Time) 
 	var dispositions []disposition
 	for n, c := range calls {
 		sent := c.pending
-		c.pending, c.now = nil, now
+		c.pending = nil
+		c.now = now
 		for i := range c.results {
 			if *c.status(&c.results[i]) != 0 {
 				continue

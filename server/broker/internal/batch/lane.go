@@ -150,7 +150,8 @@ func newLane[C any](base context.Context, cfg laneConfig[C]) *lane[C] {
 // do runs call in a batch. If ctx ends while the call is still queued, the call is withdrawn. Once
 // its batch has started, do waits for the batch regardless, so that the caller learns the outcome.
 func (l *lane[C]) do(ctx context.Context, key flowKey, size weight, call C) error {
-	user, concurrency := gate.From(ctx), l.concurrency
+	user := gate.From(ctx)
+	concurrency := l.concurrency
 	if key.owner = user.Owner(); key.owner != share.Everyone {
 		concurrency = cmp.Or(l.ownerConcurrency, concurrency)
 	}
@@ -247,7 +248,8 @@ func (l *lane[C]) groupOf(key flowKey) *group {
 // stop records that one of the goroutines running g's batches has finished, and deletes g if that
 // goroutine was the last. l.mu must be held.
 func (l *lane[C]) stop(g *group) {
-	if g.running--; g.running == 0 {
+	g.running--
+	if g.running == 0 {
 		delete(l.groups, g.id)
 	}
 }
@@ -259,13 +261,15 @@ func (l *lane[C]) push(g *group, t *ticket[C]) {
 		u := g.turns[t.key.owner]
 		if u == nil {
 			u = &turn{}
-			u.elem, g.turns[t.key.owner] = g.order.PushBack(u), u
+			g.turns[t.key.owner] = u
+			u.elem = g.order.PushBack(u)
 		}
 		f = &flow{group: g}
 		f.elem = u.flows.PushBack(f)
 		l.flows[t.key] = f
 	}
-	t.queuedAt, t.elem = l.now(), f.tickets.PushBack(t)
+	t.queuedAt = l.now()
+	t.elem = f.tickets.PushBack(t)
 	l.account(t, 1)
 }
 
@@ -277,7 +281,8 @@ func (l *lane[C]) remove(t *ticket[C]) {
 	l.account(t, -1)
 	if f.tickets.Len() == 0 {
 		u := f.group.turns[t.key.owner]
-		if u.flows.Remove(f.elem); u.flows.Len() == 0 {
+		u.flows.Remove(f.elem)
+		if u.flows.Len() == 0 {
 			f.group.order.Remove(u.elem)
 			delete(f.group.turns, t.key.owner)
 		}
@@ -309,7 +314,8 @@ func (l *lane[C]) next(g *group) []*ticket[C] {
 	defer l.mu.Unlock()
 	var batch []*ticket[C]
 	var size weight
-	quantum, now := max(1, l.maxBatch.items/10), l.now()
+	quantum := max(1, l.maxBatch.items/10)
+	now := l.now()
 	for g.order.Len() > 0 {
 		u := g.order.Front().Value.(*turn)
 		f := u.flows.Front().Value.(*flow)
@@ -321,7 +327,8 @@ func (l *lane[C]) next(g *group) []*ticket[C] {
 			case len(batch) > 0 && !size.plus(t.size).within(l.maxBatch):
 				return batch
 			default:
-				batch, size = append(batch, t), size.plus(t.size)
+				batch = append(batch, t)
+				size = size.plus(t.size)
 			}
 			// The turn is used even if the next call does not fit, or a flow of large calls would
 			// start every batch.
@@ -379,7 +386,8 @@ func (l *lane[C]) hasWaiting(g *group) bool {
 // bisects it to separate the blocked calls from the rest (E6). isolateBy is the deadline for that
 // bisection, or zero if no lock timeout has occurred yet.
 func (l *lane[C]) execute(batch []*ticket[C], isolateBy time.Time) {
-	calls, items := make([]C, len(batch)), 0
+	calls := make([]C, len(batch))
+	items := 0
 	for i, t := range batch {
 		calls[i] = t.call
 		items += t.size.items

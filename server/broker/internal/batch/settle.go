@@ -65,7 +65,8 @@ func (b *Batcher) settleMixed(
 		}
 		part := make([]storage.Settlement, len(index))
 		for k, i := range index {
-			part[k], out[i].Status = items[i], storage.ItemUnknown
+			part[k] = items[i]
+			out[i].Status = storage.ItemUnknown
 		}
 		wg.Go(func() {
 			results, now, err := b.settleKind(ctx, conn, kind, part)
@@ -95,7 +96,9 @@ func (b *Batcher) settleKind(ctx context.Context, conn any, kind int, items []st
 		pending: items, results: make([]storage.Settled, len(items)),
 		status: func(s *storage.Settled) *storage.ItemStatus { return &s.Status },
 	}
-	l, key, size := b.settle[kind], flowKey{queue: items[0].Ref.QueueID, conn: conn}, weight{}
+	l := b.settle[kind]
+	key := flowKey{queue: items[0].Ref.QueueID, conn: conn}
+	size := weight{}
 	for i := range items {
 		it := &items[i]
 		size = size.plus(weight{1, int64(len(it.Result) + len(it.Error) + len(it.Checkpoint.Data))})

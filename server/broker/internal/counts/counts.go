@@ -69,14 +69,27 @@ type count struct {
 
 // New returns an empty Cache. Its running counts are aborted when life ends.
 func New(life context.Context, cfg Config) *Cache {
-	c := &Cache{cfg: cfg, life: life, changes: map[int64]*changes{}, reserved: map[Patterns]int64{}}
-	c.totals.Load, c.totals.MinTTL, c.totals.Now, c.totals.Recovered = c.countAll, sizeTTL, cfg.Now, cfg.Recovered
-	c.survey.queues, c.survey.listed = map[int64]listedQueue{}, cfg.Now()
+	c := &Cache{
+		cfg:      cfg,
+		life:     life,
+		survey:   survey{queues: map[int64]listedQueue{}, listed: cfg.Now()},
+		changes:  map[int64]*changes{},
+		reserved: map[Patterns]int64{},
+	}
+	c.totals = costcache.Cache[Patterns, offsets]{
+		Load:      c.countAll,
+		MinTTL:    sizeTTL,
+		Now:       cfg.Now,
+		Recovered: cfg.Recovered,
+	}
 	for s := range scopeCount {
-		c.scopes[s].Now, c.scopes[s].Recovered = cfg.Now, cfg.Recovered
+		c.scopes[s].Now = cfg.Now
+		c.scopes[s].Recovered = cfg.Recovered
 		c.scopes[s].Load = func(ctx context.Context, id int64) (count, int64, error) { return c.count(ctx, s, id) }
 	}
-	c.scopes[unfinished].MinTTL, c.scopes[withDead].Keep, c.scopes[withCompleted].MinTTL = sizeTTL, true, statsTTL
+	c.scopes[unfinished].MinTTL = sizeTTL
+	c.scopes[withDead].Keep = true
+	c.scopes[withCompleted].MinTTL = statsTTL
 	return c
 }
 
@@ -101,7 +114,14 @@ func (c *Cache) count(ctx context.Context, s scope, id int64) (n count, rows int
 		c.scopes[narrower].Offer(id, n, began)
 	}
 	// The counts of the messages outside the scope are unspecified.
-	return n, n.Live() + [scopeCount]int64{withDead: n.Dead, withCompleted: n.Dead + n.Completed}[s], nil
+	rows = n.Live()
+	if s >= withDead {
+		rows += n.Dead
+	}
+	if s >= withCompleted {
+		rows += n.Completed
+	}
+	return n, rows, nil
 }
 
 // Stats returns a recent count of all of a queue's messages, or the previous count if a new one

@@ -111,7 +111,8 @@ func (c *Cache) Poll(ctx context.Context) ([]Queue, error) {
 	for i := range queues {
 		cost += queues[i].cost
 	}
-	s, now := &c.survey, c.cfg.Now()
+	s := &c.survey
+	now := c.cfg.Now()
 	s.mu.Lock()
 	due := now.Sub(s.polled) >= dashboardTTLFactor*cost
 	if due {
@@ -134,7 +135,8 @@ func (c *Cache) Poll(ctx context.Context) ([]Queue, error) {
 // Recount counts one queue for a dashboard. To limit the database load, it returns the previous
 // count instead if that took more than a second, or if it is recent and was not cheap.
 func (c *Cache) Recount(ctx context.Context, q storage.Queue) (storage.QueueStats, error) {
-	s, now := &c.survey, c.cfg.Now()
+	s := &c.survey
+	now := c.cfg.Now()
 	s.mu.Lock()
 	s.queues[q.ID] = listedQueue{&q, cmp.Or(s.queues[q.ID].since, now)}
 	s.mu.Unlock()
@@ -203,7 +205,8 @@ func (c *Cache) startSurvey() <-chan struct{} {
 			c.cfg.Logger.WarnContext(c.life, "cannot count messages for the queue gauges; retrying at the next scrape", slog.Any("error", err))
 		}
 		close(s.running)
-		s.running, s.failing = nil, err != nil
+		s.running = nil
+		s.failing = err != nil
 	}()
 	return s.running
 }
@@ -243,7 +246,8 @@ func (c *Cache) runSurvey(ctx context.Context) (err error) {
 func (c *Cache) list(ctx context.Context) error {
 	began := c.cfg.Now()
 	all, err := c.cfg.List(ctx)
-	s, now := &c.survey, c.cfg.Now()
+	s := &c.survey
+	now := c.cfg.Now()
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.next = began.Add(max(minSurveyInterval, costcache.TTLFactor*costcache.Cost(now.Sub(began), int64(len(all)))))
@@ -252,7 +256,8 @@ func (c *Cache) list(ctx context.Context) error {
 		return err
 	}
 	previous := s.queues
-	s.queues, s.listed = make(map[int64]listedQueue, len(all)), now
+	s.queues = make(map[int64]listedQueue, len(all))
+	s.listed = now
 	for i := range all {
 		s.queues[all[i].ID] = listedQueue{&all[i], cmp.Or(previous[all[i].ID].since, now)}
 	}
@@ -271,7 +276,8 @@ func (c *Cache) list(ctx context.Context) error {
 // one slow queue among thousands would rarely be refreshed. In the worst case, the cap doubles the
 // load.
 func due(queues []Queue, now time.Time) []Queue {
-	totalCost, totalWeight := time.Duration(0), 0.0
+	totalCost := time.Duration(0)
+	totalWeight := 0.0
 	for i := range queues {
 		totalCost += queues[i].cost
 		totalWeight += math.Sqrt(float64(queues[i].cost))

@@ -42,7 +42,8 @@ func (c *Cache) countAll(ctx context.Context, p Patterns) (_ offsets, rows int64
 			if err != nil {
 				return nil, 0, err
 			}
-			all[q.ID], rows = n.Live()-n.net, rows+read+queueRows
+			all[q.ID] = n.Live() - n.net
+			rows = rows + read + queueRows
 		}
 	}
 	return all, rows, nil
@@ -77,7 +78,8 @@ func (c *Cache) ReleaseTotal(p Patterns, n int64, used map[int64]int64) {
 			counted[id] = 0 // the queue is newer than the count
 		}
 	}
-	if c.reserved[p] -= n; c.reserved[p] == 0 {
+	c.reserved[p] -= n
+	if c.reserved[p] == 0 {
 		delete(c.reserved, p)
 	}
 }

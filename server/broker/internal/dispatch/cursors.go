@@ -115,7 +115,11 @@ type pin struct {
 // new ones. That probe searches only up to the discarded cursors, so a cursor created from its
 // result could skip claimable messages that it never examined.
 func (c *cursors) reset() {
-	c.byPriority, c.pins, c.due, c.recent, c.probeValid = nil, nil, time.Time{}, time.Time{}, false
+	c.byPriority = nil
+	c.pins = nil
+	c.due = time.Time{}
+	c.recent = time.Time{}
+	c.probeValid = false
 }
 
 func (c *cursors) known() bool { return len(c.byPriority) > 0 }
@@ -129,7 +133,8 @@ func (c *cursors) rewind(priority int32, p sortKey) {
 }
 
 func (c *cursors) noteRewind(p sortKey) {
-	c.scanRewind, c.probeRewind = c.scanRewind.min(p), c.probeRewind.min(p)
+	c.scanRewind = c.scanRewind.min(p)
+	c.probeRewind = c.probeRewind.min(p)
 }
 
 // rewindDue moves the delayed-message cursor back to the given ready time.
@@ -211,7 +216,8 @@ func (c *cursors) snapshot(now time.Time) []storage.ScanCursor {
 // is true, a short rescan covers only delayed messages, because notifications report the others.
 func (c *cursors) begin(p *storage.ClaimParams, now time.Time, long, listening bool) {
 	c.scanRewind = sortKey{ready: math.MaxInt64}
-	p.ScanFrom, p.DueFrom = c.snapshot(now), c.due
+	p.ScanFrom = c.snapshot(now)
+	p.DueFrom = c.due
 	c.markUnchecked(p.DueFrom)
 	for _, f := range p.ScanFrom {
 		c.markUnchecked(f.ReadyTime)
@@ -232,17 +238,21 @@ func (c *cursors) begin(p *storage.ClaimParams, now time.Time, long, listening b
 	}
 	for i := range p.ScanFrom {
 		if f := &p.ScanFrom[i]; (long || !listening) && !start.After(f.ReadyTime) {
-			f.ReadyTime, f.Position = start, 0
+			f.ReadyTime = start
+			f.Position = 0
 		}
 	}
 }
 
 func (c *cursors) markUnchecked(ready time.Time) {
-	c.unchecked, c.nextUnchecked = earliest(c.unchecked, ready), earliest(c.nextUnchecked, ready)
+	c.unchecked = earliest(c.unchecked, ready)
+	c.nextUnchecked = earliest(c.nextUnchecked, ready)
 }
 
 func (c *cursors) beginProbe() {
-	c.probeRewind, c.probeValid, c.nextUnchecked = sortKey{ready: math.MaxInt64}, true, time.Time{}
+	c.probeRewind = sortKey{ready: math.MaxInt64}
+	c.probeValid = true
+	c.nextUnchecked = time.Time{}
 }
 
 // end moves the cursors to where a scan that started at from has stopped, because every earlier

@@ -337,7 +337,8 @@ func (d *Dispatcher) newWaiter(ctx context.Context, req *Request) *waiter {
 		if last.Before(now) {
 			return nil
 		}
-		if w.deadline = deadline; last.Before(w.until) {
+		w.deadline = deadline
+		if last.Before(w.until) {
 			w.until = last
 		}
 	}
@@ -426,7 +427,8 @@ func (d *Dispatcher) index(q *queue, id int64) {
 	if q.indexedID != id {
 		delete(d.byID, q.indexedID)
 	}
-	d.byID[id], q.indexedID = q, id
+	d.byID[id] = q
+	q.indexedID = id
 }
 
 func (d *Dispatcher) retireLater(q *queue) {
@@ -531,7 +533,8 @@ func (d *Dispatcher) leasesExpired(expired []lease.Lease) {
 func (d *Dispatcher) LeasesShortened(items []storage.Renewal, res storage.RenewResult) {
 	queues := map[int64]time.Time{}
 	for i, r := range res.Items {
-		if ref := items[i].Ref; r.Status == storage.ItemApplied {
+		if r.Status == storage.ItemApplied {
+			ref := items[i].Ref
 			queues[ref.QueueID] = earliest(queues[ref.QueueID], d.cfg.Leases.Renewed(ref, r, res.Now).ReadyTime)
 		}
 	}

@@ -185,7 +185,8 @@ func (d *Dispatcher) send(ctx context.Context) {
 			if ctx.Err() != nil {
 				return
 			}
-			if d.cfg.Metrics.NotifySent(err); err == nil {
+			d.cfg.Metrics.NotifySent(err)
+			if err == nil {
 				break
 			}
 			d.log.WarnContext(ctx, "notifying other replicas failed; retrying", "error", err)

@@ -41,7 +41,9 @@ func (q *queue) run() {
 // immediately, as it does on a Work stream after each delivery, the poller can then skip querying a
 // queue that it knows is empty.
 func (q *queue) stop() {
-	q.running, q.scanWanted, q.unscannedOnly = false, false, false
+	q.running = false
+	q.scanWanted = false
+	q.unscannedOnly = false
 	q.stopped = q.d.cfg.Now()
 	q.offer.end(false)
 	q.offer = nil
@@ -55,9 +57,13 @@ func (q *queue) start() {
 		return
 	}
 	q.empty = false
-	q.due, q.retryAt, q.pollAt, q.limitAt = time.Time{}, time.Time{}, time.Time{}, time.Time{}
+	q.due = time.Time{}
+	q.retryAt = time.Time{}
+	q.pollAt = time.Time{}
+	q.limitAt = time.Time{}
 	q.limit = storage.LimitNone
-	q.retryBackoff, q.poll = 0, q.d.cfg.PollInterval
+	q.retryBackoff = 0
+	q.poll = q.d.cfg.PollInterval
 }
 
 func (q *queue) sleep(wait time.Duration) {
@@ -218,7 +224,8 @@ var ErrStatementTimeout = fmt.Errorf("%w: statement timed out", storage.ErrUnava
 func (q *queue) resolve(cause Cause) bool {
 	q.mu.Lock()
 	q.clearScanRequest()
-	present, user := q.all(), q.user()
+	present := q.all()
+	user := q.user()
 	q.mu.Unlock()
 	ctx, cancel := context.WithTimeoutCause(gate.With(q.d.base, user), q.d.cfg.StatementTimeout, ErrStatementTimeout)
 	defer cancel()
@@ -255,7 +262,9 @@ func (q *queue) resolve(cause Cause) bool {
 // scan. It also schedules the next fallback poll. q.mu must be held.
 func (q *queue) clearScanRequest() {
 	now := q.d.cfg.Now()
-	q.scanWanted, q.unscannedOnly, q.watched = false, false, false
+	q.scanWanted = false
+	q.unscannedOnly = false
+	q.watched = false
 	q.pollAt = now.Add(q.pollDelay())
 }
 
@@ -286,14 +295,17 @@ func (q *queue) prepare(cause Cause) *scan {
 	now := q.d.cfg.Now()
 	s := &scan{cause: cause, unscannedOnly: q.unscannedOnly}
 	s.params = storage.ClaimParams{QueueID: q.info.ID, MaxWireBytes: q.d.cfg.MaxWireBytes, Combine: !q.d.cfg.NoBatching}
-	s.expectsMessage, q.expiryPending = q.expiryPending, false
+	s.expectsMessage = q.expiryPending
+	q.expiryPending = false
 	if !q.due.IsZero() && !q.due.After(now) {
 		s.expectsMessage = true
 	}
 	s.retried = !q.retryAt.IsZero() && !q.retryAt.After(now)
 	// This scan replaces the scheduled ones, so clear their times. Its result, or a concurrent
 	// enqueue, schedules new scans as needed.
-	q.due, q.retryAt, q.limitAt = time.Time{}, time.Time{}, time.Time{}
+	q.due = time.Time{}
+	q.retryAt = time.Time{}
+	q.limitAt = time.Time{}
 	q.clearScanRequest()
 	if q.lastScanEnd.Add(cursorTTL).Before(now) {
 		// The cursors may have passed claimable messages, because the periodic search for skipped
@@ -304,8 +316,10 @@ func (q *queue) prepare(cause Cause) *scan {
 	s.longRescan = q.cursors.known() && !now.Before(q.longRescanAt)
 	q.cursors.begin(&s.params, now, s.longRescan, q.d.listening.Load())
 
-	s.lastSeq, s.freed = q.seq, q.freed
-	s.offer, q.offer = q.offer, nil
+	s.lastSeq = q.seq
+	s.freed = q.freed
+	s.offer = q.offer
+	q.offer = nil
 	rows, ids := 0, map[storage.ClaimID]bool{}
 	for _, w := range q.all() {
 		if !w.deadline.IsZero() && w.deadline.Sub(now) < MinDeadline {
@@ -380,8 +394,11 @@ func (q *queue) distribute(s *scan, res storage.ClaimResult, err error) (cancell
 	if s.params.QueueID != q.info.ID {
 		q.cursors.reset() // the queue was replaced during the scan
 	}
-	q.now, q.sent, q.nextReady = res.Now, s.sent, res.NextReady
-	q.errorBackoff, q.notBefore = 0, time.Time{}
+	q.now = res.Now
+	q.sent = s.sent
+	q.nextReady = res.NextReady
+	q.errorBackoff = 0
+	q.notBefore = time.Time{}
 	delivered, unserved := 0, 0
 	for i, w := range s.calls {
 		out := res.Calls[i]
@@ -418,7 +435,8 @@ func (q *queue) distribute(s *scan, res storage.ClaimResult, err error) (cancell
 			}
 		default:
 			unserved++
-			w.scanned, w.state = true, stateWaiting
+			w.scanned = true
+			w.state = stateWaiting
 			if w.cancelled {
 				q.remove(w)
 				w.state = stateDone
@@ -454,7 +472,8 @@ func (q *queue) rescanClaimID(id storage.ClaimID) {
 func (q *queue) scheduleNext(s *scan, res storage.ClaimResult, delivered, unserved int) {
 	now := q.d.cfg.Now()
 	if delivered > 0 {
-		q.retryBackoff, q.lastDelivery = 0, now
+		q.retryBackoff = 0
+		q.lastDelivery = now
 		q.delayLongRescan(rescanInterval)
 	}
 	q.adaptPollInterval(s.cause, delivered)

@@ -35,7 +35,8 @@ func (q *queue) maybeProbe(now time.Time) {
 	// Schedule the next probe provisionally, with the maximum interval. When the current probe
 	// ends, runProbe reschedules the next one. If q.probeAt was moved to an earlier time meanwhile,
 	// runProbe does not postpone it.
-	q.probing, q.probeAt = true, now.Add(maxProbeInterval)
+	q.probing = true
+	q.probeAt = now.Add(maxProbeInterval)
 	scheduled := q.probeAt
 	p := storage.ProbeReadyParams{QueueID: q.info.ID, Below: q.cursors.snapshot(now), DueBelow: q.cursors.due}
 	q.cursors.beginProbe()

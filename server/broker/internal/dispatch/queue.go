@@ -147,7 +147,8 @@ func (q *queue) setInfo(info storage.Queue) {
 		return
 	}
 	q.cursors.reset()
-	q.probeAt, q.empty = time.Time{}, false
+	q.probeAt = time.Time{}
+	q.empty = false
 	for _, w := range q.all() {
 		if w.state == stateWaiting {
 			q.setLease(w)
@@ -170,7 +171,8 @@ func (q *queue) setLease(w *waiter) bool {
 // requestScan makes the poller scan as soon as possible. q.mu must be held.
 func (q *queue) requestScan(cause Cause) {
 	if !q.scanWanted {
-		q.scanWanted, q.cause = true, cause
+		q.scanWanted = true
+		q.cause = cause
 	}
 	if cause != CauseMore {
 		q.unscannedOnly = false
@@ -193,7 +195,8 @@ func (q *queue) remove(w *waiter) {
 	q.waiting.Remove(w.elem)
 	w.elem = nil
 	if id := w.req.ClaimID; id != (storage.ClaimID{}) {
-		if q.ids[id]--; q.ids[id] == 0 {
+		q.ids[id]--
+		if q.ids[id] == 0 {
 			delete(q.ids, id)
 		}
 	}
@@ -212,7 +215,9 @@ func (q *queue) finishEmpty(w *waiter, why Empty) {
 	}
 	a := Result{Empty: why}
 	if w.scanned {
-		a.Now, a.Sent, a.HasDelayed = q.now, q.sent, !q.nextReady.IsZero()
+		a.Now = q.now
+		a.Sent = q.sent
+		a.HasDelayed = !q.nextReady.IsZero()
 	}
 	q.finish(w, reply{result: a})
 }
@@ -345,12 +350,14 @@ func (q *queue) renewed(position int64) {
 func (q *queue) leaseExpired(l lease.Lease) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if now := q.d.cfg.Now(); l.ReadyTime.IsZero() {
+	now := q.d.cfg.Now()
+	if l.ReadyTime.IsZero() {
 		q.probeAt = q.probeSoon(now)
 	} else {
 		q.cursors.pin(l.Ref.Position, l.Priority, sortKey{l.ReadyTime.UnixMicro(), l.Ref.Position}, now.Add(pinTTL))
 	}
-	q.expiryPending, q.empty = true, false
+	q.expiryPending = true
+	q.empty = false
 	if q.running {
 		q.requestScan(CauseTimer)
 	}

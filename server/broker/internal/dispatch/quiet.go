@@ -22,7 +22,8 @@ const (
 func (d *Dispatcher) watchIdle(ctx context.Context) {
 	interval := d.cfg.PollInterval * 9 / 10
 	for pause := interval; retry.Sleep(ctx, pause) == nil; {
-		began, idle := d.cfg.Now(), map[int64]*queue{}
+		began := d.cfg.Now()
+		idle := map[int64]*queue{}
 		for _, q := range d.all() {
 			q.mu.Lock()
 			if q.running && q.empty && q.info.ID != 0 && began.Sub(q.lastDelivery) >= idleAfter {
@@ -67,7 +68,9 @@ func (q *queue) polled(res storage.QuietQueue, began time.Time) {
 	case !q.running || !q.empty:
 	case res.ID == q.info.ID && timerSet:
 		// Nothing is hidden behind the cursors, so they stay valid without a ready probe (W7).
-		q.watched, q.lastScanEnd, q.pollAt = true, q.d.cfg.Now(), began.Add(q.d.cfg.PollInterval*3/2)
+		q.watched = true
+		q.lastScanEnd = q.d.cfg.Now()
+		q.pollAt = began.Add(q.d.cfg.PollInterval * 3 / 2)
 		signal(q.signal) // the poller sleeps until the previous pollAt
 	case q.watched:
 		q.requestScan(CausePoll)

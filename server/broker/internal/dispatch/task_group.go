@@ -26,7 +26,8 @@ func (g *taskGroup) begin() {
 func (g *taskGroup) end() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if g.n--; g.n == 0 {
+	g.n--
+	if g.n == 0 {
 		close(g.idle)
 	}
 }

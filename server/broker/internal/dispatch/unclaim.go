@@ -24,7 +24,8 @@ func (d *Dispatcher) Unclaim(a Result) {
 	p := storage.UnclaimParams{QueueID: a.queueID, ClaimID: a.claimID, ClaimTimes: map[storage.Ref]time.Time{}}
 	var refs []storage.Ref
 	for _, m := range a.Messages {
-		p.Claims, refs = append(p.Claims, storage.HeldClaim{Ref: m.Message.Ref, Token: m.Token}), append(refs, m.Message.Ref)
+		p.Claims = append(p.Claims, storage.HeldClaim{Ref: m.Message.Ref, Token: m.Token})
+		refs = append(refs, m.Message.Ref)
 		p.ClaimTimes[m.Message.Ref] = m.Message.ClaimTime
 	}
 	began := d.cfg.Now()

@@ -21,15 +21,21 @@ import (
 const (
 	// A replica writes its record within interval of a change. While a fault waits to be cleared, it
 	// also writes every heartbeat, and readers end the fault if the record is older than staleAfter.
-	interval, heartbeat, staleAfter = 2 * time.Second, 10 * time.Second, 35 * time.Second
+	interval   = 2 * time.Second
+	heartbeat  = 10 * time.Second
+	staleAfter = 35 * time.Second
 	// remembered is how long a fault is listed after it has ended.
 	remembered = 24 * time.Hour
 	// maxPerCause limits the faults of each cause, so that one cause cannot crowd out the others.
 	// A queue has at most maxPerQueue of them, and an Owner at most as many as remain for others.
-	maxPerCause, maxPerQueue, maxEnded = 1000, 10, 200
+	maxPerCause = 1000
+	maxPerQueue = 10
+	maxEnded    = 200
 	// A replica's first write deletes all but maxQuiet of the records that have no heartbeat.
-	maxRecords, maxQuiet, maxRecordBytes = 1000, 50, 256 << 10
-	recordKind                           = "faults"
+	maxQuiet       = 50
+	maxRecords     = 1000
+	maxRecordBytes = 256 << 10
+	recordKind     = "faults"
 )
 
 // Fault is a problem of one replica. Cause and Subject identify it. Replicas of different versions
@@ -113,13 +119,15 @@ func NewTable[C ~int32](store storage.Records, replica string, now func() time.T
 
 // Raise starts or updates a fault.
 func (t *Table[C]) Raise(f Fault[C]) {
-	f.Description, f.Detail = fmt.Sprintf("%.1000s", f.Description), fmt.Sprintf("%.1000s", f.Detail)
+	f.Description = fmt.Sprintf("%.1000s", f.Description)
+	f.Detail = fmt.Sprintf("%.1000s", f.Detail)
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.raised[f.Cause] == nil {
 		t.raised[f.Cause] = map[string]*episode[C]{}
 	}
-	now, e := t.now(), t.raised[f.Cause][f.Subject]
+	now := t.now()
+	e := t.raised[f.Cause][f.Subject]
 	if e == nil {
 		free, ofQueue := maxPerCause-len(t.raised[f.Cause]), 0
 		for _, other := range t.raised[f.Cause] {
@@ -138,7 +146,10 @@ func (t *Table[C]) Raise(f Fault[C]) {
 	} else if e.reportable(now) {
 		f.Grace = 0
 	}
-	if e.Fault, e.raised, e.Until = f, now, (time.Time{}); f.Lasts > 0 {
+	e.Fault = f
+	e.raised = now
+	e.Until = (time.Time{})
+	if f.Lasts > 0 {
 		e.Until = now.Add(f.Lasts)
 	}
 }
@@ -165,7 +176,8 @@ func (t *Table[C]) end(selected func(*episode[C]) bool) {
 			} else if !expired {
 				e.Until = now
 			}
-			if delete(bySubject, subject); e.reportable(now) {
+			delete(bySubject, subject)
+			if e.reportable(now) {
 				older := slices.DeleteFunc(t.ended, func(old episode[C]) bool { return old.Cause == e.Cause && old.Subject == subject })
 				t.ended = slices.Insert(older[:min(len(older), maxEnded)], 0, *e)
 			}
@@ -190,7 +202,8 @@ func (t *Table[C]) record() Record[C] {
 	}
 	// Causes and owners take turns, so that a flood of faults cannot push others out of a full record.
 	slices.SortStableFunc(r.Episodes, func(a, b episode[C]) int { return cmp.Or(a.rank-b.rank, cmp.Compare(a.Cause, b.Cause)) })
-	r.Episodes, r.written = append(r.Episodes, t.ended...), r.Now
+	r.Episodes = append(r.Episodes, t.ended...)
+	r.written = r.Now
 	return r
 }
 
@@ -204,7 +217,8 @@ func (t *Table[C]) Run(ctx context.Context) {
 	)
 	for timeout := heartbeat; timeout == heartbeat; {
 		stopping := retry.Sleep(ctx, interval) != nil
-		if t.end(func(e *episode[C]) bool { return stopping && e.Lasts == 0 }); stopping {
+		t.end(func(e *episode[C]) bool { return stopping && e.Lasts == 0 })
+		if stopping {
 			timeout = time.Second
 		}
 		r := t.record()
@@ -268,13 +282,15 @@ func (t *Table[C]) With(remote []Record[C]) []Report[C] {
 		subject, queue string
 		current        bool
 	}
-	merged, local := map[key]Report[C]{}, t.record()
+	merged := map[key]Report[C]{}
+	local := t.record()
 	for _, r := range append([]Record[C]{local}, remote...) {
 		age := local.Now.Sub(r.written)
 		for i := range r.Episodes {
 			e := &r.Episodes[i]
 			f := Report[C]{Fault: e.Fault, Replicas: []string{r.Replica}, Began: age + r.Now.Sub(e.Since), Ended: age}
-			if f.Current = age < staleAfter; !e.Until.IsZero() {
+			f.Current = age < staleAfter
+			if !e.Until.IsZero() {
 				f.Ended += r.Now.Sub(e.Until)
 				f.Current = f.Ended < 0
 			}
@@ -286,7 +302,8 @@ func (t *Table[C]) With(remote []Record[C]) []Report[C] {
 			case f.Ended > remembered, found && f.Ended > other.Began:
 			case found && other.Ended <= f.Began: // they overlap
 				other.Replicas = slices.Compact(slices.Sorted(slices.Values(append(other.Replicas, r.Replica))))
-				other.Began, other.Ended = max(other.Began, f.Began), min(other.Ended, f.Ended)
+				other.Began = max(other.Began, f.Began)
+				other.Ended = min(other.Ended, f.Ended)
 				merged[k] = other
 			default:
 				merged[k] = f

@@ -101,7 +101,8 @@ func (g *Gate) Do(ctx context.Context, method string, call func() error) error {
 		}
 	}
 	u := From(ctx)
-	owner, background := u.Owner(), u.Class == 0
+	owner := u.Owner()
+	background := u.Class == 0
 	reserved := mayUseReserve(u.Class, method)
 	switch {
 	case isScan(u.Class, method):

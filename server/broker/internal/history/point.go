@@ -84,14 +84,26 @@ func (p Point) MeanWait() time.Duration {
 func (p Point) plus(q Point, at int64) Point {
 	switch {
 	case q.CountedAt != 0 && q.CountedAt >= p.CountedAt:
-		p.Backlog, p.CountedAt = q.Backlog, q.CountedAt
+		p.Backlog = q.Backlog
+		p.CountedAt = q.CountedAt
 	case p.CountedAt != 0 && at > p.CountedAt: // a count covers all replicas up to the end of its Step
 		p.Backlog += q.Growth()
 	}
-	p.Enqueued, p.Claimed, p.Retried, p.Completed = p.Enqueued+q.Enqueued, p.Claimed+q.Claimed, p.Retried+q.Retried, p.Completed+q.Completed
-	p.Failed, p.Lost, p.Dead, p.Adjusted, p.Released = p.Failed+q.Failed, p.Lost+q.Lost, p.Dead+q.Dead, p.Adjusted+q.Adjusted, p.Released+q.Released
-	p.WaitSeconds, p.MaxWait, p.Peak = p.WaitSeconds+q.WaitSeconds, max(p.MaxWait, q.MaxWait), max(p.Peak, q.Peak)
-	p.Errors, p.Workers, p.LastLost = p.Errors.plus(q.Errors), p.Workers.plus(q.Workers), cmp.Or(q.LastLost, p.LastLost)
+	p.Enqueued = p.Enqueued + q.Enqueued
+	p.Claimed = p.Claimed + q.Claimed
+	p.Retried = p.Retried + q.Retried
+	p.Completed = p.Completed + q.Completed
+	p.Failed = p.Failed + q.Failed
+	p.Lost = p.Lost + q.Lost
+	p.Dead = p.Dead + q.Dead
+	p.Adjusted = p.Adjusted + q.Adjusted
+	p.Released = p.Released + q.Released
+	p.WaitSeconds = p.WaitSeconds + q.WaitSeconds
+	p.MaxWait = max(p.MaxWait, q.MaxWait)
+	p.Peak = max(p.Peak, q.Peak)
+	p.Errors = p.Errors.plus(q.Errors)
+	p.Workers = p.Workers.plus(q.Workers)
+	p.LastLost = cmp.Or(q.LastLost, p.LastLost)
 	return p
 }
 
@@ -110,9 +122,12 @@ type Entry struct {
 
 // plus adds an entry with the same text or pattern. A text that most of them have becomes the example.
 func (e Entry) plus(more Entry) Entry {
-	if e.Count += more.Count; e.Text != more.Text {
-		if e.others += more.Count; 2*e.others > e.Count {
-			e.Text, e.others = more.Text, e.Count-e.others
+	e.Count += more.Count
+	if e.Text != more.Text {
+		e.others += more.Count
+		if 2*e.others > e.Count {
+			e.Text = more.Text
+			e.others = e.Count - e.others
 		}
 	}
 	return e
@@ -171,7 +186,8 @@ type Series struct {
 func (s Series) Last(d time.Duration) Series {
 	if len(s.Points) > 0 {
 		skip := max(0, int(s.End.Add(-d).Sub(s.Start)/s.Step))
-		s.Start, s.Points = s.Start.Add(time.Duration(skip)*s.Step), s.Points[skip:]
+		s.Start = s.Start.Add(time.Duration(skip) * s.Step)
+		s.Points = s.Points[skip:]
 	}
 	return s
 }

@@ -61,7 +61,8 @@ func (rec *record) add(g ring, b *batch, queueIDs []int64) bool {
 	for _, id := range queueIDs {
 		old, more := rec.Queues[id], b.queues[id]
 		p := old.plus(more, b.start.Unix())
-		p.Errors, p.Workers = old.Errors.vote(more.Errors), old.Workers.vote(more.Workers)
+		p.Errors = old.Errors.vote(more.Errors)
+		p.Workers = old.Workers.vote(more.Workers)
 		rec.Queues[id] = p
 	}
 	if extra := len(rec.Queues) - maxQueues; extra > 0 {

@@ -133,7 +133,8 @@ func (r *Recorder) endBatch(ctx context.Context) batch {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	b := r.dated()
-	r.current, r.began = newBatch(), r.cfg.Now()
+	r.current = newBatch()
+	r.began = r.cfg.Now()
 	if len(b.queues) > 0 {
 		r.pending = append(r.pending, b)
 	}
@@ -162,7 +163,8 @@ func (r *Recorder) unwritten() []batch {
 func (r *Recorder) count(ctx context.Context, b batch) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	counted, began := maps.Clone(b.queues), r.cfg.Now()
+	counted := maps.Clone(b.queues)
+	began := r.cfg.Now()
 	// Adjusted is only an estimate, so the queues with a negative one come first.
 	ids := slices.SortedStableFunc(maps.Keys(counted), func(x, y int64) int { return cmp.Compare(min(counted[x].Adjusted, 0), min(counted[y].Adjusted, 0)) })
 	for i, id := range ids {
@@ -171,7 +173,9 @@ func (r *Recorder) count(ctx context.Context, b batch) {
 		}
 		if st, err := r.cfg.Store.LiveStats(ctx, id, false); err == nil {
 			p := counted[id]
-			p.Backlog, p.Peak, p.CountedAt = st.Live(), st.Live(), b.start.Unix()
+			p.Backlog = st.Live()
+			p.Peak = st.Live()
+			p.CountedAt = b.start.Unix()
 			counted[id] = p
 		}
 	}

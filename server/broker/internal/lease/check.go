@@ -50,7 +50,8 @@ func (t *Table) Changed(refs []storage.Ref) {
 func (t *Table) Listening(up bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.listening, t.pollAt = up, time.Time{}
+	t.listening = up
+	t.pollAt = time.Time{}
 	signal(t.checkNow)
 }
 
@@ -71,7 +72,8 @@ func (t *Table) Run(ctx context.Context) {
 		}
 		var wait time.Duration
 		remaining, wait = t.nextPoll(spent)
-		if spent = 0; wait > 0 {
+		spent = 0
+		if wait > 0 {
 			select {
 			case <-ctx.Done():
 			case <-t.checkNow:

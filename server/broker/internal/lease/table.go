@@ -123,9 +123,11 @@ func (t *Table) Granted(ms []storage.Claimed, dbNow time.Time) {
 			continue
 		}
 		t.dropExpiredClaims(e, dbNow) // the previous lease's expiry timer may not have fired yet
-		e.Priority, e.ReadyTime = m.Priority, m.ReadyTime
+		e.Priority = m.Priority
+		e.ReadyTime = m.ReadyTime
 		if prefix := [4]byte(ms[i].Token[:]); prefix != e.tokenPrefix { // a retried claim request keeps the original claimTime
-			e.tokenPrefix, e.claimTime = prefix, dbNow.UnixMicro()
+			e.tokenPrefix = prefix
+			e.claimTime = dbNow.UnixMicro()
 		}
 		lastAttempt := m.MaxAttempts > 0 && m.Attempt >= m.MaxAttempts
 		e.final = e.final || lastAttempt || !m.ExpireTime.IsZero() && !m.ExpireTime.After(m.LeaseEnd)
@@ -274,7 +276,9 @@ func (t *Table) entryFor(ref storage.Ref) *entry {
 
 func (t *Table) deactivate(e *entry) {
 	if e.active {
-		e.active, e.final, e.Lease = false, false, Lease{Ref: e.Ref}
+		e.active = false
+		e.final = false
+		e.Lease = Lease{Ref: e.Ref}
 		t.active--
 	}
 	if e.claims == nil {
@@ -287,7 +291,8 @@ func (t *Table) deactivate(e *entry) {
 // readings of the database and local clocks, used to convert dbEnd to local time.
 func (t *Table) schedule(e *entry, dbEnd, dbNow, now time.Time) {
 	end := now.Add(dbEnd.Sub(dbNow))
-	if e.dbEnd = dbEnd; end.Equal(e.end) {
+	e.dbEnd = dbEnd
+	if end.Equal(e.end) {
 		return
 	}
 	e.end = end

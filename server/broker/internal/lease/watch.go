@@ -116,7 +116,8 @@ func (w *Watch) Close() {
 	for len(w.claims) > 0 {
 		w.table.drop(w.claims[0])
 	}
-	w.pending, w.closed = nil, true
+	w.pending = nil
+	w.closed = true
 	delete(w.table.watches, w)
 }
 
@@ -264,7 +265,8 @@ func (w *Watch) add(ref storage.Ref, token storage.Token, force bool) *claim {
 		w.spare = make([]claim, claimsPerAlloc)
 	}
 	w.spare[0] = claim{entry: e, sibling: e.claims, watch: w, index: len(w.claims), token: token}
-	e.claims, w.spare = &w.spare[0], w.spare[1:]
+	e.claims = &w.spare[0]
+	w.spare = w.spare[1:]
 	w.claims = append(w.claims, e.claims)
 	t.watched++
 	return e.claims
@@ -312,8 +314,10 @@ func (t *Table) dropExpiredClaims(e *entry, dbNow time.Time) {
 func (t *Table) drop(c *claim) {
 	w, n := c.watch, len(c.watch.claims)-1
 	last := w.claims[n]
-	w.claims[c.index], last.index = last, c.index
-	w.claims[n], w.claims = nil, w.claims[:n]
+	w.claims[c.index] = last
+	last.index = c.index
+	w.claims[n] = nil
+	w.claims = w.claims[:n]
 	w.bytes -= c.bytes
 	t.watched--
 	signal(w.freed)

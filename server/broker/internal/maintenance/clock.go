@@ -26,10 +26,13 @@ func (m *clockMonitor) step(r clockReading) time.Duration {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	last := m.last
-	if m.last = r; last.db.IsZero() {
+	m.last = r
+	if last.db.IsZero() {
 		return 0
 	}
-	passed, least, most := r.db.Sub(last.db), r.began.Sub(last.ended), r.ended.Sub(last.began)
+	passed := r.db.Sub(last.db)
+	least := r.began.Sub(last.ended)
+	most := r.ended.Sub(last.began)
 	return passed - min(max(passed, least), most)
 }
 

@@ -224,7 +224,9 @@ func (r *Runner) announce(queueIDs []int64, began, now time.Time) {
 // delete messages as fast as workers finish them. Its pause between batches is therefore at most
 // the duration of the last batch, rather than pauseFactor times that duration.
 func (r *Runner) retention() job {
-	caughtUp, more, interval := r.cfg.Now(), false, retentionInterval
+	caughtUp := r.cfg.Now()
+	more := false
+	interval := retentionInterval
 	next := func(ctx context.Context, _ bool) (time.Duration, error) {
 		began := r.cfg.Now()
 		res, err := r.cfg.Store.Retain(ctx, storage.RetainParams{Limit: pageSize, SearchPause: pauseFactor})
@@ -235,7 +237,8 @@ func (r *Runner) retention() job {
 		switch now := r.cfg.Now(); {
 		case !more:
 			pause := r.jitter(interval, 5)
-			caughtUp, interval = now, min(2*interval, maxRetentionInterval)
+			caughtUp = now
+			interval = min(2*interval, maxRetentionInterval)
 			return pause, err
 		case err == nil && now.Sub(caughtUp) > retentionCatchUp:
 			return 0, nil

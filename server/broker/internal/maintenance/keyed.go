@@ -39,5 +39,7 @@ func (k *KeyedQueues) Has(id int64) bool {
 func (k *KeyedQueues) endPass() {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	k.previous, k.current, k.swept = k.current, nil, true
+	k.previous = k.current
+	k.current = nil
+	k.swept = true
 }

@@ -189,7 +189,8 @@ func (r *Runner) loop(ctx context.Context, j job) {
 		if err == nil {
 			backoff = time.Second
 		} else if pause == 0 {
-			pause, backoff = r.jitter(backoff, 5), min(2*backoff, maxBackoff)
+			pause = r.jitter(backoff, 5)
+			backoff = min(2*backoff, maxBackoff)
 		}
 		woken = sleep(ctx, pause, j.wake)
 		if r.cfg.Idle != nil && !j.runWhenIdle && !failedEntirely(err) && (j.more == nil || !*j.more) {

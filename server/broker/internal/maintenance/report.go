@@ -41,7 +41,8 @@ func (r *Runner) reportStep(ctx context.Context, job string, e *storage.StepErro
 		queue, label = r.cfg.QueueName(ctx, e.QueueID)
 	}
 	r.stepFailures.WithLabelValues(e.Step, label).Inc()
-	key, now := [2]string{e.Step, label}, r.cfg.Now()
+	key := [2]string{e.Step, label}
+	now := r.cfg.Now()
 	previous, _ := r.stepLogged.Load(key)
 	if logged, _ := previous.(time.Time); now.Sub(logged) >= stepLogInterval {
 		r.stepLogged.Store(key, now)
@@ -66,7 +67,8 @@ func (r *Runner) Failures() (all []Failure) {
 		}
 	}
 	for key, logged := range r.stepLogged.Range {
-		if step := key.([2]string); r.cfg.Now().Sub(logged.(time.Time)) < 2*stepLogInterval {
+		if r.cfg.Now().Sub(logged.(time.Time)) < 2*stepLogInterval {
+			step := key.([2]string)
 			all = append(all, Failure{Name: step[0], Queue: step[1]})
 		}
 	}

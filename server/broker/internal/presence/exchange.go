@@ -116,8 +116,10 @@ func (x *Exchange) encode() ([]byte, error) {
 		if err != nil {
 			return nil, err
 		}
-		if size += len(text) + 1; size > maxReportBytes {
-			r.Workers, r.Incomplete = r.Workers[:i], true
+		size += len(text) + 1
+		if size > maxReportBytes {
+			r.Workers = r.Workers[:i]
+			r.Incomplete = true
 			break
 		}
 	}
@@ -151,7 +153,8 @@ func (v *View) warn(format string, args ...any) {
 
 func (v *View) add(r report, age time.Duration) {
 	for _, a := range r.Workers {
-		a.Replica, a.Idle = r.Replica, a.Idle+age
+		a.Replica = r.Replica
+		a.Idle = a.Idle + age
 		v.Queues[a.Queue] = append(v.Queues[a.Queue], a)
 	}
 	if r.Incomplete {

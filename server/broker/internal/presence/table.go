@@ -127,7 +127,8 @@ func (t *Table) begin(k Key) *Entry {
 }
 
 func (t *Table) end(e *Entry, linger bool) {
-	switch e.requests--; {
+	e.requests--
+	switch {
 	case e.requests > 0:
 	case !linger:
 		delete(t.entries, e.key)
@@ -144,7 +145,8 @@ func (t *Table) end(e *Entry, linger bool) {
 func (t *Table) expire() int {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	now, before := t.now(), len(t.entries)
+	now := t.now()
+	before := len(t.entries)
 	maps.DeleteFunc(t.entries, func(_ Key, e *Entry) bool { return e.requests == 0 && now.Sub(e.seen) >= Linger })
 	t.lingering -= before - len(t.entries)
 	return len(t.entries)

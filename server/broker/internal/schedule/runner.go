@@ -136,8 +136,12 @@ func (r *Runner) Set(id string, d *Definition) {
 	case d.Paused || !d.Since.Equal(e.def.Since):
 		e.err = nil // the tick that failed is no longer due
 	}
-	e.def, e.tick, e.retry = *d, time.Time{}, time.Time{}
-	e.def.Payload, e.def.Attributes, e.def.Owner.Grants = nil, nil, nil
+	e.def = *d
+	e.tick = time.Time{}
+	e.retry = time.Time{}
+	e.def.Payload = nil
+	e.def.Attributes = nil
+	e.def.Owner.Grants = nil
 	r.signal()
 }
 
@@ -293,7 +297,8 @@ func (r *Runner) take(ctx context.Context, now time.Time, exact bool) (due []att
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	local := r.cfg.Now()
-	r.offset, wait = now.Sub(local), forever
+	r.offset = now.Sub(local)
+	wait = forever
 	for id, e := range r.entries {
 		if e.running || e.def.Paused || e.def.next == nil {
 			continue
@@ -361,7 +366,9 @@ func (r *Runner) pick(ctx context.Context, e *entry, now time.Time) {
 	if missed > 0 || e.done.IsZero() {
 		r.gaps = append(r.gaps, gap{*d, handled, now.Add(-max(r.cfg.Grace, now.Sub(from))), e.done.IsZero()})
 	}
-	if e.done, e.tick = from, d.next(from); missed > 0 {
+	e.done = from
+	e.tick = d.next(from)
+	if missed > 0 {
 		r.cfg.Count(ctx, Missed, missed)
 	}
 }
@@ -375,21 +382,26 @@ func (r *Runner) finish(ctx context.Context, a attempt, status string, err error
 	e := a.entry
 	e.running = false
 	r.total--
-	if r.running[a.queue]--; r.running[a.queue] == 0 {
+	r.running[a.queue]--
+	if r.running[a.queue] == 0 {
 		delete(r.running, a.queue)
 	}
 	switch {
 	case errors.Is(err, ErrGone):
 		delete(r.entries, a.id)
 	case err != nil:
-		e.err, e.backoff = err, min(max(2*e.backoff, minBackoff), maxBackoff)
+		e.err = err
+		e.backoff = min(max(2*e.backoff, minBackoff), maxBackoff)
 		e.retry = r.cfg.Now().Add(e.backoff)
 		if ctx.Err() == nil {
 			r.cfg.Failed(ctx, &e.def, "cannot enqueue a tick", err)
 			r.cfg.Attempted(&e.def, err)
 		}
 	case status != "":
-		e.done, e.tick, e.err, e.backoff = later(e.done, a.tick), time.Time{}, nil, 0
+		e.done = later(e.done, a.tick)
+		e.tick = time.Time{}
+		e.err = nil
+		e.backoff = 0
 		r.cfg.Count(ctx, status, 1)
 		r.cfg.Attempted(&e.def, nil)
 	}

@@ -50,7 +50,8 @@ type Spec struct {
 func (s *Spec) Message(tick time.Time) storage.NewMessage {
 	// This idempotency key cannot collide with that of a relay source, because it has a slash before
 	// its first colon. A source's keys start with "NAME:", and NAME cannot contain a slash.
-	prefix, at := "schedule/"+s.Name, tick.UTC().Format(time.RFC3339)
+	prefix := "schedule/" + s.Name
+	at := tick.UTC().Format(time.RFC3339)
 	m := storage.NewMessage{
 		Queue: s.Queue, Payload: s.Payload, ContentType: s.ContentType, GroupKey: s.GroupKey, IdempotencyKey: prefix + "/" + at,
 		Attributes: map[string]string{nameAttribute: s.Name, tickAttribute: at},
@@ -151,7 +152,8 @@ func (d *Definition) Compile(zones *Zones) *Problem {
 	case d.Every < 0 || d.Every%time.Second != 0:
 		return problem("every", "is %s; use a positive whole number of seconds", duration.Format(d.Every))
 	default:
-		d.next, d.timing = intervalTicks(d.Every), "every "+duration.Format(d.Every)
+		d.next = intervalTicks(d.Every)
+		d.timing = "every " + duration.Format(d.Every)
 	}
 	return nil
 }

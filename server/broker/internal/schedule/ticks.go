@@ -73,7 +73,8 @@ func (z *zonedCron) next(after time.Time) time.Time {
 			// ended. Extend the period so that the loop advances.
 			end = at.Add(24 * time.Hour)
 		}
-		offset, beforeStart := z.offset(at), start.Add(-time.Second)
+		offset := z.offset(at)
+		beforeStart := start.Add(-time.Second)
 		from := later(after, beforeStart).Add(offset)
 		// Just after a change of the UTC offset, search from the last local time before the change.
 		// If the clocks went forward, the search then includes the local times that were skipped.

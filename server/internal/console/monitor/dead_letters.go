@@ -101,11 +101,13 @@ func groupDeadLetters(ms []storage.Message) []DeadLetterGroup {
 			groups = append(groups, DeadLetterGroup{Reason: key.reason, Code: key.code, Error: line, Filter: causeFilter(m, key.pattern)})
 		}
 		g := &groups[index[key]]
-		if g.Count++; g.Error != line {
+		g.Count++
+		if g.Error != line {
 			g.Error = key.pattern
 		}
 		if m.FinishTime.After(g.Latest) {
-			g.Latest, g.LatestID = m.FinishTime, wireid.Message(m.Ref)
+			g.Latest = m.FinishTime
+			g.LatestID = wireid.Message(m.Ref)
 		}
 	}
 	slices.SortStableFunc(groups, func(a, b DeadLetterGroup) int { return cmp.Compare(b.Count, a.Count) })

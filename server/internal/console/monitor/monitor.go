@@ -104,7 +104,9 @@ func (m *Monitor) QueueSummary(ctx context.Context, c broker.Caller, queue strin
 		return QueueSummary{}, now, err
 	}
 	s := summaries[0]
-	s.ID, s.Name, s.Paused = q.ID, q.Name, q.Paused
+	s.ID = q.ID
+	s.Name = q.Name
+	s.Paused = q.Paused
 	info, err := m.broker.Info(ctx, m.self)
 	return s, info.Now, err
 }

@@ -122,8 +122,12 @@ func (o *Overview) add(st *storage.QueueStats, problem bool) {
 		return
 	}
 	sum := &o.Stats
-	sum.Ready, sum.Delayed, sum.Blocked = sum.Ready+st.Ready, sum.Delayed+st.Delayed, sum.Blocked+st.Blocked
-	sum.Leased, sum.LeaseExpired, sum.Dead = sum.Leased+st.Leased, sum.LeaseExpired+st.LeaseExpired, sum.Dead+st.Dead
+	sum.Ready = sum.Ready + st.Ready
+	sum.Delayed = sum.Delayed + st.Delayed
+	sum.Blocked = sum.Blocked + st.Blocked
+	sum.Leased = sum.Leased + st.Leased
+	sum.LeaseExpired = sum.LeaseExpired + st.LeaseExpired
+	sum.Dead = sum.Dead + st.Dead
 	if sum.AsOf.IsZero() || st.AsOf.Before(sum.AsOf) {
 		sum.AsOf = st.AsOf
 	}
@@ -157,7 +161,8 @@ func (m *Monitor) summarizePage(ctx context.Context, page []*rankedQueue) ([]Que
 	}
 	summaries, err := m.summaries.Recent(ctx, keys...)
 	for i := range summaries {
-		if q := page[i]; summaries[i].ID == 0 {
+		if summaries[i].ID == 0 {
+			q := page[i]
 			summaries[i] = QueueSummary{ID: q.ID, Name: q.Name, Paused: q.Paused, Stats: q.Stats, Workers: summaries[i].Workers}
 		}
 	}

@@ -104,7 +104,8 @@ func (s *session[C]) close() {
 	if s.connecting() {
 		s.abort()
 	}
-	if <-s.ready; s.err == nil {
+	<-s.ready
+	if s.err == nil {
 		defer time.AfterFunc(Grace, s.abort).Stop()
 		s.conn.Close()
 	}
