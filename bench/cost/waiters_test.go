@@ -24,12 +24,10 @@ const (
 // The server's resident memory must stay below 250 MB while it serves 1,000 Heartbeat streams,
 // 1,000 idle Work streams and 9,000 waiting Claim requests.
 func TestMemoryOfWaitersAndStreams(t *testing.T) {
+	need.NoRace(t, "measures memory use")
 	need.Slow(t, "opens 11,000 concurrent calls")
 	if runtime.GOOS != "linux" {
 		need.Missing(t, "linux", "resident memory is read from /proc")
-	}
-	if raceEnabled {
-		t.Skip("the race detector inflates memory use; make test-all runs this test without it")
 	}
 	p := start(t, roleServer, 0)
 	conns := dial(t, p.GRPC)

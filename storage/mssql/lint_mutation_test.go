@@ -5,10 +5,13 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/queuebox/queuebox/test/testutil/need"
 )
 
 // Each case introduces one defect into a statement and checks that the linter reports it.
 func TestLintDetectsStatementDefects(t *testing.T) {
+	need.NoRace(t, "analyzes source files, with no concurrency")
 	l := readSchema(t)
 	source := readEngineSource(t)
 	for _, c := range []struct{ what, name, old, broken, problem string }{
@@ -79,6 +82,7 @@ func TestLintDetectsStatementDefects(t *testing.T) {
 
 // Each case introduces one defect into the migration and checks that the linter reports it.
 func TestLintDetectsSchemaDefects(t *testing.T) {
+	need.NoRace(t, "analyzes source files, with no concurrency")
 	whole := migrations(t)
 	require.Empty(t, schemaProblems(parseSchema(t, whole)), "the unmodified SQL must pass")
 	require.Empty(t, markProblems(parseSchema(t, whole)), "the unmodified SQL must pass")

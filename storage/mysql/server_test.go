@@ -11,6 +11,7 @@ import (
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/mysql"
 	"github.com/queuebox/queuebox/test/testutil/dbserver"
+	"github.com/queuebox/queuebox/test/testutil/need"
 )
 
 // Open's checks must recognize the values that a real server reports (D9).
@@ -85,6 +86,7 @@ func TestD1OverridesServerDefaults(t *testing.T) {
 
 // A payload or result of MaxPayload bytes round-trips even if every byte needs escaping (E8, C13).
 func TestE8LargestPayload(t *testing.T) {
+	need.NoRace(t, "large statements would reach MariaDB's idle transaction timeout")
 	t.Parallel()
 	p := dbserver.StartMariaDB(t, dbserver.Options{}) // with the default max_allowed_packet
 	s := open(t, mysql.Config{URL: p.URL("queuebox"), Migrate: true})
@@ -189,6 +191,7 @@ func TestD3E10CrashRecovery(t *testing.T) {
 // A payload that exceeds the packet size only when escaped is still accepted. A larger one fails
 // with an error that names max_allowed_packet.
 func TestMaxAllowedPacket(t *testing.T) {
+	need.NoRace(t, "large statements would reach MariaDB's idle transaction timeout")
 	t.Parallel()
 	p := dbserver.StartMariaDB(t, dbserver.Options{Settings: map[string]string{"max_allowed_packet": "16M", "innodb_log_file_size": "96M"}})
 	s := open(t, mysql.Config{URL: p.URL("queuebox"), Migrate: true})

@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/test/testutil/need"
 )
 
 // plans holds text that a statement's query plan must contain. It lists the statements that read a
@@ -205,6 +206,7 @@ func TestQueriesShareTheClock(t *testing.T) {
 // Claiming from a queue with many delayed or leased messages reads at most three times as many
 // database pages as claiming from an otherwise empty queue.
 func TestC12_CostOfAClaim(t *testing.T) {
+	need.NoRace(t, "fills large tables, with no concurrency")
 	s := openAt(t, filepath.Join(t.TempDir(), "q.db"))
 	q, err := s.CreateQueue(t.Context(), "cost", storage.QueueSettings{CompletedRetention: time.Hour}, 0)
 	require.NoError(t, err)

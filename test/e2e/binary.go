@@ -8,6 +8,8 @@ import (
 	"strings"
 	"sync"
 	"testing"
+
+	"github.com/queuebox/queuebox/test/testutil/need"
 )
 
 // binary caches the server executable for all tests in this process. [Main] removes it.
@@ -46,7 +48,7 @@ func compile(path string, flags ...string) error {
 	// link. With -exec=cp, it copies the executable to path instead of running it.
 	args := append([]string{"run", "-exec=cp"}, flags...)
 	env := os.Environ()
-	if raceEnabled && !binary.withoutRace {
+	if need.RaceEnabled && !binary.withoutRace {
 		env = append(env, "CGO_ENABLED=1")
 		// Use the same flags as scripts/test, to reuse the build cache.
 		args = append(args, "-race", "-gcflags=modernc.org/...=-race=false", "-gcflags=modernc.org/sqlite=-d=checkptr=0",

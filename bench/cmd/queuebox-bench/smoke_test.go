@@ -32,8 +32,14 @@ func TestProgram(t *testing.T) {
 	require.NoError(t, err, string(out))
 	server, err := buildServer(t.Context(), filepath.Join("..", "..", ".."), dir)
 	require.NoError(t, err)
-	t.Run("quick run", func(t *testing.T) { testQuickRun(t, bench, server) })
-	t.Run("steady state", func(t *testing.T) { testSteady(t, bench, server) })
+	t.Run("quick run", func(t *testing.T) {
+		need.FullSize(t, "runs every contender of the comparison benchmark")
+		testQuickRun(t, bench, server)
+	})
+	t.Run("steady state", func(t *testing.T) {
+		need.FullSize(t, "runs the steady-state benchmark")
+		testSteady(t, bench, server)
+	})
 	t.Run("interrupt leaves nothing", func(t *testing.T) { testInterrupt(t, bench, server) })
 }
 
@@ -41,7 +47,6 @@ func TestProgram(t *testing.T) {
 // the report and that the benchmark cleans up after itself.
 func testQuickRun(t *testing.T, bench, server string) {
 	t.Helper()
-	need.FullSize(t, "runs every contender of the comparison benchmark")
 	dir, temp := t.TempDir(), t.TempDir()
 	// PostgreSQL may run as another user, which needs access to the parent directories.
 	for path := temp; path != filepath.Dir(path) && path != os.TempDir(); path = filepath.Dir(path) {
@@ -103,7 +108,6 @@ func testQuickRun(t *testing.T, bench, server string) {
 // testSteady runs the steady-state benchmark for four samples, once per contender.
 func testSteady(t *testing.T, bench, server string) {
 	t.Helper()
-	need.FullSize(t, "runs the steady-state benchmark")
 	if runtime.GOOS != "linux" {
 		t.Skip("the steady-state benchmark reads /proc")
 	}

@@ -1,11 +1,15 @@
 // Package need lets a test declare what it needs besides Go: a database server, another program,
-// or more time than "go test -short" allows.
+// more time than "go test -short" allows, or a build without the race detector.
 //
 // A test whose component is missing is skipped, unless [EnvRequire] requires the component. CI
 // sets that variable so that a broken installation cannot silently reduce coverage.
+//
+// Some suites find their tests by searching the source for calls to [NoRace], [Size] and
+// [FullSize]. Call those in the Test function itself, not in a helper.
 package need
 
 import (
+	"errors"
 	"os"
 	"os/exec"
 	"slices"
@@ -21,11 +25,15 @@ const EnvRequire = "QUEUEBOX_TEST_REQUIRE"
 // empty, the run covers every engine. scripts/test sets it.
 const EnvEngines = "QUEUEBOX_TEST_ENGINES"
 
+// EnvMissing names the variable that names a file. [Missing] appends a line to it for each test that
+// it skips, so that the suite is not recorded as complete.
+const EnvMissing = "QUEUEBOX_TEST_MISSING"
+
 // Engine skips the test if [EnvEngines] leaves the engine to another run.
 func Engine(tb testing.TB, name string) {
 	tb.Helper()
 	if listed := os.Getenv(EnvEngines); listed != "" && !slices.Contains(strings.Split(listed, ","), name) {
-		tb.Skipf("runs on %s, which another make target covers", name)
+		tb.Skipf("runs on %s, which another suite covers", name)
 	}
 }
 
@@ -37,7 +45,23 @@ func Missing(tb testing.TB, component, remedy string) {
 	if slices.Contains(listed, component) || slices.Contains(listed, "all") && !slices.Contains(listed, "-"+component) {
 		tb.Fatalf("%s requires %s, which is missing: %s", EnvRequire, component, remedy)
 	}
+	if err := noteMissing(component); err != nil {
+		tb.Fatalf("note that %s is missing: %v", component, err)
+	}
 	tb.Skipf("needs %s: %s", component, remedy)
+}
+
+func noteMissing(component string) error {
+	name := os.Getenv(EnvMissing)
+	if name == "" {
+		return nil
+	}
+	file, err := os.OpenFile(name, os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o600)
+	if err != nil {
+		return err
+	}
+	_, err = file.WriteString(component + "\n")
+	return errors.Join(err, file.Close())
 }
 
 // Program returns the path of the named executable, or calls [Missing]. It searches PATH and then
@@ -58,6 +82,15 @@ func Slow(tb testing.TB, reason string) {
 	tb.Helper()
 	if testing.Short() {
 		tb.Skip("slow: " + reason)
+	}
+}
+
+// NoRace skips the test under the race detector, and adds it to the suite "norace". The reason says
+// why the detector would distort the test or be wasted on it.
+func NoRace(tb testing.TB, reason string) {
+	tb.Helper()
+	if RaceEnabled {
+		tb.Skipf("run make test SUITE=norace: %s", reason)
 	}
 }
 

@@ -1,6 +1,8 @@
 package need_test
 
 import (
+	"os"
+	"path/filepath"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -15,6 +17,7 @@ func (recorder) Fatalf(string, ...any) { panic("fail") }
 func (recorder) Skipf(string, ...any)  { panic("skip") }
 
 func TestMissingProgramFailsOnlyIfRequired(t *testing.T) {
+	t.Setenv(need.EnvMissing, "")
 	for required, want := range map[string]string{
 		"":                "skip",
 		"postgres":        "skip",
@@ -25,6 +28,18 @@ func TestMissingProgramFailsOnlyIfRequired(t *testing.T) {
 		t.Setenv(need.EnvRequire, required)
 		require.PanicsWithValue(t, want, func() { need.Program(recorder{t}, "absent") }, required)
 	}
+}
+
+func TestSkipForAMissingComponentIsNoted(t *testing.T) {
+	name := filepath.Join(t.TempDir(), "missing")
+	t.Setenv(need.EnvMissing, name)
+	t.Setenv(need.EnvRequire, "")
+	for _, component := range []string{"kafka", "mongodb"} {
+		require.PanicsWithValue(t, "skip", func() { need.Missing(recorder{t}, component, "install it") })
+	}
+	noted, err := os.ReadFile(name)
+	require.NoError(t, err)
+	require.Equal(t, "kafka\nmongodb\n", string(noted))
 }
 
 func TestEngineSkipsOnlyIfOthersAreListed(t *testing.T) {
