@@ -239,8 +239,8 @@ func TestDockerfileAndWorkflow(t *testing.T) {
 		all := strings.Join(runs, "\n")
 		suites := []string{"./storage/mysql/...", "-run '/mysql' ./test/e2e"}
 		if engine == "sqlserver" {
-			suites = []string{"make test-sqlserver"}
-			require.NotContains(t, all, "-race", "only the Makefile exempts the driver from the race detector")
+			suites = []string{"make test SUITE=sqlserver"}
+			require.NotContains(t, all, "-race", "only scripts/test exempts the driver from the race detector")
 		}
 		for _, what := range append(suites, "-run 'TestStress/"+dir+"' ./test/stress") {
 			require.Contains(t, all, what)
@@ -255,13 +255,5 @@ func TestDockerfileAndWorkflow(t *testing.T) {
 			}
 		}
 	}
-	require.True(t, slices.ContainsFunc(w.Jobs["ci"].Steps, func(s step) bool { return s.Run == ".ci/run ${{ matrix.target }}" }))
-
-	// Every suite in the Makefile must be part of test-all and have a job.
-	makefile := strings.ReplaceAll(read(t, "Makefile"), "\\\n", "")
-	suites := slices.DeleteFunc(matches(t, `^(test-[a-z0-9-]+):`, makefile), func(target string) bool {
-		return target == "test-all" || target == "test-sqlserver"
-	})
-	require.ElementsMatch(t, suites, append(strings.Fields(matches(t, `^SUITES := (.*)`, makefile)[0]), "test-sdks"))
-	require.ElementsMatch(t, append(suites, "check", "smoke-demo", "test"), w.Jobs["ci"].Strategy.Matrix["target"])
+	require.True(t, slices.ContainsFunc(w.Jobs["ci"].Steps, func(s step) bool { return s.Run == ".ci/run test SUITE=${{ matrix.suite }}" }))
 }

@@ -10,7 +10,7 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/testdb"
 )
 
-// Without Docker, "make test-sqlserver" must use the given URL or fail. It must never skip.
+// Without Docker, "make test SUITE=sqlserver" must use the given URL or fail. It must never skip.
 func TestWithSQLServer_NeedsURLOrDocker(t *testing.T) {
 	run := func(url string) (string, error) {
 		cmd := exec.CommandContext(t.Context(), need.Program(t, "bash"), "../scripts/with-sqlserver", "echo", "tests ran")

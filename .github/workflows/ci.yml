@@ -15,33 +15,35 @@ concurrency:
 jobs:
   # The checks, the README's commands and each suite of make test-all.
   ci:
-    name: make ${{ matrix.target }}
+    name: ${{ matrix.suite }}
     runs-on: ubuntu-24.04
     timeout-minutes: 40
     strategy:
       fail-fast: false
       matrix:
-        target:
+        suite:
           - check
-          - smoke-demo
-          - test
-          - test-conformance
-          - test-conformance-race
-          - test-console
-          - test-docs
-          - test-e2e
-          - test-e2e-race
-          - test-kubernetes
-          - test-mongodb
-          - test-mongodb-sharded
-          - test-mysql
-          - test-norace
-          - test-packages
-          - test-postgres
-          - test-relay
-          - test-sdks
-          - test-server
-          - test-stress
+          - conformance
+          - conformance-race
+          - console
+          - demo
+          - docs
+          - e2e
+          - e2e-race
+          - hostile
+          - kubernetes
+          - mongodb
+          - mongodb-cluster
+          - mongodb-sharded
+          - mysql
+          - norace
+          - packages
+          - postgres
+          - readme
+          - relay
+          - sdks
+          - server
+          - stress
     steps:
       - uses: actions/checkout@v4
         with:
@@ -62,7 +64,7 @@ jobs:
           java-version: "17"
       - uses: mamba-org/setup-micromamba@v2
       - run: sudo env "PATH=$PATH" .ci/run packages
-      - run: .ci/run ${{ matrix.target }}
+      - run: .ci/run test SUITE=${{ matrix.suite }}
 
   # What a new contributor runs: no root, no database server, no C compiler.
   macos:
@@ -158,6 +160,7 @@ jobs:
         with:
           go-version-file: go.mod
       - run: go test -race -count=1 -timeout=60m ./storage/mysql/...
+      - run: make test SUITE=norace
       - run: go test -race -count=1 -timeout=40m -run '/mysql' ./test/e2e
       - run: go test -count=1 -timeout=20m -v -run 'TestStress/mysql' ./test/stress -stress=2m
 
@@ -198,7 +201,7 @@ jobs:
       - uses: actions/setup-go@v5
         with:
           go-version-file: go.mod
-      - run: make test-sqlserver
+      - run: make test SUITE=sqlserver
       - run: go test -count=1 -timeout=20m -v -run 'TestStress/mssql' ./test/stress -stress=2m
 
   image:

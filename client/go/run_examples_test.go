@@ -21,7 +21,7 @@ var server = flag.String("server", "", "address of an empty server for the examp
 // server, so test/sdk starts one.
 func TestExamplesWithServer(t *testing.T) {
 	if *server == "" {
-		t.Skip("run make test-sdks")
+		t.Skip("run make test SUITE=sdks")
 	}
 	t.Setenv("QUEUEBOX_SERVER", *server)
 	var err error

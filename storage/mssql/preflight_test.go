@@ -24,7 +24,7 @@ import (
 	"github.com/queuebox/queuebox/test/testutil/testdb"
 )
 
-// TestPreflight is the first stage of "make test-sqlserver". It looks for the faults that would
+// TestPreflight is the first stage of the suite "sqlserver". It looks for the faults that would
 // make most other tests fail, and prints a report for a bug.
 func TestPreflight(t *testing.T) {
 	p := &preflight{admin: testdb.MSSQLServer(t), batches: batchesToCompile(t, mssql.DeclaredTypes(t))}

@@ -120,7 +120,7 @@ func TestD4ReplicaKilledInTransaction(t *testing.T) {
 	}
 	took := time.Since(killed)
 	t.Logf("the ordering key was drained %v after the kill", took)
-	// Other tests can load the machine, so only make torture-recovery checks the documented time.
+	// Other tests can load the machine, so only torture-recovery checks the documented time.
 	require.Less(t, took, need.Size(2*hangTimeout, lease+10*time.Second))
 }
 

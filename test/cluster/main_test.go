@@ -25,9 +25,8 @@ import (
 var enabled = flag.Bool("cluster", false, "run the tests, which start MongoDB clusters")
 
 func TestMain(m *testing.M) {
-	_ = flag.Set("test.parallel", "3") // the tests mostly wait; the command line overrides this
 	if flag.Parse(); !*enabled {
-		fmt.Println("skipped: run make test-mongodb-sharded")
+		fmt.Println("skipped: run make test SUITE=mongodb-cluster")
 		return
 	}
 	os.Exit(e2e.Main(m))

@@ -1,4 +1,4 @@
-// Drives the console in Chromium and checks each effect through the API. Run `make test-console`.
+// Drives the console in Chromium and checks each effect through the API. Run `make test SUITE=console`.
 import assert from "node:assert/strict";
 import { readFile } from "node:fs/promises";
 import http from "node:http";

@@ -24,7 +24,7 @@ func TestMain(m *testing.M) { os.Exit(e2e.MainWithoutRace(m)) }
 
 func TestConsole(t *testing.T) {
 	if !*enabled {
-		t.Skip("run make test-console")
+		t.Skip("run make test SUITE=console")
 	}
 	node, npm := need.Program(t, "node"), need.Program(t, "npm")
 	t.Setenv("QUEUEBOX_TEST_CHROMIUM", need.Program(t, "chromium"))

@@ -2,12 +2,9 @@ package e2e
 
 import (
 	"context"
-	"flag"
 	"fmt"
 	"os"
-	"runtime"
 	"slices"
-	"strconv"
 	"testing"
 	"time"
 
@@ -23,19 +20,7 @@ func TestMain(m *testing.M) {
 		fmt.Fprintln(os.Stderr, runFormWorker(spec))
 		os.Exit(1)
 	}
-	raiseParallelism()
 	os.Exit(Main(m))
-}
-
-// raiseParallelism defaults -parallel to three tests per core, because most tests wait for leases
-// or processes.
-func raiseParallelism() {
-	flag.Parse()
-	given := false
-	flag.Visit(func(f *flag.Flag) { given = given || f.Name == "test.parallel" })
-	if !given {
-		_ = flag.Set("test.parallel", strconv.Itoa(3*runtime.GOMAXPROCS(0)))
-	}
 }
 
 // shortLeases lowers the minimum lease for tests that wait for expiry.

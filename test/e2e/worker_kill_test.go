@@ -33,20 +33,20 @@ type workerLog struct {
 func TestD4_K7_KillUnderAWorkerWith200Handlers(t *testing.T) {
 	need.Slow(t, "kills the server under load")
 	t.Parallel()
+	messages := need.Size(1200, 3000)
 	for name, method := range map[string]queuebox.Delivery{"stream": queuebox.DeliverStream, "poll": queuebox.DeliverPoll} {
 		t.Run(name, func(t *testing.T) {
-			EachParallel(t, func(t *testing.T, db *Database) { killUnderWorker(t, db, method) })
+			EachParallel(t, func(t *testing.T, db *Database) { killUnderWorker(t, db, method, messages) })
 		})
 	}
 }
 
-func killUnderWorker(t *testing.T, db *Database, method queuebox.Delivery) {
+func killUnderWorker(t *testing.T, db *Database, method queuebox.Delivery, messages int) {
 	t.Helper()
 	const (
 		kills = 4
 		queue = "kill"
 	)
-	messages := need.Size(1200, 3000)
 	s := db.Start(t)
 	c, err := queuebox.Dial(s.Addr, queuebox.WithRequestTimeout(time.Minute), queuebox.WithLogger(slog.New(slog.DiscardHandler)))
 	require.NoError(t, err)

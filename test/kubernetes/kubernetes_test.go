@@ -33,7 +33,7 @@ var enabled = flag.Bool("kubernetes", false, "run the tests, which start a Kuber
 
 func TestMain(m *testing.M) {
 	if flag.Parse(); !*enabled {
-		fmt.Println("skipped: run make test-kubernetes")
+		fmt.Println("skipped: run make test SUITE=kubernetes")
 		return
 	}
 	os.Exit(e2e.Main(m))

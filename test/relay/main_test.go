@@ -31,9 +31,8 @@ var (
 )
 
 func TestMain(m *testing.M) {
-	_ = flag.Set("test.parallel", "8") // the tests mostly wait; the command line overrides this
 	if flag.Parse(); !*enabled {
-		fmt.Println("skipped: run make test-relay")
+		fmt.Println("skipped: run make test SUITE=relay")
 		return
 	}
 	code := e2e.Main(m)

@@ -137,7 +137,7 @@ func TestConformance(t *testing.T) {
 		variants = append(variants, buildDrivers(t, lang)...)
 	}
 	if len(variants) == 0 {
-		t.Skip("run make test-sdks")
+		t.Skip("run make test SUITE=sdks")
 	}
 	shared := startSharedServers(t)
 	for _, c := range scenarios {

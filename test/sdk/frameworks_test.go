@@ -44,7 +44,7 @@ var frameworkPages = []struct{ name, lang, program string }{
 //nolint:tparallel // the builds would delay the renewals of other tests' short leases
 func TestFrameworks(t *testing.T) {
 	if *sdkFlag == "" {
-		t.Skip("run make test-sdks")
+		t.Skip("run make test SUITE=sdks")
 	}
 	clone := copyTrackedFiles(t)
 	var building sync.Mutex // a page may build an SDK inside the shared clone

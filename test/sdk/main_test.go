@@ -36,8 +36,6 @@ var toolchains = map[string][]string{
 }
 
 func TestMain(m *testing.M) {
-	// Scenarios spend most of their time waiting. The command line overrides this default.
-	_ = flag.Set("test.parallel", "32")
 	// A background job ignores SIGINT. The drivers inherit that unless this process handles the signal.
 	if signal.Ignored(os.Interrupt) {
 		signal.Notify(make(chan os.Signal, 1), os.Interrupt)
@@ -70,7 +68,7 @@ func splitList(list string) []string {
 func forEachSDK(t *testing.T, test func(t *testing.T, lang string)) {
 	t.Helper()
 	if *sdkFlag == "" {
-		t.Skip("run make test-sdks")
+		t.Skip("run make test SUITE=sdks")
 	}
 	for _, lang := range splitList(*sdkFlag) {
 		t.Run(lang, func(t *testing.T) {
@@ -85,7 +83,7 @@ func requireSDK(t *testing.T, lang string) {
 	t.Helper()
 	require.Contains(t, toolchains, lang, "-sdk names an unknown SDK")
 	if !slices.Contains(splitList(*sdkFlag), lang) {
-		t.Skip("run make test-sdks")
+		t.Skip("run make test SUITE=sdks")
 	}
 	if program := missingProgram(lang); program != "" {
 		need.Missing(t, lang, "install "+program)
@@ -118,7 +116,7 @@ func mustRun(t *testing.T, program string, args ...string) {
 	cmd := exec.CommandContext(t.Context(), program, args...)
 	cmd.Dir = repoRoot(t)
 	if out, err := cmd.CombinedOutput(); err != nil {
-		// The summary of make test-sdks shows the first line of each log entry.
+		// The summary of scripts/test shows the first line of each log entry.
 		lines := strings.Split(strings.TrimSpace(string(out)), "\n")
 		tail := max(0, len(lines)-7)
 		t.Logf("%s: %v\n%s", cmd, err, strings.Join(lines[:tail], "\n"))

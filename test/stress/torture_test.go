@@ -170,7 +170,7 @@ func (r *run) summarize(totals *counters, planned int) {
 	switch {
 	case r.t.Failed() && *scheduleCount > 0:
 		result = "FAILED"
-		defer progress("    replay: make torture-schedules SEED=%d SCHEDULES=1 MUTANTS=false", r.seed)
+		defer progress("    replay: make test SUITE=torture-schedules TESTFLAGS='-seed=%d -schedules=1 -mutants=false'", r.seed)
 	case r.t.Failed():
 		r.t.Logf("replay: go test ./test/stress -run %s", r.t.Name())
 	case r.t.Skipped():

@@ -1,0 +1,352 @@
+//go:build unix
+
+package main
+
+import (
+	"runtime"
+	"strings"
+)
+
+// A suite is one row of the table.
+type suite struct {
+	name  string
+	about string
+	// group is the group that includes the suite, if any: all or torture.
+	group string
+	// alone keeps other suites from running at the same time.
+	alone bool
+	// parallel is the number of one package's tests that run at once. The default is one per core.
+	parallel int
+	// declared lists functions of package need. $TESTS is a pattern for the tests that call one of
+	// them, and $PACKAGES lists the packages of those tests.
+	declared []string
+	// wants lists variables without which the command tests less than it should.
+	wants []string
+	// command is a shell script. $FLAGS stands for the parallelism flags followed by TESTFLAGS.
+	command string
+}
+
+// The groups of make test-all and make torture.
+const (
+	groupAll     = "all"
+	groupTorture = "torture"
+)
+
+// Parallelism is set here and in the table's parallel column, and nowhere else. Most tests spend
+// part of their time waiting for a lease or a process, so the numbers exceed the number of cores.
+const suitesAtOnce = 2
+
+func packagesAtOnce() int { return perCore(1) + 1 }
+
+func perCore(n int) int { return n * runtime.GOMAXPROCS(0) }
+
+const (
+	allSDKs     = "go,python,typescript,java"
+	conformance = `^Test(Conformance|Suite)$`
+)
+
+// ownSuite lists the directories that the suite "packages" leaves to other suites.
+func ownSuite() []string {
+	return []string{
+		"server", "storage/postgres", "storage/mysql", "storage/mongodb", "deploy",
+		"test/client/mongotx", "test/cluster", "test/console", "test/deps", "test/docs", "test/e2e",
+		"test/hostile", "test/kubernetes", "test/relay", "test/sdk", "test/stress",
+	}
+}
+
+// ciSuites lists what .ci/run runs by default, longest first. To keep the run short they all share
+// the machine, except for the demo, which runs alone as it does for a new user.
+func ciSuites() (shared []string, alone string) {
+	return []string{
+		"e2e-race", "readme", "conformance", "check", "server",
+		"smoke-frameworks", "smoke-sdks", "smoke-relay", "smoke-mongodb", "smoke-console",
+	}, "demo"
+}
+
+// table lists every suite. A group's suites start in this order.
+func table() []suite {
+	sized := []string{"Size", "FullSize"}
+	return []suite{
+		{
+			name:     "quick",
+			about:    "The quick tests on SQLite; the default",
+			parallel: perCore(2),
+			command:  `scripts/test sqlite --all -short $FLAGS`,
+		},
+
+		// The suites that most changes can break come first. Only one of the first two uses the race
+		// detector, so that they do not compile the same packages at once. Short suites come last, so
+		// that no core is idle for long before the first suite that runs alone.
+		{
+			name:    "server",
+			about:   "The server's packages, with the race detector",
+			group:   groupAll,
+			command: `scripts/test sqlite,postgres -race ./server/... $FLAGS`,
+		},
+		{
+			name:    "docs",
+			about:   "Documented commands, deployment files and import rules",
+			group:   groupAll,
+			command: `scripts/test sqlite,postgres,mysql ./test/docs ./deploy ./test/deps $FLAGS`,
+		},
+		{
+			name:  "packages",
+			about: "Packages without a suite, with the race detector",
+			group: groupAll,
+			command: `OMIT='` + strings.Join(ownSuite(), " ") + `' \
+				scripts/test sqlite,postgres,mysql --all -race -skip '` + conformance + `' $FLAGS`,
+		},
+		{
+			name:    "conformance",
+			about:   "The conformance suite on PostgreSQL and MariaDB",
+			group:   groupAll,
+			command: `scripts/test postgres,mysql -run '` + conformance + `' ./storage/postgres ./storage/mysql $FLAGS`,
+		},
+		// The next two observe their whole database server, so no other package may share it.
+		{
+			name:    "postgres",
+			about:   "The PostgreSQL backend, with the race detector",
+			group:   groupAll,
+			command: `scripts/test postgres -race -skip '` + conformance + `' ./storage/postgres/... $FLAGS`,
+		},
+		{
+			name:    "mysql",
+			about:   "The MySQL backend on MariaDB, with the race detector",
+			group:   groupAll,
+			command: `scripts/test mysql -race -skip '` + conformance + `' ./storage/mysql/... $FLAGS`,
+		},
+		{
+			name:  "conformance-race",
+			about: "Conformance on SQLite, MySQL and the newest PostgreSQL",
+			group: groupAll,
+			wants: []string{"QUEUEBOX_TEST_NEWEST_POSTGRES_BIN", "QUEUEBOX_TEST_MYSQL_BIN"},
+			command: `QUEUEBOX_PG_BIN=$QUEUEBOX_TEST_NEWEST_POSTGRES_BIN QUEUEBOX_MYSQL_BIN=$QUEUEBOX_TEST_MYSQL_BIN \
+				scripts/test sqlite,postgres,mysql -race -run '` + conformance + `' \
+				./storage/mysql ./storage/postgres ./storage/sqlite $FLAGS`,
+		},
+		{
+			name:    "stress",
+			about:   "Random load and four schedules of faults",
+			group:   groupAll,
+			command: `scripts/test sqlite,postgres,mysql -race ./test/stress $FLAGS`,
+		},
+		{
+			name:    "console",
+			about:   "The web console in Chromium",
+			group:   groupAll,
+			command: `scripts/test sqlite,postgres ./test/console -console $FLAGS`,
+		},
+		{
+			name:     "norace",
+			about:    "Tests that the race detector would distort",
+			group:    groupAll,
+			declared: []string{"NoRace"},
+			command:  `scripts/test sqlite,postgres,mysql -run "$TESTS" $PACKAGES $FLAGS`,
+		},
+		{
+			name:    "hostile",
+			about:   "Memory use and availability under attack",
+			group:   groupAll,
+			command: `scripts/test sqlite ./test/hostile $FLAGS`,
+		},
+		{
+			name:    "kubernetes",
+			about:   "Service-account tokens from a Kubernetes API server",
+			group:   groupAll,
+			command: `scripts/test sqlite ./test/kubernetes -kubernetes $FLAGS`,
+		},
+
+		// These run many processes against the server's fixed timeouts, or renew short leases.
+		{
+			name:     "e2e",
+			about:    "The built server on SQLite, MariaDB and MongoDB",
+			group:    groupAll,
+			alone:    true,
+			parallel: perCore(3),
+			command:  `scripts/test sqlite,mysql,mongodb ./test/e2e $FLAGS`,
+		},
+		{
+			name:     "e2e-race",
+			about:    "The built server on PostgreSQL, with the race detector",
+			group:    groupAll,
+			alone:    true,
+			parallel: perCore(3),
+			command:  `scripts/test postgres -race ./test/e2e $FLAGS`,
+		},
+		{
+			name:     "relay",
+			about:    "Sources and destinations with Kafka, RabbitMQ and NATS",
+			group:    groupAll,
+			alone:    true,
+			parallel: 8,
+			command:  `scripts/test sqlite,postgres ./test/relay -relay $FLAGS`,
+		},
+		{
+			name:     "sdks",
+			about:    "Each SDK's linters, tests and scenarios",
+			group:    groupAll,
+			alone:    true,
+			parallel: 32,
+			command:  `scripts/test sqlite,postgres,mysql ./test/sdk -sdk="$SDKS" $FLAGS`,
+		},
+		{
+			name:    "mongodb",
+			about:   "The MongoDB backend on a replica set",
+			group:   groupAll,
+			alone:   true,
+			command: `scripts/test mongodb ./storage/mongodb/... ./test/client/mongotx $FLAGS`,
+		},
+		{
+			name:  "mongodb-sharded",
+			about: "The quicker part of those tests through mongos",
+			group: groupAll,
+			alone: true,
+			command: `scripts/test mongos -skip 'TestCluster|TestSuite/(Messages|Inspector|Operator)' \
+				./storage/mongodb ./test/client/mongotx $FLAGS`,
+		},
+		{
+			name:     "mongodb-cluster",
+			about:    "The built server while shards move and fail",
+			group:    groupAll,
+			alone:    true,
+			parallel: 3,
+			command:  `scripts/test sqlite -race ./test/cluster -cluster $FLAGS`,
+		},
+
+		// Longest first.
+		{
+			name:     "torture-schedules",
+			about:    "100 schedules of faults, and planted bugs",
+			group:    groupTorture,
+			parallel: 4,
+			// In its directory, go test prints the progress of the schedules at once.
+			command: `"$GO" test -C test/stress -vet=off -timeout=0 -run 'TestTorture|TestMutants' -schedules=100 -mutants $FLAGS`,
+		},
+		{
+			name:  "torture-fences",
+			about: "Conformance must fail if any fence is weakened",
+			group: groupTorture,
+			command: `scripts/test sqlite,postgres,mysql,mongodb -run TestFenceMutants \
+				./storage/sqlite ./storage/postgres ./storage/mysql ./storage/mongodb $FLAGS`,
+		},
+		{
+			name:     "torture-mongos",
+			about:    "Conformance and load at full size through mongos",
+			group:    groupTorture,
+			parallel: perCore(2),
+			declared: sized,
+			command:  `scripts/test mongos -run "$TESTS|"'` + conformance + `' -skip TestFenceMutants ./storage/mongodb ./test/e2e $FLAGS`,
+		},
+		{
+			name:     "torture-load",
+			about:    "The end-to-end crash and load tests at full size",
+			group:    groupTorture,
+			parallel: perCore(3),
+			declared: sized,
+			command:  `scripts/test sqlite,postgres,mysql -run "$TESTS" ./test/e2e $FLAGS`,
+		},
+		{
+			name:  "torture-conformance",
+			about: "The conformance suite at full size",
+			group: groupTorture,
+			command: `scripts/test sqlite,postgres,mysql -run '` + conformance + `' \
+				./storage/sqlite ./storage/postgres ./storage/mysql $FLAGS`,
+		},
+		{
+			name:     "torture-cluster",
+			about:    "Ten failovers and long outages of shards",
+			group:    groupTorture,
+			parallel: 3,
+			declared: sized,
+			command:  `scripts/test sqlite -run "$TESTS" -skip ReplicaKilledInTransaction ./test/cluster -cluster $FLAGS`,
+		},
+		{
+			name:     "torture-relay",
+			about:    "10,000 events on each route, through crashes",
+			group:    groupTorture,
+			parallel: 8,
+			declared: sized,
+			command:  `scripts/test sqlite,postgres -run "$TESTS" ./test/relay -relay $FLAGS`,
+		},
+		{
+			name:     "torture-bench",
+			about:    "A brief run of the comparison benchmark",
+			group:    groupTorture,
+			declared: sized,
+			command:  `"$GO" test -C ./bench/cmd/queuebox-bench -vet=off -count=1 -timeout=30m -run "$TESTS" . $FLAGS`,
+		},
+		{
+			name:    "torture-recovery",
+			about:   "The documented recovery time on MongoDB",
+			group:   groupTorture,
+			alone:   true,
+			command: `scripts/test sqlite -run ReplicaKilledInTransaction ./test/cluster -cluster $FLAGS`,
+		},
+		{
+			name:     "torture-sdks",
+			about:    "Each SDK scenario must detect a defect",
+			group:    groupTorture,
+			alone:    true,
+			parallel: 32,
+			declared: sized,
+			command:  `scripts/test sqlite,postgres -run "$TESTS" ./test/sdk -sdk="$SDKS" $FLAGS`,
+		},
+
+		{
+			name:     "sqlserver",
+			about:    "SQL Server, on QUEUEBOX_TEST_MSSQL or with Compose",
+			parallel: perCore(2),
+			command: `make smoke-sqlserver
+				scripts/test mssql -race -timeout=100m -skip '^TestPreflight$' \
+				./storage/mssql/... ./test/e2e ./test/stress ./test/client/clienttx ./cmd/queuebox-server $FLAGS`,
+		},
+		{
+			name:    "readme",
+			about:   "make test, as the README runs it",
+			command: `make test`,
+		},
+		{
+			name:    "check",
+			about:   "make check",
+			command: `make check`,
+		},
+		{
+			name:  "demo",
+			about: "make demo, with its optional Python worker",
+			command: `scripts/install-sdk python "$PWD/.tools/python"
+				QUEUEBOX_DEMO_PYTHON=$PWD/.tools/python/venv/bin/python QUEUEBOX_DEMO_REQUIRE_PYTHON=1 make demo`,
+		},
+		{
+			name:     "smoke-frameworks",
+			about:    "One framework page per language",
+			parallel: 32,
+			command: `scripts/test sqlite,postgres -run 'TestFrameworks/^(django|node|spring|go)$/^(drizzle|boot4|gorm)$' \
+				./test/sdk -sdk="$SDKS" $FLAGS`,
+		},
+		{
+			name:     "smoke-sdks",
+			about:    "A few scenarios of each SDK",
+			parallel: 32,
+			command: `scripts/test sqlite,postgres \
+				-run 'TestConformance/./^(Enqueue|Outcomes|Payloads|FollowUps|Token|TransactionComplete)$' \
+				./test/sdk -sdk="$SDKS" $FLAGS`,
+		},
+		{
+			name:     "smoke-relay",
+			about:    "Messages from and to each broker",
+			parallel: 8,
+			command:  `scripts/test sqlite,postgres -run 'BodyAndHeadersArrive|RedeliveredEventsAreStoredOnce' ./test/relay -relay $FLAGS`,
+		},
+		{
+			name:  "smoke-mongodb",
+			about: "A short part of the MongoDB tests",
+			command: `scripts/test mongodb -short -run 'TestSuite/Messages/settable/(claims|settlements|fences|ordering)' ./storage/mongodb $FLAGS
+				scripts/test mongodb -run TestMessageLifecycle ./test/e2e $FLAGS`,
+		},
+		{
+			name:    "smoke-console",
+			about:   "A few of the browser tests",
+			command: `scripts/test sqlite,postgres ./test/console -console -console.run='pause, resume|timeline|sign-in' $FLAGS`,
+		},
+	}
+}
