@@ -224,6 +224,7 @@ linters:
             - "**/storage/backends/**"
             - "**/internal/intercept/**"
             - "**/internal/observe/**"
+            - "**/internal/storeop/**"
             - "**/internal/wireid/**"
             - "!$test"
           deny:

@@ -115,7 +115,7 @@ func TestRedriveSpread(t *testing.T) {
 func TestBulkReturnsPartialResultBeforeDeadline(t *testing.T) {
 	need.Slow(t, "processes 2,500 messages")
 	for _, method := range []faults.Method{faults.Redrive, faults.Purge} {
-		t.Run(string(method), func(t *testing.T) {
+		t.Run(method.String(), func(t *testing.T) {
 			withFakeClock(t, func(t *testing.T, h *harness) {
 				const n = 2500
 				h.addDead(n)
@@ -154,7 +154,7 @@ func (h *harness) bulk(ctx context.Context, method faults.Method, dryRun bool) (
 // returns the number of messages processed so far.
 func TestD3BulkReportsProgressAfterFailure(t *testing.T) {
 	for _, method := range []faults.Method{faults.Redrive, faults.Purge} {
-		t.Run(string(method), func(t *testing.T) {
+		t.Run(method.String(), func(t *testing.T) {
 			h := serve(t)
 			const n = 800
 			h.addDead(n)

@@ -3,11 +3,14 @@ package intercept_test
 import (
 	"context"
 	"errors"
+	"reflect"
+	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/queuebox/queuebox/internal/intercept"
+	"github.com/queuebox/queuebox/internal/storeop"
 	"github.com/queuebox/queuebox/storage"
 )
 
@@ -22,17 +25,38 @@ func (s partialRetain) Retain(_ context.Context, p storage.RetainParams) (storag
 	return storage.RetainResult{Deleted: p.Limit}, s.err
 }
 
+func TestEveryStoreMethodHasAnOperation(t *testing.T) {
+	var seen []storeop.Op
+	store := reflect.ValueOf(intercept.Wrap(nil, func(_ context.Context, op storeop.Op, _ func() error) error {
+		seen = append(seen, op)
+		return nil
+	}))
+	for method := range reflect.TypeFor[storage.Store]().Methods() {
+		if method.Type.NumIn() == 0 || method.Type.In(0) != reflect.TypeFor[context.Context]() {
+			continue
+		}
+		var args []reflect.Value
+		for param := range method.Type.Ins() {
+			args = append(args, reflect.Zero(param))
+		}
+		store.MethodByName(method.Name).Call(args)
+		require.Equal(t, method.Name, seen[len(seen)-1].String())
+	}
+	want := slices.DeleteFunc(storeop.All(), func(op storeop.Op) bool { return op.Has(storeop.Step) })
+	require.ElementsMatch(t, want, seen)
+}
+
 func TestResultIsDiscardedOnlyIfHookReplacesError(t *testing.T) {
 	for _, storeErr := range []error{nil, storage.ErrUnavailable} {
 		next, params := partialRetain{err: storeErr}, storage.RetainParams{Limit: 2}
-		res, err := intercept.Wrap(next, func(_ context.Context, _ string, call func() error) error {
+		res, err := intercept.Wrap(next, func(_ context.Context, _ storeop.Op, call func() error) error {
 			return call()
 		}).Retain(t.Context(), params)
 		require.Equal(t, storeErr, err)
 		require.Equal(t, 2, res.Deleted)
 
 		injected := errors.New("injected")
-		res, err = intercept.Wrap(next, func(_ context.Context, _ string, call func() error) error {
+		res, err = intercept.Wrap(next, func(_ context.Context, _ storeop.Op, call func() error) error {
 			require.Equal(t, storeErr, call())
 			return injected
 		}).Retain(t.Context(), params)

@@ -9,6 +9,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/queuebox/queuebox/internal/intercept"
+	"github.com/queuebox/queuebox/internal/storeop"
 	"github.com/queuebox/queuebox/storage"
 )
 
@@ -37,24 +38,24 @@ func New(store storage.Store, reg prometheus.Registerer) (intercept.Hook, error)
 	}
 	// Look up each method's histogram once. Looking it up by label on every call would cost more
 	// than recording the duration.
-	series := map[string]prometheus.Observer{}
-	for _, m := range intercept.Methods() {
-		if m == "Listen" { // runs for the lifetime of the server
+	series := map[storeop.Op]prometheus.Observer{}
+	for _, op := range storeop.All() {
+		if op.Has(storeop.Step) || op.Has(storeop.Endless) {
 			continue
 		}
-		series[m] = seconds.WithLabelValues(m)
+		series[op] = seconds.WithLabelValues(op.String())
 		for _, r := range []string{resultUnavailable, resultUnknown, resultError} {
-			failures.WithLabelValues(m, r)
+			failures.WithLabelValues(op.String(), r)
 		}
 	}
 	now := time.Now //nolint:forbidigo // measures call latency
-	return func(_ context.Context, method string, call func() error) error {
+	return func(_ context.Context, op storeop.Op, call func() error) error {
 		start := now()
 		err := call()
-		if histogram, ok := series[method]; ok {
+		if histogram, ok := series[op]; ok {
 			histogram.Observe(now().Sub(start).Seconds())
 			if result := resultOf(err); result != "" {
-				failures.WithLabelValues(method, result).Inc()
+				failures.WithLabelValues(op.String(), result).Inc()
 			}
 		}
 		return err

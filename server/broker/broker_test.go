@@ -136,6 +136,6 @@ func TestS10QueueLimitIsCheckedOnceForRejectedItems(t *testing.T) {
 			_ = requireReason(t, res.Items[i].Err, ReasonQueueLimit)
 		}
 		require.NoError(t, res.Items[len(tooMany)].Err, "one more queue fits")
-		require.Equal(t, 1, h.faults.Calls("ListQueues"))
+		require.Equal(t, 1, h.faults.Calls(faults.ListQueues))
 	})
 }

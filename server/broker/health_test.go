@@ -273,7 +273,7 @@ func TestM9RulesAdaptToTheTraffic(t *testing.T) {
 }
 
 func TestM9UnreadableHistoryOrFaultsAreNotHealthy(t *testing.T) {
-	for _, method := range []faults.Method{"RecordVersions", "ListRecords"} {
+	for _, method := range []faults.Method{faults.RecordVersions, faults.ListRecords} {
 		withFaultQueue(t, func(t *testing.T, a, _ *harness) {
 			a.faults.Inject(method, faults.Fault{Err: storage.ErrUnavailable})
 			found := a.problemsOf(Caller{})
@@ -301,7 +301,7 @@ func TestM9MetricNamesTheMostUrgentQueuesWithoutReadingThem(t *testing.T) {
 		require.Equal(t, map[string]float64{"source_disconnected small": 1, "paused a": 1, "paused (other)": 2}, h.exported())
 		h.RaiseFault(Fault{Cause: CauseScheduleMissed, Queue: "missing"})
 		require.Equal(t, []string{"paused (other)", "schedule_missed missing", "source_disconnected small"}, slices.Sorted(maps.Keys(h.exported())))
-		for _, method := range []faults.Method{"SampleQueue", "GetMessage", faults.PutRecord} {
+		for _, method := range []faults.Method{faults.SampleQueue, faults.GetMessage, faults.PutRecord} {
 			require.Zero(t, h.faults.Calls(method), method)
 		}
 	})
@@ -309,7 +309,7 @@ func TestM9MetricNamesTheMostUrgentQueuesWithoutReadingThem(t *testing.T) {
 
 func TestD18DiagnosisOfAScrapeDoesNotWakeAnIdleDatabase(t *testing.T) {
 	gaugeTest(t, func(c *Config) { c.IdlePollInterval = 5 * time.Minute }, func(t *testing.T, h *harness) {
-		reads := func() int { return h.faults.Calls("RecordVersions") + h.faults.Calls("ListRecords") }
+		reads := func() int { return h.faults.Calls(faults.RecordVersions) + h.faults.Calls(faults.ListRecords) }
 		h.scrapeFor(time.Minute)
 		before := reads()
 		h.scrapeFor(4 * time.Minute)

@@ -18,6 +18,7 @@ import (
 
 	_ "github.com/queuebox/queuebox/gen/queuebox/v1" // registers the services
 	"github.com/queuebox/queuebox/internal/intercept"
+	"github.com/queuebox/queuebox/internal/storeop"
 	"github.com/queuebox/queuebox/server/broker/internal/gate"
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/postgres"
@@ -297,8 +298,8 @@ func TestA15SmallPostgresPool(t *testing.T) {
 	t.Cleanup(func() { require.NoError(t, db.Close()) })
 	var slow storage.EnqueueParams
 	h := newTenants(t, func(c *Config) {
-		c.Store = intercept.Wrap(store, func(_ context.Context, method string, call func() error) error {
-			if method == "ListMessages" {
+		c.Store = intercept.Wrap(store, func(_ context.Context, op storeop.Op, call func() error) error {
+			if op == storeop.ListMessages {
 				_, _ = store.Enqueue(ctx, slow) // stands for a slow scan
 			}
 			return call()
@@ -329,8 +330,8 @@ func TestA17RecordingACreatorNeedsNoneOfItsShare(t *testing.T) {
 	charged := make(chan string, 1)
 	h := newHarness(t, func(c *Config) {
 		c.MaxQueues = 10
-		c.Store = intercept.Wrap(c.Store, func(ctx context.Context, method string, call func() error) error {
-			if method == "PutRecord" {
+		c.Store = intercept.Wrap(c.Store, func(ctx context.Context, op storeop.Op, call func() error) error {
+			if op == storeop.PutRecord {
 				select {
 				case charged <- gate.From(ctx).Owner():
 				default:

@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/test/testutil/faults"
 )
 
 // fixedCounts reports the same counts for every queue.
@@ -45,10 +46,10 @@ func testRunningMessages(t *testing.T) {
 	}
 	for st, scans := range map[storage.QueueStats]int{{}: 0, {Leased: 1}: 1, {LeaseExpired: 1}: 1} {
 		counted(st)
-		before := h.faults.Calls("ListMessages")
+		before := h.faults.Calls(faults.ListMessages)
 		ms, _ := running()
 		require.Empty(t, ms)
-		require.Equal(t, scans, h.faults.Calls("ListMessages")-before, "scan only if the count has leases that the sample lacks: %+v", st)
+		require.Equal(t, scans, h.faults.Calls(faults.ListMessages)-before, "scan only if the count has leases that the sample lacks: %+v", st)
 	}
 
 	counted(storage.QueueStats{})

@@ -9,6 +9,7 @@ import (
 
 	"github.com/queuebox/queuebox/internal/intercept"
 	"github.com/queuebox/queuebox/internal/observe"
+	"github.com/queuebox/queuebox/internal/storeop"
 	"github.com/queuebox/queuebox/server/broker/internal/gate"
 	"github.com/queuebox/queuebox/server/broker/internal/maintenance"
 	"github.com/queuebox/queuebox/storage"
@@ -45,7 +46,10 @@ type storeFault struct {
 	until   time.Time // the fault does not end earlier
 }
 
-type diskFailure struct{ method, message string }
+type diskFailure struct {
+	op      storeop.Op
+	message string
+}
 
 // guardStore replaces cfg.Store with a store whose calls pass through the returned guard.
 func guardStore(cfg *Config, now func() time.Time) (*storeGuard, error) {
@@ -63,26 +67,26 @@ func guardStore(cfg *Config, now func() time.Time) (*storeGuard, error) {
 	return g, nil
 }
 
-func (g *storeGuard) hook(ctx context.Context, method string, call func() error) error {
+func (g *storeGuard) hook(ctx context.Context, op storeop.Op, call func() error) error {
 	if g.idle != nil {
-		g.idle.Called(method)
+		g.idle.Called(op)
 	}
-	fault, gated := g.fault.Load(), method != "Ready" && method != "Listen"
-	if fault != nil && gated && (errors.Is(fault.err, storage.ErrSchema) || method == "Claim" || method == "Sweep") {
+	fault, gated := g.fault.Load(), !op.Has(storeop.RunsDuringFault)
+	if fault != nil && gated && (errors.Is(fault.err, storage.ErrSchema) || op.Has(storeop.TakesExpired)) {
 		// CompareAndSwap ensures that only one of several concurrent calls checks the schema again.
 		due := g.now().Sub(fault.checked) >= schemaRecheck && g.fault.CompareAndSwap(fault, &storeFault{fault.err, g.now(), fault.until})
 		if !due || g.store.Ready(ctx) != nil {
 			return fmt.Errorf("%w: %w", storage.ErrUnavailable, fault.err)
 		}
 	}
-	err := g.gate.Do(ctx, method, func() error { return g.measure(ctx, method, call) })
-	g.watchDisk(method, err)
+	err := g.gate.Do(ctx, op, func() error { return g.measure(ctx, op, call) })
+	g.watchDisk(op, err)
 	switch {
-	case errors.Is(err, storage.ErrSchema) && method != "Listen":
+	case errors.Is(err, storage.ErrSchema) && op != storeop.Listen:
 		g.fault.Store(&storeFault{err: err, checked: g.now()})
 	case errors.Is(err, storage.ErrNotConfirming) && (fault == nil || !errors.Is(fault.err, storage.ErrSchema)):
 		g.fault.Store(&storeFault{err, g.now(), g.now().Add(unclaimGrace)})
-	case err == nil && fault != nil && method == "Ready":
+	case err == nil && fault != nil && op == storeop.Ready:
 		if g.now().Before(fault.until) {
 			return fault.err
 		}
@@ -112,18 +116,18 @@ func (g *storeGuard) explain(ctx context.Context, err error) error {
 
 // watchDisk records a disk-full error. It clears the record when a later call to Enqueue, or to the
 // method that failed, succeeds.
-func (g *storeGuard) watchDisk(method string, err error) {
+func (g *storeGuard) watchDisk(op storeop.Op, err error) {
 	switch last := g.diskFailure.Load(); {
 	case errors.Is(err, storage.ErrDiskFull):
-		g.diskFailure.Store(&diskFailure{method: method, message: AsError(err).Message})
-	case err == nil && last != nil && (method == last.method || method == "Enqueue"):
+		g.diskFailure.Store(&diskFailure{op: op, message: AsError(err).Message})
+	case err == nil && last != nil && (op == last.op || op == storeop.Enqueue):
 		g.diskFailure.CompareAndSwap(last, nil)
 	}
 }
 
 func (g *storeGuard) diskWarning() string {
 	if last := g.diskFailure.Load(); last != nil {
-		return "the last " + last.method + " failed: " + last.message
+		return "the last " + last.op.String() + " failed: " + last.message
 	}
 	return ""
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/queuebox/queuebox/internal/intercept"
+	"github.com/queuebox/queuebox/internal/storeop"
 	"github.com/queuebox/queuebox/server/broker"
 	"github.com/queuebox/queuebox/test/testutil/faults"
 )
@@ -27,7 +28,7 @@ func manyDestinations(n int) string {
 func TestW4IdleDestinationsShareOnePoll(t *testing.T) {
 	withRelay(t, ``, func(t *testing.T, other *replica) {
 		var calls atomic.Int64
-		startReplica(t, intercept.Wrap(other.faults.Store, func(_ context.Context, _ string, call func() error) error {
+		startReplica(t, intercept.Wrap(other.faults.Store, func(_ context.Context, _ storeop.Op, call func() error) error {
 			calls.Add(1)
 			return call()
 		}), manyDestinations(300))

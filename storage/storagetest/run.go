@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/queuebox/queuebox/internal/intercept"
+	"github.com/queuebox/queuebox/internal/storeop"
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/test/testutil/need"
 )
@@ -103,16 +104,17 @@ var stageInterfaces = []reflect.Type{
 	stageClientTx:    reflect.TypeFor[storage.ClientTx](),
 }
 
-// stageOf returns the first stage whose tests may call the given Store method.
-func stageOf(method string) stage {
-	switch method {
-	case "GetMessage", "ListMessages", "QueueStats", "Maintain":
+// stageOf returns the first stage whose tests may call op.
+func stageOf(op storeop.Op) stage {
+	switch op {
+	case storeop.GetMessage, storeop.ListMessages, storeop.QueueStats, storeop.Maintain:
 		return stageMessages
-	case "Cancel":
+	case storeop.Cancel:
 		return stageMaintenance
+	default:
 	}
 	return stage(slices.IndexFunc(stageInterfaces, func(iface reflect.Type) bool {
-		_, ok := iface.MethodByName(method)
+		_, ok := iface.MethodByName(op.String())
 		return ok
 	}))
 }
@@ -121,9 +123,9 @@ func stageOf(method string) stage {
 // than s. This keeps each stage runnable on a partly implemented backend.
 func (s stage) restrict(t *testing.T, store storage.Store) storage.Store {
 	t.Helper()
-	return intercept.Wrap(store, func(_ context.Context, method string, call func() error) error {
-		if needed := stageOf(method); needed > s {
-			t.Errorf("%s calls %s; set its stage to stage%s", t.Name(), method, stageInterfaces[needed].Name())
+	return intercept.Wrap(store, func(_ context.Context, op storeop.Op, call func() error) error {
+		if needed := stageOf(op); needed > s {
+			t.Errorf("%s calls %s; set its stage to stage%s", t.Name(), op, stageInterfaces[needed].Name())
 		}
 		return call()
 	})

@@ -75,7 +75,7 @@ func TestStorageUsesTheStandardLibraryOnly(t *testing.T) {
 }
 
 func TestStorageHelpersAreIndependentOfServerAndBackends(t *testing.T) {
-	requireNone(t, list(t, "./internal/intercept", "./internal/observe", "./internal/wireid"),
+	requireNone(t, list(t, "./internal/intercept", "./internal/observe", "./internal/storeop", "./internal/wireid"),
 		"it must use only the storage interfaces",
 		append(drivers(), ours("server"), ours("gen"), ours("storage/internal"))...)
 }

@@ -15,61 +15,65 @@ import (
 	"time"
 
 	"github.com/queuebox/queuebox/internal/intercept"
+	"github.com/queuebox/queuebox/internal/storeop"
 	"github.com/queuebox/queuebox/storage"
 )
 
-// Method is the name of a [storage.Store] method.
-type Method string
+// Method identifies a [storage.Store] method.
+type Method = storeop.Op
 
-// Method names for [Store.Inject]. [Any] matches every method in [intercept.Methods], but a fault
-// injected for a specific method takes precedence.
+// Any matches every method that takes a context, but a fault injected for a specific method takes
+// precedence.
+const Any Method = 0
+
+// Methods for [Store.Inject].
 const (
-	Any            Method = "Any"
-	Enqueue        Method = "Enqueue"
-	Claim          Method = "Claim"
-	Unclaim        Method = "Unclaim"
-	ProbeReady     Method = "ProbeReady"
-	QuietQueues    Method = "QuietQueues"
-	Renew          Method = "Renew"
-	Settle         Method = "Settle"
-	CheckClaims    Method = "CheckClaims"
-	Notify         Method = "Notify"
-	Listen         Method = "Listen"
-	Now            Method = "Now"
-	Ready          Method = "Ready"
-	Maintain       Method = "Maintain"
-	CreateQueue    Method = "CreateQueue"
-	GetQueue       Method = "GetQueue"
-	DeleteQueue    Method = "DeleteQueue"
-	ClearDeleted   Method = "ClearDeleted"
-	GetQueueByID   Method = "GetQueueByID"
-	ListQueues     Method = "ListQueues"
-	UpdateQueue    Method = "UpdateQueue"
-	SetPaused      Method = "SetPaused"
-	QueueStats     Method = "QueueStats"
-	LiveStats      Method = "LiveStats"
-	PutRecord      Method = "PutRecord"
-	GetRecords     Method = "GetRecords"
-	ListRecords    Method = "ListRecords"
-	CountRecords   Method = "CountRecords"
-	RecordVersions Method = "RecordVersions"
-	Blocked        Method = "Blocked"
-	GetMessage     Method = "GetMessage"
-	ListMessages   Method = "ListMessages"
-	Sweep          Method = "Sweep"
-	Retain         Method = "Retain"
-	Cancel         Method = "Cancel"
-	SweepKeys      Method = "SweepKeys"
-	Explain        Method = "Explain"
-	Revoke         Method = "Revoke"
-	Redrive        Method = "Redrive"
-	Purge          Method = "Purge"
-	Reschedule     Method = "Reschedule"
-	FindByKey      Method = "FindByKey"
-	Unfinished     Method = "Unfinished"
-	Ingest         Method = "Ingest"
-	CountRefused   Method = "CountRefused"
-	Finish         Method = "Finish"
+	Enqueue        = storeop.Enqueue
+	Claim          = storeop.Claim
+	Unclaim        = storeop.Unclaim
+	ProbeReady     = storeop.ProbeReady
+	QuietQueues    = storeop.QuietQueues
+	Renew          = storeop.Renew
+	Settle         = storeop.Settle
+	CheckClaims    = storeop.CheckClaims
+	Notify         = storeop.Notify
+	Listen         = storeop.Listen
+	Now            = storeop.Now
+	Ready          = storeop.Ready
+	Maintain       = storeop.Maintain
+	CreateQueue    = storeop.CreateQueue
+	GetQueue       = storeop.GetQueue
+	DeleteQueue    = storeop.DeleteQueue
+	ClearDeleted   = storeop.ClearDeleted
+	GetQueueByID   = storeop.GetQueueByID
+	ListQueues     = storeop.ListQueues
+	UpdateQueue    = storeop.UpdateQueue
+	SetPaused      = storeop.SetPaused
+	QueueStats     = storeop.QueueStats
+	LiveStats      = storeop.LiveStats
+	PutRecord      = storeop.PutRecord
+	GetRecords     = storeop.GetRecords
+	ListRecords    = storeop.ListRecords
+	CountRecords   = storeop.CountRecords
+	RecordVersions = storeop.RecordVersions
+	SampleQueue    = storeop.SampleQueue
+	Blocked        = storeop.Blocked
+	GetMessage     = storeop.GetMessage
+	ListMessages   = storeop.ListMessages
+	Sweep          = storeop.Sweep
+	Retain         = storeop.Retain
+	Cancel         = storeop.Cancel
+	SweepKeys      = storeop.SweepKeys
+	Explain        = storeop.Explain
+	Revoke         = storeop.Revoke
+	Redrive        = storeop.Redrive
+	Purge          = storeop.Purge
+	Reschedule     = storeop.Reschedule
+	FindByKey      = storeop.FindByKey
+	Unfinished     = storeop.Unfinished
+	Ingest         = storeop.Ingest
+	CountRefused   = storeop.CountRefused
+	Finish         = storeop.Finish
 )
 
 // Fault describes how a call fails. The zero Fault has no effect.
@@ -178,8 +182,7 @@ func (s *Store) pick(m Method) (Fault, bool) {
 	return Fault{}, false
 }
 
-func (s *Store) hook(ctx context.Context, method string, call func() error) error {
-	m := Method(method)
+func (s *Store) hook(ctx context.Context, m Method, call func() error) error {
 	f, ok := s.pick(m)
 	if !ok {
 		return call()

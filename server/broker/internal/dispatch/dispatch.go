@@ -20,6 +20,7 @@ import (
 	"time"
 
 	"github.com/queuebox/queuebox/internal/share"
+	"github.com/queuebox/queuebox/internal/storeop"
 	"github.com/queuebox/queuebox/server/broker/internal/gate"
 	"github.com/queuebox/queuebox/server/broker/internal/lease"
 	"github.com/queuebox/queuebox/storage"
@@ -125,7 +126,7 @@ type Config struct {
 	// (C13). The first message is returned even if it alone exceeds the limit.
 	MaxWireBytes int64
 	// Gate, if set, is [gate.Gate.Do].
-	Gate func(ctx context.Context, method string, call func() error) error
+	Gate func(ctx context.Context, op storeop.Op, call func() error) error
 	// Faulty, if set, reports that the database is known to be unable to confirm writes.
 	Faulty func() bool
 	// Refused, if set, is called with the context of a call that exceeded its share of MaxWaiters.

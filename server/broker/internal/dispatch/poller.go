@@ -7,6 +7,7 @@ import (
 	"runtime/debug"
 	"time"
 
+	"github.com/queuebox/queuebox/internal/storeop"
 	"github.com/queuebox/queuebox/server/broker/internal/gate"
 	"github.com/queuebox/queuebox/storage"
 )
@@ -157,7 +158,7 @@ func (q *queue) scanOnce(cause Cause) {
 		}
 	}
 	if q.d.cfg.Gate != nil {
-		s.params.Gate = func(work func() error) error { return q.d.cfg.Gate(ctx, gate.ClaimAlone, work) }
+		s.params.Gate = func(work func() error) error { return q.d.cfg.Gate(ctx, storeop.ClaimAlone, work) }
 	}
 	q.d.cfg.Metrics.Statement(s.cause)
 	s.sent = q.d.cfg.Now()

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/queuebox/queuebox/internal/retry"
-	"github.com/queuebox/queuebox/server/broker/internal/gate"
+	"github.com/queuebox/queuebox/internal/storeop"
 	"github.com/queuebox/queuebox/storage"
 )
 
@@ -56,7 +56,7 @@ func (d *Dispatcher) unclaimFailed(p storage.ClaimParams, res storage.ClaimResul
 	}
 	d.persist(p.QueueID, findTimeout, func(ctx context.Context) error {
 		var found storage.ClaimResult
-		err := d.cfg.Gate(ctx, gate.FindUnconfirmed, func() (err error) {
+		err := d.cfg.Gate(ctx, storeop.FindUnconfirmed, func() (err error) {
 			found.Calls, err = res.FindUnconfirmed(ctx)
 			return err
 		})

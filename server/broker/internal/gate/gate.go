@@ -7,10 +7,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"time"
 
 	"github.com/queuebox/queuebox/internal/share"
+	"github.com/queuebox/queuebox/internal/storeop"
 	"github.com/queuebox/queuebox/server/auth"
 	"github.com/queuebox/queuebox/storage"
 )
@@ -27,12 +27,6 @@ const (
 	// keep one of the database's processors busy.
 	Scan
 )
-
-// ClaimAlone is the method name for a claim statement that serves only one queue.
-const ClaimAlone = "ClaimAlone"
-
-// FindUnconfirmed is the method name for [storage.ClaimResult.FindUnconfirmed].
-const FindUnconfirmed = "FindUnconfirmed"
 
 // User is the operation for which a call is made. The zero User stands for the server itself: a
 // background job, or a batch that serves many principals.
@@ -87,31 +81,24 @@ func New(caps storage.Capabilities) *Gate {
 	}
 }
 
-// Do runs call, which invokes the named method of storage.Store, when the User of ctx may take a
-// connection. call must not use the Gate again.
-func (g *Gate) Do(ctx context.Context, method string, call func() error) error {
-	switch method {
-	case "Ready", "Now", "Listen", "Notify", "Claim": // Claim passes ClaimAlone if it needs its own connection
+// Do runs call, which performs op, when the User of ctx may take a connection. call must not use
+// the Gate again.
+func (g *Gate) Do(ctx context.Context, op storeop.Op, call func() error) error {
+	if op.Has(storeop.Ungated) || g.singleWriter && op.Has(storeop.SharesCommit) {
 		return call()
-	case "Maintain": // runs short statements and sleeps between them
-		return call()
-	case "Enqueue", "Renew", "Settle", "Cancel", "Revoke", "PutRecord", "Ingest":
-		if g.singleWriter { // concurrent writes share one connection and one commit
-			return call()
-		}
 	}
 	u := From(ctx)
 	owner := u.Owner()
 	background := u.Class == 0
-	reserved := mayUseReserve(u.Class, method)
+	reserved := mayUseReserve(u.Class, op)
 	switch {
-	case isScan(u.Class, method):
+	case isScan(u.Class, op):
 		if background {
 			owner = "(server)" // must not take every unit, as share.Everyone could
 		}
 		// A principal's scan must not use up the share that its enqueues and claims need.
 		return g.hold(ctx, g.scans, owner, func() error {
-			if abandoned(u, method) {
+			if abandoned(u, op) {
 				return fmt.Errorf("%w: the caller left while the call waited for a connection", storage.ErrUnavailable)
 			}
 			return g.hold(ctx, g.shared, share.Everyone, call)
@@ -125,11 +112,11 @@ func (g *Gate) Do(ctx context.Context, method string, call func() error) error {
 	}
 }
 
-func mayUseReserve(class Class, method string) bool {
-	switch method {
-	case "Renew", "Settle", "CheckClaims":
+func mayUseReserve(class Class, op storeop.Op) bool {
+	switch {
+	case op.Has(storeop.ActsOnLease):
 		return class == Lease || class == 0
-	case "GetQueue", "GetMessage":
+	case op.Has(storeop.LeaseLookup):
 		return class == Lease
 	default:
 		return false
@@ -137,20 +124,20 @@ func mayUseReserve(class Class, method string) bool {
 }
 
 // abandoned reports whether nobody needs the result of a scan. Counts can have other callers.
-func abandoned(u User, method string) bool {
+func abandoned(u User, op storeop.Op) bool {
 	select {
 	case <-u.Abandoned:
-		return u.Class == Scan && slices.Contains([]string{"ListMessages", "SampleQueue", "Purge", "Redrive", "Reschedule"}, method)
+		return u.Class == Scan && op.Has(storeop.Abandonable)
 	default:
 		return false
 	}
 }
 
-func isScan(class Class, method string) bool {
-	switch method {
-	case "ListMessages", "QueueStats", FindUnconfirmed:
+func isScan(class Class, op storeop.Op) bool {
+	switch {
+	case op.Has(storeop.AlwaysScan):
 		return true
-	case "GetQueue", "GetQueueByID", "LiveStats": // enqueues wait for the same results
+	case op.Has(storeop.NeverScan):
 		return false
 	default:
 		return class == Scan

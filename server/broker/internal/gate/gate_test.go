@@ -11,6 +11,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/queuebox/queuebox/internal/storeop"
 	"github.com/queuebox/queuebox/server/auth"
 	"github.com/queuebox/queuebox/storage"
 )
@@ -28,11 +29,11 @@ func as(ctx context.Context, name string, class Class) context.Context {
 }
 
 // fill starts 80 calls that block until ctx ends, and returns how many of them got a connection.
-func fill(ctx context.Context, g *Gate, method string) int {
+func fill(ctx context.Context, g *Gate, op storeop.Op) int {
 	var running atomic.Int64
 	for range 80 {
 		go func() {
-			_ = g.Do(ctx, method, func() error {
+			_ = g.Do(ctx, op, func() error {
 				running.Add(1)
 				<-ctx.Done()
 				return nil
@@ -50,13 +51,13 @@ func TestA15ReservedConnectionsSurviveAnyNumberOfPrincipals(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			g, ctx, used := newGate(connections), t.Context(), 0
 			for i := range 10 {
-				used += fill(as(ctx, fmt.Sprint(i), Scan), g, "Purge") + fill(as(ctx, fmt.Sprint(i), General), g, ClaimAlone)
+				used += fill(as(ctx, fmt.Sprint(i), Scan), g, storeop.Purge) + fill(as(ctx, fmt.Sprint(i), General), g, storeop.ClaimAlone)
 			}
-			require.Equal(t, connections-reserved, used+fill(ctx, g, "Enqueue"))
-			for _, method := range []string{"Renew", "Settle", "Ready"} {
-				require.NoError(t, g.Do(ctx, method, succeed))
+			require.Equal(t, connections-reserved, used+fill(ctx, g, storeop.Enqueue))
+			for _, op := range []storeop.Op{storeop.Renew, storeop.Settle, storeop.Ready} {
+				require.NoError(t, g.Do(ctx, op, succeed))
 			}
-			require.NoError(t, g.Do(as(ctx, "0", Lease), "GetQueue", succeed))
+			require.NoError(t, g.Do(as(ctx, "0", Lease), storeop.GetQueue, succeed))
 		})
 	}
 }
@@ -66,25 +67,25 @@ func TestA15ScansLeaveConnectionsForClaimsAndMaintenance(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			g, ctx := newGate(connections), t.Context()
 			for i := range 10 {
-				fill(as(ctx, fmt.Sprint(i), Scan), g, "ListMessages")
+				fill(as(ctx, fmt.Sprint(i), Scan), g, storeop.ListMessages)
 			}
-			require.NoError(t, g.Do(ctx, "Sweep", succeed))
-			require.NoError(t, g.Do(as(ctx, "0", General), ClaimAlone, succeed))
+			require.NoError(t, g.Do(ctx, storeop.Sweep, succeed))
+			require.NoError(t, g.Do(as(ctx, "0", General), storeop.ClaimAlone, succeed))
 		})
 	}
 }
 
 func TestA15CallBeyondItsShareWaitsAndIsRefused(t *testing.T) {
 	for _, c := range []struct {
-		class  Class
-		method string
-		share  int
-	}{{Scan, "ListMessages", 1}, {General, ClaimAlone, 3}, {General, "Settle", 3}, {Lease, "GetQueue", 2}, {Lease, "LiveStats", 3}} {
+		class Class
+		op    storeop.Op
+		share int
+	}{{Scan, storeop.ListMessages, 1}, {General, storeop.ClaimAlone, 3}, {General, storeop.Settle, 3}, {Lease, storeop.GetQueue, 2}, {Lease, storeop.LiveStats, 3}} {
 		synctest.Test(t, func(t *testing.T) {
 			g, ctx, began := newGate(10), t.Context(), time.Now()
-			require.Equal(t, c.share, fill(as(ctx, "a", c.class), g, c.method), c.method)
-			require.NoError(t, g.Do(as(ctx, "b", c.class), c.method, succeed))
-			require.ErrorIs(t, g.Do(as(ctx, "a", c.class), c.method, succeed), errRefused)
+			require.Equal(t, c.share, fill(as(ctx, "a", c.class), g, c.op), c.op)
+			require.NoError(t, g.Do(as(ctx, "b", c.class), c.op, succeed))
+			require.ErrorIs(t, g.Do(as(ctx, "a", c.class), c.op, succeed), errRefused)
 			require.Equal(t, g.Wait, time.Since(began))
 		})
 	}
@@ -93,8 +94,8 @@ func TestA15CallBeyondItsShareWaitsAndIsRefused(t *testing.T) {
 func TestPrincipalThatHoldsNothingIsNotBlamed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := newGate(10)
-		fill(t.Context(), g, "Sweep")
-		require.ErrorIs(t, g.Do(as(t.Context(), "a", General), "Cancel", succeed), storage.ErrUnavailable)
+		fill(t.Context(), g, storeop.Sweep)
+		require.ErrorIs(t, g.Do(as(t.Context(), "a", General), storeop.Cancel, succeed), storage.ErrUnavailable)
 	})
 }
 
@@ -102,28 +103,28 @@ func TestAbandonedScanDoesNotRun(t *testing.T) {
 	left := make(chan struct{})
 	close(left)
 	g, ctx := newGate(10), With(t.Context(), User{Class: Scan, Abandoned: left})
-	require.ErrorIs(t, g.Do(ctx, "ListMessages", succeed), storage.ErrUnavailable)
-	require.NoError(t, g.Do(ctx, "QueueStats", succeed), "other callers may wait for the count")
+	require.ErrorIs(t, g.Do(ctx, storeop.ListMessages, succeed), storage.ErrUnavailable)
+	require.NoError(t, g.Do(ctx, storeop.QueueStats, succeed), "other callers may wait for the count")
 }
 
 // Maintain can run for an hour, and sleeps between its statements.
 func TestMaintainLeavesASmallPoolToEnqueues(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := newGate(2)
-		fill(t.Context(), g, "Maintain")
-		require.NoError(t, g.Do(as(t.Context(), "a", General), "Enqueue", succeed))
+		fill(t.Context(), g, storeop.Maintain)
+		require.NoError(t, g.Do(as(t.Context(), "a", General), storeop.Enqueue, succeed))
 	})
 }
 
 func TestA15LongScanDoesNotPutSharedBatchesLast(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g, ctx := newGate(10), t.Context()
-		fill(as(ctx, "a", Scan), g, "ListMessages")
+		fill(as(ctx, "a", Scan), g, storeop.ListMessages)
 		var claims atomic.Int64
 		for i := range 20 {
 			go func() {
 				for range 1000 {
-					_ = g.Do(as(ctx, fmt.Sprint(i), General), ClaimAlone, func() error {
+					_ = g.Do(as(ctx, fmt.Sprint(i), General), storeop.ClaimAlone, func() error {
 						claims.Add(1)
 						<-time.After(time.Millisecond)
 						return nil
@@ -132,7 +133,7 @@ func TestA15LongScanDoesNotPutSharedBatchesLast(t *testing.T) {
 			}()
 		}
 		synctest.Wait()
-		require.NoError(t, g.Do(ctx, "Enqueue", succeed))
+		require.NoError(t, g.Do(ctx, storeop.Enqueue, succeed))
 		waitedFor := claims.Load()
 		<-time.After(time.Minute) // lets the claims end
 		require.Less(t, waitedFor, int64(1000))

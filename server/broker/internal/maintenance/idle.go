@@ -5,6 +5,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/queuebox/queuebox/internal/storeop"
 	"github.com/queuebox/queuebox/storage"
 )
 
@@ -32,11 +33,9 @@ func NewIdleStore(next storage.Store, interval time.Duration, now func() time.Ti
 	return &IdleStore{Store: next, interval: interval, now: now, idleFrom: now().Add(idleAfter), resumed: make(chan struct{})}
 }
 
-// Called makes the replica active if the named Store method serves a client.
-func (s *IdleStore) Called(method string) {
-	switch method {
-	case "Enqueue", "Claim", "Renew", "Settle", "CheckClaims", "Cancel", "Revoke", "Redrive", "Purge", "Reschedule", "FindByKey", "Unfinished", "DeleteQueue",
-		"ResolveRefused", "QuietQueues":
+// Called makes the replica active if op serves a client.
+func (s *IdleStore) Called(op storeop.Op) {
+	if op.Has(storeop.ServesClient) {
 		s.markActive()
 	}
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/queuebox/queuebox/internal/intercept"
+	"github.com/queuebox/queuebox/internal/storeop"
 	"github.com/queuebox/queuebox/storage"
 )
 
@@ -27,29 +28,29 @@ func TestD18IdleReplicaPollsOncePerInterval(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var (
 			mu        sync.Mutex
-			calls     = map[string]int{}
+			calls     = map[storeop.Op]int{}
 			listening atomic.Bool
 			wg        sync.WaitGroup
 		)
-		idle := NewIdleStore(twoPageSweep{intercept.Wrap(nil, func(ctx context.Context, method string, _ func() error) error {
+		idle := NewIdleStore(twoPageSweep{intercept.Wrap(nil, func(ctx context.Context, op storeop.Op, _ func() error) error {
 			mu.Lock()
-			calls[method]++
+			calls[op]++
 			mu.Unlock()
-			if method == "Listen" {
+			if op == storeop.Listen {
 				listening.Store(true)
 				<-ctx.Done()
 			}
 			return nil
 		})}, time.Hour, time.Now)
 		// callsDuring advances the clock and returns the storage calls since its previous use.
-		callsDuring := func(d time.Duration) (seen map[string]int) {
+		callsDuring := func(d time.Duration) (seen map[storeop.Op]int) {
 			for range d / time.Second {
 				time.Sleep(time.Second)
 				require.NoError(t, idle.Ready(t.Context()))
 			}
 			mu.Lock()
 			defer mu.Unlock()
-			seen, calls = calls, map[string]int{}
+			seen, calls = calls, map[storeop.Op]int{}
 			return seen
 		}
 		r := newRunner(idle, &recordingWaker{}, 0)
@@ -61,12 +62,12 @@ func TestD18IdleReplicaPollsOncePerInterval(t *testing.T) {
 		callsDuring(time.Minute)
 		require.False(t, listening.Load())
 		require.Empty(t, callsDuring(59*time.Minute))
-		require.Subset(t, callsDuring(time.Minute), map[string]int{"Ready": 1, "Sweep": 2, "Retain": 1, "Ingest": 1, "Finish": 1})
+		require.Subset(t, callsDuring(time.Minute), map[storeop.Op]int{storeop.Ready: 1, storeop.Sweep: 2, storeop.Retain: 1, storeop.Ingest: 1, storeop.Finish: 1})
 		require.Empty(t, callsDuring(30*time.Minute))
 
-		idle.Called("Claim")
+		idle.Called(storeop.Claim)
 		synctest.Wait()
-		require.Subset(t, callsDuring(0), map[string]int{"Ingest": 1, "Finish": 1, "Listen": 1})
-		require.Subset(t, callsDuring(10*time.Second), map[string]int{"Ready": 10, "Ingest": 11})
+		require.Subset(t, callsDuring(0), map[storeop.Op]int{storeop.Ingest: 1, storeop.Finish: 1, storeop.Listen: 1})
+		require.Subset(t, callsDuring(10*time.Second), map[storeop.Op]int{storeop.Ready: 10, storeop.Ingest: 11})
 	})
 }

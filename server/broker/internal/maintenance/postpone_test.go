@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/queuebox/queuebox/internal/intercept"
+	"github.com/queuebox/queuebox/internal/storeop"
 	"github.com/queuebox/queuebox/storage"
 )
 
@@ -18,7 +19,7 @@ type reportingStore struct {
 	storage.Store
 
 	mu     sync.Mutex
-	calls  map[string]int
+	calls  map[storeop.Op]int
 	result storage.SweepResult
 	err    error
 }
@@ -26,11 +27,11 @@ type reportingStore struct {
 // runReporting runs the jobs on a store whose sweeps find no work for the other jobs.
 func runReporting(t *testing.T) (*reportingStore, *Runner) {
 	t.Helper()
-	s := &reportingStore{calls: map[string]int{}, result: storage.SweepResult{NoKeys: true, NoClientTx: true}}
-	s.Store = intercept.Wrap(nil, func(_ context.Context, method string, _ func() error) error {
+	s := &reportingStore{calls: map[storeop.Op]int{}, result: storage.SweepResult{NoKeys: true, NoClientTx: true}}
+	s.Store = intercept.Wrap(nil, func(_ context.Context, op storeop.Op, _ func() error) error {
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		s.calls[method]++
+		s.calls[op]++
 		return nil
 	})
 	r := newRunner(s, &recordingWaker{}, 0)
@@ -43,7 +44,7 @@ func runReporting(t *testing.T) (*reportingStore, *Runner) {
 func (s *reportingStore) Sweep(context.Context, storage.SweepParams) (storage.SweepResult, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.calls["Sweep"]++
+	s.calls[storeop.Sweep]++
 	return s.result, s.err
 }
 
@@ -54,12 +55,12 @@ func (s *reportingStore) set(result storage.SweepResult, err error) {
 }
 
 // during advances the clock and returns the storage calls since its previous use.
-func (s *reportingStore) during(d time.Duration) (calls map[string]int) {
+func (s *reportingStore) during(d time.Duration) (calls map[storeop.Op]int) {
 	time.Sleep(d)
 	synctest.Wait()
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	calls, s.calls = s.calls, map[string]int{}
+	calls, s.calls = s.calls, map[storeop.Op]int{}
 	return calls
 }
 
@@ -69,11 +70,11 @@ func TestD18SweepReplacesEmptyPolls(t *testing.T) {
 		r.cfg.Keyed.Add(7)
 		s.during(time.Minute)
 		require.False(t, r.cfg.Keyed.Has(7), "the queue has no keys left")
-		require.Equal(t, map[string]int{"Sweep": 71, "Retain": 2, "Maintain": 1, "ClearDeleted": 1}, s.during(time.Minute))
+		require.Equal(t, map[storeop.Op]int{storeop.Sweep: 71, storeop.Retain: 2, storeop.Maintain: 1, storeop.ClearDeleted: 1}, s.during(time.Minute))
 
 		r.WakeClientTx()
-		require.Subset(t, s.during(0), map[string]int{"Ingest": 1, "Finish": 1})
-		require.Subset(t, s.during(time.Second), map[string]int{"Ingest": 4, "Finish": 4}, "polls that follow a notification")
+		require.Subset(t, s.during(0), map[storeop.Op]int{storeop.Ingest: 1, storeop.Finish: 1})
+		require.Subset(t, s.during(time.Second), map[storeop.Op]int{storeop.Ingest: 4, storeop.Finish: 4}, "polls that follow a notification")
 	})
 }
 
@@ -82,11 +83,11 @@ func TestE12PostponedJobsPollOnTime(t *testing.T) {
 	for name, tc := range map[string]struct {
 		result storage.SweepResult
 		err    error
-		want   map[string]int
+		want   map[storeop.Op]int
 	}{
-		"keys":         {storage.SweepResult{NoClientTx: true}, nil, map[string]int{"Sweep": 1, "SweepKeys": 1}},
-		"rows":         {storage.SweepResult{NoKeys: true}, nil, map[string]int{"Sweep": 1, "Ingest": 1, "Finish": 1}},
-		"failed sweep": {storage.SweepResult{}, storage.ErrLocked, map[string]int{"Sweep": 1, "SweepKeys": 1, "Ingest": 1, "Finish": 1}},
+		"keys":         {storage.SweepResult{NoClientTx: true}, nil, map[storeop.Op]int{storeop.Sweep: 1, storeop.SweepKeys: 1}},
+		"rows":         {storage.SweepResult{NoKeys: true}, nil, map[storeop.Op]int{storeop.Sweep: 1, storeop.Ingest: 1, storeop.Finish: 1}},
+		"failed sweep": {storage.SweepResult{}, storage.ErrLocked, map[storeop.Op]int{storeop.Sweep: 1, storeop.SweepKeys: 1, storeop.Ingest: 1, storeop.Finish: 1}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

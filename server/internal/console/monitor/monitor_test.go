@@ -105,7 +105,7 @@ func TestM7CallersShareTheMonitorsStatements(t *testing.T) {
 	withMonitor(t, func(t *testing.T, h *harness) {
 		h.fill("q", 1)
 		time.Sleep(20 * time.Second) // the history counts a queue once after it has changed
-		reads := func() int { return h.faults.Calls(faults.LiveStats) + h.faults.Calls("SampleQueue") }
+		reads := func() int { return h.faults.Calls(faults.LiveStats) + h.faults.Calls(faults.SampleQueue) }
 		readsOf := func(callers int) int {
 			before := reads()
 			for range 30 {
