@@ -25,7 +25,7 @@ func (s *Store) Claim(ctx context.Context, p storage.ClaimParams) (res storage.C
 		return res, nil
 	}
 	err = p.Alone(func() error {
-		return s.write(ctx, opClaim, p.QueueID, func(t *tx, q *queue) error { //nolint:contextcheck // t.ctx derives from ctx
+		return s.writeSkipping(ctx, "claim", p.QueueID, func(t *tx, q *queue) error { //nolint:contextcheck // t.ctx derives from ctx
 			res = storage.ClaimResult{Calls: core.ServedCalls(len(p.Calls)), Now: t.now}
 			return (&claimer{tx: t, q: q, p: &p, res: &res}).run()
 		})

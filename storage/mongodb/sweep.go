@@ -78,7 +78,7 @@ func (s *Store) sweep(ctx context.Context, id int64, refs []storage.Ref, res *st
 		last  *tx
 		swept []storage.SweptMessage
 	)
-	err := s.write(ctx, opSweep, id, func(t *tx, q *queue) error {
+	err := s.writeSkipping(ctx, "sweep", id, func(t *tx, q *queue) error {
 		last, swept = t, nil
 		err := t.load(id, refs, false)
 		for _, ref := range refs {

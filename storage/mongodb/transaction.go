@@ -30,10 +30,6 @@ const (
 	commitRetries = 3
 )
 
-// These operations can leave a locked message to a later call, so transact remembers the messages
-// that they skipped.
-const opClaim, opSweep = "claim", "sweep"
-
 var (
 	errQueueLocked = fmt.Errorf("%w: another transaction is writing to the queue", storage.ErrLocked)
 	errLeaseEnded  = errors.New("a lease ended during the transaction")
@@ -92,12 +88,39 @@ type tx struct {
 // write runs fn in a transaction that has locked the given queue. It returns
 // storage.ErrQueueNotFound if the queue does not exist.
 func (s *Store) write(ctx context.Context, op string, id int64, fn func(*tx, *queue) error) error {
-	return s.transact(ctx, op, []int64{id}, func(t *tx) error {
+	return s.transact(ctx, op, []int64{id}, withQueue(id, fn))
+}
+
+// writeSkipping is like write, for an operation that can leave a locked message to a later call. It
+// remembers the messages that were skipped, so that the later call need not find them again.
+func (s *Store) writeSkipping(ctx context.Context, op string, id int64, fn func(*tx, *queue) error) error {
+	queues := []int64{id}
+	unlock, err := s.turns.take(ctx, queues)
+	if err != nil {
+		return classify(op, err)
+	}
+	defer unlock()
+	locked, err := s.stillLocked(ctx, queues)
+	if err != nil {
+		return classify(op, err)
+	}
+	err = s.runWithRetries(ctx, queues, locked, withQueue(id, fn))
+	if len(locked) == 0 {
+		s.skipped.Delete(id)
+	} else {
+		s.skipped.Store(id, locked)
+	}
+	return classify(op, err)
+}
+
+// withQueue returns a transaction callback that passes the locked queue to fn.
+func withQueue(id int64, fn func(*tx, *queue) error) func(*tx) error {
+	return func(t *tx) error {
 		if !t.queues[id].exists() {
 			return storage.ErrQueueNotFound
 		}
 		return fn(t, t.queues[id])
-	})
+	}
 }
 
 // transact locks the queues, runs fn and commits any changes. After a conflict, transact runs fn
@@ -111,21 +134,14 @@ func (s *Store) transact(ctx context.Context, op string, queues []int64, fn func
 		return classify(op, err)
 	}
 	defer unlock()
-	locked := map[id[int64]]bool{}
-	if op == opClaim || op == opSweep {
-		if locked, err = s.stillLocked(ctx, queues); err != nil {
-			return classify(op, err)
-		}
-		defer func() {
-			if len(locked) == 0 {
-				s.skipped.Delete(queues[0])
-			} else {
-				s.skipped.Store(queues[0], locked)
-			}
-		}()
-	}
+	return classify(op, s.runWithRetries(ctx, queues, map[id[int64]]bool{}, fn))
+}
+
+// runWithRetries runs a transaction until it succeeds or fails permanently. It adds the messages
+// that it finds locked to the locked map. The caller must hold the queues' turns.
+func (s *Store) runWithRetries(ctx context.Context, queues []int64, locked map[id[int64]]bool, fn func(*tx) error) error {
 	conflicts := int64(0)
-	return classify(op, s.retry(ctx, func() error {
+	return s.retry(ctx, func() error {
 		t := &tx{locked: locked}
 		err := s.run(ctx, t, queues, fn)
 		if errors.Is(err, errQueueLocked) {
@@ -139,7 +155,7 @@ func (s *Store) transact(ctx context.Context, op string, queues []int64, fn func
 			}
 		}
 		return err
-	}))
+	})
 }
 
 // awaitShards waits for a response from every shard that holds one of the queues. Without this
