@@ -76,6 +76,7 @@ func run(args, environ []string, stdout, stderr io.Writer) int {
 		kong.Resolvers(a.loader),
 		config.Durations(),
 		ops.Limits(),
+		ops.Conditions(),
 		kong.ConfigureHelp(kong.HelpOptions{Compact: true}),
 		kong.ValueFormatter(a.formatHelp),
 		kong.Bind(a, env),

@@ -49,7 +49,11 @@ func (v *validator) filter(f Filter) (storage.ListMessagesParams, []storage.Ref)
 	}
 	v.count("reason_codes", len(f.ReasonCodes))
 	for i, code := range f.ReasonCodes {
-		v.name(fmt.Sprintf("reason_codes[%d]", i), code)
+		field := fmt.Sprintf("reason_codes[%d]", i)
+		if code == "" {
+			v.invalid(field, "is empty; give it a value or omit it")
+		}
+		v.name(field, code)
 	}
 	v.text("error_contains", f.ErrorContains, maxErrorBytes)
 	v.name("worker_id", f.WorkerID)

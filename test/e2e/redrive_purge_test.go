@@ -67,7 +67,7 @@ func TestO7RedriveOverTheWire(t *testing.T) {
 		_, err = c.DeadLetter(callContext(t), settle)
 		require.NoError(t, err)
 
-		filter := &queueboxv1.MessageFilter{ReasonCodes: []string{"BROKEN"}, ErrorContains: "rok", MessageIds: []string{id}}
+		filter := &queueboxv1.MessageFilter{ReasonCodes: []string{"BROKEN"}, ErrorContains: new("rok"), MessageIds: []string{id}}
 		for range 2 {
 			require.EqualValues(t, 1, redriveAll(t, c, &queueboxv1.RedriveMessagesRequest{Queue: "q", Filter: filter, DryRun: true}))
 			require.Equal(t, dead, message(t, c, "q", id).GetState(), "a dry run changes nothing")

@@ -74,7 +74,7 @@ func TestOB12ReplayOverTheWire(t *testing.T) {
 			enqueueOrdered(t, c, "key", strconv.Itoa(i))
 			completeNext()
 		}
-		req, got := &queueboxv1.ReplayMessagesRequest{Queue: "q", Filter: &queueboxv1.MessageFilter{OrderingKey: "key"}, MaxMessages: 2}, ""
+		req, got := &queueboxv1.ReplayMessagesRequest{Queue: "q", Filter: &queueboxv1.MessageFilter{OrderingKey: new("key")}, MaxMessages: 2}, ""
 		for _, want := range []int64{2, 1} {
 			out, err := c.Admin.ReplayMessages(callContext(t), req)
 			require.NoError(t, err)

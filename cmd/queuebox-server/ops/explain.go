@@ -9,7 +9,7 @@ import (
 type explainCmd struct {
 	Queue          string `arg:"" optional:"" predictor:"queue" help:"Queue name. Omit it to show the problems of all queues."`
 	ID             string `arg:"" optional:"" name:"id" help:"Message ID. Omit it to explain the whole queue."`
-	IdempotencyKey string `placeholder:"KEY" help:"Select the message by idempotency key instead of ID."`
+	IdempotencyKey string `condition:"" placeholder:"KEY" help:"Select the message by idempotency key instead of ID."`
 	connection
 }
 

@@ -2,10 +2,14 @@ package ops
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"reflect"
+	"slices"
 	"strings"
 	"time"
 
+	"github.com/alecthomas/kong"
 	"google.golang.org/protobuf/proto"
 
 	queueboxv1 "github.com/queuebox/queuebox/gen/queuebox/v1"
@@ -15,10 +19,10 @@ import (
 type filterFlags struct {
 	DeadReason    []string          `group:"Filter" placeholder:"REASON" enum:"rejected,attempts-exhausted,lease-expired,expired,idempotency-key-reused" help:"Match any of these dead reasons: rejected, attempts-exhausted, lease-expired, expired, idempotency-key-reused."`
 	ReasonCode    []string          `group:"Filter" placeholder:"CODE" help:"Match any of these reason codes passed to DeadLetter."`
-	ErrorContains string            `group:"Filter" placeholder:"TEXT" help:"Match a substring of the last error."`
-	OrderingKey   string            `group:"Filter" placeholder:"KEY" help:"Match an ordering key."`
-	GroupKey      string            `group:"Filter" placeholder:"GROUP" help:"Match the members of a group."`
-	Worker        string            `group:"Filter" placeholder:"NAME" help:"Match the ID of the current or most recent worker."`
+	ErrorContains *string           `group:"Filter" placeholder:"TEXT" help:"Match a substring of the last error."`
+	OrderingKey   *string           `group:"Filter" placeholder:"KEY" help:"Match an ordering key."`
+	GroupKey      *string           `group:"Filter" placeholder:"GROUP" help:"Match the members of a group."`
+	Worker        *string           `group:"Filter" placeholder:"NAME" help:"Match the ID of the current or most recent worker."`
 	Attribute     map[string]string `group:"Filter" mapsep:"none" placeholder:"NAME=VALUE" help:"Match an attribute exactly. Repeat the flag to require several."`
 	Since         *timeFlag         `group:"Filter" placeholder:"TIME" help:"Match messages created at or after a timestamp (2026-11-30T07:00:00Z) or a duration ago (2h)."`
 	Before        *timeFlag         `group:"Filter" placeholder:"TIME" help:"Match messages created before a timestamp or a duration ago."`
@@ -29,6 +33,37 @@ type filterFlags struct {
 // and reschedule commands each work on one fixed state and so have no --state flag.
 type stateFlag struct {
 	State []string `group:"Filter" placeholder:"STATE" enum:"pending,processing,completed,dead,cancelled" help:"Match any of these states: pending, processing, completed, dead, cancelled."`
+}
+
+// Conditions returns an option that makes the parser refuse an empty value for each flag that is in
+// the group "Filter" or has the tag "condition". Otherwise an unset shell variable would remove the
+// condition and widen the command's effect. A parser for [Commands] requires this option.
+func Conditions() kong.Option {
+	return kong.PostBuild(func(k *kong.Kong) error {
+		return kong.Visit(k.Model, func(node kong.Visitable, next kong.Next) error {
+			flag, ok := node.(*kong.Flag)
+			if ok && !flag.IsBool() && (flag.Tag.Group == "Filter" || flag.Tag.Has("condition")) {
+				flag.Mapper = refuseEmpty(flag.Mapper)
+			}
+			return next(nil)
+		})
+	})
+}
+
+// refuseEmpty checks the text of a flag before mapper decodes it, because decoding turns an empty
+// text into an empty list or map, which looks like an absent flag.
+func refuseEmpty(mapper kong.Mapper) kong.MapperFunc {
+	return func(ctx *kong.DecodeContext, target reflect.Value) error {
+		text, ok := ctx.Scan.Peek().Value.(string)
+		if ok && text == "" {
+			return errors.New("is empty; give it a value or omit the flag")
+		}
+		// SplitEscaped drops an empty last element, so end the list with another separator.
+		if ok && ctx.Value.IsSlice() && slices.Contains(kong.SplitEscaped(text+",", ','), "") {
+			return fmt.Errorf("has an empty element in %q", text)
+		}
+		return mapper.Decode(ctx, target)
+	}
 }
 
 // filter converts the flags to a MessageFilter. It converts relative times such as --since=2h to

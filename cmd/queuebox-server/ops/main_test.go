@@ -109,7 +109,7 @@ func (b *fixture) run(args ...string) outcome {
 
 func parser(t *testing.T, env *Env, environ []string) *kong.Kong {
 	t.Helper()
-	p, err := kong.New(&Commands{}, kong.Bind(env), config.Durations(), Limits(), kong.Resolvers(config.NewLoader(environ)),
+	p, err := kong.New(&Commands{}, kong.Bind(env), config.Durations(), Limits(), Conditions(), kong.Resolvers(config.NewLoader(environ)),
 		kong.Exit(func(int) { t.Error("the parser exits") }))
 	require.NoError(t, err)
 	return p

@@ -151,7 +151,7 @@ func (c *queuesCreateCmd) Run(e *Env) error {
 
 type queuesUpdateCmd struct {
 	Queue string `arg:"" predictor:"queue" help:"Queue name."`
-	Etag  string `placeholder:"ETAG" help:"Update only if the queue still has this etag (see 'queues get')."`
+	Etag  string `condition:"" placeholder:"ETAG" help:"Update only if the queue still has this etag (see 'queues get')."`
 	settingsFlags
 	connection
 }

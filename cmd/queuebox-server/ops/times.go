@@ -18,6 +18,8 @@ type timeFlag struct {
 	text   string
 	at     time.Time
 	offset time.Duration
+	// isOffset tells the forms apart, because zero is a valid value of both.
+	isOffset bool
 }
 
 // UnmarshalText implements encoding.TextUnmarshaler.
@@ -28,6 +30,7 @@ func (p *timeFlag) UnmarshalText(text []byte) error {
 			return fmt.Errorf("want a duration without a sign, got %q", p.text)
 		}
 		p.offset = d
+		p.isOffset = true
 		return nil
 	}
 	t, err := time.Parse(time.RFC3339Nano, p.text)
@@ -35,6 +38,7 @@ func (p *timeFlag) UnmarshalText(text []byte) error {
 		return fmt.Errorf("want a time such as 2026-11-30T07:00:00Z or a duration such as 90s, 2h or 7d, got %q", p.text)
 	}
 	p.at = t
+	p.isOffset = false
 	return nil
 }
 
@@ -62,7 +66,7 @@ func (p *timeFlag) absolute() *timestamppb.Timestamp {
 }
 
 // relative reports whether the flag was given as a duration.
-func (p *timeFlag) relative() bool { return p != nil && p.at.IsZero() }
+func (p *timeFlag) relative() bool { return p != nil && p.isOffset }
 
 // databaseTime fetches the current database time from the server.
 func (s *session) databaseTime(ctx context.Context) (time.Time, error) {

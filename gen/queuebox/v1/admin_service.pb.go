@@ -2321,23 +2321,25 @@ func (x *ListMessagesRequest) GetPageToken() string {
 }
 
 // MessageFilter selects messages. A message must match every field that is set; a repeated field
-// matches any of its values.
+// matches any of its values. An empty string fails with INVALID_ARGUMENT, as do null, [] and {} in
+// JSON. Binary protobuf cannot tell an empty list from an absent one, so check that a computed
+// list, such as message_ids, has elements before you send it.
 type MessageFilter struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// States to match.
 	States []MessageState `protobuf:"varint,1,rep,packed,name=states,proto3,enum=queuebox.v1.MessageState" json:"states,omitempty"`
 	// Ordering key to match.
-	OrderingKey string `protobuf:"bytes,2,opt,name=ordering_key,json=orderingKey,proto3" json:"ordering_key,omitempty"`
+	OrderingKey *string `protobuf:"bytes,2,opt,name=ordering_key,json=orderingKey,proto3,oneof" json:"ordering_key,omitempty"`
 	// Values of dead_reason to match.
 	DeadReasons []DeadReason `protobuf:"varint,3,rep,packed,name=dead_reasons,json=deadReasons,proto3,enum=queuebox.v1.DeadReason" json:"dead_reasons,omitempty"`
 	// Substring of last_error.
-	ErrorContains string `protobuf:"bytes,4,opt,name=error_contains,json=errorContains,proto3" json:"error_contains,omitempty"`
+	ErrorContains *string `protobuf:"bytes,4,opt,name=error_contains,json=errorContains,proto3,oneof" json:"error_contains,omitempty"`
 	// Inclusive lower bound on create_time.
 	MinCreateTime *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=min_create_time,json=minCreateTime,proto3" json:"min_create_time,omitempty"`
 	// Exclusive upper bound on create_time.
 	MaxCreateTime *timestamppb.Timestamp `protobuf:"bytes,6,opt,name=max_create_time,json=maxCreateTime,proto3" json:"max_create_time,omitempty"`
 	// Worker that holds or last held the claim.
-	WorkerId string `protobuf:"bytes,7,opt,name=worker_id,json=workerId,proto3" json:"worker_id,omitempty"`
+	WorkerId *string `protobuf:"bytes,7,opt,name=worker_id,json=workerId,proto3,oneof" json:"worker_id,omitempty"`
 	// Message IDs to match.
 	MessageIds []string `protobuf:"bytes,8,rep,name=message_ids,json=messageIds,proto3" json:"message_ids,omitempty"`
 	// Values of reason_code to match. Workers set the code when they call DeadLetter.
@@ -2347,7 +2349,7 @@ type MessageFilter struct {
 	// so a search may return many empty pages.
 	Attributes map[string]string `protobuf:"bytes,10,rep,name=attributes,proto3" json:"attributes,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// Group whose members to match. Cannot be combined with ordering_key.
-	GroupKey      string `protobuf:"bytes,11,opt,name=group_key,json=groupKey,proto3" json:"group_key,omitempty"`
+	GroupKey      *string `protobuf:"bytes,11,opt,name=group_key,json=groupKey,proto3,oneof" json:"group_key,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2390,8 +2392,8 @@ func (x *MessageFilter) GetStates() []MessageState {
 }
 
 func (x *MessageFilter) GetOrderingKey() string {
-	if x != nil {
-		return x.OrderingKey
+	if x != nil && x.OrderingKey != nil {
+		return *x.OrderingKey
 	}
 	return ""
 }
@@ -2404,8 +2406,8 @@ func (x *MessageFilter) GetDeadReasons() []DeadReason {
 }
 
 func (x *MessageFilter) GetErrorContains() string {
-	if x != nil {
-		return x.ErrorContains
+	if x != nil && x.ErrorContains != nil {
+		return *x.ErrorContains
 	}
 	return ""
 }
@@ -2425,8 +2427,8 @@ func (x *MessageFilter) GetMaxCreateTime() *timestamppb.Timestamp {
 }
 
 func (x *MessageFilter) GetWorkerId() string {
-	if x != nil {
-		return x.WorkerId
+	if x != nil && x.WorkerId != nil {
+		return *x.WorkerId
 	}
 	return ""
 }
@@ -2453,8 +2455,8 @@ func (x *MessageFilter) GetAttributes() map[string]string {
 }
 
 func (x *MessageFilter) GetGroupKey() string {
-	if x != nil {
-		return x.GroupKey
+	if x != nil && x.GroupKey != nil {
+		return *x.GroupKey
 	}
 	return ""
 }
@@ -5590,26 +5592,32 @@ const file_queuebox_v1_admin_service_proto_rawDesc = "" +
 	"\x0finclude_payload\x18\x03 \x01(\bR\x0eincludePayload\x12\x1b\n" +
 	"\tpage_size\x18\x04 \x01(\x05R\bpageSize\x12\x1d\n" +
 	"\n" +
-	"page_token\x18\x05 \x01(\tR\tpageToken\"\xd9\x04\n" +
+	"page_token\x18\x05 \x01(\tR\tpageToken\"\xad\x05\n" +
 	"\rMessageFilter\x121\n" +
-	"\x06states\x18\x01 \x03(\x0e2\x19.queuebox.v1.MessageStateR\x06states\x12!\n" +
-	"\fordering_key\x18\x02 \x01(\tR\vorderingKey\x12:\n" +
-	"\fdead_reasons\x18\x03 \x03(\x0e2\x17.queuebox.v1.DeadReasonR\vdeadReasons\x12%\n" +
-	"\x0eerror_contains\x18\x04 \x01(\tR\rerrorContains\x12B\n" +
+	"\x06states\x18\x01 \x03(\x0e2\x19.queuebox.v1.MessageStateR\x06states\x12&\n" +
+	"\fordering_key\x18\x02 \x01(\tH\x00R\vorderingKey\x88\x01\x01\x12:\n" +
+	"\fdead_reasons\x18\x03 \x03(\x0e2\x17.queuebox.v1.DeadReasonR\vdeadReasons\x12*\n" +
+	"\x0eerror_contains\x18\x04 \x01(\tH\x01R\rerrorContains\x88\x01\x01\x12B\n" +
 	"\x0fmin_create_time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\rminCreateTime\x12B\n" +
-	"\x0fmax_create_time\x18\x06 \x01(\v2\x1a.google.protobuf.TimestampR\rmaxCreateTime\x12\x1b\n" +
-	"\tworker_id\x18\a \x01(\tR\bworkerId\x12\x1f\n" +
+	"\x0fmax_create_time\x18\x06 \x01(\v2\x1a.google.protobuf.TimestampR\rmaxCreateTime\x12 \n" +
+	"\tworker_id\x18\a \x01(\tH\x02R\bworkerId\x88\x01\x01\x12\x1f\n" +
 	"\vmessage_ids\x18\b \x03(\tR\n" +
 	"messageIds\x12!\n" +
 	"\freason_codes\x18\t \x03(\tR\vreasonCodes\x12J\n" +
 	"\n" +
 	"attributes\x18\n" +
 	" \x03(\v2*.queuebox.v1.MessageFilter.AttributesEntryR\n" +
-	"attributes\x12\x1b\n" +
-	"\tgroup_key\x18\v \x01(\tR\bgroupKey\x1a=\n" +
+	"attributes\x12 \n" +
+	"\tgroup_key\x18\v \x01(\tH\x03R\bgroupKey\x88\x01\x01\x1a=\n" +
 	"\x0fAttributesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"p\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\x0f\n" +
+	"\r_ordering_keyB\x11\n" +
+	"\x0f_error_containsB\f\n" +
+	"\n" +
+	"_worker_idB\f\n" +
+	"\n" +
+	"_group_key\"p\n" +
 	"\x14ListMessagesResponse\x120\n" +
 	"\bmessages\x18\x01 \x03(\v2\x14.queuebox.v1.MessageR\bmessages\x12&\n" +
 	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\"u\n" +
@@ -6161,6 +6169,7 @@ func file_queuebox_v1_admin_service_proto_init() {
 		return
 	}
 	file_queuebox_v1_message_proto_init()
+	file_queuebox_v1_admin_service_proto_msgTypes[30].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

@@ -153,11 +153,13 @@ func parseBulk(r *request) (page bulkPage, req broker.BulkRequest, err error) {
 	if page.Op = findOp(r.Param("op")); page.Op.Name == "" {
 		return page, req, broker.InvalidField(broker.ReasonInvalidArgument, "op", "is %q, which is not a bulk operation", r.Param("op"))
 	}
-	page.State = cmp.Or(r.Param("state"), page.Op.states[0])
+	if !r.http.Form.Has("state") {
+		r.http.Form.Set("state", page.Op.states[0])
+	}
+	page.State = r.Param("state")
 	if !slices.Contains(page.Op.states, page.State) {
 		return page, req, broker.InvalidField(broker.ReasonInvalidArgument, "state", "is %q; %s applies only to these states: %v", page.State, page.Op.Name, page.Op.states)
 	}
-	r.http.Form.Set("state", page.State)
 	req.Queue = r.Queue
 	req.ResumeToken = r.Param("resume")
 	req.Filter, page.Conditions, err = parseFilter(r.http.Form)

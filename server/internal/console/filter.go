@@ -3,6 +3,7 @@ package console
 import (
 	"fmt"
 	"net/url"
+	"slices"
 	"strings"
 	"time"
 
@@ -63,8 +64,13 @@ func reasonParam(r storage.DeadReason) string {
 }
 
 // parseFilter converts URL parameters to a filter. It also returns a description of each condition
-// other than the state.
+// other than the state. It refuses an empty parameter, because ignoring it would widen the filter.
 func parseFilter(v url.Values) (f broker.Filter, conditions []string, _ error) {
+	for _, name := range filterParams() {
+		if slices.Contains(v[name], "") {
+			return f, nil, broker.InvalidField(broker.ReasonInvalidArgument, name, "is empty; give it a value or omit it")
+		}
+	}
 	invalid := func(field, want string) (broker.Filter, []string, error) {
 		return f, nil, broker.InvalidField(broker.ReasonInvalidArgument, field, "is %q; use %s", v.Get(field), want)
 	}
@@ -110,7 +116,8 @@ func parseFilter(v url.Values) (f broker.Filter, conditions []string, _ error) {
 	}
 	if before := v.Get("before"); before != "" {
 		var err error
-		if f.MaxCreateTime, err = time.Parse(time.RFC3339Nano, before); err != nil {
+		f.MaxCreateTime, err = time.Parse(time.RFC3339Nano, before)
+		if err != nil || f.MaxCreateTime.IsZero() {
 			return invalid("before", "a time such as 2026-01-31T12:00:00Z")
 		}
 		conditions = append(conditions, "enqueued before "+timestamp(f.MaxCreateTime))

@@ -115,8 +115,12 @@ func (s *adminService) ListMessages(ctx context.Context, req *queueboxv1.ListMes
 			return nil, err
 		}
 	}
+	filter, err := fromFilter(req.GetFilter())
+	if err != nil {
+		return nil, err
+	}
 	ms, next, err := s.broker.ListMessages(ctx, s.caller(ctx), broker.ListRequest{
-		Queue: req.GetQueue(), Filter: fromFilter(req.GetFilter()), IncludePayload: req.GetIncludePayload(),
+		Queue: req.GetQueue(), Filter: filter, IncludePayload: req.GetIncludePayload(),
 		Page: broker.Page{Size: int(req.GetPageSize()), Token: req.GetPageToken()},
 	})
 	if err != nil {
@@ -146,9 +150,13 @@ func (s *adminService) RevokeClaim(ctx context.Context, req *queueboxv1.RevokeCl
 }
 
 func (s *adminService) RedriveMessages(ctx context.Context, req *queueboxv1.RedriveMessagesRequest) (*queueboxv1.RedriveMessagesResponse, error) {
+	filter, err := fromFilter(req.GetFilter())
+	if err != nil {
+		return nil, err
+	}
 	res, err := s.broker.Redrive(ctx, s.caller(ctx), broker.RedriveRequest{
 		BulkRequest: broker.BulkRequest{
-			Queue: req.GetQueue(), Filter: fromFilter(req.GetFilter()), MaxMessages: int64(req.GetMaxMessages()), DryRun: req.GetDryRun(),
+			Queue: req.GetQueue(), Filter: filter, MaxMessages: int64(req.GetMaxMessages()), DryRun: req.GetDryRun(),
 		},
 		MaxAttempts: req.GetMaxAttempts(), Spread: fromMillis(req.GetSpreadMs()),
 	})
@@ -159,9 +167,13 @@ func (s *adminService) RedriveMessages(ctx context.Context, req *queueboxv1.Redr
 }
 
 func (s *adminService) RescheduleMessages(ctx context.Context, req *queueboxv1.RescheduleMessagesRequest) (*queueboxv1.RescheduleMessagesResponse, error) {
+	filter, err := fromFilter(req.GetFilter())
+	if err != nil {
+		return nil, err
+	}
 	res, err := s.broker.Reschedule(ctx, s.caller(ctx), broker.RescheduleRequest{
 		BulkRequest: broker.BulkRequest{
-			Queue: req.GetQueue(), Filter: fromFilter(req.GetFilter()), MaxMessages: int64(req.GetMaxMessages()), DryRun: req.GetDryRun(),
+			Queue: req.GetQueue(), Filter: filter, MaxMessages: int64(req.GetMaxMessages()), DryRun: req.GetDryRun(),
 		},
 		Delay: fromMillis(req.GetDelayMs()), AvailableTime: fromTime(req.GetAvailableTime()),
 	})
@@ -172,8 +184,12 @@ func (s *adminService) RescheduleMessages(ctx context.Context, req *queueboxv1.R
 }
 
 func (s *adminService) PurgeMessages(ctx context.Context, req *queueboxv1.PurgeMessagesRequest) (*queueboxv1.PurgeMessagesResponse, error) {
+	filter, err := fromFilter(req.GetFilter())
+	if err != nil {
+		return nil, err
+	}
 	res, err := s.broker.Purge(ctx, s.caller(ctx), broker.BulkRequest{
-		Queue: req.GetQueue(), Filter: fromFilter(req.GetFilter()), MaxMessages: int64(req.GetMaxMessages()), DryRun: req.GetDryRun(),
+		Queue: req.GetQueue(), Filter: filter, MaxMessages: int64(req.GetMaxMessages()), DryRun: req.GetDryRun(),
 	})
 	if err != nil {
 		return nil, err
@@ -230,13 +246,23 @@ func fromTarget(req targetRequest) broker.Target {
 	return broker.Target{Queue: req.GetQueue(), MessageID: req.GetMessageId(), IdempotencyKey: req.GetIdempotencyKey()}
 }
 
-func fromFilter(f *queueboxv1.MessageFilter) broker.Filter {
+// fromFilter refuses a text condition that is present but empty, which a broker.Filter would treat
+// as absent (M2).
+func fromFilter(f *queueboxv1.MessageFilter) (broker.Filter, error) {
+	m := f.ProtoReflect()
+	fields := m.Descriptor().Fields()
+	for i := range fields.Len() {
+		field := fields.Get(i)
+		if m.Has(field) && m.Get(field).Interface() == "" {
+			return broker.Filter{}, invalidField("filter."+string(field.Name()), "is empty; give it a value or omit it")
+		}
+	}
 	return broker.Filter{
 		States: convertAll(f.GetStates(), fromState), DeadReasons: convertAll(f.GetDeadReasons(), fromEnum[storage.DeadReason]),
 		OrderingKey: f.GetOrderingKey(), GroupKey: f.GetGroupKey(), ReasonCodes: f.GetReasonCodes(), ErrorContains: f.GetErrorContains(),
 		WorkerID: f.GetWorkerId(), MessageIDs: f.GetMessageIds(), Attributes: f.GetAttributes(),
 		MinCreateTime: fromTime(f.GetMinCreateTime()), MaxCreateTime: fromTime(f.GetMaxCreateTime()),
-	}
+	}, nil
 }
 
 func fromQueue(q *queueboxv1.Queue) broker.QueueSpec {

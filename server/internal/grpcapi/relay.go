@@ -8,8 +8,12 @@ import (
 )
 
 func (s *adminService) ReplayMessages(ctx context.Context, req *queueboxv1.ReplayMessagesRequest) (*queueboxv1.ReplayMessagesResponse, error) {
+	filter, err := fromFilter(req.GetFilter())
+	if err != nil {
+		return nil, err
+	}
 	r := broker.BulkRequest{
-		Queue: req.GetQueue(), Filter: fromFilter(req.GetFilter()), MaxMessages: int64(req.GetMaxMessages()), DryRun: req.GetDryRun(),
+		Queue: req.GetQueue(), Filter: filter, MaxMessages: int64(req.GetMaxMessages()), DryRun: req.GetDryRun(),
 		ResumeToken: req.GetResumeToken(),
 	}
 	replay := s.broker.Replay

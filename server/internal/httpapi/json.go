@@ -21,6 +21,9 @@ import (
 // wholeRequest is the field path of an error that concerns no single field.
 const wholeRequest = "(request)"
 
+// messageFilter is the type whose fields must not be empty.
+const messageFilter = "queuebox.v1.MessageFilter"
+
 // maxWellKnownBytes limits the JSON size of a value of a protobuf well-known type. The limit is
 // needed for field masks. A mask decodes to a list of paths, but it is a single string in JSON and
 // so escapes the limits on list length.
@@ -111,8 +114,15 @@ func (s *scanner) message(desc protoreflect.MessageDescriptor, path string) erro
 			return invalid(path, "is repeated; send it once")
 		}
 		seen[field] = true
-		if err := s.field(field, path); err != nil || !s.checkValues {
+		if err := s.field(field, path); err != nil {
 			return err
+		}
+		// Decoding would turn an empty condition into an absent one, and so widen the filter (M2).
+		if desc.FullName() == messageFilter && emptyValue(s.data[start:s.InputOffset()]) {
+			return invalid(path, "is empty; give it a value or omit it")
+		}
+		if !s.checkValues {
+			return nil
 		}
 		alone := dynamicpb.NewMessage(desc)
 		if protojson.Unmarshal(fmt.Appendf(nil, "{%q%s}", name, s.data[start:s.InputOffset()]), alone) != nil {
@@ -126,6 +136,12 @@ func (s *scanner) message(desc protoreflect.MessageDescriptor, path string) erro
 		}
 		return nil
 	})
+}
+
+// emptyValue reports whether data, the valid JSON that follows a field's name, is null, [] or {}.
+func emptyValue(data []byte) bool {
+	rest := bytes.Trim(data, ":[]{} \t\r\n")
+	return len(rest) == 0 || string(rest) == "null"
 }
 
 func (s *scanner) field(field protoreflect.FieldDescriptor, path string) error {
