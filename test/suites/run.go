@@ -97,9 +97,9 @@ func (r *runner) run(ctx context.Context, suites []suite) error {
 	if len(results) > 1 {
 		r.summarize(results, time.Since(started))
 	}
-	for _, res := range results {
+	for i, res := range results {
 		if res.Failed {
-			errs = append(errs, fmt.Errorf("suite %s failed; its log is %s", res.Suite, res.Log))
+			errs[i] = fmt.Errorf("suite %s failed; its log is %s", res.Suite, res.Log)
 		}
 	}
 	return errors.Join(errs...)
