@@ -201,7 +201,9 @@ func table() []suite {
 			about: "The quicker part of those tests through mongos",
 			group: groupAll,
 			alone: true,
-			command: `scripts/test mongos -skip 'TestCluster|TestSuite/(Messages|Inspector|Operator)' \
+			// The first three tests start their own servers, so they would only repeat the previous suite.
+			command: `scripts/test mongos \
+				-skip 'TestCluster|TestStandaloneServer|SlowReadIsNotALostMajority|TestSuite/(Messages|Inspector|Operator)' \
 				./storage/mongodb ./test/client/mongotx $FLAGS`,
 		},
 		{
