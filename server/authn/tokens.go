@@ -204,7 +204,7 @@ func placeLineComments(node *yaml.Node) {
 		if len(value.Content) == 0 {
 			from, to = to, from
 		}
-		to.LineComment = to.LineComment + from.LineComment
+		to.LineComment += from.LineComment
 		from.LineComment = ""
 	}
 }

@@ -48,7 +48,7 @@ func (s *Source) Disconnected(ctx context.Context, err error) {
 		c.down = now
 	}
 	// Only a failure can raise the fault. A peer that is back while the source waits to retry does not.
-	c.up = (time.Time{})
+	c.up = time.Time{}
 	if now.Sub(c.down) >= broker.FaultGrace {
 		s.raise(broker.Fault{Cause: broker.CauseSourceDisconnected, Age: now.Sub(c.down), Description: fmt.Sprintf(
 			"Source %q cannot read from its %s broker. Check the broker and the source's options. Last error: %.300q.", s.name, s.protocol.Name, s.errorText(err))})

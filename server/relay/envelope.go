@@ -59,7 +59,7 @@ func AddHeader(headers map[string]string, name, value string) {
 // setAttribute stores a value that need not be text.
 func setAttribute(attributes map[string]string, name, value string) {
 	if !utf8.ValidString(value) || strings.ContainsRune(value, 0) {
-		name = name + binarySuffix
+		name += binarySuffix
 		value = base64.StdEncoding.EncodeToString([]byte(value))
 	}
 	attributes[name] = value

@@ -210,10 +210,10 @@ func (c *conn) add(used, unsent int64) {
 	if b == nil {
 		return
 	}
-	c.used = c.used + used
-	c.unsent = c.unsent + unsent
-	b.used = b.used + used
-	b.unsent = b.unsent + unsent
+	c.used += used
+	c.unsent += unsent
+	b.used += used
+	b.unsent += unsent
 	if used > 0 {
 		l.enforce(b)
 	}

@@ -210,8 +210,8 @@ func (s *Stream) Decoded(size int) {
 	}
 	n := min(int64(size+messagePrefix), s.received)
 	overhead := s.overhead * n / max(1, s.received)
-	s.received = s.received - n
-	s.overhead = s.overhead - overhead
+	s.received -= n
+	s.overhead -= overhead
 	s.started = true
 	if s.unsent == 0 {
 		s.since = s.conn.lastData
@@ -281,8 +281,8 @@ func (s *Stream) dataReceived(n int64, last bool) {
 	if s.received+s.unsent == 0 {
 		s.since = s.conn.lastData
 	}
-	s.received = s.received + n
-	s.overhead = s.overhead + itemBytes
+	s.received += n
+	s.overhead += itemBytes
 	s.complete = s.complete || last
 	if s.complete || s.received >= largeRequest {
 		s.arrived.Signal()

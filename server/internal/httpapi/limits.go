@@ -251,7 +251,7 @@ func (l *limiter) closeEnded() {
 
 // setBuffered requires l.mu.
 func (l *limiter) setBuffered(c *conn, n int64) {
-	l.buffered = l.buffered + n - c.buffered
+	l.buffered += n - c.buffered
 	c.buffered = n
 }
 

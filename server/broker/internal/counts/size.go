@@ -60,8 +60,8 @@ func (c *Cache) Release(queueID, reserved, inserted int64) {
 	defer c.mu.Unlock()
 	if inserted > 0 || c.changes[queueID] != nil {
 		d := c.track(queueID)
-		d.reserved = d.reserved - reserved
-		d.net = d.net + inserted
+		d.reserved -= reserved
+		d.net += inserted
 	}
 }
 

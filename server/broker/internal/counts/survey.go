@@ -276,7 +276,7 @@ func (c *Cache) list(ctx context.Context) error {
 // one slow queue among thousands would rarely be refreshed. In the worst case, the cap doubles the
 // load.
 func due(queues []Queue, now time.Time) []Queue {
-	totalCost := time.Duration(0)
+	var totalCost time.Duration
 	totalWeight := 0.0
 	for i := range queues {
 		totalCost += queues[i].cost

@@ -43,7 +43,7 @@ func (c *Cache) countAll(ctx context.Context, p Patterns) (_ offsets, rows int64
 				return nil, 0, err
 			}
 			all[q.ID] = n.Live() - n.net
-			rows = rows + read + queueRows
+			rows += read + queueRows
 		}
 	}
 	return all, rows, nil

@@ -148,7 +148,7 @@ func (t *Table[C]) Raise(f Fault[C]) {
 	}
 	e.Fault = f
 	e.raised = now
-	e.Until = (time.Time{})
+	e.Until = time.Time{}
 	if f.Lasts > 0 {
 		e.Until = now.Add(f.Lasts)
 	}

@@ -89,16 +89,16 @@ func (p Point) plus(q Point, at int64) Point {
 	case p.CountedAt != 0 && at > p.CountedAt: // a count covers all replicas up to the end of its Step
 		p.Backlog += q.Growth()
 	}
-	p.Enqueued = p.Enqueued + q.Enqueued
-	p.Claimed = p.Claimed + q.Claimed
-	p.Retried = p.Retried + q.Retried
-	p.Completed = p.Completed + q.Completed
-	p.Failed = p.Failed + q.Failed
-	p.Lost = p.Lost + q.Lost
-	p.Dead = p.Dead + q.Dead
-	p.Adjusted = p.Adjusted + q.Adjusted
-	p.Released = p.Released + q.Released
-	p.WaitSeconds = p.WaitSeconds + q.WaitSeconds
+	p.Enqueued += q.Enqueued
+	p.Claimed += q.Claimed
+	p.Retried += q.Retried
+	p.Completed += q.Completed
+	p.Failed += q.Failed
+	p.Lost += q.Lost
+	p.Dead += q.Dead
+	p.Adjusted += q.Adjusted
+	p.Released += q.Released
+	p.WaitSeconds += q.WaitSeconds
 	p.MaxWait = max(p.MaxWait, q.MaxWait)
 	p.Peak = max(p.Peak, q.Peak)
 	p.Errors = p.Errors.plus(q.Errors)

@@ -154,7 +154,7 @@ func (v *View) warn(format string, args ...any) {
 func (v *View) add(r report, age time.Duration) {
 	for _, a := range r.Workers {
 		a.Replica = r.Replica
-		a.Idle = a.Idle + age
+		a.Idle += age
 		v.Queues[a.Queue] = append(v.Queues[a.Queue], a)
 	}
 	if r.Incomplete {

@@ -122,12 +122,12 @@ func (o *Overview) add(st *storage.QueueStats, problem bool) {
 		return
 	}
 	sum := &o.Stats
-	sum.Ready = sum.Ready + st.Ready
-	sum.Delayed = sum.Delayed + st.Delayed
-	sum.Blocked = sum.Blocked + st.Blocked
-	sum.Leased = sum.Leased + st.Leased
-	sum.LeaseExpired = sum.LeaseExpired + st.LeaseExpired
-	sum.Dead = sum.Dead + st.Dead
+	sum.Ready += st.Ready
+	sum.Delayed += st.Delayed
+	sum.Blocked += st.Blocked
+	sum.Leased += st.Leased
+	sum.LeaseExpired += st.LeaseExpired
+	sum.Dead += st.Dead
 	if sum.AsOf.IsZero() || st.AsOf.Before(sum.AsOf) {
 		sum.AsOf = st.AsOf
 	}
