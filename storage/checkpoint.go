@@ -26,10 +26,13 @@ func (c Checkpoint) Then(next Checkpoint) Checkpoint {
 		if c.HasData && next.Sequence < c.Sequence {
 			return c
 		}
-		c.Data, c.HasData, c.Sequence = next.Data, true, next.Sequence
+		c.Data = next.Data
+		c.HasData = true
+		c.Sequence = next.Sequence
 	}
 	if next.HasProgress {
-		c.Progress, c.HasProgress = next.Progress, true
+		c.Progress = next.Progress
+		c.HasProgress = true
 	}
 	return c
 }

@@ -78,7 +78,8 @@ func (o GroupOverrides) Map() (overrides map[string]GroupLimit) {
 // GroupLimits returns a function that gives the limits of a group by name. It parses the overrides
 // once. The empty name is the default group, which holds the messages that have no key.
 func (s *QueueSettings) GroupLimits() func(group string) GroupLimit {
-	overrides, queue := s.GroupOverrides.Map(), s.PerGroup
+	overrides := s.GroupOverrides.Map()
+	queue := s.PerGroup
 	return func(group string) GroupLimit {
 		o := overrides[group]
 		return GroupLimit{cmp.Or(o.MaxInFlight, queue.MaxInFlight), cmp.Or(o.MaxClaimsPerSecond, queue.MaxClaimsPerSecond)}
@@ -131,10 +132,14 @@ func (m *NewMessage) Flow() Flow {
 // SetKey sets the keys and flow options of m from a row of the incoming table.
 func (m *NewMessage) SetKey(key string, f Flow) {
 	m.OrderingKey, m.GroupKey = SplitKey(key)
-	if m.DefaultGroup = key == GroupPrefix; f.AfterGroup != "" {
-		m.GroupKey, m.AfterGroup = "", m.GroupKey
+	m.DefaultGroup = key == GroupPrefix
+	if f.AfterGroup != "" {
+		m.AfterGroup = m.GroupKey
+		m.GroupKey = ""
 	}
-	m.HoldOnDead, m.ReplacePending, m.MaxDelay = f.HoldOnDead, f.ReplacePending, time.Duration(f.MaxDelayMillis)*time.Millisecond
+	m.HoldOnDead = f.HoldOnDead
+	m.ReplacePending = f.ReplacePending
+	m.MaxDelay = time.Duration(f.MaxDelayMillis) * time.Millisecond
 }
 
 // Encode returns the stored form of f, or "" if f is zero.

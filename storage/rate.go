@@ -44,7 +44,8 @@ func (b Bucket) At(rate float64, now time.Time) Bucket {
 	if b.Rate <= 0 || b.debt(now) > b.span()+int64(time.Second) {
 		return out
 	}
-	if out.Full = b.Full; rate != b.Rate {
+	out.Full = b.Full
+	if rate != b.Rate {
 		missing := min(math.Ceil(float64(b.debt(now))*b.Rate/rate), float64(out.span()))
 		out.Full = now.UnixNano() + int64(missing)
 	}

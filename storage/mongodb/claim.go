@@ -57,7 +57,8 @@ func (k *claimer) run() error {
 	if want == 0 || k.q.Settings.Paused {
 		return nil
 	}
-	bucket, replayed := k.q.bucket(k.now), k.commit
+	bucket := k.q.bucket(k.now)
+	replayed := k.commit
 	if err := k.makeReady(); err != nil {
 		return err
 	}
@@ -75,7 +76,9 @@ func (k *claimer) run() error {
 	k.res.More = k.res.More || !end
 	k.res.End = !k.res.More && k.res.Calls[len(k.res.Calls)-1].Status == storage.ClaimServed
 	if limit != storage.LimitNone && len(selected) == allowed && (!end || allowed > 0) {
-		k.res.Limit, k.res.More, k.res.End = limit, false, false
+		k.res.Limit = limit
+		k.res.More = false
+		k.res.End = false
 		if err := k.setLimitEnd(bucket, selected); err != nil {
 			return err
 		}
@@ -132,7 +135,9 @@ func (k *claimer) makeReady() error {
 		if !k.q.Spans.due(st, k.now) {
 			continue
 		}
-		e, before, bytes := &k.q.Spans.of(st)[0], moved, int64(0)
+		e := &k.q.Spans.of(st)[0]
+		before := moved
+		var bytes int64
 		q := e.query(k.q.Queue, time.Time{})
 		q.limit = 8 + len(k.locked)
 		_, err := k.scanMessages(e, q, func(m *message) step {
@@ -149,20 +154,25 @@ func (k *claimer) makeReady() error {
 				// the in-flight limit. Lock it to make sure that no application's transaction is about to
 				// settle it.
 				if st == stageLeased && k.q.Settings.MaxInFlight > 0 {
-					k.lapsed, k.checks = k.lapsed+1, append(k.checks, m)
+					k.lapsed++
+					k.checks = append(k.checks, m)
 				}
 				return pass
 			case st == stageLeased && m.ReadyTime.Before(m.LeaseEnd):
-				m.ReadyTime, k.res.Requeued = k.now, append(k.res.Requeued, m.ID.Key)
+				m.ReadyTime = k.now
+				k.res.Requeued = append(k.res.Requeued, m.ID.Key)
 			}
-			m.Stage, moved, bytes = stageReady, moved+1, bytes+m.PayloadBytes
+			m.Stage = stageReady
+			moved++
+			bytes += m.PayloadBytes
 			return take
 		})
 		if err != nil {
 			return err
 		}
 	}
-	if k.res.DueEnd = !k.res.More; moved == 0 {
+	k.res.DueEnd = !k.res.More
+	if moved == 0 {
 		return nil
 	}
 	return k.flush(false)
@@ -175,7 +185,8 @@ func (k *claimer) selectReady(limit int) (selected []*message, end bool, err err
 	ready := k.q.Spans.of(stageReady)
 	for i := range ready {
 		q := ready[i].query(k.q.Queue, time.Time{}).deliverable(k.now)
-		q.limit, q.payload = limit-len(selected)+1, true
+		q.limit = limit - len(selected) + 1
+		q.payload = true
 		end, err := k.scanMessages(&ready[i], q, func(m *message) step {
 			if len(selected) == limit || !size.Add(k.p, m.WireBytes+int64(len(m.Checkpoint)), m.PayloadBytes) {
 				return stop
@@ -203,7 +214,8 @@ func (k *claimer) assign(selected []*message) {
 			_, _ = rand.Read(token[:]) // never fails
 			out.Messages = append(out.Messages, k.deliver(m, m.lease(k.q, call, token, k.now)))
 		}
-		if selected = selected[n:]; n > 0 && call.ClaimID != (storage.ClaimID{}) {
+		selected = selected[n:]
+		if n > 0 && call.ClaimID != (storage.ClaimID{}) {
 			k.insertRecord(k.q, place{stage: stageClaim, due: k.now}, &claimCall{
 				ID: claimCallID(k.q.Queue, call.ClaimID), Queue: k.q.Queue, Stage: stageClaim, Due: k.now,
 				WorkerID: call.WorkerID, Claims: core.EncodeClaims(out.Messages),
@@ -214,7 +226,8 @@ func (k *claimer) assign(selected []*message) {
 
 func (k *claimer) deliver(m *message, c storage.Claimed) storage.Claimed {
 	c.Message = m.public(view{k.q, k.now}, true)
-	c.Message.FailedAttempts, c.Message.Progress = nil, ""
+	c.Message.FailedAttempts = nil
+	c.Message.Progress = ""
 	return c
 }
 
@@ -237,14 +250,16 @@ func (k *claimer) replay() error {
 	for _, r := range records {
 		i := slices.IndexFunc(k.p.Calls, func(c storage.ClaimCall) bool { return c.ClaimID == storage.ClaimID(r.ID.Key) })
 		out := &k.res.Calls[i]
-		if out.Status = storage.ClaimIDReused; r.WorkerID != k.p.Calls[i].WorkerID {
+		out.Status = storage.ClaimIDReused
+		if r.WorkerID != k.p.Calls[i].WorkerID {
 			continue
 		}
 		claims := core.DecodeClaims(k.q.Queue, r.Claims)
 		if err := k.load(k.q.Queue, core.Map(claims, heldRef), true); err != nil {
 			return err
 		}
-		out.Status, k.commit = storage.ClaimReplayed, true
+		out.Status = storage.ClaimReplayed
+		k.commit = true
 		for _, h := range claims {
 			if m := k.messages[messageID(h.Ref)]; m.claimedWith(h.Token) && m.leased(k.now) {
 				out.Messages = append(out.Messages, k.deliver(m, storage.Claimed{Token: h.Token}))
@@ -287,12 +302,15 @@ func (s *Store) Unclaim(ctx context.Context, p storage.UnclaimParams) (res stora
 				return storage.ErrLocked
 			case !m.claimedWith(h.Token):
 				// The claim may still be about to commit, and an earlier Unclaim may not be durable yet.
-				t.checks, t.commit = append(t.checks, m), true
+				t.checks = append(t.checks, m)
+				t.commit = true
 				if kept, found := core.WithoutLapse(m.FailedAttempts, p.ClaimTimes[h.Ref]); found {
-					m.Attempt, m.FailedAttempts = m.Attempt-1, kept
+					m.Attempt--
+					m.FailedAttempts = kept
 				}
 			default:
-				m.Attempt, m.ClaimTime = m.Attempt-1, time.Time{}
+				m.Attempt--
+				m.ClaimTime = time.Time{}
 				m.release(t.now, t.now)
 				res.Unclaimed++
 			}
@@ -318,14 +336,20 @@ func (s *Store) ProbeReady(ctx context.Context, p storage.ProbeReadyParams) (res
 	first := map[int32]storage.FirstReady{}
 	below := map[int32]time.Time{}
 	for _, c := range p.Below {
-		first[c.Priority], below[c.Priority] = storage.FirstReady{Priority: c.Priority}, c.ReadyTime
+		first[c.Priority] = storage.FirstReady{Priority: c.Priority}
+		below[c.Priority] = c.ReadyTime
 	}
 	visit := func(m *message) bool {
 		f, known := first[m.Priority]
 		cursor, limited := below[m.Priority]
-		if f.Priority = m.Priority; m.free(res.Now) && !m.undeliverable(res.Now) &&
-			(!limited || m.ReadyTime.Before(cursor)) && (!f.Found || m.ReadyTime.Before(f.ReadyTime)) {
-			f.Found, f.ReadyTime, f.Position = true, m.ReadyTime, m.ID.Key
+		f.Priority = m.Priority
+		claimable := m.free(res.Now) && !m.undeliverable(res.Now)
+		belowCursor := !limited || m.ReadyTime.Before(cursor)
+		earliest := !f.Found || m.ReadyTime.Before(f.ReadyTime)
+		if claimable && belowCursor && earliest {
+			f.Found = true
+			f.ReadyTime = m.ReadyTime
+			f.Position = m.ID.Key
 		}
 		if known || len(first) < len(p.Below)+core.MaxProbedPriorities {
 			first[m.Priority] = f

@@ -39,10 +39,13 @@ func (s *Store) Finish(ctx context.Context, p storage.FinishParams) (res storage
 			return err
 		})
 		if errors.Is(err, storage.ErrQueueNotFound) {
-			finished, err = nil, s.discard(ctx, id, refs, &discarded)
+			finished = nil
+			err = s.discard(ctx, id, refs, &discarded)
 		}
-		if errs = append(errs, stepError("finish", id, err)); err == nil && len(finished) > 0 {
-			res.Finished, res.Ready = append(res.Finished, finished...), core.AddReady(res.Ready, res.Now, id)
+		errs = append(errs, stepError("finish", id, err))
+		if err == nil && len(finished) > 0 {
+			res.Finished = append(res.Finished, finished...)
+			res.Ready = core.AddReady(res.Ready, res.Now, id)
 		}
 	}
 	res.More = len(found) == limit && (len(res.Finished) > 0 || discarded)

@@ -115,7 +115,8 @@ func (s *Store) checkServer(ctx context.Context) error {
 			return err
 		}
 	}
-	s.version, s.sharded = info.Version, info.Msg == "isdbgrid"
+	s.version = info.Version
+	s.sharded = info.Msg == "isdbgrid"
 	info.faults(&s.startup)
 	return nil
 }

@@ -19,7 +19,8 @@ func (s *Store) Enqueue(ctx context.Context, p storage.EnqueueParams) (res stora
 	}
 	err = s.transact(ctx, "enqueue", queuesOf(p.Messages), func(t *tx) error {
 		plan, err := t.enqueue(p.Messages)
-		if res = (storage.EnqueueResult{Items: plan.Items, Now: t.now}); err == nil && plan.Reused {
+		res = storage.EnqueueResult{Items: plan.Items, Now: t.now}
+		if err == nil && plan.Reused {
 			return errRollback
 		}
 		return err
@@ -85,7 +86,9 @@ func (t *tx) replace(added []*message) error {
 			}
 		}
 		r := core.Replace(storage.Flow(m.Flow), m.ReadyTime, q.Now, old)
-		m.Flow, m.ReadyTime, m.keepsPlace = flow(r.Flow), r.ReadyTime, r.KeepsPlace
+		m.Flow = flow(r.Flow)
+		m.ReadyTime = r.ReadyTime
+		m.keepsPlace = r.KeepsPlace
 	}
 	return nil
 }
@@ -141,7 +144,8 @@ func withKeys(queue int64, keys ...string) query {
 
 // insert adds a new message to the transaction and gives it the queue's next sequence number.
 func (t *tx) insert(n *storage.NewMessage) *message {
-	q, columns := t.queues[n.QueueID], column.Encode(n)
+	q := t.queues[n.QueueID]
+	columns := column.Encode(n)
 	q.Enqueued++
 	m := &message{
 		// Always assign an even position. core.Fence takes an odd position to mean that the message has

@@ -31,7 +31,9 @@ func (t *tx) flush(final bool) error {
 	// Keep writes of the same type together, because the driver combines only consecutive writes of
 	// one type into a single command.
 	writes := slices.Concat(deletes, t.writes, insertModels(inserts), touch(checked), updates)
-	t.written, t.checks, t.writes = append(t.written, checked...), nil, nil
+	t.written = append(t.written, checked...)
+	t.checks = nil
+	t.writes = nil
 	if final && t.commit {
 		for _, q := range t.queues {
 			writes = append(writes, q.update())
@@ -122,9 +124,11 @@ func (t *tx) changes() (inserts []*message, updates, deletes []mongo.WriteModel,
 				continue
 			}
 			if byChange[key] == nil {
-				byChange[key], groups = u, append(groups, u)
+				byChange[key] = u
+				groups = append(groups, u)
 			} else {
-				byChange[key].ids, byChange[key].tokens = append(byChange[key].ids, u.ids...), append(byChange[key].tokens, u.tokens...)
+				byChange[key].ids = append(byChange[key].ids, u.ids...)
+				byChange[key].tokens = append(byChange[key].tokens, u.tokens...)
 			}
 		}
 		t.recount(m)
@@ -140,7 +144,8 @@ func (t *tx) changes() (inserts []*message, updates, deletes []mongo.WriteModel,
 func (t *tx) recount(m *message) {
 	q, old := t.queues[m.Queue], m.stored
 	t.changed++
-	if m.stored = nil; !m.removed {
+	m.stored = nil
+	if !m.removed {
 		q.Spans.add(m.place(), 1)
 		q.countExpired(m, 1)
 		stored := *m
@@ -183,16 +188,19 @@ func diff(old, m *message) (u *update, key string, err error) {
 		switch {
 		case i >= 0 && bytes.Equal(before[i], field):
 		case field.Key() == "token":
-			u.tokens, changed = [][]byte{m.Token}, append(changed, "token"...)
+			u.tokens = [][]byte{m.Token}
+			changed = append(changed, "token"...)
 		default:
-			u.set, changed = append(u.set, bson.E{Key: field.Key(), Value: field.Value()}), append(changed, field...)
+			u.set = append(u.set, bson.E{Key: field.Key(), Value: field.Value()})
+			changed = append(changed, field...)
 		}
 		if i >= 0 {
 			before = slices.Delete(before, i, i+1)
 		}
 	}
 	for _, field := range before {
-		u.unset, changed = append(u.unset, bson.E{Key: field.Key(), Value: true}), append(changed, field.Key()...)
+		u.unset = append(u.unset, bson.E{Key: field.Key(), Value: true})
+		changed = append(changed, field.Key()...)
 	}
 	if len(changed) == 0 {
 		return nil, "", nil
@@ -202,7 +210,9 @@ func diff(old, m *message) (u *update, key string, err error) {
 
 // fields encodes a message without its content, which never changes.
 func fields(m message) ([]bson.RawElement, error) {
-	m.Payload, m.Attributes, m.Metadata = nil, "", ""
+	m.Payload = nil
+	m.Attributes = ""
+	m.Metadata = ""
 	data, err := bson.Marshal(&m)
 	if err != nil {
 		return nil, err

@@ -39,8 +39,12 @@ func (m *message) role() string {
 		return roleHolding + name
 	case !member:
 		return roleCallback + name
-	case m.finished():
-		return [...]string{stageCompleted: roleCompleted, stageDead: roleDead, stageCancelled: roleCancelled}[m.Stage] + name
+	case m.Stage == stageCompleted:
+		return roleCompleted + name
+	case m.Stage == stageDead:
+		return roleDead + name
+	case m.Stage == stageCancelled:
+		return roleCancelled + name
 	case m.Stage == stageParked:
 		return roleWaiting + name
 	}
@@ -110,7 +114,8 @@ func (t *tx) updateGroups(q *queue, known map[core.Key][]*message) error {
 	)
 	for k := range t.groups {
 		if k.QueueID == q.Queue {
-			ids, roles = append(ids, id[string]{q.Queue, kindGroup, k.Name}), append(roles, roleCallback+k.Name, roleHolding+k.Name)
+			ids = append(ids, id[string]{q.Queue, kindGroup, k.Name})
+			roles = append(roles, roleCallback+k.Name, roleHolding+k.Name)
 		}
 	}
 	if len(ids) == 0 {
@@ -127,7 +132,9 @@ func (t *tx) updateGroups(q *queue, known map[core.Key][]*message) error {
 	if err != nil {
 		return err
 	}
-	stored, awaited, limits := map[string]group{}, map[string]bool{}, q.Settings.GroupLimits()
+	stored := map[string]group{}
+	awaited := map[string]bool{}
+	limits := q.Settings.GroupLimits()
 	for _, g := range found {
 		stored[g.ID.Key] = *g
 	}
@@ -245,7 +252,8 @@ func (u *groupUpdate) admit(limit storage.GroupLimit) {
 			u.ready = core.Union(u.ready, m.Queue)
 		}
 	}
-	if u.state.NextTime = 0; g.NextTime.After(g.Now) {
+	u.state.NextTime = 0
+	if g.NextTime.After(g.Now) {
 		u.state.NextTime = g.NextTime.UnixMicro()
 	}
 	// Members that only wait for a slot are admitted by the transaction that frees it.
@@ -258,7 +266,15 @@ func (u *groupUpdate) release(tally storage.GroupOutcome) {
 	for _, m := range u.known {
 		// Purge deletes only messages that are within their retention period.
 		if m.removed && m.OrderingKey != "" && !m.retained(u.q, u.q.Now) {
-			*[...]*int64{stageCompleted: &tally.Completed, stageDead: &tally.Dead, stageCancelled: &tally.Cancelled}[m.Stage]++
+			switch m.Stage {
+			case stageCompleted:
+				tally.Completed++
+			case stageDead:
+				tally.Dead++
+			case stageCancelled:
+				tally.Cancelled++
+			default: // an unfinished message has no retention period
+			}
 		}
 	}
 	if !u.open() {
@@ -337,9 +353,11 @@ func (t *tx) regroup(q *queue) error {
 	found, err := find[message](t.ctx, t.store, query{
 		index: indexRole, filter: doc("queue", q.Queue, "role", doc("$gt", q.Regroup, "$lt", roleCallback)), sort: doc("role", 1), limit: maintenanceBatch,
 	})
-	q.Regroup, t.commit = "", true
+	q.Regroup = ""
+	t.commit = true
 	for _, m := range found {
-		if t.groups[core.Key{QueueID: q.Queue, Name: m.Role[1:]}] = true; len(found) == maintenanceBatch {
+		t.groups[core.Key{QueueID: q.Queue, Name: m.Role[1:]}] = true
+		if len(found) == maintenanceBatch {
 			q.Regroup = m.Role
 		}
 	}

@@ -69,7 +69,8 @@ func (in *incoming) decode(queue int64) (storage.NewMessage, error) {
 		return n, fmt.Errorf("the payload has %d bytes, and MongoDB stores at most %d", len(in.Payload), maxPayload)
 	}
 	columns := encoded(in.ContentType, in.Attributes, in.Metadata)
-	if columns.Flow.String = in.Flow; columns.DecodeIncoming(&n) != nil {
+	columns.Flow.String = in.Flow
+	if columns.DecodeIncoming(&n) != nil {
 		return n, errors.New("a text field is not valid UTF-8, or the attributes are not a JSON object of strings")
 	}
 	return n, nil
@@ -113,7 +114,8 @@ func (s *Store) ListIncoming(ctx context.Context, f storage.IncomingFilter) ([]s
 		if err != nil {
 			return nil, classify("list incoming", err)
 		}
-		rows, before := core.Map(found, (*incoming).public), len(skipped)
+		rows := core.Map(found, (*incoming).public)
+		before := len(skipped)
 		for i, r := range rows {
 			if _, known := ids[r.Queue]; !known {
 				q, err := s.GetQueue(ctx, r.Queue)
@@ -190,7 +192,8 @@ func (s *Store) ResolveRefused(ctx context.Context, p storage.RefusedParams) (st
 func (s *Store) Ingest(ctx context.Context, p storage.IngestParams) (storage.IngestResult, error) {
 	d := &ingestDriver{Store: s}
 	res, err := core.Ingest(ctx, d, p)
-	res.Refused, res.More = res.Refused+d.refused, res.More && d.err == nil
+	res.Refused += d.refused
+	res.More = res.More && d.err == nil
 	return res, errors.Join(err, d.err)
 }
 
@@ -214,11 +217,13 @@ func (d *ingestDriver) MoveIncoming(ctx context.Context, rows []storage.Incoming
 				return err
 			})
 			if err != nil {
-				res.Left, d.err = true, errors.Join(d.err, stepError("ingest", id, err))
+				res.Left = true
+				d.err = errors.Join(d.err, stepError("ingest", id, err))
 				break
 			}
 			core.AddIngested(&res, part)
-			res.Left, d.refused = res.Left || part.Left, d.refused+part.Refused
+			res.Left = res.Left || part.Left
+			d.refused += part.Refused
 		}
 	}
 	return res, nil
@@ -235,7 +240,8 @@ func (t *tx) ingest(q *queue, rows []storage.Incoming) (res storage.IngestResult
 	if err != nil {
 		return res, err
 	}
-	res.Now, res.Left = t.now, len(next) < len(waiting)
+	res.Now = t.now
+	res.Left = len(next) < len(waiting)
 	var (
 		messages []storage.NewMessage
 		ids      []bson.ObjectID
@@ -249,7 +255,8 @@ func (t *tx) ingest(q *queue, rows []storage.Incoming) (res storage.IngestResult
 			continue
 		}
 		n.DefaultGroup = q.Settings.HasDefaultGroup()
-		messages, ids = append(messages, n), append(ids, in.ID)
+		messages = append(messages, n)
+		ids = append(ids, in.ID)
 	}
 	owners, err := t.keyOwners(messages)
 	if err != nil || len(ids) == 0 {
@@ -263,17 +270,20 @@ func (t *tx) ingest(q *queue, rows []storage.Incoming) (res storage.IngestResult
 			m := t.insert(&messages[i])
 			m.ContentHash = nil
 			m.finish(q, storage.StateDead, storage.DeadReasonKeyReused, t.now)
-			res.Reused, res.ReusedQueues = res.Reused+1, append(res.ReusedQueues, q.Queue)
+			res.Reused++
+			res.ReusedQueues = append(res.ReusedQueues, q.Queue)
 		case len(plan.New) == 0:
 			res.Duplicates++
 		default:
 			m := t.insert(&messages[i])
-			owners[k], added = m.owner(q), append(added, m)
+			owners[k] = m.owner(q)
+			added = append(added, m)
 		}
 	}
 	err = t.replace(added)
 	for _, m := range added {
-		res.Inserted, res.Ready = res.Inserted+1, core.AddReady(res.Ready, m.ReadyTime, q.Queue)
+		res.Inserted++
+		res.Ready = core.AddReady(res.Ready, m.ReadyTime, q.Queue)
 		res.InsertedQueues = append(res.InsertedQueues, q.Queue)
 	}
 	return res, err
@@ -286,7 +296,8 @@ func (t *tx) inOrder(q *queue, batch []*incoming) ([]*incoming, error) {
 	open, blocked := map[string]bool{}, map[bson.ObjectID]bool{}
 	for _, in := range batch {
 		if in.OrderingKey != "" {
-			open[in.OrderingKey], blocked[in.ID] = true, true
+			open[in.OrderingKey] = true
+			blocked[in.ID] = true
 		}
 	}
 	if len(open) == 0 {
@@ -307,14 +318,16 @@ func (d *ingestDriver) RefuseIncoming(ctx context.Context, rows []storage.Incomi
 		var marked int64
 		// Lock the catalog to exclude CreateQueue, which retries the refused messages that it finds.
 		err := d.transact(ctx, "ingest: refuse", []int64{cmp.Or(batch[0].QueueID, catalogID)}, func(t *tx) error {
-			if marked = 0; batch[0].QueueID == 0 {
+			marked = 0
+			if batch[0].QueueID == 0 {
 				if q, err := findOne[queue](t.ctx, d.Store, tasks(taskQueue, 1, "at", batch[0].Queue)); q != nil || err != nil {
 					return err
 				}
 			}
 			res, err := d.collection.UpdateMany(t.ctx, waitingRows(batch), refusal(reason), options.UpdateMany().SetHint(indexID))
 			if err == nil {
-				marked, t.commit = res.ModifiedCount, true
+				marked = res.ModifiedCount
+				t.commit = true
 			}
 			return err
 		})
@@ -353,7 +366,8 @@ func (t *tx) retryRefused(name string) error {
 		size int64
 	)
 	err := each(t.ctx, t.store, incomingOf(name, taskRefused, core.RetriedOnCreate), func(in *incoming) bool {
-		ids, size = append(ids, in.ID), size+in.PayloadBytes+int64(len(in.Attributes))
+		ids = append(ids, in.ID)
+		size += in.PayloadBytes + int64(len(in.Attributes))
 		return size < maxUpdateBytes
 	})
 	if len(ids) > 0 {

@@ -72,7 +72,8 @@ func (s *Store) Unfinished(ctx context.Context, refs []storage.Ref) (map[storage
 		}
 		own, exists := map[storage.Ref]storage.State{}, false
 		for _, d := range found {
-			if exists = exists || d.Task == taskQueue; d.ID.Kind == kindMessage && d.State <= storage.StateProcessing {
+			exists = exists || d.Task == taskQueue
+			if d.ID.Kind == kindMessage && d.State <= storage.StateProcessing {
 				own[storage.Ref{QueueID: queue, Position: d.ID.Key, Created: d.CreateTime.UnixMicro()}] = d.State
 			}
 		}
@@ -94,15 +95,18 @@ func (s *Store) ListMessages(ctx context.Context, p storage.ListMessagesParams) 
 	if err != nil {
 		return res, classify("list messages", ignoreDeleted(err))
 	}
-	before, limit := p.Before, max(p.Limit, 1)
+	before := p.Before
+	limit := max(p.Limit, 1)
 	if before == 0 {
 		before = math.MaxInt64
 	}
 	// Part of the filter is applied here rather than in the database, so filling a page may take
 	// several queries.
 	for n := limit + 1; before > 0 && res.Next == 0 && err == nil; n = min(4*n, 4000) {
-		q, read := v.candidates(&p, 0, before, -1), 0
-		q.limit, q.payload = n, p.Payload
+		q := v.candidates(&p, 0, before, -1)
+		read := 0
+		q.limit = n
+		q.payload = p.Payload
 		err = each(ctx, s, q, func(m *message) bool {
 			read, before = read+1, m.ID.Key
 			switch out := m.public(v, p.Payload); {
@@ -193,7 +197,8 @@ func (s *Store) Explain(ctx context.Context, ref storage.Ref) (storage.Explanati
 	case x.Parked:
 		var keys []storage.BlockedKey
 		if keys, err = s.heads(ctx, v.queue, []string{m.OrderingKey}); err == nil {
-			x.Head, x.HeadState = keys[0].Head, keys[0].State
+			x.Head = keys[0].Head
+			x.HeadState = keys[0].State
 		}
 	case m.free(v.now) && !m.ReadyTime.After(v.now):
 		x.Ahead, err = s.countAhead(ctx, v, m)
@@ -206,11 +211,14 @@ func (s *Store) Explain(ctx context.Context, ref storage.Ref) (storage.Explanati
 
 // heads returns, for each named ordering key, the message that blocks the key's other messages.
 func (s *Store) heads(ctx context.Context, q *queue, names []string) ([]storage.BlockedKey, error) {
-	keys, index := make([]storage.BlockedKey, len(names)), map[string]int{}
+	keys := make([]storage.BlockedKey, len(names))
+	index := map[string]int{}
 	var wanted []string
 	for i, name := range names {
-		keys[i].Name, index[name] = name, i
-		if wanted = append(wanted, slotHead+name); q.blocksOnDead() {
+		keys[i].Name = name
+		index[name] = i
+		wanted = append(wanted, slotHead+name)
+		if q.blocksOnDead() {
 			wanted = append(wanted, slotBlocker+name)
 		}
 	}
@@ -221,8 +229,11 @@ func (s *Store) heads(ctx context.Context, q *queue, names []string) ([]storage.
 	// deliverable one. It is visited last, because slotHead sorts after slotBlocker.
 	err := each(ctx, s, query{index: indexSlot, filter: doc("queue", q.Queue, "slot", doc("$in", wanted)), sort: doc("slot", 1)}, func(m *message) bool {
 		k := &keys[index[m.OrderingKey]]
-		if k.Head, k.State = m.ref(), m.State; !m.finished() {
-			k.State, k.ReadyTime = min(m.State, storage.StateProcessing), m.ReadyTime
+		k.Head = m.ref()
+		k.State = m.State
+		if !m.finished() {
+			k.State = min(m.State, storage.StateProcessing)
+			k.ReadyTime = m.ReadyTime
 		}
 		return true
 	})
@@ -248,7 +259,8 @@ func (s *Store) countAhead(ctx context.Context, v view, m *message) (ahead int64
 		q := e.query(v.Queue, until).deliverable(v.now).where("state", doc("$lte", storage.StateProcessing), "$or", precedes)
 		q.limit = core.MaxAhead + 1
 		n, err := s.count(ctx, q)
-		if ahead += n; err != nil || ahead > core.MaxAhead {
+		ahead += n
+		if err != nil || ahead > core.MaxAhead {
 			return -1, err
 		}
 	}

@@ -57,7 +57,8 @@ func (ts *turns) use(id int64, n int) *turn {
 		t = &turn{taken: make(chan struct{}, 1)}
 		ts.queues[id] = t
 	}
-	if t.users += n; t.users == 0 {
+	t.users += n
+	if t.users == 0 {
 		delete(ts.queues, id)
 	}
 	return t

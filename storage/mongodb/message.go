@@ -71,7 +71,9 @@ func (m *message) retained(q *queue, now time.Time) bool {
 
 // index updates the indexed fields that follow from the message's state.
 func (m *message) index() {
-	m.Rank, m.Due, m.Role = 0, m.ReadyTime, m.role()
+	m.Role = m.role()
+	m.Rank = 0
+	m.Due = m.ReadyTime
 	switch {
 	case m.finished():
 		m.Due = m.FinishTime
@@ -83,20 +85,27 @@ func (m *message) index() {
 	switch {
 	case m.State == storage.StateSettling:
 	case m.State == storage.StateProcessing && (m.CancelRequested || m.lastAttempt()):
-		m.Task, m.At = taskEnd, m.LeaseEnd
+		m.Task = taskEnd
+		m.At = m.LeaseEnd
 	case m.CancelRequested: // a cancel was requested, and then Unclaim undid the claim (C15)
-		m.Task, m.At = taskEnd, m.CreateTime
+		m.Task = taskEnd
+		m.At = m.CreateTime
 	case !m.finished() && !m.ExpireTime.IsZero():
-		m.Task, m.At = taskEnd, core.Later(m.ExpireTime, m.LeaseEnd)
+		m.Task = taskEnd
+		m.At = core.Later(m.ExpireTime, m.LeaseEnd)
 	default:
-		m.Task, m.At = "", time.Time{}
+		m.Task = ""
+		m.At = time.Time{}
 	}
 }
 
 // schedule sets the message's ready time to the later of ready and now, and its stage to match.
 func (m *message) schedule(ready, now time.Time) {
-	if m.Stage, m.ReadyTime = stageReady, now; ready.After(now) {
-		m.Stage, m.ReadyTime = stageDelayed, ready
+	m.Stage = stageReady
+	m.ReadyTime = now
+	if ready.After(now) {
+		m.Stage = stageDelayed
+		m.ReadyTime = ready
 	}
 }
 
@@ -104,19 +113,26 @@ func (m *message) schedule(ready, now time.Time) {
 func (m *message) lease(q *queue, call *storage.ClaimCall, token storage.Token, now time.Time) storage.Claimed {
 	claimed := storage.Claimed{Token: token}
 	if m.State == storage.StateProcessing {
-		claimed.Reclaimed, claimed.PreviousWorkerID = true, m.WorkerID
+		claimed.Reclaimed = true
+		claimed.PreviousWorkerID = m.WorkerID
 		m.recordLapse(q)
 	}
 	m.Lease = ceil(core.FirstLease(call.Lease, q.Settings.MaxAttemptDuration))
-	m.State, m.Stage, m.Attempt = storage.StateProcessing, stageLeased, m.Attempt+1
-	m.Token, m.WorkerID, m.ClaimTime, m.LeaseEnd = token[:], call.WorkerID, now, now.Add(m.Lease)
+	m.State = storage.StateProcessing
+	m.Stage = stageLeased
+	m.Attempt++
+	m.Token = token[:]
+	m.WorkerID = call.WorkerID
+	m.ClaimTime = now
+	m.LeaseEnd = now.Add(m.Lease)
 	m.Sequence = 0
 	return claimed
 }
 
 // renew restarts the lease from now, without extending it past the attempt's time limit (R1, R8).
 func (m *message) renew(r *storage.Renewal, now time.Time) {
-	if m.Lease = min(m.Lease, r.MaxLease); r.Lease > 0 {
+	m.Lease = min(m.Lease, r.MaxLease)
+	if r.Lease > 0 {
 		m.Lease = r.Lease
 	}
 	m.Lease = ceil(m.Lease)
@@ -124,30 +140,42 @@ func (m *message) renew(r *storage.Renewal, now time.Time) {
 	if r.MaxAttemptDuration > 0 {
 		end = core.Earlier(end, core.Later(m.LeaseEnd, m.ClaimTime.Add(ceil(r.MaxAttemptDuration))))
 	}
-	m.Stage, m.LeaseEnd = stageLeased, end
+	m.Stage = stageLeased
+	m.LeaseEnd = end
 	m.save(r.Checkpoint)
 }
 
 // save stores a checkpoint and progress, unless the claim has saved a later checkpoint (CP1, CP2).
 func (m *message) save(c storage.Checkpoint) {
 	stored := storage.Checkpoint{Data: m.Checkpoint, HasData: true, Sequence: m.Sequence, Progress: m.Progress}.Then(c)
-	m.Checkpoint, m.Sequence, m.Progress = stored.Data, stored.Sequence, stored.Progress
+	m.Checkpoint = stored.Data
+	m.Sequence = stored.Sequence
+	m.Progress = stored.Progress
 }
 
 // release ends the claim and makes the message pending.
 func (m *message) release(ready, now time.Time) {
-	m.State, m.Token, m.LeaseEnd, m.Lease = storage.StatePending, nil, time.Time{}, 0
+	m.State = storage.StatePending
+	m.Token = nil
+	m.LeaseEnd = time.Time{}
+	m.Lease = 0
 	m.schedule(ready, now)
 }
 
 // finish gives the message a final state. It keeps the claim token, so that a worker that writes
 // late can be told why its claim was lost (S8).
 func (m *message) finish(q *queue, state storage.State, reason storage.DeadReason, at time.Time) {
-	if m.Slot = ""; m.ordered() && m.Stage != stageParked && state == storage.StateDead && q.blocksOnDead() {
+	m.Slot = ""
+	if m.ordered() && m.Stage != stageParked && state == storage.StateDead && q.blocksOnDead() {
 		m.Slot = slotBlocker + m.OrderingKey
 	}
-	m.State, m.Stage, m.DeadReason, m.FinishTime = state, finalStage(state), reason, at
-	m.LeaseEnd, m.Lease, m.CancelRequested = time.Time{}, 0, false
+	m.State = state
+	m.Stage = finalStage(state)
+	m.DeadReason = reason
+	m.FinishTime = at
+	m.LeaseEnd = time.Time{}
+	m.Lease = 0
+	m.CancelRequested = false
 }
 
 func finalStage(state storage.State) stage {
@@ -187,9 +215,11 @@ func (m *message) settle(q *queue, it *storage.Settlement, at, now time.Time) co
 	rec.Outcome, rec.DeadReason = core.Decide(it.Action, m.attempt(at))
 	switch it.Action {
 	case storage.ActionComplete:
-		m.Result, m.Checkpoint = it.Result, nil
+		m.Result = it.Result
+		m.Checkpoint = nil
 	case storage.ActionRetry, storage.ActionDeadLetter:
-		m.LastError, m.ReasonCode = it.Error, it.ReasonCode
+		m.LastError = it.Error
+		m.ReasonCode = it.ReasonCode
 		m.recordFailure(storage.AttemptOutcome(it.Action), at, it.Error)
 	default:
 	}
@@ -207,7 +237,8 @@ func (m *message) settle(q *queue, it *storage.Settlement, at, now time.Time) co
 		// Until then, each read of the message recomputes the delay and must get the same value.
 		delay = q.Settings.Retry.Backoff(m.Attempt, float64(binary.BigEndian.Uint32(m.Token))/(1<<32))
 	}
-	if rec.AvailableTime = at.Add(delay.Truncate(tick)); delay < tick {
+	rec.AvailableTime = at.Add(delay.Truncate(tick))
+	if delay < tick {
 		m.release(now, now)
 	} else {
 		m.release(rec.AvailableTime, now)
@@ -225,7 +256,8 @@ func (m *message) applyMark(q *queue, now time.Time) core.Record {
 		Action: k.Action, Result: m.Result, Error: core.SanitizeText(k.Error), ReasonCode: core.SanitizeText(k.ReasonCode),
 	}
 	if k.DelayMS != nil {
-		it.HasDelay, it.Delay = true, time.Duration(*k.DelayMS)*time.Millisecond
+		it.HasDelay = true
+		it.Delay = time.Duration(*k.DelayMS) * time.Millisecond
 	}
 	m.Mark = nil
 	return m.settle(q, &it, k.Time, now)
@@ -253,7 +285,8 @@ func (m *message) recordFailure(outcome storage.AttemptOutcome, end time.Time, t
 // public returns the message as callers see it. A settlement that an application's transaction wrote
 // appears already applied, and an expired lease appears in the attempt history.
 func (m *message) public(v view, payload bool) storage.Message {
-	switch visible := *m; {
+	visible := *m
+	switch {
 	case m.Mark != nil:
 		visible.applyMark(v.queue, m.Mark.Time)
 		m = &visible
@@ -272,7 +305,8 @@ func (m *message) public(v view, payload bool) storage.Message {
 	// Decoding cannot fail, because the attributes and metadata were validated before being stored.
 	_ = encoded(m.ContentType, m.Attributes, m.Metadata).DecodeInto(&out)
 	out.OrderingKey, out.GroupKey = storage.SplitKey(m.OrderingKey)
-	if out.Flow = storage.Flow(m.Flow); payload && len(m.Checkpoint) > 0 {
+	out.Flow = storage.Flow(m.Flow)
+	if payload && len(m.Checkpoint) > 0 {
 		out.Checkpoint = m.Checkpoint
 	}
 	return core.WithPayload(out, payload)

@@ -101,11 +101,16 @@ func connect(ctx context.Context, cfg Config, extra *options.ClientOptions) (*St
 		clock: time.Time.UTC, setNow: setNow, newQueueID: newQueueID,
 		readyTimeout: readyTimeout, shardTimeout: shardTimeout, retryTimeout: retryTimeout, pausePeriod: pausePeriod,
 	}
-	if s.poolSize = 100; o.MaxPoolSize != nil && *o.MaxPoolSize > 0 { // 100 is the driver's default
+	s.poolSize = 100 // the driver's default
+	if o.MaxPoolSize != nil && *o.MaxPoolSize > 0 {
 		s.poolSize = int(*o.MaxPoolSize)
 	}
 	s.fence = core.NewFence(claimDriver{s}, core.FenceConfig{MaxLockWaits: 8})
-	s.retention.Now, s.retention.Search, s.retention.Delete = s.Now, s.searchExpired, s.deleteExpired
+	s.retention = core.Retention{
+		Now:    s.Now,
+		Search: s.searchExpired,
+		Delete: s.deleteExpired,
+	}
 	if err := s.checkServer(ctx); err != nil {
 		return nil, errors.Join(classify("connect", explainTopology(ctx, o, err)), s.disconnect(ctx))
 	}

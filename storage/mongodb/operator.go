@@ -28,7 +28,8 @@ func (s *Store) withMessage(ctx context.Context, op string, ref storage.Ref, cha
 			case t.locked[m.ID]:
 				return errMessageLocked
 			default:
-				last, t.checks = t, append(t.checks, m)
+				last = t
+				t.checks = append(t.checks, m)
 				change(t, q, m)
 				return nil
 			}
@@ -42,7 +43,8 @@ func (s *Store) withMessage(ctx context.Context, op string, ref storage.Ref, cha
 
 // Cancel implements storage.Operator.
 func (s *Store) Cancel(ctx context.Context, p storage.CancelParams) (res storage.CancelResult, err error) {
-	if res.Ref = p.Ref; p.Ref == (storage.Ref{}) {
+	res.Ref = p.Ref
+	if p.Ref == (storage.Ref{}) {
 		if res.Ref, err = s.FindByKey(ctx, p.QueueID, p.IdempotencyKey); err != nil {
 			return storage.CancelResult{}, err
 		}
@@ -54,27 +56,33 @@ func (s *Store) Cancel(ctx context.Context, p storage.CancelParams) (res storage
 		if m.Mark != nil {
 			t.finishMark(q, m) // apply the application's settlement first; it may leave m pending
 		}
-		if m.CancelRequested = !m.finished(); m.free(t.now) {
+		m.CancelRequested = !m.finished()
+		if m.free(t.now) {
 			m.terminate(q, t.now)
 		}
-		res.State, t.commit = m.State, true // commit even if unchanged, to wait until an earlier cancel is durable
+		res.State = m.State
+		t.commit = true // commit even if unchanged, to wait until an earlier cancel is durable
 	})
 	if err != nil {
 		return storage.CancelResult{}, err
 	}
-	res.Ready, res.Now = len(t.ready) > 0, t.now
+	res.Ready = len(t.ready) > 0
+	res.Now = t.now
 	return res, nil
 }
 
 // Revoke implements storage.Operator.
 func (s *Store) Revoke(ctx context.Context, p storage.RevokeParams) (res storage.RevokeResult, err error) {
 	t, err := s.withMessage(ctx, "revoke", p.Ref, func(t *tx, q *queue, m *message) {
-		if res = (storage.RevokeResult{Now: t.now}); m.State != storage.StateProcessing || !t.fence(m) {
+		res = storage.RevokeResult{Now: t.now}
+		if m.State != storage.StateProcessing || !t.fence(m) {
 			return
 		}
 		rec := core.Record{Action: storage.ActionRevoke, SettleTime: t.now}
 		rec.Outcome, rec.DeadReason = core.DecideRevoke(p.Refund, m.attempt(t.now))
-		res.Revoked, res.WorkerID, res.Ready = true, m.WorkerID, rec.Outcome == storage.OutcomeReleased
+		res.Revoked = true
+		res.WorkerID = m.WorkerID
+		res.Ready = rec.Outcome == storage.OutcomeReleased
 		m.recordFailure(storage.AttemptRevoked, t.now, "")
 		token := storage.Token(m.Token)
 		if p.Refund {
@@ -94,7 +102,8 @@ func (s *Store) Revoke(ctx context.Context, p storage.RevokeParams) (res storage
 		res.Message, err = s.GetMessage(ctx, p.Ref, false) // read it again: the transaction did not load its Result field
 		return res, err
 	}
-	res.Message, res.Ready = t.messages[messageID(p.Ref)].public(view{t.queues[p.Ref.QueueID], t.now}, false), res.Ready || len(t.ready) > 0
+	res.Message = t.messages[messageID(p.Ref)].public(view{t.queues[p.Ref.QueueID], t.now}, false)
+	res.Ready = res.Ready || len(t.ready) > 0
 	return res, nil
 }
 
@@ -116,17 +125,23 @@ func (m *message) redrive(q *queue, attempts int32, ready, now time.Time) {
 	if attempts == 0 {
 		attempts = q.Settings.MaxAttempts
 	}
-	if m.MaxAttempts = 0; attempts > 0 {
+	m.MaxAttempts = 0
+	if attempts > 0 {
 		m.MaxAttempts = int32(min(int64(m.Attempt)+int64(attempts), math.MaxInt32))
 	}
 	if m.expired(now) {
 		m.ExpireTime = time.Time{}
 	}
 	if m.Action != 0 {
-		m.Token, m.Action = nil, 0 // keep the token only if the claim ended by lease expiry (S8)
+		m.Token = nil // keep the token only if the claim ended by lease expiry (S8)
+		m.Action = 0
 	}
-	m.State, m.DeadReason, m.FinishTime = storage.StatePending, storage.DeadReasonNone, time.Time{}
-	if m.schedule(ready, now); m.OrderingKey != "" || m.Flow.AfterGroup != "" && m.Flow.Outcome == nil {
+	m.State = storage.StatePending
+	m.DeadReason = storage.DeadReasonNone
+	m.FinishTime = time.Time{}
+	m.schedule(ready, now)
+	awaitsGroup := m.Flow.AfterGroup != "" && m.Flow.Outcome == nil
+	if m.OrderingKey != "" || awaitsGroup {
 		m.park()
 	}
 }
@@ -139,7 +154,8 @@ func (s *Store) Purge(ctx context.Context, p storage.PurgeParams) (storage.Batch
 		return s.changePage(ctx, "purge", table, f, rows, func(t *tx, q *queue, page []*message) error {
 			var ranges []bson.D
 			for _, m := range page {
-				if m.removed = true; m.Settlements > 0 {
+				m.removed = true
+				if m.Settlements > 0 {
 					next := storage.Ref{QueueID: q.Queue, Position: m.ID.Key + 1}
 					ranges = append(ranges, doc("_id", doc("$gte", settlementID(m.ref(), storage.Token{}), "$lt", settlementID(next, storage.Token{}))))
 				}
@@ -161,7 +177,8 @@ func (s *Store) Reschedule(ctx context.Context, p storage.RescheduleParams) (sto
 		return s.changePage(ctx, "reschedule", core.Pending, p.Filter, rows, func(t *tx, _ *queue, page []*message) error {
 			for _, m := range page {
 				parked := m.Stage == stageParked || storage.IsGroup(m.OrderingKey)
-				if m.schedule(p.ReadyTime.UTC(), t.now); parked {
+				m.schedule(p.ReadyTime.UTC(), t.now)
+				if parked {
 					m.park()
 				}
 			}
@@ -253,10 +270,12 @@ func (s *Store) scanTable(ctx context.Context, table core.Table, f storage.ListM
 	}
 	inTable := f
 	inTable.States = tableStates(table)
-	q, read := v.candidates(&inTable, after, math.MaxInt64, 1), 0
+	q := v.candidates(&inTable, after, math.MaxInt64, 1)
+	read := 0
 	q.limit = limit
 	err = each(ctx, s, q, func(m *message) bool {
-		if read++; read == limit {
+		read++
+		if read == limit {
 			page.Last = m.ID.Key
 		}
 		if m.inTable(v, table, &f) {

@@ -48,7 +48,8 @@ func (m *message) park() {
 	if m.Stage != stageDelayed {
 		m.ReadyTime = m.CreateTime
 	}
-	if m.Stage = stageParked; m.ordered() {
+	m.Stage = stageParked
+	if m.ordered() {
 		m.Slot = slotParked + m.OrderingKey
 	}
 }
@@ -126,7 +127,8 @@ func (t *tx) updateHeads() error {
 			return err
 		}
 	}
-	keys, names := slices.SortedFunc(maps.Keys(t.keys), core.CompareKeys), map[int64][]string{}
+	keys := slices.SortedFunc(maps.Keys(t.keys), core.CompareKeys)
+	names := map[int64][]string{}
 	for _, k := range keys {
 		names[k.QueueID] = append(names[k.QueueID], k.Name)
 	}
@@ -141,7 +143,8 @@ func (t *tx) updateHeads() error {
 	}
 	members := map[core.Key][]*message{}
 	for _, m := range t.order {
-		if k := (core.Key{QueueID: m.Queue, Name: m.OrderingKey}); m.Slot != "" && !m.removed {
+		if m.Slot != "" && !m.removed {
+			k := core.Key{QueueID: m.Queue, Name: m.OrderingKey}
 			members[k] = append(members[k], m)
 		}
 	}
@@ -237,7 +240,8 @@ func (s *Store) SweepKeys(ctx context.Context, p storage.SweepKeysParams) (res s
 			more = q.Regroup != ""
 			return err
 		})
-		if errs = append(errs, stepError("keys", q.Queue, err)); err == nil && more {
+		errs = append(errs, stepError("keys", q.Queue, err))
+		if err == nil && more {
 			res.Next = max(res.Next, p.After+1)
 		}
 	}
@@ -263,7 +267,8 @@ func (t *tx) repair(q *queue, names []string) error {
 	t.repairs = map[core.Key]bool{}
 	for _, name := range names {
 		k := core.Key{QueueID: q.Queue, Name: name}
-		if t.repairs[k] = true; name != "" {
+		t.repairs[k] = true
+		if name != "" {
 			t.keys[k] = true
 			continue
 		}

@@ -9,7 +9,11 @@ import (
 
 // Each time that a batch finds its queue locked by another replica, the pause before each batch for
 // that queue grows by pauseStep, up to maxPause, for the next pausePeriod.
-const pauseStep, maxPause, pausePeriod = time.Millisecond, 50 * time.Millisecond, 250 * time.Millisecond
+const (
+	pauseStep   = time.Millisecond
+	maxPause    = 50 * time.Millisecond
+	pausePeriod = 250 * time.Millisecond
+)
 
 func (s *Store) noteConflicts(queue, n int64) {
 	s.pacing.use(queue, 1).conflicts.Add(n)

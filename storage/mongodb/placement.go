@@ -19,7 +19,8 @@ const idCandidates = 1 << 14
 // the queue's other documents is the id. Its hash is chosen just below the name's, which almost
 // always puts both in one chunk. If it does not, the queue works, but needs both shards.
 func newQueueID(name string) (id int64) {
-	target, nearest := hashName(name), uint64(math.MaxUint64)
+	target := hashName(name)
+	nearest := uint64(math.MaxUint64)
 	for range idCandidates {
 		candidate := core.NewQueueID()
 		if distance := target - hashID(candidate); distance <= nearest {

@@ -36,7 +36,8 @@ func (s *Store) CreateQueue(ctx context.Context, name string, settings storage.Q
 			}
 		}
 		q := &queue{ID: queueID(id), Queue: id, Task: taskQueue, At: name, Name: name, Version: id, CreateTime: t.now, Settings: settings}
-		out, t.writes = q.public(), append(t.writes, mongo.NewInsertOneModel().SetDocument(q))
+		out = q.public()
+		t.writes = append(t.writes, mongo.NewInsertOneModel().SetDocument(q))
 		return t.retryRefused(name)
 	})
 	if err != nil {
@@ -111,7 +112,9 @@ func (s *Store) UpdateQueue(ctx context.Context, name string, settings storage.Q
 		if settings.PerGroup != q.Settings.PerGroup || settings.GroupOverrides != q.Settings.GroupOverrides {
 			q.Regroup = beforeRoles
 		}
-		q.Settings, q.Version, t.commit = settings, q.Version+1, true
+		q.Settings = settings
+		q.Version++
+		t.commit = true
 		if blocked && !q.blocksOnDead() {
 			t.requestRepair(core.Key{QueueID: q.Queue})
 		}
@@ -123,7 +126,8 @@ func (s *Store) UpdateQueue(ctx context.Context, name string, settings storage.Q
 func (s *Store) SetPaused(ctx context.Context, name string, paused bool) (storage.Queue, error) {
 	return s.changeQueue(ctx, "pause queue", name, func(t *tx, q *queue) error {
 		if q.Settings.Paused != paused {
-			q.Settings.Paused, q.Version = paused, q.Version+1
+			q.Settings.Paused = paused
+			q.Version++
 		}
 		t.commit = true // commit even if unchanged, to wait until an earlier change is durable
 		return nil
@@ -157,7 +161,9 @@ func (s *Store) DeleteQueue(ctx context.Context, name string, force bool) (stora
 				return storage.ErrQueueNotEmpty
 			}
 		}
-		q.Task, q.At, t.commit = taskClear, t.now, true
+		q.Task = taskClear
+		q.At = t.now
+		t.commit = true
 		return nil
 	})
 }

@@ -140,7 +140,8 @@ func tasks(task string, limit int, conditions ...any) query {
 // query returns the query for the documents that e covers, in index order. If until is not zero, it
 // selects only those whose Due field is at or before until.
 func (e *span) query(queue int64, until time.Time) query {
-	due, rank := doc("$gte", e.From), doc("$gte", e.First, "$lte", e.Last)
+	due := doc("$gte", e.From)
+	rank := doc("$gte", e.First, "$lte", e.Last)
 	if !until.IsZero() {
 		due = append(due, bson.E{Key: "$lte", Value: until})
 	}

@@ -75,7 +75,9 @@ func (s *Store) GetRecords(ctx context.Context, kind string, names []string) ([]
 // ListRecords implements storage.Records.
 func (s *Store) ListRecords(ctx context.Context, r storage.RecordRange, limit int) ([]storage.Record, error) {
 	q := recordRange(r)
-	q.sort, q.limit, q.payload = doc("_id", 1), limit, true
+	q.sort = doc("_id", 1)
+	q.limit = limit
+	q.payload = true
 	return s.records(ctx, q)
 }
 

@@ -48,7 +48,8 @@ func (s *Store) findMiscount(ctx context.Context, id int64) (*miscount, error) {
 	if err != nil {
 		return nil, ignoreDeleted(err)
 	}
-	m, undeliverable := &miscount{stored: q}, doc("$and", bson.A{"$at", doc("$lte", bson.A{"$at", q.Latest})})
+	m := &miscount{stored: q}
+	undeliverable := doc("$and", bson.A{"$at", doc("$lte", bson.A{"$at", q.Latest})})
 	for _, part := range []struct{ stages, from, processing any }{
 		{doc("$gte", stageCompleted, "$lt", stageParked), "$due", 0}, // reads only the index
 		{doc("$gte", stageParked), doc("$cond", bson.A{undeliverable, nil, "$due"}), doc("$toInt", doc("$eq", bson.A{"$state", storage.StateProcessing}))},
@@ -63,7 +64,9 @@ func (s *Store) findMiscount(ctx context.Context, id int64) (*miscount, error) {
 	}
 	c := *q
 	c.Spans = slices.Clone(q.Spans)
-	if m.correct(&c); slices.Equal(c.Spans, q.Spans) && c.Enqueued == q.Enqueued && c.Requeued == q.Requeued && c.Displaced == q.Displaced {
+	m.correct(&c)
+	sameCounters := c.Enqueued == q.Enqueued && c.Requeued == q.Requeued && c.Displaced == q.Displaced
+	if sameCounters && slices.Equal(c.Spans, q.Spans) {
 		m = nil
 	}
 	return m, nil
@@ -72,7 +75,8 @@ func (s *Store) findMiscount(ctx context.Context, id int64) (*miscount, error) {
 // correct adds to q's counters the difference between the tallies and the stored counters. It thus
 // preserves the changes made to q since the snapshot.
 func (m *miscount) correct(q *queue) {
-	q.Requeued, q.Displaced = q.Requeued-m.stored.Requeued, q.Displaced-m.stored.Displaced
+	q.Requeued -= m.stored.Requeued
+	q.Displaced -= m.stored.Displaced
 	for _, g := range m.tallies {
 		q.Spans.add(place{g.ID.Stage, g.ID.Rank, g.From}, g.Count)
 		q.countExpired(&message{State: storage.StateProcessing, Stage: g.ID.Stage}, g.Processing)
@@ -99,7 +103,8 @@ func (s *Store) recount(ctx context.Context, id int64) (wrong bool, err error) {
 		if err := ignoreDeleted(s.write(ctx, "recount queue", id, func(t *tx, q *queue) error {
 			if q.Version == m.stored.Version { // otherwise, another migration may have corrected q
 				m.correct(q)
-				q.Version, t.commit = q.Version+1, true
+				q.Version++
+				t.commit = true
 			}
 			return nil
 		})); err != nil {

@@ -33,9 +33,17 @@ func (q *queue) cutoff(st stage, now time.Time) time.Time {
 // deletable returns the stage that holds documents of kind k, and a cutoff time. A document may be
 // deleted if its message finished, or its claim ended, at or before the cutoff.
 func (q *queue) deletable(k core.RowKind, now time.Time) (stage, time.Time) {
-	st := [...]stage{
-		core.CompletedRows: stageCompleted, core.DeadRows: stageDead, core.CancelledRows: stageCancelled, core.HistoryRows: stageSettlement,
-	}[k]
+	var st stage
+	switch k {
+	case core.CompletedRows:
+		st = stageCompleted
+	case core.DeadRows:
+		st = stageDead
+	case core.CancelledRows:
+		st = stageCancelled
+	default:
+		st = stageSettlement
+	}
 	if st == stageCompleted || st == stageSettlement {
 		return st, core.Earlier(q.cutoff(st, now), now.Add(-minSettlementRetention))
 	}
@@ -75,13 +83,16 @@ func (s *Store) deleteExpired(ctx context.Context, k core.RowKind, queueID int64
 			return nil
 		}
 		e := &q.Spans.of(st)[0]
-		all, from, size := e.query(q.Queue, time.Time{}), e.From, int64(0)
+		all := e.query(q.Queue, time.Time{})
+		from := e.From
+		var size int64
 		all.limit = limit + 1
 		next := func(due time.Time, bytes int64) step {
 			if due.After(until) {
 				return stop
 			}
-			if size += bytes; batch.Rows == limit || batch.Rows > 0 && size > core.TxBytes {
+			size += bytes
+			if batch.Rows == limit || batch.Rows > 0 && size > core.TxBytes {
 				batch.More = true
 				return stop
 			}
@@ -153,13 +164,15 @@ func (t *tx) deleteClaimCalls(q *queue, skip int) (more bool, kept int, err erro
 	}
 	e := &q.Spans.of(stageClaim)[0]
 	page := e.query(q.Queue, time.Time{})
-	page.skip, page.limit = skip, maintenanceBatch
+	page.skip = skip
+	page.limit = maintenanceBatch
 	calls, err := find[claimCall](t.ctx, t.store, page)
 	if err != nil || len(calls) == 0 {
 		return false, 0, err
 	}
 	if skip == 0 && calls[0].Due.After(e.From) {
-		e.From, t.commit = calls[0].Due, true
+		e.From = calls[0].Due
+		t.commit = true
 	}
 	calls = slices.DeleteFunc(calls, func(c *claimCall) bool { return t.now.Sub(c.Due) <= core.ClaimIDRetention })
 	held, err := t.heldTokens(q, calls)
@@ -184,7 +197,8 @@ func (t *tx) heldTokens(q *queue, calls []*claimCall) (map[storage.Token]bool, e
 			ids = append(ids, messageID(h.Ref))
 		}
 	}
-	held, leases := map[storage.Token]bool{}, q.Spans.count(stageLeased)
+	held := map[storage.Token]bool{}
+	leases := q.Spans.count(stageLeased)
 	if len(ids) == 0 || leases == 0 {
 		return held, nil
 	}

@@ -219,7 +219,8 @@ func (s *Store) migrate(ctx context.Context, onRestore func(string)) (from int64
 	for _, command := range commands {
 		db := s.collection.Database()
 		if command[0].Key == "shardCollection" {
-			db, restored = s.client.Database("admin"), append(restored, "the shard key")
+			db = s.client.Database("admin")
+			restored = append(restored, "the shard key")
 		}
 		if err := db.RunCommand(ctx, command).Err(); err != nil && !hasCode(err, codeNamespaceExists) {
 			return 0, classify("migrate: "+command[0].Key, err)

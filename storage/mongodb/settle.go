@@ -100,7 +100,8 @@ func (d claimDriver) fenced(
 		})
 		switch {
 		case failure == nil:
-			ready, now = append(ready, last.ready...), core.Later(now, last.now)
+			ready = append(ready, last.ready...)
+			now = core.Later(now, last.now)
 			if fit < len(indexes) {
 				groups = append(groups, indexes[fit:])
 			}
@@ -112,7 +113,8 @@ func (d claimDriver) fenced(
 			return nil, now, failure
 		}
 		for _, i := range indexes {
-			if refuse(i, 0, 0); !errors.Is(failure, storage.ErrQueueNotFound) {
+			refuse(i, 0, 0)
+			if !errors.Is(failure, storage.ErrQueueNotFound) {
 				refuse(i, storage.ItemUnknown, 0)
 			}
 		}
@@ -152,11 +154,13 @@ func (d claimDriver) TryComplete(ctx context.Context, it *storage.Settlement, _ 
 	var last *tx
 	own := it.Ref.QueueID
 	err = d.transact(ctx, "complete", append([]int64{own}, queuesOf(it.FollowUps)...), func(t *tx) error {
-		last, res = t, storage.SettleResult{Items: make([]storage.Settled, 1), Now: t.now}
+		last = t
+		res = storage.SettleResult{Items: make([]storage.Settled, 1), Now: t.now}
 		if err := t.load(own, []storage.Ref{it.Ref}, false); err != nil {
 			return err
 		}
-		m, out := t.unlocked(it.Ref), &res.Items[0]
+		m := t.unlocked(it.Ref)
+		out := &res.Items[0]
 		if !t.queues[own].exists() || !m.claimedWith(it.Token) {
 			return nil
 		}
@@ -171,7 +175,8 @@ func (d claimDriver) TryComplete(ctx context.Context, it *storage.Settlement, _ 
 		if err != nil {
 			return err
 		}
-		if t.ready = core.AddFollowUps(out, plan.Items); plan.Reused {
+		t.ready = core.AddFollowUps(out, plan.Items)
+		if plan.Reused {
 			return errRollback
 		}
 		m.FollowUps = out.FollowUps

@@ -65,7 +65,8 @@ func (s spans) due(st stage, t time.Time) bool {
 func (s *spans) add(p place, n int64) {
 	if i := s.find(p); i >= 0 {
 		e := &(*s)[i]
-		e.Count, e.From = e.Count+n, core.Earlier(e.From, p.due)
+		e.Count += n
+		e.From = core.Earlier(e.From, p.due)
 		return
 	}
 	*s = append(*s, span{Stage: p.stage, First: p.rank, Last: p.rank, Count: n, From: p.due})
@@ -73,7 +74,9 @@ func (s *spans) add(p place, n int64) {
 	if ready := s.of(stageReady); len(ready) > maxReadySpans {
 		all := &ready[0]
 		for _, e := range ready[1:] {
-			all.Last, all.Count, all.From = e.Last, all.Count+e.Count, core.Earlier(all.From, e.From)
+			all.Last = e.Last
+			all.Count += e.Count
+			all.From = core.Earlier(all.From, e.From)
 		}
 		*s = (*s)[:len(*s)-len(ready)+1] // stageReady sorts last
 	}
@@ -81,7 +84,8 @@ func (s *spans) add(p place, n int64) {
 
 func (s *spans) remove(p place) {
 	if i := s.find(p); i >= 0 {
-		if (*s)[i].Count--; (*s)[i].Count <= 0 {
+		(*s)[i].Count--
+		if (*s)[i].Count <= 0 {
 			*s = slices.Delete(*s, i, i+1)
 		}
 	}

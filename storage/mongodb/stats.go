@@ -41,7 +41,8 @@ func (s *Store) stats(ctx context.Context, queueID int64, skipped ...stage) (sto
 }
 
 func (s *Store) countSpans(ctx context.Context, v view, st *storage.QueueStats) (err error) {
-	st.Ready, st.LeaseExpired = -v.Requeued, v.Requeued+v.Displaced
+	st.Ready = -v.Requeued
+	st.LeaseExpired = v.Requeued + v.Displaced
 	for _, e := range v.Spans {
 		var due int64
 		switch e.Stage {
@@ -57,11 +58,13 @@ func (s *Store) countSpans(ctx context.Context, v view, st *storage.QueueStats) 
 			if due, err = s.countDue(ctx, v, e, v.now); due > 0 {
 				err = s.findOldest(ctx, v, e, st)
 			}
-			st.Ready, st.Delayed = st.Ready+due, e.Count-due
+			st.Ready += due
+			st.Delayed = e.Count - due
 		case stageLeased:
 			err = s.countLeased(ctx, v, e, st)
 		case stageReady:
-			st.Ready, err = st.Ready+e.Count, s.findOldest(ctx, v, e, st)
+			err = s.findOldest(ctx, v, e, st)
+			st.Ready += e.Count
 		default:
 		}
 		if err != nil {
@@ -128,7 +131,8 @@ func (s *Store) countLeased(ctx context.Context, v view, e span, st *storage.Que
 		case g.ID.State == storage.StateSettling:
 			marks = true
 		case g.ID.Live:
-			st.Leased, st.OldestClaim = g.Count, g.Oldest
+			st.Leased = g.Count
+			st.OldestClaim = g.Oldest
 		default:
 			st.LeaseExpired += g.Count
 		}
@@ -181,7 +185,8 @@ func (s *Store) sample(ctx context.Context, q *queue, p storage.SampleParams, ou
 		}
 		more := e.Count > int64(p.Rows)
 		if e.Stage == stageReady {
-			if pages++; pages > core.SamplePages {
+			pages++
+			if pages > core.SamplePages {
 				out.MoreReady = true
 				break
 			}

@@ -52,7 +52,8 @@ func (s *Store) Sweep(ctx context.Context, p storage.SweepParams) (res storage.S
 	}
 	for queue, indexes := range byQueue(p.Refs, self) {
 		own, readErr := findIDs[message](ctx, s, queue, core.Map(indexes, func(i int) id[int64] { return messageID(p.Refs[i]) }), false)
-		found, err = append(found, slices.DeleteFunc(own, func(m *message) bool { return !m.undeliverable(res.Now) })...), errors.Join(err, readErr)
+		found = append(found, slices.DeleteFunc(own, func(m *message) bool { return !m.undeliverable(res.Now) })...)
+		err = errors.Join(err, readErr)
 	}
 	errs := []error{classify("sweep", err)}
 	discarded := false
@@ -106,7 +107,8 @@ func (s *Store) discard(ctx context.Context, queue int64, refs []storage.Ref, pr
 		}
 		ids = slices.DeleteFunc(core.Map(refs, messageID), func(id id[int64]) bool { return t.locked[id] })
 		if len(ids) > 0 {
-			t.writes, t.written = append(t.writes, deleteAll(queue, ids)), ids
+			t.writes = append(t.writes, deleteAll(queue, ids))
+			t.written = ids
 		}
 		return nil
 	})
@@ -143,14 +145,16 @@ func (s *Store) sweepQueues(ctx context.Context, res *storage.SweepResult) error
 // a ready message from the future to now. If a lease starts in the future, correctTimes restarts it
 // now with its full duration.
 func (t *tx) correctTimes(q *queue) error {
-	limit, done := t.now.Add(clockTolerance), true
+	limit := t.now.Add(clockTolerance)
+	done := true
 	if !q.Latest.After(limit) {
 		return nil // nothing to correct by the shard's clock; the caller used the clock of mongos
 	}
 	for _, e := range slices.Concat(q.Spans.of(stageLeased), q.Spans.of(stageReady)) {
 		e.From = limit.Add(tick)
 		ahead := e.query(q.Queue, time.Time{})
-		if ahead.limit = maxDue; e.Stage == stageLeased {
+		ahead.limit = maxDue
+		if e.Stage == stageLeased {
 			// Convert the lease duration from nanoseconds to milliseconds, the unit of BSON dates.
 			start := doc("$subtract", bson.A{"$due", doc("$divide", bson.A{"$lease", int64(tick)})})
 			ahead = ahead.where("state", storage.StateProcessing, "$expr", doc("$gt", bson.A{start, limit}))
@@ -167,13 +171,15 @@ func (t *tx) correctTimes(q *queue) error {
 				continue
 			}
 			m = t.track(m)
-			if m.ReadyTime = core.Earlier(m.ReadyTime, t.now); m.State == storage.StateProcessing {
+			m.ReadyTime = core.Earlier(m.ReadyTime, t.now)
+			if m.State == storage.StateProcessing {
 				m.LeaseEnd = core.Earlier(m.LeaseEnd, t.now.Add(m.Lease))
 			}
 		}
 	}
 	if done {
-		q.Latest, t.commit = t.now, true
+		q.Latest = t.now
+		t.commit = true
 	}
 	return nil
 }

@@ -228,8 +228,13 @@ func (s *Store) run(ctx context.Context, t *tx, queues []int64, fn func(*tx) err
 }
 
 func (t *tx) begin(ctx context.Context, s *Store) {
-	t.ctx, t.store, t.keys, t.groups = ctx, s, map[core.Key]bool{}, map[core.Key]bool{}
-	t.queues, t.messages, t.fences = map[int64]*queue{}, map[id[int64]]*message{}, map[int64]time.Time{}
+	t.ctx = ctx
+	t.store = s
+	t.keys = map[core.Key]bool{}
+	t.groups = map[core.Key]bool{}
+	t.queues = map[int64]*queue{}
+	t.messages = map[id[int64]]*message{}
+	t.fences = map[int64]time.Time{}
 }
 
 // lock locks a queue and reads its document and its shard's clock.
@@ -338,7 +343,10 @@ func (t *tx) track(m *message) *message {
 	return m
 }
 
-func (t *tx) add(m *message) { t.messages[m.ID], t.order = m, append(t.order, m) }
+func (t *tx) add(m *message) {
+	t.messages[m.ID] = m
+	t.order = append(t.order, m)
+}
 
 // load reads the listed messages of one queue into the transaction.
 func (t *tx) load(queue int64, refs []storage.Ref, payload bool) error {
@@ -404,12 +412,13 @@ const (
 // that later scans skip the index entries of removed documents.
 func scan[T any](t *tx, e *span, q query, due func(*T) time.Time, visit func(*T) step) (end bool, err error) {
 	advance, last := e.First == e.Last, take
-	for ; int64(q.skip) < e.Count; q.skip, q.limit = q.skip+q.limit, 2*q.limit {
+	for int64(q.skip) < e.Count {
 		// Asking for no more documents than exist keeps the scan from reading past the span.
 		q.limit = int(min(int64(q.limit), e.Count-int64(q.skip)))
 		n := 0
 		err := each(t.ctx, t.store, q, func(d *T) bool {
-			if n++; advance {
+			n++
+			if advance {
 				e.From = due(d)
 			}
 			last = visit(d)
@@ -419,6 +428,8 @@ func scan[T any](t *tx, e *span, q query, due func(*T) time.Time, visit func(*T)
 		if err != nil || last == stop || n < q.limit {
 			return last != stop, err
 		}
+		q.skip += q.limit
+		q.limit *= 2
 	}
 	return true, nil
 }

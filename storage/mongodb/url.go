@@ -67,7 +67,9 @@ func parseURL(text string) (a address, err error) {
 		if len(values) > 1 {
 			return a, fmt.Errorf("parameter %q is set more than once", name)
 		}
-		switch lower, value := strings.ToLower(name), values[0]; {
+		lower := strings.ToLower(name)
+		value := values[0]
+		switch {
 		case lower == "w" && value == "0":
 			return a, errors.New("transactions need acknowledged writes; remove w=0")
 		case lower == "w" && value != "majority", lower == "journal" && value != "true":

@@ -47,7 +47,8 @@ var _ driver.Connector = (*connector)(nil)
 // Connect implements driver.Connector.
 func (c *connector) Connect(ctx context.Context) (driver.Conn, error) {
 	var failures error
-	n, i := int32(len(c.hosts.connectors)), c.hosts.first.Load()
+	n := int32(len(c.hosts.connectors))
+	i := c.hosts.first.Load()
 	for range n {
 		conn, err := c.login(ctx, *c.hosts.connectors[i])
 		if err == nil || errors.Is(ctx.Err(), context.Canceled) {
@@ -72,7 +73,8 @@ func (c *connector) login(ctx context.Context, host mssqldb.Connector) (driver.C
 	defer cancel()
 	d := &dialer{keepAlive: c.config.KeepAlive}
 	stop := context.AfterFunc(ctx, d.abort)
-	host.Dialer, host.SessionInitSQL = d, c.session
+	host.Dialer = d
+	host.SessionInitSQL = c.session
 	conn, err := host.Connect(ctx)
 	if !stop() || err != nil {
 		d.abort()

@@ -120,7 +120,9 @@ func (b *batch) add(next batch) {
 	if b.declared != "" && next.declared != "" {
 		b.declared += ", "
 	}
-	b.text, b.declared, b.params = b.text+next.text, b.declared+next.declared, append(b.params, next.params...)
+	b.text += next.text
+	b.declared += next.declared
+	b.params = append(b.params, next.params...)
 }
 
 // args returns b as arguments for QueryContext or ExecContext: the SQL text, the parameter

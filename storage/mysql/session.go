@@ -139,7 +139,8 @@ func (t target) pool(maxPacket int) (*sql.DB, error) {
 func join(calls []sqlengine.Call) (text string, args []any) {
 	parts := make([]string, 0, 2*len(calls))
 	for _, c := range calls {
-		parts, args = append(parts, c.Text), append(args, c.Args...)
+		parts = append(parts, c.Text)
+		args = append(args, c.Args...)
 		if c.Write {
 			// With ClientFoundRows, this counts matched rows rather than changed rows.
 			parts = append(parts, "SELECT ROW_COUNT()")

@@ -77,7 +77,8 @@ func parseURL(raw string) (target, error) {
 	case socket != "" && u.Host != "":
 		return target{}, errors.New("mysql: the URL has both a host and a socket; remove one")
 	case socket != "":
-		c.Net, c.Addr = "unix", socket
+		c.Net = "unix"
+		c.Addr = socket
 	case u.Hostname() == "":
 		return target{}, errors.New("mysql: the URL has no host; for a socket, use mysql://user:password@/database?socket=/path")
 	default:
@@ -88,7 +89,8 @@ func parseURL(raw string) (target, error) {
 		if n, err := strconv.Atoi(port); err != nil || n < 1 || n > 65535 {
 			return target{}, errURL
 		}
-		c.Net, c.Addr = "tcp", net.JoinHostPort(u.Hostname(), port)
+		c.Net = "tcp"
+		c.Addr = net.JoinHostPort(u.Hostname(), port)
 	}
 	if err := configureTLS(c, q, u.Hostname()); err != nil {
 		return target{}, err
@@ -114,7 +116,9 @@ func parseURL(raw string) (target, error) {
 // the server supports it, without verifying the server's certificate.
 func configureTLS(c *driversql.Config, q url.Values, host string) error {
 	mode := q.Get("tls")
-	ca, cert, key := q.Get("ca"), q.Get("cert"), q.Get("key")
+	ca := q.Get("ca")
+	cert := q.Get("cert")
+	key := q.Get("key")
 	if mode == "" && (ca != "" || cert != "" || key != "" || q.Get("server-name") != "") {
 		mode = "true"
 	}

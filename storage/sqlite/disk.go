@@ -56,14 +56,17 @@ func (c Config) volume() volume {
 	if path, err := filepath.EvalSymlinks(c.Path); err == nil {
 		v.path = path
 	}
-	v.file, v.wal, v.reserve = fileSize(v.path), fileSize(v.path+"-wal"), fileSize(v.path+reserveSuffix)
+	v.file = fileSize(v.path)
+	v.wal = fileSize(v.path + "-wal")
+	v.reserve = fileSize(v.path + reserveSuffix)
 	space := volumeSpace
 	if c.volumeSpace != nil {
 		space = c.volumeSpace
 	}
 	var err error
 	if v.free, v.total, err = space(filepath.Dir(v.path)); err != nil || v.total <= 0 {
-		v.free, v.total = 1<<50, 1<<50
+		v.free = 1 << 50
+		v.total = 1 << 50
 	}
 	return v
 }
@@ -263,7 +266,8 @@ func (s *Store) shrink(ctx context.Context) error {
 			// space is low.
 			steps := min(max(u.free/(mib/2), 1), 256)
 			for began := time.Now(); err == nil && steps > 0; steps-- { //nolint:forbidigo // bounds the transaction
-				if err = c.pragma(txCtx, "incremental_vacuum(16)"); time.Since(began) > 2*groupTime {
+				err = c.pragma(txCtx, "incremental_vacuum(16)")
+				if time.Since(began) > 2*groupTime {
 					break
 				}
 			}

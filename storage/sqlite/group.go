@@ -232,7 +232,8 @@ func (w *writer) discard(ctx context.Context) {
 	if err := w.session.close(); err != nil {
 		w.s.log.WarnContext(ctx, "closing a broken connection failed", "error", err)
 	}
-	w.session, w.peers.version = nil, 0
+	w.session = nil
+	w.peers.version = 0
 }
 
 // failWaiting dequeues the writes whose sequence number is at most last and returns err to their
@@ -305,7 +306,8 @@ func (g *group) run(ctx context.Context, k *call) {
 		k.action, k.err = g.call(k) //nolint:contextcheck // uses the caller's context
 	}
 	ctxErr := k.ctx.Err()
-	if k.err = classify(k.err); ctxErr != nil && k.sawData() {
+	k.err = classify(k.err)
+	if ctxErr != nil && k.sawData() {
 		k.err = classify(ctxErr)
 	}
 	switch keep := k.err == nil && k.action == commit; {
@@ -337,8 +339,10 @@ func (g *group) call(k *call) (v txAction, err error) {
 		if p := recover(); p != nil {
 			g.w.s.log.ErrorContext(k.ctx, "panic in write transaction", "panic", p, "stack", string(debug.Stack()))
 			// The connection's state is unknown, so do not reuse it after this transaction.
-			g.c.broken, g.closed = true, true
-			v, err = rollback, fmt.Errorf("panic: %v", p)
+			g.c.broken = true
+			g.closed = true
+			v = rollback
+			err = fmt.Errorf("panic: %v", p)
 		}
 	}()
 	return k.fn(context.WithoutCancel(k.ctx), g.c)
@@ -361,7 +365,8 @@ func (g *group) endSavepoint(ctx context.Context, keep bool) {
 
 // fail aborts the transaction, so that none of its writes are committed.
 func (g *group) fail(err error) {
-	g.abortErr, g.closed = err, true
+	g.abortErr = err
+	g.closed = true
 	g.c.broken = true
 }
 

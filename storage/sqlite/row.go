@@ -82,7 +82,8 @@ func fromValue(dest any, v driver.Value) error {
 			return nil
 		}
 	case *sql.NullTime:
-		if *d = (sql.NullTime{Valid: v != nil}); !d.Valid {
+		*d = sql.NullTime{Valid: v != nil}
+		if !d.Valid {
 			return nil
 		}
 		return fromValue(&d.Time, v)

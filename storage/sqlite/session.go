@@ -125,7 +125,8 @@ func (c *session) each(ctx context.Context, text string, args []any, fn func(r *
 		return err
 	}
 	err = eachRow(ctx, rows, fn)
-	if closed := rows.Close(); err == nil {
+	closed := rows.Close()
+	if err == nil {
 		err = closed
 	}
 	return err

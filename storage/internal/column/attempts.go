@@ -24,7 +24,8 @@ func DecodeAttempts(history string) []storage.FailedAttempt {
 		var a storage.FailedAttempt
 		var claimed, ended int64
 		if json.Unmarshal(entry, &[]any{&a.Attempt, &a.Outcome, &claimed, &ended, &a.WorkerID, &a.Error}) == nil {
-			a.ClaimTime, a.EndTime = time.UnixMicro(claimed).UTC(), time.UnixMicro(ended).UTC()
+			a.ClaimTime = time.UnixMicro(claimed).UTC()
+			a.EndTime = time.UnixMicro(ended).UTC()
 			attempts = append(attempts, a)
 		}
 	}

@@ -85,7 +85,8 @@ func (e Encoded) Decode() (map[string]string, storage.Metadata, error) {
 
 // DecodeInto is the inverse of [Encode].
 func (e Encoded) DecodeInto(m *storage.Message) (err error) {
-	m.ContentType, m.Flow = e.ContentType, storage.DecodeFlow(e.Flow.String)
+	m.ContentType = e.ContentType
+	m.Flow = storage.DecodeFlow(e.Flow.String)
 	m.Attributes, m.Metadata, err = e.Decode()
 	return err
 }

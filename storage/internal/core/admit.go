@@ -138,7 +138,8 @@ func (g *Group) Surplus() (ids []int64) {
 		if free >= 0 && (free >= len(g.Waiting) || !g.yields(m) || !g.Waiting[free].due(g.Now).Before(m.ReadyTime)) {
 			break
 		}
-		ids, free = append(ids, m.ID), free+1
+		ids = append(ids, m.ID)
+		free++
 	}
 	return ids
 }

@@ -29,7 +29,9 @@ func hasAttributes(m *storage.Message, want map[string]string) bool {
 // the attributes.
 func ListByAttributes(ctx context.Context, s storage.Inspector, p storage.ListMessagesParams) (storage.ListMessagesResult, error) {
 	rest := p
-	rest.Attributes, rest.Payload, rest.Limit = nil, false, examineRows
+	rest.Attributes = nil
+	rest.Payload = false
+	rest.Limit = examineRows
 	candidates, err := s.ListMessages(ctx, rest)
 	if err != nil {
 		return storage.ListMessagesResult{}, err
@@ -51,7 +53,9 @@ func ListByAttributes(ctx context.Context, s storage.Inspector, p storage.ListMe
 			if err != nil {
 				return storage.ListMessagesResult{}, err
 			}
-			m.Payload, m.Result, m.Checkpoint = full.Payload, full.Result, full.Checkpoint
+			m.Payload = full.Payload
+			m.Result = full.Result
+			m.Checkpoint = full.Checkpoint
 		}
 		out.Messages = append(out.Messages, m)
 	}

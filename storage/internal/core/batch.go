@@ -17,7 +17,8 @@ const TxBytes = 4 << 20
 func Fit[T any](rows []T, maxRows int, maxBytes int64, size func(*T) int64) int {
 	var total int64
 	for i := range rows {
-		if total += size(&rows[i]); i > 0 && (i >= maxRows || total > maxBytes) {
+		total += size(&rows[i])
+		if i > 0 && (i >= maxRows || total > maxBytes) {
 			return i
 		}
 	}

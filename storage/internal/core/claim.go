@@ -64,7 +64,8 @@ func Wanted(calls []storage.ClaimCall, outcomes []storage.ClaimOutcome) (n int) 
 func Allow(want int, maxInFlight int32, leased int, bucket storage.Bucket, now time.Time) (int, storage.Limit) {
 	allowed, limit := want, storage.LimitNone
 	if bucket.Rate > 0 && bucket.Tokens(now) < want {
-		allowed, limit = bucket.Tokens(now), storage.LimitRate
+		allowed = bucket.Tokens(now)
+		limit = storage.LimitRate
 	}
 	if free := max(0, int(maxInFlight)-leased); maxInFlight > 0 && free <= allowed && free < want {
 		return free, storage.LimitInFlight
@@ -89,7 +90,9 @@ type ResponseSize struct{ messages, wire, payload int64 }
 // p.MaxWireBytes. If p holds a single request, Add also checks that request's MaxPayloadBytes. The
 // first message always fits.
 func (s *ResponseSize) Add(p *storage.ClaimParams, wireBytes, payloadBytes int64) bool {
-	s.messages, s.wire, s.payload = s.messages+1, s.wire+wireBytes, s.payload+payloadBytes
+	s.messages++
+	s.wire += wireBytes
+	s.payload += payloadBytes
 	within := func(n, limit int64) bool { return limit <= 0 || n <= limit }
 	return s.messages == 1 || within(s.wire, p.MaxWireBytes) && (len(p.Calls) != 1 || within(s.payload, p.Calls[0].MaxPayloadBytes))
 }

@@ -67,12 +67,15 @@ func (gs *ClaimGroups[C]) Do(p storage.ClaimParams, wanted int, c C, run func(..
 		gs.mu.Unlock()
 		return alone()
 	}
-	g.claims, g.queues, g.messages = append(g.claims, c), append(g.queues, p.QueueID), g.messages+wanted
+	g.claims = append(g.claims, c)
+	g.queues = append(g.queues, p.QueueID)
+	g.messages += wanted
 	gs.mu.Unlock()
 	if first {
 		gs.lead(g, previous, run)
 	}
-	if <-g.done; g.dissolved {
+	<-g.done
+	if g.dissolved {
 		return alone()
 	}
 	return g.err
@@ -94,7 +97,8 @@ func (gs *ClaimGroups[C]) lead(g *claimGroup[C], previous <-chan struct{}, run f
 		g.dissolved = true
 	}
 	gs.mu.Lock()
-	gs.open, gs.last = nil, g.done
+	gs.open = nil
+	gs.last = g.done
 	gs.mu.Unlock()
 	if !g.dissolved {
 		g.err = storage.ErrOutcomeUnknown // if run panics, the group's other claims get this error

@@ -89,7 +89,8 @@ func SanitizeText(s string) string {
 // otherwise. This is needed because some drivers read an empty payload as nil.
 func WithPayload(m storage.Message, requested bool) storage.Message {
 	if !requested {
-		m.Payload, m.Checkpoint = nil, nil
+		m.Payload = nil
+		m.Checkpoint = nil
 	} else if m.Payload == nil {
 		m.Payload = []byte{}
 	}

@@ -79,16 +79,19 @@ func PlanEnqueue(messages []storage.NewMessage, owner func(i int, k Key) KeyOwne
 		case inBatch && messages[first].ContentHash == m.ContentHash:
 			p.duplicates[first] = append(p.duplicates[first], i)
 		case inBatch:
-			p.Items[i].Status, p.Reused = storage.EnqueueKeyReused, true
+			p.Items[i].Status = storage.EnqueueKeyReused
+			p.Reused = true
 		default:
 			o := owner(i, k)
 			if !o.Exists {
-				taken[k], p.New = i, append(p.New, i)
+				taken[k] = i
+				p.New = append(p.New, i)
 				continue
 			}
 			p.Items[i] = storage.Enqueued{Status: storage.EnqueueDuplicate, Ref: storage.Ref{QueueID: m.QueueID, Position: o.Position, Created: o.Created}, State: o.State}
 			if !bytes.Equal(o.Hash, m.ContentHash[:]) {
-				p.Items[i].Status, p.Reused = storage.EnqueueKeyReused, true
+				p.Items[i].Status = storage.EnqueueKeyReused
+				p.Reused = true
 			}
 		}
 	}

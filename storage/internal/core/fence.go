@@ -88,11 +88,13 @@ func (f *Fence) Renew(ctx context.Context, p storage.RenewParams) (storage.Renew
 		claim.Ref.Created = 0 // ignore Created, because a renewal matches on position and token
 		k, ok := seen[claim]
 		if !ok {
-			k, distinct = len(distinct), append(distinct, it)
+			k = len(distinct)
+			distinct = append(distinct, it)
 			seen[claim] = k
 		}
 		it.Checkpoint = distinct[k].Checkpoint.Then(it.Checkpoint)
-		distinct[k], index[i] = it, k
+		distinct[k] = it
+		index[i] = k
 	}
 	res, err := resolve(ctx, f, renewals{}, distinct, p.LockWait)
 	if err == nil && len(distinct) < len(p.Items) {
@@ -197,7 +199,9 @@ func (f *Fence) completeEach(ctx context.Context, c *settleCall, indexes []int) 
 		if err == nil {
 			left, err = c.diagnose(ctx, left)
 		}
-		errs[i], locked[i] = err, err == nil && len(left) > 0 || c.timeout > 0 && errors.Is(err, storage.ErrLocked)
+		errs[i] = err
+		timedOut := c.timeout > 0 && errors.Is(err, storage.ErrLocked)
+		locked[i] = timedOut || err == nil && len(left) > 0
 		return ignoreUnavailable(err)
 	})
 	if err == nil {

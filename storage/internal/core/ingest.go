@@ -72,7 +72,9 @@ func Ingest(ctx context.Context, d IngestDriver, p storage.IngestParams) (storag
 			in.move(ctx, batch)
 		}
 	}
-	out, full, err := in.out, len(rows) >= p.Rows.Limit, errors.Join(in.errs...)
+	out := in.out
+	full := len(rows) >= p.Rows.Limit
+	err = errors.Join(in.errs...)
 	out.More = full && err == nil && out.Inserted+out.Duplicates+out.Reused+out.Refused > 0
 	out.Left = out.Left || full
 	return out, err
@@ -106,7 +108,8 @@ func (in *ingester) createQueues(ctx context.Context, rows []storage.Incoming) (
 		}
 		switch q, err := in.d.CreateQueue(ctx, name, *in.p.NewQueue, in.p.MaxQueues); {
 		case err == nil:
-			in.out.Created, found = append(in.out.Created, q), true
+			in.out.Created = append(in.out.Created, q)
+			found = true
 		case errors.Is(err, storage.ErrQueueExists):
 			found = true
 		case errors.Is(err, storage.ErrQueueLimit):
@@ -140,14 +143,16 @@ func (in *ingester) admit(ctx context.Context, rows []storage.Incoming) (admitte
 
 func (in *ingester) refuse(ctx context.Context, rows []storage.Incoming, reason string) {
 	n, err := in.d.RefuseIncoming(ctx, rows, reason)
-	if in.out.Refused += n; n < len(rows) {
+	in.out.Refused += n
+	if n < len(rows) {
 		in.leave(rows, err)
 	}
 }
 
 // leave records that rows may still be waiting. err may be nil.
 func (in *ingester) leave(rows []storage.Incoming, err error) {
-	in.out.Left, in.errs = true, append(in.errs, err)
+	in.out.Left = true
+	in.errs = append(in.errs, err)
 	for _, r := range rows {
 		if r.OrderingKey != "" {
 			in.stopped[keyOf(r)] = true
@@ -168,7 +173,8 @@ func (in *ingester) move(ctx context.Context, batch []storage.Incoming) {
 	var a, b []storage.Incoming
 	switch {
 	case err == nil:
-		if AddIngested(&in.out, res); res.Left {
+		AddIngested(&in.out, res)
+		if res.Left {
 			in.leave(batch, nil)
 		}
 		return

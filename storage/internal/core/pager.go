@@ -103,7 +103,8 @@ func (g Pager) Redrive(
 	if err != nil {
 		return storage.BatchResult{}, err
 	}
-	res.Next, res.Ready = page.Last, res.Count > 0
+	res.Next = page.Last
+	res.Ready = res.Count > 0
 	return res, nil
 }
 
@@ -113,7 +114,8 @@ func (g Pager) Redrive(
 func (g Pager) Purge(
 	ctx context.Context, p storage.PurgeParams, remove func(context.Context, Table, storage.ListMessagesParams, []Match) (storage.BatchResult, error),
 ) (storage.BatchResult, error) {
-	for t, after := Table(p.After&3), p.After>>2; t < tableCount; t, after = t+1, 0 {
+	first := Table(p.After & 3)
+	for t, after := first, p.After>>2; t < tableCount; t, after = t+1, 0 {
 		if !t.MayMatch(p.Filter) {
 			continue
 		}
@@ -171,7 +173,8 @@ func (g Pager) Reschedule(
 	}
 	// Set Ready even if the new ready time is in the future, so that waiting claims check the queue
 	// and learn when to wake up.
-	res.Next, res.Ready = page.Last, res.Count > 0
+	res.Next = page.Last
+	res.Ready = res.Count > 0
 	return res, nil
 }
 
@@ -200,9 +203,13 @@ func (g Pager) unchanged(ctx context.Context, count int, next int64) (storage.Ba
 func (g Pager) page(
 	ctx context.Context, t Table, f storage.ListMessagesParams, after int64, limit int, dryRun bool, accept func(*storage.Message) bool,
 ) (Page, error) {
-	scan, maxRows, maxBytes := scanRows, min(limit, g.TxRows), int64(TxBytes)
+	scan := scanRows
+	maxRows := min(limit, g.TxRows)
+	maxBytes := int64(TxBytes)
 	if dryRun {
-		scan, maxRows, maxBytes = g.DryRunRows, limit, math.MaxInt64
+		scan = g.DryRunRows
+		maxRows = limit
+		maxBytes = math.MaxInt64
 	}
 	needsDetails := accept != nil || len(f.Attributes) > 0
 	if needsDetails {

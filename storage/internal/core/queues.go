@@ -42,7 +42,8 @@ func ClearDeleted(page []Tombstone, clearRows func(id int64) (bool, error), drop
 		case found:
 			return true, firstErr
 		case t.Now.Sub(t.DeleteTime) >= tombstoneTTL:
-			more, err = true, drop(t.QueueID)
+			more = true
+			err = drop(t.QueueID)
 		}
 		firstErr = cmp.Or(firstErr, err)
 	}

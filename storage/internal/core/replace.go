@@ -50,7 +50,8 @@ func Replace(flow storage.Flow, ready, now time.Time, old []Replaced) Replacemen
 	// the front of a backlog.
 	for _, m := range old {
 		if m.Ready && !r.ReadyTime.After(now) {
-			r.ReadyTime, r.KeepsPlace = m.ReadyTime, true
+			r.ReadyTime = m.ReadyTime
+			r.KeepsPlace = true
 		}
 	}
 	return r

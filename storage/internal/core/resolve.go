@@ -156,9 +156,11 @@ func (c *call[I, R]) waitOne(ctx context.Context, i int) error {
 func (c *call[I, R]) merge(indexes []int, res result[R]) (left []int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.out.Ready, c.out.Now = Union(c.out.Ready, res.Ready...), Later(c.out.Now, res.Now)
+	c.out.Ready = Union(c.out.Ready, res.Ready...)
+	c.out.Now = Later(c.out.Now, res.Now)
 	for k, i := range indexes {
-		if c.out.Items[i] = res.Items[k]; !c.decided(i) {
+		c.out.Items[i] = res.Items[k]
+		if !c.decided(i) {
 			left = append(left, i)
 		}
 	}

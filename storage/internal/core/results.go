@@ -52,7 +52,8 @@ func AddIngested(sum *storage.IngestResult, res storage.IngestResult) {
 	sum.Reused += res.Reused
 	sum.InsertedQueues = append(sum.InsertedQueues, res.InsertedQueues...)
 	sum.ReusedQueues = append(sum.ReusedQueues, res.ReusedQueues...)
-	sum.Ready, sum.Now = MergeReady(sum.Ready, res.Ready), Later(sum.Now, res.Now)
+	sum.Ready = MergeReady(sum.Ready, res.Ready)
+	sum.Now = Later(sum.Now, res.Now)
 }
 
 // AddSwept appends messages to sum.Swept and updates the counts in sum.
@@ -98,7 +99,8 @@ func AddSampled(out *storage.QueueSample, m storage.SampledMessage) {
 		if m.State == storage.StateProcessing {
 			m.ReadyTime = m.LeaseEnd
 		}
-		if out.Ready++; out.Ready == 1 || m.ReadyTime.Before(out.OldestReady.ReadyTime) {
+		out.Ready++
+		if out.Ready == 1 || m.ReadyTime.Before(out.OldestReady.ReadyTime) {
 			out.OldestReady = m
 		}
 	}

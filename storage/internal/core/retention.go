@@ -22,7 +22,20 @@ const (
 	RowKinds
 )
 
-func (k RowKind) String() string { return [...]string{"completed", "dead", "cancelled", "history"}[k] }
+func (k RowKind) String() string {
+	switch k {
+	case CompletedRows:
+		return "completed"
+	case DeadRows:
+		return "dead"
+	case CancelledRows:
+		return "cancelled"
+	case HistoryRows:
+		return "history"
+	default:
+		return "unknown"
+	}
+}
 
 const (
 	// retentionTasks is the maximum number of tasks (see retentionTask) that one Retain call runs.
@@ -110,7 +123,8 @@ func (r *Retention) schedule(t retentionTask) {
 		r.pending = map[retentionTask]bool{}
 	}
 	if !r.pending[t] {
-		r.pending[t], r.tasks = true, append(r.tasks, t)
+		r.pending[t] = true
+		r.tasks = append(r.tasks, t)
 	}
 }
 

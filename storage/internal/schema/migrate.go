@@ -22,7 +22,8 @@ func Migrate(ctx context.Context, log *slog.Logger, lockFailed func(error) bool,
 	for range (retry.Policy{Delay: time.Second, MaxDelay: 5 * time.Second}).Attempts(ctx) {
 		for more := true; more; {
 			var p Plan
-			if p, err = step(); to == 0 {
+			p, err = step()
+			if to == 0 {
 				from, to = p.From, p.To
 			}
 			more = errors.Is(err, errUnfinished) || err == nil && p.Upgrades()

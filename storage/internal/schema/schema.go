@@ -185,7 +185,8 @@ func (s *Schema) Inspect(ctx context.Context, q core.Query) (State, error) {
 	if have, err = list(ctx, q, s.Catalog, s.Columns); err != nil {
 		return state, err
 	}
-	state.catalog, state.ProceduresHidden = have, have["hidden procedure"]
+	state.catalog = have
+	state.ProceduresHidden = have["hidden procedure"]
 	if !s.Supports(state.Version) {
 		return state, nil
 	}
@@ -219,7 +220,8 @@ func (s *Schema) readVersions(ctx context.Context, q core.Query) (State, error) 
 		if err != nil {
 			return state, fmt.Errorf("read %s: %w", versionTable, err)
 		}
-		state.Version, state.checksums[version] = max(state.Version, version), row[1]
+		state.Version = max(state.Version, version)
+		state.checksums[version] = row[1]
 	}
 	for _, m := range append([]migration{s.start()}, s.migrations...) {
 		if stored := state.checksums[m.version]; len(rows) > 0 && m.version <= state.Version && stored != m.checksum {

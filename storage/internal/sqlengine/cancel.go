@@ -37,7 +37,8 @@ func (s *Store) Cancel(ctx context.Context, p storage.CancelParams) (storage.Can
 		// A restore or failover can give another message the same position (I4). This read fails if
 		// the locked row belongs to such a message.
 		m, err := c.message(ctx, ref, false)
-		if out.State = m.State; err != nil || !locked {
+		out.State = m.State
+		if err != nil || !locked {
 			return rollback, err
 		}
 		return c.cancel(ctx, &out, keys)
@@ -58,7 +59,8 @@ func (c *session) cancel(ctx context.Context, out *storage.CancelResult, keys lo
 	}
 	if len(ended) > 0 {
 		ready, _, err := c.promote(ctx, keys)
-		out.State, out.Ready = storage.StateCancelled, len(ready) > 0
+		out.State = storage.StateCancelled
+		out.Ready = len(ready) > 0
 		return commit, err
 	}
 	// Store the cancellation request in the row, where the worker will see it. If the lease has

@@ -19,7 +19,8 @@ func (s *Store) CheckClaims(ctx context.Context, claims []storage.HeldClaim) (st
 		now   time.Time
 	)
 	err := s.read(ctx, "check claims", func(c *session) error {
-		items, lost = make([]storage.Renewed, len(claims)), nil
+		items = make([]storage.Renewed, len(claims))
+		lost = nil
 		list := make([][]any, len(claims))
 		for i, h := range claims {
 			items[i].Status = storage.ItemApplied
@@ -31,7 +32,8 @@ func (s *Store) CheckClaims(ctx context.Context, claims []storage.HeldClaim) (st
 				var i int
 				var cancelRequested sql.NullBool
 				err := rows.Scan(&i, &cancelRequested)
-				if items[i].CancelRequested = cancelRequested.Bool; !cancelRequested.Valid {
+				items[i].CancelRequested = cancelRequested.Bool
+				if !cancelRequested.Valid {
 					lost = append(lost, i)
 				}
 				return err

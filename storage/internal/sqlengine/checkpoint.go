@@ -15,7 +15,8 @@ func withCheckpoint(v Values, row []any, c storage.Checkpoint) []any {
 	if c.HasProgress {
 		progress = core.SanitizeText(c.Progress)
 	}
-	if row = append(row, progress); c.HasData {
+	row = append(row, progress)
+	if c.HasData {
 		row = append(row, nullText(v.BytesText(c.Data)), len(c.Data), c.Sequence)
 	}
 	return row

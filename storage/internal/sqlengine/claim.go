@@ -68,13 +68,15 @@ func (s *Store) claimOnce(ctx context.Context, k *claimer) error {
 		return err
 	}
 	if !k.hasReplay && (k.paused || !k.due && k.from == nil) {
-		k.res.End, k.served = !k.paused, true
+		k.res.End = !k.paused
+		k.served = true
 		return nil
 	}
 	probed := *k
 	err := s.write(ctx, "claim", func(c *session) (txAction, error) {
 		*k = probed
-		k.c, k.res.Calls = c, core.ServedCalls(len(k.p.Calls))
+		k.c = c
+		k.res.Calls = core.ServedCalls(len(k.p.Calls))
 		return k.run(ctx)
 	})
 	k.served = !k.idConflict
@@ -186,7 +188,9 @@ func (k *claimer) probe(ctx context.Context, c *session) error {
 		if err != nil {
 			return err
 		}
-		k.res.Now, k.res.NextReady, k.hasReplay = k.res.Now.UTC(), utc(next), known > 0
+		k.res.Now = k.res.Now.UTC()
+		k.res.NextReady = utc(next)
+		k.hasReplay = known > 0
 		k.limited = inFlight > 0 || perSecond > 0
 		k.due = next.Valid && !k.res.NextReady.After(k.res.Now)
 		if negPriority.Valid {
@@ -194,7 +198,8 @@ func (k *claimer) probe(ctx context.Context, c *session) error {
 				n = 0
 			}
 			k.from = slices.Clone(parts[n:])
-			k.from[0].negPriority, k.from[0].ready = negPriority.Int64, ready.Time
+			k.from[0].negPriority = negPriority.Int64
+			k.from[0].ready = ready.Time
 			break
 		}
 		if k.paused {
@@ -224,7 +229,8 @@ func (k *claimer) run(ctx context.Context) (txAction, error) {
 		if l, err = k.c.readAllowance(ctx, k.p.QueueID, want); err != nil {
 			return rollback, err
 		}
-		if allowed, wrote = l.allowed, wrote || l.wrote; l.queue.Paused {
+		allowed, wrote = l.allowed, wrote || l.wrote
+		if l.queue.Paused {
 			return txAction(wrote), nil
 		}
 	}
@@ -378,7 +384,8 @@ func (k *claimer) lockReady(ctx context.Context, limit int) (ready []candidate, 
 		for i := range found {
 			found[i].claimable = true
 		}
-		ready, parts = append(ready, found...), parts[1:]
+		ready = append(ready, found...)
+		parts = parts[1:]
 	}
 	return ready, nil
 }
@@ -400,7 +407,8 @@ func (k *claimer) requeue(ctx context.Context, part segment) error {
 		)
 		err := rows.Scan(&id, &key, &expired)
 		if expired {
-			ids, positions[id] = append(ids, id), core.PositionOf(id, key.Valid)
+			ids = append(ids, id)
+			positions[id] = core.PositionOf(id, key.Valid)
 		}
 		return err
 	})
@@ -411,7 +419,8 @@ func (k *claimer) requeue(ctx context.Context, part segment) error {
 	var list [][]any
 	for _, id := range ids {
 		if row := locked[id]; row.free && row.stage == stageReady {
-			list, k.res.Requeued = append(list, []any{id, jsonTime(now)}), append(k.res.Requeued, positions[id])
+			list = append(list, []any{id, jsonTime(now)})
+			k.res.Requeued = append(k.res.Requeued, positions[id])
 		}
 	}
 	if err != nil || len(list) == 0 {
@@ -475,13 +484,15 @@ func (k *claimer) assign(selected []candidate) []storage.Claimed {
 	claimed := make([]storage.Claimed, len(selected))
 	for i, m := range selected {
 		claimed[i].Message.Ref.Position = core.PositionOf(m.id, m.key.Valid)
-		claimed[i].Reclaimed, claimed[i].PreviousWorkerID = m.previousWorker.Valid, m.previousWorker.String
+		claimed[i].Reclaimed = m.previousWorker.Valid
+		claimed[i].PreviousWorkerID = m.previousWorker.String
 		_, _ = rand.Read(claimed[i].Token[:]) // never fails
 	}
 	rest := claimed
 	for i, call := range k.p.Calls {
 		if n := min(call.Max, len(rest)); n > 0 && k.res.Calls[i].Status == storage.ClaimServed {
-			k.res.Calls[i].Messages, rest = rest[:n:n], rest[n:]
+			k.res.Calls[i].Messages = rest[:n:n]
+			rest = rest[n:]
 		}
 	}
 	return claimed
@@ -507,7 +518,8 @@ func (c *session) lease(ctx context.Context, claimers []*claimer, extra []step) 
 			for n := range out.Messages {
 				m := &out.Messages[n]
 				id := core.IDOf(m.Message.Ref.Position)
-				ids, unread[m.Token] = append(ids, id), m
+				ids = append(ids, id)
+				unread[m.Token] = m
 				leases = append(leases, []any{id, v.TokenText(m.Token), lease.Microseconds(), k.p.Calls[i].WorkerID})
 			}
 		}

@@ -73,9 +73,11 @@ func (s *Store) claimTogether(ctx context.Context, group []*claimer) error {
 			k.served = true
 		case k.limited || k.due || p.stuck || p.bytes > core.MaxGroupBytes/int64(len(group)):
 		case len(p.found) == 0:
-			k.res.End, k.served = true, true
+			k.res.End = true
+			k.served = true
 		default:
-			k.res.More, k.res.End = len(p.found) == p.want, len(p.found) < p.want
+			k.res.More = len(p.found) == p.want
+			k.res.End = len(p.found) < p.want
 			k.assign(p.found)
 			takers = append(takers, k)
 		}
@@ -115,7 +117,8 @@ func (c *session) peekQueues(ctx context.Context, group []*claimer) ([]peek, err
 	for i, k := range group {
 		*k = claimer{c: c, p: k.p}
 		k.res.Calls = core.ServedCalls(len(k.p.Calls))
-		queues, steps = append(queues, []any{i, k.p.QueueID}), append(steps, k.peekSteps(&peeks[i])...)
+		queues = append(queues, []any{i, k.p.QueueID})
+		steps = append(steps, k.peekSteps(&peeks[i])...)
 		for _, id := range k.claimIDs(nil) {
 			ids = append(ids, []any{i, k.p.QueueID, id[0]})
 		}
@@ -129,8 +132,13 @@ func (c *session) peekQueues(ctx context.Context, group []*claimer) ([]peek, err
 		)
 		err := rows.Scan(&i, &q.res.Now, &q.paused, &q.limited, &q.maxAttemptUS, &next)
 		k := group[i]
-		k.res.Now, k.res.NextReady, k.due = q.res.Now.UTC(), utc(next), next.Valid && !next.Time.After(q.res.Now)
-		k.paused, k.limited, k.maxAttemptUS, peeks[i].exists = q.paused, q.limited, q.maxAttemptUS, true
+		k.res.Now = q.res.Now.UTC()
+		k.res.NextReady = utc(next)
+		k.due = next.Valid && !next.Time.After(q.res.Now)
+		k.paused = q.paused
+		k.limited = q.limited
+		k.maxAttemptUS = q.maxAttemptUS
+		peeks[i].exists = true
 		return err
 	}))
 	// Check the claim ids last, so that a request sees either its messages or its earlier call (C14).
@@ -148,7 +156,8 @@ func (c *session) peekQueues(ctx context.Context, group []*claimer) ([]peek, err
 // peekSteps returns the steps that fill in p. They scan the same ranges as the probe method.
 func (k *claimer) peekSteps(p *peek) (steps []step) {
 	p.want = core.Wanted(k.p.Calls, k.res.Calls)
-	parts, limit := segments(k.p.ScanFrom), min(p.want, maxPeek)+peekSlack
+	parts := segments(k.p.ScanFrom)
+	limit := min(p.want, maxPeek) + peekSlack
 	first := parts[0].negPriority
 	for _, part := range parts[min(1, len(parts)-1):] {
 		read := 0
@@ -160,8 +169,10 @@ func (k *claimer) peekSteps(p *peek) (steps []step) {
 				return nil
 			}
 			m, err := scanCandidate(rows)
-			if read++; m.claimable {
-				p.found, p.bytes = append(p.found, m), p.bytes+m.wireBytes
+			read++
+			if m.claimable {
+				p.found = append(p.found, m)
+				p.bytes += m.wireBytes
 				p.stuck = m.previousWorker.Valid || !k.size.Add(&k.p, m.wireBytes, m.payloadBytes)
 			}
 			p.stuck = p.stuck || read == limit && len(p.found) < p.want

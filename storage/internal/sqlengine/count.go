@@ -83,7 +83,9 @@ func (c *session) liveStats(ctx context.Context, queueID int64, now time.Time) (
 	var oldest, claimed sql.NullTime
 	err = c.one(ctx, qCountLive, args(arg("queue_id", queueID), arg("now", c.s.engine.Values.Time(now))),
 		&st.Ready, &st.Delayed, &st.Blocked, &st.Leased, &st.LeaseExpired, &st.Completed, &st.Dead, &oldest, &claimed)
-	st.OldestReady, st.OldestClaim, st.AsOf = utc(oldest), utc(claimed), now
+	st.OldestReady = utc(oldest)
+	st.OldestClaim = utc(claimed)
+	st.AsOf = now
 	return st, err
 }
 

@@ -99,7 +99,8 @@ func (d diagnosis) readHistory(c *session, list [][]any) step {
 		var r core.Record
 		var settled, available sql.NullTime
 		err := rows.Scan(&i, &r.Action, &r.Outcome, &r.DeadReason, &settled, &available)
-		r.SettleTime, r.AvailableTime = utc(settled), utc(available)
+		r.SettleTime = utc(settled)
+		r.AvailableTime = utc(available)
 		d.facts[i].History = r
 		return err
 	})
@@ -119,7 +120,8 @@ func (d diagnosis) readFinished(c *session, list [][]any) step {
 		if err != nil || hasKey != core.Keyed(d.claims[i].Ref) || !f.SameMessage(d.claims[i].Ref, created) {
 			return err
 		}
-		f.Row.SettleTime, f.Row.Outcome = utc(settled), core.OutcomeOf(f.State)
+		f.Row.SettleTime = utc(settled)
+		f.Row.Outcome = core.OutcomeOf(f.State)
 		f.Row.FollowUps, err = core.DecodeRefs(followUps.String)
 		d.facts[i] = f
 		return err

@@ -121,7 +121,8 @@ func (b *batch) isSingleInsert() bool {
 	rows := make([]MessageRow, len(b.messages))
 	for i := range b.messages {
 		m := &b.messages[i]
-		rows[i].Payload, rows[i].Encoded = m.Payload, b.encoded[i]
+		rows[i].Payload = m.Payload
+		rows[i].Encoded = b.encoded[i]
 		if m.Key() != "" || m.IdempotencyKey != "" && (len(rows) > 1 || rows[i].size() > maxInsertBytes) {
 			return false
 		}
@@ -217,21 +218,27 @@ func (b *batch) buildRows(ctx context.Context, keys map[core.Key]int64) ([]Messa
 		// A message that was ready when a client transaction enqueued it must not become delayed,
 		// even if the clock has since been set back. Therefore compare with CreateTime as well.
 		if at.After(b.now) && at.After(row.CreateTime) {
-			row.ReadyTime, row.Stage = at, stageDelayed
+			row.ReadyTime = at
+			row.Stage = stageDelayed
 		}
-		id, parked := keys[core.Key{QueueID: m.QueueID, Name: m.Key()}], storage.IsGroup(m.Key())
+		id := keys[core.Key{QueueID: m.QueueID, Name: m.Key()}]
+		parked := storage.IsGroup(m.Key())
 		switch {
 		case m.AfterGroup != "":
-			row.GroupID, row.GroupRole = id, roleCallback
+			row.GroupID = id
+			row.GroupRole = roleCallback
 		case parked:
-			row.KeyID, row.GroupID, row.GroupRole = id, id, roleWaiting
+			row.KeyID = id
+			row.GroupID = id
+			row.GroupRole = roleWaiting
 		case m.OrderingKey != "":
 			var ok bool
 			if parked, ok = occupied[id]; !ok {
 				// SweepKeys deleted the ordering key's row before this transaction locked it.
 				return nil, ErrConflict
 			}
-			row.KeyID, occupied[id] = id, true
+			row.KeyID = id
+			occupied[id] = true
 		}
 		if parked {
 			if row.Stage == stageReady {
@@ -257,7 +264,8 @@ func (b *batch) queuesStep() step {
 			maxAttempts int32
 		)
 		err := rows.Scan(&b.now, &id, &maxAttempts)
-		b.now, b.attemptLimits[id] = b.now.UTC(), maxAttempts
+		b.now = b.now.UTC()
+		b.attemptLimits[id] = maxAttempts
 		return err
 	})
 }

@@ -62,10 +62,13 @@ func (c *session) releaseCallbacks(ctx context.Context, groups []*group, now tim
 		steps = append(steps, queryStep(qGroupOutcome, params, func(rows Row) error {
 			var n storage.GroupOutcome
 			err := rows.Scan(&n.Completed, &n.Dead, &n.Cancelled)
-			n.Completed, n.Dead, n.Cancelled = n.Completed+g.tally.Completed, n.Dead+g.tally.Dead, n.Cancelled+g.tally.Cancelled
+			n.Completed += g.tally.Completed
+			n.Dead += g.tally.Dead
+			n.Cancelled += g.tally.Cancelled
 			for _, m := range g.releasable {
 				m.flow.Outcome = &n
-				ids, list = append(ids, m.id), append(list, []any{m.id, m.flow.Encode()})
+				ids = append(ids, m.id)
+				list = append(list, []any{m.id, m.flow.Encode()})
 			}
 			return err
 		}))
@@ -116,7 +119,8 @@ func (c *session) tallyExpired(ctx context.Context, kind core.RowKind, queueID i
 	awaited, busy := map[int64]core.Key{}, map[string]bool{}
 	for _, g := range groups {
 		if g.hasCallbacks {
-			awaited[g.id], busy[g.key.Name] = g.key, true
+			awaited[g.id] = g.key
+			busy[g.key.Name] = true
 		}
 	}
 	var keys lockedKeys
@@ -127,8 +131,16 @@ func (c *session) tallyExpired(ctx context.Context, kind core.RowKind, queueID i
 		return nil, err
 	}
 	for _, g := range groups {
-		count := [...]*int64{core.CompletedRows: &g.tally.Completed, core.DeadRows: &g.tally.Dead, core.CancelledRows: &g.tally.Cancelled}[kind]
-		*count += counts[g.key.Name]
+		n := counts[g.key.Name]
+		switch kind {
+		case core.CompletedRows:
+			g.tally.Completed += n
+		case core.DeadRows:
+			g.tally.Dead += n
+		case core.CancelledRows:
+			g.tally.Cancelled += n
+		default: // deleting history does not change a tally
+		}
 		delete(busy, g.key.Name)
 	}
 	return slices.DeleteFunc(rows, func(o expiredRow) bool { return busy[o.key] }), c.saveGroups(ctx, groups)

@@ -22,7 +22,8 @@ func (s *Store) findLocked(ctx context.Context, messages []storage.NewMessage) (
 			}
 			list := c.list([][]any{{name.QueueID, c.s.engine.Values.NameText(name.Name)}})
 			err := c.each(ctx, qIdempotencyTryLock, args(list), func(Row) error { return nil })
-			if locked[name] = err != nil; err != nil && !s.runner.RowLocked(err) {
+			locked[name] = err != nil
+			if err != nil && !s.runner.RowLocked(err) {
 				return err
 			}
 		}
@@ -40,7 +41,8 @@ func (s *Store) findLocked(ctx context.Context, messages []storage.NewMessage) (
 	for i := range messages {
 		m := &messages[i]
 		if locked[core.Key{QueueID: m.QueueID, Name: m.IdempotencyKey}] || ordering[core.Key{QueueID: m.QueueID, Name: m.Key()}] {
-			out.Items[i].Status, found = storage.EnqueueLocked, true
+			out.Items[i].Status = storage.EnqueueLocked
+			found = true
 		}
 	}
 	return out, found, nil
@@ -57,7 +59,8 @@ func (c *session) findLockedOrderingKeys(ctx context.Context, names []core.Key, 
 		var id int64
 		var n core.Key
 		err := rows.Scan(&id, &n.QueueID, &n.Name)
-		byID[id], locked[n] = n, true
+		byID[id] = n
+		locked[n] = true
 		return err
 	})
 	if err != nil || len(byID) == 0 {

@@ -91,7 +91,8 @@ func (s *Store) finishBatch(ctx context.Context, marks []mark, out *storage.Fini
 	for range keyRetry().Attempts(ctx) {
 		var n int
 		n, marks, err = s.finishOnce(ctx, marks, out)
-		if done += n; err != nil || len(marks) == 0 {
+		done += n
+		if err != nil || len(marks) == 0 {
 			break
 		}
 	}
@@ -116,7 +117,9 @@ type markedMessage struct {
 func (s *Store) finishOnce(ctx context.Context, marks []mark, out *storage.FinishResult) (done int, busy []mark, err error) {
 	var res storage.FinishResult
 	err = s.write(ctx, "finish", func(c *session) (txAction, error) {
-		res, done, busy = storage.FinishResult{}, 0, nil
+		res = storage.FinishResult{}
+		done = 0
+		busy = nil
 		locked, err := c.lockMarks(ctx, marks)
 		if err != nil || len(locked) == 0 {
 			return rollback, err
@@ -147,7 +150,8 @@ func (s *Store) finishOnce(ctx context.Context, marks []mark, out *storage.Finis
 		return 0, nil, err
 	}
 	out.Finished = append(out.Finished, res.Finished...)
-	out.Ready, out.Now = core.MergeReady(out.Ready, res.Ready), core.Later(out.Now, res.Now)
+	out.Ready = core.MergeReady(out.Ready, res.Ready)
+	out.Now = core.Later(out.Now, res.Now)
 	return done, busy, nil
 }
 
@@ -199,9 +203,11 @@ func (c *session) finish(
 		seen[k.id] = true
 		switch m.outcome {
 		case storage.OutcomeCompleted:
-			completed, finished = append(completed, m.id), append(finished, m.id)
+			completed = append(completed, m.id)
+			finished = append(finished, m.id)
 		case storage.OutcomeRetried:
-			requeued, history = append(requeued, m.id), append(history, m.id)
+			requeued = append(requeued, m.id)
+			history = append(history, m.id)
 			if keys.isGroup(m.key) {
 				members = append(members, m.id)
 			}
@@ -211,7 +217,9 @@ func (c *session) finish(
 			}
 			res.Ready = core.AddReady(res.Ready, ready, m.queueID)
 		default:
-			dead, history, finished = append(dead, m.id), append(history, m.id), append(finished, m.id)
+			dead = append(dead, m.id)
+			history = append(history, m.id)
+			finished = append(finished, m.id)
 			if m.outcome == storage.OutcomeDead && m.key.Valid && m.head {
 				heads = append(heads, deadHead{keyID: m.key.Int64, ref: m.ref()})
 			}
@@ -257,7 +265,9 @@ func (c *session) lockMarkedMessages(ctx context.Context, marks []mark) (map[int
 			delay   sql.NullInt64
 		)
 		err := rows.Scan(&m.id, &m.created, &m.key, &m.head, &m.state, &outcome, &settled, &delay, &m.reason)
-		m.outcome, m.settled, m.delay = storage.Outcome(outcome.Int16), utc(settled), microseconds(delay.Int64)
+		m.outcome = storage.Outcome(outcome.Int16)
+		m.settled = utc(settled)
+		m.delay = microseconds(delay.Int64)
 		locked[m.id] = m
 		return err
 	})

@@ -45,7 +45,8 @@ func (s *Store) completeOnce(ctx context.Context, it *storage.Settlement, noWait
 		} else if err = b.insertNew(ctx, keys.byName); err == nil {
 			err = b.replace(ctx, keys.byName)
 		}
-		if out.Ready = core.AddFollowUps(&out.Items[0], b.Items); err != nil || b.Reused {
+		out.Ready = core.AddFollowUps(&out.Items[0], b.Items)
+		if err != nil || b.Reused {
 			return rollback, err
 		}
 		// Store the follow-ups' references, so that a retried completion can return them (S5).

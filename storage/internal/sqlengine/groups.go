@@ -57,7 +57,9 @@ func (c *session) readGroups(ctx context.Context, ids []int64) (groups []*group,
 		g := &group{}
 		err := rows.Scan(&g.id, &g.key.QueueID, &g.key.Name, &g.Now, &next, &wake, &g.tally.Completed, &g.tally.Dead, &g.tally.Cancelled,
 			&g.Limit.MaxInFlight, &g.Limit.MaxClaimsPerSecond, &g.hasOverrides, &g.hasAdmitted, &g.hasWaiting, &g.hasCallbacks)
-		g.Now, g.NextTime, g.WakeTime = g.Now.UTC(), utc(next), utc(wake)
+		g.Now = g.Now.UTC()
+		g.NextTime = utc(next)
+		g.WakeTime = utc(wake)
 		groups = append(groups, g)
 		return err
 	})
@@ -175,7 +177,8 @@ func (c *session) changeGroups(ctx context.Context, groups []*group) (ready []in
 	for _, g := range groups {
 		for _, id := range g.Surplus() {
 			if locked[id].free {
-				parked[id], park = true, append(park, id)
+				parked[id] = true
+				park = append(park, id)
 			}
 		}
 		g.Parked(parked)

@@ -90,7 +90,9 @@ func (c *session) describeOwners(ctx context.Context, owners map[core.Key]core.K
 	stored, err := c.summaries(ctx, messages)
 	for k, h := range owners {
 		m, ok := stored[core.IDOf(h.Position)]
-		h.State, h.Created, h.Exists = m.state, m.created, ok
+		h.State = m.state
+		h.Created = m.created
+		h.Exists = ok
 		owners[k] = h
 	}
 	return err

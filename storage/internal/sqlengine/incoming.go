@@ -59,7 +59,8 @@ func (s *Store) ListIncoming(ctx context.Context, f storage.IncomingFilter) (row
 			rows, err = c.listIncoming(ctx, qIngestScan, arg("from", from), arg("limit", f.Limit))
 			return err
 		})
-		if s.incomingCursor.finish(from, err); err == nil && len(rows) > 0 {
+		s.incomingCursor.finish(from, err)
+		if err == nil && len(rows) > 0 {
 			s.incomingCursor.observe(rows[0].Seq, rows[len(rows)-1].Seq)
 		}
 	}
@@ -79,7 +80,8 @@ func (c *session) listIncoming(ctx context.Context, q statement, params ...Arg) 
 			refusal sql.NullString
 		)
 		err := r.Scan(&in.Seq, &in.Queue, &in.QueueID, &in.IdempotencyKey, &in.OrderingKey, &in.PayloadBytes, &in.CreateTime, &refusal)
-		in.CreateTime, in.Refusal = in.CreateTime.UTC(), refusal.String
+		in.CreateTime = in.CreateTime.UTC()
+		in.Refusal = refusal.String
 		rows = append(rows, in)
 		return err
 	})

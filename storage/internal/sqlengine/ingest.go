@@ -39,7 +39,8 @@ func (s ingestDriver) MoveIncoming(ctx context.Context, rows []storage.Incoming)
 			break
 		}
 		core.AddIngested(&out, res)
-		if out.Left = out.Left || res.Left; len(rows) == 0 {
+		out.Left = out.Left || res.Left
+		if len(rows) == 0 {
 			return out, nil
 		}
 	}
@@ -93,7 +94,8 @@ func orderingKeys(rows []storage.Incoming) (keys []storage.OrderingKey) {
 	seen := map[storage.OrderingKey]bool{}
 	for _, r := range rows {
 		if k := (storage.OrderingKey{Queue: r.Queue, QueueID: r.QueueID, Name: r.OrderingKey}); k.Name != "" && !seen[k] {
-			keys, seen[k] = append(keys, k), true
+			keys = append(keys, k)
+			seen[k] = true
 		}
 	}
 	return keys
@@ -136,7 +138,8 @@ func (c *session) lockIncoming(ctx context.Context, batch []storage.Incoming) (r
 			)
 			err := r.Scan(&id, &key.Queue, &key.Name)
 			if _, ok := locked[id]; !ok || stopped[key] {
-				stopped[key], left = true, left || listed[id] != nil
+				stopped[key] = true
+				left = left || listed[id] != nil
 				delete(locked, id)
 			}
 			return err
@@ -166,8 +169,13 @@ func scanIncoming(r Row, listed map[int64]*storage.Incoming) (m incomingMessage,
 		return m, err
 	}
 	in := listed[m.id]
-	m.Queue, m.QueueID, m.IdempotencyKey, m.OrderingKey = in.Queue, in.QueueID, in.IdempotencyKey, in.OrderingKey
-	m.created, m.AvailableTime, m.ExpireTime = in.CreateTime, utc(available), utc(expire)
+	m.Queue = in.Queue
+	m.QueueID = in.QueueID
+	m.IdempotencyKey = in.IdempotencyKey
+	m.OrderingKey = in.OrderingKey
+	m.created = in.CreateTime
+	m.AvailableTime = utc(available)
+	m.ExpireTime = utc(expire)
 	if delay.Valid {
 		// Measure the delay from the time at which the client enqueued the message.
 		m.AvailableTime = m.created.Add(microseconds(delay.Int64))

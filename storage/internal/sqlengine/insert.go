@@ -102,7 +102,8 @@ func (c *session) insert(ctx context.Context, rows []MessageRow) ([]int64, error
 		if len(inserted) != n {
 			return nil, fmt.Errorf("%s: the database returned %d message ids, expected %d", qMessageInsert, len(inserted), n)
 		}
-		ids, rows = append(ids, inserted...), rows[n:]
+		ids = append(ids, inserted...)
+		rows = rows[n:]
 	}
 	return ids, nil
 }

@@ -128,7 +128,8 @@ func listSources(p storage.ListMessagesParams) []listSource {
 	if !has(storage.StatePending, storage.StateProcessing) || len(p.DeadReasons) > 0 {
 		// The filter selects only finished messages. The message table holds such a message only if
 		// a client transaction has settled it and Finish has not yet moved it (E12).
-		live.page, live.ids = "", qIDsMarked
+		live.page = ""
+		live.ids = qIDsMarked
 	}
 	all := []listSource{live}
 	if has(storage.StateCompleted) && len(p.DeadReasons) == 0 {

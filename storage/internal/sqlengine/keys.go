@@ -246,7 +246,8 @@ func (c *session) findKeysOf(ctx context.Context, refs []storage.Ref, byMessage 
 		var message, id int64
 		var n core.Key
 		err := rows.Scan(&message, &id, &n.QueueID, &n.Name)
-		byMessage[message], found[id] = id, n
+		byMessage[message] = id
+		found[id] = n
 		return err
 	})
 }

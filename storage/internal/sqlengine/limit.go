@@ -176,7 +176,8 @@ func (l *allowance) countLeases(ctx context.Context, fill bool) (leased int, err
 // readSlots loads the queue's claim_slot rows and returns the ids of the messages whose leases
 // appear expired.
 func (l *allowance) readSlots(ctx context.Context) (expired []int64, err error) {
-	l.slots, l.firstEnd = nil, time.Time{}
+	l.slots = nil
+	l.firstEnd = time.Time{}
 	err = l.c.each(ctx, qLimitSlots, args(arg("queue_id", l.queue.ID)), func(rows Row) error {
 		var (
 			s          slot
@@ -242,8 +243,10 @@ func (l *allowance) assignSlots(ctx context.Context, ids []int64) error {
 		}
 		if len(free) > 0 {
 			s := &l.slots[free[0]]
-			s.id, s.active = id, true
-			set, free = append(set, []any{s.number, id}), free[1:]
+			s.id = id
+			s.active = true
+			set = append(set, []any{s.number, id})
+			free = free[1:]
 			continue
 		}
 		l.slots = append(l.slots, slot{next, id, true})
@@ -296,7 +299,9 @@ func (l *allowance) spend(ctx context.Context, claimed []storage.Claimed, res *s
 	}
 	res.Limit = l.reason
 	if l.reason != storage.LimitNone {
-		res.More, res.End, res.LimitEnd = false, false, l.firstEnd
+		res.More = false
+		res.End = false
+		res.LimitEnd = l.firstEnd
 	}
 	if l.reason == storage.LimitRate {
 		res.LimitEnd = l.bucket.Next()

@@ -42,13 +42,18 @@ func scanLive(v Values, rows Row, more ...any) (out storage.Claimed, state stora
 	if err := rows.Scan(into...); err != nil {
 		return out, state, err
 	}
-	m.Ref.Position, m.Ref.Created = core.PositionOf(id, key.Valid), m.CreateTime.UnixMicro()
+	m.Ref.Position = core.PositionOf(id, key.Valid)
+	m.Ref.Created = m.CreateTime.UnixMicro()
 	m.Priority = int32(-negPriority)
 	m.OrderingKey, m.GroupKey = storage.SplitKey(orderingKey.String)
-	m.LastError, m.ReasonCode = core.SanitizeText(lastError.String), core.SanitizeText(m.ReasonCode)
+	m.LastError = core.SanitizeText(lastError.String)
+	m.ReasonCode = core.SanitizeText(m.ReasonCode)
 	m.State = core.VisibleState(state, storage.Outcome(outcome.Int16))
-	m.CreateTime, m.ReadyTime, m.ExpireTime = m.CreateTime.UTC(), m.ReadyTime.UTC(), utc(expire)
-	m.ClaimTime, m.Progress = utc(claimed), progress.String
+	m.CreateTime = m.CreateTime.UTC()
+	m.ReadyTime = m.ReadyTime.UTC()
+	m.ExpireTime = utc(expire)
+	m.ClaimTime = utc(claimed)
+	m.Progress = progress.String
 	if state == storage.StateProcessing {
 		m.LeaseEnd = utc(leaseEnd)
 	}
@@ -76,7 +81,8 @@ func (c *session) scanVisible(rows Row) (storage.Message, error) {
 	if err != nil || state != storage.StateSettling {
 		return m, err
 	}
-	m.DeadReason, m.Result = storage.DeadReason(reason.Int16), result
+	m.DeadReason = storage.DeadReason(reason.Int16)
+	m.Result = result
 	if m.State == storage.StatePending {
 		m.ReadyTime = utc(settled).Add(microseconds(delay.Int64))
 	} else {
@@ -85,7 +91,8 @@ func (c *session) scanVisible(rows Row) (storage.Message, error) {
 	if m.State == storage.StateCompleted {
 		m.Checkpoint = nil
 	} else {
-		m.LastError, m.ReasonCode = core.SanitizeText(failure.String), core.SanitizeText(reasonCode.String)
+		m.LastError = core.SanitizeText(failure.String)
+		m.ReasonCode = core.SanitizeText(reasonCode.String)
 	}
 	return m, nil
 }
@@ -110,11 +117,18 @@ func scanFinished(rows Row) (storage.Message, error) {
 	if err != nil {
 		return m, err
 	}
-	m.Ref.Position, m.Ref.Created = core.PositionOf(id, m.OrderingKey != ""), m.CreateTime.UnixMicro()
+	m.Ref.Position = core.PositionOf(id, m.OrderingKey != "")
+	m.Ref.Created = m.CreateTime.UnixMicro()
 	m.OrderingKey, m.GroupKey = storage.SplitKey(m.OrderingKey)
-	m.LastError, m.ReasonCode = core.SanitizeText(lastError.String), core.SanitizeText(m.ReasonCode)
-	m.CreateTime, m.ReadyTime, m.FinishTime, m.ExpireTime = m.CreateTime.UTC(), m.ReadyTime.UTC(), m.FinishTime.UTC(), utc(expire)
-	m.ClaimTime, m.FailedAttempts, m.Progress = utc(claimed), column.DecodeAttempts(history.String), progress.String
+	m.LastError = core.SanitizeText(lastError.String)
+	m.ReasonCode = core.SanitizeText(m.ReasonCode)
+	m.CreateTime = m.CreateTime.UTC()
+	m.ReadyTime = m.ReadyTime.UTC()
+	m.FinishTime = m.FinishTime.UTC()
+	m.ExpireTime = utc(expire)
+	m.ClaimTime = utc(claimed)
+	m.FailedAttempts = column.DecodeAttempts(history.String)
+	m.Progress = progress.String
 	err = encoded.DecodeInto(&m)
 	return m, err
 }

@@ -74,7 +74,15 @@ func (s *Store) details(ctx context.Context, t core.Table, queueID int64, ids []
 	if err != nil {
 		return err
 	}
-	q := [...]statement{core.Completed: qListCompletedByID, core.Dead: qListDeadByID, core.Pending: qListLiveByID}[t]
+	var q statement
+	switch t {
+	case core.Completed:
+		q = qListCompletedByID
+	case core.Dead:
+		q = qListDeadByID
+	default:
+		q = qListLiveByID
+	}
 	return s.read(ctx, "read message details", func(c *session) error {
 		scan := scanFinished
 		if t == core.Pending {
@@ -131,7 +139,8 @@ func (s *Store) changePage(
 				return rollback, err
 			}
 			ready, headLocked, err := c.promote(ctx, keys)
-			if out.Ready = len(ready) > 0; headLocked {
+			out.Ready = len(ready) > 0
+			if headLocked {
 				unpromoted = keys.ids
 			}
 			return commit, err

@@ -35,9 +35,13 @@ func scanQueue(rows Row) (storage.Queue, error) {
 		&q.PerGroup.MaxInFlight, &q.PerGroup.MaxClaimsPerSecond, &overrides)
 	q.GroupOverrides = storage.GroupOverrides(overrides.String)
 	q.CreateTime = q.CreateTime.UTC()
-	q.DefaultLease, q.MinLease, q.MaxLease = microseconds(lease), microseconds(lower), microseconds(upper)
-	q.Retry.Min, q.Retry.Max = microseconds(first), microseconds(last)
-	q.CompletedRetention, q.DeadRetention = microseconds(completed), microseconds(dead)
+	q.DefaultLease = microseconds(lease)
+	q.MinLease = microseconds(lower)
+	q.MaxLease = microseconds(upper)
+	q.Retry.Min = microseconds(first)
+	q.Retry.Max = microseconds(last)
+	q.CompletedRetention = microseconds(completed)
+	q.DeadRetention = microseconds(dead)
 	q.MaxAttemptDuration = microseconds(attempt)
 	return q, err
 }

@@ -22,15 +22,20 @@ const (
 // PutRecord implements storage.Records.
 func (s *Store) PutRecord(ctx context.Context, p storage.PutRecordParams) error {
 	v := s.engine.Values
-	kind, name, expected := arg("kind", v.Name(p.Kind)), arg("name", v.Name(p.Name)), arg("expected", p.IfVersion)
-	q, params := qRecordPut, args(kind, name, arg("version", core.NewRecordVersion()), arg("body", v.Bytes(p.Body)))
+	kind := arg("kind", v.Name(p.Kind))
+	name := arg("name", v.Name(p.Name))
+	expected := arg("expected", p.IfVersion)
+	q := qRecordPut
+	params := args(kind, name, arg("version", core.NewRecordVersion()), arg("body", v.Bytes(p.Body)))
 	switch {
 	case len(p.Body) == 0:
-		q, params = qRecordDelete, args(kind, name, expected)
+		q = qRecordDelete
+		params = args(kind, name, expected)
 	case p.IfVersion == 0:
 		q = qRecordInsert
 	case p.IfVersion > 0:
-		q, params = qRecordUpdate, append(params, expected)
+		q = qRecordUpdate
+		params = append(params, expected)
 	}
 	return s.write(ctx, "put record", func(c *session) (txAction, error) {
 		n, err := c.exec(ctx, q, params...)
@@ -72,7 +77,8 @@ func (c *session) records(ctx context.Context, q statement, params []Arg) (all [
 			now time.Time
 		)
 		err := row.Scan(&r.Name, &r.Version, &r.WriteTime, &r.Body, &now)
-		r.WriteTime, r.Age = r.WriteTime.UTC(), now.Sub(r.WriteTime)
+		r.WriteTime = r.WriteTime.UTC()
+		r.Age = now.Sub(r.WriteTime)
 		all = append(all, r)
 		return err
 	})

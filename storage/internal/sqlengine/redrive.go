@@ -67,7 +67,8 @@ func (c *session) redrive(ctx context.Context, p storage.RedriveParams, rows []c
 		if storage.IsGroup(m.OrderingKey) {
 			groupID = keyID
 		}
-		moved, deleted = append(moved, []any{id, after, keyID, groupID}), append(deleted, id)
+		moved = append(moved, []any{id, after, keyID, groupID})
+		deleted = append(deleted, id)
 	}
 	v := c.s.engine.Values
 	copied, err := c.exec(ctx, qRedriveCopy, c.list(moved), arg("now", v.Time(now)), arg("max_attempts", p.MaxAttempts))

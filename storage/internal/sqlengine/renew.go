@@ -40,7 +40,8 @@ func (s claimDriver) TryRenew(ctx context.Context, items []storage.Renewal, mode
 			now, err = c.now(ctx)
 			return rollback, err
 		}
-		renewals, leases := make([][]any, len(locked)), make([][]any, len(locked))
+		renewals := make([][]any, len(locked))
+		leases := make([][]any, len(locked))
 		before := make(map[int]time.Time, len(locked))
 		renew := qRenew
 		for n, l := range locked {
@@ -48,7 +49,8 @@ func (s claimDriver) TryRenew(ctx context.Context, items []storage.Renewal, mode
 			before[l.item] = l.leaseEnd
 			renewals[n] = append(c.claimRow(claims[l.item]), ceilDuration(it.Lease).Microseconds(), it.MaxLease.Microseconds(), it.MaxAttemptDuration.Microseconds())
 			if it.Checkpoint.HasData || it.Checkpoint.HasProgress {
-				renew, renewals[n] = qRenewCheckpoint, withCheckpoint(c.s.engine.Values, renewals[n], it.Checkpoint)
+				renew = qRenewCheckpoint
+				renewals[n] = withCheckpoint(c.s.engine.Values, renewals[n], it.Checkpoint)
 			}
 			leases[n] = []any{l.item, core.IDOf(it.Ref.Position)}
 		}
@@ -72,7 +74,8 @@ func (s claimDriver) TryRenew(ctx context.Context, items []storage.Renewal, mode
 			if err := rows.Scan(&now, &k, &end, &cancelRequested, &claimed); err != nil {
 				return err
 			}
-			now, end = now.UTC(), end.UTC()
+			now = now.UTC()
+			end = end.UTC()
 			results[k] = core.Renewed(&items[k], claimed.Time, end, cancelRequested)
 			if int(n+last) < len(locked) && end.Equal(before[k]) && !end.After(now) {
 				// The lease has expired and this transaction has locked the row, so no concurrent

@@ -56,7 +56,8 @@ func (b *batch) replace(ctx context.Context, keys map[core.Key]int64) error {
 		by := b.Items[last[key]].Ref
 		m.Flow = storage.DecodeFlow(flow.String)
 		m.Flow.ReplacedBy = by
-		old[key], set = append(old[key], m), append(set, []any{id, m.Flow.Encode(), jsonTime(m.ReadyTime)})
+		old[key] = append(old[key], m)
+		set = append(set, []any{id, m.Flow.Encode(), jsonTime(m.ReadyTime)})
 		moves = append(moves, deadMove{ref: storage.Ref{QueueID: by.QueueID, Position: core.PositionOf(id, true)}, state: storage.StateCancelled})
 		return nil
 	})

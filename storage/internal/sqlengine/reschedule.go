@@ -28,7 +28,8 @@ func (s *Store) reschedule(ctx context.Context, p storage.RescheduleParams, rows
 		if err != nil {
 			return 0, err
 		}
-		ready, delayed := now, p.ReadyTime.After(now)
+		ready := now
+		delayed := p.ReadyTime.After(now)
 		if delayed {
 			ready = p.ReadyTime
 		}

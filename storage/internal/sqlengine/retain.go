@@ -90,7 +90,8 @@ func (s *Store) Retain(ctx context.Context, p storage.RetainParams) (storage.Ret
 
 // searchExpired implements core.Retention.Search.
 func (s *Store) searchExpired(ctx context.Context, kind core.RowKind) (map[int64]time.Time, error) {
-	k, found := retentionRules()[kind], map[int64]time.Time{}
+	k := retentionRules()[kind]
+	found := map[int64]time.Time{}
 	err := s.read(ctx, "retain: search", func(c *session) error {
 		return c.each(ctx, k.oldest, nil, func(rows Row) error {
 			var (
@@ -136,8 +137,10 @@ func (s *Store) deleteExpired(ctx context.Context, kind core.RowKind, queueID in
 			return rollback, err
 		}
 		n := core.Fit(rows, limit, retainBytes, func(o *expiredRow) int64 { return o.bytes })
-		out.More, out.Last = n == limit || n < len(rows), rows[n-1].time
-		if rows = rows[:n]; k.keys != "" {
+		out.More = n == limit || n < len(rows)
+		out.Last = rows[n-1].time
+		rows = rows[:n]
+		if k.keys != "" {
 			rows, err = c.freeKeys(ctx, k, rows)
 		}
 		if err == nil {

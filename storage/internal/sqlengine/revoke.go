@@ -68,7 +68,8 @@ func (c *session) revoke(ctx context.Context, p storage.RevokeParams, out *stora
 	if !keys.has(key) {
 		return rollback, ErrConflict
 	}
-	out.Revoked, out.Now = true, now.UTC()
+	out.Revoked = true
+	out.Now = now.UTC()
 	outcome, reason := core.DecideRevoke(p.Refund, attempt)
 	end := deadMove{ref: p.Ref, state: core.StateAfter(outcome), reason: reason, action: storage.ActionRevoke, refund: p.Refund}
 	clock := arg("now", c.s.engine.Values.Time(out.Now))

@@ -51,7 +51,8 @@ func (s claimDriver) TrySettle(ctx context.Context, items []storage.Settlement, 
 		for k, i := range pending {
 			out.Items[i] = res.Items[k]
 		}
-		out.Now, out.Ready = res.Now, core.Union(out.Ready, res.Ready...)
+		out.Now = res.Now
+		out.Ready = core.Union(out.Ready, res.Ready...)
 		if pending = slices.DeleteFunc(pending, func(i int) bool { return out.Items[i].Status != storage.ItemLocked }); len(pending) > 0 {
 			return errKeyLocked
 		}

@@ -111,7 +111,8 @@ func (c *session) lockSettleRows(ctx context.Context, items []storage.Settlement
 		var f settleRow
 		var at, end sql.NullTime
 		err := rows.Scan(&f.item, &at, &end, &f.key, &f.head, &f.attempt.CancelRequested, &f.attempt.Expired, &f.attempt.Number, &f.attempt.Max)
-		if f.leaseEnd = utc(end); utc(at).After(now) {
+		f.leaseEnd = utc(end)
+		if utc(at).After(now) {
 			now = utc(at)
 		}
 		found = append(found, f)
@@ -139,7 +140,8 @@ func (c *session) schedule(ctx context.Context, items []storage.Settlement, all 
 				p            storage.RetryPolicy
 			)
 			err := rows.Scan(&id, &lower, &upper, &p.Multiplier, &p.Jitter)
-			p.Min, p.Max = microseconds(lower), microseconds(upper)
+			p.Min = microseconds(lower)
+			p.Max = microseconds(upper)
 			policies[id] = p
 			return err
 		})
@@ -173,7 +175,8 @@ func (c *session) apply(ctx context.Context, items []storage.Settlement, all []d
 	)
 	for _, d := range all {
 		it := &items[d.item]
-		id, token := core.IDOf(it.Ref.Position), c.s.engine.Values.TokenText(it.Token)
+		id := core.IDOf(it.Ref.Position)
+		token := c.s.engine.Values.TokenText(it.Token)
 		switch d.outcome {
 		case storage.OutcomeCompleted:
 			completed = append(completed, []any{id, it.Ref.QueueID, token, resultText(it.Result)})

@@ -48,11 +48,16 @@ func New(db *sql.DB, e *Engine, o Options, log *slog.Logger) (*Store, error) {
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", e.Name, err)
 	}
-	o.Capabilities.Name, o.Capabilities.ClockTick = e.Name, time.Microsecond
-	o.Capabilities.RowLocks, o.Capabilities.OddKeyed = true, true
+	o.Capabilities.Name = e.Name
+	o.Capabilities.ClockTick = time.Microsecond
+	o.Capabilities.RowLocks = true
+	o.Capabilities.OddKeyed = true
 	o.Capabilities.Connections = db.Stats().MaxOpenConnections
 	s := newStore(e, Limits{SweepRows: 200, FetchRows: 500, MessageWait: core.MaxRowWait}, log)
-	s.db, s.runner, s.options, s.statements = db, pool{s}, o, statements
+	s.runner = pool{s}
+	s.db = db
+	s.options = o
+	s.statements = statements
 	s.conns = core.NewAcquirer(core.Pool[*sql.Conn]{Get: db.Conn, Refused: e.Errors.ConnectionLimit, Size: func() (idle, busy int) {
 		stats := db.Stats()
 		return stats.Idle, stats.InUse

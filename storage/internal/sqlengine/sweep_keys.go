@@ -29,7 +29,9 @@ func (s *Store) SweepKeys(ctx context.Context, p storage.SweepKeysParams) (stora
 	)
 	limit := max(p.Limit, 1)
 	err := s.read(ctx, "sweep keys", func(c *session) (err error) {
-		out, idle, outdated = storage.SweepKeysResult{}, nil, nil
+		out = storage.SweepKeysResult{}
+		idle = nil
+		outdated = nil
 		if out.Now, err = c.now(ctx); err != nil {
 			return err
 		}

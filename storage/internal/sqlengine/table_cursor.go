@@ -84,7 +84,8 @@ func (b *tableCursor) rescan() {
 func (b *tableCursor) observe(first, last int64) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.from, b.last = min(b.from, first), last
+	b.from = min(b.from, first)
+	b.last = last
 }
 
 // due returns the cursor's current id and reports whether the cursor should advance now. It reports

@@ -92,7 +92,8 @@ func (c *session) terminate(ctx context.Context, refs []storage.Ref, cancel bool
 			now = at
 		}
 		e.Ref.Position = core.PositionOf(id, key.Valid)
-		e.Ref.Created, e.LeaseExpired = created.UnixMicro(), before == storage.StateProcessing
+		e.Ref.Created = created.UnixMicro()
+		e.LeaseExpired = before == storage.StateProcessing
 		ended = append(ended, e)
 		moves = append(moves, deadMove{ref: e.Ref, state: after, reason: e.DeadReason})
 		if head && key.Valid && after == storage.StateDead {

@@ -82,9 +82,13 @@ func scanSampled(queueID int64, scan func(...any) error) (m storage.SampledMessa
 		worker            sql.NullString
 	)
 	err = scan(&m.Ref.Position, &created, &m.State, &m.Priority, &m.ReadyTime, &worker, &claimed, &leaseEnd, &leaseMicros)
-	m.Ref.QueueID, m.Ref.Created = queueID, created.UnixMicro()
-	m.ReadyTime, m.ClaimTime, m.LeaseEnd = m.ReadyTime.UTC(), claimed.Time.UTC(), leaseEnd.Time.UTC()
-	m.WorkerID, m.Lease = worker.String, time.Duration(leaseMicros.Int64)*time.Microsecond
+	m.Ref.QueueID = queueID
+	m.Ref.Created = created.UnixMicro()
+	m.ReadyTime = m.ReadyTime.UTC()
+	m.ClaimTime = claimed.Time.UTC()
+	m.LeaseEnd = leaseEnd.Time.UTC()
+	m.WorkerID = worker.String
+	m.Lease = time.Duration(leaseMicros.Int64) * time.Microsecond
 	return m, err
 }
 
@@ -102,7 +106,8 @@ func addBlockedKey(out *storage.QueueSample, queueID int64, scan func(...any) er
 	}
 	if head.Valid {
 		k.Head = storage.Ref{QueueID: queueID, Position: head.Int64, Created: created.Time.UnixMicro()}
-		k.State, k.ReadyTime = storage.State(state.Int64), ready.Time.UTC()
+		k.State = storage.State(state.Int64)
+		k.ReadyTime = ready.Time.UTC()
 	}
 	out.Keys = append(out.Keys, k)
 	return nil

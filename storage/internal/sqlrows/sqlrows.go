@@ -24,7 +24,8 @@ func Text(ctx context.Context, db Querier, text string, args ...any) ([][]string
 	if err != nil {
 		return nil, err
 	}
-	values, dest := make([]sql.NullString, len(columns)), make([]any, len(columns))
+	values := make([]sql.NullString, len(columns))
+	dest := make([]any, len(columns))
 	for i := range values {
 		dest[i] = &values[i]
 	}

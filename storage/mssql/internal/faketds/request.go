@@ -64,12 +64,14 @@ func parse(m message) (Request, error) {
 		// From byte 36, a login packet lists the offset and length of each variable-length field.
 		// The ninth field is the database name.
 		at := s.data[36+8*4:]
-		offset, length := int(binary.LittleEndian.Uint16(at)), int(binary.LittleEndian.Uint16(at[2:]))
+		offset := int(binary.LittleEndian.Uint16(at))
+		length := int(binary.LittleEndian.Uint16(at[2:]))
 		r.Text = fromUCS2(s.data[offset : offset+2*length])
 		return r, nil
 	case packetToken:
 		s.long() // skip the total length
-		r.Kind, r.Text = Token, fromUCS2(s.take(int(s.long())))
+		r.Kind = Token
+		r.Text = fromUCS2(s.take(int(s.long())))
 		return r, s.err
 	case packetBatch:
 		r.Kind = Batch
@@ -80,7 +82,8 @@ func parse(m message) (Request, error) {
 		r.Transaction = headers(s)
 		switch kind := s.short(); kind {
 		case 5:
-			r.Kind, r.Isolation = Begin, s.byte()
+			r.Kind = Begin
+			r.Isolation = s.byte()
 		case 7:
 			r.Kind = Commit
 		case 8:
@@ -140,7 +143,8 @@ func parseRPC(s *scanner, r Request) (Request, error) {
 		if !ok {
 			return r, fmt.Errorf("parameter %d of sp_executesql has unexpected type %s", i+1, r.Params[0].Type)
 		}
-		*into, r.Params = text, r.Params[1:]
+		*into = text
+		r.Params = r.Params[1:]
 	}
 	return r, nil
 }
@@ -155,7 +159,17 @@ func value(s *scanner) (string, any) {
 		return "uniqueidentifier", readFixed(s)
 	case typeIntN:
 		size := s.byte()
-		name := map[byte]string{1: "tinyint", 2: "smallint", 4: "int", 8: "bigint"}[size]
+		var name string
+		switch size {
+		case 1:
+			name = "tinyint"
+		case 2:
+			name = "smallint"
+		case 4:
+			name = "int"
+		case 8:
+			name = "bigint"
+		}
 		raw := s.take(int(s.byte()))
 		switch len(raw) {
 		case 0:

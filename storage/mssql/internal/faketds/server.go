@@ -283,7 +283,8 @@ func read(r io.Reader) (message, error) {
 			return m, err
 		}
 		if first {
-			m.kind, m.reset = h[0], h[1]&statusReset != 0
+			m.kind = h[0]
+			m.reset = h[1]&statusReset != 0
 		}
 		size := int(binary.BigEndian.Uint16(h[2:]))
 		if size < headerSize || h[0] != m.kind {

@@ -45,7 +45,8 @@ func (c *connection) encrypt() error {
 	if err := conn.HandshakeContext(c.t.Context()); err != nil {
 		return errors.Join(errDropped, err)
 	}
-	transport.framed, c.conn = false, conn
+	transport.framed = false
+	c.conn = conn
 	return nil
 }
 
