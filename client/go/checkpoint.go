@@ -92,10 +92,14 @@ func (h *Handle) save(ctx context.Context, op string, req *queueboxv1.RenewReque
 	h.saveMu.Lock()
 	defer h.saveMu.Unlock()
 	h.sequence++
-	req.Queue, req.MessageId, req.ClaimToken, req.CheckpointSequence = h.message.Queue, h.message.ID, *h.token, h.sequence
+	req.Queue = h.message.Queue
+	req.MessageId = h.message.ID
+	req.ClaimToken = *h.token
+	req.CheckpointSequence = h.sequence
 	r := h.renewer
 	r.mu.Lock()
-	pause, timeout := leaseBackoff(h.lease), attemptTimeout(h.lease)
+	pause := leaseBackoff(h.lease)
+	timeout := attemptTimeout(h.lease)
 	r.mu.Unlock()
 	var rejected rejections
 	for {

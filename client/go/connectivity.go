@@ -29,7 +29,8 @@ func (c *Client) logConnectivity() {
 			if last.IsZero() || pause <= 0 {
 				if cause := c.connectionFailure(); cause != "" {
 					c.logger.WarnContext(c.lifetime, "server unreachable; retrying", "target", c.address, "cause", cause)
-					logged, last = true, now()
+					logged = true
+					last = now()
 				}
 				pause = unreachableLogInterval
 			}

@@ -64,7 +64,10 @@ func WithCAFile(path string) Option {
 // Two empty paths have no effect. Dial returns an error if a file is unreadable or the key does not
 // match the certificate.
 func WithClientCertificate(certFile, keyFile string) Option {
-	return func(s *settings) { s.tls.certFile, s.tls.keyFile = certFile, keyFile }
+	return func(s *settings) {
+		s.tls.certFile = certFile
+		s.tls.keyFile = keyFile
+	}
 }
 
 // tlsSettings holds the values passed to the WithTLS, WithCAFile and WithClientCertificate options.

@@ -24,11 +24,13 @@ func (s *settings) readEnvironment() *violation {
 		s.tls.caFile = env.caFile
 	}
 	if s.tls.certFile == "" && s.tls.base == nil {
-		env.certFile, env.keyFile = os.Getenv("QUEUEBOX_CLIENT_CERT"), os.Getenv("QUEUEBOX_CLIENT_KEY")
+		env.certFile = os.Getenv("QUEUEBOX_CLIENT_CERT")
+		env.keyFile = os.Getenv("QUEUEBOX_CLIENT_KEY")
 		if _, err := env.load(); err != nil {
 			return invalid("QUEUEBOX_CLIENT_CERT", "or QUEUEBOX_CLIENT_KEY is unusable: %v", err)
 		}
-		s.tls.certFile, s.tls.keyFile = env.certFile, cmp.Or(s.tls.keyFile, env.keyFile)
+		s.tls.certFile = env.certFile
+		s.tls.keyFile = cmp.Or(s.tls.keyFile, env.keyFile)
 	}
 	switch {
 	case explicit:
@@ -43,7 +45,8 @@ func (s *settings) readEnvironment() *violation {
 }
 
 func (s *settings) readToken() *violation {
-	token, file := strings.TrimSpace(os.Getenv("QUEUEBOX_TOKEN")), os.Getenv("QUEUEBOX_TOKEN_FILE")
+	token := strings.TrimSpace(os.Getenv("QUEUEBOX_TOKEN"))
+	file := os.Getenv("QUEUEBOX_TOKEN_FILE")
 	switch {
 	case s.token != nil:
 	case file != "":

@@ -117,12 +117,14 @@ func (h *Handle) confirm(ctx context.Context) bool {
 		left := h.deadline.Sub(now())
 		// No renewal can extend a capped lease, so any remainder has to do.
 		if ok := h.state == held; !ok || left >= h.lease/5 || h.capped && left > 0 {
-			h.confirmBy, h.renewed = time.Time{}, nil
+			h.confirmBy = time.Time{}
+			h.renewed = nil
 			h.renewer.mu.Unlock()
 			return ok
 		}
 		renewed := make(chan struct{}, 1)
-		h.renewed, h.renewAt = renewed, now()
+		h.renewed = renewed
+		h.renewAt = now()
 		h.renewer.mu.Unlock()
 		h.renewer.signal()
 		select {

@@ -121,7 +121,8 @@ func decide(err error) decision {
 	}
 	d := retryDecision(err)
 	if reject, ok := compat.AsType[*rejectError](err); ok {
-		d.outcome, d.code = OutcomeDead, reject.code
+		d.outcome = OutcomeDead
+		d.code = reject.code
 	} else if retry, ok := compat.AsType[*retryAfterError](err); ok {
 		d.delay = retry.delay
 	} else if snooze, ok := compat.AsType[*snoozeError](err); ok {

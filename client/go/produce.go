@@ -44,7 +44,8 @@ func produce[Req proto.Message, Resp any](ctx context.Context, c *Client, op str
 		}
 		e := fromRPC(op, err).orTooLarge(req)
 		if server.Addr != nil {
-			sent, maybeApplied = true, maybeApplied || !e.changedNothing()
+			sent = true
+			maybeApplied = maybeApplied || !e.changedNothing()
 		}
 		e.MaybeApplied = maybeApplied
 		timedOut := e.Code() == codes.DeadlineExceeded

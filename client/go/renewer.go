@@ -164,7 +164,8 @@ func (r *renewer) renew(batch []*Handle) {
 	}
 	r.mu.Unlock()
 
-	sent, stream := now(), r.session.Load()
+	sent := now()
+	stream := r.session.Load()
 	ctx, cancel := context.WithTimeout(r.client.lifetime, timeout)
 	resp, err := r.send(ctx, req)
 	cancel()
@@ -228,7 +229,8 @@ func (r *renewer) send(ctx context.Context, req *queueboxv1.BatchRenewRequest) (
 func (r *renewer) applyResult(h *Handle, result *queueboxv1.RenewResult, sent time.Time) {
 	if renewed := result.GetRenewed(); renewed != nil {
 		remaining := time.Duration(renewed.GetLeaseRemainingMs()) * time.Millisecond
-		h.deadline, h.capped = sent.Add(remaining), renewed.GetLeaseCapped()
+		h.deadline = sent.Add(remaining)
+		h.capped = renewed.GetLeaseCapped()
 		// h.lease determines how often the lease is renewed. Set it to the duration that the server
 		// granted, because an operator may have lowered the queue's max_lease_ms. The exception is
 		// a lease that the server cut short at the queue's max_attempt_duration_ms (h.capped). Such

@@ -88,7 +88,9 @@ func (q *Queue[T, R]) PutSchedule(ctx context.Context, s Schedule, data T) (Sche
 		return Schedule{}, v.err("put schedule")
 	}
 	r := s.request(q.name)
-	r.Payload, r.ContentType, r.Attributes = m.Payload, m.ContentType, m.Attributes
+	r.Payload = m.Payload
+	r.ContentType = m.ContentType
+	r.Attributes = m.Attributes
 	resp, err := produce(ctx, q.client, "put schedule", retryAlways, q.client.admin.PutSchedule, &queueboxv1.PutScheduleRequest{Schedule: r})
 	return scheduleOf(resp.GetSchedule()), err
 }
@@ -114,7 +116,8 @@ func (q *Queue[T, R]) ListSchedules(ctx context.Context) ([]Schedule, error) {
 		for _, s := range resp.GetSchedules() {
 			all = append(all, scheduleOf(s))
 		}
-		if req.PageToken = resp.GetNextPageToken(); req.GetPageToken() == "" {
+		req.PageToken = resp.GetNextPageToken()
+		if req.GetPageToken() == "" {
 			return all, nil
 		}
 	}

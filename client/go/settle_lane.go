@@ -228,7 +228,9 @@ func (l *settleLane) nextBatch() []*settlement {
 
 // dequeue removes as many settlements as fit in one RPC. The caller must hold l.mu.
 func (l *settleLane) dequeue() []*settlement {
-	n, bytes, followUps := 0, 0, 0
+	n := 0
+	bytes := 0
+	followUps := 0
 	for _, st := range l.waiting {
 		bytes += st.bytes
 		followUps += st.followUps

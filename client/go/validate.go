@@ -128,7 +128,9 @@ func checkEnqueue(r *queueboxv1.EnqueueRequest) *violation {
 
 // checkFlow refuses the combinations of group, fan-in and debounce fields that the server refuses.
 func checkFlow(r *queueboxv1.EnqueueRequest) *violation {
-	ordered, member, callback := r.GetOrderingKey() != "", r.GetGroupKey() != "", r.GetAfterGroup() != ""
+	ordered := r.GetOrderingKey() != ""
+	member := r.GetGroupKey() != ""
+	callback := r.GetAfterGroup() != ""
 	switch maxDelay := r.GetMaxDelayMs(); {
 	case strings.HasPrefix(r.GetOrderingKey(), "\x1d"):
 		return invalid("ordering_key", "must not start with U+001D")

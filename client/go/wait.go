@@ -60,12 +60,15 @@ func (c *Client) Wait(ctx context.Context, queue string, target Target) (Finishe
 		case err == nil:
 			// Use the message ID from now on. If the message is deleted, its idempotency key could
 			// refer to a new message.
-			req.MessageId, req.IdempotencyKey = resp.GetMessageId(), ""
-			pause.failures, rejected = 0, rejections{}
+			req.MessageId = resp.GetMessageId()
+			req.IdempotencyKey = ""
+			pause.failures = 0
+			rejected = rejections{}
 		case c.checkActive(ctx) == nil:
 			e := fromRPC("wait", err)
 			temporary := e.transient() || e.busy() || credentialRejected(e) && rejected.retry()
-			if requested = e.RetryDelay; !temporary {
+			requested = e.RetryDelay
+			if !temporary {
 				return Finished{}, e
 			}
 			c.logger.WarnContext(ctx, "wait failed; retrying", "queue", queue, "error", e)

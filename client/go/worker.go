@@ -74,7 +74,9 @@ func (w *Worker) Run(ctx context.Context) error {
 		return v.err("run")
 	}
 	w.mu.Lock()
-	w.state, w.failure, w.runs = WorkerRunning, nil, runs
+	w.state = WorkerRunning
+	w.failure = nil
+	w.runs = runs
 	w.mu.Unlock()
 	defer w.setState(WorkerStopped)
 	ctx, stop := context.WithCancel(ctx)

@@ -42,7 +42,8 @@ func (r *run) poll(ctx context.Context, until time.Time) error {
 		// credential. If that credential expired during the call, the rejection starts a new
 		// series of failures.
 		if err == nil || now().Sub(sent) >= minHealthyAge {
-			rejected, pause.failures = rejections{}, 0
+			rejected = rejections{}
+			pause.failures = 0
 		}
 		switch {
 		case err == nil:

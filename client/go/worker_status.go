@@ -48,7 +48,8 @@ func (w *Worker) Status() WorkerStatus {
 		switch {
 		case w.state != WorkerRunning:
 		case err != nil:
-			s.State, s.Err = WorkerDisconnected, err
+			s.State = WorkerDisconnected
+			s.Err = err
 		case !answered && s.Err == nil:
 			s.State = WorkerStarting
 		}
@@ -70,7 +71,8 @@ func (w *Worker) setState(state WorkerState) {
 func (w *Worker) fail(err error) {
 	w.mu.Lock()
 	first := w.failure == nil
-	w.state, w.failure = WorkerFailed, errors.Join(w.failure, err)
+	w.state = WorkerFailed
+	w.failure = errors.Join(w.failure, err)
 	w.mu.Unlock()
 	if first && w.config.OnFailure != nil {
 		w.config.OnFailure(err)
@@ -81,7 +83,8 @@ func (w *Worker) fail(err error) {
 func (r *run) setConnection(err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.answered, r.connectionErr = r.answered || err == nil, err
+	r.answered = r.answered || err == nil
+	r.connectionErr = err
 }
 
 // connected reports whether the server answered the latest request for messages.

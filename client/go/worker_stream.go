@@ -88,11 +88,13 @@ func (r *run) deliver(ctx context.Context) error {
 			if err := r.poll(ctx, now().Add(fallback)); err != nil || ctx.Err() != nil {
 				return err
 			}
-			failures, fallback = 0, min(2*fallback, maxFallback)
+			failures = 0
+			fallback = min(2*fallback, maxFallback)
 			continue
 		}
 		if s.healthy() && s.ended.Sub(s.began) >= minHealthyAge {
-			pause.failures, fallback = 0, minFallback
+			pause.failures = 0
+			fallback = minFallback
 		}
 		var requested time.Duration
 		if e != nil {
@@ -222,7 +224,8 @@ func (s *session) send(ctx, lifetime context.Context, cancel context.CancelCause
 				return // Recv reports the error
 			}
 		}
-		if req = nil; ctx.Err() != nil {
+		req = nil
+		if ctx.Err() != nil {
 			if !r.config.ReleaseOnClose || s.credit.Load()+s.reserved.Load() >= int64(min(cap(r.slots), maxCredit)) {
 				s.halfClose(lifetime, cancel)
 				return

@@ -165,12 +165,15 @@ type marked struct {
 // $currentDate stored. A filter on $$NOW would miss a lease that expires while the write waits for
 // the lock, because MongoDB evaluates $$NOW before waiting (S13).
 func writeMark(ctx context.Context, db *mongo.Database, claim *queuebox.DetachedClaim, mark bson.M) (queuebox.Settled, error) {
-	id, token := decode(claim.MessageID()), decode(claim.Token())
+	id := decode(claim.MessageID())
+	token := decode(claim.Token())
 	if len(id) < 15 || len(token) < 16 {
 		return queuebox.Settled{}, errors.New("mongotx: unknown message id format; use matching releases of the client and the server")
 	}
-	queue, position := int64(binary.BigEndian.Uint64(id)>>8), int64(binary.BigEndian.Uint64(id[7:]))
-	mark["state"], mark["task"] = stateSettling, "finish"
+	queue := int64(binary.BigEndian.Uint64(id) >> 8)
+	position := int64(binary.BigEndian.Uint64(id[7:]))
+	mark["state"] = stateSettling
+	mark["task"] = "finish"
 	var m marked
 	err := db.Collection(collectionName).FindOneAndUpdate(ctx,
 		bson.M{"queue": queue, "_id": documentID{queue, "message", position}, "state": stateProcessing, "token": token[:16], "stage": stageLeased},

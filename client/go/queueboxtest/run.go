@@ -66,7 +66,9 @@ func Run[T, R any](ctx context.Context, q *queuebox.Queue[T, R], handler queuebo
 func RunMessage[T, R any](ctx context.Context, q *queuebox.Queue[T, R], handler queuebox.JobHandler[T, R], m queuebox.Message,
 	middleware ...queuebox.Middleware,
 ) (Report[R], error) {
-	m.ID, m.Queue, m.Attempt = cmp.Or(m.ID, "1"), q.Name(), cmp.Or(m.Attempt, 1)
+	m.ID = cmp.Or(m.ID, "1")
+	m.Queue = q.Name()
+	m.Attempt = cmp.Or(m.Attempt, 1)
 	d := delivery[R]{checkpoint: m.Checkpoint}
 	client := newClient(d.respond)
 	defer func() { _ = client.Close() }()
@@ -87,7 +89,8 @@ func RunMessage[T, R any](ctx context.Context, q *queuebox.Queue[T, R], handler 
 	err := worker.Run(running)
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.settlement.Checkpoint, d.settlement.Progress = d.checkpoint, d.progress
+	d.settlement.Checkpoint = d.checkpoint
+	d.settlement.Progress = d.progress
 	if err == nil && len(d.settlement.EncodedResult) > 0 {
 		err = q.Codec().Unmarshal(d.settlement.EncodedResult, &d.settlement.Result)
 	}

@@ -47,7 +47,11 @@ type AdvisoryWorker[W any] struct {
 // Each message that finds a key busy waits busyStep longer than the previous one, up to
 // maxBusyDelay. The more messages wait for a key, the less often each is claimed (CF4). The worker
 // forgets the delays when it has maxBusyKeys of them.
-const busyStep, maxBusyDelay, maxBusyKeys = 50 * time.Millisecond, time.Minute, 10_000
+const (
+	busyStep     = 50 * time.Millisecond
+	maxBusyDelay = time.Minute
+	maxBusyKeys  = 10_000
+)
 
 // backOff records an attempt to lock a key. If it failed, backOff returns a Snooze error.
 func (w *AdvisoryWorker[W]) backOff(key string, locked bool) error {
@@ -74,7 +78,8 @@ func (w *AdvisoryWorker[W]) Run(ctx context.Context) error {
 	err := w.prepare(ctx)
 	handler := w.lockInProcess
 	if err == nil && w.sql.Dialect != SQLite {
-		handler, err = w.lockInDatabase, w.checkSessions(ctx)
+		handler = w.lockInDatabase
+		err = w.checkSessions(ctx)
 	}
 	if err != nil {
 		return fmt.Errorf("queuebox: start advisory-lock worker: %w", err)
@@ -108,10 +113,13 @@ func (w *AdvisoryWorker[W]) checkSessions(ctx context.Context) error {
 	defer b.Close(true)
 	// A lock must stay with a and exclude b. A pooler that shares sessions either gives b the session
 	// that a just used, or gives a another one. Its other clients can hide both, so try repeatedly.
-	key, held, private := []byte(rand.Text()), 0, true
+	key := []byte(rand.Text())
+	held := 0
+	private := true
 	run := func(s Session[W], statement string, change int) bool {
 		ok, failure := s.Bool(ctx, statement, key)
-		if err = cmp.Or(err, failure); ok {
+		err = cmp.Or(err, failure)
+		if ok {
 			held += change
 		}
 		return ok

@@ -57,7 +57,8 @@ func mysqlNumber(err error) uint64 {
 		if v.Kind() != reflect.Pointer || v.IsNil() || v.Elem().Kind() != reflect.Struct {
 			continue
 		}
-		number, state := v.Elem().FieldByName("Number"), v.Elem().FieldByName("SQLState")
+		number := v.Elem().FieldByName("Number")
+		state := v.Elem().FieldByName("SQLState")
 		if number.IsValid() && number.CanUint() && state.IsValid() && state.Kind() == reflect.Array {
 			return number.Uint()
 		}

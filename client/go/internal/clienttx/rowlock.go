@@ -98,7 +98,8 @@ func (w *Worker) prepare(ctx context.Context) (err error) {
 	if w.sql, err = w.Client.LockSQL(ctx, w.Config); err != nil {
 		return err
 	}
-	w.Config, w.schema = w.sql.Config, Schema{w.sql.Dialect, w.SchemaName}
+	w.Config = w.sql.Config
+	w.schema = Schema{w.sql.Dialect, w.SchemaName}
 	return w.schema.check("start worker")
 }
 
@@ -126,7 +127,9 @@ func (w *Worker) checkTimeouts(ctx context.Context, db DB, names string, needed 
 	if w.schema.Dialect == Postgres {
 		query, unit = "SELECT name, setting::bigint FROM pg_settings WHERE CASE WHEN name IN (%s) THEN setting::bigint BETWEEN 1 AND %d END", time.Millisecond
 	}
-	query, name, value := fmt.Sprintf(query, names, int64(needed/unit)), "", int64(0)
+	query = fmt.Sprintf(query, names, int64(needed/unit))
+	name := ""
+	var value int64
 	found, err := transact(ctx, db, func(tx Tx) (bool, error) { return tx.Scan(ctx, query, nil, &name, &value) })
 	if found {
 		return fmt.Errorf("%w: the database's %s is %v, so a running handler could lose its lock; it must exceed %s, which is %v",
@@ -331,7 +334,8 @@ func (w *Worker) take(ctx context.Context, tx Tx, m *queuebox.Message, lease tim
 	}
 	// Ignore decoding errors. The server stores valid JSON in both columns, so decoding fails only
 	// if a column is NULL, and the map then stays nil.
-	_, _ = json.Unmarshal(attributes, &m.Attributes), json.Unmarshal(metadata, &m.Metadata)
+	_ = json.Unmarshal(attributes, &m.Attributes)
+	_ = json.Unmarshal(metadata, &m.Metadata)
 	return token, time.Duration(leaseMs) * time.Millisecond, nil
 }
 

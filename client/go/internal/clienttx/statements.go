@@ -189,11 +189,17 @@ func (s Schema) settle(c claim, m Mark) Statement {
 	var postgres, sqlite string
 	switch m.action {
 	case actionComplete:
-		args, postgres, sqlite = []any{m.result}, "$4::bytea", "result) VALUES (?, ?, ?, ?)"
+		args = []any{m.result}
+		postgres = "$4::bytea"
+		sqlite = "result) VALUES (?, ?, ?, ?)"
 	case actionRetry:
-		args, postgres, sqlite = []any{milliseconds(m.delay), m.errText}, "$4::bigint, $5::text", "delay_ms, error) VALUES (?, ?, ?, ?, ?)"
+		args = []any{milliseconds(m.delay), m.errText}
+		postgres = "$4::bigint, $5::text"
+		sqlite = "delay_ms, error) VALUES (?, ?, ?, ?, ?)"
 	default:
-		args, postgres, sqlite = []any{m.reasonCode, m.errText}, "$4::text, $5::text", "reason_code, error) VALUES (?, ?, ?, ?, ?)"
+		args = []any{m.reasonCode, m.errText}
+		postgres = "$4::text, $5::text"
+		sqlite = "reason_code, error) VALUES (?, ?, ?, ?, ?)"
 	}
 	args = append([]any{c.queue, c.id, c.token}, args...)
 	if s.Dialect == Postgres {

@@ -30,7 +30,8 @@ func Describe(err error) string {
 		if pending[0] == nil {
 			continue
 		}
-		line, kind := Clean(pending[0].Error(), MaxBytes), fmt.Sprintf("%T", pending[0])
+		line := Clean(pending[0].Error(), MaxBytes)
+		kind := fmt.Sprintf("%T", pending[0])
 		if pkg, _, _ := strings.Cut(kind, "."); pkg != "*errors" && pkg != "*fmt" && pkg != "*queuebox" {
 			line = kind + ": " + line
 		}

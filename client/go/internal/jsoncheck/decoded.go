@@ -134,7 +134,8 @@ func (w *walker) value(s *shape) bool {
 		return w.fields(s)
 	case c == '{':
 		for w.rest = w.rest[1:]; w.more(); {
-			if key := w.key(); !w.value(elem) {
+			key := w.key()
+			if !w.value(elem) {
 				return w.fail("." + string(key))
 			}
 		}
@@ -154,14 +155,18 @@ func (w *walker) fields(s *shape) bool {
 	var unknown []string
 	for w.rest = w.rest[1:]; w.more(); {
 		key := w.key()
-		null, start, known := w.peek() == 'n', w.rest, false
+		null := w.peek() == 'n'
+		start := w.rest
+		known := false
 		// encoding/json ignores the case of a key unless the key matches a field exactly.
 		exact := slices.ContainsFunc(s.fields, func(f field) bool { return f.name == string(key) })
 		for i, f := range s.fields {
 			if f.name != string(key) && (exact || !strings.EqualFold(f.name, string(key))) {
 				continue
 			}
-			found[i], known, w.rest = true, true, start
+			found[i] = true
+			known = true
+			w.rest = start
 			if null && !f.required {
 				w.value(nil)
 			} else if !w.value(s.shapes[i]) {
