@@ -49,7 +49,8 @@ func awaitStore(ctx context.Context, listeners listenerTLS, c storage.Config) (s
 // request except /livez fails with the text in cause.
 func answerNotReady(listeners listenerTLS, cause *atomic.Value, logger *slog.Logger) (stop func()) {
 	web := newHTTPServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		switch text := cause.Load().(string); {
+		text := cause.Load().(string)
+		switch {
 		case r.URL.Path == "/livez":
 			_, _ = io.WriteString(w, "ok\n")
 		case strings.HasPrefix(r.Header.Get("Content-Type"), "application/grpc"):
@@ -69,7 +70,8 @@ func answerNotReady(listeners listenerTLS, cause *atomic.Value, logger *slog.Log
 	var wg sync.WaitGroup
 	for lis, config := range listeners {
 		if tcp, ok := lis.(*net.TCPListener); ok {
-			if lis = (borrowed{tcp}); config != nil {
+			lis = borrowed{tcp}
+			if config != nil {
 				lis = tls.NewListener(lis, config)
 			}
 			wg.Go(func() {

@@ -174,14 +174,17 @@ func commandFirst(node *kong.Node, args []string) []string {
 			if len(args) > 1 && takesValue(node, args[0]) {
 				n = 2
 			}
-			flags, args = append(flags, args[:n]...), args[n:]
+			flags = append(flags, args[:n]...)
+			args = args[n:]
 			continue
 		}
 		at := slices.IndexFunc(node.Children, func(child *kong.Node) bool { return child.Name == args[0] })
 		if at < 0 {
 			break
 		}
-		node, words, args = node.Children[at], append(words, args[0]), args[1:]
+		node = node.Children[at]
+		words = append(words, args[0])
+		args = args[1:]
 	}
 	return slices.Concat(words, flags, args)
 }

@@ -61,7 +61,8 @@ func reloadOnHangup(ctx context.Context, r *relay.Relay, path string, hasInbox b
 	go func() {
 		for range signals {
 			err := reload()
-			if r.ReportReload(err); err != nil {
+			r.ReportReload(err)
+			if err != nil {
 				logger.ErrorContext(ctx, "cannot reload the relay; keeping its previous configuration", slog.Any("error", err))
 			} else {
 				logger.InfoContext(ctx, "reloaded the relay")

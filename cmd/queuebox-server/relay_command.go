@@ -80,7 +80,8 @@ func (c *relayTestCmd) trace(stages *relay.Config, payload []byte) (*relay.Trace
 			Topic: c.Topic, Key: c.OrderingKey, BrokerID: "sample",
 		})
 	}
-	if maps.Copy(values, c.Attribute); c.Topic != "" {
+	maps.Copy(values, c.Attribute)
+	if c.Topic != "" {
 		values["topic"] = c.Topic
 	}
 	return stages.TraceMessage(&broker.NewMessage{

@@ -118,7 +118,8 @@ func (c *serveCmd) Run(a *app) error {
 	defer closeStore(store, logger)
 
 	cfg := c.serverConfig(store, logger)
-	cfg.TracerProvider, cfg.Relay = tracing, stages
+	cfg.TracerProvider = tracing
+	cfg.Relay = stages
 	srv, err := server.New(cfg)
 	if err != nil {
 		return fmt.Errorf("server: %w", err)
@@ -246,7 +247,14 @@ func (c *serveCmd) serverConfig(store storage.Store, logger *slog.Logger) server
 	cfg.MaxBufferBytes = int64(c.MaxBufferBytes)
 	cfg.MaxClientConnections = c.MaxClientConnections
 	cfg.HTTPHosts = c.HTTPHostNames()
-	cfg.Console = map[string]server.ConsoleMode{"read-only": server.ConsoleReadOnly, "off": server.ConsoleOff}[c.Console]
+	switch c.Console {
+	case "read-only":
+		cfg.Console = server.ConsoleReadOnly
+	case "off":
+		cfg.Console = server.ConsoleOff
+	default:
+		cfg.Console = server.ConsoleOn
+	}
 	cfg.MaxWait = c.MaxWait
 	cfg.DrainTimeout = c.DrainTimeout
 	cfg.PollInterval = c.PollInterval

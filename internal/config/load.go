@@ -77,7 +77,8 @@ func (l *Loader) LearnArguments(args []string) {
 		if name, rest, ok := strings.Cut(value, "="); ok && strings.HasPrefix(name, "-") {
 			flag, value = name, rest
 		}
-		if l.Secrets.Learn(value); flag == "--token" || flag == "--payload" {
+		l.Secrets.Learn(value)
+		if flag == "--token" || flag == "--payload" {
 			l.Secrets.Add(value)
 		}
 		flag = next
@@ -106,7 +107,8 @@ func (l *Loader) Resolve(ctx *kong.Context, _ *kong.Path, flag *kong.Flag) (any,
 	if l.err != nil {
 		return nil, nil //nolint:nilerr // Validate reports the error
 	}
-	name, source := EnvName(flag.Name), FromEnv
+	name := EnvName(flag.Name)
+	source := FromEnv
 	value, found := l.env[name]
 	if !found {
 		name, source = flag.Name+" in the configuration file", FromFile
@@ -232,7 +234,8 @@ func (l *Loader) readSecretFile(name string, value *string, path string) error {
 	}
 	// Remove the trailing newline that editors and echo add.
 	*value = strings.TrimRight(string(content), "\r\n")
-	if l.Secrets.Learn(*value); *value == "" {
+	l.Secrets.Learn(*value)
+	if *value == "" {
 		return fmt.Errorf("%s: %s is empty", file, path)
 	}
 	l.origin[name] = l.origin[file]

@@ -99,7 +99,8 @@ func (c *Cache[K, V]) Prefetch(ctx context.Context, key K, minAge time.Duration)
 // only if a value is missing or long out of date, and for at most [Wait] in total. It returns the
 // zero value for a key whose first load is still running.
 func (c *Cache[K, V]) Recent(ctx context.Context, keys ...K) ([]V, error) {
-	entries, values := make([]Entry[V], len(keys)), make([]V, len(keys))
+	entries := make([]Entry[V], len(keys))
+	values := make([]V, len(keys))
 	for i, key := range keys {
 		entries[i] = c.refresh(ctx, key, 0)
 	}
@@ -107,7 +108,8 @@ func (c *Cache[K, V]) Recent(ctx context.Context, keys ...K) ([]V, error) {
 	defer cancel()
 	for i := range entries {
 		e := &entries[i]
-		if values[i] = e.Value; e.running == nil || c.Now().Sub(e.Loaded) < 3*e.ttl {
+		values[i] = e.Value
+		if e.running == nil || c.Now().Sub(e.Loaded) < 3*e.ttl {
 			continue
 		}
 		select {
@@ -150,7 +152,10 @@ func (c *Cache[K, V]) Offer(key K, v V, asOf time.Time) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if e, ok := c.entries[key]; ok && asOf.After(e.Tried) {
-		e.Value, e.Loaded, e.Tried, e.Failed = v, asOf, asOf, false
+		e.Value = v
+		e.Loaded = asOf
+		e.Tried = asOf
+		e.Failed = false
 		c.entries[key] = e
 	}
 }
@@ -170,7 +175,8 @@ const ignoreTTL = -1
 func (c *Cache[K, V]) refresh(ctx context.Context, key K, minAge time.Duration) Entry[V] {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	e, now := c.entries[key], c.Now()
+	e := c.entries[key]
+	now := c.Now()
 	if e.running != nil || minAge != ignoreTTL && now.Sub(e.Loaded) < max(e.ttl, minAge) {
 		return e
 	}
@@ -196,10 +202,16 @@ func (c *Cache[K, V]) run(ctx context.Context, key K, r *load[V]) {
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		e := c.entries[key]
-		if e.running, e.Tried, e.Failed = nil, c.Now(), r.err != nil; !e.Failed {
-			e.Value, e.Loaded, e.rows = r.value, e.Tried, rows
+		e.running = nil
+		e.Tried = c.Now()
+		e.Failed = r.err != nil
+		if !e.Failed {
+			e.Value = r.value
+			e.Loaded = e.Tried
+			e.rows = rows
 		}
-		if e.Cost = Cost(e.Tried.Sub(r.began), e.rows); !e.Failed {
+		e.Cost = Cost(e.Tried.Sub(r.began), e.rows)
+		if !e.Failed {
 			e.ttl = max(c.MinTTL, time.Duration(rows)*c.RowTTL, TTLFactor*e.Cost)
 		}
 		c.entries[key] = e

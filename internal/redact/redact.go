@@ -67,9 +67,13 @@ func maskAddress(s string, isURL bool) (masked, password string) {
 		end, tail = i, mask
 	}
 	var from, to int
-	switch colon, at := strings.IndexByte(s, ':'), strings.LastIndexByte(s, '@'); {
+	colon := strings.IndexByte(s, ':')
+	at := strings.LastIndexByte(s, '@')
+	switch {
 	case colon >= 0 && colon < at:
-		from, to, password = colon+1, at, s[colon+1:at]
+		from = colon + 1
+		to = at
+		password = s[colon+1 : at]
 	case isURL && at > 0 && !strings.ContainsAny(s[:at], "/?"): // the user name may be a token
 		to = at
 	case isURL && colon >= 0 && !plainHost.MatchString(s): // the "@" is missing
@@ -111,15 +115,19 @@ func (s *Secrets) Add(secret string) {
 func (s *Secrets) replace(text, masked string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.replacer = nil; s.masks == nil {
+	s.replacer = nil
+	if s.masks == nil {
 		s.masks = map[string]string{}
 	}
 	// A parser may lowercase the text, and an error is printed on one line. The error may quote the
 	// text, and the log may then quote the error.
 	quote := func(s string) string { s = strconv.Quote(s); return s[1 : len(s)-1] }
 	for _, form := range []func(string) string{strings.ToLower, func(s string) string { return lineBreaks.ReplaceAllString(s, " ") }, strings.Clone} {
-		from, to := form(text), form(masked)
-		s.masks[from], s.masks[quote(from)], s.masks[quote(quote(from))] = to, quote(to), quote(quote(to))
+		from := form(text)
+		to := form(masked)
+		s.masks[from] = to
+		s.masks[quote(from)] = quote(to)
+		s.masks[quote(quote(from))] = quote(quote(to))
 	}
 }
 

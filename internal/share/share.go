@@ -131,14 +131,16 @@ func (p *Pool) take(owner string, n int64) bool {
 
 func (p *Pool) add(owner string, n int64) {
 	p.used += n
-	if p.held[owner] += n; p.held[owner] == 0 {
+	p.held[owner] += n
+	if p.held[owner] == 0 {
 		delete(p.held, owner)
 	}
 }
 
 func (p *Pool) dequeue(owner string, elem *list.Element) {
 	queue := p.waiting[owner]
-	if queue.Remove(elem); queue.Len() == 0 {
+	queue.Remove(elem)
+	if queue.Len() == 0 {
 		delete(p.waiting, owner)
 	}
 }

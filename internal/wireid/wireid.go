@@ -158,7 +158,8 @@ func decode(kind byte, s string, raw []byte) bool {
 			return false
 		}
 		bits = bits<<5 | uint32(v)
-		if nbits += 5; nbits >= 8 {
+		nbits += 5
+		if nbits >= 8 {
 			nbits -= 8
 			raw[n] = byte(bits >> nbits)
 			n++

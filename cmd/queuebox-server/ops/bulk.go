@@ -166,7 +166,8 @@ func (b *bulkOp) loop(ctx context.Context, s *session, p *progress, maxCount int
 		}
 		if n == 0 {
 			// Other transactions have locked all remaining rows.
-			if idle++; idle >= batchTries {
+			idle++
+			if idle >= batchTries {
 				return true, b.stopped("the remaining messages are locked by other transactions")
 			}
 			s.pause(ctx, idle)

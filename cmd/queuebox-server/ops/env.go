@@ -31,7 +31,8 @@ type Env struct {
 
 // NewEnv returns an Env for the given standard streams.
 func NewEnv(stdin *os.File, stdout, stderr io.Writer) *Env {
-	in, errs := terminal(stdin), terminal(stderr)
+	in := terminal(stdin)
+	errs := terminal(stderr)
 	return &Env{Stdin: stdin, Stdout: stdout, Stderr: stderr, Interactive: in && errs, ProgressBar: errs, Piped: !in, NewContext: untilSignal}
 }
 

@@ -77,13 +77,20 @@ func (s *session) explain(err error) error {
 // hintFor returns command-line advice for an error reason such as QUEUE_NOT_FOUND. It returns ""
 // if there is no advice for that reason.
 func hintFor(reason string) string {
-	return map[string]string{
-		"QUEUE_NOT_FOUND":   "'queues list' shows the existing queues",
-		"QUEUE_NOT_EMPTY":   "process or purge them first, or pass --force to delete them too",
-		"QUEUE_EXISTS":      "use 'queues update' to change it",
-		"MESSAGE_NOT_FOUND": "'messages list' shows the existing messages",
-		"ETAG_MISMATCH":     "'queues get' shows the current settings and etag",
-	}[reason]
+	switch reason {
+	case "QUEUE_NOT_FOUND":
+		return "'queues list' shows the existing queues"
+	case "QUEUE_NOT_EMPTY":
+		return "process or purge them first, or pass --force to delete them too"
+	case "QUEUE_EXISTS":
+		return "use 'queues update' to change it"
+	case "MESSAGE_NOT_FOUND":
+		return "'messages list' shows the existing messages"
+	case "ETAG_MISMATCH":
+		return "'queues get' shows the current settings and etag"
+	default:
+		return ""
+	}
 }
 
 // transportError describes a gRPC error that did not come from QueueBox and so has no ErrorInfo

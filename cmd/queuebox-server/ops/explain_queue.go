@@ -18,7 +18,8 @@ import (
 // the diagnosis of every queue that has a problem.
 func (s *session) explainQueues(ctx context.Context, queue string) error {
 	var checked, printed int64
-	warn, reloadShown := s.warner(), false
+	warn := s.warner()
+	reloadShown := false
 	explain := func(name string) error {
 		resp, err := call(ctx, s, s.admin.ExplainQueue, &queueboxv1.ExplainQueueRequest{Queue: name})
 		if e, ok := errors.AsType[*rpcError](err); ok && e.code == codes.NotFound && queue == "" {

@@ -45,7 +45,8 @@ func (c *refusedListCmd) Run(e *Env) error {
 			if !s.json {
 				err = t.flush()
 			}
-			if req.PageToken = page.GetNextPageToken(); err != nil || req.GetPageToken() == "" {
+			req.PageToken = page.GetNextPageToken()
+			if err != nil || req.GetPageToken() == "" {
 				return err
 			}
 		}
@@ -107,7 +108,8 @@ func (f *refusedFlags) resolve(ctx context.Context, s *session, discard bool, pa
 	var n int64
 	for more := true; more; more = req.GetPageToken() != "" {
 		page, err := call(context.WithoutCancel(ctx), s, s.admin.ResolveRefusedMessages, req)
-		n, req.PageToken = n+page.GetMessageCount(), page.GetNextPageToken()
+		n += page.GetMessageCount()
+		req.PageToken = page.GetNextPageToken()
 		if ctx.Err() != nil && req.GetPageToken() != "" {
 			err = errors.New("interrupted; run the command again to continue")
 		}

@@ -31,7 +31,8 @@ func (c *replayCmd) Run(e *Env) error {
 				resp, err := call(ctx, s, s.admin.ReplayMessages, &queueboxv1.ReplayMessagesRequest{
 					Queue: c.Queue, Filter: filter, MaxMessages: maxCount, DryRun: dryRun, ResumeToken: token,
 				})
-				if unfinished = !dryRun && (err != nil || resp.GetMore()); err == nil {
+				unfinished = !dryRun && (err != nil || resp.GetMore())
+				if err == nil {
 					token = resp.GetResumeToken()
 				}
 				return resp.GetMessageCount(), resp.GetMore(), err
@@ -40,7 +41,8 @@ func (c *replayCmd) Run(e *Env) error {
 				return s.print(&queueboxv1.ReplayMessagesResponse{MessageCount: n, More: more, ResumeToken: token})
 			},
 		}
-		if err = b.run(ctx, s); unfinished {
+		err = b.run(ctx, s)
+		if unfinished {
 			s.note("messages remain; to continue, add --resume=%s; without it, the command copies the same messages again", token)
 		}
 		return err

@@ -18,7 +18,9 @@ type ReplayRejectedCmd struct {
 // Run replays the events in batches. It fails if any event is rejected again.
 func (c *ReplayRejectedCmd) Run(e *Env) error {
 	return c.withSession(e, func(ctx context.Context, s *session) error {
-		token, kept, sum := "", c.Queue+".rejected", map[string]int64{}
+		token := ""
+		kept := c.Queue + ".rejected"
+		sum := map[string]int64{}
 		b := &bulkOp{
 			verb: "replay", pastTense: "replayed", queue: c.Queue, flags: &c.bulkFlags,
 			runBatch: func(ctx context.Context, maxCount int32, dryRun bool) (int64, bool, error) {

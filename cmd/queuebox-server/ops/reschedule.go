@@ -20,7 +20,8 @@ type rescheduleCmd struct {
 // Run reschedules the pending messages that match the filter, in batches.
 func (c *rescheduleCmd) Run(e *Env) error {
 	if c.At.relative() {
-		c.Delay, c.At = c.At.offset, nil
+		c.Delay = c.At.offset
+		c.At = nil
 	}
 	delay, err := milliseconds("delay", c.Delay)
 	if err != nil {
@@ -41,7 +42,8 @@ func (c *rescheduleCmd) Run(e *Env) error {
 				if err == nil && !dryRun {
 					// Send the same absolute time in later batches. The server then skips the
 					// messages that it has already rescheduled to that time.
-					delay, at = 0, resp.GetAvailableTime()
+					delay = 0
+					at = resp.GetAvailableTime()
 				}
 				return resp.GetMessageCount(), resp.GetMore(), err
 			},

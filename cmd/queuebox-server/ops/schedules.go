@@ -40,7 +40,8 @@ func (c *schedulesListCmd) Run(e *Env) error {
 				return err
 			}
 			all = append(all, resp.GetSchedules()...)
-			if req.PageToken = resp.GetNextPageToken(); req.GetPageToken() == "" {
+			req.PageToken = resp.GetNextPageToken()
+			if req.GetPageToken() == "" {
 				break
 			}
 		}
@@ -181,7 +182,9 @@ func (c *schedulesPutCmd) Run(e *Env) error {
 			return err
 		}
 	}
-	s.ContentType, s.Attributes, s.GroupKey = c.ContentType, c.Attribute, c.GroupKey
+	s.ContentType = c.ContentType
+	s.Attributes = c.Attribute
+	s.GroupKey = c.GroupKey
 	s.Missed = queueboxv1.ScheduleMissed(queueboxv1.ScheduleMissed_value["SCHEDULE_MISSED_"+strings.ToUpper(c.Missed)])
 	s.Overlap = queueboxv1.ScheduleOverlap(queueboxv1.ScheduleOverlap_value["SCHEDULE_OVERLAP_"+strings.ToUpper(c.Overlap)])
 	return showSchedule(e, &c.connection, queueboxv1.AdminServiceClient.PutSchedule, &queueboxv1.PutScheduleRequest{Schedule: s})

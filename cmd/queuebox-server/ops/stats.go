@@ -64,7 +64,9 @@ var statsHeader = []string{
 }
 
 func statsRow(queue string, st *queueboxv1.GetQueueStatsResponse) []string {
-	paused, oldest, longest := "no", "", ""
+	paused := "no"
+	oldest := ""
+	longest := ""
 	if st.GetPaused() {
 		paused = "yes"
 	}

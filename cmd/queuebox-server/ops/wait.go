@@ -64,7 +64,8 @@ func (c *messagesWaitCmd) Run(e *Env) error {
 // responded, wait retries transient errors, so that the command survives a restart of the server.
 func (c *messagesWaitCmd) wait(ctx context.Context, s *session, total time.Duration) (*queueboxv1.WaitMessageResponse, error) {
 	req := &queueboxv1.WaitMessageRequest{Queue: c.Queue, MessageId: c.ID, IdempotencyKey: c.IdempotencyKey}
-	began, reached := time.Now(), false
+	began := time.Now()
+	reached := false
 	for failures := 0; ; s.pause(ctx, min(failures, 5)) {
 		req.WaitMs = max(0, min(total-time.Since(began), s.timeout/2).Milliseconds())
 		resp, err := call(ctx, s, s.producer.WaitMessage, req)
@@ -74,7 +75,10 @@ func (c *messagesWaitCmd) wait(ctx context.Context, s *session, total time.Durat
 		if err == nil {
 			// Poll by message ID from now on. If the message is deleted, a producer could reuse its
 			// idempotency key for a different message.
-			req.MessageId, req.IdempotencyKey, reached, failures = resp.GetMessageId(), "", true, 0
+			req.MessageId = resp.GetMessageId()
+			req.IdempotencyKey = ""
+			reached = true
+			failures = 0
 			continue
 		}
 		rpcErr, ok := errors.AsType[*rpcError](err)

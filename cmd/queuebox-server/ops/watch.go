@@ -37,7 +37,8 @@ func (c *watchCmd) Run(e *Env) error {
 				if s.json {
 					return s.printWithQueue(queue, st)
 				}
-				if rows++; rows%headerEvery == 0 {
+				rows++
+				if rows%headerEvery == 0 {
 					t.add(slices.Clone(header)...)
 				}
 				t.add(append([]string{st.GetServerTime().AsTime().Format(time.TimeOnly)}, statsRow(queue, st)...)...)

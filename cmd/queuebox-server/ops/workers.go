@@ -20,7 +20,8 @@ type workersListCmd struct {
 func (c *workersListCmd) Run(e *Env) error {
 	return c.withSession(e, func(ctx context.Context, s *session) error {
 		t := newTable(s.Stdout, "QUEUE", "WORKER", "FREE", "HELD", "LAST SEEN", "REPLICA", "PRINCIPAL", "ADDRESS", "USER AGENT")
-		req, warn := &queueboxv1.ListWorkersRequest{Queue: c.Queue}, s.warner()
+		req := &queueboxv1.ListWorkersRequest{Queue: c.Queue}
+		warn := s.warner()
 		for {
 			page, err := call(ctx, s, s.admin.ListWorkers, req)
 			if err != nil {
@@ -41,7 +42,8 @@ func (c *workersListCmd) Run(e *Env) error {
 				t.add(w.GetQueue(), w.GetWorkerId(), count(w.GetFreeSlots()), count(w.GetHeldCount()), seen,
 					w.GetReplica(), w.GetPrincipal(), w.GetAddress(), w.GetUserAgent())
 			}
-			if req.PageToken = page.GetNextPageToken(); req.GetPageToken() == "" {
+			req.PageToken = page.GetNextPageToken()
+			if req.GetPageToken() == "" {
 				break
 			}
 		}
