@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"strings"
-	"text/tabwriter"
 	"time"
 
 	"github.com/queuebox/queuebox/cmd/queuebox-server/ops"
@@ -92,16 +91,15 @@ func (c *tokenListCmd) Run(a *app) error {
 		}
 		return nil
 	}
-	table := tabwriter.NewWriter(a.stdout, 0, 0, 2, ' ', 0)
-	_, _ = fmt.Fprintln(table, "ID\tPRINCIPAL\tEXPIRES\tGRANTS")
+	var rows [][]string
 	for _, t := range tokens {
 		grants := make([]string, len(t.Grants))
 		for i, g := range t.Grants {
 			grants[i] = g.String()
 		}
-		_, _ = fmt.Fprintf(table, "%s\t%s\t%s\t%s\n", t.ID, t.Principal, expiryText(t.Expires), strings.Join(grants, ", "))
+		rows = append(rows, []string{t.ID, t.Principal, expiryText(t.Expires), strings.Join(grants, ", ")})
 	}
-	return table.Flush()
+	return ops.PrintTable(a.stdout, []string{"ID", "PRINCIPAL", "EXPIRES", "GRANTS"}, rows)
 }
 
 func expiryText(at time.Time) string {

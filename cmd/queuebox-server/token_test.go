@@ -39,6 +39,16 @@ func TestTokenCommands(t *testing.T) {
 	})
 }
 
+func TestTokenListPrintsOneLinePerToken(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "auth.yaml")
+	secret, err := authn.CreateToken(path, "mailer", []auth.Grant{{Role: auth.Worker, Pattern: "a\tb\nc"}}, time.Time{})
+	require.NoError(t, err)
+	var stdout strings.Builder
+	require.Zero(t, run([]string{"token", "list", "--auth-file", path}, nil, &stdout, io.Discard))
+	_, rows, _ := strings.Cut(stdout.String(), "\n")
+	require.Equal(t, authn.TokenID(secret)+`  mailer     never    worker:a\tb\nc`+"\n", rows)
+}
+
 func TestTokenIsRevokedWithoutItsSecretAsAnArgument(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "auth.yaml")
 	create := func() string {

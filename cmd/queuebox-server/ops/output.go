@@ -119,6 +119,15 @@ func (t *table) flush() error {
 	return write(t.w, []byte(text.String()))
 }
 
+// PrintTable prints rows in aligned columns, and escapes line breaks and other control characters.
+func PrintTable(w io.Writer, header []string, rows [][]string) error {
+	t := newTable(w, header...)
+	for _, row := range rows {
+		t.add(row...)
+	}
+	return t.flush()
+}
+
 // printFields prints one aligned name-value pair per line, skipping empty values.
 func (s *session) printFields(pairs ...[2]string) error {
 	width := 0
