@@ -23,7 +23,6 @@ type manifest struct {
 }
 
 type pod struct {
-	ServiceLinks *bool   `yaml:"enableServiceLinks"`
 	MountToken   *bool   `yaml:"automountServiceAccountToken"`
 	GraceSeconds float64 `yaml:"terminationGracePeriodSeconds"`
 	Containers   [1]struct {
@@ -53,7 +52,6 @@ func render(t *testing.T, flags string) map[string]manifest {
 // env returns the container's environment, including the image's variables.
 func (p pod) env(t *testing.T) []string {
 	t.Helper()
-	require.Equal(t, new(false), p.ServiceLinks, "service links add QUEUEBOX_ variables that the server rejects")
 	env := imageEnv(t)
 	for _, v := range p.Containers[0].Env {
 		env = append(env, v.Name+"="+v.Value)

@@ -199,6 +199,9 @@ func (l *Loader) readEnv() (map[string]string, error) {
 			continue
 		}
 		if !known[name] {
+			if serviceLink.MatchString(entry) {
+				continue
+			}
 			return nil, fmt.Errorf("unknown environment variable %s; the closest match is %s",
 				name, Nearest(name, maps.Keys(known)))
 		}

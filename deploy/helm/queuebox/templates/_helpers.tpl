@@ -6,8 +6,6 @@ app.kubernetes.io/instance: {{ .Release.Name | quote }}
 
 {{/* Pod settings that the server and the migration share. */}}
 {{- define "queuebox.pod" -}}
-# Service links define variables such as QUEUEBOX_PORT, which the server rejects as unknown options.
-enableServiceLinks: false
 securityContext:
   runAsNonRoot: true
   runAsUser: 65532
