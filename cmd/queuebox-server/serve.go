@@ -274,7 +274,6 @@ func (c *serveCmd) serverConfig(store storage.Store, logger *slog.Logger) server
 func (c *serveCmd) security() authn.Config {
 	return authn.Config{
 		CertFile: c.TLSCert, KeyFile: c.TLSKey, ClientCAFile: c.TLSClientCA, AuthFile: c.AuthFile,
-		OIDCIssuer: c.OIDCIssuer, OIDCAudience: c.OIDCAudience, OIDCGroupsClaim: c.OIDCGroupsClaim,
 		BehindTLSProxy: c.BehindTLSProxy, Insecure: c.Insecure,
 	}
 }

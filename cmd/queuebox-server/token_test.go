@@ -77,11 +77,11 @@ func TestTokenIsRevokedWithoutItsSecretAsAnArgument(t *testing.T) {
 func TestSecurityOptionsReachTheServer(t *testing.T) {
 	var c serveCmd
 	_, err := kong.Must(&c).Parse(strings.Fields("--tls-cert=c --tls-key=k --tls-client-ca=ca --auth-file=a" +
-		" --oidc-issuer=i --oidc-audience=q --oidc-groups-claim=g --behind-tls-proxy --insecure"))
+		" --behind-tls-proxy --insecure"))
 	require.NoError(t, err)
 	require.Equal(t, authn.Config{
 		CertFile: "c", KeyFile: "k", ClientCAFile: "ca", AuthFile: "a",
-		OIDCIssuer: "i", OIDCAudience: "q", OIDCGroupsClaim: "g", BehindTLSProxy: true, Insecure: true,
+		BehindTLSProxy: true, Insecure: true,
 	}, c.security())
 	b := banner{security: c.security()}
 	require.Equal(t, "TLS, authentication required", b.securityText())

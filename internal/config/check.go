@@ -116,7 +116,6 @@ func (o *Options) Check() error {
 func (o *Options) checkSecurity() error {
 	set := map[string]bool{
 		"tls-cert": o.TLSCert != "", "tls-key": o.TLSKey != "", "tls-client-ca": o.TLSClientCA != "",
-		"oidc-issuer": o.OIDCIssuer != "", "oidc-audience": o.OIDCAudience != "",
 		"auth-file": o.AuthFile != "", "behind-tls-proxy": o.BehindTLSProxy,
 	}
 	for _, rule := range []struct{ option, requires string }{
@@ -124,9 +123,6 @@ func (o *Options) checkSecurity() error {
 		{"tls-key", "tls-cert"},
 		{"tls-client-ca", "tls-cert"},
 		{"tls-client-ca", "auth-file"},
-		{"oidc-issuer", "oidc-audience"},
-		{"oidc-audience", "oidc-issuer"},
-		{"oidc-issuer", "auth-file"},
 		{"behind-tls-proxy", "auth-file"},
 	} {
 		if set[rule.option] && !set[rule.requires] {

@@ -107,7 +107,6 @@ func TestEveryOptionFromEverySource(t *testing.T) {
 	// The security options depend on each other, so each is tested with the others set.
 	security := map[string]string{
 		"auth-file": "a", "tls-cert": "c", "tls-key": "k", "tls-client-ca": "ca", "behind-tls-proxy": "true",
-		"oidc-issuer": "i", "oidc-audience": "q", "oidc-groups-claim": "g",
 	}
 	maps.Copy(other, security)
 	for _, option := range config.Table() {
@@ -243,8 +242,6 @@ func TestA1LoopbackRule(t *testing.T) {
 		{args: []string{"--behind-tls-proxy"}, want: "requires --auth-file"},
 		{args: []string{"--tls-cert=c"}, want: "requires --tls-key"},
 		{args: []string{"--tls-client-ca=ca", "--tls-cert=c", "--tls-key=k"}, want: "requires --auth-file"},
-		{args: []string{"--oidc-issuer=i", "--auth-file=a"}, want: "requires --oidc-audience"},
-		{args: []string{"--oidc-issuer=i", "--oidc-audience=q"}, want: "requires --auth-file"},
 		{args: []string{"--listen=7420"}, want: `want HOST:PORT such as 127.0.0.1:7420, got "7420"`},
 		{args: []string{"--inbox-listen=7423"}, want: "inbox-listen: want HOST:PORT"},
 		{args: []string{"--inbox-listen=0.0.0.0:7423", "--http-listen=off"}, want: "inbox-listen: 0.0.0.0:7423 is not a loopback address"},

@@ -63,13 +63,10 @@ type ListenOptions struct {
 // SecurityOptions configures TLS and authentication on the gRPC and HTTP listeners.
 type SecurityOptions struct {
 	AuthFileOption
-	TLSCert         string `name:"tls-cert" placeholder:"PATH" predictor:"file" group:"Security" help:"PEM certificate chain for --listen and --http-listen. Enables TLS. Reloaded when it changes."`
-	TLSKey          string `name:"tls-key" placeholder:"PATH" predictor:"file" group:"Security" help:"PEM private key for --tls-cert."`
-	TLSClientCA     string `name:"tls-client-ca" placeholder:"PATH" predictor:"file" group:"Security" help:"PEM file of CAs whose client certificates are accepted as an alternative to tokens. Reloaded when it changes."`
-	OIDCIssuer      string `name:"oidc-issuer" placeholder:"URL" group:"Security" help:"OpenID Connect issuer whose JWTs are accepted as tokens. The auth file can list more."`
-	OIDCAudience    string `name:"oidc-audience" placeholder:"NAME" group:"Security" help:"Audience that every JWT must have. Required with --oidc-issuer."`
-	OIDCGroupsClaim string `name:"oidc-groups-claim" placeholder:"NAME" group:"Security" help:"JWT claim that lists the caller's groups, or a path such as /realm_access/roles. Defaults to 'groups'."`
-	BehindTLSProxy  bool   `name:"behind-tls-proxy" negatable:"" group:"Security" help:"Allow plaintext gRPC and HTTP on a non-loopback address because a proxy terminates TLS. Requires --auth-file."`
+	TLSCert        string `name:"tls-cert" placeholder:"PATH" predictor:"file" group:"Security" help:"PEM certificate chain for --listen and --http-listen. Enables TLS. Reloaded when it changes."`
+	TLSKey         string `name:"tls-key" placeholder:"PATH" predictor:"file" group:"Security" help:"PEM private key for --tls-cert."`
+	TLSClientCA    string `name:"tls-client-ca" placeholder:"PATH" predictor:"file" group:"Security" help:"PEM file of CAs whose client certificates are accepted as an alternative to tokens. Reloaded when it changes."`
+	BehindTLSProxy bool   `name:"behind-tls-proxy" negatable:"" group:"Security" help:"Allow plaintext gRPC and HTTP on a non-loopback address because a proxy terminates TLS. Requires --auth-file."`
 }
 
 // AuthFileOption locates the auth file for the serve and token commands.

@@ -27,10 +27,8 @@ const principals = `principals:
     grants: ['producer:mail', 'worker:mail']
     limits: {streams: 70}
     certificates: ['spiffe://example.com/mailer', Mailer.example.com]
-    oidc-subjects: [alice]
   ops:
     grants: ['admin:*']
-    oidc-groups: [sre]
 `
 
 // files is a configuration with TLS, mutual TLS and the principals above.
@@ -61,6 +59,14 @@ func (f *files) authText() string {
 	data, err := os.ReadFile(f.AuthFile)
 	require.NoError(f.t, err)
 	return string(data)
+}
+
+// replace changes the first occurrence of a text in the auth file.
+func (f *files) replace(old, replacement string) {
+	f.t.Helper()
+	text := f.authText()
+	require.Contains(f.t, text, old)
+	f.write(f.AuthFile, strings.Replace(text, old, replacement, 1))
 }
 
 func (f *files) token(principal string, expires time.Time) string {
@@ -157,13 +163,11 @@ func TestInvalidConfiguration(t *testing.T) {
 	f := newFiles(t)
 	old := f.ca.IssueUntil(t, time.Now().Add(-time.Minute))
 	for want, config := range map[string]authn.Config{
-		"ClientCAFile requires":    {CertFile: f.CertFile, KeyFile: f.KeyFile, ClientCAFile: f.ClientCAFile},
-		"OIDCAudience must be set": {AuthFile: f.AuthFile, OIDCIssuer: issuerURL},
-		"require AuthFile":         {OIDCIssuer: issuerURL, OIDCAudience: "q"},
-		"want an https:// URL":     {AuthFile: f.AuthFile, OIDCIssuer: "http://example.com", OIDCAudience: "q"},
-		"does not match":           {CertFile: f.CertFile, KeyFile: old.KeyFile},
-		"expired at":               {CertFile: old.CertFile, KeyFile: old.KeyFile},
-		"auth file: open":          {AuthFile: f.AuthFile + ".missing"},
+		"ClientCAFile requires":   {CertFile: f.CertFile, KeyFile: f.KeyFile, ClientCAFile: f.ClientCAFile},
+		"BehindTLSProxy requires": {BehindTLSProxy: true},
+		"does not match":          {CertFile: f.CertFile, KeyFile: old.KeyFile},
+		"expired at":              {CertFile: old.CertFile, KeyFile: old.KeyFile},
+		"auth file: open":         {AuthFile: f.AuthFile + ".missing"},
 	} {
 		_, err := authn.New(config, slog.New(slog.DiscardHandler), prometheus.NewRegistry())
 		require.ErrorContains(t, err, want)
@@ -174,9 +178,9 @@ func TestInvalidConfiguration(t *testing.T) {
 		"{a: {grants: ['root:*']}}":   "unknown role",
 		"{a: {limits: {rate: -2}}}":   "limits are",
 		"{a: {tokens: [sha256: ab]}}": "tokens[0].sha256",
-		"{a: {oidc-groups: ['']}}":    "OIDC group is empty",
-		"{'oidc:alice': {}}":          "want a name",
-		"{}\n---\n{}":                 "single YAML document",
+		"{a: {groups: {i: ['']}}}\nissuers: {i: {url: 'https://i', audiences: [q]}}": "OIDC group is empty",
+		"{'oidc:alice': {}}": "want a name",
+		"{}\n---\n{}":        "single YAML document",
 		"{a: {certificates: [x]}, b: {certificates: [X]}}": `already belongs to principal "a"`,
 		f.token("ops", time.Time{}):                        "line 1 contains a token",
 	} {

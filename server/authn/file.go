@@ -34,9 +34,6 @@ type principalEntry struct {
 	// Subjects and Groups are keyed by issuer name.
 	Subjects map[string][]string `yaml:"subjects,omitempty"`
 	Groups   map[string][]string `yaml:"groups,omitempty"`
-	// OIDCSubjects and OIDCGroups belong to the issuer named flagIssuer.
-	OIDCSubjects []string `yaml:"oidc-subjects,omitempty"`
-	OIDCGroups   []string `yaml:"oidc-groups,omitempty"`
 }
 
 type tokenEntry struct {
@@ -186,7 +183,7 @@ func (x index) add(name string, e principalEntry, issuers map[string]issuerEntry
 	}
 	putIssued := func(kind string, byIssuer map[string][]string) {
 		for issuer, values := range byIssuer {
-			if _, ok := issuers[issuer]; !ok && issuer != flagIssuer {
+			if _, ok := issuers[issuer]; !ok {
 				err = fmt.Errorf("issuer %q is not defined; add it under 'issuers'", issuer)
 			}
 			for _, value := range values {
@@ -196,7 +193,5 @@ func (x index) add(name string, e principalEntry, issuers map[string]issuerEntry
 	}
 	putIssued(oidcSubject, e.Subjects)
 	putIssued(oidcGroup, e.Groups)
-	putIssued(oidcSubject, map[string][]string{flagIssuer: e.OIDCSubjects})
-	putIssued(oidcGroup, map[string][]string{flagIssuer: e.OIDCGroups})
 	return err
 }

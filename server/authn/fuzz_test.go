@@ -81,6 +81,7 @@ func FuzzJWTClaims(f *testing.F) {
 // FuzzAuthFile checks that adding a token to a valid file leaves it valid and keeps its other tokens.
 func FuzzAuthFile(f *testing.F) {
 	f.Add(principals)
+	f.Add(twoIssuers)
 	f.Add("principals: {}")
 	f.Add("principals:\n  a: &x {grants: ['worker:*']}\n  b: *x\n  c:\n")
 	f.Add("principals:\n  a:\n    tokens: [{expires: 2030-01-01T00:00:00Z, sha256: " + strings.Repeat("ab", 32) + "}]\n")

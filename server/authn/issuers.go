@@ -21,12 +21,8 @@ import (
 	"github.com/go-jose/go-jose/v4/jwt"
 )
 
-const (
-	// flagIssuer is the name of the issuer that Config.OIDCIssuer defines.
-	flagIssuer = "oidc"
-	// podCredentials is where Kubernetes mounts a pod's token and the cluster's CA.
-	podCredentials = "/var/run/secrets/kubernetes.io/serviceaccount/" //nolint:gosec // a path
-)
+// podCredentials is where Kubernetes mounts a pod's token and the cluster's CA.
+const podCredentials = "/var/run/secrets/kubernetes.io/serviceaccount/" //nolint:gosec // a path
 
 // issuerEntry is an issuer in the auth file; see docs/reference/access.md.
 type issuerEntry struct {
@@ -146,16 +142,8 @@ func (i *issuer) useCluster() error {
 	return nil
 }
 
-// loadIssuers returns the issuers of the auth file and of a.cfg. An unchanged issuer keeps its keys.
-func (a *Authenticator) loadIssuers(inFile map[string]issuerEntry) ([]*issuer, error) {
-	entries := map[string]issuerEntry{}
-	maps.Copy(entries, inFile)
-	if a.cfg.OIDCIssuer != "" {
-		if _, ok := entries[flagIssuer]; ok {
-			return nil, fmt.Errorf("issuer %q is also defined by --oidc-issuer; rename it or remove the flag", flagIssuer)
-		}
-		entries[flagIssuer] = a.cfg.issuer()
-	}
+// loadIssuers returns the issuers of the auth file. An unchanged issuer keeps its keys.
+func (a *Authenticator) loadIssuers(entries map[string]issuerEntry) ([]*issuer, error) {
 	var issuers []*issuer
 	for _, name := range slices.Sorted(maps.Keys(entries)) {
 		i := a.issuerNamed(name)

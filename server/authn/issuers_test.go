@@ -100,23 +100,21 @@ issuers:
 principals:
   mailer: {grants: ['worker:mail'], subjects: {a: [alice]}}
   reader: {grants: ['observer:mail'], subjects: {b: [alice]}}
-  legacy: {grants: ['producer:mail'], oidc-subjects: [alice]}
-  ops: {grants: ['admin:*'], groups: {a: [sre]}, oidc-groups: [root]}
+  ops: {grants: ['admin:*'], groups: {a: [sre]}}
 `
 
 func TestA2IdentitiesBelongToTheirIssuer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f, a, b := newFiles(t), newIssuer(t, "a"), newIssuer(t, "b")
-		flag := f.addIssuer()
-		f.OIDCTransport = hosts{"a": a, "b": b, "login.example.com": flag}
+		f.OIDCTransport = hosts{"a": a, "b": b}
 		f.write(f.AuthFile, twoIssuers)
 		r := f.run()
-		for i, want := range map[*issuer]string{a: "a:alice [worker:mail]", b: "b:alice [observer:mail]", flag: "oidc:alice [producer:mail]"} {
+		for i, want := range map[*issuer]string{a: "a:alice [worker:mail]", b: "b:alice [observer:mail]"} {
 			p := r.accepts(i.sign(nil))
 			require.Equal(t, want, fmt.Sprint(p.Name, " ", p.Grants))
 		}
 		require.True(t, r.accepts(a.sign(claims{"sub": "bob", "groups": "sre"})).Allows(auth.Admin, "q"))
-		r.rejects(authn.Unmapped, b.sign(claims{"sub": "bob", "groups": []string{"sre", "root", "a:sre"}}))
+		r.rejects(authn.Unmapped, b.sign(claims{"sub": "bob", "groups": []string{"sre", "a:sre"}}))
 		r.rejects(authn.Unmapped, b.sign(claims{"sub": "a:alice"}))
 		r.rejects(authn.Invalid, b.sign(claims{"iss": a.url}))
 		r.rejects(authn.Invalid, a.sign(claims{"aud": "other"}))
@@ -374,7 +372,6 @@ func TestClusterIssuerIsFoundFromThePodsCredentials(t *testing.T) {
 func TestA4InvalidIssuers(t *testing.T) {
 	t.Setenv("KUBERNETES_SERVICE_HOST", "")
 	f := newFiles(t)
-	f.addIssuer()
 	for text, want := range map[string]string{
 		"a: {url: 'https://a'}":                                                                   "want one or more audiences",
 		"a: {url: 'https://a', console: {url: 'https://q'}}":                                      "console.client-id is missing",
@@ -387,8 +384,7 @@ func TestA4InvalidIssuers(t *testing.T) {
 		"a: {audiences: [q], url: 'http://a'}":                       "want an https:// URL",
 		"a: {audiences: [q], url: x, discovery-url: 'http://a'}":     "want an https:// URL",
 		"'a:b': {audiences: [q], url: 'https://a'}":                  "want a name",
-		"oidc: {audiences: [q], url: 'https://a'}":                   "also defined by --oidc-issuer",
-		"a: {audiences: [q], url: '" + issuerURL + "'}":              "the same URL",
+		"c: {audiences: [q], url: 'https://other'}":                  "the same URL",
 		"a: {audiences: [q], url: 'https://a', key-file: auth.yaml}": "want a JWKS",
 		"a: {audiences: [q], url: 'https://a', ca-file: auth.yaml}":  "PEM certificates",
 		"a: {audiences: [q], url: 'https://a', token-file: missing}": "token-file: open",

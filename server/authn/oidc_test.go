@@ -8,7 +8,6 @@ import (
 	"maps"
 	"net/http"
 	"net/http/httptest"
-	"strings"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -35,10 +34,15 @@ type issuer struct {
 	fetches      atomic.Int64
 }
 
+// addIssuer adds the issuer "login" to the auth file. Its subject alice is the principal mailer, and
+// its group sre is the principal ops.
 func (f *files) addIssuer() *issuer {
 	i := &issuer{t: f.t, url: issuerURL, keysURL: issuerURL + "/keys"}
 	i.key.Store(newKey(f.t, "first"))
-	f.OIDCIssuer, f.OIDCAudience, f.OIDCTransport = i.url, "queuebox", i
+	f.OIDCTransport = i
+	f.replace("principals:\n", "issuers:\n  login: {url: '"+i.url+"', audiences: [queuebox]}\nprincipals:\n")
+	f.replace("  mailer:\n", "  mailer:\n    subjects: {login: [alice]}\n")
+	f.replace("  ops:\n", "  ops:\n    groups: {login: [sre]}\n")
 	return i
 }
 
@@ -87,12 +91,12 @@ func TestA3JWTSubjectsAndGroups(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFiles(t)
 		i := f.addIssuer()
-		f.OIDCGroupsClaim = "roles"
+		f.replace("audiences:", "groups-claim: roles, audiences:")
 		r := f.run()
 		token := i.sign(claims{"groups": []string{"sre"}, "exp": time.Now().Add(6 * time.Minute).Unix()})
 		alice := r.accepts(token)
 		require.Same(t, alice, r.accepts(token), "the result is cached")
-		require.Equal(t, "oidc:alice", alice.Name)
+		require.Equal(t, "login:alice", alice.Name)
 		require.Len(t, alice.Grants, 2)
 		both := r.accepts(i.sign(claims{"roles": []string{"staff", "sre"}}))
 		require.Len(t, both.Grants, 3)
@@ -100,7 +104,7 @@ func TestA3JWTSubjectsAndGroups(t *testing.T) {
 		require.True(t, r.accepts(i.sign(claims{"sub": "bob", "roles": "sre"})).Allows(auth.Admin, "q"))
 		r.rejects(authn.Unmapped, i.sign(claims{"sub": "sre", "roles": "alice"}))
 
-		f.write(f.AuthFile, strings.Replace(principals, "[sre]", "[]", 1))
+		f.replace("[sre]", "[]")
 		advance(time.Second)
 		require.Error(t, both.Revoked.Err())
 		advance(6 * time.Minute)

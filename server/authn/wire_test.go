@@ -83,7 +83,8 @@ func TestA2BadCredentialsChangeNothing(t *testing.T) {
 	i.keysURL = i.url + "/keys"
 	web.StartTLS()
 	t.Cleanup(web.Close)
-	f.OIDCIssuer, f.OIDCTransport = i.url, web.Client().Transport
+	f.replace(issuerURL, i.url)
+	f.OIDCTransport = web.Client().Transport
 	valid, expired := f.token("ops", time.Time{}), f.token("ops", time.Now().Add(-time.Hour))
 	ctx, dial := f.serve()
 

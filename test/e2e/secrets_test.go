@@ -72,16 +72,18 @@ func canaryIssuer(t *testing.T) (issuerURL string, sign func(subject, audience s
 func TestA12SecretsAppearInNoOutput(t *testing.T) {
 	need.Slow(t, "runs many commands")
 	EachParallel(t, func(t *testing.T, db *Database) {
+		issuer, sign := canaryIssuer(t)
 		authFile := filepath.Join(t.TempDir(), "auth.yaml")
-		require.NoError(t, os.WriteFile(authFile, []byte(`principals:
-  admin: {grants: ['admin:*'], oidc-subjects: [ann]}
+		require.NoError(t, os.WriteFile(authFile, []byte(`issuers:
+  login: {url: '`+issuer+`', audiences: [qb]}
+principals:
+  admin: {grants: ['admin:*'], subjects: {login: [ann]}}
   other: {grants: ['admin:other']}
 `), 0o600))
 		admin, err := authn.CreateToken(authFile, "admin", nil, time.Time{})
 		require.NoError(t, err)
 		denied, err := authn.CreateToken(authFile, "other", nil, time.Time{})
 		require.NoError(t, err)
-		issuer, sign := canaryIssuer(t)
 		traces, storageURL := otlptest.Start(t), db.URL
 		if u, _ := url.Parse(db.URL); db.Name == EnginePostgres {
 			if _, has := u.User.Password(); !has { // with trust authentication, any password works
@@ -90,7 +92,7 @@ func TestA12SecretsAppearInNoOutput(t *testing.T) {
 			}
 		}
 		s := Start(t, Options{Storage: storageURL, Env: traces.Env(), Args: []string{
-			"--log-level=debug", "--max-payload-bytes=1KiB", "--auth-file", authFile, "--oidc-issuer", issuer, "--oidc-audience=qb",
+			"--log-level=debug", "--max-payload-bytes=1KiB", "--auth-file", authFile,
 		}})
 		c, secrets := s.Client(t), []string{canary}
 		as := func(token string) context.Context {
