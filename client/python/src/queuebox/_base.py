@@ -2,7 +2,7 @@
 
 import asyncio
 import weakref
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from concurrent.futures import Future
 from functools import partial
 from typing import Any, Generic, TypeVar
@@ -22,9 +22,7 @@ from ._codecs import Codec, R, T, codec_for, decode_result
 from ._codes import MessageState
 from ._core import Core, dead_reason, message_state
 from ._endpoint import Endpoint, File
-from ._enums import Action
 from ._errors import invalid
-from ._job import Job
 from ._renewer import MAX_BATCH
 from ._runtime import Runtime
 from ._schedules import Schedules
@@ -42,7 +40,7 @@ from .v1.producer_service_pb2 import (
 )
 from .v1.worker_service_pb2 import RenewRequest
 
-H = TypeVar("H", bound="BaseHandle[Any]")
+H = TypeVar("H")
 
 
 class BaseClient:
@@ -191,7 +189,11 @@ class BaseQueue(Generic[T, R]):
         return {"queue": self.name, field: text(field, value)}
 
     def _claim(
-        self, handle: type[H], count: int, lease: Duration, wait: Duration
+        self,
+        handle: Callable[["BaseQueue[T, R]", Claim], H],
+        count: int,
+        lease: Duration,
+        wait: Duration,
     ) -> Future[list[H]]:
         if self._task:
             raise invalid("queue", "must not be a task, because a claim returns any message")
@@ -205,7 +207,7 @@ class BaseQueue(Generic[T, R]):
             await asyncio.gather(*map(self._core.renewer.confirm, claims), return_exceptions=True)
             for claim in claims:
                 claim.started = True
-            return [h for h in handles if h._claim.state == "held"]
+            return [h for h, claim in zip(handles, claims, strict=True) if claim.state == "held"]
 
         return self._submit(claim)
 
@@ -214,27 +216,3 @@ class BaseQueue(Generic[T, R]):
 
     def _save(self, claim: Claim, request: RenewRequest) -> Future[None]:
         return self._submit(partial(self._core.renewer.save, claim, request))
-
-
-class BaseHandle(Job[T]):
-    def __init__(self, queue: BaseQueue[T, Any], claim: Claim) -> None:
-        detach, save = partial(queue._detach, claim), partial(queue._save, claim)
-        super().__init__(claim.message, queue._codecs, claim.cancellation, detach, save)
-        self._core = core = queue._core
-        self._claim = claim
-        # Without this, an exception in the caller could leave the lease renewing forever.
-        why = "its handle was discarded without a settlement"
-        weakref.finalize(self, core.runtime.post, core.renewer.abandon, claim, why).atexit = False
-
-    def _settle(self, outcome: Outcome) -> Future[None]:
-        return self._core.runtime.submit(partial(self._core.settle, self._claim, outcome))
-
-    def _retry(self, error: object, delay: Duration | None) -> Future[None]:
-        delay_ms = None if delay is None else milliseconds("delay", delay)
-        return self._settle(Outcome(Action.RETRY, str(error), delay_ms=delay_ms))
-
-    def _dead_letter(self, code: str, error: object) -> Future[None]:
-        return self._settle(Outcome(Action.DEAD_LETTER, str(error), str(code)))
-
-    def _release(self, delay: Duration) -> Future[None]:
-        return self._settle(Outcome(Action.RELEASE, delay_ms=milliseconds("delay", delay)))

@@ -19,7 +19,7 @@ from ._handler import NOT_COMMITTED, Handler, invalid_result, timed_out
 from ._job import Job
 from ._processes import ProcessRunner, pickle_handler
 from ._renewer import MAX_BATCH
-from ._runners import TaskRunner, ThreadRunner
+from ._runners import Assignment, TaskRunner, ThreadRunner
 from ._runtime import log
 from ._tracing import end_span
 from ._transport import MAX_WAIT
@@ -89,18 +89,18 @@ class Consumer:
             self._start(await self._core.claim(name, count, lease_ms, wait, math.inf, observe))
             wait = MAX_WAIT
 
-    def _check_timeout(self, job: Job[Any]) -> None:
+    def _check_timeout(self, handler: Handler, job: Job[Any]) -> None:
         # The process runner has its own timeout, which excludes the start of the process.
-        if not self._running[job].started or job._handler.processes:
-            self._start_timer(job)
+        if not self._running[job].started or handler.processes:
+            self._start_timer(handler, job)
             return
         job.cancellation._signal(Cause.TIMEOUT)
-        self._decide(job, timed_out(job))
+        self._decide(job, timed_out(job, handler.timeout))
         self._core.runtime.loop.call_later(1, self._warn_if_running, job)
 
-    def _start_timer(self, job: Job[Any]) -> None:
+    def _start_timer(self, handler: Handler, job: Job[Any]) -> None:
         call_later = self._core.runtime.loop.call_later
-        self._deadlines[job] = call_later(job._handler.timeout, self._check_timeout, job)
+        self._deadlines[job] = call_later(handler.timeout, self._check_timeout, handler, job)
 
     async def drain(self, timeout: float) -> None:
         """Waits for handlers and settlements. It signals at 80% and releases at 90%."""
@@ -149,7 +149,7 @@ class Consumer:
         await self._changed.wait()
 
     def _start(self, claims: list[Claim]) -> None:
-        jobs: dict[ThreadRunner | TaskRunner, list[Job[Any]]] = {}
+        batches: dict[ThreadRunner | TaskRunner, list[Assignment]] = {}
         for claim in claims:
             if (claim.queue, claim.id) in self._core.running:
                 self._settle(claim, Outcome(Action.RELEASE, delay_ms=1000))
@@ -166,12 +166,13 @@ class Consumer:
             detach, save = partial(self._queue._detach, claim), partial(self._queue._save, claim)
             confirm = partial(self._core.runtime.submit, partial(self._core.renewer.confirm, claim))
             job = Job(claim.message, handler.codecs, claim.cancellation, detach, save)
-            job._handler, job._span, job._lease = handler, claim.span, (claim, confirm)
+            job._span = claim.span
+            job._lease = (claim, confirm)
             self._core.running.add((claim.queue, claim.id))
             self._running[job] = claim
-            self._start_timer(job)
-            jobs.setdefault(self._runners[handler], []).append(job)
-        for runner, batch in jobs.items():
+            self._start_timer(handler, job)
+            batches.setdefault(self._runners[handler], []).append((handler, job))
+        for runner, batch in batches.items():
             runner.start(batch, len(self._running))
 
     def _report(self, job: Job[Any], outcome: Outcome) -> None:

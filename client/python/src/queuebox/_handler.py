@@ -132,8 +132,7 @@ class Handler:
             return _raised(job, error)
 
 
-def timed_out(job: Job[Any]) -> Outcome:
-    timeout = job._handler.timeout
+def timed_out(job: Job[Any], timeout: float) -> Outcome:
     log.warning("%r timed out after %g s", job, timeout)
     return Outcome(Action.RETRY, f"handler timed out after {timeout:g} s", error_type="timeout")
 

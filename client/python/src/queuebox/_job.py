@@ -9,11 +9,12 @@ from contextlib import contextmanager
 from datetime import datetime, timezone
 from itertools import count
 from time import monotonic
-from typing import TYPE_CHECKING, Any, Generic
+from typing import Any, Generic
 
 from typing_extensions import Unpack
 
 from ._arguments import EnqueueOptions, text
+from ._base import BaseQueue
 from ._cancellation import Cancellation, Cause
 from ._claim import Claim, Outcome
 from ._codecs import Codec, D, JsonCodec, T, codec_for, decode, encode, encode_result
@@ -26,10 +27,6 @@ from ._values import GroupOutcome
 from .v1.message_pb2 import Message
 from .v1.producer_service_pb2 import EnqueueRequest
 from .v1.worker_service_pb2 import RenewRequest
-
-if TYPE_CHECKING:
-    from ._base import BaseQueue
-    from ._handler import Handler
 
 # The work is None in a test, which runs no SQL.
 Detach = Callable[[Outcome], Future[Work | None]]
@@ -44,7 +41,6 @@ class Job(Generic[T]):
     """One attempt to process a message. Use `queuebox.testing` to create one in a test."""
 
     # A worker sets these.
-    _handler: Handler
     _span: Any = None
     _lease: tuple[Claim, Callable[[], Future[float]]] | None = None
 

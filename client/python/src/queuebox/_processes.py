@@ -28,7 +28,7 @@ from ._enums import Action
 from ._errors import describe, invalid, unusable
 from ._handler import Handler, timed_out
 from ._job import Job
-from ._runners import Report, ThreadRunner
+from ._runners import Assignment, Report, ThreadRunner
 from ._runtime import log, start_thread
 from ._signals import STOP_SIGNALS
 from ._tracing import picklable_span
@@ -69,7 +69,8 @@ class ProcessRunner(ThreadRunner):
 
     def _work(self) -> None:
         child = None
-        while job := self._jobs.get():
+        while assignment := self._assignments.get():
+            handler, job = assignment
             try:
                 if child and (child.jobs >= self._max_jobs or not child.process.is_alive()):
                     self._discard(child)
@@ -78,16 +79,18 @@ class ProcessRunner(ThreadRunner):
                     child = _Child(self._pickled)
                     self._children.add(child)
                     child.wait_until_ready()
-                outcome = Outcome(Action.RELEASE) if self._closed else child.run(job)
+                outcome = Outcome(Action.RELEASE) if self._closed else child.run(handler, job)
             except Exception as error:
                 if child:
                     self._discard(child)
-                child, outcome = None, self._failed(job, error, child)
+                child, outcome = None, self._failed(handler, job, error, child)
             self._report(job, outcome)
         if child:
             self._discard(child)
 
-    def _failed(self, job: Job[Any], error: Exception, child: "_Child | None") -> Outcome:
+    def _failed(
+        self, handler: Handler, job: Job[Any], error: Exception, child: "_Child | None"
+    ) -> Outcome:
         if self._closed:
             return Outcome(Action.RELEASE)
         if not child or not child.busy:
@@ -95,7 +98,7 @@ class ProcessRunner(ThreadRunner):
             log.error("releasing %r, because its process failed to start: %s", job, error)
             return Outcome(Action.RELEASE, delay_ms=1000)
         if isinstance(error, TimeoutError):
-            return timed_out(job)
+            return timed_out(job, handler.timeout)
         exited, status = isinstance(error, EOFError | ConnectionError), child.process.exitcode
         text = f"the handler's process exited with status {status}" if exited else describe(error)
         log.warning("handler failed for %r: %s", job, text)
@@ -141,12 +144,12 @@ class _Child:
                 return
         raise RuntimeError("it could not import the handler; see the worker's standard error")
 
-    def run(self, job: Job[Any]) -> Outcome:
+    def run(self, handler: Handler, job: Job[Any]) -> Outcome:
         """Runs a job. Raises TimeoutError, or EOFError if the process exits."""
         assert job._lease
-        (claim, confirm), cause, timeout = job._lease, job.cancellation.cause, job._handler.timeout
+        (claim, confirm), cause, timeout = job._lease, job.cancellation.cause, handler.timeout
         span, claim.started = job._span and picklable_span(job._span), monotonic() < claim.start_by
-        self.pipe.send(("job", (job._handler.task, job._message, span, cause, claim.start_by)))
+        self.pipe.send(("job", (handler.task, job._message, span, cause, claim.start_by)))
         self.jobs += 1
         self.busy, deadline = True, monotonic() + timeout
         while monotonic() < deadline:
@@ -198,7 +201,7 @@ def _serve(pipe: Connection, pickled: bytes, log_level: int) -> None:
     _isolate()
     handlers = pickle.loads(pickled)
     logging.basicConfig(level=log_level, format=LOG_FORMAT)  # Unless an import has set up logging.
-    jobs: SimpleQueue[Job[Any]] = SimpleQueue()
+    assignments: SimpleQueue[Assignment] = SimpleQueue()
     requests: SimpleQueue[Future[Any]] = SimpleQueue()
     sending = threading.RLock()  # A handler may save checkpoints from several threads.
     running: list[Claim] = []
@@ -228,8 +231,9 @@ def _serve(pipe: Connection, pickled: bytes, log_level: int) -> None:
                         claim.start_by, claim.cancellation.cause = start_by, cause
                         running[:], saver = [claim], partial(save, claim)
                         job = Job(message, handler.codecs, claim.cancellation, detach, saver)
-                        job._handler, job._span, job._lease = handler, span, (claim, confirm)
-                        jobs.put(job)
+                        job._span = span
+                        job._lease = (claim, confirm)
+                        assignments.put((handler, job))
                     case "cancel", cause:
                         claim.cancellation._signal(cause)
                     case "work", Exception() as error:
@@ -245,11 +249,12 @@ def _serve(pipe: Connection, pickled: bytes, log_level: int) -> None:
     start_thread("parent", receive)
     loop = asyncio.new_event_loop()
     pipe.send("ready")
-    while job := jobs.get():
-        if job._handler.is_async:
-            outcome = loop.run_until_complete(job._handler.run_async(job))
+    while True:
+        handler, job = assignments.get()
+        if handler.is_async:
+            outcome = loop.run_until_complete(handler.run_async(job))
         else:
-            outcome = copy_context().run(job._handler.run, job)
+            outcome = copy_context().run(handler.run, job)
         with suppress(Exception):
             sys.stdout.flush()  # The process is killed when the worker stops.
         with sending:

@@ -10,9 +10,12 @@ from typing import Any
 
 from ._claim import Outcome
 from ._enums import Action
+from ._handler import Handler
 from ._job import Job
 from ._runtime import start_thread
 
+# A job and the handler that must run it.
+Assignment = tuple[Handler, Job[Any]]
 Report = Callable[[Job[Any], Outcome], None]
 
 # The worker that started the current task or thread.
@@ -24,13 +27,13 @@ class ThreadRunner:
 
     def __init__(self, report: Report) -> None:
         self._report = report
-        self._jobs: SimpleQueue[Job[Any] | None] = SimpleQueue()
+        self._assignments: SimpleQueue[Assignment | None] = SimpleQueue()
         self._threads = 0
 
-    def start(self, jobs: list[Job[Any]], running: int) -> None:
+    def start(self, assignments: list[Assignment], running: int) -> None:
         """Starts jobs. `running` counts all unfinished jobs, including these."""
-        for job in jobs:
-            self._jobs.put(job)
+        for assignment in assignments:
+            self._assignments.put(assignment)
         if self._threads < running:
             # Starting a thread blocks until it runs, which is slow while handlers use the CPU.
             count, self._threads = running - self._threads, running
@@ -39,16 +42,17 @@ class ThreadRunner:
 
     def close(self) -> None:
         for _ in range(self._threads):
-            self._jobs.put(None)
+            self._assignments.put(None)
 
     def _run_thread(self, worker: object) -> None:
         current_worker.set(worker)
         self._work()
 
     def _work(self) -> None:
-        while job := self._jobs.get():
-            self._report(job, copy_context().run(job._handler.run, job))
-            del job  # An idle thread must not keep a Claim response in memory.
+        while assignment := self._assignments.get():
+            handler, job = assignment
+            self._report(job, copy_context().run(handler.run, job))
+            del assignment, job  # An idle thread must not keep a Claim response in memory.
 
 
 class TaskRunner:
@@ -59,20 +63,20 @@ class TaskRunner:
         self._loop = loop
         self._tasks: dict[Job[Any], asyncio.Task[None]] = {}
 
-    def start(self, jobs: list[Job[Any]], running: int) -> None:
-        self._loop.call_soon_threadsafe(self._create_tasks, jobs)
+    def start(self, assignments: list[Assignment], running: int) -> None:
+        self._loop.call_soon_threadsafe(self._create_tasks, assignments)
 
     def close(self) -> None:
         pass
 
-    def _create_tasks(self, jobs: list[Job[Any]]) -> None:
-        for job in jobs:
-            task = self._tasks[job] = self._loop.create_task(self._run(job))
+    def _create_tasks(self, assignments: list[Assignment]) -> None:
+        for handler, job in assignments:
+            task = self._tasks[job] = self._loop.create_task(self._run(handler, job))
             task.add_done_callback(partial(self._done, job))
 
-    async def _run(self, job: Job[Any]) -> None:
+    async def _run(self, handler: Handler, job: Job[Any]) -> None:
         # Report from the task, because asyncio discards its result if a cancellation is pending.
-        self._report(job, await job._handler.run_async(job))
+        self._report(job, await handler.run_async(job))
         del self._tasks[job]
 
     def _done(self, job: Job[Any], _: object) -> None:

@@ -11,9 +11,10 @@ from typing import Any, Generic
 from typing_extensions import Self, Unpack
 
 from ._arguments import Duration, EnqueueOptions, NewMessage, integer
-from ._base import BaseClient, BaseHandle, BaseQueue
+from ._base import BaseClient, BaseQueue
 from ._codecs import Codec, D, R, S, T, decode_result
 from ._codes import MessageState
+from ._handle import BaseHandle
 from ._runtime import block
 from ._schedules import Overlap, Schedule, set_policy, timing
 from ._transactions import execute
