@@ -84,7 +84,8 @@ func run(ctx context.Context, out io.Writer, lis server.Listeners) (err error) {
 	}
 	defer func() { err = errors.Join(err, store.Close()) }()
 	config := server.DefaultConfig()
-	config.Store, config.Logger = store, slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelError}))
+	config.Store = store
+	config.Logger = slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelError}))
 	s, err := server.New(config) //nolint:contextcheck // each request has its own context
 	if err != nil {
 		return err

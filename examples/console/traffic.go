@@ -70,7 +70,8 @@ func runTraffic(ctx context.Context, address string, ready func()) error {
 func (s *sample) create(ctx context.Context, client *queuebox.Client) error {
 	admin := queueboxv1.NewAdminServiceClient(client.Conn())
 	// Short retention keeps the database small.
-	s.settings.CompletedRetentionMs, s.settings.DeadRetentionMs = (10 * time.Minute).Milliseconds(), time.Hour.Milliseconds()
+	s.settings.CompletedRetentionMs = (10 * time.Minute).Milliseconds()
+	s.settings.DeadRetentionMs = time.Hour.Milliseconds()
 	if _, err := admin.CreateQueue(ctx, &queueboxv1.CreateQueueRequest{Queue: s.settings}); err != nil {
 		return err
 	}
@@ -89,7 +90,8 @@ func (s *sample) produce(ctx context.Context, client *queuebox.Client) {
 	for elapsed := tick; sleep(ctx, tick) == nil; elapsed += tick {
 		due += s.rate * tick.Seconds() * (1 + 0.8*math.Sin(2*math.Pi*elapsed.Seconds()/cmp.Or(s.period, time.Minute).Seconds()))
 		count := int(due)
-		if due -= float64(count); count == 0 {
+		due -= float64(count)
+		if count == 0 {
 			continue
 		}
 		// Errors are ignored, because the user may delete the queue or limit its size.

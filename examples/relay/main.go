@@ -44,7 +44,8 @@ const events = 6
 // eventAt describes the ith sample webhook. It returns the delivery ID, the event type and the URL
 // path to which the server should forward the webhook.
 func eventAt(i int) (id, kind, path string) {
-	if id = fmt.Sprintf("delivery-%d", i+1); i%2 == 0 {
+	id = fmt.Sprintf("delivery-%d", i+1)
+	if i%2 == 0 {
 		return id, "push", "/builds"
 	}
 	return id, "issues", "/triage"
@@ -63,7 +64,8 @@ func main() {
 func run(ctx context.Context, out io.Writer) error {
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
-	githubSecret, signingSecret := rand.Text(), base64.StdEncoding.EncodeToString([]byte(rand.Text()))
+	githubSecret := rand.Text()
+	signingSecret := base64.StdEncoding.EncodeToString([]byte(rand.Text()))
 	verifier, err := standardwebhooks.NewWebhook(signingSecret)
 	if err != nil {
 		return err
@@ -120,7 +122,8 @@ func withServer(ctx context.Context, stages *relay.Config, f func(ctx context.Co
 	}
 	defer func() { err = errors.Join(err, store.Close()) }()
 	config := server.DefaultConfig()
-	config.Store, config.Relay = store, stages
+	config.Store = store
+	config.Relay = stages
 	config.Logger = slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelError}))
 	s, err := server.New(config) //nolint:contextcheck // each request has its own context
 	if err != nil {
@@ -189,13 +192,19 @@ func (e *endpoint) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	id, attempt, result := r.Header.Get("X-Idempotency-Key"), r.Header.Get("X-Attempt"), "handled"
+	id := r.Header.Get("X-Idempotency-Key")
+	attempt := r.Header.Get("X-Attempt")
+	result := "handled"
 	if attempt == "1" {
 		e.failures++
 		result = "failed (500)"
 		w.WriteHeader(http.StatusInternalServerError)
-	} else if e.handled[id+r.URL.Path]++; e.handled[id+r.URL.Path] == 1 && len(e.handled) == events {
-		close(e.done)
+	} else {
+		key := id + r.URL.Path
+		e.handled[key]++
+		if e.handled[key] == 1 && len(e.handled) == events {
+			close(e.done)
+		}
 	}
 	fmt.Fprintf(e.out, "endpoint  %s  %-7s  attempt %s %s\n", id, r.URL.Path, attempt, result)
 }

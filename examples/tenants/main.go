@@ -52,7 +52,8 @@ func run(ctx context.Context, out io.Writer) (err error) {
 	}
 	defer func() { err = errors.Join(err, store.Close()) }()
 	config := server.DefaultConfig()
-	config.Store, config.Logger = store, errorLogger()
+	config.Store = store
+	config.Logger = errorLogger()
 	s, err := server.New(config) //nolint:contextcheck // each request has its own context
 	if err != nil {
 		return err

@@ -166,7 +166,8 @@ func (d demo) killWorker(ctx context.Context) error {
 		return err
 	}
 	child := exec.CommandContext(ctx, self) //nolint:gosec // runs this program
-	child.Env, child.Stderr = append(os.Environ(), workerVariable+"="+d.address), os.Stderr
+	child.Env = append(os.Environ(), workerVariable+"="+d.address)
+	child.Stderr = os.Stderr
 	stdout, err := child.StdoutPipe()
 	if err != nil {
 		return err

@@ -96,7 +96,9 @@ func (s *session) deploy(ctx context.Context, r *running, profile drive.Profile,
 	i.replicas = make([]instance, profile.Instances)
 	for n := range i.replicas {
 		replica := &i.replicas[n]
-		replica.database, replica.proxyAddress, replica.retention = i.database, i.proxyAddress, profile.Retention
+		replica.database = i.database
+		replica.proxyAddress = i.proxyAddress
+		replica.retention = profile.Retention
 		defer r.system.stop(replica)
 		if err := r.system.start(ctx, replica); err != nil {
 			return err

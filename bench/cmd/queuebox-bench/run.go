@@ -49,7 +49,10 @@ func (c *reportCmd) Run() error {
 
 // smoke applies the settings of --quick.
 func (c *runCmd) smoke() {
-	c.Window, c.Warmup, c.Rounds, c.Backlog = time.Second, time.Second, 1, 2000
+	c.Window = time.Second
+	c.Warmup = time.Second
+	c.Rounds = 1
+	c.Backlog = 2000
 	// A smoke test must not overwrite real results.
 	if _, err := os.Stat(c.JSON); err == nil {
 		c.JSON = ""
@@ -72,7 +75,8 @@ func (c *runCmd) Run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	s.node.offline, s.profiles = c.Quick, c.Profiles
+	s.node.offline = c.Quick
+	s.profiles = c.Profiles
 	defer s.close()
 	for _, m := range plan {
 		taken, err := c.withDefaults(&m).take(ctx, s, &m)
@@ -96,18 +100,25 @@ func (c *runCmd) Run(ctx context.Context) error {
 
 // withDefaults returns a copy of c in which the timing flags that were not given have m's defaults.
 func (c *runCmd) withDefaults(m *measure) *runCmd {
-	window, warmup, rounds := 3*time.Second, time.Second, 3
+	window := 3 * time.Second
+	warmup := time.Second
+	rounds := 3
 	if m.profile != nil {
-		window, warmup, rounds = time.Minute, 2*time.Second, 1
+		window = time.Minute
+		warmup = 2 * time.Second
+		rounds = 1
 	}
 	out := *c
 	if c.Quick && m.profile != nil {
 		// The production workload spends an extra second waiting for its last retry. To keep
 		// --quick fast, shorten the warm-up and the measurement.
-		out.Window, out.Warmup = c.Window/4, c.Warmup/4
+		out.Window = c.Window / 4
+		out.Warmup = c.Warmup / 4
 		return &out
 	}
-	out.Window, out.Warmup, out.Rounds = cmp.Or(c.Window, window), cmp.Or(c.Warmup, warmup), cmp.Or(c.Rounds, rounds)
+	out.Window = cmp.Or(c.Window, window)
+	out.Warmup = cmp.Or(c.Warmup, warmup)
+	out.Rounds = cmp.Or(c.Rounds, rounds)
 	return &out
 }
 
@@ -171,7 +182,8 @@ type running struct {
 // per round.
 func (c *runCmd) take(ctx context.Context, s *session, m *measure) (*report.Measure, error) {
 	s.logf("%s: %d contenders, %d rounds of %s", m.title, len(m.contenders), c.Rounds, c.Window)
-	overrides, bodies := host.PostponedCheckpoints(), drive.Bodies
+	overrides := host.PostponedCheckpoints()
+	bodies := drive.Bodies
 	if m.profile != nil {
 		overrides, bodies = nil, drive.OrderBodies
 	}
@@ -189,7 +201,9 @@ func (c *runCmd) take(ctx context.Context, s *session, m *measure) (*report.Meas
 	systems := s.systems()
 	for i, x := range m.contenders {
 		result := &out.Contenders[i]
-		result.Name, result.Title, result.Settings = x.name, x.title, x.settings
+		result.Name = x.name
+		result.Title = x.title
+		result.Settings = x.settings
 		r := &running{contender: x, system: systems[x.system], result: result}
 		if r.system == nil {
 			return nil, fmt.Errorf("%s has no system %q", x.name, x.system)
@@ -199,7 +213,8 @@ func (c *runCmd) take(ctx context.Context, s *session, m *measure) (*report.Meas
 			s.skip(r, err.Error())
 			continue
 		}
-		result.Version, r.command = r.system.version(ctx), s.command(r.system)
+		result.Version = r.system.version(ctx)
+		r.command = s.command(r.system)
 		if m.profile != nil { // c.once prepares a new database every round
 			all = append(all, r)
 			continue
@@ -252,7 +267,8 @@ func (s *session) fail(ctx context.Context, r *running, err error) error {
 	}
 	s.failures = append(s.failures, err)
 	s.logf("  FAILED %v", err)
-	r.result.Skipped, r.result.Windows = "it failed: "+err.Error(), nil
+	r.result.Skipped = "it failed: " + err.Error()
+	r.result.Windows = nil
 	return nil
 }
 
@@ -267,7 +283,8 @@ func (c *runCmd) prepare(ctx context.Context, s *session, m *measure, r *running
 	}
 	s.logf("  %s: filling %d messages", r.title, backlog)
 	spec := c.spec(s, m, r)
-	spec.Do, spec.Count = drive.Fill, backlog
+	spec.Do = drive.Fill
+	spec.Count = backlog
 	_, err := c.runClient(ctx, s, spec, r)
 	return err
 }

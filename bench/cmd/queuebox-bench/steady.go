@@ -90,7 +90,9 @@ func (c *steadyCmd) take(ctx context.Context, s *session, name string, saved *re
 			return err
 		}
 		s.logf("%s: %d messages/s for %s", r.title, run.Rate, c.Duration)
-		spec.Do, spec.Rate, spec.Window = drive.Steady, run.Rate, c.Interval
+		spec.Do = drive.Steady
+		spec.Rate = run.Rate
+		spec.Window = c.Interval
 		return c.watch(ctx, s, r, spec, func(sample *report.Sample) error {
 			run.Samples = append(run.Samples, *sample)
 			saved.Put(run)
@@ -107,7 +109,8 @@ func (c *steadyCmd) watch(ctx context.Context, s *session, r *running, spec driv
 	}
 	defer func() { _ = reporting.Close(context.WithoutCancel(ctx)) }()
 	var at time.Duration
-	held, finished := false, errors.New("finished")
+	held := false
+	finished := errors.New("finished")
 	err = follow(ctx, r.command, spec, c.Duration+c.Interval+5*time.Minute, func(client *host.Process, e drive.Event) error {
 		at += c.Interval
 		sample := report.NewSample(at, e)

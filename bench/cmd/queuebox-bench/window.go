@@ -85,7 +85,8 @@ func loadBefore() float64 {
 // its [drive.EventBegin] and [drive.EventEnd] events. The result is nil if the process measured
 // nothing, as with [drive.Fill].
 func (s *session) window(ctx context.Context, command []string, spec drive.Spec, i *instance) (*report.Window, error) {
-	load, prefix := loadBefore(), filepath.Join(s.profiles, i.database)
+	load := loadBefore()
+	prefix := filepath.Join(s.profiles, i.database)
 	if s.profiles != "" {
 		spec.CPUProfile = prefix + ".client.pprof"
 	}
@@ -99,7 +100,8 @@ func (s *session) window(ctx context.Context, command []string, spec drive.Spec,
 	err := follow(ctx, command, spec, spec.Warmup+spec.Window+3*time.Minute, func(_ *host.Process, e drive.Event) (err error) {
 		switch e.Event {
 		case drive.EventBegin:
-			if begun = e.CPU; s.profiles != "" {
+			begun = e.CPU
+			if s.profiles != "" {
 				if finishProfile, err = s.startProfile(ctx, i, prefix, spec.Window); err != nil {
 					return err
 				}

@@ -40,9 +40,11 @@ func start(name, dir string, show func(line string), path string, args ...string
 	if err != nil {
 		return nil, fmt.Errorf("pipe for %s: %w", name, err)
 	}
-	cmd.Stdout, cmd.Stderr = write, write
+	cmd.Stdout = write
+	cmd.Stderr = write
 	if err := cmd.Start(); err != nil {
-		_, _ = read.Close(), write.Close()
+		_ = read.Close()
+		_ = write.Close()
 		return nil, fmt.Errorf("start %s: %w", name, err)
 	}
 	_ = write.Close()
@@ -139,7 +141,8 @@ func run(ctx context.Context, dir, path string, args ...string) (string, error) 
 	cmd := exec.CommandContext(ctx, path, args...) //nolint:gosec // runs the demo's own programs
 	cmd.Dir = dir
 	var out bytes.Buffer
-	cmd.Stdout, cmd.Stderr = &out, &out
+	cmd.Stdout = &out
+	cmd.Stderr = &out
 	if err := cmd.Run(); err != nil {
 		return "", fmt.Errorf("%s %s: %w\n%s", path, strings.Join(args, " "), err, out.String())
 	}

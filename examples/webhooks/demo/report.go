@@ -36,7 +36,8 @@ func (r *report) check(ok bool, format string, args ...any) {
 // the worker completed.
 func (r *report) count(worker string, counts map[string]int) int {
 	if r.counts == nil {
-		r.counts, r.byWorker = map[string]int{}, map[string]int{}
+		r.counts = map[string]int{}
+		r.byWorker = map[string]int{}
 	}
 	sum := 0
 	for key, n := range counts {
@@ -77,7 +78,9 @@ func (d *demo) printMessages(ctx context.Context) error {
 
 			wantOutcome, wantAttempts, wantCode := expected(delivery)
 			if name == pausedQueue {
-				wantOutcome, wantAttempts, wantCode = "completed", 2, ""
+				wantOutcome = "completed"
+				wantAttempts = 2
+				wantCode = ""
 				d.report.check(m.GetWorkerId() == "worker-B", "%s: want completion by worker-B, got %s", delivery.ID, m.GetWorkerId())
 			} else if wantOutcome == "completed" {
 				wanted[event.Name+" "+event.Repository]++
@@ -156,7 +159,8 @@ func (d *demo) printTotals(states map[string]int) {
 		fmt.Fprintf(os.Stdout, "%s completed %d\n", worker, n)
 		d.report.check(n > 0, "%s completed no messages", worker)
 	}
-	duplicates, twice := d.downstream.duplicates(queue), d.downstream.duplicates(pausedQueue)
+	duplicates := d.downstream.duplicates(queue)
+	twice := d.downstream.duplicates(pausedQueue)
 	fmt.Fprintf(os.Stdout, "%s: %d deliveries reached the downstream service twice\n", queue, duplicates)
 	fmt.Fprintf(os.Stdout, "%s: %d deliveries reached it twice, because the paused workers had already called it.\n"+
 		"Delivery is at least once, so deduplicate side effects by queue and delivery ID.\n", pausedQueue, twice)

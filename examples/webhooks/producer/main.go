@@ -37,7 +37,9 @@ func run(ctx context.Context, server, queue, only string, limit int) error {
 	}
 	defer func() { _ = client.Close() }()
 
-	fresh, duplicates, bytes := 0, 0, 0
+	fresh := 0
+	duplicates := 0
+	bytes := 0
 	for _, d := range webhook.Samples() {
 		if only != "" && d.Event != only {
 			continue

@@ -58,7 +58,9 @@ type callers struct {
 
 func (c callers) open(_ context.Context, s Spec) (load, error) {
 	var err error
-	c.spec, c.bodies, c.number = s, newBodies(s.Payload, nil), &atomic.Int64{}
+	c.spec = s
+	c.bodies = newBodies(s.Payload, nil)
+	c.number = &atomic.Int64{}
 	c.stubs, c.closeAll, err = dial(s.Server)
 	return &c, err
 }

@@ -77,7 +77,8 @@ func (m *Meter) Lap() *Result {
 	m.mu.Lock()
 	lap := &Meter{steps: m.steps, seconds: time.Since(m.begin).Seconds()}
 	lap.messages.Store(m.messages.Swap(0))
-	m.steps, m.begin = map[string][]time.Duration{}, time.Now()
+	m.steps = map[string][]time.Duration{}
+	m.begin = time.Now()
 	m.mu.Unlock()
 	return lap.Result()
 }

@@ -94,7 +94,8 @@ func (o *outbox) open(ctx context.Context, s Spec) (load, error) {
 	if err != nil {
 		return nil, fmt.Errorf("outbox: %w", err)
 	}
-	o.spec, o.bodies = s, newBodies(s.Payload-outboxIDLength, nil)
+	o.spec = s
+	o.bodies = newBodies(s.Payload-outboxIDLength, nil)
 	return o, nil
 }
 
@@ -132,7 +133,8 @@ func (o *outbox) cycle(ctx context.Context, m *Meter) error {
 				return nil
 			case <-turn:
 			}
-			start, call := time.Now(), context.WithoutCancel(ctx)
+			start := time.Now()
+			call := context.WithoutCancel(ctx)
 			err := pgx.BeginFunc(call, o.pool, func(tx pgx.Tx) error {
 				var order int64
 				if err := tx.QueryRow(call, "INSERT INTO orders (note) VALUES ('paid') RETURNING id").Scan(&order); err != nil {

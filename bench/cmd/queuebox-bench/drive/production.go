@@ -77,8 +77,13 @@ type production struct {
 // message is completed. Finally it writes the message counts to w, so that the parent process can
 // check them against the database. [Fill] and [Steady] replace the window.
 func runProduction(ctx context.Context, s Spec, w io.Writer, m *Meter, begin func()) error {
-	open := map[string]func(context.Context, Spec, int) (application, error){"queuebox": openQueueBoxApp, "river": openRiverApp}[s.Load]
-	if open == nil {
+	var open func(context.Context, Spec, int) (application, error)
+	switch s.Load {
+	case "queuebox":
+		open = openQueueBoxApp
+	case "river":
+		open = openRiverApp
+	default:
 		return fmt.Errorf("unknown load %q", s.Load)
 	}
 	p := &production{Profile: s.Profile, meter: m, began: time.Now()}

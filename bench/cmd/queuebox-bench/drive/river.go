@@ -82,7 +82,8 @@ func (r riverShape) open(ctx context.Context, s Spec) (load, error) {
 	if r.single {
 		config.MaxConns += riverInserters
 	}
-	r.spec, r.bodies = s, newBodies(s.Payload, nil)
+	r.spec = s
+	r.bodies = newBodies(s.Payload, nil)
 	if r.pool, err = pgxpool.NewWithConfig(ctx, config); err != nil {
 		return nil, fmt.Errorf("river: %w", err)
 	}
@@ -147,9 +148,13 @@ func (r *riverShape) serve(ctx context.Context, work func(context.Context, river
 }
 
 func (r *riverShape) cycle(ctx context.Context, m *Meter) error {
-	inserters, batch, maxAhead := producers, producerBatch, producerBalance
+	inserters := producers
+	batch := producerBatch
+	maxAhead := producerBalance
 	if r.single {
-		inserters, batch, maxAhead = riverInserters, 1, singleBalance
+		inserters = riverInserters
+		batch = 1
+		maxAhead = singleBalance
 	}
 	b := newBalance(maxAhead)
 	return runGroup(ctx, inserters+1, func(ctx context.Context, i int) error {

@@ -24,7 +24,8 @@ func (p *production) fillDelayed(ctx context.Context, n int) error {
 	calls.SetLimit(4)
 	for i := 0; i*producerBatch < n && ctx.Err() == nil; i++ {
 		calls.Go(func() error {
-			size, delay := min(producerBatch, n-i*producerBatch), 24*time.Hour+time.Duration(i)*time.Minute
+			size := min(producerBatch, n-i*producerBatch)
+			delay := 24*time.Hour + time.Duration(i)*time.Minute
 			return p.instances[i%len(p.instances)].enqueueDelayed(ctx, i%len(p.Queues), size, delay)
 		})
 	}
@@ -52,7 +53,8 @@ func (p *production) steady(ctx context.Context, rate int, interval time.Duratio
 				if err := p.enqueue(ctx, due); err != nil {
 					mu.Lock()
 					defer mu.Unlock()
-					next.Failed, next.Error = next.Failed+1, err.Error()
+					next.Failed++
+					next.Error = err.Error()
 				}
 				return nil
 			})
@@ -60,7 +62,8 @@ func (p *production) steady(ctx context.Context, rate int, interval time.Duratio
 		return calls.Wait()
 	})
 	group.Go(func() error {
-		for due, failed := begin.Add(interval), int64(0); ; due = due.Add(interval) {
+		var failed int64
+		for due := begin.Add(interval); ; due = due.Add(interval) {
 			select {
 			case <-ctx.Done():
 				return nil
@@ -72,7 +75,8 @@ func (p *production) steady(ctx context.Context, rate int, interval time.Duratio
 			mu.Unlock()
 			failed += e.Failed
 			e.Backlog = max(0, int64(time.Since(begin).Seconds()*float64(rate))-p.successful.Load()-failed)
-			e.Event, e.Result = EventSample, p.meter.Lap()
+			e.Event = EventSample
+			e.Result = p.meter.Lap()
 			if err := Emit(w, e); err != nil {
 				return err
 			}

@@ -74,7 +74,8 @@ func (t tableShape) open(ctx context.Context, s Spec) (load, error) {
 		return nil, fmt.Errorf("raw SQL: %w", err)
 	}
 	config.MaxConns = int32(t.callers)
-	t.spec, t.bodies = s, newBodies(s.Payload, func(text string) string { return `{"body":"` + text + `"}` })
+	t.spec = s
+	t.bodies = newBodies(s.Payload, func(text string) string { return `{"body":"` + text + `"}` })
 	t.pool, err = pgxpool.NewWithConfig(ctx, config)
 	return &t, err
 }

@@ -20,7 +20,8 @@ type workers struct {
 }
 
 func (w workers) open(_ context.Context, s Spec) (load, error) {
-	w.spec, w.bodies = s, newBodies(s.Payload, nil)
+	w.spec = s
+	w.bodies = newBodies(s.Payload, nil)
 	var err error
 	quiet := queuebox.WithLogger(slog.New(slog.DiscardHandler))
 	if w.producing, err = queuebox.Dial(s.Server, quiet, queuebox.WithRequestTimeout(time.Minute), queuebox.WithoutGeneratedKeys()); err != nil {

@@ -37,7 +37,11 @@ func busy(text string) (time.Duration, error) {
 	fields := strings.Fields(line)
 	// After the label "cpu", the fields are user, nice, system, idle, iowait, irq, softirq and
 	// steal. The guest times that follow are already included in user and nice.
-	const idle, iowait, last = 4, 5, 8
+	const (
+		idle   = 4
+		iowait = 5
+		last   = 8
+	)
 	if len(fields) <= last || fields[0] != "cpu" {
 		return 0, fmt.Errorf("malformed /proc/stat: %q", line)
 	}

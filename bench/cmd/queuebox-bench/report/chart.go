@@ -51,13 +51,18 @@ func (p panel) draw(b *strings.Builder, runs []*SteadyRun) {
 	for _, run := range runs {
 		for i := range run.Samples {
 			v := p.values(run, &run.Samples[i])
-			seconds, highest = max(seconds, run.Duration, run.Samples[i].At), max(highest, v[0], v[1])
+			seconds = max(seconds, run.Duration, run.Samples[i].At)
+			highest = max(highest, v[0], v[1])
 		}
 	}
 	// The vertical axis has ticks at equal steps. A logarithmic one starts at 1.
-	scale, unscale, step := func(v float64) float64 { return v }, func(v float64) float64 { return v }, tick(highest)
+	scale := func(v float64) float64 { return v }
+	unscale := func(v float64) float64 { return v }
+	step := tick(highest)
 	if p.logarithmic {
-		scale, unscale, step = func(v float64) float64 { return math.Log10(max(v, 1)) }, func(v float64) float64 { return math.Pow(10, v) }, 1
+		scale = func(v float64) float64 { return math.Log10(max(v, 1)) }
+		unscale = func(v float64) float64 { return math.Pow(10, v) }
+		step = 1
 	}
 	top := step * math.Ceil(scale(highest)/step)
 	x := func(at float64) float64 { return plotWidth * min(at/seconds, 1) }

@@ -29,7 +29,8 @@ func Compare(a, b *Contender, f Figure) (Ratio, bool) {
 			if a.Windows[i].Round != b.Windows[j].Round {
 				continue
 			}
-			over, under := f(&a.Windows[i]), f(&b.Windows[j])
+			over := f(&a.Windows[i])
+			under := f(&b.Windows[j])
 			if over != unknown && under > 0 {
 				all = append(all, over/under)
 			}

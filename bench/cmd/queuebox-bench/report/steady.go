@@ -134,8 +134,11 @@ func summarize(samples []Sample) string {
 	var sum, most Sample
 	var p99 []float64
 	for _, s := range samples {
-		sum.Rate, sum.Failed = sum.Rate+s.Rate, sum.Failed+s.Failed
-		most.Backlog, most.Server, most.Client = max(most.Backlog, s.Backlog), max(most.Server, s.Server), max(most.Client, s.Client)
+		sum.Rate += s.Rate
+		sum.Failed += s.Failed
+		most.Backlog = max(most.Backlog, s.Backlog)
+		most.Server = max(most.Server, s.Server)
+		most.Client = max(most.Client, s.Client)
 		p99 = append(p99, cmp.Or(s.P99, math.Inf(1))) // an interval in which no handler started is the worst
 	}
 	last := samples[len(samples)-1]
