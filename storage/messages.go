@@ -524,6 +524,8 @@ type ListMessagesParams struct {
 	// Attributes selects the messages that have all of these attributes. Names and values are
 	// compared byte by byte.
 	Attributes map[string]string
+	// ErrorGroup, if set, selects the dead letters of that group. Its Reason must not be zero.
+	ErrorGroup *ErrorGroup
 	// Before resumes the listing. Set it to the previous call's [ListMessagesResult.Next], or to 0
 	// to start with the newest message.
 	Before int64

@@ -270,6 +270,7 @@ func (f auditedFilter) LogValue() slog.Value {
 	add("ordering_key", f.OrderingKey != "", hidden)
 	add("group_key", f.GroupKey != "", hidden)
 	add("attributes", len(f.Attributes) > 0, hidden)
+	add("error_group", f.ErrorGroup != nil, hidden)
 	add("error_contains", f.ErrorContains != "", hidden)
 	return slog.GroupValue(attrs...)
 }

@@ -23,10 +23,12 @@ type Filter struct {
 	// Attributes selects the messages that have all of these key-value pairs. Attributes are not
 	// indexed, so ListMessages scans for matches. It may return an empty page even if more follow.
 	Attributes map[string]string
+	// ErrorGroup selects the dead letters of one group. As with Attributes, a page may be empty.
+	ErrorGroup *storage.ErrorGroup
 }
 
 func (f *Filter) empty() bool {
-	return len(f.States)+len(f.DeadReasons)+len(f.ReasonCodes)+len(f.MessageIDs)+len(f.Attributes) == 0 &&
+	return len(f.States)+len(f.DeadReasons)+len(f.ReasonCodes)+len(f.MessageIDs)+len(f.Attributes) == 0 && f.ErrorGroup == nil &&
 		f.OrderingKey == "" && f.GroupKey == "" && f.ErrorContains == "" && f.WorkerID == "" && f.MinCreateTime.IsZero() && f.MaxCreateTime.IsZero()
 }
 
@@ -56,6 +58,9 @@ func (v *validator) filter(f Filter) (storage.ListMessagesParams, []storage.Ref)
 		v.name(field, code)
 	}
 	v.text("error_contains", f.ErrorContains, maxErrorBytes)
+	if f.ErrorGroup != nil && deadReasonName(f.ErrorGroup.Reason) == "" {
+		v.invalid("error_group.reason", "is not a valid dead reason")
+	}
 	v.name("worker_id", f.WorkerID)
 	v.stringMap("attributes", f.Attributes, MaxAttributeBytes)
 	v.count("message_ids", len(f.MessageIDs))
@@ -65,7 +70,7 @@ func (v *validator) filter(f Filter) (storage.ListMessagesParams, []storage.Ref)
 	}
 	return storage.ListMessagesParams{
 		States: f.States, OrderingKey: f.OrderingKey, GroupKey: f.GroupKey, DeadReasons: f.DeadReasons, ReasonCodes: f.ReasonCodes,
-		ErrorContains: f.ErrorContains, WorkerID: f.WorkerID, Attributes: f.Attributes,
+		ErrorContains: f.ErrorContains, WorkerID: f.WorkerID, Attributes: f.Attributes, ErrorGroup: f.ErrorGroup,
 		MinCreateTime: v.time("min_create_time", f.MinCreateTime), MaxCreateTime: v.time("max_create_time", f.MaxCreateTime),
 	}, refs
 }

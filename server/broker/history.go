@@ -22,10 +22,6 @@ type (
 	HistoryPoint = history.Point
 )
 
-// ErrorPattern returns one line of an error with "…" in place of the parts that usually differ between
-// messages.
-func ErrorPattern(line string) string { return history.ErrorPattern(line) }
-
 func (e *env) newHistory() {
 	e.history = history.New(history.Config{
 		Store: e.cfg.Store, Now: e.now, Logger: e.log,

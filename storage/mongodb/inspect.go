@@ -88,8 +88,8 @@ func (s *Store) Unfinished(ctx context.Context, refs []storage.Ref) (map[storage
 
 // ListMessages implements storage.Inspector.
 func (s *Store) ListMessages(ctx context.Context, p storage.ListMessagesParams) (res storage.ListMessagesResult, err error) {
-	if len(p.Attributes) > 0 {
-		return core.ListByAttributes(ctx, s, p)
+	if core.NeedsDetails(&p) {
+		return core.ListByDetails(ctx, s, p)
 	}
 	v, err := s.view(ctx, p.QueueID)
 	if err != nil {

@@ -54,8 +54,8 @@ func (s *Store) Unfinished(ctx context.Context, refs []storage.Ref) (map[storage
 
 // ListMessages implements storage.Inspector. It fetches one extra row to detect a next page.
 func (s *Store) ListMessages(ctx context.Context, p storage.ListMessagesParams) (storage.ListMessagesResult, error) {
-	if len(p.Attributes) > 0 {
-		return core.ListByAttributes(ctx, s, p)
+	if core.NeedsDetails(&p) {
+		return core.ListByDetails(ctx, s, p)
 	}
 	var out storage.ListMessagesResult
 	limit := max(p.Limit, 1)

@@ -50,7 +50,9 @@ func (s *Store) details(ctx context.Context, _ core.Table, queueID int64, positi
 				expire  *time.Time
 				encoded column.Encoded
 			)
-			if err := r.Scan(&m.Ref.Position, &m.CreateTime, &m.ReadyTime, &expire, &encoded.Attributes); err != nil {
+			err = r.Scan(&m.Ref.Position, &m.CreateTime, &m.ReadyTime, &expire, &encoded.Attributes,
+				&m.DeadReason, &m.ReasonCode, &m.LastError)
+			if err != nil {
 				return err
 			}
 			m.ExpireTime = utc(expire)

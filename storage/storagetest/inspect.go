@@ -199,6 +199,14 @@ func listFilters(t *testing.T, e *env) {
 			storage.ListMessagesParams{Refs: []storage.Ref{leased, pending, completed, {QueueID: e.queue.ID, Position: 1 << 60}}},
 			newest(pending, completed, leased),
 		},
+		"an error group": {
+			storage.ListMessagesParams{ErrorGroup: &storage.ErrorGroup{Reason: storage.DeadReasonRejected, Code: "MALFORMED", Pattern: "…% of … is 'wrong'"}},
+			newest(rejected),
+		},
+		"a group without a code": {
+			storage.ListMessagesParams{ErrorGroup: &storage.ErrorGroup{Reason: storage.DeadReasonRejected, Pattern: "…% of … is 'wrong'"}},
+			newest(),
+		},
 		"combined filters": {
 			storage.ListMessagesParams{
 				States: []storage.State{storage.StateDead, storage.StatePending}, ErrorContains: "imeout", WorkerID: "worker-1", MinCreateTime: t2,

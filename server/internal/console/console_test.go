@@ -74,7 +74,7 @@ func TestEveryPageRendersAndEscapesItsData(t *testing.T) {
 		s, _, _ := caches.QueueSummary(ctx, broker.Caller{}, hostile)
 		dead, _ := caches.DeadLetters(ctx, broker.Caller{}, hostile)
 		served, _ := caches.Overview(ctx, broker.Caller{}, monitor.OverviewRequest{Order: monitor.WithWorkers})
-		return len(s.Findings) > 0 && dead.Sampled > 0 && len(served.Queues) > 0
+		return len(s.Findings) > 0 && dead.Examined > 0 && len(served.Queues) > 0
 	}, time.Minute, time.Millisecond)
 
 	id := func(i int) string { return wireid.Message(sent.Items[i].Ref) }
@@ -110,6 +110,7 @@ func TestEveryPageRendersAndEscapesItsData(t *testing.T) {
 		require.NotContains(t, w.Body.String(), token, c.path)
 	}
 	t.Run("OB12 a replay that is confirmed twice copies once", func(t *testing.T) { testReplay(t, b, h) })
+	t.Run("M2 a row of dead letters acts on its own group", func(t *testing.T) { testErrorGroups(t, b, h) })
 	t.Run("groups, replacements and checkpoints", func(t *testing.T) { testGroups(t, b, h) })
 	t.Run("M7 stored schedules", func(t *testing.T) { testStoredSchedules(t, b, rl) })
 }

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"net/url"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -14,7 +15,7 @@ import (
 
 // filterParams lists the URL parameters that parseFilter reads.
 func filterParams() []string {
-	return []string{"state", "id", "key", "group", "error", "worker", "reason", "code", "attribute", "before"}
+	return []string{"state", "id", "key", "group", "error", "worker", "reason", "code", "pattern", "attribute", "before"}
 }
 
 // stateNames lists the values of the "state" parameter in display order.
@@ -107,6 +108,14 @@ func parseFilter(v url.Values) (f broker.Filter, conditions []string, _ error) {
 	f.ErrorContains = text("error", "error contains %q")
 	f.WorkerID = text("worker", "worker is %q")
 	f.GroupKey = text("group", "group is %q")
+	if v.Has("pattern") {
+		pattern, err := strconv.Unquote(v.Get("pattern"))
+		if err != nil || len(f.DeadReasons) == 0 {
+			return invalid("pattern", "a link on the Dead letters page")
+		}
+		f.ErrorGroup = &storage.ErrorGroup{Reason: f.DeadReasons[0], Code: v.Get("code"), Pattern: pattern}
+		conditions = append(conditions, fmt.Sprintf("error group is %q", pattern))
+	}
 	if entry := text("attribute", "has the attribute %q"); entry != "" {
 		name, value, ok := strings.Cut(entry, "=")
 		if !ok {
@@ -137,7 +146,8 @@ func (r *request) FilterLink(path string, pairs ...any) string {
 	return withQuery(path, query, pairs)
 }
 
-// groupLink returns a link to path, with filter parameters that select the dead letters in g.
+// groupLink returns a link to path, with filter parameters that select the dead letters in g. The
+// pattern is quoted because it can be empty.
 func groupLink(path, queue string, g *monitor.DeadLetterGroup, pairs ...any) string {
-	return link(path, append(pairs, "queue", queue, "state", "dead", "reason", reasonParam(g.Reason), "code", g.Code, "error", g.Filter.ErrorContains)...)
+	return link(path, append(pairs, "queue", queue, "state", "dead", "reason", reasonParam(g.Reason), "code", g.Code, "pattern", strconv.Quote(g.Pattern))...)
 }

@@ -20,6 +20,8 @@ import (
 
 const (
 	messagesPerPage = 25
+	// maxGroupReads limits the calls that fill one page with the messages of an error group.
+	maxGroupReads = 200
 	// The page for a ready message shows how many messages are ahead of it, which requires reading
 	// up to 10,000 rows on every refresh. If the queue has more than largeBacklog ready messages,
 	// the page computes this number only when the user asks for it.
@@ -45,15 +47,35 @@ func (c *console) messages(r *request) error {
 	if r.Param("state") == "processing" && len(page.Conditions) == 0 && r.Param("after") == "" {
 		page.Messages, page.Next, err = c.Broker.RunningMessages(r.ctx, r.caller, r.Queue, messagesPerPage)
 	} else {
-		page.Messages, page.Next, err = c.Broker.ListMessages(r.ctx, r.caller, broker.ListRequest{
-			Queue: r.Queue, Filter: filter, Page: broker.Page{Size: messagesPerPage, Token: r.Param("after")},
-		})
+		page.Messages, page.Next, err = c.listMessages(r, filter)
 	}
 	if err != nil {
 		return c.reject(r, err, "messages", page)
 	}
 	page.Actions = r.opsFor(r.Param("state"))
 	return c.show(r, "messages", page)
+}
+
+// listMessages returns a page of messages. One call of the broker examines only a few hundred
+// messages for an error group, so it takes several to reach an old group.
+func (c *console) listMessages(r *request, filter broker.Filter) (found []storage.Message, next string, _ error) {
+	next = r.Param("after")
+	for range maxGroupReads {
+		ms, token, err := c.Broker.ListMessages(r.ctx, r.caller, broker.ListRequest{
+			Queue:  r.Queue,
+			Filter: filter,
+			Page:   broker.Page{Size: messagesPerPage - len(found), Token: next},
+		})
+		if err != nil {
+			return nil, "", err
+		}
+		found = append(found, ms...)
+		next = token
+		if filter.ErrorGroup == nil || next == "" || len(found) == messagesPerPage {
+			break
+		}
+	}
+	return found, next, nil
 }
 
 // searchMessages redirects to the message with a given id or idempotency key, or else to the list

@@ -198,7 +198,7 @@ func (c *console) deadLetters(r *request) error {
 		if err != nil && broker.AsError(err).Reason != broker.ReasonQueueNotFound {
 			return err
 		}
-		if dead.Sampled > 0 || dead.Loading {
+		if dead.Examined > 0 || dead.Loading {
 			sections = append(sections, section{dead, q.Name, q.Stats})
 		}
 	}

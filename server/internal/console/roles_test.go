@@ -87,7 +87,7 @@ func newRoleConsole(t *testing.T) *roleConsole {
 		s, _, _ := c.cfg.Monitor.QueueSummary(ctx, anyone, "q")
 		dead, _ := c.cfg.Monitor.DeadLetters(ctx, anyone, "q")
 		all, _ := c.cfg.Monitor.Overview(ctx, anyone, monitor.OverviewRequest{})
-		return len(s.Findings) > 0 && dead.Sampled > 0 && len(all.Queues) > 0
+		return len(s.Findings) > 0 && dead.Examined > 0 && len(all.Queues) > 0
 	}, time.Minute, time.Millisecond)
 	return c
 }

@@ -78,7 +78,8 @@ type Pager struct {
 	// Scan reads up to limit messages with IDs greater than after and returns those that match.
 	Scan func(ctx context.Context, t Table, f storage.ListMessagesParams, after int64, limit int) (Page, error)
 	// Details calls visit for each listed message that still exists. It sets at least the message's
-	// Attributes, CreateTime, ReadyTime and ExpireTime.
+	// Attributes, CreateTime, ReadyTime and ExpireTime and, for a dead letter, its DeadReason,
+	// ReasonCode and LastError.
 	Details func(ctx context.Context, t Table, queueID int64, ids []int64, visit func(id int64, m *storage.Message)) error
 }
 
@@ -211,7 +212,7 @@ func (g Pager) page(
 		maxRows = limit
 		maxBytes = math.MaxInt64
 	}
-	needsDetails := accept != nil || len(f.Attributes) > 0
+	needsDetails := accept != nil || NeedsDetails(&f)
 	if needsDetails {
 		scan = examineRows
 	}
@@ -219,7 +220,7 @@ func (g Pager) page(
 	if err == nil && needsDetails && len(page.Rows) > 0 {
 		keep := make(map[int64]bool, len(page.Rows))
 		err = g.Details(ctx, t, f.QueueID, MatchIDs(page.Rows), func(id int64, m *storage.Message) {
-			keep[id] = Matched(page.Rows, id, m.CreateTime) && hasAttributes(m, f.Attributes) && (accept == nil || accept(m))
+			keep[id] = Matched(page.Rows, id, m.CreateTime) && matchesDetails(&f, m) && (accept == nil || accept(m))
 		})
 		page.Rows = slices.DeleteFunc(page.Rows, func(m Match) bool { return !keep[m.ID] })
 	}

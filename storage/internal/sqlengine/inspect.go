@@ -150,8 +150,8 @@ func listSources(p storage.ListMessagesParams) []listSource {
 // queue id replaces the scan if the queue has few rows in the table. Dead letters have no such
 // lookup. Results are sorted by position, which never changes, so pagination is stable.
 func (s *Store) ListMessages(ctx context.Context, p storage.ListMessagesParams) (storage.ListMessagesResult, error) {
-	if len(p.Attributes) > 0 {
-		return core.ListByAttributes(ctx, s, p)
+	if core.NeedsDetails(&p) {
+		return core.ListByDetails(ctx, s, p)
 	}
 	p.Limit = max(p.Limit, 1)
 	if p.Before <= 0 {

@@ -124,16 +124,21 @@ SELECT max(p.position), 0, NULL, false, false, NULL FROM page p HAVING count(*) 
 
 -- name: pick_details
 -- Returns the times and attributes of the messages at positions $2 of queue $1. Takes no locks.
+-- For a dead letter, it also returns the cause.
 -- Indexes: message_pkey, completed_pkey, dead_pkey.
-SELECT u.position, a.create_time, a.ready_time, a.expire_time, a.attributes
+SELECT u.position, a.create_time, a.ready_time, a.expire_time, a.attributes,
+    a.dead_reason, a.reason_code, a.last_error
 FROM unnest($2::bigint[]) AS u (position) CROSS JOIN LATERAL (
-    SELECT m.create_time, m.ready_time, m.expire_time, m.attributes
+    SELECT m.create_time, m.ready_time, m.expire_time, m.attributes,
+        0::smallint AS dead_reason, ''::text AS reason_code, ''::text AS last_error
     FROM queuebox.message m WHERE m.queue_id = $1::bigint AND m.position = u.position
     UNION ALL
-    SELECT m.create_time, m.ready_time, m.expire_time, m.attributes
+    SELECT m.create_time, m.ready_time, m.expire_time, m.attributes,
+        0::smallint, '', ''
     FROM queuebox.completed m WHERE m.queue_id = $1::bigint AND m.position = u.position
     UNION ALL
-    SELECT m.create_time, m.ready_time, m.expire_time, m.attributes
+    SELECT m.create_time, m.ready_time, m.expire_time, m.attributes,
+        m.dead_reason, coalesce(m.reason_code, ''), coalesce(m.last_error, '')
     FROM queuebox.dead m WHERE m.queue_id = $1::bigint AND m.position = u.position
     LIMIT 1
 ) a

@@ -5,10 +5,11 @@ package history
 import (
 	"cmp"
 	"hash/crc32"
-	"regexp"
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/queuebox/queuebox/storage"
 )
 
 const (
@@ -50,23 +51,11 @@ type Point struct {
 func Failure(text string) Point {
 	t := tallyOf(text, maxErrorBytes)
 	for i := range t {
-		if pattern := ErrorPattern(t[i].Text); pattern != t[i].Text {
+		if pattern := storage.ErrorPattern(t[i].Text); pattern != t[i].Text {
 			t[i].Pattern = crc32.ChecksumIEEE([]byte(pattern[:min(len(pattern), maxErrorBytes/2)])) // the end may be cut anywhere
 		}
 	}
 	return Point{Failed: 1, Errors: t}
-}
-
-// variableText matches the parts of an error that usually differ between messages: quoted values,
-// and words that contain a digit or "@". Its first alternative captures an HTTP status such as
-// "status 503", which ErrorPattern keeps because it distinguishes causes.
-var variableText = regexp.MustCompile(`\b((?i:http|status|code) [1-5]\d\d)\b|"[^"]*"|[\w.@-]*[\d@][\w.@-]*`)
-
-// ErrorPattern returns line with "…" in place of its variable parts.
-func ErrorPattern(line string) string {
-	return variableText.ReplaceAllStringFunc(line, func(s string) string {
-		return cmp.Or(variableText.FindStringSubmatch(s)[1], "…")
-	})
 }
 
 // LostBy returns a Point that names the worker of one expired lease, but does not count the lease.

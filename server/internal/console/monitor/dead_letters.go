@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/queuebox/queuebox/internal/wireid"
@@ -13,22 +12,27 @@ import (
 )
 
 const (
-	// DeadLetterSample is the maximum number of dead letters that [Monitor.DeadLetters] examines.
-	DeadLetterSample = 1000
+	// maxExamined limits the dead letters that are grouped for one queue.
+	maxExamined = 1_000_000
+	// deadLetterPage is the number of dead letters that are read at once.
+	deadLetterPage = 1000
 	// maxDeadLetterGroups limits the groups that are returned for one queue.
 	maxDeadLetterGroups = 20
-	// maxPatternRunes limits how much of an error's first line is used to group dead letters.
-	maxPatternRunes = 200
+	// maxCountedGroups limits the groups that are kept in memory from one page to the next.
+	maxCountedGroups = 5000
 )
 
-// DeadLetters groups a queue's newest dead letters by cause.
+// DeadLetters groups a queue's dead letters by cause.
 type DeadLetters struct {
 	// Groups holds up to 20 groups, largest first. Callers must not modify it.
 	Groups []DeadLetterGroup
-	// Sampled is the number of dead letters that were examined, at most [DeadLetterSample].
-	Sampled int
-	// Partial reports that the groups may not cover all dead letters.
+	// Examined is the number of dead letters that were read: all of them, or the newest million.
+	Examined int
+	// Partial reports that the groups do not cover all dead letters.
 	Partial bool
+	// Undercounted reports that a group may have more messages than its Count, because the queue
+	// has too many dead letters or groups.
+	Undercounted bool
 	// Loading reports that no result is available yet, because the dead letters are still being
 	// read.
 	Loading bool
@@ -36,27 +40,21 @@ type DeadLetters struct {
 	loaded bool
 }
 
-// DeadLetterGroup describes dead letters with the same reason, reason code and kind of error.
+// DeadLetterGroup describes the dead letters of one error group.
 type DeadLetterGroup struct {
-	Reason storage.DeadReason
-	Code   string
-	// Error is the first line of the messages' last error, truncated to 200 characters. If that
-	// line differs between the messages, "…" replaces each double-quoted value and each word that
-	// contains a digit or "@". An HTTP status, as in "status 503", is kept.
+	// ErrorGroup selects exactly these messages when it is used in a [broker.Filter].
+	storage.ErrorGroup
+
+	// Error is the first line of the messages' last error, or Pattern if that line differs between
+	// the messages.
 	Error string
-	// Count is the number of sampled messages in the group.
 	Count int
-	// Filter matches every message of the group. It can also match messages of other groups,
-	// because it checks only a substring of the error and ignores an empty Code. Overlap is the
-	// number of sampled messages outside the group that Filter matches.
-	Filter  broker.Filter
-	Overlap int
 	// LatestID identifies the group's message that died last. Latest is the time at which it died.
 	LatestID string
 	Latest   time.Time
 }
 
-// DeadLetters groups the newest dead letters of an existing queue.
+// DeadLetters groups the dead letters of an existing queue.
 func (m *Monitor) DeadLetters(ctx context.Context, c broker.Caller, queue string) (DeadLetters, error) {
 	q, err := m.broker.GetQueue(ctx, c, queue)
 	if err != nil {
@@ -70,68 +68,68 @@ func (m *Monitor) DeadLetters(ctx context.Context, c broker.Caller, queue string
 	return samples[0], nil
 }
 
-// sampleDeadLetters reads and groups a queue's newest dead letters for the m.deadLetters cache.
-// It also returns the number of messages that it read.
-func (m *Monitor) sampleDeadLetters(ctx context.Context, key queueKey) (DeadLetters, int64, error) {
-	m.loads <- struct{}{}
-	defer func() { <-m.loads }()
-	ms, next, err := m.broker.ListMessages(ctx, m.self, broker.ListRequest{
-		Queue: key.name, Filter: broker.Filter{States: []storage.State{storage.StateDead}}, Page: broker.Page{Size: DeadLetterSample},
-	})
-	groups := groupDeadLetters(ms)
-	return DeadLetters{Groups: groups, Sampled: len(ms), Partial: next != "" || len(groups) == maxDeadLetterGroups, loaded: true}, int64(len(ms)), err
+// loadDeadLetters reads and groups a queue's dead letters for the m.deadLetters cache. It also
+// returns the number of messages that it read.
+func (m *Monitor) loadDeadLetters(ctx context.Context, key queueKey) (DeadLetters, int64, error) {
+	out := DeadLetters{loaded: true}
+	for token := ""; ; {
+		ms, next, err := m.listDeadLetters(ctx, key.name, token)
+		if err != nil {
+			return DeadLetters{}, 0, err
+		}
+		out.add(ms)
+		if next == "" {
+			break
+		}
+		if out.Examined >= maxExamined {
+			out.Undercounted = true
+			break
+		}
+		token = next
+	}
+	out.Partial = out.Undercounted || len(out.Groups) > maxDeadLetterGroups
+	out.Groups = slices.Clone(out.Groups[:min(len(out.Groups), maxDeadLetterGroups)])
+	return out, int64(out.Examined), nil
 }
 
-func groupDeadLetters(ms []storage.Message) []DeadLetterGroup {
-	type cause struct {
-		reason        storage.DeadReason
-		code, pattern string
+// listDeadLetters holds m.loads for one page only, so that a large queue does not delay other loads.
+func (m *Monitor) listDeadLetters(ctx context.Context, queue, token string) ([]storage.Message, string, error) {
+	m.loads <- struct{}{}
+	defer func() { <-m.loads }()
+	return m.broker.ListMessages(ctx, m.self, broker.ListRequest{
+		Queue:  queue,
+		Filter: broker.Filter{States: []storage.State{storage.StateDead}},
+		Page:   broker.Page{Size: deadLetterPage, Token: token},
+	})
+}
+
+// add counts ms in d.Groups, and forgets the smallest groups if there are too many.
+func (d *DeadLetters) add(ms []storage.Message) {
+	index := make(map[storage.ErrorGroup]int, len(d.Groups))
+	for i := range d.Groups {
+		index[d.Groups[i].ErrorGroup] = i
 	}
-	var groups []DeadLetterGroup
-	index := map[cause]int{}
 	for i := range ms {
 		m := &ms[i]
-		line, _, _ := strings.Cut(m.LastError, "\n")
-		if runes := []rune(line); len(runes) > maxPatternRunes {
-			line = string(runes[:maxPatternRunes]) + "…"
-		}
-		key := cause{m.DeadReason, m.ReasonCode, broker.ErrorPattern(line)}
+		key := m.ErrorGroup()
 		if _, ok := index[key]; !ok {
-			index[key] = len(groups)
-			groups = append(groups, DeadLetterGroup{Reason: key.reason, Code: key.code, Error: line, Filter: causeFilter(m, key.pattern)})
+			index[key] = len(d.Groups)
+			d.Groups = append(d.Groups, DeadLetterGroup{ErrorGroup: key, Error: m.ErrorLine()})
 		}
-		g := &groups[index[key]]
+		g := &d.Groups[index[key]]
 		g.Count++
-		if g.Error != line {
-			g.Error = key.pattern
+		if g.Error != m.ErrorLine() {
+			g.Error = key.Pattern
 		}
 		if m.FinishTime.After(g.Latest) {
 			g.Latest = m.FinishTime
 			g.LatestID = wireid.Message(m.Ref)
 		}
 	}
-	slices.SortStableFunc(groups, func(a, b DeadLetterGroup) int { return cmp.Compare(b.Count, a.Count) })
-	groups = slices.Clone(groups[:min(len(groups), maxDeadLetterGroups)])
-	for i := range groups {
-		g := &groups[i]
-		g.Overlap = -g.Count
-		for k := range ms {
-			if m := &ms[k]; m.DeadReason == g.Reason && (g.Code == "" || m.ReasonCode == g.Code) && strings.Contains(m.LastError, g.Filter.ErrorContains) {
-				g.Overlap++
-			}
-		}
+	d.Examined += len(ms)
+	slices.SortStableFunc(d.Groups, func(a, b DeadLetterGroup) int { return cmp.Compare(b.Count, a.Count) })
+	if len(d.Groups) > maxCountedGroups {
+		d.Groups = d.Groups[:maxCountedGroups]
+		d.Undercounted = true
 	}
-	return groups
-}
-
-// causeFilter returns a filter for dead letters with the same reason and reason code as m. pattern
-// is a result of broker.ErrorPattern. The filter also requires the error to contain the longest part of
-// pattern that has no "…" placeholder.
-func causeFilter(m *storage.Message, pattern string) broker.Filter {
-	f := broker.Filter{States: []storage.State{storage.StateDead}, DeadReasons: []storage.DeadReason{m.DeadReason}}
-	if m.ReasonCode != "" {
-		f.ReasonCodes = []string{m.ReasonCode}
-	}
-	f.ErrorContains = strings.TrimSpace(slices.MaxFunc(strings.Split(pattern, "…"), func(a, b string) int { return cmp.Compare(len(a), len(b)) }))
-	return f
 }

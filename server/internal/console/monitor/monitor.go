@@ -21,7 +21,7 @@ import (
 const (
 	// minTTL is the minimum time for which a result is cached.
 	minTTL = 2500 * time.Millisecond
-	// maxLoads limits how many queue summaries, histories and dead-letter samples are read at once.
+	// maxLoads limits how many queue summaries, histories and pages of dead letters are read at once.
 	maxLoads = 2
 	// summaryExamples is the maximum length of the lists of examples in a QueueSummary.
 	summaryExamples = 5
@@ -53,7 +53,7 @@ func New(b *broker.Broker) *Monitor {
 	now := time.Now //nolint:forbidigo // measures intervals only; never compared with a stored time
 	m.summaries = costcache.Cache[queueKey, QueueSummary]{Load: m.summarize, MinTTL: minTTL, Now: now, Recovered: b.Recovered}
 	m.deadLetters = costcache.Cache[queueKey, DeadLetters]{
-		Load: m.sampleDeadLetters, MinTTL: 2 * minTTL, RowTTL: 10 * time.Millisecond, Now: now, Recovered: b.Recovered,
+		Load: m.loadDeadLetters, MinTTL: 2 * minTTL, RowTTL: 2 * time.Millisecond, Now: now, Recovered: b.Recovered,
 	}
 	m.histories = costcache.Cache[historyKey, broker.History]{Load: m.loadHistory, MinTTL: 2 * minTTL, Now: now, Recovered: b.Recovered}
 	m.ranking = costcache.Cache[struct{}, ranking]{Load: m.rank, MinTTL: minTTL, RowTTL: time.Millisecond, Now: now, Recovered: b.Recovered}

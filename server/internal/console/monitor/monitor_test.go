@@ -2,6 +2,7 @@ package monitor
 
 import (
 	"fmt"
+	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -176,14 +177,28 @@ func TestDeadLettersAreGroupedByCause(t *testing.T) {
 		}
 		dead, err := h.DeadLetters(t.Context(), broker.Caller{}, "q")
 		require.NoError(t, err)
-		require.Equal(t, 7, dead.Sampled)
+		require.Equal(t, 7, dead.Examined)
 		got := make([]string, len(dead.Groups))
 		for i, g := range dead.Groups {
-			got[i] = fmt.Sprintf("%d+%d %s: %s", g.Count, g.Overlap, g.Code, g.Error)
-			res, err := h.broker.Purge(t.Context(), broker.Caller{}, broker.BulkRequest{Queue: "q", Filter: g.Filter, DryRun: true})
+			got[i] = fmt.Sprintf("%d %s: %s", g.Count, g.Code, g.Error)
+			res, err := h.broker.Purge(t.Context(), broker.Caller{}, broker.BulkRequest{Queue: "q", Filter: broker.Filter{ErrorGroup: &g.ErrorGroup}, DryRun: true})
 			require.NoError(t, err)
-			require.EqualValues(t, g.Count+g.Overlap, res.Count, got[i])
+			require.EqualValues(t, g.Count, res.Count, got[i])
 		}
-		require.Equal(t, []string{"3+0 : order … not found", "2+0 http: HTTP 500 for …", "1+6 : ", "1+0 http: HTTP 404 for ada@example.com"}, got)
+		require.Equal(t, []string{"3 : order … not found", "2 http: HTTP 500 for …", "1 : ", "1 http: HTTP 404 for ada@example.com"}, got)
 	})
+}
+
+func TestLargeGroupsSurviveManySmallOnes(t *testing.T) {
+	var d DeadLetters
+	d.add(slices.Repeat([]storage.Message{{LastError: "newer"}}, 2))
+	unique := make([]storage.Message, maxCountedGroups)
+	for i := range unique {
+		unique[i].ReasonCode = fmt.Sprint("code", i)
+	}
+	d.add(unique)
+	d.add(slices.Repeat([]storage.Message{{LastError: "older"}}, 3))
+	require.Len(t, d.Groups, maxCountedGroups)
+	require.Equal(t, []string{"older", "newer"}, []string{d.Groups[0].Error, d.Groups[1].Error})
+	require.True(t, d.Undercounted)
 }

@@ -9,9 +9,22 @@ import (
 	"github.com/queuebox/queuebox/storage"
 )
 
-// examineRows is the maximum number of messages that one call fetches to check their attributes or,
-// for Reschedule, their ready and expire times. These checks run in Go, not in the database.
+// examineRows is the maximum number of messages that one call fetches to check their attributes,
+// their error group or, for Reschedule, their ready and expire times. These checks run in Go, not
+// in the database.
 const examineRows = 500
+
+// NeedsDetails reports whether f has a condition that the database does not evaluate: attributes or
+// an error group.
+func NeedsDetails(f *storage.ListMessagesParams) bool {
+	return len(f.Attributes) > 0 || f.ErrorGroup != nil
+}
+
+// matchesDetails reports whether m meets the conditions of f that the database does not evaluate.
+// Listings and bulk operations share it, so that they select the same messages (M2).
+func matchesDetails(f *storage.ListMessagesParams, m *storage.Message) bool {
+	return hasAttributes(m, f.Attributes) && (f.ErrorGroup == nil || *f.ErrorGroup == m.ErrorGroup())
+}
 
 // hasAttributes reports whether m has every entry of want. The comparison is done in Go because the
 // engines' JSON functions disagree about collation, escapes and trailing spaces.
@@ -24,11 +37,12 @@ func hasAttributes(m *storage.Message, want map[string]string) bool {
 	return true
 }
 
-// ListByAttributes implements ListMessages for a filter that has attributes (M2). It reads up to
-// examineRows messages that match the filter's other conditions, and returns those that also have
-// the attributes.
-func ListByAttributes(ctx context.Context, s storage.Inspector, p storage.ListMessagesParams) (storage.ListMessagesResult, error) {
+// ListByDetails implements ListMessages for a filter that [NeedsDetails] (M2). It reads up to
+// examineRows messages that match the filter's other conditions, and returns those whose details
+// also match.
+func ListByDetails(ctx context.Context, s storage.Inspector, p storage.ListMessagesParams) (storage.ListMessagesResult, error) {
 	rest := p
+	rest.ErrorGroup = nil
 	rest.Attributes = nil
 	rest.Payload = false
 	rest.Limit = examineRows
@@ -38,7 +52,7 @@ func ListByAttributes(ctx context.Context, s storage.Inspector, p storage.ListMe
 	}
 	out := storage.ListMessagesResult{Next: candidates.Next}
 	for _, m := range candidates.Messages {
-		if !hasAttributes(&m, p.Attributes) {
+		if !matchesDetails(&p, &m) {
 			continue
 		}
 		if n := len(out.Messages); n >= max(p.Limit, 1) {
@@ -63,7 +77,7 @@ func ListByAttributes(ctx context.Context, s storage.Inspector, p storage.ListMe
 }
 
 // Matches reports whether m meets the conditions of the filter f. It does not check f.QueueID,
-// f.Attributes or the pagination cursor f.Before.
+// f.Attributes, f.ErrorGroup or the pagination cursor f.Before.
 func Matches(f *storage.ListMessagesParams, m *storage.Message) bool {
 	return oneOf(f.States, m.State) && oneOf(f.DeadReasons, m.DeadReason) && oneOf(f.ReasonCodes, m.ReasonCode) && Requested(f, m.Ref) &&
 		(f.OrderingKey == "" || f.OrderingKey == m.OrderingKey) && (f.WorkerID == "" || f.WorkerID == m.WorkerID) &&
