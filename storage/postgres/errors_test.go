@@ -82,10 +82,10 @@ func TestMissingSchemaDiffersFromWrongVersion(t *testing.T) {
 	d.exec(t, "INSERT INTO queuebox.queuebox_version VALUES (100, 'newer')")
 	_, err := postgres.Open(t.Context(), postgres.Config{URL: d.url})
 	require.ErrorIs(t, err, storage.ErrSchema)
-	require.NotErrorIs(t, err, postgres.ErrNoSchema)
+	require.NotErrorIs(t, err, storage.ErrNoSchema)
 	d.exec(t, "DROP SCHEMA queuebox CASCADE")
 	_, err = postgres.Open(t.Context(), postgres.Config{URL: d.url})
-	require.ErrorIs(t, err, postgres.ErrNoSchema)
+	require.ErrorIs(t, err, storage.ErrNoSchema)
 	require.ErrorIs(t, err, storage.ErrSchema)
 }
 

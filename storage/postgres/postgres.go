@@ -93,9 +93,6 @@ var (
 	_ storage.Vacuumer = (*Store)(nil)
 )
 
-// ErrNoSchema means that the database has not been migrated. It matches [storage.ErrSchema].
-var ErrNoSchema = storage.ErrNoSchema
-
 // Open connects to the database and checks its version, encoding, schema and durability.
 func Open(ctx context.Context, c Config) (*Store, error) {
 	if c.Migrate {

@@ -93,7 +93,7 @@ func TestD23UnverifiedEnginesAreRefused(t *testing.T) {
 		require.ErrorContains(t, err, problem)
 	}
 	_, err := postgres.Open(t.Context(), postgres.Config{URL: database})
-	require.ErrorIs(t, err, postgres.ErrNoSchema, "a refused migration must create nothing")
+	require.ErrorIs(t, err, storage.ErrNoSchema, "a refused migration must create nothing")
 }
 
 func TestD23CitusIsRefusedOnlyForDistributedTables(t *testing.T) {
