@@ -146,13 +146,6 @@ type VacuumStats struct {
 	OldestSnapshot time.Duration
 }
 
-// CancelParams identifies a message by Ref or, if Ref is zero, by IdempotencyKey.
-type CancelParams struct {
-	QueueID        int64
-	Ref            Ref
-	IdempotencyKey string
-}
-
 // CancelResult is the result of [Operator.Cancel]. State is StateCancelled if the message was
 // cancelled, or StateProcessing if its worker was asked to stop. If the message had already
 // finished, State is its unchanged final state.

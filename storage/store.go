@@ -215,7 +215,7 @@ type Inspector interface {
 type Operator interface {
 	// Cancel cancels an unclaimed message, or asks the worker holding a claimed one to stop. It
 	// returns [ErrMessageNotFound] for an unknown message and [ErrUnavailable] on a lock timeout.
-	Cancel(ctx context.Context, p CancelParams) (CancelResult, error)
+	Cancel(ctx context.Context, ref Ref) (CancelResult, error)
 
 	// Revoke ends a claim immediately. Later use of its token MUST report [LostRevoked]. The
 	// message becomes ready unless it has a cancellation request, is past its expire time or has no

@@ -202,8 +202,8 @@ func (s *store) Retain(ctx context.Context, p storage.RetainParams) (storage.Ret
 	return forward(ctx, s, storeop.Retain, func() (storage.RetainResult, error) { return s.next.Retain(ctx, p) })
 }
 
-func (s *store) Cancel(ctx context.Context, p storage.CancelParams) (storage.CancelResult, error) {
-	return forward(ctx, s, storeop.Cancel, func() (storage.CancelResult, error) { return s.next.Cancel(ctx, p) })
+func (s *store) Cancel(ctx context.Context, ref storage.Ref) (storage.CancelResult, error) {
+	return forward(ctx, s, storeop.Cancel, func() (storage.CancelResult, error) { return s.next.Cancel(ctx, ref) })
 }
 
 func (s *store) SweepKeys(ctx context.Context, p storage.SweepKeysParams) (storage.SweepKeysResult, error) {

@@ -40,34 +40,33 @@ func (o *Operator) Cancel(ctx context.Context, c Caller, r CancelRequest) (res s
 	var v validator
 	v.queue("queue", r.Queue)
 	v.name("idempotency_key", r.IdempotencyKey)
-	p := storage.CancelParams{IdempotencyKey: r.IdempotencyKey}
+	var ref storage.Ref
 	if (r.MessageID == "") == (r.IdempotencyKey == "") {
 		v.invalid("target", "requires exactly one of message_id and idempotency_key")
 	} else if r.MessageID != "" {
-		p.Ref = v.messageID("message_id", r.MessageID)
+		ref = v.messageID("message_id", r.MessageID)
 	}
 	if err := v.err(); err != nil {
 		return res, err
 	}
 	if r.IdempotencyKey != "" {
 		// The lookup ingests a message that a client transaction has just committed.
-		if _, err := o.resolver(c).target(ctx, Target{Queue: r.Queue, IdempotencyKey: r.IdempotencyKey}); err != nil {
+		if ref, err = o.resolver(c).target(ctx, r); err != nil {
 			return res, err
 		}
 	}
-	q, err := o.resolver(c).owner(ctx, r.Queue, p.Ref)
+	q, err := o.resolver(c).owner(ctx, r.Queue, ref)
 	if err != nil {
 		return res, err
 	}
-	if q.ID == 0 || r.MessageID != "" && !contains(q, p.Ref) {
+	if !contains(q, ref) {
 		return res, messageNotFound()
 	}
-	p.QueueID = q.ID
 
 	call, cancel := o.statement(ctx)
 	defer cancel()
 	began := o.now()
-	if res, err = o.store.Cancel(call, p); err != nil {
+	if res, err = o.store.Cancel(call, ref); err != nil {
 		return res, err
 	}
 	o.clock.observe(res.Now, o.now())

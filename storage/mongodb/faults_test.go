@@ -45,7 +45,7 @@ func repeatedChange(t *testing.T, _ *database, q testQueue, h *hook) {
 		}
 	})
 	for range 2 {
-		_, err = q.Cancel(t.Context(), storage.CancelParams{QueueID: q.id, Ref: res.Items[0].Ref})
+		_, err = q.Cancel(t.Context(), res.Items[0].Ref)
 		require.NoError(t, err)
 		_, err = q.SetPaused(t.Context(), stored.Name, true)
 		require.NoError(t, err)

@@ -42,17 +42,9 @@ func (s *Store) withMessage(ctx context.Context, op string, ref storage.Ref, cha
 }
 
 // Cancel implements storage.Operator.
-func (s *Store) Cancel(ctx context.Context, p storage.CancelParams) (res storage.CancelResult, err error) {
-	res.Ref = p.Ref
-	if p.Ref == (storage.Ref{}) {
-		if res.Ref, err = s.FindByKey(ctx, p.QueueID, p.IdempotencyKey); err != nil {
-			return storage.CancelResult{}, err
-		}
-	}
-	if res.Ref.QueueID != p.QueueID {
-		return storage.CancelResult{}, storage.ErrMessageNotFound
-	}
-	t, err := s.withMessage(ctx, "cancel", res.Ref, func(t *tx, q *queue, m *message) {
+func (s *Store) Cancel(ctx context.Context, ref storage.Ref) (res storage.CancelResult, err error) {
+	res.Ref = ref
+	t, err := s.withMessage(ctx, "cancel", ref, func(t *tx, q *queue, m *message) {
 		if m.Mark != nil {
 			t.finishMark(q, m) // apply the application's settlement first; it may leave m pending
 		}

@@ -219,7 +219,7 @@ func TestRowWaitDoesNotLockKey(t *testing.T) {
 			done := background(func() (bool, error) {
 				switch how {
 				case "cancel":
-					r, err := d.store.Cancel(ctx, storage.CancelParams{QueueID: q.ID, Ref: ref})
+					r, err := d.store.Cancel(ctx, ref)
 					return r.State == storage.StateProcessing, err
 				case "revoke":
 					r, err := d.store.Revoke(ctx, storage.RevokeParams{Ref: ref})

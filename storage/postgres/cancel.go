@@ -14,18 +14,9 @@ import (
 // Cancel implements storage.Operator. One statement cancels an unfinished message or, if a worker
 // holds its lease, requests cancellation. A second statement in the same round trip reads the
 // message's state, in case the message finished before or during the first statement.
-func (s *Store) Cancel(ctx context.Context, p storage.CancelParams) (storage.CancelResult, error) {
-	out := storage.CancelResult{Ref: p.Ref}
+func (s *Store) Cancel(ctx context.Context, ref storage.Ref) (storage.CancelResult, error) {
+	out := storage.CancelResult{Ref: ref}
 	notFound := fmt.Errorf("postgres: cancel: %w", storage.ErrMessageNotFound)
-	if p.Ref == (storage.Ref{}) {
-		var err error
-		if out.Ref, err = s.FindByKey(ctx, p.QueueID, p.IdempotencyKey); err != nil {
-			return storage.CancelResult{}, err
-		}
-	}
-	if out.Ref.QueueID != p.QueueID {
-		return storage.CancelResult{}, notFound
-	}
 	var (
 		live, other *storage.State
 		ready       []int64

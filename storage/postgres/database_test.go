@@ -104,7 +104,7 @@ func runSmokeTest(t *testing.T, s storage.Store, name string) int {
 		require.Equal(t, it.Ref, next[0].Ref)
 		require.Equal(t, storage.ItemApplied, settle(t, s, next...)[0].Status)
 	}
-	gone, err := s.Cancel(t.Context(), storage.CancelParams{QueueID: q.ID, Ref: ordered[2].Ref})
+	gone, err := s.Cancel(t.Context(), ordered[2].Ref)
 	require.NoError(t, err)
 	require.Equal(t, storage.StateCancelled, gone.State)
 	swept, err := s.SweepKeys(t.Context(), storage.SweepKeysParams{Limit: 100})

@@ -147,7 +147,7 @@ func TestI4_I6_I7RestoreUnderRunningStore(t *testing.T) {
 	server.Run("pg_restore", "--section", "post-data", "-d", d.url, "dump")
 
 	require.Equal(t, lost.Position, enqueue(t, d.store, other.ID, 1)[0].Ref.Position)
-	_, err := d.store.Cancel(t.Context(), storage.CancelParams{QueueID: other.ID, Ref: lost})
+	_, err := d.store.Cancel(t.Context(), lost)
 	require.ErrorIs(t, err, storage.ErrMessageNotFound)
 	require.Len(t, claim(t, d.store, other.ID, 2, time.Hour), 1)
 

@@ -107,7 +107,7 @@ func repeatableWrites(t *testing.T, s storage.Store, name string) map[string]fun
 		"complete":     func() error { return complete(held[0], nil) },
 		"follow-up":    func() error { return complete(held[1], message("")) },
 		"revoke":       func() error { return errorOf(s.Revoke(ctx, storage.RevokeParams{Ref: held[2].Message.Ref})) },
-		"cancel":       func() error { return errorOf(s.Cancel(ctx, storage.CancelParams{QueueID: q.ID, Ref: unclaimed})) },
+		"cancel":       func() error { return errorOf(s.Cancel(ctx, unclaimed)) },
 		"create queue": func() error { return errorOf(s.CreateQueue(ctx, name+"2", settings(), 0)) },
 	}
 }

@@ -26,7 +26,7 @@ func TestI5MessageSequenceIsRepaired(t *testing.T) {
 		"migrate": func() error { _, err := Migrate(t.Context(), cfg); return err },
 	} {
 		last := enqueue()
-		_, err = s.Cancel(t.Context(), storage.CancelParams{QueueID: q.ID, Ref: last})
+		_, err = s.Cancel(t.Context(), last)
 		require.NoError(t, err)
 		_, err = openDB(t, s, false).ExecContext(t.Context(), "UPDATE message_sequence SET last = 0")
 		require.NoError(t, err)

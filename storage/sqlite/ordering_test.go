@@ -226,7 +226,7 @@ func TestO8_CostOfAnotherKey(t *testing.T) {
 		require.NoError(t, openDB(t, s, false).QueryRowContext(t.Context(),
 			"SELECT 2 * id + 1, create_time FROM message ORDER BY id LIMIT 1").Scan(&head.Position, &head.Created))
 		moved[i] = pagesRead(t, s, func() {
-			res, err := s.Cancel(t.Context(), storage.CancelParams{QueueID: q.ID, Ref: head})
+			res, err := s.Cancel(t.Context(), head)
 			require.NoError(t, err)
 			require.True(t, res.Ready)
 		})

@@ -88,7 +88,7 @@ func cancelKeepsKey(t *testing.T, e *env) {
 	require.Equal(t, storage.StateCancelled, got.State)
 	require.Equal(t, storage.EnqueueKeyReused, e.enqueueResult(t, e.message(idempotent("key", "other")))[0].Status)
 	e.advance(t, time.Hour+2*e.tick)
-	_, err := e.store.Cancel(t.Context(), storage.CancelParams{QueueID: e.queue.ID, IdempotencyKey: "key"})
+	_, err := e.store.FindByKey(t.Context(), e.queue.ID, "key")
 	require.ErrorIs(t, err, storage.ErrMessageNotFound, "past its retention")
 	require.Equal(t, storage.EnqueueInserted, e.enqueueResult(t, m)[0].Status, "E5")
 }
@@ -97,14 +97,16 @@ func cancelNotFound(t *testing.T, e *env) {
 	ref := e.enqueueOne(t)
 	other := e.newQueue(t, settings())
 	e.requireUnchanged(t, func() {
-		for _, p := range []storage.CancelParams{
-			{QueueID: e.queue.ID, Ref: storage.Ref{QueueID: e.queue.ID, Position: 1 << 60}},
-			{QueueID: e.queue.ID, IdempotencyKey: "no such key"},
-			{QueueID: other.ID, Ref: storage.Ref{QueueID: other.ID, Position: ref.Position, Created: ref.Created}},
-			{QueueID: 1 << 30, IdempotencyKey: "no such queue"},
+		for _, unknown := range []storage.Ref{
+			{QueueID: e.queue.ID, Position: 1 << 60},
+			{QueueID: other.ID, Position: ref.Position, Created: ref.Created},
 		} {
-			_, err := e.store.Cancel(t.Context(), p)
-			require.ErrorIs(t, err, storage.ErrMessageNotFound, "%+v", p)
+			_, err := e.store.Cancel(t.Context(), unknown)
+			require.ErrorIs(t, err, storage.ErrMessageNotFound, "%+v", unknown)
+		}
+		for _, queueID := range []int64{e.queue.ID, 1 << 30} {
+			_, err := e.store.FindByKey(t.Context(), queueID, "no such key")
+			require.ErrorIs(t, err, storage.ErrMessageNotFound, "queue %d", queueID)
 		}
 	})
 }
@@ -274,7 +276,7 @@ func cancelLockedRow(t *testing.T, e *env) {
 	release := e.in.LockRow(t, ref, LockOnly)
 	ctx, stop := context.WithTimeout(t.Context(), hangTimeout)
 	defer stop()
-	_, err := e.store.Cancel(ctx, storage.CancelParams{QueueID: e.queue.ID, Ref: ref})
+	_, err := e.store.Cancel(ctx, ref)
 	require.ErrorIs(t, err, storage.ErrUnavailable)
 	require.NoError(t, ctx.Err(), "the backend must apply its own lock timeout")
 	release()

@@ -60,21 +60,20 @@ func (e *env) sweepAll(t *testing.T, limit int) (sum storage.SweepResult, pages 
 // cancel calls Cancel and returns the message's resulting state.
 func (e *env) cancel(t *testing.T, ref storage.Ref) storage.State {
 	t.Helper()
-	return e.cancelBy(t, ref, storage.CancelParams{QueueID: e.queue.ID, Ref: ref})
-}
-
-func (e *env) cancelKey(t *testing.T, ref storage.Ref, key string) storage.State {
-	t.Helper()
-	return e.cancelBy(t, ref, storage.CancelParams{QueueID: e.queue.ID, IdempotencyKey: key})
-}
-
-func (e *env) cancelBy(t *testing.T, ref storage.Ref, p storage.CancelParams) storage.State {
-	t.Helper()
-	res, err := e.store.Cancel(t.Context(), p)
+	res, err := e.store.Cancel(t.Context(), ref)
 	require.NoError(t, err, "cancel")
 	require.Equal(t, ref, res.Ref, "Cancel must return the message's reference")
 	e.checkNow(t, res.Now)
 	return res.State
+}
+
+// cancelKey cancels the message with the given idempotency key, which must be ref.
+func (e *env) cancelKey(t *testing.T, ref storage.Ref, key string) storage.State {
+	t.Helper()
+	found, err := e.store.FindByKey(t.Context(), e.queue.ID, key)
+	require.NoError(t, err, "find by key")
+	require.Equal(t, ref, found)
+	return e.cancel(t, found)
 }
 
 // requireDead asserts that the message just became dead with the given reason and attempt count.

@@ -128,7 +128,7 @@ func followUpSettled(t *testing.T, e *env) {
 func followUpCancelled(t *testing.T, e *env) {
 	ref := e.enqueueOne(t)
 	c := e.claimOne(t)
-	_, err := e.store.Cancel(t.Context(), storage.CancelParams{QueueID: e.queue.ID, Ref: ref})
+	_, err := e.store.Cancel(t.Context(), ref)
 	require.NoError(t, err)
 	refs, _ := e.completeWith(t, c, e.message())
 	require.Equal(t, refs, refsOf(e.claimN(t, 10)))

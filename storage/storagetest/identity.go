@@ -49,7 +49,7 @@ func (e *env) requireUnknownID(t *testing.T, ref storage.Ref) {
 		require.ErrorIs(t, err, storage.ErrMessageNotFound)
 		_, err = e.store.Explain(t.Context(), ref)
 		require.ErrorIs(t, err, storage.ErrMessageNotFound)
-		_, err = e.store.Cancel(t.Context(), storage.CancelParams{QueueID: ref.QueueID, Ref: ref})
+		_, err = e.store.Cancel(t.Context(), ref)
 		require.ErrorIs(t, err, storage.ErrMessageNotFound)
 		_, err = e.store.Revoke(t.Context(), storage.RevokeParams{Ref: ref})
 		require.ErrorIs(t, err, storage.ErrMessageNotFound)

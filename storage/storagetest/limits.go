@@ -134,7 +134,7 @@ func inFlightEnds(t *testing.T, e *env) {
 	require.NoError(t, err)
 	require.Equal(t, 1, res.Dead)
 	c := q.claimOne(t)
-	cancelled, err := q.store.Cancel(t.Context(), storage.CancelParams{QueueID: q.queue.ID, Ref: c.Message.Ref})
+	cancelled, err := q.store.Cancel(t.Context(), c.Message.Ref)
 	require.NoError(t, err)
 	require.Equal(t, storage.StateProcessing, cancelled.State)
 	q.claimLimited(t, 1, 0, storage.LimitInFlight)

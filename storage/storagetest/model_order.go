@@ -168,7 +168,7 @@ func (m *model) cancelOne() {
 		return
 	}
 	mm := rapid.SampledFrom(m.messages).Draw(m.rt, "message")
-	res, err := m.store().Cancel(m.t.Context(), storage.CancelParams{QueueID: m.e.queue.ID, Ref: mm.ref})
+	res, err := m.store().Cancel(m.t.Context(), mm.ref)
 	require.NoError(m.rt, err)
 	m.e.checkNow(m.rt, res.Now)
 	switch {

@@ -173,11 +173,11 @@ func orderingBlocks(t *testing.T, e *env, d deadCause) {
 func orderingCancelledHead(t *testing.T, e *env) {
 	e = e.withBlockOnDead(t)
 	refs := e.enqueueN(t, 5, ordered("a"))
-	res, err := e.store.Cancel(t.Context(), storage.CancelParams{QueueID: e.queue.ID, Ref: refs[0]})
+	res, err := e.store.Cancel(t.Context(), refs[0])
 	require.NoError(t, err)
 	require.Equal(t, storage.StateCancelled, res.State)
 	require.True(t, res.Ready, "cancelling a pending head advances the key")
-	res, err = e.store.Cancel(t.Context(), storage.CancelParams{QueueID: e.queue.ID, Ref: res.Ref})
+	res, err = e.store.Cancel(t.Context(), res.Ref)
 	require.NoError(t, err)
 	require.False(t, res.Ready, "a repeated cancellation does not advance the key again")
 	for _, a := range []storage.Action{storage.ActionRetry, storage.ActionRelease} {

@@ -239,7 +239,7 @@ func (r *orderingRace) cancel(ctx context.Context, s storage.Store, rnd *rand.Ra
 			}
 			continue
 		}
-		res, err := s.Cancel(ctx, storage.CancelParams{QueueID: r.e.queue.ID, Ref: ref})
+		res, err := s.Cancel(ctx, ref)
 		if errors.Is(err, storage.ErrUnavailable) && ctx.Err() == nil {
 			continue // lock timeout
 		}

@@ -231,7 +231,7 @@ func orderingCancelFollower(t *testing.T, e *env) {
 	c := e.claimExactly(t, refs[0])[0]
 	for _, ref := range []storage.Ref{refs[3], refs[1]} {
 		row := e.liveRow(t, refs[0])
-		res, err := e.store.Cancel(t.Context(), storage.CancelParams{QueueID: e.queue.ID, Ref: ref})
+		res, err := e.store.Cancel(t.Context(), ref)
 		require.NoError(t, err)
 		require.Equal(t, storage.StateCancelled, res.State)
 		require.False(t, res.Ready, "cancelling a parked message does not advance the key")
@@ -249,7 +249,7 @@ func orderingCancelClaimed(t *testing.T, e *env) {
 	refs := e.enqueueN(t, 4, ordered("a"))
 	for i, a := range []storage.Action{storage.ActionRetry, storage.ActionComplete, storage.ActionDeadLetter} {
 		c := e.claimExactly(t, refs[i])[0]
-		res, err := e.store.Cancel(t.Context(), storage.CancelParams{QueueID: e.queue.ID, Ref: refs[i]})
+		res, err := e.store.Cancel(t.Context(), refs[i])
 		require.NoError(t, err)
 		require.Equal(t, storage.StateProcessing, res.State)
 		require.False(t, res.Ready, "the worker still holds the head")
@@ -269,7 +269,7 @@ func orderingCancelExpired(t *testing.T, e *env) {
 	refs := e.enqueueN(t, 2, ordered("a"))
 	c := e.claimAs(t, "A", 1, shortLease)
 	e.waitClock(t, c[0].Message.LeaseEnd)
-	res, err := e.store.Cancel(t.Context(), storage.CancelParams{QueueID: e.queue.ID, Ref: refs[0]})
+	res, err := e.store.Cancel(t.Context(), refs[0])
 	require.NoError(t, err)
 	require.Equal(t, storage.StateCancelled, res.State)
 	require.True(t, res.Ready)

@@ -193,7 +193,7 @@ func raceCancelComplete(t *testing.T, e *env) {
 		var reported storage.CancelResult
 		err := concurrently(2, func(i int) (err error) {
 			if i == round%2 {
-				reported, err = e.replica.Cancel(t.Context(), storage.CancelParams{QueueID: e.queue.ID, Ref: ref})
+				reported, err = e.replica.Cancel(t.Context(), ref)
 				return err
 			}
 			s := settlement(c, a.action)
@@ -233,7 +233,7 @@ func raceCancelClaim(t *testing.T, e *env) {
 		err := concurrently(2, func(i int) error {
 			if i == 0 {
 				for k, ref := range refs {
-					res, err := e.store.Cancel(t.Context(), storage.CancelParams{QueueID: e.queue.ID, Ref: ref})
+					res, err := e.store.Cancel(t.Context(), ref)
 					if err != nil {
 						return err
 					}

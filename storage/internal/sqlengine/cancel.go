@@ -16,17 +16,7 @@ const (
 )
 
 // Cancel implements storage.Operator. It locks the row before checking its state (S13).
-func (s *Store) Cancel(ctx context.Context, p storage.CancelParams) (storage.CancelResult, error) {
-	ref := p.Ref
-	if ref == (storage.Ref{}) {
-		var err error
-		if ref, err = s.FindByKey(ctx, p.QueueID, p.IdempotencyKey); err != nil {
-			return storage.CancelResult{}, err
-		}
-	}
-	if ref.QueueID != p.QueueID {
-		return storage.CancelResult{}, fmt.Errorf("%s: cancel: %w", s.engine.Name, storage.ErrMessageNotFound)
-	}
+func (s *Store) Cancel(ctx context.Context, ref storage.Ref) (storage.CancelResult, error) {
 	var out storage.CancelResult
 	err := s.withMessageLock(ctx, "cancel", ref, func(c *session, keys lockedKeys, locked bool) (txAction, error) {
 		out = storage.CancelResult{Ref: ref}
