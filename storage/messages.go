@@ -487,6 +487,17 @@ type SettleResult struct {
 // or dead messages. The limit keeps the cost of statistics independent of the retention period.
 const MaxFinishedCount = 1_000_000
 
+// CountScope selects the messages that [Inspector.QueueStats] counts. Finished messages can far
+// outnumber the others, so a caller should ask for the narrowest scope that it needs.
+type CountScope int
+
+// Each scope includes the preceding ones.
+const (
+	CountUnfinished CountScope = iota // pending and processing messages
+	CountWithDead                     // also dead messages
+	CountAll                          // also completed messages
+)
+
 // QueueStats holds a queue's message counts at database time AsOf.
 type QueueStats struct {
 	Ready        int64 // claimable now

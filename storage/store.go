@@ -203,12 +203,9 @@ type Inspector interface {
 	// QueueStats counts a queue's messages, or returns [ErrQueueNotFound]. It MUST NOT write. It
 	// reads every unfinished message, so callers should cache the result. It MUST stop counting
 	// completed and dead messages at [MaxFinishedCount] each.
-	QueueStats(ctx context.Context, queueID int64) (QueueStats, error)
-
-	// LiveStats is a cheaper QueueStats. It MUST NOT read completed messages, and it reads dead
-	// messages only if withDead is set. The counts for the messages that it does not read have
-	// unspecified values.
-	LiveStats(ctx context.Context, queueID int64, withDead bool) (QueueStats, error)
+	//
+	// QueueStats MUST NOT read the finished messages outside scope. Their counts are unspecified.
+	QueueStats(ctx context.Context, queueID int64, scope CountScope) (QueueStats, error)
 }
 
 // Operator changes messages without a claim token. No method waits for a lease to end.

@@ -138,8 +138,12 @@ func (s *store) SetPaused(ctx context.Context, name string, paused bool) (storag
 	return forward(ctx, s, storeop.SetPaused, func() (storage.Queue, error) { return s.next.SetPaused(ctx, name, paused) })
 }
 
-func (s *store) QueueStats(ctx context.Context, queueID int64) (storage.QueueStats, error) {
-	return forward(ctx, s, storeop.QueueStats, func() (storage.QueueStats, error) { return s.next.QueueStats(ctx, queueID) })
+func (s *store) QueueStats(ctx context.Context, queueID int64, scope storage.CountScope) (storage.QueueStats, error) {
+	op := storeop.LiveStats
+	if scope == storage.CountAll {
+		op = storeop.QueueStats
+	}
+	return forward(ctx, s, op, func() (storage.QueueStats, error) { return s.next.QueueStats(ctx, queueID, scope) })
 }
 
 func (s *store) SampleQueue(ctx context.Context, p storage.SampleParams) (storage.QueueSample, error) {
@@ -172,10 +176,6 @@ func (s *store) LargestGroups(ctx context.Context, queueID int64, limit int) ([]
 
 func (s *store) Blocked(ctx context.Context, queueID int64) (bool, error) {
 	return forward(ctx, s, storeop.Blocked, func() (bool, error) { return s.next.Blocked(ctx, queueID) })
-}
-
-func (s *store) LiveStats(ctx context.Context, queueID int64, withDead bool) (storage.QueueStats, error) {
-	return forward(ctx, s, storeop.LiveStats, func() (storage.QueueStats, error) { return s.next.LiveStats(ctx, queueID, withDead) })
 }
 
 func (s *store) GetMessage(ctx context.Context, ref storage.Ref, payload bool) (storage.Message, error) {

@@ -27,10 +27,10 @@ func (s partialRetain) Retain(_ context.Context, p storage.RetainParams) (storag
 
 func TestEveryStoreMethodHasAnOperation(t *testing.T) {
 	var seen []storeop.Op
-	store := reflect.ValueOf(intercept.Wrap(nil, func(_ context.Context, op storeop.Op, _ func() error) error {
+	store := intercept.Wrap(nil, func(_ context.Context, op storeop.Op, _ func() error) error {
 		seen = append(seen, op)
 		return nil
-	}))
+	})
 	for method := range reflect.TypeFor[storage.Store]().Methods() {
 		if method.Type.NumIn() == 0 || method.Type.In(0) != reflect.TypeFor[context.Context]() {
 			continue
@@ -39,9 +39,16 @@ func TestEveryStoreMethodHasAnOperation(t *testing.T) {
 		for param := range method.Type.Ins() {
 			args = append(args, reflect.Zero(param))
 		}
-		store.MethodByName(method.Name).Call(args)
+		if method.Name == "QueueStats" {
+			args[2] = reflect.ValueOf(storage.CountAll)
+		}
+		reflect.ValueOf(store).MethodByName(method.Name).Call(args)
 		require.Equal(t, method.Name, seen[len(seen)-1].String())
 	}
+	_, err := store.QueueStats(t.Context(), 1, storage.CountWithDead)
+	require.NoError(t, err)
+	require.Equal(t, storeop.LiveStats, seen[len(seen)-1])
+
 	want := slices.DeleteFunc(storeop.All(), func(op storeop.Op) bool { return op.Has(storeop.Step) })
 	require.ElementsMatch(t, want, seen)
 }

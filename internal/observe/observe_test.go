@@ -82,12 +82,20 @@ func TestEveryMethodIsMeasured(t *testing.T) {
 			args[k] = reflect.Zero(v.Method(i).Type().In(k))
 		}
 		args[0] = reflect.ValueOf(context.WithoutCancel(t.Context()))
+		if name == "QueueStats" {
+			args[2] = reflect.ValueOf(storage.CountAll)
+		}
 		out := v.Method(i).Call(args)
 		err, _ := reflect.TypeAssert[error](out[len(out)-1])
 		require.ErrorIs(t, err, storage.ErrUnavailable, name)
 		require.EqualValues(t, 1, count(t, reg, name, "unavailable"), name)
 		measured++
 	}
+	_, err := s.QueueStats(t.Context(), 1, storage.CountUnfinished)
+	require.ErrorIs(t, err, storage.ErrUnavailable)
+	require.EqualValues(t, 1, count(t, reg, "LiveStats", "unavailable"))
+	measured++
+
 	families, err := reg.Gather()
 	require.NoError(t, err)
 	require.Len(t, families[0].GetMetric(), 3*measured, "one counter for each method and result")

@@ -37,8 +37,8 @@ const (
 	SampleQueue
 	Blocked
 	LargestGroups
-	QueueStats
-	LiveStats
+	QueueStats // with storage.CountAll
+	LiveStats  // QueueStats with a narrower scope
 
 	Cancel
 	Revoke

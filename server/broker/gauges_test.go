@@ -137,11 +137,11 @@ type hookedCounts struct {
 	before func(queueID int64) error
 }
 
-func (s hookedCounts) LiveStats(ctx context.Context, id int64, withDead bool) (storage.QueueStats, error) {
+func (s hookedCounts) QueueStats(ctx context.Context, id int64, scope storage.CountScope) (storage.QueueStats, error) {
 	if err := s.before(id); err != nil {
 		return storage.QueueStats{}, err
 	}
-	return s.Store.LiveStats(ctx, id, withDead)
+	return s.Store.QueueStats(ctx, id, scope)
 }
 
 func TestGaugesSkipAFailingQueue(t *testing.T) {

@@ -63,7 +63,7 @@ func (b *Broker) ReplayRejected(ctx context.Context, c Caller, r BulkRequest) (r
 	case !found:
 		return res, err
 	case r.DryRun:
-		st, err := e.cfg.Store.LiveStats(ctx, q.ID, true)
+		st, err := e.cfg.Store.QueueStats(ctx, q.ID, storage.CountWithDead)
 		return BulkResult{Count: min(st.Live()+st.Dead, cmp.Or(r.MaxMessages, math.MaxInt64))}, err
 	case q.Paused || q.DeadRetention != 0 || q.Ordering == storage.OrderingBlockOnDead:
 		return res, InvalidField(ReasonInvalidArgument, "queue", "keeps its rejected events in %q, which would block or delete them; "+

@@ -18,7 +18,7 @@ type fixedCounts struct {
 	stats storage.QueueStats
 }
 
-func (s *fixedCounts) LiveStats(context.Context, int64, bool) (storage.QueueStats, error) {
+func (s *fixedCounts) QueueStats(context.Context, int64, storage.CountScope) (storage.QueueStats, error) {
 	return s.stats, nil
 }
 

@@ -108,7 +108,7 @@ func recountUnderTraffic(t *testing.T, db *database, q testQueue, h *hook) {
 	h.f.Store(nil)
 	require.NoError(t, err)
 	require.True(t, wrong)
-	stats, err := q.QueueStats(t.Context(), q.id)
+	stats, err := q.QueueStats(t.Context(), q.id, storage.CountAll)
 	require.NoError(t, err)
 	require.EqualValues(t, hidden+added, stats.Ready)
 	require.EqualValues(t, 1+added, stats.Completed)

@@ -15,29 +15,28 @@ import (
 // QueueStats implements storage.Inspector. It starts from the counts stored in the queue's
 // document. To correct them, it reads only the leased messages and the messages whose status has
 // changed without a write, for example because a delay has ended.
-func (s *Store) QueueStats(ctx context.Context, queueID int64) (storage.QueueStats, error) {
-	return s.stats(ctx, queueID)
-}
-
-// LiveStats implements storage.Inspector.
-func (s *Store) LiveStats(ctx context.Context, queueID int64, withDead bool) (storage.QueueStats, error) {
-	if withDead {
-		return s.stats(ctx, queueID, stageCompleted)
-	}
-	return s.stats(ctx, queueID, stageCompleted, stageDead)
-}
-
-func (s *Store) stats(ctx context.Context, queueID int64, skipped ...stage) (storage.QueueStats, error) {
+func (s *Store) QueueStats(ctx context.Context, queueID int64, scope storage.CountScope) (storage.QueueStats, error) {
 	v, err := s.view(ctx, queueID)
 	st := storage.QueueStats{AsOf: v.now}
 	if err == nil {
-		v.Spans = slices.DeleteFunc(v.Spans, func(e span) bool { return slices.Contains(skipped, e.Stage) })
+		v.Spans = slices.DeleteFunc(v.Spans, func(e span) bool { return !inScope(e.Stage, scope) })
 		err = s.countSpans(ctx, v, &st)
 	}
 	if err != nil {
 		return storage.QueueStats{}, classify("queue stats", err)
 	}
 	return st, nil
+}
+
+func inScope(s stage, scope storage.CountScope) bool {
+	switch s {
+	case stageCompleted:
+		return scope >= storage.CountAll
+	case stageDead:
+		return scope >= storage.CountWithDead
+	default:
+		return true
+	}
 }
 
 func (s *Store) countSpans(ctx context.Context, v view, st *storage.QueueStats) (err error) {

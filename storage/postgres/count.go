@@ -16,20 +16,11 @@ import (
 const countRows = 20_000
 
 // QueueStats implements storage.Inspector.
-func (s *Store) QueueStats(ctx context.Context, queueID int64) (storage.QueueStats, error) {
-	return s.stats(ctx, queueID, true, true)
-}
-
-// LiveStats implements storage.Inspector.
-func (s *Store) LiveStats(ctx context.Context, queueID int64, withDead bool) (storage.QueueStats, error) {
-	return s.stats(ctx, queueID, false, withDead)
-}
-
-func (s *Store) stats(ctx context.Context, queueID int64, withCompleted, withDead bool) (storage.QueueStats, error) {
+func (s *Store) QueueStats(ctx context.Context, queueID int64, scope storage.CountScope) (storage.QueueStats, error) {
 	var completed, dead int64
 	found := false
 	st, err := s.countLive(ctx, queueID, step{
-		sql: s.sql["count_finished"], args: []any{queueID, core.CountLimit(withCompleted), core.CountLimit(withDead)},
+		sql: s.sql["count_finished"], args: []any{queueID, core.CountLimit(scope >= storage.CountAll), core.CountLimit(scope >= storage.CountWithDead)},
 		scan: scanEach(func() { found = false }, func(r pgx.Rows) error {
 			found = true
 			return r.Scan(&completed, &dead)

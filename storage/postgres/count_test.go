@@ -5,6 +5,8 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/queuebox/queuebox/storage"
 )
 
 // The statements that count messages use index scans even if they were planned on empty tables.
@@ -20,7 +22,7 @@ func TestL3CountPlans(t *testing.T) {
 	requireIndexPlan(t, "count_live", plan)
 	t.Logf("a page of 1000 live messages: %d buffers", plan.buffers())
 	require.LessOrEqual(t, plan.buffers(), 2*1000+200)
-	live, err := d.store.LiveStats(t.Context(), q.ID, false)
+	live, err := d.store.QueueStats(t.Context(), q.ID, storage.CountUnfinished)
 	require.NoError(t, err)
 	require.EqualValues(t, 20001, live.Live(), "the count spans two statements")
 }

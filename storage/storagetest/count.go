@@ -19,12 +19,12 @@ func countTests() []testCase {
 	}
 }
 
-// counts returns the queue's statistics and checks that LiveStats agrees with them.
+// counts returns the queue's statistics and checks that a narrower count agrees with them.
 func (e *env) counts(t *testing.T) storage.QueueStats {
 	t.Helper()
-	st, err := e.store.QueueStats(t.Context(), e.queue.ID)
+	st, err := e.store.QueueStats(t.Context(), e.queue.ID, storage.CountAll)
 	require.NoError(t, err)
-	live, err := e.store.LiveStats(t.Context(), e.queue.ID, true)
+	live, err := e.store.QueueStats(t.Context(), e.queue.ID, storage.CountWithDead)
 	require.NoError(t, err)
 	require.Equal(t, [3]int64{st.Live(), st.Ready, st.Dead}, [3]int64{live.Live(), live.Ready, live.Dead})
 	return st
@@ -45,10 +45,10 @@ func countsWithoutWrites(t *testing.T, e *env) {
 		st.AsOf, st.OldestReady, st.OldestClaim = time.Time{}, time.Time{}, time.Time{}
 		require.Equal(t, storage.QueueStats{Ready: 3, Delayed: 1, Leased: 1, Completed: 1, Dead: 1}, st)
 	})
-	for withDead, dead := range map[bool]int64{false: 0, true: 1} {
-		st, err := e.store.LiveStats(t.Context(), e.queue.ID, withDead)
+	for scope, dead := range map[storage.CountScope]int64{storage.CountUnfinished: 0, storage.CountWithDead: 1} {
+		st, err := e.store.QueueStats(t.Context(), e.queue.ID, scope)
 		require.NoError(t, err)
-		require.Equal(t, [3]int64{5, 0, dead}, [3]int64{st.Live(), st.Completed, st.Dead}, "LiveStats must skip finished messages")
+		require.Equal(t, [3]int64{5, 0, dead}, [3]int64{st.Live(), st.Completed, st.Dead}, "QueueStats must skip the messages outside its scope")
 	}
 }
 
@@ -85,8 +85,8 @@ func countsExpired(t *testing.T, e *env) {
 }
 
 func countsUnknown(t *testing.T, e *env) {
-	_, err := e.store.QueueStats(t.Context(), 1<<30)
+	_, err := e.store.QueueStats(t.Context(), 1<<30, storage.CountAll)
 	require.ErrorIs(t, err, storage.ErrQueueNotFound)
-	_, err = e.store.LiveStats(t.Context(), 1<<30, false)
+	_, err = e.store.QueueStats(t.Context(), 1<<30, storage.CountUnfinished)
 	require.ErrorIs(t, err, storage.ErrQueueNotFound)
 }

@@ -95,7 +95,7 @@ func raceRedriveClaim(t *testing.T, e *env) {
 				return err
 			}
 			taken[i] = append(taken[i], out.Messages...)
-			stats, err := stores[i].QueueStats(ctx, e.queue.ID)
+			stats, err := stores[i].QueueStats(ctx, e.queue.ID, storage.CountAll)
 			if err != nil || stats.Leased == n {
 				return err
 			}

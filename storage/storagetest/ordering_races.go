@@ -265,7 +265,7 @@ func (r *orderingRace) sweep(ctx context.Context, s storage.Store, _ *rand.Rand)
 				return fmt.Errorf("sweep: %w", err)
 			}
 		}
-		st, err := s.QueueStats(ctx, r.e.queue.ID)
+		st, err := s.QueueStats(ctx, r.e.queue.ID, storage.CountAll)
 		if err != nil {
 			return fmt.Errorf("stats: %w", err)
 		}

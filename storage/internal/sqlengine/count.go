@@ -46,16 +46,7 @@ func (c *session) readRetention(ctx context.Context, queueID int64) (q queueRete
 }
 
 // QueueStats implements storage.Inspector.
-func (s *Store) QueueStats(ctx context.Context, queueID int64) (storage.QueueStats, error) {
-	return s.stats(ctx, queueID, true, true)
-}
-
-// LiveStats implements storage.Inspector.
-func (s *Store) LiveStats(ctx context.Context, queueID int64, withDead bool) (storage.QueueStats, error) {
-	return s.stats(ctx, queueID, false, withDead)
-}
-
-func (s *Store) stats(ctx context.Context, queueID int64, withCompleted, withDead bool) (st storage.QueueStats, err error) {
+func (s *Store) QueueStats(ctx context.Context, queueID int64, scope storage.CountScope) (st storage.QueueStats, err error) {
 	err = s.read(ctx, "queue stats", func(c *session) error {
 		q, now, err := c.readRetention(ctx, queueID)
 		if err != nil {
@@ -65,10 +56,10 @@ func (s *Store) stats(ctx context.Context, queueID int64, withCompleted, withDea
 			return err
 		}
 		var completed, dead int64
-		if withCompleted {
+		if scope >= storage.CountAll {
 			completed, err = c.countFinished(ctx, qCountCompleted, queueID, q.completedCutoff(now))
 		}
-		if withDead && err == nil {
+		if scope >= storage.CountWithDead && err == nil {
 			dead, err = c.countFinished(ctx, qCountDead, queueID, q.deadCutoff(now))
 		}
 		st.Completed += completed

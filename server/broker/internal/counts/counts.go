@@ -23,16 +23,8 @@ const (
 	prefetchInterval = 10 * time.Minute
 )
 
-// scope selects the messages to count. Finished messages can far outnumber the others, so each user
-// asks for the narrowest scope that it needs. A count also serves all narrower scopes.
-type scope int
-
-const (
-	unfinished scope = iota
-	withDead
-	withCompleted
-	scopeCount
-)
+// scopeCount is the number of scopes. A count also serves all narrower scopes.
+const scopeCount = storage.CountAll + 1
 
 // Config configures a Cache. All fields except NextPoll are required.
 type Config struct {
@@ -87,24 +79,20 @@ func New(life context.Context, cfg Config) *Cache {
 		c.scopes[s].Recovered = cfg.Recovered
 		c.scopes[s].Load = func(ctx context.Context, id int64) (count, int64, error) { return c.count(ctx, s, id) }
 	}
-	c.scopes[unfinished].MinTTL = sizeTTL
-	c.scopes[withDead].Keep = true
-	c.scopes[withCompleted].MinTTL = statsTTL
+	c.scopes[storage.CountUnfinished].MinTTL = sizeTTL
+	c.scopes[storage.CountWithDead].Keep = true
+	c.scopes[storage.CountAll].MinTTL = statsTTL
 	return c
 }
 
-func (c *Cache) count(ctx context.Context, s scope, id int64) (n count, rows int64, err error) {
+func (c *Cache) count(ctx context.Context, s storage.CountScope, id int64) (n count, rows int64, err error) {
 	ctx, cancel := context.WithTimeout(ctx, Timeout)
 	defer cancel()
 	defer context.AfterFunc(c.life, cancel)() //nolint:contextcheck // See Cache.life.
 	began := c.cfg.Now()
 	n.net = c.net(id)
-	if s == withCompleted {
-		n.QueueStats, err = c.cfg.Store.QueueStats(ctx, id)
-	} else {
-		n.QueueStats, err = c.cfg.Store.LiveStats(ctx, id, s == withDead)
-	}
-	if s == unfinished && errors.Is(err, storage.ErrQueueNotFound) {
+	n.QueueStats, err = c.cfg.Store.QueueStats(ctx, id, s)
+	if s == storage.CountUnfinished && errors.Is(err, storage.ErrQueueNotFound) {
 		return n, 0, nil // let the enqueue fail in storage, so that it looks up the queue by name again (I2)
 	}
 	if err != nil {
@@ -115,10 +103,10 @@ func (c *Cache) count(ctx context.Context, s scope, id int64) (n count, rows int
 	}
 	// The counts of the messages outside the scope are unspecified.
 	rows = n.Live()
-	if s >= withDead {
+	if s >= storage.CountWithDead {
 		rows += n.Dead
 	}
-	if s >= withCompleted {
+	if s >= storage.CountAll {
 		rows += n.Completed
 	}
 	return n, rows, nil
@@ -127,12 +115,12 @@ func (c *Cache) count(ctx context.Context, s scope, id int64) (n count, rows int
 // Stats returns a recent count of all of a queue's messages, or the previous count if a new one
 // takes longer than a second.
 func (c *Cache) Stats(ctx context.Context, queueID int64) (storage.QueueStats, error) {
-	n, err := c.scopes[withCompleted].Get(ctx, queueID, false)
+	n, err := c.scopes[storage.CountAll].Get(ctx, queueID, false)
 	return n.QueueStats, err
 }
 
 // Prefetch occasionally counts a large queue in the background, so that a later call of Stats has a
 // previous count to return.
 func (c *Cache) Prefetch(ctx context.Context, queueID int64) {
-	c.scopes[withCompleted].Prefetch(ctx, queueID, prefetchInterval)
+	c.scopes[storage.CountAll].Prefetch(ctx, queueID, prefetchInterval)
 }

@@ -22,14 +22,10 @@ type slowCounter struct {
 	ready, counts atomic.Int64
 }
 
-func (s *slowCounter) QueueStats(context.Context, int64) (storage.QueueStats, error) {
+func (s *slowCounter) QueueStats(context.Context, int64, storage.CountScope) (storage.QueueStats, error) {
 	s.counts.Add(1)
 	defer time.Sleep(s.took)
 	return storage.QueueStats{Ready: s.ready.Load(), AsOf: time.Now()}, nil
-}
-
-func (s *slowCounter) LiveStats(ctx context.Context, id int64, _ bool) (storage.QueueStats, error) {
-	return s.QueueStats(ctx, id)
 }
 
 // newCache returns a Cache for a database whose only queue has id 1.

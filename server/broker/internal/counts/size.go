@@ -3,6 +3,8 @@ package counts
 import (
 	"context"
 	"maps"
+
+	"github.com/queuebox/queuebox/storage"
 )
 
 // changes holds this replica's changes to a queue's size. The size is estimated as the cached
@@ -33,14 +35,14 @@ func (c *Cache) track(queueID int64) *changes {
 // Size returns the estimated number of unfinished messages in a queue. It takes the count to be
 // zero while the queue's first count is still running after a second.
 func (c *Cache) Size(ctx context.Context, queueID int64) (int64, error) {
-	n, err := c.scopes[unfinished].Get(ctx, queueID, true)
+	n, err := c.scopes[storage.CountUnfinished].Get(ctx, queueID, true)
 	return n.Live() + c.net(queueID) - n.net, err
 }
 
 // Reserve reserves room for n messages, unless the queue's size and reservations would then exceed
 // limit. It returns their previous sum. If it reserved the room, the caller must call Release.
 func (c *Cache) Reserve(ctx context.Context, queueID, n, limit int64) (have int64, ok bool, err error) {
-	counted, err := c.scopes[unfinished].Get(ctx, queueID, true)
+	counted, err := c.scopes[storage.CountUnfinished].Get(ctx, queueID, true)
 	if err != nil {
 		return 0, false, err
 	}

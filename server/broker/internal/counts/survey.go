@@ -76,7 +76,7 @@ func (c *Cache) Queues() (all []Queue, listed time.Time) {
 	defer s.mu.Unlock()
 	all = make([]Queue, 0, len(s.queues))
 	for id, q := range s.queues {
-		e := c.scopes[withDead].Peek(id)
+		e := c.scopes[storage.CountWithDead].Peek(id)
 		all = append(all, Queue{
 			Queue: q.Queue, Stats: e.Value.QueueStats, counted: cmp.Or(e.Loaded, q.since), tried: e.Tried, cost: e.Cost,
 			failed: e.Failed || !e.Loaded.After(s.listFailed),
@@ -140,7 +140,7 @@ func (c *Cache) Recount(ctx context.Context, q storage.Queue) (storage.QueueStat
 	s.mu.Lock()
 	s.queues[q.ID] = listedQueue{&q, cmp.Or(s.queues[q.ID].since, now)}
 	s.mu.Unlock()
-	if e := c.scopes[withDead].Peek(q.ID); e.Cost > cheapCount && (e.Cost > costcache.Wait || now.Sub(e.Tried) < dashboardTTLFactor*e.Cost) {
+	if e := c.scopes[storage.CountWithDead].Peek(q.ID); e.Cost > cheapCount && (e.Cost > costcache.Wait || now.Sub(e.Tried) < dashboardTTLFactor*e.Cost) {
 		return e.Value.QueueStats, nil
 	}
 	return c.reload(ctx, q.ID)
@@ -148,7 +148,7 @@ func (c *Cache) Recount(ctx context.Context, q storage.Queue) (storage.QueueStat
 
 // Last returns the latest count that a survey or Recount has cached for a queue, however old.
 func (c *Cache) Last(queueID int64) storage.QueueStats {
-	return c.scopes[withDead].Peek(queueID).Value.QueueStats
+	return c.scopes[storage.CountWithDead].Peek(queueID).Value.QueueStats
 }
 
 // Forget removes a deleted queue before the next survey would.
@@ -159,7 +159,7 @@ func (c *Cache) Forget(queueID int64) {
 }
 
 func (c *Cache) reload(ctx context.Context, id int64) (storage.QueueStats, error) {
-	n, err := c.scopes[withDead].Reload(ctx, id)
+	n, err := c.scopes[storage.CountWithDead].Reload(ctx, id)
 	if errors.Is(err, storage.ErrQueueNotFound) {
 		c.Forget(id)
 		err = nil
@@ -261,7 +261,7 @@ func (c *Cache) list(ctx context.Context) error {
 	for i := range all {
 		s.queues[all[i].ID] = listedQueue{&all[i], cmp.Or(previous[all[i].ID].since, now)}
 	}
-	c.scopes[withDead].Retain(func(id int64) bool { return s.queues[id].Queue != nil })
+	c.scopes[storage.CountWithDead].Retain(func(id int64) bool { return s.queues[id].Queue != nil })
 	return nil
 }
 

@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"github.com/queuebox/queuebox/server/auth"
+	"github.com/queuebox/queuebox/storage"
 )
 
 // queueRows is the cost of counting an empty queue, as a number of rows.
@@ -38,7 +39,7 @@ func (c *Cache) countAll(ctx context.Context, p Patterns) (_ offsets, rows int64
 	all := offsets{}
 	for i := range queues {
 		if q := &queues[i]; p.Match(q.Name) {
-			n, read, err := c.count(ctx, unfinished, q.ID)
+			n, read, err := c.count(ctx, storage.CountUnfinished, q.ID)
 			if err != nil {
 				return nil, 0, err
 			}

@@ -32,7 +32,7 @@ const (
 // Store is the part of a backend that a Recorder uses.
 type Store interface {
 	storage.Records
-	LiveStats(ctx context.Context, queueID int64, withDead bool) (storage.QueueStats, error)
+	QueueStats(ctx context.Context, queueID int64, scope storage.CountScope) (storage.QueueStats, error)
 }
 
 // Config configures a Recorder. All fields are required.
@@ -171,7 +171,7 @@ func (r *Recorder) count(ctx context.Context, b batch) {
 		if i == maxCounts || r.cfg.Now().Sub(began) > Step/countFactor/2 {
 			break
 		}
-		if st, err := r.cfg.Store.LiveStats(ctx, id, false); err == nil {
+		if st, err := r.cfg.Store.QueueStats(ctx, id, storage.CountUnfinished); err == nil {
 			p := counted[id]
 			p.Backlog = st.Live()
 			p.Peak = st.Live()
