@@ -51,33 +51,15 @@ func load(e *Engine) (map[statement]compiled, error) {
 // Positional implements [Engine.Compile] for drivers with ? placeholders. It replaces each :name
 // outside quotes and binds the argument once per occurrence.
 func Positional(text string) (string, func([]Arg) []any, error) {
-	var (
-		b     strings.Builder
-		names []string
-	)
-	for i := 0; i < len(text); {
-		switch c := text[i]; {
-		case c == '\'' || c == '"' || c == '`':
-			end := strings.IndexByte(text[i+1:], c)
-			if end < 0 {
-				return "", nil, fmt.Errorf("unterminated quote %q", c)
-			}
-			b.WriteString(text[i : i+end+2])
-			i += end + 2
-		case c == ':' && i+1 < len(text) && isNameStart(text[i+1]):
-			end := i + 1
-			for end < len(text) && isName(text[end]) {
-				end++
-			}
-			names = append(names, text[i+1:end])
-			b.WriteByte('?')
-			i = end
-		default:
-			b.WriteByte(c)
-			i++
-		}
+	var names []string
+	text, err := sqlfile.ReplaceParameters(text, func(name string) string {
+		names = append(names, name)
+		return "?"
+	})
+	if err != nil {
+		return "", nil, err
 	}
-	return b.String(), func(args []Arg) []any {
+	return text, func(args []Arg) []any {
 		values := make([]any, len(names))
 		for i, name := range names {
 			for _, a := range args {
@@ -96,9 +78,6 @@ func Positional(text string) (string, func([]Arg) []any, error) {
 // missing replaces an argument that is absent or an untyped nil. Every driver rejects this type, so
 // the statement fails.
 type missing struct{ name string }
-
-func isNameStart(c byte) bool { return c >= 'a' && c <= 'z' }
-func isName(c byte) bool      { return isNameStart(c) || c >= '0' && c <= '9' || c == '_' }
 
 // TransactionSQL implements storage.ClientTx. Each statement calls a stored procedure.
 func (s *Store) TransactionSQL(queue string) (storage.TransactionSQL, error) {

@@ -108,3 +108,20 @@ func TestLoadRejectsUnknownAndRepeatedNames(t *testing.T) {
 		require.ErrorContains(t, err, "wrong")
 	}
 }
+
+func TestReplaceParameters(t *testing.T) {
+	brackets := func(name string) string { return "<" + name + ">" }
+	for text, want := range map[string]string{
+		":a = :b_2 OR :a":         "<a> = <b_2> OR <a>",
+		`':a' ":b" :c`:            `':a' ":b" <c>`,
+		":a::text::xid8":          "<a>::text::xid8",
+		"(:a::int[])[e.low:high]": "(<a>::int[])[e.low:high]",
+		"x := 1 :":                "x := 1 :",
+	} {
+		got, err := sqlfile.ReplaceParameters(text, brackets)
+		require.NoError(t, err)
+		require.Equal(t, want, got)
+	}
+	_, err := sqlfile.ReplaceParameters("':a", brackets)
+	require.ErrorContains(t, err, "unterminated quote")
+}
