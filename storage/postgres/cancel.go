@@ -5,11 +5,18 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/jackc/pgx/v5"
-
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/internal/core"
 )
+
+type cancelArgs struct {
+	refArgs
+	CreateTime time.Time
+}
+
+type cancelRow struct {
+	NewState *storage.State // nil for a settling message
+}
 
 // Cancel implements storage.Operator. One statement cancels an unfinished message or, if a worker
 // holds its lease, requests cancellation. A second statement in the same round trip reads the
@@ -18,37 +25,17 @@ func (s *Store) Cancel(ctx context.Context, ref storage.Ref) (storage.CancelResu
 	out := storage.CancelResult{Ref: ref}
 	notFound := fmt.Errorf("postgres: cancel: %w", storage.ErrMessageNotFound)
 	var (
-		live, other *storage.State
+		row         cancelRow
+		m           storage.Message
+		live, found bool
 		ready       []int64
 	)
+	args := cancelArgs{refArgs: newRefArgs(out.Ref), CreateTime: time.UnixMicro(out.Ref.Created)}
 	steps := []step{
-		{sql: s.sql["cancel"], args: []any{out.Ref.QueueID, out.Ref.Position, time.UnixMicro(out.Ref.Created)}, scan: scanEach(
-			func() { live = nil },
-			func(r pgx.Rows) error {
-				var now time.Time
-				var state *int16
-				if err := r.Scan(&now, &state); err != nil {
-					return err
-				}
-				if state != nil {
-					st := storage.State(*state)
-					live = &st
-				}
-				return nil
-			},
-		)},
-		{sql: s.sql["message_get"], args: []any{out.Ref.QueueID, out.Ref.Position, false}, scan: scanEach(
-			func() { other = nil },
-			func(r pgx.Rows) error {
-				m, err := scanMessage(r)
-				if m.Ref == out.Ref {
-					other = &m.State
-				}
-				return err
-			},
-		)},
-		{sql: s.sql["await_standby"]},
-		{sql: s.sql["now"], scan: scanOne(func(r pgx.Rows) error { return r.Scan(&out.Now) })},
+		s.sql.Cancel.optional(args, &row, &live),
+		s.getMessageStep(out.Ref, false, &m, &found),
+		s.sql.AwaitStandby.exec(none{}),
+		s.sql.Now.one(none{}, &out.Now),
 	}
 	if core.Keyed(out.Ref) {
 		if err := s.waitRow(ctx, "cancel", out.Ref); err != nil {
@@ -59,12 +46,12 @@ func (s *Store) Cancel(ctx context.Context, ref storage.Ref) (storage.CancelResu
 	if err := s.write(ctx, "cancel", steps...); err != nil {
 		return storage.CancelResult{}, err
 	}
-	out.Now, out.Ready = out.Now.UTC(), len(ready) > 0
+	out.Ready = len(ready) > 0
 	switch {
-	case live != nil:
-		out.State = *live
-	case other != nil:
-		out.State = *other
+	case live && row.NewState != nil:
+		out.State = *row.NewState
+	case found:
+		out.State = m.State
 	default:
 		return storage.CancelResult{}, notFound
 	}
@@ -72,19 +59,17 @@ func (s *Store) Cancel(ctx context.Context, ref storage.Ref) (storage.CancelResu
 }
 
 // FindByKey implements storage.Inspector.
-func (s *Store) FindByKey(ctx context.Context, queueID int64, key string) (ref storage.Ref, err error) {
-	err = s.read(ctx, "find by key", step{sql: s.sql["enqueue_keys_read"], args: []any{[]int64{queueID}, []string{key}}, scan: scanEach(
-		func() { ref = storage.Ref{} },
-		func(r pgx.Rows) error {
-			row := rawRow(r)
-			if !row.null(5) {
-				ref = storage.Ref{QueueID: queueID, Position: row.int(2), Created: row.time(5).UnixMicro()}
-			}
-			return row.err
-		},
-	)})
-	if err == nil && ref == (storage.Ref{}) {
-		err = fmt.Errorf("postgres: find by key: %w", storage.ErrMessageNotFound)
+func (s *Store) FindByKey(ctx context.Context, queueID int64, key string) (storage.Ref, error) {
+	var (
+		owner keyOwnerRow
+		found bool
+	)
+	args := idempotencyKeysArgs{QueueIDs: []int64{queueID}, Keys: []string{key}}
+	if err := s.read(ctx, "find by key", s.sql.EnqueueKeysRead.optional(args, &owner, &found)); err != nil {
+		return storage.Ref{}, err
 	}
-	return ref, err
+	if !found || owner.CreateTime.IsZero() {
+		return storage.Ref{}, fmt.Errorf("postgres: find by key: %w", storage.ErrMessageNotFound)
+	}
+	return storage.Ref{QueueID: queueID, Position: owner.Position, Created: owner.CreateTime.UnixMicro()}, nil
 }

@@ -2,45 +2,34 @@ package postgres
 
 import (
 	"context"
-	"time"
-
-	"github.com/jackc/pgx/v5"
+	"database/sql"
 
 	"github.com/queuebox/queuebox/storage"
 )
 
+type checkClaimsRow struct {
+	Ord             int
+	CancelRequested sql.NullBool // NULL if the claim is gone
+}
+
 // CheckClaims implements storage.Messages. The query returns a row for a claim only if the message
 // is no longer processing under that claim's token, or if cancellation was requested.
 func (s *Store) CheckClaims(ctx context.Context, claims []storage.HeldClaim) (storage.RenewResult, error) {
+	var rows []checkClaimsRow
 	out := storage.RenewResult{Items: make([]storage.Renewed, len(claims))}
-	var gone []int
-	var now time.Time
-	err := s.read(
-		ctx, "check claims",
-		step{sql: s.sql["now"], scan: scanOne(func(r pgx.Rows) error { return r.Scan(&now) })},
-		step{sql: s.sql["check_claims"], args: claimArgs(claims), scan: scanEach(
-			func() {
-				gone = gone[:0]
-				for i := range out.Items {
-					out.Items[i] = storage.Renewed{Status: storage.ItemApplied}
-				}
-			},
-			func(r pgx.Rows) error {
-				var ord int64
-				var cancelRequested *bool
-				if err := r.Scan(&ord, &cancelRequested); err != nil {
-					return err
-				}
-				if out.Items[ord-1].CancelRequested = isTrue(cancelRequested); cancelRequested == nil {
-					gone = append(gone, int(ord-1))
-				}
-				return nil
-			},
-		)},
-	)
+	err := s.read(ctx, "check claims", s.sql.Now.one(none{}, &out.Now), s.sql.CheckClaims.all(heldArgsOf(claims), &rows))
 	if err != nil {
 		return storage.RenewResult{}, err
 	}
-	out.Now = now.UTC()
+	for i := range out.Items {
+		out.Items[i].Status = storage.ItemApplied
+	}
+	var gone []int
+	for _, row := range rows {
+		out.Items[row.Ord-1].CancelRequested = row.CancelRequested.Bool
+		if !row.CancelRequested.Valid {
+			gone = append(gone, row.Ord-1)
+		}
+	}
 	return s.fence.ExplainLost(ctx, claims, gone, out)
 }

@@ -5,24 +5,33 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
-// checkpointArgs returns the data, sequence and progress arrays of "renew" and "settle", in which
-// NULL keeps the stored value. If no item saves anything, they are empty, and unnest pads them.
-func checkpointArgs[T any](items []T, of func(*T) storage.Checkpoint) []any {
-	data, sequences, progress := [][]byte{}, []int64{}, []*string{}
+// checkpointArgs holds what "renew" and "settle" save for each item. NULL keeps the stored value.
+// If no item saves anything, the arrays are empty, and unnest pads them.
+type checkpointArgs struct {
+	Checkpoints         [][]byte
+	CheckpointSequences []int64
+	Progress            []*string
+}
+
+func newCheckpointArgs[T any](items []T, of func(*T) storage.Checkpoint) checkpointArgs {
+	args := checkpointArgs{Checkpoints: [][]byte{}, CheckpointSequences: []int64{}, Progress: []*string{}}
 	for i := range items {
 		c := of(&items[i])
 		if !c.HasData && !c.HasProgress {
 			continue
 		}
-		if n := len(items); len(data) == 0 {
-			data, sequences, progress = make([][]byte, n), make([]int64, n), make([]*string, n)
+		if len(args.Checkpoints) == 0 {
+			args.Checkpoints = make([][]byte, len(items))
+			args.CheckpointSequences = make([]int64, len(items))
+			args.Progress = make([]*string, len(items))
 		}
 		if c.HasData {
-			data[i], sequences[i] = nonNil(c.Data), c.Sequence
+			args.Checkpoints[i] = nonNil(c.Data)
+			args.CheckpointSequences[i] = c.Sequence
 		}
 		if c.HasProgress {
-			progress[i] = new(core.SanitizeText(c.Progress))
+			args.Progress[i] = new(core.SanitizeText(c.Progress))
 		}
 	}
-	return []any{data, sequences, progress}
+	return args
 }

@@ -4,15 +4,15 @@ import (
 	"cmp"
 	"context"
 	"crypto/rand"
+	"database/sql"
 	"errors"
 	"fmt"
 	"math"
 	"slices"
 	"time"
 
-	"github.com/jackc/pgx/v5"
-
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/column"
 	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
@@ -20,10 +20,17 @@ import (
 // first, as parallel slices. A priority that has a [storage.ScanCursor] gets its own range, and the
 // scan of that range starts at the cursor. Other ranges are scanned from their first message.
 type segments struct {
-	highest, lowest []int32
-	from            []time.Time
-	position        []int64
-	hasCursor       []bool
+	segmentArgs
+
+	hasCursor []bool
+}
+
+// segmentArgs holds each segment's range of priorities, and the ready time and position at which
+// its scan starts.
+type segmentArgs struct {
+	Highest, Lowest []int32
+	FromTimes       []time.Time
+	FromPositions   []int64
 }
 
 func segmentsOf(cursors []storage.ScanCursor) segments {
@@ -38,10 +45,10 @@ func segmentsOf(cursors []storage.ScanCursor) segments {
 		if highest < lowest {
 			return
 		}
-		g.highest = append(g.highest, int32(highest))
-		g.lowest = append(g.lowest, int32(lowest))
-		g.from = append(g.from, from)
-		g.position = append(g.position, position)
+		g.Highest = append(g.Highest, int32(highest))
+		g.Lowest = append(g.Lowest, int32(lowest))
+		g.FromTimes = append(g.FromTimes, from)
+		g.FromPositions = append(g.FromPositions, position)
 		g.hasCursor = append(g.hasCursor, hasCursor)
 	}
 	next := int64(math.MaxInt32)
@@ -252,6 +259,11 @@ func (s *Store) replayOrClaim(ctx context.Context, p storage.ClaimParams, i int,
 	return fmt.Errorf("postgres: claim: %w: concurrent calls are using the same claim id; retry", storage.ErrUnavailable)
 }
 
+type requeueArgs struct {
+	QueueID, Limit int64
+	segmentArgs
+}
+
 // claimOnce claims messages for the Claim requests in p.Calls whose indexes are in todo. Unlike
 // claimCalls, it does not recover from the unique violation that a duplicate claim id causes. known
 // lists the indexes of the requests whose claim id is already in the claim_call table, and is valid
@@ -260,20 +272,17 @@ func (s *Store) claimOnce(ctx context.Context, p storage.ClaimParams, todo []int
 	var requeued []int64
 	for round := 0; ; round++ {
 		out, known, err = s.tryClaim(ctx, p, todo, core.MayRequeue(round, requeued))
-		if out.requeued = requeued; err != nil || !out.needsRequeue {
+		out.requeued = requeued
+		if err != nil || !out.needsRequeue {
 			return out, known, err
 		}
-		g := segmentsOf(p.ScanFrom)
-		requeue := step{
-			sql: s.sql["claim_requeue"], args: []any{p.QueueID, int64(core.RequeueWindow), g.highest, g.lowest, g.from, g.position},
-			scan: scanEach(func() { requeued = out.requeued }, func(r pgx.Rows) error {
-				requeued = append(requeued, 0)
-				return r.Scan(&requeued[len(requeued)-1])
-			}),
-		}
+		var positions []int64
+		args := requeueArgs{QueueID: p.QueueID, Limit: core.RequeueWindow, segmentArgs: segmentsOf(p.ScanFrom).segmentArgs}
+		requeue := s.sql.ClaimRequeue.all(args, &positions)
 		if err := p.Alone(func() error { return s.write(ctx, "claim: requeue", requeue) }); err != nil {
 			return out, known, err
 		}
+		requeued = append(requeued, positions...)
 	}
 }
 
@@ -327,7 +336,8 @@ func (s *Store) claimUnlimited(ctx context.Context, p storage.ClaimParams, todo 
 			s.skipFastPath.set(p.QueueID, false)
 		}
 	}()
-	steps := append(s.findCalls(p, b, &known), b.step(p, s.sql["claim"], &out, mayRequeue))
+	claim := s.sql.Claim.each(b.args(p, mayRequeue), out.reset, out.reader(b, p))
+	steps := append(s.findCalls(p, b, &known), claim)
 	if err := p.Alone(func() error { return s.write(ctx, "claim", steps...) }); err != nil {
 		return claimRows{}, known, b.failed(err)
 	}
@@ -397,39 +407,73 @@ func (b *claimRequest) truncate(n int) {
 	}
 }
 
+type claimCallsArgs struct {
+	QueueID  int64
+	ClaimIDs [][16]byte
+}
+
+type claimCallRow struct {
+	ClaimID  [16]byte
+	WorkerID string
+}
+
 // findCalls returns the step, if one is needed, that looks up the batch's claim ids. The step sets
 // *known to the indexes in p.Calls of the requests whose claim id is already recorded.
 func (s *Store) findCalls(p storage.ClaimParams, b *claimRequest, known *[]int) []step {
 	if len(b.claimIDs) == 0 {
 		return nil
 	}
-	return []step{{sql: s.sql["claim_calls"], args: []any{p.QueueID, b.claimIDs}, scan: scanEach(
-		func() { *known = nil },
-		func(r pgx.Rows) error {
-			var id [16]byte
-			var worker string
-			if err := r.Scan(&id, &worker); err != nil {
-				return err
-			}
-			n := slices.IndexFunc(b.idOfCall, func(o *[16]byte) bool { return o != nil && *o == id })
-			*known = append(*known, b.todo[n])
-			return nil
-		},
-	)}}
+	args := claimCallsArgs{QueueID: p.QueueID, ClaimIDs: b.claimIDs}
+	reset := func() { *known = nil }
+	return []step{s.sql.ClaimCalls.each(args, reset, func(row *claimCallRow) error {
+		n := slices.IndexFunc(b.idOfCall, func(id *[16]byte) bool { return id != nil && *id == row.ClaimID })
+		*known = append(*known, b.todo[n])
+		return nil
+	})}
 }
 
-// step returns a step that runs the claim statement sql and scans its result into out. The
-// statement receives the arguments built from b and p, followed by the values in more.
-func (b *claimRequest) step(p storage.ClaimParams, sql string, out *claimRows, mayRequeue bool, more ...any) step {
-	g := b.segments
-	args := append([]any{
-		p.QueueID, int64(len(b.callOf)), p.MaxWireBytes, b.maxPayloadBytes, b.callOf, b.leases, b.workers, b.idOfCall,
-		g.position, g.highest, g.lowest, g.from, p.ScanFrom != nil, b.tokens, p.DueFrom, mayRequeue,
-	}, more...)
-	return step{sql: sql, args: args, scan: scanEach(
-		func() { *out = claimRows{} },
-		func(r pgx.Rows) error { return out.scan(b, p, r) },
-	)}
+// claimArgs holds the arguments of "claim".
+type claimArgs struct {
+	QueueID, Wanted int64
+	// The limits on the total size of the messages; 0 means no limit.
+	MaxWireBytes, MaxPayloadBytes int64
+	// CallOfRank holds, for each rank, the 1-based index of the claim call that receives the message.
+	CallOfRank []int32
+	// One element for each claim call.
+	LeasesUS  []int64
+	WorkerIDs []string
+	ClaimIDs  []*[16]byte
+	// The segments of the ready set to scan; see segmentArgs.
+	FromPositions   []int64
+	Highest, Lowest []int32
+	FromTimes       []time.Time
+	HasCursors      bool
+	// Tokens holds a claim token for each rank. Generating them in SQL would cost more than the claim.
+	Tokens [][16]byte
+	// DueFrom is the ready time at which the scan of delayed messages starts.
+	DueFrom    time.Time
+	MayRequeue bool
+}
+
+func (b *claimRequest) args(p storage.ClaimParams, mayRequeue bool) claimArgs {
+	return claimArgs{
+		QueueID:         p.QueueID,
+		Wanted:          int64(len(b.callOf)),
+		MaxWireBytes:    p.MaxWireBytes,
+		MaxPayloadBytes: b.maxPayloadBytes,
+		CallOfRank:      b.callOf,
+		LeasesUS:        b.leases,
+		WorkerIDs:       b.workers,
+		ClaimIDs:        b.idOfCall,
+		FromPositions:   b.segments.FromPositions,
+		Highest:         b.segments.Highest,
+		Lowest:          b.segments.Lowest,
+		FromTimes:       b.segments.FromTimes,
+		HasCursors:      p.ScanFrom != nil,
+		Tokens:          b.tokens,
+		DueFrom:         p.DueFrom,
+		MayRequeue:      mayRequeue,
+	}
 }
 
 // sort orders the claimed messages by rank (see [rowOwner]). The database usually returns them in
@@ -451,36 +495,94 @@ func (c *claimRows) sort() {
 	}
 }
 
-// scan reads a row of "claim". The first seven columns are a summary that every row repeats.
-func (c *claimRows) scan(b *claimRequest, p storage.ClaimParams, r pgx.Rows) error {
-	row := rawRow(r)
-	if c.rows == nil {
-		c.now, c.next, c.open, c.limited = row.time(0), row.time(5), row.bool(1), row.bool(2)
-		c.picked, c.due, c.missing = row.int(3), row.int(4), row.null(1)
-		c.needsRequeue = row.bool(6)
-	}
-	if row.null(7) {
-		return row.err
-	}
-	return c.add(b, p, row.int(7), &row, 8)
+// claimRow is a row of "claim": a summary that every row repeats, and at most one message.
+type claimRow struct {
+	Now, NextReady   time.Time
+	Open             sql.NullBool // NULL if the queue does not exist
+	Limited, Requeue bool
+	Picked, Due      int64
+	leasedRow
 }
 
-// add decodes a claimed message from row and appends it to c.rows. The parameter at is the index of
-// the message's first column.
-func (c *claimRows) add(b *claimRequest, p storage.ClaimParams, rank int64, row *row, at int) error {
-	before := &storage.Message{} // the previous message; equal strings are reused to save allocations
-	if n := len(c.rows); n > 0 {
-		before = &c.rows[n-1].Message
-	} else {
+// leasedRow is a message that a claim statement has leased.
+type leasedRow struct {
+	Rank           int64          // 0 if the row holds no message
+	PreviousWorker sql.NullString // NULL unless the message had an expired lease
+	claimedRow
+}
+
+// claimedRow holds the columns of a message that a worker receives.
+type claimedRow struct {
+	Position                          int64
+	IdempotencyKey, OrderingKey       string
+	Payload, CheckpointData           []byte
+	Priority, Attempt, MaxAttempts    int32
+	CreateTime, ReadyTime, ExpireTime time.Time
+	ClaimTime, LeaseEnd               time.Time
+	LastError, ReasonCode             string
+	column.Encoded
+}
+
+func (r *claimedRow) message(queueID int64, workerID string) (storage.Message, error) {
+	m := storage.Message{
+		Ref:            storage.Ref{QueueID: queueID, Position: r.Position, Created: r.CreateTime.UnixMicro()},
+		IdempotencyKey: r.IdempotencyKey,
+		Payload:        r.Payload,
+		PayloadBytes:   int64(len(r.Payload)),
+		Priority:       r.Priority,
+		State:          storage.StateProcessing,
+		Attempt:        r.Attempt,
+		MaxAttempts:    r.MaxAttempts,
+		CreateTime:     r.CreateTime,
+		ReadyTime:      r.ReadyTime,
+		ExpireTime:     r.ExpireTime,
+		LastError:      r.LastError,
+		ReasonCode:     r.ReasonCode,
+		WorkerID:       workerID,
+		LeaseEnd:       r.LeaseEnd,
+		ClaimTime:      r.ClaimTime,
+		Checkpoint:     r.CheckpointData,
+	}
+	m.OrderingKey, m.GroupKey = storage.SplitKey(r.OrderingKey)
+	err := r.DecodeInto(&m)
+	return m, err
+}
+
+func (c *claimRows) reset() { *c = claimRows{} }
+
+// reader returns a function that adds a row of "claim" to c.
+func (c *claimRows) reader(b *claimRequest, p storage.ClaimParams) func(*claimRow) error {
+	return func(row *claimRow) error {
+		c.now = row.Now
+		c.next = row.NextReady
+		c.open = row.Open.Bool
+		c.missing = !row.Open.Valid
+		c.limited = row.Limited
+		c.picked = row.Picked
+		c.due = row.Due
+		c.needsRequeue = row.Requeue
+		if row.Rank == 0 {
+			return nil
+		}
+		return c.add(b, p, row.Rank, &row.leasedRow)
+	}
+}
+
+// add appends the leased message that has the given rank in b.
+func (c *claimRows) add(b *claimRequest, p storage.ClaimParams, rank int64, row *leasedRow) error {
+	if len(c.rows) == 0 {
 		size := min(c.picked+c.due, int64(len(b.callOf)))
-		c.rows, c.owners = make([]storage.Claimed, 0, size), make([]rowOwner, 0, size)
+		c.rows = make([]storage.Claimed, 0, size)
+		c.owners = make([]rowOwner, 0, size)
 	}
 	call := b.todo[b.callOf[rank-1]-1]
+	m, err := row.message(p.QueueID, p.Calls[call].WorkerID)
 	c.owners = append(c.owners, rowOwner{call, rank})
-	m := row.claimed(at, p.QueueID, p.Calls[call].WorkerID, before)
-	previous := row.nullText(len(row.values) - 1)
 	c.rows = append(c.rows, storage.Claimed{
-		Token: storage.Token(b.tokens[rank-1]), Message: m, Reclaimed: previous.Valid, PreviousWorkerID: previous.String,
+		Token:            storage.Token(b.tokens[rank-1]),
+		Message:          m,
+		Reclaimed:        row.PreviousWorker.Valid,
+		PreviousWorkerID: row.PreviousWorker.String,
 	})
-	return row.err
+	return err
 }

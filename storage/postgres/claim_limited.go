@@ -5,30 +5,68 @@ import (
 	"slices"
 	"time"
 
-	"github.com/jackc/pgx/v5"
-
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
+type limitStateArgs struct{ QueueID, Wanted int64 }
+
 // limitState holds a queue's in-flight and rate limits and their usage, read while the queue's row
 // in the claim_limit table is locked.
 type limitState struct {
-	now          time.Time
-	paused       bool
-	maxInFlight  int32
-	maxPerSecond float64
-	bucket       storage.Bucket
-	leased       int64     // number of leases, or an upper bound that leaves room for the claim
-	firstEnd     time.Time // earliest end of a live lease, if the leases were counted
-	next         time.Time // earliest ready time of a delayed message
-	// The lease list to which the claim adds its messages. See record_limits.
-	firstSeq *int64
-	listed   int64
-	kept     []int64
+	Now                time.Time
+	Paused             bool
+	MaxInFlight        int32
+	MaxClaimsPerSecond float64
+	// The token bucket as it is stored.
+	Rate      float64
+	FullNS    int64
+	Leased    int       // number of leases, or an upper bound that leaves room for the claim
+	FirstEnd  time.Time // earliest end of a live lease, if the leases were counted
+	NextReady time.Time // earliest ready time of a delayed message
+	leaseList
 }
 
-func (l *limitState) limited() bool { return l.maxInFlight > 0 || l.maxPerSecond > 0 }
+// leaseList is the list to which a claim adds its leases.
+type leaseList struct {
+	FirstSeq      *int64  // nil to start a new list
+	Listed        int64   // the length of the list without the new leases
+	KeptPositions []int64 // the positions with which a new list starts
+}
+
+// usageArgs holds the arguments of the fragment record_limits.
+type usageArgs struct {
+	BucketFullNS int64 // when the token bucket will be full, in Unix nanoseconds
+	MaxPerSecond float64
+	ListLeases   bool
+	leaseList
+	UsageQueueID int64
+}
+
+type claimLimitedArgs struct {
+	claimArgs
+	usageArgs
+}
+
+func (l *limitState) limited() bool { return l.MaxInFlight > 0 || l.MaxClaimsPerSecond > 0 }
+
+// bucket returns the token bucket under the current rate limit.
+func (l *limitState) bucket() storage.Bucket {
+	if l.MaxClaimsPerSecond <= 0 {
+		return storage.Bucket{Full: l.FullNS} // the rate limit has been removed, so ignore the stored rate
+	}
+	return storage.Bucket{Rate: l.Rate, Full: l.FullNS}.At(l.MaxClaimsPerSecond, l.Now)
+}
+
+func (l *limitState) usage(queueID int64) usageArgs {
+	return usageArgs{
+		BucketFullNS: l.bucket().Full,
+		MaxPerSecond: l.MaxClaimsPerSecond,
+		ListLeases:   l.MaxInFlight > 0,
+		leaseList:    l.leaseList,
+		UsageQueueID: queueID,
+	}
+}
 
 // claimLimited claims from a queue with an in-flight or rate limit (L1, L2) in one transaction. The
 // first round trip locks the claim_limit row and reads how many messages the limits allow, and the
@@ -48,7 +86,7 @@ func (s *Store) claimLimited(ctx context.Context, p storage.ClaimParams, todo []
 		if err != nil {
 			return claimRows{}, known, err
 		}
-		if err := s.write(ctx, "claim: limit", step{sql: s.sql["limit_set"], args: []any{q.Name}}); err != nil {
+		if err := s.write(ctx, "claim: limit", s.sql.LimitSet.exec(nameArgs{Name: q.Name})); err != nil {
 			return claimRows{}, known, err
 		}
 	}
@@ -62,42 +100,40 @@ func (s *Store) tryLimited(
 ) (locked bool, err error) {
 	var (
 		l       limitState
+		exists  bool
 		filled  int64
 		allowed int
 		reason  storage.Limit
 		fast    *readyClaim   // set if the fast statement ran
 		b       *claimRequest // set if a claim statement was built
 	)
+	queue := queueArgs{QueueID: p.QueueID}
 	first := append(make([]step, 0, 4),
-		step{sql: s.sql["limit_lock"], args: []any{p.QueueID}, scan: scanEach(
-			func() { locked = false },
-			func(pgx.Rows) error { locked = true; return nil },
-		)},
-		step{sql: s.sql["limit_fill"], args: []any{p.QueueID}, scan: scanOne(func(r pgx.Rows) error { return r.Scan(&filled) })},
-		step{sql: s.sql["limit_state"], args: []any{p.QueueID, int64(requestedMessages(p, todo))}, scan: scanEach(
-			func() { l = limitState{} },
-			l.scan,
-		)},
+		s.sql.LimitLock.optional(queue, &none{}, &locked),
+		s.sql.LimitFill.one(queue, &filled),
+		s.sql.LimitState.optional(limitStateArgs{QueueID: p.QueueID, Wanted: int64(requestedMessages(p, todo))}, &l, &exists),
 	)
 	first = append(first, s.findCalls(p, newClaimRequest(p, todo), known)...)
 	err = s.transact(ctx, "claim", first, func() ([]step, bool) {
-		*out, fast = claimRows{now: l.now, next: l.next, limited: l.limited()}, nil
+		*out = claimRows{now: l.Now, next: l.NextReady, limited: l.limited()}
+		fast = nil
 		fresh := without(todo, *known)
-		if !locked || !out.limited || l.paused || len(fresh) == 0 {
+		if !locked || !out.limited || l.Paused || len(fresh) == 0 {
 			return nil, false
 		}
-		allowed, reason = core.Allow(requestedMessages(p, fresh), l.maxInFlight, int(l.leased), l.bucket, l.now)
+		allowed, reason = core.Allow(requestedMessages(p, fresh), l.MaxInFlight, l.Leased, l.bucket(), l.Now)
 		b = newClaimRequest(p, fresh)
 		b.truncate(allowed)
 		if allowed == 0 {
 			return nil, filled > 0 // commit any rows that limit_fill inserted
 		}
-		usage := []any{l.bucket.Full, l.maxPerSecond, l.maxInFlight > 0, l.firstSeq, l.listed, l.kept, p.QueueID}
+		usage := l.usage(p.QueueID)
 		if tryFast && reason == storage.LimitNone {
 			fast = &readyClaim{params: p, request: b}
-			return []step{s.readyStep([]*readyClaim{fast}, usage...)}, true
+			return []step{s.readyStep([]*readyClaim{fast}, &usage)}, true
 		}
-		return []step{b.step(p, s.sql["claim_limited"], out, mayRequeue, usage...)}, true
+		args := claimLimitedArgs{claimArgs: b.args(p, mayRequeue), usageArgs: usage}
+		return []step{s.sql.ClaimLimited.each(args, out.reset, out.reader(b, p))}, true
 	})
 	switch {
 	case err != nil:
@@ -113,35 +149,23 @@ func (s *Store) tryLimited(
 	out.limited = l.limited()
 	out.sort()
 	if reason != storage.LimitNone && len(out.rows) == allowed {
-		out.limit, out.limitEnd = reason, l.nextAllowed(reason, out.rows)
+		out.limit = reason
+		out.limitEnd = l.nextAllowed(reason, out.rows)
 	}
 	return locked, nil
-}
-
-func (l *limitState) scan(r pgx.Rows) error {
-	var end, next *time.Time
-	err := r.Scan(&l.now, &l.paused, &l.maxInFlight, &l.maxPerSecond, &l.bucket.Rate, &l.bucket.Full,
-		&l.leased, &end, &next, &l.firstSeq, &l.listed, &l.kept)
-	l.now, l.firstEnd, l.next = l.now.UTC(), utc(end), utc(next)
-	if l.maxPerSecond > 0 {
-		l.bucket = l.bucket.At(l.maxPerSecond, l.now)
-	} else {
-		l.bucket.Rate = 0 // the rate limit has been removed, so ignore the bucket's stored rate
-	}
-	return err
 }
 
 // nextAllowed returns when the limit will allow another claim, taking into account the messages
 // just claimed.
 func (l *limitState) nextAllowed(reason storage.Limit, rows []storage.Claimed) time.Time {
 	if reason == storage.LimitRate {
-		b := l.bucket
+		b := l.bucket()
 		if len(rows) > 0 {
-			b = b.Take(l.now, len(rows))
+			b = b.Take(l.Now, len(rows))
 		}
 		return b.Next()
 	}
-	first := l.firstEnd
+	first := l.FirstEnd
 	for _, row := range rows {
 		first = core.Earlier(first, row.Message.LeaseEnd)
 	}

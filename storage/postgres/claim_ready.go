@@ -7,8 +7,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/jackc/pgx/v5"
-
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/internal/core"
 )
@@ -46,8 +44,9 @@ func (s *Store) claimReady(ctx context.Context, p storage.ClaimParams, b *claimR
 // caused, runReady leaves all claims unserved. Each claim then runs "claim" separately, so only the
 // one that caused the error fails.
 func (s *Store) runReady(ctx context.Context, claims []*readyClaim) error {
-	steps, shared := []step{s.readyStep(claims)}, len(claims) > 1
-	if shared && steps[0].sql == s.sql["claim_ready_ids"] {
+	steps := []step{s.readyStep(claims, nil)}
+	shared := len(claims) > 1
+	if shared && steps[0].sql == s.sql.ClaimReadyIDs.sql {
 		steps = append(setLockTimeout(groupLockTimeout), steps...)
 	}
 	err := s.write(ctx, "claim", steps...)
@@ -60,55 +59,88 @@ func (s *Store) runReady(ctx context.Context, claims []*readyClaim) error {
 	return err
 }
 
-// readyStep returns a step that runs claim_ready and stores each queue's result in its claim. For
-// a queue with limits, usage holds the additional arguments of claim_ready_limited.
-func (s *Store) readyStep(claims []*readyClaim, usage ...any) step {
-	var (
-		n                         = len(claims)
-		queueIDs, maxBytes        = make([]int64, n), make([]int64, n)
-		wanted, baseRank          = make([]int32, n), make([]int32, n)
-		firstSegment, lastSegment = make([]int32, n), make([]int32, n)
-		dueFrom                   = make([]time.Time, n)
-		index                     = make(map[int64]int, n)
-		all                       claimRequest
-	)
+// readyArgs holds the arguments of claim_ready.
+type readyArgs struct {
+	// One element for each queue. The ids are distinct.
+	QueueIDs []int64
+	Wanted   []int32
+	MaxBytes []int64     // the limit on the total wire bytes; 0 means no limit
+	DueFrom  []time.Time // the ready time at which the scan of delayed messages starts
+	// BaseRanks counts the messages requested from all earlier queues. Ranks continue from there.
+	BaseRanks []int32
+	// The 1-based range of the queue's elements in segmentArgs.
+	FirstSegments, LastSegments []int32
+	segmentArgs
+	// For each rank, a claim token and the 1-based index of the claim call that receives it.
+	Tokens     [][16]byte
+	CallOfRank []int32
+	// One element for each claim call.
+	LeasesUS  []int64
+	WorkerIDs []string
+}
+
+type readyIDsArgs struct {
+	readyArgs
+	ClaimIDs []*[16]byte // the claim id of each claim call, or nil
+}
+
+type readyLimitedArgs struct {
+	readyIDsArgs
+	usageArgs
+}
+
+// readyRow is a row of claim_ready: either the summary of a queue or a message.
+type readyRow struct {
+	RequestedQueueID int64
+	Now              time.Time // zero unless the row is a summary
+	NextReady        time.Time
+	Picked, Version  int64
+	leasedRow
+}
+
+// readyStep returns a step that runs claim_ready and stores each queue's result in its claim. usage
+// is nil unless the queue has limits.
+func (s *Store) readyStep(claims []*readyClaim, usage *usageArgs) step {
+	var args readyIDsArgs
+	args.grow(len(claims))
+	index := make(map[int64]int, len(claims))
+	hasIDs := false
 	for i, c := range claims {
-		b := c.request
 		index[c.params.QueueID] = i
-		queueIDs[i], maxBytes[i], dueFrom[i] = c.params.QueueID, b.byteLimit(c.params), c.params.DueFrom
-		if share := core.MaxGroupBytes / int64(len(claims)); len(claims) > 1 && (maxBytes[i] == 0 || maxBytes[i] > share) {
-			maxBytes[i] = share
+		hasIDs = hasIDs || len(c.request.claimIDs) > 0
+		maxBytes := c.request.byteLimit(c.params)
+		if share := core.MaxGroupBytes / int64(len(claims)); len(claims) > 1 && (maxBytes == 0 || maxBytes > share) {
+			maxBytes = share
 		}
-		wanted[i], baseRank[i] = int32(len(b.callOf)), int32(len(all.callOf))
-		firstSegment[i] = int32(len(all.segments.from) + 1)
-		all.append(b)
-		lastSegment[i] = int32(len(all.segments.from))
-	}
-	sql, g := s.sql["claim_ready"], all.segments
-	args := []any{
-		queueIDs, wanted, maxBytes, dueFrom, baseRank, firstSegment, lastSegment,
-		g.highest, g.lowest, g.from, g.position, all.tokens, all.callOf, all.leases, all.workers,
-	}
-	if usage != nil {
-		sql, args = s.sql["claim_ready_limited"], append(append(args, all.idOfCall), usage...)
-	} else if len(all.claimIDs) > 0 {
-		sql, args = s.sql["claim_ready_ids"], append(args, all.idOfCall)
+		args.add(c, maxBytes)
 	}
 	reset := func() {
 		for _, c := range claims {
-			c.rows, c.served = claimRows{open: true}, false
+			c.rows = claimRows{open: true}
+			c.served = false
 		}
 	}
-	return step{sql: sql, args: args, scan: scanEach(reset, func(r pgx.Rows) error {
-		row := rawRow(r)
-		i := index[row.int(0)]
+	baseRanks := args.BaseRanks
+	read := func(row *readyRow) error {
+		i := index[row.RequestedQueueID]
 		c := claims[i]
-		if summary := !row.null(1); summary {
-			c.served, c.rows.now, c.rows.picked, c.rows.next, c.rows.version = true, row.time(1), row.int(2), row.time(3), row.int(4)
-			return row.err
+		if row.Now.IsZero() {
+			return c.rows.add(c.request, c.params, row.Rank-int64(baseRanks[i]), &row.leasedRow)
 		}
-		return c.rows.add(c.request, c.params, row.int(6)-int64(baseRank[i]), &row, 7)
-	})}
+		c.served = true
+		c.rows.now = row.Now
+		c.rows.picked = row.Picked
+		c.rows.next = row.NextReady
+		c.rows.version = row.Version
+		return nil
+	}
+	switch {
+	case usage != nil:
+		return s.sql.ClaimReadyLimited.each(readyLimitedArgs{readyIDsArgs: args, usageArgs: *usage}, reset, read)
+	case hasIDs:
+		return s.sql.ClaimReadyIDs.each(args, reset, read)
+	}
+	return s.sql.ClaimReady.each(args.readyArgs, reset, read)
 }
 
 // byteLimit returns the smaller of two limits: total encoded message size and total payload size. A
@@ -121,17 +153,41 @@ func (b *claimRequest) byteLimit(p storage.ClaimParams) int64 {
 	return min(p.MaxWireBytes, b.maxPayloadBytes)
 }
 
-// append adds the statement arguments of o after those of b.
-func (b *claimRequest) append(o *claimRequest) {
-	b.callOf = slices.Grow(b.callOf, len(o.callOf))
-	for _, call := range o.callOf {
-		b.callOf = append(b.callOf, call+int32(len(b.leases)))
+// grow makes room for n queues.
+func (a *readyArgs) grow(n int) {
+	a.QueueIDs = slices.Grow(a.QueueIDs, n)
+	a.Wanted = slices.Grow(a.Wanted, n)
+	a.MaxBytes = slices.Grow(a.MaxBytes, n)
+	a.DueFrom = slices.Grow(a.DueFrom, n)
+	a.BaseRanks = slices.Grow(a.BaseRanks, n)
+	a.FirstSegments = slices.Grow(a.FirstSegments, n)
+	a.LastSegments = slices.Grow(a.LastSegments, n)
+}
+
+// add appends the arguments for the queue of c.
+func (a *readyIDsArgs) add(c *readyClaim, maxBytes int64) {
+	b := c.request
+	a.QueueIDs = append(a.QueueIDs, c.params.QueueID)
+	a.Wanted = append(a.Wanted, int32(len(b.callOf)))
+	a.MaxBytes = append(a.MaxBytes, maxBytes)
+	a.DueFrom = append(a.DueFrom, c.params.DueFrom)
+	a.BaseRanks = append(a.BaseRanks, int32(len(a.CallOfRank)))
+
+	a.FirstSegments = append(a.FirstSegments, int32(len(a.Highest)+1))
+	a.Highest = append(a.Highest, b.segments.Highest...)
+	a.Lowest = append(a.Lowest, b.segments.Lowest...)
+	a.FromTimes = append(a.FromTimes, b.segments.FromTimes...)
+	a.FromPositions = append(a.FromPositions, b.segments.FromPositions...)
+	a.LastSegments = append(a.LastSegments, int32(len(a.Highest)))
+
+	a.Tokens = append(a.Tokens, b.tokens...)
+	a.CallOfRank = slices.Grow(a.CallOfRank, len(b.callOf))
+	for _, call := range b.callOf {
+		a.CallOfRank = append(a.CallOfRank, call+int32(len(a.LeasesUS)))
 	}
-	b.tokens, b.leases, b.workers = append(b.tokens, o.tokens...), append(b.leases, o.leases...), append(b.workers, o.workers...)
-	b.idOfCall, b.claimIDs = append(b.idOfCall, o.idOfCall...), append(b.claimIDs, o.claimIDs...)
-	g := &b.segments
-	g.highest, g.lowest = append(g.highest, o.segments.highest...), append(g.lowest, o.segments.lowest...)
-	g.from, g.position = append(g.from, o.segments.from...), append(g.position, o.segments.position...)
+	a.LeasesUS = append(a.LeasesUS, b.leases...)
+	a.WorkerIDs = append(a.WorkerIDs, b.workers...)
+	a.ClaimIDs = append(a.ClaimIDs, b.idOfCall...)
 }
 
 // suitsFastPath reports whether the queue's next claim should try the fast statement, claim_ready.

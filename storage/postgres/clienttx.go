@@ -68,18 +68,14 @@ func (b *xidCursor) reset() {
 	b.xid = "0"
 }
 
-// rowID identifies a row that a client transaction wrote to the "incoming" or "marked" table.
-type rowID struct {
-	xid string
-	seq int64
+// xidScanArgs holds the arguments of a scan of the "incoming" or "marked" table.
+type xidScanArgs struct {
+	FromXID string
+	Limit   int64
 }
 
-// splitRowIDs returns the ids of rows as statement arguments.
-func splitRowIDs[R any](rows []R, name func(R) rowID) (xids []string, seqs []int64) {
-	xids, seqs = make([]string, 0, len(rows)), make([]int64, 0, len(rows))
-	for _, r := range rows {
-		n := name(r)
-		xids, seqs = append(xids, n.xid), append(seqs, n.seq)
-	}
-	return xids, seqs
+// rowIDsArgs lists rows that client transactions wrote to the "incoming" or "marked" table.
+type rowIDsArgs struct {
+	XIDs []string
+	Seqs []int64
 }

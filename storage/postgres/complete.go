@@ -3,10 +3,21 @@ package postgres
 import (
 	"time"
 
-	"github.com/jackc/pgx/v5"
-
 	"github.com/queuebox/queuebox/storage"
 )
+
+type completeRow struct {
+	Now, SettleTime time.Time
+	Count           int
+	// Unless every message was completed, these list the positions of those that were, and of those
+	// whose lease had expired.
+	Applied, Expired []int64
+}
+
+type completeOrderedRow struct {
+	completeRow
+	ReadyQueues []int64
+}
 
 // completeStep is a faster form of settleStep for completions that store no result payload. If
 // several items refer to the same message, it sends only the first and leaves the status of the
@@ -15,71 +26,63 @@ import (
 // If the messages have ordering keys, the caller must lock those keys and pass true for ordered.
 // The step then sets out.Ready to the queues in which a key's next message became deliverable.
 func (s *Store) completeStep(items []storage.Settlement, ordered bool, out *storage.SettleResult) step {
+	args, sent := distinctClaims(items)
 	reset := func() {
 		clear(out.Items)
 		out.Ready = nil
 	}
-	lost := storage.Settled{Status: storage.ItemLost, Cause: storage.LostLeaseExpired}
-	var (
-		n         = len(items)
-		ids       = make([]int64, 0, n)
-		positions = make([]int64, 0, n)
-		tokens    = make([][16]byte, 0, n)
-		of        = make([]int, 0, n) // index in items of each array element
-		rising    = true
-	)
-	for k := range items {
-		it := &items[k]
-		rising = rising && (k == 0 || positions[k-1] < it.Ref.Position)
-		ids, positions, tokens, of = append(ids, it.Ref.QueueID), append(positions, it.Ref.Position), append(tokens, it.Token), append(of, k)
-	}
-	if !rising {
-		seen := make(map[int64]struct{}, n)
-		ids, positions, tokens, of = ids[:0], positions[:0], tokens[:0], of[:0]
-		for k := range items {
-			it := &items[k]
-			if _, twice := seen[it.Ref.Position]; twice {
-				continue
+	read := func(row *completeRow) error {
+		out.Now = row.Now
+		done := completedAt(row.SettleTime)
+		if row.Count == len(sent) {
+			for _, k := range sent {
+				out.Items[k] = done
 			}
-			seen[it.Ref.Position] = struct{}{}
-			ids, positions, tokens, of = append(ids, it.Ref.QueueID), append(positions, it.Ref.Position), append(tokens, it.Token), append(of, k)
+			return nil
+		}
+		at := make(map[int64]int, len(sent))
+		for _, k := range sent {
+			at[items[k].Ref.Position] = k
+		}
+		for _, position := range row.Applied {
+			out.Items[at[position]] = done
+		}
+		for _, position := range row.Expired {
+			out.Items[at[position]] = storage.Settled{Status: storage.ItemLost, Cause: storage.LostLeaseExpired}
+		}
+		return nil
+	}
+	if !ordered {
+		return s.sql.Complete.each(args, reset, read)
+	}
+	return s.sql.CompleteOrdered.each(args, reset, func(row *completeOrderedRow) error {
+		out.Ready = row.ReadyQueues
+		return read(&row.completeRow)
+	})
+}
+
+// distinctClaims returns the first claim on each message, and the indexes of those claims in items.
+func distinctClaims(items []storage.Settlement) (args heldArgs, indexes []int) {
+	var seen map[int64]bool // stays nil if the positions rise, and so are distinct
+	for k := 1; k < len(items) && seen == nil; k++ {
+		if items[k-1].Ref.Position >= items[k].Ref.Position {
+			seen = make(map[int64]bool, len(items))
 		}
 	}
-	sql := s.sql["complete"]
-	if ordered {
-		sql = s.sql["complete_ordered"]
+	args = newHeldArgs(len(items))
+	indexes = make([]int, 0, len(items))
+	for k := range items {
+		it := &items[k]
+		if seen[it.Ref.Position] {
+			continue
+		}
+		if seen != nil {
+			seen[it.Ref.Position] = true
+		}
+		args.add(it.Ref, it.Token)
+		indexes = append(indexes, k)
 	}
-	return step{
-		sql: sql, args: []any{ids, positions, tokens},
-		scan: scanEach(reset, func(r pgx.Rows) error {
-			row := rawRow(r)
-			out.Now = row.time(0)
-			if ordered {
-				row.scan(5, &out.Ready)
-			}
-			done := completedAt(row.time(1))
-			if row.int(2) == int64(len(positions)) {
-				for _, k := range of {
-					out.Items[k] = done
-				}
-				return row.err
-			}
-			var applied, expired []int64
-			row.scan(3, &applied)
-			row.scan(4, &expired)
-			at := make(map[int64]int, len(positions))
-			for n, position := range positions {
-				at[position] = of[n]
-			}
-			for _, position := range applied {
-				out.Items[at[position]] = done
-			}
-			for _, position := range expired {
-				out.Items[at[position]] = lost
-			}
-			return row.err
-		}),
-	}
+	return args, indexes
 }
 
 func completedAt(at time.Time) storage.Settled {

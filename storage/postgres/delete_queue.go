@@ -5,8 +5,6 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/jackc/pgx/v5"
-
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/internal/core"
 )
@@ -18,6 +16,8 @@ const queueLocks = 32
 
 func queueLock(id int64) int32 { return int32(id % queueLocks) }
 
+type enqueueLockArgs struct{ Locks []int32 }
+
 // blockQueueDeletion returns a step that keeps the queues from being deleted until the transaction
 // ends. An enqueue must run the step before the statement that inserts its messages (I3).
 func (s *Store) blockQueueDeletion(queueIDs []int64) step {
@@ -28,8 +28,18 @@ func (s *Store) blockQueueDeletion(queueIDs []int64) step {
 		}
 	}
 	slices.Sort(locks)
-	return step{sql: s.sql["enqueue_lock"], args: []any{locks}}
+	return s.sql.EnqueueLock.exec(enqueueLockArgs{Locks: locks})
 }
+
+type queueDeleteLockArgs struct{ Lock int32 }
+
+type queueDeleteArgs struct {
+	QueueID int64
+	Force   bool
+	Name    string
+}
+
+type queueDeleteRow struct{ Allowed, Deleted bool }
 
 // DeleteQueue implements storage.Queues.
 func (s *Store) DeleteQueue(ctx context.Context, name string, force bool) (storage.Queue, error) {
@@ -40,18 +50,18 @@ func (s *Store) DeleteQueue(ctx context.Context, name string, force bool) (stora
 	if err != nil {
 		return storage.Queue{}, err
 	}
-	var allowed, deleted bool
+	var row queueDeleteRow
 	err = s.write(
 		ctx, "delete queue",
-		step{sql: s.sql["queue_delete_lock"], args: []any{queueLock(q.ID)}},
-		step{sql: s.sql["queue_delete"], args: []any{q.ID, force, name}, scan: scanOne(func(r pgx.Rows) error { return r.Scan(&allowed, &deleted) })},
+		s.sql.QueueDeleteLock.exec(queueDeleteLockArgs{Lock: queueLock(q.ID)}),
+		s.sql.QueueDelete.one(queueDeleteArgs{QueueID: q.ID, Force: force, Name: name}, &row),
 	)
 	switch {
 	case err != nil:
 		return storage.Queue{}, err
-	case !allowed:
+	case !row.Allowed:
 		return storage.Queue{}, fmt.Errorf("postgres: delete queue: %w", storage.ErrQueueNotEmpty)
-	case !deleted:
+	case !row.Deleted:
 		return storage.Queue{}, fmt.Errorf("postgres: delete queue: %w", storage.ErrQueueNotFound)
 	}
 	return q, nil
@@ -61,26 +71,15 @@ func (s *Store) DeleteQueue(ctx context.Context, name string, force bool) (stora
 func (s *Store) ClearDeleted(ctx context.Context, limit int) (bool, error) {
 	const op = "clear deleted queues"
 	var page []core.Tombstone
-	err := s.read(ctx, op, step{
-		sql: s.sql["tombstone_list"], args: []any{int64(core.TombstonePage)},
-		scan: scanEach(func() { page = nil }, func(r pgx.Rows) error {
-			var t core.Tombstone
-			err := r.Scan(&t.QueueID, &t.DeleteTime, &t.Now)
-			page = append(page, t)
-			return err
-		}),
-	})
-	if err != nil {
+	if err := s.read(ctx, op, s.sql.TombstoneList.all(limitArgs{Limit: core.TombstonePage}, &page)); err != nil {
 		return false, err
 	}
 	return core.ClearDeleted(page, func(id int64) (found bool, err error) {
 		s.forgetQueue(id)
-		err = s.write(ctx, op, step{
-			sql: s.sql["queue_clear"], args: []any{id, int64(limit)}, scan: scanOne(func(r pgx.Rows) error { return r.Scan(&found) }),
-		})
+		err = s.write(ctx, op, s.sql.QueueClear.one(queueLimitArgs{QueueID: id, Limit: int64(limit)}, &found))
 		return found, err
 	}, func(id int64) error {
-		return s.write(ctx, op, step{sql: s.sql["tombstone_delete"], args: []any{id}})
+		return s.write(ctx, op, s.sql.TombstoneDelete.exec(queueArgs{QueueID: id}))
 	})
 }
 

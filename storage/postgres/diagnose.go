@@ -2,9 +2,8 @@ package postgres
 
 import (
 	"context"
+	"database/sql"
 	"time"
-
-	"github.com/jackc/pgx/v5"
 
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/internal/core"
@@ -15,69 +14,106 @@ import (
 func (s claimDriver) ClaimFacts(ctx context.Context, claims []storage.HeldClaim, durable bool) ([]core.Facts, time.Time, error) {
 	out := make([]core.Facts, len(claims))
 	var now time.Time
-	steps := []step{{sql: s.sql["diagnose"], args: claimArgs(claims), scan: scanEach(nil, func(r pgx.Rows) error {
-		row := rawRow(r)
-		i := row.int(1) - 1
-		now, out[i] = row.time(0), scanFacts(&row, claims[i].Ref)
-		return row.err
-	})}}
+	steps := []step{s.sql.Diagnose.each(heldArgsOf(claims), nil, func(row *factsRow) error {
+		now = row.Now
+		out[row.Ord-1] = row.facts(claims[row.Ord-1].Ref)
+		return nil
+	})}
 	if durable {
-		steps = append(steps, step{sql: s.sql["await_standby"]})
+		steps = append(steps, s.sql.AwaitStandby.exec(none{}))
 	}
 	err := s.read(ctx, "diagnose claims", steps...)
 	return out, now, err
 }
 
-// scanFacts decodes a row of "diagnose". A message is in at most one of the message, completed and
-// dead tables.
-func scanFacts(r *row, ref storage.Ref) core.Facts {
-	const live, history, completed, dead = 2, 10, 16, 19 // index of the first column from each table
-	const createTime = 24
-	f := core.Facts{Found: true, OtherTokens: r.int(history+5) > 0, History: core.Record{
-		Action: storage.Action(r.int(history)), Outcome: storage.Outcome(r.int(history + 1)),
-		DeadReason: storage.DeadReason(r.int(history + 2)), SettleTime: r.time(history + 3), AvailableTime: r.time(history + 4),
+// factsRow is a row of "diagnose". A message is in at most one of the message, completed and dead
+// tables. The TokenMatches columns of the other tables are NULL.
+type factsRow struct {
+	Now, CreateTime time.Time
+	Ord             int
+
+	// The row in the message table, with its settlement mark.
+	TokenMatches              sql.NullBool
+	State                     storage.State
+	Attempt                   int32
+	Outcome                   storage.Outcome
+	MarkAction                storage.Action
+	MarkDeadReason            storage.DeadReason
+	SettleTime, AvailableTime time.Time
+
+	// The claim's settlement in the history, and the number of those of other claims.
+	HistoryAction                           storage.Action
+	HistoryOutcome                          storage.Outcome
+	HistoryDeadReason                       storage.DeadReason
+	HistorySettleTime, HistoryAvailableTime time.Time
+	OtherTokens                             int64
+
+	// The row in the completed table.
+	CompletedTokenMatches sql.NullBool
+	CompletedTime         time.Time
+	FollowUps             []int64
+
+	// The row in the dead table.
+	DeadTokenMatches sql.NullBool
+	DeadState        storage.State
+	DeadAction       storage.Action
+	DeadReason       storage.DeadReason
+	DeadTime         time.Time
+}
+
+func (r *factsRow) facts(ref storage.Ref) core.Facts {
+	f := core.Facts{Found: true, OtherTokens: r.OtherTokens > 0, History: core.Record{
+		Action:        r.HistoryAction,
+		Outcome:       r.HistoryOutcome,
+		DeadReason:    r.HistoryDeadReason,
+		SettleTime:    r.HistorySettleTime,
+		AvailableTime: r.HistoryAvailableTime,
 	}}
 	switch {
-	case !r.null(live):
-		f.State, f.TokenMatches, f.Attempt = storage.State(r.int(live)), r.bool(live+1), r.int32(live+2)
+	case r.TokenMatches.Valid:
+		f.State = r.State
+		f.TokenMatches = r.TokenMatches.Bool
+		f.Attempt = r.Attempt
 		if f.State == storage.StateSettling {
 			f.Row = core.Record{
-				Outcome: storage.Outcome(r.int(live + 3)), Action: storage.Action(r.int(live + 4)),
-				DeadReason: storage.DeadReason(r.int(live + 5)), SettleTime: r.time(live + 6), AvailableTime: r.time(live + 7),
+				Action:        r.MarkAction,
+				Outcome:       r.Outcome,
+				DeadReason:    r.MarkDeadReason,
+				SettleTime:    r.SettleTime,
+				AvailableTime: r.AvailableTime,
 			}
 		}
-	case !r.null(completed):
-		var followUps []int64
-		r.scan(completed+2, &followUps)
-		f.State, f.TokenMatches = storage.StateCompleted, r.bool(completed)
+	case r.CompletedTokenMatches.Valid:
+		f.State = storage.StateCompleted
+		f.TokenMatches = r.CompletedTokenMatches.Bool
 		f.Row = core.Record{
-			Action: storage.ActionComplete, Outcome: storage.OutcomeCompleted,
-			SettleTime: r.time(completed + 1), FollowUps: fromFollowUps(followUps),
+			Action:     storage.ActionComplete,
+			Outcome:    storage.OutcomeCompleted,
+			SettleTime: r.CompletedTime,
+			FollowUps:  fromFollowUps(r.FollowUps),
 		}
-	case !r.null(dead):
-		f.TokenMatches, f.State = r.bool(dead), storage.State(r.int(dead+1))
+	case r.DeadTokenMatches.Valid:
+		f.State = r.DeadState
+		f.TokenMatches = r.DeadTokenMatches.Bool
 		f.Row = core.Record{
-			Action: storage.Action(r.int(dead + 2)), Outcome: core.OutcomeOf(f.State),
-			DeadReason: storage.DeadReason(r.int(dead + 3)), SettleTime: r.time(dead + 4),
+			Action:     r.DeadAction,
+			Outcome:    core.OutcomeOf(r.DeadState),
+			DeadReason: r.DeadReason,
+			SettleTime: r.DeadTime,
 		}
 	default:
 		f.Found = false
 	}
-	if f.Found && !f.SameMessage(ref, r.time(createTime)) {
+	if f.Found && !f.SameMessage(ref, r.CreateTime) {
 		return core.Facts{}
 	}
 	return f
 }
 
-// claimArgs returns the claims as three arrays: queue ids, positions and tokens.
-func claimArgs(claims []storage.HeldClaim) []any {
-	ids, positions, tokens := make([]int64, len(claims)), make([]int64, len(claims)), make([][16]byte, len(claims))
-	for i, c := range claims {
-		ids[i], positions[i], tokens[i] = c.Ref.QueueID, c.Ref.Position, c.Token
+func heldArgsOf(claims []storage.HeldClaim) heldArgs {
+	args := newHeldArgs(len(claims))
+	for _, c := range claims {
+		args.add(c.Ref, c.Token)
 	}
-	return []any{ids, positions, tokens}
+	return args
 }
-
-func isTrue(b *bool) bool { return b != nil && *b }
-
-func stateIs(n *int16, s storage.State) bool { return n != nil && storage.State(*n) == s }

@@ -51,7 +51,7 @@ func Diagnose(ctx context.Context, c Config) ([]storage.Finding, error) {
 func (s *Store) checkCommit(ctx context.Context) ([]storage.Finding, error) {
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
-	if err := s.read(ctx, "check", step{sql: s.sql["await_standby"]}); err != nil && ctx.Err() != nil {
+	if err := s.read(ctx, "check", s.sql.AwaitStandby.exec(none{})); err != nil && ctx.Err() != nil {
 		return []storage.Finding{doctor.Fault("a commit was not confirmed within 5 seconds", "check the standbys in synchronous_standby_names")}, nil
 	}
 	return nil, nil

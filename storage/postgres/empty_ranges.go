@@ -68,13 +68,13 @@ func (s indexRange) has(r storage.Ref) bool {
 	return core.CompareRefs(s.from, r) <= 0 && core.CompareRefs(r, s.to) < 0
 }
 
-// splitRanges returns the bounds of parts as four parallel slices, for use as statement arguments.
-func splitRanges(parts []indexRange) (fromIDs []int64, from []int64, toIDs []int64, to []int64) {
+// splitRanges returns the lower and the upper bounds of parts.
+func splitRanges(parts []indexRange) (from, to refsArgs) {
 	for _, p := range parts {
-		fromIDs, from = append(fromIDs, p.from.QueueID), append(from, p.from.Position)
-		toIDs, to = append(toIDs, p.to.QueueID), append(to, p.to.Position)
+		from.add(p.from.QueueID, p.from.Position)
+		to.add(p.to.QueueID, p.to.Position)
 	}
-	return fromIDs, from, toIDs, to
+	return from, to
 }
 
 // emptyRange is a range within one queue that had no live rows when it was last scanned.

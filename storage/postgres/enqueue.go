@@ -8,8 +8,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/jackc/pgx/v5"
-
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/internal/column"
 	"github.com/queuebox/queuebox/storage/internal/core"
@@ -19,51 +17,85 @@ import (
 // queries/payload.sql.
 const maxInlinePayload = 512
 
-// columns holds a batch of messages as one array per column, for use with unnest.
-type columns struct {
-	queueID                          []int64
-	priority, maxAttempts, wireBytes []int32
-	payload                          [][]byte
-	contentType                      []string
-	attributes, metadata, flow       []*string
-	delay                            []*int64
-	available, expire                []*time.Time
+// enqueueArgs holds a batch of messages as one array per column, for use with unnest. To save
+// encoding and decoding, it lists each queue once, and a column that has only default values is an
+// empty array.
+type enqueueArgs struct {
+	QueueIDs       []int64
+	Payloads       [][]byte
+	QueueIndexes   []int32 // each message's 1-based index into QueueIDs
+	ContentTypes   []string
+	Attributes     []*string
+	Priorities     []int32
+	DelaysUS       []*int64
+	AvailableTimes []*time.Time
+	MaxAttempts    []int32
+	ExpireTimes    []*time.Time
+	WireBytes      []int32
+	Metadata       []*string
+	Flows          []*string
 }
 
-func columnsOf(messages []storage.NewMessage) columns {
+// reservedArgs holds what an earlier statement has assigned to messages with idempotency keys. See
+// enqueue_keyed.
+type reservedArgs struct {
+	Positions       []int64
+	IdempotencyKeys []string
+	CreateTime      *time.Time
+}
+
+type enqueueKeyedArgs struct {
+	enqueueArgs
+	reservedArgs
+}
+
+type enqueueOrderedArgs struct {
+	enqueueArgs
+	KeyIndexes  []int32 // each message's 1-based index into the locked keys, or 0 for no key
+	ParkReasons []int16
+	reservedArgs
+}
+
+func newEnqueueArgs(messages []storage.NewMessage) enqueueArgs {
 	n := len(messages)
-	c := columns{
-		queueID: make([]int64, 0, n), priority: make([]int32, 0, n), maxAttempts: make([]int32, 0, n),
-		wireBytes: make([]int32, 0, n), payload: make([][]byte, 0, n), contentType: make([]string, 0, n),
-		attributes: []*string{}, metadata: []*string{}, flow: []*string{}, delay: make([]*int64, 0, n),
-		available: make([]*time.Time, 0, n), expire: make([]*time.Time, 0, n),
+	a := enqueueArgs{
+		Payloads:       make([][]byte, n),
+		ContentTypes:   make([]string, n),
+		Attributes:     []*string{},
+		Priorities:     make([]int32, n),
+		DelaysUS:       make([]*int64, n),
+		AvailableTimes: make([]*time.Time, n),
+		MaxAttempts:    make([]int32, n),
+		ExpireTimes:    make([]*time.Time, n),
+		WireBytes:      make([]int32, n),
+		Metadata:       []*string{},
+		Flows:          []*string{},
 	}
+	a.QueueIDs, a.QueueIndexes = distinctQueues(messages)
 	for i := range messages {
 		m := &messages[i]
 		encoded := column.Encode(m)
-		var delay *int64
+		a.Payloads[i] = nonNil(m.Payload)
+		a.ContentTypes[i] = m.ContentType
+		a.Attributes = setText(a.Attributes, i, n, encoded.Attributes)
+		a.Priorities[i] = m.Priority
 		if m.Delay > 0 {
-			us := m.Delay.Microseconds()
-			delay = &us
+			a.DelaysUS[i] = new(m.Delay.Microseconds())
 		}
-		payload := m.Payload
-		if payload == nil {
-			payload = []byte{} // nil would encode as NULL
-		}
-		c.queueID = append(c.queueID, m.QueueID)
-		c.priority = append(c.priority, m.Priority)
-		c.maxAttempts = append(c.maxAttempts, m.MaxAttempts)
-		c.wireBytes = append(c.wireBytes, int32(min(max(m.WireBytes, int64(len(payload))), math.MaxInt32)))
-		c.payload = append(c.payload, payload)
-		c.contentType = append(c.contentType, m.ContentType)
-		c.attributes = setText(c.attributes, i, n, encoded.Attributes)
-		c.metadata = setText(c.metadata, i, n, encoded.Metadata)
-		c.flow = setText(c.flow, i, n, encoded.Flow)
-		c.delay = append(c.delay, delay)
-		c.available = append(c.available, nullTime(m.AvailableTime))
-		c.expire = append(c.expire, nullTime(m.ExpireTime))
+		a.AvailableTimes[i] = nullTime(m.AvailableTime)
+		a.MaxAttempts[i] = m.MaxAttempts
+		a.ExpireTimes[i] = nullTime(m.ExpireTime)
+		a.WireBytes[i] = int32(min(max(m.WireBytes, int64(len(m.Payload))), math.MaxInt32))
+		a.Metadata = setText(a.Metadata, i, n, encoded.Metadata)
+		a.Flows = setText(a.Flows, i, n, encoded.Flow)
 	}
-	return c
+	a.ContentTypes = omitZeros(a.ContentTypes)
+	a.Priorities = omitZeros(a.Priorities)
+	a.DelaysUS = omitZeros(a.DelaysUS)
+	a.AvailableTimes = omitZeros(a.AvailableTimes)
+	a.MaxAttempts = omitZeros(a.MaxAttempts)
+	a.ExpireTimes = omitZeros(a.ExpireTimes)
+	return a
 }
 
 // setText sets element i of an array of n nullable strings. It allocates the array only when the
@@ -81,31 +113,24 @@ func setText(array []*string, i, n int, value sql.NullString) []*string {
 	return array
 }
 
-// sparseArgs returns the arguments of "enqueue". To save encoding and decoding, it lists each queue
-// once and sends an empty array for a column that has only default values.
-func (c columns) sparseArgs() []any {
-	queues := make([]int64, 0, 1)
-	var which []int32
-	for i, id := range c.queueID {
+// distinctQueues returns the queues of messages, and each message's 1-based index into them. If
+// there is only one queue, the indexes are empty.
+func distinctQueues(messages []storage.NewMessage) (queues []int64, indexes []int32) {
+	for i := range messages {
+		id := messages[i].QueueID
 		at := slices.Index(queues, id)
 		if at < 0 {
 			at = len(queues)
 			queues = append(queues, id)
 		}
-		if at > 0 && which == nil {
-			which = make([]int32, len(c.queueID))
-			for k := range i {
-				which[k] = 1 // all earlier messages belong to the first queue
-			}
+		if at > 0 && indexes == nil {
+			indexes = slices.Repeat([]int32{1}, len(messages)) // all earlier messages belong to the first queue
 		}
-		if which != nil {
-			which[i] = int32(at + 1)
+		if indexes != nil {
+			indexes[i] = int32(at + 1)
 		}
 	}
-	return []any{
-		queues, c.payload, nonNil(which), omitZeros(c.contentType), c.attributes, omitZeros(c.priority), omitZeros(c.delay),
-		omitZeros(c.available), omitZeros(c.maxAttempts), omitZeros(c.expire), c.wireBytes, c.metadata, c.flow,
-	}
+	return queues, nonNil(indexes)
 }
 
 // omitZeros returns an empty slice if every element is zero. Otherwise it returns its argument.
@@ -127,19 +152,25 @@ func nonNil[T any](values []T) []T {
 	return values
 }
 
-// inserted is the row that an enqueue statement returns for each new message.
-type inserted struct {
-	position int64
-	ready    time.Time
-	created  time.Time
+// insertedRow is the row that an enqueue statement returns for each new message.
+type insertedRow struct {
+	Position              int64
+	ReadyTime, CreateTime time.Time
 }
 
-func scanInserted(into *[]inserted) func(pgx.Rows) error {
-	return scanEach(func() { *into = (*into)[:0] }, func(r pgx.Rows) error {
-		row := rawRow(r)
-		*into = append(*into, inserted{position: row.int(0), ready: row.time(1), created: row.time(2)})
-		return row.err
-	})
+// insertKeyedStep returns a step that runs enqueue_keyed or, if the transaction has locked ordering
+// keys for the messages, enqueue_ordered.
+func (s *Store) insertKeyedStep(messages []storage.NewMessage, args enqueueKeyedArgs, ordering namedKeys, rows *[]insertedRow) step {
+	if len(ordering) == 0 {
+		return s.sql.EnqueueKeyed.all(args, rows)
+	}
+	indexes, parked := ordering.indexes(messages)
+	return s.sql.EnqueueOrdered.all(enqueueOrderedArgs{
+		enqueueArgs:  args.enqueueArgs,
+		KeyIndexes:   indexes,
+		ParkReasons:  omitZeros(parked),
+		reservedArgs: args.reservedArgs,
+	}, rows)
 }
 
 // Enqueue implements storage.Messages. It normally takes one round trip. If any message has an
@@ -161,19 +192,22 @@ func (s *Store) Enqueue(ctx context.Context, p storage.EnqueueParams) (storage.E
 			return s.enqueueKeyed(ctx, p)
 		}
 	}
-	c := columnsOf(p.Messages)
-	rows := make([]inserted, 0, len(p.Messages))
-	insert := step{sql: s.sql["enqueue"], args: c.sparseArgs(), scan: scanInserted(&rows)}
+	args := newEnqueueArgs(p.Messages)
+	rows := make([]insertedRow, 0, len(p.Messages))
 	var steps []step
 	keys := orderingKeys(p.Messages)
 	if len(keys) > 0 {
 		steps = s.lockOrCreateKeys(keys, p.LockWait)
-		which, parked := keys.indexes(p.Messages)
-		insert.sql, insert.args = s.sql["enqueue_ordered"], append(insert.args, which, omitZeros(parked), []int64{}, []string{}, (*time.Time)(nil))
-	} else if slices.ContainsFunc(c.payload, func(p []byte) bool { return len(p) > maxInlinePayload }) {
-		insert.sql, insert.args = s.sql["enqueue_keyed"], append(insert.args, []int64{}, []string{}, (*time.Time)(nil))
 	}
-	steps = append(steps, s.blockQueueDeletion(c.queueID), insert)
+	var insert step
+	hasLarge := slices.ContainsFunc(args.Payloads, func(p []byte) bool { return len(p) > maxInlinePayload })
+	if len(keys) > 0 || hasLarge {
+		unreserved := reservedArgs{Positions: []int64{}, IdempotencyKeys: []string{}}
+		insert = s.insertKeyedStep(p.Messages, enqueueKeyedArgs{enqueueArgs: args, reservedArgs: unreserved}, keys, &rows)
+	} else {
+		insert = s.sql.Enqueue.all(args, &rows)
+	}
+	steps = append(steps, s.blockQueueDeletion(args.QueueIDs), insert)
 	if err := s.write(ctx, "enqueue", append(steps, s.admitIf(keys.hasGroup(), nil)...)...); err != nil {
 		return storage.EnqueueResult{}, mapMissingQueue("enqueue", err)
 	}
@@ -181,21 +215,21 @@ func (s *Store) Enqueue(ctx context.Context, p storage.EnqueueParams) (storage.E
 }
 
 // insertedResult returns the result of a batch in which every message was inserted.
-func insertedResult(messages []storage.NewMessage, rows []inserted) (storage.EnqueueResult, error) {
+func insertedResult(messages []storage.NewMessage, rows []insertedRow) (storage.EnqueueResult, error) {
 	out := storage.EnqueueResult{Items: make([]storage.Enqueued, len(messages))}
 	if len(rows) != len(messages) {
 		return out, fmt.Errorf("postgres: enqueue: the database returned %d rows, expected %d", len(rows), len(messages))
 	}
 	// RETURNING has no guaranteed order, but positions increase in message order.
-	slices.SortFunc(rows, func(a, b inserted) int { return int(a.position - b.position) })
+	slices.SortFunc(rows, func(a, b insertedRow) int { return int(a.Position - b.Position) })
 	for i, row := range rows {
 		out.Items[i] = storage.Enqueued{
 			Status:    storage.EnqueueInserted,
-			Ref:       storage.Ref{QueueID: messages[i].QueueID, Position: row.position, Created: row.created.UnixMicro()},
+			Ref:       storage.Ref{QueueID: messages[i].QueueID, Position: row.Position, Created: row.CreateTime.UnixMicro()},
 			State:     storage.StatePending,
-			ReadyTime: row.ready.UTC(),
+			ReadyTime: row.ReadyTime,
 		}
-		out.Now = row.created.UTC()
+		out.Now = row.CreateTime
 	}
 	return out, nil
 }

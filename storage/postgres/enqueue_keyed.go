@@ -7,8 +7,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/jackc/pgx/v5"
-
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/internal/core"
 )
@@ -62,7 +60,7 @@ func retryKeyed(ctx context.Context, op string, ordered bool, wait storage.LockW
 
 // insertIfKeysNew inserts messages and their idempotency keys in one round trip. If any idempotency
 // key already exists or occurs twice in the batch, it inserts nothing and returns no rows.
-func (s *Store) insertIfKeysNew(ctx context.Context, messages []storage.NewMessage, ordering namedKeys, wait storage.LockWait) ([]inserted, error) {
+func (s *Store) insertIfKeysNew(ctx context.Context, messages []storage.NewMessage, ordering namedKeys, wait storage.LockWait) ([]insertedRow, error) {
 	distinct := make(map[core.Key]struct{}, len(messages))
 	for i := range messages {
 		key := core.Key{QueueID: messages[i].QueueID, Name: messages[i].IdempotencyKey}
@@ -73,16 +71,16 @@ func (s *Store) insertIfKeysNew(ctx context.Context, messages []storage.NewMessa
 			distinct[key] = struct{}{}
 		}
 	}
-	k := keyColumnsOf(messages)
+	keys := newReserveArgs(messages)
 	reserve := []step{
-		{sql: s.sql["enqueue_new_keys"], args: append(k.args(), int64(len(distinct)))},
-		{sql: s.sql["enqueue_new_keys_undo"]},
+		s.sql.EnqueueNewKeys.exec(newKeysArgs{reserveArgs: keys, KeyCount: int64(len(distinct))}),
+		s.sql.EnqueueNewKeysUndo.exec(none{}),
 	}
 	if len(ordering) > 0 {
 		reserve = withBriefLockTimeout(wait, reserve)
 	}
-	rows := make([]inserted, 0, len(messages))
-	insert := s.insertReserved(messages, ordering, nil, k.keys, nil, &rows)
+	rows := make([]insertedRow, 0, len(messages))
+	insert := s.insertReserved(messages, ordering, reservedArgs{IdempotencyKeys: keys.Keys}, &rows)
 	err := s.write(ctx, "enqueue", slices.Concat(s.beginKeyed(ordering, wait), reserve, insert, s.admitIf(ordering.hasGroup(), nil))...)
 	return rows, err
 }
@@ -109,12 +107,12 @@ func withBriefLockTimeout(wait storage.LockWait, steps []step) []step {
 func (s *Store) deduplicate(ctx context.Context, messages []storage.NewMessage, ordering namedKeys, wait storage.LockWait) (out storage.EnqueueResult, again bool, err error) {
 	var (
 		now  time.Time
-		rows []inserted
+		rows []insertedRow
 		plan keyedPlan
 	)
 	reserved := s.reserve(messages, wait, len(ordering) > 0)
 	first := append(s.beginKeyed(ordering, wait), reserved.steps...)
-	first = append(first, step{sql: s.sql["now"], scan: scanOne(func(r pgx.Rows) error { return r.Scan(&now) })})
+	first = append(first, s.sql.Now.one(none{}, &now))
 	err = s.transact(ctx, "enqueue", first, func() ([]step, bool) {
 		plan = planKeyed(messages, reserved, now)
 		again = plan.again
@@ -125,20 +123,20 @@ func (s *Store) deduplicate(ctx context.Context, messages []storage.NewMessage, 
 			// All messages are duplicates. Release the locks, then wait until any synchronous standby has
 			// the original messages, so that a failover cannot lose what this call acknowledges. AND CHAIN
 			// starts the next transaction on the same server, even behind a pooler.
-			return []step{{sql: "ROLLBACK AND CHAIN"}, {sql: s.sql["await_standby"]}}, true
+			return []step{{sql: "ROLLBACK AND CHAIN"}, s.sql.AwaitStandby.exec(none{})}, true
 		}
 		return append(s.insertKeyed(messages, &plan, reserved, ordering, &rows), s.admitIf(ordering.hasGroup(), nil)...), true
 	})
 	if err != nil || again {
 		return storage.EnqueueResult{}, again, err
 	}
-	out = storage.EnqueueResult{Items: plan.Items, Now: now.UTC()}
+	out = storage.EnqueueResult{Items: plan.Items, Now: now}
 	if plan.Reused {
 		return out, false, nil
 	}
 	ready := make(map[int64]time.Time, len(rows))
 	for _, row := range rows {
-		ready[row.position] = row.ready.UTC()
+		ready[row.Position] = row.ReadyTime
 	}
 	for _, i := range plan.New {
 		at, ok := ready[reserved.positions[i]]
@@ -150,27 +148,53 @@ func (s *Store) deduplicate(ctx context.Context, messages []storage.NewMessage, 
 	return out, false, nil
 }
 
-// keyColumns holds the idempotency keys of a batch as one array per column. If a message has no key,
-// its element of keys is empty.
-type keyColumns struct {
-	queueIDs []int64
-	keys     []string
-	hashes   [][]byte
-	offsets  []int16 // see positionOffset
+// idempotencyKeysArgs lists idempotency keys. Empty keys are ignored.
+type idempotencyKeysArgs struct {
+	QueueIDs []int64
+	Keys     []string
 }
 
-func keyColumnsOf(messages []storage.NewMessage) keyColumns {
+// reserveArgs holds the idempotency keys of a batch, with one element for each message.
+type reserveArgs struct {
+	idempotencyKeysArgs
+	Hashes  [][]byte
+	Offsets []int16 // see positionOffset
+}
+
+type newKeysArgs struct {
+	reserveArgs
+	KeyCount int64
+}
+
+func newReserveArgs(messages []storage.NewMessage) reserveArgs {
 	n := len(messages)
-	k := keyColumns{make([]int64, n), make([]string, n), make([][]byte, n), make([]int16, n)}
+	a := reserveArgs{
+		idempotencyKeysArgs: idempotencyKeysArgs{QueueIDs: make([]int64, n), Keys: make([]string, n)},
+		Hashes:              make([][]byte, n),
+		Offsets:             make([]int16, n),
+	}
 	for i := range messages {
 		m := &messages[i]
-		k.queueIDs[i], k.keys[i], k.hashes[i], k.offsets[i] = m.QueueID, m.IdempotencyKey, m.ContentHash[:], positionOffset(m)
+		a.QueueIDs[i] = m.QueueID
+		a.Keys[i] = m.IdempotencyKey
+		a.Hashes[i] = m.ContentHash[:]
+		a.Offsets[i] = positionOffset(m)
 	}
-	return k
+	a.Offsets = omitZeros(a.Offsets)
+	return a
 }
 
-// args returns the arguments of enqueue_keys.
-func (k keyColumns) args() []any { return []any{k.queueIDs, k.keys, k.hashes, omitZeros(k.offsets)} }
+// reservedRow is the position that enqueue_keys has allocated for a message.
+type reservedRow struct{ Ord, Position int64 }
+
+// keyOwnerRow describes the message that owns an idempotency key.
+type keyOwnerRow struct {
+	QueueID, Position int64
+	Key               string
+	ContentHash       []byte
+	State             storage.State
+	CreateTime        time.Time // zero if the message is gone or past retention
+}
 
 // reservation holds the positions allocated for a batch and the idempotency keys locked for it.
 type reservation struct {
@@ -185,34 +209,27 @@ type reservation struct {
 // ordering keys. If ordering is set and wait is nonzero, the steps wait at most briefLockTimeout
 // for each idempotency key.
 func (s *Store) reserve(messages []storage.NewMessage, wait storage.LockWait, ordering bool) *reservation {
-	k := keyColumnsOf(messages)
-	t := &reservation{keys: k.keys, positions: make([]int64, len(messages))}
-	t.steps = []step{{sql: s.sql["enqueue_keys"], args: k.args(), scan: scanEach(nil, func(r pgx.Rows) error {
-		var ord, position, reserved int64
-		if err := r.Scan(&ord, &position, &reserved); err != nil {
-			return err
-		}
-		t.positions[ord-1] = position
+	args := newReserveArgs(messages)
+	t := &reservation{keys: args.Keys, positions: make([]int64, len(messages))}
+	t.steps = []step{s.sql.EnqueueKeys.each(args, nil, func(row *reservedRow) error {
+		t.positions[row.Ord-1] = row.Position
 		return nil
-	})}}
-	if !slices.ContainsFunc(k.keys, func(key string) bool { return key != "" }) {
+	})}
+	if !slices.ContainsFunc(args.Keys, func(key string) bool { return key != "" }) {
 		return t
 	}
-	t.steps = append(
-		t.steps,
-		step{sql: s.sql["enqueue_keys_lock"], args: []any{k.queueIDs, k.keys}},
-		step{sql: s.sql["enqueue_keys_read"], args: []any{k.queueIDs, k.keys}, scan: scanEach(
-			func() { t.records = make(map[core.Key]core.KeyOwner) },
-			func(r pgx.Rows) error {
-				row := rawRow(r)
-				t.records[core.Key{QueueID: row.int(0), Name: row.text(1)}] = core.KeyOwner{
-					Position: row.int(2), Hash: row.bytes(3), State: storage.State(row.int(4)), Exists: !row.null(4),
-					Created: row.time(5).UnixMicro(),
-				}
-				return row.err
-			},
-		)},
-	)
+	reset := func() { t.records = make(map[core.Key]core.KeyOwner) }
+	read := s.sql.EnqueueKeysRead.each(args.idempotencyKeysArgs, reset, func(row *keyOwnerRow) error {
+		t.records[core.Key{QueueID: row.QueueID, Name: row.Key}] = core.KeyOwner{
+			Position: row.Position,
+			Hash:     row.ContentHash,
+			State:    row.State,
+			Exists:   !row.CreateTime.IsZero(),
+			Created:  row.CreateTime.UnixMicro(),
+		}
+		return nil
+	})
+	t.steps = append(t.steps, s.sql.EnqueueKeysLock.exec(args.idempotencyKeysArgs), read)
 	if ordering {
 		t.steps = withBriefLockTimeout(wait, t.steps)
 	}
@@ -221,7 +238,7 @@ func (s *Store) reserve(messages []storage.NewMessage, wait storage.LockWait, or
 
 // insertKeyed returns the steps that reassign expired idempotency keys and insert the plan's new
 // messages. The ordering argument lists the locked ordering keys.
-func (s *Store) insertKeyed(messages []storage.NewMessage, plan *keyedPlan, reserved *reservation, ordering namedKeys, rows *[]inserted) []step {
+func (s *Store) insertKeyed(messages []storage.NewMessage, plan *keyedPlan, reserved *reservation, ordering namedKeys, rows *[]insertedRow) []step {
 	if len(plan.New) == 0 {
 		return nil
 	}
@@ -234,23 +251,21 @@ func (s *Store) insertKeyed(messages []storage.NewMessage, plan *keyedPlan, rese
 		at = append(at, reserved.positions[i])
 		named = append(named, reserved.keys[i])
 	}
-	return append(steps, s.insertReserved(insert, ordering, at, named, &plan.now, rows)...)
+	args := reservedArgs{Positions: at, IdempotencyKeys: named, CreateTime: &plan.now}
+	return append(steps, s.insertReserved(insert, ordering, args, rows)...)
 }
 
 // insertReserved returns the steps that insert messages whose idempotency keys the transaction has
-// already locked or inserted. The arguments positions and now must be nil if the keys were inserted
-// by enqueue_new_keys.
-func (s *Store) insertReserved(messages []storage.NewMessage, ordering namedKeys, positions []int64, keys []string, now *time.Time, rows *[]inserted) []step {
-	c := columnsOf(messages)
-	insert := step{sql: s.sql["enqueue_keyed"], args: c.sparseArgs(), scan: scanInserted(rows)}
-	if len(ordering) > 0 {
-		which, parked := ordering.indexes(messages)
-		insert.sql, insert.args = s.sql["enqueue_ordered"], append(insert.args, which, omitZeros(parked))
-	}
-	insert.args = append(insert.args, positions, keys, now)
-	return append([]step{s.blockQueueDeletion(c.queueID), insert}, s.replaceSteps(messages, positions, func(ref storage.Ref, ready time.Time) {
-		(*rows)[slices.IndexFunc(*rows, func(r inserted) bool { return r.position == ref.Position })].ready = ready
-	})...)
+// already locked or inserted. The positions and create time in reserved must be nil if the keys were
+// inserted by enqueue_new_keys.
+func (s *Store) insertReserved(messages []storage.NewMessage, ordering namedKeys, reserved reservedArgs, rows *[]insertedRow) []step {
+	args := enqueueKeyedArgs{enqueueArgs: newEnqueueArgs(messages), reservedArgs: reserved}
+	insert := s.insertKeyedStep(messages, args, ordering, rows)
+	replace := s.replaceSteps(messages, reserved.Positions, func(ref storage.Ref, ready time.Time) {
+		i := slices.IndexFunc(*rows, func(r insertedRow) bool { return r.Position == ref.Position })
+		(*rows)[i].ReadyTime = ready
+	})
+	return append([]step{s.blockQueueDeletion(args.QueueIDs), insert}, replace...)
 }
 
 // keyedPlan classifies each message of a batch as new, a duplicate, or a reuse of an idempotency
@@ -259,12 +274,14 @@ type keyedPlan struct {
 	core.EnqueuePlan
 	now      time.Time // the create time of the new messages
 	again    bool
-	reassign struct {
-		ids       []int64
-		keys      []string
-		positions []int64
-		hashes    [][]byte
-	}
+	reassign reassignArgs
+}
+
+// reassignArgs lists idempotency keys with the messages that now own them.
+type reassignArgs struct {
+	idempotencyKeysArgs
+	Positions []int64
+	Hashes    [][]byte
 }
 
 func planKeyed(messages []storage.NewMessage, reserved *reservation, now time.Time) (p keyedPlan) {
@@ -277,8 +294,10 @@ func planKeyed(messages []storage.NewMessage, reserved *reservation, now time.Ti
 		case owner.Position == reserved.positions[i]:
 			owner.Exists = false // this transaction inserted the idempotency key
 		case !owner.Exists:
-			p.reassign.ids, p.reassign.keys = append(p.reassign.ids, k.QueueID), append(p.reassign.keys, k.Name)
-			p.reassign.positions, p.reassign.hashes = append(p.reassign.positions, reserved.positions[i]), append(p.reassign.hashes, messages[i].ContentHash[:])
+			p.reassign.QueueIDs = append(p.reassign.QueueIDs, k.QueueID)
+			p.reassign.Keys = append(p.reassign.Keys, k.Name)
+			p.reassign.Positions = append(p.reassign.Positions, reserved.positions[i])
+			p.reassign.Hashes = append(p.reassign.Hashes, messages[i].ContentHash[:])
 		}
 		return owner
 	})
@@ -293,8 +312,8 @@ func planKeyed(messages []storage.NewMessage, reserved *reservation, now time.Ti
 // reassignKeys returns a step that assigns existing idempotency keys to new messages, or nil if there
 // are no keys to reassign. A key is reassigned if its original message is no longer retained (E5).
 func (s *Store) reassignKeys(p *keyedPlan) []step {
-	if len(p.reassign.ids) == 0 {
+	if len(p.reassign.Keys) == 0 {
 		return nil
 	}
-	return []step{{sql: s.sql["enqueue_keys_reassign"], args: []any{p.reassign.ids, p.reassign.keys, p.reassign.positions, p.reassign.hashes}}}
+	return []step{s.sql.EnqueueKeysReassign.exec(p.reassign)}
 }

@@ -62,15 +62,14 @@ func (s *Store) findLocked(ctx context.Context, messages []storage.NewMessage) (
 	var locked string
 	steps := append(setLockTimeout(probeTimeout),
 		step{sql: setNames, args: []any{string(raw)}},
-		step{sql: s.sql["find_locked"]},
+		s.sql.FindLocked.exec(none{}),
 		step{sql: getLocked, scan: scanOne(func(r pgx.Rows) error { return r.Scan(&locked) })},
-		step{sql: s.sql["now"], scan: scanOne(func(r pgx.Rows) error { return r.Scan(&out.Now) })})
+		s.sql.Now.one(none{}, &out.Now))
 	// Always roll back, because this transaction only tests for locks.
 	err = s.transact(ctx, "enqueue: find locked keys", steps, func() ([]step, bool) { return nil, false })
 	if err != nil {
 		return out, false
 	}
-	out.Now = out.Now.UTC()
 	out.Items = make([]storage.Enqueued, len(messages))
 	for ord := range strings.SplitSeq(locked, ",") {
 		k, err := strconv.Atoi(ord)

@@ -5,8 +5,6 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/jackc/pgx/v5"
-
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/internal/core"
 )
@@ -15,70 +13,70 @@ import (
 // consistent database snapshot.
 func (s *Store) Explain(ctx context.Context, ref storage.Ref) (storage.Explanation, error) {
 	var (
-		out                     storage.Explanation
-		found                   bool
-		paused, cancelRequested *bool
-		stage, state            *int16
-		head, blocked           *int64
-		headCreated             *time.Time
-		headState               *int16
-		ahead                   *int64
-		now                     time.Time
-		limits                  explainedLimits
+		m     storage.Message
+		found bool
+		row   explainRow
 	)
-	err := s.snapshot(
-		ctx, "explain",
-		step{sql: s.sql["message_get"], args: []any{ref.QueueID, ref.Position, false}, scan: scanEach(
-			func() { found = false },
-			func(r pgx.Rows) (err error) {
-				found = true
-				out.Message, err = scanMessage(r)
-				return err
-			},
-		)},
-		step{sql: s.sql["explain"], args: []any{ref.QueueID, ref.Position}, scan: scanOne(func(r pgx.Rows) error {
-			return r.Scan(&now, &paused, &stage, &state, &cancelRequested, &head, &headState, &blocked, &ahead,
-				&limits.inFlight, &limits.perSecond, &limits.leased, &limits.rate, &limits.full, &headCreated)
-		})},
-	)
+	err := s.snapshot(ctx, "explain", s.getMessageStep(ref, false, &m, &found), s.sql.Explain.one(newRefArgs(ref), &row))
 	if err != nil {
 		return storage.Explanation{}, err
 	}
-	if !found || out.Message.Ref != ref {
+	if !found {
 		return storage.Explanation{}, fmt.Errorf("postgres: explain: %w", storage.ErrMessageNotFound)
 	}
-	m := &out.Message
-	out.Now, out.Paused, out.CancelRequested = now.UTC(), isTrue(paused), isTrue(cancelRequested)
-	out.Settling = stateIs(state, storage.StateSettling)
-	out.LastAttempt = state != nil && m.MaxAttempts > 0 && m.Attempt >= m.MaxAttempts
-	out.Parked = stage != nil && *stage == 2
-	switch {
-	case head != nil:
-		out.Head, out.HeadState = storage.Ref{QueueID: ref.QueueID, Position: *head, Created: headCreated.UnixMicro()}, storage.State(*headState)
-	case blocked != nil:
-		out.Head, out.HeadState = storage.Ref{QueueID: ref.QueueID, Position: *blocked, Created: headCreated.UnixMicro()}, storage.StateDead
+	live := row.State != nil
+	out := storage.Explanation{
+		Message:         m,
+		Now:             row.Now,
+		Paused:          row.Paused,
+		CancelRequested: row.CancelRequested,
+		Settling:        live && *row.State == storage.StateSettling,
+		LastAttempt:     live && m.MaxAttempts > 0 && m.Attempt >= m.MaxAttempts,
+		Parked:          row.Stage == stageParked,
+		Ahead:           row.Ahead,
 	}
-	out.InFlightLimit, out.RateLimit = limits.reached(out.Now)
-	if ahead != nil {
-		if out.Ahead = *ahead; out.Ahead > core.MaxAhead {
-			out.Ahead = -1
-		}
+	switch {
+	case row.HeadPosition != 0:
+		out.Head = storage.Ref{QueueID: ref.QueueID, Position: row.HeadPosition, Created: row.HeadCreateTime.UnixMicro()}
+		out.HeadState = row.HeadState
+	case row.BlockedBy != 0:
+		out.Head = storage.Ref{QueueID: ref.QueueID, Position: row.BlockedBy, Created: row.HeadCreateTime.UnixMicro()}
+		out.HeadState = storage.StateDead
+	}
+	out.InFlightLimit, out.RateLimit = row.limitsReached()
+	if out.Ahead > core.MaxAhead {
+		out.Ahead = -1
 	}
 	return out, nil
 }
 
-// explainedLimits holds a queue's limits and their current usage.
-type explainedLimits struct {
-	inFlight        *int32
-	perSecond, rate *float64
-	leased, full    *int64
+// stageParked is the stage of a message that waits behind its ordering key or for its group.
+const stageParked = 2
+
+type explainRow struct {
+	Now                     time.Time
+	Paused, CancelRequested bool
+	Stage                   int16
+	State                   *storage.State // nil if the message is not live
+	Ahead                   int64
+
+	// The head of the message's ordering key, or else the dead message that blocks the key.
+	HeadPosition, BlockedBy int64
+	HeadState               storage.State
+	HeadCreateTime          time.Time
+
+	// The queue's limits and their usage.
+	MaxInFlight, Leased int64
+	MaxClaimsPerSecond  float64
+	Rate                *float64 // nil if no claim has recorded its usage
+	FullNS              int64
 }
 
-// reached reports which limits would block the next claim (L1, L2).
-func (l explainedLimits) reached(now time.Time) (inFlight, rate bool) {
-	inFlight = l.inFlight != nil && *l.inFlight > 0 && l.leased != nil && *l.leased >= int64(*l.inFlight)
-	if l.perSecond != nil && *l.perSecond > 0 && l.rate != nil {
-		rate = storage.Bucket{Rate: *l.rate, Full: *l.full}.At(*l.perSecond, now).Tokens(now) < 1
+// limitsReached reports which limits would block the next claim (L1, L2).
+func (r *explainRow) limitsReached() (inFlight, rate bool) {
+	inFlight = r.MaxInFlight > 0 && r.Leased >= r.MaxInFlight
+	if r.MaxClaimsPerSecond > 0 && r.Rate != nil {
+		rate = storage.Bucket{Rate: *r.Rate, Full: r.FullNS}.At(r.MaxClaimsPerSecond, r.Now).Tokens(r.Now) < 1
 	}
 	return inFlight, rate
 }

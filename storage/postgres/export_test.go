@@ -4,6 +4,8 @@ import (
 	"context"
 	"time"
 
+	"github.com/jackc/pgx/v5/pgconn"
+
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/internal/core"
 )
@@ -13,7 +15,7 @@ import (
 func (s *Store) RenumberQueue(ctx context.Context, name string) (storage.Queue, error) {
 	const sql = `UPDATE queuebox.queue SET queue_id = (SELECT coalesce(max(queue_id), 0) + 1 FROM queuebox.queue WHERE queue_id < 100000)
 		WHERE name = $1::text`
-	if err := s.write(ctx, "renumber queue", step{sql: s.sql["queue_lock"]}, step{sql: s.schema.Rewrite(sql), args: []any{name}}); err != nil {
+	if err := s.write(ctx, "renumber queue", s.sql.QueueLock.exec(none{}), step{sql: s.schema.Rewrite(sql), args: []any{name}}); err != nil {
 		return storage.Queue{}, err
 	}
 	return s.GetQueue(ctx, name)
@@ -22,13 +24,30 @@ func (s *Store) RenumberQueue(ctx context.Context, name string) (storage.Queue, 
 // SessionSettings is the statement that configures the store's sessions.
 const SessionSettings = sessionSettings
 
-// Statements returns the rendered statements by name.
-func Statements() (map[string]string, error) { return loadStatements("queuebox", "") }
+// Statements returns the compiled statements by name. Their parameters are numbered in the order
+// of the fields of their argument types.
+func Statements() (map[string]string, error) {
+	loaded, err := loadStatements("queuebox", "")
+	if err != nil {
+		return nil, err
+	}
+	texts := map[string]string{}
+	for name, c := range loaded.byName {
+		texts[name] = c.sql
+	}
+	return texts, nil
+}
+
+// CheckColumns fails unless result has the columns that the store reads from the named statement.
+func (s *Store) CheckColumns(name string, result []pgconn.FieldDescription) error {
+	_, err := s.sql.byName[name].findColumns(result)
+	return err
+}
 
 // RewriteStatements replaces the text of each of the store's statements.
 func (s *Store) RewriteStatements(rewrite func(name, sql string) string) {
-	for name, text := range s.sql {
-		s.sql[name] = rewrite(name, text)
+	for name, c := range s.sql.byName {
+		c.sql = rewrite(name, c.sql)
 	}
 }
 

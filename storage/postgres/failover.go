@@ -37,7 +37,7 @@ func (s *Store) standbyAnswers(ctx context.Context, waiting bool) bool {
 	if waiting || s.standbyMissed.Load() {
 		ctx, cancel := context.WithTimeout(ctx, time.Second)
 		defer cancel()
-		err := s.write(ctx, "ready", step{sql: s.sql["await_standby"]})
+		err := s.write(ctx, "ready", s.sql.AwaitStandby.exec(none{}))
 		s.standbyMissed.Store(errors.Is(err, storage.ErrOutcomeUnknown) || errors.Is(err, storage.ErrUnavailable))
 	}
 	return !s.standbyMissed.Load()

@@ -5,8 +5,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/jackc/pgx/v5"
-
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/internal/core"
 )
@@ -14,9 +12,17 @@ import (
 // mark is a row of the "marked" table. It identifies a message that a client transaction has
 // settled.
 type mark struct {
-	rowID
+	XID                    string
+	Seq, QueueID, Position int64
+}
 
-	ref storage.Ref
+func (m mark) ref() storage.Ref { return storage.Ref{QueueID: m.QueueID, Position: m.Position} }
+
+func markIDs(marks []mark) rowIDsArgs {
+	return rowIDsArgs{
+		XIDs: core.Map(marks, func(m mark) string { return m.XID }),
+		Seqs: core.Map(marks, func(m mark) int64 { return m.Seq }),
+	}
 }
 
 // Finish implements storage.ClientTx. A client transaction that completes, retries or dead-letters
@@ -29,7 +35,7 @@ func (s *Store) Finish(ctx context.Context, p storage.FinishParams) (storage.Fin
 		return out, err
 	}
 	out.More = len(marks) >= max(p.Limit, 1)
-	err = core.IsolateQueues("finish", marks, func(m mark) int64 { return m.ref.QueueID }, func(marks []mark) error {
+	err = core.IsolateQueues("finish", marks, func(m mark) int64 { return m.QueueID }, func(marks []mark) error {
 		for chunk := range slices.Chunk(marks, clientTxRows) {
 			done, err := s.finishOnce(ctx, chunk, false, &out)
 			if hasCode(err, codeLockNotAvailable) {
@@ -48,35 +54,47 @@ func (s *Store) Finish(ctx context.Context, p storage.FinishParams) (storage.Fin
 	return out, err
 }
 
+type markScanRow struct {
+	Now     time.Time
+	NextXID string // where the next scan starts
+	mark           // zero if there is none
+}
+
 // scanMarks returns up to limit committed rows of the "marked" table, each of which identifies a
 // message that a client transaction has settled.
 func (s *Store) scanMarks(ctx context.Context, limit int64) (marks []mark, out storage.FinishResult, err error) {
-	var bound string
-	err = s.read(ctx, "finish: scan", step{
-		sql: s.sql["mark_scan"], args: []any{s.markedCursor.scanStart(s.generation.Load()), limit},
-		scan: scanEach(func() { marks = marks[:0] }, func(r pgx.Rows) error {
-			var (
-				xid      *string
-				seq      *int64
-				queueID  *int64
-				position *int64
-			)
-			if err := r.Scan(&out.Now, &bound, &xid, &seq, &queueID, &position); err != nil {
-				return err
-			}
-			if xid != nil {
-				marks = append(marks, mark{
-					rowID: rowID{xid: *xid, seq: *seq}, ref: storage.Ref{QueueID: *queueID, Position: *position},
-				})
-			}
-			return nil
-		}),
-	})
+	var next string
+	args := xidScanArgs{FromXID: s.markedCursor.scanStart(s.generation.Load()), Limit: limit}
+	reset := func() { marks = marks[:0] }
+	err = s.read(ctx, "finish: scan", s.sql.MarkScan.each(args, reset, func(row *markScanRow) error {
+		out.Now = row.Now
+		next = row.NextXID
+		if row.XID != "" {
+			marks = append(marks, row.mark)
+		}
+		return nil
+	}))
 	if err == nil {
-		s.markedCursor.set(bound)
+		s.markedCursor.set(next)
 	}
-	out.Now = out.Now.UTC()
 	return marks, out, err
+}
+
+type finishArgs struct {
+	rowIDsArgs
+	refsArgs
+}
+
+// finishRow is a row of "finish": a summary that every row repeats, and at most one message.
+type finishRow struct {
+	Now     time.Time
+	Cleared int
+
+	QueueID, Position int64 // 0 if the row holds no message
+	CreateTime        time.Time
+	Decided           storage.Outcome
+	Reason            storage.DeadReason
+	ReadyTime         time.Time // zero unless the message is retried
 }
 
 // finishOnce applies, in one transaction, the settlements that marks identifies, and returns how
@@ -84,79 +102,47 @@ func (s *Store) scanMarks(ctx context.Context, limit int64) (marks []mark, out s
 // set, it also skips messages whose ordering key is locked, instead of waiting for the key.
 func (s *Store) finishOnce(ctx context.Context, marks []mark, skipLocked bool, out *storage.FinishResult) (done int, err error) {
 	var (
-		xids, seqs = splitRowIDs(marks, func(m mark) rowID { return m.rowID })
-		taken      []mark
-		finished   []storage.FinishedMark
-		ready      []storage.QueueReady
-		heads      []int64
-		now        time.Time
+		taken []mark
+		rows  []finishRow
+		heads []int64
 	)
-	first := step{sql: s.sql["mark_lock"], args: []any{xids, seqs}, scan: scanEach(
-		func() { taken = taken[:0] },
-		func(r pgx.Rows) error {
-			var m mark
-			if err := r.Scan(&m.xid, &m.seq, &m.ref.QueueID, &m.ref.Position); err != nil {
-				return err
-			}
-			taken = append(taken, m)
-			return nil
-		},
-	)}
-	err = s.transact(ctx, "finish", []step{first}, func() ([]step, bool) {
-		done = 0
+	lock := s.sql.MarkLock.all(markIDs(marks), &taken)
+	err = s.transact(ctx, "finish", []step{lock}, func() ([]step, bool) {
+		rows = nil
+		heads = nil
 		if len(taken) == 0 {
 			return nil, false
 		}
-		xids, seqs := splitRowIDs(taken, func(m mark) rowID { return m.rowID })
-		refs := make([]storage.Ref, 0, len(taken))
-		for _, m := range taken {
-			refs = append(refs, m.ref)
+		refs := core.Map(taken, mark.ref)
+		finish := s.sql.Finish.all(finishArgs{rowIDsArgs: markIDs(taken), refsArgs: newRefsArgs(refs)}, &rows)
+		ordered := slices.DeleteFunc(refs, func(r storage.Ref) bool { return !core.Keyed(r) })
+		switch {
+		case len(ordered) == 0:
+			return []step{finish}, true
+		case skipLocked:
+			return s.withFreeKeys(ordered, &heads, finish), true
 		}
-		ids, positions := splitRefs(refs)
-		finish := step{sql: s.sql["finish"], args: []any{xids, seqs, ids, positions}, scan: scanEach(
-			func() { finished, ready = finished[:0], ready[:0] },
-			func(r pgx.Rows) error {
-				var (
-					cleared     int64
-					queueID     *int64
-					position    *int64
-					outcome     *int16
-					reason      *int16
-					created, at *time.Time
-				)
-				if err := r.Scan(&now, &cleared, &queueID, &position, &created, &outcome, &reason, &at); err != nil {
-					return err
-				}
-				done = int(cleared)
-				if queueID == nil {
-					return nil
-				}
-				finished = append(finished, storage.FinishedMark{
-					Ref: storage.Ref{QueueID: *queueID, Position: *position, Created: created.UnixMicro()}, Outcome: storage.Outcome(*outcome),
-					DeadReason: storage.DeadReason(*reason),
-				})
-				if at != nil {
-					ready = append(ready, storage.QueueReady{QueueID: *queueID, ReadyTime: at.UTC()})
-				}
-				return nil
-			},
-		)}
-		heads = nil
-		if ordered := slices.DeleteFunc(refs, func(r storage.Ref) bool { return !core.Keyed(r) }); len(ordered) > 0 {
-			if skipLocked {
-				return s.withFreeKeys(ordered, &heads, finish), true
-			}
-			return s.withKeys(ordered, clientKeyTimeout, &heads, finish), true
-		}
-		return []step{finish}, true
+		return s.withKeys(ordered, clientKeyTimeout, &heads, finish), true
 	})
 	if err != nil {
 		return 0, err
 	}
-	if !now.IsZero() {
-		out.Now = now.UTC()
+	var ready []storage.QueueReady
+	for _, row := range rows {
+		out.Now = row.Now
+		done = row.Cleared
+		if row.QueueID == 0 {
+			continue
+		}
+		out.Finished = append(out.Finished, storage.FinishedMark{
+			Ref:        storage.Ref{QueueID: row.QueueID, Position: row.Position, Created: row.CreateTime.UnixMicro()},
+			Outcome:    row.Decided,
+			DeadReason: row.Reason,
+		})
+		if !row.ReadyTime.IsZero() {
+			ready = append(ready, storage.QueueReady{QueueID: row.QueueID, ReadyTime: row.ReadyTime})
+		}
 	}
-	out.Finished = append(out.Finished, finished...)
 	out.Ready = core.AddReady(core.MergeReady(out.Ready, ready), out.Now, heads...)
 	return done, nil
 }

@@ -19,6 +19,11 @@ func (s claimDriver) TryComplete(ctx context.Context, it *storage.Settlement, mo
 	return out, err
 }
 
+type followUpsArgs struct {
+	refArgs
+	FollowUps []int64 // see fromFollowUps
+}
+
 // completeOnce completes a message and enqueues its follow-up messages in one transaction (S10).
 // The first round trip locks the ordering and idempotency keys (D12), allocates positions and
 // settles the message. If that succeeds, the second inserts the follow-ups and makes the next
@@ -30,7 +35,7 @@ func (s *Store) completeOnce(ctx context.Context, it *storage.Settlement, wait s
 		promotes       = len(first) > 0
 		reserved       = s.reserve(it.FollowUps, wait, promotes)
 		plan           keyedPlan
-		rows           []inserted
+		rows           []insertedRow
 		followUpQueues []int64
 	)
 	out.Items = make([]storage.Settled, 1)
@@ -39,7 +44,7 @@ func (s *Store) completeOnce(ctx context.Context, it *storage.Settlement, wait s
 		first = setLockTimeout(wait)
 	}
 	first = append(first, reserved.steps...)
-	first = append(first, settleStep(s.sql["settle"], []storage.Settlement{*it}, &out))
+	first = append(first, settleStep(&s.sql.Settle, []storage.Settlement{*it}, &out))
 	err = s.transact(ctx, "settle", first, func() ([]step, bool) {
 		if out.Ready, again = nil, false; settled.Status != storage.ItemApplied {
 			return nil, false
@@ -54,9 +59,7 @@ func (s *Store) completeOnce(ctx context.Context, it *storage.Settlement, wait s
 		for _, ref := range settled.FollowUps {
 			refs = append(refs, ref.QueueID, ref.Position, ref.Created)
 		}
-		steps = append(steps, step{
-			sql: s.sql["complete_follow_ups"], args: []any{it.Ref.QueueID, it.Ref.Position, refs},
-		})
+		steps = append(steps, s.sql.CompleteFollowUps.exec(followUpsArgs{refArgs: newRefArgs(it.Ref), FollowUps: refs}))
 		if promotes {
 			steps = append(steps, s.promoteStep(&out.Ready))
 		}
@@ -72,6 +75,11 @@ func (s *Store) completeOnce(ctx context.Context, it *storage.Settlement, wait s
 	return out, false, nil
 }
 
+type lockCompletionArgs struct {
+	refArgs
+	keyNamesArgs
+}
+
 // lockCompletion returns the steps that lock the ordering keys of a message and its follow-ups.
 func (s *Store) lockCompletion(ref storage.Ref, followUps namedKeys, wait storage.LockWait) []step {
 	switch {
@@ -80,13 +88,13 @@ func (s *Store) lockCompletion(ref storage.Ref, followUps namedKeys, wait storag
 	case !core.Keyed(ref):
 		return s.lockOrCreateKeys(followUps, wait)
 	case len(followUps) == 0:
-		return []step{lockRefs(s.sql["lock_keys"], []storage.Ref{ref}, wait)}
+		return []step{lockRefs(&s.sql.LockKeys, []storage.Ref{ref}, wait)}
 	}
-	ids, names := followUps.columns()
+	keys := followUps.args()
 	return append(
 		append(s.blockKeyDeletionOnRetry(wait), setLockTimeout(wait)...),
-		step{sql: s.sql["key_create"], args: []any{ids, names}},
-		step{sql: s.sql["lock_completion"], args: []any{ref.QueueID, ref.Position, ids, names}},
+		s.sql.KeyCreate.exec(keys),
+		s.sql.LockCompletion.exec(lockCompletionArgs{refArgs: newRefArgs(ref), keyNamesArgs: keys}),
 	)
 }
 

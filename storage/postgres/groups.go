@@ -46,37 +46,75 @@ type group struct {
 	finished       bool // a callback is due for release
 }
 
+type groupReadArgs struct {
+	KeyIDs                   []int64
+	MaxGroupLimit, MaxParked int32
+	RateWindowSeconds        float64
+}
+
+// groupRow is a row of group_read: a group, which each of its rows repeats, and at most one member.
+type groupRow struct {
+	KeyID, QueueID          int64
+	InFlight                int32
+	Rate                    float64
+	Now, NextTime, WakeTime time.Time
+	Finished                bool
+
+	Position                  int64 // 0 if the row holds no member
+	ReadyTime                 time.Time
+	Delayed, Claimed, Waiting bool
+}
+
+func (r *groupRow) group() *group {
+	g := &group{keyID: r.KeyID, queueID: r.QueueID, finished: r.Finished}
+	g.Limit.MaxInFlight = r.InFlight
+	g.Limit.MaxClaimsPerSecond = r.Rate
+	g.Now = r.Now
+	g.NextTime = r.NextTime
+	g.WakeTime = r.WakeTime
+	return g
+}
+
 // readGroups returns a step that reads the groups among the keys with the given ids. If ids is nil,
 // it reads the groups that the transaction has locked.
 func (s *Store) readGroups(ids []int64, into *[]*group) step {
-	args := []any{ids, int32(storage.MaxGroupLimit), int32(core.MaxParked), core.RateWindow.Seconds()}
-	return step{sql: s.sql["group_read"], args: args, scan: func(rows pgx.Rows) error {
-		byID := map[int64]*group{}
-		err := scanEach(func() { *into = nil }, func(r pgx.Rows) error {
-			row := rawRow(r)
-			g := byID[row.int(0)]
-			if g == nil {
-				g = &group{keyID: row.int(0), queueID: row.int(1), finished: row.bool(5)}
-				g.Limit.MaxInFlight, g.NextTime, g.Now = row.int32(2), row.time(4), row.time(6)
-				g.WakeTime = row.time(7)
-				row.scan(3, &g.Limit.MaxClaimsPerSecond)
-				byID[g.keyID], *into = g, append(*into, g)
-			}
-			m := core.Member{ID: row.int(8), ReadyTime: row.time(9), Delayed: row.bool(10), Claimed: row.bool(11)}
-			if row.bool(12) {
-				g.Waiting = append(g.Waiting, m)
-			} else if m.ID != 0 {
-				g.Admitted = append(g.Admitted, m)
-			}
-			return row.err
-		})(rows)
+	args := groupReadArgs{
+		KeyIDs:            ids,
+		MaxGroupLimit:     storage.MaxGroupLimit,
+		MaxParked:         core.MaxParked,
+		RateWindowSeconds: core.RateWindow.Seconds(),
+	}
+	byID := map[int64]*group{}
+	reset := func() {
+		*into = nil
+		clear(byID)
+	}
+	read := s.sql.GroupRead.each(args, reset, func(row *groupRow) error {
+		g := byID[row.KeyID]
+		if g == nil {
+			g = row.group()
+			byID[row.KeyID] = g
+			*into = append(*into, g)
+		}
+		m := core.Member{ID: row.Position, ReadyTime: row.ReadyTime, Delayed: row.Delayed, Claimed: row.Claimed}
+		if row.Waiting {
+			g.Waiting = append(g.Waiting, m)
+		} else if m.ID != 0 {
+			g.Admitted = append(g.Admitted, m)
+		}
+		return nil
+	})
+	scan := read.scan
+	read.scan = func(rows pgx.Rows) error {
+		err := scan(rows)
 		for _, g := range *into {
 			slices.SortFunc(g.Waiting, func(a, b core.Member) int {
 				return cmp.Or(a.ReadyTime.Compare(b.ReadyTime), cmp.Compare(a.ID, b.ID))
 			})
 		}
 		return err
-	}}
+	}
+	return read
 }
 
 // admitIf returns no steps unless grouped is set. The steps fill the free slots of the groups that
@@ -90,50 +128,70 @@ func (s *Store) admitIf(grouped bool, ready *[]int64) []step {
 	var groups []*group
 	read := s.readGroups(nil, &groups)
 	read.then = func() []step {
-		var queues, positions []int64
+		var surplus refsArgs
 		for _, g := range groups {
 			for _, position := range g.Surplus() {
-				queues, positions = append(queues, g.queueID), append(positions, position)
+				surplus.add(g.queueID, position)
 			}
 		}
-		if len(positions) == 0 {
+		if len(surplus.Positions) == 0 {
 			return s.admit(groups, ready)
 		}
 		parked := map[int64]bool{}
-		return []step{{
-			sql: s.sql["group_park"], args: []any{queues, positions},
-			scan: scanEach(nil, func(r pgx.Rows) error {
-				row := rawRow(r)
-				parked[row.int(0)] = true
-				return row.err
-			}),
-			then: func() []step {
-				for _, g := range groups {
-					g.Parked(parked)
-				}
-				return s.admit(groups, ready)
-			},
-		}}
+		park := s.sql.GroupPark.each(surplus, nil, func(position *int64) error {
+			parked[*position] = true
+			return nil
+		})
+		park.then = func() []step {
+			for _, g := range groups {
+				g.Parked(parked)
+			}
+			return s.admit(groups, ready)
+		}
+		return []step{park}
 	}
 	return []step{read}
 }
 
+type groupAdmitArgs struct {
+	// The members to admit.
+	refsArgs
+	ReadyTimes []time.Time
+	Delayed    []bool
+	// The groups whose times change.
+	KeyIDs               []int64
+	NextTimes, WakeTimes []time.Time
+}
+
+type groupReleaseArgs struct {
+	KeyIDs   []int64
+	MaxCount int64
+}
+
 // admit returns the steps that admit the members and release the callbacks of groups.
 func (s *Store) admit(groups []*group, ready *[]int64) (steps []step) {
-	var (
-		queues, positions, spaced, finished []int64
-		readyTimes, nextTimes, wakeTimes    []time.Time
-		delayed                             []bool
-	)
+	// A nil slice would encode as NULL.
+	args := groupAdmitArgs{
+		refsArgs:   newRefsArgs(nil),
+		ReadyTimes: []time.Time{},
+		Delayed:    []bool{},
+		KeyIDs:     []int64{},
+		NextTimes:  []time.Time{},
+		WakeTimes:  []time.Time{},
+	}
+	var finished []int64
 	for _, g := range groups {
 		store := g.MustStore()
 		members := g.Admit()
 		for _, m := range members {
-			queues, positions = append(queues, g.queueID), append(positions, m.ID)
-			readyTimes, delayed = append(readyTimes, m.ReadyTime), append(delayed, m.Delayed)
+			args.add(g.queueID, m.ID)
+			args.ReadyTimes = append(args.ReadyTimes, m.ReadyTime)
+			args.Delayed = append(args.Delayed, m.Delayed)
 		}
 		if store {
-			spaced, nextTimes, wakeTimes = append(spaced, g.keyID), append(nextTimes, g.NextTime), append(wakeTimes, g.WakeTime)
+			args.KeyIDs = append(args.KeyIDs, g.keyID)
+			args.NextTimes = append(args.NextTimes, g.NextTime)
+			args.WakeTimes = append(args.WakeTimes, g.WakeTime)
 		}
 		if g.finished {
 			finished = append(finished, g.keyID)
@@ -142,23 +200,24 @@ func (s *Store) admit(groups []*group, ready *[]int64) (steps []step) {
 			*ready = core.Union(*ready, g.queueID)
 		}
 	}
-	if len(positions)+len(spaced) > 0 {
-		steps = append(steps, step{sql: s.sql["group_admit"], args: []any{
-			nonNil(queues), nonNil(positions), nonNil(readyTimes), nonNil(delayed), nonNil(spaced), nonNil(nextTimes), nonNil(wakeTimes),
-		}})
+	if len(args.Positions)+len(args.KeyIDs) > 0 {
+		steps = append(steps, s.sql.GroupAdmit.exec(args))
 	}
 	if len(finished) > 0 {
-		steps = append(steps, step{sql: s.sql["group_release"], args: []any{finished, int64(storage.MaxFinishedCount)}})
+		steps = append(steps, s.sql.GroupRelease.exec(groupReleaseArgs{KeyIDs: finished, MaxCount: storage.MaxFinishedCount}))
 	}
 	return steps
 }
 
+type groupsDueArgs struct {
+	After, Until time.Time
+	Limit        int64
+}
+
 // dueGroups returns up to limit groups whose wake time has recently passed.
 func (s *Store) dueGroups(ctx context.Context, now time.Time, limit int64) (ids []int64, err error) {
-	err = s.read(ctx, "sweep keys", step{
-		sql: s.sql["groups_due"], args: []any{now.Add(-core.WakePeriod), now, limit},
-		scan: scanOne(func(r pgx.Rows) error { return r.Scan(&ids) }),
-	})
+	args := groupsDueArgs{After: now.Add(-core.WakePeriod), Until: now, Limit: limit}
+	err = s.read(ctx, "sweep keys", s.sql.GroupsDue.one(args, &ids))
 	return ids, err
 }
 
@@ -180,13 +239,7 @@ func (s *Store) outdatedGroups(ctx context.Context, ids []int64) (outdated []int
 
 // LargestGroups implements storage.Inspector.
 func (s *Store) LargestGroups(ctx context.Context, queueID int64, limit int) (groups []storage.GroupStats, err error) {
-	err = s.read(ctx, "largest groups", step{
-		sql: s.sql["largest_groups"], args: []any{queueID, int64(max(limit, 0))},
-		scan: scanEach(func() { groups = nil }, func(r pgx.Rows) error {
-			row := rawRow(r)
-			groups = append(groups, storage.GroupStats{Name: row.text(0), Admitted: row.int(1), Waiting: row.int(2), Callbacks: row.int(3)})
-			return row.err
-		}),
-	})
+	args := queueLimitArgs{QueueID: queueID, Limit: int64(max(limit, 0))}
+	err = s.read(ctx, "largest groups", s.sql.LargestGroups.all(args, &groups))
 	return groups, err
 }

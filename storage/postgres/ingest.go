@@ -7,8 +7,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/jackc/pgx/v5"
-
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/internal/core"
 )
@@ -23,41 +21,86 @@ func (s *Store) ResolveRefused(ctx context.Context, p storage.RefusedParams) (st
 	return core.ResolveRefused(ctx, ingestDriver{s}, p)
 }
 
+type incomingByKeyArgs struct {
+	Queues, OrderingKeys []string
+	Limit                int64
+}
+
+type incomingPageArgs struct {
+	Queue          string
+	After          int64
+	IdempotencyKey string
+	Limit          int64
+}
+
+type incomingWaitingArgs struct {
+	incomingPageArgs
+	FromXID string
+}
+
+// incomingRow holds the columns of the fragment incoming_columns.
+type incomingRow struct {
+	XID                                         string
+	Seq, QueueID, PayloadBytes                  int64
+	Queue, IdempotencyKey, OrderingKey, Refusal string
+	CreateTime                                  time.Time
+}
+
+type ingestScanRow struct {
+	NextXID     string // where the next scan starts
+	incomingRow        // zero if there is none
+}
+
+func (r *incomingRow) incoming() storage.Incoming {
+	return storage.Incoming{
+		Row:            r.XID,
+		Seq:            r.Seq,
+		Queue:          r.Queue,
+		QueueID:        r.QueueID,
+		IdempotencyKey: r.IdempotencyKey,
+		OrderingKey:    r.OrderingKey,
+		PayloadBytes:   r.PayloadBytes,
+		CreateTime:     r.CreateTime,
+		Refusal:        r.Refusal,
+	}
+}
+
 // ListIncoming implements storage.ClientTx. Each statement reads one snapshot, so it never returns
 // a row without the earlier rows of its ordering key.
 func (s *Store) ListIncoming(ctx context.Context, f storage.IncomingFilter) (rows []storage.Incoming, err error) {
 	var (
-		next  string
-		limit = int64(max(f.Limit, 1))
-		n     int // the number of columns that precede incoming_columns
-		list  step
+		next string
+		list step
 	)
+	limit := int64(max(f.Limit, 1))
+	page := incomingPageArgs{Queue: f.Queue, After: f.After, IdempotencyKey: f.IdempotencyKey, Limit: limit}
+	reset := func() { rows = nil }
+	add := func(row *incomingRow) error {
+		if row.XID != "" {
+			rows = append(rows, row.incoming())
+		}
+		return nil
+	}
 	switch {
 	case len(f.Keys) > 0:
-		queues := core.Map(f.Keys, func(k storage.OrderingKey) string { return k.Queue })
-		names := core.Map(f.Keys, func(k storage.OrderingKey) string { return k.Name })
-		list = step{sql: s.sql["incoming_by_key"], args: []any{queues, names, limit}}
+		list = s.sql.IncomingByKey.each(incomingByKeyArgs{
+			Queues:       core.Map(f.Keys, func(k storage.OrderingKey) string { return k.Queue }),
+			OrderingKeys: core.Map(f.Keys, func(k storage.OrderingKey) string { return k.Name }),
+			Limit:        limit,
+		}, reset, add)
 	case f.Refused:
-		list = step{sql: s.sql["incoming_refused"], args: []any{f.Queue, f.After, f.IdempotencyKey, limit}}
+		list = s.sql.IncomingRefused.each(page, reset, add)
 	case f.Queue != "":
-		list = step{sql: s.sql["incoming_waiting"], args: []any{f.Queue, f.After, f.IdempotencyKey, limit, s.incomingCursor.scanStart(s.generation.Load())}}
+		args := incomingWaitingArgs{incomingPageArgs: page, FromXID: s.incomingCursor.scanStart(s.generation.Load())}
+		list = s.sql.IncomingWaiting.each(args, reset, add)
 	default:
-		list, n = step{sql: s.sql["ingest_scan"], args: []any{s.incomingCursor.scanStart(s.generation.Load()), limit}}, 1
+		args := xidScanArgs{FromXID: s.incomingCursor.scanStart(s.generation.Load()), Limit: limit}
+		list = s.sql.IngestScan.each(args, reset, func(row *ingestScanRow) error {
+			next = row.NextXID
+			return add(&row.incomingRow)
+		})
 	}
-	list.scan = scanEach(func() { rows = nil }, func(r pgx.Rows) error {
-		row := rawRow(r)
-		if n > 0 {
-			next = row.text(0)
-		}
-		if !row.null(n) {
-			rows = append(rows, storage.Incoming{
-				Row: row.text(n), Seq: row.int(n + 1), Queue: row.text(n + 2), QueueID: row.int(n + 3), IdempotencyKey: row.text(n + 4),
-				OrderingKey: row.text(n + 5), PayloadBytes: row.int(n + 6), CreateTime: row.time(n + 7).UTC(), Refusal: row.text(n + 8),
-			})
-		}
-		return row.err
-	})
-	if err = s.read(ctx, "list incoming", list); err != nil {
+	if err := s.read(ctx, "list incoming", list); err != nil {
 		s.incomingCursor.reset()
 		return nil, err
 	}
@@ -68,42 +111,49 @@ func (s *Store) ListIncoming(ctx context.Context, f storage.IncomingFilter) (row
 	return rows, nil
 }
 
+type refusedCountRow struct {
+	Queue string
+	Count int64
+}
+
 // CountRefused implements storage.ClientTx.
 func (s *Store) CountRefused(ctx context.Context) (map[string]int64, error) {
+	var rows []refusedCountRow
+	err := s.read(ctx, "count refused", s.sql.IncomingCountRefused.all(limitArgs{Limit: storage.MaxRefusedQueues}, &rows))
 	counts := map[string]int64{}
-	return counts, s.read(ctx, "count refused", step{
-		sql: s.sql["incoming_count_refused"], args: []any{int64(storage.MaxRefusedQueues)},
-		scan: scanEach(func() { clear(counts) }, func(r pgx.Rows) error {
-			row := rawRow(r)
-			counts[row.text(0)] = row.int(1)
-			return row.err
-		}),
-	})
+	for _, row := range rows {
+		counts[row.Queue] = row.Count
+	}
+	return counts, err
 }
 
 // ingestDriver implements core.IngestDriver. The Row field of its rows is their transaction id.
 type ingestDriver struct{ *Store }
 
-// incomingIDs returns the first two arguments of the statements that take a list of rows.
-func incomingIDs(rows []storage.Incoming, rest ...any) []any {
-	xids, seqs := splitRowIDs(rows, func(r storage.Incoming) rowID {
-		xid, _ := r.Row.(string)
-		return rowID{xid, r.Seq}
-	})
-	return append([]any{xids, seqs}, rest...)
+// incomingIDs returns the arguments that identify rows.
+func incomingIDs(rows []storage.Incoming) rowIDsArgs {
+	ids := rowIDsArgs{XIDs: make([]string, len(rows)), Seqs: make([]int64, len(rows))}
+	for i, r := range rows {
+		ids.XIDs[i], _ = r.Row.(string)
+		ids.Seqs[i] = r.Seq
+	}
+	return ids
 }
 
-func scanCount(n *int) func(pgx.Rows) error {
-	return scanOne(func(r pgx.Rows) error { return r.Scan(n) })
+type refuseArgs struct {
+	rowIDsArgs
+	Reason    string
+	IfMissing bool
 }
 
 func (s ingestDriver) RefuseIncoming(ctx context.Context, rows []storage.Incoming, reason string) (n int, err error) {
 	var steps []step
 	missing := rows[0].QueueID == 0
 	if missing {
-		steps = append(steps, step{sql: s.sql["queue_lock"]})
+		steps = append(steps, s.sql.QueueLock.exec(none{}))
 	}
-	steps = append(steps, step{sql: s.sql["incoming_refuse"], args: incomingIDs(rows, reason, missing), scan: scanCount(&n)})
+	args := refuseArgs{rowIDsArgs: incomingIDs(rows), Reason: reason, IfMissing: missing}
+	steps = append(steps, s.sql.IncomingRefuse.one(args, &n))
 	if err := s.write(ctx, "ingest: refuse", steps...); err != nil {
 		return 0, err
 	}
@@ -111,11 +161,11 @@ func (s ingestDriver) RefuseIncoming(ctx context.Context, rows []storage.Incomin
 }
 
 func (s ingestDriver) ResolveIncoming(ctx context.Context, rows []storage.Incoming, discard bool) (n int, err error) {
-	sql := s.sql["incoming_retry"]
+	resolve := &s.sql.IncomingRetry
 	if discard {
-		sql = s.sql["incoming_discard"]
+		resolve = &s.sql.IncomingDiscard
 	}
-	if err := s.write(ctx, "resolve incoming", step{sql: sql, args: incomingIDs(rows), scan: scanCount(&n)}); err != nil {
+	if err := s.write(ctx, "resolve incoming", resolve.one(incomingIDs(rows), &n)); err != nil {
 		return 0, err
 	}
 	return n, nil
@@ -130,6 +180,19 @@ func (s ingestDriver) MoveIncoming(ctx context.Context, rows []storage.Incoming)
 		err = &core.InvalidRowError{Reason: "the database rejected the message with SQLSTATE " + c + "; see the database's log"}
 	}
 	return res, err
+}
+
+type ingestArgs struct {
+	rowIDsArgs
+	Positions    []int64
+	Dispositions []int16
+	QueueIDs     []int64
+}
+
+// ingestRow holds the earliest ready time of the messages that "ingest" added to a queue.
+type ingestRow struct {
+	Now, ReadyTime time.Time
+	QueueID        int64 // 0 if it added none
 }
 
 // moveOnce runs one transaction of MoveIncoming. It locks the ordering keys and then the incoming
@@ -155,16 +218,20 @@ func (s *Store) moveOnce(ctx context.Context, batch []storage.Incoming) (res sto
 		}
 		queues := core.Map(rows, func(r storage.Incoming) int64 { return r.QueueID })
 		steps := append(setLockTimeout(clientKeyTimeout), s.reassignKeys(&plan)...)
-		steps = append(steps, s.blockQueueDeletion(queues), step{
-			sql: s.sql["ingest"], args: incomingIDs(rows, locked.positions, dispositions(&plan, messages, &res), queues),
-			scan: scanEach(nil, func(r pgx.Rows) error {
-				row := rawRow(r)
-				if res.Now = row.time(0).UTC(); !row.null(2) {
-					res.Ready = append(res.Ready, storage.QueueReady{QueueID: row.int(2), ReadyTime: row.time(3).UTC()})
-				}
-				return row.err
-			}),
+		args := ingestArgs{
+			rowIDsArgs:   incomingIDs(rows),
+			Positions:    locked.positions,
+			Dispositions: dispositions(&plan, messages, &res),
+			QueueIDs:     queues,
+		}
+		ingest := s.sql.Ingest.each(args, nil, func(row *ingestRow) error {
+			res.Now = row.Now
+			if row.QueueID != 0 {
+				res.Ready = append(res.Ready, storage.QueueReady{QueueID: row.QueueID, ReadyTime: row.ReadyTime})
+			}
+			return nil
 		})
+		steps = append(steps, s.blockQueueDeletion(queues), ingest)
 		if rows[0].OrderingKey != "" {
 			inserted := core.Map(plan.New, func(i int) storage.NewMessage { return messages[i] })
 			positions := core.Map(plan.New, func(i int) int64 { return locked.positions[i] })
@@ -179,21 +246,26 @@ func (s *Store) moveOnce(ctx context.Context, batch []storage.Incoming) (res sto
 	return res, again, err
 }
 
+type ingestLockRow struct {
+	Ord         int
+	ContentHash []byte
+	Flow        string
+}
+
 // lockIncoming locks the ordering keys of a batch and then its rows. It returns the rows that are
 // still waiting, and for each a message that holds only its queue, keys, flow and content hash.
 func (s *Store) lockIncoming(send func(...step) error, batch []storage.Incoming) (rows []storage.Incoming, messages []storage.NewMessage, err error) {
 	all := core.Map(batch, func(r storage.Incoming) storage.NewMessage {
 		return storage.NewMessage{QueueID: r.QueueID, OrderingKey: r.OrderingKey, IdempotencyKey: r.IdempotencyKey}
 	})
-	lock := step{sql: s.sql["ingest_lock"], args: incomingIDs(batch), scan: scanEach(nil, func(r pgx.Rows) error {
-		row := rawRow(r)
-		if i := row.int(0) - 1; row.err == nil {
-			copy(all[i].ContentHash[:], row.bytes(1))
-			all[i].SetKey(batch[i].OrderingKey, storage.DecodeFlow(row.text(2)))
-			rows, messages = append(rows, batch[i]), append(messages, all[i])
-		}
-		return row.err
-	})}
+	lock := s.sql.IngestLock.each(incomingIDs(batch), nil, func(row *ingestLockRow) error {
+		i := row.Ord - 1
+		copy(all[i].ContentHash[:], row.ContentHash)
+		all[i].SetKey(batch[i].OrderingKey, storage.DecodeFlow(row.Flow))
+		rows = append(rows, batch[i])
+		messages = append(messages, all[i])
+		return nil
+	})
 	err = send(append(s.beginKeyed(orderingKeys(all), clientKeyTimeout), lock)...)
 	return rows, messages, err
 }

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"slices"
 
-	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/queuebox/queuebox/storage"
@@ -15,13 +14,17 @@ import (
 // namedKeys is a list of distinct ordering keys in lock order: by queue, then by name bytes (D12).
 type namedKeys []core.Key
 
-// columns returns the queue ids and names of the ordering keys as statement arguments.
-func (k namedKeys) columns() (ids []int64, names []string) {
-	ids, names = make([]int64, len(k)), make([]string, len(k))
-	for i := range k {
-		ids[i], names[i] = k[i].QueueID, k[i].Name
+// keyNamesArgs lists ordering keys.
+type keyNamesArgs struct {
+	QueueIDs []int64
+	Names    []string
+}
+
+func (k namedKeys) args() keyNamesArgs {
+	return keyNamesArgs{
+		QueueIDs: core.Map(k, func(key core.Key) int64 { return key.QueueID }),
+		Names:    core.Map(k, func(key core.Key) string { return key.Name }),
 	}
-	return ids, names
 }
 
 // The reasons for which enqueue_ordered parks a message without looking at its key.
@@ -64,17 +67,17 @@ func (k namedKeys) indexes(messages []storage.NewMessage) (which []int32, parked
 // The last ones update the head (the one claimable message) of each ordering key and the admitted
 // members of each group. If ready is not nil, it receives the queues that gained such a message.
 func (s *Store) withKeys(refs []storage.Ref, wait storage.LockWait, ready *[]int64, steps ...step) []step {
-	return s.lockAndPromote(s.sql["lock_keys"], refs, wait, ready, steps)
+	return s.lockAndPromote(&s.sql.LockKeys, refs, wait, ready, steps)
 }
 
 // withFreeKeys is like withKeys but skips ordering keys that other transactions have locked. It
 // records the ids of the keys that it did lock in the PostgreSQL setting queuebox.keys. The given
 // steps must change only the messages of those keys.
 func (s *Store) withFreeKeys(refs []storage.Ref, ready *[]int64, steps ...step) []step {
-	return s.lockAndPromote(s.sql["try_lock_keys"], refs, 0, ready, steps)
+	return s.lockAndPromote(&s.sql.TryLockKeys, refs, 0, ready, steps)
 }
 
-func (s *Store) lockAndPromote(lock string, refs []storage.Ref, wait storage.LockWait, ready *[]int64, steps []step) []step {
+func (s *Store) lockAndPromote(lock *statement[lockKeysArgs, none], refs []storage.Ref, wait storage.LockWait, ready *[]int64, steps []step) []step {
 	all := make([]step, 0, len(steps)+2)
 	all = append(all, lockRefs(lock, refs, wait))
 	all = append(all, steps...)
@@ -97,14 +100,22 @@ func (s *Store) advanceKeys(refs ...storage.Ref) []step {
 	if len(chosen) == 0 {
 		return nil
 	}
-	ids, positions := splitRefs(chosen)
-	return []step{{sql: s.sql["key_advance"], args: []any{ids, positions}}}
+	return []step{s.sql.KeyAdvance.exec(newRefsArgs(chosen))}
+}
+
+type lockKeysArgs struct {
+	refsArgs
+	LockTimeout string // see lockTimeoutArg
 }
 
 // lockRefs returns a step that locks the ordering keys of refs with the given statement.
-func lockRefs(lock string, refs []storage.Ref, wait storage.LockWait) step {
-	ids, positions := splitRefs(refs)
-	return step{sql: lock, args: []any{ids, positions, lockTimeoutArg(wait)}}
+func lockRefs(lock *statement[lockKeysArgs, none], refs []storage.Ref, wait storage.LockWait) step {
+	return lock.exec(lockKeysArgs{refsArgs: newRefsArgs(refs), LockTimeout: lockTimeoutArg(wait)})
+}
+
+type createAndLockArgs struct {
+	keyNamesArgs
+	LockTimeout string // see lockTimeoutArg
 }
 
 // lockOrCreateKeys returns the steps that lock ordering keys and create missing ones. If another
@@ -112,18 +123,17 @@ func lockRefs(lock string, refs []storage.Ref, wait storage.LockWait) step {
 // fails (see keyConflict), and the transaction is retried. To avoid a second conflict, the retry
 // first prevents the deletion of keys and creates the missing keys in a separate statement.
 func (s *Store) lockOrCreateKeys(keys namedKeys, wait storage.LockWait) []step {
-	ids, names := keys.columns()
-	return append(
-		s.blockKeyDeletionOnRetry(wait),
-		step{sql: s.sql["key_create"], args: []any{ids, names}, retryOnly: true},
-		step{sql: s.sql["key_create_and_lock"], args: []any{ids, names, lockTimeoutArg(wait)}},
-	)
+	names := keys.args()
+	create := s.sql.KeyCreate.exec(names)
+	create.retryOnly = true
+	lock := s.sql.KeyCreateAndLock.exec(createAndLockArgs{keyNamesArgs: names, LockTimeout: lockTimeoutArg(wait)})
+	return append(s.blockKeyDeletionOnRetry(wait), create, lock)
 }
 
 // blockKeyDeletionOnRetry returns steps that stop SweepKeys from deleting ordering keys until the
 // transaction ends. The steps run only when the transaction is retried.
 func (s *Store) blockKeyDeletionOnRetry(wait storage.LockWait) []step {
-	steps := append(setLockTimeout(wait), step{sql: s.sql["block_key_deletion"]})
+	steps := append(setLockTimeout(wait), s.sql.BlockKeyDeletion.exec(none{}))
 	for i := range steps {
 		steps[i].retryOnly = true
 	}
@@ -135,47 +145,38 @@ func (s *Store) blockKeyDeletionOnRetry(wait storage.LockWait) []step {
 // a new head.
 func (s *Store) promoteStep(ready *[]int64) step { return s.headsStep(ready, nil) }
 
+// promoteRow names a queue in which a head changed, or else reports a locked message.
+type promoteRow struct {
+	QueueID int64
+	Locked  bool
+}
+
 // headsStep is like promoteStep, but also sets *skipped if an ordering key's head could not be
 // changed because another transaction had locked a message row.
 func (s *Store) headsStep(ready *[]int64, skipped *bool) step {
-	return step{sql: s.sql["promote"], scan: scanEach(
-		func() {
-			if ready != nil {
-				*ready = nil
-			}
-			if skipped != nil {
-				*skipped = false
-			}
-		},
-		func(r pgx.Rows) error {
-			var (
-				id     *int64
-				locked bool
-			)
-			err := r.Scan(&id, &locked)
-			if ready != nil && id != nil {
-				*ready = append(*ready, *id)
-			}
-			if skipped != nil && locked {
-				*skipped = true
-			}
-			return err
-		},
-	)}
+	reset := func() {
+		if ready != nil {
+			*ready = nil
+		}
+		if skipped != nil {
+			*skipped = false
+		}
+	}
+	return s.sql.Promote.each(none{}, reset, func(row *promoteRow) error {
+		if ready != nil && !row.Locked {
+			*ready = append(*ready, row.QueueID)
+		}
+		if skipped != nil && row.Locked {
+			*skipped = true
+		}
+		return nil
+	})
 }
 
 // waitRow waits until a message row is unlocked. Call it before locking the message's ordering key.
 // Waiting with that key locked would block operations on the key's other messages.
 func (s *Store) waitRow(ctx context.Context, op string, ref storage.Ref) error {
-	return s.write(ctx, op+": wait", step{sql: s.sql["wait_row"], args: []any{ref.QueueID, ref.Position}})
-}
-
-func splitRefs(refs []storage.Ref) (ids []int64, positions []int64) {
-	ids, positions = make([]int64, 0, len(refs)), make([]int64, 0, len(refs))
-	for _, r := range refs {
-		ids, positions = append(ids, r.QueueID), append(positions, r.Position)
-	}
-	return ids, positions
+	return s.write(ctx, op+": wait", s.sql.WaitRow.exec(newRefArgs(ref)))
 }
 
 // keyConflict reports whether a message insert failed because its ordering key was created or

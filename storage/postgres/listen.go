@@ -80,6 +80,8 @@ func (s *Store) checkListenDatabase(ctx context.Context, conn *pgx.Conn) ([]stor
 		"--listen-url and --storage connect to different databases, so no notifications arrive", "correct --listen-url")}, nil
 }
 
+type notifyArgs struct{ Payload string }
+
 // Notify implements storage.Notifier. Each NOTIFY payload is a comma-separated list of entries.
 // "s<id in hex>" identifies the sender. "<queue id>" identifies a queue that has messages to claim
 // and may be followed by "@<ready time in Unix microseconds>". "c<queue id>:<position>:<created>"
@@ -89,7 +91,7 @@ func (s *Store) Notify(ctx context.Context, n storage.Notice) error {
 		return nil
 	}
 	for _, payload := range payloads(n) {
-		if err := s.write(ctx, "notify", step{sql: s.sql["notify"], args: []any{payload}}); err != nil {
+		if err := s.write(ctx, "notify", s.sql.Notify.exec(notifyArgs{Payload: payload})); err != nil {
 			return err
 		}
 	}

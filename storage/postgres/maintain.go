@@ -20,16 +20,27 @@ func (s *Store) Maintain(ctx context.Context) error {
 	return core.RunSteps(ctx, s.callCleanup(), s.usageCleanup())
 }
 
+type maintainCallsArgs struct {
+	Limit int64
+	From  time.Time
+}
+
+type maintainCallsRow struct {
+	More     bool
+	LastTime time.Time
+}
+
 // callCleanup returns the step that deletes old claim_call rows, which record the result of a Claim
 // request in case it is retried. Each batch starts where the previous one ended, so that it does
 // not rescan deleted rows.
 func (s *Store) callCleanup() core.Step {
-	from := time.Unix(0, 0)
-	return core.Step{Name: "claim_call", Batch: func(ctx context.Context) (more bool, err error) {
-		err = s.write(ctx, "maintain", step{sql: s.sql["maintain_calls"], args: []any{int64(maintainCallRows), from}, scan: scanOne(func(r pgx.Rows) error {
-			return r.Scan(&more, &from)
-		})})
-		return more, err
+	last := maintainCallsRow{LastTime: time.Unix(0, 0)}
+	return core.Step{Name: "claim_call", Batch: func(ctx context.Context) (bool, error) {
+		args := maintainCallsArgs{Limit: maintainCallRows, From: last.LastTime}
+		if err := s.write(ctx, "maintain", s.sql.MaintainCalls.one(args, &last)); err != nil {
+			return false, err
+		}
+		return last.More, nil
 	}}
 }
 
@@ -37,11 +48,13 @@ func (s *Store) callCleanup() core.Step {
 // queue limits.
 func (s *Store) usageCleanup() core.Step {
 	return core.Step{Name: "claim_usage", Batch: func(ctx context.Context) (more bool, err error) {
-		err = s.write(ctx, "maintain", step{sql: s.sql["maintain_usage"], args: []any{int64(maintainUsageRows)}, scan: func(rows pgx.Rows) error {
+		remove := s.sql.MaintainUsage.exec(limitArgs{Limit: maintainUsageRows})
+		remove.scan = func(rows pgx.Rows) error {
 			rows.Close()
 			more = rows.CommandTag().RowsAffected() == maintainUsageRows
 			return rows.Err()
-		}})
+		}
+		err = s.write(ctx, "maintain", remove)
 		return more, err
 	}}
 }

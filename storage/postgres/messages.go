@@ -5,12 +5,76 @@ import (
 	"fmt"
 	"math"
 	"slices"
-
-	"github.com/jackc/pgx/v5"
+	"time"
 
 	"github.com/queuebox/queuebox/storage"
+	"github.com/queuebox/queuebox/storage/internal/column"
 	"github.com/queuebox/queuebox/storage/internal/core"
 )
+
+// messageRow holds the columns of the fragment message_columns.
+type messageRow struct {
+	QueueID, Position, PayloadBytes   int64
+	IdempotencyKey, OrderingKey       string
+	Payload, Result, CheckpointData   []byte
+	Priority, Attempt, MaxAttempts    int32
+	State                             storage.State
+	DeadReason                        storage.DeadReason
+	CreateTime, ReadyTime, ExpireTime time.Time
+	ClaimTime, LeaseEnd, FinishTime   time.Time
+	LastError, ReasonCode, WorkerID   string
+	AttemptHistory, Progress          string
+	Blocked                           bool
+	column.Encoded
+}
+
+func (r *messageRow) message() (storage.Message, error) {
+	m := storage.Message{
+		Ref:            storage.Ref{QueueID: r.QueueID, Position: r.Position, Created: r.CreateTime.UnixMicro()},
+		IdempotencyKey: r.IdempotencyKey,
+		Payload:        r.Payload,
+		PayloadBytes:   r.PayloadBytes,
+		Priority:       r.Priority,
+		State:          r.State,
+		Attempt:        r.Attempt,
+		MaxAttempts:    r.MaxAttempts,
+		CreateTime:     r.CreateTime,
+		ReadyTime:      r.ReadyTime,
+		ExpireTime:     r.ExpireTime,
+		LastError:      r.LastError,
+		DeadReason:     r.DeadReason,
+		ReasonCode:     r.ReasonCode,
+		WorkerID:       r.WorkerID,
+		LeaseEnd:       r.LeaseEnd,
+		FinishTime:     r.FinishTime,
+		Result:         r.Result,
+		ClaimTime:      r.ClaimTime,
+		Blocked:        r.Blocked,
+		FailedAttempts: column.DecodeAttempts(r.AttemptHistory),
+		Progress:       r.Progress,
+		Checkpoint:     r.CheckpointData,
+	}
+	m.OrderingKey, m.GroupKey = storage.SplitKey(r.OrderingKey)
+	err := r.DecodeInto(&m)
+	return m, err
+}
+
+type messageGetArgs struct {
+	refArgs
+	WithPayload bool
+}
+
+// getMessageStep returns a step that reads a message. It does not find another message that has
+// the same position but a different create time (I4).
+func (s *Store) getMessageStep(ref storage.Ref, payload bool, into *storage.Message, found *bool) step {
+	args := messageGetArgs{refArgs: newRefArgs(ref), WithPayload: payload}
+	reset := func() { *found = false }
+	return s.sql.MessageGet.each(args, reset, func(row *messageRow) (err error) {
+		*into, err = row.message()
+		*found = into.Ref == ref
+		return err
+	})
+}
 
 // GetMessage implements storage.Inspector.
 func (s *Store) GetMessage(ctx context.Context, ref storage.Ref, payload bool) (storage.Message, error) {
@@ -18,38 +82,39 @@ func (s *Store) GetMessage(ctx context.Context, ref storage.Ref, payload bool) (
 		out   storage.Message
 		found bool
 	)
-	err := s.read(ctx, "get message", step{
-		sql: s.sql["message_get"], args: []any{ref.QueueID, ref.Position, payload},
-		scan: scanEach(func() { found = false }, func(r pgx.Rows) (err error) {
-			found = true
-			out, err = scanMessage(r)
-			return err
-		}),
-	})
-	if err != nil {
+	if err := s.read(ctx, "get message", s.getMessageStep(ref, payload, &out, &found)); err != nil {
 		return storage.Message{}, err
 	}
-	if !found || out.Ref != ref {
+	if !found {
 		return storage.Message{}, fmt.Errorf("postgres: get message: %w", storage.ErrMessageNotFound)
 	}
 	return out, nil
 }
 
+type unfinishedRow struct {
+	Index      int
+	CreateTime time.Time
+	State      storage.State
+}
+
 // Unfinished implements storage.Inspector.
 func (s *Store) Unfinished(ctx context.Context, refs []storage.Ref) (map[storage.Ref]storage.State, error) {
 	states := make(map[storage.Ref]storage.State, len(refs))
-	queues := core.Map(refs, func(r storage.Ref) int64 { return r.QueueID })
-	err := s.read(ctx, "find unfinished messages", step{
-		sql: s.sql["unfinished"], args: []any{queues, core.Positions(refs)},
-		scan: scanEach(func() { clear(states) }, func(r pgx.Rows) error {
-			row := rawRow(r)
-			if ref := refs[row.int(0)]; ref.Created == row.time(1).UnixMicro() {
-				states[ref] = storage.State(row.int(2))
-			}
-			return row.err
-		}),
+	reset := func() { clear(states) }
+	find := s.sql.Unfinished.each(newRefsArgs(refs), reset, func(row *unfinishedRow) error {
+		if ref := refs[row.Index]; ref.Created == row.CreateTime.UnixMicro() {
+			states[ref] = row.State
+		}
+		return nil
 	})
+	err := s.read(ctx, "find unfinished messages", find)
 	return states, err
+}
+
+type messageListArgs struct {
+	filterArgs
+	Before, Limit int64
+	WithPayload   bool
 }
 
 // ListMessages implements storage.Inspector. It fetches one extra row to detect a next page.
@@ -63,19 +128,17 @@ func (s *Store) ListMessages(ctx context.Context, p storage.ListMessagesParams) 
 	if before == 0 {
 		before = math.MaxInt64
 	}
-	sql := s.sql["message_list"]
+	list := &s.sql.MessageList
 	if len(p.Refs) > 0 {
-		sql = s.sql["message_list_by_id"]
+		list = &s.sql.MessageListByID
 	}
-	err := s.read(ctx, "list messages", step{
-		sql:  sql,
-		args: append(filterArgs(p), before, int64(limit)+1, p.Payload),
-		scan: scanEach(func() { out.Messages = nil }, func(r pgx.Rows) error {
-			m, err := scanMessage(r)
-			out.Messages = append(out.Messages, m)
-			return err
-		}),
-	})
+	args := messageListArgs{filterArgs: newFilterArgs(p), Before: before, Limit: int64(limit) + 1, WithPayload: p.Payload}
+	reset := func() { out.Messages = nil }
+	err := s.read(ctx, "list messages", list.each(args, reset, func(row *messageRow) error {
+		m, err := row.message()
+		out.Messages = append(out.Messages, m)
+		return err
+	}))
 	if err != nil {
 		return storage.ListMessagesResult{}, err
 	}
@@ -87,24 +150,31 @@ func (s *Store) ListMessages(ctx context.Context, p storage.ListMessagesParams) 
 	return out, nil
 }
 
-// filterArgs returns parameters $1 to $10 of the statements that take a message filter. The
-// statements compare only the positions in p.Refs, not the create times, so callers must also check
-// each returned message with core.Requested.
-func filterArgs(p storage.ListMessagesParams) []any {
-	states := make([]int16, 0, len(p.States))
-	for _, st := range p.States {
-		states = append(states, int16(st))
-	}
-	reasons := make([]int16, 0, len(p.DeadReasons))
-	for _, r := range p.DeadReasons {
-		reasons = append(reasons, int16(r))
-	}
-	codes := p.ReasonCodes
-	if codes == nil {
-		codes = []string{}
-	}
-	return []any{
-		p.QueueID, states, storage.JoinKey(p.OrderingKey, p.GroupKey), reasons, codes, p.ErrorContains, p.WorkerID,
-		nullTime(p.MinCreateTime), nullTime(p.MaxCreateTime), nonNil(core.Positions(p.Refs)),
+// filterArgs holds a queue and the arguments of the fragment "filter". That compares only the
+// positions of the requested messages, not their create times, so callers must also check each
+// returned message with core.Requested.
+type filterArgs struct {
+	QueueID                      int64
+	States                       []int16
+	OrderingKey                  string
+	DeadReasons                  []int16
+	ReasonCodes                  []string
+	ErrorContains, WorkerID      string
+	MinCreateTime, MaxCreateTime *time.Time
+	Positions                    []int64
+}
+
+func newFilterArgs(p storage.ListMessagesParams) filterArgs {
+	return filterArgs{
+		QueueID:       p.QueueID,
+		States:        core.Map(p.States, func(s storage.State) int16 { return int16(s) }),
+		OrderingKey:   storage.JoinKey(p.OrderingKey, p.GroupKey),
+		DeadReasons:   core.Map(p.DeadReasons, func(r storage.DeadReason) int16 { return int16(r) }),
+		ReasonCodes:   nonNil(p.ReasonCodes),
+		ErrorContains: p.ErrorContains,
+		WorkerID:      p.WorkerID,
+		MinCreateTime: nullTime(p.MinCreateTime),
+		MaxCreateTime: nullTime(p.MaxCreateTime),
+		Positions:     nonNil(core.Positions(p.Refs)),
 	}
 }

@@ -2,10 +2,8 @@ package postgres
 
 import (
 	"context"
-	"slices"
+	"database/sql"
 	"time"
-
-	"github.com/jackc/pgx/v5"
 
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/internal/column"
@@ -18,49 +16,92 @@ func (s *Store) pager() core.Pager {
 	return core.Pager{TxRows: 500, DryRunRows: 10_000, Now: s.Now, Scan: s.scanTable, Details: s.details}
 }
 
+type pickArgs struct {
+	filterArgs
+	After, Limit int64
+}
+
+// pickRow is a message that matches a filter, or else the last position scanned.
+type pickRow struct {
+	Matches, BlocksKey     bool
+	Position, PayloadBytes int64
+	OrderingKey            string
+	CreateTime             time.Time
+}
+
 // scanTable implements core.Pager.Scan. The ID of each match is the message's position.
 func (s *Store) scanTable(ctx context.Context, t core.Table, f storage.ListMessagesParams, after int64, limit int) (out core.Page, err error) {
-	sql := [...]string{core.Completed: s.sql["pick_completed"], core.Dead: s.sql["pick_dead"], core.Pending: s.sql["pick_pending"]}[t]
-	err = s.read(ctx, "scan messages", step{
-		sql: sql, args: append(filterArgs(f), after, int64(limit)),
-		scan: scanEach(func() { out = core.Page{} }, func(r pgx.Rows) error {
-			row := rawRow(r)
-			ref := storage.Ref{QueueID: f.QueueID, Position: row.int(0), Created: row.time(5).UnixMicro()}
-			if matches := row.bool(3); !matches {
-				out.Last = ref.Position
-			} else if core.Requested(&f, ref) {
-				out.Rows = append(out.Rows, core.Match{
-					ID: ref.Position, CreateTime: row.time(5), Bytes: row.int(1),
-					OrderingKey: row.text(2), BlocksKey: row.bool(4),
-				})
-			}
-			return row.err
-		}),
-	})
+	var pick *statement[pickArgs, pickRow]
+	switch t {
+	case core.Completed:
+		pick = &s.sql.PickCompleted
+	case core.Dead:
+		pick = &s.sql.PickDead
+	default:
+		pick = &s.sql.PickPending
+	}
+	args := pickArgs{filterArgs: newFilterArgs(f), After: after, Limit: int64(limit)}
+	reset := func() { out = core.Page{} }
+	err = s.read(ctx, "scan messages", pick.each(args, reset, func(row *pickRow) error {
+		ref := storage.Ref{QueueID: f.QueueID, Position: row.Position, Created: row.CreateTime.UnixMicro()}
+		if !row.Matches {
+			out.Last = row.Position
+		} else if core.Requested(&f, ref) {
+			out.Rows = append(out.Rows, core.Match{
+				ID:          row.Position,
+				CreateTime:  row.CreateTime,
+				Bytes:       row.PayloadBytes,
+				OrderingKey: row.OrderingKey,
+				BlocksKey:   row.BlocksKey,
+			})
+		}
+		return nil
+	}))
 	return out, err
+}
+
+type detailsArgs struct {
+	QueueID   int64
+	Positions []int64
+}
+
+type detailsRow struct {
+	Position                          int64
+	CreateTime, ReadyTime, ExpireTime time.Time
+	Attributes                        sql.NullString
+	DeadReason                        storage.DeadReason
+	ReasonCode, LastError             string
 }
 
 // details implements core.Pager.Details.
 func (s *Store) details(ctx context.Context, _ core.Table, queueID int64, positions []int64, visit func(int64, *storage.Message)) error {
-	return s.read(ctx, "read message details", step{
-		sql: s.sql["pick_details"], args: []any{queueID, positions},
-		scan: scanEach(func() {}, func(r pgx.Rows) (err error) {
-			var (
-				m       storage.Message
-				expire  *time.Time
-				encoded column.Encoded
-			)
-			err = r.Scan(&m.Ref.Position, &m.CreateTime, &m.ReadyTime, &expire, &encoded.Attributes,
-				&m.DeadReason, &m.ReasonCode, &m.LastError)
-			if err != nil {
-				return err
-			}
-			m.ExpireTime = utc(expire)
-			m.Attributes, _, err = encoded.Decode()
-			visit(m.Ref.Position, &m)
-			return err
-		}),
-	})
+	args := detailsArgs{QueueID: queueID, Positions: positions}
+	return s.read(ctx, "read message details", s.sql.PickDetails.each(args, nil, func(row *detailsRow) error {
+		attributes, _, err := column.Encoded{Attributes: row.Attributes}.Decode()
+		visit(row.Position, &storage.Message{
+			Ref:        storage.Ref{Position: row.Position},
+			CreateTime: row.CreateTime,
+			ReadyTime:  row.ReadyTime,
+			ExpireTime: row.ExpireTime,
+			Attributes: attributes,
+			DeadReason: row.DeadReason,
+			ReasonCode: row.ReasonCode,
+			LastError:  row.LastError,
+		})
+		return err
+	}))
+}
+
+// matchArgs holds the arguments of a statement that locks the messages at the filter's positions
+// and rechecks the filter.
+type matchArgs struct {
+	filterArgs
+	CreateTimes []time.Time
+}
+
+func newMatchArgs(f storage.ListMessagesParams, rows []core.Match) matchArgs {
+	f.Refs = core.Map(rows, func(m core.Match) storage.Ref { return storage.Ref{Position: m.ID} })
+	return matchArgs{filterArgs: newFilterArgs(f), CreateTimes: createTimes(rows)}
 }
 
 func createTimes(rows []core.Match) []time.Time {
@@ -70,21 +111,32 @@ func createTimes(rows []core.Match) []time.Time {
 // keyedMatches returns the messages in rows that have ordering keys. It also returns those ordering
 // keys as statement arguments. If blocking is true, it includes only dead messages that block their
 // ordering keys.
-func keyedMatches(queueID int64, rows []core.Match, blocking bool) (refs []storage.Ref, keys []any) {
-	var names []string
+func keyedMatches(queueID int64, rows []core.Match, blocking bool) (refs []storage.Ref, keys keyNamesArgs) {
 	for _, m := range rows {
-		if ref := (storage.Ref{QueueID: queueID, Position: m.ID}); core.Keyed(ref) && (m.BlocksKey || !blocking) {
-			refs, names = append(refs, ref), append(names, m.OrderingKey)
+		ref := storage.Ref{QueueID: queueID, Position: m.ID}
+		if core.Keyed(ref) && (m.BlocksKey || !blocking) {
+			refs = append(refs, ref)
+			keys.QueueIDs = append(keys.QueueIDs, queueID)
+			keys.Names = append(keys.Names, m.OrderingKey)
 		}
 	}
-	return refs, []any{slices.Repeat([]int64{queueID}, len(names)), names}
+	return refs, keys
 }
 
-func (s *Store) lockNamesSQL(skipLocked bool) string {
+// lockNames returns a step that locks the given ordering keys.
+func (s *Store) lockNames(keys keyNamesArgs, skipLocked bool) step {
 	if skipLocked {
-		return s.sql["try_lock_keys_by_name"]
+		return s.sql.TryLockKeysByName.exec(keys)
 	}
-	return s.sql["lock_keys_by_name"]
+	return s.sql.LockKeysByName.exec(keys)
+}
+
+// lockKeysOf returns a step that locks the ordering keys of live messages.
+func (s *Store) lockKeysOf(refs []storage.Ref, skipLocked bool) step {
+	if skipLocked {
+		return lockRefs(&s.sql.TryLockKeys, refs, 0)
+	}
+	return lockRefs(&s.sql.LockKeys, refs, 0)
 }
 
 // operatorKeyTimeout keeps lock waits in Redrive, Reschedule and Purge short. These operations lock
@@ -111,13 +163,7 @@ func (s *Store) runWithKeyLocks(ctx context.Context, op string, refs []storage.R
 	return err
 }
 
-// scanBatchResult returns a scanner for the time and row count that a redrive, reschedule or purge
-// statement returns.
-func scanBatchResult(out *storage.BatchResult) func(pgx.Rows) error {
-	return scanOne(func(r pgx.Rows) error {
-		var n int64
-		err := r.Scan(&out.Now, &n)
-		out.Count, out.Now = int(n), out.Now.UTC()
-		return err
-	})
+// batchResult returns the result of a statement that was to change the given rows.
+func batchResult(changed countRow, rows []core.Match) storage.BatchResult {
+	return storage.BatchResult{Now: changed.Now, Count: changed.Count, Left: len(rows) - changed.Count}
 }

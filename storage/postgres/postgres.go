@@ -1,6 +1,7 @@
 // Package postgres is the storage backend for PostgreSQL 14 to 18. It uses pgx directly, and most
-// of its logic is in SQL: start with queries/claim.sql and queries/settle.sql. The schema is
-// explained in docs/internals/adr/0002-postgres-layout.md.
+// of its logic is in SQL: start with queries/claim.sql and queries/settle.sql. statements.go lists
+// each statement with the types of its arguments and rows. The schema is explained in
+// docs/internals/adr/0002-postgres-layout.md.
 //
 // The store does not depend on the database role's default settings. Statements qualify all objects
 // with the schema name, and the store sets the isolation level and planner options for each session
@@ -37,7 +38,7 @@ const defaultMaxConns = 10
 type Store struct {
 	pool   *pgxpool.Pool
 	schema sqlfile.Schema
-	sql    statements
+	sql    *statements
 	conns  *core.Acquirer[*pgxpool.Conn]
 	// proxied is set once any connection has reached a pooler or proxy instead of PostgreSQL
 	// itself.
@@ -194,8 +195,8 @@ func (s *Store) Capabilities() storage.Capabilities { return s.caps }
 // Now implements storage.Lifecycle.
 func (s *Store) Now(ctx context.Context) (time.Time, error) {
 	var now time.Time
-	err := s.read(ctx, "now", step{sql: s.sql["now"], scan: scanOne(func(r pgx.Rows) error { return r.Scan(&now) })})
-	return now.UTC(), err
+	err := s.read(ctx, "now", s.sql.Now.one(none{}, &now))
+	return now, err
 }
 
 // Ready implements storage.Lifecycle. It runs one statement if nothing is wrong.
@@ -211,7 +212,7 @@ func (s *Store) Ready(ctx context.Context) error {
 		previous = g.position.Load()
 	}
 	sql := fmt.Sprintf("SELECT w.*, g.*, (SELECT json_object_agg(name, true) FROM (%s) c (name)) FROM (%s) w, (%s) g",
-		s.expected.CheckQuery(), s.sql["writable"], s.schema.Rewrite(checkSQL("generation")))
+		s.expected.CheckQuery(), s.sql.Writable.sql, s.schema.Rewrite(checkSQL("generation")))
 	err := s.read(ctx, "ready", step{sql: sql, scan: scanOne(func(r pgx.Rows) error {
 		return r.Scan(&readOnly, &noStandby, &waiting, &id, &position, &objects)
 	})})
@@ -271,14 +272,6 @@ func scanEach(reset func(), scan func(pgx.Rows) error) func(pgx.Rows) error {
 	}
 }
 
-// utc converts a nullable timestamp to UTC. NULL becomes the zero time.
-func utc(t *time.Time) time.Time {
-	if t == nil {
-		return time.Time{}
-	}
-	return t.UTC()
-}
-
 // nullTime converts the zero time to NULL.
 func nullTime(t time.Time) *time.Time {
 	if t.IsZero() {
@@ -286,11 +279,4 @@ func nullTime(t time.Time) *time.Time {
 	}
 	kept := t // &t would allocate even for the zero time
 	return &kept
-}
-
-func text(s *string) string {
-	if s == nil {
-		return ""
-	}
-	return *s
 }

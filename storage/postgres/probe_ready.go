@@ -4,68 +4,76 @@ import (
 	"context"
 	"time"
 
-	"github.com/jackc/pgx/v5"
-
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
+type probeArgs struct {
+	QueueID int64
+	// The scan cursors.
+	Priorities []int32
+	ReadyTimes []time.Time
+	Positions  []int64
+	// The ranges of priorities that have no cursor, and how many priorities to return from them.
+	Highest, Lowest []int32
+	Limit           int64
+	DueBelow        time.Time
+}
+
+type probeRow struct {
+	Now, Due  time.Time
+	Priority  *int32    // nil if the row holds no priority
+	ReadyTime time.Time // zero if the priority has no claimable message
+	Position  int64
+}
+
 // ProbeReady implements storage.Messages.
 func (s *Store) ProbeReady(ctx context.Context, p storage.ProbeReadyParams) (storage.ProbeReadyResult, error) {
-	var (
-		out             storage.ProbeReadyResult
-		priorities      []int32
-		times           []time.Time
-		positions       []int64
-		highest, lowest []int32
-	)
+	args := probeArgs{QueueID: p.QueueID, Limit: core.MaxProbedPriorities, DueBelow: p.DueBelow}
 	g := segmentsOf(p.Below)
 	for i, hasCursor := range g.hasCursor {
 		if hasCursor {
-			priorities, times, positions = append(priorities, g.highest[i]), append(times, g.from[i]), append(positions, g.position[i])
+			args.Priorities = append(args.Priorities, g.Highest[i])
+			args.ReadyTimes = append(args.ReadyTimes, g.FromTimes[i])
+			args.Positions = append(args.Positions, g.FromPositions[i])
 		} else {
-			highest, lowest = append(highest, g.highest[i]), append(lowest, g.lowest[i])
+			args.Highest = append(args.Highest, g.Highest[i])
+			args.Lowest = append(args.Lowest, g.Lowest[i])
 		}
 	}
-	err := s.read(ctx, "probe ready", step{
-		sql: s.sql["probe_ready"], args: []any{p.QueueID, priorities, times, positions, highest, lowest, core.MaxProbedPriorities, p.DueBelow},
-		scan: scanEach(
-			func() { out = storage.ProbeReadyResult{} },
-			func(r pgx.Rows) error {
-				var priority *int32
-				var at, due *time.Time
-				var position *int64
-				if err := r.Scan(&out.Now, &priority, &at, &position, &due); err != nil {
-					return err
-				}
-				out.Now, out.Due = out.Now.UTC(), utc(due)
-				if priority == nil {
-					return nil
-				}
-				f := storage.FirstReady{Priority: *priority}
-				if at != nil {
-					f.Found, f.ReadyTime, f.Position = true, at.UTC(), *position
-				}
-				out.Priorities = append(out.Priorities, f)
-				return nil
-			},
-		),
-	})
-	if err != nil {
+	var rows []probeRow
+	if err := s.read(ctx, "probe ready", s.sql.ProbeReady.all(args, &rows)); err != nil {
 		return storage.ProbeReadyResult{}, err
+	}
+	var out storage.ProbeReadyResult
+	for _, row := range rows {
+		out.Now = row.Now
+		out.Due = row.Due
+		if row.Priority != nil {
+			out.Priorities = append(out.Priorities, storage.FirstReady{
+				Priority:  *row.Priority,
+				Found:     !row.ReadyTime.IsZero(),
+				ReadyTime: row.ReadyTime,
+				Position:  row.Position,
+			})
+		}
 	}
 	return out, nil
 }
 
+type quietArgs struct{ QueueIDs []int64 }
+
+type quietRow struct {
+	QueueID, Version int64
+	NextReady        time.Time
+}
+
 // QuietQueues implements storage.Messages.
 func (s *Store) QuietQueues(ctx context.Context, ids []int64) (quiet []storage.QuietQueue, _ error) {
-	err := s.read(ctx, "find quiet queues", step{
-		sql: s.sql["quiet_queues"], args: []any{ids},
-		scan: scanEach(func() { quiet = nil }, func(r pgx.Rows) error {
-			row := rawRow(r)
-			quiet = append(quiet, storage.QuietQueue{ID: row.int(0), Version: row.int(1), NextReady: row.time(2)})
-			return row.err
-		}),
-	})
+	reset := func() { quiet = nil }
+	err := s.read(ctx, "find quiet queues", s.sql.QuietQueues.each(quietArgs{QueueIDs: ids}, reset, func(row *quietRow) error {
+		quiet = append(quiet, storage.QuietQueue{ID: row.QueueID, Version: row.Version, NextReady: row.NextReady})
+		return nil
+	}))
 	return quiet, err
 }

@@ -6,75 +6,120 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/jackc/pgx/v5"
-
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
 func us(d int64) time.Duration { return time.Duration(d) * time.Microsecond }
 
-func scanQueue(r pgx.Rows) (storage.Queue, error) {
-	var (
-		q                                                                storage.Queue
-		mode                                                             int16
-		lease, minLease, maxLease, first, last, completed, dead, attempt int64
-	)
-	err := r.Scan(
-		&q.ID, &q.Name, &q.Version, &q.CreateTime, &q.Paused, &lease, &minLease, &maxLease, &q.MaxAttempts,
-		&first, &last, &q.Retry.Multiplier, &q.Retry.Jitter, &q.MaxInFlight, &q.MaxClaimsPerSecond,
-		&mode, &completed, &dead, &q.MaxMessages, &attempt, &q.PerGroup.MaxInFlight, &q.PerGroup.MaxClaimsPerSecond, (*string)(&q.GroupOverrides),
-	)
-	q.GroupOverrides = storage.NewGroupOverrides(q.GroupOverrides.Map()) // jsonb has its own text form
-	q.CreateTime = q.CreateTime.UTC()
-	q.Ordering = storage.OrderingMode(mode)
-	q.DefaultLease, q.MinLease, q.MaxLease = us(lease), us(minLease), us(maxLease)
-	q.Retry.Min, q.Retry.Max = us(first), us(last)
-	q.CompletedRetention, q.DeadRetention = us(completed), us(dead)
-	q.MaxAttemptDuration = us(attempt)
-	return q, err
+// queueSettings holds the settings of a queue as they are stored.
+type queueSettings struct {
+	Paused                                 bool
+	DefaultLeaseUS, MinLeaseUS, MaxLeaseUS int64
+	MaxAttempts                            int32
+	RetryMinUS, RetryMaxUS                 int64
+	RetryMultiplier, RetryJitter           float64
+	MaxInFlight                            int32
+	MaxClaimsPerSecond                     float64
+	OrderingMode                           int16
+	CompletedRetentionUS, DeadRetentionUS  int64
+	MaxMessages, MaxAttemptUS              int64
+	GroupInFlight                          int32
+	GroupRate                              float64
+	GroupOverrides                         string
 }
 
-func settingsArgs(s storage.QueueSettings) []any {
-	return []any{
-		s.Paused, s.DefaultLease.Microseconds(), s.MinLease.Microseconds(), s.MaxLease.Microseconds(), s.MaxAttempts,
-		s.Retry.Min.Microseconds(), s.Retry.Max.Microseconds(), s.Retry.Multiplier, s.Retry.Jitter,
-		s.MaxInFlight, s.MaxClaimsPerSecond, int16(s.Ordering),
-		s.CompletedRetention.Microseconds(), s.DeadRetention.Microseconds(), s.MaxMessages, s.MaxAttemptDuration.Microseconds(),
-		s.PerGroup.MaxInFlight, s.PerGroup.MaxClaimsPerSecond, string(s.GroupOverrides),
+// queueRow holds the columns of the fragment queue_columns.
+type queueRow struct {
+	QueueID, Version int64
+	Name             string
+	CreateTime       time.Time
+	queueSettings
+}
+
+func (r *queueRow) queue() storage.Queue {
+	settings := storage.QueueSettings{
+		Paused:             r.Paused,
+		DefaultLease:       us(r.DefaultLeaseUS),
+		MinLease:           us(r.MinLeaseUS),
+		MaxLease:           us(r.MaxLeaseUS),
+		MaxAttempts:        r.MaxAttempts,
+		Retry:              storage.RetryPolicy{Min: us(r.RetryMinUS), Max: us(r.RetryMaxUS), Multiplier: r.RetryMultiplier, Jitter: r.RetryJitter},
+		MaxInFlight:        r.MaxInFlight,
+		MaxClaimsPerSecond: r.MaxClaimsPerSecond,
+		Ordering:           storage.OrderingMode(r.OrderingMode),
+		CompletedRetention: us(r.CompletedRetentionUS),
+		DeadRetention:      us(r.DeadRetentionUS),
+		MaxMessages:        r.MaxMessages,
+		MaxAttemptDuration: us(r.MaxAttemptUS),
+		PerGroup:           storage.GroupLimit{MaxInFlight: r.GroupInFlight, MaxClaimsPerSecond: r.GroupRate},
+		// jsonb has its own text form.
+		GroupOverrides: storage.NewGroupOverrides(storage.GroupOverrides(r.GroupOverrides).Map()),
+	}
+	return storage.Queue{ID: r.QueueID, Name: r.Name, Version: r.Version, CreateTime: r.CreateTime, QueueSettings: settings}
+}
+
+func newQueueSettings(s storage.QueueSettings) queueSettings {
+	return queueSettings{
+		Paused:               s.Paused,
+		DefaultLeaseUS:       s.DefaultLease.Microseconds(),
+		MinLeaseUS:           s.MinLease.Microseconds(),
+		MaxLeaseUS:           s.MaxLease.Microseconds(),
+		MaxAttempts:          s.MaxAttempts,
+		RetryMinUS:           s.Retry.Min.Microseconds(),
+		RetryMaxUS:           s.Retry.Max.Microseconds(),
+		RetryMultiplier:      s.Retry.Multiplier,
+		RetryJitter:          s.Retry.Jitter,
+		MaxInFlight:          s.MaxInFlight,
+		MaxClaimsPerSecond:   s.MaxClaimsPerSecond,
+		OrderingMode:         int16(s.Ordering),
+		CompletedRetentionUS: s.CompletedRetention.Microseconds(),
+		DeadRetentionUS:      s.DeadRetention.Microseconds(),
+		MaxMessages:          s.MaxMessages,
+		MaxAttemptUS:         s.MaxAttemptDuration.Microseconds(),
+		GroupInFlight:        s.PerGroup.MaxInFlight,
+		GroupRate:            s.PerGroup.MaxClaimsPerSecond,
+		GroupOverrides:       string(s.GroupOverrides),
 	}
 }
 
-// oneQueue returns a scanner for an optional queue row.
-func oneQueue(q *storage.Queue, found *bool) func(pgx.Rows) error {
-	return scanEach(func() { *found = false }, func(r pgx.Rows) (err error) {
-		*found = true
-		*q, err = scanQueue(r)
-		return err
-	})
+// nameArgs names a queue.
+type nameArgs struct{ Name string }
+
+type queueCreateArgs struct {
+	Name      string
+	MaxQueues int64
+	queueSettings
+	QueueID int64
+}
+
+type retryCreatedArgs struct {
+	Queue          string
+	QueueID, Limit int64
 }
 
 // CreateQueue implements storage.Queues.
 func (s *Store) CreateQueue(ctx context.Context, name string, settings storage.QueueSettings, maxQueues int) (storage.Queue, error) {
 	var (
-		created, old       storage.Queue
+		created, old       queueRow
 		isCreated, existed bool
 	)
-	id, args := core.NewQueueID(), append([]any{name, int64(maxQueues)}, settingsArgs(settings)...)
+	id := core.NewQueueID()
+	args := queueCreateArgs{Name: name, MaxQueues: int64(maxQueues), queueSettings: newQueueSettings(settings), QueueID: id}
 	err := s.write(
 		ctx, "create queue",
-		step{sql: s.sql["queue_lock"]},
-		step{sql: s.sql["queue_create"], args: append(args, id), scan: oneQueue(&created, &isCreated)},
-		step{sql: s.sql["incoming_retry_created"], args: []any{name, id, int64(core.RetriedOnCreate)}},
-		step{sql: s.sql["limit_set"], args: []any{name}},
-		step{sql: s.sql["queue_get"], args: []any{name}, scan: oneQueue(&old, &existed)},
-		step{sql: s.sql["await_standby"]},
+		s.sql.QueueLock.exec(none{}),
+		s.sql.QueueCreate.optional(args, &created, &isCreated),
+		s.sql.IncomingRetryCreated.exec(retryCreatedArgs{Queue: name, QueueID: id, Limit: core.RetriedOnCreate}),
+		s.sql.LimitSet.exec(nameArgs{Name: name}),
+		s.sql.QueueGet.optional(nameArgs{Name: name}, &old, &existed),
+		s.sql.AwaitStandby.exec(none{}),
 	)
 	switch {
 	case err != nil:
 		return storage.Queue{}, err
 	case isCreated:
-		return created, nil
+		return created.queue(), nil
 	case existed:
 		return storage.Queue{}, fmt.Errorf("postgres: create queue: %w", storage.ErrQueueExists)
 	default:
@@ -84,47 +129,64 @@ func (s *Store) CreateQueue(ctx context.Context, name string, settings storage.Q
 
 // GetQueue implements storage.Queues.
 func (s *Store) GetQueue(ctx context.Context, name string) (storage.Queue, error) {
-	return s.getQueue(ctx, step{sql: s.sql["queue_get"], args: []any{name}})
+	return queryQueue(ctx, s.read, "get queue", &s.sql.QueueGet, nameArgs{Name: name})
 }
 
 // GetQueueByID implements storage.Queues.
 func (s *Store) GetQueueByID(ctx context.Context, id int64) (storage.Queue, error) {
-	return s.getQueue(ctx, step{sql: s.sql["queue_get_by_id"], args: []any{id}})
+	return queryQueue(ctx, s.read, "get queue", &s.sql.QueueGetByID, queueArgs{QueueID: id})
 }
 
-func (s *Store) getQueue(ctx context.Context, st step) (q storage.Queue, err error) {
-	var found bool
-	st.scan = oneQueue(&q, &found)
-	if err := s.read(ctx, "get queue", st); err != nil {
+// queryQueue runs st, which returns a queue if it finds one, and then the steps in after. The run
+// function is Store.read or Store.write.
+func queryQueue[A any](
+	ctx context.Context, run func(context.Context, string, ...step) error, op string, st *statement[A, queueRow], args A, after ...step,
+) (storage.Queue, error) {
+	var (
+		row   queueRow
+		found bool
+	)
+	steps := append([]step{st.optional(args, &row, &found)}, after...)
+	if err := run(ctx, op, steps...); err != nil {
 		return storage.Queue{}, err
 	}
 	if !found {
-		return storage.Queue{}, fmt.Errorf("postgres: get queue: %w", storage.ErrQueueNotFound)
+		return storage.Queue{}, fmt.Errorf("postgres: %s: %w", op, storage.ErrQueueNotFound)
 	}
-	return q, nil
+	return row.queue(), nil
+}
+
+type queueListArgs struct {
+	After string
+	Limit int64
 }
 
 // ListQueues implements storage.Queues.
 func (s *Store) ListQueues(ctx context.Context, after string, limit int) ([]storage.Queue, error) {
 	var out []storage.Queue
-	err := s.read(ctx, "list queues", step{
-		sql: s.sql["queue_list"], args: []any{after, int64(max(limit, 0))},
-		scan: scanEach(func() { out = nil }, func(r pgx.Rows) error {
-			q, err := scanQueue(r)
-			out = append(out, q)
-			return err
-		}),
-	})
+	args := queueListArgs{After: after, Limit: int64(max(limit, 0))}
+	reset := func() { out = nil }
+	err := s.read(ctx, "list queues", s.sql.QueueList.each(args, reset, func(row *queueRow) error {
+		out = append(out, row.queue())
+		return nil
+	}))
 	if err != nil {
 		return nil, err
 	}
 	return out, nil
 }
 
+type queueUpdateArgs struct {
+	Name    string
+	Version int64
+	queueSettings
+}
+
 // UpdateQueue implements storage.Queues.
 func (s *Store) UpdateQueue(ctx context.Context, name string, settings storage.QueueSettings, version int64) (storage.Queue, error) {
-	args := append([]any{name, version}, settingsArgs(settings)...)
-	q, err := s.changeQueue(ctx, "update queue", step{sql: s.sql["queue_update"], args: args}, step{sql: s.sql["limit_set"], args: []any{name}})
+	args := queueUpdateArgs{Name: name, Version: version, queueSettings: newQueueSettings(settings)}
+	setLimit := s.sql.LimitSet.exec(nameArgs{Name: name})
+	q, err := queryQueue(ctx, s.write, "update queue", &s.sql.QueueUpdate, args, setLimit)
 	if !errors.Is(err, storage.ErrQueueNotFound) || version == 0 {
 		return q, err
 	}
@@ -135,19 +197,12 @@ func (s *Store) UpdateQueue(ctx context.Context, name string, settings storage.Q
 	return storage.Queue{}, fmt.Errorf("postgres: update queue: %w", storage.ErrVersionMismatch)
 }
 
-// SetPaused implements storage.Queues.
-func (s *Store) SetPaused(ctx context.Context, name string, paused bool) (storage.Queue, error) {
-	return s.changeQueue(ctx, "pause queue", step{sql: s.sql["queue_pause"], args: []any{name, paused}})
+type queuePauseArgs struct {
+	Name   string
+	Paused bool
 }
 
-func (s *Store) changeQueue(ctx context.Context, op string, st step, after ...step) (q storage.Queue, err error) {
-	var found bool
-	st.scan = oneQueue(&q, &found)
-	if err := s.write(ctx, op, append([]step{st}, after...)...); err != nil {
-		return storage.Queue{}, err
-	}
-	if !found {
-		return storage.Queue{}, fmt.Errorf("postgres: %s: %w", op, storage.ErrQueueNotFound)
-	}
-	return q, nil
+// SetPaused implements storage.Queues.
+func (s *Store) SetPaused(ctx context.Context, name string, paused bool) (storage.Queue, error) {
+	return queryQueue(ctx, s.write, "pause queue", &s.sql.QueuePause, queuePauseArgs{Name: name, Paused: paused})
 }

@@ -4,77 +4,113 @@ import (
 	"context"
 	"time"
 
-	"github.com/jackc/pgx/v5"
-
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/internal/core"
 )
 
+type recordPutArgs struct {
+	Kind, Name string
+	Version    int64
+	Body       []byte
+	IfVersion  int64
+}
+
+type recordDeleteArgs struct {
+	Kind, Name string
+	IfVersion  int64
+}
+
 // PutRecord implements storage.Records.
 func (s *Store) PutRecord(ctx context.Context, p storage.PutRecordParams) error {
-	st := step{sql: s.sql["record_put"], args: []any{p.Kind, p.Name, core.NewRecordVersion(), p.Body, p.IfVersion}}
-	if len(p.Body) == 0 {
-		st = step{sql: s.sql["record_delete"], args: []any{p.Kind, p.Name, p.IfVersion}}
-	} else if p.IfVersion > 0 {
-		st.sql = s.sql["record_update"]
+	var (
+		st      step
+		matched bool
+	)
+	put := recordPutArgs{Kind: p.Kind, Name: p.Name, Version: core.NewRecordVersion(), Body: p.Body, IfVersion: p.IfVersion}
+	switch {
+	case len(p.Body) == 0:
+		st = s.sql.RecordDelete.optional(recordDeleteArgs{Kind: p.Kind, Name: p.Name, IfVersion: p.IfVersion}, &none{}, &matched)
+	case p.IfVersion > 0:
+		st = s.sql.RecordUpdate.optional(put, &none{}, &matched)
+	default:
+		st = s.sql.RecordPut.optional(put, &none{}, &matched)
 	}
-	var matched bool
-	st.scan = scanEach(func() { matched = false }, func(pgx.Rows) error {
-		matched = true
-		return nil
-	})
 	if err := s.write(ctx, "put record", st); err != nil || matched || p.IfVersion == storage.AnyVersion {
 		return err
 	}
 	return storage.ErrVersionMismatch
 }
 
+type recordGetArgs struct {
+	Kind  string
+	Names []string
+}
+
 // GetRecords implements storage.Records.
 func (s *Store) GetRecords(ctx context.Context, kind string, names []string) ([]storage.Record, error) {
-	return s.records(ctx, s.sql["record_get"], kind, names)
+	var rows []recordRow
+	err := s.read(ctx, "read records", s.sql.RecordGet.all(recordGetArgs{Kind: kind, Names: names}, &rows))
+	return recordsOf(rows), err
+}
+
+type recordRangeArgs struct{ Kind, After, Before string }
+
+func newRecordRangeArgs(r storage.RecordRange) recordRangeArgs {
+	return recordRangeArgs{Kind: r.Kind, After: r.After, Before: r.End()}
+}
+
+type recordListArgs struct {
+	recordRangeArgs
+	Limit int64
 }
 
 // ListRecords implements storage.Records.
 func (s *Store) ListRecords(ctx context.Context, r storage.RecordRange, limit int) ([]storage.Record, error) {
-	return s.records(ctx, s.sql["record_list"], r.Kind, r.After, r.End(), int64(limit))
+	var rows []recordRow
+	args := recordListArgs{recordRangeArgs: newRecordRangeArgs(r), Limit: int64(limit)}
+	err := s.read(ctx, "read records", s.sql.RecordList.all(args, &rows))
+	return recordsOf(rows), err
 }
 
-func (s *Store) records(ctx context.Context, sql string, args ...any) (all []storage.Record, err error) {
-	err = s.read(ctx, "read records", step{sql: sql, args: args, scan: scanEach(func() { all = nil }, func(rows pgx.Rows) error {
-		var (
-			r   storage.Record
-			now time.Time
-		)
-		err := rows.Scan(&r.Name, &r.Version, &r.WriteTime, &r.Body, &now)
-		r.WriteTime, r.Age = r.WriteTime.UTC(), now.Sub(r.WriteTime)
-		all = append(all, r)
-		return err
-	})})
-	return all, err
+type recordRow struct {
+	Name           string
+	Version        int64
+	Body           []byte
+	WriteTime, Now time.Time
+}
+
+func recordsOf(rows []recordRow) []storage.Record {
+	if len(rows) == 0 {
+		return nil
+	}
+	return core.Map(rows, func(r recordRow) storage.Record {
+		return storage.Record{Name: r.Name, Version: r.Version, Body: r.Body, WriteTime: r.WriteTime, Age: r.Now.Sub(r.WriteTime)}
+	})
 }
 
 // CountRecords implements storage.Records.
 func (s *Store) CountRecords(ctx context.Context, r storage.RecordRange) (n int64, err error) {
-	err = s.read(ctx, "count records", step{
-		sql: s.sql["record_count"], args: []any{r.Kind, r.After, r.End()},
-		scan: scanEach(nil, func(rows pgx.Rows) error { return rows.Scan(&n) }),
-	})
+	err = s.read(ctx, "count records", s.sql.RecordCount.one(newRecordRangeArgs(r), &n))
 	return n, err
+}
+
+type recordVersionsArgs struct {
+	Kind  string
+	Since time.Time
+}
+
+type recordVersionRow struct {
+	Name    string
+	Version int64
 }
 
 // RecordVersions implements storage.Records.
 func (s *Store) RecordVersions(ctx context.Context, kind string, since time.Time) (map[string]int64, error) {
-	versions := map[string]int64{}
-	return versions, s.read(ctx, "read record versions", step{
-		sql: s.sql["record_versions"], args: []any{kind, since},
-		scan: scanEach(func() { clear(versions) }, func(rows pgx.Rows) error {
-			var (
-				name    string
-				version int64
-			)
-			err := rows.Scan(&name, &version)
-			versions[name] = version
-			return err
-		}),
-	})
+	var rows []recordVersionRow
+	err := s.read(ctx, "read record versions", s.sql.RecordVersions.all(recordVersionsArgs{Kind: kind, Since: since}, &rows))
+	versions := make(map[string]int64, len(rows))
+	for _, row := range rows {
+		versions[row.Name] = row.Version
+	}
+	return versions, err
 }

@@ -12,20 +12,31 @@ func (s *Store) Redrive(ctx context.Context, p storage.RedriveParams) (storage.B
 	return s.pager().Redrive(ctx, p, s.redrive)
 }
 
-func (s *Store) redrive(ctx context.Context, p storage.RedriveParams, rows []core.Match) (out storage.BatchResult, err error) {
-	args := append(matchArgs(p.Filter, rows), p.Delay.Nanoseconds(), p.Step.Nanoseconds(), p.MaxAttempts)
-	st := step{sql: s.sql["redrive"], args: args, scan: scanBatchResult(&out)}
+type redriveArgs struct {
+	matchArgs
+	DelayNS, StepNS int64
+	MaxAttempts     int32
+}
+
+func (s *Store) redrive(ctx context.Context, p storage.RedriveParams, rows []core.Match) (_ storage.BatchResult, err error) {
+	var moved countRow
+	st := s.sql.Redrive.one(redriveArgs{
+		matchArgs:   newMatchArgs(p.Filter, rows),
+		DelayNS:     p.Delay.Nanoseconds(),
+		StepNS:      p.Step.Nanoseconds(),
+		MaxAttempts: p.MaxAttempts,
+	}, &moved)
 	var headLocked bool
 	refs, keys := keyedMatches(p.Filter.QueueID, rows, false)
 	if len(refs) == 0 {
 		err = s.write(ctx, "redrive", st)
 	} else {
 		err = s.runWithKeyLocks(ctx, "redrive", refs, func(skipLocked bool) []step {
-			return []step{{sql: s.sql["key_create"], args: keys}, {sql: s.lockNamesSQL(skipLocked), args: keys}}
+			return []step{s.sql.KeyCreate.exec(keys), s.lockNames(keys, skipLocked)}
 		}, nil, &headLocked, st)
 	}
 	if err != nil {
-		return out, err
+		return storage.BatchResult{Now: moved.Now, Count: moved.Count}, err
 	}
 	// Sweep skips index ranges that it has found to be empty. A redriven message returns to its old
 	// position, which may be in such a range, so make Sweep scan that position again.
@@ -34,10 +45,9 @@ func (s *Store) redrive(ctx context.Context, p storage.RedriveParams, rows []cor
 	}
 	if headLocked {
 		core.RetryPromotion(ctx, s.log, func() (locked bool, err error) {
-			err = s.write(ctx, "redrive: promote", lockRefs(s.sql["lock_keys"], refs, 0), s.headsStep(nil, &locked))
+			err = s.write(ctx, "redrive: promote", lockRefs(&s.sql.LockKeys, refs, 0), s.headsStep(nil, &locked))
 			return locked, err
 		})
 	}
-	out.Left = len(rows) - out.Count
-	return out, nil
+	return batchResult(moved, rows), nil
 }

@@ -2,8 +2,7 @@ package postgres
 
 import (
 	"context"
-
-	"github.com/jackc/pgx/v5"
+	"time"
 
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/internal/core"
@@ -14,36 +13,52 @@ func (s *Store) Renew(ctx context.Context, p storage.RenewParams) (storage.Renew
 	return s.fence.Renew(ctx, p)
 }
 
+type renewArgs struct {
+	heldArgs
+	LeasesUS, MaxLeasesUS, MaxAttemptsUS []int64
+	checkpointArgs
+}
+
+type renewRow struct {
+	Now             time.Time
+	Ord             int       // 0 if the statement locked none of the messages
+	LeaseEnd        time.Time // zero if the lease had expired
+	ClaimTime       time.Time
+	CancelRequested bool
+}
+
 // TryRenew implements core.ClaimDriver with one statement.
 func (s claimDriver) TryRenew(ctx context.Context, items []storage.Renewal, mode core.LockMode) (storage.RenewResult, error) {
 	n := len(items)
-	ids, positions, tokens := make([]int64, n), make([]int64, n), make([][16]byte, n)
-	leases, maxLeases, maxDurations := make([]int64, n), make([]int64, n), make([]int64, n)
-	for i, it := range items {
-		ids[i], positions[i], tokens[i] = it.Ref.QueueID, it.Ref.Position, it.Token
-		leases[i], maxLeases[i] = it.Lease.Microseconds(), it.MaxLease.Microseconds()
-		maxDurations[i] = it.MaxAttemptDuration.Microseconds()
+	args := renewArgs{
+		heldArgs:       newHeldArgs(n),
+		LeasesUS:       make([]int64, n),
+		MaxLeasesUS:    make([]int64, n),
+		MaxAttemptsUS:  make([]int64, n),
+		checkpointArgs: newCheckpointArgs(items, func(it *storage.Renewal) storage.Checkpoint { return it.Checkpoint }),
 	}
-	checkpoints := checkpointArgs(items, func(it *storage.Renewal) storage.Checkpoint { return it.Checkpoint })
-	sql := s.sql["renew"]
+	for i, it := range items {
+		args.add(it.Ref, it.Token)
+		args.LeasesUS[i] = it.Lease.Microseconds()
+		args.MaxLeasesUS[i] = it.MaxLease.Microseconds()
+		args.MaxAttemptsUS[i] = it.MaxAttemptDuration.Microseconds()
+	}
+	renew := &s.sql.Renew
 	if mode.WaitForRow {
-		sql = s.sql["renew_wait"]
+		renew = &s.sql.RenewWait
 	}
 	out := storage.RenewResult{Items: make([]storage.Renewed, n)}
-	err := s.write(ctx, "renew", step{
-		sql: sql, args: append([]any{ids, positions, tokens, leases, maxLeases, maxDurations}, checkpoints...),
-		scan: scanEach(func() { clear(out.Items) }, func(r pgx.Rows) error {
-			row := rawRow(r)
-			out.Now = row.time(0)
-			switch i := row.int(1) - 1; {
-			case i < 0: // the statement locked none of the messages
-			case row.null(2):
-				out.Items[i] = storage.Renewed{Status: storage.ItemLost, Cause: storage.LostLeaseExpired}
-			default:
-				out.Items[i] = core.Renewed(&items[i], row.time(4), row.time(2), row.bool(3))
-			}
-			return row.err
-		}),
-	})
+	reset := func() { clear(out.Items) }
+	err := s.write(ctx, "renew", renew.each(args, reset, func(row *renewRow) error {
+		out.Now = row.Now
+		switch i := row.Ord - 1; {
+		case i < 0:
+		case row.LeaseEnd.IsZero():
+			out.Items[i] = storage.Renewed{Status: storage.ItemLost, Cause: storage.LostLeaseExpired}
+		default:
+			out.Items[i] = core.Renewed(&items[i], row.ClaimTime, row.LeaseEnd, row.CancelRequested)
+		}
+		return nil
+	}))
 	return out, err
 }

@@ -4,57 +4,61 @@ import (
 	"context"
 	"time"
 
-	"github.com/jackc/pgx/v5"
-
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/internal/core"
 )
+
+type replayArgs struct {
+	QueueID int64
+	ClaimID [16]byte
+}
+
+type replayedArgs struct {
+	replayArgs
+	WorkerID string
+}
+
+type replayRow struct {
+	Token    [16]byte
+	WorkerID string
+	claimedRow
+}
 
 // replay serves a retried Claim request, which has the same claim id as the original request. It
 // returns the original request's claims that are still held (C14). found is false if the claim_call
 // row that recorded the original request no longer exists.
 func (s *Store) replay(ctx context.Context, queueID int64, call storage.ClaimCall) (out storage.ClaimOutcome, now time.Time, found bool, err error) {
-	id := [16]byte(call.ClaimID)
-	var owner *string
-	err = s.write(
-		ctx, "claim: replay",
-		step{sql: s.sql["claim_calls"], args: []any{queueID, [][16]byte{id}}, scan: scanEach(
-			func() { owner = nil },
-			func(r pgx.Rows) error {
-				var other [16]byte
-				return r.Scan(&other, &owner)
-			},
-		)},
-		// This step locks the claim_call row and marks it as replayed. A concurrent Unclaim, which
-		// undoes the original request's claims, waits for the lock. It then sees the mark and
-		// leaves the claims in place, because the worker is receiving them.
-		step{sql: s.sql["claim_replayed"], args: []any{queueID, id, call.WorkerID}, scan: scanEach(
-			func() { found = false },
-			func(r pgx.Rows) error {
-				found = true
-				return r.Scan(&now)
-			},
-		)},
-		step{sql: s.sql["claim_replay"], args: []any{queueID, id}, scan: scanEach(
-			func() { out = storage.ClaimOutcome{Status: storage.ClaimReplayed} },
-			func(r pgx.Rows) error {
-				var token [16]byte
-				row := rawRow(r)
-				row.scan(0, &token)
-				message := row.claimed(2, queueID, row.text(1), &storage.Message{})
-				out.Messages = append(out.Messages, storage.Claimed{Message: message, Token: storage.Token(token)})
-				return row.err
-			},
-		)},
+	var (
+		original claimCallRow
+		recorded bool
 	)
-	if err != nil {
+	args := replayArgs{QueueID: queueID, ClaimID: call.ClaimID}
+	find := s.sql.ClaimCalls.optional(claimCallsArgs{QueueID: queueID, ClaimIDs: [][16]byte{call.ClaimID}}, &original, &recorded)
+	// This step locks the claim_call row and marks it as replayed. A concurrent Unclaim, which undoes
+	// the original request's claims, waits for the lock. It then sees the mark and leaves the claims in
+	// place, because the worker is receiving them.
+	lock := s.sql.ClaimReplayed.optional(replayedArgs{replayArgs: args, WorkerID: call.WorkerID}, &now, &found)
+	reset := func() { out = storage.ClaimOutcome{Status: storage.ClaimReplayed} }
+	read := s.sql.ClaimReplay.each(args, reset, func(row *replayRow) error {
+		m, err := row.message(queueID, row.WorkerID)
+		out.Messages = append(out.Messages, storage.Claimed{Message: m, Token: row.Token})
+		return err
+	})
+	if err := s.write(ctx, "claim: replay", find, lock, read); err != nil {
 		return storage.ClaimOutcome{}, time.Time{}, false, err
 	}
-	if owner != nil && *owner != call.WorkerID {
+	if recorded && original.WorkerID != call.WorkerID {
 		now, err := s.Now(ctx)
 		return storage.ClaimOutcome{Status: storage.ClaimIDReused}, now, true, err
 	}
-	return out, now.UTC(), found, nil
+	return out, now, found, nil
+}
+
+type unclaimArgs struct {
+	QueueID   int64
+	Positions []int64
+	Tokens    [][16]byte
+	ClaimID   [16]byte
 }
 
 // Unclaim implements storage.Messages.
@@ -71,16 +75,9 @@ func (s *Store) Unclaim(ctx context.Context, p storage.UnclaimParams) (storage.U
 			}
 		}
 	}
-	args := []any{p.QueueID, positions, tokens, [16]byte(p.ClaimID)}
-	var (
-		now   time.Time
-		count int64
-	)
-	steps := []step{
-		{sql: s.sql["unclaim"], args: args, scan: scanOne(func(r pgx.Rows) error { return r.Scan(&now, &count) })},
-		{sql: s.sql["refund_live"], args: args},
-		{sql: s.sql["refund_dead"], args: args},
-	}
+	args := unclaimArgs{QueueID: p.QueueID, Positions: positions, Tokens: tokens, ClaimID: p.ClaimID}
+	var released countRow
+	steps := []step{s.sql.Unclaim.one(args, &released), s.sql.RefundLive.exec(args), s.sql.RefundDead.exec(args)}
 	if len(ordered) > 0 {
 		// Also choose again which message of each ordering key is claimable. If an earlier message
 		// of the key was redriven during the claim, that earlier message must be delivered first
@@ -90,5 +87,5 @@ func (s *Store) Unclaim(ctx context.Context, p storage.UnclaimParams) (storage.U
 	if err := s.write(ctx, "unclaim", steps...); err != nil {
 		return storage.UnclaimResult{}, err
 	}
-	return storage.UnclaimResult{Unclaimed: int(count), Now: now.UTC()}, nil
+	return storage.UnclaimResult{Unclaimed: released.Count, Now: released.Now}, nil
 }

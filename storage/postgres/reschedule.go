@@ -2,6 +2,7 @@ package postgres
 
 import (
 	"context"
+	"time"
 
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/internal/core"
@@ -12,21 +13,25 @@ func (s *Store) Reschedule(ctx context.Context, p storage.RescheduleParams) (sto
 	return s.pager().Reschedule(ctx, p, s.reschedule)
 }
 
+type rescheduleArgs struct {
+	matchArgs
+	ReadyTime *time.Time
+}
+
 // reschedule updates one batch of messages. It locks their ordering keys first, so that settlements
 // on those keys wait. Otherwise a settlement could find its key's next message locked by reschedule
 // and fail to make that message claimable.
-func (s *Store) reschedule(ctx context.Context, p storage.RescheduleParams, rows []core.Match) (out storage.BatchResult, err error) {
-	st := step{sql: s.sql["reschedule"], args: append(matchArgs(p.Filter, rows), nullTime(p.ReadyTime)), scan: scanBatchResult(&out)}
-	if refs, _ := keyedMatches(p.Filter.QueueID, rows, false); len(refs) == 0 {
+func (s *Store) reschedule(ctx context.Context, p storage.RescheduleParams, rows []core.Match) (_ storage.BatchResult, err error) {
+	var updated countRow
+	args := rescheduleArgs{matchArgs: newMatchArgs(p.Filter, rows), ReadyTime: nullTime(p.ReadyTime)}
+	st := s.sql.Reschedule.one(args, &updated)
+	refs, _ := keyedMatches(p.Filter.QueueID, rows, false)
+	if len(refs) == 0 {
 		err = s.write(ctx, "reschedule", st)
 	} else {
 		err = s.runWithKeyLocks(ctx, "reschedule", refs, func(skipLocked bool) []step {
-			if skipLocked {
-				return []step{lockRefs(s.sql["try_lock_keys"], refs, 0)}
-			}
-			return []step{lockRefs(s.sql["lock_keys"], refs, 0)}
+			return []step{s.lockKeysOf(refs, skipLocked)}
 		}, nil, nil, st)
 	}
-	out.Left = len(rows) - out.Count
-	return out, err
+	return batchResult(updated, rows), err
 }

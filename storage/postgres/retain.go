@@ -4,8 +4,6 @@ import (
 	"context"
 	"time"
 
-	"github.com/jackc/pgx/v5"
-
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/internal/core"
 )
@@ -19,27 +17,61 @@ func (s *Store) Retain(ctx context.Context, p storage.RetainParams) (storage.Ret
 	return s.retention.Retain(ctx, p)
 }
 
+type retainSearchArgs struct{ Kind string }
+
+type retainSearchRow struct {
+	QueueID    int64
+	FinishTime time.Time
+}
+
 // searchExpired implements core.Retention.Search.
 func (s *Store) searchExpired(ctx context.Context, k core.RowKind) (map[int64]time.Time, error) {
 	found := map[int64]time.Time{}
-	err := s.read(ctx, "retain: search", step{sql: s.sql["retain_search"], args: []any{k.String()}, scan: scanEach(nil, func(r pgx.Rows) error {
-		row := rawRow(r)
-		found[row.int(0)] = row.time(1)
-		return row.err
-	})})
+	search := s.sql.RetainSearch.each(retainSearchArgs{Kind: k.String()}, nil, func(row *retainSearchRow) error {
+		found[row.QueueID] = row.FinishTime
+		return nil
+	})
+	err := s.read(ctx, "retain: search", search)
 	return found, err
 }
 
+type retainArgs struct {
+	QueueID int64
+	From    time.Time
+	Limit   int64
+}
+
+type retainMessagesArgs struct {
+	retainArgs
+	MaxBytes int64
+}
+
+type retainRow struct {
+	Deleted  int
+	More     bool
+	LastTime time.Time
+}
+
 // deleteExpired implements core.Retention.Delete.
-func (s *Store) deleteExpired(ctx context.Context, k core.RowKind, queueID int64, from time.Time, limit int) (b core.DeletedBatch, err error) {
-	args := []any{queueID, from, int64(min(limit, retainRows))}
-	if k != core.HistoryRows {
-		args = append(args, int64(retainBytes))
+func (s *Store) deleteExpired(ctx context.Context, k core.RowKind, queueID int64, from time.Time, limit int) (core.DeletedBatch, error) {
+	args := retainMessagesArgs{
+		retainArgs: retainArgs{QueueID: queueID, From: from, Limit: int64(min(limit, retainRows))},
+		MaxBytes:   retainBytes,
 	}
-	var last *time.Time
-	err = s.write(ctx, "retain", step{sql: s.sql["retain_"+k.String()], args: args, scan: scanOne(func(r pgx.Rows) error {
-		return r.Scan(&b.Rows, &b.More, &last)
-	})})
-	b.Last = utc(last)
-	return b, err
+	var (
+		row    retainRow
+		remove step
+	)
+	switch k {
+	case core.CompletedRows:
+		remove = s.sql.RetainCompleted.one(args, &row)
+	case core.DeadRows:
+		remove = s.sql.RetainDead.one(args, &row)
+	case core.CancelledRows:
+		remove = s.sql.RetainCancelled.one(args, &row)
+	default:
+		remove = s.sql.RetainHistory.one(args.retainArgs, &row)
+	}
+	err := s.write(ctx, "retain", remove)
+	return core.DeletedBatch{Rows: row.Deleted, More: row.More, Last: row.LastTime}, err
 }

@@ -5,27 +5,32 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/jackc/pgx/v5"
-
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/internal/core"
 )
+
+type revokeArgs struct {
+	refArgs
+	Refund     bool
+	CreateTime time.Time
+}
+
+type revokeRow struct {
+	Outcome  storage.Outcome // OutcomeNone if the message is not leased
+	WorkerID string
+}
 
 // Revoke implements storage.Operator. One statement revokes the claim, and a second in the same
 // round trip reads the resulting message.
 func (s *Store) Revoke(ctx context.Context, p storage.RevokeParams) (storage.RevokeResult, error) {
 	var (
-		out     storage.RevokeResult
-		outcome *int16
-		worker  *string
-		found   bool
-		ready   []int64
-		now     time.Time
+		out         storage.RevokeResult
+		row         revokeRow
+		live, found bool
+		ready       []int64
 	)
-	steps := []step{{sql: s.sql["revoke"], args: []any{p.Ref.QueueID, p.Ref.Position, p.Refund, time.UnixMicro(p.Ref.Created)}, scan: scanEach(
-		func() { outcome, worker = nil, nil },
-		func(r pgx.Rows) error { return r.Scan(&outcome, &worker) },
-	)}}
+	args := revokeArgs{refArgs: newRefArgs(p.Ref), Refund: p.Refund, CreateTime: time.UnixMicro(p.Ref.Created)}
+	steps := []step{s.sql.Revoke.optional(args, &row, &live)}
 	if core.Keyed(p.Ref) {
 		if err := s.waitRow(ctx, "revoke", p.Ref); err != nil {
 			return storage.RevokeResult{}, err
@@ -34,27 +39,20 @@ func (s *Store) Revoke(ctx context.Context, p storage.RevokeParams) (storage.Rev
 	}
 	steps = append(
 		steps,
-		step{sql: s.sql["message_get"], args: []any{p.Ref.QueueID, p.Ref.Position, false}, scan: scanEach(
-			func() { found = false },
-			func(r pgx.Rows) (err error) {
-				found = true
-				out.Message, err = scanMessage(r)
-				return err
-			},
-		)},
-		step{sql: s.sql["await_standby"]},
-		step{sql: s.sql["now"], scan: scanOne(func(r pgx.Rows) error { return r.Scan(&now) })},
+		s.getMessageStep(p.Ref, false, &out.Message, &found),
+		s.sql.AwaitStandby.exec(none{}),
+		s.sql.Now.one(none{}, &out.Now),
 	)
 	if err := s.write(ctx, "revoke", steps...); err != nil {
 		return storage.RevokeResult{}, err
 	}
-	if !found || out.Message.Ref != p.Ref {
+	if !found {
 		return storage.RevokeResult{}, fmt.Errorf("postgres: revoke: %w", storage.ErrMessageNotFound)
 	}
-	out.Now = now.UTC()
-	if outcome != nil {
-		out.Revoked, out.WorkerID = true, text(worker)
-		out.Ready = storage.Outcome(*outcome) == storage.OutcomeReleased || len(ready) > 0
+	if live && row.Outcome != storage.OutcomeNone {
+		out.Revoked = true
+		out.WorkerID = row.WorkerID
+		out.Ready = row.Outcome == storage.OutcomeReleased || len(ready) > 0
 	}
 	return out, nil
 }

@@ -11,35 +11,44 @@ import (
 	"github.com/queuebox/queuebox/storage/internal/sqlrows"
 )
 
+type sampleReadyArgs struct {
+	QueueID     int64
+	MaxPriority int32
+	Limit       int64
+}
+
 // SampleQueue implements storage.Inspector.
 func (s *Store) SampleQueue(ctx context.Context, p storage.SampleParams) (out storage.QueueSample, err error) {
 	err = s.withConn(ctx, "sample queue", false, func(conn *pgxpool.Conn, rerun bool) (err error) {
-		// postpone buffers a statement without sending it. query sends the buffered statements and its
-		// own statement in one round trip.
+		// postpone buffers a statement without sending it. flush sends the buffered statements in one
+		// round trip.
 		var steps []step
-		postpone := func(f sqlrows.RowFunc, sql string, args ...any) {
-			steps = append(steps, step{sql: sql, args: args, scan: scanEach(func() {}, func(r pgx.Rows) error { return f(r.Scan) })})
+		postpone := func(st step, f sqlrows.RowFunc) {
+			st.scan = scanEach(nil, func(r pgx.Rows) error { return f(r.Scan) })
+			steps = append(steps, st)
 		}
-		query := func(f sqlrows.RowFunc, sql string, args ...any) error {
-			postpone(f, sql, args...)
+		flush := func() error {
 			defer func() { steps = nil }()
 			return s.sendTransaction(ctx, conn, rerun, steps)
 		}
 		out, err = sqlrows.Sampler{
 			Ready: func(maxPriority int32, f sqlrows.RowFunc) error {
-				return query(f, s.sql["sample_ready"], p.QueueID, maxPriority, int64(p.Rows))
+				args := sampleReadyArgs{QueueID: p.QueueID, MaxPriority: maxPriority, Limit: int64(p.Rows)}
+				postpone(s.sql.SampleReady.exec(args), f)
+				return flush()
 			},
 			Delayed: func(f sqlrows.RowFunc) error {
-				postpone(f, s.sql["sample_delayed"], p.QueueID, int64(p.Rows))
+				postpone(s.sql.SampleDelayed.exec(queueLimitArgs{QueueID: p.QueueID, Limit: int64(p.Rows)}), f)
 				return nil
 			},
 			Keys: func(f sqlrows.RowFunc) error {
-				postpone(f, s.sql["sample_keys"], p.QueueID, int64(p.Keys))
+				postpone(s.sql.SampleKeys.exec(queueLimitArgs{QueueID: p.QueueID, Limit: int64(p.Keys)}), f)
 				return nil
 			},
 			Now: func() (now time.Time, err error) {
-				err = query(func(scan func(...any) error) error { return scan(&now) }, s.sql["now"])
-				return now.UTC(), err
+				steps = append(steps, s.sql.Now.one(none{}, &now))
+				err = flush()
+				return now, err
 			},
 		}.Sample(p)
 		return err

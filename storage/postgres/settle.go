@@ -3,8 +3,7 @@ package postgres
 import (
 	"context"
 	"slices"
-
-	"github.com/jackc/pgx/v5"
+	"time"
 
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/internal/core"
@@ -37,53 +36,80 @@ func (s claimDriver) TrySettle(ctx context.Context, items []storage.Settlement, 
 	var steps []step
 	switch {
 	case mode.WaitForRow:
-		steps = []step{settleStep(s.sql["settle_wait"], items, &out)}
+		steps = []step{settleStep(&s.sql.SettleWait, items, &out)}
 	case simple && keyedRefs != nil:
-		steps = []step{lockRefs(s.sql["lock_keys"], keyedRefs, mode.KeyTimeout), s.completeStep(items, true, &out)}
+		steps = []step{lockRefs(&s.sql.LockKeys, keyedRefs, mode.KeyTimeout), s.completeStep(items, true, &out)}
 		steps = slices.Concat(steps, s.advanceKeys(keyedRefs...), s.admitIf(hasMember(keyedRefs...), &out.Ready))
 	case simple:
 		steps = []step{s.completeStep(items, false, &out)}
 	case keyedRefs != nil:
-		steps = s.withKeys(keyedRefs, mode.KeyTimeout, &out.Ready, settleStep(s.sql["settle"], items, &out))
+		steps = s.withKeys(keyedRefs, mode.KeyTimeout, &out.Ready, settleStep(&s.sql.Settle, items, &out))
 	default:
-		steps = []step{settleStep(s.sql["settle"], items, &out)}
+		steps = []step{settleStep(&s.sql.Settle, items, &out)}
 	}
 	err := s.write(ctx, "settle", steps...)
 	return out, err
 }
 
-// settleStep returns a step that runs sql, a variant of "settle". The step stores a result in out
-// for each settlement whose message row it was able to lock.
-func settleStep(sql string, items []storage.Settlement, out *storage.SettleResult) step {
+type settleArgs struct {
+	heldArgs
+	Actions             []int16
+	DelaysUS            []*int64
+	Errors, ReasonCodes []*string
+	Results             [][]byte
+	checkpointArgs
+}
+
+type settleRow struct {
+	Now                       time.Time
+	Ord                       int             // 0 if the statement locked none of the messages
+	Outcome                   storage.Outcome // OutcomeNone if the lease had expired
+	DeadReason                storage.DeadReason
+	SettleTime, AvailableTime time.Time
+}
+
+// settleStep returns a step that runs a variant of "settle". The step stores a result in out for
+// each settlement whose message row it was able to lock.
+func settleStep(settle *statement[settleArgs, settleRow], items []storage.Settlement, out *storage.SettleResult) step {
 	n := len(items)
-	ids, positions, tokens, actions := make([]int64, n), make([]int64, n), make([][16]byte, n), make([]int16, n)
-	delays, errs, reasons, results := make([]*int64, n), make([]*string, n), make([]*string, n), make([][]byte, n)
+	args := settleArgs{
+		heldArgs:       newHeldArgs(n),
+		Actions:        make([]int16, n),
+		DelaysUS:       make([]*int64, n),
+		Errors:         make([]*string, n),
+		ReasonCodes:    make([]*string, n),
+		Results:        make([][]byte, n),
+		checkpointArgs: newCheckpointArgs(items, core.SettledCheckpoint),
+	}
 	for i := range items {
 		it := &items[i]
-		ids[i], positions[i], tokens[i], actions[i] = it.Ref.QueueID, it.Ref.Position, it.Token, int16(it.Action)
+		args.add(it.Ref, it.Token)
+		args.Actions[i] = int16(it.Action)
 		if it.Action == storage.ActionRelease || (it.Action == storage.ActionRetry && it.HasDelay) {
-			delays[i] = new(max(it.Delay, 0).Microseconds())
+			args.DelaysUS[i] = new(max(it.Delay, 0).Microseconds())
 		}
-		errs[i], reasons[i], results[i] = nullText(it.Error), nullText(it.ReasonCode), it.Result
+		args.Errors[i] = nullText(it.Error)
+		args.ReasonCodes[i] = nullText(it.ReasonCode)
+		args.Results[i] = it.Result
 	}
-	return step{
-		sql: sql, args: append([]any{ids, positions, tokens, actions, delays, errs, reasons, results}, checkpointArgs(items, core.SettledCheckpoint)...),
-		scan: scanEach(func() { clear(out.Items) }, func(r pgx.Rows) error {
-			row := rawRow(r)
-			out.Now = row.time(0)
-			switch i := row.int(1) - 1; {
-			case i < 0: // the statement locked none of the messages
-			case row.null(2):
-				out.Items[i] = storage.Settled{Status: storage.ItemLost, Cause: storage.LostLeaseExpired}
-			default:
-				out.Items[i] = storage.Settled{
-					Status: storage.ItemApplied, Outcome: storage.Outcome(row.int(2)), DeadReason: storage.DeadReason(row.int(3)),
-					SettleTime: row.time(4), AvailableTime: row.time(5),
-				}
+	reset := func() { clear(out.Items) }
+	return settle.each(args, reset, func(row *settleRow) error {
+		out.Now = row.Now
+		switch i := row.Ord - 1; {
+		case i < 0:
+		case row.Outcome == storage.OutcomeNone:
+			out.Items[i] = storage.Settled{Status: storage.ItemLost, Cause: storage.LostLeaseExpired}
+		default:
+			out.Items[i] = storage.Settled{
+				Status:        storage.ItemApplied,
+				Outcome:       row.Outcome,
+				DeadReason:    row.DeadReason,
+				SettleTime:    row.SettleTime,
+				AvailableTime: row.AvailableTime,
 			}
-			return row.err
-		}),
-	}
+		}
+		return nil
+	})
 }
 
 func nullText(s string) *string {

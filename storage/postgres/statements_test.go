@@ -4,36 +4,107 @@ import (
 	"maps"
 	"os"
 	"path/filepath"
+	"reflect"
 	"regexp"
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
+	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/stretchr/testify/require"
 
-	"github.com/queuebox/queuebox/storage/internal/core"
 	"github.com/queuebox/queuebox/storage/internal/sqlfile"
 )
 
-// Every statement that the code looks up exists, and every statement is used.
-func TestStatementNames(t *testing.T) {
-	defined, err := loadStatements(sqlfile.DefaultSchema, "")
+func renderedStatements(t *testing.T) map[string]string {
+	t.Helper()
+	rendered, err := sqlfile.Load(nil, queryFiles)
 	require.NoError(t, err)
-	maps.DeleteFunc(defined, func(name, _ string) bool { return strings.HasPrefix(name, "client/") })
+	return rendered
+}
 
-	used := map[string]bool{}
-	for kind := range core.RowKinds {
-		used["retain_"+kind.String()] = true
-	}
+func TestEveryStatementIsUsed(t *testing.T) {
 	files, err := filepath.Glob("*.go")
 	require.NoError(t, err)
-	lookup := regexp.MustCompile(`\.sql\["([^"]*)"\]`)
+	used := map[string]bool{}
+	use := regexp.MustCompile(`\.sql\.([A-Z]\w*)`)
 	for _, file := range files {
+		if strings.HasSuffix(file, "_test.go") {
+			continue
+		}
 		source, err := os.ReadFile(file)
 		require.NoError(t, err)
-		for _, match := range lookup.FindAllSubmatch(source, -1) {
+		for _, match := range use.FindAllSubmatch(source, -1) {
 			used[string(match[1])] = true
 		}
 	}
-	require.Equal(t, slices.Sorted(maps.Keys(defined)), slices.Sorted(maps.Keys(used)))
+	var defined []string
+	for field := range reflect.TypeFor[statements]().Fields() {
+		if field.IsExported() {
+			defined = append(defined, field.Name)
+		}
+	}
+	require.ElementsMatch(t, defined, slices.Collect(maps.Keys(used)))
+}
+
+func TestStatementsHaveNoNumberedParameters(t *testing.T) {
+	for name, text := range renderedStatements(t) {
+		require.NotRegexp(t, `\$\d`, text, name)
+	}
+}
+
+func TestLoadingRejectsWrongNames(t *testing.T) {
+	for want, change := range map[string]func(map[string]string){
+		"no statement for statements.ClaimReady":  func(all map[string]string) { delete(all, "claim_ready") },
+		"statement extra has no field":            func(all map[string]string) { all["extra"] = "SELECT 1" },
+		"has no field for :queue":                 func(all map[string]string) { all["blocked"] = "SELECT :queue_id, :queue" },
+		"no parameter for postgres.refArgs.Queue": func(all map[string]string) { all["explain"] = "SELECT :position" },
+	} {
+		rendered := renderedStatements(t)
+		change(rendered)
+		_, err := compileStatements(rendered)
+		require.ErrorContains(t, err, want)
+	}
+}
+
+func TestParametersFollowTheirNames(t *testing.T) {
+	var st statement[messageGetArgs, none]
+	_, err := st.load("example", "SELECT :with_payload, :queue_id::bigint, :position, :queue_id")
+	require.NoError(t, err)
+	run := st.exec(messageGetArgs{refArgs: refArgs{QueueID: 7, Position: 8}, WithPayload: true})
+	require.Equal(t, "SELECT $3, $1::bigint, $2, $1", run.sql)
+	require.Equal(t, []any{int64(7), int64(8), true}, run.args)
+}
+
+func TestBindingDoesNotAllocateForEachArgument(t *testing.T) {
+	all, err := loadStatements(sqlfile.DefaultSchema, "")
+	require.NoError(t, err)
+	args := claimArgs{QueueID: 1 << 40, WorkerIDs: []string{"w"}, Highest: []int32{1}, DueFrom: time.Unix(1, 0)}
+	require.LessOrEqual(t, testing.AllocsPerRun(10, func() { all.Claim.exec(args) }), 2.0)
+}
+
+func TestColumnsFollowTheirNames(t *testing.T) {
+	result := func(names ...string) (fields []pgconn.FieldDescription) {
+		for _, name := range names {
+			fields = append(fields, pgconn.FieldDescription{Name: name})
+		}
+		return fields
+	}
+	var st statement[none, countRow]
+	_, err := st.load("example", "")
+	require.NoError(t, err)
+	columns, err := st.findColumns(result("count", "unread", "now"))
+	require.NoError(t, err)
+	require.Equal(t, []int{2, 0}, columns)
+	_, err = st.findColumns(result("now"))
+	require.ErrorContains(t, err, "0 columns for field Count")
+	_, err = st.findColumns(result("now", "count", "now"))
+	require.ErrorContains(t, err, "2 columns for field Now")
+
+	var single statement[none, time.Time]
+	_, err = single.load("example", "")
+	require.NoError(t, err)
+	_, err = single.findColumns(result("now", "count"))
+	require.ErrorContains(t, err, "returns 2 columns, want 1")
 }

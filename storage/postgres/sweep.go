@@ -6,8 +6,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/jackc/pgx/v5"
-
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/internal/core"
 )
@@ -173,82 +171,115 @@ type sweptPage struct {
 	rows   []storage.Ref // scanned rows in order; nil if the scan took less than sweepPage.slowPage
 }
 
-func (s *Store) sweepOnce(ctx context.Context, p sweepPage) (out sweptPage, err error) {
-	ids, positions := splitRefs(p.refs)
-	fromIDs, fromPositions, toIDs, toPositions := splitRanges(p.parts)
-	maxRows := int64(sweepRows)
-	if p.reportOnly {
-		maxRows = 0
-	}
-	var ready []int64
-	steps := []step{{
-		sql: s.sql["sweep"],
-		args: []any{
-			ids, positions, fromIDs, fromPositions, p.limit, maxRows, int64(sweepBytes), p.ordered,
-			toIDs, toPositions, p.slowPage.Microseconds(), p.keys, p.incoming, p.marked,
+type sweepArgs struct {
+	// Specific messages to check.
+	refsArgs
+	// Where each primary key range to scan starts, and the maximum number of rows to scan in them.
+	FromQueues, FromPositions []int64
+	Limit                     int64
+	// The limits on what is moved, so that rows are locked only briefly.
+	MaxRows, MaxBytes int64
+	// Ordered moves the messages with ordering keys instead of those without.
+	Ordered bool
+	// Where each range ends, exclusively.
+	ToQueues, ToPositions []int64
+	// If the scan takes at least SlowPageUS, the statement returns the scanned messages.
+	SlowPageUS int64
+	// CheckKeys asks whether there is no ordering key.
+	CheckKeys bool
+	// Where ingest_scan and mark_scan would start, to ask whether they would find no row. If either is
+	// nil, the tables are not read.
+	IncomingXID, MarkedXID *string
+}
+
+type sweepRow struct {
+	Now time.Time
+	// The messages that were moved.
+	QueueIDs, Positions []int64
+	CreateTimes         []time.Time
+	Reasons             []int16
+	Claimed             []bool
+	Workers             []string
+	// The undeliverable messages that were not moved.
+	LeftQueueIDs, LeftPositions []int64
+	// The message after which the next sweep resumes, or zero.
+	ResumeQueueID, ResumePosition int64
+	Truncated                     bool
+
+	Newest, TookUS                    int64
+	ScannedQueueIDs, ScannedPositions []int64
+	OverdueQueueIDs                   []int64
+	OverdueTimes                      []time.Time
+	NoKeys, NoClientTx                bool
+}
+
+func (r *sweepRow) page(slowPage time.Duration) sweptPage {
+	out := sweptPage{
+		SweepResult: storage.SweepResult{
+			Now:        r.Now,
+			Next:       storage.Ref{QueueID: r.ResumeQueueID, Position: r.ResumePosition},
+			NoKeys:     r.NoKeys,
+			NoClientTx: r.NoClientTx,
 		},
-		scan: scanOne(func(r pgx.Rows) error {
-			var (
-				now                      time.Time
-				sweptIDs, sweptPositions []int64
-				created                  []time.Time
-				reasons                  []int16
-				claimed                  []bool
-				workers                  []string
-				keyedIDs                 []int64
-				keyedPositions           []int64
-				queueID                  *int64
-				position                 *int64
-				early                    *bool
-				newest                   *int64
-				us                       int64
-				rowIDs                   []int64
-				rowPositions             []int64
-				overdueIDs               []int64
-				overdueTimes             []time.Time
-			)
-			out = sweptPage{}
-			err := r.Scan(&now, &sweptIDs, &sweptPositions, &created, &reasons, &claimed, &workers,
-				&keyedIDs, &keyedPositions, &queueID, &position, &early,
-				&newest, &us, &rowIDs, &rowPositions, &overdueIDs, &overdueTimes, &out.NoKeys, &out.NoClientTx)
-			if err != nil {
-				return err
-			}
-			out.truncated, out.took = isTrue(early), time.Duration(us)*time.Microsecond
-			if newest != nil {
-				out.newest = *newest
-			}
-			if out.took >= p.slowPage {
-				out.rows = make([]storage.Ref, 0, len(rowIDs))
-			}
-			for i, id := range rowIDs {
-				out.rows = append(out.rows, storage.Ref{QueueID: id, Position: rowPositions[i]})
-			}
-			out.Now = now.UTC()
-			for i, id := range sweptIDs {
-				out.Swept = append(out.Swept, storage.SweptMessage{
-					Ref:        storage.Ref{QueueID: id, Position: sweptPositions[i], Created: created[i].UnixMicro()},
-					DeadReason: storage.DeadReason(reasons[i]), LeaseExpired: claimed[i], WorkerID: workers[i],
-				})
-			}
-			for i, id := range overdueIDs {
-				out.Overdue = append(out.Overdue, storage.QueueReady{QueueID: id, ReadyTime: overdueTimes[i].UTC()})
-			}
-			for i, id := range keyedIDs {
-				out.left = append(out.left, storage.Ref{QueueID: id, Position: keyedPositions[i]})
-			}
-			if queueID != nil {
-				out.Next = storage.Ref{QueueID: *queueID, Position: *position}
-			}
-			return nil
-		}),
-	}}
+		truncated: r.Truncated,
+		took:      us(r.TookUS),
+		newest:    r.Newest,
+	}
+	if out.took >= slowPage {
+		out.rows = make([]storage.Ref, 0, len(r.ScannedQueueIDs))
+	}
+	for i, id := range r.ScannedQueueIDs {
+		out.rows = append(out.rows, storage.Ref{QueueID: id, Position: r.ScannedPositions[i]})
+	}
+	for i, id := range r.QueueIDs {
+		out.Swept = append(out.Swept, storage.SweptMessage{
+			Ref:          storage.Ref{QueueID: id, Position: r.Positions[i], Created: r.CreateTimes[i].UnixMicro()},
+			DeadReason:   storage.DeadReason(r.Reasons[i]),
+			LeaseExpired: r.Claimed[i],
+			WorkerID:     r.Workers[i],
+		})
+	}
+	for i, id := range r.OverdueQueueIDs {
+		out.Overdue = append(out.Overdue, storage.QueueReady{QueueID: id, ReadyTime: r.OverdueTimes[i].UTC()})
+	}
+	for i, id := range r.LeftQueueIDs {
+		out.left = append(out.left, storage.Ref{QueueID: id, Position: r.LeftPositions[i]})
+	}
+	return out
+}
+
+func (s *Store) sweepOnce(ctx context.Context, p sweepPage) (sweptPage, error) {
+	from, to := splitRanges(p.parts)
+	args := sweepArgs{
+		refsArgs:      newRefsArgs(p.refs),
+		FromQueues:    from.QueueIDs,
+		FromPositions: from.Positions,
+		ToQueues:      to.QueueIDs,
+		ToPositions:   to.Positions,
+		Limit:         p.limit,
+		MaxRows:       sweepRows,
+		MaxBytes:      sweepBytes,
+		Ordered:       p.ordered,
+		SlowPageUS:    p.slowPage.Microseconds(),
+		CheckKeys:     p.keys,
+		IncomingXID:   p.incoming,
+		MarkedXID:     p.marked,
+	}
+	if p.reportOnly {
+		args.MaxRows = 0
+	}
+	var (
+		row   sweepRow
+		ready []int64
+	)
+	steps := []step{s.sql.Sweep.one(args, &row)}
 	if p.ordered {
 		steps = s.withFreeKeys(p.refs, &ready, steps...)
 	}
 	if err := s.write(ctx, "sweep", steps...); err != nil {
 		return sweptPage{}, err
 	}
+	out := row.page(p.slowPage)
 	out.Ready = ready
 	return out, nil
 }

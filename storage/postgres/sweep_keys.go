@@ -8,8 +8,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/jackc/pgx/v5"
-
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/internal/core"
 )
@@ -94,52 +92,65 @@ type keysPage struct {
 	rows   []storage.Ref // scanned rows in order; nil if took is below the slowPage given to scanKeys
 }
 
+type keyScanArgs struct {
+	FromKeys                 []int64
+	Limit, SinceXID          int64
+	ToKeys                   []int64
+	SlowLookupUS, SlowPageUS int64
+}
+
+// keyScanRow is a row of key_scan: a summary that every row repeats, and at most one key.
+type keyScanRow struct {
+	Now                                  time.Time
+	QueueIDs, Scanned                    []int64
+	ResumeAfter, NextXID, Newest, TookUS int64
+
+	KeyID         int64 // 0 if the row holds no key
+	Idle, IsGroup bool
+}
+
 func (s *Store) scanKeys(ctx context.Context, parts []indexRange, limit, since int64, slowPage time.Duration) (out keysPage, err error) {
-	_, from, _, to := splitRanges(parts)
-	err = s.read(ctx, "sweep keys", step{
-		sql: s.sql["key_scan"], args: []any{from, limit, since, to, s.slowKeyLookup.Microseconds(), slowPage.Microseconds()},
-		scan: scanEach(func() { out = keysPage{} }, func(r pgx.Rows) error {
-			var (
-				next, key, newest *int64
-				isIdle, isGroup   *bool
-				us                int64
-				rows              []int64
-			)
-			if err := r.Scan(&out.now, &out.queues, &next, &key, &isIdle, &out.transaction, &newest, &us, &rows, &isGroup); err != nil {
-				return err
-			}
-			if next != nil {
-				out.next = *next
-			}
-			if newest != nil {
-				out.newest = *newest
-			}
-			if out.took = time.Duration(us) * time.Microsecond; out.took >= slowPage {
-				out.rows = make([]storage.Ref, 0, len(rows))
-				for _, id := range rows {
-					out.rows = append(out.rows, storage.Ref{Position: id})
-				}
-			}
-			switch {
-			case key == nil:
-			case isTrue(isIdle):
-				out.idle = append(out.idle, *key)
-			case isTrue(isGroup):
-				out.groups = append(out.groups, *key)
-			default:
-				out.repair = append(out.repair, *key)
-			}
-			return nil
-		}),
-	})
+	from, to := splitRanges(parts)
+	args := keyScanArgs{
+		FromKeys:     from.Positions,
+		ToKeys:       to.Positions,
+		Limit:        limit,
+		SinceXID:     since,
+		SlowLookupUS: s.slowKeyLookup.Microseconds(),
+		SlowPageUS:   slowPage.Microseconds(),
+	}
+	reset := func() { out = keysPage{} }
+	err = s.read(ctx, "sweep keys", s.sql.KeyScan.each(args, reset, func(row *keyScanRow) error {
+		out.now = row.Now
+		out.queues = row.QueueIDs
+		out.next = row.ResumeAfter
+		out.transaction = row.NextXID
+		out.newest = row.Newest
+		out.took = us(row.TookUS)
+		if out.took >= slowPage {
+			out.rows = core.Map(row.Scanned, func(id int64) storage.Ref { return storage.Ref{Position: id} })
+		}
+		switch {
+		case row.KeyID == 0:
+		case row.Idle:
+			out.idle = append(out.idle, row.KeyID)
+		case row.IsGroup:
+			out.groups = append(out.groups, row.KeyID)
+		default:
+			out.repair = append(out.repair, row.KeyID)
+		}
+		return nil
+	}))
 	return out, err
 }
+
+type keyIDsArgs struct{ KeyIDs []int64 }
 
 // repairKeys fixes the ordering keys in page whose head (the one claimable message) is missing or
 // wrong, and deletes unused ordering keys. It fixes heads first, because those keys' messages
 // cannot be delivered until then.
 func (s *Store) repairKeys(ctx context.Context, page keysPage, out *storage.SweepKeysResult) error {
-	out.Now = page.now.UTC()
+	out.Now = page.now
 	out.Queues = core.Union(out.Queues, page.queues...)
 	groups, err := s.outdatedGroups(ctx, page.groups)
 	if err != nil {
@@ -147,18 +158,18 @@ func (s *Store) repairKeys(ctx context.Context, page keysPage, out *storage.Swee
 	}
 	for batch := range slices.Chunk(slices.Concat(page.repair, groups, page.idle), maxKeysPerTx) {
 		var (
-			removed int64
+			removed int
 			ready   []int64
 		)
 		steps := append([]step{
-			{sql: s.sql["try_lock_keys_by_id"], args: []any{batch}},
-			{sql: s.sql["remove_keys"], scan: scanOne(func(r pgx.Rows) error { return r.Scan(&removed) })},
+			s.sql.TryLockKeysByID.exec(keyIDsArgs{KeyIDs: batch}),
+			s.sql.RemoveKeys.one(none{}, &removed),
 			s.promoteStep(&ready),
 		}, s.admitIf(len(groups) > 0, &ready)...)
 		if err := s.write(ctx, "sweep keys", steps...); err != nil {
 			return &storage.StepError{Step: "keys", Err: err}
 		}
-		out.Removed += int(removed)
+		out.Removed += removed
 		out.Ready = core.Union(out.Ready, ready...)
 	}
 	return nil

@@ -5,8 +5,6 @@ import (
 	"errors"
 	"time"
 
-	"github.com/jackc/pgx/v5"
-
 	"github.com/queuebox/queuebox/internal/retry"
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/internal/core"
@@ -28,13 +26,27 @@ func (b *claimRequest) failed(err error) error {
 	return err
 }
 
+type writersArgs struct{ Transactions []string }
+
+type findClaimsArgs struct {
+	QueueID   int64
+	Tokens    [][16]byte
+	ElapsedUS int64
+}
+
+type foundClaimRow struct {
+	Index      int // into the tokens
+	Position   int64
+	CreateTime time.Time
+}
+
 // findUnconfirmed returns [storage.ClaimResult.FindUnconfirmed] for b. A statement selects, leases
 // and commits in one round trip, so only its tokens are known if the response is lost.
 func (s *Store) findUnconfirmed(p storage.ClaimParams, b *claimRequest, began time.Time) func(context.Context) ([]storage.ClaimOutcome, error) {
 	return func(ctx context.Context) (calls []storage.ClaimOutcome, err error) {
 		var writers []string
 		for range (retry.Policy{Delay: 5 * time.Millisecond, MaxDelay: 200 * time.Millisecond}).Attempts(ctx) {
-			running := step{sql: s.sql["running_writers"], args: []any{writers}, scan: scanOne(func(r pgx.Rows) error { return r.Scan(&writers) })}
+			running := s.sql.RunningWriters.one(writersArgs{Transactions: writers}, &writers)
 			if err := s.read(ctx, "find claims", running); err != nil {
 				return nil, err
 			}
@@ -42,16 +54,14 @@ func (s *Store) findUnconfirmed(p storage.ClaimParams, b *claimRequest, began ti
 				break
 			}
 		}
-		err = s.read(ctx, "find claims", step{
-			sql: s.sql["find_claims"], args: []any{p.QueueID, b.tokens, time.Since(began).Microseconds()},
-			scan: scanEach(func() { calls = core.ServedCalls(len(p.Calls)) }, func(r pgx.Rows) error {
-				row := rawRow(r)
-				n, ref := row.int(0), storage.Ref{QueueID: p.QueueID, Position: row.int(1), Created: row.time(2).UnixMicro()}
-				call := &calls[b.todo[b.callOf[n]-1]]
-				call.Messages = append(call.Messages, storage.Claimed{Message: storage.Message{Ref: ref}, Token: b.tokens[n]})
-				return row.err
-			}),
-		})
+		args := findClaimsArgs{QueueID: p.QueueID, Tokens: b.tokens, ElapsedUS: time.Since(began).Microseconds()}
+		reset := func() { calls = core.ServedCalls(len(p.Calls)) }
+		err = s.read(ctx, "find claims", s.sql.FindClaims.each(args, reset, func(row *foundClaimRow) error {
+			ref := storage.Ref{QueueID: p.QueueID, Position: row.Position, Created: row.CreateTime.UnixMicro()}
+			call := &calls[b.todo[b.callOf[row.Index]-1]]
+			call.Messages = append(call.Messages, storage.Claimed{Message: storage.Message{Ref: ref}, Token: b.tokens[row.Index]})
+			return nil
+		}))
 		return calls, err
 	}
 }

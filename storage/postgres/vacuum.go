@@ -118,30 +118,23 @@ func (s *Store) startVacuum() {
 	})
 }
 
+type vacuumArgs struct{ Tables []string }
+
 // tableStats holds the statistics that decide whether a table needs VACUUM.
 type tableStats struct {
-	name                string
-	dead, live, horizon int64
-	// snapshotAge is the age in seconds of the oldest transaction whose snapshot keeps VACUUM from
+	Name                string
+	Dead, Live, Horizon int64
+	// SnapshotAge is the age in seconds of the oldest transaction whose snapshot keeps VACUUM from
 	// removing rows. It is 0 if there is none and negative if unknown.
-	snapshotAge float64
-	// seesAll is set if the database role can see the transactions of all sessions. freshStats is
-	// set if the statistics reflect a VACUUM immediately (PostgreSQL 15 and later).
-	seesAll, freshStats bool
+	SnapshotAge float64
+	// SeesAllSessions is set if the database role can see the transactions of all sessions.
+	SeesAllSessions bool
+	// StatsAreCurrent is set if the statistics reflect a VACUUM immediately (PostgreSQL 15 and later).
+	StatsAreCurrent bool
 }
 
 func (s *Store) vacuumDue(ctx context.Context, names []string) (tables []tableStats, err error) {
-	err = s.read(ctx, "vacuum: read statistics", step{sql: s.sql["vacuum_due"], args: []any{names}, scan: scanEach(
-		func() { tables = nil },
-		func(r pgx.Rows) error {
-			var t tableStats
-			if err := r.Scan(&t.name, &t.dead, &t.live, &t.horizon, &t.snapshotAge, &t.seesAll, &t.freshStats); err != nil {
-				return err
-			}
-			tables = append(tables, t)
-			return nil
-		},
-	)})
+	err = s.read(ctx, "vacuum: read statistics", s.sql.VacuumDue.all(vacuumArgs{Tables: names}, &tables))
 	return tables, err
 }
 
@@ -155,8 +148,8 @@ func (s *Store) vacuum(ctx context.Context, v *vacuumer, rows int64) (done []str
 	s.vacuums.add(func(st *storage.VacuumStats) {
 		st.Tables, st.Dead, st.OldestSnapshot = len(tables), 0, 0
 		for _, t := range tables {
-			st.Dead += t.dead
-			st.OldestSnapshot = max(st.OldestSnapshot, seconds(t.snapshotAge))
+			st.Dead += t.Dead
+			st.OldestSnapshot = max(st.OldestSnapshot, seconds(t.SnapshotAge))
 		}
 	})
 	if len(tables) == 0 && !v.denied {
@@ -165,17 +158,17 @@ func (s *Store) vacuum(ctx context.Context, v *vacuumer, rows int64) (done []str
 	v.denied = len(tables) == 0
 	now := time.Now //nolint:forbidigo // Only schedules local work; never compared with database time.
 	for _, t := range tables {
-		if t.dead < rows || float64(t.dead) < vacuumShare*float64(t.live) || now().Before(v.notBefore[t.name]) {
+		if t.Dead < rows || float64(t.Dead) < vacuumShare*float64(t.Live) || now().Before(v.notBefore[t.Name]) {
 			continue
 		}
-		if last, ok := v.horizon[t.name]; ok && t.horizon <= last {
+		if last, ok := v.horizon[t.Name]; ok && t.Horizon <= last {
 			s.warnOfSnapshot(ctx, v, t, now())
 			continue // the oldest snapshot is unchanged, so VACUUM would remove nothing
 		}
 		start := now()
-		err := s.vacuumTable(ctx, t.name)
+		err := s.vacuumTable(ctx, t.Name)
 		took := now().Sub(start)
-		v.horizon[t.name], v.notBefore[t.name] = t.horizon, now().Add(vacuumPauseFactor*took)
+		v.horizon[t.Name], v.notBefore[t.Name] = t.Horizon, now().Add(vacuumPauseFactor*took)
 		if err != nil {
 			if ctx.Err() == nil {
 				s.vacuums.add(func(st *storage.VacuumStats) {
@@ -189,11 +182,11 @@ func (s *Store) vacuum(ctx context.Context, v *vacuumer, rows int64) (done []str
 			}
 			return done, err
 		}
-		left, err := s.vacuumDue(ctx, []string{t.name})
+		left, err := s.vacuumDue(ctx, []string{t.Name})
 		if err != nil {
 			return done, err
 		}
-		ineffective := t.freshStats && len(left) == 1 && left[0].dead > t.dead/2
+		ineffective := t.StatsAreCurrent && len(left) == 1 && left[0].Dead > t.Dead/2
 		s.vacuums.add(func(st *storage.VacuumStats) {
 			st.Duration += took
 			if ineffective {
@@ -204,8 +197,8 @@ func (s *Store) vacuum(ctx context.Context, v *vacuumer, rows int64) (done []str
 			}
 		})
 		s.updateBackoff(ctx, v, t, ineffective, now())
-		done = append(done, t.name)
-		s.log.DebugContext(ctx, "vacuumed", "table", string(s.schema)+"."+t.name, "dead", t.dead, "live", t.live, "took", took, "ineffective", ineffective)
+		done = append(done, t.Name)
+		s.log.DebugContext(ctx, "vacuumed", "table", string(s.schema)+"."+t.Name, "dead", t.Dead, "live", t.Live, "took", took, "ineffective", ineffective)
 	}
 	return done, nil
 }
@@ -215,18 +208,18 @@ func (s *Store) vacuum(ctx context.Context, v *vacuumer, rows int64) (done []str
 // other sessions, delays the table's next VACUUM with exponential backoff.
 func (s *Store) updateBackoff(ctx context.Context, v *vacuumer, t tableStats, ineffective bool, now time.Time) {
 	if !ineffective {
-		v.ineffective[t.name] = 0
+		v.ineffective[t.Name] = 0
 		return
 	}
-	v.ineffective[t.name]++
+	v.ineffective[t.Name]++
 	s.warnOfSnapshot(ctx, v, t, now)
-	if !t.seesAll {
+	if !t.SeesAllSessions {
 		// This database role cannot see when the transaction that hinders VACUUM ends, so back off
 		// exponentially. With a role that sees all sessions, the store waits for that transaction
 		// instead.
-		rest := min(vacuumInterval<<min(v.ineffective[t.name], 10), vacuumMaxBackoff)
-		if at := now.Add(rest); v.notBefore[t.name].Before(at) {
-			v.notBefore[t.name] = at
+		rest := min(vacuumInterval<<min(v.ineffective[t.Name], 10), vacuumMaxBackoff)
+		if at := now.Add(rest); v.notBefore[t.Name].Before(at) {
+			v.notBefore[t.Name] = at
 		}
 	}
 }
@@ -234,13 +227,13 @@ func (s *Store) updateBackoff(ctx context.Context, v *vacuumer, t tableStats, in
 // warnOfSnapshot logs a rate-limited warning that another transaction's snapshot keeps VACUUM from
 // removing obsolete row versions. It logs nothing if that transaction is known to be recent.
 func (s *Store) warnOfSnapshot(ctx context.Context, v *vacuumer, t tableStats, now time.Time) {
-	if t.seesAll && t.snapshotAge >= 0 && (t.snapshotAge == 0 || seconds(t.snapshotAge) < v.warnAge) || !v.warned.IsZero() && now.Sub(v.warned) < vacuumWarnInterval {
+	if t.SeesAllSessions && t.SnapshotAge >= 0 && (t.SnapshotAge == 0 || seconds(t.SnapshotAge) < v.warnAge) || !v.warned.IsZero() && now.Sub(v.warned) < vacuumWarnInterval {
 		return
 	}
 	v.warned = now
-	attributes := []any{"table", string(s.schema) + "." + t.name, "dead", t.dead, "sees_all_sessions", t.seesAll}
-	if t.snapshotAge > 0 {
-		attributes = append(attributes, "oldest_transaction", seconds(t.snapshotAge).Round(time.Second))
+	attributes := []any{"table", string(s.schema) + "." + t.Name, "dead", t.Dead, "sees_all_sessions", t.SeesAllSessions}
+	if t.SnapshotAge > 0 {
+		attributes = append(attributes, "oldest_transaction", seconds(t.SnapshotAge).Round(time.Second))
 	}
 	s.log.WarnContext(ctx, "vacuum is ineffective because a session, prepared transaction or replication slot holds an old snapshot; "+
 		"see \"Old snapshots\" in docs/reference/postgres.md", attributes...)

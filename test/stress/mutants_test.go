@@ -39,10 +39,10 @@ var mutants = []struct {
 		{queryDir + "claim.sql", "m.lease_end <= clock_timestamp()", "true"},
 	}},
 	{"cancel matches only the position", WrongMessage, asyncPromotion, []edit{
-		{queryDir + "operator.sql", "m.create_time = $3::timestamptz", "$3::timestamptz IS NOT NULL"},
+		{queryDir + "operator.sql", "m.create_time = :create_time::timestamptz", ":create_time::timestamptz IS NOT NULL"},
 	}},
 	{"queue ids are cached counters", WrongQueue, physicalRestore, []edit{
-		{queryDir + "queue.sql", "$22::bigint", "0 * $22::bigint + (SELECT coalesce(max(queue_id), 0) + 1 FROM queuebox.queue)"},
+		{queryDir + "queue.sql", ":queue_id::bigint, :queue_id", "(SELECT coalesce(max(queue_id), 0) + 1 FROM queuebox.queue), :queue_id::bigint"},
 		{"server/broker/catalog.go", "catalogTTL = time.Second", "catalogTTL = time.Hour"},
 	}},
 	{"commits are not flushed", LostWrite, databaseKill, []edit{

@@ -31,10 +31,10 @@ ORDER BY m.priority DESC, m.ready_time, m.position
         ORDER BY d.ready_time, d.position LIMIT 1)
 
 -- name: claim
--- Leases up to $2 messages of queue $1 for a batch of claim calls, ordered by priority, ready time
--- and position. A message's rank is its place in that order. This statement runs when the faster
--- claim_ready does not apply. It also considers up to 200 delayed messages that are due, and moves
--- those it does not lease to the ready set.
+-- Leases up to :wanted messages of queue :queue_id for a batch of claim calls, ordered by priority,
+-- ready time and position. A message's rank is its place in that order. This statement runs when
+-- the faster claim_ready does not apply. It also considers up to 200 delayed messages that are due,
+-- and moves those it does not lease to the ready set.
 --
 -- The statement skips locked rows and writes nothing if no message is ready (C11). It applies the
 -- byte limits before leasing (C13), and materializes each LIMIT so that it never leases more than
@@ -42,17 +42,10 @@ ORDER BY m.priority DESC, m.ready_time, m.position
 -- limited = true; the caller then runs claim_limited.
 --
 -- The queue's maximum attempt duration caps each lease (R8). If a message had an expired lease, the
--- statement records the failed attempt (S16) and returns that lease's worker in the last column.
+-- statement records the failed attempt (S16) and returns that lease's worker as previous_worker.
 --
--- $3, $4: maximum total wire bytes and payload bytes; 0 means no limit.
--- $5: for each rank, the 1-based index of the claim call that receives the message.
--- $6, $7, $8: the lease duration, worker id and claim id of each claim call.
--- $9 to $12: the segments of the ready set to scan (see "claimable").
--- $13: whether scan cursors are in use.
--- $14: a claim token for each rank. Generating tokens in SQL would cost more than the claim.
--- $15: the ready time at which the scan of delayed messages starts.
--- $16: whether to stop at a message that claim_requeue would move. The statement then writes
---      nothing and returns requeue = true.
+-- If :may_requeue is true and the statement reaches a message that claim_requeue would move, it
+-- writes nothing and returns requeue = true.
 --
 -- Indexes: message_ready, message_delayed.
 WITH gate AS MATERIALIZED (
@@ -60,15 +53,15 @@ WITH gate AS MATERIALIZED (
         q.max_attempt_us
     FROM (SELECT 1) one
     LEFT JOIN (SELECT g.paused, g.max_attempt_us, g.max_in_flight > 0 OR g.max_claims_per_second > 0 AS limited
-        FROM queuebox.queue g WHERE g.queue_id = $1::bigint) q ON true
+        FROM queuebox.queue g WHERE g.queue_id = :queue_id::bigint) q ON true
 ),
 due AS MATERIALIZED (
     SELECT m.ctid AS tid, m.position, m.priority, m.ready_time, m.payload_bytes, m.wire_bytes,
         NOT m.cancel_requested AND (m.max_attempts = 0 OR m.attempt < m.max_attempts)
         AND (m.expire_time IS NULL OR m.expire_time > clock_timestamp()) AS claimable
     FROM queuebox.message m
-    WHERE m.queue_id = $1::bigint AND m.stage = {{stage.delayed}} AND m.ready_time <= statement_timestamp()
-      AND m.ready_time >= $15::timestamptz
+    WHERE m.queue_id = :queue_id::bigint AND m.stage = {{stage.delayed}} AND m.ready_time <= statement_timestamp()
+      AND m.ready_time >= :due_from::timestamptz
       AND m.state = {{state.pending}}
       AND (SELECT g.open FROM gate g)
     ORDER BY m.ready_time, m.position
@@ -78,19 +71,19 @@ due AS MATERIALIZED (
 picked AS MATERIALIZED (
     SELECT r.tid, r.position, r.priority, r.ready_time, r.payload_bytes, r.wire_bytes, r.requeue, r.previous_worker
     FROM (
-        SELECT unnest($10::integer[]) AS highest, unnest($11::integer[]) AS lowest,
-            unnest($12::timestamptz[]) AS ready_from, unnest($9::bigint[]) AS position_from
+        SELECT unnest(:highest::integer[]) AS highest, unnest(:lowest::integer[]) AS lowest,
+            unnest(:from_times::timestamptz[]) AS ready_from, unnest(:from_positions::bigint[]) AS position_from
     ) seg
     CROSS JOIN LATERAL (
         SELECT m.ctid AS tid, m.position, m.priority, m.ready_time, m.payload_bytes, m.wire_bytes,
-            $16::boolean AND {{needs_requeue}} AS requeue,
+            :may_requeue::boolean AND {{needs_requeue}} AS requeue,
             CASE WHEN m.state = {{state.processing}} THEN coalesce(m.worker_id, '') END AS previous_worker
         FROM queuebox.message m
-        WHERE m.queue_id = $1 AND (SELECT g.open FROM gate g) AND {{claimable}}
-        LIMIT $2
+        WHERE m.queue_id = :queue_id AND (SELECT g.open FROM gate g) AND {{claimable}}
+        LIMIT :wanted
         FOR UPDATE SKIP LOCKED
     ) r
-    LIMIT $2
+    LIMIT :wanted
 ),
 -- The clock is read after the sort, when all rows are locked.
 ranked AS (
@@ -111,9 +104,10 @@ ranked AS (
 -- not be leased.
 taken AS (
     SELECT l.tid, l.rank, l.due, l.previous_worker, l.now,
-        CASE WHEN l.claimable AND l.rank <= $2
-            AND (l.rank = 1 OR (($3::bigint = 0 OR l.wire_sum <= $3) AND ($4::bigint = 0 OR l.payload_sum <= $4)))
-            THEN ($5::integer[])[l.rank] END AS call
+        CASE WHEN l.claimable AND l.rank <= :wanted
+            AND (l.rank = 1 OR ((:max_wire_bytes::bigint = 0 OR l.wire_sum <= :max_wire_bytes)
+                AND (:max_payload_bytes::bigint = 0 OR l.payload_sum <= :max_payload_bytes)))
+            THEN (:call_of_rank::integer[])[l.rank] END AS call
     FROM ranked l
     WHERE NOT EXISTS (SELECT 1 FROM picked p WHERE p.requeue)
 ),
@@ -122,22 +116,23 @@ taken AS (
 -- empty table would scan the whole queue. A condition on stage would likewise let the planner scan
 -- all delayed rows.
 --
--- A scan cursor ($13) could skip a moved row that kept its old ready time, so moved rows become
--- ready now, one microsecond apart to preserve their order.
+-- A scan cursor (:has_cursors) could skip a moved row that kept its old ready time, so moved rows
+-- become ready now, one microsecond apart to preserve their order.
 written AS (
     UPDATE queuebox.message m
     SET stage = {{stage.ready}},
-        ready_time = CASE WHEN t.call IS NULL AND $13::boolean THEN greatest(m.ready_time,
-            statement_timestamp() - ($2 + 200 - t.rank) * interval '1 microsecond') ELSE m.ready_time END,
+        ready_time = CASE WHEN t.call IS NULL AND :has_cursors::boolean THEN greatest(m.ready_time,
+            statement_timestamp() - (:wanted + 200 - t.rank) * interval '1 microsecond') ELSE m.ready_time END,
         state = CASE WHEN t.call IS NULL THEN m.state ELSE {{state.processing}} END,
-        token = CASE WHEN t.call IS NULL THEN m.token ELSE ($14::uuid[])[t.rank] END,
+        token = CASE WHEN t.call IS NULL THEN m.token ELSE (:tokens::uuid[])[t.rank] END,
         lease_end = CASE WHEN t.call IS NULL THEN m.lease_end
-            ELSE t.now + least(($6::bigint[])[t.call], (SELECT g.max_attempt_us FROM gate g)) * interval '1 microsecond' END,
+            ELSE t.now + least((:leases_us::bigint[])[t.call], (SELECT g.max_attempt_us FROM gate g))
+                * interval '1 microsecond' END,
         lease_ms = CASE WHEN t.call IS NULL THEN m.lease_ms
-            ELSE (least(($6::bigint[])[t.call], (SELECT g.max_attempt_us FROM gate g)) + 999) / 1000 END,
+            ELSE (least((:leases_us::bigint[])[t.call], (SELECT g.max_attempt_us FROM gate g)) + 999) / 1000 END,
         claim_time = CASE WHEN t.call IS NULL THEN m.claim_time ELSE t.now END,
         attempt_history = CASE WHEN m.state = {{state.processing}} THEN {{append_expired}} ELSE m.attempt_history END,
-        worker_id = CASE WHEN t.call IS NULL THEN m.worker_id ELSE ($7::text[])[t.call] END,
+        worker_id = CASE WHEN t.call IS NULL THEN m.worker_id ELSE (:worker_ids::text[])[t.call] END,
         attempt = CASE WHEN t.call IS NULL THEN m.attempt ELSE m.attempt + 1 END
     FROM taken t
     WHERE m.ctid = t.tid AND (t.due OR t.call IS NOT NULL)
@@ -153,19 +148,19 @@ leased AS NOT MATERIALIZED (
 -- rejects a concurrent request with the same claim id.
 calls AS (
     INSERT INTO queuebox.claim_call (queue_id, claim_id, claim_time, worker_id, positions, tokens)
-    SELECT $1, ($8::uuid[])[l.call], clock_timestamp(), ($7::text[])[l.call],
+    SELECT :queue_id, (:claim_ids::uuid[])[l.call], clock_timestamp(), (:worker_ids::text[])[l.call],
         array_agg(l.position ORDER BY l.rank), array_agg(l.token ORDER BY l.rank)
     FROM leased l
-    WHERE ($8::uuid[])[l.call] IS NOT NULL
+    WHERE (:claim_ids::uuid[])[l.call] IS NOT NULL
     GROUP BY l.call
 )
 {{- if eq . "limited"}}, {{record_limits}}{{end}}
-SELECT gate.now, gate.open, gate.limited, (SELECT count(*) FROM picked), (SELECT count(*) FROM due),
-    {{next_delayed "$1"}},
+SELECT gate.now, gate.open, gate.limited, (SELECT count(*) FROM picked) AS picked, (SELECT count(*) FROM due) AS due,
+    {{next_delayed ":queue_id"}} AS next_ready,
     EXISTS (SELECT 1 FROM picked p WHERE p.requeue) AS requeue,
     l.rank, l.position, l.idempotency_key, l.payload, {{content_columns "l"}}, l.priority, l.attempt, l.max_attempts,
     l.create_time, l.ready_time, l.expire_time, l.last_error, l.reason_code, l.lease_end,
-    CASE WHEN l.key_id IS NULL THEN NULL ELSE {{key_name "l"}} END,
+    CASE WHEN l.key_id IS NULL THEN NULL ELSE {{key_name "l"}} END AS ordering_key,
     l.claim_time, l.checkpoint_data, l.previous_worker
 FROM gate LEFT JOIN leased l ON true
 
@@ -180,23 +175,14 @@ FROM gate LEFT JOIN leased l ON true
 --   - the selected messages exceed the byte limit; or
 --   - one of the queue's claim ids is already recorded (C14).
 --
--- Each queue has one element in $1 to $7:
--- $1: queue id. The ids are distinct.
--- $2, $3: maximum number of messages, and their maximum total wire bytes (0 means no limit).
--- $4: the ready time at which the scan of delayed messages starts.
--- $5: the number of messages requested from all earlier queues. Ranks continue from that number.
--- $6, $7: the first and last index of the queue's segments in $8 to $11 (see "claimable").
--- $12, $13: for each rank, a claim token and the 1-based index of the claim call that receives it.
--- $14, $15: the lease duration and worker id of each claim call.
--- $16: the claim id of each claim call, or NULL. Only the variants of this statement take it.
---
 -- Returns a summary row for each queue that it served, and a row for each leased message.
 --
 -- Indexes: queue_pkey, message_ready, message_delayed, claim_call_pkey.
 WITH request AS (
-    SELECT unnest($1::bigint[]) AS queue_id, unnest($2::integer[]) AS wanted, unnest($3::bigint[]) AS max_bytes,
-        unnest($4::timestamptz[]) AS due_from, unnest($5::integer[]) AS base_rank,
-        unnest($6::integer[]) AS first_segment, unnest($7::integer[]) AS last_segment
+    SELECT unnest(:queue_ids::bigint[]) AS queue_id, unnest(:wanted::integer[]) AS wanted,
+        unnest(:max_bytes::bigint[]) AS max_bytes, unnest(:due_from::timestamptz[]) AS due_from,
+        unnest(:base_ranks::integer[]) AS base_rank,
+        unnest(:first_segments::integer[]) AS first_segment, unnest(:last_segments::integer[]) AS last_segment
 ),
 -- OFFSET 0 applies these conditions before any message is locked.
 eligible AS (
@@ -218,7 +204,9 @@ eligible AS (
     {{- if eq . "ids" "limited"}}
     WHERE NOT EXISTS (
         SELECT FROM (
-            SELECT unnest(($16::uuid[])[($13::integer[])[r.base_rank + 1]:($13::integer[])[r.base_rank + r.wanted]]) AS claim_id
+            SELECT unnest((:claim_ids::uuid[])[
+                (:call_of_rank::integer[])[r.base_rank + 1]:(:call_of_rank::integer[])[r.base_rank + r.wanted]
+            ]) AS claim_id
         ) i
         WHERE (SELECT true FROM queuebox.claim_call c WHERE c.queue_id = r.queue_id AND c.claim_id = i.claim_id)
         OFFSET 0
@@ -236,10 +224,10 @@ picked AS MATERIALIZED (
         FROM (
             (SELECT m.*
             FROM (
-                SELECT unnest(($8::integer[])[e.first_segment:e.last_segment]) AS highest,
-                    unnest(($9::integer[])[e.first_segment:e.last_segment]) AS lowest,
-                    unnest(($10::timestamptz[])[e.first_segment:e.last_segment]) AS ready_from,
-                    unnest(($11::bigint[])[e.first_segment:e.last_segment]) AS position_from
+                SELECT unnest((:highest::integer[])[e.first_segment:e.last_segment]) AS highest,
+                    unnest((:lowest::integer[])[e.first_segment:e.last_segment]) AS lowest,
+                    unnest((:from_times::timestamptz[])[e.first_segment:e.last_segment]) AS ready_from,
+                    unnest((:from_positions::bigint[])[e.first_segment:e.last_segment]) AS position_from
             ) seg
             CROSS JOIN LATERAL (
                 SELECT m.ctid AS tid, m.priority, m.ready_time, m.position, m.wire_bytes, m.state = {{state.pending}} AS simple
@@ -268,11 +256,12 @@ picked AS MATERIALIZED (
 leased AS (
     UPDATE queuebox.message m
     SET stage = {{stage.ready}}, state = {{state.processing}},
-        token = ($12::uuid[])[t.rank],
-        lease_end = t.now + least(($14::bigint[])[($13::integer[])[t.rank]], t.max_attempt_us) * interval '1 microsecond',
-        lease_ms = (least(($14::bigint[])[($13::integer[])[t.rank]], t.max_attempt_us) + 999) / 1000,
+        token = (:tokens::uuid[])[t.rank],
+        lease_end = t.now + least((:leases_us::bigint[])[(:call_of_rank::integer[])[t.rank]], t.max_attempt_us)
+            * interval '1 microsecond',
+        lease_ms = (least((:leases_us::bigint[])[(:call_of_rank::integer[])[t.rank]], t.max_attempt_us) + 999) / 1000,
         claim_time = t.now,
-        worker_id = ($15::text[])[($13::integer[])[t.rank]],
+        worker_id = (:worker_ids::text[])[(:call_of_rank::integer[])[t.rank]],
         attempt = m.attempt + 1
     FROM (
         SELECT unnest(p.tids) AS tid, p.base_rank + generate_subscripts(p.tids, 1) AS rank, p.now, p.max_attempt_us
@@ -282,24 +271,25 @@ leased AS (
     RETURNING m.queue_id, t.rank, m.position, m.idempotency_key, {{payload_of "m"}} AS payload,
         {{content_columns "m"}}, m.priority, m.attempt,
         m.max_attempts, m.create_time, m.ready_time, m.expire_time, m.last_error, m.reason_code, m.lease_end,
-        CASE WHEN m.key_id IS NULL THEN NULL ELSE {{key_name "m"}} END,
+        CASE WHEN m.key_id IS NULL THEN NULL ELSE {{key_name "m"}} END AS ordering_key,
         m.claim_time, m.checkpoint_data, NULL::text AS previous_worker
 )
 {{- if eq . "ids" "limited"}},
 -- Record the claim calls that have a claim id, as in "claim".
 calls AS (
     INSERT INTO queuebox.claim_call (queue_id, claim_id, claim_time, worker_id, positions, tokens)
-    SELECT min(l.queue_id), ($16::uuid[])[l.call], clock_timestamp(), ($15::text[])[l.call],
-        array_agg(l.position ORDER BY l.rank), array_agg(($12::uuid[])[l.rank] ORDER BY l.rank)
-    FROM (SELECT queue_id, rank, position, ($13::integer[])[rank] AS call FROM leased) l
-    WHERE ($16::uuid[])[l.call] IS NOT NULL
+    SELECT min(l.queue_id), (:claim_ids::uuid[])[l.call], clock_timestamp(), (:worker_ids::text[])[l.call],
+        array_agg(l.position ORDER BY l.rank), array_agg((:tokens::uuid[])[l.rank] ORDER BY l.rank)
+    FROM (SELECT queue_id, rank, position, (:call_of_rank::integer[])[rank] AS call FROM leased) l
+    WHERE (:claim_ids::uuid[])[l.call] IS NOT NULL
     GROUP BY l.call
 )
 {{- end}}
 {{- if eq . "limited"}}, {{record_limits}}{{end}}
 -- The join only supplies NULL message columns for the summary rows.
-SELECT p.queue_id, statement_timestamp(), cardinality(p.tids),
-    CASE WHEN p.next <= statement_timestamp() THEN {{next_delayed "p.queue_id"}} ELSE p.next END, p.version, l.*
+SELECT p.queue_id AS requested_queue_id, statement_timestamp() AS now, cardinality(p.tids) AS picked,
+    CASE WHEN p.next <= statement_timestamp() THEN {{next_delayed "p.queue_id"}} ELSE p.next END AS next_ready,
+    p.version, l.*
 FROM picked p LEFT JOIN leased l ON false
 UNION ALL
 SELECT l.queue_id, NULL, NULL, NULL, NULL, l.* FROM leased l
@@ -309,9 +299,9 @@ SELECT l.queue_id, NULL, NULL, NULL, NULL, l.* FROM leased l
 {{template "claim_ready" "ids"}}
 
 -- name: claim_requeue
--- Requeues messages of queue $1 whose lease has expired: they become ready now, behind the messages
--- that are already waiting (C9). Returns their positions. It searches the first $2 claimable
--- messages in the segments $3 to $6 of the ready set (see "claimable").
+-- Requeues messages of queue :queue_id whose lease has expired: they become ready now, behind the
+-- messages that are already waiting (C9). Returns their positions. It searches the first :limit
+-- claimable messages in the given segments of the ready set (see "claimable").
 --
 -- It locks only the rows that it changes, so that concurrent claims do not skip the others. A
 -- locked row is left for the next claim.
@@ -320,22 +310,22 @@ SELECT l.queue_id, NULL, NULL, NULL, NULL, l.* FROM leased l
 WITH unleased AS MATERIALIZED (
     SELECT r.tid, r.requeue
     FROM (
-        SELECT unnest($3::integer[]) AS highest, unnest($4::integer[]) AS lowest,
-            unnest($5::timestamptz[]) AS ready_from, unnest($6::bigint[]) AS position_from
+        SELECT unnest(:highest::integer[]) AS highest, unnest(:lowest::integer[]) AS lowest,
+            unnest(:from_times::timestamptz[]) AS ready_from, unnest(:from_positions::bigint[]) AS position_from
     ) seg
     CROSS JOIN LATERAL (
         SELECT m.ctid AS tid, {{needs_requeue}} AS requeue
         FROM queuebox.message m
-        WHERE m.queue_id = $1::bigint AND m.stage = {{stage.ready}} AND m.priority <= seg.highest
+        WHERE m.queue_id = :queue_id::bigint AND m.stage = {{stage.ready}} AND m.priority <= seg.highest
           AND m.priority >= seg.lowest
           AND (m.ready_time, m.position) >= (seg.ready_from, seg.position_from)
           AND (m.state = {{state.pending}} OR (m.state = {{state.processing}} AND m.lease_end <= statement_timestamp()))
           AND NOT m.cancel_requested AND (m.max_attempts = 0 OR m.attempt < m.max_attempts)
           AND (m.expire_time IS NULL OR m.expire_time > statement_timestamp())
         ORDER BY m.priority DESC, m.ready_time, m.position
-        LIMIT $2
+        LIMIT :limit
     ) r
-    LIMIT $2
+    LIMIT :limit
 ),
 locked AS MATERIALIZED (
     SELECT m.ctid AS tid FROM queuebox.message m
@@ -349,44 +339,46 @@ WHERE m.ctid = ANY (ARRAY(SELECT l.tid FROM locked l))
 RETURNING m.position
 
 -- name: probe_ready
--- Finds claimable messages of queue $1 that scan cursors would skip (W7). Takes no locks. The cost
--- grows with the number of rows before the cursors.
+-- Finds claimable messages of queue :queue_id that scan cursors would skip (W7). Takes no locks.
+-- The cost grows with the number of rows before the cursors.
 --
--- For each scan cursor ($2 priorities, $3 ready times, $4 positions), it returns the first
--- claimable message before the cursor. It also returns up to $7 priorities from the ranges that
--- have no cursor ($5 highest, $6 lowest), each with its first claimable message. Every row includes
--- the earliest ready time, before $8, of a delayed message.
+-- For each scan cursor (:priorities, :ready_times, :positions), it returns the first claimable
+-- message before the cursor. It also returns up to :limit priorities from the ranges that have no
+-- cursor (:highest, :lowest), each with its first claimable message. Every row includes the
+-- earliest ready time, before :due_below, of a delayed message.
 --
 -- Indexes: message_ready, message_delayed.
 WITH RECURSIVE present (lowest, priority) AS (
     SELECT g.lowest, (SELECT m.priority FROM queuebox.message m
-        WHERE m.queue_id = $1::bigint AND m.stage = {{stage.ready}} AND m.priority <= g.highest AND m.priority >= g.lowest
+        WHERE m.queue_id = :queue_id::bigint AND m.stage = {{stage.ready}}
+          AND m.priority <= g.highest AND m.priority >= g.lowest
         ORDER BY m.priority DESC LIMIT 1)
-    FROM unnest($5::integer[], $6::integer[]) AS g (highest, lowest)
+    FROM unnest(:highest::integer[], :lowest::integer[]) AS g (highest, lowest)
     UNION ALL
     SELECT p.lowest, (SELECT m.priority FROM queuebox.message m
-        WHERE m.queue_id = $1 AND m.stage = {{stage.ready}} AND m.priority < p.priority AND m.priority >= p.lowest
+        WHERE m.queue_id = :queue_id AND m.stage = {{stage.ready}} AND m.priority < p.priority AND m.priority >= p.lowest
         ORDER BY m.priority DESC LIMIT 1)
     FROM present p WHERE p.priority IS NOT NULL
 ),
 requested AS (
     SELECT u.priority, u.ready_time, u.position
-    FROM unnest($2::integer[], $3::timestamptz[], $4::bigint[]) AS u (priority, ready_time, position)
+    FROM unnest(:priorities::integer[], :ready_times::timestamptz[], :positions::bigint[])
+        AS u (priority, ready_time, position)
     UNION ALL
     SELECT n.priority, 'infinity', 0
-    FROM (SELECT p.priority FROM present p WHERE p.priority IS NOT NULL LIMIT $7) n
+    FROM (SELECT p.priority FROM present p WHERE p.priority IS NOT NULL LIMIT :limit) n
 )
-SELECT statement_timestamp(), a.priority, f.ready_time, f.position,
+SELECT statement_timestamp() AS now, a.priority, f.ready_time, f.position,
     (SELECT d.ready_time FROM queuebox.message d
-        WHERE d.queue_id = $1 AND d.stage = {{stage.delayed}} AND d.ready_time < $8::timestamptz
+        WHERE d.queue_id = :queue_id AND d.stage = {{stage.delayed}} AND d.ready_time < :due_below::timestamptz
           AND d.state = {{state.pending}}
-        ORDER BY d.ready_time, d.position LIMIT 1)
+        ORDER BY d.ready_time, d.position LIMIT 1) AS due
 FROM (SELECT 1) one
 LEFT JOIN requested a ON true
 LEFT JOIN LATERAL (
     SELECT m.ready_time, m.position
     FROM queuebox.message m
-    WHERE m.queue_id = $1 AND m.stage = {{stage.ready}} AND m.priority = a.priority
+    WHERE m.queue_id = :queue_id AND m.stage = {{stage.ready}} AND m.priority = a.priority
       AND (m.ready_time, m.position) < (a.ready_time, a.position)
       AND (m.state = {{state.pending}} OR (m.state = {{state.processing}} AND m.lease_end <= clock_timestamp()))
       AND NOT m.cancel_requested AND (m.max_attempts = 0 OR m.attempt < m.max_attempts)
@@ -397,15 +389,16 @@ LEFT JOIN LATERAL (
 ORDER BY a.priority DESC
 
 -- name: quiet_queues
--- Returns those of the queues $1 that are paused or have no claimable message in the ready set, each
--- with the earliest ready time of its delayed messages (W4). It gives up on a ready set of more than
--- 32 messages (C12). Takes no locks.
+-- Returns those of the queues :queue_ids that are paused or have no claimable message in the ready
+-- set, each with the earliest ready time of its delayed messages (W4). It gives up on a ready set
+-- of more than 32 messages (C12). Takes no locks.
 -- Indexes: queue_pkey, message_ready, message_delayed.
 SELECT q.queue_id, q.version,
     (SELECT d.ready_time FROM queuebox.message d
-        WHERE d.queue_id = q.queue_id AND d.stage = {{stage.delayed}} ORDER BY d.ready_time, d.position LIMIT 1)
+        WHERE d.queue_id = q.queue_id AND d.stage = {{stage.delayed}}
+        ORDER BY d.ready_time, d.position LIMIT 1) AS next_ready
 FROM queuebox.queue q
-WHERE q.queue_id = ANY ($1::bigint[]) AND (q.paused OR (
+WHERE q.queue_id = ANY (:queue_ids::bigint[]) AND (q.paused OR (
     SELECT count(*) <= 32 AND count(*) FILTER (WHERE f.claimable) = 0
     FROM (SELECT {{deliverable}} AS claimable FROM queuebox.message m
         WHERE m.queue_id = q.queue_id AND m.stage = {{stage.ready}} ORDER BY m.priority DESC, m.ready_time, m.position LIMIT 33) f))

@@ -1,6 +1,7 @@
 -- The statements of GetTransactionSql. Most call the SQL interface in the migration (E12). Each
--- placeholder appears once, in order, and the text has no percent sign, colon or question mark, so
--- clients can convert it to any placeholder style.
+-- parameter appears once, in the order of sqlfile.ClientStatements. After the parameters have been
+-- numbered, the text has no percent sign, colon or question mark, so clients can convert it to any
+-- placeholder style.
 
 -- part: client_name
 convert_from(decode('71' /* queue */, 'hex'), 'UTF8')
@@ -11,25 +12,27 @@ convert_from(decode('71' /* queue */, 'hex'), 'UTF8')
 
 -- name: client/enqueue
 -- Enqueues a message.
-SELECT queuebox.enqueue(queue => {{client_name}}, payload => CAST($1 AS bytea), content_type => $2,
-    attributes => CAST(CAST($3 AS text) AS jsonb), idempotency_key => $4, ordering_key => $5, priority => $6,
-    delay_ms => $7, available_time => $8, max_attempts => $9, expire_time => $10) AS reference
+SELECT queuebox.enqueue(queue => {{client_name}}, payload => CAST(:payload AS bytea), content_type => :content_type,
+    attributes => CAST(CAST(:attributes AS text) AS jsonb), idempotency_key => :idempotency_key,
+    ordering_key => :ordering_key, priority => :priority, delay_ms => :delay_ms, available_time => :available_time,
+    max_attempts => :max_attempts, expire_time => :expire_time) AS reference
 
 -- name: client/complete
 -- Completes a claim. Returns no row if the claim is lost.
-SELECT * FROM queuebox.settle({{client_name}}, 'complete', $1, $2, result => $3)
+SELECT * FROM queuebox.settle({{client_name}}, 'complete', :message_id, :claim_token, result => :result)
 
 -- name: client/retry
 -- Retries a claim. Returns no row if the claim is lost.
-SELECT * FROM queuebox.settle({{client_name}}, 'retry', $1, $2, delay_ms => $3, error => $4)
+SELECT * FROM queuebox.settle({{client_name}}, 'retry', :message_id, :claim_token, delay_ms => :delay_ms, error => :error)
 
 -- name: client/dead_letter
 -- Dead-letters a claim. Returns no row if the claim is lost.
-SELECT * FROM queuebox.settle({{client_name}}, 'dead_letter', $1, $2, reason_code => $3, error => $4)
+SELECT * FROM queuebox.settle({{client_name}}, 'dead_letter', :message_id, :claim_token,
+    reason_code => :reason_code, error => :error)
 
 -- name: client/outcome
 -- Returns how a claim was settled.
-SELECT * FROM queuebox.outcome({{client_name}}, $1, $2)
+SELECT * FROM queuebox.outcome({{client_name}}, :message_id, :claim_token)
 
 -- name: client/notify
 -- Wakes the replicas at commit. The function "wake" makes this unnecessary.
@@ -47,7 +50,7 @@ SELECT pg_notify('queuebox', 'client_tx')
 --
 -- Indexes: queue_name_key, message_ready, message_delayed, message_pkey.
 WITH RECURSIVE params AS MATERIALIZED (
-    SELECT CAST($1 AS text) AS worker_id, CAST($2 AS bigint) AS lease_ms
+    SELECT CAST(:worker_id AS text) AS worker_id, CAST(:lease_ms AS bigint) AS lease_ms
 ),
 -- A deliberately invalid cast raises an error that names the problem.
 gate AS MATERIALIZED (
@@ -125,9 +128,9 @@ FROM leased l
 WHERE (SELECT g.open FROM gate g)
 
 -- part: advisory_key
--- The advisory lock of key $1: the first 8 bytes of its SHA-256, as a signed big-endian integer
+-- The advisory lock of :key: the first 8 bytes of its SHA-256, as a signed big-endian integer
 -- (CF5). Applications depend on this hash, so it must never change.
-CAST(CAST('x' || left(encode(sha256(CAST($1 AS bytea)), 'hex'), 16) AS bit(64)) AS bigint)
+CAST(CAST('x' || left(encode(sha256(CAST(:key AS bytea)), 'hex'), 16) AS bit(64)) AS bigint)
 
 -- name: client/lock
 -- Takes the session's advisory lock on a key without waiting, and reports whether it did (CF4).

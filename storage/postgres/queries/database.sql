@@ -5,9 +5,9 @@
 SELECT clock_timestamp()
 
 -- name: notify
--- Sends the payload $1 to all replicas. One notification covers many queues, because NOTIFY takes a
+-- Sends :payload to all replicas. One notification covers many queues, because NOTIFY takes a
 -- database-wide lock at commit.
-SELECT pg_notify('queuebox', $1::text)
+SELECT pg_notify('queuebox', :payload::text)
 
 -- name: writable
 -- Tests whether a write could commit, without writing (D15). The first column is true if the
@@ -46,13 +46,13 @@ END
 $await$
 
 -- name: vacuum_due
--- Returns dead and live tuple counts for those tables in $1 that this role may vacuum, as owner or
--- with the MAINTAIN privilege. The other columns are:
+-- Returns dead and live tuple counts for those :tables that this role may vacuum, as owner or with
+-- the MAINTAIN privilege. The other columns are:
 --   - horizon: the oldest transaction that any session can still see. Until it advances, another
 --     VACUUM would remove nothing. It is widened from 32 bits using the newest transaction id,
 --     because age() would read that id at a slightly later time.
---   - held: the age in seconds of the transaction that holds back the horizon. It is 0 if there is
---     none and -1 if unknown, as for a replication slot.
+--   - snapshot_age: the age in seconds of the transaction that holds back the horizon. It is 0 if
+--     there is none and -1 if unknown, as for a replication slot.
 --   - sees_all_sessions: whether this role has pg_read_all_stats, which it needs to see the
 --     sessions of other roles.
 --   - stats_are_current: whether statistics reflect a VACUUM as soon as it ends.
@@ -69,16 +69,16 @@ WITH oldest AS MATERIALIZED (
     ORDER BY age(h.xmin) DESC, h.since LIMIT 1
 ),
 newest AS MATERIALIZED (SELECT pg_snapshot_xmax(pg_current_snapshot())::text::bigint AS xid)
-SELECT c.relname::text, coalesce(s.n_dead_tup, 0), coalesce(s.n_live_tup, 0),
+SELECT c.relname::text AS name, coalesce(s.n_dead_tup, 0) AS dead, coalesce(s.n_live_tup, 0) AS live,
     w.xid - coalesce((SELECT ((w.xid - o.xmin + 2147483648) & 4294967295) - 2147483648 FROM oldest o), 0) AS horizon,
     coalesce((SELECT CASE WHEN since IS NULL THEN -1 ELSE greatest(extract(epoch FROM now() - since), 0)::float8 END
-        FROM oldest), 0) AS held,
+        FROM oldest), 0) AS snapshot_age,
     pg_has_role('pg_read_all_stats', 'USAGE') AS sees_all_sessions,
     current_setting('server_version_num')::integer >= 150000 AS stats_are_current
 FROM newest w CROSS JOIN pg_class c
 JOIN pg_namespace n ON n.oid = c.relnamespace
 LEFT JOIN pg_stat_user_tables s ON s.relid = c.oid
-WHERE n.nspname = 'queuebox' AND c.relname = ANY ($1::text[])
+WHERE n.nspname = 'queuebox' AND c.relname = ANY (:tables::text[])
   AND (pg_has_role(c.relowner, 'USAGE')
       OR CASE WHEN current_setting('server_version_num')::integer >= 170000
           THEN has_table_privilege(c.oid, 'MAINTAIN') ELSE false END)

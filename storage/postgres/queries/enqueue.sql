@@ -1,36 +1,37 @@
 -- Inserts messages. Go code chooses the statement by the kinds of keys in the batch.
 
 -- name: enqueue_lock
--- Blocks the deletion of the target queues until the transaction ends (I3). $1 lists their advisory
--- lock numbers. The insert must be a separate, later statement, so that it sees a deletion that
--- committed while this one waited.
-SELECT pg_advisory_xact_lock_shared(74207420, unnest($1::integer[]))
+-- Blocks the deletion of the target queues until the transaction ends (I3). :locks lists their
+-- advisory lock numbers. The insert must be a separate, later statement, so that it sees a deletion
+-- that committed while this one waited.
+SELECT pg_advisory_xact_lock_shared(74207420, unnest(:locks::integer[]))
 
 -- part: default_attempts
--- The max_attempts setting of each queue in $1, or NULL for a missing queue.
+-- The max_attempts setting of each queue in :queue_ids, or NULL for a missing queue.
 ARRAY(
     SELECT (SELECT q.max_attempts FROM queuebox.queue q WHERE q.queue_id = u.queue_id)
-    FROM unnest($1::bigint[]) WITH ORDINALITY AS u (queue_id, ord)
+    FROM unnest(:queue_ids::bigint[]) WITH ORDINALITY AS u (queue_id, ord)
     ORDER BY u.ord
 )
 
 -- part: new_fields
 -- The fields of the new messages, one row per message.
-unnest($2::bytea[]) AS payload, unnest($3::integer[]) AS queue, unnest($4::text[]) AS content_type,
-    unnest($5::text[]) AS attributes, unnest($6::integer[]) AS priority, unnest($7::bigint[]) AS delay_us,
-    unnest($8::timestamptz[]) AS available_time, unnest($9::integer[]) AS max_attempts,
-    unnest($10::timestamptz[]) AS expire_time, unnest($11::integer[]) AS wire_bytes,
-    unnest($12::text[]) AS metadata, unnest($13::text[]) AS flow
+unnest(:payloads::bytea[]) AS payload, unnest(:queue_indexes::integer[]) AS queue,
+    unnest(:content_types::text[]) AS content_type, unnest(:attributes::text[]) AS attributes,
+    unnest(:priorities::integer[]) AS priority, unnest(:delays_us::bigint[]) AS delay_us,
+    unnest(:available_times::timestamptz[]) AS available_time, unnest(:max_attempts::integer[]) AS max_attempts,
+    unnest(:expire_times::timestamptz[]) AS expire_time, unnest(:wire_bytes::integer[]) AS wire_bytes,
+    unnest(:metadata::text[]) AS metadata, unnest(:flows::text[]) AS flow
 
 -- part: new_content
 -- The values of content_columns for row i of new_fields.
 coalesce(i.content_type, ''), i.attributes::jsonb, i.metadata, i.flow
 
 -- name: enqueue
--- Inserts messages that have no keys and no large payloads, assigning positions in input order. $1
--- lists the distinct queue ids, and $3 holds each message's index into $1. If every message has
--- the default value for a field, that field's array may be empty, because unnest pads it with NULL.
--- A missing queue violates NOT NULL on max_attempts.
+-- Inserts messages that have no keys and no large payloads, assigning positions in input order.
+-- :queue_ids lists the distinct queue ids, and :queue_indexes holds each message's index into
+-- :queue_ids. If every message has the default value for a field, that field's array may be empty,
+-- because unnest pads it with NULL. A missing queue violates NOT NULL on max_attempts.
 -- Index: queue_pkey.
 WITH shared AS MATERIALIZED (
     SELECT clock_timestamp() AS now, {{default_attempts}} AS attempts
@@ -46,7 +47,8 @@ item AS (
 )
 INSERT INTO queuebox.message (queue_id, position, ready_time, create_time, expire_time, priority,
     max_attempts, payload_bytes, wire_bytes, stage, {{content_columns}}, payload)
-SELECT ($1::bigint[])[coalesce(i.queue, 1)], nextval('queuebox.message_position'), i.ready_time, i.now, i.expire_time,
+SELECT (:queue_ids::bigint[])[coalesce(i.queue, 1)], nextval('queuebox.message_position'),
+    i.ready_time, i.now, i.expire_time,
     coalesce(i.priority, 0), CASE WHEN i.max_attempts > 0 AND i.attempts IS NOT NULL THEN i.max_attempts ELSE i.attempts END,
     length(i.payload), i.wire_bytes, CASE WHEN i.ready_time > i.now THEN {{stage.delayed}} ELSE {{stage.ready}} END,
     {{new_content}}, i.payload
@@ -54,27 +56,28 @@ FROM item i
 RETURNING position, ready_time, create_time
 
 -- name: enqueue_keyed
--- Like "enqueue", but for messages with large payloads or idempotency keys ($15). If there are no
--- keys, $14 and $15 are empty. Otherwise this transaction has already inserted the keys and assigned
--- the positions.
+-- Like "enqueue", but for messages with large payloads or idempotency keys. If there are no keys,
+-- :positions and :idempotency_keys are empty. Otherwise this transaction has already inserted the
+-- keys and assigned the positions.
 --
--- After enqueue_keys, $14 holds the positions and $16 the create time, which is part of the message
--- ids. After enqueue_new_keys, both are NULL and the positions come from the setting
--- queuebox.positions. If that array is empty, the statement inserts nothing.
+-- After enqueue_keys, :positions holds the positions and :create_time the create time, which is
+-- part of the message ids. After enqueue_new_keys, both are NULL and the positions come from the
+-- setting queuebox.positions. If that array is empty, the statement inserts nothing.
 --
 -- Index: queue_pkey.
 WITH shared AS MATERIALIZED (
-    SELECT coalesce($16::timestamptz, clock_timestamp()) AS now, {{default_attempts}} AS attempts
+    SELECT coalesce(:create_time::timestamptz, clock_timestamp()) AS now, {{default_attempts}} AS attempts
 ),
 item AS MATERIALIZED (
-    SELECT u.*, now.now, now.attempts[coalesce(u.queue, 1)] AS attempts, ($1::bigint[])[coalesce(u.queue, 1)] AS queue_id,
+    SELECT u.*, now.now, now.attempts[coalesce(u.queue, 1)] AS attempts,
+        (:queue_ids::bigint[])[coalesce(u.queue, 1)] AS queue_id,
         coalesce(u.reserved, nextval('queuebox.message_position')) AS position,
         greatest(now.now, coalesce(u.available_time, now.now + u.delay_us * interval '1 microsecond')) AS ready_time
     FROM shared now, (
-        SELECT {{new_fields}}, unnest($15::text[]) AS idempotency_key,
-            unnest(coalesce($14::bigint[], {{new_positions}})) AS reserved
+        SELECT {{new_fields}}, unnest(:idempotency_keys::text[]) AS idempotency_key,
+            unnest(coalesce(:positions::bigint[], {{new_positions}})) AS reserved
     ) u
-    WHERE u.reserved IS NOT NULL OR cardinality($15::text[]) = 0
+    WHERE u.reserved IS NOT NULL OR cardinality(:idempotency_keys::text[]) = 0
 ),
 {{store_large}}
 INSERT INTO queuebox.message (queue_id, position, ready_time, create_time, expire_time, priority,
@@ -97,32 +100,29 @@ RETURNING position, ready_time, create_time
 -- implement EXISTS by hashing all messages. The search for the head starts at the highest position,
 -- because the entries of earlier heads may still be in the index.
 --
--- $14: each message's 1-based index into the locked keys, or 0 for no key.
--- $15: 1 if an earlier message in this batch has the same ordering key, 2 for a callback and 3 for
---      a member of a group. All three are parked.
--- $16, $17, $18: positions, idempotency keys and the create time, as in enqueue_keyed. Without
--- idempotency keys, both arrays are empty.
+-- An element of :park_reasons is 1 if an earlier message in this batch has the same ordering key, 2
+-- for a callback and 3 for a member of a group. All three are parked.
 --
 -- Indexes: queue_pkey, message_head, message_parked, ordering_key_pkey, dead_pkey.
 WITH shared AS MATERIALIZED (
-    SELECT coalesce($18::timestamptz, clock_timestamp()) AS now, {{default_attempts}} AS attempts,
+    SELECT coalesce(:create_time::timestamptz, clock_timestamp()) AS now, {{default_attempts}} AS attempts,
     {{locked_key_ids}} AS keys,
     current_setting('queuebox.blocked', true) IS DISTINCT FROM 'false' AS blocked
 ),
 item AS MATERIALIZED (
     SELECT u.*, now.now, now.attempts[coalesce(u.queue, 1)] AS attempts, nullif(now.keys[u.key], 0) AS key_id, now.blocked,
-        ($1::bigint[])[coalesce(u.queue, 1)] AS queue_id,
+        (:queue_ids::bigint[])[coalesce(u.queue, 1)] AS queue_id,
         coalesce(u.reserved, nextval('queuebox.message_position')
             + CASE WHEN u.kind = 3 THEN 3 WHEN u.kind = 2 THEN 0 WHEN u.key > 0 THEN 1 ELSE 0 END) AS position,
         CASE WHEN u.available_time IS NULL AND u.delay_us IS NULL THEN now.now
             ELSE greatest(now.now, coalesce(u.available_time, now.now + u.delay_us * interval '1 microsecond'))
             END AS ready_time
     FROM shared now, (
-        SELECT {{new_fields}}, unnest($14::integer[]) AS key,
-            unnest($15::smallint[]) AS kind, unnest($17::text[]) AS idempotency_key,
-            unnest(coalesce($16::bigint[], {{new_positions}})) AS reserved
+        SELECT {{new_fields}}, unnest(:key_indexes::integer[]) AS key,
+            unnest(:park_reasons::smallint[]) AS kind, unnest(:idempotency_keys::text[]) AS idempotency_key,
+            unnest(coalesce(:positions::bigint[], {{new_positions}})) AS reserved
     ) u
-    WHERE u.reserved IS NOT NULL OR cardinality($17::text[]) = 0
+    WHERE u.reserved IS NOT NULL OR cardinality(:idempotency_keys::text[]) = 0
 ),
 {{store_large}}
 INSERT INTO queuebox.message (queue_id, position, key_id, awaited_key, ready_time, create_time, expire_time, priority,

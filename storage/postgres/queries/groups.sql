@@ -39,9 +39,8 @@ m.awaited_key = k.key_id AND (m.flow::jsonb -> 'hold_on_dead' IS DISTINCT FROM '
         OR (SELECT true {{finished_members "dead" (print state.dead)}} LIMIT 1) IS NULL)
 
 -- name: group_read
--- Reads the groups among the keys with ids $1, or among the locked keys if $1 is NULL. Returns a
--- row for each member that core.Group wants, or one row for a group without any. $2 is
--- storage.MaxGroupLimit, $3 core.MaxParked and $4 core.RateWindow in seconds.
+-- Reads the groups among the keys with ids :key_ids, or among the locked keys if :key_ids is NULL.
+-- Returns a row for each member that core.Group wants, or one row for a group without any.
 --
 -- "finished" is true if the group has a callback to release (F1).
 --
@@ -60,7 +59,7 @@ groups AS MATERIALIZED (
                   AND i.flow::jsonb -> 'after_group' IS NULL
                 ORDER BY i.seq DESC LIMIT 1) THEN false
             ELSE (SELECT true FROM queuebox.message m WHERE {{releasable}} LIMIT 1) END AS finished
-    FROM (SELECT DISTINCT unnest(coalesce($1::bigint[], {{locked_key_ids}})) AS key_id) u
+    FROM (SELECT DISTINCT unnest(coalesce(:key_ids::bigint[], {{locked_key_ids}})) AS key_id) u
     CROSS JOIN LATERAL (SELECT k.* FROM queuebox.ordering_key k WHERE k.key_id = u.key_id LIMIT 1) k
     CROSS JOIN LATERAL (
         SELECT q.name,
@@ -70,13 +69,15 @@ groups AS MATERIALIZED (
     ) q
     WHERE {{is_group "k"}}
 )
-SELECT g.key_id, g.queue_id, g.in_flight, g.rate, g.next_time, g.finished, (SELECT c.now FROM clock c), g.wake_time, m.*
+SELECT g.key_id, g.queue_id, g.in_flight, g.rate, g.next_time, g.finished, (SELECT c.now FROM clock c) AS now,
+    g.wake_time, m.*
 FROM groups g LEFT JOIN LATERAL (
     WITH admitted AS MATERIALIZED (
         SELECT m.position, m.ready_time, m.stage = {{stage.delayed}} AS delayed, m.state <> {{state.pending}} AS claimed
         FROM queuebox.message m
         WHERE {{of_key "g"}} AND m.stage < {{stage.parked}}
-        LIMIT CASE WHEN g.in_flight = 0 AND g.rate = 0 THEN 0 ELSE coalesce(nullif(g.in_flight, 0), $2::integer) + $3::integer END
+        LIMIT CASE WHEN g.in_flight = 0 AND g.rate = 0 THEN 0
+            ELSE coalesce(nullif(g.in_flight, 0), :max_group_limit::integer) + :max_parked::integer END
     )
     SELECT a.*, false AS waiting FROM admitted a
     UNION ALL
@@ -84,8 +85,9 @@ FROM groups g LEFT JOIN LATERAL (
     FROM (
         -- An upper bound on core.Group.WaitingWanted.
         SELECT count(*) FILTER (WHERE a.delayed) + (g.rate > 0)::integer + greatest(0, least(
-            coalesce(nullif(g.in_flight, 0), $2::integer) - count(*),
-            CASE WHEN g.rate > 0 THEN ceil(least(g.rate, $2::integer) * $4::double precision)::bigint
+            coalesce(nullif(g.in_flight, 0), :max_group_limit::integer) - count(*),
+            CASE WHEN g.rate > 0
+                THEN ceil(least(g.rate, :max_group_limit::integer) * :rate_window_seconds::double precision)::bigint
                 - count(*) FILTER (WHERE NOT a.claimed) END)) AS wanted
         FROM admitted a
     ) n
@@ -101,23 +103,23 @@ FROM groups g LEFT JOIN LATERAL (
 ) m ON true
 
 -- name: groups_due
--- Returns the ids of up to $3 groups with a wake time after $1 and up to $2, the latest first.
+-- Returns the ids of up to :limit groups with a wake time in (:after, :until], the latest first.
 -- Index: ordering_key_wake.
 SELECT ARRAY(
     SELECT k.key_id FROM queuebox.ordering_key k
-    WHERE k.wake_time > $1::timestamptz AND k.wake_time <= $2::timestamptz
-    ORDER BY k.wake_time DESC LIMIT $3::bigint
+    WHERE k.wake_time > :after::timestamptz AND k.wake_time <= :until::timestamptz
+    ORDER BY k.wake_time DESC LIMIT :limit::bigint
 )
 
 -- name: group_park
--- Parks admitted members ($1 queue ids, $2 positions) that are pending and not locked, and returns
+-- Parks admitted members (:queue_ids, :positions) that are pending and not locked, and returns
 -- their positions. A ready member is stored with ready_time = create_time (see "promote").
 -- Index: message_pkey.
 UPDATE queuebox.message m
 SET stage = {{stage.parked}}, ready_time = CASE WHEN m.stage = {{stage.ready}} THEN m.create_time ELSE m.ready_time END
 WHERE m.ctid = ANY (ARRAY(
     SELECT l.tid
-    FROM (SELECT unnest($1::bigint[]) AS queue_id, unnest($2::bigint[]) AS position) u
+    FROM (SELECT unnest(:queue_ids::bigint[]) AS queue_id, unnest(:positions::bigint[]) AS position) u
     CROSS JOIN LATERAL (
         SELECT m.ctid AS tid FROM queuebox.message m
         WHERE m.queue_id = u.queue_id AND m.position = u.position AND m.state = {{state.pending}}
@@ -127,15 +129,15 @@ WHERE m.ctid = ANY (ARRAY(
 RETURNING m.position
 
 -- name: group_admit
--- Admits waiting members ($1 queue ids, $2 positions) with the ready times $3, as delayed where $4
--- is true. Skips locked rows, which SweepKeys admits later. Sets next_time to $6 and wake_time
--- to $7 for the keys $5.
+-- Admits waiting members (:queue_ids, :positions) with :ready_times, as delayed where :delayed is
+-- true. Skips locked rows, which SweepKeys admits later. Sets next_time to :next_times and
+-- wake_time to :wake_times for the keys :key_ids.
 -- Indexes: message_pkey, ordering_key_pkey.
 WITH locked AS MATERIALIZED (
     SELECT l.tid, u.ready_time, u.delayed
     FROM (
-        SELECT unnest($1::bigint[]) AS queue_id, unnest($2::bigint[]) AS position,
-            unnest($3::timestamptz[]) AS ready_time, unnest($4::boolean[]) AS delayed
+        SELECT unnest(:queue_ids::bigint[]) AS queue_id, unnest(:positions::bigint[]) AS position,
+            unnest(:ready_times::timestamptz[]) AS ready_time, unnest(:delayed::boolean[]) AS delayed
     ) u
     CROSS JOIN LATERAL (
         SELECT m.ctid AS tid FROM queuebox.message m
@@ -145,9 +147,10 @@ WITH locked AS MATERIALIZED (
 ),
 spaced AS (
     UPDATE queuebox.ordering_key k
-    SET next_time = ($6::timestamptz[])[array_position($5::bigint[], k.key_id)],
-        wake_time = nullif(($7::timestamptz[])[array_position($5::bigint[], k.key_id)], '0001-01-01 00:00:00+00')
-    WHERE k.key_id = ANY ($5::bigint[])
+    SET next_time = (:next_times::timestamptz[])[array_position(:key_ids::bigint[], k.key_id)],
+        wake_time = nullif((:wake_times::timestamptz[])[array_position(:key_ids::bigint[], k.key_id)],
+            '0001-01-01 00:00:00+00')
+    WHERE k.key_id = ANY (:key_ids::bigint[])
 )
 UPDATE queuebox.message m
 SET stage = CASE WHEN l.delayed THEN {{stage.delayed}} ELSE {{stage.ready}} END, ready_time = l.ready_time
@@ -155,19 +158,20 @@ FROM locked l
 WHERE m.ctid = l.tid
 
 -- part: count_members table state
-(SELECT count(*) FROM (SELECT 1 {{finished_members $table $state}} LIMIT $2::bigint) f)
+(SELECT count(*) FROM (SELECT 1 {{finished_members $table $state}} LIMIT :max_count::bigint) f)
 
 -- name: group_release
--- Releases the callbacks of the locked groups $1, which group_read found to be finished. It skips
--- locked rows and releases up to 10,000 per group; SweepKeys releases the rest. $2 limits the count
--- of each kind of retained member (F2). Stage and ready time are set as in "promote".
+-- Releases the callbacks of the locked groups :key_ids, which group_read found to be finished. It
+-- skips locked rows and releases up to 10,000 per group; SweepKeys releases the rest. :max_count
+-- limits the count of each kind of retained member (F2). Stage and ready time are set as in
+-- "promote".
 -- Indexes: ordering_key_pkey, message_callback, completed_member, dead_member.
 WITH clock AS MATERIALIZED (SELECT clock_timestamp() AS now),
 groups AS MATERIALIZED (
     SELECT k.*, {{count_members "completed"}} AS completed,
         {{count_members "dead" (print state.dead)}} AS dead,
         {{count_members "dead" (print state.cancelled)}} AS cancelled
-    FROM unnest($1::bigint[]) AS u (key_id)
+    FROM unnest(:key_ids::bigint[]) AS u (key_id)
     CROSS JOIN LATERAL (SELECT k.* FROM queuebox.ordering_key k WHERE k.key_id = u.key_id LIMIT 1) k
 ),
 locked AS MATERIALIZED (
@@ -189,7 +193,7 @@ FROM locked l, clock
 WHERE m.ctid = l.tid
 
 -- name: largest_groups
--- Returns the $2 groups of queue $1 with the most unfinished members. Takes no locks.
+-- Returns the :limit groups of queue :queue_id with the most unfinished members. Takes no locks.
 -- Indexes: ordering_key_name_key, message_head, message_parked, message_deferred, message_callback.
 WITH counted AS MATERIALIZED (
     SELECT k.name,
@@ -198,9 +202,9 @@ WITH counted AS MATERIALIZED (
             + (SELECT count(*) FROM queuebox.message m WHERE m.key_id = k.key_id AND {{is_deferred}}) AS waiting,
         (SELECT count(*) FROM queuebox.message m WHERE m.awaited_key = k.key_id) AS callbacks
     FROM queuebox.ordering_key k
-    WHERE k.queue_id = $1::bigint AND k.name >= chr(29) AND k.name < chr(30)
+    WHERE k.queue_id = :queue_id::bigint AND k.name >= chr(29) AND k.name < chr(30)
 )
-SELECT substr(c.name, 2), c.admitted, c.waiting, c.callbacks
+SELECT substr(c.name, 2) AS name, c.admitted, c.waiting, c.callbacks
 FROM counted c
 WHERE c.admitted + c.waiting + c.callbacks > 0
-ORDER BY c.admitted + c.waiting DESC, c.name LIMIT $2::bigint
+ORDER BY c.admitted + c.waiting DESC, c.name LIMIT :limit::bigint

@@ -2,7 +2,7 @@
 
 -- name: enqueue_new_keys
 -- Fast path for enqueue_keys when no idempotency key exists yet. It assigns positions and inserts
--- the keys in the same way. $5 is the number of keys, which must be distinct.
+-- the keys in the same way. :key_count is the number of keys, which must be distinct.
 --
 -- If it inserts every key, it stores the positions in the setting queuebox.positions for the
 -- statement that inserts the messages. Otherwise it stores an empty array there.
@@ -15,11 +15,11 @@
 WITH item AS MATERIALIZED (
     SELECT u.*, nextval('queuebox.message_position') + coalesce(u.position_offset, 0) AS position
     FROM (
-        SELECT unnest($1::bigint[]) AS queue_id, unnest($2::text[]) AS key, unnest($3::bytea[]) AS content_hash,
-            unnest($4::smallint[]) AS position_offset
+        SELECT unnest(:queue_ids::bigint[]) AS queue_id, unnest(:keys::text[]) AS key,
+            unnest(:hashes::bytea[]) AS content_hash, unnest(:offsets::smallint[]) AS position_offset
     ) u
     WHERE NOT EXISTS (
-        SELECT FROM (SELECT unnest($1::bigint[]) AS queue_id, unnest($2::text[]) AS key) w
+        SELECT FROM (SELECT unnest(:queue_ids::bigint[]) AS queue_id, unnest(:keys::text[]) AS key) w
         -- LIMIT forces one index lookup per key, as in enqueue_keys_read.
         CROSS JOIN LATERAL (
             SELECT FROM queuebox.idempotency_key k WHERE k.queue_id = w.queue_id AND k.key = w.key COLLATE "C" LIMIT 1
@@ -36,9 +36,9 @@ inserted AS (
     RETURNING ctid AS tid
 )
 SELECT set_config('queuebox.positions',
-    CASE WHEN count(*) = $5::bigint THEN ARRAY(SELECT position FROM item)::text ELSE '{}' END, true) IS NULL,
-    set_config('queuebox.undo', CASE WHEN count(*) BETWEEN 1 AND $5::bigint - 1 THEN array_agg(tid)::text ELSE '{}' END,
-        true) IS NULL
+    CASE WHEN count(*) = :key_count::bigint THEN ARRAY(SELECT position FROM item)::text ELSE '{}' END, true) IS NULL,
+    set_config('queuebox.undo',
+        CASE WHEN count(*) BETWEEN 1 AND :key_count::bigint - 1 THEN array_agg(tid)::text ELSE '{}' END, true) IS NULL
 FROM inserted
 
 -- name: enqueue_new_keys_undo
@@ -53,14 +53,14 @@ nullif(current_setting('queuebox.positions', true), '')::bigint[]
 
 -- name: enqueue_keys
 -- Assigns message positions in input order and inserts the idempotency keys that do not exist yet.
--- $4 holds each position's offset (see message_position); the caller has locked the keys. Waits up to
--- lock_timeout for an idempotency key inserted by an open transaction (E6). Keys are inserted in
--- sorted order so that batches cannot deadlock.
+-- :offsets holds each position's offset (see message_position); the caller has locked the keys.
+-- Waits up to lock_timeout for an idempotency key inserted by an open transaction (E6). Keys are
+-- inserted in sorted order so that batches cannot deadlock.
 -- Index: idempotency_key_pkey.
 WITH item AS MATERIALIZED (
     SELECT s.*, nextval('queuebox.message_position') + coalesce(s.position_offset, 0) AS position
     FROM (
-        SELECT u.* FROM unnest($1::bigint[], $2::text[], $3::bytea[], $4::smallint[])
+        SELECT u.* FROM unnest(:queue_ids::bigint[], :keys::text[], :hashes::bytea[], :offsets::smallint[])
             WITH ORDINALITY AS u (queue_id, key, content_hash, position_offset, ord)
         ORDER BY u.ord
     ) s
@@ -79,7 +79,7 @@ taken AS (
     ON CONFLICT (queue_id, key) DO NOTHING
     RETURNING 1
 )
-SELECT ord, position, (SELECT count(*) FROM taken) FROM item
+SELECT ord, position, (SELECT count(*) FROM taken) AS inserted FROM item
 
 -- name: enqueue_keys_lock
 -- Locks idempotency keys in sorted order. This must be a separate statement between enqueue_keys
@@ -89,7 +89,7 @@ SELECT ord, position, (SELECT count(*) FROM taken) FROM item
 SELECT 1
 FROM (
     SELECT DISTINCT u.queue_id, u.key COLLATE "C" AS key
-    FROM unnest($1::bigint[], $2::text[]) AS u (queue_id, key)
+    FROM unnest(:queue_ids::bigint[], :keys::text[]) AS u (queue_id, key)
     WHERE u.key <> ''
     ORDER BY 1, 2
 ) w
@@ -105,7 +105,7 @@ CROSS JOIN LATERAL (
 -- Indexes: idempotency_key_pkey and the position index of each message table.
 WITH wanted AS MATERIALIZED (
     SELECT DISTINCT u.queue_id, u.key COLLATE "C" AS key
-    FROM unnest($1::bigint[], $2::text[]) AS u (queue_id, key)
+    FROM unnest(:queue_ids::bigint[], :keys::text[]) AS u (queue_id, key)
     WHERE u.key <> ''
 ),
 locked AS MATERIALIZED (
@@ -148,5 +148,6 @@ LEFT JOIN LATERAL (
 -- Index: idempotency_key_pkey.
 UPDATE queuebox.idempotency_key k
 SET position = u.position, content_hash = u.content_hash, create_time = clock_timestamp()
-FROM unnest($1::bigint[], $2::text[], $3::bigint[], $4::bytea[]) AS u (queue_id, key, position, content_hash)
+FROM unnest(:queue_ids::bigint[], :keys::text[], :positions::bigint[], :hashes::bytea[])
+    AS u (queue_id, key, position, content_hash)
 WHERE k.queue_id = u.queue_id AND k.key = u.key COLLATE "C"

@@ -3,11 +3,11 @@
 -- part: incoming_columns
 -- The columns of incoming row i that ListIncoming reads. A waiting row without a key joins the
 -- queue's default group, if it has one (G4).
-i.xid::text, i.seq, i.queue, coalesce((SELECT q.queue_id FROM queuebox.queue q WHERE q.name = i.queue), 0),
+i.xid::text, i.seq, i.queue, coalesce((SELECT q.queue_id FROM queuebox.queue q WHERE q.name = i.queue), 0) AS queue_id,
     i.idempotency_key, coalesce(i.ordering_key, (
         SELECT chr(29) FROM queuebox.queue q WHERE q.name = i.queue AND i.refusal IS NULL
-          AND (q.group_in_flight > 0 OR q.group_rate > 0 OR q.group_overrides -> '' IS NOT NULL)), ''),
-    octet_length(i.payload), i.create_time, coalesce(i.refusal, '')
+          AND (q.group_in_flight > 0 OR q.group_rate > 0 OR q.group_overrides -> '' IS NOT NULL)), '') AS ordering_key,
+    octet_length(i.payload) AS payload_bytes, i.create_time, coalesce(i.refusal, '') AS refusal
 
 -- part: rows_of_key limit
 -- The first waiting rows i of the ordering key k. A snapshot that contains a row also contains
@@ -23,12 +23,12 @@ LATERAL (
 least({{$cursor}}::text::xid8, pg_snapshot_xmin(pg_current_snapshot()))
 
 -- name: ingest_scan
--- Lists up to $2 waiting rows. Takes no locks.
+-- Lists up to :limit waiting rows. Takes no locks.
 --
--- The scan starts at transaction id $1, or at the oldest running transaction if that is lower, as
--- after a failover. It also returns the start of the next scan: the lower of the first row's
--- transaction and the oldest running one. No new row can have a lower transaction id, so later
--- scans can skip the lower ids and the obsolete versions of rows that were already ingested.
+-- The scan starts at transaction id :from_xid, or at the oldest running transaction if that is
+-- lower, as after a failover. It also returns the start of the next scan: the lower of the first
+-- row's transaction and the oldest running one. No new row can have a lower transaction id, so
+-- later scans can skip the lower ids and the obsolete versions of rows that were already ingested.
 --
 -- Transaction ids are not in commit order. The scan therefore only counts the rows of each ordering
 -- key, and the result holds that many of the key's first rows.
@@ -37,11 +37,11 @@ least({{$cursor}}::text::xid8, pg_snapshot_xmin(pg_current_snapshot()))
 WITH seen AS MATERIALIZED (
     SELECT i.xid, i.queue, i.ordering_key, i.ctid AS tid
     FROM queuebox.incoming i
-    WHERE i.xid >= {{scan_start "$1"}} AND i.refusal IS NULL
+    WHERE i.xid >= {{scan_start ":from_xid"}} AND i.refusal IS NULL
     ORDER BY i.xid, i.seq
-    LIMIT $2::bigint
+    LIMIT :limit::bigint
 )
-SELECT least(pg_snapshot_xmin(pg_current_snapshot()), (SELECT s.xid FROM seen s LIMIT 1))::text, p.*
+SELECT least(pg_snapshot_xmin(pg_current_snapshot()), (SELECT s.xid FROM seen s LIMIT 1))::text AS next_xid, p.*
 FROM (SELECT 1) one LEFT JOIN (
     SELECT {{incoming_columns}}
     FROM queuebox.incoming i WHERE i.ctid = ANY (ARRAY(SELECT s.tid FROM seen s WHERE s.ordering_key IS NULL))
@@ -52,48 +52,51 @@ FROM (SELECT 1) one LEFT JOIN (
 ) p ON true
 
 -- name: incoming_by_key
--- Lists up to $3 waiting rows of the ordering keys ($1 queue names, $2 key names).
+-- Lists up to :limit waiting rows of the ordering keys (:queues, :ordering_keys).
 -- Indexes: incoming_key, queue_name_key.
 SELECT {{incoming_columns}}
-FROM (SELECT unnest($1::text[]) AS queue, unnest($2::text[]) AS ordering_key) k
-CROSS JOIN {{rows_of_key "$3::bigint"}}
-LIMIT $3::bigint
+FROM (SELECT unnest(:queues::text[]) AS queue, unnest(:ordering_keys::text[]) AS ordering_key) k
+CROSS JOIN {{rows_of_key ":limit::bigint"}}
+LIMIT :limit::bigint
 
 -- name: incoming_waiting
--- Lists up to $4 waiting rows of queue $1 after sequence number $2, with idempotency key $3 unless
--- that is empty. It reads all waiting rows, starting at transaction id $5 as ingest_scan does.
+-- Lists up to :limit waiting rows of :queue after sequence number :after, with :idempotency_key
+-- unless that is empty. It reads all waiting rows, starting at transaction id :from_xid as
+-- ingest_scan does.
 -- Indexes: incoming_pkey, queue_name_key.
 SELECT {{incoming_columns}}
 FROM queuebox.incoming i
-WHERE i.xid >= {{scan_start "$5"}} AND i.refusal IS NULL
-  AND i.queue = $1::text AND i.seq > $2::bigint AND $3::text IN ('', i.idempotency_key)
-ORDER BY i.seq LIMIT $4::bigint
+WHERE i.xid >= {{scan_start ":from_xid"}} AND i.refusal IS NULL
+  AND i.queue = :queue::text AND i.seq > :after::bigint AND :idempotency_key::text IN ('', i.idempotency_key)
+ORDER BY i.seq LIMIT :limit::bigint
 
 -- name: incoming_refused
 -- Like incoming_waiting, for refused rows.
 -- Indexes: incoming_refused, queue_name_key.
 SELECT {{incoming_columns}}
 FROM queuebox.incoming i
-WHERE i.queue = $1::text AND i.seq > $2::bigint AND i.refusal IS NOT NULL AND $3::text IN ('', i.idempotency_key)
-ORDER BY i.seq LIMIT $4::bigint
+WHERE i.queue = :queue::text AND i.seq > :after::bigint AND i.refusal IS NOT NULL
+  AND :idempotency_key::text IN ('', i.idempotency_key)
+ORDER BY i.seq LIMIT :limit::bigint
 
 -- name: incoming_count_refused
--- Counts the refused rows of up to $1 queues.
+-- Counts the refused rows of up to :limit queues.
 -- Index: incoming_refused.
-SELECT i.queue, count(*) FROM queuebox.incoming i WHERE i.refusal IS NOT NULL GROUP BY i.queue ORDER BY i.queue LIMIT $1::bigint
+SELECT i.queue, count(*) FROM queuebox.incoming i WHERE i.refusal IS NOT NULL
+GROUP BY i.queue ORDER BY i.queue LIMIT :limit::bigint
 
 -- part: listed_rows
--- The rows ($1 transaction ids, $2 sequence numbers) that a statement changes.
-unnest($1::text[], $2::bigint[]) AS u (xid, seq) WHERE i.xid = u.xid::xid8 AND i.seq = u.seq
+-- The rows (:xids, :seqs) that a statement changes.
+unnest(:xids::text[], :seqs::bigint[]) AS u (xid, seq) WHERE i.xid = u.xid::xid8 AND i.seq = u.seq
 
 -- name: incoming_refuse
--- Marks waiting rows as refused with reason $3, and counts them. If $4 is true, it does so only if
--- their queue does not exist; the caller has then run queue_lock.
+-- Marks waiting rows as refused with :reason, and counts them. If :if_missing is true, it does so
+-- only if their queue does not exist; the caller has then run queue_lock.
 -- Indexes: incoming_pkey, queue_name_key.
 WITH changed AS (
-    UPDATE queuebox.incoming i SET refusal = $3::text
+    UPDATE queuebox.incoming i SET refusal = :reason::text
     FROM {{listed_rows}} AND i.refusal IS NULL
-      AND NOT ($4::boolean AND (SELECT q.queue_id FROM queuebox.queue q WHERE q.name = i.queue) IS NOT NULL)
+      AND NOT (:if_missing::boolean AND (SELECT q.queue_id FROM queuebox.queue q WHERE q.name = i.queue) IS NOT NULL)
     RETURNING 1
 )
 SELECT count(*) FROM changed
@@ -110,14 +113,15 @@ WITH changed AS (
 SELECT count(*) FROM changed
 
 -- name: incoming_retry_created
--- Like incoming_retry, for the first $3 refused rows of queue $1, if this transaction has just
--- created it with id $2.
+-- Like incoming_retry, for the first :limit refused rows of :queue, if this transaction has just
+-- created it with id :queue_id.
 -- Indexes: incoming_refused, queue_pkey.
 UPDATE queuebox.incoming SET refusal = NULL, xid = pg_current_xact_id()
 WHERE ctid = ANY (ARRAY(
     SELECT i.ctid FROM queuebox.incoming i
-    WHERE i.queue = $1::text AND i.refusal IS NOT NULL AND EXISTS (SELECT FROM queuebox.queue q WHERE q.queue_id = $2::bigint)
-    ORDER BY i.seq LIMIT $3::bigint))
+    WHERE i.queue = :queue::text AND i.refusal IS NOT NULL
+      AND EXISTS (SELECT FROM queuebox.queue q WHERE q.queue_id = :queue_id::bigint)
+    ORDER BY i.seq LIMIT :limit::bigint))
 
 -- name: incoming_discard
 -- Deletes rows and counts them. A row that was retried after it was listed has a new transaction
@@ -141,13 +145,12 @@ sha256(
 )
 
 -- name: ingest_lock
--- Locks waiting rows ($1 transaction ids, $2 sequence numbers), and returns each one's index in the
--- arrays, its content hash and its flow. The caller has locked the keys in an earlier statement.
--- Waits for locked rows, because a later row with the same ordering key would overtake a skipped
--- one.
+-- Locks waiting rows (:xids, :seqs), and returns each one's index in the arrays, its content hash
+-- and its flow. The caller has locked the keys in an earlier statement. Waits for locked rows,
+-- because a later row with the same ordering key would overtake a skipped one.
 -- Index: incoming_pkey.
-SELECT u.ord, {{content_hash}}, i.flow
-FROM unnest($1::text[], $2::bigint[]) WITH ORDINALITY AS u (xid, seq, ord)
+SELECT u.ord, {{content_hash}} AS content_hash, i.flow
+FROM unnest(:xids::text[], :seqs::bigint[]) WITH ORDINALITY AS u (xid, seq, ord)
 JOIN queuebox.incoming i ON i.xid = u.xid::xid8 AND i.seq = u.seq AND i.refusal IS NULL
 CROSS JOIN LATERAL (
     SELECT int8send(count(*)) || coalesce(string_agg(
@@ -160,10 +163,10 @@ ORDER BY u.ord
 FOR UPDATE OF i
 
 -- name: ingest
--- Ingests locked incoming rows ($1 transaction ids, $2 sequence numbers) into the queues $5,
--- and gives them the positions $3. $4 says what to do with each row: 1 inserts
--- the message, 2 drops it as a duplicate, and 3 dead-letters it because it reuses an idempotency
--- key with different content (E3).
+-- Ingests locked incoming rows (:xids, :seqs) into the queues :queue_ids, and gives them
+-- :positions. :dispositions says what to do with each row: 1 inserts the message, 2 drops it as a
+-- duplicate, and 3 dead-letters it because it reuses an idempotency key with different content
+-- (E3).
 --
 -- The caller has locked the ordering keys and runs "promote" afterward. Messages are parked as in
 -- enqueue_ordered. In a BLOCK_ON_DEAD queue, a dead message that would have been the head blocks
@@ -182,7 +185,7 @@ locked AS MATERIALIZED (
 ),
 deleted AS (
     DELETE FROM queuebox.incoming i
-    USING unnest($1::text[], $2::bigint[], $3::bigint[], $4::smallint[], $5::bigint[])
+    USING unnest(:xids::text[], :seqs::bigint[], :positions::bigint[], :dispositions::smallint[], :queue_ids::bigint[])
         AS u (xid, seq, position, disposition, queue_id)
     WHERE i.xid = u.xid::xid8 AND i.seq = u.seq
     -- The position shows whether a row joins the default group, and whether it is a callback.
@@ -245,7 +248,7 @@ blocked AS (
     WHERE k.ctid = i.tid AND i.disposition = 3 AND NOT i.parked
       AND (SELECT q.ordering_mode = {{ordering.block_on_dead}} FROM queuebox.queue q WHERE q.queue_id = i.queue_id)
 )
-SELECT clock.now, (SELECT count(*) FROM deleted), p.queue_id, p.ready_time
+SELECT clock.now, (SELECT count(*) FROM deleted) AS deleted, p.queue_id, p.ready_time
 FROM clock LEFT JOIN (
     SELECT queue_id, greatest(min(ready_time), (SELECT now FROM clock)) AS ready_time FROM inserted GROUP BY queue_id
 ) p ON true
@@ -256,18 +259,19 @@ FROM clock LEFT JOIN (
 nullif(greatest(g.create_time, g.available_time, g.create_time + g.delay_us * interval '1 microsecond'), g.create_time)
 
 -- name: mark_scan
--- Lists up to $2 committed settlement marks (E12). The scan starts at transaction id $1, as
--- described in ingest_scan.
+-- Lists up to :limit committed settlement marks (E12). The scan starts at transaction id :from_xid,
+-- as described in ingest_scan.
 -- Index: marked_pkey.
 WITH seen AS MATERIALIZED (
     SELECT k.xid, k.seq, k.queue_id, k.position
     FROM queuebox.marked k
-    WHERE k.xid >= {{scan_start "$1"}}
+    WHERE k.xid >= {{scan_start ":from_xid"}}
     ORDER BY k.xid, k.seq
-    LIMIT $2::bigint
+    LIMIT :limit::bigint
 )
-SELECT clock_timestamp(),
-    least(pg_snapshot_xmin(pg_current_snapshot()), (SELECT s.xid FROM seen s ORDER BY s.xid, s.seq LIMIT 1))::text,
+SELECT clock_timestamp() AS now,
+    least(pg_snapshot_xmin(pg_current_snapshot()),
+        (SELECT s.xid FROM seen s ORDER BY s.xid, s.seq LIMIT 1))::text AS next_xid,
     s.xid::text, s.seq, s.queue_id, s.position
 FROM (SELECT 1) one LEFT JOIN seen s ON true
 ORDER BY s.xid, s.seq
@@ -276,14 +280,13 @@ ORDER BY s.xid, s.seq
 -- Locks the listed settlement marks, skipping those that another replica is processing.
 -- Index: marked_pkey.
 SELECT k.xid::text, k.seq, k.queue_id, k.position
-FROM unnest($1::text[], $2::bigint[]) AS u (xid, seq)
+FROM unnest(:xids::text[], :seqs::bigint[]) AS u (xid, seq)
 JOIN queuebox.marked k ON k.xid = u.xid::xid8 AND k.seq = u.seq
 FOR UPDATE OF k SKIP LOCKED
 
 -- name: finish
 -- Applies settlement marks that this transaction has locked, with the same effect as "settle". The
--- parameters list rows of the marked table: $1 transaction ids, $2 sequence numbers, $3 queue ids
--- and $4 positions.
+-- parameters list rows of the marked table.
 --
 -- A mark is left for the next run if another transaction has locked its message, or if this
 -- transaction has not locked the message's ordering key. A mark is discarded if its message is gone
@@ -295,7 +298,8 @@ FOR UPDATE OF k SKIP LOCKED
 --
 -- Indexes: message_pkey, marked_pkey.
 WITH taken AS MATERIALIZED (
-    SELECT * FROM unnest($1::text[], $2::bigint[], $3::bigint[], $4::bigint[]) AS u (xid, seq, queue_id, position)
+    SELECT * FROM unnest(:xids::text[], :seqs::bigint[], :queue_ids::bigint[], :positions::bigint[])
+        AS u (xid, seq, queue_id, position)
 ),
 keys AS MATERIALIZED (
     SELECT {{locked_key_ids}} AS ids
@@ -373,6 +377,7 @@ cleared AS (
         OR (SELECT m.position FROM queuebox.message m WHERE m.queue_id = t.queue_id AND m.position = t.position) IS NULL)
     RETURNING 1
 )
-SELECT clock_timestamp(), (SELECT count(*) FROM cleared), d.queue_id, d.position, d.create_time, d.decided, d.reason,
-    (SELECT r.ready_time FROM returned r WHERE r.queue_id = d.queue_id AND r.position = d.position)
+SELECT clock_timestamp() AS now, (SELECT count(*) FROM cleared) AS cleared,
+    d.queue_id, d.position, d.create_time, d.decided, d.reason,
+    (SELECT r.ready_time FROM returned r WHERE r.queue_id = d.queue_id AND r.position = d.position) AS ready_time
 FROM (SELECT 1) one LEFT JOIN timed d ON true

@@ -1,8 +1,8 @@
 -- Creates and locks ordering keys. A transaction locks the keys before it changes their messages.
 
 -- name: lock_keys
--- Locks the ordering keys of the live messages ($1 queue ids, $2 positions) in the global lock
--- order (D12). $3 is the lock timeout in milliseconds, or empty to keep the session's timeout.
+-- Locks the ordering keys of the live messages (:queue_ids, :positions) in the global lock order
+-- (D12). :lock_timeout is the lock timeout in milliseconds, or empty to keep the session's timeout.
 --
 -- Transaction-local settings pass the result to later statements without a round trip:
 -- queuebox.keys lists the key ids, queuebox.firsts lists their first_position, and queuebox.blocked
@@ -11,11 +11,12 @@
 --
 -- Indexes: message_pkey, ordering_key_pkey.
 WITH bound AS MATERIALIZED (
-    SELECT CASE WHEN $3::text <> '' THEN set_config('lock_timeout', $3::text, true) ELSE '' END AS lock_timeout
+    SELECT CASE WHEN :lock_timeout::text <> '' THEN set_config('lock_timeout', :lock_timeout::text, true)
+        ELSE '' END AS lock_timeout
 ),
 requested AS MATERIALIZED (
     SELECT DISTINCT m.key_id
-    FROM (SELECT unnest($1::bigint[]) AS queue_id, unnest($2::bigint[]) AS position) u
+    FROM (SELECT unnest(:queue_ids::bigint[]) AS queue_id, unnest(:positions::bigint[]) AS position) u
     CROSS JOIN LATERAL (
         SELECT m.key_id FROM queuebox.message m
         WHERE m.queue_id = u.queue_id AND m.position = u.position AND m.key_id IS NOT NULL
@@ -51,13 +52,13 @@ string_to_array(current_setting('queuebox.keys', true), ',')::bigint[]
 {{template "lock_keys" "try"}}
 
 -- name: lock_keys_by_name
--- Locks the ordering keys ($1 queue ids, $2 names) and stores their ids in the transaction-local
+-- Locks the ordering keys (:queue_ids, :names) and stores their ids in the transaction-local
 -- setting queuebox.keys (see lock_keys). Keys that do not exist are omitted. SweepKeys can delete a
 -- key even after key_create has run, so later statements must check the setting.
 -- Index: ordering_key_name_key.
 WITH requested AS MATERIALIZED (
     SELECT DISTINCT u.queue_id, u.name COLLATE "C" AS name
-    FROM unnest($1::bigint[], $2::text[]) AS u (queue_id, name)
+    FROM unnest(:queue_ids::bigint[], :names::text[]) AS u (queue_id, name)
     WHERE u.name <> ''
     ORDER BY 1, 2
 ),
@@ -76,12 +77,12 @@ SELECT set_config('queuebox.keys', coalesce((SELECT string_agg(l.key_id::text, '
 {{template "lock_keys_by_name" "try"}}
 
 -- name: try_lock_keys_by_id
--- Locks the ordering keys with ids $1, skipping locked ones, and stores the ids it locked in the
--- transaction-local setting queuebox.keys (see lock_keys).
+-- Locks the ordering keys with ids :key_ids, skipping locked ones, and stores the ids it locked in
+-- the transaction-local setting queuebox.keys (see lock_keys).
 -- Index: ordering_key_pkey.
 WITH found AS MATERIALIZED (
     SELECT k.key_id, k.queue_id, k.name
-    FROM (SELECT DISTINCT u.key_id FROM unnest($1::bigint[]) AS u (key_id)) u
+    FROM (SELECT DISTINCT u.key_id FROM unnest(:key_ids::bigint[]) AS u (key_id)) u
     CROSS JOIN LATERAL (
         SELECT k.key_id, k.queue_id, k.name FROM queuebox.ordering_key k WHERE k.key_id = u.key_id LIMIT 1
     ) k
@@ -96,13 +97,13 @@ locked AS MATERIALIZED (
 SELECT set_config('queuebox.keys', coalesce((SELECT string_agg(l.key_id::text, ',') FROM locked l), ''), true)
 
 -- name: key_create
--- Creates the missing ordering keys among ($1 queue ids, $2 names), in lock order. Existing keys
--- are left alone, because locking them later is cheaper than an upsert. Waits for any transaction
--- that is creating the same key.
+-- Creates the missing ordering keys among (:queue_ids, :names), in lock order. Existing keys are
+-- left alone, because locking them later is cheaper than an upsert. Waits for any transaction that
+-- is creating the same key.
 -- Index: ordering_key_name_key.
 WITH requested AS MATERIALIZED (
     SELECT DISTINCT u.queue_id, u.name COLLATE "C" AS name
-    FROM unnest($1::bigint[], $2::text[]) AS u (queue_id, name)
+    FROM unnest(:queue_ids::bigint[], :names::text[]) AS u (queue_id, name)
     WHERE u.name <> ''
     ORDER BY 1, 2
 )
@@ -114,9 +115,9 @@ ORDER BY n.queue_id, n.name
 ON CONFLICT (queue_id, name) DO NOTHING
 
 -- name: key_create_and_lock
--- Creates any missing ordering keys among ($1 queue ids, $2 names), then locks those that already
+-- Creates any missing ordering keys among (:queue_ids, :names), then locks those that already
 -- existed. The input must be distinct and in the global lock order (D12): by queue, then by name
--- bytes. $3 is the lock timeout in milliseconds, or empty to keep the session's timeout.
+-- bytes. :lock_timeout is the lock timeout in milliseconds, or empty to keep the session's timeout.
 --
 -- Sets queuebox.keys and queuebox.blocked as lock_keys does, with the key ids in input order. A key
 -- that was concurrently deleted or created gets no valid id. The statement that needs it then
@@ -124,13 +125,15 @@ ON CONFLICT (queue_id, name) DO NOTHING
 --
 -- Indexes: ordering_key_name_key, ordering_key_pkey.
 WITH bound AS MATERIALIZED (
-    SELECT CASE WHEN $3::text <> '' THEN set_config('lock_timeout', $3::text, true) ELSE '' END AS lock_timeout
+    SELECT CASE WHEN :lock_timeout::text <> '' THEN set_config('lock_timeout', :lock_timeout::text, true)
+        ELSE '' END AS lock_timeout
 ),
 requested AS MATERIALIZED (
     SELECT u.ord, u.queue_id, u.name, k.key_id AS old,
         CASE WHEN k.key_id IS NULL THEN nextval('queuebox.ordering_key_key_id_seq') END AS new
     FROM (
-        SELECT unnest($1::bigint[]) AS queue_id, unnest($2::text[]) AS name, generate_subscripts($2::text[], 1) AS ord
+        SELECT unnest(:queue_ids::bigint[]) AS queue_id, unnest(:names::text[]) AS name,
+            generate_subscripts(:names::text[], 1) AS ord
     ) u
     LEFT JOIN LATERAL (
         SELECT k.key_id FROM queuebox.ordering_key k
@@ -166,15 +169,15 @@ FROM taken t
 
 -- name: lock_completion
 -- Locks the ordering keys of a completion with follow-ups, in the global lock order (D12): the key
--- of the message ($1 queue id, $2 position), if any, and the keys of the follow-ups ($3 queue ids,
--- $4 key names). key_create has created any missing keys. Sets queuebox.keys and queuebox.blocked
--- as key_create_and_lock does, with the key of the completed message last.
+-- of the message (:queue_id, :position), if any, and the keys of the follow-ups (:queue_ids,
+-- :names). key_create has created any missing keys. Sets queuebox.keys and queuebox.blocked as
+-- key_create_and_lock does, with the key of the completed message last.
 -- Indexes: message_pkey, ordering_key_pkey, ordering_key_name_key.
 WITH found AS MATERIALIZED (
     SELECT k.key_id, k.queue_id, k.name, NULL::integer AS ord
     FROM (
         SELECT m.key_id FROM queuebox.message m
-        WHERE m.queue_id = $1::bigint AND m.position = $2::bigint AND m.key_id IS NOT NULL
+        WHERE m.queue_id = :queue_id::bigint AND m.position = :position::bigint AND m.key_id IS NOT NULL
         LIMIT 1
     ) m CROSS JOIN LATERAL (
         SELECT k.key_id, k.queue_id, k.name FROM queuebox.ordering_key k WHERE k.key_id = m.key_id LIMIT 1
@@ -182,7 +185,8 @@ WITH found AS MATERIALIZED (
     UNION ALL
     SELECT k.key_id, u.queue_id, u.name COLLATE "C", u.ord
     FROM (
-        SELECT unnest($3::bigint[]) AS queue_id, unnest($4::text[]) AS name, generate_subscripts($4::text[], 1) AS ord
+        SELECT unnest(:queue_ids::bigint[]) AS queue_id, unnest(:names::text[]) AS name,
+            generate_subscripts(:names::text[], 1) AS ord
     ) u
     LEFT JOIN LATERAL (
         SELECT k.key_id FROM queuebox.ordering_key k
@@ -213,4 +217,4 @@ SELECT pg_advisory_xact_lock_shared(7420742074207424)
 -- transaction must not wait while holding an ordering key lock, so callers run this before locking
 -- the key.
 -- Index: message_pkey.
-SELECT 1 FROM queuebox.message m WHERE m.queue_id = $1::bigint AND m.position = $2::bigint FOR UPDATE
+SELECT 1 FROM queuebox.message m WHERE m.queue_id = :queue_id::bigint AND m.position = :position::bigint FOR UPDATE

@@ -1,17 +1,17 @@
 -- Reads messages, wherever they are stored.
 
 -- part: filter
--- Applies the ListMessagesParams filter ($2 to $10) to the message row with the alias "a".
+-- Applies the ListMessagesParams filter to the message row with the alias "a".
 -- ListMessages, Redrive and Purge share it so that they select the same messages.
-(cardinality($2::smallint[]) = 0 OR a.state = ANY ($2::smallint[]))
-AND ($3::text = '' OR a.ordering_key = $3::text COLLATE "C")
-AND (cardinality($4::smallint[]) = 0 OR a.dead_reason = ANY ($4::smallint[]))
-AND (cardinality($5::text[]) = 0 OR a.reason_code = ANY ($5::text[]))
-AND ($6::text = '' OR strpos(a.last_error, $6::text) > 0)
-AND ($7::text = '' OR a.worker_id = $7::text)
-AND ($8::timestamptz IS NULL OR a.create_time >= $8::timestamptz)
-AND ($9::timestamptz IS NULL OR a.create_time < $9::timestamptz)
-AND (cardinality($10::bigint[]) = 0 OR a.position = ANY ($10::bigint[]))
+(cardinality(:states::smallint[]) = 0 OR a.state = ANY (:states::smallint[]))
+AND (:ordering_key::text = '' OR a.ordering_key = :ordering_key::text COLLATE "C")
+AND (cardinality(:dead_reasons::smallint[]) = 0 OR a.dead_reason = ANY (:dead_reasons::smallint[]))
+AND (cardinality(:reason_codes::text[]) = 0 OR a.reason_code = ANY (:reason_codes::text[]))
+AND (:error_contains::text = '' OR strpos(a.last_error, :error_contains::text) > 0)
+AND (:worker_id::text = '' OR a.worker_id = :worker_id::text)
+AND (:min_create_time::timestamptz IS NULL OR a.create_time >= :min_create_time::timestamptz)
+AND (:max_create_time::timestamptz IS NULL OR a.create_time < :max_create_time::timestamptz)
+AND (cardinality(:positions::bigint[]) = 0 OR a.position = ANY (:positions::bigint[]))
 
 -- part: live_columns
 -- The columns of live message m as readers see it: as if its settlement mark had been applied.
@@ -58,110 +58,112 @@ d.queue_id, d.position, d.idempotency_key, d.payload, d.payload_bytes, {{content
     NULL::timestamptz, d.finish_time, NULL::bytea, d.claim_time, false, d.attempt_history, d.progress, d.checkpoint_data
 
 -- part: message_columns payload result
--- The columns of message s that scanMessage reads. The arguments say whether to include its payload
+-- The columns of message s that messageRow holds. The arguments say whether to include its payload
 -- and its result.
-s.queue_id, s.position, s.idempotency_key, CASE WHEN {{$payload}} THEN {{payload_of "s"}} END, s.payload_bytes,
-    {{content_columns "s"}}, s.ordering_key, s.priority, s.state, s.attempt, s.max_attempts, s.create_time,
+s.queue_id, s.position, s.idempotency_key, CASE WHEN {{$payload}} THEN {{payload_of "s"}} END AS payload,
+    s.payload_bytes, {{content_columns "s"}}, s.ordering_key, s.priority, s.state, s.attempt, s.max_attempts, s.create_time,
     s.ready_time, s.expire_time, s.last_error, s.dead_reason, s.reason_code, s.worker_id, s.lease_end, s.finish_time,
-    CASE WHEN {{$result}} THEN s.result END, s.claim_time, s.blocked, s.attempt_history, s.progress,
-    CASE WHEN {{$payload}} THEN s.checkpoint_data END
+    CASE WHEN {{$result}} THEN s.result END AS result, s.claim_time, s.blocked, s.attempt_history, s.progress,
+    CASE WHEN {{$payload}} THEN s.checkpoint_data END AS checkpoint_data
 
 -- name: message_get
--- Returns the live or retained message ($1 queue id, $2 position), with its payload if $3 is true.
--- All tables are read on one snapshot, so a message moving between them is never missed. A message
--- with a settlement mark appears as if the mark had been applied.
+-- Returns the live or retained message (:queue_id, :position), with its payload if :with_payload is
+-- true. All tables are read on one snapshot, so a message moving between them is never missed. A
+-- message with a settlement mark appears as if the mark had been applied.
 -- Indexes: message_pkey, completed_pkey, dead_pkey.
-SELECT {{message_columns "$3::boolean" "true"}}
+SELECT {{message_columns ":with_payload::boolean" "true"}}
 FROM (
     SELECT {{live_columns}}
     FROM queuebox.message m
-    WHERE m.queue_id = $1::bigint AND m.position = $2::bigint
+    WHERE m.queue_id = :queue_id::bigint AND m.position = :position::bigint
     UNION ALL
     SELECT {{completed_columns}}
     FROM queuebox.completed c JOIN queuebox.queue q ON q.queue_id = c.queue_id
-    WHERE c.queue_id = $1::bigint AND c.position = $2::bigint AND {{completed_is_retained}}
+    WHERE c.queue_id = :queue_id::bigint AND c.position = :position::bigint AND {{completed_is_retained}}
     UNION ALL
     SELECT {{dead_columns}}
     FROM queuebox.dead d JOIN queuebox.queue q ON q.queue_id = d.queue_id
-    WHERE d.queue_id = $1::bigint AND d.position = $2::bigint AND {{dead_is_retained}}
+    WHERE d.queue_id = :queue_id::bigint AND d.position = :position::bigint AND {{dead_is_retained}}
 ) s
 LIMIT 1
 
 -- name: message_list
--- Returns up to $12 messages of queue $1 below position $11 that match "filter", newest first, with
--- payloads if $13 is true. Positions never change, so an unchanged message appears on exactly one
--- page. A message with a settlement mark appears as if the mark had been applied.
--- The conditions that test the requested states ($2) without referring to a message row are
--- evaluated once. They skip a table in which the queue has no message in those states.
+-- Returns up to :limit messages of queue :queue_id below position :before that match "filter",
+-- newest first, with payloads if :with_payload is true. Positions never change, so an unchanged
+-- message appears on exactly one page. A message with a settlement mark appears as if the mark had
+-- been applied.
+-- The conditions that test the requested :states without referring to a message row are evaluated
+-- once. They skip a table in which the queue has no message in those states.
 -- Indexes: message_pkey, completed_pkey, dead_pkey, dead_finish, marked_pkey.
-{{$positions := "< $11::bigint"}}{{if eq . "by_id"}}{{$positions = "= u.position"}}{{end -}}
-SELECT {{message_columns "$13::boolean" "$13"}}
+{{$positions := "< :before::bigint"}}{{if eq . "by_id"}}{{$positions = "= u.position"}}{{end -}}
+SELECT {{message_columns ":with_payload::boolean" ":with_payload"}}
 FROM (
     SELECT * FROM (
         SELECT a.* FROM (
             SELECT {{live_columns}}
             FROM queuebox.message m
-            WHERE m.queue_id = $1::bigint AND m.position {{$positions}}
+            WHERE m.queue_id = :queue_id::bigint AND m.position {{$positions}}
 {{- if ne . "by_id"}}
-              AND (cardinality($2::smallint[]) = 0
-                OR $2::smallint[] && ARRAY[{{state.pending}}, {{state.processing}}]::smallint[] OR (
-                SELECT true FROM queuebox.marked k WHERE k.queue_id = $1::bigint ORDER BY k.xid DESC, k.seq DESC LIMIT 1))
+              AND (cardinality(:states::smallint[]) = 0
+                OR :states::smallint[] && ARRAY[{{state.pending}}, {{state.processing}}]::smallint[] OR (
+                SELECT true FROM queuebox.marked k WHERE k.queue_id = :queue_id::bigint
+                ORDER BY k.xid DESC, k.seq DESC LIMIT 1))
 {{- end}}
         ) a
         WHERE {{filter}}
-        ORDER BY a.position DESC LIMIT $12::bigint
+        ORDER BY a.position DESC LIMIT :limit::bigint
     ) live
     UNION ALL
     SELECT * FROM (
         SELECT a.* FROM (
             SELECT {{completed_columns}}
             FROM queuebox.completed c JOIN queuebox.queue q ON q.queue_id = c.queue_id
-            WHERE c.queue_id = $1::bigint AND c.position {{$positions}}
+            WHERE c.queue_id = :queue_id::bigint AND c.position {{$positions}}
               AND {{completed_is_retained}}
         ) a
         WHERE {{filter}}
-        ORDER BY a.position DESC LIMIT $12::bigint
+        ORDER BY a.position DESC LIMIT :limit::bigint
     ) completed_row
     UNION ALL
     SELECT * FROM (
         SELECT a.* FROM (
             SELECT {{dead_columns}}
             FROM queuebox.dead d JOIN queuebox.queue q ON q.queue_id = d.queue_id
-            WHERE d.queue_id = $1::bigint AND d.position {{$positions}}
+            WHERE d.queue_id = :queue_id::bigint AND d.position {{$positions}}
 {{- if ne . "by_id"}}
-              AND (cardinality($2::smallint[]) = 0 OR (
-                SELECT true FROM unnest($2::smallint[]) AS w (state) CROSS JOIN LATERAL (
-                    SELECT 1 FROM queuebox.dead x WHERE x.queue_id = $1::bigint AND x.state = w.state
+              AND (cardinality(:states::smallint[]) = 0 OR (
+                SELECT true FROM unnest(:states::smallint[]) AS w (state) CROSS JOIN LATERAL (
+                    SELECT 1 FROM queuebox.dead x WHERE x.queue_id = :queue_id::bigint AND x.state = w.state
                     ORDER BY x.finish_time DESC LIMIT 1
                 ) newest LIMIT 1))
 {{- end}}
               AND {{dead_is_retained}}
         ) a
         WHERE {{filter}}
-        ORDER BY a.position DESC LIMIT $12::bigint
+        ORDER BY a.position DESC LIMIT :limit::bigint
     ) dead_row
 ) s
 ORDER BY s.position DESC
-LIMIT $12::bigint
+LIMIT :limit::bigint
 
 -- name: message_list_by_id
--- Variant of message_list for a filter that lists positions ($10). It looks up each position
--- instead of scanning the queue.
+-- Variant of message_list for a filter that lists :positions. It looks up each position instead of
+-- scanning the queue.
 -- Indexes: message_pkey, completed_pkey, dead_pkey.
 SELECT found.*
 FROM (
-    SELECT DISTINCT p.position FROM unnest($10::bigint[]) AS p (position)
-    WHERE p.position < $11::bigint ORDER BY p.position DESC
+    SELECT DISTINCT p.position FROM unnest(:positions::bigint[]) AS p (position)
+    WHERE p.position < :before::bigint ORDER BY p.position DESC
 ) u
 CROSS JOIN LATERAL ({{template "message_list" "by_id"}}) found
-ORDER BY u.position DESC LIMIT $12
+ORDER BY u.position DESC LIMIT :limit
 
 -- name: unfinished
--- Returns the listed messages ($1 queue ids, $2 positions) that are pending or processing in an
--- existing queue. The first column is the message's 0-based index in the list. Takes no locks.
+-- Returns the listed messages (:queue_ids, :positions) that are pending or processing in an
+-- existing queue. The index into the list is 0-based. Takes no locks.
 -- Indexes: message_pkey, queue_pkey.
-SELECT u.n - 1, m.create_time, m.state
-FROM unnest($1::bigint[], $2::bigint[]) WITH ORDINALITY AS u (queue_id, position, n)
+SELECT u.n - 1 AS index, m.create_time, m.state
+FROM unnest(:queue_ids::bigint[], :positions::bigint[]) WITH ORDINALITY AS u (queue_id, position, n)
 CROSS JOIN LATERAL (
     -- LIMIT forces one index lookup per message.
     SELECT m.create_time, m.state FROM queuebox.message m
@@ -171,7 +173,7 @@ WHERE m.state IN ({{state.pending}}, {{state.processing}})
   AND (SELECT true FROM queuebox.queue q WHERE q.queue_id = u.queue_id)
 
 -- name: explain
--- Reports what prevents the message ($1 queue id, $2 position) from being claimed: the head of its
+-- Reports what prevents the message (:queue_id, :position) from being claimed: the head of its
 -- ordering key, a blocking dead message, the claimable messages ahead of it (up to 10,001) and the
 -- queue's limits. Always returns one row and takes no locks.
 --
@@ -184,13 +186,14 @@ WITH clock AS MATERIALIZED (SELECT clock_timestamp() AS now),
 live AS MATERIALIZED (
     SELECT m.queue_id, m.position, m.stage, m.state, m.key_id, m.priority, m.ready_time, m.lease_end, m.cancel_requested
     FROM queuebox.message m
-    WHERE m.queue_id = $1::bigint AND m.position = $2::bigint
+    WHERE m.queue_id = :queue_id::bigint AND m.position = :position::bigint
 )
-SELECT clock.now, q.paused, l.stage, l.state, l.cancel_requested, head.position, head.state, blocked.position, ahead.count,
+SELECT clock.now, q.paused, l.stage, l.state, l.cancel_requested,
+    head.position AS head_position, head.state AS head_state, blocked.position AS blocked_by, ahead.count AS ahead,
     q.max_in_flight, q.max_claims_per_second, slots.leased, latest.rate, latest.full_ns,
-    coalesce(head.create_time, blocked.create_time)
+    coalesce(head.create_time, blocked.create_time) AS head_create_time
 FROM clock
-LEFT JOIN queuebox.queue q ON q.queue_id = $1
+LEFT JOIN queuebox.queue q ON q.queue_id = :queue_id
 LEFT JOIN live l ON true
 LEFT JOIN LATERAL (
     SELECT h.position, h.create_time,
@@ -218,16 +221,18 @@ LEFT JOIN LATERAL (
         FROM (
             SELECT m.state, m.lease_end, m.cancel_requested, m.attempt, m.max_attempts, m.expire_time
             FROM queuebox.message m
-            WHERE m.queue_id = $1 AND m.stage = {{stage.ready}} AND m.priority > l.priority AND m.ready_time <= clock.now
+            WHERE m.queue_id = :queue_id AND m.stage = {{stage.ready}} AND m.priority > l.priority
+              AND m.ready_time <= clock.now
             UNION ALL
             SELECT m.state, m.lease_end, m.cancel_requested, m.attempt, m.max_attempts, m.expire_time
             FROM queuebox.message m
-            WHERE m.queue_id = $1 AND m.stage = {{stage.ready}} AND m.priority = l.priority AND m.ready_time <= l.ready_time
+            WHERE m.queue_id = :queue_id AND m.stage = {{stage.ready}} AND m.priority = l.priority
+              AND m.ready_time <= l.ready_time
               AND (m.ready_time < l.ready_time OR m.position < l.position)
             UNION ALL
             SELECT m.state, m.lease_end, m.cancel_requested, m.attempt, m.max_attempts, m.expire_time
             FROM queuebox.message m
-            WHERE m.queue_id = $1 AND m.stage = {{stage.delayed}} AND m.ready_time <= clock.now
+            WHERE m.queue_id = :queue_id AND m.stage = {{stage.delayed}} AND m.ready_time <= clock.now
               AND (m.priority > l.priority OR (m.priority = l.priority
                 AND (m.ready_time < l.ready_time OR (m.ready_time = l.ready_time AND m.position < l.position))))
         ) m
@@ -244,11 +249,11 @@ LEFT JOIN LATERAL (
     SELECT count(DISTINCT s.position) AS leased
     FROM (
         SELECT unnest(u.positions) AS position FROM queuebox.claim_usage u
-        WHERE q.max_in_flight > 0 AND u.queue_id = $1 AND u.seq >= latest.first_seq
+        WHERE q.max_in_flight > 0 AND u.queue_id = :queue_id AND u.seq >= latest.first_seq
     ) s
     CROSS JOIN LATERAL (
         SELECT 1 FROM queuebox.message m
-        WHERE m.queue_id = $1 AND m.position = s.position
+        WHERE m.queue_id = :queue_id AND m.position = s.position
           AND CASE m.state WHEN {{state.settling}} THEN true WHEN {{state.processing}} THEN m.lease_end > clock.now
               ELSE false END
         LIMIT 1

@@ -1,8 +1,8 @@
 -- Operator actions on one message.
 
 -- name: cancel
--- Cancels the live message ($1 queue id, $2 position, $3 create time), waiting up to lock_timeout
--- for its row (S14).
+-- Cancels the live message (:queue_id, :position, :create_time), waiting up to lock_timeout for its
+-- row (S14).
 --
 -- An unleased message moves to the dead table with its last claim token and no
 -- action. A leased message stays with its worker and has cancel_requested set (a HOT update). A
@@ -14,7 +14,7 @@
 WITH locked AS MATERIALIZED (
     SELECT m.queue_id, m.position, m.state, m.lease_end, m.cancel_requested
     FROM queuebox.message m
-    WHERE m.queue_id = $1::bigint AND m.position = $2::bigint AND m.create_time = $3::timestamptz
+    WHERE m.queue_id = :queue_id::bigint AND m.position = :position::bigint AND m.create_time = :create_time::timestamptz
     FOR UPDATE
 ),
 -- Read the clock once per row, after the row is locked.
@@ -54,7 +54,7 @@ dead AS (
 SELECT d.now, d.new_state::smallint FROM decided d
 
 -- name: revoke
--- Revokes the claim on the message ($1 queue id, $2 position, $4 create time) (S8). If $3 is true,
+-- Revokes the claim on the message (:queue_id, :position, :create_time) (S8). If :refund is true,
 -- the delivery attempt is not counted. The statement waits up to lock_timeout for the row and acts
 -- only on a live lease.
 --
@@ -69,7 +69,7 @@ WITH locked AS MATERIALIZED (
     SELECT m.queue_id, m.position, m.state, m.token, m.lease_end, m.expire_time, m.attempt, m.max_attempts,
         m.cancel_requested, m.worker_id, m.stage
     FROM queuebox.message m
-    WHERE m.queue_id = $1::bigint AND m.position = $2::bigint AND m.create_time = $4::timestamptz
+    WHERE m.queue_id = :queue_id::bigint AND m.position = :position::bigint AND m.create_time = :create_time::timestamptz
     FOR UPDATE
 ),
 -- Read the clock once per row, after the row is locked.
@@ -81,11 +81,11 @@ decided AS MATERIALIZED (
         (CASE WHEN t.state <> {{state.processing}} OR t.lease_end <= t.now OR t.stage = {{stage.parked}} THEN NULL
             WHEN t.cancel_requested THEN {{outcome.cancelled}}
             WHEN t.expire_time <= t.now THEN {{outcome.dead}}
-            WHEN NOT $3::boolean AND t.max_attempts > 0 AND t.attempt >= t.max_attempts THEN {{outcome.dead}}
+            WHEN NOT :refund::boolean AND t.max_attempts > 0 AND t.attempt >= t.max_attempts THEN {{outcome.dead}}
             ELSE {{outcome.released}} END)::smallint AS outcome,
         (CASE WHEN t.cancel_requested THEN {{reason.none}}
             WHEN t.expire_time <= t.now THEN {{reason.expired}}
-            WHEN NOT $3 AND t.max_attempts > 0 AND t.attempt >= t.max_attempts THEN {{reason.attempts_exhausted}}
+            WHEN NOT :refund AND t.max_attempts > 0 AND t.attempt >= t.max_attempts THEN {{reason.attempts_exhausted}}
             ELSE {{reason.none}} END)::smallint AS dead_reason
     FROM timed t
 ),
@@ -93,7 +93,7 @@ returned AS (
     UPDATE queuebox.message m
     SET state = {{state.pending}}, stage = {{stage.ready}}, ready_time = d.now,
         attempt_history = {{append_attempt (print failure.revoked) "d.now" "''"}},
-        attempt = m.attempt - CASE WHEN $3 THEN 1 ELSE 0 END,
+        attempt = m.attempt - CASE WHEN :refund THEN 1 ELSE 0 END,
         token = NULL, lease_end = NULL, lease_ms = NULL
     FROM decided d
     WHERE {{join_message "d"}} AND d.outcome = {{outcome.released}}
@@ -111,7 +111,7 @@ dead AS (
         state, action, dead_reason, last_error, reason_code, ordering_key)
     SELECT {{copied_columns "r"}}, r.new_history,
         r.position, r.now, r.ready_time, r.expire_time, r.token, r.priority,
-        r.attempt - CASE WHEN $3 THEN 1 ELSE 0 END, r.max_attempts, r.wire_bytes,
+        r.attempt - CASE WHEN :refund THEN 1 ELSE 0 END, r.max_attempts, r.wire_bytes,
         CASE r.decided WHEN {{outcome.cancelled}} THEN {{state.cancelled}} ELSE {{state.dead}} END, {{action.revoke}},
         r.dead_reason, r.last_error, r.reason_code, {{key_name "r"}}
     FROM removed r

@@ -141,7 +141,7 @@ WHERE EXISTS (SELECT 1 FROM heads h WHERE h.next IS NULL)
 )
 
 -- name: key_advance
--- Raises first_position for the keys of the messages ($1 queue ids, $2 positions) that are completed,
+-- Raises first_position for the keys of the messages (:queue_ids, :positions) that are completed,
 -- if this transaction has locked those keys. message_deferred is not in order of position, so a
 -- group with more than 100 members in it is left unchanged.
 -- Indexes: completed_pkey, ordering_key_name_key, message_head, message_parked, message_deferred.
@@ -152,7 +152,7 @@ WITH firsts AS MATERIALIZED (
         (SELECT CASE WHEN count(*) > 100 THEN 0 ELSE min(d.position) END FROM (
             SELECT m.position FROM queuebox.message m WHERE m.key_id = k.key_id AND {{is_deferred}} LIMIT 101) d)
     ), u.position) AS position
-    FROM (SELECT unnest($1::bigint[]) AS queue_id, unnest($2::bigint[]) AS position) u
+    FROM (SELECT unnest(:queue_ids::bigint[]) AS queue_id, unnest(:positions::bigint[]) AS position) u
     CROSS JOIN LATERAL (
         SELECT c.ordering_key FROM queuebox.completed c WHERE c.queue_id = u.queue_id AND c.position = u.position LIMIT 1
     ) c
@@ -169,20 +169,21 @@ FROM firsts f
 WHERE k.ctid = f.tid AND f.position > k.first_position
 
 -- name: key_scan
--- Scans up to $2 ordering keys in the id ranges [$1, $4) without locks and returns those that need
--- maintenance. The caller rechecks each key under its lock. A key needs maintenance if:
+-- Scans up to :limit ordering keys in the id ranges [:from_keys, :to_keys) without locks and
+-- returns those that need maintenance. The caller rechecks each key under its lock. A key needs
+-- maintenance if:
 --   - no message uses it;
 --   - its blocking message is gone, or the queue no longer blocks on dead messages;
 --   - it has no head, or its head is unleased and an earlier message is parked.
 --
 -- Every group in use is returned too, for the caller to check with group_read.
 --
--- An unused key is kept if xmin or xmax shows that transaction $3 or a later one created or locked
--- it. Frozen and invalid transaction ids count as old. However, an unused key is always returned if
--- checking it took $5 microseconds or more. A long-running transaction has then preserved many
--- obsolete index entries for it, and re-creating the key with a new id avoids them.
+-- An unused key is kept if xmin or xmax shows that transaction :since_xid or a later one created or
+-- locked it. Frozen and invalid transaction ids count as old. However, an unused key is always
+-- returned if checking it took :slow_lookup_us or more. A long-running transaction has then
+-- preserved many obsolete index entries for it, and re-creating the key with a new id avoids them.
 --
--- If the scan takes $6 microseconds or more, the result also lists the id of every key scanned, so
+-- If the scan takes :slow_page_us or more, the result also lists the id of every key scanned, so
 -- that later scans can skip the gaps between them.
 --
 -- Indexes: ordering_key_pkey, message_head, message_parked, message_pkey, queue_pkey, dead_pkey.
@@ -190,17 +191,17 @@ WITH page AS MATERIALIZED (
     SELECT k.key_id, k.queue_id, k.blocked_by, k.next_time, {{is_group "k"}} AS is_group,
         age(k.xmin) BETWEEN 0 AND n.since OR age(k.xmax) BETWEEN 0 AND n.since AS used
     FROM (
-        SELECT pg_snapshot_xmax(pg_current_snapshot())::text::bigint - $3::bigint AS since
+        SELECT pg_snapshot_xmax(pg_current_snapshot())::text::bigint - :since_xid::bigint AS since
     ) n
-    CROSS JOIN unnest($1::bigint[], $4::bigint[]) AS s (from_key, to_key)
+    CROSS JOIN unnest(:from_keys::bigint[], :to_keys::bigint[]) AS s (from_key, to_key)
     CROSS JOIN LATERAL (
         SELECT k.key_id, k.queue_id, k.blocked_by, k.next_time, k.name, k.xmin, k.xmax
         FROM queuebox.ordering_key k
         WHERE k.key_id >= s.from_key AND k.key_id < s.to_key
         ORDER BY k.key_id
-        LIMIT $2::bigint
+        LIMIT :limit::bigint
     ) k
-    LIMIT $2::bigint
+    LIMIT :limit::bigint
 ),
 seen AS MATERIALIZED (
     SELECT p.key_id, p.queue_id, p.blocked_by, p.used, p.is_group, clock_timestamp() AS began,
@@ -218,23 +219,26 @@ work AS MATERIALIZED (
     WHERE s.pending OR (s.is_group AND coalesce(s.head, s.next) IS NOT NULL)
        OR (s.blocked_by IS NOT NULL AND NOT s.blocked)
        OR (s.head IS NULL AND s.next IS NULL AND NOT s.blocked
-            AND (NOT s.used OR s.ended - s.began >= $5::bigint * interval '1 microsecond'))
+            AND (NOT s.used OR s.ended - s.began >= :slow_lookup_us::bigint * interval '1 microsecond'))
        OR (s.next IS NOT NULL AND (NOT s.blocked OR s.next < s.blocked_by) AND CASE
             WHEN s.head IS NULL THEN true
             WHEN s.next > s.head THEN false
             ELSE (SELECT m.state = {{state.pending}} OR (m.state = {{state.processing}} AND m.lease_end <= clock_timestamp())
                 FROM queuebox.message m WHERE m.queue_id = s.queue_id AND m.position = s.head) END)
 )
-SELECT clock_timestamp(), (SELECT array_agg(DISTINCT p.queue_id) FROM page p), resume.key_id, work.key_id, work.idle,
-    pg_snapshot_xmax(pg_current_snapshot())::text::bigint, scanned.newest, scanned.us,
-    CASE WHEN scanned.us >= $6::bigint THEN (SELECT array_agg(p.key_id ORDER BY p.key_id) FROM page p) END, work.is_group
+SELECT clock_timestamp() AS now, (SELECT array_agg(DISTINCT p.queue_id) FROM page p) AS queue_ids,
+    resume.key_id AS resume_after, work.key_id, work.idle,
+    pg_snapshot_xmax(pg_current_snapshot())::text::bigint AS next_xid, scanned.newest, scanned.us AS took_us,
+    CASE WHEN scanned.us >= :slow_page_us::bigint
+        THEN (SELECT array_agg(p.key_id ORDER BY p.key_id) FROM page p) END AS scanned,
+    work.is_group
 FROM (
     -- The highest key id scanned, and the duration of the scan in microseconds.
     SELECT max(p.key_id) AS newest, (extract(epoch FROM clock_timestamp() - statement_timestamp()) * 1000000)::bigint AS us
     FROM page p
 ) scanned
 LEFT JOIN LATERAL (
-    SELECT p.key_id FROM page p WHERE (SELECT count(*) FROM page) >= $2::bigint ORDER BY p.key_id DESC LIMIT 1
+    SELECT p.key_id FROM page p WHERE (SELECT count(*) FROM page) >= :limit::bigint ORDER BY p.key_id DESC LIMIT 1
 ) resume ON true
 LEFT JOIN work ON true
 ORDER BY work.key_id

@@ -23,14 +23,15 @@ coalesce({{$m}}.payload, (SELECT lp.payload FROM queuebox.large_payload lp
         WHERE lp.queue_id = {{$m}}.queue_id AND lp.position = {{$m}}.position))
 
 -- part: delete_large
--- A CTE that deletes the large payloads of the messages of queue $1 that the CTE named "deleted"
--- returns. LIMIT forces one index lookup per message.
+-- A CTE that deletes the large payloads of the messages of queue :queue_id that the CTE named
+-- "deleted" returns. LIMIT forces one index lookup per message.
 -- Index: large_payload_pkey.
 discarded AS (
     DELETE FROM queuebox.large_payload p
     WHERE p.ctid = ANY (ARRAY(
         SELECT p.tid FROM deleted d CROSS JOIN LATERAL (
-            SELECT p.ctid AS tid FROM queuebox.large_payload p WHERE p.queue_id = $1::bigint AND p.position = d.position LIMIT 1
+            SELECT p.ctid AS tid FROM queuebox.large_payload p
+            WHERE p.queue_id = :queue_id::bigint AND p.position = d.position LIMIT 1
         ) p
         WHERE d.large
     ))

@@ -1,18 +1,19 @@
 -- Extends and checks leases.
 
 -- name: renew
--- Renews claims ($1 queue ids, $2 positions, $3 tokens) for $4 microseconds, measured after the row
--- is locked (R1, S13). A duration of 0 reuses the previous lease duration, capped at $5. Locked
+-- Renews claims (:queue_ids, :positions, :tokens) for :leases_us, measured after the row is locked
+-- (R1, S13). A duration of 0 reuses the previous lease duration, capped at :max_leases_us. Locked
 -- rows are skipped, so a claim missing from the result is not necessarily lost. The update changes
 -- no indexed column, so it can be a heap-only tuple (HOT) update.
--- If $6 is positive, the lease is not extended beyond the claim time plus that duration (R8).
--- $7 to $9 are the checkpoints to save (CP1); see checkpointArgs.
+-- If :max_attempts_us is positive, the lease is not extended beyond the claim time plus that
+-- duration (R8). The statement also saves checkpoints (CP1); see checkpointArgs.
 -- Index: message_pkey.
 WITH locked AS MATERIALIZED (
     SELECT u.ord, u.max_us, u.lease_us, u.max_attempt_us, m.queue_id, m.position, m.lease_end, m.lease_ms,
         u.checkpoint_sequence, {{accepted_checkpoint}}
-    FROM unnest($1::bigint[], $2::bigint[], $3::uuid[], $4::bigint[], $5::bigint[], $6::bigint[],
-            $7::bytea[], $8::bigint[], $9::text[])
+    FROM unnest(:queue_ids::bigint[], :positions::bigint[], :tokens::uuid[],
+            :leases_us::bigint[], :max_leases_us::bigint[], :max_attempts_us::bigint[],
+            :checkpoints::bytea[], :checkpoint_sequences::bigint[], :progress::text[])
         WITH ORDINALITY AS u (queue_id, position, token, lease_us, max_us, max_attempt_us,
             checkpoint_data, checkpoint_sequence, progress, ord)
     JOIN queuebox.message m ON {{join_message "u"}}
@@ -44,7 +45,7 @@ renewed AS (
     WHERE {{join_message "w"}}
     RETURNING w.ord, m.lease_end, m.cancel_requested, m.claim_time
 )
-SELECT clock_timestamp(), r.ord, r.lease_end, r.cancel_requested, r.claim_time
+SELECT clock_timestamp() AS now, r.ord, r.lease_end, r.cancel_requested, r.claim_time
 FROM (SELECT 1) one LEFT JOIN (
     SELECT ord, lease_end, cancel_requested, claim_time FROM renewed
     UNION ALL
@@ -81,7 +82,8 @@ m.wire_bytes + coalesce(octet_length({{$item}}.new_checkpoint) - coalesce(octet_
 -- token, or its cancellation was requested. Takes no locks.
 -- Index: message_pkey.
 SELECT u.ord, m.cancel_requested
-FROM unnest($1::bigint[], $2::bigint[], $3::uuid[]) WITH ORDINALITY AS u (queue_id, position, token, ord)
+FROM unnest(:queue_ids::bigint[], :positions::bigint[], :tokens::uuid[]) WITH ORDINALITY
+    AS u (queue_id, position, token, ord)
 LEFT JOIN queuebox.message m ON {{join_message "u"}}
     AND CASE WHEN m.token = u.token THEN m.state = {{state.processing}} ELSE false END
 WHERE m.position IS NULL OR m.cancel_requested

@@ -1,16 +1,18 @@
 -- Replaces the pending messages of an ordering key (DB1, DB2). core.Replace makes the decisions.
 
 -- name: replace_lock
--- Locks and returns up to $4 of the oldest pending messages that precede each new message with
--- replace_pending, skipping locked rows. $1 lists the queue ids of the new messages, and $2 their
--- 1-based indexes into the positions $3. If $3 is NULL, the positions come from enqueue_new_keys.
--- The caller has locked the ordering keys.
+-- Locks and returns up to :limit of the oldest pending messages that precede each new message with
+-- replace_pending, skipping locked rows. :queue_ids lists the queue ids of the new messages, and
+-- :indexes their 1-based indexes into :positions. If :positions is NULL, the positions come from
+-- enqueue_new_keys. The caller has locked the ordering keys.
 -- Indexes: message_pkey, ordering_key_pkey, message_head, message_parked.
-SELECT n.queue_id, n.position, n.create_time, n.ready_time, n.flow, clock_timestamp(), o.*
-FROM (SELECT unnest($1::bigint[]) AS queue_id, unnest($2::integer[]) AS ord) u
+SELECT n.queue_id, n.position, n.create_time, n.ready_time, n.flow, clock_timestamp() AS now,
+    o.position AS old_position, o.create_time AS old_create_time, o.ready_time AS old_ready_time, o.flow AS old_flow,
+    o.ready AS old_is_ready
+FROM (SELECT unnest(:queue_ids::bigint[]) AS queue_id, unnest(:indexes::integer[]) AS ord) u
 CROSS JOIN LATERAL (
     SELECT m.queue_id, m.position, m.key_id, m.create_time, m.ready_time, m.flow FROM queuebox.message m
-    WHERE m.queue_id = u.queue_id AND m.position = (coalesce($3::bigint[], {{new_positions}}))[u.ord]
+    WHERE m.queue_id = u.queue_id AND m.position = (coalesce(:positions::bigint[], {{new_positions}}))[u.ord]
     LIMIT 1
 ) n
 CROSS JOIN LATERAL (SELECT k.key_id, k.first_position FROM queuebox.ordering_key k WHERE k.key_id = n.key_id LIMIT 1) k
@@ -20,7 +22,7 @@ CROSS JOIN LATERAL (
         SELECT m.position FROM queuebox.message m WHERE {{of_key "k"}} AND m.stage < {{stage.parked}}
         UNION ALL
         (SELECT m.position FROM queuebox.message m WHERE {{of_key "k"}} AND {{in_line}}
-            ORDER BY m.position LIMIT $4::bigint)
+            ORDER BY m.position LIMIT :limit::bigint)
         ORDER BY 1
     ) c
     CROSS JOIN LATERAL (
@@ -30,23 +32,23 @@ CROSS JOIN LATERAL (
         FOR UPDATE SKIP LOCKED
     ) m
     WHERE c.position < n.position
-    LIMIT $4::bigint
+    LIMIT :limit::bigint
 ) o
 
 -- part: listed_messages
--- The messages ($1 queue ids, $2 positions), with their ctids and their 1-based indexes.
+-- The messages (:queue_ids, :positions), with their ctids and their 1-based indexes.
 SELECT m.tid, m.stage, u.ord
-    FROM unnest($1::bigint[], $2::bigint[]) WITH ORDINALITY AS u (queue_id, position, ord)
+    FROM unnest(:queue_ids::bigint[], :positions::bigint[]) WITH ORDINALITY AS u (queue_id, position, ord)
     CROSS JOIN LATERAL (
         SELECT m.ctid AS tid, m.stage FROM queuebox.message m WHERE m.queue_id = u.queue_id AND m.position = u.position LIMIT 1
     ) m
 
 -- name: replace_update
--- Sets the flow ($3) and ready time ($4) of messages that this transaction has locked or inserted.
+-- Sets the flow and ready time of messages that this transaction has locked or inserted.
 -- Index: message_pkey.
 WITH listed AS MATERIALIZED ({{listed_messages}})
 UPDATE queuebox.message m
-SET flow = ($3::text[])[l.ord], ready_time = ($4::timestamptz[])[l.ord]
+SET flow = (:flows::text[])[l.ord], ready_time = (:ready_times::timestamptz[])[l.ord]
 FROM listed l
 WHERE m.ctid = l.tid
 
@@ -67,11 +69,11 @@ SELECT {{copied_columns "r"}}, r.attempt_history,
 FROM removed r
 
 -- name: replace_place
--- Gives new messages the ready times $3 of the heads that they replaced, if "promote" has made them
+-- Gives new messages the :ready_times of the heads that they replaced, if "promote" has made them
 -- ready. A locked or blocking message can have kept one parked.
 -- Index: message_pkey.
 WITH listed AS MATERIALIZED ({{listed_messages}})
 UPDATE queuebox.message m
-SET ready_time = ($3::timestamptz[])[l.ord]
+SET ready_time = (:ready_times::timestamptz[])[l.ord]
 FROM listed l
 WHERE m.ctid = l.tid AND l.stage = {{stage.ready}}

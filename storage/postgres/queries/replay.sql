@@ -1,11 +1,11 @@
 -- Replays a claim call that a worker repeats (C14), and undoes claims that were not delivered (C15).
 
 -- name: claim_calls
--- Finds earlier claim calls on queue $1 that used any of the claim ids $2 (C14).
+-- Finds earlier claim calls on queue :queue_id that used any of the :claim_ids (C14).
 -- Index: claim_call_pkey.
 SELECT c.claim_id, c.worker_id
 FROM queuebox.claim_call c
-WHERE c.queue_id = $1 AND c.claim_id = ANY ($2::uuid[])
+WHERE c.queue_id = :queue_id AND c.claim_id = ANY (:claim_ids::uuid[])
 
 -- name: claim_replayed
 -- Locks a claim_call row. If one of its claims is still held, marks the row as replayed, after which
@@ -14,21 +14,21 @@ WHERE c.queue_id = $1 AND c.claim_id = ANY ($2::uuid[])
 UPDATE queuebox.claim_call c SET replayed = c.replayed OR EXISTS (
     SELECT FROM unnest(c.positions, c.tokens) AS held (position, token)
     JOIN queuebox.message m ON {{still_held}})
-WHERE c.queue_id = $1 AND c.claim_id = $2 AND c.worker_id = $3
+WHERE c.queue_id = :queue_id AND c.claim_id = :claim_id AND c.worker_id = :worker_id
 RETURNING clock_timestamp()
 
 -- name: claim_replay
--- Returns the claims that were granted to claim id $2 on queue $1 and are still held, with their
--- original tokens and lease ends (C14). Runs after claim_replayed in the same transaction.
+-- Returns the claims that were granted to :claim_id on queue :queue_id and are still held, with
+-- their original tokens and lease ends (C14). Runs after claim_replayed in the same transaction.
 -- Indexes: claim_call_pkey, message_pkey.
-SELECT m.token, m.worker_id, m.position, m.idempotency_key, {{payload_of "m"}}, {{content_columns "m"}},
+SELECT m.token, m.worker_id, m.position, m.idempotency_key, {{payload_of "m"}} AS payload, {{content_columns "m"}},
     m.priority, m.attempt, m.max_attempts, m.create_time, m.ready_time, m.expire_time, m.last_error,
     m.reason_code, m.lease_end,
-    {{key_name "m"}}, m.claim_time, m.checkpoint_data
+    {{key_name "m"}} AS ordering_key, m.claim_time, m.checkpoint_data
 FROM queuebox.claim_call c
 CROSS JOIN LATERAL unnest(c.positions, c.tokens) WITH ORDINALITY AS held (position, token, ord)
 JOIN queuebox.message m ON {{still_held}}
-WHERE c.queue_id = $1 AND c.claim_id = $2
+WHERE c.queue_id = :queue_id AND c.claim_id = :claim_id
 ORDER BY held.ord
 
 -- part: still_held
@@ -36,25 +36,25 @@ m.queue_id = c.queue_id AND m.position = held.position
     AND CASE WHEN m.token = held.token THEN m.state = {{state.processing}} AND m.lease_end > clock_timestamp() ELSE false END
 
 -- name: unclaim
--- Undoes claims ($2 positions, $3 tokens) on queue $1 that never reached their worker (C15). The
+-- Undoes claims (:positions, :tokens) on queue :queue_id that never reached their worker (C15). The
 -- delivery attempt is not counted, the message is ready at once and no history is written. The
 -- lease may have expired, because no worker ever held it.
 --
--- Does nothing if a retry of the request with claim id $4 has since received the claims. Locking the
--- claim_call row waits for any such retry that is in progress. The row is deleted only together with
--- a claim, because it may otherwise belong to a later request.
+-- Does nothing if a retry of the request with :claim_id has since received the claims. Locking the
+-- claim_call row waits for any such retry that is in progress. The row is deleted only together
+-- with a claim, because it may otherwise belong to a later request.
 --
 -- Fails if a message is locked. Skipping the row would leave a lease that no worker holds, and
 -- waiting could deadlock with a retry of the claim.
 --
 -- Indexes: claim_call_pkey, message_pkey.
 WITH request AS MATERIALIZED (
-    SELECT c.replayed FROM queuebox.claim_call c WHERE c.queue_id = $1 AND c.claim_id = $4::uuid FOR UPDATE
+    SELECT c.replayed FROM queuebox.claim_call c WHERE c.queue_id = :queue_id AND c.claim_id = :claim_id::uuid FOR UPDATE
 ),
 locked AS MATERIALIZED (
     SELECT m.queue_id, m.position
-    FROM unnest($2::bigint[], $3::uuid[]) AS u (position, token)
-    JOIN queuebox.message m ON m.queue_id = $1 AND m.position = u.position
+    FROM unnest(:positions::bigint[], :tokens::uuid[]) AS u (position, token)
+    JOIN queuebox.message m ON m.queue_id = :queue_id AND m.position = u.position
         AND CASE WHEN m.token = u.token THEN m.state = {{state.processing}} ELSE false END
     WHERE NOT EXISTS (SELECT FROM request r WHERE r.replayed)
     FOR UPDATE OF m NOWAIT
@@ -68,19 +68,20 @@ released AS (
     RETURNING 1
 ),
 forgotten AS (
-    DELETE FROM queuebox.claim_call c WHERE c.queue_id = $1 AND c.claim_id = $4 AND EXISTS (SELECT FROM released)
+    DELETE FROM queuebox.claim_call c
+    WHERE c.queue_id = :queue_id AND c.claim_id = :claim_id AND EXISTS (SELECT FROM released)
 )
-SELECT clock_timestamp(), (SELECT count(*) FROM released)
+SELECT clock_timestamp() AS now, (SELECT count(*) FROM released) AS count
 
 -- name: maintain_calls
--- Deletes up to $1 claim_call rows that are over an hour old and whose claims have all ended. It
--- starts at claim time $2 and skips locked rows. Returns whether the limit was reached and the
--- value of $2 for the next batch.
+-- Deletes up to :limit claim_call rows that are over an hour old and whose claims have all ended.
+-- It starts at claim time :from and skips locked rows. Returns whether the limit was reached and
+-- the value of :from for the next batch.
 -- Indexes: claim_call_time, message_pkey.
 WITH old AS MATERIALIZED (
     SELECT c.ctid AS tid
     FROM queuebox.claim_call c
-    WHERE c.claim_time >= $2::timestamptz AND c.claim_time < statement_timestamp() - interval '1 hour'
+    WHERE c.claim_time >= :from::timestamptz AND c.claim_time < statement_timestamp() - interval '1 hour'
       AND NOT EXISTS (
         SELECT 1
         FROM unnest(c.positions, c.tokens) AS held (position, token)
@@ -88,14 +89,14 @@ WITH old AS MATERIALIZED (
         WHERE m.token = held.token AND m.state IN ({{state.processing}}, {{state.settling}})
       )
     ORDER BY c.claim_time
-    LIMIT $1::bigint
+    LIMIT :limit::bigint
     FOR UPDATE OF c SKIP LOCKED
 ),
 deleted AS (
     DELETE FROM queuebox.claim_call c WHERE c.ctid = ANY (ARRAY(SELECT o.tid FROM old o))
     RETURNING c.claim_time
 )
-SELECT count(*) >= $1::bigint, coalesce(max(d.claim_time), $2::timestamptz) FROM deleted d
+SELECT count(*) >= :limit::bigint AS more, coalesce(max(d.claim_time), :from::timestamptz) AS last_time FROM deleted d
 
 -- name: refund_live
 -- Takes back the attempts of the claims whose expiry is in a live message's history, and removes
@@ -111,43 +112,45 @@ SELECT count(*) >= $1::bigint, coalesce(max(d.claim_time), $2::timestamptz) FROM
 -- part: refund table
 WITH locked AS MATERIALIZED (
     SELECT l.position, u.token
-    FROM unnest($2::bigint[], $3::uuid[]) AS u (position, token)
+    FROM unnest(:positions::bigint[], :tokens::uuid[]) AS u (position, token)
     CROSS JOIN LATERAL (
         SELECT m.position FROM queuebox.{{$table}} m
-        WHERE m.queue_id = $1::bigint AND m.position = u.position AND u.token IN ({{expired_tokens}})
+        WHERE m.queue_id = :queue_id::bigint AND m.position = u.position AND u.token IN ({{expired_tokens}})
         FOR UPDATE NOWAIT
     ) l
-    WHERE NOT EXISTS (SELECT FROM queuebox.claim_call c WHERE c.queue_id = $1 AND c.claim_id = $4::uuid AND c.replayed)
+    WHERE NOT EXISTS (
+        SELECT FROM queuebox.claim_call c WHERE c.queue_id = :queue_id AND c.claim_id = :claim_id::uuid AND c.replayed)
 )
 UPDATE queuebox.{{$table}} m
 SET attempt = m.attempt - 1, attempt_history = (
     SELECT jsonb_agg(h.entry ORDER BY h.n) FROM jsonb_array_elements(m.attempt_history) WITH ORDINALITY AS h (entry, n)
     WHERE CAST(h.entry ->> 6 AS uuid) IS DISTINCT FROM l.token)
 FROM locked l
-WHERE m.queue_id = $1 AND m.position = l.position
+WHERE m.queue_id = :queue_id AND m.position = l.position
 
 -- name: running_writers
 -- Returns the transactions that are writing to the message table or committing such a write, and
--- so may be a claim whose response was lost (C20). Unless $1 is NULL, considers only those in $1.
+-- so may be a claim whose response was lost (C20). Unless :transactions is NULL, considers only
+-- those.
 SELECT coalesce(array_agg(l.virtualtransaction), '{}')
 FROM pg_catalog.pg_locks l
 WHERE l.relation = 'queuebox.message'::regclass AND l.mode = 'RowExclusiveLock'
-  AND ($1::text[] IS NULL OR l.virtualtransaction = ANY ($1))
+  AND (:transactions::text[] IS NULL OR l.virtualtransaction = ANY (:transactions))
   AND (SELECT a.state NOT LIKE 'idle%' FROM pg_catalog.pg_stat_get_activity(l.pid) a WHERE a.pid = l.pid)
 
 -- name: find_claims
--- Finds the messages of queue $1 that have or had one of the tokens $2, which a claim sent $3
--- microseconds ago (C20). Returns the 0-based index of the token with each. Tokens have no index, so
+-- Finds the messages of queue :queue_id that have or had one of the :tokens, which a claim sent
+-- :elapsed_us ago (C20). Returns the 0-based index of the token with each. Tokens have no index, so
 -- the statement reads all live messages of the queue. The extra hour allows for a clock step.
 -- Indexes: message_pkey, dead_finish.
-SELECT array_position($2::uuid[], t.token) - 1::bigint, m.position, m.create_time
+SELECT array_position(:tokens::uuid[], t.token) - 1::bigint AS index, m.position, m.create_time
 FROM (
     SELECT m.position, m.create_time, m.token, m.attempt_history FROM queuebox.message m
-    WHERE m.queue_id = $1::bigint AND m.attempt > 0
+    WHERE m.queue_id = :queue_id::bigint AND m.attempt > 0
     UNION ALL
     SELECT d.position, d.create_time, d.token, d.attempt_history FROM queuebox.dead d
-    WHERE d.queue_id = $1 AND d.state = {{state.dead}}
-      AND d.finish_time > statement_timestamp() - $3::bigint * interval '1 microsecond' - interval '1 hour'
+    WHERE d.queue_id = :queue_id AND d.state = {{state.dead}}
+      AND d.finish_time > statement_timestamp() - :elapsed_us::bigint * interval '1 microsecond' - interval '1 hour'
 ) m
 CROSS JOIN LATERAL (SELECT m.token UNION {{expired_tokens}}) AS t (token)
-WHERE t.token = ANY ($2)
+WHERE t.token = ANY (:tokens)

@@ -35,41 +35,41 @@ FROM queuebox.completed m
 {{- end}}
 
 -- name: retain_search
--- Lists the queues that have expired rows of kind $1, with the timestamp of the oldest row. Only
--- the branch for that kind runs. Takes no locks.
+-- Lists the queues that have expired rows of the given :kind, with the timestamp of the oldest row.
+-- Only the branch for that kind runs. Takes no locks.
 -- Indexes: completed_finish, dead_finish or settlement_time, once per queue.
 SELECT q.queue_id, o.finish_time
 FROM queuebox.queue q CROSS JOIN LATERAL (
     SELECT m.finish_time {{expired "completed"}}
     ORDER BY m.finish_time LIMIT 1
 ) o
-WHERE $1::text = 'completed'
+WHERE :kind::text = 'completed'
 UNION ALL
 SELECT q.queue_id, o.finish_time
 FROM queuebox.queue q CROSS JOIN LATERAL (
     SELECT m.finish_time {{expired "dead"}}
     ORDER BY m.finish_time LIMIT 1
 ) o
-WHERE $1::text = 'dead'
+WHERE :kind::text = 'dead'
 UNION ALL
 SELECT q.queue_id, o.finish_time
 FROM queuebox.queue q CROSS JOIN LATERAL (
     SELECT m.finish_time {{expired "cancelled"}}
     ORDER BY m.finish_time LIMIT 1
 ) o
-WHERE $1::text = 'cancelled'
+WHERE :kind::text = 'cancelled'
 UNION ALL
 SELECT q.queue_id, o.settle_time
 FROM queuebox.queue q CROSS JOIN LATERAL (
     SELECT m.settle_time {{expired "history"}}
     ORDER BY m.settle_time LIMIT 1
 ) o
-WHERE $1::text = 'history'
+WHERE :kind::text = 'history'
 
 -- name: retain_completed
--- Deletes completed messages of queue $1 that are past retention, with their idempotency keys (D6,
--- E5). It starts at finish time $2 and deletes the oldest first, up to $3 rows and about $4 payload
--- bytes. Skips locked rows.
+-- Deletes completed messages of queue :queue_id that are past retention, with their idempotency
+-- keys (D6, E5). It starts at finish time :from and deletes the oldest first, up to :limit rows and
+-- about :max_bytes payload bytes. Skips locked rows.
 -- Returns the number deleted, whether a limit was reached, and the last finish time.
 --
 -- Deleted members of a group with a waiting callback are added to the group's tally (F2). If the
@@ -77,23 +77,23 @@ WHERE $1::text = 'history'
 --
 -- Indexes: completed_finish, idempotency_key_pkey, ordering_key_name_key, message_callback.
 WITH page AS MATERIALIZED (
-    SELECT o.*, sum(o.payload_bytes) OVER (ROWS UNBOUNDED PRECEDING) - o.payload_bytes < $4::bigint AS fits
+    SELECT o.*, sum(o.payload_bytes) OVER (ROWS UNBOUNDED PRECEDING) - o.payload_bytes < :max_bytes::bigint AS fits
     FROM queuebox.queue q CROSS JOIN LATERAL (
         SELECT m.ctid AS tid, m.position, m.finish_time, m.idempotency_key, m.payload_bytes,
             CASE WHEN {{is_member "m"}} THEN m.ordering_key END AS group_name
         {{expired .}}
-          AND m.finish_time >= $2::timestamptz
-        ORDER BY m.finish_time LIMIT $3::bigint
+          AND m.finish_time >= :from::timestamptz
+        ORDER BY m.finish_time LIMIT :limit::bigint
         FOR UPDATE SKIP LOCKED
     ) o
-    WHERE q.queue_id = $1::bigint
+    WHERE q.queue_id = :queue_id::bigint
 ),
 awaited AS MATERIALIZED (
     SELECT g.name, k.key_id, c.first, c.last,
         (SELECT true FROM queuebox.ordering_key l WHERE l.key_id = k.key_id FOR UPDATE SKIP LOCKED) IS NULL AS busy
     FROM (SELECT DISTINCT p.group_name AS name FROM page p WHERE p.group_name IS NOT NULL) g
     CROSS JOIN LATERAL (
-        SELECT k.key_id FROM queuebox.ordering_key k WHERE k.queue_id = $1::bigint AND k.name = g.name LIMIT 1
+        SELECT k.key_id FROM queuebox.ordering_key k WHERE k.queue_id = :queue_id::bigint AND k.name = g.name LIMIT 1
     ) k
     CROSS JOIN LATERAL (
         SELECT min(m.position) AS first, max(m.position) AS last FROM queuebox.message m WHERE m.awaited_key = k.key_id
@@ -109,7 +109,7 @@ freed AS (
         SELECT k.tid
         FROM locked l CROSS JOIN LATERAL (
             SELECT k.ctid AS tid FROM queuebox.idempotency_key k
-            WHERE k.queue_id = $1::bigint AND k.key = l.idempotency_key AND k.position = l.position
+            WHERE k.queue_id = :queue_id::bigint AND k.key = l.idempotency_key AND k.position = l.position
             FOR UPDATE SKIP LOCKED
         ) k
         WHERE l.fits AND l.idempotency_key IS NOT NULL
@@ -123,7 +123,7 @@ deleted AS (
         SELECT l.tid FROM locked l
         WHERE l.fits AND (l.idempotency_key IS NULL OR l.position IN (SELECT f.position FROM freed f)
             OR (SELECT k.position FROM queuebox.idempotency_key k
-                WHERE k.queue_id = $1::bigint AND k.key = l.idempotency_key) IS DISTINCT FROM l.position)
+                WHERE k.queue_id = :queue_id::bigint AND k.key = l.idempotency_key) IS DISTINCT FROM l.position)
     ))
     RETURNING d.ordering_key, d.position, d.payload IS NULL AS large
 ),
@@ -142,8 +142,8 @@ tallied AS (
         WHERE a.key_id = k.key_id)
     WHERE k.key_id = ANY (ARRAY(SELECT a.key_id FROM awaited a WHERE NOT a.busy))
 )
-SELECT (SELECT count(*) FROM deleted), count(*) >= $3::bigint OR bool_and(p.fits) IS FALSE,
-    max(p.finish_time) FILTER (WHERE p.fits)
+SELECT (SELECT count(*) FROM deleted) AS deleted, count(*) >= :limit::bigint OR bool_and(p.fits) IS FALSE AS more,
+    max(p.finish_time) FILTER (WHERE p.fits) AS last_time
 FROM page p
 
 -- name: retain_dead
@@ -157,8 +157,8 @@ FROM page p
 {{template "retain_completed" "cancelled"}}
 
 -- name: retain_history
--- Deletes up to $3 expired settlement records of queue $1, starting at settle time $2. The locking
--- and result are as in retain_completed.
+-- Deletes up to :limit expired settlement records of queue :queue_id, starting at settle time
+-- :from. The locking and result are as in retain_completed.
 -- Index: settlement_time.
 WITH deleted AS (
     DELETE FROM queuebox.settlement d
@@ -166,12 +166,12 @@ WITH deleted AS (
         SELECT o.tid
         FROM queuebox.queue q CROSS JOIN LATERAL (
             SELECT m.ctid AS tid {{expired "history"}}
-              AND m.settle_time >= $2::timestamptz
-            ORDER BY m.settle_time LIMIT $3::bigint
+              AND m.settle_time >= :from::timestamptz
+            ORDER BY m.settle_time LIMIT :limit::bigint
             FOR UPDATE SKIP LOCKED
         ) o
-        WHERE q.queue_id = $1::bigint
+        WHERE q.queue_id = :queue_id::bigint
     ))
     RETURNING d.settle_time
 )
-SELECT count(*), count(*) >= $3::bigint, max(d.settle_time) FROM deleted d
+SELECT count(*) AS deleted, count(*) >= :limit::bigint AS more, max(d.settle_time) AS last_time FROM deleted d

@@ -12,8 +12,9 @@ WITH locked AS MATERIALIZED (
     SELECT u.ord, u.token, u.action, u.delay_us, u.error, u.reason_code, u.result,
         m.queue_id, m.position, m.lease_end, m.attempt, m.max_attempts, m.expire_time, m.cancel_requested,
         {{accepted_checkpoint}}
-    FROM unnest($1::bigint[], $2::bigint[], $3::uuid[], $4::smallint[], $5::bigint[], $6::text[], $7::text[], $8::bytea[],
-            $9::bytea[], $10::bigint[], $11::text[])
+    FROM unnest(:queue_ids::bigint[], :positions::bigint[], :tokens::uuid[],
+            :actions::smallint[], :delays_us::bigint[], :errors::text[], :reason_codes::text[], :results::bytea[],
+            :checkpoints::bytea[], :checkpoint_sequences::bigint[], :progress::text[])
         WITH ORDINALITY AS u (queue_id, position, token, action, delay_us, error, reason_code, result,
             checkpoint_data, checkpoint_sequence, progress, ord)
     JOIN queuebox.message m ON {{join_message "u"}}
@@ -112,7 +113,7 @@ history AS (
     FROM decided d
     WHERE d.outcome <> {{outcome.completed}}
 )
-SELECT clock_timestamp(), d.ord, d.outcome, d.dead_reason, d.now, d.available_time
+SELECT clock_timestamp() AS now, d.ord, d.outcome, d.dead_reason, d.now AS settle_time, d.available_time
 FROM (SELECT 1) one LEFT JOIN (
     SELECT ord, outcome, dead_reason, now, available_time FROM decided
     UNION ALL
@@ -134,8 +135,7 @@ CASE WHEN q.retry_min_us <= 0 OR q.retry_multiplier <= 0 THEN 0
 {{template "settle" "wait"}}
 
 -- name: complete
--- Fast path for "settle" when every item is a completion. $1 to $3 are queue ids, distinct
--- positions and tokens.
+-- Fast path for "settle" when every item is a completion. The :positions must be distinct.
 --
 -- It locks the rows by id, state and token, skipping locked ones; the CASE makes the planner look
 -- up each message by its id. It then reads the clock and checks the leases of the locked rows (S2,
@@ -151,7 +151,8 @@ CASE WHEN q.retry_min_us <= 0 OR q.retry_multiplier <= 0 THEN 0
 WITH locked AS MATERIALIZED (
     SELECT u.position, m.tid, m.lease_end
     FROM (
-        SELECT unnest($1::bigint[]) AS queue_id, unnest($2::bigint[]) AS position, unnest($3::uuid[]) AS token
+        SELECT unnest(:queue_ids::bigint[]) AS queue_id, unnest(:positions::bigint[]) AS position,
+            unnest(:tokens::uuid[]) AS token
     ) u
     CROSS JOIN LATERAL (
         SELECT m.ctid AS tid, m.lease_end
@@ -183,11 +184,11 @@ completed AS (
     WHERE m.ctid = ANY ((SELECT j.tids FROM checked j)::tid[])
 )
 {{- if eq . "ordered"}}, {{promote_next}}{{end}}
-SELECT clock_timestamp(), (SELECT j.now FROM checked j), count(*),
-    CASE WHEN count(*) < cardinality($2) THEN array_agg(r.position) END,
-    CASE WHEN count(*) < cardinality($2)
-        THEN ARRAY(SELECT l.position FROM locked l WHERE l.lease_end <= (SELECT j.now FROM checked j)) END
-    {{- if eq . "ordered"}}, (SELECT array_agg(DISTINCT p.queue_id) FROM promoted p){{end}}
+SELECT clock_timestamp() AS now, (SELECT j.now FROM checked j) AS settle_time, count(*) AS count,
+    CASE WHEN count(*) < cardinality(:positions) THEN array_agg(r.position) END AS applied,
+    CASE WHEN count(*) < cardinality(:positions)
+        THEN ARRAY(SELECT l.position FROM locked l WHERE l.lease_end <= (SELECT j.now FROM checked j)) END AS expired
+    {{- if eq . "ordered"}}, (SELECT array_agg(DISTINCT p.queue_id) FROM promoted p) AS ready_queues{{end}}
 FROM removed r
 
 -- name: complete_ordered
@@ -244,26 +245,30 @@ promoted AS (
 )
 
 -- name: complete_follow_ups
--- Records the follow-ups $3 of a message that this transaction completed (S10).
+-- Records the :follow_ups of a message that this transaction completed (S10).
 -- Index: completed_pkey.
 UPDATE queuebox.completed c
-SET follow_ups = $3::bigint[]
-WHERE c.queue_id = $1::bigint AND c.position = $2::bigint
+SET follow_ups = :follow_ups::bigint[]
+WHERE c.queue_id = :queue_id::bigint AND c.position = :position::bigint
 
 -- name: diagnose
--- Returns the data that explains why claims ($1 queue ids, $2 positions, $3 tokens) could not be
--- renewed or settled. For each claim, it reads the message's settlement history and its row in the
--- message, completed or dead table. Takes no locks.
+-- Returns the data that explains why claims (:queue_ids, :positions, :tokens) could not be renewed
+-- or settled. For each claim, it reads the message's settlement history and its row in the message,
+-- completed or dead table. Takes no locks.
 -- Indexes: the position index of each message table.
-SELECT clock_timestamp(), u.ord,
+SELECT clock_timestamp() AS now, u.ord,
     live.state, live.token_matches, live.attempt, live.outcome, live.mark_action, live.mark_dead_reason, live.settle_time,
     live.available_time,
-    history.action, history.outcome, history.dead_reason, history.settle_time, history.available_time,
-    history.others,
-    completed_row.token_matches, completed_row.finish_time, completed_row.follow_ups,
-    dead_row.token_matches, dead_row.state, dead_row.action, dead_row.dead_reason, dead_row.finish_time,
-    coalesce(live.create_time, completed_row.create_time, dead_row.create_time)
-FROM unnest($1::bigint[], $2::bigint[], $3::uuid[]) WITH ORDINALITY AS u (queue_id, position, token, ord)
+    history.action AS history_action, history.outcome AS history_outcome, history.dead_reason AS history_dead_reason,
+    history.settle_time AS history_settle_time, history.available_time AS history_available_time,
+    history.others AS other_tokens,
+    completed_row.token_matches AS completed_token_matches, completed_row.finish_time AS completed_time,
+    completed_row.follow_ups,
+    dead_row.token_matches AS dead_token_matches, dead_row.state AS dead_state, dead_row.action AS dead_action,
+    dead_row.dead_reason, dead_row.finish_time AS dead_time,
+    coalesce(live.create_time, completed_row.create_time, dead_row.create_time) AS create_time
+FROM unnest(:queue_ids::bigint[], :positions::bigint[], :tokens::uuid[]) WITH ORDINALITY
+    AS u (queue_id, position, token, ord)
 LEFT JOIN LATERAL (
     SELECT q.completed_retention_us * interval '1 microsecond' AS completed_retention,
         q.dead_retention_us * interval '1 microsecond' AS dead_retention

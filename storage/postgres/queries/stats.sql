@@ -1,14 +1,14 @@
 -- Counts and samples the messages of a queue, and stores the reports of replicas.
 
 -- name: count_live
--- Counts up to $3 live messages of queue $1 by state, starting after position $2. A message with a
--- settlement mark is counted as if the mark had been applied. An expired message is not counted as
--- ready (E7). Takes no locks.
+-- Counts up to :limit live messages of queue :queue_id by state, starting after position :after. A
+-- message with a settlement mark is counted as if the mark had been applied. An expired message is
+-- not counted as ready (E7). Takes no locks.
 -- Index: message_pkey.
 WITH c AS MATERIALIZED (SELECT clock_timestamp() AS now)
 SELECT c.now, live.*
 FROM c CROSS JOIN LATERAL (
-    SELECT count(*) AS n, coalesce(max(s.position), 0) AS last,
+    SELECT count(*) AS scanned, coalesce(max(s.position), 0) AS last_position,
         count(*) FILTER (WHERE s.pending AND s.stage <> {{stage.parked}} AND s.ready_time <= c.now) AS ready,
         count(*) FILTER (WHERE s.pending AND s.stage <> {{stage.parked}} AND s.ready_time > c.now) AS delayed,
         count(*) FILTER (WHERE s.pending AND s.stage = {{stage.parked}}) AS blocked,
@@ -26,31 +26,31 @@ FROM c CROSS JOIN LATERAL (
             (m.state = {{state.pending}} AND (m.expire_time IS NULL OR m.expire_time > c.now))
                 OR (m.state = {{state.settling}} AND m.outcome IN ({{outcome.retried}}, {{outcome.released}})) AS pending
         FROM queuebox.message m
-        WHERE m.queue_id = $1::bigint AND m.position > $2::bigint
-        ORDER BY m.position LIMIT $3::bigint
+        WHERE m.queue_id = :queue_id::bigint AND m.position > :after::bigint
+        ORDER BY m.position LIMIT :limit::bigint
     ) s
 ) live
 
 -- name: count_finished
--- Counts up to $2 completed and $3 dead messages that queue $1 retains. Returns no row if the
--- queue does not exist. Takes no locks.
+-- Counts up to :completed_limit completed and :dead_limit dead messages that queue :queue_id
+-- retains. Returns no row if the queue does not exist. Takes no locks.
 -- Indexes: queue_pkey, completed_finish, dead_finish.
 SELECT
     (SELECT count(*) FROM (
         SELECT 1 FROM queuebox.completed c
         WHERE c.queue_id = q.queue_id AND c.finish_time > '-infinity'
           AND c.finish_time > statement_timestamp() - q.completed_retention_us * interval '1 microsecond'
-        ORDER BY c.finish_time LIMIT $2::bigint
-    ) s),
+        ORDER BY c.finish_time LIMIT :completed_limit::bigint
+    ) s) AS completed,
     (SELECT count(*) FROM (
         SELECT 1 FROM queuebox.dead d
         WHERE d.queue_id = q.queue_id AND d.state = {{state.dead}}
           AND d.finish_time > coalesce(
               statement_timestamp() - nullif(q.dead_retention_us, 0) * interval '1 microsecond', '-infinity')
-        ORDER BY d.finish_time LIMIT $3::bigint
-    ) s)
+        ORDER BY d.finish_time LIMIT :dead_limit::bigint
+    ) s) AS dead
 FROM queuebox.queue q
-WHERE q.queue_id = $1::bigint
+WHERE q.queue_id = :queue_id::bigint
 
 -- name: blocked
 -- Reports whether the queue has a message parked behind its ordering key or group. The result is
@@ -58,7 +58,7 @@ WHERE q.queue_id = $1::bigint
 -- Indexes: ordering_key_name_key, message_parked, message_deferred.
 SELECT EXISTS (
     SELECT 1
-    FROM (SELECT k.key_id FROM queuebox.ordering_key k WHERE k.queue_id = $1::bigint LIMIT 1000) k
+    FROM (SELECT k.key_id FROM queuebox.ordering_key k WHERE k.queue_id = :queue_id::bigint LIMIT 1000) k
     CROSS JOIN LATERAL (
         SELECT 1 FROM queuebox.message m WHERE m.key_id = k.key_id AND {{in_line}}
         UNION ALL
@@ -78,16 +78,16 @@ m.position, m.create_time, m.state,
 -- Index: message_ready.
 SELECT {{sample_columns}}
 FROM queuebox.message m
-WHERE m.queue_id = $1::bigint AND m.stage = {{stage.ready}} AND m.priority <= $2::integer
-ORDER BY m.priority DESC, m.ready_time, m.position LIMIT $3::bigint
+WHERE m.queue_id = :queue_id::bigint AND m.stage = {{stage.ready}} AND m.priority <= :max_priority::integer
+ORDER BY m.priority DESC, m.ready_time, m.position LIMIT :limit::bigint
 
 -- name: sample_delayed
 -- Returns a queue's first delayed messages, including those whose delay has ended. Takes no locks.
 -- Index: message_delayed.
 SELECT {{sample_columns}}
 FROM queuebox.message m
-WHERE m.queue_id = $1::bigint AND m.stage = {{stage.delayed}}
-ORDER BY m.ready_time, m.position LIMIT $2::bigint
+WHERE m.queue_id = :queue_id::bigint AND m.stage = {{stage.delayed}}
+ORDER BY m.ready_time, m.position LIMIT :limit::bigint
 
 -- name: sample_keys
 -- Returns a queue's first ordering keys by name. Each row says whether the key has a parked
@@ -98,12 +98,14 @@ SELECT k.name,
     coalesce(h.position, d.position), coalesce(h.create_time, d.create_time), coalesce(h.state, d.state), h.ready_time
 FROM (
     -- The two ranges omit the names of groups.
-    (SELECT o.key_id, o.name, o.blocked_by FROM queuebox.ordering_key o WHERE o.queue_id = $1::bigint AND o.name < chr(29)
-        ORDER BY o.name LIMIT $2::bigint)
+    (SELECT o.key_id, o.name, o.blocked_by FROM queuebox.ordering_key o WHERE o.queue_id = :queue_id::bigint
+        AND o.name < chr(29)
+        ORDER BY o.name LIMIT :limit::bigint)
     UNION ALL
-    (SELECT o.key_id, o.name, o.blocked_by FROM queuebox.ordering_key o WHERE o.queue_id = $1::bigint AND o.name >= chr(30)
-        ORDER BY o.name LIMIT $2::bigint)
-    LIMIT $2::bigint
+    (SELECT o.key_id, o.name, o.blocked_by FROM queuebox.ordering_key o WHERE o.queue_id = :queue_id::bigint
+        AND o.name >= chr(30)
+        ORDER BY o.name LIMIT :limit::bigint)
+    LIMIT :limit::bigint
 ) k
 LEFT JOIN LATERAL (
     SELECT m.position, m.create_time, m.state, m.ready_time FROM queuebox.message m
@@ -111,5 +113,5 @@ LEFT JOIN LATERAL (
 ) h ON true
 LEFT JOIN LATERAL (
     SELECT x.position, x.create_time, x.state FROM queuebox.dead x
-    WHERE x.queue_id = $1 AND x.position = k.blocked_by LIMIT 1
+    WHERE x.queue_id = :queue_id AND x.position = k.blocked_by LIMIT 1
 ) d ON d.state = {{state.dead}}

@@ -6,31 +6,21 @@
 -- messages are never moved. The result also reports claimable messages that scan cursors may have
 -- missed (W7).
 --
--- $1, $2: the queue ids and positions of specific messages to check.
--- $3, $4: the queue id and position at which each primary key range to scan starts.
--- $5: the maximum number of rows to scan in those ranges.
--- $6, $7: the maximum rows and payload bytes to move, so that rows are locked only briefly.
--- $8: whether to move messages with ordering keys instead of those without.
--- $9, $10: the queue id and position at which each range ends (exclusive).
--- $11: if the scan takes at least this many microseconds, the scanned message ids are returned.
--- $12: whether to report that there is no ordering key.
--- $13, $14: where ingest_scan and mark_scan would start, to report that they would find no row. If
--- either is NULL, the tables are not read.
---
--- If $8 is false, messages with ordering keys are only reported. The caller moves them in a second
--- run, with $8 true, between try_lock_keys and "promote". If $6 is 0, all messages are only
--- reported.
+-- If :ordered is false, messages with ordering keys are only reported. The caller moves them in a
+-- second run, with :ordered true, between try_lock_keys and "promote". If :max_rows is 0, all
+-- messages are only reported.
 --
 -- Indexes: message_pkey, ordering_key_pkey, incoming_pkey, marked_pkey.
 WITH page AS MATERIALIZED (
     SELECT m.queue_id, m.position, m.state, m.lease_end, m.expire_time, m.attempt, m.max_attempts, m.cancel_requested,
         m.payload_bytes, m.stage, m.ready_time, m.lease_ms
-    FROM (SELECT DISTINCT u.queue_id, u.position FROM unnest($1::bigint[], $2::bigint[]) AS u (queue_id, position)) u
+    FROM (SELECT DISTINCT u.queue_id, u.position FROM unnest(:queue_ids::bigint[], :positions::bigint[])
+        AS u (queue_id, position)) u
     JOIN queuebox.message m ON {{join_message "u"}}
     UNION ALL
     SELECT * FROM (
         SELECT m.*
-        FROM unnest($3::bigint[], $4::bigint[], $9::bigint[], $10::bigint[])
+        FROM unnest(:from_queues::bigint[], :from_positions::bigint[], :to_queues::bigint[], :to_positions::bigint[])
             AS s (from_queue, from_position, to_queue, to_position)
         CROSS JOIN LATERAL (
             SELECT m.queue_id, m.position, m.state, m.lease_end, m.expire_time, m.attempt, m.max_attempts,
@@ -40,9 +30,9 @@ WITH page AS MATERIALIZED (
             WHERE (m.queue_id, m.position) >= (s.from_queue, s.from_position)
               AND (m.queue_id, m.position) < (s.to_queue, s.to_position)
             ORDER BY m.queue_id, m.position
-            LIMIT $5::bigint
+            LIMIT :limit::bigint
         ) m
-        LIMIT $5::bigint
+        LIMIT :limit::bigint
     ) p
 ),
 due AS MATERIALIZED (
@@ -82,7 +72,7 @@ ending AS MATERIALIZED (
     SELECT d.queue_id, d.position,
         row_number() OVER w AS rank, sum(d.payload_bytes) OVER w AS bytes
     FROM due d
-    WHERE d.keyed = $8::boolean AND $6::bigint > 0
+    WHERE d.keyed = :ordered::boolean AND :max_rows::bigint > 0
     WINDOW w AS (ORDER BY d.queue_id, d.position ROWS UNBOUNDED PRECEDING)
 ),
 keys AS MATERIALIZED (
@@ -92,11 +82,11 @@ locked AS MATERIALIZED (
     SELECT m.queue_id, m.position, m.state, m.lease_end, m.expire_time, m.attempt, m.max_attempts, m.cancel_requested
     FROM (
         SELECT e.queue_id, e.position FROM ending e
-        WHERE e.rank = 1 OR (e.rank <= $6::bigint AND e.bytes <= $7::bigint)
+        WHERE e.rank = 1 OR (e.rank <= :max_rows::bigint AND e.bytes <= :max_bytes::bigint)
         ORDER BY e.queue_id, e.position
     ) e
     JOIN queuebox.message m ON {{join_message "e"}}
-    WHERE CASE WHEN $8 THEN m.key_id = ANY ((SELECT k.ids FROM keys k)::bigint[]) ELSE true END
+    WHERE CASE WHEN :ordered THEN m.key_id = ANY ((SELECT k.ids FROM keys k)::bigint[]) ELSE true END
     FOR UPDATE OF m SKIP LOCKED
 ),
 -- Read the clock once per row, after the row is locked.
@@ -133,14 +123,20 @@ dead AS (
     FROM removed r
 ),
 {{block_keys "NOT r.cancel_requested"}}
-SELECT clock_timestamp(), swept.queue_ids, swept.positions, swept.create_times, swept.reasons, swept.claimed, swept.workers,
-    deferred.queue_ids, deferred.positions, resume.queue_id, resume.position, resume.truncated,
-    scanned.newest, scanned.us, scanned.queue_ids, scanned.positions, overdue.queue_ids, overdue.ready_times,
-    $12::boolean AND (SELECT k.key_id FROM queuebox.ordering_key k ORDER BY k.key_id DESC LIMIT 1) IS NULL,
-    $13::text IS NOT NULL AND $14::text IS NOT NULL
-        AND (SELECT i.seq FROM queuebox.incoming i WHERE i.xid >= {{scan_start "$13"}} AND i.refusal IS NULL
+SELECT clock_timestamp() AS now,
+    swept.queue_ids, swept.positions, swept.create_times, swept.reasons, swept.claimed, swept.workers,
+    deferred.queue_ids AS left_queue_ids, deferred.positions AS left_positions,
+    resume.queue_id AS resume_queue_id, resume.position AS resume_position, resume.truncated,
+    scanned.newest, scanned.us AS took_us, scanned.queue_ids AS scanned_queue_ids, scanned.positions AS scanned_positions,
+    overdue.queue_ids AS overdue_queue_ids, overdue.ready_times AS overdue_times,
+    :check_keys::boolean AND (SELECT k.key_id FROM queuebox.ordering_key k ORDER BY k.key_id DESC
+        LIMIT 1) IS NULL AS no_keys,
+    :incoming_xid::text IS NOT NULL AND :marked_xid::text IS NOT NULL
+        AND (SELECT i.seq FROM queuebox.incoming i WHERE i.xid >= {{scan_start ":incoming_xid"}} AND i.refusal IS NULL
             ORDER BY i.xid, i.seq LIMIT 1) IS NULL
-        AND (SELECT k.seq FROM queuebox.marked k WHERE k.xid >= {{scan_start "$14"}} ORDER BY k.xid, k.seq LIMIT 1) IS NULL
+        AND (SELECT k.seq FROM queuebox.marked k WHERE k.xid >= {{scan_start ":marked_xid"}} ORDER BY k.xid, k.seq
+            LIMIT 1) IS NULL
+        AS no_client_tx
 FROM (
     SELECT array_agg(r.queue_id) AS queue_ids, array_agg(r.position) AS positions, array_agg(r.create_time) AS create_times,
         array_agg(r.end_reason::smallint) AS reasons,
@@ -149,7 +145,7 @@ FROM (
 ) swept
 CROSS JOIN (
     SELECT array_agg(d.queue_id) AS queue_ids, array_agg(d.position) AS positions
-    FROM due d WHERE (d.keyed OR $6::bigint = 0) AND NOT $8
+    FROM due d WHERE (d.keyed OR :max_rows::bigint = 0) AND NOT :ordered
 ) deferred
 LEFT JOIN LATERAL (
     SELECT * FROM (
@@ -157,8 +153,9 @@ LEFT JOIN LATERAL (
         -- moved.
         SELECT e.queue_id, e.position, true AS truncated
         FROM ending e
-        WHERE (e.rank = 1 OR (e.rank <= $6::bigint AND e.bytes <= $7::bigint))
-          AND EXISTS (SELECT 1 FROM ending o WHERE o.rank > 1 AND (o.rank > $6::bigint OR o.bytes > $7::bigint))
+        WHERE (e.rank = 1 OR (e.rank <= :max_rows::bigint AND e.bytes <= :max_bytes::bigint))
+          AND EXISTS (SELECT 1 FROM ending o WHERE o.rank > 1
+              AND (o.rank > :max_rows::bigint OR o.bytes > :max_bytes::bigint))
         ORDER BY e.rank DESC LIMIT 1
     ) early
     UNION ALL
@@ -166,19 +163,19 @@ LEFT JOIN LATERAL (
         -- Otherwise, if the scan reached its row limit, resume after the last message scanned.
         SELECT p.queue_id, p.position, false
         FROM page p
-        WHERE $5::bigint > 0 AND (SELECT count(*) FROM page) >= $5::bigint
+        WHERE :limit::bigint > 0 AND (SELECT count(*) FROM page) >= :limit::bigint
         ORDER BY p.queue_id DESC, p.position DESC LIMIT 1
     ) late
     LIMIT 1
 ) resume ON true
--- Return the highest position scanned and the duration of the scan. If the scan took $11
--- microseconds or more, also return the id of every message scanned, so that later sweeps can skip
--- the gaps between them.
+-- Return the highest position scanned and the duration of the scan. If the scan took :slow_page_us
+-- or more, also return the id of every message scanned, so that later sweeps can skip the gaps
+-- between them.
 CROSS JOIN LATERAL (
     SELECT n.newest, n.us,
-        CASE WHEN n.us >= $11::bigint
+        CASE WHEN n.us >= :slow_page_us::bigint
             THEN (SELECT array_agg(p.queue_id ORDER BY p.queue_id, p.position) FROM page p) END AS queue_ids,
-        CASE WHEN n.us >= $11::bigint
+        CASE WHEN n.us >= :slow_page_us::bigint
             THEN (SELECT array_agg(p.position ORDER BY p.queue_id, p.position) FROM page p) END AS positions
     FROM (
         SELECT max(p.position) AS newest,
