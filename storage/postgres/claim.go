@@ -96,7 +96,11 @@ type claimRows struct {
 // addTo merges the statement's result into out. The parameter todo lists the Claim requests that
 // the statement served, as indexes into p.Calls.
 func (c *claimRows) addTo(p storage.ClaimParams, todo []int, out *storage.ClaimResult) {
-	out.Now, out.NextReady, out.Limit, out.LimitEnd, out.QueueVersion = c.now, c.next, c.limit, c.limitEnd, c.version
+	out.Now = c.now
+	out.NextReady = c.next
+	out.Limit = c.limit
+	out.LimitEnd = c.limitEnd
+	out.QueueVersion = c.version
 	out.Requeued = append(out.Requeued, c.requeued...)
 	want := int64(requestedMessages(p, todo))
 	more := c.picked >= want || c.due >= maxDue || c.picked+c.due > int64(len(c.rows))
@@ -241,7 +245,10 @@ func (s *Store) replayOrClaim(ctx context.Context, p storage.ClaimParams, i int,
 			return err
 		}
 		if found {
-			out.Calls[i], out.Now, out.End, out.DueEnd = outcome, now, false, false
+			out.Calls[i] = outcome
+			out.Now = now
+			out.End = false
+			out.DueEnd = false
 			return nil
 		}
 		// The record of the claim id has since been deleted, so treat the request as a new claim.
@@ -369,15 +376,20 @@ type claimRequest struct {
 
 func newClaimRequest(p storage.ClaimParams, todo []int) *claimRequest {
 	b := &claimRequest{
-		todo: todo, segments: segmentsOf(p.ScanFrom), callOf: make([]int32, 0, requestedMessages(p, todo)),
-		leases: make([]int64, len(todo)), workers: make([]string, len(todo)), idOfCall: make([]*[16]byte, len(todo)),
+		todo:     todo,
+		segments: segmentsOf(p.ScanFrom),
+		callOf:   make([]int32, 0, requestedMessages(p, todo)),
+		leases:   make([]int64, len(todo)),
+		workers:  make([]string, len(todo)),
+		idOfCall: make([]*[16]byte, len(todo)),
 	}
 	for n, i := range todo {
 		call := &p.Calls[i]
 		for range max(call.Max, 1) {
 			b.callOf = append(b.callOf, int32(n+1))
 		}
-		b.leases[n], b.workers[n] = call.Lease.Microseconds(), call.WorkerID
+		b.leases[n] = call.Lease.Microseconds()
+		b.workers[n] = call.WorkerID
 		if call.ClaimID != (storage.ClaimID{}) {
 			b.idOfCall[n] = new([16]byte(call.ClaimID))
 			b.claimIDs = append(b.claimIDs, call.ClaimID)
@@ -403,7 +415,8 @@ func newTokens(n int) [][16]byte {
 // in the batch first.
 func (b *claimRequest) truncate(n int) {
 	if n < len(b.callOf) {
-		b.callOf, b.tokens = b.callOf[:n], b.tokens[:n]
+		b.callOf = b.callOf[:n]
+		b.tokens = b.tokens[:n]
 	}
 }
 
@@ -488,11 +501,8 @@ func (c *claimRows) sort() {
 		order[i] = i
 	}
 	slices.SortFunc(order, func(a, b int) int { return byRank(c.owners[a], c.owners[b]) })
-	rows, owners := c.rows, c.owners
-	c.rows, c.owners = make([]storage.Claimed, 0, len(rows)), make([]rowOwner, 0, len(rows))
-	for _, i := range order {
-		c.rows, c.owners = append(c.rows, rows[i]), append(c.owners, owners[i])
-	}
+	c.rows = core.Map(order, func(i int) storage.Claimed { return c.rows[i] })
+	c.owners = core.Map(order, func(i int) rowOwner { return c.owners[i] })
 }
 
 // claimRow is a row of "claim": a summary that every row repeats, and at most one message.

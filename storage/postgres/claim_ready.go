@@ -52,7 +52,8 @@ func (s *Store) runReady(ctx context.Context, claims []*readyClaim) error {
 	err := s.write(ctx, "claim", steps...)
 	if errors.Is(err, storage.ErrRefused) || shared && errors.Is(err, storage.ErrLocked) {
 		for _, c := range claims {
-			c.rows, c.served = claimRows{}, false
+			c.rows = claimRows{}
+			c.served = false
 		}
 		return nil
 	}
@@ -199,7 +200,10 @@ func (c *claimRows) suitsFastPath() bool {
 // queueSet is a concurrency-safe set of queue ids.
 type queueSet struct{ ids sync.Map }
 
-func (s *queueSet) has(id int64) bool { _, ok := s.ids.Load(id); return ok }
+func (s *queueSet) has(id int64) bool {
+	_, ok := s.ids.Load(id)
+	return ok
+}
 
 func (s *queueSet) set(id int64, in bool) {
 	if in {

@@ -38,7 +38,9 @@ func (b *xidCursor) scanStart(g *generation) string {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if at := b.now(); g != b.generation || !at.Before(b.until) {
-		b.until, b.xid, b.generation = at.Add(rescanInterval), "0", g
+		b.until = at.Add(rescanInterval)
+		b.xid = "0"
+		b.generation = g
 	}
 	return b.xid
 }

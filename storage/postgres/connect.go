@@ -54,7 +54,8 @@ func (s *Store) openPool(ctx context.Context, t target, maxConns int) (err error
 		s.configure(c, t.pooler)
 		return nil
 	}
-	t.config.AfterConnect, t.config.BeforeClose = registerTypes, s.beforeClose
+	t.config.AfterConnect = registerTypes
+	t.config.BeforeClose = s.beforeClose
 	s.conns = core.NewAcquirer(core.Pool[*pgxpool.Conn]{Get: s.getConn, Size: s.poolSize, Refused: connectionLimit}, s.log)
 	s.pool, err = pgxpool.NewWithConfig(ctx, t.config)
 	return err
@@ -67,9 +68,11 @@ func (s *Store) configure(c *pgx.ConnConfig, mode poolerMode) {
 	// shared. Choose prepared statements unless the store already knows that sessions are shared. If
 	// that choice turns out to be wrong, AfterConnect closes the connection.
 	stateful := !s.pooled.Load()
-	c.OnNotice, c.BuildContextWatcherHandler = noteWarning, finishOnContext
+	c.OnNotice = noteWarning
+	c.BuildContextWatcherHandler = finishOnContext
 	if stateful {
-		c.DefaultQueryExecMode, c.BuildContextWatcherHandler = pgx.QueryExecModeCacheStatement, cancelOnContext
+		c.DefaultQueryExecMode = pgx.QueryExecModeCacheStatement
+		c.BuildContextWatcherHandler = cancelOnContext
 	}
 	dial := &dialer{dial: c.DialFunc}
 	c.DialFunc = dial.dialContext

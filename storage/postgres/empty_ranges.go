@@ -124,7 +124,10 @@ func newEmptyRanges() *emptyRanges {
 func (s *emptyRanges) reset() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.empty, s.samples, s.newest, s.stable = nil, nil, 0, 0
+	s.empty = nil
+	s.samples = nil
+	s.newest = 0
+	s.stable = 0
 }
 
 // toScan returns the index ranges that the next sweep query should scan. They start after the given
@@ -186,7 +189,8 @@ func (s *emptyRanges) recordPage(now time.Time, parts []indexRange, newest int64
 		from := p.from
 		for len(rows) > 0 && p.has(rows[0]) {
 			s.addGap(now, from, rows[0])
-			from, rows = successor(rows[0]), rows[1:]
+			from = successor(rows[0])
+			rows = rows[1:]
 		}
 		if full && len(rows) == 0 {
 			break
@@ -200,14 +204,17 @@ func (s *emptyRanges) recordPage(now time.Time, parts []indexRange, newest int64
 // is at least rangeLag old.
 func (s *emptyRanges) samplePosition(now time.Time, newest int64) {
 	for len(s.samples) > 0 && now.Sub(s.samples[0].to) >= rangeLag {
-		s.stable, s.samples = s.samples[0].newest, s.samples[1:]
+		s.stable = s.samples[0].newest
+		s.samples = s.samples[1:]
 	}
 	s.newest = max(s.newest, newest)
 	n := len(s.samples) - 1
 	if n < 0 || now.Sub(s.samples[n].from) >= sampleInterval {
-		s.samples, n = append(s.samples, positionSample{from: now}), n+1
+		s.samples = append(s.samples, positionSample{from: now})
+		n++
 	}
-	s.samples[n].to, s.samples[n].newest = now, s.newest
+	s.samples[n].to = now
+	s.samples[n].newest = s.newest
 }
 
 // addGap records that [from, to) has no live rows. A gap that spans queues is recorded as one range
@@ -230,7 +237,8 @@ func (s *emptyRanges) addGap(now time.Time, from, to storage.Ref) {
 }
 
 func (s *emptyRanges) add(now time.Time, from storage.Ref, to int64) {
-	if to = min(to, s.stable); to-from.Position >= minRangeWidth {
+	to = min(to, s.stable)
+	if to-from.Position >= minRangeWidth {
 		s.empty = append(s.empty, emptyRange{
 			indexRange: indexRange{from, storage.Ref{QueueID: from.QueueID, Position: to}}, seen: now, done: from,
 		})
@@ -287,7 +295,8 @@ func (s *emptyRanges) nextRecheck(now time.Time) (chunk indexRange, ok bool) {
 		return indexRange{}, false
 	}
 	if next.done == next.from {
-		next.begun, next.took = now, 0
+		next.begun = now
+		next.took = 0
 	}
 	to := next.to
 	to.Position = min(to.Position, next.done.Position+s.chunk)
@@ -316,7 +325,8 @@ func (s *emptyRanges) recordRecheck(chunk indexRange, rows []storage.Ref, full b
 		e.done = done
 		e.took += took
 		if core.CompareRefs(e.done, e.to) >= 0 {
-			e.done, e.seen = e.from, e.begun
+			e.done = e.from
+			e.seen = e.begun
 			if e.took < s.slowPage {
 				s.empty = slices.Delete(s.empty, i, i+1) // the range is cheap to scan again, so stop skipping it
 			}
@@ -346,7 +356,8 @@ func (s *emptyRanges) split(rows []storage.Ref) {
 				continue
 			}
 			if core.CompareRefs(e.done, e.from) < 0 || core.CompareRefs(e.done, e.to) >= 0 {
-				e.done, e.took = e.from, 0
+				e.done = e.from
+				e.took = 0
 			}
 			parts = append(parts, e)
 		}

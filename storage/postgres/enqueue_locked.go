@@ -39,7 +39,8 @@ func (s *Store) findLocked(ctx context.Context, messages []storage.NewMessage) (
 			k = len(names)
 			at[n] = k
 			n.Ord = k
-			names, users = append(names, n), append(users, nil)
+			names = append(names, n)
+			users = append(users, nil)
 		}
 		users[k] = append(users[k], i)
 	}
@@ -77,7 +78,8 @@ func (s *Store) findLocked(ctx context.Context, messages []storage.NewMessage) (
 			continue // empty element after the trailing comma
 		}
 		for _, i := range users[k] {
-			out.Items[i].Status, found = storage.EnqueueLocked, true
+			out.Items[i].Status = storage.EnqueueLocked
+			found = true
 		}
 	}
 	return out, found

@@ -46,12 +46,15 @@ func (s *Store) completeOnce(ctx context.Context, it *storage.Settlement, wait s
 	first = append(first, reserved.steps...)
 	first = append(first, settleStep(&s.sql.Settle, []storage.Settlement{*it}, &out))
 	err = s.transact(ctx, "settle", first, func() ([]step, bool) {
-		if out.Ready, again = nil, false; settled.Status != storage.ItemApplied {
+		out.Ready = nil
+		again = false
+		if settled.Status != storage.ItemApplied {
 			return nil, false
 		}
 		plan = planKeyed(it.FollowUps, reserved, settled.SettleTime)
 		followUpQueues = core.AddFollowUps(settled, plan.Items)
-		if again = plan.again; again || plan.Reused {
+		again = plan.again
+		if again || plan.Reused {
 			return nil, false
 		}
 		steps := s.insertKeyed(it.FollowUps, &plan, reserved, ordering, &rows)

@@ -201,7 +201,9 @@ type ingestRow struct {
 func (s *Store) moveOnce(ctx context.Context, batch []storage.Incoming) (res storage.IngestResult, again bool, err error) {
 	var heads []int64
 	err = s.withTx(ctx, "ingest", func(send func(...step) error) (bool, error) {
-		res, heads, again = storage.IngestResult{}, nil, false
+		res = storage.IngestResult{}
+		heads = nil
+		again = false
 		rows, messages, err := s.lockIncoming(send, batch)
 		if err != nil || len(rows) == 0 {
 			return false, err
@@ -213,7 +215,8 @@ func (s *Store) moveOnce(ctx context.Context, batch []storage.Incoming) (res sto
 			return false, err
 		}
 		plan := planKeyed(messages, locked, time.Time{}) // the time is unused; each row has its own create time
-		if again = plan.again; again {
+		if plan.again {
+			again = true
 			return false, nil
 		}
 		queues := core.Map(rows, func(r storage.Incoming) int64 { return r.QueueID })
@@ -292,6 +295,7 @@ func dispositions(plan *keyedPlan, messages []storage.NewMessage, res *storage.I
 			res.ReusedQueues = append(res.ReusedQueues, messages[i].QueueID)
 		}
 	}
-	res.Inserted, res.Duplicates = len(plan.New), len(plan.Items)-len(plan.New)-res.Reused
+	res.Inserted = len(plan.New)
+	res.Duplicates = len(plan.Items) - len(plan.New) - res.Reused
 	return out
 }

@@ -41,7 +41,8 @@ func (k namedKeys) indexes(messages []storage.NewMessage) (which []int32, parked
 	for i, key := range k {
 		at[key] = int32(i + 1)
 	}
-	which, parked = make([]int32, len(messages)), make([]int16, len(messages))
+	which = make([]int32, len(messages))
+	parked = make([]int16, len(messages))
 	seen := make([]bool, len(k)+1)
 	for i := range messages {
 		m := &messages[i]
@@ -58,7 +59,8 @@ func (k namedKeys) indexes(messages []storage.NewMessage) (which []int32, parked
 		case seen[n]:
 			parked[i] = parkedBehind
 		}
-		which[i], seen[n] = n, true
+		which[i] = n
+		seen[n] = true
 	}
 	return which, parked
 }

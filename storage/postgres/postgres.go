@@ -122,9 +122,13 @@ func newStore(ctx context.Context, c Config) (*Store, error) {
 		return nil, err
 	}
 	s := &Store{
-		schema: t.schema, log: c.Log(),
-		incomingCursor: newXIDCursor(), markedCursor: newXIDCursor(),
-		emptyMessages: newEmptyRanges(), emptyKeys: newEmptyRanges(), slowKeyLookup: slowKeyLookup,
+		schema:         t.schema,
+		log:            c.Log(),
+		incomingCursor: newXIDCursor(),
+		markedCursor:   newXIDCursor(),
+		emptyMessages:  newEmptyRanges(),
+		emptyKeys:      newEmptyRanges(),
+		slowKeyLookup:  slowKeyLookup,
 	}
 	s.retention = core.Retention{Now: s.Now, Search: s.searchExpired, Delete: s.deleteExpired}
 	// A claim statement can briefly lock messages that a concurrent claim has just leased. Settle
@@ -146,7 +150,9 @@ func newStore(ctx context.Context, c Config) (*Store, error) {
 			return nil, fmt.Errorf("postgres: the listen URL has schema=%s, but the storage URL selects %s; set the schema in the storage URL", listen.schema, t.schema)
 		}
 	}
-	s.listen, s.listenPooler, s.hasListenURL = listen.connConfig(), listen.pooler, c.ListenURL != ""
+	s.listen = listen.connConfig()
+	s.listenPooler = listen.pooler
+	s.hasListenURL = c.ListenURL != ""
 	if err := s.openPool(ctx, t, c.MaxConns); err != nil {
 		return nil, classify("open", &connectError{err: err}, false)
 	}
@@ -169,7 +175,8 @@ func (s *Store) preflight(ctx context.Context, allowUnsafe bool) error {
 	if err != nil {
 		return err
 	}
-	version, commit := settings[0][0], settings[0][1]
+	version := settings[0][0]
+	commit := settings[0][1]
 	if err := s.Ready(ctx); err != nil {
 		return err
 	}

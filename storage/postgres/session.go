@@ -191,7 +191,8 @@ func (s *Store) withConn(ctx context.Context, op string, write bool, f func(conn
 				return err
 			}
 		}
-		if err = f(conn, rerun); !rerun && keyConflict(err) && !conn.Conn().IsClosed() {
+		err = f(conn, rerun)
+		if !rerun && keyConflict(err) && !conn.Conn().IsClosed() {
 			// Another transaction created or deleted an ordering key that f needs. That transaction has
 			// already ended, so retry without a delay.
 			err = f(conn, true)
@@ -199,10 +200,11 @@ func (s *Store) withConn(ctx context.Context, op string, write bool, f func(conn
 		return err
 	}, func(err error) core.Failure {
 		_, connecting := errors.AsType[*connectError](err)
+		brokenRead := !write && (!rolledBack(err) || !connecting && code(err) == "")
 		switch {
 		case retryable(err):
 			return core.Conflict
-		case strayCancel(err), hasCode(err, codeReadOnlyTransaction), !write && (!rolledBack(err) || !connecting && code(err) == ""):
+		case strayCancel(err), hasCode(err, codeReadOnlyTransaction), brokenRead:
 			return core.Interrupted
 		}
 		return core.Final
@@ -253,7 +255,8 @@ func (s *Store) sendBatch(ctx context.Context, conn *pgxpool.Conn, rerun bool, s
 		}
 	}
 	err := conn.SendBatch(ctx, b).Close()
-	if err = cmp.Or(checkReplicated(conn.Conn().PgConn()), err); err == nil {
+	err = cmp.Or(checkReplicated(conn.Conn().PgConn()), err)
+	if err == nil {
 		return nil
 	}
 	switch code(err) {

@@ -57,10 +57,12 @@ func (s *Store) sweepLive(ctx context.Context, after storage.Ref, limit int64, n
 	}
 	parts := s.emptyMessages.toScan(after)
 	p := sweepPage{parts: parts, limit: limit, slowPage: s.emptyMessages.slowPage}
-	if g := s.generation.Load(); after == (storage.Ref{}) {
+	if after == (storage.Ref{}) {
 		// If SweepKeys skips ranges of deleted keys, reading them here would be slow.
 		p.keys = s.emptyKeys.toScan(after)[0] == indexRange{successor(after), maxRef}
-		p.incoming, p.marked = s.incomingCursor.peek(g), s.markedCursor.peek(g)
+		g := s.generation.Load()
+		p.incoming = s.incomingCursor.peek(g)
+		p.marked = s.markedCursor.peek(g)
 	}
 	page, err := s.sweepScan(ctx, p)
 	if err != nil {
@@ -70,7 +72,9 @@ func (s *Store) sweepLive(ctx context.Context, after storage.Ref, limit int64, n
 		return sum, err
 	}
 	s.emptyMessages.recordPage(now, parts, page.newest, page.rows, page.Next != (storage.Ref{}), page.took)
-	sum.Next, sum.NoKeys, sum.NoClientTx = page.Next, page.NoKeys, page.NoClientTx
+	sum.Next = page.Next
+	sum.NoKeys = page.NoKeys
+	sum.NoClientTx = page.NoClientTx
 	if end := parts[len(parts)-1].to; sum.Next == (storage.Ref{}) && end != maxRef {
 		sum.Next = storage.Ref{QueueID: end.QueueID, Position: end.Position - 1}
 	}
@@ -96,7 +100,8 @@ func (s *Store) sweepAdd(ctx context.Context, page sweptPage, sum *storage.Sweep
 // others (D19).
 func (s *Store) sweepScan(ctx context.Context, p sweepPage) (sweptPage, error) {
 	page, err := s.sweepOnce(ctx, p)
-	if p.reportOnly = errors.Is(err, storage.ErrRefused); p.reportOnly {
+	if errors.Is(err, storage.ErrRefused) {
+		p.reportOnly = true
 		return s.sweepOnce(ctx, p)
 	}
 	return page, err

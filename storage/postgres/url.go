@@ -62,7 +62,8 @@ func parseURL(raw string) (target, error) {
 			return target{}, fmt.Errorf("postgres: %w", err)
 		}
 	}
-	switch t.pooler = poolerMode(settings["pooler"]); t.pooler {
+	t.pooler = poolerMode(settings["pooler"])
+	switch t.pooler {
 	case detectPooler, transactionPooler, sessionPooler:
 	default:
 		return target{}, fmt.Errorf("postgres: pooler=%q in the URL: want transaction or session, or omit it to detect a pooler", t.pooler)
@@ -78,7 +79,8 @@ func parseURL(raw string) (target, error) {
 	// A burst, such as the first run of all maintenance jobs, grows the pool. By default, pgx would
 	// keep those connections from other replicas for half an hour.
 	if q := u.Query(); !q.Has("pool_max_conn_idle_time") && !q.Has("pool_health_check_period") {
-		c.MaxConnIdleTime, c.HealthCheckPeriod = 30*time.Second, 5*time.Second
+		c.MaxConnIdleTime = 30 * time.Second
+		c.HealthCheckPeriod = 5 * time.Second
 	}
 	if _, ok := c.ConnConfig.RuntimeParams["application_name"]; !ok {
 		c.ConnConfig.RuntimeParams["application_name"] = "queuebox"
@@ -86,7 +88,8 @@ func parseURL(raw string) (target, error) {
 	// QueryExecModeExec works behind any pooler. In that mode results arrive as text, and pgx can
 	// parse timestamps only in ISO format. Setting DateStyle does not affect other clients, because
 	// poolers track it per client.
-	c.ConnConfig.DefaultQueryExecMode, settings["DateStyle"] = pgx.QueryExecModeExec, "ISO"
+	c.ConnConfig.DefaultQueryExecMode = pgx.QueryExecModeExec
+	settings["DateStyle"] = "ISO"
 	otherHost := func(f *pgconn.FallbackConfig) bool { return f.Host != c.ConnConfig.Host || f.Port != c.ConnConfig.Port }
 	if c.ConnConfig.ValidateConnect != nil || slices.ContainsFunc(c.ConnConfig.Fallbacks, otherHost) {
 		c.ConnConfig.ValidateConnect = requireWritable
@@ -128,7 +131,8 @@ func checkSettings(settings map[string]string, schema sqlfile.Schema) error {
 		all[strings.ReplaceAll(option[1], "-", "_")] = option[2]
 	}
 	for name, value := range all {
-		switch name = strings.ToLower(name); {
+		name = strings.ToLower(name)
+		switch {
 		case (name == "search_path" || name == "currentschema") && value != string(schema):
 			return fmt.Errorf("%s=%s does not select QueueBox's schema; remove it from the URL or PGOPTIONS, and add schema=NAME to the URL", name, value)
 		case name == "datestyle", strings.Contains(sessionSettings, "set_config('"+name+"'"):

@@ -89,7 +89,10 @@ func (s *Store) startVacuum() {
 	s.vacuumOnce.Do(func() {
 		ctx, cancel := context.WithCancel(context.Background())
 		done := make(chan struct{})
-		s.stopVacuum = func() { cancel(); <-done }
+		s.stopVacuum = func() {
+			cancel()
+			<-done
+		}
 		go func() {
 			defer close(done)
 			v := newVacuumer()
@@ -146,7 +149,9 @@ func (s *Store) vacuum(ctx context.Context, v *vacuumer, rows int64) (done []str
 		return nil, err
 	}
 	s.vacuums.add(func(st *storage.VacuumStats) {
-		st.Tables, st.Dead, st.OldestSnapshot = len(tables), 0, 0
+		st.Tables = len(tables)
+		st.Dead = 0
+		st.OldestSnapshot = 0
 		for _, t := range tables {
 			st.Dead += t.Dead
 			st.OldestSnapshot = max(st.OldestSnapshot, seconds(t.SnapshotAge))
@@ -168,7 +173,8 @@ func (s *Store) vacuum(ctx context.Context, v *vacuumer, rows int64) (done []str
 		start := now()
 		err := s.vacuumTable(ctx, t.Name)
 		took := now().Sub(start)
-		v.horizon[t.Name], v.notBefore[t.Name] = t.Horizon, now().Add(vacuumPauseFactor*took)
+		v.horizon[t.Name] = t.Horizon
+		v.notBefore[t.Name] = now().Add(vacuumPauseFactor * took)
 		if err != nil {
 			if ctx.Err() == nil {
 				s.vacuums.add(func(st *storage.VacuumStats) {
@@ -227,7 +233,10 @@ func (s *Store) updateBackoff(ctx context.Context, v *vacuumer, t tableStats, in
 // warnOfSnapshot logs a rate-limited warning that another transaction's snapshot keeps VACUUM from
 // removing obsolete row versions. It logs nothing if that transaction is known to be recent.
 func (s *Store) warnOfSnapshot(ctx context.Context, v *vacuumer, t tableStats, now time.Time) {
-	if t.SeesAllSessions && t.SnapshotAge >= 0 && (t.SnapshotAge == 0 || seconds(t.SnapshotAge) < v.warnAge) || !v.warned.IsZero() && now.Sub(v.warned) < vacuumWarnInterval {
+	ageIsKnown := t.SeesAllSessions && t.SnapshotAge >= 0
+	recent := ageIsKnown && (t.SnapshotAge == 0 || seconds(t.SnapshotAge) < v.warnAge)
+	justWarned := !v.warned.IsZero() && now.Sub(v.warned) < vacuumWarnInterval
+	if recent || justWarned {
 		return
 	}
 	v.warned = now
