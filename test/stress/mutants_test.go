@@ -24,6 +24,11 @@ type edit struct{ path, from, to string }
 
 const queryDir = "storage/postgres/queries/"
 
+// cancelLookup precedes the condition on the create time in "cancel", but not in "revoke".
+const cancelLookup = `m.lease_end, m.cancel_requested
+    FROM queuebox.message m
+    WHERE m.queue_id = :queue_id::bigint AND m.position = :position::bigint AND `
+
 // mutants lists deliberate bugs, one for each main guarantee. Each names the fault that must expose
 // it.
 var mutants = []struct {
@@ -39,7 +44,7 @@ var mutants = []struct {
 		{queryDir + "claim.sql", "m.lease_end <= clock_timestamp()", "true"},
 	}},
 	{"cancel matches only the position", WrongMessage, asyncPromotion, []edit{
-		{queryDir + "operator.sql", "m.create_time = :create_time::timestamptz", ":create_time::timestamptz IS NOT NULL"},
+		{queryDir + "operator.sql", cancelLookup + "m.create_time = :create_time::timestamptz", cancelLookup + ":create_time::timestamptz IS NOT NULL"},
 	}},
 	{"queue ids are cached counters", WrongQueue, physicalRestore, []edit{
 		{queryDir + "queue.sql", ":queue_id::bigint, :queue_id", "(SELECT coalesce(max(queue_id), 0) + 1 FROM queuebox.queue), :queue_id::bigint"},
