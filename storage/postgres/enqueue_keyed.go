@@ -256,8 +256,8 @@ func (s *Store) insertKeyed(messages []storage.NewMessage, plan *keyedPlan, rese
 }
 
 // insertReserved returns the steps that insert messages whose idempotency keys the transaction has
-// already locked or inserted. The positions and create time in reserved must be nil if the keys were
-// inserted by enqueue_new_keys.
+// already locked or inserted. The positions and create time in reserved must be nil if the keys
+// were inserted by enqueue_new_keys.
 func (s *Store) insertReserved(messages []storage.NewMessage, ordering namedKeys, reserved reservedArgs, rows *[]insertedRow) []step {
 	args := enqueueKeyedArgs{enqueueArgs: newEnqueueArgs(messages), reservedArgs: reserved}
 	insert := s.insertKeyedStep(messages, args, ordering, rows)
