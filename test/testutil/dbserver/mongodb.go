@@ -48,13 +48,35 @@ func newMongoDB(t testing.TB, o Options, program string) *MongoDB {
 		need.Missing(t, "mongodb", "set QUEUEBOX_TEST_MONGODB_BIN to the directory that contains mongod and mongos")
 	}
 	if m.FakeClock {
-		source := filepath.Join(m.Dir, "bypass.c")
-		m.preload = filepath.Join(m.Dir, "bypass.so")
-		m.writeFile(source, bypassFaketime)
-		m.Run(need.Program(t, "cc"), "-shared", "-fPIC", "-o", m.preload, source)
+		m.compilePreload(need.Program(t, "cc"), bypassFaketime+fewerYields)
+	} else if compiler, err := exec.LookPath("cc"); err == nil {
+		m.compilePreload(compiler, fewerYields)
 	}
 	return m
 }
+
+// compilePreload builds the shared library that the process loads before all others.
+func (m *MongoDB) compilePreload(compiler, source string) {
+	m.t.Helper()
+	path := filepath.Join(m.Dir, "preload.c")
+	m.preload = filepath.Join(m.Dir, "preload.so")
+	m.writeFile(path, source)
+	m.Run(compiler, "-shared", "-fPIC", "-o", m.preload, path)
+}
+
+// fewerYields is the C source of a preloaded shim that keeps MongoDB responsive on a busy machine.
+//
+// conda-forge builds MongoDB's storage engine in diagnostic mode, which calls sched_yield for every
+// read lock and every step of an index search. That costs little on an idle machine. On a busy one,
+// each call gives the CPU away, and an update of 200 documents takes seconds. The shim passes on one
+// call in a thousand, so that a thread that spins on a lock still makes way for its holder.
+const fewerYields = `#include <sys/syscall.h>
+#include <unistd.h>
+
+static __thread unsigned yields __attribute__((tls_model("initial-exec")));
+
+int sched_yield(void) { return ++yields % 1000 ? 0 : syscall(SYS_sched_yield); }
+`
 
 // bypassFaketime is the C source of a preloaded shim that prevents two deadlocks when MongoDB runs
 // under libfaketime.
@@ -141,7 +163,11 @@ func (m *MongoDB) command() *exec.Cmd {
 	for name, value := range merge(map[string]string{"enableTestCommands": "1", "diagnosticDataCollectionEnabled": "false"}, m.Settings) {
 		args = append(args, "--setParameter="+name+"="+value)
 	}
-	return m.Command(m.program, args...)
+	cmd := m.Command(m.program, args...)
+	if m.preload != "" {
+		cmd.Env = append(cmd.Environ(), "LD_PRELOAD="+m.preload)
+	}
+	return cmd
 }
 
 func (*MongoDB) signals() (clean, immediate syscall.Signal) { return syscall.SIGTERM, syscall.SIGKILL }
