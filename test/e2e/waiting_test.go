@@ -159,20 +159,23 @@ func TestW3TimersWakeWaiters(t *testing.T) {
 
 		t.Run("a delayed enqueue sets a timer for an existing waiter", func(t *testing.T) {
 			var late []time.Duration
-			polls := fallbackPolls(t, s)
+			missed := 0
 			for i := range 5 {
 				queue := fmt.Sprintf("first %d", i)
 				enqueue(t, c, queue, "x")
 				claimSoon(t, c, queue, time.Hour)
 				ch := startClaim(t, c, &queueboxv1.ClaimRequest{Queue: queue, WaitMs: 15_000, LeaseMs: 60_000})
-				time.Sleep(20 * time.Millisecond)
+				eventually(t, "the claim waits", func() bool { return waiting(t, c, queue) == 1 })
 				ready := kinds["delayed"](t, queue, 300*time.Millisecond)
+				// On a slow machine, the poll interval also elapses before the enqueue has committed.
+				polls := fallbackPolls(t, s)
 				a := <-ch
+				missed += fallbackPolls(t, s) - polls
 				require.Len(t, a.GetMessages(), 1)
 				late = append(late, a.GetServerTime().AsTime().Sub(ready))
 			}
 			require.GreaterOrEqual(t, Percentile(late, 0), time.Duration(0))
-			require.LessOrEqual(t, fallbackPolls(t, s)-polls, 2, "missed wake-ups")
+			require.LessOrEqual(t, missed, 2, "missed wake-ups")
 		})
 	})
 }
