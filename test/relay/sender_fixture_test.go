@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
 	"strings"
 	"sync"
 	"testing"
@@ -52,6 +53,9 @@ func (s directSender) outcome(ctx context.Context, d *relay.Delivery) (outcome, 
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
 	err := s.Send(ctx, d)
+	for handshakeTimedOut(err) && ctx.Err() == nil {
+		err = s.Send(ctx, d)
+	}
 	switch failure, classified := errors.AsType[*relay.SendError](err); {
 	case err == nil:
 		return "sent", ""
@@ -62,6 +66,13 @@ func (s directSender) outcome(ctx context.Context, d *relay.Delivery) (outcome, 
 	default:
 		return cmp.Or(failure.DeadCode, "retry"), err.Error()
 	}
+}
+
+// handshakeTimedOut reports whether a send failed before it began, because the broker was too slow
+// to accept a connection. On a busy machine, RabbitMQ's first TLS handshake can take that long. The
+// relay would send again, so such a failure is not the outcome that a test asks for.
+func handshakeTimedOut(err error) bool {
+	return errors.Is(err, os.ErrDeadlineExceeded) && strings.HasPrefix(err.Error(), "connect: ")
 }
 
 // expect sends d and checks its outcome and a part of its error. Any goroutine may call it.

@@ -137,6 +137,9 @@ listeners.ssl.default = $TLS_ADDR
 ssl_options.certfile = $PEM
 ssl_options.keyfile = $PEM
 ssl_options.verify = verify_none
+# The defaults, 10 and 5 seconds, are too short for a busy machine.
+handshake_timeout = 60000
+ssl_handshake_timeout = 60000
 default_user = $USER
 default_pass = $PASSWORD
 `))
