@@ -22,14 +22,14 @@ import (
 
 	"github.com/queuebox/queuebox/internal/costcache"
 	"github.com/queuebox/queuebox/server/auth"
-	"github.com/queuebox/queuebox/server/broker/internal/batch"
-	"github.com/queuebox/queuebox/server/broker/internal/counts"
-	"github.com/queuebox/queuebox/server/broker/internal/dispatch"
-	"github.com/queuebox/queuebox/server/broker/internal/fault"
-	"github.com/queuebox/queuebox/server/broker/internal/history"
-	"github.com/queuebox/queuebox/server/broker/internal/lease"
-	"github.com/queuebox/queuebox/server/broker/internal/maintenance"
-	"github.com/queuebox/queuebox/server/broker/internal/presence"
+	"github.com/queuebox/queuebox/server/internal/broker/batch"
+	"github.com/queuebox/queuebox/server/internal/broker/dispatch"
+	"github.com/queuebox/queuebox/server/internal/broker/lease"
+	"github.com/queuebox/queuebox/server/internal/broker/maintenance"
+	"github.com/queuebox/queuebox/server/internal/broker/presence"
+	"github.com/queuebox/queuebox/server/internal/catalog/counts"
+	"github.com/queuebox/queuebox/server/internal/telemetry/fault"
+	"github.com/queuebox/queuebox/server/internal/telemetry/history"
 	"github.com/queuebox/queuebox/storage"
 )
 

@@ -10,7 +10,7 @@ import (
 
 	"golang.org/x/sync/singleflight"
 
-	"github.com/queuebox/queuebox/server/broker/internal/gate"
+	"github.com/queuebox/queuebox/server/internal/store/gate"
 )
 
 // cache is a read-through cache whose entries expire after ttl. Concurrent misses for a key share

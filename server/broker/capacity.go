@@ -4,7 +4,7 @@ import (
 	"context"
 	"strconv"
 
-	"github.com/queuebox/queuebox/server/broker/internal/counts"
+	"github.com/queuebox/queuebox/server/internal/catalog/counts"
 	"github.com/queuebox/queuebox/storage"
 )
 

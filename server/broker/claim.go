@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"github.com/queuebox/queuebox/internal/wireid"
-	"github.com/queuebox/queuebox/server/broker/internal/batch"
-	"github.com/queuebox/queuebox/server/broker/internal/dispatch"
+	"github.com/queuebox/queuebox/server/internal/broker/batch"
+	"github.com/queuebox/queuebox/server/internal/broker/dispatch"
 	"github.com/queuebox/queuebox/storage"
 )
 

@@ -6,8 +6,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/queuebox/queuebox/server/broker/internal/batch"
-	"github.com/queuebox/queuebox/server/broker/internal/dispatch"
+	"github.com/queuebox/queuebox/server/internal/broker/batch"
+	"github.com/queuebox/queuebox/server/internal/broker/dispatch"
 )
 
 func TestErrorsOfInternalPackagesAreClassified(t *testing.T) {

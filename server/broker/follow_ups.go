@@ -5,7 +5,7 @@ import (
 	"errors"
 	"slices"
 
-	"github.com/queuebox/queuebox/server/broker/internal/history"
+	"github.com/queuebox/queuebox/server/internal/telemetry/history"
 	"github.com/queuebox/queuebox/storage"
 )
 

@@ -4,7 +4,7 @@ import (
 	"context"
 	"time"
 
-	"github.com/queuebox/queuebox/server/broker/internal/history"
+	"github.com/queuebox/queuebox/server/internal/telemetry/history"
 	"github.com/queuebox/queuebox/storage"
 )
 

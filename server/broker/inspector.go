@@ -6,9 +6,9 @@ import (
 	"time"
 
 	"github.com/queuebox/queuebox/internal/wireid"
-	"github.com/queuebox/queuebox/server/broker/internal/fault"
-	"github.com/queuebox/queuebox/server/broker/internal/maintenance"
-	"github.com/queuebox/queuebox/server/broker/internal/presence"
+	"github.com/queuebox/queuebox/server/internal/broker/maintenance"
+	"github.com/queuebox/queuebox/server/internal/broker/presence"
+	"github.com/queuebox/queuebox/server/internal/telemetry/fault"
 	"github.com/queuebox/queuebox/storage"
 )
 

@@ -19,7 +19,7 @@ import (
 	_ "github.com/queuebox/queuebox/gen/queuebox/v1" // registers the services
 	"github.com/queuebox/queuebox/internal/intercept"
 	"github.com/queuebox/queuebox/internal/storeop"
-	"github.com/queuebox/queuebox/server/broker/internal/gate"
+	"github.com/queuebox/queuebox/server/internal/store/gate"
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/storage/postgres"
 	"github.com/queuebox/queuebox/test/testutil/faults"

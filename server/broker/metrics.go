@@ -10,8 +10,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"golang.org/x/time/rate"
 
-	"github.com/queuebox/queuebox/server/broker/internal/batch"
-	"github.com/queuebox/queuebox/server/broker/internal/dispatch"
+	"github.com/queuebox/queuebox/server/internal/broker/batch"
+	"github.com/queuebox/queuebox/server/internal/broker/dispatch"
 	"github.com/queuebox/queuebox/storage"
 )
 

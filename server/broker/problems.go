@@ -11,9 +11,9 @@ import (
 	"time"
 
 	"github.com/queuebox/queuebox/internal/costcache"
-	"github.com/queuebox/queuebox/server/broker/internal/fault"
-	"github.com/queuebox/queuebox/server/broker/internal/gate"
-	"github.com/queuebox/queuebox/server/broker/internal/history"
+	"github.com/queuebox/queuebox/server/internal/store/gate"
+	"github.com/queuebox/queuebox/server/internal/telemetry/fault"
+	"github.com/queuebox/queuebox/server/internal/telemetry/history"
 	"github.com/queuebox/queuebox/storage"
 )
 

@@ -8,8 +8,8 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/queuebox/queuebox/server/broker/internal/batch"
-	"github.com/queuebox/queuebox/server/broker/internal/history"
+	"github.com/queuebox/queuebox/server/internal/broker/batch"
+	"github.com/queuebox/queuebox/server/internal/telemetry/history"
 	"github.com/queuebox/queuebox/storage"
 )
 

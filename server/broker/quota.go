@@ -12,8 +12,8 @@ import (
 
 	"github.com/queuebox/queuebox/internal/share"
 	"github.com/queuebox/queuebox/server/auth"
-	"github.com/queuebox/queuebox/server/broker/internal/counts"
-	"github.com/queuebox/queuebox/server/broker/internal/gate"
+	"github.com/queuebox/queuebox/server/internal/catalog/counts"
+	"github.com/queuebox/queuebox/server/internal/store/gate"
 	"github.com/queuebox/queuebox/storage"
 )
 

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/queuebox/queuebox/server/broker/internal/lease"
+	"github.com/queuebox/queuebox/server/internal/broker/lease"
 	"github.com/queuebox/queuebox/storage"
 )
 

@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/queuebox/queuebox/server/broker/internal/schedule"
+	"github.com/queuebox/queuebox/server/internal/schedule"
 	"github.com/queuebox/queuebox/storage"
 )
 

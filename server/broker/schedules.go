@@ -18,7 +18,7 @@ import (
 	"github.com/queuebox/queuebox/internal/duration"
 	"github.com/queuebox/queuebox/internal/wireid"
 	"github.com/queuebox/queuebox/server/auth"
-	"github.com/queuebox/queuebox/server/broker/internal/schedule"
+	"github.com/queuebox/queuebox/server/internal/schedule"
 	"github.com/queuebox/queuebox/storage"
 )
 

@@ -5,8 +5,8 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/queuebox/queuebox/server/broker/internal/counts"
-	"github.com/queuebox/queuebox/server/broker/internal/presence"
+	"github.com/queuebox/queuebox/server/internal/broker/presence"
+	"github.com/queuebox/queuebox/server/internal/catalog/counts"
 	"github.com/queuebox/queuebox/storage"
 )
 

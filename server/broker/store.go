@@ -10,8 +10,8 @@ import (
 	"github.com/queuebox/queuebox/internal/intercept"
 	"github.com/queuebox/queuebox/internal/observe"
 	"github.com/queuebox/queuebox/internal/storeop"
-	"github.com/queuebox/queuebox/server/broker/internal/gate"
-	"github.com/queuebox/queuebox/server/broker/internal/maintenance"
+	"github.com/queuebox/queuebox/server/internal/broker/maintenance"
+	"github.com/queuebox/queuebox/server/internal/store/gate"
 	"github.com/queuebox/queuebox/storage"
 )
 

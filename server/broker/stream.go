@@ -8,7 +8,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/queuebox/queuebox/server/broker/internal/lease"
+	"github.com/queuebox/queuebox/server/internal/broker/lease"
 )
 
 const (

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/queuebox/queuebox/server/broker/internal/presence"
+	"github.com/queuebox/queuebox/server/internal/broker/presence"
 	"github.com/queuebox/queuebox/storage"
 )
 

@@ -6,7 +6,7 @@ import (
 
 	"github.com/queuebox/queuebox/internal/wireid"
 	"github.com/queuebox/queuebox/server/auth"
-	"github.com/queuebox/queuebox/server/broker/internal/dispatch"
+	"github.com/queuebox/queuebox/server/internal/broker/dispatch"
 	"github.com/queuebox/queuebox/storage"
 )
 

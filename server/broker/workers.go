@@ -8,8 +8,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/queuebox/queuebox/server/broker/internal/dispatch"
-	"github.com/queuebox/queuebox/server/broker/internal/presence"
+	"github.com/queuebox/queuebox/server/internal/broker/dispatch"
+	"github.com/queuebox/queuebox/server/internal/broker/presence"
 	"github.com/queuebox/queuebox/storage"
 )
 

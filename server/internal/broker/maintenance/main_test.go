@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/queuebox/queuebox/server/broker/internal/lease"
+	"github.com/queuebox/queuebox/server/internal/broker/lease"
 	"github.com/queuebox/queuebox/storage"
 	"github.com/queuebox/queuebox/test/testutil/leaktest"
 )

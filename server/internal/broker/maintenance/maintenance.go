@@ -13,7 +13,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/queuebox/queuebox/server/broker/internal/lease"
+	"github.com/queuebox/queuebox/server/internal/broker/lease"
 	"github.com/queuebox/queuebox/storage"
 )
 

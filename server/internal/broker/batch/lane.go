@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/queuebox/queuebox/internal/share"
-	"github.com/queuebox/queuebox/server/broker/internal/gate"
+	"github.com/queuebox/queuebox/server/internal/store/gate"
 	"github.com/queuebox/queuebox/storage"
 )
 

@@ -5,7 +5,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/queuebox/queuebox/server/broker/internal/presence"
+	"github.com/queuebox/queuebox/server/internal/broker/presence"
 	"github.com/queuebox/queuebox/storage"
 )
 

@@ -6,7 +6,7 @@ import (
 	"errors"
 	"time"
 
-	"github.com/queuebox/queuebox/server/broker/internal/gate"
+	"github.com/queuebox/queuebox/server/internal/store/gate"
 	"github.com/queuebox/queuebox/storage"
 )
 

@@ -5,8 +5,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/queuebox/queuebox/server/broker/internal/gate"
-	"github.com/queuebox/queuebox/server/broker/internal/lease"
+	"github.com/queuebox/queuebox/server/internal/broker/lease"
+	"github.com/queuebox/queuebox/server/internal/store/gate"
 	"github.com/queuebox/queuebox/storage"
 )
 

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/queuebox/queuebox/internal/storeop"
-	"github.com/queuebox/queuebox/server/broker/internal/gate"
+	"github.com/queuebox/queuebox/server/internal/store/gate"
 	"github.com/queuebox/queuebox/storage"
 )
 
